@@ -1,5 +1,6 @@
-//! Detects by ARP whether another machine uses this node's address. Two sites on one LAN with the same
-//! addresses would fight over them, and each would take the other's guests and storage for its own.
+//! Detects by ARP whether another machine uses this node's address. Two sites on one LAN with the
+//! same addresses would fight over them, and each would take the other's guests and storage for its
+//! own.
 //!
 //! As in RFC 5227, a probe has no sender address, so that no ARP cache learns a wrong one.
 
@@ -56,8 +57,8 @@ fn question(from: Mac, address: Ipv4Addr) -> Vec<u8> {
     [&HEAD[..], &from, &[0; 4], &[0; 6], &address.octets()].concat()
 }
 
-/// An ARP request that only wants a reply. Its target MAC address, which a probe leaves empty, tells it
-/// apart from the probe of a machine that is about to take the address.
+/// An ARP request that only wants a reply. Its target MAC address, which a probe leaves empty,
+/// tells it apart from the probe of a machine that is about to take the address.
 fn knock(from: Mac, address: Ipv4Addr) -> Vec<u8> {
     [&HEAD[..], &from, &[0; 4], &KNOCK, &address.octets()].concat()
 }
@@ -105,11 +106,12 @@ pub fn find(
     )
 }
 
-/// Checks whether another machine on the LAN of `interface` has `address`, and returns a message for
-/// the administrator if one has.
+/// Checks whether another machine on the LAN of `interface` has `address`, and returns a message
+/// for the administrator if one has.
 ///
-/// A switch port may block at first, and then silence proves nothing. With `wait_for_forwarding`, silence
-/// counts only once another machine's packet has arrived, or once the forwarding delay must be over.
+/// A switch port may block at first, and then silence proves nothing. With `wait_for_forwarding`,
+/// silence counts only once another machine's packet has arrived, or once the forwarding delay must
+/// be over.
 fn probe_for_conflict(
     system: &System,
     site: Option<&Site>,
@@ -185,8 +187,8 @@ fn probe_for_conflict(
     Ok(None)
 }
 
-/// The MAC address of another machine on the LAN of `interface` that answers for `address`. Unlike in
-/// [`find`], a machine that only probes for it does not count: nodes may probe at the same time.
+/// The MAC address of another machine on the LAN of `interface` that answers for `address`. Unlike
+/// in [`find`], a machine that only probes for it does not count: nodes may probe at the same time.
 pub fn holder(interface: &str, address: Ipv4Addr) -> Result<Option<String>> {
     holder_within(interface, address, PATIENCE)
 }
@@ -236,8 +238,9 @@ struct Port {
 }
 
 impl Port {
-    /// Counts a probe whose time is over. If this round `saw_first_packet` of another machine, earlier
-    /// probes may have been lost. `delay_is_over` says that no switch blocks a port for this long.
+    /// Counts a probe whose time is over. If this round `saw_first_packet` of another machine,
+    /// earlier probes may have been lost. `delay_is_over` says that no switch blocks a port for
+    /// this long.
     fn asked(&mut self, saw_first_packet: bool, delay_is_over: bool) {
         if saw_first_packet {
             *self = Self {
@@ -284,8 +287,8 @@ fn sentence(address: Ipv4Addr, holder: &str, site: Option<&Site>) -> String {
     )
 }
 
-/// Makes sure that no other machine has the node's address. If this step was done before, it only warns:
-/// a node must not stop its services because a stranger was plugged in.
+/// Makes sure that no other machine has the node's address. If this step was done before, it only
+/// warns: a node must not stop its services because a stranger was plugged in.
 pub struct Alone {
     site: Site,
 }
@@ -297,8 +300,8 @@ impl Alone {
         Self { site: site.clone() }
     }
 
-    /// Looks for another machine with the address. If this step was done before, the search does not wait
-    /// for the switch port's forwarding delay.
+    /// Looks for another machine with the address. If this step was done before, the search does
+    /// not wait for the switch port's forwarding delay.
     fn look(&self, system: &System) -> Result<Option<String>> {
         let state = journal::read(&system.root)?.unwrap_or_default();
         let Some(identity) = state.place else {

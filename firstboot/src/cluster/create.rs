@@ -1,5 +1,5 @@
-//! The step that creates the cluster: `pvecm create` on the founder, and the recovery after a power cut
-//! during that command.
+//! The step that creates the cluster: `pvecm create` on the founder, and the recovery after a power
+//! cut during that command.
 
 use std::time::Duration;
 

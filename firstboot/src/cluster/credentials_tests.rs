@@ -26,7 +26,7 @@ fn a_member_gets_what_pvecm_did_not_come_to_at_the_next_run() {
     let restart = "service pveproxy restart";
     for (path, left, lacking, wanted) in [
         (KEY, None, &[KEY][..], &[updates, restart][..]),
-        // The write was cut off.
+        // The write was interrupted.
         (
             KEY,
             Some("-----BEGIN RSA PRIVATE KEY-----\n"),

@@ -25,8 +25,9 @@ pub const QUORUM: Duration = Duration::from_secs(90);
 /// The remedy for a cluster without quorum.
 pub const NO_QUORUM: &str = "power on more of its nodes, and `pvecm status` here counts them";
 
-/// The state of this node's membership in the cluster `name`, after the repairs that are needed to know
-/// it: pmxcfs is started, and a missing `cluster.conf` is restored. Fails if an administrator must decide.
+/// The state of this node's membership in the cluster `name`, after the repairs that are needed to
+/// know it: pmxcfs is started, and a missing `cluster.conf` is restored. Fails if an administrator
+/// must decide.
 pub fn stand(system: &System, name: &str) -> Result<Stand> {
     let root = &system.root;
     let read_state = || membership::stand(&Seen::look(root), name);
@@ -77,8 +78,8 @@ pub fn service(system: &System, words: &[&str]) -> Result<String> {
     Ok(system.runner.output(&call)?.failure())
 }
 
-/// Waits until this node and `others` are online in the cluster `name`, with a proven quorum. Returns
-/// whether that happened within `limit`.
+/// Waits until this node and `others` are online in the cluster `name`, with a proven quorum.
+/// Returns whether that happened within `limit`.
 pub fn await_members(
     system: &System,
     name: &str,
@@ -96,8 +97,8 @@ pub fn await_members(
     })
 }
 
-/// For a member without quorum: starts cman if it does not run, and waits. A member never leaves its cluster
-/// by itself.
+/// For a member without quorum: starts cman if it does not run, and waits. A member never leaves
+/// its cluster by itself.
 pub fn await_quorum(system: &System, name: &str) -> Result<()> {
     if cman::has_ended(&system.root) {
         // Only the doctor can tell whether the nodes still have one history, so the restart is
@@ -107,7 +108,8 @@ pub fn await_quorum(system: &System, name: &str) -> Result<()> {
         ));
     }
 
-    // If cman runs already, this starts what it left out while there was no quorum (docs/facts.md 16).
+    // If cman runs already, this starts what it left out while there was no quorum (docs/facts.md
+    // 16).
     start_cman(system)?;
     if await_members(system, name, &[], QUORUM)? {
         return Ok(());
@@ -117,8 +119,8 @@ pub fn await_quorum(system: &System, name: &str) -> Result<()> {
     Err(Class::TryLater.error(format!("the cluster {name} has no quorum: {NO_QUORUM}")))
 }
 
-/// The steps after this node has become a member. After a power cut they are repeated, since [`Stand::Done`]
-/// is reached only at their end.
+/// The steps after this node has become a member. After a power cut they are repeated, since
+/// [`Stand::Done`] is reached only at their end.
 pub fn conclude(system: &System, name: &str) -> Result<()> {
     liveness::poll(&system.root)?;
     keys::restore(&system.root)?;

@@ -29,8 +29,8 @@ pub fn new_folder(root: &Sysroot, occasion: &str) -> Result<String> {
     Ok(directory)
 }
 
-/// Takes the journal's lock, which keeps `cias run` from starting what is being taken apart. Waits for
-/// a run that is under way.
+/// Takes the journal's lock, which keeps `cias run` from starting what is being taken apart. Waits
+/// for a run that is under way.
 pub fn turn(system: &System) -> Result<Flock<File>> {
     let path = system.root.path(journal::LOCK);
     if let Ok(lock) = files::lock(&path, String::new) {

@@ -1,6 +1,6 @@
 //! The keys that open root's account on this node must survive a join: `pvecm` replaces root's
-//! `authorized_keys` by a link to the cluster's file, and what was in the node's own database is lost
-//! (docs/facts.md 16).
+//! `authorized_keys` by a link to the cluster's file, and what was in the node's own database is
+//! lost (docs/facts.md 16).
 
 use anyhow::Result;
 
@@ -13,7 +13,8 @@ const OWN: &str = "/root/.ssh/authorized_keys";
 /// The copy of root's keys from before this node was in a cluster.
 const KEPT: &str = "/var/lib/cias/authorized_keys.before";
 
-/// Backs up root's keys, unless an earlier try did: after that, the file holds more than the node's own.
+/// Backs up root's keys, unless an earlier try did: after that, the file holds more than the node's
+/// own.
 pub fn keep(root: &Sysroot) -> Result<()> {
     if are_kept(root) {
         return Ok(());
@@ -56,7 +57,8 @@ pub fn restore(root: &Sysroot) -> Result<()> {
     }
 }
 
-/// Deletes the backup once the keys are restored, so that a key that is removed later stays removed.
+/// Deletes the backup once the keys are restored, so that a key that is removed later stays
+/// removed.
 pub fn forget(root: &Sysroot) -> Result<()> {
     files::remove(&root.path(KEPT))
 }

@@ -1,5 +1,5 @@
-//! The record of the cluster that this node was a member of. It survives a loss of quorum, restarts and a new
-//! database of the cluster.
+//! The record of the cluster that this node was a member of. It survives a loss of quorum, restarts
+//! and a new database of the cluster.
 
 use anyhow::Result;
 

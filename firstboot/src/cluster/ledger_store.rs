@@ -1,5 +1,5 @@
-//! The ledger on the cluster's file system: one file for each row of addresses, so that all of them stay
-//! below its limit of 128 KiB a file (docs/facts.md 15).
+//! The ledger on the cluster's file system: one file for each row of addresses, so that all of them
+//! stay below its limit of 128 KiB a file (docs/facts.md 15).
 
 use std::io::ErrorKind;
 
@@ -13,8 +13,8 @@ use crate::host::outcome::Class;
 use crate::host::system::Sysroot;
 use crate::state::runtime;
 
-/// Reads the whole ledger, which is empty until an identity was assigned. Without the cluster file system
-/// this is [`Class::TryLater`]: a ledger that cannot be seen is not an empty one.
+/// Reads the whole ledger, which is empty until an identity was assigned. Without the cluster file
+/// system this is [`Class::TryLater`]: a ledger that cannot be seen is not an empty one.
 pub fn read(root: &Sysroot) -> Result<Ledger> {
     if !members::is_mounted(root) {
         return Err(Class::TryLater.error(
@@ -56,8 +56,8 @@ pub fn not_root() -> anyhow::Error {
         .error("only root may read the ledger, which says who is in the cluster: use su or sudo")
 }
 
-/// Writes the rows that changed since `before`. When this returns, the cluster has them. Without quorum
-/// the error is [`Class::TryLater`].
+/// Writes the rows that changed since `before`. When this returns, the cluster has them. Without
+/// quorum the error is [`Class::TryLater`].
 fn write(root: &Sysroot, before: &Ledger, after: &Ledger) -> Result<()> {
     let old = before.files()?;
     let new = after.files()?;
@@ -67,12 +67,13 @@ fn write(root: &Sysroot, before: &Ledger, after: &Ledger) -> Result<()> {
     Ok(())
 }
 
-/// Serializes changes of the ledger on this node. Only the Master changes it, so a local lock is enough.
+/// Serializes changes of the ledger on this node. Only the Master changes it, so a local lock is
+/// enough.
 const LOCK: &str = "/run/cias/ledger.lock";
 
-/// Reads the ledger, applies `change` and writes the result, all under the ledger's lock. Nothing is
-/// written if `change` fails. When this returns, both the cluster and this node's disk have the change:
-/// only then may an identity be handed out.
+/// Reads the ledger, applies `change` and writes the result, all under the ledger's lock. Nothing
+/// is written if `change` fails. When this returns, both the cluster and this node's disk have the
+/// change: only then may an identity be handed out.
 pub fn change<T>(root: &Sysroot, change: impl FnOnce(&mut Ledger) -> Result<T>) -> Result<T> {
     files::make_folder(&root.path(runtime::FOLDER), 0o755)?;
     let _lock = files::lock_in_turn(&root.path(LOCK))?;
@@ -81,8 +82,8 @@ pub fn change<T>(root: &Sysroot, change: impl FnOnce(&mut Ledger) -> Result<T>) 
     let mut after = before.clone();
     let value = change(&mut after)?;
     write(root, &before, &after)?;
-    // Also if nothing changed: what was read may come from a process that ended between its write and its
-    // sync.
+    // Also if nothing changed: what was read may come from a process that ended between its write
+    // and its sync.
     disk::sync(root)?;
     Ok(value)
 }
@@ -176,7 +177,8 @@ mod tests {
                 error.contains("syncing /var/lib/pve-cluster/config.db"),
                 "{error}"
             );
-            // The place was written before the sync failed. The second try finds it, and syncs again.
+            // The entry was written before the sync failed. The second try finds it, and syncs
+            // again.
             assert_eq!(read(&root).unwrap().entries().count(), 1);
         }
         std::fs::remove_file(root.path("/var/lib/pve-cluster/config.db-wal")).unwrap();

@@ -1,9 +1,9 @@
 //! Restores the quorum of a Master that is the only node of its cluster.
 //!
-//! A removed node that boots once more with its old files votes again, and makes the Master expect as
-//! many votes as it does. When it is gone, the Master has no quorum, and nobody can join
-//! (docs/facts.md 16). `pvecm expected 1` helps, but is safe only if no other node can have a vote. So
-//! all sources that list members must agree.
+//! A removed node that boots once more with its old files votes again, and makes the Master expect
+//! as many votes as it does. When it is gone, the Master has no quorum, and nobody can join
+//! (docs/facts.md 16). `pvecm expected 1` helps, but is safe only if no other node can have a vote.
+//! So all sources that list members must agree.
 
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
@@ -40,7 +40,8 @@ pub fn expect_one(runner: &dyn Runner) -> Result<()> {
 pub struct Regained(Mutex<Option<Instant>>);
 
 impl Regained {
-    /// Restores the quorum of the founder `me`, which has this `identity`, if it is the only member.
+    /// Restores the quorum of the founder `me`, which has this `identity`, if it is the only
+    /// member.
     pub fn keep(
         &self,
         system: &System,
@@ -88,8 +89,8 @@ impl Regained {
     }
 }
 
-/// Is the founder with this `identity` the only member, according to both copies of `cluster.conf`, to
-/// who is online, and to its entry in the ledger?
+/// Is the founder with this `identity` the only member, according to both copies of `cluster.conf`,
+/// to who is online, and to its entry in the ledger?
 fn is_alone(
     members: &Members,
     configured: &[Vec<String>],
@@ -167,7 +168,7 @@ mod tests {
         let members = Members::read(&root).unwrap().unwrap();
         let regained = Regained::default();
         let done = regained.keep(&system, NAME, &members, ME, &place);
-        // It is not tried again at once, whatever the result was.
+        // The command is not repeated at once, whatever the result was.
         regained.keep(&system, NAME, &members, ME, &place).unwrap();
         (fake.lines(), done)
     }

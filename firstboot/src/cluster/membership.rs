@@ -1,9 +1,9 @@
 //! The state of a node's membership in its cluster. Only [`Seen::look`] does I/O.
 //!
-//! One question must never be answered wrongly: is this node a member that only waits for the others, or
-//! was its join interrupted? A member never takes itself out of the cluster for lack of quorum; a
-//! half-joined node must. So the membership is recorded in a file, once the cluster was seen with this
-//! node in it.
+//! One question must never be answered wrongly: is this node a member that only waits for the
+//! others, or was its join interrupted? A member never takes itself out of the cluster for lack of
+//! quorum; a half-joined node must. So the membership is recorded in a file, once the cluster was
+//! seen with this node in it.
 
 use super::members::{self, CONF, COPY, Members};
 use super::{conf, credentials, keys, last_cluster, torn};
@@ -29,8 +29,8 @@ pub struct Seen {
     pub is_quorate: bool,
     /// The cluster that this node was a member of, by its own record.
     pub remembered: Option<String>,
-    /// The steps after a join are not done: the backup of root's keys still exists, or one of the files
-    /// that `pvecm` creates last is missing.
+    /// The steps after a join are not done: the backup of root's keys still exists, or one of the
+    /// files that `pvecm` creates last is missing.
     pub is_unfinished: bool,
 }
 
@@ -58,7 +58,8 @@ impl Seen {
             cluster,
             is_quorate,
             remembered: last_cluster::read(root),
-            // An error counts as unfinished, so that the next step reads the files again and reports it.
+            // An error counts as unfinished, so that the next step reads the files again and
+            // reports it.
             is_unfinished: keys::are_kept(root) || (is_quorate && !credentials::are_complete(root)),
         }
     }

@@ -1,5 +1,5 @@
-//! How a node becomes and stays a member of the cluster: creation, enrolment and join, the ledger, and
-//! the lists of nodes. What is specific to Proxmox VE is in [`cias_platform::cluster`].
+//! How a node becomes and stays a member of the cluster: creation, enrolment and join, the ledger,
+//! and the lists of nodes. What is specific to Proxmox VE is in [`cias_platform::cluster`].
 
 pub mod address_conflict;
 pub use cias_platform::cluster::cman; // shim

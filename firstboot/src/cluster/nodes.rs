@@ -1,5 +1,5 @@
-//! The list of all nodes of the cluster. Any node can compile it from the ledger, from `.members`, and
-//! from the status that each node's agent publishes on the cluster file system.
+//! The list of all nodes of the cluster. Any node can compile it from the ledger, from `.members`,
+//! and from the status that each node's agent publishes on the cluster file system.
 
 use std::fmt;
 use std::io::ErrorKind;
@@ -65,8 +65,8 @@ pub fn leave_word(root: &Sysroot, name: &str, is_master: bool) -> Result<()> {
     cias_platform::pmxcfs::write_shared(&root.path(&pmxcfs::cias::node_status(name)), text + "\n")
 }
 
-/// All nodes by address, also those that were removed; none on a node that was never in a cluster. An error
-/// says why the cluster's list cannot be read.
+/// All nodes by address, also those that were removed; none on a node that was never in a cluster.
+/// An error says why the cluster's list cannot be read.
 pub fn read(root: &Sysroot) -> Result<Vec<Row>> {
     let mounted = std::fs::symlink_metadata(root.path(MOUNTED));
     if mounted
@@ -83,6 +83,7 @@ pub fn read(root: &Sysroot) -> Result<Vec<Row>> {
     let members = Members::read(root)?.unwrap_or_default();
     let row = |entry: &crate::election::ledger::Entry| {
         let name = &entry.place.name;
+        // A damaged status counts as none; the node publishes a new one soon.
         let published = root
             .attribute(&pmxcfs::cias::node_status(name))
             .and_then(|text| serde_json::from_str::<Contact>(&text).ok());
@@ -229,8 +230,8 @@ mod tests {
             };
             mode("/", 0o755);
             mode(closed, 0o700);
-            // This changes only this thread, which loses root's rights over files. Without root, mode 0 has
-            // the same effect.
+            // This changes only this thread, which loses root's rights over files. Without root,
+            // mode 0 has the same effect.
             nix::unistd::setfsuid(65534.into());
             if !nix::unistd::geteuid().is_root() {
                 mode(closed, 0);

@@ -1,7 +1,7 @@
 //! Each node's own list of the members, with their ssh keys.
 //!
-//! Proxmox VE keeps those keys in `/etc/pve`, so its nodes cannot reach each other just when that is
-//! broken. This list is on the node's own disk, and follows `/etc/pve` while there is quorum.
+//! Proxmox VE keeps those keys in `/etc/pve`, so its nodes cannot reach each other just when that
+//! is broken. This list is on the node's own disk, and follows `/etc/pve` while there is quorum.
 
 use std::net::Ipv4Addr;
 
@@ -101,8 +101,8 @@ pub fn find(root: &Sysroot, typed: &str) -> Result<Peer> {
     )))
 }
 
-/// Publishes the keys of this node, `me`, and updates its list from `/etc/pve`. Returns false, and does
-/// nothing, if `/etc/pve` has no quorum or does not list this node.
+/// Publishes the keys of this node, `me`, and updates its list from `/etc/pve`. Returns false, and
+/// does nothing, if `/etc/pve` has no quorum or does not list this node.
 pub fn refresh(root: &Sysroot, me: &str) -> Result<bool> {
     if !members::is_writable(root) {
         return Ok(false);

@@ -1,4 +1,5 @@
-//! A stand-in for tests: a node whose `pvecm`, cman and cluster file system are a few files in a directory.
+//! A stand-in for tests: a node whose `pvecm`, cman and cluster file system are a few files in a
+//! directory.
 
 use std::fs;
 use std::sync::Arc;
@@ -286,8 +287,8 @@ impl Node {
         );
     }
 
-    /// Cuts the power before and after each command of `step` in turn. The next boot must make the node a
-    /// member.
+    /// Cuts the power before and after each command of `step` in turn. The next boot must make the
+    /// node a member.
     pub(super) fn survives_cuts(
         step: impl Fn(&Self) -> Box<dyn Step>,
         commands: impl Fn(&Self) -> Fake,

@@ -9,8 +9,8 @@ use cias_platform::pmxcfs::{CLUSTER_CONF, CLUSTER_CONF_OLD, CLUSTER_CONF_TMP};
 use super::create::Found;
 use super::testing::Node;
 
-/// A member whose cluster is being edited from one list of nodes to another, cut off between the two
-/// renames.
+/// A member whose cluster is being edited from one list of nodes to another, interrupted between
+/// the two renames.
 fn torn(before: &[&str], after: &[&str]) -> Node {
     let node = Node::new();
     node.run(&Found::new(&node.site, &node.place), &node.commands())
@@ -62,7 +62,7 @@ fn a_cluster_with_quorum_gets_back_the_list_that_it_goes_by() {
             "an edit that is under way is left alone"
         );
         assert_eq!(conf::nodes(&node.root()), if wanted { before } else { &[] });
-        undo(&system).ok();
+        assert_eq!(undo(&system).is_ok(), wanted);
         assert_eq!(
             commands.rested(),
             if wanted {

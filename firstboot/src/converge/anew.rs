@@ -16,13 +16,15 @@ use crate::site::installed;
 use crate::state::journal::{Journal, State};
 use crate::state::{agent, pause, port_delay, role, runtime};
 
-/// How long a boot waits for a Master once it hears another node. After a site-wide power cut there is none.
+/// How long a boot waits for a Master once it hears another node. After a site-wide power cut there
+/// is none.
 const MASTER: Duration = Duration::from_secs(20);
 
 /// How long the boot scripts are held back for the reboot of a removed node.
 const RESTART: Duration = Duration::from_mins(2);
 
-/// Holds the boot scripts back until it is known that this node is still a member, or nobody can tell.
+/// Holds the boot scripts back until it is known that this node is still a member, or nobody can
+/// tell.
 pub fn await_verdict(root: &Sysroot) -> Result<()> {
     // Only nodes that vote are ever removed.
     let may_be_removed =
@@ -55,7 +57,8 @@ pub fn await_verdict(root: &Sysroot) -> Result<()> {
     )
 }
 
-/// Is this node in the newest voter set? Every majority knows that set, and a removed node is not in it.
+/// Is this node in the newest voter set? Every majority knows that set, and a removed node is not
+/// in it.
 fn has_vote(view: &View) -> bool {
     let living = view.living().map(|(id, _)| id).collect();
     view.is_voter(view.me)
@@ -65,8 +68,8 @@ fn has_vote(view: &View) -> bool {
             .is_some_and(|roster| roster.voters.is_majority(&living))
 }
 
-/// Sets aside everything that made this server the removed node; only its data disks stay. Runs at the
-/// start of a boot, before anything uses those files.
+/// Sets aside everything that made this server the removed node; only its data disks stay. Runs at
+/// the start of a boot, before anything uses those files.
 pub(super) fn forget_the_past(system: &System, journal: &mut Journal) -> Result<()> {
     let root = &system.root;
     let Some(name) = root.attribute(pause::ANEW) else {

@@ -75,7 +75,7 @@ mod tests {
         };
         plan("/etc/\n").unwrap();
         for path in ["/etc/hosts", "/etc/resolv.conf", "/etc/postfix/main.cf"] {
-            // The path is a folder, so it has no text.
+            // The path is a directory, so it has no text.
             let error = format!("{:#}", plan(&format!("{path}/\n")).unwrap_err());
             assert!(
                 error.contains("reading ") && error.contains(path),

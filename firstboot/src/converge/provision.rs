@@ -43,8 +43,8 @@ pub fn steps(site: &Site, state: &State, master_role: Office) -> Vec<Box<dyn Ste
 
     // Before MooseFS starts, so that its ports are never open to strangers.
     steps.push(Box::new(NetworkSettings::new(site)));
-    // Before the cluster: once a node is in one, Proxmox VE creates the directories of the cluster's
-    // storages, and without a mount they would be on the system disk.
+    // Before the cluster: once a node is in one, Proxmox VE creates the directories of the
+    // cluster's storages, and without a mount they would be on the system disk.
     steps.push(Box::new(moosefs::steps::Point));
     steps.push(match role {
         Role::Founder => Box::new(Found::new(site, identity)),

@@ -39,8 +39,8 @@ pub struct Request {
     pub again: bool,
 }
 
-/// The site file, loaded once and only when it is needed: a node with a complete identity must get its
-/// network at boot even if the file is broken.
+/// The site file, loaded once and only when it is needed: a node with a complete identity must get
+/// its network at boot even if the file is broken.
 #[derive(Default)]
 struct LazySite(OnceCell<Site>);
 
@@ -264,8 +264,8 @@ fn settle_devices(system: &System) {
     }
 }
 
-/// A server that met another founder, or was removed from its cluster, does nothing more by itself. A
-/// reboot may have restored what a founder had given up, so the founder withdraws again.
+/// A server that met another founder, or was removed from its cluster, does nothing more by itself.
+/// A reboot may have restored what a founder had given up, so the founder withdraws again.
 fn refuse_a_stopped_one(system: &System, stopped: &Stopped) -> Result<()> {
     if !stopped.is_retired {
         let withdrawal = withdraw(system);
@@ -276,7 +276,8 @@ fn refuse_a_stopped_one(system: &System, stopped: &Stopped) -> Result<()> {
     Err(Class::Refused.error(format!("{}; {}", stopped.reason, status::out_of_a_stop())))
 }
 
-/// A node keeps its name and address: the cluster's database has them from its first start (docs/facts.md 9).
+/// A node keeps its name and address: the cluster's database has them from its first start
+/// (docs/facts.md 9).
 fn refuse_another_place(plan: &Plan, journal: &Journal) -> Result<()> {
     let settled = journal.state().place.as_ref();
     if plan.place.as_ref() == settled {

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use crate::host::text::{at_most, line, lines, message};
 use crate::site::{NodeAddress, Site};
 
-/// What a person can do about another site that uses the same VRRP number.
+/// What an administrator can do about another site that uses the same VRRP number.
 pub const OTHER_VRRP_WAY_OUT: &str = "`network.vrid` in /etc/cias/site.toml gives this site another number: set the same one on every node and start `cias run` there";
 
 /// The variants' names are stored in `told.json`, and must not change.
@@ -74,7 +74,7 @@ pub struct Event {
     pub reason: String,
     /// When the next try is; `None` if there is none.
     pub next_try: Option<String>,
-    /// What a person can do.
+    /// What an administrator can do.
     pub way_out: String,
     /// Details of the machine, such as its MAC addresses, serial number and address, or a timeline.
     pub machine: Option<String>,
@@ -175,7 +175,7 @@ impl Event {
         let subject = format!("{name} has not joined");
         let event = Self::new(Kind::NotJoined, site, (name, "node"), subject, reason);
         Self {
-            next_try: Some("the server asks again by itself".to_owned()),
+            next_try: next_join_attempt(false),
             way_out: ENROL.to_owned(),
             machine: Some(about(machine)),
             ..event
@@ -193,7 +193,7 @@ impl Event {
     ) -> Self {
         let subject = format!("{name} was refused ({kind})");
         let event = Self::new(Kind::Refused, site, (name, "newcomer"), subject, reason);
-        let next_try = (!is_final).then(|| "the server asks again by itself".to_owned());
+        let next_try = next_join_attempt(is_final);
         Self {
             next_try,
             way_out: ENROL.to_owned(),
@@ -218,7 +218,7 @@ impl Event {
             subject,
             reason,
         );
-        let next_try = (!is_final).then(|| "the server asks again by itself".to_owned());
+        let next_try = next_join_attempt(is_final);
         let way_out = "the server's console and `cias status` there show the reason; /var/log/cias/agent.log on the Master has each refusal";
         Self {
             next_try,
@@ -320,7 +320,8 @@ impl Event {
         }
     }
 
-    /// This Master, `here`, has failed over another node's guests; `lines` has one line for each guest.
+    /// This Master, `here`, has failed over another node's guests; `lines` has one line for each
+    /// guest.
     pub fn guests_moved(site: &Site, here: &Here, lines: &[String]) -> Self {
         let subject = "guests have changed their node, or stay down".to_owned();
         let event = Self::new(
@@ -365,7 +366,8 @@ impl Event {
         }
     }
 
-    /// What a command or a watcher on this node, `here`, has done or seen, with a line for each detail.
+    /// What a command or a watcher on this node, `here`, has done or seen, with a line for each
+    /// detail.
     pub fn report(
         kind: Kind,
         site: &Site,
@@ -467,7 +469,17 @@ impl Event {
     }
 }
 
-/// Joins the lines about a machine. Line breaks within one are escaped, so that a machine cannot forge lines.
+/// The next try of a server that was refused; a final refusal has none.
+fn next_join_attempt(is_final: bool) -> Option<String> {
+    if is_final {
+        None
+    } else {
+        Some("the server asks again by itself".to_owned())
+    }
+}
+
+/// Joins the lines about a machine. Line breaks within one are escaped, so that a machine cannot
+/// forge lines.
 fn about(machine: &[String]) -> String {
     machine
         .iter()

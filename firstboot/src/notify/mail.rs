@@ -59,8 +59,8 @@ fn message(site: &Site, from: &str, subject: &str, body: &str) -> String {
     )
 }
 
-/// Makes `text` safe for a mail header: no line breaks, and no characters that old mail programs would
-/// garble.
+/// Makes `text` safe for a mail header: no line breaks, and no characters that old mail programs
+/// would garble.
 fn plain(text: &str) -> String {
     line(text)
         .chars()

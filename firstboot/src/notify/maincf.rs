@@ -1,5 +1,5 @@
-//! Reads postfix's `main.cf` as postconf(5) says, and changes single settings while leaving the rest
-//! untouched. No I/O.
+//! Reads postfix's `main.cf` as postconf(5) says, and changes single settings while leaving the
+//! rest untouched. No I/O.
 
 use crate::host::files;
 
@@ -10,8 +10,8 @@ struct Setting {
     lines: Vec<usize>,
 }
 
-/// All settings in order. A line that starts with white space continues the setting before it, even after
-/// comments and empty lines.
+/// All settings in order. A line that starts with white space continues the setting before it, even
+/// after comments and empty lines.
 fn settings(text: &str) -> Vec<Setting> {
     let mut settings: Vec<Setting> = Vec::new();
     for (index, line) in text.lines().enumerate() {
@@ -27,7 +27,8 @@ fn settings(text: &str) -> Vec<Setting> {
             }
             continue;
         }
-        // A line without `=` is for postfix to report. It is kept, since later lines may continue it.
+        // A line without `=` is for postfix to report. It is kept, since later lines may continue
+        // it.
         let (name, value) = line.split_once('=').unwrap_or(("", line));
         settings.push(Setting {
             name: name.trim().to_owned(),
@@ -38,7 +39,8 @@ fn settings(text: &str) -> Vec<Setting> {
     settings
 }
 
-/// The value of `name`, with single blanks for runs of white space. The last of several settings counts.
+/// The value of `name`, with single blanks for runs of white space. The last of several settings
+/// counts.
 pub fn value(text: &str, name: &str) -> Option<String> {
     let setting = settings(text)
         .into_iter()
@@ -52,8 +54,8 @@ pub fn value(text: &str, name: &str) -> Option<String> {
     )
 }
 
-/// Returns `text` with `name` set to `wanted`. The new line replaces the first setting of that name, or
-/// is appended. A text that already has the value is returned unchanged.
+/// Returns `text` with `name` set to `wanted`. The new line replaces the first setting of that
+/// name, or is appended. A text that already has the value is returned unchanged.
 pub fn with(text: &str, name: &str, wanted: &str) -> String {
     if value(text, name).as_deref() == Some(wanted) {
         return text.to_owned();

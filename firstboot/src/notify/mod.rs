@@ -1,5 +1,6 @@
-//! Notifies the administrator by mail, and by a webhook if the site has one. A message that cannot be
-//! sent is queued, and the agent retries it. Nothing waits for that, and a failure stops nothing.
+//! Notifies the administrator by mail, and by a webhook if the site has one. A message that cannot
+//! be sent is queued, and the agent retries it. Nothing waits for that, and a failure stops
+//! nothing.
 
 pub mod event;
 pub mod mail;
@@ -27,7 +28,7 @@ pub use queue::{Courier, LOOK};
 
 use event::Here;
 
-/// The same news about the same machine is mailed once in this many seconds.
+/// A message that repeats is mailed once in this many seconds.
 const HOUR: u64 = 3600;
 
 /// Limits the distinct messages, because whoever has a site key can invent any number of machines.
@@ -39,8 +40,8 @@ const MOST: usize = 200;
 pub struct Mailed(BTreeMap<String, u64>);
 
 impl Mailed {
-    /// Records `key` as mailed at `now` and returns true, unless it was mailed within the hour or the
-    /// hourly limit is reached. `now` is in seconds, always by the same clock.
+    /// Records `key` as mailed at `now` and returns true, unless it was mailed within the hour or
+    /// the hourly limit is reached. `now` is in seconds, always by the same clock.
     pub fn is_new(&mut self, key: &str, now: u64) -> bool {
         self.0.retain(|_, at| now.abs_diff(*at) < HOUR);
         let is_new = !self.0.contains_key(key) && self.0.len() < MOST;
@@ -114,8 +115,8 @@ impl Way {
     }
 }
 
-/// Sends the event now, on every channel. Returns the channels that failed and for which the event was
-/// queued.
+/// Sends the event now, on every channel. Returns the channels that failed and for which the event
+/// was queued.
 pub fn tell(system: &System, site: &Site, event: Event) -> Vec<Way> {
     let event = stamped(event);
     let from = host(&system.root);
@@ -159,7 +160,8 @@ pub fn mail_to(system: &System, site: &Site, address: String, event: Event) -> O
     }
 }
 
-/// Like [`tell`], for a failure of this node, unless one with the same [`gist`] was sent within the hour.
+/// Like [`tell`], for a failure of this node, unless one with the same [`gist`] was sent within the
+/// hour.
 pub fn tell_once(system: &System, site: &Site, event: Event) -> Vec<Way> {
     let key = format!("{:?} {}", event.event, gist(&event.reason));
     let created = files::make_folder(&system.root.path(queue::FOLDER), 0o700);

@@ -1,5 +1,5 @@
-//! Messages that could not be sent: one file for each message and channel. The agent retries them with
-//! exponential backoff, even after a reboot.
+//! Messages that could not be sent: one file for each message and channel. The agent retries them
+//! with exponential backoff, even after a reboot.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant, SystemTime};
@@ -21,8 +21,8 @@ const MOST: usize = 100;
 
 const AGE: u64 = 3 * 24 * 3600;
 
-/// The start of 2025, in Unix time. A server with a dead battery boots with an earlier clock, so the
-/// age of a message from before then is unknown.
+/// The start of 2025, in Unix time. A server with a dead battery boots with an earlier clock, so
+/// the age of a message from before then is unknown.
 const SANE: u64 = 1_735_689_600;
 
 /// How often the agent checks for messages that other processes have queued.
@@ -40,8 +40,8 @@ struct Item {
     event: Event,
 }
 
-/// Queues a message for a retry; its age counts from `since`. If the queue is full, the oldest messages
-/// are dropped and logged.
+/// Queues a message for a retry; its age counts from `since`. If the queue is full, the oldest
+/// messages are dropped and logged.
 pub(super) fn keep(
     system: &System,
     channel: Way,

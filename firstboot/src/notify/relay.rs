@@ -1,8 +1,8 @@
-//! The step *send mail through the site's relay*: the relay in postfix's `main.cf`, and its password in a
-//! table of its own.
+//! The step *send mail through the site's relay*: the relay in postfix's `main.cf`, and its
+//! password in a table of its own.
 //!
-//! Only the settings that follow from `notify.relay*` are compared and changed. Without `notify.relay` there
-//! is no such step.
+//! Only the settings that follow from `notify.relay*` are compared and changed. Without
+//! `notify.relay` there is no such step.
 
 use anyhow::{Context, Result};
 
@@ -17,8 +17,8 @@ use crate::state::step::{Finding, Step};
 const MAIN: &str = "/etc/postfix/main.cf";
 const PROGRAM: &str = "/usr/sbin/postfix";
 
-/// The table with the password. postfix reads it as plain text (`texthash`, since 2.8), as root before its
-/// client drops privileges, so there is no compiled second copy of it.
+/// The table with the password. postfix reads it as plain text (`texthash`, since 2.8), as root
+/// before its client drops privileges, so there is no compiled second copy of it.
 const TABLE: &str = "/etc/postfix/cias-relay";
 
 /// The table's name in `main.cf`.
@@ -81,7 +81,8 @@ impl Relay {
             settings.extend([
                 ("smtp_sasl_auth_enable", "yes".to_owned()),
                 ("smtp_sasl_password_maps", MAP.to_owned()),
-                // The default also forbids plaintext passwords, which most relays want; TLS protects them.
+                // The default also forbids plaintext passwords, which most relays want; TLS
+                // protects them.
                 ("smtp_sasl_security_options", "noanonymous".to_owned()),
             ]);
             table = Some(format!("{relay} {user}:{password}\n"));
@@ -92,7 +93,8 @@ impl Relay {
     /// `main.cf` as it should be.
     fn wanted(&self, text: &str) -> String {
         let mut settings = self.settings.clone();
-        // The site file names no user any more: switch authentication off, unless the table is not ours.
+        // The site file names no user any more: switch authentication off, unless the table is not
+        // ours.
         if self.table.is_none()
             && maincf::value(text, "smtp_sasl_password_maps").as_deref() == Some(MAP)
         {

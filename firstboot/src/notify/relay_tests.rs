@@ -76,7 +76,7 @@ fn the_relay_is_set_and_all_else_stays_and_a_second_run_does_nothing() {
         + "smtp_tls_security_level = may\n";
     assert_eq!(main_cf(&tree), wanted);
     assert!(settle(&tree, &fake, &site(false)).is_empty());
-    // A person's change of another setting stays; a change of ours is reverted.
+    // An administrator's change of another setting stays; a change of ours is reverted.
     std::fs::write(tree.root().path(MAIN), main_cf(&tree).replace("= 7", "= 8")).unwrap();
     assert!(settle(&tree, &fake, &site(false)).is_empty());
     std::fs::write(tree.root().path(MAIN), main_cf(&tree).replace(":25", ":26")).unwrap();
@@ -163,7 +163,8 @@ fn a_power_cut_anywhere_loses_no_setting_and_no_reload() {
         let tree = node();
         let cut = Fake::default().cut_at(point);
         let system = cut.on(tree.root());
-        // The cut ends only this program: postfix goes on with the configuration that it read before.
+        // The cut ends only this program: postfix goes on with the configuration that it read
+        // before.
         let _ = Relay::new(&site(true)).unwrap().apply(&system);
         let fake = Fake::default();
         settle(&tree, &fake, &site(true));

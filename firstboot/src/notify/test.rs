@@ -65,8 +65,8 @@ fn send(system: &System, site: &Site) -> Tested {
 }
 
 impl Tested {
-    /// Fails unless every channel accepted the message. The class is `TryLater` only if a retry may help
-    /// on every channel that failed.
+    /// Fails unless every channel accepted the message. The class is `TryLater` only if a retry may
+    /// help on every channel that failed.
     pub fn judge(&self) -> Result<()> {
         let failed: Vec<&Tried> = self.ways.iter().filter(|result| !result.taken).collect();
         if failed.is_empty() {

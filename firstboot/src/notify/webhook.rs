@@ -1,7 +1,7 @@
 //! A POST to `notify.webhook`, by wheezy's wget: the node's program links no TLS (ci/deny.toml).
 //!
-//! The URL is a secret: wget reads it from standard input, and its messages, which contain the URL, go to a
-//! file that is read here and removed.
+//! The URL is a secret: wget reads it from standard input, and its messages, which contain the URL,
+//! go to a file that is read here and removed.
 
 use std::time::Duration;
 
@@ -30,7 +30,8 @@ pub fn post(system: &System, url: &str, event: &Event) -> Sent {
     result.unwrap_or_else(|error| Sent::Later(format!("{error:#}")))
 }
 
-/// The files for the request body and for wget's log, in a directory that does not survive a reboot.
+/// The files for the request body and for wget's log, in a directory that does not survive a
+/// reboot.
 fn names() -> (String, String) {
     let name = |what: &str| format!("{}/webhook-{}.{what}", runtime::FOLDER, std::process::id());
     (name("json"), name("said"))

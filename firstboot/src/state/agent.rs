@@ -1,5 +1,6 @@
 //! What the agent must remember across restarts: whether this server was elected founder, and the
-//! identity (name and address) that a Master offered. The agent saves a decision before acting on it.
+//! identity (name and address) that a Master offered. The agent saves a decision before acting on
+//! it.
 
 use std::io::ErrorKind;
 use std::net::Ipv4Addr;
@@ -130,8 +131,8 @@ impl AgentState {
 
     /// The decision that the identity stage acts on in this `boot`.
     ///
-    /// An election after which nothing was begun is valid only in its own boot: another server may have
-    /// been elected since, and `cias run` starts at boot before any other server is heard.
+    /// An election after which nothing was begun is valid only in its own boot: another server may
+    /// have been elected since, and `cias run` starts at boot before any other server is heard.
     pub fn decision(&self, boot: Option<&str>) -> Option<Decision> {
         let is_still_valid = self.progress > Progress::Nothing || self.boot.as_deref() == boot;
         match &self.offer {
@@ -203,7 +204,8 @@ fn list_hardware_ids(macs: &[String], serial: Option<&String>) -> String {
     ids.join(", ")
 }
 
-/// Accepts another server's file, after a person confirmed that its system disk moved here for good.
+/// Accepts another server's file, after an administrator confirmed that its system disk moved here
+/// for good.
 pub fn adopt(root: &Sysroot, who: &HardwareId) -> Result<()> {
     let Ok(bytes) = std::fs::read(root.path(FILE)) else {
         return Ok(());

@@ -1,5 +1,5 @@
-//! Runs the steps of a stage. Each step is checked, applied, checked again and recorded in the journal, so
-//! that the next boot resumes there after a power loss.
+//! Runs the steps of a stage. Each step is checked, applied, checked again and recorded in the
+//! journal, so that the next boot resumes there after a power loss.
 
 use std::fmt;
 
@@ -18,8 +18,8 @@ pub fn boot(root: &Sysroot) -> Option<String> {
     root.text(BOOT).ok().map(|id| id.trim().to_owned())
 }
 
-/// A step and its position in its stage. [`run`] attaches this to a step's error as context, so that
-/// callers can find the failed step with [`anyhow::Error::downcast_ref`].
+/// A step and its position in its stage. [`run`] attaches this to a step's error as context, so
+/// that callers can find the failed step with [`anyhow::Error::downcast_ref`].
 #[derive(Clone, Debug)]
 pub struct StepPosition {
     index: usize,
@@ -34,7 +34,8 @@ impl fmt::Display for StepPosition {
     }
 }
 
-/// Runs `steps` as the stage `stage`. A step that is already done is skipped, so this is idempotent.
+/// Runs `steps` as the stage `stage`. A step that is already done is skipped, so this is
+/// idempotent.
 ///
 /// A failed step ends the stage with its error; warnings do not.
 pub fn run(
@@ -68,7 +69,8 @@ pub fn run(
         if let Err(error) = run_step(stage, step.as_ref(), &position, system, journal) {
             let error = error.context(position);
             if Class::of(&error) == Class::Interrupted {
-                // Somebody ended this run. Clear the boot id, or the next run would report a power loss.
+                // Somebody ended this run. Clear the boot id, or the next run would report a power
+                // loss.
                 journal.update(|state| state.boot = None)?;
                 return Err(error);
             }
@@ -115,7 +117,8 @@ fn recorded(stage: &journal::Stage, name: &str) -> journal::Step {
         })
 }
 
-/// Where this run resumes an unfinished stage; `None` if it resumes nothing. `boot` is the current boot.
+/// Where this run resumes an unfinished stage; `None` if it resumes nothing. `boot` is the current
+/// boot.
 fn resumed(
     stage: &str,
     steps: &[Box<dyn Step + '_>],

@@ -40,7 +40,8 @@ pub struct State {
     /// The kernel's id of the boot in which a stage last began.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub boot: Option<String>,
-    /// Identifies the server by serial number and MAC addresses. A journal without them fits any server.
+    /// Identifies the server by serial number and MAC addresses. A journal without them fits any
+    /// server.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub machine: Vec<String>,
     /// Identifies the system disk.
@@ -181,8 +182,8 @@ impl Default for State {
 }
 
 impl State {
-    /// Does this node have its name and address? A server that waits for a Master has none, whatever its
-    /// steps did.
+    /// Does this node have its name and address? A server that waits for a Master has none,
+    /// whatever its steps did.
     pub fn is_settled(&self) -> bool {
         self.place.is_some()
             && self
@@ -190,8 +191,8 @@ impl State {
                 .is_some_and(|stage| stage.progress.is_done())
     }
 
-    /// Has this server begun to take the founder's identity? The journal records that before anything
-    /// on the server is changed.
+    /// Has this server begun to take the founder's identity? The journal records that before
+    /// anything on the server is changed.
     pub fn is_founders(&self) -> bool {
         self.place.is_some() && self.role == Some(Role::Founder)
     }
@@ -205,8 +206,8 @@ impl State {
             .collect()
     }
 
-    /// The server's id in election frames and in the ledger. A node with an identity keeps its id even
-    /// if its NICs change. `macs` are the MAC addresses that it has now.
+    /// The server's id in election frames and in the ledger. A node with an identity keeps its id
+    /// even if its NICs change. `macs` are the MAC addresses that it has now.
     pub fn id(&self, macs: &[String]) -> Option<MachineId> {
         let settled = if self.place.is_some() {
             MachineId::of(&self.macs())
@@ -216,7 +217,8 @@ impl State {
         self.id.or(settled).or_else(|| MachineId::of(macs))
     }
 
-    /// Replaces the hardware ids of server and system disk. A node with an identity keeps its machine id.
+    /// Replaces the hardware ids of server and system disk. A node with an identity keeps its
+    /// machine id.
     pub fn recognise(&mut self, machine: Vec<String>, disk: Vec<String>) {
         let id = self.id(&[]);
         self.machine = machine;
@@ -246,7 +248,8 @@ impl State {
     }
 }
 
-/// Explains a read-only file system, the one error here that a person can do something about.
+/// Explains a read-only file system, the one error here that an administrator can do something
+/// about.
 fn read_only(root: &Sysroot, error: anyhow::Error) -> anyhow::Error {
     let is_read_only = error
         .downcast_ref::<std::io::Error>()
@@ -299,10 +302,11 @@ pub struct Journal {
 }
 
 impl Journal {
-    /// Locks the journal and reads it. If another process has it, the error's class is [`Class::TryLater`].
+    /// Locks the journal and reads it. If another process has it, the error's class is
+    /// [`Class::TryLater`].
     ///
-    /// A journal that is not JSON (a damaged file system) is renamed and a new one begun. That is safe,
-    /// because every step checks the machine itself before it acts.
+    /// A journal that is not JSON (a damaged file system) is renamed and a new one begun. That is
+    /// safe, because every step checks the machine itself before it acts.
     pub fn open(root: &Sysroot) -> Result<Self> {
         files::make_folder(&root.path(FOLDER), 0o755).map_err(|error| read_only(root, error))?;
         let lock = files::lock(&root.path(LOCK), || {
@@ -314,6 +318,7 @@ impl Journal {
         let state = match read(root) {
             Ok(state) => state.unwrap_or_default(),
             Err(error) if error.downcast_ref::<serde_json::Error>().is_some() => {
+                log::debug!("warning: {error:#}; the file is set aside");
                 let damaged_path = format!("{FILE}.damaged");
                 files::rename(&root.path(FILE), &root.path(&damaged_path))
                     .with_context(|| format!("putting aside the damaged {FILE}"))?;

@@ -1,5 +1,5 @@
-//! Marker files with which a long operation keeps a node from repairing what the operation has taken
-//! apart. They survive a reboot.
+//! Marker files with which a long operation keeps a node from repairing what the operation has
+//! taken apart. They survive a reboot.
 
 use anyhow::Result;
 

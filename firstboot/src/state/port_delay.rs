@@ -30,8 +30,8 @@ pub fn told(root: &Sysroot, published: Option<u64>, time_scale: u32) -> Option<u
     Some(published.unwrap_or_else(|| (now() + LONGEST / time_scale).as_secs() + 1))
 }
 
-/// Until when the switch port may block, as time since the boot. Only a running agent knows when the
-/// link came up; without a readable status of one, assume that it was just now.
+/// Until when the switch port may block, as time since the boot. Only a running agent knows when
+/// the link came up; without a readable status of one, assume that it was just now.
 pub fn until(root: &Sysroot) -> Duration {
     let agent = runtime::read(root)
         .ok()

@@ -1,5 +1,5 @@
-//! The one answer to "does this node do the Master's work?". Until the nodes begin to vote, the founder
-//! does. From then on, the election daemon decides.
+//! The one answer to "does this node do the Master's work?". Until the nodes begin to vote, the
+//! founder does. From then on, the election daemon decides.
 
 use std::time::Duration;
 
@@ -23,7 +23,8 @@ pub const FRESH: Duration = Duration::from_secs(3);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Office {
     None,
-    /// The node has created the cluster, and the nodes do not vote. `cias run` starts its metadata server.
+    /// The node has created the cluster, and the nodes do not vote. `cias run` starts its metadata
+    /// server.
     Founder,
     /// A majority votes for the node. The failover manager starts its metadata server.
     Elected,

@@ -85,7 +85,7 @@ pub struct Leader {
 /// How many frames were dropped, and why.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Dropped {
-    /// Not a frame of this protocol, or cut off.
+    /// Not a frame of this protocol, or truncated.
     pub malformed: u64,
     /// Another site's.
     pub foreign: u64,
@@ -249,7 +249,8 @@ impl fmt::Display for Agent {
     }
 }
 
-/// This file exists once a Master has confirmed, in this boot, that this node's identity is still valid.
+/// This file exists once a Master has confirmed, in this boot, that this node's identity is still
+/// valid.
 pub const CONFIRMED: &str = "/run/cias/place-confirmed";
 
 #[cfg(test)]

@@ -7,7 +7,8 @@ use crate::host::system::System;
 /// The result of checking a step.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Finding {
-    /// What [`Step::apply`] would do, one sentence each; empty if the step is done. `cias plan` prints these.
+    /// What [`Step::apply`] would do, one sentence each; empty if the step is done. `cias plan`
+    /// prints these.
     pub todo: Vec<String>,
     /// Problems that must not stop the stage, one sentence each, such as a dead or refused disk.
     pub warnings: Vec<String>,
@@ -28,20 +29,21 @@ impl Finding {
     }
 }
 
-/// One step of a stage. A step carries its part of the plan, and makes no decisions while applying it.
+/// One step of a stage. A step carries its part of the plan, and makes no decisions while applying
+/// it.
 ///
-/// The power may fail at any moment: wherever [`Step::apply`] was interrupted, `check` must find what is left
-/// to do. After a complete `apply` it must find nothing.
+/// The power may fail at any moment: wherever [`Step::apply`] was interrupted, `check` must find
+/// what is left to do. After a complete `apply` it must find nothing.
 pub trait Step {
-    /// A few words for the journal, the log and the console, such as `format the data disks`; the same at
-    /// each boot.
+    /// A few words for the journal, the log and the console, such as `format the data disks`; the
+    /// same at each boot.
     fn name(&self) -> &str;
 
     /// Checks whether the step is done. Changes nothing.
     fn check(&self, system: &System) -> Result<Finding>;
 
-    /// Does the work; called only if `check` found something to do. Returns warnings. An error stops the
-    /// stage, which the next boot resumes at this step.
+    /// Does the work; called only if `check` found something to do. Returns warnings. An error
+    /// stops the stage, which the next boot resumes at this step.
     fn apply(&self, system: &System) -> Result<Vec<String>>;
 }
 
@@ -49,7 +51,8 @@ pub trait Step {
 pub(crate) mod tests {
     use super::*;
 
-    /// Runs a step as the engine does, and asserts that nothing is left. Returns what there was to do.
+    /// Runs a step as the engine does, and asserts that nothing is left. Returns what there was to
+    /// do.
     pub(crate) fn run(step: &dyn Step, system: &System) -> Result<Vec<String>> {
         let todo = step.check(system)?.todo;
         if !todo.is_empty() {

@@ -1,7 +1,8 @@
 //! Shows the node's state on the console: above the login prompt, and as lines during the boot.
 //!
-//! Proxmox VE's `pvebanner` writes its own text to the same file after all other boot scripts (docs/facts.md
-//! 8). So init restores ours between the last script and the first prompt, and the agent at other times.
+//! Proxmox VE's `pvebanner` writes its own text to the same file after all other boot scripts
+//! (docs/facts.md 8). So init restores ours between the last script and the first prompt, and the
+//! agent at other times.
 
 use std::io::IsTerminal;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -61,7 +62,8 @@ pub fn show(system: &System, status: &Status) -> Result<()> {
     }
 
     log::info!("{}", status.headline());
-    // A terminal has just shown the log. During a boot, stderr may be on one console only, or on none.
+    // A terminal has just shown the log. During a boot, stderr may be on one console only, or on
+    // none.
     if !std::io::stderr().is_terminal() {
         let kernel_cmdline = system.root.text("/proc/cmdline").unwrap_or_default();
         let mut text = format!("\ncias: {}", line(&status.headline()));
@@ -73,14 +75,15 @@ pub fn show(system: &System, status: &Status) -> Result<()> {
     Ok(())
 }
 
-/// True while a refresh waits for the lock. It reads the status afterwards, so no second one is needed.
+/// True while a refresh waits for the lock. It reads the status afterwards, so no second one is
+/// needed.
 static WAITS: AtomicBool = AtomicBool::new(false);
 
 /// Updates the banner from the journal and the agent's status. Call this whenever the agent has
 /// published a change.
 ///
-/// The work runs in its own thread, because the disk may be slow and an unresponsive agent is replaced.
-/// A banner that cannot be written stops nothing.
+/// The work runs in its own thread, because the disk may be slow and an unresponsive agent is
+/// replaced. A banner that cannot be written stops nothing.
 pub fn refresh(root: &Sysroot) -> Option<JoinHandle<Result<()>>> {
     let root = root.clone();
     if WAITS.swap(true, Ordering::SeqCst) {
@@ -99,7 +102,8 @@ pub fn is_lost(root: &Sysroot) -> bool {
     !root.text(FILE).is_ok_and(|text| text.starts_with(MARK))
 }
 
-/// Restores the banner for init, which starts no login until this returns. Does nothing without a site.
+/// Restores the banner for init, which starts no login until this returns. Does nothing without a
+/// site.
 pub fn restore(root: &Sysroot) -> Result<()> {
     if !root.has(installed::FILE) {
         return Ok(());
@@ -186,7 +190,8 @@ fn lines(status: &Status) -> Vec<String> {
     lines
 }
 
-/// The lines about the agent. They leave out the frame counters, whose changes would rewrite the file.
+/// The lines about the agent. They leave out the frame counters, whose changes would rewrite the
+/// file.
 fn agent_lines(agent: &Agent) -> Vec<String> {
     let status = &agent.published;
     if !agent.running {

@@ -64,7 +64,8 @@ pub struct Status {
     pub nodes: Vec<Row>,
     /// Why the nodes cannot be listed.
     pub nodes_hidden: Option<String>,
-    /// The web interfaces of the nodes that are online; if none is, those that follow from the site file.
+    /// The web interfaces of the nodes that are online; if none is, those that follow from the site
+    /// file.
     pub pages: Vec<String>,
     /// The addresses that an administrator can reach from the WAN.
     pub wan: Vec<WanUrl>,
@@ -185,7 +186,8 @@ impl Status {
         })
     }
 
-    /// The status that follows from a journal. `is_running` tells whether a process holds the journal's lock.
+    /// The status that follows from a journal. `is_running` tells whether a process holds the
+    /// journal's lock.
     pub fn of(journal: &State, is_running: bool) -> Self {
         let unfinished = [journal::IDENTITY, journal::PROVISION]
             .into_iter()
@@ -407,8 +409,8 @@ fn way_out(overall: Overall) -> Option<String> {
     Some(sentence.to_owned())
 }
 
-/// Does a process hold the journal's lock? This reads `/proc/locks`, because trying to lock could make a run
-/// that begins just now find the lock taken.
+/// Does a process hold the journal's lock? This reads `/proc/locks`, because trying to lock could
+/// make a run that begins just now find the lock taken.
 pub(crate) fn at_work(root: &Sysroot) -> bool {
     let Ok(lock) = std::fs::metadata(root.path(journal::LOCK)) else {
         return false;

@@ -323,7 +323,8 @@ mod tests {
         MachineId([number; 16])
     }
 
-    /// The status on the Master `n0` of three members, of which so many are `voters`, after a `change` of `n2`.
+    /// The status on the Master `n0` of three members, of which so many are `voters`, after a
+    /// `change` of `n2`.
     fn status(voters: u8, change: fn(&mut Peer)) -> String {
         let at = Duration::from_secs(100);
         let card = |number: u8| Card {

@@ -9,8 +9,9 @@ use crate::site::{Site, installed, web_page};
 
 /// The URLs of the nodes that are online, followed by those in `cias-network.conf`.
 ///
-/// If no node is known to be online, an administrator needs a URL all the more, so the addresses in the
-/// site file and this node's own are used. `vip` is given for users who may not read the site file.
+/// If no node is known to be online, an administrator needs a URL all the more, so the addresses in
+/// the site file and this node's own are used. `vip` is given for users who may not read the site
+/// file.
 pub fn read(
     root: &Sysroot,
     nodes: &[Row],

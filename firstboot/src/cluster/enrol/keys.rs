@@ -1,7 +1,7 @@
 //! The nodes' public keys, and the file in which the cluster keeps them. No I/O.
 //!
-//! A key in that file opens root's shell on every node, so a line from the network is never copied: it
-//! is parsed, and a new line is written.
+//! A key in that file opens root's shell on every node, so a line from the network is never copied:
+//! it is parsed, and a new line is written.
 
 use crate::host::files;
 use crate::host::ssh_keys::Key;
@@ -31,8 +31,8 @@ pub struct PublicKey {
 }
 
 impl PublicKey {
-    /// Parses and validates one line: a type, a key, and maybe a comment, which is dropped. The error
-    /// describes what was found instead.
+    /// Parses and validates one line: a type, a key, and maybe a comment, which is dropped. The
+    /// error describes what was found instead.
     pub fn read(line: &str) -> Result<Self, String> {
         let line = line.trim_end_matches('\n');
         if line.len() > LONGEST {

@@ -1,4 +1,5 @@
-//! `cias enrol open`, `close`, `approve`, `deny` and `list`: the administrator's control over who may join.
+//! `cias enrol open`, `close`, `approve`, `deny` and `list`: the administrator's control over who
+//! may join.
 
 use std::fmt;
 use std::net::Ipv4Addr;
@@ -102,7 +103,8 @@ pub struct Machine {
     pub serial: Option<String>,
     /// `offered` or `member`.
     pub place: &'static str,
-    /// `pending`, `approved` or `denied`; `None` if the server has neither asked nor been decided about.
+    /// `pending`, `approved` or `denied`; `None` if the server has neither asked nor been decided
+    /// about.
     pub standing: Option<Standing>,
     /// Since when the server has that approval, in Unix time.
     pub since: Option<u64>,
@@ -188,7 +190,8 @@ fn machines(ledger: &Ledger, admissions: &Admissions) -> Vec<Machine> {
 /// The one server that `selector` names.
 fn find<'a>(machines: &'a [Machine], selector: &str) -> Result<&'a Machine> {
     let lowercase = selector.to_ascii_lowercase();
-    // A machine id follows from the lowest MAC address, so that matches even before the server has asked.
+    // A machine id follows from the lowest MAC address, so that matches even before the server has
+    // asked.
     let by_mac = MachineId::of(std::slice::from_ref(&lowercase));
     let is_selected = |machine: &&Machine| {
         machine.name == lowercase

@@ -1,5 +1,5 @@
-//! Enrolment: how a server with an identity is admitted to the cluster, over ssh and one server at a
-//! time (docs/cluster.md).
+//! Enrolment: how a server with an identity is admitted to the cluster, over ssh and one server at
+//! a time (docs/cluster.md).
 
 pub mod keys;
 pub mod manage;
@@ -22,8 +22,8 @@ pub fn tag(key: &str) -> Result<String> {
     Ok(hex::encode(region::keyed_hash(key, "cias enrol", b"")?))
 }
 
-/// Removes the join key from this node once it is in the cluster, so that nobody can join with a stolen
-/// disk. Everything else in the site file stays as it is, comments included.
+/// Removes the join key from this node once it is in the cluster, so that nobody can join with a
+/// stolen disk. Everything else in the site file stays as it is, comments included.
 pub fn forget_join_key(system: &System) -> Result<()> {
     files::remove(&system.root.path("/run/cias/join/key"))?;
     let path = system.root.path(installed::FILE);

@@ -114,7 +114,8 @@ pub fn judge(
                 ),
             )
         }
-        // "approve". A mode that is unknown here would be treated the same, since asking a person is safe.
+        // "approve". A mode that is unknown here would be treated the same, since asking an
+        // administrator is safe.
         _ if approval == Some(Standing::Approved) => Verdict::Passes,
         _ => Verdict::Pends(format!(
             "enrol.mode is \"approve\", and nobody has approved {name} yet: `cias enrol approve {name}` on the Master lets it in"

@@ -1,5 +1,5 @@
-//! Removed nodes that may join again by themselves. A member no longer has the join key, so its root's
-//! key takes that role until a server has joined with it, or until `cias rotate`.
+//! Removed nodes that may join again by themselves. A member no longer has the join key, so its
+//! root's key takes that role until a server has joined with it, or until `cias rotate`.
 
 use anyhow::Result;
 use cias_platform::pmxcfs::cias::RETURNING_DIR;
@@ -9,7 +9,8 @@ use crate::election::MachineId;
 use crate::host::files;
 use crate::host::system::Sysroot;
 
-/// The end of the Master's refusal of a retired identity, if the server may come back.
+/// The end of the Master's refusal of a retired identity, if the server may come back. The
+/// agents of all releases recognise the refusal by this text, so it is part of the wire format.
 pub const INVITATION: &str = "this server restarts, sets its files aside and joins as a new node";
 
 fn file(machine: MachineId) -> String {

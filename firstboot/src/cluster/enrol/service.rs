@@ -1,8 +1,8 @@
-//! The enrolment's own sshd on the Master: another port, another host key, and the site's join key for one
-//! forced command.
+//! The enrolment's own sshd on the Master: another port, another host key, and the site's join key
+//! for one forced command.
 //!
-//! Whoever holds the join key can do what `cias enrol serve` does for it, and nothing else: no shell, no
-//! terminal, no forwarding. The system's sshd knows nothing of that key.
+//! Whoever holds the join key can do what `cias enrol serve` does for it, and nothing else: no
+//! shell, no terminal, no forwarding. The system's sshd knows nothing of that key.
 
 #[cfg(test)]
 mod keywords;
@@ -30,8 +30,8 @@ pub const COMMAND: &str = "/usr/sbin/cias-firstboot enrol serve";
 /// Written by sshd once it listens.
 const PID_FILE: &str = "/run/cias/enrol-sshd.pid";
 
-/// The directory to which sshd confines its unprivileged process. The init script of Debian's regular
-/// sshd creates it, but may not have run.
+/// The directory to which sshd confines its unprivileged process. The init script of Debian's
+/// regular sshd creates it, but may not have run.
 const PRIVILEGE_SEPARATION: &str = "/run/sshd";
 
 /// How long sshd may take until it listens.
@@ -43,13 +43,14 @@ struct Item {
     mode: u32,
 }
 
-/// Makes sure that the service runs with the site's keys at `listen`, an address that this node has now.
-/// A service that already runs with the same files is left alone.
+/// Makes sure that the service runs with the site's keys at `listen`, an address that this node has
+/// now. A service that already runs with the same files is left alone.
 pub fn keep(system: &System, site: &Site, listen: Ipv4Addr) -> Result<()> {
     keep_for(system, site, listen, COMMAND)
 }
 
-/// As [`keep`], with another forced command, for tests that run the program from where it was built.
+/// As [`keep`], with another forced command, for tests that run the program from where it was
+/// built.
 pub fn keep_for(system: &System, site: &Site, listen: Ipv4Addr, command: &str) -> Result<()> {
     let root = &system.root;
     let items = items(root, site, listen, command)?;
@@ -60,8 +61,8 @@ pub fn keep_for(system: &System, site: &Site, listen: Ipv4Addr, command: &str) -
         return Ok(());
     }
 
-    // Stopped before the files change. Otherwise an interruption in between would leave it running with
-    // the old files for ever.
+    // Stopped before the files change. Otherwise an interruption in between would leave it running
+    // with the old files for ever.
     end(system)?;
     files::make_folder(&root.path(FOLDER), 0o700)?;
     for item in &items {

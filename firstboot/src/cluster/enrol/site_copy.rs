@@ -1,8 +1,9 @@
-//! The site file that `cias setup` was given. That file is the administrator's, but on this node it must
-//! not keep the join key once the node has joined.
+//! The site file that `cias setup` was given. That file is the administrator's, but on this node it
+//! must not keep the join key once the node has joined.
 //!
-//! The file may be the only copy, with recent changes, so nothing but the key is removed from it. A file
-//! on another file system, such as a USB drive, does not belong to this node and stays as it is.
+//! The file may be the only copy, with recent changes, so nothing but the key is removed from it. A
+//! file on another file system, such as a USB drive, does not belong to this node and stays as it
+//! is.
 
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -22,16 +23,18 @@ const NOTE: &str = "/var/lib/cias/given-site.json";
 /// The given site files that hold the join key.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Given {
-    /// Those on the node's own file system.
+    /// The files on the node's own file system.
     pub here: Vec<PathBuf>,
-    /// Those on another file system.
+    /// The files on another file system.
     pub elsewhere: Vec<PathBuf>,
 }
 
 impl Given {
-    /// The site file at `path` and the secrets file that it may name, if they hold the join key. The
-    /// installed site file is left out.
+    /// The site file at `path` and the secrets file that it may name, if they hold the join key.
+    /// The installed site file is left out.
     pub fn look(root: &Sysroot, path: &Path) -> Self {
+        // A file that cannot be read here is left out: `cias setup` has already loaded the ones it
+        // needs.
         let installed = root.path(installed::FILE).canonicalize().ok();
         let root_device = std::fs::metadata(root.path("/"))
             .map(|root| root.dev())
@@ -51,8 +54,8 @@ impl Given {
         Self { here, elsewhere }
     }
 
-    /// Records the local files, so that the key is removed from them once this node has joined. If there
-    /// are none, an earlier record is deleted.
+    /// Records the local files, so that the key is removed from them once this node has joined. If
+    /// there are none, an earlier record is deleted.
     pub fn note(&self, root: &Sysroot) -> Result<()> {
         if self.here.is_empty() {
             return files::remove(&root.path(NOTE));
@@ -101,8 +104,8 @@ pub fn holds_key(path: &Path) -> bool {
     read(path).is_ok_and(|mut site| key(&mut site).is_some())
 }
 
-/// Removes the join key from a site file. Everything else stays as it is, comments included. A file in
-/// UTF-16 becomes UTF-8.
+/// Removes the join key from a site file. Everything else stays as it is, comments included. A file
+/// in UTF-16 becomes UTF-8.
 pub(super) fn forget_in(path: &Path) -> Result<()> {
     match without(read(path)?) {
         Some(text) => files::rewrite(path, text),

@@ -1,5 +1,5 @@
-//! The enrolment's files on the cluster file system: the window, and one file for each server, so that
-//! two nodes that write at once do not overwrite each other's changes.
+//! The enrolment's files on the cluster file system: the window, and one file for each server, so
+//! that two nodes that write at once do not overwrite each other's changes.
 
 use anyhow::{Context, Result};
 use cias_platform::pmxcfs::cias::{ENROL_KEYS_DIR, ENROL_SERVERS_DIR, ENROL_WINDOW};

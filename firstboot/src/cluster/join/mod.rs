@@ -1,4 +1,5 @@
-//! The step that joins the cluster: admission by the Master, `pvecm add`, and the rollback if that fails.
+//! The step that joins the cluster: admission by the Master, `pvecm add`, and the rollback if that
+//! fails.
 
 mod rollback;
 mod session;
@@ -126,7 +127,8 @@ impl Join {
         }
         trust::write_host_keys(system, welcome)?;
 
-        // Recorded before the join, so that no power cut can leave a member that was never compared.
+        // Recorded before the join, so that no power cut can leave a member that was never
+        // compared.
         let difference = mismatch::compare_with(system, &welcome.master, welcome.address)?;
         mismatch::record(&system.root, difference.as_ref())?;
         (self.prepare)(system)?;
@@ -138,15 +140,16 @@ impl Join {
         keys::keep(&system.root)?;
         database::set_aside_stale_key(&system.root)?;
 
-        // Without the Master, `pvecm add` would hang while it copies files, and a Master that is back has
-        // already rolled this join back.
+        // Without the Master, `pvecm add` would hang while it copies files, and a Master that is
+        // back has already rolled this join back.
         let add = pvecm::join(welcome.address)
             .limit(ADD)
             .until(session_ended, "the session with the Master ended");
         let failure = pvecm::attempt(system.runner, &add)?;
 
         let others = [welcome.master.as_str()];
-        // If `pvecm add` has configured nothing, there is nothing to wait for, and other nodes wait to join.
+        // If `pvecm add` has configured nothing, there is nothing to wait for, and other nodes wait
+        // to join.
         let limit = if rollback::is_needed(&system.root) {
             daemons::SEEN
         } else {
@@ -197,8 +200,8 @@ impl Join {
         )))
     }
 
-    /// Continues a join that was interrupted. First waits for quorum, since the other nodes may just be
-    /// starting, and then joins again.
+    /// Continues a join that was interrupted. First waits for quorum, since the other nodes may
+    /// just be starting, and then joins again.
     fn recover(&self, system: &System) -> Result<()> {
         start_cman(system)?;
         if daemons::await_members(system, self.cluster(), &[], daemons::QUORUM)? {
@@ -237,8 +240,8 @@ impl Step for Join {
     }
 }
 
-/// Turns a plain failure into one that is retried: what went wrong between two machines may work the
-/// next time, and nobody is there to start it again.
+/// Turns a plain failure into one that is retried: what went wrong between two machines may work
+/// the next time, and nobody is there to start it again.
 fn later(error: anyhow::Error) -> anyhow::Error {
     if Class::of(&error) == Class::Failed {
         Class::TryLater.error(format!("{error:#}"))

@@ -1,5 +1,5 @@
-//! Rolls back a join that failed: this node stands alone again, with an empty database of its own, and
-//! can join again (docs/facts.md 16).
+//! Rolls back a join that failed: this node stands alone again, with an empty database of its own,
+//! and can join again (docs/facts.md 16).
 
 use anyhow::Result;
 use cias_host::system::{Sysroot, System};
@@ -15,13 +15,15 @@ pub fn is_needed(root: &Sysroot) -> bool {
     members::has_cluster(root)
 }
 
-/// Takes this node out of the cluster that it is configured for. An interrupted rollback is repeated from
-/// the beginning: the configuration goes after the database, and until then the node counts as half-joined.
+/// Takes this node out of the cluster that it is configured for. An interrupted rollback is
+/// repeated from the beginning: the configuration goes after the database, and until then the node
+/// counts as half-joined.
 pub fn roll_back(system: &System) -> Result<()> {
     let root = &system.root;
     log::info!("the join is rolled back: this node stands alone again");
 
-    // The other nodes lower their quorum. The script complains if cman does not run, which does not matter.
+    // The other nodes lower their quorum. The script complains if cman does not run, which does not
+    // matter.
     stop_cman_and_withdraw_vote(system)?;
     stack::stop_pmxcfs(system)?;
     database::discard(root, OLD_DATABASE_PREFIX)?;

@@ -1,5 +1,5 @@
-//! The joining node's session with the Master: one ssh connection to the enrolment's own sshd, with the
-//! site's join key and that sshd's host key pinned. The session lasts as long as the join.
+//! The joining node's session with the Master: one ssh connection to the enrolment's own sshd, with
+//! the site's join key and that sshd's host key pinned. The session lasts as long as the join.
 
 use std::net::Ipv4Addr;
 use std::path::PathBuf;
@@ -36,7 +36,8 @@ struct KeyFile(PathBuf);
 
 impl Drop for KeyFile {
     fn drop(&mut self) {
-        // A failure does no harm: the file is in memory, for root alone, and the next session replaces it.
+        // A failure does no harm: the file is in memory, for root alone, and the next session
+        // replaces it.
         let _ = files::remove(&self.0);
     }
 }
@@ -48,7 +49,8 @@ impl Session {
         let known_hosts = path("known_hosts");
         files::make_folder(&system.root.path(FOLDER), 0o700)?;
 
-        // A node that was removed has no join key any more, and the Master accepts its root's key instead.
+        // A node that was removed has no join key any more, and the Master accepts its root's key
+        // instead.
         let lacks_join_key = site.secrets.join_key == FORGOTTEN;
         let secret = if lacks_join_key {
             system.root.text(trust::KEY)?
@@ -89,7 +91,8 @@ impl Session {
         })
     }
 
-    /// Sends the request, and waits until the Master admits this node. Reasons for waiting go to `on_wait`.
+    /// Sends the request, and waits until the Master admits this node. Reasons for waiting go to
+    /// `on_wait`.
     pub fn ask(
         mut self,
         request: Ask,
@@ -133,8 +136,8 @@ impl Session {
         protocol::tell(&mut self.conversation.input(), message)
     }
 
-    /// Tells the Master that this node has joined, and returns whether the Master confirms it. A session
-    /// that has ended does no harm: what counts is `.members`.
+    /// Tells the Master that this node has joined, and returns whether the Master confirms it. A
+    /// session that has ended does no harm: what counts is `.members`.
     pub fn confirmed(mut self) -> bool {
         if self.tell(&FromNode::Joined).is_err() {
             return false;

@@ -294,7 +294,7 @@ fn a_half_joined_node_goes_back_only_when_the_master_lets_it_in_anew() {
     let (commands, _) = master(node.commands(), Vec::new());
     node.run(step(&node).as_ref(), &commands).unwrap_err();
     assert_eq!((half(), commands.rested()), (Stand::Half, daemons::QUORUM));
-    // It is there again.
+    // The Master is back.
     let world = node.world.clone();
     let commands = kind(&node).does("service cman stop", move || world.has_others(true));
     node.run(step(&node).as_ref(), &commands).unwrap();

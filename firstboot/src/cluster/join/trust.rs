@@ -1,5 +1,5 @@
-//! The ssh keys of a join: the Master accepts the key of this node's root, and root then knows the Master's
-//! host keys. Nothing from the network is accepted unchecked.
+//! The ssh keys of a join: the Master accepts the key of this node's root, and root then knows the
+//! Master's host keys. Nothing from the network is accepted unchecked.
 
 use std::net::Ipv4Addr;
 use std::time::Duration;
@@ -22,7 +22,8 @@ const KNOWN: &str = "/root/.ssh/known_hosts";
 /// Where a new key is generated, so that a power cut leaves no partial key under the final name.
 const HALF: &str = "/root/.ssh/.id_rsa.cias-new";
 
-/// The public key of this node's root, generated if there is none. `pvecm` expects it under this name.
+/// The public key of this node's root, generated if there is none. `pvecm` expects it under this
+/// name.
 pub fn own_key(system: &System) -> Result<String> {
     let root = &system.root;
     let shown = |path: &str| root.path(path).display().to_string();

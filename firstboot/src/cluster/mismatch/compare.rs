@@ -1,4 +1,5 @@
-//! Decides whether a node's `MooseFS` and keepalived fit its cluster, and explains the result. No I/O.
+//! Decides whether a node's `MooseFS` and keepalived fit its cluster, and explains the result. No
+//! I/O.
 
 use serde::{Deserialize, Serialize};
 
@@ -13,9 +14,11 @@ const SHIPPED_SERIES: &str = "4";
 /// The storage and failover software of one node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Software {
-    /// The release series of the node's `MooseFS`, such as `1.6`, `3.0` or `4`; `None` without `MooseFS`.
+    /// The release series of the node's `MooseFS`, such as `1.6`, `3.0` or `4`; `None` without
+    /// `MooseFS`.
     pub moosefs: Option<String>,
-    /// Whether the node has keepalived. The version does not matter, because all speak the same VRRP.
+    /// Whether the node has keepalived. The version does not matter, because all speak the same
+    /// VRRP.
     pub keepalived: bool,
 }
 
@@ -102,7 +105,8 @@ pub struct Mismatch {
 }
 
 impl Mismatch {
-    /// The difference between `node` and the `cluster` whose Master is `master`; `None` if they match.
+    /// The difference between `node` and the `cluster` whose Master is `master`; `None` if they
+    /// match.
     pub fn between(node: Software, cluster: Software, master: &str) -> Option<Self> {
         if node == cluster {
             return None;
@@ -114,7 +118,8 @@ impl Mismatch {
         })
     }
 
-    /// Must the node stay away from `MooseFS`? If only keepalived differs, it stores chunks like any other.
+    /// Must the node stay away from `MooseFS`? If only keepalived differs, it stores chunks like
+    /// any other.
     pub fn excludes_storage(&self) -> bool {
         self.node.moosefs != self.cluster.moosefs
     }

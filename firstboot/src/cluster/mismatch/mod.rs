@@ -1,8 +1,10 @@
-//! Keeps a node away from storage and failover while its `MooseFS` or keepalived differs from the cluster's.
+//! Keeps a node away from storage and failover while its `MooseFS` or keepalived differs from the
+//! cluster's.
 //!
-//! A server compares its packages with the Master's before it joins, and records a difference on its own disk.
-//! So the record holds across reboots and without quorum. A node without a record is not restricted: the
-//! founder, a node that matched, and every node that joined with an earlier release.
+//! A server compares its packages with the Master's before it joins, and records a difference on
+//! its own disk. So the record holds across reboots and without quorum. A node without a record is
+//! not restricted: the founder, a node that matched, and every node that joined with an earlier
+//! release.
 
 mod compare;
 
@@ -92,8 +94,8 @@ pub fn published(root: &Sysroot, name: &str) -> Option<Mismatch> {
 
 /// Compares this node's packages with those of the Master `name` at `address`.
 ///
-/// The question is a plain shell command, because a Master of an earlier release publishes nothing about its
-/// packages.
+/// The question is a plain shell command, because a Master of an earlier release publishes nothing
+/// about its packages.
 pub fn compare_with(system: &System, name: &str, address: Ipv4Addr) -> Result<Option<Mismatch>> {
     let ssh = Command::new("ssh")
         .args(["-o", "BatchMode=yes", "-o", "ConnectTimeout=30"])
@@ -117,7 +119,8 @@ pub fn compare_with(system: &System, name: &str, address: Ipv4Addr) -> Result<Op
     Ok(Mismatch::between(node, cluster, name))
 }
 
-/// The shell command that prints dpkg's paragraphs about `MooseFS`, and then whether keepalived is there.
+/// The shell command that prints dpkg's paragraphs about `MooseFS`, and then whether keepalived is
+/// there.
 fn question() -> String {
     // The empty line ends whatever root's shell prints as a greeting.
     let mut command = "echo && sed -n".to_owned();

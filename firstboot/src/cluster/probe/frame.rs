@@ -1,7 +1,7 @@
 //! The multicast probe's frames: 64 bytes, signed with a key derived from the site's. No I/O.
 //!
-//! Bytes 0-3 `CIAP`; 4 version; 5 kind (1 request, 2 reply); 6-15 zero; 16-31 the request's nonce, which
-//! the reply repeats; 32-63 HMAC-SHA256 of everything before.
+//! Bytes 0-3 `CIAP`; 4 version; 5 kind (1 request, 2 reply); 6-15 zero; 16-31 the request's nonce,
+//! which the reply repeats; 32-63 HMAC-SHA256 of everything before.
 
 use anyhow::Result;
 
@@ -47,8 +47,8 @@ pub fn decode(bytes: &[u8], key: &str) -> Option<Frame> {
         return None;
     }
 
-    // A plain comparison is enough: a wrong guess costs a frame, and nothing but a multicast test depends on
-    // it.
+    // A plain comparison is enough: a wrong guess costs a frame, and nothing but a multicast test
+    // depends on it.
     let signature = region::keyed_hash(key, PURPOSE, &bytes[..BODY]).ok()?;
     let nonce = bytes[16..BODY].try_into().ok()?;
     match (bytes[BODY..] == signature, bytes[5]) {

@@ -1,8 +1,8 @@
-//! Tests whether multicast passes between this node and the Master. cman needs multicast, and where a
-//! switch drops it a join would wait for ever.
+//! Tests whether multicast passes between this node and the Master. cman needs multicast, and where
+//! a switch drops it a join would wait for ever.
 //!
-//! Node and Master use the very group that cman will use, on another port, because switches decide by
-//! the group. Both request and reply are multicast, which proves both directions.
+//! Node and Master use the very group that cman will use, on another port, because switches decide
+//! by the group. Both request and reply are multicast, which proves both directions.
 
 pub mod frame;
 
@@ -27,8 +27,8 @@ const LIMIT: Duration = Duration::from_secs(10);
 
 const PAUSE: Duration = Duration::from_millis(200);
 
-/// A single reply proves little: a switch may flood the first packets to all ports before it filters the
-/// group.
+/// A single reply proves little: a switch may flood the first packets to all ports before it
+/// filters the group.
 const WANTED: usize = 3;
 
 /// How often the responder checks whether it should stop.
@@ -108,8 +108,8 @@ impl Ends {
     }
 }
 
-/// Probes from the interface with the address `own` whether multicast passes for `cluster`. `key` is
-/// the site's.
+/// Probes from the interface with the address `own` whether multicast passes for `cluster`. `key`
+/// is the site's.
 pub fn probe(key: &str, cluster: &str, own: Ipv4Addr) -> Result<Outcome> {
     probe_within(key, cluster, own, LIMIT)
 }
@@ -152,7 +152,8 @@ pub struct Responder {
 }
 
 impl Responder {
-    /// Answers for the cluster `cluster` on the interface with the address `own`; `key` is the site's.
+    /// Answers for the cluster `cluster` on the interface with the address `own`; `key` is the
+    /// site's.
     pub fn start(key: &str, cluster: &str, own: Ipv4Addr) -> Result<Self> {
         let sockets = Ends::open(cluster, own, LOOK)?;
         let stop = Arc::new(AtomicBool::new(false));

@@ -131,8 +131,8 @@ fn line(question: &str) -> Result<Option<String>> {
     Ok(line.strip_suffix('\n').map(ToOwned::to_owned))
 }
 
-/// Returns `text` with the answers in it and everything else unchanged. Text that is not TOML is returned as
-/// it is, and its reader refuses it.
+/// Returns `text` with the answers in it and everything else unchanged. Text that is not TOML is
+/// returned as it is, and its reader refuses it.
 fn complete(text: &str, answers: &[(&str, &str, String)]) -> String {
     let Ok(mut document) = text.parse::<DocumentMut>() else {
         return text.to_owned();
@@ -147,7 +147,8 @@ fn complete(text: &str, answers: &[(&str, &str, String)]) -> String {
     document.to_string()
 }
 
-/// While this exists, Ctrl-C ends the program with its own exit code; a question would otherwise ignore it.
+/// While this exists, Ctrl-C ends the program with its own exit code; a question would otherwise
+/// ignore it.
 struct CtrlC(signal_hook::SigId);
 
 impl CtrlC {

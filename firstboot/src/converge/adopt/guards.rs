@@ -1,5 +1,5 @@
-//! The preconditions that a server must meet before `cias setup` changes it. Only [`Seen::look`] does
-//! I/O, and it only reads.
+//! The preconditions that a server must meet before `cias setup` changes it. Only [`Seen::look`]
+//! does I/O, and it only reads.
 
 use std::net::Ipv4Addr;
 
@@ -103,7 +103,7 @@ impl Seen {
         refusals
     }
 
-    /// What a person should know before the setup begins.
+    /// What an administrator should know before the setup begins.
     pub fn warnings(&self) -> Vec<String> {
         let unlinked = self.nics.iter().filter(|nic| nic.carrier != Some(true));
         unlinked

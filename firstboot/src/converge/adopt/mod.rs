@@ -1,7 +1,7 @@
-//! `cias setup`: turns a server on which a person installed Proxmox VE by hand into a node.
+//! `cias setup`: turns a server on which an administrator installed Proxmox VE by hand into a node.
 //!
-//! The command checks the preconditions, asks for missing values, shows the plan and records it in the
-//! journal. `cias run` then does the work.
+//! The command checks the preconditions, asks for missing values, shows the plan and records it in
+//! the journal. `cias run` then does the work.
 
 mod ask;
 mod guards;
@@ -142,7 +142,8 @@ pub fn resume(system: &System, journal: &mut Journal, site: &Site) -> Result<()>
     Ok(())
 }
 
-/// Why the identity cannot be settled: Proxmox VE runs under another name, and `cias setup` was not started.
+/// Why the identity cannot be settled: Proxmox VE runs under another name, and `cias setup` was not
+/// started.
 pub fn obstacle(root: &Sysroot, journal: &State) -> Option<String> {
     let was_installed_by_hand = journal.place.is_none() && init::starts(root, PMXCFS_SERVICE);
     if !was_installed_by_hand || journal.stage(rename::STAGE).is_some() {
@@ -198,8 +199,8 @@ fn look(system: &System, site: &Site) -> Result<()> {
     Ok(())
 }
 
-/// From here on `cias run` resumes the setup after any interruption. The site file is written first, because
-/// it has no effect without the entry in the journal.
+/// From here on `cias run` resumes the setup after any interruption. The site file is written
+/// first, because it has no effect without the entry in the journal.
 fn begin(root: &Sysroot, loaded: &Loaded, given: &Given) -> Result<()> {
     let mut journal = Journal::open(root)?;
     given.note(root)?;

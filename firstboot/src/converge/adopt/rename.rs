@@ -1,9 +1,9 @@
-//! Prepares a server that was installed by hand for its identity: Proxmox VE has run on it under another
-//! name, which its database holds. Afterwards the server is as the unattended installation leaves one: the
-//! services are held back, and the database has no nodes.
+//! Prepares a server that was installed by hand for its identity: Proxmox VE has run on it under
+//! another name, which its database holds. Afterwards the server is as the unattended installation
+//! leaves one: the services are held back, and the database has no nodes.
 //!
-//! The steps are in the journal before the first one begins, and `cias run` resumes them, so the next boot
-//! continues after a power cut.
+//! The steps are in the journal before the first one begins, and `cias run` resumes them, so the
+//! next boot continues after a power cut.
 
 use std::collections::BTreeMap;
 
@@ -22,7 +22,8 @@ use crate::state::step::{Finding, Step};
 
 pub const STAGE: &str = "setup";
 
-/// Files of the old database that are copied into the new one, if they exist; none of them names the node.
+/// Files of the old database that are copied into the new one, if they exist; none of them names
+/// the node.
 const KEPT: [&str; 5] = [
     "user.cfg",
     "domains.cfg",
@@ -38,7 +39,7 @@ const LAID: &str = "/var/lib/cias/fresh";
 /// This file exists once the new database is in place.
 const RENEWED: &str = "/var/lib/cias/database-renewed";
 const FRESH: &str = "/var/lib/pve-cluster/config.db.cias-new";
-/// The old database is kept, in case a person misses something.
+/// The old database is kept, in case an administrator misses something.
 const BEFORE: &str = "/var/lib/pve-cluster/config.db.before-cias";
 const ROOT_KEYS: &str = "/root/.ssh/authorized_keys";
 
@@ -125,7 +126,8 @@ pub fn hold_services(system: &System) -> Result<()> {
     Ok(())
 }
 
-/// Keeps the services from starting, as the package does under the installer; *identity* releases them.
+/// Keeps the services from starting, as the package does under the installer; *identity* releases
+/// them.
 struct Hold;
 
 impl Step for Hold {
@@ -181,7 +183,8 @@ impl Step for Stop {
         let mut warnings = Vec::new();
         for name in init::installed(&system.root).rev() {
             if let Some(stderr) = init::control(system, name, ServiceAction::Stop)? {
-                // What counts is that the file system is unmounted, and the next check finds that out.
+                // What counts is that the file system is unmounted, and the next check finds that
+                // out.
                 warnings.push(format!("{name} did not stop: {stderr}"));
             }
         }
@@ -279,7 +282,8 @@ impl Step for Renew {
         let command = database::create_from(&staging_dir, &new_database);
         system.runner.run(&command)?;
 
-        // SQLite's WAL and shared-memory files belong to the old database, and must be renamed first.
+        // SQLite's WAL and shared-memory files belong to the old database, and must be renamed
+        // first.
         if !root.has(BEFORE) {
             for suffix in ["-wal", "-shm", ""] {
                 if root.has(&format!("{DATABASE}{suffix}")) {

@@ -1,9 +1,10 @@
-//! Merges our lines into files that a person may have edited. Pure functions: they correct the lines that the
-//! identity needs and leave all others as they are.
+//! Merges our lines into files that an administrator may have edited: corrects the lines that the
+//! identity needs, and leaves all others as they are. No I/O.
 
 use std::net::IpAddr;
 
-/// Proxmox VE puts this name on the node's own line, which begins with the node's full and short names.
+/// Proxmox VE puts this name on the node's own line, which begins with the node's full and short
+/// names.
 const OWN: &str = "pvelocalhost";
 
 /// A line of `/etc/hosts`.
@@ -36,7 +37,8 @@ impl Entry {
                 .is_some_and(|first| short(first) == short(name))
     }
 
-    /// Does `other` give an address for a name of this entry? `localhost` may be both `127.0.0.1` and `::1`.
+    /// Does `other` give an address for a name of this entry? `localhost` may be both `127.0.0.1`
+    /// and `::1`.
     fn is_met_by(&self, other: &Self) -> bool {
         let may_differ =
             self.address.is_loopback() && self.address.is_ipv4() != other.address.is_ipv4();
@@ -49,8 +51,8 @@ impl Entry {
     }
 }
 
-/// Returns `/etc/hosts` with the lines of `wanted`; missing ones come first. If another line has one of their
-/// names, the name is removed there, so that it has a single address.
+/// Returns `/etc/hosts` with the lines of `wanted`; missing ones come first. If another line has
+/// one of their names, the name is removed there, so that it has a single address.
 pub(super) fn hosts(found: &str, wanted: &str) -> String {
     let wanted: Vec<(&str, Entry)> = wanted
         .lines()
@@ -94,8 +96,8 @@ pub(super) fn hosts(found: &str, wanted: &str) -> String {
     text
 }
 
-/// Rewrites a `line` of `/etc/hosts`, which parses as `entry`, without the names in `ours` and without
-/// the node's former name. The line's comment stays.
+/// Rewrites a `line` of `/etc/hosts`, which parses as `entry`, without the names in `ours` and
+/// without the node's former name. The line's comment stays.
 fn without_our_names(line: &str, entry: &Entry, ours: &[&Entry]) -> String {
     let other_names: Vec<&str> = entry
         .names
@@ -149,7 +151,8 @@ impl<'a> Setting<'a> {
     }
 }
 
-/// Returns `/etc/resolv.conf` with the name servers and the domain of `wanted` before those that are there.
+/// Returns `/etc/resolv.conf` with the name servers and the domain of `wanted` before those that
+/// are there.
 pub(super) fn resolvers(found: &str, wanted: &str) -> String {
     let (wanted_servers, wanted_domains) = Setting::all(wanted);
     let (found_servers, found_domains) = Setting::all(found);

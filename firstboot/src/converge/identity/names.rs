@@ -20,7 +20,8 @@ struct Rule<'f> {
     path: Option<&'f str>,
 }
 
-/// Renders the udev rules. Unused NICs get rules too, or they could take the name of a NIC that is used.
+/// Renders the udev rules. Unused NICs get rules too, or they could take the name of a NIC that is
+/// used.
 pub(super) fn rules(nics: &[Nic]) -> Result<String> {
     let rules: Vec<Rule> = proper(nics)
         .map(|(nic, name)| rule(nics, nic, name))
@@ -32,8 +33,8 @@ pub(super) fn rules(nics: &[Nic]) -> Result<String> {
     )
 }
 
-/// The rule matches the NIC's MAC address, and also its slot if the address is not unique. A virtual
-/// function may have a new address at each boot, so only its slot counts.
+/// The rule matches the NIC's MAC address, and also its slot if the address is not unique. A
+/// virtual function may have a new address at each boot, so only its slot counts.
 fn rule<'f>(nics: &'f [Nic], nic: &'f Nic, name: String) -> Rule<'f> {
     let has_stable_mac = nic.kind != Kind::VirtualFunction && values::mac(&nic.mac).is_ok();
     let is_shared = nics.iter().filter(|other| other.mac == nic.mac).count() > 1;
@@ -56,7 +57,8 @@ fn rule<'f>(nics: &'f [Nic], nic: &'f Nic, name: String) -> Rule<'f> {
     }
 }
 
-/// Each Ethernet NIC with its name, or with a free one if its name is left over from a failed rename.
+/// Each Ethernet NIC with its name, or with a free one if its name is left over from a failed
+/// rename.
 fn proper(nics: &[Nic]) -> impl Iterator<Item = (&Nic, String)> {
     let mut free_names = (0..)
         .map(|n| format!("eth{n}"))
@@ -74,8 +76,8 @@ fn proper(nics: &[Nic]) -> impl Iterator<Item = (&Nic, String)> {
     })
 }
 
-/// Gives free names to NICs whose names are left over from a failed rename, so that they are usable in
-/// this boot. Must run before the network comes up, because a NIC that is up cannot be renamed.
+/// Gives free names to NICs whose names are left over from a failed rename, so that they are usable
+/// in this boot. Must run before the network comes up, because a NIC that is up cannot be renamed.
 pub fn mend(system: &System) {
     let facts = Facts::gather(&system.root, system.runner);
     for (nic, name) in proper(&facts.nics).filter(|(nic, name)| nic.name != *name) {

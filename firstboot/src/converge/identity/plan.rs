@@ -1,4 +1,5 @@
-//! Plans the stage *identity*: the files with their content, the host name, the services to release. No I/O.
+//! Plans the stage *identity*: the files with their content, the host name, the services to
+//! release. No I/O.
 
 use anyhow::Result;
 use minijinja::context;
@@ -175,7 +176,8 @@ mod tests {
         .unwrap()
     }
 
-    /// Compares all files of a plan, in one text, with a fixture; `CIAS_BLESS=1` writes the fixture.
+    /// Compares all files of a plan, in one text, with a fixture; `CIAS_BLESS=1` writes the
+    /// fixture.
     fn assert_renders(plan: &Plan, fixture: &str) {
         let path = format!(
             "{}/tests/fixtures/rendered/{fixture}",

@@ -10,19 +10,20 @@ pub const RULES: &str = "/etc/udev/rules.d/70-persistent-net.rules";
 /// The keywords of the line that lists a bond's NICs.
 const PORTS: [&str; 3] = ["slaves", "bond-slaves", "bond_slaves"];
 
-/// Returns `text` with the bond's missing NICs replaced by those that exist now. `fresh` is the file as
-/// it would be generated today.
+/// Returns `text` with the bond's missing NICs replaced by those that exist now. `fresh` is the
+/// file as it would be generated today.
 ///
-/// Everything else stays, and a NIC that the file uses for something else is not taken. If `all_new`,
-/// surplus NICs join the bond too, since nobody can tell where the cables are. Otherwise the NICs in
-/// `unused`, which exist but are not used, do not count as missing.
+/// Everything else stays, and a NIC that the file uses for something else is not taken. If
+/// `all_new`, surplus NICs join the bond too, since nobody can tell where the cables are. Otherwise
+/// the NICs in `unused`, which exist but are not used, do not count as missing.
 pub fn replaced(text: &str, fresh: &str, unused: &[&str], all_new: bool) -> String {
     let present = bonded(fresh).unwrap_or_default();
     // The web interface writes a manual stanza for every NIC, even for one that has no use.
     let uses_nic =
         |line: &str, name: &str| names(line, name) && !(all_new && is_single(line, name));
     let Some((bond_line, old_nics)) = bond(text) else {
-        // Without a bond there is nothing to replace, and an administrator's own setup may well work.
+        // Without a bond there is nothing to replace, and an administrator's own setup may well
+        // work.
         let keep_file = !all_new
             || present
                 .iter()
@@ -146,8 +147,8 @@ pub fn bonded(text: &str) -> Option<Vec<&str>> {
     bond(text).map(|(_, ports)| ports)
 }
 
-/// The index of the line that lists the NICs of the LAN's bond, and those NICs. An administrator may
-/// have added other bonds besides `bond0`.
+/// The index of the line that lists the NICs of the LAN's bond, and those NICs. An administrator
+/// may have added other bonds besides `bond0`.
 fn bond(text: &str) -> Option<(usize, Vec<&str>)> {
     let mut stanza = "";
     let mut found = None;

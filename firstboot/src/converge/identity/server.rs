@@ -70,8 +70,8 @@ impl Marks {
     }
 }
 
-/// Has this node run under its name and address? That stays true even if the node is refused later. A
-/// server that waits for an identity never has the step that releases the services.
+/// Has this node run under its name and address? That stays true even if the node is refused later.
+/// A server that waits for an identity never has the step that releases the services.
 pub fn has_run(state: &State) -> bool {
     let released = |stage: &journal::Stage| {
         stage
@@ -83,15 +83,16 @@ pub fn has_run(state: &State) -> bool {
         || (state.place.is_some() && state.stage(journal::IDENTITY).is_some_and(released))
 }
 
-/// Is the identity complete? It is on a node that was refused later, but not after an interrupted `--again`.
+/// Is the identity complete? It is on a node that was refused later, but not after an interrupted
+/// `--again`.
 pub fn is_left_alone(state: &State) -> bool {
     let is_complete =
         |stage: &journal::Stage| stage.steps.iter().all(|step| step.progress.is_done());
     has_run(state) && state.stage(journal::IDENTITY).is_some_and(is_complete)
 }
 
-/// Compares this server with the one in the journal. After a repair the same server may have another
-/// serial number or some other NICs.
+/// Compares this server with the one in the journal. After a repair the same server may have
+/// another serial number or some other NICs.
 pub fn compare(known: &State, ids: &Marks) -> Server {
     let with_prefix = |machine: &[String], prefix: &str| -> BTreeSet<String> {
         machine
@@ -132,7 +133,8 @@ pub fn compare(known: &State, ids: &Marks) -> Server {
     }
 }
 
-/// Refuses a system disk that was copied or moved here: the first server may still use its name and address.
+/// Refuses a system disk that was copied or moved here: the first server may still use its name and
+/// address.
 pub fn refuse_another(ids: &Marks, known: &State) -> Result<()> {
     let Some(identity) = &known.place else {
         return Ok(());
@@ -174,8 +176,9 @@ pub fn require_same(system: &System, facts: &Facts, known: &State) -> Result<()>
     Ok(())
 }
 
-/// Switches a settled node to the NICs that it has now. No other file of its identity is written, since
-/// an administrator may have changed it. The site must still give the node the same name and address.
+/// Switches a settled node to the NICs that it has now. No other file of its identity is written,
+/// since an administrator may have changed it. The site must still give the node the same name and
+/// address.
 pub fn take_ports(system: &System, site: &Site, journal: &mut Journal, ids: Marks) -> Result<()> {
     let all_new = compare(journal.state(), &ids) == Server::OtherPorts;
     names::mend(system);
@@ -209,7 +212,8 @@ pub fn take_ports(system: &System, site: &Site, journal: &mut Journal, ids: Mark
     journal.update(|state| {
         state.recognise(ids.machine, ids.disk);
         state.ports = Some(plan.ports.clone());
-        // The address may now belong to the server that this disk came from, so that is checked again.
+        // The address may now belong to the server that this disk came from, so that is checked
+        // again.
         if all_new {
             repeat_address_check(state);
         }

@@ -1,4 +1,5 @@
-//! Decides a server's role and identity from the site file, the facts and the agent's decision. No I/O.
+//! Decides a server's role and identity from the site file, the facts and the agent's decision. No
+//! I/O.
 
 use std::net::Ipv4Addr;
 
@@ -20,11 +21,12 @@ pub enum Settled {
     Waiting(String),
 }
 
-/// Decides the role of the server with these `facts`: by the pin in `role.founder`, otherwise by the
-/// agent's `decision`. Without either the server waits, because two servers that both believed to be the
-/// first would create two clusters.
+/// Decides the role of the server with these `facts`: by the pin in `role.founder`, otherwise by
+/// the agent's `decision`. Without either the server waits, because two servers that both believed
+/// to be the first would create two clusters.
 ///
-/// `shortfalls` lists what the hardware lacks to be a Master, and is only called if nothing else decides.
+/// `shortfalls` lists what the hardware lacks to be a Master, and is only called if nothing else
+/// decides.
 pub fn settle(
     site: &Site,
     facts: &Facts,
@@ -43,10 +45,12 @@ pub fn settle(
             Ok(Settled::Node(offered(site, *address, name)?, *master))
         }
         (Some(Decision::Elected), None) => Ok(Settled::Founder(site.founder_place(machine))),
+        // Loading the site pins this impossible founder on a server that was removed from its
+        // cluster.
         (_, Some(pinned)) if pinned == crate::site::installed::NEVER_FOUNDS => Ok(Settled::Waiting(
             "this server was removed from its cluster, and waits for a new address from its Master".to_owned(),
         )),
-        // The pin was written after the election, and a person's decision counts.
+        // The pin was written after the election, and an administrator's decision counts.
         (_, Some(pinned)) => Ok(Settled::Waiting(format!(
             "/etc/cias/site.toml pins the founder by {pinned}, and this server has {}: this server waits for a Master, and `cias agent` goes on \
              looking for one; to make it the founder, set role.founder to one of its own and run `cias run`",
@@ -71,7 +75,11 @@ fn pin(site: &Site) -> Option<String> {
         .flatten()
         .map(String::as_str)
         .collect();
-    (!values.is_empty()).then(|| values.join(" or "))
+    if values.is_empty() {
+        None
+    } else {
+        Some(values.join(" or "))
+    }
 }
 
 /// Validates the identity that a Master offered against this site.

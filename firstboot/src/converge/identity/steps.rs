@@ -30,7 +30,8 @@ impl WriteFile {
 
 const MODE: u32 = 0o644;
 
-/// Files that only root needs to read, and into which an administrator may put a password. They keep their mode.
+/// Files that only root needs to read, and into which an administrator may put a password. They
+/// keep their mode.
 const CLOSED: [&str; 2] = [INTERFACES, "/etc/postfix/main.cf"];
 
 fn mode(root: &Sysroot, path: &str) -> u32 {
@@ -43,7 +44,8 @@ fn mode(root: &Sysroot, path: &str) -> u32 {
     }
 }
 
-/// Files that are replaced as a whole; in the others a person's lines stay ([`super::merge`]).
+/// Files that are replaced as a whole; in the others an administrator's lines stay
+/// ([`super::merge`]).
 const WHOLE: [&str; 2] = [INTERFACES, RULES];
 
 impl Step for WriteFile {
@@ -73,8 +75,8 @@ impl Step for WriteFile {
 
 const MARK: &[u8] = b"# Written by cias-firstboot";
 
-/// Writes a file. If the file is one of `WHOLE`, the old one is kept beside it: as `.last` if we wrote it and
-/// a person may have changed it, otherwise as `.before`.
+/// Writes a file. If the file is one of `WHOLE`, the old one is kept beside it: as `.last` if we
+/// wrote it and an administrator may have changed it, otherwise as `.before`.
 pub(super) fn replace(root: &Sysroot, path: &str, content: &[u8]) -> Result<()> {
     let file = root.path(path);
     let mode = mode(root, path);
@@ -86,8 +88,8 @@ pub(super) fn replace(root: &Sysroot, path: &str, content: &[u8]) -> Result<()> 
     files::write(&file, content, mode)
 }
 
-/// Renames a file that would undo the plan: network changes that a person made in the web interface and that
-/// would take effect at the next boot.
+/// Renames a file that would undo the plan: network changes that an administrator made in the web
+/// interface and that would take effect at the next boot.
 pub(super) struct Remove {
     name: String,
     path: &'static str,

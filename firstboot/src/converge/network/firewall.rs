@@ -16,7 +16,8 @@ use crate::site::Site;
 
 const CHAIN: &str = "cias-access";
 
-/// The rule of the chain `INPUT`. All rules are spelled as `iptables-save` prints them, so that they can be compared.
+/// The rule of the chain `INPUT`. All rules are spelled as `iptables-save` prints them, so that
+/// they can be compared.
 const JUMP: &str = "INPUT -p tcp -m tcp --dport 9419:9425 -j cias-access";
 
 const WEB_VIEW: &str = "-p tcp -m tcp --dport 9425";
@@ -83,7 +84,8 @@ fn rules(site: &Site, members: &[Ipv4Addr]) -> Vec<String> {
         }
     }
 
-    // The gateway VM forwards its administrators to the VIP and keeps their source address, so the destination decides.
+    // The gateway VM forwards its administrators to the VIP and keeps their source address, so the
+    // destination decides.
     if site.moosefs.wan_web_view {
         allowed.push(WEB_VIEW.to_owned());
     } else {

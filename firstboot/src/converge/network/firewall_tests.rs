@@ -69,7 +69,8 @@ fn on_master(test: impl FnOnce(&System) + Send) {
     });
 }
 
-/// Runs `test` on a machine that is plugged into the calling thread's bridge, and has the addresses of all clients.
+/// Runs `test` on a machine that is plugged into the calling thread's bridge, and has the addresses
+/// of all clients.
 fn on_client(test: impl FnOnce() + Send) {
     let master = nix::unistd::gettid();
     in_new_network(|| {

@@ -1,8 +1,8 @@
-//! The network settings that a node keeps up while it runs: the firewall in front of the storage, and what makes the
-//! node independent of the gateway VM.
+//! The network settings that a node keeps up while it runs: the firewall in front of the storage,
+//! and what makes the node independent of the gateway VM.
 //!
-//! `cias run` applies them before the storage starts. The agent repeats that, which covers an upgrade, a new member and
-//! an `iptables -F`.
+//! `cias run` applies them before the storage starts. The agent repeats that, which covers an
+//! upgrade, a new member and an `iptables -F`.
 
 mod firewall;
 #[cfg(test)]
@@ -145,7 +145,8 @@ impl Step for NetworkSettings {
     }
 }
 
-/// Configures sshd before its first start, which spares it a reload. After a failure [`NetworkSettings`] tries again.
+/// Configures sshd before its first start, which spares it a reload. After a failure
+/// [`NetworkSettings`] tries again.
 pub fn prepare_sshd(system: &System, site: &Site) {
     let configured = match sshd::is_due(system, site) {
         Ok(true) => sshd::apply(system, site),

@@ -1,5 +1,6 @@
-//! Gives a node whose only name server is the gateway VM a second one: the upstream router, to which the gateway VM
-//! forwards by default. The Master needs it to fetch the gateway's archive, and to report that the gateway is down.
+//! Gives a node whose only name server is the gateway VM a second one: the upstream router, to
+//! which the gateway VM forwards by default. The Master needs it to fetch the gateway's archive,
+//! and to report that the gateway is down.
 
 use anyhow::Result;
 

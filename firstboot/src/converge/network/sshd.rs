@@ -1,7 +1,7 @@
 //! Keeps sshd from looking up the names of its clients.
 //!
-//! OpenSSH 6.0 does that by default. The name server is the gateway VM, so each login between nodes would wait for
-//! seconds while that is down, and `cias doctor` would report every node as broken.
+//! OpenSSH 6.0 does that by default. The name server is the gateway VM, so each login between nodes
+//! would wait for seconds while that is down, and `cias doctor` would report every node as broken.
 
 use anyhow::Result;
 use cias_platform::init::{self, ServiceAction};

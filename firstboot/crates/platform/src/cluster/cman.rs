@@ -18,7 +18,8 @@ pub const KEEP_STOPPED: &str = "/run/cias/keep-cman-stopped";
 /// How long pmxcfs may take to connect to a new cman. It tries every few seconds.
 const RECONNECT: Duration = Duration::from_secs(30);
 
-/// Has cman exited since pmxcfs was started? Before cman's first start, `.members` shows no cluster.
+/// Has cman exited since pmxcfs was started? Before cman's first start, `.members` shows no
+/// cluster.
 pub fn has_ended(root: &Sysroot) -> bool {
     is_cman_installed(root)
         && matches!(Members::read(root), Ok(Some(members)) if members.cluster.is_some())
@@ -47,8 +48,9 @@ pub fn start(system: &System) -> Result<()> {
     Ok(())
 }
 
-/// The group that cman uses for the cluster `name`, if its configuration names none: `generate_cluster_id`
-/// and the default address in cman/daemon/cman-preconfig.c (docs/facts.md 16).
+/// The group that cman uses for the cluster `name`, if its configuration names none:
+/// `generate_cluster_id` and the default address in cman/daemon/cman-preconfig.c (docs/facts.md
+/// 16).
 pub fn multicast_group(name: &str) -> Ipv4Addr {
     let id = name.bytes().fold(0_u16, |id, byte| {
         id.wrapping_shl(1).wrapping_add(u16::from(byte))

@@ -1,8 +1,9 @@
-//! What `pvecm` creates for a node once its cluster has quorum: the certificate of its web interface,
-//! its host key in the list that all nodes share, and the link through which ssh reads that list.
+//! What `pvecm` creates for a node once its cluster has quorum: the certificate of its web
+//! interface, its host key in the list that all nodes share, and the link through which ssh reads
+//! that list.
 //!
-//! A `pvecm add` that was interrupted before this leaves a member whose web interface does not work and
-//! that no other node can reach by ssh. Proxmox's own scripts do not repair all of that
+//! A `pvecm add` that was interrupted before this leaves a member whose web interface does not work
+//! and that no other node can reach by ssh. Proxmox's own scripts do not repair all of that
 //! (docs/facts.md 16). No exit code shows it, so the files are checked.
 
 use std::io::ErrorKind;
@@ -28,13 +29,13 @@ const UPDATE: Duration = Duration::from_mins(3);
 /// Services that read the certificate when they start.
 const READERS: [&str; 2] = ["pvedaemon", "pveproxy"];
 
-/// The files of this node that are missing or incomplete: `pvecm` writes them in place, so a power cut can
-/// leave a part.
+/// The files of this node that are missing or incomplete: `pvecm` writes them in place, so a power
+/// cut can leave a part.
 pub fn missing(root: &Sysroot) -> Result<Vec<String>> {
     let name = Members::read(root)?.unwrap_or_default().name;
     let mut missing = Vec::new();
     for path in pair(&name) {
-        // A complete file has this line, whatever else a person added.
+        // A complete file has this line, whatever else an administrator added.
         if !text(root, &path)?
             .lines()
             .any(|line| line.starts_with("-----END "))
@@ -86,8 +87,8 @@ pub fn complete(system: &System) -> Result<()> {
     );
 
     let pair = pair(&Members::read(root)?.unwrap_or_default().name);
-    // `pvecm` leaves existing files alone, even empty ones. If the key is broken, its certificate is useless,
-    // too.
+    // `pvecm` leaves existing files alone, even empty ones. If the key is broken, its certificate
+    // is useless, too.
     let broken = pair
         .iter()
         .position(|path| missing_files.contains(path))
@@ -96,7 +97,8 @@ pub fn complete(system: &System) -> Result<()> {
         files::remove(&root.path(path))?;
     }
 
-    // `pvecm updatecerts` also imports the host keys from a plain file that stands in the link's place.
+    // `pvecm updatecerts` also imports the host keys from a plain file that stands in the link's
+    // place.
     let failure = pvecm::attempt(system.runner, &pvecm::update_certificates().limit(UPDATE))?;
 
     let still_missing: Vec<String> = missing(root)?
@@ -125,7 +127,8 @@ pub fn complete(system: &System) -> Result<()> {
     Ok(())
 }
 
-/// Points ssh at the host keys that all nodes share. A file in the link's place is kept as `.before`.
+/// Points ssh at the host keys that all nodes share. A file in the link's place is kept as
+/// `.before`.
 fn link(root: &Sysroot) -> Result<()> {
     let path = root.path(KNOWN_HOSTS_LINK);
     if root.has(KNOWN_HOSTS_LINK) {
@@ -142,7 +145,8 @@ fn pair(name: &str) -> [String; 2] {
     ]
 }
 
-/// The text of a file; empty if it does not exist. An unreadable file is an error, since it may be intact.
+/// The text of a file; empty if it does not exist. An unreadable file is an error, since it may be
+/// intact.
 fn text(root: &Sysroot, path: &str) -> Result<String> {
     match std::fs::read_to_string(root.path(path)) {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(String::new()),

@@ -1,5 +1,5 @@
-//! The files behind pmxcfs: its `SQLite` database, and the two files that make a node a member. They may
-//! only be changed while pmxcfs is stopped.
+//! The files behind pmxcfs: its `SQLite` database, and the two files that make a node a member.
+//! They may only be changed while pmxcfs is stopped.
 
 use std::path::Path;
 
@@ -19,7 +19,8 @@ pub const DATABASE: &str = "/var/lib/pve-cluster/config.db";
 pub(super) const DATABASE_WAL: &str = "/var/lib/pve-cluster/config.db-wal";
 const DATABASE_SHM: &str = "/var/lib/pve-cluster/config.db-shm";
 
-/// The write-ahead log comes first: one that is left beside a new database would be replayed into it.
+/// The write-ahead log comes first: one that is left beside a new database would be replayed into
+/// it.
 const DATABASE_AND_MEMBERSHIP_FILES: [&str; 5] = [
     DATABASE_WAL,
     DATABASE_SHM,
@@ -36,8 +37,8 @@ pub struct Membership {
 }
 
 impl Membership {
-    /// Reads this node's files for another node, which is about to give up its database for ours. So a
-    /// node with a frozen pmxcfs refuses.
+    /// Reads this node's files for another node, which is about to give up its database for ours.
+    /// So a node with a frozen pmxcfs refuses.
     pub fn read(root: &Sysroot) -> Result<Self> {
         if cman::has_ended(root) {
             return Err(Class::TryLater.error(
@@ -62,7 +63,8 @@ impl Membership {
 
 /// Moves the database and the membership files into `directory`.
 pub fn set_aside(root: &Sysroot, directory: &str) -> Result<()> {
-    // All are copied before the first is removed, so that one directory has a database with its log.
+    // All are copied before the first is removed, so that one directory has a database with its
+    // log.
     for path in DATABASE_AND_MEMBERSHIP_FILES {
         let name = path.rsplit('/').next().unwrap_or(path);
         files::copy(&root.path(path), &root.path(&format!("{directory}/{name}")))?;
@@ -86,7 +88,8 @@ pub fn set_aside(root: &Sysroot, directory: &str) -> Result<()> {
 pub fn discard(root: &Sysroot, prefix: &str) -> Result<()> {
     let mut names = root.names(DATABASE_DIR);
     names.retain(|name| name.starts_with("config.db"));
-    // The main file last: a write-ahead log that is left beside a new database would be replayed into it.
+    // The main file last: a write-ahead log that is left beside a new database would be replayed
+    // into it.
     for name in names.iter().rev() {
         files::rename(
             &root.path(&format!("{DATABASE_DIR}/{name}")),
@@ -98,8 +101,8 @@ pub fn discard(root: &Sysroot, prefix: &str) -> Result<()> {
     files::remove(&root.path(COROSYNC_KEY))
 }
 
-/// Renames a corosync key that is left over from an earlier cluster or an interrupted `pvecm`, because
-/// `pvecm` refuses to run while there is one.
+/// Renames a corosync key that is left over from an earlier cluster or an interrupted `pvecm`,
+/// because `pvecm` refuses to run while there is one.
 pub fn set_aside_stale_key(root: &Sysroot) -> Result<()> {
     let key = root.path(COROSYNC_KEY);
     if !key.exists() {

@@ -1,9 +1,9 @@
 //! Makes writes to `/etc/pve` durable on this node's disk.
 //!
-//! A write below `/etc/pve` is not on the disk when it returns: `SQLite` keeps it in a write-ahead log
-//! that nobody syncs, and a site-wide power cut can undo up to half a minute (docs/facts.md 15). So
-//! [`sync`] must be called before anything relies on such a write: before an identity is handed out, or
-//! before this node deletes its own copy.
+//! A write below `/etc/pve` is not on the disk when it returns: `SQLite` keeps it in a write-ahead
+//! log that nobody syncs, and a site-wide power cut can undo up to half a minute (docs/facts.md
+//! 15). So [`sync`] must be called before anything relies on such a write: before an identity is
+//! handed out, or before this node deletes its own copy.
 
 use std::fs::File;
 use std::io::{Error, ErrorKind};
@@ -16,13 +16,15 @@ use super::COROSYNC_KEY;
 use super::conf::LOCAL_COPY;
 use super::database::{DATABASE, DATABASE_WAL};
 
-/// Files beside the database that a node needs to return to its cluster; `pvecm` copies them without a sync.
+/// Files beside the database that a node needs to return to its cluster; `pvecm` copies them
+/// without a sync.
 const MEMBERSHIP_FILES: [&str; 2] = [LOCAL_COPY, COROSYNC_KEY];
 
 /// Syncs all that was written below `/etc/pve` so far to this node's disk.
 pub fn sync(root: &Sysroot) -> Result<()> {
     failpoint::hit("sync /etc/pve before");
-    // SQLite syncs both files at a checkpoint, so a write-ahead log that is gone has left nothing unsynced.
+    // SQLite syncs both files at a checkpoint, so a write-ahead log that is gone has left nothing
+    // unsynced.
     let synced = match sync_file(root, DATABASE_WAL) {
         Err(error) if error.kind() == ErrorKind::NotFound => sync_file(root, DATABASE),
         other => other,

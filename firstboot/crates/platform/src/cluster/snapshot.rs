@@ -1,4 +1,5 @@
-//! The files of `/etc/pve` as plain data. Each node keeps a copy, which outlives a damaged database.
+//! The files of `/etc/pve` as plain data. Each node keeps a copy, which outlives a damaged
+//! database.
 
 use std::collections::BTreeMap;
 use std::os::unix::fs::MetadataExt;

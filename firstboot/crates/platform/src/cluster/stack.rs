@@ -1,4 +1,5 @@
-//! Starts and stops the cluster stack as a whole: pmxcfs, cman, and the services that depend on them.
+//! Starts and stops the cluster stack as a whole: pmxcfs, cman, and the services that depend on
+//! them.
 
 use std::time::Duration;
 

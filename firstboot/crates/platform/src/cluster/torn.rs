@@ -1,8 +1,9 @@
 //! Recovers from an interrupted edit of `/etc/pve/cluster.conf`.
 //!
-//! `pvecm` adds and removes nodes with `ccs_tool`, which renames the old file away and then the new one
-//! into its place. If that is interrupted in between, there is no such file. A node that boots then has a
-//! cluster file system of its own, writable without quorum, and no cluster (docs/facts.md 16).
+//! `pvecm` adds and removes nodes with `ccs_tool`, which renames the old file away and then the new
+//! one into its place. If that is interrupted in between, there is no such file. A node that boots
+//! then has a cluster file system of its own, writable without quorum, and no cluster
+//! (docs/facts.md 16).
 
 use std::time::Duration;
 
@@ -27,7 +28,8 @@ pub fn is_torn(root: &Sysroot) -> bool {
         && (root.has(CLUSTER_CONF_OLD) || root.has(CLUSTER_CONF_TMP))
 }
 
-/// In a cluster with quorum: restores the file from this node's copy, before a node boots without it.
+/// In a cluster with quorum: restores the file from this node's copy, before a node boots without
+/// it.
 pub fn undo(system: &System) -> Result<()> {
     let root = &system.root;
     let is_intact = Wait::new(system.runner, EDIT_TIMEOUT).until(|| Ok(!is_torn(root)))?;
@@ -45,8 +47,9 @@ pub fn undo(system: &System) -> Result<()> {
     Ok(())
 }
 
-/// On a node that booted without the file: restores it from a copy that lists only this node. If there are
-/// other nodes, this one's files may be older than theirs, and would replace them when they meet.
+/// On a node that booted without the file: restores it from a copy that lists only this node. If
+/// there are other nodes, this one's files may be older than theirs, and would replace them when
+/// they meet.
 pub fn mend(system: &System) -> Result<()> {
     let root = &system.root;
     let name = Members::read(root)?.unwrap_or_default().name;

@@ -1,4 +1,5 @@
-//! Decides from a join request and what the Master knows whether the server is admitted now. No I/O.
+//! Decides from a join request and what the Master knows whether the server is admitted now. No
+//! I/O.
 
 use crate::cluster::enrol::keys::PublicKey;
 use crate::cluster::enrol::policy::{self, Admissions, Verdict};
@@ -107,7 +108,8 @@ pub fn judge(request: &Ask, context: &Knows) -> Result<(Entry, PublicKey), Refus
     Ok((entry, key))
 }
 
-/// Checks the versions of the protocol and of Proxmox VE, the site, and that the Master's cluster has quorum.
+/// Checks the versions of the protocol and of Proxmox VE, the site, and that the Master's cluster
+/// has quorum.
 fn origin(request: &Ask, context: &Knows) -> Result<(), Refusal> {
     if request.version != VERSION {
         return Err(Refusal::for_now(

@@ -74,7 +74,8 @@ struct Case {
 
 type Change = fn(&mut Case);
 
-/// The refusal's keyword (empty if the server is admitted), whether it is final, and what causes it.
+/// The refusal's keyword (empty if the server is admitted), whether it is final, and what causes
+/// it.
 const REFUSALS: [(&str, bool, Change); 20] = [
     ("", false, |_| ()),
     ("version", false, |case| case.ask.version += 1),

@@ -1,4 +1,5 @@
-//! The Master's side of a join, from the welcome to the end, and the clean-up after one that failed.
+//! The Master's side of a join, from the welcome to the end, and the clean-up after one that
+//! failed.
 
 use std::io::Write;
 use std::time::Duration;
@@ -54,8 +55,8 @@ impl Session<'_> {
         connection: &mut Talk<impl Write>,
     ) {
         let name = &entry.place.name;
-        // If the Master lost power during an earlier session of this node, `pvecm add` would fail on the
-        // leftovers.
+        // If the Master lost power during an earlier session of this node, `pvecm add` would fail
+        // on the leftovers.
         let ready = self
             .take_back(entry, key)
             .and_then(|()| self.welcome(entry, key));
@@ -127,6 +128,7 @@ impl Session<'_> {
             log::debug!("enrol: warning: {error:#}");
         }
 
+        // If `.members` cannot be read, the mail only lacks the warning.
         let members = Members::read(&self.system.root).ok().flatten();
         let warning = members.and_then(|members| warning(&members, name));
         if let Some(warning) = &warning {
@@ -172,15 +174,15 @@ impl Session<'_> {
         })
     }
 
-    /// Is this the key with which the server was admitted before? `authorized_keys` alone does not tell:
-    /// `pvecm add` runs `ssh-copy-id`, which adds the key under another comment.
+    /// Is this the key with which the server was admitted before? `authorized_keys` alone does not
+    /// tell: `pvecm add` runs `ssh-copy-id`, which adds the key under another comment.
     fn is_own(&self, entry: &Entry, key: &PublicKey) -> Result<bool> {
         Ok(store::key_of(&self.system.root, entry.machine)?.is_some_and(|own| own == key.bare()))
     }
 
-    /// Adds the key to `authorized_keys`. Somebody with the join key could send another machine's public
-    /// key, and have it removed by a join that fails. So a key that is already there must be the
-    /// server's own.
+    /// Adds the key to `authorized_keys`. Somebody with the join key could send another machine's
+    /// public key, and have it removed by a join that fails. So a key that is already there must be
+    /// the server's own.
     fn accept(&self, entry: &Entry, key: &PublicKey) -> Result<()> {
         let name = &entry.place.name;
         let is_own_key = self.is_own(entry, key)?;
@@ -194,8 +196,8 @@ if !is_own_key && let Some(line) = key.taken_in(text, name) {
                     crate::site::shown_value(comment)
                 )));
             }
-            // Stored before the file is written: after a power cut in between, the key still counts as the
-            // machine's own.
+            // Stored before the file is written: after a power cut in between, the key still counts
+            // as the machine's own.
             store::set_key(&self.system.root, entry.machine, &key.bare())?;
             Ok(key.added_to(text, name))
         })
@@ -225,6 +227,7 @@ if !is_own_key && let Some(line) = key.taken_in(text, name) {
         }
     }
 
+    /// An unreadable `.members`, as during a restart of pmxcfs, shows no node.
     fn is_online(&self, name: &str) -> bool {
         Members::read(&self.system.root)
             .ok()
@@ -234,8 +237,8 @@ if !is_own_key && let Some(line) = key.taken_in(text, name) {
 
     /// Waits until `condition` holds, but no longer than `limit`. Returns whether it holds.
     fn until(&self, limit: Duration, mut condition: impl FnMut() -> bool) -> bool {
-        // A runner of its own cannot be interrupted, so the wait cannot fail: a join must be confirmed or
-        // rolled back even if this process is asked to stop.
+        // A runner of its own cannot be interrupted, so the wait cannot fail: a join must be
+        // confirmed or rolled back even if this process is asked to stop.
         let runner = programs::quiet_runner();
         let wait = Wait::new(&runner, self.wait(limit)).every(LOOK);
         wait.until(|| Ok(condition())).unwrap_or(false)
@@ -285,8 +288,8 @@ if !is_own_key && let Some(line) = key.taken_in(text, name) {
     ) {
         let name = &entry.place.name;
         log::debug!("enrol: {reason}");
-        // A dead node is still shown for a while. The node hears of the failure only after the clean-up, so
-        // that it does not ask again before.
+        // A dead node is still shown for a while. The node hears of the failure only after the
+        // clean-up, so that it does not ask again before.
         self.until(FADES, || !self.is_online(name));
         let reason = match self.take_back(entry, key) {
             Ok(()) => reason.to_owned(),
@@ -299,9 +302,9 @@ if !is_own_key && let Some(line) = key.taken_in(text, name) {
         self.tell(Event::not_joined(self.site, name, &reason, &about(request)));
     }
 
-    /// Removes a node that is not online from the cluster's configuration, and its key. A node that was a
-    /// member before stays in the configuration. If another entry of the ledger has its name, nothing is
-    /// removed, and this fails.
+    /// Removes a node that is not online from the cluster's configuration, and its key. A node that
+    /// was a member before stays in the configuration. If another entry of the ledger has its name,
+    /// nothing is removed, and this fails.
     fn take_back(&self, entry: &Entry, key: &PublicKey) -> Result<()> {
         let root = &self.system.root;
         let name = &entry.place.name;
@@ -329,8 +332,8 @@ if !is_own_key && let Some(line) = key.taken_in(text, name) {
         Ok(())
     }
 
-    /// Fails if another entry of the ledger has the same name, since the cluster knows nodes only by
-    /// name, or if the ledger cannot be read.
+    /// Fails if another entry of the ledger has the same name, since the cluster knows nodes only
+    /// by name, or if the ledger cannot be read.
     fn is_nobody_elses(&self, entry: &Entry) -> Result<()> {
         let ledger = ledger_store::read(&self.system.root)?;
         let Some(other) = ledger.namesake(&entry.place) else {
@@ -367,8 +370,9 @@ fn warning(members: &Members, name: &str) -> Option<String> {
     }
 }
 
-/// Does a Master that was the only node lack quorum because the second node never arrived? Then nobody
-/// else can have the second vote. With more nodes that is not certain, and an administrator decides.
+/// Does a Master that was the only node lack quorum because the second node never arrived? Then
+/// nobody else can have the second vote. With more nodes that is not certain, and an administrator
+/// decides.
 fn is_left_alone(nodes: &[String], is_writable: bool) -> bool {
     !is_writable && nodes.len() == 2
 }

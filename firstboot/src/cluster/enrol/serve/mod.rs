@@ -1,7 +1,8 @@
 //! `cias enrol serve`: the Master's side of one session. The join key's forced command runs it.
 //!
-//! One node joins at a time: the session holds the join lock from the welcome to the end. The end always
-//! comes, since a dead node's connection times out within half a minute. A failed join is rolled back.
+//! One node joins at a time: the session holds the join lock from the welcome to the end. The end
+//! always comes, since a dead node's connection times out within half a minute. A failed join is
+//! rolled back.
 //!
 //! A session logs only at the debug level, because its stderr goes to the client.
 

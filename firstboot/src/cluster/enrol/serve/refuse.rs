@@ -1,4 +1,5 @@
-//! Reports a refusal to the node, to the log and by mail. The same refusal is mailed at most once an hour.
+//! Reports a refusal to the node, to the log and by mail. The same refusal is mailed at most once
+//! an hour.
 
 use std::io::Write;
 
@@ -42,7 +43,8 @@ impl Session<'_> {
         log::debug!("enrol: {} refused ({kind}): {reason}", entry_name(request));
         connection.refuse(&reason, is_final);
 
-        // All waiting servers are refused as "busy" for the same reason, so one mail covers them all.
+        // All waiting servers are refused as "busy" for the same reason, so one mail covers them
+        // all.
         let key = if kind == "busy" {
             kind.to_owned()
         } else {

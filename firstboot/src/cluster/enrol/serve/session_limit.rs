@@ -1,5 +1,5 @@
-//! Limits the number of sessions, so that somebody with the join key cannot exhaust the Master. Each session
-//! locks a file of its own, and the lock ends with its process.
+//! Limits the number of sessions, so that somebody with the join key cannot exhaust the Master.
+//! Each session locks a file of its own, and the lock ends with its process.
 
 use std::fs::File;
 

@@ -1,5 +1,5 @@
-//! The Master's end of the connection to a joining node. A thread reads the node's lines, because plain
-//! reading has no timeout.
+//! The Master's end of the connection to a joining node. A thread reads the node's lines, because
+//! plain reading has no timeout.
 
 use std::io::{BufReader, Read, Write};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};

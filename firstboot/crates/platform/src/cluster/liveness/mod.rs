@@ -1,8 +1,8 @@
 //! Proves that `/etc/pve` is live: that it has every change that the cluster has made.
 //!
 //! When cman ends, pmxcfs keeps its last state for good. `.members` still shows quorum, the link
-//! `/etc/pve/local` is still writable, and reads return old data (docs/facts.md 15). Only a change that
-//! makes the round trip through corosync shows the difference.
+//! `/etc/pve/local` is still writable, and reads return old data (docs/facts.md 15). Only a change
+//! that makes the round trip through corosync shows the difference.
 
 mod prober;
 #[cfg(any(test, feature = "testing"))]
@@ -27,12 +27,12 @@ use self::prober::{Prober, Timing};
 use super::members;
 use crate::pmxcfs;
 
-/// How long a write may hang in a healthy cluster: all writes wait until cman has noticed that a node is
-/// gone, which takes up to 22 s.
+/// How long a write may hang in a healthy cluster: all writes wait until cman has noticed that a
+/// node is gone, which takes up to 22 s.
 pub const MEMBERSHIP_CHANGE: Duration = Duration::from_secs(30);
 
-/// The directory that a probe tries to remove. The kernel locks its parent while a probe hangs, so the
-/// parent holds nothing else.
+/// The directory that a probe tries to remove. The kernel locks its parent while a probe hangs, so
+/// the parent holds nothing else.
 pub const PROBE: &str = pmxcfs::cias::LIVENESS_PROBE;
 
 const TIMING: Timing = Timing {
@@ -74,7 +74,8 @@ impl From<NotLive> for anyhow::Error {
     }
 }
 
-/// Proves that `/etc/pve` has every change that was made before this call. Waits for at most `limit`.
+/// Proves that `/etc/pve` has every change that was made before this call. Waits for at most
+/// `limit`.
 pub fn prove(root: &Sysroot, limit: Duration) -> Result<(), NotLive> {
     match prober(root)? {
         Some(prober) => prober.prove(limit),
@@ -82,8 +83,9 @@ pub fn prove(root: &Sysroot, limit: Duration) -> Result<(), NotLive> {
     }
 }
 
-/// Like [`prove`], for callers that poll: a proof from the last [`MEMBERSHIP_CHANGE`] counts, and is renewed
-/// in the background. So a process sends one probe in ten seconds, and waits for none while a node dies.
+/// Like [`prove`], for callers that poll: a proof from the last [`MEMBERSHIP_CHANGE`] counts, and
+/// is renewed in the background. So a process sends one probe in ten seconds, and waits for none
+/// while a node dies.
 pub fn poll(root: &Sysroot) -> Result<(), NotLive> {
     match prober(root)? {
         Some(prober) => prober.poll(),
@@ -91,14 +93,14 @@ pub fn poll(root: &Sysroot) -> Result<(), NotLive> {
     }
 }
 
-/// Whether this node stands alone, or a recent probe has proven its quorum. A decision that cannot be
-/// undone needs a new proof, by [`prove`].
+/// Whether this node stands alone, or a recent probe has proven its quorum. A decision that cannot
+/// be undone needs a new proof, by [`prove`].
 pub fn is_writable(root: &Sysroot) -> bool {
     poll(root).is_ok()
 }
 
-/// Like [`prove`], for a command that must end in time. A process cannot end while one of its threads hangs in
-/// pmxcfs, so another process tries first.
+/// Like [`prove`], for a command that must end in time. A process cannot end while one of its
+/// threads hangs in pmxcfs, so another process tries first.
 pub fn prove_without_hanging(system: &System, limit: Duration) -> Result<(), NotLive> {
     let Some(prober) = prober(&system.root)? else {
         return Ok(());
@@ -114,7 +116,8 @@ pub fn prove_without_hanging(system: &System, limit: Duration) -> Result<(), Not
     }
 }
 
-/// Fails if `/etc/pve` claims a quorum that cannot be proven. For work that also goes on without quorum.
+/// Fails if `/etc/pve` claims a quorum that cannot be proven. For work that also goes on without
+/// quorum.
 pub fn refuse_false_quorum(root: &Sysroot) -> Result<()> {
     match prove(root, MEMBERSHIP_CHANGE) {
         Ok(()) | Err(NotLive::ReadOnly) => Ok(()),
@@ -145,7 +148,8 @@ fn probe(root: &Sysroot) -> Result<(), NotLive> {
     let directory = &root.path(PROBE);
 
     let mut answer = crate::pmxcfs::probe_shared(directory);
-    // A change of membership overtook the probe. The next one gets the answer of the new membership.
+    // A change of membership overtook the probe. The next one gets the answer of the new
+    // membership.
     if answer
         .as_ref()
         .is_err_and(|error| error.raw_os_error() == Some(Errno::EPERM as i32))
