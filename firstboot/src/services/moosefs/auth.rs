@@ -1,33 +1,29 @@
 //! Authentication of chunkservers at the metadata server (docs/services.md).
 //!
 //! Every chunkserver of 3.0 and 4 is configured with the code, which is harmless while the metadata
-//! server does not require it. A marker file in `/etc/pve` says whether it does. Turning
+//! server does not require it. The marker file [`CHUNKSERVER_AUTH`] says whether it does. Turning
 //! authentication on or off therefore changes one side only, and locks nobody out.
 
 use anyhow::Result;
+use cias_platform::pmxcfs;
+use cias_platform::pmxcfs::cias::{CHUNKSERVER_AUTH, MOOSEFS_CREATED};
 
 use super::config_file::File;
 use super::parse::{parse, setting};
-use super::{DATA, found, metadata};
-use crate::cluster::{self, members};
-use crate::host::files;
+use super::{DATA, metadata};
 use crate::host::system::Sysroot;
+use crate::host::{files, hex};
 use crate::site::Site;
 use crate::site::region::keyed_hash;
 
 /// The setting that holds the code, in the configuration of both daemons.
 pub const KEY: &str = "AUTH_CODE";
 
-/// While this file exists, the metadata server refuses chunkservers without the code.
-fn marker() -> String {
-    format!("{}/chunkserver-auth", cluster::FOLDER)
-}
-
 /// Derives the site's code from the one key that `cias rotate` leaves unchanged, so that all nodes
 /// agree on the code at all times.
 pub fn code(site: &Site) -> Result<String> {
     let hash = keyed_hash(site.secrets.key_of_disks(), "cias chunkserver", b"")?;
-    Ok(hash.map(|byte| format!("{byte:02x}")).concat())
+    Ok(hex::encode(hash))
 }
 
 /// The code in the text of a configuration file, if it has one.
@@ -53,27 +49,27 @@ pub fn is_required(root: &Sysroot) -> bool {
 
 /// What `/etc/pve` says about requiring the code, or `None` if that cannot be read.
 fn cluster_decision(root: &Sysroot) -> Option<bool> {
-    if !members::is_mounted(root) {
+    if !pmxcfs::is_mounted(root) {
         return None;
     }
 
     let exists = |path: &str| root.path(path).try_exists().ok();
-    if exists(&marker())? {
+    if exists(CHUNKSERVER_AUTH)? {
         return Some(true);
     }
 
-    // The founder creates the marker together with the file system, and other nodes may be configured
-    // before that. So a cluster that has no file system yet requires the code.
+    // The founder creates the marker together with the file system, and other nodes may be
+    // configured before that. So a cluster that has no file system yet requires the code.
     let names = metadata::names(root, DATA).ok()?;
     let has_metadata = !metadata::known(names.iter().map(String::as_str)).is_empty();
-    Some(!exists(&found::record())? && !has_metadata)
+    Some(!exists(MOOSEFS_CREATED)? && !has_metadata)
 }
 
 /// Turns authentication on or off for the cluster. Each node follows at its next `cias run`.
 pub fn set_required(root: &Sysroot, is_required: bool) -> Result<()> {
-    let path = root.path(&marker());
+    let path = root.path(CHUNKSERVER_AUTH);
     if is_required {
-        files::write_shared(
+        pmxcfs::write_shared(
             &path,
             "Chunkservers must authenticate. `cias chunkserver-auth off` removes this file.\n",
         )

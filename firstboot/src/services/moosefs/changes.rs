@@ -22,9 +22,9 @@ pub fn lines(log: &[u8]) -> impl DoubleEndedIterator<Item = (u64, &[u8])> {
         .filter_map(|line| Some((number(line)?, line)))
 }
 
-/// Whether a restarted metalogger has appended a change to a line that it had not finished. The last
-/// `|OPERATION(` then has two change numbers before it. A file name cannot look like that, because
-/// its parentheses are escaped.
+/// Whether a restarted metalogger has appended a change to a line that it had not finished. The
+/// last `|OPERATION(` then has two change numbers before it. A file name cannot look like that,
+/// because its parentheses are escaped.
 fn is_torn(line: &[u8]) -> bool {
     let begins_operation = |at: &usize| {
         let mut name = line[at + 1..].iter();
@@ -86,8 +86,8 @@ pub struct Joined {
     pub log: Vec<u8>,
     /// The number of the next change, which is the version of the metadata after `log`.
     pub next: u64,
-    /// Lines to append to `log` that unlock every chunk that was being written. The writer may never
-    /// have learned that it got the lock, and would wait two minutes for it.
+    /// Lines to append to `log` that unlock every chunk that was being written. The writer may
+    /// never have learned that it got the lock, and would wait two minutes for it.
     pub unlocks: Vec<u8>,
 }
 

@@ -99,8 +99,8 @@ impl Server {
     /// Reports the size of the largest chunkserver once more, posing as a full chunkserver. Returns
     /// `false` if no chunkserver has a size yet.
     ///
-    /// After a start, 1.6.27 creates no chunk until some chunkserver reports its size a second time,
-    /// which takes up to a minute (docs/facts.md 18).
+    /// After a start, 1.6.27 creates no chunk until some chunkserver reports its size a second
+    /// time, which takes up to a minute (docs/facts.md 18).
     pub fn repeat_size(&self) -> Result<bool> {
         let sizes = self
             .usage()?
@@ -175,8 +175,8 @@ impl Server {
         ))
     }
 
-    /// Removes a disconnected chunkserver from the list, so that 3.0 and 4 stop waiting for it before
-    /// they replicate its chunks.
+    /// Removes a disconnected chunkserver from the list, so that 3.0 and 4 stop waiting for it
+    /// before they replicate its chunks.
     pub fn forget(&self, node: Ipv4Addr) -> Result<()> {
         let address_and_port = [&node.octets()[..], &CHUNKS.to_be_bytes()].concat();
         ask::question(self.address, REMOVE, &address_and_port)?;
@@ -240,7 +240,8 @@ mod tests {
         assert_eq!(server.usage().unwrap(), [wanted]);
     }
 
-    /// With zeros a drain would end at once, and a node would leave with the only copy of some chunks.
+    /// With zeros a drain would end at once, and a node would leave with the only copy of some
+    /// chunks.
     #[test]
     fn version_4_is_asked_for_all_tables_because_a_single_one_is_empty() {
         let seven_chunks_on_a_drained_disk = |request: &[u8]| {

@@ -1,10 +1,10 @@
-//! Starts and stops the three `MooseFS` daemons. Each is controlled through its own program, because
-//! the packages' init scripts start it too early or not at all.
+//! Starts and stops the three `MooseFS` daemons. Each is controlled through its own program,
+//! because the packages' init scripts start it too early or not at all.
 
 use std::fs::File;
 use std::time::Duration;
 
-use anyhow::{Context, Result};
+use anyhow::{Result, ensure};
 use nix::fcntl::Flock;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
@@ -14,7 +14,7 @@ use crate::host::files;
 use crate::host::outcome::Class;
 use crate::host::runner::{Command, Runner};
 use crate::host::system::{Sysroot, System};
-use crate::host::wait::{await_soon, await_until};
+use crate::host::wait::Wait;
 use crate::state::runtime;
 
 /// How long a daemon may take to start or stop. The metadata server loads or saves all metadata in
@@ -85,8 +85,8 @@ impl Daemon {
         command.args(arguments.iter().copied()).limit(LIMIT)
     }
 
-    /// Whether the daemon is running. `test` has opposite exit codes in 1.6.27 and 3.0, but the same
-    /// output.
+    /// Whether the daemon is running. `test` has opposite exit codes in 1.6.27 and 3.0, but the
+    /// same output.
     pub fn runs(self, runner: &dyn Runner) -> Result<bool> {
         let output = runner.output(&self.call(&["test"]))?;
         let pid_prefix = format!("{} pid: ", self.name());
@@ -105,22 +105,19 @@ impl Daemon {
             return Ok(());
         };
 
-        system
-            .log
-            .note(&format!("{}: ends by {signal}", self.name()));
+        log::debug!("{}: ends by {signal}", self.name());
         // The process may have exited just now. The wait below reports any other failure.
         let _ = kill(process, signal);
 
-        await_soon(system.runner, limit, || {
-            self.process(&system.root).is_none().then_some(())
-        })?
-        .with_context(|| {
-            format!(
-                "{} still runs {} s after {signal}",
-                self.name(),
-                limit.as_secs()
-            )
-        })
+        let has_exited =
+            Wait::fast(system.runner, limit).until(|| Ok(self.process(&system.root).is_none()))?;
+        ensure!(
+            has_exited,
+            "{} still runs {} s after {signal}",
+            self.name(),
+            limit.as_secs()
+        );
+        Ok(())
     }
 
     /// The path of a marker that exists while the failover manager keeps the daemon stopped. Nobody
@@ -152,8 +149,12 @@ impl Daemon {
         }
 
         let output = system.runner.output(&self.call(arguments))?;
-        let look = || (self.runs(system.runner).ok()? == should_run).then_some(());
-        let reached_state = await_until(system.runner, SEEN, look)?.is_some();
+        // A failure of `test` itself is retried until the timeout.
+        let is_in_wanted_state = || {
+            self.runs(system.runner)
+                .is_ok_and(|is_running| is_running == should_run)
+        };
+        let reached_state = Wait::new(system.runner, SEEN).until(|| Ok(is_in_wanted_state()))?;
 
         // After a failed restart the old process may still be running, so the exit code counts too.
         if reached_state && (output.code == 0 || !should_run) {
@@ -187,7 +188,8 @@ impl Daemon {
         files::write(&root.path(&self.unread()), "", 0o644)
     }
 
-    /// The action, `start` or `reload`, that would have the daemon run with its current configuration.
+    /// The action, `start` or `reload`, that would have the daemon run with its current
+    /// configuration.
     pub fn missing(self, system: &System) -> Result<Option<&'static str>> {
         let root = &system.root;
         if self.runs(system.runner)? {

@@ -1,4 +1,5 @@
-//! Pure decisions about `MooseFS`: what the metadata server starts from, and how many copies to keep.
+//! Pure decisions about `MooseFS`: what the metadata server starts from, and how many copies to
+//! keep.
 
 use std::net::Ipv4Addr;
 
@@ -116,7 +117,8 @@ pub struct Chunkserver {
     pub is_connected: bool,
 }
 
-/// How many of the `wanted` copies are possible now: one for each connected chunkserver, but at least one.
+/// How many of the `wanted` copies are possible now: one for each connected chunkserver, but at
+/// least one.
 pub fn possible(wanted: u8, servers: &[Chunkserver]) -> u8 {
     let connected = servers.iter().filter(|server| server.is_connected).count();
     u8::try_from(connected)
@@ -142,6 +144,7 @@ mod tests {
     use super::*;
 
     #[test]
+    #[expect(clippy::too_many_lines, reason = "one table of cases")]
     fn an_empty_one_is_made_only_where_nothing_is_known_anywhere() {
         let text_of = |text: &str| Some(text.to_owned());
         let names = |text: &str| vec![text.to_owned()];

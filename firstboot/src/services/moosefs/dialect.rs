@@ -1,6 +1,9 @@
-//! The dialects of `MooseFS`: 4, which the builder ships, and a user's own 1.6.27 or 3.0 (docs/facts.md 18).
+//! The dialects of `MooseFS`: 4, which the builder ships, and a user's own 1.6.27 or 3.0
+//! (docs/facts.md 18).
 
 use std::fmt::Debug;
+
+use cias_machine::packages::{MOOSEFS_1_6_PACKAGES, MOOSEFS_3_0_PACKAGES, MOOSEFS_4_PACKAGES};
 
 use super::config_file::File;
 
@@ -12,14 +15,15 @@ pub trait Dialect: Debug + Sync {
     /// The packages that a node needs.
     fn packages(&self) -> &'static [&'static str];
 
-    /// The init scripts of these packages. All are disabled, because the daemons must start in order,
-    /// and the metadata server on one node only.
+    /// The init scripts of these packages. All are disabled, because the daemons must start in
+    /// order, and the metadata server on one node only.
     fn scripts(&self) -> &'static [&'static str];
 
     /// Settings of `file` that not all dialects know, or whose default differs.
     fn own(&self, file: File) -> &'static [(&'static str, &'static str)];
 
-    /// Whether a disk can have its own reserve in `mfshdd.cfg`. 1.6.27 reads it as part of the path.
+    /// Whether a disk can have its own reserve in `mfshdd.cfg`. 1.6.27 reads it as part of the
+    /// path.
     fn limits_each_disk(&self) -> bool;
 
     /// The export options under which a client's root user keeps its rights.
@@ -93,14 +97,7 @@ impl Dialect for V1_6 {
     }
 
     fn packages(&self) -> &'static [&'static str] {
-        &[
-            "mfs-master",
-            "mfs-metalogger",
-            "mfs-chunkserver",
-            "mfs-client",
-            "mfs-cgi",
-            "mfs-cgiserv",
-        ]
+        MOOSEFS_1_6_PACKAGES
     }
 
     fn scripts(&self) -> &'static [&'static str] {
@@ -173,14 +170,7 @@ impl Dialect for V3_0 {
     }
 
     fn packages(&self) -> &'static [&'static str] {
-        &[
-            "moosefs-master",
-            "moosefs-metalogger",
-            "moosefs-chunkserver",
-            "moosefs-client",
-            "moosefs-cgi",
-            "moosefs-cgiserv",
-        ]
+        MOOSEFS_3_0_PACKAGES
     }
 
     fn scripts(&self) -> &'static [&'static str] {
@@ -212,9 +202,9 @@ impl Dialect for V3_0 {
     }
 
     fn mount_options(&self) -> &'static [&'static str] {
-        // The first option flushes every file to the chunkservers on close, however briefly it was open.
-        // That is the default, but another version may change it. The second reports a full file system at
-        // once, as 1.6.27 does, instead of retrying forever.
+        // The first option flushes every file to the chunkservers on close, however briefly it was
+        // open. That is the default, but another version may change it. The second reports a full
+        // file system at once, as 1.6.27 does, instead of retrying forever.
         &["mfsfsyncmintime=0", "mfserroronnospace"]
     }
 
@@ -253,7 +243,7 @@ impl Dialect for V4 {
     }
 
     fn packages(&self) -> &'static [&'static str] {
-        &["cias-moosefs"]
+        MOOSEFS_4_PACKAGES
     }
 
     fn scripts(&self) -> &'static [&'static str] {

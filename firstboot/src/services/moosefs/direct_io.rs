@@ -1,7 +1,9 @@
-//! Whether files on the mount can be opened with `O_DIRECT`, as Proxmox VE opens every disk that names no `cache=`.
+//! Whether files on the mount can be opened with `O_DIRECT`, as Proxmox VE opens every disk that
+//! names no `cache=`.
 //!
-//! The `OpenVZ` kernel of Proxmox VE 3.2 allows that only on a mount with the option `direct_enable`. Current
-//! kernels always allow it, and refuse a mount with that option (docs/facts.md 18).
+//! The `OpenVZ` kernel of Proxmox VE 3.2 allows that only on a mount with the option
+//! `direct_enable`. Current kernels always allow it, and refuse a mount with that option
+//! (docs/facts.md 18).
 
 use anyhow::Result;
 
@@ -20,13 +22,14 @@ fn is_openvz(root: &Sysroot) -> bool {
     OPENVZ_FILES.iter().any(|path| root.has(path))
 }
 
-/// The mount option that allows `O_DIRECT`, if this kernel needs it and this `mfsmount` can pass it on.
+/// The mount option that allows `O_DIRECT`, if this kernel needs it and this `mfsmount` can pass it
+/// on.
 pub fn mount_option(root: &Sysroot, dialect: &dyn Dialect) -> Option<&'static str> {
     (is_openvz(root) && dialect.passes_direct_enable()).then_some(OPTION)
 }
 
-/// Whether `O_DIRECT` works on this node's mount, or on the next one if nothing is mounted. Does not
-/// touch the mount, which may hang.
+/// Whether `O_DIRECT` works on this node's mount, or on the next one if nothing is mounted. Does
+/// not touch the mount, which may hang.
 pub fn is_supported(root: &Sysroot) -> Result<bool> {
     if !is_openvz(root) {
         return Ok(true);

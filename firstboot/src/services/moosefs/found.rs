@@ -6,19 +6,20 @@
 //! record without a matching marker means that there is metadata somewhere.
 
 use std::collections::BTreeSet;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use anyhow::Result;
+use cias_platform::pmxcfs;
 
 use super::data_disks::{DataDisk, data_disks};
 use super::decide::Known;
 use super::{DATA, metadata};
+use crate::cluster::disk;
 use crate::cluster::members::{self, Members};
-use crate::cluster::{self, disk};
-use crate::host::files;
 use crate::host::outcome::Class;
 use crate::host::runner::Command;
 use crate::host::system::{Sysroot, System};
+use crate::host::{clock, files};
 use crate::services::disks;
 use crate::site::NodeAddress;
 
@@ -30,7 +31,7 @@ const ASK: Duration = Duration::from_secs(30);
 
 /// The path of the cluster's record.
 pub fn record() -> String {
-    format!("{}/moosefs-founded", cluster::FOLDER)
+    pmxcfs::cias::MOOSEFS_CREATED.to_owned()
 }
 
 /// Collects every sign of existing metadata. Other nodes are asked only if this one has no usable
@@ -157,7 +158,8 @@ fn ask(system: &System, address: &str) -> Result<Option<bool>> {
         }
     };
 
-    // `ls` exits with 2 for both a missing and an unreadable directory; ssh with 255 if it cannot connect.
+    // `ls` exits with 2 for both a missing and an unreadable directory; ssh with 255 if it cannot
+    // connect.
     Ok(match output.code {
         0 => Some(!metadata::known(output.stdout.lines()).is_empty()),
         2 if output.stderr.contains("No such file or directory") => Some(false),
@@ -170,9 +172,7 @@ pub fn begin(root: &Sysroot, identity: &NodeAddress) -> Result<()> {
     let record = record();
     let existing_marker = note(root, BEGUN)?.filter(|text| !text.is_empty());
     let text = existing_marker.unwrap_or_else(|| {
-        let now = SystemTime::now()
-            .duration_since(UNIX_EPOCH)
-            .map_or(0, |time| time.as_secs());
+        let now = clock::unix_now();
         format!(
             "by {} with {} at {now}, number {:016x}",
             identity.name,
@@ -183,7 +183,7 @@ pub fn begin(root: &Sysroot, identity: &NodeAddress) -> Result<()> {
 
     files::write_if_changed(&root.path(BEGUN), format!("{text}\n"), 0o644)?;
     if note(root, &record)?.as_deref() != Some(&text) {
-        files::write_shared(&root.path(&record), format!("{text}\n"))?;
+        pmxcfs::write_shared(&root.path(&record), format!("{text}\n"))?;
     }
 
     // Sync even if the record existed: the run that wrote it may have died before its own sync.

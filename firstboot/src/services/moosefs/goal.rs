@@ -1,7 +1,8 @@
 //! Reads and sets the goal, which is the number of copies of each chunk.
 //!
-//! 1.6.27 and 3.0 take a number. 4 takes the name of a storage class; a new file system has the classes `2CP` and
-//! `3CP`, and the others are created here with the same kind of name (docs/facts.md 18).
+//! 1.6.27 and 3.0 take a number. 4 takes the name of a storage class; a new file system has the
+//! classes `2CP` and `3CP`, and the others are created here with the same kind of name
+//! (docs/facts.md 18).
 
 use std::time::Duration;
 
@@ -45,7 +46,8 @@ pub fn set(runner: &dyn Runner, dialect: &dyn Dialect, mount_point: &str, goal: 
     Ok(())
 }
 
-/// Returns the name of the storage class with `goal` copies, and creates the class if it is missing.
+/// Returns the name of the storage class with `goal` copies, and creates the class if it is
+/// missing.
 fn provide_class(runner: &dyn Runner, mount_point: &str, goal: u8) -> Result<String> {
     let class = format!("{goal}{CLASS_SUFFIX}");
     if has_class(runner, mount_point, &class)? {
@@ -79,7 +81,7 @@ mod tests {
     use super::super::dialect::V4;
     use super::*;
     use crate::host::runner::Output;
-    use crate::host::runner::fake::Fake;
+    use cias_platform::programs::Fake;
 
     /// What `mfslistsclass` of 4.57.5 prints for a new file system.
     const STOCK_CLASSES: &str = "2CP\n3CP\nEC4+1\nEC8+1\n";

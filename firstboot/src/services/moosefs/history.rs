@@ -27,10 +27,12 @@ pub const FIRST: u64 = 1;
 
 const LABEL: &str = "history.json";
 
-/// This file exists while a history is on trial (see [`super::trial`]). It holds the history's term.
+/// This file exists while a history is on trial (see [`super::trial`]). It holds the history's
+/// term.
 pub(super) const ON_TRIAL: &str = "history.trial";
 
-/// What [`ON_TRIAL`] is renamed to once the new files are gone and the old ones are being moved back.
+/// What [`ON_TRIAL`] is renamed to once the new files are gone and the old ones are being moved
+/// back.
 pub(super) const UNDOING: &str = "history.undo";
 
 /// Where the files of a new history are prepared.
@@ -40,8 +42,9 @@ const COMPLETE: &str = "/var/lib/mfs/incoming.complete";
 /// What [`COMPLETE`] is renamed to once the old files are set aside.
 const CLEARED: &str = "/var/lib/mfs/incoming.cleared";
 
-/// Holds the [`Mark`] at which the metadata server was killed with every change in its log. The file
-/// is in `/run` because a power cut may truncate that log, and must then invalidate this file too.
+/// Holds the [`Mark`] at which the metadata server was killed with every change in its log. The
+/// file is in `/run` because a power cut may truncate that log, and must then invalidate this file
+/// too.
 const KILLED_AT: &str = "/run/cias/metadata-complete.json";
 
 /// The prefix of the directories with earlier histories. The term that replaced them follows it.
@@ -350,8 +353,8 @@ pub fn lost(root: &Sysroot, new: &Label) -> Result<Vec<u8>> {
         return Ok(Vec::new());
     };
 
-    // Read only the server's logs: a metalogger that missed the takeover may have appended changes of
-    // the new history to those of the old one.
+    // Read only the server's logs: a metalogger that missed the takeover may have appended changes
+    // of the new history to those of the old one.
     let log = changes_from(root, branch_point.version, "changelog.")?;
     let lines = changes::lines(&log).map(|(_, line)| line);
     Ok(lines
@@ -370,7 +373,8 @@ pub fn begin(root: &Sysroot) -> Result<PathBuf> {
     Ok(incoming)
 }
 
-/// Replaces this node's metadata by the files in [`INCOMING`]. Neither metalogger nor metadata server may run.
+/// Replaces this node's metadata by the files in [`INCOMING`]. Neither metalogger nor metadata
+/// server may run.
 pub fn replace(root: &Sysroot, label: &Label) -> Result<()> {
     files::write(
         &root.path(INCOMING).join(LABEL),

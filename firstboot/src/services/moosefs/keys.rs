@@ -1,5 +1,6 @@
-//! The settings that may be written, and the dialects that know them (docs/facts.md 18). The daemons
-//! silently ignore unknown settings, so a test checks every rendered file against this table.
+//! The settings that may be written, and the dialects that know them (docs/facts.md 18). The
+//! daemons silently ignore unknown settings, so a test checks every rendered file against this
+//! table.
 
 use super::config_file::File;
 

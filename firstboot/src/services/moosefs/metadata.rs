@@ -12,7 +12,8 @@ use crate::host::system::Sysroot;
 /// The complete metadata file of a new file system.
 pub const EMPTY: &[u8] = b"MFSM NEW";
 
-/// The file that the metadata server keeps while it runs. It remains if the server did not stop cleanly.
+/// The file that the metadata server keeps while it runs. It remains if the server did not stop
+/// cleanly.
 pub const RUNNING: &str = "metadata.mfs.back";
 
 /// The file that the metadata server writes when it stops, and the only one that it starts from.

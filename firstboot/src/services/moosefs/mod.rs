@@ -1,5 +1,5 @@
-//! `MooseFS` joins the disks of all nodes into one file system. The Master runs its metadata server; every
-//! node runs a chunkserver, a metalogger and the mount.
+//! `MooseFS` joins the disks of all nodes into one file system. The Master runs its metadata
+//! server; every node runs a chunkserver, a metalogger and the mount.
 //!
 //! The supported dialects differ in names, settings and answers ([`dialect`]). Decisions are pure
 //! functions ([`decide`]); the [`steps`] only inspect the node and act on it.

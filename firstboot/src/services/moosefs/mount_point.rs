@@ -9,7 +9,7 @@ use crate::host::runner::Command;
 use crate::host::system::{Sysroot, System};
 
 /// Where `MooseFS` is mounted on every node.
-pub const POINT: &str = "/mnt/mfs";
+pub const POINT: &str = cias_platform::storage::MOOSEFS_MOUNT_POINT;
 
 /// How long unmounting may take. Pending writes have to reach the chunkservers first.
 const UNMOUNT_TIMEOUT: Duration = Duration::from_mins(2);
@@ -23,7 +23,8 @@ pub enum Mounted {
     Other(String),
 }
 
-/// What the kernel says is mounted at [`POINT`]. The last mount counts, because it hides the others.
+/// What the kernel says is mounted at [`POINT`]. The last mount counts, because it hides the
+/// others.
 pub fn mounted(root: &Sysroot) -> Mounted {
     let Some(mount) = mounts::all(root)
         .into_iter()
@@ -72,9 +73,9 @@ pub(super) fn unmount_for_shutdown(
         Ok(output) => output.failure(),
         Err(error) => format!("{error:#}"),
     };
-    system.log.say(&format!(
-        "warning: {POINT} is still in use, and is taken away from those who use it: umount said: {reason}"
-    ));
+    log::warn!(
+        "{POINT} is still in use, and is taken away from those who use it: umount said: {reason}"
+    );
     detach(system)
 }
 

@@ -1,4 +1,5 @@
-//! Reads configuration files of `MooseFS` as its daemons do, so that files with the same meaning are equal.
+//! Reads configuration files of `MooseFS` as its daemons do, so that files with the same meaning
+//! are equal.
 
 /// The lines of `text` without comments and with whitespace collapsed. `A=1` stays different from
 /// `A = 1`, because 1.6.27 rejects a whole file that lacks the spaces (docs/facts.md 18).

@@ -40,9 +40,9 @@ struct Log<'a> {
 
 /// Splits a log for a base file of version `base`.
 ///
-/// A last line without a newline was truncated by a power failure, and no dialect accepts a log with
-/// one. Changes that the base already has are skipped, because with `-f` 1.6.27 applies nothing after
-/// such a change.
+/// A last line without a newline was truncated by a power failure, and no dialect accepts a log
+/// with one. Changes that the base already has are skipped, because with `-f` 1.6.27 applies
+/// nothing after such a change.
 fn read(bytes: &[u8], base: u64) -> Log<'_> {
     let last_newline = bytes.iter().rposition(|byte| *byte == b'\n');
     let whole = &bytes[..last_newline.map_or(0, |index| index + 1)];
@@ -104,10 +104,10 @@ pub fn restore(system: &System, dialect: &dyn Dialect, account: (u32, u32)) -> R
         wanted = wanted.max(log.last.map_or(0, |last| last + 1));
 
         if log.whole.len() < bytes.len() {
-            system.log.say(&format!(
+            log::info!(
                 "MooseFS: the last {} bytes of {DATA}/{name} are no whole line and are left out",
                 bytes.len() - log.whole.len()
-            ));
+            );
             // Otherwise the next change would be appended to the truncated line.
             files::rewrite(&data_path(name), log.whole)?;
         }
@@ -128,15 +128,16 @@ pub fn restore(system: &System, dialect: &dyn Dialect, account: (u32, u32)) -> R
     let restored = stage.join(metadata::ENDED);
     files::set_owner(&restored, account)?;
     files::rename(&restored, &data_path(metadata::ENDED))?;
-    system.log.say(&format!(
+    log::info!(
         "MooseFS: the metadata is restored to version {wanted}, {} changes after its last file",
         wanted - base
-    ));
+    );
     files::remove_folder(&stage)
 }
 
 /// Replays `logs` onto [`metadata::RUNNING`] in `stage`, giving [`metadata::ENDED`] of version
-/// `wanted`. The inner error says why these files do not yield that; the outer one is an I/O failure.
+/// `wanted`. The inner error says why these files do not yield that; the outer one is an I/O
+/// failure.
 pub fn replay(
     system: &System,
     dialect: &dyn Dialect,
@@ -172,8 +173,9 @@ pub fn replay(
     )))
 }
 
-/// Renames the files that a server of 3.0 or 4 saved outside its directory when its disk was full. A
-/// restore would prefer them to its own base, whichever history they belong to (docs/facts.md 18).
+/// Renames the files that a server of 3.0 or 4 saved outside its directory when its disk was full.
+/// A restore would prefer them to its own base, whichever history they belong to
+/// (docs/facts.md 18).
 pub fn hide_emergency_files(root: &Sysroot) -> Result<()> {
     for directory in [
         "",
@@ -259,9 +261,9 @@ pub(super) fn whole_version(file: &mut fs::File) -> Result<u64, String> {
 mod tests {
     use super::super::dialect::{ALL, V1_6, V3_0, V4};
     use super::*;
-    use crate::host::runner::fake::Fake;
     use crate::host::testing::assert_fails;
     use crate::tree::Tree;
+    use cias_platform::programs::Fake;
 
     fn base(version: u64) -> Vec<u8> {
         [
@@ -273,7 +275,8 @@ mod tests {
         .concat()
     }
 
-    /// Restores with a fake tool that makes a file of `version`. Returns the result and the commands.
+    /// Restores with a fake tool that makes a file of `version`. Returns the result and the
+    /// commands.
     fn go(tree: &Tree, dialect: &dyn Dialect, version: u64) -> (Result<()>, Vec<String>) {
         let at = tree.root().path(STAGE).join(metadata::ENDED);
         let fake = Fake::default().does("mfs", move || fs::write(&at, base(version)).unwrap());

@@ -34,10 +34,7 @@ pub fn resume(system: &System, has_vip: impl Fn() -> Result<bool>) -> Result<boo
         return Ok(false);
     }
 
-    system.log.say(&format!(
-        "promote: mfsmaster goes on with {DATA}/{}",
-        metadata::ENDED
-    ));
+    log::info!("promote: mfsmaster goes on with {DATA}/{}", metadata::ENDED);
     Daemon::Master.start(system)?;
     web::start(system, dialect, || ask::answers(web::HOST, web::PORT))?;
     Ok(true)

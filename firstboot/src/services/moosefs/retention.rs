@@ -1,4 +1,5 @@
-//! Bounds the space that old change logs and set-aside metadata take on the system disk (docs/metadata.md).
+//! Bounds the space that old change logs and set-aside metadata take on the system disk
+//! (docs/metadata.md).
 
 use std::fs::File;
 
@@ -20,8 +21,8 @@ const MOST_COPIES: usize = 5;
 /// The limit on their total size. The newest directory is kept whatever its size.
 const MOST_BYTES: u64 = 2 << 30;
 
-/// Removes the files that no restore needs, and returns the terms whose set-aside directories exceed the bound.
-/// The caller deletes those, after it has announced what is lost with them.
+/// Removes the files that no restore needs, and returns the terms whose set-aside directories
+/// exceed the bound. The caller deletes those, after it has announced what is lost with them.
 pub fn trim(root: &Sysroot) -> Result<Vec<u64>> {
     remove_abandoned_logs(root)?;
 
@@ -80,7 +81,8 @@ fn trim_copy(root: &Sysroot, directory: &str) -> Result<()> {
         let is_needless = if name.starts_with("changelog") {
             last_change(&path).is_some_and(|last| last < version)
         } else {
-            // A server that could not write its usual file may have its last state in the emergency one.
+            // A server that could not write its usual file may have its last state in the emergency
+            // one.
             name.starts_with("metadata") && name != base && !name.contains("emergency")
         };
         if is_needless {

@@ -1,8 +1,8 @@
 //! Chunks that were written under a rival history.
 //!
 //! `cias promote --alone` forks the history if the unreachable nodes kept running. Both sides then
-//! give a chunk the same next version, and `MooseFS` would treat two different copies as equal. So a
-//! node of the losing side keeps its chunkserver stopped until an administrator has decided
+//! give a chunk the same next version, and `MooseFS` would treat two different copies as equal. So
+//! a node of the losing side keeps its chunkserver stopped until an administrator has decided
 //! (docs/metadata.md).
 
 use std::net::Ipv4Addr;
@@ -22,7 +22,8 @@ use crate::host::system::Sysroot; // shim
 /// While this file exists, the node's chunkserver must not run. It holds a [`Quarantine`].
 const QUARANTINE: &str = "/var/lib/cias/rival-chunks.json";
 
-/// For how many seconds an ordinary former Master may have accepted writes that its successor lacks.
+/// For how many seconds an ordinary former Master may have accepted writes that its successor
+/// lacks.
 const LAST_MOMENT: u64 = 5;
 
 /// By how many seconds the clock of a node may differ from the Master's.
@@ -90,12 +91,14 @@ impl Quarantine {
         format!("{DATA}/{}", self.directory_name())
     }
 
-    /// The name of that directory, and of the one on each data disk for the chunks that are set aside.
+    /// The name of that directory, and of the one on each data disk for the chunks that are set
+    /// aside.
     pub fn directory_name(self) -> String {
         format!("rival-{}", self.term)
     }
 
-    /// Moves the rival history's metadata out of the set-aside directories, which are pruned over time.
+    /// Moves the rival history's metadata out of the set-aside directories, which are pruned over
+    /// time.
     pub fn keep_metadata(self, root: &Sysroot) -> Result<()> {
         let aside = history::aside(self.term);
         if root.has(&aside) {
@@ -104,7 +107,8 @@ impl Quarantine {
         Ok(())
     }
 
-    /// The chunks on a data `disk` that may belong to the rival history, as paths relative to the disk.
+    /// The chunks on a data `disk` that may belong to the rival history, as paths relative to the
+    /// disk.
     pub fn suspects(self, root: &Sysroot, disk: &str) -> Result<Vec<String>> {
         let mut suspects = Vec::new();
         for directory in (0..=u8::MAX).map(|number| format!("{number:02X}")) {
@@ -122,7 +126,8 @@ impl Quarantine {
         Ok(suspects)
     }
 
-    /// Moves the suspect chunks of a `disk` to a directory on it that the chunkserver ignores. Returns their count.
+    /// Moves the suspect chunks of a `disk` to a directory on it that the chunkserver ignores.
+    /// Returns their count.
     pub fn set_aside(self, root: &Sysroot, disk: &str) -> Result<usize> {
         // MooseFS 4 would trust this cached list of chunks instead of scanning the directories.
         files::remove(&root.path(&format!("{disk}/.chunkdb")))?;
@@ -174,7 +179,7 @@ pub fn is_kept_out(root: &Sysroot) -> bool {
 /// A warning for the administrator while the chunkserver is quarantined.
 pub fn kept_out(root: &Sysroot) -> Option<String> {
     const WARNING: &str = "its chunkserver is kept out, because it has chunks that were written \
-        under a rival history: `cias rival-chunks` on that node shows the choices";
+                           under a rival history: `cias rival-chunks` on that node shows the choices";
     is_kept_out(root).then(|| WARNING.to_owned())
 }
 

@@ -1,5 +1,5 @@
-//! Stops the services: the metadata server when this node is no longer the Master, and all of them, in an
-//! order that loses no data, when the machine shuts down.
+//! Stops the services: the metadata server when this node is no longer the Master, and all of them,
+//! in an order that loses no data, when the machine shuts down.
 
 use anyhow::Result;
 
@@ -22,7 +22,8 @@ pub fn end_master(system: &System) -> Result<()> {
     server_result.and(web_result)
 }
 
-/// Stops a daemon if it is installed and runs. For the metadata server the caller must hold [`master_turn`].
+/// Stops a daemon if it is installed and runs. For the metadata server the caller must hold
+/// [`master_turn`].
 fn end_daemon(system: &System, daemon: Daemon) -> Result<()> {
     if daemon.is_installed(&system.root) && daemon.runs(system.runner)? {
         daemon.stop(system)?;

@@ -9,8 +9,8 @@ use super::super::mount_point::POINT;
 use super::super::steps::testing::list_lock;
 use super::*;
 use crate::host::runner::Output;
-use crate::host::runner::fake::Fake;
 use crate::tree::Tree;
+use cias_platform::programs::Fake;
 
 const MOUNTS: &str = "/dev/vda1 / ext3 rw 0 0\n";
 const MOUNTED: &str =
@@ -137,8 +137,8 @@ fn where_it_is_not_installed_nothing_is_done() {
 
 const INIT_SCRIPT: &str = include_str!("../../../../overlay/init.d/cias-provision");
 
-/// Runs the init script with `stop`. The only program on its `PATH` is `stand_in`, which has the name
-/// `cias-firstboot` there.
+/// Runs the init script with `stop`. The only program on its `PATH` is `stand_in`, which has the
+/// name `cias-firstboot` there.
 fn run_init_script_stop(stand_in: &str) -> std::process::Output {
     let tree = Tree::from_text("/bin/\n");
     let bin = tree.root().path("/bin");

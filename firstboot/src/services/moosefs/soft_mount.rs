@@ -10,12 +10,12 @@ use crate::host::system::Sysroot;
 use crate::host::{files, mounts};
 use crate::state::runtime;
 
-/// The option that makes a mount wait like a hard NFS mount. Retries are up to 10 s apart, and every
-/// dialect counts them in 32 bits (docs/facts.md 18).
+/// The option that makes a mount wait like a hard NFS mount. Retries are up to 10 s apart, and
+/// every dialect counts them in 32 bits (docs/facts.md 18).
 pub const RETRY_FOREVER: &str = "mfsioretries=1000000000";
 
-/// This file exists if `MooseFS` was mounted with [`RETRY_FOREVER`] in this boot. The kernel does not list that
-/// option, and the mount itself cannot be asked while it waits.
+/// This file exists if `MooseFS` was mounted with [`RETRY_FOREVER`] in this boot. The kernel does
+/// not list that option, and the mount itself cannot be asked while it waits.
 const HARD: &str = "/run/cias/mount-is-hard";
 
 /// This file exists once the kernel has refused to unmount a soft mount that seemed unused.
@@ -91,7 +91,8 @@ fn users(root: &Sysroot) -> BTreeSet<String> {
         }
     }
 
-    // OpenVZ mounts a container's private directory at a directory that has the container's number as its name.
+    // OpenVZ mounts a container's private directory at a directory that has the container's number
+    // as its name.
     for mount in mounts::all(root)
         .iter()
         .filter(|mount| mount.kind == "simfs" && is_on_mount(&mount.source))

@@ -1,4 +1,5 @@
-//! A new history on trial: its files replace the old ones before anybody has proven that they can be loaded.
+//! A new history on trial: its files replace the old ones before anybody has proven that they can
+//! be loaded.
 //!
 //! That lets the metadata server replay the change log itself, which avoids loading and saving all
 //! metadata a second time. Until [`confirm`], no other node gets the files. After a failure or a
@@ -19,8 +20,9 @@ use crate::host::system::Sysroot; // shim
 /// The metadata server's current change log.
 const LOG: &str = "changelog.0.mfs";
 
-/// Replaces this node's metadata with [`FETCHED`] from [`INCOMING`] and the changes in `log`, laid out
-/// as a killed server would have left them. Neither metalogger nor metadata server may be running.
+/// Replaces this node's metadata with [`FETCHED`] from [`INCOMING`] and the changes in `log`, laid
+/// out as a killed server would have left them. Neither metalogger nor metadata server may be
+/// running.
 pub fn begin(root: &Sysroot, label: &Label, log: &[u8]) -> Result<()> {
     let incoming = root.path(INCOMING);
     files::link(&incoming.join(FETCHED), &incoming.join(RUNNING))?;

@@ -17,7 +17,7 @@ use crate::host::files;
 use crate::host::outcome::Class;
 use crate::host::runner::Command;
 use crate::host::system::{Sysroot, System};
-use crate::host::wait::await_until;
+use crate::host::wait::Wait;
 
 const PROGRAM: &str = "/usr/sbin/mfscgiserv";
 
@@ -73,17 +73,18 @@ pub fn lacks_python(root: &Sysroot) -> bool {
     root.has(LAUNCHER) && !PYTHONS.iter().any(|python| root.has(python))
 }
 
-/// Starts the web view and waits until it `listens`. Does nothing without Python, because the storage
-/// works without a web view.
+/// Starts the web view and waits until it `listens`. Does nothing without Python, because the
+/// storage works without a web view.
 pub fn start(system: &System, dialect: &dyn Dialect, listens: impl Fn() -> bool) -> Result<()> {
     if lacks_python(&system.root) {
         return Ok(());
     }
 
+    let wait_until_listening = || Wait::new(system.runner, START).until(|| Ok(listens()));
     if holder(&system.root).is_some() {
-        // Somebody may have just started it. If it never listens it must be stopped first, because a second
-        // start hangs while the lock is held.
-        if await_until(system.runner, START, || listens().then_some(()))?.is_some() {
+        // Somebody may have just started it. If it never listens it must be stopped first, because
+        // a second start hangs while the lock is held.
+        if wait_until_listening()? {
             return Ok(());
         }
         end(system)?;
@@ -104,12 +105,17 @@ pub fn start(system: &System, dialect: &dyn Dialect, listens: impl Fn() -> bool)
         .args(["-P", &PORT.to_string(), "-R", dialect.pages(), "start"]);
     let stderr = system.runner.output(&command)?.failure();
 
-    await_until(system.runner, START, || listens().then_some(()))?.ok_or_else(|| {
-        let stderr = if stderr.is_empty() { "no error" } else { &stderr };
-        Class::Failed.error(format!(
-            "mfscgiserv does not listen on port {PORT} (it said: {stderr}), wanted the web view there"
-        ))
-    })
+    if wait_until_listening()? {
+        return Ok(());
+    }
+    let stderr = if stderr.is_empty() {
+        "no error"
+    } else {
+        &stderr
+    };
+    Err(Class::Failed.error(format!(
+        "mfscgiserv does not listen on port {PORT} (it said: {stderr}), wanted the web view there"
+    )))
 }
 
 /// Stops the web view if it is running.
@@ -123,14 +129,14 @@ pub fn end(system: &System) -> Result<()> {
         .runner
         .output(&Command::new("kill").arg(pid.to_string()))?;
 
-    let look = || holder(&system.root).is_none().then_some(());
-    await_until(system.runner, END, look)?.ok_or_else(|| {
-        Class::Failed.error(format!(
-            "mfscgiserv: process {pid} still holds {LOCK} {} s after it was told to end, wanted \
-             it gone: `kill -9 {pid}`",
-            END.as_secs()
-        ))
-    })
+    if Wait::new(system.runner, END).until(|| Ok(holder(&system.root).is_none()))? {
+        return Ok(());
+    }
+    Err(Class::Failed.error(format!(
+        "mfscgiserv: process {pid} still holds {LOCK} {} s after it was told to end, wanted \
+         it gone: `kill -9 {pid}`",
+        END.as_secs()
+    )))
 }
 
 #[cfg(test)]
@@ -141,10 +147,8 @@ mod tests {
     use super::super::dialect::V3_0;
     use super::super::steps::testing::list_lock;
     use super::*;
-    use crate::host::log::Log;
-    use crate::host::runner::Host;
-    use crate::host::runner::fake::Fake;
     use crate::tree::Tree;
+    use cias_platform::programs::Fake;
 
     #[test]
     fn the_holder_of_a_lock_is_who_has_it_and_not_who_waits() {
@@ -183,27 +187,18 @@ mod tests {
             .spawn()
             .unwrap();
         fs::write(&lock, other.id().to_string()).unwrap();
-        let host = Host::new(|_| ());
-        let log = Log::silent();
-        let system = System {
-            root: tree.root(),
-            runner: &host,
-            log: &log,
-        };
+        let host = cias_platform::programs::quiet_runner();
+
+        let system = System::new(tree.root(), &host);
         end(&system).unwrap();
         let mut view = std::process::Command::new("flock")
             .args(["--no-fork", lock.to_str().unwrap(), "sleep", "600"])
             .spawn()
             .unwrap();
-        await_until(&host, START, || holder(&system.root).map(drop))
-            .unwrap()
-            .unwrap();
+        let has_lock = Wait::new(&host, START).until(|| Ok(holder(&system.root).is_some()));
+        assert!(has_lock.unwrap());
         end(&system).unwrap();
-        assert!(
-            await_until(&host, END, || gone(&mut view).then_some(()))
-                .unwrap()
-                .is_some()
-        );
+        assert!(Wait::new(&host, END).until(|| Ok(gone(&mut view))).unwrap());
         assert!(!gone(&mut other), "another process was signalled");
         other.kill().unwrap();
         other.wait().unwrap();

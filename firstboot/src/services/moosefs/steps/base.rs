@@ -1,8 +1,9 @@
 //! The steps that make new metadata restorable.
 //!
-//! No restore can start from a file system's first metadata file, and a metalogger keeps its copy of
-//! that file for an hour or a day. So the founder restarts its metadata server once after the first
-//! change, and a node is done only when its metalogger has a restorable copy (docs/facts.md 18).
+//! No restore can start from a file system's first metadata file, and a metalogger keeps its copy
+//! of that file for an hour or a day. So the founder restarts its metadata server once after the
+//! first change, and a node is done only when its metalogger has a restorable copy
+//! (docs/facts.md 18).
 
 use std::time::Duration;
 
@@ -15,7 +16,7 @@ use super::super::{DATA, MASTER, found};
 use super::{Node, Part};
 use crate::host::outcome::Class;
 use crate::host::system::System;
-use crate::host::wait::await_until;
+use crate::host::wait::Wait;
 use crate::state::step::Finding;
 
 /// How long a metalogger may take to fetch the metadata, which it does when it connects.
@@ -102,8 +103,9 @@ impl Part for Fetched {
         // The metalogger fetches when it connects, and after that only once an hour.
         Daemon::Metalogger.has_it(system, "restart", true)?;
 
+        // A file that the metalogger is still writing may be unreadable, so errors are retried.
         let has_fetched = || version_of(&system.root, metadata::FETCHED).is_ok_and(is_a_base);
-        if await_until(system.runner, FETCH, || has_fetched().then_some(()))?.is_none() {
+        if !Wait::new(system.runner, FETCH).until(|| Ok(has_fetched()))? {
             return Err(Class::TryLater.error(format!(
                 "{DATA}/{}: found none with a change in it within {} s, wanted what mfsmetalogger \
                  fetches from {MASTER}: the Master may not be there, or its file system be too \

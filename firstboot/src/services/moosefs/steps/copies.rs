@@ -1,5 +1,5 @@
-//! The step *set the copies and the trash time*. Each node raises the number of copies once its chunkserver
-//! is connected; the Master does the rest.
+//! The step *set the copies and the trash time*. Each node raises the number of copies once its
+//! chunkserver is connected; the Master does the rest.
 
 use std::time::Duration;
 
@@ -17,7 +17,7 @@ use crate::host::files;
 use crate::host::outcome::Class;
 use crate::host::runner::{Command, Runner};
 use crate::host::system::System;
-use crate::host::wait::await_until;
+use crate::host::wait::Wait;
 use crate::state::role::Office;
 use crate::state::step::Finding;
 
@@ -71,7 +71,8 @@ fn is_known(node: &Node, servers: &[Chunkserver]) -> bool {
         .any(|server| server.address == node.place.address && server.is_connected)
 }
 
-/// The trash time that `mfsgettrashtime` prints as `/mnt/mfs: 3600`. Version 4 prints a notice first.
+/// The trash time that `mfsgettrashtime` prints as `/mnt/mfs: 3600`. Version 4 prints a notice
+/// first.
 fn current_trash_time(runner: &dyn Runner, mount_point: &str) -> Result<String> {
     let output = runner.run(
         &Command::new("mfsgettrashtime")
@@ -102,7 +103,8 @@ fn plan(node: &Node, dialect: &dyn Dialect, system: &System) -> Result<Vec<Actio
         }
     }
 
-    // There is no current goal if an administrator has set a custom storage class, which then stays.
+    // There is no current goal if an administrator has set a custom storage class, which then
+    // stays.
     let current_goal = goal::get(system.runner, dialect, &mount_point)?;
     let is_new = node.office == Office::Founder
         && !metadata::is_a_base(metadata::version_of(&system.root, metadata::RUNNING)?);
@@ -152,7 +154,8 @@ impl Part for Copies {
         }
 
         for action in plan(node, dialect, system)? {
-            // If the mount has disappeared in the meantime, the action would write to the system disk.
+            // If the mount has disappeared in the meantime, the action would write to the system
+            // disk.
             if !is_moosefs_mounted(&system.root) {
                 return Err(gone());
             }
@@ -164,7 +167,7 @@ impl Part for Copies {
 
 fn wait_for_own_chunkserver(node: &Node, dialect: &dyn Dialect, system: &System) -> Result<()> {
     let is_connected = || servers(node, dialect).is_ok_and(|servers| is_known(node, &servers));
-    if await_until(system.runner, KNOWN, || is_connected().then_some(()))?.is_some() {
+    if Wait::new(system.runner, KNOWN).until(|| Ok(is_connected()))? {
         return Ok(());
     }
     Err(Class::TryLater.error(format!(
@@ -175,8 +178,8 @@ fn wait_for_own_chunkserver(node: &Node, dialect: &dyn Dialect, system: &System)
     )))
 }
 
-/// A hint that names the disks with a `.metaid`. 3.0 and 4 refuse a disk if that ID belongs to another
-/// file system.
+/// A hint that names the disks with a `.metaid`. 3.0 and 4 refuse a disk if that ID belongs to
+/// another file system.
 fn marked(system: &System) -> String {
     // The hint only adds to another error, so a failure to list the disks just omits it.
     let disks = data_disks(system).unwrap_or_default();

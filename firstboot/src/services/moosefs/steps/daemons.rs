@@ -1,5 +1,5 @@
-//! The step *run the chunkserver and the metalogger*. Both try to reach the metadata server every second, so
-//! that they can start before it.
+//! The step *run the chunkserver and the metalogger*. Both try to reach the metadata server every
+//! second, so that they can start before it.
 
 use anyhow::Result;
 
@@ -31,8 +31,8 @@ pub(super) fn wants_chunkserver(system: &System, disks: &[DataDisk]) -> bool {
 fn look(system: &System, disks: &[DataDisk]) -> Result<Missing> {
     let account = account(&system.root)?;
 
-    // 1.6.27's packages leave the data directory to root. Only their init scripts change that, and those
-    // are disabled.
+    // 1.6.27's packages leave the data directory to root. Only their init scripts change that, and
+    // those are disabled.
     let mut directories = vec![DATA.to_owned()];
     directories.extend(
         disks

@@ -3,6 +3,7 @@
 use std::os::unix::fs::MetadataExt;
 
 use anyhow::{Context, Result};
+use cias_platform::init;
 use nix::unistd::geteuid;
 
 use super::super::account::{account, is_owned};
@@ -14,9 +15,8 @@ use super::super::data_disks::{State, data_disks};
 use super::super::dialect::Dialect;
 use super::super::parse::parse;
 use super::{Node, Part};
-use crate::host::runner::Command;
+use crate::host::files;
 use crate::host::system::{Sysroot, System};
-use crate::host::{files, service};
 use crate::state::step::Finding;
 
 /// The mode of a file without a secret.
@@ -50,10 +50,7 @@ impl Action {
     fn apply(&self, system: &System) -> Result<()> {
         let root = &system.root;
         match self {
-            Self::Disable(script) => system
-                .runner
-                .run(&Command::new("update-rc.d").args([*script, "disable"]))
-                .map(drop),
+            Self::Disable(script) => init::disable(system.runner, script),
             Self::SetAside(file) => files::rename(
                 &root.path(&file.path()),
                 &root.path(&format!("{}.before", file.path())),
@@ -75,7 +72,8 @@ impl Action {
     }
 }
 
-/// The owner and group of a file with the code: root, who runs this program, and the daemons' group.
+/// The owner and group of a file with the code: root, who runs this program, and the daemons'
+/// group.
 fn secret_owner(root: &Sysroot) -> Result<(u32, u32)> {
     Ok((geteuid().as_raw(), account(root)?.1))
 }
@@ -102,7 +100,7 @@ fn reader(file: File) -> Daemon {
 
 fn deeds(node: &Node, dialect: &dyn Dialect, system: &System) -> Result<Vec<Action>> {
     let scripts = dialect.scripts().iter().copied();
-    let enabled = scripts.filter(|script| service::starts(&system.root, script));
+    let enabled = scripts.filter(|script| init::starts(&system.root, script));
     let mut actions: Vec<Action> = enabled.map(Action::Disable).collect();
 
     let mut disks = data_disks(system)?;

@@ -13,8 +13,9 @@ use crate::tree::cluster::{join, put};
 
 const RECORD: &str = "/etc/pve/priv/cias/moosefs-founded";
 
-/// Applies `change` to a node and tries to create the file system there, with `other_node` as the exit
-/// code, stdout and stderr of ssh. Checks that this fails without leaving a trace. Returns the error.
+/// Applies `change` to a node and tries to create the file system there, with `other_node` as the
+/// exit code, stdout and stderr of ssh. Checks that this fails without leaving a trace. Returns the
+/// error.
 fn refused(change: impl Fn(&Sysroot), other_node: (i32, &str, &str)) -> (Class, String) {
     let world = world(&V3_0);
     let root = world.tree.root();
@@ -147,7 +148,7 @@ fn other_nodes_are_asked_and_only_a_plain_no_is_one() {
             "pve-rack-a-0-1",
             1,
             &[("pve-rack-a-0-1", 1), ("n2", 1)],
-        )
+        );
     };
     for (answer, class, expected) in [
         (

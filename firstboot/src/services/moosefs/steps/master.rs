@@ -1,7 +1,8 @@
 //! The step *run the metadata server*, on the Master. The founder starts the server from its own
-//! metadata while it holds the VIP. Once the nodes vote, only the failover manager starts or stops it.
+//! metadata while it holds the VIP. Once the nodes vote, only the failover manager starts or stops
+//! it.
 
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use anyhow::Result;
 
@@ -11,10 +12,10 @@ use super::super::decide::{Origin, origin};
 use super::super::dialect::Dialect;
 use super::super::{DATA, auth, found, metadata, restore, web};
 use super::{Node, Part, require_master};
-use crate::host::files;
 use crate::host::outcome::Class;
 use crate::host::system::System;
-use crate::host::wait::await_until;
+use crate::host::wait::Wait;
+use crate::host::{clock, files};
 use crate::services::moosefs::shutdown;
 use crate::state::role;
 use crate::state::step::Finding;
@@ -32,11 +33,12 @@ fn serves_web(node: &Node) -> bool {
 /// Waits until this node holds the VIP, at which all nodes look for the metadata server.
 fn await_address(node: &Node, system: &System) -> Result<()> {
     let vip = node.site.network.vip;
-    let look = || node.net.has(vip).is_ok_and(|here| here).then_some(());
-    match await_until(system.runner, ADDRESS, look)? {
-        Some(()) => Ok(()),
-        None => require_address(node),
+    // A failed query is retried. If it keeps failing, the final check reports why.
+    let has_vip = || node.net.has(vip).unwrap_or(false);
+    if Wait::new(system.runner, ADDRESS).until(|| Ok(has_vip()))? {
+        return Ok(());
     }
+    require_address(node)
 }
 
 fn require_address(node: &Node) -> Result<()> {
@@ -65,8 +67,8 @@ fn start(node: &Node, dialect: &dyn Dialect, system: &System) -> Result<()> {
     await_address(node, system)?;
 
     let _lock = master_turn(&system.root)?;
-    // The agent starts the server when the VIP arrives, and may have been first. Never restore while a
-    // server is running.
+    // The agent starts the server when the VIP arrives, and may have been first. Never restore
+    // while a server is running.
     if Daemon::Master.runs(system.runner)? {
         return Ok(());
     }
@@ -109,7 +111,7 @@ fn make_empty(node: &Node, dialect: &dyn Dialect, system: &System) -> Result<()>
         metadata::EMPTY,
         0o640,
     )?;
-    system.log.say("MooseFS: a new, empty file system is made");
+    log::info!("MooseFS: a new, empty file system is made");
     Ok(())
 }
 
@@ -122,9 +124,7 @@ fn set_aside(system: &System) -> Result<()> {
         return Ok(());
     }
 
-    let now = SystemTime::now()
-        .duration_since(UNIX_EPOCH)
-        .map_or(0, |time| time.as_secs());
+    let now = clock::unix_now();
     let directory = format!("{DATA}/cut-off.{now}");
     files::make_folder(&system.root.path(&directory), 0o750)?;
     for name in leftovers {
@@ -179,7 +179,8 @@ impl Part for Master {
             web::start(system, dialect, || serves_web(node))?;
         }
 
-        // A cluster that grows from one node to two briefly loses quorum, and its Master then loses the VIP.
+        // A cluster that grows from one node to two briefly loses quorum, and its Master then loses
+        // the VIP.
         require_address(node)?;
         Ok(Vec::new())
     }

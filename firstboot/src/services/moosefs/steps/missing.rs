@@ -1,4 +1,5 @@
-//! Finds the services that the steps set up and that have stopped since. The agent then runs `cias run`.
+//! Finds the services that the steps set up and that have stopped since. The agent then runs
+//! `cias run`.
 
 use anyhow::Result;
 
@@ -9,8 +10,8 @@ use crate::host::system::System;
 use crate::site::{NodeAddress, Site};
 use crate::state::role::Office;
 
-/// Describes the work needed to bring back each stopped daemon and a lost mount. Empty if all services
-/// were stopped on purpose, or if `MooseFS` is not installed.
+/// Describes the work needed to bring back each stopped daemon and a lost mount. Empty if all
+/// services were stopped on purpose, or if `MooseFS` is not installed.
 ///
 /// The metadata server counts only on the node with the VIP, and the mount only while a metadata
 /// server answers. Otherwise they could not be brought back now.

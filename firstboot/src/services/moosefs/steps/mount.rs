@@ -1,5 +1,5 @@
-//! The step *mount `MooseFS` at /mnt/mfs*. The directory below the mount is immutable, so that nothing
-//! can be written to it while `MooseFS` is not mounted.
+//! The step *mount `MooseFS` at /mnt/mfs*. The directory below the mount is immutable, so that
+//! nothing can be written to it while `MooseFS` is not mounted.
 
 use std::time::Duration;
 
@@ -11,15 +11,16 @@ use super::{Node, Part, point, require_master};
 use crate::host::outcome::Class;
 use crate::host::runner::Command;
 use crate::host::system::System;
-use crate::host::wait::await_until;
+use crate::host::wait::Wait;
 use crate::state::step::Finding;
 
 pub use super::super::mount_point::Mounted; // shim
 pub use super::super::mount_point::POINT; // shim
 pub use super::super::mount_point::mounted; // shim
 
-/// How long the metadata server may take to answer, on a node that has just found its Master.
-const ANSWER: Duration = Duration::from_secs(20);
+/// How long the metadata server may take to answer, on a node that has just found its Master. One
+/// attempt to connect can take five seconds.
+const ANSWER: Duration = Duration::from_secs(30);
 
 /// How long the metadata server may then refuse mounts. 1.6.27 closes every connection during its
 /// first ten seconds (docs/facts.md 18).
@@ -33,8 +34,8 @@ pub(super) fn is_dead(node: &Node, system: &System) -> bool {
     node.net.answers(node.site.network.vip, ask::PORT) && node.net.is_dead(&system.root.path(POINT))
 }
 
-/// Whether a soft mount of an earlier release can be replaced now. Without a metadata server it could
-/// not be mounted again.
+/// Whether a soft mount of an earlier release can be replaced now. Without a metadata server it
+/// could not be mounted again.
 fn can_harden(node: &Node, system: &System) -> bool {
     soft_mount::can_be_replaced(&system.root) && node.net.answers(node.site.network.vip, ask::PORT)
 }
@@ -50,18 +51,19 @@ pub(super) fn refuse_other(kind: &str) -> anyhow::Error {
 /// Waits until the metadata server answers.
 pub(super) fn await_server(node: &Node, system: &System) -> Result<()> {
     let vip = node.site.network.vip;
-    let look = || node.net.answers(vip, ask::PORT).then_some(());
-    await_until(system.runner, ANSWER, look)?.ok_or_else(|| {
-        Class::TryLater.error(format!(
-            "the metadata server does not answer at {MASTER} ({vip}) port {}: power on the \
-             Master, or see `cias status` there; it is tried again",
-            ask::PORT
-        ))
-    })
+    if Wait::new(system.runner, ANSWER).until(|| Ok(node.net.answers(vip, ask::PORT)))? {
+        return Ok(());
+    }
+    Err(Class::TryLater.error(format!(
+        "the metadata server does not answer at {MASTER} ({vip}) port {}: power on the \
+         Master, or see `cias status` there; it is tried again",
+        ask::PORT
+    )))
 }
 
 fn mount(node: &Node, dialect: &dyn Dialect, system: &System) -> Result<()> {
-    // Bind to the node's own address, on the Master too: connections from the VIP break when it moves.
+    // Bind to the node's own address, on the Master too: connections from the VIP break when it
+    // moves.
     let common = format!(
         "mfsmaster={MASTER},mfsport={},mfsbind={}",
         ask::PORT,
@@ -78,22 +80,19 @@ fn mount(node: &Node, dialect: &dyn Dialect, system: &System) -> Result<()> {
 
     // A refusal by the server is retried. A failure to run `mfsmount` is not.
     let mut last_refusal = String::new();
-    let outcome = await_until(system.runner, ADMIT, || {
-        match system.runner.output(&command) {
-            Ok(output) if output.code == 0 => Some(Ok(())),
-            Ok(output) => {
-                last_refusal = output.failure();
-                None
-            }
-            Err(error) => Some(Err(error)),
-        }
+    let is_mounted = Wait::new(system.runner, ADMIT).until(|| {
+        let output = system.runner.output(&command)?;
+        last_refusal = output.failure();
+        Ok(output.code == 0)
     })?;
-    outcome.unwrap_or_else(|| {
-        Err(Class::TryLater.error(format!(
-            "the metadata server at {MASTER} does not let this node mount: mfsmount said: \
-             {last_refusal}: /etc/mfs/mfsexports.cfg there says who may; it is tried again"
-        )))
-    })
+    if is_mounted {
+        return Ok(());
+    }
+
+    Err(Class::TryLater.error(format!(
+        "the metadata server at {MASTER} does not let this node mount: mfsmount said: \
+         {last_refusal}: /etc/mfs/mfsexports.cfg there says who may; it is tried again"
+    )))
 }
 
 impl Part for Mount {

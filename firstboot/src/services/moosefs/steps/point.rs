@@ -1,7 +1,7 @@
 //! The step *close /mnt/mfs until `MooseFS` is there*, which makes the mount point immutable.
 //!
-//! It runs before the node joins the cluster. From then on Proxmox VE creates the directories of every
-//! storage every few seconds, whether or not anything is mounted there (docs/facts.md 19).
+//! It runs before the node joins the cluster. From then on Proxmox VE creates the directories of
+//! every storage every few seconds, whether or not anything is mounted there (docs/facts.md 19).
 
 use anyhow::Result;
 
@@ -61,8 +61,8 @@ impl Step for Point {
     }
 
     fn check(&self, system: &System) -> Result<Finding> {
-        // Later steps report wrong packages. The node gets the cluster's storage definitions in any case, so
-        // the mount point must be protected even then.
+        // Later steps report wrong packages. The node gets the cluster's storage definitions in any
+        // case, so the mount point must be protected even then.
         let is_not_installed = matches!(detect::dialect(&system.root), Ok(None));
         if is_not_installed && !mismatch::misses_cluster_storage(&system.root) {
             return Ok(Finding::done());

@@ -14,12 +14,12 @@ use super::super::parse::parse;
 use super::super::{DATA, detect, metadata, web};
 use super::*;
 use crate::host::runner::Output;
-use crate::host::runner::fake::Fake;
 use crate::site::testing::example_site;
 use crate::state::role::Office;
 use crate::state::step;
 use crate::tree::Tree;
 use crate::tree::cluster::join;
+use cias_platform::programs::Fake;
 
 pub(super) const VIP: Ipv4Addr = Ipv4Addr::new(10, 254, 0, 254);
 
@@ -135,8 +135,8 @@ impl World {
         }
     }
 
-    /// The output of a daemon that exits at once. Each needs a data directory that its account owns, and
-    /// 1.6.27's chunkserver fails on a read-only disk without `*`.
+    /// The output of a daemon that exits at once. Each needs a data directory that its account
+    /// owns, and 1.6.27's chunkserver fails on a read-only disk without `*`.
     fn refusal(&self, name: &str) -> Option<Output> {
         let root = self.tree.root();
         if !is_owned(&root, DATA, account(&root).unwrap()) {
@@ -361,7 +361,8 @@ pub(super) fn world(dialect: &'static dyn Dialect) -> Arc<World> {
     fs::write(tree.root().path("/var/lib/dpkg/status"), status).unwrap();
     fs::write(tree.root().path("/proc/mounts"), DISKS).unwrap();
 
-    // The goal of a new file system. The trash time differs from the site's, so that the step must set it.
+    // The goal of a new file system. The trash time differs from the site's, so that the step must
+    // set it.
     let goal = if dialect.version() == "1.6.27" { 1 } else { 2 };
     let state = State {
         goal,
@@ -447,8 +448,8 @@ pub(super) fn boot(world: &World, is_clean: bool) {
     }
 }
 
-/// Makes the kernel's list say that `process`, or nobody, holds the lock. Creates the locked file if
-/// necessary.
+/// Makes the kernel's list say that `process`, or nobody, holds the lock. Creates the locked file
+/// if necessary.
 pub(crate) fn list_lock(root: &Sysroot, process: Option<u32>) {
     let line = process.map(|process| {
         let path = root.path(web::LOCK);

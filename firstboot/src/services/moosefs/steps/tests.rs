@@ -10,10 +10,10 @@ use super::testing::{DISKS, boot, deeds, fake, go, run, world};
 use super::*;
 use crate::host::outcome::Class;
 use crate::host::runner::Output;
-use crate::host::runner::fake::Fake;
 use crate::host::testing::assert_fails;
 use crate::site::testing::example_site;
 use crate::tree::cluster::put;
+use cias_platform::programs::Fake;
 
 const MOUNT: &str = "mfsmount /mnt/mfs -o mfsmaster=cias-pve-master,mfsport=9421,mfsbind=10.254.0.1,mfsioretries=1000000000";
 /// 3.0 and 4 have an option for when files are written back.
@@ -92,10 +92,7 @@ fn a_founder_makes_the_file_system_once_and_a_second_run_does_nothing() {
 
 #[test]
 fn what_the_daemons_write_to_is_given_to_their_account() {
-    if !nix::unistd::geteuid().is_root() {
-        eprintln!("skipped: only root gives a folder away");
-        return;
-    }
+    cias_host::needs_root!();
     for dialect in ALL {
         let world = world(dialect);
         let root = world.tree.root();

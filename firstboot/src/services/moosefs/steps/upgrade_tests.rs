@@ -1,4 +1,5 @@
-//! The steps on a node with a mount of an earlier release, and on one with chunks of a rival history.
+//! The steps on a node with a mount of an earlier release, and on one with chunks of a rival
+//! history.
 
 use std::fs;
 
