@@ -1,10 +1,10 @@
-//! Two steps that start this node's guests once after each boot: one as soon as the cluster has quorum, and
-//! the last of all steps, for guests with disks on `MooseFS`.
+//! Two steps that start this node's guests once after each boot. The first runs as soon as the
+//! cluster has quorum. The second is the last of all steps, for guests with disks on `MooseFS`.
 //!
-//! Proxmox VE starts guests early in the boot. Without quorum, as after a power cut of the whole site, it
-//! gives up after 10 s and starts none. Guests with disks on `MooseFS` fail while that is not mounted.
-//! Nothing tries again, and the boot script exits with 0 in any case (docs/facts.md 8). So these steps look
-//! at what really runs.
+//! Proxmox VE starts guests early in the boot. Without quorum, as after a power cut of the whole
+//! site, it gives up after 10 s and starts none. Guests with disks on `MooseFS` fail while that is
+//! not mounted. Nothing retries, and the init script exits with 0 in any case (docs/facts.md 8). So
+//! these steps check which guests are really running.
 
 mod memory;
 pub use cias_platform::guests::own; // shim
@@ -13,9 +13,11 @@ use std::cell::Cell;
 use std::time::Duration;
 
 use anyhow::Result;
+use cias_platform::guests::commands;
+use cias_platform::init;
 
 use super::moosefs::detect;
-use super::moosefs::steps::{Mounted, POINT, mounted};
+use super::moosefs::mount_point::{POINT, is_moosefs_mounted};
 use crate::cluster::daemons;
 use crate::cluster::liveness;
 use crate::cluster::members::{self, Members};
@@ -28,18 +30,13 @@ use crate::site::Site;
 use crate::state::step::{Finding, Step};
 
 use memory::Memory;
-use own::{Guest, Kind};
-
-const SCRIPT: &str = "/etc/init.d/pve-manager";
-
-/// vzdump holds the lock on this file while it works on this node.
-const VZDUMP: &str = "/var/run/vzdump.lock";
+use own::Guest;
 
 /// How long one guest may take to start.
 const START: Duration = Duration::from_mins(5);
 
-/// How many runs of `cias run` try to start a guest. With the agent's pauses they take about a quarter of an
-/// hour, in which a NAS has booted.
+/// How many runs of `cias run` try to start a guest. With the agent's pauses they span about a
+/// quarter of an hour, which is enough for a NAS to boot.
 const TRIES: u32 = 7;
 
 /// The name of the last step, which is repeated for some time if a guest does not start.
@@ -48,36 +45,36 @@ pub const LAST: &str = "start the guests that do not run yet";
 const TODO: &str =
     "start this node's guests that are to start at boot and do not run, if there are any";
 
-/// The result of a try.
+/// The result of one attempt to start the guests.
 #[derive(Debug, Default)]
 struct Tried {
-    /// A sentence for each failure.
+    /// A message for each failure.
     failed: Vec<String>,
     /// Some guests can only start once `MooseFS` is mounted.
     needs_moosefs: bool,
 }
 
-/// What both steps share.
+/// The logic that both steps share.
 struct Starter {
     site: Site,
 }
 
 impl Starter {
-    /// Is there a guest that was not seen running since the boot, or one with the lock of a backup?
+    /// Whether a guest is waiting to be started, or still has the lock of an interrupted backup.
     fn is_due(root: &Sysroot) -> Result<bool> {
         let memory = Memory::read(root);
         let guests = own::all(root)?;
         Ok(guests
             .iter()
-            .any(|guest| memory.waits(guest) || guest.is_in_backup && !memory.is_unlocked))
+            .any(|guest| memory.waits(guest) || (guest.is_in_backup && !memory.is_unlocked)))
     }
 
-    /// Proxmox VE does not start guests without quorum either.
+    /// Fails without quorum, as Proxmox VE does when it starts guests.
     fn require_quorum(&self, root: &Sysroot) -> Result<()> {
         members::needs_mounted(root)?;
         let cluster = &self.site.site.cluster_name;
         if Members::read(root)?.is_some_and(|members| members.is_quorate_in(cluster)) {
-            // A frozen /etc/pve may list guests that run on another node by now.
+            // A frozen /etc/pve may still list guests that have since moved to another node.
             return Ok(liveness::prove(root, liveness::MEMBERSHIP_CHANGE)?);
         }
         Err(Class::TryLater.error(format!(
@@ -86,7 +83,7 @@ impl Starter {
         )))
     }
 
-    /// Starts all that can start now and were not seen running since the boot, in Proxmox VE's own order.
+    /// Starts the waiting guests that can start now, in Proxmox VE's own order.
     fn start(&self, system: &System) -> Result<Tried> {
         let root = &system.root;
         self.require_quorum(root)?;
@@ -95,9 +92,11 @@ impl Starter {
         memory.note_due(root, &guests)?;
         if own::are_being_started(root) {
             return Err(Class::TryLater.error(
-                "Proxmox VE is still starting this node's guests, one after the other: those that it leaves are started after that",
+                "Proxmox VE is still starting this node's guests, one after the other: those that \
+                 it leaves are started after that",
             ));
         }
+
         let mut failed = if memory.is_unlocked {
             Vec::new()
         } else {
@@ -105,62 +104,74 @@ impl Starter {
         };
         memory.is_unlocked = failed.is_empty();
         memory.look(system, &guests)?;
-        let has_moosefs =
-            mounted(root) == Mounted::MooseFs || matches!(detect::dialect(root), Ok(None));
+
+        let has_moosefs = is_moosefs_mounted(root) || matches!(detect::dialect(root), Ok(None));
         let waiting = guests.iter().filter(|guest| memory.waits(guest));
-        let (due, left): (Vec<_>, Vec<_>) =
+        let (startable, blocked): (Vec<_>, Vec<_>) =
             waiting.partition(|guest| has_moosefs || !guest.is_on_moosefs);
-        let mut said = Vec::new();
-        let mut pause = Duration::ZERO;
-        for guest in due {
-            system.runner.sleep(pause)?;
-            self.require_quorum(root)?;
-            system.log.note(&format!("guests: starts {}", guest.id));
-            let complaint = start_one(system, guest)?;
-            pause = if complaint.is_empty() {
+        let attempts = self.start_in_order(system, &startable)?;
+
+        // Only the list of running guests counts, whatever the start command reported.
+        if !attempts.is_empty() {
+            memory.look(system, &guests)?;
+        }
+        for (id, error) in attempts {
+            if !memory.ran.contains(&id) {
+                let reason = error.as_deref().unwrap_or("it ended at once");
+                failed.push(format!("the guest {id} does not run ({reason})"));
+            }
+        }
+        Ok(Tried {
+            failed,
+            needs_moosefs: !blocked.is_empty(),
+        })
+    }
+
+    /// Starts `guests` one by one, with the delay that each asks for. Returns each guest's ID with
+    /// the error message of its start command, if any.
+    fn start_in_order(
+        &self,
+        system: &System,
+        guests: &[&Guest],
+    ) -> Result<Vec<(u32, Option<String>)>> {
+        let mut attempts = Vec::new();
+        let mut delay = Duration::ZERO;
+        for guest in guests {
+            system.runner.sleep(delay)?;
+            self.require_quorum(&system.root)?;
+
+            log::debug!("guests: starts {}", guest.id);
+            let error = start_one(system, guest)?;
+            delay = if error.is_none() {
                 guest.pause
             } else {
                 Duration::ZERO
             };
-            said.push((guest.id, complaint));
+            attempts.push((guest.id, error));
         }
-        let needs_moosefs = !left.is_empty();
-        if !said.is_empty() {
-            memory.look(system, &guests)?;
-        }
-        let does_not_run = said.into_iter().filter(|(id, _)| !memory.ran.contains(id));
-        failed.extend(does_not_run.map(|(id, said)| {
-            let said = if said.is_empty() {
-                "it ended at once"
-            } else {
-                &said
-            };
-            format!("the guest {id} does not run ({said})")
-        }));
-        Ok(Tried {
-            failed,
-            needs_moosefs,
-        })
+        Ok(attempts)
     }
 }
 
-/// Has Proxmox VE start a guest, and returns its error message.
-fn start_one(system: &System, guest: &Guest) -> Result<String> {
-    let call = guest
-        .kind
-        .program()
-        .args(["start", &guest.id.to_string()])
-        .limit(START);
-    match system.runner.output(&call) {
-        Err(error) if Class::of(&error) == Class::Interrupted => Err(error),
-        Err(error) => Ok(format!("{error:#}")),
-        Ok(output) => Ok(call.failure(&output)),
-    }
+/// Whether Proxmox VE starts guests on this node, and our steps have not finished since the boot.
+fn is_autostart_pending(root: &Sysroot) -> bool {
+    init::is_installed(root, own::GUESTS_SERVICE) && !root.has(memory::DONE)
 }
 
-/// Removes the locks of backups that a power cut interrupted: such a guest can neither start nor be backed up
-/// again. No backup runs meanwhile, because this holds the lock that each of them needs. Returns a sentence
-/// for each guest that keeps its lock.
+/// Has Proxmox VE start a guest. Returns the error message if that fails.
+fn start_one(system: &System, guest: &Guest) -> Result<Option<String>> {
+    let command = commands::start(guest.kind, guest.id).limit(START);
+    let message = match system.runner.output(&command) {
+        Err(error) if Class::of(&error) == Class::Interrupted => return Err(error),
+        Err(error) => format!("{error:#}"),
+        Ok(output) => command.failure(&output),
+    };
+    Ok((!message.is_empty()).then_some(message))
+}
+
+/// Removes the locks of backups that a power cut interrupted, because a locked guest can neither
+/// start nor be backed up again. Holds vzdump's own lock meanwhile, so that no backup can be
+/// running. Returns a message for each guest that stays locked.
 fn unlock(system: &System, guests: &[Guest]) -> Result<Vec<String>> {
     let locked: Vec<u32> = guests
         .iter()
@@ -170,21 +181,19 @@ fn unlock(system: &System, guests: &[Guest]) -> Result<Vec<String>> {
     if locked.is_empty() {
         return Ok(Vec::new());
     }
-    let held = files::lock(&system.root.path(VZDUMP), || {
+
+    let vzdump_lock = files::lock(&system.root.path(own::BACKUP_LOCK), || {
         "another backup is at work on this node".to_owned()
     });
     let mut failed = Vec::new();
     for id in locked {
-        let call = Kind::Machine.program().args(["unlock", &id.to_string()]);
-        let unlocked = match &held {
-            Ok(_) => system.runner.run(&call).map(drop),
+        let unlocked = match &vzdump_lock {
+            Ok(_) => system.runner.run(&commands::unlock_vm(id)),
             Err(error) => Err(anyhow::anyhow!("{error:#}")),
         };
         match unlocked {
-            Ok(()) => {
-                system.log.say(&format!(
-                    "guest {id}: took off the lock of a backup that was cut short"
-                ));
+            Ok(_) => {
+                log::info!("guest {id}: took off the lock of a backup that was cut short");
             }
             Err(error) if Class::of(&error) == Class::Interrupted => return Err(error),
             Err(error) => {
@@ -197,15 +206,15 @@ fn unlock(system: &System, guests: &[Guest]) -> Result<Vec<String>> {
     Ok(failed)
 }
 
-/// The step that waits only for quorum. It does not stop the run: [`Guests`] tries again what fails here.
+/// The step that waits only for quorum. It never stops the run, because [`Guests`] retries its
+/// failures.
 pub struct Early {
     starter: Starter,
-    /// It tries only once in each run.
+    /// The step tries only once in each run.
     has_tried: Cell<bool>,
 }
 
 impl Early {
-    /// For the cluster of the site.
     pub fn new(site: &Site) -> Self {
         Self {
             starter: Starter { site: site.clone() },
@@ -221,18 +230,24 @@ impl Step for Early {
 
     fn check(&self, system: &System) -> Result<Finding> {
         let root = &system.root;
-        let may_be = !self.has_tried.get() && root.has(SCRIPT) && !root.has(memory::DONE);
-        let may_be = may_be && members::is_mounted(root) && !own::are_being_started(root);
-        // The try itself reports what cannot be read. It is also needed if no guest is due: that must be
-        // noted before new ones appear.
-        let is_first =
-            || Memory::read(root).due.is_none() && self.starter.require_quorum(root).is_ok();
-        let is_due = may_be && (Starter::is_due(root).unwrap_or(true) || is_first());
-        Ok(if is_due {
-            Finding::todo(TODO)
-        } else {
-            Finding::done()
-        })
+        let can_try = !self.has_tried.get()
+            && is_autostart_pending(root)
+            && members::is_mounted(root)
+            && !own::are_being_started(root);
+        if !can_try {
+            return Ok(Finding::done());
+        }
+
+        // If the guests cannot be read, `apply` reports why.
+        if Starter::is_due(root).unwrap_or(true) {
+            return Ok(Finding::todo(TODO));
+        }
+
+        // Even with no guest to start, that fact must be recorded before new guests appear.
+        if Memory::read(root).due.is_none() && self.starter.require_quorum(root).is_ok() {
+            return Ok(Finding::todo(TODO));
+        }
+        Ok(Finding::done())
     }
 
     fn apply(&self, system: &System) -> Result<Vec<String>> {
@@ -240,10 +255,10 @@ impl Step for Early {
         match self.starter.start(system) {
             Err(error) if Class::of(&error) == Class::Interrupted => Err(error),
             Err(error) => Ok(vec![format!("guests did not start at first: {error:#}")]),
-            Ok(tried) => Ok(tried
+            Ok(attempt) => Ok(attempt
                 .failed
                 .iter()
-                .map(|sentence| format!("at the first try {sentence}"))
+                .map(|failure| format!("at the first try {failure}"))
                 .collect()),
         }
     }
@@ -253,12 +268,11 @@ impl Step for Early {
 pub struct Guests(Starter);
 
 impl Guests {
-    /// For the cluster of the site.
     pub fn new(site: &Site) -> Self {
         Self(Starter { site: site.clone() })
     }
 
-    /// Has the agent try again later, or gives up and reports the failure.
+    /// Has the agent retry later, or after the last try gives up and notifies the administrator.
     fn judge(&self, system: &System, failed: &[String]) -> Result<Vec<String>> {
         if failed.is_empty() {
             return Ok(Vec::new());
@@ -267,7 +281,9 @@ impl Guests {
         if Memory::count_try(&system.root)? < TRIES {
             return Err(Class::TryLater.error(format!("{reason}: tried again by the agent")));
         }
-        let way_out = "put right what the reasons name, and start them by hand: `qm start ID`, `pvectl start ID`";
+
+        let way_out = "put right what the reasons name, and start them by hand: `qm start ID`, \
+                       `pvectl start ID`";
         let here = notify::here(&system.root);
         let event = Event::step_failed(&self.0.site, &here, self.name(), &reason);
         let event = Event {
@@ -286,8 +302,7 @@ impl Step for Guests {
     }
 
     fn check(&self, system: &System) -> Result<Finding> {
-        let is_due = system.root.has(SCRIPT) && !system.root.has(memory::DONE);
-        Ok(if is_due {
+        Ok(if is_autostart_pending(&system.root) {
             Finding::todo(TODO)
         } else {
             Finding::done()
@@ -298,17 +313,21 @@ impl Step for Guests {
         let root = &system.root;
         // Without `/etc/pve` no guest is visible.
         members::needs_mounted(root)?;
+
         let mut warnings = Vec::new();
         if Starter::is_due(root)? {
             let tried = self.0.start(system)?;
             if tried.needs_moosefs {
                 return Err(Class::TryLater.error(format!(
-                    "{POINT}: found MooseFS not mounted, wanted it to be before guests start from it: `cias run` mounts it again"
+                    "{POINT}: found MooseFS not mounted, wanted it to be before guests start from \
+                     it: `cias run` mounts it again"
                 )));
             }
             warnings = self.judge(system, &tried.failed)?;
         }
-        // Last of all: an interrupted run is repeated, and skips the guests that already ran.
+
+        // This comes last, so that an interrupted run is repeated. It then skips the guests that
+        // have run.
         Memory::finish(root)?;
         Ok(warnings)
     }

@@ -1,16 +1,17 @@
-//! The step that follows up on a package mismatch ([`crate::cluster::mismatch`]). It warns about it, shows it to
-//! the other nodes, and lifts the restrictions once the packages match the Master's.
+//! The step that follows up on a package mismatch ([`crate::cluster::mismatch`]). It warns about
+//! it, shows it to the other nodes, and lifts the restrictions once the packages match the
+//! Master's.
 
 use anyhow::{Context, Result};
+use cias_platform::{init, pmxcfs};
 
 use super::moosefs::dialect;
 use super::moosefs::steps::Point;
 use crate::cluster::mismatch::{self, Mismatch};
 use crate::cluster::{members, nodes};
+use crate::host::files;
 use crate::host::outcome::Class;
-use crate::host::runner::Command;
 use crate::host::system::System;
-use crate::host::{files, service};
 use crate::site::NodeAddress;
 use crate::state::step::{Finding, Step};
 
@@ -19,13 +20,12 @@ pub struct ComparePackages {
     node_name: String,
 }
 
-/// One thing to do.
 enum Action {
     /// Replace the record on this node's disk.
     Record(Option<Mismatch>),
     /// Replace its copy in `/etc/pve`.
     Publish(Option<Mismatch>),
-    /// Disable a boot script of a `MooseFS` package.
+    /// Disable an init script of a `MooseFS` package.
     Disable(&'static str),
 }
 
@@ -50,14 +50,13 @@ impl Action {
 }
 
 impl ComparePackages {
-    /// For the node at `place`.
-    pub fn new(place: &NodeAddress) -> Self {
+    pub fn new(identity: &NodeAddress) -> Self {
         Self {
-            node_name: place.name.clone(),
+            node_name: identity.name.clone(),
         }
     }
 
-    /// What is to be done, and the warnings.
+    /// The actions to take, and the warnings.
     fn plan(&self, system: &System) -> Result<(Vec<Action>, Vec<String>)> {
         let root = &system.root;
         let mut actions = Vec::new();
@@ -82,7 +81,8 @@ impl ComparePackages {
             actions.push(Action::Publish(current));
         }
 
-        // The step that configures `MooseFS` would disable them, but it does nothing on this node.
+        // The step that configures `MooseFS` would disable these scripts, but does nothing on this
+        // node.
         if mismatch::excludes_storage(root) {
             let scripts = dialect::ALL
                 .iter()
@@ -90,7 +90,7 @@ impl ComparePackages {
                 .copied();
             actions.extend(
                 scripts
-                    .filter(|script| service::starts(root, script))
+                    .filter(|script| init::starts(root, script))
                     .map(Action::Disable),
             );
         }
@@ -105,19 +105,17 @@ impl ComparePackages {
                 members::needs_mounted(root)?;
                 let path = root.path(&mismatch::published_file(&self.node_name));
                 match found {
-                    Some(found) => files::write_shared(&path, serde_json::to_vec(found)?),
+                    Some(found) => pmxcfs::write_shared(&path, serde_json::to_vec(found)?),
                     None => files::remove(&path),
                 }
             }
-            Action::Disable(script) => system
-                .runner
-                .run(&Command::new("update-rc.d").args([*script, "disable"]))
-                .map(drop),
+            Action::Disable(script) => init::disable(system.runner, script),
         }
     }
 }
 
-/// Compares the packages with those of the current Master, or else of the Master that was asked last.
+/// Compares the packages with those of the current Master, or else of the Master that was asked
+/// last.
 fn ask_master(system: &System, recorded: Option<&Mismatch>) -> Result<Option<Mismatch>> {
     let rows = nodes::read(&system.root)?;
     let online = || rows.iter().filter(|row| row.online);
@@ -152,8 +150,9 @@ impl Step for ComparePackages {
     }
 }
 
-/// Makes `/mnt/mfs` immutable if the comparison has shown that the cluster has `MooseFS` and this node has none.
-/// This must precede the join, after which Proxmox VE would create the storages' directories on the system disk.
+/// Makes `/mnt/mfs` immutable if the comparison has shown that the cluster has `MooseFS` and this
+/// node has none. This must precede the join, after which Proxmox VE would create the storages'
+/// directories on the system disk.
 pub fn protect_mount_point(system: &System) -> Result<()> {
     if !Point.check(system)?.todo.is_empty() {
         Point.apply(system)?;

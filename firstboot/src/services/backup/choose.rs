@@ -1,24 +1,24 @@
-//! Chooses among archives by their names. Pure functions.
+//! Interprets the names of vzdump archives. Does no I/O.
 
 use std::time::SystemTime;
 
-use crate::services::guests::own::Kind;
-use crate::services::storage::schedule::GATEWAY;
+use cias_gateway::vm::GATEWAY_VM_ID;
+use cias_platform::guests::Kind;
 
-/// How many digits each part of the time has, and what follows it: `2014_03_10-02_00_01`.
+/// The digit count and separator of each part of a timestamp such as `2014_03_10-02_00_01`.
 const TIME: [(usize, &str); 6] = [(4, "_"), (2, "_"), (2, "-"), (2, "_"), (2, "_"), (2, "")];
 
-/// The gateway's newest archive. Only uncompressed ones count, as the schedule makes them.
+/// The gateway VM's newest finished archive. Only uncompressed ones count, as the schedule makes.
 pub fn newest(names: &[String]) -> Option<&str> {
-    finished(names, Kind::Machine, GATEWAY)
+    finished(names, Kind::Machine, GATEWAY_VM_ID)
         .into_iter()
         .find(|name| name.rsplit('.').next() == Some("vma"))
 }
 
-/// A guest's finished archives, the newest first. A `.dat` or `.tmp` with the same time means that the backup is still
-/// running or was cut off (docs/facts.md 19).
+/// A guest's finished archives, newest first. A `.dat` or `.tmp` file with the same timestamp means
+/// that the backup is still running or was interrupted (docs/facts.md 19).
 pub fn finished(names: &[String], kind: Kind, id: u32) -> Vec<&str> {
-    let (prefix, endings) = match kind {
+    let (prefix, extensions) = match kind {
         Kind::Machine => (
             format!("vzdump-qemu-{id}-"),
             &["vma", "vma.gz", "vma.lzo"][..],
@@ -28,21 +28,22 @@ pub fn finished(names: &[String], kind: Kind, id: u32) -> Vec<&str> {
             &["tar", "tar.gz", "tar.lzo", "tgz"][..],
         ),
     };
-    let is_open = |time: &str| {
+
+    let is_in_progress = |time: &str| {
         ["dat", "tmp"]
             .iter()
-            .any(|end| names.contains(&format!("{prefix}{time}.{end}")))
+            .any(|extension| names.contains(&format!("{prefix}{time}.{extension}")))
     };
     let is_finished = |name: &&str| {
         let parts = name
             .strip_prefix(&prefix)
             .and_then(|rest| rest.split_once('.'));
-        parts.is_some_and(|(time, ending)| {
-            is_time(time) && endings.contains(&ending) && !is_open(time)
+        parts.is_some_and(|(time, extension)| {
+            is_time(time) && extensions.contains(&extension) && !is_in_progress(time)
         })
     };
 
-    // All times have the same width, so that they sort as text.
+    // All timestamps have the same width, so they sort as text.
     let mut archives: Vec<&str> = names
         .iter()
         .map(String::as_str)
@@ -67,12 +68,17 @@ pub fn time_as_utc(archive: &str) -> Option<SystemTime> {
 }
 
 fn is_time(text: &str) -> bool {
-    let rest = TIME.iter().try_fold(text, |rest, (digits, end)| {
-        let (number, more) = rest.split_at_checked(*digits)?;
-        more.strip_prefix(end)
-            .filter(|_| number.bytes().all(|byte| byte.is_ascii_digit()))
-    });
-    rest == Some("")
+    let mut rest = text;
+    for (digits, separator) in TIME {
+        let Some((number, after_number)) = rest.split_at_checked(digits) else {
+            return false;
+        };
+        match after_number.strip_prefix(separator) {
+            Some(next) if number.bytes().all(|byte| byte.is_ascii_digit()) => rest = next,
+            _ => return false,
+        }
+    }
+    rest.is_empty()
 }
 
 #[cfg(test)]

@@ -1,7 +1,8 @@
-//! `cias backup-gateway`: copies the newest archive of the gateway to this node's own disk.
+//! `cias backup-gateway`: copies the newest archive of the gateway VM to this node's own disk.
 //!
-//! The gateway can be restored from there when its node is dead, even without `MooseFS`. Cron runs this on
-//! every node after the scheduled backup; a node that joins later runs it once in the background.
+//! The VM can be restored from that copy when its node is dead, even without `MooseFS`. Cron runs
+//! the command on every node after the scheduled backup. A node that joins later runs it once in
+//! the background.
 
 pub mod choose;
 pub mod step;
@@ -12,75 +13,80 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use cias_gateway::vm::GATEWAY_VM_ID;
+use cias_platform::guests::Kind;
+use cias_platform::guests::settings::GuestSettings;
+use cias_platform::{command, pmxcfs};
 
-use super::moosefs;
-use super::storage::schedule::GATEWAY;
-use crate::cluster::members::{self, Members};
+use super::moosefs::mount_point::is_moosefs_mounted;
+use crate::cluster::members::Members;
+use crate::host::files;
 use crate::host::outcome::Class;
 use crate::host::runner::Command;
 use crate::host::system::{Sysroot, System};
-use crate::host::wait::await_until;
-use crate::host::{command, files};
+use crate::host::wait::Wait;
 
 const LOG: &str = "/var/log/cias/backup-gateway.log";
 
-/// Two runs at once would write the same file.
+/// Keeps two runs from writing the same file.
 const LOCK: &str = "/run/cias/backup-gateway.lock";
 
 /// Where vzdump puts the archives.
 const FROM: &str = "/mnt/mfs/backup/dump";
 
-/// The copy. Proxmox VE takes its format from the ending (docs/facts.md 19).
+/// This node's copy. Proxmox VE infers its format from the extension (docs/facts.md 19).
 pub const KEPT: &str = "/var/lib/vz/dump/zentyal.tar.vma";
 
-/// How long reading an archive's own configuration may take.
+/// How long reading the guest configuration in an archive's header may take.
 const LIMIT: Duration = Duration::from_mins(2);
 
 /// How long reading a whole archive may take.
 const VERIFY_LIMIT: Duration = Duration::from_hours(6);
 
-/// The copy until it is verified. Proxmox VE does not list a file with this ending.
+/// The copy's name until it is verified. Proxmox VE does not list a file with this extension.
 const UNVERIFIED: &str = "/var/lib/vz/dump/zentyal.tar.vma.part";
 
-/// The name of an archive that has failed verification since the boot, so that the agent does not copy it
-/// again every few seconds.
+/// Holds the name of an archive that has failed verification since the boot, so that the agent does
+/// not copy it again every few seconds.
 const REJECTED: &str = "/run/cias/backup-gateway.rejected";
 
-/// The result of a run.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Outcome {
     /// This archive was copied.
     Taken(String),
-    /// This archive, the newest one, is there already.
+    /// This archive is the newest one, and has been copied before.
     Same(String),
     /// No archive is finished yet.
     Nothing,
 }
 
-/// Runs the command and returns its message. It waits at most `wait` for a backup that is still running.
+/// Runs the command and returns its message. It waits at most `wait` for a backup that is still
+/// running.
 pub fn run(root: &Sysroot, wait: Duration) -> Result<String> {
     command::logged(root, "cias backup-gateway", LOG, |system| {
         Ok(match taken(system, wait)? {
             Outcome::Taken(name) => format!("{KEPT} is {name} now"),
             Outcome::Same(name) => format!("{KEPT} is {name}, the newest one, already"),
             Outcome::Nothing => {
-                format!("{FROM} has no finished archive of the guest {GATEWAY} yet")
+                format!("{FROM} has no finished archive of the guest {GATEWAY_VM_ID} yet")
             }
         })
     })
 }
 
 fn taken(system: &System, wait: Duration) -> Result<Outcome> {
-    let _turn = files::lock(&system.root.path(LOCK), || {
+    let _lock = files::lock(&system.root.path(LOCK), || {
         "another `cias backup-gateway` is at work on this node: wait until it has ended".to_owned()
     })?;
+
     if is_at_work(&system.root) && !wait.is_zero() {
-        system.log.say(&format!(
-            "backup-gateway: waits for the backup of the guest {GATEWAY} that is being made"
-        ));
-        let look = || (!is_at_work(&system.root)).then_some(());
-        await_until(system.runner, wait, look)?;
+        log::info!(
+            "backup-gateway: waits for the backup of the guest {GATEWAY_VM_ID} that is being made"
+        );
+        // If the backup outlasts the wait, the next step reports that.
+        Wait::new(system.runner, wait).until(|| Ok(!is_at_work(&system.root)))?;
     }
+
     gateway(system)
 }
 
@@ -92,45 +98,49 @@ pub fn source_of_kept(root: &Sysroot) -> Option<String> {
         .map(str::to_owned)
 }
 
-/// Is there a finished archive that this node has no copy of?
+/// Whether there is a finished archive that this node has not copied.
 pub fn is_behind(root: &Sysroot) -> bool {
     let is_new = |name: &str| {
         source_of_kept(root).as_deref() != Some(name)
             && root.attribute(REJECTED).as_deref() != Some(name)
     };
-    moosefs::steps::mount::mounted(root) == moosefs::steps::mount::Mounted::MooseFs
-        && choose::newest(&root.names(FROM)).is_some_and(is_new)
+    is_moosefs_mounted(root) && choose::newest(&root.names(FROM)).is_some_and(is_new)
 }
 
 /// Copies the newest finished archive, unless it is there already.
 fn gateway(system: &System) -> Result<Outcome> {
     let root = &system.root;
-    if moosefs::steps::mount::mounted(root) != moosefs::steps::mount::Mounted::MooseFs {
+    if !is_moosefs_mounted(root) {
         return Err(Class::TryLater.error(format!(
-            "{FROM}: found MooseFS not mounted, wanted the archives of the gateway: `cias status` tells why it is not"
+            "{FROM}: found MooseFS not mounted, wanted the archives of the gateway: `cias status` \
+             tells why it is not"
         )));
     }
     if is_at_work(root) {
         return Err(Class::TryLater.error(format!(
-            "a backup of the guest {GATEWAY} is being made (its configuration has a lock): it is tried again"
+            "a backup of the guest {GATEWAY_VM_ID} is being made (its configuration has a lock): it is \
+             tried again"
         )));
     }
+
     let names = root.names(FROM);
     let Some(name) = choose::newest(&names) else {
         return Ok(Outcome::Nothing);
     };
+
     let source = root.path(&format!("{FROM}/{name}"));
     let size = std::fs::metadata(&source)
         .with_context(|| format!("reading {}", source.display()))?
         .len();
-    let kept = root.path(KEPT);
-    let mark = root.path(&format!("{KEPT}.from"));
-    let from = format!("{name} {size}\n");
-    if files::is(&mark, &from, 0o644)
-        && std::fs::metadata(&kept).is_ok_and(|kept| kept.len() == size)
+    let local_copy = root.path(KEPT);
+    let origin_file = root.path(&format!("{KEPT}.from"));
+    let origin = format!("{name} {size}\n");
+    if files::is(&origin_file, &origin, 0o644)
+        && std::fs::metadata(&local_copy).is_ok_and(|local_copy| local_copy.len() == size)
     {
         return Ok(Outcome::Same(name.to_owned()));
     }
+
     is_an_archive(system, &source)?;
     let unverified = root.path(UNVERIFIED);
     copy(&source, size, &unverified)?;
@@ -139,15 +149,15 @@ fn gateway(system: &System) -> Result<Outcome> {
         return Err(error);
     }
 
-    // From here on the mark may not match the copy.
-    files::remove(&mark)?;
-    files::rename(&unverified, &kept)?;
-    files::write(&mark, from, 0o644)?;
+    // The origin file is absent during the swap, so that it never describes the wrong copy.
+    files::remove(&origin_file)?;
+    files::rename(&unverified, &local_copy)?;
+    files::write(&origin_file, origin, 0o644)?;
     Ok(Outcome::Taken(name.to_owned()))
 }
 
 fn copy(source: &Path, size: u64, target: &Path) -> Result<()> {
-    // A power cut may have left one, and the disk need not have space for both.
+    // A power cut may have left a partial copy, and the disk may not have space for two.
     files::remove(target)?;
     files::write_by(target, 0o600, |file| {
         let mut archive =
@@ -162,20 +172,22 @@ fn copy(source: &Path, size: u64, target: &Path) -> Result<()> {
     })
 }
 
-/// Checks all of the copy of the archive `name`. `vma config` reads only the header, which a truncated archive has, too.
+/// Verifies the whole copy of the archive `name`. `vma config` is not enough: it reads only the
+/// header, which a truncated archive has too.
 fn verify(system: &System, name: &str) -> Result<()> {
     let root = &system.root;
-    let call = Command::new("vma")
+    let command = Command::new("vma")
         .arg("verify")
         .arg(root.path(UNVERIFIED).display().to_string());
-    let output = system.runner.output(&call.limit(VERIFY_LIMIT))?;
+    let output = system.runner.output(&command.limit(VERIFY_LIMIT))?;
     if output.code == 0 {
         return Ok(());
     }
 
     files::write(&root.path(REJECTED), name, 0o644)?;
     Err(Class::Failed.error(format!(
-        "{FROM}/{name}: found a truncated or damaged archive ({}), wanted a whole one: the one that is kept stays; `vzdump {GATEWAY}` makes another",
+        "{FROM}/{name}: found a truncated or damaged archive ({}), wanted a whole one: the one \
+         that is kept stays; `vzdump {GATEWAY_VM_ID}` makes another",
         output.failure().trim_start_matches("; ")
     )))
 }
@@ -190,39 +202,41 @@ fn is_an_archive(system: &System, path: &Path) -> Result<()> {
         return Ok(());
     }
     Err(Class::Failed.error(format!(
-        "{shown}: found no archive of a guest ({}), wanted one that vzdump has finished: the one that is kept stays; `vzdump {GATEWAY}` makes another",
+        "{shown}: found no archive of a guest ({}), wanted one that vzdump has finished: the one \
+         that is kept stays; `vzdump {GATEWAY_VM_ID}` makes another",
         output.failure()
     )))
 }
 
-/// Is a backup of the gateway running? vzdump then locks the guest's configuration. A node that dies
-/// meanwhile leaves the lock, so that offline nodes do not count.
+/// Whether a backup of the gateway VM is running, which vzdump shows by locking its configuration.
+/// Offline nodes do not count, because a node that dies during a backup leaves the lock behind.
 fn is_at_work(root: &Sysroot) -> bool {
+    if !pmxcfs::is_mounted(root) {
+        return false;
+    }
+
+    // Without a list of members, every node counts as online.
     let members = Members::read(root).ok().flatten().unwrap_or_default();
-    let is_there = |node: &&String| members.nodes.is_empty() || members.is_online(node);
-    let config = |node: &String| {
-        root.text(&format!("/etc/pve/nodes/{node}/qemu-server/{GATEWAY}.conf"))
-            .ok()
+    let is_online = |node: &str| members.nodes.is_empty() || members.is_online(node);
+    // Only the node that owns the VM has a configuration for it.
+    let has_lock = |node: &str| {
+        GuestSettings::read(
+            root,
+            Kind::Machine,
+            &Kind::Machine.file(node, GATEWAY_VM_ID),
+        )
+        .is_ok_and(|settings| settings.lock().is_some())
     };
-    members::is_mounted(root)
-        && root
-            .names("/etc/pve/nodes")
-            .iter()
-            .filter(is_there)
-            .filter_map(config)
-            .any(|text| {
-                // The sections that follow belong to snapshots.
-                text.lines()
-                    .take_while(|line| !line.starts_with('['))
-                    .any(|line| line.starts_with("lock:"))
-            })
+    pmxcfs::node_names(root)
+        .iter()
+        .any(|node| is_online(node) && has_lock(node))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::host::runner::fake::Fake;
     use crate::tree::Tree;
+    use cias_platform::programs::Fake;
 
     const NAME: &str = "vzdump-qemu-100-2014_03_10-02_00_01.vma";
 

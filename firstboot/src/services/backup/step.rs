@@ -1,6 +1,6 @@
-//! The step *keep the gateway's archive*, on every node. Cron copies the newest archive every week. A node
-//! that has none yet starts a copy in the background, because it takes minutes. A site without a gateway makes
-//! no copies.
+//! The step *keep the gateway's archive*, on every node. Cron copies the newest archive every week.
+//! A node that has none yet starts a copy in the background, because copying takes minutes. A site
+//! without a gateway VM makes no copies.
 
 use std::time::Duration;
 
@@ -8,40 +8,40 @@ use anyhow::Result;
 
 use super::{FROM, KEPT, choose};
 use crate::host::crontab::Table;
+use crate::host::files;
 use crate::host::runner::Command;
 use crate::host::system::{Sysroot, System};
-use crate::host::{files, wait};
+use crate::host::wait::Wait;
 use crate::services::moosefs::detect;
-use crate::services::moosefs::steps::mount::{Mounted, mounted};
+use crate::services::moosefs::mount_point::is_moosefs_mounted;
 use crate::site::Site;
 use crate::state::step::{Finding, Step};
 
 const PROGRAM: &str = "/usr/sbin/cias-firstboot";
 
-/// Two hours after the backups start; the command waits until they are finished. Cron mails its errors.
+/// Runs two hours after the backups start, and waits for them to finish. Cron mails any errors.
 pub const CRON: Table = Table {
     path: "/etc/cron.d/cias",
-    line: "0 4 * * 1 root export PATH=/usr/sbin:/usr/bin:/sbin:/bin; test ! -x /usr/sbin/cias-firstboot || cias-firstboot backup-gateway >/dev/null",
+    line: "0 4 * * 1 root export PATH=/usr/sbin:/usr/bin:/sbin:/bin; \
+           test ! -x /usr/sbin/cias-firstboot || cias-firstboot backup-gateway >/dev/null",
     command: "backup-gateway",
 };
 
-/// The process id of the copy in the background.
+/// Holds the PID of the background copy.
 const PID_FILE: &str = "/run/cias/backup-gateway.pid";
 
 /// How long the background process may take to write [`PID_FILE`].
 const START_LIMIT: Duration = Duration::from_secs(30);
 
-/// For so long a copy counts as started, although it may not run yet or may have failed. Its failure is in its
-/// own log, and must not keep the steps after this one from starting the guests.
+/// For this long a copy counts as started, although it may not be running yet or may have failed. A
+/// failure goes to the copy's own log, and must not keep later steps from starting the guests.
 const JUST_STARTED: Duration = Duration::from_mins(1);
 
-/// The step.
 pub struct Keep {
     has_gateway: bool,
 }
 
 impl Keep {
-    /// For a node of this site.
     pub fn new(site: &Site) -> Self {
         Self {
             has_gateway: site.gateway_vm().is_some(),
@@ -49,11 +49,27 @@ impl Keep {
     }
 }
 
-fn is_fetched(root: &Sysroot) -> bool {
-    let is_due = !root.has(KEPT)
-        && mounted(root) == Mounted::MooseFs
-        && choose::newest(&root.names(FROM)).is_some();
-    !is_due || root.runs(PID_FILE, "cias-firstboot") || was_just_started(root)
+/// Whether there is an archive to copy, and neither a local copy nor a background copy under way.
+fn needs_first_copy(root: &Sysroot) -> bool {
+    let is_missing =
+        !root.has(KEPT) && is_moosefs_mounted(root) && choose::newest(&root.names(FROM)).is_some();
+    is_missing && !root.runs(PID_FILE, "cias-firstboot") && !was_just_started(root)
+}
+
+fn start_background_copy(system: &System) -> Result<()> {
+    let root = &system.root;
+    files::remove(&root.path(PID_FILE))?;
+    let pid_file = root.path(PID_FILE).display().to_string();
+    let command = Command::new("start-stop-daemon")
+        .args(["--start", "--oknodo", "--background"])
+        .args(["--make-pidfile", "--pidfile", &pid_file])
+        .args(["--exec", PROGRAM, "--", "backup-gateway"]);
+    system.runner.run(&command)?;
+
+    // start-stop-daemon returns before its child has done anything. After a timeout, the check that
+    // follows this step reports the missing copy.
+    Wait::fast(system.runner, START_LIMIT).until(|| Ok(!needs_first_copy(root)))?;
+    Ok(())
 }
 
 fn was_just_started(root: &Sysroot) -> bool {
@@ -71,60 +87,40 @@ impl Step for Keep {
         if detect::dialect(root)?.is_none() {
             return Ok(Finding::done());
         }
+
+        let mut finding = Finding::done();
         if !self.has_gateway {
-            let is_due = CRON.is_present(root)?;
-            let todo = is_due.then(|| {
-                format!(
+            if CRON.is_present(root)? {
+                finding.todo.push(format!(
                     "take our line out of {}: the site has no gateway",
                     CRON.path
-                )
-            });
-            return Ok(Finding {
-                todo: todo.into_iter().collect(),
-                warnings: Vec::new(),
-            });
+                ));
+            }
+            return Ok(finding);
         }
 
-        let cron = CRON.is_due(root)?.then(|| {
-            format!(
+        if CRON.is_due(root)? {
+            finding.todo.push(format!(
                 "write {}: the newest archive is taken on Mondays at 04:00",
                 CRON.path
-            )
-        });
-        let fetch = (!is_fetched(root)).then(|| format!("fetch {KEPT} in the background"));
-        Ok(Finding {
-            todo: cron.into_iter().chain(fetch).collect(),
-            warnings: Vec::new(),
-        })
+            ));
+        }
+        if needs_first_copy(root) {
+            finding.todo.push(format!("fetch {KEPT} in the background"));
+        }
+        Ok(finding)
     }
 
     fn apply(&self, system: &System) -> Result<Vec<String>> {
         let root = &system.root;
         if !self.has_gateway {
-            return CRON.remove(root).map(|()| Vec::new());
+            CRON.remove(root)?;
+            return Ok(Vec::new());
         }
 
         CRON.write(root)?;
-        if !is_fetched(root) {
-            files::remove(&root.path(PID_FILE))?;
-            let pid_file = root.path(PID_FILE).display().to_string();
-            let start = [
-                "--start",
-                "--oknodo",
-                "--background",
-                "--make-pidfile",
-                "--pidfile",
-                &pid_file,
-            ];
-            let call = Command::new("start-stop-daemon").args(start);
-            system
-                .runner
-                .run(&call.args(["--exec", PROGRAM, "--", "backup-gateway"]))?;
-
-            // start-stop-daemon returns before its child has done anything.
-            wait::await_soon(system.runner, START_LIMIT, || {
-                is_fetched(root).then_some(())
-            })?;
+        if needs_first_copy(root) {
+            start_background_copy(system)?;
         }
         Ok(Vec::new())
     }
@@ -132,13 +128,14 @@ impl Step for Keep {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Mutex;
+
     use super::*;
-    use crate::host::log::Log;
-    use crate::host::runner::fake::Fake;
     use crate::host::runner::{Output, Runner};
     use crate::services::moosefs::detect::tests::status;
     use crate::services::moosefs::dialect::ALL;
     use crate::tree::Tree;
+    use cias_platform::programs::Fake;
 
     const KEEP: Keep = Keep { has_gateway: true };
     const ARCHIVE: &str = "/mnt/mfs/backup/dump/vzdump-qemu-100-2014_03_10-02_00_01.vma = x\n";
@@ -188,25 +185,34 @@ mod tests {
 
     #[test]
     fn the_step_waits_for_a_copy_that_starts_late_and_does_not_fail_with_it() {
-        /// Runs nothing. The background process writes its id during the first pause, and ends at once.
-        struct StartsLate(Sysroot);
+        /// Runs nothing. The background process writes its PID during the first pause, and exits at
+        /// once.
+        struct StartsLate {
+            root: Sysroot,
+            clock: Mutex<Duration>,
+        }
 
         impl Runner for StartsLate {
             fn output(&self, _: &Command) -> Result<Output> {
                 Ok(Output::default())
             }
 
-            fn sleep(&self, _: Duration) -> Result<()> {
-                files::write(&self.0.path(PID_FILE), "9\n", 0o644)
+            fn now(&self) -> Duration {
+                *self.clock.lock().unwrap()
+            }
+
+            fn sleep(&self, pause: Duration) -> Result<()> {
+                *self.clock.lock().unwrap() += pause;
+                files::write(&self.root.path(PID_FILE), "9\n", 0o644)
             }
         }
 
         let tree = node(&[MOUNTED, ARCHIVE].concat());
-        let system = System {
+        let runner = StartsLate {
             root: tree.root(),
-            runner: &StartsLate(tree.root()),
-            log: &Log::silent(),
+            clock: Mutex::default(),
         };
+        let system = System::new(tree.root(), &runner);
         KEEP.apply(&system).unwrap();
         assert_eq!(KEEP.check(&system).unwrap(), Finding::done());
 

@@ -1,7 +1,6 @@
-//! Formats and mounts disks as planned. Decides nothing.
+//! Formats and mounts disks according to a plan. Makes no decisions.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io::Read;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -12,40 +11,41 @@ use super::{FOLDER, Item, LABEL, Verdict, owner};
 use crate::host::outcome::Class;
 use crate::host::runner::Command;
 use crate::host::system::System;
-use crate::host::{crew, files};
+use crate::host::{crew, files, random};
 use crate::install::preinstall::clear;
 use crate::site;
 
 /// How long one `mkfs.ext3` may take: a large, slow disk needs minutes even with few inodes.
 const LIMIT: Duration = Duration::from_hours(1);
 
-/// How many disks are formatted at a time: a whole shelf. Each mkfs keeps the bitmaps of its disk in memory.
+/// How many disks are formatted at once: a whole enclosure. Each mkfs holds its bitmaps in memory.
 const AT_ONCE: usize = 24;
 
-/// The least number of inodes, whatever the ratio gives: a chunkserver makes 256 folders before it stores
-/// anything.
+/// The minimum number of inodes, whatever the ratio gives. A chunkserver creates 256 directories
+/// before it stores anything.
 const INODES: u64 = 8192;
 
-/// A sentence for each disk that failed, by its path.
+/// An error message for each disk that failed, by its path.
 type Failures = BTreeMap<PathBuf, String>;
 
-/// The result for several disks.
+/// The result of formatting or mounting several disks.
 #[derive(Default)]
 pub struct Outcome {
-    /// The disks that failed.
     pub failures: Failures,
-    /// Failed disks that are not what was decided about: their content does not come from our formatting.
+    /// The failed disks that were left untouched, because they no longer match the plan.
     pub refused: BTreeSet<PathBuf>,
-    /// This program was asked to stop. No disk failed, and the next run does the rest.
+    /// Set if this program was asked to stop. No disk is at fault, and the next run does the rest.
     pub interrupted: Option<anyhow::Error>,
 }
 
 impl Outcome {
-    fn note(&mut self, item: &Item, what: &str, error: anyhow::Error) {
-        let sentence = format!("{} could not be {what}: {error:#}", item.disk.describe());
-        self.failures.insert(item.disk.path.clone(), sentence);
+    fn note(&mut self, item: &Item, attempt: &str, error: anyhow::Error) {
+        let message = format!("{} could not be {attempt}: {error:#}", item.disk.describe());
+        self.failures.insert(item.disk.path.clone(), message);
         match Class::of(&error) {
-            Class::Refused => drop(self.refused.insert(item.disk.path.clone())),
+            Class::Refused => {
+                self.refused.insert(item.disk.path.clone());
+            }
             Class::Interrupted => self.interrupted = Some(error),
             _ => {}
         }
@@ -66,37 +66,23 @@ pub fn format(system: &System, items: &[&Item], wanted: &site::Disks, key: &str)
 
 fn format_one(system: &System, item: &Item, wanted: &site::Disks, key: &str) -> Result<()> {
     let name = item.name.as_deref().unwrap_or_default();
-    let mut random = [0; 8];
-    std::fs::File::open("/dev/urandom")
-        .and_then(|mut file| file.read_exact(&mut random))
-        .context("reading /dev/urandom for a UUID")?;
-    // mkfs would leave some data, such as a second partition table at the end, and it would be found again.
+    let random_part = random::bytes().context("drawing a UUID")?;
+
+    // mkfs would leave some old data, such as a backup partition table at the end of the disk, and
+    // a later scan would find it.
     clear::clear(system, &item.disk)?;
-    // mkfs opens the disk by its name, which may lead to another disk by now.
+    // mkfs opens the disk by its name, which may refer to another disk by now.
     clear::is_cleared(system, &item.disk)?;
-    let call = Command::new("mkfs.ext3")
-        .args([
-            "-F",
-            "-q",
-            "-m",
-            "0",
-            "-L",
-            &format!("{LABEL}{name}"),
-            "-U",
-            &owner::new_uuid(key, random)?,
-        ])
-        .args([
-            "-i",
-            &bytes_per_inode(item.disk.size, wanted).to_string(),
-            "-J",
-            &format!("size={}", wanted.journal_mib),
-        ])
+
+    let command = Command::new("mkfs.ext3")
+        .args(["-F", "-q", "-m", "0"])
+        .args(["-L", &format!("{LABEL}{name}")])
+        .args(["-U", &owner::new_uuid(key, random_part)?])
+        .args(["-i", &bytes_per_inode(item.disk.size, wanted).to_string()])
+        .args(["-J", &format!("size={}", wanted.journal_mib)])
         .args(["-E", "nodiscard", &*item.disk.path.to_string_lossy()]);
-    system.runner.run(&call.limit(LIMIT))?;
-    system.log.say(&format!(
-        "{} is formatted as {FOLDER}/{name}",
-        item.disk.describe()
-    ));
+    system.runner.run(&command.limit(LIMIT))?;
+    log::info!("{} is formatted as {FOLDER}/{name}", item.disk.describe());
     Ok(())
 }
 
@@ -105,41 +91,44 @@ fn bytes_per_inode(size: u64, wanted: &site::Disks) -> u64 {
     u64::from(wanted.inode_ratio).min(size / INODES)
 }
 
-/// Adds those of `items` that have our file systems to fstab and mounts them. Returns what could not be
-/// mounted.
+/// Adds those of `items` that have one of our file systems to fstab, and mounts them.
 pub fn mount(system: &System, items: &[Item]) -> Result<Outcome> {
-    let found = system.root.text("/etc/fstab")?;
-    let mut fstab = Fstab::parse(&found);
+    let original = system.root.text("/etc/fstab")?;
+    let mut fstab = Fstab::parse(&original);
     let mut outcome = Outcome::default();
     let ours = || {
         items
             .iter()
             .filter(|item| matches!(item.verdict, Verdict::Reuse { .. }))
     };
+
     for item in ours() {
-        if let (Verdict::Reuse { uuid, .. }, Some(name), Some(point)) =
+        if let (Verdict::Reuse { uuid, .. }, Some(name), Some(mount_point)) =
             (&item.verdict, &item.name, item.point())
         {
-            files::make_folder(&system.root.path(&point), 0o755)?;
+            files::make_folder(&system.root.path(&mount_point), 0o755)?;
             fstab.add(uuid, name);
         }
     }
-    if fstab.text() != found {
+    if fstab.text() != original {
         files::rewrite(
             &system.root.path("/etc/fstab"),
             files::encoded(fstab.text()),
         )?;
     }
+
     for item in ours().filter(|item| !item.is_mounted()) {
-        let Some(point) = item.point() else { continue };
-        let call = Command::new("mount")
+        let Some(mount_point) = item.point() else {
+            continue;
+        };
+        let command = Command::new("mount")
             .args(["-t", "ext3", "-o", "noatime"])
             .args([
                 item.disk.path.to_string_lossy(),
-                system.root.path(&point).to_string_lossy(),
+                system.root.path(&mount_point).to_string_lossy(),
             ]);
-        if let Err(error) = system.runner.run(&call) {
-            outcome.note(item, &format!("mounted at {point}"), error);
+        if let Err(error) = system.runner.run(&command) {
+            outcome.note(item, &format!("mounted at {mount_point}"), error);
         }
     }
     Ok(outcome)
@@ -149,8 +138,8 @@ pub fn mount(system: &System, items: &[Item]) -> Result<Outcome> {
 mod tests {
     use super::*;
     use crate::facts::disks::testing::disk;
-    use crate::host::runner::fake::Fake;
     use crate::tree::Tree;
+    use cias_platform::programs::Fake;
 
     #[test]
     fn a_new_disk_adds_its_line_to_fstab_and_no_byte_of_the_others_changes() {

@@ -1,4 +1,4 @@
-//! `/etc/fstab`: our lines are those by UUID below `/data`; all others stay as they are, byte for byte.
+//! Edits `/etc/fstab`. Our lines mount a UUID below `/data`; all others are kept byte for byte.
 
 use std::collections::BTreeMap;
 
@@ -6,25 +6,25 @@ use super::FOLDER;
 use crate::facts::signatures;
 use crate::host::files;
 
-/// Options of a data disk. `nofail`: a boot must not stop for a disk that was taken out; `mount -a` of
-/// util-linux 2.20, which wheezy's mountall.sh calls, then says nothing and goes on. No pass for fsck: a data
-/// disk with errors must not stop the boot of a server far away, and ext3 replays its journal by itself.
+/// The last three fields of a data disk's line.
+///
+/// `nofail`: a boot must not stop for a disk that was removed. `mount -a` of util-linux 2.20, which
+/// wheezy's mountall.sh calls, then skips it silently. No fsck pass: a data disk with errors must
+/// not stop the boot of a remote server, and ext3 replays its journal by itself.
 const OPTIONS: &str = "noatime,nofail 0 0";
 
-/// The file's text.
 pub struct Fstab {
     text: String,
 }
 
 impl Fstab {
-    /// Takes the file's text.
     pub fn parse(text: &str) -> Self {
         Self {
             text: text.to_owned(),
         }
     }
 
-    /// The names below [`FOLDER`] that are taken, by UUID.
+    /// The directory names below [`FOLDER`] that are in use, by UUID.
     pub fn names(&self) -> BTreeMap<String, String> {
         let entry = |line: &str| {
             let mut fields = line.split_ascii_whitespace();
@@ -39,20 +39,22 @@ impl Fstab {
         self.text.lines().filter_map(entry).collect()
     }
 
-    /// All that is mounted or used as swap, below [`FOLDER`] too, because a person may have a disk of their own
-    /// there: paths, and labels and UUIDs in the form in which [`signatures`] reads them from a disk.
+    /// The device of every entry, swap included: a path, or a label or UUID in the form in which
+    /// [`signatures`] reads it from a disk. Entries below [`FOLDER`] count too, because an
+    /// administrator may have mounted a disk of their own there.
     pub fn listed(&self) -> Vec<String> {
         let entry = |line: &str| {
             let mut fields = line
                 .split_ascii_whitespace()
                 .take_while(|field| !field.starts_with('#'));
-            let what = fields.next()?;
-            fields.next().map(|_| plain(what))
+            let device = fields.next()?;
+            let _mount_point = fields.next()?;
+            Some(plain(device))
         };
         self.text.lines().filter_map(entry).collect()
     }
 
-    /// Adds a file system, unless it is there.
+    /// Adds a file system, unless its UUID is listed already.
     pub fn add(&mut self, uuid: &str, name: &str) {
         if self.names().contains_key(uuid) {
             return;
@@ -63,27 +65,34 @@ impl Fstab {
         ]);
     }
 
-    /// The file's text.
     pub fn text(&self) -> &str {
         &self.text
     }
 }
 
-/// Decodes a field: it may have any encoding, loses its quotes, and has a byte for each `\040`.
+/// Decodes a field in any encoding: removes its quotes, and expands octal escapes such as `\040`.
 fn plain(field: &str) -> String {
     let bytes = files::encoded(&field.replace('"', ""));
-    let mut plain = Vec::new();
+    let mut decoded = Vec::new();
     let mut rest = bytes.as_slice();
     while let Some((first, tail)) = rest.split_first() {
-        let digits = tail
-            .get(..3)
-            .filter(|_| *first == b'\\')
-            .and_then(|digits| std::str::from_utf8(digits).ok());
-        let byte = digits.and_then(|digits| u8::from_str_radix(digits, 8).ok());
-        plain.push(byte.unwrap_or(*first));
-        rest = if byte.is_some() { &tail[3..] } else { tail };
+        if *first == b'\\'
+            && let Some(byte) = leading_octal_byte(tail)
+        {
+            decoded.push(byte);
+            rest = &tail[3..];
+        } else {
+            decoded.push(*first);
+            rest = tail;
+        }
     }
-    signatures::text(&plain)
+    signatures::text(&decoded)
+}
+
+/// The byte that the three octal digits at the start of `text` stand for.
+fn leading_octal_byte(text: &[u8]) -> Option<u8> {
+    let digits = std::str::from_utf8(text.get(..3)?).ok()?;
+    u8::from_str_radix(digits, 8).ok()
 }
 
 #[cfg(test)]

@@ -1,8 +1,9 @@
-//! Data disks: every blank one gets an ext3 file system below `/data`; all others are left alone and
-//! reported.
+//! Data disks: every blank one gets an ext3 file system below `/data`; all others are left alone
+//! and reported.
 //!
-//! A file system fills the whole disk, without a partition table: there is nothing to align, and a larger
-//! replacement disk needs no table. It is found by its UUID, and named by its label. docs/disks.md says more.
+//! A file system fills the whole disk, without a partition table: there is nothing to align, and a
+//! larger replacement disk needs no new table. The file system is found by its UUID and named by
+//! its label. See docs/disks.md.
 
 mod apply;
 pub use cias_machine::data_disks::decide; // shim
@@ -13,7 +14,7 @@ mod tests;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use anyhow::{Context, Result};
 
@@ -35,13 +36,14 @@ pub use cias_machine::data_disks::plan; // shim
 
 use fstab::Fstab;
 
-/// Disks whose formatting was begun but not finished: after a power cut they are neither blank nor ours.
+/// Lists the disks being formatted. After a power cut they are neither blank nor ours.
 const BEGUN: &str = "/var/lib/cias/formatting.json";
 
-/// A path in the folder that is locked while one of our programs works on the disks.
+/// A path in the directory that is locked while one of our programs works on the disks.
 const LOOK: &str = "/var/lib/cias/look";
 
-/// Mount points of this node's data disks, including those that are missing or cannot be mounted now.
+/// Mount points of this node's data disks, including those that are missing or cannot be mounted
+/// now.
 pub fn points(root: &Sysroot) -> Result<Vec<String>> {
     let names = Fstab::parse(&root.text("/etc/fstab")?).names();
     Ok(names
@@ -54,21 +56,20 @@ pub fn points(root: &Sysroot) -> Result<Vec<String>> {
 pub struct DataDisks {
     wanted: site::Disks,
     key: String,
+    /// Names of devices that count as disks although they have no hardware behind them.
     also: Vec<String>,
-    /// Errors of this run, by the path of the disk. Such a disk only gets a warning; the next boot tries it
-    /// again.
+    /// The errors of this run, by disk path. A failed disk only causes a warning, and the next boot
+    /// tries it again.
     failed: Mutex<BTreeMap<PathBuf, String>>,
 }
 
 impl DataDisks {
-    /// The data disks as `site` wants them.
     pub fn new(site: &Site) -> Self {
-        let failed = Mutex::new(BTreeMap::new());
         Self {
             wanted: site.disks.clone(),
             key: site.secrets.key_of_disks().to_owned(),
             also: Vec::new(),
-            failed,
+            failed: Mutex::default(),
         }
     }
 
@@ -82,8 +83,8 @@ impl DataDisks {
         Turn::take(&system.root.path(LOOK), turn::LIMIT)
     }
 
-    /// The caller must hold the lock on the disks.
-    fn look(&self, system: &System, _turn: &Turn) -> Result<Vec<Item>> {
+    /// Inspects the disks and decides what to do with each.
+    fn look(&self, system: &System, _lock: &Turn) -> Result<Vec<Item>> {
         let source = Source {
             also: self.also.clone(),
             ..Source::machine(system.runner).below(&system.root)
@@ -91,12 +92,20 @@ impl DataDisks {
         let fstab = Fstab::parse(&system.root.text("/etc/fstab")?);
         let names = fstab.names();
         let mut listed = fstab.listed();
-        // Links, such as those in /dev/disk/by-id, are resolved.
-        let real = listed.iter().filter(|field| field.starts_with("/dev/"));
-        let real: Vec<_> = real
-            .filter_map(|field| std::fs::canonicalize(system.root.path(field)).ok())
+
+        // fstab may name a disk by a link, such as those in /dev/disk/by-id. Protect its target
+        // too.
+        let targets: Vec<_> = listed
+            .iter()
+            .filter(|device| device.starts_with("/dev/"))
+            .filter_map(|device| std::fs::canonicalize(system.root.path(device)).ok())
             .collect();
-        listed.extend(real.iter().map(|path| path.to_string_lossy().into_owned()));
+        listed.extend(
+            targets
+                .iter()
+                .map(|path| path.to_string_lossy().into_owned()),
+        );
+
         let policy = Policy::of(
             &self.wanted,
             &self.key,
@@ -113,23 +122,38 @@ impl DataDisks {
         Ok(items)
     }
 
-    fn failed(&self) -> BTreeMap<PathBuf, String> {
-        self.failed
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .clone()
+    fn failed(&self) -> MutexGuard<'_, BTreeMap<PathBuf, String>> {
+        self.failed.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    /// Keeps the failures in `outcome` for the next check. Only an interruption is an error.
     fn note(&self, outcome: apply::Outcome) -> Result<()> {
-        match outcome.interrupted {
-            Some(error) => return Err(error),
-            None => self
-                .failed
-                .lock()
-                .unwrap_or_else(PoisonError::into_inner)
-                .extend(outcome.failures),
+        if let Some(error) = outcome.interrupted {
+            return Err(error);
         }
+        self.failed().extend(outcome.failures);
         Ok(())
+    }
+
+    /// Formats the disks, and keeps the record of unfinished ones accurate before and after.
+    fn format_disks(&self, system: &System, items: &[&Item]) -> Result<()> {
+        let begun_earlier = begun(system)?;
+        remember(system, items)?;
+        let outcome = apply::format(system, items, &self.wanted, &self.key);
+
+        // A refused disk was not touched in this run, but may have been in an earlier one.
+        let is_unfinished = |disk: &Disk| {
+            let was_touched = !outcome.refused.contains(&disk.path)
+                || begun_earlier.iter().any(|earlier| earlier.is(disk));
+            outcome.failures.contains_key(&disk.path) && was_touched
+        };
+        let unfinished: Vec<&Item> = items
+            .iter()
+            .copied()
+            .filter(|item| is_unfinished(&item.disk))
+            .collect();
+        remember(system, &unfinished)?;
+        self.note(outcome)
     }
 }
 
@@ -157,25 +181,27 @@ impl Step for DataDisks {
 
     fn check(&self, system: &System) -> Result<Finding> {
         let fstab = Fstab::parse(&system.root.text("/etc/fstab")?).names();
-        let failed = self.failed();
+        let failed = self.failed().clone();
+        let lock = Self::turn(system)?;
+
         let mut finding = Finding::default();
-        for item in self.look(system, &Self::turn(system)?)? {
+        for item in self.look(system, &lock)? {
             let shown = item.disk.describe();
-            let point = item.point().unwrap_or_default();
+            let mount_point = item.point().unwrap_or_default();
             if let Some(failure) = failed.get(&item.disk.path) {
                 finding.warnings.push(failure.clone());
                 continue;
             }
             match &item.verdict {
                 Verdict::Format => {
-                    finding
-                        .todo
-                        .push(format!("format {shown} as ext3 and mount it at {point}"));
+                    finding.todo.push(format!(
+                        "format {shown} as ext3 and mount it at {mount_point}"
+                    ));
                 }
                 Verdict::Reuse { uuid, .. } if !item.is_mounted() || !fstab.contains_key(uuid) => {
                     finding
                         .todo
-                        .push(format!("mount {shown}, which is ours, at {point}"));
+                        .push(format!("mount {shown}, which is ours, at {mount_point}"));
                 }
                 Verdict::Refuse(reason) => finding
                     .warnings
@@ -187,33 +213,21 @@ impl Step for DataDisks {
     }
 
     fn apply(&self, system: &System) -> Result<Vec<String>> {
-        let turn = Self::turn(system)?;
-        let items = self.look(system, &turn)?;
-        let format: Vec<&Item> = items
+        let lock = Self::turn(system)?;
+        let items = self.look(system, &lock)?;
+        let to_format: Vec<&Item> = items
             .iter()
             .filter(|item| item.verdict == Verdict::Format)
             .collect();
-        if !format.is_empty() {
-            let before = begun(system)?;
-            remember(system, &format)?;
-            let outcome = apply::format(system, &format, &self.wanted, &self.key);
-            // A disk that was refused was not touched in this run, but perhaps in an earlier one.
-            let is_begun = |disk: &Disk| {
-                outcome.failures.contains_key(&disk.path)
-                    && (!outcome.refused.contains(&disk.path)
-                        || before.iter().any(|it| it.is(disk)))
-            };
-            let left: Vec<&Item> = format
-                .into_iter()
-                .filter(|item| is_begun(&item.disk))
-                .collect();
-            remember(system, &left)?;
-            self.note(outcome)?;
+        if !to_format.is_empty() {
+            self.format_disks(system, &to_format)?;
         }
-        let failed = self.failed();
-        let mut items = self.look(system, &turn)?;
-        items.retain(|item| !failed.contains_key(&item.disk.path));
+
+        // Inspect again, so that the new file systems are mounted too.
+        let mut items = self.look(system, &lock)?;
+        items.retain(|item| !self.failed().contains_key(&item.disk.path));
         self.note(apply::mount(system, &items)?)?;
+
         // The check that follows reports the failures.
         Ok(Vec::new())
     }

@@ -1,4 +1,5 @@
-//! Asks a DHCP server for its options, as a host with a fixed address may (DHCPINFORM, RFC 2131 3.4). That takes no lease.
+//! Probes a DHCP server with a DHCPINFORM (RFC 2131 3.4), which a host with a fixed address may
+//! send and which takes no lease.
 
 use std::net::{Ipv4Addr, UdpSocket};
 use std::time::Duration;
@@ -8,36 +9,40 @@ use anyhow::{Context, Result, ensure};
 const PORT: u16 = 67;
 const WAIT: Duration = Duration::from_secs(3);
 
-/// Fails unless `server` answers the host with the address `own`.
-pub fn ask(own: Ipv4Addr, server: Ipv4Addr) -> Result<()> {
-    let number = std::process::id().to_be_bytes();
-    // A request from Ethernet, with its number and the client's address; a locally administered MAC address follows.
-    let mut request = [
-        [1, 1, 6, 0],
-        number,
-        [0; 4],
-        own.octets(),
-        [0; 4],
-        [0; 4],
-        [0; 4],
-        [2, 0, 0, 0],
-    ]
-    .concat();
+/// Builds a DHCPINFORM from the host with the address `client`.
+fn inform_request(client: Ipv4Addr, transaction_id: [u8; 4]) -> Vec<u8> {
+    let mut request = vec![1, 1, 6, 0]; // a request, over Ethernet, without relays
+    request.extend(transaction_id);
+    request.extend([0; 4]); // seconds and flags
+    request.extend(client.octets());
+    request.extend([0; 12]); // the addresses that a server or relay fills in
+    request.extend([2, 0, 0, 0, 0, 0]); // a locally administered MAC address
     request.resize(236, 0);
-    // The magic cookie, the type of the message, and the end.
-    request.extend([99, 130, 83, 99, 53, 1, 8, 255]);
+
+    request.extend([99, 130, 83, 99]); // the magic cookie
+    request.extend([53, 1, 8]); // message type: DHCPINFORM
+    request.push(255); // end of options
     request.resize(300, 0);
+    request
+}
+
+/// Fails unless `server` answers the host with the address `client`.
+pub fn ask(client: Ipv4Addr, server: Ipv4Addr) -> Result<()> {
+    let transaction_id = std::process::id().to_be_bytes();
+    let request = inform_request(client, transaction_id);
+
     // dnsmasq answers to the port that such a request came from.
-    let socket = UdpSocket::bind((own, 0)).with_context(|| format!("sending from {own}"))?;
+    let socket = UdpSocket::bind((client, 0)).with_context(|| format!("sending from {client}"))?;
     socket.set_read_timeout(Some(WAIT))?;
     socket.connect((server, PORT))?;
-    let mut answer = [0; 1500];
+
+    let mut reply = [0; 1500];
     socket
         .send(&request)
-        .and_then(|_| socket.recv(&mut answer))
+        .and_then(|_| socket.recv(&mut reply))
         .with_context(|| format!("{server} does not answer"))?;
     ensure!(
-        answer[0] == 2 && answer[4..8] == number,
+        reply[0] == 2 && reply[4..8] == transaction_id,
         "{server} has answered something else"
     );
     Ok(())

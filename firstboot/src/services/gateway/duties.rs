@@ -1,4 +1,4 @@
-//! What the agent does at intervals in a site with a gateway.
+//! The agent's periodic work in a site with a gateway VM.
 
 use anyhow::Result;
 
@@ -10,7 +10,7 @@ use crate::site::Site;
 use crate::state::journal;
 use crate::state::role::Office;
 
-/// Has `router.toml` name all nodes and storage servers, if this node is the Master.
+/// Updates the nodes and NAS servers that `router.toml` lists, if this node is the Master.
 pub fn enlist(root: &Sysroot, site: &Site) -> Result<()> {
     let role = journal::read(root)?.and_then(|state| state.role);
     let peers = peers::all(root).into_iter();
@@ -20,10 +20,11 @@ pub fn enlist(root: &Sysroot, site: &Site) -> Result<()> {
             address: peer.address,
         })
         .collect();
-    // Without a list of the nodes, all their rows would be taken out.
+    // An empty list means that the nodes are unknown. Using it would remove all their entries.
     if nodes.is_empty() || !Office::of(root, role).is_master() || !members::is_writable(root) {
         return Ok(());
     }
+
     let nas: Vec<Member> = site
         .nas
         .iter()
@@ -32,5 +33,6 @@ pub fn enlist(root: &Sysroot, site: &Site) -> Result<()> {
             address: nas.address,
         })
         .collect();
-    store::enlist(root, &nodes, &nas).map(drop)
+    store::enlist(root, &nodes, &nas)?;
+    Ok(())
 }

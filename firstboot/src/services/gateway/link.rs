@@ -1,8 +1,10 @@
-//! SSH from the Master to the gateway, and the keys for it.
+//! SSH from the Master to the gateway VM, and the keys for it.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::Result;
+use cias_gateway::vm::GATEWAY_VM_ID;
+use cias_platform::pmxcfs;
 
 use super::machine::{self, FOLDER, Machine};
 use crate::cluster::disk;
@@ -10,7 +12,7 @@ use crate::host::files;
 use crate::host::outcome::Class;
 use crate::host::runner::Command;
 use crate::host::system::{Sysroot, System};
-use crate::services::storage::schedule::GATEWAY;
+use crate::host::wait::Wait;
 use crate::site::gateway::Kind;
 
 /// The key with which a Master logs in.
@@ -18,14 +20,13 @@ pub const MASTER: &str = "key";
 /// The appliance's host key.
 pub const HOST: &str = "host_key";
 
-/// How long the machine may take to boot, and a command in it.
+/// How long the VM may take to boot, and how long one command in it may take.
 const LIMIT: Duration = Duration::from_mins(5);
-/// The pause between two attempts to reach it.
+/// The pause between two attempts to reach the VM.
 const PAUSE: Duration = Duration::from_secs(2);
-/// The exit code of ssh itself.
+/// The exit code with which ssh reports a failure of its own.
 const SSH_FAILED: i32 = 255;
 
-/// A pair of keys.
 pub struct Key {
     /// PEM.
     pub private: String,
@@ -34,7 +35,7 @@ pub struct Key {
 }
 
 impl Key {
-    /// The pair of this name, if it was made.
+    /// The key pair with this name, if it exists.
     pub fn read(root: &Sysroot, name: &str) -> Option<Self> {
         let read = |ending| root.text(&format!("{FOLDER}/{name}{ending}")).ok();
         Some(Self {
@@ -43,36 +44,37 @@ impl Key {
         })
     }
 
-    /// Makes the pair of this name count as missing, so that [`Key::ensure`] replaces it.
+    /// Makes the key pair count as missing, so that [`Key::ensure`] replaces it.
     pub fn discard(root: &Sysroot, name: &str) -> Result<()> {
         files::remove(&root.path(&format!("{FOLDER}/{name}.pub")))
     }
 
-    /// The pair of this name, made now if it is missing. The public half is written last, so a pair with it is whole.
+    /// Reads the key pair, or generates it if it is missing. The public key is written last, so its
+    /// presence proves that the pair is complete.
     pub fn ensure(system: &System, name: &str) -> Result<Self> {
         let root = &system.root;
         if let Some(key) = Self::read(root, name) {
             return Ok(key);
         }
-        // ssh-keygen sets modes, which the cluster's file system refuses.
-        let folder = "/run/cias/gateway-key";
-        files::remove_folder(&root.path(folder))?;
-        files::make_folder(&root.path(folder), 0o700)?;
-        let call = Command::new("ssh-keygen")
-            .args(["-q", "-t", "ecdsa", "-b", "256", "-m", "PEM", "-N", ""]);
-        system.runner.run(&call.args([
-            "-C",
-            "cias-gateway",
-            "-f",
-            &shown(root, &format!("{folder}/key")),
-        ]))?;
-        let read = |name| root.text(&format!("{folder}/{name}"));
+
+        // Generate the pair outside the cluster's file system, which refuses the modes that
+        // ssh-keygen sets.
+        let work_dir = "/run/cias/gateway-key";
+        files::remove_folder(&root.path(work_dir))?;
+        files::make_folder(&root.path(work_dir), 0o700)?;
+        let command = Command::new("ssh-keygen")
+            .args(["-q", "-t", "ecdsa", "-b", "256", "-m", "PEM", "-N", ""])
+            .args(["-C", "cias-gateway"])
+            .args(["-f", &shown(root, &format!("{work_dir}/key"))]);
+        system.runner.run(&command)?;
+        let read = |name| root.text(&format!("{work_dir}/{name}"));
         let key = Self {
             private: read("key")?,
             public: read("key.pub")?,
         };
+
         let write = |name: &str, text: &str| {
-            files::write_shared(&root.path(&format!("{FOLDER}/{name}")), text)
+            pmxcfs::write_shared(&root.path(&format!("{FOLDER}/{name}")), text)
         };
         write(name, &key.private)?;
         if name == HOST {
@@ -80,7 +82,9 @@ impl Key {
         }
         write(&format!("{name}.pub"), &key.public)?;
         disk::sync(root)?;
-        files::remove_folder(&root.path(folder)).map(|()| key)
+
+        files::remove_folder(&root.path(work_dir))?;
+        Ok(key)
     }
 }
 
@@ -89,7 +93,8 @@ fn shown(root: &Sysroot, path: &str) -> String {
 }
 
 impl Machine {
-    /// A Zentyal is known by root's own list of hosts, to which a person has added it.
+    /// The ssh command that runs `line` in the VM. A Zentyal's host key is checked against root's
+    /// own `known_hosts`, to which an administrator has added it.
     fn ssh(&self, root: &Sysroot, line: &str) -> Command {
         let fixed = [
             "BatchMode=yes",
@@ -106,6 +111,7 @@ impl Machine {
             ));
             options.push("GlobalKnownHostsFile=/dev/null".to_owned());
         }
+
         Command::new("ssh")
             .args(["-T", "-i", &shown(root, &format!("{FOLDER}/{MASTER}"))])
             .args(options.iter().flat_map(|option| ["-o", option]))
@@ -114,7 +120,7 @@ impl Machine {
             .limit(LIMIT)
     }
 
-    /// Runs a line of the shell in it. When this returns, what the line has written is on the disk.
+    /// Runs a shell command `line` in the VM. Whatever it wrote is on disk when this returns.
     pub fn run(&self, system: &System, line: &str, input: impl Into<Vec<u8>>) -> Result<()> {
         let output = system.runner.output(
             &self
@@ -124,37 +130,38 @@ impl Machine {
         if output.code == 0 {
             return Ok(());
         }
-        let said = output
+
+        let reason = output
             .stdout
             .lines()
             .rev()
             .find_map(|line| line.strip_prefix("ERROR "));
-        let said = said.map_or_else(|| output.failure(), str::to_owned);
-        Err(Class::Failed.error(format!("`{line}` failed in the guest {GATEWAY}: {said}")))
+        let reason = reason.map_or_else(|| output.failure(), str::to_owned);
+        Err(Class::Failed.error(format!(
+            "`{line}` failed in the guest {GATEWAY_VM_ID}: {reason}"
+        )))
     }
 
-    /// Starts it unless it runs, and waits for SSH. The inner error says why the Master does not get in.
+    /// Starts the VM if it is not running, and waits for SSH. The inner error says why the Master
+    /// cannot log in.
     pub fn reach(&self, system: &System) -> Result<Result<(), String>> {
         if !machine::runs(&system.root) {
-            system.log.say(&format!(
-                "gateway: starts the guest {GATEWAY}, and waits for its SSH"
-            ));
-            machine::qm(system, "start", &[])?;
+            log::info!("gateway: starts the guest {GATEWAY_VM_ID}, and waits for its SSH");
+            machine::start(system)?;
         }
-        let begin = Instant::now();
-        let mut tries = 0..LIMIT.as_secs() / PAUSE.as_secs();
-        loop {
+
+        let mut last_attempt = Ok(());
+        Wait::new(system.runner, LIMIT).every(PAUSE).until(|| {
             let output = system.runner.output(&self.ssh(&system.root, "true"))?;
             if output.code != SSH_FAILED {
-                return Ok(Ok(()));
+                last_attempt = Ok(());
+                return Ok(true);
             }
-            let is_refused = ["Permission denied", "verification failed"]
-                .iter()
-                .any(|text| output.stderr.contains(text));
-            if is_refused || tries.next().is_none() || begin.elapsed() > LIMIT {
-                return Ok(Err(output.failure()));
-            }
-            system.runner.sleep(PAUSE)?;
-        }
+            last_attempt = Err(output.failure());
+            // Waiting longer does not help against a rejected key.
+            Ok(output.stderr.contains("Permission denied")
+                || output.stderr.contains("verification failed"))
+        })?;
+        Ok(last_attempt)
     }
 }

@@ -1,47 +1,48 @@
-//! The guest 100 as Proxmox VE has it, and the record of how far it is set up.
+//! The gateway VM as a guest of Proxmox VE, and the record of how far it has been set up.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use cias_gateway::vm::GATEWAY_VM_ID;
+use cias_platform::guests::settings::GuestSettings;
+use cias_platform::guests::{self, commands, own};
+use cias_platform::pmxcfs;
 use serde::{Deserialize, Serialize};
 
 use super::seed;
 use crate::cluster::disk;
 use crate::host::files;
-use crate::host::runner::Command;
 use crate::host::system::{Sysroot, System};
-use crate::services::storage::schedule::GATEWAY;
 use crate::site::gateway::{Gateway, Kind};
 use crate::site::{Interface, Site};
 
-/// The record and the keys. Each node has them, so that any Master can go on.
-pub const FOLDER: &str = "/etc/pve/priv/cias/gateway-machine";
-
-/// Its configuration, while it belongs to this node.
-const CONFIG: &str = "/etc/pve/local/qemu-server/100.conf";
+/// Holds the record and the keys. Every node has them, so that any Master can continue the setup.
+pub const FOLDER: &str = pmxcfs::cias::GATEWAY_VM_DIR;
 
 /// Where the storage `local` has the disks of guests.
 pub const IMAGES: &str = "/var/lib/vz/images";
 
-/// How long `qm` may take.
+/// How long starting, stopping or reconfiguring the VM may take.
 const LIMIT: Duration = Duration::from_mins(5);
 
-/// How far the machine is set up.
+/// How far the VM has been set up.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Record {
-    /// An import has begun where the guest had no disks: those that are there now are its leftovers.
+    /// An import began while the VM had no disks, so any disks there now are leftovers of that
+    /// import.
     pub is_importing: bool,
-    /// The guest has existed. If it is missing then, it is being moved, or a person has removed it.
+    /// The VM has existed. If it is missing now, it is being migrated or somebody has removed it.
     pub is_imported: bool,
-    /// The parts that are done, each with a hash of what it was done with.
+    /// The finished setup tasks, each with a hash of its inputs.
     pub done: BTreeMap<String, String>,
 }
 
 impl Record {
-    /// Reads it. One that is there and can't be read is an error, as nothing may be imported twice.
+    /// Reads the record. An unreadable one is an error, because the VM must never be imported
+    /// twice.
     pub fn read(root: &Sysroot) -> Result<Self> {
         let file = format!("{FOLDER}/record.json");
         if !root.has(&file) {
@@ -50,11 +51,11 @@ impl Record {
         serde_json::from_str(&root.text(&file)?).with_context(|| format!("reading {file}"))
     }
 
-    /// Changes it durably.
+    /// Changes the record and syncs it to disk.
     pub fn update(root: &Sysroot, change: impl FnOnce(&mut Self)) -> Result<()> {
         let mut record = Self::read(root)?;
         change(&mut record);
-        files::write_shared(
+        pmxcfs::write_shared(
             &root.path(&format!("{FOLDER}/record.json")),
             serde_json::to_vec(&record)?,
         )?;
@@ -62,17 +63,15 @@ impl Record {
     }
 }
 
-/// The gateway of a site.
+/// The gateway VM of a site.
 #[derive(Clone)]
 pub struct Machine {
-    /// The site.
     pub site: Site,
-    /// Its `[gateway]`.
+    /// The site's `[gateway]` section.
     pub gateway: Gateway,
 }
 
 impl Machine {
-    /// That of `site`, if it has one.
     pub fn of(site: &Site) -> Option<Self> {
         Some(Self {
             gateway: site.gateway.clone()?,
@@ -80,7 +79,7 @@ impl Machine {
         })
     }
 
-    /// Its address in the LAN.
+    /// The VM's address in the LAN.
     pub fn lan(&self) -> Interface {
         Interface {
             address: self.site.network.gateway,
@@ -88,35 +87,42 @@ impl Machine {
         }
     }
 
-    /// Is it on this node, and of the kind that the site names? A machine of somebody else is never changed.
+    /// Whether the VM is on this node and of the kind that the site names. Any other VM with that
+    /// ID is never changed.
     pub fn is_ours(&self, root: &Sysroot) -> Result<bool> {
-        Ok(is_here(root) && seeded(root)?.is_some() == (self.gateway.kind == Kind::Appliance))
+        if !is_here(root) {
+            return Ok(false);
+        }
+        let is_appliance = seeded(root)?.is_some();
+        Ok(is_appliance == (self.gateway.kind == Kind::Appliance))
     }
 }
 
-/// Does the guest belong to this node?
+/// The VM's configuration, while the VM belongs to this node.
+fn config_file() -> String {
+    guests::Kind::Machine.local_config_file(GATEWAY_VM_ID)
+}
+
+fn read_settings(root: &Sysroot) -> Result<GuestSettings> {
+    GuestSettings::read(root, guests::Kind::Machine, &config_file())
+}
+
+/// Whether the VM belongs to this node.
 pub fn is_here(root: &Sysroot) -> bool {
-    root.has(CONFIG)
+    root.has(&config_file())
 }
 
-/// The value of a key in its configuration, without the snapshots.
-fn value(root: &Sysroot, key: &str) -> Result<Option<String>> {
-    let text = root.text(CONFIG)?;
-    let mut lines = text.lines().take_while(|line| !line.starts_with('['));
-    Ok(lines.find_map(|line| Some(line.strip_prefix(key)?.strip_prefix(':')?.trim().to_owned())))
-}
-
-/// Does it start when its node boots?
 pub fn starts_at_boot(root: &Sysroot) -> Result<bool> {
-    Ok(value(root, "onboot")?.is_some_and(|value| value != "0"))
+    Ok(read_settings(root)?.has_onboot())
 }
 
-/// The file of its disk and the seed on it, if that is a disk of our image on the storage `local`.
+/// The VM's disk file and the seed on it, if the disk is one of our images on the storage `local`.
 pub fn seeded(root: &Sysroot) -> Result<Option<(PathBuf, Vec<u8>)>> {
-    let drive = value(root, "virtio0")?.unwrap_or_default();
+    let settings = read_settings(root)?;
+    let drive = settings.get("virtio0").unwrap_or_default();
     let Some(name) = drive
         .split(',')
-        .find_map(|word| word.trim_start_matches("file=").strip_prefix("local:"))
+        .find_map(|option| option.trim_start_matches("file=").strip_prefix("local:"))
     else {
         return Ok(None);
     };
@@ -124,15 +130,29 @@ pub fn seeded(root: &Sysroot) -> Result<Option<(PathBuf, Vec<u8>)>> {
     Ok(seed::read(&disk)?.map(|seed| (disk, seed)))
 }
 
-/// Does it run on this node? QEMU holds a lock on this file for so long.
+/// Whether the VM is running on this node. QEMU holds a lock on its PID file while it runs.
 pub fn runs(root: &Sysroot) -> bool {
-    files::holder(&root.path(&format!("/var/run/qemu-server/{GATEWAY}.pid"))).is_some()
+    files::holder(&root.path(&own::vm_pid_file(GATEWAY_VM_ID))).is_some()
 }
 
-/// Has `qm` do something with it.
-pub fn qm(system: &System, word: &str, options: &[&str]) -> Result<()> {
-    let call = Command::new("qm")
-        .args([word, &GATEWAY.to_string()])
-        .args(options.iter().copied());
-    system.runner.run(&call.limit(LIMIT)).map(drop)
+pub fn start(system: &System) -> Result<()> {
+    system
+        .runner
+        .run(&commands::start(guests::Kind::Machine, GATEWAY_VM_ID).limit(LIMIT))?;
+    Ok(())
+}
+
+/// Shuts the VM down, and kills it if that takes too long.
+pub fn shut_down(system: &System) -> Result<()> {
+    system
+        .runner
+        .run(&commands::shut_down_or_kill(guests::Kind::Machine, GATEWAY_VM_ID).limit(LIMIT))?;
+    Ok(())
+}
+
+pub fn enable_start_at_boot(system: &System) -> Result<()> {
+    system
+        .runner
+        .run(&commands::enable_start_at_boot(GATEWAY_VM_ID).limit(LIMIT))?;
+    Ok(())
 }

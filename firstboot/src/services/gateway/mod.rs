@@ -1,5 +1,6 @@
-//! The gateway as a machine: the Master imports it as the guest 100 and sets it up (docs/gateway-machine.md). What runs in
-//! it is [`crate::gateway`], and how it follows the Master is `master::guests`.
+//! Sets up the gateway VM: the Master imports it as guest 100 and configures it
+//! (docs/gateway-machine.md). The software inside it is [`cias_gateway`], and `master::guests`
+//! makes it follow the Master.
 
 mod dhcp;
 pub mod duties;
@@ -15,9 +16,9 @@ mod tests;
 use std::cell::RefCell;
 
 use anyhow::Result;
+use cias_gateway::vm::GATEWAY_VM_ID;
+use cias_platform::guests::own;
 
-use super::guests::own;
-use super::storage::schedule::GATEWAY;
 use crate::host::outcome::Class;
 use crate::host::system::System;
 use crate::site::Site;
@@ -26,7 +27,7 @@ use crate::state::step::{Finding, Step};
 use machine::Machine;
 use setup::{Part, Setup};
 
-/// The Master's steps, in their order; none for a site without a gateway.
+/// The Master's steps for the gateway VM, in order. Empty for a site without one.
 pub fn steps(site: &Site) -> Vec<Box<dyn Step>> {
     let Some(machine) = Machine::of(site) else {
         return Vec::new();
@@ -38,19 +39,23 @@ pub fn steps(site: &Site) -> Vec<Box<dyn Step>> {
             part,
         })
     };
-    let steps = [
-        Some(Yielding::boxed(import::Import(machine.clone()))),
-        is_appliance.then(|| Yielding::boxed(import::Sow(machine.clone()))),
-        Some(setup(Part::HandOver)),
-        Some(setup(Part::Administrator)),
-        is_appliance.then(|| setup(Part::Look)),
-        Some(setup(Part::Backup)),
-    ];
-    steps.into_iter().flatten().collect()
+
+    let mut steps = vec![Yielding::boxed(import::Import(machine.clone()))];
+    if is_appliance {
+        steps.push(Yielding::boxed(import::Sow(machine.clone())));
+    }
+    steps.push(setup(Part::HandOver));
+    steps.push(setup(Part::Administrator));
+    if is_appliance {
+        steps.push(setup(Part::Look));
+    }
+    steps.push(setup(Part::Backup));
+    steps
 }
 
-/// A step that may stay undone in this run, with a warning: if it returns one, or if it fails on a node with other
-/// guests, whose start comes after it.
+/// Wraps a step so that it may stay undone in this run, with a warning. That happens if the step
+/// returns a warning, or if it fails on a node with other guests, which are started by a later
+/// step.
 struct Yielding<S> {
     step: S,
     warnings: RefCell<Vec<String>>,
@@ -83,17 +88,23 @@ impl<S: Step> Step for Yielding<S> {
     }
 
     fn apply(&self, system: &System) -> Result<Vec<String>> {
-        let has_others =
-            || own::all(&system.root).is_ok_and(|all| all.iter().any(|guest| guest.id != GATEWAY));
-        self.warnings.replace(match self.step.apply(system) {
-            Err(error) if Class::of(&error) != Class::Interrupted && has_others() => {
+        let has_other_guests = || {
+            own::all(&system.root)
+                .is_ok_and(|all| all.iter().any(|guest| guest.id != GATEWAY_VM_ID))
+        };
+        let warnings = match self.step.apply(system) {
+            Ok(warnings) => warnings,
+            Err(error) if Class::of(&error) != Class::Interrupted && has_other_guests() => {
                 vec![format!(
                     "could not {}: {error:#}; `cias run` tries again",
                     self.name()
                 )]
             }
-            other => other?,
-        });
+            Err(error) => return Err(error),
+        };
+
+        // The check that follows reports the warnings.
+        self.warnings.replace(warnings);
         Ok(Vec::new())
     }
 }

@@ -1,24 +1,24 @@
-//! The seed: keys and addresses that the Master writes into a gap of the gateway's disk before it starts. So the
-//! image has no secret, and neither side ever trusts a key that it has only seen on the network.
+//! The seed: keys and addresses that the Master writes into a gap on the gateway VM's disk before
+//! the VM starts. This way the image holds no secret, and neither side has to trust a key that it
+//! has only seen on the network.
 
 use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
 use anyhow::{Context, Result, ensure};
+use cias_gateway::vm::{SEED_LABEL, SEED_LABEL_OFFSET};
 
 use crate::host::files;
 
-/// What only the disks of our images have, and where.
-pub const LABEL: &[u8] = b"CIAS gateway, seed 1\n";
-/// See [`LABEL`].
-pub const LABEL_AT: u64 = 1 << 20;
+pub use cias_gateway::vm::SEED_LABEL as LABEL; // obsolete
+pub use cias_gateway::vm::SEED_LABEL_OFFSET as LABEL_AT; // obsolete
 
-/// Where the seed lies, and its length. overlay/gateway/boot reads it.
-const AT: u64 = LABEL_AT + 512;
+// Where the seed is on the disk, and its length. overlay/gateway/boot reads it from there.
+const AT: u64 = SEED_LABEL_OFFSET + 512;
 const BYTES: usize = 31 * 512;
 
-/// A seed with these files: a tar, with zeros up to its full length.
+/// Builds a seed with these files: a tar archive, padded with zeros to the full length.
 pub fn of(files: &[(&str, &str)]) -> Result<Vec<u8>> {
     let mut tar = tar::Builder::new(Vec::new());
     for (name, text) in files {
@@ -30,6 +30,7 @@ pub fn of(files: &[(&str, &str)]) -> Result<Vec<u8>> {
         header.set_mtime(1);
         tar.append_data(&mut header, name, text.as_bytes())?;
     }
+
     let mut bytes = tar.into_inner()?;
     ensure!(
         bytes.len() <= BYTES,
@@ -40,26 +41,26 @@ pub fn of(files: &[(&str, &str)]) -> Result<Vec<u8>> {
     Ok(bytes)
 }
 
-/// The seed on a disk; nothing if the disk is not of our image.
+/// The seed on a disk, or `None` if the disk is not one of our images.
 pub fn read(disk: &Path) -> Result<Option<Vec<u8>>> {
     let file = File::open(disk).with_context(|| format!("opening {}", disk.display()))?;
-    let read = |at, length| {
+    let read_at = |offset, length| {
         let mut bytes = vec![0; length];
-        match file.read_exact_at(&mut bytes, at) {
+        match file.read_exact_at(&mut bytes, offset) {
+            Ok(()) => Ok(Some(bytes)),
             Err(error) if error.kind() == std::io::ErrorKind::UnexpectedEof => Ok(None),
-            done => done
-                .map(|()| Some(bytes))
-                .with_context(|| format!("reading {}", disk.display())),
+            Err(error) => Err(error).with_context(|| format!("reading {}", disk.display())),
         }
     };
-    if read(LABEL_AT, LABEL.len())?.as_deref() == Some(LABEL) {
-        read(AT, BYTES)
-    } else {
-        Ok(None)
+
+    if read_at(SEED_LABEL_OFFSET, SEED_LABEL.len())?.as_deref() != Some(SEED_LABEL) {
+        return Ok(None);
     }
+    read_at(AT, BYTES)
 }
 
-/// Writes it. A power cut may tear it: then it differs, and is written again.
+/// Writes the seed. One that a power cut has torn differs from the wanted one, and is written
+/// again.
 pub fn write(disk: &Path, seed: &[u8]) -> Result<()> {
     files::overwrite(disk, AT, seed)
 }

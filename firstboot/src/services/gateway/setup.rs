@@ -1,9 +1,9 @@
-//! The steps that set the running gateway up. Each is noted in the record when it is done, so that a later boot does
-//! not wait for the machine, nor starts one that a person has stopped.
+//! The steps that configure the running gateway VM. Each is recorded when it is done, so that a
+//! later boot neither waits for the VM nor starts one that an administrator has stopped.
 
-use std::time::Duration;
-
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
+use cias_gateway::vm::GATEWAY_VM_ID;
+use cias_platform::guests::commands;
 use sha2::{Digest, Sha256};
 
 use super::import::LONG;
@@ -13,12 +13,11 @@ use super::{dhcp, duties};
 use crate::gateway::first::First;
 use crate::gateway::{FILE, load, probe, script, store};
 use crate::host::outcome::Class;
-use crate::host::runner::Command;
 use crate::host::system::{Sysroot, System};
-use crate::host::wait::await_until;
+use crate::host::wait::POLL_INTERVAL;
 use crate::services::moosefs::detect;
-use crate::services::moosefs::steps::{Mounted, POINT, mounted};
-use crate::services::storage::schedule::{GATEWAY, GATEWAY_STORAGE};
+use crate::services::moosefs::mount_point::{POINT, is_moosefs_mounted};
+use crate::services::storage::schedule::GATEWAY_STORAGE;
 use crate::site::gateway::Kind;
 use crate::state::step::{Finding, Step};
 
@@ -27,32 +26,30 @@ pub const HANDED_OVER: &str = "configuration";
 
 const PROGRAM: &str = "/usr/sbin/cias-firstboot";
 
-/// For how long the Master tries the services again, not counting the tries themselves.
-const LOOK: Duration = Duration::from_secs(3);
+/// How often the Master probes the services. This is a count and not a deadline, because one probe
+/// can fail at once or take many seconds.
+const PROBE_ATTEMPTS: u32 = 7;
 
-/// What a step does.
+/// What one setup step does.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Part {
-    /// An appliance gets `router.toml`, a Zentyal the scripts and its addresses.
+    /// Gives an appliance `router.toml`, and a Zentyal the scripts and its addresses.
     HandOver,
-    /// The administrator's account is made.
+    /// Creates the administrator's account.
     Administrator,
-    /// The Master tries DNS, DHCP and the proxy.
+    /// Probes DNS, DHCP and the proxy from the Master.
     Look,
-    /// It is backed up, so that another node can restore it.
+    /// Backs up the VM, so that another node can restore it.
     Backup,
 }
 
-/// One of the steps.
 pub struct Setup {
-    /// The gateway.
     pub machine: Machine,
-    /// What is done with it.
     pub part: Part,
 }
 
 impl Setup {
-    /// The part's key in the record, and a hash of all that it is to be done with; nothing if it is not to be done.
+    /// The task's key in the record and a hash of its inputs, or `None` if the task does not apply.
     fn wanted(&self, root: &Sysroot, record: &Record) -> Result<Option<(String, String)>> {
         let Machine { gateway, site } = &self.machine;
         let is_handed_over = record.done.contains_key(HANDED_OVER);
@@ -83,7 +80,7 @@ impl Setup {
         )))
     }
 
-    /// The calls that give a Zentyal its addresses.
+    /// The script calls that give a Zentyal its addresses.
     fn addresses(&self) -> Vec<String> {
         let gateway = &self.machine.gateway;
         let mask = gateway.netmask;
@@ -91,40 +88,40 @@ impl Setup {
             "setup_ip_proxmox.sh {} {mask} {}",
             gateway.proxmox_address, gateway.gateway
         )];
-        calls.extend(
-            gateway
-                .nas_address
-                .map(|address| format!("setup_ip_nas.sh {address} {mask}")),
-        );
-        calls.extend(
-            gateway
-                .indexed()
-                .map(|(index, address)| format!("setup_ip_vm.sh {index} {address} {mask}")),
-        );
+        if let Some(address) = gateway.nas_address {
+            calls.push(format!("setup_ip_nas.sh {address} {mask}"));
+        }
+        for (index, address) in gateway.indexed() {
+            calls.push(format!("setup_ip_vm.sh {index} {address} {mask}"));
+        }
         calls
     }
 
-    /// Does the part. The inner error is no reason to stop the run.
+    /// Performs the task. The inner error is only a warning, which does not stop the run.
     fn work(&self, system: &System) -> Result<Result<(), String>> {
         let Machine { gateway, site } = &self.machine;
         if self.part == Part::Backup {
             return back_up(system).map(Ok);
         }
+
         let key = Key::ensure(system, link::MASTER)?;
         if let Err(why) = self.machine.reach(system)? {
             let address = self.machine.lan().address;
             let vip = site.network.vip;
-            let found = format!("the guest {GATEWAY} does not let {vip} in at {address} ({why})");
+            let found =
+                format!("the guest {GATEWAY_VM_ID} does not let {vip} in at {address} ({why})");
             return match gateway.kind {
                 Kind::Appliance => {
                     Err(Class::Failed.error(format!("{found}: its console may tell why")))
                 }
                 Kind::Zentyal3 => Ok(Err(format!(
-                    "{found}: log in once from here by `ssh -b {vip} ACCOUNT@{address}`, add the line `{}` to root's .ssh/authorized_keys there, and run `cias run`",
+                    "{found}: log in once from here by `ssh -b {vip} ACCOUNT@{address}`, add the \
+                     line `{}` to root's .ssh/authorized_keys there, and run `cias run`",
                     key.public.trim()
                 ))),
             };
         }
+
         match (self.part, gateway.kind) {
             (Part::HandOver, Kind::Appliance) => self.adopt(system).map(Ok),
             (Part::HandOver, Kind::Zentyal3) => self.equip(system).map(Ok),
@@ -141,7 +138,8 @@ impl Setup {
         }
     }
 
-    /// Only the first `router.toml` follows from the site; a new image gets the one that is in force.
+    /// Hands `router.toml` to an appliance. Only the first version comes from the site file; a new
+    /// image gets the current one.
     fn adopt(&self, system: &System) -> Result<()> {
         let Machine { gateway, site } = &self.machine;
         let first = First {
@@ -155,6 +153,7 @@ impl Setup {
             nas: gateway.nas_address,
             vm: gateway.indexed().collect(),
         };
+
         store::found(&system.root, &first.text())?;
         duties::enlist(&system.root, site)?;
         self.machine.run(
@@ -164,25 +163,29 @@ impl Setup {
         )
     }
 
-    /// Gives a Zentyal this program under the names of the scripts, and calls those.
+    /// Installs this program on a Zentyal under the names of the scripts, and calls them.
     fn equip(&self, system: &System) -> Result<()> {
         let program = std::fs::read(system.root.path(PROGRAM))
             .with_context(|| format!("reading {PROGRAM}"))?;
-        let new = format!("{PROGRAM}.new");
-        let folder = script::FOLDER;
+        let upload = format!("{PROGRAM}.new");
+        let script_dir = script::FOLDER;
         let links = script::NAMES
-            .map(|name| format!("ln -sf {PROGRAM} {folder}/{name}"))
+            .map(|name| format!("ln -sf {PROGRAM} {script_dir}/{name}"))
             .join(" && ");
         let line = format!(
-            "cat >{new} && chmod 755 {new} && mv {new} {PROGRAM} && mkdir -p {folder} && {links}"
+            "cat >{upload} && chmod 755 {upload} && mv {upload} {PROGRAM} && mkdir -p {script_dir} && {links}"
         );
         self.machine.run(system, &line, program)?;
-        self.addresses()
-            .iter()
-            .try_for_each(|call| self.machine.run(system, &format!("{folder}/{call}"), ""))
+
+        for call in self.addresses() {
+            self.machine
+                .run(system, &format!("{script_dir}/{call}"), "")?;
+        }
+        Ok(())
     }
 
-    /// Tries what `router.toml` has switched on, as a client in the LAN does, and the proxy from outside as well.
+    /// Probes the services that `router.toml` enables as a LAN client, and the proxy's WAN address
+    /// too.
     fn look(&self, system: &System) -> Result<Result<(), String>> {
         let text = store::newest(&system.root)?
             .context("finding router.toml")?
@@ -190,53 +193,45 @@ impl Setup {
         let router = load::load(FILE, &text)?.router;
         let lan = self.machine.lan().address;
         let vip = self.machine.site.network.vip;
-        let once = || -> Result<()> {
+        let probe_once = || -> Result<()> {
             let name = format!("{}.{}", probe::OWN_NAME, router.site.domain);
             let found = probe::dns(lan, &name).context("DNS")?;
-            anyhow::ensure!(found == lan, "DNS: found {found} for {name}, wanted {lan}");
+            ensure!(found == lan, "DNS: found {found} for {name}, wanted {lan}");
             if router.dhcp.enable {
                 dhcp::ask(vip, lan).context("DHCP")?;
             }
-            // Without an outside address the Master reaches that one through the gateway itself.
+            // A Master without a WAN address reaches the second address through the gateway VM
+            // itself.
             for address in [lan, router.external.pve] {
                 probe::proxy(address, router.proxy.http_port).context("proxy")?;
             }
             Ok(())
         };
-        let mut last = Ok(());
-        await_until(system.runner, LOOK, || {
-            last = once();
-            last.is_ok().then_some(())
-        })?;
-        Ok(last.map_err(|error| {
+
+        let mut result = probe_once();
+        for _ in 1..PROBE_ATTEMPTS {
+            if result.is_ok() {
+                break;
+            }
+            system.runner.sleep(POLL_INTERVAL)?;
+            result = probe_once();
+        }
+        Ok(result.map_err(|error| {
             format!("the gateway does not serve the Master: {error:#}; `cias run` looks again")
         }))
     }
 }
 
 fn back_up(system: &System) -> Result<()> {
-    if mounted(&system.root) != Mounted::MooseFs {
+    if !is_moosefs_mounted(&system.root) {
         return Err(Class::TryLater.error(format!(
             "found {POINT} not mounted, wanted it for the gateway's backup"
         )));
     }
-    let options = [
-        "-mode",
-        "snapshot",
-        "-compress",
-        "0",
-        "-storage",
-        GATEWAY_STORAGE,
-    ];
     system
         .runner
-        .run(
-            &Command::new("vzdump")
-                .arg(GATEWAY.to_string())
-                .args(options)
-                .limit(LONG),
-        )
-        .map(drop)
+        .run(&commands::back_up(GATEWAY_VM_ID, GATEWAY_STORAGE).limit(LONG))?;
+    Ok(())
 }
 
 impl Step for Setup {
@@ -266,11 +261,10 @@ impl Step for Setup {
     fn apply(&self, system: &System) -> Result<Vec<String>> {
         let root = &system.root;
         let wanted = self.wanted(root, &Record::read(root)?)?;
-        match self.work(system)? {
-            Ok(()) => {
-                Record::update(root, |record| record.done.extend(wanted)).map(|()| Vec::new())
-            }
-            Err(warning) => Ok(vec![warning]),
+        if let Err(warning) = self.work(system)? {
+            return Ok(vec![warning]);
         }
+        Record::update(root, |record| record.done.extend(wanted))?;
+        Ok(Vec::new())
     }
 }

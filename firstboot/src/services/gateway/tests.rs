@@ -1,21 +1,23 @@
-//! The steps with a stand-in for Proxmox VE. The one that tries the services needs a network: the lab runs it.
+//! The gateway VM's steps, with a stand-in for Proxmox VE. The step that probes the services needs
+//! a network, so only the lab runs it.
 
 use std::fs;
 
 use anyhow::Result;
+use cias_gateway::vm::SEED_LABEL;
 use sha2::{Digest, Sha256};
 
 use super::machine::{FOLDER, Record};
 use super::{rotation, seed, steps};
 use crate::gateway::store;
 use crate::host::outcome::Class;
-use crate::host::runner::fake::Fake;
 use crate::services::moosefs::detect::tests::status;
 use crate::services::moosefs::dialect::ALL;
 use crate::site::testing::example;
 use crate::site::{self, Site};
 use crate::tree::Tree;
 use crate::tree::cluster::{join, put};
+use cias_platform::programs::Fake;
 
 const ARCHIVE: &str = "/var/lib/vz/dump/cias-gateway.vma.gz";
 const CONFIG: &str = "/etc/pve/nodes/m/qemu-server/100.conf";
@@ -48,9 +50,9 @@ fn master() -> Tree {
     tree
 }
 
-/// Makes the guest, from our image or from another.
+/// Creates the VM, from our image or from another.
 fn restore(root: &crate::host::system::Sysroot, is_ours: bool) {
-    let label = if is_ours { seed::LABEL } else { &[] };
+    let label = if is_ours { SEED_LABEL } else { &[] };
     put(
         &root.path(DISK),
         [&vec![0; 1 << 20], label, &vec![0; 1 << 15]].concat(),
@@ -97,19 +99,21 @@ fn wherever_the_power_goes_the_next_run_ends_with_one_gateway_and_its_backup() {
         ("zentyal3", "setup_ip_vm.sh 0 192.0.2.4 255.255.255.0"),
     ] {
         let site = site(kind, "a", "vm_addresses = [\"192.0.2.4\"]\n");
-        for point in 0.. {
+        for cut_point in 0.. {
             let tree = master();
             let programs = || programs(&tree, kind == "appliance");
-            let first = programs().cut_at(point);
+            let first = programs().cut_at(cut_point);
             let second = programs();
             let third = programs();
-            let is_whole = run(&site, &tree, &first).is_ok();
+
+            let was_not_cut = run(&site, &tree, &first).is_ok();
             assert_eq!(run(&site, &tree, &second).unwrap(), [""; 0]);
             let lines = [first.lines(), second.lines()].concat();
+
             // At the point 0 the first call is recorded, and has not run.
             assert_eq!(
                 count(&lines, "qmrestore"),
-                if point == 0 { 2 } else { 1 },
+                if cut_point == 0 { 2 } else { 1 },
                 "{lines:#?}"
             );
             assert!(
@@ -120,9 +124,10 @@ fn wherever_the_power_goes_the_next_run_ends_with_one_gateway_and_its_backup() {
                 lines.last().unwrap().starts_with("vzdump 100") && count(&lines, "$6$") == 0,
                 "{lines:#?}"
             );
+
             run(&site, &tree, &third).unwrap();
             assert_eq!(third.lines(), [""; 0]);
-            if is_whole {
+            if was_not_cut {
                 break;
             }
         }
@@ -247,7 +252,7 @@ fn a_download_is_imported_only_with_the_sum_of_the_site() {
 #[test]
 fn a_rotation_gives_the_gateway_three_new_keys_wherever_the_power_goes() {
     let site = site("appliance", "a", "");
-    for point in 0.. {
+    for cut_point in 0.. {
         let tree = master();
         let root = tree.root();
         run(&site, &tree, &programs(&tree, true)).unwrap();
@@ -265,16 +270,16 @@ fn a_rotation_gives_the_gateway_three_new_keys_wherever_the_power_goes() {
                 put(&key.with_extension("pub"), "new public\n");
             })
         };
-        let first = new_keys().cut_at(point);
+        let first = new_keys().cut_at(cut_point);
         let second = new_keys();
-        let is_whole = run(&site, &tree, &first).is_ok();
+        let was_not_cut = run(&site, &tree, &first).is_ok();
         run(&site, &tree, &second).unwrap();
 
         assert!(rotation::are_in_force(&root).unwrap());
         let seed = String::from_utf8(seed::read(&root.path(DISK)).unwrap().unwrap()).unwrap();
         assert!(
             seed.contains("new private") && seed.contains("new public"),
-            "{point}"
+            "{cut_point}"
         );
         assert_eq!(
             root.text(&format!("{FOLDER}/known_hosts")).unwrap(),
@@ -287,7 +292,7 @@ fn a_rotation_gives_the_gateway_three_new_keys_wherever_the_power_goes() {
             count(&lines, "gateway adopt") > 0 && lines.last().unwrap().starts_with("vzdump 100"),
             "{lines:#?}"
         );
-        if is_whole {
+        if was_not_cut {
             break;
         }
     }

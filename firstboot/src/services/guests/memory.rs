@@ -1,5 +1,5 @@
-//! What was seen of this node's guests since the boot, so that a guest that a person has stopped is not
-//! started again.
+//! Remembers which guests have run since the boot, so that a guest that an administrator has
+//! stopped is not started again.
 
 use std::collections::BTreeSet;
 
@@ -11,32 +11,29 @@ use crate::host::files;
 use crate::host::system::{Sysroot, System};
 use crate::state::runtime;
 
-/// This file exists when everything is done. A boot removes it.
+/// This file exists once the guests have been started. A boot removes it.
 pub const DONE: &str = "/run/cias/guests-started";
 
 const FILE: &str = "/run/cias/guests.json";
 
-/// The content of a file that a boot removes.
+/// The progress of starting guests since the boot.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Memory {
-    /// Were the locks of interrupted backups removed?
+    /// Whether the locks of interrupted backups have been removed.
     pub is_unlocked: bool,
-    /// The guests that were to start at boot when the cluster first had quorum; nothing before that. People
-    /// start those that come later, such as the copy of a guest.
+    /// The guests that were set to start at boot when the cluster first had quorum; `None` before
+    /// that. Guests that appear later, such as a restored copy, are left to the administrator.
     pub due: Option<BTreeSet<u32>>,
-    /// Those that were seen running.
+    /// The guests that have been seen running.
     pub ran: BTreeSet<u32>,
-    /// How many tries left a guest not running.
+    /// How many attempts have left a guest not running.
     tries: u32,
 }
 
 impl Memory {
-    /// What is known; nothing before the first look.
+    /// Reads the state. It is empty before the first attempt.
     pub fn read(root: &Sysroot) -> Self {
-        root.text(FILE)
-            .ok()
-            .and_then(|text| serde_json::from_str(&text).ok())
-            .unwrap_or_default()
+        root.json(FILE).unwrap_or_default()
     }
 
     fn write(&self, root: &Sysroot) -> Result<()> {
@@ -44,7 +41,7 @@ impl Memory {
         files::write(&root.path(FILE), serde_json::to_string(self)?, 0o644)
     }
 
-    /// Notes which of `guests` are due, once after each boot.
+    /// Records which of `guests` are to be started. Only the first call after a boot has an effect.
     pub fn note_due(&mut self, root: &Sysroot, guests: &[Guest]) -> Result<()> {
         if self.due.is_some() {
             return Ok(());
@@ -59,13 +56,13 @@ impl Memory {
         self.write(root)
     }
 
-    /// Is it to start at boot, and was it never seen running?
+    /// Whether `guest` is to be started, and has not been seen running yet.
     pub fn waits(&self, guest: &Guest) -> bool {
         let is_due = self.due.as_ref().is_none_or(|due| due.contains(&guest.id));
         guest.starts_at_boot && is_due && !self.ran.contains(&guest.id)
     }
 
-    /// Notes which of `guests` run.
+    /// Records which of `guests` are running.
     pub fn look(&mut self, system: &System, guests: &[Guest]) -> Result<()> {
         for kind in Kind::ALL {
             if guests
@@ -78,7 +75,7 @@ impl Memory {
         self.write(&system.root)
     }
 
-    /// Counts a try that left a guest not running, and returns the new number.
+    /// Counts an attempt that left a guest not running, and returns the new total.
     pub fn count_try(root: &Sysroot) -> Result<u32> {
         let mut memory = Self::read(root);
         memory.tries += 1;
@@ -86,7 +83,7 @@ impl Memory {
         Ok(memory.tries)
     }
 
-    /// Notes that nothing is left to do until the next boot.
+    /// Records that nothing is left to do until the next boot.
     pub fn finish(root: &Sysroot) -> Result<()> {
         files::make_folder(&root.path(runtime::FOLDER), 0o755)?;
         files::write(&root.path(DONE), "", 0o644)

@@ -6,11 +6,11 @@ use std::sync::{Arc, Mutex};
 
 use super::*;
 use crate::host::runner::Output;
-use crate::host::runner::fake::Fake;
 use crate::services::moosefs::detect::tests::status;
 use crate::services::moosefs::dialect::ALL;
 use crate::site::testing::example_site;
 use crate::tree::Tree;
+use cias_platform::programs::Fake;
 
 const MOUNTS: &str = "mfs#cias-pve-master:9421 /mnt/mfs fuse.mfs rw 0 0\n";
 
@@ -77,42 +77,48 @@ impl Node {
         let broken = Arc::clone(&self.broken);
         let answer = move |line: &str| {
             let mut runs = runs.lock().unwrap();
-            let no = |said: &str| Output {
+            let failure = |message: &str| Output {
                 code: 255,
-                stderr: format!("{said}\n"),
+                stderr: format!("{message}\n"),
                 ..Output::default()
             };
-            let [program, word, id @ ..] = &line.split(' ').collect::<Vec<_>>()[..] else {
+            let [program, action, id @ ..] = &line.split(' ').collect::<Vec<_>>()[..] else {
                 panic!("{line}")
             };
-            let behind = if *program == "qm" {
+            let columns = if *program == "qm" {
                 "512 4.00 0"
             } else {
                 "512 4.00"
             };
             let Some(id) = id.first() else {
-                assert_eq!(*word, "list");
-                let lines = runs.iter().map(|id| format!("{id} web running {behind}\n"));
+                assert_eq!(*action, "list");
+                let lines = runs
+                    .iter()
+                    .map(|id| format!("{id} web running {columns}\n"));
                 return Output {
                     stdout: lines.collect::<Vec<_>>().concat(),
                     ..Output::default()
                 };
             };
-            let folder = if *program == "qm" {
+            let directory = if *program == "qm" {
                 "qemu-server"
             } else {
                 "openvz"
             };
-            let path = root.path(&format!("/etc/pve/local/{folder}/{id}.conf"));
+            let path = root.path(&format!("/etc/pve/local/{directory}/{id}.conf"));
             let text = fs::read_to_string(&path).unwrap();
             let id = id.parse().unwrap();
-            match *word {
+            match *action {
                 "unlock" => fs::write(&path, text.replace("lock: backup\n", "")).unwrap(),
-                "start" if text.contains("lock: backup\n") => return no("VM is locked (backup)"),
-                "start" if broken.lock().unwrap().contains(&id) => {
-                    return no("storage 'nas' is not online");
+                "start" if text.contains("lock: backup\n") => {
+                    return failure("VM is locked (backup)");
                 }
-                "start" => drop(runs.insert(id)),
+                "start" if broken.lock().unwrap().contains(&id) => {
+                    return failure("storage 'nas' is not online");
+                }
+                "start" => {
+                    runs.insert(id);
+                }
                 _ => panic!("{line}"),
             }
             Output::default()
@@ -122,8 +128,8 @@ impl Node {
             .answers("pvectl", answer)
     }
 
-    /// Runs both steps as the engine does. Returns the commands except lists, the warnings, and the error
-    /// that ended the run.
+    /// Runs both steps as the engine does. Returns the commands except lists, the warnings, and the
+    /// error that ended the run.
     fn run_with(&self, fake: &Fake) -> (Vec<String>, Vec<String>, Option<anyhow::Error>) {
         let system = fake.on(self.tree.root());
         let site = example_site();
@@ -135,7 +141,7 @@ impl Node {
                 continue;
             }
             match step.apply(&system) {
-                Ok(said) => warnings.extend(said),
+                Ok(message) => warnings.extend(message),
                 Err(error) => {
                     stopped = Some(error);
                     break;
@@ -189,6 +195,7 @@ fn guests_that_do_not_run_are_started_once_after_each_boot_in_their_order() {
     assert_eq!(node.done(), all);
     node.ends(101);
     assert_eq!(node.done(), [""; 0], "a person ended it");
+
     node.boots();
     // Proxmox VE has started one of them itself.
     node.runs.lock().unwrap().insert(100);
@@ -220,8 +227,10 @@ fn without_moosefs_they_are_started_too_and_without_proxmox_ve_nobody_waits() {
     alone.mounts("");
     fs::write(alone.tree.root().path("/var/lib/dpkg/status"), "").unwrap();
     assert_eq!(alone.done(), ["qm start 100", "qm start 101"]);
+
     let other = node(GUESTS);
-    fs::remove_file(other.tree.root().path(SCRIPT)).unwrap();
+    let script = init::script_path(own::GUESTS_SERVICE);
+    fs::remove_file(other.tree.root().path(&script)).unwrap();
     assert_eq!(other.done(), [""; 0]);
     assert!(!other.tree.root().has(memory::DONE));
 }
@@ -238,7 +247,7 @@ fn where_none_is_to_start_nothing_is_started_then_or_later_in_this_boot() {
     assert_eq!(node.done(), [""; 0]);
 }
 
-/// For example a copy that somebody restores for a look while the original still waits.
+/// For example a copy that somebody restores for inspection while the original is still waiting.
 #[test]
 fn one_that_comes_while_others_wait_is_not_started() {
     let copy = |node: &Node| {
@@ -251,12 +260,14 @@ fn one_that_comes_while_others_wait_is_not_started() {
     copy(&without_moosefs);
     without_moosefs.mounts(MOUNTS);
     assert_eq!(without_moosefs.done(), ["qm start 101"]);
+
     let with_a_broken_one = node(GUESTS);
     with_a_broken_one.broken.lock().unwrap().insert(100);
     with_a_broken_one.waits("the guest 100 does not run");
     copy(&with_a_broken_one);
     with_a_broken_one.broken.lock().unwrap().clear();
     assert_eq!(with_a_broken_one.done(), ["qm start 100"]);
+
     // The same if no guest was due, while the steps between the two still wait.
     let without_guests = node("/etc/pve/nodes/me/qemu-server/\n");
     let fake = without_guests.programs();
@@ -302,7 +313,7 @@ fn the_lock_of_a_backup_that_was_cut_short_is_taken_off_once_after_a_boot() {
             &path,
             format!("lock: backup\n{}", fs::read_to_string(&path).unwrap()),
         )
-        .unwrap()
+        .unwrap();
     };
     lock();
     assert_eq!(
@@ -321,7 +332,7 @@ fn the_lock_of_a_backup_that_was_cut_short_is_taken_off_once_after_a_boot() {
 #[test]
 fn a_backup_that_is_at_work_keeps_its_lock() {
     let node = node("/etc/pve/nodes/me/qemu-server/100.conf = onboot: 1\\nlock: backup\n");
-    let held = files::lock(&node.tree.root().path(VZDUMP), String::new).unwrap();
+    let held = files::lock(&node.tree.root().path(own::BACKUP_LOCK), String::new).unwrap();
     assert_eq!(node.waits("another backup is at work"), ["qm start 100"; 2]);
     drop(held);
     assert_eq!(node.done(), ["qm unlock 100", "qm start 100"]);
@@ -343,6 +354,7 @@ fn one_that_does_not_start_is_tried_again_and_told_in_the_end() {
     );
     assert!(warnings.last().unwrap().starts_with(reason), "{warnings:?}");
     assert_eq!(node.done(), [""; 0]);
+
     // A later try can succeed.
     node.boots();
     node.waits(reason);
@@ -362,13 +374,13 @@ fn the_next_one_starts_after_the_rest_that_the_one_before_wants() {
 
 #[test]
 fn cut_off_anywhere_all_of_them_run_in_the_end() {
-    for at in 0.. {
+    for cut_point in 0.. {
         let node = node(&format!(
             "{GUESTS}/etc/pve/nodes/me/qemu-server/103.conf = lock: backup\n"
         ));
-        let (_, _, stopped) = node.run_with(&node.programs().cut_at(at));
+        let (_, _, stopped) = node.run_with(&node.programs().cut_at(cut_point));
         node.done();
-        assert_eq!(node.runs(), [100, 101], "{at}");
+        assert_eq!(node.runs(), [100, 101], "{cut_point}");
         if stopped.is_none() {
             break;
         }

@@ -1,5 +1,5 @@
-//! Copies the Master's two files between nodes, by rsync over ssh. Files are compared by checksum, and a
-//! second look verifies the copy.
+//! Copies the Master's two files between nodes with rsync over ssh. Files are compared by checksum,
+//! and a dry run afterwards verifies the copy.
 
 use std::net::Ipv4Addr;
 use std::time::Duration;
@@ -13,61 +13,59 @@ use crate::host::system::System;
 /// How long one copy may take: two files of some kilobytes.
 const LIMIT: Duration = Duration::from_mins(1);
 
-/// The nodes of a cluster accept each other's root (docs/facts.md 16).
+/// Needs no password, because the nodes of a cluster trust each other's root (docs/facts.md 16).
 const SSH: &str = "ssh -o BatchMode=yes -o ConnectTimeout=10";
 
 /// The direction of a copy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Way {
-    /// From this node.
     To(Ipv4Addr),
-    /// To this node.
     From(Ipv4Addr),
 }
 
-/// The names of what differs.
-pub fn differing(system: &System, way: Way) -> Result<Vec<String>> {
-    rsync(system, way, true)
+/// The names of the files that differ.
+pub fn differing(system: &System, direction: Way) -> Result<Vec<String>> {
+    rsync(system, direction, true)
 }
 
-/// Copies what differs, and returns the names.
-pub fn copy(system: &System, way: Way) -> Result<Vec<String>> {
-    let copied = rsync(system, way, false)?;
+/// Copies the files that differ, and returns their names.
+pub fn copy(system: &System, direction: Way) -> Result<Vec<String>> {
+    let copied = rsync(system, direction, false)?;
     if !copied.is_empty() {
-        let left = differing(system, way)?;
+        let still_differing = differing(system, direction)?;
         ensure!(
-            left.is_empty(),
+            still_differing.is_empty(),
             "{}: it differs from what was copied",
-            left.join(", ")
+            still_differing.join(", ")
         );
     }
     Ok(copied)
 }
 
-fn rsync(system: &System, way: Way, only_look: bool) -> Result<Vec<String>> {
-    let own = system.root.path(OWN).display().to_string();
-    let (folder, to) = match way {
-        Way::To(address) => (own, format!("root@{address}:{OWN}/")),
-        Way::From(address) => (format!("root@{address}:{OWN}"), format!("{own}/")),
+fn rsync(system: &System, direction: Way, is_dry_run: bool) -> Result<Vec<String>> {
+    let local_dir = system.root.path(OWN).display().to_string();
+    let (source_dir, target_dir) = match direction {
+        Way::To(address) => (local_dir, format!("root@{address}:{OWN}/")),
+        Way::From(address) => (format!("root@{address}:{OWN}"), format!("{local_dir}/")),
     };
-    let call = Command::new("rsync").args(["-a", "--checksum", "--itemize-changes"]);
-    let call = if only_look {
-        call.arg("--dry-run")
-    } else {
-        call
-    };
-    let call = call
+
+    let mut command = Command::new("rsync").args(["-a", "--checksum", "--itemize-changes"]);
+    if is_dry_run {
+        command = command.arg("--dry-run");
+    }
+    let command = command
         .args(["-e", SSH])
-        .args(FILES.iter().map(|name| format!("{folder}/{name}")))
-        .arg(&to)
+        .args(FILES.iter().map(|name| format!("{source_dir}/{name}")))
+        .arg(&target_dir)
         .env("HOME", "/root")
         .limit(LIMIT);
-    let said = system
+    let output = system
         .runner
-        .run(&call)
-        .with_context(|| format!("copying {OWN} to {to}"))?;
+        .run(&command)
+        .with_context(|| format!("copying {OWN} to {target_dir}"))?;
+
     // rsync prints `<f.st...... NAME` for each file that is copied.
-    let names = said
+    let names = output
         .stdout
         .lines()
         .filter_map(|line| line.split_whitespace().last());

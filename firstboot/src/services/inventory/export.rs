@@ -1,44 +1,42 @@
-//! `cias export-vms`: brings the management folders up to date, on the Master. Cron starts it on every node.
+//! `cias export-vms`: updates the management directories. Cron starts it on every node, and it acts
+//! only on the Master.
 
 use anyhow::Result;
+use cias_gateway::vm::GATEWAY_VM_ID;
+use cias_platform::command;
 
 use super::copy::{self, Way};
 use super::{FILES, OWN, SHARED, guests, names, network};
 use crate::cluster::{members, nodes};
 use crate::host::outcome::{self, Class};
-use crate::host::runner::Host;
 use crate::host::system::{Sysroot, System};
-use crate::host::{command, crew, files, log};
+use crate::host::{crew, files, logging};
 use crate::notify::{self, Event};
-use crate::services::moosefs::steps::mount::{Mounted, mounted};
-use crate::services::storage::schedule::GATEWAY;
+use crate::services::moosefs::mount_point::is_moosefs_mounted;
 use crate::services::storage::step::follow_the_gateway;
 use crate::site::{Site, installed};
 use crate::state::journal;
 
-/// Two runs at once would copy the same files.
+/// Keeps two runs from copying the same files.
 const LOCK: &str = "/run/cias/export-vms.lock";
 
-/// How many nodes are copied to at a time. A thousand fit into cron's five minutes, and a node that does not
-/// answer delays few others.
+/// How many nodes are copied to at once. A thousand nodes fit into cron's five minutes, and an
+/// unreachable node delays few others.
 const AT_ONCE: usize = 16;
 
-/// Checks that this node is the Master; [`Class::TryLater`] says why not.
+/// Checks that this node is the Master. An error of [`Class::TryLater`] says why it is not.
 pub type IsMaster = fn(&System, &Site) -> Result<()>;
 
 /// Runs the command and returns its message.
 pub fn run(root: &Sysroot, is_master: IsMaster) -> Result<String> {
-    command::logged(root, "cias export-vms", log::FILE, |system| {
+    command::logged(root, "cias export-vms", logging::FIRSTBOOT_LOG, |_| {
         let site = installed::load(root)?;
-        // Commands are not logged: most of them find nothing to do, every few minutes.
-        let host = Host::new(|_| ());
-        let system = System {
-            root: root.clone(),
-            runner: &host,
-            log: system.log,
-        };
+        // Commands are not logged: they run every few minutes, and mostly find nothing to do.
+        let host = cias_platform::programs::quiet_runner();
+        let system = System::new(root.clone(), &host);
         let result = export(&system, &site, is_master);
-        // Cron discards the output.
+
+        // Cron discards the output, so a failure has to be sent as a notification.
         if let Err(error) = &result
             && !matches!(Class::of(error), Class::TryLater | Class::Interrupted)
         {
@@ -63,56 +61,29 @@ pub(super) fn export(system: &System, site: &Site, is_master: IsMaster) -> Resul
             _ => Err(error),
         };
     }
-    let _turn = files::lock(&system.root.path(LOCK), || {
+
+    let _lock = files::lock(&system.root.path(LOCK), || {
         "another `cias export-vms` is at work on this node: wait until it has ended".to_owned()
     })?;
     let wanted = Wanted::of(&system.root, site)?;
-    // Before the list of guests is written: after a power cut in between, the next run does this again.
-    if wanted.is_gateway_new_or_gone(&system.root) && follow_the_gateway(&system.root, site)? {
-        system
-            .log
-            .note("export-vms: the gateway came or went, and its backup schedule with it");
-    }
-    for todo in wanted.todo(&system.root) {
-        system.log.note(&format!("export-vms: {todo}"));
-    }
-    wanted.write(&system.root)?;
-    let own = journal::read(&system.root)?
-        .and_then(|state| state.place)
-        .map(|place| place.address);
-    let nodes = nodes::read(&system.root)?;
-    let others: Vec<_> = nodes
-        .iter()
-        .filter(|row| row.online && Some(row.address) != own)
-        .collect();
-    let copies = crew::each(&others, AT_ONCE, |row| {
-        copy::copy(system, Way::To(row.address))
-    });
-    let mut failed = Vec::new();
-    let mut count = 0;
-    for (row, copied) in others.into_iter().zip(copies) {
-        match copied {
-            Ok(names) if names.is_empty() => count += 1,
-            Ok(names) => {
-                count += 1;
-                system.log.note(&format!(
-                    "export-vms: copied {} to {}",
-                    names.join(", "),
-                    row.name
-                ));
-            }
-            Err(error) if Class::of(&error) == Class::Interrupted => return Err(error),
-            Err(error) => {
-                let error = error.context(row.name.clone());
-                system.log.note(&format!("warning: export-vms: {error:#}"));
-                failed.push(Err(error));
-            }
+    // This must precede writing the guest list, so that the next run repeats it after a power cut.
+    if wanted.is_gateway_new_or_gone(&system.root) {
+        let has_changed = follow_the_gateway(&system.root, site)?;
+        if has_changed {
+            log::debug!("export-vms: the gateway came or went, and its backup schedule with it");
         }
     }
-    outcome::all(failed)?;
+
+    for todo in wanted.todo(&system.root) {
+        log::debug!("export-vms: {todo}");
+    }
+    wanted.write(&system.root)?;
+
+    let count = copy_to_other_nodes(system)?;
     if !wanted.is_shared {
         return Err(Class::TryLater.error(format!(
-            "{SHARED}: found MooseFS not mounted, wanted it there, too; {OWN} is up to date on {count} other nodes: `cias status` tells why it is not mounted"
+            "{SHARED}: found MooseFS not mounted, wanted it there, too; {OWN} is up to date on \
+             {count} other nodes: `cias status` tells why it is not mounted"
         )));
     }
     Ok(format!(
@@ -121,74 +92,110 @@ pub(super) fn export(system: &System, site: &Site, is_master: IsMaster) -> Resul
     ))
 }
 
-/// What the Master's folders should contain.
+/// Copies the files to every other online node, and returns the number of those nodes. A failure on
+/// one node does not stop the others, and the error names all that failed.
+fn copy_to_other_nodes(system: &System) -> Result<usize> {
+    let own_address = journal::read(&system.root)?
+        .and_then(|state| state.place)
+        .map(|identity| identity.address);
+    let nodes = nodes::read(&system.root)?;
+    let others: Vec<_> = nodes
+        .iter()
+        .filter(|node| node.online && Some(node.address) != own_address)
+        .collect();
+    let results = crew::each(&others, AT_ONCE, |node| {
+        copy::copy(system, Way::To(node.address))
+    });
+
+    let mut failures = Vec::new();
+    for (node, result) in others.iter().zip(results) {
+        match result {
+            Ok(names) if names.is_empty() => {}
+            Ok(names) => log::debug!("export-vms: copied {} to {}", names.join(", "), node.name),
+            Err(error) if Class::of(&error) == Class::Interrupted => return Err(error),
+            Err(error) => {
+                let error = error.context(node.name.clone());
+                log::debug!("warning: export-vms: {error:#}");
+                failures.push(Err(error));
+            }
+        }
+    }
+    outcome::all(failures)?;
+    Ok(others.len())
+}
+
+/// What the Master's management directories should contain.
 pub struct Wanted {
-    /// Texts of the files, in the order of [`FILES`], as [`files::decoded`] makes them.
-    texts: Vec<String>,
-    /// Is `MooseFS` mounted, so that there is a second folder?
+    /// The text of [`network::NAME`], as [`files::decoded`] returns it.
+    network_conf: String,
+    /// The text of [`guests::NAME`].
+    guest_list: String,
+    /// Whether `MooseFS` is mounted, so that the shared directory exists too.
     pub is_shared: bool,
 }
 
 impl Wanted {
-    /// From the cluster's file system and the site file; before there is a cluster there are no guests.
+    /// Derives the contents from `/etc/pve` and the site file. Without a cluster there are no
+    /// guests.
     pub fn of(root: &Sysroot, site: &Site) -> Result<Self> {
-        let found = files::edited(&root.path(&format!("{OWN}/{}", network::NAME)))?;
+        let existing = files::edited(&root.path(&format!("{OWN}/{}", network::NAME)))?;
         let site = super::wan::with_current_gateway(root, site);
-        let network = network::corrected(found.as_deref(), &site)
-            .or(found)
+        let network_conf = network::corrected(existing.as_deref(), &site)
+            .or(existing)
             .unwrap_or_default();
-        let texts = vec![
-            network,
-            if members::is_mounted(root) {
-                guests::text(root)?
-            } else {
-                guests::HEAD.to_owned()
-            },
-        ];
+        let guest_list = if members::is_mounted(root) {
+            guests::text(root)?
+        } else {
+            guests::HEAD.to_owned()
+        };
         Ok(Self {
-            texts,
-            is_shared: mounted(root) == Mounted::MooseFs,
+            network_conf,
+            guest_list,
+            is_shared: is_moosefs_mounted(root),
         })
     }
 
-    /// Has the gateway come or gone since the last list of guests was written?
+    /// Whether the gateway VM has appeared or disappeared since the guest list was last written.
     fn is_gateway_new_or_gone(&self, root: &Sysroot) -> bool {
-        let then = root
+        let previous = root
             .text(&format!("{OWN}/{}", guests::NAME))
             .unwrap_or_default();
-        self.texts
-            .last()
-            .is_some_and(|now| guests::has(now, GATEWAY) != guests::has(&then, GATEWAY))
+        guests::has(&self.guest_list, GATEWAY_VM_ID) != guests::has(&previous, GATEWAY_VM_ID)
     }
 
-    /// The files in all folders that exist, with their texts.
-    fn files(&self) -> impl Iterator<Item = (String, &String)> {
-        let folders = [OWN, SHARED]
-            .into_iter()
-            .take(if self.is_shared { 2 } else { 1 });
-        folders.flat_map(move |folder| {
-            FILES
-                .iter()
-                .map(move |name| format!("{folder}/{name}"))
-                .zip(&self.texts)
-        })
-    }
-
-    /// What is to be done, one sentence each.
-    pub fn todo(&self, root: &Sysroot) -> Vec<String> {
-        let differs = |(path, text): &(String, &String)| {
-            !files::is(&root.path(path), files::encoded(text), 0o644)
+    /// The path and text of each file in the directories that are available.
+    fn files(&self) -> Vec<(String, &str)> {
+        let directories: &[&str] = if self.is_shared {
+            &[OWN, SHARED]
+        } else {
+            &[OWN]
         };
-        let mut todo: Vec<String> = self
-            .files()
-            .filter(differs)
-            .map(|(path, _)| format!("write {path}"))
-            .collect();
+        let mut files = Vec::new();
+        for directory in directories {
+            files.push((
+                format!("{directory}/{}", network::NAME),
+                self.network_conf.as_str(),
+            ));
+            files.push((
+                format!("{directory}/{}", guests::NAME),
+                self.guest_list.as_str(),
+            ));
+        }
+        files
+    }
+
+    /// Describes what [`Self::write`] would change.
+    pub fn todo(&self, root: &Sysroot) -> Vec<String> {
+        let mut todo = Vec::new();
+        for (path, text) in self.files() {
+            if !files::is(&root.path(&path), files::encoded(text), 0o644) {
+                todo.push(format!("write {path}"));
+            }
+        }
         if self.is_shared {
-            todo.extend(
-                names::missing(root, SHARED)
-                    .map(|(path, target)| format!("lead {path} to {target}")),
-            );
+            for (path, target) in names::missing(root, SHARED) {
+                todo.push(format!("link {path} to {target}"));
+            }
         }
         todo
     }

@@ -1,83 +1,51 @@
-//! `pve_master_vmid.conf`: all guests of the cluster and their nodes, readable even if the cluster's file
-//! system or a guest's node is down.
+//! `pve_master_vmid.conf`: lists all guests of the cluster and their nodes, and stays readable when
+//! the cluster's file system or a guest's node is down.
 
-use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
-use anyhow::{Context, Result};
-use serde::Deserialize;
+use anyhow::Result;
+use cias_platform::guests::list::{GuestList, ListedGuest};
+use cias_platform::guests::settings::GuestSettings;
 
 use crate::host::system::Sysroot;
 use crate::site::visible;
 
-/// Its name in the management folders.
+/// The file's name in the management directories.
 pub const NAME: &str = "pve_master_vmid.conf";
-
-/// What the cluster's file system knows of all guests (docs/facts.md 15).
-const LIST: &str = "/etc/pve/.vmlist";
 
 /// The first line, and the only one if there are no guests.
 pub const HEAD: &str =
     "# The guests of the cluster, written by `cias export-vms`: VMID NODE TYPE NAME\n";
 
-/// The file system's own list.
-#[derive(Debug, Deserialize)]
-pub struct List {
-    /// By guest id.
-    #[serde(default)]
-    pub ids: BTreeMap<u32, Owner>,
+// obsolete
+pub fn read(root: &Sysroot) -> Result<GuestList> {
+    GuestList::read(root)
 }
 
-/// Where a guest belongs.
-#[derive(Debug, Deserialize)]
-pub struct Owner {
-    /// Its node.
-    pub node: String,
-    /// `qemu` or `openvz`.
-    #[serde(rename = "type")]
-    pub kind: String,
-}
-
-/// All guests that the cluster's file system knows.
-pub fn read(root: &Sysroot) -> Result<List> {
-    serde_json::from_str(&root.text(LIST)?).with_context(|| format!("reading {LIST}"))
-}
-
-/// The file, as it should be now.
+/// The text that the file should have now.
 pub fn text(root: &Sysroot) -> Result<String> {
-    let list = read(root)?;
     let mut text = HEAD.to_owned();
-    for (id, owner) in list.ids {
-        let name = name(root, id, &owner).unwrap_or_else(|| "-".to_owned());
-        writeln!(
-            text,
-            "{id} {} {} {name}",
-            visible(&owner.node),
-            visible(&owner.kind)
-        )?;
+    for (id, guest) in GuestList::read(root)?.ids {
+        let node = visible(&guest.node);
+        let type_name = visible(&guest.type_name);
+        let name = name(root, id, &guest).unwrap_or_else(|| "-".to_owned());
+        writeln!(text, "{id} {node} {type_name} {name}")?;
     }
     Ok(text)
 }
 
-/// Does such a file list the guest `id`?
+/// Whether the file's `text` lists the guest `id`.
 pub fn has(text: &str, id: u32) -> bool {
-    text.lines()
-        .any(|line| line.split(' ').next() == Some(id.to_string().as_str()))
+    let id = id.to_string();
+    text.lines().any(|line| line.split(' ').next() == Some(&id))
 }
 
-/// The name in the guest's configuration, not in a snapshot's.
-fn name(root: &Sysroot, id: u32, owner: &Owner) -> Option<String> {
-    let (folder, key) = if owner.kind == "openvz" {
-        ("openvz", "HOSTNAME=")
-    } else {
-        ("qemu-server", "name:")
-    };
-    let text = root
-        .text(&format!("/etc/pve/nodes/{}/{folder}/{id}.conf", owner.node))
-        .ok()?;
-    let mut lines = text.lines().take_while(|line| !line.starts_with('['));
-    let value = lines.find_map(|line| line.trim().strip_prefix(key))?;
-    let name = visible(value.trim().trim_matches('"'));
+/// The guest's name, if it has one that fits into a column of the file.
+fn name(root: &Sysroot, id: u32, guest: &ListedGuest) -> Option<String> {
+    let kind = guest.kind();
+    // The guest may have been removed or migrated since the list was read.
+    let settings = GuestSettings::read(root, kind, &kind.file(&guest.node, id)).ok()?;
+    let name = visible(settings.name()?);
     (!name.is_empty() && !name.contains(' ')).then_some(name)
 }
 

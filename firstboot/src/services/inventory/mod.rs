@@ -1,8 +1,9 @@
-//! The management folders of the original plan: `/data/cias` on every node, and `/mnt/mfs/cias` on `MooseFS`.
+//! The management directories of the original plan: `/data/cias` on every node, and `/mnt/mfs/cias`
+//! on `MooseFS`.
 //!
-//! The Master writes the two files in them and copies them to the other nodes, so that they can be read
-//! without `MooseFS`. The plan's script names are links to this program, and the names of keepalived's
-//! configurations are links to the node's own.
+//! The Master writes two files there and copies them to the other nodes, so that they can be read
+//! without `MooseFS`. The directories also hold links: from the plan's script names to this
+//! program, and to the node's keepalived configurations.
 
 mod copy;
 pub mod export;
@@ -14,10 +15,10 @@ pub mod step;
 mod tests;
 pub mod wan;
 
-/// The folder on every node's own disk.
+/// The directory on every node's own disk.
 pub const OWN: &str = "/data/cias";
 
-/// The folder on `MooseFS`.
+/// The directory on `MooseFS`.
 pub const SHARED: &str = "/mnt/mfs/cias";
 
 /// The files that the Master writes and copies to the other nodes.

@@ -1,9 +1,10 @@
-//! The script names of the original plan, and what each stands for.
+//! The script names of the original plan, which are links to this program.
 
 use std::ffi::{OsStr, OsString};
 use std::path::Path;
 
 use anyhow::Result;
+use cias_machine::packages::SETUP_SCRIPT_NAME;
 
 use crate::host::files;
 use crate::host::system::Sysroot;
@@ -12,19 +13,18 @@ use crate::services::keepalived::conf;
 /// This program on a node.
 const PROGRAM: &str = "/usr/sbin/cias-firstboot";
 
-/// The original plan's name for `cias setup`, which then takes the site file as its argument.
-pub const SETUP: &str = "dlll_cias-setup.sh";
+pub use cias_machine::packages::SETUP_SCRIPT_NAME as SETUP; // obsolete
 
-/// Other names of this program, with the sub-command that each stands for. The plan misspells one of them,
-/// and people have that in their notes.
+/// Other names of this program, with the subcommand that each stands for. The plan misspells one of
+/// them, and people have that spelling in their notes.
 pub const COMMANDS: &[(&str, &str)] = &[
-    (SETUP, "setup"),
+    (SETUP_SCRIPT_NAME, "setup"),
     ("keepalived_to_master.sh", "promote"),
     ("dlll_cias-switch_to_master.sh", "switch"),
     ("dlll_cias-swtich_to_master.sh", "switch"),
 ];
 
-/// All links of a management folder, with what they lead to.
+/// The name and target of every link in a management directory.
 pub fn links() -> impl Iterator<Item = (&'static str, &'static str)> {
     let configurations = [
         ("keepalived.conf", conf::FILE),
@@ -36,38 +36,41 @@ pub fn links() -> impl Iterator<Item = (&'static str, &'static str)> {
         .chain(configurations)
 }
 
-/// The arguments that the program's name stands for, to be put before those that were typed; nothing for its
-/// own names.
-pub fn words(name: &OsStr, first: Option<&OsString>) -> Option<Vec<OsString>> {
+/// The arguments that replace the program's `name`, to be put before those that were typed. `None`
+/// if the name is no alias.
+pub fn words(name: &OsStr, first_argument: Option<&OsString>) -> Option<Vec<OsString>> {
     let (_, command) = COMMANDS.iter().find(|(alias, _)| name == *alias)?;
-    let is_file = first.is_some_and(|first| !first.as_encoded_bytes().starts_with(b"-"));
-    let site = (*command == "setup" && is_file).then_some("--site");
-    Some(
-        ["cias", command]
-            .into_iter()
-            .chain(site)
-            .map(OsString::from)
-            .collect(),
-    )
+    let mut arguments: Vec<OsString> = vec!["cias".into(), command.into()];
+
+    // The setup script takes the site file as a positional argument.
+    let is_positional =
+        first_argument.is_some_and(|first| !first.as_encoded_bytes().starts_with(b"-"));
+    if *command == "setup" && is_positional {
+        arguments.push("--site".into());
+    }
+    Some(arguments)
 }
 
-/// Links that are missing in a folder or lead elsewhere. A link is skipped if this node does not have its
-/// target, or if something that is no link has its place: that is somebody's own.
-pub fn missing(root: &Sysroot, folder: &str) -> impl Iterator<Item = (String, &'static str)> {
-    let all = links().map(move |(name, target)| (format!("{folder}/{name}"), target));
-    all.filter(|(_, target)| root.has(target))
-        .filter(|(path, target)| {
-            let path = root.path(path);
-            match std::fs::read_link(&path) {
-                Ok(found) => found != Path::new(target),
-                Err(_) => std::fs::symlink_metadata(&path).is_err(),
-            }
-        })
+/// The path and target of each link in `directory` that is missing or wrong. Links whose target
+/// this node lacks are skipped.
+pub fn missing(root: &Sysroot, directory: &str) -> impl Iterator<Item = (String, &'static str)> {
+    links()
+        .map(move |(name, target)| (format!("{directory}/{name}"), target))
+        .filter(|(path, target)| root.has(target) && needs_link(&root.path(path), target))
 }
 
-/// Makes the missing links.
-pub fn lead(root: &Sysroot, folder: &str) -> Result<()> {
-    for (path, target) in missing(root, folder) {
+/// Whether a link should be created at `path`. Anything there that is not a link belongs to the
+/// administrator, and stays.
+fn needs_link(path: &Path, target: &str) -> bool {
+    match std::fs::read_link(path) {
+        Ok(current) => current != Path::new(target),
+        Err(_) => std::fs::symlink_metadata(path).is_err(),
+    }
+}
+
+/// Creates or corrects the links in `directory`.
+pub fn lead(root: &Sysroot, directory: &str) -> Result<()> {
+    for (path, target) in missing(root, directory) {
         let path = root.path(&path);
         files::remove(&path)?;
         files::symlink(&path, target)?;
@@ -86,7 +89,8 @@ mod tests {
             "/usr/sbin/cias-firstboot = x\n/etc/keepalived/keepalived.conf = x\n/data/cias/keepalived.conf -> /elsewhere\n/data/cias/dlll_cias-setup.sh = mine\n",
         );
         let root = tree.root();
-        // Two are not missing: one has its place taken by a file, and the target of the other does not exist.
+        // Two links are skipped: a file occupies the path of one, and the other's target does not
+        // exist.
         assert_eq!(missing(&root, "/data/cias").count(), links().count() - 2);
         lead(&root, "/data/cias").unwrap();
         assert_eq!(missing(&root, "/data/cias").count(), 0);

@@ -1,19 +1,21 @@
-//! `cias-network.conf`: the cluster's addresses, for scripts and people. Pure functions.
+//! `cias-network.conf`: the cluster's addresses, for scripts and people. Does no I/O.
 //!
-//! It has lines `KEY="value"`, which a shell can read. Lines with other keys are somebody's own and stay.
+//! Its lines are `KEY="value"`, which a shell can read. Lines with other keys are the
+//! administrator's, and stay.
 
 use crate::host::files;
 use crate::site::{Site, web_page};
 
-/// Its name in the management folders.
+/// The file's name in the management directories.
 pub const NAME: &str = "cias-network.conf";
 
-const HEAD: &str = "# The cluster's addresses. cias writes the keys that it knows; add others, and PAGE_NAME for each management page of yours.";
+const HEAD: &str = "# The cluster's addresses. cias writes the keys that it knows; add others, and \
+                    PAGE_NAME for each management page of yours.";
 
-/// How the keys of management pages begin.
+/// The prefix of the keys of management pages.
 const PAGE: &str = "PAGE_";
 
-/// This program's keys with the site's values; nothing if a key must not be there.
+/// This program's keys with the site's values. A key with `None` must be absent from the file.
 fn values(site: &Site) -> Vec<(&'static str, Option<String>)> {
     let net = &site.network;
     let dns: Vec<String> = net.dns.iter().map(ToString::to_string).collect();
@@ -25,6 +27,7 @@ fn values(site: &Site) -> Vec<(&'static str, Option<String>)> {
     let wan = net
         .wan_address
         .map(|wan| format!("{}/{}", wan.address, wan.network.prefix));
+
     let mut values = vec![
         ("CLUSTER", Some(site.site.cluster_name.clone())),
         ("DOMAIN", Some(site.site.domain.clone())),
@@ -45,10 +48,12 @@ fn values(site: &Site) -> Vec<(&'static str, Option<String>)> {
     values
 }
 
-/// Key and value of a line.
 fn pair(line: &str) -> Option<(&str, &str)> {
     let (key, value) = line.trim().split_once('=')?;
-    (!key.starts_with('#')).then(|| (key.trim_end(), value.trim().trim_matches('"')))
+    if key.starts_with('#') {
+        return None;
+    }
+    Some((key.trim_end(), value.trim().trim_matches('"')))
 }
 
 /// The value of `key` in the text of the file.
@@ -59,35 +64,39 @@ pub(super) fn value_of<'t>(text: &'t str, key: &str) -> Option<&'t str> {
         .map(|(_, value)| value)
 }
 
-/// The file with the site's values and all its other lines; nothing if it is right already.
-pub fn corrected(found: Option<&str>, site: &Site) -> Option<String> {
+/// Whether `text` has `key` exactly once with the `wanted` value, or not at all for `None`.
+fn has_exactly(text: &str, key: &str, wanted: Option<&str>) -> bool {
+    let assignments = text
+        .lines()
+        .filter_map(pair)
+        .filter(|(name, _)| *name == key);
+    assignments.map(|(_, value)| value).eq(wanted)
+}
+
+/// The file with the site's values and all foreign lines, or `None` if it is already correct.
+pub fn corrected(existing: Option<&str>, site: &Site) -> Option<String> {
     let wanted = values(site);
-    let is_kept =
-        |line: &&str| pair(line).is_none_or(|(key, _)| wanted.iter().all(|(ours, _)| *ours != key));
-    let says = |key: &str| -> Vec<&str> {
-        let pairs = found.unwrap_or_default().lines().filter_map(pair);
-        pairs
-            .filter(|(found, _)| *found == key)
-            .map(|(_, value)| value)
-            .collect()
-    };
-    if found.is_some()
+    if let Some(existing) = existing
         && wanted
             .iter()
-            .all(|(key, value)| says(key) == Vec::from_iter(value.as_deref()))
+            .all(|(key, value)| has_exactly(existing, key, value.as_deref()))
     {
         return None;
     }
-    let mut text: String = found
+
+    let is_foreign =
+        |line: &&str| pair(line).is_none_or(|(key, _)| wanted.iter().all(|(ours, _)| *ours != key));
+    let mut text: String = existing
         .unwrap_or(HEAD)
         .split_inclusive('\n')
-        .filter(is_kept)
+        .filter(is_foreign)
         .collect();
     files::end_line(&mut text);
-    let ours = wanted
+
+    let own_lines = wanted
         .into_iter()
         .filter_map(|(key, value)| Some(format!("{key}=\"{}\"\n", value?)));
-    text.extend(ours);
+    text.extend(own_lines);
     Some(text)
 }
 
@@ -130,31 +139,36 @@ mod tests {
             "# mine\nPAGE_GATEWAY = \"https://192.168.56.102:10143/\"\n{}",
             text.replace("10.254.0.254", "10.9.9.9")
         );
-        let put = corrected(Some(&own), &site("")).unwrap();
-        assert!(put.starts_with("# mine\nPAGE_GATEWAY = \"https"), "{put}");
+        let fixed = corrected(Some(&own), &site("")).unwrap();
         assert!(
-            put.contains("MASTER=\"10.254.0.254\"") && !put.contains("10.9.9.9"),
-            "{put}"
+            fixed.starts_with("# mine\nPAGE_GATEWAY = \"https"),
+            "{fixed}"
         );
-        assert_eq!(corrected(Some(&put), &site("")), None);
+        assert!(
+            fixed.contains("MASTER=\"10.254.0.254\"") && !fixed.contains("10.9.9.9"),
+            "{fixed}"
+        );
+        assert_eq!(corrected(Some(&fixed), &site("")), None);
+
         // The order of lines and the blanks do not matter, but a repeated key does.
-        let turned: Vec<String> = put.lines().rev().map(|line| format!(" {line}")).collect();
-        assert_eq!(corrected(Some(&turned.join("\n")), &site("")), None);
-        let twice = format!("{put}MASTER=\"10.9.9.9\"\n");
+        let reordered: Vec<String> = fixed.lines().rev().map(|line| format!(" {line}")).collect();
+        assert_eq!(corrected(Some(&reordered.join("\n")), &site("")), None);
+        let twice = format!("{fixed}MASTER=\"10.9.9.9\"\n");
         assert!(
             !corrected(Some(&twice), &site(""))
                 .unwrap()
                 .contains("10.9.9.9")
         );
+
         // A value that the site no longer has is removed.
-        let gone = format!("{put}WAN_GATEWAY=\"192.168.56.1\"\n");
+        let gone = format!("{fixed}WAN_GATEWAY=\"192.168.56.1\"\n");
         assert!(
             !corrected(Some(&gone), &site(""))
                 .unwrap()
                 .contains("WAN_GATEWAY")
         );
         assert_eq!(
-            named(&put),
+            named(&fixed),
             [
                 "https://192.168.56.102:10143/",
                 "https://10.254.0.254:8006/"

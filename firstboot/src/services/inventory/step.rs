@@ -1,5 +1,5 @@
-//! The step *keep the management folders*: the Master writes them, every other node gets the files from the
-//! Master.
+//! The step that maintains the management directories. The Master writes the files, and every other
+//! node copies them from the Master.
 
 use std::net::Ipv4Addr;
 
@@ -17,21 +17,20 @@ use crate::site::Site;
 use crate::state::role::Office;
 use crate::state::step::{Finding, Step};
 
-/// The output is discarded: it is in the log, and mostly says only that this node is not the Master.
+/// Discards the output, which is in the log too and mostly says that this node is not the Master.
 const CRON: Table = Table {
     path: "/etc/cron.d/cias-export",
-    line: "*/5 * * * * root export PATH=/usr/sbin:/usr/bin:/sbin:/bin; test ! -x /usr/sbin/cias-firstboot || cias-firstboot export-vms >/dev/null 2>&1",
+    line: "*/5 * * * * root export PATH=/usr/sbin:/usr/bin:/sbin:/bin; \
+           test ! -x /usr/sbin/cias-firstboot || cias-firstboot export-vms >/dev/null 2>&1",
     command: "export-vms",
 };
 
-/// The step.
 pub struct Folders {
     site: Site,
     office: Office,
 }
 
 impl Folders {
-    /// For a node of this office in the cluster of the site.
     pub fn new(site: &Site, office: Office) -> Self {
         Self {
             site: site.clone(),
@@ -42,8 +41,10 @@ impl Folders {
     /// The address from which the files are copied.
     fn master(&self, root: &Sysroot) -> Result<Ipv4Addr> {
         let nodes = nodes::read(root)?;
-        let master = nodes.iter().find(|row| row.online && row.role == "Master");
-        Ok(master.map_or(self.site.network.founder, |row| row.address))
+        let master = nodes
+            .iter()
+            .find(|node| node.online && node.role == "Master");
+        Ok(master.map_or(self.site.network.founder, |node| node.address))
     }
 }
 
@@ -55,15 +56,16 @@ impl Step for Folders {
     fn check(&self, system: &System) -> Result<Finding> {
         let root = &system.root;
         let mut finding = Finding::default();
-        finding.todo.extend(
-            names::missing(root, OWN).map(|(path, target)| format!("lead {path} to {target}")),
-        );
+        for (path, target) in names::missing(root, OWN) {
+            finding.todo.push(format!("link {path} to {target}"));
+        }
         if CRON.is_due(root)? {
             finding.todo.push(format!(
-                "write {}: the Master brings the folders up to date every 5 minutes",
+                "write {}: the Master updates the directories every 5 minutes",
                 CRON.path
             ));
         }
+
         if self.office.is_master() {
             finding
                 .todo
@@ -71,22 +73,27 @@ impl Step for Folders {
             return Ok(finding);
         }
         if !members::is_mounted(root) {
-            finding.todo.extend(
-                FILES
-                    .iter()
-                    .map(|name| format!("copy {OWN}/{name} from the Master")),
-            );
+            for name in FILES {
+                finding
+                    .todo
+                    .push(format!("copy {OWN}/{name} from the Master"));
+            }
             return Ok(finding);
         }
+
         let master = self.master(root)?;
         match copy::differing(system, Way::From(master)) {
             Ok(names) => {
-                let copies = names.iter().map(|name| format!("copy {OWN}/{name} from the Master, {master}"));
-                finding.todo.extend(copies);
+                for name in names {
+                    finding
+                        .todo
+                        .push(format!("copy {OWN}/{name} from the Master, {master}"));
+                }
             }
             Err(error) if Class::of(&error) == Class::Interrupted => return Err(error),
             Err(error) => finding.warnings.push(format!(
-                "{OWN} may be old: {error:#}; the Master copies it again within 5 minutes of being there"
+                "{OWN} may be old: {error:#}; the Master copies it again within 5 minutes of \
+                 being there"
             )),
         }
         Ok(finding)
@@ -99,13 +106,15 @@ impl Step for Folders {
         names::lead(root, OWN)?;
         files::make_folder(&root.path("/etc/cron.d"), 0o755)?;
         CRON.write(root)?;
+
         if self.office.is_master() {
             Wanted::of(root, &self.site)?.write(root)?;
             return Ok(Vec::new());
         }
-        let way = Way::From(self.master(root)?);
+
+        let direction = Way::From(self.master(root)?);
         // Only a warning, as in `check`: a missing copy must not stop the setup of a node.
-        match copy::copy(system, way) {
+        match copy::copy(system, direction) {
             Err(error) if Class::of(&error) == Class::Interrupted => Err(error),
             Err(error) => Ok(vec![format!("{OWN} is not copied yet: {error:#}")]),
             Ok(_) => Ok(Vec::new()),

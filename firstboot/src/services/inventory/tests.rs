@@ -13,18 +13,18 @@ use crate::election::MachineId;
 use crate::election::ledger::{Entry, State};
 use crate::host::outcome::Class;
 use crate::host::runner::Output;
-use crate::host::runner::fake::Fake;
 use crate::host::system::{Sysroot, System};
 use crate::site::{NodeAddress, Site};
 use crate::state::role::Office;
 use crate::state::step::{Finding, Step};
 use crate::tree::Tree;
 use crate::tree::cluster::join;
+use cias_platform::programs::Fake;
 
 const OTHER: &str = "10.254.1.1";
 
-/// What a real rsync with the step's options does between the folder of `root` and that of the only other
-/// node, as docs/facts.md 16 says.
+/// Simulates rsync with the step's options between `root` and the only other node, as
+/// docs/facts.md 16 describes it.
 fn rsync(root: Sysroot, other: &Arc<Mutex<Tree>>) -> Fake {
     let other = Arc::clone(other);
     Fake::default()
@@ -41,7 +41,7 @@ fn rsync(root: Sysroot, other: &Arc<Mutex<Tree>>) -> Fake {
             } else {
                 (&other, &root)
             };
-            let mut said = Vec::new();
+            let mut output = Vec::new();
             for name in FILES {
                 let path = format!("{OWN}/{name}");
                 let Ok(text) = from.text(&path) else {
@@ -54,7 +54,7 @@ fn rsync(root: Sysroot, other: &Arc<Mutex<Tree>>) -> Fake {
                 if to.text(&path).ok().as_ref() == Some(&text) {
                     continue;
                 }
-                said.push(format!(
+                output.push(format!(
                     "{}f+++++++++ {name}\n",
                     if is_push { '<' } else { '>' }
                 ));
@@ -64,7 +64,7 @@ fn rsync(root: Sysroot, other: &Arc<Mutex<Tree>>) -> Fake {
                 }
             }
             Output {
-                stdout: said.concat(),
+                stdout: output.concat(),
                 ..Output::default()
             }
         })
@@ -81,8 +81,8 @@ fn with_quorum(system: &System, site: &Site) -> anyhow::Result<()> {
 }
 
 /// A Master with one guest, on which `MooseFS` is mounted.
-fn with_guest(whole: &(Tree, Site)) -> Sysroot {
-    let root = whole.0.root();
+fn with_guest(cluster: &(Tree, Site)) -> Sysroot {
+    let root = cluster.0.root();
     for (path, text) in [
         (
             "/etc/pve/.vmlist",
@@ -111,7 +111,7 @@ fn add_other(root: &Sysroot) {
 fn add_others(root: &Sysroot, others: &[(String, Ipv4Addr)]) {
     crate::cluster::ledger_store::change(root, |ledger| {
         for (name, address) in others {
-            let place = NodeAddress {
+            let identity = NodeAddress {
                 address: *address,
                 name: name.clone(),
                 fqdn: format!("{name}.example.com"),
@@ -121,7 +121,7 @@ fn add_others(root: &Sysroot, others: &[(String, Ipv4Addr)]) {
             ledger.enter(Entry {
                 machine,
                 state: State::Member,
-                place,
+                place: identity,
                 serial: None,
             })?;
         }
@@ -147,20 +147,20 @@ fn applied(step: &dyn Step, system: &System) -> usize {
 
 #[test]
 fn the_founder_writes_both_folders_and_a_node_gets_its_own_from_it() {
-    let whole = master();
-    let founder = with_guest(&whole);
+    let cluster = master();
+    let founder = with_guest(&cluster);
     let other = Arc::new(Mutex::new(Tree::from_text("")));
     let fake = rsync(founder.clone(), &other);
     let system = fake.on(founder.clone());
-    // Four links and two files in each of two folders, and cron's lines.
+    // Four links and two files in each of two directories, and the cron job.
     assert_eq!(
-        applied(&Folders::new(&whole.1, Office::Founder), &system),
+        applied(&Folders::new(&cluster.1, Office::Founder), &system),
         13
     );
-    for folder in [OWN, SHARED] {
+    for directory in [OWN, SHARED] {
         assert!(
             founder
-                .text(&format!("{folder}/{}", guests::NAME))
+                .text(&format!("{directory}/{}", guests::NAME))
                 .unwrap()
                 .ends_with("\n100 me qemu -\n")
         );
@@ -168,21 +168,21 @@ fn the_founder_writes_both_folders_and_a_node_gets_its_own_from_it() {
 
     let node = master();
     let root = with_guest(&node);
-    let founders = Arc::new(Mutex::new(whole.0));
+    let founders = Arc::new(Mutex::new(cluster.0));
     let fake = rsync(root.clone(), &founders);
     let system = fake.on(root.clone());
-    assert_eq!(applied(&Folders::new(&whole.1, Office::None), &system), 7);
+    assert_eq!(applied(&Folders::new(&cluster.1, Office::None), &system), 7);
     assert_eq!(
         root.text("/data/cias/cias-network.conf").unwrap(),
         founder.text("/data/cias/cias-network.conf").unwrap()
     );
     assert!(!root.has(SHARED));
 
-    // Cron's line was changed, and a person has one beside it.
+    // Our cron line was changed, and an administrator has added another.
     let cron = root.path("/etc/cron.d/cias-export");
     let added = std::fs::read_to_string(&cron).unwrap() + "1 1 * * * root /root/pages\n";
     std::fs::write(&cron, added.replace("*/5", "*/9")).unwrap();
-    assert_eq!(applied(&Folders::new(&whole.1, Office::None), &system), 1);
+    assert_eq!(applied(&Folders::new(&cluster.1, Office::None), &system), 1);
     assert_eq!(std::fs::read_to_string(&cron).unwrap(), added);
 }
 
@@ -205,15 +205,15 @@ fn before_the_cluster_is_there_it_is_planned_and_too_early() {
 
 #[test]
 fn a_master_that_does_not_answer_keeps_no_node_from_being_one() {
-    let whole = master();
-    let root = with_guest(&whole);
+    let cluster = master();
+    let root = with_guest(&cluster);
     let fake = Fake::default().fails(
         "rsync",
         255,
         "ssh: connect to host 10.254.0.1 port 22: No route to host",
     );
     let system = fake.on(root);
-    let step = Folders::new(&whole.1, Office::None);
+    let step = Folders::new(&cluster.1, Office::None);
     assert!(step.check(&system).unwrap().warnings[0].contains("No route to host"));
     assert!(step.apply(&system).unwrap()[0].contains("No route to host"));
     let done = step.check(&system).unwrap();
@@ -222,14 +222,14 @@ fn a_master_that_does_not_answer_keeps_no_node_from_being_one() {
 
 #[test]
 fn the_master_brings_every_node_that_is_there_up_to_date() {
-    let whole = master();
-    let root = with_guest(&whole);
+    let cluster = master();
+    let root = with_guest(&cluster);
     add_other(&root);
     let other = Arc::new(Mutex::new(Tree::from_text("")));
     let fake = rsync(root.clone(), &other);
     let system = fake.on(root.clone());
-    let said = export(&system, &whole.1, with_quorum).unwrap();
-    assert!(said.contains("on 1 other nodes"), "{said}");
+    let output = export(&system, &cluster.1, with_quorum).unwrap();
+    assert!(output.contains("on 1 other nodes"), "{output}");
     assert_eq!(
         fake.lines()
             .iter()
@@ -240,7 +240,7 @@ fn the_master_brings_every_node_that_is_there_up_to_date() {
     );
     let names = |root: &Sysroot| root.text("/data/cias/pve_master_vmid.conf").unwrap();
     assert_eq!(names(&other.lock().unwrap().root()), names(&root));
-    export(&system, &whole.1, with_quorum).unwrap();
+    export(&system, &cluster.1, with_quorum).unwrap();
     assert_eq!(
         fake.lines()
             .iter()
@@ -267,7 +267,7 @@ fn the_master_brings_every_node_that_is_there_up_to_date() {
         "x",
     )
     .unwrap();
-    export(&system, &whole.1, with_quorum).unwrap();
+    export(&system, &cluster.1, with_quorum).unwrap();
     let copied = other.lock().unwrap().root();
     assert_eq!(names(&copied), names(&root));
     assert!(
@@ -285,8 +285,8 @@ fn the_master_brings_every_node_that_is_there_up_to_date() {
 
 #[test]
 fn a_node_that_does_not_answer_keeps_no_other_waiting_and_what_failed_is_told_in_their_order() {
-    let whole = master();
-    let root = with_guest(&whole);
+    let cluster = master();
+    let root = with_guest(&cluster);
     let others: Vec<_> = (1..=100)
         .map(|last| (format!("n{last}"), Ipv4Addr::new(10, 254, 1, last)))
         .collect();
@@ -321,17 +321,17 @@ fn a_node_that_does_not_answer_keeps_no_other_waiting_and_what_failed_is_told_in
                 ..Output::default()
             }
         });
-    let error = export(&fake.on(root), &whole.1, with_quorum)
+    let error = export(&fake.on(root), &cluster.1, with_quorum)
         .unwrap_err()
         .to_string();
-    let told: Vec<&str> = error.split("; ").collect();
-    assert_eq!(told.len(), 2, "{error}");
+    let failures: Vec<&str> = error.split("; ").collect();
+    assert_eq!(failures.len(), 2, "{error}");
     assert!(
-        told[0].starts_with("n1: ") && told[0].contains("exit code 255"),
+        failures[0].starts_with("n1: ") && failures[0].contains("exit code 255"),
         "{error}"
     );
     assert!(
-        told[1].starts_with("n50: ") && told[1].contains("no space"),
+        failures[1].starts_with("n50: ") && failures[1].contains("no space"),
         "{error}"
     );
 }
@@ -343,9 +343,9 @@ fn the_gateways_backup_is_scheduled_when_it_is_there_and_a_change_of_it_by_hand_
 
     let with_gateway = "[network]\nwan_address = \"192.168.56.101/24\"\nwan_gateway = \"192.168.56.1\"\n\
                         [gateway]\nkind = \"appliance\"\nproxmox_address = \"192.168.56.102\"\n";
-    let mut whole = master();
-    whole.1.gateway = crate::site::testing::example_with(with_gateway).gateway;
-    let root = with_guest(&whole);
+    let mut cluster = master();
+    cluster.1.gateway = crate::site::testing::example_with(with_gateway).gateway;
+    let root = with_guest(&cluster);
     std::fs::create_dir_all(root.path("/var/lib/dpkg")).unwrap();
     std::fs::write(
         root.path("/var/lib/dpkg/status"),
@@ -359,7 +359,7 @@ fn the_gateways_backup_is_scheduled_when_it_is_there_and_a_change_of_it_by_hand_
     let there = std::fs::read_to_string(&list).unwrap();
     let scheduled = |guests: &str| {
         std::fs::write(&list, guests).unwrap();
-        export(&system, &whole.1, with_quorum).unwrap();
+        export(&system, &cluster.1, with_quorum).unwrap();
         std::fs::read_to_string(&table).unwrap_or_default()
     };
     assert_eq!(scheduled("{}"), "");
@@ -374,8 +374,8 @@ fn the_gateways_backup_is_scheduled_when_it_is_there_and_a_change_of_it_by_hand_
 
 #[test]
 fn what_is_not_there_is_told_and_who_is_not_the_master_does_nothing() {
-    let whole = master();
-    let root = with_guest(&whole);
+    let cluster = master();
+    let root = with_guest(&cluster);
     add_other(&root);
     let fake = Fake::default().fails("ethtool", 71, "no").fails(
         "rsync",
@@ -383,7 +383,7 @@ fn what_is_not_there_is_told_and_who_is_not_the_master_does_nothing() {
         "Permission denied (publickey)",
     );
     let system = fake.on(root.clone());
-    let error = export(&system, &whole.1, with_quorum)
+    let error = export(&system, &cluster.1, with_quorum)
         .unwrap_err()
         .to_string();
     assert!(
@@ -400,7 +400,7 @@ fn what_is_not_there_is_told_and_who_is_not_the_master_does_nothing() {
     let system = fake.on(root.clone());
     std::fs::write(root.path("/proc/mounts"), "").unwrap();
     assert_eq!(
-        Class::of(&export(&system, &whole.1, with_quorum).unwrap_err()),
+        Class::of(&export(&system, &cluster.1, with_quorum).unwrap_err()),
         Class::TryLater
     );
     assert!(
@@ -415,7 +415,7 @@ fn what_is_not_there_is_told_and_who_is_not_the_master_does_nothing() {
     join(&root.path("/"), "me", 0, &[("me", 1)]);
     std::fs::remove_dir_all(root.path(OWN)).unwrap();
     assert!(
-        export(&system, &whole.1, with_quorum)
+        export(&system, &cluster.1, with_quorum)
             .unwrap()
             .contains("not the Master")
     );

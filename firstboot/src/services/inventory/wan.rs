@@ -15,10 +15,10 @@ const FORWARDED_SSH_PORT: u16 = MASTER_BLOCK + 22;
 
 /// A service that a site may offer to the WAN.
 struct Service {
-    /// Its key in `cias-network.conf`.
+    /// The service's key in `cias-network.conf`.
     key: &'static str,
     description: &'static str,
-    /// Its URL, if the site offers it.
+    /// The service's URL, if the site offers it.
     url: fn(&Site) -> Option<String>,
 }
 
@@ -32,10 +32,10 @@ const SERVICES: [Service; 5] = [
         key: "PAGE_WAN_MOOSEFS",
         description: "web view of MooseFS",
         url: |site| {
-            let wan = site
-                .network
-                .wan_address
-                .filter(|_| site.moosefs.wan_web_view)?;
+            if !site.moosefs.wan_web_view {
+                return None;
+            }
+            let wan = site.network.wan_address?;
             Some(format!("http://{}:9425/", wan.address))
         },
     },
@@ -74,7 +74,6 @@ const SERVICES: [Service; 5] = [
 /// An address that can be reached from the WAN.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct WanUrl {
-    /// The address.
     pub url: String,
     /// What answers there.
     pub description: &'static str,
@@ -125,18 +124,20 @@ pub(super) fn conf_values(site: &Site) -> Vec<(&'static str, Option<String>)> {
     values
 }
 
-/// The site with the gateway's current WAN addresses. The site file only has the first ones: afterwards they
-/// are changed in `router.toml`.
+/// The site with the gateway VM's current WAN addresses. The site file has only the initial ones;
+/// later changes are made in `router.toml`.
 pub(super) fn with_current_gateway(root: &Sysroot, site: &Site) -> Site {
     let mut site = site.clone();
     let Some(gateway) = site.gateway.as_mut() else {
         return site;
     };
-    let Ok(Some(newest)) = store::newest(root) else {
-        return site;
-    };
-    let Ok(loaded) = load::load(gateway::FILE, &newest.text) else {
-        return site;
+    let loaded = match current_router(root) {
+        Ok(Some(loaded)) => loaded,
+        Ok(None) => return site,
+        Err(error) => {
+            log::debug!("the gateway's WAN addresses are taken from the site file: {error:#}");
+            return site;
+        }
     };
 
     let external = loaded.router.external;
@@ -146,8 +147,15 @@ pub(super) fn with_current_gateway(root: &Sysroot, site: &Site) -> Site {
     site
 }
 
-/// The addresses in this node's `cias-network.conf`, which every user may read. Until that file has any, they
-/// come from the site file.
+fn current_router(root: &Sysroot) -> anyhow::Result<Option<load::Loaded>> {
+    let Some(newest) = store::newest(root)? else {
+        return Ok(None);
+    };
+    Ok(Some(load::load(gateway::FILE, &newest.text)?))
+}
+
+/// The addresses in this node's `cias-network.conf`, which every user may read. Until that file has
+/// any, they come from the site file.
 pub fn read(root: &Sysroot) -> Vec<WanUrl> {
     let conf = root
         .text(&format!("{OWN}/{}", network::NAME))
@@ -157,6 +165,7 @@ pub fn read(root: &Sysroot) -> Vec<WanUrl> {
         return from_conf;
     }
 
+    // Only root can read the site file.
     match installed::load(root) {
         Ok(site) => collect(|service| (service.url)(&site)),
         Err(_) => Vec::new(),

@@ -1,58 +1,71 @@
-//! Recognizes VRRP messages of others that use this site's virtual router id. Pure functions.
+//! Recognises foreign VRRP advertisements that use this site's virtual router ID. Does no I/O.
 //!
-//! Each of them makes keepalived 1.2.2 wait anew for a Master, even with a wrong password, so that the site
-//! stays without one (docs/facts.md 17).
+//! Each one restarts the timer with which keepalived 1.2.2 waits for a Master, even if its password
+//! is wrong, so the site stays without a Master (docs/facts.md 17).
 
 use std::net::Ipv4Addr;
 
 use anyhow::Result;
+use cias_site::vrid::virtual_router_id;
 
-use super::conf::vrid;
 use crate::site::Site;
 
 /// VRRP's protocol number in IPv4.
 pub const PROTOCOL: u32 = 112;
 
-/// The multicast address of all messages.
+/// The multicast address of all advertisements.
 pub const GROUP: Ipv4Addr = Ipv4Addr::new(224, 0, 0, 18);
 
-/// The length of a message without addresses and password.
+/// The length of an IPv4 header without options.
+const MIN_IP_HEADER_BYTES: usize = 20;
+
+/// The first byte of an advertisement of VRRP version 2.
+const V2_ADVERTISEMENT: u8 = 0x21;
+
+/// The authentication type of a clear-text password.
+const AUTH_CLEAR_TEXT: u8 = 1;
+
+/// The length of an advertisement without its addresses and password.
 const HEAD: usize = 8;
 
 /// The length of a password, which is padded with zeros.
 const PASSWORD: usize = 8;
 
-/// What is known of a message.
+/// The fields of a VRRP advertisement that identify its site.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Advert {
-    /// Who sent it.
     pub source: Ipv4Addr,
-    /// Its virtual router id.
     vrid: u8,
-    /// Its password, if it was sent in the clear.
+    /// The password, if it was sent in clear text.
     password: Option<[u8; PASSWORD]>,
 }
 
 impl Advert {
-    /// Reads an IPv4 packet with its header; nothing if it is no complete VRRP message.
+    /// Parses an IPv4 packet, including its header. `None` if it is too short for an advertisement.
     pub fn read(packet: &[u8]) -> Option<Self> {
-        let head = usize::from(packet.first()? & 0x0f) * 4;
+        let ip_header_bytes = usize::from(packet.first()? & 0x0f) * 4;
         let source = <[u8; 4]>::try_from(packet.get(12..16)?).ok()?;
-        let message = packet
-            .get(head..)
-            .filter(|message| head >= 20 && message.len() >= HEAD)?;
-        let is_clear = message[0] == 0x21 && message[4] == 1;
-        let at = HEAD + 4 * usize::from(message[3]);
-        let password = message.get(at..at + PASSWORD).filter(|_| is_clear);
+        let message = packet.get(ip_header_bytes..)?;
+        if ip_header_bytes < MIN_IP_HEADER_BYTES || message.len() < HEAD {
+            return None;
+        }
+
+        let password = if message[0] == V2_ADVERTISEMENT && message[4] == AUTH_CLEAR_TEXT {
+            let address_count = usize::from(message[3]);
+            let after_addresses = message.get(HEAD + 4 * address_count..);
+            after_addresses.and_then(<[u8]>::first_chunk).copied()
+        } else {
+            None
+        };
         Some(Self {
             source: source.into(),
             vrid: message[1],
-            password: password.and_then(|bytes| bytes.try_into().ok()),
+            password,
         })
     }
 }
 
-/// What identifies a site's own messages.
+/// What identifies a site's own advertisements.
 #[derive(Clone, Debug)]
 pub struct Own {
     site: Site,
@@ -61,7 +74,6 @@ pub struct Own {
 }
 
 impl Own {
-    /// Of this site.
     pub fn of(site: &Site) -> Result<Self> {
         let mut password = [0; PASSWORD];
         for (to, from) in password.iter_mut().zip(site.secrets.vrrp_password.bytes()) {
@@ -69,16 +81,17 @@ impl Own {
         }
         Ok(Self {
             site: site.clone(),
-            vrid: vrid(site)?,
+            vrid: virtual_router_id(site)?,
             password,
         })
     }
 
-    /// A warning about a message that has this site's virtual router id but does not come from this site.
+    /// A warning if `advert` has this site's virtual router ID but does not come from this site.
     pub fn foreign(&self, advert: &Advert) -> Option<String> {
         if advert.vrid != self.vrid {
             return None;
         }
+
         let site = &self.site;
         let fixed = site
             .nodes
@@ -89,14 +102,16 @@ impl Own {
             || site.in_pool(advert.source)
             || fixed
                 .into_iter()
-                .any(|place| place.address == advert.source);
-        let what = match (is_node, advert.password == Some(self.password)) {
+                .any(|identity| identity.address == advert.source);
+
+        let mismatch = match (is_node, advert.password == Some(self.password)) {
             (true, true) => return None,
             (_, false) => "another password",
             (false, true) => "this site's password, and is no address of its nodes",
         };
         Some(format!(
-            "{} sends VRRP messages with this site's number {} and {what}, which can keep this site without a Master",
+            "{} sends VRRP messages with this site's number {} and {mismatch}, which can keep this \
+             site without a Master",
             advert.source, self.vrid
         ))
     }

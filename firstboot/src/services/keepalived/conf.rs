@@ -1,48 +1,51 @@
-//! `keepalived.conf`, from the site file. Pure functions.
+//! Renders `keepalived.conf` from the site file, and reads values back from it. Does no I/O.
 //!
-//! keepalived 1.2.2 ignores an unknown keyword, and everything after an unknown block (docs/facts.md 17). So
-//! [`super::keywords`] lists what may be used.
+//! keepalived 1.2.2 ignores an unknown keyword, and everything after an unknown block
+//! (docs/facts.md 17). So a test checks the rendered file against the table in `keywords.rs`.
 
 use std::net::Ipv4Addr;
 
 use anyhow::Result;
+use cias_site::vrid::virtual_router_id;
 use serde_json::json;
 
 use super::parse::{Entry, parse};
 use super::{BOND, BRIDGE};
 use crate::host::render::render;
-use crate::site::{Site, region};
+use crate::site::Site;
 
-/// Where it is.
+pub use cias_site::vrid::virtual_router_id as vrid; // obsolete
+
 pub const FILE: &str = "/etc/keepalived/keepalived.conf";
 
-/// The configuration that replaces it during a manual switch, until `release`.
+/// The configuration for a manual switch, which applies until `cias release`.
 pub const MANUAL_FILE: &str = "/etc/cias/keepalived-manual.conf";
 
 /// The program that keepalived runs.
 pub const PROGRAM: &str = "/usr/sbin/cias-firstboot";
 
-/// Every file that this program wrote begins with this.
+/// The first characters of every file that this program has written.
 pub const MARK: &str = "! Written by cias ";
 
-/// How often the health script runs, in seconds. keepalived 1.2.2 counts a run that takes longer as failed.
+/// How often the health script runs, in seconds. keepalived 1.2.2 counts a run that takes longer as
+/// failed.
 pub const INTERVAL: u64 = 2;
 
-/// Above every priority that can be configured. It is not 255, which means the owner of an address: two nodes
-/// could both be that.
+/// The priority during a manual switch, above any that can be configured. It is not 255, which
+/// marks the owner of an address, because two nodes could then both claim to be the owner.
 pub const MANUAL: u8 = 254;
 
-/// How a node takes part.
+/// How a node takes part in VRRP.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mode {
-    /// With this priority, and without taking the addresses back from another node.
+    /// With this priority, and without preempting another node.
     Usual(u8),
-    /// It takes the addresses from any other node until `release`: a manual switch.
+    /// During a manual switch: the node preempts any other until `cias release`.
     Manual,
 }
 
-/// The text of the file on the node `name`; `program` is what keepalived runs. It holds the site's VRRP
-/// password.
+/// Renders the file for the node `name`, with `program` as keepalived's script. The result contains
+/// the site's VRRP password.
 pub fn conf(site: &Site, name: &str, mode: Mode, program: &str) -> Result<String> {
     let (priority, nopreempt) = match mode {
         Mode::Usual(priority) => (priority, true),
@@ -52,9 +55,19 @@ pub fn conf(site: &Site, name: &str, mode: Mode, program: &str) -> Result<String
         .network
         .wan_address
         .map(|wan| format!("{}/{}", wan.address, wan.network.prefix));
+
     let values = json!({
-        "name": name, "program": program, "interval": INTERVAL, "bridge": BRIDGE, "bond": BOND, "nopreempt": nopreempt, "priority": priority,
-        "vrid": vrid(site)?, "password": site.secrets.vrrp_password, "vip": site.network.vip, "wan": wan,
+        "name": name,
+        "program": program,
+        "interval": INTERVAL,
+        "bridge": BRIDGE,
+        "bond": BOND,
+        "nopreempt": nopreempt,
+        "priority": priority,
+        "vrid": virtual_router_id(site)?,
+        "password": site.secrets.vrrp_password,
+        "vip": site.network.vip,
+        "wan": wan,
     });
     render(
         "keepalived.conf",
@@ -63,26 +76,26 @@ pub fn conf(site: &Site, name: &str, mode: Mode, program: &str) -> Result<String
     )
 }
 
-/// The addresses that such a file gives to the Master, with their prefix lengths.
+/// The addresses that a configuration gives to the Master, with their prefix lengths.
 pub fn addresses(text: &str) -> Vec<(Ipv4Addr, u8)> {
-    let blocks = |entries: Vec<Entry>, name: &'static str| {
+    let inside_blocks = |entries: Vec<Entry>, name: &'static str| {
         entries
             .into_iter()
             .filter(move |entry| entry.words[0] == name)
             .filter_map(|entry| entry.block)
             .flatten()
     };
-    let instance = blocks(parse(text).unwrap_or_default(), "vrrp_instance").collect();
+    let instance = inside_blocks(parse(text).unwrap_or_default(), "vrrp_instance").collect();
     let address = |entry: Entry| {
         let (address, prefix) = entry.words[0].split_once('/')?;
         Some((address.parse().ok()?, prefix.parse().ok()?))
     };
-    blocks(instance, "virtual_ipaddress")
+    inside_blocks(instance, "virtual_ipaddress")
         .filter_map(address)
         .collect()
 }
 
-/// The priority in such a file; 0 if it has none.
+/// The priority in a configuration, or 0 if it has none.
 pub fn priority(text: &str) -> u8 {
     let entries = parse(text)
         .unwrap_or_default()
@@ -93,19 +106,6 @@ pub fn priority(text: &str) -> u8 {
     found
         .find_map(|entry| entry.words.get(1)?.parse().ok())
         .unwrap_or(0)
-}
-
-/// The virtual router id: `network.vrid`, or one from the site's key, so that two sites on one network rarely
-/// share it.
-pub fn vrid(site: &Site) -> Result<u8> {
-    if let Some(vrid) = site.network.vrid {
-        return Ok(vrid);
-    }
-    let hash = region::keyed_hash(&site.secrets.key, "cias vrid", b"")?;
-    let sum = hash
-        .iter()
-        .fold(0_u32, |sum, byte| (sum * 256 + u32::from(*byte)) % 255);
-    Ok(u8::try_from(sum)? + 1)
 }
 
 #[cfg(test)]
@@ -131,7 +131,7 @@ mod tests {
         ]
     }
 
-    /// With `CIAS_WRITE_FIXTURES=1` the expected files are written anew: review the difference.
+    /// With `CIAS_WRITE_FIXTURES=1` the expected files are rewritten: review the difference.
     #[test]
     fn files_are_rendered_as_they_were() {
         for (name, text) in rendered() {
@@ -152,18 +152,18 @@ mod tests {
 
     fn hold(block: &str, entries: &[Entry], used: &mut Vec<(String, String)>) {
         for entry in entries {
-            let word = entry.words[0].clone();
+            let keyword = entry.words[0].clone();
             let row = TABLE
                 .iter()
-                .find(|row| row.block == block && row.keyword == word);
+                .find(|row| row.block == block && row.keyword == keyword);
             let row = row.unwrap_or_else(|| {
-                panic!("{word} in {block:?} is no keyword of 1.2.2 that is listed")
+                panic!("{keyword} in {block:?} is no keyword of 1.2.2 that is listed")
             });
-            assert_eq!(row.opens.is_some(), entry.block.is_some(), "{word}");
-            used.push((block.to_owned(), word));
-            if let (Some(keywords), Some(inner)) = (row.opens, &entry.block) {
+            assert_eq!(row.opens.is_some(), entry.block.is_some(), "{keyword}");
+            used.push((block.to_owned(), keyword));
+            if let (Some(has_keywords), Some(inner)) = (row.opens, &entry.block) {
                 // The lines of a list, of addresses or names, have no keywords.
-                if keywords {
+                if has_keywords {
                     hold(row.keyword, inner, used);
                 }
             }
@@ -179,7 +179,7 @@ mod tests {
         for row in TABLE {
             let is_used = used
                 .iter()
-                .any(|(block, word)| block == row.block && word == row.keyword);
+                .any(|(block, keyword)| block == row.block && keyword == row.keyword);
             assert!(is_used, "{} is in the table and not used", row.keyword);
         }
     }
@@ -196,11 +196,11 @@ mod tests {
     #[test]
     fn a_site_has_one_vrid_and_two_keys_have_two() {
         let site = example_site();
-        let first = vrid(&site).unwrap();
-        assert_eq!(first, vrid(&site).unwrap());
+        let first = virtual_router_id(&site).unwrap();
+        assert_eq!(first, virtual_router_id(&site).unwrap());
         assert!(first >= 1);
         let other = from_text(&example().replace("5a5a", "5b5a")).unwrap();
-        assert_ne!(first, vrid(&other).unwrap());
+        assert_ne!(first, virtual_router_id(&other).unwrap());
     }
 
     #[test]

@@ -1,16 +1,17 @@
-//! The keywords of `keepalived.conf` that may be used: those that the target's keepalived 1.2.2 knows
-//! (docs/facts.md 17).
+//! The keywords of `keepalived.conf` that may be used: those that the target's keepalived 1.2.2
+//! knows (docs/facts.md 17).
 
-/// A keyword.
 #[derive(Debug)]
 pub struct Row {
     /// The keyword of the block that it belongs to; empty at the top level.
     pub block: &'static str,
-    /// The keyword itself.
     pub keyword: &'static str,
-    /// Does it open a block, and does that contain keywords (true) or a list (false)?
+    /// `Some(true)` for a block of keywords, `Some(false)` for a block with a list, else `None`.
     pub opens: Option<bool>,
-    /// Why it is used.
+    #[expect(
+        dead_code,
+        reason = "documents the table, and is shown when a test fails"
+    )]
     pub why: &'static str,
 }
 
@@ -37,7 +38,6 @@ const fn opening(
     }
 }
 
-/// All of them, by block.
 pub const TABLE: &[Row] = &[
     opening("", "global_defs", true, "the name in the log"),
     opening("", "vrrp_instance", true, "the Master's addresses"),
@@ -58,7 +58,7 @@ pub const TABLE: &[Row] = &[
     row(
         "vrrp_instance",
         "garp_master_delay",
-        "tells the wire once more where the addresses are, 1 s after they came",
+        "repeats the gratuitous ARP 1 s after the addresses came",
     ),
     row(
         "vrrp_instance",
@@ -95,15 +95,15 @@ pub const TABLE: &[Row] = &[
     row(
         "vrrp_instance",
         "virtual_router_id",
-        "the site's number on the wire",
+        "tells this site from others on the network",
     ),
     row(
         "vrrp_script",
         "fall",
-        "one miss, as of a busy moment, is none",
+        "a single failure in a busy moment does not count",
     ),
     row("vrrp_script", "interval", "how often"),
-    row("vrrp_script", "rise", "it must hold twice"),
+    row("vrrp_script", "rise", "the script must pass twice"),
     row("vrrp_script", "script", "what is run"),
     row(
         "vrrp_script",
@@ -112,57 +112,52 @@ pub const TABLE: &[Row] = &[
     ),
 ];
 
-#[cfg(test)]
-mod tests {
-    use super::*;
+const FACTS: &str = include_str!("../../../../docs/facts.md");
 
-    const FACTS: &str = include_str!("../../../../docs/facts.md");
+/// The part of section 17 that lists the keywords of each block. The text after it names keywords
+/// that do not exist.
+fn listed() -> &'static str {
+    let (_, section) = FACTS.split_once("\n## 17 keepalived 1.2.2\n").unwrap();
+    let (_, list) = section.split_once("Keywords of ").unwrap();
+    list.split_once("(KA").unwrap().0
+}
 
-    /// The part of section 17 that lists the keywords of each block. The part behind it names what does not
-    /// exist.
-    fn listed() -> &'static str {
-        let (_, section) = FACTS.split_once("\n## 17 keepalived 1.2.2\n").unwrap();
-        let (_, list) = section.split_once("Keywords of ").unwrap();
-        list.split_once("(KA").unwrap().0
-    }
-
-    /// The words that are listed for `block`.
-    fn words(block: &str) -> Vec<&'static str> {
-        let named = match block {
-            // Top-level blocks are named as the owners of their keywords.
-            "" => listed(),
-            "authentication" => listed().split_once("`authentication` with ").unwrap().1,
-            block => listed().split_once(&format!("`{block}`:")).unwrap().1,
-        };
-        let named = if block.is_empty() {
-            named
-        } else {
-            named.split(';').next().unwrap()
-        };
+/// The words that are listed for `block`.
+fn words(block: &str) -> Vec<&'static str> {
+    let named = match block {
+        // Top-level blocks are named as the owners of their keywords.
+        "" => listed(),
+        "authentication" => listed().split_once("`authentication` with ").unwrap().1,
+        block => listed().split_once(&format!("`{block}`:")).unwrap().1,
+    };
+    let named = if block.is_empty() {
         named
-            .split(|c: char| !c.is_ascii_alphanumeric() && c != '_')
-            .filter(|word| !word.is_empty())
-            .collect()
-    }
+    } else {
+        named.split(';').next().unwrap()
+    };
+    named
+        .split(|c: char| !c.is_ascii_alphanumeric() && c != '_')
+        .filter(|word| !word.is_empty())
+        .collect()
+}
 
-    #[test]
-    fn each_keyword_is_one_that_the_facts_list_for_its_block() {
-        for row in TABLE {
-            assert!(
-                words(row.block).contains(&row.keyword),
-                "{row:?}: {:?}",
-                words(row.block)
-            );
-        }
-        for (block, none) in [
-            ("vrrp_instance", "unicast"),
-            ("vrrp_instance", "rise"),
-            ("vrrp_instance", "script_user"),
-            ("vrrp_script", "priority"),
-            ("authentication", "script"),
-            ("", "rules"),
-        ] {
-            assert!(!words(block).contains(&none), "{block}: {none}");
-        }
+#[test]
+fn each_keyword_is_one_that_the_facts_list_for_its_block() {
+    for row in TABLE {
+        assert!(
+            words(row.block).contains(&row.keyword),
+            "{row:?}: {:?}",
+            words(row.block)
+        );
+    }
+    for (block, none) in [
+        ("vrrp_instance", "unicast"),
+        ("vrrp_instance", "rise"),
+        ("vrrp_instance", "script_user"),
+        ("vrrp_script", "priority"),
+        ("authentication", "script"),
+        ("", "rules"),
+    ] {
+        assert!(!words(block).contains(&none), "{block}: {none}");
     }
 }

@@ -1,20 +1,20 @@
-//! keepalived moves the Master's addresses. All nodes start as BACKUP, and none takes the addresses back from
-//! another. A node whose health script fails is in FAULT, so that a node that may not be Master has no
-//! address either.
+//! keepalived moves the Master's addresses: the VIP, and the WAN address if the site has one.
 //!
-//! Nothing but the addresses can move yet. So the health script passes on the founder alone, and no other
-//! node gets them.
+//! All nodes start as BACKUP, and none preempts another. A node whose health script fails is in
+//! FAULT, so a node that may not be Master has no address either. Until the nodes vote, the script
+//! passes only on the founder.
 
 pub mod advert;
 pub mod conf;
-pub mod keywords;
+#[cfg(test)]
+mod keywords;
 pub mod parse;
 pub mod priority;
 pub mod service;
 pub mod step;
 
-/// The bridge that has the addresses.
+/// The bridge that carries the addresses.
 pub const BRIDGE: &str = "vmbr0";
 
-/// The bond below the bridge, which stays up without a link while a guest is plugged into it.
+/// The bond below the bridge. The bridge itself stays up without a link while a guest is attached.
 pub const BOND: &str = "bond0";

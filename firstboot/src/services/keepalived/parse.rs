@@ -1,18 +1,18 @@
-//! Reads `keepalived.conf` as keepalived does: words in lines, and blocks in braces. Blanks and comments are
-//! dropped, so that files with the same meaning are equal.
+//! Parses `keepalived.conf` as keepalived does: lines of words, and blocks in braces. Whitespace
+//! and comments are dropped, so that files with the same meaning compare equal.
 
 use std::str::Lines;
 
 /// A line with its words, and the block that it opens.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Entry {
-    /// At least one.
+    /// Never empty.
     pub words: Vec<String>,
-    /// What stands between its braces.
+    /// The entries between the braces.
     pub block: Option<Vec<Entry>>,
 }
 
-/// All entries of `text`; nothing if its braces do not match.
+/// All entries of `text`, or `None` if its braces do not match.
 pub fn parse(text: &str) -> Option<Vec<Entry>> {
     let mut lines = text.lines();
     block(&mut lines, false)

@@ -1,9 +1,10 @@
-//! Which priority a node has. Pure functions.
+//! Computes a node's VRRP priority.
 //!
-//! Priorities should differ: nodes with the same one all begin to send when the Master dies, and all but one
-//! go back at once (docs/facts.md 17). A priority that the site file gives to one server is used as it is.
-//! One that is for all servers, or that follows from the hardware, is spread by place: the founder gets the
-//! number itself, and each later place the next lower one that no entry has.
+//! Priorities should differ: when the Master dies, nodes with equal priority all begin to
+//! advertise, and all but one step back at once (docs/facts.md 17). A priority that the site file
+//! gives to one server is used unchanged. A priority for all servers, or one that follows from the
+//! hardware, is spread by address: the founder gets the number itself, and each later address the
+//! next lower number that no entry uses.
 
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
@@ -14,44 +15,48 @@ use crate::election::ledger::Places;
 use crate::facts::minimum;
 use crate::site::{HardwareId, NodeAddress, Site};
 
-/// The priority of the machine `who` at `place`; with 0 it takes no part. `misses` tells what its hardware
-/// lacks, and is called only if that matters. A machine that is pinned as the founder may be Master with any
-/// hardware.
+/// The priority of the server with this `hardware` and `identity`. With 0 it takes no part in VRRP.
+///
+/// `missing_hardware` lists the minimum requirements that the server fails, and is called only if
+/// they matter. A server that is pinned as the founder may be Master with any hardware.
 pub fn priority(
     site: &Site,
-    who: &HardwareId,
-    place: &NodeAddress,
-    misses: impl FnOnce() -> Result<Vec<String>>,
+    hardware: &HardwareId,
+    identity: &NodeAddress,
+    missing_hardware: impl FnOnce() -> Result<Vec<String>>,
 ) -> Result<u8> {
-    if let Some(own) = site.machine(who)?.and_then(|machine| machine.priority) {
-        return Ok(own);
+    if let Some(explicit) = site.machine(hardware)?.and_then(|machine| machine.priority) {
+        return Ok(explicit);
     }
-    let all = match site.role.priority {
-        Some(all) => all,
-        None if site.is_founder(who) || misses()?.is_empty() => minimum::PRIORITY,
+
+    let highest = match site.role.priority {
+        Some(highest) => highest,
+        None if site.is_founder(hardware) || missing_hardware()?.is_empty() => minimum::PRIORITY,
         None => 0,
     };
-    Ok(spread(site, place.address, all))
+    Ok(spread(site, identity.address, highest))
 }
 
-/// The priority for `address` among 1 to `all`. If there are more places than numbers, these start again.
-fn spread(site: &Site, address: Ipv4Addr, all: u8) -> u8 {
+/// A priority from 1 to `highest` for `address`. The numbers repeat if there are more addresses.
+fn spread(site: &Site, address: Ipv4Addr, highest: u8) -> u8 {
     let taken: BTreeSet<u8> = site
         .nodes
         .machine
         .iter()
         .filter_map(|machine| machine.priority)
         .collect();
-    let free: Vec<u8> = (1..=all)
+    let free: Vec<u8> = (1..=highest)
         .rev()
         .filter(|number| !taken.contains(number))
         .collect();
-    let turn = turn(site, address).checked_rem(free.len());
-    turn.and_then(|turn| free.get(turn).copied()).unwrap_or(all)
+    if free.is_empty() {
+        return highest;
+    }
+    free[turn(site, address) % free.len()]
 }
 
-/// The index of this place in the site: first the founder's, then those that entries fix outside the pool,
-/// then the pool.
+/// The position of `address` in the site: first the founder's address, then those that entries fix
+/// outside the pool, then the pool.
 fn turn(site: &Site, address: Ipv4Addr) -> usize {
     let fixed = site
         .nodes
@@ -59,7 +64,7 @@ fn turn(site: &Site, address: Ipv4Addr) -> usize {
         .iter()
         .filter_map(|machine| site.entry_place(machine));
     let outside = fixed
-        .map(|place| place.address)
+        .map(|identity| identity.address)
         .filter(|fixed| !site.in_pool(*fixed));
     let pool = site
         .positions()
@@ -68,7 +73,7 @@ fn turn(site: &Site, address: Ipv4Addr) -> usize {
     std::iter::once(site.network.founder)
         .chain(outside)
         .chain(pool)
-        .position(|one| one == address)
+        .position(|candidate| candidate == address)
         .unwrap_or(0)
 }
 

@@ -1,51 +1,47 @@
-//! keepalived's processes: the first one, which its boot script knows, and its children, which serve the
-//! addresses.
+//! Controls keepalived's processes: the parent, which the init script knows, and its children,
+//! which serve the addresses.
 
 use std::time::Duration;
 
 use anyhow::Result;
+use cias_platform::init::{self, ServiceAction};
 use rustix::process::{Pid, setpriority_process};
 
-use crate::cluster::{daemons, mismatch};
+use crate::cluster::mismatch;
 use crate::host::files;
 use crate::host::outcome::Class;
 use crate::host::runner::Command;
 use crate::host::system::{Sysroot, System};
-use crate::host::wait::await_until;
+use crate::host::wait::Wait;
 
-/// The program.
 pub const DAEMON: &str = mismatch::KEEPALIVED;
 
-/// Its boot script, and the name of its processes.
+/// The name of the init script and of the processes.
 pub const SERVICE: &str = "keepalived";
 
-/// Written by the first process, which removes it when it ends normally.
+/// Written by the parent process, which removes it on a normal exit.
 pub const PID_FILE: &str = "/run/keepalived.pid";
 
-/// The same for its children. With 1.2.2 they outlive it, and no other keepalived starts while one of them
-/// runs.
+/// The PID files of the children. In 1.2.2 the children outlive a killed parent, and no other
+/// keepalived starts while one of them is running.
 const CHILDREN: [&str; 2] = ["/run/vrrp.pid", "/run/checkers.pid"];
 
-/// This file exists while the running keepalived may not have read its current configuration. A boot removes
-/// it.
+/// This file exists while the running keepalived may not have read its current configuration. A
+/// boot removes it.
 pub const UNREAD: &str = "/run/cias/keepalived-unread";
 
-/// How long it may take to start or stop.
 const START: Duration = Duration::from_secs(15);
 
-/// Its state.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Running {
-    /// It runs.
     Yes,
-    /// Nobody has started it since the boot, or somebody has stopped it.
+    /// Nobody has started keepalived since the boot, or somebody has stopped it.
     #[default]
     No,
-    /// Its first process ended unexpectedly, and its children may still run.
+    /// The parent process died, and its children may still be running.
     Crashed,
 }
 
-/// Does it run?
 pub fn running(root: &Sysroot) -> Running {
     if root.runs(PID_FILE, SERVICE) {
         Running::Yes
@@ -60,110 +56,129 @@ fn children(root: &Sysroot) -> impl Iterator<Item = &'static str> {
     CHILDREN.into_iter().filter(|file| root.runs(file, SERVICE))
 }
 
-/// Has its adverts and its health script go before the machine's other work. A script that takes more than 2 s counts
-/// as failed, so a busy Master would lose the role, and no busy node could take it. The daemons of `MooseFS` run at -19.
+/// Gives the advertisements and the health script the highest CPU priority, above the -19 of the
+/// `MooseFS` daemons. A script that takes more than 2 s counts as failed, so a busy Master would
+/// otherwise lose its role, and no busy node could take it.
 pub fn favour(root: &Sysroot) {
     let processes =
         children(root).filter_map(|file| Pid::from_raw(root.attribute(file)?.parse().ok()?));
     for process in processes {
-        // It may have ended just now.
-        let _ = setpriority_process(Some(process), -20);
+        if let Err(error) = setpriority_process(Some(process), -20) {
+            // Harmless if the process has just exited.
+            log::debug!("{SERVICE}: cannot raise the priority of a process: {error}");
+        }
     }
 }
 
-/// Stops all of its processes until the next boot.
+/// Stops all keepalived processes.
 pub fn end(system: &System) -> Result<()> {
     match running(&system.root) {
         Running::No => Ok(()),
-        Running::Yes => has_it(system, "stop", false),
+        Running::Yes => control(system, ServiceAction::Stop),
         Running::Crashed => end_rest(system, "TERM/10/KILL/5"),
     }
 }
 
-/// Starts it, also if only its first process has ended. Its children are then killed, so that the addresses
-/// stay until the new ones have them: a normal end would move the metadata server. If it was started by
-/// someone else meanwhile, it only reads a changed configuration.
+/// Starts keepalived. If somebody else has started it meanwhile, only reloads a changed
+/// configuration.
 pub fn start(system: &System) -> Result<()> {
     if running(&system.root) == Running::Yes {
-        return if system.root.has(UNREAD) {
-            has_it(system, "reload", true)
-        } else {
-            Ok(())
-        };
+        if system.root.has(UNREAD) {
+            reload(system)?;
+        }
+        return Ok(());
     }
+
+    // Orphaned children are killed outright, so that the addresses stay until the new ones take
+    // them over. A normal exit would release them and move the metadata server.
     end_rest(system, "KILL/5")?;
-    has_it(system, "start", true)
+    control(system, ServiceAction::Start)
 }
 
-/// Stops what is left when the first process is not the one in its file.
+/// Has keepalived read its configuration again. The addresses stay where they are.
+pub fn reload(system: &System) -> Result<()> {
+    control(system, ServiceAction::Reload)
+}
+
+// obsolete
+pub fn has_it(system: &System, _action: &str, _should_run: bool) -> Result<()> {
+    reload(system)
+}
+
+/// Stops the processes that remain after a crash, with this `--retry` schedule of
+/// start-stop-daemon.
 fn end_rest(system: &System, schedule: &str) -> Result<()> {
     let root = &system.root;
-    // A first process that has only lost its file restarts its children when they end, so that it must end
-    // first. For that it gets its file back: searching by program would also end those in containers.
-    if let Some(first) = first_process(root) {
-        files::write(&root.path(PID_FILE), format!("{first}\n"), 0o644)?;
+    // A parent that has only lost its PID file restarts its children, so it must be stopped first.
+    // Restore the file for that: searching by program would also hit keepalived in containers.
+    if let Some(parent) = first_process(root) {
+        files::write(&root.path(PID_FILE), format!("{parent}\n"), 0o644)?;
     }
-    let all = || std::iter::once(PID_FILE).chain(CHILDREN);
-    for file in all().filter(|file| root.runs(file, SERVICE)) {
-        let words = [
-            "--stop",
-            "--oknodo",
-            "--retry",
-            schedule,
-            "--pidfile",
-            file,
-            "--exec",
-            DAEMON,
-        ];
-        system
-            .runner
-            .run(&Command::new("start-stop-daemon").args(words))?;
+
+    let pid_files = [PID_FILE, CHILDREN[0], CHILDREN[1]];
+    for file in pid_files {
+        if root.runs(file, SERVICE) {
+            let command = Command::new("start-stop-daemon")
+                .args(["--stop", "--oknodo", "--retry", schedule])
+                .args(["--pidfile", file, "--exec", DAEMON]);
+            system.runner.run(&command)?;
+        }
     }
-    // 1.2.2 does not start if any process has a number that was left in one of these files.
-    all().try_for_each(|file| files::remove(&root.path(file)))
+
+    // 1.2.2 refuses to start if any process has a PID that was left in one of these files.
+    for file in pid_files {
+        files::remove(&root.path(file))?;
+    }
+    Ok(())
 }
 
-/// The first process, if it still runs: the parent of a child.
+/// The PID of the children's parent, if that is still a keepalived.
 fn first_process(root: &Sysroot) -> Option<u32> {
     let stat = |pid: &str| root.attribute(&format!("/proc/{pid}/stat"));
     children(root).find_map(|file| {
         let child = stat(&root.attribute(file)?)?;
         // After the name come the state and the parent's process id.
         let parent = child.rsplit(')').next()?.split_whitespace().nth(1)?;
-        let is_one = stat(parent)?.contains(&format!(" ({SERVICE}) "));
-        is_one.then(|| parent.parse().ok()).flatten()
+        if !stat(parent)?.contains(&format!(" ({SERVICE}) ")) {
+            return None;
+        }
+        parent.parse().ok()
     })
 }
 
-/// Has the boot script do `word`. Afterwards keepalived must run or not, as `should_run` says. The script's
-/// output is only reported if that fails.
-pub fn has_it(system: &System, word: &str, should_run: bool) -> Result<()> {
-    let complaint = daemons::service(system, &[SERVICE, word])?;
-    let look = || ((running(&system.root) == Running::Yes) == should_run).then_some(());
-    if await_until(system.runner, START, look)?.is_some() {
+/// Runs the init script, and waits until keepalived is in the state that `action` leads to. The
+/// script's output is reported only if that fails.
+fn control(system: &System, action: ServiceAction) -> Result<()> {
+    let stderr = init::force(system, SERVICE, action)?;
+    let should_run = action != ServiceAction::Stop;
+    let is_running = || running(&system.root) == Running::Yes;
+    if Wait::new(system.runner, START).until(|| Ok(is_running() == should_run))? {
         return files::remove(&system.root.path(UNREAD));
     }
+
     let (found, wanted) = if should_run {
         ("does not run", "it to run")
     } else {
         ("still runs", "it to end")
     };
-    let said = if complaint.is_empty() {
+    let stderr = if stderr.is_empty() {
         "no error"
     } else {
-        &complaint
+        &stderr
     };
     Err(Class::Failed.error(format!(
-        "{SERVICE}: {found} {} s after `service {SERVICE} {word}` (which said: {said}), wanted {wanted}: /var/log/syslog and `{DAEMON} -n -l -D` tell why",
-        START.as_secs()
+        "{SERVICE}: {found} {} s after `service {SERVICE} {}` (which said: {stderr}), wanted \
+         {wanted}: /var/log/syslog and `{DAEMON} -n -l -D` tell why",
+        START.as_secs(),
+        action.as_str()
     )))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::host::runner::fake::Fake;
     use crate::tree::Tree;
+    use cias_platform::programs::Fake;
 
     #[test]
     fn one_whose_first_process_was_killed_is_told_from_one_that_was_stopped() {
@@ -189,14 +204,14 @@ mod tests {
         }
     }
 
-    /// The commands that `deed` runs on a machine with these files and a working boot script.
-    fn run(files: &str, deed: fn(&System) -> Result<()>) -> Vec<String> {
+    /// The commands that `operation` runs on a node with these files and a working init script.
+    fn run(files: &str, operation: fn(&System) -> Result<()>) -> Vec<String> {
         let tree = Tree::from_text(files);
         let root = tree.root();
         let fake = Fake::default().does("service keepalived start", move || {
             std::fs::write(root.path(PID_FILE), "8").unwrap();
         });
-        deed(&fake.on(tree.root())).unwrap();
+        operation(&fake.on(tree.root())).unwrap();
         assert!(!tree.root().has(UNREAD));
         fake.lines()
     }
@@ -210,13 +225,13 @@ mod tests {
     #[test]
     fn what_outlived_its_first_process_is_killed_before_a_start_and_asked_to_end_otherwise() {
         let orphan = "/run/keepalived.pid = 7\n/run/vrrp.pid = 8\n/proc/1/stat = 1 (init) S 0\n/proc/8/stat = 8 (keepalived) S 1\n";
-        // The first process restarts its children, so that it must end first.
+        // The parent restarts its children, so it must be stopped first.
         let both = "/run/vrrp.pid = 8\n/proc/8/stat = 8 (keepalived) S 7\n/proc/7/stat = 7 (keepalived) S 1\n";
         for (files, ended) in [
             (orphan, &["/run/vrrp.pid"][..]),
             (both, &[PID_FILE, "/run/vrrp.pid"]),
         ] {
-            for (deed, schedule, more) in [
+            for (operation, schedule, more) in [
                 (
                     start as fn(&System) -> Result<()>,
                     "KILL/5",
@@ -226,7 +241,7 @@ mod tests {
             ] {
                 let killed = ended.iter().map(|file| stop(schedule, file));
                 let wanted: Vec<String> = killed.chain(more.map(ToOwned::to_owned)).collect();
-                assert_eq!(run(files, deed), wanted, "{files}");
+                assert_eq!(run(files, operation), wanted, "{files}");
             }
         }
     }

@@ -1,17 +1,18 @@
-//! The step on a fake machine, whose keepalived is only a process id in a file.
+//! The step on a fake node, whose keepalived is only a PID in a file.
 
 use std::fs;
 
 use super::super::service::PID_FILE;
 use super::*;
-use crate::host::runner::fake::Fake;
 use crate::site::testing::{example_site, example_with};
 use crate::state::step;
 use crate::tree::Tree;
+use cias_platform::programs::Fake;
 
 const SHARED: &str = "[role]\npriority = 50\n";
 
-/// A node on which the package was just installed: keepalived starts at boot and has no configuration.
+/// A node on which the package was just installed: keepalived starts at boot and has no
+/// configuration.
 fn installed() -> Tree {
     Tree::from_text(
         "/usr/sbin/keepalived = x\n/etc/init.d/keepalived = x\n/etc/rc2.d/S20keepalived -> ../init.d/keepalived\n/run/\n\
@@ -19,8 +20,8 @@ fn installed() -> Tree {
     )
 }
 
-fn set_running(root: &Sysroot, runs: bool) {
-    if runs {
+fn set_running(root: &Sysroot, is_running: bool) {
+    if is_running {
         fs::create_dir_all(root.path("/proc/77")).unwrap();
         fs::write(root.path("/proc/77/stat"), "77 (keepalived) S 1").unwrap();
         fs::write(root.path(PID_FILE), "77\n").unwrap();
@@ -36,11 +37,11 @@ fn move_link(root: &Sysroot, from: &str, to: &str) {
     );
 }
 
-/// Its commands.
+/// Fakes of the programs that the step runs.
 fn commands(tree: &Tree) -> Fake {
-    let with = |deed: fn(&Sysroot)| {
+    let with = |effect: fn(&Sysroot)| {
         let root = tree.root();
-        move || deed(&root)
+        move || effect(&root)
     };
     Fake::default()
         .fails("ethtool", 71, "no")
@@ -109,16 +110,19 @@ fn it_is_configured_once_and_read_anew_when_the_site_changes() {
         lines(&tree, "[role]\npriority = 60\n"),
         ["service keepalived reload"]
     );
+
     // A file with the same meaning is left alone.
     let same = text(&tree).replace("    priority", "  priority ");
     files::write(&tree.root().path(FILE), &same, 0o600).unwrap();
     assert_eq!(lines(&tree, "[role]\npriority = 60\n"), [""; 0]);
+
     // A file that others can read is replaced.
     files::write(&tree.root().path(FILE), same, 0o644).unwrap();
     assert_eq!(
         lines(&tree, "[role]\npriority = 60\n"),
         ["service keepalived reload"]
     );
+
     // A keepalived that has stopped is started.
     set_running(&tree.root(), false);
     assert_eq!(
@@ -181,11 +185,11 @@ fn one_that_was_killed_before_the_new_file_was_read_has_it_read() {
 #[test]
 fn wherever_the_power_goes_the_next_boot_ends_the_same() {
     for (more, count) in [(SHARED, 1), ("[role]\npriority = 0\n", 2)] {
-        for at in 0..2 * count {
+        for cut_point in 0..2 * count {
             let tree = installed();
             set_running(&tree.root(), more != SHARED);
-            let cut = run(&tree, more, &commands(&tree).cut_at(at));
-            assert!(cut.is_err(), "{at}");
+            let cut = run(&tree, more, &commands(&tree).cut_at(cut_point));
+            assert!(cut.is_err(), "{cut_point}");
             // The boot starts what is enabled, and empties `/run`.
             set_running(&tree.root(), tree.root().has("/etc/rc2.d/S20keepalived"));
             let _ = fs::remove_file(tree.root().path(UNREAD));
@@ -193,7 +197,7 @@ fn wherever_the_power_goes_the_next_boot_ends_the_same() {
             assert_eq!(
                 running(&tree.root()) == Running::Yes,
                 more == SHARED,
-                "{at}"
+                "{cut_point}"
             );
         }
     }
@@ -206,12 +210,12 @@ fn one_that_does_not_come_up_is_an_error_with_what_its_script_said() {
         .fails("ethtool", 71, "no")
         .fails("service", 1, "no such interface");
     let error = run(&tree, SHARED, &fake).unwrap_err();
-    let said = format!("{error:#}");
+    let message = format!("{error:#}");
     assert!(
-        said.contains("does not run 15 s after") && said.contains("no such interface"),
-        "{said}"
+        message.contains("does not run 15 s after") && message.contains("no such interface"),
+        "{message}"
     );
-    assert!(!said.contains("abcd1234"));
+    assert!(!message.contains("abcd1234"));
 }
 
 #[test]
@@ -280,9 +284,11 @@ fn it_is_neither_started_nor_reloaded_before_its_port_is_there() {
         "{:?}",
         warnings(&tree)
     );
+
     fs::create_dir(&port).unwrap();
     assert_eq!(lines(&tree, SHARED), ["service keepalived start"]);
     assert_eq!(warnings(&tree), [""; 0]);
+
     fs::remove_dir(&port).unwrap();
     assert_eq!(lines(&tree, "[role]\npriority = 60\n"), [""; 0]);
     assert_eq!(
@@ -290,6 +296,7 @@ fn it_is_neither_started_nor_reloaded_before_its_port_is_there() {
         "service keepalived stop",
         "it may end"
     );
+
     fs::create_dir(&port).unwrap();
     lines(&tree, SHARED);
     fs::remove_dir(&port).unwrap();

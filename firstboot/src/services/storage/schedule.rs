@@ -1,15 +1,16 @@
-//! `/etc/pve/vzdump.cron`: the two backup schedules of the site. Pure functions.
+//! The site's two backup jobs in `/etc/pve/vzdump.cron`. Does no I/O.
 //!
-//! Every node runs every line, but only for its own guests: a schedule still covers a guest that has moved
-//! (docs/facts.md 19).
+//! Every node runs every line, but only for its own guests, so a job still covers a guest that has
+//! migrated (docs/facts.md 19).
 
 use std::collections::{BTreeMap, BTreeSet};
+
+use cias_gateway::vm::GATEWAY_VM_ID;
 
 use crate::host::crontab::{self, Likeness};
 use crate::site::Backup;
 
-/// The gateway's guest id.
-pub const GATEWAY: u32 = 100;
+pub use cias_gateway::vm::GATEWAY_VM_ID as GATEWAY; // obsolete
 
 /// The storage for the gateway's backups.
 pub const GATEWAY_STORAGE: &str = "mfs-backup";
@@ -20,12 +21,12 @@ const GUESTS_STORAGE: &str = "a_mfs";
 /// The head of a new file, as Proxmox VE writes it.
 const HEAD: &str = "# cluster wide vzdump cron schedule\n# Atomatically generated file - do not edit\n\nPATH=\"/usr/sbin:/usr/bin:/sbin:/bin\"\n\n";
 
-/// A line of the file that is a job.
+/// A parsed vzdump line of the file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Job {
-    /// The five fields of cron.
+    /// The five time fields of cron.
     time: Vec<String>,
-    /// The ids of guests, and every other word that belongs to no option.
+    /// The guest IDs, and every other word that belongs to no option.
     guests: BTreeSet<String>,
     /// Each option with its value.
     options: BTreeMap<String, String>,
@@ -37,7 +38,7 @@ impl Job {
     }
 }
 
-/// The job in a line; nothing if there is none, or if it is commented out.
+/// The job in a line, or `None` if the line has none or is commented out.
 fn job(line: &str) -> Option<Job> {
     let words: Vec<&str> = line.split_whitespace().collect();
     let (time, rest) = words.split_at_checked(5)?;
@@ -47,6 +48,7 @@ fn job(line: &str) -> Option<Job> {
     if time[0].starts_with('#') {
         return None;
     }
+
     let mut guests = BTreeSet::new();
     let mut options = BTreeMap::new();
     let mut rest = rest.iter().peekable();
@@ -59,6 +61,7 @@ fn job(line: &str) -> Option<Job> {
             );
             continue;
         }
+
         let name = word.trim_start_matches('-');
         let (name, value) = match name.split_once('=') {
             Some((name, value)) => (name, value),
@@ -71,6 +74,7 @@ fn job(line: &str) -> Option<Job> {
         };
         options.insert(name.to_owned(), value.to_owned());
     }
+
     Some(Job {
         time: time.iter().map(|field| (*field).to_owned()).collect(),
         guests,
@@ -78,13 +82,13 @@ fn job(line: &str) -> Option<Job> {
     })
 }
 
-/// What determines the schedules of a cluster.
+/// The settings that determine a cluster's backup jobs.
 #[derive(Clone, Debug)]
 pub struct Wanted<'a> {
-    /// When they run.
+    /// When the jobs run.
     pub backup: &'a Backup,
-    /// The address for reports. vzdump of 3.2 mails one for each job, successful or not, but none without an
-    /// address (docs/facts.md 19).
+    /// The address for reports. vzdump of 3.2 mails a report for every job, successful or not, but
+    /// only if it has an address (docs/facts.md 19).
     pub mail: &'a str,
     /// What VM 100 is.
     pub gateway: Gateway,
@@ -101,104 +105,148 @@ pub enum Gateway {
     Present,
 }
 
+/// One of the two jobs that this program maintains.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum OwnJob {
+    /// Backs up only the gateway VM, to its own storage.
+    GatewayVm,
+    /// Backs up all other guests.
+    OtherGuests,
+}
+
+/// The ways in which a line that we have written may vary.
+#[derive(Clone, Copy)]
+struct LineVariant {
+    /// Earlier releases had no address for reports.
+    has_mail: bool,
+    /// Whether the job for the other guests leaves out VM 100.
+    excludes_gateway: bool,
+}
+
 impl Wanted<'_> {
-    /// The two lines; without `mails` as earlier versions wrote them, which had no address for reports.
-    fn lines(&self, mails: bool, excludes_gateway: bool) -> [String; 2] {
-        let exclude = if excludes_gateway {
-            format!(" --exclude {GATEWAY}")
+    fn cron_line(&self, own_job: OwnJob, variant: LineVariant) -> String {
+        let exclude = if variant.excludes_gateway {
+            format!(" --exclude {GATEWAY_VM_ID}")
         } else {
             String::new()
         };
-        let mail = if mails {
+        let mail = if variant.has_mail {
             format!(" --mailto {}", self.mail)
         } else {
             String::new()
         };
-        let line = |time: &str, rest: String| {
-            let fields: Vec<&str> = time.split_whitespace().collect();
-            match fields.as_slice() {
-                // Proxmox VE pads the last field.
-                [minute, hour, day, month, week] => {
-                    format!("{minute} {hour} {day} {month} {week:<11} root vzdump {rest}{mail}")
-                }
-                _ => format!("{time} root vzdump {rest}{mail}"),
-            }
-        };
-        [
-            line(
+        let (time, options, storage) = match own_job {
+            OwnJob::GatewayVm => (
                 &self.backup.gateway,
-                format!(
-                    "{GATEWAY} --quiet 1 --mode snapshot --compress 0 --storage {GATEWAY_STORAGE}"
-                ),
+                format!("{GATEWAY_VM_ID} --quiet 1 --mode snapshot --compress 0"),
+                GATEWAY_STORAGE,
             ),
-            line(
+            OwnJob::OtherGuests => (
                 &self.backup.guests,
-                format!(
-                    "--quiet 1 --mode snapshot --compress gzip --all 1{exclude} --storage {GUESTS_STORAGE}"
-                ),
+                format!("--quiet 1 --mode snapshot --compress gzip --all 1{exclude}"),
+                GUESTS_STORAGE,
             ),
-        ]
+        };
+        format!(
+            "{} root vzdump {options} --storage {storage}{mail}",
+            pad_time(time)
+        )
     }
 }
 
-/// Which of the two jobs this is: 0 saves only the gateway to its storage, 1 all other guests to theirs. Any
-/// other job is a person's.
-fn role(job: &Job, wanted: &Wanted) -> Option<usize> {
-    let gateway = GATEWAY.to_string();
+/// Formats the time fields as Proxmox VE does, which pads the last one.
+fn pad_time(time: &str) -> String {
+    let fields: Vec<&str> = time.split_whitespace().collect();
+    match fields.as_slice() {
+        [minute, hour, day, month, weekday] => {
+            format!("{minute} {hour} {day} {month} {weekday:<11}")
+        }
+        _ => time.to_owned(),
+    }
+}
+
+/// Which of our jobs covers the same guests and storage as `job`. Any other job is the
+/// administrator's.
+fn matching_own_job(job: &Job, wanted: &Wanted) -> Option<OwnJob> {
+    let gateway = GATEWAY_VM_ID.to_string();
+    let is_only_gateway = job.guests.len() == 1 && job.guests.contains(&gateway);
+    if is_only_gateway && job.has("storage", GATEWAY_STORAGE) {
+        return Some(OwnJob::GatewayVm);
+    }
+
     let covers_all = wanted.gateway == Gateway::None && !job.options.contains_key("exclude");
-    let is_gateways = job.guests.len() == 1 && job.guests.contains(&gateway);
-    if is_gateways && job.has("storage", GATEWAY_STORAGE) {
-        Some(0)
-    } else if job.guests.is_empty()
+    let is_other_guests = job.guests.is_empty()
         && job.has("all", "1")
-        && (covers_all || job.has("exclude", &gateway))
-        && job.has("storage", GUESTS_STORAGE)
-    {
-        Some(1)
-    } else {
-        None
+        && (covers_all || job.has("exclude", &gateway));
+    if is_other_guests && job.has("storage", GUESTS_STORAGE) {
+        return Some(OwnJob::OtherGuests);
     }
+    None
 }
 
-/// Corrects the file; returns nothing if it is right already.
+/// A function that returns the corrected file, or `None` if the file is already correct.
 pub type Correct = fn(Option<&[u8]>, &Wanted) -> Option<Vec<u8>>;
 
-/// The corrected file, or nothing if it is right already. Other lines stay where they are. A second job for
-/// the same guests is a person's and stays, too, as long as one of the two is right.
+/// The file with both jobs corrected, or `None` if it is already correct.
+///
+/// Other lines stay where they are. A second job for the same guests is the administrator's and
+/// stays too, as long as one of the two is correct.
 pub fn corrected(text: Option<&[u8]>, wanted: &Wanted) -> Option<Vec<u8>> {
     let first = gateways(text, wanted);
-    let second = with(first.as_deref().or(text), wanted, 1);
+    let second = correct_job(first.as_deref().or(text), wanted, OwnJob::OtherGuests);
     second.or(first)
 }
 
-/// The same for the gateway's job alone, which exists only while there is a gateway.
+/// Like [`corrected`], for the gateway VM's job alone. That job exists only while the VM does.
 pub fn gateways(text: Option<&[u8]>, wanted: &Wanted) -> Option<Vec<u8>> {
     if wanted.gateway == Gateway::Present {
-        return with(text, wanted, 0);
+        return correct_job(text, wanted, OwnJob::GatewayVm);
     }
-    let ours = [true, false].map(|mails| job(&wanted.lines(mails, true)[0]));
+
+    let ours = [true, false].map(|has_mail| {
+        let variant = LineVariant {
+            has_mail,
+            excludes_gateway: true,
+        };
+        job(&wanted.cron_line(OwnJob::GatewayVm, variant))
+    });
     let rest = crontab::without(text?, |line| {
         job(line).is_some_and(|found| ours.contains(&Some(found)))
     })?;
 
-    // An ordinary VM 100 that loses its own job must be covered by the other one at once.
-    let covered = if wanted.gateway == Gateway::None {
-        with(Some(&rest), wanted, 1)
-    } else {
-        None
-    };
-    covered.or(Some(rest))
+    // An ordinary VM 100 that loses its own job must be covered by the other job at once.
+    if wanted.gateway == Gateway::None {
+        return correct_job(Some(&rest), wanted, OwnJob::OtherGuests).or(Some(rest));
+    }
+    Some(rest)
 }
 
-/// Corrects one of the two lines.
-fn with(text: Option<&[u8]>, wanted: &Wanted, at: usize) -> Option<Vec<u8>> {
+/// The file with one job corrected, or `None` if that job is already correct.
+fn correct_job(text: Option<&[u8]>, wanted: &Wanted, own_job: OwnJob) -> Option<Vec<u8>> {
     let excludes_gateway = wanted.gateway != Gateway::None;
-    let line = wanted.lines(true, excludes_gateway)[at].clone();
+    let line = wanted.cron_line(
+        own_job,
+        LineVariant {
+            has_mail: true,
+            excludes_gateway,
+        },
+    );
     let current = job(&line);
-    // What earlier versions wrote, or this one before the site got or lost its gateway.
-    let earlier = [(false, true), (true, !excludes_gateway)];
-    let earlier =
-        earlier.map(|(mails, excludes_gateway)| job(&wanted.lines(mails, excludes_gateway)[at]));
+
+    // What earlier releases wrote, and what this one wrote before the site got or lost its gateway
+    // VM.
+    let earlier = [
+        LineVariant {
+            has_mail: false,
+            excludes_gateway: true,
+        },
+        LineVariant {
+            has_mail: true,
+            excludes_gateway: !excludes_gateway,
+        },
+    ]
+    .map(|variant| job(&wanted.cron_line(own_job, variant)));
+
     crontab::corrected(
         text.unwrap_or(HEAD.as_bytes()),
         &[&line],
@@ -206,7 +254,7 @@ fn with(text: Option<&[u8]>, wanted: &Wanted, at: usize) -> Option<Vec<u8>> {
             None => Likeness::Other,
             found if found == current => Likeness::Same,
             found if earlier.contains(&found) => Likeness::Earlier,
-            Some(found) if role(&found, wanted) == Some(at) => Likeness::Changed,
+            Some(found) if matching_own_job(&found, wanted) == Some(own_job) => Likeness::Changed,
             Some(_) => Likeness::Other,
         },
     )
@@ -401,7 +449,7 @@ mod tests {
         }
     }
 
-    /// A person's jobs that resemble ours.
+    /// An administrator's jobs that resemble ours.
     const OTHERS: [&str; 8] = [
         "0 2 * * 1           root vzdump 100 101 --storage mfs-backup\n",
         "0 2 * * 1           root vzdump 100,101 --quiet 1 --storage mfs-backup\n",

@@ -1,62 +1,66 @@
-//! The step *define the storages and the backup schedules*, on the founder: `/etc/pve` brings them to all
-//! nodes.
+//! The step *define the storages and the backup schedules*, on the founder. `/etc/pve` distributes
+//! the result to all nodes.
 
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use cias_platform::guests::list::GuestList;
+use cias_platform::pmxcfs::{self, BACKUP_SCHEDULE, STORAGE_CFG};
 
 use super::config::{self, Action, Storage};
 use super::schedule::{self, Gateway, Wanted};
 use crate::cluster::members;
 use crate::host::files;
-use crate::host::runner::Command;
 use crate::host::system::{Sysroot, System};
 use crate::notify::mail;
-use crate::services::inventory::guests;
 use crate::services::moosefs::detect;
-use crate::services::moosefs::steps::mount::POINT;
+use crate::services::moosefs::mount_point::POINT;
 use crate::site::Site;
 use crate::state::step::{Finding, Step};
 
-const CONFIG: &str = "/etc/pve/storage.cfg";
-const SCHEDULE: &str = "/etc/pve/vzdump.cron";
+/// Where the original plan's job looks for archives. It is a link to [`DUMP_TARGET`].
+const DUMP_LINK: &str = "/mnt/mfs/dump";
+const DUMP_TARGET: &str = "backup/dump";
 
-/// A link where the original plan's job looks for archives, and its target.
-const DUMP: (&str, &str) = ("/mnt/mfs/dump", "backup/dump");
-
-/// How long `pvesm` may take: it accesses the storage that it defines.
+/// How long one `pvesm` command may take. It accesses the storage that it defines.
 const LIMIT: Duration = Duration::from_mins(2);
 
-/// The step.
 pub struct Storages {
     site: Site,
 }
 
 impl Storages {
-    /// For the cluster of the site.
     pub fn new(site: &Site) -> Self {
         Self { site: site.clone() }
     }
 
+    /// The actions to take, and the warnings.
     fn deeds(&self, root: &Sysroot) -> Result<(Vec<Action>, Vec<String>)> {
         let wanted = config::wanted(&self.site, detect::dialect(root)?.is_some());
         Ok(config::deeds(&defined(root)?, wanted))
     }
 }
 
-/// The schedules as `correct` makes them, or nothing if they are right already.
+/// The schedule file as `correct` rewrites it, or `None` if it is already correct.
 fn scheduled(root: &Sysroot, site: &Site, correct: schedule::Correct) -> Result<Option<Vec<u8>>> {
     // All our jobs write to storages on `MooseFS`.
     if detect::dialect(root)?.is_none() {
         return Ok(None);
     }
-    let read = || std::fs::read(root.path(SCHEDULE)).with_context(|| format!("reading {SCHEDULE}"));
-    let text = root.has(SCHEDULE).then(read).transpose()?;
+
+    let text = if root.has(BACKUP_SCHEDULE) {
+        Some(
+            std::fs::read(root.path(BACKUP_SCHEDULE))
+                .with_context(|| format!("reading {BACKUP_SCHEDULE}"))?,
+        )
+    } else {
+        None
+    };
     let gateway = match site.gateway_vm() {
         None => Gateway::None,
-        Some(id) if members::is_mounted(root) && guests::read(root)?.ids.contains_key(&id) => {
+        Some(id) if members::is_mounted(root) && GuestList::read(root)?.ids.contains_key(&id) => {
             Gateway::Present
         }
         Some(_) => Gateway::Missing,
@@ -69,60 +73,61 @@ fn scheduled(root: &Sysroot, site: &Site, correct: schedule::Correct) -> Result<
     Ok(correct(text.as_deref(), &wanted))
 }
 
-/// Adds the gateway's backup job when the gateway appears, and removes it with the gateway. Returns whether
-/// the file has changed. All other lines may be a person's and are left for the next boot.
+/// Adds the gateway VM's backup job when the VM appears, and removes it with the VM. Returns
+/// whether the file has changed. Other lines may have been edited by hand, and are left until the
+/// next boot.
 pub fn follow_the_gateway(root: &Sysroot, site: &Site) -> Result<bool> {
-    let text = scheduled(root, site, schedule::gateways)?;
-    let is_due = text.is_some();
-    if let Some(text) = text {
-        files::write_shared(&root.path(SCHEDULE), text)?;
-    }
-    Ok(is_due)
+    let Some(text) = scheduled(root, site, schedule::gateways)? else {
+        return Ok(false);
+    };
+    pmxcfs::write_shared(&root.path(BACKUP_SCHEDULE), text)?;
+    Ok(true)
 }
 
 /// All defined storages; none before there is a cluster.
 fn defined(root: &Sysroot) -> Result<BTreeMap<String, Storage>> {
-    Ok(if root.has(CONFIG) {
-        config::parse(&root.text(CONFIG)?)
+    Ok(if root.has(STORAGE_CFG) {
+        config::parse(&root.text(STORAGE_CFG)?)
     } else {
         BTreeMap::new()
     })
 }
 
-/// What is found where the link for the original plan's job belongs.
+/// What is at [`DUMP_LINK`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Dump {
     /// The right link, or there is no `MooseFS` for it.
     Done,
-    /// Nothing, or a link that leads elsewhere.
+    /// Nothing, or a link to somewhere else.
     ToLead,
-    /// Something that is no link: it may contain archives, and stays.
+    /// Something that is not a link. It may contain archives, and stays.
     Taken,
 }
 
 fn dump(root: &Sysroot) -> Result<Dump> {
-    let path = root.path(DUMP.0);
+    let path = root.path(DUMP_LINK);
     if detect::dialect(root)?.is_none() {
         return Ok(Dump::Done);
     }
-    // An absolute link to the same place is as good.
-    let leads_to = |target: &Path| Path::new(POINT).join(target);
+
+    // An absolute link to the same directory is as good.
+    let resolve = |target: &Path| Path::new(POINT).join(target);
     Ok(match std::fs::read_link(&path) {
-        Ok(found) if leads_to(&found) == leads_to(Path::new(DUMP.1)) => Dump::Done,
-        Err(_) if root.has(DUMP.0) => Dump::Taken,
+        Ok(found) if resolve(&found) == resolve(Path::new(DUMP_TARGET)) => Dump::Done,
+        Err(_) if root.has(DUMP_LINK) => Dump::Taken,
         Ok(_) | Err(_) => Dump::ToLead,
     })
 }
 
 fn taken(root: &Sysroot) -> String {
-    let found = if root.path(DUMP.0).is_dir() {
-        "a folder"
+    let found = if root.path(DUMP_LINK).is_dir() {
+        "a directory"
     } else {
         "a file"
     };
     format!(
-        "{}: found {found}, wanted a link to {}, where archives are looked for: it is left alone; move it elsewhere, and `cias run` makes the link",
-        DUMP.0, DUMP.1
+        "{DUMP_LINK}: found {found}, wanted a link to {DUMP_TARGET}, where archives are looked \
+         for: it is left alone; move it elsewhere, and `cias run` makes the link"
     )
 }
 
@@ -133,14 +138,14 @@ impl Step for Storages {
 
     fn check(&self, system: &System) -> Result<Finding> {
         let root = &system.root;
-        let (deeds, mut warnings) = self.deeds(root)?;
-        let mut todo: Vec<String> = deeds.iter().map(Action::sentence).collect();
+        let (actions, mut warnings) = self.deeds(root)?;
+        let mut todo: Vec<String> = actions.iter().map(Action::sentence).collect();
         if scheduled(root, &self.site, schedule::corrected)?.is_some() {
-            todo.push(format!("write the backup schedules to {SCHEDULE}"));
+            todo.push(format!("write the backup schedules to {BACKUP_SCHEDULE}"));
         }
         match dump(root)? {
             Dump::Done => {}
-            Dump::ToLead => todo.push(format!("lead {} to {}", DUMP.0, DUMP.1)),
+            Dump::ToLead => todo.push(format!("link {DUMP_LINK} to {DUMP_TARGET}")),
             Dump::Taken => warnings.push(taken(root)),
         }
         warnings.extend(config::disabled(&defined(root)?, &self.site));
@@ -150,19 +155,25 @@ impl Step for Storages {
     fn apply(&self, system: &System) -> Result<Vec<String>> {
         let root = &system.root;
         members::needs_mounted(root)?;
-        for deed in self.deeds(root)?.0 {
-            for words in deed.words() {
-                let call = Command::new("pvesm").args(words).limit(LIMIT);
-                system.runner.run(&call).with_context(|| deed.sentence())?;
+
+        let (actions, _warnings) = self.deeds(root)?;
+        for action in actions {
+            for command in action.commands() {
+                system
+                    .runner
+                    .run(&command.limit(LIMIT))
+                    .with_context(|| action.sentence())?;
             }
         }
+
         if let Some(text) = scheduled(root, &self.site, schedule::corrected)? {
-            files::write_shared(&root.path(SCHEDULE), text)?;
+            pmxcfs::write_shared(&root.path(BACKUP_SCHEDULE), text)?;
         }
+
         if dump(root)? == Dump::ToLead {
             files::make_folder(&root.path("/mnt/mfs/backup/dump"), 0o755)?;
-            files::remove(&root.path(DUMP.0))?;
-            files::symlink(&root.path(DUMP.0), DUMP.1)?;
+            files::remove(&root.path(DUMP_LINK))?;
+            files::symlink(&root.path(DUMP_LINK), DUMP_TARGET)?;
         }
         Ok(Vec::new())
     }
@@ -173,19 +184,20 @@ mod tests {
     use super::*;
     use crate::host::outcome::Class;
     use crate::host::runner::Output;
-    use crate::host::runner::fake::Fake;
     use crate::services::moosefs::detect::tests::status;
     use crate::services::moosefs::dialect::ALL;
     use crate::site::from_text;
     use crate::site::testing::example;
     use crate::tree::Tree;
+    use cias_platform::programs::Fake;
 
-    /// A member of a cluster with a storage of its own, on which `MooseFS` is installed and mounted.
+    /// A member of a cluster with a storage of its own, on which `MooseFS` is installed and
+    /// mounted.
     fn node() -> Tree {
         node_with("")
     }
 
-    /// The same with one more line in its tree.
+    /// Like [`node`], with one more line in its tree.
     fn node_with(line: &str) -> Tree {
         let text = "/etc/pve/local -> nodes/m\n/etc/pve/.vmlist = {\"ids\": {\"100\": {\"node\": \"m\", \"type\": \"qemu\"}}}\n\
                     /mnt/mfs/backup/\n/var/lib/dpkg/status = x\n";
@@ -195,25 +207,27 @@ mod tests {
             status(ALL[0], "1.6.27-5"),
         )
         .unwrap();
-        std::fs::write(tree.root().path(CONFIG), "dir: own\n\tpath /srv\n").unwrap();
+        std::fs::write(tree.root().path(STORAGE_CFG), "dir: own\n\tpath /srv\n").unwrap();
         tree
     }
 
     /// A stand-in of pvesm that writes the file, as docs/facts.md 19 says.
     fn pvesm(tree: &Tree) -> Fake {
-        let path = tree.root().path(CONFIG);
+        let path = tree.root().path(STORAGE_CFG);
         Fake::default().answers("pvesm", move |line| {
             let words: Vec<&str> = line.split(' ').skip(1).collect();
-            let [deed, id, options @ ..] = words.as_slice() else {
+            let [action, id, options @ ..] = words.as_slice() else {
                 panic!("{line}")
             };
             let mut all = config::parse(&std::fs::read_to_string(&path).unwrap());
-            assert_eq!(all.contains_key(*id), *deed == "set", "{line}");
+            assert_eq!(all.contains_key(*id), *action == "set", "{line}");
             let storage = all.entry((*id).to_owned()).or_default();
             for pair in options.chunks(2) {
                 match pair[0].trim_start_matches('-') {
                     "type" => pair[1].clone_into(&mut storage.kind),
-                    name => drop(storage.values.insert(name.to_owned(), pair[1].to_owned())),
+                    name => {
+                        storage.values.insert(name.to_owned(), pair[1].to_owned());
+                    }
                 }
             }
             let section = |(id, storage): (&String, &Storage)| {
@@ -252,12 +266,12 @@ mod tests {
         let ids: Vec<&str> = found.keys().map(String::as_str).collect();
         assert_eq!(ids, ["a_mfs", "mfs-backup", "nas-1", "own"]);
         assert_eq!(found["nas-1"].values["disable"], "0");
-        assert_eq!(system.root.link_name(DUMP.0).as_deref(), Some("dump"));
-        assert!(system.root.path(DUMP.0).is_dir());
+        assert_eq!(system.root.link_name(DUMP_LINK).as_deref(), Some("dump"));
+        assert!(system.root.path(DUMP_LINK).is_dir());
         assert!(
             system
                 .root
-                .text(SCHEDULE)
+                .text(BACKUP_SCHEDULE)
                 .unwrap()
                 .contains("--storage mfs-backup")
         );
@@ -270,7 +284,7 @@ mod tests {
         let root = tree.root();
         let list = root.path("/etc/pve/.vmlist");
         let own = "0 3 * * 7 root vzdump --all 1 --exclude 100 --storage a_mfs\n";
-        std::fs::write(root.path(SCHEDULE), own).unwrap();
+        std::fs::write(root.path(BACKUP_SCHEDULE), own).unwrap();
         let whole = std::fs::read_to_string(&list).unwrap();
         for (text, is_due, lines) in [
             ("{}", false, 1),
@@ -280,7 +294,7 @@ mod tests {
         ] {
             std::fs::write(&list, text).unwrap();
             assert_eq!(follow_the_gateway(&root, &site).unwrap(), is_due, "{text}");
-            let found = root.text(SCHEDULE).unwrap();
+            let found = root.text(BACKUP_SCHEDULE).unwrap();
             assert!(
                 found.starts_with(own) && found.lines().count() == lines,
                 "{found}"
@@ -300,21 +314,24 @@ mod tests {
             let system = fake.on(tree.root());
             let todo = storages().check(&system).unwrap().todo;
             assert_eq!(
-                todo.contains(&"lead /mnt/mfs/dump to backup/dump".to_owned()),
+                todo.contains(&"link /mnt/mfs/dump to backup/dump".to_owned()),
                 is_wrong,
                 "{todo:?}"
             );
             storages().apply(&system).unwrap();
             assert_eq!(storages().check(&system).unwrap(), Finding::done());
-            let found = std::fs::read_link(tree.root().path(DUMP.0)).unwrap();
-            assert_eq!(found, Path::new(if is_wrong { DUMP.1 } else { target }));
+            let found = std::fs::read_link(tree.root().path(DUMP_LINK)).unwrap();
+            assert_eq!(
+                found,
+                Path::new(if is_wrong { DUMP_TARGET } else { target })
+            );
         }
     }
 
     #[test]
     fn what_is_no_link_stays_with_a_warning_and_stops_nothing() {
         for (line, what) in [
-            ("/mnt/mfs/dump/mine = x\n", "a folder"),
+            ("/mnt/mfs/dump/mine = x\n", "a directory"),
             ("/mnt/mfs/dump = mine\n", "a file"),
         ] {
             let tree = node_with(line);
@@ -332,7 +349,7 @@ mod tests {
                     warnings: vec![wanted]
                 }
             );
-            assert!(system.root.link_name(DUMP.0).is_none() && system.root.has(DUMP.0));
+            assert!(system.root.link_name(DUMP_LINK).is_none() && system.root.has(DUMP_LINK));
         }
     }
 
@@ -348,7 +365,7 @@ mod tests {
             ["define the storage nas-1 (nfs, server 10.253.1.1, export /nas-1)"]
         );
         storages().apply(&system).unwrap();
-        assert!(!system.root.has(SCHEDULE) && !system.root.has(DUMP.0));
+        assert!(!system.root.has(BACKUP_SCHEDULE) && !system.root.has(DUMP_LINK));
     }
 
     #[test]

@@ -61,10 +61,10 @@ fn word(verdict: &Verdict) -> &'static str {
 
 #[test]
 fn the_truth_table() {
-    for (what, disk, beside, wanted) in table() {
-        let all: Vec<Disk> = std::iter::once(disk.clone()).chain(beside).collect();
+    for (case, disk, neighbour, wanted) in table() {
+        let all: Vec<Disk> = std::iter::once(disk.clone()).chain(neighbour).collect();
         let found = WIPES.map(|wipe| word(&decide(&disk, &all, &policy(wipe), false)));
-        assert_eq!(found, wanted, "{what}");
+        assert_eq!(found, wanted, "{case}");
     }
 }
 
@@ -80,7 +80,7 @@ fn the_documented_table_is_this_one() {
         .collect();
     let wanted: Vec<String> = table()
         .iter()
-        .map(|(what, _, _, words)| format!("| {what} | {} |", words.join(" | ")))
+        .map(|(case, _, _, words)| format!("| {case} | {} |", words.join(" | ")))
         .collect();
     assert_eq!(shown, wanted);
 }
@@ -176,14 +176,14 @@ fn what_fstab_mounts_elsewhere_is_not_formatted_although_it_is_not_mounted_now()
 fn fstab_protects_a_disk_whatever_encoding_its_label_and_the_lines_beside_it_have() {
     let latin_1 = b"LABEL=M\xfcller /srv ext4 defaults 0 0\n";
     let escaped = b"LABEL=K\\303\\266ln /srv ext4 defaults 0 0\n";
-    let beside = [
+    let neighbour = [
         b"# M\xfcller\n",
         "LABEL=K\u{f6}ln /srv ext4 defaults 0 0\n".as_bytes(),
     ]
     .concat();
     for (label, fstab) in [
         (&b"M\xfcller"[..], &latin_1[..]),
-        ("K\u{f6}ln".as_bytes(), &beside),
+        ("K\u{f6}ln".as_bytes(), &neighbour),
         ("K\u{f6}ln".as_bytes(), escaped),
     ] {
         let mut image = std::io::Cursor::new(vec![0; 1 << 16]);
@@ -208,7 +208,7 @@ fn fstab_protects_a_disk_whatever_encoding_its_label_and_the_lines_beside_it_hav
 fn what_was_being_formatted_is_formatted_again_and_nothing_else() {
     let own = own("cias-disk1");
     let fstab = own.uuid.clone().unwrap();
-    for (what, found, known, wanted) in [
+    for (case, found, known, wanted) in [
         (
             "half a file system",
             vec![signature(Kind::Unknown)],
@@ -236,9 +236,10 @@ fn what_was_being_formatted_is_formatted_again_and_nothing_else() {
         assert_eq!(
             word(&decide(&disk, std::slice::from_ref(&disk), &policy, true)),
             wanted,
-            "{what}"
+            "{case}"
         );
     }
+
     let disk = with(vec![signature(Kind::Unknown)]);
     let begun = [Begun::of(&disk)];
     let larger = Disk {
@@ -295,7 +296,7 @@ fn known_disks_keep_their_names_and_new_ones_get_the_first_free() {
     assert_eq!(names, wanted.map(|name| name.map(ToOwned::to_owned)));
 }
 
-/// A small generator (xorshift), so that a failure can be reproduced from its seed.
+/// A small random generator (xorshift), so that a failure can be reproduced from its seed.
 struct Dice(u64);
 
 impl Dice {
@@ -361,8 +362,8 @@ impl Dice {
     }
 }
 
-/// Whatever the facts and the policy are: no disk is formatted that is in use or whose loss would damage
-/// another disk.
+/// Whatever the facts and the policy are: no disk is formatted that is in use or whose loss would
+/// damage another disk.
 #[test]
 fn what_is_in_use_is_never_in_a_plan_that_writes() {
     let mut formats = 0;
@@ -384,11 +385,12 @@ fn what_is_in_use_is_never_in_a_plan_that_writes() {
             ..policy(wipe)
         };
         let items = plan(&disks, &policy, &BTreeMap::new(), &begun);
+
         for item in items.iter().filter(|item| item.verdict == Verdict::Format) {
             formats += 1;
             let disk = &item.disk;
-            let fit = !disk.in_use() && !disk.boot_medium && !disk.read_only && !disk.removable;
-            assert!(fit, "seed {seed}: {disk:?}");
+            let is_safe = !disk.in_use() && !disk.boot_medium && !disk.read_only && !disk.removable;
+            assert!(is_safe, "seed {seed}: {disk:?}");
             let wanted = models.is_empty()
                 || disk
                     .model
@@ -399,7 +401,7 @@ fn what_is_in_use_is_never_in_a_plan_that_writes() {
                 assert_ne!(disk.serial, other.serial, "seed {seed}");
                 let groups = |disk: &Disk| {
                     disk.signatures()
-                        .filter_map(|it| it.group.clone())
+                        .filter_map(|signature| signature.group.clone())
                         .collect::<Vec<_>>()
                 };
                 let shared = groups(disk)
@@ -411,11 +413,17 @@ fn what_is_in_use_is_never_in_a_plan_that_writes() {
                 );
             }
         }
-        let mut given: Vec<&String> = items.iter().filter_map(|item| item.name.as_ref()).collect();
-        let count = given.len();
-        given.sort();
-        given.dedup();
-        assert_eq!(given.len(), count, "seed {seed}: a name was given twice");
+
+        let mut names_given: Vec<&String> =
+            items.iter().filter_map(|item| item.name.as_ref()).collect();
+        let count = names_given.len();
+        names_given.sort();
+        names_given.dedup();
+        assert_eq!(
+            names_given.len(),
+            count,
+            "seed {seed}: a name was given twice"
+        );
     }
     assert!(
         formats > 1000,
@@ -423,8 +431,9 @@ fn what_is_in_use_is_never_in_a_plan_that_writes() {
     );
 }
 
-/// The same for the disk that the installer clears: whatever the filter is, no disk in use is chosen. Only
-/// volume groups and arrays may use it: they are stopped later, or the disk is refused then.
+/// The installer's choice of a system disk is just as safe: whatever the filter, no disk in use is
+/// chosen. Only volume groups and arrays may use it; they are stopped later, or the disk is
+/// refused.
 #[test]
 fn what_is_in_use_is_never_chosen_for_the_system() {
     let mut chosen = 0;
@@ -450,6 +459,7 @@ fn what_is_in_use_is_never_chosen_for_the_system() {
             &filter,
         );
         let Some(disk) = choice.disk else { continue };
+
         chosen += 1;
         assert!(
             filter.serial.is_some() || !matches!(choice.content, Content::Data(_)),

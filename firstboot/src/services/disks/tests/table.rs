@@ -2,8 +2,8 @@
 
 use super::*;
 
-/// For each case a description, the disk, another disk beside it, and the results for the policies blank,
-/// foreign and all.
+/// Each case has a description, the disk, an optional second disk in the same server, and the
+/// verdicts under the wipe policies `blank`, `foreign` and `all`.
 #[expect(clippy::too_many_lines, reason = "it is one table")]
 pub(super) fn table() -> Vec<(&'static str, Disk, Option<Disk>, [&'static str; 3])> {
     let base = || disk("sdb", 8);
@@ -26,9 +26,12 @@ pub(super) fn table() -> Vec<(&'static str, Disk, Option<Disk>, [&'static str; 3
         holders: vec!["dm-0".into()],
         ..disk
     };
-    let [format, keep, refuse] = [["format"; 3], ["use"; 3], ["refuse"; 3]];
-    let data = ["refuse", "format", "format"];
-    let part = ["refuse", "refuse", "format"];
+
+    let format = ["format"; 3];
+    let keep = ["use"; 3];
+    let refuse = ["refuse"; 3];
+    let if_foreign = ["refuse", "format", "format"];
+    let only_if_all = ["refuse", "refuse", "format"];
     let unreadable = Partition {
         contents: Contents::Unreadable("EIO".into()),
         ..partition("sdb1", Vec::new())
@@ -70,13 +73,13 @@ pub(super) fn table() -> Vec<(&'static str, Disk, Option<Disk>, [&'static str; 3
             "our ext3 and a ZFS label",
             with(vec![own("cias-disk1"), signature(Kind::Zfs)]),
             None,
-            part,
+            only_if_all,
         ),
         (
             "ext3 of another site",
             with(vec![system_of(&"5b".repeat(32), 1, "cias-disk1")]),
             None,
-            data,
+            if_foreign,
         ),
         (
             "foreign ext3",
@@ -85,33 +88,33 @@ pub(super) fn table() -> Vec<(&'static str, Disk, Option<Disk>, [&'static str; 3
                 ..signature(Kind::Ext3)
             }]),
             None,
-            data,
+            if_foreign,
         ),
         (
             "foreign ext2",
             with(vec![signature(Kind::Ext2)]),
             None,
-            data,
+            if_foreign,
         ),
         (
             "foreign ext4",
             with(vec![signature(Kind::Ext4)]),
             None,
-            data,
+            if_foreign,
         ),
-        ("xfs", foreign(), None, data),
-        ("btrfs", with(vec![btrfs(1)]), None, data),
+        ("xfs", foreign(), None, if_foreign),
+        ("btrfs", with(vec![btrfs(1)]), None, if_foreign),
         (
             "btrfs over several disks, not mounted",
             with(vec![btrfs(2)]),
             Some(other(vec![btrfs(2)])),
-            part,
+            only_if_all,
         ),
         (
             "btrfs over several disks, others missing",
             with(vec![btrfs(2)]),
             None,
-            part,
+            only_if_all,
         ),
         (
             "btrfs over several disks, another one is mounted",
@@ -122,31 +125,31 @@ pub(super) fn table() -> Vec<(&'static str, Disk, Option<Disk>, [&'static str; 3
             }),
             refuse,
         ),
-        ("ntfs", with(vec![signature(Kind::Ntfs)]), None, data),
-        ("vfat", with(vec![signature(Kind::Vfat)]), None, data),
+        ("ntfs", with(vec![signature(Kind::Ntfs)]), None, if_foreign),
+        ("vfat", with(vec![signature(Kind::Vfat)]), None, if_foreign),
         (
             "swap, not in use",
             with(vec![signature(Kind::Swap)]),
             None,
-            data,
+            if_foreign,
         ),
         (
             "unknown bytes in the first or last 2 MiB",
             with(vec![signature(Kind::Unknown)]),
             None,
-            data,
+            if_foreign,
         ),
         (
             "DOS partition table",
             with(vec![signature(Kind::DosTable)]),
             None,
-            data,
+            if_foreign,
         ),
         (
             "GPT, also at the end only",
             with(vec![signature(Kind::Gpt)]),
             None,
-            data,
+            if_foreign,
         ),
         (
             "blank partitions",
@@ -155,7 +158,7 @@ pub(super) fn table() -> Vec<(&'static str, Disk, Option<Disk>, [&'static str; 3
                 ..base()
             },
             None,
-            data,
+            if_foreign,
         ),
         (
             "file system in a partition",
@@ -164,13 +167,13 @@ pub(super) fn table() -> Vec<(&'static str, Disk, Option<Disk>, [&'static str; 3
                 ..base()
             },
             None,
-            data,
+            if_foreign,
         ),
         (
             "md member, not running",
             with(vec![member(Kind::MdRaid, "md0", "a")]),
             None,
-            part,
+            only_if_all,
         ),
         (
             "md member, the array runs on another disk",
@@ -181,7 +184,7 @@ pub(super) fn table() -> Vec<(&'static str, Disk, Option<Disk>, [&'static str; 3
             }),
             refuse,
         ),
-        ("LVM, not running", with(vec![pv("vg")]), None, part),
+        ("LVM, not running", with(vec![pv("vg")]), None, only_if_all),
         (
             "LVM in a partition, not running",
             Disk {
@@ -189,7 +192,7 @@ pub(super) fn table() -> Vec<(&'static str, Disk, Option<Disk>, [&'static str; 3
                 ..base()
             },
             None,
-            part,
+            only_if_all,
         ),
         ("LVM, running", held(with(vec![pv("vg")])), None, refuse),
         (
@@ -202,7 +205,7 @@ pub(super) fn table() -> Vec<(&'static str, Disk, Option<Disk>, [&'static str; 3
             "LVM, its group lies on another idle disk",
             with(vec![pv("vg")]),
             Some(other(vec![pv("vg")])),
-            part,
+            only_if_all,
         ),
         (
             "LVM, its group lies on a read-only disk",
@@ -217,7 +220,7 @@ pub(super) fn table() -> Vec<(&'static str, Disk, Option<Disk>, [&'static str; 3
             "LVM, its group cannot be read",
             with(vec![member(Kind::LvmPv, "", "")]),
             None,
-            part,
+            only_if_all,
         ),
         (
             "LVM, its group cannot be read, and another group runs",
@@ -229,7 +232,7 @@ pub(super) fn table() -> Vec<(&'static str, Disk, Option<Disk>, [&'static str; 3
             "firmware RAID",
             with(vec![signature(Kind::FirmwareRaid)]),
             None,
-            part,
+            only_if_all,
         ),
         (
             "firmware RAID, the system runs on the other half",
@@ -244,15 +247,15 @@ pub(super) fn table() -> Vec<(&'static str, Disk, Option<Disk>, [&'static str; 3
             "VMFS datastore",
             with(vec![signature(Kind::Vmfs)]),
             None,
-            part,
+            only_if_all,
         ),
         (
             "ZFS label, also at the end only",
             with(vec![signature(Kind::Zfs)]),
             None,
-            part,
+            only_if_all,
         ),
-        ("LUKS", with(vec![signature(Kind::Luks)]), None, part),
+        ("LUKS", with(vec![signature(Kind::Luks)]), None, only_if_all),
         (
             "holder present (LVM, md, crypt, multipath)",
             held(base()),
