@@ -155,11 +155,11 @@ impl Judge<'_> {
             (None, None) => {}
             (Some(_), None) => {
                 self.findings
-                    .note(address, "it without wan_gateway", "both or none");
+                    .note(address_key, "it without wan_gateway", "both or none");
             }
             (None, Some(_)) => {
                 self.findings
-                    .note(gateway, "it without wan_address", "both or none");
+                    .note(gateway_key, "it without wan_address", "both or none");
             }
             (Some(wan), Some(router)) => {
                 if wan.network.overlaps(&net.lan) && !self.findings.is_bad("network.lan") {
