@@ -49,7 +49,8 @@ impl Kept {
             self.announced_at = now;
         }
 
-        // After a boot nothing has been promised yet. A daemon of an earlier release promised to freeze every guest.
+        // After a boot nothing has been promised yet. A daemon of an earlier release promised to
+        // freeze every guest.
         let has_promised = self.pulse.is_guarded || !self.frozen.is_empty();
         let before = match self.in_force.take() {
             Some(before) => before,
@@ -222,6 +223,7 @@ impl Keeper {
             let may_thaw = storage_answers || state.is_forced || is_local;
             if may_thaw && state.frozen.contains(id) {
                 state.frozen.remove(id);
+                environment.signal(*process, Signal::SIGCONT);
             }
         }
 

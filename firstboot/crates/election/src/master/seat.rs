@@ -191,7 +191,7 @@ impl Seat {
         let Letter {
             card: status,
             roster: voter_set,
-            message,
+            mut message,
         } = envelope;
         let is_stranger = match (&self.roster, &voter_set) {
             (Some(own), Some(theirs)) => own.cluster != theirs.cluster,
@@ -217,7 +217,6 @@ impl Seat {
         }
 
         // A request that is refused here still shows that its sender is alive.
-        let mut message = message;
         if let Message::Ask(request) = message {
             let refusal = if their_version < own_version {
                 Some("its voter set is outdated")
@@ -424,10 +423,10 @@ mod tests {
         let founder = MachineId([0; 16]);
         for (what, cluster, number, is_member, votes) in [
             ("no member", 8, 2, false, false),
-            ("the first list", 7, 2, true, true),
-            ("an older list", 7, 1, true, false),
+            ("the first set", 7, 2, true, true),
+            ("an older set", 7, 1, true, false),
             ("another cluster", 8, 9, true, false),
-            ("a newer list", 7, 3, false, true),
+            ("a newer set", 7, 3, false, true),
         ] {
             let mut participant =
                 Seat::open(me, directory.path().join("votes"), None, false).unwrap();

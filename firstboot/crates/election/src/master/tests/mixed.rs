@@ -65,7 +65,7 @@ fn a_node_that_was_cut_off_votes_for_the_master_again() {
         ("ooo", None),
     ] {
         let mut cluster = Cluster::new(mix);
-        // It hears the other voter, so keepalived makes it a candidate.
+        // Node 1 hears the other voter, so keepalived makes it a candidate.
         cluster.blocked.extend([(0, 1), (1, 0), (1, 2)]);
         cluster.run(SECONDS(8));
         cluster.blocked.clear();
