@@ -1,5 +1,9 @@
 //! Trees for tests that need a live or a frozen `/etc/pve`.
-#![allow(clippy::missing_panics_doc, reason = "a failed setup fails the test")]
+#![allow(
+    clippy::unwrap_used,
+    clippy::missing_panics_doc,
+    reason = "a failed setup fails the test"
+)]
 
 use cias_host::files;
 use cias_host::system::Sysroot;
