@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 
 use self::leaderless::FreeVotes;
 use super::memory::{Disk, Memory, SaveMemory, Store};
-use super::message::{Ballot, Message, NO_TERM, Reign};
+use super::message::{Message, NO_TERM, Reign};
 use super::roster::Roster;
 use super::state::{Guard, Output, Phase, Start};
 use super::timing::Timing;

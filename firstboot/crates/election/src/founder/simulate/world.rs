@@ -118,7 +118,7 @@ impl<'a> World<'a> {
             queue.add(to, Event::Cable { node, is_in: true });
         }
         // A moment later, so that it comes after all other events of that time.
-        agenda.add(plan.calm_after() + Duration::from_millis(1), Event::Calm);
+        queue.add(plan.calm_after() + Duration::from_millis(1), Event::Calm);
         if let Some(pause) = plan.replay {
             queue.add(pause, Event::Replay);
         }
