@@ -11,9 +11,6 @@ use cias_gateway::vm::{SEED_LABEL, SEED_LABEL_OFFSET};
 
 use crate::host::files;
 
-pub use cias_gateway::vm::SEED_LABEL as LABEL; // obsolete
-pub use cias_gateway::vm::SEED_LABEL_OFFSET as LABEL_AT; // obsolete
-
 // Where the seed is on the disk, and its length. overlay/gateway/boot reads it from there.
 const AT: u64 = SEED_LABEL_OFFSET + 512;
 const BYTES: usize = 31 * 512;

@@ -268,7 +268,7 @@ fn one_that_comes_while_others_wait_is_not_started() {
     with_a_broken_one.broken.lock().unwrap().clear();
     assert_eq!(with_a_broken_one.done(), ["qm start 100"]);
 
-    // The same if no guest was due, while the steps between the two still wait.
+    // This also holds if no guest was due, and the run is waiting between the two steps.
     let without_guests = node("/etc/pve/nodes/me/qemu-server/\n");
     let fake = without_guests.programs();
     let system = fake.on(without_guests.tree.root());

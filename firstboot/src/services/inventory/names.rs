@@ -13,8 +13,6 @@ use crate::services::keepalived::conf;
 /// This program on a node.
 const PROGRAM: &str = "/usr/sbin/cias-firstboot";
 
-pub use cias_machine::packages::SETUP_SCRIPT_NAME as SETUP; // obsolete
-
 /// Other names of this program, with the subcommand that each stands for. The plan misspells one of
 /// them, and people have that spelling in their notes.
 pub const COMMANDS: &[(&str, &str)] = &[

@@ -1,6 +1,6 @@
 //! `cias-network.conf`: the cluster's addresses, for scripts and people. Does no I/O.
 //!
-//! Its lines are `KEY="value"`, which a shell can read. Lines with other keys are the
+//! The lines are `KEY="value"`, which a shell can read. Lines with other keys are the
 //! administrator's, and stay.
 
 use crate::host::files;

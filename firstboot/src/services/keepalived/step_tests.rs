@@ -243,7 +243,7 @@ fn the_folder_of_the_secrets_is_roots_alone_on_nodes_that_were_set_up_before_too
             & 0o7777
     };
     for (what, tree, more) in [
-        ("without the folder", installed(), SHARED),
+        ("without the directory", installed(), SHARED),
         (
             "without keepalived",
             Tree::from_text("/etc/cias/\n"),
@@ -252,7 +252,7 @@ fn the_folder_of_the_secrets_is_roots_alone_on_nodes_that_were_set_up_before_too
         ("with priority 0", installed(), "[role]\npriority = 0\n"),
         ("with keepalived", installed(), SHARED),
     ] {
-        if what != "without the folder" {
+        if what != "without the directory" {
             files::make_folder(&tree.root().path(SECRETS), 0o755).unwrap();
         }
         run(&tree, more, &commands(&tree)).unwrap();

@@ -3,16 +3,14 @@
 use anyhow::Result;
 use serde_json::{Value, json};
 
+use super::config_file::FOLDER;
+use super::data_disks::{DataDisk, State};
 use super::dialect::Dialect;
 use super::{DATA, MASTER, USER, auth, retention};
 use crate::host::render::render;
 use crate::site::{NodeAddress, Site};
 
-pub use super::config_file::FOLDER; // shim
 pub use super::config_file::File; // shim
-pub use super::config_file::MARK; // shim
-pub use super::data_disks::DataDisk; // shim
-pub use super::data_disks::State; // shim
 
 /// While this file exists, the chunks of all disks of this node are copied to other nodes.
 pub const DRAINING: &str = "/var/lib/cias/draining";
@@ -106,6 +104,7 @@ pub fn conf(
 
 #[cfg(test)]
 mod tests {
+    use super::super::config_file::MARK;
     use super::super::dialect::ALL;
     use super::super::keys::TABLE;
     use super::super::parse::{parse, setting};

@@ -10,12 +10,13 @@ use std::time::Duration;
 
 use anyhow::Result;
 use cias_platform::pmxcfs;
+use cias_platform::pmxcfs::cias::MOOSEFS_CREATED;
 
 use super::data_disks::{DataDisk, data_disks};
 use super::decide::Known;
 use super::{DATA, metadata};
 use crate::cluster::disk;
-use crate::cluster::members::{self, Members};
+use crate::cluster::members::Members;
 use crate::host::outcome::Class;
 use crate::host::runner::Command;
 use crate::host::system::{Sysroot, System};
@@ -28,11 +29,6 @@ pub const BEGUN: &str = "/var/lib/cias/moosefs-begun";
 
 /// How long another node may take to answer.
 const ASK: Duration = Duration::from_secs(30);
-
-/// The path of the cluster's record.
-pub fn record() -> String {
-    pmxcfs::cias::MOOSEFS_CREATED.to_owned()
-}
 
 /// Collects every sign of existing metadata. Other nodes are asked only if this one has no usable
 /// metadata of its own.
@@ -52,7 +48,7 @@ pub fn look(system: &System, identity: &NodeAddress) -> Result<Known> {
         return Ok(known);
     }
 
-    if !members::is_mounted(root) {
+    if !pmxcfs::is_mounted(root) {
         return Err(Class::TryLater.error(
             "the cluster's file system is not mounted at /etc/pve, so that nobody knows whether \
              there is metadata: `service pve-cluster status` tells why",
@@ -71,7 +67,7 @@ pub fn look(system: &System, identity: &NodeAddress) -> Result<Known> {
         .filter(|mount_point| readable.iter().all(|disk| disk.point != *mount_point))
         .collect();
     let mut known = Known {
-        record: note(root, &record())?,
+        record: note(root, MOOSEFS_CREATED)?,
         begun: note(root, BEGUN)?,
         chunks: chunks(system, readable)?,
         unreadable: unreadable.into_iter().collect(),
@@ -90,7 +86,7 @@ fn add_other_nodes(system: &System, identity: &NodeAddress, known: &mut Known) -
         return Err(Class::TryLater.error(format!(
             "{}: found {} not among the nodes, wanted to know all that may have metadata: \
              `pvecm status` tells why",
-            members::FILE,
+            pmxcfs::MEMBERS_FILE,
             identity.name
         )));
     }
@@ -169,7 +165,6 @@ fn ask(system: &System, address: &str) -> Result<Option<bool>> {
 
 /// Writes this node's marker, then the cluster's record. Both are on disk when this returns.
 pub fn begin(root: &Sysroot, identity: &NodeAddress) -> Result<()> {
-    let record = record();
     let existing_marker = note(root, BEGUN)?.filter(|text| !text.is_empty());
     let text = existing_marker.unwrap_or_else(|| {
         let now = clock::unix_now();
@@ -182,8 +177,8 @@ pub fn begin(root: &Sysroot, identity: &NodeAddress) -> Result<()> {
     });
 
     files::write_if_changed(&root.path(BEGUN), format!("{text}\n"), 0o644)?;
-    if note(root, &record)?.as_deref() != Some(&text) {
-        pmxcfs::write_shared(&root.path(&record), format!("{text}\n"))?;
+    if note(root, MOOSEFS_CREATED)?.as_deref() != Some(&text) {
+        pmxcfs::write_shared(&root.path(MOOSEFS_CREATED), format!("{text}\n"))?;
     }
 
     // Sync even if the record existed: the run that wrote it may have died before its own sync.

@@ -1,5 +1,5 @@
 //! Stops the services: the metadata server when this node is no longer the Master, and all of them,
-//! in an order that loses no data, when the machine shuts down.
+//! in an order that loses no data, when the node shuts down.
 
 use anyhow::Result;
 
@@ -41,7 +41,7 @@ pub fn end_metadata_server(system: &System) -> Result<()> {
     end_daemon(system, Daemon::Master)
 }
 
-/// Stops all of `MooseFS` when the machine shuts down.
+/// Stops all of `MooseFS` when the node shuts down.
 pub fn end(system: &System) -> Result<()> {
     // The marker comes first, so that the agent does not restart what is being stopped.
     daemon::mark_services_stopped(&system.root)?;

@@ -10,8 +10,6 @@ use cias_gateway::vm::GATEWAY_VM_ID;
 use crate::host::crontab::{self, Likeness};
 use crate::site::Backup;
 
-pub use cias_gateway::vm::GATEWAY_VM_ID as GATEWAY; // obsolete
-
 /// The storage for the gateway's backups.
 pub const GATEWAY_STORAGE: &str = "mfs-backup";
 
@@ -97,7 +95,7 @@ pub struct Wanted<'a> {
 /// Whether the site has a gateway VM.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Gateway {
-    /// It has none, so VM 100 is backed up like any other guest.
+    /// The site has none, so VM 100 is backed up like any other guest.
     None,
     /// The VM does not exist just now. A job for it would fail on every node.
     Missing,
@@ -302,7 +300,7 @@ mod tests {
     const LINES: &str = "0 2 * * 1           root vzdump 100 --quiet 1 --mode snapshot --compress 0 --storage mfs-backup --mailto admin@example.com\n\
                          0 2 * * 7           root vzdump --quiet 1 --mode snapshot --compress gzip --all 1 --exclude 100 --storage a_mfs --mailto admin@example.com\n";
 
-    /// The same lines as earlier versions wrote them.
+    /// [`LINES`] as earlier releases wrote them.
     fn earlier() -> String {
         LINES.replace(" --mailto admin@example.com", "")
     }

@@ -3,9 +3,11 @@
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 
+use cias_platform::pmxcfs::cias::MOOSEFS_CREATED;
+
+use super::super::auth;
 use super::super::config_file::File;
 use super::super::dialect::{ALL, V4};
-use super::super::{auth, found};
 use super::testing::{World, fake, go, world};
 use super::*;
 use crate::site::testing::example_site;
@@ -21,7 +23,7 @@ fn has_code(world: &World) -> [bool; 2] {
 /// A node that has joined a cluster whose file system an earlier release created.
 fn node_of_an_existing_cluster() -> Arc<World> {
     let world = world(&V4);
-    put(&world.tree.root().path(&found::record()), "by another");
+    put(&world.tree.root().path(MOOSEFS_CREATED), "by another");
     let mut state = world.state.lock().unwrap();
     state.has_remote = true;
     state.remote_base = true;

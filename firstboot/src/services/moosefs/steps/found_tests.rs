@@ -238,7 +238,7 @@ fn wherever_the_power_goes_the_next_boot_ends_the_same() {
             let has = |name: &str| root.has(&format!("{DATA}/{name}"));
             // There is no metadata without the cluster's record.
             assert!(
-                root.has(&found::record()) || !(has(metadata::ENDED) || has(metadata::RUNNING)),
+                root.has(RECORD) || !(has(metadata::ENDED) || has(metadata::RUNNING)),
                 "{cut_point}"
             );
             // A power cut kills the metadata server, which then leaves no file to start from.

@@ -14,7 +14,7 @@ mod files;
 mod found_tests;
 mod master;
 mod missing;
-pub mod mount;
+mod mount;
 mod point;
 #[cfg(test)]
 pub(super) mod testing;

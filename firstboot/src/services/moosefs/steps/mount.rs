@@ -6,17 +6,14 @@ use std::time::Duration;
 use anyhow::Result;
 
 use super::super::dialect::Dialect;
-use super::super::{MASTER, ask, direct_io, mount_point, soft_mount};
+use super::super::mount_point::{self, Mounted, POINT, mounted};
+use super::super::{MASTER, ask, direct_io, soft_mount};
 use super::{Node, Part, point, require_master};
 use crate::host::outcome::Class;
 use crate::host::runner::Command;
 use crate::host::system::System;
 use crate::host::wait::Wait;
 use crate::state::step::Finding;
-
-pub use super::super::mount_point::Mounted; // shim
-pub use super::super::mount_point::POINT; // shim
-pub use super::super::mount_point::mounted; // shim
 
 /// How long the metadata server may take to answer, on a node that has just found its Master. One
 /// attempt to connect can take five seconds.

@@ -1,7 +1,7 @@
 //! The step *close /mnt/mfs until `MooseFS` is there*, which makes the mount point immutable.
 //!
-//! It runs before the node joins the cluster. From then on Proxmox VE creates the directories of
-//! every storage every few seconds, whether or not anything is mounted there (docs/facts.md 19).
+//! The step runs before the node joins the cluster. From then on Proxmox VE creates the directories
+//! of every storage every few seconds, whether or not anything is mounted there (docs/facts.md 19).
 
 use anyhow::Result;
 

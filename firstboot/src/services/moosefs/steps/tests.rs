@@ -3,6 +3,8 @@
 use std::fs;
 use std::sync::Arc;
 
+use cias_platform::pmxcfs::cias::MOOSEFS_CREATED;
+
 use super::super::account::is_owned;
 use super::super::dialect::{ALL, V1_6, V3_0, V4};
 use super::super::{DATA, found, metadata};
@@ -77,7 +79,7 @@ fn a_founder_makes_the_file_system_once_and_a_second_run_does_nothing() {
         assert_eq!(commands, wanted, "{dialect:?}");
 
         let root = world.tree.root();
-        assert!(root.has(&found::record()) && !root.has(found::BEGUN));
+        assert!(root.has(MOOSEFS_CREATED) && !root.has(found::BEGUN));
         // Both disks are listed. 1.6.27 has its limit, one for all disks, in another file.
         let disks = root.text("/etc/mfs/mfshdd.cfg").unwrap();
         let wanted = if is_new {
@@ -519,7 +521,7 @@ fn what_has_ended_since_is_seen_and_what_was_ended_on_purpose_is_not() {
         assert_eq!(lost(), [""; 0]);
         assert!(
             !root.has("/run/cias/services-ended"),
-            "what was started anew is watched again"
+            "what was started again is watched again"
         );
     }
 }
