@@ -252,51 +252,56 @@ pub(super) fn dispatch(root: &Sysroot, operation: Operation) -> Result<()> {
             site,
             force,
             output,
-        } => run("maintenance", output, &|member| match (state, site) {
-            (State::On, false) => maintenance::on(member, node.as_deref(), force),
-            (State::Off, false) => maintenance::off(member, node.as_deref()),
-            (State::On, true) => site_maintenance::on(member),
-            (State::Off, true) => site_maintenance::off(member),
+        } => run("maintenance", output, &|local_node| match (state, site) {
+            (State::On, false) => maintenance::on(local_node, node.as_deref(), force),
+            (State::Off, false) => maintenance::off(local_node, node.as_deref()),
+            (State::On, true) => site_maintenance::on(local_node),
+            (State::Off, true) => site_maintenance::off(local_node),
         }),
-        Operation::Leave { mail, stay, how } => run("leave", how.output, &|member| {
-            leave::run(member, mail.clone(), stay, how.manner())
+        Operation::Leave { mail, stay, how } => run("leave", how.output, &|local_node| {
+            leave::run(local_node, mail.clone(), stay, how.manner())
         }),
-        Operation::Remove { node, how } => run("remove", how.output, &|member| {
-            remove::run(member, &node, how.manner())
+        Operation::Remove { node, how } => run("remove", how.output, &|local_node| {
+            remove::run(local_node, &node, how.manner())
         }),
         Operation::Revert { copy: None, how } => run("revert", how.output, &revert::list),
         Operation::Revert {
             copy: Some(copy),
             how,
-        } => run("revert", how.output, &|member| {
-            revert::run(member, &copy, how.manner())
+        } => run("revert", how.output, &|local_node| {
+            revert::run(local_node, &copy, how.manner())
         }),
-        Operation::Rebuild { without, how } => run("rebuild", how.output, &|member| {
-            rebuild::run(member, &without, how.manner())
+        Operation::Rebuild { without, how } => run("rebuild", how.output, &|local_node| {
+            rebuild::run(local_node, &without, how.manner())
         }),
         Operation::Watch {
             watcher,
             dry_run,
             later,
             output,
-        } => run("watch", output, &|member| {
-            watch::run(member, watcher, Duration::from_mins(later.into()), dry_run)
+        } => run("watch", output, &|local_node| {
+            watch::run(
+                local_node,
+                watcher,
+                Duration::from_mins(later.into()),
+                dry_run,
+            )
         }),
         Operation::Site(SiteFile::Apply { file, how }) => {
-            run("site apply", how.output, &|member| {
-                apply::run(member, &file, how.manner())
+            run("site apply", how.output, &|local_node| {
+                apply::run(local_node, &file, how.manner())
             })
         }
-        Operation::Rotate { out, how } => run("rotate", how.output, &|member| {
-            rotate::run(member, &std::path::absolute(&out)?, how.manner())
+        Operation::Rotate { out, how } => run("rotate", how.output, &|local_node| {
+            rotate::run(local_node, &std::path::absolute(&out)?, how.manner())
         }),
         Operation::ChunkserverAuth { state, how } => {
-            run("chunkserver-auth", how.output, &|member| {
-                chunkserver_auth::run(member, matches!(state, State::On), how.manner())
+            run("chunkserver-auth", how.output, &|local_node| {
+                chunkserver_auth::run(local_node, matches!(state, State::On), how.manner())
             })
         }
-        Operation::Upgrade { package, how, .. } => run("upgrade", how.output, &|member| {
-            upgrade::run(member, package.as_deref(), how.manner())
+        Operation::Upgrade { package, how, .. } => run("upgrade", how.output, &|local_node| {
+            upgrade::run(local_node, package.as_deref(), how.manner())
         }),
         Operation::Obey => serve_request(root),
         Operation::Consult => doctor::consult(root),

@@ -19,31 +19,31 @@ use crate::master::steward;
 use crate::services::guests::own::Kind;
 
 /// The newest archive that belongs to `guest`; the error says why there is none.
-pub(super) fn own_archive(member: &Member, guest: &Config) -> Result<Archive> {
+pub(super) fn own_archive(local_node: &Member, guest: &Config) -> Result<Archive> {
     Chooser {
-        system: member.system,
+        system: local_node.system,
         guest,
-        gateway: member.site.gateway_vm(),
+        gateway: local_node.site.gateway_vm(),
         trigger: Trigger::Requested,
     }
     .own()
 }
 
 /// On the Master: finds a node for each guest of the dead node `from`.
-pub(super) fn all(member: &Member, from: &str) -> Result<Outcome> {
-    let root = member.root;
-    let mut nodes = steward::room(member.root, &member.view()?, &[]);
+pub(super) fn all(local_node: &Member, from: &str) -> Result<Outcome> {
+    let root = local_node.root;
+    let mut nodes = steward::capacity(root, &local_node.view()?, &[], local_node.site.gateway_vm());
     let mut done = Outcome::default();
 
     for kind in Kind::ALL {
         // An interrupted restore leaves only the configuration that was set aside.
         for id in config::put_aside(root, from, kind) {
-            put_back(member, kind, from, id)?;
+            put_back(local_node, kind, from, id)?;
         }
         for id in config::owned_of(root, from, kind)? {
             let guest = Config::read(root, &kind.file(from, id))?;
-            let adopted = adopt(member, &mut nodes, from, &guest);
-            put_back(member, kind, from, id)?;
+            let adopted = adopt(local_node, &mut nodes, from, &guest);
+            put_back(local_node, kind, from, id)?;
             match adopted {
                 Ok(step) => done.steps.push(step),
                 Err(error) => done.left.push(format!("guest {id}: {error:#}")),
@@ -55,8 +55,8 @@ pub(super) fn all(member: &Member, from: &str) -> Result<Outcome> {
 
 /// Gives the configuration that was set aside back to the dead node, unless another node has the
 /// guest by now.
-fn put_back(member: &Member, kind: Kind, from: &str, id: u32) -> Result<()> {
-    let root = member.root;
+fn put_back(local_node: &Member, kind: Kind, from: &str, id: u32) -> Result<()> {
+    let root = local_node.root;
     let aside = config::aside_of(kind, from, id);
     if root.has(&aside) && config::find(root, id).is_none() {
         files::rename(&root.path(&aside), &root.path(&kind.file(from, id)))?;
@@ -65,13 +65,13 @@ fn put_back(member: &Member, kind: Kind, from: &str, id: u32) -> Result<()> {
 }
 
 /// Chooses a node for one guest, has that node adopt it, and returns a line for the report.
-fn adopt(member: &Member, nodes: &mut Room, from: &str, guest: &Config) -> Result<String> {
-    let root = member.root;
+fn adopt(local_node: &Member, nodes: &mut Room, from: &str, guest: &Config) -> Result<String> {
+    let root = local_node.root;
     let &Config { id, kind, .. } = guest;
     let archive = if guest.disks == Disks::Shared {
         None
     } else {
-        Some(own_archive(member, guest)?.path)
+        Some(own_archive(local_node, guest)?.path)
     };
 
     // A guest that fits nowhere still moves, but stays off.
@@ -112,13 +112,13 @@ fn adopt(member: &Member, nodes: &mut Room, from: &str, guest: &Config) -> Resul
         from: from.to_owned(),
         arrival: arrival.clone(),
     };
-    match member.order(&peer, request::AdoptGuest(adoption)) {
+    match local_node.order(&peer, request::AdoptGuest(adoption)) {
         // An earlier version can start any guest, and restore a VM. The archive was matched above.
         Err(error)
             if is_older_version(&error) && (kind == Kind::Machine || arrival.archive.is_none()) =>
         {
-            member.order(&peer, request::ReceiveGuest(arrival.clone()))?;
-            Ok(sentence(member, &to, &arrival, &[]))
+            local_node.order(&peer, request::ReceiveGuest(arrival.clone()))?;
+            Ok(sentence(local_node, &to, &arrival, &[]))
         }
         answer => answer,
     }
@@ -129,8 +129,8 @@ fn is_older_version(error: &anyhow::Error) -> bool {
 }
 
 /// On the new node: restores and starts a guest as requested, and returns a line for the report.
-pub(super) fn receive(member: &Member, adoption: Adoption) -> Result<String> {
-    let me = &member.place.name;
+pub(super) fn receive(local_node: &Member, adoption: Adoption) -> Result<String> {
+    let me = &local_node.place.name;
     let Adoption { from, mut arrival } = adoption;
     let Arrival {
         id, kind, starts, ..
@@ -138,25 +138,28 @@ pub(super) fn receive(member: &Member, adoption: Adoption) -> Result<String> {
 
     let mut notes = Vec::new();
     if let Some(planned) = &arrival.archive {
-        let restored = restore(member, &config::aside_of(kind, &from, id), planned)?;
+        let restored = restore(local_node, &config::aside_of(kind, &from, id), planned)?;
         arrival.archive = Some(restored.path);
         notes = restored.notes;
     }
-    notes.extend(carry::eject_missing_media(member.root, &kind.file(me, id))?);
+    notes.extend(carry::eject_missing_media(
+        local_node.root,
+        &kind.file(me, id),
+    )?);
 
     if starts {
-        carry::start(member.system, me, id)?;
+        carry::start(local_node.system, me, id)?;
     }
-    Ok(sentence(member, me, &arrival, &notes))
+    Ok(sentence(local_node, me, &arrival, &notes))
 }
 
 /// Restores a VM for a Master of an earlier version, which does not name the dead node.
-pub(super) fn restore_for_older_master(member: &Member, id: u32, archive: &str) -> Result<()> {
-    let mut candidates: Vec<String> = pmxcfs::node_names(member.root)
+pub(super) fn restore_for_older_master(local_node: &Member, id: u32, archive: &str) -> Result<()> {
+    let mut candidates: Vec<String> = pmxcfs::node_names(local_node.root)
         .iter()
         .map(|node| config::aside(node, id))
         .collect();
-    candidates.retain(|file| member.root.has(file));
+    candidates.retain(|file| local_node.root.has(file));
     let [previous] = &candidates[..] else {
         anyhow::bail!(
             "found {} earlier configurations of guest {id}, wanted one",
@@ -164,27 +167,29 @@ pub(super) fn restore_for_older_master(member: &Member, id: u32, archive: &str) 
         );
     };
 
-    restore(member, previous, archive)?;
+    restore(local_node, previous, archive)?;
     Ok(())
 }
 
-fn restore(member: &Member, previous_config: &str, planned_archive: &str) -> Result<Archive> {
+fn restore(local_node: &Member, previous_config: &str, planned_archive: &str) -> Result<Archive> {
     let restore = Restore {
-        system: member.system,
-        me: &member.place.name,
+        system: local_node.system,
+        me: &local_node.place.name,
         previous: previous_config,
         is_lost: &Volume::is_local,
-        gateway: member.site.gateway_vm(),
+        gateway: local_node.site.gateway_vm(),
         trigger: Trigger::Requested,
     };
     restore.run(planned_archive)
 }
 
-fn sentence(member: &Member, node: &str, arrival: &Arrival, notes: &[String]) -> String {
-    let restored = arrival
-        .archive
-        .as_ref()
-        .map(|path| format!(", RESTORED from {}", archive::with_age(member.root, path)));
+fn sentence(local_node: &Member, node: &str, arrival: &Arrival, notes: &[String]) -> String {
+    let restored = arrival.archive.as_ref().map(|path| {
+        format!(
+            ", RESTORED from {}",
+            archive::with_age(local_node.root, path)
+        )
+    });
     let state = if arrival.starts { "" } else { ", and is off" };
     let mut parts = vec![format!(
         "guest {} is on {node}{}{state}",

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use anyhow::{Context, Result};
+use cias_site::vrid::virtual_router_id;
 
 use super::member::{Manner, Member, refused};
 use super::report::Outcome;
@@ -60,18 +61,18 @@ const PLACES: [&str; 4] = [
 ];
 
 /// Applies the site file at `path`.
-pub fn run(member: &Member, path: &Path, manner: Manner) -> Result<Outcome> {
+pub fn run(local_node: &Member, path: &Path, manner: Manner) -> Result<Outcome> {
     let text = site::load_of_node(path)?.text;
     let text = site_copy::without_key(&text).unwrap_or(text);
-    let _lock = member.lock()?;
-    let members = member.members()?;
+    let _lock = local_node.lock()?;
+    let members = local_node.members()?;
 
     let mut plan = Outcome::default();
     let mut changed_keys = BTreeSet::new();
     for peer in &members {
         let name = &peer.name;
         let Difference { keys, todo } =
-            member.order(peer, request::CompareSiteFile(text.clone()))?;
+            local_node.order(peer, request::CompareSiteFile(text.clone()))?;
         if keys.is_empty() {
             plan.steps.push(format!("{name}: no key changes"));
         } else {
@@ -83,7 +84,7 @@ pub fn run(member: &Member, path: &Path, manner: Manner) -> Result<Outcome> {
         changed_keys.extend(keys);
     }
     plan.left = delayed_effects(&changed_keys);
-    if !member.may_begin(manner, &plan, "yes")? {
+    if !local_node.may_begin(manner, &plan, "yes")? {
         return Ok(plan);
     }
 
@@ -93,11 +94,11 @@ pub fn run(member: &Member, path: &Path, manner: Manner) -> Result<Outcome> {
     for peer in &members {
         log::info!("{} gets the file", peer.name);
         let update_node = || {
-            member.order(peer, request::InstallSiteFile(text.clone()))?;
+            local_node.order(peer, request::InstallSiteFile(text.clone()))?;
             if changes_vrid {
-                member.order(peer, request::StopKeepalived)
+                local_node.order(peer, request::StopKeepalived)
             } else {
-                member.order(peer, request::Converge)
+                local_node.order(peer, request::Converge)
             }
         };
         update_node().with_context(|| {
@@ -109,7 +110,7 @@ pub fn run(member: &Member, path: &Path, manner: Manner) -> Result<Outcome> {
     }
     if changes_vrid {
         for peer in members.iter().rev() {
-            member.order(peer, request::Converge)?;
+            local_node.order(peer, request::Converge)?;
         }
     }
 
@@ -190,7 +191,7 @@ fn values(site: &Site) -> Result<BTreeMap<String, String>> {
             "notify.webhook",
             site.notify.webhook.clone().unwrap_or_default(),
         ),
-        (VRID, keepalived::conf::vrid(site)?.to_string()),
+        (VRID, virtual_router_id(site)?.to_string()),
     ];
     all.extend(hidden.map(|(key, value)| (key.to_owned(), value)));
     Ok(all)
@@ -228,8 +229,8 @@ fn changes(old: &Site, new: &Site) -> Result<Vec<String>> {
 }
 
 /// Parses `text` exactly as this node would load its site file.
-fn parse(member: &Member, text: &str) -> Result<Site> {
-    let path = member
+fn parse(local_node: &Member, text: &str) -> Result<Site> {
+    let path = local_node
         .root
         .path(&format!("/run/cias/site-{}.toml", std::process::id()));
 
@@ -240,13 +241,13 @@ fn parse(member: &Member, text: &str) -> Result<Site> {
 }
 
 /// What `text` would change on this node. Refuses a change that cannot be made.
-pub(super) fn compare(member: &Member, text: &str) -> Result<Difference> {
-    let new = parse(member, text)?;
-    let root = member.root;
-    let current = site::load_of_node(&member.root.path(installed::FILE))?.site;
+pub(super) fn compare(local_node: &Member, text: &str) -> Result<Difference> {
+    let new = parse(local_node, text)?;
+    let root = local_node.root;
+    let current = site::load_of_node(&local_node.root.path(installed::FILE))?.site;
     let mut keys = changes(&current, &new)?;
     let state = journal::read(root)?.unwrap_or_default();
-    let who = Facts::gather(root, member.system.runner).who();
+    let who = Facts::gather(root, local_node.system.runner).who();
     let founder_identity =
         |new: &Site| Ok::<_, anyhow::Error>(new.founder_place(new.machine(&who)?));
 
@@ -264,7 +265,7 @@ pub(super) fn compare(member: &Member, text: &str) -> Result<Difference> {
 
     // An earlier run may have been interrupted after it installed the file, but before keepalived
     // got the new virtual router ID.
-    let vrid_line = format!("virtual_router_id {}", keepalived::conf::vrid(&new)?);
+    let vrid_line = format!("virtual_router_id {}", virtual_router_id(&new)?);
     let has_stale_vrid = root
         .attribute(keepalived::conf::FILE)
         .is_some_and(|conf| conf.lines().all(|line| line.trim() != vrid_line));
@@ -272,10 +273,10 @@ pub(super) fn compare(member: &Member, text: &str) -> Result<Difference> {
         keys.push(VRID.to_owned());
     }
 
-    let steps = provision::steps(&new, &state, Office::of(member.root, state.role));
+    let steps = provision::steps(&new, &state, Office::of(local_node.root, state.role));
     let todo = steps
         .iter()
-        .map(|step| Ok(step.check(member.system)?.todo))
+        .map(|step| Ok(step.check(local_node.system)?.todo))
         .collect::<Result<Vec<_>>>()?;
     Ok(Difference {
         keys,
@@ -284,23 +285,23 @@ pub(super) fn compare(member: &Member, text: &str) -> Result<Difference> {
 }
 
 /// Makes `text` this node's site file, and keeps the old one.
-pub(super) fn install(member: &Member, text: &str) -> Result<()> {
-    let path = member.root.path(installed::FILE);
+pub(super) fn install(local_node: &Member, text: &str) -> Result<()> {
+    let path = local_node.root.path(installed::FILE);
     if files::is(&path, text, 0o600) {
         return Ok(());
     }
 
-    parse(member, text)?;
-    files::copy(&path, &member.root.path(BEFORE))?;
-    member.restarting(|| files::write_if_changed(&path, text, 0o600))
+    parse(local_node, text)?;
+    files::copy(&path, &local_node.root.path(BEFORE))?;
+    local_node.restarting(|| files::write_if_changed(&path, text, 0o600))
 }
 
 /// Stops keepalived until the next `cias run`, unless this node holds the VIP.
-pub(super) fn rest_keepalived(member: &Member) -> Result<()> {
-    if port::has(member.site.network.vip)? {
+pub(super) fn rest_keepalived(local_node: &Member) -> Result<()> {
+    if port::has(local_node.site.network.vip)? {
         Ok(())
     } else {
-        keepalived::service::end(member.system)
+        keepalived::service::end(local_node.system)
     }
 }
 

@@ -13,9 +13,9 @@ use crate::services::moosefs::{auth, detect};
 
 /// Makes the metadata server require the authentication code, or stop requiring it. The code is
 /// only required once every chunkserver has it.
-pub fn run(member: &Member, is_required: bool, manner: Manner) -> Result<Outcome> {
-    let _lock = member.lock()?;
-    match detect::dialect(member.root)? {
+pub fn run(local_node: &Member, is_required: bool, manner: Manner) -> Result<Outcome> {
+    let _lock = local_node.lock()?;
+    match detect::dialect(local_node.root)? {
         Some(dialect) if dialect.can_authenticate() => {}
         Some(dialect) => {
             return Err(refused(format!(
@@ -31,13 +31,13 @@ pub fn run(member: &Member, is_required: bool, manner: Manner) -> Result<Outcome
     }
 
     // Turning it off must work while a node is down or has an earlier release: it may be the one that is locked out.
-    let mut nodes = member.members()?;
+    let mut nodes = local_node.members()?;
     if is_required {
         for node in &nodes {
-            require_code(member, node)?;
+            require_code(local_node, node)?;
         }
     } else {
-        nodes.retain(|node| member.hears(&node.name));
+        nodes.retain(|node| local_node.hears(&node.name));
     }
 
     let effect = if is_required {
@@ -46,23 +46,23 @@ pub fn run(member: &Member, is_required: bool, manner: Manner) -> Result<Outcome
         "the metadata server accepts any chunkserver that reaches it"
     };
     let plan = Outcome::of([effect]);
-    if !member.may_begin(manner, &plan, "yes")? {
+    if !local_node.may_begin(manner, &plan, "yes")? {
         return Ok(plan);
     }
 
-    auth::set_required(member.root, is_required)?;
-    disk::sync(member.root)?;
+    auth::set_required(local_node.root, is_required)?;
+    disk::sync(local_node.root)?;
     // The Master comes first. The others need the setting only when they take over.
     for node in nodes.iter().rev() {
         log::info!("{} updates its configuration", node.name);
-        member.order(node, request::Converge)?;
+        local_node.order(node, request::Converge)?;
     }
     Ok(plan)
 }
 
-fn require_code(member: &Member, node: &Peer) -> Result<()> {
+fn require_code(local_node: &Member, node: &Peer) -> Result<()> {
     let name = &node.name;
-    let is_ready = member.order(node, request::CanAuthenticate).with_context(|| {
+    let is_ready = local_node.order(node, request::CanAuthenticate).with_context(|| {
         format!("asking {name} whether it can authenticate (every node must be up and have this release)")
     })?;
     if is_ready {
@@ -74,11 +74,11 @@ fn require_code(member: &Member, node: &Peer) -> Result<()> {
 }
 
 /// Would this node's chunkserver be accepted by a metadata server that asks for the code?
-pub(super) fn can_authenticate(member: &Member) -> Result<bool> {
-    if detect::dialect(member.root)?.is_none() {
+pub(super) fn can_authenticate(local_node: &Member) -> Result<bool> {
+    if detect::dialect(local_node.root)?.is_none() {
         return Ok(true);
     }
-    let has_code =
-        auth::configured_code(member.root, File::Chunkserver) == Some(auth::code(&member.site)?);
-    Ok(has_code && Daemon::Chunkserver.missing(member.system)? != Some("reload"))
+    let has_code = auth::configured_code(local_node.root, File::Chunkserver)
+        == Some(auth::code(&local_node.site)?);
+    Ok(has_code && Daemon::Chunkserver.missing(local_node.system)? != Some("reload"))
 }

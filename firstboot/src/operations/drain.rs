@@ -27,12 +27,12 @@ pub(super) const SURE: u32 = 4;
 const STALLED: Duration = Duration::from_hours(1);
 
 /// This node's chunkserver, if it is connected, and the others that accept chunks.
-pub(super) fn servers(member: &Member, server: &Server) -> Result<(Option<Usage>, Vec<Usage>)> {
+pub(super) fn servers(local_node: &Member, server: &Server) -> Result<(Option<Usage>, Vec<Usage>)> {
     let (own, others): (Vec<_>, Vec<_>) = server
         .usage()?
         .into_iter()
         .filter(|usage| usage.is_connected)
-        .partition(|usage| usage.address == member.place.address);
+        .partition(|usage| usage.address == local_node.place.address);
     Ok((
         own.first().copied(),
         others.into_iter().filter(|usage| usage.size > 0).collect(),
@@ -55,14 +55,14 @@ fn lacking_room(own: Usage, others: &[Usage], goal: usize) -> Option<u64> {
 }
 
 /// Says what will be copied. Refuses if the other nodes lack the space.
-pub fn plan(member: &Member) -> Result<Outcome> {
+pub fn plan(local_node: &Member) -> Result<Outcome> {
     // Chunks of a rival history may be newer than any other copy, and would leave with this node.
-    if let Some(why) = rival::kept_out(member.root) {
+    if let Some(why) = rival::kept_out(local_node.root) {
         return Err(refused(why));
     }
 
-    let server = Server::of(member.root, &member.site)?;
-    let (Some(own), others) = servers(member, &server)? else {
+    let server = Server::of(local_node.root, &local_node.site)?;
+    let (Some(own), others) = servers(local_node, &server)? else {
         return match server.matrix(true)?.missing() {
             0 => Ok(Outcome::default()),
             count => Err(refused(format!(
@@ -71,7 +71,7 @@ pub fn plan(member: &Member) -> Result<Outcome> {
         };
     };
 
-    let goal = usize::from(member.site.moosefs.goal);
+    let goal = usize::from(local_node.site.moosefs.goal);
     if let Some(free) = lacking_room(own, &others, goal) {
         return Err(refused(format!(
             "found {} free on the other nodes, wanted {} for this one's chunks: add a disk first",
@@ -94,8 +94,8 @@ pub fn plan(member: &Member) -> Result<Outcome> {
 }
 
 /// How many chunks still depend on this node. `None` while the metadata server cannot tell.
-fn needed(member: &Member, server: &Server) -> Option<u64> {
-    let (own, others) = servers(member, server).ok()?;
+fn needed(local_node: &Member, server: &Server) -> Option<u64> {
+    let (own, others) = servers(local_node, server).ok()?;
     // Chunks that were lost before do not come back by waiting, unless they are here.
     let lost = if own.is_some() {
         server.matrix(true).ok()?.missing()
@@ -112,18 +112,18 @@ fn needed(member: &Member, server: &Server) -> Option<u64> {
 }
 
 /// Returns once each chunk has as many copies elsewhere as it can have.
-pub fn run(member: &Member) -> Result<()> {
-    files::write(&member.root.path(DRAINING), "", 0o644)?;
-    member.converge()?;
-    let server = Server::of(member.root, &member.site)?;
+pub fn run(local_node: &Member) -> Result<()> {
+    files::write(&local_node.root.path(DRAINING), "", 0o644)?;
+    local_node.converge()?;
+    let server = Server::of(local_node.root, &local_node.site)?;
 
     let mut last_count = None;
     let mut last_progress_at = clock::monotonic();
     let mut last_logged_at = None;
     let mut polls_at_zero = 0;
     while polls_at_zero < SURE {
-        member.system.runner.sleep(LOOK)?;
-        let remaining = needed(member, &server);
+        local_node.system.runner.sleep(LOOK)?;
+        let remaining = needed(local_node, &server);
         polls_at_zero = if remaining == Some(0) {
             polls_at_zero + 1
         } else {

@@ -67,10 +67,10 @@ fn heir(view: &View, nodes: &Room) -> Result<String> {
 impl Evacuation {
     /// Finds a node for each running guest, the largest first. Stopped guests move only with
     /// `include_stopped`. Refuses if any of them cannot move.
-    pub fn plan(member: &Member, include_stopped: bool) -> Result<Self> {
-        let root = member.root;
-        let me = &member.place.name;
-        let view = member.view()?;
+    pub fn plan(local_node: &Member, include_stopped: bool) -> Result<Self> {
+        let root = local_node.root;
+        let me = &local_node.place.name;
+        let view = local_node.view()?;
         if let Some(outdated) = peers::all(root)
             .iter()
             .find(|peer| peer.keys.is_none() && view.hears(&peer.name))
@@ -81,7 +81,7 @@ impl Evacuation {
             )));
         }
 
-        let mut capacity = steward::room(root, &view, &[]);
+        let mut capacity = steward::capacity(root, &view, &[], local_node.site.gateway_vm());
         capacity.free.remove(me);
         let mut successor = None;
         if capacity.master == *me {
@@ -92,7 +92,7 @@ impl Evacuation {
 
         let mut trips = Vec::new();
         let mut plan = Outcome::default();
-        let (guests, strays) = own_guests(member)?;
+        let (guests, strays) = own_guests(local_node)?;
         for id in strays {
             plan.left.push(format!(
                 "guest {id} runs here but belongs to another node: `cias doctor` tells more"
@@ -103,9 +103,9 @@ impl Evacuation {
             .filter(|guest| include_stopped || guest.is_running)
         {
             let id = guest.id;
-            let migration = guest.inspect(member)?;
+            let migration = guest.inspect(local_node)?;
             let target = if migration.obstacles.is_empty() {
-                choose_target(member, &mut capacity, guest, &migration)?
+                choose_target(local_node, &mut capacity, guest, &migration)?
             } else {
                 Err(migration.obstacles.clone())
             };
@@ -151,24 +151,25 @@ impl Evacuation {
     }
 
     /// Moves the guests one by one, and then the Master's role.
-    pub fn carry_out(&self, member: &Member) -> Result<Outcome> {
-        resume(member)?;
+    pub fn carry_out(&self, local_node: &Member) -> Result<Outcome> {
+        resume(local_node)?;
         let mut done = Outcome::default();
 
         for migration in &self.trips {
-            if Some(migration.id) == member.site.gateway_vm() && migration.kind == Kind::Machine {
-                renew_archives(member, migration.id)?;
+            if Some(migration.id) == local_node.site.gateway_vm() && migration.kind == Kind::Machine
+            {
+                renew_archives(local_node, migration.id)?;
             }
-            send(member, migration)?;
+            send(local_node, migration)?;
             done.steps
                 .push(format!("guest {} is on {}", migration.id, migration.to));
         }
 
         if let Some(successor) = &self.heir {
-            switch::switch(member.root, Some(successor), true)?;
+            switch::switch(local_node.root, Some(successor), true)?;
             done.steps.push(format!("{successor} is the Master"));
         }
-        switch::release(member.root)?;
+        switch::release(local_node.root)?;
         Ok(done)
     }
 }
@@ -185,15 +186,15 @@ struct OwnGuest {
 
 impl OwnGuest {
     /// What migrating this guest involves, and everything that prevents it.
-    fn inspect(&self, member: &Member) -> Result<Migration> {
+    fn inspect(&self, local_node: &Member) -> Result<Migration> {
         let mut migration = Migration::inspect(
-            member.system,
-            &member.place.name,
+            local_node.system,
+            &local_node.place.name,
             self.id,
             &self.config,
             self.is_running,
         )?;
-        if conf::managed_guests(member.root).contains(&self.id) {
+        if conf::managed_guests(local_node.root).contains(&self.id) {
             migration
                 .obstacles
                 .push("rgmanager decides where it runs: move it with `clusvcadm`".to_owned());
@@ -210,15 +211,15 @@ impl OwnGuest {
 
 /// Returns this node's guests, the gateway VM first and then by size, and the IDs of stray guests,
 /// which run here but belong to another node.
-fn own_guests(member: &Member) -> Result<(Vec<OwnGuest>, BTreeSet<u32>)> {
-    let root = member.root;
-    let me = &member.place.name;
+fn own_guests(local_node: &Member) -> Result<(Vec<OwnGuest>, BTreeSet<u32>)> {
+    let root = local_node.root;
+    let me = &local_node.place.name;
     let resumed = root.json::<Trip>(UNDER_WAY).map(|trip| trip.id);
 
     let mut guests = Vec::new();
     let mut strays = BTreeSet::new();
     for kind in Kind::ALL {
-        let running = own::running(member.system, kind)?;
+        let running = own::running(local_node.system, kind)?;
         let owned = config::owned_of(root, me, kind)?;
         strays.extend(
             running
@@ -238,14 +239,14 @@ fn own_guests(member: &Member) -> Result<(Vec<OwnGuest>, BTreeSet<u32>)> {
         }
     }
 
-    let gateway = member.site.gateway_vm();
+    let gateway = local_node.site.gateway_vm();
     guests.sort_by_key(|guest| (Some(guest.id) != gateway, Reverse(guest.config.memory)));
     Ok((guests, strays))
 }
 
 /// Reserves memory for a guest on the best node that can take it, or returns why each node cannot.
 fn choose_target(
-    member: &Member,
+    local_node: &Member,
     capacity: &mut Room,
     guest: &OwnGuest,
     migration: &Migration,
@@ -265,7 +266,7 @@ fn choose_target(
         };
         let free = candidates.free.remove(&to).unwrap_or_default();
 
-        if let Some(reason) = objection_to_target(member, guest, migration, &to)? {
+        if let Some(reason) = objection_to_target(local_node, guest, migration, &to)? {
             reasons.push(reason);
         } else {
             capacity.free.insert(to.clone(), free);
@@ -276,7 +277,7 @@ fn choose_target(
 
 /// Why a guest cannot go to this node.
 fn objection_to_target(
-    member: &Member,
+    local_node: &Member,
     guest: &OwnGuest,
     migration: &Migration,
     to: &str,
@@ -286,16 +287,16 @@ fn objection_to_target(
             "its storage {storage} is not available on {to}"
         )));
     }
-    if !Members::read(member.root)?.is_some_and(|members| members.is_online(to)) {
+    if !Members::read(local_node.root)?.is_some_and(|members| members.is_online(to)) {
         return Ok(Some(format!("{to} is offline in Proxmox VE")));
     }
 
-    let target = peers::find(member.root, to)?;
+    let target = peers::find(local_node.root, to)?;
     match migration_target::check(
-        member.system,
+        local_node.system,
         guest.config.kind,
         guest.id,
-        &member.place.name,
+        &local_node.place.name,
         &target,
     ) {
         Err(error) if Class::of(&error) == Class::Refused => Ok(Some(format!("{error:#}"))),
@@ -304,30 +305,30 @@ fn objection_to_target(
 }
 
 /// Backs the gateway VM up, and has each reachable node copy the archive to its own disk.
-fn renew_archives(member: &Member, gateway: u32) -> Result<()> {
+fn renew_archives(local_node: &Member, gateway: u32) -> Result<()> {
     log::info!("the gateway is backed up, and each node takes the archive");
     let backup = commands::back_up(gateway, "mfs-backup").limit(COPY);
-    member.system.runner.run(&backup)?;
+    local_node.system.runner.run(&backup)?;
 
-    let view = member.view()?;
-    for peer in peers::all(member.root) {
+    let view = local_node.view()?;
+    for peer in peers::all(local_node.root) {
         if view.hears(&peer.name) {
-            member.order(&peer, request::KeepGatewayArchive)?;
+            local_node.order(&peer, request::KeepGatewayArchive)?;
         }
     }
     Ok(())
 }
 
 /// Waits for the recorded migration to end, and starts its guest on whichever node has it now.
-fn resume(member: &Member) -> Result<()> {
-    let root = member.root;
+fn resume(local_node: &Member) -> Result<()> {
+    let root = local_node.root;
     let Some(Trip { id, kind, .. }) = root.json(UNDER_WAY) else {
         return Ok(());
     };
 
     let id_arg = id.to_string();
     let is_migration = |argv: &[&str]| argv.windows(2).any(|pair| pair == ["migrate", &id_arg]);
-    member.until("the last migration", COPY, || {
+    local_node.until("the last migration", COPY, || {
         root.processes(is_migration).is_empty().then_some(())
     })?;
 
@@ -341,33 +342,33 @@ fn resume(member: &Member) -> Result<()> {
             archive: None,
             starts: true,
         };
-        member.order(owner, request::ReceiveGuest(arrival))?;
+        local_node.order(owner, request::ReceiveGuest(arrival))?;
     }
     files::remove(&root.path(UNDER_WAY))
 }
 
 /// Migrates a guest of this node. A running guest runs afterwards too: here, if the migration failed.
-pub fn send(member: &Member, planned: &Trip) -> Result<()> {
-    let root = member.root;
-    let runner = member.system.runner;
+pub fn send(local_node: &Member, planned: &Trip) -> Result<()> {
+    let root = local_node.root;
+    let runner = local_node.system.runner;
     let Trip { id, kind, to } = planned;
-    resume(member)?;
+    resume(local_node)?;
     if root.has(&kind.file(to, *id)) {
         return Ok(());
     }
 
     // Check again: hours may have passed since the plan, and `cias maintenance off` makes no plan.
-    let config = Config::read(root, &kind.file(&member.place.name, *id))?;
-    let is_running = own::running(member.system, *kind)?.contains(id);
+    let config = Config::read(root, &kind.file(&local_node.place.name, *id))?;
+    let is_running = own::running(local_node.system, *kind)?.contains(id);
     let guest = OwnGuest {
         id: *id,
         config,
         is_running,
         is_resumed: false,
     };
-    let migration = guest.inspect(member)?;
+    let migration = guest.inspect(local_node)?;
     let mut obstacles = migration.obstacles.clone();
-    obstacles.extend(objection_to_target(member, &guest, &migration, to)?);
+    obstacles.extend(objection_to_target(local_node, &guest, &migration, to)?);
     if !obstacles.is_empty() {
         return Err(refused(format!(
             "guest {id} cannot move: {}",
@@ -391,7 +392,7 @@ pub fn send(member: &Member, planned: &Trip) -> Result<()> {
 
     // Where the configuration is afterwards decides, not the exit code.
     let failure = migrate.failure(&runner.output(&migrate)?);
-    resume(member)?;
+    resume(local_node)?;
     ensure!(
         root.has(&kind.file(to, *id)),
         "guest {id} has not gone to {to}, and is here as before: {failure}"
@@ -400,9 +401,9 @@ pub fn send(member: &Member, planned: &Trip) -> Result<()> {
 }
 
 /// Restores or starts a guest on this node.
-pub fn receive(member: &Member, arrival: &Arrival) -> Result<()> {
-    let system = member.system;
-    let me = &member.place.name;
+pub fn receive(local_node: &Member, arrival: &Arrival) -> Result<()> {
+    let system = local_node.system;
+    let me = &local_node.place.name;
     let Arrival {
         id,
         kind,
@@ -410,9 +411,9 @@ pub fn receive(member: &Member, arrival: &Arrival) -> Result<()> {
         starts,
     } = arrival;
     if let Some(archive) = archive
-        && config::owner(member.root, *id).is_none()
+        && config::owner(local_node.root, *id).is_none()
     {
-        super::adopt::restore_for_older_master(member, *id, archive)?;
+        super::adopt::restore_for_older_master(local_node, *id, archive)?;
     }
 
     if !starts || own::running(system, *kind)?.contains(id) {

@@ -36,52 +36,52 @@ struct Record {
 }
 
 /// Waits until no other node is being removed, and takes the removal lock.
-pub(super) fn turn(member: &Member) -> Result<Flock<File>> {
-    files::lock_in_turn(&member.root.path("/run/cias/remove.lock"))
+pub(super) fn turn(local_node: &Member) -> Result<Flock<File>> {
+    files::lock_in_turn(&local_node.root.path("/run/cias/remove.lock"))
 }
 
 /// The ledger's entry with this name or address, even a retired one.
-pub(super) fn entry(member: &Member, name_or_address: &str) -> Result<Entry> {
-    let ledger = ledger_store::read(member.root)?;
+pub(super) fn entry(local_node: &Member, name_or_address: &str) -> Result<Entry> {
+    let ledger = ledger_store::read(local_node.root)?;
     let found = ledger
         .entries()
         .find(|entry| peers::is_meant(name_or_address, &entry.place.name, entry.place.address));
     found.cloned().ok_or_else(|| {
-        let names = conf::nodes(member.root).join(", ");
+        let names = conf::nodes(local_node.root).join(", ");
         Class::BadInput.error(format!(
             "found the node {name_or_address:?}, wanted one of the cluster: {names}"
         ))
     })
 }
 
-pub(super) fn await_offline(member: &Member, name: &str) -> Result<()> {
-    member.until(
+pub(super) fn await_offline(local_node: &Member, name: &str) -> Result<()> {
+    local_node.until(
         &format!("Proxmox VE to count {name} as offline"),
         Duration::from_mins(1),
         || {
-            let members = Members::read(member.root).ok()??;
+            let members = Members::read(local_node.root).ok()??;
             (!members.is_online(name)).then_some(())
         },
     )
 }
 
 /// Forgets a node that has handed everything over. Any node but the Master forwards the request.
-pub(super) fn departed(member: &Member, notice: Farewell) -> Result<Outcome> {
-    let master = member.master()?;
-    if master.name != member.place.name {
-        return member.order(&master, request::ForgetNode(notice));
+pub(super) fn departed(local_node: &Member, notice: Farewell) -> Result<Outcome> {
+    let master = local_node.master()?;
+    if master.name != local_node.place.name {
+        return local_node.order(&master, request::ForgetNode(notice));
     }
 
-    let _removal_lock = turn(member)?;
-    await_offline(member, &notice.name)?;
-    run(member, &entry(member, &notice.name)?, notice, true)
+    let _removal_lock = turn(local_node)?;
+    await_offline(local_node, &notice.name)?;
+    run(local_node, &entry(local_node, &notice.name)?, notice, true)
 }
 
 /// Finishes removals that were interrupted. If a dead node was not retired yet, its removal is
 /// dropped instead, so that the watcher decides again.
-pub(super) fn resume(member: &Member) -> Result<Outcome> {
-    let root = member.root;
-    let _removal_lock = turn(member)?;
+pub(super) fn resume(local_node: &Member) -> Result<Outcome> {
+    let root = local_node.root;
+    let _removal_lock = turn(local_node)?;
     let mut done = Outcome::default();
 
     for name in root.names(PENDING_REMOVALS) {
@@ -94,9 +94,9 @@ pub(super) fn resume(member: &Member) -> Result<Outcome> {
         else {
             continue;
         };
-        let entry = entry(member, &notice.name)?;
+        let entry = entry(local_node, &notice.name)?;
         if has_left || entry.state == State::Retired {
-            done.add(run(member, &entry, notice, has_left)?);
+            done.add(run(local_node, &entry, notice, has_left)?);
         } else {
             files::remove(&root.path(&file))?;
         }
@@ -106,18 +106,18 @@ pub(super) fn resume(member: &Member) -> Result<Outcome> {
 
 /// Removes the node from the ledger and the cluster. The caller holds the removal lock.
 pub(super) fn run(
-    member: &Member,
+    local_node: &Member,
     entry: &Entry,
     notice: Farewell,
     has_left: bool,
 ) -> Result<Outcome> {
-    let root = member.root;
+    let root = local_node.root;
     let name = &entry.place.name;
     let address = entry.place.address;
     let record_file = format!("{PENDING_REMOVALS}/{name}");
     let node_directory = pmxcfs::node_dir(name);
 
-    member.until("a quorum", SETTLE, || member.quorum())?;
+    local_node.until("a quorum", SETTLE, || local_node.quorum())?;
     let join_keys = store::key_of(root, entry.machine)?.map(|key| Keys {
         root: key,
         host: Vec::new(),
@@ -132,9 +132,9 @@ pub(super) fn run(
 
     // From here on the node starts no service of the cluster if it boots.
     ledger_store::change(root, |ledger| Ok(ledger.set(address, State::Retired)))?;
-    torn::undo(member.system)?;
+    torn::undo(local_node.system)?;
     if conf::nodes(root).contains(name) {
-        let output = pvecm::attempt(member.system.runner, &pvecm::remove_node(name))?;
+        let output = pvecm::attempt(local_node.system.runner, &pvecm::remove_node(name))?;
         ensure!(
             !conf::nodes(root).contains(name),
             "`pvecm delnode {name}` has not done it: {output}"
@@ -145,7 +145,7 @@ pub(super) fn run(
     done.steps.push(format!(
         "{name} is no member any more, and {address} is retired"
     ));
-    done.left.extend(clean(member, entry, &node_directory)?);
+    done.left.extend(clean(local_node, entry, &node_directory)?);
     if !record.is_told {
         if record.keys.is_none() {
             done.left.push(format!(
@@ -153,7 +153,7 @@ pub(super) fn run(
                 keys::FILE
             ));
         }
-        tell(member, &record, &mut done);
+        tell(local_node, &record, &mut done);
         record.is_told = true;
         cias_platform::pmxcfs::write_shared(
             &root.path(&record_file),
@@ -167,17 +167,17 @@ pub(super) fn run(
     if let Some(node_keys) = &record.keys
         && !has_rejoined
     {
-        forget_keys(member, credentials::KNOWN, node_keys)?;
-        forget_keys(member, keys::FILE, node_keys)?;
+        forget_keys(local_node, credentials::KNOWN, node_keys)?;
+        forget_keys(local_node, keys::FILE, node_keys)?;
     }
 
     files::remove(&root.path(&record_file))?;
     disk::sync(root)?;
-    member.members()?;
+    local_node.members()?;
     Ok(done)
 }
 
-fn tell(member: &Member, record: &Record, done: &mut Outcome) {
+fn tell(local_node: &Member, record: &Record, done: &mut Outcome) {
     let Farewell { name, mail, .. } = &record.farewell;
     let (kind, verb) = if record.has_left {
         (event::Kind::Left, "has left")
@@ -185,20 +185,20 @@ fn tell(member: &Member, record: &Record, done: &mut Outcome) {
         (event::Kind::Removed, "was removed")
     };
     let remedy = "see to what is left to you, if anything";
-    let event = member.event(kind, &format!("{name} {verb}"), remedy, &done.lines());
-    notify::tell(member.system, &member.site, event.clone());
+    let event = local_node.event(kind, &format!("{name} {verb}"), remedy, &done.lines());
+    notify::tell(local_node.system, &local_node.site, event.clone());
 
     if let Some(address) = mail
-        && address != notify::mail::to(&member.site)
+        && address != notify::mail::to(&local_node.site)
     {
-        let failure = notify::mail_to(member.system, &member.site, address.clone(), event);
+        let failure = notify::mail_to(local_node.system, &local_node.site, address.clone(), event);
         done.left.extend(failure);
     }
 }
 
 /// Removes the lines that contain any of a node's keys from a file in `/etc/pve`.
-pub(super) fn forget_keys(member: &Member, file: &str, keys: &Keys) -> Result<()> {
-    let path = member.root.path(file);
+pub(super) fn forget_keys(local_node: &Member, file: &str, keys: &Keys) -> Result<()> {
+    let path = local_node.root.path(file);
     let text = files::edited(&path)?.unwrap_or_default();
     let has_key =
         |line: &str| line.contains(&keys.root) || keys.host.iter().any(|key| line.contains(key));
@@ -210,8 +210,8 @@ pub(super) fn forget_keys(member: &Member, file: &str, keys: &Keys) -> Result<()
 }
 
 /// Cleans up what a node leaves behind, and returns what the administrator has to see to.
-fn clean(member: &Member, entry: &Entry, node_directory: &str) -> Result<Vec<String>> {
-    let root = member.root;
+fn clean(local_node: &Member, entry: &Entry, node_directory: &str) -> Result<Vec<String>> {
+    let root = local_node.root;
     let name = &entry.place.name;
     let mut left = Vec::new();
 
@@ -244,9 +244,9 @@ fn clean(member: &Member, entry: &Entry, node_directory: &str) -> Result<Vec<Str
         }
     }
 
-    let server = Server::of(root, &member.site)?;
+    let server = Server::of(root, &local_node.site)?;
     let address = entry.place.address;
-    let forgotten = member.until("MooseFS", Duration::from_secs(30), || {
+    let forgotten = local_node.until("MooseFS", Duration::from_secs(30), || {
         server.forget(address).ok()?;
         let is_listed = server
             .usage()

@@ -65,25 +65,25 @@ impl Others {
 /// Returns once every chunk of this node has a copy on a node that is not in maintenance, or
 /// refuses. Returns true if copies had to be made. The disks then stay drained until
 /// [`end_drain`], or `MooseFS` would delete the copies beyond a file's goal again.
-pub fn ensure_copied(member: &Member) -> Result<bool> {
-    let root = member.root;
+pub fn ensure_copied(local_node: &Member) -> Result<bool> {
+    let root = local_node.root;
     if detect::dialect(root)?.is_none() {
         return Ok(false);
     }
 
-    let server = Server::of(root, &member.site)?;
+    let server = Server::of(root, &local_node.site)?;
     let asking =
         "asking MooseFS whether this node has the only copy of a chunk (--force skips that)";
     let usage = server.usage().context(asking)?;
     if !usage.iter().any(|chunkserver| {
-        chunkserver.address == member.place.address
+        chunkserver.address == local_node.place.address
             && chunkserver.is_connected
             && chunkserver.held > 0
     }) {
         return Ok(false);
     }
 
-    let others = Others::of(&member.place.name, &peers::all(root), &usage);
+    let others = Others::of(&local_node.place.name, &peers::all(root), &usage);
     let chunks = server.matrix(true).context(asking)?;
     let is_another_draining = usage.iter().any(|chunkserver| {
         chunkserver.is_connected && chunkserver.size == 0 && chunkserver.held > 0
@@ -98,24 +98,24 @@ pub fn ensure_copied(member: &Member) -> Result<bool> {
         files::write(&root.path(DRAINING), FOR_MAINTENANCE, 0o644)?;
     }
     log::info!("some chunks have few copies: finding out whether they depend on this node");
-    let has_copied = member
+    let has_copied = local_node
         .converge()
-        .and_then(|()| wait_for_copies(member, &server, &others));
+        .and_then(|()| wait_for_copies(local_node, &server, &others));
     if !was_draining && !matches!(has_copied, Ok(true)) {
-        end_drain(member)?;
+        end_drain(local_node)?;
     }
     has_copied
 }
 
 /// Waits until no chunk depends on this node's draining disks, and returns whether any did.
-fn wait_for_copies(member: &Member, server: &Server, others: &Others) -> Result<bool> {
+fn wait_for_copies(local_node: &Member, server: &Server, others: &Others) -> Result<bool> {
     let mut last_count = None;
     let mut last_change_at = clock::monotonic();
     let mut repeats = 0;
     let mut last_logged_at = None;
     loop {
-        member.system.runner.sleep(LOOK)?;
-        let count = dependent_chunks(member, server, others.unreliable);
+        local_node.system.runner.sleep(LOOK)?;
+        let count = dependent_chunks(local_node, server, others.unreliable);
         if count != last_count {
             last_count = count;
             last_change_at = clock::monotonic();
@@ -163,8 +163,8 @@ fn only_copy(count: u64, why: &str) -> anyhow::Error {
 /// How many chunks on draining disks have no more regular copies than there are `unreliable`
 /// chunkservers. `None` while the metadata server does not answer, or does not know yet that this
 /// node is draining.
-fn dependent_chunks(member: &Member, server: &Server, unreliable: usize) -> Option<u64> {
-    let (own, _) = drain::servers(member, server).ok()?;
+fn dependent_chunks(local_node: &Member, server: &Server, unreliable: usize) -> Option<u64> {
+    let (own, _) = drain::servers(local_node, server).ok()?;
     if own?.size > 0 {
         return None;
     }
@@ -180,32 +180,32 @@ fn dependent_chunks(member: &Member, server: &Server, unreliable: usize) -> Opti
 }
 
 /// Lets this node's disks accept chunks again.
-pub fn end_drain(member: &Member) -> Result<()> {
-    files::remove(&member.root.path(DRAINING))?;
-    member.converge()
+pub fn end_drain(local_node: &Member) -> Result<()> {
+    files::remove(&local_node.root.path(DRAINING))?;
+    local_node.converge()
 }
 
 /// Ends the drain of a maintenance that was ended on another node, or that was interrupted before it began. Returns
 /// whether there was one.
-pub fn end_leftover_drain(member: &Member) -> Result<bool> {
-    if member.root.attribute(DRAINING).as_deref() != Some(FOR_MAINTENANCE) {
+pub fn end_leftover_drain(local_node: &Member) -> Result<bool> {
+    if local_node.root.attribute(DRAINING).as_deref() != Some(FOR_MAINTENANCE) {
         return Ok(false);
     }
     // `cias maintenance on` may be waiting for copies right now.
-    let Ok(_lock) = member.lock() else {
+    let Ok(_lock) = local_node.lock() else {
         return Ok(false);
     };
-    let Ok(members) = member.members() else {
+    let Ok(members) = local_node.members() else {
         return Ok(false);
     };
     if members
         .iter()
-        .any(|peer| peer.name == member.place.name && peer.in_maintenance)
+        .any(|peer| peer.name == local_node.place.name && peer.in_maintenance)
     {
         return Ok(false);
     }
 
-    end_drain(member)?;
+    end_drain(local_node)?;
     Ok(true)
 }
 

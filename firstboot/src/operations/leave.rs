@@ -22,14 +22,14 @@ use crate::state::pause::LEFT;
 
 /// Leaves the cluster, and powers the server off unless it `stays_on`.
 pub fn run(
-    member: &Member,
+    local_node: &Member,
     mail: Option<String>,
     stays_on: bool,
     manner: Manner,
 ) -> Result<Outcome> {
-    let root = member.root;
-    let name = &member.place.name;
-    let _lock = member.lock()?;
+    let root = local_node.root;
+    let name = &local_node.place.name;
+    let _lock = local_node.lock()?;
     let ending = if stays_on {
         "runs on alone"
     } else {
@@ -39,58 +39,58 @@ pub fn run(
 
     // With the file `LEFT`, an earlier run has handed everything over, and only the departure remains.
     if !root.has(LEFT) {
-        if member.members()?.len() < 2 {
+        if local_node.members()?.len() < 2 {
             return Err(refused("this is the only node of its cluster"));
         }
-        if let Some(unreachable) = member.missed() {
+        if let Some(unreachable) = local_node.missed() {
             return Err(refused(format!(
                 "the nodes that stay would have no majority: first switch on or remove {unreachable}"
             )));
         }
 
-        let evacuation = Evacuation::plan(member, true)?;
-        let drain_plan = drain::plan(member)?;
+        let evacuation = Evacuation::plan(local_node, true)?;
+        let drain_plan = drain::plan(local_node)?;
         let mut plan = evacuation.plan.clone();
         plan.add(drain_plan.clone());
         plan.add(last_step);
-        if !member.may_begin(manner, &plan, name)? {
+        if !local_node.may_begin(manner, &plan, name)? {
             return Ok(plan);
         }
 
-        maintenance::mark(member, name, &evacuation.trips)?;
-        let mut done = evacuation.carry_out(member)?;
+        maintenance::mark(local_node, name, &evacuation.trips)?;
+        let mut done = evacuation.carry_out(local_node)?;
         done.left = drain_plan.left;
-        drain::run(member)?;
+        drain::run(local_node)?;
         // The drain may take hours, in which guests or the Master's role may have come here.
-        done.add(Evacuation::plan(member, true)?.carry_out(member)?);
+        done.add(Evacuation::plan(local_node, true)?.carry_out(local_node)?);
 
         keys::keep(root)?;
-        services::end(member.system, Occasion::Shutdown)?;
+        services::end(local_node.system, Occasion::Shutdown)?;
         let notice = Farewell {
             name: name.clone(),
             mail,
             done,
         };
         files::write(&root.path(LEFT), serde_json::to_vec(&notice)?, 0o600)?;
-    } else if !member.may_begin(manner, &last_step, name)? {
+    } else if !local_node.may_begin(manner, &last_step, name)? {
         return Ok(last_step);
     }
 
     let notice = root.json(LEFT).with_context(|| format!("reading {LEFT}"))?;
-    let mut done = depart(member, &notice)?;
+    let mut done = depart(local_node, &notice)?;
     done.steps
         .push(format!("{name} has left the cluster, and {ending}"));
 
     if !stays_on {
-        power::off(member)?;
+        power::off(local_node)?;
     }
     Ok(done)
 }
 
 /// Stops every service that votes, has the Master forget this node, and starts an empty database.
-fn depart(member: &Member, notice: &Farewell) -> Result<Outcome> {
-    let root = member.root;
-    let system = member.system;
+fn depart(local_node: &Member, notice: &Farewell) -> Result<Outcome> {
+    let root = local_node.root;
+    let system = local_node.system;
     init::disable(system.runner, keepalived::service::SERVICE)?;
     keepalived::service::end(system)?;
     files::remove(&root.path(backup::step::CRON.path))?;
@@ -106,7 +106,7 @@ fn depart(member: &Member, notice: &Farewell) -> Result<Outcome> {
         .collect();
     let mut done = notice.done.clone();
     if members::has_cluster(root) {
-        done = take_leave(member, &others, notice)?;
+        done = take_leave(local_node, &others, notice)?;
         let saved = database::renew(system, "left", None)?;
         done.steps.push(format!("its old database is in {saved}"));
     }
@@ -114,7 +114,7 @@ fn depart(member: &Member, notice: &Farewell) -> Result<Outcome> {
     database::start(system)?;
     keys::restore(root)?;
     for peer_keys in others.iter().filter_map(|peer| peer.keys.as_ref()) {
-        forget_keys(member, shared_keys::FILE, peer_keys)?;
+        forget_keys(local_node, shared_keys::FILE, peer_keys)?;
     }
     crate::cluster::disk::sync(root)?;
     keys::forget(root)?;
@@ -123,10 +123,10 @@ fn depart(member: &Member, notice: &Farewell) -> Result<Outcome> {
 }
 
 /// Has the Master forget this node, by way of the first of the `others` that answers.
-fn take_leave(member: &Member, others: &[Peer], notice: &Farewell) -> Result<Outcome> {
+fn take_leave(local_node: &Member, others: &[Peer], notice: &Farewell) -> Result<Outcome> {
     let mut errors = Vec::new();
     for peer in others {
-        match member.order(peer, request::ForgetNode(notice.clone())) {
+        match local_node.order(peer, request::ForgetNode(notice.clone())) {
             Ok(done) => return Ok(done),
             Err(error) => errors.push(format!("{error:#}")),
         }

@@ -14,30 +14,30 @@ use crate::master::guests::volume::Volume;
 use crate::services::moosefs::conf::DRAINING;
 
 /// Marks a node as in maintenance. The marker lists where its guests go, so that they can return.
-pub(super) fn mark(member: &Member, name: &str, new_migrations: &[Trip]) -> Result<()> {
+pub(super) fn mark(local_node: &Member, name: &str, new_migrations: &[Trip]) -> Result<()> {
     let file = peers::maintenance(name);
-    let mut migrations: Vec<Trip> = member.root.json(&file).unwrap_or_default();
+    let mut migrations: Vec<Trip> = local_node.root.json(&file).unwrap_or_default();
     migrations.retain(|old| new_migrations.iter().all(|new| new.id != old.id));
     migrations.extend_from_slice(new_migrations);
 
     cias_platform::pmxcfs::write_shared(
-        &member.root.path(&file),
+        &local_node.root.path(&file),
         serde_json::to_vec(&migrations)?,
     )?;
-    disk::sync(member.root)?;
-    member.members()?;
+    disk::sync(local_node.root)?;
+    local_node.members()?;
     Ok(())
 }
 
-fn unmark(member: &Member, name: &str) -> Result<()> {
-    files::remove(&member.root.path(&peers::maintenance(name)))?;
-    member.members()?;
+fn unmark(local_node: &Member, name: &str) -> Result<()> {
+    files::remove(&local_node.root.path(&peers::maintenance(name)))?;
+    local_node.members()?;
     Ok(())
 }
 
 /// The nodes that were in maintenance when the peers were last refreshed.
-fn marked_nodes(member: &Member) -> Vec<String> {
-    peers::all(member.root)
+fn marked_nodes(local_node: &Member) -> Vec<String> {
+    peers::all(local_node.root)
         .into_iter()
         .filter(|peer| peer.in_maintenance)
         .map(|peer| peer.name)
@@ -46,45 +46,45 @@ fn marked_nodes(member: &Member) -> Vec<String> {
 
 /// Starts maintenance on this node and migrates its guests away. Unless `is_forced`, no chunk may
 /// depend on this node. If `node` names another node, which may be unreachable, it is only marked.
-pub fn on(member: &Member, node: Option<&str>, is_forced: bool) -> Result<Outcome> {
-    let _lock = member.lock()?;
-    member.members()?;
-    let name = peers::find(member.root, node.unwrap_or(&member.place.name))?.name;
+pub fn on(local_node: &Member, node: Option<&str>, is_forced: bool) -> Result<Outcome> {
+    let _lock = local_node.lock()?;
+    local_node.members()?;
+    let name = peers::find(local_node.root, node.unwrap_or(&local_node.place.name))?.name;
 
     let mut done = Outcome::default();
-    if name == member.place.name {
-        let mut evacuation = Evacuation::plan(member, false)?;
-        let marked_before = marked_nodes(member);
-        if !is_forced && last_copies::ensure_copied(member)? {
+    if name == local_node.place.name {
+        let mut evacuation = Evacuation::plan(local_node, false)?;
+        let marked_before = marked_nodes(local_node);
+        if !is_forced && last_copies::ensure_copied(local_node)? {
             done.steps.push(format!(
                 "the chunks that only {name} had were copied to other nodes"
             ));
             // Copying has taken minutes, so the plan may be stale.
-            evacuation = Evacuation::plan(member, false)?;
+            evacuation = Evacuation::plan(local_node, false)?;
         }
 
-        mark(member, &name, &evacuation.trips)?;
+        mark(local_node, &name, &evacuation.trips)?;
         // Another node may have begun its own maintenance meanwhile, and counted on this node's copies.
         let is_new = |other: &String| *other != name && !marked_before.contains(other);
         if !is_forced
-            && marked_nodes(member).iter().any(is_new)
-            && let Err(refusal) = last_copies::ensure_copied(member)
+            && marked_nodes(local_node).iter().any(is_new)
+            && let Err(refusal) = last_copies::ensure_copied(local_node)
         {
             if !marked_before.contains(&name) {
-                unmark(member, &name)?;
+                unmark(local_node, &name)?;
             }
             return Err(refusal);
         }
 
-        done.add(evacuation.carry_out(member)?);
-        if let Some(unreachable) = member.missed() {
+        done.add(evacuation.carry_out(local_node)?);
+        if let Some(unreachable) = local_node.missed() {
             done.left.push(format!(
                 "leave {name} on until {unreachable} is back: the others have no majority"
             ));
         }
     } else {
-        mark(member, &name, &[])?;
-        if member.view()?.hears(&name) {
+        mark(local_node, &name, &[])?;
+        if local_node.view()?.hears(&name) {
             done.left
                 .push(format!("`cias maintenance on` on {name} moves its guests"));
         }
@@ -97,19 +97,19 @@ pub fn on(member: &Member, node: Option<&str>, is_forced: bool) -> Result<Outcom
 
 /// Ends maintenance, which also cancels an interrupted `cias leave`. All guests but the gateway VM
 /// come back.
-pub fn off(member: &Member, node: Option<&str>) -> Result<Outcome> {
-    let root = member.root;
-    let _lock = member.lock()?;
-    let members = member.members()?;
-    let name = peers::find(root, node.unwrap_or(&member.place.name))?.name;
+pub fn off(local_node: &Member, node: Option<&str>) -> Result<Outcome> {
+    let root = local_node.root;
+    let _lock = local_node.lock()?;
+    let members = local_node.members()?;
+    let name = peers::find(root, node.unwrap_or(&local_node.place.name))?.name;
     let file = peers::maintenance(&name);
     let mut done = Outcome::default();
 
-    if name == member.place.name && root.has(DRAINING) {
-        last_copies::end_drain(member)?;
+    if name == local_node.place.name && root.has(DRAINING) {
+        last_copies::end_drain(local_node)?;
     }
 
-    let is_reachable = member.view()?.hears(&name);
+    let is_reachable = local_node.view()?.hears(&name);
     for Trip { id, kind, to } in root.json::<Vec<Trip>>(&file).unwrap_or_default() {
         // A guest that has moved on since stays where it is.
         let host = members
@@ -118,7 +118,7 @@ pub fn off(member: &Member, node: Option<&str>) -> Result<Outcome> {
         let Some(host) = host else {
             continue;
         };
-        if Some(id) == member.site.gateway_vm() {
+        if Some(id) == local_node.site.gateway_vm() {
             continue;
         }
         if !is_reachable {
@@ -137,9 +137,9 @@ pub fn off(member: &Member, node: Option<&str>) -> Result<Outcome> {
             to: name.clone(),
         };
         let sent = if has_local_files {
-            member.order(host, request::SendGuestWithoutOverwriting(migration))
+            local_node.order(host, request::SendGuestWithoutOverwriting(migration))
         } else {
-            member.order(host, request::SendGuest(migration))
+            local_node.order(host, request::SendGuest(migration))
         };
         match sent {
             Ok(()) => done.steps.push(format!("guest {id} is on {name}")),
@@ -149,7 +149,7 @@ pub fn off(member: &Member, node: Option<&str>) -> Result<Outcome> {
         }
     }
 
-    unmark(member, &name)?;
+    unmark(local_node, &name)?;
     done.steps.push(format!("{name} is not in maintenance"));
     Ok(done)
 }

@@ -21,28 +21,28 @@ use crate::services::guests::own::Kind;
 use crate::state::pause;
 
 /// Removes the node with this name or address. A node that is reachable is asked to leave instead.
-pub fn run(member: &Member, name_or_address: &str, manner: Manner) -> Result<Outcome> {
-    pause::check(member.root)?;
-    liveness::refuse_false_quorum(member.root)?;
-    let Entry { place, state, .. } = entry(member, name_or_address)?;
+pub fn run(local_node: &Member, name_or_address: &str, manner: Manner) -> Result<Outcome> {
+    pause::check(local_node.root)?;
+    liveness::refuse_false_quorum(local_node.root)?;
+    let Entry { place, state, .. } = entry(local_node, name_or_address)?;
     let name = &place.name;
 
-    let is_alive = state == State::Member && member.view()?.hears(name);
+    let is_alive = state == State::Member && local_node.view()?.hears(name);
     let executor = if is_alive {
-        peers::find(member.root, name)?
+        peers::find(local_node.root, name)?
     } else {
-        member.master()?
+        local_node.master()?
     };
     let plan = if is_alive {
-        member.order(&executor, request::Leave(LeaveOptions { is_dry_run: true }))?
+        local_node.order(&executor, request::Leave(LeaveOptions { is_dry_run: true }))?
     } else if state == State::Retired {
         Outcome::of([format!(
             "{name} is no member any more: what it has left behind is cleaned"
         )])
     } else {
-        plan(member, name)?
+        plan(local_node, name)?
     };
-    if !member.may_begin(manner, &plan, name)? {
+    if !local_node.may_begin(manner, &plan, name)? {
         return Ok(plan);
     }
 
@@ -52,34 +52,34 @@ pub fn run(member: &Member, name_or_address: &str, manner: Manner) -> Result<Out
         super::member::LOG
     );
     let done = if is_alive {
-        member.order(
+        local_node.order(
             &executor,
             request::Leave(LeaveOptions { is_dry_run: false }),
         )?
     } else {
-        member.order(&executor, request::RemoveDeadNode(name.clone()))?
+        local_node.order(&executor, request::RemoveDeadNode(name.clone()))?
     };
-    peers::refresh(member.root, &member.place.name)?;
+    peers::refresh(local_node.root, &local_node.place.name)?;
     Ok(done)
 }
 
-fn plan(member: &Member, name: &str) -> Result<Outcome> {
+fn plan(local_node: &Member, name: &str) -> Result<Outcome> {
     let mut plan = Outcome::of([format!(
         "{name} is silent. MAKE SURE THAT IT IS OFF: a guest that runs twice destroys its disks"
     )]);
 
     for kind in Kind::ALL {
-        for id in config::owned_of(member.root, name, kind)? {
-            let guest = Config::read(member.root, &kind.file(name, id))?;
+        for id in config::owned_of(local_node.root, name, kind)? {
+            let guest = Config::read(local_node.root, &kind.file(name, id))?;
             if guest.disks == Disks::Shared {
                 plan.steps.push(format!(
                     "guest {id} goes to another node, with its own disks"
                 ));
                 continue;
             }
-            match adopt::own_archive(member, &guest) {
+            match adopt::own_archive(local_node, &guest) {
                 Ok(found) => {
-                    let source = archive::with_age(member.root, &found.path);
+                    let source = archive::with_age(local_node.root, &found.path);
                     plan.steps.push(format!(
                         "guest {id} is RESTORED on another node from {source}"
                     ));
@@ -102,17 +102,17 @@ fn plan(member: &Member, name: &str) -> Result<Outcome> {
 }
 
 /// On the Master: removes a node that is off.
-pub(super) fn dead(member: &Member, name: &str) -> Result<Outcome> {
-    let root = member.root;
-    let _removal_lock = forget::turn(member)?;
-    let entry = entry(member, name)?;
+pub(super) fn dead(local_node: &Member, name: &str) -> Result<Outcome> {
+    let root = local_node.root;
+    let _removal_lock = forget::turn(local_node)?;
+    let entry = entry(local_node, name)?;
     let is_retired = entry.state == State::Retired;
-    require_still_dead(member, name, is_retired)?;
+    require_still_dead(local_node, name, is_retired)?;
 
     let mut guests_before = config::owned(root, name)?;
     guests_before.extend(config::owned_of(root, name, Kind::Container)?);
     if !is_retired && conf::nodes(root).iter().any(|node| node == name) {
-        fail_guests_over(member, name)?;
+        fail_guests_over(local_node, name)?;
     }
     let mut done = Outcome::default();
     for id in guests_before {
@@ -123,10 +123,10 @@ pub(super) fn dead(member: &Member, name: &str) -> Result<Outcome> {
         }
     }
 
-    require_still_dead(member, name, is_retired)?;
-    done.add(adopt::all(member, name)?);
+    require_still_dead(local_node, name, is_retired)?;
+    done.add(adopt::all(local_node, name)?);
 
-    require_still_dead(member, name, is_retired)?;
+    require_still_dead(local_node, name, is_retired)?;
     let root_key = Keys::of(root, name)
         .map(|keys| keys.root)
         .or(store::key_of(root, entry.machine)?);
@@ -142,30 +142,30 @@ pub(super) fn dead(member: &Member, name: &str) -> Result<Outcome> {
         mail: None,
         done,
     };
-    forget::run(member, &entry, notice, false)
+    forget::run(local_node, &entry, notice, false)
 }
 
 /// Refuses if the node is back, or this one is no longer the Master. Guests may take hours to move,
 /// so this is checked before each step that cannot be undone.
-fn require_still_dead(member: &Member, name: &str, is_retired: bool) -> Result<()> {
-    let view = member.view()?;
+fn require_still_dead(local_node: &Member, name: &str, is_retired: bool) -> Result<()> {
+    let view = local_node.view()?;
     let is_back = view.hears(name) && !is_retired;
     if !view.is_master || is_back {
         return Err(refused(format!(
             "{name} is heard again, or the Master has changed"
         )));
     }
-    liveness::refuse_false_quorum(member.root)
+    liveness::refuse_false_quorum(local_node.root)
 }
 
 /// Declares the node dead, and waits until the failover manager has moved its guests.
-fn fail_guests_over(member: &Member, name: &str) -> Result<()> {
-    let root = member.root;
+fn fail_guests_over(local_node: &Member, name: &str) -> Result<()> {
+    let root = local_node.root;
     log::info!("waits until {name} has been silent for long enough, and its guests have moved");
-    await_offline(member, name)?;
+    await_offline(local_node, name)?;
 
-    dead::declare(&member.site, member.place.address, name)?;
-    member.until("the failover manager", SETTLE, || {
+    dead::declare(&local_node.site, local_node.place.address, name)?;
+    local_node.until("the failover manager", SETTLE, || {
         (Report::last(root).gone.get(name) == Some(&Certainty::Declared)).then_some(())
     })?;
 
@@ -173,7 +173,7 @@ fn fail_guests_over(member: &Member, name: &str) -> Result<()> {
     // that node never closes the move.
     let is_under_way =
         |open: &Move| open.from == name && (open.kind == Kind::Machine || open.way != Way::Shared);
-    member.until("the guests", COPY, || {
+    local_node.until("the guests", COPY, || {
         (!moves::open(root).iter().any(is_under_way)).then_some(())
     })
 }

@@ -15,26 +15,26 @@ use crate::master::guests::set_aside::{self, SetAsideCopy};
 use crate::master::guests::{archive, carry, moves};
 
 /// Lists the copies that were set aside.
-pub fn list(member: &Member) -> Result<Outcome> {
-    member.members()?;
-    let copies = set_aside::all(member.root);
+pub fn list(local_node: &Member) -> Result<Outcome> {
+    local_node.members()?;
+    let copies = set_aside::all(local_node.root);
     if copies.is_empty() {
         return Ok(Outcome::of(["no copy of a guest is set aside"]));
     }
     Ok(Outcome::of(
-        copies.iter().map(|copy| copy.describe(member.root)),
+        copies.iter().map(|copy| copy.describe(local_node.root)),
     ))
 }
 
 /// Makes the copy with this name the guest again.
-pub fn run(member: &Member, name: &str, manner: Manner) -> Result<Outcome> {
-    let _lock = member.lock()?;
-    member.members()?;
-    let copy = find(member, name)?;
+pub fn run(local_node: &Member, name: &str, manner: Manner) -> Result<Outcome> {
+    let _lock = local_node.lock()?;
+    local_node.members()?;
+    let copy = find(local_node, name)?;
     let id = copy.id;
-    let copy_holder = peers::find(member.root, &copy.node)?;
-    let owner = present_owner(member, &copy)?;
-    let mut plan: Outcome = member.order(
+    let copy_holder = peers::find(local_node.root, &copy.node)?;
+    let owner = present_owner(local_node, &copy)?;
+    let mut plan: Outcome = local_node.order(
         &copy_holder,
         request::Revert(RevertStep::Check(copy.name.clone())),
     )?;
@@ -47,30 +47,30 @@ pub fn run(member: &Member, name: &str, manner: Manner) -> Result<Outcome> {
             ),
         );
     }
-    if !member.may_begin(manner, &plan, &id.to_string())? {
+    if !local_node.may_begin(manner, &plan, &id.to_string())? {
         return Ok(plan);
     }
 
     // Look up the owner again: the confirmation may have taken a long time.
     let mut done = Outcome::default();
-    if let Some(owner) = present_owner(member, &copy)? {
-        done = member.order(
-            &peers::find(member.root, &owner)?,
+    if let Some(owner) = present_owner(local_node, &copy)? {
+        done = local_node.order(
+            &peers::find(local_node.root, &owner)?,
             request::Revert(RevertStep::SetAside(id)),
         )?;
         for step in &done.steps {
             log::info!("{step}");
         }
     }
-    done.add(member.order(
+    done.add(local_node.order(
         &copy_holder,
         request::Revert(RevertStep::Reinstate(copy.name)),
     )?);
     Ok(done)
 }
 
-fn find(member: &Member, name: &str) -> Result<SetAsideCopy> {
-    let copies = set_aside::all(member.root);
+fn find(local_node: &Member, name: &str) -> Result<SetAsideCopy> {
+    let copies = set_aside::all(local_node.root);
     let names: Vec<&str> = copies.iter().map(|copy| copy.name.as_str()).collect();
     let known = if names.is_empty() {
         "there is none".to_owned()
@@ -86,8 +86,8 @@ fn find(member: &Member, name: &str) -> Result<SetAsideCopy> {
 }
 
 /// The node that has the guest now, if any. Refuses if the guest must not be touched.
-fn present_owner(member: &Member, copy: &SetAsideCopy) -> Result<Option<String>> {
-    let root = member.root;
+fn present_owner(local_node: &Member, copy: &SetAsideCopy) -> Result<Option<String>> {
+    let root = local_node.root;
     let id = copy.id;
     if moves::open(root).iter().any(|open| open.id == id) {
         return Err(Class::TryLater.error(format!("guest {id} is being moved just now")));
@@ -119,17 +119,17 @@ fn present_owner(member: &Member, copy: &SetAsideCopy) -> Result<Option<String>>
     Ok(Some(owner))
 }
 
-pub(super) fn carry_out(member: &Member, step: &RevertStep) -> Result<Outcome> {
-    member.members()?;
+pub(super) fn carry_out(local_node: &Member, step: &RevertStep) -> Result<Outcome> {
+    local_node.members()?;
     match step {
-        RevertStep::Check(name) => check(member, &find(member, name)?),
-        RevertStep::SetAside(id) => set_present_copy_aside(member, *id),
-        RevertStep::Reinstate(name) => reinstate(member, &find(member, name)?),
+        RevertStep::Check(name) => check(local_node, &find(local_node, name)?),
+        RevertStep::SetAside(id) => set_present_copy_aside(local_node, *id),
+        RevertStep::Reinstate(name) => reinstate(local_node, &find(local_node, name)?),
     }
 }
 
-fn check(member: &Member, copy: &SetAsideCopy) -> Result<Outcome> {
-    copy.require_usable(member.root).map_err(refused)?;
+fn check(local_node: &Member, copy: &SetAsideCopy) -> Result<Outcome> {
+    copy.require_usable(local_node.root).map_err(refused)?;
     let renames = copy
         .files
         .iter()
@@ -142,9 +142,9 @@ fn check(member: &Member, copy: &SetAsideCopy) -> Result<Outcome> {
     Ok(plan)
 }
 
-fn set_present_copy_aside(member: &Member, id: u32) -> Result<Outcome> {
-    let root = member.root;
-    let me = &member.place.name;
+fn set_present_copy_aside(local_node: &Member, id: u32) -> Result<Outcome> {
+    let root = local_node.root;
+    let me = &local_node.place.name;
     let Some((_, kind)) = config::find(root, id).filter(|(owner, _)| owner == me) else {
         return Err(Class::TryLater.error(format!("guest {id} has left this node just now")));
     };
@@ -156,14 +156,14 @@ fn set_present_copy_aside(member: &Member, id: u32) -> Result<Outcome> {
         )));
     }
 
-    if carry::is_running(member.system, kind, id)? {
-        member
+    if carry::is_running(local_node.system, kind, id)? {
+        local_node
             .system
             .runner
             .run(&commands::shut_down_or_kill(kind, id))?;
     }
     anyhow::ensure!(
-        !carry::is_running(member.system, kind, id)?,
+        !carry::is_running(local_node.system, kind, id)?,
         "guest {id} still runs after its shutdown"
     );
 
@@ -173,16 +173,16 @@ fn set_present_copy_aside(member: &Member, id: u32) -> Result<Outcome> {
     Ok(Outcome::of([copy.describe(root)]))
 }
 
-fn reinstate(member: &Member, copy: &SetAsideCopy) -> Result<Outcome> {
-    let root = member.root;
-    let me = &member.place.name;
+fn reinstate(local_node: &Member, copy: &SetAsideCopy) -> Result<Outcome> {
+    let root = local_node.root;
+    let me = &local_node.place.name;
     let id = copy.id;
     let lock = set_aside::lock(root)?;
     copy.reinstate(root)?;
     drop(lock);
 
     let mut done = Outcome::of(carry::eject_missing_media(root, &copy.kind.file(me, id))?);
-    match carry::start(member.system, me, id) {
+    match carry::start(local_node.system, me, id) {
         Ok(()) => done.steps.push(format!(
             "guest {id} runs on {me}, with the disks that were set aside"
         )),

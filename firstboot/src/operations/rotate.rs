@@ -4,6 +4,7 @@ use std::path::Path;
 
 use anyhow::{Context, Result};
 use cias_platform::pmxcfs::cias::FORMER_KEYS;
+use cias_site::vrid::virtual_router_id;
 use sha2::{Digest, Sha256};
 use toml_edit::{DocumentMut, value};
 
@@ -20,7 +21,7 @@ use crate::host::runner::Command;
 use crate::host::system::Sysroot;
 use crate::host::{crew, files, outcome};
 use crate::services::gateway::rotation as gateway_keys;
-use crate::services::keepalived::conf::vrid;
+
 use crate::site::gateway::Kind;
 use crate::site::keys::FORGOTTEN;
 use crate::site::{self, installed};
@@ -43,13 +44,13 @@ pub fn former_keys(root: &Sysroot) -> Vec<String> {
 }
 
 /// Replaces the secrets, and writes the site file for new install media to `out`.
-pub fn run(member: &Member, out: &Path, manner: Manner) -> Result<Outcome> {
-    let root = member.root;
-    let _lock = member.lock()?;
-    let members = member.members()?;
+pub fn run(local_node: &Member, out: &Path, manner: Manner) -> Result<Outcome> {
+    let root = local_node.root;
+    let _lock = local_node.lock()?;
+    let members = local_node.members()?;
 
     // Continue an interrupted rotation, unless another node has rotated the secrets since.
-    let current_key = &member.site.secrets.key;
+    let current_key = &local_node.site.secrets.key;
     let interrupted = root
         .json::<NewSecrets>(UNDER_WAY)
         .filter(|secrets| secrets.former == *current_key || secrets.site_key() == current_key);
@@ -64,20 +65,20 @@ pub fn run(member: &Member, out: &Path, manner: Manner) -> Result<Outcome> {
     }
     // Every node must answer: one that kept the old key would be cut off.
     for peer in &members {
-        member.order(peer, request::GetVersions)?;
+        local_node.order(peer, request::GetVersions)?;
     }
 
-    let mut plan = plan_rotation(member, members.len(), out);
-    if !member.may_begin(manner, &plan, "yes")? {
+    let mut plan = plan_rotation(local_node, members.len(), out);
+    if !local_node.may_begin(manner, &plan, "yes")? {
         return Ok(plan);
     }
 
     let mut secrets = match interrupted {
         Some(secrets) => secrets,
-        None => draw(member)?,
+        None => draw(local_node)?,
     };
     files::write(&root.path(UNDER_WAY), serde_json::to_vec(&secrets)?, 0o600)?;
-    files::write(out, with_keys(member, &secrets)?, 0o600)?;
+    files::write(out, with_keys(local_node, &secrets)?, 0o600)?;
 
     // The private join key belongs on install media only, never on a node.
     for (name, secret) in &mut secrets.values {
@@ -86,12 +87,12 @@ pub fn run(member: &Member, out: &Path, manner: Manner) -> Result<Outcome> {
         }
     }
     returning::forget_all(root)?;
-    distribute_secrets(member, &members, &secrets)?;
+    distribute_secrets(local_node, &members, &secrets)?;
 
-    plan.left.extend(ticket_key::rotate(member, &members)?);
+    plan.left.extend(ticket_key::rotate(local_node, &members)?);
     // Last, because the administrator's own session may pass through the gateway VM.
     if let Some(master) = members.last() {
-        plan.left.extend(rotate_gateway_keys(member, master)?);
+        plan.left.extend(rotate_gateway_keys(local_node, master)?);
     }
 
     files::remove(&root.path(UNDER_WAY))?;
@@ -104,7 +105,7 @@ pub fn run(member: &Member, out: &Path, manner: Manner) -> Result<Outcome> {
     })
 }
 
-fn plan_rotation(member: &Member, node_count: usize, out: &Path) -> Outcome {
+fn plan_rotation(local_node: &Member, node_count: usize, out: &Path) -> Outcome {
     let mut plan = Outcome::of([format!(
         "all {node_count} nodes get a new site key, join key, enrolment key and VRRP password; writers may wait for some seconds"
     )]);
@@ -112,7 +113,7 @@ fn plan_rotation(member: &Member, node_count: usize, out: &Path) -> Outcome {
         "Proxmox VE gets a new ticket key: everybody has to log in to its web interface again"
             .to_owned(),
     );
-    if let Some(gateway) = &member.site.gateway {
+    if let Some(gateway) = &local_node.site.gateway {
         let step = match gateway.kind {
             Kind::Appliance => {
                 "the gateway VM is shut down, gets new keys and is started: the LAN is cut off from the WAN meanwhile"
@@ -126,7 +127,7 @@ fn plan_rotation(member: &Member, node_count: usize, out: &Path) -> Outcome {
         "take {} off this node and build new media with it: it has the only copy of the join key",
         out.display()
     ));
-    if let Some(witness) = member.site.network.witness {
+    if let Some(witness) = local_node.site.network.witness {
         plan.left.push(format!(
             "give the witness at {witness} its new key: `cias witness --print-key`"
         ));
@@ -135,11 +136,11 @@ fn plan_rotation(member: &Member, node_count: usize, out: &Path) -> Outcome {
 }
 
 /// Installs the secrets on all `members`, of which the Master is the last.
-fn distribute_secrets(member: &Member, members: &[Peer], secrets: &NewSecrets) -> Result<()> {
-    let root = member.root;
+fn distribute_secrets(local_node: &Member, members: &[Peer], secrets: &NewSecrets) -> Result<()> {
+    let root = local_node.root;
     // With two VRRP passwords on the wire, two nodes would take the VIP.
     for peer in members {
-        member.order(peer, request::StopKeepalived)?;
+        local_node.order(peer, request::StopKeepalived)?;
     }
 
     let former = root.text(FORMER_KEYS).unwrap_or_default();
@@ -153,7 +154,7 @@ fn distribute_secrets(member: &Member, members: &[Peer], secrets: &NewSecrets) -
 
     // All nodes at once, because electors with different keys do not hear each other.
     let replies = crew::each(members, members.len(), |peer| {
-        member.order(peer, request::InstallSecrets(secrets.clone()))
+        local_node.order(peer, request::InstallSecrets(secrets.clone()))
     });
     outcome::all(replies).context(
 "not all nodes have the new keys, and their guests may be frozen: run `cias rotate` here again",
@@ -161,30 +162,30 @@ fn distribute_secrets(member: &Member, members: &[Peer], secrets: &NewSecrets) -
 
     for peer in members.iter().rev() {
         log::info!("{} sets its services up again", peer.name);
-        member.order(peer, request::Converge)?;
+        local_node.order(peer, request::Converge)?;
     }
     Ok(())
 }
 
 /// Replaces the keys of the gateway VM, and returns what is left to the administrator.
-fn rotate_gateway_keys(member: &Member, master: &Peer) -> Result<Option<String>> {
-    let Some(gateway) = &member.site.gateway else {
+fn rotate_gateway_keys(local_node: &Member, master: &Peer) -> Result<Option<String>> {
+    let Some(gateway) = &local_node.site.gateway else {
         return Ok(None);
     };
     if gateway.kind == Kind::Zentyal3 {
-        let public = gateway_keys::replace_login_key(member.system)?;
+        let public = gateway_keys::replace_login_key(local_node.system)?;
         return Ok(Some(format!(
             "in the gateway VM, replace the line that ends in cias-gateway in root's .ssh/authorized_keys by `{}`, and make new host keys",
             public.trim()
         )));
     }
 
-    gateway_keys::discard(member.root)?;
+    gateway_keys::discard(local_node.root)?;
     log::info!("{} gives the gateway VM its new keys", master.name);
-    let reason = match member.order(master, request::Converge) {
+    let reason = match local_node.order(master, request::Converge) {
         Err(error) if Class::of(&error) == Class::Interrupted => return Err(error),
         Err(error) => format!("{error:#}"),
-        Ok(()) if gateway_keys::are_in_force(member.root)? => return Ok(None),
+        Ok(()) if gateway_keys::are_in_force(local_node.root)? => return Ok(None),
         Ok(()) => format!("it is not on {}, or did not come up", master.name),
     };
     Ok(Some(format!(
@@ -192,7 +193,7 @@ fn rotate_gateway_keys(member: &Member, master: &Peer) -> Result<Option<String>>
     )))
 }
 
-fn draw(member: &Member) -> Result<NewSecrets> {
+fn draw(local_node: &Member) -> Result<NewSecrets> {
     let random = cias_host::random::bytes::<64>()?;
     let [key, password] =
         [&random[..32], &random[32..]].map(|bytes| format!("{:x}", Sha256::digest(bytes)));
@@ -204,10 +205,10 @@ fn draw(member: &Member) -> Result<NewSecrets> {
     // another site's.
     values.push((
         "disk_key".to_owned(),
-        member.site.secrets.key_of_disks().to_owned(),
+        local_node.site.secrets.key_of_disks().to_owned(),
     ));
 
-    let scratch = member.root.path("/run/cias/rotation");
+    let scratch = local_node.root.path("/run/cias/rotation");
     files::remove_folder(&scratch)?;
     files::make_folder(&scratch, 0o700)?;
     for name in ["join_key", "enrol_host_key"] {
@@ -215,7 +216,7 @@ fn draw(member: &Member) -> Result<NewSecrets> {
         let options = [
             "-q", "-t", "ecdsa", "-b", "256", "-m", "PEM", "-N", "", "-C", name, "-f",
         ];
-        member.system.runner.run(
+        local_node.system.runner.run(
             &Command::new("ssh-keygen")
                 .args(options)
                 .arg(file.display().to_string()),
@@ -231,25 +232,25 @@ fn draw(member: &Member) -> Result<NewSecrets> {
     files::remove_folder(&scratch)?;
 
     Ok(NewSecrets {
-        former: member.site.secrets.key.clone(),
+        former: local_node.site.secrets.key.clone(),
         values,
     })
 }
 
 /// This node's site file with these secrets. The virtual router ID was derived from the old key, so
 /// it is written out to keep it.
-fn with_keys(member: &Member, secrets: &NewSecrets) -> Result<String> {
-    let mut document: DocumentMut = site::load_of_node(&member.root.path(installed::FILE))?
+fn with_keys(local_node: &Member, secrets: &NewSecrets) -> Result<String> {
+    let mut document: DocumentMut = site::load_of_node(&local_node.root.path(installed::FILE))?
         .text
         .parse()?;
     for (key, secret) in &secrets.values {
         document["site"]["secrets"][key] = value(secret);
     }
-    document["network"]["vrid"] = value(i64::from(vrid(&member.site)?));
+    document["network"]["vrid"] = value(i64::from(virtual_router_id(&local_node.site)?));
     Ok(document.to_string())
 }
 
 /// Puts the secrets into this node's site file.
-pub(super) fn rekey(member: &Member, secrets: &NewSecrets) -> Result<()> {
-    apply::install(member, &with_keys(member, secrets)?)
+pub(super) fn rekey(local_node: &Member, secrets: &NewSecrets) -> Result<()> {
+    apply::install(local_node, &with_keys(local_node, secrets)?)
 }

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use anyhow::Result;
+use cias_platform::command;
 use serde_json::Value;
 
 use super::member::{LOG, Manner, Member};
@@ -13,8 +14,8 @@ use super::{
     site_maintenance, ticket_key, upgrade,
 };
 use crate::cluster::remote;
+use crate::host::files;
 use crate::host::system::Sysroot;
-use crate::host::{command, files};
 use crate::master::guests;
 use crate::services::backup;
 use crate::site::installed;
@@ -42,7 +43,9 @@ pub fn run_operation<T>(
 /// `cias obey`: answers the request on standard input.
 pub fn serve_request(root: &Sysroot) -> Result<()> {
     remote::serve(|request: AnyRequest| {
-        run_operation(root, "cias obey", |member| handle_request(member, request))
+        run_operation(root, "cias obey", |local_node| {
+            handle_request(local_node, request)
+        })
     })
 }
 
@@ -51,87 +54,88 @@ fn reply<R: Request>(value: Result<R::Reply>) -> Result<Value> {
     Ok(serde_json::to_value(value?)?)
 }
 
-fn handle_request(member: &Member, request: AnyRequest) -> Result<Value> {
+fn handle_request(local_node: &Member, request: AnyRequest) -> Result<Value> {
     let _lock = if request.needs_lock() {
-        Some(files::lock_in_turn(&member.root.path(REQUEST_LOCK))?)
+        Some(files::lock_in_turn(&local_node.root.path(REQUEST_LOCK))?)
     } else {
         None
     };
 
     match request {
         AnyRequest::ReceiveGuest(arrival) => {
-            reply::<request::ReceiveGuest>(evacuate::receive(member, &arrival))
+            reply::<request::ReceiveGuest>(evacuate::receive(local_node, &arrival))
         }
         AnyRequest::SendGuest(migration) | AnyRequest::SendGuestWithoutOverwriting(migration) => {
-            reply::<request::SendGuest>(evacuate::send(member, &migration))
+            reply::<request::SendGuest>(evacuate::send(local_node, &migration))
         }
         AnyRequest::AdoptGuest(adoption) => {
-            reply::<request::AdoptGuest>(adopt::receive(member, adoption))
+            reply::<request::AdoptGuest>(adopt::receive(local_node, adoption))
         }
-        AnyRequest::KeepGatewayArchive => {
-            reply::<request::KeepGatewayArchive>(backup::run(member.root, Duration::from_hours(1)))
-        }
-        AnyRequest::Revert(step) => reply::<request::Revert>(revert::carry_out(member, &step)),
+        AnyRequest::KeepGatewayArchive => reply::<request::KeepGatewayArchive>(backup::run(
+            local_node.root,
+            Duration::from_hours(1),
+        )),
+        AnyRequest::Revert(step) => reply::<request::Revert>(revert::carry_out(local_node, &step)),
         AnyRequest::Leave(options) => {
             let confirmation = if options.is_dry_run {
                 Manner::DryRun
             } else {
                 Manner::Unasked
             };
-            reply::<request::Leave>(leave::run(member, None, false, confirmation))
+            reply::<request::Leave>(leave::run(local_node, None, false, confirmation))
         }
         AnyRequest::RemoveDeadNode(name) => {
-            reply::<request::RemoveDeadNode>(remove::dead(member, &name))
+            reply::<request::RemoveDeadNode>(remove::dead(local_node, &name))
         }
         AnyRequest::ForgetNode(notice) => {
-            reply::<request::ForgetNode>(forget::departed(member, notice))
+            reply::<request::ForgetNode>(forget::departed(local_node, notice))
         }
-        AnyRequest::IsInSiteMaintenance => {
-            reply::<request::IsInSiteMaintenance>(Ok(guests::site_maintenance::is_on(member.root)))
-        }
+        AnyRequest::IsInSiteMaintenance => reply::<request::IsInSiteMaintenance>(Ok(
+            guests::site_maintenance::is_on(local_node.root),
+        )),
         AnyRequest::SetSiteMaintenance(is_on) => {
-            reply::<request::SetSiteMaintenance>(site_maintenance::set(member, is_on))
+            reply::<request::SetSiteMaintenance>(site_maintenance::set(local_node, is_on))
         }
         AnyRequest::GetHoldings => {
-            reply::<request::GetHoldings>(Ok(rebuild::part::holdings(member)))
+            reply::<request::GetHoldings>(Ok(rebuild::part::holdings(local_node)))
         }
         AnyRequest::DissolveCluster(founder) => {
-            reply::<request::DissolveCluster>(rebuild::part::dissolve(member, &founder))
+            reply::<request::DissolveCluster>(rebuild::part::dissolve(local_node, &founder))
         }
         AnyRequest::JoinRebuiltCluster(founder) => {
-            reply::<request::JoinRebuiltCluster>(rebuild::part::join(member, &founder))
+            reply::<request::JoinRebuiltCluster>(rebuild::part::join(local_node, &founder))
         }
         AnyRequest::ResumeAfterRebuild => {
-            reply::<request::ResumeAfterRebuild>(rebuild::part::resume(member))
+            reply::<request::ResumeAfterRebuild>(rebuild::part::resume(local_node))
         }
         AnyRequest::CanReadMount(point) => {
-            reply::<request::CanReadMount>(Ok(mounts::reads(member, &point)))
+            reply::<request::CanReadMount>(Ok(mounts::reads(local_node, &point)))
         }
-        AnyRequest::IsOnMains => reply::<request::IsOnMains>(Ok(power::is_on_mains(member))),
-        AnyRequest::StopGuests => reply::<request::StopGuests>(power::stop_guests(member)),
-        AnyRequest::PowerOff => reply::<request::PowerOff>(power::off(member)),
-        AnyRequest::Converge => reply::<request::Converge>(member.converge()),
+        AnyRequest::IsOnMains => reply::<request::IsOnMains>(Ok(power::is_on_mains(local_node))),
+        AnyRequest::StopGuests => reply::<request::StopGuests>(power::stop_guests(local_node)),
+        AnyRequest::PowerOff => reply::<request::PowerOff>(power::off(local_node)),
+        AnyRequest::Converge => reply::<request::Converge>(local_node.converge()),
         AnyRequest::CompareSiteFile(text) => {
-            reply::<request::CompareSiteFile>(apply::compare(member, &text))
+            reply::<request::CompareSiteFile>(apply::compare(local_node, &text))
         }
         AnyRequest::InstallSiteFile(text) => {
-            reply::<request::InstallSiteFile>(apply::install(member, &text))
+            reply::<request::InstallSiteFile>(apply::install(local_node, &text))
         }
         AnyRequest::InstallSecrets(secrets) => {
-            reply::<request::InstallSecrets>(rotate::rekey(member, &secrets))
+            reply::<request::InstallSecrets>(rotate::rekey(local_node, &secrets))
         }
         AnyRequest::StopKeepalived => {
-            reply::<request::StopKeepalived>(apply::rest_keepalived(member))
+            reply::<request::StopKeepalived>(apply::rest_keepalived(local_node))
         }
-        AnyRequest::RestartWebServices => {
-            reply::<request::RestartWebServices>(ticket_key::restart_web_services(member.system))
-        }
+        AnyRequest::RestartWebServices => reply::<request::RestartWebServices>(
+            ticket_key::restart_web_services(local_node.system),
+        ),
         AnyRequest::CanAuthenticate => {
-            reply::<request::CanAuthenticate>(chunkserver_auth::can_authenticate(member))
+            reply::<request::CanAuthenticate>(chunkserver_auth::can_authenticate(local_node))
         }
-        AnyRequest::GetVersions => reply::<request::GetVersions>(Ok(upgrade::version(member))),
+        AnyRequest::GetVersions => reply::<request::GetVersions>(Ok(upgrade::version(local_node))),
         AnyRequest::InstallPackage(package) => {
-            reply::<request::InstallPackage>(upgrade::install(member, package.as_deref()))
+            reply::<request::InstallPackage>(upgrade::install(local_node, package.as_deref()))
         }
     }
 }

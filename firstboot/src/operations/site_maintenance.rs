@@ -19,30 +19,30 @@ const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(30);
 const PARALLEL: usize = 32;
 
 /// Starts site maintenance on all reachable nodes, and returns once the switch may go off.
-pub fn on(member: &Member) -> Result<Outcome> {
-    let _lock = member.lock()?;
-    let view = member.view()?;
-    let (reachable, unreachable): (Vec<Peer>, Vec<Peer>) = peers::all(member.root)
+pub fn on(local_node: &Member) -> Result<Outcome> {
+    let _lock = local_node.lock()?;
+    let view = local_node.view()?;
+    let (reachable, unreachable): (Vec<Peer>, Vec<Peer>) = peers::all(local_node.root)
         .into_iter()
         .partition(|peer| view.hears(&peer.name));
 
     // A node of an earlier version does not know this request. It refuses before any node has changed.
     let replies = crew::each(&reachable, PARALLEL, |peer| {
-        member.order(peer, request::IsInSiteMaintenance)
+        local_node.order(peer, request::IsInSiteMaintenance)
     });
     for reply in replies {
         reply?;
     }
 
     outcome::all(crew::each(&reachable, PARALLEL, |peer| {
-        member.order(peer, request::SetSiteMaintenance(true))
+        local_node.order(peer, request::SetSiteMaintenance(true))
     }))?;
 
-    member.until(
+    local_node.until(
         "all nodes to confirm the maintenance",
         CONFIRMATION_TIMEOUT,
         || {
-            let view = View::read(member.root)?;
+            let view = View::read(local_node.root)?;
             let has_confirmed = |peer: &Peer| {
                 view.hosts()
                     .any(|(status, heartbeat)| status.name == peer.name && heartbeat.is_suspended)
@@ -64,11 +64,11 @@ pub fn on(member: &Member) -> Result<Outcome> {
 }
 
 /// Ends site maintenance on all nodes. Needs neither a Master nor quorum.
-pub fn off(member: &Member) -> Result<Outcome> {
-    let _lock = member.lock()?;
-    let peers = peers::all(member.root);
+pub fn off(local_node: &Member) -> Result<Outcome> {
+    let _lock = local_node.lock()?;
+    let peers = peers::all(local_node.root);
     let answers = crew::each(&peers, PARALLEL, |peer| {
-        member.order(peer, request::SetSiteMaintenance(false))
+        local_node.order(peer, request::SetSiteMaintenance(false))
     });
 
     // A node of an earlier version refuses the request, and was never in such a maintenance.
@@ -86,10 +86,10 @@ pub fn off(member: &Member) -> Result<Outcome> {
     Ok(Outcome::of(["the site is not in maintenance"]))
 }
 
-pub(super) fn set(member: &Member, is_on: bool) -> Result<()> {
+pub(super) fn set(local_node: &Member, is_on: bool) -> Result<()> {
     if is_on {
-        site_maintenance::begin(member.root)
+        site_maintenance::begin(local_node.root)
     } else {
-        site_maintenance::end(member.root)
+        site_maintenance::end(local_node.root)
     }
 }

@@ -20,13 +20,13 @@ const WEB_SERVICES: [&str; 3] = ["pvedaemon", "pveproxy", "spiceproxy"];
 const SCRATCH: &str = "/run/cias/ticket-key";
 
 /// Replaces the keys and has all `members` use them. Returns what is left to the administrator.
-pub(super) fn rotate(member: &Member, members: &[Peer]) -> Result<Vec<String>> {
-    replace_keys(member.system)?;
+pub(super) fn rotate(local_node: &Member, members: &[Peer]) -> Result<Vec<String>> {
+    replace_keys(local_node.system)?;
 
     let mut left = Vec::new();
     for peer in members {
         // A node of an earlier version does not know this request, which must not keep the others from restarting.
-        match member.order(peer, request::RestartWebServices) {
+        match local_node.order(peer, request::RestartWebServices) {
             Ok(()) => {}
             Err(error) if Class::of(&error) == Class::Interrupted => return Err(error),
             Err(error) => left.push(format!(

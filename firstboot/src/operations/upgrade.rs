@@ -33,15 +33,15 @@ const PREVIOUS: &str = "/var/lib/cias/previous.deb";
 const LARGEST: u64 = 64 << 20;
 
 /// Installs the package at `path` on all nodes. Without a path, rolls the last upgrade back.
-pub fn run(member: &Member, path: Option<&Path>, manner: Manner) -> Result<Outcome> {
-    let (new_version, package) = path.map(|path| read(member, path)).transpose()?.unzip();
-    let _lock = member.lock()?;
-    let members = member.members()?;
+pub fn run(local_node: &Member, path: Option<&Path>, manner: Manner) -> Result<Outcome> {
+    let (new_version, package) = path.map(|path| read(local_node, path)).transpose()?.unzip();
+    let _lock = local_node.lock()?;
+    let members = local_node.members()?;
 
     let mut plan = Outcome::default();
     let mut to_update = Vec::new();
     for peer in &members {
-        let Versions { installed, before } = member.order(peer, request::GetVersions)?;
+        let Versions { installed, before } = local_node.order(peer, request::GetVersions)?;
         let name = &peer.name;
         if let Some(target) = new_version.clone().or(before) {
             to_update.push(peer);
@@ -53,20 +53,23 @@ pub fn run(member: &Member, path: Option<&Path>, manner: Manner) -> Result<Outco
             ));
         }
     }
-    if to_update.is_empty() || !member.may_begin(manner, &plan, "yes")? {
+    if to_update.is_empty() || !local_node.may_begin(manner, &plan, "yes")? {
         return Ok(plan);
     }
 
     if let Some(package) = &package {
-        cias_platform::pmxcfs::write_shared(&member.root.path(LAST_UPGRADE), checksum(package))?;
-        disk::sync(member.root)?;
+        cias_platform::pmxcfs::write_shared(
+            &local_node.root.path(LAST_UPGRADE),
+            checksum(package),
+        )?;
+        disk::sync(local_node.root)?;
     }
 
     let encoded = package.map(|package| STANDARD.encode(package));
     let mut done = Outcome::default();
     for peer in to_update {
         log::info!("{} installs", peer.name);
-        let version = member
+        let version = local_node
             .order(peer, request::InstallPackage(encoded.clone()))
             .with_context(|| {
                 let back = if encoded.is_some() && !done.steps.is_empty() {
@@ -89,13 +92,19 @@ fn checksum(package: &[u8]) -> String {
     format!("{:x}", Sha256::digest(package))
 }
 
-fn field(member: &Member, path: &Path, name: &str) -> Result<String> {
+fn field(local_node: &Member, path: &Path, name: &str) -> Result<String> {
     let call = packages::print_field(path, name);
-    Ok(member.system.runner.run(&call)?.stdout.trim().to_owned())
+    Ok(local_node
+        .system
+        .runner
+        .run(&call)?
+        .stdout
+        .trim()
+        .to_owned())
 }
 
 /// The version of a package, and its bytes.
-fn read(member: &Member, path: &Path) -> Result<(String, Vec<u8>)> {
+fn read(local_node: &Member, path: &Path) -> Result<(String, Vec<u8>)> {
     let path = std::path::absolute(path)?;
     let bad = |found: String| {
         Class::BadInput.error(format!(
@@ -111,7 +120,7 @@ fn read(member: &Member, path: &Path) -> Result<(String, Vec<u8>)> {
         return Err(bad(format!("no file of up to {} MiB", LARGEST >> 20)));
     }
 
-    let field = |name| field(member, &path, name);
+    let field = |name| field(local_node, &path, name);
     match field("Package") {
         Ok(name) if name == PACKAGE => Ok((field("Version")?, std::fs::read(&path)?)),
         Ok(name) => Err(bad(format!("the package {name:?}"))),
@@ -120,35 +129,38 @@ fn read(member: &Member, path: &Path) -> Result<(String, Vec<u8>)> {
 }
 
 /// This package's paragraph in dpkg's status file.
-fn record(member: &Member) -> String {
-    let all = member.root.attribute(packages::FILE).unwrap_or_default();
+fn record(local_node: &Member) -> String {
+    let all = local_node
+        .root
+        .attribute(packages::FILE)
+        .unwrap_or_default();
     all.split("\n\n")
         .find(|record| record.starts_with(&format!("Package: {PACKAGE}\n")))
         .unwrap_or_default()
         .to_owned()
 }
 
-pub(super) fn version(member: &Member) -> Versions {
-    let root = member.root;
-    let last = member.root.attribute(LAST_UPGRADE);
+pub(super) fn version(local_node: &Member) -> Versions {
+    let root = local_node.root;
+    let last = local_node.root.attribute(LAST_UPGRADE);
     let is_last = |file: &&str| {
         std::fs::read(root.path(file)).is_ok_and(|package| Some(checksum(&package)) == last)
     };
     // Roll back only the last upgrade: the leftovers of an earlier one would take this node further
     // back than the others.
     let before = if [NEXT, CURRENT].iter().any(is_last) {
-        field(member, &root.path(PREVIOUS), "Version").ok()
+        field(local_node, &root.path(PREVIOUS), "Version").ok()
     } else {
         None
     };
     Versions {
-        installed: installed(member),
+        installed: installed(local_node),
         before,
     }
 }
 
-fn installed(member: &Member) -> String {
-    record(member)
+fn installed(local_node: &Member) -> String {
+    record(local_node)
         .lines()
         .find_map(|line| line.strip_prefix("Version: "))
         .unwrap_or("an unknown version")
@@ -157,23 +169,23 @@ fn installed(member: &Member) -> String {
 
 /// Installs a package on this node or, without one, the previous package. This process remains the
 /// old program, and reinstalls that if the node does not work with the new one.
-pub(super) fn install(member: &Member, package: Option<&str>) -> Result<String> {
-    let root = member.root;
+pub(super) fn install(local_node: &Member, package: Option<&str>) -> Result<String> {
+    let root = local_node.root;
     match package
         .map(|package| STANDARD.decode(package))
         .transpose()?
     {
-        None if root.has(PREVIOUS) => roll_back(member)?,
+        None if root.has(PREVIOUS) => roll_back(local_node)?,
         None => {}
-        Some(bytes) if has(member, &bytes) => {}
+        Some(bytes) if has(local_node, &bytes) => {}
         Some(bytes) => {
             // After an interrupted attempt the previous package exists already.
             if !root.has(NEXT) {
-                repack(member).context("packing the installed version for the way back")?;
+                repack(local_node).context("packing the installed version for the way back")?;
             }
             files::write(&root.path(NEXT), bytes, 0o600)?;
-            if let Err(error) = dpkg(member, NEXT) {
-                roll_back(member).with_context(|| {
+            if let Err(error) = dpkg(local_node, NEXT) {
+                roll_back(local_node).with_context(|| {
                     format!("the new version failed ({error:#}), and so did {PREVIOUS}")
                 })?;
                 anyhow::bail!("the new version failed, and the old one is back: {error:#}");
@@ -181,44 +193,45 @@ pub(super) fn install(member: &Member, package: Option<&str>) -> Result<String> 
             files::rename(&root.path(NEXT), &root.path(CURRENT))?;
         }
     }
-    Ok(installed(member))
+    Ok(installed(local_node))
 }
 
-fn roll_back(member: &Member) -> Result<()> {
-    dpkg(member, PREVIOUS)?;
+fn roll_back(local_node: &Member) -> Result<()> {
+    dpkg(local_node, PREVIOUS)?;
     for file in [NEXT, CURRENT, PREVIOUS] {
-        files::remove(&member.root.path(file))?;
+        files::remove(&local_node.root.path(file))?;
     }
     Ok(())
 }
 
 /// Whether an upgrade has installed this very package here, and nobody has replaced it since.
-fn has(member: &Member, package: &[u8]) -> bool {
-    let current = member.root.path(CURRENT);
-    !member.root.has(NEXT)
+fn has(local_node: &Member, package: &[u8]) -> bool {
+    let current = local_node.root.path(CURRENT);
+    !local_node.root.has(NEXT)
         && files::is(&current, package, 0o600)
-        && field(member, &current, "Version").is_ok_and(|version| version == installed(member))
+        && field(local_node, &current, "Version")
+            .is_ok_and(|version| version == installed(local_node))
 }
 
 /// Installs a package, and waits until the node works with it.
-fn dpkg(member: &Member, file: &str) -> Result<()> {
-    let runner = member.system.runner;
-    let install = packages::install(&member.root.path(file));
-    member.restarting(|| {
+fn dpkg(local_node: &Member, file: &str) -> Result<()> {
+    let runner = local_node.system.runner;
+    let install = packages::install(&local_node.root.path(file));
+    local_node.restarting(|| {
         runner.run(&install)?;
         // Does the new program run at all?
         runner.run(&Command::new(PACKAGE).arg("status"))?;
         Ok(true)
     })?;
-    if is_voting(member.root) {
-        member.view()?;
+    if is_voting(local_node.root) {
+        local_node.view()?;
     }
-    member.converge()
+    local_node.converge()
 }
 
 /// Builds [`PREVIOUS`] from the installed files, because Proxmox's installer keeps no package.
-fn repack(member: &Member) -> Result<()> {
-    let root = member.root;
+fn repack(local_node: &Member) -> Result<()> {
+    let root = local_node.root;
     let info = format!("{}/{PACKAGE}", packages::DPKG_INFO_DIR);
     let tree = root.path("/var/lib/cias/repack");
     files::remove_folder(&tree)?;
@@ -256,7 +269,7 @@ fn repack(member: &Member) -> Result<()> {
             &tree.join("DEBIAN").join(name),
         )?;
     }
-    let record = record(member) + "\n";
+    let record = record(local_node) + "\n";
     let is_control = |line: &&str| {
         !["Status:", "Config-Version:", "Conffiles:", " /"]
             .iter()
@@ -272,7 +285,7 @@ fn repack(member: &Member) -> Result<()> {
     )?;
 
     let package = tree.with_extension("deb");
-    member
+    local_node
         .system
         .runner
         .run(&packages::build(&tree, &package))?;

@@ -20,26 +20,26 @@ use crate::services::moosefs::mount_point::is_moosefs_mounted;
 const ASIDE: &str = ".gone";
 
 /// Restores those of this node's guests whose disks are gone, and starts those that start at boot.
-pub fn revive(member: &Member) -> Result<Outcome> {
-    let root = member.root;
-    let me = &member.place.name;
+pub fn revive(local_node: &Member) -> Result<Outcome> {
+    let root = local_node.root;
+    let me = &local_node.place.name;
     let mut done = Outcome::default();
     // An earlier run may have been interrupted during a restore.
-    put_back(member)?;
+    put_back(local_node)?;
 
     // Listing the storages mounts each NAS, which nothing has done after a boot without `/etc/pve`.
     let mount_all = storage::mount_all().limit(Duration::from_mins(1));
-    if let Err(error) = member.system.runner.output(&mount_all) {
+    if let Err(error) = local_node.system.runner.output(&mount_all) {
         log::warn!("cannot activate the storages: {error:#}");
     }
 
     for kind in Kind::ALL {
-        let running = own::running(member.system, kind)?;
+        let running = own::running(local_node.system, kind)?;
         for guest in own::all(root)?
             .iter()
             .filter(|guest| guest.kind == kind && !running.contains(&guest.id))
         {
-            match revive_one(member, guest) {
+            match revive_one(local_node, guest) {
                 Ok(step) => done.steps.extend(step),
                 Err(error) => done
                     .left
@@ -48,14 +48,14 @@ pub fn revive(member: &Member) -> Result<Outcome> {
         }
     }
 
-    put_back(member)?;
+    put_back(local_node)?;
     Ok(done)
 }
 
 /// Returns a line for the report, unless the guest needed neither a restore nor a start.
-fn revive_one(member: &Member, guest: &Guest) -> Result<Option<String>> {
-    let root = member.root;
-    let me = &member.place.name;
+fn revive_one(local_node: &Member, guest: &Guest) -> Result<Option<String>> {
+    let root = local_node.root;
+    let me = &local_node.place.name;
     let &Guest {
         id,
         kind,
@@ -72,22 +72,22 @@ fn revive_one(member: &Member, guest: &Guest) -> Result<Option<String>> {
     let mut step = starts.then(|| format!("guest {id} runs on {me}"));
     if let Some(disk) = config.files.iter().find(|disk| is_gone(root, disk)) {
         let restored =
-            restore(member, &config).with_context(|| format!("its disk {disk} is gone"))?;
+            restore(local_node, &config).with_context(|| format!("its disk {disk} is gone"))?;
         step = Some(restored);
     }
 
     if starts {
-        carry::start(member.system, me, id).with_context(|| format!("starting guest {id}"))?;
+        carry::start(local_node.system, me, id).with_context(|| format!("starting guest {id}"))?;
     }
     Ok(step)
 }
 
 /// Restores a guest's lost disks, and returns a line for the report. Its other disks stay attached.
-fn restore(member: &Member, guest: &Config) -> Result<String> {
-    let root = member.root;
-    let me = &member.place.name;
+fn restore(local_node: &Member, guest: &Config) -> Result<String> {
+    let root = local_node.root;
+    let me = &local_node.place.name;
     let &Config { id, kind, .. } = guest;
-    let gateway = member.site.gateway_vm();
+    let gateway = local_node.site.gateway_vm();
     let planned = archive::newest(root, kind, id, gateway)
         .context("no archive of it was found on MooseFS or a NAS")?;
 
@@ -98,7 +98,7 @@ fn restore(member: &Member, guest: &Config) -> Result<String> {
     let previous = format!("{}{ASIDE}", kind.file(me, id));
     files::rename(&root.path(&kind.file(me, id)), &root.path(&previous))?;
     let restore = Restore {
-        system: member.system,
+        system: local_node.system,
         me,
         previous: &previous,
         is_lost: &|volume| lost.contains(volume),
@@ -116,9 +116,9 @@ fn restore(member: &Member, guest: &Config) -> Result<String> {
 }
 
 /// Gives each guest that was not restored its configuration back.
-fn put_back(member: &Member) -> Result<()> {
-    let root = member.root;
-    let me = &member.place.name;
+fn put_back(local_node: &Member) -> Result<()> {
+    let root = local_node.root;
+    let me = &local_node.place.name;
     for kind in Kind::ALL {
         let names = root.names(&kind.config_dir(me));
         let aside = names.iter().filter_map(|name| {

@@ -40,8 +40,12 @@ struct Journal {
 }
 
 impl Journal {
-    fn write(&self, member: &Member) -> Result<()> {
-        files::write(&member.root.path(JOURNAL), serde_json::to_vec(self)?, 0o600)
+    fn write(&self, local_node: &Member) -> Result<()> {
+        files::write(
+            &local_node.root.path(JOURNAL),
+            serde_json::to_vec(self)?,
+            0o600,
+        )
     }
 
     fn outside(&self, founder: &str) -> Vec<Peer> {
@@ -87,10 +91,10 @@ impl Journal {
 }
 
 /// Starts or continues a rebuild. The nodes in `without` are off for good.
-pub fn run(member: &Member, without: &[String], manner: Manner) -> Result<Outcome> {
-    let root = member.root;
-    let me = &member.place.name;
-    let _lock = member.lock()?;
+pub fn run(local_node: &Member, without: &[String], manner: Manner) -> Result<Outcome> {
+    let root = local_node.root;
+    let me = &local_node.place.name;
+    let _lock = local_node.lock()?;
     let mut journal = root.json(JOURNAL).unwrap_or_else(|| Journal {
         members: peers::all(root),
         ..Journal::default()
@@ -109,7 +113,7 @@ pub fn run(member: &Member, without: &[String], manner: Manner) -> Result<Outcom
         }
     }
     for name in &journal.lost {
-        if journal.members.iter().any(|peer| peer.name == *name) && member.view()?.hears(name) {
+        if journal.members.iter().any(|peer| peer.name == *name) && local_node.view()?.hears(name) {
             return Err(refused(format!(
                 "--without names {name}, which is heard: switch it off first"
             )));
@@ -120,25 +124,25 @@ pub fn run(member: &Member, without: &[String], manner: Manner) -> Result<Outcom
         .retain(|peer| !journal.lost.contains(&peer.name));
 
     let merged = if journal.founded.is_none() {
-        let holdings = gather(member, &journal)?;
+        let holdings = gather(local_node, &journal)?;
         Some(merge::merge(&holdings).map_err(refused)?)
     } else {
         None
     };
     let plan = journal.plan(me, merged);
-    if !member.may_begin(manner, &plan, &member.site.site.cluster_name)? {
+    if !local_node.may_begin(manner, &plan, &local_node.site.site.cluster_name)? {
         return Ok(plan);
     }
 
-    journal.write(member)?;
-    let done = carry_out(member, &mut journal)
+    journal.write(local_node)?;
+    let done = carry_out(local_node, &mut journal)
         .context("the rebuild is not complete, and `cias rebuild` here goes on")?;
 
     let remedy = format!(
         "check the guests; {} on each node has what was there before",
         database::SAVED
     );
-    member.tell(
+    local_node.tell(
         event::Kind::Rebuilt,
         "the cluster was rebuilt",
         &remedy,
@@ -148,28 +152,28 @@ pub fn run(member: &Member, without: &[String], manner: Manner) -> Result<Outcom
     Ok(done)
 }
 
-fn carry_out(member: &Member, journal: &mut Journal) -> Result<Outcome> {
+fn carry_out(local_node: &Member, journal: &mut Journal) -> Result<Outcome> {
     let founder = journal
         .members
         .iter()
-        .find(|peer| peer.name == member.place.name)
+        .find(|peer| peer.name == local_node.place.name)
         .cloned();
     let founder = founder.context("this node is no member")?;
 
     if journal.founded.is_none() {
-        journal.founded = Some(found(member, journal)?);
-        journal.write(member)?;
+        journal.founded = Some(found(local_node, journal)?);
+        journal.write(local_node)?;
     }
 
     for peer in journal.outside(&founder.name) {
         log::info!("{} joins", peer.name);
-        regain_quorum(member)?;
-        member.order(&peer, request::JoinRebuiltCluster(founder.clone()))?;
+        regain_quorum(local_node)?;
+        local_node.order(&peer, request::JoinRebuiltCluster(founder.clone()))?;
         journal.joined.insert(peer.name);
-        journal.write(member)?;
+        journal.write(local_node)?;
     }
     if !journal.lost.is_empty() {
-        regain_quorum(member)?;
+        regain_quorum(local_node)?;
     }
 
     let mut done = Outcome {
@@ -182,13 +186,13 @@ fn carry_out(member: &Member, journal: &mut Journal) -> Result<Outcome> {
 
     log::info!("each node sees to its services and guests");
     let replies = crew::each(&journal.members, CREW, |peer| {
-        member.order(peer, request::ResumeAfterRebuild)
+        local_node.order(peer, request::ResumeAfterRebuild)
     });
     for reply in replies {
         done.add(reply?);
     }
     for name in &journal.lost {
-        done.add(member.order(&member.master()?, request::RemoveDeadNode(name.clone()))?);
+        done.add(local_node.order(&local_node.master()?, request::RemoveDeadNode(name.clone()))?);
     }
     Ok(done)
 }
@@ -203,17 +207,17 @@ fn names(peers: &[Peer]) -> String {
 
 /// Lowers the expected votes if quorum is lost. An interrupted join, or a node that died after
 /// joining, leaves a vote that is missing.
-fn regain_quorum(member: &Member) -> Result<()> {
-    if member.quorum().is_none() {
-        lone::expect_one(member.system.runner)?;
+fn regain_quorum(local_node: &Member) -> Result<()> {
+    if local_node.quorum().is_none() {
+        lone::expect_one(local_node.system.runner)?;
     }
-    member.until("a quorum", SETTLE, || member.quorum())?;
+    local_node.until("a quorum", SETTLE, || local_node.quorum())?;
     Ok(())
 }
 
 /// Asks each node for its holdings. All must answer: an unreachable one may run guests, and would
 /// come back with the old cluster.
-fn gather(member: &Member, journal: &Journal) -> Result<BTreeMap<String, Holdings>> {
+fn gather(local_node: &Member, journal: &Journal) -> Result<BTreeMap<String, Holdings>> {
     let Journal { members, lost, .. } = journal;
     if let Some(old) = members.iter().find(|peer| peer.keys.is_none()) {
         return Err(refused(format!(
@@ -224,7 +228,7 @@ fn gather(member: &Member, journal: &Journal) -> Result<BTreeMap<String, Holding
 
     let mut all = BTreeMap::new();
     let answers = crew::each(members, CREW, |peer| {
-        member.order(peer, request::GetHoldings)
+        local_node.order(peer, request::GetHoldings)
     });
     for (peer, answer) in members.iter().zip(answers) {
         let holdings = answer.map_err(|error| {
@@ -234,7 +238,7 @@ fn gather(member: &Member, journal: &Journal) -> Result<BTreeMap<String, Holding
             ))
         })?;
         if let Some(other) = &holdings.rebuilder
-            && *other != member.place.name
+            && *other != local_node.place.name
             && !lost.contains(other)
         {
             return Err(refused(format!(
@@ -247,7 +251,7 @@ fn gather(member: &Member, journal: &Journal) -> Result<BTreeMap<String, Holding
         all.insert(peer.name.clone(), holdings);
     }
 
-    let view = View::read(member.root);
+    let view = View::read(local_node.root);
     let heard = view
         .iter()
         .flat_map(View::hosts)
@@ -264,18 +268,18 @@ fn gather(member: &Member, journal: &Journal) -> Result<BTreeMap<String, Holding
 }
 
 /// Dissolves the old cluster, creates the new one on this node, and returns the merge's warnings.
-fn found(member: &Member, journal: &Journal) -> Result<Vec<String>> {
-    let root = member.root;
-    let me = &member.place.name;
+fn found(local_node: &Member, journal: &Journal) -> Result<Vec<String>> {
+    let root = local_node.root;
+    let me = &local_node.place.name;
     log::info!("each node sets its database aside");
     let dissolved = crew::each(&journal.members, CREW, |peer| {
-        member.order(peer, request::DissolveCluster(me.clone()))
+        local_node.order(peer, request::DissolveCluster(me.clone()))
     });
     dissolved.into_iter().collect::<Result<()>>()?;
 
     // Gather again, because the old cluster has accepted writes since the plan was shown.
-    let all = gather(member, journal)?;
-    let archive = save(member, &all)?;
+    let all = gather(local_node, journal)?;
+    let archive = save(local_node, &all)?;
     let Merged {
         files, mut doubts, ..
     } = merge::merge(&all).map_err(refused)?;
@@ -286,10 +290,10 @@ fn found(member: &Member, journal: &Journal) -> Result<Vec<String>> {
         cias_platform::pmxcfs::write_shared(&root.path(&pmxcfs::path(path)), files::encoded(text))?;
     }
 
-    let create = pvecm::create(&member.site.site.cluster_name).limit(SETTLE);
-    let output = pvecm::attempt(member.system.runner, &create)?;
-    member.until(&format!("the new cluster ({output})"), SETTLE, || {
-        member.quorum()
+    let create = pvecm::create(&local_node.site.site.cluster_name).limit(SETTLE);
+    let output = pvecm::attempt(local_node.system.runner, &create)?;
+    local_node.until(&format!("the new cluster ({output})"), SETTLE, || {
+        local_node.quorum()
     })?;
     disk::sync_membership(root)?;
 
@@ -302,7 +306,7 @@ fn found(member: &Member, journal: &Journal) -> Result<Vec<String>> {
 }
 
 /// Keeps each node's `/etc/pve` in a tar file for the administrator, and returns its path.
-fn save(member: &Member, all: &BTreeMap<String, Holdings>) -> Result<String> {
+fn save(local_node: &Member, all: &BTreeMap<String, Holdings>) -> Result<String> {
     let mut archive = tar::Builder::new(Vec::new());
     for (name, holdings) in all {
         for (path, file) in &holdings.files.0 {
@@ -319,8 +323,8 @@ fn save(member: &Member, all: &BTreeMap<String, Holdings>) -> Result<String> {
 
     let path = format!(
         "{}/etc-pve.tar",
-        database::new_folder(member.root, "all-nodes")?
+        database::new_folder(local_node.root, "all-nodes")?
     );
-    files::write(&member.root.path(&path), archive.into_inner()?, 0o600)?;
+    files::write(&local_node.root.path(&path), archive.into_inner()?, 0o600)?;
     Ok(path)
 }

@@ -31,8 +31,8 @@ const HAD: &str = "/var/lib/cias/rebuild-holdings.json";
 const JOIN_VISIBLE_TIMEOUT: Duration = Duration::from_mins(4);
 
 /// What this node has: its `/etc/pve`, or else its last copy of that. Changes nothing.
-pub fn holdings(member: &Member) -> Holdings {
-    let root = member.root;
+pub fn holdings(local_node: &Member) -> Holdings {
+    let root = local_node.root;
     let obstacle = database::require_stoppable(root)
         .err()
         .map(|error| error.to_string());
@@ -49,9 +49,9 @@ pub fn holdings(member: &Member) -> Holdings {
         };
     }
 
-    let live = live_snapshot(member);
+    let live = live_snapshot(local_node);
     let proof = match live {
-        Some(_) => liveness::prove_without_hanging(member.system, liveness::MEMBERSHIP_CHANGE),
+        Some(_) => liveness::prove_without_hanging(local_node.system, liveness::MEMBERSHIP_CHANGE),
         None => Err(NotLive::ReadOnly),
     };
     let frozen_with = if matches!(proof, Err(NotLive::Frozen(_) | NotLive::Hangs)) {
@@ -74,12 +74,16 @@ pub fn holdings(member: &Member) -> Holdings {
 }
 
 /// The content of `/etc/pve`, unless that hangs, cannot be read, or is an empty database.
-fn live_snapshot(member: &Member) -> Option<Snapshot> {
-    if !mounts::answers(member.system, pmxcfs::MEMBERS_FILE, Duration::from_secs(20)) {
+fn live_snapshot(local_node: &Member) -> Option<Snapshot> {
+    if !mounts::answers(
+        local_node.system,
+        pmxcfs::MEMBERS_FILE,
+        Duration::from_secs(20),
+    ) {
         return None;
     }
     // Retry, because a file may vanish while the directory is being read.
-    let snapshot = (0..3).find_map(|_| Snapshot::take(member.root).ok());
+    let snapshot = (0..3).find_map(|_| Snapshot::take(local_node.root).ok());
     snapshot.filter(Snapshot::has_ledger)
 }
 
@@ -110,32 +114,32 @@ fn running(root: &Sysroot) -> BTreeSet<u32> {
 }
 
 /// Leaves the old cluster and starts with an empty database, for the rebuild by `founder`.
-pub fn dissolve(member: &Member, founder: &str) -> Result<()> {
+pub fn dissolve(local_node: &Member, founder: &str) -> Result<()> {
     // The new cluster is made from these holdings, even if another node has to start the rebuild over.
     files::write_if_changed(
-        &member.root.path(HAD),
-        serde_json::to_vec(&holdings(member))?,
+        &local_node.root.path(HAD),
+        serde_json::to_vec(&holdings(local_node))?,
         0o600,
     )?;
-    files::write(&member.root.path(REBUILDING), founder, 0o644)?;
-    database::renew(member.system, "rebuild", None)?;
+    files::write(&local_node.root.path(REBUILDING), founder, 0o644)?;
+    database::renew(local_node.system, "rebuild", None)?;
     Ok(())
 }
 
 /// Joins the new cluster, unless this node is in it.
-pub fn join(member: &Member, founder: &Peer) -> Result<()> {
+pub fn join(local_node: &Member, founder: &Peer) -> Result<()> {
     let has_joined = || {
-        member
+        local_node
             .quorum()
             .filter(|members| members.is_online(&founder.name))
     };
 
     if has_joined().is_none() {
-        let needs_empty_database = members::has_cluster(member.root)
-            || member.root.has(COROSYNC_KEY)
-            || !member.root.has(pmxcfs::LOCAL_NODE_LINK);
+        let needs_empty_database = members::has_cluster(local_node.root)
+            || local_node.root.has(COROSYNC_KEY)
+            || !local_node.root.has(pmxcfs::LOCAL_NODE_LINK);
         if needs_empty_database {
-            dissolve(member, &founder.name)?;
+            dissolve(local_node, &founder.name)?;
         }
 
         let host_keys = founder
@@ -143,9 +147,9 @@ pub fn join(member: &Member, founder: &Peer) -> Result<()> {
             .clone()
             .context("the founder's keys are not known")?
             .host;
-        let cluster = member.site.site.cluster_name.clone();
+        let cluster = local_node.site.site.cluster_name.clone();
         trust::know(
-            member.system,
+            local_node.system,
             &Welcome {
                 master: founder.name.clone(),
                 address: founder.address,
@@ -156,34 +160,35 @@ pub fn join(member: &Member, founder: &Peer) -> Result<()> {
         )?;
 
         let output = pvecm::attempt(
-            member.system.runner,
+            local_node.system.runner,
             &pvecm::join(founder.address).limit(ADD),
         )?;
-        member.until(
+        local_node.until(
             &format!("the join ({output})"),
             JOIN_VISIBLE_TIMEOUT,
             has_joined,
         )?;
     }
-    disk::sync_membership(member.root)
+    disk::sync_membership(local_node.root)
 }
 
 /// Starts this node's services and guests again after the rebuild.
-pub fn resume(member: &Member) -> Result<Outcome> {
-    files::remove(&member.root.path(REBUILDING))?;
-    files::remove(&member.root.path(HAD))?;
-    member.until("a quorum", SETTLE, || member.members().ok())?;
-    daemons::restart(member.system, &database::READERS)?;
+pub fn resume(local_node: &Member) -> Result<Outcome> {
+    files::remove(&local_node.root.path(REBUILDING))?;
+    files::remove(&local_node.root.path(HAD))?;
+    local_node.until("a quorum", SETTLE, || local_node.members().ok())?;
+    daemons::restart(local_node.system, &database::READERS)?;
 
     // After a boot without a cluster, `cias run` mounts MooseFS. Its result does not matter yet: it may
     // fail for a guest that is still to be restored, and runs again below.
-    if !is_moosefs_mounted(member.root) {
-        bring_up::provision(member.system);
+    if !is_moosefs_mounted(local_node.root) {
+        bring_up::provision(local_node.system);
     }
 
-    let mut done = super::guests::revive(member)?;
-    if let Err(error) = member.converge() {
-        done.left.push(format!("{}: {error:#}", member.place.name));
+    let mut done = super::guests::revive(local_node)?;
+    if let Err(error) = local_node.converge() {
+        done.left
+            .push(format!("{}: {error:#}", local_node.place.name));
     }
     Ok(done)
 }

@@ -23,7 +23,7 @@ const LOOKS: u32 = 2;
 const CHECKS_UNTIL_REMINDER: u32 = 144;
 
 pub(super) fn look(pass: &Look) -> Result<Outcome> {
-    let member = pass.member;
+    let local_node = pass.member;
     let root = pass.member.root;
     let is_master = Office::of(root, journal::read(root)?.and_then(|state| state.role)).is_master();
     let hears_no_master =
@@ -36,8 +36,8 @@ pub(super) fn look(pass: &Look) -> Result<Outcome> {
         return remind_of_site_maintenance(pass);
     }
 
-    let mut findings = doctor::examine(member.system, false)?;
-    findings.retain(|finding| is_master || finding.node == member.place.name);
+    let mut findings = doctor::examine(local_node.system)?;
+    findings.retain(|finding| is_master || finding.node == local_node.place.name);
 
     let key_of = |finding: &Finding| {
         format!(
@@ -74,7 +74,7 @@ pub(super) fn look(pass: &Look) -> Result<Outcome> {
     }
     if pass.acts && !new_findings.is_empty() {
         log::info!("watch health: mails the findings that {LOOKS} checks in a row have seen");
-        member.tell(
+        local_node.tell(
             Kind::Findings,
             "the doctor has found something",
             "`cias doctor` shows all findings as they are now",

@@ -117,17 +117,17 @@ impl Look<'_> {
 
 /// Runs a watcher once, as if it were so much `later`.
 pub fn run(
-    member: &Member,
+    local_node: &Member,
     watcher: Watcher,
     later: Duration,
     is_dry_run: bool,
 ) -> Result<Outcome> {
-    pause::check(member.root)?;
+    pause::check(local_node.root)?;
     let file = format!("/run/cias/watch-{}.json", watcher.name());
-    let _lock = files::lock_in_turn(&member.root.path(&file).with_extension("lock"))?;
+    let _lock = files::lock_in_turn(&local_node.root.path(&file).with_extension("lock"))?;
 
     let pass = Look {
-        member,
+        member: local_node,
         watcher,
         now: clock::monotonic() + later,
         later,
@@ -135,7 +135,7 @@ pub fn run(
         file,
     };
     match watcher {
-        Watcher::Nodes | Watcher::Mounts if site_maintenance::is_on(member.root) => {
+        Watcher::Nodes | Watcher::Mounts if site_maintenance::is_on(local_node.root) => {
             pass.note(&())?;
             Ok(pass.idle(SITE_MAINTENANCE))
         }

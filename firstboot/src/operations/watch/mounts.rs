@@ -27,14 +27,16 @@ const PATIENCE: Duration = Duration::from_secs(20);
 const TERM: Duration = Duration::from_mins(3);
 
 /// Is something mounted at `point`, and does it answer?
-pub(in crate::operations) fn reads(member: &Member, point: &str) -> bool {
-    shared_mounts(member.root).iter().any(|own| own == point)
-        && answers(member.system, point, PATIENCE)
+pub(in crate::operations) fn reads(local_node: &Member, point: &str) -> bool {
+    shared_mounts(local_node.root)
+        .iter()
+        .any(|own| own == point)
+        && answers(local_node.system, point, PATIENCE)
 }
 
 pub(super) fn look(pass: &Look) -> Result<Outcome> {
-    let member = pass.member;
-    if View::last(member.root).is_some_and(|view| !view.guests.frozen.is_empty()) {
+    let local_node = pass.member;
+    if View::last(local_node.root).is_some_and(|view| !view.guests.frozen.is_empty()) {
         pass.note(&())?;
         return Ok(pass.idle(
             "the election daemon keeps this node from its storages while its guests are frozen",
@@ -45,18 +47,18 @@ pub(super) fn look(pass: &Look) -> Result<Outcome> {
     let hanging_before: BTreeMap<String, Duration> = pass.recall();
     let mut hanging_now = BTreeMap::new();
     let mut done = Outcome::default();
-    for point in &shared_mounts(member.root) {
-        if reads(member, point) {
+    for point in &shared_mounts(local_node.root) {
+        if reads(local_node, point) {
             continue;
         }
-        let Some(reader) = find_reader(member, point) else {
+        let Some(reader) = find_reader(local_node, point) else {
             done.left.push(pass.decide(format!(
                 "{point} hangs, and no other node reads it: see to its server"
             )));
             continue;
         };
         // The storage's server may have come back just now.
-        if reads(member, point) {
+        if reads(local_node, point) {
             log::debug!("watch mounts: {point} answers again");
             continue;
         }
@@ -74,7 +76,7 @@ pub(super) fn look(pass: &Look) -> Result<Outcome> {
             "{point} hangs while {reader} reads it, and is mounted anew"
         ));
         if pass.acts {
-            remount_and_notify(member, point, &decision)?;
+            remount_and_notify(local_node, point, &decision)?;
         }
         done.steps.push(decision);
     }
@@ -88,12 +90,12 @@ pub(super) fn look(pass: &Look) -> Result<Outcome> {
 }
 
 /// Asks up to three other nodes, and returns the name of the first that can read the mount.
-fn find_reader(member: &Member, point: &str) -> Option<String> {
-    let others = peers::all(member.root)
+fn find_reader(local_node: &Member, point: &str) -> Option<String> {
+    let others = peers::all(local_node.root)
         .into_iter()
-        .filter(|peer| peer.name != member.place.name);
+        .filter(|peer| peer.name != local_node.place.name);
     for peer in others.take(3) {
-        match member.order(&peer, request::CanReadMount(point.to_owned())) {
+        match local_node.order(&peer, request::CanReadMount(point.to_owned())) {
             Ok(true) => return Some(peer.name),
             Ok(false) => log::debug!("{} cannot read {point} either", peer.name),
             Err(error) => log::debug!("cannot ask whether {point} is readable: {error:#}"),
@@ -102,24 +104,24 @@ fn find_reader(member: &Member, point: &str) -> Option<String> {
     None
 }
 
-fn remount_and_notify(member: &Member, point: &str, decision: &str) -> Result<()> {
-    let guests: Vec<u32> = processes::running(member.root).into_keys().collect();
-    let remounted = remount(member, point);
+fn remount_and_notify(local_node: &Member, point: &str, decision: &str) -> Result<()> {
+    let guests: Vec<u32> = processes::running(local_node.root).into_keys().collect();
+    let remounted = remount(local_node, point);
 
     let result = match &remounted {
         Ok(()) => format!("guests on this node: {guests:?}"),
         Err(error) => format!("{error:#}"),
     };
-    member.tell(
+    local_node.tell(
         Kind::Remounted,
-        &format!("{point} hung on {}", member.place.name),
+        &format!("{point} hung on {}", local_node.place.name),
         "stop and start each guest that has a disk there",
         &[decision.to_owned(), result],
     );
     remounted
 }
 
-fn remount(member: &Member, point: &str) -> Result<()> {
+fn remount(local_node: &Member, point: &str) -> Result<()> {
     // Kill the old client, so that it cannot deliver its pending writes later.
     let is_client = |argv: &[&str]| {
         argv[0].contains("mfsmount")
@@ -128,24 +130,22 @@ fn remount(member: &Member, point: &str) -> Result<()> {
                 .flat_map(|arg| arg.split([' ', ')']))
                 .any(|arg| arg == point)
     };
-    for process in member.root.processes(is_client) {
+    for process in local_node.root.processes(is_client) {
         // This fails only if the client has ended by itself.
         let _ = kill(process, Signal::SIGKILL);
     }
 
-    member.system.runner.output(&Command::new("umount").args([
-        "--no-canonicalize",
-        "-f",
-        "-l",
-        point,
-    ]))?;
+    local_node
+        .system
+        .runner
+        .output(&Command::new("umount").args(["--no-canonicalize", "-f", "-l", point]))?;
 
     if point == MOOSEFS_MOUNT_POINT {
-        member.converge()?;
+        local_node.converge()?;
     }
     // Proxmox VE mounts a NAS by itself.
     member.until("the new mount", Duration::from_mins(1), || {
-        shared_mounts(member.root)
+        shared_mounts(local_node.root)
             .iter()
             .any(|own| own == point)
             .then_some(())

@@ -38,31 +38,31 @@ struct Silence {
 }
 
 pub(super) fn look(pass: &Look) -> Result<Outcome> {
-    let member = pass.member;
+    let local_node = pass.member;
     let mut done = Outcome::default();
-    if pass.acts && last_copies::end_leftover_drain(member)? {
+    if pass.acts && last_copies::end_leftover_drain(local_node)? {
         log::info!("this node's disks take chunks again, as it is not in maintenance");
     }
 
-    let Some(view) = View::read(member.root).filter(|view| view.is_master) else {
+    let Some(view) = View::read(local_node.root).filter(|view| view.is_master) else {
         pass.note(&())?;
         return Ok(pass.idle("only an elected Master watches the nodes"));
     };
     if pass.acts {
-        done.add(forget::resume(member)?);
+        done.add(forget::resume(local_node)?);
     }
 
-    let all = member.members().unwrap_or_else(|error| {
+    let all = local_node.members().unwrap_or_else(|error| {
         log::debug!("watch nodes: uses the last known list of nodes: {error:#}");
-        peers::all(member.root)
+        peers::all(local_node.root)
     });
     let unreachable: Vec<_> = all
         .iter()
-        .filter(|peer| !member.hears(&peer.name))
+        .filter(|peer| !local_node.hears(&peer.name))
         .collect();
     let outages_before: BTreeMap<String, Silence> = pass.recall();
     let mut outages_now = BTreeMap::new();
-    let timeout = Duration::from_mins(member.site.watch.minutes.into());
+    let timeout = Duration::from_mins(local_node.site.watch.minutes.into());
 
     for peer in &unreachable {
         let name = &peer.name;
@@ -127,8 +127,8 @@ fn conclude(
     node_count: usize,
     outage: &mut Silence,
 ) -> Outcome {
-    let member = pass.member;
-    let attempt = match objection(member, view, name, node_count, *outage) {
+    let local_node = pass.member;
+    let attempt = match objection(local_node, view, name, node_count, *outage) {
         Ok(None) => restore_or_remove(pass, name, outage),
         Ok(Some(objection)) => Err(anyhow::anyhow!(objection)),
         Err(error) => Err(error),
@@ -142,7 +142,7 @@ fn conclude(
     let steps = vec![pass.decide(format!("{name} is silent, and is not removed: {why:#}"))];
     if pass.acts && !outage.is_told {
         outage.is_told = true;
-        member.tell(
+        local_node.tell(
             event::Kind::NodesSilent,
             &format!("{name} is silent"),
             &remedy,
@@ -158,11 +158,11 @@ fn conclude(
 /// Takes the next step for a node against whose removal nothing speaks. The node is removed only
 /// once all its local guests have been restored.
 fn restore_or_remove(pass: &Look, name: &str, outage: &mut Silence) -> Result<Outcome> {
-    let member = pass.member;
-    let is_moving = moves::open(member.root)
+    let local_node = pass.member;
+    let is_moving = moves::open(local_node.root)
         .iter()
         .any(|open| open.from == name);
-    let local_guests = guests_with_local_disks(member.root, name)?;
+    let local_guests = guests_with_local_disks(local_node.root, name)?;
 
     match next_step(is_moving, &local_guests, outage.has_restored) {
         Step::Wait => Ok(Outcome::of([pass.decide(format!(
@@ -173,7 +173,7 @@ fn restore_or_remove(pass: &Look, name: &str, outage: &mut Silence) -> Result<Ou
                 "{name} is silent: its local guests are restored, and then it is removed"
             ));
             if pass.acts {
-                dead::request_restore(&member.site, member.place.address, name)?;
+                dead::request_restore(&local_node.site, local_node.place.address, name)?;
                 // If a guest cannot be restored, that is news even after an earlier mail.
                 outage.has_restored = true;
                 outage.is_told = false;
@@ -191,7 +191,7 @@ fn restore_or_remove(pass: &Look, name: &str, outage: &mut Silence) -> Result<Ou
             log::info!(
                 "watch nodes: removes {name}: it has been unreachable for longer than watch.minutes, and has no guest with a local disk"
             );
-            remove::dead(member, name)
+            remove::dead(local_node, name)
         }
         Step::Remove => Ok(Outcome::of([format!("{name} is removed")])),
     }
@@ -237,13 +237,13 @@ fn guests_with_local_disks(root: &Sysroot, node: &str) -> Result<BTreeSet<u32>> 
 /// Why the node must not be removed automatically. Whatever cannot be found out is an error, so
 /// that the node stays.
 fn objection(
-    member: &Member,
+    local_node: &Member,
     view: &View,
     name: &str,
     node_count: usize,
     outage: Silence,
 ) -> Result<Option<&'static str>> {
-    let root = member.root;
+    let root = local_node.root;
     let vms = config::owned(root, name)?;
     let is_unsure = Report::last(root)
         .gone
@@ -269,7 +269,7 @@ fn objection(
             "it has containers, which may still run",
         ),
         (
-            !vms.is_empty() && !member.site.guests.restart(),
+            !vms.is_empty() && !local_node.site.guests.restart(),
             "it has guests, and guests.takeover is \"leave\"",
         ),
     ];
@@ -277,7 +277,7 @@ fn objection(
         return Ok(Some(why));
     }
 
-    let missing = Server::of(root, &member.site)?.matrix(true)?.missing();
+    let missing = Server::of(root, &local_node.site)?.matrix(true)?.missing();
     Ok((missing > 0).then_some("it may have the only copy of some chunks"))
 }
 

@@ -43,20 +43,20 @@ struct Memory {
 }
 
 pub(super) fn look(pass: &Look) -> Result<Outcome> {
-    let member = pass.member;
+    let local_node = pass.member;
     let previous: Memory = pass.recall();
-    if member.site.power.minutes == 0 {
+    if local_node.site.power.minutes == 0 {
         pass.note(&())?;
         return Ok(pass.idle("the power is not watched: power.minutes is 0"));
     }
 
-    let mut signs = previous.signs.look(member);
+    let mut signs = previous.signs.look(local_node);
     if signs.ups == Some(Ups::Low) && pass.acts {
         log::info!(
             "the UPS reports a low battery, and is read for {} s more",
             CONFIRM.as_secs()
         );
-        signs.ups = confirm_low_battery(member.system.runner, || ups(member))?;
+        signs.ups = confirm_low_battery(local_node.system.runner, || ups(local_node))?;
     }
 
     log::debug!("watch power: observed {signs:?}");
@@ -74,9 +74,9 @@ pub(super) fn look(pass: &Look) -> Result<Outcome> {
         let done = Outcome::of([pass.decide(message)]);
         if is_news && pass.acts {
             let remedy = "if it is no power cut: power.minutes = 0 in /etc/cias/site.toml";
-            member.tell(
+            local_node.tell(
                 event::Kind::Power,
-                &format!("{}: {subject}", member.place.name),
+                &format!("{}: {subject}", local_node.place.name),
                 remedy,
                 &done.steps,
             );
@@ -98,7 +98,7 @@ pub(super) fn look(pass: &Look) -> Result<Outcome> {
 
     let remaining = time_left(
         signs,
-        member.site.power.minutes,
+        local_node.site.power.minutes,
         pass.now.saturating_sub(off_since),
     );
     let who = if signs.is_master {
@@ -120,7 +120,7 @@ pub(super) fn look(pass: &Look) -> Result<Outcome> {
 
     let done = report(true, "shuts down", format!("{why}: {who} shuts down now"));
     if pass.acts {
-        shut_down(member, signs.is_master)?;
+        shut_down(local_node, signs.is_master)?;
     }
     Ok(done)
 }
@@ -156,22 +156,22 @@ fn time_left(signs: Signs, minutes: u16, off_for: Duration) -> Duration {
 
 /// Shuts this node down and, as the Master, all others that have no mains power. A step that fails
 /// is logged, and does not stop the shutdown.
-fn shut_down(member: &Member, is_master: bool) -> Result<()> {
+fn shut_down(local_node: &Member, is_master: bool) -> Result<()> {
     let warn = |result: Result<()>| {
         if let Err(error) = result {
             log::warn!("{error:#}");
         }
     };
 
-    let is_reachable = |peer: &Peer| member.hears(&peer.name);
-    let (me, mut others): (Vec<Peer>, Vec<Peer>) = peers::all(member.root)
+    let is_reachable = |peer: &Peer| local_node.hears(&peer.name);
+    let (me, mut others): (Vec<Peer>, Vec<Peer>) = peers::all(local_node.root)
         .into_iter()
-        .partition(|peer| peer.name == member.place.name);
+        .partition(|peer| peer.name == local_node.place.name);
     others.retain(|peer| is_master && is_reachable(peer));
     // A node that cannot say whether it has mains power is shut down.
     let (spared, others): (Vec<Peer>, Vec<Peer>) = others
         .into_iter()
-        .partition(|peer| member.order(peer, request::IsOnMains).unwrap_or(false));
+        .partition(|peer| local_node.order(peer, request::IsOnMains).unwrap_or(false));
     for peer in &spared {
         log::info!("{} stays on, because its UPS has mains power", peer.name);
     }
@@ -179,40 +179,41 @@ fn shut_down(member: &Member, is_master: bool) -> Result<()> {
     // The nodes then keep their votes, so that any majority can start the site again.
     let is_whole_site = is_master && spared.is_empty();
     if is_whole_site {
-        warn(halt::announce_site_shutdown(member.root));
+        warn(halt::announce_site_shutdown(local_node.root));
     }
 
     let all = [&me[..], &others].concat();
     warn(outcome::all(crew::each(
         &all,
         MAX_PARALLEL_REQUESTS,
-        |peer| member.order(peer, request::StopGuests),
+        |peer| local_node.order(peer, request::StopGuests),
     )));
     warn(outcome::all(crew::each(
         &others,
         MAX_PARALLEL_REQUESTS,
-        |peer| member.order(peer, request::PowerOff),
+        |peer| local_node.order(peer, request::PowerOff),
     )));
 
     // In a shutdown of the whole site the others stay up until the Master has ended its services, too.
     if !is_whole_site {
         let are_off = || (!others.iter().any(is_reachable)).then_some(());
-        warn(member.until("the other nodes", Duration::from_mins(3), are_off));
+        warn(local_node.until("the other nodes", Duration::from_mins(3), are_off));
     }
-    off(member)
+    off(local_node)
 }
 
 /// Does this node's own UPS have power?
-pub(in crate::operations) fn is_on_mains(member: &Member) -> bool {
-    ups(member) == Some(Ups::Mains)
+pub(in crate::operations) fn is_on_mains(local_node: &Member) -> bool {
+    ups(local_node) == Some(Ups::Mains)
 }
 
 /// Shuts all guests of this node down at once, also without pmxcfs.
-pub(in crate::operations) fn stop_guests(member: &Member) -> Result<()> {
-    let system = member.system;
+pub(in crate::operations) fn stop_guests(local_node: &Member) -> Result<()> {
+    let system = local_node.system;
     let mut guests = Vec::new();
     for kind in Kind::ALL {
-        let running = own::running(system, kind).unwrap_or_else(|_| own::alive(member.root, kind));
+        let running =
+            own::running(system, kind).unwrap_or_else(|_| own::alive(local_node.root, kind));
         guests.extend(running.into_iter().map(|id| (kind, id)));
     }
 
@@ -225,8 +226,8 @@ pub(in crate::operations) fn stop_guests(member: &Member) -> Result<()> {
     }))
 }
 
-pub(in crate::operations) fn off(member: &Member) -> Result<()> {
-    member.system.runner.run(&Command::new("poweroff"))?;
+pub(in crate::operations) fn off(local_node: &Member) -> Result<()> {
+    local_node.system.runner.run(&Command::new("poweroff"))?;
     Ok(())
 }
 

@@ -89,10 +89,10 @@ impl Signs {
     }
 
     /// Observes the signs again. `self` remembers what has answered before.
-    pub fn look(self, member: &Member) -> Self {
-        let root = member.root;
-        let network = &member.site.network;
-        let all = peers::all(member.root);
+    pub fn look(self, local_node: &Member) -> Self {
+        let root = local_node.root;
+        let network = &local_node.site.network;
+        let all = peers::all(local_node.root);
         let role = journal::read(root)
             .ok()
             .flatten()
@@ -102,10 +102,10 @@ impl Signs {
         // Whoever repairs a node or a switch pulls cables, so only the UPS counts then.
         let in_maintenance = all
             .iter()
-            .any(|peer| peer.name == member.place.name && peer.in_maintenance);
+            .any(|peer| peer.name == local_node.place.name && peer.in_maintenance);
         if in_maintenance || site_maintenance::is_on(root) {
             return Self {
-                ups: ups(member),
+                ups: ups(local_node),
                 is_master,
                 ..Self::default()
             };
@@ -116,12 +116,17 @@ impl Signs {
             .chain(port::addresses().iter().map(|own| own.address))
             .chain([network.vip, network.gateway])
             .collect();
-        let mut targets = member.site.power.targets.clone();
+        let mut targets = local_node.site.power.targets.clone();
         targets.retain(|address| !own_addresses.contains(address));
         let answers = crew::each(&targets, 16, |address| {
             let ping =
                 Command::new("ping").args(["-n", "-c", "1", "-w", "5", &address.to_string()]);
-            member.system.runner.run(&ping).is_ok().then_some(*address)
+            local_node
+                .system
+                .runner
+                .run(&ping)
+                .is_ok()
+                .then_some(*address)
         });
         let (in_lan, beyond_lan): (Vec<_>, Vec<_>) = answers
             .into_iter()
@@ -143,14 +148,14 @@ impl Signs {
         let others = if is_voting(root) && !is_master {
             View::read(root).is_some_and(|view| view.leader().is_some())
         } else {
-            let mut others = all.iter().filter(|peer| peer.name != member.place.name);
+            let mut others = all.iter().filter(|peer| peer.name != local_node.place.name);
             others.any(|peer| {
-                (is_master || peer.address == network.founder) && member.hears(&peer.name)
+                (is_master || peer.address == network.founder) && local_node.hears(&peer.name)
             })
         };
 
         Self {
-            ups: ups(member),
+            ups: ups(local_node),
             carrier: self.carrier.then(port::has_carrier(root, BRIDGE)),
             // A probe that could not be sent says nothing.
             upstream: router_answers.map_or(Sign::Never, |router_answers| {
@@ -219,9 +224,9 @@ fn is_a_guests(root: &Sysroot, address: Ipv4Addr, mac: Option<String>) -> bool {
 
 /// What apcupsd or NUT say. Of several UPSes the best counts, because a server with two power
 /// supplies needs only one.
-pub fn ups(member: &Member) -> Option<Ups> {
+pub fn ups(local_node: &Member) -> Option<Ups> {
     let stdout_of = |command: Command| {
-        member
+        local_node
             .system
             .runner
             .run(&command.limit(Duration::from_secs(10)))
@@ -232,10 +237,10 @@ pub fn ups(member: &Member) -> Option<Ups> {
 
     // `upsc -l` knows only a server on this node. A client of another host's server names its UPS in upsmon.conf.
     let served_here = stdout_of(Command::new("upsc").arg("-l"));
-    let upsmon = member.root.attribute(UPSMON_CONF).unwrap_or_default();
+    let upsmon = local_node.root.attribute(UPSMON_CONF).unwrap_or_default();
     let mut names: BTreeSet<&str> = served_here.lines().collect();
     names.extend(upsmon.lines().filter_map(monitored_ups));
-    names.extend(member.site.power.ups.iter().map(String::as_str));
+    names.extend(local_node.site.power.ups.iter().map(String::as_str));
 
     let nut = names
         .into_iter()
