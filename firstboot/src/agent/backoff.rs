@@ -4,13 +4,11 @@ use std::time::Duration;
 
 use crate::notify;
 
-/// The first pause.
 const FIRST: Duration = Duration::from_secs(30);
 
-/// The longest pause.
 pub const LONGEST: Duration = Duration::from_mins(10);
 
-/// How long to wait before the next try: twice as long each time while the reason stays the same.
+/// Exponential backoff: the delay doubles for as long as attempts fail for the same reason.
 #[derive(Debug, Default)]
 pub struct Backoff {
     reason: String,
@@ -18,7 +16,7 @@ pub struct Backoff {
 }
 
 impl Backoff {
-    /// The pause after a try that failed for `reason`.
+    /// The delay after an attempt that failed for `reason`.
     pub fn pause(&mut self, reason: &str) -> Duration {
         let reason = notify::gist(reason);
         self.pause = if reason == self.reason {
@@ -30,7 +28,7 @@ impl Backoff {
         self.pause
     }
 
-    /// The last pause; zero if there was none.
+    /// Zero if there was no failure yet.
     pub fn last(&self) -> Duration {
         self.pause
     }

@@ -1,4 +1,4 @@
-//! Decides whether a cman that has ended may be started without a person.
+//! Decides whether a cman that has ended may be restarted automatically.
 //!
 //! When cman returns, pmxcfs compares its database with the cluster's and drops all changes of one side. So
 //! nothing restarts cman by itself before the doctor has seen that the nodes have one history.
@@ -23,11 +23,11 @@ const LOCKS: [(&str, &str); 3] = [
     ("/run/cias/join.lock", "the join of another node"),
 ];
 
-/// Fails with the reason if a cman that has ended must be left to a person. Asks all nodes.
+/// Fails with the reason if the restart must be left to the administrator. Asks all nodes.
 fn check_restart(system: &System) -> Result<()> {
     check_not_stopped_on_purpose(system)?;
 
-    let findings = doctor::examine(system, false)?;
+    let findings = doctor::examine(system)?;
     match Finding::obstacle_to_cman_start(&findings, &journal::place(&system.root)?.name) {
         None => Ok(()),
         Some(obstacle) => Err(left_stopped(&format!(
@@ -38,7 +38,8 @@ fn check_restart(system: &System) -> Result<()> {
 
 /// Starts a cman that has ended, unless that is unsafe or other work is under way.
 pub fn restart(system: &System) -> Result<()> {
-    // Asking the nodes takes seconds, for which no command of a person should find the locks taken.
+    // Check before locking: asking the nodes takes seconds, in which a command that the administrator
+    // types should not find the locks taken.
     check_restart(system)?;
 
     let _locks = lock_out_other_work(&system.root)?;
@@ -79,10 +80,10 @@ fn left_stopped(reason: &str) -> anyhow::Error {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster::liveness::tests::member;
     use crate::host::testing::assert_fails;
-    use crate::host::runner::fake::Fake;
     use crate::tree::cluster::put;
+    use cias_platform::cluster::liveness::testing::member;
+    use cias_platform::programs::Fake;
 
     #[test]
     fn a_cman_that_was_stopped_on_purpose_is_not_started() {

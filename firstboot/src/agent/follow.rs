@@ -1,59 +1,52 @@
-//! What happens when the Master's role address arrives on this node: the metadata server resumes with the
-//! data that it left, and a `cias run` that waited for the address is tried again at once.
+//! What happens when the VIP arrives on this node: the metadata server resumes with the data that it
+//! left, and a `cias run` that was waiting for the VIP is retried at once.
 
 use std::net::Ipv4Addr;
-use std::sync::Arc;
 use std::thread::JoinHandle;
 
 use super::vrrp::Ear;
-use crate::host::log::Log;
 use crate::host::port;
-use crate::host::runner::Host;
 use crate::host::system::{Sysroot, System};
 use crate::services::moosefs;
 use crate::state::journal::State;
 use crate::status::{Overall, Status};
 
-/// What the agent's loop knows about the Master's role address.
+/// What the agent's loop knows about the VIP.
 pub struct Master {
-    /// The address.
     pub address: Ipv4Addr,
-    /// Whether it has arrived here.
     pub follow: Follow,
-    /// Listens for another site that may take the address from every node.
+    /// Listens for another site whose VRRP could take the VIP away from every node of this one.
     pub ear: Ear,
     /// The thread that resumes the metadata server.
     pub resuming: Option<JoinHandle<()>>,
 }
 
 impl Master {
-    /// Resumes the metadata server if the address has arrived, even during a `cias run`, which may take long.
-    /// Anything less simple than a start is left to `cias run`.
-    pub fn resume(&mut self, root: &Sysroot, log: &Arc<Log>) {
-        let is_free = self.resuming.as_ref().is_none_or(JoinHandle::is_finished);
-        if !is_free || !std::mem::take(&mut self.follow.resumes) {
+    /// Resumes the metadata server if the VIP has arrived, even during a `cias run`, which may take
+    /// long. Anything more involved than a start is left to `cias run`.
+    pub fn resume(&mut self, root: &Sysroot) {
+        let is_busy = self
+            .resuming
+            .as_ref()
+            .is_some_and(|thread| !thread.is_finished());
+        if is_busy || !self.follow.resumes {
             return;
         }
+        self.follow.resumes = false;
+
         let root = root.clone();
-        let log = log.clone();
         let address = self.address;
         self.resuming = Some(std::thread::spawn(move || {
-            let host = Host::new(|line| log.note(line));
-            let system = System {
-                root,
-                runner: &host,
-                log: &log,
-            };
+            let runner = cias_platform::programs::runner();
+            let system = System::new(root, &runner);
             if let Err(error) = moosefs::resume::resume(&system, || port::has(address)) {
-                log.note(&format!(
-                    "warning: the metadata server does not go on: {error:#}"
-                ));
+                log::warn!("the metadata server does not go on: {error:#}");
             }
         }));
     }
 }
 
-/// Whether the address is here, and what is still to be done because it has arrived.
+/// Whether the VIP is here, and what is still to be done because it has arrived.
 #[derive(Debug, Default)]
 pub struct Follow {
     was_here: Option<bool>,
@@ -62,29 +55,31 @@ pub struct Follow {
 }
 
 impl Follow {
-    /// Notes whether the address `is_here` now. If it was here when the agent began, it has not arrived.
+    /// Records whether the VIP is on this node now. One that was here when the agent started has not
+    /// "arrived".
     pub fn look(&mut self, is_here: bool) {
-        let has_come = is_here && self.was_here == Some(false);
-        self.resumes = is_here && (self.resumes || has_come);
-        self.runs = is_here && (self.runs || has_come);
+        let has_arrived = is_here && self.was_here == Some(false);
+        self.resumes = is_here && (self.resumes || has_arrived);
+        self.runs = is_here && (self.runs || has_arrived);
         self.was_here = Some(is_here);
     }
 
-    /// May a `cias run` have waited for the address that has arrived?
     pub fn may_run(&self) -> bool {
         self.runs
     }
 
-    /// Is `cias run` to be started again? Call this while none is at work, because the journal decides. It
-    /// must be of this `boot`: the run that each boot does anyway comes first.
+    /// Whether to start `cias run` again now. The journal decides, so call this only while no run is
+    /// active. The journal must be from this `boot`, because the boot's own run comes first.
     pub fn runs(&mut self, journal: &State, boot: Option<&str>) -> bool {
         if !self.runs || boot.is_none() || journal.boot.as_deref() != boot {
             return false;
         }
+
         let state = Status::of(journal, false).state;
-        let waits = matches!(state, Overall::Waiting | Overall::Failed);
-        self.runs = !waits && state != Overall::Done;
-        waits
+        let needs_retry = matches!(state, Overall::Waiting | Overall::Failed);
+        // While a run is unfinished, the question stays open.
+        self.runs = !needs_retry && state != Overall::Done;
+        needs_retry
     }
 }
 
@@ -106,7 +101,7 @@ mod tests {
     #[test]
     fn what_waited_goes_on_once_when_the_address_comes() {
         let waits = journal(Progress::Waiting, "now");
-        for (looks, wanted) in [
+        for (observations, wanted) in [
             (&[false, true][..], true),
             (&[false, true, true], true),
             (&[true, false, true], true),
@@ -115,13 +110,16 @@ mod tests {
             (&[false, true, false], false),
         ] {
             let mut follow = Follow::default();
-            for is_here in looks {
+            for is_here in observations {
                 follow.look(*is_here);
             }
-            assert_eq!(follow.resumes, wanted, "{looks:?}");
-            assert_eq!(follow.runs(&waits, Some("now")), wanted, "{looks:?}");
-            follow.look(looks[looks.len() - 1]);
-            assert!(!follow.runs(&waits, Some("now")), "{looks:?} once more");
+            assert_eq!(follow.resumes, wanted, "{observations:?}");
+            assert_eq!(follow.runs(&waits, Some("now")), wanted, "{observations:?}");
+            follow.look(observations[observations.len() - 1]);
+            assert!(
+                !follow.runs(&waits, Some("now")),
+                "{observations:?} once more"
+            );
         }
     }
 

@@ -1,32 +1,30 @@
-//! Carries out a decision in its own thread, as the agent must go on sending: a silent founder is replaced.
+//! Runs long work in a thread of its own. The agent must keep sending meanwhile, because a founder
+//! that falls silent is replaced.
 
 use std::os::unix::net::UnixStream;
-use std::sync::Arc;
 use std::sync::mpsc::{Receiver, TryRecvError, channel};
 use std::thread::JoinHandle;
 
-use crate::host::clock;
-use crate::host::log::Log;
-use crate::host::runner::{Cancel, Host};
+use crate::host::runner::Cancel;
 use crate::host::system::{Sysroot, System};
-use crate::master::bring_up::{Ended, arrive, begin_anew, leave, provision};
+use crate::master::Ended;
+use crate::master::bring_up::{arrive, begin_anew, leave, provision};
 use crate::master::step_down::withdraw;
 
-/// What there is to do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Task {
-    /// All that follows from a decision.
+    /// Set the node up, now that it is the founder or has its identity.
     Arrive {
-        /// The clock was set, so the hardware clock must be set, too.
+        /// The system clock was stepped, so the hardware clock must be set, too.
         stepped: bool,
     },
-    /// What `cias run` does at each boot.
+    /// Run `cias run`, as at each boot.
     Mend,
-    /// A node that was removed from its cluster ends its services.
+    /// Stop the services of a node that was removed from its cluster.
     Leave,
     /// Restart a removed node, which then joins as a new one.
     BeginAnew,
-    /// A founder that has stopped for another one gives up its address and services.
+    /// Give up the address and services of a founder that has stopped for another one.
     Withdraw,
 }
 
@@ -38,27 +36,17 @@ pub struct Job {
 }
 
 impl Job {
-    /// Stops the job `before`, waits for its end and starts `task`. `wake` gets a byte when that has ended.
-    pub fn start(
-        task: Task,
-        before: Option<Self>,
-        root: &Sysroot,
-        log: &Arc<Log>,
-        wake: UnixStream,
-    ) -> Self {
-        let log = log.clone();
+    /// Stops the `previous` job, waits for its end and starts `task`. `wake` gets a byte when the task
+    /// has ended.
+    pub fn start(task: Task, previous: Option<Self>, root: &Sysroot, wake: UnixStream) -> Self {
         let root = root.clone();
-        Self::begin(before, wake, move |asked| {
-            let host = Host::new(|line| log.note(line)).stopped_by(asked);
-            let system = System {
-                root,
-                runner: &host,
-                log: &log,
-            };
+        Self::begin(previous, wake, move |cancel| {
+            let runner = cias_platform::programs::runner().stopped_by(cancel);
+            let system = System::new(root, &runner);
             match task {
                 Task::Arrive { stepped } => {
                     if stepped {
-                        clock::keep(&system);
+                        cias_platform::clock::keep(&system);
                     }
                     arrive(&system)
                 }
@@ -71,21 +59,23 @@ impl Job {
     }
 
     fn begin(
-        before: Option<Self>,
+        previous: Option<Self>,
         mut wake: UnixStream,
-        deed: impl FnOnce(&Cancel) -> Ended + Send + 'static,
+        work: impl FnOnce(&Cancel) -> Ended + Send + 'static,
     ) -> Self {
-        let (tell, ended) = channel();
+        let (result_sender, ended) = channel();
         let stop = Cancel::default();
-        let asked = stop.clone();
+        let cancel = stop.clone();
         let thread = std::thread::spawn(move || {
-            if let Some(before) = before {
-                before.finish();
+            if let Some(previous) = previous {
+                previous.finish();
             }
             // If nobody listens any more, the agent is about to end.
-            let _ = tell.send(deed(&asked));
+            let _ = result_sender.send(work(&cancel));
+            // If the socket is full, the loop has been woken already.
             let _ = std::io::Write::write_all(&mut wake, b"x");
         });
+
         Self {
             ended,
             stop,
@@ -110,17 +100,17 @@ impl Job {
         match self.ended.try_recv() {
             Ok(ended) => Some(ended),
             Err(TryRecvError::Empty) => None,
-            Err(TryRecvError::Disconnected) => {
-                Some(Ended::Failed("it ended without a word".to_owned()))
-            }
+            Err(TryRecvError::Disconnected) => Some(Ended::Failed(
+                "its thread ended without a result".to_owned(),
+            )),
         }
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Mutex;
     use std::sync::mpsc::RecvTimeoutError;
+    use std::sync::{Arc, Mutex};
     use std::time::Duration;
 
     use super::*;
@@ -128,33 +118,33 @@ mod tests {
     #[test]
     fn what_follows_begins_when_what_was_before_has_ended() {
         let (wake, _other) = UnixStream::pair().unwrap();
-        let said = Arc::new(Mutex::new(Vec::new()));
-        let say = |what: &'static str| {
-            let said = said.clone();
-            move || said.lock().unwrap().push(what)
+        let events = Arc::new(Mutex::new(Vec::new()));
+        let recorder = |what: &'static str| {
+            let events = events.clone();
+            move || events.lock().unwrap().push(what)
         };
-        let end = say("the first ends");
-        let (tell, told) = channel();
+        let end = recorder("the first ends");
+        let (sender, receiver) = channel();
         let first = Job::begin(None, wake.try_clone().unwrap(), move |stop| {
             assert!(stop.sleep(Duration::from_mins(1)), "nobody stopped it");
             // A second job that did not wait would send within this time.
             assert_eq!(
-                told.recv_timeout(Duration::from_millis(200)),
+                receiver.recv_timeout(Duration::from_millis(200)),
                 Err(RecvTimeoutError::Timeout)
             );
             end();
             Ended::Failed("stopped".to_owned())
         });
-        let begin = say("the second begins");
+        let begin = recorder("the second begins");
         let second = Job::begin(Some(first), wake, move |_| {
             // The first job has ended, so nobody receives this.
-            let _ = tell.send(());
+            let _ = sender.send(());
             begin();
             Ended::Left
         });
         second.thread.join().unwrap();
         assert_eq!(
-            *said.lock().unwrap(),
+            *events.lock().unwrap(),
             ["the first ends", "the second begins"]
         );
         assert!(matches!(second.ended.recv(), Ok(Ended::Left)));

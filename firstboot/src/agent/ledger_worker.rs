@@ -1,40 +1,40 @@
-//! The agent's work on the cluster's file system, in a thread of its own: a network file system may block,
-//! and a Master that falls silent is replaced.
+//! The agent's work on `/etc/pve`, above all the address ledger. It has a thread of its own, because
+//! that file system may block, and a Master that falls silent is replaced.
 
 use std::io::Write;
 use std::net::Ipv4Addr;
 use std::os::unix::net::UnixStream;
 use std::sync::mpsc::{Receiver, Sender, channel};
-use std::sync::{Arc, Mutex, PoisonError};
-use std::time::{Duration, Instant, SystemTime};
+use std::sync::{Mutex, PoisonError};
+use std::time::{Duration, Instant};
 
 use anyhow::Result;
+use cias_platform::cluster::liveness;
+use cias_platform::pmxcfs;
 
 use crate::cluster::enrol::returning;
-use crate::cluster::members::{self, Members};
+use crate::cluster::members::Members;
 use crate::cluster::{enrol, ledger_store, lone, nodes, torn};
 use crate::election::MachineId;
 use crate::election::frame::{MOST_KEY, Offer, Refusal};
 use crate::election::ledger::{Entry, Held, Ledger, State};
 use crate::election::output::Asking;
 use crate::host::files::NO_QUORUM;
-use crate::host::log::Log;
 use crate::host::outcome::Class;
-use crate::host::runner::Host;
 use crate::host::ssh_keys::Key;
 use crate::host::system::{Sysroot, System};
 use crate::site::{HardwareId, NodeAddress, Site};
 use crate::state::role::Office;
 use crate::state::{journal, pause};
 
-/// The most requests that may wait. Further ones are dropped, and those machines ask again.
+/// Further requests are dropped, and those servers ask again.
 const MOST: usize = 4096;
 
-/// How long to wait before the enrolment service is started again after a failure: each try fills the log and
-/// delays the answers to machines that ask for a place.
+/// Each attempt to start the enrolment service fills the log, and delays the answers to servers that
+/// ask for an identity.
 const REST: Duration = Duration::from_secs(30);
 
-/// How this node stands in the cluster.
+/// This node's membership of the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Standing {
     /// In no cluster, or in one without quorum.
@@ -45,22 +45,43 @@ pub enum Standing {
     Serving,
 }
 
-/// What the thread reports.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Answer {
-    /// How this node stands.
     Stands(Standing),
-    /// The standing could not be determined, for this reason.
+    /// The membership could not be determined, for this reason.
     Unknown(String),
-    /// The machine that asked gets this place, which is already in the ledger.
+    /// The server that asked gets this identity, which is in the ledger already.
     Offer(Offer),
-    /// The machine that asked, with this hardware ID, gets no place.
+    /// The server with this hardware ID gets no identity.
     Refusal(Refusal, HardwareId),
 }
 
 enum Work {
     Look,
     Ask(Asking),
+}
+
+/// Why a server gets no identity.
+struct Denial {
+    reason: String,
+    /// Asking again cannot help.
+    is_final: bool,
+}
+
+impl Denial {
+    fn temporary(reason: String) -> Self {
+        Self {
+            reason,
+            is_final: false,
+        }
+    }
+
+    fn permanent(reason: String) -> Self {
+        Self {
+            reason,
+            is_final: true,
+        }
+    }
 }
 
 /// The agent's end of the channels to and from the thread.
@@ -71,25 +92,19 @@ pub struct Desk {
     looking: bool,
 }
 
-/// What the thread needs.
 pub struct LedgerWorker {
-    /// Where files are.
     pub root: Sysroot,
-    /// The site.
     pub site: Site,
-    /// This machine.
     pub me: MachineId,
-    /// Its serial number, for people.
+    /// This server's serial number, which the ledger shows to the administrator.
     pub serial: Option<String>,
-    /// Its version of Proxmox VE.
+    /// This server's version of Proxmox VE.
     pub release: String,
-    /// The agent's log.
-    pub log: Arc<Log>,
-    /// Why the enrolment service did not run at the last try, and when that was.
+    /// Why the last attempt to start the enrolment service failed, and when.
     pub trouble: Mutex<Option<(String, Instant)>>,
     /// When this node last wrote its status for the other nodes, and whether as the Master.
     pub word: Mutex<Option<(Instant, bool)>>,
-    /// When this founder last tried to regain the quorum as the only node.
+    /// When this founder last tried to regain quorum as the only node.
     pub regained: lone::Regained,
     /// Keeps the enrolment service running; replaced in tests.
     pub keep: fn(&System, &Site, Ipv4Addr) -> Result<()>,
@@ -98,14 +113,16 @@ pub struct LedgerWorker {
 impl Desk {
     /// Starts the thread. `wake` gets a byte for each answer.
     pub fn open(worker: LedgerWorker, mut wake: UnixStream) -> Self {
-        let (work, todo) = channel::<Work>();
-        let (tell, answers) = channel();
+        let (work, request_receiver) = channel::<Work>();
+        let (reply_sender, answers) = channel();
         std::thread::spawn(move || {
-            while let Ok(first) = todo.recv() {
+            while let Ok(first) = request_receiver.recv() {
                 // All waiting requests share one change of the ledger.
-                let all: Vec<Work> = std::iter::once(first).chain(todo.try_iter()).collect();
-                for answer in worker.work(all) {
-                    if tell.send(answer).is_err() {
+                let batch: Vec<Work> = std::iter::once(first)
+                    .chain(request_receiver.try_iter())
+                    .collect();
+                for answer in worker.work(batch) {
+                    if reply_sender.send(answer).is_err() {
                         return;
                     }
                 }
@@ -121,21 +138,20 @@ impl Desk {
         }
     }
 
-    /// Has the thread check how this node stands, unless it is already doing so.
+    /// Has the thread check this node's membership, unless it is doing so already.
     pub fn look(&mut self) {
         if !self.looking {
             self.looking = self.work.send(Work::Look).is_ok();
         }
     }
 
-    /// Passes a request on to the thread.
+    /// Passes a server's request for an identity to the thread.
     pub fn ask(&mut self, asking: Asking) {
         if self.waiting < MOST && self.work.send(Work::Ask(asking)).is_ok() {
             self.waiting += 1;
         }
     }
 
-    /// The next answer, if there is one.
     pub fn answer(&mut self) -> Option<Answer> {
         let answer = self.answers.try_recv().ok()?;
         match answer {
@@ -147,48 +163,52 @@ impl Desk {
 }
 
 impl LedgerWorker {
-    fn work(&self, all: Vec<Work>) -> Vec<Answer> {
-        let mut asked = Vec::new();
-        let mut looks = false;
-        for work in all {
+    fn work(&self, batch: Vec<Work>) -> Vec<Answer> {
+        let mut requests = Vec::new();
+        let mut wants_membership = false;
+        for work in batch {
             match work {
-                Work::Look => looks = true,
-                Work::Ask(asking) => asked.push(asking),
+                Work::Look => wants_membership = true,
+                Work::Ask(asking) => requests.push(asking),
             }
         }
-        if !looks && asked.is_empty() {
+        if !wants_membership && requests.is_empty() {
             return Vec::new();
         }
-        let standing = self.stand();
-        let obstacle = match &standing {
+
+        let membership = self.stand();
+        let obstacle = match &membership {
             Ok(Standing::Serving) => None,
             Ok(Standing::Member) => Some("this node is not the Master".to_owned()),
             Ok(Standing::Away) => {
-                let unmounted = members::needs_mounted(&self.root).err();
+                let unmounted = pmxcfs::needs_mounted(&self.root).err();
                 Some(unmounted.map_or_else(|| NO_QUORUM.to_owned(), |error| format!("{error:#}")))
             }
             Err(error) => Some(format!("{error:#}")),
         };
-        if matches!(standing, Ok(Standing::Away)) {
-            // A node that has a place asks on until it gets an answer. After a refusal it would wait ten minutes, and
-            // each boot of a site would raise an alarm.
+
+        if matches!(membership, Ok(Standing::Away)) {
+            // Without an answer, a node that has an identity keeps asking. After a refusal it would wait ten
+            // minutes, and each boot of a site would raise an alarm.
             asked.retain(|asking| asking.request.holds.is_none());
         }
-        let mut answers = if asked.is_empty() {
+
+        let mut answers = if requests.is_empty() {
             Vec::new()
         } else {
-            self.answer(&asked, obstacle)
+            self.answer(&requests, obstacle)
         };
-        if looks {
-            answers.push(match standing {
-                Ok(standing) => Answer::Stands(standing),
+        if wants_membership {
+            answers.push(match membership {
+                Ok(membership) => Answer::Stands(membership),
                 Err(error) => Answer::Unknown(format!("{error:#}")),
             });
         }
         answers
     }
 
-    /// How this node stands. The founder is entered in the ledger before it serves.
+    /// Determines this node's membership. On the Master this also does its periodic duties: it enters
+    /// itself into the ledger, repairs a torn cluster.conf and keeps the enrolment service running.
     fn stand(&self) -> Result<Standing> {
         let state = journal::read(&self.root)?.unwrap_or_default();
         let (Some(role), Some(place)) = (state.role, state.place) else {
@@ -199,18 +219,21 @@ impl LedgerWorker {
         if !is_master {
             self.with_system(enrol::service::end)?;
         }
+
         let members = Members::read(&self.root)?.unwrap_or_default();
         let cluster = &self.site.site.cluster_name;
-        if !members.is_quorate_in(cluster) || !members::is_writable(&self.root) {
+        if !members.is_quorate_in(cluster) || !liveness::is_writable(&self.root) {
             if is_master {
                 self.regain_quorum(cluster, &members, &place);
             }
             return Ok(Standing::Away);
         }
+
         self.leave_word(&members.name, is_master);
         if !is_master {
             return Ok(Standing::Member);
         }
+
         let ledger = ledger_store::read(&self.root)?;
         let known = ledger
             .entries()
@@ -228,14 +251,15 @@ impl LedgerWorker {
             }
             _ => self.enter(&place)?,
         }
+
         if let Err(error) = self.with_system(torn::undo) {
-            self.log.note(&format!("warning: {error:#}"));
+            log::warn!("{error:#}");
         }
         self.keep_enrolment(place.address);
         Ok(Standing::Serving)
     }
 
-    /// Writes what `cias status` shows about this node on the others, once every `nodes::EVERY`.
+    /// Writes what `cias status` on the other nodes shows about this one, unless that is still fresh.
     fn leave_word(&self, name: &str, is_master: bool) {
         let mut last = self.word.lock().unwrap_or_else(PoisonError::into_inner);
         if last
@@ -245,47 +269,50 @@ impl LedgerWorker {
         }
         match nodes::leave_word(&self.root, name, is_master) {
             Ok(()) => *last = Some((Instant::now(), is_master)),
-            Err(error) => self.log.note(&format!("warning: {error:#}")),
+            Err(error) => log::warn!("{error:#}"),
         }
     }
 
-    /// Keeps the enrolment service running. Without it nobody can join, but places are given all the same.
-    /// The same reason is reported once.
+    /// Keeps the enrolment service running. Without it nobody can join, but identities are still given
+    /// out. A failure is logged only when its reason changes.
     fn keep_enrolment(&self, address: Ipv4Addr) {
-        let mut trouble = self.trouble.lock().unwrap_or_else(PoisonError::into_inner);
-        if trouble
+        let mut last_failure = self.trouble.lock().unwrap_or_else(PoisonError::into_inner);
+        if last_failure
             .as_ref()
-            .is_some_and(|(_, tried)| tried.elapsed() < REST)
+            .is_some_and(|(_, failed_at)| failed_at.elapsed() < REST)
         {
             return;
         }
+
         let Err(error) = self.with_system(|system| (self.keep)(system, &self.site, address)) else {
-            *trouble = None;
+            *last_failure = None;
             return;
         };
-        let sentence = format!("warning: the service of the enrolment does not run: {error:#}");
-        if trouble.as_ref().is_none_or(|(told, _)| *told != sentence) {
-            self.log.say(&format!("agent: {sentence}"));
+
+        let message = format!("the service of the enrolment does not run: {error:#}");
+        if last_failure
+            .as_ref()
+            .is_none_or(|(logged, _)| *logged != message)
+        {
+            log::warn!("agent: {message}");
         }
-        *trouble = Some((sentence, Instant::now()));
+        *last_failure = Some((message, Instant::now()));
     }
 
-    /// Regains the quorum if this founder is the only node. The next check repeats a try that failed.
+    /// Regains quorum if this founder is the only node. A failed attempt is repeated at the next check.
     fn regain_quorum(&self, cluster: &str, members: &Members, place: &NodeAddress) {
         let done =
             self.with_system(|system| self.regained.keep(system, cluster, members, self.me, place));
         if let Err(error) = done {
-            self.log.note(&format!("warning: {error:#}"));
+            log::warn!("{error:#}");
         }
     }
 
-    fn with_system<T>(&self, what: impl FnOnce(&System) -> T) -> T {
-        let host = Host::new(|line| self.log.note(line));
-        what(&System {
-            root: self.root.clone(),
-            runner: &host,
-            log: &self.log,
-        })
+    fn with_system<T>(&self, work: impl FnOnce(&System) -> T) -> T {
+        work(&System::new(
+            self.root.clone(),
+            &cias_platform::programs::runner(),
+        ))
     }
 
     fn enter(&self, place: &NodeAddress) -> Result<()> {
@@ -298,118 +325,122 @@ impl LedgerWorker {
         ledger_store::change(&self.root, |ledger| ledger.enter(entry))
     }
 
-    /// Answers all requests after one change of the ledger.
-    fn answer(&self, asked: &[Asking], obstacle: Option<String>) -> Vec<Answer> {
-        let refusal = |asking: &Asking, reason: String, is_final: bool| {
-            let refusal = Refusal {
-                to: asking.from,
-                echo: asking.nonce,
-                is_final,
-                reason,
-            };
-            Answer::Refusal(refusal, asking.request.who.clone())
-        };
-        let no = |reason: &str| {
-            asked
-                .iter()
-                .map(|asking| refusal(asking, reason.to_owned(), false))
-                .collect()
-        };
+    /// Answers all requests with a single change of the ledger, or refuses them all for `obstacle`.
+    fn answer(&self, requests: &[Asking], obstacle: Option<String>) -> Vec<Answer> {
         if let Some(obstacle) = obstacle {
-            return no(&format!("the Master gives no place now: {obstacle}"));
+            return refuse_all(
+                requests,
+                &format!("the Master gives no place now: {obstacle}"),
+            );
         }
+
         let decided = ledger_store::change(&self.root, |ledger| {
-            Ok(asked
+            Ok(requests
                 .iter()
                 .map(|asking| self.decide(ledger, asking))
                 .collect::<Vec<_>>())
+        })
+        .and_then(|decisions| {
+            let own_identity = journal::read(&self.root)?.and_then(|state| state.place);
+            Ok((decisions, own_identity))
         });
-        let (decided, key, master) = match decided.and_then(|decided| {
-            let place = journal::read(&self.root)?.and_then(|state| state.place);
-            Ok((
-                decided,
-                host_key(&self.root),
-                place.map(|place| place.address),
-            ))
-        }) {
-            Ok((decided, key, Some(master))) => (decided, key, master),
-            Ok(_) => return no("the Master has no place itself"),
+        let (decisions, master) = match decided {
+            Ok((decisions, Some(own_identity))) => (decisions, own_identity.address),
+            Ok((_, None)) => return refuse_all(requests, "the Master has no place itself"),
             Err(error) => {
-                self.log.note(&format!("no place is given: {error:#}"));
-                return no(&format!(
-                    "the Master could not look into the ledger: {error:#}"
-                ));
+                log::warn!("no place is given: {error:#}");
+                return refuse_all(
+                    requests,
+                    &format!("the Master could not look into the ledger: {error:#}"),
+                );
             }
         };
-        let time = SystemTime::now()
-            .duration_since(SystemTime::UNIX_EPOCH)
-            .map_or(0, |time| time.as_secs());
-        asked
+
+        let host_key = host_key(&self.root);
+        let time = cias_host::clock::unix_now();
+        requests
             .iter()
-            .zip(decided)
-            .map(|(asking, decided)| match decided {
-                Ok(place) => Answer::Offer(Offer {
+            .zip(decisions)
+            .map(|(asking, decision)| match decision {
+                Ok(identity) => Answer::Offer(Offer {
                     to: asking.from,
                     echo: asking.nonce,
-                    address: place.address,
-                    name: place.name,
+                    address: identity.address,
+                    name: identity.name,
                     master,
-                    host_key: key.clone(),
+                    host_key: host_key.clone(),
                     time,
                 }),
-                Err((reason, is_final)) => refusal(asking, reason, is_final),
+                Err(denial) => refuse(asking, denial),
             })
             .collect()
     }
 
-    /// The place for the machine that asks, or why it gets none and whether that is final.
-    fn decide(&self, ledger: &mut Ledger, asking: &Asking) -> Result<NodeAddress, (String, bool)> {
+    /// Confirms the identity that a server holds already, or gives it a new one.
+    fn decide(&self, ledger: &mut Ledger, asking: &Asking) -> Result<NodeAddress, Denial> {
         let request = &asking.request;
         if let Some(address) = request.holds {
-            return match ledger.held(asking.from, address) {
-                Held::Stands(place) => Ok(place.clone()),
-                Held::Retired if returning::is_allowed(&self.root, asking.from) => Err((
-                    format!(
-                        "the node with {address} was removed: {}",
-                        returning::INVITATION
-                    ),
-                    true,
-                )),
-                Held::Retired => Err((
-                    format!(
-                        "{address} was taken from its node, which was removed from the cluster for good: install this server anew, with \
-                         cias.reinstall on the kernel line, and it gets a new place"
-                    ),
-                    true,
-                )),
-                Held::Other(machine) => Err((
-                    format!(
-                        "the ledger has {address} as machine {machine}'s, and this is {}: another network port?",
-                        asking.from
-                    ),
-                    false,
-                )),
-                Held::Unknown => Err((format!("the ledger does not know {address}"), false)),
-            };
+            return self.confirm_identity(ledger, asking.from, address);
         }
+
         if request.release != self.release {
-            return Err((
-                format!(
-                    "this server has Proxmox VE {:?}, wanted {:?} as the Master has: install it from the same image",
-                    request.release, self.release
-                ),
-                false,
-            ));
+            return Err(Denial::temporary(format!(
+                "this server has Proxmox VE {:?}, wanted {:?} as the Master has: install it from the same image",
+                request.release, self.release
+            )));
         }
-        ledger
-            .grant(asking.from, &request.who, &self.site)
-            .map(|(place, _)| place)
-            .map_err(|error| (format!("{error:#}"), false))
+        match ledger.grant(asking.from, &request.who, &self.site) {
+            Ok((identity, _)) => Ok(identity),
+            Err(error) => Err(Denial::temporary(format!("{error:#}"))),
+        }
+    }
+
+    fn confirm_identity(
+        &self,
+        ledger: &Ledger,
+        server: MachineId,
+        address: Ipv4Addr,
+    ) -> Result<NodeAddress, Denial> {
+        let denial = match ledger.held(server, address) {
+            Held::Stands(identity) => return Ok(identity.clone()),
+            Held::Retired if returning::is_allowed(&self.root, server) => {
+                Denial::permanent(format!(
+                    "the node with {address} was removed: {}",
+                    returning::INVITATION
+                ))
+            }
+            Held::Retired => Denial::permanent(format!(
+                "{address} was taken from its node, which was removed from the cluster for good: install this server anew, with \
+                 cias.reinstall on the kernel line, and it gets a new place"
+            )),
+            Held::Other(machine) => Denial::temporary(format!(
+                "the ledger has {address} as machine {machine}'s, and this is {server}: another network port?"
+            )),
+            Held::Unknown => Denial::temporary(format!("the ledger does not know {address}")),
+        };
+        Err(denial)
     }
 }
 
-/// The public SSH host key that a node is told: type and key without the comment. Proxmox VE shares the RSA
-/// key (docs/facts.md 11); ECDSA replaces one that is too long for a frame.
+fn refuse(asking: &Asking, denial: Denial) -> Answer {
+    let refusal = Refusal {
+        to: asking.from,
+        echo: asking.nonce,
+        is_final: denial.is_final,
+        reason: denial.reason,
+    };
+    Answer::Refusal(refusal, asking.request.who.clone())
+}
+
+fn refuse_all(requests: &[Asking], reason: &str) -> Vec<Answer> {
+    requests
+        .iter()
+        .map(|asking| refuse(asking, Denial::temporary(reason.to_owned())))
+        .collect()
+}
+
+/// The public SSH host key for an offer: type and key, without the comment. Proxmox VE shares the RSA
+/// key (docs/facts.md 11), and the ECDSA key is used if that is too long for a frame.
 fn host_key(root: &Sysroot) -> String {
     let read = |kind: &str| {
         let text = root.attribute(&format!("/etc/ssh/ssh_host_{kind}_key.pub"))?;

@@ -1,4 +1,3 @@
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use super::*;
@@ -11,7 +10,7 @@ use crate::tree::Tree;
 const ME: MachineId = MachineId([1; 16]);
 const OTHER: MachineId = MachineId([2; 16]);
 
-/// Shows the node that its cluster has quorum or not. Another member is off, so that one vote is never enough.
+/// Gives the node's cluster quorum or not. A second node is off, so that one vote is never enough.
 fn quorum(root: &Sysroot, quorate: u8) {
     crate::tree::cluster::join(&root.path("/"), "m", quorate, &[("m", 1), ("other", 0)]);
 }
@@ -31,7 +30,6 @@ fn master(role: &str) -> (Tree, LedgerWorker) {
         me: ME,
         serial: None,
         release: "3.2".into(),
-        log: Arc::new(Log::silent()),
         trouble: Mutex::default(),
         word: Mutex::default(),
         regained: lone::Regained::default(),
@@ -77,6 +75,7 @@ fn the_founder_serves_once_its_cluster_stands_and_the_ledger_has_it() {
         (entry.state, entry.place.name.as_str()),
         (State::Member, "m")
     );
+
     quorum(&worker.root, 0);
     assert_eq!(worker.stand().unwrap(), Standing::Away);
     std::fs::remove_file(worker.root.path("/etc/pve/local")).unwrap();
@@ -99,6 +98,7 @@ fn a_service_of_the_enrolment_that_does_not_run_is_tried_again_after_a_rest_and_
         },
         ..worker
     };
+
     let tries = |rested: bool| {
         if let Some((_, tried)) = &mut *worker.trouble.lock().unwrap()
             && rested
@@ -110,6 +110,7 @@ fn a_service_of_the_enrolment_that_does_not_run_is_tried_again_after_a_rest_and_
         }
         TRIES.load(Ordering::Relaxed)
     };
+
     assert_eq!([tries(false), tries(true)], [1, 2]);
     assert!(
         worker
@@ -207,6 +208,7 @@ fn each_refusal_says_why_and_only_a_retired_place_is_for_good() {
         let (reason, is_final) = ask(asking);
         assert!(reason.contains(wanted) && !is_final, "{reason}");
     }
+
     let held = || asking(OTHER, "3.1", Some([10, 254, 1, 1]));
     assert!(
         matches!(worker.work(vec![Work::Ask(held())])[0], Answer::Offer(_)),
@@ -221,6 +223,7 @@ fn each_refusal_says_why_and_only_a_retired_place_is_for_good() {
         reason.contains("removed from the cluster") && is_final,
         "{reason}"
     );
+
     ledger_store::change(&worker.root, |ledger| {
         Ok(ledger.set([10, 254, 0, 1].into(), State::Retired))
     })
@@ -230,6 +233,7 @@ fn each_refusal_says_why_and_only_a_retired_place_is_for_good() {
         reason.contains("has this founder's address") && !is_final,
         "{reason}"
     );
+
     quorum(&worker.root, 0);
     assert!(
         worker.work(vec![Work::Ask(held())]).is_empty(),

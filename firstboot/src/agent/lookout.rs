@@ -1,115 +1,108 @@
-//! Keeps the verdict fresh that keepalived's health script reads (may this node have the Master's
-//! addresses?), and repairs a keepalived that does not bring them. This runs beside the agent's loop, and
-//! also if the agent cannot start its work, because that is no reason for a Master to lose its addresses.
+//! Keeps refreshing the verdict on whether this node may hold the VIP, which keepalived's health
+//! script reads, and repairs a keepalived that does not bring the VIP up. Both run next to the agent's
+//! loop, and even if that cannot start, which is no reason for a Master to lose its addresses.
 
-use std::sync::Arc;
 use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
 
 use super::backoff::Backoff;
-use crate::host::log::Log;
-use crate::host::runner::Host;
 use crate::host::system::{Sysroot, System};
 use crate::master::mend::{self, Trouble};
 use crate::master::role;
 use crate::notify;
 
-/// The pause after each check.
 const PAUSE: Duration = Duration::from_secs(2);
 
 /// Starts both threads, which run until their senders are dropped. They are separate because a repair may
 /// take minutes, longer than a verdict is valid.
-pub fn start(root: &Sysroot, log: &Arc<Log>, time_scale: u32) -> [Sender<()>; 2] {
+pub fn start(root: &Sysroot, time_scale: u32) -> [Sender<()>; 2] {
     [
-        keep_fresh(root.clone(), log.clone(), time_scale),
-        keep_well(root.clone(), log.clone(), time_scale),
+        keep_fresh(root.clone(), time_scale),
+        keep_well(root.clone(), time_scale),
     ]
 }
 
-fn keep_fresh(root: Sysroot, log: Arc<Log>, time_scale: u32) -> Sender<()> {
-    let mut notes = Notes::default();
-    repeat(time_scale, move || {
-        notes.tell(role::refresh(&root), |line| log.note(line))
-    })
+fn keep_fresh(root: Sysroot, time_scale: u32) -> Sender<()> {
+    let mut verdicts = Notes::default();
+    repeat(time_scale, move || verdicts.tell(role::refresh(&root)))
 }
 
-fn keep_well(root: Sysroot, log: Arc<Log>, time_scale: u32) -> Sender<()> {
-    let begin = Instant::now();
-    let mut keeper = Keeper::default();
+fn keep_well(root: Sysroot, time_scale: u32) -> Sender<()> {
+    let started = Instant::now();
+    let mut schedule = Keeper::default();
     repeat(time_scale, move || {
-        let may = role::expects_addresses(&root);
-        let Some(trouble) = keeper.due(mend::trouble(&root, may), begin.elapsed() * time_scale)
-        else {
+        let expects_vip = role::expects_addresses(&root);
+        let observed = mend::trouble(&root, expects_vip);
+        let Some(fault) = schedule.due(observed, started.elapsed() * time_scale) else {
             return;
         };
-        let host = Host::new(|line| log.note(line));
-        let system = System {
-            root: root.clone(),
-            runner: &host,
-            log: &log,
-        };
-        if let Err(error) = mend::mend(&system, trouble, may) {
-            log.note(&format!("warning: {error:#}"));
+
+        let runner = cias_platform::programs::runner();
+        let system = System::new(root.clone(), &runner);
+        if let Err(error) = mend::mend(&system, fault, expects_vip) {
+            log::warn!("{error:#}");
         }
     })
 }
 
-/// Repeats `deed` until the returned sender is dropped.
-fn repeat(time_scale: u32, mut deed: impl FnMut() + Send + 'static) -> Sender<()> {
-    let (end, ended) = channel();
+/// Repeats `work` until the returned sender is dropped.
+fn repeat(time_scale: u32, mut work: impl FnMut() + Send + 'static) -> Sender<()> {
+    let (stop_sender, stop_receiver) = channel();
     std::thread::spawn(move || {
         loop {
-            deed();
-            if ended.recv_timeout(PAUSE / time_scale) != Err(RecvTimeoutError::Timeout) {
+            work();
+            if stop_receiver.recv_timeout(PAUSE / time_scale) != Err(RecvTimeoutError::Timeout) {
                 return;
             }
         }
     });
-    end
+    stop_sender
 }
 
-/// Logs a result only when it differs from the last one.
+/// Logs a verdict only when it differs from the last one, whose gist this holds.
 #[derive(Default)]
 struct Notes(String);
 
 impl Notes {
-    fn tell(&mut self, found: Result<()>, note: impl Fn(&str)) {
-        let sentence = match found {
+    fn tell(&mut self, verdict: Result<()>) {
+        let message = match verdict {
             Ok(()) => "this node may have the Master's addresses".to_owned(),
             Err(error) => format!("this node may not have the Master's addresses: {error:#}"),
         };
-        let gist = notify::gist(&sentence);
+        let gist = notify::gist(&message);
         if self.0 != gist {
-            note(&sentence);
+            log::debug!("{message}");
             self.0 = gist;
         }
     }
 }
 
-/// Decides when a trouble is repaired: once it has lasted for a while, and then after growing pauses.
+/// Decides when a fault is repaired: once it has lasted for a while, and then after growing delays.
 #[derive(Default)]
 struct Keeper {
+    /// The present fault, and when its repair is due.
     waits: Option<(Trouble, Duration)>,
     backoff: Backoff,
 }
 
 impl Keeper {
-    /// The `trouble` to repair at `now`, if a repair is due.
-    fn due(&mut self, trouble: Option<Trouble>, now: Duration) -> Option<Trouble> {
-        let Some(trouble) = trouble else {
+    /// The `fault` to repair at `now`, if a repair is due.
+    fn due(&mut self, fault: Option<Trouble>, now: Duration) -> Option<Trouble> {
+        let Some(fault) = fault else {
             *self = Self::default();
             return None;
         };
+
         match self.waits {
-            Some((known, at)) if known == trouble && now < at => None,
-            Some((known, _)) if known == trouble => {
-                self.waits = Some((trouble, now + self.backoff.pause("it has not helped")));
-                Some(trouble)
+            Some((known, due_at)) if known == fault && now < due_at => None,
+            Some((known, _)) if known == fault => {
+                self.waits = Some((fault, now + self.backoff.pause("it has not helped")));
+                Some(fault)
             }
             _ => {
-                self.waits = Some((trouble, now + trouble.lasts()));
+                self.waits = Some((fault, now + fault.lasts()));
                 None
             }
         }
@@ -118,7 +111,6 @@ impl Keeper {
 
 #[cfg(test)]
 mod tests {
-    use std::cell::RefCell;
     use std::fs::File;
     use std::os::unix::fs::OpenOptionsExt;
 
@@ -127,7 +119,7 @@ mod tests {
     use nix::unistd::mkfifo;
 
     use super::*;
-    use crate::host::wait::await_until;
+    use crate::host::wait::Wait;
     use crate::master::verdict::{self, Verdict};
     use crate::services::keepalived::conf;
     use crate::tree::Tree;
@@ -139,9 +131,9 @@ mod tests {
         // Reading this pipe blocks until it has a writer.
         let pipe = root.path(conf::FILE);
         mkfifo(&pipe, Mode::S_IRUSR | Mode::S_IWUSR).unwrap();
-        let end = start(&root, &Arc::new(Log::silent()), 100);
-        let host = Host::new(|_| ());
-        let limit = Duration::from_secs(20);
+        let stop_senders = start(&root, 100);
+        let runner = cias_platform::programs::quiet_runner();
+        let wait = || Wait::new(&runner, Duration::from_secs(20));
         // Opening a pipe for writing without blocking succeeds only once it has a reader.
         let open = || {
             File::options()
@@ -150,22 +142,24 @@ mod tests {
                 .open(&pipe)
                 .ok()
         };
-        let writer = await_until(&host, limit, open)
+        let writer = wait()
+            .until_some(|| Ok(open()))
             .unwrap()
-            .expect("nobody looks for what is to be mended");
+            .expect("the repairer does not read the file");
+
         // The file may not exist yet.
         let _ = std::fs::remove_file(root.path(verdict::FILE));
-        let is_new = || matches!(verdict::read(&root), Ok(Some(Verdict::No(_)))).then_some(());
+        let is_new = || Ok(matches!(verdict::read(&root), Ok(Some(Verdict::No(_)))));
         assert!(
-            await_until(&host, limit, is_new).unwrap().is_some(),
-            "nobody looks any more"
+            wait().until(is_new).unwrap(),
+            "the verdict is not refreshed any more"
         );
-        drop((end, writer));
+        drop((stop_senders, writer));
     }
 
     #[test]
     fn what_changed_is_noted_once() {
-        let said = RefCell::new(Vec::new());
+        let log = cias_host::testing::CapturedLog::start();
         let mut notes = Notes::default();
         for reason in [
             Some("no quorum, 1 of 3"),
@@ -175,14 +169,14 @@ mod tests {
             Some("stopped"),
         ] {
             let found = reason.map_or(Ok(()), |reason| Err(anyhow::anyhow!(reason)));
-            notes.tell(found, |line| said.borrow_mut().push(line.to_owned()));
+            notes.tell(found);
         }
         assert_eq!(
-            *said.borrow(),
+            log.lines(),
             [
-                "this node may not have the Master's addresses: no quorum, 1 of 3",
-                "this node may have the Master's addresses",
-                "this node may not have the Master's addresses: stopped",
+                "debug: this node may not have the Master's addresses: no quorum, 1 of 3",
+                "debug: this node may have the Master's addresses",
+                "debug: this node may not have the Master's addresses: stopped",
             ]
         );
     }

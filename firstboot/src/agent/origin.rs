@@ -1,5 +1,5 @@
-//! The program and the site file that the agent was started from. When one of them changes, the agent ends
-//! and init starts it anew.
+//! Notices when the program or the site file that the agent started with has changed. The agent then
+//! ends, and init starts it again.
 
 use crate::cluster::enrol::site_copy;
 use crate::host::startup;
@@ -9,8 +9,8 @@ use crate::site::installed;
 use crate::state::pause;
 use crate::status::at_work;
 
-/// The site file as it was at the start.
 pub struct Origin {
+    /// The site file as it was at the start.
     site: String,
 }
 
@@ -30,8 +30,10 @@ impl Origin {
         if root.has(pause::LEFT) {
             return Some("this node has left its cluster");
         }
-        self.has_another_site(root)
-            .then_some("/etc/cias/site.toml has changed")
+        if self.has_another_site(root) {
+            return Some("/etc/cias/site.toml has changed");
+        }
+        None
     }
 
     /// An invalid file does not count, because somebody may still be writing it; nor does a change during a
@@ -52,15 +54,15 @@ impl Origin {
 /// Reads only a plain file: a pipe would block until it has a writer.
 fn text(root: &Sysroot) -> Option<String> {
     let path = root.path(installed::FILE);
-    path.is_file()
-        .then(|| std::fs::read(path).ok())
-        .flatten()
-        .map(|bytes| decode(&bytes).text)
+    if !path.is_file() {
+        return None;
+    }
+    let bytes = std::fs::read(path).ok()?;
+    Some(decode(&bytes).text)
 }
 
 #[cfg(test)]
 mod tests {
-
     use super::*;
     use crate::host::files;
     use crate::site::testing::example;
@@ -86,12 +88,14 @@ mod tests {
             write(&text);
             assert_eq!(origin.change(&root).is_some(), wanted, "{text}");
         }
+
         // The key is removed from a file in UTF-16, too, and the result is UTF-8.
         let wide: Vec<u8> = before.encode_utf16().flat_map(u16::to_le_bytes).collect();
         files::write(&root.path(installed::FILE), wide, 0o600).unwrap();
         let mut origin = Origin::look(&root);
         write(&site_copy::without_key(&before).unwrap());
         assert_eq!(origin.change(&root), None, "UTF-16");
+
         let mut origin = Origin::look(&root);
         std::fs::remove_file(root.path(installed::FILE)).unwrap();
         assert_eq!(origin.change(&root), None, "it is gone");

@@ -1,43 +1,40 @@
-//! Where the agent's sentences go: its log, the console and syslog.
+//! Announces what the agent does: in its log, on the console and in syslog.
 
 use std::io::IsTerminal;
 use std::os::unix::net::UnixDatagram;
 
 use crate::host::console::Console;
-use crate::host::log::Log;
 use crate::host::system::Sysroot;
 use crate::host::text::line;
 
 /// Facility daemon, severity notice (RFC 3164, 4.1.1).
-const PRIORITY: u8 = 3 << 3 | 5;
+const PRIORITY: u8 = (3 << 3) | 5;
 
-/// Reports sentences to people.
 pub struct Reporter<'a> {
     root: &'a Sysroot,
-    log: &'a Log,
 }
 
 impl<'a> Reporter<'a> {
-    /// For the node below `root`.
-    pub fn new(root: &'a Sysroot, log: &'a Log) -> Self {
-        Self { root, log }
+    pub fn new(root: &'a Sysroot) -> Self {
+        Self { root }
     }
 
-    /// Reports a sentence everywhere. It is cleaned first, because it may quote what came from the network.
-    pub fn say(&self, sentence: &str) {
-        let sentence = line(sentence);
-        self.log.say(&format!("agent: {sentence}"));
-        // Whoever started the agent in a terminal has just read the sentence there.
+    /// Control characters are escaped first, because the message may quote what came from the network.
+    pub fn say(&self, message: &str) {
+        let message = line(message);
+        log::info!("agent: {message}");
+        // Whoever started the agent in a terminal has just read the message there.
         if !std::io::stderr().is_terminal() {
             let kernel_line = self.root.text("/proc/cmdline").unwrap_or_default();
-            Console::open(&self.root.path("/dev"), &kernel_line).say(&format!("cias: {sentence}"));
+            Console::open(&self.root.path("/dev"), &kernel_line).say(&format!("cias: {message}"));
         }
-        self.tell_syslog(&sentence);
+        self.tell_syslog(&message);
     }
 
-    /// Writes to the socket of syslog, which needs no other program. A missing or busy syslog does not block.
-    fn tell_syslog(&self, sentence: &str) {
-        let message = format!("<{PRIORITY}>cias-agent[{}]: {sentence}", std::process::id());
+    /// Writes to syslog's socket directly, which needs no other program.
+    fn tell_syslog(&self, text: &str) {
+        let message = format!("<{PRIORITY}>cias-agent[{}]: {text}", std::process::id());
+        // Syslog may be missing or busy, which must not block the agent. The log has the message anyway.
         let _ = UnixDatagram::unbound().and_then(|socket| {
             socket.set_nonblocking(true)?;
             socket.send_to(message.as_bytes(), self.root.path("/dev/log"))
@@ -55,8 +52,7 @@ mod tests {
         let tree = Tree::from_text("/dev/\n");
         let root = tree.root();
         let syslog = UnixDatagram::bind(root.path("/dev/log")).unwrap();
-        let log = Log::silent();
-        Reporter::new(&root, &log).say("refused: \u{1b}[2Jfull");
+        Reporter::new(&root).say("refused: \u{1b}[2Jfull");
         let mut buffer = [0; 256];
         let count = syslog.recv(&mut buffer).unwrap();
         let text = String::from_utf8_lossy(&buffer[..count]).into_owned();

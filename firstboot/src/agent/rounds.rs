@@ -1,17 +1,18 @@
-//! What a member does at intervals: it renews its copies of `/etc/pve`, and runs the watchers. Each has its own
-//! thread, because a file system may block it.
+//! A node's periodic work: it refreshes its copies of `/etc/pve`, and runs the watchers. Each task has
+//! its own thread, because a file system may block it.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Result;
+use cias_platform::cluster::liveness;
+use cias_platform::programs::quiet_runner;
 
+use super::repeated_error::RepeatedError;
 use crate::cluster::snapshot::Snapshot;
-use crate::cluster::{last_cluster, members, peers};
+use crate::cluster::{last_cluster, peers};
 use crate::converge::network;
 use crate::gateway::serve;
-use crate::host::log::Log;
-use crate::host::runner::{Cancel, Command, Host, Runner};
+use crate::host::runner::{Cancel, Command, Runner};
 use crate::host::system::{Sysroot, System};
 use crate::operations::watch::Watcher;
 use crate::services::backup;
@@ -23,7 +24,6 @@ use crate::state::step::Step;
 use crate::state::{journal, pause};
 use crate::status::{Overall, Status};
 
-/// How often the list of members is renewed.
 const PEERS: Duration = Duration::from_secs(15);
 
 /// How often `/etc/pve` is copied.
@@ -32,117 +32,103 @@ const SNAPSHOT: Duration = Duration::from_mins(1);
 /// How often a node whose packages differ from the cluster's compares them again.
 const PACKAGES: Duration = Duration::from_mins(1);
 
-/// How often the gateway's backup and its list of nodes are looked at.
+/// How often the gateway VM's backup and its list of nodes are checked.
 const GATEWAY: Duration = Duration::from_secs(10);
 
 /// The pause before the gateway's listener is started, or started again.
 const SERVE: Duration = Duration::from_secs(2);
 
 /// Starts the threads, which end with the process.
-pub fn start(root: &Sysroot, log: &Arc<Log>) {
-    each(root, log, PEERS, |root| {
-        peers::refresh(root, &journal::place(root)?.name).map(drop)
+pub fn start(root: &Sysroot) {
+    each(root, PEERS, |root| {
+        peers::refresh(root, &journal::place(root)?.name)?;
+        Ok(())
     });
-    each(root, log, SNAPSHOT, |root| {
-        if members::is_writable(root) {
-            Snapshot::take(root)?.keep(root)
-        } else {
-            Ok(())
+    each(root, SNAPSHOT, |root| {
+        if liveness::is_writable(root) {
+            Snapshot::take(root)?.keep(root)?;
         }
+        Ok(())
     });
-    each(root, log, PACKAGES, follow_package_changes);
-    each(root, log, network::INTERVAL, network::maintain);
-    start_for_gateway(root, log);
-    // They act on the machine, whatever folder stands for its files.
-    for watcher in Watcher::ALL.into_iter().filter(|_| root.is_machine()) {
-        let command = Command::new("cias-firstboot")
-            .args(["watch", watcher.name()])
-            .limit(Duration::from_hours(24));
-        each(root, log, watcher.interval(), move |_| {
-            Host::new(|_| ()).run(&command).map(drop)
-        });
+    each(root, PACKAGES, follow_package_changes);
+    each(root, network::INTERVAL, network::maintain);
+    start_for_gateway(root);
+
+    // The watchers ignore `--root` and act on the real machine, so they do not run in tests.
+    if root.is_machine() {
+        for watcher in Watcher::ALL {
+            each(root, watcher.interval(), move |_| {
+                run_subcommand(&["watch", watcher.name()])
+            });
+        }
     }
+}
+
+fn run_subcommand(args: &[&str]) -> Result<()> {
+    let command = Command::new("cias-firstboot")
+        .args(args.iter().copied())
+        .limit(Duration::from_hours(24));
+    quiet_runner().run(&command)?;
+    Ok(())
 }
 
 /// Starts `cias run` when a package mismatch has changed or ended. The agent repeats an unfinished run anyway.
 fn follow_package_changes(root: &Sysroot) -> Result<()> {
     let is_done =
         Status::of(&journal::read(root)?.unwrap_or_default(), false).state == Overall::Done;
-    if !root.is_machine() || !is_done || !members::is_writable(root) {
+    if !root.is_machine() || !is_done || !liveness::is_writable(root) {
         return Ok(());
     }
 
-    let host = Host::new(|_| ());
-    let log = Log::silent();
-    let system = System {
-        root: root.clone(),
-        runner: &host,
-        log: &log,
-    };
-    if ComparePackages::new(&journal::place(root)?)
-        .check(&system)?
-        .todo
-        .is_empty()
-    {
+    let runner = quiet_runner();
+    let system = System::new(root.clone(), &runner);
+    let _muted = cias_host::logging::mute();
+    let comparison = ComparePackages::new(&journal::place(root)?).check(&system)?;
+    if comparison.todo.is_empty() {
         return Ok(());
     }
-
-    let run = Command::new("cias-firstboot").args(["run", "--stage", journal::PROVISION]);
-    host.run(&run.limit(Duration::from_hours(24))).map(drop)
+    run_subcommand(&["run", "--stage", journal::PROVISION])
 }
 
-/// In a site with a gateway each node keeps its newest backup, and answers it whenever it has the role address.
-fn start_for_gateway(root: &Sysroot, log: &Arc<Log>) {
-    let Some(site) = installed::load(root)
-        .ok()
-        .filter(|site| site.gateway.is_some())
-    else {
+/// In a site with a gateway VM, each node keeps a copy of its newest backup, and answers the VM's
+/// requests whenever the node holds the VIP.
+fn start_for_gateway(root: &Sysroot) {
+    // The agent's main loop reports a site file that cannot be loaded.
+    let Ok(site) = installed::load(root) else {
         return;
     };
-    let copy = Command::new("cias-firstboot")
-        .arg("backup-gateway")
-        .limit(Duration::from_hours(24));
-    each(root, log, GATEWAY, move |root| {
+    let Some(gateway) = &site.gateway else {
+        return;
+    };
+
+    each(root, GATEWAY, |root| {
         if root.is_machine() && backup::is_behind(root) {
-            Host::new(|_| ()).run(&copy).map(drop)
-        } else {
-            Ok(())
+            run_subcommand(&["backup-gateway"])?;
         }
+        Ok(())
     });
-    if site
-        .gateway
-        .as_ref()
-        .is_some_and(|gateway| gateway.kind == Kind::Appliance)
-    {
+    if gateway.kind == Kind::Appliance {
         let vip = site.network.vip;
-        let own = log.clone();
-        each(root, log, SERVE, move |root| {
-            serve::run(root, vip, &own, &Cancel::default())
+        each(root, SERVE, move |root| {
+            serve::listen_and_serve(root, vip, &Cancel::default())
         });
-        each(root, log, GATEWAY, move |root| duties::enlist(root, &site));
+        each(root, GATEWAY, move |root| duties::enlist(root, &site));
     }
 }
 
-/// The same error is logged once.
+/// Repeats `work` in a new thread, whenever this node is in a cluster and not paused.
 fn each(
     root: &Sysroot,
-    log: &Arc<Log>,
     interval: Duration,
     work: impl Fn(&Sysroot) -> Result<()> + Send + 'static,
 ) {
     let root = root.clone();
-    let log = log.clone();
     std::thread::spawn(move || {
-        let mut last = None;
+        let mut errors = RepeatedError::default();
         loop {
             std::thread::sleep(interval);
             if last_cluster::read(&root).is_some() && pause::check(&root).is_ok() {
-                let error = work(&root).err().map(|error| format!("warning: {error:#}"));
-                error
-                    .iter()
-                    .filter(|_| error != last)
-                    .for_each(|new| log.note(new));
-                last = error;
+                errors.observe(&work(&root));
             }
         }
     });

@@ -1,16 +1,16 @@
-//! Checks whether what `cias run` started still runs, in its own thread: a network file system may block it.
+//! Checks whether the services that `cias run` started still run. This has a thread of its own, because
+//! a network file system may block it.
 
-use std::sync::Arc;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::time::Duration;
 
-use anyhow::Result;
+use anyhow::{Context, Result};
+use cias_platform::cluster::liveness;
 
 use super::backoff::Backoff;
-use crate::cluster::members;
+use super::repeated_error::RepeatedError;
+
 use crate::converge::provision;
-use crate::host::log::Log;
-use crate::host::runner::Host;
 use crate::host::system::{Sysroot, System};
 use crate::services::guests;
 use crate::services::moosefs::steps;
@@ -20,22 +20,16 @@ use crate::state::journal::{self, State};
 use crate::state::role::Office;
 use crate::status::{At, Overall, Status, at_work};
 
-/// How often it checks.
 const EVERY: Duration = Duration::from_secs(15);
 
-/// What the thread needs.
 pub struct Supervisor {
-    /// Where files are.
     pub root: Sysroot,
-    /// The site.
     pub site: Site,
-    /// The agent's log.
-    pub log: Arc<Log>,
     /// Divides all waits.
     pub time_scale: u32,
 }
 
-/// The losses that the thread reports. It ends when this is dropped.
+/// Receives the losses that the thread reports. The thread ends when this is dropped.
 pub struct Watch {
     seen: Receiver<String>,
     _end: Sender<()>,
@@ -49,57 +43,58 @@ impl Watch {
 }
 
 impl Supervisor {
-    /// Starts the thread.
     pub fn start(self) -> Watch {
-        let (end, ended) = channel();
-        let (tell, seen) = channel();
+        let (stop_sender, stop_receiver) = channel();
+        let (loss_sender, losses) = channel();
         std::thread::spawn(move || {
-            let time_scale = self.time_scale;
-            let log = self.log.clone();
-            watch(&ended, &tell, time_scale, &log, || self.look());
+            watch(&stop_receiver, &loss_sender, self.time_scale, || {
+                self.look()
+            })
         });
-        Watch { seen, _end: end }
+        Watch {
+            seen: losses,
+            _end: stop_sender,
+        }
     }
 
-    /// What is missing of all that `cias run` has set up. Nothing counts while that is not done, because the
-    /// agent then runs it anyway.
+    /// What is missing of all that `cias run` has set up. Nothing counts until that run is done, because
+    /// the agent repeats an unfinished run anyway.
     fn look(&self) -> Result<Vec<String>> {
         let state = journal::read(&self.root)?.unwrap_or_default();
-        let is_watched = is_watched(&self.root, &state);
-        let (Some(role), Some(place), true) = (state.role, &state.place, is_watched) else {
+        if !is_watched(&self.root, &state) {
+            return Ok(Vec::new());
+        }
+        let (Some(role), Some(place)) = (state.role, &state.place) else {
             return Ok(Vec::new());
         };
+
         // Successful commands do not belong in the log four times a minute.
-        let host = Host::new(|_| {});
-        let system = System {
-            root: self.root.clone(),
-            runner: &host,
-            log: &self.log,
-        };
+        let runner = cias_platform::programs::quiet_runner();
+        let system = System::new(self.root.clone(), &runner);
         let office = Office::of(&self.root, Some(role));
         let mut lost = steps::missing(&self.site, place, office, &system)?;
-        if office == Office::Elected && members::is_writable(&self.root) {
+        if office == Office::Elected && liveness::is_writable(&self.root) {
             lost.extend(left_out(&self.site, &state, office));
         }
         Ok(lost)
     }
 }
 
-/// The steps of this `office` that the last `cias run` did not have, because the node was not the Master then.
+/// The Master's steps that the last `cias run` lacked, because the node was not the Master then.
 fn left_out(site: &Site, state: &State, office: Office) -> Vec<String> {
-    let had = |name: &str| {
+    let has_run = |name: &str| {
         state
             .stages
             .iter()
             .flat_map(|stage| &stage.steps)
             .any(|step| step.name == name)
     };
-    let as_node = provision::steps(site, state, Office::None);
+    let ordinary_steps = provision::steps(site, state, Office::None);
     let names = provision::steps(site, state, office)
         .into_iter()
         .map(|step| step.name().to_owned());
     names
-        .filter(|name| !had(name) && as_node.iter().all(|step| step.name() != name))
+        .filter(|name| !has_run(name) && ordinary_steps.iter().all(|step| step.name() != name))
         .collect()
 }
 
@@ -120,39 +115,34 @@ pub(super) fn waits_for_guests_alone(root: &Sysroot, state: &State) -> bool {
         && !at_work(root)
 }
 
-/// Checks until the other end of a channel is dropped. A loss that lasts is reported again after growing
-/// pauses; the same error is logged once.
+/// Checks until the other end of a channel is dropped. A loss that lasts is reported again after
+/// growing delays.
 fn watch(
-    ended: &Receiver<()>,
-    tell: &Sender<String>,
+    stop: &Receiver<()>,
+    losses: &Sender<String>,
     time_scale: u32,
-    log: &Log,
-    look: impl Fn() -> Result<Vec<String>>,
+    find_missing: impl Fn() -> Result<Vec<String>>,
 ) {
     let mut backoff = Backoff::default();
-    let mut pause = EVERY;
-    let mut noted = None;
-    while ended.recv_timeout(pause / time_scale) == Err(RecvTimeoutError::Timeout) {
-        pause = EVERY;
-        let error = match look() {
-            Ok(lost) if lost.is_empty() => {
-                backoff = Backoff::default();
-                None
-            }
-            Ok(lost) => {
-                let lost = lost.join("; ");
-                pause = backoff.pause(&lost);
-                if tell.send(lost).is_err() {
-                    return;
-                }
-                None
-            }
-            Err(error) => Some(format!("cannot tell whether MooseFS runs: {error:#}")),
+    let mut errors = RepeatedError::default();
+    let mut delay = EVERY;
+    while stop.recv_timeout(delay / time_scale) == Err(RecvTimeoutError::Timeout) {
+        delay = EVERY;
+        let checked = find_missing().context("cannot tell whether MooseFS runs");
+        errors.observe(&checked);
+        let Ok(missing) = checked else {
+            continue;
         };
-        if let Some(error) = error.as_ref().filter(|_| error != noted) {
-            log.note(error);
+
+        if missing.is_empty() {
+            backoff = Backoff::default();
+            continue;
         }
-        noted = error;
+        let lost = missing.join("; ");
+        delay = backoff.pause(&lost);
+        if losses.send(lost).is_err() {
+            return;
+        }
     }
 }
 
@@ -180,7 +170,7 @@ mod tests {
         let (end, ended) = channel();
         let end = Mutex::new(Some(end));
         let (tell, seen) = channel();
-        watch(&ended, &tell, 1_000_000, &Log::silent(), || {
+        watch(&ended, &tell, 1_000_000, || {
             looks.lock().unwrap().pop().unwrap_or_else(|| {
                 drop(end.lock().unwrap().take());
                 Ok(vec![])
@@ -275,11 +265,9 @@ mod tests {
     fn before_cias_run_is_done_nothing_counts_as_gone() {
         let tree = Tree::from_text("/etc/hostname = n\n");
         let site = example_site();
-        let log = Arc::new(Log::silent());
         let supervisor = Supervisor {
             root: tree.root(),
             site,
-            log,
             time_scale: 1,
         };
         assert_eq!(supervisor.look().unwrap(), [""; 0]);

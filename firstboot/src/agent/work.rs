@@ -1,5 +1,5 @@
-//! The agent's main loop, in one thread: frames, the time and the state of the ports go in, and the outputs
-//! are carried out in their order.
+//! The agent's main loop, in one thread. Frames, the time and the state of the link go into the
+//! election's state machine, and its outputs are carried out in order.
 
 mod actions;
 mod founder_conflict;
@@ -9,7 +9,6 @@ use std::io::Read;
 use std::net::Ipv4Addr;
 use std::os::fd::AsFd;
 use std::os::unix::net::UnixStream;
-use std::sync::Arc;
 use std::sync::mpsc::Sender;
 use std::time::{Duration, Instant};
 
@@ -32,7 +31,6 @@ use crate::election::rank::{Phase, Progress};
 use crate::election::state::{ElectionState, Me};
 use crate::election::timing::Timing;
 use crate::host::interrupt::Interrupt;
-use crate::host::log::Log;
 use crate::host::system::Sysroot;
 use crate::host::{files, port};
 use crate::notify::Mailed;
@@ -41,13 +39,13 @@ use crate::state::runtime::{CONFIRMED, Dropped as Counts, Leader, RuntimeStatus}
 use crate::state::{port_delay, role};
 use crate::status::votes::Votes;
 
-/// How often the agent checks the ports and publishes its status.
+/// How often the agent checks the link and publishes its status.
 const LOOK: Duration = Duration::from_secs(1);
 
-/// The shortest pause between two answers to machines that speak another version of the protocol.
+/// The least time between two answers to servers that speak another version of the protocol.
 const VERSIONS: Duration = Duration::from_secs(1);
 
-/// Frames that are read before the timers are checked again: a flood must not keep this machine from sending.
+/// After this many frames the timers are checked: a flood must not keep this server from sending.
 const AT_ONCE: usize = 256;
 
 /// The parts of an agent, apart from its saved state.
@@ -60,44 +58,44 @@ pub(super) struct Parts {
     pub worker: LedgerWorker,
     pub notifier: Notifier,
     pub supervisor: Supervisor,
-    /// The address of this machine, if it has one as a node.
+    /// This server's address, if it is a node already.
     pub held: Option<Ipv4Addr>,
     pub master: Master,
 }
 
-/// The agent.
 pub(super) struct Agent<'a> {
     root: &'a Sysroot,
     origin: Origin,
     time_scale: u32,
     reporter: Reporter<'a>,
-    log: Arc<Log>,
     clock: Instant,
     codec: Codec,
     machine: ElectionState,
     memory: AgentState,
-    /// Why `memory` is not on disk yet; `None` if it is.
+    /// Why the saved state is not on disk yet; `None` if it is.
     unwritten: Option<String>,
+    /// `role.founder` in the site file names this server.
     is_pinned: bool,
+    /// Why this server may not create a cluster.
     obstacles: Vec<String>,
     link: Option<Link>,
     desk: Desk,
     news: Sender<News>,
     watch: Watch,
-    /// When the agent last asked how this node stands in the cluster.
     stood: Option<Duration>,
-    /// It has seen the cluster with quorum since its start.
+    /// The agent has seen the cluster with quorum since it started.
     had_quorum: bool,
     job: Option<Job>,
-    /// Set while this machine must stop founding and it is not known yet whether anything was begun. If
-    /// nothing was, this sentence is reported.
+    /// Set while this server must stop creating a cluster, and it is not known yet whether it has begun.
+    /// If it has not, this message is announced.
     doubt: Option<String>,
     /// When `cias run` is to be tried again.
     again: Option<Duration>,
     backoff: Backoff,
     master: Master,
-    /// What was already mailed, with times of `clock`.
+    /// What was mailed already, with times since the agent started.
     mailed: Mailed,
+    /// A socket pair by which other threads wake the loop.
     woken: UnixStream,
     wake: UnixStream,
     looked: Option<Duration>,
@@ -114,45 +112,46 @@ impl<'a> Agent<'a> {
         root: &'a Sysroot,
         time_scale: u32,
         reporter: Reporter<'a>,
-        log: Arc<Log>,
         me: Me,
-        memory: AgentState,
+        saved: AgentState,
         parts: Parts,
     ) -> Result<Self> {
         let (woken, wake) = UnixStream::pair().context("making a pair of sockets")?;
         woken.set_nonblocking(true).context("setting a socket up")?;
+
         let shown = RuntimeStatus {
             id: me.id.to_string(),
             priority: me.priority,
             ..RuntimeStatus::of_this_process()
         };
+
         let timing = Timing::default().hurried(time_scale);
-        let mut machine =
+        let mut election =
             ElectionState::new(me, timing, parts.draw, fastrand::u64(..), Duration::ZERO);
         if let Some(held) = parts.held {
-            machine.set_offered(held);
+            election.set_offered(held);
         }
-        if let Some(offer) = &memory.offer {
-            machine.set_master(offer.master);
+        if let Some(offer) = &saved.offer {
+            election.set_master(offer.master);
         }
         // A founder that listened first would take the Master of its own cluster for a rival, and stop.
         if role::is_voting(root) {
-            machine.set_member(false, Duration::ZERO);
+            election.set_member(false, Duration::ZERO);
         }
-        if memory.stopped.is_some() {
-            machine.set_stopped();
+        if saved.stopped.is_some() {
+            election.set_stopped();
         }
+
         let desk = Desk::open(parts.worker, wake.try_clone().context("copying a socket")?);
         Ok(Self {
             root,
             origin: parts.origin,
             time_scale,
             reporter,
-            log,
             clock: Instant::now(),
             codec: parts.codec,
-            machine,
-            memory,
+            machine: election,
+            memory: saved,
             unwritten: None,
             is_pinned: parts.is_pinned,
             obstacles: parts.obstacles,
@@ -183,15 +182,50 @@ impl<'a> Agent<'a> {
     pub(super) fn work(&mut self, interrupt: &Interrupt) -> Result<()> {
         let mut wake = self.wake.try_clone().context("copying a socket")?;
         // If the socket is full, the loop has been woken already.
-        interrupt
-            .stop()
-            .when_asked(move || drop(std::io::Write::write(&mut wake, b"x")));
+        interrupt.stop().when_asked(move || {
+            let _ = std::io::Write::write(&mut wake, b"x");
+        });
+
+        self.resume_from_saved_state()?;
+
+        while !interrupt.stop().asked() {
+            if let Some(reason) = self.change() {
+                self.reporter
+                    .say(&format!("ends, because {reason}: init starts the new one"));
+                return Ok(());
+            }
+
+            let now = self.clock.elapsed();
+            if self.is_check_due(now) {
+                self.looked = Some(now);
+                self.look(now)?;
+            }
+
+            let outputs = self.machine.tick(now);
+            self.carry_out(outputs)?;
+            self.wait(now)?;
+            self.hear()?;
+            self.take_answers()?;
+            self.end_errand()?;
+            self.publish(false);
+        }
+
+        if let Some(job) = &self.job {
+            job.stop();
+        }
+        self.reporter.say("ends, because it was told to");
+        Ok(())
+    }
+
+    /// Continues where the agent's last run ended.
+    fn resume_from_saved_state(&mut self) -> Result<()> {
         let rank = self.machine.rank();
         self.reporter.say(&format!(
             "begins as {} with priority {}",
             rank.phase.name(),
             rank.priority
         ));
+
         if let Some(stopped) = self.memory.stopped.clone() {
             self.reporter
                 .say(&format!("does nothing: {}", stopped.reason));
@@ -204,50 +238,27 @@ impl<'a> Agent<'a> {
         } else if self.memory.elected && self.memory.progress == Progress::Nothing {
             self.doubt("was elected before it was started anew, and nothing was begun".to_owned())?;
         }
-        while !interrupt.stop().asked() {
-            if let Some(change) = self.change() {
-                self.reporter
-                    .say(&format!("ends, because {change}: init starts the new one"));
-                return Ok(());
-            }
-            let now = self.clock.elapsed();
-            if self
-                .looked
-                .is_none_or(|looked| now >= looked + LOOK / self.time_scale)
-            {
-                self.looked = Some(now);
-                self.look(now)?;
-            }
-            let out = self.machine.tick(now);
-            self.carry_out(out)?;
-            self.wait(now)?;
-            self.hear()?;
-            self.take_answers()?;
-            self.end_errand()?;
-            self.publish(false);
-        }
-        if let Some(job) = &self.job {
-            job.stop();
-        }
-        self.reporter.say("ends, because it was told to");
         Ok(())
+    }
+
+    fn is_check_due(&self, now: Duration) -> bool {
+        self.looked
+            .is_none_or(|checked_at| now >= checked_at + LOOK / self.time_scale)
     }
 
     /// Why the agent must be restarted, if it must. A running job may finish first.
     fn change(&mut self) -> Option<&'static str> {
-        let is_due = self
-            .looked
-            .is_none_or(|looked| self.clock.elapsed() >= looked + LOOK / self.time_scale);
-        if is_due && self.job.is_none() {
+        if self.is_check_due(self.clock.elapsed()) && self.job.is_none() {
             self.origin.change(self.root)
         } else {
             None
         }
     }
 
-    /// The periodic check: ports, carrier, due retries, lost services, and whether anybody may found.
+    /// Checks the link, due retries and lost services, and whether any server may create a cluster.
     fn look(&mut self, now: Duration) -> Result<()> {
         self.choose_port()?;
+
         let carrier = self
             .link
             .as_ref()
@@ -262,6 +273,7 @@ impl<'a> Agent<'a> {
         self.shown.carrier = carrier;
         self.machine.set_carrier(carrier, now);
         self.shown.deaf_until = port_delay::told(self.root, self.shown.deaf_until, self.time_scale);
+
         if self.unwritten.is_some() {
             self.remember()?;
         }
@@ -271,24 +283,27 @@ impl<'a> Agent<'a> {
         }
         self.note_begun()?;
         self.resolve()?;
-        // This check can write to the ledger and start services, which a stopped machine must not do.
-        let may_stand = self.memory.stopped.is_none();
-        if may_stand
+
+        // The membership check can write to the ledger and start services, which a stopped server must not.
+        let may_check = self.memory.stopped.is_none();
+        if may_check
             && self
                 .stood
-                .is_none_or(|stood| now >= stood + serve::STAND / self.time_scale)
+                .is_none_or(|checked_at| now >= checked_at + serve::STAND / self.time_scale)
         {
             self.stood = Some(now);
             self.desk.look();
         }
-        if self.again.is_some_and(|again| now >= again) {
+        if self.again.is_some_and(|retry_at| now >= retry_at) {
             self.begin()?;
         }
         self.follow_master(now)?;
         self.follow_votes(now)?;
+
         if let Some(lost) = self.watch.lost() {
             self.mend(&lost)?;
         }
+
         let hopeless = self.machine.is_hopeless(now);
         if hopeless && self.shown.hopeless.is_empty() {
             self.reporter.say(&format!(
@@ -306,7 +321,7 @@ impl<'a> Agent<'a> {
     }
 
     fn choose_port(&mut self) -> Result<()> {
-        let silent = match port::choose(self.root) {
+        let obstacle = match port::choose(self.root) {
             Ok(name) if self.link.as_ref().is_some_and(|link| link.name() == name) => None,
             Ok(name) => {
                 self.link = Link::open(name)?;
@@ -320,38 +335,41 @@ impl<'a> Agent<'a> {
                 Some(reason)
             }
         };
-        if let Some(reason) = silent
-            .as_ref()
-            .filter(|reason| Some(*reason) != self.shown.silent.as_ref())
+        if let Some(reason) = &obstacle
+            && obstacle != self.shown.silent
         {
             self.reporter.say(&format!("waits: {reason}"));
         }
-        self.shown.silent = silent;
+        self.shown.silent = obstacle;
         self.shown.port = self.link.as_ref().map(|link| link.name().to_owned());
         Ok(())
     }
 
     /// Waits for a frame, the next due time or another wake-up.
     fn wait(&mut self, now: Duration) -> Result<()> {
-        let look = self.looked.unwrap_or(now) + LOOK / self.time_scale;
-        let left = self
+        let next_check = self.looked.unwrap_or(now) + LOOK / self.time_scale;
+        let remaining = self
             .machine
             .due()
-            .min(look)
+            .min(next_check)
             .saturating_sub(self.clock.elapsed());
-        // Rounded up, so that a rest of less than a millisecond does not become a busy loop.
-        let timeout =
-            PollTimeout::try_from(left.as_millis().saturating_add(1)).unwrap_or(PollTimeout::MAX);
+        // Round up, so that less than a millisecond does not become a busy loop.
+        let timeout = PollTimeout::try_from(remaining.as_millis().saturating_add(1))
+            .unwrap_or(PollTimeout::MAX);
+
         let mut polled = vec![PollFd::new(self.woken.as_fd(), PollFlags::POLLIN)];
         polled.extend(
             self.link
                 .as_ref()
                 .map(|link| PollFd::new(link.as_fd(), PollFlags::POLLIN)),
         );
+
         match poll(&mut polled, timeout) {
             Ok(_) | Err(Errno::EINTR) => {}
             Err(error) => return Err(error).context("waiting for frames"),
         }
+
+        // Empty the wake-up socket.
         while matches!((&self.woken).read(&mut [0; 64]), Ok(1..)) {}
         Ok(())
     }
@@ -370,8 +388,8 @@ impl<'a> Agent<'a> {
                     self.shown.deaf_until = self.shown.deaf_until.map(|_| 0);
                     match self.codec.decode(&bytes) {
                         Ok(frame) => {
-                            let out = self.machine.receive(&frame, now);
-                            self.carry_out(out)?;
+                            let outputs = self.machine.receive(&frame, now);
+                            self.carry_out(outputs)?;
                         }
                         Err(reason) => self.drop_frame(reason, now)?,
                     }
@@ -397,10 +415,13 @@ impl<'a> Agent<'a> {
             Dropped::Forged => counts.forged += 1,
             Dropped::Version(_) => counts.version += 1,
         }
+
         let may_answer = self.answered.is_none_or(|last| now >= last + VERSIONS);
-        if let (Dropped::Version(version), true) = (reason, may_answer) {
+        if may_answer && let Dropped::Version(version) = reason {
             if self.answered.is_none() {
-                self.reporter.say(&format!("another machine of the site speaks version {version} of the protocol, which this one does not know"));
+                self.reporter.say(&format!(
+"another machine of the site speaks version {version} of the protocol, which this one does not know"
+));
             }
             self.answered = Some(now);
             let frame = self.machine.versions(now);
@@ -419,19 +440,19 @@ impl<'a> Agent<'a> {
         Ok(())
     }
 
-    /// Publishes the status if it has changed; `counters` updates the counters of dropped frames, too.
-    fn publish(&mut self, counters: bool) {
+    /// Publishes the status if it has changed. The counters of dropped frames change often, so they are
+    /// updated only `with_counters`.
+    fn publish(&mut self, with_counters: bool) {
         let now = self.clock.elapsed();
         let rank = self.machine.rank();
-        let heard = self.machine.counters();
+        let counters = self.machine.counters();
         rank.phase.name().clone_into(&mut self.shown.phase);
-        let role = match (
-            self.memory.offer.is_some(),
-            self.memory.elected || self.is_pinned,
-        ) {
-            (true, _) => "node",
-            (_, true) => "founder",
-            _ => "waiting",
+        let role = if self.memory.offer.is_some() {
+            "node"
+        } else if self.memory.elected || self.is_pinned {
+            "founder"
+        } else {
+            "waiting"
         };
         role.clone_into(&mut self.shown.role);
         self.shown.heard = self.machine.heard();
@@ -445,25 +466,23 @@ impl<'a> Agent<'a> {
             priority: leader.priority,
             phase: leader.phase.name().to_owned(),
         });
-        if counters {
-            let stale = heard.stale;
-            let own = heard.own;
-            let twins = heard.twins;
+        if with_counters {
             self.shown.dropped = Counts {
-                stale,
-                own,
-                twins,
+                stale: counters.stale,
+                own: counters.own,
+                twins: counters.twins,
                 ..self.counts
             };
         }
+
         if self.shown != self.written {
             if let Err(error) = self.shown.write(self.root) {
                 // A full /run must not keep a founder from sending.
-                self.log.note(&format!("warning: {error:#}"));
+                log::warn!("{error:#}");
             }
             crate::status::banner::refresh(self.root);
             self.written = self.shown.clone();
-        } else if counters && crate::status::banner::is_lost(self.root) {
+        } else if with_counters && crate::status::banner::is_lost(self.root) {
             crate::status::banner::refresh(self.root);
         }
     }

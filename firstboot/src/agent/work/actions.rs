@@ -11,18 +11,18 @@ use crate::agent::notifier::News;
 use crate::agent::supervisor::waits_for_guests_alone;
 use crate::cluster::enrol::returning::INVITATION;
 use crate::election::MachineId;
-use cias_machine::eligibility::PINNED;
 use crate::election::output::Output;
 use crate::election::rank::Phase;
 use crate::host::{clock, port};
-use crate::master::bring_up::Ended;
+use crate::master::Ended;
 use crate::master::guard::view::View;
 use crate::notify::event::OTHER_VRRP_WAY_OUT;
 use crate::state::agent::{Kept, Stopped};
 use crate::state::{engine, journal, pause, role};
 use crate::status::{Overall, Status, at_work};
+use cias_machine::eligibility::PINNED;
 
-/// How long the `cias run` of a boot has before the agent checks whether all is done.
+/// How long the boot's own `cias run` gets before the agent checks whether it is done.
 const AFTER_BOOT: Duration = Duration::from_mins(2);
 
 /// The reason as `cias run` gave it, without the exit code.
@@ -34,18 +34,24 @@ fn without_code(reason: &str) -> &str {
 }
 
 impl Agent<'_> {
-    pub(super) fn carry_out(&mut self, out: Vec<Output>) -> Result<()> {
-        for output in out {
+    pub(super) fn carry_out(&mut self, outputs: Vec<Output>) -> Result<()> {
+        for output in outputs {
             match output {
                 Output::Send(frame) => self.send(&frame)?,
                 Output::Phase(phase) => {
                     self.reporter.say(&format!("is now {}", phase.name()));
+                    log::debug!(
+                        "is now {}, because {}",
+                        phase.name(),
+                        self.machine.phase_reason()
+                    );
                     if matches!(
                         phase,
                         Phase::Founder | Phase::Offered | Phase::Member | Phase::Serving
                     ) {
                         self.shown.refused = None;
-                        // A change of the Master is no boot, and a planned run would hold repairs back.
+                        // Once the nodes vote, a change of phase is a change of Master and no boot. A scheduled run
+                        // would only hold repairs back.
                         if !role::is_voting(self.root) {
                             self.go_on_later();
                         }
@@ -76,7 +82,7 @@ impl Agent<'_> {
                     })?;
                     self.step_back(true)?;
                 }
-                // The Master before or after this one is heard for some seconds longer than it has the role.
+                // The previous or next Master is heard for some seconds longer than it has the role.
                 Output::Rival(other)
                     if View::last(self.root).is_some_and(|view| view.knows(other)) => {}
                 Output::Rival(other) => {
@@ -97,10 +103,10 @@ impl Agent<'_> {
                     ));
                     self.remember()?;
                 }
-                Output::Refused(reason, pause) => {
+                Output::Refused(reason, delay) => {
                     let refused = format!(
                         "{reason}; tried again in {} s",
-                        (pause * self.time_scale).as_secs()
+                        (delay * self.time_scale).as_secs()
                     );
                     self.reporter
                         .say(&format!("a Master refused this server: {refused}"));
@@ -109,15 +115,16 @@ impl Agent<'_> {
                 Output::Confirmed => self.shown.refused = None,
                 Output::MasterMoved(master) => {
                     self.reporter.say(&format!("the Master is at {master} now"));
-                    self.memory
-                        .offer
-                        .iter_mut()
-                        .for_each(|offer| offer.master = master);
+                    if let Some(offer) = &mut self.memory.offer {
+                        offer.master = master;
+                    }
                     self.remember()?;
                 }
                 Output::Twin => {
                     if !self.shown.twin {
-                        self.reporter.say("another machine says to be this one: two network ports have the same address, or a recorded frame is played back");
+                        self.reporter.say(
+"another machine says to be this one: two network ports have the same address, or a recorded frame is played back",
+);
                     }
                     self.shown.twin = true;
                 }
@@ -131,14 +138,15 @@ impl Agent<'_> {
             .machine
             .leader(self.clock.elapsed())
             .filter(|leader| leader.id == other);
-        let way_out = if self.is_pinned && leader.is_some_and(|leader| leader.priority == PINNED) {
+        let remedy = if self.is_pinned && leader.is_some_and(|leader| leader.priority == PINNED) {
             "role.founder pins both, as it does where servers of one chassis share a serial number: pin the one by a MAC address in the site file \
              that the image is built from, and install the other anew from that image"
         } else {
             "install this server anew to have it join the other"
         };
+
         let reason = format!(
-            "this machine has begun to found a cluster and {other} leads one already; which of them is to go on must be decided by a person: {way_out}"
+            "this machine has begun to found a cluster and {other} leads one already; which of them is to go on must be decided by a person: {remedy}"
         );
         self.stop(Stopped {
             reason,
@@ -147,36 +155,37 @@ impl Agent<'_> {
         self.step_back(false)
     }
 
-    /// Stops this machine: it does nothing more, even after a restart, until a person has looked at it.
+    /// Stops this server. It does nothing more, even after a restart, until the administrator acts.
     fn stop(&mut self, stopped: Stopped) -> Result<()> {
         self.reporter.say(&format!("STOPPED: {}", stopped.reason));
-        let news = News::Stopped(stopped.reason.clone());
+        let notice = News::Stopped(stopped.reason.clone());
+
         if let Some(job) = &self.job {
             job.stop();
         }
         self.again = None;
         self.memory.stopped = Some(stopped);
-        let remembered = self.remember();
-        // Only after the state is written, because a message that cannot be sent is stored on the same disk.
-        self.tell(news);
-        remembered
+        let saved = self.remember();
+        // Notify only after the state is saved: a message that cannot be sent is queued on the same disk.
+        self.tell(notice);
+        saved
     }
 
     /// Queues a message to the administrator.
-    pub(super) fn tell(&self, news: News) {
+    pub(super) fn tell(&self, notice: News) {
         // If the thread is gone, the agent is about to end.
-        let _ = self.news.send(news);
+        let _ = self.news.send(notice);
     }
 
     /// Sets the clock to the Master's time before any file gets a wrong one.
     fn set_clock(&mut self, time: u64) {
         match clock::set(self.root, time) {
             Ok(None) => {}
-            Ok(Some(off)) => {
-                let way = if off > 0 { "behind" } else { "ahead of" };
+            Ok(Some(offset)) => {
+                let direction = if offset > 0 { "behind" } else { "ahead of" };
                 self.reporter.say(&format!(
-                    "the clock was {} s {way} the Master's and was set",
-                    off.unsigned_abs()
+                    "the clock was {} s {direction} the Master's and was set",
+                    offset.unsigned_abs()
                 ));
                 self.memory.stepped = true;
             }
@@ -184,8 +193,8 @@ impl Agent<'_> {
         }
     }
 
-    /// A node that was removed ends the services of its cluster; a founder that stopped for another one gives
-    /// up the address and services that both would have.
+    /// A node that was removed stops its cluster services. A founder that has stopped for another one
+    /// gives up the address and the services that both would have.
     pub(super) fn step_back(&mut self, is_retired: bool) -> Result<()> {
         self.start_errand(if is_retired {
             Task::Leave
@@ -196,12 +205,12 @@ impl Agent<'_> {
 
     fn start_errand(&mut self, task: Task) -> Result<()> {
         let wake = self.wake.try_clone().context("copying a socket")?;
-        let before = self.job.take();
-        self.job = Some(Job::start(task, before, self.root, &self.log, wake));
+        let previous = self.job.take();
+        self.job = Some(Job::start(task, previous, self.root, wake));
         Ok(())
     }
 
-    /// Writes the memory to disk, and only then acts on it. A failed write is repeated at the next check.
+    /// Writes the state to disk, and only then acts on it. A failed write is repeated at the next check.
     pub(super) fn remember(&mut self) -> Result<()> {
         match self.memory.write(self.root) {
             Ok(()) => {
@@ -222,13 +231,14 @@ impl Agent<'_> {
         }
     }
 
-    /// Starts `cias run` if there is a decision and something left to do. An election counts only while this
-    /// machine is still the founder.
+    /// Starts `cias run` if this server's role is decided and something is left to do. An election counts
+    /// only while this server is still the founder.
     pub(super) fn begin(&mut self) -> Result<()> {
         self.again = None;
         let rank = self.machine.rank();
-        let founds = rank.is_founder() && (self.is_pinned || self.memory.elected);
-        let is_decided = founds || self.memory.offer.is_some() || role::is_voting(self.root);
+        let creates_cluster = rank.is_founder() && (self.is_pinned || self.memory.elected);
+        let is_decided =
+            creates_cluster || self.memory.offer.is_some() || role::is_voting(self.root);
         if is_decided
             && !self.is_stopped()
             && self.job.is_none()
@@ -242,7 +252,7 @@ impl Agent<'_> {
         Ok(())
     }
 
-    /// Plans a `cias run` for what the one of the boot may leave undone.
+    /// Schedules a `cias run` for whatever the boot's own run may leave undone.
     pub(super) fn go_on_later(&mut self) {
         if self.job.is_none() && self.again.is_none() && self.doubt.is_none() {
             self.again = Some(self.clock.elapsed() + AFTER_BOOT / self.time_scale);
@@ -255,11 +265,11 @@ impl Agent<'_> {
         if self.is_stopped() || self.job.is_some() {
             return Ok(());
         }
-        let for_guests = || -> Result<bool> {
+        let is_retry_for_guests = || -> Result<bool> {
             Ok(journal::read(self.root)?
                 .is_some_and(|journal| waits_for_guests_alone(self.root, &journal)))
         };
-        if self.again.is_none() || for_guests()? {
+        if self.again.is_none() || is_retry_for_guests()? {
             self.again = None;
             self.reporter
                 .say(&format!("{lost} is to be done again: runs `cias run`"));
@@ -268,19 +278,20 @@ impl Agent<'_> {
         Ok(())
     }
 
-    /// Checks whether the Master's address is here and whether another site uses its VRRP number.
+    /// Checks whether the VIP is here, and whether another site uses this site's virtual router ID.
     pub(super) fn follow_master(&mut self, now: Duration) -> Result<()> {
         self.hear_foreign(now);
         self.follow_address()
     }
 
-    /// Runs a `cias run` that waits for the Master's address as soon as that arrives, not after its pause.
+    /// Retries a `cias run` that waits for the VIP as soon as that arrives, instead of after its delay.
     fn follow_address(&mut self) -> Result<()> {
         // If the addresses cannot be listed now, the next check tells.
         if let Ok(is_here) = port::has(self.master.address) {
             self.master.follow.look(is_here);
         }
-        self.master.resume(self.root, &self.log);
+        self.master.resume(self.root);
+
         if !self.master.follow.may_run()
             || self.is_stopped()
             || self.job.is_some()
@@ -288,12 +299,11 @@ impl Agent<'_> {
         {
             return Ok(());
         }
+
         let journal = journal::read(self.root)?.unwrap_or_default();
-        if self
-            .master
-            .follow
-            .runs(&journal, engine::boot(self.root).as_deref())
-        {
+        let boot = engine::boot(self.root);
+        let should_retry = self.master.follow.runs(&journal, boot.as_deref());
+        if should_retry {
             self.reporter
                 .say("the Master's address has come, so that what waits goes on");
             self.begin()?;
@@ -301,24 +311,25 @@ impl Agent<'_> {
         Ok(())
     }
 
-    /// Every node shows that another site uses this site's VRRP number. Only the founder, which it keeps from
-    /// being Master, tells the administrator.
+    /// Every node shows that another site uses this site's virtual router ID. Only the founder, which the
+    /// conflict keeps from being the Master, notifies the administrator.
     fn hear_foreign(&mut self, now: Duration) {
-        let foreign = self.master.ear.foreign();
-        if let Some(sentence) = foreign.as_ref().filter(|_| foreign != self.shown.vrrp) {
+        let conflict = self.master.ear.foreign();
+        if let Some(description) = &conflict
+            && conflict != self.shown.vrrp
+        {
             self.reporter
-                .say(&format!("{sentence}: {OTHER_VRRP_WAY_OUT}"));
+                .say(&format!("{description}: {OTHER_VRRP_WAY_OUT}"));
         }
-        if let Some(sentence) = &foreign
+        if let Some(description) = &conflict
             && self.machine.rank().is_founder()
             && self.mailed.is_new("vrrp", now.as_secs())
         {
-            self.tell(News::ForeignVrrp(sentence.clone()));
+            self.tell(News::ForeignVrrp(description.clone()));
         }
-        self.shown.vrrp = foreign;
+        self.shown.vrrp = conflict;
     }
 
-    /// Has this machine stopped until a person has looked at it?
     fn is_stopped(&self) -> bool {
         self.machine.rank().phase == Phase::Stopped || self.memory.stopped.is_some()
     }
@@ -330,20 +341,22 @@ impl Agent<'_> {
         ))
     }
 
-    /// The hardware clock has been set by now, if that was possible.
+    /// A job has set the hardware clock by now, if that was possible.
     fn forget_step(&mut self) {
-        if std::mem::take(&mut self.memory.stepped)
-            && let Err(error) = self.memory.write(self.root)
-        {
-            self.log.note(&format!("warning: {error:#}"));
+        if !self.memory.stepped {
+            return;
+        }
+        self.memory.stepped = false;
+        if let Err(error) = self.memory.write(self.root) {
+            log::warn!("{error:#}");
         }
     }
 
-    /// Plans a retry, unless this machine has stopped, and returns the pause before it.
+    /// Schedules a retry, unless this server has stopped, and returns the delay.
     fn try_again(&mut self, reason: &str) -> Duration {
-        let pause = self.backoff.pause(reason);
-        self.again = (!self.is_stopped()).then(|| self.clock.elapsed() + pause / self.time_scale);
-        pause
+        let delay = self.backoff.pause(reason);
+        self.again = (!self.is_stopped()).then(|| self.clock.elapsed() + delay / self.time_scale);
+        delay
     }
 
     pub(super) fn end_errand(&mut self) -> Result<()> {
@@ -356,8 +369,9 @@ impl Agent<'_> {
             // The job was stopped, so how it ended says nothing.
             return self.resolve();
         }
+
         self.forget_step();
-        let sentence = match ended {
+        let message = match ended {
             Ended::Left => "this node was removed from the cluster, and its services were ended".to_owned(),
             Ended::Withdrawn => {
                 "this founder has stopped, and its address, keepalived and the enrolment were given up"
@@ -373,30 +387,30 @@ impl Agent<'_> {
                 )
             }
             Ended::TryLater(reason) => {
-                let before = self.backoff.last();
-                let pause = self.try_again(&reason);
-                // Told once, at the longest pause: a Master that just starts takes less long.
-                if self.again.is_some() && before < LONGEST && pause == LONGEST {
-                    self.tell(News::Waits(reason.clone(), pause.as_secs()));
+                let previous_delay = self.backoff.last();
+                let delay = self.try_again(&reason);
+// Notify once, when the delay reaches its maximum: a Master that is just starting takes less.
+                if self.again.is_some() && previous_delay < LONGEST && delay == LONGEST {
+self.tell(News::Waits { reason: reason.clone(), retry_seconds: delay.as_secs() });
                 }
-                format!("`cias run` waits and is tried again in {} s: {reason}", pause.as_secs())
+                format!("`cias run` waits and is tried again in {} s: {reason}", delay.as_secs())
             }
             Ended::Failed(reason) if !self.is_stopped() => {
-                self.tell(News::Failed(without_code(&reason).to_owned(), true));
-                let pause = self.try_again(&reason);
-                format!("`cias run` failed and is tried again in {} s: {reason}", pause.as_secs())
+self.tell(News::Failed { reason: without_code(&reason).to_owned(), will_retry: true });
+                let delay = self.try_again(&reason);
+                format!("`cias run` failed and is tried again in {} s: {reason}", delay.as_secs())
             }
             Ended::Failed(reason) | Ended::Refused(reason) => {
-                self.tell(News::Failed(without_code(&reason).to_owned(), false));
+self.tell(News::Failed { reason: without_code(&reason).to_owned(), will_retry: false });
                 format!(
                     "`cias run` failed, and goes on once that is put right and it is started again: {reason}"
                 )
             }
         };
-        if self.shown.run.as_ref() != Some(&sentence) {
-            self.reporter.say(&sentence);
+        if self.shown.run.as_ref() != Some(&message) {
+            self.reporter.say(&message);
         }
-        self.shown.run = Some(sentence);
+        self.shown.run = Some(message);
         self.publish(true);
         Ok(())
     }

@@ -1,4 +1,4 @@
-//! How this node stands in its cluster, what follows from that, and the answers to requests for a place.
+//! Acts on this node's membership of the cluster, and sends the answers to requests for an identity.
 
 use std::time::Duration;
 
@@ -16,18 +16,16 @@ use crate::state::role::{self, Office};
 use crate::status::votes::Votes;
 use crate::status::{Overall, banner};
 
-/// How often the agent checks how this node stands.
 pub(super) const STAND: Duration = Duration::from_secs(2);
 
 impl Agent<'_> {
-    /// Carries out the answers of the ledger worker.
     pub(super) fn take_answers(&mut self) -> Result<()> {
         while let Some(answer) = self.desk.answer() {
             let now = self.clock.elapsed();
             match answer {
-                Answer::Stands(standing) => {
+                Answer::Stands(membership) => {
                     self.shown.cluster = None;
-                    self.stand(standing, now)?;
+                    self.stand(membership, now)?;
                 }
                 Answer::Unknown(reason) => {
                     if self.shown.cluster.as_ref() != Some(&reason) {
@@ -38,19 +36,13 @@ impl Agent<'_> {
                     self.shown.cluster = Some(reason);
                 }
                 Answer::Offer(offer) => {
-                    self.log.note(&format!(
-                        "gives {} as {} to {}",
-                        offer.address, offer.name, offer.to
-                    ));
+                    log::debug!("gives {} as {} to {}", offer.address, offer.name, offer.to);
                     let frame = self.machine.offer(offer, now);
                     self.send(&frame)?;
                 }
                 Answer::Refusal(refusal, who) => {
                     self.tell_refusal(&refusal, who, now);
-                    self.log.note(&format!(
-                        "gives {} no place: {}",
-                        refusal.to, refusal.reason
-                    ));
+                    log::debug!("gives {} no place: {}", refusal.to, refusal.reason);
                     let reason = longest_text(&refusal.reason);
                     let frame = self.machine.refuse(Refusal { reason, ..refusal }, now);
                     self.send(&frame)?;
@@ -60,19 +52,17 @@ impl Agent<'_> {
         Ok(())
     }
 
-    /// Tells the administrator, at most once an hour for each machine and reason.
+    /// Notifies the administrator, at most once an hour for each server and reason.
     fn tell_refusal(&mut self, refusal: &Refusal, who: HardwareId, now: Duration) {
         let Refusal { to, reason, .. } = refusal;
-        if self.mailed.is_new(
-            &format!("{to} {}", longest_text(&notify::gist(reason))),
-            now.as_secs(),
-        ) {
+        let key = format!("{to} {}", longest_text(&notify::gist(reason)));
+        if self.mailed.is_new(&key, now.as_secs()) {
             self.tell(News::NoPlace(refusal.clone(), who));
         }
     }
 
-    /// Follows the guard, also while `/etc/pve` hangs: a node that has lost the role no longer says that it serves,
-    /// and a `cias run` that waits for a Master goes on once there is one.
+    /// Follows the elector, even while `/etc/pve` hangs. A node that has lost the Master's role stops
+    /// saying that it serves, and a `cias run` that waits for a Master continues once there is one.
     pub(super) fn follow_votes(&mut self, now: Duration) -> Result<()> {
         let votes = Votes::read(self.root).filter(|votes| votes.active);
         if votes.is_some()
@@ -81,6 +71,7 @@ impl Agent<'_> {
         {
             self.stand(Standing::Member, now)?;
         }
+
         if votes != self.votes {
             if votes.is_some()
                 && let Ok(place) = journal::place(self.root)
@@ -90,7 +81,7 @@ impl Agent<'_> {
             let has_master =
                 |votes: &Option<Votes>| votes.as_ref().is_some_and(|votes| votes.master.is_some());
             if has_master(&votes) && !has_master(&self.votes) {
-                // It may have been removed while it was cut off.
+                // This node may have been removed while it was cut off.
                 self.machine.doubt_place(now);
                 if self.state()?.state == Overall::Waiting {
                     self.again = Some(now);
@@ -102,17 +93,17 @@ impl Agent<'_> {
         Ok(())
     }
 
-    /// A member stays one without quorum: a Master then still sends, but gives no places.
-    fn stand(&mut self, standing: Standing, now: Duration) -> Result<()> {
-        // A node that votes is a member from its start on, and its boot may have taken long to get this far.
-        if standing != Standing::Away
-            && !std::mem::replace(&mut self.had_quorum, true)
-            && role::is_voting(self.root)
-        {
-            self.go_on_later();
+    /// Losing quorum changes nothing here: a Master then still sends, but gives out no identities.
+    fn stand(&mut self, membership: Standing, now: Duration) -> Result<()> {
+        if membership != Standing::Away && !self.had_quorum {
+            self.had_quorum = true;
+            // A voting node is a member from its start, and its boot may have taken long to get this far.
+            if role::is_voting(self.root) {
+                self.go_on_later();
+            }
         }
         let phase = self.machine.rank().phase;
-        let serves = match (standing, phase) {
+        let serves = match (membership, phase) {
             (_, Phase::Stopped)
             | (Standing::Away, _)
             | (Standing::Serving, Phase::Serving)
@@ -120,6 +111,7 @@ impl Agent<'_> {
             (Standing::Serving, _) => true,
             (Standing::Member, _) => false,
         };
+
         if serves && !role::is_voting(self.root) && self.memory.progress != Progress::Founded {
             self.memory.progress = Progress::Founded;
             self.remember()?;
@@ -128,7 +120,8 @@ impl Agent<'_> {
             }
             self.tell(News::Founded);
         }
-        let out = self.machine.set_member(serves, now);
-        self.carry_out(out)
+
+        let outputs = self.machine.set_member(serves, now);
+        self.carry_out(outputs)
     }
 }
