@@ -1,5 +1,5 @@
-//! The archive of a bundle. Each text is first filtered into an unnamed scratch file, because an archive has
-//! the size before the content. Only one line is in memory at a time.
+//! Writes the archive of a support bundle. Each text is first filtered into an unnamed scratch file,
+//! because tar needs the size before the content. Only one line is in memory at a time.
 #![expect(
     clippy::disallowed_methods,
     reason = "it empties a scratch file that has no name"
@@ -8,7 +8,6 @@
 use std::fs::File;
 use std::io::{self, BufWriter, ErrorKind, Read, Seek, Write};
 use std::path::Path;
-use std::time::{SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, Result, bail};
 use flate2::Compression;
@@ -21,7 +20,7 @@ use super::sources::Source;
 use crate::host::files;
 use crate::host::system::Sysroot;
 
-/// If there is room for no more than so many bytes, a file is left out.
+/// If no more than this many bytes of a file fit on the disk, the file is left out.
 const LEAST: u64 = 4 << 10;
 
 const SPOOLING: &str = "writing the scratch file";
@@ -37,7 +36,6 @@ pub struct Item {
     pub reason: Option<String>,
 }
 
-/// A bundle that is being written.
 pub struct Bundle<'a> {
     archive: tar::Builder<GzEncoder<&'a mut File>>,
     scratch: File,
@@ -48,38 +46,43 @@ pub struct Bundle<'a> {
 
 /// What became of a text on its way to the scratch file.
 enum Spooled {
-    /// It was copied, except for what this sentence says.
+    /// The text was copied. If not all of it was, this says what is left out.
     Done(Option<String>),
-    /// After so many bytes there was no more room, for this reason. They were removed again.
-    Full(u64, String),
+    /// The disk was full after `written` bytes, which were removed again.
+    Full { written: u64, reason: String },
 }
 
 impl<'a> Bundle<'a> {
-    /// Begins a bundle in `out`, with everything in `folder`. The folder `beside` has room for scratch data.
-    pub fn new(out: &'a mut File, beside: &Path, folder: &str, filter: &'a Filter) -> Result<Self> {
+    /// Starts a bundle in `out`, with everything below `top_directory`.
+    pub fn new(
+        out: &'a mut File,
+        scratch_directory: &Path,
+        top_directory: &str,
+        filter: &'a Filter,
+    ) -> Result<Self> {
         Ok(Self {
             archive: tar::Builder::new(GzEncoder::new(out, Compression::default())),
-            scratch: files::scratch(beside)?,
+            scratch: files::scratch(scratch_directory)?,
             filter,
-            folder: folder.to_owned(),
+            folder: top_directory.to_owned(),
             manifest: Vec::new(),
         })
     }
 
-    /// Adds a text, or notes why there is none.
+    /// Adds a text, or records why there is none.
     pub fn text(&mut self, name: &str, text: Result<String>) -> Result<()> {
-        match text.map(|text| self.spool(Part::whole(text.as_bytes()))) {
-            Ok(spooled) => match spooled? {
-                Spooled::Done(reason) => self.add(name, reason)?,
-                Spooled::Full(_, why) => self.miss(name, &why),
+        match text {
+            Ok(text) => match self.spool(Part::whole(text.as_bytes()))? {
+                Spooled::Done(omission) => self.add(name, omission)?,
+                Spooled::Full { reason, .. } => self.miss(name, &reason),
             },
             Err(error) => self.miss(name, &format!("{error:#}")),
         }
         Ok(())
     }
 
-    /// Adds a file of the node, or notes why it is missing. If there is not enough room, only its end is
-    /// added, which tells what happened last.
+    /// Adds a file of the node, or records why it is missing. If the disk is too full, only the file's
+    /// end is added, which tells what happened last.
     pub fn file(&mut self, root: &Sysroot, source: &Source) -> Result<()> {
         let mut tail = source.tail;
         let why = loop {
@@ -92,9 +95,9 @@ impl<'a> Bundle<'a> {
                     let name = format!("files{}", source.path);
                     return self.add(name.strip_suffix(PACKED).unwrap_or(&name), reason);
                 }
-                // The archive needs the other half of the room.
-                Spooled::Full(size, _) if size > LEAST => tail = Some(size / 2),
-                Spooled::Full(_, why) => break why,
+                // The archive needs the other half of the free space.
+                Spooled::Full { written, .. } if written > LEAST => tail = Some(written / 2),
+                Spooled::Full { reason, .. } => break reason,
             }
         };
         self.miss(&source.path, &why);
@@ -105,10 +108,11 @@ impl<'a> Bundle<'a> {
     pub fn finish(mut self) -> Result<Vec<Item>> {
         let manifest = std::mem::take(&mut self.manifest);
         let text = serde_json::to_string_pretty(&manifest).context("writing JSON")? + "\n";
-        if let Spooled::Full(_, why) = self.spool(Part::whole(text.as_bytes()))? {
-            bail!(why);
+        if let Spooled::Full { reason, .. } = self.spool(Part::whole(text.as_bytes()))? {
+            bail!(reason);
         }
         self.add("manifest.json", None)?;
+
         let packed = self.archive.into_inner().context("ending the archive")?;
         packed.finish().context("compressing the archive")?;
         Ok(manifest)
@@ -127,31 +131,36 @@ impl<'a> Bundle<'a> {
     fn spool(&mut self, part: Part) -> Result<Spooled> {
         self.scratch.set_len(0).context(SPOOLING)?;
         self.scratch.rewind().context(SPOOLING)?;
+
         match self.copy(part) {
             Ok(left_out) => Ok(Spooled::Done(left_out)),
             Err(error) if is_full(&error) => {
-                let size = self.scratch.stream_position().context(SPOOLING)?;
+                let written = self.scratch.stream_position().context(SPOOLING)?;
                 self.scratch.set_len(0).context(SPOOLING)?;
-                let way_out = "make room there, or name a file elsewhere with --out";
-                Ok(Spooled::Full(size, format!("{error:#}: {way_out}")))
+                let remedy = "make room there, or name a file elsewhere with --out";
+                Ok(Spooled::Full {
+                    written,
+                    reason: format!("{error:#}: {remedy}"),
+                })
             }
             Err(error) => Err(error),
         }
     }
 
-    /// Copies what can be read. If something is left out, the copy says so, and the sentence is returned.
+    /// Copies what can be read. If something is left out, the copy says so, and that note is returned.
     fn copy(&self, part: Part) -> Result<Option<String>> {
         let mut to = BufWriter::new(&self.scratch);
         let cut = part.cut();
         if let Some(cut) = &cut {
             writeln!(to, "[cias support: {cut}]").context(SPOOLING)?;
         }
+
         let broken = match self.filter.copy(part.from, &mut to, part.skip) {
+            Ok(()) => None,
             Err(error) if is_full(&error) => return Err(error),
-            copied => copied
-                .err()
-                .map(|error| format!("only its beginning: {error:#}")),
+            Err(error) => Some(format!("only its beginning: {error:#}")),
         };
+
         if let Some(broken) = &broken {
             writeln!(to, "\n[cias support: {broken}]").context(SPOOLING)?;
         }
@@ -159,18 +168,15 @@ impl<'a> Bundle<'a> {
         Ok(broken.or(cut))
     }
 
-    /// Adds what the scratch file holds.
     fn add(&mut self, name: &str, reason: Option<String>) -> Result<()> {
         let size = self.scratch.stream_position().context(SPOOLING)?;
         self.scratch.rewind().context(SPOOLING)?;
+
         let mut header = tar::Header::new_gnu();
         header.set_size(size);
         header.set_mode(0o600);
-        header.set_mtime(
-            SystemTime::now()
-                .duration_since(UNIX_EPOCH)
-                .map_or(0, |now| now.as_secs()),
-        );
+        header.set_mtime(cias_host::clock::unix_now());
+
         let path = format!("{}/{}", self.folder, self.filter.text(name));
         self.archive
             .append_data(&mut header, path, (&self.scratch).take(size))
@@ -184,7 +190,7 @@ impl<'a> Bundle<'a> {
     }
 }
 
-/// Was there no more room, on the disk or because of a limit?
+/// Whether a write failed for lack of space, on the disk or because of a limit.
 fn is_full(error: &anyhow::Error) -> bool {
     let mut kinds = error
         .chain()

@@ -1,4 +1,4 @@
-//! The filter that every text of a bundle goes through exactly once. Pure, except for the streams.
+//! Redacts secrets. Every text of a support bundle goes through this filter exactly once.
 //!
 //! Any 16 consecutive bytes of a known secret are hidden, as text, base64 or hexadecimal, so that a part of
 //! it that was wrapped or cut off is hidden, too.
@@ -11,38 +11,36 @@ use aho_corasick::AhoCorasick;
 use anyhow::{Context, Result};
 use base64::Engine;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE};
+use cias_site::redact::{PEM_BEGIN, PemScanner, REDACTED};
 
-use super::marks::{self, Pem};
+use super::marks;
 
-/// Replaces what is hidden.
-pub const HIDDEN: &str = "[redacted]";
-/// So many consecutive bytes of a secret are hidden wherever they appear.
+/// This many consecutive bytes of a secret are hidden wherever they appear.
 const WINDOW: usize = 16;
-/// Every window contains a part of this length that begins at a multiple of it in the line.
+/// Every window contains a half window that begins at a multiple of this length in the line.
 const PART: usize = WINDOW / 2;
 /// Shorter secrets are ignored, because they would hide half of every text.
 pub const LEAST: usize = 6;
 /// Longer lines are left out as a whole, so that memory stays bounded.
 const LINE: usize = 256 << 10;
-/// A line with more telling words is hidden as a whole: checking the value after each could take very long.
+/// A line with more keywords is hidden as a whole: checking the value after each could take very long.
 const WORDS: usize = 64;
 
 /// What every line is searched for, in a single pass.
 enum Sought {
     /// A known secret that is shorter than a window.
     Secret(Vec<u8>),
-    /// A word, in upper or lower case, that a secret may follow.
+    /// A keyword, in upper or lower case, that a secret may follow.
     Telling(&'static str),
-    /// The mark before the host of a URL.
+    /// The `://` before the host of a URL.
     Url,
     /// The beginning of a private key or another PEM block.
     Pem,
 }
 
-/// Knows the secrets of a node.
 pub struct Filter {
     windows: HashSet<[u8; WINDOW]>,
-    /// The parts of all windows. Most lines contain none, and that is quick to check.
+    /// Most lines contain no half of any window, and that is quick to check.
     parts: HashSet<[u8; PART]>,
     sought: Vec<Sought>,
     searcher: AhoCorasick,
@@ -51,112 +49,120 @@ pub struct Filter {
 impl Filter {
     /// Hides `secrets` in all their forms. Each line of a secret counts as a secret, too.
     pub fn new<'a>(secrets: impl IntoIterator<Item = &'a [u8]>) -> Result<Self> {
-        let mut forms = HashSet::new();
+        let mut spellings = HashSet::new();
         for secret in secrets {
             // The whole is needed as well, because a binary key has no meaningful lines.
             forms.extend(forms_of(secret));
             for line in secret.split(|byte| *byte == b'\n').map(<[u8]>::trim_ascii) {
                 // A PEM mark is no secret, and the block that it begins is hidden anyway.
                 if !line.starts_with(b"-----") {
-                    forms.extend(forms_of(line));
+                    spellings.extend(forms_of(line));
                 }
             }
         }
+
         let (short, long): (Vec<_>, Vec<_>) =
-            forms.into_iter().partition(|form| form.len() < WINDOW);
-        let mut sought: Vec<Sought> = marks::TELLING.into_iter().map(Sought::Telling).collect();
-        sought.extend([Sought::Url, Sought::Pem]);
-        sought.extend(short.into_iter().map(Sought::Secret));
+            spellings.into_iter().partition(|form| form.len() < WINDOW);
+        let mut patterns: Vec<Sought> = marks::TELLING.into_iter().map(Sought::Telling).collect();
+        patterns.extend([Sought::Url, Sought::Pem]);
+        patterns.extend(short.into_iter().map(Sought::Secret));
+
         let searcher = AhoCorasick::builder()
             .ascii_case_insensitive(true)
-            .build(sought.iter().map(Sought::bytes))
+            .build(patterns.iter().map(Sought::bytes))
             .context("preparing the search for secrets")?;
         Ok(Self {
             windows: pieces(&long),
             parts: pieces(&long),
-            sought,
+            sought: patterns,
             searcher,
         })
     }
 
-    /// The line without what must not be shown; `pem` is the state that the lines before it left.
-    pub fn line(&self, line: &[u8], pem: &mut Pem) -> Vec<u8> {
-        let (text, end) = line
+    /// Redacts one line. `pem` carries over whether the lines before it have left a PEM block open.
+    pub fn line(&self, line: &[u8], pem: &mut PemScanner) -> Vec<u8> {
+        let (text, newline) = line
             .strip_suffix(b"\n")
             .map_or((line, &b""[..]), |line| (line, b"\n"));
         let ranges = self.secrets(text, pem);
         if ranges.is_empty() {
             return line.to_vec();
         }
+
         let mut hidden = vec![false; text.len()];
         for range in ranges {
             hidden[range].fill(true);
         }
+
         let mut clean = Vec::with_capacity(line.len());
-        for (at, byte) in text.iter().enumerate() {
-            match (hidden[at], at > 0 && hidden[at - 1]) {
-                (false, _) => clean.push(*byte),
-                (true, false) => clean.extend(HIDDEN.as_bytes()),
-                (true, true) => {}
+        for (index, byte) in text.iter().enumerate() {
+            if !hidden[index] {
+                clean.push(*byte);
+            } else if index == 0 || !hidden[index - 1] {
+                clean.extend(REDACTED.as_bytes());
             }
         }
-        clean.extend(end);
+        clean.extend(newline);
         clean
     }
 
-    /// The parts of a line that must not be shown.
-    fn secrets(&self, line: &[u8], pem: &mut Pem) -> Vec<Range<usize>> {
+    fn secrets(&self, line: &[u8], pem: &mut PemScanner) -> Vec<Range<usize>> {
         let mut hidden: Vec<Range<usize>> = self.known(line).collect();
         hidden.extend(marks::hashes(line));
-        let mut words = 0;
+
+        let mut keyword_count = 0;
         let mut in_pem = pem.is_open();
         for found in self.searcher.find_overlapping_iter(line) {
             match &self.sought[found.pattern().as_usize()] {
                 Sought::Secret(secret) if line[found.range()] == **secret => {
-                    hidden.push(found.range())
+                    hidden.push(found.range());
                 }
+                // The search ignores case, but a secret does not.
                 Sought::Secret(_) => {}
-                Sought::Telling(word) => {
-                    words += 1;
-                    let value =
-                        (words <= WORDS).then(|| marks::value_behind(line, found.end(), word));
-                    hidden.extend(value.flatten());
+                Sought::Telling(keyword) => {
+                    keyword_count += 1;
+                    if keyword_count <= WORDS {
+                        hidden.extend(marks::value_behind(line, found.end(), keyword));
+                    }
                 }
                 Sought::Url => hidden.extend(marks::user_of_url(line, found.end())),
                 Sought::Pem => in_pem = true,
             }
         }
-        if words > WORDS {
+
+        if keyword_count > WORDS {
             hidden.push(0..line.len());
         }
         if in_pem {
-            hidden.extend(pem.hidden(line));
+            hidden.extend(pem.scan_line(line));
         }
         hidden
     }
 
     /// The windows of a line that are part of a secret.
     fn known(&self, line: &[u8]) -> impl Iterator<Item = Range<usize>> {
-        let parts = line
+        let halves = line
             .chunks_exact(PART)
             .enumerate()
-            .filter(|(_, part)| self.parts.contains(*part));
-        // All windows in which this is the first such part.
-        let begins = parts.flat_map(|(at, _)| (at * PART).saturating_sub(PART - 1)..=at * PART);
-        let windows = begins.map(|begin| begin..begin + WINDOW);
+            .filter(|(_, half)| self.parts.contains(*half));
+        // The windows in which this is the first aligned half window.
+        let starts =
+            halves.flat_map(|(index, _)| (index * PART).saturating_sub(PART - 1)..=index * PART);
+        let windows = starts.map(|start| start..start + WINDOW);
         windows.filter(|window| {
             line.get(window.clone())
                 .is_some_and(|bytes| self.windows.contains(bytes))
         })
     }
 
-    /// Copies a text line by line without what must not be shown. The filter reads the first `skip` bytes,
-    /// but they are not copied, nor is the line in which they end.
+    /// Copies a text line by line, and redacts it. The first `skip` bytes are read, to keep track of PEM
+    /// blocks, but they are not copied, nor is the line in which they end.
     pub fn copy(&self, from: impl Read, mut to: impl Write, skip: u64) -> Result<()> {
         let mut from = BufReader::with_capacity(LINE, from);
-        let mut pem = Pem::default();
-        let mut read = 0;
+        let mut pem = PemScanner::default();
+        let mut offset = 0;
         let mut line = Vec::new();
+
         loop {
             line.clear();
             let count = (&mut from)
@@ -166,24 +172,25 @@ impl Filter {
             if count == 0 {
                 return Ok(());
             }
-            let begin = read;
-            read += count as u64;
+
+            let line_start = offset;
+            offset += count as u64;
             let clean = if line.last() != Some(&b'\n') && count == LINE {
-                pem.hidden(&line);
-                read += pass_over(&mut from)?;
-                format!("{HIDDEN}, a line of more than {LINE} bytes\n").into_bytes()
+                pem.scan_line(&line);
+                offset += pass_over(&mut from)?;
+                format!("{REDACTED}, a line of more than {LINE} bytes\n").into_bytes()
             } else {
                 self.line(&line, &mut pem)
             };
-            if begin >= skip {
+
+            if line_start >= skip {
                 to.write_all(&clean).context("writing its copy")?;
             }
         }
     }
 
-    /// A short text without what must not be shown.
     pub fn text(&self, text: &str) -> String {
-        let mut pem = Pem::default();
+        let mut pem = PemScanner::default();
         let lines = text
             .split_inclusive('\n')
             .map(|line| self.line(line.as_bytes(), &mut pem));
@@ -197,7 +204,7 @@ impl Sought {
             Self::Secret(secret) => secret,
             Self::Telling(word) => word.as_bytes(),
             Self::Url => marks::URL,
-            Self::Pem => marks::BEGIN,
+            Self::Pem => PEM_BEGIN,
         }
     }
 }
@@ -226,16 +233,16 @@ fn forms_of(secret: &[u8]) -> Vec<Vec<u8>> {
 
 /// Skips the rest of a line and returns how many bytes that were.
 fn pass_over(from: &mut impl BufRead) -> Result<u64> {
-    let mut passed = 0;
+    let mut skipped = 0;
     loop {
         let chunk = from.fill_buf().context("reading it")?;
         let end = chunk.iter().position(|byte| *byte == b'\n');
         let count = end.map_or(chunk.len(), |end| end + 1);
         let is_over = end.is_some() || chunk.is_empty();
         from.consume(count);
-        passed += count as u64;
+        skipped += count as u64;
         if is_over {
-            return Ok(passed);
+            return Ok(skipped);
         }
     }
 }
@@ -243,15 +250,12 @@ fn pass_over(from: &mut impl BufRead) -> Result<u64> {
 /// `bytes` in hexadecimal and in base64. Base64 depends on the position in a longer text, so there is one
 /// form for each of the three, without the characters that depend on neighbouring bytes.
 fn encoded(bytes: &[u8]) -> Vec<Vec<u8>> {
-    let digit = |value: u8| char::from_digit(u32::from(value), 16).unwrap_or_default();
-    let hex: String = bytes
-        .iter()
-        .flat_map(|byte| [digit(byte >> 4), digit(byte & 15)])
-        .collect();
+    let hex = cias_host::hex::encode(bytes);
     let mut forms = vec![hex.to_ascii_uppercase().into_bytes(), hex.into_bytes()];
-    for before in 0..3 {
-        let padded = [vec![0; before], bytes.to_vec()].concat();
-        let first = (before * 8).div_ceil(6);
+
+    for offset in 0..3 {
+        let padded = [vec![0; offset], bytes.to_vec()].concat();
+        let first = (offset * 8).div_ceil(6);
         let last = padded.len() * 8 / 6;
         for engine in [&STANDARD, &URL_SAFE] {
             let text = engine.encode(&padded).into_bytes();
@@ -306,9 +310,9 @@ mod tests {
         for before in ["", "x", "xy"] {
             let text = STANDARD.encode(format!("{before}{KEY} and more"));
             let shown = clean(&[KEY], &text);
-            assert!(shown.contains(HIDDEN) && shown.len() < 35, "{shown}");
+            assert!(shown.contains(REDACTED) && shown.len() < 35, "{shown}");
             let text = STANDARD.encode(format!("{before}abcd1234 and more"));
-            assert!(clean(&["abcd1234"], &text).contains(HIDDEN), "{text}");
+            assert!(clean(&["abcd1234"], &text).contains(REDACTED), "{text}");
         }
         assert_eq!(
             clean(&[KEY], "0123456789 is a number\n"),
@@ -371,7 +375,7 @@ mod tests {
             .unwrap()
             .copy(text.as_bytes(), &mut out, 0)
             .unwrap();
-        let wanted = format!("one\n{HIDDEN}, a line of more than {LINE} bytes\ntwo\n");
+        let wanted = format!("one\n{REDACTED}, a line of more than {LINE} bytes\ntwo\n");
         assert_eq!(String::from_utf8(out).unwrap(), wanted);
     }
 }

@@ -1,5 +1,5 @@
-//! Recognises secrets that are not known: private keys, hashes, and values after a telling word such as
-//! `password`. Pure functions that return the parts of a line that must not be shown.
+//! Recognises secrets by their form, without knowing them: password hashes, credentials in URLs, and
+//! values after a keyword such as `password`. Each function returns the parts of a line to redact.
 
 use std::ops::Range;
 
@@ -18,117 +18,81 @@ pub const TELLING: [&str; 11] = [
     "csrfpreventiontoken",
 ];
 
-/// The mark before the host of a URL.
 pub const URL: &[u8] = b"://";
-
-/// How a PEM block begins.
-pub const BEGIN: &[u8] = b"-----BEGIN ";
 
 /// Anything shorter is no hash, not even one with a salt of one character.
 const HASH: usize = 8;
 
-/// No key has more lines. After so many, a block without an end counts as ended.
-const PEM_LINES: usize = 512;
-
-/// Follows PEM blocks that begin in one line and end in a later one.
-#[derive(Debug, Default)]
-pub struct Pem {
-    left: usize,
-}
-
-impl Pem {
-    /// Does the next line begin inside a block?
-    pub fn is_open(&self) -> bool {
-        self.left > 0
-    }
-
-    /// The parts of the next line that are in PEM blocks of any kind.
-    pub fn hidden(&mut self, line: &[u8]) -> Vec<Range<usize>> {
-        let mut hidden = Vec::new();
-        let mut at = 0;
-        loop {
-            if self.left == 0 {
-                let Some(begin) = find(line, BEGIN, at) else {
-                    return hidden;
-                };
-                self.left = PEM_LINES;
-                at = begin;
-            }
-            let end = find(line, b"-----END ", at)
-                .map(|end| find(line, b"-----", end + 5).map_or(line.len(), |tail| tail + 5));
-            hidden.push(at..end.unwrap_or(line.len()));
-            let Some(end) = end else {
-                self.left -= 1;
-                return hidden;
-            };
-            (self.left, at) = (0, end);
-        }
-    }
-}
-
 /// Hashes in the format of crypt(3), also with each dollar sign escaped.
 pub fn hashes(line: &[u8]) -> Vec<Range<usize>> {
-    let is_material = |byte: u8| byte.is_ascii_alphanumeric() || b"./$=,+\\".contains(&byte);
+    let is_hash_byte = |byte: u8| byte.is_ascii_alphanumeric() || b"./$=,+\\".contains(&byte);
     let mut hidden = Vec::new();
-    let mut at = 0;
-    while let Some(begin) = line[at..]
+    let mut position = 0;
+    while let Some(dollar_at) = line[position..]
         .iter()
         .position(|byte| *byte == b'$')
-        .map(|dollar| at + dollar)
+        .map(|dollar| position + dollar)
     {
-        let id = line[begin + 1..]
+        let id_length = line[dollar_at + 1..]
             .iter()
             .take_while(|byte| byte.is_ascii_alphanumeric())
             .count();
-        let rest = &line[begin + 1 + id..];
-        at = begin + 1;
-        if (1..=8).contains(&id) && (rest.starts_with(b"$") || rest.starts_with(b"\\$")) {
-            let length = rest.iter().take_while(|byte| is_material(**byte)).count();
+        let rest = &line[dollar_at + 1 + id_length..];
+        position = dollar_at + 1;
+        if (1..=8).contains(&id_length) && (rest.starts_with(b"$") || rest.starts_with(b"\\$")) {
+            let length = rest.iter().take_while(|byte| is_hash_byte(**byte)).count();
             if length >= HASH {
-                at = begin + 1 + id + length;
-                hidden.push(begin..at);
+                position = dollar_at + 1 + id_length + length;
+                hidden.push(dollar_at..position);
             }
         }
     }
     hidden
 }
 
-/// The user name and password in a URL whose host part begins at `at`.
-pub fn user_of_url(line: &[u8], at: usize) -> Option<Range<usize>> {
-    let authority = line[at..]
+/// The user name and password in a URL whose authority begins at `start`.
+pub fn user_of_url(line: &[u8], start: usize) -> Option<Range<usize>> {
+    let authority_length = line[start..]
         .iter()
         .take_while(|byte| !b"/ \t\"'<>".contains(byte))
         .count();
-    let user = line[at..at + authority]
+    let credentials_length = line[start..start + authority_length]
         .iter()
         .rposition(|byte| *byte == b'@')?;
-    Some(at..at + user)
+    Some(start..start + credentials_length)
 }
 
-/// The value after a telling word that ends at `at` and is a key or part of one, as in `passwd="x"`,
+/// The value after a keyword that ends at `keyword_end` and is a key or part of one, as in `passwd="x"`,
 /// `"secret": "x"` or `auth_pass x`.
-pub fn value_behind(line: &[u8], at: usize, word: &str) -> Option<Range<usize>> {
-    let blank_is_enough = word == "auth_pass";
-    let skip = |from: usize, of: &dyn Fn(u8) -> bool| {
-        from + line[from..].iter().take_while(|byte| of(**byte)).count()
+pub fn value_behind(line: &[u8], keyword_end: usize, keyword: &str) -> Option<Range<usize>> {
+    let blank_is_enough = keyword == "auth_pass";
+    let skip = |from: usize, is_skipped: &dyn Fn(u8) -> bool| {
+        from + line[from..]
+            .iter()
+            .take_while(|byte| is_skipped(**byte))
+            .count()
     };
-    let name = skip(at, &|byte| {
+
+    let key_end = skip(keyword_end, &|byte| {
         byte.is_ascii_alphanumeric() || b"_-".contains(&byte)
     });
     // `passive` and `passed` are no secrets.
-    if word == "pass" && name > at {
+    if keyword == "pass" && key_end > keyword_end {
         return None;
     }
-    let quoted = skip(name, &|byte| b"\"'\\ \t".contains(&byte));
-    let sign = line.get(quoted).is_some_and(|byte| b"=:".contains(byte));
-    // This is a finding of our own, which never quotes a secret.
-    if line[name..].starts_with(b": found ") {
+
+    let sign_at = skip(key_end, &|byte| b"\"'\\ \t".contains(&byte));
+    let has_sign = line.get(sign_at).is_some_and(|byte| b"=:".contains(byte));
+    // One of our own messages, "KEY: found ...", which never quote a secret.
+    if line[key_end..].starts_with(b": found ") {
         return None;
     }
-    if !(sign || blank_is_enough && quoted > name) {
+    let has_value = has_sign || (blank_is_enough && sign_at > key_end);
+    if !has_value {
         return None;
     }
-    let begin = skip(if sign { quoted + 1 } else { quoted }, &|byte| {
+
+    let begin = skip(if has_sign { sign_at + 1 } else { sign_at }, &|byte| {
         b" \t\\".contains(&byte)
     });
     let end = match line.get(begin) {
@@ -138,17 +102,10 @@ pub fn value_behind(line: &[u8], at: usize, word: &str) -> Option<Range<usize>> 
     (end > begin).then_some(begin..end)
 }
 
-/// Where `part` begins in `line`, from `from` on.
-fn find(line: &[u8], part: &[u8], from: usize) -> Option<usize> {
-    let found = line
-        .get(from..)?
-        .windows(part.len())
-        .position(|window| window == part)?;
-    Some(from + found)
-}
-
 #[cfg(test)]
 mod tests {
+    use cias_site::redact::{MAX_PEM_LINES, PemScanner};
+
     use super::*;
 
     fn shown(line: &str, hidden: &[Range<usize>]) -> String {
@@ -178,11 +135,11 @@ mod tests {
 
     #[test]
     fn blocks_are_followed_over_lines_and_inside_one() {
-        let mut pem = Pem::default();
+        let mut pem = PemScanner::default();
         let mut all = |lines: &[&str]| -> Vec<String> {
             lines
                 .iter()
-                .map(|line| shown(line, &pem.hidden(line.as_bytes())).replace('*', ""))
+                .map(|line| shown(line, &pem.scan_line(line.as_bytes())).replace('*', ""))
                 .collect()
         };
         assert_eq!(
@@ -200,7 +157,7 @@ mod tests {
             ]),
             ["k = \"\" ", "c"]
         );
-        assert_eq!(all(&["-----BEGIN A-----"; PEM_LINES]).concat(), "");
+        assert_eq!(all(&["-----BEGIN A-----"; MAX_PEM_LINES]).concat(), "");
         assert_eq!(
             all(&["after an end that never came"]),
             ["after an end that never came"]

@@ -1,4 +1,5 @@
-//! `cias support`: writes a bundle of logs and facts for somebody who is asked for help, without any secret.
+//! Finding out what is wrong: [`doctor`], and `cias support`, which writes a bundle of logs and facts
+//! without any secret.
 
 mod bundle;
 pub mod doctor;
@@ -6,23 +7,22 @@ mod filter;
 mod marks;
 mod part;
 mod secrets;
-mod shown_site;
 pub(crate) mod sources;
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
 use anyhow::{Context, Result};
+use cias_platform::pmxcfs::{MEMBERS_FILE, MOUNT_POINT};
+use cias_platform::programs::quiet_runner;
 use serde::Serialize;
 
 use crate::converge::plan;
 use crate::facts::disks::Source;
 use crate::facts::packages;
-use crate::host::log::Log;
 use crate::host::outcome::Class;
-use crate::host::runner::{Command, Host, Runner};
+use crate::host::runner::{Command, Runner};
 use crate::host::system::{Sysroot, System};
-use crate::host::text::line;
 use crate::host::{files, modes};
 use crate::install::survey::Survey;
 use crate::status::Status;
@@ -30,17 +30,10 @@ use crate::status::Status;
 use bundle::Bundle;
 pub use bundle::Item;
 use filter::Filter;
-pub use secrets::is_secret;
-pub use shown_site::without_secrets;
 
-/// The cluster's file system, and a file that it always has.
-const PVE: &str = "/etc/pve";
-const MEMBERS: &str = "/etc/pve/.members";
-
-/// How long the cluster's file system may take to answer.
+/// How long `/etc/pve` may take to answer.
 const ANSWER: Duration = Duration::from_secs(5);
 
-/// What `cias support` was asked for.
 #[derive(Clone, Debug)]
 pub struct Request {
     /// Where the files are; `/` except in tests.
@@ -49,23 +42,21 @@ pub struct Request {
     pub out: Option<PathBuf>,
 }
 
-/// A bundle that was written.
 #[derive(Clone, Debug, Serialize)]
 pub struct Written {
-    /// Version of this layout.
+    /// The version of this JSON format.
     pub schema: u32,
-    /// Where it is.
     pub path: PathBuf,
-    /// Its size in bytes.
+    /// In bytes.
     pub size: u64,
-    /// What is in it, and what is not and why.
+    /// What is in the bundle, and what is not and why.
     pub manifest: Vec<Item>,
 }
 
 /// Writes the bundle. Whatever is missing is listed in it and is no error.
 pub fn support(request: &Request) -> Result<Written> {
     request.root.needs_root("cias support")?;
-    let (root, silent) = answering(&request.root);
+    let (root, pmxcfs_error) = answering(&request.root);
     let name = name(
         root.attribute("/proc/sys/kernel/hostname").as_deref(),
         SystemTime::now(),
@@ -80,60 +71,59 @@ pub fn support(request: &Request) -> Result<Written> {
             path.display()
         )));
     }
-    let beside = match path.parent() {
-        Some(folder) if !folder.as_os_str().is_empty() => folder,
+
+    let scratch_directory = match path.parent() {
+        Some(parent) if !parent.as_os_str().is_empty() => parent,
         _ => Path::new("."),
     };
-    let site = secrets::load(&root);
+
+    // The site's secrets are left out when it is serialised.
+    let site = crate::site::installed::load(&root);
     let filter = secrets::filter(&root, site.as_ref().ok())?;
     let mut manifest = Vec::new();
-    // It has no secret, so a USB stick without file modes will do. The mode is set before the first write.
+    // The bundle has no secret, so a USB drive without file modes will do. The mode is set before the
+    // first write.
     files::write_by(&path, 0o644, |out| {
         match modes::set(out, 0o600) {
-            Err(error) if Class::of(&error) == Class::Refused => {
-                eprintln!("{}", open_to_all(&path))
-            }
+            Err(error) if Class::of(&error) == Class::Refused => log::warn!(
+                "{}: others can read it there, since that file system keeps no modes: no secret is in it, but names and addresses are",
+                path.display()
+            ),
             set => set?,
         }
-        let mut bundle = Bundle::new(out, beside, &name, &filter)?;
-        if let Some(silent) = silent {
-            bundle.text(PVE, Err(silent))?;
+        let mut bundle = Bundle::new(out, scratch_directory, &name, &filter)?;
+        if let Some(pmxcfs_error) = pmxcfs_error {
+            bundle.text(MOUNT_POINT, Err(pmxcfs_error))?;
         }
         manifest = gather(&root, site, &filter, bundle)?;
         Ok(())
     })?;
-    let bytes = path
+
+    let size = path
         .metadata()
         .with_context(|| format!("reading {}", path.display()))?
         .len();
-    eprintln!(
-        "cias: {bytes} bytes; look into it before you send it: names, addresses and public keys are in it"
+    log::info!(
+        "{size} bytes; look into it before you send it: names, addresses and public keys are in it"
     );
     Ok(Written {
         schema: 1,
         path,
-        size: bytes,
+        size,
         manifest,
     })
 }
 
-fn open_to_all(path: &Path) -> String {
-    line(&format!(
-        "cias: warning: {}: others can read it there, since that file system keeps no modes: no secret is in it, but names and addresses are",
-        path.display()
-    ))
-}
-
-/// Leaves the cluster's file system out if it does not answer: a bundle is most needed on a node that hangs.
+/// Leaves `/etc/pve` out if it does not answer: a bundle is most needed on a node that hangs.
 fn answering(root: &Sysroot) -> (Sysroot, Option<anyhow::Error>) {
     let call = Command::new("/bin/cat")
-        .arg(root.path(MEMBERS).display().to_string())
+        .arg(root.path(MEMBERS_FILE).display().to_string())
         .limit(ANSWER);
-    match Host::new(|_| ()).output(&call) {
+    match quiet_runner().output(&call) {
         Ok(_) => (root.clone(), None),
         Err(error) => (
-            root.without(PVE),
-            Some(error.context(format!("{PVE} does not answer and is left out"))),
+            root.without(MOUNT_POINT),
+            Some(error.context(format!("{MOUNT_POINT} does not answer and is left out"))),
         ),
     }
 }
@@ -144,25 +134,22 @@ fn gather(
     filter: &Filter,
     mut bundle: Bundle,
 ) -> Result<Vec<Item>> {
-    let tell = |what: &str| eprintln!("cias: support: {}", line(&filter.text(what)));
-    let log = Log::silent();
-    let runner = Host::new(|line| log.note(line));
-    let system = System {
-        root: root.clone(),
-        runner: &runner,
-        log: &log,
-    };
+    let log_progress = |item: &str| log::info!("support: {}", filter.text(item));
+    let runner = quiet_runner();
+    let system = System::new(root.clone(), &runner);
     let source = Source::machine(&runner).below(root);
-    tell("status, facts, plan and site");
+
+    log_progress("status, facts, plan and site");
     bundle.text("site.json", site.and_then(|site| json(&site)))?;
     bundle.text(
         "status.json",
         Status::read(root).and_then(|status| json(&status)),
     )?;
-    bundle.text(
-        "facts.json",
-        Survey::gather(&system, &source).and_then(|survey| json(&survey)),
-    )?;
+    let survey = {
+        let _muted = cias_host::logging::mute();
+        Survey::gather(&system, &source)
+    };
+    bundle.text("facts.json", survey.and_then(|survey| json(&survey)))?;
     bundle.text(
         "plan.txt",
         plan::plan(root).map(|planned| plan::show(&planned)),
@@ -172,8 +159,9 @@ fn gather(
         root.text(packages::FILE)
             .map(|status| sources::versions(&status)),
     )?;
+
     for source in sources::sources(root) {
-        tell(&source.path);
+        log_progress(&source.path);
         bundle.file(root, &source)?;
     }
     bundle.finish()
@@ -193,7 +181,7 @@ fn name(host: Option<&str>, now: SystemTime) -> String {
     format!("cias-support-{host}-{time}")
 }
 
-/// The output for people: only the path, so that a script can use it.
+/// The command prints only the path, so that a script can use it.
 pub fn show(written: &Written) -> String {
     format!("{}\n", written.path.display())
 }

@@ -12,35 +12,37 @@ use std::path::Path;
 use flate2::read::MultiGzDecoder;
 use nix::fcntl::OFlag;
 
-/// The ending of compressed files. They are unpacked, so that the filter sees their text.
+/// Compressed files are unpacked, so that the filter sees their text.
 pub const PACKED: &str = ".gz";
 
 /// How far before a cut the filter begins to read: no private key is longer.
 const LOOK_BACK: u64 = 64 << 10;
 
-/// A text for a bundle, or its end.
 pub struct Part<'a> {
-    /// Where it is read.
     pub from: Box<dyn Read + 'a>,
-    /// So many bytes at the beginning are only for the filter and are not copied.
+    /// This many bytes at the beginning are only for the filter, and are not copied.
     pub skip: u64,
-    /// How many bytes of the text are left out, and how many it has.
-    cut: (u64, u64),
+    /// How many bytes at the beginning of the text are left out.
+    left_out: u64,
+    /// The length of the whole text, if any is left out.
+    length: u64,
 }
 
 impl<'a> Part<'a> {
-    /// All that `from` has.
     pub fn whole(from: impl Read + 'a) -> Self {
         Self {
             from: Box::new(from),
             skip: 0,
-            cut: (0, 0),
+            left_out: 0,
+            length: 0,
         }
     }
 
-    /// A sentence for a text whose beginning is left out.
+    /// Says that the beginning is left out, if it is.
     pub fn cut(&self) -> Option<String> {
-        let (left_out, length) = self.cut;
+        let Self {
+            left_out, length, ..
+        } = *self;
         (left_out > 0).then(|| format!("only its end: {left_out} of {length} bytes were left out"))
     }
 }
@@ -52,12 +54,13 @@ impl Part<'static> {
         let metadata = path.metadata().map_err(|error| error.to_string())?;
         if !metadata.is_file() {
             let found = if metadata.is_dir() {
-                "a folder with nothing to take"
+                "a directory with nothing to take"
             } else {
                 "no plain file"
             };
             return Err(found.to_owned());
         }
+
         let open = || {
             File::options()
                 .read(true)
@@ -65,6 +68,7 @@ impl Part<'static> {
                 .open(path)
         };
         let mut file = open().map_err(|error| error.to_string())?;
+
         if path.to_string_lossy().ends_with(PACKED) {
             let text = MultiGzDecoder::new(file);
             let Some(tail) = tail else {
@@ -75,9 +79,11 @@ impl Part<'static> {
             return Ok(Self {
                 from: Box::new(text),
                 skip: left_out,
-                cut: (left_out, length),
+                left_out,
+                length,
             });
         }
+
         let left_out = tail.map_or(0, |tail| metadata.len().saturating_sub(tail));
         // Begins a little earlier, so that the filter recognises a private key at the cut.
         let begin = left_out.saturating_sub(LOOK_BACK);
@@ -86,7 +92,8 @@ impl Part<'static> {
         Ok(Self {
             from: Box::new(file),
             skip: left_out - begin,
-            cut: (left_out, metadata.len()),
+            left_out,
+            length: metadata.len(),
         })
     }
 }

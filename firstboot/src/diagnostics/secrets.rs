@@ -3,44 +3,32 @@
 use std::io::Read;
 
 use anyhow::Result;
+use cias_platform::cluster::COROSYNC_KEY;
+use cias_platform::pmxcfs;
+use cias_site::redact::{is_secret_key, looks_like_key_material};
 
 use super::filter::{Filter, LEAST};
 use crate::host::system::Sysroot;
 use crate::services::moosefs::auth;
+use crate::site::Site;
 use crate::site::decode::decode;
-use crate::site::{Site, installed};
 
-/// The `.toml` files in this folder have the site's secrets, even if they cannot be loaded as a site.
+/// The `.toml` files here have the site's secrets, even if they cannot be loaded as a site.
 const SITES: &str = "/etc/cias";
-
-/// Keys of a site file whose values are secrets.
-const KEYS: [&str; 10] = [
-    "key",
-    "disk_key",
-    "join_key",
-    "enrol_host_key",
-    "vrrp_password",
-    "relay_password",
-    "gateway_password_hash",
-    "root_password_hash",
-    "webhook",
-    "url",
-];
 
 /// Files that are secrets as a whole.
 const FILES: [&str; 9] = [
-    "/var/lib/pve-cluster/corosync.authkey",
+    COROSYNC_KEY,
     "/etc/cluster/corosync.authkey",
     "/etc/corosync/authkey",
-    "/etc/pve/priv/authkey.key",
-    "/etc/pve/priv/pve-root-ca.key",
-    "/etc/pve/pve-www.key",
-    "/etc/pve/local/pve-ssl.key",
+    pmxcfs::TICKET_KEY,
+    pmxcfs::ROOT_CA_KEY,
+    pmxcfs::CSRF_KEY,
+    pmxcfs::LOCAL_TLS_KEY,
     "/root/.ssh/id_rsa",
     "/root/.ssh/id_ecdsa",
 ];
 
-/// No such file is longer.
 const LIMIT: u64 = 256 << 10;
 
 /// A filter that knows the secrets of the node below `root`.
@@ -58,16 +46,6 @@ pub fn filter(root: &Sysroot, site: Option<&Site>) -> Result<Filter> {
     }
     secrets.extend(FILES.iter().map(|file| head(root, file)));
     Filter::new(secrets.iter().map(Vec::as_slice))
-}
-
-/// Whether a key of this name in a site file has a secret as its value.
-pub fn is_secret(key: &str) -> bool {
-    KEYS.contains(&key)
-}
-
-/// The node's site, if it can be loaded. Its secrets are left out when it is serialised.
-pub fn load(root: &Sysroot) -> Result<Site> {
-    installed::load(root)
 }
 
 fn head(root: &Sysroot, path: &str) -> Vec<u8> {
@@ -121,22 +99,18 @@ fn of_text(text: &str) -> Vec<Vec<u8>> {
             let value = value.split(['"', '\'']).next().unwrap_or(value);
             match key {
                 "webhook" => all.extend(of_url(value)),
-                _ if KEYS.contains(&key) => all.push(value.to_owned()),
+                _ if is_secret_key(key) => all.push(value.to_owned()),
                 _ => {}
             }
         }
+
         all.extend(
             line.split(|c| !is_material(c))
-                .filter(|word| is_of_a_key(word))
+                .filter(|word| looks_like_key_material(word))
                 .map(ToOwned::to_owned),
         );
     }
     all.into_iter().map(String::into_bytes).collect()
-}
-
-/// May it be part of a private key? Public keys are no secrets; they begin with `AAAA`.
-pub fn is_of_a_key(word: &str) -> bool {
-    word.len() >= 32 && !word.starts_with("AAAA")
 }
 
 #[cfg(test)]

@@ -1,16 +1,16 @@
 //! The files of a node that go into a bundle.
 
+use cias_platform::cluster::COROSYNC_LOG;
+use cias_platform::pmxcfs;
+
 use super::part::PACKED;
-use crate::cluster;
 use crate::facts::packages::{Package, packages};
 use crate::host::system::Sysroot;
 use crate::master::guard::view;
 use crate::state::{journal, role, runtime};
 
-/// A file to take.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Source {
-    /// Where it is on the node.
     pub path: String,
     /// How many bytes of its end are taken; `None` for all of it.
     pub tail: Option<u64>,
@@ -26,13 +26,13 @@ const FILES: [&str; 11] = [
     "/etc/hosts",
     "/etc/fstab",
     "/proc/mounts",
-    "/etc/pve/.members",
-    "/etc/pve/.vmlist",
-    "/etc/pve/cluster.conf",
+    pmxcfs::MEMBERS_FILE,
+    pmxcfs::GUEST_LIST_FILE,
+    pmxcfs::CLUSTER_CONF,
 ];
 
 /// Logs of the system, of which only the end is taken.
-const LOGS: [&str; 2] = ["/var/log/syslog", "/var/log/cluster/corosync.log"];
+const LOGS: [&str; 2] = ["/var/log/syslog", COROSYNC_LOG];
 const TAIL: u64 = 1 << 20;
 
 /// Packages whose versions are listed, by the beginnings of their names.
@@ -51,7 +51,7 @@ const PACKAGES: [&str; 12] = [
     "cias-",
 ];
 
-/// All files to take; of a folder, those that exist. Newer logs come first, in case there is no room for all.
+/// All files to bundle. Newer logs come first, in case there is not enough space for all.
 pub fn sources(root: &Sysroot) -> Vec<Source> {
     let whole = |path: String| Source { path, tail: None };
     let mut all: Vec<Source> = FILES.iter().map(|path| whole((*path).to_owned())).collect();
@@ -59,15 +59,23 @@ pub fn sources(root: &Sysroot) -> Vec<Source> {
         path: (*path).to_owned(),
         tail: Some(TAIL),
     }));
-    let ledger = format!("{}/ledger", cluster::FOLDER);
-    for folder in ["/proc/net/bonding", &ledger, "/var/log/cias"] {
-        let mut names = root.names(folder);
+
+    for directory in [
+        "/proc/net/bonding",
+        pmxcfs::cias::LEDGER_DIR,
+        "/var/log/cias",
+    ] {
+        let mut names = root.names(directory);
         names.sort_by_key(|name| rotations(name));
         if names.is_empty() {
-            // Listed, so that the manifest says that there is none.
-            all.push(whole(folder.to_owned()));
+            // List the directory itself, so that the manifest says that it is missing or empty.
+            all.push(whole(directory.to_owned()));
         }
-        all.extend(names.iter().map(|name| whole(format!("{folder}/{name}"))));
+        all.extend(
+            names
+                .iter()
+                .map(|name| whole(format!("{directory}/{name}"))),
+        );
     }
     all
 }
@@ -83,7 +91,11 @@ fn rotations(name: &str) -> u32 {
 
 /// Name, version and state of each package that matters, from dpkg's status file.
 pub fn versions(status: &str) -> String {
-    let matters = |package: &Package| PACKAGES.iter().any(|start| package.name.starts_with(start));
+    let matters = |package: &Package| {
+        PACKAGES
+            .iter()
+            .any(|prefix| package.name.starts_with(prefix))
+    };
     let line =
         |package: Package| format!("{} {} ({})\n", package.name, package.version, package.state);
     packages(status).filter(matters).map(line).collect()

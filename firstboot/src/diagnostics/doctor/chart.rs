@@ -1,21 +1,24 @@
-//! A node examines itself. Each test has its own thread and all have one deadline, since anything may hang.
+//! A node examines itself. Since anything may hang, each check has its own thread, and all share one
+//! deadline.
 
-use std::sync::mpsc::channel;
+use std::sync::mpsc::{Receiver, channel};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
+use cias_host::logging;
+use cias_platform::cluster::COROSYNC_KEY;
+use cias_platform::pmxcfs::{self, cias::LEDGER_DIR};
+use cias_platform::programs::quiet_runner;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
 use super::finding::{Finding, Kind};
 use super::guests::{self, RunningGuests};
 use super::{configuration, failover, storage};
-use crate::cluster::daemons::AUTHKEY;
 use crate::cluster::liveness::{self, NotLive};
-use crate::cluster::members::{self, Members};
-use crate::cluster::{FOLDER, address_conflict, cman, probe};
-use crate::host::log::Log;
-use crate::host::runner::{Command, Host};
+use crate::cluster::members::Members;
+use crate::cluster::{address_conflict, cman, probe};
+use crate::host::runner::Command;
 use crate::host::system::{Sysroot, System};
 use crate::host::{crew, hosts, mounts, port};
 use crate::master::guard::view::View;
@@ -29,9 +32,9 @@ use crate::state::role::{Office, is_voting};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Pace {
-    /// A person wants the answer in five seconds.
+    /// The administrator wants the answer in five seconds.
     Quick,
-    /// Something is done or mailed upon it, so that a busy node must not pass for a broken one.
+    /// A fix or a mail follows, so a busy node must not be taken for a broken one.
     Patient,
 }
 
@@ -45,12 +48,12 @@ impl Pace {
         self.of(2000)
     }
 
-    /// For all tests of a node.
+    /// For all checks of a node.
     fn tests(self) -> Duration {
         self.of(2600)
     }
 
-    /// For another node's chart.
+    /// For another node's report.
     pub fn chart(self) -> Duration {
         self.of(4500)
     }
@@ -60,49 +63,48 @@ impl Pace {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Pmxcfs {
-    /// It does not run, or hangs.
+    /// pmxcfs does not run, or hangs.
     Down,
-    /// It has a database of its own, without the cluster's files.
+    /// The database lacks the cluster's files.
     Empty,
-    /// It has the cluster's files, and takes writes outside of any cluster.
+    /// pmxcfs has the cluster's files, and accepts writes outside of any cluster.
     Alone,
-    /// It takes no writes, as it does not reach cman or the other nodes' pmxcfs.
+    /// pmxcfs accepts no writes, because it does not reach cman or the other nodes' pmxcfs.
     Unconnected,
-    /// It is read-only for lack of votes.
+    /// pmxcfs is read-only for lack of votes.
     Outvoted,
     /// All is well.
     Quorate,
 }
 
-/// What a node says of itself.
+/// What a node has found out about itself.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Chart {
-    /// Its clock at the end, in seconds since 1970.
+    /// The node's Unix time when the report was complete.
     pub time: i64,
     pub pmxcfs: Pmxcfs,
-    /// Why its pmxcfs takes no writes although it claims to have quorum. Version 0.1 does not test that.
+    /// Why pmxcfs accepts no writes although it claims to have quorum. Version 0.1 does not test that.
     #[serde(default)]
     pub false_quorum: Option<NotLive>,
-    /// Its cman has ended under the running pmxcfs.
+    /// cman has ended while pmxcfs kept running.
     #[serde(default)]
     pub has_cman_ended: bool,
-    /// The nodes that its pmxcfs has contact with, or had when it froze.
+    /// The nodes that pmxcfs has contact with, or had when it froze.
     pub online: Vec<String>,
-    /// A checksum of its key for corosync.
     pub key: String,
     pub is_master: bool,
-    /// Does its guard hear a Master? Nothing while the nodes do not vote.
+    /// Whether the node's elector hears a Master. `None` while the nodes do not vote.
     pub hears_master: Option<bool>,
-    /// The node whose rebuild has taken this one apart.
+    /// The node whose rebuild has dissolved this node's cluster.
     pub rebuilder: Option<String>,
-    /// The guests that run there. Version 0.1 does not report them.
+    /// The guests that run on the node. Version 0.1 does not report them.
     #[serde(default)]
     pub guests: Option<RunningGuests>,
-    /// What it can tell without the others.
+    /// What the node can tell without the others.
     pub findings: Vec<Finding>,
 }
 
-/// What the tests know.
+/// What every check knows about this node.
 #[derive(Clone)]
 pub struct Node {
     pub site: Site,
@@ -121,20 +123,57 @@ pub type Test = fn(&System, &Node) -> Result<Vec<Finding>>;
 
 /// This machine's clock, read by the program that also sets it.
 pub fn time(system: &System) -> Result<i64> {
-    let said = system.runner.run(&Command::new("date").arg("+%s"))?.stdout;
-    said.trim()
+    let output = system.runner.run(&Command::new("date").arg("+%s"))?.stdout;
+    output
+        .trim()
         .parse()
-        .with_context(|| format!("`date +%s`: found {said:?}, wanted a number"))
+        .with_context(|| format!("`date +%s`: found {output:?}, wanted a number"))
+}
+
+/// A check that is running in its own thread.
+struct RunningCheck {
+    /// What is examined, such as "the disks".
+    subject: &'static str,
+    result: Receiver<Result<Vec<Finding>>>,
+}
+
+impl RunningCheck {
+    fn start(root: &Sysroot, node: &Node, subject: &'static str, check: Test) -> Self {
+        let (sender, result) = channel();
+        let root = root.clone();
+        let node = node.clone();
+        std::thread::spawn(move || {
+            let _muted = logging::mute();
+            let findings = check(&System::new(root, &quiet_runner()), &node);
+            // After the deadline nobody receives this any more.
+            let _ = sender.send(findings);
+        });
+        Self { subject, result }
+    }
+
+    /// Waits for the findings. A check that fails or misses the deadline is itself a finding.
+    fn finish(self, node: &Node, deadline: Instant) -> Vec<Finding> {
+        let subject = self.subject;
+        let found = match self
+            .result
+            .recv_timeout(deadline.saturating_duration_since(Instant::now()))
+        {
+            Ok(Ok(findings)) => return findings,
+            Ok(Err(error)) => format!("{subject} could not be examined: {error:#}"),
+            Err(_) => format!(
+                "{subject} could not be examined in time: something hangs, or the machine is so busy that it takes `cias doctor --patient`"
+            ),
+        };
+        vec![node.finding(Kind::Slow, found)]
+    }
 }
 
 impl Chart {
     pub fn take(root: &Sysroot, pace: Pace, tries_multicast: bool) -> Result<Self> {
-        let system = &System {
-            root: root.clone(),
-            runner: &Host::new(|_| ()),
-            log: &Log::silent(),
-        };
-        let end = Instant::now() + pace.tests();
+        let _muted = logging::mute();
+        let runner = quiet_runner();
+        let system = &System::new(root.clone(), &runner);
+        let deadline = Instant::now() + pace.tests();
         let is_master =
             Office::of(root, journal::read(root)?.and_then(|state| state.role)).is_master();
         let node = Node {
@@ -143,66 +182,50 @@ impl Chart {
             is_master,
             pace,
         };
-        let start = |(what, test): (&'static str, Test)| {
-            let (tell, told) = channel();
-            let root = root.clone();
-            let node = node.clone();
-            std::thread::spawn(move || {
-                let system = System {
-                    root,
-                    runner: &Host::new(|_| ()),
-                    log: &Log::silent(),
-                };
-                drop(tell.send(test(&system, &node)));
-            });
-            (what, told)
-        };
-        let mut tests: Vec<(_, Test)> =
-            vec![("the addresses", strangers), ("the host name", host_name)];
-        tests.push(("the frozen guests", guests::frozen));
-        tests.push(("the site's maintenance", failover::site_in_maintenance));
-        tests.extend(storage::TESTS);
-        tests.extend(tries_multicast.then_some(("multicast", multicast as Test)));
-        let mut running: Vec<_> = tests.into_iter().map(start).collect();
+
+        let mut checks: Vec<(_, Test)> = vec![
+            ("the addresses", strangers),
+            ("the host name", host_name),
+            ("the frozen guests", guests::frozen),
+            ("the site's maintenance", failover::site_in_maintenance),
+        ];
+        checks.extend(storage::TESTS);
+        if tries_multicast {
+            checks.push(("multicast", multicast));
+        }
+        let start = |(subject, check)| RunningCheck::start(root, &node, subject, check);
+        let mut running: Vec<_> = checks.into_iter().map(start).collect();
+
         let guests = RunningGuests::read(root);
-        let members = mounts::answers(system, members::FILE, pace.prompt())
-            .then(|| Members::read(root).ok().flatten())
-            .flatten();
+        let members = if mounts::answers(system, pmxcfs::MEMBERS_FILE, pace.prompt()) {
+            Members::read(root).ok().flatten()
+        } else {
+            None
+        };
         let has_cman_ended = members.is_some() && cman::has_ended(root);
         let (pmxcfs, false_quorum) = match &members {
             Some(members) => state(system, members, has_cman_ended, pace),
             None => (Pmxcfs::Down, None),
         };
-        running.extend(
-            configuration::TESTS
-                .into_iter()
-                .filter(|_| pmxcfs == Pmxcfs::Quorate)
-                .map(start),
-        );
-        let findings = running.into_iter().flat_map(|(what, told)| {
-            match told.recv_timeout(end.saturating_duration_since(Instant::now())) {
-                Ok(Ok(findings)) => findings,
-                Ok(Err(error)) => {
-                    vec![node.finding(Kind::Slow, format!("{what} could not be examined: {error:#}"))]
-                }
-                Err(_) => vec![node.finding(
-                    Kind::Slow,
-                    format!(
-                        "{what} could not be examined in time: something hangs, or the machine is so busy that it takes `cias doctor --patient`"
-                    ),
-                )],
-            }
-        });
-        let members = members.unwrap_or_default();
+        if pmxcfs == Pmxcfs::Quorate {
+            running.extend(configuration::TESTS.map(start));
+        }
+
+        let findings = running
+            .into_iter()
+            .flat_map(|check| check.finish(&node, deadline))
+            .collect();
+        let corosync_key = std::fs::read(root.path(COROSYNC_KEY)).unwrap_or_default();
+        let hears_master = if is_voting(root) {
+            Some(View::read(root).is_some_and(|view| view.leader().is_some()))
+        } else {
+            None
+        };
         Ok(Self {
-            findings: findings.collect(),
-            online: members.online(),
-            key: format!(
-                "{:x}",
-                Sha256::digest(std::fs::read(root.path(AUTHKEY)).unwrap_or_default())
-            ),
-            hears_master: is_voting(root)
-                .then(|| View::read(root).is_some_and(|view| view.leader().is_some())),
+            findings,
+            online: members.unwrap_or_default().online(),
+            key: format!("{:x}", Sha256::digest(corosync_key)),
+            hears_master,
             rebuilder: root.attribute(REBUILDING),
             time: time(system)?,
             guests: Some(guests),
@@ -221,20 +244,15 @@ fn state(
     has_cman_ended: bool,
     pace: Pace,
 ) -> (Pmxcfs, Option<NotLive>) {
-    if !system.root.has(&format!("{FOLDER}/ledger")) {
+    if !system.root.has(LEDGER_DIR) {
         return (Pmxcfs::Empty, None);
     }
 
     if members.cluster.is_none() {
-        let is_alone = members::claims_writable(&system.root);
-        return (
-            if is_alone {
-                Pmxcfs::Alone
-            } else {
-                Pmxcfs::Unconnected
-            },
-            None,
-        );
+        if pmxcfs::claims_writable(&system.root) {
+            return (Pmxcfs::Alone, None);
+        }
+        return (Pmxcfs::Unconnected, None);
     }
 
     match liveness::prove_without_hanging(system, pace.prompt()) {
@@ -245,24 +263,26 @@ fn state(
     }
 }
 
-/// Each node asks for the addresses that it has: whoever answers is a stranger.
+/// Sends an ARP request for each of this node's addresses: whoever answers uses it, too.
 fn strangers(_: &System, node: &Node) -> Result<Vec<Finding>> {
     let own: Vec<_> = port::addresses()
         .into_iter()
         .filter(|own| own.port.starts_with(BRIDGE))
         .collect();
-    let finding = |address, holder| {
+    let holders = crew::each(&own, 8, |own| address_conflict::glance(own.address));
+
+    let mut findings = Vec::new();
+    for (own, holder) in own.iter().zip(holders) {
+        let Some(holder) = holder? else {
+            continue;
+        };
+        let address = own.address;
         let found = format!(
             "the machine with the network port {holder} answers for its address {address}, and gets some of its packets: give that machine another address, or unplug it"
         );
-        node.finding(Kind::Stranger, found)
-    };
-    let look =
-        |address| Ok(address_conflict::glance(address)?.map(|holder| finding(address, holder)));
-    crew::each(&own, 8, |own| look(own.address))
-        .into_iter()
-        .filter_map(Result::transpose)
-        .collect()
+        findings.push(node.finding(Kind::Stranger, found));
+    }
+    Ok(findings)
 }
 
 fn host_name(system: &System, node: &Node) -> Result<Vec<Finding>> {
@@ -272,26 +292,27 @@ fn host_name(system: &System, node: &Node) -> Result<Vec<Finding>> {
         root.text("/etc/hostname")?,
         root.text("/proc/sys/kernel/hostname")?,
     ];
-    let fits = hosts::require(root, name, *address).is_ok()
+    let is_correct = hosts::require(root, name, *address).is_ok()
         && names
             .iter()
-            .all(|found| found.trim().split('.').next() == Some(name));
+            .all(|host_name| host_name.trim().split('.').next() == Some(name));
+    if is_correct {
+        return Ok(Vec::new());
+    }
+
     let found = format!(
-        "its host name is not {name}, or /etc/hosts does not lead from that to {address}: pmxcfs will not start; the cure also writes the network's files anew"
+        "its host name is not {name}, or /etc/hosts does not lead from that to {address}: pmxcfs will not start; the remedy also writes the network's files again"
     );
-    Ok((!fits)
-        .then(|| {
-            node.finding(Kind::HostName, found)
-                .cured_by("cias run --stage identity --again")
-        })
-        .into_iter()
-        .collect())
+    Ok(vec![
+        node.finding(Kind::HostName, found)
+            .cured_by("cias run --stage identity --again"),
+    ])
 }
 
-#[expect(clippy::unnecessary_wraps, reason = "it is a `Test`")]
+#[expect(clippy::unnecessary_wraps, reason = "the signature of every check")]
 fn multicast(system: &System, node: &Node) -> Result<Vec<Finding>> {
     let cluster = &node.site.site.cluster_name;
-    // The port is taken while this node lets another one in, or runs a doctor itself.
+    // The probe's port is taken while this node enrols another one, or runs a doctor itself.
     let Ok(outcome) = probe::probe_within(
         &node.site.secrets.key,
         cluster,
@@ -300,12 +321,16 @@ fn multicast(system: &System, node: &Node) -> Result<Vec<Finding>> {
     ) else {
         return Ok(Vec::new());
     };
+    if outcome.passes() {
+        return Ok(Vec::new());
+    }
+
     let found = format!(
         "multicast to {} does not pass between it and the node that asks, without which it drops out of the cluster: give the switch an IGMP querier, or switch its IGMP snooping off",
-        probe::group(cluster)
+        cman::multicast_group(cluster)
     );
     let mut finding = node.finding(Kind::Multicast, found);
-    // A bridge that snoops forgets the group, too, where nobody asks for it.
+    // A bridge that snoops also forgets the group if the network has no IGMP querier.
     let snooping = format!("/sys/class/net/{BRIDGE}/bridge/multicast_snooping");
     if system
         .root
@@ -314,8 +339,8 @@ fn multicast(system: &System, node: &Node) -> Result<Vec<Finding>> {
     {
         finding
             .found
-            .push_str("; the cure switches off that of its own bridge, until its next boot");
+            .push_str("; the remedy switches off that of its own bridge, until its next boot");
         finding = finding.cured_by(format!("echo 0 >{snooping}"));
     }
-    Ok((!outcome.passes()).then_some(finding).into_iter().collect())
+    Ok(vec![finding])
 }

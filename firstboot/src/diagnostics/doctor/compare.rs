@@ -1,4 +1,4 @@
-//! What only the charts of all nodes together show. Pure.
+//! The findings that only the reports of all nodes together show. Does no I/O.
 
 mod frozen;
 
@@ -8,139 +8,153 @@ use super::fix::Fix;
 use super::guests::RunningGuests;
 use crate::cluster::peers::Peer;
 
-/// Clocks may differ by so many seconds.
 const SKEW: i64 = 5;
 
-/// One member, as the doctor has found it.
+/// One node, as the doctor has found it.
 pub struct Patient {
     pub peer: Peer,
-    /// Its chart, or why there is none.
+    /// The node's report, or why there is none.
     pub chart: Result<Chart, String>,
-    /// By how many seconds its clock is ahead of this node's.
+    /// By how many seconds the node's clock is ahead of this node's.
     pub ahead: i64,
-    /// This node's guard hears it.
+    /// This node's elector hears the node.
     pub is_heard: bool,
-    /// The guests that run there, as far as that is known.
+    /// The guests that run on the node, as far as that is known.
     pub guests: RunningGuests,
 }
 
+/// A node that has answered, with its report.
 type Answered<'a> = (&'a Patient, &'a Chart);
 
 /// All findings of the doctor on the node `me`.
-pub fn findings(me: &str, patients: &[Patient]) -> Vec<Finding> {
-    let answered: Vec<Answered> = patients
+pub fn findings(me: &str, nodes: &[Patient]) -> Vec<Finding> {
+    let answered: Vec<Answered> = nodes
         .iter()
-        .filter_map(|patient| Some((patient, patient.chart.as_ref().ok()?)))
+        .filter_map(|node| Some((node, node.chart.as_ref().ok()?)))
         .collect();
-    let silent: Vec<&Peer> = patients
+    let off: Vec<&Peer> = nodes
         .iter()
-        .filter(|patient| patient.chart.is_err() && !patient.is_heard)
-        .map(|patient| &patient.peer)
+        .filter(|node| node.chart.is_err() && !node.is_heard)
+        .map(|node| &node.peer)
         .collect();
-    let mut all: Vec<Finding> = answered
-        .iter()
-        .flat_map(|(_, chart)| chart.findings.clone())
-        .collect();
-    all.retain(|finding| silent.iter().all(|peer| peer.name != finding.node));
+    let mut all = reported_findings(&answered, &off);
 
-    // `cias run`, the Master's remedy for a chunkserver that is away, does not start one that is kept out.
-    let kept_out: Vec<String> = all
-        .iter()
-        .filter(|each| each.kind == Kind::RivalChunks)
-        .map(|each| each.node.clone())
-        .collect();
-    all.retain(|each| {
-        each.kind != Kind::Chunks || each.cure.is_none() || !kept_out.contains(&each.node)
-    });
-
-    let overall = rebuilding(&answered).or_else(|| two_histories(me, &answered));
-    // A node that cannot reach the others, or whose disk is full, would lose its own files by a cure, and get none.
-    let is_cut_off = |node: &str| {
-        all.iter()
-            .any(|cause| cause.node == node && cause.kind <= Kind::Multicast)
-    };
-    let held_back = |finding: Finding| {
-        if is_cut_off(&finding.node) {
-            finding.uncured()
-        } else {
-            finding
-        }
-    };
-    let of_databases: Vec<Finding> = match overall {
-        Some(finding) => vec![finding],
-        None => databases(me, &answered, &silent)
+    if let Some(finding) = rebuilding(&answered).or_else(|| two_histories(me, &answered)) {
+        all.push(finding);
+    } else {
+        let of_databases: Vec<Finding> = databases(me, &answered, &off)
             .into_iter()
-            .map(held_back)
-            .collect(),
-    };
-    all.extend(of_databases);
-    all.extend(clocks(&answered));
-    all.extend(masters(me, &answered, silent.len() * 2 >= patients.len()));
-    for Patient {
-        peer,
-        chart,
-        is_heard,
-        ..
-    } in patients
-        .iter()
-        .filter(|patient| !patient.peer.in_maintenance)
-    {
-        all.extend(chart.as_ref().err().map(|why| {
-            if *is_heard {
-                let found = format!(
-                    "it lives, but ssh fails, as when its /etc/pve hangs: use its console, or `cias doctor --patient` if it is only busy ({why})"
-                );
-                Finding::new(Kind::Silent, &peer.name, found).cured_by("service ssh start; cias doctor --fix")
-            } else {
-                let found =
-                    format!("{} is silent: switch it on, or remove it if it is off for good", peer.name);
-                Finding::new(Kind::Silent, me, found).cured_by(format!("cias remove {}", peer.name))
-            }
-        }));
+            .map(|finding| withhold_unsafe_remedy(finding, &all))
+            .collect();
+        all.extend(of_databases);
     }
-    all.retain(|finding| {
-        finding.node == me
-            || !patients
-                .iter()
-                .any(|each| each.peer.name == finding.node && each.peer.in_maintenance)
-    });
+    all.extend(clocks(&answered));
+    all.extend(masters(me, &answered, off.len() * 2 >= nodes.len()));
+    all.extend(
+        nodes
+            .iter()
+            .filter_map(|node| unreachable_finding(me, node)),
+    );
+
+    all.retain(|finding| finding.node == me || !is_in_maintenance(nodes, &finding.node));
     all.sort_by_key(|finding| finding.kind);
-    // Every node reports that, and one command ends it on all.
+    // Every node reports a site maintenance, and one command ends it on all.
     all.dedup_by(|next, first| {
         next.kind == Kind::SiteMaintenance && first.kind == Kind::SiteMaintenance
     });
     all
 }
 
-fn rebuilding(answered: &[Answered]) -> Option<Finding> {
-    let (patient, founder) = answered
+pub fn is_in_maintenance(nodes: &[Patient], name: &str) -> bool {
+    nodes
         .iter()
-        .find_map(|(patient, chart)| Some((patient, chart.rebuilder.as_ref()?)))?;
+        .any(|node| node.peer.name == name && node.peer.in_maintenance)
+}
+
+/// What the nodes have found themselves, without the remedies that cannot work.
+fn reported_findings(answered: &[Answered], off: &[&Peer]) -> Vec<Finding> {
+    let mut all: Vec<Finding> = answered
+        .iter()
+        .flat_map(|(_, report)| report.findings.clone())
+        .collect();
+    all.retain(|finding| off.iter().all(|peer| peer.name != finding.node));
+
+    // The Master's remedy for an offline chunkserver, `cias run`, does not start one that is kept out.
+    let kept_out: Vec<String> = all
+        .iter()
+        .filter(|finding| finding.kind == Kind::RivalChunks)
+        .map(|finding| finding.node.clone())
+        .collect();
+    all.retain(|finding| {
+        let is_offline_chunkserver = finding.kind == Kind::Chunks && finding.cure.is_some();
+        !(is_offline_chunkserver && kept_out.contains(&finding.node))
+    });
+    all
+}
+
+/// A node that cannot reach the others, or whose disk is full, would give up its own database for a
+/// remedy, and get no other. The kinds up to `Multicast` are such causes.
+fn withhold_unsafe_remedy(finding: Finding, others: &[Finding]) -> Finding {
+    let has_deeper_cause = others
+        .iter()
+        .any(|cause| cause.node == finding.node && cause.kind <= Kind::Multicast);
+    if has_deeper_cause {
+        finding.uncured()
+    } else {
+        finding
+    }
+}
+
+/// The finding about a node that has sent no report, unless it is in maintenance.
+fn unreachable_finding(me: &str, node: &Patient) -> Option<Finding> {
+    let why = node.chart.as_ref().err()?;
+    if node.peer.in_maintenance {
+        return None;
+    }
+
+    let name = &node.peer.name;
+    if node.is_heard {
+        let found = format!(
+            "it lives, but ssh fails, as when its /etc/pve hangs: use its console, or `cias doctor --patient` if it is only busy ({why})"
+        );
+        return Some(
+            Finding::new(Kind::Silent, name, found)
+                .cured_by("service ssh start; cias doctor --fix"),
+        );
+    }
+    let found = format!("{name} is silent: switch it on, or remove it if it is off for good");
+    Some(Finding::new(Kind::Silent, me, found).cured_by(format!("cias remove {name}")))
+}
+
+fn rebuilding(answered: &[Answered]) -> Option<Finding> {
+    let (node, founder) = answered
+        .iter()
+        .find_map(|(node, report)| Some((node, report.rebuilder.as_ref()?)))?;
     let found = format!(
         "its rebuild has taken {} out of the cluster, and is not complete",
-        patient.peer.name
+        node.peer.name
     );
     Some(Finding::new(Kind::Rebuilding, founder, found).cured_by("cias rebuild"))
 }
 
-/// When two such sides meet, pmxcfs throws all changes of one away.
+/// Finds two nodes that write to different histories of `/etc/pve`. When such sides meet, pmxcfs
+/// throws away all changes of one.
 fn two_histories(me: &str, answered: &[Answered]) -> Option<Finding> {
-    let has_written = |chart: &Chart| {
-        matches!(chart.pmxcfs, Pmxcfs::Quorate | Pmxcfs::Alone) || chart.false_quorum.is_some()
+    let has_written = |report: &Chart| {
+        matches!(report.pmxcfs, Pmxcfs::Quorate | Pmxcfs::Alone) || report.false_quorum.is_some()
     };
-    let writing = || answered.iter().filter(|(_, chart)| has_written(chart));
-    let is_apart = |(one, chart): &Answered, (other, its): &Answered| {
+    let writers = || answered.iter().filter(|(_, report)| has_written(report));
+    let is_apart = |(one, report): &Answered, (other, other_report): &Answered| {
         one.peer.name != other.peer.name
-            && !chart.online.contains(&other.peer.name)
-            && !its.online.contains(&one.peer.name)
+            && !report.online.contains(&other.peer.name)
+            && !other_report.online.contains(&one.peer.name)
             // A node that froze while the other one was off shares its history by way of a third node.
-            && !chart.online.iter().any(|third| its.online.contains(third))
+            && !report.online.iter().any(|third| other_report.online.contains(third))
     };
-    let (one, other) = writing().find_map(|one| {
-        Some((
-            &one.0.peer.name,
-            &writing().find(|other| is_apart(one, other))?.0.peer.name,
-        ))
+
+    let (one, other) = writers().find_map(|one| {
+        let (other, _) = writers().find(|other| is_apart(one, other))?;
+        Some((&one.0.peer.name, &other.peer.name))
     })?;
     let found = format!(
         "{one} and {other} each write to an /etc/pve of their own: restart neither, for when they meet all changes of one side are lost"
@@ -148,116 +162,159 @@ fn two_histories(me: &str, answered: &[Answered]) -> Option<Finding> {
     Some(Finding::new(Kind::TwoHistories, me, found).cured_by("cias rebuild"))
 }
 
-fn databases(me: &str, answered: &[Answered], silent: &[&Peer]) -> Vec<Finding> {
-    let is_credible = |node: &&Answered| frozen::contradicted_by(node, answered).is_none();
-    let with = |state| {
-        answered
-            .iter()
-            .filter(is_credible)
-            .find(move |(_, chart)| chart.pmxcfs == state)
+fn databases(me: &str, answered: &[Answered], off: &[&Peer]) -> Vec<Finding> {
+    let first_credible = |state| {
+        answered.iter().find(|node| {
+            node.1.pmxcfs == state && frozen::contradicted_by(node, answered).is_none()
+        })
     };
-    let quorate = with(Pmxcfs::Quorate);
-    // Of two nodes the sound one has no quorum without the other.
-    let donor = quorate.or_else(|| with(Pmxcfs::Outvoted));
-    let mut all = Vec::new();
-    for node @ (patient, chart) in answered {
-        if let Some(finding) = frozen::finding(node, answered, quorate) {
-            all.push(finding);
-            continue;
-        }
+    let quorate = first_credible(Pmxcfs::Quorate);
+    // In a cluster of two, the sound node has no quorum without the other.
+    let donor = quorate.or_else(|| first_credible(Pmxcfs::Outvoted));
 
-        let finding = |kind, found: &str| Finding::new(kind, &patient.peer.name, found);
-        let fetch = |(donor, _): &Answered| Fix::FetchFrom(donor.peer.name.clone());
-        all.push(match (chart.pmxcfs, quorate) {
-            (Pmxcfs::Down, _) => {
-                // Where nobody has quorum, its own database may be the newest.
-                let own_first = donor.map(|(donor, _)| Fix::RestartOrFetchFrom(donor.peer.name.clone()));
-                let fix = quorate.map(fetch).or(own_first).unwrap_or(Fix::Restart);
-                finding(Kind::PmxcfsDown, "pmxcfs does not run, or hangs: there is no /etc/pve, and no guest can be started").fixed_by(fix)
-            }
-            (Pmxcfs::Empty, _) => {
-                let empty = finding(Kind::ClusterConf, "its /etc/pve lacks the cluster's files, so that it knows no guests");
-                if let Some(donor) = donor { empty.fixed_by(fetch(donor)) } else { empty.cured_by("cias rebuild") }
-            }
-            (Pmxcfs::Alone, _) => finding(Kind::ClusterConf, "it writes to its /etc/pve outside of the cluster, as after `pmxcfs -l` or without cluster.conf").cured_by("cias rebuild"),
-            (Pmxcfs::Quorate, _) | (Pmxcfs::Outvoted, None) => continue,
-            (_, Some(donor)) if donor.1.key != chart.key => finding(Kind::ClusterKey, "its corosync.authkey is not the cluster's, so that the others do not understand it").fixed_by(fetch(donor)),
-            (_, Some(donor)) => finding(Kind::PmxcfsBehind, "its /etc/pve is read-only and falls behind: cman does not run there, or does not reach the others").fixed_by(fetch(donor)),
-            (Pmxcfs::Unconnected, None) => finding(Kind::NoQuorum, "no quorum: cman does not run there, so that its vote is missing").fixed_by(Fix::Restart),
-        });
+    let findings: Vec<Finding> = answered
+        .iter()
+        .filter_map(|node| {
+            frozen::finding(node, answered, quorate)
+                .or_else(|| database_finding(node, quorate, donor))
+        })
+        .collect();
+    if quorate.is_none() && findings.is_empty() {
+        return missing_quorum_findings(me, answered, off);
     }
-    if quorate.is_none() && all.is_empty() {
-        let finding = |why: String| {
-            Finding::new(
-                Kind::NoQuorum,
-                me,
-                format!("no quorum, so that /etc/pve is read-only: {why}"),
-            )
-        };
-        let has_votes = answered
-            .iter()
-            .any(|(_, chart)| chart.hears_master.is_some());
-        all.extend(silent.iter().map(|Peer { name, .. }| {
-            finding(format!(
-                "the vote of {name} is missing; switch it on, or make sure that it is off"
-            ))
-            .cured_by(if has_votes {
-                format!("cias dead {name}")
-            } else {
-                "pvecm expected 1".to_owned()
-            })
-        }));
-        all.extend(silent.is_empty().then(|| finding("all nodes live, and their cman do not find each other; if multicast passes, found the cluster anew".to_owned()).cured_by("cias rebuild")));
-    }
-    all
+    findings
 }
 
-fn masters(me: &str, answered: &[Answered], lack_a_majority: bool) -> Vec<Finding> {
-    let lacking: Vec<_> = answered
+/// What is wrong with one node's database. `donor` is the best node to fetch a database from, which is
+/// `quorate` if any node has quorum.
+fn database_finding(
+    (node, report): &Answered,
+    quorate: Option<&Answered>,
+    donor: Option<&Answered>,
+) -> Option<Finding> {
+    let finding = |kind, found: &str| Finding::new(kind, &node.peer.name, found);
+    let name_of = |(source, _): &Answered| source.peer.name.clone();
+
+    Some(match (report.pmxcfs, quorate) {
+        (Pmxcfs::Quorate, _) | (Pmxcfs::Outvoted, None) => return None,
+        (Pmxcfs::Down, _) => {
+            let fix = match (quorate, donor) {
+                (Some(source), _) => Fix::FetchFrom(name_of(source)),
+                // Where nobody has quorum, the node's own database may be the newest.
+                (None, Some(source)) => Fix::RestartOrFetchFrom(name_of(source)),
+                (None, None) => Fix::Restart,
+            };
+            let found =
+                "pmxcfs does not run, or hangs: there is no /etc/pve, and no guest can be started";
+            finding(Kind::PmxcfsDown, found).fixed_by(fix)
+        }
+        (Pmxcfs::Empty, _) => {
+            let found = "its /etc/pve lacks the cluster's files, so that it knows no guests";
+            let empty = finding(Kind::ClusterConf, found);
+            match donor {
+                Some(source) => empty.fixed_by(Fix::FetchFrom(name_of(source))),
+                None => empty.cured_by("cias rebuild"),
+            }
+        }
+        (Pmxcfs::Alone, _) => {
+            let found = "it writes to its /etc/pve outside of the cluster, as after `pmxcfs -l` or without cluster.conf";
+            finding(Kind::ClusterConf, found).cured_by("cias rebuild")
+        }
+        (_, Some(source)) if source.1.key != report.key => {
+            let found = "its corosync.authkey is not the cluster's, so that the others do not understand it";
+            finding(Kind::ClusterKey, found).fixed_by(Fix::FetchFrom(name_of(source)))
+        }
+        (_, Some(source)) => {
+            let found = "its /etc/pve is read-only and falls behind: cman does not run there, or does not reach the others";
+            finding(Kind::PmxcfsBehind, found).fixed_by(Fix::FetchFrom(name_of(source)))
+        }
+        (Pmxcfs::Unconnected, None) => {
+            let found = "no quorum: cman does not run there, so that its vote is missing";
+            finding(Kind::NoQuorum, found).fixed_by(Fix::Restart)
+        }
+    })
+}
+
+/// Why there is no quorum, although no node that has answered has a fault.
+fn missing_quorum_findings(me: &str, answered: &[Answered], off: &[&Peer]) -> Vec<Finding> {
+    let finding = |why: &str| {
+        Finding::new(
+            Kind::NoQuorum,
+            me,
+            format!("no quorum, so that /etc/pve is read-only: {why}"),
+        )
+    };
+    if off.is_empty() {
+        let why = "all nodes live, and their cman do not find each other; if multicast passes, create the cluster again";
+        return vec![finding(why).cured_by("cias rebuild")];
+    }
+
+    let nodes_vote = answered
         .iter()
-        .filter(|(_, chart)| chart.hears_master == Some(false))
+        .any(|(_, report)| report.hears_master.is_some());
+    let mut findings = Vec::new();
+    for Peer { name, .. } in off {
+        let why =
+            format!("the vote of {name} is missing; switch it on, or make sure that it is off");
+        let remedy = if nodes_vote {
+            format!("cias dead {name}")
+        } else {
+            "pvecm expected 1".to_owned()
+        };
+        findings.push(finding(&why).cured_by(remedy));
+    }
+    findings
+}
+
+fn masters(me: &str, answered: &[Answered], is_majority_lost: bool) -> Vec<Finding> {
+    let without_master: Vec<&str> = answered
+        .iter()
+        .filter(|(_, report)| report.hears_master == Some(false))
+        .map(|(node, _)| node.peer.name.as_str())
         .collect();
     let is_master_heard = answered
         .iter()
-        .any(|(_, chart)| chart.hears_master == Some(true));
-    if lack_a_majority && !lacking.is_empty() && !is_master_heard {
+        .any(|(_, report)| report.hears_master == Some(true));
+    if is_majority_lost && !without_master.is_empty() && !is_master_heard {
         let found = "there is no Master, so that MooseFS waits and guests may be frozen: switch more nodes on, or go on without them";
         return vec![Finding::new(Kind::NoMaster, me, found).cured_by("cias promote --alone")];
     }
-    let finding = |(patient, _): &&Answered| {
-        Finding::new(
-            Kind::NoMaster,
-            &patient.peer.name,
-            "its guard hears no Master, so that its guests may be frozen: `cias status` there tells why",
-        )
-    };
-    lacking.iter().map(finding).collect()
+
+    let found = "its election daemon hears no Master, so that its guests may be frozen: `cias status` there tells why";
+    without_master
+        .into_iter()
+        .map(|name| Finding::new(Kind::NoMaster, name, found))
+        .collect()
 }
 
-/// The middle clock counts, and of two the Master's.
+/// The median clock is the reference; on a tie, the Master's.
 fn clocks(answered: &[Answered]) -> Vec<Finding> {
-    let distance = |(one, chart): &&Answered| {
-        (
-            answered
-                .iter()
-                .map(|(other, _)| (one.ahead - other.ahead).abs())
-                .sum::<i64>(),
-            !chart.is_master,
-        )
+    let distance_to_all = |node: &Patient| -> i64 {
+        answered
+            .iter()
+            .map(|(other, _)| (node.ahead - other.ahead).abs())
+            .sum()
     };
-    let Some((right, _)) = answered.iter().min_by_key(distance) else {
+    let median = answered
+        .iter()
+        .min_by_key(|(node, report)| (distance_to_all(node), !report.is_master));
+    let Some((reference, _)) = median else {
         return Vec::new();
     };
-    let wrong = answered
-        .iter()
-        .map(|(patient, _)| (patient, (patient.ahead - right.ahead).abs()))
-        .filter(|(_, off)| *off > SKEW);
-    wrong
-        .map(|(patient, off)| {
-            let found = format!("its clock is {off} s off that of {}: logins fail, and the wrong archive counts as the newest", right.peer.name);
-            Finding::new(Kind::Clock, &patient.peer.name, found).cured_by(format!("date -s @$(ssh {} date +%s) && hwclock --systohc --utc", right.peer.address))
-        })
-        .collect()
+
+    let Peer { name, address, .. } = &reference.peer;
+    let mut findings = Vec::new();
+    for (node, _) in answered {
+        let skew = (node.ahead - reference.ahead).abs();
+        if skew > SKEW {
+            let found = format!(
+                "its clock is {skew} s off that of {name}: logins fail, and the wrong archive counts as the newest"
+            );
+            let remedy = format!("date -s @$(ssh {address} date +%s) && hwclock --systohc --utc");
+            findings.push(Finding::new(Kind::Clock, &node.peer.name, found).cured_by(remedy));
+        }
+    }
+    findings
 }
 
 #[cfg(test)]
@@ -265,40 +322,42 @@ mod tests {
     use super::*;
     use crate::cluster::liveness::NotLive;
 
-    /// A node by words: the state of its pmxcfs or `off`, and what else is odd about it.
-    fn patient((name, words): (&str, &str)) -> Patient {
-        let has = |word| words.split(' ').any(|each| each == word);
+    /// A node from keywords: the state of its pmxcfs or `off`, and what else is odd about it.
+    fn patient((name, keywords): (&str, &str)) -> Patient {
+        let has = |word| keywords.split(' ').any(|keyword| keyword == word);
         let usual = if has("apart") { "" } else { "abc" };
-        let online = words
+        let online = keywords
             .split(' ')
             .find_map(|word| word.strip_prefix("sees="))
             .unwrap_or(usual);
-        let chart = serde_json::from_value(words.split(' ').next().into()).map(|pmxcfs| Chart {
-            time: 0,
-            pmxcfs,
-            false_quorum: [
-                ("frozen", NotLive::Frozen("busy".into())),
-                ("hangs", NotLive::Hangs),
-            ]
-            .into_iter()
-            .find_map(|(word, reason)| has(word).then_some(reason)),
-            has_cman_ended: has("no-cman"),
-            online: online.chars().map(String::from).collect(),
-            key: has("other-key").to_string(),
-            is_master: has("master"),
-            hears_master: (!has("no-votes")).then_some(!has("no-master")),
-            rebuilder: has("rebuilt").then(|| "c".to_owned()),
-            findings: has("no-multicast")
-                .then(|| Finding::new(Kind::Multicast, name, ""))
+        let report =
+            serde_json::from_value(keywords.split(' ').next().into()).map(|pmxcfs| Chart {
+                time: 0,
+                pmxcfs,
+                false_quorum: [
+                    ("frozen", NotLive::Frozen("busy".into())),
+                    ("hangs", NotLive::Hangs),
+                ]
                 .into_iter()
-                .chain(has("full").then(|| Finding::new(Kind::DiskFull, name, "")))
-                .chain(has("rival").then(|| Finding::new(Kind::RivalChunks, name, "")))
-                .chain(
-                    has("away").then(|| Finding::new(Kind::Chunks, name, "").cured_by("cias run")),
-                )
-                .collect(),
-            guests: None,
-        });
+                .find_map(|(word, reason)| has(word).then_some(reason)),
+                has_cman_ended: has("no-cman"),
+                online: online.chars().map(String::from).collect(),
+                key: has("other-key").to_string(),
+                is_master: has("master"),
+                hears_master: (!has("no-votes")).then_some(!has("no-master")),
+                rebuilder: has("rebuilt").then(|| "c".to_owned()),
+                findings: has("no-multicast")
+                    .then(|| Finding::new(Kind::Multicast, name, ""))
+                    .into_iter()
+                    .chain(has("full").then(|| Finding::new(Kind::DiskFull, name, "")))
+                    .chain(has("rival").then(|| Finding::new(Kind::RivalChunks, name, "")))
+                    .chain(
+                        has("away")
+                            .then(|| Finding::new(Kind::Chunks, name, "").cured_by("cias run")),
+                    )
+                    .collect(),
+                guests: None,
+            });
         let address = [10, 0, 0, name.as_bytes()[0]].into();
         Patient {
             peer: Peer {
@@ -307,8 +366,8 @@ mod tests {
                 keys: None,
                 in_maintenance: has("maintenance"),
             },
-            chart: chart.map_err(|error| error.to_string()),
-            ahead: words
+            chart: report.map_err(|error| error.to_string()),
+            ahead: keywords
                 .split(' ')
                 .find_map(|word| word.parse().ok())
                 .unwrap_or(0),
@@ -327,7 +386,7 @@ mod tests {
         findings("a", &patients)
     }
 
-    /// Node, kind and cure of each of them.
+    /// The node, kind and remedy of each finding.
     pub(super) fn found(nodes: &str) -> String {
         let shown = |Finding {
                          node,
@@ -439,14 +498,14 @@ mod tests {
             ("quorate master, quorate 90, quorate 90", Some(('a', 98))),
             ("quorate, quorate master 90", Some(('a', 98))),
         ] {
-            let cure = |(node, right)| {
+            let summary = |(node, reference)| {
                 format!(
-                    "{node} Clock date -s @$(ssh 10.0.0.{right} date +%s) && hwclock --systohc --utc"
+                    "{node} Clock date -s @$(ssh 10.0.0.{reference} date +%s) && hwclock --systohc --utc"
                 )
             };
             assert_eq!(
                 found(nodes),
-                wanted.map(cure).unwrap_or_default(),
+                wanted.map(summary).unwrap_or_default(),
                 "{nodes}"
             );
         }

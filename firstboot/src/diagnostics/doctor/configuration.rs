@@ -1,24 +1,21 @@
-//! What can be wrong in an `/etc/pve` that has quorum.
+//! The checks of an `/etc/pve` that has quorum.
+
+use std::ops::RangeInclusive;
 
 use anyhow::Result;
+use cias_platform::cluster::conf::LOCAL_COPY;
+use cias_platform::pmxcfs::{self, BACKUP_SCHEDULE, BACKUP_SCHEDULE_LINK, CLUSTER_CONF};
 
 use super::chart::{Node, Test};
 use super::finding::{Finding, Kind};
 use super::fix::Fix;
 use crate::cluster::enrol::keys;
-use crate::cluster::members::{CONF, COPY};
 use crate::cluster::peers::Keys;
 use crate::cluster::{conf, credentials, ledger_store};
 use crate::election::ledger::State;
 use crate::host::runner::Command;
 use crate::host::system::System;
 use crate::master::guests::config::{self, Config};
-
-/// The backups' table for cron.
-pub const SCHEDULE: &str = "/etc/pve/vzdump.cron";
-
-/// The link to it in cron's own folder, which `pvecm updatecerts` makes.
-const LINK: &str = "/etc/cron.d/vzdump";
 
 pub const TESTS: [(&str, Test); 6] = [
     ("cluster.conf", cluster_conf),
@@ -32,29 +29,31 @@ pub const TESTS: [(&str, Test); 6] = [
 fn cluster_conf(system: &System, node: &Node) -> Result<Vec<Finding>> {
     let root = &system.root;
     let mut all = Vec::new();
-    if !root.has(CONF) {
+    if !root.has(CLUSTER_CONF) {
         all.push(
             node.finding(
                 Kind::ClusterConf,
-                format!("{CONF} is missing: after a boot each node would stand alone"),
+                format!("{CLUSTER_CONF} is missing: after a boot each node would stand alone"),
             )
             .fixed_by(Fix::ClusterConf),
         );
-    } else if root.attribute(CONF) != root.attribute(COPY) {
+    } else if root.attribute(CLUSTER_CONF) != root.attribute(LOCAL_COPY) {
         let found = format!(
-            "{COPY} is missing or differs from {CONF}: after a boot cman would not find the cluster"
+            "{LOCAL_COPY} is missing or differs from {CLUSTER_CONF}: after a boot cman would not find the cluster"
         );
         all.push(
             node.finding(Kind::ClusterConf, found)
                 .fixed_by(Fix::ClusterConf),
         );
     }
+
     let ledger = ledger_store::read(root)?;
     let names = conf::nodes(root);
-    for entry in ledger
-        .entries()
-        .filter(|_| node.is_master && root.has(CONF))
-    {
+    // Every node would find the same, so only the Master compares the ledger with cluster.conf.
+    if !node.is_master || !root.has(CLUSTER_CONF) {
+        return Ok(all);
+    }
+    for entry in ledger.entries() {
         let name = &entry.place.name;
         let found = match (entry.state, names.contains(name)) {
             (State::Offered, true) => {
@@ -71,25 +70,20 @@ fn cluster_conf(system: &System, node: &Node) -> Result<Vec<Finding>> {
     Ok(all)
 }
 
-/// The certificate of a node's web page.
-pub fn certificate(name: &str) -> String {
-    format!("/etc/pve/nodes/{name}/pve-ssl.pem")
-}
-
-/// Has the cluster's authority not signed it? Consoles of guests then fail.
+/// Whether this cluster's CA has not signed the certificate. The consoles of guests then fail.
 pub fn is_of_another_cluster(system: &System, certificate: &str) -> bool {
-    let paths = ["/etc/pve/pve-root-ca.pem", certificate]
+    let paths = [pmxcfs::ROOT_CA_CERTIFICATE, certificate]
         .map(|path| system.root.path(path).display().to_string());
     let verified = system.runner.output(
         &Command::new("openssl")
             .args(["verify", "-CAfile"])
             .args(paths),
     );
-    // Its dates say more of the clock than of the certificate.
-    let is_foreign = |said: String| {
+    // Complaints about the dates are ignored: they say more about the clock than about the certificate.
+    let is_foreign = |output: String| {
         ["unable to get", "signature failure", "signed certificate"]
             .iter()
-            .any(|word| said.contains(word))
+            .any(|phrase| output.contains(phrase))
     };
     system.root.has(certificate)
         && verified.is_ok_and(|output| is_foreign(output.stdout + &output.stderr))
@@ -97,14 +91,19 @@ pub fn is_of_another_cluster(system: &System, certificate: &str) -> bool {
 
 fn keys(system: &System, node: &Node) -> Result<Vec<Finding>> {
     let root = &system.root;
-    let certificate = certificate(&node.place.name);
+    let certificate = pmxcfs::node_tls_certificate(&node.place.name);
     let mut wrong = credentials::missing(root)?;
-    wrong.extend(is_of_another_cluster(system, &certificate).then_some(certificate));
+    if is_of_another_cluster(system, &certificate) {
+        wrong.push(certificate);
+    }
     let is_listed = Keys::own(root).is_some_and(|own| {
         root.attribute(keys::FILE)
             .is_some_and(|all| all.contains(&own.root))
     });
-    wrong.extend((!is_listed).then(|| keys::FILE.to_owned()));
+    if !is_listed {
+        wrong.push(keys::FILE.to_owned());
+    }
+
     let finding = |file| {
         node.finding(
             Kind::Credentials,
@@ -115,88 +114,96 @@ fn keys(system: &System, node: &Node) -> Result<Vec<Finding>> {
     Ok(wrong.iter().map(finding).collect())
 }
 
-/// Does cron take this line of a table with a user's column?
+/// The five time fields of a crontab line: the numbers that each allows, and the names.
+const CRON_FIELDS: [(RangeInclusive<u8>, &str); 5] = [
+    (0..=59, ""),
+    (0..=23, ""),
+    (1..=31, ""),
+    (1..=12, "jan feb mar apr may jun jul aug sep oct nov dec"),
+    (0..=7, "sun mon tue wed thu fri sat"),
+];
+
+/// Whether cron accepts this line of a system crontab, which has a column for the user.
 fn is_sound(line: &str) -> bool {
-    const NAMES: [&str; 2] = [
-        "jan feb mar apr may jun jul aug sep oct nov dec",
-        "sun mon tue wed thu fri sat",
-    ];
-    let words: Vec<&str> = line.split_whitespace().collect();
+    let columns: Vec<&str> = line.split_whitespace().collect();
     let is_variable = line
         .split_once('=')
         .is_some_and(|(name, _)| name.split_whitespace().count() == 1);
-    let fields = [
-        (0..=59, ""),
-        (0..=23, ""),
-        (1..=31, ""),
-        (1..=12, NAMES[0]),
-        (0..=7, NAMES[1]),
-    ];
-    let fits = |(word, (range, names)): (&&str, &(std::ops::RangeInclusive<u8>, &str))| {
-        let is_value = |value: &str| {
-            value.parse().is_ok_and(|number| range.contains(&number))
-                || names
-                    .split_whitespace()
-                    .any(|name| name.eq_ignore_ascii_case(value))
-        };
-        word.split(',').all(|part| {
-            let (span, step) = part.split_once('/').unwrap_or((part, "1"));
-            step.parse::<u8>().is_ok_and(|step| step > 0)
-                && (span == "*" || span.splitn(2, '-').all(is_value))
-        })
-    };
-    match words.first() {
-        Some(first) if first.starts_with('@') => words.len() > 2,
+
+    match columns.first() {
+        Some(first) if first.starts_with('@') => columns.len() > 2,
         Some(first) if !first.starts_with('#') && !is_variable => {
-            words.len() > 6 && words.iter().zip(&fields).all(fits) && words[5] != "vzdump"
+            let has_valid_times = columns
+                .iter()
+                .zip(&CRON_FIELDS)
+                .all(|(field, (numbers, names))| is_valid_cron_field(field, numbers, names));
+            // `vzdump` in the user's column means that the user was forgotten.
+            columns.len() > 6 && has_valid_times && columns[5] != "vzdump"
         }
         _ => true,
     }
 }
 
-/// The table with a comment for each line that cron refuses.
-pub fn sound_schedule(text: &str) -> String {
-    text.split_terminator('\n')
-        .flat_map(|line| {
-            [
-                if is_sound(line) {
-                    ""
-                } else {
-                    "# cron refuses this: "
-                },
-                line,
-                "\n",
-            ]
-        })
-        .collect()
+/// A field is a list of `*`, `VALUE` or `VALUE-VALUE`, each with an optional `/STEP`.
+fn is_valid_cron_field(field: &str, numbers: &RangeInclusive<u8>, names: &str) -> bool {
+    let is_value = |value: &str| {
+        value.parse().is_ok_and(|number| numbers.contains(&number))
+            || names
+                .split_whitespace()
+                .any(|name| name.eq_ignore_ascii_case(value))
+    };
+    field.split(',').all(|part| {
+        let (span, step) = part.split_once('/').unwrap_or((part, "1"));
+        step.parse::<u8>().is_ok_and(|step| step > 0)
+            && (span == "*" || span.splitn(2, '-').all(is_value))
+    })
+}
+
+/// Turns each line that cron refuses into a comment, and ends the last line.
+pub fn sound_schedule(crontab: &str) -> String {
+    let mut repaired = String::new();
+    for line in crontab.split_terminator('\n') {
+        if !is_sound(line) {
+            repaired.push_str("# cron refuses this: ");
+        }
+        repaired.push_str(line);
+        repaired.push('\n');
+    }
+    repaired
 }
 
 fn schedule(system: &System, node: &Node) -> Result<Vec<Finding>> {
-    if system.root.has(SCHEDULE) && !system.root.has(LINK) {
+    if system.root.has(BACKUP_SCHEDULE) && !system.root.has(BACKUP_SCHEDULE_LINK) {
         let found = format!(
-            "{LINK} is missing, by which cron finds {SCHEDULE}: NO BACKUP RUNS on this node"
+            "{BACKUP_SCHEDULE_LINK} is missing, by which cron finds {BACKUP_SCHEDULE}: NO BACKUP RUNS on this node"
         );
+        // That fix runs `pvecm updatecerts`, which also makes the link.
         return Ok(vec![
             node.finding(Kind::Cron, found).fixed_by(Fix::Credentials),
         ]);
     }
-    let text = crate::host::files::edited(&system.root.path(SCHEDULE))?.unwrap_or_default();
-    if !node.is_master || sound_schedule(&text) == text {
+
+    let crontab =
+        crate::host::files::edited(&system.root.path(BACKUP_SCHEDULE))?.unwrap_or_default();
+    if !node.is_master || sound_schedule(&crontab) == crontab {
         return Ok(Vec::new());
     }
-    let line = text
-        .lines()
-        .position(|line| !is_sound(line))
-        .map_or("its last line has no end".to_owned(), |at| {
-            format!("line {} is wrong", at + 1)
-        });
-    Ok(vec![
-        node.finding(
-            Kind::Cron,
-            format!("{SCHEDULE}: {line}, so that cron drops the whole file: NO BACKUP RUNS"),
-        )
-        .fixed_by(Fix::Cron),
-    ])
+
+    let fault = match crontab.lines().position(|line| !is_sound(line)) {
+        Some(index) => format!("line {} is wrong", index + 1),
+        None => "its last line has no end".to_owned(),
+    };
+    let found =
+        format!("{BACKUP_SCHEDULE}: {fault}, so that cron drops the whole file: NO BACKUP RUNS");
+    Ok(vec![node.finding(Kind::Cron, found).fixed_by(Fix::Cron)])
+}
+
+/// Whether a process with this argument may hold the lock of guest `id`. A task of Proxmox VE has its
+/// kind and its guest in its process title.
+fn may_hold_lock(argument: &str, id: u32) -> bool {
+    let is_task = argument.starts_with("task UPID:");
+    let concerns_guest = argument.contains(":vzdump:") || argument.contains(&format!(":{id}:"));
+    argument.ends_with("vzdump") || (is_task && concerns_guest)
 }
 
 fn locks(system: &System, node: &Node) -> Result<Vec<Finding>> {
@@ -205,28 +212,22 @@ fn locks(system: &System, node: &Node) -> Result<Vec<Finding>> {
     let mut all = Vec::new();
     for id in config::owned(root, me)? {
         let lock = Config::read(root, &config::file(me, id))?.lock;
-        // A task of Proxmox VE has its kind and its guest in its title.
-        let is_at_work = |word: &&str| {
-            word.ends_with("vzdump")
-                || word.starts_with("task UPID:")
-                    && [":vzdump:", &format!(":{id}:")]
-                        .iter()
-                        .any(|part| word.contains(part))
-        };
-        if lock.is_empty()
-            || !root
-                .processes(|words| words.iter().any(is_at_work))
-                .is_empty()
-        {
+        if lock.is_empty() {
             continue;
         }
+        let holders =
+            root.processes(|argv| argv.iter().any(|argument| may_hold_lock(argument, id)));
+        if !holders.is_empty() {
+            continue;
+        }
+
         let finding = node.finding(
             Kind::Lock,
             format!(
                 "guest {id} is locked by a {lock} that no longer runs: it neither starts nor is backed up"
             ),
         );
-        // A snapshot or a migration may be half done, which a person should look at.
+        // A snapshot or a migration may be half done, which the administrator should look at.
         all.push(if lock == "backup" {
             finding.fixed_by(Fix::Unlock(id))
         } else {

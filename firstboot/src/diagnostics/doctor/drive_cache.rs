@@ -8,6 +8,8 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use anyhow::{Result, ensure};
+use cias_platform::pmxcfs::STORAGE_CFG;
+use cias_platform::storage::{self, MOOSEFS_MOUNT_POINT};
 
 use super::chart::Node;
 use super::finding::{Finding, Kind};
@@ -15,12 +17,8 @@ use super::fix::Fix;
 use crate::host::files;
 use crate::host::system::{Sysroot, System};
 use crate::master::guests::config;
-use crate::services::moosefs::steps::POINT;
 use crate::services::moosefs::{detect, direct_io};
-use crate::services::storage;
 use crate::state::journal;
-
-const STORAGES: &str = "/etc/pve/storage.cfg";
 
 /// qemu-server locks `lock-ID.conf` in this directory while it changes a VM's configuration.
 const LOCK_DIRECTORY: &str = "/var/lock/qemu-server";
@@ -48,7 +46,11 @@ fn repair(configuration: &str, moosefs_storages: &BTreeSet<String>) -> Repair {
 
     for line in configuration.split_inclusive('\n') {
         is_in_snapshot |= line.starts_with('[');
-        let setting = line.split_once(':').filter(|_| !is_in_snapshot);
+        let setting = if is_in_snapshot {
+            None
+        } else {
+            line.split_once(':')
+        };
 
         match setting.map(|(key, value)| (key, value.trim())) {
             Some((key, drive)) if is_drive(key) && uses_direct_io(drive, moosefs_storages) => {
@@ -89,7 +91,7 @@ fn uses_direct_io(drive: &str, moosefs_storages: &BTreeSet<String>) -> bool {
         return false;
     };
 
-    let is_on_moosefs = Path::new(volume).starts_with(POINT)
+    let is_on_moosefs = Path::new(volume).starts_with(MOOSEFS_MOUNT_POINT)
         || volume
             .split_once(':')
             .is_some_and(|(storage, _)| moosefs_storages.contains(storage));
@@ -103,12 +105,12 @@ fn uses_direct_io(drive: &str, moosefs_storages: &BTreeSet<String>) -> bool {
 
 /// The ids of the storages whose directory is on `MooseFS`.
 fn moosefs_storages(root: &Sysroot) -> BTreeSet<String> {
-    let mut all = storage::config::parse(&root.attribute(STORAGES).unwrap_or_default());
+    let mut all = storage::parse(&root.attribute(STORAGE_CFG).unwrap_or_default());
     all.retain(|_, storage| {
         storage
             .values
             .get("path")
-            .is_some_and(|path| Path::new(path).starts_with(POINT))
+            .is_some_and(|path| Path::new(path).starts_with(MOOSEFS_MOUNT_POINT))
     });
     all.into_keys().collect()
 }
@@ -166,7 +168,7 @@ pub(super) fn set_writethrough(system: &System, id: u32) -> Result<()> {
     if repaired.drives.is_empty() {
         return Ok(());
     }
-    files::write_shared(&root.path(&file), files::encoded(&repaired.text))
+    cias_platform::pmxcfs::write_shared(&root.path(&file), files::encoded(&repaired.text))
 }
 
 #[cfg(test)]

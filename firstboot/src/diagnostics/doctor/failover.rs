@@ -30,7 +30,7 @@ pub fn members_without_vote(root: &Sysroot) -> Vec<Finding> {
 }
 
 /// The disks that this node keeps of guests that were restored elsewhere.
-#[expect(clippy::unnecessary_wraps, reason = "it is a `Test`")]
+#[expect(clippy::unnecessary_wraps, reason = "the signature of every check")]
 pub fn set_aside_disks(system: &System, node: &Node) -> Result<Vec<Finding>> {
     let copies = set_aside::on_node(&system.root, &node.place.name);
     Ok(copies
@@ -40,7 +40,7 @@ pub fn set_aside_disks(system: &System, node: &Node) -> Result<Vec<Finding>> {
 }
 
 /// A maintenance of the whole site, which is easily forgotten.
-#[expect(clippy::unnecessary_wraps, reason = "it is a `Test`")]
+#[expect(clippy::unnecessary_wraps, reason = "the signature of every check")]
 pub fn site_in_maintenance(system: &System, node: &Node) -> Result<Vec<Finding>> {
     if !site_maintenance::is_on(&system.root) {
         return Ok(Vec::new());

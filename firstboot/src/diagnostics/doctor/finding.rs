@@ -1,10 +1,10 @@
-//! One thing that is wrong.
+//! A finding: one thing that is wrong, with its remedy.
 
 use serde::{Deserialize, Serialize};
 
 use super::fix::Fix;
 
-/// What a finding is about, causes before their effects.
+/// What a finding is about. The order matters: findings are sorted by it, causes before their effects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub(super) enum Kind {
@@ -52,15 +52,14 @@ impl Kind {
     }
 }
 
-/// One finding.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Finding {
     pub(super) kind: Kind,
-    /// The node on which the cure is run.
+    /// The node on which the remedy is to be run.
     pub node: String,
     /// What is wrong, and what that means.
     pub found: String,
-    /// The command that mends it; none where it takes hands.
+    /// The command that repairs it. `None` if no command can.
     pub cure: Option<String>,
     /// What `--fix` does about it.
     pub(super) fix: Option<Fix>,
@@ -91,7 +90,6 @@ impl Finding {
         }
     }
 
-    /// The same without a cure.
     pub(super) fn uncured(self) -> Self {
         Self {
             cure: None,
@@ -100,21 +98,19 @@ impl Finding {
         }
     }
 
-    /// For people.
+    /// The finding as it is printed and mailed.
     pub fn lines(&self) -> Vec<String> {
-        let does = self
-            .fix
-            .as_ref()
-            .map(|fix| format!("   # {}", fix.sentence()))
-            .unwrap_or_default();
-        let cure = self
-            .cure
+        let mut lines = vec![format!("{}: {}", self.node, self.found)];
+        if let Some(remedy) = &self.cure {
+            lines.push(match &self.fix {
+                Some(fix) => format!("    run there: {remedy}   # {}", fix.sentence()),
+                None => format!("    run there: {remedy}"),
+            });
+        }
+        // The text may come from another node.
+        lines
             .iter()
-            .map(|cure| format!("    run there: {cure}{does}"));
-        [format!("{}: {}", self.node, self.found)]
-            .into_iter()
-            .chain(cure)
-            .map(|line| crate::host::text::line(&line))
+            .map(|line| crate::host::text::line(line))
             .collect()
     }
 }

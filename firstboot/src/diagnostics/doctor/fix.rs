@@ -1,23 +1,24 @@
-//! The cures that lose no data.
+//! The repairs of `cias doctor --fix`. None of them loses data.
 
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use cias_platform::cluster::conf::LOCAL_COPY;
+use cias_platform::cluster::pvecm;
+use cias_platform::guests::commands;
+use cias_platform::pmxcfs::{BACKUP_SCHEDULE, CLUSTER_CONF};
 use nix::sys::signal::Signal;
 use serde::{Deserialize, Serialize};
 
-use super::{FIX, Request, configuration};
-use crate::cluster::create::pvecm;
-use crate::cluster::members::{CONF, COPY};
+use super::configuration;
 use crate::cluster::{cman, credentials, daemons, database, peers, torn};
 use crate::host::files;
-use crate::host::runner::Command;
 use crate::host::system::System;
 use crate::services::moosefs::daemon::Daemon;
 use crate::site::installed;
 use crate::state::journal;
 
-/// One of them.
+/// A repair that one node makes on itself. [`Fix::describe`] says what each does.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub(super) enum Fix {
@@ -71,19 +72,24 @@ impl Fix {
                 let _lock = database::turn(system)?;
                 cman::start(system)
             }
-            Self::RestartOrFetchFrom(node) => {
-                database::restart(system).or_else(|_| fetch(system, node))
-            }
+            Self::RestartOrFetchFrom(node) => database::restart(system).or_else(|error| {
+                log::info!("the restart failed, so the database of {node} is fetched: {error:#}");
+                fetch(system, node)
+            }),
             Self::FetchFrom(node) => fetch(system, node),
             Self::ClusterConf if torn::is_torn(root) => torn::undo(system),
-            Self::ClusterConf if root.has(CONF) => {
-                files::write(&root.path(COPY), files::encoded(&root.text(CONF)?), 0o640)
-            }
-            Self::ClusterConf => {
-                files::write_shared(&root.path(CONF), files::encoded(&root.text(COPY)?))
-            }
+            Self::ClusterConf if root.has(CLUSTER_CONF) => files::write(
+                &root.path(LOCAL_COPY),
+                files::encoded(&root.text(CLUSTER_CONF)?),
+                0o640,
+            ),
+            Self::ClusterConf => cias_platform::pmxcfs::write_shared(
+                &root.path(CLUSTER_CONF),
+                files::encoded(&root.text(LOCAL_COPY)?),
+            ),
             Self::Credentials => {
-                let certificate = configuration::certificate(&journal::place(root)?.name);
+                let certificate =
+                    cias_platform::pmxcfs::node_tls_certificate(&journal::place(root)?.name);
                 if configuration::is_of_another_cluster(system, &certificate) {
                     files::rename(
                         &root.path(&certificate),
@@ -91,16 +97,24 @@ impl Fix {
                     )?;
                 }
                 credentials::complete(system)?;
-                pvecm(system.runner, &["updatecerts"], |call| call).map(drop)
+                let complaint = pvecm::attempt(system.runner, &pvecm::update_certificates())?;
+                // The next examination tells whether anything is still missing.
+                if !complaint.is_empty() {
+                    log::debug!("updating the certificates: {complaint}");
+                }
+                Ok(())
             }
             Self::Cron => {
-                let text = configuration::sound_schedule(&root.text(configuration::SCHEDULE)?);
-                files::write_shared(&root.path(configuration::SCHEDULE), files::encoded(&text))
+                let text = configuration::sound_schedule(&root.text(BACKUP_SCHEDULE)?);
+                cias_platform::pmxcfs::write_shared(
+                    &root.path(BACKUP_SCHEDULE),
+                    files::encoded(&text),
+                )
             }
-            Self::Unlock(id) => system
-                .runner
-                .run(&Command::new("qm").args(["unlock", &id.to_string()]))
-                .map(drop),
+            Self::Unlock(id) => {
+                system.runner.run(&commands::unlock_vm(*id))?;
+                Ok(())
+            }
             Self::WriteThrough(id) => super::drive_cache::set_writethrough(system, *id),
             Self::Metalogger => {
                 anyhow::ensure!(
@@ -108,18 +122,20 @@ impl Fix {
                     "a takeover is under way"
                 );
                 Daemon::Metalogger.end_by(system, Signal::SIGKILL, Duration::from_mins(1))?;
-                Daemon::Metalogger.has_it(system, "start", true)
+                Daemon::Metalogger.start(system)
             }
         }
     }
 }
 
-/// An empty database never wins against that of the others, whatever was written to the old one.
+/// Starts over with an empty database, which pmxcfs then fills from the other nodes. Unlike the old
+/// one, an empty database can never win against theirs.
 fn fetch(system: &System, node: &str) -> Result<()> {
     let root = &system.root;
-    let membership = super::ask(system, &peers::find(root, node)?, &Request::Membership, FIX)?;
+    let membership = super::request_membership(system, &peers::find(root, node)?)?;
     database::renew(system, "doctor", Some(&membership))?;
     daemons::await_quorum(system, &installed::load(root)?.site.cluster_name)?;
-    // They were started before the certificate was there.
+
+    // These daemons were started before the certificate was there.
     daemons::restart(system, &database::READERS)
 }

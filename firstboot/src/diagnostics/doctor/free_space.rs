@@ -37,7 +37,7 @@ struct Space {
 }
 
 impl Space {
-    /// How bad it is and how to say so; nothing if there is enough.
+    /// The kind and the wording of the finding, if space is short.
     fn shortage(self) -> Option<(Kind, String)> {
         let percent = |used: u64, free: u64| (used * 100).div_ceil((used + free).max(1));
         let bytes = percent(self.used_bytes, self.free_bytes);

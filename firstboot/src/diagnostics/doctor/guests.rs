@@ -4,6 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use anyhow::Result;
+use cias_platform::guests::settings::GuestSettings;
+use cias_platform::pmxcfs;
 use serde::{Deserialize, Serialize};
 
 use super::chart::Node;
@@ -27,7 +29,7 @@ pub struct RunningGuests {
 }
 
 impl RunningGuests {
-    /// Those of this node.
+    /// The running guests of this node.
     pub fn read(root: &Sysroot) -> Self {
         let frozen = View::last(root)
             .map(|view| view.guests.frozen)
@@ -39,7 +41,7 @@ impl RunningGuests {
         }
     }
 
-    /// Those of a node that has not reported any, by its last heartbeat. That does not name containers.
+    /// The running VMs of a node that has not reported any. Its heartbeat does not name containers.
     pub fn of_heartbeat(root: &Sysroot, heartbeat: &Pulse) -> Self {
         let vms = &heartbeat.guests - &heartbeat.frozen_guests();
         Self {
@@ -54,12 +56,14 @@ fn without_migrating(root: &Sysroot, vms: BTreeSet<u32>) -> BTreeSet<u32> {
     let root = root.clone();
     let mut settled = vms.clone();
     let filter = move || {
-        let nodes = root.names("/etc/pve/nodes");
+        let nodes = pmxcfs::node_names(&root);
         settled.retain(|id| {
             let config = nodes
                 .iter()
                 .find_map(|node| root.attribute(&GuestKind::Machine.file(node, *id)));
-            !config.is_some_and(|config| config.lines().any(|line| line == "lock: migrate"))
+            !config.is_some_and(|config| {
+                GuestSettings::parse(GuestKind::Machine, &config).lock() == Some("migrate")
+            })
         });
         settled
     };
@@ -70,7 +74,7 @@ fn without_migrating(root: &Sysroot, vms: BTreeSet<u32>) -> BTreeSet<u32> {
 pub fn owner(root: &Sysroot, kind: GuestKind, id: u32) -> Option<String> {
     let root = root.clone();
     let find = move || {
-        root.names("/etc/pve/nodes")
+        pmxcfs::node_names(&root)
             .into_iter()
             .find(|node| root.has(&kind.file(node, id)))
     };
@@ -79,13 +83,13 @@ pub fn owner(root: &Sysroot, kind: GuestKind, id: u32) -> Option<String> {
 
 /// A finding for each copy of a guest that runs on several nodes, except for the copy on its owner.
 pub fn running_twice(
-    patients: &[Patient],
+    examined: &[Patient],
     owner: impl Fn(GuestKind, u32) -> Option<String>,
 ) -> Vec<Finding> {
     let mut findings = Vec::new();
     for kind in GuestKind::ALL {
         let mut hosts: BTreeMap<u32, Vec<&str>> = BTreeMap::new();
-        for Patient { peer, guests, .. } in patients {
+        for Patient { peer, guests, .. } in examined {
             let ids = if kind == GuestKind::Machine {
                 &guests.vms
             } else {
@@ -125,7 +129,7 @@ pub fn running_twice(
 }
 
 /// Names this node's frozen guests, and why they are frozen.
-#[expect(clippy::unnecessary_wraps, reason = "it is a `Test`")]
+#[expect(clippy::unnecessary_wraps, reason = "the signature of every check")]
 pub fn frozen(system: &System, node: &Node) -> Result<Vec<Finding>> {
     let Some(view) = View::last(&system.root).filter(|view| !view.guests.frozen.is_empty()) else {
         return Ok(Vec::new());
@@ -144,11 +148,14 @@ pub fn frozen(system: &System, node: &Node) -> Result<Vec<Finding>> {
     )])
 }
 
-/// The same for a node of release 0.1.0, which does not report them.
+/// The finding about frozen guests for a node of release 0.1.0, which does not report them.
 pub fn frozen_by_heartbeat(node: &str, heartbeat: &Pulse) -> Option<Finding> {
     let frozen = heartbeat.frozen_guests();
+    if frozen.is_empty() {
+        return None;
+    }
     let found = frozen_sentence(&frozen, "`cias status` there tells why");
-    (!frozen.is_empty()).then(|| Finding::new(Kind::Frozen, node, found))
+    Some(Finding::new(Kind::Frozen, node, found))
 }
 
 fn frozen_sentence(guests: &BTreeSet<u32>, reason: &str) -> String {
@@ -187,13 +194,13 @@ mod tests {
 
     #[test]
     fn only_the_copy_on_a_node_that_does_not_own_the_guest_is_to_be_ended() {
-        let patients = [
+        let examined = [
             patient("a", &[101, 102], &[110]),
             patient("b", &[101], &[]),
             patient("c", &[103], &[110]),
         ];
         let remedies = |owner: Option<&str>| -> Vec<(String, Option<String>)> {
-            let findings = running_twice(&patients, |_, _| owner.map(str::to_owned));
+            let findings = running_twice(&examined, |_, _| owner.map(str::to_owned));
             assert!(
                 findings[0]
                     .found

@@ -1,5 +1,5 @@
-//! `cias doctor`: what is wrong in the cluster, and what mends it. Each node examines itself, all at the same time,
-//! and the one that asks compares their charts.
+//! `cias doctor`: finds what is wrong in the cluster, and how to repair it. All nodes examine
+//! themselves at the same time, and the node that asks compares their reports.
 
 mod chart;
 mod compare;
@@ -15,6 +15,7 @@ mod storage;
 use std::time::Duration;
 
 use anyhow::Result;
+use cias_platform::command;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, to_value};
 
@@ -29,9 +30,8 @@ use crate::cluster::peers::{self, Peer};
 use crate::cluster::probe::Responder;
 use crate::cluster::remote;
 use crate::host::outcome::Class;
-use crate::host::runner::Host;
 use crate::host::system::{Sysroot, System};
-use crate::host::{clock, command, crew, wait};
+use crate::host::{clock, crew, wait};
 use crate::master::guard::view::View;
 use crate::site::installed;
 use crate::state::{journal, pause};
@@ -41,7 +41,6 @@ const LOG: &str = "/var/log/cias/operations.log";
 /// How long daemons may take to catch up after a fix.
 const CATCH_UP: Duration = Duration::from_secs(20);
 
-/// How long a fix may take.
 const FIX: Duration = Duration::from_mins(15);
 
 /// The revision of the exchange between doctor and nodes. Release 0.1.0 sends none, which reads as 0.
@@ -79,27 +78,50 @@ fn answer(system: &System, request: &Request) -> Result<Value> {
     }?)
 }
 
-/// A doctor of release 0.1.0 cannot read a chart with a kind or a fix that it does not know, and would report this node
-/// as unreachable. The findings keep their text and their remedy.
+/// A doctor of release 0.1.0 cannot read a report with a kind or a fix that it does not know, and would
+/// call this node unreachable. The findings keep their text and their remedy.
 fn adapt_to_first_release(findings: &mut [Finding]) {
     for finding in findings {
         finding.kind = finding.kind.in_first_release();
-        finding
-            .fix
-            .take_if(|fix| matches!(fix, Fix::WriteThrough(_)));
+        if matches!(finding.fix, Some(Fix::WriteThrough(_))) {
+            finding.fix = None;
+        }
     }
 }
 
+fn request_report(
+    system: &System,
+    peer: &Peer,
+    pace: Pace,
+    tries_multicast: bool,
+) -> Result<Chart> {
+    let request = Request::Chart {
+        pace,
+        tries_multicast,
+        revision: REVISION,
+    };
+    ask(system, peer, &request, pace.chart())
+}
+
+fn request_fix(system: &System, peer: &Peer, fix: &Fix) -> Result<()> {
+    ask(system, peer, &Request::Fix(fix.clone()), FIX)
+}
+
+fn request_membership(system: &System, peer: &Peer) -> Result<Membership> {
+    ask(system, peer, &Request::Membership, FIX)
+}
+
+/// Sends a request to a node, which may be this one. The functions above fix the type of each reply.
 fn ask<T: serde::de::DeserializeOwned>(
     system: &System,
     peer: &Peer,
     request: &Request,
-    limit: Duration,
+    timeout: Duration,
 ) -> Result<T> {
     if peer.name == journal::place(&system.root)?.name {
         return Ok(serde_json::from_value(answer(system, request)?)?);
     }
-    remote::call(system, peer, "consult", request, limit)
+    remote::call(system, peer, "consult", request, timeout)
 }
 
 /// `cias consult`: answers another node's doctor.
@@ -109,7 +131,7 @@ pub fn consult(root: &Sysroot) -> Result<()> {
     })
 }
 
-/// All members. A node whose join was never complete knows only itself.
+/// All nodes of the cluster. A node whose join was never complete knows only itself.
 fn members(root: &Sysroot) -> Result<Vec<Peer>> {
     let place = journal::place(root)?;
     let all = peers::all(root);
@@ -125,92 +147,87 @@ fn members(root: &Sysroot) -> Result<Vec<Peer>> {
     })
 }
 
-/// All findings. Multicast is only tried `by_hand`, because a join at that moment needs the same port.
-pub fn examine(system: &System, by_hand: bool) -> Result<Vec<Finding>> {
-    examine_at(
-        system,
-        if by_hand { Pace::Quick } else { Pace::Patient },
-        by_hand,
-    )
+/// Examines the cluster on behalf of the agent, which acts or mails on the result. Multicast is not
+/// tested, because a join at that moment needs the same port.
+pub fn examine(system: &System) -> Result<Vec<Finding>> {
+    examine_at(&system.root, Pace::Patient, false)
 }
 
-fn examine_at(system: &System, pace: Pace, by_hand: bool) -> Result<Vec<Finding>> {
-    let root = &system.root;
+fn examine_at(root: &Sysroot, pace: Pace, tests_multicast: bool) -> Result<Vec<Finding>> {
     pause::check(root)?;
-    // The agent asks every few minutes, which does not belong in the log.
-    let system = &System {
-        root: root.clone(),
-        runner: &Host::new(|_| ()),
-        log: system.log,
-    };
+    // The agent examines every few minutes, and those commands do not belong in the log.
+    let runner = cias_platform::programs::quiet_runner();
+    let system = &System::new(root.clone(), &runner);
     let site = installed::load(root)?;
     let me = journal::place(root)?;
-    let responder = by_hand
-        .then(|| Responder::start(&site.secrets.key, &site.site.cluster_name, me.address).ok())
-        .flatten();
-    let patients = crew::each(&members(root)?, 128, |peer| {
-        let tries_multicast = responder.is_some() && peer.name != me.name;
-        let request = Request::Chart {
-            pace,
-            tries_multicast,
-            revision: REVISION,
-        };
-        let mut chart: Result<Chart> = ask(system, peer, &request, pace.chart());
-        let ahead = chart
-            .as_ref()
-            .ok()
-            .zip(chart::time(system).ok())
-            .map_or(0, |(chart, own)| chart.time - own);
-        // Read afterwards: the node may have died just before.
-        let view = View::read(root);
-        let is_heard = view.as_ref().is_some_and(|view| view.hears(&peer.name));
-        let guests = guests_of(root, &peer.name, chart.as_mut().ok(), view.as_ref());
-        let chart = chart.map_err(|error| format!("{error:#}"));
-        Patient {
-            peer: peer.clone(),
-            chart,
-            ahead,
-            is_heard,
-            guests,
+
+    let mut responder = None;
+    if tests_multicast {
+        match Responder::start(&site.secrets.key, &site.site.cluster_name, me.address) {
+            Ok(started) => responder = Some(started),
+            Err(error) => log::debug!("multicast is not tested: {error:#}"),
         }
+    }
+    let nodes = crew::each(&members(root)?, 128, |peer| {
+        examine_node(
+            system,
+            peer,
+            pace,
+            responder.is_some() && peer.name != me.name,
+        )
     });
 
-    let mut findings = guests::running_twice(&patients, |kind, id| guests::owner(root, kind, id));
-    findings.extend(compare::findings(&me.name, &patients));
-
-    let is_in_maintenance = |name: &str| {
-        patients
-            .iter()
-            .any(|each| each.peer.name == name && each.peer.in_maintenance)
-    };
+    let mut findings = guests::running_twice(&nodes, |kind, id| guests::owner(root, kind, id));
+    findings.extend(compare::findings(&me.name, &nodes));
     findings.extend(
         failover::members_without_vote(root)
             .into_iter()
-            .filter(|each| !is_in_maintenance(&each.node)),
+            .filter(|finding| !compare::is_in_maintenance(&nodes, &finding.node)),
     );
     findings.sort_by_key(|finding| finding.kind);
     Ok(findings)
 }
 
-/// The guests that run on a node. Its heartbeat stands in if the node does not answer or is of release 0.1.0, whose
-/// chart then also gets the finding about frozen guests.
+fn examine_node(system: &System, peer: &Peer, pace: Pace, tries_multicast: bool) -> Patient {
+    let root = &system.root;
+    let mut report = request_report(system, peer, pace, tries_multicast);
+    let clock_offset = match (&report, chart::time(system)) {
+        (Ok(report), Ok(own_time)) => report.time - own_time,
+        _ => 0,
+    };
+
+    // Read the view afterwards, because the node may have died just before.
+    let view = View::read(root);
+    let is_heard = view.as_ref().is_some_and(|view| view.hears(&peer.name));
+    let guests = guests_of(root, &peer.name, report.as_mut().ok(), view.as_ref());
+    Patient {
+        peer: peer.clone(),
+        chart: report.map_err(|error| format!("{error:#}")),
+        ahead: clock_offset,
+        is_heard,
+        guests,
+    }
+}
+
+/// The guests that run on a node. Its heartbeat stands in if the node does not answer or is of release
+/// 0.1.0. The report of such an old node also gets the finding about frozen guests.
 fn guests_of(
     root: &Sysroot,
     node: &str,
-    chart: Option<&mut Chart>,
+    report: Option<&mut Chart>,
     view: Option<&View>,
 ) -> RunningGuests {
-    if let Some(guests) = chart.as_ref().and_then(|chart| chart.guests.clone()) {
+    if let Some(guests) = report.as_ref().and_then(|report| report.guests.clone()) {
         return guests;
     }
     let Some((_, heartbeat)) =
-        view.and_then(|view| view.hosts().find(|(card, _)| card.name == node))
+        view.and_then(|view| view.hosts().find(|(status, _)| status.name == node))
     else {
         return RunningGuests::default();
     };
 
-    if let Some(chart) = chart {
-        chart
+    if let Some(report) = report {
+        report
             .findings
             .extend(guests::frozen_by_heartbeat(node, heartbeat));
     }
@@ -227,21 +244,19 @@ pub struct Report {
 }
 
 impl Report {
-    /// For people.
     pub fn show(&self) -> String {
-        let none = self
-            .findings
-            .is_empty()
-            .then(|| "nothing is wrong".to_owned());
-        let fixed = self.fixed.iter().map(|line| format!("done on {line}"));
-        fixed
-            .chain(self.findings.iter().flat_map(Finding::lines))
-            .chain(none)
-            .map(|line| line + "\n")
-            .collect()
+        let mut lines: Vec<String> = self
+            .fixed
+            .iter()
+            .map(|fix| format!("done on {fix}"))
+            .collect();
+        lines.extend(self.findings.iter().flat_map(Finding::lines));
+        if self.findings.is_empty() {
+            lines.push("nothing is wrong".to_owned());
+        }
+        lines.join("\n") + "\n"
     }
 
-    /// Fails if there is a finding.
     pub fn judge(&self) -> Result<()> {
         match self.findings.len() {
             0 => Ok(()),
@@ -252,63 +267,70 @@ impl Report {
     }
 }
 
-/// Examines, and if it `fixes`, does what loses no data: one fix at a time, as each may change what is found.
-pub fn run(root: &Sysroot, fixes: bool, is_patient: bool) -> Result<Report> {
+/// Examines the cluster and, if `should_fix`, makes the repairs that lose no data.
+pub fn run(root: &Sysroot, should_fix: bool, is_patient: bool) -> Result<Report> {
+    let pace = if should_fix || is_patient {
+        Pace::Patient
+    } else {
+        Pace::Quick
+    };
     command::logged(root, "cias doctor", LOG, |system| {
-        let look = || {
-            examine_at(
-                system,
-                if fixes || is_patient {
-                    Pace::Patient
-                } else {
-                    Pace::Quick
-                },
-                true,
-            )
-        };
         let mut report = Report {
             fixed: Vec::new(),
-            findings: look()?,
+            findings: examine_at(root, pace, true)?,
         };
-        let mut tried = Vec::new();
-        let due = |finding: &Finding| Some((finding.node.clone(), finding.fix.clone()?));
-        let is_new = |next: &(String, Fix), tried: &[_]| fixes && !tried.contains(next);
-        while let Some((found, next)) = report.findings.iter().find_map(|finding| {
-            Some((
-                &finding.found,
-                due(finding).filter(|next| is_new(next, &tried))?,
-            ))
-        }) {
-            let (node, fix) = &next;
-            let sentence = format!("{node}: {}", fix.sentence());
-            system.log.say(&format!("{node}: {found}"));
-            system.log.say(&sentence);
-            let mut patience = Duration::ZERO;
-            for peer in members(root)?.iter().filter(|peer| peer.name == *node) {
-                match ask(system, peer, &Request::Fix(fix.clone()), FIX) {
-                    Ok(()) => {
-                        report.fixed.push(sentence.clone());
-                        patience = CATCH_UP;
-                    }
-                    Err(error) => system.log.say(&format!("warning: that failed: {error:#}")),
-                }
-            }
-            let begin = clock::monotonic();
-            report.findings = look()?;
-            while report
-                .findings
-                .iter()
-                .filter_map(due)
-                .any(|still| still == next)
-                && clock::since(begin) < patience
-            {
-                system.runner.sleep(wait::LOOK)?;
-                report.findings = look()?;
-            }
-            tried.push(next);
+        if should_fix {
+            fix_all(system, pace, &mut report)?;
         }
         Ok(report)
     })
+}
+
+/// Tries each fix once. The cluster is examined again after each, because it may change what is found.
+fn fix_all(system: &System, pace: Pace, report: &mut Report) -> Result<()> {
+    let root = &system.root;
+    let fix_of = |finding: &Finding| Some((finding.node.clone(), finding.fix.clone()?));
+    let mut tried = Vec::new();
+    loop {
+        let untried = report.findings.iter().find_map(|finding| {
+            let next = fix_of(finding).filter(|next| !tried.contains(next))?;
+            Some((&finding.found, next))
+        });
+        let Some((message, next)) = untried else {
+            return Ok(());
+        };
+        let (node, fix) = &next;
+        let description = format!("{node}: {}", fix.sentence());
+        log::info!("{node}: {message}");
+        log::info!("{description}");
+
+        let mut catch_up = Duration::ZERO;
+        for peer in members(root)?.iter().filter(|peer| peer.name == *node) {
+            match request_fix(system, peer, fix) {
+                Ok(()) => {
+                    report.fixed.push(description.clone());
+                    catch_up = CATCH_UP;
+                }
+                Err(error) => log::warn!("that failed: {error:#}"),
+            }
+        }
+
+        // A finding may outlast its fix for a moment, while daemons catch up.
+        let fixed_at = clock::monotonic();
+        loop {
+            report.findings = examine_at(root, pace, true)?;
+            let persists = report
+                .findings
+                .iter()
+                .filter_map(fix_of)
+                .any(|pending| pending == next);
+            if !persists || clock::since(fixed_at) >= catch_up {
+                break;
+            }
+            system.runner.sleep(wait::POLL_INTERVAL)?;
+        }
+        tried.push(next);
+    }
 }
 
 #[cfg(test)]

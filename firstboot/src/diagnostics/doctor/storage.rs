@@ -1,6 +1,7 @@
-//! What can be wrong with disks, mounts and `MooseFS`.
+//! The checks of disks, mounts and `MooseFS`.
 
 use anyhow::Result;
+use cias_platform::storage::MOOSEFS_MOUNT_POINT;
 
 use super::chart::{Node, Test};
 use super::finding::{Finding, Kind};
@@ -15,7 +16,6 @@ use crate::master::guests::config::NAS;
 use crate::services::disks;
 use crate::services::moosefs::chunks::Server;
 use crate::services::moosefs::daemon::Daemon;
-use crate::services::moosefs::steps::POINT;
 use crate::services::moosefs::{detect, history, rival, soft_mount};
 use crate::state::role::is_voting;
 
@@ -34,12 +34,12 @@ pub fn shared_mounts(root: &Sysroot) -> Vec<String> {
     mounts::all(root)
         .into_iter()
         .map(|mount| mount.point)
-        .filter(|point| point == POINT || point.starts_with(NAS))
+        .filter(|point| point == MOOSEFS_MOUNT_POINT || point.starts_with(NAS))
         .collect()
 }
 
-/// The kind is one that the doctors of earlier releases know, as they must be able to read this node's answer.
-#[expect(clippy::unnecessary_wraps, reason = "it is a `Test`")]
+/// The finding has the kind `Mount`, because doctors of earlier releases must be able to read it.
+#[expect(clippy::unnecessary_wraps, reason = "the signature of every check")]
 fn package_mismatch(system: &System, node: &Node) -> Result<Vec<Finding>> {
     Ok(mismatch::explanation(&system.root)
         .map(|why| node.finding(Kind::Mount, why))
@@ -50,33 +50,35 @@ fn package_mismatch(system: &System, node: &Node) -> Result<Vec<Finding>> {
 fn data_disks(system: &System, node: &Node) -> Result<Vec<Finding>> {
     let root = &system.root;
     let mounts = mounts::all(&system.root);
-    let finding = |point: &String| match mounts.iter().rfind(|mount| mount.point == *point) {
-        None => {
+    let mut findings = Vec::new();
+    for point in failed_systems(&mounts) {
+        let found = format!(
+            "{point} on its system disk takes no more writes, as after errors: a boot checks the file system; replace the disk if `dmesg` blames the hardware"
+        );
+        findings.push(node.finding(Kind::Disk, found).cured_by("reboot"));
+    }
+
+    for point in &disks::points(root)? {
+        let Some(mount) = mounts.iter().rfind(|mount| mount.point == *point) else {
             let found = format!(
                 "the data disk {point} is not mounted; if you have replaced it, take its line out of /etc/fstab"
             );
-            Some(node.finding(Kind::Disk, found).cured_by("cias run"))
-        }
-        Some(mount) if mount.is_read_only || std::fs::read_dir(root.path(point)).is_err() => {
+            findings.push(node.finding(Kind::Disk, found).cured_by("cias run"));
+            continue;
+        };
+        if mount.is_read_only || std::fs::read_dir(root.path(point)).is_err() {
             let found = format!(
                 "the data disk {point} has had errors, and takes no more chunks: replace it if `dmesg` blames the hardware"
             );
-            let cure = format!(
+            let remedy = format!(
                 "mfschunkserver stop; umount {} && e2fsck -p {}; cias run",
                 quote::word(point),
                 quote::word(&mount.source)
             );
-            Some(node.finding(Kind::Disk, found).cured_by(cure))
+            findings.push(node.finding(Kind::Disk, found).cured_by(remedy));
         }
-        Some(_) => None,
-    };
-    let system_disk = failed_systems(&mounts).map(|point| {
-        let found = format!("{point} on its system disk takes no more writes, as after errors: a boot checks the file system; replace the disk if `dmesg` blames the hardware");
-        node.finding(Kind::Disk, found).cured_by("reboot")
-    });
-    Ok(system_disk
-        .chain(disks::points(root)?.iter().filter_map(finding))
-        .collect())
+    }
+    Ok(findings)
 }
 
 /// The file systems of the system disk that the kernel has made read-only.
@@ -92,38 +94,42 @@ fn failed_systems(mounts: &[Mount]) -> impl Iterator<Item = &'static str> {
 
 fn hanging(system: &System, node: &Node) -> Result<Vec<Finding>> {
     let points = shared_mounts(&system.root);
-    let hangs = |point: &String| {
-        let found = format!(
-            "{point} does not answer, and all that use it wait; the cure acts if another node reads it, and loses what is not yet written"
-        );
-        (!mounts::answers(system, point, node.pace.prompt())).then(|| {
-            node.finding(Kind::Mount, found)
-                .cured_by("cias watch mounts; cias watch mounts --later 3")
-        })
-    };
-    let mut all: Vec<Finding> = crew::each(&points, 32, hangs)
-        .into_iter()
-        .flatten()
-        .collect();
-    all.extend(soft_mount::warning(&system.root).map(|warning| node.finding(Kind::Mount, warning)));
-    if detect::dialect(&system.root)?.is_some() && points.iter().all(|point| point != POINT) {
-        all.push(
-            node.finding(
-                Kind::Mount,
-                format!("{POINT} is not mounted, so that guests with a disk there do not start"),
-            )
-            .cured_by("cias run"),
-        );
+    let answers = crew::each(&points, 32, |point| {
+        mounts::answers(system, point, node.pace.prompt())
+    });
+
+    let mut findings = Vec::new();
+    for (point, does_answer) in points.iter().zip(answers) {
+        if !does_answer {
+            let found = format!(
+                "{point} does not answer, and all that use it wait; the remedy acts if another node reads it, and loses what is not yet written"
+            );
+            let remedy = "cias watch mounts; cias watch mounts --later 3";
+            findings.push(node.finding(Kind::Mount, found).cured_by(remedy));
+        }
     }
-    Ok(all)
+    if let Some(warning) = soft_mount::warning(&system.root) {
+        findings.push(node.finding(Kind::Mount, warning));
+    }
+
+    let has_moosefs = detect::dialect(&system.root)?.is_some();
+    if has_moosefs && points.iter().all(|point| point != MOOSEFS_MOUNT_POINT) {
+        let found = format!(
+            "{MOOSEFS_MOUNT_POINT} is not mounted, so that guests with a disk there do not start"
+        );
+        findings.push(node.finding(Kind::Mount, found).cured_by("cias run"));
+    }
+    Ok(findings)
 }
 
-/// The guard knows where the metadata server was some seconds ago.
+/// Compares the metalogger with the metadata server's version of some seconds ago, which the elector
+/// knows.
 fn metalogger(system: &System, node: &Node) -> Result<Vec<Finding>> {
     let root = &system.root;
     let Some(view) = View::read(root).filter(|view| view.leader().is_some()) else {
         return Ok(Vec::new());
     };
+
     let behind = view.card.mark.version.saturating_sub(history::logged(root));
     let found = match Daemon::Metalogger.process(root) {
         None => "does not run".to_owned(),
@@ -132,6 +138,7 @@ fn metalogger(system: &System, node: &Node) -> Result<Vec<Finding>> {
         }
         Some(_) => return Ok(Vec::new()),
     };
+
     Ok(vec![
         node.finding(
             Kind::Metalogger,
@@ -141,7 +148,7 @@ fn metalogger(system: &System, node: &Node) -> Result<Vec<Finding>> {
     ])
 }
 
-#[expect(clippy::unnecessary_wraps, reason = "it is a `Test`")]
+#[expect(clippy::unnecessary_wraps, reason = "the signature of every check")]
 fn kept_out_chunkserver(system: &System, node: &Node) -> Result<Vec<Finding>> {
     let finding = |why| {
         node.finding(Kind::RivalChunks, why)
@@ -153,61 +160,61 @@ fn kept_out_chunkserver(system: &System, node: &Node) -> Result<Vec<Finding>> {
         .collect())
 }
 
-/// The Master asks for all nodes.
+/// Only the Master runs this check, for all nodes.
 fn chunks(system: &System, node: &Node) -> Result<Vec<Finding>> {
     let root = &system.root;
     if !node.is_master || detect::dialect(root)?.is_none() {
         return Ok(Vec::new());
     }
+
     let server = Server::of(root, &node.site)?;
-    let ask = move || {
+    let query = move || {
         server
             .usage()
             .and_then(|usage| Ok((usage, server.matrix(true)?)))
     };
-    let Some(Ok((usage, matrix))) = within(node.pace.prompt(), ask) else {
-        let finding = node.finding(Kind::MetadataServer, "the metadata server does not answer, and all of MooseFS waits; if that lasts, end it, and it is restored from its log");
+    let Some(Ok((usage, matrix))) = within(node.pace.prompt(), query) else {
+        let found = "the metadata server does not answer, and all of MooseFS waits; if that lasts, end it, and it is restored from its log";
+        let remedy = match Daemon::Master.process(root) {
+            Some(pid) => format!("kill -KILL {pid}"),
+            None => "cias run".to_owned(),
+        };
         return Ok(vec![
-            finding.cured_by(
-                Daemon::Master
-                    .process(root)
-                    .map_or("cias run".to_owned(), |process| {
-                        format!("kill -KILL {process}")
-                    }),
-            ),
+            node.finding(Kind::MetadataServer, found).cured_by(remedy),
         ]);
     };
-    let members = peers::all(root);
-    let away: Vec<_> = members
-        .iter()
-        .filter(|peer| {
-            usage
-                .iter()
-                .any(|each| each.address == peer.address && !each.is_connected)
-        })
-        .collect();
-    let short = matrix.short(usize::MAX);
+
+    let mut disconnected = peers::all(root);
+    disconnected.retain(|peer| {
+        usage
+            .iter()
+            .any(|server| server.address == peer.address && !server.is_connected)
+    });
+    let undergoal = matrix.short(usize::MAX);
     let missing = matrix.missing();
-    let count = format!("{short} chunks have too few copies, {missing} of them none");
-    let finding = |peer: &&peers::Peer| {
-        Finding::new(
-            Kind::Chunks,
-            &peer.name,
-            format!("its chunkserver is away; {count}"),
-        )
-        .cured_by("cias run")
-    };
+    let counts = format!("{undergoal} chunks have too few copies, {missing} of them none");
+
+    // A node that is off has a finding of its own.
     let view = View::read(root);
-    let lives = |peer: &&&peers::Peer| {
-        view.as_ref()
-            .is_none_or(|view| !is_voting(root) || view.hears(&peer.name))
-    };
-    let mut all: Vec<Finding> = away.iter().filter(lives).map(finding).collect();
-    let is_explained = !all.is_empty() || away.iter().any(|peer| peer.in_maintenance);
-    if missing > 0 || short > 0 && !is_explained {
-        all.push(node.finding(Kind::Chunks, format!("{count}: MooseFS makes copies by itself if a node has one and another has room; else add a node, or restore the files")));
+    let mut findings = Vec::new();
+    for peer in &disconnected {
+        let is_off = view
+            .as_ref()
+            .is_some_and(|view| is_voting(root) && !view.hears(&peer.name));
+        if !is_off {
+            let found = format!("its chunkserver is away; {counts}");
+            findings.push(Finding::new(Kind::Chunks, &peer.name, found).cured_by("cias run"));
+        }
     }
-    Ok(all)
+
+    let is_explained = !findings.is_empty() || disconnected.iter().any(|peer| peer.in_maintenance);
+    if missing > 0 || (undergoal > 0 && !is_explained) {
+        let found = format!(
+            "{counts}: MooseFS makes copies by itself if a node has one and another has room; else add a node, or restore the files"
+        );
+        findings.push(node.finding(Kind::Chunks, found));
+    }
+    Ok(findings)
 }
 
 #[cfg(test)]

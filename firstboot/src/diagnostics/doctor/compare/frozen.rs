@@ -1,4 +1,5 @@
-//! Findings about a pmxcfs that shows an old state: its cman has ended, or it cannot synchronise. Pure.
+//! Findings about a pmxcfs that shows an old state, because its cman has ended or it cannot
+//! synchronise. Does no I/O.
 
 use super::Answered;
 use crate::cluster::liveness::NotLive;
@@ -6,31 +7,31 @@ use crate::diagnostics::doctor::chart::Pmxcfs;
 use crate::diagnostics::doctor::finding::{Finding, Kind};
 use crate::diagnostics::doctor::fix::Fix;
 
-/// The finding about `node` if it is such a one. `quorate` is a node whose quorum is credible.
+/// The finding about `node`, if its pmxcfs is frozen. `quorate` is a node whose quorum is credible.
 pub(super) fn finding(
     node: &Answered,
     all: &[Answered],
     quorate: Option<&Answered>,
 ) -> Option<Finding> {
-    let (patient, chart) = node;
-    let name = &patient.peer.name;
+    let (examined, report) = node;
+    let name = &examined.peer.name;
     let finding = |kind, found: &str| Finding::new(kind, name, found);
 
-    if let Some(witness) = contradicted_by(node, all) {
+    if let Some(observer) = contradicted_by(node, all) {
         let found = format!(
-            "its /etc/pve shows quorum, but {witness} sees it offline: its cman may have ended, and then its files are old"
+            "its /etc/pve shows quorum, but {observer} sees it offline: its cman may have ended, and then its files are old"
         );
         return Some(finding(Kind::PmxcfsBehind, &found).cured_by("service cman start"));
     }
 
-    // With another key cman would start in vain. That has a finding of its own.
-    if chart.pmxcfs != Pmxcfs::Unconnected
-        || quorate.is_some_and(|(_, other)| other.key != chart.key)
+    // With another corosync key, cman would start in vain. That has a finding of its own.
+    if report.pmxcfs != Pmxcfs::Unconnected
+        || quorate.is_some_and(|(_, other)| other.key != report.key)
     {
         return None;
     }
 
-    if chart.has_cman_ended {
+    if report.has_cman_ended {
         let ended = match quorate {
             Some(_) => finding(
                 Kind::PmxcfsBehind,
@@ -44,9 +45,9 @@ pub(super) fn finding(
         return Some(ended.fixed_by(Fix::StartCman));
     }
 
-    // All writes hang for some seconds after a node has died, which no restart must make worse.
+    // All writes hang for some seconds after a node has died, and a restart would make that worse.
     let is_left_behind = quorate.is_some_and(|(_, other)| !other.online.contains(name));
-    let symptom = match chart.false_quorum.as_ref()? {
+    let symptom = match report.false_quorum.as_ref()? {
         NotLive::Frozen(error) => format!("fail with \"{error}\""),
         _ if is_left_behind => "hang".to_owned(),
         _ => {
@@ -64,17 +65,17 @@ pub(super) fn finding(
 /// A node that `node` claims to have quorum with, and that sees `node` offline. That is the only sign of a
 /// frozen pmxcfs on a node of version 0.1, which tests no write.
 pub(super) fn contradicted_by<'a>(
-    (patient, chart): &Answered,
+    (examined, report): &Answered,
     all: &[Answered<'a>],
 ) -> Option<&'a str> {
-    if chart.pmxcfs != Pmxcfs::Quorate {
+    if report.pmxcfs != Pmxcfs::Quorate {
         return None;
     }
 
-    let contradicts = |(other, other_chart): &&Answered| {
-        matches!(other_chart.pmxcfs, Pmxcfs::Quorate | Pmxcfs::Outvoted)
-            && chart.online.contains(&other.peer.name)
-            && !other_chart.online.contains(&patient.peer.name)
+    let contradicts = |(other, other_report): &&Answered| {
+        matches!(other_report.pmxcfs, Pmxcfs::Quorate | Pmxcfs::Outvoted)
+            && report.online.contains(&other.peer.name)
+            && !other_report.online.contains(&examined.peer.name)
     };
     all.iter()
         .find(contradicts)
@@ -82,10 +83,11 @@ pub(super) fn contradicted_by<'a>(
 }
 
 impl Finding {
-    /// Why cman must not be started on the node `me` without a person, given all `findings` of the doctor there.
+    /// Why cman must not be restarted automatically on the node `me`, given all `findings` there.
     pub fn obstacle_to_cman_start(findings: &[Self], me: &str) -> Option<String> {
         let needs_rebuild = |finding: &Self| finding.cure.as_deref() == Some("cias rebuild");
-        // A node that lives and cannot be asked may have a history of its own. One that is off is reported on `me`.
+        // A live node that cannot be asked may have a history of its own. A node that is off is reported
+        // on `me`.
         let is_unexamined = |finding: &Self| finding.kind == Kind::Silent && finding.node != me;
         if let Some(finding) = findings
             .iter()
@@ -104,12 +106,10 @@ impl Finding {
         {
             return None;
         }
-        Some(
-            own.first()
-                .map_or("the doctor finds no need".to_owned(), |cause| {
-                    cause.found.clone()
-                }),
-        )
+        Some(match own.first() {
+            Some(cause) => cause.found.clone(),
+            None => "the doctor finds no need".to_owned(),
+        })
     }
 }
 
