@@ -3,6 +3,7 @@
 //! lost (docs/facts.md 16).
 
 use anyhow::Result;
+use cias_platform::pmxcfs;
 
 use crate::host::files;
 use crate::host::ssh_keys;
@@ -51,7 +52,7 @@ pub fn restore(root: &Sysroot) -> Result<()> {
 
     let bytes = files::encoded(&text);
     if is_shared {
-        cias_platform::pmxcfs::write_shared(&path, bytes)
+        pmxcfs::write_shared(&path, bytes)
     } else {
         files::write(&path, bytes, 0o600)
     }

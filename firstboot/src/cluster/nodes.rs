@@ -62,7 +62,7 @@ pub fn leave_word(root: &Sysroot, name: &str, is_master: bool) -> Result<()> {
         at: clock::unix_now(),
     };
     let text = serde_json::to_string(&contact).context("writing the node's status as JSON")?;
-    cias_platform::pmxcfs::write_shared(&root.path(&pmxcfs::cias::node_status(name)), text + "\n")
+    pmxcfs::write_shared(&root.path(&pmxcfs::cias::node_status(name)), text + "\n")
 }
 
 /// All nodes by address, also those that were removed; none on a node that was never in a cluster.

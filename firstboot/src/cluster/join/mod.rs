@@ -133,7 +133,7 @@ impl Join {
         mismatch::record(&system.root, difference.as_ref())?;
         (self.prepare)(system)?;
 
-        self.require_multicast(system, welcome)?;
+        self.require_multicast(welcome)?;
         if rollback::is_needed(&system.root) {
             rollback::roll_back(system)?;
         }
@@ -179,7 +179,7 @@ impl Join {
     }
 
     /// Without multicast the join would wait for ever, and after it each node would be alone.
-    fn require_multicast(&self, system: &System, welcome: &Welcome) -> Result<()> {
+    fn require_multicast(&self, welcome: &Welcome) -> Result<()> {
         let outcome = (self.probe)(&self.site.secrets.key, self.cluster(), self.place.address)?;
         log::debug!(
             "multicast probe: {} asked, {} answered",
