@@ -38,7 +38,7 @@ const LOST: u64 = 1 << 16;
 /// Derives the key that signs these frames. It is all that a witness knows of the site.
 pub fn key(site_key: &str) -> Result<String> {
     let key = keyed_hash(site_key, "cias guard", b"")?;
-    Ok(cias_host::hex::encode(&key))
+    Ok(cias_host::hex::encode(key))
 }
 
 /// What every election message says about its sender.

@@ -8,7 +8,7 @@ use std::sync::mpsc::{self, Receiver, SyncSender};
 
 use cias_election::founder::MachineId;
 use cias_election::master::message::{NO_TERM, Reign};
-use cias_election::master::roster::Roster;
+use cias_election::master::roster::{Roster, is_forced_between};
 use cias_election::master::state::{Decision, Phase};
 use cias_election::master::voters::WITNESS_ID;
 
@@ -70,6 +70,9 @@ impl DecisionLog {
         if let Some(voter_set) = &view.roster
             && previous.is_none_or(|old| old.roster != view.roster)
         {
+            if let Some(old_set) = previous.and_then(|old| old.roster.as_ref()) {
+                describe_voter_changes(old_set, voter_set, &view, &mut lines);
+            }
             lines.push(describe_voter_set(voter_set, &view));
         }
         if view.roster.is_some() && previous.is_none_or(|old| old.against != view.against) {
@@ -157,6 +160,31 @@ fn name_of(id: MachineId, view: &View) -> String {
         _ if id == WITNESS_ID => "the witness".to_owned(),
         Some(peer) => peer.card.name.clone(),
         None => id.to_string(),
+    }
+}
+
+/// Names each machine that has gained or lost its vote. The reason is inferred from the rules by which a
+/// Master changes the set, because the set does not carry one.
+fn describe_voter_changes(old: &Roster, new: &Roster, view: &View, lines: &mut Vec<String>) {
+    for (id, _) in new.voters.weights().filter(|(id, _)| !old.voters.has(*id)) {
+        let name = name_of(id, view);
+        lines.push(format!("{name} gets a vote: it follows the Master"));
+    }
+
+    for (id, _) in old.voters.weights().filter(|(id, _)| !new.voters.has(*id)) {
+        let is_leaving = view
+            .living()
+            .any(|(reachable, status)| reachable == id && status.is_leaving);
+        let reason = if is_forced_between(old.version.0, new.version.0) {
+            "a node was promoted alone"
+        } else if is_leaving {
+            "it is shutting down"
+        } else if id == WITNESS_ID {
+            "the Master does not use it to break a tie"
+        } else {
+            "it was removed from the cluster, or has shut down"
+        };
+        lines.push(format!("{} loses its vote: {reason}", name_of(id, view)));
     }
 }
 

@@ -166,7 +166,7 @@ impl World<'_> {
         }
         match (self.nodes[index].phase(), self.nodes[index].disk.progress) {
             (Some(Phase::Founder), Progress::Nothing) => {
-                self.set_progress(index, Progress::Settled)
+                self.set_progress(index, Progress::Settled);
             }
             (Some(Phase::Founder), Progress::Settled) => {
                 self.clusters.push(Cluster::default());

@@ -263,7 +263,7 @@ impl ElectionState {
             Body::Hello(hello) => self.hear(frame, hello, now, &mut events),
             Body::Request(request) => self.hear_request(frame, request, now, &mut events),
             Body::Offer(offer) if offer.to == self.me.id => {
-                self.hear_offer(offer, now, &mut events)
+                self.hear_offer(offer, now, &mut events);
             }
             Body::Refusal(refusal) if refusal.to == self.me.id => {
                 self.hear_refusal(refusal, now, &mut events);

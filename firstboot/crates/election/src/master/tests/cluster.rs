@@ -241,12 +241,12 @@ impl Cluster {
                 Output::Tell(message) => self.send(number, None, message),
                 Output::Answer(to, message) => self.send(number, Some(to), message),
                 Output::TakeOver(term) => {
-                    assert_eq!(self.winners.insert(term, number), None, "term {term}")
+                    assert_eq!(self.winners.insert(term, number), None, "term {term}");
                 }
                 Output::StopAddress => self.node(number).rests_until = Duration::MAX,
                 Output::StartAddress => self.node(number).rests_until = Duration::ZERO,
                 Output::RestAddress => {
-                    self.node(number).rests_until = now + Timing::default().candidate_rest
+                    self.node(number).rests_until = now + Timing::default().candidate_rest;
                 }
                 Output::Open(_) | Output::Close | Output::Admit(_) | Output::End => {}
             }

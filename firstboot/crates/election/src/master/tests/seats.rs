@@ -114,7 +114,7 @@ fn the_wait_after_a_boot_ends_with_a_peer_a_promotion_or_the_removal_of_the_peer
             assert_eq!(
                 reply(seat, 1, letter(&memory(2), Message::Hello), SECONDS(1)),
                 None
-            )
+            );
         },
         |seat| seat.promote_alone().unwrap(),
         |seat| seat.note_members(&BTreeSet::from([id(0)])).unwrap(),

@@ -276,7 +276,7 @@ impl Guard {
                         to: Some(from),
                     }) =>
             {
-                self.bound = now
+                self.bound = now;
             }
             Message::Hello | Message::Resign(_) => {}
             Message::Ask(ask) => self.answer(from, ask, now, &mut out),
