@@ -1,32 +1,28 @@
-//! Puts the node's static program into `cias-builder`, which then needs no other file to build an ISO.
+//! Embeds the static node program in `cias-builder`, which then needs no other file to build an ISO.
 //!
-//! `CIAS_NODE_BINARY` names one that is built already. Without it a release build makes one here, because `cargo install`
-//! builds the programs of a single package, for a single target. A debug build holds none, and looks for it when it runs.
+//! `CIAS_NODE_BINARY` may name one that is built already. Otherwise a release build runs an inner
+//! cargo build, because `cargo install` builds only one package for one target. A debug build embeds
+//! nothing, and looks for the node program at run time.
 
 #[path = "src/binary/elf.rs"]
 mod elf;
 
 use elf::{NAME, TARGET};
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::{env, fs};
 
-/// Names a program that is built already.
-const GIVEN: &str = "CIAS_NODE_BINARY";
+/// The environment variable that names a node program that is built already.
+const PREBUILT_VAR: &str = "CIAS_NODE_BINARY";
 
-/// What the program is made from, below the repository.
-const SOURCES: [&str; 6] = [
-    ".cargo",
-    "Cargo.lock",
-    "Cargo.toml",
-    "firstboot/Cargo.toml",
-    "firstboot/src",
-    "overlay/templates",
-];
+/// What a build of the node program depends on besides its sources and their manifests, relative to
+/// the workspace.
+const WORKSPACE_FILES: [&str; 2] = [".cargo", "Cargo.lock"];
 
 fn main() {
-    println!("cargo::rerun-if-env-changed={GIVEN}");
-    if let Err(message) = list_manuals().and_then(|()| embed()) {
+    println!("cargo::rerun-if-env-changed={PREBUILT_VAR}");
+    if let Err(message) = write_man_page_list().and_then(|()| embed_node_program()) {
         for line in message.lines() {
             println!("cargo::error={line}");
         }
@@ -34,11 +30,12 @@ fn main() {
 }
 
 /// Writes the list of the nodes' man pages, which are those of section 8.
-fn list_manuals() -> Result<(), String> {
-    let folder = PathBuf::from(variable("CARGO_MANIFEST_DIR")?).join("../docs/man");
+fn write_man_page_list() -> Result<(), String> {
+    let directory = PathBuf::from(cargo_var("CARGO_MANIFEST_DIR")?).join("../docs/man");
     println!("cargo::rerun-if-changed=../docs/man");
-    let entries =
-        fs::read_dir(&folder).map_err(|error| format!("listing {}: {error}", folder.display()))?;
+    let entries = fs::read_dir(&directory)
+        .map_err(|error| format!("listing {}: {error}", directory.display()))?;
+
     let page = |entry: fs::DirEntry| {
         let name = entry.file_name().to_str()?.strip_suffix(".8")?.to_owned();
         Some(format!(
@@ -47,61 +44,58 @@ fn list_manuals() -> Result<(), String> {
     };
     let mut pages: Vec<String> = entries.flatten().filter_map(page).collect();
     pages.sort();
-    let list = PathBuf::from(variable("OUT_DIR")?).join("manuals.rs");
+
+    let list = PathBuf::from(cargo_var("OUT_DIR")?).join("manuals.rs");
     fs::write(&list, format!("&[{}]", pages.join(",\n")))
         .map_err(|error| format!("writing {}: {error}", list.display()))
 }
 
-/// Writes the program to the place from which the source includes it; an empty file stands for none.
-fn embed() -> Result<(), String> {
-    let out = PathBuf::from(variable("OUT_DIR")?);
-    let bytes = if let Some(path) = env::var_os(GIVEN) {
-        given(Path::new(&path))?
-    } else if variable("PROFILE")? == "release" {
-        let program = make(&out)?;
-        read(&program)?
+/// Writes the node program to the file that the source includes. An empty file means that there is none.
+fn embed_node_program() -> Result<(), String> {
+    let out = PathBuf::from(cargo_var("OUT_DIR")?);
+    let bytes = if let Some(path) = env::var_os(PREBUILT_VAR) {
+        read_prebuilt(Path::new(&path))?
+    } else if cargo_var("PROFILE")? == "release" {
+        let program = build_node_program(&out)?;
+        read_checked(&program)?
     } else {
         Vec::new()
     };
+
     let copy = out.join(NAME);
     fs::write(&copy, bytes).map_err(|error| format!("writing {}: {error}", copy.display()))
 }
 
-/// The program at `path`, if it is one of this version.
-fn given(path: &Path) -> Result<Vec<u8>, String> {
+/// Reads the node program at `path`, and checks that it has the version of this package.
+fn read_prebuilt(path: &Path) -> Result<Vec<u8>, String> {
     println!("cargo::rerun-if-changed={}", path.display());
-    let bytes = read(path).map_err(|message| format!("{GIVEN}: {message}"))?;
-    let said = Command::new(path).arg("--version").output();
-    let said = said.map_err(|error| format!("{GIVEN}: starting {}: {error}", path.display()))?;
-    let said = String::from_utf8_lossy(&said.stdout).trim().to_owned();
-    let wanted = variable("CARGO_PKG_VERSION")?;
-    if said.split(' ').next_back() != Some(&wanted) {
+    let bytes = read_checked(path).map_err(|message| format!("{PREBUILT_VAR}: {message}"))?;
+
+    let reported = Command::new(path).arg("--version").output();
+    let reported = reported
+        .map_err(|error| format!("{PREBUILT_VAR}: starting {}: {error}", path.display()))?;
+    let reported = String::from_utf8_lossy(&reported.stdout).trim().to_owned();
+    let wanted = cargo_var("CARGO_PKG_VERSION")?;
+    if reported.split(' ').next_back() != Some(&wanted) {
         return Err(format!(
-            "{GIVEN}: {} says that it is {said:?}, wanted version {wanted}; build it anew",
+            "{PREBUILT_VAR}: {} says that it is {reported:?}, wanted version {wanted}; build it again",
             path.display()
         ));
     }
     Ok(bytes)
 }
 
-/// Builds the program below `out`: the folder of the outer build is locked.
-fn make(out: &Path) -> Result<PathBuf, String> {
-    let root = PathBuf::from(variable("CARGO_MANIFEST_DIR")?).join("..");
-    for source in SOURCES {
-        println!("cargo::rerun-if-changed={}", root.join(source).display());
-    }
-    let mut library = Command::new(variable("RUSTC")?);
-    let library = library
-        .args(["--print", "target-libdir", "--target", TARGET])
-        .output();
-    let library = library.map_err(|error| format!("starting rustc: {error}"))?;
-    if !Path::new(String::from_utf8_lossy(&library.stdout).trim()).exists() {
-        return Err(format!(
-            "the program of the nodes needs the Rust target {TARGET}, which is not installed: run `rustup target add {TARGET}`"
-        ));
-    }
-    let folder = out.join("node");
-    let built = Command::new(variable("CARGO")?)
+/// Builds the node program, and returns its path.
+fn build_node_program(out_dir: &Path) -> Result<PathBuf, String> {
+    require_rust_target()?;
+    let workspace = PathBuf::from(cargo_var("CARGO_MANIFEST_DIR")?).join("..");
+    let workspace = workspace
+        .canonicalize()
+        .map_err(|error| format!("finding {}: {error}", workspace.display()))?;
+    // The outer build has locked its own target directory.
+    let target_dir = out_dir.join("node");
+
+    let output = Command::new(cargo_var("CARGO")?)
         .args([
             "build",
             "--locked",
@@ -112,31 +106,92 @@ fn make(out: &Path) -> Result<PathBuf, String> {
             TARGET,
             "--target-dir",
         ])
-        .arg(&folder)
-        // Here cargo finds the flags of `.cargo/config.toml`, and no others may take their place.
-        .current_dir(&root)
+        .arg(&target_dir)
+        // There cargo finds the flags of `.cargo/config.toml`, which no others may override.
+        .current_dir(&workspace)
         .env_remove("CARGO_ENCODED_RUSTFLAGS")
         .env_remove("RUSTFLAGS")
         .env_remove("RUSTC_WORKSPACE_WRAPPER")
+        // Makes the paths in the dep-info file relative to the workspace, whatever the user has set.
+        .env("CARGO_BUILD_DEP_INFO_BASEDIR", &workspace)
         .output()
         .map_err(|error| format!("starting cargo: {error}"))?;
-    if !built.status.success() {
+    if !output.status.success() {
         return Err(format!(
             "building {NAME} failed:\n{}",
-            String::from_utf8_lossy(&built.stderr)
+            String::from_utf8_lossy(&output.stderr)
         ));
     }
-    Ok(folder.join(TARGET).join("release").join(NAME))
+
+    let program = target_dir.join(TARGET).join("release").join(NAME);
+    for input in inputs_of(&program, &workspace)? {
+        // What the inner build generates follows from its other inputs.
+        if !input.starts_with(&target_dir) {
+            println!("cargo::rerun-if-changed={}", input.display());
+        }
+    }
+    Ok(program)
 }
 
-/// Reads a program that is fit for the nodes.
-fn read(path: &Path) -> Result<Vec<u8>, String> {
+fn require_rust_target() -> Result<(), String> {
+    let output = Command::new(cargo_var("RUSTC")?)
+        .args(["--print", "target-libdir", "--target", TARGET])
+        .output()
+        .map_err(|error| format!("starting rustc: {error}"))?;
+    if Path::new(String::from_utf8_lossy(&output.stdout).trim()).exists() {
+        return Ok(());
+    }
+    Err(format!(
+        "the node program needs the Rust target {TARGET}, which is not installed: run `rustup target add {TARGET}`"
+    ))
+}
+
+/// Every file whose change makes `program` stale.
+///
+/// Cargo's dep-info file lists the sources and included files of all workspace crates in the
+/// program. It lacks the manifests, the lock file and cargo's configuration.
+fn inputs_of(program: &Path, workspace: &Path) -> Result<BTreeSet<PathBuf>, String> {
+    let dep_info = program.with_extension("d");
+    let text = fs::read_to_string(&dep_info)
+        .map_err(|error| format!("reading {}: {error}", dep_info.display()))?;
+    let sources = parse_dep_info(&text);
+    if sources.is_empty() {
+        return Err(format!("{} lists no sources", dep_info.display()));
+    }
+
+    let mut inputs = BTreeSet::from(WORKSPACE_FILES.map(|name| workspace.join(name)));
+    for source in sources {
+        let source = workspace.join(source);
+        let manifests = source
+            .ancestors()
+            .take_while(|directory| directory.starts_with(workspace))
+            .map(|directory| directory.join("Cargo.toml"));
+        inputs.extend(manifests.filter(|manifest| manifest.is_file()));
+        inputs.insert(source);
+    }
+    Ok(inputs)
+}
+
+/// The prerequisites in a make rule `TARGET: FILE FILE...`, where a space in a path has a backslash
+/// before it.
+fn parse_dep_info(text: &str) -> Vec<String> {
+    // NUL stands in for the escaped spaces, because no path can contain it.
+    let text = text.replace("\\ ", "\0");
+    let (_target, files) = text.split_once(": ").unwrap_or_default();
+    files
+        .split_ascii_whitespace()
+        .map(|file| file.replace('\0', " "))
+        .collect()
+}
+
+/// Reads a program, and checks that it can run on the nodes.
+fn read_checked(path: &Path) -> Result<Vec<u8>, String> {
     let bytes = fs::read(path).map_err(|error| format!("reading {}: {error}", path.display()))?;
     elf::check(&bytes).map_err(|what| format!("{} {what}", path.display()))?;
     Ok(bytes)
 }
 
 /// A variable that cargo sets for build scripts.
-fn variable(name: &str) -> Result<String, String> {
+fn cargo_var(name: &str) -> Result<String, String> {
     env::var(name).map_err(|error| format!("{name}: {error}"))
 }

@@ -14,35 +14,34 @@ use crate::sums::{self, Sums};
 use crate::vendor::{Shared, Stream, Vendor};
 use crate::verify;
 use anyhow::{Context, Result};
-use cias_firstboot::host::interrupt::Interrupt;
-use cias_firstboot::host::outcome::Class;
-use cias_firstboot::site::region::{self, Payload};
+use cias_host::interrupt::Interrupt;
+use cias_host::outcome::Class;
+use cias_site::region::{self, Payload};
 use serde::Serialize;
 use std::collections::HashMap;
 use std::path::Path;
 use std::rc::Rc;
 
-/// How many findings an error names.
+/// An error lists at most this many findings.
 const NAMED: usize = 8;
 
-/// What an intact image says of itself.
+/// The description of an intact image.
 #[derive(Debug, Serialize)]
 pub struct Report {
-    /// Name of the build.
     pub build_id: String,
-    /// The program that built it.
+    /// The program that built the image.
     pub builder: String,
     /// SHA-256 of the vendor's image.
     pub source_sha256: String,
     /// How many files were added.
     pub added: usize,
-    /// How many entries are the vendor's, with folders and links.
+    /// How many entries come from the stock ISO, including directories and links.
     pub originals: usize,
-    /// How many of them are files.
+    /// How many of those entries are files.
     pub vendor_files: usize,
 }
 
-/// Checks the image at `path`; with a `key` it must also be an image of the site that has this site key.
+/// Verifies the image at `path`. With a site `key`, the image must also belong to that site.
 pub fn audit(
     path: &Path,
     key: Option<&str>,
@@ -54,49 +53,47 @@ pub fn audit(
     audit_source(Rc::new(source), key, progress, interrupt).with_context(verifying)
 }
 
-/// The same for an image that is a [`Source`].
+/// Like [`audit`], for an image that is a [`Source`].
 pub fn audit_source(
     source: Rc<dyn Source>,
     key: Option<&str>,
     progress: Progress,
     interrupt: &Interrupt,
 ) -> Result<Report> {
-    let made = Made {
+    let built = Made {
         bytes: Shared(Rc::clone(&source)),
         image: Image::from_source(Box::new(Shared(source)))?,
     };
-    let (payload, text) = made.manifest(key)?;
-    let manifest = Manifest::from_bytes(&text)?;
+    let (payload, manifest_bytes) = built.manifest(key)?;
+    let manifest = Manifest::from_bytes(&manifest_bytes)?;
     let plan = manifest.plan()?;
-    let mut phase = progress.phase("verify", made.image.size());
-    let mut findings = made.added(&plan, &manifest.files, interrupt, &mut phase)?;
-    findings.extend(made.of_site(&payload, &manifest, &text)?);
-    let mut originals = 0;
-    let mut vendor_files = 0;
-    // If a file that describes the vendor's image was changed, there is nothing to compare with.
-    if ![manifest::VENDOR_SECTORS, sums::PATH]
+
+    let mut phase = progress.phase("verify", built.image.size());
+    let mut findings = built.added(&plan, &manifest.files, interrupt, &mut phase)?;
+    findings.extend(built.of_site(&payload, &manifest, &manifest_bytes)?);
+
+    // If a file that describes the stock ISO was changed, there is nothing to compare with.
+    let is_description_damaged = findings
         .iter()
-        .any(|path| findings.iter().any(|(found, _)| found == path))
-    {
-        (originals, vendor_files) =
-            made.originals(&plan, &manifest, &mut findings, interrupt, &mut phase)?;
-    }
+        .any(|(path, _)| path == manifest::VENDOR_SECTORS || path == sums::PATH);
+    let (originals, vendor_files) = if is_description_damaged {
+        (0, 0)
+    } else {
+        built.originals(&plan, &manifest, &mut findings, interrupt, &mut phase)?
+    };
     phase.done();
-    if findings.is_empty() {
-        let builder = manifest.builder;
-        let source_sha256 = manifest.source.sha256;
-        let added = plan.added.len();
-        let build_id = payload.build_id;
-        return Ok(Report {
-            build_id,
-            builder,
-            source_sha256,
-            added,
-            originals,
-            vendor_files,
-        });
+
+    if !findings.is_empty() {
+        return Err(refusal(&findings));
     }
-    Err(refusal(&findings))
+    Ok(Report {
+        build_id: payload.build_id,
+        builder: manifest.builder,
+        source_sha256: manifest.source.sha256,
+        added: plan.added.len(),
+        originals,
+        vendor_files,
+    })
 }
 
 /// A path and what is wrong with it.
@@ -132,7 +129,8 @@ struct Made {
 }
 
 impl Made {
-    /// What the region holds, and the manifest, after checking the region's seal and the manifest's hash.
+    /// The site region's payload and the manifest, after checking the region's signature and the
+    /// manifest's hash.
     fn manifest(&self, key: Option<&str>) -> Result<(Payload, Vec<u8>)> {
         let payload = region::decode(&embedded::region(&self.image)?)?;
         let found = payload.site()?.secrets.key;
@@ -147,20 +145,19 @@ impl Made {
         Ok((payload, manifest))
     }
 
-    /// Compares the files that follow from the site with what a build would write.
+    /// Compares the files that depend on the site with what a build would write.
     fn of_site(&self, payload: &Payload, manifest: &Manifest, text: &[u8]) -> Result<Vec<Finding>> {
         let Some(screen) = Screen::of(&self.image, manifest)? else {
-            // An earlier version built it. There the seal and the hashes are enough.
+            // An earlier version built the image. For those, the signature and the hashes are enough.
             return Ok(Vec::new());
         };
         let (_, files) = screen.filled(&payload.site()?, &payload.site_toml, text)?;
         let mut findings = Vec::new();
         for file in files {
-            let entry = self.image.get(&file.path);
-            let found = entry
-                .map(|entry| self.image.read(entry, region::SIZE as u64))
-                .transpose()?;
-            if found.is_some_and(|found| found != file.bytes) {
+            let Some(entry) = self.image.get(&file.path) else {
+                continue;
+            };
+            if self.image.read(entry, region::SIZE as u64)? != file.bytes {
                 findings.push(changed(&file.path));
             }
         }
@@ -199,8 +196,8 @@ impl Made {
         Ok(findings)
     }
 
-    /// Compares the vendor's files and the boot loader with the vendor's image. Returns how many entries that
-    /// has, and how many of them are files.
+    /// Compares the stock files and the boot loader with the stock ISO. Returns how many entries the
+    /// stock ISO has, and how many of those are files.
     fn originals(
         &self,
         plan: &Plan,
@@ -209,23 +206,23 @@ impl Made {
         interrupt: &Interrupt,
         phase: &mut Phase,
     ) -> Result<(usize, usize)> {
-        let kept = |path: &str| {
-            self.image.read(
-                self.image
-                    .get(path)
-                    .with_context(|| format!("finding {path}"))?,
-                manifest::KEPT_LIMIT,
-            )
+        let read_file = |path: &str| {
+            let entry = self
+                .image
+                .get(path)
+                .with_context(|| format!("finding {path}"))?;
+            self.image.read(entry, manifest::KEPT_LIMIT)
         };
-        let sectors = kept(manifest::VENDOR_SECTORS)?;
+        let sectors = read_file(manifest::VENDOR_SECTORS)?;
         let vendor = Vendor::new(
             self.bytes.clone(),
             manifest.source.bytes,
             &manifest.vendor_sectors,
             &sectors,
         )?;
-        let before = Image::from_source(Box::new(vendor.clone()))?;
-        let mut sums = Sums::new(sums::stretches(&before)?);
+        let stock = Image::from_source(Box::new(vendor.clone()))?;
+
+        let mut sums = Sums::new(sums::stretches(&stock)?);
         let (found, _) = copy::hash_and_show(
             &mut Stream::new(&vendor),
             |bytes| sums.update(bytes),
@@ -233,18 +230,11 @@ impl Made {
             phase,
         )?;
         if found != manifest.source.sha256 {
-            let names = sums.changed(&before, &kept(sums::PATH)?);
-            let now = |path: &str| {
-                plan.moved
-                    .iter()
-                    .find(|moved| moved.from == path)
-                    .map(|moved| moved.to.clone())
-            };
-            findings.extend(
-                names
-                    .iter()
-                    .map(|path| changed(&now(path).unwrap_or((*path).to_owned()))),
-            );
+            let names = sums.changed(&stock, &read_file(sums::PATH)?);
+            for &path in &names {
+                let moved = plan.moved.iter().find(|moved| moved.from == path);
+                findings.push(changed(moved.map_or(path, |moved| &moved.to)));
+            }
             if names.is_empty() {
                 findings.push((
                     String::new(),
@@ -252,23 +242,21 @@ impl Made {
                 ));
             }
         }
-        let boot = plan::boot_files(&before)?;
+
+        let boot = plan::boot_files(&stock)?;
         for result in [
-            verify::tree(&before, &self.image, plan, &boot),
-            verify::boots(&before, &self.image, &boot),
+            verify::tree(&stock, &self.image, plan, &boot),
+            verify::boots(&stock, &self.image, &boot),
         ] {
-            findings.extend(
-                result
-                    .err()
-                    .map(|error| (String::new(), format!("{error:#}"))),
-            );
+            if let Err(error) = result {
+                findings.push((String::new(), format!("{error:#}")));
+            }
         }
-        Ok((
-            before.entries().count(),
-            before
-                .entries()
-                .filter(|entry| entry.kind == Kind::File)
-                .count(),
-        ))
+
+        let file_count = stock
+            .entries()
+            .filter(|entry| entry.kind == Kind::File)
+            .count();
+        Ok((stock.entries().count(), file_count))
     }
 }

@@ -1,23 +1,25 @@
-//! The isolinux configuration: reads the vendor's, adds a label that installs unattended.
+//! The isolinux configuration: parses the stock one, and adds labels that install unattended.
+//!
+//! The texts that are written here are part of the ISO's bytes, and `customize` needs the boot notice
+//! to be as long as on ISOs of earlier releases.
 
-use crate::kernel_args;
 use anyhow::Result;
-use cias_firstboot::host::outcome::Class;
-use cias_firstboot::host::text;
+use cias_host::outcome::Class;
+use cias_host::text;
 
-/// Name of the label that starts by itself: the guard, then the installation.
+/// The default label, which runs the boot check and then the installation.
 pub const LABEL: &str = "cias";
-/// Name of the label that starts the installation without the guard, and can be given more kernel parameters.
+/// The label that installs without the boot check. A person can give it more kernel arguments.
 pub const DIRECT: &str = "cias-direct";
-/// Name of the label that installs a server again.
+/// The label that overwrites a finished installation.
 pub const REINSTALL: &str = "cias-reinstall";
-/// File of the guard, beside the menu. isolinux starts a file with an unknown extension as a kernel.
+/// The boot check, next to the menu. isolinux starts a file with an unknown extension as a kernel.
 pub const GUARD: &str = "cias.lnx";
-/// Kernel parameter that allows to overwrite a finished installation.
+/// Allows the installer to overwrite a finished installation.
 pub const REINSTALL_WORD: &str = "cias.reinstall";
-/// Kernel parameter that makes the installation unattended.
+/// Makes the installation unattended.
 pub const AUTO_WORD: &str = "cias.auto";
-/// Tenths of a second until the default label starts: time to choose another.
+/// How long a person has to choose another label, in tenths of a second.
 const TIMEOUT: u32 = 100;
 /// Settings of the vendor's file that would override ours wherever they stand.
 const OVERRIDDEN: [&str; 6] = [
@@ -28,12 +30,14 @@ const OVERRIDDEN: [&str; 6] = [
     "prompt",
     "display",
 ];
-/// The longest name of a site, which is that of a cluster.
+/// A site has the name of its cluster, which is at most this long.
 const LONGEST: usize = 15;
 /// File with the text above the prompt, beside the menu.
 pub const NOTICE: &str = "cias.txt";
+/// Linux 2.6.32 keeps 2048 bytes of the kernel line, including the final zero, and drops the rest
+/// (`COMMAND_LINE_SIZE`, arch/x86/include/asm/setup.h).
+const MAX_KERNEL_LINE: usize = 2047;
 
-/// A parsed configuration.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Menu {
     /// Value of `default`, if set.
@@ -42,14 +46,11 @@ pub struct Menu {
     pub graphical: bool,
     /// Arguments for labels that have none of their own.
     pub append: Option<String>,
-    /// All labels in order.
     pub labels: Vec<Label>,
 }
 
-/// One label.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Label {
-    /// Its name.
     pub name: String,
     /// Kernel file, as written.
     pub kernel: Option<String>,
@@ -62,18 +63,16 @@ pub struct Label {
 impl Label {
     /// The initrd files, from the setting or from the kernel arguments.
     pub fn initrds(&self) -> Vec<&str> {
-        let word = || {
-            let words = self.append.iter().flat_map(|text| text.split_whitespace());
-            words
-                .filter_map(|word| word.strip_prefix("initrd="))
-                .next_back()
-        };
-        let value = self.initrd.as_deref().or_else(word).unwrap_or_default();
-        value.split(',').filter(|name| !name.is_empty()).collect()
+        let args = self.append.iter().flat_map(|text| text.split_whitespace());
+        let from_args = args
+            .filter_map(|arg| arg.strip_prefix("initrd="))
+            .next_back();
+        let list = self.initrd.as_deref().or(from_args).unwrap_or_default();
+        list.split(',').filter(|name| !name.is_empty()).collect()
     }
 }
 
-/// Splits a line into keyword (lower case) and value; nothing for blank lines and comments.
+/// Splits a line into its keyword (in lower case) and value. `None` for blank lines and comments.
 fn setting(line: &str) -> Option<(String, &str)> {
     let line = line.trim();
     if line.is_empty() || line.starts_with('#') {
@@ -116,6 +115,7 @@ pub fn parse(text: &str) -> Menu {
             _ => {}
         }
     }
+
     menu.graphical |= menu.program().is_some();
     for label in &mut menu.labels {
         // A dash means no arguments, not even the global ones.
@@ -132,57 +132,54 @@ impl Menu {
     /// The menu program (`*.c32`), if `default` names one instead of a label.
     fn program(&self) -> Option<&str> {
         let program = self.default.as_deref()?;
-        program
-            .split_whitespace()
-            .next()?
-            .strip_suffix(".c32")
-            .map(|_| program)
+        let file = program.split_whitespace().next()?;
+        file.strip_suffix(".c32").map(|_| program)
     }
 
     /// The label that starts the vendor's normal installation: the default one, or `linux`.
     pub fn normal(&self) -> Result<&Label> {
-        let usable = |label: &&Label| label.kernel.is_some() && !label.initrds().is_empty();
-        let named = |name: &str| {
-            self.labels
-                .iter()
-                .find(|label| label.name.eq_ignore_ascii_case(name))
-        };
         let default = self
             .default
             .as_deref()
             .and_then(|value| value.split_whitespace().next());
-        default.and_then(named).filter(usable).or_else(|| named("linux").filter(usable)).ok_or_else(|| {
-            let known: Vec<_> = self.labels.iter().map(|label| label.name.as_str()).collect();
-            Class::BadInput.error(format!(
-                "the boot menu has no default label and no label `linux` with kernel and initrd, found \
-                     labels: [{}]; use the vendor's unchanged ISO",
-                known.join(", ")
-            ))
-        })
+        for name in default.into_iter().chain(["linux"]) {
+            let label = self
+                .labels
+                .iter()
+                .find(|label| label.name.eq_ignore_ascii_case(name));
+            if let Some(label) = label
+                && label.kernel.is_some()
+                && !label.initrds().is_empty()
+            {
+                return Ok(label);
+            }
+        }
+
+        let known: Vec<_> = self
+            .labels
+            .iter()
+            .map(|label| label.name.as_str())
+            .collect();
+        Err(Class::BadInput.error(format!("the boot menu has no default label and no label `linux` with kernel and initrd, found labels: [{}]; use the unchanged stock ISO", known.join(", "))))
     }
 }
 
-/// The new configuration: a head with our labels, then the vendor's text. In that text only the settings that
-/// would override the head are turned into comments, and `serial`, which must come first, moves up. Our labels
-/// give the kernel `more` arguments.
-pub fn render(vendor: &str, more: &[String]) -> Result<String> {
-    let menu = parse(vendor);
-    let ours = |name: &str| {
-        [LABEL, DIRECT, REINSTALL]
-            .iter()
-            .any(|own| name.eq_ignore_ascii_case(own))
-    };
-    if let Some(label) = menu.labels.iter().find(|label| ours(&label.name)) {
+/// The new configuration: a header with our labels, then the stock text. In the stock text, settings
+/// that would override the header become comments, and `serial`, which must come first, moves up.
+/// Our labels also pass `extra_args` to the kernel.
+pub fn render(stock_text: &str, extra_args: &[String]) -> Result<String> {
+    let menu = parse(stock_text);
+    if let Some(label) = menu.labels.iter().find(|label| is_our_label(&label.name)) {
         return Err(Class::BadInput.error(format!(
-            "the boot menu has a label `{}` already; use the vendor's unchanged ISO",
+            "the boot menu has a label `{}` already; use the unchanged stock ISO",
             label.name
         )));
     }
     let normal = menu.normal()?;
-    let is = |line: &str, keys: &[&str]| {
-        setting(line).is_some_and(|(key, _)| keys.contains(&key.as_str()))
-    };
-    let serial = vendor.lines().filter(|line| is(line, &["serial"]));
+
+    let serial = stock_text
+        .lines()
+        .filter(|line| sets_any_of(line, &["serial"]));
     let mut lines: Vec<String> = serial.map(str::to_owned).collect();
     if menu.graphical {
         lines.extend(menu.program().map(|program| format!("default {program}")));
@@ -196,41 +193,51 @@ pub fn render(vendor: &str, more: &[String]) -> Result<String> {
         format!("display {NOTICE}"),
         String::new(),
     ]);
+
     lines.extend([
         format!("label {LABEL}"),
         format!("linux {GUARD}"),
         String::new(),
     ]);
-    for (name, words) in [
+    for (name, args) in [
         (DIRECT, &[AUTO_WORD][..]),
         (REINSTALL, &[AUTO_WORD, REINSTALL_WORD]),
     ] {
-        let words = more.iter().map(String::as_str).chain(words.iter().copied());
-        lines.extend(label_lines(name, normal, words)?);
+        let args = extra_args
+            .iter()
+            .map(String::as_str)
+            .chain(args.iter().copied());
+        lines.extend(label_lines(name, normal, args)?);
         lines.push(String::new());
     }
+
     lines.push(
         "# The vendor's menu. Lines marked `vendor:` were settings of the whole menu.".to_owned(),
     );
-    lines.extend(
-        vendor
-            .lines()
-            .filter(|line| !is(line, &["serial"]))
-            .map(|line| {
-                let mark = if is(line, &OVERRIDDEN) {
-                    "# vendor: "
-                } else {
-                    ""
-                };
-                format!("{mark}{line}")
-            }),
-    );
+    for line in stock_text.lines() {
+        if sets_any_of(line, &OVERRIDDEN) {
+            lines.push(format!("# vendor: {line}"));
+        } else if !sets_any_of(line, &["serial"]) {
+            lines.push(line.to_owned());
+        }
+    }
     Ok(lines.join("\n") + "\n")
 }
 
-/// The text above the prompt: what happens by itself, when, and how to stop it. It is as long for every site.
-pub fn notice(vendor: &str, site: &str) -> String {
-    let labels: Vec<String> = parse(vendor)
+fn is_our_label(name: &str) -> bool {
+    [LABEL, DIRECT, REINSTALL]
+        .iter()
+        .any(|ours| name.eq_ignore_ascii_case(ours))
+}
+
+fn sets_any_of(line: &str, keywords: &[&str]) -> bool {
+    setting(line).is_some_and(|(keyword, _)| keywords.contains(&keyword.as_str()))
+}
+
+/// The text above the prompt: what happens automatically, when, and how to stop it. The text has
+/// the same length for every site.
+pub fn notice(stock_text: &str, site: &str) -> String {
+    let labels: Vec<String> = parse(stock_text)
         .labels
         .into_iter()
         .map(|label| label.name)
@@ -249,26 +256,38 @@ pub fn notice(vendor: &str, site: &str) -> String {
 fn label_lines<'a>(
     name: &str,
     normal: &'a Label,
-    more: impl Iterator<Item = &'a str>,
+    extra_args: impl Iterator<Item = &'a str>,
 ) -> Result<Vec<String>> {
     let mut lines = vec![format!("label {name}")];
-    lines.extend(
-        normal
-            .kernel
-            .iter()
-            .map(|kernel| format!("kernel {kernel}")),
-    );
-    lines.extend(
-        normal
-            .initrd
-            .iter()
-            .map(|initrd| format!("initrd {initrd}")),
-    );
-    let words = normal.append.as_deref().into_iter().chain(more);
-    let words = words.collect::<Vec<_>>().join(" ");
-    kernel_args::fits(normal.kernel.as_deref().unwrap_or_default(), &words)?;
-    lines.push(format!("append {words}"));
+    if let Some(kernel) = &normal.kernel {
+        lines.push(format!("kernel {kernel}"));
+    }
+    if let Some(initrd) = &normal.initrd {
+        lines.push(format!("initrd {initrd}"));
+    }
+
+    let args: Vec<&str> = normal
+        .append
+        .as_deref()
+        .into_iter()
+        .chain(extra_args)
+        .collect();
+    let args = args.join(" ");
+    require_kernel_line_fits(normal.kernel.as_deref().unwrap_or_default(), &args)?;
+    lines.push(format!("append {args}"));
     Ok(lines)
+}
+
+/// Refuses a kernel line so long that the kernel would drop its end.
+fn require_kernel_line_fits(kernel: &str, args: &str) -> Result<()> {
+    // isolinux and GRUB put `BOOT_IMAGE=` in front.
+    let length = format!("BOOT_IMAGE={kernel} {args}").len();
+    if length <= MAX_KERNEL_LINE {
+        return Ok(());
+    }
+    Err(Class::BadInput.error(format!(
+"the kernel line has {length} characters with all arguments, wanted at most {MAX_KERNEL_LINE}, or the kernel drops \
+         the end and with it {AUTO_WORD}; give fewer with --kernel-arg")))
 }
 
 #[cfg(test)]
@@ -392,5 +411,18 @@ mod tests {
     fn an_image_that_is_ours_already_is_refused() {
         let ours = render(PLAIN, &[]).unwrap();
         assert!(render(&ours, &[]).is_err());
+    }
+
+    #[test]
+    fn a_line_may_be_as_long_as_the_kernel_keeps() {
+        let space = MAX_KERNEL_LINE - "BOOT_IMAGE=linux26 ".len();
+        assert!(require_kernel_line_fits("linux26", &"a".repeat(space)).is_ok());
+        let error = require_kernel_line_fits("linux26", &"a".repeat(space + 1))
+            .unwrap_err()
+            .to_string();
+        assert!(
+            error.contains("has 2048 characters") && error.contains("--kernel-arg"),
+            "{error}"
+        );
     }
 }

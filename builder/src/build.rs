@@ -1,473 +1,169 @@
-//! `cias-builder build`: makes an image that installs unattended from the vendor's image.
+//! `cias-builder build`: turns the stock ISO into one that installs unattended.
+//!
+//! The steps are: open and check the inputs, plan the changes, copy and hash the stock ISO, add our
+//! files to the copy, verify the result, and rename it into place. Copying and hashing take longest,
+//! so they run in the background while the changes are planned and assembled.
 
-use crate::copying::{self, Copying};
-use crate::embedded::Screen;
-use crate::gateway::archive::{self, Archive};
-use crate::grow::{self, Dates};
-use crate::guard::{self, Subject};
-use crate::iso9660::Image;
-use crate::manifest::{self, Manifest, Tools};
-use crate::original::Original;
-use crate::packages::Found;
-use crate::plan::{self, Added, Additions, BootFiles, Plan, Range};
-use crate::probes;
-use crate::progress::Progress;
-use crate::shadow::{self, Shadow};
-use crate::storage::{self, MirrorArgs, Selection, Without};
-use crate::sums::{self, Sums};
-use crate::workplace::{self, Workplace};
-use crate::{binary, bootmenu, check, copy, family, firstboot_package, packages, stream, verify};
-use anyhow::{Context, Result};
-use cias_firstboot::host::interrupt::Interrupt;
-use cias_firstboot::host::modes;
-use cias_firstboot::host::runner::{Host, Runner};
-use cias_firstboot::site;
-use serde::Serialize;
-use std::mem;
+mod inputs;
+mod steps;
+
 use std::path::PathBuf;
-use std::thread;
 
-/// What to build.
-#[derive(Clone, Debug)]
-pub struct Request {
-    /// The vendor's image.
+use anyhow::Result;
+use cias_host::interrupt::Interrupt;
+use clap::Args;
+use serde::Serialize;
+
+use crate::progress::Progress;
+use crate::storage::{self, MirrorArgs, Without};
+use crate::{checksum, kernel_args, output, runner, stream, workplace};
+use steps::Build;
+
+/// Arguments of `build`.
+#[derive(Debug, Args)]
+pub struct BuildArgs {
+    /// The vendor's ISO, or the drive that it is in (such as /dev/sr0)
+    ///
+    /// An ISO that `build` made will do, too: it has the vendor's inside. The packages that were added to it then are added
+    /// again.
+    #[arg(long, value_name = "IN")]
     pub iso: PathBuf,
-    /// The site file.
+    /// The site file, made by `init`
+    #[arg(long, value_name = "FILE")]
     pub site: PathBuf,
-    /// Where the new image goes; `-` is standard output.
+    /// Where the new ISO goes; `-` is standard output
+    ///
+    /// An ISO for standard output is finished in the folder that TMPDIR names, or else in /var/tmp. What is said about it
+    /// goes to standard error.
+    #[arg(long, value_name = "OUT")]
     pub out: PathBuf,
-    /// Folders whose packages are added.
+    /// Add all .deb files of a folder; may be given several times
+    ///
+    /// At most 256 MiB each: the installer keeps them in memory. Whatever they depend on must be on the ISO or among
+    /// them. A MooseFS or keepalived among them takes the place of the one that comes with cias-builder.
+    #[arg(long, value_name = "DIR")]
     pub packages: Vec<PathBuf>,
-    /// The shipped programs that are left out.
+    /// Leave out the MooseFS or the keepalived that comes with cias-builder
+    #[arg(long, value_name = "PROGRAM", value_delimiter = ',')]
     pub without: Vec<Without>,
-    /// Where their sources come from, if they have to be compiled.
+    /// Where the sources of MooseFS and keepalived come from.
+    #[command(flatten)]
     pub mirror: MirrorArgs,
-    /// The archive of the gateway VM. Without one, an image that was built before keeps its own.
+    /// Add the gateway VM: the image of `gateway-image`, or an archive of Zentyal
+    ///
+    /// A .vma, .vma.gz or .vma.lzo of less than 4 GiB, which fits gateway.kind of the site. An ISO that `build` made keeps its
+    /// own, unless another is given.
+    #[arg(long, value_name = "FILE")]
     pub gateway: Option<PathBuf>,
-    /// Kernel arguments for our boot labels. Without any, an image that was built before keeps its own.
+    /// Give the installer's kernel one more argument; may be given several times
+    ///
+    /// Such as console=ttyS1 or nomodeset. The vendor's own boot labels stay as they are, and so does the installed system,
+    /// whose arguments stand in its /etc/default/grub. An ISO that `build` made keeps its arguments, unless others are
+    /// given.
+    #[arg(long = "kernel-arg", value_name = "ARG", value_parser = kernel_args::parse)]
     pub kernel_args: Vec<String>,
-    /// SHA-256 that the vendor's image must have.
+    /// Refuse the vendor's ISO unless it has this SHA-256 (64 hexadecimal digits)
+    ///
+    /// A line that `sha256sum` printed will do, too.
+    #[arg(long, value_name = "SUM", value_parser = checksum::parse)]
     pub sha256: Option<String>,
-    /// Whether an existing image is replaced.
+    /// Replace OUT if it exists
+    #[arg(long)]
     pub force: bool,
-    /// The static binary, if not the one that this program holds.
+    /// Print the result as JSON
+    #[arg(long)]
+    pub json: bool,
+    /// The static cias-firstboot, at most 8 MiB [default: the one that this program holds]
+    #[arg(long, value_name = "PATH")]
     pub firstboot: Option<PathBuf>,
 }
 
-/// What was built.
+/// The result of a build, as `--json` prints it.
 #[derive(Debug, Serialize)]
-pub struct Report {
-    /// The new image.
+pub struct BuildReport {
     pub out: String,
-    /// Its length.
     pub bytes: u64,
-    /// Id of the build. Each server that was installed from the image has it, too.
+    /// Every server that is installed from the ISO records this id, too.
     pub build_id: String,
-    /// SHA-256 of the vendor's image.
+    /// SHA-256 of the stock ISO.
     pub source_sha256: String,
     /// How many packages of `--packages` were added.
     pub packages: usize,
-    /// The names of the packages that came with this program and were added.
+    /// The names of the added packages that come with this program.
     pub shipped: Vec<&'static str>,
-    /// What the cluster will not do, for want of a package.
+    /// What the cluster will not do, because a package is missing.
     pub limitations: Vec<String>,
-    /// Whether the gateway VM is on it.
+    /// Whether the gateway VM is on the ISO.
     pub gateway: bool,
-    /// The smallest medium that holds it.
+    /// The smallest kind of install media that holds the ISO.
     pub medium: &'static str,
-    /// What the user should know.
     pub warnings: Vec<String>,
 }
 
-/// Builds the image. Only the finished image is left behind, and nothing after an error.
-pub fn build(request: &Request, progress: Progress, interrupt: &Interrupt) -> Result<Report> {
-    let runner = Host::unchecked(|_| ()).stopped_by(interrupt.stop());
-    let mut prepared =
-        interrupt.at_once(|| Prepared::new(request, &runner, progress, interrupt))?;
-    prepared.shipped = storage::obtain(&prepared.selection.shipped, &request.mirror, interrupt)?;
-    workplace::within(&request.out, interrupt, |work| {
-        steps(request, prepared, &runner, work, progress, interrupt)
+/// Builds the ISO and prints the result.
+pub fn run(args: &BuildArgs) -> Result<()> {
+    let to_stdout = stream::is_meant(&args.out);
+    if to_stdout {
+        stream::check(args.json)?;
+    }
+
+    let report = build(args, Progress::new(), &Interrupt::install()?)?;
+
+    for warning in &report.warnings {
+        output::note(warning);
+    }
+    for limitation in &report.limitations {
+        log::warn!("{limitation}");
+    }
+    if args.json {
+        return output::json(&report);
+    }
+    let summary = report.summary(!args.packages.is_empty());
+    if to_stdout {
+        eprintln!("{summary}");
+        return Ok(());
+    }
+    output::text(&(summary + "\n"))
+}
+
+/// Builds the ISO. Only the finished ISO is left behind, and nothing after an error.
+fn build(args: &BuildArgs, progress: Progress, interrupt: &Interrupt) -> Result<BuildReport> {
+    let runner = runner::interruptible(interrupt);
+    let (inputs, payload) =
+        interrupt.at_once(|| inputs::open_and_check(args, &runner, progress, interrupt))?;
+
+    // After all checks, because the first build may compile these packages, which takes minutes.
+    let shipped_debs = storage::obtain(&inputs.selection.shipped, &args.mirror, interrupt)?;
+
+    workplace::within(&args.out, interrupt, |workdir| {
+        let build = Build {
+            args,
+            inputs: &inputs,
+            runner: &runner,
+            workdir,
+            progress,
+            interrupt,
+        };
+        let report = build.write_image(payload, shipped_debs)?;
+        workdir.finish(&args.out, args.force, progress, interrupt)?;
+        Ok(report)
     })
 }
 
-fn steps(
-    request: &Request,
-    prepared: Prepared,
-    runner: &dyn Runner,
-    work: &Workplace,
-    progress: Progress,
-    interrupt: &Interrupt,
-) -> Result<Report> {
-    let shared = prepared.original.taken_out.is_none() && copy::share(&request.iso, &work.file)?;
-    let size = prepared.original.image.size();
-    let kept = prepared.kept.clone();
-    let overwritten = prepared.checked.overwritten.clone();
-    // Ends the other threads if this one fails.
-    let others = interrupt.nested();
-    let copying = Copying {
-        request,
-        progress,
-        interrupt: &others,
-        file: &work.file,
-    };
-    let known = request.sha256.as_ref().filter(|_| shared);
-    let report = thread::scope(|scope| {
-        let copy = scope.spawn(|| match known {
-            Some(wanted) => Ok((wanted.clone(), copying.sum()?)),
-            None => copying.copy(shared),
-        });
-        // The build relies on the expected hash while a thread computes the real one; a mismatch fails the
-        // build.
-        let hash = || copying::hash_of_vendor(&work.image, size, &overwritten, &kept, &others);
-        let check = known.map(|wanted| (wanted, scope.spawn(hash)));
-        // The hash takes longest, and needs a processor of its own. On Linux this holds for this thread and its
-        // commands alone; if it is refused, the build only takes longer.
-        let _ = rustix::process::nice(5);
-        let ready = Ready::new(request, prepared, runner, work, interrupt);
-        let ready = ready.inspect_err(|_| others.stop().ask())?;
-        let made =
-            copy::joined(copy)?.and_then(|(sha256, sums)| ready.finish(progress, sha256, &sums));
-        let Some((wanted, check)) = check else {
-            return made;
-        };
-        match copy::joined(check)? {
-            Ok(found) => {
-                copying::matches(&request.iso.display().to_string(), wanted, &found).and(made)
-            }
-            // If both failed, the error of the build says more.
-            Err(error) => made.and(Err(error)),
+impl BuildReport {
+    /// One line for a person. `packages_given` says whether `--packages` was used.
+    fn summary(&self, packages_given: bool) -> String {
+        let mut parts = vec![format!("{} bytes", self.bytes)];
+        if !self.shipped.is_empty() {
+            parts.push(format!("with {}", self.shipped.join(" + ")));
         }
-    })?;
-    work.finish(&request.out, request.force, progress, interrupt)?;
-    Ok(report)
-}
-
-/// What is read and checked before anything is written.
-struct Prepared {
-    loaded: site::Loaded,
-    /// The program of the nodes.
-    binary: Vec<u8>,
-    tools: Tools,
-    original: Original,
-    /// Packages from which those to be added are chosen.
-    given: Vec<Found>,
-    selection: Selection,
-    /// The file names and bytes of the selected packages. Filled in after all checks, because that may take minutes.
-    shipped: Vec<(String, Vec<u8>)>,
-    gateway: Option<Added>,
-    checked: Checked,
-    /// The bytes that a build overwrites.
-    kept: Vec<u8>,
-}
-
-impl Prepared {
-    fn new(
-        request: &Request,
-        runner: &dyn Runner,
-        progress: Progress,
-        interrupt: &Interrupt,
-    ) -> Result<Self> {
-        let inputs = [
-            Some(&request.iso),
-            Some(&request.site),
-            request.firstboot.as_ref(),
-            request.gateway.as_ref(),
-        ];
-        if !stream::is_meant(&request.out) {
-            workplace::check(&request.out, request.force, inputs.into_iter().flatten())?;
+        if packages_given || self.packages > 0 {
+            parts.push(format!("packages added: {}", self.packages));
         }
-        let loaded = site::load(&request.site)?;
-        let binary = binary::load(request.firstboot.as_deref())?;
-        let tools = Tools {
-            xorriso: grow::version(runner)?,
-            grub: guard::version(runner)?,
-        };
-        let mut original = Original::open(&request.iso)?;
-        let given = packages::given(mem::take(&mut original.added), &request.packages)?;
-        let gateway = request
-            .gateway
-            .as_deref()
-            .map(Archive::open)
-            .transpose()?
-            .or(original.gateway.take());
-        let source = &original.image;
-        let mut checked = Checked::new(source)?;
-        check::fits(&loaded, &request.site, source, &request.iso)?;
-        archive::fits(&loaded.site, gateway.as_ref())?;
-        let selection = Selection::for_image(source, &given, &request.without)?;
-        selection.require_fit(&loaded.site)?;
-        if gateway.is_some() && loaded.site.gateway.is_none() {
-            checked.warnings.push(
-                "the gateway VM is on the ISO, but nobody imports it: the site has no gateway.kind"
-                    .into(),
-            );
+        if self.gateway {
+            parts.push(format!("with the gateway VM, fits on a {}", self.medium));
         }
-        let gateway = gateway
-            .map(|archive| archive.added(progress, interrupt))
-            .transpose()?;
-        let kept = bytes_of(source, &checked.overwritten)?;
-        Ok(Self {
-            loaded,
-            binary,
-            tools,
-            original,
-            given,
-            selection,
-            shipped: Vec::new(),
-            gateway,
-            checked,
-            kept,
-        })
+        parts.push(format!("build {}", self.build_id));
+        format!("{}: {}", self.out, parts.join(", "))
     }
-}
-
-/// A build that only lacks the copy of the image.
-struct Ready<'a> {
-    request: &'a Request,
-    interrupt: &'a Interrupt,
-    loaded: site::Loaded,
-    tools: Tools,
-    original: Original,
-    checked: Checked,
-    /// How many packages of `--packages` are added.
-    packages: usize,
-    selection: Selection,
-    /// The vendor's image, whose SHA-256 is not known yet.
-    described: manifest::Source,
-    screen: Screen,
-    plan: Plan,
-    /// What xorriso made of the plan. Looked at after the copy: on a full disk the copy's error says more.
-    grown: Result<Shadow>,
-    work: &'a Workplace,
-}
-
-impl<'a> Ready<'a> {
-    /// Chooses the packages, plans the changes, makes the guard, and has xorriso put all that together.
-    fn new(
-        request: &'a Request,
-        prepared: Prepared,
-        runner: &dyn Runner,
-        work: &'a Workplace,
-        interrupt: &'a Interrupt,
-    ) -> Result<Self> {
-        let Prepared {
-            loaded,
-            binary,
-            tools,
-            original,
-            given,
-            selection,
-            mut shipped,
-            gateway,
-            mut checked,
-            kept,
-        } = prepared;
-        let source = &original.image;
-        let own = firstboot_package::package(
-            binary.clone(),
-            env!("CARGO_PKG_VERSION"),
-            checked.dates.epoch,
-        )?;
-        shipped.push((own.file_name(), own.write()?));
-        let chosen = packages::choose(source, given, shipped, interrupt)?;
-        checked.warnings.extend(chosen.notes);
-        let kernel_args = if request.kernel_args.is_empty() {
-            original.kernel_args.clone()
-        } else {
-            request.kernel_args.clone()
-        };
-        let additions = Additions {
-            binary,
-            debs: chosen.debs,
-            outdated: chosen.outdated,
-            kernel_args,
-        };
-        let mut plan = plan::changes(source, &checked.boot, additions)?;
-        plan.added.extend(gateway);
-        plan.add(manifest::VENDOR_SECTORS, 0o644, kept);
-
-        let described = manifest::Source {
-            sha256: String::new(),
-            bytes: source.size(),
-            label: source.volume().label.clone(),
-            installer: checked.installer.map(str::to_owned),
-            kernel: checked.kernel.clone(),
-        };
-        let draft =
-            Manifest::new(&described, &tools, &plan, &[], &checked.overwritten).to_bytes()?;
-        let image_id = manifest::image_id(&draft);
-        let screen = Screen::new(source, &checked.boot)?;
-        let subject = Subject {
-            image_id: &image_id,
-            menu: &screen.menu,
-            kernel_args: &plan.kernel_args,
-        };
-        let guard = guard::image(runner, source, &checked.boot, &subject, &work.stage);
-        plan.add(&guard::medium(&image_id), 0o644, Vec::new());
-        let packages = chosen.count;
-        let grown = guard.and_then(|guard| {
-            plan.add(&checked.boot.resolve(bootmenu::GUARD), 0o644, guard);
-            plan.add(sums::PATH, 0o644, sums::blank(source)?);
-            let blank = manifest::Source {
-                sha256: "0".repeat(64),
-                ..described.clone()
-            };
-            let installed = sums::blank_installed(source)?;
-            let manifest = Manifest::new(&blank, &tools, &plan, &installed, &checked.overwritten);
-            plan.add(manifest::PATH, 0o644, manifest.to_bytes()?);
-            grow(runner, &plan, source, &checked.dates, work)
-        });
-        Ok(Self {
-            request,
-            interrupt,
-            loaded,
-            tools,
-            original,
-            checked,
-            packages,
-            selection,
-            described,
-            screen,
-            plan,
-            grown,
-            work,
-        })
-    }
-
-    /// Adds to the copy what xorriso made, with the hash and what depends on it, then reads it back and compares.
-    fn finish(self, progress: Progress, sha256: String, sums: &Sums) -> Result<Report> {
-        let Self {
-            request,
-            interrupt,
-            loaded,
-            tools,
-            original,
-            checked,
-            mut plan,
-            work,
-            ..
-        } = self;
-        let source = &original.image;
-        let shadow = self.grown?;
-        let mut phase = progress.phase("write", plan.bytes());
-        shadow.carry_over(&work.file)?;
-
-        let described = manifest::Source {
-            sha256: sha256.clone(),
-            ..self.described
-        };
-        let sums_file = |bytes| Added {
-            path: sums::PATH.to_owned(),
-            mode: 0o644,
-            bytes,
-            of_site: false,
-            ..Added::default()
-        };
-        plan.fill([sums_file(sums.to_bytes())]);
-        plan.remove(manifest::PATH);
-        let installed = sums.installed(source)?;
-        let manifest = Manifest::new(&described, &tools, &plan, &installed, &checked.overwritten)
-            .to_bytes()?;
-        let (build_id, files) = self.screen.filled(&loaded.site, &loaded.text, &manifest)?;
-        plan.fill(files);
-        plan.add(manifest::PATH, 0o644, manifest);
-        let reading = "reading the new image back, which is not what was wanted";
-        let made = Image::open(&work.image)?;
-        for added in plan
-            .added
-            .iter()
-            .filter(|added| added.of_site || LATE.contains(&added.path.as_str()))
-        {
-            shadow::replace(&made, &work.file, added).context(reading)?;
-        }
-        phase.add(plan.bytes());
-        phase.done();
-
-        let mut phase = progress.phase("verify", plan.bytes());
-        verify::compare(source, &made, &plan, &checked.boot, interrupt, &mut phase)
-            .context(reading)?;
-        phase.done();
-        let mut warnings = checked.warnings;
-        if request.sha256.is_none() {
-            warnings.push(format!(
-                "the image was not checked; give --sha256 {sha256} next time if it is right"
-            ));
-        }
-        let out = request.out.display().to_string();
-        // Without modes the image is usable, but others may read its secrets.
-        warnings.extend(
-            modes::set(&work.file, 0o600)
-                .err()
-                .map(|error| format!("{out}: {error}")),
-        );
-        Ok(Report {
-            out,
-            bytes: made.size(),
-            build_id,
-            source_sha256: sha256,
-            packages: self.packages,
-            shipped: self
-                .selection
-                .shipped
-                .iter()
-                .map(|package| package.name())
-                .collect(),
-            limitations: self.selection.limitations(),
-            gateway: plan.added.iter().any(|added| added.archive.is_some()),
-            medium: archive::medium(made.size()),
-            warnings,
-        })
-    }
-}
-
-/// The files whose content is known only once the whole image was read.
-const LATE: [&str; 2] = [sums::PATH, manifest::PATH];
-
-/// Has xorriso apply the plan to an image without the content of the vendor's files.
-fn grow(
-    runner: &dyn Runner,
-    plan: &Plan,
-    source: &Image,
-    dates: &Dates,
-    work: &Workplace,
-) -> Result<Shadow> {
-    grow::stage(plan, dates, &work.stage).context("writing the files to be added")?;
-    let shadow = Shadow::new(source, &work.image.with_file_name("shadow.iso"))?;
-    grow::grow(runner, plan, source, dates, &shadow.path, &work.stage)?;
-    Ok(shadow)
-}
-
-/// What the probes said of a usable image.
-struct Checked {
-    boot: BootFiles,
-    kernel: String,
-    installer: Option<&'static str>,
-    dates: Dates,
-    overwritten: Vec<Range>,
-    warnings: Vec<String>,
-}
-
-impl Checked {
-    fn new(image: &Image) -> Result<Self> {
-        family::require_live_root(family::detect(image)?)?;
-        let survey = probes::survey(image, None);
-        survey.require_usable()?;
-        Ok(Self {
-            warnings: survey.notes(),
-            boot: survey.boot.context("finding the boot files")?,
-            kernel: survey.kernel.context("finding the kernel's version")?,
-            installer: survey.installer,
-            dates: Dates::of(image.volume()),
-            overwritten: survey.overwritten.context("finding what is overwritten")?,
-        })
-    }
-}
-
-/// The bytes of `ranges`, one after the other.
-fn bytes_of(image: &Image, ranges: &[Range]) -> Result<Vec<u8>> {
-    let mut bytes = Vec::new();
-    for range in ranges {
-        bytes.extend(image.raw(range.offset, range.bytes, range.bytes)?);
-    }
-    Ok(bytes)
 }

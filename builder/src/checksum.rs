@@ -1,6 +1,6 @@
-//! A SHA-256 as people paste it: the digits alone, or a line that a program for checksums wrote.
+//! Parses a SHA-256 as people paste it: the bare digits, or a line of output of a checksum program.
 
-/// Names of other sums by their number of hexadecimal digits.
+/// Other hash algorithms, by the number of their hexadecimal digits.
 const OTHERS: [(usize, &str); 5] = [
     (32, "MD5"),
     (40, "SHA-1"),
@@ -10,19 +10,13 @@ const OTHERS: [(usize, &str); 5] = [
 ];
 /// Hexadecimal digits of a SHA-256.
 const DIGITS: usize = 64;
-/// What programs call a SHA-256 where they name the kind of their sum.
+/// How checksum programs spell SHA-256.
 const NAMES: [&str; 3] = ["SHA256", "SHA-256", "SHA2-256"];
 
 /// The digits in lower case; the error says what was found instead. Known lines: sha256sum(1) of coreutils,
 /// without and with `--tag`; openssl-dgst(1); the `sha256:` of container registries.
 pub fn parse(text: &str) -> Result<String, String> {
-    let found = match read(text.trim()) {
-        Ok(sum) => return Ok(sum),
-        Err(found) => found,
-    };
-    Err(format!(
-        "found {found}, wanted a SHA-256: {DIGITS} hexadecimal digits, or the line that `sha256sum` prints"
-    ))
+    read(text.trim()).map_err(|found| format!("found {found}, wanted a SHA-256: {DIGITS} hexadecimal digits, or the line that `sha256sum` prints"))
 }
 
 fn read(text: &str) -> Result<String, String> {
@@ -33,9 +27,16 @@ fn read(text: &str) -> Result<String, String> {
     if lines > 1 {
         return Err(format!("{lines} lines"));
     }
-    let sum = match named(text) {
-        Some((kind, sum)) if NAMES.iter().any(|name| kind.eq_ignore_ascii_case(name)) => sum,
-        Some((kind, _)) => return Err(format!("a sum of the kind {kind}")),
+
+    let checksum = match named(text) {
+        Some((algorithm, checksum))
+            if NAMES
+                .iter()
+                .any(|name| algorithm.eq_ignore_ascii_case(name)) =>
+        {
+            checksum
+        }
+        Some((algorithm, _)) => return Err(format!("a checksum of the kind {algorithm}")),
         // sha256sum puts a backslash in front if it had to escape the file's name.
         None => text
             .trim_start_matches('\\')
@@ -43,31 +44,31 @@ fn read(text: &str) -> Result<String, String> {
             .next()
             .unwrap_or_default(),
     };
-    if !sum.bytes().all(|byte| byte.is_ascii_hexdigit()) {
+
+    if !checksum.bytes().all(|byte| byte.is_ascii_hexdigit()) {
         return Err("something else than hexadecimal digits".into());
     }
-    if sum.len() == DIGITS {
-        return Ok(sum.to_ascii_lowercase());
+    if checksum.len() == DIGITS {
+        return Ok(checksum.to_ascii_lowercase());
     }
-    let other = OTHERS.iter().find(|(digits, _)| *digits == sum.len());
-    Err(other.map_or_else(
-        || format!("{} digits", sum.len()),
-        |(digits, name)| format!("{digits} digits, as of an {name}"),
-    ))
+    match OTHERS.iter().find(|(digits, _)| *digits == checksum.len()) {
+        Some((digits, name)) => Err(format!("{digits} digits, as of an {name}")),
+        None => Err(format!("{} digits", checksum.len())),
+    }
 }
 
-/// The kind and the sum in `KIND (FILE) = SUM`, with or without the blanks, and in `KIND:SUM`.
+/// Splits `ALGORITHM (FILE) = CHECKSUM`, with or without the spaces, and `ALGORITHM:CHECKSUM`.
 fn named(text: &str) -> Option<(&str, &str)> {
-    if let Some((kind, sum)) = text
+    if let Some((algorithm, checksum)) = text
         .split_once(':')
-        .filter(|(kind, _)| kind.len() < DIGITS && !kind.contains([' ', '(']))
+        .filter(|(algorithm, _)| algorithm.len() < DIGITS && !algorithm.contains([' ', '(']))
     {
-        return Some((kind, sum.trim()));
+        return Some((algorithm, checksum.trim()));
     }
-    let (name, sum) = text.rsplit_once(')')?;
+    let (name, checksum) = text.rsplit_once(')')?;
     Some((
         name.split_once('(')?.0.trim_end(),
-        sum.trim_start().strip_prefix('=')?.trim_start(),
+        checksum.trim_start().strip_prefix('=')?.trim_start(),
     ))
 }
 

@@ -9,7 +9,7 @@ mod world;
 use std::collections::HashSet;
 
 use anyhow::Result;
-use cias_firstboot::host::outcome::Class;
+use cias_host::outcome::Class;
 
 use crate::deb::control::Paragraph;
 use crate::deb::relation::{clauses, shown};
@@ -23,7 +23,7 @@ pub use world::{World, has_dpkg};
 pub struct Unpacked {
     /// The name of its file: files are unpacked in ASCII order.
     pub file: String,
-    /// Its control paragraph.
+    /// The package's control file.
     pub control: Paragraph,
 }
 
@@ -37,38 +37,10 @@ pub fn check(
 ) -> Result<()> {
     let world = World::new(base, image.iter().chain(added));
     let mut problems = harm(base, image, outdated, added, &world);
-    for Unpacked {
-        file,
-        control: package,
-    } in added
-    {
-        let name = package.field("Package");
-        let architecture = package.field("Architecture");
-        if !["amd64", "all"].contains(&architecture) {
-            problems.push(format!("{name} is for {architecture}, wanted amd64 or all"));
-        }
-        for field in ["Pre-Depends", "Depends"] {
-            let unmet = clauses(package.field(field)).filter(|clause| !world.grants(clause));
-            problems.extend(unmet.map(|clause| format!("{name} needs {}", shown(&clause))));
-        }
-        // Its preinst runs during unpacking, before any package of the image is configured: what it needs
-        // must be unpacked by then.
-        let late = clauses(package.field("Pre-Depends"))
-            .filter(|clause| world.grants(clause) && !world.grants_before(clause, file));
-        problems.extend(late.map(|clause| {
-            format!(
-                "{name} needs {} before it is unpacked, which comes after {file} in ASCII order: rename its file",
-                shown(&clause)
-            )
-        }));
-        for field in ["Conflicts", "Breaks"] {
-            let against = clauses(package.field(field))
-                .flatten()
-                .filter(|wish| world.has_beside(wish, name));
-            problems
-                .extend(against.map(|wish| format!("{name} does not go with {}", shown(&[wish]))));
-        }
+    for package in added {
+        problems.extend(problems_of(package, &world));
     }
+
     if problems.is_empty() {
         return Ok(());
     }
@@ -77,6 +49,43 @@ pub fn check(
          that were made for the image's release of Debian",
         problems.join("; ")
     )))
+}
+
+/// What keeps one added package from being installed.
+fn problems_of(unpacked: &Unpacked, world: &World<'_>) -> Vec<String> {
+    let Unpacked { file, control } = unpacked;
+    let name = control.field("Package");
+    let mut problems = Vec::new();
+
+    let architecture = control.field("Architecture");
+    if !["amd64", "all"].contains(&architecture) {
+        problems.push(format!("{name} is for {architecture}, wanted amd64 or all"));
+    }
+
+    for field in ["Pre-Depends", "Depends"] {
+        for clause in clauses(control.field(field)) {
+            if !world.grants(&clause) {
+                problems.push(format!("{name} needs {}", shown(&clause)));
+            }
+        }
+    }
+
+    // A preinst runs during unpacking, before any package of the image is configured. So the
+    // Pre-Depends must have been unpacked by then.
+    for clause in clauses(control.field("Pre-Depends")) {
+        if world.grants(&clause) && !world.grants_before(&clause, file) {
+            problems.push(format!("{name} needs {} before it is unpacked, which comes after {file} in ASCII order: rename its file", shown(&clause)));
+        }
+    }
+
+    for field in ["Conflicts", "Breaks"] {
+        for relation in clauses(control.field(field)).flatten() {
+            if world.has_beside(&relation, name) {
+                problems.push(format!("{name} does not go with {}", shown(&[relation])));
+            }
+        }
+    }
+    problems
 }
 
 /// Problems that the `added` packages cause for others: dependencies of the image's packages that they break,
@@ -102,28 +111,30 @@ fn harm(
             );
         }
     }
+
     let names = |packages: &[Unpacked]| -> HashSet<String> {
         packages
             .iter()
             .map(|package| package.control.field("Package").to_owned())
             .collect()
     };
-    let new = names(added);
-    let unpacked = names(image);
-    let stays = |package: &&Paragraph| {
+    let added_names = names(added);
+    let image_names = names(image);
+    let is_not_replaced = |package: &&Paragraph| {
         let name = package.field("Package");
-        !new.contains(name) && !unpacked.contains(name)
+        !added_names.contains(name) && !image_names.contains(name)
     };
+
     for package in base
         .iter()
-        .filter(stays)
+        .filter(is_not_replaced)
         .chain(image.iter().map(|package| &package.control))
     {
         for field in ["Conflicts", "Breaks"] {
-            let against = clauses(package.field(field)).flatten();
-            let against = against.filter_map(|wish| world.met_by(&wish, &new));
+            let conflicts = clauses(package.field(field)).flatten();
+            let conflicts = conflicts.filter_map(|relation| world.met_by(&relation, &added_names));
             problems.extend(
-                against
+                conflicts
                     .map(|other| format!("{} does not go with {other}", package.field("Package"))),
             );
         }
@@ -134,7 +145,7 @@ fn harm(
 /// The names in the Pre-Depends of `package` that `base` does not fulfil.
 pub fn needed_before(package: &Paragraph, base: &World<'_>) -> Vec<String> {
     let missing = clauses(package.field("Pre-Depends")).filter(|clause| !base.grants(clause));
-    missing.flatten().map(|wish| wish.name).collect()
+    missing.flatten().map(|relation| relation.name).collect()
 }
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! `cias-builder completions`: what a shell needs to complete commands.
+//! `cias-builder completions`: prints the completion script for a shell.
 
 use crate::cli::Cli;
 use crate::output;
@@ -19,7 +19,6 @@ pub struct CompletionsArgs {
     pub shell: Shell,
 }
 
-/// Shells that have completions.
 #[derive(Clone, Copy, Debug, ValueEnum)]
 pub enum Shell {
     /// GNU Bash
@@ -30,7 +29,6 @@ pub enum Shell {
     Fish,
 }
 
-/// Prints the script that the shell reads.
 pub fn completions(args: &CompletionsArgs) -> Result<()> {
     let script = match args.shell {
         // clap_complete spells the name of a program with a hyphen in two ways, and then offers no options

@@ -1,12 +1,13 @@
 //! Copies the source image while hashing it, as a reflink where the file system can.
 //!
-//! Copying and hashing take about the same time, so each has a thread. The disk begins to write at once, not
-//! only at the last sync.
+//! Copying and hashing take about the same time, so each has a thread. A third thread syncs as the
+//! copy grows, so that the disk does not begin to write only at the end.
 
 use crate::hasher::Hasher;
 use crate::progress::Phase;
 use anyhow::{Context, Result, anyhow};
-use cias_firstboot::host::interrupt::Interrupt;
+use cias_host::hex;
+use cias_host::interrupt::Interrupt;
 use rustix::fs::{Advice, fadvise};
 use sha2::{Digest, Sha256};
 use std::fs::File;
@@ -16,32 +17,41 @@ use std::path::Path;
 use std::sync::mpsc;
 use std::thread::{self, ScopedJoinHandle};
 
-/// Bytes per step: large enough to be quick, small enough to notice Ctrl-C soon.
+/// Large enough to be fast, small enough to notice Ctrl-C soon.
 const STEP: usize = 512 << 10;
-/// How many steps may be read before they are hashed.
+/// How many chunks may be read before they are hashed.
 const AHEAD: usize = 4;
-/// How many steps may be written before they are hashed: so few that the kernel still has them in its cache.
+/// How many chunks may be written before they are hashed: so few that they are still in the page cache.
 const LEAD: usize = 32;
-/// The copy is synced each time that this many bytes more are written, unless the disk is still busy.
+/// The copy is synced after every this many bytes, unless the disk is still busy.
 const FLUSH: u64 = 16 << 20;
 
 const WRITING: &str = "writing the copy of the image";
 const READING: &str = "reading the image";
 
-/// Makes the new, empty `target` share all bytes of `source`, where the file system can.
+/// Makes the empty `target` a reflink of `source`. Returns false if the file system can't do that.
 pub fn share(source: &Path, target: &File) -> Result<bool> {
     let input = File::open(source).with_context(|| format!("reading {}", source.display()))?;
-    Ok(rustix::fs::ioctl_ficlone(target, input).is_ok())
+    match rustix::fs::ioctl_ficlone(target, input) {
+        Ok(()) => Ok(true),
+        Err(error) => {
+            log::debug!(
+                "no reflink of {}, so it is copied: {error}",
+                source.display()
+            );
+            Ok(false)
+        }
+    }
 }
 
-/// Copies `input` into the new, empty `target` and passes all bytes to `see`; returns their SHA-256 in hex.
+/// Copies `input` into the new, empty `target` and passes all bytes to `on_bytes`; returns their SHA-256 in hex.
 ///
-/// The hash is taken from the kernel's cache of the copy. Buffers that go from one processor to the other and
-/// back would make reading three times as slow.
+/// The hashing thread reads the copy from the page cache. Passing buffers between two processors
+/// would make reading three times as slow.
 pub fn copy_and_hash(
     input: &mut impl Read,
     mut target: &File,
-    mut see: impl FnMut(&[u8]),
+    mut on_bytes: impl FnMut(&[u8]),
     interrupt: &Interrupt,
     phase: &mut Phase,
 ) -> Result<String> {
@@ -50,49 +60,56 @@ pub fn copy_and_hash(
         let hasher = scope.spawn(move || Hasher::large().of_parts(target, written));
         let (to_sync, due) = mpsc::sync_channel(1);
         let syncer = scope.spawn(move || due.iter().try_for_each(|written| flush(target, written)));
+
         let mut buffer = vec![0; STEP];
         let mut at = 0;
         loop {
             interrupt.check()?;
             let count = fill(input, &mut buffer).context(READING)?;
-            see(&buffer[..count]);
+            on_bytes(&buffer[..count]);
             target.write_all(&buffer[..count]).context(WRITING)?;
             phase.add(count as u64);
+
             let end = at + count as u64;
-            // The threads end early only for an error, which is read below.
             if count == 0 || at / FLUSH < end / FLUSH {
+                // A full channel means that the disk is still busy. A closed one is reported below.
                 let _ = to_sync.try_send(end);
             }
-            if count == 0 || to_hash.send(at..end).is_err() {
+            if count == 0 {
+                break;
+            }
+            if to_hash.send(at..end).is_err() {
+                // The hashing thread has failed, which is reported below.
                 break;
             }
             at = end;
         }
+
         drop((to_hash, to_sync));
         joined(syncer)?.context(WRITING)?;
-        Ok(hex(&joined(hasher)??))
+        Ok(hex::encode(joined(hasher)??))
     })
 }
 
-/// Syncs a copy of which so many bytes are `written`. That also empties the disk's own cache, which the last sync
-/// would otherwise do for the whole image.
+/// Syncs the first `written` bytes of the copy. That also empties the disk's own cache, which the final
+/// sync would otherwise have to do for the whole image.
 fn flush(target: &File, written: u64) -> std::io::Result<()> {
     target.sync_data()?;
     if let hashed @ Some(_) = NonZeroU64::new(written.saturating_sub(((LEAD + 2) * STEP) as u64)) {
-        // The next bytes then get the same memory. The kernel may ignore the hint.
+        // Frees the cached pages for the next bytes. This is only a hint, so an error does no harm.
         let _ = fadvise(target, 0, hashed, Advice::DontNeed);
     }
     Ok(())
 }
 
-/// What a thread returned.
+/// Waits for a thread, and turns its panic into an error.
 pub fn joined<T>(thread: ScopedJoinHandle<'_, T>) -> Result<T> {
     thread
         .join()
         .map_err(|_| anyhow!("a thread of the build panicked"))
 }
 
-/// SHA-256 of all that `input` gives, in hex, and its length.
+/// The SHA-256 of everything in `input`, in hex, and its length.
 pub fn hash(
     input: &mut impl Read,
     interrupt: &Interrupt,
@@ -101,23 +118,23 @@ pub fn hash(
     consume(Hasher::small(), input, interrupt, phase, |_| Ok(()))
 }
 
-/// As [`hash`] for a whole image, and passes all bytes to `see`.
+/// Like [`hash`], but for a whole image, and passes all bytes to `on_bytes`.
 pub fn hash_and_show(
     input: &mut impl Read,
-    mut see: impl FnMut(&[u8]),
+    mut on_bytes: impl FnMut(&[u8]),
     interrupt: &Interrupt,
     phase: &mut Phase,
 ) -> Result<(String, u64)> {
     consume(Hasher::large(), input, interrupt, phase, |bytes| {
-        see(bytes);
+        on_bytes(bytes);
         Ok(())
     })
 }
 
-/// Passes all bytes of `input` to `see`.
+/// Passes all bytes of `input` to `on_bytes`.
 pub fn show(
     input: &mut impl Read,
-    mut see: impl FnMut(&[u8]),
+    mut on_bytes: impl FnMut(&[u8]),
     interrupt: &Interrupt,
     phase: &mut Phase,
 ) -> Result<()> {
@@ -128,14 +145,14 @@ pub fn show(
         if count == 0 {
             return Ok(());
         }
-        see(&buffer[..count]);
+        on_bytes(&buffer[..count]);
         phase.add(count as u64);
     }
 }
 
 /// SHA-256 of `bytes` in hex.
 pub fn hash_bytes(bytes: &[u8]) -> String {
-    hex(&Sha256::digest(bytes))
+    hex::encode(Sha256::digest(bytes))
 }
 
 /// Passes all bytes of `input` to `each`, while another thread hashes them.
@@ -157,6 +174,7 @@ fn consume(
             }
             hasher.finish()
         });
+
         let mut total = 0;
         let mut buffers = 0;
         loop {
@@ -180,9 +198,10 @@ fn consume(
                 break;
             }
         }
+
         drop(full);
         let sum = joined(hasher)??;
-        Ok((hex(&sum), total))
+        Ok((hex::encode(sum), total))
     })
 }
 
@@ -194,15 +213,6 @@ fn fill(input: &mut impl Read, buffer: &mut [u8]) -> std::io::Result<usize> {
             done => return done,
         }
     }
-}
-
-/// Lower-case hexadecimal digits.
-pub fn hex(bytes: &[u8]) -> String {
-    let digit = |value: u8| char::from_digit(value.into(), 16).unwrap_or_default();
-    bytes
-        .iter()
-        .flat_map(|byte| [digit(byte >> 4), digit(byte & 15)])
-        .collect()
 }
 
 #[cfg(test)]
@@ -232,7 +242,7 @@ mod tests {
             let interrupt = Interrupt::default();
             let mut phase = Phase::silent();
             let found = hash(&mut &bytes[..length], &interrupt, &mut phase).unwrap();
-            let wanted = hex(&Sha256::digest(&bytes[..length]));
+            let wanted = hex::encode(Sha256::digest(&bytes[..length]));
             assert_eq!(found, (wanted.clone(), length as u64), "{length} bytes");
             let large =
                 hash_and_show(&mut &bytes[..length], |_| (), &interrupt, &mut phase).unwrap();

@@ -1,6 +1,13 @@
-//! Copies the vendor's image for a build, and looks at all of its bytes meanwhile.
+//! Copies the stock ISO for a build, and hashes and checks its bytes on the way.
 
-use crate::build::Request;
+use std::fs::File;
+use std::path::Path;
+use std::rc::Rc;
+
+use anyhow::Result;
+use cias_host::interrupt::Interrupt;
+use cias_host::outcome::Class;
+
 use crate::copy;
 use crate::holes::{self, Zeros};
 use crate::iso9660::FileSource;
@@ -9,99 +16,105 @@ use crate::plan::Range;
 use crate::progress::{Phase, Progress};
 use crate::sums::{self, Sums};
 use crate::vendor::{Shared, Stream, Vendor};
-use anyhow::Result;
-use cias_firstboot::host::interrupt::Interrupt;
-use cias_firstboot::host::outcome::Class;
-use std::fs::File;
-use std::path::Path;
-use std::rc::Rc;
 
-/// The copy of a build. It opens the image by itself, so that a thread can make it while another one prepares the
-/// rest.
-pub struct Copying<'a> {
-    /// What is built.
-    pub request: &'a Request,
-    /// Shows how far the copy is.
+/// The work of a build's copy thread.
+pub struct CopyJob<'a> {
+    pub iso: &'a Path,
+    /// The value of `--sha256`.
+    pub expected_sha256: Option<&'a str>,
+    pub target: &'a File,
+    /// Whether `target` already shares the ISO's blocks, so that nothing has to be written.
+    pub is_reflink: bool,
     pub progress: Progress,
-    /// Ends it.
     pub interrupt: &'a Interrupt,
-    /// Where the copy goes.
-    pub file: &'a File,
 }
 
-impl Copying<'_> {
-    /// Copies the image, unless its bytes are `shared` already. Returns its sums and its SHA-256, which is
-    /// refused if it is not the wanted one.
-    pub fn copy(&self, shared: bool) -> Result<(String, Sums)> {
-        let Self {
-            request,
-            interrupt,
-            mut file,
-            ..
-        } = *self;
-        let original = Original::open(&request.iso)?;
-        let (sha256, sums) = self.look(&original, |see, phase| {
-            if shared {
-                return Ok(copy::hash_and_show(&mut file, see, interrupt, phase)?.0);
-            }
-            let source = original.image.source();
-            copy::copy_and_hash(
-                &mut Stream::new(source.as_ref()),
-                file,
-                see,
-                interrupt,
-                phase,
-            )
+/// The checksums of the stock ISO.
+pub struct CopiedIso {
+    pub sha256: String,
+    pub crcs: Sums,
+}
+
+impl CopyJob<'_> {
+    /// The SHA-256 that [`Self::run`] returns without computing it.
+    ///
+    /// After a reflink, hashing is all that takes time. So the build goes on with the expected hash,
+    /// and the caller must check it in another thread with [`hash_stock_iso_in_copy`].
+    pub fn assumed_sha256(&self) -> Option<&str> {
+        if self.is_reflink {
+            self.expected_sha256
+        } else {
+            None
+        }
+    }
+
+    /// Copies the ISO unless that was done by reflink. Refuses one that is damaged or has another
+    /// SHA-256 than expected.
+    pub fn run(&self) -> Result<CopiedIso> {
+        // An open image can't be shared between threads, so this thread opens its own.
+        let stock_iso = Original::open(self.iso)?;
+        let image = &stock_iso.image;
+
+        let mut crcs = Sums::new(sums::stretches(image)?);
+        let mut zero_runs = Zeros::default();
+        let mut phase = self.progress.phase("copy", image.size());
+        let sha256 = self.read_all(&stock_iso, &mut phase, |bytes| {
+            crcs.update(bytes);
+            zero_runs.update(bytes);
         })?;
-        if let Some(wanted) = &request.sha256 {
-            let inside = if original.taken_out.is_some() {
-                "the vendor's ISO inside of "
+        phase.done();
+
+        stock_iso.same_length()?;
+        holes::check(image, &zero_runs, self.interrupt)?;
+        if let Some(expected) = self.expected_sha256 {
+            let prefix = if stock_iso.taken_out.is_some() {
+                "the stock ISO inside "
             } else {
                 ""
             };
-            matches(
-                &format!("{inside}{}", request.iso.display()),
-                wanted,
+            compare_sha256(
+                &format!("{prefix}{}", self.iso.display()),
+                expected,
                 &sha256,
             )?;
         }
-        original.is_as_it_was(&sha256)?;
-        Ok((sha256, sums))
+        stock_iso.is_as_it_was(&sha256)?;
+        Ok(CopiedIso { sha256, crcs })
     }
 
-    /// The sums of an image whose bytes are shared and whose SHA-256 another thread checks.
-    pub fn sum(&self) -> Result<Sums> {
-        let original = Original::open(&self.request.iso)?;
-        let ((), sums) = self.look(&original, |see, phase| {
-            copy::show(&mut &*self.file, see, self.interrupt, phase)
-        })?;
-        Ok(sums)
-    }
-
-    /// Sums the image and refuses one with holes. `read` passes all bytes of the image to the callback.
-    fn look<T>(
+    /// Passes every byte of the stock ISO to `on_bytes`, and returns its SHA-256.
+    fn read_all(
         &self,
-        original: &Original,
-        read: impl FnOnce(&mut dyn FnMut(&[u8]), &mut Phase) -> Result<T>,
-    ) -> Result<(T, Sums)> {
-        let image = &original.image;
-        let mut sums = Sums::new(sums::stretches(image)?);
-        let mut zeros = Zeros::default();
-        let mut see = |bytes: &[u8]| {
-            sums.update(bytes);
-            zeros.update(bytes);
-        };
-        let mut phase = self.progress.phase("copy", image.size());
-        let read = read(&mut see, &mut phase)?;
-        phase.done();
-        original.same_length()?;
-        holes::check(image, &zeros, self.interrupt)?;
-        Ok((read, sums))
+        stock_iso: &Original,
+        phase: &mut Phase,
+        on_bytes: impl FnMut(&[u8]),
+    ) -> Result<String> {
+        let mut target = self.target;
+        if let Some(assumed) = self.assumed_sha256() {
+            copy::show(&mut target, on_bytes, self.interrupt, phase)?;
+            Ok(assumed.to_owned())
+        } else if self.is_reflink {
+            let (sha256, _) = copy::hash_and_show(&mut target, on_bytes, self.interrupt, phase)?;
+            Ok(sha256)
+        } else {
+            let source = stock_iso.image.source();
+            copy::copy_and_hash(
+                &mut Stream::new(source.as_ref()),
+                target,
+                on_bytes,
+                self.interrupt,
+                phase,
+            )
+        }
+    }
+
+    /// Refuses the ISO if the SHA-256 that the build assumed turns out to be wrong.
+    pub fn require_sha256(&self, assumed: &str, actual: &str) -> Result<()> {
+        compare_sha256(&self.iso.display().to_string(), assumed, actual)
     }
 }
 
-/// Refuses an image whose SHA-256 is not the wanted one.
-pub fn matches(shown: &str, wanted: &str, found: &str) -> Result<()> {
+fn compare_sha256(shown: &str, wanted: &str, found: &str) -> Result<()> {
     if wanted.eq_ignore_ascii_case(found) {
         return Ok(());
     }
@@ -110,21 +123,26 @@ pub fn matches(shown: &str, wanted: &str, found: &str) -> Result<()> {
     )))
 }
 
-/// SHA-256 of the vendor's image of `size` bytes, read from `copy` while the build writes to that file.
-/// `kept` has the original bytes of the `overwritten` ranges.
-pub fn hash_of_vendor(
+/// SHA-256 of the stock ISO of `size` bytes, read from `copy` while the build writes to that file.
+/// `overwritten_bytes` has the original content of the `overwritten` ranges.
+pub fn hash_stock_iso_in_copy(
     copy: &Path,
     size: u64,
     overwritten: &[Range],
-    kept: &[u8],
+    overwritten_bytes: &[u8],
     interrupt: &Interrupt,
 ) -> Result<String> {
-    let vendor = Vendor::new(
+    let stock = Vendor::new(
         Shared(Rc::new(FileSource::open(copy)?)),
         size,
         overwritten,
-        kept,
+        overwritten_bytes,
     )?;
-    let mut phase = Phase::silent();
-    Ok(copy::hash_and_show(&mut Stream::new(&vendor), |_| (), interrupt, &mut phase)?.0)
+    let (sha256, _) = copy::hash_and_show(
+        &mut Stream::new(&stock),
+        |_| (),
+        interrupt,
+        &mut Phase::silent(),
+    )?;
+    Ok(sha256)
 }

@@ -5,13 +5,13 @@ use crate::gateway::archive::{self, Archive};
 use crate::iso9660::{BLOCK, Image};
 use crate::manifest::{self, Manifest};
 use crate::plan::{self, Added};
-use crate::{check, cli, output, quote};
+use crate::{output, quote, site_fit};
 use anyhow::{Context, Result, bail, ensure};
-use cias_firstboot::host::interrupt::Interrupt;
-use cias_firstboot::host::modes;
-use cias_firstboot::host::outcome::Class;
-use cias_firstboot::site::region::{self, COPY};
-use cias_firstboot::site::{self, tables};
+use cias_host::interrupt::Interrupt;
+use cias_host::modes;
+use cias_host::outcome::Class;
+use cias_site::region::{self, COPY};
+use cias_site::tables;
 use clap::Args;
 use rustix::fs::{Advice, FlockOperation, OFlags, fadvise, flock};
 use rustix::io::Errno;
@@ -35,50 +35,46 @@ pub struct CustomizeArgs {
     pub json: bool,
 }
 
-/// What the image carries afterwards.
+/// The site that the image has afterwards.
 #[derive(Debug, Serialize)]
 struct Report {
-    /// The image or drive.
     iso: String,
     /// Name of the site's cluster.
     site: String,
-    /// Id of the build, as `build` with this site would tell it.
+    /// The id that `build` would report for this site.
     build_id: String,
     /// Whether anything had to be written.
     changed: bool,
 }
 
-/// Changes the site. Everything is checked before the first byte is written.
+/// Replaces the site. Everything is checked before the first byte is written.
 pub fn customize(args: &CustomizeArgs) -> Result<()> {
     let interrupt = Interrupt::install()?;
     let change = interrupt.at_once(|| Change::new(args))?;
-    // Signals wait from here on: it takes milliseconds.
-    let changed = !change.writes.is_empty();
+
+    // From here on Ctrl-C has to wait: writing takes only milliseconds.
     change.medium.carry_out(&change.writes)?;
+
     for note in &change.notes {
-        eprintln!("note: {note}");
+        output::note(note);
     }
-    let Change { build_id, site, .. } = change;
     let report = Report {
         iso: args.iso.display().to_string(),
-        site,
-        build_id,
-        changed,
+        site: change.site,
+        build_id: change.build_id,
+        changed: !change.writes.is_empty(),
     };
     if args.json {
         return output::json(&report);
     }
-    let Report {
-        iso,
-        site,
-        build_id,
-        ..
-    } = report;
-    let had = if changed { "" } else { ", as before" };
-    output::text(&format!("{iso}: site {site}, build {build_id}{had}\n"))
+    let unchanged = if report.changed { "" } else { ", as before" };
+    output::text(&format!(
+        "{}: site {}, build {}{unchanged}\n",
+        report.iso, report.site, report.build_id
+    ))
 }
 
-/// What is to be done, with the medium that it is done to.
+/// A checked change of site, with the locked file or drive that it is for.
 struct Change {
     medium: Medium,
     writes: Vec<Write>,
@@ -92,10 +88,10 @@ impl Change {
         let CustomizeArgs {
             iso, site: path, ..
         } = args;
-        let loaded = site::load(path)?;
+        let loaded = cias_site::load(path)?;
         let ours = Image::open_part(iso, &|folder| folder == plan::FOLDER)?;
         let medium = Medium::open(iso)?;
-        // Read while the medium is locked, so that nobody changes it any more.
+        // Read the site only now that the lock keeps others from changing it.
         let (current, payload) = region::decode_at(&embedded::region(&ours)?)
             .with_context(|| format!("reading the site on {}", iso.display()))?;
         let text = embedded::manifest(&ours, &payload)?.ok_or_else(|| {
@@ -107,11 +103,14 @@ impl Change {
         })?;
         let manifest = Manifest::from_bytes(&text)?;
         let image = open(iso, &manifest)?;
-        let screen = Screen::of(&image, &manifest)?;
-        let screen = screen.filter(|_| can_read_site(&manifest.builder, &loaded.text));
-        let screen = screen.ok_or_else(|| of_another_version(args, &manifest.builder))?;
-        check::fits(&loaded, path, &image, iso)?;
+
+        let screen = match Screen::of(&image, &manifest)? {
+            Some(screen) if can_read_site(&manifest.builder, &loaded.text) => screen,
+            _ => return Err(of_another_version(args, &manifest.builder)),
+        };
+        site_fit::require_site_fits_iso(&loaded, path, &image, iso)?;
         archive::fits(&loaded.site, Archive::on(&ours, iso).as_ref())?;
+
         let (build_id, files) = screen.filled(&loaded.site, &loaded.text, &text)?;
         let mut notes: Vec<String> = medium.is_open_to_others().into_iter().collect();
         if loaded.site.secrets.key != payload.site()?.secrets.key {
@@ -140,16 +139,16 @@ fn open(path: &Path, manifest: &Manifest) -> Result<Image> {
         .filter(|file| file.sha256.is_none())
         .map(|file| file.path.as_str());
     let wanted: Vec<&str> = of_site.chain([tables::COUNTRIES, tables::ZONES]).collect();
-    let leads = |folder: &str, file: &str| {
+    let is_parent_of = |folder: &str, file: &str| {
         file.strip_prefix(folder)
             .is_some_and(|rest| rest.starts_with('/'))
     };
     let image = Image::open_part(path, &|folder| {
-        wanted.iter().any(|file| leads(folder, file))
+        wanted.iter().any(|file| is_parent_of(folder, file))
     })?;
-    // Where the vendor has linked a folder to another place, the whole tree is needed.
-    let is_there = wanted.iter().all(|file| image.resolve(file).is_some());
-    if is_there {
+
+    // If a directory on the way is a symbolic link, the whole tree is needed.
+    if wanted.iter().all(|file| image.resolve(file).is_some()) {
         Ok(image)
     } else {
         Image::open(path)
@@ -186,22 +185,21 @@ fn of_another_version(args: &CustomizeArgs, builder: &str) -> anyhow::Error {
         "{} was built by another version ({builder}), whose programs may not understand this site; nothing was written. Build \
          it again from itself: `{} build --iso {iso} --site {site} --out new.iso`",
         args.iso.display(),
-        cli::program()
+        quote::program()
     ))
 }
 
-/// Bytes that go to one place.
+/// Bytes to be written at one offset of the image.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Write {
-    /// Where on the image.
     pub offset: u64,
-    /// What is written there.
     pub bytes: Vec<u8>,
 }
 
-/// What has to be written so that the image has `files`, in this order, each on the medium before the next. Copy
-/// `current` of the site's region counts now. It stays whole until the other one holds the new site, so that the
-/// old or the new site is there, whenever the power goes.
+/// The writes that give the image these `files`. Each must be synced before the next begins.
+///
+/// The site region has two copies, of which `current` is in force. That copy stays intact until the
+/// other holds the new site, so a power cut leaves the complete old or new site.
 pub fn writes(
     image: &Image,
     files: impl IntoIterator<Item = Added>,
@@ -221,6 +219,7 @@ pub fn writes(
             "{} has another length than the new one",
             file.path
         );
+
         let offset = u64::from(extent.block) * BLOCK;
         let mut pieces: Vec<_> = found
             .chunks(COPY)
@@ -230,17 +229,19 @@ pub fn writes(
         if current == 0 {
             pieces.reverse();
         }
-        for (at, (_, new)) in pieces.into_iter().filter(|(_, (old, new))| old != new) {
-            writes.push(Write {
-                offset: offset + (at * COPY) as u64,
-                bytes: new.to_vec(),
-            });
+        for (index, (old, new)) in pieces {
+            if old != new {
+                writes.push(Write {
+                    offset: offset + (index * COPY) as u64,
+                    bytes: new.to_vec(),
+                });
+            }
         }
     }
     Ok(writes)
 }
 
-/// A file or drive that this process alone changes.
+/// A file or drive that this process has locked for writing.
 struct Medium {
     file: File,
     path: PathBuf,
@@ -252,7 +253,7 @@ impl Medium {
         let is_drive = path
             .metadata()
             .is_ok_and(|found| found.file_type().is_block_device());
-        // Of a drive that is mounted, the kernel refuses this.
+        // The kernel refuses to open a mounted drive exclusively.
         let flags = if is_drive {
             OFlags::EXCL
         } else {
@@ -271,8 +272,10 @@ impl Medium {
             };
             Class::Refused.error(format!("{shown} can't be changed ({error}); {way_out}"))
         })?;
-        // A file system without locks is no reason to stop.
-        if flock(&file, FlockOperation::NonBlockingLockExclusive) == Err(Errno::WOULDBLOCK) {
+
+        // Other errors are ignored: a file system without locks is no reason to stop.
+        let locked = flock(&file, FlockOperation::NonBlockingLockExclusive);
+        if locked == Err(Errno::WOULDBLOCK) {
             return Err(Class::TryLater.error(format!(
                 "another program is changing {shown}; wait for it, then run this again"
             )));
@@ -283,7 +286,7 @@ impl Medium {
         })
     }
 
-    /// A sentence if others than the owner can read the site's secrets there.
+    /// A warning if users other than the owner can read the site's secrets in this file.
     fn is_open_to_others(&self) -> Option<String> {
         let found = self
             .file
@@ -298,7 +301,7 @@ impl Medium {
         ))
     }
 
-    /// Writes one after the other, each only after the one before is on the medium, and reads all of them back.
+    /// Makes the writes in order, syncing after each, and then reads all of them back.
     fn carry_out(&self, writes: &[Write]) -> Result<()> {
         let shown = self.path.display();
         let writing = || {
@@ -310,9 +313,10 @@ impl Medium {
                 .with_context(writing)?;
             self.file.sync_data().with_context(writing)?;
         }
+
         for Write { offset, bytes } in writes {
             let length = bytes.len() as u64;
-            // So that the medium is asked and not the kernel's memory. The kernel may ignore it.
+            // Read from the device, not from the page cache. This is only a hint, so an error does no harm.
             let _ = fadvise(
                 &self.file,
                 *offset,

@@ -1,7 +1,6 @@
-//! What a built image holds of its site: three files whose lengths are the same for every site.
+//! The three files on a built ISO that depend on the site. Their lengths are the same for every site.
 //!
-//! So `customize` can put another site in their place, and the image is then the one that a build for that site
-//! makes.
+//! So `customize` can overwrite them in place, and gets the ISO that a build for the new site makes.
 
 use crate::bootmenu;
 use crate::copy;
@@ -9,25 +8,24 @@ use crate::iso9660::Image;
 use crate::manifest::{self, Manifest};
 use crate::plan::{self, Added, BootFiles, VENDOR_SUFFIX};
 use anyhow::{Context, Result};
-use cias_firstboot::host::outcome::Class;
-use cias_firstboot::site::Site;
-use cias_firstboot::site::region::{self, Payload};
+use cias_host::outcome::Class;
+use cias_site::Site;
+use cias_site::region::{self, Payload};
 
-/// Tells GRUB the build's id (see [`crate::guard`]).
+/// Tells the boot check the build id.
 pub const BUILD: &str = "/cias/build.cfg";
 
-/// The text above the boot prompt without the site's name: where it lies, and the vendor's menu that it is made
-/// from.
+/// The notice above the boot prompt, before a site's name is filled in.
 #[derive(Clone, Debug)]
 pub struct Screen {
-    /// Path on the image.
+    /// The notice's path on the image.
     pub path: String,
-    /// Text of the vendor's boot menu.
+    /// The text of the stock boot menu, whose labels the notice lists.
     pub menu: String,
 }
 
 impl Screen {
-    /// That for the vendor's image.
+    /// The boot screen that a build gives the stock `image`.
     pub fn new(image: &Image, boot: &BootFiles) -> Result<Self> {
         let folder = boot.menu.strip_suffix(plan::MENU).unwrap_or_default();
         Ok(Self {
@@ -36,16 +34,20 @@ impl Screen {
         })
     }
 
-    /// That of a built image, or nothing if a version built it that had no such files of fixed length.
+    /// The boot screen of a built image. `None` if the version that built it had no fixed-length site files.
     pub fn of(image: &Image, manifest: &Manifest) -> Result<Option<Self>> {
-        let has = |path: &str| manifest.files.iter().any(|file| file.path == path);
+        let has_build_file = manifest.files.iter().any(|file| file.path == BUILD);
         let notice = manifest
             .files
             .iter()
             .find_map(|file| file.path.strip_suffix(bootmenu::NOTICE));
-        let Some(folder) = notice.filter(|_| has(BUILD)) else {
+        let Some(folder) = notice else {
             return Ok(None);
         };
+        if !has_build_file {
+            return Ok(None);
+        }
+
         let menu = plan::menu_text(image, &format!("{folder}{}{VENDOR_SUFFIX}", plan::MENU))?;
         Ok(Some(Self {
             path: format!("{folder}{}", bootmenu::NOTICE),
@@ -53,12 +55,12 @@ impl Screen {
         }))
     }
 
-    /// The files with no site in them yet.
+    /// Placeholders for the site's files.
     pub fn blank(&self) -> [Added; 3] {
         self.files("", &"0".repeat(16), vec![0; region::SIZE])
     }
 
-    /// The build's id and the files of `site`, whose text is `site_toml`, on the image with this manifest.
+    /// The build id and the files for `site`, whose text is `site_toml`, on an image with this manifest.
     pub fn filled(
         &self,
         site: &Site,
@@ -108,7 +110,7 @@ pub fn region(image: &Image) -> Result<Vec<u8>> {
     image.read(entry, region::SIZE as u64)
 }
 
-/// The manifest's bytes, if they are those that the region names.
+/// The manifest's bytes, or `None` if they do not have the hash that the site region records.
 pub fn manifest(image: &Image, payload: &Payload) -> Result<Option<Vec<u8>>> {
     let entry = image
         .get(manifest::PATH)

@@ -1,18 +1,16 @@
 //! Which of the vendor's image layouts an image has (docs/facts.md 6).
 
-mod commands;
 mod version;
 
-pub use commands::check_iso_versions;
 pub use version::OtherVersion;
 
 use crate::iso9660::Image;
 use anyhow::Result;
-use cias_firstboot::host::outcome::Class;
+use cias_host::outcome::Class;
 use serde::Serialize;
 use std::fmt;
 
-/// The files that make the live-root layout.
+/// The files by which the live-root layout is recognised.
 pub const LIVE_ROOT_FILES: [&str; 4] = [
     "/sbin/unconfigured.sh",
     "/usr/bin/proxinstall",
@@ -54,15 +52,15 @@ impl fmt::Display for Family {
     }
 }
 
-/// The family of an image whose installer is a squashfs. It shows in the root directory alone.
+/// The family of an image whose installer is a squashfs. The root directory is enough to tell.
 fn squashfs_family(image: &Image) -> Option<Family> {
     if image.get("/auto-installer-capable").is_some() {
         return Some(Family::Auto);
     }
-    image
+    let has_squashfs = image
         .children("/")
-        .any(|entry| entry.name().ends_with(".squashfs"))
-        .then_some(Family::Squashfs)
+        .any(|entry| entry.name().ends_with(".squashfs"));
+    has_squashfs.then_some(Family::Squashfs)
 }
 
 /// The family of the image; an unknown one is bad input, and the error lists what was found at its root.
@@ -77,19 +75,19 @@ pub fn detect(image: &Image) -> Result<Family> {
     if missing.is_empty() && image.rock_ridge() {
         return Ok(Family::LiveRoot);
     }
-    let found: Vec<_> = image
+    let root_names: Vec<_> = image
         .children("/")
         .map(crate::iso9660::Entry::name)
         .take(24)
         .collect();
-    let why = if missing.is_empty() {
+    let lacking = if missing.is_empty() {
         "Rock Ridge names".to_owned()
     } else {
         missing.join(", ")
     };
     Err(Class::BadInput.error(format!(
-        "the image is none that is known: it lacks {why} and has {} at its root; use the Proxmox VE 3.2 ISO",
-        if found.is_empty() { "nothing".to_owned() } else { found.join(", ") }
+        "the image is none that is known: it lacks {lacking} and has {} at its root; use the Proxmox VE 3.2 ISO",
+        if root_names.is_empty() { "nothing".to_owned() } else { root_names.join(", ") }
     )))
 }
 

@@ -1,11 +1,11 @@
-//! The package `cias-firstboot`, which carries the node's program through the vendor's own installation.
+//! The package `cias-firstboot`, by which the stock installer installs the node program.
 
 use crate::deb::{Content, Package};
 use anyhow::{Context, Result};
+use cias_machine::packages::SETUP_SCRIPT_NAME;
 use flate2::{Compression, GzBuilder};
 use std::io::Write;
 
-/// Its name.
 pub const NAME: &str = "cias-firstboot";
 
 const SCRIPTS: [(&str, &str); 3] = [
@@ -25,10 +25,10 @@ const INIT: [(&str, &str); 2] = [
     ),
 ];
 
-/// Name and text of each man page, as `build.rs` has found them.
+/// Name and text of each man page. `build.rs` writes the list.
 const MANUALS: &[(&str, &str)] = include!(concat!(env!("OUT_DIR"), "/manuals.rs"));
 
-/// The fields of the control file, with their continued lines.
+/// The fields of a control file, each with its continuation lines.
 pub(crate) fn control_fields(control: &str) -> Vec<(String, String)> {
     let mut fields: Vec<(String, String)> = Vec::new();
     for line in control.lines() {
@@ -41,7 +41,7 @@ pub(crate) fn control_fields(control: &str) -> Vec<(String, String)> {
     fields
 }
 
-/// As Debian wants its documents: compressed as far as it goes, without a date.
+/// Compresses a document as Debian's policy wants it: at the highest level, and without a date.
 fn compressed(text: &str) -> Result<Content> {
     let mut encoder = GzBuilder::new()
         .mtime(0)
@@ -63,23 +63,18 @@ pub fn package(binary: Vec<u8>, version: &str, epoch: u64) -> Result<Package> {
         .map(|(name, value)| (name.as_str(), value.as_str()))
         .collect();
     let mut package = Package::new(epoch, &fields);
-    // Each build packs it anew: the usual level takes three times as long, and saves a tenth.
+
+    // Every build packs the package again. The default level takes three times as long and saves a tenth.
     package.level = 1;
+
     package.add("/usr/sbin/cias-firstboot", 0o755, Content::Bytes(binary));
-    package.add(
-        "/usr/sbin/cias",
-        0o777,
-        Content::Link("cias-firstboot".into()),
-    );
-    // The name that the original plan uses, for servers that were installed by hand.
-    package.add(
-        &format!(
-            "/usr/sbin/{}",
-            cias_firstboot::services::inventory::names::SETUP
-        ),
-        0o777,
-        Content::Link("cias-firstboot".into()),
-    );
+    for alias in ["cias", SETUP_SCRIPT_NAME] {
+        package.add(
+            &format!("/usr/sbin/{alias}"),
+            0o777,
+            Content::Link(NAME.into()),
+        );
+    }
     for (path, text) in INIT {
         package.add(path, 0o755, Content::Bytes(text.into()));
     }
@@ -91,6 +86,20 @@ pub fn package(binary: Vec<u8>, version: &str, epoch: u64) -> Result<Package> {
     for folder in ["/etc/cias", "/var/lib/cias", "/var/log/cias"] {
         package.add(folder, 0o700, Content::Folder);
     }
+
+    add_documents(&mut package)?;
+
+    package.conffiles = INIT.iter().map(|(path, _)| (*path).to_owned()).collect();
+    package
+        .conffiles
+        .push("/etc/logrotate.d/cias-firstboot".into());
+    for (name, text) in SCRIPTS {
+        package.script(name, text);
+    }
+    Ok(package)
+}
+
+fn add_documents(package: &mut Package) -> Result<()> {
     let copyright = include_str!("../../overlay/debian/copyright");
     package.add(
         "/usr/share/doc/cias-firstboot/copyright",
@@ -103,31 +112,19 @@ pub fn package(binary: Vec<u8>, version: &str, epoch: u64) -> Result<Package> {
         0o644,
         changelog,
     );
+
+    let man_path = |name: &str| format!("/usr/share/man/man8/{name}.8.gz");
     for &(name, text) in MANUALS {
+        package.add(&man_path(name), 0o644, compressed(text)?);
+    }
+    for (alias, page) in [(NAME, "cias"), (SETUP_SCRIPT_NAME, "cias-setup")] {
         package.add(
-            &format!("/usr/share/man/man8/{name}.8.gz"),
-            0o644,
-            compressed(text)?,
+            &man_path(alias),
+            0o777,
+            Content::Link(format!("{page}.8.gz")),
         );
     }
-    for (name, of) in [
-        ("cias-firstboot", "cias"),
-        (
-            cias_firstboot::services::inventory::names::SETUP,
-            "cias-setup",
-        ),
-    ] {
-        let link = Content::Link(format!("{of}.8.gz"));
-        package.add(&format!("/usr/share/man/man8/{name}.8.gz"), 0o777, link);
-    }
-    package.conffiles = INIT.iter().map(|(path, _)| (*path).to_owned()).collect();
-    package
-        .conffiles
-        .push("/etc/logrotate.d/cias-firstboot".into());
-    for (name, text) in SCRIPTS {
-        package.script(name, text);
-    }
-    Ok(package)
+    Ok(())
 }
 
 #[cfg(test)]

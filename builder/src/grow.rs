@@ -9,19 +9,19 @@ use crate::hybrid::Start;
 use crate::iso9660::{Image, Volume};
 use crate::plan::Plan;
 use anyhow::{Context, Result, anyhow};
-use cias_firstboot::host::outcome::Class;
-use cias_firstboot::host::runner::{Command, Runner};
+use cias_host::outcome::Class;
+use cias_host::runner::{Command, Runner};
 use std::fs::{FileTimes, OpenOptions};
 use std::io::{self, Read};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
-/// Time limit of the run. It writes some tens of MiB.
+/// xorriso writes some tens of MiB.
 const LIMIT: Duration = Duration::from_mins(30);
-/// Date of an image that has none: the day on which Proxmox VE 3.2 came out.
+/// The date for an image that has none: the release day of Proxmox VE 3.2.
 const FALLBACK_DATE: &str = "2014031000000000";
-/// Name of the file with boot code beside the files to be added, which have numbers.
+/// The staged file with the MBR boot code. All other staged files have numbers as names.
 const CODE: &str = "mbr";
 
 /// Dates for everything that is written, taken from the source image.
@@ -29,12 +29,12 @@ const CODE: &str = "mbr";
 pub struct Dates {
     /// 16 digits, as in the volume descriptor.
     pub volume: String,
-    /// The same in seconds since 1970 (UTC).
+    /// That date in seconds since 1970 (UTC).
     pub epoch: u64,
 }
 
 impl Dates {
-    /// The date on which the vendor made the volume.
+    /// The creation date of the stock volume.
     pub fn of(volume: &Volume) -> Self {
         let parsed = |text: &str| {
             epoch(text).map(|epoch| Self {
@@ -51,11 +51,12 @@ impl Dates {
     }
 }
 
-/// Seconds since 1970 of `YYYYMMDDhhmmsscc`, read as UTC; nothing unless it is a date from 1970 to 2105.
+/// Parses `YYYYMMDDhhmmsscc` as UTC, into seconds since 1970. `None` unless it is a date from 1970 to 2105.
 fn epoch(digits: &str) -> Option<u64> {
     if digits.len() != 16 || !digits.bytes().all(|byte| byte.is_ascii_digit()) {
         return None;
     }
+
     let field = |from: usize, to: usize| digits[from..to].parse::<u64>().ok();
     let year = field(0, 4)?;
     let month = field(4, 6)?;
@@ -63,11 +64,13 @@ fn epoch(digits: &str) -> Option<u64> {
     let hour = field(8, 10)?;
     let minute = field(10, 12)?;
     let second = field(12, 14)?;
-    let fits =
+
+    let is_valid_date =
         (1970..=2105).contains(&year) && (1..=12).contains(&month) && (1..=31).contains(&day);
-    if !fits || hour > 23 || minute > 59 || second > 59 {
+    if !is_valid_date || hour > 23 || minute > 59 || second > 59 {
         return None;
     }
+
     // Days since 1970-01-01 with the year starting in March, so that the leap day comes last.
     let (y, m) = if month > 2 {
         (year, month - 3)
@@ -91,13 +94,8 @@ pub fn version(runner: &dyn Runner) -> Result<String> {
         .stdout
         .lines()
         .find(|line| line.contains(|c: char| c.is_ascii_digit()));
-    Ok(line
-        .unwrap_or_default()
-        .split(" : ")
-        .next()
-        .unwrap_or_default()
-        .trim()
-        .to_owned())
+    let name_and_version = line.unwrap_or_default().split(" : ").next();
+    Ok(name_and_version.unwrap_or_default().trim().to_owned())
 }
 
 /// Writes the added files into the empty folder `stage`, with numbers as names. Some hold secrets, so only
@@ -113,8 +111,8 @@ pub fn stage(plan: &Plan, dates: &Dates, stage: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Writes a file for xorriso and returns its path. Not by `files::write`: these files are temporary, and
-/// each of its syncs would wait for the copied image, too.
+/// Writes a file for xorriso and returns its path. Avoids `files::write`, because the file is temporary
+/// and every sync would also wait for the copy of the image.
 fn put(path: &Path, mut content: impl Read, dates: &Dates) -> Result<PathBuf> {
     let date = SystemTime::UNIX_EPOCH + Duration::from_secs(dates.epoch);
     OpenOptions::new()
@@ -133,8 +131,8 @@ fn put(path: &Path, mut content: impl Read, dates: &Dates) -> Result<PathBuf> {
 /// The arguments of xorriso. The commands for the files go to its standard input, which has no limit of
 /// length.
 ///
-/// `code` is a file with boot code for the first sector, if the vendor's image has none there.
-fn arguments(source: &Image, dates: &Dates, image: &str, code: Option<&str>) -> Vec<String> {
+/// `boot_code` is the path of a file for the first sector, if the stock image has no code there.
+fn arguments(source: &Image, dates: &Dates, image: &str, boot_code: Option<&str>) -> Vec<String> {
     let mut args: Vec<String> = Vec::new();
     let mut command = |words: &[&str]| args.extend(words.iter().map(|word| (*word).to_owned()));
     command(&[
@@ -153,9 +151,13 @@ fn arguments(source: &Image, dates: &Dates, image: &str, code: Option<&str>) -> 
     command(&["-stdio_sync", "off", "-pacifier", "interval=0.1"]);
     command(&["-dev", &format!("stdio:{image}")]);
     command(&["-boot_image", "any", "replay"]);
-    if let Some(code) = code {
+    if let Some(boot_code) = boot_code {
         // The partition table makes firmware take the stick for a disk. It covers the whole image.
-        command(&["-boot_image", "isolinux", &format!("system_area={code}")]);
+        command(&[
+            "-boot_image",
+            "isolinux",
+            &format!("system_area={boot_code}"),
+        ]);
         command(&["-boot_image", "isolinux", "partition_table=on"]);
     }
     command(&["-joliet", if source.volume().joliet { "on" } else { "off" }]);
@@ -217,26 +219,23 @@ pub fn grow(
     image: &Path,
     stage: &Path,
 ) -> Result<()> {
-    let text = |path: &Path| {
-        let shown = path
-            .to_str()
-            .filter(|text| !text.contains(char::is_control))
-            .map(str::to_owned);
-        shown.ok_or_else(|| {
-            Class::BadInput.error(format!(
-                "the path {} is no plain UTF-8 text; choose another --out",
-                path.display()
-            ))
-        })
+    let boot_code = match Start::of(source)?.code() {
+        Some(code) => Some(plain_text(&put(&stage.join(CODE), code, dates)?)?),
+        None => None,
     };
-    let code = Start::of(source)?
-        .code()
-        .map(|code| put(&stage.join(CODE), code, dates))
-        .transpose()?;
-    let code = code.as_deref().map(text).transpose()?;
+
     let call = Command::new("xorriso")
-        .args(arguments(source, dates, &text(image)?, code.as_deref()))
-        .stdin(commands(plan, &plan.new_folders(source), &text(stage)?))
+        .args(arguments(
+            source,
+            dates,
+            &plain_text(image)?,
+            boot_code.as_deref(),
+        ))
+        .stdin(commands(
+            plan,
+            &plan.new_folders(source),
+            &plain_text(stage)?,
+        ))
         .env("SOURCE_DATE_EPOCH", dates.epoch.to_string())
         .env("TZ", "UTC")
         .limit(LIMIT);
@@ -245,19 +244,31 @@ pub fn grow(
     if output.code == 0 {
         return Ok(());
     }
-    // Only the lines on errors: in the whole output they would be hard to find.
-    let grave = |line: &&str| {
+
+    // Report only the error lines, which would be hard to find in the whole output.
+    let is_error = |line: &&str| {
         ["FAILURE", "FATAL", "ABORT", "SORRY"]
             .iter()
-            .any(|word| line.contains(word))
+            .any(|severity| line.contains(severity))
     };
-    let lines: Vec<&str> = output.stderr.lines().filter(grave).collect();
-    let said = if lines.is_empty() {
+    let errors: Vec<&str> = output.stderr.lines().filter(is_error).collect();
+    let reason = if errors.is_empty() {
         output.complaint()
     } else {
-        lines.join("; ")
+        errors.join("; ")
     };
-    Err(anyhow!("xorriso ended with exit code {}: {said}", output.code).context(adding))
+    Err(anyhow!("xorriso ended with exit code {}: {reason}", output.code).context(adding))
+}
+
+/// `path` as text that can stand in a line of xorriso's commands.
+fn plain_text(path: &Path) -> Result<String> {
+    match path.to_str() {
+        Some(text) if !text.contains(char::is_control) => Ok(text.to_owned()),
+        _ => Err(Class::BadInput.error(format!(
+            "the path {} is no plain UTF-8 text; choose another --out",
+            path.display()
+        ))),
+    }
 }
 
 #[cfg(test)]

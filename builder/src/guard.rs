@@ -1,7 +1,7 @@
-//! The guard: a GRUB image that isolinux starts as if it were a kernel, and that looks for this build's
-//! marker on all disks. If it finds the marker, the installed system starts, although the medium comes first
-//! in the boot order; otherwise the installer's kernel does, which could no longer hand over to a disk
-//! (docs/facts.md 13).
+//! The boot check: a GRUB image that isolinux starts as if it were a kernel, and that searches all disks
+//! for this build's marker. If it finds the marker, it boots the installed system, although the install
+//! media come first in the boot order. Otherwise it boots the installer's kernel, which could no longer
+//! hand over to a disk (docs/facts.md 13).
 
 use std::path::Path;
 
@@ -10,15 +10,15 @@ use crate::embedded;
 use crate::iso9660::Image;
 use crate::plan::BootFiles;
 use anyhow::{Context, Result};
-use cias_firstboot::host::outcome::Class;
-use cias_firstboot::host::render::render;
-use cias_firstboot::host::runner::{Command, Runner};
-use cias_firstboot::install::preinstall::marker;
+use cias_host::outcome::Class;
+use cias_host::render::render;
+use cias_host::runner::{Command, Runner};
+use cias_machine::install::preinstall::marker;
 use serde::Serialize;
 
 /// Where Debian's package `grub-pc-bin` has the parts of a GRUB image.
 pub(crate) const PARTS: &str = "/usr/lib/grub/i386-pc";
-/// The part that, put in front, makes a GRUB image look like a Linux kernel.
+/// Put in front of a GRUB image, this file makes it look like a Linux kernel.
 const HEAD: &str = "lnxboot.img";
 /// Where GRUB finds its configuration in the archive that it carries.
 const CONFIG: &str = "boot/grub/grub.cfg";
@@ -50,7 +50,8 @@ const TIMEOUT: u32 = 10;
 /// How to get the missing programs.
 const INSTALL: &str = "install it with `apt-get install grub-common grub-pc-bin`";
 
-/// A file that only media with this image have, whatever their site. The guard finds its medium by it.
+/// The path of a file that only this image has, whatever its site. The boot check finds the install
+/// media by it.
 pub fn medium(image_id: &str) -> String {
     format!("/cias/medium-{image_id}")
 }
@@ -70,24 +71,22 @@ pub fn version(runner: &dyn Runner) -> Result<String> {
 /// The serial console of the vendor's menu.
 #[derive(Debug, PartialEq, Eq, Serialize)]
 pub struct Serial {
-    /// The port, from 0.
     pub unit: u8,
-    /// Bits a second.
+    /// In bits per second.
     pub speed: u32,
 }
 
 /// Reads the value of isolinux's `serial`: port, speed (9600 unless given), flow control. A port above 3 is
 /// an I/O address, which GRUB's `--unit` does not know.
-pub(crate) fn serial(vendor: &str) -> Option<Serial> {
-    let value = bootmenu::value_of(vendor, "serial")?;
+pub(crate) fn serial(stock_menu: &str) -> Option<Serial> {
+    let value = bootmenu::value_of(stock_menu, "serial")?;
     let mut words = value.split_whitespace();
     let unit = words.next()?.parse().ok().filter(|unit| *unit < 4)?;
-    Some(Serial {
-        unit,
-        speed: words
-            .next()
-            .map_or(Some(9600), |speed| speed.parse().ok())?,
-    })
+    let speed = match words.next() {
+        Some(speed) => speed.parse().ok()?,
+        None => 9600,
+    };
+    Some(Serial { unit, speed })
 }
 
 /// One word for GRUB's script: in single quotes, so that nothing in it is expanded.
@@ -95,9 +94,9 @@ fn quoted(word: &str) -> String {
     format!("'{}'", word.replace('\'', r"'\''"))
 }
 
-/// What the guard is made for.
+/// What a boot check is made from.
 pub struct Subject<'a> {
-    /// The image's name, which is the same for every site.
+    /// Identifies the image regardless of its site.
     pub image_id: &'a str,
     /// Text of the vendor's boot menu.
     pub menu: &'a str,
@@ -105,8 +104,8 @@ pub struct Subject<'a> {
     pub kernel_args: &'a [String],
 }
 
-/// GRUB's configuration. `path` gives the place on the medium of a file that the menu names.
-fn config(subject: &Subject, normal: &Label, path: impl Fn(&str) -> String) -> Result<String> {
+/// GRUB's configuration. `path` maps a file name in the menu to its path on the ISO.
+fn config(params: &Subject, normal: &Label, path: impl Fn(&str) -> String) -> Result<String> {
     #[derive(Serialize)]
     struct Values {
         serial: Option<Serial>,
@@ -120,19 +119,19 @@ fn config(subject: &Subject, normal: &Label, path: impl Fn(&str) -> String) -> R
         direct: &'static str,
         timeout: u32,
     }
-    let words = normal
+
+    let stock_args = normal
         .append
         .iter()
         .flat_map(|text| text.split_whitespace());
-    let more = subject.kernel_args.iter().map(String::as_str);
-    let words = words
-        .filter(|word| !word.starts_with("initrd="))
-        .chain(more)
+    let args = stock_args
+        .filter(|arg| !arg.starts_with("initrd="))
+        .chain(params.kernel_args.iter().map(String::as_str))
         .chain([AUTO_WORD]);
     let values = Values {
-        serial: serial(subject.menu),
+        serial: serial(params.menu),
         marker: marker::PREFIX,
-        medium: medium(subject.image_id),
+        medium: medium(params.image_id),
         build: embedded::BUILD,
         kernel: quoted(&path(normal.kernel.as_deref().unwrap_or_default())),
         initrds: normal
@@ -140,7 +139,7 @@ fn config(subject: &Subject, normal: &Label, path: impl Fn(&str) -> String) -> R
             .into_iter()
             .map(|name| quoted(&path(name)))
             .collect(),
-        words: words.map(quoted).collect::<Vec<_>>().join(" "),
+        words: args.map(quoted).collect::<Vec<_>>().join(" "),
         reinstall: REINSTALL_WORD,
         direct: DIRECT,
         timeout: TIMEOUT,
@@ -152,23 +151,24 @@ fn config(subject: &Subject, normal: &Label, path: impl Fn(&str) -> String) -> R
     )
 }
 
-/// Makes the guard of an image. `folder` is an empty folder that only this user can read.
+/// Makes the boot check for an image. `folder` is an empty directory that only this user can read.
 pub fn image(
     runner: &dyn Runner,
     source: &Image,
     boot: &BootFiles,
-    subject: &Subject,
+    params: &Subject,
     folder: &Path,
 ) -> Result<Vec<u8>> {
-    let menu = bootmenu::parse(subject.menu);
-    // The name by which Linux and GRUB know the file; isolinux takes others, too.
+    let menu = bootmenu::parse(params.menu);
+    // Linux and GRUB need a file's exact name, whereas isolinux accepts others, too.
     let path = |name: &str| {
         let path = boot.resolve(name);
         source
             .resolve(&path)
             .map_or(path, |entry| entry.path.clone())
     };
-    let config = config(subject, menu.normal()?, path)?;
+    let config = config(params, menu.normal()?, path)?;
+
     // grub-mkimage syncs what it writes, which on a disk would wait for the copy of the image.
     let scratch = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir_in(folder));
     let scratch = scratch.with_context(|| format!("making a folder in {}", folder.display()))?;
@@ -178,6 +178,7 @@ pub fn image(
     let archive = archive(&config).context("packing GRUB's configuration")?;
     // Not `files::write`: its syncs would wait for the copy of the image, too.
     std::fs::write(&memdisk, archive).with_context(|| format!("writing {}", memdisk.display()))?;
+
     let prefix = format!(
         "(memdisk)/{}",
         CONFIG.rsplit_once('/').map_or("", |(folder, _)| folder)
@@ -188,7 +189,8 @@ pub fn image(
         .arg("-o")
         .arg(core.to_string_lossy())
         .args(MODULES);
-    runner.run(&call).context("making the guard")?;
+    runner.run(&call).context("making the boot check")?;
+
     let mut bytes = Vec::new();
     for part in [Path::new(PARTS).join(HEAD), core] {
         bytes.extend(std::fs::read(&part).with_context(|| format!("reading {}", part.display()))?);
@@ -218,12 +220,12 @@ mod tests {
 
     fn example(vendor: &str) -> String {
         let menu = bootmenu::parse(vendor);
-        let subject = Subject {
+        let params = Subject {
             image_id: "00ff",
             menu: vendor,
             kernel_args: &["console=ttyS1".into()],
         };
-        config(&subject, menu.normal().unwrap(), |name| {
+        config(&params, menu.normal().unwrap(), |name| {
             format!("/boot/{name}")
         })
         .unwrap()

@@ -1,7 +1,7 @@
-//! SHA-256 at the speed of the processor.
+//! Computes SHA-256 as fast as the processor allows.
 //!
-//! With the processor's SHA extensions this program is as quick as any. Without them OpenSSL is quicker by half,
-//! as it uses AVX2, so an image goes through its program where that is installed.
+//! With the processor's SHA extensions, this program is as fast as any. Without them OpenSSL is faster
+//! by half, because it uses AVX2. So whole images are then piped through `openssl`, if it is installed.
 
 use anyhow::{Context, Result, ensure};
 use rustix::fs::sendfile;
@@ -18,25 +18,22 @@ use std::os::unix::net::UnixStream;
 use std::os::unix::process::CommandExt;
 use std::process::{Child, Command, Stdio};
 
-/// Tells OpenSSL which instructions to leave out. Where it is set, OpenSSL hashes here, too.
+/// Tells OpenSSL which instructions not to use. If it is set, OpenSSL is used on any processor.
 const LIMITS: &str = "OPENSSL_ia32cap";
-/// Bytes that may be on their way to it, as far as the kernel allows.
+/// The send buffer of the socket to OpenSSL, as far as the kernel allows.
 const BUFFER: usize = 4 << 20;
-/// Bytes that are read at once: they fit into the processor's cache.
+/// Small enough for the processor's cache.
 const PIECE: usize = 128 << 10;
-/// Bytes of a SHA-256.
 pub const LENGTH: usize = 32;
 
-/// Takes bytes, and in the end gives their SHA-256.
 pub enum Hasher {
-    /// In this process.
     Here(Sha256),
-    /// In OpenSSL's, which reads from this socket.
+    /// An `openssl` process, and the socket that it reads from.
     OpenSsl(Child, UnixStream),
 }
 
 impl Hasher {
-    /// For a few bytes, for which no other program is started.
+    /// For inputs too small to be worth starting a process.
     pub fn small() -> Self {
         Self::Here(Sha256::new())
     }
@@ -46,7 +43,10 @@ impl Hasher {
         if is_x86_feature_detected!("sha") && env::var_os(LIMITS).is_none() {
             return Self::small();
         }
-        Self::openssl().unwrap_or_else(|_| Self::small())
+        Self::openssl().unwrap_or_else(|error| {
+            log::debug!("hashing without openssl: {error}");
+            Self::small()
+        })
     }
 
     /// A pipe would wake its writer after each of OpenSSL's small reads, and take half as long again as a socket.
@@ -58,13 +58,12 @@ impl Hasher {
             .stdin(OwnedFd::from(theirs))
             .stdout(Stdio::piped())
             .stderr(Stdio::null())
-            // Ctrl-C is for this program, which then ends the other one.
+            // Keeps Ctrl-C from OpenSSL, which ends when this program closes the socket.
             .process_group(0)
             .spawn()?;
         Ok(Self::OpenSsl(child, ours))
     }
 
-    /// Takes the next bytes.
     pub fn update(&mut self, bytes: &[u8]) -> Result<()> {
         match self {
             Self::Here(hasher) => hasher.update(bytes),
@@ -87,12 +86,15 @@ impl Hasher {
         for Range { mut start, end } in parts {
             while start < end {
                 let left = usize::try_from(end - start)?;
-                // This copies nothing. Where it fails, the plain way works or tells why not.
-                if let Self::OpenSsl(_, input) = &self
-                    && sendfile(input, file, Some(&mut start), left).is_ok_and(|count| count > 0)
-                {
-                    continue;
+
+                // `sendfile` avoids a copy. If it fails, the plain read below works or reports why not.
+                if let Self::OpenSsl(_, input) = &self {
+                    let sent = sendfile(input, file, Some(&mut start), left);
+                    if sent.is_ok_and(|count| count > 0) {
+                        continue;
+                    }
                 }
+
                 let piece = &mut buffer[..left.min(PIECE)];
                 file.read_exact_at(piece, start)
                     .context("reading the copy of the image")?;
@@ -103,7 +105,6 @@ impl Hasher {
         self.finish()
     }
 
-    /// The SHA-256 of all bytes.
     pub fn finish(self) -> Result<[u8; LENGTH]> {
         match self {
             Self::Here(hasher) => Ok(hasher.finalize().into()),
@@ -111,19 +112,22 @@ impl Hasher {
                 input
                     .shutdown(Shutdown::Write)
                     .context("passing the image to `openssl dgst`")?;
-                let mut sum = Vec::new();
+
+                let mut digest = Vec::new();
                 let mut output = child
                     .stdout
                     .take()
                     .context("finding the pipe from OpenSSL")?;
-                let read = output.read_to_end(&mut sum);
+                let read = output.read_to_end(&mut digest);
                 let status = child.wait().context("waiting for `openssl dgst`")?;
                 read.context("reading what `openssl dgst` prints")?;
+
                 ensure!(
                     status.success(),
                     "`openssl dgst -sha256` failed ({status}): repair the package openssl, or remove it"
                 );
-                sum.try_into()
+                digest
+                    .try_into()
                     .ok()
                     .context("`openssl dgst -sha256` printed no SHA-256")
             }

@@ -4,10 +4,10 @@ use std::fmt;
 use std::path::{Path, PathBuf};
 
 use anyhow::Result;
-use cias_firstboot::host::files;
-use cias_firstboot::host::interrupt::Interrupt;
-use cias_firstboot::host::outcome::Class;
-use cias_firstboot::site;
+use cias_host::files;
+use cias_host::interrupt::Interrupt;
+use cias_host::outcome::Class;
+
 use clap::Args;
 
 mod disk;
@@ -19,7 +19,6 @@ mod network;
 mod questions;
 mod terminal;
 
-use crate::cli::program;
 use crate::quote;
 use gateway::GatewayVmArgs;
 
@@ -35,9 +34,9 @@ pub struct InitArgs {
     /// Root's password as a $6$ or $5$ hash; `openssl passwd -6` makes one
     #[arg(long, value_name = "HASH")]
     pub password_hash: Option<String>,
-    /// The same from a file, or from standard input with `-`
+    /// Read that hash from a file, or from standard input with `-`
     ///
-    /// So it stands neither in the shell's history nor in the list of processes.
+    /// This keeps it out of the shell's history and the process list.
     #[arg(long, value_name = "FILE", conflicts_with = "password_hash")]
     pub password_hash_file: Option<PathBuf>,
     /// The administrator's mail address
@@ -46,11 +45,11 @@ pub struct InitArgs {
     /// The DNS domain of the nodes [default: example.com]
     #[arg(long, value_name = "DOMAIN")]
     pub domain: Option<String>,
-    /// The gateway of the servers, with the length of their network's prefix
+    /// The servers' default gateway, with the prefix length of their network
     /// [default: 10.0.0.254/8]
     ///
-    /// The other addresses follow from it: those of the original plan where the network has them, else the last ones of the
-    /// gateway's part of it.
+    /// The other addresses follow from it: the default ones in 10.254.0.0/16 if the network includes them, or else the
+    /// highest addresses of the gateway's /24.
     #[arg(long, value_name = "ADDRESS/PREFIX")]
     pub gateway: Option<String>,
     /// The disk that each server erases for its system [default: smallest]
@@ -90,18 +89,22 @@ impl fmt::Debug for InitArgs {
     }
 }
 
-/// Writes the file, and the second one if it is wanted; what is neither given nor asked for stays empty.
+/// Writes the site file and, if requested, the secrets file. A value that is neither given nor asked for stays empty.
 pub fn init(args: &InitArgs) -> Result<()> {
-    let shown = site::visible(&args.out.display().to_string());
-    let name = args
-        .secrets
-        .as_ref()
-        .map(|name| questions::judged("--secrets", name, |name| site::beside(&args.out, name)));
-    let second = name.transpose()?.map(|name| args.out.with_file_name(name));
-    for file in std::iter::once(&args.out).chain(&second) {
+    let shown = cias_site::visible(&args.out.display().to_string());
+    let secrets_path = match &args.secrets {
+        Some(name) => {
+            let name =
+                questions::judged("--secrets", name, |name| cias_site::beside(&args.out, name))?;
+            Some(args.out.with_file_name(name))
+        }
+        None => None,
+    };
+    for file in std::iter::once(&args.out).chain(&secrets_path) {
         may_write(file, args.force)?;
     }
-    // Until the next line Ctrl-C ends the program at once: reading may wait for a pipe, and nothing was
+
+    // Until the handler is installed, Ctrl-C ends the program at once: reading may wait for a pipe, and nothing was
     // written yet.
     let hashes = given::password_hashes(args)?;
     // From here on Ctrl-C is only noted, so that it can't end the program between the writing of the two
@@ -109,29 +112,37 @@ pub fn init(args: &InitArgs) -> Result<()> {
     let interrupt = Interrupt::install()?;
     let given = given::given(args, hashes, &interrupt)?;
     interrupt.check()?;
-    let (first, secrets) = file::render(&given, args.secrets.as_deref())?;
-    if let Some((path, text)) = second.as_ref().zip(secrets) {
+
+    let (site_text, secrets_text) = file::render(&given, args.secrets.as_deref())?;
+    if let Some((path, text)) = secrets_path.as_ref().zip(secrets_text) {
         files::write(path, text, 0o600)?;
-        files::write(&args.out, first, 0o644)?;
-        let path = site::visible(&path.display().to_string());
-        eprintln!(
+        files::write(&args.out, site_text, 0o644)?;
+        let path = cias_site::visible(&path.display().to_string());
+        log::info!(
             "wrote {shown}, and fresh secrets to {path}, mode 0600: keep it like a root password"
         );
     } else {
-        files::write(&args.out, first, 0o600)?;
-        eprintln!("wrote {shown} with fresh secrets, mode 0600: keep it like a root password");
+        files::write(&args.out, site_text, 0o600)?;
+        log::info!("wrote {shown} with fresh secrets, mode 0600: keep it like a root password");
     }
-    for finding in site::examine(&args.out)?.err().unwrap_or_default() {
-        eprintln!("still to do: {finding}");
+
+    if let Err(findings) = cias_site::examine(&args.out)? {
+        for finding in findings {
+            log::info!("still to do: {finding}");
+        }
     }
-    eprintln!("next: {} check {}", program(), quote::path(&args.out));
+    log::info!(
+        "next: {} check {}",
+        quote::program(),
+        quote::path(&args.out)
+    );
     Ok(())
 }
 
 /// Refuses a file that must not be replaced, before any question is asked: new secrets would lock out the
 /// nodes that have the old ones. A device, a folder or a link is never replaced, not even with --force.
 fn may_write(file: &Path, force: bool) -> Result<()> {
-    let shown = site::visible(&file.display().to_string());
+    let shown = cias_site::visible(&file.display().to_string());
     match file.symlink_metadata() {
         Ok(found) if !found.is_file() => Err(Class::Refused.error(format!(
             "{shown} is no plain file, and nothing else is ever replaced: name another file"
@@ -141,9 +152,9 @@ fn may_write(file: &Path, force: bool) -> Result<()> {
         ))),
         Ok(_) => Ok(()),
         Err(_) => {
-            let folder = file.parent().filter(|folder| !folder.as_os_str().is_empty());
-            let Some(folder) = folder.filter(|folder| !folder.is_dir()) else { return Ok(()) };
-            let shown = site::visible(&folder.display().to_string());
+let Some(folder) = file.parent() else { return Ok(()) };
+if folder.as_os_str().is_empty() || folder.is_dir() { return Ok(()); }
+            let shown = cias_site::visible(&folder.display().to_string());
 let quoted = quote::path(folder);
             Err(Class::BadInput.error(format!(
                 "--out: found no folder {shown}, wanted one that exists: make it with `mkdir -p {quoted}`, or name another"

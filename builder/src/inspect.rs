@@ -1,36 +1,166 @@
-//! `cias-builder inspect`: every probe of an image, with its reason.
+//! `cias-builder inspect`: probes an ISO, verifies a built one, or prints the site on it.
 
-use crate::embedded;
 use crate::family::{self, Family, OtherVersion};
 use crate::iso9660::Image;
 use crate::original::Original;
-use crate::packages;
+use crate::packages::folders;
 use crate::plan;
 use crate::probes::{self, Finding, Level};
 use crate::progress::Progress;
 use crate::storage::{Selection, Without};
+use crate::{audit, checksum, embedded, output};
 use anyhow::{Context, Result};
-use cias_firstboot::diagnostics;
-use cias_firstboot::host::interrupt::Interrupt;
-use cias_firstboot::host::outcome::Class;
-use cias_firstboot::site::Site;
-use cias_firstboot::site::region;
+use cias_host::colour::Palette;
+use cias_host::interrupt::Interrupt;
+use cias_host::outcome::Class;
+use cias_site::Site;
+use cias_site::redact;
+use cias_site::region;
+use clap::Args;
 use serde::Serialize;
 use std::mem;
 use std::path::{Path, PathBuf};
 
-/// What was found.
+/// Arguments of `inspect`.
+#[derive(Debug, Args)]
+pub struct InspectArgs {
+    /// The ISO, or the drive that it is in
+    #[arg(value_name = "IN", required_unless_present = "site")]
+    pub iso: Option<PathBuf>,
+    /// The SHA-256 that the ISO should have (64 hexadecimal digits)
+    ///
+    /// A line that `sha256sum` printed will do, too.
+    #[arg(long, value_name = "SUM", value_parser = checksum::parse)]
+    pub sha256: Option<String>,
+    /// Suppose that `build` adds the packages of this folder; may be given several times
+    #[arg(long, value_name = "DIR", conflicts_with = "verify")]
+    pub packages: Vec<PathBuf>,
+    /// Leave out MooseFS or keepalived, as `build` does
+    #[arg(long, value_name = "PROGRAM", value_delimiter = ',', conflicts_with_all = ["verify", "site"])]
+    pub without: Vec<Without>,
+    /// Check that an ISO made by `build` is still what was built
+    ///
+    /// Every file is compared with the build's record of it, stock files included; the ISO is read once.
+    #[arg(long, conflicts_with = "sha256")]
+    pub verify: bool,
+    /// Print the site on an ISO that `build` made; with --verify: it must be signed with FILE's key
+    ///
+    /// On its own, the option takes no site file. The text shows `[redacted]` for each secret, and the JSON has none. With
+    /// --verify the ISO must belong to the site in FILE.
+    #[arg(long, value_name = "FILE", num_args = 0..=1, conflicts_with_all = ["sha256", "packages"])]
+    pub site: Option<Option<PathBuf>>,
+    /// Print the result as JSON
+    #[arg(long)]
+    pub json: bool,
+}
+
+/// The three modes of `inspect`.
+#[derive(Debug)]
+pub enum Inspection<'a> {
+    /// Say whether the image can be built.
+    Probe(&'a Path),
+    /// Check that a built image is intact, and that it belongs to a site if a site file is given.
+    Verify(&'a Path, Option<&'a Path>),
+    /// Print the site on a built image.
+    Site(&'a Path),
+}
+
+impl InspectArgs {
+    /// The mode that was asked for. The path after `--site` is a site file with `--verify`, and else the image.
+    pub fn wanted(&self) -> Result<Inspection<'_>> {
+        let site_option = self.site.as_ref().map(Option::as_deref);
+        let usage = |what: &str| Err(Class::Usage.error(what));
+        match (self.verify, self.iso.as_deref(), site_option) {
+            (false, Some(iso), None) => Ok(Inspection::Probe(iso)),
+            (true, Some(iso), None) => Ok(Inspection::Verify(iso, None)),
+            (true, Some(iso), Some(Some(site))) => Ok(Inspection::Verify(iso, Some(site))),
+            (false, None, Some(Some(iso))) | (false, Some(iso), Some(None)) => {
+                Ok(Inspection::Site(iso))
+            }
+            (false, Some(_), Some(Some(_))) => usage(
+                "--site found two files, wanted one ISO whose site is printed; to check an ISO against a site file, add --verify",
+            ),
+            (true, _, Some(_)) => usage(
+                "--verify with --site wants two files: `--verify --site site.toml cluster.iso`",
+            ),
+            (_, None, _) => usage("found no ISO, wanted one: `inspect --site cluster.iso`"),
+        }
+    }
+}
+
+/// Runs `inspect` in the mode that the arguments ask for.
+pub fn run(args: &InspectArgs) -> Result<()> {
+    match args.wanted()? {
+        Inspection::Probe(iso) => print_probes(args, iso),
+        Inspection::Verify(iso, site_path) => print_verification(args, iso, site_path),
+        Inspection::Site(iso) => {
+            let report = site(iso)?;
+            if args.json {
+                output::json(&report)
+            } else {
+                output::text(&report.site_toml)
+            }
+        }
+    }
+}
+
+fn print_probes(args: &InspectArgs, iso: &Path) -> Result<()> {
+    let interrupt = Interrupt::install()?;
+    let report = interrupt.at_once(|| {
+        inspect(
+            iso,
+            &args.packages,
+            &args.without,
+            args.sha256.as_deref(),
+            Progress::new(),
+            &interrupt,
+        )
+    })?;
+
+    if args.json {
+        output::json(&report)?;
+    } else {
+        output::text(&report.text())?;
+    }
+    report.require_usable(iso)
+}
+
+fn print_verification(args: &InspectArgs, iso: &Path, site_path: Option<&Path>) -> Result<()> {
+    let interrupt = Interrupt::install()?;
+    let report = interrupt.at_once(|| {
+        let site_key = match site_path {
+            Some(path) => Some(cias_site::load(path)?.site.secrets.key),
+            None => None,
+        };
+        audit::audit(iso, site_key.as_deref(), Progress::new(), &interrupt)
+    })?;
+
+    if args.json {
+        return output::json(&report);
+    }
+    output::text(&format!(
+        "{}: {}, build {} of {}, {} files added to {} of the stock ISO\n",
+        iso.display(),
+        Palette::stdout().ok("intact"),
+        report.build_id,
+        report.builder,
+        report.added,
+        report.vendor_files
+    ))
+}
+
+/// The results of all probes.
 #[derive(Debug, Serialize)]
 pub struct Report {
     /// Layout, if known.
     pub family: Option<Family>,
     /// SHA-256 of the image.
     pub sha256: String,
-    /// Whether `build` would take it.
+    /// Whether `build` would accept the image.
     pub usable: bool,
     /// All probes.
     pub probes: Vec<Finding>,
-    /// The sentence for an ISO of another version, on which the probes of Proxmox VE 3.2 are not run.
+    /// The message for an ISO of another version, on which the probes of Proxmox VE 3.2 are not run.
     #[serde(skip)]
     other_version: Option<String>,
 }
@@ -40,9 +170,9 @@ pub struct Report {
 pub struct SiteReport {
     /// Id of the build.
     pub build_id: String,
-    /// What the site file means; secrets are left out.
+    /// The parsed site, without its secrets.
     pub site: Site,
-    /// The site file as it is on the image. In the place of each secret stands `[redacted]`.
+    /// The site file as it is on the image. Each secret is replaced by `[redacted]`.
     pub site_toml: String,
 }
 
@@ -53,7 +183,7 @@ pub fn site(path: &Path) -> Result<SiteReport> {
     let payload =
         region::decode(&embedded::region(&image).with_context(reading)?).with_context(reading)?;
     let site = payload.site().with_context(reading)?;
-    let site_toml = diagnostics::without_secrets(&payload.site_toml).with_context(reading)?;
+    let site_toml = redact::without_secrets(&payload.site_toml).with_context(reading)?;
     Ok(SiteReport {
         build_id: payload.build_id,
         site,
@@ -61,18 +191,18 @@ pub fn site(path: &Path) -> Result<SiteReport> {
     })
 }
 
-/// Runs all probes on the image at `path`, with the packages in `folders` added and the programs in `without`
+/// Runs all probes on the image at `path`, with the packages in `package_dirs` added and the programs in `without`
 /// left out. An unusable image is no error here.
 pub fn inspect(
     path: &Path,
-    folders: &[PathBuf],
+    package_dirs: &[PathBuf],
     without: &[Without],
     wanted: Option<&str>,
     progress: Progress,
     interrupt: &Interrupt,
 ) -> Result<Report> {
     let mut original = Original::open(path)?;
-    let given = packages::given(mem::take(&mut original.added), folders)?;
+    let given = folders::given(mem::take(&mut original.added), package_dirs)?;
     let image = &original.image;
     let other_version = OtherVersion::of(path)
         .filter(|other| !other.is_buildable)
@@ -126,25 +256,27 @@ impl Report {
         Err(Class::BadInput.error(self.other_version.clone().unwrap_or_else(fatal)))
     }
 
-    /// The report as text.
     pub fn text(&self) -> String {
+        let palette = Palette::stdout();
         let line = |finding: &Finding| {
+            // Padded here, because a width in the format would count the colour codes.
             let level = match finding.level {
-                Level::Ok => "ok",
-                Level::Note => "note",
-                Level::Fatal => "FATAL",
+                Level::Ok => palette.ok("   ok"),
+                Level::Note => palette.warning(" note"),
+                Level::Fatal => palette.error("FATAL"),
             };
             format!(
-                "{level:>5}  {:>2} {}: {}\n",
+                "{level}  {:>2} {}: {}\n",
                 finding.probe, finding.name, finding.found
             )
         };
+
         let lines: String = self.probes.iter().map(line).collect();
-        lines
-            + if self.usable {
-                "usable\n"
-            } else {
-                "not usable\n"
-            }
+        let verdict = if self.usable {
+            palette.ok("usable")
+        } else {
+            palette.error("not usable")
+        };
+        format!("{lines}{verdict}\n")
     }
 }

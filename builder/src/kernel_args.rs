@@ -1,14 +1,6 @@
 //! Kernel arguments that `build --kernel-arg` gives our boot labels.
 
-use crate::bootmenu::AUTO_WORD;
-use anyhow::Result;
-use cias_firstboot::host::outcome::Class;
-
-/// Longest kernel line: Linux 2.6.32 keeps 2048 bytes with the zero at the end and drops the rest (`COMMAND_LINE_SIZE`,
-/// arch/x86/include/asm/setup.h).
-const LONGEST: usize = 2047;
-
-/// Names before the `=` that would keep the installation from starting or from running unattended, and why.
+/// Arguments that would keep the installation from starting or from running unattended, and why.
 const HARMFUL: [(&str, &str); 7] = [
     ("root", "the installer would look for its own files there"),
     (
@@ -22,7 +14,7 @@ const HARMFUL: [(&str, &str); 7] = [
     ("BOOT_IMAGE", "the boot loader sets it"),
 ];
 
-/// One argument as it was typed; the error says what is wrong with it.
+/// Validates one argument as it was typed. The error says what is wrong with it.
 pub fn parse(text: &str) -> Result<String, String> {
     let name = text.split('=').next().unwrap_or_default();
     let refuse = |why: &str| {
@@ -36,7 +28,7 @@ pub fn parse(text: &str) -> Result<String, String> {
     if text.contains(' ') {
         return refuse("found a blank, so give each argument an option of its own");
     }
-    // The kernel would take all up to the next quote, our own words too, for one argument.
+    // After a quote, the kernel would take the rest of the line, including our arguments, as one.
     if let Some(found) = text.chars().find(|c| !c.is_ascii_graphic() || *c == '"') {
         return refuse(&format!("found the character {found:?}"));
     }
@@ -52,19 +44,6 @@ pub fn parse(text: &str) -> Result<String, String> {
         Some((_, why)) => refuse(&format!("found {name}, with which {why}")),
         None => Ok(text.to_owned()),
     }
-}
-
-/// Refuses a kernel line of which the kernel would drop the end.
-pub fn fits(kernel: &str, words: &str) -> Result<()> {
-    // What isolinux and GRUB put in front.
-    let length = format!("BOOT_IMAGE={kernel} {words}").len();
-    if length <= LONGEST {
-        return Ok(());
-    }
-    Err(Class::BadInput.error(format!(
-        "the kernel line has {length} characters with all arguments, wanted at most {LONGEST}, or the kernel drops the end \
-         and with it {AUTO_WORD}; give fewer with --kernel-arg"
-    )))
 }
 
 #[cfg(test)]
@@ -104,18 +83,5 @@ mod tests {
                 "{bad:?}: {error}"
             );
         }
-    }
-
-    #[test]
-    fn a_line_is_as_long_as_the_kernel_keeps() {
-        let room = LONGEST - "BOOT_IMAGE=linux26 ".len();
-        assert!(fits("linux26", &"a".repeat(room)).is_ok());
-        let error = fits("linux26", &"a".repeat(room + 1))
-            .unwrap_err()
-            .to_string();
-        assert!(
-            error.contains("has 2048 characters") && error.contains("--kernel-arg"),
-            "{error}"
-        );
     }
 }

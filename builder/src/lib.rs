@@ -1,9 +1,11 @@
-//! Remasters the vendor ISO.
+//! Remasters the stock Proxmox VE 3.2 ISO so that servers install themselves.
 
 pub mod audit;
 pub mod binary;
 pub mod bootmenu;
 pub mod build;
+pub mod cache;
+pub mod changes;
 pub mod check;
 pub mod checksum;
 pub mod cli;
@@ -27,6 +29,7 @@ pub mod hybrid;
 pub mod init;
 pub mod inspect;
 pub mod iso9660;
+pub mod iso_versions;
 pub mod kernel_args;
 pub mod manifest;
 pub mod node_program;
@@ -39,7 +42,9 @@ pub mod progress;
 pub mod pxe;
 pub mod quote;
 pub mod reset;
+pub mod runner;
 pub mod shadow;
+pub mod site_fit;
 pub mod storage;
 pub mod stream;
 pub mod sums;

@@ -3,37 +3,32 @@
 use crate::copy::hash_bytes;
 use crate::plan::{Added, Moved, Plan, Range};
 use anyhow::{Context, Result};
-use cias_firstboot::host::outcome::Class;
-use cias_firstboot::site::region;
+use cias_host::outcome::Class;
+use cias_site::region;
 use serde::{Deserialize, Serialize};
 
-/// Where it lies.
 pub const PATH: &str = "/cias/manifest.json";
-/// This program, as it names itself in what it builds.
+/// How this program names itself in what it builds.
 pub const BUILDER: &str = concat!("cias-builder ", env!("CARGO_PKG_VERSION"));
-/// Where the overwritten bytes of the source are kept, range after range.
+/// The file that keeps the overwritten bytes of the stock image, range after range.
 pub const VENDOR_SECTORS: &str = "/cias/vendor-sectors.bin";
-/// Largest manifest: it has some 200 bytes for each file.
+/// The manifest has some 200 bytes for each file.
 pub const LIMIT: u64 = 32 << 20;
 /// Largest size of [`VENDOR_SECTORS`] and of [`crate::sums::PATH`], which are read into memory.
 pub const KEPT_LIMIT: u64 = 80 << 20;
 /// Raised when a reader of an older version could misread the file.
 const FORMAT: u32 = 1;
 
-/// The file.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Manifest {
-    /// Version of this format.
     pub format: u32,
-    /// The program that wrote it.
+    /// The program that wrote the manifest.
     pub builder: String,
-    /// Versions of the programs that it called.
     pub tools: Tools,
-    /// The vendor's image.
     pub source: Source,
-    /// Files added. Those that follow from the site have no hash here: the region's seal covers them.
+    /// The added files. Those that depend on the site have no hash here: the region's signature covers them.
     pub files: Vec<FileRecord>,
-    /// The vendor's files that the installer reads. It compares their sums before it touches a disk.
+    /// The stock files that the installer reads. It checks their CRCs before it touches a disk.
     #[serde(default)]
     pub installed: Vec<VendorFile>,
     /// Originals moved aside.
@@ -45,12 +40,10 @@ pub struct Manifest {
     pub vendor_sectors: Vec<Range>,
 }
 
-/// The programs that made parts of the image.
+/// The versions of the programs that made parts of the image.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Tools {
-    /// It grew the image.
     pub xorriso: String,
-    /// It made the guard.
     pub grub: String,
 }
 
@@ -59,13 +52,12 @@ pub struct Tools {
 pub struct Source {
     /// SHA-256 of the whole image.
     pub sha256: String,
-    /// Its length.
     pub bytes: u64,
-    /// Its volume label.
+    /// The volume label.
     pub label: String,
-    /// Name of the known installer on it, or nothing.
+    /// The name of the installer, if it is a known one.
     pub installer: Option<String>,
-    /// Version of its kernel.
+    /// The kernel's version.
     pub kernel: String,
 }
 
@@ -76,9 +68,7 @@ pub struct FileRecord {
     pub path: String,
     /// Permission bits, four octal digits.
     pub mode: String,
-    /// Length.
     pub bytes: u64,
-    /// SHA-256 of its content.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sha256: Option<String>,
 }
@@ -90,8 +80,6 @@ pub struct FileRecord {
 pub struct VendorFile {
     /// Absolute path on the image.
     pub path: String,
-    /// Length.
-    pub bytes: u64,
     /// CRC-32 of its content, eight hexadecimal digits.
     pub crc32: String,
 }
@@ -99,14 +87,12 @@ pub struct VendorFile {
 /// A moved file.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct MovedRecord {
-    /// Where it was.
     pub from: String,
-    /// Where it is.
     pub to: String,
 }
 
 impl Manifest {
-    /// Describes `plan`. It is the same for every site.
+    /// Describes `plan`. The result is the same for every site.
     pub fn new(
         source: &Source,
         tools: &Tools,
@@ -114,16 +100,23 @@ impl Manifest {
         installed: &[VendorFile],
         vendor_sectors: &[Range],
     ) -> Self {
-        let file = |added: &Added| FileRecord {
-            path: added.path.clone(),
-            mode: format!("{:04o}", added.mode),
-            bytes: added.size(),
-            sha256: (!added.of_site).then(|| {
-                added
-                    .sha256
-                    .get_or_init(|| hash_bytes(&added.bytes))
-                    .clone()
-            }),
+        let file = |added: &Added| {
+            let sha256 = if added.of_site {
+                None
+            } else {
+                Some(
+                    added
+                        .sha256
+                        .get_or_init(|| hash_bytes(&added.bytes))
+                        .clone(),
+                )
+            };
+            FileRecord {
+                path: added.path.clone(),
+                mode: format!("{:04o}", added.mode),
+                bytes: added.size(),
+                sha256,
+            }
         };
         let moved = |moved: &Moved| MovedRecord {
             from: moved.from.clone(),
@@ -144,15 +137,12 @@ impl Manifest {
 
     /// Parses the manifest. Comparing `bytes` with the hash in the site region is up to the caller.
     pub fn from_bytes(bytes: &[u8]) -> Result<Self> {
-        let other = || {
-            Class::BadInput.error(format!(
+        match serde_json::from_slice::<Self>(bytes) {
+            Ok(manifest) if manifest.format == FORMAT => Ok(manifest),
+            _ => Err(Class::BadInput.error(format!(
                 "{PATH} is of another version of cias-builder; use that one"
-            ))
-        };
-        serde_json::from_slice(bytes)
-            .ok()
-            .filter(|found: &Self| found.format == FORMAT)
-            .ok_or_else(other)
+            ))),
+        }
     }
 
     /// The plan that the file describes, without contents.
@@ -175,7 +165,6 @@ impl Manifest {
         Ok(plan)
     }
 
-    /// The bytes of the file.
     pub fn to_bytes(&self) -> Result<Vec<u8>> {
         let mut bytes = serde_json::to_vec_pretty(self).context("writing the manifest")?;
         bytes.push(b'\n');
@@ -183,14 +172,14 @@ impl Manifest {
     }
 }
 
-/// The name of an image whatever its site: 16 hex digits that follow from the manifest as far as it is known
-/// before the vendor's image is copied.
+/// Identifies an image regardless of its site: 16 hex digits of the hash of the `draft` manifest, which
+/// has all that is known before the stock image is copied.
 pub fn image_id(draft: &[u8]) -> String {
     hash_bytes(draft)[..16].to_owned()
 }
 
-/// The name of a build: 16 hex digits that only a holder of the site key can make from the manifest.
+/// Identifies a build: 16 hex digits that only a holder of the site key can derive from the manifest.
 pub fn build_id(site_key: &str, manifest: &[u8]) -> Result<String> {
     let hash = region::keyed_hash(site_key, "cias build id", manifest)?;
-    Ok(crate::copy::hex(&hash[..8]))
+    Ok(cias_host::hex::encode(&hash[..8]))
 }

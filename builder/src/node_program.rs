@@ -1,9 +1,9 @@
-//! `cias-builder node-program`: gives the program of the nodes as a file, to run it on a server that has none.
+//! `cias-builder node-program`: writes the node program to a file, for a server that does not have it.
 
 use crate::{binary, output};
 use anyhow::Result;
-use cias_firstboot::host::files;
-use cias_firstboot::host::outcome::Class;
+use cias_host::files;
+use cias_host::outcome::Class;
 use clap::Args;
 use std::path::PathBuf;
 
@@ -18,7 +18,6 @@ pub struct NodeProgramArgs {
     pub force: bool,
 }
 
-/// Writes the program.
 pub fn node_program(args: &NodeProgramArgs) -> Result<()> {
     let shown = args.out.display();
     if !args.force && args.out.symlink_metadata().is_ok() {

@@ -1,6 +1,5 @@
-//! The vendor's image from which a build starts. It may be inside an image that was built before.
+//! The stock ISO from which a build starts. It may be embedded in an ISO that was built before.
 
-use crate::cli;
 use crate::copy;
 use crate::deb::read;
 use crate::firstboot_package;
@@ -15,61 +14,54 @@ use crate::quote;
 use crate::storage::ShippedPackage;
 use crate::vendor::{Shared, Stream, Vendor};
 use anyhow::{Context, Result};
-use cias_firstboot::host::interrupt::Interrupt;
-use cias_firstboot::host::outcome::Class;
+use cias_host::interrupt::Interrupt;
+use cias_host::outcome::Class;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
-/// The vendor's image.
+/// The stock ISO, and what a new build inherits if it came out of a built ISO.
 pub struct Original {
-    /// The image.
     pub image: Image,
-    /// If it was taken out of a built image: the SHA-256 that it had at the time of that build.
+    /// If `image` was extracted from a built ISO: the SHA-256 that it had at the time of that build.
     pub taken_out: Option<String>,
-    /// The site's packages that were added in that build.
+    /// The user's packages that the earlier build added.
     pub added: Vec<Found>,
-    /// The kernel arguments that were given to our boot labels in that build.
+    /// The kernel arguments that the earlier build gave our boot labels.
     pub kernel_args: Vec<String>,
-    /// The gateway VM that was added in that build.
+    /// The gateway VM that the earlier build added.
     pub gateway: Option<Archive>,
-    /// What was opened, and all of its bytes.
+    /// The file or drive that was opened, and all of its bytes.
     path: PathBuf,
     file: Rc<dyn Source>,
 }
 
 impl Original {
-    /// Opens the image at `path`.
     pub fn open(path: &Path) -> Result<Self> {
         let image = Image::open(path)?;
         let path = path.to_owned();
         let file = image.source();
+
         if image.get(manifest::PATH).is_none() {
-            let added = Vec::new();
-            let kernel_args = Vec::new();
             return Ok(Self {
                 image,
                 taken_out: None,
-                added,
-                kernel_args,
+                added: Vec::new(),
+                kernel_args: Vec::new(),
                 gateway: None,
                 path,
                 file,
             });
         }
-        let taking = || format!("taking the vendor's ISO out of {}", path.display());
-        let (vendor, manifest) = inside(&image).with_context(taking)?;
-        let added = added(&image, &vendor).with_context(taking)?;
-        let Manifest {
-            source,
-            kernel_args,
-            ..
-        } = manifest;
+
+        let extracting = || format!("taking the stock ISO out of {}", path.display());
+        let (stock, manifest) = inside(&image).with_context(extracting)?;
+        let added = added(&image, &stock).with_context(extracting)?;
         let gateway = Archive::on(&image, &path);
         Ok(Self {
-            image: vendor,
-            taken_out: Some(source.sha256),
+            image: stock,
+            taken_out: Some(manifest.source.sha256),
             added,
-            kernel_args,
+            kernel_args: manifest.kernel_args,
             gateway,
             path,
             file,
@@ -81,7 +73,7 @@ impl Original {
         self.file.size()
     }
 
-    /// SHA-256 of the file or drive that was opened, and the zeros in it.
+    /// The SHA-256 of the file or drive that was opened, and its runs of zeros.
     pub fn hash(&self, interrupt: &Interrupt, phase: &mut Phase) -> Result<(String, Zeros)> {
         let mut zeros = Zeros::default();
         let mut stream = Stream::new(self.file.as_ref());
@@ -103,7 +95,7 @@ impl Original {
         Err(Class::BadInput.error(format!(
             "{} was changed after it was built; `{} inspect --verify {}` names the files, build from the vendor's ISO",
             path.display(),
-            cli::program(),
+            quote::program(),
             quote::path(path)
         )))
     }
@@ -129,6 +121,7 @@ fn inside(image: &Image) -> Result<(Image, Manifest)> {
     };
     let manifest = Manifest::from_bytes(&read(manifest::PATH, manifest::LIMIT)?)?;
     let sectors = read(manifest::VENDOR_SECTORS, manifest::KEPT_LIMIT)?;
+
     let vendor = Vendor::new(
         Shared(image.source()),
         manifest.source.bytes,
@@ -138,31 +131,32 @@ fn inside(image: &Image) -> Result<(Image, Manifest)> {
     Ok((Image::from_source(Box::new(vendor))?, manifest))
 }
 
-/// The packages on `made` that are neither the vendor's nor our own.
-fn added(made: &Image, vendor: &Image) -> Result<Vec<Found>> {
-    let mut found = Vec::new();
-    for entry in made.children(PACKAGES) {
+/// The packages on `built` that are neither the vendor's nor our own.
+fn added(built: &Image, stock: &Image) -> Result<Vec<Found>> {
+    let mut debs = Vec::new();
+    for entry in built.children(PACKAGES) {
         let path = PathBuf::from(&entry.path);
         // The vendor's files stay where they are; an added one may have the name of one that it replaced.
-        let is_vendors = vendor
+        let is_stock = stock
             .get(&entry.path)
-            .is_some_and(|own| own.extents == entry.extents);
-        if is_vendors || !is_package(&path) {
+            .is_some_and(|stock_entry| stock_entry.extents == entry.extents);
+        if is_stock || !is_package(&path) {
             continue;
         }
-        let deb = made.read(entry, MAX_PACKAGE)?;
+
+        let deb = built.read(entry, MAX_PACKAGE)?;
         let control = read::control(&entry.path, &deb)?;
         let name = control.field("Package");
         let is_shipped = ShippedPackage::ALL
             .iter()
             .any(|package| package.name() == name);
         if name != firstboot_package::NAME && !is_shipped {
-            found.push(Found {
+            debs.push(Found {
                 file: entry.name().to_owned(),
                 path,
                 deb,
             });
         }
     }
-    Ok(found)
+    Ok(debs)
 }

@@ -1,12 +1,13 @@
-//! Writes results to standard output, in text or JSON.
+//! Writes results to standard output, as text or JSON, and notes to standard error.
 
 use std::io::{ErrorKind, Write};
 
 use anyhow::{Context, Result};
-use cias_firstboot::host::outcome;
+use cias_host::colour::Palette;
+use cias_host::outcome;
 use serde::Serialize;
 
-/// Writes text. A closed pipe is no error: its reader has read enough.
+/// Writes text to standard output. A closed pipe is no error: its reader has read enough.
 pub fn text(text: &str) -> Result<()> {
     let mut out = std::io::stdout().lock();
     match out.write_all(text.as_bytes()).and_then(|()| out.flush()) {
@@ -19,4 +20,9 @@ pub fn text(text: &str) -> Result<()> {
 pub fn json(value: &impl Serialize) -> Result<()> {
     outcome::has_answered();
     text(&(serde_json::to_string_pretty(value).context("writing JSON")? + "\n"))
+}
+
+/// Prints a note. `--quiet` does not hide notes, because some say that secrets are exposed.
+pub fn note(message: &str) {
+    eprintln!("{} {message}", Palette::stderr().warning("note:"));
 }

@@ -1,20 +1,21 @@
 //! Progress on stderr: bars on a terminal, one plain line per finished phase elsewhere.
 
+use cias_host::logging;
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use std::io::IsTerminal;
 use std::time::Instant;
 
-/// Shows phases.
+/// Starts the display of each phase of a command.
 #[derive(Clone, Copy, Debug)]
 pub struct Progress {
     terminal: bool,
 }
 
 impl Progress {
-    /// Bars if stderr is a terminal.
+    /// Shows bars if stderr is a terminal, except with `--quiet`.
     pub fn new() -> Self {
         Self {
-            terminal: std::io::stderr().is_terminal(),
+            terminal: std::io::stderr().is_terminal() && logging::is_shown(log::Level::Info),
         }
     }
 
@@ -47,24 +48,22 @@ impl Default for Progress {
     }
 }
 
-/// A running phase.
 #[derive(Debug)]
 pub struct Phase {
     name: &'static str,
     bar: ProgressBar,
     started: Instant,
     bytes: u64,
+    /// Whether to print a line at the end.
     plain: bool,
 }
 
 impl Phase {
     /// A phase that shows nothing, for work that runs during another one.
     pub fn silent() -> Self {
-        let name = "";
-        let bar = ProgressBar::hidden();
         Self {
-            name,
-            bar,
+            name: "",
+            bar: ProgressBar::hidden(),
             started: Instant::now(),
             bytes: 0,
             plain: false,
@@ -77,12 +76,11 @@ impl Phase {
         self.bar.set_position(self.bytes);
     }
 
-    /// Ends the phase.
     pub fn done(self) {
         self.bar.finish_and_clear();
         if self.plain {
             let seconds = self.started.elapsed().as_secs_f32();
-            eprintln!(
+            log::info!(
                 "{}: {:.1} MiB in {seconds:.1} s",
                 self.name,
                 mebibytes(self.bytes)
@@ -91,7 +89,7 @@ impl Phase {
     }
 }
 
-/// Bytes as MiB, for people.
+/// Converts bytes to MiB, rounded down to a tenth.
 pub fn mebibytes(bytes: u64) -> f64 {
     let tenths = bytes.saturating_mul(10) >> 20;
     f64::from(u32::try_from(tenths).unwrap_or(u32::MAX)) / 10.0

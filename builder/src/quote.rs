@@ -1,3 +1,13 @@
-//! Quotes for the shell, for commands that messages suggest: `path` for a file, `word` for anything else.
+//! Quotes for the shell, for commands that messages suggest: `path` for a file, `word` for the rest.
 
-pub use cias_firstboot::host::quote::{path, word};
+use std::path::Path;
+
+pub use cias_host::quote::{path, word};
+
+/// This program as it was called, because it may not be in the shell's search path.
+pub fn program() -> String {
+    match std::env::args_os().next() {
+        Some(name) => path(Path::new(&name)),
+        None => "cias-builder".to_owned(),
+    }
+}

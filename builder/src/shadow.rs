@@ -1,8 +1,8 @@
-//! The vendor's image without the content of its files, which xorriso grows while the real copy is still being
-//! made.
+//! A skeleton of the stock ISO: all of it but the content of its files. xorriso grows the skeleton while the
+//! real copy is still being made.
 //!
-//! xorriso reads descriptors and folders, adds behind the end of the volume, and rewrites the first 64 KiB. So
-//! these parts can be taken over into the copy afterwards.
+//! xorriso reads descriptors and directories, appends after the end of the volume, and rewrites the first
+//! 64 KiB. So only those parts have to be transferred to the copy afterwards.
 
 use crate::iso9660::{BLOCK, Entry, Image, Kind};
 use crate::plan::{Added, HEAD};
@@ -12,20 +12,17 @@ use std::fs::{File, OpenOptions};
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
-/// Bytes that are moved at once.
 const STEP: u64 = 1 << 20;
 
-/// A sparse file with all of the image but its files.
+/// A sparse file with everything of an image but the content of its files.
 pub struct Shadow {
     file: File,
-    /// Where it is.
     pub path: PathBuf,
     /// Where the volume ends.
     end: u64,
 }
 
 impl Shadow {
-    /// Makes one of `image` at `path`.
     pub fn new(image: &Image, path: &Path) -> Result<Self> {
         let making = || format!("making {}", path.display());
         let file = OpenOptions::new()
@@ -36,23 +33,26 @@ impl Shadow {
             .open(path);
         let file = file.with_context(making)?;
         file.set_len(image.size()).with_context(making)?;
+
         let end = u64::from(image.volume().blocks) * BLOCK;
-        let shadow = Self {
+        let skeleton = Self {
             file,
             path: path.to_owned(),
             end,
         };
+
         let mut at = 0;
         for stretch in sums::stretches(image)? {
-            shadow.put(image, at, stretch.start as u64)?;
+            skeleton.put(image, at, stretch.start as u64)?;
             // The rest of a file's last block is padding.
             at = (stretch.end as u64).next_multiple_of(BLOCK);
         }
-        shadow.put(image, at, image.size())?;
+        skeleton.put(image, at, image.size())?;
+
         for (start, bytes) in image.entries().filter_map(|entry| read_part(image, entry)) {
-            shadow.put(image, start, start + bytes)?;
+            skeleton.put(image, start, start + bytes)?;
         }
-        Ok(shadow)
+        Ok(skeleton)
     }
 
     /// Copies the bytes from `start` to `end`.
@@ -69,7 +69,7 @@ impl Shadow {
         Ok(())
     }
 
-    /// Puts into `copy`, which has the whole image, what xorriso has written.
+    /// Transfers what xorriso has written to `copy`, which holds the whole stock image.
     pub fn carry_over(&self, copy: &File) -> Result<()> {
         let carrying = || format!("adding the new files from {}", self.path.display());
         let size = self.file.metadata().with_context(carrying)?.len();
@@ -88,18 +88,19 @@ impl Shadow {
     }
 }
 
-/// What xorriso reads of a file: the whole boot loader and its catalog, and the head of a compressed file.
+/// Offset and length of what xorriso reads of a file: all of the boot loader and its catalog, and the
+/// header of a compressed file.
 fn read_part(image: &Image, entry: &Entry) -> Option<(u64, u64)> {
     let extent = entry.extents.first().filter(|_| entry.kind == Kind::File)?;
     let catalog = image.volume().boot.as_ref();
-    let boots = catalog.is_some_and(|catalog| {
+    let is_boot_file = catalog.is_some_and(|catalog| {
         catalog.block == extent.block
             || catalog
                 .images
                 .iter()
                 .any(|image| image.block == extent.block)
     });
-    let bytes = match (boots, entry.zisofs) {
+    let bytes = match (is_boot_file, entry.zisofs) {
         (true, _) => extent.bytes,
         (false, Some(_)) => extent.bytes.min(BLOCK),
         (false, None) => return None,
@@ -107,10 +108,10 @@ fn read_part(image: &Image, entry: &Entry) -> Option<(u64, u64)> {
     Some((u64::from(extent.block) * BLOCK, bytes))
 }
 
-/// Writes the content of a file that `made` has already, with another content of the same length.
-pub fn replace(made: &Image, file: &File, added: &Added) -> Result<()> {
+/// Overwrites the content of a file on the `built` image with content of the same length.
+pub fn replace(built: &Image, file: &File, added: &Added) -> Result<()> {
     let path = &added.path;
-    let entry = made.get(path).with_context(|| format!("finding {path}"))?;
+    let entry = built.get(path).with_context(|| format!("finding {path}"))?;
     let [extent] = entry.extents[..] else {
         bail!("{path} lies in several pieces")
     };

@@ -1,11 +1,11 @@
-//! `--out -`: a finished image goes to standard output.
+//! `--out -`: sends a finished image to standard output.
 //!
-//! It is finished first, because the first bytes of an image depend on its last ones.
+//! The image is finished in a file first, because its first bytes depend on its last ones.
 
 use crate::progress::Progress;
 use anyhow::{Context, Result, anyhow};
-use cias_firstboot::host::interrupt::Interrupt;
-use cias_firstboot::host::outcome::Class;
+use cias_host::interrupt::Interrupt;
+use cias_host::outcome::Class;
 use std::fs::File;
 use std::io::{ErrorKind, IsTerminal, Write};
 use std::os::fd::AsFd;
@@ -14,7 +14,6 @@ use std::path::{Path, PathBuf};
 use std::sync::mpsc;
 use std::thread;
 
-/// Bytes per step.
 const STEP: usize = 1 << 20;
 
 /// Whether `out` stands for standard output. A file of this name is `./-`.
@@ -22,7 +21,7 @@ pub fn is_meant(out: &Path) -> bool {
     out == Path::new("-")
 }
 
-/// Refuses a terminal, which an image would only upset, and JSON in the same place.
+/// Refuses to send an image to a terminal, or to where the JSON result goes, too.
 pub fn check(json: bool) -> Result<()> {
     let refuse = |what: &str| {
         Err(Class::Usage.error(format!("--out - sends the ISO to standard output, {what}")))
@@ -38,43 +37,52 @@ pub fn check(json: bool) -> Result<()> {
     Ok(())
 }
 
-/// The folder in which the image is finished. Not /tmp, which lies in memory on many machines.
+/// The directory in which the image is finished. Not /tmp, which is in memory on many hosts.
 pub fn folder() -> PathBuf {
     std::env::var_os("TMPDIR")
         .filter(|folder| !folder.is_empty())
         .map_or_else(|| "/var/tmp".into(), PathBuf::from)
 }
 
-/// Sends all of `image`. A signal ends this at once, also while the reader takes nothing.
+/// Sends all of `image`. A signal ends this at once, even while the reader is blocked.
 pub fn send(image: &File, progress: Progress, interrupt: &Interrupt) -> Result<()> {
     let sending = "sending the image to standard output";
     let out = std::io::stdout()
         .as_fd()
         .try_clone_to_owned()
         .context(sending)?;
-    let (image, size) = (
-        image.try_clone().context(sending)?,
-        image.metadata().context(sending)?.len(),
-    );
-    let (ended, wait) = mpsc::channel();
-    let stopped = (ended.clone(), interrupt.clone());
+    let image = image.try_clone().context(sending)?;
+    let size = image.metadata().context(sending)?.len();
+
+    // The first result counts: the interruption, or the end of the transfer. Sending the second one
+    // fails, because nobody waits for it.
+    let (result_sender, first_result) = mpsc::channel();
+    let interrupt_sender = result_sender.clone();
+    let interruption = interrupt.clone();
     interrupt.stop().when_asked(move || {
-        // Nobody listens if all was sent before.
-        let _ = stopped.0.send(stopped.1.check());
+        let _ = interrupt_sender.send(interruption.check());
     });
-    // If it is not joined, the end of the program ends it.
+
+    // This thread is never joined. After an interruption it ends with the program.
     thread::spawn(move || {
         let mut phase = progress.phase("send", size);
         let sent = copy(&image, size, &mut File::from(out), |count| phase.add(count));
         phase.done();
-        let _ = ended.send(sent);
+        let _ = result_sender.send(sent);
     });
-    wait.recv()
+
+    first_result
+        .recv()
         .map_err(|_| anyhow!("the thread that sends panicked"))?
         .context(sending)
 }
 
-fn copy(image: &File, size: u64, out: &mut impl Write, mut count: impl FnMut(u64)) -> Result<()> {
+fn copy(
+    image: &File,
+    size: u64,
+    out: &mut impl Write,
+    mut on_progress: impl FnMut(u64),
+) -> Result<()> {
     let mut buffer = vec![0; STEP];
     let mut at = 0;
     while at < size {
@@ -86,7 +94,7 @@ fn copy(image: &File, size: u64, out: &mut impl Write, mut count: impl FnMut(u64
                 _ => error.into(),
             })?;
         at += step as u64;
-        count(step as u64);
+        on_progress(step as u64);
     }
     Ok(())
 }

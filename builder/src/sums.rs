@@ -1,7 +1,7 @@
-//! A CRC-32 of every stretch of file data on the vendor's image, so that a changed original can be named.
+//! A CRC-32 of every range of file data on the stock ISO, so that a changed stock file can be named.
 //!
-//! The SHA-256 of the whole image tells whether any original has changed. These sums only tell which one, and
-//! cost little beside it.
+//! The SHA-256 of the whole image shows whether any stock file has changed. The CRCs only show which one,
+//! and cost little in comparison.
 
 use crate::iso9660::{BLOCK, Entry, Image, Kind};
 use crate::manifest::VendorFile;
@@ -9,24 +9,25 @@ use anyhow::{Context, Result};
 use std::io::Read;
 use std::ops::Range;
 
-/// The file with the sums: four bytes each, little endian, in the order of the stretches on the image.
+/// The CRC table: four bytes for each range, little endian, in the order of the ranges on the image.
 pub const PATH: &str = "/cias/vendor-sums.bin";
 
 /// The files that the installer reads: all that it installs, and the scripts that run it.
 const INSTALLED: [&str; 3] = ["/proxmox/", "/sbin/unconfigured.sh", "/usr/bin/proxinstall"];
 
-/// The bytes of an image that belong to files, as stretches in ascending order that don't overlap.
+/// The byte ranges of an image that belong to files, in ascending order and without overlaps.
 pub fn stretches(image: &Image) -> Result<Vec<Range<usize>>> {
     let mut all: Vec<Range<usize>> = Vec::new();
     for entry in image.entries() {
         all.extend(places(entry).context("measuring the image")?);
     }
-    all.sort_by_key(|stretch| (stretch.start, stretch.end));
+    all.sort_by_key(|range| (range.start, range.end));
+
     let mut merged: Vec<Range<usize>> = Vec::new();
-    for stretch in all {
+    for range in all {
         match merged.last_mut() {
-            Some(last) if stretch.start < last.end => last.end = last.end.max(stretch.end),
-            _ => merged.push(stretch),
+            Some(last) if range.start < last.end => last.end = last.end.max(range.end),
+            _ => merged.push(range),
         }
     }
     Ok(merged)
@@ -45,7 +46,6 @@ fn places(entry: &Entry) -> Result<Vec<Range<usize>>, std::num::TryFromIntError>
         .collect()
 }
 
-/// The CRC-32 of all that `content` gives.
 pub fn crc32(mut content: impl Read) -> std::io::Result<u32> {
     let mut hasher = crc32fast::Hasher::new();
     let mut buffer = vec![0; 1 << 16];
@@ -57,17 +57,17 @@ pub fn crc32(mut content: impl Read) -> std::io::Result<u32> {
     }
 }
 
-/// The vendor's files that the installer reads, each with a sum of which only the length is right.
+/// The stock files that the installer reads, with placeholders for their CRCs.
 pub fn blank_installed(image: &Image) -> Result<Vec<VendorFile>> {
     installed(image, |_| Ok(0))
 }
 
-fn installed(image: &Image, sum: impl Fn(&Entry) -> Result<u32>) -> Result<Vec<VendorFile>> {
+fn installed(image: &Image, crc: impl Fn(&Entry) -> Result<u32>) -> Result<Vec<VendorFile>> {
     let is_read = |entry: &&Entry| {
         entry.kind == Kind::File && INSTALLED.iter().any(|start| entry.path.starts_with(start))
     };
     let record = |entry: &Entry| {
-        let crc32 = format!("{:08x}", sum(entry)?);
+        let crc32 = format!("{:08x}", crc(entry)?);
         Ok(VendorFile {
             path: entry.path.clone(),
             bytes: entry.size(),
@@ -77,12 +77,12 @@ fn installed(image: &Image, sum: impl Fn(&Entry) -> Result<u32>) -> Result<Vec<V
     image.entries().filter(is_read).map(record).collect()
 }
 
-/// The content of [`PATH`] before the sums are known.
+/// A placeholder for the CRC table, of the final length.
 pub fn blank(image: &Image) -> Result<Vec<u8>> {
     Ok(vec![0; stretches(image)?.len() * size_of::<u32>()])
 }
 
-/// Computes the sums of the stretches of an image, which it gets from the first byte on.
+/// Computes the CRCs of an image's data ranges while it is fed the image from the first byte on.
 #[derive(Debug)]
 pub struct Sums {
     stretches: Vec<Range<usize>>,
@@ -92,7 +92,6 @@ pub struct Sums {
 }
 
 impl Sums {
-    /// Starts at the first byte of the image.
     pub fn new(stretches: Vec<Range<usize>>) -> Self {
         Self {
             stretches,
@@ -102,18 +101,18 @@ impl Sums {
         }
     }
 
-    /// The next bytes of the image.
+    /// Takes the next bytes of the image.
     pub fn update(&mut self, bytes: &[u8]) {
         let end = self.at + bytes.len();
-        while let Some(stretch) = self
+        while let Some(range) = self
             .stretches
             .get(self.done.len())
-            .filter(|stretch| stretch.start < end)
+            .filter(|range| range.start < end)
         {
-            let from = stretch.start.saturating_sub(self.at);
+            let from = range.start.saturating_sub(self.at);
             self.current
-                .update(&bytes[from..stretch.end.min(end) - self.at]);
-            if stretch.end > end {
+                .update(&bytes[from..range.end.min(end) - self.at]);
+            if range.end > end {
                 break;
             }
             self.done.push(std::mem::take(&mut self.current).finalize());
@@ -121,54 +120,62 @@ impl Sums {
         self.at = end;
     }
 
-    /// The vendor's files that the installer reads, with their sums; to be called after the last byte. A file
+    /// The stock files that the installer reads, with their CRCs. Call this after the last byte. A file
     /// is read again only if it is compressed or stored in several pieces.
     pub fn installed(&self, image: &Image) -> Result<Vec<VendorFile>> {
         installed(image, |entry| match self.of(entry) {
-            Some(sum) => Ok(sum),
+            Some(crc) => Ok(crc),
             None => crc32(image.reader(entry)?).with_context(|| format!("reading {}", entry.path)),
         })
     }
 
-    /// The sum of a file that is stored uncompressed and in one piece.
+    /// The CRC of a file that is stored uncompressed and in one piece.
     fn of(&self, entry: &Entry) -> Option<u32> {
-        let places = places(entry).ok().filter(|_| entry.zisofs.is_none())?;
-        let [place] = places.as_slice() else {
+        if entry.zisofs.is_some() {
+            return None;
+        }
+        let ranges = places(entry).ok()?;
+        let [range] = ranges.as_slice() else {
             return None;
         };
-        let at = self
+
+        let index = self
             .stretches
-            .binary_search_by_key(&place.start, |stretch| stretch.start)
+            .binary_search_by_key(&range.start, |known| known.start)
             .ok()?;
-        self.stretches.get(at).filter(|stretch| *stretch == place)?;
-        self.done.get(at).copied()
+        if self.stretches[index] != *range {
+            return None;
+        }
+        self.done.get(index).copied()
     }
 
     /// The content of [`PATH`], after the last byte.
     pub fn to_bytes(&self) -> Vec<u8> {
-        self.done.iter().flat_map(|sum| sum.to_le_bytes()).collect()
+        self.done.iter().flat_map(|crc| crc.to_le_bytes()).collect()
     }
 
-    /// Paths of the files of `image` in stretches whose sums differ from those in `wanted`.
+    /// The paths of the files in those ranges whose CRCs differ from the table `wanted`.
     pub fn changed<'a>(&self, image: &'a Image, wanted: &[u8]) -> Vec<&'a str> {
         let found = self.to_bytes();
         let found = found.chunks(4);
         let wanted = wanted.chunks(4);
-        let stretches: Vec<&Range<usize>> = found
+        let changed_ranges: Vec<&Range<usize>> = found
             .zip(wanted)
             .zip(&self.stretches)
-            .filter_map(|((found, wanted), stretch)| (found != wanted).then_some(stretch))
+            .filter_map(|((found, wanted), range)| (found != wanted).then_some(range))
             .collect();
-        let touched = |place: &Range<usize>| {
-            stretches
+
+        let is_in_changed_range = |file_range: &Range<usize>| {
+            changed_ranges
                 .iter()
-                .any(|stretch| place.start < stretch.end && stretch.start < place.end)
+                .any(|range| file_range.start < range.end && range.start < file_range.end)
         };
-        let lies_there =
-            |entry: &&Entry| places(entry).is_ok_and(|places| places.iter().any(touched));
+        let is_changed = |entry: &&Entry| {
+            places(entry).is_ok_and(|places| places.iter().any(is_in_changed_range))
+        };
         image
             .entries()
-            .filter(lies_there)
+            .filter(is_changed)
             .map(|entry| entry.path.as_str())
             .collect()
     }

@@ -5,7 +5,7 @@ use std::fmt::Write as _;
 use std::path::Path;
 
 use anyhow::Result;
-use cias_firstboot::host::outcome::Class;
+use cias_host::outcome::Class;
 
 use crate::closure::{self, Unpacked};
 use crate::deb::control::Paragraph;
@@ -42,7 +42,6 @@ pub struct System {
 }
 
 impl System {
-    /// Reads it from the vendor's image.
     pub fn read(image: &Image) -> Result<Self> {
         let base = image
             .get(BASE)
@@ -51,6 +50,7 @@ impl System {
             None => closure::base_status_in(image.stored(base))?,
             Some(_) => closure::base_status(image.reader(base)?)?,
         };
+
         let image = image
             .children(PACKAGES)
             .filter(|entry| {
@@ -69,7 +69,7 @@ impl System {
         Ok(Self { base, image })
     }
 
-    /// The packages by name, as installed in the end: those on the image replace those of the base system.
+    /// The packages by name after the installation: those on the image replace those of the base system.
     pub fn installed(&self) -> BTreeMap<&str, &Paragraph> {
         let all = self
             .base

@@ -1,7 +1,6 @@
-//! The vendor's image as it was, seen through an image that was made from it.
+//! A view of the stock ISO through an ISO that was built from it.
 //!
-//! A build overwrites the head and the tail of the source and keeps their bytes in a file; the rest is
-//! unchanged.
+//! A build overwrites only the head and the tail of the stock ISO, and saves their bytes in a file.
 
 use crate::iso9660::Source;
 use crate::plan::Range;
@@ -22,7 +21,7 @@ impl Source for Shared {
     }
 }
 
-/// The vendor's image.
+/// The bytes of the stock ISO: those of the built one, with the overwritten ranges restored.
 #[derive(Clone)]
 pub struct Vendor {
     made: Shared,
@@ -31,33 +30,34 @@ pub struct Vendor {
 }
 
 impl Vendor {
-    /// The image of `size` bytes from which `made` was built. `kept` has its bytes at `ranges`, one after the
-    /// other.
-    pub fn new(made: Shared, size: u64, ranges: &[Range], kept: &[u8]) -> Result<Self> {
+    /// The stock image of `size` bytes from which `built` was made. `kept` has the original bytes of
+    /// `ranges`, concatenated.
+    pub fn new(built: Shared, size: u64, ranges: &[Range], kept: &[u8]) -> Result<Self> {
         let mut rest = kept;
         let mut pieces = Vec::new();
         for range in ranges {
             let bytes = usize::try_from(range.bytes).context("sizing the kept bytes")?;
-            let inside = range
+            let is_in_range = range
                 .offset
                 .checked_add(range.bytes)
                 .is_some_and(|end| end <= size);
             ensure!(
-                inside && bytes <= rest.len(),
+                is_in_range && bytes <= rest.len(),
                 "the kept bytes do not fit the vendor's image"
             );
-            let (piece, behind) = rest.split_at(bytes);
+            let (piece, after) = rest.split_at(bytes);
             pieces.push((*range, piece.to_vec()));
-            rest = behind;
+            rest = after;
         }
+
         ensure!(
             rest.is_empty(),
             "more bytes were kept than there are places for"
         );
-        let there = made.size().saturating_add(kept.len() as u64);
-        ensure!(size <= there, "the image is smaller than the vendor's");
+        let available = built.size().saturating_add(kept.len() as u64);
+        ensure!(size <= available, "the image is smaller than the vendor's");
         Ok(Self {
-            made,
+            made: built,
             size,
             kept: pieces.into(),
         })
@@ -70,18 +70,19 @@ impl Source for Vendor {
     }
 
     fn fill(&self, buffer: &mut [u8], offset: u64) -> std::io::Result<()> {
-        let place = |number: u64| usize::try_from(number).map_err(Error::other);
+        let to_usize = |number: u64| usize::try_from(number).map_err(Error::other);
         // The vendor's image may be longer than the built one: the kept bytes fill the rest.
-        let inside = place(self.made.size().saturating_sub(offset))?.min(buffer.len());
-        self.made.fill(&mut buffer[..inside], offset)?;
-        buffer[inside..].fill(0);
+        let from_built = to_usize(self.made.size().saturating_sub(offset))?.min(buffer.len());
+        self.made.fill(&mut buffer[..from_built], offset)?;
+        buffer[from_built..].fill(0);
+
         let end = offset + buffer.len() as u64;
         for (range, bytes) in self.kept.iter() {
             let from = range.offset.max(offset);
             let to = (range.offset + range.bytes).min(end);
             if from < to {
-                let at = place(from - range.offset)?;
-                let target = &mut buffer[place(from - offset)?..place(to - offset)?];
+                let at = to_usize(from - range.offset)?;
+                let target = &mut buffer[to_usize(from - offset)?..to_usize(to - offset)?];
                 target.copy_from_slice(&bytes[at..at + target.len()]);
             }
         }
@@ -96,7 +97,6 @@ pub struct Stream<'a> {
 }
 
 impl<'a> Stream<'a> {
-    /// At the first byte.
     pub fn new(source: &'a dyn Source) -> Self {
         Self { source, at: 0 }
     }

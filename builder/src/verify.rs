@@ -5,49 +5,47 @@ use crate::iso9660::{BLOCK, Entry, Image, Kind};
 use crate::plan::{Added, BootFiles, Plan};
 use crate::progress::Phase;
 use anyhow::{Context, Result, bail, ensure};
-use cias_firstboot::host::interrupt::Interrupt;
+use cias_host::interrupt::Interrupt;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Read;
 
 /// Bytes 8 to 63 of isolinux.bin are the boot information table, which changes when the loader moves.
 const BOOT_INFO: std::ops::Range<usize> = 8..64;
-/// Block of the volume descriptor, and where in it the root's record stands.
+/// The block of the primary volume descriptor, and where the root directory's record is in it.
 const DESCRIPTOR: u64 = 16;
 const ROOT: std::ops::Range<usize> = 156..190;
-/// Bytes that are compared at once.
 const STEP: u64 = 1 << 20;
-/// Largest boot loader.
 const MAX_LOADER: u64 = 1 << 20;
 
-/// Fails unless `made` is `source` with exactly `plan` applied.
+/// Fails unless `built` is `stock` with exactly `plan` applied.
 pub fn compare(
-    source: &Image,
-    made: &Image,
+    stock: &Image,
+    built: &Image,
     plan: &Plan,
     boot: &BootFiles,
     interrupt: &Interrupt,
     phase: &mut Phase,
 ) -> Result<()> {
-    tree(source, made, plan, boot)?;
+    tree(stock, built, plan, boot)?;
     for added in &plan.added {
-        let entry = entry(made, added)?;
-        let equal = same(made.reader(entry)?, added.reader()?, interrupt, phase)?;
+        let entry = entry(built, added)?;
+        let equal = same(built.reader(entry)?, added.reader()?, interrupt, phase)?;
         ensure!(equal, "{} reads back otherwise", added.path);
     }
     for moved in &plan.moved {
-        let from = source.get(&moved.from);
-        let to = made.get(&moved.to);
+        let from = stock.get(&moved.from);
+        let to = built.get(&moved.to);
         let (from, to) = from
             .zip(to)
             .with_context(|| format!("finding {}", moved.to))?;
-        let equal = same(made.stored(to), source.stored(from), interrupt, phase)?;
+        let equal = same(built.stored(to), stock.stored(from), interrupt, phase)?;
         ensure!(equal, "{} reads back otherwise", moved.to);
     }
-    hybrid::is_there(source, made)?;
-    boots(source, made, boot)
+    hybrid::is_there(stock, built)?;
+    boots(stock, built, boot)
 }
 
-/// Whether both give the same bytes.
+/// Whether both readers yield the same bytes.
 fn same(
     mut found: impl Read,
     mut wanted: impl Read,
@@ -80,9 +78,9 @@ fn same(
     }
 }
 
-/// The entry of an added file; its kind, mode and owner are what they have to be.
-pub fn entry<'a>(made: &'a Image, added: &Added) -> Result<&'a Entry> {
-    let entry = made
+/// The entry of an added file, after checking its kind, mode and owner.
+pub fn entry<'a>(built: &'a Image, added: &Added) -> Result<&'a Entry> {
+    let entry = built
         .get(&added.path)
         .with_context(|| format!("{} is missing", added.path))?;
     ensure!(
@@ -96,8 +94,8 @@ pub fn entry<'a>(made: &'a Image, added: &Added) -> Result<&'a Entry> {
 
 /// Fails unless every entry that the build did not add is unchanged: kind, mode, owner, position,
 /// compression.
-pub fn tree(source: &Image, made: &Image, plan: &Plan, boot: &BootFiles) -> Result<()> {
-    let mut wanted: BTreeMap<&str, &Entry> = source
+pub fn tree(stock: &Image, built: &Image, plan: &Plan, boot: &BootFiles) -> Result<()> {
+    let mut wanted: BTreeMap<&str, &Entry> = stock
         .entries()
         .map(|entry| (entry.path.as_str(), entry))
         .collect();
@@ -106,15 +104,17 @@ pub fn tree(source: &Image, made: &Image, plan: &Plan, boot: &BootFiles) -> Resu
             wanted.insert(&moved.to, entry);
         }
     }
-    let folders = plan.new_folders(source);
+
+    let new_directories = plan.new_folders(stock);
     let ours: BTreeSet<&str> = plan
         .added
         .iter()
         .map(|added| added.path.as_str())
-        .chain(folders.iter().map(String::as_str))
+        .chain(new_directories.iter().map(String::as_str))
         .collect();
-    let catalog = catalog_path(source);
-    for entry in made
+    let catalog = catalog_path(stock);
+
+    for entry in built
         .entries()
         .filter(|entry| !ours.contains(entry.path.as_str()))
     {
@@ -122,17 +122,20 @@ pub fn tree(source: &Image, made: &Image, plan: &Plan, boot: &BootFiles) -> Resu
         let Some(before) = wanted.remove(path) else {
             bail!("{path} is on the new image but not on the old one")
         };
-        let rewritten =
-            entry.kind == Kind::Directory || path == boot.loader || Some(path) == catalog;
-        let same = entry.kind == before.kind
-            && (path == "/"
-                || (entry.mode, entry.uid, entry.gid) == (before.mode, before.uid, before.gid))
+
+        // xorriso writes directories, the boot loader and the boot catalog to new blocks.
+        let may_move = entry.kind != Kind::File || path == boot.loader || Some(path) == catalog;
+        let same_permissions = path == "/"
+            || (entry.mode, entry.uid, entry.gid) == (before.mode, before.uid, before.gid);
+        let is_unchanged = entry.kind == before.kind
+            && same_permissions
             && entry.zisofs == before.zisofs
-            && (rewritten || entry.kind != Kind::File || entry.extents == before.extents);
-        ensure!(same, "{path} was {before} and became {entry}");
+            && (may_move || entry.extents == before.extents);
+        ensure!(is_unchanged, "{path} was {before} and became {entry}");
     }
-    for folder in &folders {
-        let entry = made
+
+    for folder in &new_directories {
+        let entry = built
             .get(folder)
             .with_context(|| format!("finding {folder}"))?;
         let found = (entry.mode, entry.uid, entry.gid);
@@ -142,6 +145,7 @@ pub fn tree(source: &Image, made: &Image, plan: &Plan, boot: &BootFiles) -> Resu
             entry.mode
         );
     }
+
     match wanted.keys().find(|path| !ours.contains(*path)) {
         Some(path) => bail!("{path} is missing on the new image"),
         None => Ok(()),
@@ -150,48 +154,44 @@ pub fn tree(source: &Image, made: &Image, plan: &Plan, boot: &BootFiles) -> Resu
 
 fn catalog_path(image: &Image) -> Option<&str> {
     let block = image.volume().boot.as_ref()?.block;
-    let at = |entry: &&Entry| {
-        entry.kind == Kind::File
-            && entry
-                .extents
-                .first()
-                .is_some_and(|extent| extent.block == block)
-    };
-    image.entries().find(at).map(|entry| entry.path.as_str())
+    image.file_at_block(block).map(|entry| entry.path.as_str())
 }
 
-/// Fails unless the boot loader is the vendor's and the BIOS finds it, on a CD and by the first sector.
-pub fn boots(source: &Image, made: &Image, boot: &BootFiles) -> Result<()> {
+/// Fails unless the boot loader is the stock one, and the BIOS finds it on a CD and through the MBR.
+pub fn boots(stock: &Image, built: &Image, boot: &BootFiles) -> Result<()> {
     let missing = || format!("finding {}", boot.loader);
-    let before = source.get(&boot.loader).with_context(missing)?;
-    let after = made.get(&boot.loader).with_context(missing)?;
+    let before = stock.get(&boot.loader).with_context(missing)?;
+    let after = built.get(&boot.loader).with_context(missing)?;
     let block = first_block(after)?;
-    let mut old = source.read(before, MAX_LOADER)?;
-    let mut new = made.read(after, MAX_LOADER)?;
-    let table = boot_info(made, &new, block);
+    let mut old = stock.read(before, MAX_LOADER)?;
+    let mut new = built.read(after, MAX_LOADER)?;
+
+    let table = boot_info(built, &new, block);
     ensure!(
         table.is_some() && table.as_deref() == new.get(BOOT_INFO),
         "{} does not know its own place: its boot information table reads back otherwise",
         boot.loader
     );
+
     for loader in [&mut old, &mut new] {
         if let Some(table) = loader.get_mut(BOOT_INFO) {
             table.fill(0);
         }
     }
     ensure!(old == new, "{} reads back otherwise", boot.loader);
+
     let images = |image: &Image| {
         let catalog = image.volume().boot.as_ref();
         let keys = catalog.into_iter().flat_map(|catalog| &catalog.images);
         keys.map(|entry| (entry.platform, entry.bootable, entry.media, entry.sectors))
             .collect::<Vec<_>>()
     };
-    let path = catalog_path(made).unwrap_or("the boot catalog");
+    let path = catalog_path(built).unwrap_or("the boot catalog");
     ensure!(
-        images(source) == images(made),
+        images(stock) == images(built),
         "{path} names other boot images than the vendor's"
     );
-    let found = made
+    let found = built
         .volume()
         .boot
         .iter()
@@ -199,19 +199,20 @@ pub fn boots(source: &Image, made: &Image, boot: &BootFiles) -> Result<()> {
         .any(|entry| entry.block == block);
     ensure!(found, "{path} does not point to {}", boot.loader);
     ensure!(
-        is_plain_catalog(source, made)?,
+        is_plain_catalog(stock, built)?,
         "{path} reads back otherwise"
     );
+
     ensure!(
-        source.volume().label == made.volume().label,
+        stock.volume().label == built.volume().label,
         "the volume label was \"{}\" and became \"{}\"",
-        source.volume().label,
-        made.volume().label
+        stock.volume().label,
+        built.volume().label
     );
-    hybrid::is_unchanged(source, made)
+    hybrid::is_unchanged(stock, built)
 }
 
-/// Fails unless the boot loader has its boot information table, without which it finds nothing on the medium.
+/// Fails unless the boot loader has a correct boot information table, without which it finds nothing.
 pub fn knows_its_place(image: &Image, boot: &BootFiles) -> Result<()> {
     let entry = image
         .get(&boot.loader)
@@ -239,10 +240,11 @@ fn first_block(entry: &Entry) -> Result<u32> {
 /// The boot information table that a loader at `block` must have: the block of the volume descriptor, its own
 /// block, its length, and the sum of its 32-bit words behind the table. Source: xorriso, man page,
 /// `boot_info_table`.
-fn boot_info(made: &Image, loader: &[u8], block: u32) -> Option<Vec<u8>> {
+fn boot_info(built: &Image, loader: &[u8], block: u32) -> Option<Vec<u8>> {
     let descriptor = u32::from_le_bytes(loader.get(8..12)?.try_into().ok()?);
     let root = |block: u64| {
-        made.raw(block * BLOCK, BLOCK, BLOCK)
+        built
+            .raw(block * BLOCK, BLOCK, BLOCK)
             .ok()
             .map(|found| found[ROOT].to_vec())
     };
@@ -251,6 +253,7 @@ fn boot_info(made: &Image, loader: &[u8], block: u32) -> Option<Vec<u8>> {
     if root(descriptor.into())? != root(DESCRIPTOR)? {
         return None;
     }
+
     let word = |bytes: &[u8]| {
         bytes
             .iter()
@@ -272,7 +275,7 @@ fn boot_info(made: &Image, loader: &[u8], block: u32) -> Option<Vec<u8>> {
 
 /// Checks the boot catalog where [`crate::iso9660`] does not look: the checksum of its first entry, and that
 /// all but the loader's position is as in the vendor's. Source: El Torito 1.0, sections 2.1 and 2.2.
-fn is_plain_catalog(source: &Image, made: &Image) -> Result<bool> {
+fn is_plain_catalog(stock: &Image, built: &Image) -> Result<bool> {
     let raw = |image: &Image| {
         let block = image
             .volume()
@@ -282,12 +285,13 @@ fn is_plain_catalog(source: &Image, made: &Image) -> Result<bool> {
             .block;
         image.raw(u64::from(block) * BLOCK, BLOCK, BLOCK)
     };
-    let old = raw(source)?;
-    let new = raw(made)?;
+    let old = raw(stock)?;
+    let new = raw(built)?;
+
     let words = new[..32]
         .chunks(2)
         .map(|word| u16::from_le_bytes([word[0], word[1]]));
-    let several = made
+    let several = built
         .volume()
         .boot
         .as_ref()

@@ -1,12 +1,12 @@
-//! The temporary folder of a build. It lies beside the output, so that the last step is a rename, only this
+//! The work directory of a build. It is next to the output, so that the last step is a rename. Only this
 //! user can read it, and it is removed on drop.
 
 use crate::progress::Progress;
 use crate::stream;
 use anyhow::{Context, Result, anyhow};
-use cias_firstboot::host::files;
-use cias_firstboot::host::interrupt::Interrupt;
-use cias_firstboot::host::outcome::Class;
+use cias_host::files;
+use cias_host::interrupt::Interrupt;
+use cias_host::outcome::Class;
 use rustix::fs::{CWD, RenameFlags};
 use rustix::io::Errno;
 use std::fs::{File, OpenOptions, Permissions};
@@ -25,24 +25,25 @@ const FULL: [&str; 3] = [
 /// `force`.
 pub fn check<'a>(out: &Path, force: bool, inputs: impl Iterator<Item = &'a PathBuf>) -> Result<()> {
     let shown = out.display();
-    let Ok(found) = out.symlink_metadata() else {
+    let Ok(metadata) = out.symlink_metadata() else {
         return Ok(());
     };
-    if found.is_dir() {
+    if metadata.is_dir() {
         return Err(Class::Refused.error(format!(
             "{shown} is a folder; give --out a file's name in it"
         )));
     }
-    if !found.is_file() {
+    if !metadata.is_file() {
         return Err(Class::Refused.error(format!("{shown} is no plain file; choose another --out")));
     }
     if !force {
         return Err(exists(out));
     }
     for input in inputs {
-        let same =
-            |input: std::fs::Metadata| (input.dev(), input.ino()) == (found.dev(), found.ino());
-        if input.metadata().is_ok_and(same) {
+        let is_same_file = |input: std::fs::Metadata| {
+            (input.dev(), input.ino()) == (metadata.dev(), metadata.ino())
+        };
+        if input.metadata().is_ok_and(is_same_file) {
             return Err(Class::Refused.error(format!(
                 "{shown} is the same file as {}, which is read; choose another --out",
                 input.display()
@@ -59,24 +60,24 @@ fn exists(out: &Path) -> anyhow::Error {
     ))
 }
 
-/// Does `work` in a workplace beside `out`, of which nothing is left behind.
+/// Calls `work` with a work directory next to `out`, and removes that directory afterwards.
 pub fn within<T>(
     out: &Path,
     interrupt: &Interrupt,
     work: impl FnOnce(&Workplace) -> Result<T>,
 ) -> Result<T> {
-    let place = Workplace::new(out)?;
-    let result = work(&place);
-    let full = result.as_ref().err().and_then(|error| place.full(error));
-    let result = full.map_or(result, Err);
-    if let Err(left) = place.close() {
-        let left = format!("{left:#}");
+    let workdir = Workplace::new(out)?;
+    let result = work(&workdir).map_err(|error| workdir.full(&error).unwrap_or(error));
+
+    if let Err(cleanup_error) = workdir.close() {
+        let cleanup_error = format!("{cleanup_error:#}");
         // The error of the work is the root cause, so it comes last in the chain.
         return Err(match result {
-            Ok(_) => anyhow!(left),
-            Err(error) => error.context(left),
+            Ok(_) => anyhow!(cleanup_error),
+            Err(error) => error.context(cleanup_error),
         });
     }
+
     if result.is_err() {
         // After Ctrl-C, report the interruption: it caused the error.
         interrupt.check()?;
@@ -84,23 +85,22 @@ pub fn within<T>(
     result
 }
 
-/// An open workplace.
 #[derive(Debug)]
 pub struct Workplace {
     /// Removes everything when dropped.
     folder: TempDir,
-    /// The growing image.
+    /// The path of the image that is being written.
     pub image: PathBuf,
-    /// The same, open for writing.
+    /// That image, open for reading and writing.
     pub file: File,
-    /// Folder for the files to be added.
+    /// A directory for the files to be added.
     pub stage: PathBuf,
-    /// How to have it in another folder.
+    /// Advice on how to make the build use another file system.
     elsewhere: &'static str,
 }
 
 impl Workplace {
-    /// Makes one beside `out`, and for standard output where temporary files are.
+    /// Creates a work directory next to `out`, or among the temporary files if `out` is standard output.
     fn new(out: &Path) -> Result<Self> {
         let (parent, elsewhere) = match out.parent() {
             _ if stream::is_meant(out) => (
@@ -112,6 +112,7 @@ impl Workplace {
             }
             _ => (".".into(), "choose another --out"),
         };
+
         let making = || format!("making a temporary folder in {}", parent.display());
         let parent = parent.canonicalize().with_context(making)?;
         let folder = tempfile::Builder::new()
@@ -119,6 +120,7 @@ impl Workplace {
             .permissions(Permissions::from_mode(0o700))
             .tempdir_in(&parent)
             .with_context(making)?;
+
         let image = folder.path().join("image.iso");
         let stage = folder.path().join("stage");
         let file = OpenOptions::new()
@@ -139,7 +141,7 @@ impl Workplace {
     }
 
     /// Syncs the image and moves it to `out`, or sends it to standard output. Without `force` an existing `out` is
-    /// an error, even one that was made since the start.
+    /// an error, even one that was created during the build.
     pub fn finish(
         &self,
         out: &Path,
@@ -153,6 +155,7 @@ impl Workplace {
         self.file
             .sync_all()
             .with_context(|| format!("syncing {}", self.image.display()))?;
+
         // The last chance to stop: after the rename the new image is in place.
         interrupt.check()?;
         let moved = if force {
@@ -180,21 +183,23 @@ impl Workplace {
     /// A clearer error for `error`, if that means that the disk is full.
     fn full(&self, error: &anyhow::Error) -> Option<anyhow::Error> {
         let text = format!("{error:#}");
+        if !FULL.iter().any(|message| text.contains(message)) {
+            return None;
+        }
+
         let parent = self
             .folder
             .path()
             .parent()
             .unwrap_or(Path::new("/"))
             .display();
-        FULL.iter().any(|what| text.contains(what)).then(|| {
-            Class::Failed.error(format!(
-                "{error}: {parent}: the disk is full; make room there or {}",
-                self.elsewhere
-            ))
-        })
+        Some(Class::Failed.error(format!(
+            "{error}: {parent}: the disk is full; free some space there or {}",
+            self.elsewhere
+        )))
     }
 
-    /// Removes the workplace. Dropping does so, too, but can't report a failure.
+    /// Removes the work directory. Dropping does so, too, but can't report a failure.
     fn close(self) -> Result<()> {
         let Self { folder, file, .. } = self;
         // On NFS and FUSE a deleted file that is still open stays in its folder under another name.

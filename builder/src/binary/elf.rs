@@ -1,16 +1,14 @@
-//! What the node's program must be. `build.rs` holds the one that it puts into `cias-builder` to the same rules.
+//! Checks that a file can be the node program. `build.rs` applies the same check to the one it embeds.
 
-/// Its file name.
 pub const NAME: &str = "cias-firstboot";
-/// Target for which it is built.
 pub const TARGET: &str = "x86_64-unknown-linux-musl";
-/// Largest binary: it lies on the image twice and in the installer's memory.
+/// The program is on the ISO twice, and in the installer's memory.
 pub const MAX_BYTES: usize = 8 << 20;
 /// Program header types that a fully static binary must not have: dynamic section, interpreter.
 const FORBIDDEN_SEGMENTS: [(u64, &str); 2] =
     [(2, "has a dynamic section"), (3, "has an interpreter")];
 
-/// Whether the bytes are a static x86-64 ELF program that is not too large; if not, what is wrong. Layout: elf(5).
+/// Checks that `bytes` are a static x86-64 ELF program that is not too large. Layout: elf(5).
 pub fn check(bytes: &[u8]) -> Result<(), String> {
     if bytes.len() > MAX_BYTES {
         return Err(format!("is too large, wanted at most {MAX_BYTES} bytes"));
@@ -25,16 +23,17 @@ fn shape(bytes: &[u8]) -> Result<(), &'static str> {
     if !matches!(number(bytes, 16, 2), Some(2 | 3)) {
         return Err("is no ELF program");
     }
-    let cut = "is cut off";
-    let table = number(bytes, 32, 8).ok_or(cut)?;
-    let size = number(bytes, 54, 2).ok_or(cut)?;
-    let count = number(bytes, 56, 2).ok_or(cut)?;
+
+    let cut_off = "is cut off";
+    let table_offset = number(bytes, 32, 8).ok_or(cut_off)?;
+    let entry_size = number(bytes, 54, 2).ok_or(cut_off)?;
+    let count = number(bytes, 56, 2).ok_or(cut_off)?;
     for index in 0..count {
-        let at = table
-            .checked_add(index * size)
+        let at = table_offset
+            .checked_add(index * entry_size)
             .and_then(|at| usize::try_from(at).ok())
-            .ok_or(cut)?;
-        let kind = number(bytes, at, 4).ok_or(cut)?;
+            .ok_or(cut_off)?;
+        let kind = number(bytes, at, 4).ok_or(cut_off)?;
         if let Some((_, what)) = FORBIDDEN_SEGMENTS
             .iter()
             .find(|(forbidden, _)| *forbidden == kind)

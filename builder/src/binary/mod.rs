@@ -1,36 +1,38 @@
-//! The static binary that goes onto the image: where it comes from.
+//! Finds the node program: the static `cias-firstboot` that goes onto the ISO.
 
 mod elf;
 
 use anyhow::{Context, Result};
-use cias_firstboot::host::outcome::Class;
+use cias_host::outcome::Class;
 use elf::{MAX_BYTES, NAME, TARGET};
 use std::fs::File;
 use std::io::Read;
 use std::path::{Path, PathBuf};
 
-/// The one that `build.rs` put into this program. A debug build has none.
+/// The node program that `build.rs` embedded. Empty in a debug build.
 static EMBEDDED: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/cias-firstboot"));
 
-/// Reads the binary at `given`, or else takes the one inside of this program. Without either it is looked for beside this
-/// program and in the build tree that holds it.
+/// Reads the node program at `given`, or else takes the embedded one. Without either, looks for it
+/// next to this program and in the cargo target directory.
 pub fn load(given: Option<&Path>) -> Result<Vec<u8>> {
     let path = match given {
         Some(path) => path.to_owned(),
         None if !EMBEDDED.is_empty() => return Ok(EMBEDDED.to_vec()),
         None => find()?,
     };
+
     let shown = path.display();
-    let found = std::fs::metadata(&path).map_err(|error| {
+    let metadata = std::fs::metadata(&path).map_err(|error| {
         Class::BadInput.error(format!(
             "{shown}: {error}; give the binary with --firstboot"
         ))
     })?;
-    if !found.is_file() {
+    if !metadata.is_file() {
         return Err(Class::BadInput.error(format!(
             "{shown} is no plain file; give the binary with --firstboot"
         )));
     }
+
     let bytes = read(&path).with_context(|| format!("reading {shown}"))?;
     elf::check(&bytes).map_err(|what| {
         Class::BadInput.error(format!(
@@ -40,7 +42,7 @@ pub fn load(given: Option<&Path>) -> Result<Vec<u8>> {
     Ok(bytes)
 }
 
-/// Reads a file, but not much more than a binary may have.
+/// Reads at most one byte more than the node program may have.
 fn read(path: &Path) -> std::io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
     File::open(path)?
@@ -50,19 +52,20 @@ fn read(path: &Path) -> std::io::Result<Vec<u8>> {
 }
 
 fn find() -> Result<PathBuf> {
-    let own = std::env::current_exe().context("finding this program")?;
-    let folder = own.parent().unwrap_or(Path::new("/"));
+    let own_path = std::env::current_exe().context("finding this program")?;
+    let folder = own_path.parent().unwrap_or(Path::new("/"));
     // target/debug/cias-builder -> target/x86_64-unknown-linux-musl/release/cias-firstboot
     let built = folder.join("..").join(TARGET).join("release").join(NAME);
-    let places = [folder.join(NAME), built];
+    let candidates = [folder.join(NAME), built];
+
     // A debug build leaves a dynamically linked one beside this program, which is of no use here.
     let is_static = |path: &&PathBuf| read(path).is_ok_and(|bytes| elf::check(&bytes).is_ok());
-    places.iter().find(is_static).cloned().ok_or_else(|| {
+    candidates.iter().find(is_static).cloned().ok_or_else(|| {
         Class::BadInput.error(format!(
             "found no static {NAME} at {} nor at {}; build it with `cargo build --release -p {NAME} --target {TARGET}` \
              or give it with --firstboot",
-            places[0].display(),
-            places[1].display()
+            candidates[0].display(),
+            candidates[1].display()
         ))
     })
 }

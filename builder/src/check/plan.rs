@@ -3,44 +3,40 @@
 use std::fmt::Write;
 use std::net::Ipv4Addr;
 
-use cias_firstboot::facts::minimum::PRIORITY;
-use cias_firstboot::services::keepalived::conf;
-use cias_firstboot::services::storage::schedule::GATEWAY;
-use cias_firstboot::site::{
-    DiskFilter, MAX_NODES, Machine, Nas, NodeAddress, PortRules, Site, gateway,
-};
+use cias_gateway::vm::GATEWAY_VM_ID;
+use cias_machine::facts::minimum::PRIORITY;
+use cias_site::vrid::virtual_router_id;
+use cias_site::{DiskFilter, MAX_NODES, Machine, Nas, NodeAddress, PortRules, Site, gateway};
 use serde::Serialize;
 
 use crate::storage::Selection;
 
-/// The least hardware of a Master: with less, the priority "auto" is 0 (`cias_firstboot::facts::minimum`).
+/// The minimum hardware of a Master. With less, the priority "auto" is 0.
 const MINIMUM: &str = "8 GB of memory, an 80 GB system disk, and VT or AMD-V";
 
-/// The plan of a site.
 #[derive(Debug, Serialize)]
 pub struct Plan {
-    /// The first node.
     pub founder: Founder,
-    /// The address that moves with the Master's role.
+    /// The VIP.
     pub master: Ipv4Addr,
     /// The addresses and names of the other nodes.
     pub pool: Pool,
     /// The servers that the site names.
     pub machines: Vec<Server>,
-    /// The storage servers beside the cluster.
+    /// The storage servers outside the cluster.
     pub nas: Vec<Nas>,
     /// The virtual machine through which the guests are reached.
     pub gateway: Gateway,
 }
 
-/// The node that founds the cluster.
+/// The node that creates the cluster.
 #[derive(Debug, Serialize)]
 pub struct Founder {
-    /// The MAC or serial number that pins it, if one does.
+    /// The MAC address or serial number that pins the founder, if any.
     pub pinned_by: Option<String>,
-    /// Do the servers elect it? If none is pinned and every priority is 0, there is no founder.
+    /// Whether the servers elect the founder. If none is pinned and every priority is 0, there is none.
     pub elected: bool,
-    /// Its address and names, which it keeps.
+    /// The founder's permanent address and names.
     #[serde(flatten)]
     pub place: NodeAddress,
 }
@@ -48,57 +44,53 @@ pub struct Founder {
 /// The gateway VM.
 #[derive(Debug, Serialize)]
 pub struct Gateway {
-    /// Its number among the guests.
+    /// The guest id.
     pub guest: u32,
-    /// When it is backed up, as cron writes times.
+    /// The backup schedule, in cron's format.
     pub backup: String,
 }
 
-/// Addresses that are handed out one by one.
+/// The addresses that nodes get one by one as they join.
 #[derive(Debug, Serialize)]
 pub struct Pool {
-    /// The first address.
     pub first: Ipv4Addr,
-    /// Name that belongs to it.
     pub first_name: String,
-    /// The last address.
     pub last: Ipv4Addr,
-    /// Name that belongs to it.
     pub last_name: String,
-    /// Number of addresses.
     pub nodes: u32,
 }
 
 /// One entry of `[[nodes.machine]]`.
 #[derive(Debug, Serialize)]
 pub struct Server {
-    /// The MAC or serial number that identifies it.
+    /// The MAC address or serial number that identifies the server.
     pub matched_by: String,
-    /// Is it the founder?
     pub founder: bool,
     /// Address and names, if the entry fixes them.
     pub place: Option<NodeAddress>,
-    /// Its priority; `None` if it follows from the hardware.
+    /// `None` if the priority follows from the hardware.
     pub priority: Option<u8>,
     /// Which disk becomes the system's.
     pub disk: DiskFilter,
 }
 
 impl Plan {
-    /// The plan that follows from `site`.
     pub fn new(site: &Site) -> Self {
         let mac = &site.role.founder_mac;
         let serial = &site.role.founder_serial;
-        let founds = |machine: &&Machine| {
-            mac.is_some() && machine.mac == *mac || serial.is_some() && machine.serial == *serial
+        let is_founder = |machine: &&Machine| {
+            (mac.is_some() && machine.mac == *mac)
+                || (serial.is_some() && machine.serial == *serial)
         };
+
         let rows = site.nodes.rows;
         let positions = site.nodes.positions;
         let first = (rows.0, positions.0);
         let last = (rows.1, positions.1);
-        let number = |range: (u8, u8)| u32::from(range.1 - range.0) + 1;
+        let count = |(low, high): (u8, u8)| u32::from(high - low) + 1;
+
         let server = |machine: &Machine| {
-            let founder = founds(&machine);
+            let founder = is_founder(&machine);
             Server {
                 matched_by: known_by(machine.mac.as_deref(), machine.serial.as_deref())
                     .unwrap_or_default(),
@@ -115,6 +107,7 @@ impl Plan {
                     .unwrap_or_else(|| site.install.disk.clone()),
             }
         };
+
         let pinned_by = known_by(mac.as_deref(), serial.as_deref());
         // `None` follows from the hardware and may be above 0.
         let mut priorities = site
@@ -122,13 +115,14 @@ impl Plan {
             .machine
             .iter()
             .map(|machine| machine.priority.or(site.role.priority));
-        let may_found =
+        let has_candidate =
             site.role.priority != Some(0) || priorities.any(|priority| priority != Some(0));
+
         Self {
             founder: Founder {
-                elected: pinned_by.is_none() && may_found,
+                elected: pinned_by.is_none() && has_candidate,
                 pinned_by,
-                place: site.founder_place(site.nodes.machine.iter().find(founds)),
+                place: site.founder_place(site.nodes.machine.iter().find(is_founder)),
             },
             master: site.network.vip,
             pool: Pool {
@@ -136,30 +130,31 @@ impl Plan {
                 first_name: site.pool_place(None, first).name,
                 last: site.address_of(last),
                 last_name: site.pool_place(None, last).name,
-                nodes: number(rows) * number(positions),
+                nodes: count(rows) * count(positions),
             },
             machines: site.nodes.machine.iter().map(server).collect(),
             nas: site.nas.clone(),
             gateway: Gateway {
-                guest: GATEWAY,
+                guest: GATEWAY_VM_ID,
                 backup: site.backup.gateway.clone(),
             },
         }
     }
 
-    /// The plan for a person, for an ISO with the programs of `selection`.
+    /// The plan as text, for an ISO with the programs of `selection`.
     pub fn text(&self, site: &Site, selection: &Selection) -> String {
         let founder = &self.founder;
         let pool = &self.pool;
         let net = &site.network;
-        let outside = net.wan_address.zip(net.wan_gateway).map(|(wan, gateway)| {
+        let wan_line = net.wan_address.zip(net.wan_gateway).map(|(wan, gateway)| {
             format!(
                 "outside   {}/{}, gateway {gateway}\n",
                 wan.address, wan.network.prefix
             )
         });
         // This fails only with a broken site key, which a valid site does not have.
-        let vrid = conf::vrid(site).map_or(String::new(), |vrid| format!(", VRRP number {vrid}"));
+        let vrid =
+            virtual_router_id(site).map_or(String::new(), |vrid| format!(", VRRP number {vrid}"));
         let vip = match (selection.has_keepalived(), selection.has_moosefs()) {
             (true, true) => format!("(moves with the role){vrid}"),
             (true, false) => format!("(stays with the founder){vrid}"),
@@ -170,6 +165,7 @@ impl Plan {
         } else {
             String::new()
         };
+
         let mut text = format!(
             "cluster   {} ({})\n\
              founder   {} at {}, {}\n\
@@ -198,8 +194,9 @@ impl Plan {
             net.gateway,
             net.bond_mode,
             ports(&net.ports),
-            outside.unwrap_or_default(),
+            wan_line.unwrap_or_default(),
         );
+
         let data = match site.disks.wipe.as_str() {
             "blank" => "blank ones only",
             "foreign" => "also those with foreign data",
@@ -219,6 +216,7 @@ impl Plan {
             site.enrol.mode,
             site.enrol.port,
         );
+
         text += &self.guests_line(site, selection);
         text.extend(site.gateway.as_ref().map(outside_of));
         for nas in &self.nas {
@@ -260,20 +258,15 @@ fn outside_of(gateway: &gateway::Gateway) -> String {
         gateway.proxmox_address,
         gateway.outside().prefix
     )];
-    parts.extend(
-        gateway
-            .nas_address
-            .map(|address| format!("{address} for the NAS")),
-    );
-    parts.extend(
-        gateway
-            .vm_addresses
-            .first()
-            .map(|first| match gateway.vm_addresses.len() - 1 {
-                0 => format!("{first} for guests"),
-                more => format!("{first} and {more} more for guests"),
-            }),
-    );
+    if let Some(address) = gateway.nas_address {
+        parts.push(format!("{address} for the NAS"));
+    }
+    match gateway.vm_addresses.as_slice() {
+        [] => {}
+        [only] => parts.push(format!("{only} for guests")),
+        [first, rest @ ..] => parts.push(format!("{first} and {} more for guests", rest.len())),
+    }
+
     format!(
         "gateway   {kind}, behind {}: {}\n",
         gateway.gateway,
@@ -282,7 +275,7 @@ fn outside_of(gateway: &gateway::Gateway) -> String {
 }
 
 impl Founder {
-    /// How it is chosen.
+    /// How the founder is chosen, in words.
     fn chosen(&self) -> String {
         match &self.pinned_by {
             Some(what) => format!("pinned by {what}"),
@@ -295,55 +288,54 @@ impl Founder {
 }
 
 impl Server {
-    /// Its line for a person.
+    /// The server's line in the plan.
     fn line(&self, founder: &Founder) -> String {
-        let place = match &self.place {
-            Some(place) => format!("{} at {}", place.fqdn, place.address),
-            None => "the next free place".into(),
+        let identity = match &self.place {
+            Some(identity) => format!("{} at {}", identity.fqdn, identity.address),
+            None => "the next free address and name".into(),
         };
-        let may_found = founder.elected && self.priority != Some(0);
-        let founds = may_found.then(|| format!(" (if it is elected, {})", founder.place.address));
+        let elected_address = if founder.elected && self.priority != Some(0) {
+            format!(" (if it is elected, {})", founder.place.address)
+        } else {
+            String::new()
+        };
         let role = if self.founder { "founder, " } else { "" };
         let priority = self
             .priority
             .map_or("from the hardware".into(), |number| number.to_string());
         let disk = rule(&self.disk);
         format!(
-            "machine   {}: {role}{place}{}, priority {priority}, system on the disk: {disk}\n",
-            self.matched_by,
-            founds.unwrap_or_default()
+            "machine   {}: {role}{identity}{}, priority {priority}, system on the disk: {disk}\n",
+            self.matched_by, elected_address
         )
     }
 }
 
-/// The line on ports that differ from the usual ones, if any.
+/// The line on NICs that are chosen differently from the default, if any.
 fn ports(rules: &PortRules) -> String {
-    let lists = [("also", &rules.also), ("but not", &rules.except)];
-    let lists = lists
-        .iter()
-        .filter(|(_, marks)| !marks.is_empty())
-        .map(|(word, marks)| {
+    let mut exceptions = Vec::new();
+    for (word, marks) in [("also", &rules.also), ("but not", &rules.except)] {
+        if !marks.is_empty() {
             let marks: Vec<String> = marks.iter().map(ToString::to_string).collect();
-            format!(", {word} {}", marks.join(", "))
-        });
-    let lists: String = lists.collect();
-    if lists.is_empty() {
-        lists
-    } else {
-        format!("ports     as usual{lists}\n")
+            exceptions.push(format!("{word} {}", marks.join(", ")));
+        }
     }
+    if exceptions.is_empty() {
+        return String::new();
+    }
+    format!("ports     as usual, {}\n", exceptions.join(", "))
 }
 
 fn known_by(mac: Option<&str>, serial: Option<&str>) -> Option<String> {
-    let names = [("MAC", mac), ("serial", serial)];
-    let names: Vec<String> = names
-        .iter()
-        .filter_map(|(what, name)| name.map(|name| format!("{what} {name}")))
-        .collect();
-    (!names.is_empty()).then(|| names.join(" or "))
+    match (mac, serial) {
+        (Some(mac), Some(serial)) => Some(format!("MAC {mac} or serial {serial}")),
+        (Some(mac), None) => Some(format!("MAC {mac}")),
+        (None, Some(serial)) => Some(format!("serial {serial}")),
+        (None, None) => None,
+    }
 }
 
-/// Which disks pass, in words.
+/// Which disks pass `filter`, in words.
 fn rule(filter: &DiskFilter) -> String {
     let text =
         |key: &str, value: &Option<String>| value.as_ref().map(|value| format!("{key} {value}"));

@@ -3,9 +3,9 @@
 
 use std::net::Ipv4Addr;
 
-use cias_firstboot::site::{self, DiskFilter, Loaded, MAX_NODES, Site, values};
+use cias_site::{DiskFilter, Loaded, MAX_NODES, Site, values};
 
-/// The warnings, each with its place in the site file.
+/// The warnings, each with its line and column in the site file.
 pub fn about_servers(loaded: &Loaded) -> Vec<String> {
     let machines = &loaded.site.nodes.machine;
     let mut warnings = Vec::new();
@@ -13,7 +13,7 @@ pub fn about_servers(loaded: &Loaded) -> Vec<String> {
         let (line, column) = loaded.places.of(path);
         warnings.push(format!(
             "{}:{line}:{column}: {key}: {sentence}",
-            site::visible(&loaded.file)
+            cias_site::visible(&loaded.file)
         ));
     };
 
@@ -59,9 +59,12 @@ fn gateway_url_needs_gateway(site: &Site) -> bool {
         .gateway
         .as_ref()
         .and_then(|gateway| gateway.download.as_ref());
-    let Some(download) = download.filter(|_| network.wan_address.is_none()) else {
+    let Some(download) = download else {
         return false;
     };
+    if network.wan_address.is_some() {
+        return false;
+    }
 
     // `host_of` gives `SCHEME://HOST[:PORT]/...`.
     let url = values::host_of(&download.url);

@@ -5,7 +5,7 @@ use std::io::{Cursor, Read, Seek};
 use std::ops::ControlFlow;
 
 use anyhow::{Context, Result};
-use cias_firstboot::host::outcome::Class;
+use cias_host::outcome::Class;
 use tar::{Archive, Entries};
 
 use crate::deb::control::{Paragraph, parse};
@@ -16,8 +16,8 @@ const LIMIT: u64 = 64 << 20;
 const GZIP: [u8; 2] = [0x1f, 0x8b];
 const READING: &str = "reading the base system";
 
-/// Called for each entry with its absolute path, whether it is a folder, and its content. It may end the
-/// walk.
+/// Called for each tar entry with its absolute path, whether it is a directory, and its content. The
+/// visitor may end the walk.
 type Take<'a> = dyn FnMut(&str, bool, &mut dyn Read) -> Result<ControlFlow<()>> + 'a;
 
 /// The owners of those files of the base system that were asked for.
@@ -27,28 +27,28 @@ pub struct Files {
     pub owners: BTreeMap<String, Vec<String>>,
     /// Paths that are folders.
     pub folders: BTreeSet<String>,
-    /// The package that has diverted a path.
+    /// By path, the package that has diverted it.
     pub diverted: BTreeMap<String, String>,
 }
 
 /// The installed packages, from dpkg's status file.
 pub fn base_status(tar: impl Read) -> Result<Vec<Paragraph>> {
-    status(|take| read(tar, take))
+    status(|visit| read(tar, visit))
 }
 
 /// As [`base_status`], but seeks past other files instead of reading them.
 pub fn base_status_in(tar: impl Read + Seek) -> Result<Vec<Paragraph>> {
-    status(|take| read_in(tar, take))
+    status(|visit| read_in(tar, visit))
 }
 
 /// The owners of the files at the `wanted` paths.
 pub fn base_files(tar: impl Read, wanted: &BTreeSet<&str>) -> Result<Files> {
-    files(wanted, |take| read(tar, take))
+    files(wanted, |visit| read(tar, visit))
 }
 
 /// As [`base_files`], but seeks past other files instead of reading them.
 pub fn base_files_in(tar: impl Read + Seek, wanted: &BTreeSet<&str>) -> Result<Files> {
-    files(wanted, |take| read_in(tar, take))
+    files(wanted, |visit| read_in(tar, visit))
 }
 
 fn status(walk: impl FnOnce(&mut Take<'_>) -> Result<()>) -> Result<Vec<Paragraph>> {
@@ -60,6 +60,7 @@ fn status(walk: impl FnOnce(&mut Take<'_>) -> Result<()>) -> Result<Vec<Paragrap
         status = Some(text(content)?);
         Ok(ControlFlow::Break(()))
     })?;
+
     let installed = |package: &Paragraph| package.field("Status").ends_with(" installed");
     Ok(parse(&status.ok_or_else(bad)?)
         .into_iter()
@@ -69,8 +70,8 @@ fn status(walk: impl FnOnce(&mut Take<'_>) -> Result<()>) -> Result<Vec<Paragrap
 
 fn files(wanted: &BTreeSet<&str>, walk: impl FnOnce(&mut Take<'_>) -> Result<()>) -> Result<Files> {
     let mut files = Files::default();
-    walk(&mut |path, is_folder, content| {
-        if is_folder && wanted.contains(path) {
+    walk(&mut |path, is_directory, content| {
+        if is_directory && wanted.contains(path) {
             files.folders.insert(path.to_owned());
         }
         let Some(name) = path.strip_prefix("/var/lib/dpkg/") else {
@@ -104,31 +105,31 @@ fn files(wanted: &BTreeSet<&str>, walk: impl FnOnce(&mut Take<'_>) -> Result<()>
     Ok(files)
 }
 
-fn read(mut tar: impl Read, take: &mut Take<'_>) -> Result<()> {
+fn read(mut tar: impl Read, visit: &mut Take<'_>) -> Result<()> {
     let mut magic = [0; 2];
     tar.read_exact(&mut magic).context(READING)?;
-    let whole = Cursor::new(magic).chain(tar);
+    let archive = Cursor::new(magic).chain(tar);
     if magic == GZIP {
         return each(
-            Archive::new(flate2::read::MultiGzDecoder::new(whole)).entries(),
-            take,
+            Archive::new(flate2::read::MultiGzDecoder::new(archive)).entries(),
+            visit,
         );
     }
-    each(Archive::new(whole).entries(), take)
+    each(Archive::new(archive).entries(), visit)
 }
 
-fn read_in(mut tar: impl Read + Seek, take: &mut Take<'_>) -> Result<()> {
+fn read_in(mut tar: impl Read + Seek, visit: &mut Take<'_>) -> Result<()> {
     let mut magic = [0; 2];
     tar.read_exact(&mut magic)
         .and_then(|()| tar.rewind())
         .context(READING)?;
     if magic == GZIP {
-        return read(tar, take);
+        return read(tar, visit);
     }
-    each(Archive::new(tar).entries_with_seek(), take)
+    each(Archive::new(tar).entries_with_seek(), visit)
 }
 
-fn each<R: Read>(entries: std::io::Result<Entries<'_, R>>, take: &mut Take<'_>) -> Result<()> {
+fn each<R: Read>(entries: std::io::Result<Entries<'_, R>>, visit: &mut Take<'_>) -> Result<()> {
     for entry in entries.context(READING)? {
         let Ok(mut entry) = entry else {
             return Err(bad());
@@ -140,8 +141,8 @@ fn each<R: Read>(entries: std::io::Result<Entries<'_, R>>, take: &mut Take<'_>) 
                 .unwrap_or(&path)
                 .trim_end_matches('/')
         );
-        let is_folder = entry.header().entry_type().is_dir();
-        if take(&path, is_folder, &mut entry)?.is_break() {
+        let is_directory = entry.header().entry_type().is_dir();
+        if visit(&path, is_directory, &mut entry)?.is_break() {
             break;
         }
     }

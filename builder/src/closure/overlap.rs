@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, HashMap};
 
 use anyhow::Result;
-use cias_firstboot::host::outcome::Class;
+use cias_host::outcome::Class;
 
 use super::base::Files;
 use crate::deb::control::Paragraph;
@@ -16,9 +16,8 @@ use crate::deb::relation::replaces;
 pub struct Bringing<'a> {
     /// The name of its file: files are unpacked in ASCII order.
     pub file: &'a str,
-    /// The package.
     pub whole: &'a Whole,
-    /// Does the build add it? A file that only packages of the vendor share is no problem of the build.
+    /// Whether the build adds the package. A file that only stock packages share is not the build's problem.
     pub is_added: bool,
 }
 
@@ -28,7 +27,7 @@ struct Owner<'a> {
     control: &'a Paragraph,
     preinst: &'a str,
     is_added: bool,
-    /// Its index among the unpacked packages; `None` for one of the base system.
+    /// The package's position in the unpack order; `None` for one of the base system.
     turn: Option<usize>,
 }
 
@@ -37,7 +36,7 @@ impl<'a> Owner<'a> {
         self.control.field("Package")
     }
 
-    /// Does its preinst divert the file at `path`? Scripts build paths in many ways, so only the file's name
+    /// Whether the preinst diverts the file at `path`. Scripts build paths in many ways, so only the file's name
     /// is looked for.
     fn diverts(&self, path: &str) -> bool {
         let name = path.rsplit('/').next().unwrap_or_default();
@@ -68,53 +67,62 @@ pub fn check_files(
         });
         owners.insert(path, found.collect());
     }
-    let mut turns: HashMap<&str, usize> = HashMap::new();
+
+    let mut latest_positions: HashMap<&str, usize> = HashMap::new();
     let mut problems: BTreeMap<(&str, &str), Vec<&str>> = BTreeMap::new();
-    for (turn, package) in packages.iter().enumerate() {
+    for (position, package) in packages.iter().enumerate() {
         let Whole {
             control,
             preinst,
-            files: brought,
+            files: package_files,
             ..
         } = package.whole;
-        let own = Owner {
+        let unpacking = Owner {
             control,
             preinst,
             is_added: package.is_added,
-            turn: Some(turn),
+            turn: Some(position),
         };
-        turns.insert(own.name(), turn);
-        for file in brought {
+        latest_positions.insert(unpacking.name(), position);
+
+        for file in package_files {
             let path = file.path.as_str();
-            // dpkg keeps a folder that stands where a package has a link.
+            // dpkg keeps a directory where a package has a link.
             if file.is_link && files.folders.contains(path) {
                 continue;
             }
-            let before = owners.entry(path).or_default();
+            let previous_owners = owners.entry(path).or_default();
             // Files of older versions and of packages that this one replaces no longer count.
             before.retain(|other| {
-                turns.get(other.name()).copied() == other.turn && !replaces(control, other.control)
+                latest_positions.get(other.name()).copied() == other.turn
+                    && !replaces(control, other.control)
             });
-            if before.iter().any(|other| replaces(other.control, control)) {
+            if previous_owners
+                .iter()
+                .any(|other| replaces(other.control, control))
+            {
                 continue;
             }
-            let by = files.diverted.get(path).map(String::as_str);
-            let clash = before.iter().find(|other| {
-                let is_diverted = by.is_some_and(|by| by == own.name() || by == other.name());
-                (own.is_added || other.is_added)
+
+            let diverter = files.diverted.get(path).map(String::as_str);
+            let clash = previous_owners.iter().find(|other| {
+                let is_diverted =
+                    diverter.is_some_and(|name| name == unpacking.name() || name == other.name());
+                (unpacking.is_added || other.is_added)
                     && !is_diverted
-                    && !own.diverts(path)
+                    && !unpacking.diverts(path)
                     && !other.diverts(path)
             });
             if let Some(other) = clash {
                 problems
-                    .entry((other.name(), own.name()))
+                    .entry((other.name(), unpacking.name()))
                     .or_default()
                     .push(path);
             }
-            before.push(own);
+            previous_owners.push(unpacking);
         }
     }
+
     if problems.is_empty() {
         return Ok(());
     }

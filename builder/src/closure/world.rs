@@ -12,7 +12,7 @@ use crate::deb::relation::{Wish, clauses};
 /// The first dpkg that regards versions in `Provides` (its changelog).
 const VERSIONED_PROVIDES: &str = "1.17.11";
 
-/// Has the base system this version of dpkg, or a later one?
+/// Whether the base system has this version of dpkg, or a later one.
 pub fn has_dpkg(base: &[Paragraph], version: &str) -> bool {
     let dpkg = base
         .iter()
@@ -23,7 +23,7 @@ pub fn has_dpkg(base: &[Paragraph], version: &str) -> bool {
         .is_some_and(|(found, wanted)| found >= wanted)
 }
 
-/// All packages, by their own names and those that they provide.
+/// All packages, indexed by their own names and by the names that they provide.
 pub struct World<'a> {
     offers: HashMap<String, Vec<Offer<'a>>>,
 }
@@ -32,9 +32,9 @@ pub struct World<'a> {
 struct Offer<'a> {
     by: &'a str,
     version: Option<Version>,
-    /// The file that it is unpacked from; empty for the base system.
+    /// The file that the package is unpacked from; empty for the base system.
     since: &'a str,
-    /// The file with the version that replaces it, if there is one.
+    /// The file whose version later replaces the package, if there is one.
     until: Option<&'a str>,
 }
 
@@ -43,7 +43,7 @@ impl<'a> World<'a> {
     /// one.
     pub fn new(base: &'a [Paragraph], unpacked: impl Iterator<Item = &'a Unpacked>) -> Self {
         let version = |package: &Paragraph| package.field("Version").parse::<Version>().ok();
-        let reads_versions = has_dpkg(base, VERSIONED_PROVIDES);
+        let has_versioned_provides = has_dpkg(base, VERSIONED_PROVIDES);
         let unpacked = unpacked.map(|package| (package.file.as_str(), &package.control));
         let mut packages: Vec<_> = base
             .iter()
@@ -51,11 +51,12 @@ impl<'a> World<'a> {
             .chain(unpacked)
             .collect();
         packages.sort_by_key(|(file, _)| *file);
+
         let mut offers: HashMap<String, Vec<Offer<'a>>> = HashMap::new();
-        let mut later = HashMap::new();
+        let mut next_file_by_package = HashMap::new();
         for (since, package) in packages.into_iter().rev() {
             let by = package.field("Package");
-            let until = later.insert(by, since);
+            let until = next_file_by_package.insert(by, since);
             let mut offer = |name: String, version| {
                 offers.entry(name).or_default().push(Offer {
                     by,
@@ -65,13 +66,12 @@ impl<'a> World<'a> {
                 });
             };
             offer(by.to_owned(), version(package));
-            for wish in clauses(package.field("Provides")).flatten() {
-                offer(
-                    wish.name,
-                    wish.version
-                        .filter(|_| reads_versions)
-                        .map(|(_, version)| version),
-                );
+            for provided in clauses(package.field("Provides")).flatten() {
+                let version = match provided.version {
+                    Some((_, version)) if has_versioned_provides => Some(version),
+                    _ => None,
+                };
+                offer(provided.name, version);
             }
         }
         Self { offers }
@@ -79,41 +79,43 @@ impl<'a> World<'a> {
 
     /// Is one of the alternatives installed after all files are unpacked?
     pub fn grants(&self, clause: &[Wish]) -> bool {
-        self.has(clause, |offer| offer.until.is_none())
+        self.has(clause, |provider| provider.until.is_none())
     }
 
     /// Is one of the alternatives installed just before `file` is unpacked?
     pub fn grants_before(&self, clause: &[Wish], file: &str) -> bool {
-        self.has(clause, |offer| {
-            offer.since < file && offer.until.is_none_or(|until| until >= file)
+        self.has(clause, |provider| {
+            provider.since < file && provider.until.is_none_or(|until| until >= file)
         })
     }
 
-    /// Does a package other than `own` fulfil `wish` after all files are unpacked?
-    pub fn has_beside(&self, wish: &Wish, own: &str) -> bool {
-        self.has(std::slice::from_ref(wish), |offer| {
-            offer.until.is_none() && offer.by != own
+    /// Does a package other than `own` fulfil `relation` after all files are unpacked?
+    pub fn has_beside(&self, relation: &Wish, own: &str) -> bool {
+        self.has(std::slice::from_ref(relation), |provider| {
+            provider.until.is_none() && provider.by != own
         })
     }
 
-    /// Which of the packages in `among` fulfils `wish` after all files are unpacked?
-    pub fn met_by(&self, wish: &Wish, among: &HashSet<String>) -> Option<&'a str> {
-        let counts = |offer: &&Offer<'a>| {
-            offer.until.is_none()
-                && among.contains(offer.by)
-                && wish.accepts(offer.version.as_ref())
+    /// Which of the packages in `among` fulfils `relation` after all files are unpacked?
+    pub fn met_by(&self, relation: &Wish, among: &HashSet<String>) -> Option<&'a str> {
+        let is_eligible = |provider: &&Offer<'a>| {
+            provider.until.is_none()
+                && among.contains(provider.by)
+                && relation.accepts(provider.version.as_ref())
         };
         self.offers
-            .get(&wish.name)?
+            .get(&relation.name)?
             .iter()
-            .find(counts)
-            .map(|offer| offer.by)
+            .find(is_eligible)
+            .map(|provider| provider.by)
     }
 
-    fn has(&self, clause: &[Wish], counts: impl Fn(&Offer<'_>) -> bool) -> bool {
-        clause.iter().any(|wish| {
-            let mut offers = self.offers.get(&wish.name).into_iter().flatten();
-            offers.any(|offer| counts(offer) && wish.accepts(offer.version.as_ref()))
+    fn has(&self, clause: &[Wish], is_eligible: impl Fn(&Offer<'_>) -> bool) -> bool {
+        clause.iter().any(|relation| {
+            let mut providers = self.offers.get(&relation.name).into_iter().flatten();
+            providers.any(|provider| {
+                is_eligible(provider) && relation.accepts(provider.version.as_ref())
+            })
         })
     }
 }

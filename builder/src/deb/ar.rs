@@ -28,20 +28,21 @@ pub fn write(out: &mut impl Write, epoch: u64, members: &[(&str, &[u8])]) -> io:
     Ok(())
 }
 
-/// Splits an archive into its members. A member that is cut off is an error, or is left out if `archive` is
-/// only the `start` of one.
-pub fn read(archive: &[u8], start: bool) -> Result<Vec<(&str, &[u8])>> {
+/// Splits an archive into names and contents. A truncated member is an error, unless `is_prefix` says
+/// that `archive` is only the beginning of a file: then it is left out.
+pub fn read(archive: &[u8], is_prefix: bool) -> Result<Vec<(&str, &[u8])>> {
     let Some(mut rest) = archive.strip_prefix(MAGIC) else {
         bail!("found no ar archive")
     };
     let mut members = Vec::new();
     while !rest.is_empty() {
         let Some((header, tail)) = rest.split_at_checked(HEADER) else {
-            if start {
+            if is_prefix {
                 break;
             }
             bail!("found a cut ar header")
         };
+
         let text = |from: usize, to: usize| {
             std::str::from_utf8(&header[from..to])
                 .unwrap_or_default()
@@ -50,12 +51,13 @@ pub fn read(archive: &[u8], start: bool) -> Result<Vec<(&str, &[u8])>> {
         let size: usize = text(48, 58)
             .parse()
             .map_err(|_| anyhow::anyhow!("found no size in an ar header"))?;
-        if start && size > tail.len() {
+        if is_prefix && size > tail.len() {
             break;
         }
         if &header[58..] != b"`\n" || size > tail.len() {
             bail!("found a damaged or cut ar member");
         }
+
         let (content, tail) = tail.split_at(size);
         members.push((text(0, 16).trim_end_matches('/'), content));
         rest = tail.get(size % 2..).unwrap_or_default();

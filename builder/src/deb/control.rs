@@ -7,41 +7,43 @@ use std::collections::BTreeMap;
 pub struct Paragraph(BTreeMap<String, String>);
 
 impl Paragraph {
-    /// The field `name`, in any case; nothing if it is not there.
+    /// The value of the field `name`, in any case.
     pub fn get(&self, name: &str) -> Option<&str> {
         self.0.get(&name.to_ascii_lowercase()).map(String::as_str)
     }
 
-    /// The field `name`, or nothing.
+    /// The value of the field `name`, or the empty string.
     pub fn field(&self, name: &str) -> &str {
         self.get(name).unwrap_or_default()
     }
 }
 
-/// All paragraphs of `text`. Lines that are neither a field nor a continuation are passed over, as dpkg's
+/// All paragraphs of `text`. Lines that are neither a field nor a continuation are skipped, as dpkg's
 /// own files hold none.
 pub fn parse(text: &str) -> Vec<Paragraph> {
-    let mut all = Vec::new();
+    let mut paragraphs = Vec::new();
     let mut current = Paragraph::default();
-    let mut last = String::new();
+    let mut last_field = String::new();
     for line in text.lines() {
         if line.trim().is_empty() {
             if !current.0.is_empty() {
-                all.push(std::mem::take(&mut current));
+                paragraphs.push(std::mem::take(&mut current));
             }
-            last.clear();
+            last_field.clear();
         } else if line.starts_with([' ', '\t']) {
-            if let Some(value) = current.0.get_mut(&last) {
+            if let Some(value) = current.0.get_mut(&last_field) {
                 value.push('\n');
                 value.push_str(line.trim());
             }
         } else if let Some((name, value)) = line.split_once(':') {
-            last = name.trim().to_ascii_lowercase();
-            current.0.insert(last.clone(), value.trim().to_owned());
+            last_field = name.trim().to_ascii_lowercase();
+            current
+                .0
+                .insert(last_field.clone(), value.trim().to_owned());
         }
     }
     if !current.0.is_empty() {
-        all.push(current);
+        paragraphs.push(current);
     }
-    all
+    paragraphs
 }

@@ -1,4 +1,4 @@
-//! Packs and unpacks the members of a .deb. The ending of a member's name tells how it is packed.
+//! Compresses and decompresses the members of a .deb. A member's extension names the method.
 
 use std::io::{self, BufReader, Cursor, Read, Write};
 
@@ -10,11 +10,11 @@ use ruzstd::decoding::StreamingDecoder;
 const LIMIT: usize = 2 << 30;
 const TOO_LARGE: &str = "it unpacks to more than 2 GiB";
 
-/// Endings of the data member that dpkg 1.16 reads (its `lib/dpkg/compress.c`). The control member must be
+/// The extensions of the data member that dpkg 1.16 reads (its `lib/dpkg/compress.c`). The control member must be
 /// gzip.
 pub const OLD: [&str; 5] = ["tar", "gz", "xz", "bz2", "lzma"];
 
-/// The ending of the member `name`: `tar` if it is not packed.
+/// The extension of the member `name`: `tar` if it is not compressed.
 pub fn ending(name: &str) -> &str {
     name.rsplit('.').next().unwrap_or_default()
 }
@@ -75,7 +75,7 @@ fn zstd(mut content: &[u8], plain: &mut Bounded) -> Result<()> {
     Ok(())
 }
 
-/// Packs with gzip; the same bytes always give the same ones.
+/// Compresses with gzip, reproducibly.
 pub fn gzip(mut plain: impl Read) -> io::Result<Vec<u8>> {
     let mut packed = GzBuilder::new()
         .mtime(0)
@@ -84,6 +84,7 @@ pub fn gzip(mut plain: impl Read) -> io::Result<Vec<u8>> {
     packed.finish()
 }
 
+/// A buffer that refuses to grow beyond [`LIMIT`].
 struct Bounded(Vec<u8>);
 
 impl Write for Bounded {

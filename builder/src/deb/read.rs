@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::io::{self, Read};
 
 use anyhow::{Context, Result};
-use cias_firstboot::host::outcome::Class;
+use cias_host::outcome::Class;
 
 use super::ar;
 use super::control::{Paragraph, parse};
@@ -14,33 +14,29 @@ use super::tape::{self, Brought};
 /// The largest control archive that is unpacked, in bytes; real ones have a few kilobytes.
 const LIMIT: u64 = 16 << 20;
 
-/// How many bytes of a package are read to find its control archive, which comes first: at first, and at
-/// most.
+/// How much of a package is read to find its control archive, which comes first: each size in turn.
 const STARTS: [u64; 3] = [8 << 10, 64 << 10, 4 << 20];
 
 /// A package that was read to its end, so that its checksums were compared.
 #[derive(Clone, Debug)]
 pub struct Whole {
-    /// Its control paragraph.
     pub control: Paragraph,
-    /// The script that runs before it is unpacked; nothing if it has none.
+    /// Empty if the package has no `preinst`.
     pub preinst: String,
-    /// Its files, links and devices.
     pub files: Vec<Brought>,
-    /// What in it dpkg 1.16 can't read.
+    /// What dpkg 1.16 can't read in the package.
     pub news: News,
-    /// A word in its list of triggers that dpkg 1.16 does not know.
+    /// A directive in the list of triggers that dpkg 1.16 does not know.
     pub new_trigger: Option<String>,
 }
 
 /// What in a package is newer than dpkg 1.16.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum News {
-    /// Nothing.
     None,
-    /// Members of other names, in another order or packed otherwise.
+    /// Members with other names, in another order, or with another compression.
     Members,
-    /// Headers in the archive of files; perhaps the members, too.
+    /// Tar headers in the data archive, and perhaps the members, too.
     Headers,
 }
 
@@ -67,20 +63,20 @@ pub fn control(name: &str, deb: &[u8]) -> Result<Paragraph> {
 
 /// The control paragraph of a package that may be large, of which only the start is read.
 pub fn control_of(name: &str, mut deb: impl Read) -> Result<Paragraph> {
-    let mut start = Vec::new();
-    let mut found = find(name, &start, true);
+    let mut prefix = Vec::new();
+    let mut result = find(name, &prefix, true);
     for bytes in STARTS {
-        let more = bytes - start.len() as u64;
+        let more = bytes - prefix.len() as u64;
         deb.by_ref()
             .take(more)
-            .read_to_end(&mut start)
+            .read_to_end(&mut prefix)
             .with_context(|| format!("reading {name}"))?;
-        found = find(name, &start, true);
-        if found.is_ok() {
+        result = find(name, &prefix, true);
+        if result.is_ok() {
             break;
         }
     }
-    found
+    result
 }
 
 /// The package in `deb`, without the contents of its files.
@@ -95,18 +91,19 @@ pub fn whole(name: &str, deb: &[u8]) -> Result<Whole> {
     let contents = packing::open(member, content)
         .and_then(tape::contents)
         .map_err(|error| bad(name, &format!("its {member} is damaged ({error:#})")))?;
-    let news = match contents.is_new {
-        true => News::Headers,
-        false if parts.is_old => News::None,
-        false => News::Members,
+
+    let news = if contents.is_new {
+        News::Headers
+    } else if parts.is_old {
+        News::None
+    } else {
+        News::Members
     };
-    let words = triggers
+    let new_trigger = triggers
         .lines()
-        .filter_map(|line| line.split_whitespace().next());
-    let new_trigger = words
-        .filter(|word| !word.starts_with('#'))
-        .find(|word| !TRIGGERS.contains(word));
-    let new_trigger = new_trigger.map(str::to_owned);
+        .filter_map(|line| line.split_whitespace().next())
+        .find(|directive| !directive.starts_with('#') && !TRIGGERS.contains(directive))
+        .map(str::to_owned);
     Ok(Whole {
         control,
         preinst,
@@ -120,7 +117,7 @@ pub fn whole(name: &str, deb: &[u8]) -> Result<Whole> {
 pub(super) struct Parts<'a> {
     pub control: (&'a str, &'a [u8]),
     pub data: (&'a str, &'a [u8]),
-    /// Are the members those that dpkg 1.16 knows, in their order (its `dpkg-deb/extract.c`)?
+    /// Whether the members are those that dpkg 1.16 knows, in its order (its `dpkg-deb/extract.c`).
     pub is_old: bool,
 }
 
@@ -164,8 +161,8 @@ pub(super) fn bad(name: &str, what: &str) -> anyhow::Error {
     ))
 }
 
-fn find(name: &str, deb: &[u8], start: bool) -> Result<Paragraph> {
-    let members = ar::read(deb, start).map_err(|error| bad(name, &error.to_string()))?;
+fn find(name: &str, deb: &[u8], is_prefix: bool) -> Result<Paragraph> {
+    let members = ar::read(deb, is_prefix).map_err(|error| bad(name, &error.to_string()))?;
     let control = members
         .into_iter()
         .find(|(member, _)| member.starts_with("control.tar"));
@@ -204,6 +201,7 @@ fn read_scripts(mut archive: impl Read) -> Result<Scripts> {
         );
     }
     io::copy(&mut archive, &mut io::sink()).context("reading its end")?;
+
     let mut text = |name| texts.remove(name);
     let control = text("control").context("found no control file")?;
     let control = parse(&control)

@@ -14,8 +14,8 @@ pub struct Wish {
 }
 
 impl Wish {
-    /// Does a package of `version` fulfil the wish? A provided name without a version fulfils only a wish
-    /// without one.
+    /// Whether a package of `version` satisfies the relation. A provided name without a version satisfies
+    /// only a relation without one.
     pub fn accepts(&self, version: Option<&Version>) -> bool {
         let Some((relation, wanted)) = &self.version else {
             return true;
@@ -38,7 +38,7 @@ thread_local! {
     pub static READ: std::cell::Cell<usize> = const { std::cell::Cell::new(0) };
 }
 
-/// The field of a relation as its clauses, each with its alternatives.
+/// Parses a field such as `Depends` into its clauses, each with its alternatives.
 pub fn clauses(field: &str) -> impl Iterator<Item = Vec<Wish>> {
     #[cfg(test)]
     READ.set(READ.get() + 1);
@@ -68,11 +68,15 @@ fn wish(text: &str) -> Option<Wish> {
 
 /// The clause as people write it.
 pub fn shown(clause: &[Wish]) -> String {
-    let one = |wish: &Wish| match &wish.version {
-        Some((relation, version)) => format!("{} ({relation} {version})", wish.name),
-        None => wish.name.clone(),
+    let format_one = |relation: &Wish| match &relation.version {
+        Some((operator, version)) => format!("{} ({operator} {version})", relation.name),
+        None => relation.name.clone(),
     };
-    clause.iter().map(one).collect::<Vec<_>>().join(" or ")
+    clause
+        .iter()
+        .map(format_one)
+        .collect::<Vec<_>>()
+        .join(" or ")
 }
 
 /// May files of `new` replace those of `old`? Here dpkg compares package names only, not those in `Provides`.
@@ -80,7 +84,7 @@ pub fn replaces(new: &Paragraph, old: &Paragraph) -> bool {
     let version = old.field("Version").parse().ok();
     clauses(new.field("Replaces"))
         .flatten()
-        .any(|wish| wish.name == old.field("Package") && wish.accepts(version.as_ref()))
+        .any(|relation| relation.name == old.field("Package") && relation.accepts(version.as_ref()))
 }
 
 #[cfg(test)]

@@ -3,16 +3,16 @@
 use std::path::Path;
 
 use anyhow::{Context, Result};
-use cias_firstboot::host::outcome::Class;
+use cias_host::outcome::Class;
 
 use super::packing::{self, OLD, ending, gzip};
 use super::read::{News, Parts};
 use super::{ar, tape};
 use crate::quote;
 
-/// The package `deb`, repacked with the same files, modes, owners and dates. `news` is what dpkg 1.16 can't
+/// The package `deb`, repacked with the same files, modes, owners and dates. `incompatibility` is what dpkg 1.16 can't
 /// read in it; `path` is for errors.
-pub fn repacked(path: &Path, deb: &[u8], news: News) -> Result<Vec<u8>> {
+pub fn repacked(path: &Path, deb: &[u8], incompatibility: News) -> Result<Vec<u8>> {
     let name = path.display().to_string();
     let parts = Parts::of(&name, deb)?;
     let (member, control) = parts.control;
@@ -20,9 +20,10 @@ pub fn repacked(path: &Path, deb: &[u8], news: News) -> Result<Vec<u8>> {
         "control.tar.gz" => control.to_vec(),
         _ => gzip(packing::open(member, control)?).with_context(|| format!("packing {name}"))?,
     };
+
     let (member, data) = parts.data;
     let open = || packing::open(member, data);
-    let (member, data) = if news == News::Headers {
+    let (member, data) = if incompatibility == News::Headers {
         let data = tape::rewritten(open()?).map_err(|error| {
             let deb = quote::path(path);
             Class::BadInput.error(format!(
@@ -39,12 +40,13 @@ pub fn repacked(path: &Path, deb: &[u8], news: News) -> Result<Vec<u8>> {
             gzip(open()?).with_context(|| format!("packing {name}"))?,
         )
     };
+
     let members = [
         ("debian-binary", &b"2.0\n"[..]),
         ("control.tar.gz", &control),
         (member, &data),
     ];
-    let mut old = Vec::with_capacity(control.len() + data.len() + 256);
-    ar::write(&mut old, 0, &members).context("writing the ar archive")?;
-    Ok(old)
+    let mut archive = Vec::with_capacity(control.len() + data.len() + 256);
+    ar::write(&mut archive, 0, &members).context("writing the ar archive")?;
+    Ok(archive)
 }

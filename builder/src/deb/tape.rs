@@ -1,4 +1,4 @@
-//! The tar archives with the files of packages, in the form that dpkg 1.16 reads: its `lib/dpkg/tarfn.c`
+//! The tar archive with the files of a package, in the form that dpkg 1.16 reads: its `lib/dpkg/tarfn.c`
 //! fails on PAX headers and sparse files.
 
 use std::io::{self, Read};
@@ -15,8 +15,8 @@ const MAGIC: std::ops::Range<usize> = 257..265;
 /// Holds the rest of a long name in POSIX, and data on sparse files and dates in GNU.
 const REST: std::ops::Range<usize> = 345..512;
 
-/// The PAX records of a file that need no PAX header: names and numbers fit into the old header, and some
-/// dates are set by no dpkg.
+/// The PAX records that can be dropped without loss: names and numbers fit into the old header, and no
+/// dpkg sets the other dates.
 const CARRIED: [&str; 11] = [
     "path", "linkpath", "size", "uid", "gid", "uname", "gname", "mtime", "atime", "ctime",
     "comment",
@@ -25,22 +25,19 @@ const CARRIED: [&str; 11] = [
 /// A file, link or device in a package. Folders are left out, because packages may share them.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Brought {
-    /// Its absolute path.
+    /// The absolute path.
     pub path: String,
-    /// Is it a symbolic link?
     pub is_link: bool,
 }
 
-/// What is in an archive.
 #[derive(Debug, Default)]
 pub struct Contents {
-    /// The files, in their order.
     pub files: Vec<Brought>,
-    /// Is there an entry that dpkg 1.16 can't read?
+    /// Whether there is an entry that dpkg 1.16 can't read.
     pub is_new: bool,
 }
 
-/// Reads `tar` to its end, which also shows whether it is whole.
+/// Reads `tar` to its end, which also shows whether it is intact.
 pub fn contents(mut tar: impl Read) -> Result<Contents> {
     let mut contents = Contents::default();
     let mut archive = Archive::new(&mut tar);
@@ -72,10 +69,10 @@ fn absolute(path: &str) -> String {
     format!("/{rest}")
 }
 
-/// The same archive with headers that dpkg 1.16 reads, packed with gzip. An attribute that would be lost is
+/// Rewrites the archive with headers that dpkg 1.16 reads, compressed with gzip. An attribute that would be lost is
 /// an error.
 pub fn rewritten(mut tar: impl Read) -> Result<Vec<u8>> {
-    let mut new = Builder::new(
+    let mut builder = Builder::new(
         GzBuilder::new()
             .mtime(0)
             .write(Vec::new(), Compression::default()),
@@ -99,21 +96,32 @@ pub fn rewritten(mut tar: impl Read) -> Result<Vec<u8>> {
                 char::from(kind.as_byte())
             ),
         }
+
         header.set_size(entry.size());
         let link = entry.link_name_bytes().unwrap_or_default().into_owned();
         let bytes = header.as_mut_bytes();
         bytes[MAGIC].copy_from_slice(b"ustar  \0");
         bytes[REST].fill(0);
-        place(&mut new, &mut bytes[LINK], EntryType::GNULongLink, &link)?;
-        place(&mut new, &mut bytes[NAME], EntryType::GNULongName, &path)?;
+        place(
+            &mut builder,
+            &mut bytes[LINK],
+            EntryType::GNULongLink,
+            &link,
+        )?;
+        place(
+            &mut builder,
+            &mut bytes[NAME],
+            EntryType::GNULongName,
+            &path,
+        )?;
         header.set_cksum();
-        new.append(&header, &mut entry)?;
+        builder.append(&header, &mut entry)?;
     }
     io::copy(&mut tar, &mut io::sink())?;
-    Ok(new.into_inner().and_then(GzEncoder::finish)?)
+    Ok(builder.into_inner().and_then(GzEncoder::finish)?)
 }
 
-/// Copies the PAX records of `entry` into `header`, but for path, link and size, which the caller sets.
+/// Copies the PAX records of `entry` into `header`, except path, link and size, which the caller sets.
 fn carry(entry: &mut Entry<'_, impl Read>, header: &mut Header, shown: &str) -> Result<()> {
     for extension in entry.pax_extensions()?.into_iter().flatten() {
         let extension = extension?;
@@ -123,7 +131,7 @@ fn carry(entry: &mut Entry<'_, impl Read>, header: &mut Header, shown: &str) -> 
             "uname" => header.set_username(value()?)?,
             "gname" => header.set_groupname(value()?)?,
             "mtime" => {
-                // A date before 1970 has no place in an old header.
+                // An old header can't hold a date before 1970.
                 let seconds = value()?
                     .split('.')
                     .next()
@@ -140,7 +148,7 @@ fn carry(entry: &mut Entry<'_, impl Read>, header: &mut Header, shown: &str) -> 
 /// Writes `text` into `field`. If it is too long, a GNU entry with the whole text goes before the file's
 /// entry.
 fn place(
-    new: &mut Builder<GzEncoder<Vec<u8>>>,
+    builder: &mut Builder<GzEncoder<Vec<u8>>>,
     field: &mut [u8],
     kind: EntryType,
     text: &[u8],
@@ -150,6 +158,7 @@ fn place(
         start.copy_from_slice(text);
         return Ok(());
     }
+
     field.copy_from_slice(&text[..field.len()]);
     let mut header = Header::new_gnu();
     header.set_path("././@LongLink")?;
@@ -157,7 +166,8 @@ fn place(
     header.set_mode(0o644);
     header.set_size(text.len() as u64 + 1);
     header.set_cksum();
-    new.append(&header, text.chain(&[0][..]))
+    builder
+        .append(&header, text.chain(&[0][..]))
         .map_err(|error| anyhow!("writing a long name: {error}"))
 }
 

@@ -11,25 +11,20 @@ use md5::{Digest, Md5};
 
 use super::ar;
 
-/// What a package's file is.
 #[derive(Clone, Debug)]
 pub enum Content {
-    /// These bytes.
     Bytes(Vec<u8>),
-    /// The content of a file on the build machine.
+    /// The content of a file on the build host.
     File(PathBuf),
-    /// A symbolic link to this.
+    /// A symbolic link with this target.
     Link(String),
-    /// A folder.
     Folder,
 }
 
 /// One file, folder or link of a package.
 #[derive(Clone, Debug)]
 pub struct Entry {
-    /// The permissions.
     pub mode: u32,
-    /// What it is.
     pub content: Content,
 }
 
@@ -51,18 +46,16 @@ pub struct Package {
 }
 
 impl Package {
-    /// A package without files.
     pub fn new(epoch: u64, fields: &[(&str, &str)]) -> Self {
         let control = fields
             .iter()
             .map(|(name, value)| ((*name).to_owned(), (*value).to_owned()))
             .collect();
-        let (scripts, conffiles, files) = Default::default();
         Self {
             control,
-            scripts,
-            conffiles,
-            files,
+            scripts: Vec::new(),
+            conffiles: Vec::new(),
+            files: BTreeMap::new(),
             epoch,
             level: 6,
         }
@@ -74,7 +67,6 @@ impl Package {
         self
     }
 
-    /// Adds a maintainer script.
     pub fn script(&mut self, name: &str, text: impl Into<String>) -> &mut Self {
         self.scripts.push((name.to_owned(), text.into()));
         self
@@ -97,11 +89,11 @@ impl Package {
         )
     }
 
-    /// The bytes of the .deb; the same package always gives the same ones.
+    /// The bytes of the .deb. The same package always gives the same bytes.
     pub fn write(&self) -> Result<Vec<u8>> {
         let mut data = Archive::new(self.epoch, self.level);
-        let mut sums = String::new();
-        let mut size = 0;
+        let mut md5sums = String::new();
+        let mut installed_bytes = 0;
         for path in self.folders() {
             data.add(&path, 0o755, tar::EntryType::Directory, &[])?;
         }
@@ -110,24 +102,25 @@ impl Package {
                 Content::Folder => data.add(path, entry.mode, tar::EntryType::Directory, &[])?,
                 Content::Link(target) => data.link(path, target)?,
                 Content::Bytes(bytes) => {
-                    data.file(path, entry.mode, bytes, &mut sums, &mut size)?
+                    data.file(path, entry.mode, bytes, &mut md5sums, &mut installed_bytes)?
                 }
                 Content::File(source) => {
                     let mut bytes = Vec::new();
                     std::fs::File::open(source)
                         .and_then(|mut file| file.read_to_end(&mut bytes))
                         .with_context(|| format!("reading {}", source.display()))?;
-                    data.file(path, entry.mode, &bytes, &mut sums, &mut size)?;
+                    data.file(path, entry.mode, &bytes, &mut md5sums, &mut installed_bytes)?;
                 }
             }
         }
+
         let mut control = Archive::new(self.epoch, 9);
         control.add("/", 0o755, tar::EntryType::Directory, &[])?;
         control.add(
             "/control",
             0o644,
             tar::EntryType::Regular,
-            self.control_file(size).as_bytes(),
+            self.control_file(installed_bytes).as_bytes(),
         )?;
         if !self.conffiles.is_empty() {
             control.add(
@@ -137,7 +130,12 @@ impl Package {
                 (self.conffiles.join("\n") + "\n").as_bytes(),
             )?;
         }
-        control.add("/md5sums", 0o644, tar::EntryType::Regular, sums.as_bytes())?;
+        control.add(
+            "/md5sums",
+            0o644,
+            tar::EntryType::Regular,
+            md5sums.as_bytes(),
+        )?;
         for (name, text) in &self.scripts {
             control.add(
                 &format!("/{name}"),
@@ -146,6 +144,7 @@ impl Package {
                 text.as_bytes(),
             )?;
         }
+
         let control = control.finish()?;
         let data = data.finish()?;
         let members = [
@@ -209,8 +208,10 @@ impl Archive {
         header.set_size(size as u64);
         header.set_uid(0);
         header.set_gid(0);
-        // dpkg looks names up before numbers; both must say root.
-        let _ = (header.set_username("root"), header.set_groupname("root"));
+        // dpkg looks names up before numbers, so both must say root. Setting them fails only for a name
+        // that is too long.
+        let _ = header.set_username("root");
+        let _ = header.set_groupname("root");
         header
     }
 
@@ -231,13 +232,12 @@ impl Archive {
         path: &str,
         mode: u32,
         bytes: &[u8],
-        sums: &mut String,
+        md5sums: &mut String,
         size: &mut u64,
     ) -> Result<()> {
-        let sum: String = Md5::digest(bytes)
-            .iter()
-            .fold(String::new(), |text, byte| format!("{text}{byte:02x}"));
-        let _ = writeln!(sums, "{sum}  {}", path.trim_start_matches('/'));
+        let md5 = cias_host::hex::encode(Md5::digest(bytes));
+        // Writing into a String cannot fail.
+        let _ = writeln!(md5sums, "{md5}  {}", path.trim_start_matches('/'));
         *size += bytes.len() as u64;
         self.add(path, mode, tar::EntryType::Regular, bytes)
     }

@@ -7,13 +7,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
 use std::io::Read;
 
-/// Bytes that are compared at once.
 const STEP: usize = 1 << 18;
-/// These bytes of the boot loader are places on the medium. Source: xorriso, man page, `boot_info_table`.
+/// These bytes of the boot loader are block numbers. Source: xorriso, man page, `boot_info_table`.
 const BOOT_INFO: std::ops::Range<usize> = 8..64;
 
-/// What differs. A path that holds another file than before, while the old one is elsewhere, is in `changed` and in
-/// `moved`.
+/// The differences between two trees. If a path holds a different file now, and the old file is
+/// elsewhere, the path is in both `changed` and `moved`.
 #[derive(Debug, Default, Serialize)]
 pub struct Files {
     added: Vec<Added>,
@@ -52,9 +51,10 @@ pub fn compare(before: &Image, after: &Image, mut count: impl FnMut(u64)) -> Res
         count: &mut count,
     };
     let mut files = Files::default();
-    // Files of which the content is not where it was.
+    // Files whose content is no longer at its old path.
     let mut gone: Vec<&Entry> = Vec::new();
-    // In the order of the medium, which is the quick one.
+
+    // Reading in the order of the blocks is fastest.
     let mut entries: Vec<&Entry> = before.entries().collect();
     entries.sort_by_key(|entry| entry.extents.first().map_or(0, |extent| extent.block));
     let mut changed = BTreeMap::new();
@@ -81,14 +81,15 @@ pub fn compare(before: &Image, after: &Image, mut count: impl FnMut(u64)) -> Res
         .into_iter()
         .map(|(path, what)| Changed { path, what })
         .collect();
-    let mut left = BTreeSet::new();
+
+    let mut moved_away = BTreeSet::new();
     for new in after
         .entries()
         .filter(|new| before.get(&new.path).is_none())
     {
         match pair.origin(new, &gone)? {
             Some(old) => {
-                left.insert(old.path.clone());
+                moved_away.insert(old.path.clone());
                 files.moved.push(Moved {
                     from: old.path.clone(),
                     to: new.path.clone(),
@@ -97,7 +98,9 @@ pub fn compare(before: &Image, after: &Image, mut count: impl FnMut(u64)) -> Res
             None => files.added.push(Added::new(new)),
         }
     }
-    let is_removed = |old: &&Entry| after.get(&old.path).is_none() && !left.contains(&old.path);
+
+    let is_removed =
+        |old: &&Entry| after.get(&old.path).is_none() && !moved_away.contains(&old.path);
     files.removed = before
         .entries()
         .filter(is_removed)
@@ -106,7 +109,7 @@ pub fn compare(before: &Image, after: &Image, mut count: impl FnMut(u64)) -> Res
     Ok(files)
 }
 
-/// What differs besides the content.
+/// The differences other than the content.
 fn attributes(old: &Entry, new: &Entry) -> Vec<String> {
     let mut what = Vec::new();
     if old.kind != new.kind {
@@ -133,7 +136,7 @@ fn kind(entry: &Entry) -> String {
     }
 }
 
-/// The images, and who counts what was compared.
+/// The two images, and the callback that counts compared bytes.
 struct Pair<'a> {
     before: &'a Image,
     after: &'a Image,
@@ -141,16 +144,17 @@ struct Pair<'a> {
 }
 
 impl Pair<'_> {
-    /// Have two files the same content, as the installer's kernel shows it?
+    /// Whether two files have the same content, as the installer's kernel shows it.
     fn is_same(&mut self, old: &Entry, new: &Entry) -> Result<bool> {
         if self.is_catalog(old, new) {
-            // Only places on the medium, which `boot` compares.
+            // The catalog holds only block numbers, and `boot` compares its meaning.
             return Ok(true);
         }
         if old.size() != new.size() {
             return Ok(false);
         }
         let reading = || format!("comparing {} with {}", old.path, new.path);
+
         // Most compressed files are stored in the same way on both, which spares unpacking them.
         if old.zisofs == new.zisofs && old.stored_size() == new.stored_size() {
             let mut old_bytes = self.before.stored(old);
@@ -172,7 +176,7 @@ impl Pair<'_> {
         let is_like = |old: &&&Entry| {
             old.kind == Kind::File && new.kind == Kind::File && old.size() == new.size()
         };
-        // Nobody moves an empty file.
+        // Empty files all look alike, and nobody moves one.
         for old in gone.iter().filter(is_like).filter(|old| old.size() > 0) {
             if self.is_same(old, new)? {
                 return Ok(Some(old));
@@ -188,12 +192,7 @@ impl Pair<'_> {
                 .boot
                 .iter()
                 .flat_map(|catalog| &catalog.images);
-            images.any(|boot| {
-                entry
-                    .extents
-                    .first()
-                    .is_some_and(|extent| extent.block == boot.block)
-            })
+            images.any(|boot| entry.starts_at_block(boot.block))
         };
         is_one(self.before, old) && is_one(self.after, new)
     }
@@ -201,38 +200,34 @@ impl Pair<'_> {
     fn is_catalog(&self, old: &Entry, new: &Entry) -> bool {
         let is_one = |image: &Image, entry: &Entry| {
             let catalog = image.volume().boot.as_ref();
-            catalog.is_some_and(|catalog| {
-                entry
-                    .extents
-                    .first()
-                    .is_some_and(|extent| extent.block == catalog.block)
-            })
+            catalog.is_some_and(|catalog| entry.starts_at_block(catalog.block))
         };
         is_one(self.before, old) && is_one(self.after, new)
     }
 }
 
-/// Do both give the same bytes? Those at `ignored`, near the beginning, do not count.
+/// Whether both readers yield the same bytes, apart from the `ignored` range in the first chunk.
 fn equal(
     old: &mut dyn Read,
     new: &mut dyn Read,
-    ignored: Option<std::ops::Range<usize>>,
+    mut ignored: Option<std::ops::Range<usize>>,
     count: &mut dyn FnMut(u64),
 ) -> std::io::Result<bool> {
-    let mut one = vec![0; STEP];
-    let mut other = vec![0; STEP];
-    let mut ignored = ignored;
+    let mut old_chunk = vec![0; STEP];
+    let mut new_chunk = vec![0; STEP];
     loop {
-        let lengths = (fill(old, &mut one)?, fill(new, &mut other)?);
+        let old_length = fill(old, &mut old_chunk)?;
+        let new_length = fill(new, &mut new_chunk)?;
         if let Some(range) = ignored.take() {
-            one[range.clone()].fill(0);
-            other[range].fill(0);
+            old_chunk[range.clone()].fill(0);
+            new_chunk[range].fill(0);
         }
-        count(lengths.0 as u64);
-        if lengths.0 != lengths.1 || one[..lengths.0] != other[..lengths.1] {
+        count(old_length as u64);
+
+        if old_chunk[..old_length] != new_chunk[..new_length] {
             return Ok(false);
         }
-        if lengths.0 < STEP {
+        if old_length < STEP {
             return Ok(true);
         }
     }
@@ -260,12 +255,10 @@ impl Added {
 }
 
 impl Files {
-    /// How many differences there are.
     pub fn count(&self) -> usize {
         self.added.len() + self.removed.len() + self.changed.len() + self.moved.len()
     }
 
-    /// A line for each.
     pub fn text(&self) -> String {
         let mut text = String::new();
         // Writing into a String cannot fail.

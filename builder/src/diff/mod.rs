@@ -8,7 +8,7 @@ use crate::iso9660::Image;
 use crate::output;
 use crate::progress::Progress;
 use anyhow::Result;
-use cias_firstboot::host::interrupt::Interrupt;
+use cias_host::interrupt::Interrupt;
 use clap::Args;
 use files::Files;
 use serde::Serialize;
@@ -32,10 +32,9 @@ pub struct DiffArgs {
     pub json: bool,
 }
 
-/// What differs.
 #[derive(Debug, Serialize)]
 struct Report {
-    /// Number of entries in all that follows.
+    /// The total of all kinds of differences.
     differences: usize,
     #[serde(flatten)]
     files: Files,
@@ -45,7 +44,7 @@ struct Report {
     site: Vec<Change>,
 }
 
-/// A value that differs. Nothing stands for one that is not there.
+/// A value that differs. `None` means that one image does not have it.
 #[derive(Debug, Serialize)]
 struct Change {
     what: String,
@@ -53,7 +52,7 @@ struct Change {
     after: Option<String>,
 }
 
-/// Compares the images. That they differ is no failure.
+/// Compares the images. A difference is not an error.
 pub fn diff(args: &DiffArgs) -> Result<()> {
     let report = Interrupt::install()?.at_once(|| {
         let before = Image::open(&args.before)?;
@@ -77,7 +76,7 @@ pub fn diff(args: &DiffArgs) -> Result<()> {
         output::text(&report.text())?;
     }
     if args.exit_code && report.differences > 0 {
-        // No error, so none is printed.
+        // Exit directly, so that no error is printed.
         std::process::exit(1);
     }
     Ok(())

@@ -1,17 +1,17 @@
-//! The keys in which the sites on two built images differ. Of secrets only that they differ is said.
+//! The keys in which the sites on two built images differ. The values of secrets are not shown.
 
 use super::{Change, changes};
 use crate::embedded;
 use crate::iso9660::Image;
 use anyhow::{Context, Result};
-use cias_firstboot::diagnostics;
-use cias_firstboot::site::{region, visible};
+use cias_site::redact;
+use cias_site::{region, visible};
 use toml_edit::{DocumentMut, Item, TableLike, Value};
 
-/// Stands for a secret.
+/// Shown instead of a secret.
 const HIDDEN: &str = "a secret";
 
-/// What differs; nothing if one of the images has no site.
+/// The changed keys; none if one of the images has no site.
 pub fn compare(before: &Image, after: &Image) -> Result<Vec<Change>> {
     if [before, after]
         .iter()
@@ -19,9 +19,9 @@ pub fn compare(before: &Image, after: &Image) -> Result<Vec<Change>> {
     {
         return Ok(Vec::new());
     }
-    let mut found = changes(&keys(before)?, &keys(after)?);
-    for change in &mut found {
-        if diagnostics::is_secret(change.what.rsplit('.').next().unwrap_or_default()) {
+    let mut entries = changes(&keys(before)?, &keys(after)?);
+    for change in &mut entries {
+        if redact::is_secret_key(change.what.rsplit('.').next().unwrap_or_default()) {
             for value in [&mut change.before, &mut change.after]
                 .into_iter()
                 .flatten()
@@ -33,7 +33,7 @@ pub fn compare(before: &Image, after: &Image) -> Result<Vec<Change>> {
             }
         }
     }
-    Ok(found)
+    Ok(entries)
 }
 
 /// The keys of an image's site, as in `nodes.machine.1.mac`, with their values as they are written.
@@ -42,33 +42,33 @@ fn keys(image: &Image) -> Result<Vec<(String, String)>> {
     // The whole error would show a line, and so perhaps a secret.
     let document = payload.site_toml.parse::<DocumentMut>();
     let document = document.ok().context("reading the site on the image")?;
-    let mut found = Vec::new();
-    table("", document.as_table(), &mut found);
-    Ok(found)
+    let mut entries = Vec::new();
+    table("", document.as_table(), &mut entries);
+    Ok(entries)
 }
 
-fn table(name: &str, table: &dyn TableLike, found: &mut Vec<(String, String)>) {
+fn table(name: &str, table: &dyn TableLike, entries: &mut Vec<(String, String)>) {
     for (key, item) in table.iter() {
         let name = if name.is_empty() {
             key.to_owned()
         } else {
             format!("{name}.{key}")
         };
-        put(&name, item, found);
+        put(&name, item, entries);
     }
 }
 
-fn put(name: &str, item: &Item, found: &mut Vec<(String, String)>) {
+fn put(name: &str, item: &Item, entries: &mut Vec<(String, String)>) {
     if let Some(inner) = item.as_table_like() {
-        return table(name, inner, found);
+        return table(name, inner, entries);
     }
     if let Some(tables) = item.as_array_of_tables() {
         for (at, inner) in tables.iter().enumerate() {
-            table(&format!("{name}.{}", at + 1), inner, found);
+            table(&format!("{name}.{}", at + 1), inner, entries);
         }
     }
     if let Some(value) = item.as_value() {
-        found.push((name.to_owned(), plain(value)));
+        entries.push((name.to_owned(), plain(value)));
     }
 }
 

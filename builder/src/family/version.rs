@@ -1,8 +1,8 @@
-//! Which product and version an ISO is, and the one sentence for an ISO that is not Proxmox VE 3.2.
+//! Identifies the product and version of an ISO, and words the message if it is not Proxmox VE 3.2.
 
 use std::path::Path;
 
-use cias_firstboot::site::visible;
+use cias_site::visible;
 
 use super::{Family, squashfs_family};
 use crate::iso9660::Image;
@@ -19,13 +19,13 @@ const RELEASE_FILE_LIMIT: u64 = 4096;
 pub struct OtherVersion {
     /// Names the ISO's version, and the one that is needed.
     pub sentence: String,
-    /// Whether `build` takes it all the same: another release of Proxmox VE 3 that passes all probes.
+    /// Whether `build` accepts the ISO anyway: another release of Proxmox VE 3 that passes all probes.
     pub is_buildable: bool,
 }
 
 impl OtherVersion {
     /// Identifies the ISO at `path`. `None` for Proxmox VE 3.2, for an ISO that `build` made, and for a file that
-    /// can't be identified, whose fault the command reports itself.
+    /// can't be identified, because the command itself reports what is wrong with that.
     pub fn of(path: &Path) -> Option<Self> {
         let is_needed =
             |folder: &str| ["/.disk", "/proxmox", PACKAGES, crate::plan::FOLDER].contains(&folder);

@@ -5,38 +5,39 @@ use std::io::Read;
 use std::path::Path;
 
 use anyhow::Result;
-use cias_firstboot::host::outcome::Class;
-use cias_firstboot::install::survey::Survey;
-use cias_firstboot::site;
+use cias_host::outcome::Class;
+use cias_machine::install::survey::Survey;
+
 use serde_json::Value;
 
-/// No machine has so many disks that its facts are longer, in bytes.
+/// No server has so many disks that its facts are longer.
 const LIMIT: u64 = 16 << 20;
 
 /// The name of standard input.
 const STDIN: &str = "-";
 
-/// No disk is larger, in bytes: the kernel counts sectors of 512 bytes in 64 bits with a sign.
+/// No disk is larger: the kernel counts sectors of 512 bytes in a signed 64-bit number.
 const LARGEST: u64 = i64::MAX as u64;
 
-/// How the facts are called in messages.
+/// The name of the facts in messages.
 pub fn name(path: &Path) -> String {
     if path == Path::new(STDIN) {
         "standard input".into()
     } else {
-        site::visible(&path.display().to_string())
+        cias_site::visible(&path.display().to_string())
     }
 }
 
 /// Reads the facts of one machine.
 pub fn read(path: &Path) -> Result<Survey> {
-    let refusal = |found: &str, way_out: &str| {
+    let refusal = |found: &str, remedy: &str| {
         Class::BadInput.error(format!(
-            "{}: found {found}, wanted what `cias facts --json` prints: {way_out}",
+            "{}: found {found}, wanted what `cias facts --json` prints: {remedy}",
             name(path)
         ))
     };
-    let again = "run it as root on the machine, and keep its output in a file";
+    let rerun = "run it as root on the machine, and keep its output in a file";
+
     let mut bytes = Vec::new();
     let read = if path == Path::new(STDIN) {
         std::io::stdin()
@@ -46,15 +47,16 @@ pub fn read(path: &Path) -> Result<Survey> {
     } else {
         File::open(path).and_then(|file| file.take(LIMIT + 1).read_to_end(&mut bytes))
     };
-    read.map_err(|error| refusal(&format!("nothing that can be read ({error})"), again))?;
+    read.map_err(|error| refusal(&format!("nothing that can be read ({error})"), rerun))?;
     if bytes.len() as u64 > LIMIT {
-        return Err(refusal(&format!("more than {} MiB", LIMIT >> 20), again));
+        return Err(refusal(&format!("more than {} MiB", LIMIT >> 20), rerun));
     }
     if bytes.trim_ascii().is_empty() {
-        return Err(refusal("nothing in it", again));
+        return Err(refusal("nothing in it", rerun));
     }
+
     let value: Value = serde_json::from_slice(&bytes)
-        .map_err(|error| refusal(&format!("no JSON ({error})"), again))?;
+        .map_err(|error| refusal(&format!("no JSON ({error})"), rerun))?;
     if value["disks"].is_array() && value["installer"].is_null() {
         return Err(refusal(
             "the facts of an older release, which do not say all that the installer decides by",
@@ -63,20 +65,21 @@ pub fn read(path: &Path) -> Result<Survey> {
         ));
     }
     let survey: Survey = serde_json::from_value(value)
-        .map_err(|error| refusal(&format!("other JSON ({error})"), again))?;
+        .map_err(|error| refusal(&format!("other JSON ({error})"), rerun))?;
     if !survey.installer.by_root {
         return Err(refusal(
             "facts that were not gathered by root, and so tell nothing of what disks hold",
-            again,
+            rerun,
         ));
     }
+
     let disks = &survey.report.disks;
-    let parts = disks.iter().flat_map(|disk| &disk.partitions);
-    let mut sizes = parts
-        .flat_map(|part| [part.start, part.size])
+    let partitions = disks.iter().flat_map(|disk| &disk.partitions);
+    let mut sizes = partitions
+        .flat_map(|partition| [partition.start, partition.size])
         .chain(disks.iter().map(|disk| disk.size));
     if sizes.any(|size| size > LARGEST) {
-        return Err(refusal("a disk of a size that none has", again));
+        return Err(refusal("a disk of a size that none has", rerun));
     }
     Ok(survey)
 }

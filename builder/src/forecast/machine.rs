@@ -1,27 +1,26 @@
-//! What would become of one machine: its disks, its ports, its place in the cluster. Pure: it hands the facts to
-//! the functions by which the installer and the node themselves decide.
+//! Predicts what would happen on one server: to its disks, its NICs and its role in the cluster. Pure. The
+//! decisions are made by the same functions that the installer and the node use.
 
 use anyhow::{Context, Result};
+use cias_machine::data_disks::{self, Policy, Verdict};
 use cias_machine::eligibility::{PINNED, standing};
-use cias_firstboot::facts::disks::{Contents, Disk};
-use cias_firstboot::facts::{Facts, Hardware, Nic, minimum};
-use cias_firstboot::install::preinstall::{self, guards};
-use cias_firstboot::install::survey::Survey;
-use cias_firstboot::install::survey::foresee::{self, Chosen};
-use cias_firstboot::services::disks::{self, Policy, Verdict};
-use cias_firstboot::site::{HardwareId, NodeAddress, Site, installed};
+use cias_machine::facts::disks::{Contents, Disk};
+use cias_machine::facts::{Facts, Hardware, Nic, minimum};
+use cias_machine::install::preinstall::{self, guards};
+use cias_machine::install::survey::Survey;
+use cias_machine::install::survey::foresee::{self, Chosen};
+use cias_site::{HardwareId, NodeAddress, Site, installed};
 use serde::Serialize;
 
 use super::unknown;
 
-/// What would become of one machine.
+/// What would happen on one server.
 #[derive(Debug, Serialize)]
 pub struct Forecast {
-    /// The file with its facts.
+    /// The name of the file with the server's facts.
     pub facts: String,
-    /// What its firmware says.
     pub machine: Machine,
-    /// Why the installer would refuse; nothing if it would install.
+    /// Why the installer would refuse; `None` if it would install.
     pub refusal: Option<String>,
     /// The disk that would be cleared for the system.
     pub system: Option<SystemDisk>,
@@ -29,37 +28,34 @@ pub struct Forecast {
     pub disks: Vec<String>,
     /// What happens to the other disks at the first boot.
     pub data: Vec<DataDisk>,
-    /// The network ports, those in the bond first.
+    /// The NICs, those in the bond first.
     pub ports: Vec<Port>,
     /// Address and names, if the site file fixes them.
     pub node: Option<NodeAddress>,
-    /// Whether it may become the Master, which is the founder of the cluster. It takes a system disk to tell.
+    /// Whether the server may become the founder, and so the Master. Unknown without a system disk.
     pub master: Option<Master>,
     /// What can't be known before the machine boots from the medium.
     pub unknown: Vec<String>,
 }
 
-/// What the firmware says of a machine, as far as it does.
+/// The server's identity according to its firmware.
 #[derive(Debug, Serialize)]
 pub struct Machine {
-    /// Who made it.
     pub vendor: Option<String>,
-    /// What it is called.
     pub product: Option<String>,
-    /// Its serial number.
     pub serial: Option<String>,
 }
 
 /// The disk for the system.
 #[derive(Debug, Serialize)]
 pub struct SystemDisk {
-    /// Its device on the machine that was asked.
+    /// The device on the server that gave the facts.
     pub path: String,
-    /// The same with size, model and serial number.
+    /// The device with size, model and serial number.
     pub name: String,
-    /// What is on it and would be lost; nothing if it holds no data.
+    /// The data that would be lost; `None` if the disk holds none.
     pub holds: Option<String>,
-    /// Volume groups on it, which are stopped first.
+    /// The volume groups on the disk, which are stopped first.
     pub groups: Vec<String>,
 }
 
@@ -68,45 +64,42 @@ pub struct SystemDisk {
 pub struct DataDisk {
     /// Device, size, model and serial number.
     pub name: String,
-    /// Is it formatted? Then all that is on it is lost.
+    /// Whether the disk is formatted, which destroys its data.
     pub formatted: bool,
-    /// Where it is mounted; nothing if it is left alone.
+    /// The mount point; `None` if the disk is left alone.
     pub point: Option<String>,
-    /// Why it is left alone.
+    /// Why the disk is left alone.
     pub reason: Option<String>,
 }
 
-/// A network port.
 #[derive(Debug, Serialize)]
 pub struct Port {
-    /// Its name on the machine that was asked.
+    /// The interface name on the server that gave the facts.
     pub name: String,
-    /// Its MAC address.
     pub mac: String,
-    /// The kernel module that drives it.
+    /// The kernel module.
     pub driver: Option<String>,
-    /// Why it is not in the bond; nothing if it is.
+    /// Why the NIC is not in the bond; `None` if it is.
     pub unused: Option<String>,
 }
 
 /// Whether a machine may become the Master.
 #[derive(Debug, Serialize)]
 pub struct Master {
-    /// May it?
     pub possible: bool,
-    /// Does `role.founder` name it? Then no election is held.
+    /// Whether `role.founder` names the server. Then no election is held.
     pub pinned: bool,
-    /// In the election the highest one wins.
+    /// The highest priority wins the election.
     pub priority: u8,
-    /// Its address and names as the founder.
+    /// The server's address and names if it becomes the founder.
     pub place: NodeAddress,
-    /// Why it may not.
+    /// Why the server may not become the Master.
     pub obstacles: Vec<String>,
 }
 
 impl Forecast {
-    /// Foresees what `site`, which was read from `site_file`, means for the machine of `survey`. Fails if the
-    /// site file contradicts itself about this machine.
+    /// Predicts what `site`, which was read from `site_file`, means for the server of `survey`. Fails if the
+    /// site file contradicts itself about this server.
     pub fn new(
         site: &Site,
         site_file: &str,
@@ -114,36 +107,45 @@ impl Forecast {
         survey: &Survey,
         reinstall: bool,
     ) -> Result<Self> {
-        let known = survey.report.facts.clone().under(&site.network.ports);
-        let who = known.who();
-        let entry = site.machine(&who).with_context(|| facts.clone())?;
+        let server_facts = survey.report.facts.clone().under(&site.network.ports);
+        let hardware_id = server_facts.who();
+        let entry = site.machine(&hardware_id).with_context(|| facts.clone())?;
+
         let filter = preinstall::filter(site, entry);
         let foreseen = foresee::foresee(survey, filter, reinstall);
         let (system, refusal) = match foreseen
             .system
-            .and_then(|disk| guards::guard_ports(&known).map(|()| disk))
+            .and_then(|disk| guards::guard_ports(&server_facts).map(|()| disk))
         {
             Ok(disk) => (Some(disk), None),
             Err(error) => (None, Some(format!("{error:#}"))),
         };
+
         let items = system
             .as_ref()
             .map_or_else(Vec::new, |system| data_disks(site, survey, system));
-        let node = if site.is_founder(&who) {
+        let node = if site.is_founder(&hardware_id) {
             Some(site.founder_place(entry))
         } else {
             entry.and_then(|entry| site.entry_place(entry))
         };
-        let master = system
-            .as_ref()
-            .map(|system| master(site, site_file, &known.hardware, &who, system));
+        let master = system.as_ref().map(|system| {
+            master(
+                site,
+                site_file,
+                &server_facts.hardware,
+                &hardware_id,
+                system,
+            )
+        });
         let unknown = unknown::list(survey, filter, system.as_ref(), &items, reinstall);
+
         let Hardware {
             vendor,
             product,
             serial,
             ..
-        } = known.hardware.clone();
+        } = server_facts.hardware.clone();
         Ok(Self {
             facts,
             machine: Machine {
@@ -158,7 +160,7 @@ impl Forecast {
                 .map(|line| line.trim().to_owned())
                 .collect(),
             data: items.iter().filter_map(DataDisk::of).collect(),
-            ports: ports(&known),
+            ports: ports(&server_facts),
             node,
             master: master.transpose()?,
             unknown,
@@ -167,10 +169,10 @@ impl Forecast {
     }
 }
 
-/// What the first boot does with all disks, once the system is on its own.
-fn data_disks(site: &Site, survey: &Survey, system: &Chosen) -> Vec<disks::Item> {
+/// What the first boot of the installed system does with each disk.
+fn data_disks(site: &Site, survey: &Survey, system: &Chosen) -> Vec<data_disks::Item> {
     // An array or volume group that no longer runs then does not protect its disks, so none counts as running.
-    let later = foresee::at_boot(survey).into_iter().map(|disk| {
+    let disks_at_boot = foresee::at_boot(survey).into_iter().map(|disk| {
         let disk = Disk {
             holders: Vec::new(),
             together: Vec::new(),
@@ -187,9 +189,15 @@ fn data_disks(site: &Site, survey: &Survey, system: &Chosen) -> Vec<disks::Item>
             disk
         }
     });
-    let later: Vec<Disk> = later.collect();
+    let disks_at_boot: Vec<Disk> = disks_at_boot.collect();
+
     let policy = Policy::of(&site.disks, &site.secrets.key, Vec::new(), Vec::new());
-    let mut items = disks::plan(&later, &policy, &std::collections::BTreeMap::new(), &[]);
+    let mut items = data_disks::plan(
+        &disks_at_boot,
+        &policy,
+        &std::collections::BTreeMap::new(),
+        &[],
+    );
     for item in items
         .iter_mut()
         .filter(|item| item.verdict == Verdict::Format)
@@ -205,24 +213,24 @@ fn master(
     site: &Site,
     site_file: &str,
     hardware: &Hardware,
-    who: &HardwareId,
+    hardware_id: &HardwareId,
     system: &Chosen,
 ) -> Result<Master> {
-    let found = standing(
+    let eligibility = standing(
         site,
-        who,
+        hardware_id,
         &minimum::misses(hardware, Some(system.disk.size)),
     )?;
-    // The node has its site file elsewhere.
-    let obstacles = found
+    // The obstacles name the site file's path on a node.
+    let obstacles = eligibility
         .obstacles
         .iter()
         .map(|why| why.replace(installed::FILE, site_file));
     Ok(Master {
-        possible: found.may_found,
-        pinned: found.priority == PINNED,
-        priority: found.priority,
-        place: site.founder_place(site.machine(who)?),
+        possible: eligibility.may_found,
+        pinned: eligibility.priority == PINNED,
+        priority: eligibility.priority,
+        place: site.founder_place(site.machine(hardware_id)?),
         obstacles: obstacles.collect(),
     })
 }
@@ -251,8 +259,8 @@ impl SystemDisk {
 }
 
 impl DataDisk {
-    /// Nothing for the system's own disk.
-    fn of(item: &disks::Item) -> Option<Self> {
+    /// `None` for the system disk.
+    fn of(item: &data_disks::Item) -> Option<Self> {
         let reason = match &item.verdict {
             Verdict::System => return None,
             Verdict::Refuse(reason) => Some(reason.clone()),

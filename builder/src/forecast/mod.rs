@@ -1,4 +1,4 @@
-//! `cias-builder match`: says what a site file means for machines, from what `cias facts --json` told there.
+//! `cias-builder match`: predicts what a site file would do on servers, from their `cias facts --json`.
 
 mod facts;
 mod machine;
@@ -8,9 +8,9 @@ mod unknown;
 use std::path::PathBuf;
 
 use anyhow::Result;
-use cias_firstboot::host::outcome::Class;
-use cias_firstboot::host::text::lines;
-use cias_firstboot::site;
+use cias_host::outcome::Class;
+use cias_host::text::lines;
+
 use clap::Args;
 use serde_json::json;
 
@@ -49,22 +49,22 @@ pub struct MatchArgs {
 
 /// Prints what would happen on each machine. Nothing is printed if one of the files can't be used.
 pub fn forecast(args: &MatchArgs) -> Result<()> {
-    let loaded = site::load(&args.site)?;
-    let site_file = site::visible(&args.site.display().to_string());
-    let judged = args.facts.iter().map(|path| {
-        let survey = facts::read(path)?;
-        Forecast::new(
-            &loaded.site,
-            &site_file,
-            facts::name(path),
-            &survey,
-            args.reinstall,
-        )
-    });
+    let loaded = cias_site::load(&args.site)?;
+    let site_file = cias_site::visible(&args.site.display().to_string());
+
     let mut machines = Vec::new();
     let mut unusable = Vec::new();
-    for result in judged {
-        match result {
+    for path in &args.facts {
+        let forecast = facts::read(path).and_then(|survey| {
+            Forecast::new(
+                &loaded.site,
+                &site_file,
+                facts::name(path),
+                &survey,
+                args.reinstall,
+            )
+        });
+        match forecast {
             Ok(machine) => machines.push(machine),
             Err(error) => unusable.push(format!("{error:#}")),
         }
@@ -79,8 +79,8 @@ pub fn forecast(args: &MatchArgs) -> Result<()> {
     }
     let refused: Vec<&str> = machines
         .iter()
-        .filter(|it| it.refusal.is_some())
-        .map(|it| it.facts.as_str())
+        .filter(|machine| machine.refusal.is_some())
+        .map(|machine| machine.facts.as_str())
         .collect();
     if refused.is_empty() {
         return Ok(());

@@ -1,10 +1,9 @@
 //! Forecasts for people: several lines for one machine, or a line for each of several.
 
-use cias_firstboot::host::text::write_line;
+use cias_host::text::write_line;
 
 use super::machine::{Forecast, Master, Port};
 
-/// The text for `machines`.
 pub fn show(machines: &[Forecast]) -> String {
     match machines {
         [machine] => whole(machine),
@@ -12,7 +11,7 @@ pub fn show(machines: &[Forecast]) -> String {
     }
 }
 
-/// One line.
+/// One line for a server.
 fn brief(machine: &Forecast) -> String {
     let mut text = String::new();
     let what = match (&machine.refusal, &machine.system) {
@@ -37,7 +36,7 @@ fn brief(machine: &Forecast) -> String {
     text
 }
 
-/// All that is known, each line with what it is about.
+/// Everything that is known about a server, each line with a label.
 fn whole(machine: &Forecast) -> String {
     let mut text = String::new();
     let firmware = &machine.machine;
@@ -49,13 +48,13 @@ fn whole(machine: &Forecast) -> String {
         .serial
         .iter()
         .map(|serial| format!("serial {serial:?}"));
-    let who: Vec<String> = names.chain(serial).collect();
-    let who = if who.is_empty() {
+    let identity: Vec<String> = names.chain(serial).collect();
+    let identity = if identity.is_empty() {
         "without a name or serial number".into()
     } else {
-        who.join(" ")
+        identity.join(" ")
     };
-    add(&mut text, format_args!("machine   {who}"));
+    add(&mut text, format_args!("machine   {identity}"));
     for line in &machine.disks {
         add(&mut text, format_args!("disk      {line}"));
     }
@@ -121,12 +120,12 @@ fn bonded(machine: &Forecast) -> impl Iterator<Item = &Port> {
 fn node(machine: &Forecast) -> String {
     machine.node.as_ref().map_or_else(
         || "the next free address and name, which the Master gives".to_owned(),
-        |place| format!("{} at {}", place.fqdn, place.address),
+        |identity| format!("{} at {}", identity.fqdn, identity.address),
     )
 }
 
 fn chances(master: &Master) -> String {
-    let place = || format!("{} at {}", master.place.fqdn, master.place.address);
+    let identity = || format!("{} at {}", master.place.fqdn, master.place.address);
     match master {
         Master { pinned: true, .. } => "yes, role.founder names it".to_owned(),
         Master {
@@ -136,7 +135,7 @@ fn chances(master: &Master) -> String {
         } => {
             format!(
                 "if the servers elect it, with priority {priority}; then it is {}",
-                place()
+                identity()
             )
         }
         Master { obstacles, .. } => format!("no: {}", obstacles.join("; ")),

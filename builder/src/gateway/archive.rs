@@ -5,31 +5,31 @@ use std::io::{self, Read, Seek, SeekFrom};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
-use cias_firstboot::host::interrupt::Interrupt;
-use cias_firstboot::host::outcome::Class;
-use cias_firstboot::site::Site;
-use cias_firstboot::site::gateway::{self, ENDINGS, Kind, ON_MEDIUM};
+use cias_host::interrupt::Interrupt;
+use cias_host::outcome::Class;
+use cias_site::Site;
+use cias_site::gateway::{self, ENDINGS, Kind, ON_MEDIUM};
 use flate2::read::MultiGzDecoder;
 
-use super::CONFIG;
 use crate::iso9660::{BLOCK, Image};
-use crate::plan::Added;
 use crate::progress::Progress;
-use crate::{cli, copy};
+use crate::{copy, quote};
 
-/// The largest file that lies on an ISO in one piece.
+/// The gateway VM's configuration in Proxmox VE.
+pub const GATEWAY_VM_CONFIG: &str = include_str!("../../../overlay/gateway/qemu-server.conf");
+
+/// The largest file that an ISO stores in one extent.
 const MAX_BYTES: u64 = (4 << 30) - BLOCK;
-/// The configuration ends before this in an unpacked archive.
+/// In an unpacked archive, the VM's configuration is within this many bytes from the start.
 const HEAD: u64 = 80 << 10;
-/// What fits onto a CD of 80 minutes, and onto a DVD with one layer.
+/// The capacity of an 80-minute CD, and of a single-layer DVD.
 const DISCS: [(u64, &str); 2] = [(737_280_000, "CD"), (4_700_372_992, "DVD")];
 
-/// A whole file, or a part of an ISO that was built before.
+/// The archive's location: a whole file, or a range of an ISO that was built before.
 #[derive(Clone, Debug)]
 pub struct Archive {
     path: PathBuf,
     at: u64,
-    /// Its length.
     pub bytes: u64,
 }
 
@@ -42,19 +42,22 @@ impl Archive {
                 "--gateway {shown}: {found}, wanted an archive of less than 4 GiB"
             ))
         };
-        let found = path.metadata().map_err(|error| refuse(error.to_string()))?;
-        match found.len() {
-            _ if !found.is_file() => Err(refuse("found no plain file".into())),
-            bytes if bytes > MAX_BYTES => Err(refuse(format!("found {bytes} bytes"))),
-            bytes => Ok(Self {
-                path: path.to_owned(),
-                at: 0,
-                bytes,
-            }),
+        let metadata = path.metadata().map_err(|error| refuse(error.to_string()))?;
+        if !metadata.is_file() {
+            return Err(refuse("found no plain file".into()));
         }
+        let bytes = metadata.len();
+        if bytes > MAX_BYTES {
+            return Err(refuse(format!("found {bytes} bytes")));
+        }
+        Ok(Self {
+            path: path.to_owned(),
+            at: 0,
+            bytes,
+        })
     }
 
-    /// The one on `image`, which was opened at `path`.
+    /// The archive on `image`, which was opened at `path`.
     pub fn on(image: &Image, path: &Path) -> Option<Self> {
         let entry = ENDINGS
             .iter()
@@ -67,7 +70,6 @@ impl Archive {
         })
     }
 
-    /// Its bytes.
     pub fn reader(&self) -> Result<io::Take<File>> {
         let mut file =
             File::open(&self.path).with_context(|| format!("opening {}", self.path.display()))?;
@@ -82,86 +84,93 @@ impl Archive {
         ))
     }
 
-    /// The ending that fits its content, and its unpacked beginning, unless it was packed with LZO.
+    /// The extension that fits the content, and the unpacked beginning, except for LZO.
     fn look(&self) -> Result<(&'static str, Option<String>)> {
         let mut head = Vec::new();
         self.reader()?.take(HEAD).read_to_end(&mut head)?;
-        let other = || {
+        let not_an_archive = || {
             self.refusal(
                 "no archive of a virtual machine",
                 "a .vma, .vma.gz or .vma.lzo as vzdump makes it",
             )
         };
-        let ending = gateway::ending(&head).ok_or_else(other)?;
-        if ending == ".vma.lzo" {
-            return Ok((ending, None));
+        let extension = gateway::ending(&head).ok_or_else(not_an_archive)?;
+        if extension == ".vma.lzo" {
+            return Ok((extension, None));
         }
-        if ending == ".vma.gz" {
+        if extension == ".vma.gz" {
             head.clear();
             MultiGzDecoder::new(self.reader()?)
                 .take(HEAD)
                 .read_to_end(&mut head)
-                .map_err(|_| other())?;
+                .map_err(|_| not_an_archive())?;
         }
-        let is_archive = gateway::ending(&head) == Some(".vma");
-        is_archive
-            .then(|| (ending, Some(String::from_utf8_lossy(&head).into_owned())))
-            .ok_or_else(other)
+        if gateway::ending(&head) != Some(".vma") {
+            return Err(not_an_archive());
+        }
+        Ok((extension, Some(String::from_utf8_lossy(&head).into_owned())))
     }
 
-    /// Refuses a machine of another kind, or one that could reach nothing.
+    /// Refuses a VM of another kind, or one without a NIC on the nodes' bridge.
     fn require(&self, kind: Kind) -> Result<()> {
+        // Of an LZO archive nothing is known, so it is neither our appliance nor known to lack the NIC.
         let (_, head) = self.look()?;
-        let has = |text| head.as_ref().map(|head| head.contains(text));
-        match (
-            kind,
-            has(CONFIG.lines().next().unwrap_or_default()) == Some(true),
-        ) {
-            (Kind::Appliance, false) => Err(self.refusal(
+        let our_first_line = GATEWAY_VM_CONFIG.lines().next().unwrap_or_default();
+        let is_appliance = head
+            .as_ref()
+            .is_some_and(|head| head.contains(our_first_line));
+        let lacks_nic = head.is_some_and(|head| !head.contains("bridge=vmbr0"));
+
+        match kind {
+            Kind::Appliance if !is_appliance => Err(self.refusal(
                 "a machine that `gateway-image` has not made",
                 "one that it has, or gateway.kind = \"zentyal3\"",
             )),
-            (Kind::Zentyal3, true) => Err(self.refusal(
+            Kind::Zentyal3 if is_appliance => Err(self.refusal(
                 "an image of `gateway-image`",
                 "a Zentyal, or gateway.kind = \"appliance\"",
             )),
-            _ if has("bridge=vmbr0") == Some(false) => Err(self.refusal(
-                "a machine without a network card on vmbr0",
+            _ if lacks_nic => Err(self.refusal(
+                "a machine without a NIC on vmbr0",
                 "one: add it, and run vzdump again",
             )),
             _ => Ok(()),
         }
     }
 
-    /// It as a file of the ISO. One that gzip has packed is unpacked on trial, which finds a download that was cut off.
-    pub fn added(self, progress: Progress, interrupt: &Interrupt) -> Result<Added> {
-        let (ending, _) = self.look()?;
+    pub fn path_on_iso(&self) -> Result<String> {
+        let (extension, _) = self.look()?;
+        Ok(format!("{ON_MEDIUM}{extension}"))
+    }
+
+    /// Returns the SHA-256. A gzip archive is also unpacked as a test, which finds a truncated download.
+    pub fn hash_and_test(&self, progress: Progress, interrupt: &Interrupt) -> Result<String> {
+        let (extension, _) = self.look()?;
         let mut phase = progress.phase("gateway", self.bytes);
         let (sha256, _) = copy::hash(&mut self.reader()?, interrupt, &mut phase)?;
-        if ending == ".vma.gz" {
-            let mut unpacked = MultiGzDecoder::new(self.reader()?);
-            let damaged = |error| {
-                self.refusal(
-                    &format!("a damaged archive ({error})"),
-                    "a whole one: copy it again",
-                )
-            };
-            while io::copy(&mut unpacked.by_ref().take(8 << 20), &mut io::sink())
-                .map_err(damaged)?
-                > 0
-            {
-                interrupt.check()?;
-            }
+        if extension == ".vma.gz" {
+            self.test_gzip(interrupt)?;
         }
         phase.done();
-        let path = format!("{ON_MEDIUM}{ending}");
-        Ok(Added {
-            path,
-            mode: 0o600,
-            sha256: sha256.into(),
-            archive: Some(self),
-            ..Added::default()
-        })
+        Ok(sha256)
+    }
+
+    fn test_gzip(&self, interrupt: &Interrupt) -> Result<()> {
+        let mut unpacked = MultiGzDecoder::new(self.reader()?);
+        loop {
+            let count = io::copy(&mut unpacked.by_ref().take(8 << 20), &mut io::sink()).map_err(
+                |error| {
+                    self.refusal(
+                        &format!("a damaged archive ({error})"),
+                        "a whole one: copy it again",
+                    )
+                },
+            )?;
+            if count == 0 {
+                return Ok(());
+            }
+            interrupt.check()?;
+        }
     }
 }
 
@@ -176,7 +185,7 @@ pub fn fits(site: &Site, archive: Option<&Archive>) -> Result<()> {
         (None, kind) => {
             let what = match kind {
                 Kind::Appliance => {
-                    format!("the image that `{} gateway-image` makes", cli::program())
+                    format!("the image that `{} gateway-image` makes", quote::program())
                 }
                 Kind::Zentyal3 => "your archive of Zentyal".to_owned(),
             };
@@ -187,11 +196,11 @@ pub fn fits(site: &Site, archive: Option<&Archive>) -> Result<()> {
     }
 }
 
-/// The smallest medium for an ISO of this length.
+/// The smallest kind of install media that holds an ISO of this length.
 pub fn medium(bytes: u64) -> &'static str {
     DISCS
         .iter()
-        .find(|(room, _)| bytes <= *room)
+        .find(|(capacity, _)| bytes <= *capacity)
         .map_or("USB stick", |(_, name)| name)
 }
 

@@ -1,27 +1,26 @@
-//! The gateway's disk. No file system on it is written here, so that it needs no root, and has no dates.
+//! The gateway VM's disk. No file system is created here, so this needs no root and writes no dates.
 //!
 //! | from | what |
 //! |---|---|
 //! | 0 | GRUB and the partition table |
-//! | 1 MiB | the seed: room for what the Master tells the machine |
-//! | 2 MiB | the kernel, and the initrd with all that is ours |
+//! | 1 MiB | the seed: space for the keys and addresses that the Master gives the VM |
+//! | 2 MiB | the kernel, and the initrd with all our files |
 //! | partition 1 | Debian, read-only |
-//! | partition 2 | zeros, which the machine formats for what it writes |
+//! | partition 2 | zeros, which the VM formats for its own data |
 
 use std::fs;
 use std::io::{Cursor, Read};
 use std::path::Path;
 
 use anyhow::{Context, Result, ensure};
-use cias_firstboot::gateway::script;
-use cias_firstboot::host::runner::{Command, Runner};
-use cias_firstboot::services::gateway::seed;
+use cias_gateway::script;
+use cias_gateway::vm::{SEED_LABEL, SEED_LABEL_OFFSET};
+use cias_host::runner::{Command, Runner};
 
 use super::system::System;
 use crate::guard::PARTS;
 use crate::pxe::cpio;
 
-/// The size of the disk.
 pub const BYTES: u64 = 4 << 30;
 
 const SECTOR: usize = 512;
@@ -29,13 +28,13 @@ const MIB: usize = 1 << 20;
 const KERNEL_AT: usize = 2 * MIB;
 /// Where the partition table begins in the first sector.
 const TABLE: usize = 446;
-/// After a panic it starts again. Of two consoles the last one is that of programs, and Proxmox VE shows only that.
+/// The VM reboots after a panic. Programs use the last console, and Proxmox VE shows only that one.
 const KERNEL_ARGS: &str = "quiet panic=10 console=ttyS0 console=tty0";
 
 const PROGRAM: &str = "usr/sbin/cias-firstboot";
 const INIT: &str = include_str!("../../../overlay/gateway/init");
 
-/// What lies over Debian's files: path, mode and text.
+/// The files that are laid over Debian's: path, mode and text.
 const FILES: [(&str, u32, &str); 7] = [
     (
         "etc/acpi/PWRF/00000080",
@@ -66,7 +65,7 @@ const FILES: [(&str, u32, &str); 7] = [
     ),
 ];
 
-/// The disk up to where only zeros follow, and how long that is. `scratch` is a folder for temporary files.
+/// The disk's content up to where only zeros follow, and its length. `scratch` is for temporary files.
 pub fn content(
     runner: &dyn Runner,
     system: &System,
@@ -74,9 +73,10 @@ pub fn content(
     scratch: &Path,
 ) -> Result<(impl Read, u64)> {
     let mut head = vec![0; KERNEL_AT];
-    let at = usize::try_from(seed::LABEL_AT)?;
-    head[at..at + seed::LABEL.len()].copy_from_slice(seed::LABEL);
-    // GRUB reads them by their sectors.
+    let label_offset = usize::try_from(SEED_LABEL_OFFSET)?;
+    head[label_offset..label_offset + SEED_LABEL.len()].copy_from_slice(SEED_LABEL);
+
+    // GRUB loads the kernel and the initrd by their sector numbers.
     let mut append = |bytes: Vec<u8>| {
         let sectors = format!(
             "(hd0){}+{}",
@@ -89,24 +89,26 @@ pub fn content(
     };
     let kernel = append(system.read("vmlinuz")?);
     let initrd = append(initrd(system, program)?);
+
     let loader = loader(
         runner,
         &format!("linux {kernel} {KERNEL_ARGS}\ninitrd {initrd}\nboot\n"),
         scratch,
     )?;
     ensure!(
-        loader.len() <= at,
-        "GRUB has {} bytes, wanted at most {at}",
+        loader.len() <= label_offset,
+        "GRUB has {} bytes, wanted at most {label_offset}",
         loader.len()
     );
     head[..loader.len()].copy_from_slice(&loader);
+
     let root = system.root()?;
-    let first = head.len() as u64;
+    let root_start = head.len() as u64;
     let used = head.len() as u64 + root.metadata()?.len();
-    let second = used.next_multiple_of(MIB as u64);
+    let data_start = used.next_multiple_of(MIB as u64);
     let table = [
-        partition(0x80, first, second)?,
-        partition(0, second, BYTES)?,
+        partition(0x80, root_start, data_start)?,
+        partition(0, data_start, BYTES)?,
         vec![0; 32],
     ]
     .concat();
@@ -114,7 +116,7 @@ pub fn content(
     Ok((Cursor::new(head).chain(root), used))
 }
 
-/// An entry of the partition table for Linux, without cylinders and heads.
+/// A partition table entry of type Linux, without cylinders and heads.
 fn partition(flag: u8, start: u64, end: u64) -> Result<Vec<u8>> {
     let sectors = |bytes: u64| u32::try_from(bytes / SECTOR as u64).map(u32::to_le_bytes);
     Ok([
@@ -126,7 +128,7 @@ fn partition(flag: u8, start: u64, end: u64) -> Result<Vec<u8>> {
     .concat())
 }
 
-/// GRUB with these commands. Unless it is told otherwise, its first sector loads the rest from the second one on.
+/// GRUB with these commands. By default its first sector loads the rest from the second sector on.
 fn loader(runner: &dyn Runner, commands: &str, scratch: &Path) -> Result<Vec<u8>> {
     let config = scratch.join("grub.cfg");
     let core = scratch.join("core.img");
@@ -149,29 +151,31 @@ fn loader(runner: &dyn Runner, commands: &str, scratch: &Path) -> Result<Vec<u8>
 }
 
 fn initrd(system: &System, program: &[u8]) -> Result<Vec<u8>> {
-    let mut all = [cpio::folder("dev"), cpio::device("dev/console", (5, 1))].concat();
-    all.extend(cpio::whole("init", 0o755, INIT.as_bytes()));
-    all.extend(cpio::whole("busybox", 0o755, &system.read("busybox")?));
+    let mut archive = [cpio::folder("dev"), cpio::device("dev/console", (5, 1))].concat();
+    archive.extend(cpio::whole("init", 0o755, INIT.as_bytes()));
+    archive.extend(cpio::whole("busybox", 0o755, &system.read("busybox")?));
     for name in system.modules()? {
-        all.extend(cpio::whole(&name, 0o644, &system.read(&name)?));
+        archive.extend(cpio::whole(&name, 0o644, &system.read(&name)?));
     }
+
     let mut add = |path: &str, entry: &dyn Fn(&str) -> Vec<u8>| {
         let path = format!("files/{path}");
-        // The kernel makes no folder by itself, and does not mind one that comes twice.
+        // The kernel creates no missing directory, and does not mind one that comes twice.
         all.extend(
             path.match_indices('/')
                 .flat_map(|(at, _)| cpio::folder(&path[..at])),
         );
-        all.extend(entry(&path));
+        archive.extend(entry(&path));
     };
     for (path, mode, text) in FILES {
         add(path, &|name| cpio::whole(name, mode, text.as_bytes()));
     }
     add(PROGRAM, &|name| cpio::whole(name, 0o755, program));
+
     let scripts = script::NAMES.map(|name| format!("{}/{name}", script::FOLDER));
     for path in scripts.iter().map(String::as_str).chain(["/usr/sbin/cias"]) {
         add(&path[1..], &|name| cpio::link(name, &format!("/{PROGRAM}")));
     }
-    all.extend(cpio::end());
-    Ok(all)
+    archive.extend(cpio::end());
+    Ok(archive)
 }

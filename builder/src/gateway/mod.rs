@@ -9,21 +9,18 @@ use std::io::{BufWriter, Write};
 use std::path::PathBuf;
 
 use anyhow::{Context, Result};
-use cias_firstboot::host::interrupt::Interrupt;
-use cias_firstboot::host::outcome::Class;
-use cias_firstboot::host::runner::Host;
+use cias_host::interrupt::Interrupt;
+use cias_host::outcome::Class;
 use clap::Args;
 use flate2::Compression;
 use flate2::write::GzEncoder;
 use serde::Serialize;
 
+use crate::gateway::archive::GATEWAY_VM_CONFIG;
 use crate::progress::{Phase, Progress};
 use crate::{binary, copy, guard, output, workplace};
 pub use system::PACKAGES;
 use system::System;
-
-/// The machine, as Proxmox VE describes it.
-const CONFIG: &str = include_str!("../../../overlay/gateway/qemu-server.conf");
 
 /// Arguments of `gateway-image`.
 #[derive(Debug, Args)]
@@ -50,20 +47,15 @@ pub struct GatewayImageArgs {
     pub firstboot: Option<PathBuf>,
 }
 
-/// What was made.
 #[derive(Debug, Serialize)]
 pub struct Report {
-    /// The image.
     pub out: String,
-    /// Its length.
     pub bytes: u64,
-    /// Its SHA-256.
     pub sha256: String,
     /// The name and version of each Debian package in it.
     pub packages: Vec<String>,
 }
 
-/// Runs the command.
 pub fn gateway_image(args: &GatewayImageArgs) -> Result<()> {
     let shown = args.out.display();
     if !shown.to_string().ends_with(".vma.gz") {
@@ -76,11 +68,13 @@ pub fn gateway_image(args: &GatewayImageArgs) -> Result<()> {
         args.force,
         [&args.firstboot, &args.sources].into_iter().flatten(),
     )?;
+
     let report = make(
         args,
         &binary::load(args.firstboot.as_deref())?,
         &Interrupt::install()?,
     )?;
+
     if args.json {
         return output::json(&report);
     }
@@ -96,35 +90,44 @@ pub fn gateway_image(args: &GatewayImageArgs) -> Result<()> {
     ))
 }
 
-/// Makes the image with this `program` in it. After an error no image is left behind.
+/// Makes the image with this node `program` in it. After an error no image is left behind.
 pub fn make(args: &GatewayImageArgs, program: &[u8], interrupt: &Interrupt) -> Result<Report> {
-    let runner = Host::unchecked(|_| ()).stopped_by(interrupt.stop());
+    let runner = crate::runner::interruptible(interrupt);
     let progress = Progress::new();
     guard::version(&runner)?;
-    workplace::within(&args.out, interrupt, |work| {
+
+    workplace::within(&args.out, interrupt, |workdir| {
         let folder = args
             .system
             .clone()
-            .unwrap_or_else(|| work.stage.join("system"));
+            .unwrap_or_else(|| workdir.stage.join("system"));
         let system = System::ensure(&runner, &folder, args.sources.as_deref())?;
-        let (content, bytes) = disk::content(&runner, &system, program, &work.stage)?;
+        let (content, bytes) = disk::content(&runner, &system, program, &workdir.stage)?;
+
         let mut phase = progress.phase("pack", bytes);
-        let mut packed = GzEncoder::new(BufWriter::new(&work.file), Compression::fast());
-        vma::write(&mut packed, CONFIG, (content, disk::BYTES), |count| {
-            phase.add(count);
-            interrupt.check()
-        })?;
+        let mut packed = GzEncoder::new(BufWriter::new(&workdir.file), Compression::fast());
+        vma::write(
+            &mut packed,
+            GATEWAY_VM_CONFIG,
+            content,
+            disk::BYTES,
+            |count| {
+                phase.add(count);
+                interrupt.check()
+            },
+        )?;
         packed
             .finish()
             .and_then(|mut file| file.flush())
             .context("writing the image")?;
         phase.done();
+
         let (sha256, bytes) = copy::hash(
-            &mut std::fs::File::open(&work.image)?,
+            &mut std::fs::File::open(&workdir.image)?,
             interrupt,
             &mut Phase::silent(),
         )?;
-        work.finish(&args.out, args.force, progress, interrupt)?;
+        workdir.finish(&args.out, args.force, progress, interrupt)?;
         Ok(Report {
             out: args.out.display().to_string(),
             bytes,

@@ -1,17 +1,17 @@
-//! The Debian of the gateway, without anything of ours: the slow part of an image, which may be kept.
+//! The gateway VM's Debian, without any of our files. This is the slow part of an image, so it can be kept.
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use cias_firstboot::host::files;
-use cias_firstboot::host::outcome::Class;
-use cias_firstboot::host::runner::{Command, Runner};
+use cias_host::files;
+use cias_host::outcome::Class;
+use cias_host::runner::{Command, Runner};
 
 use crate::{copy, quote};
 
-/// What it has besides Debian's essential packages and the kernel.
+/// The packages besides Debian's essential ones and the kernel.
 pub const PACKAGES: [&str; 11] = [
     "busybox-static",
     "dnsmasq-base",
@@ -27,10 +27,10 @@ pub const PACKAGES: [&str; 11] = [
 ];
 
 const SUITE: &str = "bookworm";
-/// The date of all that the installation writes: the day on which that suite came out.
+/// The date of every file that the installation writes: the release day of that suite.
 const EPOCH: &str = "1686355200";
 const FINISH: &str = include_str!("../../../overlay/gateway/finish.sh");
-/// The programs that make it, each with its package and the option that prints its version.
+/// The programs that are needed, each with its package and the option that prints its version.
 const TOOLS: [(&str, &str, &str); 3] = [
     ("mmdebstrap", "mmdebstrap", "--version"),
     ("tar2sqfs", "squashfs-tools-ng", "--version"),
@@ -38,7 +38,7 @@ const TOOLS: [(&str, &str, &str); 3] = [
 ];
 const LIMIT: Duration = Duration::from_hours(2);
 
-/// The file that says by which recipe a folder was made.
+/// The file with the hash of the recipe by which a directory was made.
 const RECIPE: &str = "recipe";
 const ROOT: &str = "root.squashfs";
 
@@ -46,7 +46,7 @@ const ROOT: &str = "root.squashfs";
 pub struct System(PathBuf);
 
 impl System {
-    /// Takes the one in `folder`, or makes it there. The folder appears only when it is complete.
+    /// Uses the system in `folder`, or installs one there. The directory appears only when it is complete.
     pub fn ensure(runner: &dyn Runner, folder: &Path, sources: Option<&Path>) -> Result<Self> {
         let recipe = copy::hash_bytes(
             [SUITE, EPOCH, FINISH, &PACKAGES.join(",")]
@@ -58,16 +58,17 @@ impl System {
         if fs::read_to_string(folder.join(RECIPE)).is_ok_and(|found| found == recipe) {
             return Ok(system);
         }
-        if folder.exists()
-            && !folder
-                .read_dir()
-                .is_ok_and(|mut entries| entries.next().is_none())
-        {
+        let is_empty = folder
+            .read_dir()
+            .is_ok_and(|mut entries| entries.next().is_none());
+        if folder.exists() && !is_empty {
             return Err(Class::Refused.error(format!(
                 "--system: found {shown}, which this version of cias-builder has not made, wanted a new or empty folder"
             )));
         }
-        if let Some(Err(error)) = sources.map(fs::read) {
+        if let Some(sources) = sources
+            && let Err(error) = fs::read(sources)
+        {
             return Err(
                 Class::BadInput.error(format!("--sources: {error}, wanted a source list of apt"))
             );
@@ -82,15 +83,15 @@ impl System {
                 })?;
         }
         let parent = std::path::absolute(folder)?.with_file_name("");
-        let part = tempfile::Builder::new()
+        let staging = tempfile::Builder::new()
             .prefix(".cias-system-")
             .tempdir_in(&parent);
-        let part =
-            part.with_context(|| format!("making a temporary folder in {}", parent.display()))?;
-        eprintln!("installing Debian's packages, which takes a minute or some");
-        install(runner, part.path(), sources)?;
-        files::write(&part.path().join(RECIPE), recipe, 0o644)?;
-        files::rename(part.path(), folder)?;
+        let staging = staging
+            .with_context(|| format!("making a temporary folder in {}", parent.display()))?;
+        log::info!("installing Debian's packages, which takes a few minutes");
+        install(runner, staging.path(), sources)?;
+        files::write(&staging.path().join(RECIPE), recipe, 0o644)?;
+        files::rename(staging.path(), folder)?;
         Ok(system)
     }
 
@@ -138,6 +139,7 @@ fn install(runner: &dyn Runner, folder: &Path, sources: Option<&Path>) -> Result
     let shown = |path: &Path| path.display().to_string();
     let unwanted = ["doc", "info", "locale", "man"]
         .map(|name| format!("--dpkgopt=path-exclude=/usr/share/{name}/*"));
+
     // The hook is given as text: for an ordinary user it runs under an id that can't read that user's files.
     let hooks = [
         FINISH,
@@ -156,6 +158,7 @@ fn install(runner: &dyn Runner, folder: &Path, sources: Option<&Path>) -> Result
         .args(["--", SUITE, &shown(&tar)])
         .args(sources.map(shown))
         .env("SOURCE_DATE_EPOCH", EPOCH);
+
     let output = runner.output(&call.limit(LIMIT))?;
     if output.code != 0 {
         let errors: Vec<&str> = output
@@ -164,16 +167,16 @@ fn install(runner: &dyn Runner, folder: &Path, sources: Option<&Path>) -> Result
             .filter(|line| line.starts_with("E: "))
             .take(3)
             .collect();
-        let said = if errors.is_empty() {
+        let reason = if errors.is_empty() {
             output.failure()
         } else {
             errors.join("; ")
         };
         return Err(Class::Failed.error(format!(
-            "installing Debian: {said}; mmdebstrap needs a mirror, which --sources may name, and root or the package uidmap"
+            "installing Debian: {reason}; mmdebstrap needs a mirror, which --sources may name, and root or the package uidmap"
         )));
     }
-    // Of the methods that pack well, zstd costs the machine least to read.
+    // Of the methods that compress well, zstd is the cheapest for the VM to read.
     let pack =
         "exec tar2sqfs --quiet --no-xattr --compressor zstd --comp-extra level=7 \"$1\" <\"$2\"";
     let call = Command::new("sh").args(["-c", pack, "sh", &shown(&root), &shown(&tar)]);

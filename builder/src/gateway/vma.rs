@@ -10,41 +10,41 @@ use md5::{Digest, Md5};
 const HEADER: usize = 12288;
 /// The header's length is a multiple of this, and each extent begins with so many bytes.
 const SECTOR: usize = 512;
-/// A disk is cut into clusters of 16 blocks, of which those with nothing but zeros are left out.
+/// A disk is divided into clusters of 16 blocks. Blocks of zeros are left out.
 const BLOCK: usize = 4096;
 const CLUSTER: u64 = 16 * BLOCK as u64;
-/// The most clusters in an extent.
 const CLUSTERS: usize = 59;
 /// The only disk: its number, and the name by which the configuration's `#qmdump#map` knows it.
 const DEVICE: u8 = 1;
 const DRIVE: &[u8] = b"drive-virtio0\0";
-/// It only ties the extents to their header, so it may be the same in each archive.
+/// The UUID only ties the extents to their header, so every archive may have the same one.
 const UUID: &[u8; 16] = b"the CIAS gateway";
 
-/// Writes an archive of a machine with one disk of `bytes`, which has zeros behind `content`. `done` is told of all
-/// bytes that were read.
+/// Writes the archive of a VM with one disk of `disk_bytes`, which has zeros after `content`.
+/// `on_progress` gets the number of bytes after each read.
 pub fn write(
     out: &mut impl Write,
     config: &str,
-    (mut content, bytes): (impl Read, u64),
-    mut done: impl FnMut(u64) -> Result<()>,
+    mut content: impl Read,
+    disk_bytes: u64,
+    mut on_progress: impl FnMut(u64) -> Result<()>,
 ) -> Result<()> {
-    out.write_all(&header(config, bytes)?)
+    out.write_all(&header(config, disk_bytes)?)
         .context("writing the image")?;
-    // The reader wants each cluster named, an empty one too.
-    let numbers: Vec<u32> = (0..u32::try_from(bytes.div_ceil(CLUSTER))?).collect();
+    // The reader wants every cluster listed, even an empty one.
+    let numbers: Vec<u32> = (0..u32::try_from(disk_bytes.div_ceil(CLUSTER))?).collect();
     for numbers in numbers.chunks(CLUSTERS) {
         let mut extent = vec![0; SECTOR];
         for (slot, number) in numbers.iter().enumerate() {
             let mut cluster = Vec::new();
-            done(
-                content
-                    .by_ref()
-                    .take(CLUSTER)
-                    .read_to_end(&mut cluster)
-                    .context("reading the system")? as u64,
-            )?;
+            let count = content
+                .by_ref()
+                .take(CLUSTER)
+                .read_to_end(&mut cluster)
+                .context("reading the system")?;
+            on_progress(count as u64)?;
             cluster.resize(cluster.len().next_multiple_of(BLOCK), 0);
+
             let mut mask = 0_u16;
             for (bit, block) in cluster
                 .chunks(BLOCK)
@@ -66,37 +66,37 @@ pub fn write(
             0,
             &[&b"VMAE\0\0"[..], &blocks.to_be_bytes(), UUID].concat(),
         );
-        let sum = Md5::digest(&extent[..SECTOR]);
-        put(&mut extent, 24, &sum);
+        let md5 = Md5::digest(&extent[..SECTOR]);
+        put(&mut extent, 24, &md5);
         out.write_all(&extent).context("writing the image")?;
     }
     Ok(())
 }
 
 fn header(config: &str, bytes: u64) -> Result<Vec<u8>> {
-    let number = |value: usize| u32::try_from(value).map(u32::to_be_bytes);
+    let be32 = |value: usize| u32::try_from(value).map(u32::to_be_bytes);
     // A blob at 0 would mean none.
-    let mut all = vec![0; HEADER + 1];
-    // The places that point to the first configuration's name and text, and to the name of our device.
+    let mut header = vec![0; HEADER + 1];
+    // The offsets of the pointers to the configuration's name, to its text, and to the drive's name.
     for (pointer, blob) in [
         (2044, &b"qemu-server.conf\0"[..]),
         (3068, config.as_bytes()),
         (4128, DRIVE),
     ] {
-        let at = number(all.len() - HEADER)?;
-        put(&mut all, pointer, &at);
-        all.extend(u16::try_from(blob.len())?.to_le_bytes());
-        all.extend(blob);
+        let at = be32(header.len() - HEADER)?;
+        put(&mut header, pointer, &at);
+        header.extend(u16::try_from(blob.len())?.to_le_bytes());
+        header.extend(blob);
     }
-    let blobs = all.len() - HEADER;
-    all.resize(all.len().next_multiple_of(SECTOR), 0);
-    let sizes = [number(HEADER)?, number(blobs)?, number(all.len())?].concat();
-    put(&mut all, 0, &[&b"VMA\0\0\0\0\x01"[..], UUID].concat());
-    put(&mut all, 48, &sizes);
-    put(&mut all, 4136, &bytes.to_be_bytes());
-    let sum = Md5::digest(&all);
-    put(&mut all, 32, &sum);
-    Ok(all)
+    let blobs = header.len() - HEADER;
+    header.resize(header.len().next_multiple_of(SECTOR), 0);
+    let sizes = [be32(HEADER)?, be32(blobs)?, be32(header.len())?].concat();
+    put(&mut header, 0, &[&b"VMA\0\0\0\0\x01"[..], UUID].concat());
+    put(&mut header, 48, &sizes);
+    put(&mut header, 4136, &bytes.to_be_bytes());
+    let md5 = Md5::digest(&header);
+    put(&mut header, 32, &md5);
+    Ok(header)
 }
 
 fn put(into: &mut [u8], at: usize, bytes: &[u8]) {

@@ -3,7 +3,7 @@
 
 use super::{dpkg, read_all};
 use anyhow::{Context, Result, bail, ensure};
-use cias_firstboot::host::interrupt::Interrupt;
+use cias_host::interrupt::Interrupt;
 use flate2::read::MultiGzDecoder;
 use std::io::{Read, Seek, SeekFrom};
 use std::ops::Range;
@@ -13,7 +13,7 @@ const RECORD: u64 = 512;
 /// The first bytes of a gzip file: RFC 1952.
 const GZIP: [u8; 2] = [0x1f, 0x8b];
 
-/// Fails unless the archive is whole. Only files with zeros (`runs`) are compared with their checksums.
+/// Fails unless the archive is intact. Only files that overlap the `runs` of zeros are compared with their checksums.
 pub fn check(
     content: impl Read + Seek + Clone,
     runs: &[Range<u64>],
@@ -28,7 +28,7 @@ pub fn check(
         return read_all(MultiGzDecoder::new(content));
     }
     let mut end = 0;
-    let mut doubtful = dpkg::Files::default();
+    let mut suspects = dpkg::Files::default();
     for entry in tar::Archive::new(content.clone()).entries_with_seek()? {
         interrupt.check()?;
         let mut entry = entry?;
@@ -36,23 +36,24 @@ pub fn check(
         end = start + entry.header().entry_size()?;
         let has_zeros = runs.iter().any(|run| run.start < end && start < run.end);
         if entry.header().entry_type().is_file() && has_zeros {
-            doubtful.add(&name(&entry), &mut entry)?;
+            suspects.add(&name(&entry), &mut entry)?;
         }
     }
+
     // Zeros in the place of a header look like the end of the archive: nothing may follow it.
     let mut rest = content.clone();
     rest.seek(SeekFrom::Start(end.next_multiple_of(RECORD)))?;
     only_zeros(rest)?;
-    if doubtful.is_empty() {
+    if suspects.is_empty() {
         return Ok(());
     }
     for entry in tar::Archive::new(content).entries_with_seek()? {
         let mut entry = entry?;
         if dpkg::is_list(&name(&entry)) {
-            doubtful.compare(&mut entry)?;
+            suspects.compare(&mut entry)?;
         }
     }
-    match doubtful.changed() {
+    match suspects.changed() {
         Some(path) => bail!("{path} in it is not what its package had"),
         None => Ok(()),
     }

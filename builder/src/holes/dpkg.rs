@@ -1,14 +1,13 @@
 //! The sums that dpkg keeps of the files that it installed.
 
-use crate::copy::hex;
 use anyhow::Result;
+use cias_host::hex;
 use md5::{Digest, Md5};
 use std::collections::BTreeMap;
 use std::io::Read;
 
-/// Where its lists lie. One has a line for each file: the sum, two blanks, the path without a slash in front.
+/// The directory of dpkg's checksum lists. Each line is the MD5, two spaces, and the path without a leading slash.
 const FOLDER: &str = "var/lib/dpkg/info/";
-/// Longest list.
 const LIMIT: u64 = 16 << 20;
 
 /// Whether the file at `path`, without a slash in front, is such a list.
@@ -28,20 +27,18 @@ struct Found {
 }
 
 impl Files {
-    /// Adds a file.
     pub fn add(&mut self, path: &str, mut content: impl Read) -> Result<()> {
         let mut hasher = Md5::new();
         std::io::copy(&mut content, &mut hasher)?;
-        let found = Found {
-            md5: hex(&hasher.finalize()),
+        let suspect = Found {
+            md5: hex::encode(hasher.finalize()),
             is_known: false,
             is_right: false,
         };
-        self.0.insert(path.to_owned(), found);
+        self.0.insert(path.to_owned(), suspect);
         Ok(())
     }
 
-    /// Whether there is no file to compare.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
@@ -51,23 +48,23 @@ impl Files {
     pub fn compare(&mut self, list: impl Read) -> Result<()> {
         let mut bytes = Vec::new();
         list.take(LIMIT).read_to_end(&mut bytes)?;
-        for (sum, path) in String::from_utf8_lossy(&bytes)
+        for (md5, path) in String::from_utf8_lossy(&bytes)
             .lines()
             .filter_map(|line| line.split_once("  "))
         {
-            if let Some(found) = self.0.get_mut(path) {
-                found.is_known = true;
-                found.is_right |= found.md5 == sum;
+            if let Some(suspect) = self.0.get_mut(path) {
+                suspect.is_known = true;
+                suspect.is_right |= suspect.md5 == md5;
             }
         }
         Ok(())
     }
 
-    /// A file that is not what any of its packages had.
+    /// A file that matches none of its checksums.
     pub fn changed(&self) -> Option<&str> {
         self.0
             .iter()
-            .find(|(_, found)| found.is_known && !found.is_right)
+            .find(|(_, suspect)| suspect.is_known && !suspect.is_right)
             .map(|(path, _)| path.as_str())
     }
 }

@@ -11,7 +11,7 @@ const SINCE: u16 = 0x208;
 const SECTOR: u64 = 512;
 const PARAGRAPH: u64 = 16;
 
-/// Fails unless the kernel of `size` bytes is whole. `None` if it is no kernel, or if something follows its
+/// Fails unless the kernel of `size` bytes is intact. `None` if it is not a kernel, or if something follows its
 /// checksum, such as a signature, which changes the header.
 pub fn check(mut content: impl Read, size: u64) -> Option<Result<()>> {
     let mut head = [0; 0x208];
@@ -20,12 +20,15 @@ pub fn check(mut content: impl Read, size: u64) -> Option<Result<()>> {
     let sectors = if head[0x1f1] == 0 { 4 } else { head[0x1f1] };
     let paragraphs = u32::from_le_bytes([head[0x1f4], head[0x1f5], head[0x1f6], head[0x1f7]]);
     let end = (u64::from(sectors) + 1) * SECTOR + u64::from(paragraphs) * PARAGRAPH;
-    let has_sum = head[0x202..0x206] == *b"HdrS" && version >= SINCE && end == size;
-    has_sum.then(|| {
-        ensure!(
-            crc32(head.chain(content))? == u32::MAX,
-            "its sum does not fit"
-        );
-        Ok(())
-    })
+    let has_checksum = head[0x202..0x206] == *b"HdrS" && version >= SINCE && end == size;
+    if !has_checksum {
+        return None;
+    }
+
+    Some(require_checksum(head.chain(content)))
+}
+
+fn require_checksum(kernel: impl Read) -> Result<()> {
+    ensure!(crc32(kernel)? == u32::MAX, "its checksum does not match");
+    Ok(())
 }

@@ -1,7 +1,6 @@
-//! Finds holes: a broken download may leave zeros in the place of files, while the directory before them is
-//! whole.
+//! Finds holes: a broken download may leave zeros where files should be, while the directory tree is intact.
 //!
-//! Only files with many zeros are checked, so a whole image costs hardly any time. Packages, compressed
+//! Only files with long runs of zeros are checked, so an intact image costs hardly any time. Packages, compressed
 //! files, archives and kernels have checksums inside, and dpkg has those of most other files.
 
 mod base;
@@ -12,8 +11,8 @@ use crate::deb::read::whole;
 use crate::iso9660::{BLOCK, Entry, Image, Kind};
 use crate::packages::chosen::MAX_VENDORS;
 use anyhow::Result;
-use cias_firstboot::host::interrupt::Interrupt;
-use cias_firstboot::host::outcome::Class;
+use cias_host::interrupt::Interrupt;
+use cias_host::outcome::Class;
 use flate2::read::MultiGzDecoder;
 use std::collections::BTreeSet;
 use std::io::Read;
@@ -22,10 +21,10 @@ use std::path::Path;
 
 /// Shorter runs of zeros are ignored: most programs have some, and downloads come in larger pieces.
 const LEAST: u64 = 16 << 10;
-/// So many neighbouring files with nothing but zeros are a hole. Two may be the logs of two programs.
+/// This many adjacent files of nothing but zeros are a hole. Two could be the empty logs of two programs.
 const HOLLOW: usize = 3;
 
-/// Collects the long runs of zeros in an image, which it gets from the first byte on.
+/// Collects the long runs of zeros in an image while it is fed the image from the first byte on.
 #[derive(Debug, Default)]
 pub struct Zeros {
     at: u64,
@@ -33,7 +32,7 @@ pub struct Zeros {
 }
 
 impl Zeros {
-    /// The next bytes of the image.
+    /// Takes the next bytes of the image.
     pub fn update(&mut self, bytes: &[u8]) {
         for piece in bytes.chunks(usize::try_from(BLOCK).unwrap_or(usize::MAX)) {
             let end = self.at + piece.len() as u64;
@@ -41,7 +40,9 @@ impl Zeros {
             match (piece.iter().all(|byte| *byte == 0), last) {
                 (true, Some(last)) => last.end = end,
                 (true, None) => self.runs.push(self.at..end),
-                (false, Some(last)) if last.end - last.start < LEAST => drop(self.runs.pop()),
+                (false, Some(last)) if last.end - last.start < LEAST => {
+                    self.runs.pop();
+                }
                 (false, _) => {}
             }
             self.at = end;
@@ -50,21 +51,21 @@ impl Zeros {
 
     /// The runs inside a file, as offsets in the file.
     fn inside(&self, entry: &Entry) -> Vec<Range<u64>> {
-        let mut found = Vec::new();
-        let mut before = 0;
+        let mut in_file = Vec::new();
+        let mut extent_offset = 0;
         for extent in &entry.extents {
             let start = u64::from(extent.block) * BLOCK;
             let from = self.runs.partition_point(|run| run.end <= start);
             let runs = self.runs[from..]
                 .iter()
                 .take_while(|run| run.start < start + extent.bytes);
-            found.extend(runs.map(|run| {
+            in_file.extend(runs.map(|run| {
                 let end = run.end.min(start + extent.bytes);
-                before + run.start.max(start) - start..before + end - start
+                extent_offset + run.start.max(start) - start..extent_offset + end - start
             }));
-            before += extent.bytes;
+            extent_offset += extent.bytes;
         }
-        found
+        in_file
     }
 }
 
@@ -76,43 +77,50 @@ pub fn check(image: &Image, zeros: &Zeros, interrupt: &Interrupt) -> Result<()> 
              its checksum"
         ))
     };
-    let doubtful: Vec<(&Entry, Vec<Range<u64>>)> = image
+
+    let suspects: Vec<(&Entry, Vec<Range<u64>>)> = image
         .entries()
         .filter(|entry| entry.kind == Kind::File)
         .map(|entry| (entry, zeros.inside(entry)))
         .filter(|(_, runs)| !runs.is_empty())
         .collect();
+
     for run in &zeros.runs {
-        let hollow: Vec<&Entry> = doubtful
+        let zeroed: Vec<&Entry> = suspects
             .iter()
             .map(|(entry, _)| *entry)
             .filter(|entry| lies_in(entry, run))
             .collect();
         // One file may have several names.
-        let places: BTreeSet<u32> = hollow.iter().map(|entry| entry.extents[0].block).collect();
-        if places.len() >= HOLLOW {
+        let first_blocks: BTreeSet<u32> =
+            zeroed.iter().map(|entry| entry.extents[0].block).collect();
+        if first_blocks.len() >= HOLLOW {
             return Err(refuse(
-                &hollow[0].path,
+                &zeroed[0].path,
                 "holds nothing but zeros, and so do those beside it",
             ));
         }
     }
+
     let mut installed = dpkg::Files::default();
-    for (entry, runs) in doubtful {
+    for (entry, runs) in suspects {
         interrupt.check()?;
         match own_sum(image, entry, &runs, interrupt) {
             Some(Err(error)) if Class::of(&error) != Class::Interrupted => {
                 return Err(refuse(&entry.path, &format!("is damaged ({error:#})")));
             }
-            Some(whole) => whole?,
+            Some(result) => result?,
             None => installed.add(&entry.path[1..], image.reader(entry)?)?,
         }
     }
-    let is_list = |entry: &&Entry| !installed.is_empty() && dpkg::is_list(&entry.path[1..]);
-    let lists: Vec<&Entry> = image.entries().filter(is_list).collect();
-    lists
-        .into_iter()
-        .try_for_each(|list| installed.compare(image.reader(list)?))?;
+    if !installed.is_empty() {
+        for list in image
+            .entries()
+            .filter(|entry| dpkg::is_list(&entry.path[1..]))
+        {
+            installed.compare(image.reader(list)?)?;
+        }
+    }
     match installed.changed() {
         Some(path) => Err(refuse(&format!("/{path}"), "is not what its package had")),
         None => Ok(()),
@@ -126,7 +134,7 @@ fn lies_in(entry: &Entry, run: &Range<u64>) -> bool {
     })
 }
 
-/// Checks a file by the checksum that it has inside; `None` if it has none.
+/// Checks a file against the checksum in its own format; `None` if the format has none.
 fn own_sum(
     image: &Image,
     entry: &Entry,
@@ -141,11 +149,10 @@ fn own_sum(
         .and_then(|kind| kind.to_str())
         .unwrap_or_default()
     {
-        "deb" => Some(
-            image
-                .read(entry, MAX_VENDORS)
-                .and_then(|bytes| whole(&entry.path, &bytes).map(drop)),
-        ),
+        "deb" => Some(image.read(entry, MAX_VENDORS).and_then(|bytes| {
+            whole(&entry.path, &bytes)?;
+            Ok(())
+        })),
         "tar" => Some(base::check(image.stored(entry), runs, interrupt)),
         "gz" => Some(read_all(MultiGzDecoder::new(image.stored(entry)))),
         _ => kernel::check(image.stored(entry), entry.size()),

@@ -1,6 +1,6 @@
 //! The rule by which each server of a new site chooses its system disk.
 
-use cias_firstboot::site::values;
+use cias_site::values;
 use toml_edit::Value;
 
 /// The default rule. It lets a server with an SSD and larger data disks install. Like every rule but `serial`

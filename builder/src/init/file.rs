@@ -1,4 +1,4 @@
-//! The text of a new site file, and of the second one that may hold its secrets. Pure but for fresh secrets.
+//! Renders a new site file, and the optional second file with its secrets. Pure, except for the fresh secrets.
 
 use anyhow::Result;
 use toml_edit::Value;
@@ -18,12 +18,13 @@ const HASH_NOTE: &str = "# $6$ or $5$, as `openssl passwd -6` makes it";
 /// guest would take up space for that long.
 const TRASH_TIME: u32 = 3600;
 
-/// The site file and, if its secrets go to a file of that name, the second one.
-pub fn render(given: &Given, second: Option<&str>) -> Result<(String, Option<String>)> {
+/// The site file and, if `secrets_file` names one, the file with its secrets.
+pub fn render(given: &Given, secrets_file: Option<&str>) -> Result<(String, Option<String>)> {
     let join = keys::pair("cias-join")?;
     let host = keys::pair("cias-enrol")?;
     let key = keys::hexadecimal()?;
     let vrrp = keys::word()?;
+
     let secrets = fill(
         include_str!("../../../overlay/templates/secrets.toml"),
         &[
@@ -43,6 +44,7 @@ pub fn render(given: &Given, second: Option<&str>) -> Result<(String, Option<Str
             ),
         ],
     );
+
     let hash = format!("{HASH_NOTE}\nroot_password_hash = \"{}\"", given.hash);
     let site = |root: &str, care: &str, secrets: &str| {
         let eula = given.eula.to_string();
@@ -56,7 +58,8 @@ pub fn render(given: &Given, second: Option<&str>) -> Result<(String, Option<Str
         // Last, because a disk's model or serial number may look like a placeholder.
         given.system_disk.put_into(&site)
     };
-    Ok(match second {
+
+    Ok(match secrets_file {
         None => (site(&hash, CARE, &format!("{secrets}\n")), None),
         Some(name) => {
             let root = format!(
@@ -64,10 +67,10 @@ pub fn render(given: &Given, second: Option<&str>) -> Result<(String, Option<Str
                 Value::from(name)
             );
             let care = format!("# Its secrets stand in {name}, a file beside this one.");
-            let second = format!(
+            let secrets_text = format!(
                 "# The secrets of a site, for its site file.\n{CARE}\n[site]\n{hash}\n\n{secrets}"
             );
-            (site(&root, &care, ""), Some(second))
+            (site(&root, &care, ""), Some(secrets_text))
         }
     })
 }
@@ -110,7 +113,7 @@ pub fn replace_line(text: &str, start: &str, line: &str) -> String {
     }
 }
 
-/// A template with its values, in one pass: what looks like a placeholder in a value stays as it is.
+/// Fills in a template in one pass, so that a value that looks like a placeholder stays as it is.
 fn fill(template: &str, values: &[(&str, &str)]) -> String {
     let mut text = String::new();
     let mut rest = template;
@@ -129,7 +132,6 @@ fn fill(template: &str, values: &[(&str, &str)]) -> String {
 
 #[cfg(test)]
 mod tests {
-    use cias_firstboot::site;
 
     use super::super::disk::{self, SystemDisk};
     use super::super::network::{Addresses, GATEWAY};
@@ -163,7 +165,7 @@ mod tests {
             3,
             "a placeholder is left: {text}"
         );
-        site::from_text(&text).unwrap();
+        cias_site::from_text(&text).unwrap();
         let empty = Given {
             mail: String::new(),
             hash: String::new(),
@@ -171,7 +173,7 @@ mod tests {
             ..complete()
         };
         let text = render(&empty, None).unwrap().0;
-        let keys: Vec<String> = site::from_text(&text)
+        let keys: Vec<String> = cias_site::from_text(&text)
             .unwrap_err()
             .into_iter()
             .map(|finding| finding.key)
@@ -217,7 +219,7 @@ mod tests {
                 defaults.lines().count() == text.lines().count() && defaults.contains("\ngoal")
             );
             let read = |text: &str| {
-                site::from_text(text).unwrap_or_else(|found| panic!("{gateway}: {found:?}"))
+                cias_site::from_text(text).unwrap_or_else(|found| panic!("{gateway}: {found:?}"))
             };
             let json = |text: &str| serde_json::to_string_pretty(&read(text)).unwrap();
             assert_eq!(json(&defaults), json(&text), "{gateway}");
@@ -232,7 +234,7 @@ mod tests {
     #[test]
     fn a_new_site_keeps_deleted_files_for_an_hour_and_a_file_without_the_key_for_a_day() {
         let text = render(&complete(), None).unwrap().0;
-        let trash_time = |text: &str| site::from_text(text).unwrap().moosefs.trash_time;
+        let trash_time = |text: &str| cias_site::from_text(text).unwrap().moosefs.trash_time;
         assert_eq!(trash_time(&text), 3600);
         assert_eq!(
             trash_time(&text.replace("\ntrash_time = 3600\n", "\n")),
@@ -262,7 +264,7 @@ mod tests {
                 system_disk: SystemDisk::parse(rule).unwrap(),
                 ..complete()
             };
-            let site = site::from_text(&render(&given, None).unwrap().0).unwrap();
+            let site = cias_site::from_text(&render(&given, None).unwrap().0).unwrap();
 
             let filter = serde_json::to_value(&site.install.disk).unwrap();
             let keys = filter.as_object().unwrap().iter();
@@ -293,7 +295,7 @@ mod tests {
         let text = render(&complete(), None).unwrap().0;
         let examples = uncommented(&text, "#~ ");
         assert!(!examples.lines().any(|line| line.starts_with("#~")));
-        let site = site::from_text(&examples).unwrap();
+        let site = cias_site::from_text(&examples).unwrap();
         assert_eq!((site.nodes.machine.len(), site.nas.len()), (1, 1));
     }
 }

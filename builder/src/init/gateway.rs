@@ -4,8 +4,8 @@ use std::net::Ipv4Addr;
 use std::path::PathBuf;
 
 use anyhow::Result;
-use cias_firstboot::host::outcome::Class;
-use cias_firstboot::site::{Interface, Network, values};
+use cias_host::outcome::Class;
+use cias_site::{Interface, Network, values};
 use clap::Args;
 
 use super::questions::{Question, Questions, judged};
@@ -15,7 +15,7 @@ use super::questions::{Question, Questions, judged};
 pub struct GatewayVmArgs {
     /// A gateway VM with DNS, DHCP, proxy and port forwarding: appliance, zentyal3 or none [default: none]
     ///
-    /// It needs the network 10.0.0.0/8 and the next three options.
+    /// Requires the network 10.0.0.0/8 and the next three options.
     #[arg(long = "gateway-vm", value_name = "KIND")]
     pub kind: Option<String>,
     /// The gateway VM's WAN address for the nodes, such as 192.168.56.102/24
@@ -48,7 +48,7 @@ pub struct GatewayVmArgs {
     pub admin_hash_file: Option<PathBuf>,
 }
 
-/// The answers.
+/// The answers about the gateway VM.
 pub struct Gateway {
     kind: String,
     nodes: Interface,
@@ -99,7 +99,7 @@ impl GatewayVmArgs {
         })
     }
 
-    /// The gateway VM of a site with this `lan`, if it has one. `hash` is that of `admin_hash_file`.
+    /// The gateway VM of a site with this `lan`, if it has one. `hash` comes from `admin_hash_file`.
     pub fn resolve(
         &self,
         questions: &Questions,
@@ -192,7 +192,7 @@ impl Gateway {
             .collect()
     }
 
-    /// Its line in `[site.secrets]`, if its administrator has a password.
+    /// The line for `[site.secrets]`, if the VM's administrator has a password.
     pub fn secret(&self) -> Option<String> {
         self.hash
             .as_ref()

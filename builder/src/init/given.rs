@@ -5,9 +5,9 @@ use std::io::{IsTerminal, Read};
 use std::path::Path;
 
 use anyhow::Result;
-use cias_firstboot::host::interrupt::Interrupt;
-use cias_firstboot::host::outcome::Class;
-use cias_firstboot::site::{self, known_keyboard, known_timezone, values};
+use cias_host::interrupt::Interrupt;
+use cias_host::outcome::Class;
+use cias_site::{known_keyboard, known_timezone, values};
 
 use super::InitArgs;
 use super::disk::{self, SystemDisk};
@@ -16,7 +16,6 @@ use super::network::{self, Addresses};
 use super::questions::{Question, Questions, ask};
 use super::terminal::Asking;
 
-/// The largest file with a password hash, in bytes.
 const LONGEST: u64 = 4096;
 
 const MAIL: Question = Question {
@@ -166,7 +165,7 @@ fn read_hash(option: &str, path: &Path) -> Result<String> {
         File::open(path).and_then(|file| file.take(LONGEST).read_to_string(&mut text))
     };
     read.map_err(|error| {
-        let shown = site::visible(&path.display().to_string());
+        let shown = cias_site::visible(&path.display().to_string());
         Class::BadInput.error(format!(
             "{option}: found {shown}, which can't be read ({error}), wanted a file with the hash, or - for standard input"
         ))

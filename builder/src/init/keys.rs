@@ -1,4 +1,4 @@
-//! Fresh secrets, in the forms that the target reads (docs/facts.md 11).
+//! Fresh secrets, in the formats that the nodes' software reads (docs/facts.md 11).
 
 use anyhow::{Context, Result};
 use base64::Engine as _;
@@ -16,19 +16,21 @@ pub struct Pair {
 
 /// A new key pair; `comment` ends the public half.
 pub fn pair(comment: &str) -> Result<Pair> {
-    // Of all 32-byte strings one in 2^32 is no key.
+    // One in 2^32 random values is not a valid key.
     let secret = loop {
         if let Ok(secret) = SecretKey::from_slice(&random::<32>()?) {
             break secret;
         }
     };
     let point = secret.public_key().to_encoded_point(false);
+
     // RFC 5915 with the curve's name and the public key, as OpenSSL writes it; for P-256 all lengths are
     // fixed.
     let mut der = b"\x30\x77\x02\x01\x01\x04\x20".to_vec();
     der.extend(secret.to_bytes());
     der.extend(b"\xa0\x0a\x06\x08\x2a\x86\x48\xce\x3d\x03\x01\x07\xa1\x44\x03\x42\x00");
     der.extend(point.as_bytes());
+
     let body = STANDARD.encode(der);
     let lines: Vec<&str> = (0..body.len())
         .step_by(64)
@@ -38,6 +40,7 @@ pub fn pair(comment: &str) -> Result<Pair> {
         "-----BEGIN EC PRIVATE KEY-----\n{}\n-----END EC PRIVATE KEY-----\n",
         lines.join("\n")
     );
+
     let mut blob = Vec::new();
     for part in [&b"ecdsa-sha2-nistp256"[..], b"nistp256", point.as_bytes()] {
         blob.extend(
@@ -53,9 +56,7 @@ pub fn pair(comment: &str) -> Result<Pair> {
 
 /// 32 random bytes as hexadecimal digits.
 pub fn hexadecimal() -> Result<String> {
-    Ok(random::<32>()?
-        .iter()
-        .fold(String::new(), |text, byte| format!("{text}{byte:02x}")))
+    Ok(cias_host::hex::encode(random::<32>()?))
 }
 
 /// Eight random letters and digits.

@@ -2,8 +2,8 @@
 
 use std::net::Ipv4Addr;
 
-use cias_firstboot::site::values::{self, Interface};
-use cias_firstboot::site::{Nas, Network};
+use cias_site::values::{self, Interface};
+use cias_site::{Nas, Network};
 
 use super::file::put;
 
@@ -16,7 +16,7 @@ const NODES: Network = Network {
     prefix: 16,
 };
 
-/// The number of addresses for nodes, if the network has room for them.
+/// The number of addresses for nodes, if the network has that many.
 const POOL: u8 = 50;
 
 /// The addresses of a site.
@@ -40,9 +40,10 @@ impl Addresses {
     pub fn behind(gateway: &str) -> Result<Self, String> {
         let gateway = values::interface(gateway)?;
         let lan = gateway.network;
-        let has_plans = lan.prefix < NODES.prefix && lan.overlaps(&NODES);
-        if has_plans && !NODES.contains(gateway.address) && !Nas::NETWORK.contains(gateway.address)
-        {
+        let includes_default_range = lan.prefix < NODES.prefix && lan.overlaps(&NODES);
+        let gateway_is_in_the_way =
+            NODES.contains(gateway.address) || Nas::NETWORK.contains(gateway.address);
+        if includes_default_range && !gateway_is_in_the_way {
             return Ok(Self {
                 gateway,
                 servers: None,
@@ -95,28 +96,29 @@ impl Addresses {
             ]);
             site = site.replace("10.254.ROW.POSITION", &format!("{a}.{b}.ROW.POSITION"));
         }
-        lines
-            .into_iter()
-            .fold(site, |site, (key, line)| put(&site, key, &line))
+        for (key, line) in lines {
+            site = put(&site, key, &line);
+        }
+        site
     }
 }
 
 impl Servers {
-    /// The last addresses that differ from the gateway's only in the last number: most routers use earlier
-    /// ones for DHCP.
+    /// The highest addresses that differ from the gateway's only in the last octet, because most routers use
+    /// lower ones for DHCP.
     fn beside(gateway: &Interface) -> Option<Self> {
-        let [a, b, row, own] = gateway.address.octets();
+        let [a, b, row, gateway_octet] = gateway.address.octets();
         let address = |pos| Ipv4Addr::new(a, b, row, pos);
         let mut free = (1..=254)
             .rev()
-            .filter(|pos| *pos != own && gateway.network.holds(address(*pos)));
+            .filter(|pos| *pos != gateway_octet && gateway.network.holds(address(*pos)));
         let master = free.next()?;
         let founder = free.next()?;
         let last = free.next()?;
         // The pool is one range without a gap, and the gateway must not be in it.
         let first = free
             .take(usize::from(POOL) - 1)
-            .take_while(|pos| own > last || *pos > own)
+            .take_while(|pos| gateway_octet > last || *pos > gateway_octet)
             .last();
         Some(Self {
             master: address(master),

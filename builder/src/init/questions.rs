@@ -1,8 +1,7 @@
 //! Where a value of `init` comes from: its option, else a question at the terminal, else its default.
 
 use anyhow::Result;
-use cias_firstboot::host::outcome::Class;
-use cias_firstboot::site;
+use cias_host::outcome::Class;
 
 use super::terminal::{Asking, line};
 
@@ -23,14 +22,14 @@ impl Question {
         given: Option<&str>,
         parse: impl Fn(&str) -> Result<T, String>,
     ) -> Result<()> {
-        match given {
-            Some(text) => judged(self.option, text, parse).map(drop),
-            None => Ok(()),
+        if let Some(text) = given {
+            judged(self.option, text, parse)?;
         }
+        Ok(())
     }
 }
 
-/// Answers questions.
+/// Who answers the questions.
 pub enum Questions {
     /// A person answers what the options leave open.
     Interactive(Asking),
@@ -75,34 +74,37 @@ impl Questions {
     /// The hash that was `given`, else that of a password which the person types.
     pub fn password_hash(&self, prompt: &str, given: Option<String>) -> Result<Option<String>> {
         match self {
-            Self::Interactive(asking) if given.is_none() => ask_password(asking, prompt).map(Some),
+            Self::Interactive(terminal) if given.is_none() => {
+                ask_password(terminal, prompt).map(Some)
+            }
             _ => Ok(given),
         }
     }
 }
 
 /// The value of an option, or an error that says what was wanted.
-pub fn judged<T>(option: &str, text: &str, judge: impl Fn(&str) -> Result<T, String>) -> Result<T> {
-    judge(text).map_err(|wanted| {
+pub fn judged<T>(option: &str, text: &str, parse: impl Fn(&str) -> Result<T, String>) -> Result<T> {
+    parse(text).map_err(|wanted| {
         Class::BadInput.error(format!(
             "{option}: found {}, wanted {wanted}",
-            site::shown_value(text)
+            cias_site::shown_value(text)
         ))
     })
 }
 
-/// Asks until the answer is right; an empty one stands for `default`.
+/// Asks until the answer is valid. An empty answer means `default`.
 pub fn ask<T>(
     question: &str,
     default: &str,
-    judge: impl Fn(&str) -> Result<T, String>,
+    parse: impl Fn(&str) -> Result<T, String>,
 ) -> Result<T> {
     loop {
-        let answer = line(question)?;
-        let answer = Some(answer.trim())
-            .filter(|answer| !answer.is_empty())
-            .unwrap_or(default);
-        match judge(answer) {
+        let input = line(question)?;
+        let answer = match input.trim() {
+            "" => default,
+            text => text,
+        };
+        match parse(answer) {
             Ok(value) => return Ok(value),
             Err(wanted) => eprintln!("wanted {wanted}"),
         }
@@ -110,14 +112,14 @@ pub fn ask<T>(
 }
 
 /// Asks for a password twice, without showing it, and returns its hash.
-fn ask_password(asking: &Asking, question: &str) -> Result<String> {
+fn ask_password(terminal: &Asking, question: &str) -> Result<String> {
     loop {
-        let password = asking.password(question)?;
+        let password = terminal.password(question)?;
         if password.chars().count() < 8 {
             eprintln!("wanted at least eight characters");
         } else if password.chars().any(char::is_control) {
             eprintln!("wanted no keys that write nothing, such as arrows");
-        } else if asking.password("Once more: ")? != password {
+        } else if terminal.password("Once more: ")? != password {
             eprintln!("the two differ");
         } else {
             let rounds = sha_crypt::Sha512Params::new(sha_crypt::ROUNDS_DEFAULT);
@@ -136,6 +138,6 @@ mod tests {
     fn a_hashed_password_is_one_that_the_site_accepts() {
         let rounds = sha_crypt::Sha512Params::new(sha_crypt::ROUNDS_DEFAULT).unwrap();
         let hash = sha_crypt::sha512_simple("correct horse", &rounds).unwrap();
-        assert_eq!(site::values::password_hash(&hash), Ok(hash));
+        assert_eq!(cias_site::values::password_hash(&hash), Ok(hash));
     }
 }

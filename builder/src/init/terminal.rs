@@ -5,42 +5,42 @@ use std::io::Write;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use anyhow::{Context, Result};
-use cias_firstboot::host::interrupt::Interrupt;
-use cias_firstboot::host::outcome::{Class, conclude};
+use cias_host::interrupt::Interrupt;
+use cias_host::outcome::{Class, conclude};
 use rustix::termios::{LocalModes, OptionalActions, Termios, tcgetattr, tcsetattr};
 
-use crate::cli::program;
+use crate::quote::program;
 
 /// While this exists, Ctrl-C ends the program at once, because a question would go on waiting for its answer.
 pub struct Asking {
-    /// True until the drop. Locked while the settings of the terminal change, so that Ctrl-C can't come in
+    /// True until the drop. Locked while the terminal's settings change, so that Ctrl-C can't come in
     /// between.
     asking: Arc<Mutex<bool>>,
     before: Termios,
 }
 
 impl Asking {
-    /// Begins to ask.
     pub fn begin(interrupt: &Interrupt) -> Result<Self> {
         let asking = Arc::new(Mutex::new(true));
         let before = tcgetattr(std::io::stdin()).context("looking at the terminal")?;
-        let heard = interrupt.clone();
-        let own = Arc::clone(&asking);
+
+        let interruption = interrupt.clone();
+        let handler_flag = Arc::clone(&asking);
         let restored = before.clone();
         interrupt.stop().when_asked(move || {
             // Locked until the program ends, so that the terminal stays as it is restored here.
-            let asking = own.lock().unwrap_or_else(PoisonError::into_inner);
+            let asking = handler_flag.lock().unwrap_or_else(PoisonError::into_inner);
             if *asking {
                 // A terminal that is gone needs no restoring.
                 let _ = tcsetattr(std::io::stdin(), OptionalActions::Now, &restored);
-                conclude(heard.check());
+                conclude(interruption.check());
                 std::process::exit(Class::Interrupted as i32);
             }
         });
         Ok(Self { asking, before })
     }
 
-    /// Asks for one line that is not shown while it is typed.
+    /// Asks for one line without echoing it.
     pub fn password(&self, question: &str) -> Result<String> {
         let mut silent = self.before.clone();
         silent.local_modes.remove(LocalModes::ECHO);

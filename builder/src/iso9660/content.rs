@@ -44,19 +44,19 @@ impl<'a> Content<'a> {
 
 impl Read for Content<'_> {
     fn read(&mut self, buffer: &mut [u8]) -> std::io::Result<usize> {
-        let mut before = 0;
+        let mut extent_start = 0;
         for extent in self.extents {
-            let inside = self.position - before;
-            if inside < extent.bytes {
+            let offset_in_extent = self.position - extent_start;
+            if offset_in_extent < extent.bytes {
                 let count = buffer
                     .len()
-                    .min(usize::try_from(extent.bytes - inside).unwrap_or(usize::MAX));
-                let offset = u64::from(extent.block) * BLOCK + inside;
+                    .min(usize::try_from(extent.bytes - offset_in_extent).unwrap_or(usize::MAX));
+                let offset = u64::from(extent.block) * BLOCK + offset_in_extent;
                 self.source.fill(&mut buffer[..count], offset)?;
                 self.position += count as u64;
                 return Ok(count);
             }
-            before += extent.bytes;
+            extent_start += extent.bytes;
         }
         Ok(0)
     }

@@ -1,6 +1,6 @@
 //! Directory records (ECMA-119 section 9) and the walk over all directories.
 
-use super::rockridge::{self, Attributes};
+use super::rockridge::{self, Attributes, PosixAttributes};
 use super::source::{Source, check_range, le32, read_range};
 use super::{BLOCK, Budget, Entry, Extent, Kind, damaged};
 use anyhow::Result;
@@ -18,12 +18,12 @@ const FLAG_DIRECTORY: u8 = 0x02;
 const FLAG_ASSOCIATED: u8 = 0x04;
 const FLAG_MORE_EXTENTS: u8 = 0x80;
 
-/// The entries of the tree below the directory at `root`, by path, and whether Rock Ridge was found. Of other
-/// folders than those for which `enters` is true only the folder itself is there.
+/// The entries of the tree below `root`, by path, and whether the image has Rock Ridge. Directories that
+/// `should_enter` rejects are listed, but their content is not.
 pub fn walk(
     source: &dyn Source,
     root: (u32, u32),
-    enters: &dyn Fn(&str) -> bool,
+    should_enter: &dyn Fn(&str) -> bool,
 ) -> Result<(BTreeMap<String, Entry>, bool)> {
     let mut budget = Budget::new();
     let skip = root_skip(source, root.0, &mut budget)?;
@@ -31,8 +31,10 @@ pub fn walk(
     let mut seen = HashSet::new();
     let mut pending = vec![(String::new(), root.0, root.1)];
     entries.insert("/".to_owned(), Entry::root(root));
+
     while let Some((path, block, bytes)) = pending.pop() {
-        if !seen.insert(block) {
+        let is_new = seen.insert(block);
+        if !is_new {
             return Err(damaged(&format!("directory {path}/ contains itself")));
         }
         for entry in list(
@@ -42,22 +44,24 @@ pub fn walk(
             skip.unwrap_or(0),
             &mut budget,
         )? {
-            if entry.kind == Kind::Directory && enters(&entry.path) {
+            if entry.kind == Kind::Directory && should_enter(&entry.path) {
                 let extent = entry.extents.first().copied().unwrap_or_default();
                 let bytes = u32::try_from(extent.bytes).unwrap_or(u32::MAX);
                 pending.push((entry.path.clone(), extent.block, bytes));
             }
-            let path = entry.path.clone();
-            if entries.insert(path.clone(), entry).is_some() {
-                return Err(damaged(&format!("it has two entries named {path}")));
+            if let Some(duplicate) = entries.insert(entry.path.clone(), entry) {
+                return Err(damaged(&format!(
+                    "it has two entries named {}",
+                    duplicate.path
+                )));
             }
         }
     }
     Ok((entries, skip.is_some()))
 }
 
-/// Bytes to skip in each System Use area, from the `SP` entry in the root's first record; nothing without
-/// Rock Ridge.
+/// How many bytes to skip in each System Use area, from the `SP` entry in the root's first record.
+/// `None` without Rock Ridge.
 fn root_skip(source: &dyn Source, block: u32, budget: &mut Budget) -> Result<Option<u8>> {
     let bytes = read_range(
         source,
@@ -93,8 +97,9 @@ fn list(
         MAX_DIRECTORY,
         &what,
     )?;
+
     let mut entries = Vec::new();
-    let mut parts: Vec<Extent> = Vec::new();
+    let mut pending_extents: Vec<Extent> = Vec::new();
     for record in records(&bytes, &what)? {
         let extent = Extent {
             block: le32(record, 2).unwrap_or_default(),
@@ -110,11 +115,13 @@ fn list(
         if matches!(name, [] | [0 | 1]) || flags & FLAG_ASSOCIATED != 0 {
             continue;
         }
-        parts.push(extent);
+
+        pending_extents.push(extent);
         if flags & FLAG_MORE_EXTENTS != 0 {
             continue;
         }
-        let extents = std::mem::take(&mut parts);
+
+        let extents = std::mem::take(&mut pending_extents);
         budget.count_entry()?;
         let area = record
             .get(33 + name_length + (1 - name_length % 2) + usize::from(skip)..)
@@ -127,7 +134,7 @@ fn list(
     Ok(entries)
 }
 
-/// Cuts a directory into its records. They never cross a block boundary; the rest of a block is zero.
+/// Splits a directory into its records. They never cross a block boundary; the rest of a block is zero.
 fn records<'a>(bytes: &'a [u8], what: &str) -> Result<Vec<&'a [u8]>> {
     let mut found = Vec::new();
     for block in bytes.chunks(usize::try_from(BLOCK)?) {
@@ -169,11 +176,13 @@ fn entry(
     if path.len() > MAX_PATH {
         return Err(damaged(&format!("a path is longer than {MAX_PATH} bytes")));
     }
-    let directory = flags & FLAG_DIRECTORY != 0 || attributes.child.is_some();
-    let (mode, uid, gid) = attributes.posix.unwrap_or(if directory {
-        (0o040_555, 0, 0)
-    } else {
-        (0o100_444, 0, 0)
+
+    let is_directory = flags & FLAG_DIRECTORY != 0 || attributes.child.is_some();
+    let default_mode = if is_directory { 0o040_555 } else { 0o100_444 };
+    let PosixAttributes { mode, uid, gid } = attributes.posix.unwrap_or(PosixAttributes {
+        mode: default_mode,
+        uid: 0,
+        gid: 0,
     });
     if let Some(block) = attributes.child {
         extents = vec![Extent {
@@ -181,7 +190,8 @@ fn entry(
             bytes: relocated_length(source, block)?,
         }];
     }
-    let kind = if directory {
+
+    let kind = if is_directory {
         Kind::Directory
     } else if let Some(target) = attributes.target {
         Kind::Link(readable(&target))
@@ -198,7 +208,11 @@ fn entry(
     }
     Ok(Entry {
         path,
-        zisofs: attributes.zisofs.filter(|_| kind == Kind::File),
+        zisofs: if kind == Kind::File {
+            attributes.zisofs
+        } else {
+            None
+        },
         kind,
         mode: mode & 0o7777,
         uid,

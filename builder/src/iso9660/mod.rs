@@ -2,7 +2,7 @@
 //!
 //! It reads what the vendor's images need and no more: one primary volume, System Use entries `CE SP PX NM SL
 //! CL RE ZF`, several extents per file, El Torito. It does not read Joliet names, UDF, sparse files or time
-//! stamps. Images are untrusted: every length is checked against the image before memory is asked for, and
+//! stamps. Images are untrusted: every length is checked against the image before memory is allocated, and
 //! every walk has a budget.
 
 mod content;
@@ -20,37 +20,30 @@ pub use volume::{BootCatalog, BootImage, Volume};
 pub use zisofs::{MAGIC as ZISOFS_MAGIC, Zisofs};
 
 use anyhow::{Context, Result};
-use cias_firstboot::host::outcome::Class;
+use cias_host::outcome::Class;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::io::Read;
 use std::path::Path;
 use std::rc::Rc;
 
-/// Bytes of a block.
 pub const BLOCK: u64 = 2048;
-/// Links that are followed before a path is called a loop.
+/// A path that needs more links than this counts as a loop.
 const MAX_LINKS: usize = 16;
 
 /// A piece of the image that holds bytes of a file.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Extent {
-    /// First block.
     pub block: u32,
-    /// Length in bytes.
     pub bytes: u64,
 }
 
-/// What an entry is.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Kind {
-    /// A directory.
     Directory,
-    /// A regular file.
     File,
     /// A symbolic link with its target.
     Link(String),
-    /// A device, socket or pipe.
     Special,
 }
 
@@ -59,7 +52,6 @@ pub enum Kind {
 pub struct Entry {
     /// Absolute path inside the image.
     pub path: String,
-    /// What it is.
     pub kind: Kind,
     /// Permission bits, without the file type.
     pub mode: u32,
@@ -94,6 +86,13 @@ impl Entry {
         self.path.rsplit('/').next().unwrap_or_default()
     }
 
+    /// Whether the entry's first extent begins at `block`.
+    pub fn starts_at_block(&self, block: u32) -> bool {
+        self.extents
+            .first()
+            .is_some_and(|extent| extent.block == block)
+    }
+
     /// Stored length in bytes.
     pub fn stored_size(&self) -> u64 {
         self.extents.iter().map(|extent| extent.bytes).sum()
@@ -106,7 +105,7 @@ impl Entry {
     }
 }
 
-/// Kind, place, mode and owner, for error messages.
+/// Kind, position, mode and owner, for error messages.
 impl fmt::Display for Entry {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.kind {
@@ -140,13 +139,15 @@ impl Image {
         Self::open_part(path, &|_| true)
     }
 
-    /// As [`Image::open`], but reads only the folders for which `enters` is true, which takes as long for an image
-    /// of any size. Their parents must be among them.
-    pub fn open_part(path: &Path, enters: &dyn Fn(&str) -> bool) -> Result<Self> {
+    /// Like [`Image::open`], but reads only the directories that `should_enter` accepts, so the image's size
+    /// does not matter. It must accept their parents, too.
+    pub fn open_part(path: &Path, should_enter: &dyn Fn(&str) -> bool) -> Result<Self> {
         let source = FileSource::open(path)?;
-        stick::explain(&source, path)
-            .map_or_else(|| Self::read_part(Box::new(source), enters), Err)
-            .with_context(|| format!("reading the ISO image {}", path.display()))
+        let reading = || format!("reading the ISO image {}", path.display());
+        if let Some(error) = stick::explain(&source, path) {
+            return Err(error.context(reading()));
+        }
+        Self::read_part(Box::new(source), should_enter).with_context(reading)
     }
 
     /// Reads the tree of an image that is a [`Source`].
@@ -154,11 +155,11 @@ impl Image {
         Self::read_part(source, &|_| true)
     }
 
-    fn read_part(source: Box<dyn Source>, enters: &dyn Fn(&str) -> bool) -> Result<Self> {
+    fn read_part(source: Box<dyn Source>, should_enter: &dyn Fn(&str) -> bool) -> Result<Self> {
         let volume = volume::read(source.as_ref())?;
         let bytes = u64::from(volume.blocks) * BLOCK;
         source::check_range(source.as_ref(), 0, bytes, "the volume")?;
-        let (entries, rock_ridge) = directory::walk(source.as_ref(), volume.root, enters)?;
+        let (entries, rock_ridge) = directory::walk(source.as_ref(), volume.root, should_enter)?;
         Ok(Self {
             source: source.into(),
             volume,
@@ -197,18 +198,23 @@ impl Image {
         self.entries.get(path)
     }
 
+    /// The regular file that begins at `block`.
+    pub fn file_at_block(&self, block: u32) -> Option<&Entry> {
+        self.entries()
+            .find(|entry| entry.kind == Kind::File && entry.starts_at_block(block))
+    }
+
     /// The entries directly inside `directory`, in the order of their names.
     pub fn children<'a>(&'a self, directory: &str) -> impl Iterator<Item = &'a Entry> {
         let prefix = format!("{}/", directory.trim_end_matches('/'));
+        let prefix_length = prefix.len();
         self.entries
             .range(prefix.clone()..)
             .map(|(_, entry)| entry)
-            .take_while({
-                let prefix = prefix.clone();
-                move |entry| entry.path.starts_with(&prefix)
-            })
+            .take_while(move |entry| entry.path.starts_with(&prefix))
             .filter(move |entry| {
-                !entry.path[prefix.len()..].is_empty() && !entry.path[prefix.len()..].contains('/')
+                let name = &entry.path[prefix_length..];
+                !name.is_empty() && !name.contains('/')
             })
     }
 
@@ -216,17 +222,18 @@ impl Image {
     pub fn resolve(&self, path: &str) -> Option<&Entry> {
         let mut links = 0;
         let mut pending: Vec<String> = path.split('/').rev().map(str::to_owned).collect();
-        let mut at = "/".to_owned();
-        while let Some(part) = pending.pop() {
-            match part.as_str() {
+        let mut current = "/".to_owned();
+        while let Some(component) = pending.pop() {
+            match component.as_str() {
                 "" | "." => continue,
                 ".." => {
-                    at.truncate(at.rfind('/').unwrap_or(0).max(1));
+                    current.truncate(current.rfind('/').unwrap_or(0).max(1));
                     continue;
                 }
                 _ => {}
             }
-            let next = format!("{}/{part}", at.trim_end_matches('/'));
+
+            let next = format!("{}/{component}", current.trim_end_matches('/'));
             let entry = self.entries.get(&next)?;
             if let Kind::Link(target) = &entry.kind {
                 links += 1;
@@ -234,14 +241,14 @@ impl Image {
                     return None;
                 }
                 if target.starts_with('/') {
-                    "/".clone_into(&mut at);
+                    "/".clone_into(&mut current);
                 }
                 pending.extend(target.split('/').rev().map(str::to_owned));
             } else {
-                at = next;
+                current = next;
             }
         }
-        self.entries.get(&at)
+        self.entries.get(&current)
     }
 
     /// The stored bytes of a file: a compressed one is not unpacked.
@@ -293,7 +300,7 @@ impl Image {
     }
 }
 
-/// An error that says that the image is not what it should be.
+/// The error for an image that is not valid ISO 9660.
 fn damaged(what: &str) -> anyhow::Error {
     Class::BadInput.error(format!(
         "the image is damaged or no ISO 9660 image: {what}; get it again and compare its checksum"
@@ -307,7 +314,7 @@ struct Budget {
 }
 
 impl Budget {
-    /// Ten times what the largest of the vendor's images needs.
+    /// Ten times what the largest Proxmox ISO needs.
     fn new() -> Self {
         Self {
             entries: 500_000,

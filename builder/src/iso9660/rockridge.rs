@@ -17,11 +17,10 @@ const MAX_TARGET: usize = 4096;
 pub struct Attributes {
     /// Rock Ridge name, if any.
     pub name: Option<Vec<u8>>,
-    /// POSIX mode, owner and group, if given.
-    pub posix: Option<(u32, u32, u32)>,
+    pub posix: Option<PosixAttributes>,
     /// Target of a symbolic link.
     pub target: Option<Vec<u8>>,
-    /// Block of the directory that stands here (`CL`), if it was relocated.
+    /// The block of the directory that belongs here (`CL`), if it was relocated.
     pub child: Option<u32>,
     /// Whether this is the relocated copy (`RE`), to be left out of listings.
     pub relocated: bool,
@@ -31,13 +30,33 @@ pub struct Attributes {
     pub skip: Option<u8>,
 }
 
+/// The content of a `PX` entry.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct PosixAttributes {
+    pub mode: u32,
+    pub uid: u32,
+    pub gid: u32,
+}
+
+/// The content of a `CE` entry: where the System Use area continues.
+struct Continuation {
+    block: u32,
+    offset: u32,
+    bytes: u32,
+}
+
 /// Reads the entries in `area`, following continuations.
 pub fn parse(source: &dyn Source, area: &[u8], budget: &mut Budget) -> Result<Attributes> {
-    let mut found = Attributes::default();
+    let mut attributes = Attributes::default();
     let mut link = Link::default();
-    let mut next = scan(area, &mut found, &mut link)?;
+    let mut next = scan(area, &mut attributes, &mut link)?;
     for _ in 0..MAX_CONTINUATIONS {
-        let Some((block, offset, bytes)) = next else {
+        let Some(Continuation {
+            block,
+            offset,
+            bytes,
+        }) = next
+        else {
             break;
         };
         budget.spend(u64::from(bytes))?;
@@ -49,21 +68,21 @@ pub fn parse(source: &dyn Source, area: &[u8], budget: &mut Budget) -> Result<At
             16 * BLOCK,
             "a continuation area",
         )?;
-        next = scan(&area, &mut found, &mut link)?;
+        next = scan(&area, &mut attributes, &mut link)?;
     }
     if next.is_some() {
         return Err(damaged("a chain of continuation areas has no end"));
     }
-    found.target = link.finish();
-    Ok(found)
+    attributes.target = link.finish();
+    Ok(attributes)
 }
 
-/// Reads one area; returns block, offset and length of its continuation.
+/// Reads one area, and returns its continuation.
 fn scan(
     mut area: &[u8],
-    found: &mut Attributes,
+    attributes: &mut Attributes,
     link: &mut Link,
-) -> Result<Option<(u32, u32, u32)>> {
+) -> Result<Option<Continuation>> {
     let mut next = None;
     while area.len() >= 4 {
         let length = usize::from(area[2]);
@@ -75,34 +94,42 @@ fn scan(
         match &entry[..2] {
             b"ST" => break,
             b"CE" => next = continuation(entry),
-            b"SP" => found.skip = entry.get(6).copied(),
-            b"PX" => found.posix = posix(entry),
-            b"NM" => add_name(entry, found)?,
+            b"SP" => attributes.skip = entry.get(6).copied(),
+            b"PX" => attributes.posix = posix(entry),
+            b"NM" => add_name(entry, attributes)?,
             b"SL" => link.add(entry)?,
-            b"CL" => found.child = le32(entry, 4),
-            b"RE" => found.relocated = true,
-            b"ZF" => found.zisofs = Zisofs::from_entry(entry),
+            b"CL" => attributes.child = le32(entry, 4),
+            b"RE" => attributes.relocated = true,
+            b"ZF" => attributes.zisofs = Zisofs::from_entry(entry),
             _ => {}
         }
     }
     Ok(next)
 }
 
-fn continuation(entry: &[u8]) -> Option<(u32, u32, u32)> {
-    Some((le32(entry, 4)?, le32(entry, 12)?, le32(entry, 20)?))
+fn continuation(entry: &[u8]) -> Option<Continuation> {
+    Some(Continuation {
+        block: le32(entry, 4)?,
+        offset: le32(entry, 12)?,
+        bytes: le32(entry, 20)?,
+    })
 }
 
-fn posix(entry: &[u8]) -> Option<(u32, u32, u32)> {
-    Some((le32(entry, 4)?, le32(entry, 20)?, le32(entry, 28)?))
+fn posix(entry: &[u8]) -> Option<PosixAttributes> {
+    Some(PosixAttributes {
+        mode: le32(entry, 4)?,
+        uid: le32(entry, 20)?,
+        gid: le32(entry, 28)?,
+    })
 }
 
-fn add_name(entry: &[u8], found: &mut Attributes) -> Result<()> {
+fn add_name(entry: &[u8], attributes: &mut Attributes) -> Result<()> {
     let flags = entry.get(4).copied().unwrap_or_default();
     // Bits 1 and 2 mean "." and "..": those records are known by their ISO name.
     if flags & 0b110 != 0 {
         return Ok(());
     }
-    let name = found.name.get_or_insert_default();
+    let name = attributes.name.get_or_insert_default();
     name.extend_from_slice(entry.get(5..).unwrap_or_default());
     if name.len() > MAX_NAME {
         return Err(damaged(&format!(
@@ -117,7 +144,7 @@ fn add_name(entry: &[u8], found: &mut Attributes) -> Result<()> {
 struct Link {
     target: Vec<u8>,
     seen: bool,
-    /// Whether the last component goes on in the next record.
+    /// Whether the last component continues in the next record.
     open: bool,
 }
 

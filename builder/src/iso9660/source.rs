@@ -2,7 +2,7 @@
 
 use super::{BLOCK, MAX_TAIL, damaged, stick, volume};
 use anyhow::{Context, Result};
-use cias_firstboot::host::outcome::Class;
+use cias_host::outcome::Class;
 use std::fs::File;
 use std::io::{Error, Seek, SeekFrom};
 use std::os::unix::fs::{FileExt, FileTypeExt};
@@ -27,7 +27,7 @@ pub struct FileSource {
 
 impl FileSource {
     /// Opens the image at `path`. On a drive, the source ends with the image if unreadable blocks follow, as
-    /// on a disc, or much other data, as on a stick.
+    /// on a disc, or a lot of other data, as on a USB drive.
     pub fn open(path: &Path) -> Result<Self> {
         let (mut file, is_drive) = open(path)?;
         // A drive has no length in its metadata.
@@ -39,7 +39,7 @@ impl FileSource {
             size,
             path: path.to_owned(),
         };
-        if let Some(volume) = is_drive.then(|| volume::read(&source).ok()).flatten() {
+        if is_drive && let Ok(volume) = volume::read(&source) {
             let end = stick::end(&source, &volume).min(size);
             let last = size.saturating_sub(BLOCK);
             if size - end > MAX_TAIL
@@ -58,22 +58,23 @@ fn open(path: &Path) -> Result<(File, bool)> {
     let shown = path.display();
     let refuse =
         |error| Class::BadInput.error(format!("{shown} can't be opened: {error}; check the path"));
-    let found = path.metadata().map_err(refuse)?;
-    let kind = found.file_type();
-    let what = match kind {
-        _ if kind.is_block_device() => None,
-        _ if kind.is_dir() => Some("a folder"),
-        _ if kind.is_fifo() => Some("a pipe"),
-        _ if !kind.is_file() => Some("neither a file nor a drive"),
-        _ if found.len() == 0 => Some("an empty file"),
-        _ => None,
+    let metadata = path.metadata().map_err(refuse)?;
+    let kind = metadata.file_type();
+
+    let what = if kind.is_block_device() || (kind.is_file() && metadata.len() > 0) {
+        return Ok((File::open(path).map_err(refuse)?, kind.is_block_device()));
+    } else if kind.is_dir() {
+        "a directory"
+    } else if kind.is_fifo() {
+        "a pipe"
+    } else if kind.is_file() {
+        "an empty file"
+    } else {
+        "neither a file nor a drive"
     };
-    match what {
-        Some(what) => Err(Class::BadInput.error(format!(
-            "{shown} is {what}, wanted an ISO image or a drive that holds one"
-        ))),
-        None => Ok((File::open(path).map_err(refuse)?, kind.is_block_device())),
-    }
+    Err(Class::BadInput.error(format!(
+        "{shown} is {what}, wanted an ISO image or a drive that holds one"
+    )))
 }
 
 impl Source for FileSource {
@@ -81,13 +82,15 @@ impl Source for FileSource {
         self.size
     }
     fn fill(&self, buffer: &mut [u8], offset: u64) -> std::io::Result<()> {
-        let named = |error: Error| {
+        let with_position = |error: Error| {
             Error::new(
                 error.kind(),
                 format!("{} at byte {offset}: {error}", self.path.display()),
             )
         };
-        self.file.read_exact_at(buffer, offset).map_err(named)
+        self.file
+            .read_exact_at(buffer, offset)
+            .map_err(with_position)
     }
 }
 

@@ -1,34 +1,33 @@
-//! ISO images on sticks and disks, and in copies of whole ones: other data may follow the image, or a
+//! ISO images on USB drives and disks, and in copies of whole drives: other data may follow the image, or a
 //! partition table may precede it.
 
 use super::source::{Source, le32, read_range};
 use super::{BLOCK, Volume, volume};
 use crate::quote;
 use anyhow::Result;
-use cias_firstboot::host::outcome::Class;
+use cias_host::outcome::Class;
 use std::path::Path;
 
 /// Bytes of a sector of a partition table.
 const SECTOR: u64 = 512;
-/// Most partitions that are looked at.
 const MAX_PARTITIONS: u64 = 128;
-/// Most bytes behind the volume that still belong to the image: vendors pad with some 300 KiB or to the next
+/// Up to this many bytes after the volume still belong to the image: ISOs are padded with some 300 KiB or to the next
 /// MiB.
 pub const MAX_TAIL: u64 = 64 << 20;
 
 /// The end of the image that begins at the first byte. In a hybrid image the partition table has it, with the
 /// padding.
 pub fn end(source: &dyn Source, volume: &Volume) -> u64 {
-    let least = u64::from(volume.blocks) * BLOCK;
-    let most = least.saturating_add(MAX_TAIL).min(source.size());
+    let min_end = u64::from(volume.blocks) * BLOCK;
+    let max_end = min_end.saturating_add(MAX_TAIL).min(source.size());
     let partitions = partitions(source).unwrap_or_default();
     let ends = partitions
         .iter()
         .filter(|partition| partition.start == 0)
         .map(|partition| partition.sectors * SECTOR);
-    ends.filter(|end| (least..=most).contains(end))
+    ends.filter(|end| (min_end..=max_end).contains(end))
         .max()
-        .unwrap_or(least)
+        .unwrap_or(min_end)
 }
 
 /// An error if `path` is a copy of a whole stick or disk. It names the command that cuts the ISO image out.
@@ -41,28 +40,35 @@ pub fn explain(source: &dyn Source, path: &Path) -> Option<anyhow::Error> {
             bytes.div_ceil(SECTOR)
         ))
     };
+
     if volume::is_there(source) {
-        let end = end(source, &volume::read(source).ok()?);
-        return (source.size() > end.saturating_add(MAX_TAIL)).then(|| cut(0, end));
+        let image_end = end(source, &volume::read(source).ok()?);
+        if source.size() <= image_end.saturating_add(MAX_TAIL) {
+            return None;
+        }
+        return Some(cut(0, image_end));
     }
-    let partitions = partitions(source)
-        .ok()
-        .filter(|partitions| !partitions.is_empty())?;
-    let found = partitions.iter().find_map(|Partition { start, .. }| {
-        let inside = Inside {
-            source,
-            start: start.checked_mul(SECTOR)?,
+
+    // Without a readable partition table this is no copy of a drive, and the caller reports the damage.
+    let partitions = partitions(source).ok()?;
+    if partitions.is_empty() {
+        return None;
+    }
+    for Partition { start, .. } in partitions {
+        let Some(offset) = start.checked_mul(SECTOR) else {
+            continue;
         };
-        Some((*start, end(&inside, &volume::read(&inside).ok()?)))
-    });
-    Some(found.map_or_else(
-        || {
-            Class::BadInput.error(format!(
-                "{what}, and no partition of it holds an ISO image; give the ISO file itself"
-            ))
-        },
-        |(start, bytes)| cut(start, bytes),
-    ))
+        let partition = Inside {
+            source,
+            start: offset,
+        };
+        if let Ok(volume) = volume::read(&partition) {
+            return Some(cut(start, end(&partition, &volume)));
+        }
+    }
+    Some(Class::BadInput.error(format!(
+        "{what}, and no partition of it holds an ISO image; give the ISO file itself"
+    )))
 }
 
 /// A partition, in sectors.

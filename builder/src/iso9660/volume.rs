@@ -6,7 +6,7 @@ use anyhow::Result;
 
 /// Block of the first volume descriptor; the 16 blocks before it are the system area (MBR and such).
 const FIRST_DESCRIPTOR: u64 = 16;
-/// No image has more descriptors than this; a longer row is an endless one.
+/// No image has more descriptors than this, so reading stops there.
 const MAX_DESCRIPTORS: u64 = 64;
 
 /// What the volume descriptors say.
@@ -77,6 +77,7 @@ pub fn read(source: &dyn Source) -> Result<Volume> {
                 "found no ISO 9660 volume descriptor at byte {offset}"
             )));
         }
+        // Descriptor types: 0 boot record, 1 primary, 2 supplementary, 255 terminator.
         match block.first() {
             Some(0) if block[7..].starts_with(b"EL TORITO SPECIFICATION") => {
                 catalog = le32(&block, 71)
@@ -98,8 +99,8 @@ pub fn read(source: &dyn Source) -> Result<Volume> {
 }
 
 fn primary_fields(block: &[u8]) -> Result<Volume> {
-    let field = || damaged("its primary volume descriptor is short");
-    let block_size = le16(block, 128).ok_or_else(field)?;
+    let too_short = || damaged("its primary volume descriptor is short");
+    let block_size = le16(block, 128).ok_or_else(too_short)?;
     if u64::from(block_size) != BLOCK {
         return Err(damaged(&format!(
             "its block size is {block_size}, wanted {BLOCK}"
@@ -107,19 +108,19 @@ fn primary_fields(block: &[u8]) -> Result<Volume> {
     }
     Ok(Volume {
         label: text(&block[40..72]),
-        blocks: le32(block, 80).ok_or_else(field)?,
+        blocks: le32(block, 80).ok_or_else(too_short)?,
         created: text(&block[813..829]),
         modified: text(&block[830..846]),
         root: (
-            le32(block, 158).ok_or_else(field)?,
-            le32(block, 166).ok_or_else(field)?,
+            le32(block, 158).ok_or_else(too_short)?,
+            le32(block, 166).ok_or_else(too_short)?,
         ),
         joliet: false,
         boot: None,
     })
 }
 
-/// The catalog is a row of 32-byte records in one block: validation, initial entry, then sections.
+/// The catalog is a sequence of 32-byte records in one block: validation, initial entry, then sections.
 fn read_catalog(source: &dyn Source, block: u32) -> Result<BootCatalog> {
     let bytes = read_range(
         source,
@@ -137,11 +138,14 @@ fn read_catalog(source: &dyn Source, block: u32) -> Result<BootCatalog> {
     let mut images = Vec::new();
     for record in records {
         match record[0] {
+            // A section header.
             0x90 | 0x91 => platform = record[1],
             0x88 => images.push(image(record, platform, true)),
+            // An initial entry that is not bootable.
             0x00 if images.is_empty() && record[1..].iter().any(|&byte| byte != 0) => {
                 images.push(image(record, platform, false));
             }
+            // An extension of the previous entry.
             0x44 => {}
             _ => break,
         }

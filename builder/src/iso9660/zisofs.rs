@@ -38,6 +38,7 @@ pub struct Unpack<'a> {
     parameters: Zisofs,
     block: u64,
     plain: Vec<u8>,
+    /// How much of `plain` has been read.
     used: usize,
 }
 
@@ -72,6 +73,7 @@ impl<'a> Unpack<'a> {
         if left == 0 {
             return Ok(false);
         }
+
         let mut pointers = [0; 8];
         self.content
             .fill_at(&mut pointers, HEADER + self.block * 4)?;
@@ -84,6 +86,7 @@ impl<'a> Unpack<'a> {
         else {
             return Err(damaged("a zisofs block table runs backwards or jumps"));
         };
+
         let wanted = usize::try_from(left.min(block_size))?;
         self.plain.clear();
         self.plain.resize(wanted, 0);
@@ -103,8 +106,11 @@ impl<'a> Unpack<'a> {
 
 impl Read for Unpack<'_> {
     fn read(&mut self, buffer: &mut [u8]) -> std::io::Result<usize> {
-        if self.used == self.plain.len() && !self.advance().map_err(std::io::Error::other)? {
-            return Ok(0);
+        if self.used == self.plain.len() {
+            let has_more = self.advance().map_err(std::io::Error::other)?;
+            if !has_more {
+                return Ok(0);
+            }
         }
         let rest = &self.plain[self.used..];
         let count = rest.len().min(buffer.len());

@@ -1,4 +1,4 @@
-//! Runs apt as the resolver, with folders, keys and sources of its own, and with the image's packages as the
+//! Runs apt as the resolver, with its own directories, keys and sources, and with the image's packages as the
 //! installed ones. Nothing below `/etc/apt` or `/var/lib/apt` is read.
 
 use std::collections::BTreeMap;
@@ -8,13 +8,12 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 
-use super::request::{Source, key_form};
-use cias_firstboot::host::files;
-use cias_firstboot::host::outcome::Class;
-use cias_firstboot::host::runner::{Command, Output, Runner};
+use crate::packages::request::{Source, key_form};
+use cias_host::files;
+use cias_host::outcome::Class;
+use cias_host::runner::{Command, Output, Runner};
 
-/// How long one call of apt may take. A list of Debian has some ten megabytes, a package at most
-/// [`super::folders::MAX_PACKAGE`] bytes.
+/// A package list of Debian has some ten megabytes, and a package at most 256 MiB.
 const LIMIT: Duration = Duration::from_mins(30);
 
 /// apt's own downloader.
@@ -46,7 +45,7 @@ pub struct Apt<'a> {
 }
 
 impl<'a> Apt<'a> {
-    /// Prepares it in `root`, an empty folder that is ours.
+    /// Sets apt up in `root`, an empty directory of ours.
     pub fn new(runner: &'a dyn Runner, root: &Path) -> Result<Self> {
         let shown = root.display().to_string();
         // apt's configuration has no way to escape these characters.
@@ -55,6 +54,7 @@ impl<'a> Apt<'a> {
                 "the temporary folder {shown:?}: wanted a path without quotes; set TMPDIR"
             )));
         }
+
         let apt = Self {
             runner,
             root: root.to_owned(),
@@ -69,6 +69,7 @@ impl<'a> Apt<'a> {
             let path = apt.root.join(folder);
             std::fs::create_dir_all(&path).with_context(|| format!("making {}", path.display()))?;
         }
+
         apt.put(
             "apt.conf",
             &apt.configuration("no-parts", "no-list", "sources"),
@@ -84,7 +85,7 @@ impl<'a> Apt<'a> {
         self.put("status", status)
     }
 
-    /// Fetches the lists of the `number`th source. Only the keys of this source may have signed it.
+    /// Fetches the lists of the source with this `number`. Only its own keys may have signed them.
     pub fn update(&self, number: usize, source: &Source) -> Result<Output> {
         let keys = format!("keys-{number}");
         let folder = self.root.join(&keys);
@@ -94,11 +95,13 @@ impl<'a> Apt<'a> {
             let form = key_form(&bytes).unwrap_or("gpg");
             files::write(&folder.join(format!("{index}.{form}")), bytes, 0o644)?;
         }
+
         let list = format!("sources/{number}.sources");
         self.put(&list, &stanza(source))?;
         let mut text = self.configuration(&keys, &list, "no-parts");
         if source.allow_expired {
             let script = self.root.join("gpgv");
+            // Writing into a String cannot fail.
             let _ = write!(
                 text,
                 "Acquire::Check-Valid-Until \"false\";\nAPT::Key::gpgvcommand \"{}\";\n",
@@ -110,6 +113,7 @@ impl<'a> Apt<'a> {
                 "APT::Hashes::SHA1::Untrusted \"false\";\nAPT::Hashes::SHA1::Weak \"true\";\n",
             );
         }
+
         let configuration = format!("apt-{number}.conf");
         self.put(&configuration, &text)?;
         self.runner
@@ -183,14 +187,9 @@ impl<'a> Apt<'a> {
             format!("{}/dists/{}/", source.uri, source.suite)
         };
         for name in ["InRelease", "Release"] {
-            if self
-                .download(
-                    &format!("{folder}{name}"),
-                    &self.root.join("probe").join(name),
-                )?
-                .code
-                == 0
-            {
+            let target = self.root.join("probe").join(name);
+            let output = self.download(&format!("{folder}{name}"), &target)?;
+            if output.code == 0 {
                 return Ok(true);
             }
         }
@@ -201,8 +200,8 @@ impl<'a> Apt<'a> {
     pub fn require_gpgv(&self) -> Result<()> {
         self.runner
             .run(&Command::new("gpgv").arg("--version"))
-            .map(drop)
-            .context("looking for gpgv, which checks signatures")
+            .context("looking for gpgv, which checks signatures")?;
+        Ok(())
     }
 
     fn call(&self, program: &str, configuration: &str) -> Command {
@@ -241,6 +240,7 @@ impl<'a> Apt<'a> {
             ("Dir::Cache::archives", "archives"),
             ("Dir::Log", "log"),
         ] {
+            // Writing into a String cannot fail.
             let _ = writeln!(text, "{key} \"{root}/{value}\";");
         }
         text
@@ -249,9 +249,10 @@ impl<'a> Apt<'a> {
 
 /// A source in apt's deb822 format.
 fn stanza(source: &Source) -> String {
-    let components = match source.components.join(" ") {
-        none if none.is_empty() => String::new(),
-        list => format!("Components: {list}\n"),
+    let components = if source.components.is_empty() {
+        String::new()
+    } else {
+        format!("Components: {}\n", source.components.join(" "))
     };
     format!(
         "Types: deb\nURIs: {}/\nSuites: {}\n{components}Architectures: amd64\n",

@@ -5,8 +5,8 @@ use std::path::PathBuf;
 use clap::builder::PossibleValuesParser;
 use clap::{Args, Subcommand};
 
-use super::profile;
-use crate::storage::StorageArgs;
+use super::shipped::StorageArgs;
+use crate::packages::profile;
 
 /// Arguments of `packages`.
 #[derive(Debug, Args)]
@@ -29,7 +29,7 @@ Examples:
   cias-builder packages init
   cias-builder packages init --profile lab --out lab.toml")]
     Init(InitArgs),
-    /// Find out what must come with the wanted packages on an ISO
+    /// Work out which packages the requested ones need on an ISO
     ///
     /// apt resolves, with the sources and keys of the file alone and against the packages that the ISO installs; this
     /// machine's own sources, keys and settings are not used. Writes packages.lock beside the file: name, version, size,
@@ -73,7 +73,7 @@ Examples:
 /// Arguments of `packages init`.
 #[derive(Debug, Args)]
 pub struct InitArgs {
-    /// For which system
+    /// The system that the packages are for
     #[arg(long, value_name = "NAME", default_value = profile::NAMES[0], value_parser = PossibleValuesParser::new(profile::NAMES))]
     pub profile: String,
     /// Where the file goes
@@ -87,7 +87,7 @@ pub struct InitArgs {
 /// Arguments of `packages resolve`.
 #[derive(Debug, Args)]
 pub struct ResolveArgs {
-    /// What is wanted, and from where
+    /// The file that lists the requested packages and their sources
     #[arg(value_name = "FILE")]
     pub file: PathBuf,
     /// The vendor's ISO, whose packages count as installed
@@ -101,7 +101,7 @@ pub struct ResolveArgs {
 /// Arguments of `packages fetch`.
 #[derive(Debug, Args)]
 pub struct FetchArgs {
-    /// The file whose lock lies beside it
+    /// The packages.toml that packages.lock is next to
     #[arg(value_name = "FILE")]
     pub file: PathBuf,
     /// Where the packages go [default: FILE without its ending]

@@ -4,8 +4,8 @@
 use std::collections::BTreeSet;
 
 use anyhow::{Context, Result};
-use cias_firstboot::host::interrupt::Interrupt;
-use cias_firstboot::host::outcome::Class;
+use cias_host::interrupt::Interrupt;
+use cias_host::outcome::Class;
 
 use super::folders::{Found, check_size};
 use super::versions::{Candidate, Origin, newest};
@@ -19,19 +19,19 @@ use crate::progress::mebibytes;
 use crate::quote;
 use crate::system::{BASE, System};
 
-/// The largest of the vendor's packages that is read, in bytes.
+/// The largest stock package that is read, in bytes.
 pub const MAX_VENDORS: u64 = 1 << 30;
 /// The first dpkg that knows `interest-await` and `activate-await` (deb-triggers(5)).
 const AWAITING_TRIGGERS: &str = "1.17.21";
-/// How many files a note names.
+/// A note lists at most this many files.
 const NAMED: usize = 8;
-/// The least memory of a server that the vendor of Proxmox VE 3.2 names, in bytes.
+/// The minimum memory that Proxmox names for version 3.2, in bytes.
 const LEAST_MEMORY: u64 = 1 << 30;
 
 /// The packages of a build.
 #[derive(Debug)]
 pub struct Chosen {
-    /// Names and contents of the files that are added, with the package `cias-firstboot`.
+    /// Names and contents of the files that are added, including our own packages.
     pub debs: Vec<(String, Vec<u8>)>,
     /// Files of the vendor's packages that newer versions replace.
     pub outdated: Vec<String>,
@@ -41,74 +41,61 @@ pub struct Chosen {
     pub notes: Vec<String>,
 }
 
-/// Chooses among the packages `given` and adds `ours`; an error if the installation of `image` would fail
-/// with them.
+/// Chooses among the user's packages `given`, and adds `ours`. Fails if the installation from `image` would
+/// fail with them.
 pub fn choose(
     image: &Image,
     given: Vec<Found>,
     ours: Vec<(String, Vec<u8>)>,
     interrupt: &Interrupt,
 ) -> Result<Chosen> {
-    let System {
-        base,
-        image: vendors,
-    } = System::read(image)?;
-    let (mut all, repacked) = readable(
-        given,
-        closure::has_dpkg(&base, AWAITING_TRIGGERS),
-        interrupt,
-    )?;
+    let System { base, image: stock } = System::read(image)?;
+    let knows_all_triggers = closure::has_dpkg(&base, AWAITING_TRIGGERS);
+
+    let (mut candidates, repacked_files) = readable(given, knows_all_triggers, interrupt)?;
     for (file, deb) in ours {
-        let whole = whole(&file, &deb)?;
-        all.push(Candidate::new(
+        let contents = whole(&file, &deb)?;
+        candidates.push(Candidate::new(
             Origin::Builder,
             file,
-            whole.control.clone(),
-            Some((deb, whole)),
+            contents.control.clone(),
+            Some((deb, contents)),
         ));
     }
-    let vendors = vendors.into_iter();
-    all.extend(
-        vendors.map(|package| Candidate::new(Origin::Vendor, package.file, package.control, None)),
-    );
+    for package in stock {
+        candidates.push(Candidate::new(
+            Origin::Vendor,
+            package.file,
+            package.control,
+            None,
+        ));
+    }
 
-    let (all, outdated) = newest(&base, all);
-    let (vendors, added): (Vec<_>, Vec<_>) = all
-        .into_iter()
-        .partition(|one| one.origin == Origin::Vendor);
-    let (outdated, refused): (Vec<_>, Vec<_>) = outdated
-        .into_iter()
-        .partition(|one| one.origin == Origin::Vendor);
-    let packages = |all: &[Candidate]| {
-        all.iter()
-            .map(|one| one.package.clone())
-            .collect::<Vec<Unpacked>>()
-    };
+    let (winners, losers) = newest(&base, candidates);
+    let is_stock = |candidate: &Candidate| candidate.origin == Origin::Vendor;
+    let (stock, added): (Vec<_>, Vec<_>) = winners.into_iter().partition(is_stock);
+    let (outdated, skipped): (Vec<_>, Vec<_>) = losers.into_iter().partition(is_stock);
+
     closure::check(
         &base,
-        &packages(&vendors),
-        &packages(&outdated),
-        &packages(&added),
+        &packages_of(&stock),
+        &packages_of(&outdated),
+        &packages_of(&added),
     )?;
     let count = added
         .iter()
-        .filter(|one| one.origin == Origin::Site)
+        .filter(|candidate| candidate.origin == Origin::Site)
         .count();
     if count > 0 {
-        check_files(image, &base, &vendors, &added, interrupt)?;
+        check_files(image, &base, &stock, &added, interrupt)?;
     }
 
-    let files = |all: Vec<Candidate>| {
-        all.into_iter()
-            .map(|one| one.package.file)
-            .collect::<Vec<_>>()
-    };
-    let outdated = files(outdated);
-    let refused = files(refused);
-    let notes = [
+    let outdated = file_names(outdated);
+    let mut notes = Vec::new();
+    for (reason, files) in [
         (
-            "packed anew, because the installer's dpkg 1.16 could not read them",
-            &repacked,
+            "repacked, because the installer's dpkg 1.16 could not read them",
+            &repacked_files,
         ),
         (
             "left out of the image, because --packages has newer versions",
@@ -116,24 +103,26 @@ pub fn choose(
         ),
         (
             "not added, because the same or a newer version is there",
-            &refused,
+            &file_names(skipped),
         ),
-    ];
-    let notes = notes.iter().filter(|(_, files)| !files.is_empty());
-    let notes = notes.map(|(what, files)| format!("{what}: {}", named(files)));
-    let on_image = vendors
-        .iter()
-        .filter_map(|one| image.get(&format!("{PACKAGES}/{}", one.package.file)));
-    let kept: u64 = on_image.map(Entry::size).sum();
+    ] {
+        if !files.is_empty() {
+            notes.push(format!("{reason}: {}", named(files)));
+        }
+    }
+
     let debs: Vec<_> = added
         .into_iter()
-        .filter_map(|one| Some((one.package.file, one.content?.0)))
+        .filter_map(|candidate| Some((candidate.package.file, candidate.content?.0)))
         .collect();
-    let notes = notes
-        .chain(crowded(
-            kept + debs.iter().map(|(_, deb)| deb.len() as u64).sum::<u64>(),
-        ))
-        .collect();
+    let added_bytes: u64 = debs.iter().map(|(_, deb)| deb.len() as u64).sum();
+    let stock_bytes: u64 = stock
+        .iter()
+        .filter_map(|candidate| image.get(&format!("{PACKAGES}/{}", candidate.package.file)))
+        .map(Entry::size)
+        .sum();
+    notes.extend(crowded(stock_bytes + added_bytes));
+
     Ok(Chosen {
         debs,
         outdated,
@@ -142,18 +131,33 @@ pub fn choose(
     })
 }
 
-/// A note if packages of `bytes` bytes need more memory than the vendor asks for: the installer copies them
+fn packages_of(candidates: &[Candidate]) -> Vec<Unpacked> {
+    candidates
+        .iter()
+        .map(|candidate| candidate.package.clone())
+        .collect()
+}
+
+fn file_names(candidates: Vec<Candidate>) -> Vec<String> {
+    candidates
+        .into_iter()
+        .map(|candidate| candidate.package.file)
+        .collect()
+}
+
+/// A note if packages of `bytes` bytes need more memory than Proxmox asks for: the installer copies them
 /// into a tmpfs, which holds half of the memory (docs/facts.md 3.5).
 fn crowded(bytes: u64) -> Option<String> {
     let needed = bytes.saturating_mul(2);
-    (needed > LEAST_MEMORY).then(|| {
-        format!(
-            "the installer keeps all packages in memory, {:.0} MiB, and has half of it for them: each server needs more than {:.0} \
-             MiB, or its installation ends after the disk was erased",
-            mebibytes(bytes),
-            mebibytes(needed)
-        )
-    })
+    if needed <= LEAST_MEMORY {
+        return None;
+    }
+    Some(format!(
+        "the installer keeps all packages in memory, {:.0} MiB, and has half of it for them: each server needs more than \
+         {:.0} MiB, or its installation ends after the disk was erased",
+        mebibytes(bytes),
+        mebibytes(needed)
+    ))
 }
 
 /// The first of `files`, and how many more there are.
@@ -166,14 +170,14 @@ fn named(files: &[String]) -> String {
 }
 
 /// The packages in `debs` in a form that dpkg 1.16 reads, and the files that had to be repacked for that.
-/// `knows_all` tells whether the image's dpkg knows all triggers.
+/// `knows_all_triggers` says whether the image's dpkg is new enough for all trigger directives.
 fn readable(
     debs: Vec<Found>,
-    knows_all: bool,
+    knows_all_triggers: bool,
     interrupt: &Interrupt,
 ) -> Result<(Vec<Candidate>, Vec<String>)> {
-    let mut all = Vec::new();
-    let mut anew = Vec::new();
+    let mut candidates = Vec::new();
+    let mut repacked_files = Vec::new();
     for Found {
         file,
         path,
@@ -182,67 +186,73 @@ fn readable(
     {
         interrupt.check()?;
         let shown = path.display().to_string();
-        let whole = whole(&shown, &deb)?;
-        if let Some(word) = whole.new_trigger.as_ref().filter(|_| !knows_all) {
+        let contents = whole(&shown, &deb)?;
+        if !knows_all_triggers && let Some(directive) = &contents.new_trigger {
             let path = quote::path(&path);
             return Err(Class::BadInput.error(format!(
-                "{shown}: found the trigger `{word}`, wanted one that dpkg 1.16 knows: run `dpkg-deb -R {path} FOLDER`, \
+                "{shown}: found the trigger `{directive}`, wanted one that dpkg 1.16 knows: run `dpkg-deb -R {path} FOLDER`, \
                  write `interest` or `activate` in FOLDER/DEBIAN/triggers and run `dpkg-deb --root-owner-group -Zgzip -b \
                  FOLDER {path}`"
             )));
         }
-        if whole.news != News::None {
-            deb = repacked(&path, &deb, whole.news)?;
+        if contents.news != News::None {
+            deb = repacked(&path, &deb, contents.news)?;
             check_size(&shown, deb.len() as u64)?;
-            anew.push(file.clone());
+            repacked_files.push(file.clone());
         }
-        all.push(Candidate::new(
+        candidates.push(Candidate::new(
             Origin::Site,
             file,
-            whole.control.clone(),
-            Some((deb, whole)),
+            contents.control.clone(),
+            Some((deb, contents)),
         ));
     }
-    Ok((all, anew))
+    Ok((candidates, repacked_files))
 }
 
 /// Refuses packages that contain a file of another package.
 fn check_files(
     image: &Image,
     base: &[Paragraph],
-    vendors: &[Candidate],
+    stock: &[Candidate],
     added: &[Candidate],
     interrupt: &Interrupt,
 ) -> Result<()> {
-    let own = added
+    let added_contents = added
         .iter()
-        .filter_map(|one| Some((one, &one.content.as_ref()?.1)));
-    let wanted: BTreeSet<&str> = own
+        .filter_map(|candidate| Some((candidate, &candidate.content.as_ref()?.1)));
+    let wanted: BTreeSet<&str> = added_contents
         .clone()
         .flat_map(|(_, whole)| &whole.files)
         .map(|file| file.path.as_str())
         .collect();
+
     let tar = image.get(BASE).with_context(|| format!("finding {BASE}"))?;
     let files = match tar.zisofs {
         None => closure::base_files_in(image.stored(tar), &wanted)?,
         Some(_) => closure::base_files(image.reader(tar)?, &wanted)?,
     };
-    let vendors = vendors
+
+    let stock = stock
         .iter()
-        .map(|one| {
+        .map(|candidate| {
             interrupt.check()?;
-            let path = format!("{PACKAGES}/{}", one.package.file);
+            let path = format!("{PACKAGES}/{}", candidate.package.file);
             let entry = image
                 .get(&path)
                 .with_context(|| format!("finding {path}"))?;
-            Ok((one, whole(&path, &image.read(entry, MAX_VENDORS)?)?))
+            Ok((candidate, whole(&path, &image.read(entry, MAX_VENDORS)?)?))
         })
         .collect::<Result<Vec<_>>>()?;
-    let packages = vendors.iter().map(|(one, whole)| (*one, whole)).chain(own);
-    let packages = packages.map(|(one, whole)| Bringing {
-        file: &one.package.file,
+
+    let packages = stock
+        .iter()
+        .map(|(candidate, whole)| (*candidate, whole))
+        .chain(added_contents);
+    let packages = packages.map(|(candidate, whole)| Bringing {
+        file: &candidate.package.file,
         whole,
-        is_added: one.origin != Origin::Vendor,
+        is_added: candidate.origin != Origin::Vendor,
     });
     closure::check_files(base, &files, packages.collect())
 }

@@ -6,21 +6,22 @@ use std::fs::File;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
-use cias_firstboot::host::files;
-use cias_firstboot::host::interrupt::Interrupt;
-use cias_firstboot::host::outcome::Class;
-use cias_firstboot::host::runner::Host;
+use cias_host::files;
+use cias_host::interrupt::Interrupt;
+use cias_host::outcome::Class;
+
 use serde::Serialize;
 
 use super::apt::Apt;
-use super::lock::{Locked, RESOLVE};
-use super::{folders, resolve, temporary};
+use super::resolve;
+use crate::cache::{temp_dir_for_apt, user_cache};
+use crate::packages::folders;
+use crate::packages::lock::{Locked, RESOLVE};
 use crate::progress::{Phase, Progress};
-use crate::{cli, copy};
+use crate::{copy, quote, runner};
 
 const FETCH: &str = "cias-builder packages fetch";
 
-/// What to fetch.
 #[derive(Clone, Debug)]
 pub struct Order {
     /// `packages.toml`.
@@ -33,22 +34,21 @@ pub struct Order {
     pub force: bool,
 }
 
-/// What was fetched.
 #[derive(Debug, Serialize)]
 pub struct Report {
     /// The folder for `build --packages`.
     pub out: String,
     /// How many packages it holds.
     pub packages: usize,
-    /// How many of them were downloaded now.
+    /// How many of them had to be downloaded.
     pub downloaded: usize,
-    /// Bytes of all.
+    /// The total size of all packages.
     pub bytes: u64,
 }
 
 /// Fetches the packages. An interrupted download never leaves a file with a package's name.
-pub fn fetch(order: &Order, progress: Progress, interrupt: &Interrupt) -> Result<Report> {
-    let result = steps(order, progress, interrupt);
+pub fn fetch(request: &Order, progress: Progress, interrupt: &Interrupt) -> Result<Report> {
+    let result = steps(request, progress, interrupt);
     if result.is_err() {
         // After Ctrl-C, report the interruption: it caused the error.
         interrupt.check()?;
@@ -56,21 +56,24 @@ pub fn fetch(order: &Order, progress: Progress, interrupt: &Interrupt) -> Result
     result
 }
 
-fn steps(order: &Order, progress: Progress, interrupt: &Interrupt) -> Result<Report> {
+fn steps(request: &Order, progress: Progress, interrupt: &Interrupt) -> Result<Report> {
     let (_, lock) = resolve::locked(
-        &order.packages,
-        &format!("{} packages fetch", cli::program()),
+        &request.packages,
+        &format!("{} packages fetch", quote::program()),
     )?;
-    let out = order
+    let out = request
         .out
         .clone()
-        .unwrap_or_else(|| order.packages.with_extension(""));
-    let cache = match &order.cache {
+        .unwrap_or_else(|| request.packages.with_extension(""));
+    let cache = match &request.cache {
         Some(cache) => cache.clone(),
         None => default_cache(|name| std::env::var_os(name))?,
     };
+
     let foreign = foreign(&out, &lock.packages)?;
-    if let Some(first) = foreign.first().filter(|_| !order.force) {
+    if !request.force
+        && let Some(first) = foreign.first()
+    {
         return Err(Class::Refused.error(format!(
             "{}: found {} packages that the lock does not name, such as {first}, wanted none, as `build` would take them: give --force to remove them, or another --out",
             out.display(),
@@ -87,8 +90,9 @@ fn steps(order: &Order, progress: Progress, interrupt: &Interrupt) -> Result<Rep
         )
     };
     let _lock = files::lock(&cache.join("lock"), busy)?;
-    let runner = Host::unchecked(|_| ()).stopped_by(interrupt.stop());
-    let mut shop = Shop {
+
+    let runner = runner::interruptible(interrupt);
+    let mut fetcher = Shop {
         cache: &cache,
         out: &out,
         interrupt,
@@ -96,14 +100,15 @@ fn steps(order: &Order, progress: Progress, interrupt: &Interrupt) -> Result<Rep
     };
     let bytes = lock.packages.iter().map(|package| package.size).sum();
     let mut phase = progress.phase("fetch", bytes);
-    let folder = temporary(&cache)?;
+    let folder = temp_dir_for_apt(&cache)?;
     let apt = Apt::new(&runner, folder.path())?;
     for package in &lock.packages {
         interrupt.check()?;
-        shop.fetch(&apt, package, &folder.path().join("part"))?;
+        fetcher.fetch(&apt, package, &folder.path().join("part"))?;
         phase.add(package.size);
     }
     phase.done();
+
     for name in &foreign {
         files::remove(&out.join(name))?;
     }
@@ -111,23 +116,11 @@ fn steps(order: &Order, progress: Progress, interrupt: &Interrupt) -> Result<Rep
     Ok(Report {
         out,
         packages: lock.packages.len(),
-        downloaded: shop.downloaded,
+        downloaded: fetcher.downloaded,
         bytes,
     })
 }
 
-/// This program's cache, by the XDG base directory specification.
-pub(crate) fn user_cache(variable: impl Fn(&str) -> Option<std::ffi::OsString>) -> Option<PathBuf> {
-    let absolute = |name| {
-        variable(name)
-            .map(PathBuf::from)
-            .filter(|path| path.is_absolute())
-    };
-    let cache = absolute("XDG_CACHE_HOME").or_else(|| Some(absolute("HOME")?.join(".cache")))?;
-    Some(cache.join("cias-builder"))
-}
-
-/// Where downloads are kept.
 fn default_cache(variable: impl Fn(&str) -> Option<std::ffi::OsString>) -> Result<PathBuf> {
     let folder = user_cache(variable).map(|cache| cache.join("packages"));
     folder.ok_or_else(|| {
@@ -174,20 +167,20 @@ struct Shop<'a> {
 }
 
 impl Shop<'_> {
-    /// Puts `package` into the folder, if it is not there yet; a download is written to `part` first.
+    /// Puts `package` into the output directory, unless it is there. A download goes to `part` first.
     fn fetch(&mut self, apt: &Apt, package: &Locked, part: &Path) -> Result<()> {
-        let kept = self.cache.join(format!("{}.deb", package.sha256));
+        let cached = self.cache.join(format!("{}.deb", package.sha256));
         let target = self.out.join(&package.file);
         if self.is(&target, package)? {
             return Ok(());
         }
-        if !self.is(&kept, package)? {
+        if !self.is(&cached, package)? {
             self.download(apt, package, part)?;
-            copy_to(part, &kept)?;
+            copy_to(part, &cached)?;
             files::remove(part)?;
             self.downloaded += 1;
         }
-        copy_to(&kept, &target)
+        copy_to(&cached, &target)
     }
 
     fn download(&self, apt: &Apt, package: &Locked, part: &Path) -> Result<()> {
@@ -216,7 +209,7 @@ impl Shop<'_> {
         )))
     }
 
-    /// Is the file at `path` the package?
+    /// Whether the file at `path` has the size and the SHA-256 of `package`.
     fn is(&self, path: &Path, package: &Locked) -> Result<bool> {
         match path.metadata() {
             Ok(found) if found.is_file() && found.len() == package.size => {
@@ -236,9 +229,8 @@ impl Shop<'_> {
 fn copy_to(from: &Path, to: &Path) -> Result<()> {
     files::write_by(to, 0o644, |file| {
         let mut source = File::open(from).with_context(|| format!("reading {}", from.display()))?;
-        std::io::copy(&mut source, file)
-            .map(drop)
-            .context("copying it")
+        std::io::copy(&mut source, file).context("copying it")?;
+        Ok(())
     })
 }
 

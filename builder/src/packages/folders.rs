@@ -4,37 +4,36 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
-use cias_firstboot::host::outcome::Class;
+use cias_host::outcome::Class;
 
-use super::lock;
+use super::lock::{self, is_usable};
 use crate::deb::read;
 use crate::plan::PACKAGES;
 
-/// Largest package: all of them have to fit into the installer's memory.
+/// All packages have to fit into the installer's memory.
 pub const MAX_PACKAGE: u64 = 256 << 20;
 
-/// A package in one of the folders.
+/// One of the user's packages.
 #[derive(Debug)]
 pub struct Found {
     /// The name that its file gets on the image.
     pub file: String,
-    /// Where it lies, for errors.
+    /// For error messages.
     pub path: PathBuf,
-    /// Its content.
     pub deb: Vec<u8>,
 }
 
-/// The packages in `folders`, and those that the image had `before`; of two with the same name, that in the
-/// folder.
-pub fn given(before: Vec<Found>, folders: &[PathBuf]) -> Result<Vec<Found>> {
-    let mut all: BTreeMap<String, Found> = before
+/// The packages in `folders`, and those `inherited` from an earlier build. If two have the same file name,
+/// the one in a directory wins.
+pub fn given(inherited: Vec<Found>, folders: &[PathBuf]) -> Result<Vec<Found>> {
+    let mut all: BTreeMap<String, Found> = inherited
         .into_iter()
-        .map(|found| (found.file.clone(), found))
+        .map(|deb| (deb.file.clone(), deb))
         .collect();
     all.extend(
         read_folders(folders)?
             .into_iter()
-            .map(|found| (found.file.clone(), found)),
+            .map(|deb| (deb.file.clone(), deb)),
     );
     Ok(all.into_values().collect())
 }
@@ -49,12 +48,14 @@ fn read_folders(folders: &[PathBuf]) -> Result<Vec<Found>> {
                 "--packages {shown}: {error}; give a folder that holds .deb files"
             ))
         })?;
+
         let mut count = 0;
         for entry in entries {
             let path = entry.with_context(|| format!("listing {shown}"))?.path();
             if !is_package(&path) {
                 continue;
             }
+
             let deb = read_package(&path)?;
             let file = name_on_image(&path, &deb)?;
             if let Some(other) = found.get(&file) {
@@ -78,22 +79,22 @@ fn read_folders(folders: &[PathBuf]) -> Result<Vec<Found>> {
 /// block.
 fn read_package(path: &Path) -> Result<Vec<u8>> {
     let shown = path.display();
-    let found = path.metadata().map_err(|error| {
+    let metadata = path.metadata().map_err(|error| {
         Class::BadInput.error(format!(
             "{shown} can't be read: {error}; remove it or get it again"
         ))
     })?;
-    if !found.is_file() {
+    if !metadata.is_file() {
         return Err(Class::BadInput.error(format!(
             "{shown} is no plain file, wanted a package; remove it"
         )));
     }
-    check_size(&shown.to_string(), found.len())?;
+    check_size(&shown.to_string(), metadata.len())?;
     std::fs::read(path).with_context(|| format!("reading {shown}"))
 }
 
-/// Is the file at `path` a package by its name? Old file systems write `.DEB`. Hidden files don't count: the
-/// installer skips them, and a Mac leaves one beside each file on a stick.
+/// Whether the name of `path` is that of a package. Old file systems write `.DEB`. Hidden files don't count: the
+/// installer skips them, and macOS leaves one next to each file on a USB drive.
 pub fn is_package(path: &Path) -> bool {
     let is_hidden = path
         .file_name()
@@ -135,12 +136,4 @@ fn name_on_image(path: &Path, bytes: &[u8]) -> Result<String> {
         "{}: the name may hold only letters, digits and . _ + ~ -, because {PACKAGES} goes through a shell; rename it",
         path.display()
     )))
-}
-
-/// Is the name safe in a shell without quotes?
-pub fn is_usable(name: &str) -> bool {
-    !name.is_empty()
-        && name
-            .chars()
-            .all(|c| c.is_ascii_alphanumeric() || "._+~-".contains(c))
 }

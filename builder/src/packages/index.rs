@@ -1,4 +1,4 @@
-//! The lists of packages that sources have, as apt fetched and checked them.
+//! The package lists of the sources, as apt fetched and verified them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -13,7 +13,7 @@ use crate::deb::control::{Paragraph, parse};
 pub struct Listed {
     /// The source's number.
     pub source: usize,
-    /// What its list says.
+    /// The package's entry in the list.
     pub paragraph: Paragraph,
 }
 
@@ -24,7 +24,7 @@ pub struct Index {
 }
 
 impl Index {
-    /// Adds the lists in `files` of the `source`th source.
+    /// Adds the lists in `files`, which belong to the source with the number `source`.
     pub fn add(&mut self, source: usize, files: &[PathBuf]) -> Result<()> {
         for file in files {
             let bytes =
@@ -35,7 +35,7 @@ impl Index {
         Ok(())
     }
 
-    /// All names that there are.
+    /// The names of all packages.
     pub fn names(&self) -> BTreeSet<&str> {
         let lines = self.lists.iter().flat_map(|(_, text)| text.lines());
         lines
@@ -44,7 +44,7 @@ impl Index {
             .collect()
     }
 
-    /// The versions that there are of the package `name`, the newest first.
+    /// The available versions of the package `name`, the newest first.
     pub fn versions(&self, name: &str) -> Vec<String> {
         let listed = self.listed(|found| found == name);
         let mut versions: Vec<Version> = listed
@@ -55,7 +55,7 @@ impl Index {
         versions.iter().rev().map(ToString::to_string).collect()
     }
 
-    /// The packages of these names and versions; of one that several sources have, the earliest source's.
+    /// The packages with these names and versions. If several sources have one, the first source wins.
     pub fn find(&self, wanted: &[(String, String)]) -> BTreeMap<(String, String), Listed> {
         let names: BTreeSet<&str> = wanted.iter().map(|(name, _)| name.as_str()).collect();
         let mut found = BTreeMap::new();

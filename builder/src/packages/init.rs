@@ -1,21 +1,20 @@
 //! `cias-builder packages init`: a commented `packages.toml`.
 
 use anyhow::Result;
-use cias_firstboot::host::files;
-use cias_firstboot::site::visible;
+use cias_host::files;
+use cias_site::visible;
 
 use super::args::InitArgs;
-use crate::{cli, quote, workplace};
+use crate::{quote, workplace};
 
-/// Writes the file.
 pub fn init(args: &InitArgs) -> Result<()> {
     workplace::check(&args.out, args.force, std::iter::empty())?;
     files::write(&args.out, text(&args.profile), 0o644)?;
     let shown = visible(&args.out.display().to_string());
-    eprintln!("wrote {shown}; fill in mirrors and keys");
-    eprintln!(
+    log::info!("wrote {shown}; fill in mirrors and keys");
+    log::info!(
         "next: {} packages resolve --iso IN {}",
-        cli::program(),
+        quote::program(),
         quote::path(&args.out)
     );
     Ok(())

@@ -4,14 +4,13 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use anyhow::Result;
-use cias_firstboot::host::files;
-use cias_firstboot::host::outcome::Class;
-use cias_firstboot::site::reader::Section;
-use cias_firstboot::site::{document, visible};
+use cias_host::files;
+use cias_host::outcome::Class;
+use cias_site::reader::Section;
+use cias_site::{document, visible};
 use serde::Serialize;
 use toml_edit::{ArrayOfTables, DocumentMut, Item, Table, value};
 
-use super::folders;
 use super::request::uri;
 
 /// The command that writes the file.
@@ -19,7 +18,6 @@ pub const RESOLVE: &str = "cias-builder packages resolve";
 
 const HEAD: &str = "# Written by `cias-builder packages resolve`: do not edit, but keep it beside packages.toml.\n";
 
-/// The whole file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Lock {
     /// The id of the request in `packages.toml`.
@@ -28,28 +26,25 @@ pub struct Lock {
     pub packages: Vec<Locked>,
 }
 
-/// One package.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 pub struct Locked {
-    /// Its name.
     pub name: String,
-    /// Its version, with the epoch.
+    /// Includes the epoch.
     pub version: String,
     /// `amd64` or `all`.
     pub architecture: String,
-    /// Bytes.
     pub size: u64,
     /// In lower-case hexadecimal digits.
     pub sha256: String,
     /// The source in `packages.toml`.
     pub source: String,
-    /// The address from which it is downloaded.
+    /// Where the package is downloaded from.
     pub uri: String,
     /// The name of its file, safe for the installer's shell and without the epoch.
     pub file: String,
 }
 
-/// The lock beside `packages`.
+/// The path of the lock for the file `packages`.
 pub fn path(packages: &Path) -> PathBuf {
     packages.with_extension("lock")
 }
@@ -60,8 +55,16 @@ pub fn file_name(name: &str, version: &str, architecture: &str) -> String {
     format!("{name}_{version}_{architecture}.deb")
 }
 
+/// Whether the name is safe in a shell without quotes.
+pub fn is_usable(name: &str) -> bool {
+    !name.is_empty()
+        && name
+            .chars()
+            .all(|c| c.is_ascii_alphanumeric() || "._+~-".contains(c))
+}
+
 impl Lock {
-    /// Writes it; the same packages give the same bytes.
+    /// Writes the lock. The same packages give the same bytes.
     pub fn write(&self, path: &Path) -> Result<()> {
         let mut document = DocumentMut::new();
         document["schema"] = value(1);
@@ -79,16 +82,16 @@ impl Lock {
             table["file"] = value(&package.file);
             array.push(table);
         }
+
         if !array.is_empty() {
             document["package"] = Item::ArrayOfTables(array);
         }
         files::write(path, format!("{HEAD}{document}"), 0o644)
     }
 
-    /// Reads it.
     pub fn load(path: &Path) -> Result<Self> {
-        let way_out = format!("one that `{RESOLVE}` makes");
-        document::examine(path, &way_out, read)?.map_err(|findings| {
+        let remedy = format!("one that `{RESOLVE}` makes");
+        document::examine(path, &remedy, read)?.map_err(|findings| {
             let lines: Vec<String> = findings.iter().map(ToString::to_string).collect();
             let shown = visible(&path.display().to_string());
             Class::BadInput.error(format!(
@@ -106,11 +109,13 @@ fn read(root: &Section<'_, '_>) -> Lock {
     let request = root
         .needed("request", "64 hexadecimal digits", sha256)
         .unwrap_or_default();
+
     let sections = root.sections("package");
     let packages: Vec<_> = sections.iter().map(package).collect();
     let mut seen = BTreeSet::new();
     for (package, section) in packages.iter().zip(&sections) {
-        if !seen.insert(&package.file) {
+        let is_new = seen.insert(&package.file);
+        if !is_new {
             section.note(
                 "file",
                 "a name that an earlier package has",
@@ -122,9 +127,9 @@ fn read(root: &Section<'_, '_>) -> Lock {
 }
 
 fn package(section: &Section<'_, '_>) -> Locked {
-    let text = |key, judge: fn(&str) -> Result<String, String>| {
+    let text = |key, parse: fn(&str) -> Result<String, String>| {
         section
-            .needed(key, "what `resolve` writes", judge)
+            .needed(key, "what `resolve` writes", parse)
             .unwrap_or_default()
     };
     if !section.has("size") {
@@ -133,7 +138,7 @@ fn package(section: &Section<'_, '_>) -> Locked {
     let size = section
         .number("size", 0..=i64::MAX)
         .and_then(|size| u64::try_from(size).ok());
-    let line = cias_firstboot::site::values::line;
+    let line = cias_site::values::line;
     let locked = Locked {
         name: text("name", line),
         version: text("version", line),
@@ -149,22 +154,23 @@ fn package(section: &Section<'_, '_>) -> Locked {
 }
 
 fn sha256(text: &str) -> Result<String, String> {
-    let good = text.len() == 64
-        && text
-            .chars()
-            .all(|c| c.is_ascii_digit() || ('a'..='f').contains(&c));
-    good.then(|| text.to_owned())
-        .ok_or_else(|| "64 hexadecimal digits".into())
+    let is_valid = text.len() == 64 && text.chars().all(|c| matches!(c, '0'..='9' | 'a'..='f'));
+    if is_valid {
+        Ok(text.to_owned())
+    } else {
+        Err("64 hexadecimal digits".into())
+    }
 }
 
 fn file(text: &str) -> Result<String, String> {
-    let good = folders::is_usable(text)
-        && Path::new(text)
-            .extension()
-            .is_some_and(|extension| extension == "deb");
-    let good = good && !text.starts_with('.');
-    good.then(|| text.to_owned())
-        .ok_or_else(|| "a file name that ends in .deb, of letters, digits and . _ + ~ -".into())
+    let is_deb = Path::new(text)
+        .extension()
+        .is_some_and(|extension| extension == "deb");
+    if is_deb && is_usable(text) && !text.starts_with('.') {
+        Ok(text.to_owned())
+    } else {
+        Err("a file name that ends in .deb, of letters, digits and . _ + ~ -".into())
+    }
 }
 
 #[cfg(test)]

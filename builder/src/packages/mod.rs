@@ -1,5 +1,4 @@
-//! Packages that a site adds: `cias-builder packages` finds and downloads them, `build` takes them from
-//! folders.
+//! `cias-builder packages`: finds and downloads the extra packages that `build --packages` adds.
 
 pub mod apt;
 pub mod args;
@@ -13,22 +12,15 @@ pub mod naming;
 pub mod profile;
 pub mod request;
 pub mod resolve;
+pub mod shipped;
 pub mod versions;
 
-use std::fs::Permissions;
-use std::os::unix::fs::PermissionsExt;
-use std::path::Path;
-
-use anyhow::{Context, Result};
-use cias_firstboot::host::interrupt::Interrupt;
-use tempfile::TempDir;
+use anyhow::Result;
+use cias_host::interrupt::Interrupt;
 
 use crate::output;
 use crate::progress::Progress;
 use args::{PackagesArgs, PackagesCommand};
-
-pub use chosen::choose;
-pub use folders::{Found, given};
 
 /// Runs a command of `cias-builder packages`.
 pub fn packages(args: PackagesArgs) -> Result<()> {
@@ -36,25 +28,24 @@ pub fn packages(args: PackagesArgs) -> Result<()> {
         PackagesCommand::Init(args) => init::init(&args),
         PackagesCommand::Resolve(args) => {
             let report = resolve::resolve(&args.file, &args.iso, &Interrupt::install()?)?;
-            report
-                .notes()
-                .iter()
-                .for_each(|note| eprintln!("note: {note}"));
+            for note in report.notes() {
+                output::note(&note);
+            }
             if args.json {
                 output::json(&report)
             } else {
                 output::text(&report.text())
             }
         }
-        PackagesCommand::Storage(args) => crate::storage::write_packages(&args),
+        PackagesCommand::Storage(args) => shipped::write_packages(&args),
         PackagesCommand::Fetch(args) => {
-            let order = fetch::Order {
+            let request = fetch::Order {
                 packages: args.file,
                 out: args.out,
                 cache: args.cache,
                 force: args.force,
             };
-            let report = fetch::fetch(&order, Progress::new(), &Interrupt::install()?)?;
+            let report = fetch::fetch(&request, Progress::new(), &Interrupt::install()?)?;
             if args.json {
                 return output::json(&report);
             }
@@ -69,13 +60,4 @@ pub fn packages(args: PackagesArgs) -> Result<()> {
             ))
         }
     }
-}
-
-/// A folder in `parent` that is removed on drop. Its mode lets apt's unprivileged user enter it.
-pub(crate) fn temporary(parent: &Path) -> Result<TempDir> {
-    tempfile::Builder::new()
-        .prefix(".cias-packages-")
-        .permissions(Permissions::from_mode(0o755))
-        .tempdir_in(parent)
-        .with_context(|| format!("making a temporary folder in {}", parent.display()))
 }

@@ -8,7 +8,7 @@ use crate::deb::relation::clauses;
 
 use super::lock::Locked;
 
-/// The longest chain of Pre-Depends for which there are names. The check of the closure refuses longer ones.
+/// The longest chain of Pre-Depends that one digit can order. The dependency check refuses longer ones.
 const DEEPEST: usize = 9;
 
 /// Puts `0-` to `9-` before the file names of packages in the Pre-Depends of others, unless the base system
@@ -16,27 +16,29 @@ const DEEPEST: usize = 9;
 /// order.
 pub fn name_files(base: &[Paragraph], added: &[Paragraph], locked: &mut [Locked]) {
     let base = World::new(base, std::iter::empty());
-    let mut known: BTreeMap<String, Vec<usize>> = BTreeMap::new();
+    let mut providers: BTreeMap<String, Vec<usize>> = BTreeMap::new();
     for (index, package) in added.iter().enumerate() {
         let provided = clauses(package.field("Provides"))
             .flatten()
-            .map(|wish| wish.name);
+            .map(|relation| relation.name);
         for name in provided.chain([package.field("Package").to_owned()]) {
-            known.entry(name).or_default().push(index);
+            providers.entry(name).or_default().push(index);
         }
     }
+
     let needs: Vec<Vec<usize>> = added
         .iter()
         .map(|package| {
             let missing = closure::needed_before(package, &base);
             missing
                 .iter()
-                .filter_map(|name| known.get(name))
+                .filter_map(|name| providers.get(name))
                 .flatten()
                 .copied()
                 .collect()
         })
         .collect();
+
     let needed: BTreeSet<usize> = needs.iter().flatten().copied().collect();
     for (index, package) in locked.iter_mut().enumerate() {
         let depth = depth_below(&needs, index, DEEPEST + 1);

@@ -3,9 +3,8 @@
 /// One package of a profile.
 #[derive(Debug)]
 pub struct Wanted {
-    /// Its name.
     pub name: &'static str,
-    /// How its version begins behind the epoch; nothing if any will do.
+    /// The prefix of the version, after the epoch; `None` if any version will do.
     pub version: Option<&'static str>,
 }
 
@@ -26,8 +25,8 @@ const fn any(name: &'static str) -> Wanted {
     }
 }
 
-/// Debian wheezy. The configurations are written for these versions. `MooseFS` has the package names of its
-/// makers.
+/// For Debian 7. The nodes' configurations are written for these versions. The MooseFS packages have
+/// their upstream names.
 const PVE: [Wanted; 8] = [
     old("keepalived", "1.2.2"),
     old("mfs-master", "1.6.27"),
@@ -61,7 +60,7 @@ pub fn packages(name: &str) -> &'static [Wanted] {
 }
 
 impl Wanted {
-    /// Does `version` begin as it should?
+    /// Whether `version` has the wanted prefix, as a whole number: 1.2.2 does not accept 1.2.20.
     pub fn accepts(&self, version: &str) -> bool {
         let upstream = version.split_once(':').map_or(version, |(_, rest)| rest);
         let rest = self

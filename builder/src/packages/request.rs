@@ -1,41 +1,39 @@
-//! `packages.toml`: what is wanted, and from where.
+//! `packages.toml`: the requested packages and their sources.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use anyhow::Result;
-use cias_firstboot::site::Show;
-use cias_firstboot::site::document;
-use cias_firstboot::site::reader::Section;
-use cias_firstboot::site::values::word;
+use cias_site::Show;
+use cias_site::document;
+use cias_site::reader::Section;
+use cias_site::values::word;
 use serde::Serialize;
 
 use super::profile::{self, Wanted};
 use crate::copy::hash_bytes;
 
-/// A whole file.
 #[derive(Clone, Debug, Serialize)]
 pub struct Request {
     /// The profile whose packages are wanted.
     pub profile: Option<String>,
     /// More packages: `name` or `name=version`.
     pub packages: Vec<String>,
-    /// Where they come from.
     pub sources: Vec<Source>,
 }
 
 /// One repository.
 #[derive(Clone, Debug, Serialize)]
 pub struct Source {
-    /// What messages and the lock call it.
+    /// The name in messages and in the lock.
     pub name: String,
-    /// Its root, without a slash at the end.
+    /// The repository's root, without a trailing slash.
     pub uri: String,
-    /// The folder below `dists`, or, ending in a slash, that of a repository without `dists`.
+    /// The directory below `dists`. With a trailing slash, the directory of a flat repository.
     pub suite: String,
     /// Empty if the suite ends in a slash.
     pub components: Vec<String>,
-    /// Files with the keys that may sign it. They do not count for [`Request::id`].
+    /// Files with the keys that may sign the repository. They do not count for [`Request::id`].
     #[serde(skip)]
     pub keys: Vec<PathBuf>,
     /// Accept a Release file past its Valid-Until, and signatures of keys that have expired since.
@@ -44,17 +42,17 @@ pub struct Source {
     pub allow_sha1: bool,
 }
 
+/// A valid value, or else a description of what is wanted.
 type Judged = Result<String, String>;
 
-/// Reads the file at `path`. The error names all findings and the command to repeat, which is `again` with
-/// the path.
-pub fn load(path: &Path, again: &str) -> Result<Request> {
+/// Reads the file at `path`. The error lists all findings, and suggests running `command` with the path again.
+pub fn load(path: &Path, command: &str) -> Result<Request> {
     let folder = path.parent().unwrap_or(Path::new(""));
-    let way_out = "one that `cias-builder packages init` makes";
-    document::examine(path, way_out, |root| read(root, folder))?.map_err(|findings| {
+    let remedy = "one that `cias-builder packages init` makes";
+    document::examine(path, remedy, |root| read(root, folder))?.map_err(|findings| {
         document::refusal(
             path,
-            &format!("{again} {}", crate::quote::path(path)),
+            &format!("{command} {}", crate::quote::path(path)),
             &findings,
         )
     })
@@ -71,6 +69,7 @@ fn read(root: &Section<'_, '_>, folder: &Path) -> Request {
         None if root.has("schema") => {}
         None => root.note_missing("schema", "schema = 1 in the first line"),
     }
+
     // Proxmox VE 3.2 has one architecture. The key exists for users who look for it, and allows no other
     // value.
     root.texts("architectures", Show::Value, word(&["amd64"]));
@@ -84,6 +83,7 @@ fn read(root: &Section<'_, '_>, folder: &Path) -> Request {
             r#"["amd64"], the only one that Proxmox VE 3.2 has"#,
         );
     }
+
     let profile = root.text("profile", word(&profile::NAMES));
     let packages = root
         .texts("packages", Show::Value, package)
@@ -91,6 +91,7 @@ fn read(root: &Section<'_, '_>, folder: &Path) -> Request {
     if profile.is_none() && packages.is_empty() && !root.has("profile") {
         root.note_missing("packages", "a profile, or the names of packages");
     }
+
     let sections = root.sections("source");
     if sections.is_empty() {
         root.note_missing(
@@ -102,25 +103,8 @@ fn read(root: &Section<'_, '_>, folder: &Path) -> Request {
         .iter()
         .map(|section| source(section, folder))
         .collect::<Vec<_>>();
-    let mut names = BTreeSet::new();
-    let mut places = BTreeSet::new();
-    for (source, section) in sources.iter().zip(&sections) {
-        if !source.name.is_empty() && !names.insert(&source.name) {
-            section.note(
-                "name",
-                format!("{:?} again", source.name),
-                "a name that no other source has",
-            );
-        }
-        // apt keeps one set of lists for both, and could not tell whose keys apply.
-        if !source.uri.is_empty() && !places.insert((&source.uri, &source.suite)) {
-            section.note(
-                "suite",
-                "a suite that an earlier source has",
-                "one source for both, with all components",
-            );
-        }
-    }
+    note_duplicates(&sources, &sections);
+
     Request {
         profile,
         packages,
@@ -128,11 +112,36 @@ fn read(root: &Section<'_, '_>, folder: &Path) -> Request {
     }
 }
 
+fn note_duplicates(sources: &[Source], sections: &[Section<'_, '_>]) {
+    let mut names = BTreeSet::new();
+    let mut suites = BTreeSet::new();
+    for (source, section) in sources.iter().zip(sections) {
+        let is_new_name = names.insert(&source.name);
+        if !is_new_name && !source.name.is_empty() {
+            section.note(
+                "name",
+                format!("{:?} again", source.name),
+                "a name that no other source has",
+            );
+        }
+
+        // apt keeps one set of lists for both, and could not tell whose keys apply.
+        let is_new_suite = suites.insert((&source.uri, &source.suite));
+        if !is_new_suite && !source.uri.is_empty() {
+            section.note(
+                "suite",
+                "a suite that an earlier source has",
+                "one source for both, with all components",
+            );
+        }
+    }
+}
+
 fn source(section: &Section<'_, '_>, folder: &Path) -> Source {
     let name = section.needed(
         "name",
         "a short name for messages",
-        cias_firstboot::site::values::label,
+        cias_site::values::label,
     );
     let wanted =
         "the mirror's address, such as http://mirror.example.com/debian or file:///srv/debian";
@@ -140,6 +149,7 @@ fn source(section: &Section<'_, '_>, folder: &Path) -> Source {
     let suite = section
         .needed("suite", "a suite such as wheezy", suite)
         .unwrap_or_default();
+
     let components = section
         .texts("components", Show::Value, component)
         .unwrap_or_default();
@@ -153,6 +163,7 @@ fn source(section: &Section<'_, '_>, folder: &Path) -> Source {
         (true, false) => section.note("components", "a list", "none, as the suite ends in a slash"),
         _ => {}
     }
+
     let keys = section
         .texts("keys", Show::Value, |name| key(&folder.join(name)))
         .unwrap_or_default();
@@ -160,6 +171,7 @@ fn source(section: &Section<'_, '_>, folder: &Path) -> Source {
         let wanted = "files with the public keys that sign the source: packages that nobody signed are never taken";
         section.note("keys", "no key", wanted);
     }
+
     let allow = |key| section.flag(key).unwrap_or(false);
     let allow_expired = allow("allow_expired");
     let allow_sha1 = allow("allow_sha1");
@@ -175,13 +187,13 @@ fn source(section: &Section<'_, '_>, folder: &Path) -> Source {
     }
 }
 
-/// Judges the address of a source or a package. User and password are refused: the lock would publish them.
+/// Validates the URL of a source or a package. User and password are refused: the lock would publish them.
 pub fn uri(text: &str) -> Judged {
     let wanted =
         "an address such as http://mirror.example.com/debian, https://... or file:///srv/debian";
     let (scheme, rest) = text.split_once("://").ok_or(wanted)?;
     let host = rest.split('/').next().unwrap_or_default();
-    let good = match scheme {
+    let is_valid = match scheme {
         "http" | "https" => !host.is_empty(),
         "file" => host.is_empty() && rest.len() > 1,
         _ => false,
@@ -189,34 +201,39 @@ pub fn uri(text: &str) -> Judged {
     if host.contains('@') {
         return Err("an address without user and password: the lock would tell them".into());
     }
-    let plain = text
+    let has_plain_characters = text
         .chars()
         .all(|c| c.is_ascii_graphic() && !"\"'\\?#[]{}<>|^`".contains(c));
-    if good && plain {
+    if is_valid && has_plain_characters {
         Ok(text.trim_end_matches('/').to_owned())
     } else {
         Err(wanted.into())
     }
 }
 
-fn word_of(text: &str, more: &str) -> bool {
+/// Whether `text` begins with a letter or digit, has only those and `punctuation`, and has no `..`.
+fn word_of(text: &str, punctuation: &str) -> bool {
     text.starts_with(|c: char| c.is_ascii_alphanumeric())
         && text
             .chars()
-            .all(|c| c.is_ascii_alphanumeric() || more.contains(c))
+            .all(|c| c.is_ascii_alphanumeric() || punctuation.contains(c))
         && !text.contains("..")
 }
 
 fn suite(text: &str) -> Judged {
-    let good = text == "/" || text == "./" || word_of(text, "-._/");
-    good.then(|| text.to_owned())
-        .ok_or_else(|| "a suite such as wheezy or wheezy/updates".into())
+    if text == "/" || text == "./" || word_of(text, "-._/") {
+        Ok(text.to_owned())
+    } else {
+        Err("a suite such as wheezy or wheezy/updates".into())
+    }
 }
 
 fn component(text: &str) -> Judged {
-    word_of(text, "-._/")
-        .then(|| text.to_owned())
-        .ok_or_else(|| "a component such as main".into())
+    if word_of(text, "-._/") {
+        Ok(text.to_owned())
+    } else {
+        Err("a component such as main".into())
+    }
 }
 
 /// `name` or `name=version`; the characters are those of Debian's policy.
@@ -224,16 +241,19 @@ fn package(text: &str) -> Judged {
     let (name, version) = text
         .split_once('=')
         .map_or((text, None), |(name, version)| (name, Some(version)));
-    let good = name.starts_with(|c: char| c.is_ascii_lowercase() || c.is_ascii_digit())
+    let is_valid = name.starts_with(|c: char| c.is_ascii_lowercase() || c.is_ascii_digit())
         && name
             .chars()
             .all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || "+-.".contains(c))
         && version.is_none_or(|version| word_of(version, "+-.~:"));
-    good.then(|| text.to_owned())
-        .ok_or_else(|| "the name of a package, such as keepalived or keepalived=1:1.2.2-3".into())
+    if is_valid {
+        Ok(text.to_owned())
+    } else {
+        Err("the name of a package, such as keepalived or keepalived=1:1.2.2-3".into())
+    }
 }
 
-/// Judges a file with public keys, which must have a form that [`key_form`] knows.
+/// Validates a file with public keys, which must be in a format that [`key_form`] knows.
 fn key(path: &Path) -> Result<PathBuf, String> {
     let bytes =
         std::fs::read(path).map_err(|error| format!("a file with a public key ({error})"))?;
@@ -242,7 +262,7 @@ fn key(path: &Path) -> Result<PathBuf, String> {
         .ok_or_else(|| "a public key as `gpg --export` or `gpg --export --armor` writes it".into())
 }
 
-/// The ending of a key file's name by which apt knows its form: armoured text, or the packet of a public key
+/// The extension by which apt knows the format of a key file: armoured text, or the packet of a public key
 /// (RFC 4880, 4.2: bit 7 is set, and the tag is 6).
 pub fn key_form(bytes: &[u8]) -> Option<&'static str> {
     match bytes {
@@ -253,7 +273,7 @@ pub fn key_form(bytes: &[u8]) -> Option<&'static str> {
 }
 
 impl Request {
-    /// Identifies the request. The lock has it, too, which shows whether the lock was made for this request.
+    /// Identifies the request. The lock records the id, which shows whether it was made for this request.
     pub fn id(&self) -> Result<String> {
         Ok(hash_bytes(serde_json::to_string(self)?.as_bytes()))
     }
@@ -300,7 +320,7 @@ mod tests {
 
     #[test]
     fn single_values_are_judged() {
-        for (judge, good, bad) in [
+        for (parse, good, bad) in [
             (
                 uri as fn(&str) -> Judged,
                 &[
@@ -330,10 +350,10 @@ mod tests {
             ),
         ] {
             for text in good {
-                assert!(judge(text).is_ok(), "{text}");
+                assert!(parse(text).is_ok(), "{text}");
             }
             for text in bad {
-                assert!(judge(text).is_err(), "{text}");
+                assert!(parse(text).is_err(), "{text}");
             }
         }
     }

@@ -4,33 +4,32 @@
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
-use cias_firstboot::host::interrupt::Interrupt;
-use cias_firstboot::host::outcome::Class;
-use cias_firstboot::host::runner::Host;
-use cias_firstboot::site::visible;
+use cias_host::interrupt::Interrupt;
+use cias_host::outcome::Class;
+
+use cias_site::visible;
 use debversion::Version;
 use serde::Serialize;
 
 use super::apt::Apt;
 use super::index::{Index, Listed};
-use super::lock::{self, Lock, Locked, RESOLVE};
-use super::request::{self, Request, Source, name_of};
-use super::{naming, temporary};
+use crate::cache::temp_dir_for_apt;
 use crate::closure::{self, Unpacked};
 use crate::original::Original;
+use crate::packages::lock::{self, Lock, Locked, RESOLVE};
+use crate::packages::naming;
+use crate::packages::request::{self, Request, Source, name_of};
 use crate::system::System;
-use crate::{cli, quote};
+use crate::{quote, runner};
 
-/// What was found.
 #[derive(Debug, Serialize)]
 pub struct Report {
     /// The file that was written.
     pub lock: String,
-    /// What it holds.
     pub packages: Vec<Locked>,
     /// Wanted packages that the image has.
     pub present: Vec<String>,
-    /// Packages of the image that are replaced: name, old and new version.
+    /// Packages of the image that are replaced: name, old and new version. In JSON each is an array.
     pub replaced: Vec<(String, String, String)>,
 }
 
@@ -45,93 +44,78 @@ pub fn resolve(packages: &Path, iso: &Path, interrupt: &Interrupt) -> Result<Rep
 }
 
 fn steps(packages: &Path, iso: &Path, interrupt: &Interrupt) -> Result<Report> {
-    let request = request::load(
-        packages,
-        &format!(
-            "{} packages resolve --iso {}",
-            cli::program(),
-            quote::path(iso)
-        ),
-    )?;
+    let command = format!(
+        "{} packages resolve --iso {}",
+        quote::program(),
+        quote::path(iso)
+    );
+    let request = request::load(packages, &command)?;
     let system = System::read(&Original::open(iso)?.image)?;
-    let runner = Host::unchecked(|_| ()).stopped_by(interrupt.stop());
-    let folder = temporary(&std::env::temp_dir())?;
-    let apt = Apt::new(&runner, folder.path())?;
+
+    let runner = runner::interruptible(interrupt);
+    let apt_root = temp_dir_for_apt(&std::env::temp_dir())?;
+    let apt = Apt::new(&runner, apt_root.path())?;
     apt.require_gpgv()?;
     apt.installed(&system.status())?;
-    let mut index = Index::default();
-    for (number, source) in request.sources.iter().enumerate() {
-        eprintln!("asking {}: {}", source.name, source.uri);
-        let before = apt.releases()?;
-        update(&apt, number, source)?;
-        let mut releases = apt.releases()?;
-        releases.retain(|name, _| !before.contains_key(name));
-        has_components(source, &releases.into_values().collect::<String>())?;
-        index.add(number, &apt.lists(number)?)?;
-        interrupt.check()?;
-    }
+    let index = fetch_index(&apt, &request, interrupt)?;
+
     let shown = visible(&packages.display().to_string());
-    let world = World {
+    let resolver = World {
         request: &request,
         system: &system,
         index: &index,
         shown: &shown,
     };
-    let (wanted, present) = world.wanted()?;
+    let (wanted, present) = resolver.wanted()?;
     let changes = if wanted.is_empty() {
         Vec::new()
     } else {
-        world.changes(&apt, wanted)?
+        resolver.changes(&apt, wanted)?
     };
-    let found = world.index.find(
-        &changes
-            .iter()
-            .map(|change| (change.name.clone(), change.version.clone()))
-            .collect::<Vec<_>>(),
-    );
-    let mut locked = Vec::new();
-    let mut added = Vec::new();
-    for change in &changes {
-        let listed = found
-            .get(&(change.name.clone(), change.version.clone()))
-            .with_context(|| {
-                format!(
-                    "finding {} {} in the lists that apt fetched",
-                    change.name, change.version
-                )
-            })?;
-        locked.push(world.locked(listed)?);
-        added.push(listed.paragraph.clone());
-    }
-    naming::name_files(&system.base, &added, &mut locked);
-    let files = locked.iter().map(|package| package.file.clone());
-    let added: Vec<_> = files
-        .zip(added)
-        .map(|(file, control)| Unpacked { file, control })
-        .collect();
-    let replaced = world.replaced(&changes)?;
-    let gives_way = |package: &Unpacked| {
+    let (mut locked, added) = resolver.lock_packages(&changes)?;
+    let replaced = resolver.replaced(&changes)?;
+
+    let is_replaced = |package: &Unpacked| {
         replaced
             .iter()
             .any(|(name, ..)| name == package.control.field("Package"))
     };
-    let (outdated, image): (Vec<_>, Vec<_>) = system.image.iter().cloned().partition(gives_way);
+    let (outdated, image): (Vec<_>, Vec<_>) = system.image.iter().cloned().partition(is_replaced);
     closure::check(&system.base, &image, &outdated, &added)
-        .with_context(|| format!("judging what {shown} asks for"))?;
+        .with_context(|| format!("checking what {shown} asks for"))?;
+
+    interrupt.check()?;
     locked.sort();
     let path = lock::path(packages);
-    interrupt.check()?;
-    Lock {
+    let lock = Lock {
         request: request.id()?,
-        packages: locked.clone(),
-    }
-    .write(&path)?;
+        packages: locked,
+    };
+    lock.write(&path)?;
     Ok(Report {
         lock: path.display().to_string(),
-        packages: locked,
+        packages: lock.packages,
         present,
         replaced,
     })
+}
+
+/// Fetches the package lists of all sources.
+fn fetch_index(apt: &Apt, request: &Request, interrupt: &Interrupt) -> Result<Index> {
+    let mut index = Index::default();
+    for (number, source) in request.sources.iter().enumerate() {
+        log::info!("asking {}: {}", source.name, source.uri);
+        let earlier_releases = apt.releases()?;
+        update(apt, number, source)?;
+
+        let mut releases = apt.releases()?;
+        releases.retain(|name, _| !earlier_releases.contains_key(name));
+        has_components(source, &releases.into_values().collect::<String>())?;
+
+        index.add(number, &apt.lists(number)?)?;
+        interrupt.check()?;
+    }
+    Ok(index)
 }
 
 /// Fetches a source's lists. If apt refuses the source, the error says which setting would help.
@@ -148,6 +132,7 @@ fn update(apt: &Apt, number: usize, source: &Source) -> Result<()> {
             source.uri, source.suite
         )));
     }
+
     // Trying the settings is more reliable than parsing apt's messages. The lists of a trial are never used.
     for (expired, sha1) in [(true, false), (false, true), (true, true)] {
         let allow_expired = source.allow_expired || expired;
@@ -157,8 +142,13 @@ fn update(apt: &Apt, number: usize, source: &Source) -> Result<()> {
             allow_sha1,
             ..source.clone()
         };
-        let same = allow_expired == source.allow_expired && allow_sha1 == source.allow_sha1;
-        if !same && apt.update(number, &tried)?.code == 0 {
+        let is_unchanged = allow_expired == source.allow_expired && allow_sha1 == source.allow_sha1;
+        if is_unchanged {
+            continue;
+        }
+
+        let trial = apt.update(number, &tried)?;
+        if trial.code == 0 {
             let keys = [(expired, "allow_expired"), (sha1, "allow_sha1")];
             let keys: Vec<_> = keys
                 .iter()
@@ -166,7 +156,7 @@ fn update(apt: &Apt, number: usize, source: &Source) -> Result<()> {
                 .map(|(_, key)| format!("`{key} = true`"))
                 .collect();
             return Err(Class::BadInput.error(format!(
-                "source {name}: found an archive that is signed by the given keys, but no longer to be trusted as new ({complaint}), wanted a current one: if that is meant, say {} in its [[source]] (docs/packages.md)",
+                "source {name}: found an archive that is signed by the given keys, but no longer to be trusted as new ({complaint}), wanted a current one: if that is meant, say {} in its [[source]]",
                 keys.join(" and ")
             )));
         }
@@ -183,12 +173,11 @@ fn has_components(source: &Source, release: &str) -> Result<()> {
         let folder = component.rsplit('/').next().unwrap_or_default();
         !release.contains(&format!(" {folder}/binary-amd64/Packages"))
     };
-    source.components.iter().find(lacks).map_or(Ok(()), |component| {
-        Err(Class::BadInput.error(format!(
-            "source {}: found no component {component} with packages for amd64 in the suite {}, wanted one that it has: mend components",
-            source.name, source.suite
-        )))
-    })
+    let Some(component) = source.components.iter().find(lacks) else {
+        return Ok(());
+    };
+    Err(Class::BadInput.error(format!(
+"source {}: found no component {component} with packages for amd64 in the suite {}, wanted one that it has: fix components", source.name, source.suite)))
 }
 
 /// A package that apt would install.
@@ -219,10 +208,11 @@ impl World<'_> {
         let mut unknown = Vec::new();
         for package in self.request.wanted() {
             let name = name_of(&package);
-            let found = installed.get(name).map(|found| found.field("Version"));
-            match found.filter(|version| {
+            let installed_version = installed.get(name).map(|package| package.field("Version"));
+            let is_requested = |version: &&str| {
                 name == package || package.split_once('=') == Some((name, version))
-            }) {
+            };
+            match installed_version.filter(is_requested) {
                 Some(version) => {
                     self.chosen(&package, &[version.to_owned()])?;
                     present.push(package);
@@ -263,18 +253,18 @@ impl World<'_> {
         let names = wanted.join(", ");
         let output = apt.simulate(wanted)?;
         if output.code != 0 {
-            let told = output
+            let reason = output
                 .stdout
                 .split_once("unmet dependencies:")
                 .map(|(_, rest)| rest);
-            let told: Vec<&str> = told.unwrap_or_default().split_whitespace().collect();
-            let told = if told.is_empty() {
+            let reason: Vec<&str> = reason.unwrap_or_default().split_whitespace().collect();
+            let reason = if reason.is_empty() {
                 output.complaint()
             } else {
-                told.join(" ")
+                reason.join(" ")
             };
             return Err(self.bad(&format!(
-                "packages: found no way to install {names} on this image ({told}), wanted one: add a [[source]] that has what is missing, or ask for other versions"
+                "packages: found no way to install {names} on this image ({reason}), wanted one: add a [[source]] that has what is missing, or ask for other versions"
             )));
         }
         if let Some(name) = output
@@ -287,21 +277,52 @@ impl World<'_> {
                 "packages: found that {names} can't be installed without removing {name}, which the image brings, wanted packages that get along with it: leave out the one that does not"
             )));
         }
+
         let changes = output
             .stdout
             .lines()
             .filter_map(|line| line.strip_prefix("Inst "))
             .map(change);
         // Another build of a version that is installed already changes nothing.
-        let new = |change: &Change| {
-            let found = installed
+        let is_new = |change: &Change| {
+            let installed_version = installed
                 .get(change.name.as_str())
-                .map(|found| found.field("Version"));
-            found != Some(change.version.as_str())
+                .map(|installed_version| installed_version.field("Version"));
+            installed_version != Some(change.version.as_str())
         };
         changes
-            .filter(|change| change.as_ref().map_or(true, new))
+            .filter(|change| change.as_ref().map_or(true, is_new))
             .collect()
+    }
+
+    /// The lock entries for `changes`, and the same packages as the installer would see them.
+    fn lock_packages(&self, changes: &[Change]) -> Result<(Vec<Locked>, Vec<Unpacked>)> {
+        let keys: Vec<_> = changes
+            .iter()
+            .map(|change| (change.name.clone(), change.version.clone()))
+            .collect();
+        let listed_packages = self.index.find(&keys);
+
+        let mut locked = Vec::new();
+        let mut controls = Vec::new();
+        for key @ (name, version) in &keys {
+            let listed = listed_packages.get(key).with_context(|| {
+                format!("finding {name} {version} in the lists that apt fetched")
+            })?;
+            locked.push(self.locked(listed)?);
+            controls.push(listed.paragraph.clone());
+        }
+        naming::name_files(&self.system.base, &controls, &mut locked);
+
+        let added = locked
+            .iter()
+            .zip(controls)
+            .map(|(package, control)| Unpacked {
+                file: package.file.clone(),
+                control,
+            })
+            .collect();
+        Ok((locked, added))
     }
 
     fn locked(&self, Listed { source, paragraph }: &Listed) -> Result<Locked> {
@@ -314,11 +335,12 @@ impl World<'_> {
         let architecture = field("Architecture");
         let size = field("Size").parse().ok();
         let sha256 = field("SHA256").to_ascii_lowercase();
-        let Some((size, sha256)) = size.zip(Some(sha256).filter(|sum| sum.len() == 64)) else {
+        let (Some(size), 64) = (size, sha256.len()) else {
             return Err(self.bad(&format!(
                 "source {source}: its list gives {name} {version} without size and SHA256, wanted both: use another source"
             )));
         };
+
         let path = field("Filename");
         let file = lock::file_name(&name, &version, &architecture);
         let uri = format!("{uri}/{}", path.trim_start_matches("./"));
@@ -371,7 +393,6 @@ fn change(line: &str) -> Result<Change> {
 }
 
 impl Report {
-    /// The report as text.
     pub fn text(&self) -> String {
         let lines = self.packages.iter().map(|package| {
             let Locked {
@@ -385,12 +406,12 @@ impl Report {
             format!("{name} {version} {architecture}, {size} bytes from {source}\n")
         });
         let bytes: u64 = self.packages.iter().map(|package| package.size).sum();
-        let sum = format!(
+        let total = format!(
             "{}: {} packages, {bytes} bytes\n",
             self.lock,
             self.packages.len()
         );
-        lines.chain([sum]).collect()
+        lines.chain([total]).collect()
     }
 
     /// What the user should know.
@@ -406,9 +427,9 @@ impl Report {
     }
 }
 
-/// The lock of the file at `packages`; an error if the file has asked for other packages since.
-pub fn locked(packages: &Path, again: &str) -> Result<(PathBuf, Lock)> {
-    let request = request::load(packages, again)?;
+/// The lock of the file at `packages`. Fails if the file has changed its request since the lock was made.
+pub fn locked(packages: &Path, command: &str) -> Result<(PathBuf, Lock)> {
+    let request = request::load(packages, command)?;
     let path = lock::path(packages);
     let lock = Lock::load(&path)?;
     if lock.request == request.id()? {

@@ -24,16 +24,14 @@ pub enum Origin {
 /// A package that may be on the new image.
 #[derive(Debug)]
 pub struct Candidate {
-    /// Where it comes from.
     pub origin: Origin,
-    /// What the installer sees of it.
+    /// What the installer sees of the package.
     pub package: Unpacked,
-    /// Its bytes and what is in them, if it is not on the image yet.
+    /// The package's bytes and contents, if it is not on the image yet.
     pub content: Option<(Vec<u8>, Whole)>,
 }
 
 impl Candidate {
-    /// A package in the file `file`.
     pub fn new(
         origin: Origin,
         file: String,
@@ -52,48 +50,54 @@ impl Candidate {
     }
 
     /// The candidate with the highest rank stays: the builder's own, else the newest, and of two equal
-    /// versions the vendor's.
+    /// versions the stock one.
     fn rank(&self) -> impl Ord + use<> {
         let version: Option<Version> = self.package.control.field("Version").parse().ok();
         let is_ours = self.origin == Origin::Builder;
-        let is_vendors = self.origin == Origin::Vendor;
+        let is_stock = self.origin == Origin::Vendor;
         (
             is_ours,
             version,
-            is_vendors,
+            is_stock,
             Reverse(self.package.file.clone()),
         )
     }
 }
 
-/// Splits `all` into the packages that stay and those for which there is a better version, also in the base
-/// system. Packages that only the vendor has all stay.
+/// Splits the candidates into those that stay, and those for which there is a better version, even if in
+/// the base system. Packages that only the stock ISO has all stay.
 pub fn newest(base: &[Paragraph], all: Vec<Candidate>) -> (Vec<Candidate>, Vec<Candidate>) {
     let version = |package: &Paragraph| package.field("Version").parse::<Version>().ok();
     let base: BTreeMap<&str, _> = base
         .iter()
         .map(|package| (package.field("Package"), version(package)))
         .collect();
-    let is_there = |one: &Candidate| {
-        let installed = base.get(one.name());
-        one.origin == Origin::Site
-            && installed.is_some_and(|old| *old >= version(&one.package.control))
+    let is_in_base_already = |candidate: &Candidate| {
+        let installed = base.get(candidate.name());
+        candidate.origin == Origin::Site
+            && installed.is_some_and(|old| *old >= version(&candidate.package.control))
     };
-    let (mut outdated, all): (Vec<_>, Vec<_>) = all.into_iter().partition(is_there);
-    let added = all.iter().filter(|one| one.origin != Origin::Vendor);
+    let (mut outdated, all): (Vec<_>, Vec<_>) = all.into_iter().partition(is_in_base_already);
+
+    let added = all
+        .iter()
+        .filter(|candidate| candidate.origin != Origin::Vendor);
     let added: BTreeSet<&str> = added.map(Candidate::name).collect();
     let mut best = BTreeMap::new();
-    for one in all.iter().filter(|one| added.contains(one.name())) {
-        let rank = one.rank();
-        if best.get(one.name()).is_none_or(|best| *best < rank) {
-            best.insert(one.name().to_owned(), rank);
+    for candidate in all
+        .iter()
+        .filter(|candidate| added.contains(candidate.name()))
+    {
+        let rank = candidate.rank();
+        if best.get(candidate.name()).is_none_or(|best| *best < rank) {
+            best.insert(candidate.name().to_owned(), rank);
         }
     }
-    drop(added);
-    let (stay, more): (Vec<_>, Vec<_>) = all
-        .into_iter()
-        .partition(|one| best.get(one.name()).is_none_or(|best| *best == one.rank()));
-    outdated.extend(more);
+    let (stay, superseded): (Vec<_>, Vec<_>) = all.into_iter().partition(|candidate| {
+        best.get(candidate.name())
+            .is_none_or(|best| *best == candidate.rank())
+    });
+    outdated.extend(superseded);
     (stay, outdated)
 }
 

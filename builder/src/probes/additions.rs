@@ -1,14 +1,15 @@
-//! Does the image have what a build needs, and room for what it adds?
+//! Probes whether the image has what a build needs, and whether anything is in the way of what it adds.
 
 use super::{Finding, Level};
+use crate::changes::{self, Additions};
 use crate::firstboot_package;
 use crate::iso9660::{Image, Kind};
-use crate::packages::folders::is_package;
-use crate::packages::{self, Found};
+use crate::packages::chosen;
+use crate::packages::folders::{Found, is_package};
 use crate::plan::{self, BootFiles, PACKAGES, Range};
 use anyhow::{Result, ensure};
-use cias_firstboot::host::interrupt::Interrupt;
-use cias_firstboot::site::tables;
+use cias_host::interrupt::Interrupt;
+use cias_site::tables;
 use std::path::Path;
 
 /// Whether the image installs with our own package and those that are `given`.
@@ -18,13 +19,15 @@ pub fn packages(image: &Image, given: Vec<Found>) -> Result<Finding> {
         .filter(|entry| is_package(Path::new(&entry.path)))
         .count();
     ensure!(count > 0, "found no package in {PACKAGES}");
-    let own = firstboot_package::package(Vec::new(), env!("CARGO_PKG_VERSION"), 0)?;
-    let chosen = packages::choose(
+
+    let node_package = firstboot_package::package(Vec::new(), env!("CARGO_PKG_VERSION"), 0)?;
+    let chosen = chosen::choose(
         image,
         given,
-        vec![(own.file_name(), own.write()?)],
+        vec![(node_package.file_name(), node_package.write()?)],
         &Interrupt::default(),
     )?;
+
     let added = match chosen.count {
         0 => String::new(),
         count => format!(" and {count} more"),
@@ -44,7 +47,7 @@ pub fn room(image: &Image, boot: &BootFiles) -> Result<(Vec<Range>, Finding)> {
             "found no {path}, which the vendor's installer reads"
         );
     }
-    plan::changes(image, boot, plan::Additions::default())?;
+    changes::plan_changes(image, boot, Additions::default())?;
     let ranges = plan::overwritten(image)?;
     Ok((
         ranges,

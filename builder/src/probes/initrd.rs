@@ -5,16 +5,14 @@ use crate::iso9660::{Entry, Image};
 use anyhow::{Context, Result, bail, ensure};
 use std::io::{BufRead, Read};
 
-/// Largest initrd, packed.
 const MAX_INITRD: u64 = 256 << 20;
 /// Largest unpacked segment; the rest of a larger one is not read.
 const MAX_UNPACKED: u64 = 1 << 30;
-/// Largest `/init`.
 const MAX_INIT: u64 = 1 << 20;
 /// Length of a newc header: magic and 13 numbers of 8 hex digits.
 const HEADER: usize = 110;
 
-/// What `/init` is searched for, and what it means if it is there.
+/// The strings that `/init` is searched for, and what each one means.
 const TRACES: [(&str, &str); 5] = [
     ("proxmox.iso", "takes /proxmox.iso (netboot)"),
     ("cd-id", "compares the medium's id"),
@@ -23,15 +21,9 @@ const TRACES: [(&str, &str); 5] = [
     ("root=", "knows root= (never pass it)"),
 ];
 
-/// Findings 5 and 6.
+/// The findings of probes 5 and 6.
 pub fn probe(image: &Image, initrd: Option<&Entry>) -> [Result<Finding>; 2] {
-    let found = initrd
-        .context("the initrd of the normal label is not on the image")
-        .and_then(|entry| Ok((entry, image.read(entry, MAX_INITRD)?)))
-        .and_then(|(entry, bytes)| {
-            scan(&bytes).with_context(|| format!("looking into {}", entry.path))
-        });
-    match found {
+    match read_and_scan(image, initrd) {
         Ok(scan) => {
             let text = format!("segments: {}", scan.formats.join(", "));
             [
@@ -54,6 +46,12 @@ pub fn probe(image: &Image, initrd: Option<&Entry>) -> [Result<Finding>; 2] {
     }
 }
 
+fn read_and_scan(image: &Image, initrd: Option<&Entry>) -> Result<Scan> {
+    let entry = initrd.context("the initrd of the normal label is not on the image")?;
+    let bytes = image.read(entry, MAX_INITRD)?;
+    scan(&bytes).with_context(|| format!("looking into {}", entry.path))
+}
+
 fn medium(scan: &Scan) -> Finding {
     let name = "search for the medium";
     let Some(init) = &scan.init else {
@@ -73,19 +71,12 @@ fn medium(scan: &Scan) -> Finding {
     } else {
         Level::Note
     };
-    Finding::new(
-        6,
-        name,
-        level,
-        format!(
-            "/init {}",
-            if found.is_empty() {
-                "has no known trace".into()
-            } else {
-                found.join(", ")
-            }
-        ),
-    )
+    let summary = if found.is_empty() {
+        "has no known trace".into()
+    } else {
+        found.join(", ")
+    };
+    Finding::new(6, name, level, format!("/init {summary}"))
 }
 
 /// What an initrd holds.
@@ -97,33 +88,33 @@ struct Scan {
 
 /// Walks over the segments as the kernel does (Linux init/initramfs.c): NULs between them are skipped.
 fn scan(bytes: &[u8]) -> Result<Scan> {
-    let mut found = Scan::default();
+    let mut contents = Scan::default();
     let mut rest = bytes;
     loop {
         rest = &rest[rest.iter().take_while(|byte| **byte == 0).count()..];
         match rest {
             [] => break,
             [0x1F, 0x8B, ..] => {
-                found.formats.push("gzip");
+                contents.formats.push("gzip");
                 let mut decoder = flate2::bufread::GzDecoder::new(rest);
                 let mut unpacked = std::io::BufReader::new((&mut decoder).take(MAX_UNPACKED));
                 // One segment may hold several archives.
                 while !unpacked.fill_buf().context("unpacking it")?.is_empty() {
-                    archive(&mut unpacked, &mut found)?;
+                    archive(&mut unpacked, &mut contents)?;
                 }
                 rest = decoder.into_inner();
             }
             [b'0', b'7', b'0', b'7', b'0', b'1' | b'2', ..] => {
-                found.formats.push("cpio");
-                archive(&mut rest, &mut found)?;
+                contents.formats.push("cpio");
+                archive(&mut rest, &mut contents)?;
             }
             // The kernel can unpack these two, but this program can't, nor find what follows them.
             [b'B', b'Z', b'h', ..] => {
-                found.formats.push("bzip2");
+                contents.formats.push("bzip2");
                 break;
             }
             [0x5D, 0, 0, ..] => {
-                found.formats.push("lzma");
+                contents.formats.push("lzma");
                 break;
             }
             _ => {
@@ -134,12 +125,12 @@ fn scan(bytes: &[u8]) -> Result<Scan> {
             }
         }
     }
-    ensure!(!found.formats.is_empty(), "it is empty");
-    Ok(found)
+    ensure!(!contents.formats.is_empty(), "it is empty");
+    Ok(contents)
 }
 
 /// Reads one newc archive and the zeros that follow it.
-fn archive(input: &mut impl BufRead, found: &mut Scan) -> Result<()> {
+fn archive(input: &mut impl BufRead, contents: &mut Scan) -> Result<()> {
     let mut position = 0_u64;
     loop {
         let mut header = [0; HEADER];
@@ -150,15 +141,16 @@ fn archive(input: &mut impl BufRead, found: &mut Scan) -> Result<()> {
             header.starts_with(b"070701") || header.starts_with(b"070702"),
             "a cpio header is broken"
         );
-        let number = |index: usize| {
+        let hex_field = |index: usize| {
             let digits = std::str::from_utf8(&header[6 + index * 8..14 + index * 8]).ok();
             digits
                 .and_then(|digits| u64::from_str_radix(digits, 16).ok())
                 .context("a cpio number is broken")
         };
-        let size = number(6)?;
-        let name_length = number(11)?;
+        let size = hex_field(6)?;
+        let name_length = hex_field(11)?;
         ensure!(name_length <= 4096, "a cpio name has {name_length} bytes");
+
         position += HEADER as u64 + name_length;
         let mut name = vec![0; usize::try_from(name_length)?];
         input
@@ -166,6 +158,7 @@ fn archive(input: &mut impl BufRead, found: &mut Scan) -> Result<()> {
             .context("a cpio archive is cut off")?;
         position += skip(input, padding(position))?;
         let name = name.strip_suffix(&[0]).unwrap_or(&name);
+
         if name == b"TRAILER!!!" {
             // A decoder must be read to its end, so that the caller finds the start of the next segment.
             return skip_zeros(input);
@@ -178,7 +171,7 @@ fn archive(input: &mut impl BufRead, found: &mut Scan) -> Result<()> {
                 .read_to_end(&mut content)
                 .context("reading /init")?;
             position += size;
-            found.init = Some(content);
+            contents.init = Some(content);
         } else {
             position += skip(input, size)?;
         }

@@ -10,7 +10,6 @@ use std::collections::BTreeSet;
 /// The installer, and what starts it.
 const PROXINSTALL: &str = "/usr/bin/proxinstall";
 const STARTER: &str = "/sbin/unconfigured.sh";
-/// Largest script.
 const MAX_SCRIPT: u64 = 4 << 20;
 
 /// Known installers by SHA-256, named by version and commit of proxmox/pve-installer.
@@ -73,7 +72,7 @@ const PERL_METHODS: [&str; 18] = [
     "read",
 ];
 
-/// Name of the installer, if known, and the finding.
+/// The installer's name, if it is a known one, and the finding.
 pub fn probe(image: &Image) -> Result<(Option<&'static str>, Finding)> {
     let entry = image
         .resolve(PROXINSTALL)
@@ -84,10 +83,11 @@ pub fn probe(image: &Image) -> Result<(Option<&'static str>, Finding)> {
         .with_context(|| format!("{STARTER} is not on the image"))?;
     ensure!(starter.size() > 0, "{STARTER} is empty");
     ensure!(!script.is_empty(), "{PROXINSTALL} is empty");
-    let sum = hash_bytes(&script);
+
+    let sha256 = hash_bytes(&script);
     let known = KNOWN
         .iter()
-        .find(|(known, _)| *known == sum)
+        .find(|(known, _)| *known == sha256)
         .map(|(_, name)| *name);
     if let Some(name) = known {
         return Ok((
@@ -104,14 +104,16 @@ pub fn probe(image: &Image) -> Result<(Option<&'static str>, Finding)> {
     let (level, text) = if unknown.is_empty() {
         (
             Level::Note,
-            format!("not a known one (SHA-256 {sum}), but it uses only what the front end offers"),
+            format!(
+                "not a known one (SHA-256 {sha256}), but it uses only what the front end offers"
+            ),
         )
     } else {
         let list = unknown.into_iter().collect::<Vec<_>>().join(", ");
         (
             Level::Fatal,
             format!(
-                "not a known one (SHA-256 {sum}), and it uses what the front end has not: {list}"
+                "not a known one (SHA-256 {sha256}), and it uses what the front end has not: {list}"
             ),
         )
     };
@@ -135,6 +137,9 @@ fn uncovered(script: &str) -> BTreeSet<String> {
         .iter()
         .filter_map(|line| line.strip_prefix("method ")?.split_whitespace().next())
         .collect();
+    let offers_method =
+        |class: &str, method: &str| offered.contains(format!("method {class} {method}").as_str());
+
     let mut unknown = BTreeSet::new();
     for line in script
         .lines()
@@ -143,35 +148,42 @@ fn uncovered(script: &str) -> BTreeSet<String> {
         for (at, _) in line.match_indices("Gtk3") {
             let name = take(&line[at..], |c| is_word(c) || c == ':').trim_end_matches(':');
             let rest = &line[at + name.len()..];
-            let item = if let Some(constant) = name.strip_prefix("Gtk3::Gdk::") {
-                (!offered.contains(format!("const {constant}").as_str())).then(|| name.to_owned())
-            } else if let Some(method) = rest.strip_prefix("->").map(|rest| take(rest, is_word)) {
-                let line = format!("method {name} {method}");
-                (!offered.contains(line.as_str())).then(|| format!("{name}->{method}"))
+            let (is_offered, usage) = if let Some(constant) = name.strip_prefix("Gtk3::Gdk::") {
+                (
+                    offered.contains(format!("const {constant}").as_str()),
+                    name.to_owned(),
+                )
+            } else if let Some(rest) = rest.strip_prefix("->") {
+                let method = take(rest, is_word);
+                (offers_method(name, method), format!("{name}->{method}"))
             } else if rest.starts_with('(') {
                 // Later installers call Gtk3::main_iteration() as a function.
-                let call = name
-                    .rsplit_once("::")
-                    .map(|(class, method)| format!("method {class} {method}"));
-                (!call.is_some_and(|call| offered.contains(call.as_str())))
-                    .then(|| format!("{name}()"))
+                let call = name.rsplit_once("::");
+                (
+                    call.is_some_and(|(class, method)| offers_method(class, method)),
+                    format!("{name}()"),
+                )
             } else {
-                (!classes.contains(name)).then(|| name.to_owned())
+                (classes.contains(name), name.to_owned())
             };
-            unknown.extend(item);
+            if !is_offered {
+                unknown.insert(usage);
+            }
         }
+
         for (at, _) in line.match_indices("->") {
             let method = take(&line[at + 2..], is_word);
             if !method.is_empty() && !methods.contains(method) {
                 unknown.insert(format!("->{method}"));
             }
         }
+
         for (at, _) in line.match_indices(".htm") {
             let start = line[..at]
                 .rfind(|c| !(is_word(c) || c == '-'))
                 .map_or(0, |found| found + 1);
             if line[..start].ends_with('$') {
-                // The name is made at run time, when the front end reports a page that it does not know.
+                // The name is built at run time, and the front end then reports a page that it does not know.
                 continue;
             }
             let page = format!("{}.htm", &line[start..at]);

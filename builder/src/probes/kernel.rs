@@ -31,15 +31,15 @@ fn parse(head: &[u8]) -> Option<String> {
     }
     let pointer = u16::from_le_bytes(head.get(0x20E..0x210)?.try_into().ok()?);
     let text = head.get(0x200 + usize::from(pointer)..)?;
-    let word: Vec<u8> = text
+    let version: Vec<u8> = text
         .iter()
         .copied()
         .take(128)
         .take_while(u8::is_ascii_graphic)
         .collect();
-    String::from_utf8(word)
+    String::from_utf8(version)
         .ok()
-        .filter(|word| pointer != 0 && word.starts_with(|c: char| c.is_ascii_digit()))
+        .filter(|version| pointer != 0 && version.starts_with(|c: char| c.is_ascii_digit()))
 }
 
 pub fn package(image: &Image, version: &str) -> Finding {

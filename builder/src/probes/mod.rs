@@ -12,14 +12,14 @@ pub mod storage;
 use crate::holes::{self, Zeros};
 use crate::iso9660::Image;
 use crate::original::Original;
-use crate::packages::{self, Found};
+use crate::packages::folders::{self, Found};
 use crate::plan::{self, BootFiles, Range};
 use crate::storage::{Selection, Without};
 use crate::{bootmenu, family, verify};
 use anyhow::{Context, Result};
-use cias_firstboot::host::interrupt::Interrupt;
-use cias_firstboot::host::outcome::Class;
-use cias_firstboot::host::text;
+use cias_host::interrupt::Interrupt;
+use cias_host::outcome::Class;
+use cias_host::text;
 use serde::Serialize;
 use std::path::{Path, PathBuf};
 
@@ -27,9 +27,8 @@ use std::path::{Path, PathBuf};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Level {
-    /// As expected.
     Ok,
-    /// Worth knowing, no hindrance.
+    /// Worth knowing, but no obstacle.
     Note,
     /// An installation from this image would fail.
     Fatal,
@@ -38,11 +37,10 @@ pub enum Level {
 /// Result of one probe.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Finding {
-    /// Its number; 0 is the comparison with the known installers (docs/facts.md 7.1).
+    /// The probe's number; 0 is the comparison with the known installers (docs/facts.md 7.1).
     pub probe: u8,
-    /// What was looked at.
+    /// What was checked.
     pub name: &'static str,
-    /// How it ended.
     pub level: Level,
     /// What was found, and what it means.
     pub found: String,
@@ -57,6 +55,11 @@ impl Finding {
             level,
             found: text::line(&found.into()),
         }
+    }
+
+    /// The finding of a probe, or a fatal one if the probe failed.
+    fn or_fatal(probe: u8, name: &'static str, result: Result<Self>) -> Self {
+        result.unwrap_or_else(|error| Self::new(probe, name, Level::Fatal, format!("{error:#}")))
     }
 }
 
@@ -110,11 +113,15 @@ impl Survey {
     }
 }
 
-/// The vendor's image at `path`, if servers can be installed from it with the packages in `folders`, and
-/// what a build would add to it.
-pub fn usable(path: &Path, folders: &[PathBuf], without: &[Without]) -> Result<(Image, Selection)> {
+/// Opens the stock ISO at `path`, and fails unless servers can be installed from it with the packages in
+/// `package_dirs`. Also returns which shipped packages a build would add.
+pub fn usable(
+    path: &Path,
+    package_dirs: &[PathBuf],
+    without: &[Without],
+) -> Result<(Image, Selection)> {
     let Original { image, added, .. } = Original::open(path)?;
-    let given = packages::given(added, folders)?;
+    let given = folders::given(added, package_dirs)?;
 
     // An error of the selection is reported last: if the image is damaged, the probes say more.
     let selection = Selection::for_image(&image, &given, without);
@@ -124,78 +131,77 @@ pub fn usable(path: &Path, folders: &[PathBuf], without: &[Without]) -> Result<(
     Ok((image, selection?))
 }
 
-/// Runs all probes; every command judges an image by them. What would end a build or an installation is a
+/// Runs all probes; every command validates an image with them. What would end a build or an installation is a
 /// fatal finding, not an error, so that one run shows everything. `given` are the packages to be added; a
 /// build passes `None`, because it checks them itself.
 pub fn survey(image: &Image, given: Option<Vec<Found>>) -> Survey {
-    let mut findings = Vec::new();
-    let mut note =
-        |finding: Result<Finding>, probe: u8, name: &'static str| {
-            findings.push(finding.unwrap_or_else(|error| {
-                Finding::new(probe, name, Level::Fatal, format!("{error:#}"))
-            }));
-        };
-    note(installer_family(image), 1, "layout");
-    note(Ok(layout::zisofs(image)), 2, "compression");
+    let mut findings = vec![
+        Finding::or_fatal(1, "layout", installer_family(image)),
+        layout::zisofs(image),
+    ];
+
+    // An unreadable menu is reported by the probe of the boot loader.
     let boot = plan::boot_files(image);
-    let menu = boot
-        .as_ref()
-        .ok()
-        .and_then(|boot| plan::menu_text(image, &boot.menu).ok())
-        .map(|text| bootmenu::parse(&text));
-    note(boot_loader(image, &boot, menu.as_ref()), 3, "boot loader");
-    note(layout::hybrid(image), 4, "boot from USB");
-    let normal = menu.as_ref().and_then(|menu| menu.normal().ok());
+    let menu = match &boot {
+        Ok(boot) => plan::menu_text(image, &boot.menu)
+            .ok()
+            .map(|text| bootmenu::parse(&text)),
+        Err(_) => None,
+    };
+    findings.push(Finding::or_fatal(
+        3,
+        "boot loader",
+        boot_loader(image, &boot, menu.as_ref()),
+    ));
+    findings.push(Finding::or_fatal(4, "boot from USB", layout::hybrid(image)));
     let boot = boot.ok();
-    let file = |name: &str| {
-        boot.as_ref()
-            .and_then(|boot| image.resolve(&boot.resolve(name)))
-    };
-    let initrd = normal.and_then(|label| label.initrds().into_iter().find_map(file));
-    let init = initrd::probe(image, initrd);
-    for (finding, (probe, name)) in init
-        .into_iter()
-        .zip([(5, "initrd format"), (6, "search for the medium")])
-    {
-        note(finding, probe, name);
-    }
-    let kernel = kernel::version(
-        image,
-        normal
-            .and_then(|label| label.kernel.as_deref())
-            .and_then(file),
-    );
-    note(
-        kernel.as_ref().map_or_else(
-            |error| Err(anyhow::anyhow!("{error:#}")),
-            |version| Ok(kernel::package(image, version)),
-        ),
-        7,
-        "kernel and package",
-    );
+
+    let normal_label = menu.as_ref().and_then(|menu| menu.normal().ok());
+    let find_boot_file = |name: &str| image.resolve(&boot.as_ref()?.resolve(name));
+    let initrd =
+        normal_label.and_then(|label| label.initrds().into_iter().find_map(find_boot_file));
+    let [format, media_search] = initrd::probe(image, initrd);
+    findings.push(Finding::or_fatal(5, "initrd format", format));
+    findings.push(Finding::or_fatal(6, "search for the medium", media_search));
+
+    let kernel_file = normal_label
+        .and_then(|label| label.kernel.as_deref())
+        .and_then(find_boot_file);
+    let (kernel, finding) = parts(kernel::version(image, kernel_file).map(|version| {
+        let finding = kernel::package(image, &version);
+        (version, finding)
+    }));
+    findings.push(Finding::or_fatal(7, "kernel and package", finding));
+
     if let Some(given) = given {
-        note(additions::packages(image, given), 8, "packages");
+        findings.push(Finding::or_fatal(
+            8,
+            "packages",
+            additions::packages(image, given),
+        ));
     }
-    note(Ok(layout::memory(image)), 9, "memory");
-    note(Ok(installer::perl(image)), 10, "perl");
-    note(Ok(layout::writable(image)), 11, "writable places");
-    note(Ok(layout::identity(image)), 17, "identity of the medium");
-    let (overwritten, finding) = match &boot {
-        Some(boot) => parts(additions::room(image, boot)),
-        None => (
-            None,
-            Err(anyhow::anyhow!(
-                "not looked at, because the image has no boot loader"
-            )),
-        ),
-    };
-    note(finding, 18, "additions");
+    findings.extend([
+        layout::memory(image),
+        installer::perl(image),
+        layout::writable(image),
+        layout::identity(image),
+    ]);
+
+    let (overwritten, finding) = parts(match &boot {
+        Some(boot) => additions::room(image, boot),
+        None => Err(anyhow::anyhow!(
+            "not looked at, because the image has no boot loader"
+        )),
+    });
+    findings.push(Finding::or_fatal(18, "additions", finding));
+
     let (installer, finding) = parts(installer::probe(image));
-    note(finding, 0, "installer");
+    findings.push(Finding::or_fatal(0, "installer", finding));
+
     Survey {
         findings,
         boot,
-        kernel: kernel.ok(),
+        kernel,
         installer: installer.flatten(),
         overwritten,
     }
@@ -263,8 +269,13 @@ pub fn checksum(found: &str, wanted: Option<&str>) -> Finding {
 /// The finding on parts that are missing inside the image. `zeros` must have seen the whole image.
 pub fn whole(image: &Image, zeros: &Zeros, interrupt: &Interrupt) -> Finding {
     let name = "holes";
-    holes::check(image, zeros, interrupt).map_or_else(
-        |error| Finding::new(19, name, Level::Fatal, format!("{error:#}")),
-        |()| Finding::new(19, name, Level::Ok, "none in what has a sum of its own"),
-    )
+    match holes::check(image, zeros, interrupt) {
+        Ok(()) => Finding::new(
+            19,
+            name,
+            Level::Ok,
+            "none in the files that have a checksum",
+        ),
+        Err(error) => Finding::new(19, name, Level::Fatal, format!("{error:#}")),
+    }
 }

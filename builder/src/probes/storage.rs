@@ -1,4 +1,4 @@
-//! Will the nodes of an ISO have shared storage and failover?
+//! Probes whether the nodes of an ISO will have shared storage and failover.
 
 use anyhow::Result;
 
@@ -16,11 +16,7 @@ pub fn to_be_built(selection: Result<Selection>) -> Finding {
         Err(error) => return Finding::new(PROBE, NAME, Level::Fatal, format!("{error:#}")),
     };
 
-    let added: Vec<&str> = selection
-        .shipped
-        .iter()
-        .map(|package| package.name())
-        .collect();
+    let added = selection.shipped_names();
     let added = if added.is_empty() {
         "nothing".to_owned()
     } else {
@@ -44,6 +40,13 @@ pub fn as_built(built: &Image) -> Option<Finding> {
         Ok(selection) => selection.limitations().join("; "),
         Err(error) => format!("{error:#}"),
     };
-    (!text.is_empty())
-        .then(|| Finding::new(PROBE + 1, "this ISO as it was built", Level::Note, text))
+    if text.is_empty() {
+        return None;
+    }
+    Some(Finding::new(
+        PROBE + 1,
+        "this ISO as it was built",
+        Level::Note,
+        text,
+    ))
 }

@@ -9,27 +9,24 @@ const FOLDER: u32 = 0o040_000;
 const DEVICE: u32 = 0o020_000;
 const LINK: u32 = 0o120_000;
 
-/// Everything begins at a multiple of this.
+/// Headers and contents begin at multiples of this.
 const ALIGNED: usize = 4;
-/// The largest file, which the format's eight digits can tell.
+/// The largest size that the header's eight hex digits can hold.
 pub const MAX_BYTES: u64 = u32::MAX as u64;
 
-/// A folder.
 pub fn folder(name: &str) -> Vec<u8> {
     entry(name, FOLDER | 0o755, 0, (0, 0))
 }
 
-/// A character device.
 pub fn device(name: &str, numbers: (u32, u32)) -> Vec<u8> {
     entry(name, DEVICE | 0o600, 0, numbers)
 }
 
-/// What stands before the content of a file; behind it follows [`padding`].
+/// The header of a file. The caller appends the content, and then [`padding`].
 pub fn file(name: &str, mode: u32, bytes: u64) -> Vec<u8> {
     entry(name, FILE | mode, bytes, (0, 0))
 }
 
-/// A whole small file.
 pub fn whole(name: &str, mode: u32, content: &[u8]) -> Vec<u8> {
     let mut out = file(name, mode, content.len() as u64);
     out.extend(content);
@@ -37,7 +34,6 @@ pub fn whole(name: &str, mode: u32, content: &[u8]) -> Vec<u8> {
     out
 }
 
-/// A symbolic link.
 pub fn link(name: &str, target: &str) -> Vec<u8> {
     let bytes = target.len() as u64;
     [
@@ -48,19 +44,19 @@ pub fn link(name: &str, target: &str) -> Vec<u8> {
     .concat()
 }
 
-/// The zeros behind `bytes` of content.
+/// The zeros that follow `bytes` of content.
 pub fn padding(bytes: u64) -> &'static [u8] {
     let over = usize::try_from(bytes % ALIGNED as u64).unwrap_or_default();
     &[0; ALIGNED][..(ALIGNED - over) % ALIGNED]
 }
 
-/// What ends an archive.
+/// The entry that ends an archive.
 pub fn end() -> Vec<u8> {
     entry("TRAILER!!!", 0, 0, (0, 0))
 }
 
 fn entry(name: &str, mode: u32, bytes: u64, (major, minor): (u32, u32)) -> Vec<u8> {
-    let named = name.len() as u64 + 1;
+    let name_bytes = name.len() as u64 + 1;
     // Inode, mode, owner, group, links, date, length, device, device of the entry, length of the name,
     // checksum.
     let fields = [
@@ -75,17 +71,19 @@ fn entry(name: &str, mode: u32, bytes: u64, (major, minor): (u32, u32)) -> Vec<u
         0,
         major.into(),
         minor.into(),
-        named,
+        name_bytes,
         0,
     ];
-    let mut head = String::from("070701");
+
+    let mut header = String::from("070701");
     for field in fields {
-        let _ = write!(head, "{field:08x}");
+        // Writing into a String cannot fail.
+        let _ = write!(header, "{field:08x}");
     }
-    head.push_str(name);
-    head.push('\0');
-    let end = padding(head.len() as u64);
-    [head.as_bytes(), end].concat()
+    header.push_str(name);
+    header.push('\0');
+    let end = padding(header.len() as u64);
+    [header.as_bytes(), end].concat()
 }
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! Answers the boot loaders: who gets which menu, and who the site's data.
+//! Answers the boot loaders' HTTP requests: decides who gets which menu, and who gets the site's data.
 
 use super::http::{Answer, Desk};
 use super::menu::{self, LOADERS, Loader, SERVER};
@@ -6,34 +6,32 @@ use super::register::{Given, Machine, Machines, Register, Verdict, judge};
 use super::show::{Event, Show, now};
 use super::{cpio, dnsmasq, guard, memory, neighbours};
 use crate::pxe::folder::Folder;
-use cias_firstboot::install::netboot;
+use cias_machine::install::netboot;
 use std::fs::File;
 use std::net::{Ipv4Addr, SocketAddr};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Instant;
 
-/// The folder of the menus that `lpxelinux.0` looks for.
+/// The directory in which `lpxelinux.0` looks for its menu.
 const PXELINUX: &str = "pxelinux.cfg/";
-/// The text of a refusal.
+/// The text that pxelinux displays after a refusal.
 const WHY: &str = "why.txt";
 
-/// The desk.
+/// The state behind the web server of `pxe serve`.
 pub struct Office {
-    /// What is served.
     pub folder: Folder,
-    /// Our address.
+    /// The address of this host.
     pub address: Ipv4Addr,
-    /// The same with the port, as it stands in the menus.
+    /// That address with the port, as the menus name it.
     pub server: String,
-    /// Who may install.
+    /// The servers that may install.
     pub register: Register,
-    /// Until then, whoever comes may.
+    /// Until then, every server that asks may install.
     pub open_until: Option<Instant>,
-    /// The kernel's table of neighbours.
+    /// The path of the kernel's ARP table.
     pub neighbours: PathBuf,
-    /// Where events are shown.
     pub show: Show,
-    /// The command that lets a server install, for messages; the MAC address follows.
+    /// The command that lets a server install, without the MAC address. For messages.
     pub allow: String,
 }
 
@@ -52,8 +50,12 @@ impl Office {
         })
     }
 
-    /// What this client is to do. While the window is open, one that nobody named comes onto the list.
-    fn verdict(&self, client: &Client, looked: bool) -> anyhow::Result<Verdict> {
+    fn report(&self, client: &Client, event: Event, detail: &str) {
+        self.show.tell(&client.mac, &client.address, event, detail);
+    }
+
+    /// Decides what this client is to do. While `--open` lasts, an unknown client is added to the list.
+    fn verdict(&self, client: &Client, disks_checked: bool) -> anyhow::Result<Verdict> {
         let is_open = self.open_until.is_some_and(|end| Instant::now() < end);
         self.register.change(|machines: &mut Machines| {
             if is_open {
@@ -61,60 +63,35 @@ impl Office {
                     .entry(client.mac.clone())
                     .or_insert_with(Machine::allowed);
             }
-            judge(machines.get(&client.mac), looked)
+            judge(machines.get(&client.mac), disks_checked)
         })
     }
 
-    /// The menu for this client. It has looked if it comes from the guard, which alone starts pxelinux.
+    /// The menu for a client that has requested `path` with this `query`.
     fn menu(
         &self,
-        (loader, name): (Loader, &str),
-        (asked, more): (&str, &str),
+        (loader, file_name): (Loader, &str),
+        path: &str,
+        query: &str,
         client: &Client,
     ) -> String {
-        let looked = loader == Loader::Pxelinux || asked == menu::LOOKED;
         if loader == Loader::Ipxe {
-            let Some(digits) = more.strip_prefix(menu::MEMORY) else {
-                return menu::question(asked).replace(SERVER, &self.server);
+            let Some(digits) = query.strip_prefix(menu::MEMORY) else {
+                return menu::question(path).replace(SERVER, &self.server);
             };
-            if let Some(end) =
-                memory::end(digits).filter(|end| *end < memory::counted(self.folder.memory_mib))
-            {
-                let why = format!(
-                    "this server has {} MiB of memory and needs {}",
-                    end >> 10,
-                    self.folder.memory_mib
-                );
-                self.show.tell(
-                    &client.mac,
-                    &client.address,
-                    Event::Refused,
-                    &format!("is refused: {why}"),
-                );
+            if let Some(why) = self.memory_shortage(digits) {
+                self.report(client, Event::Refused, &format!("is refused: {why}"));
                 return menu::refusal(loader, &why);
             }
         }
-        let verdict = self.verdict(client, looked);
-        let tell =
-            |event, detail: &str| self.show.tell(&client.mac, &client.address, event, detail);
-        match verdict {
-            Ok(Verdict::Install) => match std::fs::read_to_string(self.folder.menu(name)) {
-                Ok(text) => {
-                    tell(Event::Menu, "installs");
-                    if self.reinstalls(client) {
-                        menu::again(&text)
-                    } else {
-                        text
-                    }
-                }
-                Err(error) => {
-                    let why = format!("the menu {name} can't be read ({error})");
-                    tell(Event::Refused, &why);
-                    menu::refusal(loader, &why)
-                }
-            },
+
+        // Only the boot check starts pxelinux, so a request from pxelinux means that it has run.
+        let disks_checked = loader == Loader::Pxelinux || path == menu::LOOKED;
+        let text = match self.verdict(client, disks_checked) {
+            Ok(Verdict::Install) => self.install_menu(loader, file_name, client),
             Ok(Verdict::Look) if loader == Loader::Ipxe => {
-                tell(
+                self.report(
+                    client,
                     Event::Look,
                     "was here before, looks for an installed system on its disks",
                 );
@@ -126,32 +103,68 @@ impl Office {
             }
             Ok(Verdict::Look) => menu::refusal(loader, "this server was here before"),
             Ok(Verdict::Refuse(why)) => {
-                tell(
-                    Event::Refused,
-                    &format!(
-                        "is refused: {why}; `{} {}` lets it install",
-                        self.allow, client.mac
-                    ),
+                let detail = format!(
+                    "is refused: {why}; `{} {}` lets it install",
+                    self.allow, client.mac
                 );
+                self.report(client, Event::Refused, &detail);
                 menu::refusal(loader, why)
             }
             Err(error) => {
-                tell(Event::Refused, &format!("is refused: {error:#}"));
+                self.report(client, Event::Refused, &format!("is refused: {error:#}"));
                 menu::refusal(loader, "the list of servers can't be read")
             }
+        };
+        text.replace(SERVER, &self.server)
+    }
+
+    /// The reason for a refusal, if the SMBIOS `digits` that iPXE sent show too little memory.
+    fn memory_shortage(&self, digits: &str) -> Option<String> {
+        let memory_kib = memory::end(digits)?;
+        let needed_mib = self.folder.memory_mib;
+        if memory_kib >= memory::counted(needed_mib) {
+            return None;
         }
-        .replace(SERVER, &self.server)
+        Some(format!(
+            "this server has {} MiB of memory and needs {needed_mib}",
+            memory_kib >> 10
+        ))
+    }
+
+    fn install_menu(&self, loader: Loader, file_name: &str, client: &Client) -> String {
+        let text = match std::fs::read_to_string(self.folder.menu(file_name)) {
+            Ok(text) => text,
+            Err(error) => {
+                let why = format!("the menu {file_name} can't be read ({error})");
+                self.report(client, Event::Refused, &why);
+                return menu::refusal(loader, &why);
+            }
+        };
+
+        self.report(client, Event::Menu, "installs");
+        if self.reinstalls(client) {
+            menu::again(&text)
+        } else {
+            text
+        }
     }
 
     fn reinstalls(&self, client: &Client) -> bool {
-        self.register.read().is_ok_and(|machines| {
-            machines
+        match self.register.read() {
+            Ok(machines) => machines
                 .get(&client.mac)
-                .is_some_and(|machine| machine.reinstall)
-        })
+                .is_some_and(|machine| machine.reinstall),
+            Err(error) => {
+                log::warn!(
+                    "{} gets the menu that does not reinstall: {error:#}",
+                    client.mac
+                );
+                false
+            }
+        }
     }
 
-    /// Why pxelinux starts nothing of ours; the menu shows it.
+    /// The text with which pxelinux's menu explains a refusal.
     fn why(&self, client: &Client) -> String {
         let why = match self.verdict(client, true) {
             Ok(Verdict::Refuse(why)) => why,
@@ -164,72 +177,81 @@ impl Office {
         )
     }
 
-    /// Gives the site's data, if this server may have them, and notes it before they are gone.
-    fn site(&self, client: &Client, ask: bool) -> Answer {
-        let region = std::fs::read(self.folder.private("site.bin"));
-        let given = region.map_err(anyhow::Error::from).and_then(|region| {
-            let left = self.register.change(|machines| {
-                let machine = machines
-                    .get_mut(&client.mac)
-                    .filter(|machine| judge(Some(machine), true) == Verdict::Install)?;
-                if ask {
-                    // A person may have changed the file.
-                    machine.left = machine.left.saturating_sub(1);
-                    machine.reinstall = false;
-                    machine.given.push(Given {
-                        time: now(),
-                        address: client.address.clone(),
-                    });
-                }
-                Some(machine.left)
-            })?;
-            Ok((region, left))
-        });
-        let tell =
-            |event, detail: &str| self.show.tell(&client.mac, &client.address, event, detail);
-        match given {
-            Ok((region, Some(left))) => {
-                if ask {
-                    // A server that was to install again is no longer.
-                    let written = guard::write_installed(&self.folder, &self.register);
-                    if let Err(error) = written {
-                        tell(
-                            Event::Site,
-                            &format!("may install again, which can't be undone: {error:#}"),
-                        );
-                    }
-                    tell(
-                        Event::Site,
-                        &format!("was given the site's data, and may get them {left} times more"),
-                    );
-                }
-                let name = netboot::SITE.trim_start_matches('/');
-                Answer::Bytes([cpio::whole(name, 0o600, &region), cpio::end()].concat())
-            }
-            Ok((_, None)) => {
-                tell(
+    /// Answers a request for the site's data. Only a `GET` uses up one of the server's attempts.
+    fn site(&self, client: &Client, is_get: bool) -> Answer {
+        let (region, attempts_left) = match self.claim_site_data(client, is_get) {
+            Ok(Some(claimed)) => claimed,
+            Ok(None) => {
+                self.report(
+                    client,
                     Event::Refused,
                     "asked for the site's data, which it may not have",
                 );
-                Answer::Forbidden
+                return Answer::Forbidden;
             }
             Err(error) => {
-                tell(
+                self.report(
+                    client,
                     Event::Refused,
                     &format!("did not get the site's data: {error:#}"),
                 );
-                Answer::Forbidden
+                return Answer::Forbidden;
             }
+        };
+
+        if is_get {
+            // The server's permission to reinstall is used up, which the boot check has to learn.
+            if let Err(error) = guard::write_installed(&self.folder, &self.register) {
+                self.report(
+                    client,
+                    Event::Site,
+                    &format!("may install again, which can't be undone: {error:#}"),
+                );
+            }
+            self.report(
+                client,
+                Event::Site,
+                &format!("was given the site's data, and may get them {attempts_left} times more"),
+            );
         }
+        let name = netboot::SITE.trim_start_matches('/');
+        Answer::Bytes([cpio::whole(name, 0o600, &region), cpio::end()].concat())
     }
 
-    /// A client has fetched the file by which the guard tells that it starts the installed system.
+    /// The site region and the attempts that are left, or `None` if this client may not have the region.
+    /// A `GET` is recorded before any byte is sent.
+    fn claim_site_data(
+        &self,
+        client: &Client,
+        is_get: bool,
+    ) -> anyhow::Result<Option<(Vec<u8>, u8)>> {
+        let region = std::fs::read(self.folder.private("site.bin"))?;
+        self.register.change(|machines| {
+            let machine = machines.get_mut(&client.mac)?;
+            if judge(Some(machine), true) != Verdict::Install {
+                return None;
+            }
+
+            if is_get {
+                // Saturating, because a person may have edited the list.
+                machine.left = machine.left.saturating_sub(1);
+                machine.reinstall = false;
+                machine.given.push(Given {
+                    time: now(),
+                    address: client.address.clone(),
+                });
+            }
+            Some((region, machine.left))
+        })
+    }
+
+    /// Records that the client at `address` boots its installed system, as its boot check has signalled.
     pub fn installed(&self, address: Ipv4Addr) -> anyhow::Result<()> {
         let Some(client) = self.client((address, 0).into()) else {
             return Ok(());
         };
-        let starts = self.register.change(|machines| {
-            // One that is not on the list was installed from a CD or a stick.
+        let boots_installed_system = self.register.change(|machines| {
+            // A server that is not on the list was installed from a CD or a USB drive.
             let Some(machine) = machines.get_mut(&client.mac) else {
                 return true;
             };
@@ -239,33 +261,26 @@ impl Office {
             }
             !machine.reinstall
         })?;
-        if !starts {
-            return Ok(());
+        if boots_installed_system {
+            self.report(&client, Event::Installed, "starts its installed system");
         }
-        self.show.tell(
-            &client.mac,
-            &client.address,
-            Event::Installed,
-            "starts its installed system",
-        );
         Ok(())
     }
 }
 
 impl Desk for Office {
-    fn answer(&self, path: &str, address: SocketAddr, ask: bool) -> Answer {
-        let (path, more) = path.split_once('?').unwrap_or((path, ""));
-        let open = |file: PathBuf| File::open(file).ok();
-        let quiet = || Box::new(|_, _| ());
-        if path == menu::KERNEL || (0..self.folder.initrds).any(|index| path == menu::initrd(index))
-        {
-            return open(self.folder.served(path))
-                .map_or(Answer::Missing, |file| Answer::File(file, quiet()));
+    fn answer(&self, target: &str, address: SocketAddr, is_get: bool) -> Answer {
+        let (path, query) = target.split_once('?').unwrap_or((target, ""));
+
+        // Anyone may have the kernel, the initrds and pxelinux's module.
+        let is_initrd = (0..self.folder.initrds).any(|index| path == menu::initrd(index));
+        if path == menu::KERNEL || is_initrd {
+            return file_answer(&self.folder.served(path), |_, _| ());
         }
         if path == super::serve::MODULE {
-            return open(super::serve::module())
-                .map_or(Answer::Missing, |file| Answer::File(file, quiet()));
+            return file_answer(&super::serve::module(), |_, _| ());
         }
+
         let name = match path {
             menu::LOOKED => "boot.ipxe",
             _ if path.starts_with(PXELINUX) => "pxelinux.cfg",
@@ -284,16 +299,25 @@ impl Desk for Office {
             );
             return Answer::Forbidden;
         };
+
         match (loader, path) {
-            (Some(menu), _) => Answer::Bytes(self.menu(menu, (path, more), &client).into()),
-            (_, menu::IMAGE) => open(self.folder.served(path)).map_or(Answer::Missing, |file| {
-                Answer::File(
-                    file,
-                    Box::new(self.show.download(&client.mac, &client.address)),
-                )
-            }),
-            (_, menu::SITE) => self.site(&client, ask),
+            (Some(loader), _) => Answer::Bytes(self.menu(loader, path, query, &client).into()),
+            (_, menu::IMAGE) => file_answer(
+                &self.folder.served(path),
+                self.show.download(&client.mac, &client.address),
+            ),
+            (_, menu::SITE) => self.site(&client, is_get),
             _ => Answer::Bytes(self.why(&client).into()),
+        }
+    }
+}
+
+fn file_answer(path: &Path, on_progress: impl FnMut(u64, u64) + Send + 'static) -> Answer {
+    match File::open(path) {
+        Ok(file) => Answer::File(file, Box::new(on_progress)),
+        Err(error) => {
+            log::warn!("can't serve {}: {error}", path.display());
+            Answer::Missing
         }
     }
 }

@@ -1,8 +1,9 @@
-//! dnsmasq, which tells servers that boot from the network where to go on, and gives them the first loader
-//! by TFTP.
+//! Runs dnsmasq, which tells servers that boot from the network where to continue, and sends them the first
+//! boot loader by TFTP.
 
 use anyhow::{Context, Result};
-use cias_firstboot::host::outcome::Class;
+use cias_host::mac::Mac;
+use cias_host::outcome::Class;
 use std::fmt::Write;
 use std::io::{BufRead, BufReader};
 use std::net::Ipv4Addr;
@@ -12,37 +13,35 @@ use std::process::{Child, Command, Stdio};
 use std::sync::mpsc;
 use std::thread;
 
-/// The program.
 const PROGRAM: &str = "/usr/sbin/dnsmasq";
-/// The first loader: the guard, which looks whether the server is installed already.
+/// The first boot loader: the boot check, which finds out whether the server is installed already.
 pub const GUARD: &str = "cias.0";
-/// Fetched by the guard when it starts the installed system.
+/// The boot check fetches this file when it boots the installed system.
 pub const INSTALLED: &str = "installed";
 
-/// What it is to do.
 pub struct Config<'a> {
-    /// The one interface on which it answers.
+    /// The only interface on which dnsmasq answers.
     pub interface: &'a str,
     /// The interface's address and mask.
     pub address: (Ipv4Addr, Ipv4Addr),
-    /// Where the menu of iPXE is.
+    /// The URL of iPXE's menu.
     pub menu: String,
-    /// Servers whose iPXE is not used, but what it has of PXE.
-    pub without_ipxe: &'a [String],
-    /// The addresses to give, on a network without a DHCP server.
+    /// Servers whose built-in iPXE is to be treated as plain PXE.
+    pub without_ipxe: &'a [Mac],
+    /// The addresses to lease, on a network without a DHCP server.
     pub range: Option<(Ipv4Addr, Ipv4Addr)>,
-    /// The folder that it gives files of.
+    /// The TFTP root.
     pub files: &'a Path,
-    /// Where it remembers the addresses that it gave.
+    /// The file in which dnsmasq records its leases.
     pub leases: &'a Path,
 }
 
 impl Config<'_> {
-    /// The configuration file. Option 175 is what iPXE is known by.
+    /// The text of the configuration file. iPXE identifies itself by DHCP option 175.
     fn text(&self) -> String {
         let Self {
             interface,
-            address: (own, mask),
+            address: (address, mask),
             menu,
             without_ipxe,
             range,
@@ -53,8 +52,10 @@ impl Config<'_> {
             "port=0\ninterface={interface}\nexcept-interface=lo\nbind-interfaces\nuser=root\ngroup=root\nenable-tftp\ntftp-root={}\ntftp-no-fail\n",
             files.display()
         );
+
+        // Writing into a String cannot fail.
         let _ = match range {
-            None => writeln!(text, "dhcp-range={own},proxy,{mask}"),
+            None => writeln!(text, "dhcp-range={address},proxy,{mask}"),
             // Neither a gateway nor a name server: this network has none that we know of.
             Some((first, last)) => writeln!(
                 text,
@@ -75,32 +76,33 @@ impl Config<'_> {
     }
 }
 
-/// What it tells.
+/// What dnsmasq's log reports.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Told {
-    /// A client has a whole file.
-    Sent {
-        /// Its name.
-        file: String,
-        /// The client's address.
-        client: String,
-    },
-    /// It has ended; the last that it said.
+    /// The client with this address has received the whole file.
+    Sent { file: String, client: String },
+    /// dnsmasq has exited, with this as its last line.
     Ended(String),
 }
 
-/// Starts it, unless something is wrong with the configuration or a port is taken. It ends when this
-/// program does, however that ends: the kernel sees to it when the thread is gone that calls this, so that
-/// must be the main one.
-pub fn start(config: &Config, file: &Path, tell: impl Fn(Told) + Send + 'static) -> Result<Child> {
+/// Starts dnsmasq with its configuration in `file`, and waits until it is ready or has exited.
+///
+/// Call this from the main thread: the kernel kills dnsmasq when the calling thread ends, so that it
+/// never outlives this program.
+pub fn start(
+    config: &Config,
+    file: &Path,
+    on_event: impl Fn(Told) + Send + 'static,
+) -> Result<Child> {
     if !Path::new(PROGRAM).exists() {
         return Err(Class::MissingTool.error(format!(
             "found no {PROGRAM}; install it with `apt-get install dnsmasq-base`"
         )));
     }
-    cias_firstboot::host::files::write(file, config.text(), 0o600)?;
+    cias_host::files::write(file, config.text(), 0o600)?;
+
     let mut child = Command::new("setpriv")
-        // Another user or group than root would lose the kernel's promise to end it.
+        // If dnsmasq changed to another user or group, the kernel would clear the parent-death signal.
         .args([
             "--pdeathsig",
             "KILL",
@@ -110,39 +112,41 @@ pub fn start(config: &Config, file: &Path, tell: impl Fn(Told) + Send + 'static)
             "--pid-file=",
         ])
         .arg(format!("--conf-file={}", file.display()))
-        // In a group of its own it hears no Ctrl-C: this program ends it.
+        // Keeps Ctrl-C from dnsmasq, because this program ends it.
         .process_group(0)
         .stdin(Stdio::null())
         .stdout(Stdio::null())
         .stderr(Stdio::piped())
         .spawn()
         .context("starting dnsmasq")?;
+
     let lines = BufReader::new(child.stderr.take().context("reading what dnsmasq says")?).lines();
     let (ready, started) = mpsc::channel();
     thread::spawn(move || {
-        let mut last = String::new();
+        let mut last_line = String::new();
         for line in lines.map_while(Result::ok) {
             if line.contains(": started, ") {
+                // Only the first message has a receiver.
                 let _ = ready.send(());
             }
             match sent(&line) {
-                Some(told) => tell(told),
-                None => last = line,
+                Some(event) => on_event(event),
+                None => last_line = line,
             }
         }
         drop(ready);
-        tell(Told::Ended(last));
+        on_event(Told::Ended(last_line));
     });
-    // An error means that it has ended; the reason comes as its last words.
+    // An error means that dnsmasq has exited, which `on_event` reports with the reason.
     let _ = started.recv();
     Ok(child)
 }
 
-/// Reads the line that tells of a file that was sent.
+/// Parses the log line about a file that was sent.
 fn sent(line: &str) -> Option<Told> {
-    // The number of its process follows the name.
-    let told = line.split_once("dnsmasq-tftp")?.1.split_once(": ")?.1;
-    let (path, client) = told.strip_prefix("sent ")?.rsplit_once(" to ")?;
+    // The process id follows the program's name.
+    let message = line.split_once("dnsmasq-tftp")?.1.split_once(": ")?.1;
+    let (path, client) = message.strip_prefix("sent ")?.rsplit_once(" to ")?;
     let file = path.rsplit('/').next()?.to_owned();
     Some(Told::Sent {
         file,
@@ -159,7 +163,7 @@ mod tests {
         let files = Path::new("/d/tftp");
         let leases = Path::new("/d/private/leases");
         let menu = "http://10.0.0.1/boot.ipxe".to_owned();
-        let without_ipxe = &["52:54:00:00:00:01".to_owned()];
+        let without_ipxe = &["52:54:00:00:00:01".parse().unwrap()];
         Config {
             interface: "lan",
             address,

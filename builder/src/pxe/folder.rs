@@ -1,7 +1,7 @@
 //! `cias-builder pxe ISO --out DIR`: makes the folder that servers install from over the network.
 //!
-//! The site's region is taken out of the image and kept in a private part of the folder. So nothing that is
-//! served to everybody holds a secret.
+//! The site region is removed from the image and kept in a private subdirectory. So nothing that is
+//! served to everyone holds a secret.
 
 use super::menu::{self, LOADERS, Start};
 use super::{cpio, memory};
@@ -10,11 +10,11 @@ use crate::plan::{self, PACKAGES};
 use crate::progress::Progress;
 use crate::{binary, bootmenu, manifest};
 use anyhow::{Context, Result};
-use cias_firstboot::host::files;
-use cias_firstboot::host::interrupt::Interrupt;
-use cias_firstboot::host::outcome::Class;
-use cias_firstboot::install::netboot::{self, About};
-use cias_firstboot::site::region;
+use cias_host::files;
+use cias_host::interrupt::Interrupt;
+use cias_host::outcome::Class;
+use cias_machine::install::netboot::{self, About};
+use cias_site::region;
 use rustix::fs::{CWD, RenameFlags, renameat_with};
 use serde::{Deserialize, Serialize};
 use std::fs::{File, Permissions};
@@ -26,21 +26,21 @@ use tempfile::TempDir;
 
 /// Raised when a reader of an older version could misread the folder.
 const FORMAT: u32 = 1;
-/// What the folder is.
+/// The file that describes the directory.
 const DESCRIPTION: &str = "pxe.json";
-/// Is served to everybody.
+/// The files that are served to everyone.
 const SERVED: &str = "served";
-/// The menus, which a person may change.
+/// The menus, which a person may edit.
 const MENUS: &str = "menus";
-/// The first loaders, which `serve` writes.
+/// The first boot loaders, which `serve` writes.
 pub const TFTP: &str = "tftp";
-/// Is never served: the site's data, and the list of servers.
+/// The site's data and the list of servers, which are never served as files.
 const PRIVATE: &str = "private";
-/// Bytes that are copied before Ctrl-C is heard.
+/// Ctrl-C is checked after each chunk.
 const STEP: u64 = 8 << 20;
-/// File systems share whole blocks of this size between files.
+/// Reflinks share whole blocks of this size.
 const SHARED: u64 = 4096;
-/// Devices that a program needs so early. Numbers: Linux `Documentation/devices.txt`.
+/// The devices that the node program needs in the initramfs. Numbers: Linux `Documentation/devices.txt`.
 const DEVICES: [(&str, (u32, u32)); 4] = [
     ("dev/console", (5, 1)),
     ("dev/kmsg", (1, 11)),
@@ -48,28 +48,25 @@ const DEVICES: [(&str, (u32, u32)); 4] = [
     ("dev/urandom", (1, 9)),
 ];
 
-/// A folder that was made.
+/// A directory that `pxe` has made.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Folder {
-    /// Version of this format.
     pub format: u32,
-    /// The build that is installed from it.
+    /// The build that servers install.
     pub build_id: String,
     /// The memory that a server needs, in MiB.
     pub memory_mib: u64,
-    /// Bytes that a server loads.
+    /// How many bytes a server downloads.
     pub loaded_bytes: u64,
     /// How many initrds come before the image.
     pub initrds: usize,
-    /// The vendor's serial console, as its menu has it.
+    /// The value of `serial` in the stock menu.
     pub serial: Option<String>,
-    /// Where it lies.
     #[serde(skip)]
     pub path: PathBuf,
 }
 
 impl Folder {
-    /// Opens a folder.
     pub fn open(path: &Path) -> Result<Self> {
         let shown = path.display();
         let text = std::fs::read(path.join(DESCRIPTION)).map_err(|_| {
@@ -77,44 +74,39 @@ impl Folder {
                 "found no {DESCRIPTION} in {shown}, wanted a folder that `cias-builder pxe ISO --out {shown}` made"
             ))
         })?;
-        let found: Option<Self> = serde_json::from_slice(&text)
-            .ok()
-            .filter(|found: &Self| found.format == FORMAT);
         let path = path
             .canonicalize()
             .with_context(|| format!("opening {shown}"))?;
-        found.map(|found| Self { path, ..found }).ok_or_else(|| {
-            Class::BadInput.error(format!(
+        match serde_json::from_slice::<Self>(&text) {
+            Ok(described) if described.format == FORMAT => Ok(Self { path, ..described }),
+            _ => Err(Class::BadInput.error(format!(
                 "{shown} is of another version of cias-builder; make it again"
-            ))
-        })
+            ))),
+        }
     }
 
-    /// A file that everybody may have.
+    /// The path of a file that anyone may download.
     pub fn served(&self, name: &str) -> PathBuf {
         self.path.join(SERVED).join(name)
     }
 
-    /// A menu.
     pub fn menu(&self, name: &str) -> PathBuf {
         self.path.join(MENUS).join(name)
     }
 
-    /// A file that nobody but us may see.
+    /// The path of a file that only the owner may read.
     pub fn private(&self, name: &str) -> PathBuf {
         self.path.join(PRIVATE).join(name)
     }
 }
 
-/// What to make.
 pub struct Request<'a> {
     /// An image that `build` made.
     pub iso: &'a Path,
-    /// Where the folder goes.
     pub out: &'a Path,
     /// Whether an older folder is replaced.
     pub force: bool,
-    /// The static binary, if not the one found beside this program.
+    /// The node program, if not the embedded one.
     pub firstboot: Option<&'a Path>,
 }
 
@@ -131,6 +123,7 @@ pub fn make(request: &Request, progress: Progress, interrupt: &Interrupt) -> Res
     let image = Image::open(iso)?;
     let file = File::open(iso)?;
     let content = Content::of(&image, iso)?;
+
     let parent = match out.parent() {
         Some(parent) if !parent.as_os_str().is_empty() => parent,
         _ => Path::new("."),
@@ -151,21 +144,23 @@ pub fn make(request: &Request, progress: Progress, interrupt: &Interrupt) -> Res
     for (loader, name) in LOADERS {
         files::write(&folder.menu(name), content.start.menu(loader), 0o644)?;
     }
+
     for (path, name) in &content.boot {
         let entry = image
             .resolve(path)
             .with_context(|| format!("finding {path} on the image"))?;
         let mut from = image.reader(entry)?;
         files::write_by(&folder.served(name), 0o644, |to| {
-            io::copy(&mut from, to)
-                .map(drop)
-                .with_context(|| format!("copying {path}"))
+            io::copy(&mut from, to).with_context(|| format!("copying {path}"))?;
+            Ok(())
         })?;
     }
+
     let mut phase = progress.phase("pack", image.size());
     files::write_by(&folder.served(menu::IMAGE), 0o644, |to| {
         pack(
-            (&file, image.size()),
+            &file,
+            image.size(),
             to,
             &program,
             content.about,
@@ -176,22 +171,24 @@ pub fn make(request: &Request, progress: Progress, interrupt: &Interrupt) -> Res
         )
     })?;
     phase.done();
+
     let text = serde_json::to_string_pretty(&folder).context("describing the folder")?;
     files::write(&folder.path.join(DESCRIPTION), text + "\n", 0o644)?;
     interrupt.check()?;
     put_in_place(&work, out)?;
-    // What is left of it is an older folder, or nothing.
+    // The temporary name now belongs to the older directory, if there was one. Dropping removes it.
     drop(work);
     Folder::open(out)
 }
 
-/// Gives the folder its name. An older one changes places with it, so that one of them is there at any
-/// time.
+/// Renames the new directory to `out`. An older one is swapped with it atomically where the file system
+/// can, so that one of them is there at any time.
 fn put_in_place(work: &TempDir, out: &Path) -> Result<()> {
-    if out.exists() && renameat_with(CWD, work.path(), CWD, out, RenameFlags::EXCHANGE).is_ok() {
-        return files::sync_folder_of(out);
-    }
     if out.exists() {
+        match renameat_with(CWD, work.path(), CWD, out, RenameFlags::EXCHANGE) {
+            Ok(()) => return files::sync_folder_of(out),
+            Err(error) => log::debug!("can't swap {} atomically: {error}", out.display()),
+        }
         files::remove_folder(out)?;
     }
     files::rename(work.path(), out)
@@ -203,25 +200,27 @@ fn replaceable(out: &Path, force: bool) -> Result<()> {
     let Ok(found) = out.symlink_metadata() else {
         return Ok(());
     };
-    let is_empty = || std::fs::read_dir(out).is_ok_and(|mut entries| entries.next().is_none());
-    if found.is_dir() && (is_empty() || force && out.join(DESCRIPTION).exists()) {
+    let is_empty = std::fs::read_dir(out).is_ok_and(|mut entries| entries.next().is_none());
+    let is_ours = found.is_dir() && out.join(DESCRIPTION).exists();
+    if (found.is_dir() && is_empty) || (is_ours && force) {
         return Ok(());
     }
-    let way_out = if found.is_dir() && out.join(DESCRIPTION).exists() {
+
+    let remedy = if is_ours {
         "give --force to replace it and its list of servers"
     } else {
         "choose another --out"
     };
-    Err(Class::Refused.error(format!("{shown} exists already; {way_out}")))
+    Err(Class::Refused.error(format!("{shown} exists already; {remedy}")))
 }
 
-/// What is taken out of the image.
+/// What the directory needs from the ISO.
 struct Content {
     folder: Folder,
     start: Start,
     about: About,
     region: Vec<u8>,
-    /// Kernel and initrds: where they are on the image, and their names here.
+    /// Kernel and initrds: their paths on the image, and their names in the directory.
     boot: Vec<(String, String)>,
 }
 
@@ -244,6 +243,7 @@ impl Content {
         if image.get(manifest::PATH).is_none() {
             return Err(refuse("it has no manifest"));
         }
+
         let boot = plan::boot_files(image)?;
         let text = plan::menu_text(image, &boot.menu)?;
         let menu = bootmenu::parse(&text);
@@ -254,6 +254,7 @@ impl Content {
             .sum();
         let memory = memory::needed(image.size(), packages);
         let start = Start::new(&menu, serial.as_deref(), memory)?;
+
         let label = menu::label(&menu)?;
         let kernel = label
             .kernel
@@ -266,6 +267,7 @@ impl Content {
             image.resolve(path).map_or(0, crate::iso9660::Entry::size)
         };
         let loaded_bytes = image.size() + files.iter().map(length).sum::<u64>();
+
         if loaded_bytes > memory::MAX_LOADED.min(cpio::MAX_BYTES) {
             return Err(Class::BadInput.error(format!(
                 "{} has {} MiB, wanted at most {} for a boot over the network, where its kernel finds no more; build it with \
@@ -298,13 +300,14 @@ impl Content {
     }
 }
 
-/// Writes the archive with the program that starts first, and the image with a blank region.
+/// Writes the cpio archive with the node program, and the image with a zeroed site region.
 fn pack(
-    (image, bytes): (&File, u64),
+    image: &File,
+    bytes: u64,
     mut to: &File,
     program: &[u8],
     about: About,
-    done: &mut dyn FnMut(u64) -> Result<()>,
+    on_progress: &mut dyn FnMut(u64) -> Result<()>,
 ) -> Result<()> {
     let name = |path: &str| path.trim_start_matches('/').to_owned();
     let mut head = cpio::folder("dev");
@@ -313,7 +316,7 @@ fn pack(
     }
     head.extend(cpio::whole(&name(netboot::PROGRAM), 0o755, program));
     let file = cpio::file(&name(netboot::IMAGE), 0o600, bytes);
-    // Spaces behind the description let the image begin where the file system can share its blocks.
+    // Spaces after the description align the image, so that the file system can share its blocks.
     let mut text = serde_json::to_vec(&about).context("describing the image")?;
     let described = |text: &[u8]| cpio::whole(&name(netboot::ABOUT), 0o644, text);
     while !((head.len() + described(&text).len() + file.len()) as u64).is_multiple_of(SHARED) {
@@ -321,21 +324,27 @@ fn pack(
     }
     head.extend(described(&text));
     head.extend(file);
+
     to.write_all(&head)?;
-    copy(image, to, 0..about.region, done)?;
+    copy(image, to, 0..about.region, on_progress)?;
     to.write_all(&vec![0; region::SIZE])?;
-    copy(image, to, about.region + region::SIZE as u64..bytes, done)?;
+    copy(
+        image,
+        to,
+        about.region + region::SIZE as u64..bytes,
+        on_progress,
+    )?;
     to.write_all(cpio::padding(bytes))?;
     to.write_all(&cpio::end())?;
     Ok(())
 }
 
-/// Copies a part of the image, which the file system may do without reading it.
+/// Copies a range of the image, which the file system may do without reading it.
 fn copy(
     mut image: &File,
     mut to: &File,
     part: Range<u64>,
-    done: &mut dyn FnMut(u64) -> Result<()>,
+    on_progress: &mut dyn FnMut(u64) -> Result<()>,
 ) -> Result<()> {
     let mut at = image.seek(SeekFrom::Start(part.start))?;
     while at < part.end {
@@ -343,7 +352,7 @@ fn copy(
             .context("copying the image")?;
         anyhow::ensure!(count > 0, "the image became shorter while it was copied");
         at += count;
-        done(count)?;
+        on_progress(count)?;
     }
     Ok(())
 }

@@ -1,6 +1,6 @@
-//! The guard of a boot over the network: a GRUB image that the firmware loads first. It starts the system
-//! disk if this build is installed there, and else loads iPXE or pxelinux. So a server whose first boot
-//! device is the network installs once, also if nobody remembers it.
+//! The boot check for network boot: a GRUB image that the firmware loads first. It boots the system disk
+//! if this build is installed there, and otherwise loads iPXE or pxelinux. So a server whose first boot
+//! device is the network installs only once, even if the list of servers is lost.
 
 use super::dnsmasq::INSTALLED;
 use super::folder::{Folder, TFTP};
@@ -8,42 +8,41 @@ use super::memory;
 use super::register::Register;
 use crate::guard::{self, MODULES, PARTS};
 use anyhow::{Context, Result};
-use cias_firstboot::host::files;
-use cias_firstboot::host::render::render;
-use cias_firstboot::host::runner::{Command, Runner};
-use cias_firstboot::install::preinstall::marker;
+use cias_host::files;
+use cias_host::mac::Mac;
+use cias_host::render::render;
+use cias_host::runner::{Command, Runner};
+use cias_machine::install::preinstall::marker;
 use serde::Serialize;
 use std::fmt::Write;
 use std::path::Path;
 
-/// GRUB modules that it needs besides those of the guard on a medium.
+/// The GRUB modules that are needed besides those of the boot check on an ISO.
 const MORE: [&str; 4] = ["pxe", "tftp", "pxechain", "smbios"];
 
-/// What its configuration names.
+/// The variables of the template of GRUB's configuration.
 #[derive(Serialize)]
 pub struct Values<'a> {
-    /// The vendor's serial console.
     pub serial: Option<guard::Serial>,
-    /// The address that has the files.
+    /// The address of the TFTP server.
     pub server: String,
-    /// The two loaders that can follow, and the script of the first.
     pub ipxe_file: &'a str,
-    /// The script.
+    /// The script that iPXE runs first.
     pub script: &'a str,
-    /// The other one.
     pub pxelinux_file: &'a str,
-    /// Servers that take the other one.
-    pub pxelinux: &'a [String],
+    /// The servers that load pxelinux instead of iPXE.
+    pub pxelinux: &'a [Mac],
     /// The memory that a server needs, in MiB.
     pub memory: u64,
 }
 
-/// Writes the file that the guard reads when it has found the installed system. It names the servers that
-/// install again all the same. That it was read tells us which systems start.
+/// Writes the file that the boot check fetches when it has found the installed system. The file lists the
+/// servers that reinstall anyway, and its download tells `serve` that a server boots its system.
 pub fn write_installed(folder: &Folder, register: &Register) -> Result<()> {
     let machines = register.read()?;
     let mut text = "# Made by cias-builder.\n".to_owned();
     for (mac, _) in machines.iter().filter(|(_, machine)| machine.reinstall) {
+        // Writing into a String cannot fail.
         let _ = writeln!(
             text,
             "if [ \"$net_default_mac\" = {mac} ]; then set again=1; fi"
@@ -79,7 +78,7 @@ fn config(build_id: &str, values: &Values) -> Result<String> {
     )
 }
 
-/// Writes the guard of the build `build_id` to `out`, beside which it needs a little room.
+/// Writes the boot check for the build `build_id` to `out`, using a temporary file next to it.
 pub fn write(runner: &dyn Runner, build_id: &str, values: &Values, out: &Path) -> Result<()> {
     let config = config(build_id, values)?;
     let memdisk = out.with_extension("tar");
@@ -103,9 +102,10 @@ pub fn write(runner: &dyn Runner, build_id: &str, values: &Values, out: &Path) -
         .arg(out.to_string_lossy())
         .args(MODULES)
         .args(MORE);
-    let made = runner.run(&call).context("making the guard");
+    let made = runner.run(&call).context("making the boot check");
     files::remove(&memdisk)?;
-    made.map(drop)
+    made?;
+    Ok(())
 }
 
 #[cfg(test)]
@@ -116,7 +116,7 @@ mod tests {
 
     #[test]
     fn the_configuration_is_a_grub_script_that_names_what_is_there() {
-        let mac = ["52:54:00:ca:00:0a".to_owned()];
+        let mac: [Mac; 1] = ["52:54:00:ca:00:0a".parse().unwrap()];
         for (serial, pxelinux) in [
             (None, &mac[..0]),
             (
@@ -156,7 +156,7 @@ mod tests {
             ] {
                 assert!(text.contains(wanted), "{wanted} is not in {text}");
             }
-            assert_eq!(text.contains(&mac[0]), !pxelinux.is_empty());
+            assert_eq!(text.contains(&mac[0].to_string()), !pxelinux.is_empty());
         }
     }
 }

@@ -1,5 +1,5 @@
-//! A small web server for boot loaders: `GET` and `HEAD`, one answer for each connection. Large files go
-//! from the disk to the network without a way through this program.
+//! A small web server for boot loaders: `GET` and `HEAD`, one answer for each connection. The kernel
+//! copies large files from the disk to the socket directly.
 
 use anyhow::{Context, Result};
 use std::fs::File;
@@ -11,58 +11,66 @@ use std::time::Duration;
 
 /// The longest request. A loader's has some 200 bytes.
 const MAX_HEAD: usize = 8 << 10;
-/// A client that neither sends nor takes anything for so long is gone. Firmware can be slow.
+/// A client that neither sends nor receives for this long is gone. Firmware can be slow.
 const PATIENCE: Duration = Duration::from_mins(10);
-/// How many connections may be open. More wait until one is closed.
+/// Further connections wait until one is closed.
 const MOST: usize = 256;
-/// After so many bytes the progress is told.
+/// Progress is reported after each chunk.
 const STEP: u64 = 1 << 20;
 
-/// What is answered.
 pub enum Answer {
-    /// A file of the disk; `sent` hears how many of its bytes are gone.
+    /// A file, and a callback that gets the position reached and the file's length.
     File(File, Box<dyn FnMut(u64, u64) + Send>),
     /// Made for this request.
     Bytes(Vec<u8>),
-    /// This client may not have it.
     Forbidden,
-    /// There is no such file.
     Missing,
 }
 
-/// Who answers.
 pub trait Desk: Send + Sync + 'static {
-    /// Answers `GET path` with what may follow a question mark (`ask`), or says what the answer would be
-    /// (`HEAD`).
-    fn answer(&self, path: &str, client: SocketAddr, ask: bool) -> Answer;
+    /// Answers a request for `target`, which may have a query. A `HEAD` request must change nothing.
+    fn answer(&self, target: &str, client: SocketAddr, is_get: bool) -> Answer;
 }
 
 /// Answers until the program ends.
-pub fn serve(listener: &TcpListener, desk: &Arc<impl Desk>) {
-    // A full channel holds back who comes next, until somebody leaves.
-    let (enter, leave) = mpsc::sync_channel(MOST);
-    let leave = Arc::new(Mutex::new(leave));
+pub fn serve(listener: &TcpListener, handler: &Arc<impl Desk>) {
+    // The bounded channel is a semaphore: sending takes a slot, and receiving frees one.
+    let (take_slot, free_slot) = mpsc::sync_channel(MOST);
+    let free_slot = Arc::new(Mutex::new(free_slot));
+
     for stream in listener.incoming() {
-        // A client that is gone before it was heard.
-        let Ok(stream) = stream else { continue };
-        if enter.send(()).is_err() {
+        let stream = match stream {
+            Ok(stream) => stream,
+            Err(error) => {
+                log::debug!("could not accept a connection: {error}");
+                continue;
+            }
+        };
+        let slot = take_slot.send(());
+        if slot.is_err() {
             return;
         }
-        let desk = Arc::clone(desk);
-        let leave = Arc::clone(&leave);
+
+        let handler = Arc::clone(handler);
+        let free_slot = Arc::clone(&free_slot);
         thread::spawn(move || {
-            // What goes wrong here is the client's end of the line, and it asks again.
-            let _ = talk(&stream, desk.as_ref());
-            let _ = leave.lock().unwrap_or_else(PoisonError::into_inner).recv();
+            // Such an error is on the client's side, and the client asks again.
+            if let Err(error) = talk(&stream, handler.as_ref()) {
+                log::debug!("a request failed: {error:#}");
+            }
+            // This fails only if the server has ended.
+            let _ = free_slot
+                .lock()
+                .unwrap_or_else(PoisonError::into_inner)
+                .recv();
         });
     }
 }
 
-/// What is read of a request.
 #[derive(Debug, PartialEq, Eq)]
 struct Request {
     path: String,
-    /// `GET`, not `HEAD`.
+    /// False for `HEAD`.
     ask: bool,
     /// The first and the last byte, if only a part is wanted.
     range: Option<(u64, Option<u64>)>,
@@ -79,7 +87,7 @@ fn parse(head: &[u8]) -> Result<Option<Request>> {
     {
         return Ok(None);
     }
-    let ask = match request.method {
+    let is_get = match request.method {
         Some("GET") => true,
         Some("HEAD") => false,
         other => anyhow::bail!("found the method {other:?}, wanted GET"),
@@ -91,29 +99,33 @@ fn parse(head: &[u8]) -> Result<Option<Request>> {
         .headers
         .iter()
         .find(|header| header.name.eq_ignore_ascii_case("range"));
-    let range = range.and_then(|header| {
-        std::str::from_utf8(header.value)
-            .ok()?
-            .strip_prefix("bytes=")
-    });
-    let range = range.and_then(|value| {
-        let (first, last) = value.split_once('-')?;
-        Some((
-            first.parse().ok()?,
-            if last.is_empty() {
-                None
-            } else {
-                Some(last.parse().ok()?)
-            },
-        ))
-    });
-    Ok(Some(Request { path, ask, range }))
+    let range = range.and_then(|header| parse_range(header.value));
+    Ok(Some(Request {
+        path,
+        ask: is_get,
+        range,
+    }))
 }
 
-fn talk(mut stream: &TcpStream, desk: &dyn Desk) -> Result<()> {
+/// Parses `bytes=FIRST-` or `bytes=FIRST-LAST`.
+fn parse_range(value: &[u8]) -> Option<(u64, Option<u64>)> {
+    let (first, last) = std::str::from_utf8(value)
+        .ok()?
+        .strip_prefix("bytes=")?
+        .split_once('-')?;
+    let last = if last.is_empty() {
+        None
+    } else {
+        Some(last.parse().ok()?)
+    };
+    Some((first.parse().ok()?, last))
+}
+
+fn talk(mut stream: &TcpStream, handler: &dyn Desk) -> Result<()> {
     stream.set_read_timeout(Some(PATIENCE))?;
     stream.set_write_timeout(Some(PATIENCE))?;
     stream.set_nodelay(true)?;
+
     let mut head = Vec::new();
     let mut buffer = [0; 1024];
     let request = loop {
@@ -128,7 +140,8 @@ fn talk(mut stream: &TcpStream, desk: &dyn Desk) -> Result<()> {
             Err(_) => return write_head(stream, "400 Bad Request", 0, ""),
         }
     };
-    match desk.answer(&request.path, stream.peer_addr()?, request.ask) {
+
+    match handler.answer(&request.path, stream.peer_addr()?, request.ask) {
         Answer::Missing => write_head(stream, "404 Not Found", 0, ""),
         Answer::Forbidden => write_head(stream, "403 Forbidden", 0, ""),
         Answer::Bytes(bytes) => {
@@ -142,9 +155,10 @@ fn talk(mut stream: &TcpStream, desk: &dyn Desk) -> Result<()> {
     }
 }
 
-fn write_head(mut stream: &TcpStream, status: &str, bytes: u64, more: &str) -> Result<()> {
-    let head =
-        format!("HTTP/1.1 {status}\r\nContent-Length: {bytes}\r\nConnection: close\r\n{more}\r\n");
+fn write_head(mut stream: &TcpStream, status: &str, bytes: u64, extra_headers: &str) -> Result<()> {
+    let head = format!(
+        "HTTP/1.1 {status}\r\nContent-Length: {bytes}\r\nConnection: close\r\n{extra_headers}\r\n"
+    );
     Ok(stream.write_all(head.as_bytes())?)
 }
 
@@ -153,7 +167,7 @@ fn send(
     mut stream: &TcpStream,
     request: &Request,
     mut file: &File,
-    mut sent: impl FnMut(u64, u64),
+    mut on_progress: impl FnMut(u64, u64),
 ) -> Result<()> {
     let total = file.metadata()?.len();
     let (first, end) = match request.range {
@@ -171,21 +185,22 @@ fn send(
             &format!("Content-Range: bytes */{total}\r\n"),
         );
     }
-    let part = format!(
+    let range_headers = format!(
         "Accept-Ranges: bytes\r\nContent-Range: bytes {first}-{}/{total}\r\n",
         end.saturating_sub(1)
     );
     match request.range {
-        Some(_) => write_head(stream, "206 Partial Content", end - first, &part)?,
+        Some(_) => write_head(stream, "206 Partial Content", end - first, &range_headers)?,
         None => write_head(stream, "200 OK", total, "Accept-Ranges: bytes\r\n")?,
     }
+
     file.seek(SeekFrom::Start(first))?;
-    let mut at = first;
-    while request.ask && at < end {
-        let count = io::copy(&mut file.take(STEP.min(end - at)), &mut stream)?;
+    let mut position = first;
+    while request.ask && position < end {
+        let count = io::copy(&mut file.take(STEP.min(end - position)), &mut stream)?;
         anyhow::ensure!(count > 0, "the file became shorter");
-        at += count;
-        sent(at, total);
+        position += count;
+        on_progress(position, total);
     }
     Ok(())
 }

@@ -5,36 +5,34 @@ const MIB: u64 = 1 << 20;
 const KERNEL: u64 = 160 * MIB;
 /// The installer's programs at work.
 const INSTALLER: u64 = 448 * MIB;
-/// Memory is told in steps of this.
+/// The requirement is rounded up to a multiple of this.
 const STEP: u64 = 256 * MIB;
-/// A kernel of 2.6.32 takes what a boot loader brings only below 2 GiB (`ramdisk_max`), where the kernel
-/// lies as well.
+/// Linux 2.6.32 accepts initrds only below 2 GiB (`ramdisk_max`), and the kernel itself is there, too.
 pub const MAX_LOADED: u64 = (2 << 30) - 128 * MIB;
 
 /// The memory in MiB for an image of `image` bytes with packages of `packages` bytes on it.
 pub fn needed(image: u64, packages: u64) -> u64 {
     // While the kernel unpacks it, the image is there twice.
     let starting = 2 * image + KERNEL;
-    // The installer copies all packages into a file system in memory, which holds half of that at most.
+    // The installer copies all packages into a tmpfs, which holds at most half of the memory.
     let installing = (image + packages + INSTALLER).max(2 * packages);
     starting.max(installing).next_multiple_of(STEP) / MIB
 }
 
-/// What a server with `mib` MiB may count at least, in KiB: the firmware keeps some.
+/// The least that a server with `mib` MiB reports, in KiB: the firmware reserves some memory.
 pub fn counted(mib: u64) -> u64 {
     (mib - mib / 16) * 1024
 }
 
-/// The end of the memory in KiB, as iPXE tells it: four bytes of SMBIOS structure 19, in hexadecimal
-/// digits, the lowest first. Nothing if the firmware does not say it. Source: DMTF DSP0134, 7.20.
+/// Parses the end address of the memory in KiB, as iPXE sends it: four bytes of SMBIOS structure 19 in hex,
+/// little endian. `None` if the firmware does not report it. Source: DMTF DSP0134, 7.20.
 pub fn end(digits: &str) -> Option<u64> {
-    let is_whole = digits.len() == 8 && digits.bytes().all(|digit| digit.is_ascii_hexdigit());
-    let number = u32::from_str_radix(digits, 16)
-        .ok()
-        .filter(|_| is_whole)?
-        .swap_bytes();
-    // Less would be a part of the first MiB, and all ones mean that another field has it.
-    (number > SMALLEST && number != u32::MAX).then_some(number.into())
+    let kib = u32::from_le_bytes(cias_host::hex::decode(digits)?);
+    // A small value describes a part of the first MiB, and all ones mean that another field has the value.
+    if kib <= SMALLEST || kib == u32::MAX {
+        return None;
+    }
+    Some(kib.into())
 }
 
 /// No server has less, in KiB.

@@ -2,20 +2,19 @@
 
 use crate::bootmenu::{AUTO_WORD, DIRECT, Label, Menu, REINSTALL_WORD};
 use anyhow::{Context, Result};
-use cias_firstboot::install::netboot;
+use cias_machine::install::netboot;
 use std::fmt::Write;
 
-/// Stands in the menus for the address of the server.
+/// The placeholder in the menus for the address of the web server.
 pub const SERVER: &str = "@SERVER@";
 
-/// What is loaded before the image, and the archives behind it.
 pub const KERNEL: &str = "kernel";
-/// The image, in an archive.
+/// The cpio archive with the ISO.
 pub const IMAGE: &str = "image.cpio";
-/// The data of the site, in an archive that is made for one server.
+/// The cpio archive with the site's data, which is made for each request.
 pub const SITE: &str = "site.cpio";
 
-/// Stands before the end of the memory in the question for a menu.
+/// The query parameter with which iPXE reports the memory size when it requests a menu.
 pub const MEMORY: &str = "memory=";
 
 /// Name of the vendor's initrd number `index`.
@@ -23,7 +22,6 @@ pub fn initrd(index: usize) -> String {
     format!("initrd-{}", index + 1)
 }
 
-/// The loaders.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Loader {
     /// `lpxelinux.0`.
@@ -34,34 +32,34 @@ pub enum Loader {
     Grub,
 }
 
-/// All of them, with the names of their menus.
+/// Each loader, with the file name of its menu.
 pub const LOADERS: [(Loader, &str); 3] = [
     (Loader::Pxelinux, "pxelinux.cfg"),
     (Loader::Ipxe, "boot.ipxe"),
     (Loader::Grub, "grub.cfg"),
 ];
 
-/// What the menus start.
+/// What the menus boot.
 pub struct Start {
     /// How many initrds the vendor's label has.
     pub initrds: usize,
-    /// The kernel's words.
+    /// The kernel arguments.
     pub words: String,
-    /// The memory that it needs, in MiB.
+    /// The memory that a server needs, in MiB.
     pub memory: u64,
-    /// The vendor's `serial` line, for the loader that it was written for.
+    /// The value of `serial` in the stock menu, which only pxelinux understands.
     pub serial: Option<String>,
 }
 
 impl Start {
-    /// From the label that starts the installation without a question.
+    /// Derives the entry from the label that installs unattended.
     pub fn new(menu: &Menu, serial: Option<&str>, memory: u64) -> Result<Self> {
         let label = label(menu)?;
         let words = label.append.iter().flat_map(|text| text.split_whitespace());
         let words = words
             .filter(|word| !word.starts_with("initrd="))
             .map(str::to_owned);
-        // Newer kernels than the vendor's would let the first root have but half of the memory.
+        // Kernels newer than the stock one would limit the initramfs to half of the memory.
         let more = [
             "rootfstype=ramfs".to_owned(),
             format!("rdinit={}", netboot::PROGRAM),
@@ -74,8 +72,8 @@ impl Start {
         })
     }
 
-    /// Everything that is loaded behind the kernel, in this order. The site's data come last: they are
-    /// given once, and not for a download that fails.
+    /// Everything that is loaded after the kernel, in order. The site's data come last, because they are
+    /// handed out only once, and a failed download must not use that up.
     fn behind(&self) -> Vec<String> {
         (0..self.initrds)
             .map(initrd)
@@ -86,7 +84,8 @@ impl Start {
     /// The menu that installs.
     pub fn menu(&self, loader: Loader) -> String {
         let Self { words, memory, .. } = self;
-        let says = format!("CIAS: installing over the network, which needs {memory} MiB of memory");
+        let banner =
+            format!("CIAS: installing over the network, which needs {memory} MiB of memory");
         match loader {
             Loader::Pxelinux => {
                 let urls: Vec<String> = self
@@ -99,15 +98,16 @@ impl Start {
                     .as_ref()
                     .map_or(String::new(), |value| format!("serial {value}\n"));
                 format!(
-                    "{serial}default install\nprompt 0\nlabel install\nsay {says}\nlinux http://{SERVER}/{KERNEL}\ninitrd {}\nappend {words}\n",
+                    "{serial}default install\nprompt 0\nlabel install\nsay {banner}\nlinux http://{SERVER}/{KERNEL}\ninitrd {}\nappend {words}\n",
                     urls.join(",")
                 )
             }
             Loader::Ipxe => {
                 let mut text = format!(
-                    "#!ipxe\necho {says}\nkernel http://{SERVER}/{KERNEL} {words} || goto no\n"
+                    "#!ipxe\necho {banner}\nkernel http://{SERVER}/{KERNEL} {words} || goto no\n"
                 );
                 for name in self.behind() {
+                    // Writing into a String cannot fail.
                     let _ = writeln!(text, "initrd http://{SERVER}/{name} || goto no");
                 }
                 text + "boot || goto no\n:no\necho CIAS: not started. Is the memory too small? The next device of the boot order follows.\nsleep 20\nexit\n"
@@ -120,7 +120,7 @@ impl Start {
                     .collect();
                 let words: Vec<String> = words.split(' ').map(|word| format!("'{word}'")).collect();
                 format!(
-                    "echo '{says}'\nlinux16 (http,{SERVER})/{KERNEL} {}\ninitrd16 {}\nboot\n",
+                    "echo '{banner}'\nlinux16 (http,{SERVER})/{KERNEL} {}\ninitrd16 {}\nboot\n",
                     words.join(" "),
                     files.join(" ")
                 )
@@ -129,7 +129,7 @@ impl Start {
     }
 }
 
-/// The label that starts the installation without a question.
+/// The label that installs unattended, without the boot check.
 pub fn label(menu: &Menu) -> Result<&Label> {
     menu.labels
         .iter()
@@ -137,9 +137,9 @@ pub fn label(menu: &Menu) -> Result<&Label> {
         .with_context(|| format!("finding the label {DIRECT}"))
 }
 
-/// The same menu for a server that may lose a finished installation.
+/// Changes a menu so that it may overwrite a finished installation.
 pub fn again(menu: &str) -> String {
-    // GRUB's has each word in quotes.
+    // GRUB's menu has each argument in quotes.
     let quoted = menu.replace(
         &format!("'{AUTO_WORD}'"),
         &format!("'{AUTO_WORD}' '{REINSTALL_WORD}'"),
@@ -150,10 +150,10 @@ pub fn again(menu: &str) -> String {
     )
 }
 
-/// The menu of iPXE for a server whose guard found no installed system.
+/// The name under which iPXE requests its menu after the boot check has found no installed system.
 pub const LOOKED: &str = "looked.ipxe";
 
-/// What the guard's iPXE runs first: it has no address yet.
+/// The script that iPXE runs first when the boot check starts it. It has no IP address yet.
 pub fn first(server: &str) -> String {
     format!(
         "#!ipxe\ndhcp || goto no\nchain http://{server}/{LOOKED} || goto no\nexit\n:no\n\
@@ -162,13 +162,12 @@ pub fn first(server: &str) -> String {
     )
 }
 
-/// Asks iPXE for the end of the memory, which the firmware has in its SMBIOS structure 19; the answer comes
-/// with a question for the menu itself.
+/// A script that makes iPXE request the menu `name` again, with the memory size from SMBIOS structure 19.
 pub fn question(name: &str) -> String {
     format!("#!ipxe\nchain http://{SERVER}/{name}?{MEMORY}${{smbios/19.8.4:hexraw}} || exit\n")
 }
 
-/// The menu for a server that is not installed now: says why, and goes on with the next device.
+/// The menu for a server that may not install now. It says why, and continues with the next boot device.
 pub fn refusal(loader: Loader, why: &str) -> String {
     match loader {
         // The text is a file of its own, so that it stays on the screen for a while.

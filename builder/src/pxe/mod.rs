@@ -14,9 +14,10 @@ mod serve;
 mod show;
 
 use crate::progress::Progress;
-use crate::{cli, output, quote};
+use crate::{output, quote};
 use anyhow::Result;
-use cias_firstboot::host::interrupt::Interrupt;
+use cias_host::interrupt::Interrupt;
+use cias_host::mac::Mac;
 use clap::{Args, Subcommand};
 use std::net::Ipv4Addr;
 use std::path::PathBuf;
@@ -41,7 +42,7 @@ pub struct PxeArgs {
     /// Print the result as JSON
     #[arg(long)]
     pub json: bool,
-    /// The static cias-firstboot, at most 8 MiB [default: beside this program]
+    /// The static cias-firstboot, at most 8 MiB [default: the one that this program holds]
     #[arg(long, value_name = "PATH")]
     pub firstboot: Option<PathBuf>,
 }
@@ -51,8 +52,8 @@ pub struct PxeArgs {
 pub enum PxeCommand {
     /// Answer servers that boot from the network, until Ctrl-C
     ///
-    /// Works beside the network's own DHCP server. A server on the list installs itself once; then its own
-    /// system starts, also if the network stays first in its boot order. Prints a line for each event.
+    /// Works alongside the network's own DHCP server. A server on the list installs itself once. After that it boots
+    /// its own system, even if the network stays first in its boot order. Prints a line for each event.
     /// Needs root, dnsmasq-base, ipxe, pxelinux, syslinux-common, grub-common and grub-pc-bin.
     #[command(after_long_help = "\
 Exit codes: 0 ended by Ctrl-C; 1 not root, or a port is taken; 3 no such folder
@@ -62,9 +63,9 @@ Examples:
   cias-builder pxe serve netboot --interface eth0 --allow 52:54:00:12:34:56
   cias-builder pxe serve netboot --interface eth0 --open 30m")]
     Serve(ServeArgs),
-    /// Let servers install, also those that did before; works while `serve` runs
+    /// Let servers install, even those that have before; works while `serve` runs
     ///
-    /// Without --reinstall a server whose disk has the installed system starts that.
+    /// Without --reinstall, a server whose disk has the installed system boots that.
     #[command(after_long_help = "\
 Exit codes: 0 they may; 3 no such folder, or its list is damaged.
 
@@ -86,27 +87,27 @@ pub struct ServeArgs {
     /// Let the server with this MAC address install, or `site` for all that the site file lists; may be
     /// given several times
     #[arg(long, value_name = "MAC", value_parser = allowed)]
-    pub allow: Vec<String>,
-    /// Let every server install that comes in this time, such as 30m
+    pub allow: Vec<AllowedServers>,
+    /// Let every server install that boots within this time, such as 30m
     #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration)]
     pub open: Option<Duration>,
     /// Port of the web server; GRUB's own network boot finds only 80
     #[arg(long, value_name = "N", default_value_t = 80, value_parser = clap::value_parser!(u16).range(1..))]
     pub port: u16,
-    /// Give these addresses, on a network without a DHCP server
+    /// Lease these addresses, on a network without a DHCP server
     #[arg(long, value_name = "FIRST-LAST", value_parser = range)]
     pub dhcp: Option<(Ipv4Addr, Ipv4Addr)>,
     /// Don't use the iPXE in the firmware of the server with this MAC address; may be given several times
     ///
-    /// For one that hangs or knows no HTTP. The server then gets another iPXE.
+    /// Use this if that iPXE hangs or lacks HTTP. The server then gets another iPXE.
     #[arg(long, value_name = "MAC", value_parser = register::mac)]
-    pub without_ipxe: Vec<String>,
+    pub without_ipxe: Vec<Mac>,
     /// Load the image with pxelinux on the server with this MAC address; may be given several times
     ///
-    /// For a network card that iPXE has no driver for. It goes through the firmware's driver, which can be
+    /// Use this for a NIC that iPXE has no driver for. pxelinux uses the firmware's driver, which can be
     /// slow.
     #[arg(long, value_name = "MAC", value_parser = register::mac)]
-    pub pxelinux: Vec<String>,
+    pub pxelinux: Vec<Mac>,
     /// Print events as lines of JSON
     #[arg(long)]
     pub json: bool,
@@ -120,23 +121,28 @@ pub struct AllowArgs {
     pub folder: PathBuf,
     /// The servers' MAC addresses
     #[arg(value_name = "MAC", required = true, value_parser = register::mac)]
-    pub macs: Vec<String>,
+    pub macs: Vec<Mac>,
     /// Install even over a finished installation: ALL DATA ON THE SYSTEM DISK IS LOST
     #[arg(long)]
     pub reinstall: bool,
-    /// Give them the site's data up to N times, so that they go on by themselves if the power goes
+    /// Give them the site's data up to N times, so that they start over by themselves after a power cut
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u8).range(1..))]
     pub times: u8,
 }
 
-/// Stands for all servers of the site file.
-const SITE: &str = "site";
+/// A value of `--allow`.
+#[derive(Clone, Copy, Debug)]
+pub enum AllowedServers {
+    /// All servers that the site file lists.
+    OfSite,
+    One(Mac),
+}
 
-fn allowed(text: &str) -> Result<String, String> {
-    if text == SITE {
-        Ok(SITE.to_owned())
+fn allowed(text: &str) -> Result<AllowedServers, String> {
+    if text == "site" {
+        Ok(AllowedServers::OfSite)
     } else {
-        register::mac(text)
+        register::mac(text).map(AllowedServers::One)
     }
 }
 
@@ -149,40 +155,12 @@ fn range(text: &str) -> Result<(Ipv4Addr, Ipv4Addr), String> {
         .ok_or_else(|| format!("found {text:?}, wanted two addresses such as 10.0.0.10-10.0.0.50"))
 }
 
-/// Does it.
 pub fn pxe(args: &PxeArgs) -> Result<()> {
     match (&args.command, &args.iso, &args.out) {
-        (Some(PxeCommand::Serve(given)), ..) => {
-            let (site, allow) = given
-                .allow
-                .iter()
-                .cloned()
-                .partition::<Vec<_>, _>(|name| name == SITE);
-            let request = serve::Request {
-                folder: &given.folder,
-                interface: &given.interface,
-                port: given.port,
-                allow,
-                allow_site: !site.is_empty(),
-                open: given.open,
-                dhcp: given.dhcp,
-                without_ipxe: given.without_ipxe.clone(),
-                pxelinux: given.pxelinux.clone(),
-                allow_command: format!(
-                    "{} pxe allow {}",
-                    cli::program(),
-                    quote::path(&given.folder)
-                ),
-                json: given.json,
-            };
-            serve::serve(&request, &Interrupt::install()?)
+        (Some(PxeCommand::Serve(serve_args)), ..) => {
+            serve::serve(serve_args, &Interrupt::install()?)
         }
-        (Some(PxeCommand::Allow(given)), ..) => output::text(&serve::let_install(
-            &given.folder,
-            &given.macs,
-            given.reinstall,
-            given.times,
-        )?),
+        (Some(PxeCommand::Allow(allow_args)), ..) => output::text(&serve::let_install(allow_args)?),
         (None, Some(iso), Some(out)) => {
             let firstboot = args.firstboot.as_deref();
             let request = folder::Request {
@@ -201,11 +179,11 @@ pub fn pxe(args: &PxeArgs) -> Result<()> {
                 folder.build_id,
                 folder.memory_mib,
                 folder.loaded_bytes >> 20,
-                cli::program(),
+                quote::program(),
                 quote::path(out)
             ))
         }
-        // clap wants both.
+        // clap requires both.
         (None, ..) => anyhow::bail!("found neither an ISO nor --out"),
     }
 }

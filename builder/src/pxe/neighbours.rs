@@ -1,12 +1,12 @@
-//! Who is who on the network: the interface's own address, and the MAC address behind a client's.
+//! Finds an interface's own address, and the MAC address of a client.
 
 use anyhow::{Context, Result};
-use cias_firstboot::host::outcome::Class;
-use cias_firstboot::host::runner::{Command, Runner};
+use cias_host::outcome::Class;
+use cias_host::runner::{Command, Runner};
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::Path;
 
-/// The kernel's table of neighbours. Source: proc(5).
+/// The kernel's ARP table. Source: proc(5).
 pub const TABLE: &str = "/proc/net/arp";
 
 /// An interface's first address and its mask.
@@ -23,9 +23,9 @@ pub fn address(runner: &dyn Runner, interface: &str) -> Result<(Ipv4Addr, Ipv4Ad
             known.join(", ")
         )));
     }
-    let shown =
+    let output =
         runner.run(&Command::new("ip").args(["-4", "-o", "address", "show", "dev", interface]))?;
-    read_address(&shown.stdout).ok_or_else(|| {
+    read_address(&output.stdout).ok_or_else(|| {
         Class::BadInput.error(format!(
             "{interface} has no IPv4 address, wanted one in the servers' network; `ip address add 10.0.0.1/24 dev {interface}` \
              gives it one"
@@ -33,31 +33,29 @@ pub fn address(runner: &dyn Runner, interface: &str) -> Result<(Ipv4Addr, Ipv4Ad
     })
 }
 
-/// Reads what `ip -4 -o address` prints.
-fn read_address(shown: &str) -> Option<(Ipv4Addr, Ipv4Addr)> {
-    let (address, bits) = shown
-        .split_once(" inet ")?
-        .1
-        .split_whitespace()
-        .next()?
-        .split_once('/')?;
-    let bits: u32 = bits.parse().ok().filter(|bits| *bits <= 32)?;
-    Some((
-        address.parse().ok()?,
-        Ipv4Addr::from(u32::MAX.checked_shl(32 - bits).unwrap_or_default()),
-    ))
+/// Parses the output of `ip -4 -o address`.
+fn read_address(output: &str) -> Option<(Ipv4Addr, Ipv4Addr)> {
+    let cidr = output.split_once(" inet ")?.1.split_whitespace().next()?;
+    let network: ipnet::Ipv4Net = cidr.parse().ok()?;
+    Some((network.addr(), network.netmask()))
 }
 
-/// The MAC address of a client that talks to us, which the kernel has asked the network for. A client
-/// cannot choose it by what it says, only by sending under another server's address. A client of another
-/// network has none.
+/// The MAC address of a client, from the kernel's ARP table. A client cannot choose it in its request, only
+/// by sending frames with another server's address. A client in another network has none.
 pub fn mac(table: &Path, client: IpAddr) -> Option<String> {
-    let table = std::fs::read_to_string(table).ok()?;
-    table.lines().skip(1).find_map(|line| {
-        let mut words = line.split_whitespace();
-        let is_client = words.next()?.parse() == Ok(client);
-        is_client.then(|| words.nth(2).map(str::to_owned))?
-    })
+    let table = std::fs::read_to_string(table)
+        .inspect_err(|error| log::warn!("can't read {}: {error}", table.display()))
+        .ok()?;
+
+    for line in table.lines().skip(1) {
+        let columns: Vec<&str> = line.split_whitespace().collect();
+        if let [address, _type, _flags, mac, ..] = columns[..]
+            && address.parse() == Ok(client)
+        {
+            return Some(mac.to_owned());
+        }
+    }
+    None
 }
 
 #[cfg(test)]

@@ -1,33 +1,31 @@
-//! Which servers may install, and how often they were given the site's data. `pxe serve` and `pxe allow`
-//! may work on it at the same time, and it survives both.
+//! The list of the servers that may install, and of how often they got the site's data. It is kept in a
+//! file, which `pxe serve` and `pxe allow` may change at the same time.
 
 use anyhow::{Context, Result};
-use cias_firstboot::host::files;
-use cias_firstboot::host::outcome::Class;
+use cias_host::files;
+use cias_host::mac::Mac;
+use cias_host::outcome::Class;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-/// One server.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Machine {
-    /// How often it may still get the site's data.
+    /// How many more times the server may get the site's data.
     pub left: u8,
-    /// When it got them, and at which address.
     pub given: Vec<Given>,
     /// When its installed system was first seen.
     pub installed: Option<String>,
-    /// Whether it installs next time although its disk has the installed system.
+    /// Whether the server installs next time although its disk has the installed system.
     #[serde(default)]
     pub reinstall: bool,
 }
 
-/// One time that the site's data were given.
+/// A record that the site's data were sent.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Given {
-    /// When.
     pub time: String,
-    /// To which address.
+    /// The client's IP address.
     pub address: String,
 }
 
@@ -37,16 +35,15 @@ pub type Machines = BTreeMap<String, Machine>;
 /// What a server is to do.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// Install.
     Install,
-    /// Look whether its disk has the installed system.
+    /// Run the boot check first, which searches the disks for the installed system.
     Look,
-    /// Nothing of ours.
+    /// Do not install, for this reason.
     Refuse(&'static str),
 }
 
 impl Machine {
-    /// One that was allowed and has not come yet.
+    /// A server that may install once and has not booted yet.
     pub fn allowed() -> Self {
         Self {
             left: 1,
@@ -54,19 +51,23 @@ impl Machine {
         }
     }
 
-    /// Lets it begin to install so many `times` more, whatever it did before.
+    /// Lets the server begin to install this many more `times`, whatever it did before.
     pub fn allow(&mut self, reinstall: bool, times: u8) {
-        (self.left, self.installed, self.reinstall) = (times, None, reinstall);
+        self.left = times;
+        self.installed = None;
+        self.reinstall = reinstall;
     }
 }
 
-/// What a server is to do that asks for its menu. `looked`: the guard found no installed system on its
-/// disks.
-pub fn judge(machine: Option<&Machine>, looked: bool) -> Verdict {
+/// Decides what a server is to do that requests its menu. `disks_checked` says that the boot check has
+/// found no installed system.
+pub fn judge(machine: Option<&Machine>, disks_checked: bool) -> Verdict {
     match machine {
         None => Verdict::Refuse("this server is not on the list of those that may install"),
         Some(machine) if machine.reinstall => Verdict::Install,
-        Some(machine) if !looked && (!machine.given.is_empty() || machine.installed.is_some()) => {
+        Some(machine)
+            if !disks_checked && (!machine.given.is_empty() || machine.installed.is_some()) =>
+        {
             Verdict::Look
         }
         Some(machine) if machine.installed.is_some() => Verdict::Refuse(
@@ -79,15 +80,13 @@ pub fn judge(machine: Option<&Machine>, looked: bool) -> Verdict {
     }
 }
 
-/// The list on the disk.
+/// The file with the list.
 #[derive(Clone, Debug)]
 pub struct Register {
-    /// The file.
     pub path: PathBuf,
 }
 
 impl Register {
-    /// Reads the list.
     pub fn read(&self) -> Result<Machines> {
         let shown = self.path.display();
         let Some(text) = files::edited(&self.path)? else {
@@ -95,38 +94,31 @@ impl Register {
         };
         serde_json::from_str(&text).map_err(|error| {
             Class::BadInput.error(format!(
-                "{shown}: {error}; put it right, or remove it and name the servers with `pxe allow` again"
+                "{shown}: {error}; fix it, or remove it and name the servers with `pxe allow` again"
             ))
         })
     }
 
-    /// Changes the list. Others wait meanwhile.
+    /// Changes the list under a lock.
     pub fn change<T>(&self, change: impl FnOnce(&mut Machines) -> T) -> Result<T> {
-        let _turn = files::lock_in_turn(&self.path.with_extension("lock"))?;
+        let _lock = files::lock_in_turn(&self.path.with_extension("lock"))?;
         let before = self.read()?;
         let mut machines = before.clone();
-        let done = change(&mut machines);
+        let result = change(&mut machines);
         if machines != before {
             let text =
                 serde_json::to_string_pretty(&machines).context("writing the list of servers")?;
             files::write(&self.path, text + "\n", 0o600)?;
         }
-        Ok(done)
+        Ok(result)
     }
 }
 
-/// A MAC address with colons, in lower case.
-pub fn mac(text: &str) -> Result<String, String> {
-    let mac = text.trim().to_ascii_lowercase().replace('-', ":");
-    let parts: Vec<&str> = mac.split(':').collect();
-    let is_byte =
-        |part: &&str| part.len() == 2 && part.bytes().all(|byte| byte.is_ascii_hexdigit());
-    if parts.len() == 6 && parts.iter().all(is_byte) {
-        return Ok(mac);
-    }
-    Err(format!(
-        "found {text:?}, wanted a MAC address such as 52:54:00:12:34:56"
-    ))
+/// Parses a MAC address on the command line.
+pub fn mac(text: &str) -> Result<Mac, String> {
+    text.trim()
+        .parse()
+        .map_err(|error| format!("found {text:?}, {error}"))
 }
 
 #[cfg(test)]
@@ -193,12 +185,13 @@ mod tests {
 
     #[test]
     fn mac_addresses_are_told_from_other_words() {
-        assert_eq!(mac("52-54-00-AB-cd-01").unwrap(), "52:54:00:ab:cd:01");
+        for spelling in ["52-54-00-AB-cd-01", "525400abcd01"] {
+            assert_eq!(mac(spelling).unwrap().to_string(), "52:54:00:ab:cd:01");
+        }
         for wrong in [
             "",
             "52:54:00:ab:cd",
             "52:54:00:ab:cd:0g",
-            "525400abcd01",
             "52:54:00:ab:cd:01:02",
         ] {
             assert!(mac(wrong).is_err(), "{wrong}");

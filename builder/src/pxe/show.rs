@@ -1,29 +1,28 @@
-//! What a person, or a program, sees of the servers that boot from the network.
+//! Reports what the servers do that boot from the network, as text or as lines of JSON.
 
-use anyhow::Result;
+use cias_host::logging;
 use indicatif::{MultiProgress, ProgressBar, ProgressStyle};
 use serde::Serialize;
 use std::io::{IsTerminal, Write};
 use std::time::SystemTime;
 
-/// In these steps of percent a download is told where nobody sees a bar.
+/// Without a progress bar, a download is reported in steps of this many percent.
 const STEP: u64 = 25;
 
-/// What happened.
+/// What happened to a server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Event {
-    /// It got the menu that installs.
+    /// The server got the menu that installs.
     Menu,
-    /// It is sent to look at its disks.
+    /// The server is sent to the boot check.
     Look,
-    /// It was refused.
     Refused,
-    /// It loads the image.
+    /// The server is downloading the image.
     Image,
-    /// It was given the site's data.
+    /// The server got the site's data.
     Site,
-    /// It starts the installed system.
+    /// The server boots its installed system.
     Installed,
 }
 
@@ -37,14 +36,13 @@ struct Line<'a> {
     detail: &'a str,
 }
 
-/// Where it is shown.
 #[derive(Clone, Debug)]
 pub struct Show {
     json: bool,
     bars: Option<MultiProgress>,
 }
 
-/// The time, as it stands in the list and in each line.
+/// The current time, in the format of the server list and of the events.
 pub fn now() -> String {
     humantime::format_rfc3339_seconds(SystemTime::now()).to_string()
 }
@@ -54,11 +52,11 @@ impl Show {
     pub fn new(json: bool) -> Self {
         Self {
             json,
-            bars: std::io::stderr().is_terminal().then(MultiProgress::new),
+            bars: (std::io::stderr().is_terminal() && logging::is_shown(log::Level::Info))
+                .then(MultiProgress::new),
         }
     }
 
-    /// Tells what a client does.
     pub fn tell(&self, mac: &str, address: &str, event: Event, detail: &str) {
         let time = now();
         let line = if self.json {
@@ -74,7 +72,7 @@ impl Show {
             format!("{time} {mac} {address} {detail}")
         };
         let write = || {
-            // Whoever read this may be gone, and servers go on installing.
+            // The reader may be gone, and that must not stop servers from installing.
             let _ = writeln!(std::io::stdout().lock(), "{line}");
         };
         match &self.bars {
@@ -83,9 +81,9 @@ impl Show {
         }
     }
 
-    /// Follows a download of the image: call the result with the bytes that are gone and their total.
+    /// Returns a callback that reports a download of the image. It takes the bytes sent and their total.
     pub fn download(&self, mac: &str, address: &str) -> impl FnMut(u64, u64) + Send + 'static {
-        let show = self.clone();
+        let reporter = self.clone();
         let mac = mac.to_owned();
         let address = address.to_owned();
         let bar = self.bars.as_ref().map(|bars| {
@@ -98,7 +96,8 @@ impl Show {
             bar.set_message(mac.clone());
             Finished(bar)
         });
-        let mut told = 0;
+
+        let mut reported_percent = 0;
         move |sent, total| {
             let percent = sent * 100 / total.max(1);
             if let Some(Finished(bar)) = &bar {
@@ -106,9 +105,9 @@ impl Show {
                 bar.set_position(sent);
             }
             let step = percent / STEP * STEP;
-            if step > told && (bar.is_none() || step == 100) {
-                told = step;
-                show.tell(
+            if step > reported_percent && (bar.is_none() || step == 100) {
+                reported_percent = step;
+                reporter.tell(
                     &mac,
                     &address,
                     Event::Image,
@@ -126,9 +125,4 @@ impl Drop for Finished {
     fn drop(&mut self) {
         self.0.finish_and_clear();
     }
-}
-
-/// Tells the person who started it how things are; standard output is for the events.
-pub fn say(text: &str) -> Result<()> {
-    Ok(writeln!(std::io::stderr().lock(), "{text}")?)
 }

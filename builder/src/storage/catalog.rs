@@ -5,9 +5,8 @@ use crate::copy::hash_bytes;
 /// A file of `builder/storage` that is compiled into this program.
 #[derive(Clone, Copy, Debug)]
 pub struct EmbeddedFile {
-    /// Its path below `builder/storage`.
+    /// The path below `builder/storage`.
     pub path: &'static str,
-    /// Its content.
     pub text: &'static str,
 }
 
@@ -29,14 +28,13 @@ pub const SOURCE_README: EmbeddedFile = embedded!("README");
 /// A file of one of Debian's source packages.
 #[derive(Debug)]
 pub struct SourceArchive {
-    /// Its path on a Debian mirror.
+    /// The path on a Debian mirror.
     pub pool_path: &'static str,
-    /// Its SHA-256, as in Debian's signed index.
+    /// As in Debian's signed index.
     pub sha256: &'static str,
 }
 
 impl SourceArchive {
-    /// The last part of its path.
     pub fn file_name(&self) -> &'static str {
         self.pool_path.rsplit('/').next().unwrap_or(self.pool_path)
     }
@@ -46,21 +44,20 @@ impl SourceArchive {
 #[derive(Debug)]
 pub struct Source {
     /// The name of Debian's source package.
+    /// The name of Debian's source package.
     pub name: &'static str,
-    /// The authors' release.
     pub upstream: SourceArchive,
     /// Debian's packaging, if its patches are needed.
     pub debian: Option<SourceArchive>,
     /// Our patches, which are applied after Debian's.
     pub patches: &'static [EmbeddedFile],
-    /// The script that compiles it.
+    /// The script that compiles the source.
     pub recipe: EmbeddedFile,
     /// The files of the release that state its licence.
     pub licence_files: &'static [&'static str],
 }
 
 impl Source {
-    /// Its archives.
     pub fn archives(&self) -> impl Iterator<Item = &SourceArchive> {
         std::iter::once(&self.upstream).chain(&self.debian)
     }
@@ -138,16 +135,15 @@ const IPTABLES: Source = Source {
     licence_files: &["COPYING"],
 };
 
-/// All that goes into one package.
+/// Everything that goes into one package.
 #[derive(Debug)]
 pub struct Definition {
-    /// Its control file.
     pub control: EmbeddedFile,
     /// What is compiled, libraries first.
     pub sources: &'static [Source],
-    /// Its maintainer scripts, by name.
+    /// By script name, such as `postinst`.
     pub maintainer_scripts: &'static [(&'static str, EmbeddedFile)],
-    /// Scripts of ours that it installs, by path.
+    /// Our scripts that the package installs, by path.
     pub installed_scripts: &'static [(&'static str, EmbeddedFile)],
 }
 
@@ -193,7 +189,6 @@ pub enum ShippedPackage {
 }
 
 impl ShippedPackage {
-    /// All of them.
     pub const ALL: [Self; 3] = [Self::MooseFs, Self::Keepalived, Self::Iptables];
 
     pub(super) fn definition(self) -> &'static Definition {
@@ -211,12 +206,11 @@ impl ShippedPackage {
             .unwrap_or_default()
     }
 
-    /// The name under which dpkg knows it.
+    /// The name under which dpkg knows the package.
     pub fn name(self) -> &'static str {
         self.control_field("Package")
     }
 
-    /// The name of its file.
     pub fn file_name(self) -> String {
         format!(
             "{}_{}_amd64.deb",
@@ -225,7 +219,7 @@ impl ShippedPackage {
         )
     }
 
-    /// A checksum of all that the package is made from. A stored package with another one is outdated.
+    /// A checksum of all inputs of the package. A stored package with a different one is outdated.
     pub fn recipe_id(self) -> String {
         let definition = self.definition();
         let mut parts = vec![

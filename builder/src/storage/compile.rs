@@ -4,9 +4,9 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use cias_firstboot::host::files;
-use cias_firstboot::host::outcome::Class;
-use cias_firstboot::host::runner::{Command, Runner};
+use cias_host::files;
+use cias_host::outcome::Class;
+use cias_host::runner::{Command, Runner};
 
 use super::catalog::{COMMON_RECIPE, EmbeddedFile, Source};
 use super::pack::{EPOCH, MUSL_LICENCE};

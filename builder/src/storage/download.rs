@@ -4,9 +4,9 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use cias_firstboot::host::files;
-use cias_firstboot::host::outcome::Class;
-use cias_firstboot::host::runner::{Command, Runner};
+use cias_host::files;
+use cias_host::outcome::Class;
+use cias_host::runner::{Command, Runner};
 
 use super::MirrorArgs;
 use super::catalog::SourceArchive;
@@ -49,7 +49,7 @@ pub fn fetch(
 }
 
 fn download(runner: &dyn Runner, url: &str, directory: &Path) -> Result<Vec<u8>> {
-    let temporary = crate::packages::temporary(directory)?;
+    let temporary = crate::cache::temp_dir_for_apt(directory)?;
     let path = temporary.path().join("download");
     let target = path.display().to_string();
 
@@ -82,13 +82,16 @@ fn download(runner: &dyn Runner, url: &str, directory: &Path) -> Result<Vec<u8>>
 fn mirror_of_host(runner: &dyn Runner) -> Result<String> {
     let repositories = |options: &[&str]| {
         let call = Command::new("apt-get").args(["indextargets", "--format", "$(REPO_URI)"]);
-        runner
-            .run(&call.args(options.iter().copied()))
-            .map(|output| output.stdout)
-            .unwrap_or_default()
+        match runner.run(&call.args(options.iter().copied())) {
+            Ok(output) => output.stdout,
+            Err(error) => {
+                log::debug!("could not ask apt for its repositories: {error:#}");
+                String::new()
+            }
+        }
     };
 
-    // apt knows the label of a repository only after `apt-get update`. Before that, its address has to tell.
+    // apt knows the label of a repository only after `apt-get update`. Before that, go by its URL.
     let labelled = repositories(&["Origin: Debian", "Label: Debian"]);
     let all = repositories(&["--no-release-info"]);
     let mirror = labelled

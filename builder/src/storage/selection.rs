@@ -3,15 +3,15 @@
 use std::collections::BTreeSet;
 
 use anyhow::Result;
-use cias_firstboot::host::outcome::Class;
-use cias_firstboot::services::moosefs::dialect;
-use cias_firstboot::site::Site;
+use cias_host::outcome::Class;
+use cias_machine::packages::{MOOSEFS_1_6_PACKAGES, MOOSEFS_3_0_PACKAGES, MOOSEFS_4_PACKAGES};
+use cias_site::Site;
 use clap::ValueEnum;
 
 use super::ShippedPackage;
 use crate::deb::read;
 use crate::iso9660::Image;
-use crate::packages::Found;
+use crate::packages::folders::Found;
 use crate::system::System;
 
 /// A value of `--without`.
@@ -23,7 +23,7 @@ pub enum Without {
     Keepalived,
 }
 
-/// What an ISO gets of storage and failover.
+/// Which packages for storage and failover an ISO gets.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Selection {
     /// The shipped packages that are added.
@@ -42,14 +42,14 @@ impl Selection {
         Self::new(names, without)
     }
 
-    /// The same without an ISO at hand. Proxmox VE 3.2 is taken to have Python and iptables, as Debian 7 does.
+    /// The selection when no ISO is at hand. Assumes that it has Python and iptables, as Debian 7 does.
     pub fn for_any_image(given: &[Found], without: &[Without]) -> Result<Self> {
         let mut names = names_of(given)?;
         names.extend(["python", "iptables"].map(str::to_owned));
         Self::new(names, without)
     }
 
-    /// The selection where the packages `present` are installed anyway.
+    /// `present` names the packages that are installed anyway.
     fn new(present: BTreeSet<String>, without: &[Without]) -> Result<Self> {
         require_complete_moosefs(&present)?;
         let mut selection = Self {
@@ -81,6 +81,10 @@ impl Selection {
 
     fn has(&self, package: &str) -> bool {
         self.installed.contains(package)
+    }
+
+    pub fn shipped_names(&self) -> Vec<&'static str> {
+        self.shipped.iter().map(|package| package.name()).collect()
     }
 
     /// Will the nodes have keepalived, ours or the user's?
@@ -161,11 +165,14 @@ fn require_complete_moosefs(present: &BTreeSet<String>) -> Result<()> {
         )));
     }
 
-    let needed = dialect::ALL
-        .iter()
-        .flat_map(|dialect| dialect.packages())
-        .copied();
+    let needed = [
+        MOOSEFS_1_6_PACKAGES,
+        MOOSEFS_3_0_PACKAGES,
+        MOOSEFS_4_PACKAGES,
+    ]
+    .concat();
     let missing: Vec<&str> = needed
+        .into_iter()
         .filter(|name| family(name) == family(first) && !found.contains(name))
         .collect();
     if missing.is_empty() {

@@ -4,14 +4,14 @@ use std::path::{Path, PathBuf};
 use std::time::Instant;
 
 use anyhow::{Context, Result};
-use cias_firstboot::host::files;
-use cias_firstboot::host::interrupt::Interrupt;
-use cias_firstboot::host::outcome::Class;
-use cias_firstboot::host::runner::Host;
+use cias_host::files;
+use cias_host::interrupt::Interrupt;
+use cias_host::outcome::Class;
 
 use super::{MirrorArgs, ShippedPackage, compile, download, pack};
+use crate::cache::user_cache;
 use crate::deb::read;
-use crate::packages::fetch::user_cache;
+use crate::runner;
 
 /// The file name and the bytes of each of the `packages`.
 pub fn obtain(
@@ -86,10 +86,10 @@ fn make(
     cache: &Path,
     interrupt: &Interrupt,
 ) -> Result<Vec<u8>> {
-    let runner = Host::unchecked(|_| ()).stopped_by(interrupt.stop());
+    let runner = runner::interruptible(interrupt);
     let name = package.name();
     let sources = package.definition().sources;
-    eprintln!(
+    log::info!(
         "{name}: compiling it from Debian's sources, once; it is kept in {}",
         cache.display()
     );
@@ -106,7 +106,7 @@ fn make(
     let work = work.context("creating a directory to compile in; set TMPDIR")?;
     for (index, source) in sources.iter().enumerate() {
         let started = Instant::now();
-        eprintln!(
+        log::info!(
             "{name}: compiling {} ({} of {})",
             source.name,
             index + 1,
@@ -119,7 +119,7 @@ fn make(
             work.path(),
             &cache.join(format!("{}.log", source.name)),
         )?;
-        eprintln!(
+        log::info!(
             "{name}: compiled {} in {} s",
             source.name,
             started.elapsed().as_secs()

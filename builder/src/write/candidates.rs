@@ -1,16 +1,16 @@
-//! The machine's disks, and why each of them may be overwritten or not.
+//! The disks of this host, and why each of them may or may not be overwritten.
 
 use super::command;
 use super::image::Iso;
 use super::judge::{self, Kind};
-use crate::cli::program;
 use crate::quote;
+use crate::quote::program;
 use anyhow::Result;
-use cias_firstboot::facts::disks::{Contents, Disk, Source, human};
-use cias_firstboot::facts::signatures::Signature;
-use cias_firstboot::host::outcome::Class;
-use cias_firstboot::host::runner::Runner;
-use cias_firstboot::host::system::Sysroot;
+use cias_host::outcome::Class;
+use cias_host::runner::Runner;
+use cias_host::system::Sysroot;
+use cias_machine::facts::disks::{Contents, Disk, Source, human};
+use cias_machine::facts::signatures::Signature;
 use rustix::fs::{major, minor};
 use serde::Serialize;
 use std::os::unix::fs::{FileTypeExt, MetadataExt};
@@ -19,25 +19,20 @@ use std::path::Path;
 /// A disk that could be written.
 #[derive(Debug)]
 pub struct Candidate {
-    /// What the machine says of it.
     pub disk: Disk,
-    /// How it is attached.
     kind: Kind,
-    /// Why it is refused whatever the user says, if it is.
+    /// Why the disk is refused whatever the user says, if it is.
     refused: Option<String>,
 }
 
-/// All disks.
 #[derive(Debug)]
 pub struct Candidates(Vec<Candidate>);
 
-/// The list that programs read.
 #[derive(Debug, Serialize)]
 pub struct List<'a> {
     disks: Vec<Listed<'a>>,
 }
 
-/// A disk in it.
 #[derive(Debug, Serialize)]
 struct Listed<'a> {
     path: &'a Path,
@@ -50,27 +45,29 @@ struct Listed<'a> {
 }
 
 impl Candidates {
-    /// Looks at all disks, and at the loop device `also`, which counts as one if it is named.
+    /// Examines all disks. A loop device counts as one only if `also` names it.
     pub fn look(runner: &dyn Runner, iso: &Iso, also: Option<String>) -> Result<Self> {
         let root = Sysroot::default();
         let source = Source {
             also: also.into_iter().collect(),
             ..Source::machine(runner)
         };
-        let judged = source.disks()?.into_iter().map(|disk| {
+
+        let mut candidates = Vec::new();
+        for disk in source.disks()? {
             let kind = judge::kind(&root, &disk);
-            let refused = judge::reason(&root, &disk, iso);
-            Candidate {
+            let refused = judge::reason(runner, &root, &disk, iso)?;
+            candidates.push(Candidate {
                 disk,
                 kind,
                 refused,
-            }
-        });
-        Ok(Self(judged.collect()))
+            });
+        }
+        Ok(Self(candidates))
     }
 
-    /// The disk that `device` names, if it may be overwritten. One that is no stick and no card must be
-    /// named again as `fixed`.
+    /// The disk that `device` names, if it may be overwritten. Unless it is a USB drive or an SD card, `fixed`
+    /// must name it again.
     pub fn choose(
         runner: &dyn Runner,
         iso: &Iso,
@@ -78,18 +75,15 @@ impl Candidates {
         fixed: Option<&Path>,
     ) -> Result<Candidate> {
         let shown = device.display();
-        let listed = format!(
+        let list_hint = format!(
             "`{} write {}` lists the disks",
             program(),
             quote::path(&iso.path)
         );
         let number = number(device)
-            .map_err(|what| Class::BadInput.error(format!("{shown} {what}; {listed}")))?;
-        let whole = whole(&number);
-        let is_partition = whole
-            .as_ref()
-            .is_some_and(|(_, is_partition)| *is_partition);
-        let name = whole.map(|(name, _)| name).unwrap_or_default();
+            .map_err(|what| Class::BadInput.error(format!("{shown} {what}; {list_hint}")))?;
+
+        let (name, is_partition) = whole(&number).unwrap_or_default();
         let also = name.starts_with("loop").then(|| name.clone());
         let Self(found) = Self::look(runner, iso, also)?;
         let found = found
@@ -97,7 +91,7 @@ impl Candidates {
             .find(|found| found.disk.name == name.replace('!', "/"));
         let found = found.ok_or_else(|| {
             Class::Refused.error(format!(
-                "{shown} is neither a stick nor a card nor a disk; {listed}"
+                "{shown} is neither a stick nor a card nor a disk; {list_hint}"
             ))
         })?;
         if is_partition {
@@ -106,8 +100,10 @@ impl Candidates {
                 found.disk.path.display()
             )));
         }
-        let again = fixed.map(|path| self::number(path).is_ok_and(|again| again == number));
-        let why = match again {
+
+        let is_named_again =
+            fixed.map(|path| self::number(path).is_ok_and(|other| other == number));
+        let why = match is_named_again {
             Some(false) => {
                 let text = format!(
                     "--fixed-disk names another disk than {shown}; name the same, or leave it out"
@@ -127,22 +123,26 @@ impl Candidates {
 
     /// The list for a person.
     pub fn text(&self, iso: &Iso) -> String {
-        let line = |found: &Candidate| match found.why_not() {
-            Some(why) => format!("{}: refused, {why}\n", found.disk.describe()),
-            None => format!(
-                "{}: can be overwritten by `{}`; it holds\n{}",
-                found.disk.describe(),
-                command(iso, &found.disk.path),
-                found.content()
-            ),
-        };
-        let none = "No USB stick or SD card can be written. Put one in, and run this again.\n";
-        let is_free = self.0.iter().any(|found| found.why_not().is_none());
-        self.0
-            .iter()
-            .map(line)
-            .chain((!is_free).then(|| none.to_owned()))
-            .collect()
+        let mut lines = Vec::new();
+        for candidate in &self.0 {
+            let disk = candidate.disk.describe();
+            lines.push(match candidate.why_not() {
+                Some(why) => format!("{disk}: refused, {why}\n"),
+                None => format!(
+                    "{disk}: can be overwritten by `{}`; it holds\n{}",
+                    command(iso, &candidate.disk.path),
+                    candidate.content()
+                ),
+            });
+        }
+
+        if self.0.iter().all(|candidate| candidate.why_not().is_some()) {
+            lines.push(
+                "No USB drive or SD card can be written. Put one in, and run this again.\n"
+                    .to_owned(),
+            );
+        }
+        lines.concat()
     }
 
     /// The list for a program.
@@ -154,7 +154,7 @@ impl Candidates {
 }
 
 impl Candidate {
-    /// Is it a medium that people carry from machine to machine?
+    /// Whether the disk is one that people carry from computer to computer.
     pub fn is_portable(&self) -> bool {
         self.kind != Kind::Fixed
     }
@@ -171,20 +171,18 @@ impl Candidate {
         }
     }
 
-    /// Why it is refused if it is named only once.
+    /// Why the disk is refused unless `--fixed-disk` names it, too.
     fn why_not(&self) -> Option<String> {
-        let twice = || {
-            let again = quote::path(&self.disk.path);
-            format!(
-                "it is neither a USB stick nor an SD card; `--fixed-disk {again}` takes it all the same"
-            )
-        };
-        self.refused
-            .clone()
-            .or_else(|| (!self.is_portable()).then(twice))
+        if self.refused.is_some() || self.is_portable() {
+            return self.refused.clone();
+        }
+        let path = quote::path(&self.disk.path);
+        Some(format!(
+            "it is neither a USB drive nor an SD card; `--fixed-disk {path}` takes it all the same"
+        ))
     }
 
-    /// What is on it, a line each.
+    /// What is on the disk, one indented line for each item.
     fn content(&self) -> String {
         let holds = holds(&self.disk);
         if holds.is_empty() {
@@ -194,7 +192,7 @@ impl Candidate {
         }
     }
 
-    /// What is lost if it is overwritten.
+    /// The warning that lists what is lost if the disk is overwritten.
     pub fn loss(&self) -> String {
         format!(
             "{}: ALL DATA ON IT IS LOST.\n{}",
@@ -206,22 +204,22 @@ impl Candidate {
 
 /// What is on a disk: each table and file system on its own.
 fn holds(disk: &Disk) -> Vec<String> {
-    let said = |contents: &Contents| match contents {
+    let describe = |contents: &Contents| match contents {
         Contents::Read(found) => found.iter().map(Signature::to_string).collect(),
         Contents::Unreadable(why) => vec![format!("something that can't be read ({why})")],
     };
-    let mut holds: Vec<String> = said(&disk.contents);
+    let mut holds: Vec<String> = describe(&disk.contents);
     // Both copies of a GPT are found.
     holds.dedup();
-    for part in &disk.partitions {
-        let mut inside = said(&part.contents).join(", ");
+    for partition in &disk.partitions {
+        let mut inside = describe(&partition.contents).join(", ");
         if inside.is_empty() {
             inside.push_str("blank");
         }
         holds.push(format!(
             "{}, {}: {inside}",
-            part.path.display(),
-            human(part.size)
+            partition.path.display(),
+            human(partition.size)
         ));
     }
     holds
@@ -239,12 +237,12 @@ fn number(path: &Path) -> Result<String, String> {
 /// The kernel's name of the disk with the device `number`, or with the partition that has it; and whether
 /// it is a partition.
 fn whole(number: &str) -> Option<(String, bool)> {
-    let place = std::fs::canonicalize(format!("/sys/dev/block/{number}")).ok()?;
-    let is_partition = place.join("partition").exists();
+    let sysfs_path = std::fs::canonicalize(format!("/sys/dev/block/{number}")).ok()?;
+    let is_partition = sysfs_path.join("partition").exists();
     let disk = if is_partition {
-        place.parent()?
+        sysfs_path.parent()?
     } else {
-        &place
+        &sysfs_path
     };
     Some((
         disk.file_name()?.to_string_lossy().into_owned(),

@@ -1,9 +1,9 @@
-//! The disk that is written, as the kernel's file of it.
+//! Opens the target disk exclusively, and makes the kernel reread its partitions afterwards.
 
 use super::candidates::{self, Candidate};
 use anyhow::{Context, Result};
-use cias_firstboot::host::outcome::Class;
-use cias_firstboot::host::runner::{Command, Runner};
+use cias_host::outcome::Class;
+use cias_host::runner::{Command, Runner};
 use rustix::fs::OFlags;
 use std::fs::File;
 use std::io::ErrorKind;
@@ -13,10 +13,10 @@ use std::time::Duration;
 /// How often the kernel is asked to read the new partition table. It refuses while another program has a
 /// partition open.
 const ATTEMPTS: u32 = 10;
-/// The pause in between, as nothing tells when that program has closed it.
+/// Between attempts, because there is no notification when that program closes the partition.
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// Opens the disk for this program alone, past the kernel's cache. The kernel grants that only if nothing has
+/// Opens the disk exclusively, bypassing the page cache. The kernel grants that only if nothing has
 /// claimed the disk or a partition of it: no mount, not even in a container, no RAID and no LVM.
 pub fn hold(disk: &Candidate) -> Result<File> {
     let shown = disk.disk.path.display();
@@ -38,7 +38,7 @@ pub fn hold(disk: &Candidate) -> Result<File> {
     })
 }
 
-/// Refuses if another disk has got the name since it was opened.
+/// Fails if the device name belongs to another disk now than when `held` was opened.
 pub fn is_same(held: &File, disk: &Candidate) -> Result<()> {
     let found = held.metadata().context("looking at the open disk")?.rdev();
     if candidates::text(found) == disk.disk.number {
@@ -50,26 +50,34 @@ pub fn is_same(held: &File, disk: &Candidate) -> Result<()> {
     )))
 }
 
-/// Has the kernel read the partition table of a disk that nobody holds any more. Returns what a user
-/// should know if it goes on showing old partitions.
+/// Makes the kernel reread the partition table, after the disk was closed. Returns a note for the user if
+/// the kernel still shows the old partitions.
 pub fn read_table(runner: &dyn Runner, disk: &Candidate) -> Option<String> {
     let path = disk.disk.path.to_string_lossy();
-    // udev looks at each disk that was written. Where there is no udev, nothing is waited for.
+    // udev examines each disk that was written. Without udev, `settle` fails and there is nothing to wait for.
     let settle = Command::new("udevadm").args(["settle", "--timeout=10"]);
     let call = Command::new("blockdev").args(["--rereadpt", &*path]);
     for _ in 0..ATTEMPTS {
-        let _ = runner.run(&settle);
-        if runner.run(&call).is_ok() {
-            return None;
+        if let Err(error) = runner.run(&settle) {
+            log::debug!("not waiting for udev: {error:#}");
         }
-        // Whoever wants to stop has a finished disk.
-        if runner.sleep(PAUSE).is_err() {
+        match runner.run(&call) {
+            Ok(_) => return None,
+            Err(error) => log::debug!("the kernel did not reread the partitions: {error:#}"),
+        }
+
+        // After Ctrl-C, just stop retrying: the disk is complete.
+        let slept = runner.sleep(PAUSE);
+        if slept.is_err() {
             break;
         }
     }
+
     // A loop device may have no partitions at all, and then refuses to read any.
-    let has_old = !disk.disk.partitions.is_empty();
-    has_old.then(|| {
-        format!("this machine still shows the old partitions of {path}, until it is put in again")
-    })
+    if disk.disk.partitions.is_empty() {
+        return None;
+    }
+    Some(format!(
+        "this machine still shows the old partitions of {path}, until it is put in again"
+    ))
 }

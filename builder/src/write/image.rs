@@ -3,23 +3,21 @@
 use crate::iso9660::{Image, Source};
 use crate::manifest;
 use anyhow::Result;
-use cias_firstboot::host::outcome::Class;
-use cias_firstboot::host::text;
+use cias_host::outcome::Class;
+use cias_host::text;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
-/// An ISO from which a server starts, also if it is on a stick.
+/// An ISO that also boots from a USB drive.
 pub struct Iso {
-    /// Where it is.
     pub path: PathBuf,
-    /// All of its bytes.
     pub source: Rc<dyn Source>,
-    /// Whether `build` made it.
+    /// Whether `build` made the ISO.
     is_ours: bool,
 }
 
 impl Iso {
-    /// Opens it. One that only a CD drive can start is refused.
+    /// Opens the ISO, and refuses one that boots only from a CD.
     pub fn open(path: &Path) -> Result<Self> {
         let image = Image::open(path)?;
         let sector = image.raw(0, 512, 512)?;
@@ -38,19 +36,23 @@ impl Iso {
         })
     }
 
-    /// Its length.
     pub fn bytes(&self) -> u64 {
         self.source.size()
     }
 
-    /// Its path, for messages.
+    /// The path, safe for messages.
     pub fn shown(&self) -> String {
         text::line(&self.path.display().to_string())
     }
 
-    /// What its user should know of it.
+    /// A note for the user if this ISO does not install unattended.
     pub fn note(&self) -> Option<String> {
-        let what = "was not made by `build`: a server that starts from it installs nothing by itself, but asks";
-        (!self.is_ours).then(|| format!("{} {what}", self.shown()))
+        if self.is_ours {
+            return None;
+        }
+        Some(format!(
+            "{} was not made by `build`: a server that starts from it installs nothing by itself, but asks",
+            self.shown()
+        ))
     }
 }

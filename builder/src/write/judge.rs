@@ -3,20 +3,20 @@
 use super::candidates;
 use super::image::Iso;
 use crate::quote;
-use cias_firstboot::facts::disks::Disk;
-use cias_firstboot::facts::signatures::{Kind as Signed, Signature};
-use cias_firstboot::host::system::Sysroot;
-use cias_firstboot::install::preinstall::writers;
+use anyhow::Result;
+use cias_host::runner::Runner;
+use cias_host::system::Sysroot;
+use cias_host::wait::Wait;
+use cias_machine::facts::disks::Disk;
+use cias_machine::facts::signatures::{Kind as Signed, Signature};
+use cias_machine::install::preinstall::writers;
 use serde::Serialize;
 use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::Path;
-use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-/// A program that has a disk open for so long is at work on it.
+/// A program that keeps a disk open this long is really using it.
 const PASSING: Duration = Duration::from_secs(2);
-/// Between two looks.
-const PAUSE: Duration = Duration::from_millis(50);
 
 /// How a disk is attached.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
@@ -30,20 +30,28 @@ pub enum Kind {
     Fixed,
 }
 
-/// Why a disk can't take the ISO, whatever a user says; nothing if it can.
-pub fn reason(root: &Sysroot, disk: &Disk, iso: &Iso) -> Option<String> {
+/// Why a disk can't take the ISO, whatever the user says; `None` if it can.
+pub fn reason(
+    runner: &dyn Runner,
+    root: &Sysroot,
+    disk: &Disk,
+    iso: &Iso,
+) -> Result<Option<String>> {
     let numbers: Vec<&str> = disk
         .partitions
         .iter()
         .map(|part| part.number.as_str())
         .chain([disk.number.as_str()])
         .collect();
-    // Whoever unmounted a disk to overwrite it would lose sight of the ISO on it.
-    let is_source = !disk.system && carries(root, disk, &numbers, &iso.path);
-    let carried = is_source.then(|| format!("{} is on it", iso.shown()));
-    carried
-        .or_else(|| refusal(disk, iso.bytes()))
-        .or_else(|| used(root, &numbers))
+
+    // This reason comes before "it is mounted": unmounting the disk would make the ISO unreachable.
+    if !disk.system && carries(root, disk, &numbers, &iso.path) {
+        return Ok(Some(format!("{} is on it", iso.shown())));
+    }
+    if let Some(reason) = refusal(disk, iso.bytes()) {
+        return Ok(Some(reason));
+    }
+    used(runner, root, &numbers)
 }
 
 /// What the facts about a disk say against an ISO of `bytes` bytes.
@@ -75,27 +83,27 @@ fn refusal(disk: &Disk, bytes: u64) -> Option<String> {
             disk.size
         ));
     }
-    let whole = (&disk.path, &disk.contents);
-    let all = disk
+
+    // An encrypted disk belongs to nothing else, so its owner may overwrite it.
+    let is_member =
+        |signature: &&Signature| signature.is_member() && signature.kind != Signed::Luks;
+    let partitions = disk
         .partitions
         .iter()
-        .map(|part| (&part.path, &part.contents))
-        .chain([whole]);
-    // An encrypted disk belongs to nothing else, so its owner may give it away.
-    let is_part = |found: &&Signature| found.is_member() && found.kind != Signed::Luks;
-    let member = all
-        .into_iter()
-        .find_map(|(path, contents)| Some((path, contents.signatures().iter().find(is_part)?)));
-    member.map(|(path, found)| {
-        let path = quote::path(path);
-        format!(
-            "{path} is a part of something larger ({found}); if nobody needs that, run `wipefs --all {path}`"
-        )
-    })
+        .map(|partition| (&partition.path, &partition.contents));
+    for (path, contents) in partitions.chain([(&disk.path, &disk.contents)]) {
+        if let Some(signature) = contents.signatures().iter().find(is_member) {
+            let path = quote::path(path);
+            return Some(format!(
+                "{path} is a part of something larger ({signature}); if nobody needs that, run `wipefs --all {path}`"
+            ));
+        }
+    }
+    None
 }
 
-/// Is the file or drive `iso` on a disk, or the file that a loop device shows as one? `numbers` are those
-/// of the disk and its partitions.
+/// Whether `iso` is on the disk, is the disk, or is the backing file of this loop device. `numbers` are the
+/// device numbers of the disk and its partitions.
 fn carries(root: &Sysroot, disk: &Disk, numbers: &[&str], iso: &Path) -> bool {
     let Ok(iso) = std::fs::metadata(iso) else {
         return false;
@@ -105,13 +113,15 @@ fn carries(root: &Sysroot, disk: &Disk, numbers: &[&str], iso: &Path) -> bool {
     } else {
         iso.dev()
     };
-    let shown = backing(root, &disk.name).and_then(|path| std::fs::metadata(path).ok());
+    let backing_file = backing(root, &disk.name).and_then(|path| std::fs::metadata(path).ok());
     numbers.contains(&candidates::text(device).as_str())
-        || shown.is_some_and(|shown| (shown.dev(), shown.ino()) == (iso.dev(), iso.ino()))
+        || backing_file.is_some_and(|backing_file| {
+            (backing_file.dev(), backing_file.ino()) == (iso.dev(), iso.ino())
+        })
 }
 
-/// What uses a disk without a claim that its facts show.
-fn used(root: &Sysroot, numbers: &[&str]) -> Option<String> {
+/// Describes a user of the disk that its facts do not show: a loop device, or a program that writes to it.
+fn used(runner: &dyn Runner, root: &Sysroot, numbers: &[&str]) -> Result<Option<String>> {
     let is_below = |name: &String| {
         let found = backing(root, name).and_then(|path| std::fs::metadata(path).ok());
         found.is_some_and(|found| {
@@ -120,62 +130,66 @@ fn used(root: &Sysroot, numbers: &[&str]) -> Option<String> {
         })
     };
     if let Some(name) = root.names("/sys/block").iter().find(|name| is_below(name)) {
-        return Some(format!(
+        return Ok(Some(format!(
             "/dev/{name} is built on it; run `losetup --detach /dev/{name}` first"
-        ));
+        )));
     }
-    let writers = lasting(|| writers::find(root, numbers));
-    (!writers.is_empty()).then(|| {
-        format!(
-            "{} has it open for writing; end that first",
-            writers.join(", ")
-        )
-    })
+    let writers = lasting(runner, root, numbers)?;
+    if writers.is_empty() {
+        return Ok(None);
+    }
+    Ok(Some(format!(
+        "{} has it open for writing; end that first",
+        writers.join(", ")
+    )))
 }
 
-/// Programs that still have a disk open after a while. Tools that look at all disks have each open for a moment.
-fn lasting(find: impl Fn() -> Vec<String>) -> Vec<String> {
-    let begin = Instant::now();
-    loop {
-        let found = find();
-        if found.is_empty() || begin.elapsed() >= PASSING {
-            return found;
-        }
-        thread::sleep(PAUSE);
-    }
+/// The programs that still have a disk open after a while. Tools that scan all disks open each one briefly.
+fn lasting(runner: &dyn Runner, root: &Sysroot, numbers: &[&str]) -> Result<Vec<String>> {
+    let mut programs = Vec::new();
+    Wait::fast(runner, PASSING).until(|| {
+        programs = writers::find(root, numbers);
+        Ok(programs.is_empty())
+    })?;
+    Ok(programs)
 }
 
-/// What a loop device shows as a disk.
+/// The backing file of a loop device.
 fn backing(root: &Sysroot, name: &str) -> Option<String> {
     root.attribute(&format!("/sys/block/{name}/loop/backing_file"))
 }
 
-/// How a disk is attached. A stick says that its medium can be taken out; a disk in a USB case does not.
+/// How a disk is attached. A USB flash drive reports that it is removable; a disk in a USB case does not.
 pub fn kind(root: &Sysroot, disk: &Disk) -> Kind {
     let name = disk.name.replace('/', "!");
-    let says = |attribute: &str, value: &str| {
+    let has_attribute = |attribute: &str, value: &str| {
         root.attribute(&format!("/sys/block/{name}/{attribute}"))
             .as_deref()
             == Some(value)
     };
-    let place = std::fs::canonicalize(root.path(&format!("/sys/block/{name}"))).unwrap_or_default();
+    let sysfs_path =
+        std::fs::canonicalize(root.path(&format!("/sys/block/{name}"))).unwrap_or_default();
     let is_usb = |part: &str| {
         part.strip_prefix("usb")
             .is_some_and(|rest| rest.parse::<u32>().is_ok())
     };
-    let is_on_usb = place.iter().any(|part| part.to_str().is_some_and(is_usb));
-    match () {
-        () if is_on_usb && says("removable", "1") => Kind::Stick,
-        () if says("device/type", "SD") => Kind::Card,
-        () => Kind::Fixed,
+    let is_on_usb = sysfs_path
+        .iter()
+        .any(|part| part.to_str().is_some_and(is_usb));
+    if is_on_usb && has_attribute("removable", "1") {
+        Kind::Stick
+    } else if has_attribute("device/type", "SD") {
+        Kind::Card
+    } else {
+        Kind::Fixed
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use cias_firstboot::facts::disks::{Contents, Partition};
-    use cias_firstboot::facts::signatures::scan;
+    use cias_machine::facts::disks::{Contents, Partition};
+    use cias_machine::facts::signatures::scan;
     use std::fs;
     use std::io::Cursor;
     use std::os::unix::fs::symlink;

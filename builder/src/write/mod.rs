@@ -1,7 +1,7 @@
 //! `cias-builder write`: puts an ISO onto a stick, a card or a disk.
 //!
-//! [`candidates`] lists the disks, and [`judge`] says why one is refused; [`device`] holds the chosen
-//! one, so that nobody else gets it; [`transfer`] writes and compares.
+//! [`candidates`] lists the disks, [`judge`] says why one is refused, [`device`] opens the chosen one
+//! exclusively, and [`transfer`] writes and compares.
 
 mod candidates;
 mod device;
@@ -9,15 +9,15 @@ mod image;
 mod judge;
 mod transfer;
 
-use crate::cli::program;
 use crate::output;
 use crate::progress::Progress;
 use crate::quote;
+use crate::quote::program;
 use anyhow::{Context, Result};
 use candidates::Candidates;
-use cias_firstboot::host::interrupt::Interrupt;
-use cias_firstboot::host::outcome::Class;
-use cias_firstboot::host::runner::Host;
+use cias_host::interrupt::Interrupt;
+use cias_host::outcome::Class;
+
 use clap::Args;
 use image::Iso;
 use serde::Serialize;
@@ -57,7 +57,6 @@ pub struct WriteArgs {
     pub json: bool,
 }
 
-/// What was written.
 #[derive(Debug, Serialize)]
 struct Report {
     iso: String,
@@ -71,43 +70,46 @@ struct Report {
 /// Writes the ISO to the device, or lists the disks if none is named.
 pub fn write(args: &WriteArgs) -> Result<()> {
     let interrupt = Interrupt::install()?;
-    let host = Host::unchecked(|_| ()).stopped_by(interrupt.stop());
+    let runner = crate::runner::interruptible(&interrupt);
     let iso = interrupt.at_once(|| Iso::open(&args.iso))?;
     let Some(device) = &args.device else {
-        let found = interrupt.at_once(|| Candidates::look(&host, &iso, None))?;
+        let found = interrupt.at_once(|| Candidates::look(&runner, &iso, None))?;
         return if args.json {
             output::json(&found.list())
         } else {
             output::text(&found.text(&iso))
         };
     };
-    let choose = || Candidates::choose(&host, &iso, device, args.fixed_disk.as_deref());
+    let choose = || Candidates::choose(&runner, &iso, device, args.fixed_disk.as_deref());
     let chosen = interrupt.at_once(choose)?;
-    let held = device::hold(&chosen)?;
-    // Looked at again, since nothing on it changes from here on: what is shown is what is lost.
+    let open_disk = device::hold(&chosen)?;
+    // Examine the disk again, now that nothing can change it: what is shown is what will be lost.
     let chosen = interrupt.at_once(choose)?;
-    device::is_same(&held, &chosen)?;
+    device::is_same(&open_disk, &chosen)?;
+
     let mut warnings: Vec<String> = iso.note().into_iter().collect();
     for warning in &warnings {
-        eprintln!("note: {warning}");
+        output::note(warning);
     }
     eprint!("{}", chosen.loss());
     if !args.yes {
         interrupt.at_once(|| agreed(&iso))?;
     }
-    let target = (chosen.disk.path.as_path(), chosen.disk.size);
+
     transfer::transfer(
-        &held,
-        target,
+        &open_disk,
+        &chosen.disk.path,
+        chosen.disk.size,
         iso.source.as_ref(),
         Progress::new(),
         &interrupt,
     )?;
-    drop(held);
-    if let Some(warning) = device::read_table(&host, &chosen) {
-        eprintln!("note: {warning}");
+    drop(open_disk);
+    if let Some(warning) = device::read_table(&runner, &chosen) {
+        output::note(&warning);
         warnings.push(warning);
     }
+
     let path = chosen.disk.path.clone();
     let bytes = iso.bytes();
     if args.json {
@@ -134,7 +136,7 @@ pub fn write(args: &WriteArgs) -> Result<()> {
     ))
 }
 
-/// Asks whether the disk may be overwritten; anything but yes is a refusal.
+/// Asks whether the disk may be overwritten. Anything but yes is a refusal.
 fn agreed(iso: &Iso) -> Result<()> {
     let refused = |what: &str| Class::Refused.error(format!("{what}: nothing was written"));
     if !std::io::stdin().is_terminal() || !std::io::stderr().is_terminal() {

@@ -1,31 +1,31 @@
-//! Writes an ISO to a disk, and compares what comes back.
+//! Writes an ISO to a disk, reads it back and compares.
 //!
-//! Both go past the kernel's cache, so that the progress is the disk's, and what is compared was on it.
-//! The first piece is written last: until then the disk looks blank, and no server starts from half an
+//! Both bypass the page cache, so that the progress is real and the compared bytes come from the disk.
+//! The first chunk is written last: until then the disk looks blank, and no server boots from half an
 //! image.
 
 use crate::iso9660::Source;
 use crate::progress::{Phase, Progress};
 use anyhow::{Context, Error, Result};
-use cias_firstboot::facts::signatures::END;
-use cias_firstboot::host::interrupt::Interrupt;
-use cias_firstboot::host::outcome::Class;
+use cias_host::interrupt::Interrupt;
+use cias_host::outcome::Class;
+use cias_machine::facts::signatures::END;
 use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
-/// Bytes of a piece: enough for a stick to be quick, and few enough for Ctrl-C to be.
+/// Large enough for a USB drive to be fast, and small enough to notice Ctrl-C soon.
 const STEP: usize = 4 << 20;
 const PIECE: u64 = STEP as u64;
-/// Memory for transfers past the cache begins at a page.
+/// Buffers for direct I/O must be aligned to a page.
 const PAGE: usize = 4096;
 
-/// A disk that takes and gives whole sectors.
+/// A disk that reads and writes whole sectors.
 trait Medium {
     fn put(&self, bytes: &[u8], at: u64) -> io::Result<()>;
     fn get(&self, bytes: &mut [u8], at: u64) -> io::Result<()>;
-    /// Returns when all that was put is on the disk for good.
+    /// Returns when everything written is stored durably.
     fn settle(&self) -> io::Result<()>;
 }
 
@@ -44,7 +44,8 @@ impl Medium for File {
 /// Writes `iso` to the open disk of `size` bytes that is called `name`, and compares.
 pub fn transfer(
     disk: &File,
-    (name, size): (&Path, u64),
+    name: &Path,
+    size: u64,
     iso: &dyn Source,
     progress: Progress,
     interrupt: &Interrupt,
@@ -76,116 +77,120 @@ impl<M: Medium> Transfer<'_, M> {
     fn run(&self, progress: Progress) -> Result<()> {
         self.interrupt.check()?;
         let mut phase = progress.phase("write", self.iso.size());
-        let sums = self.write(&mut phase).map_err(|error| {
+        let crcs = self.write(&mut phase).map_err(|error| {
             self.stopped(
                 error,
                 "is half written, so that no server starts from it, and its old data is lost",
             )
         })?;
         phase.done();
+
         let mut phase = progress.phase("compare", self.iso.size());
-        self.compare(&sums, &mut phase)
+        self.compare(&crcs, &mut phase)
             .map_err(|error| self.stopped(error, "was written, but not compared to its end"))?;
         phase.done();
         Ok(())
     }
 
-    /// After Ctrl-C, an error that says how the disk `is` left.
-    fn stopped(&self, error: Error, is: &str) -> Error {
+    /// Turns an interruption into an error that says in what `state` the disk is left.
+    fn stopped(&self, error: Error, state: &str) -> Error {
         if Class::of(&error) != Class::Interrupted {
             return error;
         }
         Class::Interrupted.error(format!(
-            "interrupted: {} {is}; write it again",
+            "interrupted: {} {state}; write it again",
             self.name.display()
         ))
     }
 
-    /// Writes everything; returns a sum of each piece.
+    /// Writes everything, and returns the CRC-32 of each chunk.
     fn write(&self, phase: &mut Phase) -> Result<Vec<u32>> {
-        let mut pages = Pages::new();
+        let mut buffer = Pages::new();
+
         // An old GPT, RAID or file system that is found from the end would hide the image.
-        let (end, rest) = self.end();
-        self.put(pages.zeroes(rest)?, end)?;
-        self.put(pages.zeroes(self.piece(0))?, 0)?;
+        let (tail_offset, tail_length) = self.end();
+        self.put(buffer.zeroes(tail_length)?, tail_offset)?;
+        self.put(buffer.zeroes(self.piece(0))?, 0)?;
         self.settle()?;
+
         let starts: Vec<u64> = (0..self.iso.size()).step_by(STEP).collect();
-        let mut sums = vec![0; starts.len()];
-        for (index, at) in starts.into_iter().enumerate().skip(1).chain([(0, 0)]) {
+        let mut crcs = vec![0; starts.len()];
+        for (index, offset) in starts.into_iter().enumerate().skip(1).chain([(0, 0)]) {
             self.interrupt.check()?;
-            if at == 0 {
+            if offset == 0 {
                 self.settle()?;
             }
-            let bytes = pages.zeroes(self.piece(at))?;
-            let length = PIECE.min(self.iso.size() - at);
+            let bytes = buffer.zeroes(self.piece(offset))?;
+            let length = PIECE.min(self.iso.size() - offset);
             self.iso
-                .fill(&mut bytes[..usize::try_from(length)?], at)
+                .fill(&mut bytes[..usize::try_from(length)?], offset)
                 .with_context(|| {
                     format!(
                         "reading the ISO, and {} is half written",
                         self.name.display()
                     )
                 })?;
-            sums[index] = crc32fast::hash(bytes);
-            self.put(bytes, at)?;
+            crcs[index] = crc32fast::hash(bytes);
+            self.put(bytes, offset)?;
             phase.add(length);
         }
         self.settle()?;
-        Ok(sums)
+        Ok(crcs)
     }
 
     /// Reads everything back.
-    fn compare(&self, sums: &[u32], phase: &mut Phase) -> Result<()> {
-        let mut pages = Pages::new();
-        let mut at = 0;
-        for wanted in sums {
+    fn compare(&self, crcs: &[u32], phase: &mut Phase) -> Result<()> {
+        let mut buffer = Pages::new();
+        let mut offset = 0;
+        for wanted in crcs {
             self.interrupt.check()?;
-            let bytes = self.get(&mut pages, at, self.piece(at))?;
+            let bytes = self.get(&mut buffer, offset, self.piece(offset))?;
             if crc32fast::hash(bytes) != *wanted {
-                return Err(self.broken(at, "gives back other bytes than were written"));
+                return Err(self.broken(offset, "gives back other bytes than were written"));
             }
-            phase.add(PIECE.min(self.iso.size() - at));
-            at += PIECE;
+            phase.add(PIECE.min(self.iso.size() - offset));
+            offset += PIECE;
         }
-        let (end, rest) = self.end();
+
+        let (tail_offset, tail_length) = self.end();
         if self
-            .get(&mut pages, end, rest)?
+            .get(&mut buffer, tail_offset, tail_length)?
             .iter()
             .any(|byte| *byte != 0)
         {
             return Err(self.broken(
-                end,
+                tail_offset,
                 "gives back other bytes than were written, as if it had less room than it says",
             ));
         }
         Ok(())
     }
 
-    /// Length of the piece at `at`, in whole sectors.
-    fn piece(&self, at: u64) -> u64 {
+    /// Length of the piece at `offset`, in whole sectors.
+    fn piece(&self, offset: u64) -> u64 {
         PIECE
-            .min(self.iso.size() - at)
+            .min(self.iso.size() - offset)
             .next_multiple_of(self.sector)
     }
 
-    /// Place and length of what is cleared at the disk's end, behind the image.
+    /// Offset and length of the range at the end of the disk that is zeroed.
     fn end(&self) -> (u64, u64) {
         let image = self.iso.size().next_multiple_of(self.sector);
         let from = self.size.saturating_sub(END).max(image).min(self.size);
         (from, self.size - from)
     }
 
-    fn put(&self, bytes: &[u8], at: u64) -> Result<()> {
+    fn put(&self, bytes: &[u8], offset: u64) -> Result<()> {
         self.disk
-            .put(bytes, at)
-            .map_err(|error| self.broken(at, &format!("takes no data ({error})")))
+            .put(bytes, offset)
+            .map_err(|error| self.broken(offset, &format!("takes no data ({error})")))
     }
 
-    fn get<'p>(&self, pages: &'p mut Pages, at: u64, length: u64) -> Result<&'p [u8]> {
-        let bytes = pages.zeroes(length)?;
-        match self.disk.get(bytes, at) {
+    fn get<'p>(&self, buffer: &'p mut Pages, offset: u64, length: u64) -> Result<&'p [u8]> {
+        let bytes = buffer.zeroes(length)?;
+        match self.disk.get(bytes, offset) {
             Ok(()) => Ok(bytes),
-            Err(error) => Err(self.broken(at, &format!("can't be read ({error})"))),
+            Err(error) => Err(self.broken(offset, &format!("can't be read ({error})"))),
         }
     }
 
@@ -195,15 +200,15 @@ impl<M: Medium> Transfer<'_, M> {
             .map_err(|error| self.broken(0, &format!("does not keep its data ({error})")))
     }
 
-    fn broken(&self, at: u64, what: &str) -> Error {
+    fn broken(&self, offset: u64, what: &str) -> Error {
         Class::Failed.error(format!(
-            "{} {what}, at byte {at}: it is broken, or was pulled out; install nothing from it, take another one",
+            "{} {what}, at byte {offset}: it is broken, or was pulled out; install nothing from it, take another one",
             self.name.display()
         ))
     }
 }
 
-/// Memory for one piece, from the beginning of a page on.
+/// A page-aligned buffer for one chunk.
 struct Pages {
     bytes: Vec<u8>,
     start: usize,
@@ -216,7 +221,7 @@ impl Pages {
         Self { bytes, start }
     }
 
-    /// So many bytes, at most a piece, all zero.
+    /// The first `length` bytes, zeroed.
     fn zeroes(&mut self, length: u64) -> Result<&mut [u8]> {
         let found = &mut self.bytes[self.start..self.start + usize::try_from(length)?];
         found.fill(0);

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 const MAC: &str = "52:54:00:ca:00:0a";
 
-/// The menu for an iPXE whose firmware does not tell the memory.
+/// The request for the menu from an iPXE whose firmware does not report the memory size.
 const MENU: &str = "boot.ipxe?memory=";
 
 struct Site {
@@ -13,7 +13,7 @@ struct Site {
 }
 
 impl Site {
-    /// A desk with one server on its list, which talks to it from the loopback.
+    /// A handler with one server on its list, which connects from 127.0.0.1.
     fn new() -> Self {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().to_owned();
@@ -41,7 +41,7 @@ impl Site {
             .unwrap();
         let build_id = String::new();
         let neighbours = path.join("arp");
-        let folder_of = Folder {
+        let netboot_dir = Folder {
             format: 1,
             build_id,
             memory_mib: 1280,
@@ -51,7 +51,7 @@ impl Site {
             path,
         };
         let office = Office {
-            folder: folder_of,
+            folder: netboot_dir,
             address: Ipv4Addr::new(10, 0, 0, 1),
             server: "10.0.0.1:81".into(),
             register,
@@ -133,7 +133,7 @@ fn an_installed_server_installs_again_once_if_that_was_allowed() {
         .register
         .change(|machines| machines.get_mut(MAC).unwrap().allow(true, 1))
         .unwrap();
-    // The guard still finds the old system, and tells so before it reads that it does not count.
+    // The boot check still finds the old system, and signals that before it reads that it is to reinstall.
     site.office.installed(Ipv4Addr::LOCALHOST).unwrap();
     for menu in [MENU, "pxelinux.cfg/default"] {
         assert!(site.ask(menu).contains("installs"), "{menu}");

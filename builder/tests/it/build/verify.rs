@@ -316,7 +316,7 @@ fn the_region_is_sealed_where_its_readers_look() {
     let derived = hmac(&key, b"cias site region");
     assert_eq!(
         hmac(&derived, &region[..region.len() - 32]),
-        cias_builder::copy::hex(&region[region.len() - 32..])
+        cias_host::hex::encode(&region[region.len() - 32..])
     );
     let manifest = crate::bench::read(&image, "/cias/manifest.json");
     assert_eq!(

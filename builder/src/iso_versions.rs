@@ -3,14 +3,16 @@
 use std::path::Path;
 
 use anyhow::Result;
-use cias_firstboot::host::outcome::Class;
+use cias_host::outcome::Class;
 
-use super::OtherVersion;
-use crate::cli::{Command, Inspection};
+use crate::cli::Command;
+use crate::family::OtherVersion;
+use crate::inspect::Inspection;
+use crate::output;
 use crate::packages::args::PackagesCommand;
 
-/// Looks at the ISOs of `command` before it runs. One of another version is refused with a sentence that names
-/// the version. If the command can still work with it, that sentence is a note.
+/// Checks the ISOs of `command` before it runs. An ISO of another version is refused with a message
+/// that names the version. If the command can still work with it, that message is only a note.
 pub fn check_iso_versions(command: &Command) -> Result<()> {
     let takes_any_iso = matches!(command, Command::Diff(_) | Command::Write(_));
 
@@ -19,13 +21,13 @@ pub fn check_iso_versions(command: &Command) -> Result<()> {
             continue;
         };
         if !takes_any_iso && !other.is_buildable {
-            // `inspect --json` still prints its report, and then ends with the same sentence.
+            // `inspect --json` still prints its report, and then ends with the same message.
             if !reports_as_json(command) {
                 return Err(Class::BadInput.error(other.sentence));
             }
             continue;
         }
-        eprintln!("note: {}", other.sentence);
+        output::note(&other.sentence);
     }
     Ok(())
 }

@@ -1,0 +1,32 @@
+//! The directories in which downloads are made and kept.
+
+use std::ffi::OsString;
+use std::fs::Permissions;
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, Result};
+use tempfile::TempDir;
+
+/// This program's cache, by the XDG base directory specification. `env_var` reads the environment.
+pub fn user_cache(env_var: impl Fn(&str) -> Option<OsString>) -> Option<PathBuf> {
+    let absolute_path_in = |name| {
+        env_var(name)
+            .map(PathBuf::from)
+            .filter(|path| path.is_absolute())
+    };
+    let cache = match absolute_path_in("XDG_CACHE_HOME") {
+        Some(cache) => cache,
+        None => absolute_path_in("HOME")?.join(".cache"),
+    };
+    Some(cache.join("cias-builder"))
+}
+
+/// A directory in `parent` that is removed on drop. Its mode lets apt's unprivileged user enter it.
+pub fn temp_dir_for_apt(parent: &Path) -> Result<TempDir> {
+    tempfile::Builder::new()
+        .prefix(".cias-packages-")
+        .permissions(Permissions::from_mode(0o755))
+        .tempdir_in(parent)
+        .with_context(|| format!("making a temporary folder in {}", parent.display()))
+}

@@ -1,0 +1,127 @@
+//! Plans what a build changes on the stock ISO. Pure: it depends only on the ISO and the packages.
+
+use anyhow::Result;
+use cias_host::outcome::Class;
+
+use crate::bootmenu;
+use crate::embedded::Screen;
+use crate::iso9660::Image;
+use crate::plan::{BootFiles, FOLDER, PACKAGES, Plan};
+
+/// The program with which the stock installer starts X.
+const XINIT_PATH: &str = "/usr/bin/xinit";
+const OUR_XINIT: &str = include_str!("../../preseed/xinit");
+
+/// The network configuration of the installer.
+const INTERFACES_PATH: &str = "/etc/network/interfaces";
+const OUR_INTERFACES: &str = include_str!("../../preseed/interfaces");
+
+/// Our front end, which replaces Gtk3 and answers the stock installer's questions: paths and texts.
+const FRONT_END_MODULES: [(&str, &str); 6] = [
+    (
+        "/cias/perl/Gtk3.pm",
+        include_str!("../../preseed/perl/Gtk3.pm"),
+    ),
+    (
+        "/cias/perl/Gtk3/Answers.pm",
+        include_str!("../../preseed/perl/Gtk3/Answers.pm"),
+    ),
+    (
+        "/cias/perl/Gtk3/Overrides.pm",
+        include_str!("../../preseed/perl/Gtk3/Overrides.pm"),
+    ),
+    (
+        "/cias/perl/Gtk3/Report.pm",
+        include_str!("../../preseed/perl/Gtk3/Report.pm"),
+    ),
+    (
+        "/cias/perl/Gtk3/WebKit.pm",
+        include_str!("../../preseed/perl/Gtk3/WebKit.pm"),
+    ),
+    (
+        "/cias/perl/Gtk3/Widgets.pm",
+        include_str!("../../preseed/perl/Gtk3/Widgets.pm"),
+    ),
+];
+
+/// What is added to the vendor's image besides its own boot menu.
+#[derive(Debug, Default)]
+pub struct Additions {
+    /// The program of the nodes.
+    pub binary: Vec<u8>,
+    /// Packages by the names of their files.
+    pub debs: Vec<(String, Vec<u8>)>,
+    /// The vendor's packages that these replace. They are renamed, so that the installer skips them.
+    pub outdated: Vec<String>,
+    /// Kernel arguments for our boot labels.
+    pub kernel_args: Vec<String>,
+}
+
+/// Plans the changes that do not depend on the site. The site's files are planned as placeholders,
+/// and the caller adds the manifest.
+pub fn plan_changes(image: &Image, boot: &BootFiles, additions: Additions) -> Result<Plan> {
+    if image.get(FOLDER).is_some() {
+        return Err(Class::BadInput.error(format!(
+            "the image has a folder {FOLDER} already, so it was made by cias-builder; use the vendor's ISO"
+        )));
+    }
+
+    let screen = Screen::new(image, boot)?;
+    let menu = bootmenu::render(&screen.menu, &additions.kernel_args)?;
+    let mut plan = Plan {
+        kernel_args: additions.kernel_args,
+        ..Plan::default()
+    };
+    plan.replace(image, XINIT_PATH, 0o755, OUR_XINIT.into())?;
+    plan.replace(image, INTERFACES_PATH, 0o644, OUR_INTERFACES.into())?;
+    plan.replace(image, &boot.menu, 0o644, menu.into_bytes())?;
+
+    plan.added.extend(screen.blank());
+    plan.add("/cias/cias-firstboot", 0o755, additions.binary);
+    for (path, text) in FRONT_END_MODULES {
+        plan.add(path, 0o644, text.into());
+    }
+
+    for name in additions.outdated {
+        plan.put_aside(image, &format!("{PACKAGES}/{name}"))?;
+    }
+    for (name, bytes) in additions.debs {
+        plan.add(&format!("{PACKAGES}/{name}"), 0o644, bytes);
+    }
+
+    require_no_stock_file_overwritten(image, &plan)?;
+    Ok(plan)
+}
+
+fn require_no_stock_file_overwritten(image: &Image, plan: &Plan) -> Result<()> {
+    for added in &plan.added {
+        let is_moved_aside = plan.moved.iter().any(|moved| moved.from == added.path);
+        if image.get(&added.path).is_some() && !is_moved_aside {
+            return Err(Class::BadInput.error(format!("the image has {} already, and no stock file is overwritten; if it is a package, take it out of --packages", added.path)));
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_file_of_the_front_end_is_embedded() {
+        let folder = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../preseed/perl");
+        let mut found: Vec<String> = walkdir::WalkDir::new(&folder)
+            .into_iter()
+            .map(Result::unwrap)
+            .filter(|entry| entry.file_type().is_file())
+            .map(|entry| {
+                format!(
+                    "/cias/perl/{}",
+                    entry.path().strip_prefix(&folder).unwrap().display()
+                )
+            })
+            .collect();
+        found.sort();
+        assert_eq!(found, FRONT_END_MODULES.map(|(path, _)| path));
+    }
+}
