@@ -1,69 +1,45 @@
-//! Carries out a decision on a node that is already up: the identity, then the services that a boot would
-//! have started with it, then the rest.
+//! Applies the election's result to a node that is already running: first its identity, then the
+//! services that a boot would have started with that identity, then the rest of the setup.
 //!
-//! A reboot would do the same, but meanwhile the others would elect another founder.
+//! A reboot would do the same, but meanwhile the other servers would elect another founder.
 
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use cias_platform::init::{self, ServiceAction};
 
+pub use super::ended::Ended; // shim
 use super::services::{self, Occasion};
 use crate::cluster::address_conflict;
 use crate::host::outcome::Class;
 use crate::host::runner::{Command, Output};
 use crate::host::system::{Sysroot, System};
-use crate::host::{files, port, service};
+use crate::host::{files, port};
 use crate::state::{journal, pause};
 
 /// Enough to format many large disks.
 const LIMIT: Duration = Duration::from_hours(24);
 
-/// How it ended.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Ended {
-    /// All is done.
-    Done,
-    /// It is too early, or another `cias run` is at work.
-    TryLater(String),
-    /// The services of the cluster were ended.
-    Left,
-    /// This founder gave up what another one may have, too.
-    Withdrawn,
-    /// It failed, and may succeed when it is tried again.
-    Failed(String),
-    /// It failed and would fail again; a person must look.
-    Refused(String),
-}
-
-impl Ended {
-    fn badly(is_final: bool, reason: String) -> Self {
-        if is_final {
-            Self::Refused(reason)
-        } else {
-            Self::Failed(reason)
-        }
-    }
-}
-
-/// Does all of it. What is already done is left as it is.
+/// Sets the node up completely. Idempotent.
 pub fn arrive(system: &System) -> Ended {
     if let Err(error) = pause::check(&system.root) {
         return Ended::TryLater(error.to_string());
     }
+
     let identity = judge(system.runner.output(&run(&system.root, "identity")));
     if identity != Ended::Done {
         return identity;
     }
-    if let Err(error) = start(
-        system,
-        &port::addresses()
-            .into_iter()
-            .map(|own| own.address)
-            .collect::<Vec<_>>(),
-    ) {
+
+    let addresses: Vec<_> = port::addresses()
+        .into_iter()
+        .map(|own| own.address)
+        .collect();
+    if let Err(error) = start(system, &addresses) {
         return failed(&error);
     }
+
     provision(system)
 }
 
@@ -72,24 +48,23 @@ pub fn provision(system: &System) -> Ended {
     judge(system.runner.output(&run(&system.root, "provision")))
 }
 
-/// Ends the services of the cluster: this node was removed from it, and must not confuse the others.
+/// Stops the cluster's services on a node that was removed, so that it cannot confuse the others.
 pub fn leave(system: &System) -> Ended {
-    let ended = services::end(system, Occasion::Removed);
-    ended.map_or_else(
-        |error| Ended::Failed(format!("{error:#}")),
-        |()| Ended::Left,
-    )
+    match services::end(system, Occasion::Removed) {
+        Ok(()) => Ended::Left,
+        Err(error) => Ended::Failed(format!("{error:#}")),
+    }
 }
 
-/// The program is found by its name, like every other one.
+/// The command that runs `stage`. The program is looked up by name, like every other one.
 fn run(root: &Sysroot, stage: &str) -> Command {
-    let call = Command::new("cias-firstboot").limit(LIMIT);
-    let call = if root.is_machine() {
-        call
-    } else {
-        call.arg("--root").arg(root.path("/").display().to_string())
-    };
-    call.args(["run", "--stage", stage])
+    let mut command = Command::new("cias-firstboot").limit(LIMIT);
+    if !root.is_machine() {
+        command = command
+            .arg("--root")
+            .arg(root.path("/").display().to_string());
+    }
+    command.args(["run", "--stage", stage])
 }
 
 fn judge(result: Result<Output>) -> Ended {
@@ -97,15 +72,19 @@ fn judge(result: Result<Output>) -> Ended {
         Ok(output) => output,
         Err(error) => return failed(&error),
     };
-    // The last line is the error.
-    let last = output.stderr.lines().last().unwrap_or_default();
-    let sentence = last.strip_prefix("error: ").unwrap_or(last).to_owned();
+
+    // The exit code alone decides the outcome. The last line of stderr only explains it.
+    let last_line = output.stderr.lines().last().unwrap_or_default();
+    let message = last_line
+        .strip_prefix("error: ")
+        .unwrap_or(last_line)
+        .to_owned();
     match output.code {
         0 => Ended::Done,
-        code if code == Class::TryLater as i32 => Ended::TryLater(sentence),
+        code if code == Class::TryLater as i32 => Ended::TryLater(message),
         code => {
             let is_final = Class::FINAL.iter().any(|class| *class as i32 == code);
-            Ended::badly(is_final, format!("exit code {code}: {sentence}"))
+            Ended::badly(is_final, format!("exit code {code}: {message}"))
         }
     }
 }
@@ -117,57 +96,63 @@ fn failed(error: &anyhow::Error) -> Ended {
     }
 }
 
-/// Sets the address if the machine does not have it, and starts the services, each after those that it needs.
-/// A running service is left as it is.
+/// Sets the node's address unless it is among `addresses`, and starts the services in dependency
+/// order. A running service is left alone.
 fn start(system: &System, addresses: &[Ipv4Addr]) -> Result<()> {
-    // The boot script runs the stage *provision*, too. Its join would unmount /etc/pve under the start of pve-cluster.
+    // The boot script also runs the stage *provision*, whose join would unmount /etc/pve while
+    // pve-cluster is starting.
     let _lock = files::lock(&system.root.path(journal::LOCK), || {
         "`cias run` is at work on this node, and the services are started after it".to_owned()
     })?;
 
-    let place = journal::read(&system.root)?
+    let identity = journal::read(&system.root)?
         .and_then(|state| state.place)
-        .context("reading the node's place")?;
-    if !addresses.contains(&place.address) {
+        .context("reading the node's address and name")?;
+    if !addresses.contains(&identity.address) {
         // Checked before the address is up: a second holder would disturb the first one at once.
         if let Ok(port) = port::choose(&system.root)
-            && let Some(found) = address_conflict::find(system, port, place.address, true)?
+            && let Some(conflict) = address_conflict::find(system, port, identity.address, true)?
         {
-            return Err(Class::Refused.error(found));
+            return Err(Class::Refused.error(conflict));
         }
         // `vmbr0` may be down already; what counts is that it comes up by the new file.
         system.runner.output(&Command::new("ifdown").arg("vmbr0"))?;
         system.runner.run(&Command::new("ifup").arg("vmbr0"))?;
     }
-    for name in service::installed(&system.root) {
-        if let Some(complaint) = service::invoke(system, name, "start")? {
+
+    for name in init::installed(&system.root) {
+        if let Some(stderr) = init::control(system, name, ServiceAction::Start)? {
             // A boot would go on, too: cman has nothing to do before there is a cluster.
-            system.log.say(&format!(
-                "agent: warning: {name} did not start: {complaint}"
-            ));
+            log::warn!("agent: {name} did not start: {stderr}");
         }
     }
     Ok(())
 }
 
-/// Marks a removed node for its next boot, and restarts it. Frozen guests must write nothing more, so nothing is shut down.
+/// Marks a removed node so that it joins again at its next boot, and reboots it. Frozen guests must
+/// write nothing more, so nothing is shut down cleanly.
 pub fn begin_anew(system: &System) -> Ended {
+    match mark_and_reboot(system) {
+        Ok(()) => Ended::Left,
+        Err(error) => failed(&error),
+    }
+}
+
+fn mark_and_reboot(system: &System) -> Result<()> {
     let root = &system.root;
-    let restart = || {
-        files::write(&root.path(pause::ANEW), journal::place(root)?.name, 0o644)?;
-        system.log.sync();
-        system
-            .runner
-            .run(&Command::new("reboot").args(["-f", "-n"]))
-    };
-    restart().map_or_else(|error| failed(&error), |_| Ended::Left)
+    files::write(&root.path(pause::ANEW), journal::place(root)?.name, 0o644)?;
+    cias_host::logging::sync();
+    system
+        .runner
+        .run(&Command::new("reboot").args(["-f", "-n"]))?;
+    Ok(())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::host::runner::fake::Fake;
     use crate::tree::Tree;
+    use cias_platform::programs::Fake;
 
     #[test]
     fn the_exit_code_and_the_last_line_tell_what_became_of_it() {
@@ -230,7 +215,7 @@ mod tests {
 
         let root = tree.root();
         let fake = Fake::default().does("invoke-rc.d", move || {
-            assert!(journal::Journal::open(&root).is_err())
+            assert!(journal::Journal::open(&root).is_err());
         });
         start(&fake.on(tree.root()), &addresses).unwrap();
         assert_eq!(fake.lines(), ["invoke-rc.d pve-cluster start"]);

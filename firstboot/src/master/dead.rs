@@ -1,4 +1,4 @@
-//! `cias dead`: a person says that a node is off, so that its guests start elsewhere.
+//! `cias dead`: the administrator declares that a node is off, so that its guests start elsewhere.
 
 use std::io::BufRead;
 use std::net::Ipv4Addr;
@@ -6,27 +6,18 @@ use std::net::Ipv4Addr;
 use anyhow::{Context, Result};
 
 use super::guard::view::View;
-use super::steward::LOG;
-use super::steward::channel::Channel;
-use super::steward::serve::{Request, ask};
+use super::{LOG, rpc};
 use crate::cluster::conf;
 use crate::host::command;
 use crate::host::outcome::Class;
 use crate::host::system::Sysroot;
 use crate::site::{Site, installed};
 
-/// Tells the Master, once the node's name was read from `answer` again.
-pub fn run(root: &Sysroot, node: &str, mut answer: impl BufRead) -> Result<String> {
+/// Declares `node` dead to the Master. The administrator confirms by typing its name again.
+pub fn run(root: &Sysroot, node: &str, mut input: impl BufRead) -> Result<String> {
     command::logged(root, "cias dead", LOG, |_| {
         let site = installed::load(root)?;
         let nodes = conf::nodes(root);
-        let is_named = |name: &str, typed: &str| {
-            typed
-                .trim()
-                .split('.')
-                .next()
-                .is_some_and(|typed| typed.eq_ignore_ascii_case(name))
-        };
         let name = nodes
             .iter()
             .find(|name| is_named(name, node))
@@ -40,6 +31,7 @@ pub fn run(root: &Sysroot, node: &str, mut answer: impl BufRead) -> Result<Strin
         let master = master.ok_or_else(|| {
             Class::TryLater.error("no elected Master is heard: `cias status` tells why")
         })?;
+
         eprintln!(
             "The virtual machines that ran on {name}, and all guests that start at its boot, are started on other nodes.\n\
              Those with a disk on {name} are RESTORED from their last backup, without the changes since.\n\
@@ -47,14 +39,14 @@ pub fn run(root: &Sysroot, node: &str, mut answer: impl BufRead) -> Result<Strin
              Type its name to go on:"
         );
         let mut typed = String::new();
-        answer.read_line(&mut typed).context("reading the answer")?;
-        let refused = |why: String| Class::Refused.error(format!("no guest is moved: {why}"));
+        input.read_line(&mut typed).context("reading the answer")?;
         if !is_named(name, &typed) {
-            return Err(refused(format!(
+            return Err(refused(&format!(
                 "found the answer {:?}, wanted {name}",
                 typed.trim()
             )));
         }
+
         declare(&site, master, name)?;
         Ok(format!(
             "the Master takes the guests of {name} within a minute; a mail and its {LOG} tell where they run"
@@ -62,18 +54,25 @@ pub fn run(root: &Sysroot, node: &str, mut answer: impl BufRead) -> Result<Strin
     })
 }
 
-/// Tells the Master at this address that the node `name` is off. It refuses if it knows better.
-pub fn declare(site: &Site, master: Ipv4Addr, name: &str) -> Result<()> {
-    let mut channel = Channel::connect(master, &site.secrets.key, &|_| true)?;
-    channel.say(&Request::Dead(name.to_owned()))?;
-    channel
-        .hear::<Result<(), String>>()?
-        .map_err(|why| Class::Refused.error(format!("no guest is moved: {why}")))
+/// Is `typed` this node's name, with or without a domain?
+fn is_named(name: &str, typed: &str) -> bool {
+    let host_name = typed.trim().split('.').next();
+    host_name.is_some_and(|host_name| host_name.eq_ignore_ascii_case(name))
 }
 
-/// Has the Master at this address restore the guests with a local disk of the unreachable node `name`. It refuses
-/// unless that is due and the node has surely frozen them, and returns once their moves are written.
+fn refused(why: &str) -> anyhow::Error {
+    Class::Refused.error(format!("no guest is moved: {why}"))
+}
+
+/// Declares to the Master that the node `name` is off. The Master refuses if it has signs of life.
+pub fn declare(site: &Site, master: Ipv4Addr, name: &str) -> Result<()> {
+    let client = rpc::Client::connect(master, &site.secrets.key, &|_| true)?;
+    client.declare_dead(name)?.map_err(|why| refused(&why))
+}
+
+/// Asks the Master to restore the guests that have a local disk on the unreachable node `name`, and
+/// returns once their moves are recorded. The Master refuses unless the restore is due and that node
+/// has certainly frozen them.
 pub fn request_restore(site: &Site, master: Ipv4Addr, name: &str) -> Result<()> {
-    let mut channel = Channel::connect(master, &site.secrets.key, &|_| true)?;
-    ask(&mut channel, &Request::Restore(name.to_owned()))
+    rpc::Client::connect(master, &site.secrets.key, &|_| true)?.restore_local_guests(name)
 }

@@ -1,13 +1,15 @@
-//! Sends the connections that the Master opens itself by the upstream router instead of the gateway VM. So the Master
-//! can fetch the gateway's archive, and report that the gateway is down.
+//! Routes the connections that the Master opens itself through the upstream router instead of the
+//! gateway VM. That lets the Master fetch the gateway's archive, and report that the gateway is down.
 //!
-//! The default route of the main table stays: answers to clients that the gateway VM has forwarded must go back
-//! through it. Those answers have a source address, while a new connection has none until its route is chosen. So a rule
-//! for the source 0.0.0.0 selects a table with the other default route. That table hands all destinations for which the
-//! main table has a route of their own back to it (`throw`).
+//! The main table keeps its default route, because replies to clients that the gateway VM has
+//! forwarded must go back through that VM. Replies have a source address, while a new connection has
+//! none until its route is chosen. So a rule for the source 0.0.0.0 selects a table with the other
+//! default route. For every destination that has its own route in the main table, that table has a
+//! `throw` route, which hands the lookup back.
 //!
-//! A forwarded client may be in the WAN subnet, which the Master reaches directly. A second table sends the answers to
-//! such a client through the gateway VM too, where they get the address that the client has asked.
+//! A forwarded client may be in the WAN subnet, which the Master reaches directly. A second table
+//! routes replies to such a client through the gateway VM too, which gives them the source address
+//! that the client connected to.
 
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
@@ -21,10 +23,11 @@ use crate::host::system::System;
 use crate::services::keepalived::BRIDGE;
 use crate::site::Site;
 
-/// The table for new connections. Its number is also the priority of its rule, and follows that of [`super::route`].
+/// The table for new connections. The number is also the priority of its rule, which comes after
+/// the rule of [`super::route`].
 const TABLE: &str = "7323";
 
-/// The same for answers to forwarded clients in the WAN subnet.
+/// The table, and the priority of the rule, for replies to forwarded clients in the WAN subnet.
 const REPLY_TABLE: &str = "7324";
 
 /// Does this node hold the WAN address, and lack the right rule or routes?
@@ -34,19 +37,21 @@ pub fn is_due(system: &System, site: &Site) -> Result<bool> {
 
 /// Brings rule and routes up to date, if this node holds the WAN address.
 pub fn update(system: &System, site: &Site) -> Result<()> {
-    changes(system.runner, site)?
-        .iter()
-        .try_for_each(|command| system.runner.run(command).map(drop))
+    for command in changes(system.runner, site)? {
+        system.runner.run(&command)?;
+    }
+    Ok(())
 }
 
 /// Removes rule and routes from a node that has lost the WAN address. `rules` is the output of `ip rule show`.
 pub(super) fn remove(runner: &dyn Runner, rules: &str) -> Result<()> {
-    removal(rules)
-        .iter()
-        .try_for_each(|command| runner.run(command).map(drop))
+    for command in removal(rules) {
+        runner.run(&command)?;
+    }
+    Ok(())
 }
 
-/// The commands that take all of it away, given the output of `ip rule show`.
+/// The commands that remove both rules and their tables, given the output of `ip rule show`.
 fn removal(rules: &str) -> Vec<Command> {
     let mut commands = Vec::new();
     for table in [TABLE, REPLY_TABLE] {
@@ -67,9 +72,11 @@ fn changes(runner: &dyn Runner, site: &Site) -> Result<Vec<Command>> {
     if !port::has(wan.address)? {
         return Ok(Vec::new());
     }
+
     let rules = runner.run(&ip(["rule", "show"]))?.stdout;
     if site.gateway.is_none() {
-        // The default route leads to a router of the site's own, behind which the upstream router may know nothing.
+        // The default route leads to one of the site's own routers, and the upstream router may not know
+        // the networks behind that one.
         return Ok(removal(&rules));
     }
 
@@ -102,16 +109,17 @@ fn changes(runner: &dyn Runner, site: &Site) -> Result<Vec<Command>> {
     Ok(commands)
 }
 
-/// The commands that give [`TABLE`] its default route by `router`, and an exception for each route of the main table.
+/// The commands that give [`TABLE`] its default route through `router`, and a `throw` route for each
+/// route of the main table.
 fn route_changes(
     runner: &dyn Runner,
     wan_address: Ipv4Addr,
     router: Ipv4Addr,
 ) -> Result<Vec<Command>> {
-    let main = runner.run(&ip(["route", "show"]))?.stdout;
-    let own = routes(runner, TABLE)?;
-    let wanted = destinations(&main);
-    let found = destinations(&own);
+    let main_routes = runner.run(&ip(["route", "show"]))?.stdout;
+    let own_routes = routes(runner, TABLE)?;
+    let wanted = destinations(&main_routes);
+    let found = destinations(&own_routes);
 
     let mut commands = Vec::new();
     for destination in wanted.difference(&found) {
@@ -131,7 +139,7 @@ fn route_changes(
     let router = router.to_string();
     let source = wan_address.to_string();
     let default = ["default", "via", &router, "dev", BRIDGE, "src", &source];
-    if !has_route(&own, &default) {
+    if !has_route(&own_routes, &default) {
         commands.push(
             ip(["route", "replace"])
                 .args(default)

@@ -1,7 +1,8 @@
 //! Repairs a keepalived that does not set the Master's addresses, or that was killed.
 //!
-//! If the port with the addresses went down and came back, as after `service networking restart`, or was
-//! created anew, neither version of keepalived sets them again; after one reload it does (docs/facts.md 17).
+//! If the interface with the addresses went down and came back, as after `service networking
+//! restart`, or was recreated, neither version of keepalived sets them again until it is reloaded
+//! (docs/facts.md 17).
 
 use std::net::Ipv4Addr;
 use std::time::Duration;
@@ -10,27 +11,27 @@ use anyhow::Result;
 
 use crate::host::runner::Command;
 use crate::host::system::{Sysroot, System};
-use crate::host::wait::await_until;
+use crate::host::wait::Wait;
 use crate::host::{outcome, port};
 use crate::master::transitions::{self, Moved};
 use crate::services::keepalived::BRIDGE;
 use crate::services::keepalived::conf::{self, FILE, MARK};
 use crate::services::keepalived::service::{self, Running, running};
 
-/// How long the addresses may take to come after a reload: longer than a node waits for another Master.
+/// How long the addresses may take to appear after a reload: longer than a node waits for another Master.
 const COME: Duration = Duration::from_secs(15);
 
-/// What is wrong.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Trouble {
-    /// keepalived or its first process was killed, and the addresses may still be here.
+    /// keepalived or its parent process was killed, and the addresses may still be set.
     Crashed,
-    /// keepalived runs and this node may be Master, but not all addresses are here.
+    /// keepalived runs and this node may be Master, but some addresses are missing.
     Missing,
 }
 
 impl Trouble {
-    /// How long it must last before a repair: a start, a stop or a change of the Master takes some seconds.
+    /// How long the fault must last before it is repaired: a start, a stop or a change of Master takes
+    /// some seconds.
     pub fn lasts(self) -> Duration {
         match self {
             Self::Crashed => Duration::from_secs(10),
@@ -39,20 +40,24 @@ impl Trouble {
     }
 }
 
-/// What is wrong now on a node that `may` be Master; `None` if keepalived was stopped or is not ours.
+/// The current fault, if any. A keepalived that was stopped, or that has somebody else's
+/// configuration, has none.
 ///
-/// Without the port nothing is repaired: a keepalived 1.2.2 that starts or reads its configuration then
-/// starts processes without end, each of which ends at once (docs/facts.md 17). Without a link keepalived
+/// Nothing is repaired while the bridge is missing: a keepalived 1.2.2 that starts or reloads then
+/// forks without end, and each child exits at once (docs/facts.md 17). Without a link keepalived
 /// waits, and a reload changes nothing.
-pub fn trouble(root: &Sysroot, may: bool) -> Option<Trouble> {
+pub fn trouble(root: &Sysroot, may_be_master: bool) -> Option<Trouble> {
     let is_ours = root.text(FILE).is_ok_and(|text| text.starts_with(MARK));
     if !is_ours || !root.has(&format!("/sys/class/net/{BRIDGE}")) {
         return None;
     }
+
     match running(root) {
         Running::Crashed => Some(Trouble::Crashed),
-        Running::Yes if may && port::has_carrier(root, BRIDGE) => {
-            (!has_all(&addresses(root))).then_some(Trouble::Missing)
+        Running::Yes
+            if may_be_master && port::has_carrier(root, BRIDGE) && !has_all(&addresses(root)) =>
+        {
+            Some(Trouble::Missing)
         }
         _ => None,
     }
@@ -65,22 +70,19 @@ fn addresses(root: &Sysroot) -> Vec<(Ipv4Addr, u8)> {
         .unwrap_or_default()
 }
 
-/// An address that cannot be looked for counts as here.
+/// An address that cannot be checked counts as present.
 fn has_all(addresses: &[(Ipv4Addr, u8)]) -> bool {
     addresses
         .iter()
         .all(|(address, _)| port::has(*address).unwrap_or(true))
 }
 
-/// Repairs `trouble` on a node that `may` be Master.
-pub fn mend(system: &System, trouble: Trouble, may: bool) -> Result<()> {
+pub fn mend(system: &System, trouble: Trouble, may_be_master: bool) -> Result<()> {
     let addresses = addresses(&system.root);
     match trouble {
         Trouble::Crashed => {
-            system
-                .log
-                .say("keepalived: it was killed, and is started again");
-            let released = if may {
+            log::info!("keepalived: it was killed, and is started again");
+            let released = if may_be_master {
                 Ok(())
             } else {
                 release(system, &addresses)
@@ -88,16 +90,17 @@ pub fn mend(system: &System, trouble: Trouble, may: bool) -> Result<()> {
             outcome::all([released, service::start(system)])
         }
         Trouble::Missing => {
-            system.log.say(
-                "keepalived: it runs and does not bring the Master's addresses, so that it reads its configuration anew",
+            log::info!(
+                "keepalived: it runs and does not bring the Master's addresses, so it is reloaded"
             );
-            service::has_it(system, "reload", true)?;
-            let has_come = || has_all(&addresses).then_some(());
-            // A keepalived that stayed Master does not run `cias promote`, and the routes went with the port.
-            match await_until(system.runner, COME, has_come)? {
-                Some(()) => transitions::moved(&system.root, Moved::Here),
-                None => Ok(()),
+            service::reload(system)?;
+
+            if Wait::new(system.runner, COME).until(|| Ok(has_all(&addresses)))? {
+                // A keepalived that stayed Master does not run `cias promote`, but the routes vanished with the
+                // interface.
+                transitions::moved(&system.root, Moved::Here)?;
             }
+            Ok(())
         }
     }
 }
@@ -107,19 +110,20 @@ pub(super) fn release_addresses(system: &System) -> Result<()> {
     release(system, &addresses(&system.root))
 }
 
-/// Removes the addresses that a killed keepalived has left, because the new one does not know of them.
+/// Removes the addresses that a killed keepalived has left behind. A new one would not know of them.
 fn release(system: &System, addresses: &[(Ipv4Addr, u8)]) -> Result<()> {
-    let here: Vec<_> = addresses
+    let present: Vec<_> = addresses
         .iter()
         .filter(|(address, _)| port::has(*address).unwrap_or(false))
         .collect();
-    for (address, prefix) in &here {
+    for (address, prefix) in &present {
         let network = format!("{address}/{prefix}");
         system
             .runner
             .run(&Command::new("ip").args(["addr", "del", &network, "dev", BRIDGE]))?;
     }
-    if here.is_empty() {
+
+    if present.is_empty() {
         Ok(())
     } else {
         transitions::moved(&system.root, Moved::Away)
@@ -143,16 +147,16 @@ mod tests {
         )
     }
 
-    /// What is wrong on a node with these files.
-    fn found(list: &str, conf: &str, may: bool) -> Option<Trouble> {
+    /// The fault of a node with these files.
+    fn found(list: &str, conf: &str, may_be_master: bool) -> Option<Trouble> {
         let tree = Tree::from_text(&format!("{list}/etc/keepalived/\n"));
         files::write(&tree.root().path(FILE), conf, 0o600).unwrap();
-        trouble(&tree.root(), may)
+        trouble(&tree.root(), may_be_master)
     }
 
     #[test]
     fn only_our_keepalived_is_looked_after_and_only_where_it_should_bring_the_addresses() {
-        for (running, first, may, wanted) in [
+        for (running, first, may_be_master, wanted) in [
             (RUNS, MARK, true, Some(Trouble::Missing)),
             (RUNS, MARK, false, None),
             (RUNS, "", true, None),
@@ -163,9 +167,9 @@ mod tests {
         ] {
             let files = format!("{running}{LINK}");
             assert_eq!(
-                found(&files, &conf(first), may),
+                found(&files, &conf(first), may_be_master),
                 wanted,
-                "{running} {first} {may}"
+                "{running} {first} {may_be_master}"
             );
         }
     }

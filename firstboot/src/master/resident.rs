@@ -1,5 +1,5 @@
-//! How guard and steward live: init starts them on every node, they wait until the node can vote, and they end
-//! when their program or their site file is replaced.
+//! The life cycle of the election daemon and the failover manager. init starts them on every node.
+//! They wait until the node can vote, and exit when their program or the site file is replaced.
 
 use std::os::unix::fs::MetadataExt;
 use std::sync::Arc;
@@ -18,24 +18,23 @@ use crate::services::moosefs::metadata;
 use crate::site::{NodeAddress, Site, installed};
 use crate::state::{journal, pause, role, runtime};
 
-/// How often they look whether they can begin, or must end.
+/// How often a daemon checks whether it can start, or must exit.
 const LOOK: Duration = Duration::from_secs(2);
 
-/// The processes in this folder's files are spared when a shutdown ends all others. init would start them again.
+/// When a shutdown kills all processes, it spares those whose ids are in this directory. init would
+/// only start our daemons again.
 const SPARED: &str = "/run/sendsigs.omit.d";
 
 /// A node that can vote.
 #[derive(Clone)]
 pub struct Node {
-    /// Where its files are.
     pub root: Sysroot,
-    /// Its site.
     pub site: Site,
-    /// Its name and address.
     pub place: NodeAddress,
-    /// Its machine.
     pub id: MachineId,
+    /// The program or the site file was replaced, or the node has left its cluster.
     is_outdated: Arc<AtomicBool>,
+    /// The process has received SIGTERM.
     is_ended: Arc<AtomicBool>,
 }
 
@@ -53,6 +52,7 @@ impl Node {
         let has_metadata = role::is_voting(root)
             || metadata::is_a_base(metadata::version_of(root, metadata::FETCHED)?);
         ensure!(has_metadata, "this node has no metadata yet");
+
         let state = journal::read(root)?.unwrap_or_default();
         let (id, place) = state
             .id(&[])
@@ -68,18 +68,19 @@ impl Node {
         })
     }
 
-    /// Must the process end: because init says so, or to be started anew?
+    /// Must the process exit, because init says so or in order to be restarted?
     pub fn is_outdated(&self) -> bool {
         self.is_outdated.load(Ordering::Relaxed) || self.is_ended.load(Ordering::Relaxed)
     }
 
-    /// Watches in a thread, as it reads the disk. A site file that is wrong may still be edited, and ends nothing.
-    fn watch(&self, before: Option<(u64, i64, i64)>) {
+    /// Keeps `is_outdated` current until the last clone of this value is dropped. That takes a thread,
+    /// because it reads the disk. An invalid site file may be in the middle of an edit, and is ignored.
+    fn watch(&self, loaded_version: Option<SiteFileVersion>) {
         let root = self.root.clone();
         let flag = Arc::downgrade(&self.is_outdated);
         std::thread::spawn(move || {
             while let Some(flag) = flag.upgrade() {
-                let has_changed = stamp(&root) != before && installed::load(&root).is_ok();
+                let has_changed = stamp(&root) != loaded_version && installed::load(&root).is_ok();
                 flag.store(
                     has_changed || root.has(pause::LEFT) || startup::is_replaced(),
                     Ordering::Relaxed,
@@ -113,39 +114,53 @@ impl Node {
     }
 }
 
-/// What changes with each write of the site file.
-fn stamp(root: &Sysroot) -> Option<(u64, i64, i64)> {
-    std::fs::metadata(root.path(installed::FILE))
-        .ok()
-        .map(|file| (file.ino(), file.mtime(), file.mtime_nsec()))
+/// Changes with each write of the site file.
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct SiteFileVersion {
+    inode: u64,
+    modified: (i64, i64),
 }
 
-/// Does the `work` of the process `name` as soon as the node can vote. After an error it tries again by itself,
-/// because init pauses a process that ends too often for minutes; `cias status` shows the reason.
+fn stamp(root: &Sysroot) -> Option<SiteFileVersion> {
+    let file = std::fs::metadata(root.path(installed::FILE)).ok()?;
+    Some(SiteFileVersion {
+        inode: file.ino(),
+        modified: (file.mtime(), file.mtime_nsec()),
+    })
+}
+
+/// Runs the `work` of the daemon `name` as soon as the node can vote. After an error it retries in
+/// the same process, because init suspends a process that exits too often for minutes. `cias status`
+/// shows the error.
 pub fn run(root: &Sysroot, name: &str, work: impl Fn(&Node) -> Result<()>) -> Result<()> {
     root.needs_root(&format!("cias {name}"))?;
     files::make_folder(&root.path(runtime::FOLDER), 0o755)?;
-    let file = |end: &str| root.path(&format!("{}/{name}{end}", runtime::FOLDER));
+    let runtime_file = |suffix: &str| root.path(&format!("{}/{name}{suffix}", runtime::FOLDER));
     let busy = || format!("the {name} of this node runs already: `cias status` shows what it says");
-    let _lock = files::lock(&file(".lock"), busy)?;
+    let _lock = files::lock(&runtime_file(".lock"), busy)?;
+
     files::make_folder(&root.path(SPARED), 0o755)?;
     files::write(
         &root.path(&format!("{SPARED}/cias-{name}")),
         format!("{}\n", std::process::id()),
         0o644,
     )?;
-    // The guard must disarm the watchdog first.
+
+    // SIGTERM only sets a flag, because the election daemon must disarm the watchdog before it exits.
     let is_ended = Arc::new(AtomicBool::new(false));
     signal_hook::flag::register(signal_hook::consts::SIGTERM, is_ended.clone())?;
+
     while !startup::is_replaced() && !is_ended.load(Ordering::Relaxed) {
-        let before = stamp(root);
-        let Err(error) = Node::read(root, is_ended.clone())
-            .inspect(|node| node.watch(before))
-            .and_then(|node| work(&node))
-        else {
+        let site_version = stamp(root);
+        let result = Node::read(root, is_ended.clone()).and_then(|node| {
+            node.watch(site_version);
+            work(&node)
+        });
+        let Err(error) = result else {
             break;
         };
-        files::write_if_changed(&file("-trouble"), format!("{error:#}\n"), 0o644)?;
+
+        files::write_if_changed(&runtime_file("-trouble"), format!("{error:#}\n"), 0o644)?;
         std::thread::sleep(LOOK);
     }
     Ok(())

@@ -1,15 +1,15 @@
-//! `cias rival-chunks`: a person decides about the chunks that a node has written under a rival history.
+//! `cias rival-chunks`: the administrator decides what becomes of the chunks that a node has written
+//! under a rival history.
 
 use std::io::BufRead;
-use std::time::{Duration, UNIX_EPOCH};
 
 use anyhow::{Context, Result};
 use serde::Serialize;
 
-use super::steward::LOG;
-use crate::host::command;
+use super::LOG;
 use crate::host::outcome::Class;
 use crate::host::system::{Sysroot, System};
+use crate::host::{clock, command};
 use crate::services::moosefs::chunks::Server;
 use crate::services::moosefs::daemon::Daemon;
 use crate::services::moosefs::rival::{self, Quarantine};
@@ -19,7 +19,7 @@ const COMMAND: &str = "cias rival-chunks";
 
 const NOTHING_TO_DECIDE: &str = "this node's chunkserver is not kept out";
 
-/// What the decision is about.
+/// The facts on which the administrator decides.
 #[derive(Debug, Default, Serialize)]
 pub struct Situation {
     /// This node's chunkserver is kept out.
@@ -28,14 +28,14 @@ pub struct Situation {
     since: Option<String>,
     /// How many chunks on this node were changed since.
     suspect_chunks: usize,
-    /// How many chunks have no copy in the cluster now; nothing if no metadata server answers.
+    /// How many chunks have no copy in the cluster now. `None` if no metadata server answers.
     missing_chunks: Option<u64>,
     /// The directory with the metadata of the rival history.
     metadata: Option<String>,
 }
 
 impl Situation {
-    /// Looks at this node's disks, and asks the metadata server.
+    /// Inspects this node's disks, and queries the metadata server.
     pub fn read(root: &Sysroot) -> Result<Self> {
         root.needs_root(COMMAND)?;
         let Some(quarantine) = Quarantine::read(root)? else {
@@ -46,8 +46,9 @@ impl Situation {
         for disk in rival::disks(root) {
             suspect_chunks += quarantine.suspects(root, &disk)?.len();
         }
+
         let matrix = Server::of(root, &installed::load(root)?)?.matrix(true);
-        let since = UNIX_EPOCH + Duration::from_secs(quarantine.since);
+        let since = clock::from_unix(quarantine.since);
         Ok(Self {
             is_kept_out: true,
             since: Some(humantime::format_rfc3339_seconds(since).to_string()),
@@ -57,7 +58,6 @@ impl Situation {
         })
     }
 
-    /// The same for a person.
     pub fn show(&self) -> String {
         let (Some(since), Some(metadata)) = (&self.since, &self.metadata) else {
             return format!("{NOTHING_TO_DECIDE}\n");
@@ -69,6 +69,7 @@ impl Situation {
             }
             Some(count) => format!("Without this node the cluster has no copy of {count} chunks."),
         };
+
         format!(
             "This node went on under a rival history while another one ran `cias promote --alone`.\n\
              Its chunkserver is kept out: {} of its chunks were changed since {since}.\n\
@@ -87,6 +88,7 @@ pub fn set_aside(root: &Sysroot) -> Result<String> {
         let Some(quarantine) = Quarantine::read(root)? else {
             return Ok(NOTHING_TO_DECIDE.to_owned());
         };
+
         let disks = rival::disks(root);
         // A disk that came back later would bring its chunks in unchecked.
         if let Some(disk) = disks.iter().find(|disk| !root.has(&format!("{disk}/00"))) {
@@ -94,7 +96,7 @@ pub fn set_aside(root: &Sysroot) -> Result<String> {
                 "{disk}: found no directories of chunks, wanted the data disk: mount it, or run `cias run` if it is gone for good"
             )));
         }
-        Daemon::Chunkserver.has_it(system, "stop", false)?;
+        Daemon::Chunkserver.stop(system)?;
 
         let mut lines = Vec::new();
         for disk in disks {
@@ -107,18 +109,22 @@ pub fn set_aside(root: &Sysroot) -> Result<String> {
         end_quarantine(system, quarantine)?;
 
         let metadata = quarantine.metadata_directory();
-        lines.push(format!("the chunkserver runs; delete those directories and {metadata} once you need nothing of the rival history"));
-        system.log.note(&lines.join("; "));
+        lines.push(format!(
+            "the chunkserver runs; delete those directories and {metadata} once you need nothing \
+             of the rival history"
+        ));
+        log::debug!("{}", lines.join("; "));
         Ok(lines.join("\n"))
     })
 }
 
-/// Starts the chunkserver with all its chunks, once the cluster's name was read from `answer`.
-pub fn admit(root: &Sysroot, mut answer: impl BufRead) -> Result<String> {
+/// Starts the chunkserver with all its chunks. The administrator confirms by typing the cluster's name.
+pub fn admit(root: &Sysroot, mut input: impl BufRead) -> Result<String> {
     command::logged(root, COMMAND, LOG, |system| {
         let Some(quarantine) = Quarantine::read(root)? else {
             return Ok(NOTHING_TO_DECIDE.to_owned());
         };
+
         let cluster = installed::load(root)?.site.cluster_name;
         eprintln!(
             "All chunks of this node are let in as they are. A file that was written under the rival history may\n\
@@ -126,7 +132,7 @@ pub fn admit(root: &Sysroot, mut answer: impl BufRead) -> Result<String> {
              Type the cluster's name, {cluster}, to go on:"
         );
         let mut typed = String::new();
-        answer.read_line(&mut typed).context("reading the answer")?;
+        input.read_line(&mut typed).context("reading the answer")?;
         if typed.trim() != cluster {
             return Err(Class::Refused.error(format!(
                 "the chunkserver stays out: found the answer {:?}, wanted {cluster}",
@@ -134,9 +140,7 @@ pub fn admit(root: &Sysroot, mut answer: impl BufRead) -> Result<String> {
             )));
         }
 
-        system
-            .log
-            .note("the chunks of the rival history are let in");
+        log::debug!("the chunks of the rival history are let in");
         end_quarantine(system, quarantine)?;
         Ok(
             "the chunkserver runs: `mfsfileinfo -c FILE` shows whether the copies of a file differ"
@@ -148,5 +152,5 @@ pub fn admit(root: &Sysroot, mut answer: impl BufRead) -> Result<String> {
 fn end_quarantine(system: &System, quarantine: Quarantine) -> Result<()> {
     quarantine.keep_metadata(&system.root)?;
     Quarantine::end(&system.root)?;
-    Daemon::Chunkserver.has_it(system, "start", true)
+    Daemon::Chunkserver.start(system)
 }

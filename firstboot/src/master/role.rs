@@ -1,11 +1,12 @@
-//! May this node have the Master's addresses? Once the nodes vote, the guard alone says so.
+//! Decides whether this node may hold the Master's addresses. Once the nodes vote, only the election
+//! daemon decides that.
 //!
-//! Before that only the founder may. The agent has that checked every few seconds. keepalived's
-//! health script, `cias check-master`, only reads the result ([`super::verdict`]), because it must end in
-//! time even on a busy machine. This static program starts faster than a shell.
+//! Until then only the founder may, and the agent checks that every few seconds. keepalived's health
+//! script, `cias check-master`, only reads the cached result ([`super::verdict`]), because it must
+//! finish in time even on a busy machine. This static program starts faster than a shell.
 //!
-//! The cluster's file system may block, and on the target's kernel a process that it blocks cannot even be
-//! killed. So another process does the check, and is given up if it takes too long.
+//! The cluster's file system may block, and on the target's kernel a process that is blocked there
+//! cannot even be killed. So the check runs in a child process, which is abandoned after a timeout.
 
 use std::time::Duration;
 
@@ -20,7 +21,7 @@ use crate::election::ledger::State;
 use crate::facts::Facts;
 use crate::host::files;
 use crate::host::outcome::Class;
-use crate::host::runner::{Command, Host, Runner};
+use crate::host::runner::{Command, Runner};
 use crate::host::system::{Sysroot, System};
 use crate::services::keepalived::conf::PROGRAM;
 use crate::site::{NodeAddress, Site, installed};
@@ -34,59 +35,71 @@ const LIMIT: Duration = Duration::from_millis(1500);
 /// Locked during a check, so that checks that hang do not pile up at the cluster's file system.
 const LOCK: &str = "/run/cias/check-master.lock";
 
-/// keepalived starts programs with a umask of 0 or 0177: all could write to new folders, or none enter them.
+/// keepalived starts programs with a umask of 0 or 0177. New directories would be writable for
+/// everybody, or accessible to nobody.
 pub fn set_mask() {
     umask(Mode::S_IWGRP | Mode::S_IWOTH);
 }
 
-/// Reports the agent's last result, or why that is not valid any more. If there is none since the boot, it
-/// does a check of its own.
+/// `cias check-master`: succeeds if this node may hold the addresses. Before the nodes vote it reports
+/// the agent's last result, and runs a check of its own if there has been none since the boot.
 pub fn check(root: &Sysroot) -> Result<()> {
     set_mask();
     if let Some(answer) = ask_guard(root) {
-        return answer.map(drop);
+        answer?;
+        return Ok(());
     }
-    match verdict::read(root)? {
-        None => look_beside(root, &["--look"], LIMIT),
-        Some(verdict) => verdict
-            .against()
-            .map_or(Ok(()), |reason| Err(Class::TryLater.error(reason))),
+
+    let Some(verdict) = verdict::read(root)? else {
+        return look_beside(root, &["--look"], LIMIT);
+    };
+    match verdict.against() {
+        Some(reason) => Err(Class::TryLater.error(reason)),
+        None => Ok(()),
     }
 }
 
-/// The guard's view if it lets this node have the addresses, else its reason; nothing before the nodes vote.
+/// The election daemon's view if it lets this node hold the addresses, and otherwise its reason.
+/// `None` before the nodes vote.
 fn ask_guard(root: &Sysroot) -> Option<Result<View>> {
     let view = View::last(root).filter(|view| view.roster.is_some());
-    (view.is_some() || is_voting(root)).then(|| match view.filter(View::is_fresh) {
+    if view.is_none() && !is_voting(root) {
+        return None;
+    }
+
+    let refusal = match view.filter(View::is_fresh) {
         None => {
-            Err(Class::TryLater.error("the guard of this node is silent: `cias status` tells why"))
+            "the election daemon of this node does not answer: `cias status` tells why".to_owned()
         }
-        Some(View {
-            against: Some(reason),
-            ..
-        }) => Err(Class::TryLater.error(format!("this node cannot be the Master: {reason}"))),
-        Some(view) => Ok(view),
-    })
+        Some(view) => match &view.against {
+            Some(reason) => format!("this node cannot be the Master: {reason}"),
+            None => return Some(Ok(view)),
+        },
+    };
+    Some(Err(Class::TryLater.error(refusal)))
 }
 
 /// Should keepalived have brought the addresses to this node by now?
 pub fn expects_addresses(root: &Sysroot) -> bool {
     match ask_guard(root) {
         Some(answer) => answer.is_ok_and(|view| view.leader().is_none_or(|(id, _)| id == view.me)),
-        // Read as keepalived reads it: if a check was too slow, the last verdict stays valid for its time.
+        // As for keepalived, the last verdict stays valid until it expires, even if a later check was too slow.
         None => matches!(verdict::read(root), Ok(Some(Verdict::Yes))),
     }
 }
 
-/// Has another process do the check and write the result for the health script. It is given up once its
-/// result would be too old. On a node that is not the founder, no process is needed.
+/// Updates the result that the health script reads. The check runs in a child process, which is
+/// abandoned once its result would be too old. A node that is not the founder needs no child.
 pub fn refresh(root: &Sysroot) -> Result<()> {
     if let Some(answer) = ask_guard(root) {
-        return answer.map(drop);
+        answer?;
+        return Ok(());
     }
+
     let Err(error) = masters_place(root) else {
         return look_beside(root, &["--look", "--keep"], Duration::from_secs(HOLDS));
     };
+
     let reason = format!("{error:#}");
     if verdict::read(root).ok().flatten() != Some(Verdict::No(reason.clone())) {
         files::make_folder(&root.path(runtime::FOLDER), 0o755)?;
@@ -95,7 +108,8 @@ pub fn refresh(root: &Sysroot) -> Result<()> {
     Err(error)
 }
 
-fn look_beside(root: &Sysroot, words: &[&str], limit: Duration) -> Result<()> {
+/// Runs `cias check-master` with these options in a child process.
+fn look_beside(root: &Sysroot, options: &[&str], timeout: Duration) -> Result<()> {
     let program = if root.is_machine() {
         PROGRAM.to_owned()
     } else {
@@ -104,93 +118,101 @@ fn look_beside(root: &Sysroot, words: &[&str], limit: Duration) -> Result<()> {
             .to_string_lossy()
             .into_owned()
     };
-    let call = Command::new(program)
+    let command = Command::new(program)
         .args(["--root", &root.path("/").to_string_lossy(), "check-master"])
-        .args(words.iter().copied())
-        .limit(limit)
+        .args(options.iter().copied())
+        .limit(timeout)
         .grace(Duration::ZERO);
-    let said = match Host::new(|_| ()).output(&call) {
+
+    let failure = match cias_platform::programs::quiet_runner().output(&command) {
         Ok(output) if output.code == 0 => return Ok(()),
         Ok(output) => output.failure(),
         Err(error) => format!("{error:#}"),
     };
-    Err(Class::TryLater.error(said.strip_prefix("error: ").unwrap_or(&said).to_owned()))
+    // The child has printed its reason like any other error.
+    let reason = failure.strip_prefix("error: ").unwrap_or(&failure);
+    Err(Class::TryLater.error(reason.to_owned()))
 }
 
-/// Does the check, for as long as it takes. An error says why this node may not be Master. If `keeps` is set,
+/// Runs the check without a timeout. An error says why this node may not be Master. With `store_result`
 /// the result is written for the health script.
-pub fn look(root: &Sysroot, keeps: bool) -> Result<()> {
-    let (host, log) = (Host::new(|_| ()), crate::host::log::Log::silent());
-    look_as(
-        &System {
-            root: root.clone(),
-            runner: &host,
-            log: &log,
-        },
-        keeps,
-    )
+pub fn look(root: &Sysroot, store_result: bool) -> Result<()> {
+    // The parent process takes this one's stderr as the reason, so nothing else may be printed.
+    let _muted = cias_host::logging::mute();
+    let runner = cias_platform::programs::quiet_runner();
+    look_as(&System::new(root.clone(), &runner), store_result)
 }
 
-fn look_as(system: &System, keeps: bool) -> Result<()> {
+fn look_as(system: &System, store_result: bool) -> Result<()> {
     let root = &system.root;
     files::make_folder(&root.path(runtime::FOLDER), 0o755)?;
-    let _turn = files::lock_in_turn(&root.path(LOCK))?;
-    let begin = Moment::now()?;
-    let found = installed::load(root).and_then(|site| is_master(system, &site));
-    let against = found.as_ref().err().map(|error| format!("{error:#}"));
-    // If the check failed, as while somebody edits the site file, the last result stays valid for its time.
-    let is_doubt = found
+    let _lock = files::lock_in_turn(&root.path(LOCK))?;
+
+    let started = Moment::now()?;
+    let result = installed::load(root).and_then(|site| is_master(system, &site));
+    let refusal = result.as_ref().err().map(|error| format!("{error:#}"));
+
+    // If the check itself failed, as while somebody edits the site file, the last result stays valid
+    // until it expires.
+    let is_inconclusive = result
         .as_ref()
         .is_err_and(|error| Class::of(error) != Class::TryLater);
-    if keeps && !is_doubt {
-        verdict::write(root, &begin, against.as_deref())?;
+    if store_result && !is_inconclusive {
+        verdict::write(root, &started, refusal.as_deref())?;
     }
-    found
+    result
 }
 
-/// The place of this node, if it has the Master's office.
+/// This node's identity. Fails unless the node has the Master role.
 fn masters_place(root: &Sysroot) -> Result<NodeAddress> {
     let state = journal::read(root)?.unwrap_or_default();
-    state.place.filter(|_| Office::of(root, state.role).is_master()).ok_or_else(|| {
-        Class::TryLater.error(if is_voting(root) {
-            "the nodes do not vote for this one"
-        } else {
-            "this node is not the founder, and only the founder can be the Master until the nodes vote"
-        })
-    })
+    if let Some(identity) = state.place
+        && Office::of(root, state.role).is_master()
+    {
+        return Ok(identity);
+    }
+
+    Err(Class::TryLater.error(if is_voting(root) {
+        "the nodes do not vote for this one"
+    } else {
+        "this node is not the founder, and only the founder can be the Master until the nodes vote"
+    }))
 }
 
 /// Is this node the Master? An error of [`Class::TryLater`] says why not.
 pub fn is_master(system: &System, site: &Site) -> Result<()> {
     let root = &system.root;
-    let no = |reason: String| Err(Class::TryLater.error(reason));
+    let not_master = |reason: String| Err(Class::TryLater.error(reason));
     if let Some(stopped) = agent::stopped(root, system.runner)? {
-        return no(format!("this machine has stopped: {}", stopped.reason));
+        return not_master(format!("this machine has stopped: {}", stopped.reason));
     }
-    let place = masters_place(root)?;
+    let identity = masters_place(root)?;
+
     members::needs_mounted(root)?;
     let members = Members::read(root)?.unwrap_or_default();
-    // No proof is needed: only the founder can be Master, and a dead cman is no reason to take the VIP from MooseFS.
+    // No proof that /etc/pve is live is needed: only the founder can be Master, and a dead cman is no
+    // reason to take the VIP away from MooseFS.
     if !members.is_quorate_in(&site.site.cluster_name) || !members::claims_writable(root) {
-        return no(files::NO_QUORUM.to_owned());
+        return not_master(files::NO_QUORUM.to_owned());
     }
+
     let state = journal::read(root)?.unwrap_or_default();
-    let me = state.id(&Facts::gather(root, system.runner).who().macs);
+    let own_id = state.id(&Facts::gather(root, system.runner).who().macs);
     let ledger = ledger_store::read(root)?;
     match ledger
         .entries()
-        .find(|entry| entry.place.address == place.address)
+        .find(|entry| entry.place.address == identity.address)
     {
-        Some(entry) if Some(entry.machine) == me && entry.state == State::Member => Ok(()),
-        Some(entry) => no(format!(
+        Some(entry) if Some(entry.machine) == own_id && entry.state == State::Member => Ok(()),
+        Some(entry) => not_master(format!(
             "the ledger has {} as {} of machine {}, wanted this one as a member",
-            place.address,
+            identity.address,
             entry.state.name(),
             entry.machine
         )),
-        None => no(format!(
+        None => not_master(format!(
             "the ledger does not have {} yet: the agent enters it",
-            place.address
+            identity.address
         )),
     }
 }
@@ -199,10 +221,10 @@ pub fn is_master(system: &System, site: &Site) -> Result<()> {
 mod tests {
     use super::*;
     use crate::cluster::testing::{enter, master, write_members};
-    use crate::host::runner::fake::Fake;
     use crate::site::testing::example;
     use crate::state::journal::{Journal, Role};
     use crate::tree::Tree;
+    use cias_platform::programs::Fake;
 
     fn found((tree, site): &(Tree, Site)) -> String {
         let fake = Fake::default().fails("ethtool", 71, "no");
@@ -253,9 +275,9 @@ mod tests {
         let root = whole.0.root();
         std::fs::create_dir_all(root.path("/etc/cias")).unwrap();
         files::write(&root.path(installed::FILE), example(), 0o600).unwrap();
-        let look = |keeps| {
+        let look = |store_result| {
             let fake = Fake::default().fails("ethtool", 71, "no");
-            let _ = look_as(&fake.on(root.clone()), keeps);
+            let _ = look_as(&fake.on(root.clone()), store_result);
             verdict::read(&root).unwrap()
         };
         assert_eq!(look(false), None);

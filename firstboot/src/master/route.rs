@@ -1,7 +1,7 @@
-//! Sends answers from the Master's outside address by the gateway there. That takes a routing table of its
-//! own and a rule for that source; keepalived 1.2.2 has no rules (docs/facts.md 17).
+//! Routes replies from the Master's WAN address through the upstream router. That takes a routing
+//! table and a rule for that source address, and keepalived 1.2.2 cannot set rules (docs/facts.md 17).
 //!
-//! The table also has the networks that the bridge reaches directly, which are not behind the gateway.
+//! The table also has the networks that the bridge reaches directly, without the router.
 
 use std::net::Ipv4Addr;
 use std::time::Duration;
@@ -14,13 +14,13 @@ use crate::host::system::System;
 use crate::services::keepalived::BRIDGE;
 use crate::site::{Interface, Net, Network};
 
-/// The number of the table, which nothing else uses, and the priority of the rule, before the main table's.
+/// The number of our table, and the priority of its rule, which comes before the main table's.
 const TABLE: &str = "7322";
 
 /// The kernel answers at once.
 const LIMIT: Duration = Duration::from_secs(10);
 
-/// The outside address of the Master and its gateway.
+/// The Master's WAN address and its upstream router.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Way {
     wan: Interface,
@@ -29,7 +29,7 @@ pub struct Way {
 }
 
 impl Way {
-    /// For a site with an outside address; `None` for others.
+    /// `None` for a site without a WAN address.
     pub fn of(net: &Net) -> Option<Self> {
         let (wan, gateway) = net.wan_address.zip(net.wan_gateway)?;
         Some(Self {
@@ -39,42 +39,59 @@ impl Way {
         })
     }
 
-    /// A sentence for people.
     pub fn sentence(&self) -> String {
         format!(
-            "what comes from {} leaves by {}",
+            "traffic from {} leaves through {}",
             self.wan.address, self.gateway
         )
     }
 
     /// Adds what is missing, and removes rules for an address that the site had before.
     pub fn add(&self, runner: &dyn Runner) -> Result<()> {
-        let own = self.wan.address.to_string();
-        for (network, source) in [(self.wan.network, Some(&own)), (self.lan, None)] {
+        let wan_address = self.wan.address.to_string();
+        for (network, source) in [(self.wan.network, Some(&wan_address)), (self.lan, None)] {
             let route = format!("{}/{}", network.base, network.prefix);
-            let call = ip("route").args(["replace", &route, "dev", BRIDGE, "table", TABLE]);
-            runner.run(&match source {
-                Some(source) => call.args(["src", source]),
-                None => call,
-            })?;
+            let mut command = ip("route").args(["replace", &route, "dev", BRIDGE, "table", TABLE]);
+            if let Some(source) = source {
+                command = command.args(["src", source]);
+            }
+            runner.run(&command)?;
         }
+
         let gateway = self.gateway.to_string();
         let default = [
-            "replace", "default", "via", &gateway, "dev", BRIDGE, "src", &own, "table", TABLE,
+            "replace",
+            "default",
+            "via",
+            &gateway,
+            "dev",
+            BRIDGE,
+            "src",
+            &wan_address,
+            "table",
+            TABLE,
         ];
         runner.run(&ip("route").args(default))?;
+
         let sources = sources(&runner.run(&ip("rule").arg("show"))?.stdout);
-        let mut is_there = false;
+        let mut has_rule = false;
         for source in sources {
-            if source == own && !is_there {
-                is_there = true;
+            if source == wan_address && !has_rule {
+                has_rule = true;
             } else {
                 forget(runner, &source)?;
             }
         }
-        if !is_there {
-            runner
-                .run(&ip("rule").args(["add", "from", &own, "table", TABLE, "priority", TABLE]))?;
+        if !has_rule {
+            runner.run(&ip("rule").args([
+                "add",
+                "from",
+                &wan_address,
+                "table",
+                TABLE,
+                "priority",
+                TABLE,
+            ]))?;
         }
         Ok(())
     }
@@ -90,6 +107,7 @@ pub fn remove(runner: &dyn Runner) -> Result<bool> {
     for source in &sources {
         forget(runner, source)?;
     }
+
     // Newer versions of `ip` fail if the table was never used.
     let routes = runner.output(&ip("route").args(["show", "table", TABLE]))?;
     let has_routes = routes.code == 0 && !routes.stdout.trim().is_empty();
@@ -99,46 +117,43 @@ pub fn remove(runner: &dyn Runner) -> Result<bool> {
     Ok(has_routes || !sources.is_empty())
 }
 
-/// Takes the way out away from a node that has lost the Master's addresses.
+/// Removes the WAN routes from a node that has lost the Master's addresses.
 pub(super) fn give_up(system: &System) -> Result<()> {
-    let was_there = remove(system.runner)?;
-    let done = if was_there {
-        "its way out is taken away"
+    let done = if remove(system.runner)? {
+        "its WAN routes are removed"
     } else {
-        "there is no way out to take away"
+        "there are no WAN routes to remove"
     };
-    system.log.say(&format!("demote: {done}"));
+    log::info!("demote: {done}");
     Ok(())
 }
 
-fn ip(what: &str) -> Command {
-    Command::new("ip").arg(what).limit(LIMIT)
+fn ip(object: &str) -> Command {
+    Command::new("ip").arg(object).limit(LIMIT)
 }
 
 fn forget(runner: &dyn Runner, source: &str) -> Result<()> {
-    runner
-        .run(&ip("rule").args(["del", "from", source, "table", TABLE]))
-        .map(drop)
+    runner.run(&ip("rule").args(["del", "from", source, "table", TABLE]))?;
+    Ok(())
 }
 
 /// The sources of the rules for our table, from lines like `7322: from 192.168.56.101 lookup 7322`.
 fn sources(rules: &str) -> Vec<String> {
-    let words = rules
-        .lines()
-        .map(|line| line.split_whitespace().collect::<Vec<_>>());
-    words
-        .filter_map(|words| match words[..] {
-            [_, "from", source, .., "lookup", table] if table == TABLE => Some(source.to_owned()),
-            _ => None,
-        })
-        .collect()
+    let mut sources = Vec::new();
+    for line in rules.lines() {
+        let words: Vec<_> = line.split_whitespace().collect();
+        if let [_, "from", source, .., "lookup", TABLE] = words[..] {
+            sources.push(source.to_owned());
+        }
+    }
+    sources
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::host::runner::fake::Fake;
     use crate::site::testing::example_with;
+    use cias_platform::programs::Fake;
 
     const KERNEL: &str = "0:\tfrom all lookup local \n32766:\tfrom all lookup main \n32767:\tfrom all lookup default \n";
 

@@ -1,19 +1,20 @@
-//! Which services of a node end on which occasion.
+//! Which services of a node are stopped on which occasion, and in which order.
 
-use anyhow::Result;
+use anyhow::{Result, anyhow};
+use cias_host::logging::FIRSTBOOT_LOG;
+use cias_platform::init::{self, ServiceAction};
 
-use super::{route, step_down, steward, switch};
+use super::{founder_address, route, shutdown};
 use crate::cluster::enrol;
 use crate::host::system::{Sysroot, System};
-use crate::host::{command, log, outcome, service};
+use crate::host::{command, outcome};
 use crate::services::{keepalived, moosefs};
 
-/// Why services end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Occasion {
     /// The Master's addresses have left this node.
     AddressesGone,
-    /// This founder has stopped for another one, which must be the only one that clients reach.
+    /// This founder has stopped in favour of another one, which must be the only one that clients reach.
     GivingWay,
     /// This node was removed from its cluster, and must not confuse the others.
     Removed,
@@ -21,38 +22,40 @@ pub enum Occasion {
     Shutdown,
 }
 
-/// Ends one service, or what belongs to it.
+/// Stops one service, or removes what belongs to it.
 type End = fn(&System) -> Result<()>;
 
-/// What ends on this occasion, in this order.
-fn ends(occasion: Occasion) -> &'static [End] {
-    match occasion {
-        // The metadata server comes first, because two of them would make two histories. The web view stays:
-        // it shows the server that has the role address, and takes long to end.
+fn ends(reason: Occasion) -> &'static [End] {
+    match reason {
+        // The metadata server comes first, because two of them would create two histories. The web
+        // interface keeps running: it shows whichever server has the VIP, and takes long to stop.
         Occasion::AddressesGone => &[moosefs::shutdown::end_metadata_server, route::give_up],
-        // Here it comes last: it may write for a while, and clients must find the other founder soon.
+        // Here the metadata server comes last: saving may take a while, and clients must find the other
+        // founder soon.
         Occasion::GivingWay => &[
             keepalived::service::end,
             enrol::service::end,
-            step_down::release_address,
+            founder_address::release_address,
             moosefs::shutdown::end_master,
         ],
         Occasion::Removed => &[end_cluster],
         Occasion::Shutdown => &[
             moosefs::shutdown::end,
-            switch::give_vote_back,
-            steward::await_final_copy,
+            shutdown::give_vote_back,
+            shutdown::wait_for_final_copy,
         ],
     }
 }
 
-/// Ends what must end on this occasion, until the next boot. A failure does not keep the rest running.
-pub fn end(system: &System, occasion: Occasion) -> Result<()> {
-    let mut failed: Vec<_> = ends(occasion)
-        .iter()
-        .map(|end| end(system))
-        .filter(Result::is_err)
-        .collect();
+/// Stops the services for this occasion, until the next boot. A failure does not skip the other steps.
+pub fn end(system: &System, reason: Occasion) -> Result<()> {
+    let mut failed = Vec::new();
+    for step in ends(reason) {
+        if let Err(error) = step(system) {
+            failed.push(Err(error));
+        }
+    }
+
     // A single error keeps its class, and with it the exit code.
     if failed.len() == 1 {
         failed.remove(0)
@@ -63,30 +66,29 @@ pub fn end(system: &System, occasion: Occasion) -> Result<()> {
 
 /// `cias end-services`: the boot script calls it when the machine shuts down.
 pub fn shut_down(root: &Sysroot) -> Result<()> {
-    command::logged(root, "cias end-services", log::FILE, |system| {
+    command::logged(root, "cias end-services", FIRSTBOOT_LOG, |system| {
         end(system, Occasion::Shutdown)
     })
 }
 
-/// Ends the services of Proxmox VE, each before those that it needs.
+/// Stops the services of Proxmox VE, each before those that it needs.
 fn end_cluster(system: &System) -> Result<()> {
-    outcome::all(service::installed(&system.root).rev().map(|name| {
-        let complaint = service::invoke(system, name, "stop")
-            .unwrap_or_else(|error| Some(format!("{error:#}")));
-        complaint.map_or(Ok(()), |complaint| {
-            Err(anyhow::anyhow!("{name}: {complaint}"))
-        })
+    outcome::all(init::installed(&system.root).rev().map(|name| {
+        match init::control(system, name, ServiceAction::Stop) {
+            Ok(None) => Ok(()),
+            Ok(Some(stderr)) => Err(anyhow!("{name}: {stderr}")),
+            Err(error) => Err(anyhow!("{name}: {error:#}")),
+        }
     }))
 }
 
 #[cfg(test)]
 pub(super) mod tests {
     use super::*;
-    use crate::host::log::Log;
     use crate::host::outcome::Class;
     use crate::host::runner::Output;
-    use crate::host::runner::fake::Fake;
     use crate::tree::Tree;
+    use cias_platform::programs::Fake;
     use std::sync::atomic::AtomicBool;
     use std::sync::atomic::Ordering::Relaxed;
 
@@ -114,12 +116,7 @@ pub(super) mod tests {
             "/etc/init.d/pve-cluster = x\n/etc/init.d/cman = x\n/etc/init.d/pveproxy = x\n/usr/sbin/mfsmaster = x\n",
         );
         let fake = Fake::default().fails("invoke-rc.d cman stop", 1, "busy");
-        let log = Log::silent();
-        let system = System {
-            root: tree.root(),
-            runner: &fake,
-            log: &log,
-        };
+        let system = System::new(tree.root(), &fake);
         let error = end(&system, Occasion::Removed).unwrap_err();
         assert_eq!(
             (error.to_string().as_str(), Class::of(&error)),

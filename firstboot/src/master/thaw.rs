@@ -1,22 +1,23 @@
-//! `cias thaw`: a person lets this node's frozen guests run although no Master has confirmed that they are its own.
+//! `cias thaw`: the administrator lets this node's frozen guests run, although no Master has
+//! confirmed that they still belong to it.
 
 use std::io::BufRead;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
 
+use super::LOG;
 use super::guard::view::{Report, THAW, View};
-use super::steward::LOG;
 use crate::host::outcome::Class;
 use crate::host::system::Sysroot;
-use crate::host::wait::await_soon;
+use crate::host::wait::Wait;
 use crate::host::{command, files};
 
 /// How long the election daemon may take to thaw the guests.
 const THAW_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Thaws the guests, once this node's name was read from `answer`.
-pub fn run(root: &Sysroot, mut answer: impl BufRead) -> Result<String> {
+/// Thaws the guests. The administrator confirms by typing this node's name.
+pub fn run(root: &Sysroot, mut input: impl BufRead) -> Result<String> {
     root.needs_root("cias thaw")?;
     command::logged(root, "cias thaw", LOG, |system| {
         let view = view_if_safe(root)?;
@@ -36,7 +37,7 @@ pub fn run(root: &Sysroot, mut answer: impl BufRead) -> Result<String> {
              Type this node's name, {name}, to go on:"
         );
         let mut typed = String::new();
-        answer.read_line(&mut typed).context("reading the answer")?;
+        input.read_line(&mut typed).context("reading the answer")?;
         if !typed.trim().eq_ignore_ascii_case(name) {
             let found = typed.trim();
             return Err(Class::Refused.error(format!(
@@ -44,18 +45,17 @@ pub fn run(root: &Sysroot, mut answer: impl BufRead) -> Result<String> {
             )));
         }
 
-        // The question may have been open for long.
+        // The prompt may have been open for a long time.
         view_if_safe(root)?;
-        system
-            .log
-            .note(&format!("guests: a person thaws {frozen:?}"));
+        log::debug!("guests: a person thaws {frozen:?}");
         files::write(&root.path(THAW), "", 0o644)?;
 
-        let are_thawed = || View::read(root).filter(|view| view.guests.frozen.is_empty());
-        if await_soon(system.runner, THAW_TIMEOUT, are_thawed)?.is_none() {
+        let are_thawed = || Ok(View::read(root).is_some_and(|view| view.guests.frozen.is_empty()));
+        if !Wait::fast(system.runner, THAW_TIMEOUT).until(are_thawed)? {
             files::remove(&root.path(THAW))?;
-            return Err(Class::TryLater
-                .error("this node's guard has not thawed them: `cias status` tells why"));
+            return Err(Class::TryLater.error(
+                "this node's election daemon has not thawed them: `cias status` tells why",
+            ));
         }
         Ok(format!(
             "the guests {frozen:?} run; when a Master is heard again, those that it has moved are ended here"
@@ -63,15 +63,16 @@ pub fn run(root: &Sysroot, mut answer: impl BufRead) -> Result<String> {
     })
 }
 
-/// The election daemon's view, unless that shows a frozen guest of this node on another one.
+/// The election daemon's view. Fails if a guest that is frozen here also runs on another node.
 fn view_if_safe(root: &Sysroot) -> Result<View> {
     let view = View::read(root).ok_or_else(|| {
-        Class::TryLater.error("this node's guard does not answer: `cias status` tells why")
+        Class::TryLater
+            .error("this node's election daemon does not answer: `cias status` tells why")
     })?;
 
-    for (card, pulse) in view.hosts().filter(|(card, _)| card.name != view.card.name) {
-        if let Some(id) = pulse.guests.intersection(&view.guests.frozen).next() {
-            let other = &card.name;
+    for (peer, heartbeat) in view.hosts().filter(|(peer, _)| peer.name != view.card.name) {
+        if let Some(id) = heartbeat.guests.intersection(&view.guests.frozen).next() {
+            let other = &peer.name;
             return Err(Class::Refused.error(format!(
                 "no guest is thawed: guest {id} also runs on {other}"
             )));

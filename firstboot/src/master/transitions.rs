@@ -1,12 +1,12 @@
 //! `cias promote` and `cias demote`: keepalived runs them when the Master's addresses come or go.
 //!
-//! If two nodes start at the same time, both get the first call, and one of them gets the second within
-//! milliseconds (docs/facts.md 17). Calls may also overtake each other. So they run one at a time, and what
-//! counts is which addresses the node has, not which call it was.
+//! If two nodes start at the same time, both are promoted, and one of them is demoted within
+//! milliseconds (docs/facts.md 17). Calls may also overtake each other. So they run one at a time, and
+//! act on the addresses that the node really has.
 //!
-//! Only what cannot wait is done here, because it adds load to a busy machine: the routes, and the end of a
-//! metadata server whose addresses are gone. The agent starts one when it sees that the addresses have come.
-//! Once the nodes vote, the metadata server is the steward's business.
+//! These commands add load to a busy machine, so they do only what cannot wait: they set the routes,
+//! and stop a metadata server whose addresses are gone. The agent starts a metadata server when it
+//! sees the addresses arrive. Once the nodes vote, the failover manager does that.
 
 use std::net::Ipv4Addr;
 use std::time::Duration;
@@ -26,7 +26,7 @@ const LOG: &str = "/var/log/cias/keepalived.log";
 /// Locked during a call, so that only one runs at a time.
 const LOCK: &str = "/run/cias/moved.lock";
 
-/// Holds the role address, for users who may not read the site file.
+/// Holds the VIP, for users who may not read the site file.
 const ADDRESS: &str = "/run/cias/role-address";
 
 /// How long to wait for the addresses to settle.
@@ -42,79 +42,79 @@ pub enum Moved {
 }
 
 /// Does what `cias promote` or `cias demote` must do.
-pub fn moved(root: &Sysroot, how: Moved) -> Result<()> {
+pub fn moved(root: &Sysroot, transition: Moved) -> Result<()> {
     role::set_mask();
-    let command = match how {
+    let command = match transition {
         Moved::Here => "cias promote",
         Moved::Away => "cias demote",
     };
-    command::logged(root, command, LOG, |system| in_turn(system, how))
+    command::logged(root, command, LOG, |system| in_turn(system, transition))
 }
 
-fn in_turn(system: &System, how: Moved) -> Result<()> {
+fn in_turn(system: &System, transition: Moved) -> Result<()> {
     let root = &system.root;
-    let _turn = files::lock_in_turn(&root.path(LOCK))?;
+    let _lock = files::lock_in_turn(&root.path(LOCK))?;
+
     let site = installed::load(root);
     // A broken site file must not keep the metadata server running.
-    let known = root.attribute(ADDRESS).and_then(|text| text.parse().ok());
-    if let (Moved::Away, Err(_), Some(vip)) = (how, &site, known) {
+    let recorded_vip = root.attribute(ADDRESS).and_then(|text| text.parse().ok());
+    if let (Moved::Away, Err(_), Some(vip)) = (transition, &site, recorded_vip) {
         leave(system, vip, || port::has(vip))?;
     }
+
     let site = site?;
     let vip = site.network.vip;
-    let noted = files::write_if_changed(&root.path(ADDRESS), vip.to_string(), 0o644).map(drop);
-    let followed = follow(system, &site, how, || port::has(vip));
-    followed.and(noted)
+    let recorded = files::write_if_changed(&root.path(ADDRESS), vip.to_string(), 0o644);
+    follow(system, &site, transition, || port::has(vip))?;
+    recorded?;
+    Ok(())
 }
 
-/// Follows the addresses; `is_here` tells whether this node has the role address now.
+/// `has_vip` returns whether this node has the VIP at that moment.
 fn follow(
     system: &System,
     site: &Site,
-    how: Moved,
-    is_here: impl Fn() -> Result<bool>,
+    transition: Moved,
+    has_vip: impl Fn() -> Result<bool>,
 ) -> Result<()> {
     let vip = site.network.vip;
-    if how == Moved::Away {
-        return leave(system, vip, is_here);
+    if transition == Moved::Away {
+        return leave(system, vip, has_vip);
     }
+
     system.runner.sleep(DEBOUNCE)?;
-    if !is_here()? {
-        system.log.say(&format!(
-            "promote: {vip} is not on this node now, so that nothing is done"
-        ));
+    if !has_vip()? {
+        log::info!("promote: {vip} is not on this node now, so nothing is done");
         return Ok(());
     }
+
     match Way::of(&site.network) {
-        None => system.log.say(&format!(
-            "promote: {vip} is here; the site has no address outside"
-        )),
-        Some(way) => {
-            way.add(system.runner)?;
+        None => log::info!("promote: {vip} is here; the site has no WAN address"),
+        Some(route) => {
+            route.add(system.runner)?;
             super::default_route::update(system, site)?;
-            system
-                .log
-                .say(&format!("promote: {vip} is here; {}", way.sentence()));
+            log::info!("promote: {vip} is here; {}", route.sentence());
         }
     }
     Ok(())
 }
 
-/// Ends the metadata server and removes the routes, once the role address `vip` has gone.
-fn leave(system: &System, vip: Ipv4Addr, is_here: impl Fn() -> Result<bool>) -> Result<()> {
-    if is_here()? {
+/// Stops the metadata server and removes the routes, provided that the VIP has gone.
+fn leave(system: &System, vip: Ipv4Addr, has_vip: impl Fn() -> Result<bool>) -> Result<()> {
+    if has_vip()? {
         system.runner.sleep(DEBOUNCE)?;
     }
-    if is_here()? {
+    if has_vip()? {
         return Err(Class::Refused.error(format!(
-            "this node has {vip}, so that its way out stays: `service keepalived stop` gives the addresses to another node first"
+"this node has {vip}, so its WAN routes stay: `service keepalived stop` gives the addresses to another node first"
         )));
     }
-    system.log.say(&format!("demote: {vip} is not here"));
+
+    log::info!("demote: {vip} is not here");
     services::end(system, Occasion::AddressesGone)
 }
 
-/// The Master's role address, and whether this node has it now; `None` before keepalived ran.
+/// The VIP, and whether this node has it now. `None` before keepalived has run.
 pub fn role_address(root: &Sysroot) -> Option<(Ipv4Addr, bool)> {
     let address = root.attribute(ADDRESS)?.parse().ok()?;
     Some((address, port::has(address).ok()?))
@@ -123,23 +123,27 @@ pub fn role_address(root: &Sysroot) -> Option<(Ipv4Addr, bool)> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::host::runner::fake::Fake;
     use crate::master::services::tests::with_metadata_server;
     use crate::site::testing::{example_site, example_with};
     use crate::tree::Tree;
+    use cias_platform::programs::Fake;
     use std::cell::RefCell;
 
     const WAN: &str =
         "[network]\nwan_address = \"192.168.56.101/24\"\nwan_gateway = \"192.168.56.1\"\n";
 
-    /// The result, the commands and the time slept, if the address is here or not as `looks` says, in turn.
-    fn run(more: &str, how: Moved, looks: &[bool]) -> (Result<()>, Vec<String>, Duration) {
+    /// The result, the commands and the time slept. Each check for the VIP gets the next value of `looks`.
+    fn run(
+        more: &str,
+        transition: Moved,
+        vip_checks: &[bool],
+    ) -> (Result<()>, Vec<String>, Duration) {
         let tree = Tree::from_text("");
         let fake = Fake::default().prints("ip route show", "default");
         let system = fake.on(tree.root());
-        let left = RefCell::new(looks.iter().copied());
+        let left = RefCell::new(vip_checks.iter().copied());
         let site = example_with(more);
-        let result = follow(&system, &site, how, || {
+        let result = follow(&system, &site, transition, || {
             Ok(left.borrow_mut().next().unwrap())
         });
         assert_eq!(left.borrow_mut().next(), None);
@@ -148,19 +152,19 @@ mod tests {
 
     #[test]
     fn what_counts_is_where_the_address_is() {
-        for (more, how, looks, commands, rests) in [
+        for (more, transition, vip_checks, commands, rests) in [
             (WAN, Moved::Here, &[true][..], 5, true),
             (WAN, Moved::Here, &[false], 0, true),
             ("", Moved::Here, &[true], 0, true),
             (WAN, Moved::Away, &[false, false], 3, false),
             (WAN, Moved::Away, &[true, false], 3, true),
         ] {
-            let (result, lines, rested) = run(more, how, looks);
+            let (result, lines, rested) = run(more, transition, vip_checks);
             result.unwrap();
             assert_eq!(
                 (lines.len(), rested == DEBOUNCE),
                 (commands, rests),
-                "{how:?} {looks:?} {lines:?}"
+                "{transition:?} {vip_checks:?} {lines:?}"
             );
         }
         let (result, lines, _) = run(WAN, Moved::Away, &[true, true]);

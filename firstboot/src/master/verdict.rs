@@ -1,4 +1,5 @@
-//! May this node have the Master's addresses? The verdict is in a small file that the health script reads.
+//! The cached result of the check whether this node may hold the Master's addresses. keepalived's
+//! health script reads it.
 
 use std::fs;
 
@@ -8,22 +9,22 @@ use serde::{Deserialize, Serialize};
 use crate::host::files;
 use crate::host::system::Sysroot;
 
-/// The file, in a folder that is empty after a boot.
+/// A boot empties this directory.
 pub const FILE: &str = "/run/cias/master-verdict.json";
 
-/// For how many seconds a yes is valid, from the beginning of its check: on a busy machine a check may take
-/// long, and the cluster's file system may not answer at all. A node that has lost its role and cannot find
-/// that out keeps the addresses no longer than this.
+/// How long a positive result is valid, counted from the start of its check. On a busy machine a
+/// check may take long, and the cluster's file system may not answer at all. A node that has lost its
+/// role and cannot find that out keeps the addresses no longer than this.
 pub const HOLDS: u64 = 60;
 
-/// The result of a check, as the file has it.
+/// The content of [`FILE`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Found {
-    /// Why this node may not be Master; nothing if it may.
+    /// Why this node may not be Master. `None` if it may.
     against: Option<String>,
     /// When the check began, in seconds since the boot.
     from: u64,
-    /// The boot, as the kernel names it.
+    /// The kernel's boot id.
     boot: String,
 }
 
@@ -32,14 +33,14 @@ struct Found {
 pub enum Verdict {
     /// This node may have the addresses.
     Yes,
-    /// It may not, for this reason.
+    /// This node may not have them, for this reason.
     No(String),
-    /// The last result is not valid any more. Its check began so many seconds ago, if that was in this boot.
+    /// The last result has expired. The value is its age in seconds, if it is from this boot.
     Old(Option<u64>),
 }
 
 impl Verdict {
-    /// Why this node may not be Master now; nothing if it may.
+    /// Why this node may not be Master now. `None` if it may.
     pub fn against(self) -> Option<String> {
         match self {
             Self::Yes => None,
@@ -55,7 +56,7 @@ impl Verdict {
     }
 }
 
-/// A moment, by a clock that nobody sets.
+/// A point in time by the uptime, which nobody can set.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Moment {
     seconds: u64,
@@ -63,7 +64,6 @@ pub struct Moment {
 }
 
 impl Moment {
-    /// The current moment.
     pub fn now() -> Result<Self> {
         let read = |path: &str| fs::read_to_string(path).with_context(|| format!("reading {path}"));
         let uptime = read("/proc/uptime")?;
@@ -80,14 +80,14 @@ impl Moment {
     }
 }
 
-/// Writes the result of the check that began at `begin`.
-pub fn write(root: &Sysroot, begin: &Moment, against: Option<&str>) -> Result<()> {
-    let found = Found {
-        against: against.map(ToOwned::to_owned),
-        from: begin.seconds,
-        boot: begin.boot.clone(),
+/// Stores the result of the check that started at `begin`.
+pub fn write(root: &Sysroot, started: &Moment, refusal: Option<&str>) -> Result<()> {
+    let stored = Found {
+        against: refusal.map(ToOwned::to_owned),
+        from: started.seconds,
+        boot: started.boot.clone(),
     };
-    let text = serde_json::to_string(&found).context("writing what was found as JSON")?;
+    let text = serde_json::to_string(&stored).context("writing what was found as JSON")?;
     files::write(&root.path(FILE), text + "\n", 0o644)
 }
 
@@ -96,17 +96,18 @@ pub fn read(root: &Sysroot) -> Result<Option<Verdict>> {
     if !root.has(FILE) {
         return Ok(None);
     }
-    let found =
+    let stored =
         serde_json::from_str(&root.text(FILE)?).with_context(|| format!("reading {FILE}"))?;
-    Ok(Some(judge(found, &Moment::now()?)))
+    Ok(Some(judge(stored, &Moment::now()?)))
 }
 
-fn judge(found: Found, now: &Moment) -> Verdict {
-    let age = now
-        .seconds
-        .checked_sub(found.from)
-        .filter(|_| found.boot == now.boot);
-    match (found.against, age) {
+fn judge(stored: Found, now: &Moment) -> Verdict {
+    let age = if found.boot == now.boot {
+        now.seconds.checked_sub(found.from)
+    } else {
+        None
+    };
+    match (stored.against, age) {
         (_, None) => Verdict::Old(None),
         (Some(reason), _) => Verdict::No(reason),
         (None, Some(age)) if age < HOLDS => Verdict::Yes,
@@ -122,7 +123,7 @@ mod tests {
     #[test]
     fn a_yes_of_this_boot_holds_for_its_time_and_a_no_until_it_is_replaced() {
         let no = || Verdict::No("no quorum".into());
-        for (against, boot, seconds, wanted) in [
+        for (refusal, boot, seconds, wanted) in [
             (None, "b", 99, Verdict::Old(None)),
             (None, "b", 100, Verdict::Yes),
             (None, "b", 100 + HOLDS - 1, Verdict::Yes),
@@ -132,14 +133,14 @@ mod tests {
             (Some("no quorum"), "b", 100_000, no()),
             (Some("no quorum"), "another", 100, Verdict::Old(None)),
         ] {
-            let found = Found {
-                against: against.map(Into::into),
+            let stored = Found {
+                against: refusal.map(Into::into),
                 from: 100,
                 boot: "b".into(),
             };
             assert_eq!(
                 judge(
-                    found,
+                    stored,
                     &Moment {
                         seconds,
                         boot: boot.into()

@@ -4,8 +4,6 @@ use std::net::UdpSocket;
 
 use super::{is_due, update};
 use crate::host::iptables::testing::{in_new_network, shell};
-use crate::host::log::Log;
-use crate::host::runner::Host;
 use crate::host::system::System;
 use crate::master::route::{self, Way};
 use crate::site::testing::{example, example_with};
@@ -41,13 +39,8 @@ fn the_masters_own_connections_bypass_the_gateway_vm_and_its_answers_to_forwarde
     in_new_network(|| {
         let tree = Tree::from_text("/etc/\n");
         let site = site_with_gateway();
-        let host = Host::new(|_| ());
-        let log = Log::silent();
-        let system = System {
-            root: tree.root(),
-            runner: &host,
-            log: &log,
-        };
+        let host = cias_platform::programs::quiet_runner();
+        let system = System::new(tree.root(), &host);
         shell(
             "ip link add vmbr0 up type bridge
              ip address add 10.254.0.1/8 dev vmbr0

@@ -8,10 +8,10 @@ use anyhow::{Context, Result, ensure};
 
 use super::processes;
 use crate::host::system::System;
-use crate::host::wait::await_until;
+use crate::host::wait::Wait;
 
-/// Sends the ACPI event through QEMU's monitor, and fails if the VM still runs after `limit`.
-pub fn shut_down(system: &System, id: u32, limit: Duration) -> Result<()> {
+/// Sends the ACPI event through QEMU's monitor, and fails if the VM still runs after `timeout`.
+pub fn shut_down(system: &System, id: u32, timeout: Duration) -> Result<()> {
     let socket = format!("/var/run/qemu-server/{id}.qmp");
     let mut monitor = UnixStream::connect(system.root.path(&socket))
         .with_context(|| format!("connecting to {socket}"))?;
@@ -20,17 +20,17 @@ pub fn shut_down(system: &System, id: u32, limit: Duration) -> Result<()> {
         .write_all(commands)
         .with_context(|| format!("writing to {socket}"))?;
 
-    // The connection stays open meanwhile, as QEMU may not have read the commands yet.
+    // The connection stays open during the wait, because QEMU may not have read the commands yet.
     ensure!(
-        ends_within(system, id, limit)?,
+        ends_within(system, id, timeout)?,
         "guest {id} has ignored its power button for {} s",
-        limit.as_secs()
+        timeout.as_secs()
     );
     Ok(())
 }
 
-/// Waits until a VM has no process on this node, for at most `limit`.
-pub fn ends_within(system: &System, id: u32, limit: Duration) -> Result<bool> {
-    let has_ended = || (!processes::running(&system.root).contains_key(&id)).then_some(());
-    Ok(await_until(system.runner, limit, has_ended)?.is_some())
+/// Returns whether the VM's process on this node exits within `timeout`.
+pub fn ends_within(system: &System, id: u32, timeout: Duration) -> Result<bool> {
+    Wait::new(system.runner, timeout)
+        .until(|| Ok(!processes::running(&system.root).contains_key(&id)))
 }

@@ -4,10 +4,10 @@ use std::path::Path;
 use std::time::{Duration, SystemTime};
 
 use anyhow::{Context, Result};
+use cias_platform::guests::vma;
 
 use super::config::{self, Config};
 use super::volume::NAS;
-use crate::host::log::Log;
 use crate::host::mounts;
 use crate::host::outcome::Class;
 use crate::host::runner::{Command, Host};
@@ -19,7 +19,7 @@ use crate::services::moosefs::steps::POINT;
 /// How long reading the configuration at the start of a VM's archive may take.
 const HEADER_TIMEOUT: Duration = Duration::from_mins(2);
 
-/// The lowest rate at which a whole archive may be read, in bytes a second. A read of a lost chunk hangs for ever.
+/// The slowest acceptable read of a whole archive, in bytes per second. A read of a lost chunk hangs for ever.
 const SLOWEST_READ: u64 = 1_000_000;
 
 /// The pause before a failed step of a restore or start is repeated: `MooseFS` is slow right after a takeover.
@@ -31,16 +31,15 @@ const CONTAINER_CONFIG: &str = "./etc/vzdump/vps.conf";
 /// Who wants a restore.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Trigger {
-    /// Nobody watches, so every doubt is a refusal.
+    /// No administrator is involved, so any doubt about an archive is a refusal.
     Automatic,
-    /// A person, by `cias dead`, `cias remove` or `cias rebuild`.
+    /// The administrator has run `cias dead`, `cias remove` or `cias rebuild`.
     Requested,
 }
 
 /// An archive that belongs to the guest.
 #[derive(Clone, Debug)]
 pub struct Archive {
-    /// Its file.
     pub path: String,
     /// The guest as it was backed up.
     pub guest: Config,
@@ -48,44 +47,40 @@ pub struct Archive {
     pub notes: Vec<String>,
 }
 
-/// The finished archives with a guest's number on `MooseFS` and on each NAS that answers, the newest first. For the
-/// site's `gateway` this node's own copy comes before them. Only names are read.
+/// The finished archives with a guest's id on `MooseFS` and on each NAS that answers, the newest first. For the
+/// site's `gateway`, this node's own copy comes before them. Only file names are read.
 pub fn candidates(root: &Sysroot, kind: Kind, id: u32, gateway: Option<u32>) -> Vec<String> {
-    let host = Host::new(|_| ());
-    let log = Log::silent();
-    let system = System {
-        root: root.clone(),
-        runner: &host,
-        log: &log,
-    };
-    let is_nas = |path: &str| {
+    let _muted = cias_host::logging::mute();
+    let runner = cias_platform::programs::quiet_runner();
+    let system = System::new(root.clone(), &runner);
+    let is_reachable_nas = |path: &str| {
         path.starts_with(NAS) && mounts::answers(&system, path, Duration::from_secs(5))
     };
 
-    let mut found = Vec::new();
+    let mut paths = Vec::new();
     for storage in config::storages(root).unwrap_or_default().values() {
         let Some(path) = storage.values.get("path") else {
             continue;
         };
-        if Path::new(path).starts_with(POINT) || is_nas(path) {
+        if Path::new(path).starts_with(POINT) || is_reachable_nas(path) {
             let names = root.names(&format!("{path}/dump"));
             let finished = choose::finished(&names, kind, id);
-            found.extend(
+            paths.extend(
                 finished
                     .into_iter()
                     .map(|name| format!("{path}/dump/{name}")),
             );
         }
     }
-    sort_newest_first(&mut found);
+    sort_newest_first(&mut paths);
 
     own_copy(root, kind, id, gateway)
         .into_iter()
-        .chain(found)
+        .chain(paths)
         .collect()
 }
 
-/// The first of the [`candidates`]. For the gateway it does not wait for `MooseFS`.
+/// The first of the [`candidates`]. For the gateway this does not wait for `MooseFS`.
 pub fn newest(root: &Sysroot, kind: Kind, id: u32, gateway: Option<u32>) -> Option<String> {
     own_copy(root, kind, id, gateway)
         .or_else(|| candidates(root, kind, id, gateway).into_iter().next())
@@ -104,11 +99,12 @@ fn sort_newest_first(paths: &mut [String]) {
     });
 }
 
-/// An archive's path with its age, for a sentence.
+/// An archive's path with its age, for a message.
 pub fn with_age(root: &Sysroot, path: &str) -> String {
     let Some(made) = made_at(root, path) else {
         return format!("{path} (age unknown)");
     };
+
     let minutes = SystemTime::now()
         .duration_since(made)
         .unwrap_or_default()
@@ -122,35 +118,35 @@ pub fn with_age(root: &Sysroot, path: &str) -> String {
     }
 }
 
-/// The time in an archive's name is in the node's time zone. The time of its file is exact, unless it was copied.
+/// When the backup was made. The file's modification time is exact unless the file was copied. The time in its name
+/// is in the node's time zone, so it is used only if it is more than a day earlier.
 fn made_at(root: &Sysroot, path: &str) -> Option<SystemTime> {
-    let written = root
+    let modified = root
         .path(path)
         .metadata()
         .and_then(|file| file.modified())
         .ok()?;
-    let name = if path == backup::KEPT {
+    let original_name = if path == backup::KEPT {
         backup::source_of_kept(root)
     } else {
         Some(path.to_owned())
     };
-    let named = name.as_deref().and_then(choose::time_as_utc);
-    Some(
-        named
-            .filter(|named| *named + Duration::from_hours(24) < written)
-            .unwrap_or(written),
-    )
+
+    match original_name.as_deref().and_then(choose::time_as_utc) {
+        Some(time_in_name) if time_in_name + Duration::from_hours(24) < modified => {
+            Some(time_in_name)
+        }
+        _ => Some(modified),
+    }
 }
 
 /// Chooses among the archives of one guest.
 pub struct Chooser<'a> {
-    /// This node.
     pub system: &'a System<'a>,
     /// The guest's current configuration.
     pub guest: &'a Config,
-    /// The number of the site's gateway VM, if it has one.
+    /// The id of the site's gateway VM, if it has one.
     pub gateway: Option<u32>,
-    /// Who wants the restore.
     pub trigger: Trigger,
 }
 
@@ -160,14 +156,14 @@ impl Chooser<'_> {
         self.first(None, |path| self.identify(path))
     }
 
-    /// The newest archive that belongs to the guest and is whole. `planned` is the one that another node has found.
+    /// The newest archive that belongs to the guest and is intact. `planned` is the one that another node has found.
     pub fn verified(&self, planned: &str) -> Result<Archive> {
         self.first(Some(planned), |path| {
-            // A passing read error must not make an older archive the choice.
+            // A transient read error must not make an older archive the choice.
             with_retries(self.system, || {
                 let archive = self.identify(path)?;
                 if self.guest.kind == Kind::Machine {
-                    let verify = vma("verify", path).limit(self.read_timeout(path));
+                    let verify = vma::verify(path).limit(self.read_timeout(path));
                     self.system
                         .runner
                         .run(&verify)
@@ -178,6 +174,7 @@ impl Chooser<'_> {
         })
     }
 
+    /// The newest archive that passes `check`. Its notes say why each newer one was rejected.
     fn first(
         &self,
         planned: Option<&str>,
@@ -205,10 +202,12 @@ impl Chooser<'_> {
         }
 
         let mut paths = candidates(root, *kind, *id, None);
-        let is_unlisted =
-            |path: &&str| *path != backup::KEPT && !paths.iter().any(|listed| listed == path);
-        let unlisted = planned.filter(is_unlisted).map(str::to_owned);
-        paths.extend(unlisted);
+        if let Some(planned) = planned
+            && planned != backup::KEPT
+            && !paths.iter().any(|path| path == planned)
+        {
+            paths.push(planned.to_owned());
+        }
         sort_newest_first(&mut paths);
         if let Some(archive) = paths.iter().find_map(|path| accept(path)) {
             return Ok(archive);
@@ -231,12 +230,12 @@ impl Chooser<'_> {
         Duration::from_mins(15) + Duration::from_secs(size / SLOWEST_READ)
     }
 
-    /// Reads the configuration in an archive and compares it. `tar` reads all of a container's archive for that, and so
-    /// verifies it.
+    /// Reads the configuration in an archive, and checks that it is the guest's. For a container `tar` reads the whole
+    /// archive, which also verifies it.
     fn identify(&self, path: &str) -> Result<Archive> {
         let Config { kind, id, .. } = self.guest;
         let read = match kind {
-            Kind::Machine => vma("config", path).limit(HEADER_TIMEOUT),
+            Kind::Machine => vma::print_config(path).limit(HEADER_TIMEOUT),
             Kind::Container => Command::new("tar")
                 .args(["-x", "-O", "-f", path, CONTAINER_CONFIG])
                 .limit(self.read_timeout(path)),
@@ -259,29 +258,8 @@ impl Chooser<'_> {
     }
 }
 
-/// A call of `vma`, which cannot decompress.
-fn vma(action: &str, path: &str) -> Command {
-    let decompressor = match Path::new(path)
-        .extension()
-        .and_then(|ending| ending.to_str())
-    {
-        Some("gz") => "gzip",
-        Some("lzo") => "lzop",
-        _ => return Command::new("vma").args([action, path]),
-    };
-
-    // Only the decompressor has checksums of the data. `vma config` ends early, which makes the decompressor fail.
-    let strictness = if action == "verify" {
-        "set -o pipefail; "
-    } else {
-        ""
-    };
-    let script = format!("{strictness}{decompressor} -dc \"$1\" | vma {action} -");
-    Command::new("bash").args(["-c", &script, "bash", path])
-}
-
-/// Decides whether an archive belongs to `guest`: Proxmox VE keeps the archives of a destroyed guest, and offers its
-/// number again. Returns notes for the administrator, or the reason for a refusal.
+/// Decides whether an archive belongs to `guest`. Proxmox VE keeps the archives of a destroyed guest, and offers its
+/// id again. Returns notes for the administrator, or the reason for a refusal.
 fn compare(guest: &Config, archived: &Config, trigger: Trigger) -> Result<Vec<String>, String> {
     if !is_same_guest(guest, archived) {
         return Err(format!(
@@ -291,29 +269,30 @@ fn compare(guest: &Config, archived: &Config, trigger: Trigger) -> Result<Vec<St
         ));
     }
 
-    let mut doubts = Vec::new();
+    let mut differences = Vec::new();
     if archived.name != guest.name {
-        doubts.push(format!(
+        differences.push(format!(
             "the archive has the name {:?}, the guest {:?}",
             archived.name, guest.name
         ));
     }
     if archived.args != guest.args {
-        doubts.push(format!(
+        differences.push(format!(
             "the archive has `args:` {:?}, the guest {:?}",
             archived.args, guest.args
         ));
     }
-    if trigger == Trigger::Automatic && !doubts.is_empty() {
+
+    if trigger == Trigger::Automatic && !differences.is_empty() {
         return Err(format!(
             "{}; `cias dead` restores it all the same",
-            doubts.join(", and ")
+            differences.join(", and ")
         ));
     }
-    Ok(doubts)
+    Ok(differences)
 }
 
-/// Whether two configurations are of one guest: by a common MAC address, or by the name if one has no NIC.
+/// Whether two configurations describe the same guest: by a common MAC address, or by name if either has no NIC.
 pub fn is_same_guest(one: &Config, other: &Config) -> bool {
     if one.kind != other.kind {
         false
@@ -324,7 +303,7 @@ pub fn is_same_guest(one: &Config, other: &Config) -> bool {
     }
 }
 
-/// A guest's name and MAC addresses, for a sentence.
+/// A guest's name and MAC addresses, for a message.
 pub fn identity(guest: &Config) -> String {
     let macs: Vec<&str> = guest.macs.iter().map(String::as_str).collect();
     if macs.is_empty() {
@@ -339,7 +318,8 @@ pub(super) fn with_retries<T>(system: &System, work: impl Fn() -> Result<T>) -> 
     for _ in 0..2 {
         match work() {
             Err(error) if Class::of(&error) != Class::Refused => {
-                system.runner.sleep(RETRY_PAUSE)?
+                log::debug!("guests: will retry: {error:#}");
+                system.runner.sleep(RETRY_PAUSE)?;
             }
             result => return result,
         }

@@ -1,8 +1,10 @@
-//! A node's part in a move: it hands a guest over, or restores and starts one. Each part may be repeated.
+//! The steps that a node does for a guest's move: it hands the guest over, or restores and starts it. Each step is
+//! idempotent.
 
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
-use anyhow::Result;
+use anyhow::{Context, Result};
+use cias_platform::guests::commands;
 
 use super::archive::{self, Trigger, with_retries};
 use super::config::{self, Config};
@@ -14,8 +16,8 @@ use super::{migration_target, processes, reattach};
 use crate::cluster::disk;
 use crate::host::files;
 use crate::host::outcome::Class;
-use crate::host::runner::Command;
 use crate::host::system::{Sysroot, System};
+pub use crate::master::guests::moves::line; // shim
 use crate::services::guests::own::{self, Kind};
 
 /// How long a start, a shutdown or an unlock may take.
@@ -24,98 +26,111 @@ const COMMAND_TIMEOUT: Duration = Duration::from_mins(5);
 /// What a node does next for a move.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Part<'m> {
-    /// It shuts the guest down, and migrates it.
+    /// Shut the guest down, and migrate it.
     HandOver,
-    /// It restores the guest from this archive, or from an older one if this one fails the checks.
+    /// Restore the guest from this archive, or from an older one if this one fails the checks.
     Restore(&'m str),
-    /// It starts the guest.
     Start,
 }
 
-/// The part that the node `me` has in an open move now.
-pub fn part<'m>(root: &Sysroot, me: &str, open: &'m Move) -> Option<Part<'m>> {
-    match (config::find(root, open.id), &open.way) {
-        (Some((owner, _)), _) if owner == me && open.to == me => Some(Part::Start),
-        (Some((owner, _)), Way::Migrate) if owner == me && open.from == me => Some(Part::HandOver),
-        (None, Way::Restore(archive)) if open.to == me => Some(Part::Restore(archive)),
+/// The step that the node `own_name` has to do now for an open move, if any.
+pub fn part<'m>(root: &Sysroot, own_name: &str, guest_move: &'m Move) -> Option<Part<'m>> {
+    match (config::find(root, guest_move.id), &guest_move.way) {
+        (Some((owner, _)), _) if owner == own_name && guest_move.to == own_name => {
+            Some(Part::Start)
+        }
+        (Some((owner, _)), Way::Migrate) if owner == own_name && guest_move.from == own_name => {
+            Some(Part::HandOver)
+        }
+        (None, Way::Restore(archive)) if guest_move.to == own_name => Some(Part::Restore(archive)),
         _ => None,
     }
 }
 
-/// Does a part, and records how far the move has got. `gateway` is the number of the site's gateway VM.
-pub fn out(system: &System, open: &Move, part: Part, gateway: Option<u32>) -> Result<()> {
+/// Does a step, and records how far the move has got. `gateway` is the id of the site's gateway VM.
+pub fn out(system: &System, guest_move: &Move, step: Part, gateway: Option<u32>) -> Result<()> {
     let root = &system.root;
-    let previous = config::aside_of(open.kind, &open.from, open.id);
-    let trigger = if open.is_requested {
+    let previous_config = config::aside_of(guest_move.kind, &guest_move.from, guest_move.id);
+    let trigger = if guest_move.is_requested {
         Trigger::Requested
     } else {
         Trigger::Automatic
     };
     let restore = Restore {
         system,
-        me: &open.to,
-        previous: &previous,
+        me: &guest_move.to,
+        previous: &previous_config,
         is_lost: &Volume::is_local,
         gateway,
         trigger,
     };
 
-    let advanced = match part {
-        Part::HandOver => hand_over(system, open).map(|()| None),
-        Part::Restore(planned) => restore.run(planned).map(|archive| {
-            Some(Move {
-                way: Way::Restore(archive.path),
-                notes: Some(archive.notes),
-                ..open.clone()
-            })
-        }),
-        Part::Start => {
-            start_moved(system, open, &restore).map(|outcome| Some(open.ended(&outcome)))
-        }
-    };
+    let result = run_step(system, guest_move, step, &restore);
 
     // The guest may have gone back to its old node meanwhile, or on to yet another one.
-    if !moves::open(root).contains(open) {
+    if !moves::open(root).contains(guest_move) {
         return Ok(());
     }
-    match advanced {
+    match result {
         Ok(None) => Ok(()),
-        Ok(Some(advanced)) => advanced.write(root),
-        Err(error) => fail(system, open, part, &error),
+        Ok(Some(updated_move)) => updated_move.write(root),
+        Err(error) => fail(system, guest_move, step, &error),
+    }
+}
+
+/// Returns the move's new journal entry, if the step changes it.
+fn run_step(
+    system: &System,
+    guest_move: &Move,
+    step: Part,
+    restore: &Restore,
+) -> Result<Option<Move>> {
+    match step {
+        Part::HandOver => {
+            hand_over(system, guest_move)?;
+            Ok(None)
+        }
+        Part::Restore(planned) => {
+            let archive = restore.run(planned)?;
+            Ok(Some(Move {
+                way: Way::Restore(archive.path),
+                notes: Some(archive.notes),
+                ..guest_move.clone()
+            }))
+        }
+        Part::Start => {
+            let outcome = start_moved(system, guest_move, restore)?;
+            Ok(Some(guest_move.ended(&outcome)))
+        }
     }
 }
 
 /// Ends a move that has failed. The guest goes back to its old node, where it may still run or be frozen.
-fn fail(system: &System, open: &Move, part: Part, error: &anyhow::Error) -> Result<()> {
+fn fail(system: &System, guest_move: &Move, step: Part, error: &anyhow::Error) -> Result<()> {
     let root = &system.root;
     let Move {
         id, kind, from, to, ..
-    } = open;
+    } = guest_move;
 
-    // A person who has declared the old node dead wants the guest here, even if it needs a repair to start.
-    let stays_here = part == Part::Start && (open.is_requested || is_running(system, *kind, *id)?);
-    if open.way != Way::Migrate && from != to && !stays_here {
-        open.undo(root)?;
+    // An administrator who has declared the old node dead wants the guest here, even if it needs a repair to start.
+    let stays_here =
+        step == Part::Start && (guest_move.is_requested || is_running(system, *kind, *id)?);
+    if guest_move.way != Way::Migrate && from != to && !stays_here {
+        guest_move.undo(root)?;
     }
 
-    let outcome = match part {
+    let outcome = match step {
         Part::Restore(_) if Class::of(error) == Class::Refused => format!("STAYS DOWN: {error:#}"),
-        _ if stays_here || open.way == Way::Migrate => format!("DID NOT START on {to}: {error:#}"),
+        _ if stays_here || guest_move.way == Way::Migrate => {
+            format!("DID NOT START on {to}: {error:#}")
+        }
         _ => format!("DID NOT START on {to}, and belongs to {from} as before: {error:#}"),
     };
-    open.ended(&outcome).write(root)
-}
-
-/// A line of the timeline about a guest of this node.
-pub fn line(id: u32, node: &str, what: &str) -> String {
-    format!(
-        "{} guest {id} of {node} {what}",
-        humantime::format_rfc3339_millis(SystemTime::now())
-    )
+    guest_move.ended(&outcome).write(root)
 }
 
 /// Starts the guest of a move on its new node, and returns the outcome.
-fn start_moved(system: &System, open: &Move, restore: &Restore) -> Result<String> {
+fn start_moved(system: &System, guest_move: &Move, restore: &Restore) -> Result<String> {
     let root = &system.root;
     let Move {
         id,
@@ -124,11 +139,12 @@ fn start_moved(system: &System, open: &Move, restore: &Restore) -> Result<String
         to,
         way,
         ..
-    } = open;
-    let mut notes = open.notes.clone().unwrap_or_default();
+    } = guest_move;
+    let mut notes = guest_move.notes.clone().unwrap_or_default();
 
     if !is_running(system, *kind, *id)? {
-        if matches!(way, Way::Restore(_)) && open.notes.is_none() {
+        // A restore without notes was interrupted after its disks had been written.
+        if matches!(way, Way::Restore(_)) && guest_move.notes.is_none() {
             notes = restore.finish()?;
         }
         notes.extend(eject_missing_media(root, &kind.file(to, *id))?);
@@ -150,8 +166,8 @@ fn start_moved(system: &System, open: &Move, restore: &Restore) -> Result<String
     Ok(notes.join("; "))
 }
 
-/// Empties each CD drive of a stopped guest whose medium was on its old node, as the guest could not start otherwise.
-/// Returns a note for each.
+/// Empties each CD drive of a stopped guest whose image or disc was on its old node, because the guest could not
+/// start otherwise. Returns a note for each drive.
 pub fn eject_missing_media(root: &Sysroot, file: &str) -> Result<Vec<String>> {
     let guest = Config::read(root, file)?;
     let is_missing = |medium: &&Volume| {
@@ -166,8 +182,9 @@ pub fn eject_missing_media(root: &Sysroot, file: &str) -> Result<Vec<String>> {
 
     if !missing.is_empty() {
         let text = reattach::eject(&root.text(file)?, &missing);
-        files::write_shared(&root.path(file), files::encoded(&text))?;
+        cias_platform::pmxcfs::write_shared(&root.path(file), files::encoded(&text))?;
     }
+
     let note = |medium: &&Volume| {
         format!(
             "{} was EJECTED from {}: this node lacks it",
@@ -177,37 +194,35 @@ pub fn eject_missing_media(root: &Sysroot, file: &str) -> Result<Vec<String>> {
     Ok(missing.iter().map(note).collect())
 }
 
-fn command(kind: Kind, action: &str, id: u32) -> Command {
-    kind.program()
-        .args([action, &id.to_string()])
-        .limit(COMMAND_TIMEOUT)
-}
-
-/// Shuts a VM down and migrates it. One that cannot leave runs on where it was.
-fn hand_over(system: &System, open: &Move) -> Result<()> {
+/// Shuts a VM down and migrates it. If the migration fails, the VM is started again where it was.
+fn hand_over(system: &System, guest_move: &Move) -> Result<()> {
     let Move {
         id, kind, from, to, ..
-    } = open;
+    } = guest_move;
     migration_target::check_by_name(system, *kind, *id, from, to)
-        .map_err(|error| error.context(format!("it stays on {from}")))?;
+        .with_context(|| format!("it stays on {from}"))?;
 
     if is_running(system, *kind, *id)? {
-        system.runner.run(&command(*kind, "shutdown", *id).args([
-            "-timeout",
-            "120",
-            "-forceStop",
-            "1",
-        ]))?;
+        system
+            .runner
+            .run(&commands::shut_down_or_kill(*kind, *id).limit(COMMAND_TIMEOUT))?;
     }
+
     match system
         .runner
-        .run(&command(*kind, "migrate", *id).arg(to).limit(COPY))
+        .run(&commands::migrate(*kind, *id, to).limit(COPY))
     {
         Err(error) if system.root.has(&kind.file(from, *id)) => {
             start(system, from, *id)?;
             Err(error.context(format!("it runs on {from} again")))
         }
-        _ => Ok(()),
+        Err(error) => {
+            log::warn!(
+                "guests: {id} has arrived on {to}, although its migration has failed: {error:#}"
+            );
+            Ok(())
+        }
+        Ok(_) => Ok(()),
     }
 }
 
@@ -219,10 +234,10 @@ pub fn is_running(system: &System, kind: Kind, id: u32) -> Result<bool> {
     })
 }
 
-/// Starts a guest of this node, `me`, unless it runs.
-pub fn start(system: &System, me: &str, id: u32) -> Result<()> {
+/// Starts a guest of this node, unless it is running.
+pub fn start(system: &System, own_name: &str, id: u32) -> Result<()> {
     let root = &system.root;
-    let kind = if root.has(&Kind::Container.file(me, id)) {
+    let kind = if root.has(&Kind::Container.file(own_name, id)) {
         Kind::Container
     } else {
         Kind::Machine
@@ -231,11 +246,18 @@ pub fn start(system: &System, me: &str, id: u32) -> Result<()> {
         return Ok(());
     }
 
-    // A snapshot or a rollback that was cut short needs a person.
-    if ["backup", "migrate"].contains(&&*Config::read(root, &kind.file(me, id))?.lock) {
-        system.runner.run(&command(kind, "unlock", id))?;
+    // Other locks stay: an interrupted snapshot or rollback needs the administrator.
+    let guest = Config::read(root, &kind.file(own_name, id))?;
+    if matches!(guest.lock.as_str(), "backup" | "migrate") {
+        system
+            .runner
+            .run(&commands::unlock_vm(id).limit(COMMAND_TIMEOUT))?;
     }
-    // Otherwise a power cut of the site could give the guest back to its old node.
+
+    // Without this sync, a power cut of the site could give the guest back to its old node.
     disk::sync(root)?;
-    system.runner.run(&command(kind, "start", id)).map(drop)
+    system
+        .runner
+        .run(&commands::start(kind, id).limit(COMMAND_TIMEOUT))?;
+    Ok(())
 }

@@ -1,4 +1,4 @@
-//! What a node does once the Master has told it which guests are still its own. Pure.
+//! What a node does once the Master has told it which guests are still its own. This module does no I/O.
 
 use std::collections::BTreeSet;
 
@@ -12,7 +12,7 @@ pub struct Answer {
     /// Which guests belong to the node, and which were taken from it.
     #[serde(flatten)]
     pub ownership: Ownership,
-    /// The taken guests that their new node is still trying to start. It gives them back if it fails.
+    /// The taken guests that their new node is still trying to start. If that fails, they are given back.
     #[serde(default)]
     pub starting: BTreeSet<u32>,
 }
@@ -22,7 +22,7 @@ pub struct Answer {
 pub struct Present {
     /// The virtual machines that have a process, frozen or not.
     pub machines: BTreeSet<u32>,
-    /// Those that were frozen, even if they have ended since.
+    /// The VMs that were frozen, even if they have exited since.
     pub frozen: BTreeSet<u32>,
     /// The containers that run.
     pub containers: BTreeSet<u32>,
@@ -31,20 +31,20 @@ pub struct Present {
 /// What the node does.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Action {
-    /// It asks again later, because these frozen guests may yet be given back.
+    /// Ask again later, because these frozen guests may yet be given back.
     Wait(BTreeSet<u32>),
-    /// It resets itself, because its mounts may hold old writes to the shared disks of these guests.
+    /// Reset the node, because its mounts may hold old writes to the shared disks of these guests.
     Reset(BTreeSet<u32>),
-    /// It takes a new lease.
+    /// Take a new lease.
     Resume {
-        /// First it kills these, which belong to other nodes.
+        /// VMs to kill first, because they belong to other nodes.
         kill: BTreeSet<u32>,
-        /// And it takes these off the network. They were restored elsewhere, and are shut down cleanly later.
+        /// VMs to take off the network first. They were restored elsewhere, and are shut down cleanly later.
         disconnect: BTreeSet<u32>,
     },
 }
 
-/// Compares the guests on a node with the Master's answer. The node does not wait for a start unless `may_wait`.
+/// Compares the guests on a node with the Master's answer. [`Action::Wait`] is returned only if `may_wait`.
 pub fn compare(answer: &Answer, present: &Present, may_wait: bool) -> Action {
     let Ownership {
         owned,
@@ -75,8 +75,8 @@ pub fn compare(answer: &Answer, present: &Present, may_wait: bool) -> Action {
     Action::Resume { kill, disconnect }
 }
 
-/// The guests that the node's own `/etc/pve` still lists although they have moved. Such a node has formed a cluster
-/// apart from the Master. It gets no lease, because Proxmox VE could start them there at any time.
+/// The guests that the node's own `/etc/pve` still lists, although they have moved. Such a node has formed a cluster
+/// apart from the Master. It gets no lease, because Proxmox VE could start those guests there at any time.
 pub fn outdated(answer: &Answer, listed_here: &BTreeSet<u32>) -> BTreeSet<u32> {
     let Ownership {
         taken, superseded, ..

@@ -1,4 +1,4 @@
-//! The check that a migration overwrites nothing. `qm migrate` and `pvectl migrate` copy over whatever has the same
+//! Checks that a migration overwrites nothing. `qm migrate` and `pvectl migrate` copy over whatever has the same
 //! path on the target, which may be the only copy of a guest's newest data.
 
 use std::collections::BTreeSet;
@@ -15,27 +15,33 @@ use crate::host::outcome::Class;
 use crate::host::system::{Sysroot, System};
 use crate::services::guests::own::Kind;
 
-/// Reads paths from standard input. It needs only a shell, so the target may have any version of this program.
+/// Prints which of the paths on standard input exist. It needs only a shell, so the target may run any version of
+/// this program.
 const LIST_EXISTING: &str = r#"while IFS= read -r p; do if [ -e "$p" ] || [ -L "$p" ]; then printf 'exists %s\n' "$p"; fi; done; echo checked"#;
 
-/// The endings of the files that Proxmox VE takes for disk images.
+/// The extensions of the files that Proxmox VE takes for disk images.
 const IMAGE_ENDINGS: [&str; 3] = [".raw", ".qcow2", ".vmdk"];
 
-/// Refuses if migrating the guest `id` from this node, `me`, would overwrite something on `target`.
-pub fn check(system: &System, kind: Kind, id: u32, me: &str, target: &Peer) -> Result<()> {
+/// Refuses if migrating the guest `id` from this node would overwrite something on `target`.
+pub fn check(system: &System, kind: Kind, id: u32, own_name: &str, target: &Peer) -> Result<()> {
     refuse_during_restore(system, id, &target.name)?;
-    let copied = copied_paths(&system.root, kind, id, me)?;
+    let copied = copied_paths(&system.root, kind, id, own_name)?;
     if copied.is_empty() {
-        Ok(())
-    } else {
-        refuse_existing(system, id, &copied, target)
+        return Ok(());
     }
+    refuse_existing(system, id, &copied, target)
 }
 
-/// As [`check`], for a target of which only the name is known.
-pub fn check_by_name(system: &System, kind: Kind, id: u32, me: &str, target: &str) -> Result<()> {
+/// Like [`check`], for a target of which only the name is known.
+pub fn check_by_name(
+    system: &System,
+    kind: Kind,
+    id: u32,
+    own_name: &str,
+    target: &str,
+) -> Result<()> {
     refuse_during_restore(system, id, target)?;
-    let copied = copied_paths(&system.root, kind, id, me)?;
+    let copied = copied_paths(&system.root, kind, id, own_name)?;
     if copied.is_empty() {
         return Ok(());
     }
@@ -52,9 +58,9 @@ fn refuse_during_restore(system: &System, id: u32, target: &str) -> Result<()> {
     }
 }
 
-/// All that the migration copies. For a VM that includes each local image with its number, attached or not.
-fn copied_paths(root: &Sysroot, kind: Kind, id: u32, me: &str) -> Result<BTreeSet<String>> {
-    let guest = Config::read(root, &kind.file(me, id))?;
+/// Everything that the migration copies. For a VM that includes each local image with its id, attached or not.
+fn copied_paths(root: &Sysroot, kind: Kind, id: u32, own_name: &str) -> Result<BTreeSet<String>> {
+    let guest = Config::read(root, &kind.file(own_name, id))?;
     let disks = guest.volumes.iter().chain(&guest.snapshot_volumes);
     let disks = disks.filter(|volume| volume.is_local() && volume.role != Role::Cd);
     let mut paths: BTreeSet<String> = disks.filter_map(|disk| disk.path.clone()).collect();
@@ -70,7 +76,10 @@ fn copied_paths(root: &Sysroot, kind: Kind, id: u32, me: &str) -> Result<BTreeSe
         for directory in directories.chain([LOCAL_STORAGE_PATH]) {
             let images = format!("{directory}/images/{id}");
             for name in root.names(&images) {
-                if IMAGE_ENDINGS.iter().any(|ending| name.ends_with(ending)) {
+                if IMAGE_ENDINGS
+                    .iter()
+                    .any(|extension| name.ends_with(extension))
+                {
                     paths.insert(format!("{images}/{name}"));
                 }
             }
@@ -86,12 +95,12 @@ fn refuse_existing(
     target: &Peer,
 ) -> Result<()> {
     let name = &target.name;
-    let input = paths
-        .iter()
-        .map(String::as_str)
-        .collect::<Vec<_>>()
-        .join("\n")
-        + "\n";
+    let mut input = String::new();
+    for path in paths {
+        input.push_str(path);
+        input.push('\n');
+    }
+
     let list = remote::ssh(system, target)?
         .arg(LIST_EXISTING)
         .stdin(input)

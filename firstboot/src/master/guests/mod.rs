@@ -1,17 +1,19 @@
-//! Guests of a dead node start on another one, and none runs twice.
+//! Restarts the guests of a dead node on other nodes, without ever running a guest twice.
 //!
-//! A node has a lease ([`life`]), which a Master prolongs each second. Without it the election daemon freezes the
-//! guests by the [`terms`] that it has announced, and without that daemon the watchdog resets the machine. So a Master
-//! knows from a node's [`silence`] what has stopped there, and decides on each guest's [`takeover`]. It makes a
-//! [`plan`], and notes its [`moves`] in `/etc/pve`, where the other nodes find them and [`carry`] them out. A node that
-//! returns gets a new lease only after a [`comparison`] of ownership.
+//! Each node holds a guest lease ([`life`]), which the Master renews every second. When the lease expires, the
+//! node's election daemon freezes the guests as it has announced ([`terms`]). If that daemon is dead, the watchdog
+//! resets the node.
+//!
+//! So the Master can conclude from a node's absence what has stopped there ([`silence`]). It decides whether to
+//! take each guest ([`takeover`]), chooses a node for it ([`plan`]), and records the move in `/etc/pve`
+//! ([`moves`]). The nodes that are involved find it there and carry it out ([`carry`]). A node that returns gets
+//! a new lease only after it has checked which guests it still owns ([`comparison`]).
 
 pub mod acpi;
 pub mod archive;
 pub mod carry;
 pub mod comparison;
 pub use cias_platform::guests::config; // shim
-pub mod life;
 pub mod migration_target;
 pub mod moves;
 pub mod opt_out;
@@ -30,7 +32,9 @@ pub mod site_maintenance;
 pub mod superseded;
 pub mod taken_from;
 pub mod takeover;
-pub mod terms;
 #[cfg(test)]
 mod tests;
-pub use cias_platform::guests::volume; // shim
+pub mod volume;
+
+pub use cias_election::master::life; // shim
+pub use cias_election::master::terms; // shim

@@ -1,55 +1,50 @@
-//! The journal of guests that change their node: one file for each in `/etc/pve`, so that any Master can go on with
-//! it. Where the guest's configuration lies tells how far a move has got.
+//! The journal of guests that move to another node: one file for each in `/etc/pve`, so that any Master can continue
+//! the move. The location of the guest's configuration shows how far the move has got.
 
 use std::collections::BTreeSet;
+use std::path::PathBuf;
+use std::time::SystemTime;
 
 use anyhow::Result;
+use cias_platform::pmxcfs::cias::{MOVES_DIR, TAKEN_DIR};
 use serde::{Deserialize, Serialize};
 
-use super::carry;
 use super::config::{self, Config, Disks};
 use crate::cluster::disk;
 use crate::host::files;
 use crate::host::system::Sysroot;
 use crate::services::guests::own::Kind;
 
-const MOVES: &str = "/etc/pve/priv/cias/moves";
-
-/// A file `NODE.ID` says that this node may still hold writes to a shared disk of a guest that was taken from it.
-const TAKEN: &str = "/etc/pve/priv/cias/taken";
-
-/// The endings of the scripts that lie beside a container's configuration.
+/// The extensions of the scripts that lie next to a container's configuration.
 const CONTAINER_SCRIPTS: [&str; 6] = ["start", "stop", "mount", "umount", "premount", "postumount"];
 
 /// How a guest gets to its new node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Way {
-    /// Its disks are there already.
+    /// The guest's disks are on shared storage, so only its configuration moves.
     Shared,
-    /// From this archive.
+    /// The guest is restored from this archive.
     Restore(String),
-    /// Its old node lives, shuts it down and hands it over.
+    /// The old node is alive, shuts the guest down and migrates it.
     Migrate,
 }
 
 /// One guest's move.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Move {
-    /// The guest.
     pub id: u32,
-    /// Its old node.
+    /// The name of the old node.
     pub from: String,
-    /// Its new one.
+    /// The name of the new node.
     pub to: String,
-    /// How it gets there.
     pub way: Way,
-    /// What came of it, as a line of the timeline; nothing while it is open.
+    /// The result, as a line for the mail. `None` while the move is open.
     pub outcome: Option<String>,
-    /// The guest's kind. Earlier versions move only VMs.
+    /// Earlier versions move only VMs, and do not write this field.
     #[serde(default = "vm")]
     pub kind: Kind,
-    /// A person has declared the old node dead.
+    /// The administrator has declared the old node dead.
     #[serde(default)]
     pub is_requested: bool,
     /// What a finished restore has to tell the administrator; `None` until then.
@@ -61,35 +56,44 @@ const fn vm() -> Kind {
     Kind::Machine
 }
 
-/// All moves that the administrator was not told of yet, by the guests' numbers.
+/// A line about a guest of `node` for the mail and the log, with the current time.
+pub fn line(id: u32, node: &str, what: &str) -> String {
+    let now = humantime::format_rfc3339_millis(SystemTime::now());
+    format!("{now} guest {id} of {node} {what}")
+}
+
+/// The file that says that `node` may still hold writes to a shared disk of a guest that was taken from it.
+fn taken_marker(root: &Sysroot, node: &str, id: u32) -> PathBuf {
+    root.path(&format!("{TAKEN_DIR}/{node}.{id}"))
+}
+
+/// All moves that have not been reported to the administrator yet, in the order of their guest ids.
 pub fn all(root: &Sysroot) -> Vec<Move> {
     let ids: BTreeSet<u32> = root
-        .names(MOVES)
+        .names(MOVES_DIR)
         .iter()
         .filter_map(|name| name.parse().ok())
         .collect();
     ids.iter()
-        .filter_map(|id| root.json(&format!("{MOVES}/{id}")))
+        .filter_map(|id| root.json(&format!("{MOVES_DIR}/{id}")))
         .collect()
 }
 
-/// Those that have no outcome yet.
+/// The moves that have no outcome yet.
 pub fn open(root: &Sysroot) -> Vec<Move> {
     all(root)
         .into_iter()
-        .filter(|each| each.outcome.is_none())
+        .filter(|guest_move| guest_move.outcome.is_none())
         .collect()
 }
 
 impl Move {
     /// An automatic move of a VM.
     pub fn new(id: u32, from: &str, to: &str, way: Way) -> Self {
-        let from = from.to_owned();
-        let to = to.to_owned();
         Self {
             id,
-            from,
-            to,
+            from: from.to_owned(),
+            to: to.to_owned(),
             way,
             outcome: None,
             kind: vm(),
@@ -98,46 +102,49 @@ impl Move {
         }
     }
 
-    /// The same move with this outcome.
+    /// A copy of this move with an outcome.
     #[must_use]
     pub fn ended(&self, outcome: &str) -> Self {
         Self {
-            outcome: Some(carry::line(self.id, &self.from, outcome)),
+            outcome: Some(line(self.id, &self.from, outcome)),
             ..self.clone()
         }
     }
 
-    /// Writes it to the journal.
+    /// Writes this move to the journal.
     pub fn write(&self, root: &Sysroot) -> Result<()> {
-        files::write_shared(
-            &root.path(&format!("{MOVES}/{}", self.id)),
+        cias_platform::pmxcfs::write_shared(
+            &root.path(&format!("{MOVES_DIR}/{}", self.id)),
             serde_json::to_vec(self)?,
         )
     }
 
-    /// Takes it out.
+    /// Removes this move from the journal.
     pub fn remove(&self, root: &Sysroot) -> Result<()> {
-        files::remove(&root.path(&format!("{MOVES}/{}", self.id)))
+        files::remove(&root.path(&format!("{MOVES_DIR}/{}", self.id)))
     }
 
-    /// Takes the guest away from its dead node. It may be repeated.
+    /// Takes the guest away from its dead node. Idempotent.
     pub fn take(&self, root: &Sysroot, disks: Disks) -> Result<()> {
         let Self {
             id, kind, from, to, ..
         } = self;
         if disks != Disks::Local {
-            files::write_shared(&root.path(&format!("{TAKEN}/{from}.{id}")), "")?;
+            cias_platform::pmxcfs::write_shared(&taken_marker(root, from, *id), "")?;
         }
         self.write(root)?;
 
-        let old = kind.file(from, *id);
-        if root.has(&old) && self.way == Way::Shared {
-            reassign(root, *kind, *id, from, to)?;
-        } else if root.has(&old) {
-            files::rename(
-                &root.path(&old),
-                &root.path(&config::aside_of(*kind, from, *id)),
-            )?;
+        let old_config = kind.file(from, *id);
+        if root.has(&old_config) {
+            if self.way == Way::Shared {
+                reassign(root, *kind, *id, from, to)?;
+            } else {
+                // The restore needs the guest's id to be free.
+                files::rename(
+                    &root.path(&old_config),
+                    &root.path(&config::aside_of(*kind, from, *id)),
+                )?;
+            }
         }
         disk::sync(root)
     }
@@ -147,41 +154,41 @@ impl Move {
         let Self {
             id, kind, from, to, ..
         } = self;
-        let arrived = kind.file(to, *id);
-        let previous = config::aside_of(*kind, from, *id);
+        let new_config = kind.file(to, *id);
+        let old_config = config::aside_of(*kind, from, *id);
 
-        if self.way == Way::Shared && root.has(&arrived) {
+        if self.way == Way::Shared && root.has(&new_config) {
             reassign(root, *kind, *id, to, from)?;
-        } else if self.way != Way::Shared && root.has(&previous) {
-            // The new node then sets the restored disks aside, so that they are in no later migration's way.
-            if root.has(&arrived) {
+        } else if self.way != Way::Shared && root.has(&old_config) {
+            // The new node then sets the restored disks aside, so that they block no later migration.
+            if root.has(&new_config) {
                 files::rename(
-                    &root.path(&arrived),
+                    &root.path(&new_config),
                     &root.path(&config::aside_of(*kind, to, *id)),
                 )?;
             }
             if config::find(root, *id).is_none() {
-                files::rename(&root.path(&previous), &root.path(&kind.file(from, *id)))?;
+                files::rename(&root.path(&old_config), &root.path(&kind.file(from, *id)))?;
             }
         }
 
         if root.has(&kind.file(from, *id)) {
-            files::remove(&root.path(&format!("{TAKEN}/{from}.{id}")))?;
+            files::remove(&taken_marker(root, from, *id))?;
         }
         disk::sync(root)
     }
 }
 
-/// The file that exists while `cias remove` has a guest of `node` restored, which it does without a move.
+/// The file that exists while `cias remove` restores a guest of `node`, which it does without a [`Move`].
 pub fn adoption_marker(kind: Kind, node: &str, id: u32) -> String {
     format!("{}.adopting", kind.file(node, id))
 }
 
-/// Makes `to` the node of a guest whose disks it reaches.
+/// Moves the configuration of a guest to the node `to`, which must be able to reach its disks.
 pub fn reassign(root: &Sysroot, kind: Kind, id: u32, from: &str, to: &str) -> Result<()> {
     if kind == Kind::Container {
-        for ending in CONTAINER_SCRIPTS {
-            let script = |node| root.path(&kind.file(node, id)).with_extension(ending);
+        for extension in CONTAINER_SCRIPTS {
+            let script = |node| root.path(&kind.file(node, id)).with_extension(extension);
             if script(from).exists() {
                 files::rename(&script(from), &script(to))?;
             }
@@ -195,60 +202,65 @@ pub fn reassign(root: &Sysroot, kind: Kind, id: u32, from: &str, to: &str) -> Re
 
 /// Cancels the restores of the guests of `node`, which is back, unless their copy is ready to start.
 ///
-/// pmxcfs allows one configuration for each number. So either this rename or the last step of the restore fails, and the
-/// guest never has two nodes.
+/// pmxcfs allows one configuration for each id. So either this rename or the last step of the restore fails, and the
+/// guest never belongs to two nodes.
 pub fn give_back(root: &Sysroot, node: &str) -> Result<()> {
-    for each in open(root) {
-        let aside = config::aside_of(each.kind, node, each.id);
-        let is_being_restored =
-            each.from == node && matches!(each.way, Way::Restore(_)) && root.has(&aside);
-        if !is_being_restored || config::find(root, each.id).is_some() {
+    for guest_move in open(root) {
+        let aside = config::aside_of(guest_move.kind, node, guest_move.id);
+        let is_being_restored = guest_move.from == node
+            && matches!(guest_move.way, Way::Restore(_))
+            && root.has(&aside);
+        if !is_being_restored || config::find(root, guest_move.id).is_some() {
             continue;
         }
 
         files::rename(
             &root.path(&aside),
-            &root.path(&each.kind.file(node, each.id)),
+            &root.path(&guest_move.kind.file(node, guest_move.id)),
         )?;
-        // A node that has rebooted must start the guest, which it did not have at its boot.
+        // A node that has rebooted must start the guest, because it did not own it when it booted.
         Move {
-            kind: each.kind,
-            ..Move::new(each.id, node, node, Way::Shared)
+            kind: guest_move.kind,
+            ..Move::new(guest_move.id, node, node, Way::Shared)
         }
         .write(root)?;
-        files::remove(&root.path(&format!("{TAKEN}/{node}.{}", each.id)))?;
+        files::remove(&taken_marker(root, node, guest_move.id))?;
         disk::sync(root)?;
+        log::debug!(
+            "guests: the restore of {} is cancelled, because {node} is back",
+            guest_move.id
+        );
     }
     Ok(())
 }
 
-/// Forgets what was taken from each node that holds no old writes any more.
-pub fn forget_taken(root: &Sysroot, is_clean: impl Fn(&str) -> bool) -> Result<()> {
-    let names = root.names(TAKEN);
-    let mut clean = names
-        .iter()
-        .filter(|name| name.split('.').next().is_some_and(&is_clean));
-    clean.try_for_each(|name| files::remove(&root.path(&format!("{TAKEN}/{name}"))))
+/// Removes the markers of taken guests for each node that `has_no_old_writes` any more.
+pub fn forget_taken(root: &Sysroot, has_no_old_writes: impl Fn(&str) -> bool) -> Result<()> {
+    for marker in root.names(TAKEN_DIR) {
+        if marker.split('.').next().is_some_and(&has_no_old_writes) {
+            files::remove(&root.path(&format!("{TAKEN_DIR}/{marker}")))?;
+        }
+    }
+    Ok(())
 }
 
 /// What the Master tells a node whose guests are frozen.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Ownership {
-    /// The guests that are still its own.
+    /// The guests that still belong to the node.
     pub owned: BTreeSet<u32>,
-    /// Those with a shared disk that were taken from it.
+    /// The guests with a shared disk that were taken from the node.
     pub taken: BTreeSet<u32>,
-    /// Those with only local disks that were restored elsewhere. The node shuts them down cleanly.
+    /// The guests with only local disks that were restored elsewhere. The node shuts its copies down cleanly.
     #[serde(default)]
     pub superseded: BTreeSet<u32>,
 }
 
 impl Ownership {
-    /// That of this node.
     pub fn read(root: &Sysroot, node: &str) -> Result<Self> {
-        let names = root.names(TAKEN);
+        let markers = root.names(TAKEN_DIR);
         let owned = config::owned(root, node)?;
-        let taken = names
+        let taken = markers
             .iter()
             .filter_map(|name| name.strip_prefix(node)?.strip_prefix('.')?.parse().ok());
         let taken = taken.filter(|id| !owned.contains(id)).collect();

@@ -1,33 +1,48 @@
-//! The nodes whose site file no longer lets a Master take their guests: it says `guests.takeover = "leave"`, or has
-//! the watchdog off.
+//! The nodes whose site file does not let a Master take their guests, because it says
+//! `guests.takeover = "leave"` or turns the watchdog off.
 //!
-//! Their heartbeats say so too. But a node that was cut off during the change has only an old heartbeat, and may
-//! become the Master before it hears a new one. `/etc/pve` tells it what it has missed.
+//! Their heartbeats say so, too. But a node that was cut off during the change has only an old heartbeat, and
+//! may become the Master before it hears a new one. It learns of the change from `/etc/pve`.
+
+use std::collections::BTreeSet;
 
 use anyhow::Result;
+use cias_platform::pmxcfs::cias::NO_TAKEOVER_DIR;
 
+use crate::cluster::members::Members;
 use crate::host::files;
 use crate::host::system::Sysroot;
 use crate::site::Site;
 
-const DIRECTORY: &str = "/etc/pve/priv/cias/no-takeover";
-
-/// Records what the `site` file of this node, `me`, says. It needs quorum.
-pub fn publish(root: &Sysroot, site: &Site, me: &str) -> Result<()> {
+/// Records whether this node's `site` file opts out. Needs quorum.
+pub fn publish(root: &Sysroot, site: &Site, own_name: &str) -> Result<()> {
     let has_opted_out = !site.guests.restart() || !site.master.wants_watchdog();
-    if has_opted_out == has(root, me) {
+    if has_opted_out == has(root, own_name) {
         return Ok(());
     }
 
-    let file = root.path(&format!("{DIRECTORY}/{me}"));
+    let file = root.path(&format!("{NO_TAKEOVER_DIR}/{own_name}"));
     if has_opted_out {
-        files::write_shared(&file, "")
+        cias_platform::pmxcfs::write_shared(&file, "")
     } else {
         files::remove(&file)
     }
 }
 
-/// Has this node opted out?
-pub fn has(root: &Sysroot, node: &str) -> bool {
-    root.has(&format!("{DIRECTORY}/{node}"))
+/// The members that had opted out when the records were read.
+pub struct OptedOutNodes(BTreeSet<String>);
+
+impl OptedOutNodes {
+    pub fn read(root: &Sysroot, members: &Members) -> Self {
+        let names = members.nodes.keys().filter(|name| has(root, name));
+        Self(names.cloned().collect())
+    }
+
+    pub fn contains(&self, node: &str) -> bool {
+        self.0.contains(node)
+    }
+}
+
+fn has(root: &Sysroot, node: &str) -> bool {
+    root.has(&format!("{NO_TAKEOVER_DIR}/{node}"))
 }

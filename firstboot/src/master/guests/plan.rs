@@ -1,4 +1,4 @@
-//! Where a guest of a dead node goes, and how.
+//! Chooses the node to which a guest of a dead node goes, and how it gets there.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -8,21 +8,22 @@ use super::moves::Way;
 use crate::host::system::Sysroot;
 use crate::services::guests::own::Kind;
 
-/// What a node keeps of its memory for itself, in MiB.
+/// The memory that a node keeps for itself.
 const RESERVE: u64 = 1024;
 
-/// The living nodes. The sums are our own, because the figures of Proxmox VE lag.
+/// The free memory of the reachable nodes. We add it up ourselves, because the figures of Proxmox VE lag.
 #[derive(Clone, Debug)]
 pub struct Room {
     /// The Master's name.
     pub master: String,
-    /// Each node's memory less that of its guests, in MiB.
+    /// Each node's memory minus that of its guests, in MiB.
     pub free: BTreeMap<String, u64>,
-    /// The number of the site's gateway VM, if it has one.
+    /// The id of the site's gateway VM, if it has one.
     pub gateway: Option<u32>,
 }
 
-/// The memory of a node's containers in MiB. Heartbeats do not say which of them run, so those count that start at boot.
+/// The memory of a node's containers in MiB. Heartbeats do not say which containers run, so those that start at
+/// boot are counted.
 pub fn container_memory(root: &Sysroot, node: &str) -> u64 {
     let ids = config::owned_of(root, node, Kind::Container).unwrap_or_default();
     let containers = ids
@@ -35,28 +36,29 @@ pub fn container_memory(root: &Sysroot, node: &str) -> u64 {
 }
 
 impl Room {
-    /// The node and the way for a guest, or why it stays down. The gateway goes to the Master, any other guest only
-    /// if no other node has room for it.
+    /// Returns the node for a guest and how it gets there, or why it stays down. `newest_archive` is called only if the
+    /// guest needs a restore.
     pub fn place(
         &mut self,
         id: u32,
         guest: &Config,
-        archive: impl FnOnce() -> Option<String>,
+        newest_archive: impl FnOnce() -> Option<String>,
     ) -> Result<(String, Way), &'static str> {
         if guest.has_devices {
             return Err("it uses a card or a disk of that machine");
         }
-        let way = if guest.disks == Disks::Shared {
+
+        let method = if guest.disks == Disks::Shared {
             Way::Shared
         } else {
-            Way::Restore(archive().ok_or(
-                "a disk of it is on that machine, and no archive of it was found on MooseFS or a NAS",
-            )?)
+            let archive = newest_archive().ok_or("a disk of it is on that machine, and no archive of it was found on MooseFS or a NAS")?;
+            Way::Restore(archive)
         };
-        Ok((self.choose(id, guest.memory)?, way))
+        Ok((self.choose(id, guest.memory)?, method))
     }
 
-    /// The node for a guest that needs so much `memory`, which is then taken there.
+    /// Chooses the node with the most free memory, and reserves `memory` there. The gateway goes to the Master, and any
+    /// other guest only if no other node has enough memory.
     pub fn choose(&mut self, id: u32, memory: u64) -> Result<String, &'static str> {
         let fitting = self.free.iter_mut().filter(|(name, free)| {
             if self.gateway == Some(id) {
@@ -67,6 +69,7 @@ impl Room {
         });
         let best = fitting.min_by_key(|(name, free)| (**name == self.master, Reverse(**free)));
         let (name, free) = best.ok_or("no node has enough free memory")?;
+
         *free = free.saturating_sub(memory);
         Ok(name.clone())
     }

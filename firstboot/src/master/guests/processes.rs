@@ -10,23 +10,26 @@ use crate::host::{files, syscalls};
 
 const FOLDER: &str = "/var/run/qemu-server";
 
-/// The process of each one. QEMU holds a lock on its file; the number in it may be another process's by now.
+/// The process of each VM, by guest id. It is found by QEMU's lock on its pid file, because the number in that file
+/// may belong to another process by now.
 pub fn running(root: &Sysroot) -> BTreeMap<u32, Pid> {
-    let process = |name: &String| {
-        Some((
-            name.strip_suffix(".pid")?.parse().ok()?,
-            files::holder(&root.path(&format!("{FOLDER}/{name}")))?,
-        ))
-    };
-    root.names(FOLDER).iter().filter_map(process).collect()
+    let mut processes = BTreeMap::new();
+    for name in root.names(FOLDER) {
+        if let Some(id) = name.strip_suffix(".pid").and_then(|id| id.parse().ok())
+            && let Some(process) = files::holder(&root.path(&format!("{FOLDER}/{name}")))
+        {
+            processes.insert(id, process);
+        }
+    }
+    processes
 }
 
-/// Sends a signal to a guest's process, which may have ended just now.
+/// Sends a signal to a guest's process. Errors are ignored, because the process may have exited just now.
 pub fn signal(process: Pid, signal: Signal) {
     let _ = kill(process, signal);
 
-    // The kernel gives that signal to one thread, and stops the others only once that one has taken it. A thread
-    // that waits for unreachable storage never does, and the guest's processors would run on.
+    // The kernel delivers SIGSTOP to one thread, and stops the others only once that thread has taken it. A thread
+    // that waits for unreachable storage never does, and the guest's processors would keep running.
     if signal == Signal::SIGSTOP {
         for thread in threads(process) {
             let _ = syscalls::signal_thread(process, thread, signal);
@@ -48,10 +51,10 @@ fn threads(process: Pid) -> Vec<Pid> {
 /// Was this QEMU started with its processors stopped? vzdump does that to back up a guest that is off. So does the
 /// target of a migration, whose guest runs later.
 pub fn was_started_paused(root: &Sysroot, process: Pid) -> bool {
-    let line = root
+    let command_line = root
         .attribute(&format!("/proc/{process}/cmdline"))
         .unwrap_or_default();
-    let has = |option: &str| line.split('\0').any(|word| word == option);
+    let has = |option: &str| command_line.split('\0').any(|argument| argument == option);
     has("-S") && !has("-incoming")
 }
 
@@ -73,10 +76,9 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::host::runner::Host;
-    use crate::host::wait::await_soon;
+    use crate::host::wait::Wait;
 
-    /// Its main thread waits for a child that cannot open a FIFO. No signal but SIGKILL ends that wait, as with FUSE.
+    /// The main thread waits for a child that cannot open a FIFO. Only SIGKILL ends that wait, as with FUSE.
     const STUCK: &str = "import os, sys, threading, time
 threading.Thread(target=time.sleep, args=[600]).start()
 os.mkfifo(sys.argv[1])
@@ -89,11 +91,12 @@ os.posix_spawn('/bin/true', ['true'], {}, file_actions=[(os.POSIX_SPAWN_OPEN, 0,
     }
 
     fn comes_true(condition: impl Fn() -> bool) -> bool {
-        await_soon(&Host::new(|_| ()), Duration::from_secs(30), || {
-            condition().then_some(())
-        })
+        Wait::fast(
+            &cias_platform::programs::quiet_runner(),
+            Duration::from_secs(30),
+        )
+        .until(|| Ok(condition()))
         .unwrap()
-        .is_some()
     }
 
     #[test]

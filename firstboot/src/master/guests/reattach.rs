@@ -1,5 +1,5 @@
-//! The configuration of a guest on its new node: restored disks in place of the lost ones, and no medium that the node
-//! lacks. Pure.
+//! Builds the configuration of a guest on its new node: restored disks replace the lost ones, and CD drives whose
+//! media the node lacks are emptied. This module does no I/O.
 
 use std::collections::BTreeSet;
 
@@ -9,17 +9,18 @@ use super::volume::{Role, Volume};
 /// A restored VM's configuration.
 #[derive(Debug, Default)]
 pub struct Merged {
-    /// The text of its file.
     pub text: String,
     /// What the administrator should know about its disks.
     pub notes: Vec<String>,
-    /// The files that the restore has just made of disks whose current version stays attached.
+    /// Files that the restore has just created for disks whose current version stays attached.
     pub needless_copies: Vec<String>,
 }
 
-/// The configuration `current`, whose file has `text`, with the disks of `restored` in place of those that are lost.
-/// `archived` is the configuration in the archive; without it disks are matched by their keys alone, and no copy is
-/// called needless. Snapshots are left out, as an archive has none.
+/// Returns the configuration `current`, whose file contains `text`, with the disks of `restored` in place of the lost
+/// ones. Snapshots are left out, because an archive has none.
+///
+/// `archived` is the configuration in the archive. Without it, disks are matched by their keys alone, and no restored
+/// file counts as needless.
 pub fn vm(
     text: &str,
     current: &Config,
@@ -31,6 +32,7 @@ pub fn vm(
     let mut lines = Vec::new();
     let mut attached = BTreeSet::new();
 
+    // Keep the current settings, and replace each lost disk.
     for line in current_lines(text).filter(|line| !line.is_empty()) {
         let key = setting(line).map_or("", |(key, _)| key);
         if ["lock", "parent", "template"].contains(&key) || key.starts_with("unused") {
@@ -58,6 +60,7 @@ pub fn vm(
         }
     }
 
+    // Whatever else the restore has created becomes an unused disk, unless it duplicates a current one.
     let mut unused: BTreeSet<&String> = restored
         .with_role(Role::Unused)
         .map(|disk| &disk.name)
@@ -72,14 +75,8 @@ pub fn vm(
         .with_role(Role::Disk)
         .filter(|copy| !attached.contains(&copy.name))
     {
-        let original = archived.and_then(|archived| disk_at(archived, &copy.key));
-        // A volume that the restore has not replaced has its archived name, and is not ours to delete.
-        let is_needless = original.is_some_and(|original| {
-            original.name != copy.name
-                && current
-                    .with_role(Role::Disk)
-                    .any(|disk| disk.name == original.name && !is_lost(disk))
-        });
+        let is_needless = archived
+            .is_some_and(|archived| duplicates_current_disk(copy, current, archived, is_lost));
         match &copy.path {
             Some(file) if is_needless => merged.needless_copies.push(file.clone()),
             _ => {
@@ -91,6 +88,7 @@ pub fn vm(
             }
         }
     }
+
     let unused = unused.difference(&attached).enumerate();
     lines.extend(unused.map(|(number, name)| format!("unused{number}: {name}")));
 
@@ -98,11 +96,29 @@ pub fn vm(
     merged
 }
 
+/// Is `copy` the archive's version of a disk that the guest still has?
+fn duplicates_current_disk(
+    copy: &Volume,
+    current: &Config,
+    archived: &Config,
+    is_lost: &dyn Fn(&Volume) -> bool,
+) -> bool {
+    let Some(original) = disk_at(archived, &copy.key) else {
+        return false;
+    };
+
+    // A volume that the restore has not replaced keeps its archived name, and is not ours to delete.
+    original.name != copy.name
+        && current
+            .with_role(Role::Disk)
+            .any(|disk| disk.name == original.name && !is_lost(disk))
+}
+
 fn disk_at<'c>(guest: &'c Config, key: &str) -> Option<&'c Volume> {
     guest.with_role(Role::Disk).find(|disk| disk.key == key)
 }
 
-/// The restored copy of `disk`, which may have got another key or another storage since the backup.
+/// The restored copy of `disk`, which may have been given another key or another storage since the backup.
 fn copy_of<'r>(
     disk: &Volume,
     current: &Config,
@@ -119,31 +135,35 @@ fn copy_of<'r>(
         return disk_at(restored, &original.key);
     }
 
+    // The disk has a new name. The archived disk with its key is its predecessor, unless that is attached elsewhere now.
     let predecessor = disk_at(archived, &disk.key)?;
     let has_other_key_now = current
         .with_role(Role::Disk)
         .any(|other| other.name == predecessor.name);
-    disk_at(restored, &disk.key).filter(|_| !has_other_key_now)
+    if has_other_key_now {
+        return None;
+    }
+    disk_at(restored, &disk.key)
 }
 
 /// The value of a drive with the options of `disk`, and the volume, format and size of `copy`.
 fn with_copy(disk: &Volume, copy: &Volume) -> String {
     let describes_image =
         |option: &&String| option.starts_with("format=") || option.starts_with("size=");
-    let mut words = vec![copy.name.as_str()];
-    words.extend(
+    let mut parts = vec![copy.name.as_str()];
+    parts.extend(
         disk.options
             .iter()
             .filter(|option| !describes_image(option))
             .map(String::as_str),
     );
-    words.extend(
+    parts.extend(
         copy.options
             .iter()
             .filter(describes_image)
             .map(String::as_str),
     );
-    words.join(",")
+    parts.join(",")
 }
 
 /// A container's `current` configuration with the directories of the `restored` one.

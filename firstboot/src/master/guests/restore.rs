@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use anyhow::{Result, bail};
+use cias_platform::guests::commands::{self, RestoreOptions};
 
 use super::archive::{Archive, Chooser, Trigger, with_retries};
 use super::config::{self, Config};
@@ -11,27 +12,25 @@ use super::reattach;
 use super::volume::{LOCAL_STORAGE_PATH, Role, Volume};
 use crate::host::files;
 use crate::host::outcome::Class;
-use crate::host::runner::{Command, Output};
+use crate::host::runner::Output;
 use crate::host::system::System;
 use crate::services::guests::own::Kind;
 
-/// How long the disks of a guest may take to be copied.
+/// How long copying the disks of a guest may take.
 pub const COPY: Duration = Duration::from_hours(12);
 
 /// The restore of one guest.
 pub struct Restore<'a> {
-    /// This node.
     pub system: &'a System<'a>,
-    /// Its name.
+    /// This node's name.
     pub me: &'a str,
-    /// The file with the guest's configuration, which was renamed to leave its number free. If the file goes away, the
+    /// The file with the guest's configuration, which was renamed to free the guest's id. If the file disappears, the
     /// guest has been given back to its old node.
     pub previous: &'a str,
     /// Whether this node cannot use a volume of that configuration.
     pub is_lost: &'a dyn Fn(&Volume) -> bool,
-    /// The number of the site's gateway VM, if it has one.
+    /// The id of the site's gateway VM, if it has one.
     pub gateway: Option<u32>,
-    /// Who wants the restore.
     pub trigger: Trigger,
 }
 
@@ -57,7 +56,7 @@ impl Restore<'_> {
         Ok(archive)
     }
 
-    /// Finishes a restore that was cut short after its disks were written, and returns notes for the administrator.
+    /// Finishes a restore that was interrupted after its disks were written, and returns notes for the administrator.
     pub fn finish(&self) -> Result<Vec<String>> {
         let root = &self.system.root;
         self.apply_settings(
@@ -81,19 +80,23 @@ impl Restore<'_> {
 
     fn unpack_vm(&self, id: u32, archive: &str) -> Result<()> {
         let root = &self.system.root;
-        let mut command = Command::new("qmrestore")
-            .args([archive, &id.to_string()])
-            .limit(COPY);
-        if self.gateway == Some(id) {
-            command = command.args(["-storage", "local"]);
-        }
+        let storage = if self.gateway == Some(id) {
+            Some("local")
+        } else {
+            None
+        };
+        let options = RestoreOptions {
+            storage,
+            new_macs: false,
+        };
+        let command = commands::restore_vm(archive, id, options).limit(COPY);
 
         let output = self.system.runner.output(&command)?;
         if output.code == 0 {
             return Ok(());
         }
 
-        // qmrestore cleans up after all failures but this one, which means that another node has the number by now.
+        // qmrestore cleans up after every failure but this one, which means that another node has the id by now.
         if output
             .stderr
             .contains("unable to commit configuration file")
@@ -119,12 +122,14 @@ impl Restore<'_> {
         let storages = config::storages(root)?;
         let own_storage = guest.with_role(Role::Disk).find_map(|directory| {
             let name = directory.storage.as_deref()?;
-            let values = &storages.get(name)?.values;
-            let is_restricted = values
+            let settings = &storages.get(name)?.values;
+            let excludes_this_node = settings
                 .get("nodes")
                 .is_some_and(|nodes| !nodes.split(',').any(|node| node == self.me));
-            let takes_containers = values.get("content")?.contains("rootdir") && !is_restricted;
-            takes_containers.then_some((name, values.get("path")?.as_str()))
+            if excludes_this_node || !settings.get("content")?.contains("rootdir") {
+                return None;
+            }
+            Some((name, settings.get("path")?.as_str()))
         });
         let (storage, storage_path) = own_storage.unwrap_or(("local", LOCAL_STORAGE_PATH));
 
@@ -142,9 +147,9 @@ impl Restore<'_> {
             )));
         }
 
-        let command =
-            Command::new("vzrestore").args([archive, &id.to_string(), "-storage", storage]);
-        self.system.runner.run(&command.limit(COPY)).map(drop)
+        let command = commands::restore_container(archive, id, storage).limit(COPY);
+        self.system.runner.run(&command)?;
+        Ok(())
     }
 
     /// Replaces the archive's settings by the current ones. `archived` is known only right after the disks were written.
@@ -158,7 +163,7 @@ impl Restore<'_> {
         let file = guest.kind.file(self.me, guest.id);
         if guest.kind == Kind::Container {
             let merged = reattach::container(text, &root.text(&file)?);
-            files::write_shared(&root.path(&file), files::encoded(&merged))?;
+            cias_platform::pmxcfs::write_shared(&root.path(&file), files::encoded(&merged))?;
             return Ok(Vec::new());
         }
 
@@ -169,7 +174,7 @@ impl Restore<'_> {
             &Config::read(root, &file)?,
             self.is_lost,
         );
-        files::write_shared(&root.path(&file), files::encoded(&merged.text))?;
+        cias_platform::pmxcfs::write_shared(&root.path(&file), files::encoded(&merged.text))?;
         for copy in &merged.needless_copies {
             files::remove(&root.path(copy))?;
         }
@@ -189,7 +194,7 @@ fn new_images(output: &Output) -> impl Iterator<Item = &str> {
 
 /// The temporary configurations that qmrestore has on a node while it restores the VM `id`.
 pub fn unfinished_configurations(system: &System, node: &str, id: u32) -> Vec<String> {
-    let directory = format!("/etc/pve/nodes/{node}/{}", Kind::Machine.folder());
+    let directory = Kind::Machine.config_dir(node);
     let is_temporary = |name: &&String| {
         name.starts_with(&format!("{id}.conf.")) && name.rsplit('.').next() == Some("tmp")
     };

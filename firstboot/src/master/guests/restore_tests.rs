@@ -7,11 +7,11 @@ use super::moves::{self, Move, Ownership, Way};
 use super::{archive, carry};
 use crate::host::files;
 use crate::host::runner::Output;
-use crate::host::runner::fake::Fake;
 use crate::host::system::Sysroot;
 use crate::services::backup;
 use crate::services::guests::own::Kind;
 use crate::tree::Tree;
+use cias_platform::programs::Fake;
 
 const NEW: &str = "/mnt/mfs/a/dump/vzdump-qemu-101-2020_01_08-02_00_01.vma";
 const OLD: &str = "/mnt/mfs/a/dump/vzdump-qemu-101-2020_01_01-02_00_01.vma";
@@ -34,11 +34,13 @@ pub(super) fn put(root: &Sysroot, file: &str, text: &str) {
 }
 
 /// Takes the VM 101, which has the configuration `text`, from a for b.
-fn take(root: &Sysroot, text: &str, open: &Move) {
-    put(root, &open.kind.file("a", 101), text);
-    let disks = Config::read(root, &open.kind.file("a", 101)).unwrap().disks;
+fn take(root: &Sysroot, text: &str, guest_move: &Move) {
+    put(root, &guest_move.kind.file("a", 101), text);
+    let disks = Config::read(root, &guest_move.kind.file("a", 101))
+        .unwrap()
+        .disks;
     for _ in 0..2 {
-        open.take(root, disks).unwrap();
+        guest_move.take(root, disks).unwrap();
     }
 }
 
@@ -46,7 +48,7 @@ fn restore_move() -> Move {
     Move::new(101, "a", "b", Way::Restore(NEW.to_owned()))
 }
 
-/// Programs for which an archive is the text of its configuration, and that restore it as `restored`.
+/// Fake programs: an archive is just the text of its configuration, and a restore writes `restored`.
 fn programs(root: &Sysroot, restored: &str) -> Fake {
     let reader = root.clone();
     let writer = root.clone();
@@ -61,14 +63,14 @@ fn programs(root: &Sysroot, restored: &str) -> Fake {
         })
 }
 
-/// Does all parts of the open move, and returns its outcome.
+/// Does all steps of the open move, and returns its outcome.
 fn finish(root: &Sysroot, fake: &Fake) -> String {
-    while let Some(open) = moves::open(root).pop() {
-        let part = ["a", "b"]
+    while let Some(guest_move) = moves::open(root).pop() {
+        let step = ["a", "b"]
             .iter()
-            .find_map(|node| carry::part(root, node, &open))
+            .find_map(|node| carry::part(root, node, &guest_move))
             .unwrap();
-        carry::out(&fake.on(root.clone()), &open, part, None).unwrap();
+        carry::out(&fake.on(root.clone()), &guest_move, step, None).unwrap();
     }
     moves::all(root).pop().unwrap().outcome.unwrap()
 }

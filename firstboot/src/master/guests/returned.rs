@@ -1,13 +1,14 @@
-//! What a node does about guests that were restored elsewhere while it was away: it shuts its copies down, and sets
-//! their disks aside.
+//! What a returning node does about guests that were restored elsewhere while it was away: it shuts its old copies
+//! down, and sets their disks aside.
 
 use anyhow::Result;
+use cias_platform::pmxcfs::cias::REMOVED_NODES_DIR;
 
 use super::config::{self, Config};
 use super::moves;
 use super::set_aside::{self, SetAsideCopy};
 use super::superseded;
-use crate::cluster::{FOLDER, ledger_store};
+use crate::cluster::ledger_store;
 use crate::election::ledger::State;
 use crate::host::files;
 use crate::host::system::{Sysroot, System};
@@ -16,66 +17,71 @@ use crate::services::guests::own::Kind;
 /// The configuration that a guest had on this node before it was taken for a restore.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Leftover {
-    /// The guest's number.
     pub id: u32,
     kind: Kind,
     file: String,
-    /// The name that this server had then, if it has been removed and has joined again since.
+    /// The name that this server had at that time, if it has been removed and has joined again since.
     former_name: Option<String>,
 }
 
-/// The names under which this server, now `me`, was removed from the cluster.
-pub fn former_names(root: &Sysroot, me: &str) -> Result<Vec<String>> {
+/// The names under which this server was removed from the cluster.
+pub fn former_names(root: &Sysroot, own_name: &str) -> Result<Vec<String>> {
     let ledger = ledger_store::read(root)?;
     let own = ledger
         .entries()
-        .find(|entry| entry.place.name == me && entry.state != State::Retired);
+        .find(|entry| entry.place.name == own_name && entry.state != State::Retired);
     let machine = own.map(|entry| entry.machine);
+
     let former = ledger
         .entries()
         .filter(|entry| entry.state == State::Retired && Some(entry.machine) == machine);
     Ok(former
         .map(|entry| entry.place.name.clone())
-        .filter(|name| name != me)
+        .filter(|name| name != own_name)
         .collect())
 }
 
-/// The leftovers of this node, `me`, including those from the time of its `former_names`.
-pub fn leftovers(root: &Sysroot, me: &str, former_names: &[String]) -> Vec<Leftover> {
-    let mut found = Vec::new();
+/// The leftovers of this node, including those from when it had one of its `former_names`.
+pub fn leftovers(root: &Sysroot, own_name: &str, former_names: &[String]) -> Vec<Leftover> {
+    let mut leftovers = Vec::new();
     for kind in Kind::ALL {
-        for id in config::put_aside(root, me, kind) {
-            found.push(Leftover {
+        for id in config::put_aside(root, own_name, kind) {
+            leftovers.push(Leftover {
                 id,
                 kind,
-                file: config::aside_of(kind, me, id),
+                file: config::aside_of(kind, own_name, id),
                 former_name: None,
             });
         }
 
         let prefix = format!("{}-", kind.folder());
         for former in former_names {
-            let directory = format!("{FOLDER}/removed/{former}");
+            let directory = format!("{REMOVED_NODES_DIR}/{former}");
             for name in root.names(&directory) {
                 let id = name
                     .strip_prefix(&prefix)
                     .and_then(|rest| rest.strip_suffix(".conf.dead")?.parse().ok());
-                let file = format!("{directory}/{name}");
-                found.extend(id.map(|id| Leftover {
-                    id,
-                    kind,
-                    file,
-                    former_name: Some(former.clone()),
-                }));
+                if let Some(id) = id {
+                    leftovers.push(Leftover {
+                        id,
+                        kind,
+                        file: format!("{directory}/{name}"),
+                        former_name: Some(former.clone()),
+                    });
+                }
             }
         }
     }
-    found
+    leftovers
 }
 
 /// Shuts the old copy of a guest down and sets it aside, as far as that is safe now. Returns the copy once it is done.
 /// The caller has proven that `/etc/pve` is current.
-pub fn settle(system: &System, me: &str, leftover: &Leftover) -> Result<Option<SetAsideCopy>> {
+pub fn settle(
+    system: &System,
+    own_name: &str,
+    leftover: &Leftover,
+) -> Result<Option<SetAsideCopy>> {
     let root = &system.root;
     let Leftover {
         id,
@@ -83,17 +89,19 @@ pub fn settle(system: &System, me: &str, leftover: &Leftover) -> Result<Option<S
         file,
         former_name,
     } = leftover;
-    let is_moving = || moves::open(root).iter().any(|each| each.id == *id);
+    let is_moving = || {
+        moves::open(root)
+            .iter()
+            .any(|guest_move| guest_move.id == *id)
+    };
     let owner = config::find(root, *id);
 
     match &owner {
         None if is_moving() => return Ok(None),
-        None if root.has(&moves::adoption_marker(*kind, me, *id)) => {
-            system.log.say(&format!(
-                "guests: {id} stays here, as its restore has not ended"
-            ));
-            files::rename(&root.path(file), &root.path(&kind.file(me, *id)))?;
-            files::remove(&root.path(&moves::adoption_marker(*kind, me, *id)))?;
+        None if root.has(&moves::adoption_marker(*kind, own_name, *id)) => {
+            log::info!("guests: {id} stays here, as its restore has not ended");
+            files::rename(&root.path(file), &root.path(&kind.file(own_name, *id)))?;
+            files::remove(&root.path(&moves::adoption_marker(*kind, own_name, *id)))?;
             return Ok(None);
         }
         // A process or a disk of the guest may just be arriving here.
@@ -104,7 +112,7 @@ pub fn settle(system: &System, me: &str, leftover: &Leftover) -> Result<Option<S
     }
 
     let guest = Config::parse(*kind, *id, &root.text(file)?, &config::storages(root)?);
-    if owner.is_none_or(|(node, _)| node != me) {
+    if owner.is_none_or(|(node, _)| node != own_name) {
         superseded::shut_down(system, &guest)?;
     }
 
@@ -113,15 +121,17 @@ pub fn settle(system: &System, me: &str, leftover: &Leftover) -> Result<Option<S
     if is_moving() || !root.has(file) {
         return Ok(None);
     }
-    let moved = former_name
-        .as_ref()
-        .map(|former| set_aside::files_moved_at_rejoin(root, former, &guest));
-    let moved = moved.unwrap_or_default();
+
+    let moved = match former_name {
+        Some(former) => set_aside::files_moved_at_rejoin(root, former, &guest),
+        None => Vec::new(),
+    };
     let has_disks =
-        !moved.is_empty() || !set_aside::abandoned_volumes(root, me, &guest)?.is_empty();
-    if !has_disks && set_aside::unfinished(root, me, *id).is_none() {
+        !moved.is_empty() || !set_aside::abandoned_volumes(root, own_name, &guest)?.is_empty();
+    if !has_disks && set_aside::unfinished(root, own_name, *id).is_none() {
         files::remove(&root.path(file))?;
         return Ok(None);
     }
-    set_aside::keep(root, me, &guest, file, moved).map(Some)
+
+    set_aside::keep(root, own_name, &guest, file, moved).map(Some)
 }

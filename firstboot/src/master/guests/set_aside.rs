@@ -1,7 +1,7 @@
-//! Copies of guests that are kept, but not in use: the local disks of a guest that was restored elsewhere, or that
-//! `cias revert` has replaced. Nothing deletes them but a person.
+//! Copies of guests that are kept but not in use: the local disks of a guest that was restored elsewhere, or that
+//! `cias revert` has replaced. Only the administrator deletes them.
 //!
-//! Each disk is renamed within its directory to a name that does not end like an image. Proxmox VE does not list such a
+//! Each disk is renamed within its directory, to a name without an image's extension. Proxmox VE does not list such a
 //! file, so it neither migrates over it nor destroys it with the guest. A record in `/etc/pve` keeps the configuration.
 
 use std::collections::BTreeSet;
@@ -11,6 +11,7 @@ use std::path::Path;
 use std::time::{Duration, SystemTime};
 
 use anyhow::{Result, bail, ensure};
+use cias_platform::pmxcfs::cias::SET_ASIDE_DIR;
 use nix::fcntl::Flock;
 use serde::{Deserialize, Serialize};
 
@@ -22,56 +23,60 @@ use crate::host::files;
 use crate::host::system::Sysroot;
 use crate::services::guests::own::Kind;
 
-/// The directory with one record for each copy.
-const RECORDS: &str = "/etc/pve/priv/cias/set-aside";
-
 /// A disk or a container's directory that was renamed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RenamedFile {
-    /// Its path in the configuration.
+    /// The path in the guest's configuration.
     pub original: String,
-    /// Its path now.
+    /// The current path.
     pub kept: String,
 }
 
 /// One copy of a guest.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SetAsideCopy {
-    /// What `cias revert` calls it: the guest's number, the time in UTC and the node.
+    /// The argument for `cias revert`: the guest's id, the time in UTC and the node.
     pub name: String,
-    /// The guest's number.
     pub id: u32,
-    /// The guest's kind.
     pub kind: Kind,
     /// The node that has the files.
     pub node: String,
-    /// The text of its configuration, with its snapshots.
+    /// The text of the guest's configuration, with its snapshots.
     pub config: String,
-    /// Its renamed files. Disks on shared storage and volumes that are no files keep their names.
+    /// Disks on shared storage and volumes that are not files keep their names, and are not listed here.
     pub files: Vec<RenamedFile>,
-    /// Whether all of them have been renamed.
+    /// Whether all `files` have been renamed.
     pub is_complete: bool,
 }
 
-/// The copies on all nodes, including those whose files a person has deleted.
-pub fn all(root: &Sysroot) -> Vec<SetAsideCopy> {
-    let read = |name: &String| {
-        root.json(&format!("{RECORDS}/{name}"))
-            .filter(|copy: &SetAsideCopy| copy.name == *name)
-    };
-    root.names(RECORDS).iter().filter_map(read).collect()
+fn record_file(name: &str) -> String {
+    format!("{SET_ASIDE_DIR}/{name}")
 }
 
-/// The copies of which this node, `me`, still has files.
-pub fn on_node(root: &Sysroot, me: &str) -> Vec<SetAsideCopy> {
-    let mut copies = all(root);
-    copies.retain(|copy| copy.node == me && copy.files.iter().any(|file| root.has(&file.kept)));
+/// The copies on all nodes, including those whose files the administrator has deleted.
+pub fn all(root: &Sysroot) -> Vec<SetAsideCopy> {
+    let mut copies = Vec::new();
+    for name in root.names(SET_ASIDE_DIR) {
+        if let Some(copy) = root.json::<SetAsideCopy>(&record_file(&name))
+            && copy.name == name
+        {
+            copies.push(copy);
+        }
+    }
     copies
 }
 
-/// Removes the record of each copy on this node, `me`, whose files a person has deleted.
-pub fn forget_deleted(root: &Sysroot, me: &str) -> Result<()> {
-    // A file on a storage that is not mounted is not deleted.
+/// The copies of which this node still has files.
+pub fn on_node(root: &Sysroot, own_name: &str) -> Vec<SetAsideCopy> {
+    let mut copies = all(root);
+    copies
+        .retain(|copy| copy.node == own_name && copy.files.iter().any(|file| root.has(&file.kept)));
+    copies
+}
+
+/// Removes the record of each copy on this node whose files the administrator has deleted.
+pub fn forget_deleted(root: &Sysroot, own_name: &str) -> Result<()> {
+    // A file on a storage that is not mounted does not count as deleted.
     let is_deleted = |file: &RenamedFile| {
         let storage_is_there = root
             .path(&file.original)
@@ -80,21 +85,23 @@ pub fn forget_deleted(root: &Sysroot, me: &str) -> Result<()> {
             .is_some_and(Path::exists);
         storage_is_there && !root.has(&file.kept)
     };
-    for copy in all(root)
-        .iter()
-        .filter(|copy| copy.node == me && copy.is_complete && !copy.files.is_empty())
-    {
-        // A revert that was cut short has given the files their old names, and still needs the configuration.
+
+    for copy in all(root) {
+        if copy.node != own_name || !copy.is_complete || copy.files.is_empty() {
+            continue;
+        }
+
+        // An interrupted revert has given the files their old names back, and still needs the configuration.
         let may_be_reverting = config::find(root, copy.id).is_none()
             && copy.files.iter().any(|file| root.has(&file.original));
         if copy.files.iter().all(is_deleted) && !may_be_reverting {
-            files::remove(&root.path(&format!("{RECORDS}/{}", copy.name)))?;
+            files::remove(&root.path(&record_file(&copy.name)))?;
         }
     }
     Ok(())
 }
 
-/// Where a server that was removed under the name `former` has moved `path` before it joined again, if it has.
+/// Where a server that was removed under the name `former` moved `path` before it joined again, if it did.
 fn moved_at_rejoin(root: &Sysroot, former: &str, path: &str) -> Option<String> {
     let moved = format!(
         "{LOCAL_STORAGE_PATH}/removed-{former}{}",
@@ -116,10 +123,10 @@ pub fn files_moved_at_rejoin(root: &Sysroot, former: &str, guest: &Config) -> Ve
     paths.into_iter().filter_map(moved).collect()
 }
 
-/// Makes the copies that this server had under the name `former` those of `me`.
-pub fn follow_rejoin(root: &Sysroot, former: &str, me: &str) -> Result<()> {
+/// Assigns the copies that this server had under the name `former` to its new name.
+pub fn follow_rejoin(root: &Sysroot, former: &str, own_name: &str) -> Result<()> {
     for mut copy in all(root).into_iter().filter(|copy| copy.node == former) {
-        me.clone_into(&mut copy.node);
+        own_name.clone_into(&mut copy.node);
         for file in &mut copy.files {
             if let Some(moved) = moved_at_rejoin(root, former, &file.kept) {
                 file.kept = moved;
@@ -135,12 +142,12 @@ pub fn lock(root: &Sysroot) -> Result<Flock<File>> {
     files::lock_in_turn(&root.path("/run/cias/set-aside.lock"))
 }
 
-/// The volumes of `guest` that only this node, `me`, has, and that no guest of this node uses now.
-pub fn abandoned_volumes(root: &Sysroot, me: &str, guest: &Config) -> Result<Vec<Volume>> {
+/// The volumes of `guest` that only this node has, and that none of this node's guests uses now.
+pub fn abandoned_volumes(root: &Sysroot, own_name: &str, guest: &Config) -> Result<Vec<Volume>> {
     let mut in_use = Vec::new();
     for kind in Kind::ALL {
-        for id in config::owned_of(root, me, kind)? {
-            let other = Config::read(root, &kind.file(me, id))?;
+        for id in config::owned_of(root, own_name, kind)? {
+            let other = Config::read(root, &kind.file(own_name, id))?;
             in_use.extend(
                 other
                     .volumes
@@ -167,19 +174,20 @@ pub fn abandoned_volumes(root: &Sysroot, me: &str, guest: &Config) -> Result<Vec
     Ok(abandoned)
 }
 
-/// Sets the stopped `guest` aside on this node, `me`, and removes `file`, where its configuration lies aside. It may be
-/// repeated after a crash. `moved` are the files that have new names already. The caller holds the [`lock`].
+/// Sets the stopped `guest` aside on this node, and removes `file`, its renamed configuration. It is safe to repeat this
+/// after a crash. `moved` are the files that already have new names. The caller holds the [`lock`].
 pub fn keep(
     root: &Sysroot,
-    me: &str,
+    own_name: &str,
     guest: &Config,
     file: &str,
     moved: Vec<RenamedFile>,
 ) -> Result<SetAsideCopy> {
-    let mut copy = match unfinished(root, me, guest.id) {
+    let mut copy = match unfinished(root, own_name, guest.id) {
         Some(copy) => copy,
-        None => plan(root, me, guest, root.text(file)?, moved)?,
+        None => plan(root, own_name, guest, root.text(file)?, moved)?,
     };
+    // The record is written first, so that a crash cannot leave renamed files that nothing describes.
     copy.write(root)?;
 
     for RenamedFile { original, kept } in &copy.files {
@@ -194,34 +202,38 @@ pub fn keep(
     Ok(copy)
 }
 
-/// The copy of the guest `id` whose renaming was cut short on this node, `me`.
-pub fn unfinished(root: &Sysroot, me: &str, id: u32) -> Option<SetAsideCopy> {
+/// The copy of the guest `id` on this node whose renaming was interrupted.
+pub fn unfinished(root: &Sysroot, own_name: &str, id: u32) -> Option<SetAsideCopy> {
     all(root)
         .into_iter()
-        .find(|copy| copy.node == me && copy.id == id && !copy.is_complete)
+        .find(|copy| copy.node == own_name && copy.id == id && !copy.is_complete)
 }
 
+/// Chooses the copy's name, and the new name of each file. Changes nothing.
 fn plan(
     root: &Sysroot,
-    me: &str,
+    own_name: &str,
     guest: &Config,
     config: String,
     mut files: Vec<RenamedFile>,
 ) -> Result<SetAsideCopy> {
-    let name_at = |time| format!("{}-{}-{me}", guest.id, stamp(time));
+    let name_at = |time| format!("{}-{}-{own_name}", guest.id, stamp(time));
     let mut time = SystemTime::now();
-    while root.has(&format!("{RECORDS}/{}", name_at(time))) {
+    while root.has(&record_file(&name_at(time))) {
         time += Duration::from_secs(1);
     }
 
-    for volume in abandoned_volumes(root, me, guest)? {
+    for volume in abandoned_volumes(root, own_name, guest)? {
         // A path that is on no storage may be a device, and linked clones need a template's image under its name.
-        let is_renamed =
-            guest.kind == Kind::Container || volume.storage.is_some() && !guest.is_template;
+        let may_be_renamed =
+            guest.kind == Kind::Container || (volume.storage.is_some() && !guest.is_template);
         let is_moved = files
             .iter()
             .any(|file| volume.path.as_ref() == Some(&file.original));
-        if let Some(original) = volume.path.filter(|_| is_renamed && !is_moved) {
+        if may_be_renamed
+            && !is_moved
+            && let Some(original) = volume.path
+        {
             let kept = format!(
                 "{}.set-aside-{}",
                 original.trim_end_matches('/'),
@@ -237,7 +249,7 @@ fn plan(
         name: name_at(time),
         id,
         kind,
-        node: me.to_owned(),
+        node: own_name.to_owned(),
         config,
         files,
         is_complete: false,
@@ -253,8 +265,8 @@ fn stamp(time: SystemTime) -> String {
 
 impl SetAsideCopy {
     fn write(&self, root: &Sysroot) -> Result<()> {
-        files::write_shared(
-            &root.path(&format!("{RECORDS}/{}", self.name)),
+        cias_platform::pmxcfs::write_shared(
+            &root.path(&record_file(&self.name)),
             serde_json::to_vec(self)?,
         )?;
         disk::sync(root)
@@ -275,11 +287,11 @@ impl SetAsideCopy {
         format!("cias revert {}", self.name)
     }
 
-    /// A sentence about this copy, on the node that has it.
+    /// Describes this copy for the administrator. Call this on the node that has it.
     pub fn describe(&self, root: &Sysroot) -> String {
         let with_size = |file: &RenamedFile| match root.path(&file.kept).metadata() {
-            Ok(found) if found.is_file() => {
-                format!("{} ({})", file.kept, human(found.blocks() * 512))
+            Ok(metadata) if metadata.is_file() => {
+                format!("{} ({})", file.kept, human(metadata.blocks() * 512))
             }
             _ => file.kept.clone(),
         };
@@ -289,6 +301,7 @@ impl SetAsideCopy {
         } else {
             files.join(", ")
         };
+
         format!(
             "{} keeps a copy of guest {} in {kept}; `{}` goes back to it",
             self.node,
@@ -297,32 +310,30 @@ impl SetAsideCopy {
         )
     }
 
-    /// Fails unless this node has all that the copy needs, and can give its files their names back once the guest's
-    /// current copy is set aside.
+    /// Fails unless this node has everything that the copy needs, and can give the files their names back once the
+    /// guest's current copy has been set aside.
     pub fn require_usable(&self, root: &Sysroot) -> Result<()> {
-        let current = self.kind.file(&self.node, self.id);
-        let current = root
-            .has(&current)
-            .then(|| Config::read(root, &current))
-            .transpose()?;
-        let is_current = |path: &String| {
-            let mut volumes = current
-                .iter()
-                .flat_map(|guest| guest.volumes.iter().chain(&guest.snapshot_volumes));
-            volumes.any(|volume| volume.path.as_ref() == Some(path))
-        };
-        // Only an earlier revert that was cut short leaves the guest without a configuration.
-        let may_be_back = config::find(root, self.id).is_none();
+        let config_file = self.kind.file(&self.node, self.id);
+        let mut paths_in_use = Vec::new();
+        if root.has(&config_file) {
+            let current = Config::read(root, &config_file)?;
+            let volumes = current.volumes.into_iter().chain(current.snapshot_volumes);
+            paths_in_use.extend(volumes.filter_map(|volume| volume.path));
+        }
+        // Only an earlier revert that was interrupted leaves the guest without a configuration.
+        let was_interrupted = config::find(root, self.id).is_none();
 
         for RenamedFile { original, kept } in &self.files {
-            match (root.has(kept), root.has(original)) {
-                (true, true) if !is_current(original) => {
-                    bail!("{original} is in the way of {kept}: rename it")
-                }
-                (false, is_back) if !(is_back && may_be_back) => {
-                    bail!("{kept} does not exist any more")
-                }
-                _ => {}
+            if root.has(kept) {
+                // The disks of the guest's current copy are about to be set aside.
+                let is_name_free = !root.has(original) || paths_in_use.contains(original);
+                ensure!(
+                    is_name_free,
+                    "{original} is in the way of {kept}: rename it"
+                );
+            } else {
+                let was_renamed_back = was_interrupted && root.has(original);
+                ensure!(was_renamed_back, "{kept} does not exist any more");
             }
         }
 
@@ -338,7 +349,7 @@ impl SetAsideCopy {
         Ok(())
     }
 
-    /// Makes this copy the guest again. No node may have the guest's number. The caller holds the [`lock`].
+    /// Makes this copy the guest again. No node may have the guest's id. The caller holds the [`lock`].
     pub fn reinstate(&self, root: &Sysroot) -> Result<()> {
         if let Some((owner, _)) = config::find(root, self.id) {
             bail!("guest {} belongs to {owner}", self.id);
@@ -353,11 +364,12 @@ impl SetAsideCopy {
             }
             files::rename(&root.path(kept), &target)?;
         }
-        files::write_shared(
+
+        cias_platform::pmxcfs::write_shared(
             &root.path(&self.kind.file(&self.node, self.id)),
             files::encoded(&self.config),
         )?;
-        files::remove(&root.path(&format!("{RECORDS}/{}", self.name)))?;
+        files::remove(&root.path(&record_file(&self.name)))?;
         disk::sync(root)
     }
 }

@@ -7,11 +7,11 @@ use super::set_aside::{self, SetAsideCopy};
 use super::{migration_target, returned};
 use crate::cluster::peers::Peer;
 use crate::host::outcome::Class;
-use crate::host::runner::fake::Fake;
 use crate::host::system::Sysroot;
 use crate::services::guests::own::Kind;
 use crate::site::NodeAddress;
 use crate::state::journal::Journal;
+use cias_platform::programs::Fake;
 
 const GUEST: &str = "virtio0: local:101/vm-101-disk-1.raw\nvirtio1: a_mfs:101/data.raw\nide2: local:iso/a.iso,media=cdrom\n\
                      \n[old]\nvirtio0: local:101/vm-101-disk-1.raw\nvmstate: local:101/state.raw\n";
@@ -22,7 +22,7 @@ const UNTOUCHED: [&str; 2] = [
     "/var/lib/vz/template/iso/a.iso",
 ];
 
-/// Makes this the node a, whose guest 101 was restored on b.
+/// Sets up the node a, which returns after its guest 101 was restored on b.
 fn come_back(root: &Sysroot) {
     put(root, &config::aside("a", 101), GUEST);
     put(root, &config::file("b", 101), GUEST);
@@ -51,11 +51,11 @@ fn a_returning_node_renames_its_local_disks_once_the_move_has_ended() {
     let tree = cluster();
     let root = tree.root();
     come_back(&root);
-    let open = Move::new(101, "a", "b", Way::Restore(String::new()));
-    open.write(&root).unwrap();
+    let guest_move = Move::new(101, "a", "b", Way::Restore(String::new()));
+    guest_move.write(&root).unwrap();
     assert_eq!((settle(&root), root.has(DISK)), (None, true));
 
-    open.remove(&root).unwrap();
+    guest_move.remove(&root).unwrap();
     let copy = settle(&root).unwrap();
     assert_eq!(
         copy.files

@@ -1,7 +1,8 @@
 //! Maintenance of the whole site, as for work on a switch: this node freezes no guest, and as Master takes none.
 //!
-//! Each node has a file of its own, because `/etc/pve` may be unusable meanwhile. The nodes may begin and end in
-//! any order: a node stops freezing its guests only after its heartbeats have told the others to leave them alone.
+//! Each node has its own marker file, because `/etc/pve` may be unusable meanwhile. The nodes may begin and end the
+//! maintenance in any order: a node stops freezing its guests only after its heartbeats have told the others to leave
+//! them alone.
 
 use anyhow::Result;
 
@@ -10,17 +11,15 @@ use crate::host::system::Sysroot;
 
 const FILE: &str = "/var/lib/cias/site-maintenance";
 
-/// Begins it on this node. It lasts across a reboot.
+/// Begins the maintenance on this node. It lasts across a reboot.
 pub fn begin(root: &Sysroot) -> Result<()> {
     files::write(&root.path(FILE), "", 0o644)
 }
 
-/// Ends it on this node.
 pub fn end(root: &Sysroot) -> Result<()> {
     files::remove(&root.path(FILE))
 }
 
-/// Has it begun on this node?
 pub fn is_on(root: &Sysroot) -> bool {
     root.has(FILE)
 }

@@ -1,9 +1,10 @@
-//! Ends a guest that still runs on this node although a restored copy has taken its place. Its disks have the newest
-//! data, so it gets a clean shutdown. `qm` cannot do that, because the configuration belongs to another node.
+//! Stops a guest that still runs on this node although a restored copy has replaced it. Its disks have the newest data,
+//! so it gets a clean shutdown. `qm` cannot do that, because the configuration belongs to another node.
 
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
+use cias_platform::guests::commands;
 use nix::sys::signal::Signal;
 
 use super::acpi::{self, ends_within};
@@ -18,36 +19,33 @@ use crate::services::guests::own::Kind;
 /// How long a guest may take to shut down; as long as for a migration.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_mins(2);
 
-/// How long QEMU may take to end after a signal.
+/// How long QEMU may take to exit after a signal.
 const SIGNAL_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Takes a VM off the network, where its restored copy has the same addresses. Call this before the VM thaws.
 pub fn disconnect(system: &System, id: u32) -> Result<()> {
     let prefix = format!("tap{id}i");
-    for interface in system
-        .root
-        .names("/sys/class/net")
-        .iter()
-        .filter(|name| name.starts_with(&prefix))
-    {
-        system
-            .runner
-            .run(&Command::new("ip").args(["link", "set", interface, "down"]))?;
+    for interface in system.root.names("/sys/class/net") {
+        if interface.starts_with(&prefix) {
+            system
+                .runner
+                .run(&Command::new("ip").args(["link", "set", &interface, "down"]))?;
+        }
     }
     Ok(())
 }
 
-/// Ends `guest` if it runs on this node.
+/// Stops `guest` if it runs on this node.
 pub fn shut_down(system: &System, guest: &Config) -> Result<()> {
     match guest.kind {
         Kind::Machine if guest.disks == Disks::Local => shut_down_local_vm(system, guest.id),
-        // A guest with a shared disk must not run for another moment, as its copy uses that disk.
+        // A guest with a shared disk must not run for another moment, because its restored copy uses that disk.
         Kind::Machine => kill(system, guest.id),
         Kind::Container => stop_container(system, guest.id),
     }
 }
 
-/// Shuts the old copy of a VM down that has only local disks. It is killed if it does not end by itself.
+/// Shuts down the old copy of a VM that has only local disks, and kills it if it does not stop by itself.
 pub fn shut_down_local_vm(system: &System, id: u32) -> Result<()> {
     if !processes::running(&system.root).contains_key(&id) {
         return Ok(());
@@ -56,14 +54,10 @@ pub fn shut_down_local_vm(system: &System, id: u32) -> Result<()> {
     disconnect(system, id)?;
     send(system, id, Signal::SIGCONT);
     let Err(error) = acpi::shut_down(system, id, SHUTDOWN_TIMEOUT) else {
-        system.log.say(&format!(
-            "guests: the old copy of {id} has shut down cleanly"
-        ));
+        log::info!("guests: the old copy of {id} has shut down cleanly");
         return Ok(());
     };
-    system
-        .log
-        .say(&format!("guests: the old copy of {id} is ended: {error:#}"));
+    log::info!("guests: the old copy of {id} is ended: {error:#}");
 
     // QEMU still flushes its disks on this signal.
     send(system, id, Signal::SIGTERM);
@@ -89,18 +83,16 @@ fn send(system: &System, id: u32, signal: Signal) {
     }
 }
 
-/// A container runs here only if a person has declared this node dead while it was merely cut off.
+/// A container runs here only if the administrator has declared this node dead while it was merely cut off.
 fn stop_container(system: &System, id: u32) -> Result<()> {
     let mount_point = format!("{LOCAL_STORAGE_PATH}/root/{id}");
-    if mounts::all(&system.root)
+    let is_mounted = mounts::all(&system.root)
         .iter()
-        .any(|mount| mount.point == mount_point)
-    {
-        system.runner.run(
-            &Command::new("vzctl")
-                .args(["stop", &id.to_string()])
-                .limit(SHUTDOWN_TIMEOUT * 2),
-        )?;
+        .any(|mount| mount.point == mount_point);
+    if is_mounted {
+        system
+            .runner
+            .run(&commands::stop_container(id).limit(SHUTDOWN_TIMEOUT * 2))?;
     }
     Ok(())
 }

@@ -1,6 +1,6 @@
 //! The nodes from which this node, as Master, has taken guests.
 //!
-//! It is on this node's own disk, so that it can be read without `/etc/pve`. A node that no member has in its list
+//! The list is on this node's own disk, so that it can be read without `/etc/pve`. A node that is in no member's list
 //! still owns all its guests, and may thaw them although Proxmox VE has no quorum.
 
 use anyhow::Result;
@@ -13,15 +13,15 @@ const DIRECTORY: &str = "/var/lib/cias/taken-from";
 /// Adds a node. This must succeed before any guest is taken from it.
 pub fn note(root: &Sysroot, node: &str) -> Result<()> {
     files::make_folder(&root.path(DIRECTORY), 0o755)?;
-    files::write_if_changed(&root.path(&format!("{DIRECTORY}/{node}")), "", 0o644).map(drop)
+    files::write_if_changed(&root.path(&format!("{DIRECTORY}/{node}")), "", 0o644)?;
+    Ok(())
 }
 
-/// Is this node in the list?
 pub fn has(root: &Sysroot, node: &str) -> bool {
     root.has(&format!("{DIRECTORY}/{node}"))
 }
 
-/// Removes each node that `has_caught_up`: it runs only its own guests again.
+/// Removes each node that `has_caught_up`, which means that it runs only its own guests again.
 pub fn forget(root: &Sysroot, has_caught_up: impl Fn(&str) -> bool) -> Result<()> {
     for node in root.names(DIRECTORY) {
         if has_caught_up(&node) {

@@ -1,4 +1,4 @@
-//! Whether the Master may take a guest from a node that is gone. Pure.
+//! Decides whether the Master may take a guest from a lost node. This module does no I/O.
 
 use std::time::Duration;
 
@@ -11,75 +11,73 @@ use crate::site::Site;
 /// What the Master does with one guest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Decision {
-    /// Nothing: it did not run.
+    /// Nothing, because the guest was not running.
     Ignore,
-    /// It starts or restores the guest on another node.
+    /// Start or restore the guest on another node.
     Take,
-    /// It leaves the guest where it is, and says why.
+    /// Leave the guest where it is, and report why.
     Leave(Obstacle),
 }
 
-/// Why a guest stays on a node that is gone.
+/// Why a guest stays on a lost node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Obstacle {
     /// Nothing is known to have stopped the node's guests.
     Unguarded,
     /// Containers are not frozen.
     Container,
-    /// It uses a device of that node.
+    /// The guest uses a device of that node.
     Device,
-    /// The node cannot be kept from the guest's storage.
+    /// The node cannot be fenced from the guest's storage.
     Unfenceable,
     /// The node has announced that it lets the guest run.
     NotFrozen,
-    /// A restore loses the changes since the last backup. It is due after this time, if ever.
+    /// A restore loses the changes since the last backup. It is due after this delay, if ever.
     LocalDisk(Option<Duration>),
 }
 
 impl Obstacle {
     /// The text for the administrator, about a guest of the node `node`.
     pub fn explain(self, node: &str) -> String {
-        let dead = format!("if it is off, say `cias dead {node}`");
+        let advice = format!("if it is off, say `cias dead {node}`");
         match self {
             Self::Unguarded => {
                 format!(
                     "STAYS DOWN: it may still run, because that node had no armed watchdog, has guests.takeover = \"leave\", \
-                     or stayed online after its last heartbeat; {dead}"
+                     or stayed online after its last heartbeat; {advice}"
                 )
             }
             Self::Container => {
-                format!("STAYS THERE: a container runs on if its node is only cut off; {dead}")
+                format!("STAYS THERE: a container runs on if its node is only cut off; {advice}")
             }
             Self::Device => "STAYS THERE: it uses a card or a disk of that machine".to_owned(),
             Self::Unfenceable => {
                 format!(
-                    "STAYS THERE: that node cannot be kept from its storage, which is not MooseFS or NFS; {dead}"
+                    "STAYS THERE: that node cannot be kept from its storage, which is not MooseFS or NFS; {advice}"
                 )
             }
             Self::NotFrozen => {
-                format!("STAYS THERE: it runs on if that node is only cut off; {dead}")
+                format!("STAYS THERE: it runs on if that node is only cut off; {advice}")
             }
             Self::LocalDisk(None) => {
                 format!(
-                    "STAYS THERE: its newest data are on a disk of that node; {dead} to restore it from a backup"
+                    "STAYS THERE: its newest data are on a disk of that node; {advice} to restore it from a backup"
                 )
             }
             Self::LocalDisk(Some(delay)) => format!(
                 "STAYS THERE: its newest data are on a disk of that node, and it is restored from a backup only \
-                 after {} minutes; {dead} to restore it now",
+                 after {} minutes; {advice} to restore it now",
                 delay.as_secs() / 60
             ),
         }
     }
 }
 
-/// A guest of a node that is gone.
+/// A guest of a lost node.
 pub struct Candidate<'a> {
-    /// Its number.
     pub id: u32,
-    /// Its configuration.
     pub config: &'a Config,
-    /// It was on its way to that node, which may have started it.
+    /// The guest was on its way to that node, which may have started it.
     pub was_arriving: bool,
 }
 
@@ -88,32 +86,34 @@ pub struct Candidate<'a> {
 /// [`automatic_restore_delay`]: super::terms::automatic_restore_delay
 pub fn decide(
     site: &Site,
-    gone: &Gone,
+    lost: &Gone,
     restore_delay: Option<Duration>,
     guest: &Candidate,
 ) -> Decision {
     let config = guest.config;
     let is_container = config.kind == Kind::Container;
-    let announced = gone
+    let announced = lost
         .ran
         .as_ref()
         .and_then(|ran| ran.get(&guest.id))
         .copied();
 
-    // Where the heartbeat cannot tell what ran, the guests that start at boot stand for that.
-    let is_unknown = gone.ran.is_none() || is_container || gone.declared.is_some();
-    if announced.is_none() && !guest.was_arriving && !(is_unknown && config.starts_at_boot) {
+    // Where the heartbeat cannot tell whether the guest was running, one that starts at boot is assumed to have been.
+    let is_state_unknown = lost.ran.is_none() || is_container || lost.declared.is_some();
+    let may_have_run =
+        announced.is_some() || guest.was_arriving || (is_state_unknown && config.starts_at_boot);
+    if !may_have_run {
         return Decision::Ignore;
     }
-    if gone.declared.is_some() {
+    if lost.declared.is_some() {
         return Decision::Take;
     }
 
     let needs_restore = config.disks != Disks::Shared && site.gateway_vm() != Some(guest.id);
-    let is_restore_due = gone.local_guests == LocalGuests::ToRestore && restore_delay.is_some();
-    let may_run = match announced {
+    let is_restore_due = lost.local_guests == LocalGuests::ToRestore && restore_delay.is_some();
+    let may_still_run = match announced {
         Some(Handling::Pinned) => true,
-        Some(Handling::Local) => gone.local_guests == LocalGuests::MayRun,
+        Some(Handling::Local) => lost.local_guests == LocalGuests::MayRun,
         _ => false,
     };
 
@@ -121,13 +121,15 @@ pub fn decide(
         Obstacle::Container
     } else if config.has_devices {
         Obstacle::Device
-    } else if !gone.is_guarded || !site.guests.restart() {
+    } else if !lost.is_guarded || !site.guests.restart() {
         Obstacle::Unguarded
     } else if config.has_unfenceable_disk() {
         Obstacle::Unfenceable
     } else if needs_restore && !is_restore_due {
-        Obstacle::LocalDisk(restore_delay.filter(|_| announced != Some(Handling::Pinned)))
-    } else if may_run {
+        // A guest that its node never freezes is never restored automatically, so no delay is promised.
+        let is_pinned = announced == Some(Handling::Pinned);
+        Obstacle::LocalDisk(if is_pinned { None } else { restore_delay })
+    } else if may_still_run {
         Obstacle::NotFrozen
     } else {
         return Decision::Take;

@@ -1,4 +1,4 @@
-//! Configurations, plans and moves. `ci/soak` runs them with real guards and stewards.
+//! Configurations and placement. `ci/soak` tests them with the real daemons.
 
 use super::archive;
 use super::config::{self, Config, Disks};
@@ -74,7 +74,7 @@ fn guests_spread_over_the_nodes_and_only_a_real_gateway_goes_to_the_master_witho
     ] {
         let free = [("master", 9000), ("b", 6000), ("c", 7000)]
             .map(|(name, free)| (name.to_owned(), free));
-        let mut room = Room {
+        let mut capacity = Room {
             master: "master".to_owned(),
             free: free.into(),
             gateway,
@@ -84,7 +84,8 @@ fn guests_spread_over_the_nodes_and_only_a_real_gateway_goes_to_the_master_witho
             ..Config::default()
         };
         let nodes = [101, 102, 103, 104, 100].map(|id| {
-            room.place(id, &guest, || None)
+            capacity
+                .place(id, &guest, || None)
                 .map_or_else(String::from, |(node, _)| node)
         });
         assert_eq!(

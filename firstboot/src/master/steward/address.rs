@@ -1,4 +1,5 @@
-//! Keeps keepalived and the guard from disagreeing: a node that may not be Master lets go of the addresses.
+//! Keeps keepalived in line with the election: a node that may not be Master gives up the addresses,
+//! and the Master announces them.
 
 use std::time::Duration;
 
@@ -15,62 +16,98 @@ use crate::services::keepalived::BRIDGE;
 use crate::services::keepalived::service::{self, Running};
 use crate::site::Net;
 
-/// This file exists while the steward has keepalived stopped. One that a person has stopped stays so.
+/// This file exists while the failover manager keeps keepalived stopped. A keepalived that the
+/// administrator has stopped is not started again.
 const STOPPED: &str = "/run/cias/keepalived-rests";
 
 /// How often the Master announces its addresses. Neighbours may have heard a former Master in between.
 const ANNOUNCE: Duration = Duration::from_secs(5);
 
-/// Runs until the process must end, and logs each change of the guard's state.
-pub(super) fn keep(steward: &Steward) {
-    let root = &steward.node.root;
-    let mut announced = Duration::ZERO;
-    let mut is_contested = false;
-    let mut told = String::new();
-    let mut favoured = Duration::ZERO;
-    steward.repeat(|view| {
-        let must_rest = view.rests || !view.is_fresh();
-        let may_start = !must_rest && root.has(&format!("/sys/class/net/{BRIDGE}"));
-        match service::running(root) {
-            Running::Crashed => steward.logged(stop)?,
-            Running::Yes if must_rest => steward.logged(stop)?,
-            Running::No | Running::Yes if may_start && root.has(STOPPED) => {
-                steward.logged(|system| {
-                    service::start(system)?;
-                    files::remove(&root.path(STOPPED))
-                })?
-            }
-            Running::No | Running::Yes => {}
+/// Runs until the process must exit. Also logs each change of the election daemon's state.
+pub(super) fn keep(manager: &Steward) {
+    let mut announcer = Announcer::default();
+    let mut logged_state = String::new();
+    let mut favoured_at = Duration::ZERO;
+
+    manager.repeat("keepalived", |view| {
+        let stop_reason = reason_to_stop_keepalived(view);
+        reconcile_keepalived(manager, stop_reason)?;
+
+        if clock::since(favoured_at) >= CALM {
+            favoured_at = clock::monotonic();
+            service::favour(&manager.node.root);
         }
-        if clock::since(favoured) >= CALM {
-            favoured = clock::monotonic();
-            service::favour(root);
+
+        let state = sentence(view);
+        if state != logged_state {
+            manager.note(&state);
+            logged_state = state;
         }
-        let sentence = sentence(view);
-        if sentence != told {
-            told = sentence;
-            steward.logged(|system| {
-                system.log.note(&told);
-                Ok(())
-            })?;
-        }
-        // A node that is no voter has the address, too, and has announced it.
-        is_contested |= view
-            .living()
-            .any(|(id, card)| id != view.me && card.phase != Phase::Voter);
-        let has_role = view.is_master || view.takes().is_some();
-        if has_role
-            && !must_rest
-            && clock::since(announced) >= if is_contested { CALM } else { ANNOUNCE }
-        {
-            (announced, is_contested) = (clock::monotonic(), false);
-            announce(&steward.node.site.network)?;
-        }
-        Ok(())
+
+        announcer.poll(&manager.node.site.network, view, stop_reason.is_none())
     });
 }
 
-/// Tells the neighbours by ARP that the VIP is here, and the upstream router the same of the WAN address.
+fn reason_to_stop_keepalived(view: &View) -> Option<&str> {
+    if !view.is_fresh() {
+        Some("the election daemon does not answer")
+    } else if view.rests {
+        Some(
+            view.against
+                .as_deref()
+                .unwrap_or("the election daemon asks for it"),
+        )
+    } else {
+        None
+    }
+}
+
+/// Stops keepalived if there is a `stop_reason`, and starts it again once there is none.
+fn reconcile_keepalived(manager: &Steward, stop_reason: Option<&str>) -> Result<()> {
+    let root = &manager.node.root;
+    let may_start = stop_reason.is_none() && root.has(&format!("/sys/class/net/{BRIDGE}"));
+
+    match (service::running(root), stop_reason) {
+        (Running::Crashed, _) => manager.logged(|system| stop(system, "it has crashed")),
+        (Running::Yes, Some(reason)) => manager.logged(|system| stop(system, reason)),
+        (Running::No | Running::Yes, _) if may_start && root.has(STOPPED) => {
+            manager.logged(|system| {
+                log::debug!("keepalived: started again, because this node may hold the VIP");
+                service::start(system)?;
+                files::remove(&root.path(STOPPED))
+            })
+        }
+        (Running::No | Running::Yes, _) => Ok(()),
+    }
+}
+
+/// Repeats the Master's ARP announcements.
+#[derive(Default)]
+struct Announcer {
+    announced_at: Duration,
+    /// Since the last announcement another node may have announced the VIP, too.
+    is_contested: bool,
+}
+
+impl Announcer {
+    fn poll(&mut self, network: &Net, view: &View, may_hold_vip: bool) -> Result<()> {
+        // A node in any other phase than that of a plain voter holds the VIP, and has announced it.
+        self.is_contested |= view
+            .living()
+            .any(|(id, status)| id != view.me && status.phase != Phase::Voter);
+
+        let has_role = view.is_master || view.takes().is_some();
+        let interval = if self.is_contested { CALM } else { ANNOUNCE };
+        if has_role && may_hold_vip && clock::since(self.announced_at) >= interval {
+            self.announced_at = clock::monotonic();
+            self.is_contested = false;
+            announce(network)?;
+        }
+        Ok(())
+    }
+}
+
+/// Announces by ARP that the VIP and the WAN address are on this node.
 fn announce(network: &Net) -> Result<()> {
     address_conflict::announce(BRIDGE, network.vip)?;
     match network.wan_address {
@@ -79,26 +116,32 @@ fn announce(network: &Net) -> Result<()> {
     }
 }
 
-/// Ends keepalived, and takes away the addresses that a killed one has left.
-fn stop(system: &System) -> Result<()> {
+/// Stops keepalived, and removes the addresses that a killed one has left behind.
+fn stop(system: &System, reason: &str) -> Result<()> {
+    log::debug!("keepalived: stopped: {reason}");
     files::write(&system.root.path(STOPPED), "", 0o644)?;
-    service::end(system).and(mend::release_addresses(system))
+
+    // The addresses must go even if keepalived does not stop.
+    let stopped = service::end(system);
+    let released = mend::release_addresses(system);
+    stopped.and(released)
 }
 
 fn sentence(view: &View) -> String {
     if !view.is_fresh() {
-        return "guard: is silent".to_owned();
+        return "election: the daemon does not answer".to_owned();
     }
-    let heard: Vec<&str> = view
+
+    let voters: Vec<&str> = view
         .living()
         .filter(|(id, _)| view.is_voter(*id))
-        .map(|(_, card)| &*card.name)
+        .map(|(_, status)| &*status.name)
         .collect();
     format!(
-        "guard: {:?} in reign {}, hears the voters {}",
+        "election: {:?} in term {}, hears the voters {}",
         view.card.phase,
         view.card.ballot.reign,
-        heard.join(", ")
+        voters.join(", ")
     )
 }
 
@@ -106,8 +149,7 @@ fn sentence(view: &View) -> String {
 mod tests {
     use super::*;
     use crate::host::iptables::testing::{in_new_network, shell};
-    use crate::host::runner::Host;
-    use crate::host::wait::await_soon;
+    use crate::host::wait::Wait;
     use crate::master::default_route::tests::WAN;
     use crate::site::testing::example_with;
 
@@ -126,15 +168,12 @@ mod tests {
             // The Master repeats the announcement too: a neighbour ignores changes to an entry that is very new.
             let has_learned = || {
                 announce(&example_with(WAN).network).unwrap();
-                (shell("ip -4 neighbour show dev router")
-                    .matches("52:54:00:00:00:02")
-                    .count()
-                    == 2)
-                    .then_some(())
+                let neighbours = shell("ip -4 neighbour show dev router");
+                Ok(neighbours.matches("52:54:00:00:00:02").count() == 2)
             };
-            let learned =
-                await_soon(&Host::new(|_| ()), Duration::from_secs(10), has_learned).unwrap();
-            assert!(learned.is_some(), "{}", shell("ip neighbour show"));
+            let runner = cias_platform::programs::quiet_runner();
+            let learned = Wait::fast(&runner, Duration::from_secs(10)).until(has_learned);
+            assert!(learned.unwrap(), "{}", shell("ip neighbour show"));
         });
     }
 }

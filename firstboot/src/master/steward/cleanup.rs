@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 
-use super::{Steward, follow, locked};
+use super::{LastError, Steward, follow, locked};
 use crate::host::files;
 use crate::host::system::System;
 use crate::notify::{self, Event, event};
@@ -13,26 +13,23 @@ use crate::services::moosefs::{history, retention};
 
 const PAUSE: Duration = Duration::from_secs(20);
 
-/// Runs until the process must end. An error is logged once.
-pub(super) fn keep(steward: &Steward) {
-    let mut last_error = None;
-    while !steward.node.is_outdated() {
+/// Runs until the process must exit.
+pub(super) fn keep(manager: &Steward) {
+    let mut last_error = LastError::default();
+    while !manager.node.is_outdated() {
         std::thread::sleep(PAUSE);
-        let cleaned = steward
-            .logged(|system| Ok(clean(steward, system)))
-            .and_then(|cleaned| cleaned);
-        let error = cleaned.err().map(|error| format!("cleanup: {error:#}"));
-        if let Some(new) = error.as_ref().filter(|_| error != last_error) {
-            steward.note(new);
-        }
-        last_error = error;
+        // The error is passed through as a value, so that it is logged once and not at each attempt.
+        let result = manager
+            .logged(|system| Ok(clean(manager, system)))
+            .flatten();
+        last_error.log_if_new(manager, "cleanup", result);
     }
 }
 
-fn clean(steward: &Steward, system: &System) -> Result<()> {
+fn clean(manager: &Steward, system: &System) -> Result<()> {
     let root = &system.root;
-    let surplus = {
-        let _files = locked(&steward.files);
+    let surplus_terms = {
+        let _metadata_lock = locked(&manager.files);
         if history::is_unfinished(root) {
             return Ok(());
         }
@@ -42,43 +39,48 @@ fn clean(steward: &Steward, system: &System) -> Result<()> {
         retention::trim(root)?
     };
 
-    for term in surplus {
+    for term in surplus_terms {
         let directory = history::aside(term);
-        let list = follow::lost_list(term);
-        if root.has(&list) {
-            let here = notify::here(root);
-            let subject = format!("{} deletes old metadata with lost changes", here.node);
-            let lines = [format!(
-                "{directory} was the last copy of the metadata with the changes that {list} lists."
-            )];
-            let remedy =
-                "nothing is to be done if you have checked the files in that list, which stays";
-            let event = Event::report(
-                event::Kind::ChangesLost,
-                &steward.node.site,
-                &here,
-                &subject,
-                remedy,
-                &lines,
-            );
-            notify::tell(system, &steward.node.site, event);
+        let lost_list = follow::lost_list(term);
+        if root.has(&lost_list) {
+            notify_of_deletion(manager, system, &directory, &lost_list);
         }
-        system.log.note(&format!("cleanup: {directory} is deleted"));
+        log::debug!("cleanup: {directory} is deleted");
         files::remove_folder(&root.path(&directory))?;
     }
     Ok(())
 }
 
+fn notify_of_deletion(manager: &Steward, system: &System, directory: &str, lost_list: &str) {
+    let site = &manager.node.site;
+    let here = notify::here(&system.root);
+    let subject = format!("{} deletes old metadata with lost changes", here.node);
+    let lines = [format!(
+        "{directory} was the last copy of the metadata with the changes that {lost_list} lists."
+    )];
+    let remedy = "nothing is to be done if you have checked the files in that list, which stays";
+
+    let event = Event::report(
+        event::Kind::ChangesLost,
+        site,
+        &here,
+        &subject,
+        remedy,
+        &lines,
+    );
+    notify::tell(system, site, event);
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::host::runner::fake::Fake;
     use crate::master::guard::view::Report;
     use crate::master::resident::Node;
     use crate::services::moosefs::DATA;
     use crate::services::moosefs::dialect::V4;
     use crate::tree::Tree;
     use crate::tree::cluster::put;
+    use cias_platform::programs::Fake;
 
     #[test]
     fn lost_changes_are_announced_before_they_are_deleted_and_a_rival_history_stays() {
@@ -92,10 +94,10 @@ mod tests {
         }
         put(&root.path(&follow::lost_list(4)), "5: a\n");
         Quarantine { term: 2, since: 0 }.begin(&root).unwrap();
-        let steward = Steward::new(Node::example(root.clone()), &V4, Report::default());
+        let manager = Steward::new(Node::example(root.clone()), &V4, Report::default());
         let fake = Fake::default();
 
-        clean(&steward, &fake.on(root.clone())).unwrap();
+        clean(&manager, &fake.on(root.clone())).unwrap();
         let kept = (5..=9)
             .map(|term| format!("before-reign-{term}"))
             .chain(["rival-2".to_owned()]);

@@ -1,4 +1,4 @@
-//! Ends a metadata server whose reign is over, so that its files have every change and no harmful one.
+//! Stops a metadata server whose term is over, so that its files have every change and no harmful one.
 
 use std::time::Duration;
 
@@ -7,43 +7,58 @@ use nix::sys::signal::{Signal, kill};
 
 use super::SECOND;
 use crate::host::system::System;
-use crate::host::wait::await_soon;
+use crate::host::wait::Wait;
 use crate::services::moosefs::daemon::{self, Daemon, master_turn};
 use crate::services::moosefs::dialect::Dialect;
 use crate::services::moosefs::history;
 
-/// How long it may take to save the metadata.
+/// How long the server may take to save the metadata.
 const SAVES: Duration = Duration::from_mins(1);
 
-/// Ends it in order if it can.
+/// Stops the metadata server, cleanly if that is possible and safe.
 pub(super) fn end_server(system: &System, dialect: &dyn Dialect) -> Result<()> {
     let root = &system.root;
-    let _turn = master_turn(root)?;
-    let end = |signal, limit| Daemon::Master.end_by(system, signal, limit);
-    if !dialect.logs_at_once() {
+    let _server_lock = master_turn(root)?;
+    let stop_with = |signal, timeout| Daemon::Master.end_by(system, signal, timeout);
+
+    if dialect.logs_at_once() {
+        let has_stopped = stop_with(Signal::SIGTERM, SECOND).is_ok();
+        if !has_stopped && history::reached(root).is_some() {
+            // Saving starts with a new log, and the old one is still current. So the server is waiting for a
+            // chunkserver that it can no longer reach. After 10 s it would give that chunk a version that no
+            // copy gets, and the chunk would be lost (docs/facts.md 18).
+            log::debug!("metadata: the server waits for a chunkserver, and is killed");
+            stop_with(Signal::SIGKILL, SAVES)?;
+            return history::note_as_complete(root);
+        }
+    } else {
         end_with_writer(system)?;
-    } else if end(Signal::SIGTERM, SECOND).is_err() && history::reached(root).is_some() {
-        // Saving begins with a new log. So it waits for a chunkserver that it can no longer reach. After 10 s it
-        // would give that chunk a version which no copy gets, and the chunk would be lost (docs/facts.md 18).
-        end(Signal::SIGKILL, SAVES)?;
-        return history::note_as_complete(root);
     }
-    end(Signal::SIGTERM, SAVES).or_else(|_| end(Signal::SIGKILL, SAVES))
+
+    if let Err(error) = stop_with(Signal::SIGTERM, SAVES) {
+        log::warn!("the metadata server is killed: {error:#}");
+        stop_with(Signal::SIGKILL, SAVES)?;
+    }
+    Ok(())
 }
 
-/// Before it saves, 3.0 gives the writer of its log three seconds. It does not wait for one that has ended.
+/// Before it saves, version 3.0 waits three seconds for the process that writes its change log, unless
+/// that has exited. So the writer is killed as soon as the log has stopped growing.
 fn end_with_writer(system: &System) -> Result<()> {
     let root = &system.root;
     let Some((server, writer)) = Daemon::Master.process(root).zip(daemon::log_writer(root)) else {
         return Ok(());
     };
-    let mut last = None;
+
+    let mut previous_version = None;
     let is_idle = || {
-        let reached = history::reached(root);
-        (last.replace(reached) == Some(reached)).then_some(())
+        let version = Some(history::reached(root));
+        let is_unchanged = version == previous_version;
+        previous_version = version;
+        Ok(is_unchanged)
     };
-    if await_soon(system.runner, SECOND, is_idle)?.is_some() {
-        // Either may have ended just now.
+    if Wait::fast(system.runner, SECOND).until(is_idle)? {
+        // Either process may have exited just now.
         let _ = kill(server, Signal::SIGTERM).and_then(|()| kill(writer, Signal::SIGKILL));
     }
     Ok(())

@@ -1,4 +1,4 @@
-//! Finds out whether this node can do the Master's job, and has it step aside if another one can do it better.
+//! Checks whether this node can do the Master's job, and makes it step aside if another node is better off.
 
 use std::net::{Ipv4Addr, SocketAddrV4};
 use std::sync::{Arc, Mutex};
@@ -12,7 +12,7 @@ use nix::unistd::{AccessFlags, Pid, access};
 
 use super::{SECOND, Steward, locked};
 use crate::host::clock;
-use crate::host::failpoint::is_left_out;
+use crate::host::failpoint::{Precaution, is_left_out};
 use crate::host::system::Sysroot;
 use crate::master::fitness::{Defect, Handover};
 use crate::master::guard::view::View;
@@ -21,156 +21,200 @@ use crate::services::moosefs::daemon::Daemon;
 use crate::services::moosefs::{DATA, ask, history, shutdown};
 use crate::state::pause;
 
-/// How long the metadata server may leave questions unanswered before it is killed.
+/// How long the metadata server may leave probes unanswered before it is killed.
 const SERVER_TIMEOUT: Duration = Duration::from_mins(1);
 
-/// The pause between two such questions.
 const SERVER_PROBE_PAUSE: Duration = Duration::from_secs(2);
 
 /// For how long after a hang this node leaves the role to others.
 const HANG_STEPS_ASIDE: Duration = Duration::from_secs(20);
 
-/// For how long the others are told of it, so that a server that hangs on every node is not passed around.
+/// For how long the other nodes are told of a hang, so that a server that hangs on every node is not passed around.
 const HANG_REMEMBERED: Duration = Duration::from_mins(10);
 
 /// How long `/etc/pve` may be unusable before the others are told.
 const ETC_PVE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The free space that a Master needs beside two more copies of the metadata: its hourly save, and the copy of
-/// its metalogger.
+/// The free space that a Master needs on top of two more copies of the metadata: its hourly save, and its
+/// metalogger's copy.
 const SPARE_BYTES: u64 = 16 << 20;
 
 /// The directories that a Master writes to.
 const DIRECTORIES: [&str; 2] = [DATA, "/var/lib/cias"];
 
-/// What the threads have found whose questions may hang.
+/// The results of the probes that may block, each of which has its own thread.
 #[derive(Clone, Copy)]
 struct Probed {
     /// When `/etc/pve` was last usable.
     etc_pve_at: Duration,
-    /// The last metadata server that hung, and when that was established.
-    hang: Option<(Pid, Duration)>,
+    /// The last metadata server that hung.
+    hang: Option<Hang>,
 }
 
-/// Starts the threads.
-pub(super) fn start(steward: &Arc<Steward>) {
-    let probed = Arc::new(Mutex::new(Probed {
+#[derive(Clone, Copy)]
+struct Hang {
+    server: Pid,
+    detected_at: Duration,
+}
+
+impl Probed {
+    /// The metadata server that was found to hang within the last `period`.
+    fn hung_server(self, period: Duration) -> Option<Pid> {
+        let hang = self.hang?;
+        (clock::since(hang.detected_at) < period).then_some(hang.server)
+    }
+}
+
+pub(super) fn start(manager: &Arc<Steward>) {
+    let probes = Arc::new(Mutex::new(Probed {
         etc_pve_at: clock::monotonic(),
         hang: None,
     }));
-    let for_etc_pve = probed.clone();
-    let for_server = probed.clone();
-    steward.beside(move |steward| probe_etc_pve(steward, &for_etc_pve));
-    steward.beside(move |steward| probe_server(steward, &for_server));
-    steward.beside(move |steward| {
+    let for_etc_pve = probes.clone();
+    let for_server = probes.clone();
+
+    manager.beside(move |manager| probe_etc_pve(manager, &for_etc_pve));
+    manager.beside(move |manager| probe_server(manager, &for_server));
+    manager.beside(move |manager| {
         let mut handover = Handover::default();
-        steward.repeat(|view| {
-            let probed = *locked(&probed);
-            assess(steward, view, probed, &mut handover)
+        manager.repeat("health", |view| {
+            let probes = *locked(&probes);
+            assess(manager, view, probes, &mut handover)
         });
     });
 }
 
-fn probe_etc_pve(steward: &Steward, probed: &Mutex<Probed>) {
-    while !steward.node.is_outdated() {
-        if steward.quorate_members().is_ok() {
-            locked(probed).etc_pve_at = clock::monotonic();
+fn probe_etc_pve(manager: &Steward, probes: &Mutex<Probed>) {
+    while !manager.node.is_outdated() {
+        if manager.quorate_members().is_ok() {
+            locked(probes).etc_pve_at = clock::monotonic();
         }
         std::thread::sleep(SECOND * 2);
     }
 }
 
-fn probe_server(steward: &Steward, probed: &Mutex<Probed>) {
-    let root = &steward.node.root;
+fn probe_server(manager: &Steward, probes: &Mutex<Probed>) {
+    let root = &manager.node.root;
     let mut unanswered: Option<(Pid, Duration)> = None;
-    while !steward.node.is_outdated() {
+    while !manager.node.is_outdated() {
         std::thread::sleep(SERVER_PROBE_PAUSE);
 
         // A server that loads or saves its metadata answers nobody, and may rightly take longer.
         let is_in_service = View::read(root).is_some_and(|view| view.serves.is_some())
             && !shutdown::were_ended(root);
-        let server = Daemon::Master.process(root).filter(|_| is_in_service);
-        let asked = clock::monotonic();
-        let Some(server) =
-            server.filter(|_| !ask::responds(SocketAddrV4::new(Ipv4Addr::LOCALHOST, ask::PORT)))
-        else {
-            unanswered = None;
-            continue;
+        let server = Daemon::Master.process(root);
+        let probed_at = clock::monotonic();
+        let address = SocketAddrV4::new(Ipv4Addr::LOCALHOST, ask::PORT);
+        let server = match server {
+            Some(server) if is_in_service && !ask::responds(address) => server,
+            _ => {
+                unanswered = None;
+                continue;
+            }
         };
 
-        let since = unanswered
-            .filter(|(process, _)| *process == server)
-            .map_or(asked, |(_, since)| since);
+        let since = match unanswered {
+            Some((same_server, since)) if same_server == server => since,
+            _ => probed_at,
+        };
         unanswered = Some((server, since));
-        // The second condition takes a question that failed after the first: the whole machine may have stalled.
-        if clock::since(since) >= SERVER_TIMEOUT && asked > since {
-            locked(probed).hang = Some((server, clock::monotonic()));
+
+        // One long probe proves nothing, because the whole machine may have stalled. A second one must fail, too.
+        if clock::since(since) >= SERVER_TIMEOUT && probed_at > since {
+            locked(probes).hang = Some(Hang {
+                server,
+                detected_at: clock::monotonic(),
+            });
         }
     }
 }
 
-/// Tells the election daemon of this node's defect, and kills a metadata server that cannot end by itself.
-fn assess(steward: &Steward, view: &View, probed: Probed, handover: &mut Handover) -> Result<()> {
-    if is_left_out("handover") {
+/// Reports this node's defect to the election daemon, and kills a metadata server that cannot stop by itself.
+fn assess(manager: &Steward, view: &View, probes: Probed, handover: &mut Handover) -> Result<()> {
+    if is_left_out(Precaution::Handover) {
         return Ok(());
     }
-    let root = &steward.node.root;
-    let before = {
-        let report = locked(&steward.report);
+
+    let root = &manager.node.root;
+    let (reported_defect, reported_steps_aside_for) = {
+        let report = locked(&manager.report);
         (report.defect, report.steps_aside_for)
     };
 
-    let hung_within = |time| {
-        probed
-            .hang
-            .is_some_and(|(_, at)| clock::since(at) < time)
-            .then_some(Defect::ServerHung)
-    };
-    let disk = disk_defect(root, before.0 == Some(Defect::DiskFull));
-    let etc_pve = (clock::since(probed.etc_pve_at) > ETC_PVE_TIMEOUT).then_some(Defect::NoEtcPve);
-    let has_no_keepalived =
+    let disk = disk_defect(root, reported_defect == Some(Defect::DiskFull));
+    let etc_pve = (clock::since(probes.etc_pve_at) > ETC_PVE_TIMEOUT).then_some(Defect::NoEtcPve);
+    let hang_within = |period| probes.hung_server(period).and(Some(Defect::ServerHung));
+    let lacks_keepalived =
         view.card.priority > 0 && !matches!(service::running(root), Running::Yes);
     let defect = disk
         .or(etc_pve)
-        .or(hung_within(HANG_REMEMBERED))
-        .or(has_no_keepalived.then_some(Defect::Unavailable));
+        .or(hang_within(HANG_REMEMBERED))
+        .or(lacks_keepalived.then_some(Defect::Unavailable));
 
-    // `cias rebuild` takes `/etc/pve` apart on purpose.
-    let unplanned_etc_pve = etc_pve.filter(|_| pause::check(root).is_ok());
-    let acute = disk.or(unplanned_etc_pve).or(hung_within(HANG_STEPS_ASIDE));
-    let steps_aside = handover.decide(view, acute);
-    let steps_aside_for = acute.filter(|_| steps_aside);
-    if (defect, steps_aside_for) != before {
-        steward
-            .tell(|report| (report.defect, report.steps_aside_for) = (defect, steps_aside_for))?;
-        let state = defect.map_or("this node is fit to be the Master".to_owned(), |defect| {
-            defect.to_string()
-        });
-        let consequence = if steps_aside {
-            ", so it leaves the role to another node"
-        } else {
-            ""
-        };
-        steward.note(&format!("health: {state}{consequence}"));
-    }
-
-    // A server that cannot save its metadata tries again for ever, and the next Master would wait for it.
-    let is_unwanted = view.serves.or(view.takes()).is_none() || shutdown::were_ended(root);
-    let cannot_end = disk.is_some() && is_unwanted && !has_room_for_a_copy(root);
-    let hangs = |server| {
-        hung_within(HANG_STEPS_ASIDE).is_some()
-            && probed.hang.is_some_and(|(hung, _)| hung == server)
+    // Only some defects are a reason to hand the role over. `cias rebuild` takes `/etc/pve` apart on purpose.
+    let unplanned_etc_pve = if etc_pve.is_some() && pause::check(root).is_ok() {
+        etc_pve
+    } else {
+        None
     };
-    if Daemon::Master
-        .process(root)
-        .is_some_and(|server| cannot_end || hangs(server))
-    {
-        steward.logged(|system| Daemon::Master.end_by(system, Signal::SIGKILL, SECOND * 5))?;
+    let acute_defect = disk.or(unplanned_etc_pve).or(hang_within(HANG_STEPS_ASIDE));
+    let steps_aside = handover.decide(view, acute_defect);
+    let steps_aside_for = if steps_aside { acute_defect } else { None };
+
+    if defect != reported_defect || steps_aside_for != reported_steps_aside_for {
+        manager.tell(|report| {
+            report.defect = defect;
+            report.steps_aside_for = steps_aside_for;
+        })?;
+        manager.note(&describe_health(defect, steps_aside));
     }
-    Ok(())
+
+    kill_stuck_server(manager, view, probes, disk.is_some())
 }
 
-/// What is wrong with the system disk. One that `was_full` needs twice the space, so that the verdict is steady.
+fn describe_health(defect: Option<Defect>, steps_aside: bool) -> String {
+    let state = match defect {
+        Some(defect) => defect.to_string(),
+        None => "this node is fit to be the Master".to_owned(),
+    };
+    let consequence = if steps_aside {
+        ", so it leaves the role to another node"
+    } else {
+        ""
+    };
+    format!("health: {state}{consequence}")
+}
+
+fn kill_stuck_server(
+    manager: &Steward,
+    view: &View,
+    probes: Probed,
+    has_disk_defect: bool,
+) -> Result<()> {
+    let root = &manager.node.root;
+
+    // A server that cannot save its metadata retries for ever, and the next Master would wait for it.
+    let must_stop = view.serves.or(view.takes()).is_none() || shutdown::were_ended(root);
+    let cannot_stop = has_disk_defect && must_stop && !has_room_for_a_copy(root);
+
+    let Some(server) = Daemon::Master.process(root) else {
+        return Ok(());
+    };
+    let reason = if cannot_stop {
+        "it must stop and cannot save its metadata"
+    } else if probes.hung_server(HANG_STEPS_ASIDE) == Some(server) {
+        "it does not answer"
+    } else {
+        return Ok(());
+    };
+
+    manager.logged(|system| {
+        log::debug!("health: the metadata server is killed, because {reason}");
+        Daemon::Master.end_by(system, Signal::SIGKILL, SECOND * 5)
+    })
+}
+
+/// The defect of the system disk. A disk that `was_full` needs twice the free space, so that the result does not flap.
 fn disk_defect(root: &Sysroot, was_full: bool) -> Option<Defect> {
     if DIRECTORIES
         .iter()
@@ -178,10 +222,15 @@ fn disk_defect(root: &Sysroot, was_full: bool) -> Option<Defect> {
     {
         return Some(Defect::DiskReadOnly);
     }
-    let needed = (SPARE_BYTES + 2 * history::base_size(root)) * if was_full { 2 } else { 1 };
-    free_bytes(root)
-        .is_some_and(|free| free < needed)
-        .then_some(Defect::DiskFull)
+
+    let mut needed = SPARE_BYTES + 2 * history::base_size(root);
+    if was_full {
+        needed *= 2;
+    }
+    match free_bytes(root) {
+        Some(free) if free < needed => Some(Defect::DiskFull),
+        _ => None,
+    }
 }
 
 /// Can one more copy of the metadata be written?
@@ -190,7 +239,7 @@ pub(super) fn has_room_for_a_copy(root: &Sysroot) -> bool {
     !is_read_only(root, DATA) && free_bytes(root).is_none_or(|free| free >= needed)
 }
 
-/// Kernel 2.6.32 does not tell the flags of a mount in `statvfs`.
+/// Uses `access`, because kernel 2.6.32 does not report a mount's flags in `statvfs`.
 fn is_read_only(root: &Sysroot, directory: &str) -> bool {
     access(&root.path(directory), AccessFlags::W_OK) == Err(Errno::EROFS)
 }

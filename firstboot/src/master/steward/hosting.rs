@@ -1,5 +1,5 @@
-//! What each node does for its own guests: it tells the election daemon which ones to freeze, has them thawed, and
-//! takes part in moves.
+//! What each node does for its own guests: it tells the election daemon which ones to freeze, gets them
+//! thawed again, and takes part in moves.
 
 mod classify;
 mod moving;
@@ -12,22 +12,22 @@ use std::sync::Arc;
 use super::{SECOND, Steward};
 
 /// Starts a thread for each of these jobs, because any of them may hang in `/etc/pve` or in a storage.
-pub(super) fn spawn(steward: &Arc<Steward>) {
-    steward.beside(|steward| {
+pub(super) fn spawn(manager: &Arc<Steward>) {
+    manager.beside(|manager| {
         let mut classifier = classify::Classifier::default();
-        steward.watch(SECOND, |view| classifier.keep(steward, view));
+        manager.watch(SECOND, |view| classifier.keep(manager, view));
     });
-    steward.beside(|steward| {
-        let mut revival = revive::Revival::default();
-        steward.watch(SECOND, |view| revival.keep(steward, view));
+    manager.beside(|manager| {
+        let mut recovery = revive::Revival::default();
+        manager.watch(SECOND, |view| recovery.keep(manager, view));
     });
-    steward.beside(|steward| {
+    manager.beside(|manager| {
         let mut probes = storage::Probes::default();
-        steward.watch(SECOND, |view| probes.keep(steward, view));
+        manager.watch(SECOND, |view| probes.keep(manager, view));
     });
-    steward.beside(|steward| {
+    manager.beside(|manager| {
         let mut workers = moving::Workers::default();
-        steward.watch(super::OWNERS, |view| workers.keep(steward, view));
+        manager.watch(super::OWNERS, |view| workers.keep(manager, view));
     });
-    steward.beside(|steward| steward.watch(SECOND, |view| restart::keep(steward, view)));
+    manager.beside(|manager| manager.watch(SECOND, |view| restart::keep(manager, view)));
 }

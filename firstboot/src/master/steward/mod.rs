@@ -1,11 +1,10 @@
-//! The steward: the process that brings about what the guard has decided. It moves the metadata, and starts and
-//! stops keepalived and the metadata server. It also moves guests.
+//! The failover manager (`cias steward`): the daemon that carries out what the election daemon has
+//! decided. It moves the metadata, starts and stops keepalived and the metadata server, and moves guests.
 //!
-//! It remembers no orders. Each of its threads compares the guard's [`View`] with what is there, again and
-//! again, so that it may be killed at any moment.
+//! The failover manager keeps no queue of work. Each of its threads compares the election daemon's
+//! [`View`] with the actual state again and again, so the process may be killed at any moment.
 
 mod address;
-pub mod channel;
 mod cleanup;
 mod ending;
 mod final_copy;
@@ -17,12 +16,11 @@ mod quarantine;
 mod reconnect;
 mod rehome;
 mod report;
-pub mod serve;
+mod serve;
 mod sources;
 mod takeover;
 
-pub use final_copy::await_final_copy;
-pub use rehome::room;
+pub use rehome::{capacity, room};
 
 use std::net::TcpListener;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -37,6 +35,8 @@ use super::guard::state::Phase;
 use super::guard::view::{self, CALM, REPORT, Report, Stage, TROUBLE, View};
 use super::guests::silence::Silence;
 use super::resident::{self, Node};
+use super::shutdown::FINAL_COPY_REQUEST;
+use super::{LOG, channel};
 use crate::cluster::liveness;
 use crate::cluster::members::Members;
 use crate::host::system::{Sysroot, System};
@@ -47,72 +47,100 @@ use crate::services::moosefs::dialect::Dialect;
 use crate::services::moosefs::{detect, history, shutdown, trial, web};
 use crate::state::pause;
 
-/// Its log, which also tells what the guard does.
-pub const LOG: &str = "/var/log/cias/master.log";
-
 /// The pause after an error.
 const RETRY: Duration = Duration::from_secs(3);
 
 const SECOND: Duration = Duration::from_secs(1);
 
-/// How often `/etc/pve` is read while no node is silent.
+/// How often `/etc/pve` is read while all nodes are reachable.
 const OWNERS: Duration = Duration::from_secs(8);
 
 /// How long to wait for a proof that `/etc/pve` is live. All callers try again, and a node that asks for its
 /// guests needs the answer well within its lease.
 const PROOF_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// What its threads share.
+/// The state that the daemon's threads share.
 struct Steward {
     node: Node,
     dialect: &'static dyn Dialect,
+    /// What the election daemon is told.
     report: Mutex<Report>,
-    /// Held while the files of metadata are read or replaced.
+    /// Held while the metadata files are read or replaced.
     files: Mutex<()>,
-    /// Held while a guest is taken from a node, or a node is told which guests it has.
+    /// Held while a guest is taken from a node, or a node is told which guests it owns.
     owners: Mutex<()>,
     silence: Mutex<Silence>,
-    /// The timeline of a takeover, while it waits for the lines about guests.
-    untold: Mutex<Option<(Reign, Vec<String>)>>,
+    /// The timeline of a takeover whose mail waits for the lines about guests.
+    untold: Mutex<Option<PendingTimeline>>,
 }
 
-/// Runs until its program or the site file is replaced.
+/// What happened in the takeover of one term.
+struct PendingTimeline {
+    term: Reign,
+    lines: Vec<String>,
+}
+
+/// The last error of a polling loop, so that an error that persists is logged only once.
+#[derive(Default)]
+struct LastError(Option<String>);
+
+impl LastError {
+    fn log_if_new(&mut self, manager: &Steward, prefix: &str, result: Result<()>) {
+        let message = result.err().map(|error| format!("{prefix}: {error:#}"));
+        if message != self.0
+            && let Some(message) = &message
+        {
+            manager.note(message);
+        }
+        self.0 = message;
+    }
+}
+
+/// Runs the daemon until its program or the site file is replaced.
 pub fn run(root: &Sysroot) -> Result<()> {
     resident::run(root, "steward", |node| {
         let dialect = detect::dialect(root)?.context("MooseFS is not installed")?;
-        let listener =
-            TcpListener::bind((node.place.address, channel::PORT)).with_context(|| {
-                format!("listening on {} port {}", node.place.address, channel::PORT)
-            })?;
+        let address = node.place.address;
+        let listener = TcpListener::bind((address, channel::PORT))
+            .with_context(|| format!("listening on {address} port {}", channel::PORT))?;
+
+        // A takeover that the previous process had begun is not continued.
         let mut report = Report::last(root);
         if let Some((_, stage @ (Stage::Begun | Stage::Started))) = &mut report.stage {
             *stage = Stage::Lost;
         }
-        let steward = Steward::new(node.clone(), dialect, report);
+
+        let manager = Steward::new(node.clone(), dialect, report);
         if history::is_unfinished(root) || root.has(&Daemon::Metalogger.held()) {
-            steward.logged(|system| steward.replace_files(system, history::finish))?;
+            manager.logged(|system| manager.replace_files(system, history::finish))?;
         }
         files::remove(&root.path(view::STEWARD_TROUBLE))?;
-        steward.beside(move |steward| serve::listen(steward, &listener));
-        steward.beside(|steward| report::keep_fresh(steward));
-        steward.beside(|steward| report::keep_members(steward));
-        steward.beside(|steward| address::keep(steward));
-        steward.beside(|steward| reconnect::keep(steward));
-        hosting::spawn(&steward);
-        steward.beside(|steward| quarantine::keep(steward));
-        steward.beside(|steward| cleanup::keep(steward));
-        health::start(&steward);
-        steward.beside(|steward| {
-            let mut rehoming = rehome::Rehoming::default();
-            steward.watch(OWNERS, |view| rehoming.keep(steward, view));
-        });
-        steward.beside(|steward| {
-            let mut old_copies = old_copies::OldCopies::default();
-            steward.watch(OWNERS, |view| old_copies.poll(steward, view));
-        });
-        steward.repeat(|view| steward.keep_metadata(view));
+
+        spawn_workers(&manager, listener);
+        manager.repeat("metadata", |view| manager.keep_metadata(view));
         Ok(())
     })
+}
+
+/// Each job has its own thread, because any of them may block in `/etc/pve` or on a disk.
+fn spawn_workers(manager: &Arc<Steward>, listener: TcpListener) {
+    manager.beside(move |manager| serve::listen(manager, &listener));
+    manager.beside(|manager| report::keep_fresh(manager));
+    manager.beside(|manager| report::keep_members(manager));
+    manager.beside(|manager| address::keep(manager));
+    manager.beside(|manager| reconnect::keep(manager));
+    hosting::spawn(manager);
+    manager.beside(|manager| quarantine::keep(manager));
+    manager.beside(|manager| cleanup::keep(manager));
+    health::start(manager);
+    manager.beside(|manager| {
+        let mut recovery = rehome::Rehoming::default();
+        manager.watch(OWNERS, |view| recovery.keep(manager, view));
+    });
+    manager.beside(|manager| {
+        let mut old_copies = old_copies::OldCopies::default();
+        manager.watch(OWNERS, |view| old_copies.poll(manager, view));
+    });
 }
 
 impl Steward {
@@ -129,60 +157,69 @@ impl Steward {
     }
 
     fn beside(self: &Arc<Self>, work: impl FnOnce(&Arc<Self>) + Send + 'static) {
-        let steward = self.clone();
-        std::thread::spawn(move || work(&steward));
+        let manager = self.clone();
+        std::thread::spawn(move || work(&manager));
     }
 
-    /// Does `work` with the log, which is open only meanwhile: a shutdown must find no file open for writing.
+    /// Does `work` with the log file open, and logs its error. The file is closed afterwards, because a
+    /// shutdown must find no file open for writing.
     fn logged<T>(&self, work: impl FnOnce(&System) -> Result<T>) -> Result<T> {
         command::logged(&self.node.root, "steward", LOG, work)
     }
 
     /// Adds a line to the log.
     fn note(&self, line: &str) {
+        // A log that cannot be opened, as on a full disk, must not hold up a failover.
         let _ = self.logged(|system| {
-            system.log.note(line);
+            log::debug!("{line}");
             Ok(())
         });
     }
 
-    /// Calls `keep` with the guard's last view while the nodes vote, until this process must end.
-    fn repeat(&self, mut keep: impl FnMut(&View) -> Result<()>) {
+    /// Calls `poll` with the election daemon's last view, even a stale one, until this process must
+    /// exit. Nothing is called before the nodes vote. `job` names the loop in the log.
+    fn repeat(&self, job: &str, mut poll: impl FnMut(&View) -> Result<()>) {
+        let mut last_error = LastError::default();
         while !self.node.is_outdated() {
-            let before = clock::worked();
-            let view = View::last(&self.node.root).filter(|view| view.roster.is_some());
-            std::thread::sleep(match &view {
-                Some(view) if keep(view).is_err() => RETRY,
-                Some(view) => view.pause(clock::worked().saturating_sub(before)),
-                None => CALM,
-            });
+            let cpu_time_before = clock::worked();
+            let Some(view) = View::last(&self.node.root).filter(|view| view.roster.is_some())
+            else {
+                std::thread::sleep(CALM);
+                continue;
+            };
+
+            let result = poll(&view);
+            let pause = match result {
+                Ok(()) => view.pause(clock::worked().saturating_sub(cpu_time_before)),
+                Err(_) => RETRY,
+            };
+            last_error.log_if_new(self, &format!("{job}: will retry"), result);
+            std::thread::sleep(pause);
         }
     }
 
-    /// The same for guests, and only with a guard that lives: each second, or with the pause `calm` while all
-    /// nodes are heard. An error is logged once.
-    fn watch(&self, calm: Duration, mut keep: impl FnMut(&View) -> Result<()>) {
-        let mut last = None;
+    /// The loop for work on guests: calls `poll` until this process must exit, but only with a fresh
+    /// view. It pauses for `idle_interval` while all nodes are reachable, and otherwise for a second.
+    fn watch(&self, idle_interval: Duration, mut poll: impl FnMut(&View) -> Result<()>) {
+        let mut last_error = LastError::default();
         while !self.node.is_outdated() {
-            let view = View::read(&self.node.root).filter(|view| view.roster.is_some());
-            let is_calm = view
-                .as_ref()
-                .is_none_or(|view| view.peers.values().all(|peer| peer.lives(view.at)));
-            let error = view
-                .and_then(|view| keep(&view).err())
-                .map(|error| format!("guests: wait: {error:#}"));
-            if let Some(new) = error.as_ref().filter(|_| error != last) {
-                let _ = self.logged(|system| {
-                    system.log.note(new);
-                    Ok(())
-                });
+            let mut pause = idle_interval;
+            let mut result = Ok(());
+            if let Some(view) = View::read(&self.node.root)
+                && view.roster.is_some()
+            {
+                if view.peers.values().any(|peer| !peer.lives(view.at)) {
+                    pause = SECOND;
+                }
+                result = poll(&view);
             }
-            last = error;
-            std::thread::sleep(if is_calm { calm } else { SECOND });
+
+            last_error.log_if_new(self, "guests: wait", result);
+            std::thread::sleep(pause);
         }
     }
 
-    /// Who is online in Proxmox VE; an error without quorum, as `/etc/pve` may then be old.
+    /// The members of the Proxmox VE cluster. Fails without quorum, because `/etc/pve` may then be stale.
     fn quorate_members(&self) -> Result<Members> {
         pause::check(&self.node.root)?;
         let members = Members::read(&self.node.root)?
@@ -192,14 +229,15 @@ impl Steward {
         Ok(members)
     }
 
-    /// The same after a new proof that `/etc/pve` is live. It must precede each start, move or end of a guest.
+    /// Like [`Self::quorate_members`], after a new proof that `/etc/pve` is live. Call this before a guest
+    /// is started, moved or stopped.
     fn proven_members(&self) -> Result<Members> {
         pause::check(&self.node.root)?;
         liveness::prove(&self.node.root, PROOF_TIMEOUT)?;
         self.quorate_members()
     }
 
-    /// Changes the report, and hands it to the guard.
+    /// Changes the report, and publishes it for the election daemon.
     fn tell(&self, change: impl FnOnce(&mut Report)) -> Result<()> {
         let mut report = locked(&self.report);
         change(&mut report);
@@ -207,99 +245,130 @@ impl Steward {
         view::publish(&self.node.root, REPORT, &*report)
     }
 
-    fn reach(&self, reign: Reign, stage: Stage) -> Result<()> {
-        self.tell(|report| report.stage = Some((reign, stage)))
+    fn reach(&self, term: Reign, stage: Stage) -> Result<()> {
+        self.tell(|report| report.stage = Some((term, stage)))
     }
 
-    /// Tells the administrator, without waiting for a mail server.
+    /// Notifies the administrator from a new thread, so that the caller does not wait for a mail server.
     fn notify(
         self: &Arc<Self>,
-        tell: fn(&System, &crate::site::Site, Event) -> Vec<notify::Way>,
+        send: fn(&System, &crate::site::Site, Event) -> Vec<notify::Way>,
         event: Event,
     ) {
-        self.beside(move |steward| {
-            drop(steward.logged(|system| Ok(tell(system, &steward.node.site, event))));
+        self.beside(move |manager| {
+            // `send` logs each channel that fails, so the only error here is a log that cannot be opened.
+            let _ = manager.logged(|system| Ok(send(system, &manager.node.site, event)));
         });
     }
 
-    /// Has the metadata server run where the guard says, and this node follow the Master's history.
+    /// Runs the metadata server if this node is elected. Otherwise stops it, and follows the Master's history.
     fn keep_metadata(self: &Arc<Self>, view: &View) -> Result<()> {
         let root = &self.node.root;
-        let runs = Daemon::Master.process(root).is_some();
-        let end = || self.logged(|system| end_server(system, self.dialect));
+        let server_runs = Daemon::Master.process(root).is_some();
+
         if !view.is_fresh() {
-            // A guard that fails may have lost the kernel's rules, and then nothing else closes the ports.
-            return if runs && root.has(TROUBLE) {
-                end()
-            } else {
-                Ok(())
-            };
-        }
-        if shutdown::were_ended(root) {
-            if root.has(final_copy::REQUEST) {
-                return self.logged(|system| final_copy::serve(self, system, view));
+            // A failing election daemon may have lost its firewall rules, and then nothing else closes the ports.
+            if server_runs && root.has(TROUBLE) {
+                self.stop_metadata_server("the election daemon has failed")?;
             }
-            // Until it has given its vote back, a majority may need this node's copy.
-            return if view.card.is_leaving && view.is_voter(view.me) {
-                follow::keep(self, view)
-            } else {
-                Ok(())
-            };
+            return Ok(());
         }
-        let Some(reign) = view.serves.or(view.takes()) else {
-            if runs {
-                end()?;
-                self.beside(|steward| drop(steward.logged(web::end)));
+
+        if shutdown::were_ended(root) {
+            return self.reconcile_during_shutdown(view);
+        }
+
+        let Some(term) = view.serves.or(view.takes()) else {
+            if server_runs {
+                self.stop_metadata_server("this node is no longer the Master")?;
+                self.beside(|manager| {
+                    // An error is logged, and nothing depends on the web interface.
+                    let _ = manager.logged(web::end);
+                });
             }
             return follow::keep(self, view);
         };
-        if runs && view.card.phase == Phase::Lapsed && self.dialect.logs_at_once() {
+
+        if server_runs && view.card.phase == Phase::Lapsed && self.dialect.logs_at_once() {
             // Behind closed ports 1.6.27 would spoil the chunks that it waits for, and its files may yet be needed.
-            return end();
+            return self.stop_metadata_server("this node has lost its majority");
         }
-        let stage = locked(&self.report).stage_of(reign);
+
+        let stage = locked(&self.report).stage_of(term);
         match stage {
             None if view.card.phase == Phase::Taker => {
-                self.logged(|system| takeover::run(self, system, view, reign))
+                self.logged(|system| takeover::run(self, system, view, term))
             }
-            None | Some(Stage::Ready) if !runs => self.reach(reign, Stage::Lost),
+            None | Some(Stage::Ready) if !server_runs => {
+                self.reach(term, Stage::Lost)?;
+                self.note(&format!(
+                    "metadata: term {term} is given up, because its server does not run"
+                ));
+                Ok(())
+            }
             _ => Ok(()),
         }
     }
 
-    /// Does a `change` of the files of metadata while the metalogger does not run: it would mix two histories.
+    /// What is left to do for the metadata once this node's services have been stopped.
+    fn reconcile_during_shutdown(self: &Arc<Self>, view: &View) -> Result<()> {
+        if self.node.root.has(FINAL_COPY_REQUEST) {
+            return self.logged(|system| final_copy::serve(self, system, view));
+        }
+
+        // Until this node has given its vote back, a majority may need its copy.
+        if view.card.is_leaving && view.is_voter(view.me) {
+            follow::keep(self, view)?;
+        }
+        Ok(())
+    }
+
+    fn stop_metadata_server(&self, reason: &str) -> Result<()> {
+        self.logged(|system| {
+            log::debug!("metadata: the server is stopped, because {reason}");
+            end_server(system, self.dialect)
+        })
+    }
+
+    /// Applies `change` to the metadata files while the metalogger is stopped, because it would mix two
+    /// histories. If `change` leaves the files half replaced, the metalogger stays stopped.
     fn replace_files(
         &self,
         system: &System,
         change: impl FnOnce(&Sysroot) -> Result<()>,
     ) -> Result<()> {
         let root = &system.root;
-        let _files = locked(&self.files);
-        let held = root.path(&Daemon::Metalogger.held());
-        files::write(&held, "", 0o644)?;
-        // It writes out each second what it got, and its Master has been silent for longer.
+        let _metadata_lock = locked(&self.files);
+
+        let hold_marker = root.path(&Daemon::Metalogger.held());
+        files::write(&hold_marker, "", 0o644)?;
+        // Killing the metalogger loses nothing: it flushes every second, and its Master has been gone for longer.
         Daemon::Metalogger.end_by(system, Signal::SIGKILL, Duration::from_mins(1))?;
+
+        // Clean up after a replacement or a trial start that was interrupted.
         history::finish(root)?;
         if trial::is_open(root) {
-            // No client has reached that server.
+            // No client has reached a server that is on trial.
             Daemon::Master.end_by(system, Signal::SIGKILL, Duration::from_mins(1))?;
             trial::undo(root)?;
         }
 
-        let changed = change(root);
+        let result = change(root);
         if history::is_unfinished(root) {
-            return changed;
+            return result;
         }
+
         let history = history::Label::read(root)?.reign;
         self.tell(|report| report.history = history)?;
-        files::remove(&held)?;
+        files::remove(&hold_marker)?;
         if !shutdown::were_ended(root) {
-            Daemon::Metalogger.has_it(system, "start", true)?;
+            Daemon::Metalogger.start(system)?;
         }
-        changed
+        result
     }
 }
 
+/// Locks `mutex`, even if another thread has panicked while it held the lock.
 fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

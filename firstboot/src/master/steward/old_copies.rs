@@ -1,4 +1,4 @@
-//! Each node sets aside its old copies of guests that were restored elsewhere, and tells the administrator.
+//! Each node sets aside its old copies of guests that were restored elsewhere, and notifies the administrator.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -7,78 +7,100 @@ use std::thread::JoinHandle;
 use anyhow::Result;
 
 use super::Steward;
+use crate::host::system::System;
 use crate::master::guard::view::View;
+use crate::master::guests::config;
 use crate::master::guests::returned::{self, Leftover};
-use crate::master::guests::{config, set_aside};
+use crate::master::guests::set_aside::{self, SetAsideCopy};
 use crate::notify::event::Kind;
 use crate::notify::{self, Event};
 
-/// The work on each old copy. A shutdown may take minutes, which must not delay that of another guest.
+/// One thread for each old copy: a shutdown may take minutes, and must not delay that of another guest.
 #[derive(Default)]
 pub(super) struct OldCopies {
     workers: BTreeMap<u32, JoinHandle<Result<()>>>,
-    /// The names that this server had before, once they are read. They do not change while it runs.
+    /// The names that this server had before, once they have been read. They do not change while it runs.
     former_names: Option<Vec<String>>,
 }
 
 impl OldCopies {
-    /// Begins what is due, and returns an error of the work that has ended since the last call.
-    pub fn poll(&mut self, steward: &Arc<Steward>, view: &View) -> Result<()> {
-        let root = &steward.node.root;
-        let me = &view.card.name;
+    /// Starts the work that is due. Returns the first error of the threads that have finished since the last call.
+    pub fn poll(&mut self, manager: &Arc<Steward>, view: &View) -> Result<()> {
+        let root = &manager.node.root;
+        let own_name = &view.card.name;
         if !view.guests.pulse.has_life || view.card.is_leaving {
             return Ok(());
         }
-        steward.quorate_members()?;
+        manager.quorate_members()?;
+
         if self.former_names.is_none() {
-            let names = returned::former_names(root, me)?;
-            names
-                .iter()
-                .try_for_each(|former| set_aside::follow_rejoin(root, former, me))?;
+            let names = returned::former_names(root, own_name)?;
+            for former in &names {
+                set_aside::follow_rejoin(root, former, own_name)?;
+            }
             self.former_names = Some(names);
         }
-        set_aside::forget_deleted(root, me)?;
+        set_aside::forget_deleted(root, own_name)?;
 
-        let ended: Vec<_> = self
+        let finished: Vec<_> = self
             .workers
             .extract_if(.., |_, worker| worker.is_finished())
             .collect();
-        for leftover in
-            returned::leftovers(root, me, self.former_names.as_deref().unwrap_or_default())
-        {
+
+        for leftover in returned::leftovers(
+            root,
+            own_name,
+            self.former_names.as_deref().unwrap_or_default(),
+        ) {
             self.workers.entry(leftover.id).or_insert_with(|| {
-                let steward = steward.clone();
-                let me = me.clone();
-                std::thread::spawn(move || settle(&steward, &me, &leftover))
+                let manager = manager.clone();
+                let own_name = own_name.clone();
+                std::thread::spawn(move || settle(&manager, &own_name, &leftover))
             });
         }
-        ended
-            .into_iter()
-            .try_for_each(|(_, worker)| worker.join().unwrap_or(Ok(())))
+
+        for (_, worker) in finished {
+            // A thread that has panicked has printed why.
+            worker.join().unwrap_or(Ok(()))?;
+        }
+        Ok(())
     }
 }
 
-fn settle(steward: &Steward, me: &str, leftover: &Leftover) -> Result<()> {
-    let root = &steward.node.root;
-    let site = &steward.node.site;
-    steward.proven_members()?;
-
-    steward.logged(|system| {
-        let Some(copy) = returned::settle(system, me, leftover)? else { return Ok(()) };
-        let current = match config::find(root, copy.id) {
-            Some((owner, _)) => format!("guest {} belongs to {owner} now", copy.id),
-            None => format!("no node has a guest {} now", copy.id),
-        };
-        let lines = [current, copy.describe(root)];
-        system.log.say(&format!("guests: {}", lines.join("; ")));
-
-        let subject = format!("{me} has set the disks of guest {} aside", copy.id);
-        let remedy = format!(
-            "these disks may have data that the guest lacks since its restore. To go back to them, run `{}` on any node; it \
-             keeps the guest's present disks in the same way. If you need nothing from them, delete the files",
-            copy.command()
-        );
-        notify::tell(system, site, Event::report(Kind::GuestsMoved, site, &notify::here(root), &subject, &remedy, &lines));
+fn settle(manager: &Steward, own_name: &str, leftover: &Leftover) -> Result<()> {
+    manager.proven_members()?;
+    manager.logged(|system| {
+        if let Some(copy) = returned::settle(system, own_name, leftover)? {
+            notify_of_copy(manager, system, own_name, &copy);
+        }
         Ok(())
     })
+}
+
+fn notify_of_copy(manager: &Steward, system: &System, own_name: &str, copy: &SetAsideCopy) {
+    let root = &manager.node.root;
+    let site = &manager.node.site;
+    let ownership = match config::find(root, copy.id) {
+        Some((owner, _)) => format!("guest {} belongs to {owner} now", copy.id),
+        None => format!("no node has a guest {} now", copy.id),
+    };
+    let lines = [ownership, copy.describe(root)];
+    log::info!("guests: {}", lines.join("; "));
+
+    let subject = format!("{own_name} has set the disks of guest {} aside", copy.id);
+    let remedy = format!(
+        "these disks may have data that the guest lacks since its restore. To go back to them, run \
+         `{}` on any node; it keeps the guest's present disks in the same way. If you need nothing \
+         from them, delete the files",
+        copy.command()
+    );
+    let event = Event::report(
+        Kind::GuestsMoved,
+        site,
+        &notify::here(root),
+        &subject,
+        &remedy,
+        &lines,
+    );
+    notify::tell(system, site, event);
 }

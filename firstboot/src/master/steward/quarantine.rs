@@ -1,8 +1,8 @@
-//! Keeps chunks of a rival history from the metadata server (`services::moosefs::rival`).
+//! Keeps the chunks of a rival history away from the metadata server (`services::moosefs::rival`).
 //!
 //! A node learns that its history has lost only after the network is back, and its chunkserver could connect
-//! before that. So the Master's kernel refuses the daemons of each node that missed a `cias promote --alone`, until
-//! that node has the new history. The node itself keeps its chunkserver out from then on if it has to.
+//! before that. So the Master's firewall refuses the daemons of each node that missed a `cias promote --alone`,
+//! until that node has the new history. From then on the node itself keeps its chunkserver out if it has to.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
@@ -15,8 +15,7 @@ use nix::sys::signal::Signal;
 use super::sources::Source;
 use super::{Steward, locked};
 use crate::cluster::peers;
-use crate::host::failpoint::is_left_out;
-use crate::host::runner::Host;
+use crate::host::failpoint::{Precaution, is_left_out};
 use crate::host::system::{Sysroot, System};
 use crate::host::{clock, iptables};
 use crate::master::guard::view::View;
@@ -27,17 +26,17 @@ use crate::services::moosefs::rival::{self, Fork, Quarantine};
 
 const CHAIN: &str = "cias-absent";
 
-/// The ports for metaloggers and chunkservers. A metalogger would overwrite the logs that tell a rival history.
+/// Covers the ports for metaloggers and chunkservers. A metalogger would overwrite the logs that reveal a rival history.
 /// All rules are spelled as `iptables-save` prints them, so that they can be compared.
 const JUMP: &str = "INPUT -p tcp -m tcp --dport 9419:9420 -j cias-absent";
 
 /// How often the rules are checked while there are any: somebody may have flushed them.
 const RECHECK: Duration = Duration::from_secs(5);
 
-/// How long a node may be online in Proxmox VE without an election daemon before it counts as installed again.
+/// How long a node may be online in Proxmox VE without an election daemon before it counts as reinstalled.
 const REINSTALLED_AFTER: Duration = Duration::from_mins(1);
 
-/// The label of the history that the takeover in `term` begins from `restored`.
+/// The label of the history that the takeover in `term` starts from the `restored` metadata.
 pub(super) fn next_label(
     root: &Sysroot,
     view: &View,
@@ -52,7 +51,11 @@ pub(super) fn next_label(
         .map(|fork| without_followers(fork, &label, view))
         .collect();
 
-    if view.roster.as_ref().is_some_and(|roster| roster.is_forced) && !is_left_out("quarantine") {
+    let was_promoted_alone = view
+        .roster
+        .as_ref()
+        .is_some_and(|voter_set| voter_set.is_forced);
+    if was_promoted_alone && !is_left_out(Precaution::Quarantine) {
         let members = peers::all(root).into_iter().map(|peer| peer.address);
         let mut absent: BTreeSet<_> = members
             .chain(view.peers.values().filter_map(|peer| peer.card.address))
@@ -70,19 +73,20 @@ pub(super) fn next_label(
             absent,
         });
     }
+
     label.forks.retain(|fork| !fork.absent.is_empty());
     label
 }
 
-/// The `fork` without the nodes that were last heard with the history of `label`.
+/// Returns `fork` without the nodes that had the history of `label` when they were last heard.
 fn without_followers(fork: &Fork, label: &Label, view: &View) -> Fork {
-    let cards = view
+    let statuses = view
         .peers
         .values()
         .map(|peer| &peer.card)
         .chain([&view.card]);
-    let followers = cards.filter(|card| fork.is_followed_by(label, card.history));
-    let addresses: BTreeSet<_> = followers.filter_map(|card| card.address).collect();
+    let followers = statuses.filter(|status| fork.is_followed_by(label, status.history));
+    let addresses: BTreeSet<_> = followers.filter_map(|status| status.address).collect();
     Fork {
         absent: &fork.absent - &addresses,
         ..fork.clone()
@@ -99,16 +103,16 @@ fn absent_nodes(root: &Sysroot, view: &View) -> Result<BTreeSet<Ipv4Addr>> {
         .collect())
 }
 
-/// Has the kernel refuse those nodes, and no others. Returns them. The metaloggers of the `reinstalled` ones get
-/// in, because their election daemons start only with a copy of the metadata.
+/// Makes the firewall refuse the absent nodes and no others, and returns them. The metaloggers of `reinstalled`
+/// nodes are let in, because their election daemons start only with a copy of the metadata.
 pub(super) fn refuse_absent_nodes(
     root: &Sysroot,
     view: &View,
     reinstalled: &BTreeSet<Ipv4Addr>,
 ) -> Result<BTreeSet<Ipv4Addr>> {
-    // Two threads call this, and neither may put the rules of an older label in force.
+    // Two threads call this function, and neither may apply the rules of an older label.
     static RULES: Mutex<()> = Mutex::new(());
-    let _rules = locked(&RULES);
+    let _rules_lock = locked(&RULES);
 
     let absent = absent_nodes(root, view)?;
     let rule = |address: &Ipv4Addr| {
@@ -121,69 +125,71 @@ pub(super) fn refuse_absent_nodes(
     };
     let wanted: Vec<String> = absent.iter().map(rule).collect();
 
-    let host = Host::new(|_| ());
-    let found = iptables::rules(&host)?;
-    let lacks_jump = !wanted.is_empty() && !found.contains(&format!("-A {JUMP}"));
-    let in_chain = found
+    let host = cias_platform::programs::quiet_runner();
+    let current = iptables::rules(&host)?;
+    let lacks_jump = !wanted.is_empty() && !current.contains(&format!("-A {JUMP}"));
+    let in_chain = current
         .iter()
         .filter(|rule| rule.starts_with(&format!("-A {CHAIN} ")));
     if lacks_jump || !in_chain.eq(&wanted) {
         let mut lines = vec![format!(":{CHAIN} - [0:0]")];
         lines.extend(wanted);
-        lines.extend(lacks_jump.then(|| format!("-I {JUMP}")));
+        if lacks_jump {
+            lines.push(format!("-I {JUMP}"));
+        }
         iptables::restore(&host, &lines)?;
     }
     Ok(absent)
 }
 
-/// Keeps the rules current, and this node's chunkserver out if it has to. Runs until the process must end.
-pub(super) fn keep(steward: &Steward) {
-    let root = &steward.node.root;
+/// Keeps the firewall rules current, and this node's chunkserver stopped while it is in quarantine. Runs until the
+/// process must exit.
+pub(super) fn keep(manager: &Steward) {
+    let root = &manager.node.root;
     let mut refused = None;
-    let mut checked = Duration::ZERO;
+    let mut checked_at = Duration::ZERO;
     let mut unheard_since = BTreeMap::new();
-    steward.repeat(|view| {
-        if rival::is_kept_out(root) && Daemon::Chunkserver.process(root).is_some() {
-            steward.logged(end_chunkserver)?;
-        }
+    manager.repeat("quarantine", |view| {
+if rival::is_kept_out(root) && Daemon::Chunkserver.process(root).is_some() {
+manager.logged(|system| {
+log::debug!("quarantine: the chunkserver is stopped, because it has chunks of a rival history");
+end_chunkserver(system)
+})?;
+}
 
-        let absent = absent_nodes(root, view)?;
-        if refused.as_ref() != Some(&absent)
-            || !absent.is_empty() && clock::since(checked) >= RECHECK
-        {
-            let reinstalled = if absent.is_empty() {
-                BTreeSet::new()
-            } else {
-                reinstalled(steward, view, &mut unheard_since)
-            };
-            let applied = refuse_absent_nodes(root, view, &reinstalled);
-            refused = Some(applied.or_else(|error| steward.logged(|_| Err(error)))?);
-            checked = clock::monotonic();
-        }
-        Ok(())
-    });
+let absent = absent_nodes(root, view)?;
+let has_changed = refused.as_ref() != Some(&absent);
+let is_recheck_due = !absent.is_empty() && clock::since(checked_at) >= RECHECK;
+if !has_changed && !is_recheck_due { return Ok(()); }
+
+let reinstalled = if absent.is_empty() { BTreeSet::new() } else { reinstalled(manager, view, &mut unheard_since) };
+let now_refused = refuse_absent_nodes(root, view, &reinstalled)?;
+if now_refused != refused.take().unwrap_or_default() {
+manager.note(&format!("quarantine: the nodes that are refused until they have this history are now {now_refused:?}"));
+}
+refused = Some(now_refused);
+checked_at = clock::monotonic();
+Ok(())
+});
 }
 
 /// The nodes that have been online in Proxmox VE for a while, and whose election daemon is not heard.
 fn reinstalled(
-    steward: &Steward,
+    manager: &Steward,
     view: &View,
     unheard_since: &mut BTreeMap<Ipv4Addr, Duration>,
 ) -> BTreeSet<Ipv4Addr> {
-    let members = steward.quorate_members().unwrap_or_default();
-    let unheard = members
-        .nodes
-        .iter()
-        .filter(|(name, _)| members.is_online(name) && !view.hears(name));
-    let addresses = unheard.filter_map(|(_, node)| node.ip);
-    *unheard_since = addresses
-        .map(|address| {
-            (
-                address,
-                unheard_since.get(&address).copied().unwrap_or(view.at),
-            )
-        })
-        .collect();
+    // Without quorum no node is known to be online.
+    let members = manager.quorate_members().unwrap_or_default();
+    let previous = std::mem::take(unheard_since);
+    for (name, node) in &members.nodes {
+        if members.is_online(name)
+            && !view.hears(name)
+            && let Some(address) = node.ip
+        {
+            unheard_since.insert(address, previous.get(&address).copied().unwrap_or(view.at));
+        }
+    }
 
     let long_unheard = unheard_since
         .iter()
@@ -192,41 +198,49 @@ fn reinstalled(
 }
 
 fn end_chunkserver(system: &System) -> Result<()> {
-    let end = |signal| Daemon::Chunkserver.end_by(system, signal, Duration::from_secs(10));
-    end(Signal::SIGTERM).or_else(|_| end(Signal::SIGKILL))
+    let stop_with = |signal| Daemon::Chunkserver.end_by(system, signal, Duration::from_secs(10));
+    stop_with(Signal::SIGTERM).or_else(|_| stop_with(Signal::SIGKILL))
 }
 
-/// Stops this node's chunkserver for good if its chunks do not fit the history `new`, which it is about to take.
-pub(super) fn begin_if_needed(steward: &Arc<Steward>, system: &System, new: &Label) -> Result<()> {
+/// Puts this node's chunkserver in quarantine if its chunks do not fit the history `new`, which it is about to adopt.
+pub(super) fn begin_if_needed(manager: &Arc<Steward>, system: &System, new: &Label) -> Result<()> {
     let root = &system.root;
-    let needed = Quarantine::needed(root, steward.node.place.address, new)?;
-    let Some(quarantine) = needed.filter(|_| !rival::disks(root).is_empty()) else {
+    let Some(quarantine) = Quarantine::needed(root, manager.node.place.address, new)? else {
         return Ok(());
     };
+    if rival::disks(root).is_empty() {
+        return Ok(());
+    }
 
-    let is_news = !rival::is_kept_out(root);
+    let is_new = !rival::is_kept_out(root);
     quarantine.begin(root)?;
     end_chunkserver(system)?;
-    if is_news {
-        let here = notify::here(root);
-        let subject = format!("{} keeps its chunkserver out", here.node);
-        let lines = [
-            "Another node ran `cias promote --alone` while this one went on under a rival history."
-                .to_owned(),
-            "MooseFS could not tell its changed chunks from those of the cluster. Nothing was deleted."
-                .to_owned(),
-        ];
-        system.log.note(&format!("{subject}: {}", lines.join(" ")));
-        let remedy = "`cias rival-chunks` on that node shows the choices; until then chunks have fewer copies";
-        let event = Event::report(
-            event::Kind::Rival,
-            &steward.node.site,
-            &here,
-            &subject,
-            remedy,
-            &lines,
-        );
-        steward.notify(notify::tell, event);
+    if is_new {
+        notify_of_quarantine(manager);
     }
     Ok(())
+}
+
+fn notify_of_quarantine(manager: &Arc<Steward>) {
+    let here = notify::here(&manager.node.root);
+    let subject = format!("{} keeps its chunkserver out", here.node);
+    let lines = [
+        "Another node ran `cias promote --alone` while this one went on under a rival history."
+            .to_owned(),
+        "MooseFS could not tell its changed chunks from those of the cluster. Nothing was deleted."
+            .to_owned(),
+    ];
+    log::debug!("{subject}: {}", lines.join(" "));
+
+    let remedy =
+        "`cias rival-chunks` on that node shows the choices; until then chunks have fewer copies";
+    let event = Event::report(
+        event::Kind::Rival,
+        &manager.node.site,
+        &here,
+        &subject,
+        remedy,
+        &lines,
+    );
+    manager.notify(notify::tell, event);
 }

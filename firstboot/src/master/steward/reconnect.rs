@@ -1,6 +1,6 @@
-//! Ends the connections that this node's daemons and mounts have to a former Master, or to a dead chunkserver.
+//! Resets the connections that this node's daemons and mounts have to a former Master, or to a dead chunkserver.
 //!
-//! By themselves they learn of that only when they next repeat a segment, and TCP doubles the pause before each:
+//! By themselves they notice only at their next retransmission, and TCP doubles the pause before each one:
 //! 3, 6, 13 and 26 s after the fault.
 
 use std::net::SocketAddrV4;
@@ -14,33 +14,40 @@ use crate::master::guard::state::Phase;
 use crate::services::moosefs::ask::PORT;
 use crate::services::moosefs::{CHUNKS, LOGGERS, SERVERS};
 
-/// Runs until the process must end. Clients are left alone until they can get in, because one that is refused
-/// sleeps for 2 s.
-pub(super) fn keep(steward: &Steward) {
-    let node = &steward.node;
-    let mut seen = None;
-    let mut tickled = Duration::ZERO;
-    steward.repeat(|view| {
-        let leader = view.leader().map(|(_, card)| (card.ballot, card.phase));
-        let mut ends = Vec::new();
-        if let Some((_, phase)) = leader.filter(|_| leader != seen) {
-            let ports = [LOGGERS, SERVERS]
-                .into_iter()
-                .chain((phase == Phase::Master).then_some(PORT));
-            ends.extend(ports.map(|port| SocketAddrV4::new(node.site.network.vip, port)));
+/// Runs until the process must exit.
+pub(super) fn keep(manager: &Steward) {
+    let node = &manager.node;
+    let mut previous_leader = None;
+    let mut tickled_at = Duration::ZERO;
+
+    manager.repeat("reconnect", |view| {
+        let mut endpoints = Vec::new();
+
+        let leader = view
+            .leader()
+            .map(|(_, status)| (status.ballot, status.phase));
+        if leader != previous_leader
+            && let Some((_, phase)) = leader
+        {
+            let on_vip = |port| SocketAddrV4::new(node.site.network.vip, port);
+            endpoints.extend([on_vip(LOGGERS), on_vip(SERVERS)]);
+            // Clients are left alone until they can get in, because one that is refused sleeps for 2 s.
+            if phase == Phase::Master {
+                endpoints.push(on_vip(PORT));
+            }
         }
-        seen = leader;
-        if view.is_fresh() && clock::since(tickled) >= CALM {
-            ends.extend(
-                just_silent(&view.peers, view.at)
-                    .into_iter()
-                    .map(|at| SocketAddrV4::new(at, CHUNKS)),
-            );
+        previous_leader = leader;
+
+        if view.is_fresh() && clock::since(tickled_at) >= CALM {
+            for address in just_silent(&view.peers, view.at) {
+                endpoints.push(SocketAddrV4::new(address, CHUNKS));
+            }
         }
-        if ends.is_empty() {
+
+        if endpoints.is_empty() {
             return Ok(());
         }
-        tickled = clock::monotonic();
-        tickle(&node.root, &ends).or_else(|error| steward.logged(|_| Err(error)))
+        tickled_at = clock::monotonic();
+        tickle(&node.root, &endpoints)
     });
 }

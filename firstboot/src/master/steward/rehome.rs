@@ -1,4 +1,5 @@
-//! What the Master does for the guests: it gives those of a dead node to the living, and fetches the gateway.
+//! The Master's work on guests: it gives the guests of a dead node to the other nodes, and fetches the
+//! gateway VM to its own node.
 
 mod answers;
 mod mail;
@@ -19,132 +20,169 @@ use crate::master::guard::message::Reign;
 use crate::master::guard::view::{Certainty, View};
 use crate::master::guests::config::{self, Config};
 use crate::master::guests::moves::{self, Move, Way};
+use crate::master::guests::opt_out::OptedOutNodes;
 use crate::master::guests::plan::{self, Room};
-use crate::master::guests::silence::{self, Gone, LocalGuests};
+use crate::master::guests::silence::{self, Gone, LocalGuests, Silence};
 use crate::master::guests::takeover::{self, Candidate, Decision, Obstacle};
 use crate::master::guests::terms::automatic_restore_delay;
-use crate::master::guests::{archive, opt_out, site_maintenance, taken_from};
+use crate::master::guests::{archive, site_maintenance, taken_from};
 use crate::services::guests::own::Kind;
 use crate::services::keepalived::conf::MANUAL;
 use crate::services::moosefs::history::FIRST;
-use crate::site::installed;
+use crate::site::Site;
 
-/// What the Master has done. Without it things are tried and told once more.
+/// What the Master has already done. If this is lost in a restart, steps are merely tried and reported again.
 #[derive(Default)]
 pub(super) struct Rehoming {
-    /// The nodes whose guests were seen to.
+    /// The lost nodes whose guests have been dealt with, and the state in which they were then.
     handled: BTreeMap<String, (Gone, Certainty)>,
-    /// The last term in which the gateway was here or was fetched. After that a person may move it.
+    /// The last term in which the gateway was on this node or was fetched. Afterwards the administrator may move it.
     gateway: Reign,
     outbox: Outbox,
 }
 
-/// A guest that belongs to a node that is gone, or was on its way to it.
+/// A guest that belongs to a lost node, or was on its way to one.
 struct Stranded {
     id: u32,
-    /// The node in whose directory its configuration is.
+    /// The node whose directory has the guest's configuration.
     from: String,
     config: Config,
-    /// Its move to that node, if it has one.
+    /// The guest's unfinished move to the lost node, if it has one.
     open: Option<Move>,
 }
 
 impl Rehoming {
-    /// Does what is due.
-    pub fn keep(&mut self, steward: &Arc<Steward>, view: &View) -> Result<()> {
-        let root = &steward.node.root;
-        let site = &steward.node.site;
+    pub fn keep(&mut self, manager: &Arc<Steward>, view: &View) -> Result<()> {
+        let root = &manager.node.root;
+        let site = &manager.node.site;
         let Some(members) = Members::read(root)? else {
             return Ok(());
         };
-        locked(&steward.silence).see(site, &members, view.at);
-        if steward.quorate_members().is_ok() {
+
+        // Every node keeps these records, because it may become the Master.
+        locked(&manager.silence).see(site, &members, view.at);
+        if manager.quorate_members().is_ok() {
             taken_from::forget(root, |name| has_caught_up(root, view, name))?;
         }
 
-        let mut gone = gone(steward, &members);
+        let mut lost_nodes = current_lost_nodes(manager, &members);
         if site_maintenance::is_on(root) {
-            gone.retain(|_, gone| gone.declared.is_some());
+            lost_nodes.retain(|_, lost| lost.declared.is_some());
         }
-        self.handled
-            .retain(|name, (handled, _)| gone.get(name) == Some(handled));
-        self.outbox.forget_returned(|name| view.hears(name));
-        locked(&steward.report).gone = self
-            .handled
-            .iter()
-            .map(|(name, (_, certainty))| (name.clone(), *certainty))
-            .collect();
+        self.forget_changed_nodes(manager, view, &lost_nodes);
         if !view.is_master {
             return Ok(());
         }
 
         if members.lacks_quorum_in(&site.site.cluster_name)
-            && silence::may_lower_quorum(&members, &gone)
+            && silence::may_lower_quorum(&members, &lost_nodes)
         {
-            return steward.logged(|system| lone::expect_one(system.runner));
+            return manager.logged(|system| {
+                log::debug!(
+                    "guests: the quorum is lowered, because the lost nodes cannot have one: {:?}",
+                    lost_nodes.keys()
+                );
+                lone::expect_one(system.runner)
+            });
         }
-        steward.quorate_members()?;
+        manager.quorate_members()?;
 
-        // A failure is returned at the end, so that it delays no other guest and no mail.
+        // The Master may receive guests, too, so it waits for its own lease. An error is returned only at
+        // the end, so that it delays neither the gateway nor the mail.
+        let evacuated = if view.guests.pulse.has_life {
+            self.evacuate_all(manager, view, lost_nodes)
+        } else {
+            Ok(())
+        };
+
+        let Some(view) = View::read(root).filter(|view| view.is_master) else {
+            return evacuated;
+        };
+        moves::forget_taken(root, |name| has_caught_up(root, &view, name))?;
+        let fetched = self.fetch_gateway(manager, &view);
+        self.outbox.send_if_due(manager, &view)?;
+        evacuated.and(fetched)
+    }
+
+    /// Forgets the nodes that are back or whose state has changed, so that they are dealt with again, and
+    /// puts the others into the report.
+    fn forget_changed_nodes(
+        &mut self,
+        manager: &Steward,
+        view: &View,
+        lost_nodes: &BTreeMap<String, Gone>,
+    ) {
+        self.handled
+            .retain(|name, (handled_as, _)| lost_nodes.get(name) == Some(handled_as));
+        self.outbox.forget_returned(|name| view.hears(name));
+        locked(&manager.report).gone = self
+            .handled
+            .iter()
+            .map(|(name, (_, certainty))| (name.clone(), *certainty))
+            .collect();
+    }
+
+    /// Evacuates each lost node that has not been dealt with yet. Returns the last error after all have been tried.
+    fn evacuate_all(
+        &mut self,
+        manager: &Steward,
+        view: &View,
+        lost_nodes: BTreeMap<String, Gone>,
+    ) -> Result<()> {
         let mut result = Ok(());
-        // The Master takes guests, too, once its own may run.
-        for (name, gone) in gone.into_iter().filter(|_| view.guests.pulse.has_life) {
+        for (name, lost) in lost_nodes {
             if self.handled.contains_key(&name) {
                 continue;
             }
-            match self.evacuate(steward, view, &name, &gone) {
+
+            match self.evacuate(manager, view, &name, &lost) {
                 Ok(certainty) => {
-                    if gone.local_guests == LocalGuests::ToRestore {
-                        locked(&steward.silence).note_restore_begun(&name, view.at);
+                    if lost.local_guests == LocalGuests::ToRestore {
+                        locked(&manager.silence).note_restore_begun(&name, view.at);
                     }
-                    self.handled.insert(name, (gone, certainty));
+                    manager.note(&format!(
+                        "guests: has dealt with {name}, which {}",
+                        lost.describe()
+                    ));
+                    self.handled.insert(name, (lost, certainty));
                 }
                 Err(error) => result = Err(error),
             }
         }
-
-        let Some(view) = View::read(root).filter(|view| view.is_master) else {
-            return result;
-        };
-        moves::forget_taken(root, |name| has_caught_up(root, &view, name))?;
-        let fetched = self.fetch_gateway(steward, &view);
-        self.outbox.send_if_due(steward, &view)?;
-        result.and(fetched)
+        result
     }
 
-    /// Takes the guests of the node `name` that may be taken now. Returns how sure it is that the others stop.
+    /// Takes those guests of the node `name` that may be taken now. Returns how certain it is that the others
+    /// have stopped. A guest that cannot be taken does not hold up the rest.
     fn evacuate(
         &mut self,
-        steward: &Steward,
+        manager: &Steward,
         view: &View,
         name: &str,
-        gone: &Gone,
+        lost: &Gone,
     ) -> Result<Certainty> {
-        let root = &steward.node.root;
-        let site = &steward.node.site;
-        let open = moves::open(root);
+        let root = &manager.node.root;
+        let site = &manager.node.site;
+        let open_moves = moves::open(root);
         let is_in_maintenance = root.has(&peers::maintenance(name));
         let restore_delay =
             automatic_restore_delay(site, conf::nodes(root).len(), is_in_maintenance);
-        let mut living = room(root, view, &open);
+        let mut capacity = capacity(root, view, &open_moves, site.gateway_vm());
 
-        let mut result = Ok(gone.certainty());
-        for guest in stranded(root, name, &open)? {
-            let Stranded {
-                id,
-                from,
-                config,
-                open,
-            } = &guest;
-            let candidate = Candidate {
-                id: *id,
-                config,
-                was_arriving: open.is_some(),
-            };
-            // A restore that has not finished has nothing to lose, and its node cannot finish it without quorum.
-            let decision = if from == name {
-                takeover::decide(site, gone, restore_delay, &candidate)
+        let mut certainty = lost.certainty();
+        let mut last_error = None;
+        for guest in stranded(root, name, &open_moves)? {
+            let id = guest.id;
+            let decision = if guest.from == name {
+                let candidate = Candidate {
+                    id,
+                    config: &guest.config,
+                    was_arriving: guest.open.is_some(),
+                };
+                takeover::decide(site, lost, restore_delay, &candidate)
             } else {
+                // The lost node was restoring this guest. An unfinished restore has nothing to lose, and that
+                // node cannot finish it without quorum.
                 Decision::Take
             };
 
@@ -152,49 +190,61 @@ impl Rehoming {
                 Decision::Ignore => {}
                 Decision::Leave(obstacle) => {
                     if matches!(obstacle, Obstacle::NotFrozen | Obstacle::Unfenceable) {
-                        result = result.map(|_| Certainty::Unsure);
+                        certainty = Certainty::Unsure;
                     }
-                    self.outbox.add(name, *id, &obstacle.explain(name));
+                    self.outbox.add(name, id, &obstacle.explain(name));
                 }
                 Decision::Take => {
-                    match living.place(*id, config, || {
-                        archive::newest(root, config.kind, *id, site.gateway_vm())
-                    }) {
-                        Ok((to, way)) => {
-                            if let Err(error) = take(steward, name, gone, &guest, &to, way) {
-                                result = Err(error.context(format!("taking guest {id}")));
+                    let newest_archive =
+                        || archive::newest(root, guest.config.kind, id, site.gateway_vm());
+                    match capacity.place(id, &guest.config, newest_archive) {
+                        Ok((target, way)) => {
+                            if let Err(error) = take(manager, name, lost, &guest, &target, way) {
+                                last_error = Some(error.context(format!("taking guest {id}")));
                             }
                         }
-                        Err(why) => self.outbox.add(name, *id, &format!("STAYS DOWN: {why}")),
+                        Err(why) => self.outbox.add(name, id, &format!("STAYS DOWN: {why}")),
                     }
                 }
             }
         }
-        result
+
+        match last_error {
+            Some(error) => Err(error),
+            None => Ok(certainty),
+        }
     }
 
-    /// Has a living node hand the gateway over, once in each term but the first.
-    fn fetch_gateway(&mut self, steward: &Steward, view: &View) -> Result<()> {
-        let root = &steward.node.root;
-        let reign = view.card.ballot.reign;
-        let Some((id, from)) =
-            gateway_at(steward, view).filter(|_| reign > self.gateway.max(FIRST))
-        else {
-            return Ok(());
-        };
-        if moves::all(root).iter().any(|each| each.id == id) || !root.has(&config::file(from, id)) {
+    /// Asks the node that runs the gateway VM to migrate it here, once in each term but the first.
+    fn fetch_gateway(&mut self, manager: &Steward, view: &View) -> Result<()> {
+        let root = &manager.node.root;
+        let term = view.card.ballot.reign;
+        if term <= self.gateway.max(FIRST) {
             return Ok(());
         }
 
-        if from != view.card.name && !conf::managed_guests(root).contains(&id) {
-            Move::new(id, from, &view.card.name, Way::Migrate).write(root)?;
+        let Some((id, host)) = gateway_at(manager, view) else {
+            return Ok(());
+        };
+        let is_moving = moves::all(root)
+            .iter()
+            .any(|guest_move| guest_move.id == id);
+        if is_moving || !root.has(&config::file(host, id)) {
+            return Ok(());
         }
-        self.gateway = reign;
+
+        if host != view.card.name && !conf::managed_guests(root).contains(&id) {
+            Move::new(id, host, &view.card.name, Way::Migrate).write(root)?;
+            manager.note(&format!(
+                "guests: the gateway VM {id} is fetched from {host}, as it follows the Master"
+            ));
+        }
+        self.gateway = term;
         Ok(())
     }
 }
 
-/// The guests of the node `name`, and those that it was restoring. rgmanager sees to its own.
+/// The guests of the node `name`, and those that it was restoring. rgmanager takes care of its own guests.
 fn stranded(root: &Sysroot, name: &str, open: &[Move]) -> Result<Vec<Stranded>> {
     let managed = conf::managed_guests(root);
     let mut guests = Vec::new();
@@ -202,7 +252,7 @@ fn stranded(root: &Sysroot, name: &str, open: &[Move]) -> Result<Vec<Stranded>> 
     for kind in Kind::ALL {
         for id in config::owned_of(root, name, kind)?.difference(&managed) {
             let config = Config::read(root, &kind.file(name, *id))?;
-            let open = open.iter().find(|each| each.id == *id).cloned();
+            let open = open.iter().find(|guest_move| guest_move.id == *id).cloned();
             guests.push(Stranded {
                 id: *id,
                 from: name.to_owned(),
@@ -212,147 +262,195 @@ fn stranded(root: &Sysroot, name: &str, open: &[Move]) -> Result<Vec<Stranded>> 
         }
     }
 
-    for each in open
+    for guest_move in open
         .iter()
-        .filter(|each| each.to == name && config::find(root, each.id).is_none())
+        .filter(|guest_move| guest_move.to == name && config::find(root, guest_move.id).is_none())
     {
-        if let Ok(config) = Config::read(root, &config::aside_of(each.kind, &each.from, each.id)) {
+        if let Ok(config) = Config::read(
+            root,
+            &config::aside_of(guest_move.kind, &guest_move.from, guest_move.id),
+        ) {
             guests.push(Stranded {
-                id: each.id,
-                from: each.from.clone(),
+                id: guest_move.id,
+                from: guest_move.from.clone(),
                 config,
-                open: Some(each.clone()),
+                open: Some(guest_move.clone()),
             });
         }
     }
     Ok(guests)
 }
 
-/// Gives a guest to the node `to`, unless the node `name` has shown itself since it was found to be `gone`.
+/// Gives a guest to the node `target`, unless the state of the node `name` is no longer `lost`.
 fn take(
-    steward: &Steward,
+    manager: &Steward,
     name: &str,
-    gone: &Gone,
+    lost: &Gone,
     guest: &Stranded,
-    to: &str,
+    target: &str,
     way: Way,
 ) -> Result<()> {
-    let root = &steward.node.root;
-    let site = &steward.node.site;
-    let _owners = locked(&steward.owners);
-    let members = steward.proven_members()?;
-    let has_opted_out = opt_out::has(root, name);
-
-    // `confirm_untouched` holds the same lock, so it either sees the note or has made this check fail.
-    let silence = locked(&steward.silence);
-    let view = View::read(root).context("the guard does not answer")?;
-    let mut still_gone = silence.gone(site, &view, &members).remove(name);
-    if let Some(still_gone) = &mut still_gone {
-        still_gone.is_guarded &= !has_opted_out;
-    }
-    ensure!(still_gone.as_ref() == Some(gone), "{name} may be back");
-    taken_from::note(root, name)?;
-    drop(silence);
+    let root = &manager.node.root;
+    let ownership_lock = locked(&manager.owners);
+    let members = manager.proven_members()?;
+    ensure_still_lost_and_record(manager, &members, name, lost)?;
 
     let is_requested =
-        gone.declared.is_some() || guest.open.as_ref().is_some_and(|open| open.is_requested);
-    let new = Move {
+        lost.declared.is_some() || guest.open.as_ref().is_some_and(|open| open.is_requested);
+    let new_move = Move {
         kind: guest.config.kind,
         is_requested,
-        ..Move::new(guest.id, &guest.from, to, way)
+        ..Move::new(guest.id, &guest.from, target, way)
     };
-    new.take(root, guest.config.disks)
+    new_move.take(root, guest.config.disks)?;
+    drop(ownership_lock);
+
+    manager.note(&format!(
+        "guests: {} is given to {target}, because {name} {}",
+        guest.id,
+        lost.describe()
+    ));
+    Ok(())
 }
 
-/// The nodes that are gone by the guard's present view: reading `/etc/pve` may have taken long.
-fn gone(steward: &Steward, members: &Members) -> BTreeMap<String, Gone> {
-    let root = &steward.node.root;
-    let site = &steward.node.site;
+/// The last check before a guest is taken from the node `name`. On success the node is recorded in [`taken_from`].
+fn ensure_still_lost_and_record(
+    manager: &Steward,
+    members: &Members,
+    name: &str,
+    lost: &Gone,
+) -> Result<()> {
+    let root = &manager.node.root;
+    // `/etc/pve` may block, so it is read before the lock is taken.
+    let opted_out = OptedOutNodes::read(root, members);
+
+    // `confirm_no_guest_taken` holds the same lock, so either it sees the record, or the heartbeat that it
+    // has waited for makes this check fail.
+    let absences = locked(&manager.silence);
+    let view = View::read(root).context("the election daemon does not answer")?;
+    let lost_now = lost_nodes(&absences, &manager.node.site, &view, members, &opted_out);
+    ensure!(lost_now.get(name) == Some(lost), "{name} may be back");
+    taken_from::note(root, name)
+}
+
+/// The lost nodes by a new view, because reading `/etc/pve` may have taken long.
+fn current_lost_nodes(manager: &Steward, members: &Members) -> BTreeMap<String, Gone> {
+    let root = &manager.node.root;
+    let opted_out = OptedOutNodes::read(root, members);
     let Some(view) = View::read(root) else {
         return BTreeMap::new();
     };
 
-    let mut all = locked(&steward.silence).gone(site, &view, members);
-    for (name, gone) in &mut all {
-        gone.is_guarded &= !opt_out::has(root, name);
-    }
-    all
+    lost_nodes(
+        &locked(&manager.silence),
+        &manager.node.site,
+        &view,
+        members,
+        &opted_out,
+    )
 }
 
-/// Has this node a lease again, and only guests of its own? A rival Master's lease alone would prove nothing.
+/// The lost nodes by name. One that has opted out does not count as fenced, whatever its last heartbeat says.
+fn lost_nodes(
+    absences: &Silence,
+    site: &Site,
+    view: &View,
+    members: &Members,
+    opted_out: &OptedOutNodes,
+) -> BTreeMap<String, Gone> {
+    let mut nodes = absences.gone(site, view, members);
+    for (name, lost) in &mut nodes {
+        if opted_out.contains(name) {
+            lost.is_guarded = false;
+        }
+    }
+    nodes
+}
+
+/// Does the node `name` have a lease again, and run only its own guests? A lease alone proves nothing, because
+/// it may be from a rival Master.
 fn has_caught_up(root: &Sysroot, view: &View, name: &str) -> bool {
-    let Some((_, pulse)) = view.hosts().find(|(card, _)| card.name == name) else {
+    let Some((_, heartbeat)) = view.hosts().find(|(host, _)| host.name == name) else {
         return false;
     };
-    pulse.has_life && config::owned(root, name).is_ok_and(|owned| pulse.guests.is_subset(&owned))
+    heartbeat.has_life
+        && config::owned(root, name).is_ok_and(|owned| heartbeat.guests.is_subset(&owned))
 }
 
-/// The gateway VM and the living node on which it runs, if it goes with the role.
-fn gateway_at<'v>(steward: &Steward, view: &'v View) -> Option<(u32, &'v str)> {
-    let root = &steward.node.root;
-    let site = &steward.node.site;
+/// The gateway VM's id and the reachable node that runs it, provided that it follows the Master.
+fn gateway_at<'v>(manager: &Steward, view: &'v View) -> Option<(u32, &'v str)> {
+    let root = &manager.node.root;
+    let site = &manager.node.site;
     let id = site.gateway_vm()?;
-    let (card, _) = view
+    let (host, _) = view
         .hosts()
-        .find(|(_, pulse)| pulse.has_life && pulse.guests.contains(&id))?;
+        .find(|(_, heartbeat)| heartbeat.has_life && heartbeat.guests.contains(&id))?;
 
     let is_automatic = site.guests.restart() && !site_maintenance::is_on(root);
-    (is_automatic || view.card.priority == MANUAL).then_some((id, &card.name))
+    (is_automatic || view.card.priority == MANUAL).then_some((id, &host.name))
 }
 
-/// Will this new Master soon have something to tell of guests?
-pub(super) fn is_expected(steward: &Steward, view: &View) -> bool {
-    let mut silent = view
+/// Will this new Master soon have something to report about guests?
+pub(super) fn is_expected(manager: &Steward, view: &View) -> bool {
+    // The previous Master has dealt with the nodes that have been unreachable for longer than this.
+    let horizon = manager.node.site.guests.takeover_delay() * 3;
+    let has_stranded_guests = view
         .peers
         .values()
         .filter(|peer| !peer.lives(view.at))
-        .filter_map(|peer| peer.pulse.as_ref());
-    // The last Master has seen to those that have been silent for long.
-    let long = steward.node.site.guests.takeover_delay() * 3;
-    silent.any(|(at, pulse)| !pulse.guests.is_empty() && *at + long > view.at)
-        || gateway_at(steward, view).is_some_and(|(_, name)| name != view.card.name)
+        .filter_map(|peer| peer.pulse.as_ref())
+        .any(|(heard_at, heartbeat)| !heartbeat.guests.is_empty() && *heard_at + horizon > view.at);
+
+    has_stranded_guests || gateway_at(manager, view).is_some_and(|(_, host)| host != view.card.name)
 }
 
-/// The nodes that can take guests, less the memory of those that run there or are on their way.
-pub fn room(root: &Sysroot, view: &View, open: &[Move]) -> Room {
-    let fit = view.hosts().filter(|(card, pulse)| {
-        pulse.has_life
-            && !card.is_leaving
-            && (card.name == view.card.name || !root.has(&peers::maintenance(&card.name)))
-    });
-    let free = fit.map(|(card, pulse)| {
-        let coming = || open.iter().filter(|each| each.to == card.name);
-        let ids: BTreeSet<u32> = pulse
-            .guests
-            .iter()
-            .copied()
-            .chain(coming().map(|each| each.id))
-            .collect();
-        let files = ids
-            .iter()
-            .map(|id| config::file(&card.name, *id))
-            .chain(coming().map(|each| config::aside_of(each.kind, &each.from, each.id)));
-        let machines: u64 = files
-            .filter_map(|file| Config::read(root, &file).ok())
-            .map(|guest| guest.memory)
-            .sum();
-        let used = machines + plan::container_memory(root, &card.name);
-        (card.name.clone(), pulse.memory.saturating_sub(used))
-    });
-
-    let master = view
-        .leader()
-        .map_or(&view.card, |(_, card)| card)
-        .name
-        .clone();
-    let gateway = installed::load(root)
-        .ok()
-        .and_then(|site| site.gateway_vm());
-    Room {
-        master,
-        gateway,
-        free: free.collect(),
+/// The nodes that can take guests, and their free memory. `gateway` is the id of the gateway VM.
+pub fn capacity(root: &Sysroot, view: &View, open_moves: &[Move], gateway: Option<u32>) -> Room {
+    let mut free = BTreeMap::new();
+    for (host, heartbeat) in view.hosts() {
+        let can_take_guests = heartbeat.has_life
+            && !host.is_leaving
+            && (host.name == view.card.name || !root.has(&peers::maintenance(&host.name)));
+        if can_take_guests {
+            let used = used_memory(root, &host.name, &heartbeat.guests, open_moves);
+            free.insert(host.name.clone(), heartbeat.memory.saturating_sub(used));
+        }
     }
+
+    let master = view.leader().map_or(&view.card, |(_, status)| status);
+    Room {
+        master: master.name.clone(),
+        gateway,
+        free,
+    }
+}
+
+/// The memory in MiB of the guests that run on `node`, or are on their way to it.
+fn used_memory(root: &Sysroot, node: &str, running: &BTreeSet<u32>, open_moves: &[Move]) -> u64 {
+    let mut ids = running.clone();
+    let mut files = Vec::new();
+    for arriving in open_moves.iter().filter(|guest_move| guest_move.to == node) {
+        // The configuration is either on `node` already, or still set aside on the old node.
+        ids.insert(arriving.id);
+        files.push(config::aside_of(arriving.kind, &arriving.from, arriving.id));
+    }
+    files.extend(ids.iter().map(|id| config::file(node, *id)));
+
+    let guests = files
+        .iter()
+        .filter_map(|file| Config::read(root, file).ok());
+    guests.map(|guest| guest.memory).sum::<u64>() + plan::container_memory(root, node)
+}
+
+// obsolete
+pub fn room(root: &Sysroot, view: &View, open_moves: &[Move]) -> Room {
+    let site = crate::site::installed::load(root).ok();
+    capacity(
+        root,
+        view,
+        open_moves,
+        site.and_then(|site| site.gateway_vm()),
+    )
 }
 
 #[cfg(test)]
@@ -367,6 +465,7 @@ mod tests {
     use crate::master::guard::view::{self, Report, tests::alone};
     use crate::master::guard::wire::Card;
     use crate::master::guests::life::Pulse;
+    use crate::master::guests::opt_out;
     use crate::master::resident::Node;
     use crate::services::moosefs::dialect::V3_0;
     use crate::site::testing::{example_site, example_with};
@@ -380,7 +479,7 @@ mod tests {
         cluster::join(tree.path(), "a", 1, &[("a", 1), ("b", 0), ("c", 1)]);
         let members = Members::read(&root).unwrap().unwrap();
 
-        let pulse = Pulse {
+        let heartbeat = Pulse {
             guests: [101].into(),
             is_guarded: true,
             ..Pulse::default()
@@ -392,7 +491,7 @@ mod tests {
         let peer = Peer {
             card,
             heard: Duration::ZERO,
-            pulse: Some((Duration::ZERO, pulse)),
+            pulse: Some((Duration::ZERO, heartbeat)),
         };
         let view = View {
             at: clock::monotonic() + Duration::from_mins(10),
@@ -401,17 +500,23 @@ mod tests {
             ..alone(Phase::Master)
         };
         view::publish(&root, VIEW, &view).unwrap();
-        let steward = Steward::new(Node::example(tree.root()), &V3_0, Report::default());
+        let manager = Steward::new(Node::example(tree.root()), &V3_0, Report::default());
 
         for change in [
             "[guests]\ntakeover = \"leave\"\n",
             "[master]\nwatchdog = \"off\"\n",
         ] {
             opt_out::publish(&root, &example_with(change), "b").unwrap();
-            assert!(!gone(&steward, &members)["b"].is_guarded, "{change}");
+            assert!(
+                !current_lost_nodes(&manager, &members)["b"].is_guarded,
+                "{change}"
+            );
 
             opt_out::publish(&root, &example_site(), "b").unwrap();
-            assert!(gone(&steward, &members)["b"].is_guarded, "{change}");
+            assert!(
+                current_lost_nodes(&manager, &members)["b"].is_guarded,
+                "{change}"
+            );
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Finds out what the guard must know and cannot wait for, because it is on a disk or in `/etc/pve`.
+//! Gathers what the election daemon must know but cannot wait for, because it is on a disk or in `/etc/pve`.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
@@ -19,67 +19,83 @@ use crate::services::moosefs::{rival, shutdown};
 use crate::state::role::{self, Office};
 use crate::state::{journal, pause};
 
-/// A successor may lack the changes of so long before the Master's end, and no older ones.
+/// The next Master may lack the changes of this long before the Master's failure, but no older ones.
 const LAG: Duration = Duration::from_secs(5);
 
 /// How often the members of the cluster are read.
 const MEMBERS: Duration = Duration::from_secs(3);
 
-/// Keeps the report fresh. If it cannot, this node does not become Master.
-pub(super) fn keep_fresh(steward: &Steward) {
-    let mut marks = VecDeque::new();
+/// Keeps the report fresh. A node whose report is stale does not become Master.
+pub(super) fn keep_fresh(manager: &Steward) {
+    let mut recent_versions = RecentVersions::default();
     loop {
-        if let Err(error) = refresh(steward, &mut marks) {
-            let _ = steward.logged(|_| Err::<(), _>(error));
+        if let Err(error) = refresh(manager, &mut recent_versions) {
+            // `logged` writes the error to the log, if that can be written.
+            let _ = manager.logged(|_| Err::<(), _>(error));
             std::thread::sleep(Duration::from_mins(1));
         }
         std::thread::sleep(CALM);
     }
 }
 
-/// `marks` has where the metadata server was within the last [`LAG`].
-fn refresh(steward: &Steward, marks: &mut VecDeque<(Duration, Mark)>) -> Result<()> {
-    let root = &steward.node.root;
-    let history = proven_history(steward)?;
-    let runs = Daemon::Master.process(root).is_some();
-    // What a Master writes that is cut off reaches nobody, and its lease ends before that is old enough to count.
-    if View::read(root).is_some_and(|view| view.is_master) {
-        marks.extend(
-            history::reached(root).map(|version| (clock::monotonic(), Mark { history, version })),
-        );
-    } else {
-        marks.clear();
+/// The versions that the metadata server has reached within the last [`LAG`], and when. The oldest is first.
+#[derive(Default)]
+struct RecentVersions(VecDeque<(Duration, Mark)>);
+
+impl RecentVersions {
+    /// Removes the versions that are at least [`LAG`] old, and returns the newest of them.
+    fn take_settled(&mut self) -> Option<Mark> {
+        let mut settled = None;
+        while let Some(&(reached_at, version)) = self.0.front()
+            && clock::since(reached_at) >= LAG
+        {
+            settled = Some(version);
+            self.0.pop_front();
+        }
+        settled
     }
-    let old = marks
-        .iter()
-        .take_while(|(at, _)| clock::since(*at) >= LAG)
-        .count();
-    let mark = marks
-        .drain(..old)
-        .next_back()
-        .map(|(_, mark)| mark)
-        .unwrap_or_default();
-    let text = |path: &str| root.attribute(path).unwrap_or_default();
-    let priority = keepalived::conf::priority(&text(keepalived::conf::FILE));
+}
+
+fn refresh(manager: &Steward, recent_versions: &mut RecentVersions) -> Result<()> {
+    let root = &manager.node.root;
+    let history = proven_history(manager)?;
+    let server_runs = Daemon::Master.process(root).is_some();
+
+    // The changes of a Master that is cut off reach nobody, and its lease expires before they are old enough to count.
+    if !View::read(root).is_some_and(|view| view.is_master) {
+        recent_versions.0.clear();
+    } else if let Some(version) = history::reached(root) {
+        recent_versions
+            .0
+            .push_back((clock::monotonic(), Mark { history, version }));
+    }
+    let settled_version = recent_versions.take_settled().unwrap_or_default();
+
+    let keepalived_conf = root.attribute(keepalived::conf::FILE).unwrap_or_default();
+    let priority = keepalived::conf::priority(&keepalived_conf);
     let has_chunks = !rival::disks(root).is_empty() && !rival::is_kept_out(root);
-    let may_begin = runs && !role::is_voting(root) && is_founder_at_rest(root)?;
-    let were_ended = shutdown::were_ended(root);
-    steward.tell(|report| {
-        (report.history, report.mark) = (report.history.max(history), report.mark.max(mark));
-        (report.priority, report.has_chunks) = (priority, has_chunks);
+    let may_begin = server_runs && !role::is_voting(root) && is_founder_at_rest(root)?;
+    let services_stopped = shutdown::were_ended(root);
+
+    manager.tell(|report| {
+        report.history = report.history.max(history);
+        report.mark = report.mark.max(settled_version);
+        report.priority = priority;
+        report.has_chunks = has_chunks;
         report.may_begin = may_begin;
-        // The command that has ended the server holds its lock for a moment, too.
-        report.is_leaving = were_ended && (report.is_leaving || !runs);
+        // Once set, this stays set: the command that has stopped the server briefly holds its lock file, too,
+        // which looks like a running server.
+        report.is_leaving = services_stopped && (report.is_leaving || !server_runs);
     })
 }
 
-/// The history of this node's files. While they are being replaced it is the one that was last reported: the
-/// other nodes must not fetch a history that is on trial.
-fn proven_history(steward: &Steward) -> Result<u64> {
-    let root = &steward.node.root;
-    match steward.files.try_lock() {
-        Ok(_files) if !history::is_unfinished(root) => Ok(Label::read(root)?.reign),
-        _ => Ok(locked(&steward.report).history),
+/// The history of this node's files. While they are being replaced, it is the one that was last reported:
+/// other nodes must not fetch a history that is still on trial.
+fn proven_history(manager: &Steward) -> Result<u64> {
+    let root = &manager.node.root;
+    match manager.files.try_lock() {
+        Ok(_metadata_lock) if !history::is_unfinished(root) => Ok(Label::read(root)?.reign),
+        _ => Ok(locked(&manager.report).history),
     }
 }
 
@@ -91,29 +107,32 @@ fn is_founder_at_rest(root: &Sysroot) -> Result<bool> {
     Ok(is_done && Office::of(root, state.role) == Office::Founder)
 }
 
-/// Keeps the members in the report, in a thread of its own: `/etc/pve` blocks while a node dies.
-pub(super) fn keep_members(steward: &Steward) {
+/// Keeps the list of members in the report current. `/etc/pve` blocks while a node dies, so this has its own thread.
+pub(super) fn keep_members(manager: &Steward) {
     loop {
-        if let Some(found) =
-            read_members(&steward.node.root).filter(|found| found.contains(&steward.node.id))
+        if let Some(members) = read_members(&manager.node.root)
+            && members.contains(&manager.node.id)
         {
-            // `keep_fresh` tells why the report cannot be written.
-            let _ = steward.tell(|report| report.members = Some(found));
+            // `keep_fresh` logs why the report cannot be written.
+            let _ = manager.tell(|report| report.members = Some(members));
         }
         std::thread::sleep(MEMBERS);
     }
 }
 
-/// Those that the ledger and Proxmox VE both have as members. Without quorum either list may be old.
+/// The nodes that are members both in the ledger and in Proxmox VE. `None` without quorum, as either list may be stale.
 ///
 /// A node whose packages differ from the cluster's is left out: it never votes, so nobody may wait for it.
 fn read_members(root: &Sysroot) -> Option<BTreeSet<MachineId>> {
     let ledger = ledger_store::read(root).ok()?;
     let names = conf::nodes(root);
-    let both = ledger
+    let voters = ledger
         .entries()
-        .filter(|entry| entry.state == State::Member && names.contains(&entry.place.name));
-    let may_vote = both.filter(|entry| !root.has(&mismatch::published_file(&entry.place.name)));
-    (members::is_writable(root) && pause::check(root).is_ok())
-        .then(|| may_vote.map(|entry| entry.machine).collect())
+        .filter(|entry| entry.state == State::Member && names.contains(&entry.place.name))
+        .filter(|entry| !root.has(&mismatch::published_file(&entry.place.name)));
+
+    if !members::is_writable(root) || pause::check(root).is_err() {
+        return None;
+    }
+    Some(voters.map(|entry| entry.machine).collect())
 }

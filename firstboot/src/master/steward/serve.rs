@@ -1,147 +1,107 @@
-//! What a steward does for the other nodes, and for `cias switch`.
+//! Answers the requests of other nodes, and of commands such as `cias switch`.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, TcpListener, TcpStream};
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Result, anyhow};
-use serde::de::DeserializeOwned;
-use serde::{Deserialize, Serialize};
+use anyhow::{Result, ensure};
 
-use super::channel::Channel;
 use super::{Steward, end_server, locked, rehome};
 use crate::election::MachineId;
 use crate::host::system::System;
+use crate::master::channel::Channel;
 use crate::master::guard::view::View;
+use crate::master::guests::comparison::Answer;
+use crate::master::rpc;
 use crate::services::keepalived::step::Keepalived;
 use crate::services::moosefs::history::{self, Holding};
 
-/// How long a caller may take to show that it has the site's key.
-const GREETING: Duration = Duration::from_secs(10);
+/// How long a client may take to prove that it has the site's key.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The most connections of one node at a time.
-const AT_ONCE: usize = 8;
+/// The limit on the references to a node's connection counter. The listener holds one of them.
+const MAX_CONNECTIONS_PER_NODE: usize = 8;
 
-/// What a steward is asked for.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub enum Request {
-    /// A [`history::Summary`] of its metadata.
-    Summary,
-    /// The same, and then the file of metadata, the changes since, the lines that unlock, and the sessions.
-    Metadata,
-    /// That its keepalived takes the addresses from any other node, or does so no longer.
-    Manual(bool),
-    /// Of the Master: which guests belong to this node.
-    Guests(MachineId),
-    /// Of the Master: that it counts the node of this name as off.
-    Dead(String),
-    /// Of the Master: that it restores the guests with a local disk of the node of this name, if that is due.
-    Restore(String),
-    /// Of any node: its word that it has taken no guest from this node.
-    Untouched(MachineId),
-}
-
-/// Asks the other end, and returns the first part of its answer.
-pub fn ask<T: DeserializeOwned>(channel: &mut Channel, request: &Request) -> Result<T> {
-    channel.say(request)?;
-    channel
-        .hear::<Result<T, String>>()?
-        .map_err(|reason| anyhow!(reason))
-}
-
-/// Answers the nodes that the guard has heard, each connection in a thread.
-pub(super) fn listen(steward: &Arc<Steward>, listener: &TcpListener) {
-    let mut open: BTreeMap<IpAddr, Arc<()>> = BTreeMap::new();
+/// Accepts connections from the nodes that the election daemon has heard, and serves each in a thread.
+pub(super) fn listen(manager: &Arc<Steward>, listener: &TcpListener) {
+    let mut connection_counters: BTreeMap<IpAddr, Arc<()>> = BTreeMap::new();
     for stream in listener.incoming().flatten() {
-        let (Ok(from), Some(view)) = (stream.peer_addr(), View::last(&steward.node.root)) else {
+        let Ok(client) = stream.peer_addr() else {
             continue;
         };
-        let nodes = view
-            .peers
-            .values()
-            .filter_map(|peer| peer.card.address)
-            .chain(view.card.address);
-        if !nodes.map(IpAddr::V4).any(|node| node == from.ip()) {
+        if !is_known_node(manager, client.ip()) {
             continue;
         }
-        let counted = open.entry(from.ip()).or_default().clone();
-        if Arc::strong_count(&counted) <= AT_ONCE {
-            // The caller logs what fails.
-            steward.beside(move |steward| drop((answer(steward, stream), counted)));
+
+        let counter = connection_counters.entry(client.ip()).or_default().clone();
+        if Arc::strong_count(&counter) > MAX_CONNECTIONS_PER_NODE {
+            continue;
         }
+
+        manager.beside(move |manager| {
+            // The client logs a failed request. A line here would let anybody who can connect fill the log.
+            let _ = serve_connection(manager, stream);
+            drop(counter);
+        });
     }
 }
 
-fn answer(steward: &Steward, stream: TcpStream) -> Result<()> {
-    let node = &steward.node;
-    let mut channel = Channel::new(stream, &node.site.secrets.key, &|silence| {
-        silence < GREETING
-    })?;
-    let request = channel.hear()?;
-    let reason = |error: &anyhow::Error| format!("{error:#}");
-    match &request {
-        Request::Manual(is_manual) => {
-            let done = steward.logged(|system| {
-                Keepalived::new(&node.site, &node.place).set_manual(system, *is_manual)
-            });
-            return channel.say(&done.as_ref().map_err(reason));
-        }
-        Request::Guests(of) => {
-            return channel.say(&rehome::ownership(steward, *of).as_ref().map_err(reason));
-        }
-        Request::Dead(name) => {
-            return channel.say(&rehome::declare(steward, name).as_ref().map_err(reason));
-        }
-        Request::Restore(name) => {
-            return channel.say(
-                &rehome::request_restore(steward, name)
-                    .as_ref()
-                    .map_err(reason),
-            );
-        }
-        Request::Untouched(of) => {
-            return channel.say(
-                &rehome::confirm_untouched(steward, *of)
-                    .as_ref()
-                    .map_err(reason),
-            );
-        }
-        Request::Summary | Request::Metadata => {}
-    }
-    let holding = steward.logged(|system| read(steward, system));
-    channel.say(
-        &holding
-            .as_ref()
-            .map(|holding| &holding.summary)
-            .map_err(reason),
-    )?;
-    let (
-        Request::Metadata,
-        Ok(Holding {
-            base,
-            changes,
-            sessions,
-            ..
-        }),
-    ) = (request, holding)
-    else {
-        return Ok(());
+fn is_known_node(manager: &Steward, address: IpAddr) -> bool {
+    let Some(view) = View::last(&manager.node.root) else {
+        return false;
     };
-    channel.send(base)?;
-    [changes.log, changes.unlocks, sessions]
-        .iter()
-        .try_for_each(|bytes| channel.send(&bytes[..]))
+    view.peers
+        .values()
+        .filter_map(|peer| peer.card.address)
+        .chain(view.card.address)
+        .any(|node| IpAddr::V4(node) == address)
 }
 
-/// A metadata server whose reign is over is ended first, so that its last changes are in its files.
-fn read(steward: &Steward, system: &System) -> Result<Holding> {
-    let is_over = |view: View| view.roster.is_some() && view.serves.or(view.takes()).is_none();
-    if View::read(&system.root).is_some_and(is_over) {
-        end_server(system, steward.dialect)?;
+fn serve_connection(manager: &Steward, stream: TcpStream) -> Result<()> {
+    let keep_waiting = |waited| waited < HANDSHAKE_TIMEOUT;
+    let mut channel = Channel::new(stream, &manager.node.site.secrets.key, &keep_waiting)?;
+    rpc::serve(manager, &mut channel)
+}
+
+impl rpc::Handler for Steward {
+    fn metadata(&self) -> Result<Holding> {
+        self.logged(|system| read_metadata(self, system))
     }
-    let _files = locked(&steward.files);
-    anyhow::ensure!(
+
+    fn set_manual_priority(&self, is_manual: bool) -> Result<()> {
+        let keepalived = Keepalived::new(&self.node.site, &self.node.place);
+        self.logged(|system| keepalived.set_manual(system, is_manual))
+    }
+
+    fn guest_ownership(&self, node: MachineId) -> Result<Answer> {
+        rehome::ownership(self, node)
+    }
+
+    fn declare_dead(&self, name: &str) -> Result<()> {
+        rehome::declare(self, name)
+    }
+
+    fn restore_local_guests(&self, name: &str) -> Result<()> {
+        rehome::request_restore(self, name)
+    }
+
+    fn confirm_no_guest_taken(&self, node: MachineId) -> Result<()> {
+        rehome::confirm_untouched(self, node)
+    }
+}
+
+/// A metadata server whose term is over is stopped first, so that its files have its last changes.
+fn read_metadata(manager: &Steward, system: &System) -> Result<Holding> {
+    if let Some(view) = View::read(&system.root)
+        && view.roster.is_some()
+        && view.serves.or(view.takes()).is_none()
+    {
+        end_server(system, manager.dialect)?;
+    }
+
+    let _metadata_lock = locked(&manager.files);
+    ensure!(
         !history::is_unfinished(&system.root),
         "its metadata is half replaced"
     );

@@ -1,4 +1,4 @@
-//! Which node has the freshest metadata, and how it is fetched from there.
+//! Finds the node with the freshest metadata, and fetches the metadata from there.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -6,22 +6,21 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 
-use super::channel::Channel;
-use super::serve::{Request, ask};
 use super::{Steward, locked};
 use crate::election::MachineId;
-use crate::host::failpoint::is_left_out;
+use crate::host::failpoint::{Precaution, is_left_out};
 use crate::host::files;
 use crate::host::system::System;
 use crate::master::guard::state::Phase;
 use crate::master::guard::view::View;
 use crate::master::guard::wire::Card;
-use crate::services::moosefs::changes::Joined;
+use crate::master::rpc::{Client, FetchedMetadata};
 use crate::services::moosefs::history::{self, Holding, Mark, Summary};
 
-/// How long a node whose guard is silent may take to say what it has. Clients wait meanwhile.
+/// How long a node whose election daemon is not heard may take to describe its metadata. Clients wait meanwhile.
 const ASKED: Duration = Duration::from_millis(500);
-/// How long it may take to hand that over.
+
+/// How long such a node may pause while it sends its metadata.
 const FETCHED: Duration = Duration::from_secs(5);
 
 /// A node that has metadata.
@@ -31,68 +30,53 @@ pub(super) struct Source<'v> {
     pub summary: Summary,
 }
 
-/// What comes with a file of metadata.
-pub(super) struct Fetched {
-    pub summary: Summary,
-    pub changes: Joined,
-    pub sessions: Vec<u8>,
-}
-
-/// Talks with a node's steward for as long as the guard hears that node, or no silence is longer than `grace`.
+/// Sends a request to another node's failover manager. It is abandoned once that node has sent nothing for `grace`
+/// and the election daemon does not hear it either.
 pub(super) fn talk<T>(
-    steward: &Steward,
-    (id, card): (MachineId, &Card),
+    manager: &Steward,
+    (id, peer): (MachineId, &Card),
     grace: Duration,
-    work: impl FnOnce(&mut Channel) -> Result<T>,
+    request: impl FnOnce(Client) -> Result<T>,
 ) -> Result<T> {
-    let node = &steward.node;
-    let lives = |silence| {
-        silence < grace
+    let node = &manager.node;
+    let keep_waiting = |waited| {
+        waited < grace
             || View::read(&node.root)
                 .is_some_and(|view| view.living().any(|(other, _)| other == id))
     };
-    let channel = Channel::connect(
-        card.address.context("a witness has no metadata")?,
-        &node.site.secrets.key,
-        &lives,
-    );
-    channel
-        .and_then(|mut channel| work(&mut channel))
-        .with_context(|| format!("asking {}", card.name))
+
+    let address = peer.address.context("a witness has no metadata")?;
+    Client::connect(address, &node.site.secrets.key, &keep_waiting)
+        .and_then(request)
+        .with_context(|| format!("asking {}", peer.name))
 }
 
-/// Asks all living nodes at once what they have. Returns the answers, this node's first, and the failures.
-pub(super) fn ask_all<'v>(steward: &Steward, view: &'v View) -> (Vec<Source<'v>>, Vec<String>) {
+/// Asks all reachable nodes at once which metadata they have. Returns the answers, this node's first, and the errors.
+pub(super) fn ask_all<'v>(manager: &Steward, view: &'v View) -> (Vec<Source<'v>>, Vec<String>) {
     let mut nodes: Vec<_> = view
         .living()
-        .filter(|(_, card)| card.address.is_some())
+        .filter(|(_, status)| status.address.is_some())
         .collect();
-    // Only the guard of the last Master may have failed, and its files know most.
-    let last = view
-        .peers
-        .iter()
-        .filter(|(_, peer)| !peer.lives(view.at) && peer.card.phase == Phase::Master);
-    nodes.extend(last.map(|(id, peer)| (*id, &peer.card)));
+    // The last Master is asked, too: perhaps only its election daemon has failed, and its files are the freshest.
+    for (id, peer) in &view.peers {
+        if !peer.lives(view.at) && peer.card.phase == Phase::Master {
+            nodes.push((*id, &peer.card));
+        }
+    }
+    // A node that has never voted may belong to another cluster.
+    nodes.retain(|(_, status)| status.ballot.to.is_some());
+
     let answers: Vec<Result<Source>> = std::thread::scope(|scope| {
-        let begin = |(id, card)| {
-            scope.spawn(move || {
-                let summary = talk(steward, (id, card), ASKED, |channel| {
-                    ask(channel, &Request::Summary)
-                })?;
-                Ok(Source { id, card, summary })
-            })
-        };
-        // A guard without a vote behind it may be one of another cluster.
         let threads: Vec<_> = nodes
             .into_iter()
-            .filter(|(_, card)| card.ballot.to.is_some())
-            .map(begin)
+            .map(|node| scope.spawn(move || ask_node(manager, node)))
             .collect();
         threads
             .into_iter()
             .filter_map(|thread| thread.join().ok())
             .collect()
     });
+
     let mut sources = Vec::new();
     let mut failures = Vec::new();
     for answer in answers {
@@ -104,26 +88,38 @@ pub(super) fn ask_all<'v>(steward: &Steward, view: &'v View) -> (Vec<Source<'v>>
     (sources, failures)
 }
 
-/// The same for a takeover. Those that answer must be a majority, with the witness.
-pub(super) fn survey<'v>(
-    steward: &Steward,
-    system: &System,
-    view: &'v View,
-) -> Result<Vec<Source<'v>>> {
-    let (sources, failures) = ask_all(steward, view);
+fn ask_node<'v>(manager: &Steward, (id, status): (MachineId, &'v Card)) -> Result<Source<'v>> {
+    #[expect(
+        clippy::redundant_closure_for_method_calls,
+        reason = "the method is not generic over the client's lifetime"
+    )]
+    let summary = talk(manager, (id, status), ASKED, |client| {
+        client.metadata_summary()
+    })?;
+    Ok(Source {
+        id,
+        card: status,
+        summary,
+    })
+}
+
+/// Like [`ask_all`], for a takeover: fails unless the nodes that answer, with the witness, are a majority.
+pub(super) fn survey<'v>(manager: &Steward, view: &'v View) -> Result<Vec<Source<'v>>> {
+    let (sources, failures) = ask_all(manager, view);
     let witness = view
         .living()
-        .filter(|(_, card)| card.address.is_none())
+        .filter(|(_, status)| status.address.is_none())
         .map(|(id, _)| id);
     let answered: BTreeSet<_> = sources
         .iter()
         .map(|source| source.id)
         .chain(witness)
         .collect();
+
     if !view
         .roster
         .as_ref()
-        .is_some_and(|roster| roster.voters.is_majority(&answered))
+        .is_some_and(|voter_set| voter_set.voters.is_majority(&answered))
     {
         bail!(
             "found the metadata of {} nodes, wanted that of a majority: {}",
@@ -131,25 +127,29 @@ pub(super) fn survey<'v>(
             failures.join("; ")
         );
     }
+
     for failure in failures {
-        system.log.note(&format!("warning: {failure}"));
+        log::warn!("{failure}");
     }
     Ok(sources)
 }
 
-/// The sources that may be restored from, the freshest first. The metadata is known to have reached `known`.
-/// Less than that will do only where the Master of that time has no more itself, as after a power cut.
+/// The sources that may be restored from: those with the freshest metadata, complete ones first.
+///
+/// The metadata is known to have reached the version `known`. Less than that is accepted only if the Master of that
+/// time has no more itself, as after a power cut.
 pub(super) fn choose<'s, 'v>(
     sources: &'s [Source<'v>],
     known: Mark,
 ) -> Result<Vec<&'s Source<'v>>> {
-    if is_left_out("reign") {
+    if is_left_out(Precaution::NewestTerm) {
         return Ok(sources
             .iter()
             .max_by_key(|source| source.summary.version)
             .into_iter()
             .collect());
     }
+
     let best = sources
         .iter()
         .map(|source| source.summary.mark())
@@ -160,13 +160,14 @@ pub(super) fn choose<'s, 'v>(
         .any(|source| source.summary.is_origin && source.summary.label.reign == known.history);
     if best < known && !has_origin {
         bail!(
-            "found metadata up to change {} of reign {}, wanted change {} of reign {}, which a node has that is silent now",
+            "found metadata up to change {} of term {}, wanted change {} of term {}, which a node has that is unreachable now",
             best.version,
             best.history,
             known.version,
             known.history
         );
     }
+
     let mut freshest: Vec<_> = sources
         .iter()
         .filter(|source| source.summary.mark() == best)
@@ -176,35 +177,27 @@ pub(super) fn choose<'s, 'v>(
 }
 
 /// Fetches a node's metadata; its file is written to `base`.
-pub(super) fn fetch(steward: &Steward, from: (MachineId, &Card), base: &Path) -> Result<Fetched> {
-    talk(steward, from, FETCHED, |channel| {
-        let summary: Summary = ask(channel, &Request::Metadata)?;
-        files::write_by(base, 0o640, |file| channel.receive(file))?;
-        let mut parts = [Vec::new(), Vec::new(), Vec::new()];
-        parts
-            .iter_mut()
-            .try_for_each(|part| channel.receive(part))?;
-        let [log, unlocks, sessions] = parts;
-        Ok(Fetched {
-            changes: Joined {
-                log,
-                next: summary.version,
-                unlocks,
-            },
-            summary,
-            sessions,
-        })
+pub(super) fn fetch(
+    manager: &Steward,
+    from: (MachineId, &Card),
+    base: &Path,
+) -> Result<FetchedMetadata> {
+    talk(manager, from, FETCHED, |client| {
+        let mut download = client.download_metadata()?;
+        files::write_by(base, 0o640, |file| download.receive_base(file))?;
+        download.finish()
     })
 }
 
-/// The same for this node's own metadata, whose file need not be copied: `base` becomes a hard link to it.
-pub(super) fn link_own(steward: &Steward, base: &Path) -> Result<Fetched> {
-    let root = &steward.node.root;
-    let _files = locked(&steward.files);
+/// Like [`fetch`], for this node's own metadata. Its file need not be copied: `base` becomes a hard link to it.
+pub(super) fn link_own(manager: &Steward, base: &Path) -> Result<FetchedMetadata> {
+    let root = &manager.node.root;
+    let _metadata_lock = locked(&manager.files);
     ensure!(
         !history::is_unfinished(root),
         "its metadata is half replaced"
     );
+
     let Holding {
         summary,
         base_name,
@@ -213,7 +206,7 @@ pub(super) fn link_own(steward: &Steward, base: &Path) -> Result<Fetched> {
         ..
     } = history::holding(root)?;
     files::link(&history::path(root, base_name), base)?;
-    Ok(Fetched {
+    Ok(FetchedMetadata {
         summary,
         changes,
         sessions,
@@ -260,10 +253,10 @@ mod tests {
                 Some(1),
             ),
         ] {
-            let source = |(number, (reign, version, is_origin))| {
+            let source = |(number, (term, version, is_origin))| {
                 let summary = Summary {
                     label: Label {
-                        reign,
+                        reign: term,
                         ..Label::default()
                     },
                     version,

@@ -6,6 +6,7 @@ pub mod list;
 pub mod own;
 pub mod settings;
 mod task_log;
+pub mod vma;
 pub mod volume;
 
 use cias_host::runner::Command;

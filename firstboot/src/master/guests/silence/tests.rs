@@ -18,8 +18,8 @@ fn members(others: &[(&str, u8)]) -> Members {
     .unwrap()
 }
 
-/// The view at the time `now` of a node that last `heard` this heartbeat of the node b.
-fn view_at(now: u64, leads: Option<u64>, heard: u64, pulse: Pulse) -> View {
+/// The view at the time `now` of a node that `heard` this heartbeat from the node b.
+fn view_at(now: u64, leads: Option<u64>, heard: u64, heartbeat: Pulse) -> View {
     let card = Card {
         name: "b".to_owned(),
         ..Card::default()
@@ -27,7 +27,7 @@ fn view_at(now: u64, leads: Option<u64>, heard: u64, pulse: Pulse) -> View {
     let peer = Peer {
         card,
         heard: AT(heard),
-        pulse: Some((AT(heard), pulse)),
+        pulse: Some((AT(heard), heartbeat)),
     };
     View {
         at: AT(now),
@@ -49,7 +49,7 @@ fn view(leads: Option<u64>, heard: u64, is_guarded: bool) -> View {
     )
 }
 
-/// The heartbeat of a node with one local guest, whose own site file restores after so many `minutes`.
+/// The heartbeat of a node with one local guest, whose own site file restores after this many `minutes`.
 fn with_local_guest(minutes: u64) -> Pulse {
     Pulse {
         guests: [102].into(),
@@ -65,7 +65,7 @@ fn guests_are_taken_only_from_a_node_that_is_known_to_have_stopped_them() {
     let site = example_site();
     for (what, view, online, declared, wanted) in [
         (
-            "silent for 45 s",
+            "unreachable for 45 s",
             view(Some(0), 155, true),
             177,
             0,
@@ -76,7 +76,7 @@ fn guests_are_taken_only_from_a_node_that_is_known_to_have_stopped_them() {
         ("no Master", view(None, 100, true), 100, 0, None),
         ("still online", view(Some(0), 100, true), 200, 0, None),
         (
-            "it ran without a guard",
+            "it ran without its election daemon",
             view(Some(0), 100, true),
             190,
             0,
@@ -90,7 +90,7 @@ fn guests_are_taken_only_from_a_node_that_is_known_to_have_stopped_them() {
             Some(false),
         ),
         (
-            "a person's word",
+            "declared dead",
             view(Some(0), 100, false),
             100,
             150,
@@ -104,13 +104,13 @@ fn guests_are_taken_only_from_a_node_that_is_known_to_have_stopped_them() {
             Some(false),
         ),
     ] {
-        let mut silence = Silence::default();
-        silence.see(&site, &members(&[("b", 1)]), AT(online));
-        silence.declare("b", AT(declared));
-        let gone = silence.gone(&site, &view, &members(&[("b", u8::from(online == 200))]));
+        let mut absences = Silence::default();
+        absences.see(&site, &members(&[("b", 1)]), AT(online));
+        absences.declare("b", AT(declared));
+        let lost = absences.gone(&site, &view, &members(&[("b", u8::from(online == 200))]));
         assert_eq!(
-            gone.get("b")
-                .map(|gone| gone.is_guarded || gone.declared.is_some()),
+            lost.get("b")
+                .map(|lost| lost.is_guarded || lost.declared.is_some()),
             wanted,
             "{what}"
         );
@@ -121,9 +121,9 @@ fn guests_are_taken_only_from_a_node_that_is_known_to_have_stopped_them() {
 fn the_site_sets_how_long_the_master_waits() {
     let site = example_with("[guests]\ntakeover_seconds = 100\n");
     for (heard, is_gone) in [(100, true), (101, false)] {
-        let gone =
+        let lost =
             Silence::default().gone(&site, &view(Some(0), heard, true), &members(&[("b", 0)]));
-        assert_eq!(gone.contains_key("b"), is_gone);
+        assert_eq!(lost.contains_key("b"), is_gone);
     }
 }
 
@@ -191,32 +191,32 @@ fn local_guests_are_restored_only_after_both_sides_times() {
         ("never", NEVER, 30, 9000, 0, true, 1, Frozen),
     ] {
         let site = example_with(keys);
-        let mut silence = Silence::default();
-        silence.see(&site, &members(&[("b", 1)]), AT(22));
+        let mut absences = Silence::default();
+        absences.see(&site, &members(&[("b", 1)]), AT(22));
         if requested {
-            silence.request_restore("b", AT(now));
+            absences.request_restore("b", AT(now));
         }
 
         let view = view_at(now, Some(leads), 0, with_local_guest(own_minutes));
-        let gone = silence.gone(&site, &view, &members(&[("b", 0), ("c", c_online)]));
-        assert_eq!(gone["b"].local_guests, wanted, "{what}");
+        let lost = absences.gone(&site, &view, &members(&[("b", 0), ("c", c_online)]));
+        assert_eq!(lost["b"].local_guests, wanted, "{what}");
     }
 }
 
 #[test]
 fn a_guest_that_is_never_frozen_leaves_the_master_unsure_and_one_in_a_backup_has_not_run() {
     let handling = [(103, Handling::Pinned), (104, Handling::BackupOnly)].into();
-    let pulse = Pulse {
+    let heartbeat = Pulse {
         guests: [103, 104].into(),
         handling,
         is_guarded: true,
         ..Pulse::default()
     };
-    let view = view_at(200, Some(0), 0, pulse);
-    let gone = Silence::default().gone(&example_site(), &view, &members(&[("b", 0)]));
+    let view = view_at(200, Some(0), 0, heartbeat);
+    let lost = Silence::default().gone(&example_site(), &view, &members(&[("b", 0)]));
 
-    assert_eq!(gone["b"].certainty(), Certainty::Unsure);
-    assert_eq!(gone["b"].ran, Some([(103, Handling::Pinned)].into()));
+    assert_eq!(lost["b"].certainty(), Certainty::Unsure);
+    assert_eq!(lost["b"].ran, Some([(103, Handling::Pinned)].into()));
 }
 
 #[test]
@@ -229,9 +229,9 @@ fn the_quorum_is_not_lowered_against_nodes_that_may_have_one() {
         (&three, 100, 0, false),
         (&three, 100, 150, true),
     ] {
-        let mut silence = Silence::default();
-        silence.declare("c", AT(declared));
-        let gone = silence.gone(&example_site(), &view(Some(0), heard, true), members);
-        assert_eq!(may_lower_quorum(members, &gone), wanted, "{members:?}");
+        let mut absences = Silence::default();
+        absences.declare("c", AT(declared));
+        let lost = absences.gone(&example_site(), &view(Some(0), heard, true), members);
+        assert_eq!(may_lower_quorum(members, &lost), wanted, "{members:?}");
     }
 }

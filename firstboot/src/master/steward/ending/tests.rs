@@ -2,14 +2,13 @@ use std::io::Read;
 use std::process::{Command, Stdio};
 
 use super::*;
-use crate::host::log::Log;
-use crate::host::runner::Host;
 use crate::services::moosefs::DATA;
 use crate::services::moosefs::dialect::{V1_6, V3_0};
 use crate::tree::Tree;
 use crate::tree::cluster::put;
 
-/// A stand-in of the metadata server. It holds its lock, and ends so many seconds after SIGTERM as its argument says.
+/// A stand-in for the metadata server. It holds the lock, and after SIGTERM sleeps for as many seconds as its
+/// argument says.
 const SERVER: &str = r"use Fcntl; open my $lock, '>', '.mfsmaster.lock' or die;
     fcntl $lock, F_SETLK, my $all = pack 'sx30', F_WRLCK or die;
     $SIG{TERM} = sub { sleep $ARGV[0]; exit 0 };
@@ -17,7 +16,7 @@ const SERVER: &str = r"use Fcntl; open my $lock, '>', '.mfsmaster.lock' or die;
 
 #[test]
 fn a_server_of_1_6_that_waits_is_killed_with_a_complete_log_and_one_that_saves_is_left_to_it() {
-    // One that saves has closed its log. Each outlasts the second after which one that waits is killed.
+    // A server that saves has closed its log. All of these outlast the second after which a waiting one is killed.
     for (what, dialect, changes, seconds, is_killed) in [
         (
             "1.6.27 waits",
@@ -36,19 +35,17 @@ fn a_server_of_1_6_that_waits_is_killed_with_a_complete_log_and_one_that_saves_i
         ),
     ] {
         let tree = Tree::from_text(&format!("{DATA}/\n"));
-        let runner = Host::new(|_| ());
-        let log = Log::silent();
-        let system = System {
-            root: tree.root(),
-            runner: &runner,
-            log: &log,
-        };
-        let folder = system.root.path(DATA);
-        put(&folder.join("metadata.mfs.back"), history::tests::file(5));
-        put(&folder.join(changes), "5: a\n");
+        let runner = cias_platform::programs::quiet_runner();
+        let system = System::new(tree.root(), &runner);
+        let directory = system.root.path(DATA);
+        put(
+            &directory.join("metadata.mfs.back"),
+            history::tests::file(5),
+        );
+        put(&directory.join(changes), "5: a\n");
         let mut perl = Command::new("perl");
         perl.args(["-e", SERVER, seconds])
-            .current_dir(&folder)
+            .current_dir(&directory)
             .stdout(Stdio::piped());
         let mut server = perl.spawn().unwrap();
         server.stdout.take().unwrap().read_exact(&mut [0]).unwrap();
@@ -57,7 +54,7 @@ fn a_server_of_1_6_that_waits_is_killed_with_a_complete_log_and_one_that_saves_i
         assert_eq!(!server.wait().unwrap().success(), is_killed, "{what}");
         let is_complete = || history::holding(&system.root).unwrap().summary.is_complete;
         assert_eq!(is_complete(), is_killed, "{what}");
-        put(&folder.join("changelog.0.mfs"), "5: a\n6: b\n");
+        put(&directory.join("changelog.0.mfs"), "5: a\n6: b\n");
         assert!(
             !is_complete(),
             "{what}: the note is about an earlier version"

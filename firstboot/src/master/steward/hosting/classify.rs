@@ -1,4 +1,5 @@
-//! Tells the election daemon what kind each guest is. The daemon must never read `/etc/pve`, which may hang.
+//! Tells the election daemon how each guest is to be handled when the lease expires. The daemon itself
+//! must never read `/etc/pve`, which may hang.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -16,21 +17,21 @@ use crate::master::steward::{Steward, locked};
 /// How often the configurations are read while no guest starts or stops.
 const REFRESH: Duration = Duration::from_secs(10);
 
-/// What was last classified.
 #[derive(Default)]
 pub(super) struct Classifier {
+    /// The guests that were running at the last classification.
     running: BTreeSet<u32>,
     next_refresh: Duration,
 }
 
 impl Classifier {
-    /// Brings the report up to date. If `/etc/pve` cannot be read, the last terms stay.
-    pub fn keep(&mut self, steward: &Steward, view: &View) -> Result<()> {
-        let root = &steward.node.root;
+    /// Brings the report up to date. If `/etc/pve` cannot be read, the last classification stays.
+    pub fn keep(&mut self, manager: &Steward, view: &View) -> Result<()> {
+        let root = &manager.node.root;
         let is_in_maintenance = site_maintenance::is_on(root);
-        let was_in_maintenance = locked(&steward.report).hosted.is_site_in_maintenance;
+        let was_in_maintenance = locked(&manager.report).hosted.is_site_in_maintenance;
         if is_in_maintenance != was_in_maintenance {
-            steward.tell(|report| report.hosted.is_site_in_maintenance = is_in_maintenance)?;
+            manager.tell(|report| report.hosted.is_site_in_maintenance = is_in_maintenance)?;
         }
 
         let now = clock::monotonic();
@@ -38,19 +39,20 @@ impl Classifier {
             return Ok(());
         }
 
-        let members = steward.proven_members().ok();
+        // Without quorum the guests are still classified, but nothing can be written.
+        let members = manager.proven_members().ok();
         if members.is_some() {
-            opt_out::publish(root, &steward.node.site, &view.card.name)?;
+            opt_out::publish(root, &manager.node.site, &view.card.name)?;
         }
 
         // `pvecm expected 1` gives a node a quorum that proves nothing.
         let has_majority =
             members.is_some_and(|members| members.online().len() * 2 > members.nodes.len());
-        let terms = read_terms(steward, &view.card.name)?;
+        let terms = read_terms(manager, &view.card.name)?;
         self.running.clone_from(&view.guests.pulse.guests);
         self.next_refresh = now + REFRESH;
 
-        steward.tell(|report| {
+        manager.tell(|report| {
             report.hosted.terms = terms;
             if has_majority {
                 report.hosted.quorate_at = now;
@@ -59,25 +61,28 @@ impl Classifier {
     }
 }
 
-/// The terms for all virtual machines of this node, `me`. Stopped ones count, so that they are known when they start.
-fn read_terms(steward: &Steward, me: &str) -> Result<Terms> {
-    let root = &steward.node.root;
-    let site = &steward.node.site;
-    let previous = locked(&steward.report).hosted.terms.clone();
+/// Classifies all VMs of this node. Stopped ones are included, so that they are known when they start.
+fn read_terms(manager: &Steward, own_name: &str) -> Result<Terms> {
+    let root = &manager.node.root;
+    let site = &manager.node.site;
+    let previous = locked(&manager.report).hosted.terms.clone();
 
-    let is_in_maintenance = root.has(&peers::maintenance(me));
+    let is_in_maintenance = root.has(&peers::maintenance(own_name));
     let restore_delay =
         terms::automatic_restore_delay(site, conf::nodes(root).len(), is_in_maintenance);
-    // No Master restores the guests of a node without a watchdog by itself.
-    let local_grace = restore_delay
-        .filter(|_| site.master.wants_watchdog())
-        .map(terms::local_grace);
+    // No Master automatically restores the guests of a node without a watchdog.
+    let local_grace = if site.master.wants_watchdog() {
+        restore_delay.map(terms::local_grace)
+    } else {
+        None
+    };
 
     let managed = conf::managed_guests(root);
     let running = processes::running(root);
     let mut guests = BTreeMap::new();
-    for id in config::owned(root, me)? {
-        let handling = match Config::read(root, &config::file(me, id)) {
+    for id in config::owned(root, own_name)? {
+        let handling = match Config::read(root, &config::file(own_name, id)) {
+            // The configuration cannot be read just now.
             Err(_) => previous.handling(id),
             // rgmanager fences this node before it starts its guests elsewhere.
             Ok(_) if managed.contains(&id) => Handling::Pinned,
@@ -96,7 +101,7 @@ fn read_terms(steward: &Steward, me: &str) -> Result<Terms> {
         }
     }
 
-    // Otherwise the files were not missing, but pmxcfs has ended meanwhile.
+    // If pmxcfs has stopped meanwhile, the guests above only seemed to be missing.
     members::needs_mounted(root)?;
     Ok(Terms {
         guests,

@@ -1,4 +1,4 @@
-//! Does this node's parts in moves, each in a thread of its own, so that a slow or stuck one delays no other.
+//! Runs this node's steps of guest moves, each in its own thread, so that a slow or stuck one delays no other.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use crate::master::steward::Steward;
 /// More restores at once would only share the same disks and network. The gateway's is not counted.
 const MAX_PARALLEL_RESTORES: usize = 3;
 
-/// The threads at work, by their guests.
+/// The running threads, by guest id.
 #[derive(Default)]
 pub(super) struct Workers(BTreeMap<u32, Worker>);
 
@@ -24,60 +24,68 @@ struct Worker {
 }
 
 impl Workers {
-    /// Starts a thread for each part that is due. An error of a finished one is returned, and its part is repeated.
-    pub fn keep(&mut self, steward: &Arc<Steward>, view: &View) -> Result<()> {
+    /// Starts a thread for each step that is due. Returns the first error of the threads that have finished; a
+    /// failed step is repeated.
+    pub fn keep(&mut self, manager: &Arc<Steward>, view: &View) -> Result<()> {
         let finished: Vec<_> = self
             .0
             .extract_if(.., |_, worker| worker.thread.is_finished())
             .collect();
+
         if view.guests.pulse.has_life && !view.card.is_leaving {
-            self.start_due(steward, view)?;
+            self.start_due(manager, view)?;
         }
-        finished
-            .into_iter()
-            .filter_map(|(_, worker)| worker.thread.join().ok())
-            .collect()
+
+        for (_, worker) in finished {
+            // A thread that has panicked has printed why.
+            worker.thread.join().unwrap_or(Ok(()))?;
+        }
+        Ok(())
     }
 
-    fn start_due(&mut self, steward: &Arc<Steward>, view: &View) -> Result<()> {
-        let root = &steward.node.root;
-        let me = &view.card.name;
-        let gateway = steward.node.site.gateway_vm();
+    fn start_due(&mut self, manager: &Arc<Steward>, view: &View) -> Result<()> {
+        let root = &manager.node.root;
+        let own_name = &view.card.name;
+        let gateway = manager.node.site.gateway_vm();
 
-        for open in moves::open(root) {
+        for guest_move in moves::open(root) {
             // The other end of a live migration may have outlived the dead node.
             let runs_elsewhere = view
                 .hosts()
-                .any(|(card, pulse)| card.name != *me && pulse.runs(open.id));
-            if runs_elsewhere || self.0.contains_key(&open.id) {
+                .any(|(host, heartbeat)| host.name != *own_name && heartbeat.runs(guest_move.id));
+            if runs_elsewhere || self.0.contains_key(&guest_move.id) {
                 continue;
             }
-            let Some(part) = carry::part(root, me, &open) else {
+            let Some(step) = carry::part(root, own_name, &guest_move) else {
                 continue;
             };
 
-            let is_restore = matches!(part, Part::Restore(..)) && gateway != Some(open.id);
+            let is_restore = matches!(step, Part::Restore(..)) && gateway != Some(guest_move.id);
             let restores = self.0.values().filter(|worker| worker.is_restore).count();
             if is_restore && restores >= MAX_PARALLEL_RESTORES {
                 continue;
             }
 
-            steward.proven_members()?;
-            let id = open.id;
-            let steward = steward.clone();
-            let me = me.clone();
-            let thread = std::thread::spawn(move || work(&steward, &me, &open));
+            manager.proven_members()?;
+            let id = guest_move.id;
+            let manager = manager.clone();
+            let own_name = own_name.clone();
+            let thread = std::thread::spawn(move || work(&manager, &own_name, &guest_move));
             self.0.insert(id, Worker { is_restore, thread });
         }
         Ok(())
     }
 }
 
-fn work(steward: &Steward, me: &str, open: &Move) -> Result<()> {
-    // `/etc/pve` was only proven live after the move had been read.
-    let root = &steward.node.root;
-    let part = carry::part(root, me, open).filter(|_| moves::open(root).contains(open));
-    let Some(part) = part else { return Ok(()) };
+fn work(manager: &Steward, own_name: &str, guest_move: &Move) -> Result<()> {
+    // The move was read before `/etc/pve` was proven live, so it is checked again.
+    let root = &manager.node.root;
+    let Some(step) = carry::part(root, own_name, guest_move) else {
+        return Ok(());
+    };
+    if !moves::open(root).contains(guest_move) {
+        return Ok(());
+    }
 
-    steward.logged(|system| carry::out(system, open, part, steward.node.site.gateway_vm()))
+    manager.logged(|system| carry::out(system, guest_move, step, manager.node.site.gateway_vm()))
 }

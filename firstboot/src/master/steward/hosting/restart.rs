@@ -1,18 +1,19 @@
-//! Resets this node, and starts the guests again that a reset has ended.
+//! Resets this node, and after the boot restarts the guests that a reset has killed.
 //!
-//! The watchdog gives no warning, so the list of running guests is always on the disk. After a boot its reset looks
-//! like a power cut, and both are treated alike.
+//! The watchdog gives no warning, so the list of running guests is always kept on disk. After a boot, a
+//! reset by the watchdog looks like a power cut, and both are treated alike.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use anyhow::{Result, bail};
+use cias_platform::guests::commands;
 use serde::{Deserialize, Serialize};
 
-use crate::host::runner::{Command, Host, Runner};
+use crate::host::runner::{Command, Runner};
 use crate::host::system::{Sysroot, System};
-use crate::host::wait::await_until;
+use crate::host::wait::Wait;
 use crate::host::{clock, files};
 use crate::master::guard::view::View;
 use crate::master::guests::config::{self, Config};
@@ -25,7 +26,7 @@ use crate::services::guests::own::{self, Kind};
 
 const RECORD: &str = "/var/lib/cias/running-guests.json";
 
-/// Exists once the record of the last boot has been acted on.
+/// Exists once the record from the previous boot has been acted on.
 const RECORD_IS_CURRENT: &str = "/run/cias/guests-restarted";
 
 /// How long a guest gets to shut down before a reset. Frozen guests wait meanwhile.
@@ -65,25 +66,27 @@ fn running(root: &Sysroot, view: &View) -> BTreeSet<u32> {
         .collect()
 }
 
-/// Once after a boot, starts what its end has stopped. From then on it keeps the record up to date.
-pub(super) fn keep(steward: &Arc<Steward>, view: &View) -> Result<()> {
-    let root = &steward.node.root;
+/// Once after each boot, restarts the guests that were running before it. From then on, keeps the record up
+/// to date.
+pub(super) fn keep(manager: &Arc<Steward>, view: &View) -> Result<()> {
+    let root = &manager.node.root;
     if !root.has(RECORD_IS_CURRENT) {
         let record = Record::read(root);
         if record != Record::default() {
             if !view.guests.pulse.has_life {
                 return Ok(());
             }
-            steward.proven_members()?;
-            start_again(steward, &view.card.name, &record);
+
+            manager.proven_members()?;
+            start_again(manager, &view.card.name, &record);
             Record::default().write(root)?;
         }
         files::write(&root.path(RECORD_IS_CURRENT), "", 0o644)?;
     }
 
-    let _recording = locked(&RECORDING);
+    let _record_lock = locked(&RECORDING);
     let record = Record::read(root);
-    // A clean shutdown disarms the watchdog.
+    // A clean shutdown disarms the watchdog, and after it no guest is to be restarted.
     let guests = if view.guests.is_armed {
         running(root, view)
     } else {
@@ -99,10 +102,10 @@ pub(super) fn keep(steward: &Arc<Steward>, view: &View) -> Result<()> {
     .write(root)
 }
 
-/// Resets this node because `taken` run elsewhere. Its mounts may hold writes of theirs, which a clean shutdown
-/// would bring to disks that have changed since. It returns only with an error.
+/// Resets this node because the guests in `taken` run elsewhere. Its mounts may hold writes of those guests,
+/// and a clean shutdown would flush them to disks that have changed since. Returns only on failure.
 pub(super) fn reset(
-    steward: &Steward,
+    manager: &Steward,
     system: &System,
     view: &View,
     ownership: &Ownership,
@@ -110,36 +113,27 @@ pub(super) fn reset(
 ) -> Result<()> {
     let root = &system.root;
     let reason = format!("the guests {taken:?} run elsewhere by now");
-    system
-        .log
-        .say(&format!("guests: {reason}: this machine restarts"));
+    log::info!("guests: {reason}: this machine restarts");
 
     let guests = running(root, view);
-    let recording = locked(&RECORDING);
-    let mut record = Record::read(root);
-    record.guests.extend(&guests);
-    record.reset_reason = Some(reason);
-    if let Err(error) = record.write(root) {
-        system.log.note(&format!(
-            "warning: the other guests will not be started again: {error:#}"
-        ));
+    if let Err(error) = record_reset(root, &guests, reason) {
+        log::warn!("the other guests will not be started again: {error:#}");
     }
-    drop(recording);
 
     let containers = own::alive(root, Kind::Container);
-    let old_copies = thaw_old_copies(steward, system, ownership);
+    let old_copies = thaw_old_copies(manager, system, ownership);
     std::thread::scope(|scope| {
         for id in old_copies {
-            // The reset ends one that does not shut down.
             scope.spawn(move || {
-                drop(steward.logged(|system| superseded::shut_down_local_vm(system, id)))
+                // The error is logged, and the reset kills a guest that has not shut down.
+                let _ = manager.logged(|system| superseded::shut_down_local_vm(system, id));
             });
         }
-        for id in guests
-            .difference(taken)
-            .copied()
-            .filter(|id| !view.guests.frozen.contains(id))
-        {
+
+        for &id in guests.difference(taken) {
+            if view.guests.frozen.contains(&id) {
+                continue;
+            }
             if containers.contains(&id) {
                 scope.spawn(move || shut_down(Kind::Container, id));
             } else if ownership.owned.contains(&id) {
@@ -148,97 +142,143 @@ pub(super) fn reset(
         }
     });
 
-    let _ = steward.tell(|report| report.hosted.shutting_down.clear());
-    system.log.sync();
+    if let Err(error) = manager.tell(|report| report.hosted.shutting_down.clear()) {
+        log::warn!("{error:#}");
+    }
+    cias_host::logging::sync();
     system
         .runner
         .run(&Command::new("reboot").args(["-f", "-n"]))?;
     bail!("this machine must be reset, and `reboot` has not done it")
 }
 
-/// Takes the VMs off the network that were restored elsewhere and have only local disks, and has the election daemon
-/// let them run. Their disks have the newest data, so they get a clean shutdown. Returns those that are ready for it.
-fn thaw_old_copies(steward: &Steward, system: &System, ownership: &Ownership) -> BTreeSet<u32> {
-    let mut old_copies = own::alive(&system.root, Kind::Machine);
-    old_copies.retain(|id| ownership.superseded.contains(id) && !ownership.taken.contains(id));
-    old_copies.retain(|id| superseded::disconnect(system, *id).is_ok());
+fn record_reset(root: &Sysroot, guests: &BTreeSet<u32>, reason: String) -> Result<()> {
+    let _record_lock = locked(&RECORDING);
+    let mut record = Record::read(root);
+    record.guests.extend(guests);
+    record.reset_reason = Some(reason);
+    record.write(root)
+}
 
-    let told = steward.tell(|report| report.hosted.shutting_down.clone_from(&old_copies));
-    if told.is_ok() {
-        old_copies
-    } else {
-        BTreeSet::new()
+/// Prepares the old copies of restored VMs with only local disks for a clean shutdown, because those disks
+/// have the newest data: takes them off the network, and asks the election daemon to let them run. Returns
+/// the VMs for which that has succeeded.
+fn thaw_old_copies(manager: &Steward, system: &System, ownership: &Ownership) -> BTreeSet<u32> {
+    let mut old_copies = BTreeSet::new();
+    for id in own::alive(&system.root, Kind::Machine) {
+        if !ownership.superseded.contains(&id) || ownership.taken.contains(&id) {
+            continue;
+        }
+        match superseded::disconnect(system, id) {
+            Ok(()) => {
+                old_copies.insert(id);
+            }
+            Err(error) => {
+                log::warn!("the old copy of guest {id} is not thawed: {error:#}");
+            }
+        }
     }
+
+    if let Err(error) = manager.tell(|report| report.hosted.shutting_down.clone_from(&old_copies)) {
+        log::warn!("no old copy is thawed: {error:#}");
+        return BTreeSet::new();
+    }
+    old_copies
 }
 
 fn shut_down(kind: Kind, id: u32) {
-    let timeout = SHUTDOWN_TIMEOUT.as_secs().to_string();
-    let command = kind
-        .program()
-        .args(["shutdown", &id.to_string(), "-timeout", &timeout]);
-    // The reset ends a guest that does not shut down.
-    let _ = Host::new(|_| ()).output(&command.limit(SHUTDOWN_TIMEOUT * 3 / 2));
+    let command =
+        commands::shut_down_within(kind, id, SHUTDOWN_TIMEOUT).limit(SHUTDOWN_TIMEOUT * 3 / 2);
+    // A failure needs no handling, because the reset kills a guest that has not shut down.
+    let _ = cias_platform::programs::quiet_runner().output(&command);
 }
 
-/// Starts the recorded guests that still belong to this node, `me`, and sends a mail about them.
-fn start_again(steward: &Arc<Steward>, me: &str, record: &Record) {
-    let root = &steward.node.root;
+/// Starts the recorded guests that still belong to this node, and sends a mail about them.
+fn start_again(manager: &Arc<Steward>, own_name: &str, record: &Record) {
     let deadline = clock::monotonic() + MOUNT_TIMEOUT;
-    let moving: BTreeSet<u32> = moves::open(root).iter().map(|open| open.id).collect();
-
-    let mut guests = Vec::new();
-    for id in record.guests.difference(&moving) {
-        let file = config::find(root, *id)
-            .filter(|(owner, _)| owner == me)
-            .map(|(_, kind)| kind.file(me, *id));
-        guests.extend(
-            file.and_then(|file| Config::read(root, &file).ok())
-                .map(|guest| (*id, guest)),
-        );
-    }
+    let guests = guests_to_restart(&manager.node.root, own_name, record);
     if record.reset_reason.is_none() && guests.iter().all(|(_, guest)| guest.starts_at_boot) {
         return;
     }
 
-    let restart = &|id: u32, guest: &Config| {
-        if guest.starts_at_boot {
-            return carry::line(id, me, "starts with the boot");
-        }
-        let started = steward.logged(|system| {
-            let has_disks = || guest.files.iter().all(|file| root.has(file)).then_some(());
-            await_until(
-                system.runner,
-                deadline.saturating_sub(clock::monotonic()),
-                has_disks,
-            )?;
-            carry::start(system, me, id)
-        });
-        match started {
-            Ok(()) => carry::line(id, me, "was started again"),
-            Err(error) => carry::line(id, me, &format!("DID NOT START again: {error:#}")),
-        }
-    };
     let lines: Vec<String> = std::thread::scope(|scope| {
         let threads: Vec<_> = guests
             .iter()
-            .map(|(id, guest)| scope.spawn(move || restart(*id, guest)))
+            .map(|(id, guest)| {
+                scope.spawn(move || restart_guest(manager, own_name, *id, guest, deadline))
+            })
             .collect();
         threads
             .into_iter()
             .filter_map(|thread| thread.join().ok())
             .collect()
     });
+    for line in &lines {
+        manager.note(&format!("guests: {line}"));
+    }
 
+    notify_of_reset(manager, own_name, record, &lines);
+}
+
+/// The recorded guests that this node still owns, and that are not being moved.
+fn guests_to_restart(root: &Sysroot, own_name: &str, record: &Record) -> Vec<(u32, Config)> {
+    let moving: BTreeSet<u32> = moves::open(root)
+        .iter()
+        .map(|guest_move| guest_move.id)
+        .collect();
+
+    let mut guests = Vec::new();
+    for &id in record.guests.difference(&moving) {
+        if let Some((owner, kind)) = config::find(root, id)
+            && owner == own_name
+            && let Ok(guest) = Config::read(root, &kind.file(own_name, id))
+        {
+            guests.push((id, guest));
+        }
+    }
+    guests
+}
+
+/// Starts a guest once its disks are there, or at the `deadline`. Returns its line for the mail.
+fn restart_guest(
+    manager: &Steward,
+    own_name: &str,
+    id: u32,
+    guest: &Config,
+    deadline: Duration,
+) -> String {
+    if guest.starts_at_boot {
+        return carry::line(id, own_name, "starts with the boot");
+    }
+
+    let started = manager.logged(|system| {
+        let has_disks = || Ok(guest.files.iter().all(|file| system.root.has(file)));
+        Wait::new(system.runner, deadline.saturating_sub(clock::monotonic())).until(has_disks)?;
+        carry::start(system, own_name, id)
+    });
+    match started {
+        Ok(()) => carry::line(id, own_name, "was started again"),
+        Err(error) => carry::line(id, own_name, &format!("DID NOT START again: {error:#}")),
+    }
+}
+
+fn notify_of_reset(
+    manager: &Arc<Steward>,
+    own_name: &str,
+    record: &Record,
+    guest_lines: &[String],
+) {
     let reason = match &record.reset_reason {
         Some(reason) => {
-            format!("{me} has reset itself, because {reason} and its mounts held old writes.")
+            format!("{own_name} has reset itself, because {reason} and its mounts held old writes.")
         }
-        None => format!("{me} was reset by its watchdog, has crashed, or has lost power."),
+        None => format!("{own_name} was reset by its watchdog, has crashed, or has lost power."),
     };
-    let subject = format!("a reset of {me} has ended its guests");
-    let site = &steward.node.site;
-    let here = notify::here(root);
-    let lines = [&[reason][..], &lines].concat();
+    let subject = format!("a reset of {own_name} has ended its guests");
+    let site = &manager.node.site;
+    let here = notify::here(&manager.node.root);
+    let lines = [&[reason][..], guest_lines].concat();
+
     let event = Event::report(
         event::Kind::GuestsMoved,
         site,
@@ -247,5 +287,5 @@ fn start_again(steward: &Arc<Steward>, me: &str, record: &Record) {
         "check each guest that is named",
         &lines,
     );
-    steward.notify(notify::tell, event);
+    manager.notify(notify::tell, event);
 }

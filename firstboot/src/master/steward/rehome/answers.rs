@@ -8,8 +8,7 @@ use crate::cluster::cman;
 use crate::cluster::members::Members;
 use crate::election::MachineId;
 use crate::host::clock;
-use crate::host::runner::Host;
-use crate::host::wait::await_soon;
+use crate::host::wait::Wait;
 use crate::master::guard::view::View;
 use crate::master::guests::comparison::Answer;
 use crate::master::guests::life::LIFE;
@@ -18,46 +17,49 @@ use crate::master::guests::silence::{self, LocalGuests};
 use crate::master::guests::taken_from;
 use crate::master::steward::{Steward, locked};
 
-/// How long the Master may take to write the moves of a restore.
+/// How long the Master may take to record the moves of a restore.
 const RESTORE_BEGINS: Duration = Duration::from_mins(1);
 
-/// Waits until this node hears `node` once more, and returns its name. From then on this node takes none of its
-/// guests for longer than a lease lasts.
-fn await_heartbeat(steward: &Steward, node: MachineId, must_lead: bool) -> Result<Option<String>> {
-    let asked = clock::monotonic();
-    await_soon(&Host::new(|_| ()), LIFE / 2, || {
-        let view =
-            View::read(&steward.node.root).filter(|view| view.leads.is_some() || !must_lead)?;
-        let (heard, card) = if node == view.me {
-            (view.at, &view.card)
-        } else {
-            view.peers.get(&node).map(|peer| (peer.heard, &peer.card))?
-        };
-        (heard > asked).then(|| card.name.clone())
+/// Waits until this node hears `node` once more, and returns its name. Afterwards this node takes none of its
+/// guests for longer than a lease lasts. With `must_lead` only a heartbeat counts that is heard with a majority.
+fn await_heartbeat(manager: &Steward, node: MachineId, must_lead: bool) -> Result<Option<String>> {
+    let asked_at = clock::monotonic();
+    Wait::fast(&cias_platform::programs::quiet_runner(), LIFE / 2).until_some(|| {
+        let view = View::read(&manager.node.root).filter(|view| view.leads.is_some() || !must_lead);
+        Ok(view.and_then(|view| name_if_heard_after(&view, node, asked_at)))
     })
 }
 
-/// Tells a node whose lease has ended which guests are its own.
-pub(in crate::master::steward) fn ownership(steward: &Steward, node: MachineId) -> Result<Answer> {
-    let root = &steward.node.root;
+fn name_if_heard_after(view: &View, node: MachineId, time: Duration) -> Option<String> {
+    let (heard_at, status) = if node == view.me {
+        (view.at, &view.card)
+    } else {
+        let peer = view.peers.get(&node)?;
+        (peer.heard, &peer.card)
+    };
+    (heard_at > time).then(|| status.name.clone())
+}
+
+/// Tells a node whose lease has expired which guests are still its own.
+pub(in crate::master::steward) fn ownership(manager: &Steward, node: MachineId) -> Result<Answer> {
+    let root = &manager.node.root;
     // Failing at once leaves the node time to ask all members instead.
     steward.quorate_members()?;
-    let name = await_heartbeat(steward, node, true)?
+    let name = await_heartbeat(manager, node, true)?
         .context("it is no longer the Master, or does not hear this node")?;
 
-    // No caller queues up behind a hanging `/etc/pve`.
-    let owners = await_soon(&Host::new(|_| ()), LIFE / 2, || {
-        steward.owners.try_lock().ok()
-    })?;
-    let _owners = owners.context("its /etc/pve is busy")?;
-    steward.proven_members()?;
+    // The lock is polled with a timeout, so that requests do not queue up behind a hanging `/etc/pve`.
+    let _ownership_lock = Wait::fast(&cias_platform::programs::quiet_runner(), LIFE / 2)
+        .until_some(|| Ok(manager.owners.try_lock().ok()))?
+        .context("its /etc/pve is busy")?;
+    manager.proven_members()?;
     moves::give_back(root, &name)?;
 
-    let is_starting = |open: &Move| open.from == name && open.way == Way::Shared;
+    let is_starting = |guest_move: &Move| guest_move.from == name && guest_move.way == Way::Shared;
     let starting = moves::open(root)
         .into_iter()
         .filter(is_starting)
-        .map(|open| open.id)
+        .map(|guest_move| guest_move.id)
         .collect();
     Ok(Answer {
         ownership: Ownership::read(root, &name)?,
@@ -65,28 +67,30 @@ pub(in crate::master::steward) fn ownership(steward: &Steward, node: MachineId) 
     })
 }
 
-/// Succeeds if this node has taken no guest from `node` since that last compared ownership. It needs no `/etc/pve`.
+/// Succeeds if this node has taken no guest from `node` since that node last checked which guests it owns. Does
+/// not need `/etc/pve`.
 pub(in crate::master::steward) fn confirm_untouched(
-    steward: &Steward,
+    manager: &Steward,
     node: MachineId,
 ) -> Result<()> {
-    let name = await_heartbeat(steward, node, false)?.context("it does not hear this node")?;
+    let name = await_heartbeat(manager, node, false)?.context("it does not hear this node")?;
 
-    let _silence = locked(&steward.silence);
+    let _absences_lock = locked(&manager.silence);
     ensure!(
-        !taken_from::has(&steward.node.root, &name),
+        !taken_from::has(&manager.node.root, &name),
         "it has taken guests of {name}"
     );
     Ok(())
 }
 
-/// The Master's view and its list of members, unless one of them shows that the node `name` is alive.
-fn require_silence(steward: &Steward, name: &str) -> Result<(View, Members)> {
-    let root = &steward.node.root;
+/// Returns the Master's view and its list of members. Fails if either shows that the node `name` is alive.
+fn require_silence(manager: &Steward, name: &str) -> Result<(View, Members)> {
+    let root = &manager.node.root;
     let members = Members::read(root)?.context("/etc/pve is not mounted on the Master")?;
     let view = View::read(root)
         .filter(|view| view.is_master)
         .context("the Master changes just now")?;
+
     ensure!(
         view.hears(name) || !cman::has_ended(root),
         "cman has ended on the Master, so it cannot tell who is online: `cias doctor`"
@@ -95,30 +99,34 @@ fn require_silence(steward: &Steward, name: &str) -> Result<(View, Members)> {
     Ok((view, members))
 }
 
-/// Takes a person's word that this node is off; the error says what speaks against it.
-pub(in crate::master::steward) fn declare(steward: &Steward, name: &str) -> Result<()> {
-    let (_, members) = require_silence(steward, name)?;
+/// Accepts the administrator's declaration that the node `name` is off. An error says what speaks against it.
+pub(in crate::master::steward) fn declare(manager: &Steward, name: &str) -> Result<()> {
+    let (_, members) = require_silence(manager, name)?;
 
-    let mut silence = locked(&steward.silence);
-    // `cias remove` goes on to move guests by itself.
+    let mut absences = locked(&manager.silence);
+    // `cias remove` goes on to move guests by itself, so the node is recorded now.
     if members.nodes.contains_key(name) {
-        taken_from::note(&steward.node.root, name)?;
+        taken_from::note(&manager.node.root, name)?;
     }
-    silence.declare(name, clock::monotonic());
+    absences.declare(name, clock::monotonic());
+    drop(absences);
+
+    manager.note(&format!("guests: {name} is declared dead"));
     Ok(())
 }
 
-/// Has the guests with a local disk of this node restored, if that is due and the node has surely frozen them.
-pub(in crate::master::steward) fn request_restore(steward: &Steward, name: &str) -> Result<()> {
-    let site = &steward.node.site;
-    let (view, members) = require_silence(steward, name)?;
+/// Starts the restore of the guests that have a local disk on the node `name`, if that is due and the node has
+/// certainly frozen them.
+pub(in crate::master::steward) fn request_restore(manager: &Steward, name: &str) -> Result<()> {
+    let site = &manager.node.site;
+    let (view, members) = require_silence(manager, name)?;
     let Some(delay) = site.local_restore_delay() else {
         bail!("guests have their disks on it, and this site never restores them by itself");
     };
 
-    let mut silence = locked(&steward.silence);
-    let gone = silence.gone(site, &view, &members);
-    match gone.get(name).map(|gone| gone.local_guests) {
+    let mut absences = locked(&manager.silence);
+    let lost = absences.gone(site, &view, &members);
+    match lost.get(name).map(|lost| lost.local_guests) {
         None | Some(LocalGuests::MayRun) => {
             bail!("guests have their disks on it, and may still run")
         }
@@ -127,18 +135,17 @@ pub(in crate::master::steward) fn request_restore(steward: &Steward, name: &str)
             delay.as_secs() / 60
         ),
         Some(LocalGuests::Overdue | LocalGuests::ToRestore) => {
-            silence.request_restore(name, clock::monotonic());
+            absences.request_restore(name, clock::monotonic());
         }
     }
-    drop(silence);
+    drop(absences);
 
-    let has_begun = || {
-        locked(&steward.silence)
-            .has_restore_begun(name)
-            .then_some(())
-    };
-    await_soon(&Host::new(|_| ()), RESTORE_BEGINS, has_begun)?
-        .context("the restore of its guests has not begun")
+    let has_begun = || Ok(locked(&manager.silence).has_restore_begun(name));
+    ensure!(
+        Wait::fast(&cias_platform::programs::quiet_runner(), RESTORE_BEGINS).until(has_begun)?,
+        "the restore of its guests has not begun"
+    );
+    Ok(())
 }
 
 #[cfg(test)]
@@ -162,7 +169,7 @@ mod tests {
     fn master(tree: &Tree) -> Arc<Steward> {
         let root = tree.root();
         put(&root.path(&config::file("a", 101)), "memory: 32\n");
-        // The Master must have heard the node after its question.
+        // The Master must have heard the node after the request.
         let at = clock::monotonic() + Duration::from_mins(10);
         view::publish(
             &root,
@@ -180,14 +187,14 @@ mod tests {
     #[test]
     fn a_master_whose_pmxcfs_is_frozen_tells_nobody_which_guests_are_theirs() {
         let tree = member();
-        let steward = master(&tree);
+        let manager = master(&tree);
         assert_eq!(
-            ownership(&steward, ME).unwrap().ownership.owned,
+            ownership(&manager, ME).unwrap().ownership.owned,
             [101].into()
         );
 
         freeze(&tree.root());
-        let refusal = ownership(&steward, ME).err().unwrap();
+        let refusal = ownership(&manager, ME).err().unwrap();
         assert!(
             refusal.to_string().contains("takes no writes"),
             "{refusal:#}"
@@ -197,11 +204,11 @@ mod tests {
     #[test]
     fn without_pmxcfs_a_node_still_tells_whether_it_has_taken_guests() {
         let tree = member();
-        let steward = master(&tree);
+        let manager = master(&tree);
         freeze(&tree.root());
-        confirm_untouched(&steward, ME).unwrap();
+        confirm_untouched(&manager, ME).unwrap();
 
         taken_from::note(&tree.root(), "a").unwrap();
-        assert!(confirm_untouched(&steward, ME).is_err());
+        assert!(confirm_untouched(&manager, ME).is_err());
     }
 }

@@ -1,7 +1,7 @@
 //! How a takeover gets a running metadata server from the freshest metadata.
 //!
-//! 3.0 and 4 replay the change log when they start, so that the metadata is loaded once. If that fails, and with
-//! 1.6.27, a separate restore comes first.
+//! Versions 3.0 and 4 replay the change log when they start, so the metadata is loaded only once. If that fails,
+//! and always with 1.6.27, a separate restore comes first.
 
 use std::path::Path;
 use std::time::Duration;
@@ -10,10 +10,11 @@ use anyhow::{Result, anyhow, ensure};
 use nix::sys::signal::Signal;
 
 use super::Takeover;
-use crate::host::failpoint::is_left_out;
+use crate::host::failpoint::{Precaution, is_left_out};
 use crate::host::files;
 use crate::master::guard::view::View;
-use crate::master::steward::sources::{self, Fetched, Source};
+use crate::master::rpc::FetchedMetadata;
+use crate::master::steward::sources::{self, Source};
 use crate::master::steward::{follow, quarantine};
 use crate::services::moosefs::daemon::{Daemon, master_turn};
 use crate::services::moosefs::history::{self, Label, Mark, SESSIONS, Summary};
@@ -26,35 +27,44 @@ const FIRST_CHANGE_TIMEOUT: Duration = Duration::from_secs(5);
 impl Takeover<'_> {
     /// Replaces this node's metadata by the freshest of the `sources`, and starts the metadata server with it.
     pub(super) fn load_freshest(&mut self, view: &View, sources: &[Source]) -> Result<Summary> {
-        let steward = self.steward;
+        let manager = self.steward;
         let system = self.system;
         let term = self.reign;
-        for Source { card, summary, .. } in sources {
+        for Source {
+            card: status,
+            summary,
+            ..
+        } in sources
+        {
             self.note(&format!(
-                "{} has version {} of reign {}",
-                card.name, summary.version, summary.label.reign
+                "{} has version {} of term {}",
+                status.name, summary.version, summary.label.reign
             ));
         }
-        let is_forced = view.roster.as_ref().is_some_and(|roster| roster.is_forced);
-        let freshest = sources::choose(
-            sources,
-            if is_forced {
-                Mark::default()
-            } else {
-                view.card.mark
-            },
-        )?;
-        let label_after =
+
+        // After `cias promote --alone` the administrator has accepted that newer metadata may be lost.
+        let was_promoted_alone = view
+            .roster
+            .as_ref()
+            .is_some_and(|voter_set| voter_set.is_forced);
+        let required_version = if was_promoted_alone {
+            Mark::default()
+        } else {
+            view.card.mark
+        };
+        let freshest = sources::choose(sources, required_version)?;
+        let next_label =
             |summary: &Summary| quarantine::next_label(&system.root, view, sources, summary, term);
+
         self.view()?;
         restore::hide_emergency_files(&system.root)?;
 
-        if let Some(source) = freshest
-            .first()
-            .filter(|_| steward.dialect.restores_itself())
+        if manager.dialect.restores_itself()
+            && let Some(source) = freshest.first()
         {
-            match self.load_directly(source, label_after) {
+            match self.load_directly(source, next_label) {
                 Ok(summary) => return Ok(summary),
+                // The files already carry this term, so the attempt was not undone, and a second one is not safe.
                 Err(error) if Label::read(&system.root)?.reign == term => return Err(error),
                 Err(error) => self.note(&format!(
                     "the metadata is restored before it is loaded: {error:#}"
@@ -63,41 +73,42 @@ impl Takeover<'_> {
         }
 
         let summary = self.restore_first_good(&freshest)?;
-        let label = label_after(&summary);
+        let label = next_label(&summary);
         self.view()?;
-        follow::prepare_for(steward, system, &label)?;
-        steward.replace_files(system, |root| history::replace(root, &label))?;
+        follow::prepare_for(manager, system, &label)?;
+        manager.replace_files(system, |root| history::replace(root, &label))?;
         self.start_server(&["start"])?;
         Ok(summary)
     }
 
-    /// Has the server load the metadata of `source` and replay its log. After a failure the old files are back.
+    /// Lets the server load the metadata of `source` and replay its log. After a failure the old files are back.
     fn load_directly(
         &mut self,
         source: &Source,
-        label_after: impl Fn(&Summary) -> Label,
+        next_label: impl Fn(&Summary) -> Label,
     ) -> Result<Summary> {
-        let steward = self.steward;
+        let manager = self.steward;
         let system = self.system;
-        let Fetched {
+        let FetchedMetadata {
             summary, changes, ..
         } = self.fetch(source)?;
         let mut log = changes.log;
         let mut unlocked = 0;
-        if !is_left_out("unlock") {
+        if !is_left_out(Precaution::UnlockChunks) {
             log.extend(&changes.unlocks);
             unlocked = changes::lines(&changes.unlocks).count() as u64;
         }
 
-        let label = label_after(&summary);
+        let label = next_label(&summary);
         self.view()?;
-        follow::prepare_for(steward, system, &label)?;
-        steward.replace_files(system, |root| {
+        follow::prepare_for(manager, system, &label)?;
+        manager.replace_files(system, |root| {
             trial::begin(root, &label, &log)?;
             let loaded = self.start_and_verify(log.len(), changes.next + unlocked);
             if loaded.is_ok() {
                 return trial::confirm(root);
             }
+
             Daemon::Master.end_by(system, Signal::SIGKILL, Duration::from_mins(1))?;
             trial::undo(root)?;
             self.unmount()?;
@@ -107,8 +118,8 @@ impl Takeover<'_> {
         Ok(summary)
     }
 
-    /// The server skips a log that it cannot read without an error. A mount makes it log a change, whose number
-    /// proves that it has the version `wanted`.
+    /// Starts the server, and checks that it has reached the version `wanted`. The server silently skips a log that it
+    /// cannot read. A mount makes it log a change, whose number shows which version it has.
     fn start_and_verify(&mut self, log_length: usize, wanted: u64) -> Result<()> {
         self.start_server(&["-a", "start"])?;
         self.mount()?;
@@ -119,6 +130,7 @@ impl Takeover<'_> {
             found = trial::first_own_change(root, log_length);
             found.is_some()
         })?;
+
         let found = found.ok_or_else(|| anyhow!("the metadata server logs no changes"))?;
         ensure!(
             found == wanted,
@@ -128,17 +140,17 @@ impl Takeover<'_> {
     }
 
     fn start_server(&mut self, arguments: &[&str]) -> Result<()> {
-        let _turn = master_turn(&self.system.root)?;
+        let _server_lock = master_turn(&self.system.root)?;
         self.view()?;
         Daemon::Master.has_it_with(self.system, arguments, true)?;
         self.note("the metadata server runs");
         Ok(())
     }
 
-    /// Makes [`history::INCOMING`] with the base of `source` as [`FETCHED`], and with its sessions.
-    fn fetch(&mut self, source: &Source) -> Result<Fetched> {
-        let folder = history::begin(&self.system.root)?;
-        let base = folder.join(FETCHED);
+    /// Creates [`history::INCOMING`], with the metadata file of `source` as [`FETCHED`], and with its sessions.
+    fn fetch(&mut self, source: &Source) -> Result<FetchedMetadata> {
+        let incoming = history::begin(&self.system.root)?;
+        let base = incoming.join(FETCHED);
         let fetched = if source.id == self.steward.node.id {
             sources::link_own(self.steward, &base)?
         } else {
@@ -151,13 +163,15 @@ impl Takeover<'_> {
             mark >= wanted && mark.history < self.reign,
             "found {mark:?}, wanted {wanted:?} as it had said"
         );
+
         if !fetched.sessions.is_empty() {
-            files::write(&folder.join(SESSIONS[0]), &fetched.sessions, 0o640)?;
+            files::write(&incoming.join(SESSIONS[0]), &fetched.sessions, 0o640)?;
         }
-        let base_size = std::fs::metadata(&base)?.len() >> 10;
-        let log_size = fetched.changes.log.len() >> 10;
+
+        let base_kib = std::fs::metadata(&base)?.len() >> 10;
+        let log_kib = fetched.changes.log.len() >> 10;
         self.note(&format!(
-            "{base_size} KiB of metadata and {log_size} KiB of changes are here"
+            "{base_kib} KiB of metadata and {log_kib} KiB of changes are here"
         ));
         Ok(fetched)
     }
@@ -166,57 +180,72 @@ impl Takeover<'_> {
     pub(super) fn restore_first_good(&mut self, freshest: &[&Source]) -> Result<Summary> {
         let mut failures = Vec::new();
         for source in freshest {
-            // A restore takes long, and would keep this node from following the next Master.
+            // A restore takes long, and would delay this node in following the next Master.
             self.view()?;
             match self.restore(source) {
                 Ok(summary) => return Ok(summary),
                 Err(error) => {
-                    failures.push(format!("the metadata of {}: {error:#}", source.card.name))
+                    failures.push(format!("the metadata of {}: {error:#}", source.card.name));
                 }
             }
         }
         Err(anyhow!(failures.join("; ")))
     }
 
-    /// Leaves the files of the new history in [`history::INCOMING`].
+    /// Restores the metadata of `source`, and leaves the files of the new history in [`history::INCOMING`].
     fn restore(&mut self, source: &Source) -> Result<Summary> {
-        let Fetched {
+        let FetchedMetadata {
             summary, changes, ..
         } = self.fetch(source)?;
-        let folder = self.system.root.path(history::INCOMING);
+        let incoming = self.system.root.path(history::INCOMING);
+
         let mut unlocked = changes::lines(&changes.unlocks).count() as u64;
-        let whole = [&changes.log[..], &changes.unlocks].concat();
-        let mut restored = self.replay(&folder, &whole, changes.next + unlocked);
-        // A chunk that was deleted since cannot be unlocked, and that ends the restore.
-        if (restored.is_err() || is_left_out("unlock")) && std::mem::take(&mut unlocked) > 0 {
-            restored = self.replay(&folder, &changes.log, changes.next);
+        let log_with_unlocks = [&changes.log[..], &changes.unlocks].concat();
+        let mut restored = self.replay(&incoming, &log_with_unlocks, changes.next + unlocked);
+
+        // A chunk that has been deleted since cannot be unlocked, which makes the whole replay fail.
+        if unlocked > 0 && (restored.is_err() || is_left_out(Precaution::UnlockChunks)) {
+            if let Err(error) = &restored {
+                log::warn!("takeover: the replay is repeated without unlocking chunks: {error:#}");
+            }
+            unlocked = 0;
+            restored = self.replay(&incoming, &changes.log, changes.next);
         }
         restored?;
 
-        // The metalogger's copy is the restored one, too. Both daemons replace their file instead of writing to it.
-        files::remove(&folder.join(FETCHED))?;
-        files::link(&folder.join(ENDED), &folder.join(FETCHED))?;
+        // The metalogger's copy is a hard link to the restored file. Both daemons replace their file, and never write to it.
+        files::remove(&incoming.join(FETCHED))?;
+        files::link(&incoming.join(ENDED), &incoming.join(FETCHED))?;
         self.note_restored(source, &summary, unlocked);
         Ok(summary)
     }
 
-    /// Makes [`ENDED`] of the version `wanted` in `folder`, from [`FETCHED`] there and `log`.
-    fn replay(&self, folder: &Path, log: &[u8], wanted: u64) -> Result<()> {
+    /// Replays `log` on [`FETCHED`] in `incoming`. The result is [`ENDED`] in that directory, with the version `wanted`.
+    fn replay(&self, incoming: &Path, log: &[u8], wanted: u64) -> Result<()> {
         const LOG: &str = "changelog.0.mfs";
-        let stage = folder.join("restore");
+        let work_directory = incoming.join("restore");
         let account = steps::account(&self.system.root)?;
-        files::remove_folder(&stage)?;
-        files::make_folder(&stage, 0o750)?;
-        files::link(&folder.join(FETCHED), &stage.join(RUNNING))?;
-        files::write(&stage.join(LOG), log, 0o640)?;
-        ["", RUNNING, LOG]
-            .iter()
-            .try_for_each(|name| files::set_owner(&stage.join(name), account))?;
+
+        files::remove_folder(&work_directory)?;
+        files::make_folder(&work_directory, 0o750)?;
+        files::link(&incoming.join(FETCHED), &work_directory.join(RUNNING))?;
+        files::write(&work_directory.join(LOG), log, 0o640)?;
+        for name in ["", RUNNING, LOG] {
+            files::set_owner(&work_directory.join(name), account)?;
+        }
+
         let logs = if log.is_empty() { &[][..] } else { &[LOG] };
-        restore::replay(self.system, self.steward.dialect, &stage, logs, wanted)?
-            .map_err(|why| anyhow!(why))?;
-        files::rename(&stage.join(ENDED), &folder.join(ENDED))?;
-        files::remove_folder(&stage)
+        restore::replay(
+            self.system,
+            self.steward.dialect,
+            &work_directory,
+            logs,
+            wanted,
+        )?
+        .map_err(|why| anyhow!(why))?;
+
+        files::rename(&work_directory.join(ENDED), &incoming.join(ENDED))?;
+        files::remove_folder(&work_directory)
     }
 
     fn note_restored(&mut self, source: &Source, summary: &Summary, unlocked: u64) {

@@ -1,0 +1,66 @@
+//! Removes the founder's address from a founder that gives way to another one.
+
+use anyhow::Result;
+
+use crate::host::port::{self, Own};
+use crate::host::runner::Command;
+use crate::host::system::System;
+use crate::state::journal::{self, Role};
+
+/// Does nothing on a node that is not a founder.
+pub(super) fn release_address(system: &System) -> Result<()> {
+    release(system, &port::addresses())
+}
+
+fn release(system: &System, local_addresses: &[Own]) -> Result<()> {
+    let state = journal::read(&system.root)?.unwrap_or_default();
+    let (Some(Role::Founder), Some(identity)) = (state.role, state.place) else {
+        return Ok(());
+    };
+    for local in local_addresses
+        .iter()
+        .filter(|local| local.address == identity.address)
+    {
+        let address = format!("{}/{}", local.address, local.prefix);
+        system.runner.run(&Command::new("ip").args([
+            "addr",
+            "del",
+            &address,
+            "dev",
+            &local.port,
+        ]))?;
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::tree::Tree;
+    use cias_platform::programs::Fake;
+
+    #[test]
+    fn a_founder_gives_up_its_address_and_a_node_keeps_its_own() {
+        let on = |port: &str, address: [u8; 4]| Own {
+            port: port.into(),
+            address: address.into(),
+            prefix: 8,
+        };
+        let local_addresses = [on("lo", [127, 0, 0, 1]), on("vmbr0", [10, 254, 0, 1])];
+        let deleted = vec!["ip addr del 10.254.0.1/8 dev vmbr0"];
+        for (role, address, wanted) in [
+            ("founder", "10.254.0.1", deleted),
+            ("founder", "10.254.0.2", vec![]),
+            ("node", "10.254.0.1", vec![]),
+        ] {
+            let journal = format!(
+                r#"{{"schema": 1, "role": "{role}", "place": {{"address": "{address}", "name": "n", "fqdn": "n.x"}}, "stages": []}}"#
+            );
+            let tree = Tree::from_text(&format!("/var/lib/cias/journal.json = {journal}\n"));
+            let fake = Fake::default();
+            let system = fake.on(tree.root());
+            release(&system, &local_addresses).unwrap();
+            assert_eq!(fake.lines(), wanted);
+        }
+    }
+}

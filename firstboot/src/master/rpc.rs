@@ -1,0 +1,203 @@
+//! The requests that a node's failover manager answers, for other nodes and for commands such as
+//! `cias switch`. [`Client`] and [`Handler`] are the two ends, with one typed method for each request.
+//!
+//! A connection carries one request. ssh is not used, because its keys are in `/etc/pve`, which hangs
+//! while a node dies.
+
+use anyhow::anyhow;
+use std::io::Write;
+use std::net::Ipv4Addr;
+
+use anyhow::Result;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+use super::channel::{Channel, KeepWaiting};
+use super::guests::comparison::Answer;
+use crate::election::MachineId;
+use crate::services::moosefs::changes::Joined;
+use crate::services::moosefs::history::{Holding, Summary};
+
+/// A request as it is sent. Nodes of other releases read it, so no variant may be renamed.
+#[derive(Debug, Serialize, Deserialize)]
+enum Request {
+    Summary,
+    /// The summary is followed by four streams: the metadata file, the change log, the lines that
+    /// unlock chunks, and the sessions.
+    Metadata,
+    Manual(bool),
+    Guests(MachineId),
+    Dead(String),
+    Restore(String),
+    Untouched(MachineId),
+}
+
+/// A reply as it is sent: the value, or the text of the other node's error.
+pub type Reply<T> = Result<T, String>;
+
+/// The server's end.
+pub trait Handler {
+    /// This node's metadata.
+    fn metadata(&self) -> Result<Holding>;
+
+    /// Gives keepalived the priority that beats all other nodes, or its own priority back.
+    fn set_manual_priority(&self, is_manual: bool) -> Result<()>;
+
+    /// On the Master: which guests belong to `node`.
+    fn guest_ownership(&self, node: MachineId) -> Result<Answer>;
+
+    /// On the Master: counts the node `name` as powered off.
+    fn declare_dead(&self, name: &str) -> Result<()>;
+
+    /// On the Master: restores the guests that have a local disk on the node `name`, if that is due.
+    fn restore_local_guests(&self, name: &str) -> Result<()>;
+
+    /// Succeeds if this node has taken no guest from `node`.
+    fn confirm_no_guest_taken(&self, node: MachineId) -> Result<()>;
+}
+
+/// Reads one request and answers it. An error of the `handler` is sent to the client.
+pub fn serve(handler: &impl Handler, channel: &mut Channel) -> Result<()> {
+    match channel.receive_json()? {
+        Request::Summary => reply(channel, handler.metadata().map(|metadata| metadata.summary)),
+        Request::Metadata => match handler.metadata() {
+            Ok(metadata) => send_metadata(channel, metadata),
+            Err(error) => reply::<Summary>(channel, Err(error)),
+        },
+        Request::Manual(is_manual) => reply(channel, handler.set_manual_priority(is_manual)),
+        Request::Guests(node) => reply(channel, handler.guest_ownership(node)),
+        Request::Dead(name) => reply(channel, handler.declare_dead(&name)),
+        Request::Restore(name) => reply(channel, handler.restore_local_guests(&name)),
+        Request::Untouched(node) => reply(channel, handler.confirm_no_guest_taken(node)),
+    }
+}
+
+fn reply<T: Serialize>(channel: &mut Channel, result: Result<T>) -> Result<()> {
+    let reply: Reply<T> = result.map_err(|error| format!("{error:#}"));
+    channel.send_json(&reply)
+}
+
+fn send_metadata(channel: &mut Channel, metadata: Holding) -> Result<()> {
+    reply(channel, Ok(metadata.summary))?;
+    channel.send_stream(metadata.base)?;
+    channel.send_stream(metadata.changes.log.as_slice())?;
+    channel.send_stream(metadata.changes.unlocks.as_slice())?;
+    channel.send_stream(metadata.sessions.as_slice())
+}
+
+/// The client's end. Each method is described in [`Handler`].
+pub struct Client<'a> {
+    channel: Channel<'a>,
+}
+
+impl<'a> Client<'a> {
+    /// Connects to the failover manager at `address`. `keep_waiting` is asked whether the other end
+    /// is still worth waiting for after a pause of a given length.
+    pub fn connect(address: Ipv4Addr, key: &str, keep_waiting: KeepWaiting<'a>) -> Result<Self> {
+        let channel = Channel::connect(address, key, keep_waiting)?;
+        Ok(Self { channel })
+    }
+
+    pub fn metadata_summary(mut self) -> Result<Summary> {
+        self.call(&Request::Summary)
+    }
+
+    pub fn download_metadata(mut self) -> Result<MetadataDownload<'a>> {
+        let summary = self.call(&Request::Metadata)?;
+        Ok(MetadataDownload {
+            channel: self.channel,
+            summary,
+        })
+    }
+
+    pub fn set_manual_priority(mut self, is_manual: bool) -> Result<()> {
+        self.call(&Request::Manual(is_manual))
+    }
+
+    pub fn guest_ownership(mut self, node: MachineId) -> Result<Answer> {
+        self.call(&Request::Guests(node))
+    }
+
+    /// The outer error is a failure of the connection, and the inner one the Master's refusal.
+    pub fn declare_dead(mut self, name: &str) -> Result<Reply<()>> {
+        self.exchange(&Request::Dead(name.to_owned()))
+    }
+
+    pub fn restore_local_guests(mut self, name: &str) -> Result<()> {
+        self.call(&Request::Restore(name.to_owned()))
+    }
+
+    pub fn confirm_no_guest_taken(mut self, node: MachineId) -> Result<()> {
+        self.call(&Request::Untouched(node))
+    }
+
+    fn call<T: DeserializeOwned>(&mut self, request: &Request) -> Result<T> {
+        self.exchange(request)?.map_err(|reason| anyhow!(reason))
+    }
+
+    fn exchange<T: DeserializeOwned>(&mut self, request: &Request) -> Result<Reply<T>> {
+        self.channel.send_json(request)?;
+        self.channel.receive_json()
+    }
+}
+
+/// Metadata that another node has begun to send.
+pub struct MetadataDownload<'a> {
+    channel: Channel<'a>,
+    summary: Summary,
+}
+
+/// Everything that comes with a metadata file.
+pub struct FetchedMetadata {
+    pub summary: Summary,
+    pub changes: Joined,
+    pub sessions: Vec<u8>,
+}
+
+impl MetadataDownload<'_> {
+    /// Receives the metadata file, which comes first.
+    pub fn receive_base(&mut self, file: &mut impl Write) -> Result<()> {
+        self.channel.receive_stream(file)
+    }
+
+    /// Receives all that follows the metadata file.
+    pub fn finish(mut self) -> Result<FetchedMetadata> {
+        let log = self.receive_bytes()?;
+        let unlocks = self.receive_bytes()?;
+        let sessions = self.receive_bytes()?;
+
+        Ok(FetchedMetadata {
+            changes: Joined {
+                log,
+                next: self.summary.version,
+                unlocks,
+            },
+            summary: self.summary,
+            sessions,
+        })
+    }
+
+    fn receive_bytes(&mut self) -> Result<Vec<u8>> {
+        let mut bytes = Vec::new();
+        self.channel.receive_stream(&mut bytes)?;
+        Ok(bytes)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn requests_keep_their_released_spelling() {
+        for (request, wanted) in [
+            (Request::Summary, r#""Summary""#),
+            (Request::Metadata, r#""Metadata""#),
+            (Request::Manual(true), r#"{"Manual":true}"#),
+            (Request::Dead("b".to_owned()), r#"{"Dead":"b"}"#),
+            (Request::Restore("b".to_owned()), r#"{"Restore":"b"}"#),
+        ] {
+            assert_eq!(serde_json::to_string(&request).unwrap(), wanted);
+        }
+    }
+}

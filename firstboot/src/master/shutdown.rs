@@ -1,0 +1,77 @@
+//! What a node waits for before it powers off, so that the cluster keeps its majority and its
+//! newest metadata.
+
+use std::time::Duration;
+
+use anyhow::Result;
+
+use super::guard::halt::must_wait_before_power_off;
+use super::guard::view::View;
+use crate::host::failpoint::{Precaution, is_left_out};
+use crate::host::files;
+use crate::host::system::System;
+use crate::host::wait::Wait;
+
+/// This file exists while `cias end-services` waits for the failover manager to fetch the final
+/// metadata, or to hand it to the other nodes.
+pub(super) const FINAL_COPY_REQUEST: &str = "/run/cias/final-copy-wanted";
+
+/// How long the last Master waits for the others to fetch. A battery may be running out.
+pub(super) const FINAL_COPY_TIMEOUT: Duration = Duration::from_secs(45);
+
+/// How long a node that shuts down waits to be removed from the voter set.
+const VOTER_REMOVAL_TIMEOUT: Duration = Duration::from_secs(45);
+
+/// How much longer a node waits in a shutdown of the whole site, where another node may still be
+/// shutting guests down.
+const SITE_SHUTDOWN_TIMEOUT: Duration = Duration::from_mins(4);
+
+/// Waits until this node is removed from the voter set, so that the others keep their majority
+/// while it is off. The election daemon asks for that as soon as the node's services have stopped.
+///
+/// In a shutdown of the whole site the node keeps its vote, and waits until all nodes have stopped
+/// their services.
+pub(super) fn give_vote_back(system: &System) -> Result<()> {
+    if wait_until_no_longer_needed(system, VOTER_REMOVAL_TIMEOUT)? {
+        return Ok(());
+    }
+
+    if !is_site_shutdown(system) {
+        log::warn!(
+            "no Master has taken this node's vote back, so it counts as unreachable while it is off"
+        );
+    } else if !wait_until_no_longer_needed(system, SITE_SHUTDOWN_TIMEOUT)? {
+        log::warn!(
+            "the site shuts down, and this node goes off before all others have ended their services"
+        );
+    }
+    Ok(())
+}
+
+/// Returns whether the other nodes could do without this one within `timeout`.
+fn wait_until_no_longer_needed(system: &System, timeout: Duration) -> Result<bool> {
+    Wait::new(system.runner, timeout).until(|| {
+        let view = View::read(&system.root);
+        Ok(view.is_none_or(|view| !must_wait_before_power_off(&view)))
+    })
+}
+
+/// In a shutdown of the whole site, waits until this node has the final metadata, or has handed it
+/// to the others. This is the last step of `cias end-services`.
+pub(super) fn wait_for_final_copy(system: &System) -> Result<()> {
+    let root = &system.root;
+    if !is_site_shutdown(system) || is_left_out(Precaution::FinalCopy) {
+        return Ok(());
+    }
+
+    files::write(&root.path(FINAL_COPY_REQUEST), "", 0o644)?;
+    let timeout = FINAL_COPY_TIMEOUT + Duration::from_secs(15);
+    if !Wait::new(system.runner, timeout).until(|| Ok(!root.has(FINAL_COPY_REQUEST)))? {
+        log::warn!("this node may lack the final metadata: power the last Master on, too");
+    }
+    files::remove(&root.path(FINAL_COPY_REQUEST))
+}
+
+fn is_site_shutdown(system: &System) -> bool {
+    View::read(&system.root).is_some_and(|view| view.is_site_shutdown())
+}
