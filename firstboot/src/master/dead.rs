@@ -71,8 +71,8 @@ pub fn declare(site: &Site, master: Ipv4Addr, name: &str) -> Result<()> {
 }
 
 /// Asks the Master to restore the guests that have a local disk on the unreachable node `name`, and
-/// returns once their moves are recorded. The Master refuses unless the restore is due and that node
-/// has certainly frozen them.
+/// returns once their moves are recorded. The Master refuses unless the restore is due and that
+/// node has certainly frozen them.
 pub fn request_restore(site: &Site, master: Ipv4Addr, name: &str) -> Result<()> {
     rpc::Client::connect(master, &site.secrets.key, &|_| true)?.restore_local_guests(name)
 }

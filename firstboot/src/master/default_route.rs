@@ -1,11 +1,12 @@
 //! Routes the connections that the Master opens itself through the upstream router instead of the
-//! gateway VM. That lets the Master fetch the gateway's archive, and report that the gateway is down.
+//! gateway VM. That lets the Master fetch the gateway's archive, and report that the gateway is
+//! down.
 //!
 //! The main table keeps its default route, because replies to clients that the gateway VM has
-//! forwarded must go back through that VM. Replies have a source address, while a new connection has
-//! none until its route is chosen. So a rule for the source 0.0.0.0 selects a table with the other
-//! default route. For every destination that has its own route in the main table, that table has a
-//! `throw` route, which hands the lookup back.
+//! forwarded must go back through that VM. Replies have a source address, while a new connection
+//! has none until its route is chosen. So a rule for the source 0.0.0.0 selects a table with the
+//! other default route. For every destination that has its own route in the main table, that table
+//! has a `throw` route, which hands the lookup back.
 //!
 //! A forwarded client may be in the WAN subnet, which the Master reaches directly. A second table
 //! routes replies to such a client through the gateway VM too, which gives them the source address
@@ -43,7 +44,8 @@ pub fn update(system: &System, site: &Site) -> Result<()> {
     Ok(())
 }
 
-/// Removes rule and routes from a node that has lost the WAN address. `rules` is the output of `ip rule show`.
+/// Removes rule and routes from a node that has lost the WAN address. `rules` is the output of
+/// `ip rule show`.
 pub(super) fn remove(runner: &dyn Runner, rules: &str) -> Result<()> {
     for command in removal(rules) {
         runner.run(&command)?;
@@ -75,8 +77,8 @@ fn changes(runner: &dyn Runner, site: &Site) -> Result<Vec<Command>> {
 
     let rules = runner.run(&ip(["rule", "show"]))?.stdout;
     if site.gateway.is_none() {
-        // The default route leads to one of the site's own routers, and the upstream router may not know
-        // the networks behind that one.
+        // The default route leads to one of the site's own routers, and the upstream router may not
+        // know the networks behind that one.
         return Ok(removal(&rules));
     }
 
@@ -109,8 +111,8 @@ fn changes(runner: &dyn Runner, site: &Site) -> Result<Vec<Command>> {
     Ok(commands)
 }
 
-/// The commands that give [`TABLE`] its default route through `router`, and a `throw` route for each
-/// route of the main table.
+/// The commands that give [`TABLE`] its default route through `router`, and a `throw` route for
+/// each route of the main table.
 fn route_changes(
     runner: &dyn Runner,
     wan_address: Ipv4Addr,
@@ -164,7 +166,8 @@ fn has_route(routes: &str, words: &[&str]) -> bool {
     })
 }
 
-/// The destinations in the output of `ip route show`, without the default. A type such as `throw` may come first.
+/// The destinations in the output of `ip route show`, without the default. A type such as `throw`
+/// may come first.
 fn destinations(routes: &str) -> BTreeSet<&str> {
     let is_address = |word: &&str| word.starts_with(|first: char| first.is_ascii_digit());
     routes

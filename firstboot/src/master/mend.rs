@@ -18,7 +18,8 @@ use crate::services::keepalived::BRIDGE;
 use crate::services::keepalived::conf::{self, FILE, MARK};
 use crate::services::keepalived::service::{self, Running, running};
 
-/// How long the addresses may take to appear after a reload: longer than a node waits for another Master.
+/// How long the addresses may take to appear after a reload: longer than a node waits for another
+/// Master.
 const COME: Duration = Duration::from_secs(15);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -30,8 +31,8 @@ pub enum Trouble {
 }
 
 impl Trouble {
-    /// How long the fault must last before it is repaired: a start, a stop or a change of Master takes
-    /// some seconds.
+    /// How long the fault must last before it is repaired: a start, a stop or a change of Master
+    /// takes some seconds.
     pub fn lasts(self) -> Duration {
         match self {
             Self::Crashed => Duration::from_secs(10),
@@ -96,8 +97,8 @@ pub fn mend(system: &System, trouble: Trouble, may_be_master: bool) -> Result<()
             service::reload(system)?;
 
             if Wait::new(system.runner, COME).until(|| Ok(has_all(&addresses)))? {
-                // A keepalived that stayed Master does not run `cias promote`, but the routes vanished with the
-                // interface.
+                // A keepalived that stayed Master does not run `cias promote`, but the routes
+                // vanished with the interface.
                 transitions::moved(&system.root, Moved::Here)?;
             }
             Ok(())
@@ -110,7 +111,8 @@ pub(super) fn release_addresses(system: &System) -> Result<()> {
     release(system, &addresses(&system.root))
 }
 
-/// Removes the addresses that a killed keepalived has left behind. A new one would not know of them.
+/// Removes the addresses that a killed keepalived has left behind. A new one would not know of
+/// them.
 fn release(system: &System, addresses: &[(Ipv4Addr, u8)]) -> Result<()> {
     let present: Vec<_> = addresses
         .iter()

@@ -73,8 +73,9 @@ impl Node {
         self.is_outdated.load(Ordering::Relaxed) || self.is_ended.load(Ordering::Relaxed)
     }
 
-    /// Keeps `is_outdated` current until the last clone of this value is dropped. That takes a thread,
-    /// because it reads the disk. An invalid site file may be in the middle of an edit, and is ignored.
+    /// Keeps `is_outdated` current until the last clone of this value is dropped. That takes a
+    /// thread, because it reads the disk. An invalid site file may be in the middle of an edit, and
+    /// is ignored.
     fn watch(&self, loaded_version: Option<SiteFileVersion>) {
         let root = self.root.clone();
         let flag = Arc::downgrade(&self.is_outdated);
@@ -130,8 +131,8 @@ fn stamp(root: &Sysroot) -> Option<SiteFileVersion> {
 }
 
 /// Runs the `work` of the daemon `name` as soon as the node can vote. After an error it retries in
-/// the same process, because init suspends a process that exits too often for minutes. `cias status`
-/// shows the error.
+/// the same process, because init suspends a process that exits too often for minutes.
+/// `cias status` shows the error.
 pub fn run(root: &Sysroot, name: &str, work: impl Fn(&Node) -> Result<()>) -> Result<()> {
     root.needs_root(&format!("cias {name}"))?;
     files::make_folder(&root.path(runtime::FOLDER), 0o755)?;
@@ -146,7 +147,8 @@ pub fn run(root: &Sysroot, name: &str, work: impl Fn(&Node) -> Result<()>) -> Re
         0o644,
     )?;
 
-    // SIGTERM only sets a flag, because the election daemon must disarm the watchdog before it exits.
+    // SIGTERM only sets a flag, because the election daemon must disarm the watchdog before it
+    // exits.
     let is_ended = Arc::new(AtomicBool::new(false));
     signal_hook::flag::register(signal_hook::consts::SIGTERM, is_ended.clone())?;
 

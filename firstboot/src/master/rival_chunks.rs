@@ -1,5 +1,5 @@
-//! `cias rival-chunks`: the administrator decides what becomes of the chunks that a node has written
-//! under a rival history.
+//! `cias rival-chunks`: the administrator decides what becomes of the chunks that a node has
+//! written under a rival history.
 
 use std::io::BufRead;
 
@@ -118,7 +118,8 @@ pub fn set_aside(root: &Sysroot) -> Result<String> {
     })
 }
 
-/// Starts the chunkserver with all its chunks. The administrator confirms by typing the cluster's name.
+/// Starts the chunkserver with all its chunks. The administrator confirms by typing the cluster's
+/// name.
 pub fn admit(root: &Sysroot, mut input: impl BufRead) -> Result<String> {
     command::logged(root, COMMAND, LOG, |system| {
         let Some(quarantine) = Quarantine::read(root)? else {

@@ -1,9 +1,9 @@
-//! Decides whether this node may hold the Master's addresses. Once the nodes vote, only the election
-//! daemon decides that.
+//! Decides whether this node may hold the Master's addresses. Once the nodes vote, only the
+//! election daemon decides that.
 //!
-//! Until then only the founder may, and the agent checks that every few seconds. keepalived's health
-//! script, `cias check-master`, only reads the cached result ([`super::verdict`]), because it must
-//! finish in time even on a busy machine. This static program starts faster than a shell.
+//! Until then only the founder may, and the agent checks that every few seconds. keepalived's
+//! health script, `cias check-master`, only reads the cached result ([`super::verdict`]), because
+//! it must finish in time even on a busy machine. This static program starts faster than a shell.
 //!
 //! The cluster's file system may block, and on the target's kernel a process that is blocked there
 //! cannot even be killed. So the check runs in a child process, which is abandoned after a timeout.
@@ -41,8 +41,9 @@ pub fn set_mask() {
     umask(Mode::S_IWGRP | Mode::S_IWOTH);
 }
 
-/// `cias check-master`: succeeds if this node may hold the addresses. Before the nodes vote it reports
-/// the agent's last result, and runs a check of its own if there has been none since the boot.
+/// `cias check-master`: succeeds if this node may hold the addresses. Before the nodes vote it
+/// reports the agent's last result, and runs a check of its own if there has been none since the
+/// boot.
 pub fn check(root: &Sysroot) -> Result<()> {
     set_mask();
     if let Some(answer) = ask_guard(root) {
@@ -83,7 +84,8 @@ fn ask_guard(root: &Sysroot) -> Option<Result<View>> {
 pub fn expects_addresses(root: &Sysroot) -> bool {
     match ask_guard(root) {
         Some(answer) => answer.is_ok_and(|view| view.leader().is_none_or(|(id, _)| id == view.me)),
-        // As for keepalived, the last verdict stays valid until it expires, even if a later check was too slow.
+        // As for keepalived, the last verdict stays valid until it expires, even if a later check
+        // was too slow.
         None => matches!(verdict::read(root), Ok(Some(Verdict::Yes))),
     }
 }
@@ -134,8 +136,8 @@ fn look_beside(root: &Sysroot, options: &[&str], timeout: Duration) -> Result<()
     Err(Class::TryLater.error(reason.to_owned()))
 }
 
-/// Runs the check without a timeout. An error says why this node may not be Master. With `store_result`
-/// the result is written for the health script.
+/// Runs the check without a timeout. An error says why this node may not be Master. With
+/// `store_result` the result is written for the health script.
 pub fn look(root: &Sysroot, store_result: bool) -> Result<()> {
     // The parent process takes this one's stderr as the reason, so nothing else may be printed.
     let _muted = cias_host::logging::mute();
@@ -152,8 +154,8 @@ fn look_as(system: &System, store_result: bool) -> Result<()> {
     let result = installed::load(root).and_then(|site| is_master(system, &site));
     let refusal = result.as_ref().err().map(|error| format!("{error:#}"));
 
-    // If the check itself failed, as while somebody edits the site file, the last result stays valid
-    // until it expires.
+    // If the check itself failed, as while somebody edits the site file, the last result stays
+    // valid until it expires.
     let is_inconclusive = result
         .as_ref()
         .is_err_and(|error| Class::of(error) != Class::TryLater);
@@ -190,8 +192,8 @@ pub fn is_master(system: &System, site: &Site) -> Result<()> {
 
     members::needs_mounted(root)?;
     let members = Members::read(root)?.unwrap_or_default();
-    // No proof that /etc/pve is live is needed: only the founder can be Master, and a dead cman is no
-    // reason to take the VIP away from MooseFS.
+    // No proof that /etc/pve is live is needed: only the founder can be Master, and a dead cman is
+    // no reason to take the VIP away from MooseFS.
     if !members.is_quorate_in(&site.site.cluster_name) || !members::claims_writable(root) {
         return not_master(files::NO_QUORUM.to_owned());
     }

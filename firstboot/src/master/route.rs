@@ -1,5 +1,6 @@
 //! Routes replies from the Master's WAN address through the upstream router. That takes a routing
-//! table and a rule for that source address, and keepalived 1.2.2 cannot set rules (docs/facts.md 17).
+//! table and a rule for that source address, and keepalived 1.2.2 cannot set rules
+//! (docs/facts.md 17).
 //!
 //! The table also has the networks that the bridge reaches directly, without the router.
 
@@ -97,8 +98,8 @@ impl Way {
     }
 }
 
-/// Removes all that [`Way::add`] may have added, for any address, and the Master's default route. Returns whether there
-/// was something.
+/// Removes all that [`Way::add`] may have added, for any address, and the Master's default route.
+/// Returns whether there was something.
 pub fn remove(runner: &dyn Runner) -> Result<bool> {
     let rules = runner.run(&ip("rule").arg("show"))?.stdout;
     default_route::remove(runner, &rules)?;

@@ -1,8 +1,9 @@
 //! The requests that a node's failover manager answers, for other nodes and for commands such as
-//! `cias switch`. [`Client`] and [`Handler`] are the two ends, with one typed method for each request.
+//! `cias switch`. [`Client`] and [`Handler`] are the two ends, with one typed method for each
+//! request.
 //!
-//! A connection carries one request. ssh is not used, because its keys are in `/etc/pve`, which hangs
-//! while a node dies.
+//! A connection carries one request. ssh is not used, because its keys are in `/etc/pve`, which
+//! hangs while a node dies.
 
 use anyhow::anyhow;
 use std::io::Write;
@@ -49,7 +50,8 @@ pub trait Handler {
     /// On the Master: counts the node `name` as powered off.
     fn declare_dead(&self, name: &str) -> Result<()>;
 
-    /// On the Master: restores the guests that have a local disk on the node `name`, if that is due.
+    /// On the Master: restores the guests that have a local disk on the node `name`, if that is
+    /// due.
     fn restore_local_guests(&self, name: &str) -> Result<()>;
 
     /// Succeeds if this node has taken no guest from `node`.

@@ -14,7 +14,8 @@ use crate::services::{keepalived, moosefs};
 pub enum Occasion {
     /// The Master's addresses have left this node.
     AddressesGone,
-    /// This founder has stopped in favour of another one, which must be the only one that clients reach.
+    /// This founder has stopped in favour of another one, which must be the only one that clients
+    /// reach.
     GivingWay,
     /// This node was removed from its cluster, and must not confuse the others.
     Removed,
@@ -30,8 +31,8 @@ fn ends(reason: Occasion) -> &'static [End] {
         // The metadata server comes first, because two of them would create two histories. The web
         // interface keeps running: it shows whichever server has the VIP, and takes long to stop.
         Occasion::AddressesGone => &[moosefs::shutdown::end_metadata_server, route::give_up],
-        // Here the metadata server comes last: saving may take a while, and clients must find the other
-        // founder soon.
+        // Here the metadata server comes last: saving may take a while, and clients must find the
+        // other founder soon.
         Occasion::GivingWay => &[
             keepalived::service::end,
             enrol::service::end,
@@ -47,7 +48,8 @@ fn ends(reason: Occasion) -> &'static [End] {
     }
 }
 
-/// Stops the services for this occasion, until the next boot. A failure does not skip the other steps.
+/// Stops the services for this occasion, until the next boot. A failure does not skip the other
+/// steps.
 pub fn end(system: &System, reason: Occasion) -> Result<()> {
     let mut failed = Vec::new();
     for step in ends(reason) {

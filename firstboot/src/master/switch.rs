@@ -224,7 +224,8 @@ fn await_master(system: &System, id: MachineId, name: &str) -> Result<()> {
     Ok(())
 }
 
-/// Gives each living node its own priority back, and returns the names of those that had another one.
+/// Gives each living node its own priority back, and returns the names of those that had another
+/// one.
 fn release_all<'v>(site: &Site, view: &'v View) -> Result<Vec<&'v str>> {
     let mut released = Vec::new();
     for (_, status) in view.living() {

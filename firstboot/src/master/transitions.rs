@@ -1,12 +1,12 @@
 //! `cias promote` and `cias demote`: keepalived runs them when the Master's addresses come or go.
 //!
 //! If two nodes start at the same time, both are promoted, and one of them is demoted within
-//! milliseconds (docs/facts.md 17). Calls may also overtake each other. So they run one at a time, and
-//! act on the addresses that the node really has.
+//! milliseconds (docs/facts.md 17). Calls may also overtake each other. So they run one at a time,
+//! and act on the addresses that the node really has.
 //!
-//! These commands add load to a busy machine, so they do only what cannot wait: they set the routes,
-//! and stop a metadata server whose addresses are gone. The agent starts a metadata server when it
-//! sees the addresses arrive. Once the nodes vote, the failover manager does that.
+//! These commands add load to a busy machine, so they do only what cannot wait: they set the
+//! routes, and stop a metadata server whose addresses are gone. The agent starts a metadata server
+//! when it sees the addresses arrive. Once the nodes vote, the failover manager does that.
 
 use std::net::Ipv4Addr;
 use std::time::Duration;
@@ -132,7 +132,8 @@ mod tests {
     const WAN: &str =
         "[network]\nwan_address = \"192.168.56.101/24\"\nwan_gateway = \"192.168.56.1\"\n";
 
-    /// The result, the commands and the time slept. Each check for the VIP gets the next value of `looks`.
+    /// The result, the commands and the time slept. Each check for the VIP gets the next value of
+    /// `looks`.
     fn run(
         more: &str,
         transition: Moved,

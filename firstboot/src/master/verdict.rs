@@ -13,8 +13,8 @@ use crate::host::system::Sysroot;
 pub const FILE: &str = "/run/cias/master-verdict.json";
 
 /// How long a positive result is valid, counted from the start of its check. On a busy machine a
-/// check may take long, and the cluster's file system may not answer at all. A node that has lost its
-/// role and cannot find that out keeps the addresses no longer than this.
+/// check may take long, and the cluster's file system may not answer at all. A node that has lost
+/// its role and cannot find that out keeps the addresses no longer than this.
 pub const HOLDS: u64 = 60;
 
 /// The content of [`FILE`].

@@ -1,4 +1,5 @@
-//! Shuts a VM down by its power button. Unlike `qm shutdown`, this needs neither `/etc/pve` nor the VM's configuration.
+//! Shuts a VM down by its power button. Unlike `qm shutdown`, this needs neither `/etc/pve` nor the
+//! VM's configuration.
 
 use std::io::Write;
 use std::os::unix::net::UnixStream;

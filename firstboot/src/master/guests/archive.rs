@@ -19,10 +19,12 @@ use crate::services::moosefs::steps::POINT;
 /// How long reading the configuration at the start of a VM's archive may take.
 const HEADER_TIMEOUT: Duration = Duration::from_mins(2);
 
-/// The slowest acceptable read of a whole archive, in bytes per second. A read of a lost chunk hangs for ever.
+/// The slowest acceptable read of a whole archive, in bytes per second. A read of a lost chunk
+/// hangs for ever.
 const SLOWEST_READ: u64 = 1_000_000;
 
-/// The pause before a failed step of a restore or start is repeated: `MooseFS` is slow right after a takeover.
+/// The pause before a failed step of a restore or start is repeated: `MooseFS` is slow right after
+/// a takeover.
 const RETRY_PAUSE: Duration = Duration::from_secs(10);
 
 /// Where vzdump puts a container's configuration in its archive.
@@ -47,8 +49,9 @@ pub struct Archive {
     pub notes: Vec<String>,
 }
 
-/// The finished archives with a guest's id on `MooseFS` and on each NAS that answers, the newest first. For the
-/// site's `gateway`, this node's own copy comes before them. Only file names are read.
+/// The finished archives with a guest's id on `MooseFS` and on each NAS that answers, the newest
+/// first. For the site's `gateway`, this node's own copy comes before them. Only file names are
+/// read.
 pub fn candidates(root: &Sysroot, kind: Kind, id: u32, gateway: Option<u32>) -> Vec<String> {
     let _muted = cias_host::logging::mute();
     let runner = cias_platform::programs::quiet_runner();
@@ -118,8 +121,9 @@ pub fn with_age(root: &Sysroot, path: &str) -> String {
     }
 }
 
-/// When the backup was made. The file's modification time is exact unless the file was copied. The time in its name
-/// is in the node's time zone, so it is used only if it is more than a day earlier.
+/// When the backup was made. The file's modification time is exact unless the file was copied. The
+/// time in its name is in the node's time zone, so it is used only if it is more than a day
+/// earlier.
 fn made_at(root: &Sysroot, path: &str) -> Option<SystemTime> {
     let modified = root
         .path(path)
@@ -151,12 +155,14 @@ pub struct Chooser<'a> {
 }
 
 impl Chooser<'_> {
-    /// The newest archive that belongs to the guest, for a plan. A VM's archive is not read to its end.
+    /// The newest archive that belongs to the guest, for a plan. A VM's archive is not read to its
+    /// end.
     pub fn own(&self) -> Result<Archive> {
         self.first(None, |path| self.identify(path))
     }
 
-    /// The newest archive that belongs to the guest and is intact. `planned` is the one that another node has found.
+    /// The newest archive that belongs to the guest and is intact. `planned` is the one that
+    /// another node has found.
     pub fn verified(&self, planned: &str) -> Result<Archive> {
         self.first(Some(planned), |path| {
             // A transient read error must not make an older archive the choice.
@@ -230,8 +236,8 @@ impl Chooser<'_> {
         Duration::from_mins(15) + Duration::from_secs(size / SLOWEST_READ)
     }
 
-    /// Reads the configuration in an archive, and checks that it is the guest's. For a container `tar` reads the whole
-    /// archive, which also verifies it.
+    /// Reads the configuration in an archive, and checks that it is the guest's. For a container
+    /// `tar` reads the whole archive, which also verifies it.
     fn identify(&self, path: &str) -> Result<Archive> {
         let Config { kind, id, .. } = self.guest;
         let read = match kind {
@@ -258,8 +264,9 @@ impl Chooser<'_> {
     }
 }
 
-/// Decides whether an archive belongs to `guest`. Proxmox VE keeps the archives of a destroyed guest, and offers its
-/// id again. Returns notes for the administrator, or the reason for a refusal.
+/// Decides whether an archive belongs to `guest`. Proxmox VE keeps the archives of a destroyed
+/// guest, and offers its id again. Returns notes for the administrator, or the reason for a
+/// refusal.
 fn compare(guest: &Config, archived: &Config, trigger: Trigger) -> Result<Vec<String>, String> {
     if !is_same_guest(guest, archived) {
         return Err(format!(
@@ -292,7 +299,8 @@ fn compare(guest: &Config, archived: &Config, trigger: Trigger) -> Result<Vec<St
     Ok(differences)
 }
 
-/// Whether two configurations describe the same guest: by a common MAC address, or by name if either has no NIC.
+/// Whether two configurations describe the same guest: by a common MAC address, or by name if
+/// either has no NIC.
 pub fn is_same_guest(one: &Config, other: &Config) -> bool {
     if one.kind != other.kind {
         false

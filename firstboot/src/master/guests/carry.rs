@@ -1,5 +1,5 @@
-//! The steps that a node does for a guest's move: it hands the guest over, or restores and starts it. Each step is
-//! idempotent.
+//! The steps that a node does for a guest's move: it hands the guest over, or restores and starts
+//! it. Each step is idempotent.
 
 use std::time::Duration;
 
@@ -105,14 +105,16 @@ fn run_step(
     }
 }
 
-/// Ends a move that has failed. The guest goes back to its old node, where it may still run or be frozen.
+/// Ends a move that has failed. The guest goes back to its old node, where it may still run or be
+/// frozen.
 fn fail(system: &System, guest_move: &Move, step: Part, error: &anyhow::Error) -> Result<()> {
     let root = &system.root;
     let Move {
         id, kind, from, to, ..
     } = guest_move;
 
-    // An administrator who has declared the old node dead wants the guest here, even if it needs a repair to start.
+    // An administrator who has declared the old node dead wants the guest here, even if it needs a
+    // repair to start.
     let stays_here =
         step == Part::Start && (guest_move.is_requested || is_running(system, *kind, *id)?);
     if guest_move.way != Way::Migrate && from != to && !stays_here {
@@ -166,8 +168,8 @@ fn start_moved(system: &System, guest_move: &Move, restore: &Restore) -> Result<
     Ok(notes.join("; "))
 }
 
-/// Empties each CD drive of a stopped guest whose image or disc was on its old node, because the guest could not
-/// start otherwise. Returns a note for each drive.
+/// Empties each CD drive of a stopped guest whose image or disc was on its old node, because the
+/// guest could not start otherwise. Returns a note for each drive.
 pub fn eject_missing_media(root: &Sysroot, file: &str) -> Result<Vec<String>> {
     let guest = Config::read(root, file)?;
     let is_missing = |medium: &&Volume| {

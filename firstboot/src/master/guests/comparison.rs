@@ -1,4 +1,5 @@
-//! What a node does once the Master has told it which guests are still its own. This module does no I/O.
+//! What a node does once the Master has told it which guests are still its own. This module does no
+//! I/O.
 
 use std::collections::BTreeSet;
 
@@ -12,7 +13,8 @@ pub struct Answer {
     /// Which guests belong to the node, and which were taken from it.
     #[serde(flatten)]
     pub ownership: Ownership,
-    /// The taken guests that their new node is still trying to start. If that fails, they are given back.
+    /// The taken guests that their new node is still trying to start. If that fails, they are given
+    /// back.
     #[serde(default)]
     pub starting: BTreeSet<u32>,
 }
@@ -39,12 +41,14 @@ pub enum Action {
     Resume {
         /// VMs to kill first, because they belong to other nodes.
         kill: BTreeSet<u32>,
-        /// VMs to take off the network first. They were restored elsewhere, and are shut down cleanly later.
+        /// VMs to take off the network first. They were restored elsewhere, and are shut down
+        /// cleanly later.
         disconnect: BTreeSet<u32>,
     },
 }
 
-/// Compares the guests on a node with the Master's answer. [`Action::Wait`] is returned only if `may_wait`.
+/// Compares the guests on a node with the Master's answer. [`Action::Wait`] is returned only if
+/// `may_wait`.
 pub fn compare(answer: &Answer, present: &Present, may_wait: bool) -> Action {
     let Ownership {
         owned,
@@ -75,8 +79,9 @@ pub fn compare(answer: &Answer, present: &Present, may_wait: bool) -> Action {
     Action::Resume { kill, disconnect }
 }
 
-/// The guests that the node's own `/etc/pve` still lists, although they have moved. Such a node has formed a cluster
-/// apart from the Master. It gets no lease, because Proxmox VE could start those guests there at any time.
+/// The guests that the node's own `/etc/pve` still lists, although they have moved. Such a node has
+/// formed a cluster apart from the Master. It gets no lease, because Proxmox VE could start those
+/// guests there at any time.
 pub fn outdated(answer: &Answer, listed_here: &BTreeSet<u32>) -> BTreeSet<u32> {
     let Ownership {
         taken, superseded, ..

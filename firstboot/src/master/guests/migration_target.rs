@@ -1,5 +1,5 @@
-//! Checks that a migration overwrites nothing. `qm migrate` and `pvectl migrate` copy over whatever has the same
-//! path on the target, which may be the only copy of a guest's newest data.
+//! Checks that a migration overwrites nothing. `qm migrate` and `pvectl migrate` copy over whatever
+//! has the same path on the target, which may be the only copy of a guest's newest data.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -15,8 +15,8 @@ use crate::host::outcome::Class;
 use crate::host::system::{Sysroot, System};
 use crate::services::guests::own::Kind;
 
-/// Prints which of the paths on standard input exist. It needs only a shell, so the target may run any version of
-/// this program.
+/// Prints which of the paths on standard input exist. It needs only a shell, so the target may run
+/// any version of this program.
 const LIST_EXISTING: &str = r#"while IFS= read -r p; do if [ -e "$p" ] || [ -L "$p" ]; then printf 'exists %s\n' "$p"; fi; done; echo checked"#;
 
 /// The extensions of the files that Proxmox VE takes for disk images.
@@ -48,7 +48,8 @@ pub fn check_by_name(
     refuse_existing(system, id, &copied, &peers::find(&system.root, target)?)
 }
 
-/// A cancelled restore runs to its end, and would then replace the configuration of a guest that has arrived meanwhile.
+/// A cancelled restore runs to its end, and would then replace the configuration of a guest that
+/// has arrived meanwhile.
 fn refuse_during_restore(system: &System, id: u32, target: &str) -> Result<()> {
     match restore::unfinished_configurations(system, target, id).first() {
         None => Ok(()),
@@ -58,7 +59,8 @@ fn refuse_during_restore(system: &System, id: u32, target: &str) -> Result<()> {
     }
 }
 
-/// Everything that the migration copies. For a VM that includes each local image with its id, attached or not.
+/// Everything that the migration copies. For a VM that includes each local image with its id,
+/// attached or not.
 fn copied_paths(root: &Sysroot, kind: Kind, id: u32, own_name: &str) -> Result<BTreeSet<String>> {
     let guest = Config::read(root, &kind.file(own_name, id))?;
     let disks = guest.volumes.iter().chain(&guest.snapshot_volumes);

@@ -1,5 +1,6 @@
-//! The journal of guests that move to another node: one file for each in `/etc/pve`, so that any Master can continue
-//! the move. The location of the guest's configuration shows how far the move has got.
+//! The journal of guests that move to another node: one file for each in `/etc/pve`, so that any
+//! Master can continue the move. The location of the guest's configuration shows how far the move
+//! has got.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -62,7 +63,8 @@ pub fn line(id: u32, node: &str, what: &str) -> String {
     format!("{now} guest {id} of {node} {what}")
 }
 
-/// The file that says that `node` may still hold writes to a shared disk of a guest that was taken from it.
+/// The file that says that `node` may still hold writes to a shared disk of a guest that was taken
+/// from it.
 fn taken_marker(root: &Sysroot, node: &str, id: u32) -> PathBuf {
     root.path(&format!("{TAKEN_DIR}/{node}.{id}"))
 }
@@ -160,7 +162,8 @@ impl Move {
         if self.way == Way::Shared && root.has(&new_config) {
             reassign(root, *kind, *id, to, from)?;
         } else if self.way != Way::Shared && root.has(&old_config) {
-            // The new node then sets the restored disks aside, so that they block no later migration.
+            // The new node then sets the restored disks aside, so that they block no later
+            // migration.
             if root.has(&new_config) {
                 files::rename(
                     &root.path(&new_config),
@@ -179,7 +182,8 @@ impl Move {
     }
 }
 
-/// The file that exists while `cias remove` restores a guest of `node`, which it does without a [`Move`].
+/// The file that exists while `cias remove` restores a guest of `node`, which it does without a
+/// [`Move`].
 pub fn adoption_marker(kind: Kind, node: &str, id: u32) -> String {
     format!("{}.adopting", kind.file(node, id))
 }
@@ -200,10 +204,11 @@ pub fn reassign(root: &Sysroot, kind: Kind, id: u32, from: &str, to: &str) -> Re
     )
 }
 
-/// Cancels the restores of the guests of `node`, which is back, unless their copy is ready to start.
+/// Cancels the restores of the guests of `node`, which is back, unless their copy is ready to
+/// start.
 ///
-/// pmxcfs allows one configuration for each id. So either this rename or the last step of the restore fails, and the
-/// guest never belongs to two nodes.
+/// pmxcfs allows one configuration for each id. So either this rename or the last step of the
+/// restore fails, and the guest never belongs to two nodes.
 pub fn give_back(root: &Sysroot, node: &str) -> Result<()> {
     for guest_move in open(root) {
         let aside = config::aside_of(guest_move.kind, node, guest_move.id);
@@ -251,7 +256,8 @@ pub struct Ownership {
     pub owned: BTreeSet<u32>,
     /// The guests with a shared disk that were taken from the node.
     pub taken: BTreeSet<u32>,
-    /// The guests with only local disks that were restored elsewhere. The node shuts its copies down cleanly.
+    /// The guests with only local disks that were restored elsewhere. The node shuts its copies
+    /// down cleanly.
     #[serde(default)]
     pub superseded: BTreeSet<u32>,
 }

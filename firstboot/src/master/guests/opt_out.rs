@@ -1,8 +1,9 @@
 //! The nodes whose site file does not let a Master take their guests, because it says
 //! `guests.takeover = "leave"` or turns the watchdog off.
 //!
-//! Their heartbeats say so, too. But a node that was cut off during the change has only an old heartbeat, and
-//! may become the Master before it hears a new one. It learns of the change from `/etc/pve`.
+//! Their heartbeats say so, too. But a node that was cut off during the change has only an old
+//! heartbeat, and may become the Master before it hears a new one. It learns of the change from
+//! `/etc/pve`.
 
 use std::collections::BTreeSet;
 

@@ -11,7 +11,8 @@ use crate::services::guests::own::Kind;
 /// The memory that a node keeps for itself.
 const RESERVE: u64 = 1024;
 
-/// The free memory of the reachable nodes. We add it up ourselves, because the figures of Proxmox VE lag.
+/// The free memory of the reachable nodes. We add it up ourselves, because the figures of Proxmox
+/// VE lag.
 #[derive(Clone, Debug)]
 pub struct Room {
     /// The Master's name.
@@ -22,8 +23,8 @@ pub struct Room {
     pub gateway: Option<u32>,
 }
 
-/// The memory of a node's containers in MiB. Heartbeats do not say which containers run, so those that start at
-/// boot are counted.
+/// The memory of a node's containers in MiB. Heartbeats do not say which containers run, so those
+/// that start at boot are counted.
 pub fn container_memory(root: &Sysroot, node: &str) -> u64 {
     let ids = config::owned_of(root, node, Kind::Container).unwrap_or_default();
     let containers = ids
@@ -36,8 +37,8 @@ pub fn container_memory(root: &Sysroot, node: &str) -> u64 {
 }
 
 impl Room {
-    /// Returns the node for a guest and how it gets there, or why it stays down. `newest_archive` is called only if the
-    /// guest needs a restore.
+    /// Returns the node for a guest and how it gets there, or why it stays down. `newest_archive`
+    /// is called only if the guest needs a restore.
     pub fn place(
         &mut self,
         id: u32,
@@ -57,8 +58,8 @@ impl Room {
         Ok((self.choose(id, guest.memory)?, method))
     }
 
-    /// Chooses the node with the most free memory, and reserves `memory` there. The gateway goes to the Master, and any
-    /// other guest only if no other node has enough memory.
+    /// Chooses the node with the most free memory, and reserves `memory` there. The gateway goes to
+    /// the Master, and any other guest only if no other node has enough memory.
     pub fn choose(&mut self, id: u32, memory: u64) -> Result<String, &'static str> {
         let fitting = self.free.iter_mut().filter(|(name, free)| {
             if self.gateway == Some(id) {

@@ -10,8 +10,8 @@ use crate::host::{files, syscalls};
 
 const FOLDER: &str = "/var/run/qemu-server";
 
-/// The process of each VM, by guest id. It is found by QEMU's lock on its pid file, because the number in that file
-/// may belong to another process by now.
+/// The process of each VM, by guest id. It is found by QEMU's lock on its pid file, because the
+/// number in that file may belong to another process by now.
 pub fn running(root: &Sysroot) -> BTreeMap<u32, Pid> {
     let mut processes = BTreeMap::new();
     for name in root.names(FOLDER) {
@@ -24,12 +24,14 @@ pub fn running(root: &Sysroot) -> BTreeMap<u32, Pid> {
     processes
 }
 
-/// Sends a signal to a guest's process. Errors are ignored, because the process may have exited just now.
+/// Sends a signal to a guest's process. Errors are ignored, because the process may have exited
+/// just now.
 pub fn signal(process: Pid, signal: Signal) {
     let _ = kill(process, signal);
 
-    // The kernel delivers SIGSTOP to one thread, and stops the others only once that thread has taken it. A thread
-    // that waits for unreachable storage never does, and the guest's processors would keep running.
+    // The kernel delivers SIGSTOP to one thread, and stops the others only once that thread has
+    // taken it. A thread that waits for unreachable storage never does, and the guest's processors
+    // would keep running.
     if signal == Signal::SIGSTOP {
         for thread in threads(process) {
             let _ = syscalls::signal_thread(process, thread, signal);
@@ -48,8 +50,8 @@ fn threads(process: Pid) -> Vec<Pid> {
         .collect()
 }
 
-/// Was this QEMU started with its processors stopped? vzdump does that to back up a guest that is off. So does the
-/// target of a migration, whose guest runs later.
+/// Was this QEMU started with its processors stopped? vzdump does that to back up a guest that is
+/// off. So does the target of a migration, whose guest runs later.
 pub fn was_started_paused(root: &Sysroot, process: Pid) -> bool {
     let command_line = root
         .attribute(&format!("/proc/{process}/cmdline"))
@@ -78,7 +80,8 @@ mod tests {
     use super::*;
     use crate::host::wait::Wait;
 
-    /// The main thread waits for a child that cannot open a FIFO. Only SIGKILL ends that wait, as with FUSE.
+    /// The main thread waits for a child that cannot open a FIFO. Only SIGKILL ends that wait, as
+    /// with FUSE.
     const STUCK: &str = "import os, sys, threading, time
 threading.Thread(target=time.sleep, args=[600]).start()
 os.mkfifo(sys.argv[1])

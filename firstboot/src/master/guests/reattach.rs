@@ -1,5 +1,5 @@
-//! Builds the configuration of a guest on its new node: restored disks replace the lost ones, and CD drives whose
-//! media the node lacks are emptied. This module does no I/O.
+//! Builds the configuration of a guest on its new node: restored disks replace the lost ones, and
+//! CD drives whose media the node lacks are emptied. This module does no I/O.
 
 use std::collections::BTreeSet;
 
@@ -16,11 +16,11 @@ pub struct Merged {
     pub needless_copies: Vec<String>,
 }
 
-/// Returns the configuration `current`, whose file contains `text`, with the disks of `restored` in place of the lost
-/// ones. Snapshots are left out, because an archive has none.
+/// Returns the configuration `current`, whose file contains `text`, with the disks of `restored` in
+/// place of the lost ones. Snapshots are left out, because an archive has none.
 ///
-/// `archived` is the configuration in the archive. Without it, disks are matched by their keys alone, and no restored
-/// file counts as needless.
+/// `archived` is the configuration in the archive. Without it, disks are matched by their keys
+/// alone, and no restored file counts as needless.
 pub fn vm(
     text: &str,
     current: &Config,
@@ -60,7 +60,8 @@ pub fn vm(
         }
     }
 
-    // Whatever else the restore has created becomes an unused disk, unless it duplicates a current one.
+    // Whatever else the restore has created becomes an unused disk, unless it duplicates a current
+    // one.
     let mut unused: BTreeSet<&String> = restored
         .with_role(Role::Unused)
         .map(|disk| &disk.name)
@@ -107,7 +108,8 @@ fn duplicates_current_disk(
         return false;
     };
 
-    // A volume that the restore has not replaced keeps its archived name, and is not ours to delete.
+    // A volume that the restore has not replaced keeps its archived name, and is not ours to
+    // delete.
     original.name != copy.name
         && current
             .with_role(Role::Disk)
@@ -118,7 +120,8 @@ fn disk_at<'c>(guest: &'c Config, key: &str) -> Option<&'c Volume> {
     guest.with_role(Role::Disk).find(|disk| disk.key == key)
 }
 
-/// The restored copy of `disk`, which may have been given another key or another storage since the backup.
+/// The restored copy of `disk`, which may have been given another key or another storage since the
+/// backup.
 fn copy_of<'r>(
     disk: &Volume,
     current: &Config,
@@ -135,7 +138,8 @@ fn copy_of<'r>(
         return disk_at(restored, &original.key);
     }
 
-    // The disk has a new name. The archived disk with its key is its predecessor, unless that is attached elsewhere now.
+    // The disk has a new name. The archived disk with its key is its predecessor, unless that is
+    // attached elsewhere now.
     let predecessor = disk_at(archived, &disk.key)?;
     let has_other_key_now = current
         .with_role(Role::Disk)

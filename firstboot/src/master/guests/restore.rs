@@ -1,5 +1,5 @@
-//! Restores a guest on this node from an archive. Only the disks that were lost come from the archive: a VM keeps its
-//! current settings and all disks that this node reaches.
+//! Restores a guest on this node from an archive. Only the disks that were lost come from the
+//! archive: a VM keeps its current settings and all disks that this node reaches.
 
 use std::time::Duration;
 
@@ -24,8 +24,8 @@ pub struct Restore<'a> {
     pub system: &'a System<'a>,
     /// This node's name.
     pub me: &'a str,
-    /// The file with the guest's configuration, which was renamed to free the guest's id. If the file disappears, the
-    /// guest has been given back to its old node.
+    /// The file with the guest's configuration, which was renamed to free the guest's id. If the
+    /// file disappears, the guest has been given back to its old node.
     pub previous: &'a str,
     /// Whether this node cannot use a volume of that configuration.
     pub is_lost: &'a dyn Fn(&Volume) -> bool,
@@ -35,8 +35,8 @@ pub struct Restore<'a> {
 }
 
 impl Restore<'_> {
-    /// Restores the newest archive that passes all checks, and returns it with all notes for the administrator.
-    /// `planned` is the archive that another node has found.
+    /// Restores the newest archive that passes all checks, and returns it with all notes for the
+    /// administrator. `planned` is the archive that another node has found.
     pub fn run(&self, planned: &str) -> Result<Archive> {
         let root = &self.system.root;
         let text = root.text(self.previous)?;
@@ -56,7 +56,8 @@ impl Restore<'_> {
         Ok(archive)
     }
 
-    /// Finishes a restore that was interrupted after its disks were written, and returns notes for the administrator.
+    /// Finishes a restore that was interrupted after its disks were written, and returns notes for
+    /// the administrator.
     pub fn finish(&self) -> Result<Vec<String>> {
         let root = &self.system.root;
         self.apply_settings(
@@ -96,7 +97,8 @@ impl Restore<'_> {
             return Ok(());
         }
 
-        // qmrestore cleans up after every failure but this one, which means that another node has the id by now.
+        // qmrestore cleans up after every failure but this one, which means that another node has
+        // the id by now.
         if output
             .stderr
             .contains("unable to commit configuration file")
@@ -135,7 +137,8 @@ impl Restore<'_> {
 
         let private = format!("{storage_path}/private/{id}");
         let mount_point = format!("{LOCAL_STORAGE_PATH}/root/{id}");
-        // The empty mount point stays behind when a container leaves a node, and vzrestore refuses it.
+        // The empty mount point stays behind when a container leaves a node, and vzrestore refuses
+        // it.
         files::remove_empty_folder(&root.path(&mount_point))?;
         if let Some(existing) = [private, mount_point]
             .iter()
@@ -152,7 +155,8 @@ impl Restore<'_> {
         Ok(())
     }
 
-    /// Replaces the archive's settings by the current ones. `archived` is known only right after the disks were written.
+    /// Replaces the archive's settings by the current ones. `archived` is known only right after
+    /// the disks were written.
     fn apply_settings(
         &self,
         text: &str,
@@ -182,7 +186,8 @@ impl Restore<'_> {
     }
 }
 
-/// The files that qmrestore has created, from its lines `map 'drive-virtio0' to 'FILE' (write zeros = 0)`.
+/// The files that qmrestore has created, from its lines
+/// `map 'drive-virtio0' to 'FILE' (write zeros = 0)`.
 fn new_images(output: &Output) -> impl Iterator<Item = &str> {
     let maps = output
         .stdout

@@ -48,7 +48,8 @@ fn restore_move() -> Move {
     Move::new(101, "a", "b", Way::Restore(NEW.to_owned()))
 }
 
-/// Fake programs: an archive is just the text of its configuration, and a restore writes `restored`.
+/// Fake programs: an archive is just the text of its configuration, and a restore writes
+/// `restored`.
 fn programs(root: &Sysroot, restored: &str) -> Fake {
     let reader = root.clone();
     let writer = root.clone();
@@ -208,7 +209,8 @@ fn a_damaged_archive_gives_way_to_an_older_one() {
     );
 }
 
-/// The configurations are those that the real `qmrestore` left for a data disk in the archive, and with `backup=no`.
+/// The configurations are those that the real `qmrestore` left for a data disk in the archive, and
+/// with `backup=no`.
 #[test]
 fn a_current_disk_on_shared_storage_stays_attached() {
     let data = "virtio1: a_mfs:101/vm-101-disk-1.raw";

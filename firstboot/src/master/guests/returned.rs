@@ -1,5 +1,5 @@
-//! What a returning node does about guests that were restored elsewhere while it was away: it shuts its old copies
-//! down, and sets their disks aside.
+//! What a returning node does about guests that were restored elsewhere while it was away: it shuts
+//! its old copies down, and sets their disks aside.
 
 use anyhow::Result;
 use cias_platform::pmxcfs::cias::REMOVED_NODES_DIR;
@@ -20,7 +20,8 @@ pub struct Leftover {
     pub id: u32,
     kind: Kind,
     file: String,
-    /// The name that this server had at that time, if it has been removed and has joined again since.
+    /// The name that this server had at that time, if it has been removed and has joined again
+    /// since.
     former_name: Option<String>,
 }
 
@@ -75,8 +76,8 @@ pub fn leftovers(root: &Sysroot, own_name: &str, former_names: &[String]) -> Vec
     leftovers
 }
 
-/// Shuts the old copy of a guest down and sets it aside, as far as that is safe now. Returns the copy once it is done.
-/// The caller has proven that `/etc/pve` is current.
+/// Shuts the old copy of a guest down and sets it aside, as far as that is safe now. Returns the
+/// copy once it is done. The caller has proven that `/etc/pve` is current.
 pub fn settle(
     system: &System,
     own_name: &str,
@@ -116,7 +117,8 @@ pub fn settle(
         superseded::shut_down(system, &guest)?;
     }
 
-    // The new node needs the configuration until its copy runs, and gives the guest back if that fails.
+    // The new node needs the configuration until its copy runs, and gives the guest back if that
+    // fails.
     let _lock = set_aside::lock(root)?;
     if is_moving() || !root.has(file) {
         return Ok(None);

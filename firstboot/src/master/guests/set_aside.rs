@@ -1,8 +1,9 @@
-//! Copies of guests that are kept but not in use: the local disks of a guest that was restored elsewhere, or that
-//! `cias revert` has replaced. Only the administrator deletes them.
+//! Copies of guests that are kept but not in use: the local disks of a guest that was restored
+//! elsewhere, or that `cias revert` has replaced. Only the administrator deletes them.
 //!
-//! Each disk is renamed within its directory, to a name without an image's extension. Proxmox VE does not list such a
-//! file, so it neither migrates over it nor destroys it with the guest. A record in `/etc/pve` keeps the configuration.
+//! Each disk is renamed within its directory, to a name without an image's extension. Proxmox VE
+//! does not list such a file, so it neither migrates over it nor destroys it with the guest. A
+//! record in `/etc/pve` keeps the configuration.
 
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -43,7 +44,8 @@ pub struct SetAsideCopy {
     pub node: String,
     /// The text of the guest's configuration, with its snapshots.
     pub config: String,
-    /// Disks on shared storage and volumes that are not files keep their names, and are not listed here.
+    /// Disks on shared storage and volumes that are not files keep their names, and are not listed
+    /// here.
     pub files: Vec<RenamedFile>,
     /// Whether all `files` have been renamed.
     pub is_complete: bool,
@@ -91,7 +93,8 @@ pub fn forget_deleted(root: &Sysroot, own_name: &str) -> Result<()> {
             continue;
         }
 
-        // An interrupted revert has given the files their old names back, and still needs the configuration.
+        // An interrupted revert has given the files their old names back, and still needs the
+        // configuration.
         let may_be_reverting = config::find(root, copy.id).is_none()
             && copy.files.iter().any(|file| root.has(&file.original));
         if copy.files.iter().all(is_deleted) && !may_be_reverting {
@@ -101,7 +104,8 @@ pub fn forget_deleted(root: &Sysroot, own_name: &str) -> Result<()> {
     Ok(())
 }
 
-/// Where a server that was removed under the name `former` moved `path` before it joined again, if it did.
+/// Where a server that was removed under the name `former` moved `path` before it joined again, if
+/// it did.
 fn moved_at_rejoin(root: &Sysroot, former: &str, path: &str) -> Option<String> {
     let moved = format!(
         "{LOCAL_STORAGE_PATH}/removed-{former}{}",
@@ -174,8 +178,9 @@ pub fn abandoned_volumes(root: &Sysroot, own_name: &str, guest: &Config) -> Resu
     Ok(abandoned)
 }
 
-/// Sets the stopped `guest` aside on this node, and removes `file`, its renamed configuration. It is safe to repeat this
-/// after a crash. `moved` are the files that already have new names. The caller holds the [`lock`].
+/// Sets the stopped `guest` aside on this node, and removes `file`, its renamed configuration. It
+/// is safe to repeat this after a crash. `moved` are the files that already have new names. The
+/// caller holds the [`lock`].
 pub fn keep(
     root: &Sysroot,
     own_name: &str,
@@ -187,7 +192,8 @@ pub fn keep(
         Some(copy) => copy,
         None => plan(root, own_name, guest, root.text(file)?, moved)?,
     };
-    // The record is written first, so that a crash cannot leave renamed files that nothing describes.
+    // The record is written first, so that a crash cannot leave renamed files that nothing
+    // describes.
     copy.write(root)?;
 
     for RenamedFile { original, kept } in &copy.files {
@@ -224,7 +230,8 @@ fn plan(
     }
 
     for volume in abandoned_volumes(root, own_name, guest)? {
-        // A path that is on no storage may be a device, and linked clones need a template's image under its name.
+        // A path that is on no storage may be a device, and linked clones need a template's image
+        // under its name.
         let may_be_renamed =
             guest.kind == Kind::Container || (volume.storage.is_some() && !guest.is_template);
         let is_moved = files
@@ -310,8 +317,8 @@ impl SetAsideCopy {
         )
     }
 
-    /// Fails unless this node has everything that the copy needs, and can give the files their names back once the
-    /// guest's current copy has been set aside.
+    /// Fails unless this node has everything that the copy needs, and can give the files their
+    /// names back once the guest's current copy has been set aside.
     pub fn require_usable(&self, root: &Sysroot) -> Result<()> {
         let config_file = self.kind.file(&self.node, self.id);
         let mut paths_in_use = Vec::new();
@@ -349,7 +356,8 @@ impl SetAsideCopy {
         Ok(())
     }
 
-    /// Makes this copy the guest again. No node may have the guest's id. The caller holds the [`lock`].
+    /// Makes this copy the guest again. No node may have the guest's id. The caller holds the
+    /// [`lock`].
     pub fn reinstate(&self, root: &Sysroot) -> Result<()> {
         if let Some((owner, _)) = config::find(root, self.id) {
             bail!("guest {} belongs to {owner}", self.id);

@@ -12,10 +12,12 @@ use crate::cluster::members::Members;
 use crate::master::guard::view::{Certainty, View};
 use crate::site::{RestoreTime, Site};
 
-/// A node that was online for this long after its last heartbeat has run without its election daemon.
+/// A node that was online for this long after its last heartbeat has run without its election
+/// daemon.
 const ONLINE_WITHOUT_DAEMON: Duration = Duration::from_secs(45);
 
-/// What the election daemon cannot know about the other nodes, by node name. All times are `clock::monotonic`.
+/// What the election daemon cannot know about the other nodes, by node name. All times are
+/// `clock::monotonic`.
 #[derive(Debug, Default)]
 pub struct Silence {
     /// When each node was last online in Proxmox VE.
@@ -109,7 +111,8 @@ impl Silence {
         self.restore_requested.insert(name.to_owned(), now);
     }
 
-    /// The Master has recorded the moves for the node's local guests, or found that they cannot be restored.
+    /// The Master has recorded the moves for the node's local guests, or found that they cannot be
+    /// restored.
     pub fn note_restore_begun(&mut self, name: &str, now: Duration) {
         self.restore_begun.insert(name.to_owned(), now);
     }
@@ -119,7 +122,8 @@ impl Silence {
         self.restore_begun.get(name) > self.online.get(name)
     }
 
-    /// The lost nodes by name. A new Master starts its wait afresh, because its predecessor may have heard them later.
+    /// The lost nodes by name. A new Master starts its wait afresh, because its predecessor may
+    /// have heard them later.
     pub fn gone(&self, site: &Site, view: &View, members: &Members) -> BTreeMap<String, Gone> {
         let offline: BTreeSet<&String> = members
             .nodes
@@ -137,7 +141,8 @@ impl Silence {
         lost_nodes
     }
 
-    /// What is known about one offline node. `None` until it has been unreachable for the takeover delay.
+    /// What is known about one offline node. `None` until it has been unreachable for the takeover
+    /// delay.
     fn node(
         &self,
         site: &Site,
@@ -174,8 +179,8 @@ impl Silence {
             .local_restore_delay()
             .is_some_and(|delay| view.at >= unreachable_since + delay);
 
-        // A site that sets its own delay does not wait for the node watcher, unless the node was shut down or
-        // several nodes are offline.
+        // A site that sets its own delay does not wait for the node watcher, unless the node was
+        // shut down or several nodes are offline.
         let site_sets_delay = matches!(site.guests.restore_minutes, RestoreTime::Minutes(_));
         let has_shut_down = peer.is_some_and(|peer| peer.card.is_leaving);
         let is_restore_wanted = self.restore_requested.get(name).is_some_and(still_holds)
@@ -213,19 +218,21 @@ fn guests_that_ran(heartbeat: &Pulse) -> BTreeMap<u32, Handling> {
         .collect()
 }
 
-/// How long after a node's last sign of life its local guests have certainly stopped. `None` if it has none.
+/// How long after a node's last sign of life its local guests have certainly stopped. `None` if it
+/// has none.
 fn local_stop_delay(heartbeat: &Pulse, takeover_delay: Duration) -> Option<Duration> {
     let has_local = heartbeat
         .handling
         .values()
         .any(|handling| *handling == Handling::Local);
-    // Clocks may differ by 2 %, a node trusts its quorum for a while, and its watchdog may have to act.
+    // Clocks may differ by 2 %, a node trusts its quorum for a while, and its watchdog may have to
+    // act.
     let watchdog_delay = takeover_delay.saturating_sub(LIFE);
     has_local.then(|| heartbeat.local_grace.mul_f64(1.02) + MEMBERSHIP_CHANGE + watchdog_delay)
 }
 
-/// May the Master lower the expected votes, so that `/etc/pve` works without the offline nodes? Not if those could
-/// have a quorum themselves.
+/// May the Master lower the expected votes, so that `/etc/pve` works without the offline nodes? Not
+/// if those could have a quorum themselves.
 pub fn may_lower_quorum(members: &Members, lost: &BTreeMap<String, Gone>) -> bool {
     let offline = members
         .nodes

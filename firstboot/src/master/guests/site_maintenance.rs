@@ -1,8 +1,9 @@
-//! Maintenance of the whole site, as for work on a switch: this node freezes no guest, and as Master takes none.
+//! Maintenance of the whole site, as for work on a switch: this node freezes no guest, and as
+//! Master takes none.
 //!
-//! Each node has its own marker file, because `/etc/pve` may be unusable meanwhile. The nodes may begin and end the
-//! maintenance in any order: a node stops freezing its guests only after its heartbeats have told the others to leave
-//! them alone.
+//! Each node has its own marker file, because `/etc/pve` may be unusable meanwhile. The nodes may
+//! begin and end the maintenance in any order: a node stops freezing its guests only after its
+//! heartbeats have told the others to leave them alone.
 
 use anyhow::Result;
 

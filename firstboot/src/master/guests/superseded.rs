@@ -1,5 +1,6 @@
-//! Stops a guest that still runs on this node although a restored copy has replaced it. Its disks have the newest data,
-//! so it gets a clean shutdown. `qm` cannot do that, because the configuration belongs to another node.
+//! Stops a guest that still runs on this node although a restored copy has replaced it. Its disks
+//! have the newest data, so it gets a clean shutdown. `qm` cannot do that, because the
+//! configuration belongs to another node.
 
 use std::time::Duration;
 
@@ -22,7 +23,8 @@ const SHUTDOWN_TIMEOUT: Duration = Duration::from_mins(2);
 /// How long QEMU may take to exit after a signal.
 const SIGNAL_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// Takes a VM off the network, where its restored copy has the same addresses. Call this before the VM thaws.
+/// Takes a VM off the network, where its restored copy has the same addresses. Call this before the
+/// VM thaws.
 pub fn disconnect(system: &System, id: u32) -> Result<()> {
     let prefix = format!("tap{id}i");
     for interface in system.root.names("/sys/class/net") {
@@ -39,13 +41,15 @@ pub fn disconnect(system: &System, id: u32) -> Result<()> {
 pub fn shut_down(system: &System, guest: &Config) -> Result<()> {
     match guest.kind {
         Kind::Machine if guest.disks == Disks::Local => shut_down_local_vm(system, guest.id),
-        // A guest with a shared disk must not run for another moment, because its restored copy uses that disk.
+        // A guest with a shared disk must not run for another moment, because its restored copy
+        // uses that disk.
         Kind::Machine => kill(system, guest.id),
         Kind::Container => stop_container(system, guest.id),
     }
 }
 
-/// Shuts down the old copy of a VM that has only local disks, and kills it if it does not stop by itself.
+/// Shuts down the old copy of a VM that has only local disks, and kills it if it does not stop by
+/// itself.
 pub fn shut_down_local_vm(system: &System, id: u32) -> Result<()> {
     if !processes::running(&system.root).contains_key(&id) {
         return Ok(());
@@ -83,7 +87,8 @@ fn send(system: &System, id: u32, signal: Signal) {
     }
 }
 
-/// A container runs here only if the administrator has declared this node dead while it was merely cut off.
+/// A container runs here only if the administrator has declared this node dead while it was merely
+/// cut off.
 fn stop_container(system: &System, id: u32) -> Result<()> {
     let mount_point = format!("{LOCAL_STORAGE_PATH}/root/{id}");
     let is_mounted = mounts::all(&system.root)

@@ -1,7 +1,8 @@
 //! The nodes from which this node, as Master, has taken guests.
 //!
-//! The list is on this node's own disk, so that it can be read without `/etc/pve`. A node that is in no member's list
-//! still owns all its guests, and may thaw them although Proxmox VE has no quorum.
+//! The list is on this node's own disk, so that it can be read without `/etc/pve`. A node that is
+//! in no member's list still owns all its guests, and may thaw them although Proxmox VE has no
+//! quorum.
 
 use anyhow::Result;
 

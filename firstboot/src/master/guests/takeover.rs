@@ -98,7 +98,8 @@ pub fn decide(
         .and_then(|ran| ran.get(&guest.id))
         .copied();
 
-    // Where the heartbeat cannot tell whether the guest was running, one that starts at boot is assumed to have been.
+    // Where the heartbeat cannot tell whether the guest was running, one that starts at boot is
+    // assumed to have been.
     let is_state_unknown = lost.ran.is_none() || is_container || lost.declared.is_some();
     let may_have_run =
         announced.is_some() || guest.was_arriving || (is_state_unknown && config.starts_at_boot);
@@ -126,7 +127,8 @@ pub fn decide(
     } else if config.has_unfenceable_disk() {
         Obstacle::Unfenceable
     } else if needs_restore && !is_restore_due {
-        // A guest that its node never freezes is never restored automatically, so no delay is promised.
+        // A guest that its node never freezes is never restored automatically, so no delay is
+        // promised.
         let is_pinned = announced == Some(Handling::Pinned);
         Obstacle::LocalDisk(if is_pinned { None } else { restore_delay })
     } else if may_still_run {

@@ -1,5 +1,5 @@
-//! Keeps keepalived in line with the election: a node that may not be Master gives up the addresses,
-//! and the Master announces them.
+//! Keeps keepalived in line with the election: a node that may not be Master gives up the
+//! addresses, and the Master announces them.
 
 use std::time::Duration;
 
@@ -20,7 +20,8 @@ use crate::site::Net;
 /// administrator has stopped is not started again.
 const STOPPED: &str = "/run/cias/keepalived-rests";
 
-/// How often the Master announces its addresses. Neighbours may have heard a former Master in between.
+/// How often the Master announces its addresses. Neighbours may have heard a former Master in
+/// between.
 const ANNOUNCE: Duration = Duration::from_secs(5);
 
 /// Runs until the process must exit. Also logs each change of the election daemon's state.
@@ -165,7 +166,8 @@ mod tests {
                  done",
             );
 
-            // The Master repeats the announcement too: a neighbour ignores changes to an entry that is very new.
+            // The Master repeats the announcement too: a neighbour ignores changes to an entry that
+            // is very new.
             let has_learned = || {
                 announce(&example_with(WAN).network).unwrap();
                 let neighbours = shell("ip -4 neighbour show dev router");

@@ -18,7 +18,8 @@ pub(super) fn keep(manager: &Steward) {
     let mut last_error = LastError::default();
     while !manager.node.is_outdated() {
         std::thread::sleep(PAUSE);
-        // The error is passed through as a value, so that it is logged once and not at each attempt.
+        // The error is passed through as a value, so that it is logged once and not at each
+        // attempt.
         let result = manager
             .logged(|system| Ok(clean(manager, system)))
             .flatten();

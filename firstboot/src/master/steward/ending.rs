@@ -1,4 +1,5 @@
-//! Stops a metadata server whose term is over, so that its files have every change and no harmful one.
+//! Stops a metadata server whose term is over, so that its files have every change and no harmful
+//! one.
 
 use std::time::Duration;
 
@@ -24,9 +25,9 @@ pub(super) fn end_server(system: &System, dialect: &dyn Dialect) -> Result<()> {
     if dialect.logs_at_once() {
         let has_stopped = stop_with(Signal::SIGTERM, SECOND).is_ok();
         if !has_stopped && history::reached(root).is_some() {
-            // Saving starts with a new log, and the old one is still current. So the server is waiting for a
-            // chunkserver that it can no longer reach. After 10 s it would give that chunk a version that no
-            // copy gets, and the chunk would be lost (docs/facts.md 18).
+            // Saving starts with a new log, and the old one is still current. So the server is
+            // waiting for a chunkserver that it can no longer reach. After 10 s it would give that
+            // chunk a version that no copy gets, and the chunk would be lost (docs/facts.md 18).
             log::debug!("metadata: the server waits for a chunkserver, and is killed");
             stop_with(Signal::SIGKILL, SAVES)?;
             return history::note_as_complete(root);
@@ -42,8 +43,8 @@ pub(super) fn end_server(system: &System, dialect: &dyn Dialect) -> Result<()> {
     Ok(())
 }
 
-/// Before it saves, version 3.0 waits three seconds for the process that writes its change log, unless
-/// that has exited. So the writer is killed as soon as the log has stopped growing.
+/// Before it saves, version 3.0 waits three seconds for the process that writes its change log,
+/// unless that has exited. So the writer is killed as soon as the log has stopped growing.
 fn end_with_writer(system: &System) -> Result<()> {
     let root = &system.root;
     let Some((server, writer)) = Daemon::Master.process(root).zip(daemon::log_writer(root)) else {

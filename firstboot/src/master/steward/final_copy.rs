@@ -1,5 +1,6 @@
 //! When the whole site shuts down, each node fetches the final metadata before it powers off. Its
-//! metalogger has stopped before the metadata server, and any majority must be able to start the site again.
+//! metalogger has stopped before the metadata server, and any majority must be able to start the
+//! site again.
 
 use std::sync::Arc;
 
@@ -17,7 +18,8 @@ use crate::services::moosefs::history::{self, Label, SESSIONS};
 use crate::services::moosefs::metadata::FETCHED;
 use crate::services::moosefs::steps;
 
-/// The changes after the final base get a name that the metalogger does not use, so that no log is overwritten.
+/// The changes after the final base get a name that the metalogger does not use, so that no log is
+/// overwritten.
 const FINAL_LOG: &str = "changelog_ml_back.2.mfs";
 
 /// Serves the [`FINAL_COPY_REQUEST`]. After an error the caller tries again.

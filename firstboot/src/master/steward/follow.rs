@@ -1,4 +1,5 @@
-//! When the Master begins a new history, every other node sets its own metadata aside and follows that history.
+//! When the Master begins a new history, every other node sets its own metadata aside and follows
+//! that history.
 
 use std::sync::Arc;
 
@@ -92,9 +93,7 @@ fn list_lost(manager: &Arc<Steward>, new: &Label) -> Result<()> {
         Ok(lost) => lost,
         Err(error) => {
             // The logs are set aside all the same.
-            manager.note(&format!(
-                "warning: lost changes cannot be listed: {error:#}"
-            ));
+            log::warn!("lost changes cannot be listed: {error:#}");
             return Ok(());
         }
     };

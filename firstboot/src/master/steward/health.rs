@@ -1,4 +1,5 @@
-//! Checks whether this node can do the Master's job, and makes it step aside if another node is better off.
+//! Checks whether this node can do the Master's job, and makes it step aside if another node is
+//! better off.
 
 use std::net::{Ipv4Addr, SocketAddrV4};
 use std::sync::{Arc, Mutex};
@@ -29,14 +30,15 @@ const SERVER_PROBE_PAUSE: Duration = Duration::from_secs(2);
 /// For how long after a hang this node leaves the role to others.
 const HANG_STEPS_ASIDE: Duration = Duration::from_secs(20);
 
-/// For how long the other nodes are told of a hang, so that a server that hangs on every node is not passed around.
+/// For how long the other nodes are told of a hang, so that a server that hangs on every node is
+/// not passed around.
 const HANG_REMEMBERED: Duration = Duration::from_mins(10);
 
 /// How long `/etc/pve` may be unusable before the others are told.
 const ETC_PVE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The free space that a Master needs on top of two more copies of the metadata: its hourly save, and its
-/// metalogger's copy.
+/// The free space that a Master needs on top of two more copies of the metadata: its hourly save,
+/// and its metalogger's copy.
 const SPARE_BYTES: u64 = 16 << 20;
 
 /// The directories that a Master writes to.
@@ -119,7 +121,8 @@ fn probe_server(manager: &Steward, probes: &Mutex<Probed>) {
         };
         unanswered = Some((server, since));
 
-        // One long probe proves nothing, because the whole machine may have stalled. A second one must fail, too.
+        // One long probe proves nothing, because the whole machine may have stalled. A second one
+        // must fail, too.
         if clock::since(since) >= SERVER_TIMEOUT && probed_at > since {
             locked(probes).hang = Some(Hang {
                 server,
@@ -129,7 +132,8 @@ fn probe_server(manager: &Steward, probes: &Mutex<Probed>) {
     }
 }
 
-/// Reports this node's defect to the election daemon, and kills a metadata server that cannot stop by itself.
+/// Reports this node's defect to the election daemon, and kills a metadata server that cannot stop
+/// by itself.
 fn assess(manager: &Steward, view: &View, probes: Probed, handover: &mut Handover) -> Result<()> {
     if is_left_out(Precaution::Handover) {
         return Ok(());
@@ -151,7 +155,8 @@ fn assess(manager: &Steward, view: &View, probes: Probed, handover: &mut Handove
         .or(hang_within(HANG_REMEMBERED))
         .or(lacks_keepalived.then_some(Defect::Unavailable));
 
-    // Only some defects are a reason to hand the role over. `cias rebuild` takes `/etc/pve` apart on purpose.
+    // Only some defects are a reason to hand the role over. `cias rebuild` takes `/etc/pve` apart
+    // on purpose.
     let unplanned_etc_pve = if etc_pve.is_some() && pause::check(root).is_ok() {
         etc_pve
     } else {
@@ -193,7 +198,8 @@ fn kill_stuck_server(
 ) -> Result<()> {
     let root = &manager.node.root;
 
-    // A server that cannot save its metadata retries for ever, and the next Master would wait for it.
+    // A server that cannot save its metadata retries for ever, and the next Master would wait for
+    // it.
     let must_stop = view.serves.or(view.takes()).is_none() || shutdown::were_ended(root);
     let cannot_stop = has_disk_defect && must_stop && !has_room_for_a_copy(root);
 
@@ -214,7 +220,8 @@ fn kill_stuck_server(
     })
 }
 
-/// The defect of the system disk. A disk that `was_full` needs twice the free space, so that the result does not flap.
+/// The defect of the system disk. A disk that `was_full` needs twice the free space, so that the
+/// result does not flap.
 fn disk_defect(root: &Sysroot, was_full: bool) -> Option<Defect> {
     if DIRECTORIES
         .iter()
@@ -244,7 +251,8 @@ fn is_read_only(root: &Sysroot, directory: &str) -> bool {
     access(&root.path(directory), AccessFlags::W_OK) == Err(Errno::EROFS)
 }
 
-/// The space that the daemons, which are not root, can use for metadata. Without a free inode there is none.
+/// The space that the daemons, which are not root, can use for metadata. Without a free inode there
+/// is none.
 fn free_bytes(root: &Sysroot) -> Option<u64> {
     let space = statvfs(&root.path(DATA)).ok()?;
     let has_inodes = space.files() == 0 || space.files_available() > 0;

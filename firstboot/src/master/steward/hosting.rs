@@ -1,5 +1,5 @@
-//! What each node does for its own guests: it tells the election daemon which ones to freeze, gets them
-//! thawed again, and takes part in moves.
+//! What each node does for its own guests: it tells the election daemon which ones to freeze, gets
+//! them thawed again, and takes part in moves.
 
 mod classify;
 mod moving;
@@ -11,7 +11,8 @@ use std::sync::Arc;
 
 use super::{SECOND, Steward};
 
-/// Starts a thread for each of these jobs, because any of them may hang in `/etc/pve` or in a storage.
+/// Starts a thread for each of these jobs, because any of them may hang in `/etc/pve` or in a
+/// storage.
 pub(super) fn spawn(manager: &Arc<Steward>) {
     manager.beside(|manager| {
         let mut classifier = classify::Classifier::default();

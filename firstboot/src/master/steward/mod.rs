@@ -1,5 +1,6 @@
 //! The failover manager (`cias steward`): the daemon that carries out what the election daemon has
-//! decided. It moves the metadata, starts and stops keepalived and the metadata server, and moves guests.
+//! decided. It moves the metadata, starts and stops keepalived and the metadata server, and moves
+//! guests.
 //!
 //! The failover manager keeps no queue of work. Each of its threads compares the election daemon's
 //! [`View`] with the actual state again and again, so the process may be killed at any moment.
@@ -55,8 +56,8 @@ const SECOND: Duration = Duration::from_secs(1);
 /// How often `/etc/pve` is read while all nodes are reachable.
 const OWNERS: Duration = Duration::from_secs(8);
 
-/// How long to wait for a proof that `/etc/pve` is live. All callers try again, and a node that asks for its
-/// guests needs the answer well within its lease.
+/// How long to wait for a proof that `/etc/pve` is live. All callers try again, and a node that
+/// asks for its guests needs the answer well within its lease.
 const PROOF_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The state that the daemon's threads share.
@@ -161,8 +162,8 @@ impl Steward {
         std::thread::spawn(move || work(&manager));
     }
 
-    /// Does `work` with the log file open, and logs its error. The file is closed afterwards, because a
-    /// shutdown must find no file open for writing.
+    /// Does `work` with the log file open, and logs its error. The file is closed afterwards,
+    /// because a shutdown must find no file open for writing.
     fn logged<T>(&self, work: impl FnOnce(&System) -> Result<T>) -> Result<T> {
         command::logged(&self.node.root, "steward", LOG, work)
     }
@@ -198,8 +199,9 @@ impl Steward {
         }
     }
 
-    /// The loop for work on guests: calls `poll` until this process must exit, but only with a fresh
-    /// view. It pauses for `idle_interval` while all nodes are reachable, and otherwise for a second.
+    /// The loop for work on guests: calls `poll` until this process must exit, but only with a
+    /// fresh view. It pauses for `idle_interval` while all nodes are reachable, and otherwise for a
+    /// second.
     fn watch(&self, idle_interval: Duration, mut poll: impl FnMut(&View) -> Result<()>) {
         let mut last_error = LastError::default();
         while !self.node.is_outdated() {
@@ -219,7 +221,8 @@ impl Steward {
         }
     }
 
-    /// The members of the Proxmox VE cluster. Fails without quorum, because `/etc/pve` may then be stale.
+    /// The members of the Proxmox VE cluster. Fails without quorum, because `/etc/pve` may then be
+    /// stale.
     fn quorate_members(&self) -> Result<Members> {
         pause::check(&self.node.root)?;
         let members = Members::read(&self.node.root)?
@@ -229,8 +232,8 @@ impl Steward {
         Ok(members)
     }
 
-    /// Like [`Self::quorate_members`], after a new proof that `/etc/pve` is live. Call this before a guest
-    /// is started, moved or stopped.
+    /// Like [`Self::quorate_members`], after a new proof that `/etc/pve` is live. Call this before
+    /// a guest is started, moved or stopped.
     fn proven_members(&self) -> Result<Members> {
         pause::check(&self.node.root)?;
         liveness::prove(&self.node.root, PROOF_TIMEOUT)?;
@@ -249,25 +252,29 @@ impl Steward {
         self.tell(|report| report.stage = Some((term, stage)))
     }
 
-    /// Notifies the administrator from a new thread, so that the caller does not wait for a mail server.
+    /// Notifies the administrator from a new thread, so that the caller does not wait for a mail
+    /// server.
     fn notify(
         self: &Arc<Self>,
         send: fn(&System, &crate::site::Site, Event) -> Vec<notify::Way>,
         event: Event,
     ) {
         self.beside(move |manager| {
-            // `send` logs each channel that fails, so the only error here is a log that cannot be opened.
+            // `send` logs each channel that fails, so the only error here is a log that cannot be
+            // opened.
             let _ = manager.logged(|system| Ok(send(system, &manager.node.site, event)));
         });
     }
 
-    /// Runs the metadata server if this node is elected. Otherwise stops it, and follows the Master's history.
+    /// Runs the metadata server if this node is elected. Otherwise stops it, and follows the
+    /// Master's history.
     fn keep_metadata(self: &Arc<Self>, view: &View) -> Result<()> {
         let root = &self.node.root;
         let server_runs = Daemon::Master.process(root).is_some();
 
         if !view.is_fresh() {
-            // A failing election daemon may have lost its firewall rules, and then nothing else closes the ports.
+            // A failing election daemon may have lost its firewall rules, and then nothing else
+            // closes the ports.
             if server_runs && root.has(TROUBLE) {
                 self.stop_metadata_server("the election daemon has failed")?;
             }
@@ -290,7 +297,8 @@ impl Steward {
         };
 
         if server_runs && view.card.phase == Phase::Lapsed && self.dialect.logs_at_once() {
-            // Behind closed ports 1.6.27 would spoil the chunks that it waits for, and its files may yet be needed.
+            // Behind closed ports 1.6.27 would spoil the chunks that it waits for, and its files
+            // may yet be needed.
             return self.stop_metadata_server("this node has lost its majority");
         }
 
@@ -330,8 +338,8 @@ impl Steward {
         })
     }
 
-    /// Applies `change` to the metadata files while the metalogger is stopped, because it would mix two
-    /// histories. If `change` leaves the files half replaced, the metalogger stays stopped.
+    /// Applies `change` to the metadata files while the metalogger is stopped, because it would mix
+    /// two histories. If `change` leaves the files half replaced, the metalogger stays stopped.
     fn replace_files(
         &self,
         system: &System,
@@ -342,7 +350,8 @@ impl Steward {
 
         let hold_marker = root.path(&Daemon::Metalogger.held());
         files::write(&hold_marker, "", 0o644)?;
-        // Killing the metalogger loses nothing: it flushes every second, and its Master has been gone for longer.
+        // Killing the metalogger loses nothing: it flushes every second, and its Master has been
+        // gone for longer.
         Daemon::Metalogger.end_by(system, Signal::SIGKILL, Duration::from_mins(1))?;
 
         // Clean up after a replacement or a trial start that was interrupted.

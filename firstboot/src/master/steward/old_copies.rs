@@ -1,4 +1,5 @@
-//! Each node sets aside its old copies of guests that were restored elsewhere, and notifies the administrator.
+//! Each node sets aside its old copies of guests that were restored elsewhere, and notifies the
+//! administrator.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,16 +16,19 @@ use crate::master::guests::set_aside::{self, SetAsideCopy};
 use crate::notify::event::Kind;
 use crate::notify::{self, Event};
 
-/// One thread for each old copy: a shutdown may take minutes, and must not delay that of another guest.
+/// One thread for each old copy: a shutdown may take minutes, and must not delay that of another
+/// guest.
 #[derive(Default)]
 pub(super) struct OldCopies {
     workers: BTreeMap<u32, JoinHandle<Result<()>>>,
-    /// The names that this server had before, once they have been read. They do not change while it runs.
+    /// The names that this server had before, once they have been read. They do not change while it
+    /// runs.
     former_names: Option<Vec<String>>,
 }
 
 impl OldCopies {
-    /// Starts the work that is due. Returns the first error of the threads that have finished since the last call.
+    /// Starts the work that is due. Returns the first error of the threads that have finished since
+    /// the last call.
     pub fn poll(&mut self, manager: &Arc<Steward>, view: &View) -> Result<()> {
         let root = &manager.node.root;
         let own_name = &view.card.name;

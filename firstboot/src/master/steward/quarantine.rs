@@ -1,8 +1,9 @@
 //! Keeps the chunks of a rival history away from the metadata server (`services::moosefs::rival`).
 //!
-//! A node learns that its history has lost only after the network is back, and its chunkserver could connect
-//! before that. So the Master's firewall refuses the daemons of each node that missed a `cias promote --alone`,
-//! until that node has the new history. From then on the node itself keeps its chunkserver out if it has to.
+//! A node learns that its history has lost only after the network is back, and its chunkserver
+//! could connect before that. So the Master's firewall refuses the daemons of each node that missed
+//! a `cias promote --alone`, until that node has the new history. From then on the node itself
+//! keeps its chunkserver out if it has to.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
@@ -26,14 +27,16 @@ use crate::services::moosefs::rival::{self, Fork, Quarantine};
 
 const CHAIN: &str = "cias-absent";
 
-/// Covers the ports for metaloggers and chunkservers. A metalogger would overwrite the logs that reveal a rival history.
-/// All rules are spelled as `iptables-save` prints them, so that they can be compared.
+/// Covers the ports for metaloggers and chunkservers. A metalogger would overwrite the logs that
+/// reveal a rival history. All rules are spelled as `iptables-save` prints them, so that they can
+/// be compared.
 const JUMP: &str = "INPUT -p tcp -m tcp --dport 9419:9420 -j cias-absent";
 
 /// How often the rules are checked while there are any: somebody may have flushed them.
 const RECHECK: Duration = Duration::from_secs(5);
 
-/// How long a node may be online in Proxmox VE without an election daemon before it counts as reinstalled.
+/// How long a node may be online in Proxmox VE without an election daemon before it counts as
+/// reinstalled.
 const REINSTALLED_AFTER: Duration = Duration::from_mins(1);
 
 /// The label of the history that the takeover in `term` starts from the `restored` metadata.
@@ -103,8 +106,9 @@ fn absent_nodes(root: &Sysroot, view: &View) -> Result<BTreeSet<Ipv4Addr>> {
         .collect())
 }
 
-/// Makes the firewall refuse the absent nodes and no others, and returns them. The metaloggers of `reinstalled`
-/// nodes are let in, because their election daemons start only with a copy of the metadata.
+/// Makes the firewall refuse the absent nodes and no others, and returns them. The metaloggers of
+/// `reinstalled` nodes are let in, because their election daemons start only with a copy of the
+/// metadata.
 pub(super) fn refuse_absent_nodes(
     root: &Sysroot,
     view: &View,
@@ -142,38 +146,47 @@ pub(super) fn refuse_absent_nodes(
     Ok(absent)
 }
 
-/// Keeps the firewall rules current, and this node's chunkserver stopped while it is in quarantine. Runs until the
-/// process must exit.
+/// Keeps the firewall rules current, and this node's chunkserver stopped while it is in quarantine.
+/// Runs until the process must exit.
 pub(super) fn keep(manager: &Steward) {
     let root = &manager.node.root;
     let mut refused = None;
     let mut checked_at = Duration::ZERO;
     let mut unheard_since = BTreeMap::new();
     manager.repeat("quarantine", |view| {
-if rival::is_kept_out(root) && Daemon::Chunkserver.process(root).is_some() {
-manager.logged(|system| {
-log::debug!("quarantine: the chunkserver is stopped, because it has chunks of a rival history");
-end_chunkserver(system)
-})?;
+        if rival::is_kept_out(root) && Daemon::Chunkserver.process(root).is_some() {
+            manager.logged(|system| {
+                log::debug!("quarantine: stopping the chunkserver of a rival history");
+                end_chunkserver(system)
+            })?;
+        }
+
+        let absent = absent_nodes(root, view)?;
+        let has_changed = refused.as_ref() != Some(&absent);
+        let is_recheck_due = !absent.is_empty() && clock::since(checked_at) >= RECHECK;
+        if !has_changed && !is_recheck_due {
+            return Ok(());
+        }
+
+        let reinstalled = if absent.is_empty() {
+            BTreeSet::new()
+        } else {
+            reinstalled(manager, view, &mut unheard_since)
+        };
+        let now_refused = refuse_absent_nodes(root, view, &reinstalled)?;
+        if now_refused != refused.take().unwrap_or_default() {
+            manager.note(&format!(
+                "quarantine: refused for lack of this history: {now_refused:?}"
+            ));
+        }
+        refused = Some(now_refused);
+        checked_at = clock::monotonic();
+        Ok(())
+    });
 }
 
-let absent = absent_nodes(root, view)?;
-let has_changed = refused.as_ref() != Some(&absent);
-let is_recheck_due = !absent.is_empty() && clock::since(checked_at) >= RECHECK;
-if !has_changed && !is_recheck_due { return Ok(()); }
-
-let reinstalled = if absent.is_empty() { BTreeSet::new() } else { reinstalled(manager, view, &mut unheard_since) };
-let now_refused = refuse_absent_nodes(root, view, &reinstalled)?;
-if now_refused != refused.take().unwrap_or_default() {
-manager.note(&format!("quarantine: the nodes that are refused until they have this history are now {now_refused:?}"));
-}
-refused = Some(now_refused);
-checked_at = clock::monotonic();
-Ok(())
-});
-}
-
-/// The nodes that have been online in Proxmox VE for a while, and whose election daemon is not heard.
+/// The nodes that have been online in Proxmox VE for a while, and whose election daemon is not
+/// heard.
 fn reinstalled(
     manager: &Steward,
     view: &View,
@@ -202,7 +215,8 @@ fn end_chunkserver(system: &System) -> Result<()> {
     stop_with(Signal::SIGTERM).or_else(|_| stop_with(Signal::SIGKILL))
 }
 
-/// Puts this node's chunkserver in quarantine if its chunks do not fit the history `new`, which it is about to adopt.
+/// Puts this node's chunkserver in quarantine if its chunks do not fit the history `new`, which it
+/// is about to adopt.
 pub(super) fn begin_if_needed(manager: &Arc<Steward>, system: &System, new: &Label) -> Result<()> {
     let root = &system.root;
     let Some(quarantine) = Quarantine::needed(root, manager.node.place.address, new)? else {

@@ -1,7 +1,8 @@
-//! Resets the connections that this node's daemons and mounts have to a former Master, or to a dead chunkserver.
+//! Resets the connections that this node's daemons and mounts have to a former Master, or to a dead
+//! chunkserver.
 //!
-//! By themselves they notice only at their next retransmission, and TCP doubles the pause before each one:
-//! 3, 6, 13 and 26 s after the fault.
+//! By themselves they notice only at their next retransmission, and TCP doubles the pause before
+//! each one: 3, 6, 13 and 26 s after the fault.
 
 use std::net::SocketAddrV4;
 use std::time::Duration;
@@ -31,7 +32,8 @@ pub(super) fn keep(manager: &Steward) {
         {
             let on_vip = |port| SocketAddrV4::new(node.site.network.vip, port);
             endpoints.extend([on_vip(LOGGERS), on_vip(SERVERS)]);
-            // Clients are left alone until they can get in, because one that is refused sleeps for 2 s.
+            // Clients are left alone until they can get in, because one that is refused sleeps for
+            // 2 s.
             if phase == Phase::Master {
                 endpoints.push(on_vip(PORT));
             }

@@ -1,5 +1,5 @@
-//! The Master's work on guests: it gives the guests of a dead node to the other nodes, and fetches the
-//! gateway VM to its own node.
+//! The Master's work on guests: it gives the guests of a dead node to the other nodes, and fetches
+//! the gateway VM to its own node.
 
 mod answers;
 mod mail;
@@ -31,12 +31,14 @@ use crate::services::keepalived::conf::MANUAL;
 use crate::services::moosefs::history::FIRST;
 use crate::site::Site;
 
-/// What the Master has already done. If this is lost in a restart, steps are merely tried and reported again.
+/// What the Master has already done. If this is lost in a restart, steps are merely tried and
+/// reported again.
 #[derive(Default)]
 pub(super) struct Rehoming {
     /// The lost nodes whose guests have been dealt with, and the state in which they were then.
     handled: BTreeMap<String, (Gone, Certainty)>,
-    /// The last term in which the gateway was on this node or was fetched. Afterwards the administrator may move it.
+    /// The last term in which the gateway was on this node or was fetched. Afterwards the
+    /// administrator may move it.
     gateway: Reign,
     outbox: Outbox,
 }
@@ -87,8 +89,8 @@ impl Rehoming {
         }
         manager.quorate_members()?;
 
-        // The Master may receive guests, too, so it waits for its own lease. An error is returned only at
-        // the end, so that it delays neither the gateway nor the mail.
+        // The Master may receive guests, too, so it waits for its own lease. An error is returned
+        // only at the end, so that it delays neither the gateway nor the mail.
         let evacuated = if view.guests.pulse.has_life {
             self.evacuate_all(manager, view, lost_nodes)
         } else {
@@ -104,8 +106,8 @@ impl Rehoming {
         evacuated.and(fetched)
     }
 
-    /// Forgets the nodes that are back or whose state has changed, so that they are dealt with again, and
-    /// puts the others into the report.
+    /// Forgets the nodes that are back or whose state has changed, so that they are dealt with
+    /// again, and puts the others into the report.
     fn forget_changed_nodes(
         &mut self,
         manager: &Steward,
@@ -122,7 +124,8 @@ impl Rehoming {
             .collect();
     }
 
-    /// Evacuates each lost node that has not been dealt with yet. Returns the last error after all have been tried.
+    /// Evacuates each lost node that has not been dealt with yet. Returns the last error after all
+    /// have been tried.
     fn evacuate_all(
         &mut self,
         manager: &Steward,
@@ -152,8 +155,8 @@ impl Rehoming {
         result
     }
 
-    /// Takes those guests of the node `name` that may be taken now. Returns how certain it is that the others
-    /// have stopped. A guest that cannot be taken does not hold up the rest.
+    /// Takes those guests of the node `name` that may be taken now. Returns how certain it is that
+    /// the others have stopped. A guest that cannot be taken does not hold up the rest.
     fn evacuate(
         &mut self,
         manager: &Steward,
@@ -181,8 +184,8 @@ impl Rehoming {
                 };
                 takeover::decide(site, lost, restore_delay, &candidate)
             } else {
-                // The lost node was restoring this guest. An unfinished restore has nothing to lose, and that
-                // node cannot finish it without quorum.
+                // The lost node was restoring this guest. An unfinished restore has nothing to
+                // lose, and that node cannot finish it without quorum.
                 Decision::Take
             };
 
@@ -244,7 +247,8 @@ impl Rehoming {
     }
 }
 
-/// The guests of the node `name`, and those that it was restoring. rgmanager takes care of its own guests.
+/// The guests of the node `name`, and those that it was restoring. rgmanager takes care of its own
+/// guests.
 fn stranded(root: &Sysroot, name: &str, open: &[Move]) -> Result<Vec<Stranded>> {
     let managed = conf::managed_guests(root);
     let mut guests = Vec::new();
@@ -313,7 +317,8 @@ fn take(
     Ok(())
 }
 
-/// The last check before a guest is taken from the node `name`. On success the node is recorded in [`taken_from`].
+/// The last check before a guest is taken from the node `name`. On success the node is recorded in
+/// [`taken_from`].
 fn ensure_still_lost_and_record(
     manager: &Steward,
     members: &Members,
@@ -324,8 +329,8 @@ fn ensure_still_lost_and_record(
     // `/etc/pve` may block, so it is read before the lock is taken.
     let opted_out = OptedOutNodes::read(root, members);
 
-    // `confirm_no_guest_taken` holds the same lock, so either it sees the record, or the heartbeat that it
-    // has waited for makes this check fail.
+    // `confirm_no_guest_taken` holds the same lock, so either it sees the record, or the heartbeat
+    // that it has waited for makes this check fail.
     let absences = locked(&manager.silence);
     let view = View::read(root).context("the election daemon does not answer")?;
     let lost_now = lost_nodes(&absences, &manager.node.site, &view, members, &opted_out);
@@ -350,7 +355,8 @@ fn current_lost_nodes(manager: &Steward, members: &Members) -> BTreeMap<String, 
     )
 }
 
-/// The lost nodes by name. One that has opted out does not count as fenced, whatever its last heartbeat says.
+/// The lost nodes by name. One that has opted out does not count as fenced, whatever its last
+/// heartbeat says.
 fn lost_nodes(
     absences: &Silence,
     site: &Site,
@@ -367,8 +373,8 @@ fn lost_nodes(
     nodes
 }
 
-/// Does the node `name` have a lease again, and run only its own guests? A lease alone proves nothing, because
-/// it may be from a rival Master.
+/// Does the node `name` have a lease again, and run only its own guests? A lease alone proves
+/// nothing, because it may be from a rival Master.
 fn has_caught_up(root: &Sysroot, view: &View, name: &str) -> bool {
     let Some((_, heartbeat)) = view.hosts().find(|(host, _)| host.name == name) else {
         return false;

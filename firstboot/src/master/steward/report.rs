@@ -1,4 +1,5 @@
-//! Gathers what the election daemon must know but cannot wait for, because it is on a disk or in `/etc/pve`.
+//! Gathers what the election daemon must know but cannot wait for, because it is on a disk or in
+//! `/etc/pve`.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
@@ -19,7 +20,8 @@ use crate::services::moosefs::{rival, shutdown};
 use crate::state::role::{self, Office};
 use crate::state::{journal, pause};
 
-/// The next Master may lack the changes of this long before the Master's failure, but no older ones.
+/// The next Master may lack the changes of this long before the Master's failure, but no older
+/// ones.
 const LAG: Duration = Duration::from_secs(5);
 
 /// How often the members of the cluster are read.
@@ -38,7 +40,8 @@ pub(super) fn keep_fresh(manager: &Steward) {
     }
 }
 
-/// The versions that the metadata server has reached within the last [`LAG`], and when. The oldest is first.
+/// The versions that the metadata server has reached within the last [`LAG`], and when. The oldest
+/// is first.
 #[derive(Default)]
 struct RecentVersions(VecDeque<(Duration, Mark)>);
 
@@ -61,7 +64,8 @@ fn refresh(manager: &Steward, recent_versions: &mut RecentVersions) -> Result<()
     let history = proven_history(manager)?;
     let server_runs = Daemon::Master.process(root).is_some();
 
-    // The changes of a Master that is cut off reach nobody, and its lease expires before they are old enough to count.
+    // The changes of a Master that is cut off reach nobody, and its lease expires before they are
+    // old enough to count.
     if !View::read(root).is_some_and(|view| view.is_master) {
         recent_versions.0.clear();
     } else if let Some(version) = history::reached(root) {
@@ -83,14 +87,14 @@ fn refresh(manager: &Steward, recent_versions: &mut RecentVersions) -> Result<()
         report.priority = priority;
         report.has_chunks = has_chunks;
         report.may_begin = may_begin;
-        // Once set, this stays set: the command that has stopped the server briefly holds its lock file, too,
-        // which looks like a running server.
+        // Once set, this stays set: the command that has stopped the server briefly holds its lock
+        // file, too, which looks like a running server.
         report.is_leaving = services_stopped && (report.is_leaving || !server_runs);
     })
 }
 
-/// The history of this node's files. While they are being replaced, it is the one that was last reported:
-/// other nodes must not fetch a history that is still on trial.
+/// The history of this node's files. While they are being replaced, it is the one that was last
+/// reported: other nodes must not fetch a history that is still on trial.
 fn proven_history(manager: &Steward) -> Result<u64> {
     let root = &manager.node.root;
     match manager.files.try_lock() {
@@ -107,7 +111,8 @@ fn is_founder_at_rest(root: &Sysroot) -> Result<bool> {
     Ok(is_done && Office::of(root, state.role) == Office::Founder)
 }
 
-/// Keeps the list of members in the report current. `/etc/pve` blocks while a node dies, so this has its own thread.
+/// Keeps the list of members in the report current. `/etc/pve` blocks while a node dies, so this
+/// has its own thread.
 pub(super) fn keep_members(manager: &Steward) {
     loop {
         if let Some(members) = read_members(&manager.node.root)
@@ -120,9 +125,11 @@ pub(super) fn keep_members(manager: &Steward) {
     }
 }
 
-/// The nodes that are members both in the ledger and in Proxmox VE. `None` without quorum, as either list may be stale.
+/// The nodes that are members both in the ledger and in Proxmox VE. `None` without quorum, as
+/// either list may be stale.
 ///
-/// A node whose packages differ from the cluster's is left out: it never votes, so nobody may wait for it.
+/// A node whose packages differ from the cluster's is left out: it never votes, so nobody may wait
+/// for it.
 fn read_members(root: &Sysroot) -> Option<BTreeSet<MachineId>> {
     let ledger = ledger_store::read(root).ok()?;
     let names = conf::nodes(root);

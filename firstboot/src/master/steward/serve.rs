@@ -23,7 +23,8 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The limit on the references to a node's connection counter. The listener holds one of them.
 const MAX_CONNECTIONS_PER_NODE: usize = 8;
 
-/// Accepts connections from the nodes that the election daemon has heard, and serves each in a thread.
+/// Accepts connections from the nodes that the election daemon has heard, and serves each in a
+/// thread.
 pub(super) fn listen(manager: &Arc<Steward>, listener: &TcpListener) {
     let mut connection_counters: BTreeMap<IpAddr, Arc<()>> = BTreeMap::new();
     for stream in listener.incoming().flatten() {
@@ -40,7 +41,8 @@ pub(super) fn listen(manager: &Arc<Steward>, listener: &TcpListener) {
         }
 
         manager.beside(move |manager| {
-            // The client logs a failed request. A line here would let anybody who can connect fill the log.
+            // The client logs a failed request. A line here would let anybody who can connect fill
+            // the log.
             let _ = serve_connection(manager, stream);
             drop(counter);
         });

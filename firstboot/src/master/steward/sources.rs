@@ -17,7 +17,8 @@ use crate::master::guard::wire::Card;
 use crate::master::rpc::{Client, FetchedMetadata};
 use crate::services::moosefs::history::{self, Holding, Mark, Summary};
 
-/// How long a node whose election daemon is not heard may take to describe its metadata. Clients wait meanwhile.
+/// How long a node whose election daemon is not heard may take to describe its metadata. Clients
+/// wait meanwhile.
 const ASKED: Duration = Duration::from_millis(500);
 
 /// How long such a node may pause while it sends its metadata.
@@ -30,8 +31,8 @@ pub(super) struct Source<'v> {
     pub summary: Summary,
 }
 
-/// Sends a request to another node's failover manager. It is abandoned once that node has sent nothing for `grace`
-/// and the election daemon does not hear it either.
+/// Sends a request to another node's failover manager. It is abandoned once that node has sent
+/// nothing for `grace` and the election daemon does not hear it either.
 pub(super) fn talk<T>(
     manager: &Steward,
     (id, peer): (MachineId, &Card),
@@ -51,13 +52,15 @@ pub(super) fn talk<T>(
         .with_context(|| format!("asking {}", peer.name))
 }
 
-/// Asks all reachable nodes at once which metadata they have. Returns the answers, this node's first, and the errors.
+/// Asks all reachable nodes at once which metadata they have. Returns the answers, this node's
+/// first, and the errors.
 pub(super) fn ask_all<'v>(manager: &Steward, view: &'v View) -> (Vec<Source<'v>>, Vec<String>) {
     let mut nodes: Vec<_> = view
         .living()
         .filter(|(_, status)| status.address.is_some())
         .collect();
-    // The last Master is asked, too: perhaps only its election daemon has failed, and its files are the freshest.
+    // The last Master is asked, too: perhaps only its election daemon has failed, and its files are
+    // the freshest.
     for (id, peer) in &view.peers {
         if !peer.lives(view.at) && peer.card.phase == Phase::Master {
             nodes.push((*id, &peer.card));
@@ -103,7 +106,8 @@ fn ask_node<'v>(manager: &Steward, (id, status): (MachineId, &'v Card)) -> Resul
     })
 }
 
-/// Like [`ask_all`], for a takeover: fails unless the nodes that answer, with the witness, are a majority.
+/// Like [`ask_all`], for a takeover: fails unless the nodes that answer, with the witness, are a
+/// majority.
 pub(super) fn survey<'v>(manager: &Steward, view: &'v View) -> Result<Vec<Source<'v>>> {
     let (sources, failures) = ask_all(manager, view);
     let witness = view
@@ -136,8 +140,8 @@ pub(super) fn survey<'v>(manager: &Steward, view: &'v View) -> Result<Vec<Source
 
 /// The sources that may be restored from: those with the freshest metadata, complete ones first.
 ///
-/// The metadata is known to have reached the version `known`. Less than that is accepted only if the Master of that
-/// time has no more itself, as after a power cut.
+/// The metadata is known to have reached the version `known`. Less than that is accepted only if
+/// the Master of that time has no more itself, as after a power cut.
 pub(super) fn choose<'s, 'v>(
     sources: &'s [Source<'v>],
     known: Mark,
@@ -189,7 +193,8 @@ pub(super) fn fetch(
     })
 }
 
-/// Like [`fetch`], for this node's own metadata. Its file need not be copied: `base` becomes a hard link to it.
+/// Like [`fetch`], for this node's own metadata. Its file need not be copied: `base` becomes a hard
+/// link to it.
 pub(super) fn link_own(manager: &Steward, base: &Path) -> Result<FetchedMetadata> {
     let root = &manager.node.root;
     let _metadata_lock = locked(&manager.files);

@@ -1,8 +1,9 @@
-//! The takeover by a node that has won an election: it restores the freshest metadata, and starts the metadata
-//! server while the firewall still keeps everybody out. Then it admits the daemons, and last the clients.
+//! The takeover by a node that has won an election: it restores the freshest metadata, and starts
+//! the metadata server while the firewall still keeps everybody out. Then it admits the daemons,
+//! and last the clients.
 //!
-//! An interrupted takeover is not continued. The next one has a new term, and finds the metadata either
-//! unchanged or wholly replaced.
+//! An interrupted takeover is not continued. The next one has a new term, and finds the metadata
+//! either unchanged or wholly replaced.
 
 mod load;
 
@@ -90,7 +91,8 @@ pub(super) fn run(manager: &Arc<Steward>, system: &System, view: &View, term: Re
     result
 }
 
-/// Mails the pending timeline if its term `is_due`. None is pending if it was sent with the mail about guests.
+/// Mails the pending timeline if its term `is_due`. None is pending if it was sent with the mail
+/// about guests.
 fn tell_timeline(manager: &Arc<Steward>, is_due: impl Fn(Reign) -> bool) {
     let pending = locked(&manager.untold).take_if(|timeline| is_due(timeline.term));
     if let Some(timeline) = pending {
@@ -188,20 +190,23 @@ impl Takeover<'_> {
         });
     }
 
-    /// Admits the daemons and then the clients. If there is a `skip_directory`, inode numbers are skipped in it first.
+    /// Admits the daemons and then the clients. If there is a `skip_directory`, inode numbers are
+    /// skipped in it first.
     fn let_all_in(
         &mut self,
         sources: &[sources::Source],
         skip_directory: Option<&Path>,
     ) -> Result<()> {
-        // If the file system is mounted already, inodes are skipped while the other nodes fetch the metadata.
-        // 1.6.27 accepts no mount before its chunkservers are connected, so there it has to be done afterwards.
+        // If the file system is mounted already, inodes are skipped while the other nodes fetch the
+        // metadata. 1.6.27 accepts no mount before its chunkservers are connected, so there it has
+        // to be done afterwards.
         let was_mounted = self.is_mounted()?;
         if was_mounted && let Some(directory) = skip_directory {
             self.skip_numbers(directory)?;
         }
 
-        // This must precede the admission of the metaloggers, each of which would append the new history to its old one.
+        // This must precede the admission of the metaloggers, each of which would append the new
+        // history to its old one.
         self.wait_for_followers(sources)?;
         quarantine::refuse_absent_nodes(&self.system.root, &self.view()?, &BTreeSet::new())?;
         self.steward.reach(self.reign, Stage::Started)?;
@@ -275,12 +280,14 @@ impl Takeover<'_> {
         }
     }
 
-    /// Returns whether `condition` came true within `timeout`. Fails as soon as this takeover is no longer wanted.
+    /// Returns whether `condition` came true within `timeout`. Fails as soon as this takeover is no
+    /// longer wanted.
     fn wait(&self, timeout: Duration, mut condition: impl FnMut(&View) -> bool) -> Result<bool> {
         Wait::fast(self.system.runner, timeout).until(|| Ok(condition(&self.view()?)))
     }
 
-    /// Waits until no node is `lacking` the thing called `what`, and goes on without those that take too long.
+    /// Waits until no node is `lacking` the thing called `what`, and goes on without those that
+    /// take too long.
     fn await_all(&mut self, what: &str, lacking: impl Fn(&View) -> Vec<String>) -> Result<()> {
         if self.wait(OTHERS, |view| lacking(view).is_empty())? {
             self.note(&format!("all living nodes have {what}"));
@@ -295,7 +302,8 @@ impl Takeover<'_> {
         Ok(self.system.root.text("/proc/mounts")?.contains(POINT))
     }
 
-    /// Mounts the file system at [`POINT`] through the loopback interface, which the firewall leaves open.
+    /// Mounts the file system at [`POINT`] through the loopback interface, which the firewall
+    /// leaves open.
     fn mount(&self) -> Result<()> {
         let mount_point = self.system.root.path(POINT);
         files::make_folder(&mount_point, 0o700)?;
@@ -325,9 +333,9 @@ impl Takeover<'_> {
         Ok(())
     }
 
-    /// The dead Master may have given out inode numbers that the restored metadata does not know, and that clients
-    /// still write to. The files that are created in `directory` now use those numbers up. Once they are deleted,
-    /// `MooseFS` does not reuse the numbers for a day.
+    /// The dead Master may have given out inode numbers that the restored metadata does not know,
+    /// and that clients still write to. The files that are created in `directory` now use those
+    /// numbers up. Once they are deleted, `MooseFS` does not reuse the numbers for a day.
     fn skip_numbers(&mut self, directory: &Path) -> Result<()> {
         files::make_folder(directory, 0o700)?;
         for number in 0..SKIPPED {
@@ -337,7 +345,8 @@ impl Takeover<'_> {
 
             let link = directory.join(format!("{}-{number}", self.reign));
             let created = files::symlink(&link, ".");
-            // The mount repeats a request whose answer is late, and then reports that the link exists.
+            // The mount repeats a request whose answer is late, and then reports that the link
+            // exists.
             if created.is_err() && !link.is_symlink() {
                 return created;
             }
@@ -347,8 +356,8 @@ impl Takeover<'_> {
         Ok(())
     }
 
-    /// The server learns from its chunkservers which chunk ids are in use. A client that came first could be given
-    /// one of them again.
+    /// The server learns from its chunkservers which chunk ids are in use. A client that came first
+    /// could be given one of them again.
     fn await_chunkservers(&mut self, sources: &[sources::Source]) -> Result<()> {
         let dialect = self.steward.dialect;
         let server_address = SocketAddrV4::new(Ipv4Addr::LOCALHOST, ask::PORT);
@@ -359,7 +368,8 @@ impl Takeover<'_> {
 
             let mut missing = Vec::new();
             for (id, status) in view.living() {
-                // A node that can send but not receive is heard, although its chunkserver cannot connect.
+                // A node that can send but not receive is heard, although its chunkserver cannot
+                // connect.
                 let hears_us = status.ballot == view.card.ballot
                     || sources.iter().any(|source| source.id == id);
                 let is_connected = chunkservers

@@ -49,7 +49,8 @@ fn view(leads: Option<u64>, heard: u64, is_guarded: bool) -> View {
     )
 }
 
-/// The heartbeat of a node with one local guest, whose own site file restores after this many `minutes`.
+/// The heartbeat of a node with one local guest, whose own site file restores after this many
+/// `minutes`.
 fn with_local_guest(minutes: u64) -> Pulse {
     Pulse {
         guests: [102].into(),

@@ -7,8 +7,8 @@ use crate::services::moosefs::dialect::{V1_6, V3_0};
 use crate::tree::Tree;
 use crate::tree::cluster::put;
 
-/// A stand-in for the metadata server. It holds the lock, and after SIGTERM sleeps for as many seconds as its
-/// argument says.
+/// A stand-in for the metadata server. It holds the lock, and after SIGTERM sleeps for as many
+/// seconds as its argument says.
 const SERVER: &str = r"use Fcntl; open my $lock, '>', '.mfsmaster.lock' or die;
     fcntl $lock, F_SETLK, my $all = pack 'sx30', F_WRLCK or die;
     $SIG{TERM} = sub { sleep $ARGV[0]; exit 0 };
@@ -16,7 +16,8 @@ const SERVER: &str = r"use Fcntl; open my $lock, '>', '.mfsmaster.lock' or die;
 
 #[test]
 fn a_server_of_1_6_that_waits_is_killed_with_a_complete_log_and_one_that_saves_is_left_to_it() {
-    // A server that saves has closed its log. All of these outlast the second after which a waiting one is killed.
+    // A server that saves has closed its log. All of these outlast the second after which a waiting
+    // one is killed.
     for (what, dialect, changes, seconds, is_killed) in [
         (
             "1.6.27 waits",

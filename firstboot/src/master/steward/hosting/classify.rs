@@ -1,5 +1,5 @@
-//! Tells the election daemon how each guest is to be handled when the lease expires. The daemon itself
-//! must never read `/etc/pve`, which may hang.
+//! Tells the election daemon how each guest is to be handled when the lease expires. The daemon
+//! itself must never read `/etc/pve`, which may hang.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -61,7 +61,8 @@ impl Classifier {
     }
 }
 
-/// Classifies all VMs of this node. Stopped ones are included, so that they are known when they start.
+/// Classifies all VMs of this node. Stopped ones are included, so that they are known when they
+/// start.
 fn read_terms(manager: &Steward, own_name: &str) -> Result<Terms> {
     let root = &manager.node.root;
     let site = &manager.node.site;

@@ -1,4 +1,5 @@
-//! Runs this node's steps of guest moves, each in its own thread, so that a slow or stuck one delays no other.
+//! Runs this node's steps of guest moves, each in its own thread, so that a slow or stuck one
+//! delays no other.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -24,8 +25,8 @@ struct Worker {
 }
 
 impl Workers {
-    /// Starts a thread for each step that is due. Returns the first error of the threads that have finished; a
-    /// failed step is repeated.
+    /// Starts a thread for each step that is due. Returns the first error of the threads that have
+    /// finished; a failed step is repeated.
     pub fn keep(&mut self, manager: &Arc<Steward>, view: &View) -> Result<()> {
         let finished: Vec<_> = self
             .0

@@ -1,7 +1,7 @@
 //! Resets this node, and after the boot restarts the guests that a reset has killed.
 //!
-//! The watchdog gives no warning, so the list of running guests is always kept on disk. After a boot, a
-//! reset by the watchdog looks like a power cut, and both are treated alike.
+//! The watchdog gives no warning, so the list of running guests is always kept on disk. After a
+//! boot, a reset by the watchdog looks like a power cut, and both are treated alike.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
@@ -66,8 +66,8 @@ fn running(root: &Sysroot, view: &View) -> BTreeSet<u32> {
         .collect()
 }
 
-/// Once after each boot, restarts the guests that were running before it. From then on, keeps the record up
-/// to date.
+/// Once after each boot, restarts the guests that were running before it. From then on, keeps the
+/// record up to date.
 pub(super) fn keep(manager: &Arc<Steward>, view: &View) -> Result<()> {
     let root = &manager.node.root;
     if !root.has(RECORD_IS_CURRENT) {
@@ -102,8 +102,9 @@ pub(super) fn keep(manager: &Arc<Steward>, view: &View) -> Result<()> {
     .write(root)
 }
 
-/// Resets this node because the guests in `taken` run elsewhere. Its mounts may hold writes of those guests,
-/// and a clean shutdown would flush them to disks that have changed since. Returns only on failure.
+/// Resets this node because the guests in `taken` run elsewhere. Its mounts may hold writes of
+/// those guests, and a clean shutdown would flush them to disks that have changed since. Returns
+/// only on failure.
 pub(super) fn reset(
     manager: &Steward,
     system: &System,
@@ -160,9 +161,9 @@ fn record_reset(root: &Sysroot, guests: &BTreeSet<u32>, reason: String) -> Resul
     record.write(root)
 }
 
-/// Prepares the old copies of restored VMs with only local disks for a clean shutdown, because those disks
-/// have the newest data: takes them off the network, and asks the election daemon to let them run. Returns
-/// the VMs for which that has succeeded.
+/// Prepares the old copies of restored VMs with only local disks for a clean shutdown, because
+/// those disks have the newest data: takes them off the network, and asks the election daemon to
+/// let them run. Returns the VMs for which that has succeeded.
 fn thaw_old_copies(manager: &Steward, system: &System, ownership: &Ownership) -> BTreeSet<u32> {
     let mut old_copies = BTreeSet::new();
     for id in own::alive(&system.root, Kind::Machine) {

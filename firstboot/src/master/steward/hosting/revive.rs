@@ -23,14 +23,16 @@ use crate::services::guests::own::{self, Kind};
 /// How long frozen guests wait for another node to start one of them or to give it back.
 const START_TIMEOUT: Duration = Duration::from_mins(1);
 
-/// How long a guest may have a process on two nodes before ownership is compared. A migration ends sooner.
+/// How long a guest may have a process on two nodes before ownership is compared. A migration ends
+/// sooner.
 const DUPLICATE_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(Default)]
 pub(super) struct Revival {
     /// The lease came back without the Master's list of guests, which is still to be fetched.
     owes_comparison: bool,
-    /// Since when this node has been waiting for another one to start a guest that was taken from it.
+    /// Since when this node has been waiting for another one to start a guest that was taken from
+    /// it.
     waits_since: Option<Duration>,
     /// Since when a guest of another node has had a process both here and there.
     duplicate_since: Option<Duration>,
@@ -90,7 +92,8 @@ impl Revival {
         Ok(())
     }
 
-    /// Acts on the Master's list of guests. Succeeds once no guest of another node can do harm here.
+    /// Acts on the Master's list of guests. Succeeds once no guest of another node can do harm
+    /// here.
     fn act_on(&mut self, manager: &Steward, view: &View, answer: &Answer) -> Result<()> {
         let root = &manager.node.root;
         let present = Present {
@@ -153,7 +156,8 @@ fn ask_master(manager: &Steward, view: &View) -> Result<Answer> {
     })
 }
 
-/// Succeeds if every node that could have been the Master confirms that it has taken no guest from this one.
+/// Succeeds if every node that could have been the Master confirms that it has taken no guest from
+/// this one.
 fn ask_all_members(manager: &Steward) -> Result<()> {
     let view =
         View::read(&manager.node.root).context("this node's election daemon does not answer")?;
@@ -215,7 +219,8 @@ fn signal_all(system: &System, ids: &BTreeSet<u32>, signal: Signal) {
     }
 }
 
-/// Kills the VMs in `kill`, and takes those in `disconnect` off the network. Other nodes own all of them.
+/// Kills the VMs in `kill`, and takes those in `disconnect` off the network. Other nodes own all of
+/// them.
 fn end_strangers(system: &System, kill: &BTreeSet<u32>, disconnect: &BTreeSet<u32>) -> Result<()> {
     for id in disconnect {
         log::debug!("guests: {id} was restored elsewhere, and is taken off the network");

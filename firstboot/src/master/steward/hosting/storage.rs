@@ -1,5 +1,5 @@
-//! Probes whether the storage of a frozen guest answers again. A guest that is thawed earlier would run into
-//! its own I/O timeouts.
+//! Probes whether the storage of a frozen guest answers again. A guest that is thawed earlier would
+//! run into its own I/O timeouts.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,10 +15,12 @@ use crate::master::guard::view::View;
 use crate::master::guests::processes;
 use crate::master::steward::{Steward, locked};
 
-/// How long a read may hang before it is retried. A hanging read may be unkillable, so attempts must not pile up.
+/// How long a read may hang before it is retried. A hanging read may be unkillable, so attempts
+/// must not pile up.
 const READ_TIMEOUT: Duration = Duration::from_mins(10);
 
-/// One probe for each frozen guest, so that a storage that hangs does not delay the guests on the others.
+/// One probe for each frozen guest, so that a storage that hangs does not delay the guests on the
+/// others.
 #[derive(Default)]
 pub(super) struct Probes(BTreeMap<u32, JoinHandle<()>>);
 
@@ -66,7 +68,8 @@ fn probe(manager: &Steward, id: u32) {
     }
 }
 
-/// A mount completes its pending writes to a file before it reads from it, so this also shows that they have arrived.
+/// A mount completes its pending writes to a file before it reads from it, so this also shows that
+/// they have arrived.
 fn read_first_byte(root: &Sysroot, file: &str) -> Result<()> {
     let read = Command::new("od")
         .args(["-N", "1"])

@@ -20,8 +20,9 @@ use crate::master::steward::{Steward, locked};
 /// How long the Master may take to record the moves of a restore.
 const RESTORE_BEGINS: Duration = Duration::from_mins(1);
 
-/// Waits until this node hears `node` once more, and returns its name. Afterwards this node takes none of its
-/// guests for longer than a lease lasts. With `must_lead` only a heartbeat counts that is heard with a majority.
+/// Waits until this node hears `node` once more, and returns its name. Afterwards this node takes
+/// none of its guests for longer than a lease lasts. With `must_lead` only a heartbeat counts that
+/// is heard with a majority.
 fn await_heartbeat(manager: &Steward, node: MachineId, must_lead: bool) -> Result<Option<String>> {
     let asked_at = clock::monotonic();
     Wait::fast(&cias_platform::programs::quiet_runner(), LIFE / 2).until_some(|| {
@@ -44,11 +45,12 @@ fn name_if_heard_after(view: &View, node: MachineId, time: Duration) -> Option<S
 pub(in crate::master::steward) fn ownership(manager: &Steward, node: MachineId) -> Result<Answer> {
     let root = &manager.node.root;
     // Failing at once leaves the node time to ask all members instead.
-    steward.quorate_members()?;
+    manager.quorate_members()?;
     let name = await_heartbeat(manager, node, true)?
         .context("it is no longer the Master, or does not hear this node")?;
 
-    // The lock is polled with a timeout, so that requests do not queue up behind a hanging `/etc/pve`.
+    // The lock is polled with a timeout, so that requests do not queue up behind a hanging
+    // `/etc/pve`.
     let _ownership_lock = Wait::fast(&cias_platform::programs::quiet_runner(), LIFE / 2)
         .until_some(|| Ok(manager.owners.try_lock().ok()))?
         .context("its /etc/pve is busy")?;
@@ -67,8 +69,8 @@ pub(in crate::master::steward) fn ownership(manager: &Steward, node: MachineId) 
     })
 }
 
-/// Succeeds if this node has taken no guest from `node` since that node last checked which guests it owns. Does
-/// not need `/etc/pve`.
+/// Succeeds if this node has taken no guest from `node` since that node last checked which guests
+/// it owns. Does not need `/etc/pve`.
 pub(in crate::master::steward) fn confirm_untouched(
     manager: &Steward,
     node: MachineId,
@@ -83,7 +85,8 @@ pub(in crate::master::steward) fn confirm_untouched(
     Ok(())
 }
 
-/// Returns the Master's view and its list of members. Fails if either shows that the node `name` is alive.
+/// Returns the Master's view and its list of members. Fails if either shows that the node `name` is
+/// alive.
 fn require_silence(manager: &Steward, name: &str) -> Result<(View, Members)> {
     let root = &manager.node.root;
     let members = Members::read(root)?.context("/etc/pve is not mounted on the Master")?;
@@ -99,7 +102,8 @@ fn require_silence(manager: &Steward, name: &str) -> Result<(View, Members)> {
     Ok((view, members))
 }
 
-/// Accepts the administrator's declaration that the node `name` is off. An error says what speaks against it.
+/// Accepts the administrator's declaration that the node `name` is off. An error says what speaks
+/// against it.
 pub(in crate::master::steward) fn declare(manager: &Steward, name: &str) -> Result<()> {
     let (_, members) = require_silence(manager, name)?;
 
@@ -115,8 +119,8 @@ pub(in crate::master::steward) fn declare(manager: &Steward, name: &str) -> Resu
     Ok(())
 }
 
-/// Starts the restore of the guests that have a local disk on the node `name`, if that is due and the node has
-/// certainly frozen them.
+/// Starts the restore of the guests that have a local disk on the node `name`, if that is due and
+/// the node has certainly frozen them.
 pub(in crate::master::steward) fn request_restore(manager: &Steward, name: &str) -> Result<()> {
     let site = &manager.node.site;
     let (view, members) = require_silence(manager, name)?;

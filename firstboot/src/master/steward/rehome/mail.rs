@@ -1,5 +1,5 @@
-//! Reports to the administrator what has become of guests. Moves that end soon share one mail, and a slow one
-//! does not hold that mail up.
+//! Reports to the administrator what has become of guests. Moves that end soon share one mail, and
+//! a slow one does not hold that mail up.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -93,7 +93,8 @@ impl Outbox {
     }
 }
 
-/// Returns the `open` moves in which a reachable node has a step to do. Removes those that have become pointless.
+/// Returns the `open` moves in which a reachable node has a step to do. Removes those that have
+/// become pointless.
 fn in_progress(root: &Sysroot, view: &View, open: Vec<Move>) -> Result<Vec<Move>> {
     let is_up = |name: &str| {
         view.hosts()
@@ -108,7 +109,8 @@ fn in_progress(root: &Sysroot, view: &View, open: Vec<Move>) -> Result<Vec<Move>
         } else if config::find(root, guest_move.id)
             .is_some_and(|(owner, _)| owner != guest_move.to && is_up(&owner))
         {
-            // The guest's old node came back before it was taken, or the administrator has moved it.
+            // The guest's old node came back before it was taken, or the administrator has moved
+            // it.
             each.remove(root)?;
         }
     }

@@ -1,7 +1,7 @@
 //! How a takeover gets a running metadata server from the freshest metadata.
 //!
-//! Versions 3.0 and 4 replay the change log when they start, so the metadata is loaded only once. If that fails,
-//! and always with 1.6.27, a separate restore comes first.
+//! Versions 3.0 and 4 replay the change log when they start, so the metadata is loaded only once.
+//! If that fails, and always with 1.6.27, a separate restore comes first.
 
 use std::path::Path;
 use std::time::Duration;
@@ -25,7 +25,8 @@ use crate::services::moosefs::{changes, restore, steps, trial};
 const FIRST_CHANGE_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Takeover<'_> {
-    /// Replaces this node's metadata by the freshest of the `sources`, and starts the metadata server with it.
+    /// Replaces this node's metadata by the freshest of the `sources`, and starts the metadata
+    /// server with it.
     pub(super) fn load_freshest(&mut self, view: &View, sources: &[Source]) -> Result<Summary> {
         let manager = self.steward;
         let system = self.system;
@@ -42,7 +43,8 @@ impl Takeover<'_> {
             ));
         }
 
-        // After `cias promote --alone` the administrator has accepted that newer metadata may be lost.
+        // After `cias promote --alone` the administrator has accepted that newer metadata may be
+        // lost.
         let was_promoted_alone = view
             .roster
             .as_ref()
@@ -64,7 +66,8 @@ impl Takeover<'_> {
         {
             match self.load_directly(source, next_label) {
                 Ok(summary) => return Ok(summary),
-                // The files already carry this term, so the attempt was not undone, and a second one is not safe.
+                // The files already carry this term, so the attempt was not undone, and a second
+                // one is not safe.
                 Err(error) if Label::read(&system.root)?.reign == term => return Err(error),
                 Err(error) => self.note(&format!(
                     "the metadata is restored before it is loaded: {error:#}"
@@ -81,7 +84,8 @@ impl Takeover<'_> {
         Ok(summary)
     }
 
-    /// Lets the server load the metadata of `source` and replay its log. After a failure the old files are back.
+    /// Lets the server load the metadata of `source` and replay its log. After a failure the old
+    /// files are back.
     fn load_directly(
         &mut self,
         source: &Source,
@@ -118,8 +122,9 @@ impl Takeover<'_> {
         Ok(summary)
     }
 
-    /// Starts the server, and checks that it has reached the version `wanted`. The server silently skips a log that it
-    /// cannot read. A mount makes it log a change, whose number shows which version it has.
+    /// Starts the server, and checks that it has reached the version `wanted`. The server silently
+    /// skips a log that it cannot read. A mount makes it log a change, whose number shows which
+    /// version it has.
     fn start_and_verify(&mut self, log_length: usize, wanted: u64) -> Result<()> {
         self.start_server(&["-a", "start"])?;
         self.mount()?;
@@ -147,7 +152,8 @@ impl Takeover<'_> {
         Ok(())
     }
 
-    /// Creates [`history::INCOMING`], with the metadata file of `source` as [`FETCHED`], and with its sessions.
+    /// Creates [`history::INCOMING`], with the metadata file of `source` as [`FETCHED`], and with
+    /// its sessions.
     fn fetch(&mut self, source: &Source) -> Result<FetchedMetadata> {
         let incoming = history::begin(&self.system.root)?;
         let base = incoming.join(FETCHED);
@@ -192,7 +198,8 @@ impl Takeover<'_> {
         Err(anyhow!(failures.join("; ")))
     }
 
-    /// Restores the metadata of `source`, and leaves the files of the new history in [`history::INCOMING`].
+    /// Restores the metadata of `source`, and leaves the files of the new history in
+    /// [`history::INCOMING`].
     fn restore(&mut self, source: &Source) -> Result<Summary> {
         let FetchedMetadata {
             summary, changes, ..
@@ -203,7 +210,8 @@ impl Takeover<'_> {
         let log_with_unlocks = [&changes.log[..], &changes.unlocks].concat();
         let mut restored = self.replay(&incoming, &log_with_unlocks, changes.next + unlocked);
 
-        // A chunk that has been deleted since cannot be unlocked, which makes the whole replay fail.
+        // A chunk that has been deleted since cannot be unlocked, which makes the whole replay
+        // fail.
         if unlocked > 0 && (restored.is_err() || is_left_out(Precaution::UnlockChunks)) {
             if let Err(error) = &restored {
                 log::warn!("takeover: the replay is repeated without unlocking chunks: {error:#}");
@@ -213,14 +221,16 @@ impl Takeover<'_> {
         }
         restored?;
 
-        // The metalogger's copy is a hard link to the restored file. Both daemons replace their file, and never write to it.
+        // The metalogger's copy is a hard link to the restored file. Both daemons replace their
+        // file, and never write to it.
         files::remove(&incoming.join(FETCHED))?;
         files::link(&incoming.join(ENDED), &incoming.join(FETCHED))?;
         self.note_restored(source, &summary, unlocked);
         Ok(summary)
     }
 
-    /// Replays `log` on [`FETCHED`] in `incoming`. The result is [`ENDED`] in that directory, with the version `wanted`.
+    /// Replays `log` on [`FETCHED`] in `incoming`. The result is [`ENDED`] in that directory, with
+    /// the version `wanted`.
     fn replay(&self, incoming: &Path, log: &[u8], wanted: u64) -> Result<()> {
         const LOG: &str = "changelog.0.mfs";
         let work_directory = incoming.join("restore");
