@@ -12,7 +12,6 @@ use crate::converge::{adopt, plan, run};
 use crate::election::simulate::{self, Request};
 use crate::facts::disks::Source;
 use crate::host::outcome::Class;
-use crate::host::runner::Host;
 use crate::host::system::{Sysroot, System};
 use crate::install::survey::Survey;
 use crate::install::{postinstall, preinstall, unattended};
@@ -22,6 +21,7 @@ use crate::master::{dead, role, services, steward, switch, thaw};
 use crate::services::{backup, inventory};
 use crate::status::{Status, banner};
 use crate::{agent, diagnostics, notify};
+use cias_host::runner::Host;
 
 const TELL_EACH: u64 = 250;
 

@@ -16,9 +16,9 @@ use crate::gateway::load::{self, Loaded};
 use crate::gateway::render::Rendered;
 use crate::gateway::{FILE, appliance, change, copy, names, script, store};
 use crate::host::outcome::Class;
-use crate::host::runner::Host;
 use crate::host::system::{Sysroot, System};
 use crate::site::{Interface, values};
+use cias_host::runner::Host;
 
 /// The end of the help of a command that only reads.
 fn reads(examples: &[&str]) -> String {

@@ -82,7 +82,7 @@ Examples:
         #[arg(long)]
         stay: bool,
         #[command(flatten)]
-        how: How,
+        confirm: How,
     },
     /// Take a node out of the cluster for good
     ///
@@ -93,7 +93,7 @@ Examples:
         /// Its name or address
         node: String,
         #[command(flatten)]
-        how: How,
+        confirm: How,
     },
     /// Go back to the disks that a guest had before a restore
     ///
@@ -104,7 +104,7 @@ Examples:
         /// The copy, as the mail names it; without it, all copies are listed
         copy: Option<String>,
         #[command(flatten)]
-        how: How,
+        confirm: How,
     },
     /// Create the cluster again, if it cannot be repaired
     ///
@@ -117,7 +117,7 @@ Examples:
         #[arg(long, value_name = "NODE")]
         without: Vec<String>,
         #[command(flatten)]
-        how: How,
+        confirm: How,
     },
     /// Run a watcher once; the agent does so every few minutes
     ///
@@ -147,7 +147,7 @@ Examples:
         #[arg(long, value_name = "FILE", default_value = "/root/site-rotated.toml")]
         out: PathBuf,
         #[command(flatten)]
-        how: How,
+        confirm: How,
     },
     /// Turn the authentication of chunkservers on or off
     ///
@@ -158,7 +158,7 @@ Examples:
         /// Whether it is required
         state: State,
         #[command(flatten)]
-        how: How,
+        confirm: How,
     },
     /// Install another version of this program on all nodes
     ///
@@ -173,7 +173,7 @@ Examples:
         #[arg(long, conflicts_with = "package")]
         back: bool,
         #[command(flatten)]
-        how: How,
+        confirm: How,
     },
     /// Answer a request of another node's operation
     #[command(hide = true)]
@@ -196,7 +196,7 @@ pub enum SiteFile {
         /// The new file
         file: PathBuf,
         #[command(flatten)]
-        how: How,
+        confirm: How,
     },
 }
 
@@ -258,21 +258,28 @@ pub(super) fn dispatch(root: &Sysroot, operation: Operation) -> Result<()> {
             (State::On, true) => site_maintenance::on(local_node),
             (State::Off, true) => site_maintenance::off(local_node),
         }),
-        Operation::Leave { mail, stay, how } => run("leave", how.output, &|local_node| {
-            leave::run(local_node, mail.clone(), stay, how.manner())
+        Operation::Leave {
+            mail,
+            stay,
+            confirm,
+        } => run("leave", confirm.output, &|local_node| {
+            leave::run(local_node, mail.clone(), stay, confirm.manner())
         }),
-        Operation::Remove { node, how } => run("remove", how.output, &|local_node| {
-            remove::run(local_node, &node, how.manner())
+        Operation::Remove { node, confirm } => run("remove", confirm.output, &|local_node| {
+            remove::run(local_node, &node, confirm.manner())
         }),
-        Operation::Revert { copy: None, how } => run("revert", how.output, &revert::list),
+        Operation::Revert {
+            copy: None,
+            confirm,
+        } => run("revert", confirm.output, &revert::list),
         Operation::Revert {
             copy: Some(copy),
-            how,
-        } => run("revert", how.output, &|local_node| {
-            revert::run(local_node, &copy, how.manner())
+            confirm,
+        } => run("revert", confirm.output, &|local_node| {
+            revert::run(local_node, &copy, confirm.manner())
         }),
-        Operation::Rebuild { without, how } => run("rebuild", how.output, &|local_node| {
-            rebuild::run(local_node, &without, how.manner())
+        Operation::Rebuild { without, confirm } => run("rebuild", confirm.output, &|local_node| {
+            rebuild::run(local_node, &without, confirm.manner())
         }),
         Operation::Watch {
             watcher,
@@ -287,21 +294,23 @@ pub(super) fn dispatch(root: &Sysroot, operation: Operation) -> Result<()> {
                 dry_run,
             )
         }),
-        Operation::Site(SiteFile::Apply { file, how }) => {
-            run("site apply", how.output, &|local_node| {
-                apply::run(local_node, &file, how.manner())
+        Operation::Site(SiteFile::Apply { file, confirm }) => {
+            run("site apply", confirm.output, &|local_node| {
+                apply::run(local_node, &file, confirm.manner())
             })
         }
-        Operation::Rotate { out, how } => run("rotate", how.output, &|local_node| {
-            rotate::run(local_node, &std::path::absolute(&out)?, how.manner())
+        Operation::Rotate { out, confirm } => run("rotate", confirm.output, &|local_node| {
+            rotate::run(local_node, &std::path::absolute(&out)?, confirm.manner())
         }),
-        Operation::ChunkserverAuth { state, how } => {
-            run("chunkserver-auth", how.output, &|local_node| {
-                chunkserver_auth::run(local_node, matches!(state, State::On), how.manner())
+        Operation::ChunkserverAuth { state, confirm } => {
+            run("chunkserver-auth", confirm.output, &|local_node| {
+                chunkserver_auth::run(local_node, matches!(state, State::On), confirm.manner())
             })
         }
-        Operation::Upgrade { package, how, .. } => run("upgrade", how.output, &|local_node| {
-            upgrade::run(local_node, package.as_deref(), how.manner())
+        Operation::Upgrade {
+            package, confirm, ..
+        } => run("upgrade", confirm.output, &|local_node| {
+            upgrade::run(local_node, package.as_deref(), confirm.manner())
         }),
         Operation::Obey => serve_request(root),
         Operation::Consult => doctor::consult(root),

@@ -2,6 +2,7 @@
 //! behind: stopped guests, and those for which no node had enough memory.
 
 use anyhow::Result;
+use cias_platform::pmxcfs;
 
 use super::member::Member;
 use super::report::Outcome;
@@ -89,10 +90,7 @@ fn adopt(local_node: &Member, nodes: &mut Room, from: &str, guest: &Config) -> R
 
     // A restore needs the guest's ID to be free, so the configuration is set aside for it.
     if archive.is_some() {
-        cias_platform::pmxcfs::write_shared(
-            &root.path(&moves::adoption_marker(kind, from, id)),
-            "",
-        )?;
+        pmxcfs::write_shared(&root.path(&moves::adoption_marker(kind, from, id)), "")?;
         files::rename(
             &root.path(&kind.file(from, id)),
             &root.path(&config::aside_of(kind, from, id)),

@@ -6,7 +6,7 @@ use std::path::Path;
 use anyhow::{Context, Result};
 use cias_site::vrid::virtual_router_id;
 
-use super::member::{Manner, Member, refused};
+use super::member::{Manner, Member, confirm, refused};
 use super::report::Outcome;
 use super::request::{self, Difference};
 use crate::cluster::enrol::site_copy;
@@ -61,7 +61,7 @@ const PLACES: [&str; 4] = [
 ];
 
 /// Applies the site file at `path`.
-pub fn run(local_node: &Member, path: &Path, manner: Manner) -> Result<Outcome> {
+pub fn run(local_node: &Member, path: &Path, confirmation: Manner) -> Result<Outcome> {
     let text = site::load_of_node(path)?.text;
     let text = site_copy::without_key(&text).unwrap_or(text);
     let _lock = local_node.lock()?;
@@ -84,7 +84,7 @@ pub fn run(local_node: &Member, path: &Path, manner: Manner) -> Result<Outcome> 
         changed_keys.extend(keys);
     }
     plan.left = delayed_effects(&changed_keys);
-    if !local_node.may_begin(manner, &plan, "yes")? {
+    if !confirm(confirmation, &plan, "yes")? {
         return Ok(plan);
     }
 
@@ -120,7 +120,7 @@ pub fn run(local_node: &Member, path: &Path, manner: Manner) -> Result<Outcome> 
     })
 }
 
-/// Says of each changed key that does not take effect at once when it does.
+/// A line for each changed key that takes effect only later.
 fn delayed_effects(changed_keys: &BTreeSet<String>) -> Vec<String> {
     let delays = [
         (
@@ -135,7 +135,7 @@ fn delayed_effects(changed_keys: &BTreeSet<String>) -> Vec<String> {
     for (prefixes, when) in delays {
         for key in changed_keys {
             if prefixes.iter().any(|prefix| key.starts_with(prefix)) {
-                lines.push(format!("{key} counts {when}"));
+                lines.push(format!("{key} takes effect {when}"));
             }
         }
     }
@@ -157,7 +157,9 @@ fn values(site: &Site) -> Result<BTreeMap<String, String>> {
                         .map(|(key, value)| (format!("{section}.{key}"), value.to_string())),
                 );
             }
-            None => all.extend([(section.clone(), value.to_string())]),
+            None => {
+                all.insert(section.clone(), value.to_string());
+            }
         }
     }
 
@@ -248,8 +250,7 @@ pub(super) fn compare(local_node: &Member, text: &str) -> Result<Difference> {
     let mut keys = changes(&current, &new)?;
     let state = journal::read(root)?.unwrap_or_default();
     let who = Facts::gather(root, local_node.system.runner).who();
-    let founder_identity =
-        |new: &Site| Ok::<_, anyhow::Error>(new.founder_place(new.machine(&who)?));
+    let founder_identity = |site: &Site| anyhow::Ok(site.founder_place(site.machine(&who)?));
 
     if current.is_founder(&who) != new.is_founder(&who) {
         return Err(refused(

@@ -2,7 +2,7 @@
 
 use anyhow::{Context, Result};
 
-use super::member::{Manner, Member, refused};
+use super::member::{Manner, Member, confirm, refused};
 use super::report::Outcome;
 use super::request;
 use crate::cluster::disk;
@@ -13,7 +13,7 @@ use crate::services::moosefs::{auth, detect};
 
 /// Makes the metadata server require the authentication code, or stop requiring it. The code is
 /// only required once every chunkserver has it.
-pub fn run(local_node: &Member, is_required: bool, manner: Manner) -> Result<Outcome> {
+pub fn run(local_node: &Member, is_required: bool, confirmation: Manner) -> Result<Outcome> {
     let _lock = local_node.lock()?;
     match detect::dialect(local_node.root)? {
         Some(dialect) if dialect.can_authenticate() => {}
@@ -46,7 +46,7 @@ pub fn run(local_node: &Member, is_required: bool, manner: Manner) -> Result<Out
         "the metadata server accepts any chunkserver that reaches it"
     };
     let plan = Outcome::of([effect]);
-    if !local_node.may_begin(manner, &plan, "yes")? {
+    if !confirm(confirmation, &plan, "yes")? {
         return Ok(plan);
     }
 

@@ -16,7 +16,6 @@ use crate::cluster::{conf, disk, peers};
 use crate::facts::disks::human;
 use crate::host::files;
 use crate::host::outcome::Class;
-
 use crate::master::guard::view::View;
 use crate::master::guests::carry::{self, COPY};
 use crate::master::guests::config::{self, Config};
@@ -214,7 +213,7 @@ impl OwnGuest {
 fn own_guests(local_node: &Member) -> Result<(Vec<OwnGuest>, BTreeSet<u32>)> {
     let root = local_node.root;
     let me = &local_node.place.name;
-    let resumed = root.json::<Trip>(UNDER_WAY).map(|trip| trip.id);
+    let resumed = root.json::<Trip>(UNDER_WAY).map(|migration| migration.id);
 
     let mut guests = Vec::new();
     let mut strays = BTreeSet::new();
@@ -233,7 +232,6 @@ fn own_guests(local_node: &Member) -> Result<(Vec<OwnGuest>, BTreeSet<u32>)> {
                 id,
                 config,
                 is_running: running.contains(&id) || is_resumed,
-
                 is_resumed,
             });
         }
@@ -419,9 +417,15 @@ pub fn receive(local_node: &Member, arrival: &Arrival) -> Result<()> {
     if !starts || own::running(system, *kind)?.contains(id) {
         return Ok(());
     }
+    let context = || format!("starting guest {id}");
     match kind {
-        Kind::Machine => carry::start(system, me, *id),
-        Kind::Container => system.runner.run(&commands::start(*kind, *id)).map(drop),
+        Kind::Machine => carry::start(system, me, *id).with_context(context)?,
+        Kind::Container => {
+            system
+                .runner
+                .run(&commands::start(*kind, *id))
+                .with_context(context)?;
+        }
     }
-    .with_context(|| format!("starting guest {id}"))
+    Ok(())
 }

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use cias_platform::cluster::pvecm;
+use cias_platform::pmxcfs;
 use cias_platform::pmxcfs::cias::{PENDING_REMOVALS, REMOVED_NODES_DIR};
 use nix::fcntl::Flock;
 use serde::{Deserialize, Serialize};
@@ -13,7 +14,6 @@ use serde::{Deserialize, Serialize};
 use super::member::{Member, SETTLE};
 use super::report::Outcome;
 use super::request::{self, Farewell};
-
 use crate::cluster::enrol::{keys, store};
 use crate::cluster::members::Members;
 use crate::cluster::peers::{self, Keys};
@@ -128,7 +128,7 @@ pub(super) fn run(
         keys: Keys::of(root, name).or(join_keys),
         is_told: entry.state == State::Retired && !root.has(&node_directory),
     });
-    cias_platform::pmxcfs::write_shared(&root.path(&record_file), serde_json::to_vec(&record)?)?;
+    pmxcfs::write_shared(&root.path(&record_file), serde_json::to_vec(&record)?)?;
 
     // From here on the node starts no service of the cluster if it boots.
     ledger_store::change(root, |ledger| Ok(ledger.set(address, State::Retired)))?;
@@ -155,10 +155,7 @@ pub(super) fn run(
         }
         tell(local_node, &record, &mut done);
         record.is_told = true;
-        cias_platform::pmxcfs::write_shared(
-            &root.path(&record_file),
-            serde_json::to_vec(&record)?,
-        )?;
+        pmxcfs::write_shared(&root.path(&record_file), serde_json::to_vec(&record)?)?;
     }
 
     files::remove_folder(&root.path(&node_directory))?;
@@ -206,7 +203,7 @@ pub(super) fn forget_keys(local_node: &Member, file: &str, keys: &Keys) -> Resul
         .split_inclusive('\n')
         .filter(|line| !has_key(line))
         .collect();
-    cias_platform::pmxcfs::write_shared(&path, files::encoded(&remaining))
+    pmxcfs::write_shared(&path, files::encoded(&remaining))
 }
 
 /// Cleans up what a node leaves behind, and returns what the administrator has to see to.
@@ -220,7 +217,7 @@ fn clean(local_node: &Member, entry: &Entry, node_directory: &str) -> Result<Vec
     for kind in Kind::ALL.map(Kind::folder) {
         for file in root.names(&format!("{node_directory}/{kind}")) {
             // The prefix keeps pmxcfs from taking the file for a guest, as it does any `NUMBER.conf`.
-            cias_platform::pmxcfs::write_shared(
+            pmxcfs::write_shared(
                 &root.path(&format!("{kept}/{kind}-{file}")),
                 std::fs::read(root.path(&format!("{node_directory}/{kind}/{file}")))?,
             )?;

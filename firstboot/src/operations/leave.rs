@@ -5,7 +5,7 @@ use cias_platform::init::{self, ServiceAction};
 
 use super::evacuate::Evacuation;
 use super::forget::forget_keys;
-use super::member::{Manner, Member, refused};
+use super::member::{Manner, Member, confirm, refused};
 use super::report::Outcome;
 use super::request::{self, Farewell};
 use super::watch::power;
@@ -15,7 +15,6 @@ use crate::cluster::peers::{self, Peer};
 use crate::cluster::{database, keys, members};
 use crate::host::files;
 use crate::host::outcome::Class;
-
 use crate::master::services::{self, Occasion};
 use crate::services::{backup, keepalived};
 use crate::state::pause::LEFT;
@@ -25,7 +24,7 @@ pub fn run(
     local_node: &Member,
     mail: Option<String>,
     stays_on: bool,
-    manner: Manner,
+    confirmation: Manner,
 ) -> Result<Outcome> {
     let root = local_node.root;
     let name = &local_node.place.name;
@@ -33,47 +32,34 @@ pub fn run(
     let ending = if stays_on {
         "runs on alone"
     } else {
-        "is switched off"
+        "is powered off"
     };
     let last_step = Outcome::of([format!("{name} leaves the cluster for good, and {ending}")]);
 
-    // With the file `LEFT`, an earlier run has handed everything over, and only the departure remains.
-    if !root.has(LEFT) {
-        if local_node.members()?.len() < 2 {
-            return Err(refused("this is the only node of its cluster"));
+    if root.has(LEFT) {
+        // An earlier run has handed everything over, and only the departure remains.
+        if !confirm(confirmation, &last_step, name)? {
+            return Ok(last_step);
         }
-        if let Some(unreachable) = local_node.missed() {
-            return Err(refused(format!(
-                "the nodes that stay would have no majority: first switch on or remove {unreachable}"
-            )));
-        }
-
+    } else {
+        require_others_can_carry_on(local_node)?;
         let evacuation = Evacuation::plan(local_node, true)?;
         let drain_plan = drain::plan(local_node)?;
         let mut plan = evacuation.plan.clone();
         plan.add(drain_plan.clone());
         plan.add(last_step);
-        if !local_node.may_begin(manner, &plan, name)? {
+        if !confirm(confirmation, &plan, name)? {
             return Ok(plan);
         }
 
-        maintenance::mark(local_node, name, &evacuation.trips)?;
-        let mut done = evacuation.carry_out(local_node)?;
-        done.left = drain_plan.left;
-        drain::run(local_node)?;
-        // The drain may take hours, in which guests or the Master's role may have come here.
-        done.add(Evacuation::plan(local_node, true)?.carry_out(local_node)?);
-
-        keys::keep(root)?;
-        services::end(local_node.system, Occasion::Shutdown)?;
+        let done = hand_everything_over(local_node, &evacuation, drain_plan)?;
         let notice = Farewell {
             name: name.clone(),
             mail,
             done,
         };
+        // From here on, the departure cannot be cancelled.
         files::write(&root.path(LEFT), serde_json::to_vec(&notice)?, 0o600)?;
-    } else if !local_node.may_begin(manner, &last_step, name)? {
-        return Ok(last_step);
     }
 
     let notice = root.json(LEFT).with_context(|| format!("reading {LEFT}"))?;
@@ -84,6 +70,37 @@ pub fn run(
     if !stays_on {
         power::off(local_node)?;
     }
+    Ok(done)
+}
+
+fn require_others_can_carry_on(local_node: &Member) -> Result<()> {
+    if local_node.members()?.len() < 2 {
+        return Err(refused("this is the only node of its cluster"));
+    }
+    if let Some(unreachable) = local_node.missed() {
+        return Err(refused(format!(
+            "the nodes that stay would have no majority: first power on or remove {unreachable}"
+        )));
+    }
+    Ok(())
+}
+
+/// Moves guests, role and chunks to other nodes, and stops `MooseFS` on this one.
+fn hand_everything_over(
+    local_node: &Member,
+    evacuation: &Evacuation,
+    drain_plan: Outcome,
+) -> Result<Outcome> {
+    maintenance::mark(local_node, &local_node.place.name, &evacuation.trips)?;
+    let mut done = evacuation.carry_out(local_node)?;
+    done.left = drain_plan.left;
+
+    drain::run(local_node)?;
+    // The drain may take hours, in which guests or the Master's role may have come here.
+    done.add(Evacuation::plan(local_node, true)?.carry_out(local_node)?);
+
+    keys::keep(local_node.root)?;
+    services::end(local_node.system, Occasion::Shutdown)?;
     Ok(done)
 }
 

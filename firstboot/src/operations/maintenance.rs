@@ -1,6 +1,7 @@
 //! `cias maintenance`: a node in maintenance accepts no guests, raises no alarm and is not removed.
 
 use anyhow::Result;
+use cias_platform::pmxcfs;
 
 use super::evacuate::Evacuation;
 use super::last_copies;
@@ -20,7 +21,7 @@ pub(super) fn mark(local_node: &Member, name: &str, new_migrations: &[Trip]) -> 
     migrations.retain(|old| new_migrations.iter().all(|new| new.id != old.id));
     migrations.extend_from_slice(new_migrations);
 
-    cias_platform::pmxcfs::write_shared(
+    pmxcfs::write_shared(
         &local_node.root.path(&file),
         serde_json::to_vec(&migrations)?,
     )?;
@@ -53,35 +54,7 @@ pub fn on(local_node: &Member, node: Option<&str>, is_forced: bool) -> Result<Ou
 
     let mut done = Outcome::default();
     if name == local_node.place.name {
-        let mut evacuation = Evacuation::plan(local_node, false)?;
-        let marked_before = marked_nodes(local_node);
-        if !is_forced && last_copies::ensure_copied(local_node)? {
-            done.steps.push(format!(
-                "the chunks that only {name} had were copied to other nodes"
-            ));
-            // Copying has taken minutes, so the plan may be stale.
-            evacuation = Evacuation::plan(local_node, false)?;
-        }
-
-        mark(local_node, &name, &evacuation.trips)?;
-        // Another node may have begun its own maintenance meanwhile, and counted on this node's copies.
-        let is_new = |other: &String| *other != name && !marked_before.contains(other);
-        if !is_forced
-            && marked_nodes(local_node).iter().any(is_new)
-            && let Err(refusal) = last_copies::ensure_copied(local_node)
-        {
-            if !marked_before.contains(&name) {
-                unmark(local_node, &name)?;
-            }
-            return Err(refusal);
-        }
-
-        done.add(evacuation.carry_out(local_node)?);
-        if let Some(unreachable) = local_node.missed() {
-            done.left.push(format!(
-                "leave {name} on until {unreachable} is back: the others have no majority"
-            ));
-        }
+        done = evacuate_this_node(local_node, is_forced)?;
     } else {
         mark(local_node, &name, &[])?;
         if local_node.view()?.hears(&name) {
@@ -92,6 +65,42 @@ pub fn on(local_node: &Member, node: Option<&str>, is_forced: bool) -> Result<Ou
     done.steps.push(format!(
         "{name} is in maintenance until `cias maintenance off`"
     ));
+    Ok(done)
+}
+
+fn evacuate_this_node(local_node: &Member, is_forced: bool) -> Result<Outcome> {
+    let name = &local_node.place.name;
+    let mut done = Outcome::default();
+    let mut evacuation = Evacuation::plan(local_node, false)?;
+    let marked_before = marked_nodes(local_node);
+    if !is_forced {
+        let has_copied = last_copies::ensure_copied(local_node)?;
+        if has_copied {
+            done.steps.push(format!(
+                "the chunks that only {name} had were copied to other nodes"
+            ));
+            // Copying has taken minutes, so the plan may be stale.
+            evacuation = Evacuation::plan(local_node, false)?;
+        }
+    }
+    mark(local_node, name, &evacuation.trips)?;
+
+    // Another node may have begun its own maintenance meanwhile, and counted on this node's copies.
+    let is_new = |other: &String| other != name && !marked_before.contains(other);
+    if !is_forced && marked_nodes(local_node).iter().any(is_new) {
+        let rechecked = last_copies::ensure_copied(local_node);
+        if rechecked.is_err() && !marked_before.contains(name) {
+            unmark(local_node, name)?;
+        }
+        rechecked?;
+    }
+
+    done.add(evacuation.carry_out(local_node)?);
+    if let Some(unreachable) = local_node.missed() {
+        done.left.push(format!(
+            "leave {name} on until {unreachable} is back: the others have no majority"
+        ));
+    }
     Ok(done)
 }
 

@@ -16,7 +16,7 @@ use crate::cluster::{mismatch, remote};
 use crate::host::outcome::Class;
 use crate::host::system::{Sysroot, System};
 use crate::host::wait::Wait;
-use crate::host::{clock, files};
+use crate::host::{clock, files, logging, text};
 use crate::master::guard::state::Phase;
 use crate::master::guard::view::View;
 use crate::master::{Ended, bring_up};
@@ -47,6 +47,41 @@ pub fn refused(why: impl std::fmt::Display) -> anyhow::Error {
     Class::Refused.error(format!("refused: {why}"))
 }
 
+/// Shows the plan and, if asked to, has the user type `word`. Returns false in a dry run, whose
+/// result is the plan.
+pub fn confirm(confirmation: Manner, plan: &Outcome, word: &str) -> Result<bool> {
+    if confirmation == Manner::DryRun {
+        return Ok(false);
+    }
+
+    for line in plan.lines() {
+        log::info!("plan: {line}");
+    }
+    if confirmation == Manner::Unasked {
+        return Ok(true);
+    }
+
+    // Nobody must confirm a plan that `--quiet` has hidden.
+    if !logging::is_shown(log::Level::Info) {
+        for line in plan.lines() {
+            eprintln!("plan: {}", text::line(&line));
+        }
+    }
+    eprintln!("Type {word} to go on:");
+    let mut answer = String::new();
+    std::io::stdin()
+        .read_line(&mut answer)
+        .context("reading the answer")?;
+
+    let answer = answer.trim();
+    if !answer.eq_ignore_ascii_case(word) {
+        return Err(refused(format!(
+            "found the answer {answer:?}, wanted {word}; --yes does not ask"
+        )));
+    }
+    Ok(true)
+}
+
 /// The node on which this process runs.
 pub struct Member<'a> {
     pub(super) system: &'a System<'a>,
@@ -73,33 +108,6 @@ impl Member<'_> {
         files::lock(&self.root.path("/run/cias/operation.lock"), || {
             format!("another operation is at work on this node: {LOG} shows how far it is")
         })
-    }
-
-    /// Shows the plan and, if asked to, has the user type `word`. Returns false in a dry run, whose
-    /// result is the plan.
-    pub(super) fn may_begin(&self, manner: Manner, plan: &Outcome, word: &str) -> Result<bool> {
-        if manner == Manner::DryRun {
-            return Ok(false);
-        }
-
-        for line in plan.lines() {
-            log::info!("plan: {line}");
-        }
-
-        if manner == Manner::Asking {
-            eprintln!("Type {word} to go on:");
-            let mut typed = String::new();
-            std::io::stdin()
-                .read_line(&mut typed)
-                .context("reading the answer")?;
-            if !typed.trim().eq_ignore_ascii_case(word) {
-                return Err(refused(format!(
-                    "found the answer {:?}, wanted {word}; --yes does not ask",
-                    typed.trim()
-                )));
-            }
-        }
-        Ok(true)
     }
 
     /// Polls until `check` returns a value. `what` names the awaited thing in the error.

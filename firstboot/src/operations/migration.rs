@@ -100,7 +100,7 @@ impl Inspection<'_> {
     fn check_vm(&mut self, guest: &Config) {
         if !guest.devices.is_empty() {
             self.refuse(format!(
-                "it uses a card or a port of this server: remove {}",
+                "it uses a PCI device or a port of this server: remove {}",
                 guest.devices.join(", ")
             ));
         }

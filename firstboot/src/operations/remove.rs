@@ -4,7 +4,7 @@ use anyhow::Result;
 
 use super::adopt;
 use super::forget::{self, await_offline, entry};
-use super::member::{Manner, Member, SETTLE, refused};
+use super::member::{Manner, Member, SETTLE, confirm, refused};
 use super::report::Outcome;
 use super::request::{self, Farewell, LeaveOptions};
 use crate::cluster::enrol::{returning, store};
@@ -21,7 +21,7 @@ use crate::services::guests::own::Kind;
 use crate::state::pause;
 
 /// Removes the node with this name or address. A node that is reachable is asked to leave instead.
-pub fn run(local_node: &Member, name_or_address: &str, manner: Manner) -> Result<Outcome> {
+pub fn run(local_node: &Member, name_or_address: &str, confirmation: Manner) -> Result<Outcome> {
     pause::check(local_node.root)?;
     liveness::refuse_false_quorum(local_node.root)?;
     let Entry { place, state, .. } = entry(local_node, name_or_address)?;
@@ -42,7 +42,7 @@ pub fn run(local_node: &Member, name_or_address: &str, manner: Manner) -> Result
     } else {
         plan(local_node, name)?
     };
-    if !local_node.may_begin(manner, &plan, name)? {
+    if !confirm(confirmation, &plan, name)? {
         return Ok(plan);
     }
 
@@ -65,7 +65,7 @@ pub fn run(local_node: &Member, name_or_address: &str, manner: Manner) -> Result
 
 fn plan(local_node: &Member, name: &str) -> Result<Outcome> {
     let mut plan = Outcome::of([format!(
-        "{name} is silent. MAKE SURE THAT IT IS OFF: a guest that runs twice destroys its disks"
+        "{name} is unreachable. MAKE SURE THAT IT IS OFF: a guest that runs twice destroys its disks"
     )]);
 
     for kind in Kind::ALL {
@@ -161,7 +161,9 @@ fn require_still_dead(local_node: &Member, name: &str, is_retired: bool) -> Resu
 /// Declares the node dead, and waits until the failover manager has moved its guests.
 fn fail_guests_over(local_node: &Member, name: &str) -> Result<()> {
     let root = local_node.root;
-    log::info!("waits until {name} has been silent for long enough, and its guests have moved");
+    log::info!(
+        "waits until {name} has been unreachable for long enough, and its guests have moved"
+    );
     await_offline(local_node, name)?;
 
     dead::declare(&local_node.site, local_node.place.address, name)?;

@@ -4,7 +4,7 @@
 use anyhow::Result;
 use cias_platform::guests::commands;
 
-use super::member::{Manner, Member, refused};
+use super::member::{Manner, Member, confirm, refused};
 use super::report::Outcome;
 use super::request::{self, RevertStep};
 use crate::cluster::{conf, peers};
@@ -27,7 +27,7 @@ pub fn list(local_node: &Member) -> Result<Outcome> {
 }
 
 /// Makes the copy with this name the guest again.
-pub fn run(local_node: &Member, name: &str, manner: Manner) -> Result<Outcome> {
+pub fn run(local_node: &Member, name: &str, confirmation: Manner) -> Result<Outcome> {
     let _lock = local_node.lock()?;
     local_node.members()?;
     let copy = find(local_node, name)?;
@@ -47,7 +47,7 @@ pub fn run(local_node: &Member, name: &str, manner: Manner) -> Result<Outcome> {
             ),
         );
     }
-    if !local_node.may_begin(manner, &plan, &id.to_string())? {
+    if !confirm(confirmation, &plan, &id.to_string())? {
         return Ok(plan);
     }
 

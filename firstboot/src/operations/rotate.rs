@@ -3,13 +3,14 @@
 use std::path::Path;
 
 use anyhow::{Context, Result};
+use cias_platform::pmxcfs;
 use cias_platform::pmxcfs::cias::FORMER_KEYS;
 use cias_site::vrid::virtual_router_id;
 use sha2::{Digest, Sha256};
 use toml_edit::{DocumentMut, value};
 
 use super::apply;
-use super::member::{Manner, Member, refused};
+use super::member::{Manner, Member, confirm, refused};
 use super::report::Outcome;
 use super::request::{self, NewSecrets};
 use super::ticket_key;
@@ -21,7 +22,6 @@ use crate::host::runner::Command;
 use crate::host::system::Sysroot;
 use crate::host::{crew, files, outcome};
 use crate::services::gateway::rotation as gateway_keys;
-
 use crate::site::gateway::Kind;
 use crate::site::keys::FORGOTTEN;
 use crate::site::{self, installed};
@@ -44,7 +44,7 @@ pub fn former_keys(root: &Sysroot) -> Vec<String> {
 }
 
 /// Replaces the secrets, and writes the site file for new install media to `out`.
-pub fn run(local_node: &Member, out: &Path, manner: Manner) -> Result<Outcome> {
+pub fn run(local_node: &Member, out: &Path, confirmation: Manner) -> Result<Outcome> {
     let root = local_node.root;
     let _lock = local_node.lock()?;
     let members = local_node.members()?;
@@ -69,7 +69,7 @@ pub fn run(local_node: &Member, out: &Path, manner: Manner) -> Result<Outcome> {
     }
 
     let mut plan = plan_rotation(local_node, members.len(), out);
-    if !local_node.may_begin(manner, &plan, "yes")? {
+    if !confirm(confirmation, &plan, "yes")? {
         return Ok(plan);
     }
 
@@ -145,7 +145,7 @@ fn distribute_secrets(local_node: &Member, members: &[Peer], secrets: &NewSecret
 
     let former = root.text(FORMER_KEYS).unwrap_or_default();
     if !former.contains(&secrets.former) {
-        cias_platform::pmxcfs::write_shared(
+        pmxcfs::write_shared(
             &root.path(FORMER_KEYS),
             format!("{former}{}\n", secrets.former),
         )?;
@@ -250,7 +250,6 @@ fn with_keys(local_node: &Member, secrets: &NewSecrets) -> Result<String> {
     Ok(document.to_string())
 }
 
-/// Puts the secrets into this node's site file.
 pub(super) fn rekey(local_node: &Member, secrets: &NewSecrets) -> Result<()> {
     apply::install(local_node, &with_keys(local_node, secrets)?)
 }

@@ -3,6 +3,7 @@
 
 use anyhow::{Result, bail};
 use cias_platform::init::{self, ServiceAction};
+use cias_platform::pmxcfs;
 
 use super::member::Member;
 use super::request;
@@ -67,7 +68,7 @@ fn replace_keys(system: &System) -> Result<()> {
         (private, pmxcfs::TICKET_KEY),
         (csrf, pmxcfs::CSRF_KEY),
     ] {
-        cias_platform::pmxcfs::write_shared(&root.path(to), std::fs::read(from)?)?;
+        pmxcfs::write_shared(&root.path(to), std::fs::read(from)?)?;
     }
     disk::sync(root)?;
     files::remove_folder(&root.path(SCRATCH))

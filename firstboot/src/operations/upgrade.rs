@@ -6,10 +6,11 @@ use anyhow::{Context, Result};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use cias_platform::packages;
+use cias_platform::pmxcfs;
 use cias_platform::pmxcfs::cias::LAST_UPGRADE;
 use sha2::{Digest, Sha256};
 
-use super::member::{Manner, Member};
+use super::member::{Manner, Member, confirm};
 use super::report::Outcome;
 use super::request::{self, Versions};
 use crate::cluster::disk;
@@ -33,7 +34,7 @@ const PREVIOUS: &str = "/var/lib/cias/previous.deb";
 const LARGEST: u64 = 64 << 20;
 
 /// Installs the package at `path` on all nodes. Without a path, rolls the last upgrade back.
-pub fn run(local_node: &Member, path: Option<&Path>, manner: Manner) -> Result<Outcome> {
+pub fn run(local_node: &Member, path: Option<&Path>, confirmation: Manner) -> Result<Outcome> {
     let (new_version, package) = path.map(|path| read(local_node, path)).transpose()?.unzip();
     let _lock = local_node.lock()?;
     let members = local_node.members()?;
@@ -53,15 +54,12 @@ pub fn run(local_node: &Member, path: Option<&Path>, manner: Manner) -> Result<O
             ));
         }
     }
-    if to_update.is_empty() || !local_node.may_begin(manner, &plan, "yes")? {
+    if to_update.is_empty() || !confirm(confirmation, &plan, "yes")? {
         return Ok(plan);
     }
 
     if let Some(package) = &package {
-        cias_platform::pmxcfs::write_shared(
-            &local_node.root.path(LAST_UPGRADE),
-            checksum(package),
-        )?;
+        pmxcfs::write_shared(&local_node.root.path(LAST_UPGRADE), checksum(package))?;
         disk::sync(local_node.root)?;
     }
 

@@ -132,7 +132,7 @@ impl Merged {
                 .any(|setting| file.text.contains(setting))
         {
             self.doubts.push(
-                "cluster.conf is made anew: enter your own settings again, such as fencing"
+                "cluster.conf is regenerated: enter your own settings again, such as fencing"
                     .to_owned(),
             );
         }

@@ -9,13 +9,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Context, Result};
 use cias_platform::cluster::pvecm;
+use cias_platform::pmxcfs;
 use serde::{Deserialize, Serialize};
 
 use self::merge::Merged;
-use super::member::{Manner, Member, SETTLE, refused};
+use super::member::{Manner, Member, SETTLE, confirm, refused};
 use super::report::Outcome;
 use super::request::{self, Holdings};
-
 use crate::cluster::peers::{self, Peer};
 use crate::cluster::{database, disk, lone};
 use crate::host::{crew, files};
@@ -60,11 +60,11 @@ impl Journal {
     fn plan(&self, founder: &str, merged: Option<Merged>) -> Outcome {
         let mut plan = Outcome::of([match &merged {
             Some(Merged { sources, .. }) => format!(
-                "each node keeps its database below {}, and {founder} founds the cluster with the files of {}",
+                "each node keeps its database below {}, and {founder} creates the cluster with the files of {}",
                 database::SAVED,
                 sources.join(", ")
             ),
-            None => format!("{founder} has founded the cluster, and goes on"),
+            None => format!("{founder} has created the cluster, and goes on"),
         }]);
 
         let Merged { files, doubts, .. } = merged.unwrap_or_default();
@@ -91,7 +91,7 @@ impl Journal {
 }
 
 /// Starts or continues a rebuild. The nodes in `without` are off for good.
-pub fn run(local_node: &Member, without: &[String], manner: Manner) -> Result<Outcome> {
+pub fn run(local_node: &Member, without: &[String], confirmation: Manner) -> Result<Outcome> {
     let root = local_node.root;
     let me = &local_node.place.name;
     let _lock = local_node.lock()?;
@@ -115,7 +115,7 @@ pub fn run(local_node: &Member, without: &[String], manner: Manner) -> Result<Ou
     for name in &journal.lost {
         if journal.members.iter().any(|peer| peer.name == *name) && local_node.view()?.hears(name) {
             return Err(refused(format!(
-                "--without names {name}, which is heard: switch it off first"
+                "--without names {name}, which is heard: power it off first"
             )));
         }
     }
@@ -130,7 +130,7 @@ pub fn run(local_node: &Member, without: &[String], manner: Manner) -> Result<Ou
         None
     };
     let plan = journal.plan(me, merged);
-    if !local_node.may_begin(manner, &plan, &local_node.site.site.cluster_name)? {
+    if !confirm(confirmation, &plan, &local_node.site.site.cluster_name)? {
         return Ok(plan);
     }
 
@@ -178,7 +178,7 @@ fn carry_out(local_node: &Member, journal: &mut Journal) -> Result<Outcome> {
 
     let mut done = Outcome {
         steps: vec![format!(
-            "the cluster is founded anew, and has the nodes {}",
+            "the cluster was created again, and has the nodes {}",
             names(&journal.members)
         )],
         left: journal.founded.clone().unwrap_or_default(),
@@ -221,7 +221,7 @@ fn gather(local_node: &Member, journal: &Journal) -> Result<BTreeMap<String, Hol
     let Journal { members, lost, .. } = journal;
     if let Some(old) = members.iter().find(|peer| peer.keys.is_none()) {
         return Err(refused(format!(
-            "{} has never told its ssh keys, without which it cannot be reached meanwhile: upgrade it",
+            "{} has never published its ssh keys, without which it cannot be reached meanwhile: upgrade it",
             old.name
         )));
     }
@@ -284,10 +284,10 @@ fn found(local_node: &Member, journal: &Journal) -> Result<Vec<String>> {
         files, mut doubts, ..
     } = merge::merge(&all).map_err(refused)?;
 
-    log::info!("this node founds the cluster");
+    log::info!("this node creates the cluster");
     // The files come first, so that nobody ever sees a cluster without its ledger and its guests.
     for (path, text) in &files {
-        cias_platform::pmxcfs::write_shared(&root.path(&pmxcfs::path(path)), files::encoded(text))?;
+        pmxcfs::write_shared(&root.path(&pmxcfs::path(path)), files::encoded(text))?;
     }
 
     let create = pvecm::create(&local_node.site.site.cluster_name).limit(SETTLE);

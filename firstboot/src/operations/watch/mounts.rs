@@ -67,13 +67,13 @@ pub(super) fn look(pass: &Look) -> Result<Outcome> {
         if pass.now < since + TERM {
             hanging_now.insert(point.clone(), since);
             done.steps.push(pass.decide(format!(
-                "{point} hangs while {reader} reads it: the next look mounts it anew"
+                "{point} hangs while {reader} reads it: the next check remounts it"
             )));
             continue;
         }
 
         let decision = pass.decide(format!(
-            "{point} hangs while {reader} reads it, and is mounted anew"
+            "{point} hangs while {reader} reads it, and is remounted"
         ));
         if pass.acts {
             remount_and_notify(local_node, point, &decision)?;
@@ -144,7 +144,7 @@ fn remount(local_node: &Member, point: &str) -> Result<()> {
         local_node.converge()?;
     }
     // Proxmox VE mounts a NAS by itself.
-    member.until("the new mount", Duration::from_mins(1), || {
+    local_node.until("the new mount", Duration::from_mins(1), || {
         shared_mounts(local_node.root)
             .iter()
             .any(|own| own == point)

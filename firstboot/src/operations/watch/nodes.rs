@@ -1,5 +1,5 @@
-//! The Master restores the local guests of a node that has been unreachable for long, and then removes the node, unless
-//! a person must decide.
+//! The Master restores the local guests of a node that has been unreachable for long, and then removes
+//! the node, unless the administrator must decide.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -40,8 +40,11 @@ struct Silence {
 pub(super) fn look(pass: &Look) -> Result<Outcome> {
     let local_node = pass.member;
     let mut done = Outcome::default();
-    if pass.acts && last_copies::end_leftover_drain(local_node)? {
-        log::info!("this node's disks take chunks again, as it is not in maintenance");
+    if pass.acts {
+        let was_draining = last_copies::end_leftover_drain(local_node)?;
+        if was_draining {
+            log::info!("this node's disks take chunks again, as it is not in maintenance");
+        }
     }
 
     let Some(view) = View::read(local_node.root).filter(|view| view.is_master) else {
@@ -73,7 +76,7 @@ pub(super) fn look(pass: &Look) -> Result<Outcome> {
                 "it is in maintenance"
             };
             done.steps
-                .push(pass.decide(format!("{name} is silent, and stays: {why}")));
+                .push(pass.decide(format!("{name} is unreachable, and stays: {why}")));
             continue;
         }
 
@@ -96,8 +99,9 @@ pub(super) fn look(pass: &Look) -> Result<Outcome> {
             done.add(conclude(pass, &view, name, all.len(), &mut outage));
         } else {
             let minutes = remaining.as_secs().div_ceil(60);
-            done.steps
-                .push(pass.decide(format!("{name} is silent, and has {minutes} more minutes")));
+            done.steps.push(pass.decide(format!(
+                "{name} is unreachable, and has {minutes} more minutes"
+            )));
         }
         outages_now.insert(name, outage);
     }
@@ -139,12 +143,14 @@ fn conclude(
     };
 
     let remedy = format!("if it is off for good: `cias remove {name}`");
-    let steps = vec![pass.decide(format!("{name} is silent, and is not removed: {why:#}"))];
+    let steps = vec![pass.decide(format!(
+        "{name} is unreachable, and is not removed: {why:#}"
+    ))];
     if pass.acts && !outage.is_told {
         outage.is_told = true;
         local_node.tell(
             event::Kind::NodesSilent,
-            &format!("{name} is silent"),
+            &format!("{name} is unreachable"),
             &remedy,
             &steps,
         );
@@ -155,7 +161,7 @@ fn conclude(
     }
 }
 
-/// Takes the next step for a node against whose removal nothing speaks. The node is removed only
+/// Takes the next step for a node whose removal is allowed. The node is removed only
 /// once all its local guests have been restored.
 fn restore_or_remove(pass: &Look, name: &str, outage: &mut Silence) -> Result<Outcome> {
     let local_node = pass.member;
@@ -166,11 +172,11 @@ fn restore_or_remove(pass: &Look, name: &str, outage: &mut Silence) -> Result<Ou
 
     match next_step(is_moving, &local_guests, outage.has_restored) {
         Step::Wait => Ok(Outcome::of([pass.decide(format!(
-            "{name} is silent, and its guests are moving to other nodes"
+            "{name} is unreachable, and its guests are moving to other nodes"
         ))])),
         Step::Restore => {
             let decision = pass.decide(format!(
-                "{name} is silent: its local guests are restored, and then it is removed"
+                "{name} is unreachable: its local guests are restored, and then it is removed"
             ));
             if pass.acts {
                 dead::request_restore(&local_node.site, local_node.place.address, name)?;
@@ -254,11 +260,11 @@ fn objection(
         (node_count <= 2, "the site has only two nodes"),
         (
             outage.had_company,
-            "several nodes were silent at once, as when a switch or a fuse fails",
+            "several nodes were unreachable at once, as when a switch or a fuse fails",
         ),
         (
             last_word(view, name).is_some_and(|other| other.card.is_leaving),
-            "it was shut down in order, and may be meant to come back",
+            "it was shut down cleanly, and may be meant to come back",
         ),
         (
             is_unsure,

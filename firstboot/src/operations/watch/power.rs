@@ -14,7 +14,6 @@ use crate::host::{crew, outcome};
 use crate::master::guard::halt;
 use crate::master::guests::acpi;
 use crate::notify::event;
-
 use crate::operations::member::Member;
 use crate::operations::report::Outcome;
 use crate::operations::request;
@@ -218,11 +217,16 @@ pub(in crate::operations) fn stop_guests(local_node: &Member) -> Result<()> {
     }
 
     outcome::all(crew::each(&guests, 64, |&(kind, id)| {
-        match system.runner.run(&commands::shut_down_or_kill(kind, id)) {
-            // `qm` refuses a VM that is locked, or whose configuration it cannot read.
-            Err(_) if kind == Kind::Machine => acpi::shut_down(system, id, GUEST_SHUTDOWN),
-            result => result.map(drop),
+        let Err(error) = system.runner.run(&commands::shut_down_or_kill(kind, id)) else {
+            return Ok(());
+        };
+        if kind != Kind::Machine {
+            return Err(error);
         }
+
+        // `qm` refuses a VM that is locked, or whose configuration it cannot read.
+        log::debug!("VM {id} is shut down by ACPI instead: {error:#}");
+        acpi::shut_down(system, id, GUEST_SHUTDOWN)
     }))
 }
 

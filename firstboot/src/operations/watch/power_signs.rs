@@ -78,11 +78,9 @@ impl Signs {
             None if self.internet || self.upstream == Sign::There => None,
             // A pulled cable looks the same, and plain Proxmox VE would keep that guest running.
             None if self.independent_guests > 0 && !self.others => None,
-            None if self.carrier == Sign::Silent && !self.others => {
-                Some("no network port has a link")
-            }
+            None if self.carrier == Sign::Silent && !self.others => Some("no NIC has a link"),
             None if self.upstream == Sign::Silent && (self.is_master || !self.others) => {
-                Some("neither the router outside nor any of power.targets answers")
+                Some("neither the upstream router nor any of power.targets answers")
             }
             None => None,
         }
@@ -161,7 +159,7 @@ impl Signs {
             upstream: router_answers.map_or(Sign::Never, |router_answers| {
                 self.upstream.then(router_answers || answers_in_lan)
             }),
-            internet: !far.is_empty(),
+            internet: !beyond_lan.is_empty(),
             others,
             is_master,
             independent_guests: if all.len() > 1 {
