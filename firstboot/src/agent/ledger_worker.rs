@@ -190,7 +190,7 @@ impl LedgerWorker {
         if matches!(membership, Ok(Standing::Away)) {
             // Without an answer, a node that has an identity keeps asking. After a refusal it would wait ten
             // minutes, and each boot of a site would raise an alarm.
-            asked.retain(|asking| asking.request.holds.is_none());
+            requests.retain(|asking| asking.request.holds.is_none());
         }
 
         let mut answers = if requests.is_empty() {
@@ -242,7 +242,7 @@ impl LedgerWorker {
             Some(entry) if entry.machine == self.me && entry.state == State::Member => {}
             Some(entry) if entry.machine != self.me || entry.state == State::Retired => {
                 return Err(Class::Refused.error(format!(
-                    "the ledger has this founder's address {} as {} of machine {}, and this is machine {}: it does not serve until a person has looked",
+                    "the ledger has this founder's address {} as {} of machine {}, and this is machine {}: it does not serve until the administrator has checked",
                     place.address,
                     entry.state.name(),
                     entry.machine,
@@ -330,7 +330,7 @@ impl LedgerWorker {
         if let Some(obstacle) = obstacle {
             return refuse_all(
                 requests,
-                &format!("the Master gives no place now: {obstacle}"),
+                &format!("the Master gives out no address now: {obstacle}"),
             );
         }
 
@@ -346,12 +346,12 @@ impl LedgerWorker {
         });
         let (decisions, master) = match decided {
             Ok((decisions, Some(own_identity))) => (decisions, own_identity.address),
-            Ok((_, None)) => return refuse_all(requests, "the Master has no place itself"),
+            Ok((_, None)) => return refuse_all(requests, "the Master has no address itself"),
             Err(error) => {
-                log::warn!("no place is given: {error:#}");
+                log::warn!("no address is given out: {error:#}");
                 return refuse_all(
                     requests,
-                    &format!("the Master could not look into the ledger: {error:#}"),
+                    &format!("the Master could not read the ledger: {error:#}"),
                 );
             }
         };
@@ -410,11 +410,11 @@ impl LedgerWorker {
                 ))
             }
             Held::Retired => Denial::permanent(format!(
-                "{address} was taken from its node, which was removed from the cluster for good: install this server anew, with \
-                 cias.reinstall on the kernel line, and it gets a new place"
+                "{address} was taken from its node, which was removed from the cluster for good: reinstall this server, with \
+                 cias.reinstall on the kernel line, and it gets a new address"
             )),
             Held::Other(machine) => Denial::temporary(format!(
-                "the ledger has {address} as machine {machine}'s, and this is {server}: another network port?"
+                "the ledger has {address} as machine {machine}'s, and this is {server}: another NIC?"
             )),
             Held::Unknown => Denial::temporary(format!("the ledger does not know {address}")),
         };

@@ -46,7 +46,6 @@ use crate::state::pause::LEFT;
 use crate::state::role::is_voting;
 use crate::state::{agent, runtime};
 use cias_machine::eligibility;
-
 use reporter::Reporter;
 
 const LOG: &str = "/var/log/cias/agent.log";
@@ -128,15 +127,13 @@ fn prepare(request: &Request) -> Result<work::Agent<'_>> {
     let state = journal::read(root)?.unwrap_or_default();
     server::require_same(&System::new(root.clone(), &runner), &facts, &state)?;
 
-    let id = state
-        .id(&who.macs)
-        .context("found no network port to use")?;
+    let id = state.id(&who.macs).context("found no NIC to use")?;
     let standing = eligibility::standing(&site, &who, &shortcomings)?;
     let mut saved = agent::open(root, &who, |message| reporter.say(message))?;
     let role = state.place.as_ref().and(state.role);
     if state.is_founders() {
         // A founder may have formatted disks under this name, even if the agent's own file is lost.
-        memory.progress = saved.progress.max(Progress::Settled);
+        saved.progress = saved.progress.max(Progress::Settled);
     }
 
     let me = Me {

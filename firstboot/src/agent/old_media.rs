@@ -19,7 +19,7 @@ use crate::services::keepalived::BRIDGE;
 use crate::state::journal;
 use crate::state::role::Office;
 
-const REASON: &str = "this server has a site key that `cias rotate` has replaced: install it from a medium with the new site file";
+const REASON: &str = "this server has a site key that `cias rotate` has replaced: install it from install media with the new site file";
 
 /// How often the thread checks whether there is anything to answer for.
 const IDLE: Duration = Duration::from_secs(5);
@@ -111,7 +111,7 @@ fn refusal_frame(
     asking: &Asking,
     now: Duration,
 ) -> Frame {
-    log::debug!("gives {} no place: {REASON}", asking.from);
+    log::debug!("gives {} no address: {REASON}", asking.from);
     let is_retired =
         |address| ledger_store::read(root).is_ok_and(|ledger| ledger.is_retired(address));
     let refusal = Refusal {

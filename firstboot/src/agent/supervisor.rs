@@ -9,7 +9,6 @@ use cias_platform::cluster::liveness;
 
 use super::backoff::Backoff;
 use super::repeated_error::RepeatedError;
-
 use crate::converge::provision;
 use crate::host::system::{Sysroot, System};
 use crate::services::guests;

@@ -236,7 +236,7 @@ impl<'a> Agent<'a> {
             self.begin()?;
             self.go_on_later();
         } else if self.memory.elected && self.memory.progress == Progress::Nothing {
-            self.doubt("was elected before it was started anew, and nothing was begun".to_owned())?;
+            self.doubt("was elected before it was restarted, and nothing was begun".to_owned())?;
         }
         Ok(())
     }
@@ -307,7 +307,7 @@ impl<'a> Agent<'a> {
         let hopeless = self.machine.is_hopeless(now);
         if hopeless && self.shown.hopeless.is_empty() {
             self.reporter.say(&format!(
-                "nobody here may found a cluster; this machine may not because {}",
+                "nobody here may create a cluster; this machine may not because {}",
                 self.obstacles.join("; ")
             ));
         }

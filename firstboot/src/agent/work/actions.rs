@@ -61,7 +61,7 @@ impl Agent<'_> {
                 Output::Elected => {
                     self.memory.elected = true;
                     self.memory.boot = engine::boot(self.root);
-                    self.reporter.say("this machine founds the cluster");
+                    self.reporter.say("this machine creates the cluster");
                     self.remember()?;
                 }
                 Output::Yielded(other) => {
@@ -123,7 +123,7 @@ impl Agent<'_> {
                 Output::Twin => {
                     if !self.shown.twin {
                         self.reporter.say(
-"another machine says to be this one: two network ports have the same address, or a recorded frame is played back",
+"another machine claims to be this one: two NICs have the same address, or a recorded frame is played back",
 );
                     }
                     self.shown.twin = true;
@@ -140,13 +140,13 @@ impl Agent<'_> {
             .filter(|leader| leader.id == other);
         let remedy = if self.is_pinned && leader.is_some_and(|leader| leader.priority == PINNED) {
             "role.founder pins both, as it does where servers of one chassis share a serial number: pin the one by a MAC address in the site file \
-             that the image is built from, and install the other anew from that image"
+             that the image is built from, and reinstall the other from that image"
         } else {
-            "install this server anew to have it join the other"
+            "reinstall this server to have it join the other"
         };
 
         let reason = format!(
-            "this machine has begun to found a cluster and {other} leads one already; which of them is to go on must be decided by a person: {remedy}"
+            "this machine has begun to create a cluster and {other} leads one already; which of them is to go on must be decided by a person: {remedy}"
         );
         self.stop(Stopped {
             reason,

@@ -42,7 +42,7 @@ impl Agent<'_> {
                 }
                 Answer::Refusal(refusal, who) => {
                     self.tell_refusal(&refusal, who, now);
-                    log::debug!("gives {} no place: {}", refusal.to, refusal.reason);
+                    log::debug!("gives {} no address: {}", refusal.to, refusal.reason);
                     let reason = longest_text(&refusal.reason);
                     let frame = self.machine.refuse(Refusal { reason, ..refusal }, now);
                     self.send(&frame)?;
