@@ -1,8 +1,9 @@
-//! Embeds the static node program in `cias-builder`, which then needs no other file to build an ISO.
+//! Embeds the static node program in `cias-builder`, which then needs no other file to build an
+//! ISO.
 //!
 //! `CIAS_NODE_BINARY` may name one that is built already. Otherwise a release build runs an inner
-//! cargo build, because `cargo install` builds only one package for one target. A debug build embeds
-//! nothing, and looks for the node program at run time.
+//! cargo build, because `cargo install` builds only one package for one target. A debug build
+//! embeds nothing, and looks for the node program at run time.
 
 #[path = "src/binary/elf.rs"]
 mod elf;
@@ -50,7 +51,8 @@ fn write_man_page_list() -> Result<(), String> {
         .map_err(|error| format!("writing {}: {error}", list.display()))
 }
 
-/// Writes the node program to the file that the source includes. An empty file means that there is none.
+/// Writes the node program to the file that the source includes. An empty file means that there is
+/// none.
 fn embed_node_program() -> Result<(), String> {
     let out = PathBuf::from(cargo_var("OUT_DIR")?);
     let bytes = if let Some(path) = env::var_os(PREBUILT_VAR) {
@@ -112,7 +114,8 @@ fn build_node_program(out_dir: &Path) -> Result<PathBuf, String> {
         .env_remove("CARGO_ENCODED_RUSTFLAGS")
         .env_remove("RUSTFLAGS")
         .env_remove("RUSTC_WORKSPACE_WRAPPER")
-        // Makes the paths in the dep-info file relative to the workspace, whatever the user has set.
+        // Makes the paths in the dep-info file relative to the workspace, whatever the user has
+        // set.
         .env("CARGO_BUILD_DEP_INFO_BASEDIR", &workspace)
         .output()
         .map_err(|error| format!("starting cargo: {error}"))?;

@@ -1,8 +1,8 @@
 //! `cias-builder inspect --verify`: is a built image still what was built?
 //!
-//! The site region is sealed with the site key and has the hash of the manifest. The manifest has the hashes
-//! of all added files and of the vendor's image, which is read out of the built one (see [`crate::vendor`]).
-//! So every file is covered, and the image is read once.
+//! The site region is sealed with the site key and has the hash of the manifest. The manifest has
+//! the hashes of all added files and of the stock ISO, which is read out of the built one (see
+//! [`crate::vendor`]). So every file is covered, and the image is read once.
 
 use crate::copy;
 use crate::embedded::{self, Screen};
@@ -31,7 +31,7 @@ pub struct Report {
     pub build_id: String,
     /// The program that built the image.
     pub builder: String,
-    /// SHA-256 of the vendor's image.
+    /// SHA-256 of the stock ISO.
     pub source_sha256: String,
     /// How many files were added.
     pub added: usize,
@@ -109,6 +109,7 @@ fn refusal(findings: &[Finding]) -> anyhow::Error {
     if findings.len() > NAMED {
         named.push(&more);
     }
+
     Class::BadInput.error(format!(
         "{}; the image is damaged, copy or build it again",
         named.join(", ")
@@ -148,7 +149,8 @@ impl Made {
     /// Compares the files that depend on the site with what a build would write.
     fn of_site(&self, payload: &Payload, manifest: &Manifest, text: &[u8]) -> Result<Vec<Finding>> {
         let Some(screen) = Screen::of(&self.image, manifest)? else {
-            // An earlier version built the image. For those, the signature and the hashes are enough.
+            // An earlier version built the image. For those, the signature and the hashes are
+            // enough.
             return Ok(Vec::new());
         };
         let (_, files) = screen.filled(&payload.site()?, &payload.site_toml, text)?;
@@ -196,8 +198,8 @@ impl Made {
         Ok(findings)
     }
 
-    /// Compares the stock files and the boot loader with the stock ISO. Returns how many entries the
-    /// stock ISO has, and how many of those are files.
+    /// Compares the stock files and the boot loader with the stock ISO. Returns how many entries
+    /// the stock ISO has, and how many of those are files.
     fn originals(
         &self,
         plan: &Plan,
@@ -238,7 +240,7 @@ impl Made {
             if names.is_empty() {
                 findings.push((
                     String::new(),
-                    "bytes between the vendor's files were changed".to_owned(),
+                    "bytes between the stock files were changed".to_owned(),
                 ));
             }
         }

@@ -1,7 +1,7 @@
 //! The isolinux configuration: parses the stock one, and adds labels that install unattended.
 //!
-//! The texts that are written here are part of the ISO's bytes, and `customize` needs the boot notice
-//! to be as long as on ISOs of earlier releases.
+//! The texts that are written here are part of the ISO's bytes, and `customize` needs the boot
+//! notice to be as long as on ISOs of earlier releases.
 
 use anyhow::Result;
 use cias_host::outcome::Class;
@@ -21,7 +21,7 @@ pub const REINSTALL_WORD: &str = "cias.reinstall";
 pub const AUTO_WORD: &str = "cias.auto";
 /// How long a person has to choose another label, in tenths of a second.
 const TIMEOUT: u32 = 100;
-/// Settings of the vendor's file that would override ours wherever they stand.
+/// Settings of the stock file that would override ours wherever they stand.
 const OVERRIDDEN: [&str; 6] = [
     "default",
     "timeout",
@@ -32,7 +32,7 @@ const OVERRIDDEN: [&str; 6] = [
 ];
 /// A site has the name of its cluster, which is at most this long.
 const LONGEST: usize = 15;
-/// File with the text above the prompt, beside the menu.
+/// File with the text above the prompt, next to the menu.
 pub const NOTICE: &str = "cias.txt";
 /// Linux 2.6.32 keeps 2048 bytes of the kernel line, including the final zero, and drops the rest
 /// (`COMMAND_LINE_SIZE`, arch/x86/include/asm/setup.h).
@@ -136,7 +136,7 @@ impl Menu {
         file.strip_suffix(".c32").map(|_| program)
     }
 
-    /// The label that starts the vendor's normal installation: the default one, or `linux`.
+    /// The label that starts the stock normal installation: the default one, or `linux`.
     pub fn normal(&self) -> Result<&Label> {
         let default = self
             .default
@@ -164,9 +164,9 @@ impl Menu {
     }
 }
 
-/// The new configuration: a header with our labels, then the stock text. In the stock text, settings
-/// that would override the header become comments, and `serial`, which must come first, moves up.
-/// Our labels also pass `extra_args` to the kernel.
+/// The new configuration: a header with our labels, then the stock text. In the stock text,
+/// settings that would override the header become comments, and `serial`, which must come first,
+/// moves up. Our labels also pass `extra_args` to the kernel.
 pub fn render(stock_text: &str, extra_args: &[String]) -> Result<String> {
     let menu = parse(stock_text);
     if let Some(label) = menu.labels.iter().find(|label| is_our_label(&label.name)) {
@@ -186,6 +186,7 @@ pub fn render(stock_text: &str, extra_args: &[String]) -> Result<String> {
     } else {
         lines.push(format!("default {LABEL}"));
     }
+
     lines.extend([
         format!("prompt {}", u8::from(!menu.graphical)),
         format!("timeout {TIMEOUT}"),

@@ -1,8 +1,8 @@
 //! `cias-builder build`: turns the stock ISO into one that installs unattended.
 //!
 //! The steps are: open and check the inputs, plan the changes, copy and hash the stock ISO, add our
-//! files to the copy, verify the result, and rename it into place. Copying and hashing take longest,
-//! so they run in the background while the changes are planned and assembled.
+//! files to the copy, verify the result, and rename it into place. Copying and hashing take
+//! longest, so they run in the background while the changes are planned and assembled.
 
 mod inputs;
 mod steps;
@@ -22,10 +22,10 @@ use steps::Build;
 /// Arguments of `build`.
 #[derive(Debug, Args)]
 pub struct BuildArgs {
-    /// The vendor's ISO, or the drive that it is in (such as /dev/sr0)
+    /// The stock ISO, or the drive that it is in (such as /dev/sr0)
     ///
-    /// An ISO that `build` made will do, too: it has the vendor's inside. The packages that were added to it then are added
-    /// again.
+    /// An ISO that `build` made will do, too: it has the stock inside. The packages that were added
+    /// to it then are added again.
     #[arg(long, value_name = "IN")]
     pub iso: PathBuf,
     /// The site file, made by `init`
@@ -33,14 +33,15 @@ pub struct BuildArgs {
     pub site: PathBuf,
     /// Where the new ISO goes; `-` is standard output
     ///
-    /// An ISO for standard output is finished in the folder that TMPDIR names, or else in /var/tmp. What is said about it
-    /// goes to standard error.
+    /// An ISO for standard output is finished in the directory that TMPDIR names, or else in
+    /// /var/tmp. What is said about it goes to standard error.
     #[arg(long, value_name = "OUT")]
     pub out: PathBuf,
-    /// Add all .deb files of a folder; may be given several times
+    /// Add all .deb files of a directory; may be given several times
     ///
-    /// At most 256 MiB each: the installer keeps them in memory. Whatever they depend on must be on the ISO or among
-    /// them. A MooseFS or keepalived among them takes the place of the one that comes with cias-builder.
+    /// At most 256 MiB each: the installer keeps them in memory. Whatever they depend on must be on
+    /// the ISO or among them. A MooseFS or keepalived among them takes the place of the one that
+    /// comes with cias-builder.
     #[arg(long, value_name = "DIR")]
     pub packages: Vec<PathBuf>,
     /// Leave out the MooseFS or the keepalived that comes with cias-builder
@@ -51,18 +52,18 @@ pub struct BuildArgs {
     pub mirror: MirrorArgs,
     /// Add the gateway VM: the image of `gateway-image`, or an archive of Zentyal
     ///
-    /// A .vma, .vma.gz or .vma.lzo of less than 4 GiB, which fits gateway.kind of the site. An ISO that `build` made keeps its
-    /// own, unless another is given.
+    /// A .vma, .vma.gz or .vma.lzo of less than 4 GiB, which fits gateway.kind of the site. An ISO
+    /// that `build` made keeps its own, unless another is given.
     #[arg(long, value_name = "FILE")]
     pub gateway: Option<PathBuf>,
     /// Give the installer's kernel one more argument; may be given several times
     ///
-    /// Such as console=ttyS1 or nomodeset. The vendor's own boot labels stay as they are, and so does the installed system,
-    /// whose arguments stand in its /etc/default/grub. An ISO that `build` made keeps its arguments, unless others are
-    /// given.
+    /// Such as console=ttyS1 or nomodeset. The stock own boot labels stay as they are, and so does
+    /// the installed system, whose arguments stand in its /etc/default/grub. An ISO that `build`
+    /// made keeps its arguments, unless others are given.
     #[arg(long = "kernel-arg", value_name = "ARG", value_parser = kernel_args::parse)]
     pub kernel_args: Vec<String>,
-    /// Refuse the vendor's ISO unless it has this SHA-256 (64 hexadecimal digits)
+    /// Refuse the stock ISO unless it has this SHA-256 (64 hexadecimal digits)
     ///
     /// A line that `sha256sum` printed will do, too.
     #[arg(long, value_name = "SUM", value_parser = checksum::parse)]
@@ -115,6 +116,7 @@ pub fn run(args: &BuildArgs) -> Result<()> {
     for limitation in &report.limitations {
         log::warn!("{limitation}");
     }
+
     if args.json {
         return output::json(&report);
     }
@@ -126,7 +128,7 @@ pub fn run(args: &BuildArgs) -> Result<()> {
     output::text(&(summary + "\n"))
 }
 
-/// Builds the ISO. Only the finished ISO is left behind, and nothing after an error.
+/// Builds the ISO. Only the finished ISO is left after, and nothing after an error.
 fn build(args: &BuildArgs, progress: Progress, interrupt: &Interrupt) -> Result<BuildReport> {
     let runner = runner::interruptible(interrupt);
     let (inputs, payload) =

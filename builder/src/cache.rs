@@ -28,5 +28,5 @@ pub fn temp_dir_for_apt(parent: &Path) -> Result<TempDir> {
         .prefix(".cias-packages-")
         .permissions(Permissions::from_mode(0o755))
         .tempdir_in(parent)
-        .with_context(|| format!("making a temporary folder in {}", parent.display()))
+        .with_context(|| format!("making a temporary directory in {}", parent.display()))
 }

@@ -44,14 +44,14 @@ const FRONT_END_MODULES: [(&str, &str); 6] = [
     ),
 ];
 
-/// What is added to the vendor's image besides its own boot menu.
+/// What is added to the stock ISO besides its own boot menu.
 #[derive(Debug, Default)]
 pub struct Additions {
-    /// The program of the nodes.
+    /// The node program.
     pub binary: Vec<u8>,
     /// Packages by the names of their files.
     pub debs: Vec<(String, Vec<u8>)>,
-    /// The vendor's packages that these replace. They are renamed, so that the installer skips them.
+    /// The stock packages that these replace. They are renamed, so that the installer skips them.
     pub outdated: Vec<String>,
     /// Kernel arguments for our boot labels.
     pub kernel_args: Vec<String>,
@@ -62,7 +62,7 @@ pub struct Additions {
 pub fn plan_changes(image: &Image, boot: &BootFiles, additions: Additions) -> Result<Plan> {
     if image.get(FOLDER).is_some() {
         return Err(Class::BadInput.error(format!(
-            "the image has a folder {FOLDER} already, so it was made by cias-builder; use the vendor's ISO"
+            "the image has a directory {FOLDER} already, so it was made by cias-builder; use the stock ISO"
         )));
     }
 
@@ -109,15 +109,15 @@ mod tests {
 
     #[test]
     fn every_file_of_the_front_end_is_embedded() {
-        let folder = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../preseed/perl");
-        let mut found: Vec<String> = walkdir::WalkDir::new(&folder)
+        let directory = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../preseed/perl");
+        let mut found: Vec<String> = walkdir::WalkDir::new(&directory)
             .into_iter()
             .map(Result::unwrap)
             .filter(|entry| entry.file_type().is_file())
             .map(|entry| {
                 format!(
                     "/cias/perl/{}",
-                    entry.path().strip_prefix(&folder).unwrap().display()
+                    entry.path().strip_prefix(&directory).unwrap().display()
                 )
             })
             .collect();

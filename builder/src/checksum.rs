@@ -13,8 +13,8 @@ const DIGITS: usize = 64;
 /// How checksum programs spell SHA-256.
 const NAMES: [&str; 3] = ["SHA256", "SHA-256", "SHA2-256"];
 
-/// The digits in lower case; the error says what was found instead. Known lines: sha256sum(1) of coreutils,
-/// without and with `--tag`; openssl-dgst(1); the `sha256:` of container registries.
+/// The digits in lower case; the error says what was found instead. Known lines: sha256sum(1) of
+/// coreutils, without and with `--tag`; openssl-dgst(1); the `sha256:` of container registries.
 pub fn parse(text: &str) -> Result<String, String> {
     read(text.trim()).map_err(|found| format!("found {found}, wanted a SHA-256: {DIGITS} hexadecimal digits, or the line that `sha256sum` prints"))
 }
@@ -51,6 +51,7 @@ fn read(text: &str) -> Result<String, String> {
     if checksum.len() == DIGITS {
         return Ok(checksum.to_ascii_lowercase());
     }
+
     match OTHERS.iter().find(|(digits, _)| *digits == checksum.len()) {
         Some((digits, name)) => Err(format!("{digits} digits, as of an {name}")),
         None => Err(format!("{} digits", checksum.len())),

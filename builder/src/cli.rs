@@ -22,8 +22,8 @@ use clap::{Parser, Subcommand};
 
 /// Remasters the Proxmox VE 3.2 ISO so that servers install themselves
 ///
-/// Write a site file with `init`, fix what `check` reports, and `build` the ISO. Results go to standard output,
-/// progress and errors to standard error; every error is one line.
+/// Write a site file with `init`, fix what `check` reports, and `build` the ISO. Results go to
+/// standard output, progress and errors to standard error; every error is one line.
 #[derive(Debug, Parser)]
 #[command(name = "cias-builder", version, max_term_width = 80, after_help = EXIT_CODES)]
 pub struct Cli {
@@ -59,10 +59,11 @@ pub fn run(cli: Cli) -> Result<()> {
 pub enum Command {
     /// Write a commented site file with fresh secrets
     ///
-    /// At a terminal it asks for password, mail address, domain, network, system disk, time zone, keyboard, licence and
-    /// gateway VM, unless password, mail address and licence are all given. Each question has an option. A value that is neither
-    /// given nor asked for gets its default, or stays empty and is reported. The file holds secrets: its mode is 0600. With `--secrets` the site file may be read by all
-    /// (0644) and the second file holds the secrets (0600).
+    /// At a terminal it asks for password, mail address, domain, network, system disk, time zone,
+    /// keyboard, licence and gateway VM, unless password, mail address and licence are all given.
+    /// Each question has an option. A value that is neither given nor asked for gets its default,
+    /// or stays empty and is reported. The file holds secrets: its mode is 0600. With `--secrets`
+    /// the site file may be read by all (0644) and the second file holds the secrets (0600).
     #[command(after_long_help = "\
 Exit codes: 0 written; 3 an option's value is wrong; 5 a file exists and --force
 was not given.
@@ -76,9 +77,10 @@ Examples:
     Init(InitArgs),
     /// Report every mistake in a site file, or print its plan
     ///
-    /// All findings come in one run, in the file's order, each with the line, what was found and what was wanted.
-    /// Without a finding it prints what the ISO and the nodes will do. Findings and warnings, also of what the cluster will
-    /// not do, go to standard error. Nothing is written.
+    /// All findings come in one run, in the file's order, each with the line, what was found and
+    /// what was wanted. Without a finding it prints what the ISO and the nodes will do. Findings
+    /// and warnings, also of what the cluster will not do, go to standard error. Nothing is
+    /// written.
     #[command(after_long_help = "\
 Exit codes: 0 no finding; 3 findings, or the ISO is not usable.
 
@@ -88,10 +90,11 @@ Examples:
     Check(CheckArgs),
     /// Write an ISO that installs unattended
     ///
-    /// Checks the site file and the vendor's ISO, copies the ISO, adds to the copy, reads the result back and compares.
-    /// MooseFS and keepalived are added by default; after `cargo install` the first build compiles them, which takes minutes.
-    /// The vendor's ISO is never written to; after an error nothing is left behind. The result carries the site's
-    /// secrets: its mode is 0600. The same inputs give the same bytes. Needs xorriso, grub-common and grub-pc-bin.
+    /// Checks the site file and the stock ISO, copies the ISO, adds to the copy, reads the result
+    /// back and compares. MooseFS and keepalived are added by default; after `cargo install` the
+    /// first build compiles them, which takes minutes. The stock ISO is never written to; after an
+    /// error nothing is left after. The result carries the site's secrets: its mode is 0600. The
+    /// same inputs give the same bytes. Needs xorriso, grub-common and grub-pc-bin.
     #[command(after_long_help = "\
 Exit codes: 0 written; 3 the site file, the ISO or a package is not usable;
 4 xorriso, GRUB or a tool for compiling is missing; 5 OUT exists and --force was
@@ -104,8 +107,9 @@ Examples:
     Build(BuildArgs),
     /// Show what an ISO is, whether it can be built, and which site is on it
     ///
-    /// Prints one line for each probe, `ok`, `note` or `FATAL`, and then `usable` or `not usable`. With `--verify` it checks an
-    /// ISO that `build` made, with `--site` it prints the site on one. Nothing is written.
+    /// Prints one line for each probe, `ok`, `note` or `FATAL`, and then `usable` or `not usable`.
+    /// With `--verify` it checks an ISO that `build` made, with `--site` it prints the site on one.
+    /// Nothing is written.
     #[command(after_long_help = "\
 Exit codes: 0 usable, with --verify intact; 3 not usable, changed, or no ISO;
 130 interrupted.
@@ -117,8 +121,8 @@ Examples:
     Inspect(InspectArgs),
     /// Find and fetch other packages that a site adds
     ///
-    /// packages.toml lists the packages you want and their sources, packages.lock records the exact versions, and
-    /// `build --packages` takes the directory into which they were fetched.
+    /// packages.toml lists the packages you want and their sources, packages.lock records the exact
+    /// versions, and `build --packages` takes the directory into which they were fetched.
     #[command(after_long_help = "\
 Exit codes: 0 done; those of its commands.
 
@@ -131,9 +135,10 @@ Examples:
     Packages(PackagesArgs),
     /// Make the image of the gateway VM from Debian's packages
     ///
-    /// `build --gateway` puts it onto the ISO, and the founder imports it as the guest 100. It holds no secret and no password,
-    /// and serves any site. The same packages give the same bytes. Needs mmdebstrap, squashfs-tools-ng, kmod, grub-common and
-    /// grub-pc-bin, and for an ordinary user uidmap.
+    /// `build --gateway` puts it onto the ISO, and the founder imports it as the guest 100. It
+    /// holds no secret and no password, and serves any site. The same packages give the same bytes.
+    /// Needs mmdebstrap, squashfs-tools-ng, kmod, grub-common and grub-pc-bin, and for an ordinary
+    /// user uidmap.
     #[command(after_long_help = "\
 Exit codes: 0 written; 1 Debian could not be installed; 3 the source list can't
 be read; 4 a needed program is missing; 5 FILE exists and --force was not given,
@@ -155,9 +160,9 @@ Examples:
     NodeProgram(NodeProgramArgs),
     /// Compare two ISOs file by file
     ///
-    /// Prints a line for each file that was added, removed, changed or moved, then what differs for the firmware, and
-    /// which keys of the sites differ, and at the end `same` or the number of differences. Compressed files are compared
-    /// by what they hold. Secrets are not shown.
+    /// Prints a line for each file that was added, removed, changed or moved, then what differs for
+    /// the firmware, and which keys of the sites differ, and at the end `same` or the number of
+    /// differences. Compressed files are compared by what they hold. Secrets are not shown.
     #[command(after_long_help = "\
 Exit codes: 0 compared, also if they differ, unless --exit-code is given;
 1 failed, or with --exit-code they differ; 3 one is no ISO; 130 interrupted.
@@ -167,10 +172,11 @@ Examples:
     Diff(DiffArgs),
     /// Put another site onto an ISO that `build` made, in place
     ///
-    /// It takes a moment, however large the ISO is, and works on a stick, too. The result has the same bytes as an ISO
-    /// that is built for the new site; packages and kernel arguments stay. All is checked before the first byte is
-    /// written. After a power cut the ISO has the complete old or new site: run this again. With the ISO left in, a server that
-    /// it has installed still boots its own system, unless the site key has changed.
+    /// It takes a moment, however large the ISO is, and works on a USB drive, too. The result has
+    /// the same bytes as an ISO that is built for the new site; packages and kernel arguments stay.
+    /// All is checked before the first byte is written. After a power cut the ISO has the complete
+    /// old or new site: run this again. With the ISO left in, a server that it has installed still
+    /// boots its own system, unless the site key has changed.
     #[command(after_long_help = "\
 Exit codes: 0 the site is on the ISO; 1 writing failed, run it again; 3 the site
 file or the ISO is not usable; 5 the ISO can't be written to; 6 another program
@@ -181,9 +187,9 @@ Examples:
     Customize(CustomizeArgs),
     /// Restore the stock ISO, byte for byte
     ///
-    /// The stock ISO is extracted from an ISO that `build` made. Nothing is written unless it has its original SHA-256. It
-    /// replaces another file only when it is complete, so a power cut leaves the old file or the new one. That
-    /// needs as much free space as the stock ISO is large.
+    /// The stock ISO is extracted from an ISO that `build` made. Nothing is written unless it has
+    /// its original SHA-256. It replaces another file only when it is complete, so a power cut
+    /// leaves the old file or the new one. That needs as much free space as the stock ISO is large.
     #[command(after_long_help = "\
 Exit codes: 0 written; 3 ISO was not made by `build`, or was changed since;
 5 OUT exists and --force was not given, or ISO is a drive and --out is missing;
@@ -192,16 +198,17 @@ Exit codes: 0 written; 3 ISO was not made by `build`, or was changed since;
 Examples:
   cias-builder reset cluster.iso --out vendor.iso")]
     Reset(ResetArgs),
-    /// Write an ISO to a USB stick
+    /// Write an ISO to a USB drive
     ///
-    /// Without DEVICE it lists the disks. A disk that is in use is refused, and you are asked before anything is lost. What
-    /// was written is read back and compared. Run it as root.
+    /// Without DEVICE it lists the disks. A disk that is in use is refused, and you are asked
+    /// before anything is lost. What was written is read back and compared. Run it as root.
     Write(WriteArgs),
     /// Let servers install over the network
     ///
-    /// Makes a folder of an ISO that `build` made: kernel, initrd, menus for pxelinux, iPXE and GRUB, and the image without
-    /// the site's data. `serve` sends that data, once, to each server that may install. The directory holds the site's secrets in a
-    /// subdirectory that only you can read.
+    /// Makes a directory of an ISO that `build` made: kernel, initrd, menus for pxelinux, iPXE and
+    /// GRUB, and the image without the site's data. `serve` sends that data, once, to each server
+    /// that may install. The directory holds the site's secrets in a subdirectory that only you can
+    /// read.
     #[command(after_long_help = "\
 Exit codes: 0 made; 3 the ISO is not usable; 5 DIR exists and --force was not
 given; 130 interrupted.

@@ -1,6 +1,6 @@
-//! Checks before a build whether the vendor's installer can install all packages. A dependency that is
-//! neither in the base system nor on the image, or a file that two packages have, ends the installation
-//! (docs/facts.md 3.5).
+//! Checks before a build whether the stock installer can install all packages. A dependency that is
+//! neither in the base system nor on the image, or a file that two packages have, ends the
+//! installation (docs/facts.md 3.5).
 
 mod base;
 mod overlap;
@@ -27,8 +27,9 @@ pub struct Unpacked {
     pub control: Paragraph,
 }
 
-/// Checks the relations between the `added` packages, the base system and the packages of the `image`, also
-/// those that break because `outdated` packages of the image are left out. One error names all problems.
+/// Checks the relations between the `added` packages, the base system and the packages of the
+/// `image`, also those that break because `outdated` packages of the image are left out. One error
+/// names all problems.
 pub fn check(
     base: &[Paragraph],
     image: &[Unpacked],
@@ -88,8 +89,8 @@ fn problems_of(unpacked: &Unpacked, world: &World<'_>) -> Vec<String> {
     problems
 }
 
-/// Problems that the `added` packages cause for others: dependencies of the image's packages that they break,
-/// and packages that conflict with one of them.
+/// Problems that the `added` packages cause for others: dependencies of the image's packages that
+/// they break, and packages that conflict with one of them.
 fn harm(
     base: &[Paragraph],
     image: &[Unpacked],
@@ -241,6 +242,7 @@ mod tests {
                 "{added}: {error}"
             );
         }
+
         let outdated = unpacked("Package: part\nVersion: 1\n");
         let needs = unpacked("Package: whole\nVersion: 1\nDepends: part (<< 2)\n");
         let added = unpacked("Package: part\nVersion: 2\nArchitecture: all\n");

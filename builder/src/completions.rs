@@ -31,8 +31,8 @@ pub enum Shell {
 
 pub fn completions(args: &CompletionsArgs) -> Result<()> {
     let script = match args.shell {
-        // clap_complete spells the name of a program with a hyphen in two ways, and then offers no options
-        // (https://github.com/clap-rs/clap/issues/6421).
+        // clap_complete spells the name of a program with a hyphen in two ways, and then offers no
+        // options (https://github.com/clap-rs/clap/issues/6421).
         Shell::Bash => {
             script(shells::Bash).map(|text| text.replace("cias__subcmd__builder", "cias__builder"))
         }

@@ -21,7 +21,8 @@ use std::thread::{self, ScopedJoinHandle};
 const STEP: usize = 512 << 10;
 /// How many chunks may be read before they are hashed.
 const AHEAD: usize = 4;
-/// How many chunks may be written before they are hashed: so few that they are still in the page cache.
+/// How many chunks may be written before they are hashed: so few that they are still in the page
+/// cache.
 const LEAD: usize = 32;
 /// The copy is synced after every this many bytes, unless the disk is still busy.
 const FLUSH: u64 = 16 << 20;
@@ -44,7 +45,8 @@ pub fn share(source: &Path, target: &File) -> Result<bool> {
     }
 }
 
-/// Copies `input` into the new, empty `target` and passes all bytes to `on_bytes`; returns their SHA-256 in hex.
+/// Copies `input` into the new, empty `target` and passes all bytes to `on_bytes`; returns their
+/// SHA-256 in hex.
 ///
 /// The hashing thread reads the copy from the page cache. Passing buffers between two processors
 /// would make reading three times as slow.
@@ -91,8 +93,8 @@ pub fn copy_and_hash(
     })
 }
 
-/// Syncs the first `written` bytes of the copy. That also empties the disk's own cache, which the final
-/// sync would otherwise have to do for the whole image.
+/// Syncs the first `written` bytes of the copy. That also empties the disk's own cache, which the
+/// final sync would otherwise have to do for the whole image.
 fn flush(target: &File, written: u64) -> std::io::Result<()> {
     target.sync_data()?;
     if let hashed @ Some(_) = NonZeroU64::new(written.saturating_sub(((LEAD + 2) * STEP) as u64)) {
@@ -169,7 +171,7 @@ fn consume(
         let hasher = scope.spawn(move || {
             for (buffer, count) in filled {
                 hasher.update(&buffer[..count])?;
-                // At the end the reader takes no buffers back, which is no error.
+                // At the end the reader takes no buffers back, which is not an error.
                 let _ = free.send(buffer);
             }
             hasher.finish()

@@ -38,8 +38,8 @@ pub struct CopiedIso {
 impl CopyJob<'_> {
     /// The SHA-256 that [`Self::run`] returns without computing it.
     ///
-    /// After a reflink, hashing is all that takes time. So the build goes on with the expected hash,
-    /// and the caller must check it in another thread with [`hash_stock_iso_in_copy`].
+    /// After a reflink, hashing is all that takes time. So the build goes on with the expected
+    /// hash, and the caller must check it in another thread with [`hash_stock_iso_in_copy`].
     pub fn assumed_sha256(&self) -> Option<&str> {
         if self.is_reflink {
             self.expected_sha256

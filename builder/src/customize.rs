@@ -24,7 +24,7 @@ use std::path::{Path, PathBuf};
 /// Arguments of `customize`.
 #[derive(Debug, Args)]
 pub struct CustomizeArgs {
-    /// The ISO that `build` made, or the stick that it was written to (such as /dev/sdb)
+    /// The ISO that `build` made, or the USB drive that it was written to (such as /dev/sdb)
     #[arg(value_name = "ISO")]
     pub iso: PathBuf,
     /// The new site file
@@ -67,6 +67,7 @@ pub fn customize(args: &CustomizeArgs) -> Result<()> {
     if args.json {
         return output::json(&report);
     }
+
     let unchanged = if report.changed { "" } else { ", as before" };
     output::text(&format!(
         "{}: site {}, build {}{unchanged}\n",
@@ -89,7 +90,7 @@ impl Change {
             iso, site: path, ..
         } = args;
         let loaded = cias_site::load(path)?;
-        let ours = Image::open_part(iso, &|folder| folder == plan::FOLDER)?;
+        let ours = Image::open_part(iso, &|directory| directory == plan::FOLDER)?;
         let medium = Medium::open(iso)?;
         // Read the site only now that the lock keeps others from changing it.
         let (current, payload) = region::decode_at(&embedded::region(&ours)?)
@@ -120,6 +121,7 @@ impl Change {
                     .to_owned(),
             );
         }
+
         let site = loaded.site.site.cluster_name;
         Ok(Self {
             writes: writes(&image, files, current)?,
@@ -131,7 +133,8 @@ impl Change {
     }
 }
 
-/// Opens the image without reading more of its tree than is needed, so that its size does not matter.
+/// Opens the image without reading more of its tree than is needed, so that its size does not
+/// matter.
 fn open(path: &Path, manifest: &Manifest) -> Result<Image> {
     let of_site = manifest
         .files
@@ -139,12 +142,12 @@ fn open(path: &Path, manifest: &Manifest) -> Result<Image> {
         .filter(|file| file.sha256.is_none())
         .map(|file| file.path.as_str());
     let wanted: Vec<&str> = of_site.chain([tables::COUNTRIES, tables::ZONES]).collect();
-    let is_parent_of = |folder: &str, file: &str| {
-        file.strip_prefix(folder)
+    let is_parent_of = |directory: &str, file: &str| {
+        file.strip_prefix(directory)
             .is_some_and(|rest| rest.starts_with('/'))
     };
-    let image = Image::open_part(path, &|folder| {
-        wanted.iter().any(|file| is_parent_of(folder, file))
+    let image = Image::open_part(path, &|directory| {
+        wanted.iter().any(|file| is_parent_of(directory, file))
     })?;
 
     // If a directory on the way is a symbolic link, the whole tree is needed.
@@ -162,7 +165,8 @@ const KEYS_SINCE_0_2: [(&str, &str); 3] = [
     ("power", "ups"),
 ];
 
-/// Can the node program on an image that `builder` made read the site file `site_toml`? `customize` does not replace that program.
+/// Can the node program on an image that `builder` made read the site file `site_toml`? `customize`
+/// does not replace that program.
 fn can_read_site(builder: &str, site_toml: &str) -> bool {
     if builder != "cias-builder 0.1.0" {
         return builder == manifest::BUILDER;
@@ -266,11 +270,11 @@ impl Medium {
             .custom_flags(flags)
             .open(path);
         let file = file.map_err(|error| {
-            let way_out = match Errno::from_io_error(&error) {
+            let remedy = match Errno::from_io_error(&error) {
                 Some(Errno::BUSY) => "unmount it first",
                 _ => "make it writable, or build a new image",
             };
-            Class::Refused.error(format!("{shown} can't be changed ({error}); {way_out}"))
+            Class::Refused.error(format!("{shown} can't be changed ({error}); {remedy}"))
         })?;
 
         // Other errors are ignored: a file system without locks is no reason to stop.
@@ -280,6 +284,7 @@ impl Medium {
                 "another program is changing {shown}; wait for it, then run this again"
             )));
         }
+
         Ok(Self {
             file,
             path: path.to_owned(),
@@ -294,9 +299,9 @@ impl Medium {
             .ok()
             .filter(|found| found.is_file() && found.mode() & 0o077 != 0)?;
         let shown = self.path.display();
-        let way_out = modes::way_out(&self.path);
+        let remedy = modes::way_out(&self.path);
         Some(format!(
-            "{shown} holds secrets, and others can read it (mode {:04o}): {way_out}",
+            "{shown} holds secrets, and others can read it (mode {:04o}): {remedy}",
             found.mode() & 0o777
         ))
     }
@@ -316,7 +321,8 @@ impl Medium {
 
         for Write { offset, bytes } in writes {
             let length = bytes.len() as u64;
-            // Read from the device, not from the page cache. This is only a hint, so an error does no harm.
+            // Read from the device, not from the page cache. This is only a hint, so an error does
+            // no harm.
             let _ = fadvise(
                 &self.file,
                 *offset,
@@ -329,7 +335,7 @@ impl Medium {
                 .with_context(writing)?;
             if found != *bytes {
                 return Err(Class::Failed.error(format!(
-                    "{shown} reads back otherwise than it was written at byte {offset}: the medium is worn out, take another"
+                    "{shown} reads back otherwise than it was written at byte {offset}: the drive is worn out, take another"
                 )));
             }
         }

@@ -1,6 +1,8 @@
-//! The three files on a built ISO that depend on the site. Their lengths are the same for every site.
+//! The three files on a built ISO that depend on the site. Their lengths are the same for every
+//! site.
 //!
-//! So `customize` can overwrite them in place, and gets the ISO that a build for the new site makes.
+//! So `customize` can overwrite them in place, and gets the ISO that a build for the new site
+//! makes.
 
 use crate::bootmenu;
 use crate::copy;
@@ -27,30 +29,31 @@ pub struct Screen {
 impl Screen {
     /// The boot screen that a build gives the stock `image`.
     pub fn new(image: &Image, boot: &BootFiles) -> Result<Self> {
-        let folder = boot.menu.strip_suffix(plan::MENU).unwrap_or_default();
+        let directory = boot.menu.strip_suffix(plan::MENU).unwrap_or_default();
         Ok(Self {
-            path: format!("{folder}{}", bootmenu::NOTICE),
+            path: format!("{directory}{}", bootmenu::NOTICE),
             menu: plan::menu_text(image, &boot.menu)?,
         })
     }
 
-    /// The boot screen of a built image. `None` if the version that built it had no fixed-length site files.
+    /// The boot screen of a built image. `None` if the version that built it had no fixed-length
+    /// site files.
     pub fn of(image: &Image, manifest: &Manifest) -> Result<Option<Self>> {
         let has_build_file = manifest.files.iter().any(|file| file.path == BUILD);
         let notice = manifest
             .files
             .iter()
             .find_map(|file| file.path.strip_suffix(bootmenu::NOTICE));
-        let Some(folder) = notice else {
+        let Some(directory) = notice else {
             return Ok(None);
         };
         if !has_build_file {
             return Ok(None);
         }
 
-        let menu = plan::menu_text(image, &format!("{folder}{}{VENDOR_SUFFIX}", plan::MENU))?;
+        let menu = plan::menu_text(image, &format!("{directory}{}{VENDOR_SUFFIX}", plan::MENU))?;
         Ok(Some(Self {
-            path: format!("{folder}{}", bootmenu::NOTICE),
+            path: format!("{directory}{}", bootmenu::NOTICE),
             menu,
         }))
     }
@@ -60,7 +63,8 @@ impl Screen {
         self.files("", &"0".repeat(16), vec![0; region::SIZE])
     }
 
-    /// The build id and the files for `site`, whose text is `site_toml`, on an image with this manifest.
+    /// The build id and the files for `site`, whose text is `site_toml`, on an image with this
+    /// manifest.
     pub fn filled(
         &self,
         site: &Site,

@@ -1,4 +1,4 @@
-//! Which of the vendor's image layouts an image has (docs/facts.md 6).
+//! Which of the stock ISO layouts an image has (docs/facts.md 6).
 
 mod version;
 
@@ -26,7 +26,7 @@ pub enum Family {
     LiveRoot,
     /// 4.3 to 8.1: the installer is a squashfs.
     Squashfs,
-    /// From 8.2 on: squashfs and the vendor's own answer file.
+    /// From 8.2 on: squashfs and Proxmox's own answer file.
     Auto,
 }
 
@@ -63,7 +63,8 @@ fn squashfs_family(image: &Image) -> Option<Family> {
     has_squashfs.then_some(Family::Squashfs)
 }
 
-/// The family of the image; an unknown one is bad input, and the error lists what was found at its root.
+/// The family of the image; an unknown one is bad input, and the error lists what was found at its
+/// root.
 pub fn detect(image: &Image) -> Result<Family> {
     if let Some(family) = squashfs_family(image) {
         return Ok(family);
@@ -75,6 +76,7 @@ pub fn detect(image: &Image) -> Result<Family> {
     if missing.is_empty() && image.rock_ridge() {
         return Ok(Family::LiveRoot);
     }
+
     let root_names: Vec<_> = image
         .children("/")
         .map(crate::iso9660::Entry::name)

@@ -64,7 +64,8 @@ pub fn package(binary: Vec<u8>, version: &str, epoch: u64) -> Result<Package> {
         .collect();
     let mut package = Package::new(epoch, &fields);
 
-    // Every build packs the package again. The default level takes three times as long and saves a tenth.
+    // Every build packs the package again. The default level takes three times as long and saves a
+    // tenth.
     package.level = 1;
 
     package.add("/usr/sbin/cias-firstboot", 0o755, Content::Bytes(binary));
@@ -75,6 +76,7 @@ pub fn package(binary: Vec<u8>, version: &str, epoch: u64) -> Result<Package> {
             Content::Link(NAME.into()),
         );
     }
+
     for (path, text) in INIT {
         package.add(path, 0o755, Content::Bytes(text.into()));
     }
@@ -83,8 +85,8 @@ pub fn package(binary: Vec<u8>, version: &str, epoch: u64) -> Result<Package> {
         0o644,
         Content::Bytes(include_bytes!("../../overlay/logrotate").to_vec()),
     );
-    for folder in ["/etc/cias", "/var/lib/cias", "/var/log/cias"] {
-        package.add(folder, 0o700, Content::Folder);
+    for directory in ["/etc/cias", "/var/lib/cias", "/var/log/cias"] {
+        package.add(directory, 0o700, Content::Folder);
     }
 
     add_documents(&mut package)?;
@@ -117,6 +119,7 @@ fn add_documents(package: &mut Package) -> Result<()> {
     for &(name, text) in MANUALS {
         package.add(&man_path(name), 0o644, compressed(text)?);
     }
+
     for (alias, page) in [(NAME, "cias"), (SETUP_SCRIPT_NAME, "cias-setup")] {
         package.add(
             &man_path(alias),
@@ -144,6 +147,7 @@ mod tests {
         ] {
             assert!(package.files.contains_key(path), "{path}");
         }
+
         assert_eq!(package.files["/etc/cias"].mode, 0o700);
         let (name, description) = package.control.last().unwrap();
         assert!(

@@ -1,9 +1,9 @@
 //! One run of xorriso that adds and moves files on the copy of the image by growing it.
 //!
-//! The blocks of the vendor's files stay where they are, so zisofs files stay compressed (docs/facts.md 1.3).
-//! Only the directory tree and the added files are written behind the old end, and the first 64 KiB are
-//! rewritten to point there. All dates, owners and modes are given, so that the same inputs give the same
-//! bytes.
+//! The blocks of the stock files stay where they are, so zisofs files stay compressed
+//! (docs/facts.md 1.3). Only the directory tree and the added files are written after the old end,
+//! and the first 64 KiB are rewritten to point there. All dates, owners and modes are given, so
+//! that the same inputs give the same bytes.
 
 use crate::hybrid::Start;
 use crate::iso9660::{Image, Volume};
@@ -51,7 +51,8 @@ impl Dates {
     }
 }
 
-/// Parses `YYYYMMDDhhmmsscc` as UTC, into seconds since 1970. `None` unless it is a date from 1970 to 2105.
+/// Parses `YYYYMMDDhhmmsscc` as UTC, into seconds since 1970. `None` unless it is a date from 1970
+/// to 2105.
 fn epoch(digits: &str) -> Option<u64> {
     if digits.len() != 16 || !digits.bytes().all(|byte| byte.is_ascii_digit()) {
         return None;
@@ -98,8 +99,8 @@ pub fn version(runner: &dyn Runner) -> Result<String> {
     Ok(name_and_version.unwrap_or_default().trim().to_owned())
 }
 
-/// Writes the added files into the empty folder `stage`, with numbers as names. Some hold secrets, so only
-/// this user can read them; on the image they get the modes of the plan.
+/// Writes the added files into the empty directory `stage`, with numbers as names. Some hold
+/// secrets, so only this user can read them; on the image they get the modes of the plan.
 pub fn stage(plan: &Plan, dates: &Dates, stage: &Path) -> Result<()> {
     for (index, added) in plan.added.iter().enumerate() {
         let path = stage.join(index.to_string());
@@ -111,8 +112,8 @@ pub fn stage(plan: &Plan, dates: &Dates, stage: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Writes a file for xorriso and returns its path. Avoids `files::write`, because the file is temporary
-/// and every sync would also wait for the copy of the image.
+/// Writes a file for xorriso and returns its path. Avoids `files::write`, because the file is
+/// temporary and every sync would also wait for the copy of the image.
 fn put(path: &Path, mut content: impl Read, dates: &Dates) -> Result<PathBuf> {
     let date = SystemTime::UNIX_EPOCH + Duration::from_secs(dates.epoch);
     OpenOptions::new()
@@ -128,8 +129,8 @@ fn put(path: &Path, mut content: impl Read, dates: &Dates) -> Result<PathBuf> {
     Ok(path.to_owned())
 }
 
-/// The arguments of xorriso. The commands for the files go to its standard input, which has no limit of
-/// length.
+/// The arguments of xorriso. The commands for the files go to its standard input, which has no
+/// limit of length.
 ///
 /// `boot_code` is the path of a file for the first sector, if the stock image has no code there.
 fn arguments(source: &Image, dates: &Dates, image: &str, boot_code: Option<&str>) -> Vec<String> {
@@ -146,13 +147,14 @@ fn arguments(source: &Image, dates: &Dates, image: &str, boot_code: Option<&str>
         "WARNING",
     ]);
     command(&["-iso_rr_pattern", "off", "-disk_pattern", "off"]);
-    // The build syncs the image at its end, so xorriso need not. By default it would also check for its end
-    // only once a second.
+    // The build syncs the image at its end, so xorriso need not. By default it would also check for
+    // its end only once a second.
     command(&["-stdio_sync", "off", "-pacifier", "interval=0.1"]);
     command(&["-dev", &format!("stdio:{image}")]);
     command(&["-boot_image", "any", "replay"]);
     if let Some(boot_code) = boot_code {
-        // The partition table makes firmware take the stick for a disk. It covers the whole image.
+        // The partition table makes firmware take the USB drive for a disk. It covers the whole
+        // image.
         command(&[
             "-boot_image",
             "isolinux",
@@ -160,15 +162,17 @@ fn arguments(source: &Image, dates: &Dates, image: &str, boot_code: Option<&str>
         ]);
         command(&["-boot_image", "isolinux", "partition_table=on"]);
     }
+
     command(&["-joliet", if source.volume().joliet { "on" } else { "off" }]);
     command(&["-volume_date", "uuid", &dates.volume]);
     command(&["-options_from_file", "-", "-commit", "-end"]);
     args
 }
 
-/// The commands that change the image, one a line. xorriso searches the whole folder for each path that a
-/// command names, so one `-find` sets owner and the most common mode of all added files (`-pending_data`).
-fn commands(plan: &Plan, folders: &[String], stage: &str) -> String {
+/// The commands that change the image, one a line. xorriso searches the whole directory for each
+/// path that a command names, so one `-find` sets owner and the most common mode of all added files
+/// (`-pending_data`).
+fn commands(plan: &Plan, directories: &[String], stage: &str) -> String {
     let mut lines = String::new();
     let mut command = |words: &[&str]| {
         let words: Vec<String> = words.iter().map(|word| quoted(word)).collect();
@@ -177,12 +181,14 @@ fn commands(plan: &Plan, folders: &[String], stage: &str) -> String {
     for moved in &plan.moved {
         command(&["-mv", &moved.from, &moved.to, "--"]);
     }
-    for folder in folders {
-        command(&["-mkdir", folder, "--"]);
+
+    for directory in directories {
+        command(&["-mkdir", directory, "--"]);
         for (verb, value) in [("-chmod", "0755"), ("-chown", "0"), ("-chgrp", "0")] {
-            command(&[verb, value, folder, "--"]);
+            command(&[verb, value, directory, "--"]);
         }
     }
+
     for (index, added) in plan.added.iter().enumerate() {
         command(&["-map", &format!("{stage}/{index}"), &added.path]);
     }
@@ -199,6 +205,7 @@ fn commands(plan: &Plan, folders: &[String], stage: &str) -> String {
             "--",
         ]);
     }
+
     for added in plan.added.iter().filter(|added| added.mode != 0o644) {
         command(&["-chmod", &format!("{:04o}", added.mode), &added.path, "--"]);
     }
@@ -210,7 +217,8 @@ fn quoted(word: &str) -> String {
     format!("'{}'", word.replace('\'', r#"'"'"'"#))
 }
 
-/// Applies `plan` to the image at `image`. [`stage`] has put the added files into the folder `stage`.
+/// Applies `plan` to the image at `image`. [`stage`] has put the added files into the directory
+/// `stage`.
 pub fn grow(
     runner: &dyn Runner,
     plan: &Plan,

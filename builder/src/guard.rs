@@ -1,7 +1,7 @@
-//! The boot check: a GRUB image that isolinux starts as if it were a kernel, and that searches all disks
-//! for this build's marker. If it finds the marker, it boots the installed system, although the install
-//! media come first in the boot order. Otherwise it boots the installer's kernel, which could no longer
-//! hand over to a disk (docs/facts.md 13).
+//! The boot check: a GRUB image that isolinux starts as if it were a kernel, and that searches all
+//! disks for this build's marker. If it finds the marker, it boots the installed system, although
+//! the install media come first in the boot order. Otherwise it boots the installer's kernel, which
+//! could no longer hand over to a disk (docs/facts.md 13).
 
 use std::path::Path;
 
@@ -68,7 +68,7 @@ pub fn version(runner: &dyn Runner) -> Result<String> {
     Ok(output.stdout.trim().to_owned())
 }
 
-/// The serial console of the vendor's menu.
+/// The serial console of the stock menu.
 #[derive(Debug, PartialEq, Eq, Serialize)]
 pub struct Serial {
     pub unit: u8,
@@ -76,8 +76,8 @@ pub struct Serial {
     pub speed: u32,
 }
 
-/// Reads the value of isolinux's `serial`: port, speed (9600 unless given), flow control. A port above 3 is
-/// an I/O address, which GRUB's `--unit` does not know.
+/// Reads the value of isolinux's `serial`: port, speed (9600 unless given), flow control. A port
+/// above 3 is an I/O address, which GRUB's `--unit` does not know.
 pub(crate) fn serial(stock_menu: &str) -> Option<Serial> {
     let value = bootmenu::value_of(stock_menu, "serial")?;
     let mut words = value.split_whitespace();
@@ -98,9 +98,9 @@ fn quoted(word: &str) -> String {
 pub struct Subject<'a> {
     /// Identifies the image regardless of its site.
     pub image_id: &'a str,
-    /// Text of the vendor's boot menu.
+    /// Text of the stock boot menu.
     pub menu: &'a str,
-    /// Kernel arguments besides the vendor's.
+    /// Kernel arguments besides the stock ones.
     pub kernel_args: &'a [String],
 }
 
@@ -151,13 +151,14 @@ fn config(params: &Subject, normal: &Label, path: impl Fn(&str) -> String) -> Re
     )
 }
 
-/// Makes the boot check for an image. `folder` is an empty directory that only this user can read.
+/// Makes the boot check for an image. `directory` is an empty directory that only this user can
+/// read.
 pub fn image(
     runner: &dyn Runner,
     source: &Image,
     boot: &BootFiles,
     params: &Subject,
-    folder: &Path,
+    directory: &Path,
 ) -> Result<Vec<u8>> {
     let menu = bootmenu::parse(params.menu);
     // Linux and GRUB need a file's exact name, whereas isolinux accepts others, too.
@@ -170,18 +171,21 @@ pub fn image(
     let config = config(params, menu.normal()?, path)?;
 
     // grub-mkimage syncs what it writes, which on a disk would wait for the copy of the image.
-    let scratch = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir_in(folder));
-    let scratch = scratch.with_context(|| format!("making a folder in {}", folder.display()))?;
-    let folder = scratch.path();
-    let memdisk = folder.join("guard.tar");
-    let core = folder.join("guard.img");
+    let scratch = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir_in(directory));
+    let scratch =
+        scratch.with_context(|| format!("making a directory in {}", directory.display()))?;
+    let directory = scratch.path();
+    let memdisk = directory.join("guard.tar");
+    let core = directory.join("guard.img");
     let archive = archive(&config).context("packing GRUB's configuration")?;
     // Not `files::write`: its syncs would wait for the copy of the image, too.
     std::fs::write(&memdisk, archive).with_context(|| format!("writing {}", memdisk.display()))?;
 
     let prefix = format!(
         "(memdisk)/{}",
-        CONFIG.rsplit_once('/').map_or("", |(folder, _)| folder)
+        CONFIG
+            .rsplit_once('/')
+            .map_or("", |(directory, _)| directory)
     );
     let call = Command::new("grub-mkimage")
         .args(["-O", "i386-pc", "-d", PARTS, "-p", &prefix, "-m"])
@@ -198,8 +202,8 @@ pub fn image(
     Ok(bytes)
 }
 
-/// A tar that holds only the configuration. Date and owner are fixed, so that the same configuration gives
-/// the same bytes.
+/// A tar that holds only the configuration. Date and owner are fixed, so that the same
+/// configuration gives the same bytes.
 pub(crate) fn archive(config: &str) -> Result<Vec<u8>> {
     let mut header = tar::Header::new_ustar();
     header.set_size(config.len() as u64);

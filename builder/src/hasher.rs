@@ -1,7 +1,8 @@
 //! Computes SHA-256 as fast as the processor allows.
 //!
-//! With the processor's SHA extensions, this program is as fast as any. Without them OpenSSL is faster
-//! by half, because it uses AVX2. So whole images are then piped through `openssl`, if it is installed.
+//! With the processor's SHA extensions, this program is as fast as any. Without them OpenSSL is
+//! faster by half, because it uses AVX2. So whole images are then piped through `openssl`, if it is
+//! installed.
 
 use anyhow::{Context, Result, ensure};
 use rustix::fs::sendfile;
@@ -49,7 +50,8 @@ impl Hasher {
         })
     }
 
-    /// A pipe would wake its writer after each of OpenSSL's small reads, and take half as long again as a socket.
+    /// A pipe would wake its writer after each of OpenSSL's small reads, and take half as long
+    /// again as a socket.
     fn openssl() -> std::io::Result<Self> {
         let (ours, theirs) = UnixStream::pair()?;
         set_socket_send_buffer_size(&ours, BUFFER)?;
@@ -87,7 +89,8 @@ impl Hasher {
             while start < end {
                 let left = usize::try_from(end - start)?;
 
-                // `sendfile` avoids a copy. If it fails, the plain read below works or reports why not.
+                // `sendfile` avoids a copy. If it fails, the plain read below works or reports why
+                // not.
                 if let Self::OpenSsl(_, input) = &self {
                     let sent = sendfile(input, file, Some(&mut start), left);
                     if sent.is_ok_and(|count| count > 0) {

@@ -28,7 +28,7 @@ pub struct InitArgs {
     /// Where the site file goes
     #[arg(long, value_name = "FILE", default_value = "site.toml")]
     pub out: PathBuf,
-    /// Put all secrets into a second file of this name, in the folder of the site file
+    /// Put all secrets into a second file of this name, in the directory of the site file
     #[arg(long, value_name = "NAME")]
     pub secrets: Option<String>,
     /// Root's password as a $6$ or $5$ hash; `openssl passwd -6` makes one
@@ -48,15 +48,15 @@ pub struct InitArgs {
     /// The servers' default gateway, with the prefix length of their network
     /// [default: 10.0.0.254/8]
     ///
-    /// The other addresses follow from it: the default ones in 10.254.0.0/16 if the network includes them, or else the
-    /// highest addresses of the gateway's /24.
+    /// The other addresses follow from it: the default ones in 10.254.0.0/16 if the network
+    /// includes them, or else the highest addresses of the gateway's /24.
     #[arg(long, value_name = "ADDRESS/PREFIX")]
     pub gateway: Option<String>,
     /// The disk that each server erases for its system [default: smallest]
     ///
-    /// One of smallest, largest, first, only (stop if several would do), a path such as /dev/sda, model=PATTERN,
-    /// serial=NUMBER or wwn=NAME. An operating system on that disk is lost. A disk that has data and no operating system is
-    /// only taken if serial or wwn names it.
+    /// One of smallest, largest, first, only (stop if several would do), a path such as /dev/sda,
+    /// model=PATTERN, serial=NUMBER or wwn=NAME. An operating system on that disk is lost. A disk
+    /// that has data and no operating system is only taken if serial or wwn names it.
     #[arg(long, value_name = "RULE")]
     pub system_disk: Option<String>,
     /// The time zone of the nodes, such as Asia/Tokyo or UTC [default: Europe/Berlin]
@@ -89,7 +89,8 @@ impl fmt::Debug for InitArgs {
     }
 }
 
-/// Writes the site file and, if requested, the secrets file. A value that is neither given nor asked for stays empty.
+/// Writes the site file and, if requested, the secrets file. A value that is neither given nor
+/// asked for stays empty.
 pub fn init(args: &InitArgs) -> Result<()> {
     let shown = cias_site::visible(&args.out.display().to_string());
     let secrets_path = match &args.secrets {
@@ -104,11 +105,11 @@ pub fn init(args: &InitArgs) -> Result<()> {
         may_write(file, args.force)?;
     }
 
-    // Until the handler is installed, Ctrl-C ends the program at once: reading may wait for a pipe, and nothing was
-    // written yet.
+    // Until the handler is installed, Ctrl-C ends the program at once: reading may wait for a pipe,
+    // and nothing was written yet.
     let hashes = given::password_hashes(args)?;
-    // From here on Ctrl-C is only noted, so that it can't end the program between the writing of the two
-    // files.
+    // From here on Ctrl-C is only noted, so that it can't end the program between the writing of
+    // the two files.
     let interrupt = Interrupt::install()?;
     let given = given::given(args, hashes, &interrupt)?;
     interrupt.check()?;
@@ -131,6 +132,7 @@ pub fn init(args: &InitArgs) -> Result<()> {
             log::info!("still to do: {finding}");
         }
     }
+
     log::info!(
         "next: {} check {}",
         quote::program(),
@@ -139,8 +141,9 @@ pub fn init(args: &InitArgs) -> Result<()> {
     Ok(())
 }
 
-/// Refuses a file that must not be replaced, before any question is asked: new secrets would lock out the
-/// nodes that have the old ones. A device, a folder or a link is never replaced, not even with --force.
+/// Refuses a file that must not be replaced, before any question is asked: new secrets would lock
+/// out the nodes that have the old ones. A device, a directory or a link is never replaced, not
+/// even with --force.
 fn may_write(file: &Path, force: bool) -> Result<()> {
     let shown = cias_site::visible(&file.display().to_string());
     match file.symlink_metadata() {
@@ -152,12 +155,12 @@ fn may_write(file: &Path, force: bool) -> Result<()> {
         ))),
         Ok(_) => Ok(()),
         Err(_) => {
-let Some(folder) = file.parent() else { return Ok(()) };
-if folder.as_os_str().is_empty() || folder.is_dir() { return Ok(()); }
-            let shown = cias_site::visible(&folder.display().to_string());
-let quoted = quote::path(folder);
+let Some(directory) = file.parent() else { return Ok(()) };
+if directory.as_os_str().is_empty() || directory.is_dir() { return Ok(()); }
+            let shown = cias_site::visible(&directory.display().to_string());
+let quoted = quote::path(directory);
             Err(Class::BadInput.error(format!(
-                "--out: found no folder {shown}, wanted one that exists: make it with `mkdir -p {quoted}`, or name another"
+                "--out: found no directory {shown}, wanted one that exists: make it with `mkdir -p {quoted}`, or name another"
             )))
         }
     }

@@ -32,7 +32,7 @@ pub struct InspectArgs {
     /// A line that `sha256sum` printed will do, too.
     #[arg(long, value_name = "SUM", value_parser = checksum::parse)]
     pub sha256: Option<String>,
-    /// Suppose that `build` adds the packages of this folder; may be given several times
+    /// Suppose that `build` adds the packages of this directory; may be given several times
     #[arg(long, value_name = "DIR", conflicts_with = "verify")]
     pub packages: Vec<PathBuf>,
     /// Leave out MooseFS or keepalived, as `build` does
@@ -40,13 +40,14 @@ pub struct InspectArgs {
     pub without: Vec<Without>,
     /// Check that an ISO made by `build` is still what was built
     ///
-    /// Every file is compared with the build's record of it, stock files included; the ISO is read once.
+    /// Every file is compared with the build's record of it, stock files included; the ISO is read
+    /// once.
     #[arg(long, conflicts_with = "sha256")]
     pub verify: bool,
     /// Print the site on an ISO that `build` made; with --verify: it must be signed with FILE's key
     ///
-    /// On its own, the option takes no site file. The text shows `[redacted]` for each secret, and the JSON has none. With
-    /// --verify the ISO must belong to the site in FILE.
+    /// On its own, the option takes no site file. The text shows `[redacted]` for each secret, and
+    /// the JSON has none. With --verify the ISO must belong to the site in FILE.
     #[arg(long, value_name = "FILE", num_args = 0..=1, conflicts_with_all = ["sha256", "packages"])]
     pub site: Option<Option<PathBuf>>,
     /// Print the result as JSON
@@ -66,7 +67,8 @@ pub enum Inspection<'a> {
 }
 
 impl InspectArgs {
-    /// The mode that was asked for. The path after `--site` is a site file with `--verify`, and else the image.
+    /// The mode that was asked for. The path after `--site` is a site file with `--verify`, and
+    /// else the image.
     pub fn wanted(&self) -> Result<Inspection<'_>> {
         let site_option = self.site.as_ref().map(Option::as_deref);
         let usage = |what: &str| Err(Class::Usage.error(what));
@@ -160,7 +162,8 @@ pub struct Report {
     pub usable: bool,
     /// All probes.
     pub probes: Vec<Finding>,
-    /// The message for an ISO of another version, on which the probes of Proxmox VE 3.2 are not run.
+    /// The message for an ISO of another version, on which the probes of Proxmox VE 3.2 are not
+    /// run.
     #[serde(skip)]
     other_version: Option<String>,
 }
@@ -179,7 +182,7 @@ pub struct SiteReport {
 /// Reads the site on the image at `path`.
 pub fn site(path: &Path) -> Result<SiteReport> {
     let reading = || format!("reading the site on {}", path.display());
-    let image = Image::open_part(path, &|folder| folder == plan::FOLDER)?;
+    let image = Image::open_part(path, &|directory| directory == plan::FOLDER)?;
     let payload =
         region::decode(&embedded::region(&image).with_context(reading)?).with_context(reading)?;
     let site = payload.site().with_context(reading)?;
@@ -191,8 +194,8 @@ pub fn site(path: &Path) -> Result<SiteReport> {
     })
 }
 
-/// Runs all probes on the image at `path`, with the packages in `package_dirs` added and the programs in `without`
-/// left out. An unusable image is no error here.
+/// Runs all probes on the image at `path`, with the packages in `package_dirs` added and the
+/// programs in `without` left out. An unusable image is not an error here.
 pub fn inspect(
     path: &Path,
     package_dirs: &[PathBuf],
@@ -227,6 +230,7 @@ pub fn inspect(
         probes.extend(probes::survey(image, Some(given)).findings);
         probes.push(probes::whole(image, &zeros, interrupt));
     }
+
     if original.taken_out.is_some() {
         probes.extend(probes::storage::as_built(&Image::open(path)?));
     }

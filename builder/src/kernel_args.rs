@@ -28,6 +28,7 @@ pub fn parse(text: &str) -> Result<String, String> {
     if text.contains(' ') {
         return refuse("found a blank, so give each argument an option of its own");
     }
+
     // After a quote, the kernel would take the rest of the line, including our arguments, as one.
     if let Some(found) = text.chars().find(|c| !c.is_ascii_graphic() || *c == '"') {
         return refuse(&format!("found the character {found:?}"));
@@ -40,6 +41,7 @@ pub fn parse(text: &str) -> Result<String, String> {
                     those"
             .into());
     }
+
     match HARMFUL.iter().find(|(harmful, _)| *harmful == name) {
         Some((_, why)) => refuse(&format!("found {name}, with which {why}")),
         None => Ok(text.to_owned()),
@@ -62,6 +64,7 @@ mod tests {
         ] {
             assert_eq!(parse(good).as_deref(), Ok(good));
         }
+
         for (bad, wanted) in [
             ("", "found no name"),
             ("=1", "found no name"),

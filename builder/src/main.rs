@@ -7,7 +7,8 @@ use cias_host::logging;
 use cias_host::outcome::{self, conclude};
 use clap::Parser;
 
-/// The allocator of musl maps and unmaps memory for each package that is read, which stalls all other threads.
+/// The allocator of musl maps and unmaps memory for each package that is read, which stalls all
+/// other threads.
 #[global_allocator]
 static ALLOCATOR: dlmalloc::GlobalDlmalloc = dlmalloc::GlobalDlmalloc;
 

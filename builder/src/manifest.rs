@@ -26,14 +26,15 @@ pub struct Manifest {
     pub builder: String,
     pub tools: Tools,
     pub source: Source,
-    /// The added files. Those that depend on the site have no hash here: the region's signature covers them.
+    /// The added files. Those that depend on the site have no hash here: the region's signature
+    /// covers them.
     pub files: Vec<FileRecord>,
     /// The stock files that the installer reads. It checks their CRCs before it touches a disk.
     #[serde(default)]
     pub installed: Vec<VendorFile>,
     /// Originals moved aside.
     pub moved: Vec<MovedRecord>,
-    /// What our boot labels give the kernel besides the vendor's arguments.
+    /// What our boot labels give the kernel besides the stock arguments.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub kernel_args: Vec<String>,
     /// Which bytes of the source stand in [`VENDOR_SECTORS`], in this order.
@@ -47,7 +48,7 @@ pub struct Tools {
     pub grub: String,
 }
 
-/// The vendor's image.
+/// The stock ISO.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Source {
     /// SHA-256 of the whole image.
@@ -73,9 +74,9 @@ pub struct FileRecord {
     pub sha256: Option<String>,
 }
 
-/// A file of the vendor's, as the installer's kernel shows it. Its CRC-32 finds a badly written medium at
-/// little cost; deliberate changes are found by `inspect --verify`, which compares the SHA-256 of the whole
-/// image.
+/// A stock file, as the installer's kernel shows it. Its CRC-32 finds a badly written medium at
+/// little cost; deliberate changes are found by `inspect --verify`, which compares the SHA-256 of
+/// the whole image.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct VendorFile {
     /// Absolute path on the image.
@@ -153,6 +154,7 @@ impl Manifest {
                 .with_context(|| format!("reading the mode of {}", file.path))?;
             plan.add(&file.path, mode, Vec::new());
         }
+
         plan.add(PATH, 0o644, Vec::new());
         plan.moved = self
             .moved
@@ -172,13 +174,14 @@ impl Manifest {
     }
 }
 
-/// Identifies an image regardless of its site: 16 hex digits of the hash of the `draft` manifest, which
-/// has all that is known before the stock image is copied.
+/// Identifies an image regardless of its site: 16 hex digits of the hash of the `draft` manifest,
+/// which has all that is known before the stock image is copied.
 pub fn image_id(draft: &[u8]) -> String {
     hash_bytes(draft)[..16].to_owned()
 }
 
-/// Identifies a build: 16 hex digits that only a holder of the site key can derive from the manifest.
+/// Identifies a build: 16 hex digits that only a holder of the site key can derive from the
+/// manifest.
 pub fn build_id(site_key: &str, manifest: &[u8]) -> Result<String> {
     let hash = region::keyed_hash(site_key, "cias build id", manifest)?;
     Ok(cias_host::hex::encode(&hash[..8]))

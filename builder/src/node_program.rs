@@ -1,4 +1,5 @@
-//! `cias-builder node-program`: writes the node program to a file, for a server that does not have it.
+//! `cias-builder node-program`: writes the node program to a file, for a server that does not have
+//! it.
 
 use crate::{binary, output};
 use anyhow::Result;

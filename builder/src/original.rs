@@ -22,7 +22,8 @@ use std::rc::Rc;
 /// The stock ISO, and what a new build inherits if it came out of a built ISO.
 pub struct Original {
     pub image: Image,
-    /// If `image` was extracted from a built ISO: the SHA-256 that it had at the time of that build.
+    /// If `image` was extracted from a built ISO: the SHA-256 that it had at the time of that
+    /// build.
     pub taken_out: Option<String>,
     /// The user's packages that the earlier build added.
     pub added: Vec<Found>,
@@ -82,7 +83,8 @@ impl Original {
         Ok((sha256, zeros))
     }
 
-    /// Refuses an image that was taken out of a built one and whose SHA-256 has changed since that build.
+    /// Refuses an image that was taken out of a built one and whose SHA-256 has changed since that
+    /// build.
     pub fn is_as_it_was(&self, sha256: &str) -> Result<()> {
         if self
             .taken_out
@@ -91,9 +93,10 @@ impl Original {
         {
             return Ok(());
         }
+
         let path = &self.path;
         Err(Class::BadInput.error(format!(
-            "{} was changed after it was built; `{} inspect --verify {}` names the files, build from the vendor's ISO",
+            "{} was changed after it was built; `{} inspect --verify {}` names the files, build from the stock ISO",
             path.display(),
             quote::program(),
             quote::path(path)
@@ -131,12 +134,13 @@ fn inside(image: &Image) -> Result<(Image, Manifest)> {
     Ok((Image::from_source(Box::new(vendor))?, manifest))
 }
 
-/// The packages on `built` that are neither the vendor's nor our own.
+/// The packages on `built` that are neither stock packages nor our own.
 fn added(built: &Image, stock: &Image) -> Result<Vec<Found>> {
     let mut debs = Vec::new();
     for entry in built.children(PACKAGES) {
         let path = PathBuf::from(&entry.path);
-        // The vendor's files stay where they are; an added one may have the name of one that it replaced.
+        // The stock files stay where they are; an added one may have the name of one that it
+        // replaced.
         let is_stock = stock
             .get(&entry.path)
             .is_some_and(|stock_entry| stock_entry.extents == entry.extents);

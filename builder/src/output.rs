@@ -7,7 +7,7 @@ use cias_host::colour::Palette;
 use cias_host::outcome;
 use serde::Serialize;
 
-/// Writes text to standard output. A closed pipe is no error: its reader has read enough.
+/// Writes text to standard output. A closed pipe is not an error: its reader has read enough.
 pub fn text(text: &str) -> Result<()> {
     let mut out = std::io::stdout().lock();
     match out.write_all(text.as_bytes()).and_then(|()| out.flush()) {

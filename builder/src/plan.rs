@@ -1,4 +1,5 @@
-//! The plan of a build, that is, which files it adds and moves, and where things are on the stock ISO.
+//! The plan of a build, that is, which files it adds and moves, and where things are on the stock
+//! ISO.
 
 use crate::gateway::archive::Archive;
 use crate::iso9660::{BLOCK, Image, Kind, MAX_TAIL};
@@ -61,7 +62,7 @@ pub struct Plan {
     pub added: Vec<Added>,
     /// Files moved aside.
     pub moved: Vec<Moved>,
-    /// What our boot labels give the kernel besides the vendor's arguments.
+    /// What our boot labels give the kernel besides the stock arguments.
     pub kernel_args: Vec<String>,
 }
 
@@ -78,7 +79,7 @@ pub struct BootFiles {
     /// Path of the boot image that the BIOS loads.
     pub loader: String,
     pub menu: String,
-    /// Folder that relative names in the menu start from.
+    /// Directory that relative names in the menu start from.
     pub folder: String,
 }
 
@@ -93,7 +94,8 @@ impl BootFiles {
     }
 }
 
-/// Finds isolinux and its menu: the loader from the boot catalog, the menu where isolinux looks for it.
+/// Finds isolinux and its menu: the loader from the boot catalog, the menu where isolinux looks for
+/// it.
 pub fn boot_files(image: &Image) -> Result<BootFiles> {
     let refuse = |what: String| {
         Class::BadInput.error(format!(
@@ -115,7 +117,7 @@ pub fn boot_files(image: &Image) -> Result<BootFiles> {
 
     let menu = [parent_of(&loader.path), "/boot/isolinux", "/isolinux", ""]
         .into_iter()
-        .find_map(|folder| image.get(&format!("{folder}/{MENU}")))
+        .find_map(|directory| image.get(&format!("{directory}/{MENU}")))
         .ok_or_else(|| refuse(format!("found no {MENU} beside {}", loader.path)))?;
     Ok(BootFiles {
         loader: loader.path.clone(),
@@ -128,12 +130,13 @@ fn parent_of(path: &str) -> &str {
     path.rsplit_once('/').map_or("", |(parent, _)| parent)
 }
 
-/// The text of the boot menu at `path`. Invalid UTF-8 is refused, because rewriting would change it.
+/// The text of the boot menu at `path`. Invalid UTF-8 is refused, because rewriting would change
+/// it.
 pub fn menu_text(image: &Image, path: &str) -> Result<String> {
     let entry = image.get(path).context("finding the boot menu")?;
     String::from_utf8(image.read(entry, MAX_MENU)?).map_err(|_| {
         Class::BadInput.error(format!(
-            "{path} is no UTF-8 text; use the vendor's unchanged ISO"
+            "{path} is no UTF-8 text; use the unchanged stock ISO"
         ))
     })
 }
@@ -161,7 +164,7 @@ impl Plan {
         self.added.retain(|added| added.path != path);
     }
 
-    /// Moves the vendor's file at `path` aside and puts ours there.
+    /// Moves the stock file at `path` aside and puts ours there.
     pub fn replace(&mut self, image: &Image, path: &str, mode: u32, bytes: Vec<u8>) -> Result<()> {
         self.put_aside(image, path)?;
         self.add(path, mode, bytes);
@@ -173,7 +176,7 @@ impl Plan {
         let to = format!("{path}{VENDOR_SUFFIX}");
         if image.get(path).is_none() || image.get(&to).is_some() {
             return Err(Class::BadInput.error(format!(
-                "wanted {path} and no {to} on the image, found otherwise; use the vendor's unchanged ISO"
+                "wanted {path} and no {to} on the image, found otherwise; use the unchanged stock ISO"
             )));
         }
         self.moved.push(Moved {
@@ -185,16 +188,18 @@ impl Plan {
 
     /// The directories that the added files need and the image lacks, parents first.
     pub fn new_folders(&self, image: &Image) -> Vec<String> {
-        let mut folders: Vec<String> = Vec::new();
+        let mut directories: Vec<String> = Vec::new();
         for added in &self.added {
             for (at, _) in added.path.match_indices('/').skip(1) {
-                let folder = &added.path[..at];
-                if image.get(folder).is_none() && !folders.iter().any(|known| known == folder) {
-                    folders.push(folder.to_owned());
+                let directory = &added.path[..at];
+                if image.get(directory).is_none()
+                    && !directories.iter().any(|known| known == directory)
+                {
+                    directories.push(directory.to_owned());
                 }
             }
         }
-        folders
+        directories
     }
 
     /// The total size of the added files.
@@ -203,8 +208,8 @@ impl Plan {
     }
 }
 
-/// The ranges of the source image that a build overwrites: its head, and whatever lies behind the end of the
-/// volume (padding, a backup GPT). File data in either would be lost, so it is refused.
+/// The ranges of the source image that a build overwrites: its head, and whatever is after the end
+/// of the volume (padding, a backup GPT). File data in either would be lost, so it is refused.
 pub fn overwritten(image: &Image) -> Result<Vec<Range>> {
     let end = u64::from(image.volume().blocks) * BLOCK;
     let tail = Range {
@@ -213,7 +218,7 @@ pub fn overwritten(image: &Image) -> Result<Vec<Range>> {
     };
     if tail.bytes > MAX_TAIL {
         return Err(Class::BadInput.error(format!(
-            "{} bytes follow the end of the volume, wanted at most {MAX_TAIL}; use the vendor's unchanged ISO",
+            "{} bytes follow the end of the volume, wanted at most {MAX_TAIL}; use the unchanged stock ISO",
             tail.bytes
         )));
     }
@@ -223,7 +228,7 @@ pub fn overwritten(image: &Image) -> Result<Vec<Range>> {
             let start = u64::from(extent.block) * BLOCK;
             if start < HEAD || start + extent.bytes > end {
                 return Err(Class::BadInput.error(format!(
-                    "{} lies at byte {start}, where the image has to be rewritten; use the vendor's unchanged ISO",
+                    "{} lies at byte {start}, where the image has to be rewritten; use the unchanged stock ISO",
                     entry.path
                 )));
             }

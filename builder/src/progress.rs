@@ -31,6 +31,7 @@ impl Progress {
         {
             bar.set_style(style.progress_chars("=> "));
         }
+
         bar.set_message(name);
         Phase {
             name,

@@ -1,4 +1,5 @@
-//! Quotes for the shell, for commands that messages suggest: `path` for a file, `word` for the rest.
+//! Quotes for the shell, for commands that messages suggest: `path` for a file, `word` for the
+//! rest.
 
 use std::path::Path;
 

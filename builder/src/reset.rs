@@ -70,6 +70,7 @@ pub fn reset(args: &ResetArgs) -> Result<()> {
     if args.json {
         return output::json(&report);
     }
+
     let Report { out, bytes, sha256 } = report;
     let line = format!("{out}: {bytes} bytes, the stock ISO with the SHA-256 {sha256}");
     if to_stdout {
@@ -101,7 +102,7 @@ fn write(
     let mut phase = progress.phase("copy", stock_iso.image.size());
     let mut stream = Stream::new(source.as_ref());
     let sha256 = copy::copy_and_hash(&mut stream, &workdir.file, |_| (), interrupt, &mut phase)
-        .context("writing the vendor's ISO")?;
+        .context("writing the stock ISO")?;
     phase.done();
     stock_iso.is_as_it_was(&sha256)?;
     Ok(sha256)

@@ -1,8 +1,8 @@
-//! A skeleton of the stock ISO: all of it but the content of its files. xorriso grows the skeleton while the
-//! real copy is still being made.
+//! A skeleton of the stock ISO: all of it but the content of its files. xorriso grows the skeleton
+//! while the real copy is still being made.
 //!
-//! xorriso reads descriptors and directories, appends after the end of the volume, and rewrites the first
-//! 64 KiB. So only those parts have to be transferred to the copy afterwards.
+//! xorriso reads descriptors and directories, appends after the end of the volume, and rewrites the
+//! first 64 KiB. So only those parts have to be transferred to the copy afterwards.
 
 use crate::iso9660::{BLOCK, Entry, Image, Kind};
 use crate::plan::{Added, HEAD};
@@ -88,8 +88,8 @@ impl Shadow {
     }
 }
 
-/// Offset and length of what xorriso reads of a file: all of the boot loader and its catalog, and the
-/// header of a compressed file.
+/// Offset and length of what xorriso reads of a file: all of the boot loader and its catalog, and
+/// the header of a compressed file.
 fn read_part(image: &Image, entry: &Entry) -> Option<(u64, u64)> {
     let extent = entry.extents.first().filter(|_| entry.kind == Kind::File)?;
     let catalog = image.volume().boot.as_ref();

@@ -42,6 +42,7 @@ pub fn find_misfits(site_file: &Loaded, tables: Option<&Tables>) -> Vec<Finding>
             nearest: None,
         });
     }
+
     findings.extend(match tables {
         Some(tables) => site_file.against(tables),
         None => site_file.against_builtin(),

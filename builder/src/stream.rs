@@ -40,7 +40,7 @@ pub fn check(json: bool) -> Result<()> {
 /// The directory in which the image is finished. Not /tmp, which is in memory on many hosts.
 pub fn folder() -> PathBuf {
     std::env::var_os("TMPDIR")
-        .filter(|folder| !folder.is_empty())
+        .filter(|directory| !directory.is_empty())
         .map_or_else(|| "/var/tmp".into(), PathBuf::from)
 }
 

@@ -1,7 +1,8 @@
-//! A CRC-32 of every range of file data on the stock ISO, so that a changed stock file can be named.
+//! A CRC-32 of every range of file data on the stock ISO, so that a changed stock file can be
+//! named.
 //!
-//! The SHA-256 of the whole image shows whether any stock file has changed. The CRCs only show which one,
-//! and cost little in comparison.
+//! The SHA-256 of the whole image shows whether any stock file has changed. The CRCs only show
+//! which one, and cost little in comparison.
 
 use crate::iso9660::{BLOCK, Entry, Image, Kind};
 use crate::manifest::VendorFile;
@@ -9,7 +10,8 @@ use anyhow::{Context, Result};
 use std::io::Read;
 use std::ops::Range;
 
-/// The CRC table: four bytes for each range, little endian, in the order of the ranges on the image.
+/// The CRC table: four bytes for each range, little endian, in the order of the ranges on the
+/// image.
 pub const PATH: &str = "/cias/vendor-sums.bin";
 
 /// The files that the installer reads: all that it installs, and the scripts that run it.
@@ -120,8 +122,8 @@ impl Sums {
         self.at = end;
     }
 
-    /// The stock files that the installer reads, with their CRCs. Call this after the last byte. A file
-    /// is read again only if it is compressed or stored in several pieces.
+    /// The stock files that the installer reads, with their CRCs. Call this after the last byte. A
+    /// file is read again only if it is compressed or stored in several pieces.
     pub fn installed(&self, image: &Image) -> Result<Vec<VendorFile>> {
         installed(image, |entry| match self.of(entry) {
             Some(crc) => Ok(crc),

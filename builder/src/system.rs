@@ -1,4 +1,4 @@
-//! What the vendor's image installs: the base system, and the packages on the image.
+//! What the stock ISO installs: the base system, and the packages on the image.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -13,11 +13,11 @@ use crate::deb::read::control_of;
 use crate::iso9660::Image;
 use crate::plan::PACKAGES;
 
-/// The base system that the vendor's installer unpacks.
+/// The base system that the stock installer unpacks.
 pub const BASE: &str = "/proxmox/pve-base.tar";
 
-/// The fields that apt needs of an installed package. It tells two builds of one version apart by size and
-/// relations.
+/// The fields that apt needs of an installed package. It tells two builds of one version apart by
+/// size and relations.
 const FIELDS: [&str; 11] = [
     "Version",
     "Architecture",
@@ -32,7 +32,7 @@ const FIELDS: [&str; 11] = [
     "Breaks",
 ];
 
-/// The packages that the vendor's image installs.
+/// The packages that the stock ISO installs.
 #[derive(Debug)]
 pub struct System {
     /// The base system's packages.
@@ -69,7 +69,8 @@ impl System {
         Ok(Self { base, image })
     }
 
-    /// The packages by name after the installation: those on the image replace those of the base system.
+    /// The packages by name after the installation: those on the image replace those of the base
+    /// system.
     pub fn installed(&self) -> BTreeMap<&str, &Paragraph> {
         let all = self
             .base

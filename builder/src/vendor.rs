@@ -30,8 +30,8 @@ pub struct Vendor {
 }
 
 impl Vendor {
-    /// The stock image of `size` bytes from which `built` was made. `kept` has the original bytes of
-    /// `ranges`, concatenated.
+    /// The stock image of `size` bytes from which `built` was made. `kept` has the original bytes
+    /// of `ranges`, concatenated.
     pub fn new(built: Shared, size: u64, ranges: &[Range], kept: &[u8]) -> Result<Self> {
         let mut rest = kept;
         let mut pieces = Vec::new();
@@ -43,7 +43,7 @@ impl Vendor {
                 .is_some_and(|end| end <= size);
             ensure!(
                 is_in_range && bytes <= rest.len(),
-                "the kept bytes do not fit the vendor's image"
+                "the kept bytes do not fit the stock ISO"
             );
             let (piece, after) = rest.split_at(bytes);
             pieces.push((*range, piece.to_vec()));
@@ -55,7 +55,7 @@ impl Vendor {
             "more bytes were kept than there are places for"
         );
         let available = built.size().saturating_add(kept.len() as u64);
-        ensure!(size <= available, "the image is smaller than the vendor's");
+        ensure!(size <= available, "the image is smaller than the stock ISO");
         Ok(Self {
             made: built,
             size,
@@ -71,7 +71,7 @@ impl Source for Vendor {
 
     fn fill(&self, buffer: &mut [u8], offset: u64) -> std::io::Result<()> {
         let to_usize = |number: u64| usize::try_from(number).map_err(Error::other);
-        // The vendor's image may be longer than the built one: the kept bytes fill the rest.
+        // The stock ISO may be longer than the built one: the kept bytes fill the rest.
         let from_built = to_usize(self.made.size().saturating_sub(offset))?.min(buffer.len());
         self.made.fill(&mut buffer[..from_built], offset)?;
         buffer[from_built..].fill(0);

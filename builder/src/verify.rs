@@ -9,7 +9,8 @@ use cias_host::interrupt::Interrupt;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Read;
 
-/// Bytes 8 to 63 of isolinux.bin are the boot information table, which changes when the loader moves.
+/// Bytes 8 to 63 of isolinux.bin are the boot information table, which changes when the loader
+/// moves.
 const BOOT_INFO: std::ops::Range<usize> = 8..64;
 /// The block of the primary volume descriptor, and where the root directory's record is in it.
 const DESCRIPTOR: u64 = 16;
@@ -32,6 +33,7 @@ pub fn compare(
         let equal = same(built.reader(entry)?, added.reader()?, interrupt, phase)?;
         ensure!(equal, "{} reads back otherwise", added.path);
     }
+
     for moved in &plan.moved {
         let from = stock.get(&moved.from);
         let to = built.get(&moved.to);
@@ -134,14 +136,14 @@ pub fn tree(stock: &Image, built: &Image, plan: &Plan, boot: &BootFiles) -> Resu
         ensure!(is_unchanged, "{path} was {before} and became {entry}");
     }
 
-    for folder in &new_directories {
+    for directory in &new_directories {
         let entry = built
-            .get(folder)
-            .with_context(|| format!("finding {folder}"))?;
+            .get(directory)
+            .with_context(|| format!("finding {directory}"))?;
         let found = (entry.mode, entry.uid, entry.gid);
         ensure!(
             found == (0o755, 0, 0),
-            "{folder} was written with mode {:04o}",
+            "{directory} was written with mode {:04o}",
             entry.mode
         );
     }
@@ -157,7 +159,8 @@ fn catalog_path(image: &Image) -> Option<&str> {
     image.file_at_block(block).map(|entry| entry.path.as_str())
 }
 
-/// Fails unless the boot loader is the stock one, and the BIOS finds it on a CD and through the MBR.
+/// Fails unless the boot loader is the stock one, and the BIOS finds it on a CD and through the
+/// MBR.
 pub fn boots(stock: &Image, built: &Image, boot: &BootFiles) -> Result<()> {
     let missing = || format!("finding {}", boot.loader);
     let before = stock.get(&boot.loader).with_context(missing)?;
@@ -189,7 +192,7 @@ pub fn boots(stock: &Image, built: &Image, boot: &BootFiles) -> Result<()> {
     let path = catalog_path(built).unwrap_or("the boot catalog");
     ensure!(
         images(stock) == images(built),
-        "{path} names other boot images than the vendor's"
+        "{path} names other boot images than the stock ISO"
     );
     let found = built
         .volume()
@@ -212,14 +215,15 @@ pub fn boots(stock: &Image, built: &Image, boot: &BootFiles) -> Result<()> {
     hybrid::is_unchanged(stock, built)
 }
 
-/// Fails unless the boot loader has a correct boot information table, without which it finds nothing.
+/// Fails unless the boot loader has a correct boot information table, without which it finds
+/// nothing.
 pub fn knows_its_place(image: &Image, boot: &BootFiles) -> Result<()> {
     let entry = image
         .get(&boot.loader)
         .with_context(|| format!("finding {}", boot.loader))?;
     let loader = image.read(entry, MAX_LOADER)?;
     let table = boot_info(image, &loader, first_block(entry)?);
-    // Only its four numbers count: not every program clears the reserved bytes behind them.
+    // Only its four numbers count: not every program clears the reserved bytes after them.
     let is_right = table.is_some_and(|table| loader[BOOT_INFO].starts_with(&table[..16]));
     ensure!(
         is_right,
@@ -237,9 +241,9 @@ fn first_block(entry: &Entry) -> Result<u32> {
         .block)
 }
 
-/// The boot information table that a loader at `block` must have: the block of the volume descriptor, its own
-/// block, its length, and the sum of its 32-bit words behind the table. Source: xorriso, man page,
-/// `boot_info_table`.
+/// The boot information table that a loader at `block` must have: the block of the volume
+/// descriptor, its own block, its length, and the sum of its 32-bit words after the table. Source:
+/// xorriso, man page, `boot_info_table`.
 fn boot_info(built: &Image, loader: &[u8], block: u32) -> Option<Vec<u8>> {
     let descriptor = u32::from_le_bytes(loader.get(8..12)?.try_into().ok()?);
     let root = |block: u64| {
@@ -248,8 +252,8 @@ fn boot_info(built: &Image, loader: &[u8], block: u32) -> Option<Vec<u8>> {
             .ok()
             .map(|found| found[ROOT].to_vec())
     };
-    // In a grown image the table points to a second descriptor, before the new tree: both must name the same
-    // root.
+    // In a grown image the table points to a second descriptor, before the new tree: both must name
+    // the same root.
     if root(descriptor.into())? != root(DESCRIPTOR)? {
         return None;
     }
@@ -273,8 +277,9 @@ fn boot_info(built: &Image, loader: &[u8], block: u32) -> Option<Vec<u8>> {
     Some(table)
 }
 
-/// Checks the boot catalog where [`crate::iso9660`] does not look: the checksum of its first entry, and that
-/// all but the loader's position is as in the vendor's. Source: El Torito 1.0, sections 2.1 and 2.2.
+/// Checks the boot catalog where [`crate::iso9660`] does not look: the checksum of its first entry,
+/// and that all but the loader's position is as in the stock ISO. Source: El Torito 1.0, sections
+/// 2.1 and 2.2.
 fn is_plain_catalog(stock: &Image, built: &Image) -> Result<bool> {
     let raw = |image: &Image| {
         let block = image

@@ -1,5 +1,5 @@
-//! The work directory of a build. It is next to the output, so that the last step is a rename. Only this
-//! user can read it, and it is removed on drop.
+//! The work directory of a build. It is next to the output, so that the last step is a rename. Only
+//! this user can read it, and it is removed on drop.
 
 use crate::progress::Progress;
 use crate::stream;
@@ -21,8 +21,8 @@ const FULL: [&str; 3] = [
     "exceeds free space on media",
 ];
 
-/// Refuses an output that must not be replaced: one of the `inputs`, a device, a link, or any file without
-/// `force`.
+/// Refuses an output that must not be replaced: one of the `inputs`, a device, a link, or any file
+/// without `force`.
 pub fn check<'a>(out: &Path, force: bool, inputs: impl Iterator<Item = &'a PathBuf>) -> Result<()> {
     let shown = out.display();
     let Ok(metadata) = out.symlink_metadata() else {
@@ -30,12 +30,13 @@ pub fn check<'a>(out: &Path, force: bool, inputs: impl Iterator<Item = &'a PathB
     };
     if metadata.is_dir() {
         return Err(Class::Refused.error(format!(
-            "{shown} is a folder; give --out a file's name in it"
+            "{shown} is a directory; give --out a file's name in it"
         )));
     }
     if !metadata.is_file() {
         return Err(Class::Refused.error(format!("{shown} is no plain file; choose another --out")));
     }
+
     if !force {
         return Err(exists(out));
     }
@@ -100,12 +101,13 @@ pub struct Workplace {
 }
 
 impl Workplace {
-    /// Creates a work directory next to `out`, or among the temporary files if `out` is standard output.
+    /// Creates a work directory next to `out`, or among the temporary files if `out` is standard
+    /// output.
     fn new(out: &Path) -> Result<Self> {
         let (parent, elsewhere) = match out.parent() {
             _ if stream::is_meant(out) => (
                 stream::folder(),
-                "name another folder in the variable TMPDIR",
+                "name another directory in the variable TMPDIR",
             ),
             Some(parent) if !parent.as_os_str().is_empty() => {
                 (parent.to_owned(), "choose another --out")
@@ -113,16 +115,16 @@ impl Workplace {
             _ => (".".into(), "choose another --out"),
         };
 
-        let making = || format!("making a temporary folder in {}", parent.display());
+        let making = || format!("making a temporary directory in {}", parent.display());
         let parent = parent.canonicalize().with_context(making)?;
-        let folder = tempfile::Builder::new()
+        let directory = tempfile::Builder::new()
             .prefix(".cias-build-")
             .permissions(Permissions::from_mode(0o700))
             .tempdir_in(&parent)
             .with_context(making)?;
 
-        let image = folder.path().join("image.iso");
-        let stage = folder.path().join("stage");
+        let image = directory.path().join("image.iso");
+        let stage = directory.path().join("stage");
         let file = OpenOptions::new()
             .read(true)
             .write(true)
@@ -132,7 +134,7 @@ impl Workplace {
             .with_context(making)?;
         files::make_folder(&stage, 0o700)?;
         Ok(Self {
-            folder,
+            folder: directory,
             image,
             file,
             stage,
@@ -140,8 +142,8 @@ impl Workplace {
         })
     }
 
-    /// Syncs the image and moves it to `out`, or sends it to standard output. Without `force` an existing `out` is
-    /// an error, even one that was created during the build.
+    /// Syncs the image and moves it to `out`, or sends it to standard output. Without `force` an
+    /// existing `out` is an error, even one that was created during the build.
     pub fn finish(
         &self,
         out: &Path,
@@ -201,11 +203,16 @@ impl Workplace {
 
     /// Removes the work directory. Dropping does so, too, but can't report a failure.
     fn close(self) -> Result<()> {
-        let Self { folder, file, .. } = self;
-        // On NFS and FUSE a deleted file that is still open stays in its folder under another name.
+        let Self {
+            folder: directory,
+            file,
+            ..
+        } = self;
+        // On NFS and FUSE a deleted file that is still open stays in its directory under another
+        // name.
         drop(file);
-        let path = folder.path().to_owned();
-        folder.close().with_context(|| {
+        let path = directory.path().to_owned();
+        directory.close().with_context(|| {
             format!(
                 "removing {}, which may hold secrets: remove it yourself",
                 path.display()

@@ -1,4 +1,5 @@
-//! Checks that a file can be the node program. `build.rs` applies the same check to the one it embeds.
+//! Checks that a file can be the node program. `build.rs` applies the same check to the one it
+//! embeds.
 
 pub const NAME: &str = "cias-firstboot";
 pub const TARGET: &str = "x86_64-unknown-linux-musl";

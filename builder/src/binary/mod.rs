@@ -53,12 +53,12 @@ fn read(path: &Path) -> std::io::Result<Vec<u8>> {
 
 fn find() -> Result<PathBuf> {
     let own_path = std::env::current_exe().context("finding this program")?;
-    let folder = own_path.parent().unwrap_or(Path::new("/"));
+    let directory = own_path.parent().unwrap_or(Path::new("/"));
     // target/debug/cias-builder -> target/x86_64-unknown-linux-musl/release/cias-firstboot
-    let built = folder.join("..").join(TARGET).join("release").join(NAME);
-    let candidates = [folder.join(NAME), built];
+    let built = directory.join("..").join(TARGET).join("release").join(NAME);
+    let candidates = [directory.join(NAME), built];
 
-    // A debug build leaves a dynamically linked one beside this program, which is of no use here.
+    // A debug build leaves a dynamically linked one next to this program, which is of no use here.
     let is_static = |path: &&PathBuf| read(path).is_ok_and(|bytes| elf::check(&bytes).is_ok());
     candidates.iter().find(is_static).cloned().ok_or_else(|| {
         Class::BadInput.error(format!(

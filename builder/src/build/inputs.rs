@@ -93,6 +93,7 @@ pub fn open_and_check(
                 .into(),
         );
     }
+
     let gateway_vm = match gateway_archive {
         Some(archive) => Some(checked_gateway_file(archive, progress, interrupt)?),
         None => None,

@@ -28,7 +28,7 @@ pub struct CheckArgs {
     /// Without it they are compared with those of Proxmox VE 3.2 that this program has.
     #[arg(long, value_name = "IN")]
     pub iso: Option<PathBuf>,
-    /// Suppose that `build` adds the packages of this folder; may be given several times
+    /// Suppose that `build` adds the packages of this directory; may be given several times
     ///
     /// What they depend on is checked only with --iso.
     #[arg(long, value_name = "DIR")]

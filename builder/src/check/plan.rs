@@ -1,4 +1,5 @@
-//! The roles, names and addresses that follow from a site file, before any server has been seen. Pure.
+//! The roles, names and addresses that follow from a site file, before any server has been seen.
+//! Pure.
 
 use std::fmt::Write;
 use std::net::Ipv4Addr;
@@ -34,7 +35,8 @@ pub struct Plan {
 pub struct Founder {
     /// The MAC address or serial number that pins the founder, if any.
     pub pinned_by: Option<String>,
-    /// Whether the servers elect the founder. If none is pinned and every priority is 0, there is none.
+    /// Whether the servers elect the founder. If none is pinned and every priority is 0, there is
+    /// none.
     pub elected: bool,
     /// The founder's permanent address and names.
     #[serde(flatten)]
@@ -261,6 +263,7 @@ fn outside_of(gateway: &gateway::Gateway) -> String {
     if let Some(address) = gateway.nas_address {
         parts.push(format!("{address} for the NAS"));
     }
+
     match gateway.vm_addresses.as_slice() {
         [] => {}
         [only] => parts.push(format!("{only} for guests")),

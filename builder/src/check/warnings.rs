@@ -1,5 +1,5 @@
-//! Warnings about a valid site that would not fit real servers. Only `check` gives them, because they are about
-//! servers that are still to be installed.
+//! Warnings about a valid site that would not fit real servers. Only `check` gives them, because
+//! they are about servers that are still to be installed.
 
 use std::net::Ipv4Addr;
 
@@ -22,6 +22,7 @@ pub fn about_servers(loaded: &Loaded) -> Vec<String> {
     if loaded.site.install.disk == DiskFilter::default() {
         warn("install.disk", "install.disk", no_rule);
     }
+
     for (index, machine) in machines.iter().enumerate() {
         if machine.disk == Some(DiskFilter::default()) {
             warn(

@@ -16,8 +16,8 @@ const LIMIT: u64 = 64 << 20;
 const GZIP: [u8; 2] = [0x1f, 0x8b];
 const READING: &str = "reading the base system";
 
-/// Called for each tar entry with its absolute path, whether it is a directory, and its content. The
-/// visitor may end the walk.
+/// Called for each tar entry with its absolute path, whether it is a directory, and its content.
+/// The visitor may end the walk.
 type Take<'a> = dyn FnMut(&str, bool, &mut dyn Read) -> Result<ControlFlow<()>> + 'a;
 
 /// The owners of those files of the base system that were asked for.
@@ -25,7 +25,7 @@ type Take<'a> = dyn FnMut(&str, bool, &mut dyn Read) -> Result<ControlFlow<()>> 
 pub struct Files {
     /// By absolute path, the packages that have the file, in no order.
     pub owners: BTreeMap<String, Vec<String>>,
-    /// Paths that are folders.
+    /// Paths that are directories.
     pub folders: BTreeSet<String>,
     /// By path, the package that has diverted it.
     pub diverted: BTreeMap<String, String>,
@@ -36,7 +36,7 @@ pub fn base_status(tar: impl Read) -> Result<Vec<Paragraph>> {
     status(|visit| read(tar, visit))
 }
 
-/// As [`base_status`], but seeks past other files instead of reading them.
+/// Like [`base_status`], but seeks past other files instead of reading them.
 pub fn base_status_in(tar: impl Read + Seek) -> Result<Vec<Paragraph>> {
     status(|visit| read_in(tar, visit))
 }
@@ -46,7 +46,7 @@ pub fn base_files(tar: impl Read, wanted: &BTreeSet<&str>) -> Result<Files> {
     files(wanted, |visit| read(tar, visit))
 }
 
-/// As [`base_files`], but seeks past other files instead of reading them.
+/// Like [`base_files`], but seeks past other files instead of reading them.
 pub fn base_files_in(tar: impl Read + Seek, wanted: &BTreeSet<&str>) -> Result<Files> {
     files(wanted, |visit| read_in(tar, visit))
 }
@@ -92,7 +92,8 @@ fn files(wanted: &BTreeSet<&str>, walk: impl FnOnce(&mut Take<'_>) -> Result<()>
             }
         }
         if name == "diversions" {
-            // Three lines for each diversion: the path, the new path, and the package that diverts it.
+            // Three lines for each diversion: the path, the new path, and the package that diverts
+            // it.
             let text = text(content)?;
             let lines: Vec<&str> = text.lines().collect();
             let diverted = lines
@@ -194,10 +195,13 @@ mod tests {
                 .append_data(&mut header, path, text.as_bytes())
                 .unwrap();
         }
-        let mut folder = tar::Header::new_gnu();
-        folder.set_entry_type(tar::EntryType::Directory);
-        folder.set_size(0);
-        builder.append_data(&mut folder, "./lib/", &[][..]).unwrap();
+
+        let mut directory = tar::Header::new_gnu();
+        directory.set_entry_type(tar::EntryType::Directory);
+        directory.set_size(0);
+        builder
+            .append_data(&mut directory, "./lib/", &[][..])
+            .unwrap();
         let plain = builder.into_inner().unwrap();
         let mut packed = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
         std::io::Write::write_all(&mut packed, &plain).unwrap();
@@ -216,6 +220,7 @@ mod tests {
                 assert!(files.folders.iter().eq(["/lib"]) && files.diverted["/bin/sh"] == "dash");
             }
         }
+
         assert_eq!(
             Class::of(&base_status(&[0; 2048][..]).unwrap_err()),
             Class::BadInput

@@ -1,5 +1,5 @@
-//! Finds files that two packages have. `dpkg --unpack` fails on such a file unless one package replaces the
-//! other's files or has diverted this one (dpkg 1.16, `src/archives.c`, `tarobject`).
+//! Finds files that two packages have. `dpkg --unpack` fails on such a file unless one package
+//! replaces the other's files or has diverted this one (dpkg 1.16, `src/archives.c`, `tarobject`).
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -17,7 +17,8 @@ pub struct Bringing<'a> {
     /// The name of its file: files are unpacked in ASCII order.
     pub file: &'a str,
     pub whole: &'a Whole,
-    /// Whether the build adds the package. A file that only stock packages share is not the build's problem.
+    /// Whether the build adds the package. A file that only stock packages share is not the build's
+    /// problem.
     pub is_added: bool,
 }
 
@@ -36,16 +37,16 @@ impl<'a> Owner<'a> {
         self.control.field("Package")
     }
 
-    /// Whether the preinst diverts the file at `path`. Scripts build paths in many ways, so only the file's name
-    /// is looked for.
+    /// Whether the preinst diverts the file at `path`. Scripts build paths in many ways, so only
+    /// the file's name is looked for.
     fn diverts(&self, path: &str) -> bool {
         let name = path.rsplit('/').next().unwrap_or_default();
         self.preinst.contains("dpkg-divert") && self.preinst.contains(name)
     }
 }
 
-/// Simulates the unpacking of `packages` over the base system. One error names all files on which it would
-/// fail.
+/// Simulates the unpacking of `packages` over the base system. One error names all files on which
+/// it would fail.
 pub fn check_files(
     base: &[Paragraph],
     files: &Files,
@@ -146,8 +147,8 @@ mod tests {
     use crate::deb::control::parse;
     use crate::deb::read::News;
 
-    /// A package with the file /bin/tool: the name of the .deb, its control file, its `preinst`, and whether
-    /// it is added.
+    /// A package with the file /bin/tool: the name of the .deb, its control file, its `preinst`,
+    /// and whether it is added.
     type Case<'a> = (&'a str, &'a str, &'a str, bool);
 
     const BASE: &str = "Package: base-tool\nVersion: 1.0\n\nPackage: dash\nVersion: 0.5\n";
@@ -255,13 +256,13 @@ mod tests {
             .diverted
             .insert("/bin/tool".into(), "base-tool".into());
         assert_eq!(judge(&diverted, new, false), "");
-        let mut folder = owned("base-tool");
-        folder.folders.insert("/bin/tool".into());
+        let mut directory = owned("base-tool");
+        directory.folders.insert("/bin/tool".into());
         assert_eq!(
-            judge(&folder, new, true),
+            judge(&directory, new, true),
             "",
-            "a link where there is a folder"
+            "a link where there is a directory"
         );
-        assert!(judge(&folder, new, false).contains(clash));
+        assert!(judge(&directory, new, false).contains(clash));
     }
 }

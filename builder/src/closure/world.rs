@@ -1,5 +1,5 @@
-//! Which packages are installed, and since when: the installer unpacks them one by one in the order of their
-//! file names.
+//! Which packages are installed, and since when: the installer unpacks them one by one in the order
+//! of their file names.
 
 use std::collections::{HashMap, HashSet};
 
@@ -39,8 +39,8 @@ struct Offer<'a> {
 }
 
 impl<'a> World<'a> {
-    /// The base system and the packages unpacked over it. Of two packages with one name, dpkg keeps the later
-    /// one.
+    /// The base system and the packages unpacked over it. Of two packages with one name, dpkg keeps
+    /// the later one.
     pub fn new(base: &'a [Paragraph], unpacked: impl Iterator<Item = &'a Unpacked>) -> Self {
         let version = |package: &Paragraph| package.field("Version").parse::<Version>().ok();
         let has_versioned_provides = has_dpkg(base, VERSIONED_PROVIDES);

@@ -11,7 +11,7 @@ const HEADER: usize = 60;
 pub fn write(out: &mut impl Write, epoch: u64, members: &[(&str, &[u8])]) -> io::Result<()> {
     out.write_all(MAGIC)?;
     for (name, bytes) in members {
-        // dpkg 1.16 wants the name without the slash that System V puts behind it.
+        // dpkg 1.16 wants the name without the slash that System V puts after it.
         writeln!(
             out,
             "{name:<16}{epoch:<12}{:<6}{:<6}{:<8}{:<10}`",
@@ -28,8 +28,8 @@ pub fn write(out: &mut impl Write, epoch: u64, members: &[(&str, &[u8])]) -> io:
     Ok(())
 }
 
-/// Splits an archive into names and contents. A truncated member is an error, unless `is_prefix` says
-/// that `archive` is only the beginning of a file: then it is left out.
+/// Splits an archive into names and contents. A truncated member is an error, unless `is_prefix`
+/// says that `archive` is only the beginning of a file: then it is left out.
 pub fn read(archive: &[u8], is_prefix: bool) -> Result<Vec<(&str, &[u8])>> {
     let Some(mut rest) = archive.strip_prefix(MAGIC) else {
         bail!("found no ar archive")

@@ -18,8 +18,8 @@ impl Paragraph {
     }
 }
 
-/// All paragraphs of `text`. Lines that are neither a field nor a continuation are skipped, as dpkg's
-/// own files hold none.
+/// All paragraphs of `text`. Lines that are neither a field nor a continuation are skipped, as
+/// dpkg's own files hold none.
 pub fn parse(text: &str) -> Vec<Paragraph> {
     let mut paragraphs = Vec::new();
     let mut current = Paragraph::default();
@@ -42,6 +42,7 @@ pub fn parse(text: &str) -> Vec<Paragraph> {
                 .insert(last_field.clone(), value.trim().to_owned());
         }
     }
+
     if !current.0.is_empty() {
         paragraphs.push(current);
     }

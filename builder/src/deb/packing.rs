@@ -10,8 +10,8 @@ use ruzstd::decoding::StreamingDecoder;
 const LIMIT: usize = 2 << 30;
 const TOO_LARGE: &str = "it unpacks to more than 2 GiB";
 
-/// The extensions of the data member that dpkg 1.16 reads (its `lib/dpkg/compress.c`). The control member must be
-/// gzip.
+/// The extensions of the data member that dpkg 1.16 reads (its `lib/dpkg/compress.c`). The control
+/// member must be gzip.
 pub const OLD: [&str; 5] = ["tar", "gz", "xz", "bz2", "lzma"];
 
 /// The extension of the member `name`: `tar` if it is not compressed.
@@ -19,15 +19,16 @@ pub fn ending(name: &str) -> &str {
     name.rsplit('.').next().unwrap_or_default()
 }
 
-/// The unpacked bytes of the member `name`. A wrong checksum is an error at the latest when all has been
-/// read.
+/// The unpacked bytes of the member `name`. A wrong checksum is an error at the latest when all has
+/// been read.
 pub fn open<'a>(name: &str, content: &'a [u8]) -> Result<Box<dyn Read + 'a>> {
     let mut plain = Bounded(Vec::new());
     match ending(name) {
         "tar" => return Ok(Box::new(content)),
         "gz" => return Ok(Box::new(flate2::read::MultiGzDecoder::new(content))),
         "bz2" => return Ok(Box::new(bzip2_rs::DecoderReader::new(content))),
-        // `lzma_rs` unpacks a whole block before it writes any of it, so the size has to be checked first.
+        // `lzma_rs` unpacks a whole block before it writes any of it, so the size has to be checked
+        // first.
         "xz" if xz_size(content).is_some_and(|size| size > LIMIT as u64) => bail!(TOO_LARGE),
         "xz" => lzma_rs::xz_decompress(&mut BufReader::new(content), &mut plain)?,
         "lzma" => lzma_rs::lzma_decompress(&mut BufReader::new(content), &mut plain)?,
@@ -37,8 +38,8 @@ pub fn open<'a>(name: &str, content: &'a [u8]) -> Result<Box<dyn Read + 'a>> {
     Ok(Box::new(Cursor::new(plain.0)))
 }
 
-/// The unpacked size of an xz file, from the index at its end; `None` if that can't be read. Source: The .xz
-/// File Format 1.0.4, sections 1.2, 2.1.2 and 4.
+/// The unpacked size of an xz file, from the index at its end; `None` if that can't be read.
+/// Source: The .xz File Format 1.0.4, sections 1.2, 2.1.2 and 4.
 fn xz_size(content: &[u8]) -> Option<u64> {
     let footer = content.len().checked_sub(12)?;
     let words = u32::from_le_bytes(content[footer + 4..footer + 8].try_into().ok()?);
@@ -70,7 +71,10 @@ fn zstd(mut content: &[u8], plain: &mut Bounded) -> Result<()> {
         let decoder = frame.into_frame_decoder();
         let wanted = decoder.get_checksum_from_data();
         let found = decoder.get_calculated_checksum();
-        ensure!(wanted.is_none() || wanted == found, "its sum does not fit");
+        ensure!(
+            wanted.is_none() || wanted == found,
+            "its checksum does not match"
+        );
     }
     Ok(())
 }

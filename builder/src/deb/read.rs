@@ -135,6 +135,7 @@ impl<'a> Parts<'a> {
         {
             return Err(bad(name, "found no version 2 of the format at its start"));
         }
+
         let find = |start: &str| {
             let found = members
                 .iter()

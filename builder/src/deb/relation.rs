@@ -14,8 +14,8 @@ pub struct Wish {
 }
 
 impl Wish {
-    /// Whether a package of `version` satisfies the relation. A provided name without a version satisfies
-    /// only a relation without one.
+    /// Whether a package of `version` satisfies the relation. A provided name without a version
+    /// satisfies only a relation without one.
     pub fn accepts(&self, version: Option<&Version>) -> bool {
         let Some((relation, wanted)) = &self.version else {
             return true;
@@ -79,7 +79,8 @@ pub fn shown(clause: &[Wish]) -> String {
         .join(" or ")
 }
 
-/// May files of `new` replace those of `old`? Here dpkg compares package names only, not those in `Provides`.
+/// May files of `new` replace those of `old`? Here dpkg compares package names only, not those in
+/// `Provides`.
 pub fn replaces(new: &Paragraph, old: &Paragraph) -> bool {
     let version = old.field("Version").parse().ok();
     clauses(new.field("Replaces"))

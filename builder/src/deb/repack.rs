@@ -10,8 +10,8 @@ use super::read::{News, Parts};
 use super::{ar, tape};
 use crate::quote;
 
-/// The package `deb`, repacked with the same files, modes, owners and dates. `incompatibility` is what dpkg 1.16 can't
-/// read in it; `path` is for errors.
+/// The package `deb`, repacked with the same files, modes, owners and dates. `incompatibility` is
+/// what dpkg 1.16 can't read in it; `path` is for errors.
 pub fn repacked(path: &Path, deb: &[u8], incompatibility: News) -> Result<Vec<u8>> {
     let name = path.display().to_string();
     let parts = Parts::of(&name, deb)?;
@@ -27,8 +27,8 @@ pub fn repacked(path: &Path, deb: &[u8], incompatibility: News) -> Result<Vec<u8
         let data = tape::rewritten(open()?).map_err(|error| {
             let deb = quote::path(path);
             Class::BadInput.error(format!(
-                "{name}: found {error:#}, wanted files that dpkg 1.16 unpacks: run `dpkg-deb -R {deb} FOLDER`, mend \
-                 FOLDER and run `dpkg-deb --root-owner-group -Zgzip -b FOLDER {deb}`"
+                "{name}: found {error:#}, wanted files that dpkg 1.16 unpacks: run `dpkg-deb -R {deb} DIR`, fix \
+                 DIR and run `dpkg-deb --root-owner-group -Zgzip -b DIR {deb}`"
             ))
         })?;
         ("data.tar.gz", data)

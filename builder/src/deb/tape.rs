@@ -1,5 +1,5 @@
-//! The tar archive with the files of a package, in the form that dpkg 1.16 reads: its `lib/dpkg/tarfn.c`
-//! fails on PAX headers and sparse files.
+//! The tar archive with the files of a package, in the form that dpkg 1.16 reads: its
+//! `lib/dpkg/tarfn.c` fails on PAX headers and sparse files.
 
 use std::io::{self, Read};
 
@@ -8,21 +8,21 @@ use flate2::write::GzEncoder;
 use flate2::{Compression, GzBuilder};
 use tar::{Archive, Builder, Entry, EntryType, Header};
 
-/// Where fields lie in a header. Source: POSIX, `pax`, and GNU tar's `tar.h`.
+/// Where fields are in a header. Source: POSIX, `pax`, and GNU tar's `tar.h`.
 const NAME: std::ops::Range<usize> = 0..100;
 const LINK: std::ops::Range<usize> = 157..257;
 const MAGIC: std::ops::Range<usize> = 257..265;
 /// Holds the rest of a long name in POSIX, and data on sparse files and dates in GNU.
 const REST: std::ops::Range<usize> = 345..512;
 
-/// The PAX records that can be dropped without loss: names and numbers fit into the old header, and no
-/// dpkg sets the other dates.
+/// The PAX records that can be dropped without loss: names and numbers fit into the old header, and
+/// no dpkg sets the other dates.
 const CARRIED: [&str; 11] = [
     "path", "linkpath", "size", "uid", "gid", "uname", "gname", "mtime", "atime", "ctime",
     "comment",
 ];
 
-/// A file, link or device in a package. Folders are left out, because packages may share them.
+/// A file, link or device in a package. Directories are left out, because packages may share them.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Brought {
     /// The absolute path.
@@ -69,8 +69,8 @@ fn absolute(path: &str) -> String {
     format!("/{rest}")
 }
 
-/// Rewrites the archive with headers that dpkg 1.16 reads, compressed with gzip. An attribute that would be lost is
-/// an error.
+/// Rewrites the archive with headers that dpkg 1.16 reads, compressed with gzip. An attribute that
+/// would be lost is an error.
 pub fn rewritten(mut tar: impl Read) -> Result<Vec<u8>> {
     let mut builder = Builder::new(
         GzBuilder::new()
@@ -121,7 +121,8 @@ pub fn rewritten(mut tar: impl Read) -> Result<Vec<u8>> {
     Ok(builder.into_inner().and_then(GzEncoder::finish)?)
 }
 
-/// Copies the PAX records of `entry` into `header`, except path, link and size, which the caller sets.
+/// Copies the PAX records of `entry` into `header`, except path, link and size, which the caller
+/// sets.
 fn carry(entry: &mut Entry<'_, impl Read>, header: &mut Header, shown: &str) -> Result<()> {
     for extension in entry.pax_extensions()?.into_iter().flatten() {
         let extension = extension?;
@@ -145,8 +146,8 @@ fn carry(entry: &mut Entry<'_, impl Read>, header: &mut Header, shown: &str) -> 
     Ok(())
 }
 
-/// Writes `text` into `field`. If it is too long, a GNU entry with the whole text goes before the file's
-/// entry.
+/// Writes `text` into `field`. If it is too long, a GNU entry with the whole text goes before the
+/// file's entry.
 fn place(
     builder: &mut Builder<GzEncoder<Vec<u8>>>,
     field: &mut [u8],

@@ -21,7 +21,7 @@ pub enum Content {
     Folder,
 }
 
-/// One file, folder or link of a package.
+/// One file, directory or link of a package.
 #[derive(Clone, Debug)]
 pub struct Entry {
     pub mode: u32,
@@ -61,7 +61,7 @@ impl Package {
         }
     }
 
-    /// Adds a file, folder or link at the absolute `path`.
+    /// Adds a file, directory or link at the absolute `path`.
     pub fn add(&mut self, path: &str, mode: u32, content: Content) -> &mut Self {
         self.files.insert(path.to_owned(), Entry { mode, content });
         self
@@ -97,6 +97,7 @@ impl Package {
         for path in self.folders() {
             data.add(&path, 0o755, tar::EntryType::Directory, &[])?;
         }
+
         for (path, entry) in &self.files {
             match &entry.content {
                 Content::Folder => data.add(path, entry.mode, tar::EntryType::Directory, &[])?,
@@ -130,6 +131,7 @@ impl Package {
                 (self.conffiles.join("\n") + "\n").as_bytes(),
             )?;
         }
+
         control.add(
             "/md5sums",
             0o644,
@@ -208,8 +210,8 @@ impl Archive {
         header.set_size(size as u64);
         header.set_uid(0);
         header.set_gid(0);
-        // dpkg looks names up before numbers, so both must say root. Setting them fails only for a name
-        // that is too long.
+        // dpkg looks names up before numbers, so both must say root. Setting them fails only for a
+        // name that is too long.
         let _ = header.set_username("root");
         let _ = header.set_groupname("root");
         header

@@ -36,7 +36,7 @@ struct Changed {
     what: Vec<String>,
 }
 
-/// A file whose content lies at another path.
+/// A file whose content is at another path.
 #[derive(Debug, Serialize)]
 struct Moved {
     from: String,
@@ -77,6 +77,7 @@ pub fn compare(before: &Image, after: &Image, mut count: impl FnMut(u64)) -> Res
             changed.insert(old.path.clone(), what);
         }
     }
+
     files.changed = changed
         .into_iter()
         .map(|(path, what)| Changed { path, what })
@@ -166,6 +167,7 @@ impl Pair<'_> {
                 return Ok(same);
             }
         }
+
         let mut old_bytes = self.before.reader(old)?;
         let mut new_bytes = self.after.reader(new)?;
         equal(&mut old_bytes, &mut new_bytes, None, self.count).with_context(reading)
@@ -265,6 +267,7 @@ impl Files {
         for Moved { from, to } in &self.moved {
             let _ = writeln!(text, "moved    {from} to {to}");
         }
+
         for Changed { path, what } in &self.changed {
             let _ = writeln!(text, "changed  {path}: {}", what.join("; "));
         }

@@ -75,6 +75,7 @@ pub fn diff(args: &DiffArgs) -> Result<()> {
     } else {
         output::text(&report.text())?;
     }
+
     if args.exit_code && report.differences > 0 {
         // Exit directly, so that no error is printed.
         std::process::exit(1);
@@ -103,6 +104,7 @@ impl Report {
                 );
             }
         }
+
         text + &match self.differences {
             0 => "same\n".to_owned(),
             1 => "1 difference\n".to_owned(),

@@ -19,6 +19,7 @@ pub fn compare(before: &Image, after: &Image) -> Result<Vec<Change>> {
     {
         return Ok(Vec::new());
     }
+
     let mut entries = changes(&keys(before)?, &keys(after)?);
     for change in &mut entries {
         if redact::is_secret_key(change.what.rsplit('.').next().unwrap_or_default()) {

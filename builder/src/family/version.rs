@@ -19,16 +19,19 @@ const RELEASE_FILE_LIMIT: u64 = 4096;
 pub struct OtherVersion {
     /// Names the ISO's version, and the one that is needed.
     pub sentence: String,
-    /// Whether `build` accepts the ISO anyway: another release of Proxmox VE 3 that passes all probes.
+    /// Whether `build` accepts the ISO anyway: another release of Proxmox VE 3 that passes all
+    /// probes.
     pub is_buildable: bool,
 }
 
 impl OtherVersion {
-    /// Identifies the ISO at `path`. `None` for Proxmox VE 3.2, for an ISO that `build` made, and for a file that
-    /// can't be identified, because the command itself reports what is wrong with that.
+    /// Identifies the ISO at `path`. `None` for Proxmox VE 3.2, for an ISO that `build` made, and
+    /// for a file that can't be identified, because the command itself reports what is wrong with
+    /// that.
     pub fn of(path: &Path) -> Option<Self> {
-        let is_needed =
-            |folder: &str| ["/.disk", "/proxmox", PACKAGES, crate::plan::FOLDER].contains(&folder);
+        let is_needed = |directory: &str| {
+            ["/.disk", "/proxmox", PACKAGES, crate::plan::FOLDER].contains(&directory)
+        };
         let image = Image::open_part(path, &is_needed).ok()?;
         if image.get(manifest::PATH).is_some() {
             return None;
@@ -59,7 +62,8 @@ fn passes_probes(path: &Path) -> bool {
     Image::open(path).is_ok_and(|image| probes::survey(&image, None).require_usable().is_ok())
 }
 
-/// Product and release, such as `Proxmox VE 9.2`; the range of releases if only the layout is known.
+/// Product and release, such as `Proxmox VE 9.2`; the range of releases if only the layout is
+/// known.
 fn name(image: &Image) -> Option<String> {
     let product = match release_value(image, "product").as_deref() {
         Some("pve") | None => "Proxmox VE",
@@ -96,7 +100,8 @@ fn manager_version(image: &Image) -> Option<String> {
         .map(str::to_owned)
 }
 
-/// `9.2` for `9.2`, `9.2.1` or `9.2-1_all.deb`. Only numbers are taken, so the result is safe to print.
+/// `9.2` for `9.2`, `9.2.1` or `9.2-1_all.deb`. Only numbers are taken, so the result is safe to
+/// print.
 fn major_and_minor(version: &str) -> Option<String> {
     let mut numbers = version
         .split(|c: char| !c.is_ascii_digit())

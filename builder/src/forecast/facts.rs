@@ -51,6 +51,7 @@ pub fn read(path: &Path) -> Result<Survey> {
     if bytes.len() as u64 > LIMIT {
         return Err(refusal(&format!("more than {} MiB", LIMIT >> 20), rerun));
     }
+
     if bytes.trim_ascii().is_empty() {
         return Err(refusal("nothing in it", rerun));
     }
@@ -64,6 +65,7 @@ pub fn read(path: &Path) -> Result<Survey> {
              `./cias-firstboot facts --json` there as root",
         ));
     }
+
     let survey: Survey = serde_json::from_value(value)
         .map_err(|error| refusal(&format!("other JSON ({error})"), rerun))?;
     if !survey.installer.by_root {

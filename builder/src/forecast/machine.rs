@@ -1,5 +1,5 @@
-//! Predicts what would happen on one server: to its disks, its NICs and its role in the cluster. Pure. The
-//! decisions are made by the same functions that the installer and the node use.
+//! Predicts what would happen on one server: to its disks, its NICs and its role in the cluster.
+//! Pure. The decisions are made by the same functions that the installer and the node use.
 
 use anyhow::{Context, Result};
 use cias_machine::data_disks::{self, Policy, Verdict};
@@ -98,8 +98,8 @@ pub struct Master {
 }
 
 impl Forecast {
-    /// Predicts what `site`, which was read from `site_file`, means for the server of `survey`. Fails if the
-    /// site file contradicts itself about this server.
+    /// Predicts what `site`, which was read from `site_file`, means for the server of `survey`.
+    /// Fails if the site file contradicts itself about this server.
     pub fn new(
         site: &Site,
         site_file: &str,
@@ -171,7 +171,8 @@ impl Forecast {
 
 /// What the first boot of the installed system does with each disk.
 fn data_disks(site: &Site, survey: &Survey, system: &Chosen) -> Vec<data_disks::Item> {
-    // An array or volume group that no longer runs then does not protect its disks, so none counts as running.
+    // An array or volume group that no longer runs then does not protect its disks, so none counts
+    // as running.
     let disks_at_boot = foresee::at_boot(survey).into_iter().map(|disk| {
         let disk = Disk {
             holders: Vec::new(),

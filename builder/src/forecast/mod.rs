@@ -1,4 +1,5 @@
-//! `cias-builder match`: predicts what a site file would do on servers, from their `cias facts --json`.
+//! `cias-builder match`: predicts what a site file would do on servers, from their
+//! `cias facts --json`.
 
 mod facts;
 mod machine;
@@ -32,9 +33,11 @@ pub struct MatchArgs {
     /// The site file
     #[arg(value_name = "SITE")]
     pub site: PathBuf,
-    /// What `cias facts --json` printed on the machine, or - for standard input; several give a line each
+    /// What `cias facts --json` printed on the machine, or - for standard input; several give a
+    /// line each
     ///
-    /// The machine may run any Linux: copy the program cias-firstboot there, and run `./cias-firstboot facts --json` as root.
+    /// The machine may run any Linux: copy the program cias-firstboot there, and run
+    /// `./cias-firstboot facts --json` as root.
     #[arg(value_name = "FACTS", required = true)]
     pub facts: Vec<PathBuf>,
     /// Suppose that a person types cias-reinstall in the boot menu
@@ -69,6 +72,7 @@ pub fn forecast(args: &MatchArgs) -> Result<()> {
             Err(error) => unusable.push(format!("{error:#}")),
         }
     }
+
     if !unusable.is_empty() {
         return Err(Class::BadInput.error(unusable.join("\n")));
     }
@@ -77,6 +81,7 @@ pub fn forecast(args: &MatchArgs) -> Result<()> {
     } else {
         output::text(&lines(&text::show(&machines)))?;
     }
+
     let refused: Vec<&str> = machines
         .iter()
         .filter(|machine| machine.refusal.is_some())
@@ -85,6 +90,7 @@ pub fn forecast(args: &MatchArgs) -> Result<()> {
     if refused.is_empty() {
         return Ok(());
     }
+
     Err(Class::Refused.error(format!(
         "{}: the installer would refuse, for the reason that is marked REFUSED",
         refused.join(", ")

@@ -58,6 +58,7 @@ fn whole(machine: &Forecast) -> String {
     for line in &machine.disks {
         add(&mut text, format_args!("disk      {line}"));
     }
+
     if let Some(refusal) = &machine.refusal {
         add(&mut text, format_args!("REFUSED   {refusal}"));
     }
@@ -77,6 +78,7 @@ fn whole(machine: &Forecast) -> String {
             );
         }
     }
+
     for disk in &machine.data {
         let fate = match (&disk.point, &disk.reason) {
             (Some(point), _) if disk.formatted => format!("formatted, and mounted at {point}"),
@@ -85,6 +87,7 @@ fn whole(machine: &Forecast) -> String {
         };
         add(&mut text, format_args!("data      {}: {fate}", disk.name));
     }
+
     for port in &machine.ports {
         let Port {
             name,
@@ -103,10 +106,12 @@ fn whole(machine: &Forecast) -> String {
             format_args!("port      {name}, {mac}{driver}: {fate}"),
         );
     }
+
     add(&mut text, format_args!("node      {}", node(machine)));
     if let Some(master) = &machine.master {
         add(&mut text, format_args!("Master    {}", chances(master)));
     }
+
     for sentence in &machine.unknown {
         add(&mut text, format_args!("unknown   {sentence}"));
     }

@@ -32,11 +32,13 @@ pub fn list(
             "the machine was started by UEFI, and the ISO starts by BIOS only: its firmware has to allow that (legacy, CSM)".into(),
         );
     }
+
     if let Some(path) = &filter.path {
         sentences.push(format!(
             "install.disk.path wants {path}, and such a name may mean another disk at each boot: install.disk.serial does not"
         ));
     }
+
     for disk in &survey.report.disks {
         sentences.extend(used(disk));
         if let Some(why) = &disk.unasked {
@@ -46,6 +48,7 @@ pub fn list(
             ));
         }
     }
+
     let has_array = survey
         .report
         .disks
@@ -58,6 +61,7 @@ pub fn list(
                 .into(),
         );
     }
+
     if !reinstall && let Some(system) = system {
         for (name, content) in &survey.installer.looks {
             if *name != system.disk.name && !content.installed.is_empty() {
@@ -89,7 +93,7 @@ fn used(disk: &Disk) -> Option<String> {
         (true, false) => return None,
     };
     Some(format!(
-        "{} {how} where the facts come from, and counts as free, as it is after a boot from the medium",
+        "{} {how} where the facts come from, and counts as free, as it is after a boot from the install media",
         disk.path.display()
     ))
 }

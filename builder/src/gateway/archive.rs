@@ -1,4 +1,5 @@
-//! The archive of the gateway VM that goes onto an ISO. It may have gigabytes, so it is never held in memory.
+//! The archive of the gateway VM that goes onto an ISO. It may have gigabytes, so it is never held
+//! in memory.
 
 use std::fs::File;
 use std::io::{self, Read, Seek, SeekFrom};
@@ -46,10 +47,12 @@ impl Archive {
         if !metadata.is_file() {
             return Err(refuse("found no plain file".into()));
         }
+
         let bytes = metadata.len();
         if bytes > MAX_BYTES {
             return Err(refuse(format!("found {bytes} bytes")));
         }
+
         Ok(Self {
             path: path.to_owned(),
             at: 0,
@@ -98,6 +101,7 @@ impl Archive {
         if extension == ".vma.lzo" {
             return Ok((extension, None));
         }
+
         if extension == ".vma.gz" {
             head.clear();
             MultiGzDecoder::new(self.reader()?)
@@ -113,7 +117,8 @@ impl Archive {
 
     /// Refuses a VM of another kind, or one without a NIC on the nodes' bridge.
     fn require(&self, kind: Kind) -> Result<()> {
-        // Of an LZO archive nothing is known, so it is neither our appliance nor known to lack the NIC.
+        // Of an LZO archive nothing is known, so it is neither our appliance nor known to lack the
+        // NIC.
         let (_, head) = self.look()?;
         let our_first_line = GATEWAY_VM_CONFIG.lines().next().unwrap_or_default();
         let is_appliance = head
@@ -143,7 +148,8 @@ impl Archive {
         Ok(format!("{ON_MEDIUM}{extension}"))
     }
 
-    /// Returns the SHA-256. A gzip archive is also unpacked as a test, which finds a truncated download.
+    /// Returns the SHA-256. A gzip archive is also unpacked as a test, which finds a truncated
+    /// download.
     pub fn hash_and_test(&self, progress: Progress, interrupt: &Interrupt) -> Result<String> {
         let (extension, _) = self.look()?;
         let mut phase = progress.phase("gateway", self.bytes);

@@ -1,4 +1,5 @@
-//! The gateway VM's disk. No file system is created here, so this needs no root and writes no dates.
+//! The gateway VM's disk. No file system is created here, so this needs no root and writes no
+//! dates.
 //!
 //! | from | what |
 //! |---|---|
@@ -65,7 +66,8 @@ const FILES: [(&str, u32, &str); 7] = [
     ),
 ];
 
-/// The disk's content up to where only zeros follow, and its length. `scratch` is for temporary files.
+/// The disk's content up to where only zeros follow, and its length. `scratch` is for temporary
+/// files.
 pub fn content(
     runner: &dyn Runner,
     system: &System,

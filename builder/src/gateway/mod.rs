@@ -1,4 +1,5 @@
-//! `cias-builder gateway-image`: makes the gateway VM from Debian's packages, as an archive for `qmrestore`.
+//! `cias-builder gateway-image`: makes the gateway VM from Debian's packages, as an archive for
+//! `qmrestore`.
 
 pub mod archive;
 mod disk;
@@ -31,9 +32,10 @@ pub struct GatewayImageArgs {
     /// A source list of apt with Debian 12 [default: Debian's own mirror]
     #[arg(long, value_name = "FILE")]
     pub sources: Option<PathBuf>,
-    /// Keep the installed Debian in this folder, or take it from there
+    /// Keep the installed Debian in this directory, or take it from there
     ///
-    /// With it a later run needs no network, takes seconds, and has the same versions of all packages.
+    /// With it a later run needs no network, takes seconds, and has the same versions of all
+    /// packages.
     #[arg(long, value_name = "DIR")]
     pub system: Option<PathBuf>,
     /// Replace FILE if it exists
@@ -63,6 +65,7 @@ pub fn gateway_image(args: &GatewayImageArgs) -> Result<()> {
             "--out: found {shown}, wanted a name that ends in .vma.gz, by which Proxmox VE knows the format"
         )));
     }
+
     workplace::check(
         &args.out,
         args.force,
@@ -90,18 +93,18 @@ pub fn gateway_image(args: &GatewayImageArgs) -> Result<()> {
     ))
 }
 
-/// Makes the image with this node `program` in it. After an error no image is left behind.
+/// Makes the image with this node `program` in it. After an error no image is left after.
 pub fn make(args: &GatewayImageArgs, program: &[u8], interrupt: &Interrupt) -> Result<Report> {
     let runner = crate::runner::interruptible(interrupt);
     let progress = Progress::new();
     guard::version(&runner)?;
 
     workplace::within(&args.out, interrupt, |workdir| {
-        let folder = args
+        let directory = args
             .system
             .clone()
             .unwrap_or_else(|| workdir.stage.join("system"));
-        let system = System::ensure(&runner, &folder, args.sources.as_deref())?;
+        let system = System::ensure(&runner, &directory, args.sources.as_deref())?;
         let (content, bytes) = disk::content(&runner, &system, program, &workdir.stage)?;
 
         let mut phase = progress.phase("pack", bytes);

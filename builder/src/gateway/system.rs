@@ -1,4 +1,5 @@
-//! The gateway VM's Debian, without any of our files. This is the slow part of an image, so it can be kept.
+//! The gateway VM's Debian, without any of our files. This is the slow part of an image, so it can
+//! be kept.
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
@@ -42,28 +43,30 @@ const LIMIT: Duration = Duration::from_hours(2);
 const RECIPE: &str = "recipe";
 const ROOT: &str = "root.squashfs";
 
-/// A folder with the root file system, and with what [`FINISH`] has collected.
+/// A directory with the root file system, and with what [`FINISH`] has collected.
 pub struct System(PathBuf);
 
 impl System {
-    /// Uses the system in `folder`, or installs one there. The directory appears only when it is complete.
-    pub fn ensure(runner: &dyn Runner, folder: &Path, sources: Option<&Path>) -> Result<Self> {
+    /// Uses the system in `directory`, or installs one there. The directory appears only when it is
+    /// complete.
+    pub fn ensure(runner: &dyn Runner, directory: &Path, sources: Option<&Path>) -> Result<Self> {
         let recipe = copy::hash_bytes(
             [SUITE, EPOCH, FINISH, &PACKAGES.join(",")]
                 .concat()
                 .as_bytes(),
         );
-        let system = Self(folder.to_owned());
-        let shown = folder.display();
-        if fs::read_to_string(folder.join(RECIPE)).is_ok_and(|found| found == recipe) {
+        let system = Self(directory.to_owned());
+        let shown = directory.display();
+        if fs::read_to_string(directory.join(RECIPE)).is_ok_and(|found| found == recipe) {
             return Ok(system);
         }
-        let is_empty = folder
+
+        let is_empty = directory
             .read_dir()
             .is_ok_and(|mut entries| entries.next().is_none());
-        if folder.exists() && !is_empty {
+        if directory.exists() && !is_empty {
             return Err(Class::Refused.error(format!(
-                "--system: found {shown}, which this version of cias-builder has not made, wanted a new or empty folder"
+                "--system: found {shown}, which this version of cias-builder has not made, wanted a new or empty directory"
             )));
         }
         if let Some(sources) = sources
@@ -73,6 +76,7 @@ impl System {
                 Class::BadInput.error(format!("--sources: {error}, wanted a source list of apt"))
             );
         }
+
         for (program, package, option) in TOOLS {
             runner
                 .run(&Command::new(program).arg(option))
@@ -82,16 +86,17 @@ impl System {
                     ))
                 })?;
         }
-        let parent = std::path::absolute(folder)?.with_file_name("");
+
+        let parent = std::path::absolute(directory)?.with_file_name("");
         let staging = tempfile::Builder::new()
             .prefix(".cias-system-")
             .tempdir_in(&parent);
         let staging = staging
-            .with_context(|| format!("making a temporary folder in {}", parent.display()))?;
+            .with_context(|| format!("making a temporary directory in {}", parent.display()))?;
         log::info!("installing Debian's packages, which takes a few minutes");
         install(runner, staging.path(), sources)?;
         files::write(&staging.path().join(RECIPE), recipe, 0o644)?;
-        files::rename(staging.path(), folder)?;
+        files::rename(staging.path(), directory)?;
         Ok(system)
     }
 
@@ -107,7 +112,8 @@ impl System {
             .with_context(|| format!("reading {name} in {}", self.0.display()))
     }
 
-    /// The names of the modules without which the root can't be mounted, in the order in which they are loaded.
+    /// The names of the modules without which the root can't be mounted, in the order in which they
+    /// are loaded.
     pub fn modules(&self) -> Result<Vec<String>> {
         let mut names = Vec::new();
         for entry in self
@@ -133,17 +139,18 @@ impl System {
     }
 }
 
-fn install(runner: &dyn Runner, folder: &Path, sources: Option<&Path>) -> Result<()> {
-    let tar = folder.join("root.tar");
-    let root = folder.join(ROOT);
+fn install(runner: &dyn Runner, directory: &Path, sources: Option<&Path>) -> Result<()> {
+    let tar = directory.join("root.tar");
+    let root = directory.join(ROOT);
     let shown = |path: &Path| path.display().to_string();
     let unwanted = ["doc", "info", "locale", "man"]
         .map(|name| format!("--dpkgopt=path-exclude=/usr/share/{name}/*"));
 
-    // The hook is given as text: for an ordinary user it runs under an id that can't read that user's files.
+    // The hook is given as text: for an ordinary user it runs under an id that can't read that
+    // user's files.
     let hooks = [
         FINISH,
-        &format!("sync-out /start {}", quote::path(folder)),
+        &format!("sync-out /start {}", quote::path(directory)),
         "rm -r \"$1/start\"",
     ];
     let call = Command::new("mmdebstrap")
@@ -176,6 +183,7 @@ fn install(runner: &dyn Runner, folder: &Path, sources: Option<&Path>) -> Result
             "installing Debian: {reason}; mmdebstrap needs a mirror, which --sources may name, and root or the package uidmap"
         )));
     }
+
     // Of the methods that compress well, zstd is the cheapest for the VM to read.
     let pack =
         "exec tar2sqfs --quiet --no-xattr --compressor zstd --comp-extra level=7 \"$1\" <\"$2\"";

@@ -1,5 +1,5 @@
-//! Writes the archives of Proxmox VE, after `vma_spec.txt` of its QEMU 1.7 (docs/facts.md 19). Numbers are
-//! big-endian, except for the lengths of blobs.
+//! Writes the archives of Proxmox VE, after `vma_spec.txt` of its QEMU 1.7 (docs/facts.md 19).
+//! Numbers are big-endian, except for the lengths of blobs.
 
 use std::io::{Read, Write};
 
@@ -77,7 +77,8 @@ fn header(config: &str, bytes: u64) -> Result<Vec<u8>> {
     let be32 = |value: usize| u32::try_from(value).map(u32::to_be_bytes);
     // A blob at 0 would mean none.
     let mut header = vec![0; HEADER + 1];
-    // The offsets of the pointers to the configuration's name, to its text, and to the drive's name.
+    // The offsets of the pointers to the configuration's name, to its text, and to the drive's
+    // name.
     for (pointer, blob) in [
         (2044, &b"qemu-server.conf\0"[..]),
         (3068, config.as_bytes()),
@@ -88,6 +89,7 @@ fn header(config: &str, bytes: u64) -> Result<Vec<u8>> {
         header.extend(u16::try_from(blob.len())?.to_le_bytes());
         header.extend(blob);
     }
+
     let blobs = header.len() - HEADER;
     header.resize(header.len().next_multiple_of(SECTOR), 0);
     let sizes = [be32(HEADER)?, be32(blobs)?, be32(header.len())?].concat();

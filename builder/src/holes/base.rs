@@ -1,5 +1,5 @@
-//! Checks the base system: a tar with a header before each file. Among the files are dpkg's lists of
-//! checksums.
+//! Checks the base system: a tar with a header before each file. Among the files are dpkg's lists
+//! of checksums.
 
 use super::{dpkg, read_all};
 use anyhow::{Context, Result, bail, ensure};
@@ -13,7 +13,8 @@ const RECORD: u64 = 512;
 /// The first bytes of a gzip file: RFC 1952.
 const GZIP: [u8; 2] = [0x1f, 0x8b];
 
-/// Fails unless the archive is intact. Only files that overlap the `runs` of zeros are compared with their checksums.
+/// Fails unless the archive is intact. Only files that overlap the `runs` of zeros are compared
+/// with their checksums.
 pub fn check(
     content: impl Read + Seek + Clone,
     runs: &[Range<u64>],
@@ -27,6 +28,7 @@ pub fn check(
     if magic == GZIP {
         return read_all(MultiGzDecoder::new(content));
     }
+
     let mut end = 0;
     let mut suspects = dpkg::Files::default();
     for entry in tar::Archive::new(content.clone()).entries_with_seek()? {
@@ -47,12 +49,14 @@ pub fn check(
     if suspects.is_empty() {
         return Ok(());
     }
+
     for entry in tar::Archive::new(content).entries_with_seek()? {
         let mut entry = entry?;
         if dpkg::is_list(&name(&entry)) {
             suspects.compare(&mut entry)?;
         }
     }
+
     match suspects.changed() {
         Some(path) => bail!("{path} in it is not what its package had"),
         None => Ok(()),

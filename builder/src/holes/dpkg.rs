@@ -6,7 +6,8 @@ use md5::{Digest, Md5};
 use std::collections::BTreeMap;
 use std::io::Read;
 
-/// The directory of dpkg's checksum lists. Each line is the MD5, two spaces, and the path without a leading slash.
+/// The directory of dpkg's checksum lists. Each line is the MD5, two spaces, and the path without a
+/// leading slash.
 const FOLDER: &str = "var/lib/dpkg/info/";
 const LIMIT: u64 = 16 << 20;
 
@@ -43,8 +44,8 @@ impl Files {
         self.0.is_empty()
     }
 
-    /// Compares the files with a list. If two packages have the same path, one of the files was diverted, so
-    /// one matching sum is enough.
+    /// Compares the files with a list. If two packages have the same path, one of the files was
+    /// diverted, so one matching sum is enough.
     pub fn compare(&mut self, list: impl Read) -> Result<()> {
         let mut bytes = Vec::new();
         list.take(LIMIT).read_to_end(&mut bytes)?;

@@ -1,5 +1,5 @@
-//! A Linux kernel ends in a CRC-32 that makes the CRC-32 of the whole file a fixed number. Source: Linux
-//! 2.6.26 and later, `Documentation/x86/boot.txt`, "The image checksum".
+//! A Linux kernel ends in a CRC-32 that makes the CRC-32 of the whole file a fixed number. Source:
+//! Linux 2.6.26 and later, `Documentation/x86/boot.txt`, "The image checksum".
 
 use crate::sums::crc32;
 use anyhow::{Result, ensure};
@@ -11,8 +11,8 @@ const SINCE: u16 = 0x208;
 const SECTOR: u64 = 512;
 const PARAGRAPH: u64 = 16;
 
-/// Fails unless the kernel of `size` bytes is intact. `None` if it is not a kernel, or if something follows its
-/// checksum, such as a signature, which changes the header.
+/// Fails unless the kernel of `size` bytes is intact. `None` if it is not a kernel, or if something
+/// follows its checksum, such as a signature, which changes the header.
 pub fn check(mut content: impl Read, size: u64) -> Option<Result<()>> {
     let mut head = [0; 0x208];
     content.read_exact(&mut head).ok()?;

@@ -1,7 +1,9 @@
-//! Finds holes: a broken download may leave zeros where files should be, while the directory tree is intact.
+//! Finds holes: a broken download may leave zeros where files should be, while the directory tree
+//! is intact.
 //!
-//! Only files with long runs of zeros are checked, so an intact image costs hardly any time. Packages, compressed
-//! files, archives and kernels have checksums inside, and dpkg has those of most other files.
+//! Only files with long runs of zeros are checked, so an intact image costs hardly any time.
+//! Packages, compressed files, archives and kernels have checksums inside, and dpkg has those of
+//! most other files.
 
 mod base;
 mod dpkg;
@@ -21,7 +23,8 @@ use std::path::Path;
 
 /// Shorter runs of zeros are ignored: most programs have some, and downloads come in larger pieces.
 const LEAST: u64 = 16 << 10;
-/// This many adjacent files of nothing but zeros are a hole. Two could be the empty logs of two programs.
+/// This many adjacent files of nothing but zeros are a hole. Two could be the empty logs of two
+/// programs.
 const HOLLOW: usize = 3;
 
 /// Collects the long runs of zeros in an image while it is fed the image from the first byte on.
@@ -113,6 +116,7 @@ pub fn check(image: &Image, zeros: &Zeros, interrupt: &Interrupt) -> Result<()> 
             None => installed.add(&entry.path[1..], image.reader(entry)?)?,
         }
     }
+
     if !installed.is_empty() {
         for list in image
             .entries()
@@ -121,6 +125,7 @@ pub fn check(image: &Image, zeros: &Zeros, interrupt: &Interrupt) -> Result<()> 
             installed.compare(image.reader(list)?)?;
         }
     }
+
     match installed.changed() {
         Some(path) => Err(refuse(&format!("/{path}"), "is not what its package had")),
         None => Ok(()),
@@ -180,6 +185,7 @@ mod tests {
         ] {
             bytes[run].fill(0);
         }
+
         for step in [2048, 4096, 100 << 10, 200 << 10] {
             let mut zeros = Zeros::default();
             bytes.chunks(step).for_each(|chunk| zeros.update(chunk));

@@ -1,9 +1,10 @@
 //! Boot code in the first sector, with which an image also boots from a USB drive or a hard disk.
 //!
-//! An El Torito image boots only from a CD. Boot code that loads isolinux as a CD's firmware would makes
-//! it a hybrid. If the stock image has none, a build adds that of SYSLINUX 6.04, which fits every
-//! isolinux since 3.72, the first that can be loaded this way. The code is embedded, because its package
-//! is needed for nothing else, and so that the same inputs give the same bytes on every host.
+//! An El Torito image boots only from a CD. Boot code that loads isolinux as a CD's firmware would
+//! makes it a hybrid. If the stock image has none, a build adds that of SYSLINUX 6.04, which fits
+//! every isolinux since 3.72, the first that can be loaded this way. The code is embedded, because
+//! its package is needed for nothing else, and so that the same inputs give the same bytes on every
+//! host.
 
 use crate::iso9660::{BLOCK, Image};
 use anyhow::{Result, ensure};
@@ -71,8 +72,8 @@ pub fn is_there(source: &Image, built: &Image) -> Result<()> {
     Ok(())
 }
 
-/// Fails unless the first sector of `built` has the boot code that a build from `source` gives it. If the
-/// stock image has no boot code, none is accepted, too: earlier releases added none.
+/// Fails unless the first sector of `built` has the boot code that a build from `source` gives it.
+/// If the stock image has no boot code, none is accepted, too: earlier releases added none.
 pub fn is_unchanged(source: &Image, built: &Image) -> Result<()> {
     let code = |image: &Image| image.raw(0, LOADER, LOADER);
     let before = code(source)?;
@@ -81,6 +82,7 @@ pub fn is_unchanged(source: &Image, built: &Image) -> Result<()> {
     if start != Start::Own && before == after {
         return Ok(());
     }
+
     ensure!(
         after == start.code().unwrap_or(&before),
         "the boot code of the MBR changed"

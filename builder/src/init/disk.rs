@@ -3,8 +3,8 @@
 use cias_site::values;
 use toml_edit::Value;
 
-/// The default rule. It lets a server with an SSD and larger data disks install. Like every rule but `serial`
-/// and `wwn`, it never takes a disk that has data and no operating system.
+/// The default rule. It lets a server with an SSD and larger data disks install. Like every rule
+/// but `serial` and `wwn`, it never takes a disk that has data and no operating system.
 pub const DEFAULT: &str = "smallest";
 
 /// The question, without its default.

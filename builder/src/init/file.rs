@@ -1,4 +1,5 @@
-//! Renders a new site file, and the optional second file with its secrets. Pure, except for the fresh secrets.
+//! Renders a new site file, and the optional second file with its secrets. Pure, except for the
+//! fresh secrets.
 
 use anyhow::Result;
 use toml_edit::Value;
@@ -14,8 +15,8 @@ const CARE: &str =
 /// Where a password hash comes from.
 const HASH_NOTE: &str = "# $6$ or $5$, as `openssl passwd -6` makes it";
 
-/// How long a new site keeps deleted files, in seconds. With `MooseFS`'s own default of a day, the disk of a deleted
-/// guest would take up space for that long.
+/// How long a new site keeps deleted files, in seconds. With `MooseFS`'s own default of a day, the
+/// disk of a deleted guest would take up space for that long.
 const TRASH_TIME: u32 = 3600;
 
 /// The site file and, if `secrets_file` names one, the file with its secrets.

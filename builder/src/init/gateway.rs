@@ -1,4 +1,5 @@
-//! The options and questions about the gateway VM, and what their answers change in a new site file.
+//! The options and questions about the gateway VM, and what their answers change in a new site
+//! file.
 
 use std::net::Ipv4Addr;
 use std::path::PathBuf;
@@ -13,7 +14,8 @@ use super::questions::{Question, Questions, judged};
 /// The options of `init` for the gateway VM.
 #[derive(Args, Default)]
 pub struct GatewayVmArgs {
-    /// A gateway VM with DNS, DHCP, proxy and port forwarding: appliance, zentyal3 or none [default: none]
+    /// A gateway VM with DNS, DHCP, proxy and port forwarding: appliance, zentyal3 or none
+    /// [default: none]
     ///
     /// Requires the network 10.0.0.0/8 and the next three options.
     #[arg(long = "gateway-vm", value_name = "KIND")]
@@ -99,7 +101,8 @@ impl GatewayVmArgs {
         })
     }
 
-    /// The gateway VM of a site with this `lan`, if it has one. `hash` comes from `admin_hash_file`.
+    /// The gateway VM of a site with this `lan`, if it has one. `hash` comes from
+    /// `admin_hash_file`.
     pub fn resolve(
         &self,
         questions: &Questions,

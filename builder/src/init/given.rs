@@ -74,7 +74,8 @@ pub struct Hashes {
 pub fn given(args: &InitArgs, hashes: Hashes, interrupt: &Interrupt) -> Result<Given> {
     validate_options(args)?;
 
-    // If all values without a default are given, nothing is asked: a script may run in a terminal, too.
+    // If all values without a default are given, nothing is asked: a script may run in a terminal,
+    // too.
     let is_complete = hashes.root.is_some() && args.mail.is_some() && args.accept_eula;
     let questions =
         if !is_complete && std::io::stdin().is_terminal() && std::io::stderr().is_terminal() {

@@ -24,8 +24,8 @@ pub fn pair(comment: &str) -> Result<Pair> {
     };
     let point = secret.public_key().to_encoded_point(false);
 
-    // RFC 5915 with the curve's name and the public key, as OpenSSL writes it; for P-256 all lengths are
-    // fixed.
+    // RFC 5915 with the curve's name and the public key, as OpenSSL writes it; for P-256 all
+    // lengths are fixed.
     let mut der = b"\x30\x77\x02\x01\x01\x04\x20".to_vec();
     der.extend(secret.to_bytes());
     der.extend(b"\xa0\x0a\x06\x08\x2a\x86\x48\xce\x3d\x03\x01\x07\xa1\x44\x03\x42\x00");

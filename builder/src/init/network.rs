@@ -7,7 +7,8 @@ use cias_site::{Nas, Network};
 
 use super::file::put;
 
-/// The gateway of the original plan, whose addresses are the defaults of a site file (docs/facts.md 12).
+/// The gateway of the original plan, whose addresses are the defaults of a site file (docs/facts.md
+/// 12).
 pub const GATEWAY: &str = "10.0.0.254/8";
 
 /// Where the original plan has its nodes.
@@ -49,6 +50,7 @@ impl Addresses {
                 servers: None,
             });
         }
+
         let servers = Servers::beside(&gateway)
             .ok_or("a network with room for servers: a prefix of 8 to 29")?;
         Ok(Self {
@@ -96,6 +98,7 @@ impl Addresses {
             ]);
             site = site.replace("10.254.ROW.POSITION", &format!("{a}.{b}.ROW.POSITION"));
         }
+
         for (key, line) in lines {
             site = put(&site, key, &line);
         }
@@ -104,8 +107,8 @@ impl Addresses {
 }
 
 impl Servers {
-    /// The highest addresses that differ from the gateway's only in the last octet, because most routers use
-    /// lower ones for DHCP.
+    /// The highest addresses that differ from the gateway's only in the last octet, because most
+    /// routers use lower ones for DHCP.
     fn beside(gateway: &Interface) -> Option<Self> {
         let [a, b, row, gateway_octet] = gateway.address.octets();
         let address = |pos| Ipv4Addr::new(a, b, row, pos);

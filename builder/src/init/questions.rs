@@ -1,4 +1,5 @@
-//! Where a value of `init` comes from: its option, else a question at the terminal, else its default.
+//! Where a value of `init` comes from: its option, else a question at the terminal, else its
+//! default.
 
 use anyhow::Result;
 use cias_host::outcome::Class;

@@ -1,5 +1,5 @@
-//! Asks questions at the terminal. Its settings are restored, also if Ctrl-C comes while a password is being
-//! typed.
+//! Asks questions at the terminal. Its settings are restored, also if Ctrl-C comes while a password
+//! is being typed.
 
 use std::io::Write;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -11,10 +11,11 @@ use rustix::termios::{LocalModes, OptionalActions, Termios, tcgetattr, tcsetattr
 
 use crate::quote::program;
 
-/// While this exists, Ctrl-C ends the program at once, because a question would go on waiting for its answer.
+/// While this exists, Ctrl-C ends the program at once, because a question would go on waiting for
+/// its answer.
 pub struct Asking {
-    /// True until the drop. Locked while the terminal's settings change, so that Ctrl-C can't come in
-    /// between.
+    /// True until the drop. Locked while the terminal's settings change, so that Ctrl-C can't come
+    /// in between.
     asking: Arc<Mutex<bool>>,
     before: Termios,
 }

@@ -18,8 +18,8 @@ const FLAG_DIRECTORY: u8 = 0x02;
 const FLAG_ASSOCIATED: u8 = 0x04;
 const FLAG_MORE_EXTENTS: u8 = 0x80;
 
-/// The entries of the tree below `root`, by path, and whether the image has Rock Ridge. Directories that
-/// `should_enter` rejects are listed, but their content is not.
+/// The entries of the tree below `root`, by path, and whether the image has Rock Ridge. Directories
+/// that `should_enter` rejects are listed, but their content is not.
 pub fn walk(
     source: &dyn Source,
     root: (u32, u32),
@@ -134,7 +134,8 @@ fn list(
     Ok(entries)
 }
 
-/// Splits a directory into its records. They never cross a block boundary; the rest of a block is zero.
+/// Splits a directory into its records. They never cross a block boundary; the rest of a block is
+/// zero.
 fn records<'a>(bytes: &'a [u8], what: &str) -> Result<Vec<&'a [u8]>> {
     let mut found = Vec::new();
     for block in bytes.chunks(usize::try_from(BLOCK)?) {
@@ -171,6 +172,7 @@ fn entry(
             readable(&name)
         )));
     }
+
     let name = readable(&name);
     let path = format!("{parent}/{name}");
     if path.len() > MAX_PATH {
@@ -206,6 +208,7 @@ fn entry(
             check_range(source, u64::from(extent.block) * BLOCK, extent.bytes, &path)?;
         }
     }
+
     Ok(Entry {
         path,
         zisofs: if kind == Kind::File {
@@ -221,8 +224,8 @@ fn entry(
     })
 }
 
-/// Text that is safe to print and differs for different bytes. Control characters, invalid UTF-8 and U+FFFD
-/// itself become U+FFFD and two hexadecimal digits for each byte.
+/// Text that is safe to print and differs for different bytes. Control characters, invalid UTF-8
+/// and U+FFFD itself become U+FFFD and two hexadecimal digits for each byte.
 fn readable(bytes: &[u8]) -> String {
     let mut text = String::new();
     let escape = |text: &mut String, bytes: &[u8]| {

@@ -1,9 +1,9 @@
-//! A small reader of ISO 9660 images with Rock Ridge names: list, read, and say where bytes lie.
+//! A small reader of ISO 9660 images with Rock Ridge names: list, read, and say where bytes are.
 //!
-//! It reads what the vendor's images need and no more: one primary volume, System Use entries `CE SP PX NM SL
-//! CL RE ZF`, several extents per file, El Torito. It does not read Joliet names, UDF, sparse files or time
-//! stamps. Images are untrusted: every length is checked against the image before memory is allocated, and
-//! every walk has a budget.
+//! It reads what the stock ISOs need and no more: one primary volume, System Use entries
+//! `CE SP PX NM SL CL RE ZF`, several extents per file, El Torito. It does not read Joliet names,
+//! UDF, sparse files or time stamps. Images are untrusted: every length is checked against the
+//! image before memory is allocated, and every walk has a budget.
 
 mod content;
 mod directory;
@@ -109,11 +109,12 @@ impl Entry {
 impl fmt::Display for Entry {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.kind {
-            Kind::Directory => write!(out, "a folder")?,
+            Kind::Directory => write!(out, "a directory")?,
             Kind::File => write!(out, "a file of {} bytes", self.stored_size())?,
             Kind::Link(target) => write!(out, "a link to {target}")?,
             Kind::Special => write!(out, "a device, socket or pipe")?,
         }
+
         if let (Kind::File, Some(extent)) = (&self.kind, self.extents.first()) {
             write!(out, " at block {}", extent.block)?;
         }
@@ -139,8 +140,8 @@ impl Image {
         Self::open_part(path, &|_| true)
     }
 
-    /// Like [`Image::open`], but reads only the directories that `should_enter` accepts, so the image's size
-    /// does not matter. It must accept their parents, too.
+    /// Like [`Image::open`], but reads only the directories that `should_enter` accepts, so the
+    /// image's size does not matter. It must accept their parents, too.
     pub fn open_part(path: &Path, should_enter: &dyn Fn(&str) -> bool) -> Result<Self> {
         let source = FileSource::open(path)?;
         let reading = || format!("reading the ISO image {}", path.display());
@@ -178,7 +179,8 @@ impl Image {
         &self.volume
     }
 
-    /// Whether names and modes come from Rock Ridge. Without it the tree can't be a root file system.
+    /// Whether names and modes come from Rock Ridge. Without it the tree can't be a root file
+    /// system.
     pub fn rock_ridge(&self) -> bool {
         self.rock_ridge
     }
@@ -280,6 +282,7 @@ impl Image {
                 entry.size()
             )));
         }
+
         let mut bytes = Vec::new();
         self.reader(entry)?
             .take(limit)
@@ -307,7 +310,8 @@ fn damaged(what: &str) -> anyhow::Error {
     ))
 }
 
-/// What one walk over an image may use up, so that a hostile image ends in an error instead of a long wait.
+/// What one walk over an image may use up, so that a hostile image ends in an error instead of a
+/// long wait.
 struct Budget {
     entries: u32,
     bytes: u64,

@@ -70,6 +70,7 @@ pub fn parse(source: &dyn Source, area: &[u8], budget: &mut Budget) -> Result<At
         )?;
         next = scan(&area, &mut attributes, &mut link)?;
     }
+
     if next.is_some() {
         return Err(damaged("a chain of continuation areas has no end"));
     }
@@ -129,6 +130,7 @@ fn add_name(entry: &[u8], attributes: &mut Attributes) -> Result<()> {
     if flags & 0b110 != 0 {
         return Ok(());
     }
+
     let name = attributes.name.get_or_insert_default();
     name.extend_from_slice(entry.get(5..).unwrap_or_default());
     if name.len() > MAX_NAME {

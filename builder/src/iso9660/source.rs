@@ -16,8 +16,8 @@ pub trait Source {
     fn fill(&self, buffer: &mut [u8], offset: u64) -> std::io::Result<()>;
 }
 
-/// An image file, or a drive with an image in it. Its length is taken once, so a file that shrinks later is a
-/// read error.
+/// An image file, or a drive with an image in it. Its length is taken once, so a file that shrinks
+/// later is a read error.
 #[derive(Debug)]
 pub struct FileSource {
     file: File,
@@ -26,8 +26,8 @@ pub struct FileSource {
 }
 
 impl FileSource {
-    /// Opens the image at `path`. On a drive, the source ends with the image if unreadable blocks follow, as
-    /// on a disc, or a lot of other data, as on a USB drive.
+    /// Opens the image at `path`. On a drive, the source ends with the image if unreadable blocks
+    /// follow, as on a disc, or a lot of other data, as on a USB drive.
     pub fn open(path: &Path) -> Result<Self> {
         let (mut file, is_drive) = open(path)?;
         // A drive has no length in its metadata.
@@ -52,8 +52,8 @@ impl FileSource {
     }
 }
 
-/// Opens a file or a drive, and says whether it is a drive. Anything else is refused unopened: opening a pipe
-/// would block.
+/// Opens a file or a drive, and says whether it is a drive. Anything else is refused unopened:
+/// opening a pipe would block.
 fn open(path: &Path) -> Result<(File, bool)> {
     let shown = path.display();
     let refuse =
@@ -120,8 +120,8 @@ pub fn check_range(source: &dyn Source, offset: u64, bytes: u64, what: &str) -> 
     Ok(())
 }
 
-/// Reads `bytes` bytes at `offset`; allocates only after the range was found to exist and to be at most
-/// `limit` bytes.
+/// Reads `bytes` bytes at `offset`; allocates only after the range was found to exist and to be at
+/// most `limit` bytes.
 pub fn read_range(
     source: &dyn Source,
     offset: u64,
@@ -149,7 +149,8 @@ pub fn le16(bytes: &[u8], at: usize) -> Option<u16> {
     ))
 }
 
-/// Little-endian u32 at `at`, if it is there. ISO 9660 stores most numbers twice, little-endian first.
+/// Little-endian u32 at `at`, if it is there. ISO 9660 stores most numbers twice, little-endian
+/// first.
 pub fn le32(bytes: &[u8], at: usize) -> Option<u32> {
     Some(u32::from_le_bytes(
         bytes.get(at..at.checked_add(4)?)?.try_into().ok()?,

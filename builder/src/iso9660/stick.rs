@@ -1,5 +1,5 @@
-//! ISO images on USB drives and disks, and in copies of whole drives: other data may follow the image, or a
-//! partition table may precede it.
+//! ISO images on USB drives and disks, and in copies of whole drives: other data may follow the
+//! image, or a partition table may precede it.
 
 use super::source::{Source, le32, read_range};
 use super::{BLOCK, Volume, volume};
@@ -11,12 +11,12 @@ use std::path::Path;
 /// Bytes of a sector of a partition table.
 const SECTOR: u64 = 512;
 const MAX_PARTITIONS: u64 = 128;
-/// Up to this many bytes after the volume still belong to the image: ISOs are padded with some 300 KiB or to the next
-/// MiB.
+/// Up to this many bytes after the volume still belong to the image: ISOs are padded with some 300
+/// KiB or to the next MiB.
 pub const MAX_TAIL: u64 = 64 << 20;
 
-/// The end of the image that begins at the first byte. In a hybrid image the partition table has it, with the
-/// padding.
+/// The end of the image that begins at the first byte. In a hybrid image the partition table has
+/// it, with the padding.
 pub fn end(source: &dyn Source, volume: &Volume) -> u64 {
     let min_end = u64::from(volume.blocks) * BLOCK;
     let max_end = min_end.saturating_add(MAX_TAIL).min(source.size());
@@ -30,9 +30,10 @@ pub fn end(source: &dyn Source, volume: &Volume) -> u64 {
         .unwrap_or(min_end)
 }
 
-/// An error if `path` is a copy of a whole stick or disk. It names the command that cuts the ISO image out.
+/// An error if `path` is a copy of a whole USB drive or disk. It names the command that cuts the
+/// ISO image out.
 pub fn explain(source: &dyn Source, path: &Path) -> Option<anyhow::Error> {
-    let what = "this is a copy of a whole stick or disk";
+    let what = "this is a copy of a whole USB drive or disk";
     let cut = |start: u64, bytes: u64| {
         Class::BadInput.error(format!(
             "{what}; cut the image out with `dd if={} of=proxmox.iso conv=excl bs={SECTOR} skip={start} count={}`",
@@ -49,11 +50,13 @@ pub fn explain(source: &dyn Source, path: &Path) -> Option<anyhow::Error> {
         return Some(cut(0, image_end));
     }
 
-    // Without a readable partition table this is no copy of a drive, and the caller reports the damage.
+    // Without a readable partition table this is no copy of a drive, and the caller reports the
+    // damage.
     let partitions = partitions(source).ok()?;
     if partitions.is_empty() {
         return None;
     }
+
     for Partition { start, .. } in partitions {
         let Some(offset) = start.checked_mul(SECTOR) else {
             continue;
@@ -66,6 +69,7 @@ pub fn explain(source: &dyn Source, path: &Path) -> Option<anyhow::Error> {
             return Some(cut(start, end(&partition, &volume)));
         }
     }
+
     Some(Class::BadInput.error(format!(
         "{what}, and no partition of it holds an ISO image; give the ISO file itself"
     )))

@@ -4,7 +4,8 @@ use super::source::{Source, le16, le32, read_range};
 use super::{BLOCK, damaged};
 use anyhow::Result;
 
-/// Block of the first volume descriptor; the 16 blocks before it are the system area (MBR and such).
+/// Block of the first volume descriptor; the 16 blocks before it are the system area (MBR and
+/// such).
 const FIRST_DESCRIPTOR: u64 = 16;
 /// No image has more descriptors than this, so reading stops there.
 const MAX_DESCRIPTORS: u64 = 64;
@@ -22,7 +23,7 @@ pub struct Volume {
     pub modified: String,
     /// First block and length in bytes of the root directory.
     pub root: (u32, u32),
-    /// Whether a Joliet tree exists beside the Rock Ridge one.
+    /// Whether a Joliet tree exists next to the Rock Ridge one.
     pub joliet: bool,
     /// The boot catalog, where there is one.
     pub boot: Option<BootCatalog>,
@@ -88,6 +89,7 @@ pub fn read(source: &dyn Source) -> Result<Volume> {
             _ => {}
         }
     }
+
     let Some(mut volume) = primary else {
         return Err(damaged("it has no primary volume descriptor"));
     };
@@ -106,6 +108,7 @@ fn primary_fields(block: &[u8]) -> Result<Volume> {
             "its block size is {block_size}, wanted {BLOCK}"
         )));
     }
+
     Ok(Volume {
         label: text(&block[40..72]),
         blocks: le32(block, 80).ok_or_else(too_short)?,
@@ -120,7 +123,8 @@ fn primary_fields(block: &[u8]) -> Result<Volume> {
     })
 }
 
-/// The catalog is a sequence of 32-byte records in one block: validation, initial entry, then sections.
+/// The catalog is a sequence of 32-byte records in one block: validation, initial entry, then
+/// sections.
 fn read_catalog(source: &dyn Source, block: u32) -> Result<BootCatalog> {
     let bytes = read_range(
         source,
@@ -134,6 +138,7 @@ fn read_catalog(source: &dyn Source, block: u32) -> Result<BootCatalog> {
     if validation.first() != Some(&1) || validation.get(30..32) != Some(&[0x55, 0xAA]) {
         return Err(damaged("its boot catalog has no validation entry"));
     }
+
     let mut platform = validation[1];
     let mut images = Vec::new();
     for record in records {
@@ -150,6 +155,7 @@ fn read_catalog(source: &dyn Source, block: u32) -> Result<BootCatalog> {
             _ => break,
         }
     }
+
     Ok(BootCatalog {
         block,
         images: images.into_iter().flatten().collect(),

@@ -1,4 +1,5 @@
-//! zisofs (version 1): files stored as zlib blocks, which the kernel unpacks on read and boot loaders do not.
+//! zisofs (version 1): files stored as zlib blocks, which the kernel unpacks on read and boot
+//! loaders do not.
 
 use super::content::Content;
 use super::damaged;
@@ -21,7 +22,8 @@ pub struct Zisofs {
 }
 
 impl Zisofs {
-    /// The parameters, or nothing if the entry is of a kind that Linux 2.6.32 would not unpack either.
+    /// The parameters, or `None` if the entry is of a kind that Linux 2.6.32 would not unpack
+    /// either.
     pub fn from_entry(entry: &[u8]) -> Option<Self> {
         let block_log2 = *entry.get(7)?;
         let usable = entry.get(4..6) == Some(b"pz") && entry.get(6) == Some(&4);
@@ -56,6 +58,7 @@ impl<'a> Unpack<'a> {
                 "the header of a zisofs file contradicts its ZF entry",
             ));
         }
+
         Ok(Self {
             content,
             parameters,

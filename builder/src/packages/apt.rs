@@ -1,5 +1,5 @@
-//! Runs apt as the resolver, with its own directories, keys and sources, and with the image's packages as the
-//! installed ones. Nothing below `/etc/apt` or `/var/lib/apt` is read.
+//! Runs apt as the resolver, with its own directories, keys and sources, and with the image's
+//! packages as the installed ones. Nothing below `/etc/apt` or `/var/lib/apt` is read.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -19,8 +19,8 @@ const LIMIT: Duration = Duration::from_mins(30);
 /// apt's own downloader.
 const HELPER: &str = "/usr/lib/apt/apt-helper";
 
-/// The common part of all configurations. It names the architectures, so apt does not ask the `dpkg` of this
-/// machine, which may have others.
+/// The common part of all configurations. It names the architectures, so apt does not ask the
+/// `dpkg` of this machine, which may have others.
 const COMMON: &str = r#"APT::Architecture "amd64";
 APT::Architectures { "amd64"; };
 APT::Install-Recommends "false";
@@ -38,7 +38,7 @@ Acquire::Languages "none";
 Acquire::Retries "2";
 "#;
 
-/// apt with all of its files in a folder of its own.
+/// apt with all of its files in a directory of its own.
 pub struct Apt<'a> {
     runner: &'a dyn Runner,
     root: PathBuf,
@@ -51,7 +51,7 @@ impl<'a> Apt<'a> {
         // apt's configuration has no way to escape these characters.
         if shown.contains(['"', '\n', '\\']) {
             return Err(Class::BadInput.error(format!(
-                "the temporary folder {shown:?}: wanted a path without quotes; set TMPDIR"
+                "the temporary directory {shown:?}: wanted a path without quotes; set TMPDIR"
             )));
         }
 
@@ -59,14 +59,14 @@ impl<'a> Apt<'a> {
             runner,
             root: root.to_owned(),
         };
-        for folder in [
+        for directory in [
             "lists/partial",
             "archives/partial",
             "sources",
             "no-parts",
             "probe",
         ] {
-            let path = apt.root.join(folder);
+            let path = apt.root.join(directory);
             std::fs::create_dir_all(&path).with_context(|| format!("making {}", path.display()))?;
         }
 
@@ -88,12 +88,13 @@ impl<'a> Apt<'a> {
     /// Fetches the lists of the source with this `number`. Only its own keys may have signed them.
     pub fn update(&self, number: usize, source: &Source) -> Result<Output> {
         let keys = format!("keys-{number}");
-        let folder = self.root.join(&keys);
-        std::fs::create_dir_all(&folder).with_context(|| format!("making {}", folder.display()))?;
+        let directory = self.root.join(&keys);
+        std::fs::create_dir_all(&directory)
+            .with_context(|| format!("making {}", directory.display()))?;
         for (index, key) in source.keys.iter().enumerate() {
             let bytes = std::fs::read(key).with_context(|| format!("reading {}", key.display()))?;
             let form = key_form(&bytes).unwrap_or("gpg");
-            files::write(&folder.join(format!("{index}.{form}")), bytes, 0o644)?;
+            files::write(&directory.join(format!("{index}.{form}")), bytes, 0o644)?;
         }
 
         let list = format!("sources/{number}.sources");
@@ -108,6 +109,7 @@ impl<'a> Apt<'a> {
                 script.display()
             );
         }
+
         if source.allow_sha1 {
             text.push_str(
                 "APT::Hashes::SHA1::Untrusted \"false\";\nAPT::Hashes::SHA1::Weak \"true\";\n",
@@ -120,7 +122,8 @@ impl<'a> Apt<'a> {
             .output(&self.call("apt-get", &configuration).args(["-q", "update"]))
     }
 
-    /// The package lists of the `number`th source, after an update. apt writes no file for an empty list.
+    /// The package lists of the `number`th source, after an update. apt writes no file for an empty
+    /// list.
     pub fn lists(&self, number: usize) -> Result<Vec<PathBuf>> {
         let call = self.call("apt-get", &format!("apt-{number}.conf"));
         let output = self.runner.run(&call.args([
@@ -139,13 +142,13 @@ impl<'a> Apt<'a> {
 
     /// The Release files of all sources that were fetched, by file name.
     pub fn releases(&self) -> Result<BTreeMap<String, String>> {
-        let folder = self.root.join("lists");
+        let directory = self.root.join("lists");
         let mut found = BTreeMap::new();
-        for entry in
-            std::fs::read_dir(&folder).with_context(|| format!("listing {}", folder.display()))?
+        for entry in std::fs::read_dir(&directory)
+            .with_context(|| format!("listing {}", directory.display()))?
         {
             let path = entry
-                .with_context(|| format!("listing {}", folder.display()))?
+                .with_context(|| format!("listing {}", directory.display()))?
                 .path();
             let name = path
                 .file_name()
@@ -181,14 +184,14 @@ impl<'a> Apt<'a> {
     /// Can the Release file of the source be downloaded at all?
     pub fn reaches(&self, source: &Source) -> Result<bool> {
         let flat = source.suite.ends_with('/');
-        let folder = if flat {
+        let directory = if flat {
             format!("{}/{}", source.uri, source.suite)
         } else {
             format!("{}/dists/{}/", source.uri, source.suite)
         };
         for name in ["InRelease", "Release"] {
             let target = self.root.join("probe").join(name);
-            let output = self.download(&format!("{folder}{name}"), &target)?;
+            let output = self.download(&format!("{directory}{name}"), &target)?;
             if output.code == 0 {
                 return Ok(true);
             }
@@ -214,8 +217,8 @@ impl<'a> Apt<'a> {
         files::write(&self.root.join(name), text, 0o644)
     }
 
-    /// A configuration with these keys and sources. Each path is set: with `Dir` alone, apt would use the
-    /// status file and the configuration parts of the build machine.
+    /// A configuration with these keys and sources. Each path is set: with `Dir` alone, apt would
+    /// use the status file and the configuration parts of the build machine.
     fn configuration(&self, keys: &str, list: &str, lists: &str) -> String {
         let mut text = COMMON.to_owned();
         let root = self.root.display();

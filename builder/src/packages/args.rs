@@ -31,9 +31,10 @@ Examples:
     Init(InitArgs),
     /// Work out which packages the requested ones need on an ISO
     ///
-    /// apt resolves, with the sources and keys of the file alone and against the packages that the ISO installs; this
-    /// machine's own sources, keys and settings are not used. Writes packages.lock beside the file: name, version, size,
-    /// SHA-256 and address of each package. Needs apt and gpgv.
+    /// apt resolves, with the sources and keys of the file alone and against the packages that the
+    /// ISO installs; this machine's own sources, keys and settings are not used. Writes
+    /// packages.lock next to the file: name, version, size, SHA-256 and address of each package.
+    /// Needs apt and gpgv.
     #[command(after_long_help = "\
 Exit codes: 0 written; 1 a mirror does not answer; 3 the file, the ISO, a
 signature or a dependency is not right; 4 apt or gpgv is missing; 130
@@ -42,13 +43,13 @@ interrupted.
 Examples:
   cias-builder packages resolve --iso proxmox-ve_3.2.iso packages.toml")]
     Resolve(ResolveArgs),
-    /// Download the packages of packages.lock into a folder for `build --packages`
+    /// Download the packages of packages.lock into a directory for `build --packages`
     ///
-    /// Each file must have the size and the SHA-256 of the lock. What the cache has is not downloaded again, so that a
-    /// second run needs no network. Needs apt.
+    /// Each file must have the size and the SHA-256 of the lock. What the cache has is not
+    /// downloaded again, so that a second run needs no network. Needs apt.
     #[command(after_long_help = "\
 Exit codes: 0 fetched; 1 a mirror does not answer or lacks a file; 3 the lock
-is of another file, or a package was changed; 4 apt is missing; 5 the folder
+is of another file, or a package was changed; 4 apt is missing; 5 the directory
 holds other packages; 6 another fetch uses the cache; 130 interrupted.
 
 Examples:
@@ -57,9 +58,10 @@ Examples:
     Fetch(FetchArgs),
     /// Write the packages of MooseFS, keepalived and iptables that `build` adds
     ///
-    /// `build` does not need this command. Use it for a server on which Proxmox VE was installed by hand, or to compile the
-    /// packages ahead of time. The .deb and the .tar.gz of cias-builder contain them; otherwise they are compiled from Debian's
-    /// sources once, and kept in ~/.cache/cias-builder/storage.
+    /// `build` does not need this command. Use it for a server on which Proxmox VE was installed by
+    /// hand, or to compile the packages ahead of time. The .deb and the .tar.gz of cias-builder
+    /// contain them; otherwise they are compiled from Debian's sources once, and kept in
+    /// ~/.cache/cias-builder/storage.
     #[command(after_long_help = "\
 Exit codes: 0 written; 1 downloading or compiling failed; 2 no mirror is known;
 3 a download has the wrong checksum; 4 a tool for compiling is missing;
@@ -90,7 +92,7 @@ pub struct ResolveArgs {
     /// The file that lists the requested packages and their sources
     #[arg(value_name = "FILE")]
     pub file: PathBuf,
-    /// The vendor's ISO, whose packages count as installed
+    /// The stock ISO, whose packages count as installed
     #[arg(long, value_name = "IN")]
     pub iso: PathBuf,
     /// Print the result as JSON
@@ -110,7 +112,7 @@ pub struct FetchArgs {
     /// Where downloads are kept [default: ~/.cache/cias-builder/packages]
     #[arg(long, value_name = "DIR")]
     pub cache: Option<PathBuf>,
-    /// Remove other packages from the folder
+    /// Remove other packages from the directory
     #[arg(long)]
     pub force: bool,
     /// Print the result as JSON

@@ -1,5 +1,5 @@
-//! Chooses the packages that go onto the image, and refuses those that the vendor's installer with its dpkg
-//! 1.16 could not install.
+//! Chooses the packages that go onto the image, and refuses those that the stock installer with its
+//! dpkg 1.16 could not install.
 
 use std::collections::BTreeSet;
 
@@ -33,7 +33,7 @@ const LEAST_MEMORY: u64 = 1 << 30;
 pub struct Chosen {
     /// Names and contents of the files that are added, including our own packages.
     pub debs: Vec<(String, Vec<u8>)>,
-    /// Files of the vendor's packages that newer versions replace.
+    /// Files of the stock packages that newer versions replace.
     pub outdated: Vec<String>,
     /// How many of the site's packages are added.
     pub count: usize,
@@ -41,8 +41,8 @@ pub struct Chosen {
     pub notes: Vec<String>,
 }
 
-/// Chooses among the user's packages `given`, and adds `ours`. Fails if the installation from `image` would
-/// fail with them.
+/// Chooses among the user's packages `given`, and adds `ours`. Fails if the installation from
+/// `image` would fail with them.
 pub fn choose(
     image: &Image,
     given: Vec<Found>,
@@ -62,6 +62,7 @@ pub fn choose(
             Some((deb, contents)),
         ));
     }
+
     for package in stock {
         candidates.push(Candidate::new(
             Origin::Vendor,
@@ -145,8 +146,8 @@ fn file_names(candidates: Vec<Candidate>) -> Vec<String> {
         .collect()
 }
 
-/// A note if packages of `bytes` bytes need more memory than Proxmox asks for: the installer copies them
-/// into a tmpfs, which holds half of the memory (docs/facts.md 3.5).
+/// A note if packages of `bytes` bytes need more memory than Proxmox asks for: the installer copies
+/// them into a tmpfs, which holds half of the memory (docs/facts.md 3.5).
 fn crowded(bytes: u64) -> Option<String> {
     let needed = bytes.saturating_mul(2);
     if needed <= LEAST_MEMORY {
@@ -169,8 +170,9 @@ fn named(files: &[String]) -> String {
     }
 }
 
-/// The packages in `debs` in a form that dpkg 1.16 reads, and the files that had to be repacked for that.
-/// `knows_all_triggers` says whether the image's dpkg is new enough for all trigger directives.
+/// The packages in `debs` in a form that dpkg 1.16 reads, and the files that had to be repacked for
+/// that. `knows_all_triggers` says whether the image's dpkg is new enough for all trigger
+/// directives.
 fn readable(
     debs: Vec<Found>,
     knows_all_triggers: bool,
@@ -190,9 +192,9 @@ fn readable(
         if !knows_all_triggers && let Some(directive) = &contents.new_trigger {
             let path = quote::path(&path);
             return Err(Class::BadInput.error(format!(
-                "{shown}: found the trigger `{directive}`, wanted one that dpkg 1.16 knows: run `dpkg-deb -R {path} FOLDER`, \
-                 write `interest` or `activate` in FOLDER/DEBIAN/triggers and run `dpkg-deb --root-owner-group -Zgzip -b \
-                 FOLDER {path}`"
+                "{shown}: found the trigger `{directive}`, wanted one that dpkg 1.16 knows: run `dpkg-deb -R {path} DIR`, \
+                 write `interest` or `activate` in DIR/DEBIAN/triggers and run `dpkg-deb --root-owner-group -Zgzip -b \
+                 DIR {path}`"
             )));
         }
         if contents.news != News::None {

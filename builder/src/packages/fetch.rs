@@ -1,5 +1,5 @@
-//! `cias-builder packages fetch`: downloads exactly the packages of the lock into a folder that `build`
-//! takes.
+//! `cias-builder packages fetch`: downloads exactly the packages of the lock into a directory that
+//! `build` takes.
 
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -30,13 +30,13 @@ pub struct Order {
     pub out: Option<PathBuf>,
     /// Where downloads are kept for the next run.
     pub cache: Option<PathBuf>,
-    /// Remove other packages from the folder.
+    /// Remove other packages from the directory.
     pub force: bool,
 }
 
 #[derive(Debug, Serialize)]
 pub struct Report {
-    /// The folder for `build --packages`.
+    /// The directory for `build --packages`.
     pub out: String,
     /// How many packages it holds.
     pub packages: usize,
@@ -80,9 +80,12 @@ fn steps(request: &Order, progress: Progress, interrupt: &Interrupt) -> Result<R
             foreign.len()
         )));
     }
-    for folder in [&cache, &out] {
-        std::fs::create_dir_all(folder).with_context(|| format!("making {}", folder.display()))?;
+
+    for directory in [&cache, &out] {
+        std::fs::create_dir_all(directory)
+            .with_context(|| format!("making {}", directory.display()))?;
     }
+
     let busy = || {
         format!(
             "another `{FETCH}` works in {}; wait until it has ended",
@@ -100,11 +103,11 @@ fn steps(request: &Order, progress: Progress, interrupt: &Interrupt) -> Result<R
     };
     let bytes = lock.packages.iter().map(|package| package.size).sum();
     let mut phase = progress.phase("fetch", bytes);
-    let folder = temp_dir_for_apt(&cache)?;
-    let apt = Apt::new(&runner, folder.path())?;
+    let directory = temp_dir_for_apt(&cache)?;
+    let apt = Apt::new(&runner, directory.path())?;
     for package in &lock.packages {
         interrupt.check()?;
-        fetcher.fetch(&apt, package, &folder.path().join("part"))?;
+        fetcher.fetch(&apt, package, &directory.path().join("part"))?;
         phase.add(package.size);
     }
     phase.done();
@@ -122,10 +125,10 @@ fn steps(request: &Order, progress: Progress, interrupt: &Interrupt) -> Result<R
 }
 
 fn default_cache(variable: impl Fn(&str) -> Option<std::ffi::OsString>) -> Result<PathBuf> {
-    let folder = user_cache(variable).map(|cache| cache.join("packages"));
-    folder.ok_or_else(|| {
+    let directory = user_cache(variable).map(|cache| cache.join("packages"));
+    directory.ok_or_else(|| {
         Class::Usage
-            .error("found neither XDG_CACHE_HOME nor HOME, wanted a folder for downloads: give --cache DIR")
+            .error("found neither XDG_CACHE_HOME nor HOME, wanted a directory for downloads: give --cache DIR")
     })
 }
 
@@ -140,7 +143,7 @@ fn foreign(out: &Path, packages: &[Locked]) -> Result<Vec<String>> {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(Vec::new()),
         Err(error) => {
             return Err(Class::BadInput.error(format!(
-                "{}: {error}, wanted a folder: give another --out",
+                "{}: {error}, wanted a directory: give another --out",
                 out.display()
             )));
         }
@@ -167,7 +170,8 @@ struct Shop<'a> {
 }
 
 impl Shop<'_> {
-    /// Puts `package` into the output directory, unless it is there. A download goes to `part` first.
+    /// Puts `package` into the output directory, unless it is there. A download goes to `part`
+    /// first.
     fn fetch(&mut self, apt: &Apt, package: &Locked, part: &Path) -> Result<()> {
         let cached = self.cache.join(format!("{}.deb", package.sha256));
         let target = self.out.join(&package.file);
@@ -200,10 +204,12 @@ impl Shop<'_> {
                 output.complaint()
             )));
         }
+
         let (found, bytes) = self.measure(part)?;
         if (found.as_str(), bytes) == (sha256.as_str(), *size) {
             return Ok(());
         }
+
         Err(Class::BadInput.error(format!(
             "{name} {version}: found {bytes} bytes with the SHA-256 {found} at {uri}, wanted {size} bytes with {sha256} as the lock says: the file was changed, find out why before you run `{RESOLVE}` again"
         )))

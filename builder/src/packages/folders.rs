@@ -1,4 +1,4 @@
-//! The packages that a build adds: the .deb files in the folders of `--packages`.
+//! The packages that a build adds: the .deb files in the directories of `--packages`.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -23,29 +23,29 @@ pub struct Found {
     pub deb: Vec<u8>,
 }
 
-/// The packages in `folders`, and those `inherited` from an earlier build. If two have the same file name,
-/// the one in a directory wins.
-pub fn given(inherited: Vec<Found>, folders: &[PathBuf]) -> Result<Vec<Found>> {
+/// The packages in `directories`, and those `inherited` from an earlier build. If two have the same
+/// file name, the one in a directory wins.
+pub fn given(inherited: Vec<Found>, directories: &[PathBuf]) -> Result<Vec<Found>> {
     let mut all: BTreeMap<String, Found> = inherited
         .into_iter()
         .map(|deb| (deb.file.clone(), deb))
         .collect();
     all.extend(
-        read_folders(folders)?
+        read_folders(directories)?
             .into_iter()
             .map(|deb| (deb.file.clone(), deb)),
     );
     Ok(all.into_values().collect())
 }
 
-/// All packages in `folders`, in the order of their names on the image.
-fn read_folders(folders: &[PathBuf]) -> Result<Vec<Found>> {
+/// All packages in `directories`, in the order of their names on the image.
+fn read_folders(directories: &[PathBuf]) -> Result<Vec<Found>> {
     let mut found: BTreeMap<String, Found> = BTreeMap::new();
-    for folder in folders {
-        let shown = folder.display();
-        let entries = std::fs::read_dir(folder).map_err(|error| {
+    for directory in directories {
+        let shown = directory.display();
+        let entries = std::fs::read_dir(directory).map_err(|error| {
             Class::BadInput.error(format!(
-                "--packages {shown}: {error}; give a folder that holds .deb files"
+                "--packages {shown}: {error}; give a directory that holds .deb files"
             ))
         })?;
 
@@ -75,8 +75,8 @@ fn read_folders(folders: &[PathBuf]) -> Result<Vec<Found>> {
     Ok(found.into_values().collect())
 }
 
-/// The content of the package at `path`. Anything but a plain file is refused unopened: opening a pipe would
-/// block.
+/// The content of the package at `path`. Anything but a plain file is refused unopened: opening a
+/// pipe would block.
 fn read_package(path: &Path) -> Result<Vec<u8>> {
     let shown = path.display();
     let metadata = path.metadata().map_err(|error| {
@@ -93,8 +93,8 @@ fn read_package(path: &Path) -> Result<Vec<u8>> {
     std::fs::read(path).with_context(|| format!("reading {shown}"))
 }
 
-/// Whether the name of `path` is that of a package. Old file systems write `.DEB`. Hidden files don't count: the
-/// installer skips them, and macOS leaves one next to each file on a USB drive.
+/// Whether the name of `path` is that of a package. Old file systems write `.DEB`. Hidden files
+/// don't count: the installer skips them, and macOS leaves one next to each file on a USB drive.
 pub fn is_package(path: &Path) -> bool {
     let is_hidden = path
         .file_name()
@@ -115,9 +115,9 @@ pub fn check_size(shown: &str, size: u64) -> Result<()> {
     )))
 }
 
-/// The name on the image of the package `bytes` at `path`. The vendor's installer looks for `.deb` and passes
-/// the name to a shell without quotes (docs/facts.md 3.5), so an unsafe one, such as apt's with `%3a`,
-/// becomes Debian's own.
+/// The name on the image of the package `bytes` at `path`. The stock installer looks for `.deb` and
+/// passes the name to a shell without quotes (docs/facts.md 3.5), so an unsafe one, such as apt's
+/// with `%3a`, becomes Debian's own.
 fn name_on_image(path: &Path, bytes: &[u8]) -> Result<String> {
     let stem = path
         .file_stem()
@@ -126,12 +126,14 @@ fn name_on_image(path: &Path, bytes: &[u8]) -> Result<String> {
     if is_usable(stem) {
         return Ok(format!("{stem}.deb"));
     }
+
     let control = read::control(&path.display().to_string(), bytes)?;
     let field = |name| control.field(name);
     let name = lock::file_name(field("Package"), field("Version"), field("Architecture"));
     if is_usable(&name) {
         return Ok(name);
     }
+
     Err(Class::BadInput.error(format!(
         "{}: the name may hold only letters, digits and . _ + ~ -, because {PACKAGES} goes through a shell; rename it",
         path.display()

@@ -55,7 +55,8 @@ impl Index {
         versions.iter().rev().map(ToString::to_string).collect()
     }
 
-    /// The packages with these names and versions. If several sources have one, the first source wins.
+    /// The packages with these names and versions. If several sources have one, the first source
+    /// wins.
     pub fn find(&self, wanted: &[(String, String)]) -> BTreeMap<(String, String), Listed> {
         let names: BTreeSet<&str> = wanted.iter().map(|(name, _)| name.as_str()).collect();
         let mut found = BTreeMap::new();

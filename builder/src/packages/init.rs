@@ -39,8 +39,8 @@ mod tests {
     #[test]
     fn only_mirrors_and_keys_are_to_be_filled_in_and_the_comments_say_the_defaults() {
         for profile in NAMES {
-            let folder = tempfile::tempdir().unwrap();
-            let path = folder.path().join("packages.toml");
+            let directory = tempfile::tempdir().unwrap();
+            let path = directory.path().join("packages.toml");
             std::fs::write(&path, text(profile)).unwrap();
             let error = request::load(&path, "x").unwrap_err().to_string();
             let findings: Vec<&str> = error.lines().skip(1).collect();
@@ -57,7 +57,7 @@ mod tests {
                 ["debian-wheezy.asc", "moosefs.asc", "debian-bookworm.asc"].contains(word)
             }) {
                 std::fs::write(
-                    folder.path().join(key),
+                    directory.path().join(key),
                     "-----BEGIN PGP PUBLIC KEY BLOCK-----\n",
                 )
                 .unwrap();

@@ -135,6 +135,7 @@ fn package(section: &Section<'_, '_>) -> Locked {
     if !section.has("size") {
         section.note_missing("size", "a number of bytes");
     }
+
     let size = section
         .number("size", 0..=i64::MAX)
         .and_then(|size| u64::try_from(size).ok());
@@ -192,8 +193,8 @@ mod tests {
 
     #[test]
     fn what_was_written_is_read_and_a_bad_name_is_refused() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("packages.lock");
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("packages.lock");
         let mut lock = Lock {
             request: "1".repeat(64),
             packages: vec![locked("a", "a.deb"), locked("b", "b.deb")],
@@ -211,6 +212,7 @@ mod tests {
             assert_eq!(Class::of(&error), Class::BadInput);
             assert!(error.to_string().contains(wanted), "{error}");
         }
+
         lock.packages.clear();
         lock.write(&path).unwrap();
         assert_eq!(Lock::load(&path).unwrap(), lock);

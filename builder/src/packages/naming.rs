@@ -8,12 +8,13 @@ use crate::deb::relation::clauses;
 
 use super::lock::Locked;
 
-/// The longest chain of Pre-Depends that one digit can order. The dependency check refuses longer ones.
+/// The longest chain of Pre-Depends that one digit can order. The dependency check refuses longer
+/// ones.
 const DEEPEST: usize = 9;
 
-/// Puts `0-` to `9-` before the file names of packages in the Pre-Depends of others, unless the base system
-/// has them, so that they come first in ASCII order. `added` and `locked` are the same packages in the same
-/// order.
+/// Puts `0-` to `9-` before the file names of packages in the Pre-Depends of others, unless the
+/// base system has them, so that they come first in ASCII order. `added` and `locked` are the same
+/// packages in the same order.
 pub fn name_files(base: &[Paragraph], added: &[Paragraph], locked: &mut [Locked]) {
     let base = World::new(base, std::iter::empty());
     let mut providers: BTreeMap<String, Vec<usize>> = BTreeMap::new();
@@ -48,7 +49,8 @@ pub fn name_files(base: &[Paragraph], added: &[Paragraph], locked: &mut [Locked]
     }
 }
 
-/// Length of the longest chain of Pre-Depends that starts at the `index`th package, at most `limit`.
+/// Length of the longest chain of Pre-Depends that starts at the `index`th package, at most
+/// `limit`.
 fn depth_below(needs: &[Vec<usize>], index: usize, limit: usize) -> usize {
     if limit == 0 {
         return 0;

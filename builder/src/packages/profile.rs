@@ -1,4 +1,4 @@
-//! Profiles: the packages that a node needs beside the vendor's, for each release of the system.
+//! Profiles: the packages that a node needs next to the stock, for each release of the system.
 
 /// One package of a profile.
 #[derive(Debug)]
@@ -25,8 +25,8 @@ const fn any(name: &'static str) -> Wanted {
     }
 }
 
-/// For Debian 7. The nodes' configurations are written for these versions. The MooseFS packages have
-/// their upstream names.
+/// For Debian 7. The nodes' configurations are written for these versions. The MooseFS packages
+/// have their upstream names.
 const PVE: [Wanted; 8] = [
     old("keepalived", "1.2.2"),
     old("mfs-master", "1.6.27"),

@@ -45,11 +45,12 @@ pub struct Source {
 /// A valid value, or else a description of what is wanted.
 type Judged = Result<String, String>;
 
-/// Reads the file at `path`. The error lists all findings, and suggests running `command` with the path again.
+/// Reads the file at `path`. The error lists all findings, and suggests running `command` with the
+/// path again.
 pub fn load(path: &Path, command: &str) -> Result<Request> {
-    let folder = path.parent().unwrap_or(Path::new(""));
+    let directory = path.parent().unwrap_or(Path::new(""));
     let remedy = "one that `cias-builder packages init` makes";
-    document::examine(path, remedy, |root| read(root, folder))?.map_err(|findings| {
+    document::examine(path, remedy, |root| read(root, directory))?.map_err(|findings| {
         document::refusal(
             path,
             &format!("{command} {}", crate::quote::path(path)),
@@ -58,7 +59,7 @@ pub fn load(path: &Path, command: &str) -> Result<Request> {
     })
 }
 
-fn read(root: &Section<'_, '_>, folder: &Path) -> Request {
+fn read(root: &Section<'_, '_>, directory: &Path) -> Request {
     match root.number("schema", 0..=i64::MAX) {
         Some(1) => {}
         Some(other) => root.note(
@@ -70,8 +71,8 @@ fn read(root: &Section<'_, '_>, folder: &Path) -> Request {
         None => root.note_missing("schema", "schema = 1 in the first line"),
     }
 
-    // Proxmox VE 3.2 has one architecture. The key exists for users who look for it, and allows no other
-    // value.
+    // Proxmox VE 3.2 has one architecture. The key exists for users who look for it, and allows no
+    // other value.
     root.texts("architectures", Show::Value, word(&["amd64"]));
     if root
         .length("architectures")
@@ -99,9 +100,10 @@ fn read(root: &Section<'_, '_>, folder: &Path) -> Request {
             "at least one [[source]] with name, uri, suite, components and keys",
         );
     }
+
     let sources = sections
         .iter()
-        .map(|section| source(section, folder))
+        .map(|section| source(section, directory))
         .collect::<Vec<_>>();
     note_duplicates(&sources, &sections);
 
@@ -137,7 +139,7 @@ fn note_duplicates(sources: &[Source], sections: &[Section<'_, '_>]) {
     }
 }
 
-fn source(section: &Section<'_, '_>, folder: &Path) -> Source {
+fn source(section: &Section<'_, '_>, directory: &Path) -> Source {
     let name = section.needed(
         "name",
         "a short name for messages",
@@ -165,7 +167,7 @@ fn source(section: &Section<'_, '_>, folder: &Path) -> Source {
     }
 
     let keys = section
-        .texts("keys", Show::Value, |name| key(&folder.join(name)))
+        .texts("keys", Show::Value, |name| key(&directory.join(name)))
         .unwrap_or_default();
     if !section.has("keys") || section.length("keys") == Some(0) {
         let wanted = "files with the public keys that sign the source: packages that nobody signed are never taken";
@@ -187,7 +189,8 @@ fn source(section: &Section<'_, '_>, folder: &Path) -> Source {
     }
 }
 
-/// Validates the URL of a source or a package. User and password are refused: the lock would publish them.
+/// Validates the URL of a source or a package. User and password are refused: the lock would
+/// publish them.
 pub fn uri(text: &str) -> Judged {
     let wanted =
         "an address such as http://mirror.example.com/debian, https://... or file:///srv/debian";
@@ -201,6 +204,7 @@ pub fn uri(text: &str) -> Judged {
     if host.contains('@') {
         return Err("an address without user and password: the lock would tell them".into());
     }
+
     let has_plain_characters = text
         .chars()
         .all(|c| c.is_ascii_graphic() && !"\"'\\?#[]{}<>|^`".contains(c));
@@ -262,8 +266,8 @@ fn key(path: &Path) -> Result<PathBuf, String> {
         .ok_or_else(|| "a public key as `gpg --export` or `gpg --export --armor` writes it".into())
 }
 
-/// The extension by which apt knows the format of a key file: armoured text, or the packet of a public key
-/// (RFC 4880, 4.2: bit 7 is set, and the tag is 6).
+/// The extension by which apt knows the format of a key file: armoured text, or the packet of a
+/// public key (RFC 4880, 4.2: bit 7 is set, and the tag is 6).
 pub fn key_form(bytes: &[u8]) -> Option<&'static str> {
     match bytes {
         _ if bytes.starts_with(b"-----BEGIN PGP PUBLIC KEY BLOCK-----") => Some("asc"),
@@ -273,7 +277,8 @@ pub fn key_form(bytes: &[u8]) -> Option<&'static str> {
 }
 
 impl Request {
-    /// Identifies the request. The lock records the id, which shows whether it was made for this request.
+    /// Identifies the request. The lock records the id, which shows whether it was made for this
+    /// request.
     pub fn id(&self) -> Result<String> {
         Ok(hash_bytes(serde_json::to_string(self)?.as_bytes()))
     }
@@ -283,8 +288,8 @@ impl Request {
         self.profile.as_deref().map_or(&[], profile::packages)
     }
 
-    /// The version that the profile wants of `package`; nothing if `package` is `name=version` or any version
-    /// will do.
+    /// The version that the profile wants of `package`; `None` if `package` is `name=version` or
+    /// any version will do.
     pub fn pinned(&self, package: &str) -> Option<(&'static Wanted, &'static str)> {
         let wanted = self
             .of_profile()

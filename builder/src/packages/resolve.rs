@@ -1,5 +1,5 @@
-//! `cias-builder packages resolve`: finds all packages that the wanted ones need on this image, and writes
-//! the lock.
+//! `cias-builder packages resolve`: finds all packages that the wanted ones need on this image, and
+//! writes the lock.
 
 use std::path::{Path, PathBuf};
 
@@ -29,7 +29,8 @@ pub struct Report {
     pub packages: Vec<Locked>,
     /// Wanted packages that the image has.
     pub present: Vec<String>,
-    /// Packages of the image that are replaced: name, old and new version. In JSON each is an array.
+    /// Packages of the image that are replaced: name, old and new version. In JSON each is an
+    /// array.
     pub replaced: Vec<(String, String, String)>,
 }
 
@@ -124,16 +125,18 @@ fn update(apt: &Apt, number: usize, source: &Source) -> Result<()> {
     if output.code == 0 {
         return Ok(());
     }
+
     let name = &source.name;
     let complaint = output.complaint();
     if !apt.reaches(source)? {
         return Err(Class::Failed.error(format!(
-            "source {name}: found no archive at {} with the suite {} ({complaint}), wanted one: mend uri or suite, or try again when the mirror answers",
+            "source {name}: found no archive at {} with the suite {} ({complaint}), wanted one: fix uri or suite, or try again when the mirror answers",
             source.uri, source.suite
         )));
     }
 
-    // Trying the settings is more reliable than parsing apt's messages. The lists of a trial are never used.
+    // Trying the settings is more reliable than parsing apt's messages. The lists of a trial are
+    // never used.
     for (expired, sha1) in [(true, false), (false, true), (true, true)] {
         let allow_expired = source.allow_expired || expired;
         let allow_sha1 = source.allow_sha1 || sha1;
@@ -161,6 +164,7 @@ fn update(apt: &Apt, number: usize, source: &Source) -> Result<()> {
             )));
         }
     }
+
     Err(Class::BadInput.error(format!(
         "source {name}: found an archive that apt refuses ({complaint}), wanted one that is whole and signed by the given keys: name the keys that sign it, or another uri, suite or components"
     )))
@@ -169,9 +173,10 @@ fn update(apt: &Apt, number: usize, source: &Source) -> Result<()> {
 /// Refuses a component that the source's Release file does not list: apt only warns of it.
 fn has_components(source: &Source, release: &str) -> Result<()> {
     let lacks = |component: &&String| {
-        // Debian's old security archives called a component `updates/main`, but its folder `main`.
-        let folder = component.rsplit('/').next().unwrap_or_default();
-        !release.contains(&format!(" {folder}/binary-amd64/Packages"))
+        // Debian's old security archives called a component `updates/main`, but its directory
+        // `main`.
+        let directory = component.rsplit('/').next().unwrap_or_default();
+        !release.contains(&format!(" {directory}/binary-amd64/Packages"))
     };
     let Some(component) = source.components.iter().find(lacks) else {
         return Ok(());
@@ -223,17 +228,18 @@ impl World<'_> {
                 None => unknown.push(package),
             }
         }
+
         if unknown.is_empty() {
             return Ok((wanted, present));
         }
         Err(self.bad(&format!(
-            "packages: found {}, which no source has and the image neither, wanted packages of theirs: mend the names, or add a [[source]] that has them",
+            "packages: found {}, which no source has and the image neither, wanted packages of theirs: fix the names, or add a [[source]] that has them",
             unknown.join(", ")
         )))
     }
 
-    /// `package=VERSION` with the newest of `versions` for which the profile's configuration is written, or
-    /// `package` alone if the profile wants no certain version of it.
+    /// `package=VERSION` with the newest of `versions` for which the profile's configuration is
+    /// written, or `package` alone if the profile wants no certain version of it.
     fn chosen(&self, package: &str, versions: &[String]) -> Result<String> {
         let Some((wanted, version)) = self.request.pinned(package) else {
             return Ok(package.to_owned());
@@ -267,6 +273,7 @@ impl World<'_> {
                 "packages: found no way to install {names} on this image ({reason}), wanted one: add a [[source]] that has what is missing, or ask for other versions"
             )));
         }
+
         if let Some(name) = output
             .stdout
             .lines()
@@ -356,8 +363,8 @@ impl World<'_> {
         })
     }
 
-    /// The image's packages that newer versions replace. Older versions are refused, because `build` puts
-    /// only the newer one of two packages on the image.
+    /// The image's packages that newer versions replace. Older versions are refused, because
+    /// `build` puts only the newer one of two packages on the image.
     fn replaced(&self, changes: &[Change]) -> Result<Vec<(String, String, String)>> {
         let installed = self.system.installed();
         let is_newer = |new: &str, old: &str| {
@@ -427,7 +434,8 @@ impl Report {
     }
 }
 
-/// The lock of the file at `packages`. Fails if the file has changed its request since the lock was made.
+/// The lock of the file at `packages`. Fails if the file has changed its request since the lock was
+/// made.
 pub fn locked(packages: &Path, command: &str) -> Result<(PathBuf, Lock)> {
     let request = request::load(packages, command)?;
     let path = lock::path(packages);

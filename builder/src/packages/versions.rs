@@ -1,5 +1,5 @@
-//! Chooses one version of each package for the image: the installer unpacks all files, and of two versions
-//! the last by file name would stay.
+//! Chooses one version of each package for the image: the installer unpacks all files, and of two
+//! versions the last by file name would stay.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -13,9 +13,9 @@ use crate::deb::read::Whole;
 /// Where a package comes from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Origin {
-    /// A folder of `--packages`.
+    /// A directory of `--packages`.
     Site,
-    /// The vendor's image.
+    /// The stock ISO.
     Vendor,
     /// This program: the node must run the `cias-firstboot` of the same build.
     Builder,
@@ -49,8 +49,8 @@ impl Candidate {
         self.package.control.field("Package")
     }
 
-    /// The candidate with the highest rank stays: the builder's own, else the newest, and of two equal
-    /// versions the stock one.
+    /// The candidate with the highest rank stays: the builder's own, else the newest, and of two
+    /// equal versions the stock one.
     fn rank(&self) -> impl Ord + use<> {
         let version: Option<Version> = self.package.control.field("Version").parse().ok();
         let is_ours = self.origin == Origin::Builder;
@@ -64,8 +64,8 @@ impl Candidate {
     }
 }
 
-/// Splits the candidates into those that stay, and those for which there is a better version, even if in
-/// the base system. Packages that only the stock ISO has all stay.
+/// Splits the candidates into those that stay, and those for which there is a better version, even
+/// if in the base system. Packages that only the stock ISO has all stay.
 pub fn newest(base: &[Paragraph], all: Vec<Candidate>) -> (Vec<Candidate>, Vec<Candidate>) {
     let version = |package: &Paragraph| package.field("Version").parse::<Version>().ok();
     let base: BTreeMap<&str, _> = base
@@ -93,6 +93,7 @@ pub fn newest(base: &[Paragraph], all: Vec<Candidate>) -> (Vec<Candidate>, Vec<C
             best.insert(candidate.name().to_owned(), rank);
         }
     }
+
     let (stay, superseded): (Vec<_>, Vec<_>) = all.into_iter().partition(|candidate| {
         best.get(candidate.name())
             .is_none_or(|best| *best == candidate.rank())

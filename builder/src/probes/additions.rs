@@ -1,4 +1,5 @@
-//! Probes whether the image has what a build needs, and whether anything is in the way of what it adds.
+//! Probes whether the image has what a build needs, and whether anything is in the way of what it
+//! adds.
 
 use super::{Finding, Level};
 use crate::changes::{self, Additions};
@@ -36,17 +37,15 @@ pub fn packages(image: &Image, given: Vec<Found>) -> Result<Finding> {
     Ok(Finding::new(8, "packages", Level::Ok, text))
 }
 
-/// The ranges of the image that a build overwrites, if nothing of the vendor's is in the way.
+/// The ranges of the image that a build overwrites, if nothing of the stock is in the way.
 pub fn room(image: &Image, boot: &BootFiles) -> Result<(Vec<Range>, Finding)> {
     for path in [tables::COUNTRIES, tables::ZONES] {
         let is_file = image
             .resolve(path)
             .is_some_and(|entry| entry.kind == Kind::File);
-        ensure!(
-            is_file,
-            "found no {path}, which the vendor's installer reads"
-        );
+        ensure!(is_file, "found no {path}, which the stock installer reads");
     }
+
     changes::plan_changes(image, boot, Additions::default())?;
     let ranges = plan::overwritten(image)?;
     Ok((

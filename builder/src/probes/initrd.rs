@@ -86,7 +86,8 @@ struct Scan {
     init: Option<Vec<u8>>,
 }
 
-/// Walks over the segments as the kernel does (Linux init/initramfs.c): NULs between them are skipped.
+/// Walks over the segments as the kernel does (Linux init/initramfs.c): NULs between them are
+/// skipped.
 fn scan(bytes: &[u8]) -> Result<Scan> {
     let mut contents = Scan::default();
     let mut rest = bytes;
@@ -160,7 +161,8 @@ fn archive(input: &mut impl BufRead, contents: &mut Scan) -> Result<()> {
         let name = name.strip_suffix(&[0]).unwrap_or(&name);
 
         if name == b"TRAILER!!!" {
-            // A decoder must be read to its end, so that the caller finds the start of the next segment.
+            // A decoder must be read to its end, so that the caller finds the start of the next
+            // segment.
             return skip_zeros(input);
         }
         if matches!(name, b"init" | b"/init" | b"./init") && size <= MAX_INIT {

@@ -1,5 +1,5 @@
-//! Checks the vendor's installer: it must be a known one, or use only those parts of Gtk3 that our front end
-//! has.
+//! Checks the stock installer: it must be a known one, or use only those parts of Gtk3 that our
+//! front end has.
 
 use super::{Finding, Level};
 use crate::copy::hash_bytes;
@@ -50,7 +50,7 @@ const KNOWN: [(&str, &str); 8] = [
 
 /// What our front end offers, one item a line. The tests of the front end read the same list.
 const SURFACE: &str = include_str!("../../../preseed/surface.txt");
-/// Methods of Perl's own file and select objects, which the installers use beside Gtk3's.
+/// Methods of Perl's own file and select objects, which the installers use next to Gtk3's.
 const PERL_METHODS: [&str; 18] = [
     "autoflush",
     "binmode",
@@ -95,10 +95,11 @@ pub fn probe(image: &Image) -> Result<(Option<&'static str>, Finding)> {
             Finding::new(0, "installer", Level::Ok, format!("known: {name}")),
         ));
     }
+
     let script = String::from_utf8_lossy(&script);
     ensure!(
         script.contains("Gtk3"),
-        "{PROXINSTALL} is no installer of the vendor's: it does not use Gtk3"
+        "{PROXINSTALL} is no installer of Proxmox's: it does not use Gtk3"
     );
     let unknown = uncovered(&script);
     let (level, text) = if unknown.is_empty() {
@@ -183,7 +184,8 @@ fn uncovered(script: &str) -> BTreeSet<String> {
                 .rfind(|c| !(is_word(c) || c == '-'))
                 .map_or(0, |found| found + 1);
             if line[..start].ends_with('$') {
-                // The name is built at run time, and the front end then reports a page that it does not know.
+                // The name is built at run time, and the front end then reports a page that it does
+                // not know.
                 continue;
             }
             let page = format!("{}.htm", &line[start..at]);
@@ -217,6 +219,7 @@ pub fn perl(image: &Image) -> Finding {
             "/usr/bin/perl is not on the image, or it is empty",
         );
     }
+
     let versions: Vec<_> = image
         .children("/usr/share/perl")
         .chain(image.children("/usr/lib/perl"))

@@ -1,5 +1,5 @@
-//! The kernel that boots must be the one that is packaged: the vendor's installer makes an initramfs for
-//! `uname -r` in the new system (docs/facts.md 3.6).
+//! The kernel that boots must be the one that is packaged: the stock installer makes an initramfs
+//! for `uname -r` in the new system (docs/facts.md 3.6).
 
 use super::{Finding, Level};
 use crate::iso9660::{Entry, Image};
@@ -7,7 +7,8 @@ use crate::plan::PACKAGES;
 use anyhow::{Context, Result, bail};
 use std::io::Read;
 
-/// The header and the version string lie in the first sectors; see Linux Documentation/x86/boot.txt.
+/// The header and the version string are in the first sectors; see Linux
+/// Documentation/x86/boot.txt.
 const HEAD: u64 = 64 << 10;
 
 /// Version in the header of the bzImage.

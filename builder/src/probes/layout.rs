@@ -24,7 +24,7 @@ pub fn hybrid(image: &Image) -> Result<Finding> {
         Start::Own => (Level::Ok, "hybrid MBR that points to the boot loader"),
         Start::Added => (
             Level::Ok,
-            "the vendor's ISO has no hybrid MBR; `build` adds one, so that the new ISO boots from USB, too",
+            "the stock ISO has no hybrid MBR; `build` adds one, so that the new ISO boots from USB, too",
         ),
         Start::Never => (
             Level::Note,

@@ -95,6 +95,7 @@ impl Survey {
         if fatal.is_empty() {
             return Ok(());
         }
+
         Err(Class::BadInput.error(format!(
             "the image can't be used: {}; use the Proxmox VE 3.2 ISO",
             fatal.join("; ")
@@ -113,8 +114,8 @@ impl Survey {
     }
 }
 
-/// Opens the stock ISO at `path`, and fails unless servers can be installed from it with the packages in
-/// `package_dirs`. Also returns which shipped packages a build would add.
+/// Opens the stock ISO at `path`, and fails unless servers can be installed from it with the
+/// packages in `package_dirs`. Also returns which shipped packages a build would add.
 pub fn usable(
     path: &Path,
     package_dirs: &[PathBuf],
@@ -131,9 +132,9 @@ pub fn usable(
     Ok((image, selection?))
 }
 
-/// Runs all probes; every command validates an image with them. What would end a build or an installation is a
-/// fatal finding, not an error, so that one run shows everything. `given` are the packages to be added; a
-/// build passes `None`, because it checks them itself.
+/// Runs all probes; every command validates an image with them. What would end a build or an
+/// installation is a fatal finding, not an error, so that one run shows everything. `given` are the
+/// packages to be added; a build passes `None`, because it checks them itself.
 pub fn survey(image: &Image, given: Option<Vec<Found>>) -> Survey {
     let mut findings = vec![
         Finding::or_fatal(1, "layout", installer_family(image)),
@@ -180,6 +181,7 @@ pub fn survey(image: &Image, given: Option<Vec<Found>>) -> Survey {
             additions::packages(image, given),
         ));
     }
+
     findings.extend([
         layout::memory(image),
         installer::perl(image),

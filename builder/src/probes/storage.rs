@@ -34,7 +34,8 @@ pub fn to_be_built(selection: Result<Selection>) -> Finding {
     Finding::new(PROBE, NAME, level, sentences.join("; "))
 }
 
-/// What a cluster lacks that is installed from `built`, an ISO that `build` made. `None` if it lacks nothing.
+/// What a cluster lacks that is installed from `built`, an ISO that `build` made. `None` if it
+/// lacks nothing.
 pub fn as_built(built: &Image) -> Option<Finding> {
     let text = match Selection::for_image(built, &[], &[Without::Moosefs, Without::Keepalived]) {
         Ok(selection) => selection.limitations().join("; "),
@@ -43,6 +44,7 @@ pub fn as_built(built: &Image) -> Option<Finding> {
     if text.is_empty() {
         return None;
     }
+
     Some(Finding::new(
         PROBE + 1,
         "this ISO as it was built",

@@ -1,5 +1,5 @@
-//! Writes archives in the format `newc`, which the kernel unpacks into its first root file system. Layout:
-//! Linux `Documentation/early-userspace/buffer-format.txt`.
+//! Writes archives in the format `newc`, which the kernel unpacks into its first root file system.
+//! Layout: Linux `Documentation/early-userspace/buffer-format.txt`.
 
 use std::fmt::Write as _;
 
@@ -57,8 +57,8 @@ pub fn end() -> Vec<u8> {
 
 fn entry(name: &str, mode: u32, bytes: u64, (major, minor): (u32, u32)) -> Vec<u8> {
     let name_bytes = name.len() as u64 + 1;
-    // Inode, mode, owner, group, links, date, length, device, device of the entry, length of the name,
-    // checksum.
+    // Inode, mode, owner, group, links, date, length, device, device of the entry, length of the
+    // name, checksum.
     let fields = [
         0,
         mode.into(),
@@ -80,6 +80,7 @@ fn entry(name: &str, mode: u32, bytes: u64, (major, minor): (u32, u32)) -> Vec<u
         // Writing into a String cannot fail.
         let _ = write!(header, "{field:08x}");
     }
+
     header.push_str(name);
     header.push('\0');
     let end = padding(header.len() as u64);
@@ -95,7 +96,7 @@ mod tests {
     #[test]
     fn another_program_reads_what_is_written() {
         let archive = [
-            folder("dev"),
+            directory("dev"),
             device("dev/null", (1, 3)),
             whole("three", 0o600, b"abc"),
             whole("none", 0o755, b""),

@@ -1,4 +1,5 @@
-//! Answers the boot loaders' HTTP requests: decides who gets which menu, and who gets the site's data.
+//! Answers the boot loaders' HTTP requests: decides who gets which menu, and who gets the site's
+//! data.
 
 use super::http::{Answer, Desk};
 use super::menu::{self, LOADERS, Loader, SERVER};
@@ -17,7 +18,7 @@ const PXELINUX: &str = "pxelinux.cfg/";
 /// The text that pxelinux displays after a refusal.
 const WHY: &str = "why.txt";
 
-/// The state behind the web server of `pxe serve`.
+/// The state after the web server of `pxe serve`.
 pub struct Office {
     pub folder: Folder,
     /// The address of this host.
@@ -54,7 +55,8 @@ impl Office {
         self.show.tell(&client.mac, &client.address, event, detail);
     }
 
-    /// Decides what this client is to do. While `--open` lasts, an unknown client is added to the list.
+    /// Decides what this client is to do. While `--open` lasts, an unknown client is added to the
+    /// list.
     fn verdict(&self, client: &Client, disks_checked: bool) -> anyhow::Result<Verdict> {
         let is_open = self.open_until.is_some_and(|end| Instant::now() < end);
         self.register.change(|machines: &mut Machines| {
@@ -218,8 +220,8 @@ impl Office {
         Answer::Bytes([cpio::whole(name, 0o600, &region), cpio::end()].concat())
     }
 
-    /// The site region and the attempts that are left, or `None` if this client may not have the region.
-    /// A `GET` is recorded before any byte is sent.
+    /// The site region and the attempts that are left, or `None` if this client may not have the
+    /// region. A `GET` is recorded before any byte is sent.
     fn claim_site_data(
         &self,
         client: &Client,
@@ -245,7 +247,8 @@ impl Office {
         })
     }
 
-    /// Records that the client at `address` boots its installed system, as its boot check has signalled.
+    /// Records that the client at `address` boots its installed system, as its boot check has
+    /// signalled.
     pub fn installed(&self, address: Ipv4Addr) -> anyhow::Result<()> {
         let Some(client) = self.client((address, 0).into()) else {
             return Ok(());
@@ -290,6 +293,7 @@ impl Desk for Office {
         if loader.is_none() && ![menu::IMAGE, menu::SITE, WHY].contains(&path) {
             return Answer::Missing;
         }
+
         let Some(client) = self.client(address) else {
             self.show.tell(
                 "-",

@@ -1,5 +1,5 @@
-//! Runs dnsmasq, which tells servers that boot from the network where to continue, and sends them the first
-//! boot loader by TFTP.
+//! Runs dnsmasq, which tells servers that boot from the network where to continue, and sends them
+//! the first boot loader by TFTP.
 
 use anyhow::{Context, Result};
 use cias_host::mac::Mac;
@@ -67,6 +67,7 @@ impl Config<'_> {
         for mac in *without_ipxe {
             let _ = writeln!(text, "dhcp-mac=set:plain,{mac}");
         }
+
         let _ = write!(
             text,
             "pxe-service=tag:!ipxe,X86PC,CIAS,{GUARD}\npxe-service=tag:ipxe,tag:plain,X86PC,CIAS,{GUARD}\n\
@@ -87,8 +88,8 @@ pub enum Told {
 
 /// Starts dnsmasq with its configuration in `file`, and waits until it is ready or has exited.
 ///
-/// Call this from the main thread: the kernel kills dnsmasq when the calling thread ends, so that it
-/// never outlives this program.
+/// Call this from the main thread: the kernel kills dnsmasq when the calling thread ends, so that
+/// it never outlives this program.
 pub fn start(
     config: &Config,
     file: &Path,
@@ -102,7 +103,8 @@ pub fn start(
     cias_host::files::write(file, config.text(), 0o600)?;
 
     let mut child = Command::new("setpriv")
-        // If dnsmasq changed to another user or group, the kernel would clear the parent-death signal.
+        // If dnsmasq changed to another user or group, the kernel would clear the parent-death
+        // signal.
         .args([
             "--pdeathsig",
             "KILL",

@@ -1,4 +1,5 @@
-//! `cias-builder pxe ISO --out DIR`: makes the folder that servers install from over the network.
+//! `cias-builder pxe ISO --out DIR`: makes the directory that servers install from over the
+//! network.
 //!
 //! The site region is removed from the image and kept in a private subdirectory. So nothing that is
 //! served to everyone holds a secret.
@@ -24,7 +25,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use tempfile::TempDir;
 
-/// Raised when a reader of an older version could misread the folder.
+/// Raised when a reader of an older version could misread the directory.
 const FORMAT: u32 = 1;
 /// The file that describes the directory.
 const DESCRIPTION: &str = "pxe.json";
@@ -40,7 +41,8 @@ const PRIVATE: &str = "private";
 const STEP: u64 = 8 << 20;
 /// Reflinks share whole blocks of this size.
 const SHARED: u64 = 4096;
-/// The devices that the node program needs in the initramfs. Numbers: Linux `Documentation/devices.txt`.
+/// The devices that the node program needs in the initramfs. Numbers: Linux
+/// `Documentation/devices.txt`.
 const DEVICES: [(&str, (u32, u32)); 4] = [
     ("dev/console", (5, 1)),
     ("dev/kmsg", (1, 11)),
@@ -71,7 +73,7 @@ impl Folder {
         let shown = path.display();
         let text = std::fs::read(path.join(DESCRIPTION)).map_err(|_| {
             Class::BadInput.error(format!(
-                "found no {DESCRIPTION} in {shown}, wanted a folder that `cias-builder pxe ISO --out {shown}` made"
+                "found no {DESCRIPTION} in {shown}, wanted a directory that `cias-builder pxe ISO --out {shown}` made"
             ))
         })?;
         let path = path
@@ -104,13 +106,14 @@ pub struct Request<'a> {
     /// An image that `build` made.
     pub iso: &'a Path,
     pub out: &'a Path,
-    /// Whether an older folder is replaced.
+    /// Whether an older directory is replaced.
     pub force: bool,
     /// The node program, if not the embedded one.
     pub firstboot: Option<&'a Path>,
 }
 
-/// Makes the folder. After an error or Ctrl-C nothing is left behind, and an older folder is as it was.
+/// Makes the directory. After an error or Ctrl-C nothing is left after, and an older directory is
+/// as it was.
 pub fn make(request: &Request, progress: Progress, interrupt: &Interrupt) -> Result<Folder> {
     let Request {
         iso,
@@ -132,17 +135,18 @@ pub fn make(request: &Request, progress: Progress, interrupt: &Interrupt) -> Res
         .prefix(".cias-pxe-")
         .permissions(Permissions::from_mode(0o755))
         .tempdir_in(parent)
-        .with_context(|| format!("making a temporary folder in {}", parent.display()))?;
-    let folder = Folder {
+        .with_context(|| format!("making a temporary directory in {}", parent.display()))?;
+    let directory = Folder {
         path: work.path().to_owned(),
         ..content.folder
     };
     for (name, mode) in [(SERVED, 0o755), (MENUS, 0o755), (PRIVATE, 0o700)] {
-        files::make_folder(&folder.path.join(name), mode)?;
+        files::make_folder(&directory.path.join(name), mode)?;
     }
-    files::write(&folder.private("site.bin"), &content.region, 0o600)?;
+
+    files::write(&directory.private("site.bin"), &content.region, 0o600)?;
     for (loader, name) in LOADERS {
-        files::write(&folder.menu(name), content.start.menu(loader), 0o644)?;
+        files::write(&directory.menu(name), content.start.menu(loader), 0o644)?;
     }
 
     for (path, name) in &content.boot {
@@ -150,14 +154,14 @@ pub fn make(request: &Request, progress: Progress, interrupt: &Interrupt) -> Res
             .resolve(path)
             .with_context(|| format!("finding {path} on the image"))?;
         let mut from = image.reader(entry)?;
-        files::write_by(&folder.served(name), 0o644, |to| {
+        files::write_by(&directory.served(name), 0o644, |to| {
             io::copy(&mut from, to).with_context(|| format!("copying {path}"))?;
             Ok(())
         })?;
     }
 
     let mut phase = progress.phase("pack", image.size());
-    files::write_by(&folder.served(menu::IMAGE), 0o644, |to| {
+    files::write_by(&directory.served(menu::IMAGE), 0o644, |to| {
         pack(
             &file,
             image.size(),
@@ -172,8 +176,8 @@ pub fn make(request: &Request, progress: Progress, interrupt: &Interrupt) -> Res
     })?;
     phase.done();
 
-    let text = serde_json::to_string_pretty(&folder).context("describing the folder")?;
-    files::write(&folder.path.join(DESCRIPTION), text + "\n", 0o644)?;
+    let text = serde_json::to_string_pretty(&directory).context("describing the directory")?;
+    files::write(&directory.path.join(DESCRIPTION), text + "\n", 0o644)?;
     interrupt.check()?;
     put_in_place(&work, out)?;
     // The temporary name now belongs to the older directory, if there was one. Dropping removes it.
@@ -181,8 +185,8 @@ pub fn make(request: &Request, progress: Progress, interrupt: &Interrupt) -> Res
     Folder::open(out)
 }
 
-/// Renames the new directory to `out`. An older one is swapped with it atomically where the file system
-/// can, so that one of them is there at any time.
+/// Renames the new directory to `out`. An older one is swapped with it atomically where the file
+/// system can, so that one of them is there at any time.
 fn put_in_place(work: &TempDir, out: &Path) -> Result<()> {
     if out.exists() {
         match renameat_with(CWD, work.path(), CWD, out, RenameFlags::EXCHANGE) {
@@ -194,7 +198,7 @@ fn put_in_place(work: &TempDir, out: &Path) -> Result<()> {
     files::rename(work.path(), out)
 }
 
-/// Refuses to write over anything but an older folder of ours, and that only with `force`.
+/// Refuses to write over anything but an older directory of ours, and that only with `force`.
 fn replaceable(out: &Path, force: bool) -> Result<()> {
     let shown = out.display();
     let Ok(found) = out.symlink_metadata() else {
@@ -271,17 +275,18 @@ impl Content {
         if loaded_bytes > memory::MAX_LOADED.min(cpio::MAX_BYTES) {
             return Err(Class::BadInput.error(format!(
                 "{} has {} MiB, wanted at most {} for a boot over the network, where its kernel finds no more; build it with \
-                 fewer packages, or install from a CD or a stick",
+                 fewer packages, or install from a CD or a USB drive",
                 iso.display(),
                 loaded_bytes >> 20,
                 memory::MAX_LOADED >> 20
             )));
         }
+
         let about = About {
             region: u64::from(extent.block) * BLOCK,
             memory,
         };
-        let folder = Folder {
+        let directory = Folder {
             format: FORMAT,
             build_id: payload.build_id,
             memory_mib: memory,
@@ -291,7 +296,7 @@ impl Content {
             path: PathBuf::new(),
         };
         Ok(Self {
-            folder,
+            folder: directory,
             start,
             about,
             region,
@@ -314,6 +319,7 @@ fn pack(
     for (path, numbers) in DEVICES {
         head.extend(cpio::device(path, numbers));
     }
+
     head.extend(cpio::whole(&name(netboot::PROGRAM), 0o755, program));
     let file = cpio::file(&name(netboot::IMAGE), 0o600, bytes);
     // Spaces after the description align the image, so that the file system can share its blocks.

@@ -1,6 +1,6 @@
-//! The boot check for network boot: a GRUB image that the firmware loads first. It boots the system disk
-//! if this build is installed there, and otherwise loads iPXE or pxelinux. So a server whose first boot
-//! device is the network installs only once, even if the list of servers is lost.
+//! The boot check for network boot: a GRUB image that the firmware loads first. It boots the system
+//! disk if this build is installed there, and otherwise loads iPXE or pxelinux. So a server whose
+//! first boot device is the network installs only once, even if the list of servers is lost.
 
 use super::dnsmasq::INSTALLED;
 use super::folder::{Folder, TFTP};
@@ -36,9 +36,10 @@ pub struct Values<'a> {
     pub memory: u64,
 }
 
-/// Writes the file that the boot check fetches when it has found the installed system. The file lists the
-/// servers that reinstall anyway, and its download tells `serve` that a server boots its system.
-pub fn write_installed(folder: &Folder, register: &Register) -> Result<()> {
+/// Writes the file that the boot check fetches when it has found the installed system. The file
+/// lists the servers that reinstall anyway, and its download tells `serve` that a server boots its
+/// system.
+pub fn write_installed(directory: &Folder, register: &Register) -> Result<()> {
     let machines = register.read()?;
     let mut text = "# Made by cias-builder.\n".to_owned();
     for (mac, _) in machines.iter().filter(|(_, machine)| machine.reinstall) {
@@ -48,7 +49,7 @@ pub fn write_installed(folder: &Folder, register: &Register) -> Result<()> {
             "if [ \"$net_default_mac\" = {mac} ]; then set again=1; fi"
         );
     }
-    files::write(&folder.path.join(TFTP).join(INSTALLED), text, 0o644)
+    files::write(&directory.path.join(TFTP).join(INSTALLED), text, 0o644)
 }
 
 /// GRUB's configuration for the build `build_id`.

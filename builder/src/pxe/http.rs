@@ -1,5 +1,5 @@
-//! A small web server for boot loaders: `GET` and `HEAD`, one answer for each connection. The kernel
-//! copies large files from the disk to the socket directly.
+//! A small web server for boot loaders: `GET` and `HEAD`, one answer for each connection. The
+//! kernel copies large files from the disk to the socket directly.
 
 use anyhow::{Context, Result};
 use std::fs::File;
@@ -28,7 +28,8 @@ pub enum Answer {
 }
 
 pub trait Desk: Send + Sync + 'static {
-    /// Answers a request for `target`, which may have a query. A `HEAD` request must change nothing.
+    /// Answers a request for `target`, which may have a query. A `HEAD` request must change
+    /// nothing.
     fn answer(&self, target: &str, client: SocketAddr, is_get: bool) -> Answer;
 }
 
@@ -87,13 +88,14 @@ fn parse(head: &[u8]) -> Result<Option<Request>> {
     {
         return Ok(None);
     }
+
     let is_get = match request.method {
         Some("GET") => true,
         Some("HEAD") => false,
         other => anyhow::bail!("found the method {other:?}, wanted GET"),
     };
     let path = request.path.unwrap_or_default();
-    // Loaders may double the slash between folder and name.
+    // Loaders may double the slash between directory and name.
     let path = path.trim_start_matches('/').to_owned();
     let range = request
         .headers
@@ -185,6 +187,7 @@ fn send(
             &format!("Content-Range: bytes */{total}\r\n"),
         );
     }
+
     let range_headers = format!(
         "Accept-Ranges: bytes\r\nContent-Range: bytes {first}-{}/{total}\r\n",
         end.saturating_sub(1)

@@ -7,7 +7,8 @@ const KERNEL: u64 = 160 * MIB;
 const INSTALLER: u64 = 448 * MIB;
 /// The requirement is rounded up to a multiple of this.
 const STEP: u64 = 256 * MIB;
-/// Linux 2.6.32 accepts initrds only below 2 GiB (`ramdisk_max`), and the kernel itself is there, too.
+/// Linux 2.6.32 accepts initrds only below 2 GiB (`ramdisk_max`), and the kernel itself is there,
+/// too.
 pub const MAX_LOADED: u64 = (2 << 30) - 128 * MIB;
 
 /// The memory in MiB for an image of `image` bytes with packages of `packages` bytes on it.
@@ -24,11 +25,12 @@ pub fn counted(mib: u64) -> u64 {
     (mib - mib / 16) * 1024
 }
 
-/// Parses the end address of the memory in KiB, as iPXE sends it: four bytes of SMBIOS structure 19 in hex,
-/// little endian. `None` if the firmware does not report it. Source: DMTF DSP0134, 7.20.
+/// Parses the end address of the memory in KiB, as iPXE sends it: four bytes of SMBIOS structure 19
+/// in hex, little endian. `None` if the firmware does not report it. Source: DMTF DSP0134, 7.20.
 pub fn end(digits: &str) -> Option<u64> {
     let kib = u32::from_le_bytes(cias_host::hex::decode(digits)?);
-    // A small value describes a part of the first MiB, and all ones mean that another field has the value.
+    // A small value describes a part of the first MiB, and all ones mean that another field has the
+    // value.
     if kib <= SMALLEST || kib == u32::MAX {
         return None;
     }

@@ -17,7 +17,7 @@ pub const SITE: &str = "site.cpio";
 /// The query parameter with which iPXE reports the memory size when it requests a menu.
 pub const MEMORY: &str = "memory=";
 
-/// Name of the vendor's initrd number `index`.
+/// Name of the stock initrd number `index`.
 pub fn initrd(index: usize) -> String {
     format!("initrd-{}", index + 1)
 }
@@ -41,7 +41,7 @@ pub const LOADERS: [(Loader, &str); 3] = [
 
 /// What the menus boot.
 pub struct Start {
-    /// How many initrds the vendor's label has.
+    /// How many initrds the stock label has.
     pub initrds: usize,
     /// The kernel arguments.
     pub words: String,
@@ -72,8 +72,8 @@ impl Start {
         })
     }
 
-    /// Everything that is loaded after the kernel, in order. The site's data come last, because they are
-    /// handed out only once, and a failed download must not use that up.
+    /// Everything that is loaded after the kernel, in order. The site's data come last, because
+    /// they are handed out only once, and a failed download must not use that up.
     fn behind(&self) -> Vec<String> {
         (0..self.initrds)
             .map(initrd)
@@ -162,12 +162,14 @@ pub fn first(server: &str) -> String {
     )
 }
 
-/// A script that makes iPXE request the menu `name` again, with the memory size from SMBIOS structure 19.
+/// A script that makes iPXE request the menu `name` again, with the memory size from SMBIOS
+/// structure 19.
 pub fn question(name: &str) -> String {
     format!("#!ipxe\nchain http://{SERVER}/{name}?{MEMORY}${{smbios/19.8.4:hexraw}} || exit\n")
 }
 
-/// The menu for a server that may not install now. It says why, and continues with the next boot device.
+/// The menu for a server that may not install now. It says why, and continues with the next boot
+/// device.
 pub fn refusal(loader: Loader, why: &str) -> String {
     match loader {
         // The text is a file of its own, so that it stays on the screen for a while.

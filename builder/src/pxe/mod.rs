@@ -27,13 +27,13 @@ use std::time::Duration;
 #[derive(Debug, Args)]
 #[command(args_conflicts_with_subcommands = true, subcommand_negates_reqs = true)]
 pub struct PxeArgs {
-    /// What to do with a folder that was made
+    /// What to do with a directory that was made
     #[command(subcommand)]
     pub command: Option<PxeCommand>,
     /// An ISO that `build` made
     #[arg(value_name = "ISO", required = true)]
     pub iso: Option<PathBuf>,
-    /// The folder to make
+    /// The directory to make
     #[arg(long, value_name = "DIR", required = true)]
     pub out: Option<PathBuf>,
     /// Replace DIR if `pxe` made it, with its list of servers
@@ -47,17 +47,18 @@ pub struct PxeArgs {
     pub firstboot: Option<PathBuf>,
 }
 
-/// The commands for a folder.
+/// The commands for a directory.
 #[derive(Debug, Subcommand)]
 pub enum PxeCommand {
     /// Answer servers that boot from the network, until Ctrl-C
     ///
-    /// Works alongside the network's own DHCP server. A server on the list installs itself once. After that it boots
-    /// its own system, even if the network stays first in its boot order. Prints a line for each event.
-    /// Needs root, dnsmasq-base, ipxe, pxelinux, syslinux-common, grub-common and grub-pc-bin.
+    /// Works alongside the network's own DHCP server. A server on the list installs itself once.
+    /// After that it boots its own system, even if the network stays first in its boot order.
+    /// Prints a line for each event. Needs root, dnsmasq-base, ipxe, pxelinux, syslinux-common,
+    /// grub-common and grub-pc-bin.
     #[command(after_long_help = "\
-Exit codes: 0 ended by Ctrl-C; 1 not root, or a port is taken; 3 no such folder
-or interface; 4 a program is missing; 6 the folder is served already.
+Exit codes: 0 ended by Ctrl-C; 1 not root, or a port is taken; 3 no such directory
+or interface; 4 a program is missing; 6 the directory is served already.
 
 Examples:
   cias-builder pxe serve netboot --interface eth0 --allow 52:54:00:12:34:56
@@ -67,7 +68,7 @@ Examples:
     ///
     /// Without --reinstall, a server whose disk has the installed system boots that.
     #[command(after_long_help = "\
-Exit codes: 0 they may; 3 no such folder, or its list is damaged.
+Exit codes: 0 they may; 3 no such directory, or its list is damaged.
 
 Examples:
   cias-builder pxe allow netboot 52:54:00:12:34:56
@@ -78,14 +79,14 @@ Examples:
 /// Arguments of `pxe serve`.
 #[derive(Debug, Args)]
 pub struct ServeArgs {
-    /// The folder that `pxe` made
+    /// The directory that `pxe` made
     #[arg(value_name = "DIR")]
     pub folder: PathBuf,
     /// The network interface to the servers; nothing is answered on others
     #[arg(long, value_name = "IF")]
     pub interface: String,
-    /// Let the server with this MAC address install, or `site` for all that the site file lists; may be
-    /// given several times
+    /// Let the server with this MAC address install, or `site` for all that the site file lists;
+    /// may be given several times
     #[arg(long, value_name = "MAC", value_parser = allowed)]
     pub allow: Vec<AllowedServers>,
     /// Let every server install that boots within this time, such as 30m
@@ -97,15 +98,16 @@ pub struct ServeArgs {
     /// Lease these addresses, on a network without a DHCP server
     #[arg(long, value_name = "FIRST-LAST", value_parser = range)]
     pub dhcp: Option<(Ipv4Addr, Ipv4Addr)>,
-    /// Don't use the iPXE in the firmware of the server with this MAC address; may be given several times
+    /// Don't use the iPXE in the firmware of the server with this MAC address; may be given several
+    /// times
     ///
     /// Use this if that iPXE hangs or lacks HTTP. The server then gets another iPXE.
     #[arg(long, value_name = "MAC", value_parser = register::mac)]
     pub without_ipxe: Vec<Mac>,
     /// Load the image with pxelinux on the server with this MAC address; may be given several times
     ///
-    /// Use this for a NIC that iPXE has no driver for. pxelinux uses the firmware's driver, which can be
-    /// slow.
+    /// Use this for a NIC that iPXE has no driver for. pxelinux uses the firmware's driver, which
+    /// can be slow.
     #[arg(long, value_name = "MAC", value_parser = register::mac)]
     pub pxelinux: Vec<Mac>,
     /// Print events as lines of JSON
@@ -116,7 +118,7 @@ pub struct ServeArgs {
 /// Arguments of `pxe allow`.
 #[derive(Debug, Args)]
 pub struct AllowArgs {
-    /// The folder that `pxe` made
+    /// The directory that `pxe` made
     #[arg(value_name = "DIR")]
     pub folder: PathBuf,
     /// The servers' MAC addresses
@@ -125,7 +127,8 @@ pub struct AllowArgs {
     /// Install even over a finished installation: ALL DATA ON THE SYSTEM DISK IS LOST
     #[arg(long)]
     pub reinstall: bool,
-    /// Give them the site's data up to N times, so that they start over by themselves after a power cut
+    /// Give them the site's data up to N times, so that they start over by themselves after a power
+    /// cut
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u8).range(1..))]
     pub times: u8,
 }

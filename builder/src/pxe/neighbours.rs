@@ -23,6 +23,7 @@ pub fn address(runner: &dyn Runner, interface: &str) -> Result<(Ipv4Addr, Ipv4Ad
             known.join(", ")
         )));
     }
+
     let output =
         runner.run(&Command::new("ip").args(["-4", "-o", "address", "show", "dev", interface]))?;
     read_address(&output.stdout).ok_or_else(|| {
@@ -40,8 +41,9 @@ fn read_address(output: &str) -> Option<(Ipv4Addr, Ipv4Addr)> {
     Some((network.addr(), network.netmask()))
 }
 
-/// The MAC address of a client, from the kernel's ARP table. A client cannot choose it in its request, only
-/// by sending frames with another server's address. A client in another network has none.
+/// The MAC address of a client, from the kernel's ARP table. A client cannot choose it in its
+/// request, only by sending frames with another server's address. A client in another network has
+/// none.
 pub fn mac(table: &Path, client: IpAddr) -> Option<String> {
     let table = std::fs::read_to_string(table)
         .inspect_err(|error| log::warn!("can't read {}: {error}", table.display()))

@@ -1,5 +1,5 @@
-//! The list of the servers that may install, and of how often they got the site's data. It is kept in a
-//! file, which `pxe serve` and `pxe allow` may change at the same time.
+//! The list of the servers that may install, and of how often they got the site's data. It is kept
+//! in a file, which `pxe serve` and `pxe allow` may change at the same time.
 
 use anyhow::{Context, Result};
 use cias_host::files;
@@ -59,8 +59,8 @@ impl Machine {
     }
 }
 
-/// Decides what a server is to do that requests its menu. `disks_checked` says that the boot check has
-/// found no installed system.
+/// Decides what a server is to do that requests its menu. `disks_checked` says that the boot check
+/// has found no installed system.
 pub fn judge(machine: Option<&Machine>, disks_checked: bool) -> Verdict {
     match machine {
         None => Verdict::Refuse("this server is not on the list of those that may install"),
@@ -164,9 +164,9 @@ mod tests {
 
     #[test]
     fn the_list_survives_and_damage_is_not_written_over() {
-        let folder = tempfile::tempdir().unwrap();
+        let directory = tempfile::tempdir().unwrap();
         let register = Register {
-            path: folder.path().join("machines.json"),
+            path: directory.path().join("machines.json"),
         };
         register
             .change(|machines| machines.insert("a".into(), Machine::allowed()))

@@ -28,7 +28,8 @@ struct LoaderFile {
     package: &'static str,
 }
 
-/// iPXE with its own drivers. With the firmware's driver, which pxelinux uses, an image may take an hour.
+/// iPXE with its own drivers. With the firmware's driver, which pxelinux uses, an image may take an
+/// hour.
 const IPXE: LoaderFile = LoaderFile {
     name: "ipxe.lkrn",
     directory: "/usr/lib/ipxe",
@@ -206,8 +207,8 @@ fn handle_events(handler: &Office, events: &mpsc::Receiver<ServeEvent>) -> Resul
     }
 }
 
-/// Adds the servers of `--allow` to the list, and returns its length. Servers on the list keep their
-/// state, so restarting `serve` lets none of them install again.
+/// Adds the servers of `--allow` to the list, and returns its length. Servers on the list keep
+/// their state, so restarting `serve` lets none of them install again.
 fn add_allowed_servers(
     directory: &Folder,
     server_list: &Register,
@@ -242,7 +243,8 @@ fn macs_in_site(directory: &Folder) -> Result<Vec<String>> {
     Ok(macs)
 }
 
-/// Writes the first boot loaders, which are made for this host's `address`, and returns their directory.
+/// Writes the first boot loaders, which are made for this host's `address`, and returns their
+/// directory.
 fn fill_tftp_root(
     runner: &Host,
     directory: &Folder,
@@ -283,7 +285,8 @@ fn fill_tftp_root(
     Ok(root)
 }
 
-/// `cias-builder pxe allow`: lets servers install, even those that have before. Returns the message.
+/// `cias-builder pxe allow`: lets servers install, even those that have before. Returns the
+/// message.
 pub fn let_install(args: &AllowArgs) -> Result<String> {
     let directory = Folder::open(&args.folder)?;
     let server_list = server_list_of(&directory);

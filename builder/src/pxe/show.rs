@@ -81,7 +81,8 @@ impl Show {
         }
     }
 
-    /// Returns a callback that reports a download of the image. It takes the bytes sent and their total.
+    /// Returns a callback that reports a download of the image. It takes the bytes sent and their
+    /// total.
     pub fn download(&self, mac: &str, address: &str) -> impl FnMut(u64, u64) + Send + 'static {
         let reporter = self.clone();
         let mac = mac.to_owned();

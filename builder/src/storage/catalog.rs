@@ -1,4 +1,5 @@
-//! What each shipped package is made from: pinned source archives of Debian, our patches and recipes, and its control files.
+//! What each shipped package is made from: pinned source archives of Debian, our patches and
+//! recipes, and its control files.
 
 use crate::copy::hash_bytes;
 
@@ -109,8 +110,8 @@ const MOOSEFS: Source = Source {
     licence_files: &["COPYING"],
 };
 
-/// This is the version of Debian 12, which is known to run on kernel 2.6.32. That of Debian 13 locks its pid files in a way that
-/// needs kernel 3.15.
+/// This is the version of Debian 12, which is known to run on kernel 2.6.32. That of Debian 13
+/// locks its pid files in a way that needs kernel 3.15.
 const KEEPALIVED: Source = Source {
     name: "keepalived",
     upstream: SourceArchive {
@@ -235,6 +236,7 @@ impl ShippedPackage {
             parts.extend(source.licence_files);
             parts.push(source.recipe.text);
         }
+
         for (name, script) in definition
             .maintainer_scripts
             .iter()

@@ -47,8 +47,8 @@ pub fn require_tools() -> Result<()> {
     )))
 }
 
-/// Compiles `source` in `work`/NAME from its archives in `archives`. Programs end up in `work`/installed.
-/// If the recipe fails, its output is kept in `log`.
+/// Compiles `source` in `work`/NAME from its archives in `archives`. Programs end up in
+/// `work`/installed. If the recipe fails, its output is kept in `log`.
 pub fn compile(
     runner: &dyn Runner,
     source: &Source,
@@ -72,6 +72,7 @@ pub fn compile(
         unpack(debian.file_name(), &[])?;
         patches = debian_patches(&tree.join("debian/patches"))?;
     }
+
     patches.extend(
         source
             .patches

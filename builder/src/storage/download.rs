@@ -1,4 +1,5 @@
-//! Downloads source archives from a Debian mirror. Each is checked against its pinned SHA-256, so the mirror need not be trusted.
+//! Downloads source archives from a Debian mirror. Each is checked against its pinned SHA-256, so
+//! the mirror need not be trusted.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;

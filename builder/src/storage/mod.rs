@@ -1,4 +1,5 @@
-//! The packages that `build` adds by default: `MooseFS`, keepalived and iptables, as static programs that run on Proxmox VE 3.2.
+//! The packages that `build` adds by default: `MooseFS`, keepalived and iptables, as static
+//! programs that run on Proxmox VE 3.2.
 //!
 //! `builder/storage` holds what they are made from, besides Debian's source archives.
 
@@ -18,9 +19,11 @@ pub use store::obtain;
 /// Where source archives come from.
 #[derive(Clone, Debug, Default, Args)]
 pub struct MirrorArgs {
-    /// The Debian mirror for the sources of MooseFS and keepalived [default: the one in this host's apt configuration]
+    /// The Debian mirror for the sources of MooseFS and keepalived [default: the one in this host's
+    /// apt configuration]
     ///
-    /// It is used only if these packages have to be compiled: once, after `cargo install`. URL is the directory that holds `pool`.
+    /// It is used only if these packages have to be compiled: once, after `cargo install`. URL is
+    /// the directory that holds `pool`.
     #[arg(long, value_name = "URL")]
     pub mirror: Option<String>,
 }

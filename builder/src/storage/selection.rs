@@ -42,7 +42,8 @@ impl Selection {
         Self::new(names, without)
     }
 
-    /// The selection when no ISO is at hand. Assumes that it has Python and iptables, as Debian 7 does.
+    /// The selection when no ISO is at hand. Assumes that it has Python and iptables, as Debian 7
+    /// does.
     pub fn for_any_image(given: &[Found], without: &[Without]) -> Result<Self> {
         let mut names = names_of(given)?;
         names.extend(["python", "iptables"].map(str::to_owned));
@@ -60,7 +61,8 @@ impl Selection {
         if !selection.has_keepalived() && !without.contains(&Without::Keepalived) {
             selection.add(ShippedPackage::Keepalived);
         }
-        // Nodes reach the metadata server at the virtual IP address, so MooseFS is of no use without keepalived.
+        // Nodes reach the metadata server at the virtual IP address, so MooseFS is of no use
+        // without keepalived.
         if selection.has_keepalived()
             && !selection.has_moosefs()
             && !without.contains(&Without::Moosefs)
@@ -145,7 +147,8 @@ fn is_moosefs(package: &str) -> bool {
         || package == ShippedPackage::MooseFs.name()
 }
 
-/// Refuses what every node would refuse after its installation: a part of `MooseFS`, or two versions of it.
+/// Refuses what every node would refuse after its installation: a part of `MooseFS`, or two
+/// versions of it.
 fn require_complete_moosefs(present: &BTreeSet<String>) -> Result<()> {
     let found: Vec<&str> = present
         .iter()
@@ -178,6 +181,7 @@ fn require_complete_moosefs(present: &BTreeSet<String>) -> Result<()> {
     if missing.is_empty() {
         return Ok(());
     }
+
     Err(Class::BadInput.error(format!(
         "--packages: found a part of MooseFS ({}), wanted also {}: add these, or remove the others to get the MooseFS that comes \
          with cias-builder",

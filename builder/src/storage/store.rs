@@ -1,4 +1,5 @@
-//! Finds a shipped package beside this program or in the user's cache, and makes it if it is in neither place.
+//! Finds a shipped package next to this program or in the user's cache, and makes it if it is in
+//! neither place.
 
 use std::path::{Path, PathBuf};
 use std::time::Instant;
@@ -32,13 +33,15 @@ pub fn obtain(
     Ok(obtained)
 }
 
-/// Where the .deb and the .tar.gz of `cias-builder` put the packages: `lib/cias-builder` beside its `bin`.
+/// Where the .deb and the .tar.gz of `cias-builder` put the packages: `lib/cias-builder` next to
+/// its `bin`.
 fn installed_directory() -> Option<PathBuf> {
     let program = std::env::current_exe().ok()?;
     Some(program.parent()?.parent()?.join("lib/cias-builder"))
 }
 
-/// The package in `directory`, unless it is missing or was made from other inputs than this program's.
+/// The package in `directory`, unless it is missing or was made from other inputs than this
+/// program's.
 fn read_current(package: ShippedPackage, directory: &Path) -> Option<Vec<u8>> {
     let name = package.file_name();
     let bytes = std::fs::read(directory.join(&name)).ok()?;
@@ -101,7 +104,8 @@ fn make(
         download::fetch(&runner, archive, mirror, &archives)?;
     }
 
-    // The cache may be below a home directory with blanks in its name, which makefiles cannot handle.
+    // The cache may be below a home directory with blanks in its name, which makefiles cannot
+    // handle.
     let work = tempfile::Builder::new().prefix("cias-compile-").tempdir();
     let work = work.context("creating a directory to compile in; set TMPDIR")?;
     for (index, source) in sources.iter().enumerate() {

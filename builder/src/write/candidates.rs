@@ -66,8 +66,8 @@ impl Candidates {
         Ok(Self(candidates))
     }
 
-    /// The disk that `device` names, if it may be overwritten. Unless it is a USB drive or an SD card, `fixed`
-    /// must name it again.
+    /// The disk that `device` names, if it may be overwritten. Unless it is a USB drive or an SD
+    /// card, `fixed` must name it again.
     pub fn choose(
         runner: &dyn Runner,
         iso: &Iso,
@@ -91,7 +91,7 @@ impl Candidates {
             .find(|found| found.disk.name == name.replace('!', "/"));
         let found = found.ok_or_else(|| {
             Class::Refused.error(format!(
-                "{shown} is neither a stick nor a card nor a disk; {list_hint}"
+                "{shown} is neither a USB drive nor a card nor a disk; {list_hint}"
             ))
         })?;
         if is_partition {
@@ -234,8 +234,8 @@ fn number(path: &Path) -> Result<String, String> {
     }
 }
 
-/// The kernel's name of the disk with the device `number`, or with the partition that has it; and whether
-/// it is a partition.
+/// The kernel's name of the disk with the device `number`, or with the partition that has it; and
+/// whether it is a partition.
 fn whole(number: &str) -> Option<(String, bool)> {
     let sysfs_path = std::fs::canonicalize(format!("/sys/dev/block/{number}")).ok()?;
     let is_partition = sysfs_path.join("partition").exists();

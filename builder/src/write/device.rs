@@ -10,8 +10,8 @@ use std::io::ErrorKind;
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::time::Duration;
 
-/// How often the kernel is asked to read the new partition table. It refuses while another program has a
-/// partition open.
+/// How often the kernel is asked to read the new partition table. It refuses while another program
+/// has a partition open.
 const ATTEMPTS: u32 = 10;
 /// Between attempts, because there is no notification when that program closes the partition.
 const PAUSE: Duration = Duration::from_millis(100);
@@ -50,11 +50,12 @@ pub fn is_same(held: &File, disk: &Candidate) -> Result<()> {
     )))
 }
 
-/// Makes the kernel reread the partition table, after the disk was closed. Returns a note for the user if
-/// the kernel still shows the old partitions.
+/// Makes the kernel reread the partition table, after the disk was closed. Returns a note for the
+/// user if the kernel still shows the old partitions.
 pub fn read_table(runner: &dyn Runner, disk: &Candidate) -> Option<String> {
     let path = disk.disk.path.to_string_lossy();
-    // udev examines each disk that was written. Without udev, `settle` fails and there is nothing to wait for.
+    // udev examines each disk that was written. Without udev, `settle` fails and there is nothing
+    // to wait for.
     let settle = Command::new("udevadm").args(["settle", "--timeout=10"]);
     let call = Command::new("blockdev").args(["--rereadpt", &*path]);
     for _ in 0..ATTEMPTS {
@@ -77,6 +78,7 @@ pub fn read_table(runner: &dyn Runner, disk: &Candidate) -> Option<String> {
     if disk.disk.partitions.is_empty() {
         return None;
     }
+
     Some(format!(
         "this machine still shows the old partitions of {path}, until it is put in again"
     ))

@@ -23,11 +23,12 @@ impl Iso {
         let sector = image.raw(0, 512, 512)?;
         if sector[510..] != [0x55, 0xAA] || sector[..440].iter().all(|byte| *byte == 0) {
             return Err(Class::BadInput.error(format!(
-                "{} starts from a CD and not from a stick: its first sector has no boot code; burn it to a CD, or use an \
+                "{} starts from a CD and not from a USB drive: its first sector has no boot code; burn it to a CD, or use an \
                  ISO that `build` makes of it",
                 path.display()
             )));
         }
+
         let is_ours = image.get(manifest::PATH).is_some();
         Ok(Self {
             path: path.to_owned(),

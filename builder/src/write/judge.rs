@@ -22,7 +22,7 @@ const PASSING: Duration = Duration::from_secs(2);
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Kind {
-    /// A USB stick, or a card in a USB reader.
+    /// A USB drive, or a card in a USB reader.
     Stick,
     /// An SD card.
     Card,
@@ -68,6 +68,7 @@ fn refusal(disk: &Disk, bytes: u64) -> Option<String> {
     if disk.swap {
         return Some("it holds swap space in use; end that by `swapoff` first".into());
     }
+
     if !disk.holders.is_empty() {
         return Some(format!(
             "{} is built on it; stop that first",
@@ -102,8 +103,8 @@ fn refusal(disk: &Disk, bytes: u64) -> Option<String> {
     None
 }
 
-/// Whether `iso` is on the disk, is the disk, or is the backing file of this loop device. `numbers` are the
-/// device numbers of the disk and its partitions.
+/// Whether `iso` is on the disk, is the disk, or is the backing file of this loop device. `numbers`
+/// are the device numbers of the disk and its partitions.
 fn carries(root: &Sysroot, disk: &Disk, numbers: &[&str], iso: &Path) -> bool {
     let Ok(iso) = std::fs::metadata(iso) else {
         return false;
@@ -120,7 +121,8 @@ fn carries(root: &Sysroot, disk: &Disk, numbers: &[&str], iso: &Path) -> bool {
         })
 }
 
-/// Describes a user of the disk that its facts do not show: a loop device, or a program that writes to it.
+/// Describes a user of the disk that its facts do not show: a loop device, or a program that writes
+/// to it.
 fn used(runner: &dyn Runner, root: &Sysroot, numbers: &[&str]) -> Result<Option<String>> {
     let is_below = |name: &String| {
         let found = backing(root, name).and_then(|path| std::fs::metadata(path).ok());
@@ -134,17 +136,20 @@ fn used(runner: &dyn Runner, root: &Sysroot, numbers: &[&str]) -> Result<Option<
             "/dev/{name} is built on it; run `losetup --detach /dev/{name}` first"
         )));
     }
+
     let writers = lasting(runner, root, numbers)?;
     if writers.is_empty() {
         return Ok(None);
     }
+
     Ok(Some(format!(
         "{} has it open for writing; end that first",
         writers.join(", ")
     )))
 }
 
-/// The programs that still have a disk open after a while. Tools that scan all disks open each one briefly.
+/// The programs that still have a disk open after a while. Tools that scan all disks open each one
+/// briefly.
 fn lasting(runner: &dyn Runner, root: &Sysroot, numbers: &[&str]) -> Result<Vec<String>> {
     let mut programs = Vec::new();
     Wait::fast(runner, PASSING).until(|| {
@@ -159,7 +164,8 @@ fn backing(root: &Sysroot, name: &str) -> Option<String> {
     root.attribute(&format!("/sys/block/{name}/loop/backing_file"))
 }
 
-/// How a disk is attached. A USB flash drive reports that it is removable; a disk in a USB case does not.
+/// How a disk is attached. A USB flash drive reports that it is removable; a disk in a USB case
+/// does not.
 pub fn kind(root: &Sysroot, disk: &Disk) -> Kind {
     let name = disk.name.replace('/', "!");
     let has_attribute = |attribute: &str, value: &str| {
@@ -194,7 +200,7 @@ mod tests {
     use std::io::Cursor;
     use std::os::unix::fs::symlink;
 
-    /// A stick that nothing uses.
+    /// A USB drive that nothing uses.
     fn stick() -> Disk {
         Disk {
             name: "sdb".into(),
@@ -221,7 +227,7 @@ mod tests {
         }
     }
 
-    /// Gives the stick one partition, with `mark` at its beginning.
+    /// Gives the USB drive one partition, with `mark` at its beginning.
     fn holding(disk: &mut Disk, mark: &[u8]) {
         let mut bytes = vec![0; 1 << 20];
         bytes[..mark.len()].copy_from_slice(mark);
@@ -305,8 +311,8 @@ mod tests {
                 Kind::Fixed,
             ),
         ] {
-            let folder = tempfile::tempdir().unwrap();
-            let device = folder
+            let directory = tempfile::tempdir().unwrap();
+            let device = directory
                 .path()
                 .join("sys/devices")
                 .join(place)
@@ -315,10 +321,10 @@ mod tests {
                 fs::create_dir_all(device.join(name).parent().unwrap()).unwrap();
                 fs::write(device.join(name), text).unwrap();
             }
-            fs::create_dir_all(folder.path().join("sys/block")).unwrap();
-            symlink(&device, folder.path().join("sys/block/sdb")).unwrap();
+            fs::create_dir_all(directory.path().join("sys/block")).unwrap();
+            symlink(&device, directory.path().join("sys/block/sdb")).unwrap();
             assert_eq!(
-                kind(&Sysroot::new(folder.path()), &stick()),
+                kind(&Sysroot::new(directory.path()), &stick()),
                 wanted,
                 "{place} {attributes:?}"
             );

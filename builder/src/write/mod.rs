@@ -1,7 +1,7 @@
-//! `cias-builder write`: puts an ISO onto a stick, a card or a disk.
+//! `cias-builder write`: puts an ISO onto a USB drive, a card or a disk.
 //!
-//! [`candidates`] lists the disks, [`judge`] says why one is refused, [`device`] opens the chosen one
-//! exclusively, and [`transfer`] writes and compares.
+//! [`candidates`] lists the disks, [`judge`] says why one is refused, [`device`] opens the chosen
+//! one exclusively, and [`transfer`] writes and compares.
 
 mod candidates;
 mod device;
@@ -41,10 +41,10 @@ pub struct WriteArgs {
     /// The ISO, or the drive that it is in
     #[arg(value_name = "ISO")]
     pub iso: PathBuf,
-    /// The stick, card or disk that is overwritten; without it, all are listed
+    /// The USB drive, card or disk that is overwritten; without it, all are listed
     #[arg(value_name = "DEVICE")]
     pub device: Option<PathBuf>,
-    /// Take DEVICE although it is neither a USB stick nor an SD card; name it again here
+    /// Take DEVICE although it is neither a USB drive nor an SD card; name it again here
     ///
     /// A disk that is in use is refused all the same.
     #[arg(long, value_name = "DEVICE", requires = "device")]
@@ -91,6 +91,7 @@ pub fn write(args: &WriteArgs) -> Result<()> {
     for warning in &warnings {
         output::note(warning);
     }
+
     eprint!("{}", chosen.loss());
     if !args.yes {
         interrupt.at_once(|| agreed(&iso))?;
@@ -124,6 +125,7 @@ pub fn write(args: &WriteArgs) -> Result<()> {
             warnings,
         });
     }
+
     let next = if chosen.is_portable() {
         "You can pull it out."
     } else {
@@ -144,6 +146,7 @@ fn agreed(iso: &Iso) -> Result<()> {
             "there is no terminal to ask at, and --yes was not given",
         ));
     }
+
     eprint!("Write {} to it? (yes/no) ", iso.shown());
     std::io::stderr().flush().context("asking")?;
     let mut answer = String::new();

@@ -1,8 +1,8 @@
 //! Writes an ISO to a disk, reads it back and compares.
 //!
-//! Both bypass the page cache, so that the progress is real and the compared bytes come from the disk.
-//! The first chunk is written last: until then the disk looks blank, and no server boots from half an
-//! image.
+//! Both bypass the page cache, so that the progress is real and the compared bytes come from the
+//! disk. The first chunk is written last: until then the disk looks blank, and no server boots from
+//! half an image.
 
 use crate::iso9660::Source;
 use crate::progress::{Phase, Progress};
@@ -160,7 +160,7 @@ impl<M: Medium> Transfer<'_, M> {
         {
             return Err(self.broken(
                 tail_offset,
-                "gives back other bytes than were written, as if it had less room than it says",
+                "gives back other bytes than were written, as if it had less capacity than it says",
             ));
         }
         Ok(())
@@ -234,7 +234,7 @@ mod tests {
     use super::*;
     use std::cell::RefCell;
 
-    /// A stick in memory, with a fault.
+    /// A USB drive in memory, with a fault.
     struct Stick {
         bytes: RefCell<Vec<u8>>,
         fault: Fault,
@@ -244,7 +244,7 @@ mod tests {
     #[derive(Clone, Copy, Debug, PartialEq)]
     enum Fault {
         None,
-        /// It has only so many bytes, and begins again from the first behind them.
+        /// It has only so many bytes, and begins again from the first after them.
         Smaller(usize),
         /// This byte always reads as 0xff.
         Stuck(usize),
@@ -315,7 +315,7 @@ mod tests {
 
     const SIZE: usize = (12 << 20) + 512;
 
-    /// Writes the ISO to a stick that is full of old data.
+    /// Writes the ISO to a USB drive that is full of old data.
     fn written(fault: Fault) -> (Vec<u8>, Result<()>) {
         let interrupt = Interrupt::default();
         let stick = Stick {
@@ -357,7 +357,7 @@ mod tests {
     #[test]
     fn a_stick_that_lies_or_fails_is_named_as_broken() {
         for (fault, wanted) in [
-            (Fault::Smaller(10 << 20), "less room than it says"),
+            (Fault::Smaller(10 << 20), "less capacity than it says"),
             (Fault::Smaller(8 << 20), "gives back other bytes"),
             (
                 Fault::Stuck(5 << 20),

@@ -15,8 +15,8 @@ struct Site {
 impl Site {
     /// A handler with one server on its list, which connects from 127.0.0.1.
     fn new() -> Self {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().to_owned();
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().to_owned();
         for (name, text) in [
             ("menus/boot.ipxe", "ipxe installs from @SERVER@"),
             ("menus/pxelinux.cfg", "pxelinux installs from @SERVER@"),
@@ -33,6 +33,7 @@ impl Site {
             std::fs::create_dir_all(path.join(name).parent().unwrap()).unwrap();
             std::fs::write(path.join(name), text).unwrap();
         }
+
         let register = Register {
             path: path.join("private/machines.json"),
         };
@@ -61,7 +62,7 @@ impl Site {
             allow: "allow".into(),
         };
         Self {
-            _folder: folder,
+            _folder: directory,
             office,
         }
     }
@@ -116,6 +117,7 @@ fn an_interrupted_installation_goes_on_as_often_as_was_allowed() {
         );
         assert!(site.ask("site.cpio").contains("the site"));
     }
+
     assert!(site.ask("pxelinux.cfg/default").contains("localboot"));
     assert!(
         site.ask("why.txt").contains("as often as it may")
@@ -133,11 +135,13 @@ fn an_installed_server_installs_again_once_if_that_was_allowed() {
         .register
         .change(|machines| machines.get_mut(MAC).unwrap().allow(true, 1))
         .unwrap();
-    // The boot check still finds the old system, and signals that before it reads that it is to reinstall.
+    // The boot check still finds the old system, and signals that before it reads that it is to
+    // reinstall.
     site.office.installed(Ipv4Addr::LOCALHOST).unwrap();
     for menu in [MENU, "pxelinux.cfg/default"] {
         assert!(site.ask(menu).contains("installs"), "{menu}");
     }
+
     guard::write_installed(&site.office.folder, &site.office.register).unwrap();
     let named = || {
         std::fs::read_to_string(site.office.folder.path.join("tftp/installed"))
@@ -164,6 +168,7 @@ fn others_get_neither_menu_nor_site_unless_the_window_is_open() {
     ] {
         assert!(site.get(path, client).is_none(), "{path} {client}");
     }
+
     for path in [
         "private/site.bin",
         "../private/site.bin",
@@ -174,6 +179,7 @@ fn others_get_neither_menu_nor_site_unless_the_window_is_open() {
     ] {
         assert!(site.get(path, "127.0.0.1").is_none(), "{path}");
     }
+
     assert_eq!(site.get("kernel", other).unwrap(), "the kernel");
     site.office.open_until = Some(Instant::now() + Duration::from_mins(1));
     assert!(site.get(MENU, other).unwrap().contains("installs"));
