@@ -137,7 +137,7 @@ impl<'a> Bundle<'a> {
             Err(error) if is_full(&error) => {
                 let written = self.scratch.stream_position().context(SPOOLING)?;
                 self.scratch.set_len(0).context(SPOOLING)?;
-                let remedy = "make room there, or name a file elsewhere with --out";
+                let remedy = "free some space there, or name a file elsewhere with --out";
                 Ok(Spooled::Full {
                     written,
                     reason: format!("{error:#}: {remedy}"),

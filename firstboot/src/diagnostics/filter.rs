@@ -52,7 +52,7 @@ impl Filter {
         let mut spellings = HashSet::new();
         for secret in secrets {
             // The whole is needed as well, because a binary key has no meaningful lines.
-            forms.extend(forms_of(secret));
+            spellings.extend(forms_of(secret));
             for line in secret.split(|byte| *byte == b'\n').map(<[u8]>::trim_ascii) {
                 // A PEM mark is no secret, and the block that it begins is hidden anyway.
                 if !line.starts_with(b"-----") {

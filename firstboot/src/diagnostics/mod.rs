@@ -99,17 +99,17 @@ pub fn support(request: &Request) -> Result<Written> {
         Ok(())
     })?;
 
-    let size = path
+    let bytes = path
         .metadata()
         .with_context(|| format!("reading {}", path.display()))?
         .len();
     log::info!(
-        "{size} bytes; look into it before you send it: names, addresses and public keys are in it"
+        "{bytes} bytes; look into it before you send it: names, addresses and public keys are in it"
     );
     Ok(Written {
         schema: 1,
         path,
-        size,
+        size: bytes,
         manifest,
     })
 }

@@ -278,7 +278,7 @@ fn strangers(_: &System, node: &Node) -> Result<Vec<Finding>> {
         };
         let address = own.address;
         let found = format!(
-            "the machine with the network port {holder} answers for its address {address}, and gets some of its packets: give that machine another address, or unplug it"
+            "the machine with the MAC address {holder} answers for its address {address}, and gets some of its packets: give that machine another address, or unplug it"
         );
         findings.push(node.finding(Kind::Stranger, found));
     }

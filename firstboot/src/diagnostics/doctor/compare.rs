@@ -122,7 +122,7 @@ fn unreachable_finding(me: &str, node: &Patient) -> Option<Finding> {
                 .cured_by("service ssh start; cias doctor --fix"),
         );
     }
-    let found = format!("{name} is silent: switch it on, or remove it if it is off for good");
+    let found = format!("{name} is unreachable: power it on, or remove it if it is off for good");
     Some(Finding::new(Kind::Silent, me, found).cured_by(format!("cias remove {name}")))
 }
 
@@ -255,7 +255,7 @@ fn missing_quorum_findings(me: &str, answered: &[Answered], off: &[&Peer]) -> Ve
     let mut findings = Vec::new();
     for Peer { name, .. } in off {
         let why =
-            format!("the vote of {name} is missing; switch it on, or make sure that it is off");
+            format!("the vote of {name} is missing; power it on, or make sure that it is off");
         let remedy = if nodes_vote {
             format!("cias dead {name}")
         } else {
@@ -276,7 +276,7 @@ fn masters(me: &str, answered: &[Answered], is_majority_lost: bool) -> Vec<Findi
         .iter()
         .any(|(_, report)| report.hears_master == Some(true));
     if is_majority_lost && !without_master.is_empty() && !is_master_heard {
-        let found = "there is no Master, so that MooseFS waits and guests may be frozen: switch more nodes on, or go on without them";
+        let found = "there is no Master, so that MooseFS waits and guests may be frozen: power more nodes on, or go on without them";
         return vec![Finding::new(Kind::NoMaster, me, found).cured_by("cias promote --alone")];
     }
 

@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use anyhow::{Result, ensure};
+use cias_platform::pmxcfs;
 use cias_platform::pmxcfs::STORAGE_CFG;
 use cias_platform::storage::{self, MOOSEFS_MOUNT_POINT};
 
@@ -168,7 +169,7 @@ pub(super) fn set_writethrough(system: &System, id: u32) -> Result<()> {
     if repaired.drives.is_empty() {
         return Ok(());
     }
-    cias_platform::pmxcfs::write_shared(&root.path(&file), files::encoded(&repaired.text))
+    pmxcfs::write_shared(&root.path(&file), files::encoded(&repaired.text))
 }
 
 #[cfg(test)]

@@ -6,6 +6,7 @@ use anyhow::{Context, Result};
 use cias_platform::cluster::conf::LOCAL_COPY;
 use cias_platform::cluster::pvecm;
 use cias_platform::guests::commands;
+use cias_platform::pmxcfs;
 use cias_platform::pmxcfs::{BACKUP_SCHEDULE, CLUSTER_CONF};
 use nix::sys::signal::Signal;
 use serde::{Deserialize, Serialize};
@@ -83,13 +84,12 @@ impl Fix {
                 files::encoded(&root.text(CLUSTER_CONF)?),
                 0o640,
             ),
-            Self::ClusterConf => cias_platform::pmxcfs::write_shared(
+            Self::ClusterConf => pmxcfs::write_shared(
                 &root.path(CLUSTER_CONF),
                 files::encoded(&root.text(LOCAL_COPY)?),
             ),
             Self::Credentials => {
-                let certificate =
-                    cias_platform::pmxcfs::node_tls_certificate(&journal::place(root)?.name);
+                let certificate = pmxcfs::node_tls_certificate(&journal::place(root)?.name);
                 if configuration::is_of_another_cluster(system, &certificate) {
                     files::rename(
                         &root.path(&certificate),
@@ -106,10 +106,7 @@ impl Fix {
             }
             Self::Cron => {
                 let text = configuration::sound_schedule(&root.text(BACKUP_SCHEDULE)?);
-                cias_platform::pmxcfs::write_shared(
-                    &root.path(BACKUP_SCHEDULE),
-                    files::encoded(&text),
-                )
+                pmxcfs::write_shared(&root.path(BACKUP_SCHEDULE), files::encoded(&text))
             }
             Self::Unlock(id) => {
                 system.runner.run(&commands::unlock_vm(*id))?;

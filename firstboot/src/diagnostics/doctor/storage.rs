@@ -210,7 +210,7 @@ fn chunks(system: &System, node: &Node) -> Result<Vec<Finding>> {
     let is_explained = !findings.is_empty() || disconnected.iter().any(|peer| peer.in_maintenance);
     if missing > 0 || (undergoal > 0 && !is_explained) {
         let found = format!(
-            "{counts}: MooseFS makes copies by itself if a node has one and another has room; else add a node, or restore the files"
+            "{counts}: MooseFS makes copies by itself if a node has one and another has free space; else add a node, or restore the files"
         );
         findings.push(node.finding(Kind::Chunks, found));
     }
