@@ -3,7 +3,7 @@
 //!
 //! The tests of mixed clusters run it against the current code, as happens during an upgrade. Do not fix,
 //! tidy or extend its logic: it must keep behaving like the nodes in the field. Only the names of the
-//! types that it shares with the product follow the product.
+//! types and public methods follow the product, so that the tests can drive both alike.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
