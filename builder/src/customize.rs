@@ -87,44 +87,47 @@ struct Change {
 impl Change {
     fn new(args: &CustomizeArgs) -> Result<Self> {
         let CustomizeArgs {
-            iso, site: path, ..
+            iso,
+            site: site_path,
+            ..
         } = args;
-        let loaded = cias_site::load(path)?;
-        let ours = Image::open_part(iso, &|directory| directory == plan::FOLDER)?;
+        let loaded = cias_site::load(site_path)?;
+        let cias_files = Image::open_part(iso, &|directory| directory == plan::FOLDER)?;
         let medium = Medium::open(iso)?;
+
         // Read the site only now that the lock keeps others from changing it.
-        let (current, payload) = region::decode_at(&embedded::region(&ours)?)
+        let (current_copy, payload) = region::decode_at(&embedded::region(&cias_files)?)
             .with_context(|| format!("reading the site on {}", iso.display()))?;
-        let text = embedded::manifest(&ours, &payload)?.ok_or_else(|| {
+        let manifest_bytes = embedded::manifest(&cias_files, &payload)?.ok_or_else(|| {
             let what = format!("{} was changed after the build", manifest::PATH);
             Class::BadInput.error(format!(
                 "{}: {what}; copy or build the image again",
                 iso.display()
             ))
         })?;
-        let manifest = Manifest::from_bytes(&text)?;
+        let manifest = Manifest::from_bytes(&manifest_bytes)?;
         let image = open(iso, &manifest)?;
 
         let screen = match Screen::of(&image, &manifest)? {
             Some(screen) if can_read_site(&manifest.builder, &loaded.text) => screen,
             _ => return Err(of_another_version(args, &manifest.builder)),
         };
-        site_fit::require_site_fits_iso(&loaded, path, &image, iso)?;
-        archive::fits(&loaded.site, Archive::on(&ours, iso).as_ref())?;
+        site_fit::require_site_fits_iso(&loaded, site_path, &image, iso)?;
+        archive::fits(&loaded.site, Archive::on(&cias_files, iso).as_ref())?;
 
-        let (build_id, files) = screen.filled(&loaded.site, &loaded.text, &text)?;
+        let (build_id, files) = screen.filled(&loaded.site, &loaded.text, &manifest_bytes)?;
         let mut notes: Vec<String> = medium.is_open_to_others().into_iter().collect();
         if loaded.site.secrets.key != payload.site()?.secrets.key {
             notes.push(
-                "the site key is another one: with this ISO left in, servers that it installed before stop at a refusal instead \
-                 of starting their system"
+"the site key is another one: with this ISO left in, servers that it installed before stop at a refusal \
+                 instead of starting their system"
                     .to_owned(),
             );
         }
 
         let site = loaded.site.site.cluster_name;
         Ok(Self {
-            writes: writes(&image, files, current)?,
+            writes: writes(&image, files, current_copy)?,
             medium,
             site,
             build_id,

@@ -32,12 +32,12 @@ pub struct Manifest {
     /// The stock files that the installer reads. It checks their CRCs before it touches a disk.
     #[serde(default)]
     pub installed: Vec<VendorFile>,
-    /// Originals moved aside.
+    /// The stock files that were moved aside.
     pub moved: Vec<MovedRecord>,
     /// What our boot labels give the kernel besides the stock arguments.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub kernel_args: Vec<String>,
-    /// Which bytes of the source stand in [`VENDOR_SECTORS`], in this order.
+    /// The ranges of the stock ISO that [`VENDOR_SECTORS`] holds, in this order.
     pub vendor_sectors: Vec<Range>,
 }
 
@@ -81,6 +81,7 @@ pub struct FileRecord {
 pub struct VendorFile {
     /// Absolute path on the image.
     pub path: String,
+    pub bytes: u64,
     /// CRC-32 of its content, eight hexadecimal digits.
     pub crc32: String,
 }

@@ -1,5 +1,4 @@
-//! The plan of a build, that is, which files it adds and moves, and where things are on the stock
-//! ISO.
+//! The plan of a build: which files it adds and moves. Also finds the stock ISO's boot files.
 
 use crate::gateway::archive::Archive;
 use crate::iso9660::{BLOCK, Image, Kind, MAX_TAIL};
@@ -51,7 +50,7 @@ impl Added {
 /// A stock file that is renamed. Its blocks stay where they are.
 #[derive(Clone, Debug)]
 pub struct Moved {
-    /// Where it was.
+    pub from: String,
     pub to: String,
 }
 
@@ -69,7 +68,7 @@ pub struct Plan {
 /// A range of bytes of the source image.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct Range {
-    /// Length.
+    pub offset: u64,
     pub bytes: u64,
 }
 

@@ -94,7 +94,7 @@ pub fn check_files(
             }
             let previous_owners = owners.entry(path).or_default();
             // Files of older versions and of packages that this one replaces no longer count.
-            before.retain(|other| {
+            previous_owners.retain(|other| {
                 latest_positions.get(other.name()).copied() == other.turn
                     && !replaces(control, other.control)
             });

@@ -163,7 +163,7 @@ fn initrd(system: &System, program: &[u8]) -> Result<Vec<u8>> {
     let mut add = |path: &str, entry: &dyn Fn(&str) -> Vec<u8>| {
         let path = format!("files/{path}");
         // The kernel creates no missing directory, and does not mind one that comes twice.
-        all.extend(
+        archive.extend(
             path.match_indices('/')
                 .flat_map(|(at, _)| cpio::folder(&path[..at])),
         );

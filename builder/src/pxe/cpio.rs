@@ -96,7 +96,7 @@ mod tests {
     #[test]
     fn another_program_reads_what_is_written() {
         let archive = [
-            directory("dev"),
+            folder("dev"),
             device("dev/null", (1, 3)),
             whole("three", 0o600, b"abc"),
             whole("none", 0o755, b""),
