@@ -1,5 +1,5 @@
-//! The machine's clocks. A server that joins gets the Master's time: certificates, keys and corosync need it,
-//! and a dead battery must not keep a server out.
+//! The machine's clocks. A server that joins takes the Master's time: certificates, keys and corosync
+//! depend on it, and a dead clock battery must not keep a server out.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -9,19 +9,18 @@ use nix::time::{ClockId, clock_settime};
 
 use super::system::Sysroot;
 
-/// Differences up to this many seconds are left to ntp; the Master's frame may have taken as long.
+/// Smaller differences are left to ntp, because the Master's message may have taken that long.
 const FINE: u64 = 1;
 
-/// Sets the clock to `time`, in seconds since 1970, if it is further off than a second; returns by how many
-/// seconds it was behind. In a test's folder nothing is set.
+/// Sets the clock to the Unix time `time` if it is off by more than a second, and returns how many
+/// seconds it was behind. Under a test's root, the clock is left alone.
 pub fn set(root: &Sysroot, time: u64) -> Result<Option<i64>> {
-    let now = SystemTime::now()
-        .duration_since(UNIX_EPOCH)
-        .map_or(0, |now| now.as_secs());
+    let now = unix_now();
     if now.abs_diff(time) <= FINE {
         return Ok(None);
     }
-    let off = i64::try_from(time)
+
+    let offset = i64::try_from(time)
         .unwrap_or(i64::MAX)
         .saturating_sub_unsigned(now);
     if root.is_machine() {
@@ -29,10 +28,25 @@ pub fn set(root: &Sysroot, time: u64) -> Result<Option<i64>> {
         clock_settime(ClockId::CLOCK_REALTIME, TimeSpec::new(time, 0))
             .context("setting the clock")?;
     }
-    Ok(Some(off))
+    Ok(Some(offset))
 }
 
-/// The time by a clock that nobody sets, and that all processes of this boot share.
+/// Seconds since 1970, or 0 if the clock is set to before that.
+pub fn unix_now() -> u64 {
+    to_unix(SystemTime::now())
+}
+
+/// Seconds since 1970, or 0 for an earlier time.
+pub fn to_unix(time: SystemTime) -> u64 {
+    time.duration_since(UNIX_EPOCH)
+        .map_or(0, |elapsed| elapsed.as_secs())
+}
+
+pub fn from_unix(seconds: u64) -> SystemTime {
+    UNIX_EPOCH + Duration::from_secs(seconds)
+}
+
+/// The time on a clock that cannot be set, and that all processes share until the next boot.
 pub fn monotonic() -> Duration {
     // Every Linux has this clock.
     ClockId::CLOCK_MONOTONIC
@@ -40,7 +54,6 @@ pub fn monotonic() -> Duration {
         .map_or(Duration::ZERO, Duration::from)
 }
 
-/// How much processor time the calling thread has used.
 pub fn worked() -> Duration {
     // Every Linux has this clock.
     ClockId::CLOCK_THREAD_CPUTIME_ID
@@ -48,7 +61,7 @@ pub fn worked() -> Duration {
         .map_or(Duration::ZERO, Duration::from)
 }
 
-/// How long ago that time of [`monotonic`] was.
+/// The time that has passed since a reading of [`monotonic`].
 pub fn since(then: Duration) -> Duration {
     monotonic().saturating_sub(then)
 }
@@ -61,13 +74,10 @@ mod tests {
     #[test]
     fn only_what_is_off_by_more_than_a_second_is_set() {
         let tree = Tree::from_text("");
-        let now = SystemTime::now()
-            .duration_since(UNIX_EPOCH)
-            .unwrap()
-            .as_secs();
+        let now = unix_now();
         assert_eq!(set(&tree.root(), now).unwrap(), None);
-        let off = set(&tree.root(), 946_684_800).unwrap().unwrap();
-        assert!(off < -800_000_000, "{off}");
+        let offset = set(&tree.root(), 946_684_800).unwrap().unwrap();
+        assert!(offset < -800_000_000, "{offset}");
         assert!(set(&tree.root(), now + 3600).unwrap().unwrap() >= 3598);
     }
 }
