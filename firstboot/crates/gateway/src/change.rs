@@ -1,9 +1,10 @@
-//! A change of `router.toml`, from the command to being in force. It is the same on a node and in VM 100: the
-//! Master stores it, and VM 100 fetches it. Only an appliance that was never given a Master keeps it itself.
+//! Carries a change of `router.toml` from the command to its activation. On a node and in the gateway
+//! VM alike, the Master stores the change and the VM fetches it. Only an appliance that no Master has
+//! adopted stores changes itself.
 
 use std::fmt;
 use std::path::Path;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::Result;
 use serde::Serialize;
@@ -17,16 +18,21 @@ use super::{copy, load, turn};
 use cias_host::files;
 use cias_host::outcome::Class;
 use cias_host::system::{Sysroot, System};
+use cias_host::wait::Wait;
 
-/// How long VM 100 may take to fetch a version, and to put it in force.
-const PATIENCE: (Duration, Duration) = (Duration::from_secs(15), Duration::from_mins(5));
+/// How long the gateway VM may take to fetch a version.
+const FETCH_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// What a command has done.
+/// How long the gateway VM may take to activate a version that it has fetched.
+const ACTIVATION_TIMEOUT: Duration = Duration::from_mins(5);
+
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
+
 #[derive(Debug, Serialize)]
 pub struct Done {
-    /// The version that is in force; nothing for a file.
+    /// The active version; `None` if only a file was edited.
     pub version: Option<u64>,
-    /// The text is another than before.
+    /// Whether the text differs from before.
     pub changed: bool,
 }
 
@@ -43,11 +49,12 @@ impl fmt::Display for Done {
     }
 }
 
-/// The Master that this machine follows; nothing in an appliance that stands alone.
+/// The Master that this machine follows; `None` in a stand-alone appliance.
 fn master(root: &Sysroot) -> Result<Option<Master>> {
     if appliance::is_here(root) {
         return Ok(appliance::master(root));
     }
+
     let shelf = Shelf::best(root);
     let (key, newest) = shelf.key().zip(shelf.newest()?).ok_or_else(store::none)?;
     Ok(Some(Master {
@@ -56,28 +63,26 @@ fn master(root: &Sysroot) -> Result<Option<Master>> {
     }))
 }
 
-/// Changes the text of the newest version with `edit`, and waits until the result is in force.
+/// Applies `edit` to the text of the newest version, and waits until the result is active.
 pub fn edit(system: &System, note: &str, edit: impl Fn(&str) -> Result<String>) -> Result<Done> {
     change(system, |base| {
         let text = edit(&base.ok_or_else(store::none)?.text)?;
-        // With the first line of the copy, so that findings name its lines.
-        tell(system, &load::load(NAME, &format!("\n{text}"))?.warnings);
+        // The user's copy has a header line. Add one, so that findings have the same line numbers.
+        tell(&load::load(NAME, &format!("\n{text}"))?.warnings);
         Ok(Version::new(0, note, &text))
     })
 }
 
-/// Changes a plain file with `edit`, and puts nothing in force.
+/// Applies `edit` to a plain file, and activates nothing.
 pub fn edit_file(
-    system: &System,
+    _system: &System,
     path: &Path,
     edit: impl Fn(&str) -> Result<String>,
 ) -> Result<Done> {
     let before = load::text(path)?;
     let text = edit(&before)?;
-    tell(
-        system,
-        &load::load(&path.display().to_string(), &text)?.warnings,
-    );
+    tell(&load::load(&path.display().to_string(), &text)?.warnings);
+
     if text != before {
         files::rewrite(&path.canonicalize()?, &text)?;
     }
@@ -87,13 +92,14 @@ pub fn edit_file(
     })
 }
 
-/// Makes the file at `path` the newest version, and waits until it is in force.
+/// Makes the file at `path` the newest version, and waits until it is active.
 pub fn apply(system: &System, path: &Path) -> Result<Done> {
     let file = path.display().to_string();
-    let whole = load::text(path)?;
-    tell(system, &load::load(&file, &whole)?.warnings);
-    let (made_from, text) = copy::unmarked(&whole);
-    let done = change(system, |base| {
+    let contents = load::text(path)?;
+    tell(&load::load(&file, &contents)?.warnings);
+
+    let (made_from, text) = copy::unmarked(&contents);
+    let outcome = change(system, |base| {
         let shelf = Shelf::best(&system.root);
         if let Some((old, base)) = made_from.zip(base)
             && old != base.number
@@ -108,27 +114,29 @@ pub fn apply(system: &System, path: &Path) -> Result<Done> {
         }
         Ok(Version::new(0, "apply", text))
     })?;
-    if !done.changed && appliance::is_here(&system.root) {
-        // The certificates may be new, or somebody has changed the rules by hand.
+
+    if !outcome.changed && appliance::is_here(&system.root) {
+        // The certificates may be new, or somebody may have changed the rules by hand.
         appliance::again(system)?;
     }
-    Ok(done)
+    Ok(outcome)
 }
 
-/// Brings back the version `number`, or else the one before that which is in force.
+/// Restores the version `number`, or by default the one before the active version.
 pub fn rollback(system: &System, number: Option<u64>) -> Result<Done> {
     let known = store::versions(&system.root)?;
     change(system, |base| {
         let origin = base.ok_or_else(store::none)?.origin();
-        let fits =
+        let is_target =
             |old: &&Version| number.map_or(old.number < origin, |number| old.number == number);
-        let Some(old) = known.iter().rfind(fits) else {
+        let Some(old) = known.iter().rfind(is_target) else {
             let found = number.map_or(format!("no version before {origin}"), |number| {
                 format!("no version {number}")
             });
             return Err(store::unknown(&found));
         };
-        tell(system, &load::load(NAME, &old.text)?.warnings);
+
+        tell(&load::load(NAME, &old.text)?.warnings);
         Ok(restoring(old, 0, &format!("rollback to {}", old.number)))
     })
 }
@@ -140,46 +148,50 @@ fn restoring(old: &Version, number: u64, note: &str) -> Version {
     }
 }
 
-fn tell(system: &System, warnings: &[String]) {
+fn tell(warnings: &[String]) {
     for warning in warnings {
-        system.log.say(&format!("warning: {warning}"));
+        log::warn!("{warning}");
     }
 }
 
-/// Gives a number to what `make` makes of the newest version, and has it put in force.
+/// Numbers the version that `make` derives from the newest one, and has it activated.
 fn change(system: &System, make: impl Fn(Option<&Version>) -> Result<Version>) -> Result<Done> {
-    let _turn = turn(&system.root, "change")?;
+    let _lock = turn(&system.root, "change")?;
     let master = master(&system.root)?;
+
     let base = match &master {
         Some(master) => Some(master.ask::<Version>(&Ask::Newest)?),
         None => appliance::current(&system.root),
     };
+
     let last = base.as_ref().map_or(0, |base| base.number);
     let version = Version {
         number: last + 1,
         ..make(base.as_ref())?
     };
     let changed = base.as_ref().is_none_or(|base| base.text != version.text);
-    let done = Done {
+    let outcome = Done {
         version: Some(if changed { version.number } else { last }),
         changed,
     };
+
     match master.zip(base) {
         Some((master, base)) if changed => by_master(system, &master, &base, version)?,
         Some((master, _)) => await_in_force(system, &master, last)?,
         None if changed => appliance::put_in_force(system, &version, None)?,
         None => {}
     }
-    Ok(done)
+    Ok(outcome)
 }
 
-/// Has the Master store `version`. If VM 100 cannot put it in force, `base` becomes the newest again.
+/// Has the Master store `version`. If the gateway VM cannot activate it, `base` is restored.
 fn by_master(system: &System, master: &Master, base: &Version, version: Version) -> Result<()> {
     let number = version.number;
     master.ask::<()>(&Ask::Store {
         base: base.number,
         version,
     })?;
+
     let result = await_in_force(system, master, number);
     if result.as_ref().is_err_and(anyhow::Error::is::<NotInForce>) {
         let version = restoring(
@@ -191,81 +203,89 @@ fn by_master(system: &System, master: &Master, base: &Version, version: Version)
             base: number,
             version,
         }) {
-            system.log.say(&format!(
-                "warning: version {number} is still the newest: {error:#}"
-            ));
+            log::warn!("version {number} is still the newest: {error:#}");
         }
     }
+
     if let Err(error) = store::follow(&system.root) {
-        system
-            .log
-            .say(&format!("warning: copying router.toml: {error:#}"));
+        log::warn!("copying router.toml: {error:#}");
     }
     result
 }
 
 fn await_in_force(system: &System, master: &Master, number: u64) -> Result<()> {
-    let began = Instant::now();
-    let mut has_told = false;
-    loop {
+    let started = system.runner.now();
+    let mut has_logged_delay = false;
+    let wait = Wait::new(system.runner, ACTIVATION_TIMEOUT).every(PROGRESS_INTERVAL);
+    let unreachable_error = || {
+        Class::TryLater.error(format!(
+    "version {number} is stored, but the gateway is unreachable: it takes it when it is back, and \
+             `cias gateway status` tells"
+))
+    };
+
+    let is_active = wait.until(|| {
+        // An unreachable Master counts as no progress.
         let progress = master.ask::<Progress>(&Ask::Progress).unwrap_or_default();
         match progress.report {
-            Some(report) if report.version >= number => return Ok(()),
+            Some(report) if report.version >= number => return Ok(true),
             Some(store::Report {
-                failed: Some((bad, why)),
+                failed: Some((failed_number, reason)),
                 ..
-            }) if bad == number => {
-                return Err(NotInForce(why).into());
-            }
+            }) if failed_number == number => return Err(NotInForce(reason).into()),
             _ => {}
         }
-        if began.elapsed() > PATIENCE.0 {
-            if progress.fetched < number || began.elapsed() > PATIENCE.1 {
-                return Err(Class::TryLater.error(format!(
-                    "version {number} is stored, but the gateway is silent: it takes it when it is back, and \
-                     `cias gateway status` tells"
-                )));
+
+        if system.runner.now().saturating_sub(started) > FETCH_TIMEOUT {
+            if progress.fetched < number {
+                return Err(unreachable_error());
             }
-            if !std::mem::replace(&mut has_told, true) {
-                system
-                    .log
-                    .say(&format!("the gateway is still at work on version {number}"));
+            if !has_logged_delay {
+                log::info!("the gateway is still at work on version {number}");
+                has_logged_delay = true;
             }
         }
-        system.runner.sleep(Duration::from_millis(200))?;
+        Ok(false)
+    })?;
+
+    if is_active {
+        Ok(())
+    } else {
+        Err(unreachable_error())
     }
 }
 
 /// What `cias gateway status` shows.
 #[derive(Debug, Serialize)]
 pub struct Status {
-    /// The version that is in force: 0 for none, and on a node also if the gateway was not heard.
+    /// The active version: 0 for none, and on a node also if the gateway has not been heard from.
     pub version: u64,
     /// The newest version that this machine knows.
     pub newest: u64,
-    /// Seconds since the Master last heard the gateway.
+    /// Seconds since the Master last heard from the gateway.
     pub silent_for: Option<u64>,
-    /// What keeps the newest version from being in force, or from being known.
+    /// Why the newest version is not active, or why that is unknown.
     pub problem: Option<String>,
 }
 
 impl Status {
     /// Asks the Master, if there is one.
     pub fn read(root: &Sysroot) -> Result<Self> {
-        let asked = master(root)?
+        let reply = master(root)?
             .map(|master| master.ask::<Progress>(&Ask::Progress))
             .transpose();
-        let (progress, silence) = match asked {
+        let (progress, master_error) = match reply {
             Ok(progress) => (progress.unwrap_or_default(), None),
             Err(error) => (Progress::default(), Some(format!("{error:#}"))),
         };
+
         let report = progress.report.unwrap_or_default();
         let version = if appliance::is_here(root) {
             appliance::stamp(root).number
         } else {
             report.version
         };
-        let problem = silence.or(report.failed.map(|(_, why)| why));
+        let problem = master_error.or(report.failed.map(|(_, reason)| reason));
         Ok(Self {
             version,
             newest: Shelf::best(root).last(),
@@ -290,11 +310,12 @@ impl fmt::Display for Status {
             version(self.version),
             version(self.newest)
         )?;
-        self.silent_for
-            .iter()
-            .try_for_each(|seconds| writeln!(out, "heard:    {seconds} s ago"))?;
-        self.problem
-            .iter()
-            .try_for_each(|problem| writeln!(out, "problem:  {problem}"))
+        if let Some(seconds) = self.silent_for {
+            writeln!(out, "heard:    {seconds} s ago")?;
+        }
+        if let Some(problem) = &self.problem {
+            writeln!(out, "problem:  {problem}")?;
+        }
+        Ok(())
     }
 }

@@ -1,5 +1,5 @@
-//! The copy of `router.toml` that a person edits. Its first line says from which version it was made, so that
-//! an edit never undoes a newer change unseen.
+//! The copy of `router.toml` that the user edits. Its first line names the version it was made from,
+//! so that applying it never silently undoes a newer change.
 
 use anyhow::Result;
 
@@ -10,17 +10,20 @@ use cias_host::system::Sysroot;
 
 const MARK: &str = "# cias: version ";
 
-/// The text of the version `number`, or of the newest, as a person may edit and apply it.
+/// The version `number`, or the newest, as a working copy that can be edited and applied.
 pub fn shown(root: &Sysroot, number: Option<u64>) -> Result<String> {
-    let shelf = Shelf::best(root);
+    let versions = Shelf::best(root);
     match number {
-        None => shelf.newest()?.as_ref().map(marked).ok_or_else(store::none),
-        Some(number) if shelf.numbers().contains(&number) => Ok(marked(&shelf.get(number)?)),
+        None => versions
+            .newest()?
+            .as_ref()
+            .map(marked)
+            .ok_or_else(store::none),
+        Some(number) if versions.numbers().contains(&number) => Ok(marked(&versions.get(number)?)),
         Some(number) => Err(store::unknown(&format!("no version {number}"))),
     }
 }
 
-/// The version's text behind that first line.
 fn marked(version: &Version) -> String {
     format!(
         "{MARK}{}. After an edit run `cias gateway apply`.\n{}",
@@ -28,7 +31,7 @@ fn marked(version: &Version) -> String {
     )
 }
 
-/// The version that a text was made from, and the text without that line.
+/// Splits a working copy into the version it was made from and the text after the header line.
 pub(super) fn unmarked(text: &str) -> (Option<u64>, &str) {
     let split = || {
         let (line, rest) = text.strip_prefix(MARK)?.split_once('\n')?;
@@ -37,25 +40,28 @@ pub(super) fn unmarked(text: &str) -> (Option<u64>, &str) {
     split().unwrap_or((None, text))
 }
 
-/// Makes the copy that of the machine's newest version, unless a person has edited it.
+/// Updates the working copy to this machine's newest version, unless the user has edited it.
 pub(super) fn refresh(root: &Sysroot) -> Result<()> {
-    let shelf = Shelf::own(root);
-    let Some(newest) = shelf.newest()? else {
+    let versions = Shelf::own(root);
+    let Some(newest) = versions.newest()? else {
         return Ok(());
     };
+
     let path = root.path(FILE);
     if let Some(found) = files::edited(&path)? {
         let found = cias_site::decode::decode(&files::encoded(&found)).text;
         match unmarked(&found) {
             (_, text) if text == newest.text => {}
             (None, _) => return Ok(()),
-            (Some(number), text) => match shelf.get(number) {
+            (Some(number), text) => match versions.get(number) {
                 Ok(origin) if origin.text == text => {}
                 Ok(_) => return Ok(()),
-                // Nobody can tell any more whether it was edited.
+                // Its version is gone, so there is no way to tell whether the copy was edited.
                 Err(_) => files::rename(&path, &path.with_extension("toml.old"))?,
             },
         }
     }
-    files::write_if_changed(&path, marked(&newest), 0o644).map(drop)
+
+    files::write_if_changed(&path, marked(&newest), 0o644)?;
+    Ok(())
 }

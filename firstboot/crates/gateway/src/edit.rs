@@ -1,5 +1,5 @@
-//! Changes the text of `router.toml`, and keeps its comments and its order. Whether the result is a good file
-//! is for [`super::load`] to say.
+//! Edits the text of `router.toml`, keeping its comments and order. [`super::load`] validates the
+//! result.
 
 use std::net::Ipv4Addr;
 
@@ -14,9 +14,7 @@ use cias_host::outcome::Class;
 /// A node or a NAS of the site.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Member {
-    /// Its host name.
     pub name: String,
-    /// Its address in the LAN.
     pub address: Ipv4Addr,
 }
 
@@ -31,59 +29,59 @@ pub enum Action {
     Remove,
 }
 
-/// One row of the file, which need not exist.
+/// Identifies one row of the file, which need not exist.
 #[derive(Clone, Debug)]
 pub struct Row {
-    /// The array in which it stands.
+    /// The array of tables that the row is in.
     table: &'static str,
-    /// The key that tells it from the others.
+    /// The key whose value identifies the row.
     key: &'static str,
     value: Value,
 }
 
 impl Row {
     /// The guest with this number or address.
-    pub fn guest(typed: &str) -> Result<Self> {
+    pub fn guest(input: &str) -> Result<Self> {
         let by_number = || {
-            typed
+            input
                 .parse()
                 .ok()
-                .filter(|_| !typed.starts_with(['0', '+']))
+                .filter(|_| !input.starts_with(['0', '+']))
                 .and_then(Vmid::new)
         };
-        let vmid = by_number().or_else(|| Vmid::at(typed.parse().ok()?));
+        let vmid = by_number().or_else(|| Vmid::at(input.parse().ok()?));
         Self::of(
             "vm",
             "vmid",
-            typed,
+            input,
             vmid.map(|vmid| i64::from(vmid.number()))
                 .ok_or(Vmid::WANTED.into()),
         )
     }
 
     /// The NAS with this name.
-    pub fn nas(typed: &str) -> Result<Self> {
-        Self::of("nas", "node", typed, values::host(typed))
+    pub fn nas(input: &str) -> Result<Self> {
+        Self::of("nas", "node", input, values::host(input))
     }
 
     /// The redirect of this name.
-    pub fn redirect(typed: &str) -> Result<Self> {
-        Self::of("redirect", "domain", typed, values::domain(typed))
+    pub fn redirect(input: &str) -> Result<Self> {
+        Self::of("redirect", "domain", input, values::domain(input))
     }
 
     /// The record of this name.
-    pub fn record(typed: &str) -> Result<Self> {
-        Self::of("dns.record", "domain", typed, values::domain(typed))
+    pub fn record(input: &str) -> Result<Self> {
+        Self::of("dns.record", "domain", input, values::domain(input))
     }
 
     fn of(
         table: &'static str,
         key: &'static str,
-        typed: &str,
-        judged: Result<impl Into<Value>, String>,
+        input: &str,
+        validated: Result<impl Into<Value>, String>,
     ) -> Result<Self> {
-        let value = judged
-            .map_err(|wanted| Class::BadInput.error(format!("found {typed:?}, wanted {wanted}")))?;
+        let value = validated
+            .map_err(|wanted| Class::BadInput.error(format!("found {input:?}, wanted {wanted}")))?;
         Ok(Self {
             table,
             key,
@@ -108,12 +106,12 @@ impl std::fmt::Display for Row {
     }
 }
 
-/// A key such as `services.rdp.enable` with its new value; without one the key is deleted.
+/// A key such as `services.rdp.enable` with its new value; `None` deletes the key.
 pub type Setting = (String, Option<Value>);
 
-/// Reads `KEY=VALUE`. What is no number, truth value, list or table of TOML is text.
-pub fn setting(typed: &str) -> Result<Setting, String> {
-    let (key, text) = typed
+/// Parses `KEY=VALUE`. A value that is not a TOML integer, boolean, array or table is a string.
+pub fn setting(input: &str) -> Result<Setting, String> {
+    let (key, text) = input
         .split_once('=')
         .ok_or("wanted KEY=VALUE, such as services.rdp.enable=true")?;
     let value = text
@@ -135,104 +133,113 @@ fn parse(text: &str) -> Result<DocumentMut> {
 /// The text after `action` on `row`.
 pub fn row(text: &str, action: Action, row: &Row, settings: &[Setting]) -> Result<String> {
     let mut document = parse(text)?;
-    let all = rows(&mut document, row.table)?;
-    let place = all.iter().position(|one| row.is(one));
-    let bad = |sentence: String| Err(Class::BadInput.error(format!("{NAME}: {sentence}")));
-    let target = match (action, place) {
+    let existing = rows(&mut document, row.table)?;
+    let index = existing.iter().position(|candidate| row.is(candidate));
+    let refuse = |message: String| Err(Class::BadInput.error(format!("{NAME}: {message}")));
+
+    let target = match (action, index) {
         (Action::Add, Some(_)) => {
-            return bad(format!(
+            return refuse(format!(
                 "found {row} already, wanted a new one: use `set` to change it"
             ));
         }
         (Action::Set | Action::Remove, None) => {
-            return bad(format!("found no {row}, wanted one: `add` makes it"));
+            return refuse(format!("found no {row}, wanted one: `add` makes it"));
         }
-        (Action::Remove, Some(at)) if all.get(at).is_some_and(is_auto) => {
-            return bad(format!(
+        (Action::Remove, Some(index)) if existing.get(index).is_some_and(is_auto) => {
+            return refuse(format!(
                 "{row} comes from site.toml and would be back: use `set` with --set enable=false"
             ));
         }
-        (Action::Remove, Some(at)) => {
-            remove(&mut document, row.table, at)?;
+        (Action::Remove, Some(index)) => {
+            remove(&mut document, row.table, index)?;
             return Ok(document.to_string());
         }
-        (Action::Set, Some(at)) => all.get_mut(at),
+        (Action::Set, Some(index)) => existing.get_mut(index),
         (Action::Add, None) => {
-            all.push(Table::from_iter([(row.key, row.value.clone())]));
-            all.iter_mut().last()
+            existing.push(Table::from_iter([(row.key, row.value.clone())]));
+            existing.iter_mut().last()
         }
     };
-    target
-        .into_iter()
-        .try_for_each(|target| set_all(target, settings))?;
+
+    if let Some(target) = target {
+        set_all(target, settings)?;
+    }
     Ok(document.to_string())
 }
 
-/// The text with these keys changed; they begin at the top of the file, as `external.pve`.
+/// The text with these keys changed. Their paths start at the top of the file, as in `external.pve`.
 pub fn keys(text: &str, settings: &[Setting]) -> Result<String> {
     let mut document = parse(text)?;
     set_all(&mut document, settings)?;
     Ok(document.to_string())
 }
 
-/// The text with a row for each of the site's machines. Rows that a person has made are left as they are.
+/// The text with a row for each of the site's nodes and NAS. Hand-written rows are left alone.
 pub(super) fn enlist(text: &str, nodes: &[Member], nas: &[Member]) -> Result<String> {
     let mut document = parse(text)?;
     for (table, members) in [("pve", nodes), ("nas", nas)] {
-        let matches = |row: &Table, member: &Member| {
-            let has = |key, text: &str| {
-                row.get(key)
-                    .and_then(Item::as_str)
-                    .is_some_and(|found| found.eq_ignore_ascii_case(text))
-            };
-            [
-                has("node", &member.name),
-                has("ip", &member.address.to_string()),
-            ]
+        let is_stale = |row: &Table| {
+            is_auto(row)
+                && !members
+                    .iter()
+                    .any(|member| has_value(row, "node", &member.name))
         };
-        let is_gone =
-            |row: &Table| is_auto(row) && !members.iter().any(|member| matches(row, member)[0]);
-        // A site has a node at all times, so an empty list is one that could not be read.
-        while let Some(at) = position(&mut document, table, is_gone)?.filter(|_| !nodes.is_empty())
-        {
-            remove(&mut document, table, at)?;
-        }
-        for member in members {
-            let address = Value::from(member.address.to_string());
-            let known = position(&mut document, table, |row| matches(row, member)[0])?;
-            let is_taken = position(&mut document, table, |row| matches(row, member)[1])?.is_some();
-            let all = rows(&mut document, table)?;
-            match known.and_then(|at| all.get_mut(at)) {
-                _ if is_taken => {}
-                Some(row) if is_auto(row) => set(row, "ip", Some(&address))?,
-                Some(_) => {}
-                None => {
-                    let keys = [
-                        ("node", Value::from(&member.name)),
-                        ("ip", address),
-                        ("auto", true.into()),
-                    ];
-                    all.push(Table::from_iter(keys));
-                }
+        while let Some(index) = position(&mut document, table, is_stale)? {
+            // A site always has a node, so an empty list means that it could not be read.
+            if nodes.is_empty() {
+                break;
             }
+            remove(&mut document, table, index)?;
+        }
+
+        for member in members {
+            add_or_update(rows(&mut document, table)?, member)?;
         }
     }
     Ok(document.to_string())
 }
 
+fn add_or_update(rows: &mut ArrayOfTables, member: &Member) -> Result<()> {
+    let address = member.address.to_string();
+    if rows.iter().any(|row| has_value(row, "ip", &address)) {
+        return Ok(());
+    }
+
+    let existing = rows
+        .iter_mut()
+        .find(|row| has_value(row, "node", &member.name));
+    match existing {
+        Some(row) if is_auto(row) => set(row, "ip", Some(&address.into()))?,
+        Some(_) => {}
+        None => rows.push(Table::from_iter([
+            ("node", Value::from(&member.name)),
+            ("ip", address.into()),
+            ("auto", true.into()),
+        ])),
+    }
+    Ok(())
+}
+
+fn has_value(row: &Table, key: &str, value: &str) -> bool {
+    row.get(key)
+        .and_then(Item::as_str)
+        .is_some_and(|found| found.eq_ignore_ascii_case(value))
+}
+
 fn position(
     document: &mut DocumentMut,
     table: &str,
-    fits: impl Fn(&Table) -> bool,
+    predicate: impl Fn(&Table) -> bool,
 ) -> Result<Option<usize>> {
-    Ok(rows(document, table)?.iter().position(fits))
+    Ok(rows(document, table)?.iter().position(predicate))
 }
 
 fn is_auto(row: &Table) -> bool {
     row.get("auto").and_then(Item::as_bool) == Some(true)
 }
 
-/// The array at `path`, which is made if it is missing. One that was written as a list becomes `[[path]]`.
+/// The array of tables at `path`, created if missing. An inline list is converted to `[[path]]`.
 fn rows<'d>(document: &'d mut DocumentMut, path: &str) -> Result<&'d mut ArrayOfTables> {
     let mut item = document.as_item_mut();
     let wrong = || {
@@ -240,6 +247,7 @@ fn rows<'d>(document: &'d mut DocumentMut, path: &str) -> Result<&'d mut ArrayOf
             "{NAME}: {path}: found something else, wanted tables: [[{path}]]"
         ))
     };
+
     for key in path.split('.') {
         if item.is_none() {
             let mut table = Table::new();
@@ -254,6 +262,7 @@ fn rows<'d>(document: &'d mut DocumentMut, path: &str) -> Result<&'d mut ArrayOf
             .entry(key)
             .or_insert(Item::None);
     }
+
     if item.is_none() || item.as_array().is_some_and(toml_edit::Array::is_empty) {
         *item = Item::ArrayOfTables(ArrayOfTables::new());
     } else if item.is_array() {
@@ -264,9 +273,9 @@ fn rows<'d>(document: &'d mut DocumentMut, path: &str) -> Result<&'d mut ArrayOf
     item.as_array_of_tables_mut().ok_or_else(wrong)
 }
 
-/// Deletes a row with the comment right above it. Comments that a blank line parts from it stay.
-fn remove(document: &mut DocumentMut, table: &str, at: usize) -> Result<()> {
-    let row = rows(document, table)?.remove(at);
+/// Deletes a row and the comment right above it. Comments that a blank line separates from it stay.
+fn remove(document: &mut DocumentMut, table: &str, index: usize) -> Result<()> {
+    let row = rows(document, table)?.remove(index);
     let above = row
         .decor()
         .prefix()
@@ -276,7 +285,9 @@ fn remove(document: &mut DocumentMut, table: &str, at: usize) -> Result<()> {
     if !kept.contains('#') {
         return Ok(());
     }
+
     let mut next = None;
+    // Move the kept comments to the next table in the file, or else to its end.
     each_header(document, &mut |table| {
         next = next
             .into_iter()
@@ -288,6 +299,7 @@ fn remove(document: &mut DocumentMut, table: &str, at: usize) -> Result<()> {
         document.set_trailing(format!("{kept}{rest}"));
         return Ok(());
     }
+
     each_header(document, &mut |table| {
         if table.position() == next {
             let own = table
@@ -320,9 +332,10 @@ fn each_header(outer: &mut Table, visit: &mut dyn FnMut(&mut Table)) {
 }
 
 fn set_all(table: &mut Table, settings: &[Setting]) -> Result<()> {
-    settings
-        .iter()
-        .try_for_each(|(key, value)| set(table, key, value.as_ref()))
+    for (key, value) in settings {
+        set(table, key, value.as_ref())?;
+    }
+    Ok(())
 }
 
 fn set(table: &mut dyn TableLike, path: &str, value: Option<&Value>) -> Result<()> {
@@ -343,14 +356,19 @@ fn set(table: &mut dyn TableLike, path: &str, value: Option<&Value>) -> Result<(
         };
         return set(inner.ok_or_else(wrong)?, rest, value);
     }
+
     match (table.get_mut(path).and_then(Item::as_value_mut), value) {
         (Some(old), Some(new)) => {
             let decor = old.decor().clone();
             *old = new.clone();
             *old.decor_mut() = decor;
         }
-        (None, Some(new)) => drop(table.insert(path, Item::Value(new.clone().decorated(" ", "")))),
-        (_, None) => drop(table.remove(path)),
+        (None, Some(new)) => {
+            table.insert(path, Item::Value(new.clone().decorated(" ", "")));
+        }
+        (_, None) => {
+            table.remove(path);
+        }
     }
     Ok(())
 }

@@ -16,28 +16,28 @@ pub struct First {
     pub domain: String,
     /// The gateway's address in the LAN.
     pub lan: Interface,
-    /// The Master's role address.
+    /// The Master's VIP.
     pub master: Ipv4Addr,
-    /// No stranger is on the LAN's wire.
+    /// Whether only trusted hosts are connected to the LAN.
     pub isolated: bool,
-    /// The mask of the network outside.
+    /// The WAN's netmask.
     pub netmask: Ipv4Addr,
     /// The upstream router.
     pub gateway: Ipv4Addr,
-    /// The outside address of the nodes.
+    /// The WAN address for the nodes.
     pub pve: Ipv4Addr,
-    /// That of the NAS.
+    /// The WAN address for the NAS.
     pub nas: Option<Ipv4Addr>,
-    /// Those of the guests, each behind its index.
+    /// The WAN addresses for the guests, each with its index.
     pub vm: Vec<(u8, Ipv4Addr)>,
 }
 
 impl First {
-    /// The file, with comments.
+    /// Renders the file, with comments.
     ///
     /// # Panics
-    /// Only if the template names a field that this type lacks, which each test of it would show.
+    /// Only if the template names a field that this type lacks, which any test would show.
     pub fn text(&self) -> String {
-        render("router.toml", TEMPLATE, self).expect("the template names only fields of First")
+        render("router.toml", TEMPLATE, self).expect("the template names only fields that exist")
     }
 }

@@ -1,4 +1,4 @@
-//! Which port outside leads where.
+//! Derives the port forwards from `router.toml`.
 
 use std::fmt;
 use std::net::{Ipv4Addr, SocketAddrV4};
@@ -8,55 +8,46 @@ use serde::Serialize;
 use super::numbers::MASTER_BLOCK;
 use super::schema::{Level, MASTER_NAME, Router};
 
-/// The ports of the Master's role address: name, last two digits outside, and the port inside.
+/// The ports forwarded to the Master's VIP: name, last two digits on the WAN, and port in the LAN.
 const OF_THE_MASTER: [(&str, u16, u16); 3] =
     [("ssh", 22, 22), ("moosefs", 25, 9425), ("web", 43, 8006)];
 
-/// One port that is forwarded.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 pub struct Forward<'r> {
-    /// Where it is outside.
+    /// The WAN side.
     pub outside: SocketAddrV4,
     /// `tcp` or `udp`.
     pub protocol: &'static str,
-    /// Where it leads.
+    /// The LAN side.
     pub inside: SocketAddrV4,
-    /// Who may come.
+    /// Who may connect.
     pub level: Level,
-    /// The machine's name.
     pub machine: &'r str,
-    /// What the port is for.
     pub service: &'r str,
-    /// New connections are logged.
+    /// Whether new connections are logged.
     pub log: bool,
 }
 
-/// A guest that has an outside address of its own, with all its ports.
+/// A guest with a WAN address of its own, all of whose ports are forwarded.
 #[derive(Debug, Serialize)]
 pub struct Direct<'r> {
-    /// Its address outside.
     pub outside: Ipv4Addr,
-    /// Its address inside.
     pub inside: Ipv4Addr,
-    /// Who may come.
+    /// Who may connect.
     pub level: Level,
-    /// The guest's name.
     pub machine: &'r str,
 }
 
-/// All that is forwarded.
 #[derive(Debug, Serialize)]
 pub struct Table<'r> {
-    /// The ports, in the order of their places outside.
+    /// Sorted by WAN address and port.
     pub forwards: Vec<Forward<'r>>,
-    /// The guests with addresses of their own.
     pub direct: Vec<Direct<'r>>,
 }
 
 impl<'r> Table<'r> {
-    /// What follows from the file.
     pub fn of(router: &'r Router) -> Self {
-        let of_the_master = OF_THE_MASTER.map(|(service, digits, inside)| Forward {
+        let master_forwards = OF_THE_MASTER.map(|(service, digits, inside)| Forward {
             outside: SocketAddrV4::new(router.external.pve, MASTER_BLOCK + digits),
             protocol: "tcp",
             inside: SocketAddrV4::new(router.lan.master_vip, inside),
@@ -65,8 +56,9 @@ impl<'r> Table<'r> {
             service,
             log: false,
         });
-        let mut forwards = Vec::from(of_the_master);
+        let mut forwards = Vec::from(master_forwards);
         let mut direct = Vec::new();
+
         for row in router.machines.iter().filter(|row| row.publish) {
             let inside = row.address;
             let machine = &*row.name;
@@ -76,6 +68,7 @@ impl<'r> Table<'r> {
                 level: row.level,
                 machine,
             }));
+
             let Some(address) = row.outside(&router.external) else {
                 continue;
             };
@@ -94,6 +87,7 @@ impl<'r> Table<'r> {
                 }));
             }
         }
+
         forwards.sort_unstable();
         Self { forwards, direct }
     }
@@ -106,6 +100,7 @@ impl fmt::Display for Table<'_> {
             "{:<21}    {:<23} {:<9} MACHINE, SERVICE",
             "OUTSIDE", "INSIDE", "LEVEL"
         )?;
+
         for Forward {
             outside,
             protocol,
@@ -123,6 +118,7 @@ impl fmt::Display for Table<'_> {
                 level.name()
             )?;
         }
+
         for Direct {
             outside,
             inside,

@@ -1,29 +1,29 @@
-//! Judges the keys of `router.toml` together: no address, name, card or port may belong to two.
+//! Checks the keys of `router.toml` against each other: addresses, names, NICs and ports are unique.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
 use std::net::Ipv4Addr;
 
-use super::schema::{Kind, MASTER_NAME, Machine, Port, Router, Tls};
-use super::values;
+use super::schema::{Kind, MASTER_NAME, Machine, Port, Proxy, Router, Tls};
 use cias_site::Network;
 use cias_site::findings::{Findings, shown};
 
-/// Notes what is wrong between the keys of a file whose rows are still in their order.
+/// Reports conflicts between keys. The rows must still be in the order of the file.
 pub fn judge(router: &Router, findings: &Findings) {
-    let is_known = |paths: &[&str]| !paths.iter().any(|path| findings.is_bad(path));
-    // What follows from a wrong key would be a second finding about the same mistake.
-    let knows_inside = is_known(&["lan.address", "lan.master_vip"]);
-    let knows_outside = is_known(&["external.pve", "wan.netmask", "wan.gateway"]);
-    let knows_external = is_known(&["external"]);
-    if knows_inside {
+    let are_valid = |paths: &[&str]| !paths.iter().any(|path| findings.is_bad(path));
+    // Skip checks that depend on an invalid key: they would report the same mistake again.
+    let is_lan_valid = are_valid(&["lan.address", "lan.master_vip"]);
+    let is_wan_valid = are_valid(&["external.pve", "wan.netmask", "wan.gateway"]);
+    let is_external_valid = are_valid(&["external"]);
+
+    if is_lan_valid {
         inside(router, findings);
     }
-    if knows_inside && knows_outside {
+    if is_lan_valid && is_wan_valid {
         outside(router, findings);
     }
-    if knows_external {
+    if is_external_valid {
         ports(router, findings);
     }
     names(router, findings);
@@ -31,12 +31,12 @@ pub fn judge(router: &Router, findings: &Findings) {
         findings.note(
             "wan.device",
             &router.wan.device,
-            "another card than lan.device",
+            "another NIC than lan.device",
         );
     }
 }
 
-/// Things that one key alone may have.
+/// Tracks which key owns each value that must be unique.
 struct Owners<'f, T> {
     taken: BTreeMap<T, String>,
     findings: &'f Findings,
@@ -52,10 +52,12 @@ impl<'f, T: Ord + Display> Owners<'f, T> {
         }
     }
 
-    /// Gives `thing` to the key at `path`, or notes who has it.
-    fn claim(&mut self, thing: T, path: String) {
-        match self.taken.entry(thing) {
-            Entry::Vacant(free) => drop(free.insert(path)),
+    /// Gives `value` to the key at `path`, or reports that another key already has it.
+    fn claim(&mut self, value: T, path: String) {
+        match self.taken.entry(value) {
+            Entry::Vacant(free) => {
+                free.insert(path);
+            }
             Entry::Occupied(taken) => {
                 let other = shown(taken.get());
                 let line = self.findings.line_of(taken.get());
@@ -68,39 +70,31 @@ impl<'f, T: Ord + Display> Owners<'f, T> {
 
 /// The key from which a machine's address follows.
 fn address_key(machine: &Machine) -> String {
-    format!(
-        "{}.{}",
-        machine.path,
-        if matches!(machine.kind, Kind::Vm(_)) {
-            "vmid"
-        } else {
-            "ip"
-        }
-    )
+    let key = if matches!(machine.kind, Kind::Vm(_)) {
+        "vmid"
+    } else {
+        "ip"
+    };
+    format!("{}.{key}", machine.path)
 }
 
 fn inside(router: &Router, findings: &Findings) {
     let lan = router.lan.address.network;
     let mut addresses = Owners::new(findings, "an address of its own");
-    let own = [
-        ("lan.address", router.lan.address.address),
-        ("lan.master_vip", router.lan.master_vip),
+    let mut claims = vec![
+        ("lan.address".to_owned(), router.lan.address.address),
+        ("lan.master_vip".to_owned(), router.lan.master_vip),
     ];
-    let of_machines = router
-        .machines
-        .iter()
-        .map(|machine| (address_key(machine), machine.address));
-    for (path, address) in own
-        .map(|(path, address)| (path.to_owned(), address))
-        .into_iter()
-        .chain(of_machines)
-    {
+    claims.extend(
+        router
+            .machines
+            .iter()
+            .map(|machine| (address_key(machine), machine.address)),
+    );
+
+    for (path, address) in claims {
         if !lan.holds(address) {
-            findings.note(
-                &path,
-                address.to_string(),
-                format!("an address in {}/{}", lan.base, lan.prefix),
-            );
+            findings.note(&path, address.to_string(), format!("an address in {lan}"));
         } else if router
             .dhcp
             .pool
@@ -114,13 +108,9 @@ fn inside(router: &Router, findings: &Findings) {
         }
         addresses.claim(address, path);
     }
-    for address in router
-        .lan
-        .mgmt_ssh
-        .iter()
-        .filter(|address| **address != router.lan.master_vip)
-    {
-        if !lan.holds(*address) {
+
+    for address in &router.lan.mgmt_ssh {
+        if *address != router.lan.master_vip && !lan.holds(*address) {
             findings.note(
                 "lan.mgmt_ssh",
                 address.to_string(),
@@ -128,23 +118,20 @@ fn inside(router: &Router, findings: &Findings) {
             );
         }
     }
-    let mut cards = Owners::new(findings, "the card of this machine alone");
+
+    let mut macs = Owners::new(findings, "the MAC address of this machine alone");
     for machine in &router.machines {
         if let Some(mac) = &machine.mac {
-            cards.claim(mac, format!("{}.mac", machine.path));
+            macs.claim(mac, format!("{}.mac", machine.path));
         }
     }
 }
 
 fn outside(router: &Router, findings: &Findings) {
     let external = &router.external;
-    let prefix = router.wan.prefix;
-    let wan = Network {
-        base: external.pve & values::mask(prefix),
-        prefix,
-    };
+    let wan = Network::containing(external.pve, router.wan.prefix);
     if wan.overlaps(&router.lan.address.network) {
-        let found = format!("the network {}/{prefix}", wan.base);
+        let found = format!("the network {wan}");
         findings.note(
             "external.pve",
             found,
@@ -152,12 +139,13 @@ fn outside(router: &Router, findings: &Findings) {
         );
         return;
     }
-    let mut all = vec![
+
+    let mut claims = vec![
         ("external.pve".to_owned(), external.pve),
         ("wan.gateway".into(), router.wan.gateway),
     ];
-    all.extend(external.nas.map(|address| ("external.nas".into(), address)));
-    all.extend(
+    claims.extend(external.nas.map(|address| ("external.nas".into(), address)));
+    claims.extend(
         external
             .vm
             .iter()
@@ -168,18 +156,17 @@ fn outside(router: &Router, findings: &Findings) {
             .direct
             .map(|own| (format!("{}.direct", machine.path), own))
     };
-    all.extend(router.machines.iter().filter_map(direct));
+    claims.extend(router.machines.iter().filter_map(direct));
+
     let mut addresses = Owners::new(findings, "an outside address of its own");
-    for (path, address) in all {
+    for (path, address) in claims {
         if !wan.holds(address) {
-            let wanted = format!(
-                "an address in {}/{prefix}, the network of external.pve",
-                wan.base
-            );
+            let wanted = format!("an address in {wan}, the network of external.pve");
             findings.note(&path, address.to_string(), wanted);
         }
         addresses.claim(address, path);
     }
+
     let is_own = |address: &Ipv4Addr| {
         let is_ours =
             *address == router.lan.address.address || addresses.taken.contains_key(address);
@@ -200,11 +187,80 @@ fn outside(router: &Router, findings: &Findings) {
 }
 
 fn ports(router: &Router, findings: &Findings) {
-    let proxy = &router.proxy;
-    let mut own = vec![("proxy.http_port", proxy.http_port)];
-    own.extend((proxy.tls != Tls::Off).then_some(("proxy.https_port", proxy.https_port)));
+    let proxy_ports = check_proxy_ports(&router.proxy, findings);
+    let mut blocks = Owners::new(
+        findings,
+        "other last two numbers in its address, or publish = false",
+    );
+    let mut absolute_ports = Owners::new(findings, "a port of its own");
+    let mut seen_addresses = BTreeSet::new();
+
+    for machine in router.machines.iter().filter(|machine| machine.publish) {
+        let Some(address) = machine.outside(&router.external) else {
+            lacks_address(machine, findings);
+            continue;
+        };
+
+        // Guests need no check: their blocks differ because their ids do.
+        if let (Kind::Pve | Kind::Nas, Some(first)) = (machine.kind, machine.block())
+            && !machine.ports.is_empty()
+        {
+            // A second row with the same address already has a finding.
+            let is_first_row = seen_addresses.insert(machine.address);
+            if is_first_row {
+                blocks.claim(
+                    format!("the block {address}:{}xx", first / 100),
+                    address_key(machine),
+                );
+            }
+        }
+
+        let mut block_ports = Owners::new(findings, "a port of its own");
+        for port in &machine.ports {
+            let path = port_key(machine, port);
+            let Some(number) = port.number(machine.block()) else {
+                if port.row.is_some() || machine.kind == Kind::Nas {
+                    let found = format!(
+                        "{}, but {} has no block of ports",
+                        port.outside, machine.address
+                    );
+                    findings.note(&path, found, "a free port from 1024 to 10099");
+                }
+                continue;
+            };
+
+            let proxy_port = proxy_ports.iter().find(|(_, used)| *used == number);
+            if let Some((key, _)) = proxy_port
+                && port.protocols[0] == "tcp"
+            {
+                findings.note(
+                    &path,
+                    number.to_string(),
+                    format!("another port than {key}"),
+                );
+            }
+
+            let owners = if port.outside < 100 {
+                &mut block_ports
+            } else {
+                &mut absolute_ports
+            };
+            for protocol in port.protocols {
+                owners.claim(format!("{address}:{number}/{protocol}"), path.clone());
+            }
+        }
+    }
+}
+
+/// Returns the ports on which the proxy listens, each with its key.
+fn check_proxy_ports(proxy: &Proxy, findings: &Findings) -> Vec<(&'static str, u16)> {
+    let mut ports = vec![("proxy.http_port", proxy.http_port)];
+    if proxy.tls != Tls::Off {
+        ports.push(("proxy.https_port", proxy.https_port));
+    }
+
     let mut listeners = Owners::new(findings, "a port of its own");
-    for (path, port) in &own {
+    for (path, port) in &ports {
         if [22, 53].contains(port) || *port > 10_099 {
             findings.note(
                 path,
@@ -214,66 +270,18 @@ fn ports(router: &Router, findings: &Findings) {
         }
         listeners.claim(*port, (*path).to_owned());
     }
-    let mut blocks = Owners::new(
-        findings,
-        "other last two numbers in its address, or publish = false",
-    );
-    let mut whole = Owners::new(findings, "a port of its own");
-    let mut seen = BTreeSet::new();
-    for machine in router.machines.iter().filter(|machine| machine.publish) {
-        let Some(address) = machine.outside(&router.external) else {
-            lacks_address(machine, findings);
-            continue;
-        };
-        // The blocks of guests differ since their numbers do.
-        if let (Kind::Pve | Kind::Nas, Some(first)) = (machine.kind, machine.block())
-            && !machine.ports.is_empty()
-            && seen.insert(machine.address)
-        {
-            blocks.claim(
-                format!("the block {address}:{}xx", first / 100),
-                address_key(machine),
-            );
-        }
-        let path = |port: &Port| match port.row {
-            Some(at) => format!("{}.ports[{at}].ext", machine.path),
-            None => format!("{}.services.{}.ext", machine.path, port.name),
-        };
-        let mut in_block = Owners::new(findings, "a port of its own");
-        for port in &machine.ports {
-            let Some(number) = port.number(machine.block()) else {
-                if port.row.is_some() || machine.kind == Kind::Nas {
-                    let found = format!(
-                        "{}, but {} has no block of ports",
-                        port.outside, machine.address
-                    );
-                    findings.note(&path(port), found, "a free port from 1024 to 10099");
-                }
-                continue;
-            };
-            if let Some((key, _)) = own
-                .iter()
-                .find(|(_, own)| *own == number && port.protocols[0] == "tcp")
-            {
-                findings.note(
-                    &path(port),
-                    number.to_string(),
-                    format!("another port than {key}"),
-                );
-            }
-            for protocol in port.protocols {
-                let owners = if port.outside < 100 {
-                    &mut in_block
-                } else {
-                    &mut whole
-                };
-                owners.claim(format!("{address}:{number}/{protocol}"), path(port));
-            }
-        }
+    ports
+}
+
+/// The key that sets a port's number on the WAN.
+fn port_key(machine: &Machine, port: &Port) -> String {
+    match port.row {
+        Some(index) => format!("{}.ports[{index}].ext", machine.path),
+        None => format!("{}.services.{}.ext", machine.path, port.name),
     }
 }
 
-/// Notes a published machine whose kind or index has no outside address.
+/// Reports a published machine whose kind or index has no WAN address.
 fn lacks_address(machine: &Machine, findings: &Findings) {
     let (key, found) = match machine.kind {
         Kind::Vm(vmid) if machine.direct.is_none() => (
@@ -295,31 +303,33 @@ fn lacks_address(machine: &Machine, findings: &Findings) {
 
 fn names(router: &Router, findings: &Findings) {
     let mut names = Owners::new(findings, "a name of its own; only guests may share one");
-    let whole = |name: &str| format!("{name}.{}", router.site.domain);
-    names.claim(whole(MASTER_NAME), "lan.master_vip".into());
-    names.claim(whole(&router.site.hostname), "site.hostname".into());
-    names.claim(whole(&router.dns.nameserver), "dns.nameserver".into());
-    let mut guests = BTreeSet::new();
-    let mut shared = BTreeSet::new();
+    let fqdn = |name: &str| format!("{name}.{}", router.site.domain);
+    names.claim(fqdn(MASTER_NAME), "lan.master_vip".into());
+    names.claim(fqdn(&router.site.hostname), "site.hostname".into());
+    names.claim(fqdn(&router.dns.nameserver), "dns.nameserver".into());
+
+    let mut seen_guests = BTreeSet::new();
+    let mut seen_guest_names = BTreeSet::new();
     for machine in &router.machines {
         let path = |key: &str| format!("{}.{key}", machine.path);
         let is_guest = matches!(machine.kind, Kind::Vm(_));
-        // A second row of one guest has its finding already, about the address.
-        if !is_guest || guests.insert(machine.address) {
+        // A second row for one guest already has a finding about its address.
+        if !is_guest || seen_guests.insert(machine.address) {
             names.claim(
-                whole(&machine.name),
+                fqdn(&machine.name),
                 path(if is_guest { "vmid" } else { "node" }),
             );
         }
         if let Some(legacy) = &machine.legacy {
-            names.claim(whole(legacy), path("legacy"));
+            names.claim(fqdn(legacy), path("legacy"));
         }
         for (key, name) in &machine.domains {
-            if !is_guest || shared.insert(name) {
+            if !is_guest || seen_guest_names.insert(name) {
                 names.claim(name.clone(), path(key));
             }
         }
     }
+
     let redirects = router.redirects.iter().map(|row| (&row.domain, &row.path));
     for (name, path) in redirects.chain(
         router

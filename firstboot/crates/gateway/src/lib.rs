@@ -1,9 +1,12 @@
-//! The gateway, VM 100: `router.toml`, what is rendered from it, and how it gets from the Master into force.
+//! The gateway VM: its `router.toml`, what is rendered from it, and how a change gets activated.
 //!
-//! [`load`] reads the file, [`forwards`], [`names`] and [`render`] derive everything from it without touching
-//! the machine, and [`appliance`] puts the result in force. Versions lie in the [`store`]; the Master
-//! [`serve`]s them, and VM 100 asks each second. docs/gateway.md is the manual.
-#![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests set up their own files"))]
+//! [`load`] reads the file. [`forwards`], [`names`] and [`render`] derive everything from it without
+//! touching the machine, and [`appliance`] activates the result. Versions are kept in the [`store`];
+//! the Master [`serve`]s them, and the VM polls it every second. docs/gateway.md is the manual.
+#![cfg_attr(
+    test,
+    allow(clippy::disallowed_methods, reason = "tests set up their own files")
+)]
 
 pub mod appliance;
 pub mod change;
@@ -36,13 +39,13 @@ use nix::fcntl::Flock;
 use cias_host::files;
 use cias_host::system::Sysroot;
 
-/// The file that a person edits, on a node and in VM 100.
+/// The working copy that the user edits, on a node and in the gateway VM.
 pub const FILE: &str = "/etc/cias-router/router.toml";
 
-/// The folder of locks and of what else ends with the boot.
+/// Locks and other files that do not survive a reboot.
 const RUN: &str = "/run/cias-router";
 
-/// Waits until no other process or thread has the lock of this name.
+/// Takes the lock of this name, waiting for other processes and threads.
 fn turn(root: &Sysroot, name: &str) -> Result<Flock<File>> {
     files::make_folder(&root.path(RUN), 0o755)?;
     files::lock_in_turn(&root.path(&format!("{RUN}/{name}.lock")))

@@ -1,4 +1,4 @@
-//! Loads `router.toml`, with all findings of one run.
+//! Loads `router.toml`, reporting all findings at once.
 
 use std::path::Path;
 
@@ -11,22 +11,21 @@ use cias_site::{Finding, document};
 
 pub use super::read::{LAN, MASTER};
 
-/// No file is larger, in bytes. That is room for all 124,245 guests with a name each.
+/// Enough for all 124,245 guests with a name each.
 pub const LIMIT: usize = 8 << 20;
 
-/// An error shows so many findings; `cias gateway check --json` has all.
+/// `cias gateway check --json` lists all findings; an error stops after this many.
 const SHOWN: usize = 100;
 
 /// A file without findings.
 #[derive(Debug)]
 pub struct Loaded {
-    /// What it says.
     pub router: Router,
-    /// What is allowed, but may not be intended: one line each, with its place.
+    /// Lines about values that are allowed but may not be intended.
     pub warnings: Vec<String>,
 }
 
-/// The text of the file at `path`, however an editor saved it.
+/// Reads the file at `path`, whichever editor saved it.
 pub fn text(path: &Path) -> Result<String> {
     document::text(
         path,
@@ -42,6 +41,7 @@ pub fn examine(file: &str, text: &str) -> Result<Loaded, Vec<Finding>> {
         judge::judge(&router, root.findings());
         router
     })?;
+
     // From here on nothing depends on the order of the rows.
     router
         .machines
@@ -51,12 +51,11 @@ pub fn examine(file: &str, text: &str) -> Result<Loaded, Vec<Finding>> {
     Ok(Loaded { router, warnings })
 }
 
-/// As [`examine`]; findings are bad input.
+/// As [`examine`], but findings become an error.
 pub fn load(file: &str, text: &str) -> Result<Loaded> {
     examine(file, text).map_err(|findings| refusal(file, &findings))
 }
 
-/// The error that carries `findings`.
 pub fn refusal(file: &str, findings: &[Finding]) -> anyhow::Error {
     let mut lines: Vec<String> = findings
         .iter()
@@ -66,6 +65,7 @@ pub fn refusal(file: &str, findings: &[Finding]) -> anyhow::Error {
     if findings.len() > SHOWN {
         lines.push(format!("and {} more", findings.len() - SHOWN));
     }
+
     let count = findings.len();
     Class::BadInput.error(format!(
         "{file}: {count} finding(s), and nothing was changed:\n{}",

@@ -1,4 +1,4 @@
-//! Which name has which address, and which machines stand behind it at the proxy.
+//! Derives the DNS records, and the machines behind each name at the proxy.
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
@@ -7,69 +7,83 @@ use serde::Serialize;
 
 use super::schema::{MASTER_NAME, Machine, Router};
 
-/// A line of the DNS.
+/// An address with its names.
 #[derive(Debug, Serialize)]
 pub struct Host {
-    /// The address.
     pub address: Ipv4Addr,
-    /// Its names; a reverse lookup gives the first.
+    /// A reverse lookup gives the first.
     pub names: Vec<String>,
 }
 
 /// The published machines behind each name.
 pub fn published(router: &Router) -> BTreeMap<&str, Vec<&Machine>> {
-    let mut all = BTreeMap::<_, Vec<_>>::new();
+    let mut by_name = BTreeMap::<_, Vec<_>>::new();
     for machine in router.machines.iter().filter(|machine| machine.publish) {
         for (_, name) in &machine.domains {
-            all.entry(&**name).or_default().push(machine);
+            by_name.entry(&**name).or_default().push(machine);
         }
     }
-    all
+    by_name
 }
 
-/// The names that are meant for the world.
+/// The public names, with their WAN addresses.
 pub fn outside(router: &Router) -> Vec<Host> {
     let host = |name: &str, address| Host {
         address,
         names: vec![name.to_owned()],
     };
-    let own = router.external.pve;
-    let mut all = vec![host(
+    let gateway_address = router.external.pve;
+    let mut hosts = vec![host(
         &format!("{}.{}", router.dns.nameserver, router.site.domain),
-        own,
+        gateway_address,
     )];
+
     for (name, machines) in published(router) {
         // A shared name needs the proxy, which does not listen on a guest's own address.
-        let direct = machines[0].direct.filter(|_| machines.len() == 1);
-        let lowest = || {
+        let direct = if let [only] = machines[..] {
+            only.direct
+        } else {
+            None
+        };
+        let first_wan_address = || {
             machines
                 .iter()
                 .find_map(|machine| machine.outside(&router.external))
         };
-        all.push(host(name, direct.or_else(lowest).unwrap_or(own)));
+        hosts.push(host(
+            name,
+            direct.or_else(first_wan_address).unwrap_or(gateway_address),
+        ));
     }
-    all.extend(router.redirects.iter().map(|row| host(&row.domain, own)));
-    all.extend(
+
+    hosts.extend(
+        router
+            .redirects
+            .iter()
+            .map(|row| host(&row.domain, gateway_address)),
+    );
+    hosts.extend(
         router
             .dns
             .records
             .iter()
             .map(|row| host(&row.domain, row.ip)),
     );
-    all
+    hosts
 }
 
-/// The names of the addresses in the LAN.
+/// The internal names, with their LAN addresses.
 pub fn inside(router: &Router) -> Vec<Host> {
-    let whole = |name: &str| format!("{name}.{}", router.site.domain);
+    let fqdn = |name: &str| format!("{name}.{}", router.site.domain);
     let host = |name: &str, legacy: Option<&str>, address| Host {
         address,
-        names: [whole(name), name.to_owned()]
+        names: [fqdn(name), name.to_owned()]
             .into_iter()
-            .chain(legacy.map(whole))
+            .chain(legacy.map(fqdn))
             .collect(),
     };
-    let own = [
+
+    let fixed = [
         host(&router.site.hostname, None, router.lan.address.address),
         host(MASTER_NAME, None, router.lan.master_vip),
     ];
@@ -77,10 +91,10 @@ pub fn inside(router: &Router) -> Vec<Host> {
         .machines
         .iter()
         .map(|row| host(&row.name, row.legacy.as_deref(), row.address));
-    own.into_iter().chain(machines).collect()
+    fixed.into_iter().chain(machines).collect()
 }
 
-/// `hosts` as lines of `/etc/hosts`.
+/// Formats `hosts` as lines of `/etc/hosts`.
 pub fn show(hosts: &[Host]) -> String {
     hosts
         .iter()

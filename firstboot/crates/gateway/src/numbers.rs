@@ -1,24 +1,23 @@
-//! How a guest's number, its address and its ports outside follow from each other.
+//! The numbering scheme that ties a guest's id to its LAN address and its WAN ports.
 //!
-//! The VMID `NCDD` has the address `10.N.C.D`, and the hundred ports `CDDxx` on the outside address of the
-//! index N. N is 0 to 250 and left out if it is 0, C is 1 to 5, and D is 1 to 99.
+//! The VMID `NCDD` has the address `10.N.C.D`, and the block of a hundred ports `CDDxx` on the WAN
+//! address with index N. N is 0 to 250 and omitted if 0, C is 1 to 5, and D is 1 to 99.
 
 use std::fmt;
 use std::net::Ipv4Addr;
 
-/// The highest index.
 pub const LAST_INDEX: u8 = 250;
 
-/// The block of the Master's role address.
+/// The first port of the block that is forwarded to the Master's VIP.
 pub const MASTER_BLOCK: u16 = 60_000;
 
-/// The last position of row 0 that has a block: from 64400 on lie the ports of a Zentyal.
+/// The last position in row 0 that has a block: Zentyal uses the ports from 64400 on.
 const LAST_OF_ROW_ZERO: u8 = 43;
 
-/// Where a Zentyal 3 with the plan's module has its SSH.
+/// The SSH port of a Zentyal 3 that has the CIAS module.
 const ZENTYAL_SSH: u16 = 6422;
 
-/// The number of a guest that has an address and a block of ports.
+/// A guest id that fits the scheme.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Vmid {
     index: u8,
@@ -27,7 +26,7 @@ pub struct Vmid {
 }
 
 impl Vmid {
-    /// What is wanted instead of another number.
+    /// Describes a valid id, for error messages.
     pub const WANTED: &str = "a VMID such as 101 or 10501: an index up to 250 or none, a digit from 1 to 5, and 01 to 99";
 
     fn of(index: u8, row: u8, position: u8) -> Option<Self> {
@@ -38,7 +37,6 @@ impl Vmid {
         })
     }
 
-    /// The guest with this number.
     pub fn new(number: u32) -> Option<Self> {
         let part = |part: u32| u8::try_from(part).ok();
         Self::of(
@@ -61,17 +59,16 @@ impl Vmid {
         Self::new(u32::from(index) * 1000 + u32::from(port / 100))
     }
 
-    /// Its number.
     pub fn number(self) -> u32 {
         u32::from(self.index) * 1000 + u32::from(self.row) * 100 + u32::from(self.position)
     }
 
-    /// Its index, which chooses the outside address.
+    /// The index, which selects the WAN address.
     pub fn index(self) -> u8 {
         self.index
     }
 
-    /// Its address inside.
+    /// The LAN address.
     pub fn address(self) -> Ipv4Addr {
         Ipv4Addr::new(10, self.index, self.row, self.position)
     }
@@ -93,7 +90,7 @@ pub fn block(address: Ipv4Addr) -> Option<u16> {
     has_block(row, position).then(|| u16::from(row) * 10_000 + u16::from(position) * 100)
 }
 
-/// As [`block`] for a node. Row 0, in which the founder stands, lies behind the Master's block.
+/// As [`block`], for a node. The blocks of row 0, the founder's row, follow the Master's block.
 pub fn node_block(address: Ipv4Addr) -> Option<u16> {
     match address.octets() {
         [_, _, 0, position @ 1..=LAST_OF_ROW_ZERO] => {
@@ -103,7 +100,7 @@ pub fn node_block(address: Ipv4Addr) -> Option<u16> {
     }
 }
 
-/// Is this port kept for the gateway itself, the Master or row 0, on every outside address?
+/// Whether this port is reserved on every WAN address, for the gateway, the Master or row 0.
 pub fn is_reserved(port: u16) -> bool {
     !(1024..MASTER_BLOCK).contains(&port) || port == ZENTYAL_SSH
 }

@@ -1,5 +1,5 @@
-//! Renders the files of nftables, `haproxy` and dnsmasq. The same `router.toml` gives the same bytes, in whatever
-//! order its rows stand. What grows with the rows is written here; the rest is in `overlay/templates`.
+//! Renders the configuration of nftables, `haproxy` and dnsmasq. The output does not depend on the
+//! order of the rows. Per-row lines are written here; the rest is in `overlay/templates`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
@@ -17,16 +17,14 @@ use cias_host::files;
 use cias_host::render::render;
 use cias_site::Interface;
 
-/// The rules of nftables.
 pub const NFTABLES: &str = "nftables.conf";
 
-/// `haproxy`'s file, which names the others that it needs.
+/// `haproxy`'s main file, which refers to its maps and lists.
 pub const HAPROXY: &str = "haproxy.cfg";
 
-/// The file of dnsmasq.
 pub const DNSMASQ: &str = "dnsmasq.conf";
 
-/// The file of [`Network`].
+/// The serialised [`Network`].
 pub const NETWORK: &str = "network.json";
 
 const RULES: &str = include_str!("../../../../overlay/templates/gateway-nftables.conf.j2");
@@ -34,19 +32,16 @@ const CLOSED: &str = include_str!("../../../../overlay/templates/gateway-closed.
 const PROXY: &str = include_str!("../../../../overlay/templates/gateway-haproxy.cfg.j2");
 const NAMES: &str = include_str!("../../../../overlay/templates/gateway-dnsmasq.conf.j2");
 
-/// A network card with its addresses.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Card {
-    /// Its name.
     pub device: String,
-    /// The length of its network's prefix.
     pub prefix: u8,
-    /// Its addresses, the gateway's own first.
+    /// The gateway's own address comes first.
     pub addresses: Vec<Ipv4Addr>,
 }
 
 impl Card {
-    /// The card `device` with one address.
+    /// The NIC `device` with a single address.
     pub fn with(device: &str, own: Interface) -> Self {
         Self {
             device: device.to_owned(),
@@ -56,22 +51,19 @@ impl Card {
     }
 }
 
-/// What the gateway itself has to know to put the files in force, and to test them.
+/// What the appliance needs to know to activate and test the rendered files.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Network {
-    /// The card inside.
     pub lan: Card,
-    /// The card outside.
     pub wan: Card,
-    /// The default route.
+    /// The upstream router.
     pub gateway: Ipv4Addr,
-    /// The Master's role address.
+    /// The Master's VIP.
     pub master: Ipv4Addr,
-    /// The gateway's whole name.
+    /// The gateway's fully qualified name.
     pub name: String,
     /// The proxy's port.
     pub http_port: u16,
-    /// Where its certificates come from.
     pub tls: Tls,
 }
 
@@ -80,7 +72,6 @@ pub struct Network {
 pub struct Rendered(pub BTreeMap<&'static str, String>);
 
 impl Rendered {
-    /// What follows from the file.
     pub fn of(router: &Router) -> Result<Self> {
         let table = Table::of(router);
         let lan = router.lan.address.network;
@@ -91,7 +82,8 @@ impl Rendered {
         values["mask"] = json!(lan.mask());
         values["cache"] = json!((16 * router.machines.len()).max(10_000));
         values["lan"]["has_macs"] = json!(!router.lan.mgmt_macs.is_empty());
-        let mut all = BTreeMap::from([
+
+        let mut files = BTreeMap::from([
             (NFTABLES, nftables(router, &table, &values)?),
             (DNSMASQ, dnsmasq(router, &values)?),
             (
@@ -102,22 +94,23 @@ impl Rendered {
             ("hosts.export", names::show(&names::outside(router))),
             ("vmid-map.json", vmid_map(router)?),
         ]);
-        all.extend(haproxy(router, values)?);
-        Ok(Self(all))
+        files.extend(haproxy(router, values)?);
+        Ok(Self(files))
     }
 
-    /// Writes the files into `folder`, which is made if it is missing.
-    pub fn write(&self, folder: &Path) -> Result<()> {
-        if !folder.is_dir() {
-            files::make_folder(folder, 0o755)?;
+    /// Writes the files into `directory`, creating it if needed.
+    pub fn write(&self, directory: &Path) -> Result<()> {
+        if !directory.is_dir() {
+            files::make_folder(directory, 0o755)?;
         }
-        self.0
-            .iter()
-            .try_for_each(|(name, text)| files::write(&folder.join(name), text, 0o644))
+        for (name, text) in &self.0 {
+            files::write(&directory.join(name), text, 0o644)?;
+        }
+        Ok(())
     }
 }
 
-/// The rules of a gateway that has no `router.toml` yet.
+/// The firewall of a gateway that has no `router.toml` yet.
 pub fn closed(device: &str, master: Ipv4Addr) -> Result<String> {
     render(
         NFTABLES,
@@ -158,29 +151,28 @@ fn nftables(router: &Router, table: &Table, values: &Value) -> Result<String> {
         external,
         ..
     } = router;
-    // Who may do everything may also do what the workplace may.
+
+    // Administrators may also do everything that the workplace may.
     let workplace: BTreeSet<_> = lists.workplace.iter().chain(&lists.admin).collect();
-    workplace
-        .iter()
-        .try_for_each(|network| add("workplace", network))?;
-    lists
-        .admin
-        .iter()
-        .try_for_each(|network| add("admin", network))?;
-    lists
-        .blacklist
-        .iter()
-        .try_for_each(|network| add("blacklist", network))?;
-    lan.mgmt_ssh
-        .iter()
-        .try_for_each(|address| add("mgmt_ssh", address))?;
-    lan.mgmt_macs
-        .iter()
-        .try_for_each(|mac| add("mgmt_macs", mac))?;
-    external
-        .all()
-        .chain([lan.address.address])
-        .try_for_each(|address| add("proxied", &address))?;
+    for network in workplace {
+        add("workplace", network)?;
+    }
+    for (set, elements) in [
+        ("admin", &lists.admin),
+        ("blacklist", &lists.blacklist),
+        ("mgmt_macs", &lan.mgmt_macs),
+    ] {
+        for element in elements {
+            add(set, element)?;
+        }
+    }
+    for address in &lan.mgmt_ssh {
+        add("mgmt_ssh", address)?;
+    }
+    for address in external.all().chain([lan.address.address]) {
+        add("proxied", &address)?;
+    }
+
     for forward in &table.forwards {
         let key = format!(
             "{} . {} . {}",
@@ -204,21 +196,21 @@ fn nftables(router: &Router, table: &Table, values: &Value) -> Result<String> {
         )?;
         add("egress_of_machine", &format_args!("{inside} : {outside}"))?;
     }
-    for machine in router
-        .machines
-        .iter()
-        .filter(|machine| machine.kind == Kind::Nas)
-    {
-        external.nas.iter().try_for_each(|to| {
+
+    for machine in &router.machines {
+        if machine.kind == Kind::Nas
+            && let Some(to) = external.nas
+        {
             add(
                 "egress_of_machine",
                 &format_args!("{} : {to}", machine.address),
-            )
-        })?;
+            )?;
+        }
     }
     for (index, to) in &external.vm {
         add("egress_of_index", &format_args!("10.{index}.0.0/16 : {to}"))?;
     }
+
     let mut text = render(NFTABLES, RULES, values)?;
     for (set, elements) in sets {
         writeln!(text, "add element ip cias {set} {{\n{elements}}}")?;
@@ -226,19 +218,20 @@ fn nftables(router: &Router, table: &Table, values: &Value) -> Result<String> {
     Ok(text)
 }
 
-/// `haproxy`'s file with its maps and lists. A name with one machine has no backend of its own, but a line in a
-/// map: so the proxy needs little memory for it, and never holds a machine for dead that has just come back.
+/// Renders `haproxy`'s file, maps and lists. A name with a single machine gets a line in a map rather
+/// than a backend: that saves memory, and a machine that has just come back is never considered down.
 fn haproxy(router: &Router, mut values: Value) -> Result<[(&'static str, String); 5]> {
     let mut sites = String::new();
     let mut urls = String::new();
     let mut shared = Vec::new();
+
     for (name, mut machines) in names::published(router) {
         machines.retain(|machine| machine.scheme != Scheme::None);
         let Some(level) = machines.iter().map(|machine| machine.level).max() else {
             continue;
         };
-        if let [one] = machines[..] {
-            let backend = if one.scheme == Scheme::Https {
+        if let [only] = machines[..] {
+            let backend = if only.scheme == Scheme::Https {
                 "tls"
             } else {
                 "plain"
@@ -247,8 +240,8 @@ fn haproxy(router: &Router, mut values: Value) -> Result<[(&'static str, String)
                 sites,
                 "{name} {backend}|{}|{}|{}",
                 level.name(),
-                one.address,
-                one.port
+                only.address,
+                only.port
             )?;
         } else {
             writeln!(sites, "{name} shared:{name}|{}", level.name())?;
@@ -256,17 +249,19 @@ fn haproxy(router: &Router, mut values: Value) -> Result<[(&'static str, String)
                 .push(json!({"name": name, "servers": machines.into_iter().map(server).collect::<Vec<_>>()}));
         }
     }
+
     let mut redirects = BTreeSet::new();
     for row in &router.redirects {
-        let (how, url) = if row.append_path {
+        let (redirect_kind, url) = if row.append_path {
             ("prefix", row.url.trim_end_matches('/'))
         } else {
             ("location", &*row.url)
         };
-        writeln!(sites, "{} {how}{}|public", row.domain, row.code)?;
+        writeln!(sites, "{} {redirect_kind}{}|public", row.domain, row.code)?;
         writeln!(urls, "{} {url}", row.domain)?;
-        redirects.insert((how, row.code));
+        redirects.insert((redirect_kind, row.code));
     }
+
     values["shared"] = json!(shared);
     values["redirects"] = json!(redirects);
     let lan = router.lan.address.network;
@@ -276,7 +271,7 @@ fn haproxy(router: &Router, mut values: Value) -> Result<[(&'static str, String)
             .flat_map(|network| [network, "\n"])
             .collect::<String>()
     };
-    let admin = format!("{}/{}\n{}", lan.base, lan.prefix, list(&router.lists.admin));
+    let admin = format!("{lan}\n{}", list(&router.lists.admin));
     Ok([
         (HAPROXY, render(HAPROXY, PROXY, values)?),
         ("sites.map", sites),
@@ -289,7 +284,7 @@ fn haproxy(router: &Router, mut values: Value) -> Result<[(&'static str, String)
     ])
 }
 
-/// A guest that shares a name. Its number keeps its clients with it when others are added.
+/// A guest that shares a name. Its id keeps its clients with it when other guests are added.
 fn server(machine: &Machine) -> Value {
     let id = vmid(machine);
     json!({"id": id, "address": machine.address, "port": machine.port, "tls": machine.scheme == Scheme::Https})
@@ -303,7 +298,7 @@ fn vmid(machine: &Machine) -> Option<u32> {
     }
 }
 
-/// The guests behind each name, for the scripts of administrators.
+/// The guests behind each name, for administrators' scripts.
 fn vmid_map(router: &Router) -> Result<String> {
     let mut all = BTreeMap::new();
     for (name, machines) in names::published(router) {
@@ -317,6 +312,7 @@ fn vmid_map(router: &Router) -> Result<String> {
 
 fn dnsmasq(router: &Router, values: &Value) -> Result<String> {
     let mut text = render(DNSMASQ, NAMES, values)?;
+
     for host in names::inside(router)
         .into_iter()
         .chain(names::outside(router))
@@ -328,8 +324,11 @@ fn dnsmasq(router: &Router, values: &Value) -> Result<String> {
             host.address
         )?;
     }
-    for machine in router.machines.iter().filter(|_| router.dhcp.enable) {
-        if let Some(mac) = &machine.mac {
+
+    for machine in &router.machines {
+        if router.dhcp.enable
+            && let Some(mac) = &machine.mac
+        {
             writeln!(
                 text,
                 "dhcp-host={mac},{},{}",
@@ -347,6 +346,7 @@ fn error_page(page: &ErrorPage) -> String {
             .replace('>', "&gt;")
             .replace('"', "&quot;")
     };
+
     let title = escaped(&page.title);
     let message = if page.html {
         page.message.clone()

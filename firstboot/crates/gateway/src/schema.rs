@@ -11,35 +11,25 @@ use cias_site::Interface;
 /// The gateway's name in the LAN, unless `site.hostname` gives another.
 pub const OWN_NAME: &str = "cias-router";
 
-/// The name of the Master's role address.
+/// The host name of the Master's VIP.
 pub const MASTER_NAME: &str = "cias-pve-master";
 
-/// A whole file.
 #[derive(Debug, Serialize)]
 pub struct Router {
-    /// `[site]`
     pub site: General,
-    /// `[lan]`
     pub lan: Lan,
-    /// `[wan]`
     pub wan: Wan,
-    /// `[external]`
     pub external: External,
-    /// `[lists]`
     pub lists: Lists,
-    /// `[dhcp]`
     pub dhcp: Dhcp,
-    /// `[dns]`
     pub dns: Dns,
-    /// `[proxy]`
     pub proxy: Proxy,
-    /// `[error_page]`
     #[serde(skip)]
     pub error_page: ErrorPage,
-    /// The rows of `[[pve]]`, `[[nas]]` and `[[vm]]` that are enabled, by kind and address.
+    /// The enabled rows of `[[pve]]`, `[[nas]]` and `[[vm]]`, sorted by kind and address.
     #[serde(skip)]
     pub machines: Vec<Machine>,
-    /// `[[redirect]]`, by name.
+    /// `[[redirect]]`, sorted by name.
     #[serde(skip)]
     pub redirects: Vec<Redirect>,
 }
@@ -49,56 +39,50 @@ pub struct Router {
 pub struct General {
     /// The zone that is served.
     pub domain: String,
-    /// The file is for a Zentyal, and not for the appliance.
+    /// Whether the file is for a Zentyal rather than the appliance.
     pub is_zentyal: bool,
     /// The gateway's name in the LAN.
     pub hostname: String,
 }
 
-/// `[lan]`: the card towards the site.
+/// `[lan]`: the NIC that faces the site.
 #[derive(Debug, Serialize)]
 pub struct Lan {
-    /// Its name.
     pub device: String,
-    /// The gateway's address there.
     pub address: Interface,
-    /// No stranger is on this wire.
+    /// Whether only trusted hosts are connected to the LAN.
     pub isolated: bool,
-    /// The Master's role address.
     pub master_vip: Ipv4Addr,
-    /// Who may reach port 22.
+    /// The addresses that may reach port 22.
     pub mgmt_ssh: Vec<Ipv4Addr>,
-    /// Unless empty, these cards only may.
+    /// If not empty, only these MAC addresses may reach port 22.
     pub mgmt_macs: Vec<String>,
 }
 
-/// `[wan]`: the card towards the world.
+/// `[wan]`: the NIC that faces the upstream network.
 #[derive(Debug, Serialize)]
 pub struct Wan {
-    /// Its name.
     pub device: String,
-    /// Length of the prefix of the outside network.
     pub prefix: u8,
     /// The upstream router.
     pub gateway: Ipv4Addr,
-    /// The resolvers for foreign names.
+    /// The resolvers for names outside our zones.
     pub forwarders: Vec<Ipv4Addr>,
 }
 
-/// `[external]`: the addresses outside.
+/// `[external]`: the WAN addresses.
 #[derive(Debug, Serialize)]
 pub struct External {
-    /// That of the nodes, and the gateway's own.
+    /// For the nodes, and for the gateway itself.
     pub pve: Ipv4Addr,
-    /// That of the NAS.
     pub nas: Option<Ipv4Addr>,
-    /// Those of the guests, by index.
+    /// For the guests, by index.
     #[serde(skip)]
     pub vm: BTreeMap<u8, Ipv4Addr>,
 }
 
 impl External {
-    /// All of them, the gateway's own first.
+    /// All WAN addresses, the gateway's own first.
     pub fn all(&self) -> impl Iterator<Item = Ipv4Addr> {
         [self.pve]
             .into_iter()
@@ -121,26 +105,25 @@ pub struct Lists {
 /// `[dhcp]`
 #[derive(Debug, Serialize)]
 pub struct Dhcp {
-    /// Leases are given at all.
     pub enable: bool,
-    /// The addresses for unknown cards; without it they are ignored.
+    /// The range for unknown hosts; without one they get no lease.
     pub pool: Option<(Ipv4Addr, Ipv4Addr)>,
-    /// How long a lease lasts, as `1h`.
+    /// The lease time, such as `1h`.
     pub lease: String,
-    /// Leases of other servers are revoked.
+    /// Whether leases from other DHCP servers are revoked.
     pub authoritative: bool,
 }
 
 /// `[dns]`
 #[derive(Debug, Serialize)]
 pub struct Dns {
-    /// The zones are served outside.
+    /// Whether the zones are served on the WAN.
     pub authoritative_on_wan: bool,
     /// The label of the name server.
     pub nameserver: String,
-    /// Seconds for which an answer may be kept.
+    /// In seconds.
     pub ttl: u32,
-    /// `site.domain`, then the further zones.
+    /// `site.domain`, then the additional zones.
     pub zones: Vec<String>,
     /// `[[dns.record]]`
     #[serde(skip)]
@@ -150,26 +133,21 @@ pub struct Dns {
 /// A name for any address.
 #[derive(Debug)]
 pub struct Record {
-    /// Where the row stands, as `dns.record[0]`.
+    /// The row's path, such as `dns.record[0]`.
     pub path: String,
-    /// The name.
     pub domain: String,
-    /// The address.
     pub ip: Ipv4Addr,
 }
 
 /// `[proxy]`
 #[derive(Debug, Serialize)]
 pub struct Proxy {
-    /// Its port for HTTP.
     pub http_port: u16,
-    /// Its port for HTTPS.
     pub https_port: u16,
-    /// Seconds between two looks at the machines that share a name.
+    /// Seconds between health checks of the machines that share a name.
     pub alive: u32,
-    /// Seconds that an answer may take.
+    /// Seconds that a response may take.
     pub timeout: u32,
-    /// Where certificates come from.
     pub tls: Tls,
 }
 
@@ -177,11 +155,11 @@ pub struct Proxy {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Tls {
-    /// There is no HTTPS.
+    /// No HTTPS.
     Off,
-    /// The gateway makes one.
+    /// The gateway creates a certificate.
     Selfsigned,
-    /// The administrator's folder.
+    /// The administrator puts certificates in a directory.
     Dir,
 }
 
@@ -192,13 +170,13 @@ pub struct ErrorPage {
     pub title: String,
     /// The text below it.
     pub message: String,
-    /// The message is HTML, and not plain text.
+    /// Whether the message is HTML rather than plain text.
     pub html: bool,
     /// Label and URL of each link.
     pub links: Vec<(&'static str, String)>,
 }
 
-/// Who may come in, from the widest circle to the narrowest.
+/// Who may connect, from the widest audience to the narrowest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Level {
@@ -211,7 +189,7 @@ pub enum Level {
 }
 
 impl Level {
-    /// As the file has it.
+    /// The spelling in the file.
     pub fn name(self) -> &'static str {
         match self {
             Self::Public => "public",
@@ -221,7 +199,7 @@ impl Level {
     }
 }
 
-/// The table in which a machine stands.
+/// The table that a machine's row is in.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Kind {
     /// `[[pve]]`
@@ -235,47 +213,44 @@ pub enum Kind {
 /// How the proxy speaks to a machine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Scheme {
-    /// Plain.
     Http,
-    /// By TLS; the certificate is not checked.
+    /// The machine's certificate is not checked.
     Https,
-    /// Not at all: the name is only in the DNS.
+    /// Not proxied: the name is only in the DNS.
     None,
 }
 
 /// A node, a NAS or a guest.
 #[derive(Debug)]
 pub struct Machine {
-    /// Where the row stands, as `vm[0]`.
+    /// The row's path, such as `vm[0]`.
     pub path: String,
-    /// Its table.
     pub kind: Kind,
-    /// Its address inside.
+    /// The LAN address.
     pub address: Ipv4Addr,
-    /// Its name inside, without the domain.
+    /// The LAN name, without the domain.
     pub name: String,
-    /// A second such name, which may have dots.
+    /// A second LAN name, which may contain dots.
     pub legacy: Option<String>,
-    /// Its names outside: `domain` and `aliases`, each with its key.
+    /// The public names from `domain` and `aliases`, each with its key.
     pub domains: Vec<(&'static str, String)>,
-    /// The card that gets its address by DHCP.
+    /// The NIC that gets the address by DHCP.
     pub mac: Option<String>,
-    /// The port that the proxy asks.
+    /// The port that the proxy connects to.
     pub port: u16,
-    /// How the proxy speaks to it.
     pub scheme: Scheme,
-    /// Who may come by its names and by `direct`.
+    /// Who may connect by name or through `direct`.
     pub level: Level,
-    /// An outside address of its own.
+    /// A WAN address of its own.
     pub direct: Option<Ipv4Addr>,
-    /// It can be reached from outside.
+    /// Whether the machine can be reached from the WAN.
     pub publish: bool,
-    /// Its services that are enabled, and its further ports.
+    /// The enabled services and the extra ports.
     pub ports: Vec<Port>,
 }
 
 impl Machine {
-    /// The first of its hundred ports.
+    /// The first of the machine's hundred WAN ports.
     pub fn block(&self) -> Option<u16> {
         if self.kind == Kind::Pve {
             numbers::node_block(self.address)
@@ -284,7 +259,7 @@ impl Machine {
         }
     }
 
-    /// The outside address on which its block lies.
+    /// The WAN address on which the machine's block of ports lies.
     pub fn outside(&self, external: &External) -> Option<Ipv4Addr> {
         match self.kind {
             Kind::Pve => Some(external.pve),
@@ -294,27 +269,26 @@ impl Machine {
     }
 }
 
-/// A port of a machine that is forwarded.
+/// A forwarded port of a machine.
 #[derive(Debug)]
 pub struct Port {
-    /// Where it stands in a row of `ports`; a service stands in `services.NAME`.
+    /// The index in `ports`; `None` for an entry of `services`.
     pub row: Option<usize>,
-    /// What it is for.
     pub name: String,
-    /// Below 100 the last two digits of the port outside, else the whole port.
+    /// Below 100, the last two digits of the WAN port; otherwise the WAN port itself.
     pub outside: u16,
     /// The port on the machine.
     pub inside: u16,
     /// `tcp`, `udp` or both.
     pub protocols: &'static [&'static str],
-    /// Who may come.
+    /// Who may connect.
     pub level: Level,
-    /// New connections are logged.
+    /// Whether new connections are logged.
     pub log: bool,
 }
 
 impl Port {
-    /// The port outside, for a machine with this `block`.
+    /// The WAN port, for a machine with this `block`.
     pub fn number(&self, block: Option<u16>) -> Option<u16> {
         if self.outside < 100 {
             block.map(|first| first + self.outside)
@@ -327,14 +301,12 @@ impl Port {
 /// A name that the proxy answers with a redirect.
 #[derive(Debug)]
 pub struct Redirect {
-    /// Where the row stands, as `redirect[0]`.
+    /// The row's path, such as `redirect[0]`.
     pub path: String,
-    /// The name.
     pub domain: String,
-    /// Where it leads.
     pub url: String,
-    /// The status.
+    /// The HTTP status.
     pub code: u16,
-    /// Path and query of the request are added.
+    /// Whether the request's path and query are appended to the URL.
     pub append_path: bool,
 }

@@ -1,7 +1,9 @@
-//! The five scripts of the original plan. They are links to this program, in the appliance and in a Zentyal 3.
+//! The five setup scripts of the original CIAS design. Each is a symlink to this program, in the
+//! appliance and in a Zentyal 3.
 //!
-//! Their contract is their own: exit code 0 done, 2 usage, 3 a wrong value, 4 failed and taken back, 1 all
-//! else; the last line is `OK` or `ERROR` with a text; a second call changes nothing.
+//! They have their own contract. The exit code is 0 for success, 2 for usage, 3 for an invalid value,
+//! 4 for a change that failed and was rolled back, and 1 otherwise. The last line is `OK`, or `ERROR`
+//! with a message. They are idempotent.
 
 use std::io::BufRead;
 use std::net::Ipv4Addr;
@@ -17,44 +19,50 @@ use cias_host::outcome::Class;
 use cias_host::runner::Command;
 use cias_host::system::{Sysroot, System};
 use cias_host::text;
-use cias_site::values::{address, password_hash};
+use cias_site::values::{accept_if, address, password_hash};
 
-/// Where the links lie.
+/// The directory of the symlinks.
 pub const FOLDER: &str = "/opt/cias";
 
-/// Their names.
-pub const NAMES: [&str; 5] = [
-    "create_user.sh",
-    "setup_ip_proxmox.sh",
-    "setup_ip_nas.sh",
-    "setup_ip_vm.sh",
-    "dev_clean.sh",
-];
+const CREATE_USER: &str = "create_user.sh";
+const SETUP_IP_PROXMOX: &str = "setup_ip_proxmox.sh";
+const SETUP_IP_NAS: &str = "setup_ip_nas.sh";
+const SETUP_IP_VM: &str = "setup_ip_vm.sh";
+const DEV_CLEAN: &str = "dev_clean.sh";
 
-/// What each takes.
-const USAGE: [&str; 5] = [
-    "NAME, and the password on standard input",
-    "IP NETMASK GATEWAY",
-    "IP [NETMASK]",
-    "INDEX IP [NETMASK], or INDEX -",
-    "without arguments",
+pub const NAMES: [&str; 5] = [
+    CREATE_USER,
+    SETUP_IP_PROXMOX,
+    SETUP_IP_NAS,
+    SETUP_IP_VM,
+    DEV_CLEAN,
 ];
 
 /// The group of the appliance's administrators.
 const ADMINS: &str = "cias-admin";
 
-/// Programs of the gateway, which are not in the runner's table of what nodes have.
+/// Only the gateway runs these, so they are not in the table of a node's programs.
 const ACCOUNTS: [&str; 4] = ["groupadd", "useradd", "usermod", "chpasswd"];
 
-/// An address outside that a script sets.
+/// The WAN address that a script sets.
 #[derive(Clone, Copy)]
 pub(super) enum Outside {
-    /// The gateway's own, with the length of its prefix and the upstream router.
-    Own(Ipv4Addr, u8, Ipv4Addr),
-    /// That of the NAS, perhaps with the length of its prefix.
-    Nas(Ipv4Addr, Option<u8>),
-    /// That of an index; none removes it.
-    Guests(u8, Option<Ipv4Addr>, Option<u8>),
+    /// The gateway's own address, with the prefix length and the upstream router.
+    Own {
+        address: Ipv4Addr,
+        prefix: u8,
+        router: Ipv4Addr,
+    },
+    Nas {
+        address: Ipv4Addr,
+        prefix: Option<u8>,
+    },
+    /// The address for the guests of one index; `None` removes it.
+    Guests {
+        index: u8,
+        address: Option<Ipv4Addr>,
+        prefix: Option<u8>,
+    },
 }
 
 enum Job<'a> {
@@ -68,57 +76,70 @@ pub fn run(system: &System, name: &str, args: &[String], input: impl BufRead) ->
     let Err(error) = job(name, args).and_then(|job| perform(system, name, &job, input)) else {
         return (0, "OK".into());
     };
+
     let code = match Class::of(&error) {
         _ if error.is::<NotInForce>() => 4,
         class @ (Class::Usage | Class::BadInput) => class as u8,
         _ => 1,
     };
-    (
-        code,
-        format!(
-            "ERROR {}",
-            text::line(&format!("{error:#}").replace('\n', " "))
-        ),
-    )
+    let message = text::line(&format!("{error:#}").replace('\n', " "));
+    (code, format!("ERROR {message}"))
 }
 
-fn judged<T>(what: &str, typed: &str, accept: impl Fn(&str) -> Result<T, String>) -> Result<T> {
-    accept(typed).map_err(|wanted| {
-        Class::BadInput.error(format!("{what}: found {typed:?}, wanted {wanted}"))
+fn judged<T>(what: &str, input: &str, accept: impl Fn(&str) -> Result<T, String>) -> Result<T> {
+    accept(input).map_err(|wanted| {
+        Class::BadInput.error(format!("{what}: found {input:?}, wanted {wanted}"))
     })
 }
 
 fn job<'a>(name: &str, args: &'a [String]) -> Result<Job<'a>> {
-    let ip = |typed: &str| judged("IP", typed, address);
-    let mask = |typed: &str| judged("NETMASK", typed, values::netmask);
-    let perhaps = |rest: &[&str]| rest.first().map(|typed| mask(typed)).transpose();
-    let index = |typed: &str| judged("INDEX", typed, values::index);
+    let parse_ip = |input: &str| judged("IP", input, address);
+    let parse_mask = |input: &str| judged("NETMASK", input, values::netmask);
+    let parse_optional_mask =
+        |rest: &[&str]| rest.first().map(|input| parse_mask(input)).transpose();
+    let parse_index = |input: &str| judged("INDEX", input, values::index);
+
     let args: Vec<&str> = args.iter().map(String::as_str).collect();
-    let script = NAMES.iter().position(|known| *known == name);
-    let script = script.ok_or_else(|| {
-        Class::Usage.error(format!("found {name}, wanted one of: {}", NAMES.join(", ")))
-    })?;
-    let usage = || Err(Class::Usage.error(format!("usage: {name} {}", USAGE[script])));
-    Ok(match (script, &args[..]) {
-        (_, ["--help" | "-h"]) => return usage(),
-        (0, [user]) => Job::User(user),
-        (1, [own, netmask, gateway]) => Job::Address(Outside::Own(
-            ip(own)?,
-            mask(netmask)?,
-            judged("GATEWAY", gateway, address)?,
-        )),
-        (2, [own, rest @ ..]) if rest.len() <= 1 => {
-            Job::Address(Outside::Nas(ip(own)?, perhaps(rest)?))
-        }
-        (3, [number, "-"]) => Job::Address(Outside::Guests(index(number)?, None, None)),
-        (3, [number, own, rest @ ..]) if rest.len() <= 1 => Job::Address(Outside::Guests(
-            index(number)?,
-            Some(ip(own)?),
-            perhaps(rest)?,
-        )),
-        (4, []) => Job::Clean,
-        _ => return usage(),
+    Ok(match (name, &args[..]) {
+        (_, ["--help" | "-h"]) => return Err(usage_error(name)),
+        (CREATE_USER, [user]) => Job::User(user),
+        (SETUP_IP_PROXMOX, [ip, netmask, router]) => Job::Address(Outside::Own {
+            address: parse_ip(ip)?,
+            prefix: parse_mask(netmask)?,
+            router: judged("GATEWAY", router, address)?,
+        }),
+        (SETUP_IP_NAS, [ip, rest @ ..]) if rest.len() <= 1 => Job::Address(Outside::Nas {
+            address: parse_ip(ip)?,
+            prefix: parse_optional_mask(rest)?,
+        }),
+        (SETUP_IP_VM, [index, "-"]) => Job::Address(Outside::Guests {
+            index: parse_index(index)?,
+            address: None,
+            prefix: None,
+        }),
+        (SETUP_IP_VM, [index, ip, rest @ ..]) if rest.len() <= 1 => Job::Address(Outside::Guests {
+            index: parse_index(index)?,
+            address: Some(parse_ip(ip)?),
+            prefix: parse_optional_mask(rest)?,
+        }),
+        (DEV_CLEAN, []) => Job::Clean,
+        _ => return Err(usage_error(name)),
     })
+}
+
+fn usage_error(name: &str) -> anyhow::Error {
+    let arguments = match name {
+        CREATE_USER => "NAME, and the password on standard input",
+        SETUP_IP_PROXMOX => "IP NETMASK GATEWAY",
+        SETUP_IP_NAS => "IP [NETMASK]",
+        SETUP_IP_VM => "INDEX IP [NETMASK], or INDEX -",
+        DEV_CLEAN => "without arguments",
+        _ => {
+            return Class::Usage
+                .error(format!("found {name}, wanted one of: {}", NAMES.join(", ")));
+        }
+    };
+    Class::Usage.error(format!("usage: {name} {arguments}"))
 }
 
 fn perform(system: &System, name: &str, job: &Job, input: impl BufRead) -> Result<()> {
@@ -131,40 +152,52 @@ fn perform(system: &System, name: &str, job: &Job, input: impl BufRead) -> Resul
             zentyal::SHELL
         )));
     }
+
     root.needs_root(name)?;
     match job {
         Job::User(user) => create_user(system, user, is_zentyal, input),
-        Job::Address(outside) if is_zentyal => zentyal::set(system, *outside),
-        Job::Address(outside) => change::edit(system, name, |text| set(text, *outside)).map(drop),
+        Job::Address(change) if is_zentyal => zentyal::set(system, *change),
+        Job::Address(change) => {
+            change::edit(system, name, |text| set(text, *change))?;
+            Ok(())
+        }
         Job::Clean => clean(root),
     }
 }
 
-/// The text of `router.toml` with this address.
-fn set(text: &str, outside: Outside) -> Result<String> {
-    let to = |key: &str, value: Ipv4Addr| -> Setting {
-        (key.to_owned(), Some(value.to_string().into()))
+/// Applies an address change to the text of `router.toml`.
+fn set(text: &str, change: Outside) -> Result<String> {
+    let setting = |key: &str, value: Option<Ipv4Addr>| -> Setting {
+        (key.to_owned(), value.map(|value| value.to_string().into()))
     };
-    let (settings, prefix) = match outside {
-        Outside::Own(own, prefix, gateway) => (
+    let (settings, expected_prefix) = match change {
+        Outside::Own {
+            address,
+            prefix,
+            router,
+        } => (
             vec![
-                to("external.pve", own),
-                to("wan.netmask", values::mask(prefix)),
-                to("wan.gateway", gateway),
+                setting("external.pve", Some(address)),
+                setting("wan.netmask", Some(values::mask(prefix))),
+                setting("wan.gateway", Some(router)),
             ],
             None,
         ),
-        Outside::Nas(own, prefix) => (vec![to("external.nas", own)], prefix),
-        Outside::Guests(index, own, prefix) => (
-            vec![(
-                format!("external.vm.{index}"),
-                own.map(|own| own.to_string().into()),
-            )],
+        Outside::Nas { address, prefix } => (vec![setting("external.nas", Some(address))], prefix),
+        Outside::Guests {
+            index,
+            address,
+            prefix,
+        } => (
+            vec![setting(&format!("external.vm.{index}"), address)],
             prefix,
         ),
     };
+
     let known = load::load(NAME, text)?.router.wan.prefix;
-    if let Some(prefix) = prefix.filter(|prefix| *prefix != known) {
+    if let Some(prefix) = expected_prefix
+        && prefix != known
+    {
         return Err(Class::BadInput.error(format!(
             "NETMASK: found {}, wanted {}: all addresses outside lie in one network, which setup_ip_proxmox.sh sets",
             values::mask(prefix),
@@ -174,19 +207,23 @@ fn set(text: &str, outside: Outside) -> Result<String> {
     edit::keys(text, &settings)
 }
 
-fn user_name(text: &str) -> Result<(), String> {
-    let good = text.len() <= 32
+fn user_name(text: &str) -> Result<String, String> {
+    let is_valid = text.len() <= 32
         && text.starts_with(|c: char| c.is_ascii_lowercase())
         && text
             .chars()
             .all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || "-_".contains(c));
-    good.then_some(())
-        .ok_or_else(|| "lower-case letters, digits, - and _, a letter first, at most 32".into())
+    accept_if(
+        is_valid,
+        text,
+        "lower-case letters, digits, - and _, a letter first, at most 32",
+    )
 }
 
-/// Makes an administrator, or gives one a new password.
+/// Creates an administrator, or gives an existing one a new password.
 fn create_user(system: &System, user: &str, is_zentyal: bool, input: impl BufRead) -> Result<()> {
     judged("NAME", user, user_name)?;
+
     let known = nix::unistd::User::from_name(user).context("reading /etc/passwd")?;
     if known
         .as_ref()
@@ -196,8 +233,9 @@ fn create_user(system: &System, user: &str, is_zentyal: bool, input: impl BufRea
             "NAME: found {user}, an account of the system, wanted a person's"
         )));
     }
+
     let mut line = String::new();
-    // What is no text is no password, and is refused below.
+    // If this fails, `line` stays empty and is refused below.
     let _ = input.take(1024).read_line(&mut line);
     let password = line.trim_end_matches(['\r', '\n']);
     if !(6..=255).contains(&password.chars().count()) || password.contains(char::is_control) {
@@ -205,12 +243,13 @@ fn create_user(system: &System, user: &str, is_zentyal: bool, input: impl BufRea
             "found something else on standard input, wanted a line with a password of 6 to 255 characters, or its hash",
         ));
     }
+
     let [groupadd, useradd, usermod, chpasswd] = ACCOUNTS.map(Command::new);
-    // In a Zentyal the group sudo makes an administrator of the web pages.
+    // In a Zentyal, members of the group sudo administer the web interface.
     let group = if is_zentyal { "sudo" } else { ADMINS };
     system.runner.run(&groupadd.args(["-f", group]))?;
     if known.is_none() {
-        // Debian has groups with names that people choose, such as `operator`.
+        // Use the group `users`: Debian already has groups with likely user names, such as `operator`.
         system
             .runner
             .run(&useradd.args(["-m", "-s", "/bin/bash", "-g", "users", user]))?;
@@ -218,13 +257,18 @@ fn create_user(system: &System, user: &str, is_zentyal: bool, input: impl BufRea
     system
         .runner
         .run(&usermod.args(["-a", "-G", group, user]))?;
-    let chpasswd = chpasswd.args(password_hash(password).ok().map(|_| "-e"));
+    let chpasswd = if password_hash(password).is_ok() {
+        chpasswd.arg("-e")
+    } else {
+        chpasswd
+    };
     system
         .runner
         .run(&chpasswd.stdin(format!("{user}:{password}\n")))?;
+
     if !is_zentyal {
-        // Not `cias gateway` itself, which reads and writes any file that it is told.
-        let scripts: Vec<String> = NAMES[1..4]
+        // Allow only these scripts, not `cias gateway`, which can read and write any file.
+        let scripts: Vec<String> = [SETUP_IP_PROXMOX, SETUP_IP_NAS, SETUP_IP_VM]
             .iter()
             .map(|name| format!("{FOLDER}/{name}"))
             .collect();
@@ -234,15 +278,15 @@ fn create_user(system: &System, user: &str, is_zentyal: bool, input: impl BufRea
     Ok(())
 }
 
-/// Removes what a copy of this machine must not carry along. `router.toml` and its versions stay.
+/// Removes what a clone of this machine must not inherit. `router.toml` and its versions stay.
 fn clean(root: &Sysroot) -> Result<()> {
     let homes = root
         .names("/home")
         .into_iter()
         .map(|name| format!("/home/{name}"))
         .chain(["/root".into()]);
-    let mut gone: Vec<String> = homes.map(|home| format!("{home}/.bash_history")).collect();
-    for (folder, fits) in [
+    let mut doomed: Vec<String> = homes.map(|home| format!("{home}/.bash_history")).collect();
+    for (directory, matches) in [
         (
             "/etc/ssh",
             (|name| name.starts_with("ssh_host_")) as fn(&str) -> bool,
@@ -252,15 +296,18 @@ fn clean(root: &Sysroot) -> Result<()> {
             name.rsplit('.').next() == Some("deb")
         }),
     ] {
-        gone.extend(
-            root.names(folder)
+        doomed.extend(
+            root.names(directory)
                 .into_iter()
-                .filter(|name| fits(name))
-                .map(|name| format!("{folder}/{name}")),
+                .filter(|name| matches(name))
+                .map(|name| format!("{directory}/{name}")),
         );
     }
-    gone.iter()
-        .try_for_each(|path| files::remove(&root.path(path)))?;
+
+    for path in doomed {
+        files::remove(&root.path(&path))?;
+    }
+
     for path in [
         "/etc/machine-id",
         "/var/lib/cias-router/leases",
@@ -271,14 +318,14 @@ fn clean(root: &Sysroot) -> Result<()> {
     empty(root, "/var/log")
 }
 
-/// Empties a plain file, or all that lie below a folder: daemons need their logs to exist. No link is followed.
+/// Truncates a file, or all files below a directory: daemons need their logs to exist. Links are skipped.
 fn empty(root: &Sysroot, path: &str) -> Result<()> {
     match std::fs::symlink_metadata(root.path(path)) {
         Ok(found) if found.is_dir() => root
             .names(path)
             .iter()
             .try_for_each(|name| empty(root, &format!("{path}/{name}"))),
-        // In place, since a daemon that has the file open would go on writing to a replaced one.
+        // Truncate in place, because a daemon would keep writing to a replaced file.
         Ok(found) if found.is_file() && found.len() > 0 => {
             nix::unistd::truncate(&root.path(path), 0).with_context(|| format!("emptying {path}"))
         }

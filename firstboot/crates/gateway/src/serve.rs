@@ -1,12 +1,11 @@
-//! The Master's end: it answers VM 100 and the nodes on its role address.
+//! The Master's service for the gateway VM and the nodes, on its VIP.
 //!
-//! Every node listens there, also without having the address. So the new Master answers as soon as the
-//! address has moved to it.
+//! Every node listens on the VIP, even without having it, so that a new Master answers as soon as
+//! the address has moved.
 
 use std::collections::BTreeMap;
-use std::net::{IpAddr, Ipv4Addr, SocketAddrV4, TcpListener};
+use std::net::{IpAddr, Ipv4Addr, SocketAddrV4, TcpListener, TcpStream};
 use std::os::fd::{AsFd, AsRawFd};
-use std::sync::mpsc::{Receiver, channel};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -25,20 +24,23 @@ use cias_host::outcome::Class;
 use cias_host::runner::Cancel;
 use cias_host::system::Sysroot;
 
-/// How often a node looks for a new version to copy.
+/// How often a node checks for a new version to copy.
 const FOLLOW: Duration = Duration::from_secs(3);
 
-/// So many connections at once are served from one address, and from all.
-const MOST: (usize, usize) = (8, 128);
+const MAX_CONNECTIONS_PER_PEER: usize = 8;
+const MAX_CONNECTIONS: usize = 128;
 
-/// How far VM 100 is.
+/// How long one wait for a connection lasts before the request to stop is checked again.
+const ACCEPT_TIMEOUT_MS: u16 = 500;
+
+/// How far the gateway VM has got with activating versions.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Progress {
-    /// What it last said; nothing if it has not asked this Master yet.
+    /// The VM's last report; `None` if it has not polled this Master yet.
     pub report: Option<Report>,
-    /// The last version that it was sent.
+    /// The last version that was sent to the VM.
     pub fetched: u64,
-    /// Seconds since it last asked.
+    /// Seconds since the VM last polled.
     pub silent_for: Option<u64>,
 }
 
@@ -55,78 +57,79 @@ struct Server {
     state: Mutex<State>,
 }
 
-/// Answers at the `role` address, and keeps this node's copy of the versions fresh, until `stop` is asked.
-pub fn run(root: &Sysroot, role: Ipv4Addr, log: &Log, stop: &Cancel) -> Result<()> {
+// obsolete
+pub fn run(root: &Sysroot, vip: Ipv4Addr, _: &Log, stop: &Cancel) -> Result<()> {
+    listen_and_serve(root, vip, stop)
+}
+
+/// Serves requests on `vip`, and keeps this node's copy of the versions current, until `stop`.
+pub fn listen_and_serve(root: &Sysroot, vip: Ipv4Addr, stop: &Cancel) -> Result<()> {
     let listener =
-        listen(role).with_context(|| format!("listening at {role}:{PORT} for the gateway"))?;
+        listen(vip).with_context(|| format!("listening at {vip}:{PORT} for the gateway"))?;
     let server = Arc::new(Server {
         root: root.clone(),
-        role,
+        role: vip,
         state: Mutex::default(),
     });
-    let complaints = follow(root, stop);
-    let mut said = String::new();
+    spawn_mirror(root.clone(), stop.clone());
+
     while !stop.asked() {
-        for complaint in complaints.try_iter() {
-            if complaint != said && !complaint.is_empty() {
-                log.say(&format!(
-                    "gateway: warning: copying router.toml: {complaint}"
-                ));
-            }
-            said = complaint;
-        }
-        // A signal or a client that has gone again only costs a round.
+        // A signal, or a client that has already gone, only costs one round.
         let _ = poll(
             &mut [PollFd::new(listener.as_fd(), PollFlags::POLLIN)],
-            500_u16,
+            ACCEPT_TIMEOUT_MS,
         );
         let Ok((stream, peer)) = listener.accept() else {
             continue;
         };
-        let Some(seat) = Seat::take(&server, peer.ip()) else {
+        let Some(slot) = Seat::take(&server, peer.ip()) else {
             continue;
         };
-        // Not joined: a client must not delay the end. What goes wrong is the client's to report.
-        let _ = std::thread::Builder::new().spawn(move || {
-            let key = Shelf::best(&seat.server.root).key()?;
-            wire::answer(stream, &key, |question| seat.server.answer(question)).ok()
-        });
+
+        // The thread is not joined, so that a client cannot delay the shutdown.
+        let spawned = std::thread::Builder::new().spawn(move || slot.server.serve(stream));
+        if let Err(error) = spawned {
+            log::warn!("gateway: starting a thread for {peer}: {error}");
+        }
     }
     Ok(())
 }
 
-/// Keeps the node's copy fresh, in a thread that nobody waits for: `/etc/pve` may hang. Each round sends what
-/// has gone wrong, or an empty text.
-fn follow(root: &Sysroot, stop: &Cancel) -> Receiver<String> {
-    let root = root.clone();
-    let stop = stop.clone();
-    let (tell, complaints) = channel();
+/// Keeps this node's copy current, in a thread that is never joined because `/etc/pve` may hang.
+fn spawn_mirror(root: Sysroot, stop: Cancel) {
     std::thread::spawn(move || {
-        let round = || {
-            store::follow(&root)
-                .err()
-                .map(|error| format!("{error:#}"))
-                .unwrap_or_default()
-        };
-        while tell.send(round()).is_ok() && !stop.sleep(FOLLOW) {}
+        let mut last_error = None;
+        loop {
+            let error = store::follow(&root).err().map(|error| format!("{error:#}"));
+            if let Some(message) = &error
+                && error != last_error
+            {
+                log::warn!("gateway: copying router.toml: {message}");
+            }
+            last_error = error;
+
+            let is_stopped = stop.sleep(FOLLOW);
+            if is_stopped {
+                return;
+            }
+        }
     });
-    complaints
 }
 
-fn listen(role: Ipv4Addr) -> Result<TcpListener> {
+fn listen(vip: Ipv4Addr) -> Result<TcpListener> {
     let flags = SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK;
     let fd = socket::socket(AddressFamily::Inet, SockType::Stream, flags, None)?;
     socket::setsockopt(&fd, sockopt::ReuseAddr, &true)?;
     socket::setsockopt(&fd, sockopt::IpFreebind, &true)?;
     socket::bind(
         fd.as_raw_fd(),
-        &SockaddrIn::from(SocketAddrV4::new(role, PORT)),
+        &SockaddrIn::from(SocketAddrV4::new(vip, PORT)),
     )?;
     socket::listen(&fd, Backlog::new(64)?)?;
     Ok(fd.into())
 }
 
-/// One of the connections that are served at once.
+/// Counts one open connection towards the limits until it is dropped.
 struct Seat {
     server: Arc<Server>,
     peer: IpAddr,
@@ -135,9 +138,12 @@ struct Seat {
 impl Seat {
     fn take(server: &Arc<Server>, peer: IpAddr) -> Option<Self> {
         let mut state = server.state();
-        if state.open.get(&peer) >= Some(&MOST.0) || state.open.values().sum::<usize>() >= MOST.1 {
+        let peer_connections = state.open.get(&peer).copied().unwrap_or(0);
+        let connections: usize = state.open.values().sum();
+        if peer_connections >= MAX_CONNECTIONS_PER_PEER || connections >= MAX_CONNECTIONS {
             return None;
         }
+
         *state.open.entry(peer).or_default() += 1;
         Some(Self {
             server: Arc::clone(server),
@@ -163,8 +169,16 @@ impl Server {
         store::newest(&self.root)?.ok_or_else(store::none)
     }
 
-    fn answer(&self, question: Ask) -> Result<Value> {
-        Ok(match question {
+    fn serve(&self, stream: TcpStream) {
+        let Some(key) = Shelf::best(&self.root).key() else {
+            return;
+        };
+        // The client reports a failed exchange. Logging it here would let strangers fill the log.
+        let _ = wire::answer(stream, &key, |request| self.answer(request));
+    }
+
+    fn answer(&self, request: Ask) -> Result<Value> {
+        Ok(match request {
             Ask::Poll { has, failed } => json!(self.poll(&has, failed)?),
             Ask::Newest => json!(self.newest()?),
             Ask::Store { base, version } => {
@@ -189,34 +203,39 @@ impl Server {
         })
     }
 
-    /// The version that VM 100 is to put in force.
-    fn poll(&self, has: &Stamp, failed: Option<(u64, String)>) -> Result<Option<Version>> {
+    /// Records the gateway VM's report, and returns the version that it should activate, if any.
+    fn poll(&self, active: &Stamp, failed: Option<(u64, String)>) -> Result<Option<Version>> {
         let mut newest = self.newest()?;
-        if has.number >= newest.number && *has != newest.stamp() {
-            // The cluster has lost versions. VM 100 takes none that is not newer than its own.
-            let again = Version::new(
-                has.number + 1,
+        if active.number >= newest.number && *active != newest.stamp() {
+            // The cluster has lost versions, and the VM accepts only numbers above its own.
+            let renumbered = Version::new(
+                active.number + 1,
                 "renumbered: the gateway was ahead",
                 &newest.text,
             );
-            let again = Version {
+            let renumbered = Version {
                 restores: Some(newest.origin()),
-                ..again
+                ..renumbered
             };
-            store::add(&self.root, newest.number, &again)?;
-            newest = again;
+            store::add(&self.root, newest.number, &renumbered)?;
+            newest = renumbered;
         }
-        let is_due = newest.number > has.number
-            && failed.as_ref().is_none_or(|(bad, _)| *bad != newest.number);
+
+        let is_due = newest.number > active.number
+            && failed
+                .as_ref()
+                .is_none_or(|(failed_number, _)| *failed_number != newest.number);
         let report = Report {
-            version: has.number,
+            version: active.number,
             failed,
         };
         if store::report(&self.root).as_ref() != Some(&report) {
             store::keep_report(&self.root, &report)?;
         }
+
         let mut state = self.state();
-        (state.heard, state.progress.report) = (Some(Instant::now()), Some(report));
+        state.heard = Some(Instant::now());
+        state.progress.report = Some(report);
         if is_due {
             state.progress.fetched = newest.number;
         }

@@ -1,4 +1,4 @@
-//! A folder with the last versions of `router.toml` and the key that signs them.
+//! A directory with the latest versions of `router.toml` and the key for the signed channel.
 
 use std::io::{Read, Write};
 
@@ -13,30 +13,28 @@ use super::FILE;
 use cias_host::files;
 use cias_host::outcome::Class;
 use cias_host::system::Sysroot;
+use cias_platform::pmxcfs;
 
-/// So many versions are kept.
 const KEPT: usize = 10;
 
 /// The largest file that Proxmox VE's cluster file system takes (docs/facts.md 15).
 const SHARED_LIMIT: usize = 128 << 10;
 
-/// One state of `router.toml`.
+/// One version of `router.toml`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Version {
-    /// It rises with each change, also with one that goes back.
+    /// Increases with every change, including a rollback.
     pub number: u64,
-    /// When it was made.
+    /// When the version was made, in RFC 3339.
     pub time: String,
-    /// What made it.
+    /// The command or event that made it.
     pub note: String,
-    /// The earlier version whose text it brings back.
+    /// The earlier version whose text this one restores.
     pub restores: Option<u64>,
-    /// The file.
     pub text: String,
 }
 
 impl Version {
-    /// One that is made now.
     pub(super) fn new(number: u64, note: &str, text: &str) -> Self {
         let time = humantime::format_rfc3339_seconds(std::time::SystemTime::now()).to_string();
         Self {
@@ -53,7 +51,6 @@ impl Version {
         self.restores.unwrap_or(self.number)
     }
 
-    /// What tells it from all others.
     pub(super) fn stamp(&self) -> Stamp {
         Stamp {
             number: self.number,
@@ -62,16 +59,15 @@ impl Version {
     }
 }
 
-/// A version without its text. Number 0 stands for none.
+/// Identifies a version without its text. Number 0 means no version.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Stamp {
-    /// Its number.
     pub number: u64,
-    /// SHA-256 of its text.
+    /// The SHA-256 of the text.
     pub digest: String,
 }
 
-/// One of the two folders.
+/// Either the cluster's store or this machine's own.
 #[derive(Clone, Copy)]
 pub struct Shelf<'r> {
     root: &'r Sysroot,
@@ -80,7 +76,7 @@ pub struct Shelf<'r> {
 }
 
 impl<'r> Shelf<'r> {
-    /// The one on this machine's own disk.
+    /// The store on this machine's own disk.
     pub fn own(root: &'r Sysroot) -> Self {
         Self {
             root,
@@ -89,36 +85,36 @@ impl<'r> Shelf<'r> {
         }
     }
 
-    /// The cluster's, while its file system is mounted (docs/facts.md 15).
+    /// The cluster's store. Fails unless its file system is mounted (docs/facts.md 15).
     pub fn shared(root: &'r Sysroot) -> Result<Self> {
-        if root.link_name("/etc/pve/local").is_none() {
+        if !pmxcfs::is_mounted(root) {
             return Err(Class::TryLater
                 .error("/etc/pve is not mounted: `service pve-cluster status` tells why"));
         }
         Ok(Self {
             root,
-            folder: "/etc/pve/priv/cias/gateway",
+            folder: pmxcfs::cias::GATEWAY_VERSIONS_DIR,
             is_shared: true,
         })
     }
 
-    /// The cluster's if that has a version, else this machine's.
+    /// The cluster's store if it has a version, and otherwise this machine's.
     pub fn best(root: &'r Sysroot) -> Self {
         Self::shared(root)
             .ok()
-            .filter(|shelf| shelf.last() > 0)
+            .filter(|store| store.last() > 0)
             .unwrap_or_else(|| Self::own(root))
     }
 
-    /// The numbers of its versions, rising.
+    /// The version numbers, in ascending order.
     pub fn numbers(&self) -> Vec<u64> {
         let names = self.root.names(&format!("{}/versions", self.folder));
-        let mut all: Vec<u64> = names
+        let mut numbers: Vec<u64> = names
             .iter()
             .filter_map(|name| name.strip_suffix(".gz")?.parse().ok())
             .collect();
-        all.sort_unstable();
-        all
+        numbers.sort_unstable();
+        numbers
     }
 
     /// The highest number, or 0.
@@ -126,7 +122,6 @@ impl<'r> Shelf<'r> {
         self.numbers().pop().unwrap_or_default()
     }
 
-    /// The version with this number.
     pub fn get(&self, number: u64) -> Result<Version> {
         let path = self.root.path(&self.file(number));
         let read = || -> Result<Version> {
@@ -150,6 +145,7 @@ impl<'r> Shelf<'r> {
         let mut gzip = GzEncoder::new(Vec::new(), Compression::default());
         gzip.write_all(&serde_json::to_vec(version)?)?;
         let packed = gzip.finish()?;
+
         if self.is_shared && packed.len() > SHARED_LIMIT {
             return Err(Class::BadInput.error(format!(
                 "router.toml: found {} bytes when packed, wanted at most {SHARED_LIMIT}, which is all that \
@@ -157,26 +153,29 @@ impl<'r> Shelf<'r> {
                 packed.len()
             )));
         }
+
         self.write(&self.file(version.number), &packed)?;
         let numbers = self.numbers();
         let old = &numbers[..numbers.len().saturating_sub(KEPT)];
-        old.iter()
-            .try_for_each(|number| files::remove(&self.root.path(&self.file(*number))))
+        for number in old {
+            files::remove(&self.root.path(&self.file(*number)))?;
+        }
+        Ok(())
     }
 
-    /// The key.
     pub fn key(&self) -> Option<String> {
         self.root
             .attribute(&format!("{}/key", self.folder))
             .filter(|key| !key.is_empty())
     }
 
-    /// Makes this the key. The versions of another key are those of another site, and go; the copy
-    /// that was made from them is moved aside.
+    /// Sets the key. On a machine's own disk, the versions under another key belong to another site: they
+    /// are deleted, and the working copy is moved aside.
     pub fn set_key(&self, key: &str) -> Result<()> {
         if self.key().is_some_and(|known| known == key) {
             return Ok(());
         }
+
         if !self.is_shared {
             files::remove_folder(&self.root.path(&format!("{}/versions", self.folder)))?;
             if self.root.has(FILE) {
@@ -186,6 +185,7 @@ impl<'r> Shelf<'r> {
                 )?;
             }
         }
+
         self.write(
             &format!("{}/key", self.folder),
             format!("{key}\n").as_bytes(),
@@ -199,7 +199,7 @@ impl<'r> Shelf<'r> {
     fn write(&self, file: &str, bytes: &[u8]) -> Result<()> {
         let path = self.root.path(file);
         if self.is_shared {
-            return cias_platform::pmxcfs::write_shared(&path, bytes);
+            return pmxcfs::write_shared(&path, bytes);
         }
         files::make_folder(&self.root.path(self.folder), 0o755)?;
         files::make_folder(&self.root.path(&format!("{}/versions", self.folder)), 0o755)?;

@@ -1,37 +1,31 @@
-//! Judges single values of `router.toml`. Each error says what is wanted instead.
+//! Validators for single values of `router.toml`. Each error says what is wanted instead.
 
 use std::net::Ipv4Addr;
 
+use ipnet::Ipv4Net;
+
 use super::numbers::LAST_INDEX;
 use super::schema::Level;
-use cias_site::values::{address, dotted, label, mail, url};
+use cias_site::values::{Judged, accept_if, address, dotted, label, mail, url};
 
-type Judged<T> = Result<T, String>;
-
-/// One of `words`, as the value that stands beside it.
+/// Accepts one of `words`, in any case, and returns the value paired with it.
 pub fn one_of<T: Copy>(words: &[(&str, T)]) -> impl Fn(&str) -> Judged<T> {
     move |text| {
-        let found = words
+        if let Some((_, value)) = words
             .iter()
-            .find(|(word, _)| word.eq_ignore_ascii_case(text));
-        found.map(|(_, value)| *value).ok_or_else(|| {
-            format!(
-                "one of: {}",
-                words
-                    .iter()
-                    .map(|(word, _)| *word)
-                    .collect::<Vec<_>>()
-                    .join(", ")
-            )
-        })
+            .find(|(word, _)| word.eq_ignore_ascii_case(text))
+        {
+            return Ok(*value);
+        }
+
+        let names: Vec<&str> = words.iter().map(|(word, _)| *word).collect();
+        Err(format!("one of: {}", names.join(", ")))
     }
 }
 
-/// Who may come.
 pub fn level(text: &str) -> Judged<Level> {
-    one_of(&[Level::Public, Level::Workplace, Level::Admin].map(|level| (level.name(), level)))(
-        text,
-    )
+    let levels = [Level::Public, Level::Workplace, Level::Admin].map(|level| (level.name(), level));
+    one_of(&levels)(text)
 }
 
 /// The protocols of a port.
@@ -43,12 +37,12 @@ pub fn protocols(text: &str) -> Judged<&'static [&'static str]> {
     ])(text)
 }
 
-/// A whole name, given back in lower case and without a dot at its end.
+/// A fully qualified name, returned in lower case and without a trailing dot.
 pub fn domain(text: &str) -> Judged<String> {
     dotted(&text.strip_suffix('.').unwrap_or(text).to_ascii_lowercase())
 }
 
-/// A host's name without the domain. One that is a number would be taken for an address or a lease's length.
+/// A host name without the domain. dnsmasq would take a number for an address or a lease time.
 pub fn host(text: &str) -> Judged<String> {
     let name = label(&text.to_ascii_lowercase())?;
     let is_number = name.bytes().all(|byte| byte.is_ascii_digit());
@@ -59,59 +53,54 @@ pub fn host(text: &str) -> Judged<String> {
     }
 }
 
-/// A name without the domain that may have dots, as the plan wrote the names of nodes.
+/// A name without the domain that may contain dots, as node names did in the original design.
 pub fn legacy(text: &str) -> Judged<String> {
     let text = text.to_ascii_lowercase();
-    let good = text.len() <= 63 && text.split('.').all(|part| label(part).is_ok());
-    good.then_some(text)
-        .ok_or_else(|| "a name without the domain, such as pve.rack.a.1-1".into())
+    let is_valid = text.len() <= 63 && text.split('.').all(|part| label(part).is_ok());
+    accept_if(
+        is_valid,
+        &text,
+        "a name without the domain, such as pve.rack.a.1-1",
+    )
 }
 
-/// The name of a network card.
+/// An interface name.
 pub fn device(text: &str) -> Judged<String> {
-    let good = text.len() <= 15
+    let is_valid = text.len() <= 15
         && text != "lo"
         && text.starts_with(|c: char| c.is_ascii_alphabetic())
         && text
             .chars()
             .all(|c| c.is_ascii_alphanumeric() || "-_.".contains(c));
-    good.then(|| text.to_owned())
-        .ok_or_else(|| "the name of a network card, such as lan0".into())
+    accept_if(is_valid, text, "the name of a network card, such as lan0")
 }
 
-/// A netmask, given back as the length of its prefix.
+/// A netmask, returned as its prefix length.
 pub fn netmask(text: &str) -> Judged<u8> {
-    let mask = text.parse::<Ipv4Addr>().ok().map(u32::from);
-    let length = mask
-        .filter(|mask| mask.count_ones() == mask.leading_ones())
-        .map(u32::count_ones);
-    let length = length.and_then(|length| u8::try_from(length).ok());
-    length
-        .filter(|length| (8..=30).contains(length))
-        .ok_or_else(|| "a netmask such as 255.255.255.0".into())
+    match text.parse().map(ipnet::ipv4_mask_to_prefix) {
+        Ok(Ok(prefix @ 8..=30)) => Ok(prefix),
+        _ => Err("a netmask such as 255.255.255.0".into()),
+    }
 }
 
 /// The mask of a prefix of 0 to 32 bits.
 pub fn mask(prefix: u8) -> Ipv4Addr {
-    Ipv4Addr::from(u32::MAX.checked_shl(32 - u32::from(prefix)).unwrap_or(0))
+    cias_site::Network::containing(Ipv4Addr::UNSPECIFIED, prefix).mask()
 }
 
-/// An address or a network, given back with its prefix.
+/// An address or a network, returned in CIDR notation.
 pub fn sources(text: &str) -> Judged<String> {
     let (base, prefix) = text.split_once('/').unwrap_or((text, "32"));
-    let prefix = prefix.parse::<u8>().ok().filter(|prefix| *prefix <= 32);
-    let Some((base, prefix)) = base.parse::<Ipv4Addr>().ok().zip(prefix) else {
-        return Err("an IPv4 address, or a network such as 192.168.56.0/24".into());
-    };
-    let first = format!("{}/{prefix}", base & mask(prefix));
-    if base & mask(prefix) == base {
-        Ok(first)
-    } else {
-        Err(format!("the network's first address: {first}"))
+    let parse = || Ipv4Net::new(base.parse().ok()?, prefix.parse().ok()?).ok();
+    let network = parse().ok_or("an IPv4 address, or a network such as 192.168.56.0/24")?;
+
+    if network != network.trunc() {
+        return Err(format!("the network's first address: {}", network.trunc()));
     }
+    Ok(network.to_string())
 }
 
-/// The index of guests, without leading zeros.
+/// A guest index, without leading zeros.
 pub fn index(text: &str) -> Judged<u8> {
     let index = text
         .parse::<u8>()
@@ -129,7 +118,7 @@ pub fn range(text: &str) -> Judged<(Ipv4Addr, Ipv4Addr)> {
         .ok_or_else(|| "FIRST-LAST, such as 10.251.0.1-10.251.254.254".into())
 }
 
-/// How long a lease lasts.
+/// A DHCP lease time.
 pub fn lease(text: &str) -> Judged<String> {
     let minutes = [("m", 1), ("h", 60), ("d", 1440)]
         .iter()
@@ -139,45 +128,46 @@ pub fn lease(text: &str) -> Judged<String> {
                 .filter(|count| !count.starts_with('+'))?;
             count.parse::<u32>().ok()?.checked_mul(*minutes)
         });
-    let good = minutes.is_some_and(|minutes| (2..=365 * 1440).contains(&minutes));
-    good.then(|| text.to_owned())
-        .ok_or_else(|| "a time from 2m to 365d, such as 1h".into())
+    let is_valid = minutes.is_some_and(|minutes| (2..=365 * 1440).contains(&minutes));
+    accept_if(is_valid, text, "a time from 2m to 365d, such as 1h")
 }
 
-/// Text of at most `most` characters.
-pub fn text(most: usize) -> impl Fn(&str) -> Judged<String> {
+/// Text of at most `max_chars` characters.
+pub fn text(max_chars: usize) -> impl Fn(&str) -> Judged<String> {
     move |text| {
-        let good = text.chars().count() <= most;
-        good.then(|| text.to_owned())
-            .ok_or_else(|| format!("text of at most {most} characters"))
+        let is_valid = text.chars().count() <= max_chars;
+        accept_if(
+            is_valid,
+            text,
+            &format!("text of at most {max_chars} characters"),
+        )
     }
 }
 
-/// Where a link or a redirect leads.
-pub fn link(given: &str) -> Judged<String> {
-    let good = url(given).is_ok() && given.len() <= 500 && !given.contains(['"', '<', '>']);
-    good.then(|| given.to_owned()).ok_or_else(|| {
-        "a URL such as https://www.example.org, of at most 500 characters, with %20 for a blank"
-            .into()
-    })
+/// The target of a link or a redirect.
+pub fn link(text: &str) -> Judged<String> {
+    let is_valid = url(text).is_ok() && text.len() <= 500 && !text.contains(['"', '<', '>']);
+    accept_if(
+        is_valid,
+        text,
+        "a URL such as https://www.example.org, of at most 500 characters, with %20 for a blank",
+    )
 }
 
-/// A URL, or a mail address, which is given back as a URL.
+/// A URL, or a mail address, which is returned as a `mailto:` URL.
 pub fn contact(text: &str) -> Judged<String> {
-    let address = mail(text)
-        .ok()
-        .filter(|_| text.len() <= 254)
-        .map(|address| format!("mailto:{address}"));
-    address
-        .or_else(|| link(text).ok())
-        .ok_or_else(|| "a mail address or a URL".into())
+    if text.len() <= 254 && mail(text).is_ok() {
+        return Ok(format!("mailto:{text}"));
+    }
+    link(text).map_err(|_| "a mail address or a URL".into())
 }
 
-/// `NEVER`, or a day as `2027-03-01` or `2027/3/1`, which is given back in the first form.
+/// `NEVER`, or a date as `2027-03-01` or `2027/3/1`, returned in the first form.
 pub fn expiry(text: &str) -> Judged<Option<String>> {
     if text.eq_ignore_ascii_case("never") {
         return Ok(None);
     }
+
     let parts: Option<Vec<u16>> = text
         .split(['-', '/'])
         .map(|part| part.parse().ok())

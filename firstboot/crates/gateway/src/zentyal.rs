@@ -1,9 +1,10 @@
-//! Sets the outside addresses of a Zentyal 3.0 through its own shell.
+//! Sets the WAN addresses of a Zentyal 3.0 through its own shell.
 //!
-//! Source: zentyal/zentyal, branch 3.0 at 9cd1930, read. The shell (main/core/src/scripts/shell) splits its
-//! argument at each semicolon, prints errors, and ends with exit code 0 all the same. So all calls are one
-//! expression whose value is printed only if none has failed. The calls are those of main/network/src/EBox/
-//! Network.pm, of its `GatewayTable` and of the firewall's `RedirectsTable`.
+//! Written from the source: zentyal/zentyal, branch 3.0 at 9cd1930. The shell
+//! (`main/core/src/scripts/shell`) splits its argument at each semicolon, and exits with 0 even after
+//! an error. All calls therefore form one expression, whose value is printed only if none has failed.
+//! The calls are those of `main/network/src/EBox/Network.pm`, its `GatewayTable`, and the firewall's
+//! `RedirectsTable`.
 
 use std::net::Ipv4Addr;
 use std::time::Duration;
@@ -30,129 +31,132 @@ const NETWORK: &str = "$global->modInstance('network')";
 const REDIRECTS: &str = "$global->modInstance('firewall')->model('RedirectsTable')";
 const DONE: &str = "cias-done";
 
-/// The card outside, unless a `router.toml` names another.
+/// The WAN interface, unless a `router.toml` names another.
 const CARD: &str = "eth1";
 
-/// So many calls go into one argument, whose length Linux limits.
+/// Linux limits the length of an argument.
 const AT_ONCE: usize = 100;
 
-/// Is this machine a Zentyal?
+/// Whether this machine is a Zentyal.
 pub fn is_here(root: &Sysroot) -> bool {
     root.is_machine() && root.has(SHELL)
 }
 
-/// Sets the address, and saves. On failure Zentyal revokes all that is not saved.
-pub fn set(system: &System, outside: Outside) -> Result<()> {
+/// Sets the address and saves. On failure, Zentyal revokes all unsaved changes.
+pub fn set(system: &System, change: Outside) -> Result<()> {
     let root = &system.root;
     let router = if root.has(FILE) {
         Some(load::load(FILE, &load::text(&root.path(FILE))?)?.router)
     } else {
         None
     };
-    let calls = calls(outside, router.filter(|router| router.site.is_zentyal))?;
-    let action = |name: &str| {
-        system
-            .runner
-            .run(
-                &Command::new(ACTION)
-                    .args(["--action", name])
-                    .limit(Duration::from_mins(15)),
-            )
-            .map(drop)
-    };
-    let shell = |calls: &[String]| {
-        let expression: String = calls
-            .iter()
-            .flat_map(|call| ["do { ", call, " }, "])
-            .collect();
-        let call = Command::new(SHELL)
-            .arg(format!("{expression}'{DONE}'"))
-            .limit(Duration::from_mins(10));
-        let output = system.runner.output(&call)?;
-        let said = format!("{} {}", output.stdout.trim(), output.failure());
-        anyhow::ensure!(
-            output.stdout.lines().last() == Some(DONE),
-            "{}",
-            said.trim()
-        );
-        Ok(())
-    };
-    let Err(error) = calls
-        .chunks(AT_ONCE)
-        .try_for_each(shell)
-        .and_then(|()| action("saveAllModules"))
-    else {
+    let calls = calls(change, router.filter(|router| router.site.is_zentyal))?;
+
+    let Err(error) = run_and_save(system, &calls) else {
         return Ok(());
     };
-    action("revokeAllModules")?;
+    run_global_action(system, "revokeAllModules")?;
     Err(NotInForce(format!(
         "Zentyal refused it, and the change is revoked: {error:#}"
     ))
     .into())
 }
 
-/// The Perl for it. No text of a user gets into it but names and addresses that were judged.
-fn calls(outside: Outside, router: Option<Router>) -> Result<Vec<String>> {
-    let card = router
+fn run_and_save(system: &System, calls: &[String]) -> Result<()> {
+    for batch in calls.chunks(AT_ONCE) {
+        let expression: String = batch
+            .iter()
+            .flat_map(|call| ["do { ", call, " }, "])
+            .collect();
+        let command = Command::new(SHELL)
+            .arg(format!("{expression}'{DONE}'"))
+            .limit(Duration::from_mins(10));
+        let output = system.runner.output(&command)?;
+
+        if output.stdout.lines().last() != Some(DONE) {
+            let message = format!("{} {}", output.stdout.trim(), output.failure());
+            anyhow::bail!("{}", message.trim());
+        }
+    }
+    run_global_action(system, "saveAllModules")
+}
+
+fn run_global_action(system: &System, action: &str) -> Result<()> {
+    let command = Command::new(ACTION).args(["--action", action]);
+    system.runner.run(&command.limit(Duration::from_mins(15)))?;
+    Ok(())
+}
+
+/// The Perl calls for a change. The only user input in them is validated names and addresses.
+fn calls(change: Outside, router: Option<Router>) -> Result<Vec<String>> {
+    let nic = router
         .as_ref()
         .map_or(CARD, |router| &router.wan.device)
         .to_owned();
-    let alias = |name: &str, address: Option<Ipv4Addr>, prefix: Option<u8>| {
-        let of_card = format!("{NETWORK}->ifaceNetmask('{card}')");
-        let mask = prefix.map_or(of_card, |prefix| format!("'{}'", values::mask(prefix)));
-        let add = address.map(|address| {
-            format!("{NETWORK}->setViface('{card}', '{name}', '{address}', {mask})")
-        });
-        [format!("{NETWORK}->removeViface('{card}', '{name}', 1)")]
-            .into_iter()
-            .chain(add)
-            .collect::<Vec<_>>()
+    let replace_alias = |name: &str, address: Option<Ipv4Addr>, prefix: Option<u8>| {
+        let mask = match prefix {
+            Some(prefix) => format!("'{}'", values::mask(prefix)),
+            None => format!("{NETWORK}->ifaceNetmask('{nic}')"),
+        };
+        let mut calls = vec![format!("{NETWORK}->removeViface('{nic}', '{name}', 1)")];
+        if let Some(address) = address {
+            calls.push(format!(
+                "{NETWORK}->setViface('{nic}', '{name}', '{address}', {mask})"
+            ));
+        }
+        calls
     };
-    Ok(match outside {
-        Outside::Own(address, prefix, gateway) => {
-            let mask = values::mask(prefix);
-            let network = Network {
-                base: address & mask,
-                prefix,
-            };
+
+    Ok(match change {
+        Outside::Own {
+            address,
+            prefix,
+            router: gateway,
+        } => {
+            let network = Network::containing(address, prefix);
+            let mask = network.mask();
             if address == gateway || !network.holds(address) || !network.holds(gateway) {
                 return Err(Class::BadInput.error(format!(
-                    "found {address} and {gateway}, wanted two hosts of {}/{prefix}",
-                    network.base
+                    "found {address} and {gateway}, wanted two hosts of {network}"
                 )));
             }
-            // Zentyal changes no address while a router would become unreachable by that.
+
+            // Zentyal refuses an address change that would make a router unreachable, so remove those first.
             vec![
                 format!("{NETWORK}->model('GatewayTable')->removeAll(1)"),
-                format!("{NETWORK}->setIfaceStatic('{card}', '{address}', '{mask}', 1, 1)"),
+                format!("{NETWORK}->setIfaceStatic('{nic}', '{address}', '{mask}', 1, 1)"),
                 format!(
-                    "{NETWORK}->model('GatewayTable')->add(name => 'gw-{card}', ip => '{gateway}', \
-                     interface => '{card}', weight => 1, default => 1)"
+                    "{NETWORK}->model('GatewayTable')->add(name => 'gw-{nic}', ip => '{gateway}', \
+                     interface => '{nic}', weight => 1, default => 1)"
                 ),
             ]
         }
-        Outside::Nas(address, prefix) => alias("stor", Some(address), prefix),
-        Outside::Guests(index, address, prefix) => {
-            let mut all = alias(&format!("vm{index}"), address, prefix);
-            all.push(format!(
+        Outside::Nas { address, prefix } => replace_alias("stor", Some(address), prefix),
+        Outside::Guests {
+            index,
+            address,
+            prefix,
+        } => {
+            let mut calls = replace_alias(&format!("vm{index}"), address, prefix);
+            calls.push(format!(
                 "map {{ {REDIRECTS}->removeRow($_) }} grep {{ index({REDIRECTS}->row($_)->valueByName('description') \
                  || '', 'cias {index} ') == 0 }} @{{ {REDIRECTS}->ids() }}"
             ));
             if let Some((mut router, address)) = router.zip(address) {
                 router.external.vm = [(index, address)].into();
                 let table = Table::of(&router);
-                let own = table
+                let forwards = table
                     .forwards
                     .iter()
                     .filter(|forward| *forward.outside.ip() == address);
-                all.extend(own.flat_map(|forward| redirects(&router, index, forward)));
+                calls.extend(forwards.flat_map(|forward| redirects(&router, index, forward)));
             }
-            all
+            calls
         }
     })
 }
 
-/// The rows of Zentyal's firewall for one port: one for each network that may come.
+/// The rows of Zentyal's firewall for one port: one for each network that may connect.
 fn redirects(router: &Router, index: u8, forward: &Forward) -> Vec<String> {
     let from = |network: &String| {
         let (ip, mask) = network.split_once('/').unwrap_or_default();
@@ -173,6 +177,7 @@ fn redirects(router: &Router, index: u8, forward: &Forward) -> Vec<String> {
     };
     sources.sort();
     sources.dedup();
+
     let Forward {
         outside,
         protocol,

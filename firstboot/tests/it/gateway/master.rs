@@ -198,7 +198,7 @@ fn a_gateway_that_was_away_gets_the_newer_version_and_keeps_it_while_the_master_
     site.with_agents(&["founder"], || {
         world.write("/run/new.toml", &newer());
         site.cias("founder", "apply /run/new.toml")
-            .fails(6, "version 2 is stored, but the gateway is silent");
+            .fails(6, "version 2 is stored, but the gateway is unreachable");
     });
     world.write("/run/gate.log", "");
     world.start("gate", "cias gateway run");

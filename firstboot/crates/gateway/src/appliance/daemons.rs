@@ -1,5 +1,5 @@
-//! `haproxy` and dnsmasq, which the appliance starts itself. They are not in the runner's table of what nodes
-//! have.
+//! Starts and stops `haproxy` and dnsmasq. Only the appliance has them, so they are not in the table
+//! of a node's programs.
 
 use std::time::Duration;
 
@@ -13,23 +13,29 @@ use crate::schema::Tls;
 use cias_host::files;
 use cias_host::runner::Command;
 use cias_host::system::{Sysroot, System};
-use cias_host::wait::await_soon;
+use cias_host::wait::Wait;
 
 const PROXY: &str = "haproxy";
 const NAMES: &str = "dnsmasq";
 const OPENSSL: &str = "openssl";
 
-/// The gateway's own certificate with its key. It also stands in while the administrator's folder is empty, as
-/// in a new image: that must not keep the whole gateway down.
+/// The gateway's own certificate and key. It is also used while the administrator's directory is
+/// empty, as in a new image, so that a missing certificate cannot keep the whole gateway down.
 const SELFSIGNED: &str = "/etc/cias-router/selfsigned.pem";
 
-/// Has both check their files in `folder`, after making what those name.
-pub fn check(system: &System, folder: &str, network: &Network) -> Result<()> {
+const CERTIFICATES_DIR: &str = "/etc/cias-router/certs";
+
+/// How long a daemon gets to exit after each signal.
+const EXIT_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Creates the files that the configurations in `directory` refer to, and has both daemons check them.
+pub fn check(system: &System, directory: &str, network: &Network) -> Result<()> {
     let root = &system.root;
     files::make_folder(&root.path("/var/lib/cias-router"), 0o755)?;
-    files::make_folder(&root.path("/etc/cias-router/certs"), 0o700)?;
+    files::make_folder(&root.path(CERTIFICATES_DIR), 0o700)?;
+
     if network.tls != Tls::Off && !root.has(SELFSIGNED) {
-        let call = Command::new(OPENSSL)
+        let command = Command::new(OPENSSL)
             .args([
                 "req",
                 "-x509",
@@ -51,40 +57,46 @@ pub fn check(system: &System, folder: &str, network: &Network) -> Result<()> {
             .arg(format!("subjectAltName=DNS:{}", network.name));
         files::write(
             &root.path(SELFSIGNED),
-            system.runner.run(&call)?.stdout,
+            system.runner.run(&command)?.stdout,
             0o600,
         )?;
     }
-    if network.tls == Tls::Dir && root.names("/etc/cias-router/certs").is_empty() {
-        system.log.say(
-            "warning: proxy.tls: /etc/cias-router/certs of the gateway is empty, so HTTPS has a self-signed \
-             certificate",
+    if network.tls == Tls::Dir && root.names(CERTIFICATES_DIR).is_empty() {
+        log::warn!(
+            "proxy.tls: {CERTIFICATES_DIR} of the gateway is empty, so HTTPS has a self-signed certificate"
         );
     }
-    system
-        .runner
-        .run(&Command::new(PROXY).args(["-c", "-f", &format!("{folder}/{HAPROXY}")]))?;
-    system
-        .runner
-        .run(&Command::new(NAMES).args(["--test", "-C", &format!("{folder}/{DNSMASQ}")]))
-        .map(drop)
+
+    system.runner.run(&Command::new(PROXY).args([
+        "-c",
+        "-f",
+        &format!("{directory}/{HAPROXY}"),
+    ]))?;
+    system.runner.run(&Command::new(NAMES).args([
+        "--test",
+        "-C",
+        &format!("{directory}/{DNSMASQ}"),
+    ]))?;
+    Ok(())
 }
 
-/// Is one of them dead?
+/// Whether either daemon has died.
 pub fn is_missing(root: &Sysroot) -> bool {
     running(root, PROXY).is_none() || running(root, NAMES).is_none()
 }
 
-/// Has both run with their files in `folder`.
-pub fn reload(system: &System, folder: &str) -> Result<()> {
+/// Starts or reloads both daemons with the configurations in `directory`.
+pub fn reload(system: &System, directory: &str) -> Result<()> {
     let root = &system.root;
-    // dnsmasq reads its file only when it starts. It runs with a copy, which so tells what it has read.
-    let wanted = root.text(&format!("{folder}/{DNSMASQ}"))?;
+
+    // dnsmasq reads its file only at start. It runs on a copy, which therefore shows what it has read.
+    let wanted = root.text(&format!("{directory}/{DNSMASQ}"))?;
     let copy = format!("{RUN}/{DNSMASQ}");
     if !files::is(&root.path(&copy), &wanted, 0o644) {
         end(system, NAMES)?;
         files::write(&root.path(&copy), wanted, 0o644)?;
     }
+
     if running(root, NAMES).is_none() {
         system.runner.run(&Command::new(NAMES).args([
             "-C",
@@ -93,49 +105,50 @@ pub fn reload(system: &System, folder: &str) -> Result<()> {
             &format!("{RUN}/{NAMES}.pid"),
         ]))?;
     }
-    let call = Command::new(PROXY).args([
+
+    let command = Command::new(PROXY).args([
         "-D",
         "-f",
-        &format!("{folder}/{HAPROXY}"),
+        &format!("{directory}/{HAPROXY}"),
         "-p",
         &format!("{RUN}/{PROXY}.pid"),
     ]);
-    // The old process hands its listeners over, and ends after its last session.
-    let call = match running(root, PROXY) {
-        Some(old) => call.args([
+    // The old process hands over its listeners, and exits after its last session.
+    let command = match running(root, PROXY) {
+        Some(old) => command.args([
             "-x",
             &format!("{RUN}/{PROXY}.sock"),
             "-sf",
             &old.to_string(),
         ]),
-        None => call,
+        None => command,
     };
-    system.runner.run(&call).map(drop)
+    system.runner.run(&call)?;
+    Ok(())
 }
 
-/// Ends both.
 pub fn stop(system: &System) -> Result<()> {
-    [PROXY, NAMES]
-        .into_iter()
-        .try_for_each(|name| end(system, name))
+    end(system, PROXY)?;
+    end(system, NAMES)
 }
 
 fn end(system: &System, name: &str) -> Result<()> {
     let Some(pid) = running(&system.root, name) else {
         return Ok(());
     };
+
     for signal in [Signal::SIGTERM, Signal::SIGKILL] {
-        // It may have ended by itself meanwhile.
+        // This fails if the process has just exited by itself.
         let _ = kill(pid, signal);
-        let is_gone = || running(&system.root, name).is_none().then_some(());
-        if await_soon(system.runner, Duration::from_secs(5), is_gone)?.is_some() {
+        let is_gone = || Ok(running(&system.root, name).is_none());
+        if Wait::fast(system.runner, EXIT_TIMEOUT).until(is_gone)? {
             return Ok(());
         }
     }
     anyhow::bail!("{name} (process {pid}) does not end")
 }
 
-/// The process of this daemon, unless it has ended.
+/// The daemon's process id, unless it has exited or is a zombie.
 fn running(root: &Sysroot, name: &str) -> Option<Pid> {
     let pid: i32 = root.attribute(&format!("{RUN}/{name}.pid"))?.parse().ok()?;
     let status = root.attribute(&format!("/proc/{pid}/stat"))?;

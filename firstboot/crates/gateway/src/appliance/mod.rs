@@ -1,8 +1,9 @@
-//! Puts a version in force, inside VM 100.
+//! Activates a version of `router.toml` inside the gateway VM.
 //!
-//! A version is rendered into the one of two folders that is not in use. Each program checks its file; then
-//! all are switched, and tested. Only then the link `current` moves to the new folder. Whatever fails or kills
-//! this, `current` names one whole version, and [`service`] brings the running programs back to it.
+//! A version is rendered into whichever of two directories is not in use. Each program checks its
+//! file, and then all are switched over and tested. Only then does the link `current` move to the new
+//! directory. So after any failure or crash `current` names one complete version, and [`service`]
+//! brings the running programs back to it.
 
 mod daemons;
 mod network;
@@ -10,7 +11,7 @@ pub mod service;
 
 use std::fmt;
 use std::io::Read;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Context, Result};
 
@@ -23,26 +24,32 @@ use cias_host::files;
 use cias_host::outcome::Class;
 use cias_host::runner::Command;
 use cias_host::system::{Sysroot, System};
+use cias_host::wait::Wait;
 
-/// The empty file by which the image says that this is the gateway. Without it no network is ever changed.
+/// An empty file that marks the gateway's image. Without it, the network is never touched.
 pub const MARK: &str = "/etc/cias-router/appliance";
 
 const FOLDER: &str = "/etc/cias-router";
 const CURRENT: &str = "/etc/cias-router/current";
 
-/// It exists while the running programs are those of `current`.
+/// Exists while the running programs use the configuration in `current`.
 const WHOLE: &str = "/run/cias-router/whole";
 
-/// The appliance is a Debian 12, so its programs are not in the runner's table of what nodes have.
+/// The appliance runs Debian 12, so this is not in the table of a node's programs.
 const NFT: &str = "nft";
 
-/// How long the programs may take to answer after a switch, also on an emulated processor.
+/// How long the programs may take to answer after a switch, even on an emulated CPU.
 const SELF_TEST: Duration = Duration::from_secs(30);
 
-/// How long the Master may then be silent.
+/// How long the Master may be unreachable after a switch.
 const MASTER_TEST: Duration = Duration::from_secs(5);
 
-/// A version failed, and the one before it is in force.
+const TEST_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Activating more machines than this takes long enough to tell the user.
+const MANY_MACHINES: usize = 5000;
+
+/// A version failed, and the previous one is still active.
 #[derive(Debug)]
 pub struct NotInForce(pub String);
 
@@ -54,7 +61,7 @@ impl fmt::Display for NotInForce {
 
 impl std::error::Error for NotInForce {}
 
-/// Is this machine the appliance?
+/// Whether this machine is the appliance.
 pub fn is_here(root: &Sysroot) -> bool {
     root.is_machine() && root.has(MARK)
 }
@@ -68,20 +75,20 @@ fn needs_appliance(root: &Sysroot) -> Result<()> {
     )))
 }
 
-/// The version that is in force.
+/// The active version.
 pub(super) fn current(root: &Sysroot) -> Option<Version> {
     root.json(&format!("{CURRENT}/version.json"))
 }
 
-/// As [`current`], without reading the text.
+/// The id of the active version, which is cheaper to read than its text.
 pub(super) fn stamp(root: &Sysroot) -> Stamp {
     root.json(&format!("{CURRENT}/stamp.json"))
         .unwrap_or_default()
 }
 
-fn network_of(root: &Sysroot, folder: &str) -> Result<Network> {
-    root.json(&format!("{folder}/{NETWORK}"))
-        .with_context(|| format!("reading {folder}/{NETWORK}"))
+fn network_of(root: &Sysroot, directory: &str) -> Result<Network> {
+    root.json(&format!("{directory}/{NETWORK}"))
+        .with_context(|| format!("reading {directory}/{NETWORK}"))
 }
 
 /// The Master that has adopted this appliance.
@@ -92,8 +99,8 @@ pub(super) fn master(root: &Sysroot) -> Option<Master> {
     })
 }
 
-/// Takes the key and a version from `input`, which [`super::store::handover`] has written, and follows that
-/// Master from now on. A newer version of the same Master stays. Returns the number that is in force.
+/// Reads a key and a version, as [`super::store::handover`] writes them, and follows that Master from
+/// now on. A newer version from the same Master is kept. Returns the active version's number.
 pub fn adopt(system: &System, input: impl Read) -> Result<u64> {
     needs_appliance(&system.root)?;
     // The parser's message could quote the key.
@@ -103,10 +110,11 @@ pub fn adopt(system: &System, input: impl Read) -> Result<u64> {
                 "found something else on standard input, wanted the key and version of a Master",
             )
         })?;
-    let _turn = turn(&system.root, "apply")?;
+
+    let _lock = turn(&system.root, "apply")?;
     let shelf = Shelf::own(&system.root);
-    let has = stamp(&system.root);
-    if shelf.key().as_ref() != Some(&key) || has.number < version.number {
+    let active = stamp(&system.root);
+    if shelf.key().as_ref() != Some(&key) || active.number < version.number {
         switch(system, &version, None)?;
         shelf.set_key(&key)?;
         finish(&system.root)?;
@@ -116,25 +124,26 @@ pub fn adopt(system: &System, input: impl Read) -> Result<u64> {
     Ok(stamp(&system.root).number)
 }
 
-/// Puts `version` in force, or fails with [`NotInForce`]. A version after which `master` cannot be reached
-/// fails, since nobody could take it back.
+/// Activates `version`, or fails with [`NotInForce`]. A version that cuts the appliance off from
+/// `master` fails too, because nobody could roll it back.
 pub(super) fn put_in_force(
     system: &System,
     version: &Version,
     master: Option<&Master>,
 ) -> Result<()> {
     needs_appliance(&system.root)?;
-    let _turn = turn(&system.root, "apply")?;
+    let _lock = turn(&system.root, "apply")?;
     if version.number <= stamp(&system.root).number {
         return Ok(());
     }
+
     switch(system, version, master)?;
     finish(&system.root)
 }
 
-/// Puts the current version in force once more.
+/// Activates the current version again.
 pub(super) fn again(system: &System) -> Result<()> {
-    let _turn = turn(&system.root, "apply")?;
+    let _lock = turn(&system.root, "apply")?;
     daemons::check(system, CURRENT, &network_of(&system.root, CURRENT)?)?;
     restore(system)
 }
@@ -146,29 +155,25 @@ fn switch(system: &System, version: &Version, master: Option<&Master>) -> Result
     } else {
         "rendered/a"
     };
-    let folder = format!("{FOLDER}/{name}");
-    let failed = |error: anyhow::Error, left: &str| match Class::of(&error) {
+    let directory = format!("{FOLDER}/{name}");
+    let failed = |error: anyhow::Error, outcome: &str| match Class::of(&error) {
         Class::Failed => NotInForce(format!(
-            "version {} failed, {left}: {error:#}",
+            "version {} failed, {outcome}: {error:#}",
             version.number
         ))
         .into(),
         _ => error,
     };
-    let network = prepare(system, version, &folder)
+
+    let network = prepare(system, version, &directory)
         .map_err(|error| failed(error, "and nothing was changed"))?;
+
     files::remove(&root.path(WHOLE))?;
-    let switched = activate(system, &folder, &network).and_then(|()| {
-        let answers = |master: &Master| master.ask::<serde_json::Value>(&Ask::Progress).map(drop);
-        let heard = soon(system, MASTER_TEST, || master.map_or(Ok(()), answers));
-        // It is the version that has failed, and not the moment that is wrong.
-        heard.map_err(|error| anyhow::anyhow!("{error:#}"))?;
-        let link = root.path(CURRENT).with_extension("new");
-        files::remove(&link)?;
-        files::symlink(&link, name)?;
-        files::rename(&link, &root.path(CURRENT))
-    });
+    let switched = activate(system, &directory, &network)
+        .and_then(|()| test_master(system, master))
+        .and_then(|()| point_current_at(root, name));
     let Err(error) = switched else { return Ok(()) };
+
     if !root.has(CURRENT) {
         daemons::stop(system)?;
         return Err(failed(error, "and none is in force"));
@@ -185,21 +190,44 @@ fn switch(system: &System, version: &Version, master: Option<&Master>) -> Result
     ))
 }
 
-/// Renders `version` into `folder`, and has each program check its file.
-fn prepare(system: &System, version: &Version, folder: &str) -> Result<Network> {
+fn test_master(system: &System, master: Option<&Master>) -> Result<()> {
+    let Some(master) = master else { return Ok(()) };
+    let ask = || {
+        master
+            .ask::<serde_json::Value>(&Ask::Progress)
+            .map(|_progress| ())
+    };
+
+    // Drop the class "try later": it is the version that has failed, not the moment that is wrong.
+    soon(system, MASTER_TEST, ask).map_err(|error| anyhow::anyhow!("{error:#}"))
+}
+
+/// Replaces the link `current` atomically.
+fn point_current_at(root: &Sysroot, target: &str) -> Result<()> {
+    let link = root.path(CURRENT).with_extension("new");
+    files::remove(&link)?;
+    files::symlink(&link, target)?;
+    files::rename(&link, &root.path(CURRENT))
+}
+
+/// Renders `version` into `directory`, and has each program check its file.
+fn prepare(system: &System, version: &Version, directory: &str) -> Result<Network> {
     let router = load::load(NAME, &version.text)?.router;
     if router.site.is_zentyal {
         return Err(Class::BadInput.error(format!(
             "{NAME}: site.mode: found zentyal3, wanted appliance here"
         )));
     }
-    if router.machines.len() > 5000 {
-        system.log.say(&format!(
+
+    if router.machines.len() > MANY_MACHINES {
+        log::info!(
             "rendering and loading the rules of {} machines",
             router.machines.len()
-        ));
+        );
     }
+
     let mut rendered = Rendered::of(&router)?;
+    // A large site takes much memory, so free each stage as soon as the next one has it.
     drop(router);
     rendered
         .0
@@ -207,64 +235,74 @@ fn prepare(system: &System, version: &Version, folder: &str) -> Result<Network> 
     rendered
         .0
         .insert("stamp.json", serde_json::to_string(&version.stamp())?);
-    let path = system.root.path(folder);
+
+    let path = system.root.path(directory);
     files::remove_folder(&path)?;
     rendered.write(&path)?;
     drop(rendered);
     files::sync_folder_of(&path)?;
-    let network = network_of(&system.root, folder)?;
+
+    let network = network_of(&system.root, directory)?;
     network::check(&[&network.lan, &network.wan])?;
     system
         .runner
-        .run(&nft().args(["-c", "-f", &format!("{folder}/{NFTABLES}")]))?;
-    daemons::check(system, folder, &network).map(|()| network)
+        .run(&nft().args(["-c", "-f", &format!("{directory}/{NFTABLES}")]))?;
+    daemons::check(system, directory, &network)?;
+    Ok(network)
 }
 
 fn nft() -> Command {
     Command::new(NFT).limit(Duration::from_mins(10))
 }
 
-/// Brings firewall, cards and daemons to what is in `folder`, and tests them.
-fn activate(system: &System, folder: &str, network: &Network) -> Result<()> {
-    // The firewall comes first, so that no address is ever open.
+/// Configures the firewall, the NICs and the daemons from `directory`, and tests them.
+fn activate(system: &System, directory: &str, network: &Network) -> Result<()> {
+    // Load the firewall first, so that no address is ever unprotected.
     system
         .runner
-        .run(&nft().args(["-f", &format!("{folder}/{NFTABLES}")]))?;
+        .run(&nft().args(["-f", &format!("{directory}/{NFTABLES}")]))?;
     network::route(system, network)?;
-    daemons::reload(system, folder)?;
-    let own = network.lan.addresses[0];
+    daemons::reload(system, directory)?;
+
+    let own_address = network.lan.addresses[0];
     soon(system, SELF_TEST, || {
-        let found = probe::dns(own, &network.name)?;
-        anyhow::ensure!(found == own, "the DNS gives {found} for {}", network.name);
-        probe::proxy(own, network.http_port)
+        let found = probe::dns(own_address, &network.name)?;
+        anyhow::ensure!(
+            found == own_address,
+            "the DNS gives {found} for {}",
+            network.name
+        );
+        probe::proxy(own_address, network.http_port)
     })
 }
 
-/// Repeats `test` until it passes, or `limit` is over.
-fn soon(system: &System, limit: Duration, test: impl Fn() -> Result<()>) -> Result<()> {
-    let end = Instant::now() + limit;
-    loop {
-        match test() {
-            Err(_) if Instant::now() < end => system.runner.sleep(Duration::from_millis(100))?,
-            result => return result.context("testing itself"),
-        }
-    }
+/// Repeats `test` until it passes. After `timeout`, returns its last error.
+fn soon(system: &System, timeout: Duration, test: impl Fn() -> Result<()>) -> Result<()> {
+    let mut result = Ok(());
+    Wait::new(system.runner, timeout)
+        .every(TEST_INTERVAL)
+        .until(|| {
+            result = test();
+            Ok(result.is_ok())
+        })?;
+    result.context("testing itself")
 }
 
-/// Brings the running programs to the current version.
+/// Brings the running programs back to the current version.
 fn restore(system: &System) -> Result<()> {
     files::remove(&system.root.path(WHOLE))?;
     activate(system, CURRENT, &network_of(&system.root, CURRENT)?)?;
     finish(&system.root)
 }
 
-/// Records the current version, which is running now.
+/// Stores the current version, which is now running, and marks the programs as in sync with it.
 fn finish(root: &Sysroot) -> Result<()> {
     let version = current(root).with_context(|| format!("reading {CURRENT}/version.json"))?;
     let shelf = Shelf::own(root);
     if shelf.get(version.number).ok().as_ref() != Some(&version) {
         shelf.put(&version)?;
     }
+
     copy::refresh(root)?;
     files::make_folder(&root.path(RUN), 0o755)?;
     files::write(&root.path(WHOLE), "", 0o644)

@@ -1,18 +1,17 @@
-//! The appliance's cards: addresses, default route, and what the kernel has to know.
+//! Configures the appliance's NICs: addresses, default route and sysctls.
 
 use std::fmt::Write;
 
 use anyhow::Result;
 
 use crate::render::{Card, Network};
-use crate::values::mask;
 use cias_host::runner::Command;
 use cias_host::system::System;
 use cias_host::{files, port};
 
-/// Both cards may be on one wire. Each must then answer ARP for its own addresses only, and take only what it
-/// would send back itself. It announces itself when it comes up, as on another node after a failover. An
-/// address that is removed must not take the others of its network with it.
+/// Both NICs may be on one segment. Each must then answer ARP only for its own addresses, and accept
+/// only traffic that it would route back. A NIC announces itself when it comes up, as it does on
+/// another node after a failover. Removing an address must not remove the others of its network.
 const OF_CARDS: [(&str, &str); 7] = [
     ("arp_ignore", "1"),
     ("arp_announce", "2"),
@@ -23,20 +22,20 @@ const OF_CARDS: [(&str, &str); 7] = [
     ("send_redirects", "0"),
 ];
 
-/// Are these cards there?
-pub fn check(cards: &[&Card]) -> Result<()> {
-    for card in cards {
-        if nix::net::if_::if_nametoindex(&*card.device).is_err() {
+/// Fails unless all these NICs exist.
+pub fn check(nics: &[&Card]) -> Result<()> {
+    for nic in nics {
+        if nix::net::if_::if_nametoindex(&*nic.device).is_err() {
             anyhow::bail!(
                 "found no network card {}, wanted those of lan.device and wan.device",
-                card.device
+                nic.device
             );
         }
     }
     Ok(())
 }
 
-/// Gives both cards their addresses, and forwards between them.
+/// Gives both NICs their addresses, and enables forwarding between them.
 pub fn route(system: &System, network: &Network) -> Result<()> {
     let Network {
         lan, wan, gateway, ..
@@ -49,22 +48,24 @@ pub fn route(system: &System, network: &Network) -> Result<()> {
             wan.device, wan.addresses[0]
         ),
     )?;
+
     files::tell_kernel(&system.root.path("/proc/sys/net/ipv4/ip_forward"), "1")?;
-    // A container may not set it, and works with the size that it has.
-    let _ = files::tell_kernel(
-        &system.root.path("/proc/sys/net/netfilter/nf_conntrack_max"),
-        "262144",
-    );
+    // A container may not set this, and works with the size that it has.
+    let conntrack_max = system.root.path("/proc/sys/net/netfilter/nf_conntrack_max");
+    if let Err(error) = files::tell_kernel(&conntrack_max, "262144") {
+        log::debug!("gateway: keeping the connection table's size: {error:#}");
+    }
+
     let resolver = format!("nameserver {}\n", lan.addresses[0]);
-    files::write_if_changed(&system.root.path("/etc/resolv.conf"), resolver, 0o644).map(drop)
+    files::write_if_changed(&system.root.path("/etc/resolv.conf"), resolver, 0o644)?;
+    Ok(())
 }
 
-/// Gives each card just its addresses, without touching those that it has already, and brings it up. `then`
-/// is a further line for `ip`.
-pub fn raise(system: &System, cards: &[&Card], then: &str) -> Result<()> {
-    let found = port::addresses();
-    let mut lines = String::new();
-    for device in cards.iter().map(|card| &*card.device).chain(["all"]) {
+/// Gives each NIC exactly its addresses, without disturbing those that it already has, and brings it
+/// up. `last_command` is appended to the batch for `ip`.
+pub fn raise(system: &System, nics: &[&Card], last_command: &str) -> Result<()> {
+    let configured = port::addresses();
+    for device in nics.iter().map(|nic| &*nic.device).chain(["all"]) {
         for (name, value) in OF_CARDS {
             files::tell_kernel(
                 &system
@@ -74,38 +75,45 @@ pub fn raise(system: &System, cards: &[&Card], then: &str) -> Result<()> {
             )?;
         }
     }
-    for own in found {
-        let is_wanted = |card: &&Card| {
-            own.port == card.device
-                && own.prefix == u32::from(card.prefix)
-                && card.addresses.contains(&own.address)
+
+    let mut batch = String::new();
+    for existing in configured {
+        let is_wanted = |nic: &&Card| {
+            existing.port == nic.device
+                && existing.prefix == u32::from(nic.prefix)
+                && nic.addresses.contains(&existing.address)
         };
-        // A card that had this part in an earlier version would still draw the network's traffic.
-        let is_ours = |card: &&Card| {
-            own.port == card.device
-                || own.address & mask(card.prefix) == card.addresses[0] & mask(card.prefix)
+        // A NIC that had this role in an earlier version would still attract the network's traffic.
+        let is_ours = |nic: &&Card| {
+            existing.port == nic.device
+                || cias_site::Network::containing(nic.addresses[0], nic.prefix)
+                    .contains(existing.address)
         };
-        if cards.iter().any(is_ours) && !cards.iter().any(is_wanted) {
+        if nics.iter().any(is_ours) && !nics.iter().any(is_wanted) {
             writeln!(
-                lines,
+                batch,
                 "address delete {}/{} dev {}",
-                own.address, own.prefix, own.port
+                existing.address, existing.prefix, existing.port
             )?;
         }
     }
+
     for Card {
         device,
         prefix,
         addresses,
-    } in cards
+    } in nics
     {
         for address in addresses {
-            writeln!(lines, "address replace {address}/{prefix} dev {device}")?;
+            writeln!(batch, "address replace {address}/{prefix} dev {device}")?;
         }
-        writeln!(lines, "link set dev {device} up")?;
+        writeln!(batch, "link set dev {device} up")?;
     }
-    system
-        .runner
-        .run(&Command::new("ip").args(["-batch", "-"]).stdin(lines + then))
-        .map(drop)
+
+    system.runner.run(
+        &Command::new("ip")
+            .args(["-batch", "-"])
+            .stdin(batch + last_command),
+    )?;
+    Ok(())
 }

@@ -1,5 +1,5 @@
-//! `cias gateway run`, the one service of the appliance: it keeps the last good version running, and asks the
-//! Master each second for a newer one.
+//! `cias gateway run`, the appliance's only service. It keeps the last good version running, and
+//! polls the Master for a newer one.
 
 use std::net::Ipv4Addr;
 use std::time::{Duration, Instant};
@@ -17,16 +17,15 @@ use cias_host::files;
 use cias_host::system::System;
 use cias_site::Interface;
 
-/// How often it looks and asks.
 const ROUND: Duration = Duration::from_secs(1);
 
-/// When a version that has failed is tried again: the cause may have passed.
+/// A failed version is retried after this long, because the cause may have passed.
 const RETRY: Duration = Duration::from_mins(1);
 
-/// When the current version is tried again, if its programs do not come up.
+/// How often to retry the current version while its programs do not come up.
 const MEND: Duration = Duration::from_secs(5);
 
-/// A version that does not run.
+/// Why a version does not run.
 struct Failure {
     at: Instant,
     number: u64,
@@ -43,107 +42,122 @@ impl Failure {
     }
 }
 
-/// Runs for ever. Until there is a version, the card `lan0` has the address `lan`, and admits only `master`.
+/// Runs forever. Until there is a version, `lan0` has the address `lan` and admits only `master`.
 pub fn run(system: &System, lan: Interface, master: Ipv4Addr) -> Result<()> {
     needs_appliance(&system.root)?;
     files::make_folder(&system.root.path(RUN), 0o755)?;
     let _only = files::lock(&system.root.path(&format!("{RUN}/run.lock")), || {
         "it runs already".into()
     })?;
-    let mut failed = None;
-    let mut broken = None::<Failure>;
-    let mut silence = String::new();
+
+    let mut failed_update = None;
+    let mut failed_current: Option<Failure> = None;
+    let mut last_poll_error = String::new();
     loop {
-        if broken
+        let is_repair_due = failed_current
             .as_ref()
-            .is_none_or(|broken| broken.at.elapsed() > MEND || system.root.has(WHOLE))
-        {
-            let before = broken.take().map(|broken| broken.why);
-            broken = keep_up(system, lan, master)
-                .err()
-                .map(|error| Failure::of(stamp(&system.root).number, &error));
-            if let Some(Failure { why, .. }) = broken
-                .as_ref()
-                .filter(|now| Some(&now.why) != before.as_ref())
-            {
-                system.log.say(&format!("gateway: {why}"));
+            .is_none_or(|failure| failure.at.elapsed() > MEND || system.root.has(WHOLE));
+        if is_repair_due {
+            let previous_reason = failed_current.take().map(|failure| failure.why);
+            if let Err(error) = keep_up(system, lan, master) {
+                let failure = Failure::of(stamp(&system.root).number, &error);
+                if previous_reason.as_ref() != Some(&failure.why) {
+                    log::error!("gateway: {}", failure.why);
+                }
+                failed_current = Some(failure);
             }
         }
-        let followed = follow(system, &mut failed, broken.as_ref());
-        let complaint = followed
-            .as_ref()
-            .err()
-            .map(|error| format!("{error:#}"))
-            .unwrap_or_default();
-        if !complaint.is_empty() && complaint != silence {
-            system.log.say(&format!("gateway: warning: {complaint}"));
-        }
-        silence = complaint;
-        // After a new version somebody is waiting to hear what has come of it.
-        if !followed.unwrap_or_default() {
+
+        let has_received = match follow(system, &mut failed_update, failed_current.as_ref()) {
+            Ok(has_received) => {
+                last_poll_error.clear();
+                has_received
+            }
+            Err(error) => {
+                let message = format!("{error:#}");
+                if message != last_poll_error {
+                    log::warn!("gateway: {message}");
+                }
+                last_poll_error = message;
+                false
+            }
+        };
+
+        // After a new version, poll again at once: somebody is waiting for the result.
+        if !has_received {
             system.runner.sleep(ROUND)?;
         }
     }
 }
 
-/// Brings the programs to the current version: after a boot, a switch that was killed, or a daemon's death.
+/// Restores the current version after a boot, an interrupted switch, or the death of a daemon.
 fn keep_up(system: &System, lan: Interface, master: Ipv4Addr) -> Result<()> {
     let root = &system.root;
-    let is_fine = || root.has(WHOLE) && !(root.has(CURRENT) && daemons::is_missing(root));
-    if is_fine() {
+    let is_in_sync = || root.has(WHOLE) && !(root.has(CURRENT) && daemons::is_missing(root));
+    if is_in_sync() {
         return Ok(());
     }
-    let _turn = turn(root, "apply")?;
-    if is_fine() {
+
+    let _lock = turn(root, "apply")?;
+    if is_in_sync() {
         return Ok(());
     }
+
     if root.has(CURRENT) {
         restore(system)?;
-        system.log.say(&format!(
-            "gateway: version {} is in force",
-            stamp(root).number
-        ));
+        log::info!("gateway: version {} is in force", stamp(root).number);
         return Ok(());
     }
-    let card = Card::with("lan0", lan);
+
+    let nic = Card::with("lan0", lan);
     system.runner.run(
         &nft()
             .args(["-f", "-"])
-            .stdin(render::closed(&card.device, master)?),
+            .stdin(render::closed(&nic.device, master)?),
     )?;
     daemons::stop(system)?;
-    network::check(&[&card])?;
-    network::raise(system, &[&card], "")?;
-    system.log.say(&format!(
+    network::check(&[&nic])?;
+    network::raise(system, &[&nic], "")?;
+    log::info!(
         "gateway: waiting at {} for the first router.toml",
         lan.address
-    ));
+    );
     files::write(&root.path(WHOLE), "", 0o644)
 }
 
-/// Asks the Master, and tries what it sends. Returns whether it sent something. The Master hears of a newer
-/// version that has `failed`, or else that the current one is `broken`.
+/// Polls the Master and activates the version that it sends, if any. Returns whether it sent one. The
+/// poll reports a newer version that has `failed`, or else that the current one is `broken`.
 fn follow(system: &System, failed: &mut Option<Failure>, broken: Option<&Failure>) -> Result<bool> {
     let Some(master) = master(&system.root) else {
         return Ok(false);
     };
+
     let has = stamp(&system.root);
-    let own = has.number;
-    failed.take_if(|failed| failed.at.elapsed() > RETRY || failed.number <= own);
-    let told = failed
+    let active_number = has.number;
+    if failed
+        .as_ref()
+        .is_some_and(|failure| failure.at.elapsed() > RETRY || failure.number <= active_number)
+    {
+        *failed = None;
+    }
+
+    let report = failed
         .as_ref()
         .or(broken)
         .map(|failure| (failure.number, failure.why.clone()));
-    let sent = master.ask::<Option<Version>>(&Ask::Poll { has, failed: told })?;
-    let Some(version) = sent.filter(|version| version.number > own) else {
+    let received = master.ask::<Option<Version>>(&Ask::Poll {
+        has,
+        failed: report,
+    })?;
+
+    let Some(version) = received.filter(|version| version.number > active_number) else {
         return Ok(false);
     };
+
     match put_in_force(system, &version, Some(&master)) {
-        Ok(()) => system
-            .log
-            .say(&format!("gateway: version {} is in force", version.number)),
+        Ok(()) => log::info!("gateway: version {} is in force", version.number),
         Err(error) => {
-            system.log.say(&format!("gateway: {error:#}"));
+            log::error!("gateway: {error:#}");
             *failed = Some(Failure::of(version.number, &error));
         }
     }

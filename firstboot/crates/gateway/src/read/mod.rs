@@ -1,4 +1,5 @@
-//! Reads `router.toml` key by key. A wrong value is noted and replaced by a default, so that one run finds all.
+//! Reads `router.toml` key by key. An invalid value is reported and replaced by a default, so that
+//! one run finds every error.
 
 mod rows;
 
@@ -12,16 +13,16 @@ use cias_site::reader::Section;
 use cias_site::values::{address, interface, mac};
 use cias_site::{Interface, Network, Show};
 
-/// The gateway's address in the plan.
+/// The gateway's address in the standard address plan.
 pub const LAN: Interface = Interface {
     address: Ipv4Addr::new(10, 0, 0, 254),
     network: Network::LAN,
 };
 
-/// The Master's role address in the plan.
+/// The Master's VIP in the standard address plan.
 pub const MASTER: Ipv4Addr = Ipv4Addr::new(10, 254, 0, 254);
 
-/// The plan's addresses for unknown cards.
+/// The default DHCP range for unknown hosts.
 const POOL: (Ipv4Addr, Ipv4Addr) = (
     Ipv4Addr::new(10, 251, 0, 1),
     Ipv4Addr::new(10, 251, 254, 254),
@@ -29,12 +30,13 @@ const POOL: (Ipv4Addr, Ipv4Addr) = (
 
 const AN_ADDRESS: &str = "an address outside, such as 192.168.56.102";
 
-/// The file, with its rows in the order in which they stand.
+/// Reads the whole file. The rows keep the file's order.
 pub fn router(root: &Section) -> Router {
     if !root.has("schema") {
         root.note_missing("schema", "schema = 1 as the first line");
     }
     root.number("schema", 1..=1);
+
     let site = table(root, "site", general);
     let lan = table(root, "lan", lan);
     let wan = table(root, "wan", wan);
@@ -56,7 +58,7 @@ pub fn router(root: &Section) -> Router {
     }
 }
 
-/// Reads the table `key`, and notes its unknown keys.
+/// Reads the table `key`, and reports its unknown keys.
 fn table<T>(outer: &Section, key: &'static str, read: impl FnOnce(&Section) -> T) -> T {
     let section = outer.section(key);
     let value = read(&section);
@@ -64,17 +66,16 @@ fn table<T>(outer: &Section, key: &'static str, read: impl FnOnce(&Section) -> T
     value
 }
 
-/// A whole number from `least` to `most`.
 fn number<T: Into<i64> + TryFrom<i64>>(
     section: &Section,
     key: &'static str,
-    least: T,
-    most: T,
+    min: T,
+    max: T,
 ) -> Option<T> {
-    T::try_from(section.number(key, least.into()..=most.into())?).ok()
+    T::try_from(section.number(key, min.into()..=max.into())?).ok()
 }
 
-/// A list of strings in which the order means nothing.
+/// A list of strings, sorted and without duplicates.
 fn set<T: Ord>(
     section: &Section,
     key: &'static str,
@@ -128,10 +129,13 @@ fn wan(section: &Section) -> Wan {
     );
     let gateway = gateway.unwrap_or(Ipv4Addr::UNSPECIFIED);
     if let Some(tag @ 1..) = section.number("vlan", 0..=4094) {
-        let sentence =
-            format!("the gateway sends no tags: give its card net1 tag={tag} in Proxmox VE");
-        section.findings().warn(&section.path_of("vlan"), &sentence);
+        let consequence =
+            format!("the gateway sends no tags: give its NIC net1 tag={tag} in Proxmox VE");
+        section
+            .findings()
+            .warn(&section.path_of("vlan"), &consequence);
     }
+
     Wan {
         device: section
             .text("device", values::device)
@@ -164,28 +168,30 @@ fn external(section: &Section) -> External {
     }
 }
 
-fn lists(section: &Section, own: Ipv4Addr, prefix: u8) -> Lists {
-    let outside = || vec![format!("{}/{prefix}", own & values::mask(prefix))];
+fn lists(section: &Section, wan_address: Ipv4Addr, prefix: u8) -> Lists {
+    let wan_network = || vec![Network::containing(wan_address, prefix).to_string()];
     Lists {
-        admin: set(section, "admin", values::sources).unwrap_or_else(outside),
+        admin: set(section, "admin", values::sources).unwrap_or_else(wan_network),
         workplace: set(section, "workplace", values::sources).unwrap_or_default(),
         blacklist: set(section, "blacklist", values::sources).unwrap_or_default(),
     }
 }
 
 fn dhcp(section: &Section, lan: &Lan) -> Dhcp {
-    let holds = |(first, last): &(Ipv4Addr, Ipv4Addr)| {
+    let is_in_lan = |(first, last): &(Ipv4Addr, Ipv4Addr)| {
         lan.address.network.holds(*first) && lan.address.network.holds(*last)
     };
+
     let range = section.text("range", values::range);
-    if let Some((first, last)) = range.filter(|range| !holds(range)) {
+    if let Some((first, last)) = range.filter(|range| !is_in_lan(range)) {
         section.note(
             "range",
             format!("{first}-{last}"),
             "addresses in the network of lan.address",
         );
     }
-    let range = range.or(Some(POOL).filter(holds));
+    let range = range.or(Some(POOL).filter(is_in_lan));
+
     let wants_pool = section.text(
         "unknown",
         values::one_of(&[("pool", true), ("ignore", false)]),
@@ -193,6 +199,7 @@ fn dhcp(section: &Section, lan: &Lan) -> Dhcp {
     if wants_pool == Some(true) && range.is_none() && !section.has("range") {
         section.note_missing("range", "FIRST-LAST in the network of lan.address");
     }
+
     let authoritative = section.flag("authoritative").unwrap_or_default();
     for (key, is_set, harm) in [
         ("unknown", wants_pool == Some(true), "get leases"),
@@ -203,14 +210,19 @@ fn dhcp(section: &Section, lan: &Lan) -> Dhcp {
         ),
     ] {
         if is_set && !lan.isolated {
-            let sentence =
+            let consequence =
                 format!("strangers on the same wire {harm}, since lan.isolated is false");
-            section.findings().warn(&section.path_of(key), &sentence);
+            section.findings().warn(&section.path_of(key), &consequence);
         }
     }
+
     Dhcp {
         enable: section.flag("enable").unwrap_or(true),
-        pool: range.filter(|_| wants_pool.unwrap_or(lan.isolated)),
+        pool: if wants_pool.unwrap_or(lan.isolated) {
+            range
+        } else {
+            None
+        },
         lease: section
             .text("lease", values::lease)
             .unwrap_or_else(|| "1h".into()),
@@ -219,7 +231,7 @@ fn dhcp(section: &Section, lan: &Lan) -> Dhcp {
 }
 
 fn dns(section: &Section, domain: &str) -> Dns {
-    let further = set(section, "zones", values::domain).unwrap_or_default();
+    let extra_zones = set(section, "zones", values::domain).unwrap_or_default();
     Dns {
         authoritative_on_wan: section.flag("authoritative_on_wan").unwrap_or(true),
         nameserver: section
@@ -228,7 +240,7 @@ fn dns(section: &Section, domain: &str) -> Dns {
         ttl: number(section, "ttl", 1, 604_800).unwrap_or(300),
         zones: [domain.to_owned()]
             .into_iter()
-            .chain(further.into_iter().filter(|zone| zone != domain))
+            .chain(extra_zones.into_iter().filter(|zone| zone != domain))
             .collect(),
         records: rows::records(section),
     }

@@ -1,5 +1,5 @@
-//! Reads the rows of `router.toml`: machines, redirects and records. A row that is not enabled is checked on
-//! its own, and then left out.
+//! Reads the rows of `router.toml`: machines, redirects and DNS records. A disabled row is validated
+//! by itself and then left out.
 
 use std::net::Ipv4Addr;
 use std::time::SystemTime;
@@ -11,42 +11,75 @@ use crate::values;
 use cias_site::reader::Section;
 use cias_site::values::{address, label, mac, mail};
 
-/// A service of a kind of machine: name, last two digits outside, port inside, who may come, and whether it
-/// is forwarded unless the row says otherwise.
-type Service = (&'static str, u16, u16, Level, bool);
+/// The defaults of a service that every machine of a kind has.
+#[derive(Clone, Copy)]
+struct Service {
+    name: &'static str,
+    /// The last two digits of the WAN port.
+    wan_digits: u16,
+    lan_port: u16,
+    level: Level,
+    is_enabled: bool,
+}
+
+impl Service {
+    const fn enabled(name: &'static str, wan_digits: u16, lan_port: u16, level: Level) -> Self {
+        Self {
+            name,
+            wan_digits,
+            lan_port,
+            level,
+            is_enabled: true,
+        }
+    }
+
+    const fn disabled(name: &'static str, wan_digits: u16, lan_port: u16, level: Level) -> Self {
+        Self {
+            name,
+            wan_digits,
+            lan_port,
+            level,
+            is_enabled: false,
+        }
+    }
+}
 
 const OF_NODES: &[Service] = &[
-    ("web", 43, 8006, Level::Admin, true),
-    ("ssh", 22, 22, Level::Admin, true),
-    ("spice", 28, 3128, Level::Admin, false),
+    Service::enabled("web", 43, 8006, Level::Admin),
+    Service::enabled("ssh", 22, 22, Level::Admin),
+    Service::disabled("spice", 28, 3128, Level::Admin),
 ];
 
 const OF_NAS: &[Service] = &[
-    ("http", 80, 80, Level::Admin, false),
-    ("https", 43, 443, Level::Admin, false),
-    ("ssh", 22, 22, Level::Admin, false),
+    Service::disabled("http", 80, 80, Level::Admin),
+    Service::disabled("https", 43, 443, Level::Admin),
+    Service::disabled("ssh", 22, 22, Level::Admin),
 ];
 
 const OF_GUESTS: &[Service] = &[
-    ("http", 80, 80, Level::Public, true),
-    ("https", 43, 443, Level::Admin, true),
-    ("ssh", 22, 22, Level::Admin, true),
-    ("rdp", 89, 3389, Level::Admin, false),
+    Service::enabled("http", 80, 80, Level::Public),
+    Service::enabled("https", 43, 443, Level::Admin),
+    Service::enabled("ssh", 22, 22, Level::Admin),
+    Service::disabled("rdp", 89, 3389, Level::Admin),
 ];
 
-/// Reads each row of the array `key`.
+/// Reads each row of the array `key`, and returns those that are enabled.
 fn each<T>(outer: &Section, key: &'static str, read: impl Fn(&Section) -> Option<T>) -> Vec<T> {
-    let one = |row: Section| {
+    let mut enabled = Vec::new();
+    for row in outer.rows(key) {
         let value = read(&row);
         let is_enabled = row.flag("enable").unwrap_or(true);
         table(&row, "meta", meta);
         row.finish();
-        value.filter(|_| is_enabled)
-    };
-    outer.rows(key).into_iter().filter_map(one).collect()
+
+        if is_enabled {
+            enabled.extend(value);
+        }
+    }
+    enabled
 }
 
-/// What people note about a row. Only the day of expiry has an effect: a warning.
+/// Validates the user's notes on a row. Only the expiry date has an effect: a warning.
 fn meta(section: &Section) {
     for key in [
         "contact",
@@ -61,18 +94,19 @@ fn meta(section: &Section) {
     }
     section.text("email", mail);
     set(section, "files", values::text(4000));
+
     if let Some(day) = section.text("expiry", values::expiry).flatten() {
         let now = humantime::format_rfc3339_seconds(SystemTime::now()).to_string();
         if now.get(..day.len()).is_some_and(|today| *day < *today) {
-            let sentence = format!("{day} has passed; the row stays in force until you remove it");
+            let consequence =
+                format!("{day} has passed; the row stays in force until you remove it");
             section
                 .findings()
-                .warn(&section.path_of("expiry"), &sentence);
+                .warn(&section.path_of("expiry"), &consequence);
         }
     }
 }
 
-/// All machines.
 pub fn machines(root: &Section) -> Vec<Machine> {
     let mut all = each(root, "pve", |row| server(row, Kind::Pve));
     all.extend(each(root, "nas", |row| server(row, Kind::Nas)));
@@ -89,6 +123,7 @@ fn server(row: &Section, kind: Kind) -> Option<Machine> {
     );
     let legacy = row.text("legacy", values::legacy);
     row.flag("auto");
+
     let machine = machine(row, kind, ip.unwrap_or(Ipv4Addr::UNSPECIFIED));
     ip.and(name).map(|name| Machine {
         name,
@@ -108,9 +143,10 @@ fn guest(row: &Section) -> Option<Machine> {
         })
     });
     let direct = row.text("direct", address);
-    // The other keys are read in any case, for their findings.
-    let any = vmid.or(Vmid::new(101))?;
-    let machine = machine(row, Kind::Vm(any), any.address());
+
+    // Read the other keys even if the id is invalid, to report their errors too.
+    let id_or_dummy = vmid.or(Vmid::new(101))?;
+    let machine = machine(row, Kind::Vm(id_or_dummy), id_or_dummy.address());
     vmid.map(|vmid| Machine {
         name: format!("vm{vmid}"),
         direct,
@@ -118,13 +154,14 @@ fn guest(row: &Section) -> Option<Machine> {
     })
 }
 
-/// What all kinds of machines have.
+/// Reads the keys that all kinds of machine have.
 fn machine(row: &Section, kind: Kind, address: Ipv4Addr) -> Machine {
-    let (services, usual_scheme, tls_port, level) = match kind {
+    let (services, default_scheme, tls_port, level) = match kind {
         Kind::Pve => (OF_NODES, Scheme::Https, 8006, Level::Admin),
         Kind::Nas => (OF_NAS, Scheme::Http, 443, Level::Admin),
         Kind::Vm(_) => (OF_GUESTS, Scheme::Http, 443, Level::Public),
     };
+
     let domain = row.text("domain", values::domain);
     let aliases = set(row, "aliases", values::domain).unwrap_or_default();
     let aliases = aliases
@@ -132,6 +169,7 @@ fn machine(row: &Section, kind: Kind, address: Ipv4Addr) -> Machine {
         .filter(|alias| Some(alias) != domain.as_ref());
     let mut domains: Vec<_> = aliases.map(|alias| ("aliases", alias)).collect();
     domains.extend(domain.map(|domain| ("domain", domain)));
+
     let schemes = [
         ("http", Scheme::Http),
         ("https", Scheme::Https),
@@ -139,18 +177,20 @@ fn machine(row: &Section, kind: Kind, address: Ipv4Addr) -> Machine {
     ];
     let scheme = row
         .text("scheme", values::one_of(&schemes))
-        .unwrap_or(usual_scheme);
+        .unwrap_or(default_scheme);
+
     let mut ports: Vec<Port> = table(row, "services", |all| {
         services
             .iter()
-            .filter_map(|usual| table(all, usual.0, |one| service(one, *usual)))
+            .filter_map(|defaults| table(all, defaults.name, |section| service(section, *defaults)))
             .collect()
     });
-    for (at, port) in row.rows("ports").iter().enumerate() {
-        let further = further(port, at, services, &ports);
-        ports.extend(further);
+    for (index, port) in row.rows("ports").iter().enumerate() {
+        let extra_port = further(port, index, services, &ports);
+        ports.extend(extra_port);
         port.finish();
     }
+
     Machine {
         path: row.path().to_owned(),
         kind,
@@ -172,31 +212,37 @@ fn machine(row: &Section, kind: Kind, address: Ipv4Addr) -> Machine {
     }
 }
 
-fn service(section: &Section, (name, outside, inside, level, is_on): Service) -> Option<Port> {
+fn service(section: &Section, defaults: Service) -> Option<Port> {
     let port = Port {
         row: None,
-        name: name.to_owned(),
-        outside: ext(section).unwrap_or(outside),
-        inside: number(section, "int", 1, u16::MAX).unwrap_or(inside),
+        name: defaults.name.to_owned(),
+        outside: ext(section).unwrap_or(defaults.wan_digits),
+        inside: number(section, "int", 1, u16::MAX).unwrap_or(defaults.lan_port),
         protocols: section.text("proto", values::protocols).unwrap_or(&["tcp"]),
-        level: section.text("secure", values::level).unwrap_or(level),
+        level: section
+            .text("secure", values::level)
+            .unwrap_or(defaults.level),
         log: section.flag("log").unwrap_or_default(),
     };
-    section.flag("enable").unwrap_or(is_on).then_some(port)
+    section
+        .flag("enable")
+        .unwrap_or(defaults.is_enabled)
+        .then_some(port)
 }
 
-/// A row of `ports`, which stands behind those that are `known`.
-fn further(section: &Section, at: usize, services: &[Service], known: &[Port]) -> Option<Port> {
+/// Reads a row of `ports`. Its name must differ from the `known` ports and from all `services`.
+fn further(section: &Section, index: usize, services: &[Service], known: &[Port]) -> Option<Port> {
     let name = section.needed("name", "what the port is for, such as syslog", |text| {
         let name = label(&text.to_ascii_lowercase())?;
-        let is_taken =
-            known.iter().any(|port| port.name == name) || services.iter().any(|one| one.0 == name);
+        let is_taken = known.iter().any(|port| port.name == name)
+            || services.iter().any(|service| service.name == name);
         if is_taken {
             Err("a name that no other port or service of this row has".into())
         } else {
             Ok(name)
         }
     });
+
     for (key, wanted) in [
         ("ext", "the last two digits of the port outside"),
         ("int", "the port inside"),
@@ -205,16 +251,17 @@ fn further(section: &Section, at: usize, services: &[Service], known: &[Port]) -
             section.note_missing(key, wanted);
         }
     }
+
     let mut outside = ext(section);
-    if let Some((service, digits, ..)) = services.iter().find(|service| Some(service.1) == outside)
+    if let Some(service) = services
+        .iter()
+        .find(|service| Some(service.wan_digits) == outside)
     {
-        section.note(
-            "ext",
-            digits.to_string(),
-            format!("other digits: these belong to services.{service}"),
-        );
+        let wanted = format!("other digits: these belong to services.{}", service.name);
+        section.note("ext", service.wan_digits.to_string(), wanted);
         outside = None;
     }
+
     let inside = number(section, "int", 1, u16::MAX);
     let protocols = section.text("proto", values::protocols).unwrap_or(&["tcp"]);
     let level = section
@@ -222,7 +269,7 @@ fn further(section: &Section, at: usize, services: &[Service], known: &[Port]) -
         .unwrap_or(Level::Admin);
     let log = section.flag("log").unwrap_or_default();
     Some(Port {
-        row: Some(at),
+        row: Some(index),
         name: name?,
         outside: outside?,
         inside: inside?,
@@ -232,14 +279,19 @@ fn further(section: &Section, at: usize, services: &[Service], known: &[Port]) -
     })
 }
 
-/// Two digits in the machine's block, or a whole port that lies in nobody's.
+/// Reads `ext`: two digits within the machine's block, or an absolute port outside all blocks.
 fn ext(section: &Section) -> Option<u16> {
     let port = number(section, "ext", 0, u16::MAX)?;
-    let why = match Vmid::behind(0, port) {
-        _ if port < 100 => return Some(port),
-        _ if numbers::is_reserved(port) => "which is reserved".to_owned(),
-        Some(owner) => format!("which lies in the block {owner}xx"),
-        None => return Some(port),
+    if port < 100 {
+        return Some(port);
+    }
+
+    let why = if numbers::is_reserved(port) {
+        "which is reserved".to_owned()
+    } else if let Some(owner) = Vmid::behind(0, port) {
+        format!("which lies in the block {owner}xx")
+    } else {
+        return Some(port);
     };
     let wanted = "0 to 99 for a port in the machine's own block, or a free port from 1024 to 10099";
     section.note("ext", format!("{port}, {why}"), wanted);
@@ -259,6 +311,7 @@ pub fn redirects(root: &Section) -> Vec<Redirect> {
         if ![301, 302, 307, 308].contains(&code) {
             row.note("code", code.to_string(), "one of: 301, 302, 307, 308");
         }
+
         let append_path = row.flag("append_path");
         let url = url?;
         let has_query = url.contains(['?', '#']);
