@@ -9,6 +9,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use anyhow::Result;
+use cias_host::clock;
 use cias_platform::pmxcfs;
 use cias_platform::pmxcfs::cias::MOOSEFS_CREATED;
 
@@ -17,10 +18,10 @@ use super::decide::Known;
 use super::{DATA, metadata};
 use crate::cluster::disk;
 use crate::cluster::members::Members;
+use crate::host::files;
 use crate::host::outcome::Class;
 use crate::host::runner::Command;
 use crate::host::system::{Sysroot, System};
-use crate::host::{clock, files};
 use crate::services::disks;
 use crate::site::NodeAddress;
 

@@ -5,6 +5,7 @@
 use std::time::Duration;
 
 use anyhow::Result;
+use cias_host::clock;
 
 use super::super::account::{account, is_owned};
 use super::super::daemon::{Daemon, master_turn};
@@ -12,10 +13,10 @@ use super::super::decide::{Origin, origin};
 use super::super::dialect::Dialect;
 use super::super::{DATA, auth, found, metadata, restore, shutdown, web};
 use super::{Node, Part, require_master};
+use crate::host::files;
 use crate::host::outcome::Class;
 use crate::host::system::System;
 use crate::host::wait::Wait;
-use crate::host::{clock, files};
 use crate::state::role;
 use crate::state::step::Finding;
 
