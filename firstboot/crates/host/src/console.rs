@@ -1,9 +1,9 @@
-//! The screens that a person in front of a server may look at: VGA and serial, at the same time.
+//! The server's physical consoles: VGA and serial, at the same time.
 //!
-//! The installer runs with its output on a console that nobody sees, so these are opened by name.
+//! The installer's own output goes to a console that nobody sees, so these are opened by name.
 #![expect(
     clippy::disallowed_methods,
-    reason = "terminals are devices, and the shell is a person's"
+    reason = "terminals are devices, and the shell is interactive"
 )]
 
 use std::fs::{File, OpenOptions};
@@ -22,31 +22,31 @@ use nix::sys::termios::{FlushArg, SetArg, Termios, cfmakeraw, tcflush, tcgetattr
 use super::outcome::Class;
 use super::text;
 
-/// One terminal that works.
 struct Terminal {
     file: File,
     /// The settings to restore.
     settings: Termios,
 }
 
-/// All terminals that work. Without any, output is dropped and no key is ever read.
+/// All working terminals. Without any, output is dropped and no key is ever read.
 pub struct Console {
     terminals: Vec<Terminal>,
 }
 
 impl Console {
-    /// Opens the visible virtual terminal, the first serial port and each `console=` of the kernel's command
-    /// line, if they exist. `devices` is `/dev` on a machine.
-    pub fn open(devices: &Path, kernel_line: &str) -> Self {
+    /// Opens the visible virtual terminal, the first serial port and each `console=` on the kernel's
+    /// command line, if they exist. `devices` is `/dev` outside tests.
+    pub fn open(devices: &Path, kernel_command_line: &str) -> Self {
         let mut names = vec!["tty0", "ttyS0"];
-        let words = kernel_line
+        let consoles = kernel_command_line
             .split_whitespace()
             .filter_map(|word| word.strip_prefix("console="));
-        for name in words.filter_map(|value| value.split(',').next()) {
+        for name in consoles.filter_map(|value| value.split(',').next()) {
             if !names.contains(&name) && name.starts_with("tty") {
                 names.push(name);
             }
         }
+
         Self {
             terminals: names
                 .iter()
@@ -55,8 +55,7 @@ impl Console {
         }
     }
 
-    /// Shows a line, or more, everywhere. A terminal that takes no more output must not stop the
-    /// installation.
+    /// Prints one or more lines on every terminal.
     pub fn say(&self, text: &str) {
         self.write(&format!("{}\n", text::lines(text)));
     }
@@ -67,84 +66,96 @@ impl Console {
         self.write(&format!("\r{}: {percent}% {end}", text::line(what)));
     }
 
-    /// Writes the text, with the carriage returns that a terminal in raw mode does not add itself.
+    /// Adds the carriage returns that a terminal in raw mode does not add itself.
     fn write(&self, text: &str) {
         let text = text.replace('\n', "\r\n");
         for terminal in &self.terminals {
+            // A terminal that takes no more output must not stop the installation.
             let _ = (&terminal.file).write_all(text.as_bytes());
         }
     }
 
     /// Waits for a key on any terminal and returns the terminal's index and the key.
-    pub fn key(&mut self, limit: Duration) -> Result<Option<(usize, u8)>> {
-        let end = Instant::now() + limit;
+    pub fn key(&mut self, timeout: Duration) -> Result<Option<(usize, u8)>> {
+        let deadline = Instant::now() + timeout;
         loop {
-            let left = end.saturating_duration_since(Instant::now());
+            let remaining = deadline.saturating_duration_since(Instant::now());
             // Rounded up, since a timeout of 0 ms would make this loop spin.
-            let timeout = PollTimeout::try_from(left.as_millis().saturating_add(1))
+            let poll_timeout = PollTimeout::try_from(remaining.as_millis().saturating_add(1))
                 .unwrap_or(PollTimeout::MAX);
+
             let mut polled: Vec<PollFd> = self
                 .terminals
                 .iter()
-                .map(|it| PollFd::new(it.file.as_fd(), PollFlags::POLLIN))
+                .map(|terminal| PollFd::new(terminal.file.as_fd(), PollFlags::POLLIN))
                 .collect();
-            match poll(&mut polled, timeout) {
+            match poll(&mut polled, poll_timeout) {
                 Ok(_) | Err(nix::errno::Errno::EINTR) => {}
                 Err(error) => return Err(error).context("waiting for a key"),
             }
+
             let ready: Vec<bool> = polled
                 .iter()
-                .map(|it| it.revents().is_some_and(|events| !events.is_empty()))
+                .map(|fd| fd.revents().is_some_and(|events| !events.is_empty()))
                 .collect();
-            for (at, _) in ready.iter().enumerate().filter(|(_, ready)| **ready).rev() {
+            for (index, _) in ready.iter().enumerate().filter(|(_, ready)| **ready).rev() {
                 let mut byte = [0];
-                match (&self.terminals[at].file).read(&mut byte) {
-                    Ok(1) => return Ok(Some((at, byte[0]))),
+                match (&self.terminals[index].file).read(&mut byte) {
+                    Ok(1) => return Ok(Some((index, byte[0]))),
                     Err(error) if error.kind() == std::io::ErrorKind::WouldBlock => {}
-                    // It hung up and would stay ready for ever.
-                    _ => drop(self.terminals.remove(at)),
+                    // The terminal hung up, and would stay ready forever.
+                    _ => {
+                        self.terminals.remove(index);
+                    }
                 }
             }
-            if Instant::now() >= end {
+
+            if Instant::now() >= deadline {
                 return Ok(None);
             }
         }
     }
 
-    /// Counts down with `text` in front; any key ends it with [`Class::Interrupted`].
+    /// Counts down with `text` in front. Any key stops it with [`Class::Interrupted`].
     pub fn countdown(&mut self, text: &str, seconds: u16) -> Result<()> {
         self.raw(true);
         for terminal in &self.terminals {
             // Keys that were pressed before the countdown must not stop it.
             let _ = tcflush(&terminal.file, FlushArg::TCIFLUSH);
         }
-        let result = (0..seconds).rev().try_for_each(|left| {
-            self.write(&format!("\r{} {:>3} s ", text::line(text), left + 1));
-            match self.key(Duration::from_secs(1))? {
-                None => Ok(()),
-                Some(_) => Err(Class::Interrupted
-                    .error("a key was pressed during the countdown: nothing was written")),
-            }
-        });
+
+        let result = self.count_down(text, seconds);
+
         self.raw(false);
         self.write("\n");
         result
+    }
+
+    fn count_down(&mut self, text: &str, seconds: u16) -> Result<()> {
+        for remaining in (1..=seconds).rev() {
+            self.write(&format!("\r{} {remaining:>3} s ", text::line(text)));
+            if self.key(Duration::from_secs(1))?.is_some() {
+                return Err(Class::Interrupted
+                    .error("a key was pressed during the countdown: nothing was written"));
+            }
+        }
+        Ok(())
     }
 
     /// Offers a shell on each terminal until someone presses `r`.
     pub fn offer_shell(&mut self) -> Result<()> {
         loop {
             self.say(
-                "Press Enter for a shell, or r to give up and go on (the vendor's script then reboots).",
+                "Press Enter for a shell, or r to give up and go on (Proxmox's script then reboots).",
             );
             self.raw(true);
             let key = self.key(Duration::from_hours(24));
             self.raw(false);
+
             match key? {
                 Some((_, b'r')) => return Ok(()),
                 Some((at, b'\r' | b'\n')) => shell(&self.terminals[at].file)?,
-                // Without a usable terminal the machine waits here until it is reset, by hand or by its
-                // lights-out console.
+                // Without a usable terminal, the server waits here until somebody resets it.
                 _ => {}
             }
         }
@@ -163,8 +174,8 @@ impl Console {
     }
 }
 
-/// Opens a terminal. A serial port without hardware can be opened, but has no settings. Non-blocking: a port
-/// that waits for its modem or for flow control must not stop the installation.
+/// Opens a terminal. A serial port without hardware opens but has no settings, and is skipped. The
+/// file is non-blocking, so that modem or flow control cannot stall the installation.
 fn terminal(path: &Path) -> Option<Terminal> {
     let flags = OFlag::O_NONBLOCK | OFlag::O_NOCTTY;
     let file = OpenOptions::new()
@@ -177,7 +188,7 @@ fn terminal(path: &Path) -> Option<Terminal> {
     Some(Terminal { file, settings })
 }
 
-/// Does not go through the runner, because a person talks to this command.
+/// Bypasses the runner, because the shell is interactive.
 fn shell(terminal: &File) -> Result<()> {
     let name = nix::unistd::ttyname(terminal).context("finding the terminal's name")?;
     let open = || {
@@ -250,10 +261,10 @@ mod tests {
 
     #[test]
     fn what_is_no_terminal_is_left_out() {
-        let folder = tempfile::tempdir().unwrap();
-        std::fs::write(folder.path().join("tty0"), "").unwrap();
+        let directory = tempfile::tempdir().unwrap();
+        std::fs::write(directory.path().join("tty0"), "").unwrap();
         assert!(
-            Console::open(folder.path(), "console=ttyS1,115200n8 quiet")
+            Console::open(directory.path(), "console=ttyS1,115200n8 quiet")
                 .terminals
                 .is_empty()
         );
@@ -262,7 +273,19 @@ mod tests {
     #[test]
     fn a_shell_is_offered_until_r_is_pressed() {
         let (master, mut console) = pair();
-        nix::unistd::write(&master, b"xr").unwrap();
-        console.offer_shell().unwrap();
+        // Stay in raw mode between the prompts, so that no key is held back for a line end.
+        cfmakeraw(&mut console.terminals[0].settings);
+        let offering = std::thread::spawn(move || console.offer_shell());
+
+        for key in [b"x", b"R", b"r"] {
+            let mut prompt = String::new();
+            while !prompt.ends_with('\n') {
+                prompt += &shown(&master);
+            }
+            assert!(prompt.starts_with("Press Enter for a shell"), "{prompt}");
+            assert!(!offering.is_finished());
+            nix::unistd::write(&master, key).unwrap();
+        }
+        offering.join().unwrap().unwrap();
     }
 }

@@ -50,14 +50,16 @@ mod tests {
     fn as_many_as_may_are_at_work_at_a_time_and_the_results_keep_the_order_of_the_items() {
         let working = Mutex::new((0, 0));
         let changed = Condvar::new();
-        let most = 4;
+        let max_threads = 4;
         let items: Vec<u32> = (0..100).collect();
-        let doubled = each(&items, most, |item| {
+        let doubled = each(&items, max_threads, |item| {
             let mut state = working.lock().unwrap();
             *state = (state.0 + 1, state.1.max(state.0 + 1));
             changed.notify_all();
-            // Only the first wait for each other, so that this comes to its end with any number of threads.
-            let mut state = changed.wait_while(state, |state| state.1 < most).unwrap();
+            // Only the first items wait for each other, so this ends with any number of threads.
+            let mut state = changed
+                .wait_while(state, |state| state.1 < max_threads)
+                .unwrap();
             state.0 -= 1;
             item * 2
         });
@@ -65,6 +67,6 @@ mod tests {
             doubled,
             items.iter().map(|item| item * 2).collect::<Vec<_>>()
         );
-        assert_eq!(working.into_inner().unwrap().1, most);
+        assert_eq!(working.into_inner().unwrap().1, max_threads);
     }
 }

@@ -1,5 +1,5 @@
-//! Cron tables that hold our lines beside those of an administrator: ours are corrected, all others stay byte
-//! for byte.
+//! Crontabs that hold our lines next to an administrator's. Ours are corrected, and all others stay
+//! byte for byte.
 
 use std::io::ErrorKind;
 
@@ -11,26 +11,25 @@ use super::system::Sysroot;
 /// The first line of a table that we create.
 const HEAD: &str = "# cias puts its own line right at each boot; all others stay.\n";
 
-/// Cron ignores a table that others may write.
+/// Cron ignores a table that others can write.
 const MODE: u32 = 0o644;
 
 /// A file below `/etc/cron.d` with one line of ours.
 pub struct Table {
-    /// Its path.
     pub path: &'static str,
-    /// The line. It sets its own `PATH`, so that it does not matter which variables a person sets above it.
+    /// Sets its own `PATH`, so that variables which an administrator sets above it do not matter.
     pub line: &'static str,
-    /// The sub-command of `cias-firstboot` that the line runs. It identifies the line, even a changed one.
+    /// The subcommand of `cias-firstboot` that the line runs. It identifies the line even after edits.
     pub command: &'static str,
 }
 
 impl Table {
-    /// Does the line or the file's mode need a correction?
+    /// Whether the line or the file's mode needs correcting.
     pub fn is_due(&self, root: &Sysroot) -> Result<bool> {
         Ok(self.due(root)?.is_some())
     }
 
-    /// Corrects line and mode.
+    /// Corrects the line and the mode.
     pub fn write(&self, root: &Sysroot) -> Result<()> {
         match self.due(root)? {
             Some(text) => files::write(&root.path(self.path), text, MODE),
@@ -43,7 +42,7 @@ impl Table {
         Ok(self.without_line(root)?.is_some())
     }
 
-    /// Takes our line out. All others stay.
+    /// Removes our line and keeps all others.
     pub fn remove(&self, root: &Sysroot) -> Result<()> {
         match self.without_line(root)? {
             Some(text) => files::write(&root.path(self.path), text, MODE),
@@ -64,6 +63,7 @@ impl Table {
             Err(error) if error.kind() == ErrorKind::NotFound => HEAD.into(),
             found => found.with_context(|| format!("reading {}", self.path))?,
         };
+
         let text = corrected(&found, &[self.line], |_, line| self.likeness(line)).unwrap_or(found);
         Ok((!files::is(&path, &text, MODE)).then_some(text))
     }
@@ -72,6 +72,7 @@ impl Table {
         let words: Vec<&str> = line.split_whitespace().collect();
         let is_ours =
             |pair: &[&str]| pair[0].ends_with("cias-firstboot") && pair[1] == self.command;
+
         if words == self.line.split_whitespace().collect::<Vec<_>>() {
             Likeness::Same
         } else if !line.trim_start().starts_with('#') && words.windows(2).any(is_ours) {
@@ -82,67 +83,68 @@ impl Table {
     }
 }
 
-/// How a line of a table compares to a line that must be there.
+/// How a line in a crontab compares to a required one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Likeness {
-    /// It says the same.
     Same,
-    /// An earlier version of this program wrote it for the same purpose.
+    /// Written by an earlier version of this program for the same purpose.
     Earlier,
-    /// It has the same purpose, but is different: our line after a change, or a person's own.
+    /// Has the same purpose but differs: our line after an edit, or an administrator's own.
     Changed,
-    /// It has another purpose.
     Other,
 }
 
-/// The table with each of the lines `wanted` in it, or nothing if it needs no change.
+/// The crontab with all `wanted` lines in it, or `None` if it needs no change.
 ///
-/// If the line is there, only its repetitions and those of earlier versions are removed. If not, it replaces
-/// one of an earlier version, or else the first changed one, or else it is added at the end. `judge` compares
-/// a line with the wanted one of that index.
+/// If a line is present, only its duplicates and earlier versions are removed. Otherwise it replaces
+/// an earlier version, or else the first changed line, or else it is appended. `compare` compares a
+/// line with the wanted one at that index.
 pub fn corrected(
     text: &[u8],
     wanted: &[&str],
-    judge: impl Fn(usize, &str) -> Likeness,
+    compare: impl Fn(usize, &str) -> Likeness,
 ) -> Option<Vec<u8>> {
     let mut lines: Vec<Vec<u8>> = text
         .split_inclusive(|byte| *byte == b'\n')
         .map(<[u8]>::to_vec)
         .collect();
-    for (at, line) in wanted.iter().enumerate() {
-        let likeness = |found: &Vec<u8>| match judge(at, &String::from_utf8_lossy(found)) {
-            // Cron ignores a last line without a newline, and takes a carriage return for a part of the command.
-            Likeness::Same if !found.ends_with(b"\n") || found.ends_with(b"\r\n") => {
-                Likeness::Changed
-            }
-            likeness => likeness,
-        };
-        let ended = format!("{line}\n").into_bytes();
-        let place_of = |wanted| lines.iter().position(|found| likeness(found) == wanted);
-        if let Some(place) = place_of(Likeness::Same) {
-            let is_again =
+    for (wanted_index, line) in wanted.iter().enumerate() {
+        let likeness =
+            |found: &Vec<u8>| match compare(wanted_index, &String::from_utf8_lossy(found)) {
+                // Cron ignores a last line without a newline, and takes a carriage return as part of the command.
+                Likeness::Same if !found.ends_with(b"\n") || found.ends_with(b"\r\n") => {
+                    Likeness::Changed
+                }
+                likeness => likeness,
+            };
+
+        let wanted_line = format!("{line}\n").into_bytes();
+
+        let position_of = |wanted| lines.iter().position(|found| likeness(found) == wanted);
+        if let Some(position) = position_of(Likeness::Same) {
+            let is_duplicate =
                 |found: &Vec<u8>| matches!(likeness(found), Likeness::Same | Likeness::Earlier);
             let all = std::mem::take(&mut lines).into_iter().enumerate();
             lines = all
-                .filter(|(at, found)| *at == place || !is_again(found))
+                .filter(|(index, found)| *index == position || !is_duplicate(found))
                 .map(|(_, found)| found)
                 .collect();
-        } else if let Some(place) =
-            place_of(Likeness::Earlier).or_else(|| place_of(Likeness::Changed))
+        } else if let Some(position) =
+            position_of(Likeness::Earlier).or_else(|| position_of(Likeness::Changed))
         {
-            lines[place] = ended;
+            lines[position] = wanted_line;
         } else {
             if let Some(last) = lines.last_mut().filter(|last| !last.ends_with(b"\n")) {
                 last.push(b'\n');
             }
-            lines.push(ended);
+            lines.push(wanted_line);
         }
     }
     let new = lines.concat();
     (new != text).then_some(new)
 }
 
-/// The table without the lines for which `is_ours` is true, or nothing if there are none.
+/// The crontab without the lines that match `is_ours`, or `None` if there are none.
 pub fn without(text: &[u8], is_ours: impl Fn(&str) -> bool) -> Option<Vec<u8>> {
     let lines = text.split_inclusive(|byte| *byte == b'\n');
     let new = lines

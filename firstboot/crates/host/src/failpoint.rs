@@ -1,9 +1,12 @@
 //! Points at which a test can cut the power: before and after every write and every command.
 //!
-//! They exist only with the cargo feature `failpoints`; in a release [`hit`] is empty. `CIAS_FAILPOINT=NAME`
-//! kills the process at the point of that name, `CIAS_FAILPOINT=#N` at the N-th point reached (from 1), and
-//! `CIAS_FAILPOINT_LIST=FILE` appends the name of each point reached to FILE. `CIAS_FAILPOINT_EACH=FILE`
-//! kills it after the first write to a disk that FILE does not have yet, and adds that.
+//! They exist only with the cargo feature `failpoints`; in a release, [`hit`] does nothing.
+//!
+//! - `CIAS_FAILPOINT=NAME` kills the process at the point of that name.
+//! - `CIAS_FAILPOINT=#N` kills it at the N-th point reached, counting from 1.
+//! - `CIAS_FAILPOINT_LIST=FILE` appends the name of each point reached to FILE.
+//! - `CIAS_FAILPOINT_EACH=FILE` kills it after the first disk write that FILE does not list yet, and
+//!   adds that write to FILE.
 #![cfg_attr(
     feature = "failpoints",
     expect(
@@ -23,7 +26,7 @@ pub fn hit(name: &str) {
 
     let count = COUNT.fetch_add(1, Ordering::SeqCst) + 1;
     if let Some(list) = std::env::var_os("CIAS_FAILPOINT_LIST") {
-        // One write for each line: disks are formatted at the same time.
+        // One write for each line, because disks are formatted in parallel.
         let opened = std::fs::OpenOptions::new()
             .create(true)
             .append(true)
@@ -36,34 +39,39 @@ pub fn hit(name: &str) {
             std::process::abort();
         }
     }
+
     let wanted = std::env::var("CIAS_FAILPOINT").unwrap_or_default();
-    if wanted == name || wanted == format!("#{count}") || is_next_write(name) {
+    if wanted == name || wanted == format!("#{count}") || record_new_write(name) {
         // No destructor and no flush runs after this: that is what a power cut looks like to a process.
         let _ = nix::sys::signal::kill(nix::unistd::Pid::this(), nix::sys::signal::Signal::SIGKILL);
     }
 }
 
+/// Adds a disk write to the list in `CIAS_FAILPOINT_EACH`, and returns whether it was new.
 #[cfg(feature = "failpoints")]
-fn is_next_write(name: &str) -> bool {
+fn record_new_write(name: &str) -> bool {
     let Some(list) = std::env::var_os("CIAS_FAILPOINT_EACH") else {
         return false;
     };
+
     let is_write = ["write /", "rename /", "remove /", "sync /"]
         .iter()
         .any(|verb| name.starts_with(verb));
-    // Names with the time in them are new at each run.
-    let line = name
+    if !is_write || !name.ends_with(" after") || name.contains(" /run/") {
+        return false;
+    }
+
+    // Leave out path components with a time stamp, which differ in each run.
+    let stable_parts: Vec<&str> = name
         .split('/')
         .filter(|part| part.matches(char::is_numeric).count() < 9)
-        .collect::<Vec<_>>()
-        .join("/")
-        + "\n";
+        .collect();
+    let line = stable_parts.join("/") + "\n";
     let known = std::fs::read_to_string(&list).unwrap_or_default();
-    is_write
-        && name.ends_with(" after")
-        && !name.contains(" /run/")
-        && !known.contains(&line)
-        && std::fs::write(list, known + &line).is_ok()
+    if known.contains(&line) {
+        return false;
+    }
+    std::fs::write(list, known + &line).is_ok()
 }
 
 /// Passes the point `name`; without the feature `failpoints` nothing happens.

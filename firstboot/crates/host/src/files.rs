@@ -1,6 +1,7 @@
-//! The one way to write a file: a temporary file beside it, fsync, rename, fsync of the folder.
+//! All changes to files go through this module, so that each has its failpoints.
 //!
-//! A reader, or a boot after a power cut, sees either the old file or the new one, never a part.
+//! A write goes to a temporary file, followed by fsync, rename and an fsync of the directory. A
+//! reader, or a boot after a power cut, sees either the old file or the new one.
 #![expect(
     clippy::disallowed_methods,
     reason = "the one place for files, and for locks"
@@ -23,21 +24,22 @@ pub use self::shared::{NO_QUORUM, classify};
 use super::outcome::Class;
 use super::{failpoint, modes};
 
-/// Replaces `path` by a file of `mode` that holds `bytes`; the file is on the disk when this returns.
+/// Atomically replaces `path` with a file of `mode`, which is on disk when this returns.
 ///
 /// The mode is set while the file is still empty, so that a secret is never readable by others.
 pub fn write(path: &Path, bytes: impl AsRef<[u8]>, mode: u32) -> Result<()> {
     replace(path, bytes.as_ref(), mode, None)
 }
 
-/// As [`write()`], but the file, which must be there, keeps its mode and its owner.
+/// As [`write()`], for an existing file, which keeps its mode and owner.
 pub fn rewrite(path: &Path, bytes: impl AsRef<[u8]>) -> Result<()> {
-    let found = std::fs::metadata(path).with_context(|| format!("reading {}", path.display()))?;
+    let metadata =
+        std::fs::metadata(path).with_context(|| format!("reading {}", path.display()))?;
     replace(
         path,
         bytes.as_ref(),
-        found.mode() & 0o7777,
-        Some((found.uid(), found.gid())),
+        metadata.mode() & 0o7777,
+        Some((metadata.uid(), metadata.gid())),
     )
 }
 
@@ -46,8 +48,8 @@ pub fn write_by(path: &Path, mode: u32, fill: impl FnOnce(&mut File) -> Result<(
     replace_by(path, mode, None, fill)
 }
 
-/// Overwrites a part of a file in place, which needs no journal of the file system. The disk has it when this
-/// returns; a power cut may tear it.
+/// Overwrites part of a file in place, which needs no journal transaction. The bytes are on disk when
+/// this returns, but a power cut may tear them.
 pub fn overwrite(path: &Path, offset: u64, bytes: &[u8]) -> Result<()> {
     use std::os::unix::fs::FileExt;
     let shown = path.display();
@@ -65,32 +67,33 @@ pub fn overwrite(path: &Path, offset: u64, bytes: &[u8]) -> Result<()> {
     Ok(())
 }
 
-/// Writes `word` to a file of the kernel, of which a power cut leaves nothing.
-pub fn tell_kernel(path: &Path, word: &str) -> Result<()> {
+/// Writes `value` to a file in `/proc` or `/sys`.
+pub fn tell_kernel(path: &Path, value: &str) -> Result<()> {
     let file = OpenOptions::new().write(true).open(path);
-    file.and_then(|mut file| file.write_all(word.as_bytes()))
+    file.and_then(|mut file| file.write_all(value.as_bytes()))
         .with_context(|| format!("writing {}", path.display()))
 }
 
-/// Copies a file with its mode and owner; one that is not there is fine.
+/// Copies a file with its mode and owner. A missing source is not an error.
 pub fn copy(from: &Path, to: &Path) -> Result<()> {
     let read = || Ok::<_, std::io::Error>((std::fs::read(from)?, std::fs::metadata(from)?));
     match read() {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(()),
-        found => {
-            let (bytes, found) = found.with_context(|| format!("reading {}", from.display()))?;
+        result => {
+            let (bytes, metadata) =
+                result.with_context(|| format!("reading {}", from.display()))?;
             replace(
                 to,
                 &bytes,
-                found.mode() & 0o7777,
-                Some((found.uid(), found.gid())),
+                metadata.mode() & 0o7777,
+                Some((metadata.uid(), metadata.gid())),
             )
         }
     }
 }
 
-/// Reads a file that a person may have edited, as [`decoded`] text; `None` if it does not exist. One that
-/// cannot be read is an error, so that nobody writes over it.
+/// Reads a file that may have been edited by hand, as [`decoded`] text; `None` if it does not exist.
+/// An unreadable file is an error, so that the caller does not overwrite it.
 pub fn edited(path: &Path) -> Result<Option<String>> {
     match std::fs::read(path) {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(None),
@@ -100,8 +103,7 @@ pub fn edited(path: &Path) -> Result<Option<String>> {
     }
 }
 
-/// The first character that stands for a single byte: the last 256 code points of Unicode have no meaning,
-/// and no person writes them.
+/// Raw bytes are mapped to the last 256 code points of Unicode, which no real text uses.
 const BYTES: u32 = 0x10_ff00;
 
 /// Decodes a file whose parts may have different encodings. Each byte that is not UTF-8 becomes a character
@@ -119,7 +121,7 @@ pub fn decoded(bytes: &[u8]) -> String {
     text
 }
 
-/// The bytes of a text from [`decoded`], which may have been changed since.
+/// The inverse of [`decoded`]. The text may have been edited in between.
 pub fn encoded(text: &str) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(text.len());
     for c in text.chars() {
@@ -134,17 +136,17 @@ pub fn encoded(text: &str) -> Vec<u8> {
     bytes
 }
 
-/// Adds a missing newline at the end of a file, so that a line of ours can follow.
+/// Adds a newline to a text that lacks a final one, so that a line can be appended.
 pub fn end_line(text: &mut String) {
     if !text.is_empty() && !text.ends_with('\n') {
         text.push('\n');
     }
 }
 
-/// A file without a name in `folder`, for data that must be measured before it is passed on. It is gone once
-/// it is closed.
-pub fn scratch(folder: &Path) -> Result<File> {
-    let path = folder.join(format!(".scratch.cias-{}", std::process::id()));
+/// An anonymous file in `directory`, for data that must be measured before it is passed on. The file
+/// disappears when it is closed.
+pub fn scratch(directory: &Path) -> Result<File> {
+    let path = directory.join(format!(".scratch.cias-{}", std::process::id()));
     failpoint::hit("scratch before");
     let file = create(&path, OpenOptions::new().read(true))?;
     std::fs::remove_file(&path).with_context(|| format!("removing {}", path.display()))?;
@@ -166,6 +168,7 @@ fn replace_by(
 ) -> Result<()> {
     let shown = path.display();
     failpoint::hit(&format!("write {shown} before"));
+
     let temporary = temporary_beside(path);
     let written = write_temporary(&temporary, mode, fill)
         .and_then(|()| match owner {
@@ -181,41 +184,42 @@ fn replace_by(
         let _ = std::fs::remove_file(&temporary);
     }
     written.with_context(|| format!("writing {shown}"))?;
+
     sync_folder_of(path)?;
     failpoint::hit(&format!("write {shown} after"));
     Ok(())
 }
 
-/// As [`write()`], but leaves a file alone that already has this content and mode. Returns whether it wrote.
+/// As [`write()`], but skips a file that already has this content and mode. Returns whether it wrote.
 pub fn write_if_changed(path: &Path, bytes: impl AsRef<[u8]>, mode: u32) -> Result<bool> {
-    let same = is(path, bytes.as_ref(), mode);
-    if !same {
-        write(path, bytes, mode)?;
+    if is(path, bytes.as_ref(), mode) {
+        return Ok(false);
     }
-    Ok(!same)
+    write(path, bytes, mode)?;
+    Ok(true)
 }
 
-/// Is `path` a plain file of `mode` that holds `bytes`?
+/// Whether `path` is a plain file of `mode` that holds `bytes`.
 pub fn is(path: &Path, bytes: impl AsRef<[u8]>, mode: u32) -> bool {
     std::fs::read(path).is_ok_and(|found| found == bytes.as_ref())
         && std::fs::symlink_metadata(path)
             .is_ok_and(|found| found.is_file() && found.permissions().mode() & 0o7777 == mode)
 }
 
-/// Makes `path` and its missing parents as folders; the last one gets `mode`.
+/// Creates the directory `path` and its missing parents. Only `path` itself gets `mode`.
 pub fn make_folder(path: &Path, mode: u32) -> Result<()> {
     let shown = path.display();
     failpoint::hit(&format!("mkdir {shown} before"));
     std::fs::create_dir_all(path)
         .map_err(|error| classify(path, error))
-        .with_context(|| format!("making the folder {shown}"))?;
+        .with_context(|| format!("making the directory {shown}"))?;
     std::fs::set_permissions(path, std::fs::Permissions::from_mode(mode))
         .with_context(|| format!("setting the mode of {shown}"))?;
     failpoint::hit(&format!("mkdir {shown} after"));
     Ok(())
 }
 
-/// Removes a file; one that is not there is fine.
+/// Removes a file. A missing one is not an error.
 pub fn remove(path: &Path) -> Result<()> {
     let shown = path.display();
     failpoint::hit(&format!("remove {shown} before"));
@@ -229,7 +233,7 @@ pub fn remove(path: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Renames a file within its file system and replaces a file that has the new name.
+/// Renames a file within its file system, replacing any file at `to`.
 pub fn rename(from: &Path, to: &Path) -> Result<()> {
     let shown = from.display();
     failpoint::hit(&format!("rename {shown} before"));
@@ -241,7 +245,7 @@ pub fn rename(from: &Path, to: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Removes a folder with all that is in it; one that is not there is fine.
+/// Removes a directory recursively. A missing one is not an error.
 pub fn remove_folder(path: &Path) -> Result<()> {
     let shown = path.display();
     failpoint::hit(&format!("remove {shown} before"));
@@ -266,7 +270,6 @@ pub fn remove_empty_folder(path: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Gives a file or folder to an account and its group.
 pub fn set_owner(path: &Path, (user, group): (u32, u32)) -> Result<()> {
     let shown = path.display();
     failpoint::hit(&format!("give {shown} before"));
@@ -285,18 +288,18 @@ pub fn link(from: &Path, to: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Makes the new `path` a symbolic link to `target`; a relative one starts at the folder of `path`.
+/// Creates `path` as a symbolic link to `target`.
 pub fn symlink(path: &Path, target: &str) -> Result<()> {
     let shown = path.display();
     failpoint::hit(&format!("lead {shown} before"));
     std::os::unix::fs::symlink(target, path)
-        .with_context(|| format!("leading {shown} to {target}"))?;
+        .with_context(|| format!("linking {shown} to {target}"))?;
     failpoint::hit(&format!("lead {shown} after"));
     Ok(())
 }
 
-/// Locks the file at `path`, an empty one that nothing reads, until the returned guard is dropped. If another
-/// process holds it, the error is [`Class::TryLater`] with the sentence `busy`.
+/// Takes an exclusive lock on `path` until the guard is dropped. If another process holds it, the
+/// error is [`Class::TryLater`] with the message from `busy`.
 pub fn lock(path: &Path, busy: impl FnOnce() -> String) -> Result<Flock<File>> {
     flock(path, FlockArg::LockExclusiveNonblock).map_err(|error| match error.downcast_ref() {
         Some(&Errno::EWOULDBLOCK) => Class::TryLater.error(busy()),
@@ -304,8 +307,7 @@ pub fn lock(path: &Path, busy: impl FnOnce() -> String) -> Result<Flock<File>> {
     })
 }
 
-/// As [`lock()`], but waits for the other process; for locks that are held only while a few files are
-/// written.
+/// As [`lock()`], but waits for the other process. Use it only for locks that are held briefly.
 pub fn lock_in_turn(path: &Path) -> Result<Flock<File>> {
     flock(path, FlockArg::LockExclusive)
 }
@@ -323,7 +325,7 @@ fn flock(path: &Path, how: FlockArg) -> Result<Flock<File>> {
         .with_context(|| format!("locking {shown}"))
 }
 
-/// The process that holds a POSIX lock on this file, as daemons do for as long as they run.
+/// The process that holds a POSIX lock on this file, as daemons do while they run.
 pub fn holder(path: &Path) -> Option<Pid> {
     let holder = fcntl_getlk(File::open(path).ok()?, &FlockType::WriteLock.into())
         .ok()??
@@ -331,20 +333,20 @@ pub fn holder(path: &Path) -> Option<Pid> {
     Some(Pid::from_raw(holder.as_raw_nonzero().get()))
 }
 
-/// Makes the entries of the folder that holds `path` durable.
+/// Makes the entries of the directory that contains `path` durable.
 pub fn sync_folder_of(path: &Path) -> Result<()> {
-    let folder = match path.parent() {
+    let directory = match path.parent() {
         Some(parent) if !parent.as_os_str().is_empty() => parent,
         _ => Path::new("."),
     };
-    match File::open(folder).and_then(|opened| opened.sync_all()) {
-        // Some file systems, such as VirtualBox's shared folders, cannot do it.
+    match File::open(directory).and_then(|opened| opened.sync_all()) {
+        // Some file systems, such as VirtualBox's shared folders, cannot sync a directory.
         Err(error) if error.raw_os_error() == Some(Errno::EINVAL as i32) => Ok(()),
-        synced => synced.with_context(|| format!("syncing the folder {}", folder.display())),
+        synced => synced.with_context(|| format!("syncing the directory {}", directory.display())),
     }
 }
 
-/// Always the same name, so that the next write removes what a power cut left behind.
+/// The name is always the same, so that the next write removes what a power cut left behind.
 fn temporary_beside(path: &Path) -> PathBuf {
     path.with_file_name(format!(
         ".{}.cias-new",
@@ -365,7 +367,7 @@ fn write_temporary(
 
 /// Creates a file that only its owner can read.
 fn create(path: &Path, options: &mut OpenOptions) -> Result<File> {
-    // `create_new` would fail if a power cut had left a file there.
+    // Remove what a power cut may have left. If that fails, `create_new` reports it.
     let _ = std::fs::remove_file(path);
     options
         .write(true)
@@ -381,8 +383,8 @@ mod tests {
 
     #[test]
     fn replaces_content_and_mode_and_leaves_nothing_beside() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("secret");
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("secret");
         std::fs::write(&path, "old").unwrap();
         write(&path, "new", 0o600).unwrap();
         assert_eq!(std::fs::read_to_string(&path).unwrap(), "new");
@@ -390,13 +392,13 @@ mod tests {
             std::fs::metadata(&path).unwrap().permissions().mode() & 0o7777,
             0o600
         );
-        assert_eq!(std::fs::read_dir(folder.path()).unwrap().count(), 1);
+        assert_eq!(std::fs::read_dir(directory.path()).unwrap().count(), 1);
     }
 
     #[test]
     fn a_file_that_a_person_edited_is_read_whatever_wrote_it_and_stays_so_or_it_is_an_error() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("keys");
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("keys");
         assert_eq!(edited(&path).unwrap(), None);
         let mixed = [
             b"a M\xfcller\n",
@@ -415,13 +417,13 @@ mod tests {
             encoded(&text.replace("ller\n", "ller c\n"))[..12],
             *b"a M\xfcller c\nb"
         );
-        assert!(edited(folder.path()).is_err());
+        assert!(edited(directory.path()).is_err());
     }
 
     #[test]
     fn an_unchanged_file_is_not_written_again() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("hosts");
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("hosts");
         assert!(write_if_changed(&path, "a", 0o644).unwrap());
         assert!(!write_if_changed(&path, "a", 0o644).unwrap());
         assert!(write_if_changed(&path, "a", 0o600).unwrap());
@@ -429,11 +431,11 @@ mod tests {
 
     #[test]
     fn a_failed_write_names_the_file_and_leaves_the_old_one() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("taken");
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("taken");
         std::fs::create_dir(&path).unwrap();
         let error = write(&path, "x", 0o644).unwrap_err();
         assert!(format!("{error:#}").contains("taken"), "{error:#}");
-        assert_eq!(std::fs::read_dir(folder.path()).unwrap().count(), 1);
+        assert_eq!(std::fs::read_dir(directory.path()).unwrap().count(), 1);
     }
 }

@@ -7,10 +7,9 @@ use anyhow::Result;
 use super::outcome::Class;
 use super::system::Sysroot;
 
-/// The file.
 const FILE: &str = "/etc/hosts";
 
-/// Fails unless `name` leads to `address`: the first line that has the name counts.
+/// Fails unless `name` resolves to `address`. The first line with the name counts.
 pub fn require(root: &Sysroot, name: &str, address: Ipv4Addr) -> Result<()> {
     let text = root.text(FILE)?;
     let found = first(&text, name);
@@ -23,16 +22,15 @@ pub fn require(root: &Sysroot, name: &str, address: Ipv4Addr) -> Result<()> {
     )))
 }
 
-/// The first address that `name` leads to.
 fn first<'a>(text: &'a str, name: &str) -> Option<&'a str> {
     text.lines().find_map(|line| {
-        let mut words = line
+        let mut fields = line
             .split('#')
             .next()
             .unwrap_or_default()
             .split_whitespace();
-        let address = words.next()?;
-        words.any(|word| word == name).then_some(address)
+        let address = fields.next()?;
+        fields.any(|field| field == name).then_some(address)
     })
 }
 

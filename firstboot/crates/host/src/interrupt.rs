@@ -1,5 +1,5 @@
-//! Handles Ctrl-C, SIGTERM and a lost terminal: a running command is killed at once, and the program ends
-//! before its next step, so that temporary files are removed. Further signals change nothing.
+//! Handles Ctrl-C, SIGTERM and a lost terminal. A running command is killed at once, and the program
+//! exits before its next step, so that temporary files are removed. Further signals have no effect.
 
 use super::outcome::{Class, conclude};
 use super::runner::Cancel;
@@ -14,29 +14,30 @@ use std::sync::{Arc, Mutex, PoisonError};
 pub struct Interrupt(Cancel);
 
 impl Interrupt {
-    /// Hears the signals from now on.
+    /// Installs the signal handlers.
     pub fn install() -> Result<Self> {
         let installing = "installing a signal handler";
-        let (mut hear, tell) = UnixStream::pair().context(installing)?;
+        let (mut receiver, sender) = UnixStream::pair().context(installing)?;
         for signal in [SIGHUP, SIGINT, SIGTERM] {
-            // `nohup` starts us with SIGHUP ignored: keep it so.
+            // `nohup` starts us with SIGHUP ignored; keep it that way.
             if signal == SIGHUP && is_ignored(signal) {
                 continue;
             }
-            let tell = tell.try_clone().context(installing)?;
-            signal_hook::low_level::pipe::register(signal, tell).context(installing)?;
+            let sender = sender.try_clone().context(installing)?;
+            signal_hook::low_level::pipe::register(signal, sender).context(installing)?;
         }
+
         let stop = Cancel::default();
-        let asked = stop.clone();
+        let on_signal = stop.clone();
         std::thread::spawn(move || {
-            while matches!(hear.read(&mut [0]), Ok(1..)) {
-                asked.ask();
+            while matches!(receiver.read(&mut [0]), Ok(1..)) {
+                on_signal.ask();
             }
         });
         Ok(Self(stop))
     }
 
-    /// Another one, which is asked to stop when this one is, and can be asked alone.
+    /// A child that is interrupted together with this one, and can also be interrupted alone.
     #[must_use]
     pub fn nested(&self) -> Self {
         let inner = Self::default();
@@ -53,26 +54,29 @@ impl Interrupt {
         Ok(())
     }
 
-    /// Does `work`, during which a signal ends the program at once, even while it waits. The work must leave
-    /// nothing behind, wherever it is cut off.
+    /// Runs `work`, during which a signal exits the program at once, even if `work` is blocked. So `work`
+    /// must leave nothing behind, wherever it is cut off.
     pub fn at_once<T>(&self, work: impl FnOnce() -> T) -> T {
-        let is_over = Arc::new(Mutex::new(false));
-        let heard = self.clone();
-        let seen = Arc::clone(&is_over);
+        let is_finished = Arc::new(Mutex::new(false));
+        let interrupt = self.clone();
+        let shared_is_finished = Arc::clone(&is_finished);
         self.0.when_asked(move || {
-            // Locked until the exit, so that the thread that did the work does not go on meanwhile.
-            let is_over = seen.lock().unwrap_or_else(PoisonError::into_inner);
-            if !*is_over {
-                conclude(heard.check());
+            // Hold the lock until the exit, so that the working thread cannot continue meanwhile.
+            let is_finished = shared_is_finished
+                .lock()
+                .unwrap_or_else(PoisonError::into_inner);
+            if !*is_finished {
+                conclude(interrupt.check());
                 std::process::exit(Class::Interrupted as i32);
             }
         });
-        let done = work();
-        *is_over.lock().unwrap_or_else(PoisonError::into_inner) = true;
-        done
+
+        let result = work();
+        *is_finished.lock().unwrap_or_else(PoisonError::into_inner) = true;
+        result
     }
 
-    /// The request to stop, for commands.
+    /// The token that cancels commands.
     pub fn stop(&self) -> &Cancel {
         &self.0
     }
@@ -85,7 +89,7 @@ fn is_ignored(signal: i32) -> bool {
     let mask = mask
         .and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok())
         .unwrap_or_default();
-    mask >> (signal - 1) & 1 == 1
+    (mask >> (signal - 1)) & 1 == 1
 }
 
 #[cfg(test)]
@@ -98,7 +102,7 @@ mod tests {
 
     use super::*;
 
-    /// Set where this test has started itself again, as the program that waits.
+    /// Set when this test has started itself again, as the program to interrupt.
     const WAITS: &str = "CIAS_TEST_WAITS";
 
     #[test]
@@ -111,13 +115,11 @@ mod tests {
                 }
             });
         }
+
+        let test_name = std::thread::current().name().unwrap().to_owned();
         for signal in [Signal::SIGINT, Signal::SIGTERM] {
             let mut child = Command::new(std::env::current_exe().unwrap())
-                .args([
-                    "--exact",
-                    "--nocapture",
-                    "host::interrupt::tests::a_signal_ends_work_at_once_whatever_it_waits_for",
-                ])
+                .args(["--exact", "--nocapture", &test_name])
                 .env(WAITS, "yes")
                 .stdout(Stdio::piped())
                 .spawn()

@@ -5,7 +5,6 @@ use anyhow::Result;
 use super::runner::{Command, Runner};
 use super::system::Sysroot;
 
-/// Does this machine have iptables?
 pub fn is_installed(root: &Sysroot) -> bool {
     root.has("/sbin/iptables-restore") || root.has("/usr/sbin/iptables-restore")
 }
@@ -22,18 +21,20 @@ pub fn rules(runner: &dyn Runner) -> Result<Vec<String>> {
         .collect())
 }
 
-/// Applies all `lines` at once, and leaves the rules of others alone.
+/// Applies all `lines` atomically, and leaves other rules alone.
 pub fn restore(runner: &dyn Runner, lines: &[String]) -> Result<()> {
     let text = format!("*filter\n{}\nCOMMIT\n", lines.join("\n"));
-    let call = Command::new("iptables-restore")
+    let command = Command::new("iptables-restore")
         .arg("--noflush")
         .stdin(text);
 
-    // iptables 1.4.14 takes no lock. Of two processes that change the table at once, one fails and changes nothing.
-    if runner.output(&call)?.code == 0 {
+    // iptables 1.4.14 takes no lock. If two processes change the table at once, one fails without
+    // changing anything, so try twice.
+    if runner.output(&command)?.code == 0 {
         return Ok(());
     }
-    runner.run(&call).map(drop)
+    runner.run(&command)?;
+    Ok(())
 }
 
 /// A network namespace for tests of real rules and routes.

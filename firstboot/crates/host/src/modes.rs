@@ -1,5 +1,5 @@
-//! File systems that keep no modes, such as that of a USB stick: `chmod` changes nothing there, and everybody
-//! reads the secrets.
+//! Guards against file systems without Unix modes, such as that of a USB drive: `chmod` has no effect
+//! there, so everybody could read the secrets.
 
 use std::fs::{File, Permissions};
 use std::os::fd::AsFd;
@@ -12,8 +12,8 @@ use rustix::fs::{StatFs, fstatfs, statfs};
 use super::outcome::Class;
 use super::quote;
 
-/// Kinds by the number that statfs(2) gives. Sources: Linux `include/uapi/linux/magic.h`, `fs/ntfs3/super.c`,
-/// `fs/smb/client/cifsglob.h` and `fs/vboxsf/super.c`; ntfs-3g is one of FUSE.
+/// File systems by their statfs(2) magic. Sources: Linux `include/uapi/linux/magic.h`,
+/// `fs/ntfs3/super.c`, `fs/smb/client/cifsglob.h` and `fs/vboxsf/super.c`. ntfs-3g shows up as FUSE.
 const KINDS: [(u32, &str); 10] = [
     (0x0000_4d44, "FAT"),
     (0x2011_bab0, "exFAT"),
@@ -27,7 +27,7 @@ const KINDS: [(u32, &str); 10] = [
     (0x786f_4256, "a shared folder of VirtualBox"),
 ];
 
-/// The kind of file system, if it is one that may keep no modes.
+/// The name of the file system, if it is one that may lack modes.
 fn kind(number: u32) -> Option<&'static str> {
     KINDS
         .iter()
@@ -39,7 +39,7 @@ fn kind_of(found: &StatFs) -> Option<&'static str> {
     kind(u32::try_from(found.f_type & 0xffff_ffff).ok()?)
 }
 
-/// How to make the file at `path`, which holds secrets, readable for its owner only.
+/// Advice on making the file at `path` readable by its owner only.
 pub fn way_out(path: &Path) -> String {
     advice(path, statfs(path).ok().and_then(|found| kind_of(&found)))
 }
@@ -49,31 +49,33 @@ fn advice(path: &Path, kind: Option<&str>) -> String {
         None => format!("run `chmod 600 {}`", quote::path(path)),
         Some(kind) => format!(
             "it lies on {kind}, where `chmod` may change nothing; copy it to a file system of Linux, such as your home \
-             folder, and run `chmod 600` there"
+             directory, and run `chmod 600` there"
         ),
     }
 }
 
-/// Sets the mode of a new file. Refused if it should be for its owner only, but others could still read it.
+/// Sets the mode of a new file. Refuses if the mode is private but others could still read the file.
 pub fn set(file: &File, mode: u32) -> Result<()> {
-    let set = file.set_permissions(Permissions::from_mode(mode));
-    let found = file.metadata().context("reading its mode")?.mode() & 0o777;
-    let kind = fstatfs(file.as_fd()).ok().and_then(|found| kind_of(&found));
-    judge(mode, found, kind)?;
-    // On file systems without modes an error of `chmod` does not matter: `judge` has accepted the result.
-    if kind.is_some() {
-        Ok(())
-    } else {
-        set.context("setting its mode")
+    let chmod_result = file.set_permissions(Permissions::from_mode(mode));
+    let actual_mode = file.metadata().context("reading its mode")?.mode() & 0o777;
+    let file_system = fstatfs(file.as_fd()).ok().and_then(|stat| kind_of(&stat));
+    judge(mode, actual_mode, file_system)?;
+
+    // On a file system without modes a failed `chmod` does not matter, since the result is acceptable.
+    if file_system.is_some() {
+        return Ok(());
     }
+    chmod_result.context("setting its mode")
 }
 
 /// `found` is the mode that a file has after `wanted` was set.
 fn judge(wanted: u32, found: u32, kind: Option<&str>) -> Result<()> {
-    let others = |mode: u32| mode & 0o077;
-    let Some(kind) = kind.filter(|_| others(wanted) == 0 && others(found) != 0) else {
+    let Some(kind) = kind else { return Ok(()) };
+    let is_shared = |mode: u32| mode & 0o077 != 0;
+    if is_shared(wanted) || !is_shared(found) {
         return Ok(());
-    };
+    }
+
     Err(Class::Refused.error(format!(
         "it holds secrets, and others could read it: {kind} keeps no modes (found {found:04o}, wanted {wanted:04o}); choose a \
          place on a file system of Linux, or mount this one for yourself alone (umask=077)"
@@ -94,9 +96,9 @@ mod tests {
             (0o644, 0o755, Some("FAT"), false),
             (0o600, 0o600, None, false),
         ] {
-            let judged = judge(wanted, found, kind);
-            assert_eq!(judged.is_err(), refused, "{wanted:o} {found:o} {kind:?}");
-            if let Err(error) = judged {
+            let result = judge(wanted, found, kind);
+            assert_eq!(result.is_err(), refused, "{wanted:o} {found:o} {kind:?}");
+            if let Err(error) = result {
                 assert_eq!(Class::of(&error), Class::Refused);
                 assert!(error.to_string().contains(kind.unwrap()), "{error}");
             }
@@ -118,7 +120,7 @@ mod tests {
         ] {
             let text = advice(path, kind(number));
             assert!(
-                text.contains(name) && text.contains("home folder"),
+                text.contains(name) && text.contains("home directory"),
                 "{text}"
             );
         }

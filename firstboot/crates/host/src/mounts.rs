@@ -1,4 +1,4 @@
-//! What is mounted, and whether it answers.
+//! What is mounted, and whether it responds.
 
 use std::time::Duration;
 
@@ -10,24 +10,22 @@ use super::system::{Sysroot, System};
 pub struct Mount {
     /// The device or server.
     pub source: String,
-    /// Where it is mounted.
     pub point: String,
-    /// The type of its file system.
+    /// The file system type.
     pub kind: String,
-    /// It takes no writes, as after errors on its disk.
+    /// Also true after the kernel has remounted it because of disk errors.
     pub is_read_only: bool,
-    /// Its options, as the kernel lists them.
     pub options: Vec<String>,
 }
 
-/// All mounts. Of two at one point the later one hides the other.
+/// All mounts. Of two at the same mount point, the later one hides the other.
 pub fn all(root: &Sysroot) -> Vec<Mount> {
-    let mount = |line: &str| {
-        let mut words = line.split(' ').map(str::to_owned);
-        let source = words.next()?;
-        let point = words.next()?;
-        let kind = words.next()?;
-        let options: Vec<String> = words
+    let parse = |line: &str| {
+        let mut fields = line.split(' ').map(str::to_owned);
+        let source = fields.next()?;
+        let point = fields.next()?;
+        let kind = fields.next()?;
+        let options: Vec<String> = fields
             .next()
             .unwrap_or_default()
             .split(',')
@@ -42,20 +40,22 @@ pub fn all(root: &Sysroot) -> Vec<Mount> {
             options,
         })
     };
+
     root.attribute("/proc/mounts")
         .unwrap_or_default()
         .lines()
-        .filter_map(mount)
+        .filter_map(parse)
         .collect()
 }
 
-/// Does the file system at `point` answer within `limit`? Another process asks, as one that waits there cannot end.
-pub fn answers(system: &System, point: &str, limit: Duration) -> bool {
+/// Whether the file system at `point` responds within `timeout`. A child process asks, because a
+/// process that hangs there cannot exit.
+pub fn answers(system: &System, point: &str, timeout: Duration) -> bool {
     let stat = Command::new("stat")
         .arg("-f")
         .arg(system.root.path(point).display().to_string());
     system
         .runner
-        .run(&stat.limit(limit).grace(Duration::from_millis(100)))
+        .run(&stat.limit(timeout).grace(Duration::from_millis(100)))
         .is_ok()
 }

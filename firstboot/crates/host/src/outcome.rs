@@ -1,7 +1,7 @@
 //! How a command ends: classes of errors and the exit codes that go with them.
 //!
-//! Errors travel as [`anyhow::Error`]; the one that decides the exit code carries a [`Class`]. Whatever
-//! carries none is [`Class::Failed`].
+//! Errors travel as [`anyhow::Error`]. A [`Class`] in the chain decides the exit code; an error
+//! without one is [`Class::Failed`].
 
 use std::ffi::OsString;
 use std::fmt;
@@ -15,12 +15,12 @@ use serde_json::{Value, json};
 use super::colour::Palette;
 use super::text;
 
-/// The exit codes, as the help tells them.
+/// The exit codes, for `--help`.
 pub const EXIT_CODES: &str = "Exit codes: 0 done, 1 failed, 2 usage, 3 bad input, 4 missing tool,\n\
                               5 refused for safety, 6 try later, 130 interrupted.\n\
                               With --json an error is {\"error\": {\"class\", \"code\", \"message\"}}.";
 
-/// Whether standard output has its JSON document already, such as a report with findings.
+/// Whether a JSON document, such as a report with findings, has already been printed.
 static HAS_ANSWERED: AtomicBool = AtomicBool::new(false);
 
 /// Why a command did not succeed. The numbers are the documented exit codes.
@@ -33,7 +33,7 @@ pub enum Class {
     Usage = 2,
     /// The site file, the ISO or a package is not usable.
     BadInput = 3,
-    /// A program that is needed is not there.
+    /// A required program is not installed.
     MissingTool = 4,
     /// Going on could destroy data or split the cluster.
     Refused = 5,
@@ -44,7 +44,7 @@ pub enum Class {
 }
 
 impl Class {
-    /// Classes for which a retry would fail in the same way until a person acts.
+    /// Classes for which a retry would fail in the same way until somebody intervenes.
     pub const FINAL: [Self; 4] = [
         Self::Usage,
         Self::BadInput,
@@ -65,8 +65,7 @@ impl Class {
         }
     }
 
-    /// An error of this class. `message` is one sentence that says what was found, what was wanted and the
-    /// way out.
+    /// An error of this class. `message` says what was found, what was wanted, and the remedy.
     pub fn error(self, message: impl Into<String>) -> anyhow::Error {
         anyhow::Error::new(Classified {
             class: self,
@@ -83,7 +82,7 @@ impl Class {
     }
 }
 
-/// Joins the errors of several attempts, none of which depends on another, into one of [`Class::Failed`].
+/// Combines the errors of independent attempts into one of [`Class::Failed`].
 pub fn all(results: impl IntoIterator<Item = anyhow::Result<()>>) -> anyhow::Result<()> {
     let failed: Vec<String> = results
         .into_iter()
@@ -143,8 +142,8 @@ impl fmt::Display for Classified {
 
 impl std::error::Error for Classified {}
 
-/// Ends a command: prints the error, if there is one, on one line of stderr and returns its exit code. With
-/// `--json` the error goes to standard output, too, unless a document is there already.
+/// Prints the error, if any, and returns the exit code. With `--json` the error also goes to standard
+/// output, unless a document has already been printed.
 pub fn conclude(result: anyhow::Result<()>) -> ExitCode {
     match result {
         Ok(()) => ExitCode::SUCCESS,
@@ -163,31 +162,39 @@ pub fn conclude(result: anyhow::Result<()>) -> ExitCode {
     }
 }
 
-/// The parsed command line. A wrong one ends the program as clap would, and with `--json` is also reported as
-/// JSON.
-pub fn parsed<T>(line: Result<T, clap::Error>) -> T {
-    line.unwrap_or_else(|error| {
+/// Unwraps the parsed command line. An invalid one exits as clap would, and with `--json` is also
+/// reported as JSON.
+pub fn parsed<T>(result: Result<T, clap::Error>) -> T {
+    result.unwrap_or_else(|error| {
         if error.use_stderr() {
             let text = error.render().to_string();
-            let words: Vec<&str> = text
+            let first_paragraph: Vec<&str> = text
                 .lines()
                 .take_while(|line| !line.is_empty())
                 .map(str::trim)
                 .collect();
-            answer(Class::Usage, words.join(" ").trim_start_matches("error: "));
+            answer(
+                Class::Usage,
+                first_paragraph.join(" ").trim_start_matches("error: "),
+            );
         }
         error.exit()
     })
 }
 
-/// Notes that a JSON document was printed: an error after it adds no second one.
+/// Records that a JSON document was printed, so that a later error does not add a second one.
 pub fn has_answered() {
     HAS_ANSWERED.store(true, Ordering::Relaxed);
 }
 
 fn answer(class: Class, message: &str) {
-    if asks_for_json(std::env::args_os()) && !HAS_ANSWERED.swap(true, Ordering::Relaxed) {
-        // If this fails, there are still the exit code and standard error.
+    if !asks_for_json(std::env::args_os()) {
+        return;
+    }
+
+    let was_printed = HAS_ANSWERED.swap(true, Ordering::Relaxed);
+    if !was_printed {
+        // If this fails, the exit code and standard error still report the error.
         let _ = writeln!(std::io::stdout(), "{:#}", document(class, message));
     }
 }
@@ -196,14 +203,12 @@ fn document(class: Class, message: &str) -> Value {
     json!({"error": {"class": class.name(), "code": class as u8, "message": message}})
 }
 
-/// Whether `--json` is among the options. The words are read as typed, since a wrong command line has no
-/// parsed form.
-fn asks_for_json(words: impl IntoIterator<Item = OsString>) -> bool {
-    words
-        .into_iter()
+/// Looks for `--json` in the raw arguments, because an invalid command line has no parsed form.
+fn asks_for_json(args: impl IntoIterator<Item = OsString>) -> bool {
+    args.into_iter()
         .skip(1)
-        .take_while(|word| word != "--")
-        .any(|word| word == "--json")
+        .take_while(|arg| arg != "--")
+        .any(|arg| arg == "--json")
 }
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! Which network port the agent uses, and whether it has a link. Reads sysfs as kernel 2.6.32 shows it.
+//! The node's network interfaces, their addresses and carrier, as kernel 2.6.32 shows them in sysfs.
 
 use std::net::Ipv4Addr;
 
@@ -6,16 +6,17 @@ use anyhow::Context;
 
 use super::system::Sysroot;
 
-/// The bond of all physical ports of a node.
+/// The bond of all of a node's NICs.
 pub const BOND: &str = "bond0";
-/// The bridge above the bond, for the guests.
-const BRIDGE: &str = "vmbr0";
 
-/// The port to use, or why there is none. Once the bond belongs to the bridge, it receives nothing itself, so
-/// the bridge is used.
+/// The bridge on top of the bond, for the guests.
+pub const BRIDGE: &str = "vmbr0";
+
+/// The interface that the agent uses, or why there is none. Once the bond is in the bridge, it receives
+/// nothing itself, so the bridge is used.
 pub fn choose(root: &Sysroot) -> Result<&'static str, String> {
-    let is_port = root.has(&format!("/sys/class/net/{BRIDGE}/brif/{BOND}"));
-    let name = if is_port { BRIDGE } else { BOND };
+    let is_bridged = root.has(&format!("/sys/class/net/{BRIDGE}/brif/{BOND}"));
+    let name = if is_bridged { BRIDGE } else { BOND };
     let Some(flags) = root.attribute(&format!("/sys/class/net/{name}/flags")) else {
         return Err(format!(
             "there is no {name} yet, which `cias run --stage identity` sets up: `cias status` tells how far that is"
@@ -27,21 +28,17 @@ pub fn choose(root: &Sysroot) -> Result<&'static str, String> {
     Ok(name)
 }
 
-/// An address that this machine has.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Own {
-    /// The port that has it.
     pub port: String,
-    /// The address.
     pub address: Ipv4Addr,
-    /// Prefix length of its network.
     pub prefix: u32,
 }
 
 /// All IPv4 addresses of this machine.
 pub fn addresses() -> Vec<Own> {
-    let ports = nix::ifaddrs::getifaddrs().into_iter().flatten();
-    let own = |port: nix::ifaddrs::InterfaceAddress| {
+    let entries = nix::ifaddrs::getifaddrs().into_iter().flatten();
+    let to_local = |port: nix::ifaddrs::InterfaceAddress| {
         let netmask = port
             .netmask
             .and_then(|netmask| Some(netmask.as_sockaddr_in()?.ip()));
@@ -51,27 +48,22 @@ pub fn addresses() -> Vec<Own> {
             port: port.interface_name,
         })
     };
-    ports.filter_map(own).collect()
+    entries.filter_map(to_local).collect()
 }
 
-/// Has this machine the address now?
+/// Whether this machine currently has the address.
 pub fn has(address: Ipv4Addr) -> anyhow::Result<bool> {
-    let mut all = nix::ifaddrs::getifaddrs().context("listing the addresses of this node")?;
-    Ok(all.any(|one| {
-        one.address.is_some_and(|found| {
-            found
-                .as_sockaddr_in()
-                .is_some_and(|found| found.ip() == address)
-        })
-    }))
+    let entries = nix::ifaddrs::getifaddrs().context("listing the addresses of this node")?;
+    let mut addresses = entries.filter_map(|entry| Some(entry.address?.as_sockaddr_in()?.ip()));
+    Ok(addresses.any(|found| found == address))
 }
 
-/// Is the lowest flag set? Source: netdevice(7), `IFF_UP`.
+/// Tests `IFF_UP`, the lowest flag; see netdevice(7).
 fn is_up(flags: &str) -> bool {
     u32::from_str_radix(flags.trim_start_matches("0x"), 16).is_ok_and(|flags| flags & 1 == 1)
 }
 
-/// Is there a link? A bridge of kernel 2.6.32 always reports one, so the bond below it must have one too.
+/// A bridge in kernel 2.6.32 always reports carrier, so the bond below it is checked too.
 pub fn has_carrier(root: &Sysroot, name: &str) -> bool {
     [name, BOND].iter().all(|name| {
         root.attribute(&format!("/sys/class/net/{name}/carrier"))

@@ -1,4 +1,4 @@
-//! Quotes for the shell: a command that a message suggests can be pasted, whatever a file is called.
+//! Shell quoting, so that a command suggested in a message can be pasted whatever a file is called.
 
 use std::ffi::OsStr;
 use std::fmt::Write;
@@ -10,8 +10,7 @@ use super::text::visible;
 /// Characters, besides letters and digits, that have no special meaning to any shell inside a word.
 const PLAIN: &[u8] = b"_@%+=:,./-";
 
-/// The path of a file as one word of a command line. A leading dash would make it an option, so such a name
-/// begins with `./`.
+/// Quotes a path as one argument. A leading dash would make it an option, so `./` is put in front.
 pub fn path(path: &Path) -> String {
     if path.as_os_str().as_bytes().starts_with(b"-") {
         word(Path::new(".").join(path))
@@ -20,7 +19,7 @@ pub fn path(path: &Path) -> String {
     }
 }
 
-/// `text` as one word of a command line: as it is where that is safe, else in quotes.
+/// Quotes `text` as one argument, unless it is safe as it is.
 pub fn word(text: impl AsRef<OsStr>) -> String {
     let text = text.as_ref();
     let is_plain = |byte: &u8| byte.is_ascii_alphanumeric() || PLAIN.contains(byte);
@@ -34,12 +33,13 @@ pub fn word(text: impl AsRef<OsStr>) -> String {
 /// Quotes text with control characters or invalid UTF-8 as `$'...'`, whose escapes bash and zsh know.
 fn escaped(bytes: &[u8]) -> String {
     let mut quoted = "$'".to_owned();
-    let as_numbers = |quoted: &mut String, bytes: &[u8]| {
+    let push_hex = |quoted: &mut String, bytes: &[u8]| {
         for byte in bytes {
             // Writing to a string cannot fail.
             let _ = write!(quoted, "\\x{byte:02x}");
         }
     };
+
     for chunk in bytes.utf8_chunks() {
         for c in chunk.valid().chars() {
             let mut buffer = [0; 4];
@@ -47,10 +47,10 @@ fn escaped(bytes: &[u8]) -> String {
             match c {
                 '\'' | '\\' => quoted.extend(['\\', c]),
                 _ if visible(text) == text => quoted.push(c),
-                _ => as_numbers(&mut quoted, text.as_bytes()),
+                _ => push_hex(&mut quoted, text.as_bytes()),
             }
         }
-        as_numbers(&mut quoted, chunk.invalid());
+        push_hex(&mut quoted, chunk.invalid());
     }
     quoted + "'"
 }

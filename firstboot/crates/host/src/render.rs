@@ -1,4 +1,4 @@
-//! Fills the templates of `overlay/templates`, which the binary carries.
+//! Renders the templates in `overlay/templates`, which are compiled into the binary.
 
 use anyhow::{Context, Result};
 use minijinja::{Environment, UndefinedBehavior, escape_formatter};
@@ -6,8 +6,8 @@ use serde::Serialize;
 
 use super::text::visible;
 
-/// Fills `template`; a name that `values` lacks is an error, not an empty word. Line ends in values are
-/// escaped. `name` is for errors.
+/// Renders `template`. An undefined variable is an error, and line ends in values are escaped. `name`
+/// appears in errors.
 pub fn render(name: &str, template: &str, values: impl Serialize) -> Result<String> {
     let mut environment = Environment::empty();
     environment.set_undefined_behavior(UndefinedBehavior::Strict);
@@ -17,6 +17,7 @@ pub fn render(name: &str, template: &str, values: impl Serialize) -> Result<Stri
         Some(text) => Ok(out.write_str(&visible(text))?),
         None => escape_formatter(out, state, value),
     });
+
     environment
         .render_named_str(name, template, values)
         .with_context(|| format!("rendering {name}"))

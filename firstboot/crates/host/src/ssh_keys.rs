@@ -1,4 +1,4 @@
-//! Public SSH keys as `authorized_keys`, `known_hosts` and `.pub` files have them: one on a line. Pure.
+//! Parses public SSH keys, one per line, as in `authorized_keys`, `known_hosts` and `.pub` files.
 
 use std::collections::BTreeSet;
 
@@ -7,7 +7,6 @@ use base64::engine::general_purpose::STANDARD;
 
 use super::files;
 
-/// The kinds of keys by the words that they begin with.
 pub const KINDS: [&str; 7] = [
     "ecdsa-sha2-nistp256",
     "ecdsa-sha2-nistp384",
@@ -18,29 +17,27 @@ pub const KINDS: [&str; 7] = [
     "ssh-rsa",
 ];
 
-/// The key on a line.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Key<'t> {
-    /// What stands before it: the options of `authorized_keys`, or the hosts of `known_hosts`.
+    /// The options in `authorized_keys`, or the hosts in `known_hosts`.
     pub before: &'t str,
     /// One of [`KINDS`].
     pub kind: &'t str,
     /// The key itself, in base64.
     pub material: &'t str,
-    /// What stands behind it.
     pub comment: &'t str,
 }
 
 impl<'t> Key<'t> {
-    /// Reads a line; `None` if it is blank, commented out, or has no key.
+    /// Parses a line; `None` if it is blank, commented out, or has no key.
     pub fn read(line: &'t str) -> Option<Self> {
         let line = line.trim();
         let mut rest = line;
         while !rest.is_empty() && !line.starts_with('#') {
-            let (word, behind) = first_word(rest);
+            let (word, after) = first_word(rest);
             if KINDS.contains(&word) {
                 let before = line[..line.len() - rest.len()].trim_end();
-                let (material, comment) = first_word(behind);
+                let (material, comment) = first_word(after);
                 return (!material.is_empty()).then_some(Self {
                     before,
                     kind: word,
@@ -48,12 +45,12 @@ impl<'t> Key<'t> {
                     comment,
                 });
             }
-            rest = behind;
+            rest = after;
         }
         None
     }
 
-    /// The parts of the key, of which the first is its kind. `None` if it was cut off within one.
+    /// The length-prefixed fields of the key, starting with its type; `None` if one is truncated.
     pub fn parts(&self) -> Option<Vec<Vec<u8>>> {
         let bytes = STANDARD.decode(self.material).ok()?;
         let mut parts = Vec::new();
@@ -67,8 +64,8 @@ impl<'t> Key<'t> {
         Some(parts)
     }
 
-    /// The number that identifies the key, and that its private half contains, too: the modulus of an RSA key
-    /// or the point of an ECDSA key. `None` for another kind, and for a key that is not what its kind says.
+    /// The modulus of an RSA key or the point of an ECDSA key, which its private half contains too. `None`
+    /// for other types, and for a key that does not match its stated type.
     pub fn number(&self) -> Option<Vec<u8>> {
         let parts = self.parts()?;
         let [kind, second, third] = &parts[..] else {
@@ -77,9 +74,11 @@ impl<'t> Key<'t> {
         if kind != self.kind.as_bytes() || second.is_empty() {
             return None;
         }
+
         if self.kind == "ssh-rsa" {
             return Some(third.strip_prefix(&[0]).unwrap_or(third).to_vec());
         }
+
         let curve = self.kind.strip_prefix("ecdsa-sha2-")?;
         let length = match curve {
             "nistp256" => 65,
@@ -91,7 +90,7 @@ impl<'t> Key<'t> {
     }
 }
 
-/// The first word and what follows it. Blanks between quotes belong to the word, as in options.
+/// Splits off the first word. Quoted spaces, as in options, belong to the word.
 fn first_word(text: &str) -> (&str, &str) {
     let mut is_quoted = false;
     let mut last = ' ';
@@ -104,19 +103,20 @@ fn first_word(text: &str) -> (&str, &str) {
     (word, rest.trim_start())
 }
 
-/// The text of an `authorized_keys` with the lines of `more` that it lacks at its end. What a person wrote
-/// stays as it is, and the blank lines and comments of `more` come with its keys.
+/// Appends the lines of `more` that an `authorized_keys` lacks. The existing text stays as it is, and
+/// the blank lines and comments of `more` come along with its keys.
 pub fn with_lines_of(text: &str, more: &str) -> String {
     let known: BTreeSet<&str> = text.lines().map(str::trim).collect();
     let is_new = |line: &&str| line.trim().is_empty() || !known.contains(line.trim());
-    let new: Vec<&str> = more.split_inclusive('\n').filter(is_new).collect();
-    let mut all = text.to_owned();
-    if new.iter().any(|line| !line.trim().is_empty()) {
-        files::end_line(&mut all);
-        all.extend(new);
-        files::end_line(&mut all);
+    let additions: Vec<&str> = more.split_inclusive('\n').filter(is_new).collect();
+
+    let mut merged = text.to_owned();
+    if additions.iter().any(|line| !line.trim().is_empty()) {
+        files::end_line(&mut merged);
+        merged.extend(additions);
+        files::end_line(&mut merged);
     }
-    all
+    merged
 }
 
 #[cfg(test)]

@@ -1,7 +1,7 @@
-//! What the program itself needs from the machine, looked at before anything else.
+//! Checks what the program itself needs from the machine, before anything else runs.
 //!
-//! On 2.6.32 the standard library takes its hash keys from `/dev/urandom` and closed standard streams from
-//! `/dev/null`; without them it would end in a panic that names neither.
+//! On kernel 2.6.32 the standard library reads its hash keys from `/dev/urandom`, and reopens closed
+//! standard streams from `/dev/null`. Without them it would panic with a message that names neither.
 
 use std::path::Path;
 
@@ -18,24 +18,23 @@ const NEEDED: [(&str, &str); 3] = [
     ),
 ];
 
-/// Is everything there that the program needs?
 pub fn check() -> Result<()> {
-    for (path, way_out) in NEEDED {
+    for (path, remedy) in NEEDED {
         if !Path::new(path).exists() {
             return Err(Class::Failed.error(format!(
-                "{path} is missing and cias-firstboot needs it: {way_out}"
+                "{path} is missing and cias-firstboot needs it: {remedy}"
             )));
         }
     }
     Ok(())
 }
 
-/// Was the program of this process replaced, as by an upgrade?
+/// Whether this process's executable has been replaced, as by an upgrade.
 pub fn is_replaced() -> bool {
     is_gone(Path::new("/proc/self/exe"))
 }
 
-/// Was the file that this link of proc(5) leads to deleted or replaced?
+/// Whether the target of this proc(5) link has been deleted or replaced.
 fn is_gone(link: &Path) -> bool {
     use std::os::unix::ffi::OsStrExt;
     std::fs::read_link(link)
@@ -50,9 +49,9 @@ mod tests {
 
     #[test]
     fn a_program_that_was_replaced_is_noticed() {
-        let folder = tempfile::tempdir().unwrap();
-        let old = folder.path().join("program");
-        let new = folder.path().join("new");
+        let directory = tempfile::tempdir().unwrap();
+        let old = directory.path().join("program");
+        let new = directory.path().join("new");
         for path in [&old, &new] {
             std::fs::copy("/bin/sleep", path).unwrap();
         }

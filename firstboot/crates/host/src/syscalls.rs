@@ -20,7 +20,7 @@ mod ioctl {
     nix::ioctl_read!(get_pretimeout, b'W', 9, std::ffi::c_int);
 }
 
-/// Asks a watchdog `device` for this timeout, and returns the one that is in force.
+/// Asks a watchdog `device` for this timeout, and returns the one that it accepted.
 pub(super) fn set_watchdog_timeout(device: &File, mut seconds: c_int) -> nix::Result<c_int> {
     // SAFETY: the file is open, and the kernel reads and writes one int, which outlives the call.
     unsafe { ioctl::set_timeout(device.as_raw_fd(), &raw mut seconds) }?;
@@ -35,7 +35,7 @@ pub(super) fn watchdog_pretimeout(device: &File) -> nix::Result<c_int> {
     Ok(seconds)
 }
 
-/// What the driver of a watchdog `device` calls it.
+/// The name that the driver gives a watchdog `device`.
 pub(super) fn watchdog_identity(device: &File) -> nix::Result<String> {
     let mut info = [0; 40];
     // SAFETY: the file is open, and the kernel writes at most the 40 bytes that the request's number names.
@@ -54,5 +54,6 @@ pub fn signal_thread(process: Pid, thread: Pid, signal: Signal) -> nix::Result<(
             signal as c_int,
         )
     };
-    Errno::result(result).map(drop)
+    Errno::result(result)?;
+    Ok(())
 }

@@ -1,6 +1,6 @@
-//! The machine that a step works on: its file system tree, its runner of commands and its log.
+//! The machine that code acts on: its file system and its command runner.
 //!
-//! Tests put a folder in place of `/` and a recorder in place of the runner.
+//! Tests substitute a directory for `/`, and a fake for the runner.
 
 use std::path::{Path, PathBuf};
 
@@ -15,12 +15,11 @@ use super::runner::Runner;
 #[derive(Clone, Debug)]
 pub struct Sysroot {
     base: PathBuf,
-    /// A folder that appears to be missing.
+    /// A directory that appears to be missing.
     hidden: Option<&'static str>,
 }
 
 impl Sysroot {
-    /// The tree below `root`.
     pub fn new(root: impl Into<PathBuf>) -> Self {
         Self {
             base: root.into(),
@@ -28,8 +27,7 @@ impl Sysroot {
         }
     }
 
-    /// The same tree, but the folder `hidden` appears to be missing, for when its file system does not
-    /// answer.
+    /// A view in which the directory `hidden` is missing, for use while its file system hangs.
     #[must_use]
     pub fn without(&self, hidden: &'static str) -> Self {
         Self {
@@ -38,12 +36,12 @@ impl Sysroot {
         }
     }
 
-    /// Is this the machine's own tree?
+    /// Whether this is the real `/` rather than a test's directory.
     pub fn is_machine(&self) -> bool {
         self.base == Path::new("/")
     }
 
-    /// Fails for users other than root, if this is the machine's own tree.
+    /// Fails for users other than root, unless this is a test's directory.
     pub fn needs_root(&self, command: &str) -> Result<()> {
         if self.is_machine() && !nix::unistd::geteuid().is_root() {
             return Err(Class::Failed.error(format!(
@@ -53,37 +51,36 @@ impl Sysroot {
         Ok(())
     }
 
-    /// The place of `absolute` (as `/etc/hosts`) in this tree.
+    /// Resolves an absolute path such as `/etc/hosts` in this tree.
     pub fn path(&self, absolute: &str) -> PathBuf {
         let base = match self.hidden {
-            // `/dev/null` is not a folder, so nothing exists below it.
+            // `/dev/null` is not a directory, so nothing exists below it.
             Some(hidden) if Path::new(absolute).starts_with(hidden) => self.base.join("dev/null"),
             _ => self.base.clone(),
         };
         base.join(absolute.trim_start_matches('/'))
     }
 
-    /// The trimmed text of a file; nothing if it is not there or cannot be read, as sysfs attributes of a NIC
-    /// that is down cannot.
+    /// The trimmed text of a file, or `None` if it is missing or unreadable, as the sysfs attributes of a
+    /// NIC that is down are.
     pub fn attribute(&self, absolute: &str) -> Option<String> {
         let text = std::fs::read(self.path(absolute)).ok()?;
         Some(String::from_utf8_lossy(&text).trim().to_owned())
     }
 
-    /// The text of a file that must be there, as [`files::decoded`] makes it, so that a comment in Latin-1
-    /// does no harm.
+    /// Reads a required file through [`files::decoded`], so that a comment in Latin-1 does no harm.
     pub fn text(&self, absolute: &str) -> Result<String> {
         let bytes =
             std::fs::read(self.path(absolute)).with_context(|| format!("reading {absolute}"))?;
         Ok(files::decoded(&bytes))
     }
 
-    /// The value in a file of JSON; nothing if it is not there or has another one.
+    /// Parses a JSON file; `None` if it is missing, unreadable or does not match `T`.
     pub fn json<T: serde::de::DeserializeOwned>(&self, absolute: &str) -> Option<T> {
         serde_json::from_slice(&std::fs::read(self.path(absolute)).ok()?).ok()
     }
 
-    /// The sorted names in a folder; none if it is not there.
+    /// The sorted names in a directory; empty if it is missing or unreadable.
     pub fn names(&self, absolute: &str) -> Vec<String> {
         let entries = std::fs::read_dir(self.path(absolute))
             .into_iter()
@@ -104,7 +101,7 @@ impl Sysroot {
             .map(|name| name.to_string_lossy().into_owned())
     }
 
-    /// Does the process run whose id is in `pid_file`, and is it called `name`?
+    /// Whether the process in `pid_file` is running and is called `name`.
     pub fn runs(&self, pid_file: &str, name: &str) -> bool {
         let pid = self
             .attribute(pid_file)
@@ -113,17 +110,20 @@ impl Sysroot {
             .is_some_and(|stat| stat.contains(&format!(" ({name}) ")))
     }
 
-    /// The processes whose command line `fits`.
-    pub fn processes(&self, fits: impl Fn(&[&str]) -> bool) -> Vec<nix::unistd::Pid> {
-        let process = |name: &String| {
+    /// The processes whose arguments satisfy `matches`.
+    pub fn processes(&self, matches: impl Fn(&[&str]) -> bool) -> Vec<nix::unistd::Pid> {
+        let matching_pid = |name: &String| {
             let id = name.parse().ok()?;
             let line = self.attribute(&format!("/proc/{name}/cmdline"))?;
-            fits(&line.split('\0').collect::<Vec<_>>()).then_some(nix::unistd::Pid::from_raw(id))
+            matches(&line.split('\0').collect::<Vec<_>>()).then_some(nix::unistd::Pid::from_raw(id))
         };
-        self.names("/proc").iter().filter_map(process).collect()
+        self.names("/proc")
+            .iter()
+            .filter_map(matching_pid)
+            .collect()
     }
 
-    /// Is there anything at `absolute`, be it a dangling link?
+    /// Whether anything exists at `absolute`, even a dangling link.
     pub fn has(&self, absolute: &str) -> bool {
         std::fs::symlink_metadata(self.path(absolute)).is_ok()
     }
@@ -154,7 +154,6 @@ impl<'a> System<'a> {
 
 #[cfg(any(test, feature = "testing"))]
 impl crate::testing::Tree {
-    /// The tree as a step sees it.
     pub fn root(&self) -> Sysroot {
         Sysroot::new(self.path())
     }

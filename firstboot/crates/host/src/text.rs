@@ -1,17 +1,15 @@
-//! The one filter for untrusted text: serial numbers and names of hardware, and what other machines and
-//! programs report.
+//! Sanitises untrusted text: serial numbers, hardware names, and what other machines and programs
+//! report.
 //!
-//! It is applied where text leaves the program: in the log, mails, the console, the commands' output and the
-//! templates of files, so that callers need not think of it. Filtering a text twice changes nothing more.
-//! JSON has escapes of its own and needs none of these.
+//! The filter is applied where text leaves the program (log, mail, console, command output and
+//! templates), so callers need not think about it. It is idempotent. JSON has its own escapes.
 
 use std::fmt;
 
-/// The most characters of a line that are shown: more than any message of ours has.
+/// Longer than any message of ours.
 pub const LONGEST: usize = 8000;
 
-/// `text` with escapes for line ends, control characters, invisible characters and those that change the
-/// direction of writing.
+/// Escapes line ends, control characters, invisible characters and direction overrides.
 pub fn visible(text: &str) -> String {
     let quotes = ['"', '\'', '\\'];
     let mut shown = String::with_capacity(text.len());
@@ -28,17 +26,16 @@ pub fn line(text: &str) -> String {
     at_most(visible(text), LONGEST)
 }
 
-/// Applies [`line()`] to each line of a text whose line ends are ours.
+/// Applies [`line()`] to each line of a text whose line ends are trusted.
 pub fn lines(text: &str) -> String {
     text.split('\n').map(line).collect::<Vec<_>>().join("\n")
 }
 
-/// As [`lines`], but indents all lines except the first, so that none of them looks like a message of its
-/// own.
+/// As [`lines`], but indents the continuation lines, so that none looks like a message of its own.
 pub fn message(text: &str) -> String {
     let mut shown = String::new();
-    for (at, line) in lines(text.trim_end_matches('\n')).split('\n').enumerate() {
-        if at > 0 {
+    for (index, line) in lines(text.trim_end_matches('\n')).split('\n').enumerate() {
+        if index > 0 {
             shown.push_str(if line.starts_with("  ") { "\n" } else { "\n  " });
         }
         shown.push_str(line);
@@ -46,22 +43,23 @@ pub fn message(text: &str) -> String {
     shown
 }
 
-/// Cuts `text` to `most` characters if it is longer, and says at its end how many it had.
-pub fn at_most(text: String, most: usize) -> String {
+/// Truncates `text` to `max_chars` characters, ending with a note of its full length.
+pub fn at_most(text: String, max_chars: usize) -> String {
     let count = text.chars().count();
-    if count <= most {
+    if count <= max_chars {
         return text;
     }
+
     let note = format!("... ({count} characters)");
     text.chars()
-        .take(most.saturating_sub(note.len()))
+        .take(max_chars.saturating_sub(note.len()))
         .chain(note.chars())
         .collect()
 }
 
-/// Writes `words` as one line, with escaped line ends.
-pub fn write_line(out: &mut impl fmt::Write, words: fmt::Arguments) -> fmt::Result {
-    writeln!(out, "{}", line(&words.to_string()))
+/// Writes `args` as one sanitised line.
+pub fn write_line(out: &mut impl fmt::Write, args: fmt::Arguments) -> fmt::Result {
+    writeln!(out, "{}", line(&args.to_string()))
 }
 
 #[cfg(test)]

@@ -1,7 +1,8 @@
-//! Has the kernel find out now whether the far end of a TCP connection still knows it.
+//! A TCP "tickle ACK": makes the kernel find out now whether a connection's peer still knows it.
 //!
-//! This machine sends itself a segment that seems to come from there and does not fit. The kernel answers with
-//! an acknowledgement (RFC 793, 3.9), which a far end that knows the connection ignores, and any other resets.
+//! This machine sends itself a segment that appears to come from the peer and is out of sequence. The
+//! kernel replies with an ACK (RFC 793, 3.9). A peer that knows the connection ignores it, and any
+//! other resets the connection.
 
 use std::net::{Ipv4Addr, SocketAddrV4};
 
@@ -10,8 +11,8 @@ use rustix::net::{AddressFamily, SendFlags, SocketFlags, SocketType, ipproto};
 
 use super::system::Sysroot;
 
-/// Tickles each connection of this machine that has one of these far `ends`.
-pub fn tickle(root: &Sysroot, ends: &[SocketAddrV4]) -> Result<()> {
+/// Tickles each of this machine's connections to one of these `peers`.
+pub fn tickle(root: &Sysroot, peers: &[SocketAddrV4]) -> Result<()> {
     let table = root.text("/proc/net/tcp")?;
     let socket = rustix::net::socket_with(
         AddressFamily::INET,
@@ -20,22 +21,23 @@ pub fn tickle(root: &Sysroot, ends: &[SocketAddrV4]) -> Result<()> {
         Some(ipproto::RAW),
     )
     .context("opening a raw socket")?;
-    for (near, far) in established(&table).filter(|(_, far)| ends.contains(far)) {
+
+    for (local, remote) in established(&table).filter(|(_, remote)| peers.contains(remote)) {
         rustix::net::sendto(
             &socket,
-            &packet(far, near),
+            &packet(remote, local),
             SendFlags::DONTWAIT,
-            &SocketAddrV4::new(*near.ip(), 0),
+            &SocketAddrV4::new(*local.ip(), 0),
         )
-        .with_context(|| format!("trying the connection from {near} to {far}"))?;
+        .with_context(|| format!("trying the connection from {local} to {remote}"))?;
     }
     Ok(())
 }
 
-/// The near and the far end of each established connection in the kernel's table. Source: proc(5).
+/// The local and remote endpoint of each established connection in `/proc/net/tcp`; see proc(5).
 fn established(table: &str) -> impl Iterator<Item = (SocketAddrV4, SocketAddrV4)> {
-    let end = |word: &str| {
-        let (address, port) = word.split_once(':')?;
+    let parse_endpoint = |field: &str| {
+        let (address, port) = field.split_once(':')?;
         let address = Ipv4Addr::from(u32::from_str_radix(address, 16).ok()?.to_ne_bytes());
         Some(SocketAddrV4::new(
             address,
@@ -44,18 +46,19 @@ fn established(table: &str) -> impl Iterator<Item = (SocketAddrV4, SocketAddrV4)
     };
     table.lines().filter_map(move |line| {
         match line.split_whitespace().take(4).collect::<Vec<_>>()[..] {
-            [_, near, far, "01"] => end(near).zip(end(far)),
+            [_, local, remote, "01"] => parse_endpoint(local).zip(parse_endpoint(remote)),
             _ => None,
         }
     })
 }
 
-/// An empty acknowledgement with the sequence number 0, which a firewall knows by its flag URG. The kernel fills in
-/// the checksum of its IP header.
+/// An empty ACK with sequence number 0, which a firewall recognises by its URG flag. The kernel fills
+/// in the IP header's checksum.
 fn packet(from: SocketAddrV4, to: SocketAddrV4) -> Vec<u8> {
     const TCP: u8 = 6;
     const HEADER: u8 = 20;
     const URG_ACK: u8 = 0x30;
+
     let addresses = [from.ip().octets(), to.ip().octets()].concat();
     let segment = |checksum: u16| {
         let ports = [from.port().to_be_bytes(), to.port().to_be_bytes()].concat();
@@ -68,11 +71,13 @@ fn packet(from: SocketAddrV4, to: SocketAddrV4) -> Vec<u8> {
         ]
         .concat()
     };
-    let summed = [&addresses[..], &[0, TCP, 0, HEADER], &segment(0)].concat();
-    let sum = summed.chunks(2).fold(0_u16, |sum, pair| {
+
+    let checksummed = [&addresses[..], &[0, TCP, 0, HEADER], &segment(0)].concat();
+    let sum = checksummed.chunks(2).fold(0_u16, |sum, pair| {
         let (sum, carry) = sum.overflowing_add(u16::from_be_bytes([pair[0], pair[1]]));
         sum + u16::from(carry)
     });
+
     [
         &[0x45, 0, 0, 2 * HEADER, 0, 0, 0, 0, 64, TCP, 0, 0][..],
         &addresses,
@@ -95,10 +100,12 @@ mod tests {
 
     #[test]
     fn a_connection_whose_far_end_is_gone_is_reset_and_a_good_one_goes_on() {
+        crate::needs_root!();
+        crate::needs_program!("iptables");
         let test = || {
             unshare(CloneFlags::CLONE_NEWNET).unwrap();
             let run = |program, line: &str| {
-                Host::unchecked(|_| ())
+                Host::unrestricted()
                     .run(&Command::new(program).args(line.split(' ')))
                     .unwrap();
             };

@@ -1,7 +1,7 @@
-//! The kernel's watchdog, which restarts the machine unless it is fed.
+//! The kernel's watchdog, which resets the machine unless it is fed.
 #![expect(
     clippy::disallowed_methods,
-    reason = "a device, of which a power cut leaves nothing"
+    reason = "a device, not a file that must survive a power cut"
 )]
 
 mod driver;
@@ -19,42 +19,47 @@ use super::{files, syscalls};
 
 const DEVICE: &str = "/dev/watchdog";
 
-/// What kernels since 4.5 say of it.
+/// The watchdog's attributes, on kernels since 4.5.
 const SYSFS: &str = "/sys/class/watchdog/watchdog0";
 
-/// After how many seconds a kernel that has panicked restarts the machine; with 0 it hangs.
+/// How many seconds after a panic the kernel reboots; with 0 it hangs.
 const PANIC: &str = "/proc/sys/kernel/panic";
 
-/// How many seconds before its timeout the watchdog of an HP server raises an NMI, at which `hpwdt` panics. The driver
-/// of kernel 2.6.32 neither reports that nor lets it be switched off.
+/// How many seconds before its timeout an HP server's watchdog raises an NMI, on which `hpwdt` panics.
+/// The driver in kernel 2.6.32 neither reports this nor lets it be switched off.
 const ILO_PRETIMEOUT: c_int = 9;
 
-/// The longest pretimeout that is added to the timeout. The Master's wait for a silent node has no room for more.
+/// The longest pretimeout that is added to the timeout. The Master's wait for an unreachable node
+/// has no room for more.
 const MAX_PRETIMEOUT: c_int = ILO_PRETIMEOUT;
 
-/// What the machine has, found without opening the device, which would arm it.
+/// The name of the machine's watchdog, found without opening the device, which would arm it.
 pub fn name(root: &Sysroot) -> Option<String> {
+    if !root.has(DEVICE) {
+        return None;
+    }
+
     let driver = || {
         ["softdog", "iTCO_wdt", "hpwdt", "ipmi_watchdog"]
             .into_iter()
             .find(|name| root.has(&format!("/sys/module/{name}")))
     };
-    root.has(DEVICE).then(|| {
-        root.attribute(&format!("{SYSFS}/identity"))
-            .unwrap_or_else(|| driver().unwrap_or(DEVICE).to_owned())
-    })
+    let identity = root.attribute(&format!("{SYSFS}/identity"));
+    Some(identity.unwrap_or_else(|| driver().unwrap_or(DEVICE).to_owned()))
 }
 
 /// An armed watchdog. It stays armed when this is dropped, or the process dies.
 pub struct Watchdog(File);
 
 impl Watchdog {
-    /// Arms it, so that it stops the machine when it was not fed for `term`. One that cannot do that is disarmed again.
-    pub fn arm(root: &Sysroot, term: Duration) -> Result<Self> {
-        let term = c_int::try_from(term.as_secs())?;
+    /// Arms the watchdog to stop the machine `deadline` after it was last fed. A watchdog that cannot
+    /// do that is disarmed again.
+    pub fn arm(root: &Sysroot, deadline: Duration) -> Result<Self> {
+        let deadline = c_int::try_from(deadline.as_secs())?;
         if root.attribute(PANIC).is_some_and(|seconds| seconds == "0") {
             files::tell_kernel(&root.path(PANIC), "10\n")?;
         }
+
         let file = File::options()
             .write(true)
             .open(root.path(DEVICE))
@@ -69,22 +74,22 @@ impl Watchdog {
             );
         }
 
-        let timeout = term + pretimeout;
+        let timeout = deadline + pretimeout;
         if watchdog.set_timeout(root, timeout) != Some(timeout) {
             watchdog.disarm()?;
-            bail!("{DEVICE} does not take a term of {timeout} s");
+            bail!("{DEVICE} does not take a timeout of {timeout} s");
         }
         Ok(watchdog)
     }
 
-    /// Asks for this timeout, and returns the one that is in force.
+    /// Asks for this timeout, and returns the one that the driver accepted.
     fn set_timeout(&self, root: &Sysroot, seconds: c_int) -> Option<c_int> {
         syscalls::set_watchdog_timeout(&self.0, seconds)
             .ok()
             .or_else(|| sysfs_seconds(root, "timeout"))
     }
 
-    /// How many seconds before its timeout it panics the kernel.
+    /// How many seconds before its timeout the watchdog panics the kernel.
     fn pretimeout(&self, root: &Sysroot) -> c_int {
         if let Ok(seconds) = syscalls::watchdog_pretimeout(&self.0) {
             return seconds;
@@ -97,7 +102,6 @@ impl Watchdog {
         sysfs_seconds(root, "pretimeout").unwrap_or(unreported)
     }
 
-    /// What its driver calls it.
     fn identity(&self, root: &Sysroot) -> String {
         let identity = syscalls::watchdog_identity(&self.0).ok();
         identity
@@ -105,12 +109,11 @@ impl Watchdog {
             .unwrap_or_default()
     }
 
-    /// Has its term begin anew.
+    /// Restarts the timeout.
     pub fn feed(&mut self) -> Result<()> {
         self.0.write_all(b".").context("feeding the watchdog")
     }
 
-    /// Switches it off.
     pub fn disarm(mut self) -> Result<()> {
         self.0.write_all(b"V").context("disarming the watchdog")
     }
@@ -129,9 +132,9 @@ mod tests {
 
     #[test]
     fn one_with_another_term_is_switched_off_again() {
-        for (term, is_armed, written) in [(10, true, "."), (60, false, "V")] {
+        for (timeout, is_armed, written) in [(10, true, "."), (60, false, "V")] {
             let tree = Tree::from_text(&format!(
-                "{DEVICE} = x\n{SYSFS}/timeout = {term}\n{PANIC} = 0\n"
+                "{DEVICE} = x\n{SYSFS}/timeout = {timeout}\n{PANIC} = 0\n"
             ));
             let fed = Watchdog::arm(&tree.root(), Duration::from_secs(10))
                 .and_then(|mut armed| armed.feed());

@@ -1,4 +1,9 @@
 //! Runs a test in a network namespace of its own, so that it never touches this machine's rules and routes.
+#![allow(
+    clippy::unwrap_used,
+    clippy::missing_panics_doc,
+    reason = "a test must stop if its setup fails"
+)]
 
 use nix::sched::{CloneFlags, unshare};
 
@@ -16,7 +21,7 @@ pub fn in_new_network<T: Send>(test: impl FnOnce() -> T + Send) -> T {
 
 /// Runs a shell script in the network of the calling thread, and returns what it prints.
 pub fn shell(script: &str) -> String {
-    Host::unchecked(|_| ())
+    Host::unrestricted()
         .run(&Command::new("sh").args(["-ec", script]))
         .unwrap()
         .stdout

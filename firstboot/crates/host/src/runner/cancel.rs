@@ -1,65 +1,70 @@
-//! Ends running commands before their time.
+//! Cancels running commands and pauses.
 
-use std::sync::{Arc, Condvar, Mutex, PoisonError};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-/// A request to stop that every command of a [`super::Host`] hears. Clones are the same request.
+/// A request to stop, which every command of a [`super::Host`] observes. Clones share the request.
 #[derive(Clone, Default)]
-pub struct Cancel(Arc<(Mutex<State>, Condvar)>);
+pub struct Cancel(Arc<Shared>);
 
 #[derive(Default)]
-struct State {
-    asked: bool,
-    waiting: Vec<Box<dyn FnOnce() + Send>>,
+struct Shared {
+    state: Mutex<CancelState>,
+    changed: Condvar,
+}
+
+#[derive(Default)]
+struct CancelState {
+    is_cancelled: bool,
+    callbacks: Vec<Box<dyn FnOnce() + Send>>,
 }
 
 impl Cancel {
-    /// Requests the stop of all running and later commands.
+    /// Stops all running and future commands.
     pub fn ask(&self) {
-        let waiting = {
-            let mut state = self.0.0.lock().unwrap_or_else(PoisonError::into_inner);
-            state.asked = true;
-            self.0.1.notify_all();
-            std::mem::take(&mut state.waiting)
+        let callbacks = {
+            let mut state = self.state();
+            state.is_cancelled = true;
+            self.0.changed.notify_all();
+            std::mem::take(&mut state.callbacks)
         };
-        for tell in waiting {
-            tell();
+        for callback in callbacks {
+            callback();
         }
     }
 
-    /// Whether the stop was requested.
     pub fn asked(&self) -> bool {
-        self.0
-            .0
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .asked
+        self.state().is_cancelled
     }
 
-    /// Waits for `pause`, or until the stop is requested; returns whether it was.
+    /// Sleeps for `pause` or until cancelled, and returns whether it was cancelled.
     pub fn sleep(&self, pause: Duration) -> bool {
-        let state = self.0.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let rested = self
+        let (state, _) = self
             .0
-            .1
-            .wait_timeout_while(state, pause, |state| !state.asked);
-        rested.unwrap_or_else(PoisonError::into_inner).0.asked
+            .changed
+            .wait_timeout_while(self.state(), pause, |state| !state.is_cancelled)
+            .unwrap_or_else(PoisonError::into_inner);
+        state.is_cancelled
     }
 
-    /// Calls `tell` when the stop is requested, or at once if it already was.
-    pub fn when_asked(&self, tell: impl FnOnce() + Send + 'static) {
-        let mut state = self.0.0.lock().unwrap_or_else(PoisonError::into_inner);
-        if !state.asked {
-            state.waiting.push(Box::new(tell));
-            return;
+    /// Runs `callback` on cancellation, or at once if that has already happened.
+    pub fn when_asked(&self, callback: impl FnOnce() + Send + 'static) {
+        let mut state = self.state();
+        if state.is_cancelled {
+            drop(state);
+            callback();
+        } else {
+            state.callbacks.push(Box::new(callback));
         }
-        drop(state);
-        tell();
+    }
+
+    fn state(&self) -> MutexGuard<'_, CancelState> {
+        self.0.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 impl std::fmt::Debug for Cancel {
     fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        out.debug_tuple("Stop").field(&self.asked()).finish()
+        out.debug_tuple("CancelToken").field(&self.asked()).finish()
     }
 }

@@ -1,4 +1,4 @@
-//! A command that we talk to while it runs.
+//! A command whose standard input and output we use while it runs.
 
 use std::io::{BufRead, BufReader, Write};
 use std::process::Child;
@@ -9,17 +9,17 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result};
 use nix::unistd::Pid;
 
-use super::host::{Event, code, gather, hear_stops, kill, text};
+use super::host::{Event, code, gather, hear_stops, kill, report_exit, send, text};
 use super::{Cancel, Command, KILL_GRACE, Output};
 
-/// How long a command may take to end once its input is closed.
+/// How long a command may take to exit once its input is closed.
 const GRACE: Duration = Duration::from_secs(5);
 
 /// Ends a command and returns its exit code and standard error.
 type End = Box<dyn FnOnce() -> Result<Output> + Send>;
 
-/// A running command with its standard input and output. It is killed with its children when its limit is
-/// over or the program is to stop, which ends its output. Dropping this is like [`Dialog::end`].
+/// A running command with its standard input and output. On timeout or cancellation it is killed with
+/// its children, which ends its output. Dropping it is like [`Dialog::end`].
 pub struct Dialog {
     input: Option<Box<dyn Write + Send>>,
     output: Box<dyn BufRead + Send>,
@@ -28,17 +28,17 @@ pub struct Dialog {
 }
 
 impl Dialog {
-    /// `input` and `output` are the command's; `gone` is requested when it has ended, and `end` ends it.
+    /// `exited` is cancelled once the command has exited, and `end` makes it exit.
     pub(super) fn new(
         input: impl Write + Send + 'static,
         output: impl BufRead + Send + 'static,
-        gone: Cancel,
+        exited: Cancel,
         end: impl FnOnce() -> Result<Output> + Send + 'static,
     ) -> Self {
         Self {
             input: Some(Box::new(input)),
             output: Box::new(output),
-            gone,
+            gone: exited,
             end: Some(Box::new(end)),
         }
     }
@@ -56,13 +56,13 @@ impl Dialog {
         &mut self.output
     }
 
-    /// Is requested once the command has ended; stops whatever must end with it.
+    /// A token that is cancelled once the command has exited, to stop whatever depends on it.
     pub fn gone(&self) -> Cancel {
         self.gone.clone()
     }
 
-    /// Ends the command and returns its exit code and standard error. An error means that it was killed
-    /// because its limit was over or the program is to stop.
+    /// Closes the command's input and returns its exit code and standard error. An error means that it was
+    /// killed by its timeout or by cancellation.
     pub fn end(mut self) -> Result<Output> {
         self.finish()
     }
@@ -82,77 +82,74 @@ impl Drop for Dialog {
     }
 }
 
-/// Starts the conversation with `child`.
-pub(super) fn hold(mut child: Child, call: &Command, stop: &Cancel) -> Result<Dialog> {
+/// Wraps a spawned `child` in a [`Dialog`], with a thread that enforces its timeout.
+pub(super) fn hold(mut child: Child, command: &Command, stop: &Cancel) -> Result<Dialog> {
     let group = Pid::from_raw(i32::try_from(child.id()).context("reading its process id")?);
     let input = child.stdin.take().context("taking its standard input")?;
     let output = child.stdout.take().context("taking its standard output")?;
-    let (report, events) = mpsc::channel();
-    let stderr = gather(child.stderr.take(), report.clone());
-    hear_stops(call, stop, &report);
-    let ended = report.clone();
-    thread::spawn(move || drop(ended.send(Event::Ended(child.wait()))));
-    let line = call.line();
-    let limit = call.limit;
-    let gone = Cancel::default();
-    let tell = gone.clone();
-    let guard = thread::spawn(move || {
-        let code = guard(group, &events, limit);
-        tell.ask();
-        code
+
+    let (sender, events) = mpsc::channel();
+    let stderr = gather(child.stderr.take(), sender.clone());
+    hear_stops(command, stop, &sender);
+    report_exit(child, sender.clone());
+
+    let timeout = command.limit;
+    let exited = Cancel::default();
+    let on_exit = exited.clone();
+    let supervisor = thread::spawn(move || {
+        let exit_code = guard(group, &events, timeout);
+        on_exit.ask();
+        exit_code
     });
-    Ok(Dialog::new(
-        input,
-        BufReader::new(output),
-        gone,
-        move || {
-            drop(report.send(Event::EndAsked));
-            let code = guard
-                .join()
-                .map_err(|_| anyhow::anyhow!("the thread beside it panicked"));
-            let code = code
-                .flatten()
-                .with_context(|| format!("running `{line}`"))?;
-            Ok(Output {
-                code,
-                stdout: String::new(),
-                stderr: text(&stderr),
-            })
-        },
-    ))
+
+    let line = command.line();
+    let end = move || {
+        send(&sender, Event::EndAsked);
+        let joined = supervisor
+            .join()
+            .map_err(|_| anyhow::anyhow!("the thread that supervises it panicked"));
+        let code = joined
+            .flatten()
+            .with_context(|| format!("running `{line}`"))?;
+        Ok(Output {
+            code,
+            stdout: String::new(),
+            stderr: text(&stderr),
+        })
+    };
+    Ok(Dialog::new(input, BufReader::new(output), exited, end))
 }
 
-/// Waits for the command's end, and kills it if it takes too long or must stop.
-fn guard(group: Pid, events: &mpsc::Receiver<Event>, limit: Duration) -> Result<i32> {
-    let mut end = Instant::now() + limit;
-    let mut is_over = false;
-    let mut is_closed = false;
+/// Waits for the command to exit, and kills it on timeout or cancellation.
+fn guard(group: Pid, events: &mpsc::Receiver<Event>, timeout: Duration) -> Result<i32> {
+    let mut deadline = Instant::now() + timeout;
+    let mut is_input_closed = false;
+    let mut is_stderr_closed = false;
     loop {
-        match events.recv_timeout(end.saturating_duration_since(Instant::now())) {
+        match events.recv_timeout(deadline.saturating_duration_since(Instant::now())) {
             Ok(Event::Ended(status)) => {
-                // Wait for the rest of standard error, but not for ever: a daemon left behind may keep it
-                // open.
-                while !is_closed
-                    && matches!(events.recv_timeout(GRACE), Ok(event) if !matches!(event, Event::StreamClosed))
-                {
+                // Wait for the rest of standard error, but not forever: a daemon left behind may keep it open.
+                while !is_stderr_closed {
+                    is_stderr_closed =
+                        matches!(events.recv_timeout(GRACE), Ok(Event::StreamClosed) | Err(_));
                 }
                 return Ok(code(status?));
             }
-            Ok(Event::StreamClosed) => is_closed = true,
+            Ok(Event::StreamClosed) => is_stderr_closed = true,
             Ok(Event::EndAsked) => {
-                is_over = true;
-                end = end.min(Instant::now() + GRACE);
+                is_input_closed = true;
+                deadline = deadline.min(Instant::now() + GRACE);
             }
-            Ok(Event::Cancel(why)) => {
+            Ok(Event::Cancel(reason)) => {
                 kill(group, events, KILL_GRACE);
-                return Err(why);
+                return Err(reason);
             }
             Err(_) => {
                 kill(group, events, KILL_GRACE);
                 anyhow::ensure!(
-                    is_over,
+                    is_input_closed,
                     "it did not end within {} s and was killed",
-                    limit.as_secs()
+                    timeout.as_secs()
                 );
                 return Ok(128 + nix::sys::signal::Signal::SIGKILL as i32);
             }
@@ -162,9 +159,9 @@ fn guard(group: Pid, events: &mpsc::Receiver<Event>, limit: Duration) -> Result<
 
 #[cfg(test)]
 mod tests {
-    use super::super::{Host, Runner};
     use super::*;
     use crate::outcome::Class;
+    use crate::runner::{Host, Runner};
 
     fn shell(script: &str) -> Command {
         Command::new("sh").args(["-c", script])
@@ -178,12 +175,12 @@ mod tests {
 
     #[test]
     fn what_is_said_is_answered_and_the_end_tells_the_exit_code() {
-        let host = Host::unchecked(|_| ());
+        let host = Host::unrestricted();
         let script = "while read word; do echo \"$word?\"; done; echo bye >&2; exit 7";
         let mut conversation = host.converse(&shell(script)).unwrap();
-        for word in ["one", "two"] {
-            writeln!(conversation.input(), "{word}").unwrap();
-            assert_eq!(hear(&mut conversation), format!("{word}?\n"));
+        for text in ["one", "two"] {
+            writeln!(conversation.input(), "{text}").unwrap();
+            assert_eq!(hear(&mut conversation), format!("{text}?\n"));
         }
         let output = conversation.end().unwrap();
         assert_eq!((output.code, output.complaint().as_str()), (7, "bye"));
@@ -191,14 +188,14 @@ mod tests {
 
     #[test]
     fn a_limit_or_a_stop_ends_it_and_so_its_output() {
-        let host = Host::unchecked(|_| ());
-        let call = shell("sleep 60").limit(Duration::from_millis(200));
-        let mut conversation = host.converse(&call).unwrap();
+        let host = Host::unrestricted();
+        let command = shell("sleep 60").limit(Duration::from_millis(200));
+        let mut conversation = host.converse(&command).unwrap();
         assert_eq!(hear(&mut conversation), "");
         assert!(format!("{:#}", conversation.end().unwrap_err()).contains("was killed"));
 
         let stop = Cancel::default();
-        let host = Host::unchecked(|_| ()).stopped_by(&stop);
+        let host = Host::unrestricted().stopped_by(&stop);
         let mut conversation = host.converse(&shell("sleep 60")).unwrap();
         stop.ask();
         assert_eq!(hear(&mut conversation), "");
@@ -214,7 +211,7 @@ mod tests {
 
     #[test]
     fn dropped_it_is_gone() {
-        let host = Host::unchecked(|_| ());
+        let host = Host::unrestricted();
         let mut conversation = host.converse(&shell("echo $$; exec cat")).unwrap();
         let pid = hear(&mut conversation);
         drop(conversation);

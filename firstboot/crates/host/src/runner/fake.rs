@@ -1,4 +1,10 @@
-//! Stand-in: records calls and answers from a script instead of running anything. For tests only.
+//! A runner for tests, which records commands and answers from rules instead of running anything.
+#![allow(
+    clippy::unwrap_used,
+    clippy::missing_panics_doc,
+    clippy::return_self_not_must_use,
+    reason = "only tests use this"
+)]
 
 use std::io::BufReader;
 use std::marker::PhantomData;
@@ -51,12 +57,12 @@ const fn test_row(program: &'static str, options: &'static [&'static str]) -> ta
 #[cfg(test)]
 pub type Fake = FakeRunner<TestPrograms>;
 
-/// Answers each call by the first rule whose beginning fits its line; calls without a rule succeed in
-/// silence. Calls outside the table are errors, as on the real machine. No time passes.
+/// Answers each command by the first rule whose prefix matches its line; without a rule it succeeds
+/// silently. Commands outside the table are errors, as on a node. Time passes only in `sleep`.
 #[derive(Default)]
 pub struct FakeRunner<T> {
     table: PhantomData<T>,
-    rules: Vec<(String, i32, String, String)>,
+    rules: Vec<(String, Output)>,
     deeds: Vec<(String, Action)>,
     answers: Vec<(String, Answer)>,
     speaker: Option<Speaker>,
@@ -69,33 +75,39 @@ pub struct FakeRunner<T> {
 }
 
 impl<T: ProgramTable> FakeRunner<T> {
-    /// What a step may touch: these files, and these commands.
+    /// A system with the files of `root` and this runner.
     pub fn on(&self, root: Sysroot) -> System<'_> {
         System::new(root, self)
     }
 
-    /// Calls whose line begins with `line` print `stdout`.
+    /// Commands that begin with `line` print `stdout`.
     pub fn prints(mut self, line: &str, stdout: &str) -> Self {
-        self.rules
-            .push((line.into(), 0, stdout.into(), String::new()));
+        let output = Output {
+            stdout: stdout.into(),
+            ..Output::default()
+        };
+        self.rules.push((line.into(), output));
         self
     }
 
-    /// Calls whose line begins with `line` end with `code` and print `stderr`.
+    /// Commands that begin with `line` exit with `code` and print `stderr`.
     pub fn fails(mut self, line: &str, code: i32, stderr: &str) -> Self {
-        self.rules
-            .push((line.into(), code, String::new(), stderr.into()));
+        let output = Output {
+            code,
+            stdout: String::new(),
+            stderr: stderr.into(),
+        };
+        self.rules.push((line.into(), output));
         self
     }
 
-    /// Calls whose line begins with `line` also run `deed`, which may change the machine.
-    pub fn does(mut self, line: &str, deed: impl Fn() + Send + Sync + 'static) -> Self {
-        self.deeds.push((line.into(), Box::new(deed)));
+    /// Commands that begin with `line` also run `effect`, which may change the machine.
+    pub fn does(mut self, line: &str, effect: impl Fn() + Send + Sync + 'static) -> Self {
+        self.deeds.push((line.into(), Box::new(effect)));
         self
     }
 
-    /// Calls whose line begins with `line` and that have no rule get the output that `answer` makes of the
-    /// line.
+    /// Commands that begin with `line` and have no fixed rule get the output that `answer` computes.
     pub fn answers(
         mut self,
         line: &str,
@@ -105,26 +117,26 @@ impl<T: ProgramTable> FakeRunner<T> {
         self
     }
 
-    /// The other side of every conversation.
+    /// Plays the command's side of every [`Dialog`].
     pub fn speaks(mut self, speaker: impl Fn(UnixStream) + Send + Sync + 'static) -> Self {
         self.speaker = Some(Arc::new(speaker));
         self
     }
 
-    /// Cuts the power: `point` 0 is before the first call, 1 after it, 2 before the second, and so on. All
-    /// later calls fail.
+    /// Cuts the power: `point` 0 is before the first command, 1 after it, 2 before the second, and so on.
+    /// All later commands fail.
     pub fn cut_at(mut self, point: usize) -> Self {
         self.cut = Some(point);
         self
     }
 
-    /// Cuts the power once the first call whose line begins with `line` has done its work.
+    /// Cuts the power once the first command that begins with `line` has done its work.
     pub fn cut_after(mut self, line: &str) -> Self {
         self.cut_after = Some(line.into());
         self
     }
 
-    /// The call whose line begins with `line` hangs until [`Command::until`] ends it.
+    /// A command that begins with `line` hangs until [`Command::until`] ends it.
     pub fn hangs(mut self, line: &str) -> Self {
         self.hangs = Some(line.into());
         self
@@ -137,7 +149,7 @@ impl<T: ProgramTable> FakeRunner<T> {
         Ok(())
     }
 
-    /// The lines of all calls so far.
+    /// The lines of all commands so far.
     pub fn lines(&self) -> Vec<String> {
         self.lines.lock().unwrap().clone()
     }
@@ -147,61 +159,65 @@ impl<T: ProgramTable> FakeRunner<T> {
         *self.rested.lock().unwrap()
     }
 
-    fn record(&self, call: &Command) -> Result<String> {
-        table::check(T::ROWS, call)?;
-        let line = call.line();
-        let count = {
+    fn record(&self, command: &Command) -> Result<String> {
+        table::check(T::ROWS, command)?;
+        let line = command.line();
+        let index = {
             let mut lines = self.lines.lock().unwrap();
             lines.push(line.clone());
             lines.len() - 1
         };
-        self.pass(2 * count)?;
-        for (_, deed) in self
+
+        self.pass(2 * index)?;
+        for (_, effect) in self
             .deeds
             .iter()
-            .filter(|(start, _)| line.starts_with(start))
+            .filter(|(prefix, _)| line.starts_with(prefix))
         {
-            deed();
+            effect();
         }
         if self
             .cut_after
             .as_ref()
-            .is_some_and(|start| line.starts_with(start))
+            .is_some_and(|prefix| line.starts_with(prefix))
         {
             self.is_cut.store(true, Ordering::SeqCst);
         }
-        self.pass(2 * count + 1)?;
+        self.pass(2 * index + 1)?;
         Ok(line)
     }
 
     fn answer(&self, line: &str) -> Output {
-        let rule = self.rules.iter().find(|rule| line.starts_with(&rule.0));
-        let made = || {
-            let answer = self
-                .answers
-                .iter()
-                .find(|answer| line.starts_with(&answer.0));
-            answer.map_or_else(Output::default, |(_, answer)| answer(line))
-        };
-        rule.map_or_else(made, |(_, code, stdout, stderr)| Output {
-            code: *code,
-            stdout: stdout.clone(),
-            stderr: stderr.clone(),
-        })
+        if let Some((_, output)) = self
+            .rules
+            .iter()
+            .find(|(prefix, _)| line.starts_with(prefix))
+        {
+            return output.clone();
+        }
+
+        match self
+            .answers
+            .iter()
+            .find(|(prefix, _)| line.starts_with(prefix))
+        {
+            Some((_, answer)) => answer(line),
+            None => Output::default(),
+        }
     }
 }
 
 impl<T: ProgramTable> Runner for FakeRunner<T> {
-    fn output(&self, call: &Command) -> Result<Output> {
-        let line = self.record(call)?;
+    fn output(&self, command: &Command) -> Result<Output> {
+        let line = self.record(command)?;
         if self
             .hangs
             .as_ref()
             .is_some_and(|hangs| line.starts_with(hangs))
         {
-            let (gone, why) = call.until.clone().unwrap_or_default();
+            let (exited, why) = command.until.clone().unwrap_or_default();
             assert!(
-                gone.sleep(Duration::from_secs(30)),
+                exited.sleep(Duration::from_secs(30)),
                 "`{line}` hangs for ever"
             );
             return Err(needless(why));
@@ -209,20 +225,22 @@ impl<T: ProgramTable> Runner for FakeRunner<T> {
         Ok(self.answer(&line))
     }
 
-    fn converse(&self, call: &Command) -> Result<Dialog> {
-        let line = self.record(call)?;
+    fn converse(&self, command: &Command) -> Result<Dialog> {
+        let line = self.record(command)?;
         let (ours, theirs) = UnixStream::pair()?;
         let speaker = self.speaker.clone();
-        let gone = Cancel::default();
-        let tell = gone.clone();
+        let exited = Cancel::default();
+        let on_exit = exited.clone();
         let speaking = std::thread::spawn(move || {
-            let said = speaker.map(|speak| speak(theirs));
-            tell.ask();
-            said
+            if let Some(speak) = speaker {
+                speak(theirs);
+            }
+            on_exit.ask();
         });
+
         let output = BufReader::new(ours.try_clone()?);
         let answer = self.answer(&line);
-        Ok(Dialog::new(ours.try_clone()?, output, gone, move || {
+        Ok(Dialog::new(ours.try_clone()?, output, exited, move || {
             ours.shutdown(std::net::Shutdown::Both)?;
             speaking
                 .join()

@@ -18,12 +18,11 @@ use super::{Cancel, Command, Dialog, Output, Runner, conversation};
 use crate::failpoint;
 use crate::outcome::Class;
 
-/// How much of each stream is kept, in bytes; what comes after it is read and dropped, so that the command
-/// goes on.
+/// How many bytes of each stream are kept. The rest is read and dropped, so that the command goes on.
 pub const STREAM_LIMIT: usize = 4 << 20;
 
-/// How long to wait for the streams of a command that has ended; only a daemon that it left behind keeps them
-/// open.
+/// How long to wait for the streams of a command that has exited. Only a daemon that it left behind
+/// keeps them open.
 const DAEMON_GRACE: Duration = Duration::from_secs(1);
 
 /// Runs commands on this machine and logs each as `op(N)`.
@@ -63,14 +62,14 @@ impl<'a> Host<'a> {
         }
     }
 
-    /// The same runner, but its commands are killed once `stop` is requested.
+    /// Kills this runner's commands once `stop` is cancelled.
     #[must_use]
     pub fn stopped_by(mut self, stop: &Cancel) -> Self {
         self.stop = stop.clone();
         self
     }
 
-    /// Checks and logs a command before it starts; returns its number.
+    /// Checks and logs a command before it starts, and returns its number.
     fn begin(&self, call: &Command) -> Result<usize> {
         if let Some(rows) = self.table {
             table::check(rows, call)?;
@@ -97,6 +96,7 @@ impl Runner for Host<'_> {
         let op = self.begin(call)?;
         let result = execute(call, self.table, &self.stop);
         failpoint::hit(&format!("command {} after", call.program()));
+
         match &result {
             Ok(output) if output.code == 0 => (self.log)(&format!("op({op}) finished")),
             Ok(output) => {
@@ -116,6 +116,7 @@ impl Runner for Host<'_> {
         let child = start(call, self.table, Stdio::piped());
         failpoint::hit(&format!("command {} after", call.program()));
         let conversation = child.and_then(|child| conversation::hold(child, call, &self.stop));
+
         if let Err(error) = &conversation {
             (self.log)(&format!("op({op}) failed: {error:#}"));
         }
@@ -131,14 +132,14 @@ impl Runner for Host<'_> {
     }
 }
 
-/// The error of a command that was killed because the program is to stop.
+/// The error of a command that was killed because the program is stopping.
 fn interrupted() -> anyhow::Error {
     Class::Interrupted.error("it was interrupted")
 }
 
 /// The error of a command that was killed by [`Command::until`].
-pub(super) fn needless(why: &str) -> anyhow::Error {
-    anyhow::anyhow!("it was killed, because {why}")
+pub(super) fn needless(reason: &str) -> anyhow::Error {
+    anyhow::anyhow!("it was killed, because {reason}")
 }
 
 fn execute(call: &Command, rows: Option<&[Row]>, stop: &Cancel) -> Result<Output> {
@@ -157,14 +158,15 @@ fn start(call: &Command, rows: Option<&[Row]>, stdin: Stdio) -> Result<Child> {
         .args(&call.args)
         .envs(call.env.iter().map(|(name, value)| (name, value)))
         .env("LC_ALL", "C")
-        // A process group of its own, so that a command can be killed with all its children.
+        // A process group of its own lets the command be killed with all its children.
         .process_group(0)
         .stdin(stdin)
         .stdout(Stdio::piped())
         .stderr(Stdio::piped());
-    if let Some(folder) = call.folder {
-        command.current_dir(folder);
+    if let Some(directory) = call.folder {
+        command.current_dir(directory);
     }
+
     command
         .spawn()
         .map_err(|error| not_started(call, rows, &error))
@@ -185,40 +187,52 @@ fn not_started(call: &Command, rows: Option<&[Row]>, error: &std::io::Error) -> 
     anyhow::anyhow!("starting `{}`: {error}", call.line())
 }
 
-/// What the threads around a command report.
+/// What the threads that serve a command report.
 pub(super) enum Event {
     Ended(std::io::Result<ExitStatus>),
     StreamClosed,
-    /// The command must end, for this reason.
+    /// The command must be killed, for this reason.
     Cancel(anyhow::Error),
-    /// Our side has ended the conversation.
+    /// Our side has closed a [`Dialog`].
     EndAsked,
 }
 
-/// Feeds the command and gathers its streams until it ends. The threads are not joined: a daemon that the
-/// command left behind may hold the streams open for ever.
+/// Nobody receives the event if the caller has already returned, which is harmless.
+pub(super) fn send(sender: &mpsc::Sender<Event>, event: Event) {
+    let _ = sender.send(event);
+}
+
+pub(super) fn report_exit(mut child: Child, sender: mpsc::Sender<Event>) {
+    thread::spawn(move || send(&sender, Event::Ended(child.wait())));
+}
+
+/// Feeds the command and collects its streams until it exits. The threads are not joined, because a
+/// daemon that the command left behind may hold the streams open forever.
 fn collect(mut child: Child, call: &Command, stop: &Cancel) -> Result<Output> {
     let group = Pid::from_raw(i32::try_from(child.id()).context("reading its process id")?);
-    let (report, events) = mpsc::channel();
-    if let (Some(mut pipe), Some(bytes)) = (child.stdin.take(), call.stdin.clone()) {
-        // Errors are ignored: a command that does not read all its input is judged by its exit code.
-        thread::spawn(move || drop(pipe.write_all(&bytes)));
-    }
-    let stdout = gather(child.stdout.take(), report.clone());
-    let stderr = gather(child.stderr.take(), report.clone());
-    hear_stops(call, stop, &report);
-    thread::spawn(move || drop(report.send(Event::Ended(child.wait()))));
+    let (sender, events) = mpsc::channel();
 
-    let end = Instant::now() + call.limit;
-    let mut status = None;
-    let mut open = 2;
-    while status.is_none() {
-        match events.recv_timeout(end.saturating_duration_since(Instant::now())) {
-            Ok(Event::Ended(ended)) => status = Some(ended?),
-            Ok(Event::StreamClosed) => open -= 1,
-            Ok(Event::Cancel(why)) => {
+    if let (Some(mut pipe), Some(bytes)) = (child.stdin.take(), call.stdin.clone()) {
+        thread::spawn(move || {
+            // A command need not read all its input; its exit code decides.
+            let _ = pipe.write_all(&bytes);
+        });
+    }
+
+    let stdout = gather(child.stdout.take(), sender.clone());
+    let stderr = gather(child.stderr.take(), sender.clone());
+    hear_stops(call, stop, &sender);
+    report_exit(child, sender);
+
+    let deadline = Instant::now() + call.limit;
+    let mut open_streams = 2;
+    let status = loop {
+        match events.recv_timeout(deadline.saturating_duration_since(Instant::now())) {
+            Ok(Event::Ended(status)) => break status?,
+            Ok(Event::StreamClosed) => open_streams -= 1,
+            Ok(Event::Cancel(reason)) => {
                 kill(group, &events, call.grace);
-                return Err(why);
+                return Err(reason);
             }
             Ok(Event::EndAsked) => {}
             Err(_) => {
@@ -229,31 +243,32 @@ fn collect(mut child: Child, call: &Command, stop: &Cancel) -> Result<Output> {
                 );
             }
         }
-    }
-    while open > 0 && events.recv_timeout(DAEMON_GRACE).is_ok() {
-        open -= 1;
+    };
+
+    while open_streams > 0 && events.recv_timeout(DAEMON_GRACE).is_ok() {
+        open_streams -= 1;
     }
     Ok(Output {
-        code: status.map_or(-1, code),
+        code: code(status),
         stdout: text(&stdout),
         stderr: text(&stderr),
     })
 }
 
-/// Reports [`Event::Cancel`] when `stop` or [`Command::until`] asks for the command's end.
-pub(super) fn hear_stops(call: &Command, stop: &Cancel, report: &mpsc::Sender<Event>) {
-    // Nobody receives the report if the call has ended or has already given up on the command.
-    let hear = |stop: &Cancel, why: anyhow::Error| {
-        let report = report.clone();
-        stop.when_asked(move || drop(report.send(Event::Cancel(why))));
+/// Sends [`Event::Cancel`] when `stop` or the token of [`Command::until`] is cancelled.
+pub(super) fn hear_stops(call: &Command, stop: &Cancel, sender: &mpsc::Sender<Event>) {
+    let forward = |token: &Cancel, reason: anyhow::Error| {
+        let sender = sender.clone();
+        token.when_asked(move || send(&sender, Event::Cancel(reason)));
     };
-    hear(stop, interrupted());
-    if let Some((gone, why)) = &call.until {
-        hear(gone, needless(why));
+
+    forward(stop, interrupted());
+    if let Some((token, reason)) = &call.until {
+        forward(token, needless(reason));
     }
 }
 
-/// The exit code as a shell has it.
+/// The exit code as a shell reports it.
 pub(super) fn code(status: ExitStatus) -> i32 {
     status
         .code()
@@ -261,30 +276,31 @@ pub(super) fn code(status: ExitStatus) -> i32 {
         .unwrap_or(-1)
 }
 
-/// What was gathered so far.
-pub(super) fn text(kept: &Mutex<Vec<u8>>) -> String {
-    let bytes = kept.lock().unwrap_or_else(PoisonError::into_inner);
+/// What has been captured so far.
+pub(super) fn text(captured: &Mutex<Vec<u8>>) -> String {
+    let bytes = captured.lock().unwrap_or_else(PoisonError::into_inner);
     String::from_utf8_lossy(&bytes).into_owned()
 }
 
-/// Kills a command with its children and waits for its end, so that it writes nothing after this call.
+/// Kills a command with its children and waits for its exit, so that it writes nothing afterwards.
 pub(super) fn kill(group: Pid, events: &mpsc::Receiver<Event>, grace: Duration) {
-    // The group may have ended at this very moment.
+    // The group may have exited at this very moment.
     let _ = killpg(group, Signal::SIGKILL);
-    let end = Instant::now() + grace;
-    while !matches!(
-        events.recv_timeout(end.saturating_duration_since(Instant::now())),
-        Ok(Event::Ended(_)) | Err(_)
-    ) {}
+    let deadline = Instant::now() + grace;
+    while let Ok(event) = events.recv_timeout(deadline.saturating_duration_since(Instant::now())) {
+        if matches!(event, Event::Ended(_)) {
+            break;
+        }
+    }
 }
 
 /// Keeps the first [`STREAM_LIMIT`] bytes of a stream and drops the rest, so that the command goes on.
 pub(super) fn gather(
     mut stream: Option<impl Read + Send + 'static>,
-    report: mpsc::Sender<Event>,
+    sender: mpsc::Sender<Event>,
 ) -> Arc<Mutex<Vec<u8>>> {
-    let kept = Arc::new(Mutex::new(Vec::new()));
-    let buffer = Arc::clone(&kept);
+    let captured = Arc::new(Mutex::new(Vec::new()));
+    let buffer = Arc::clone(&captured);
     thread::spawn(move || {
         let mut chunk = [0; 8192];
         while let Some(stream) = stream.as_mut() {
@@ -292,17 +308,16 @@ pub(super) fn gather(
                 Ok(0) => break,
                 Ok(count) => {
                     let mut buffer = buffer.lock().unwrap_or_else(PoisonError::into_inner);
-                    let room = STREAM_LIMIT - buffer.len();
-                    buffer.extend_from_slice(&chunk[..count.min(room)]);
+                    let capacity = STREAM_LIMIT - buffer.len();
+                    buffer.extend_from_slice(&chunk[..count.min(capacity)]);
                 }
                 Err(error) if error.kind() == ErrorKind::Interrupted => {}
                 Err(_) => break,
             }
         }
-        // Nobody may be listening any more.
-        drop(report.send(Event::StreamClosed));
+        send(&sender, Event::StreamClosed);
     });
-    kept
+    captured
 }
 
 #[cfg(test)]
@@ -315,7 +330,7 @@ mod tests {
         let call = Command::new("sh")
             .args(["-c", "cat; echo two >&2; exit 7"])
             .stdin("one");
-        let output = Host::unchecked(|_| ()).output(&call).unwrap();
+        let output = Host::unrestricted().output(&call).unwrap();
         assert_eq!(
             output,
             Output {
@@ -328,7 +343,7 @@ mod tests {
 
     #[test]
     fn an_exit_code_is_an_error_with_the_end_of_standard_error() {
-        let error = Host::unchecked(|_| ())
+        let error = Host::unrestricted()
             .run(&Command::new("sh").args(["-c", "echo no such disk >&2; exit 3"]))
             .unwrap_err();
         assert_eq!(
@@ -343,7 +358,7 @@ mod tests {
         let call = Command::new("sh")
             .args(["-c", "sleep 60 & wait"])
             .limit(Duration::from_millis(200));
-        let error = Host::unchecked(|_| ()).run(&call).unwrap_err();
+        let error = Host::unrestricted().run(&call).unwrap_err();
         assert!(format!("{error:#}").contains("was killed"), "{error:#}");
         assert!(start.elapsed() < Duration::from_secs(30));
     }
@@ -351,9 +366,9 @@ mod tests {
     #[test]
     fn a_command_that_is_asked_to_stop_is_killed_with_its_children_and_gone() {
         let stop = Cancel::default();
-        let host = Host::unchecked(|_| ()).stopped_by(&stop);
-        let folder = tempfile::tempdir().unwrap();
-        let fifo = folder.path().join("pid");
+        let host = Host::unrestricted().stopped_by(&stop);
+        let directory = tempfile::tempdir().unwrap();
+        let fifo = directory.path().join("pid");
         assert!(
             std::process::Command::new("mkfifo")
                 .arg(&fifo)
@@ -375,10 +390,10 @@ mod tests {
             child
         });
         // Only the end of the command itself was awaited; its children may take a moment longer.
-        let end = Instant::now() + Duration::from_secs(30);
+        let deadline = Instant::now() + Duration::from_secs(30);
         let state = || std::fs::read_to_string(format!("/proc/{child}/stat")).unwrap_or_default();
         while !(state().is_empty() || state().contains(") Z ")) {
-            assert!(Instant::now() < end, "{}", state());
+            assert!(Instant::now() < deadline, "{}", state());
             thread::yield_now();
         }
         assert_eq!(
@@ -389,7 +404,7 @@ mod tests {
 
     #[test]
     fn a_command_ends_with_the_conversation_that_it_belongs_to() {
-        let host = Host::unchecked(|_| ());
+        let host = Host::unrestricted();
         let conversation = host
             .converse(&Command::new("sh").args(["-c", "read word; exit 3"]))
             .unwrap();
@@ -413,7 +428,7 @@ mod tests {
     fn a_daemon_left_behind_does_not_hold_the_call_up() {
         let start = Instant::now();
         let call = Command::new("sh").args(["-c", "echo started; sleep 20 & echo $! >&2"]);
-        let output = Host::unchecked(|_| ()).run(&call).unwrap();
+        let output = Host::unrestricted().run(&call).unwrap();
         assert_eq!(output.stdout, "started\n");
         assert!(start.elapsed() < Duration::from_secs(15));
         let daemon = Pid::from_raw(output.complaint().parse().unwrap());
@@ -423,7 +438,7 @@ mod tests {
     #[test]
     fn a_missing_program_has_its_own_class() {
         assert_fails(
-            Host::unchecked(|_| ()).run(&Command::new("/nowhere/at-all")),
+            Host::unrestricted().run(&Command::new("/nowhere/at-all")),
             Class::MissingTool,
             "",
         );

@@ -1,7 +1,7 @@
-//! The one way to run a command.
+//! All commands are run through this module.
 //!
-//! Every call goes through [`Runner`], so that a test can record instead of run, and through the [`table`] of
-//! programs and options that the target has: a call outside it is an error, also in a test.
+//! A [`Runner`] lets a test record commands instead of running them. Each is checked against the
+//! [`table`] of programs and options that the target has; anything else is an error, in tests too.
 
 mod cancel;
 mod conversation;
@@ -19,13 +19,12 @@ pub use cancel::Cancel;
 pub use conversation::Dialog;
 pub use host::Host;
 
-/// How long a command may take when a call says nothing else.
 pub const DEFAULT_LIMIT: Duration = Duration::from_mins(2);
 
-/// How long to wait for the end of a killed command. Only one that hangs in the kernel takes longer.
+/// How long to wait for a killed command to exit. Only one that hangs in the kernel takes longer.
 const KILL_GRACE: Duration = Duration::from_secs(10);
 
-/// One command: program, arguments, standard input and time limit. Secrets go to standard input, which is
+/// A program with its arguments, standard input and timeout. Secrets go to standard input, which is
 /// never logged, and never into an argument.
 #[derive(Clone, Debug)]
 pub struct Command {
@@ -41,7 +40,7 @@ pub struct Command {
 }
 
 impl Command {
-    /// A call of `program`, looked up in `PATH` unless it holds a slash.
+    /// `program` is looked up in `PATH` unless it contains a slash.
     pub fn new(program: impl Into<String>) -> Self {
         Self {
             program: program.into(),
@@ -56,21 +55,19 @@ impl Command {
         }
     }
 
-    /// Adds one argument.
     #[must_use]
     pub fn arg(mut self, arg: impl Into<String>) -> Self {
         self.args.push(arg.into());
         self
     }
 
-    /// Adds arguments.
     #[must_use]
     pub fn args<S: Into<String>>(mut self, args: impl IntoIterator<Item = S>) -> Self {
         self.args.extend(args.into_iter().map(Into::into));
         self
     }
 
-    /// The same call with another program in front of it, as `ip netns exec NAME` or `chroot DIR`.
+    /// Wraps this command in another program, such as `ip netns exec NAME` or `chroot DIR`.
     #[must_use]
     pub fn behind(&self, program: &str, args: &[String]) -> Self {
         let args = args
@@ -86,7 +83,7 @@ impl Command {
         }
     }
 
-    /// Gives the command `bytes` on standard input instead of nothing.
+    /// Feeds `bytes` to standard input, which is otherwise empty.
     #[must_use]
     pub fn stdin(mut self, bytes: impl Into<Vec<u8>>) -> Self {
         self.stdin = Some(bytes.into());
@@ -100,31 +97,29 @@ impl Command {
         self
     }
 
-    /// Sets how long to wait for the end of a killed command, if the default of 10 s is too long.
+    /// How long to wait for the command to exit once killed, if the default of 10 s is too long.
     #[must_use]
     pub fn grace(mut self, grace: Duration) -> Self {
         self.grace = grace;
         self
     }
 
-    /// Sets a variable of the command's environment.
     #[must_use]
     pub fn env(mut self, name: impl Into<String>, value: impl Into<OsString>) -> Self {
         self.env.push((name.into(), value.into()));
         self
     }
 
-    /// Starts the command in `folder` instead of ours.
     #[must_use]
-    pub fn inside(mut self, folder: &'static str) -> Self {
-        self.folder = Some(folder);
+    pub fn inside(mut self, directory: &'static str) -> Self {
+        self.folder = Some(directory);
         self
     }
 
-    /// Kills the command and its children once `gone` is requested; the error then says `why`.
+    /// Kills the command and its children once `token` is cancelled; the error then gives `reason`.
     #[must_use]
-    pub fn until(mut self, gone: Cancel, why: &'static str) -> Self {
-        self.until = Some((gone, why));
+    pub fn until(mut self, token: Cancel, reason: &'static str) -> Self {
+        self.until = Some((token, reason));
         self
     }
 
@@ -136,26 +131,25 @@ impl Command {
         self
     }
 
-    /// The program's name without its folder.
+    /// The program's name without its directory.
     pub fn program(&self) -> &str {
         self.program.rsplit('/').next().unwrap_or(&self.program)
     }
 
-    /// The arguments.
     pub fn arguments(&self) -> &[String] {
         &self.args
     }
 
-    /// The whole line as a shell would take it, for logs and errors.
+    /// The command line with shell quoting, for logs and errors.
     pub fn line(&self) -> String {
         let mut line = self.program.clone();
         for arg in &self.args {
-            let plain = !arg.is_empty()
+            let is_plain = !arg.is_empty()
                 && arg
                     .chars()
                     .all(|c| c.is_ascii_alphanumeric() || "-_=./:,+@%".contains(c));
             line.push(' ');
-            if plain {
+            if is_plain {
                 line.push_str(arg);
             } else {
                 line.push('\'');
@@ -166,8 +160,8 @@ impl Command {
         line
     }
 
-    /// Why this call failed, on one line. That is [`Output::complaint`], after the reasons that
-    /// [`Command::explained_by`] finds on standard output.
+    /// Why the command failed, on one line: the reasons that [`Command::explained_by`] finds on standard
+    /// output, followed by [`Output::complaint`].
     fn complaint(&self, output: &Output) -> String {
         let mut parts = (self.find_reasons)(&output.stdout);
         parts.push(output.complaint());
@@ -177,16 +171,16 @@ impl Command {
 
     /// As [`Output::failure`], with the reasons from standard output.
     pub fn failure(&self, output: &Output) -> String {
-        let complaint = self.complaint(output);
-        if output.code == 0 || complaint.is_empty() {
+        let summary = self.complaint(output);
+        if output.code == 0 || summary.is_empty() {
             output.failure()
         } else {
-            complaint
+            summary
         }
     }
 }
 
-/// What a finished command left: its exit code and both streams, as text.
+/// The exit code and both streams of a finished command.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Output {
     /// The exit code, or 128 + N after signal N.
@@ -209,31 +203,27 @@ impl Output {
             .map_or(0, |(at, _)| at);
         text[start..].replace('\n', "; ")
     }
-}
 
-impl Output {
-    /// What went wrong, in words: nothing after exit code 0, else [`Output::complaint`], or the exit code if
-    /// there is none.
+    /// Describes a failure: [`Output::complaint`], or the exit code if standard error is empty. Empty after
+    /// exit code 0.
     pub fn failure(&self) -> String {
         match (self.code, self.complaint()) {
             (0, _) => String::new(),
-            (code, complaint) if complaint.is_empty() => format!("exit code {code}"),
-            (_, complaint) => complaint,
+            (code, summary) if summary.is_empty() => format!("exit code {code}"),
+            (_, summary) => summary,
         }
     }
 }
 
-/// Runs commands. Standard input is empty unless the call gives some; both other streams are kept and not
-/// shown.
+/// Runs commands. Their standard output and standard error are captured, not shown.
 pub trait Runner: Sync {
-    /// Runs the call and returns its output whatever its exit code is. An error means that it could not be
-    /// run, or ran longer than its limit.
-    fn output(&self, call: &Command) -> Result<Output>;
+    /// Runs the command and returns its output, whatever its exit code. An error means that it could not
+    /// be started, or timed out.
+    fn output(&self, command: &Command) -> Result<Output>;
 
-    /// Starts the call and returns a connection to the running program. The call's limit covers the whole
-    /// conversation.
-    fn converse(&self, call: &Command) -> Result<Dialog> {
-        anyhow::bail!("`{}` cannot be spoken with here", call.line())
+    /// Starts the command and returns its open streams. Its timeout covers the whole exchange.
+    fn converse(&self, command: &Command) -> Result<Dialog> {
+        anyhow::bail!("`{}` cannot be run interactively here", command.line())
     }
 
     /// The monotonic clock that [`Runner::sleep`] advances. Override both or neither.
@@ -241,22 +231,21 @@ pub trait Runner: Sync {
         crate::clock::monotonic()
     }
 
-    /// Waits for `pause`. An error means that we were asked to stop.
+    /// Sleeps for `pause`. An error means that the runner was cancelled.
     fn sleep(&self, pause: Duration) -> Result<()> {
         std::thread::sleep(pause);
         Ok(())
     }
 
-    /// Runs the call and returns its output; any exit code but 0 is an error that ends with the reason
-    /// that the program gave.
-    fn run(&self, call: &Command) -> Result<Output> {
-        let output = self.output(call)?;
+    /// As [`Runner::output`], but a non-zero exit code is an error that quotes the program's reason.
+    fn run(&self, command: &Command) -> Result<Output> {
+        let output = self.output(command)?;
         if output.code != 0 {
             anyhow::bail!(
                 "`{}` ended with exit code {}: {}",
-                call.line(),
+                command.line(),
                 output.code,
-                call.complaint(&output)
+                command.complaint(&output)
             );
         }
         Ok(output)
@@ -290,8 +279,8 @@ mod tests {
 
     #[test]
     fn a_line_can_be_pasted_into_a_shell() {
-        let call = Command::new("/sbin/mkfs.ext3").args(["-L", "it's", "", "/dev/vdb"]);
-        assert_eq!(call.line(), r"/sbin/mkfs.ext3 -L 'it'\''s' '' /dev/vdb");
-        assert_eq!(call.program(), "mkfs.ext3");
+        let command = Command::new("/sbin/mkfs.ext3").args(["-L", "it's", "", "/dev/vdb"]);
+        assert_eq!(command.line(), r"/sbin/mkfs.ext3 -L 'it'\''s' '' /dev/vdb");
+        assert_eq!(command.program(), "mkfs.ext3");
     }
 }

@@ -1,24 +1,24 @@
-//! A cluster of Proxmox VE as the files of one node show it, with a plain folder in place of the cluster's file system.
+//! A Proxmox VE cluster as one node's files show it, with a plain directory in place of pmxcfs.
 
 use std::fs;
 use std::os::unix::fs::symlink;
 use std::path::Path;
 
-/// Its name, which is the test site's.
+/// The example site's cluster name.
 pub const NAME: &str = "DLLL-CIAS";
 
-/// What `/etc/pve/.members` has on the node `own`: whether there is quorum, and who is online; both are 0 or 1. The first node is at
-/// 10.254.0.1, the others are from 10.254.1.1 on.
+/// The content of `/etc/pve/.members` on the node `own`. `quorate` and each node's "online" are 0 or 1.
+/// The first node has 10.254.0.1, and the others count up from 10.254.1.1.
 pub fn members(own: &str, quorate: u8, nodes: &[(&str, u8)]) -> String {
-    let shown = |(at, (name, online)): (usize, &(&str, u8))| {
-        let address = if at == 0 {
+    let entry = |(index, (name, online)): (usize, &(&str, u8))| {
+        let address = if index == 0 {
             "10.254.0.1".to_owned()
         } else {
-            format!("10.254.1.{at}")
+            format!("10.254.1.{index}")
         };
         format!(r#""{name}": {{"online": {online}, "ip": "{address}"}}"#)
     };
-    let nodes: Vec<String> = nodes.iter().enumerate().map(shown).collect();
+    let nodes: Vec<String> = nodes.iter().enumerate().map(entry).collect();
     let cluster = format!(r#"{{"name": "{NAME}", "quorate": {quorate}}}"#);
     format!(
         r#"{{"nodename": "{own}", "cluster": {cluster}, "nodelist": {{{}}}}}"#,
@@ -26,7 +26,7 @@ pub fn members(own: &str, quorate: u8, nodes: &[(&str, u8)]) -> String {
     )
 }
 
-/// The cluster's list of its nodes, each on a line of its own.
+/// A `cluster.conf` with each node on a line of its own.
 pub fn conf(nodes: &[&str]) -> String {
     let nodes: String = nodes
         .iter()
@@ -37,12 +37,13 @@ pub fn conf(nodes: &[&str]) -> String {
     )
 }
 
-/// Makes the machine below `root` the member `own`, or shows it what has become of its cluster, as [`members`] says it.
+/// Makes the tree below `root` the node `own` of this cluster, or updates its view of the cluster.
 pub fn join(root: &Path, own: &str, quorate: u8, nodes: &[(&str, u8)]) {
     let list = conf(&nodes.iter().map(|(name, _)| *name).collect::<Vec<_>>());
     for path in ["etc/pve/cluster.conf", "etc/cluster/cluster.conf"] {
         put(&root.join(path), &list);
     }
+
     for path in [
         "var/lib/pve-cluster/config.db",
         "var/lib/pve-cluster/corosync.authkey",
@@ -51,6 +52,7 @@ pub fn join(root: &Path, own: &str, quorate: u8, nodes: &[(&str, u8)]) {
             put(&root.join(path), "");
         }
     }
+
     put(&root.join("etc/pve/.members"), members(own, quorate, nodes));
     let mounted = root.join("etc/pve/local");
     if !mounted.is_symlink() {
@@ -59,7 +61,7 @@ pub fn join(root: &Path, own: &str, quorate: u8, nodes: &[(&str, u8)]) {
     }
 }
 
-/// Writes a file below folders that may be missing. Whoever reads it meanwhile sees the old text or the new one.
+/// Writes a file atomically, creating its directories.
 pub fn put(path: &Path, text: impl AsRef<[u8]>) {
     fs::create_dir_all(path.parent().unwrap()).unwrap();
     let new = path.with_extension("new");

@@ -1,12 +1,12 @@
-//! Builds a small tree of files from a fixture: lines of `PATH = CONTENT`, `PATH -> TARGET`, `PATH size BYTES` and `PATH/`;
-//! `\n` and `\t` in a content are what they are in Rust, and a line that begins with blanks goes on with the content
-//! above.
+//! Builds a small file tree from a fixture.
+//!
+//! Each line is `PATH = CONTENT`, `PATH -> TARGET`, `PATH size BYTES` or `PATH/`. In the content, `\n`
+//! and `\t` are escapes, and an indented line continues the content above it.
 
 use std::fmt::Write;
 use std::path::Path;
 
-
-/// A machine's files in a folder that goes with this value.
+/// A machine's files in a temporary directory.
 pub struct Tree(tempfile::TempDir);
 
 impl Tree {
@@ -26,7 +26,7 @@ impl Tree {
         Self::within(&std::env::temp_dir(), text)
     }
 
-    /// The same, in a folder below `parent`.
+    /// As [`Tree::from_text`], in a directory below `parent`.
     pub fn within(parent: &Path, text: &str) -> Self {
         let mut joined = String::new();
         for line in text
@@ -39,45 +39,47 @@ impl Tree {
                 write!(joined, "\n{line}").unwrap();
             }
         }
-        let folder = tempfile::tempdir_in(parent).unwrap();
+
+        let directory = tempfile::tempdir_in(parent).unwrap();
         for line in joined.lines().filter(|line| !line.is_empty()) {
-            entry(folder.path(), line);
+            entry(directory.path(), line);
         }
-        let database = folder.path().join("var/lib/pve-cluster/config.db");
-        if folder.path().join("etc/pve/local").is_symlink() && !database.exists() {
-            // The cluster's file system is mounted, and keeps on the disk what is in it.
-            entry(folder.path(), "/var/lib/pve-cluster/config.db size 0");
+
+        let database = directory.path().join("var/lib/pve-cluster/config.db");
+        if directory.path().join("etc/pve/local").is_symlink() && !database.exists() {
+            // A mounted pmxcfs always has its database on disk.
+            entry(directory.path(), "/var/lib/pve-cluster/config.db size 0");
         }
-        Self(folder)
+        Self(directory)
     }
 
-    /// Where the files are.
     pub fn path(&self) -> &Path {
         self.0.path()
     }
 }
 
-fn entry(folder: &Path, line: &str) {
-    let place = |path: &str| {
-        let path = folder.join(path.trim().trim_start_matches('/'));
+fn entry(directory: &Path, line: &str) {
+    let prepare = |path: &str| {
+        let path = directory.join(path.trim().trim_start_matches('/'));
         std::fs::create_dir_all(path.parent().unwrap()).unwrap();
         path
     };
+
     if let Some((path, content)) = line.split_once(" = ") {
         std::fs::write(
-            place(path),
+            prepare(path),
             content.replace("\\n", "\n").replace("\\t", "\t") + "\n",
         )
         .unwrap();
     } else if let Some((path, target)) = line.split_once(" -> ") {
-        std::os::unix::fs::symlink(target.trim(), place(path)).unwrap();
+        std::os::unix::fs::symlink(target.trim(), prepare(path)).unwrap();
     } else if let Some((path, size)) = line.split_once(" size ") {
-        std::fs::File::create(place(path))
+        std::fs::File::create(prepare(path))
             .unwrap()
             .set_len(size.parse().unwrap())
             .unwrap();
     } else if let Some(path) = line.strip_suffix('/') {
-        std::fs::create_dir_all(place(path)).unwrap();
+        std::fs::create_dir_all(prepare(path)).unwrap();
     } else {
         panic!("a line of the fixture is none of the kinds: {line}");
     }

@@ -1,7 +1,7 @@
 //! Chooses the driver behind `/dev/watchdog`.
 //!
-//! Kernel 2.6.32 has one such device, and the first driver that is loaded gets it. udev loads that of the hardware at
-//! each boot, so `softdog` has to take its place.
+//! Kernel 2.6.32 has only one such device, and the first driver to load gets it. udev loads the
+//! hardware's driver at each boot, so `softdog` has to displace it.
 
 use super::DEVICE;
 use crate::files;
@@ -10,19 +10,21 @@ use crate::system::Sysroot;
 
 const SOFTDOG: &str = "softdog";
 
-/// The hardware drivers that were unloaded since the boot, one on each line.
+/// The hardware drivers that were unloaded since the boot, one per line.
 const UNLOADED: &str = "/run/cias/watchdog-drivers";
 
 /// Gives the device to the hardware's driver or to `softdog`. The watchdog must not be armed.
 ///
-/// Nothing fails here. A driver that is in use stays, and its watchdog is used; without any, `Watchdog::arm` says so.
+/// This never fails. A driver that is in use stays, and its watchdog is used; if there is none,
+/// `Watchdog::arm` reports that.
 pub fn load_driver(root: &Sysroot, runner: &dyn Runner, wants_hardware: bool) {
-    let modprobe = |words: &[&str]| {
-        let _ = runner.output(
-            &Command::new("modprobe")
-                .arg("-q")
-                .args(words.iter().copied()),
-        );
+    let modprobe = |args: &[&str]| {
+        let command = Command::new("modprobe")
+            .arg("-q")
+            .args(args.iter().copied());
+        if let Err(error) = runner.run(&command) {
+            log::debug!("watchdog: {error:#}");
+        }
     };
     let unload_softdog = || {
         if is_loaded(root, SOFTDOG) {
@@ -36,13 +38,17 @@ pub fn load_driver(root: &Sysroot, runner: &dyn Runner, wants_hardware: bool) {
             for driver in unloaded.lines() {
                 modprobe(&[driver]);
             }
-            let _ = files::remove(&root.path(UNLOADED));
+            if let Err(error) = files::remove(&root.path(UNLOADED)) {
+                log::warn!("watchdog: {error:#}");
+            }
         }
     } else {
         let drivers = loaded_hardware_drivers(root);
         if !drivers.is_empty() {
-            let _ = files::write(&root.path(UNLOADED), drivers.join("\n"), 0o644);
-            // Newer kernels may have both, and then `softdog` has the second device.
+            if let Err(error) = files::write(&root.path(UNLOADED), drivers.join("\n"), 0o644) {
+                log::warn!("watchdog: {error:#}");
+            }
+            // Newer kernels can load both, and then `softdog` has the second device.
             unload_softdog();
             for driver in &drivers {
                 modprobe(&["-r", driver]);
@@ -57,7 +63,7 @@ pub fn load_driver(root: &Sysroot, runner: &dyn Runner, wants_hardware: bool) {
     }
 }
 
-/// Of all watchdog modules that the running kernel comes with, those that are loaded, except `softdog`.
+/// The loaded watchdog modules of the running kernel, except `softdog`.
 fn loaded_hardware_drivers(root: &Sysroot) -> Vec<String> {
     let release = root
         .attribute("/proc/sys/kernel/osrelease")
@@ -67,7 +73,7 @@ fn loaded_hardware_drivers(root: &Sysroot) -> Vec<String> {
         .iter()
         .filter_map(|file| Some(file.split_once(".ko")?.0.replace('-', "_")));
 
-    // The module `watchdog` of newer kernels is their common part, and that of IPMI lies in another directory.
+    // In newer kernels, the module `watchdog` is the common core. IPMI's is in another directory.
     modules
         .chain(["ipmi_watchdog".to_owned()])
         .filter(|module| {
@@ -76,7 +82,7 @@ fn loaded_hardware_drivers(root: &Sysroot) -> Vec<String> {
         .collect()
 }
 
-/// Is this module loaded? One that is built into the kernel has no such file, and cannot be unloaded.
+/// A module that is built into the kernel has no such file, and cannot be unloaded either.
 fn is_loaded(root: &Sysroot, module: &str) -> bool {
     root.has(&format!("/sys/module/{module}/initstate"))
 }
@@ -123,7 +129,7 @@ mod tests {
         for driver in DRIVERS {
             let root = tree.root();
             fake = fake.does(&format!("modprobe -q {driver}"), move || {
-                load(&root, driver)
+                load(&root, driver);
             });
             let root = tree.root();
             fake = fake.does(&format!("modprobe -q -r {driver}"), move || {
