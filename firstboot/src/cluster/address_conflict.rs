@@ -175,7 +175,10 @@ fn probe_for_conflict(
             }
         }
 
-        progress.asked(saw_first_packet, port_delay::now() >= forwards_at);
+        progress.asked(
+            saw_first_packet,
+            cias_host::clock::monotonic() >= forwards_at,
+        );
         if !progress.is_open && progress.questions == QUESTIONS && !has_logged_wait {
             has_logged_wait = true;
             log::info!(

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use nix::time::ClockId;
+use cias_host::clock;
 
 use crate::host::port;
 use crate::host::system::Sysroot;
@@ -12,14 +12,6 @@ use crate::state::runtime;
 /// After this time the switch port is assumed to forward.
 pub const LONGEST: Duration = Duration::from_secs(45);
 
-/// The time since the boot, by a clock that all processes share and nobody can set.
-pub fn now() -> Duration {
-    ClockId::CLOCK_MONOTONIC
-        .now()
-        .map(Duration::from)
-        .unwrap_or_default()
-}
-
 /// The end of the forwarding delay as the agent publishes it, in seconds since the boot; `None`
 /// without a link. A value that was already `published` stays. `time_scale` divides the delay.
 pub fn told(root: &Sysroot, published: Option<u64>, time_scale: u32) -> Option<u64> {
@@ -27,7 +19,7 @@ pub fn told(root: &Sysroot, published: Option<u64>, time_scale: u32) -> Option<u
     if !port::has_carrier(root, port::BOND) {
         return None;
     }
-    Some(published.unwrap_or_else(|| (now() + LONGEST / time_scale).as_secs() + 1))
+    Some(published.unwrap_or_else(|| (clock::monotonic() + LONGEST / time_scale).as_secs() + 1))
 }
 
 /// Until when the switch port may block, as time since the boot. Only a running agent knows when
@@ -38,7 +30,7 @@ pub fn until(root: &Sysroot) -> Duration {
         .flatten()
         .filter(|agent| agent.running);
     let known = agent.and_then(|agent| agent.published.deaf_until);
-    known.map_or_else(|| now() + LONGEST, Duration::from_secs)
+    known.map_or_else(|| clock::monotonic() + LONGEST, Duration::from_secs)
 }
 
 #[cfg(test)]
@@ -74,7 +66,7 @@ mod tests {
         ] {
             published.write(&root).unwrap();
             assert_eq!(until(&root) == Duration::from_secs(7), is_known);
-            assert!(is_known || until(&root) > now() + LONGEST / 2);
+            assert!(is_known || until(&root) > clock::monotonic() + LONGEST / 2);
         }
     }
 
@@ -89,6 +81,9 @@ mod tests {
             "the link did not change"
         );
         let opens = told(&tree("1").root(), None, 9).unwrap();
-        assert!((5..=7).contains(&(opens - now().as_secs())), "{opens}");
+        assert!(
+            (5..=7).contains(&(opens - clock::monotonic().as_secs())),
+            "{opens}"
+        );
     }
 }
