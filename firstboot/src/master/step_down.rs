@@ -2,8 +2,6 @@
 //! keepalived, the enrolment service, the founder's address and the metadata server. Clients must
 //! reach only the other founder.
 
-use anyhow::Result;
-
 use super::ended::Ended;
 use super::services::{self, Occasion};
 use crate::host::system::System;

@@ -48,8 +48,9 @@ impl Verdict {
             Self::Old(age) => {
                 let when = age.map_or("before this boot".to_owned(), |age| format!("{age} s ago"));
                 Some(format!(
-                    "the agent found out {when} for the last time whether this node may be Master, and that holds for {HOLDS} s: `cias status` tells whether it \
-                     runs, /var/log/cias/agent.log what keeps it"
+                    "the agent found out {when} for the last time whether this node may be Master, \
+                     and that holds for {HOLDS} s: `cias status` tells whether it runs, \
+                     /var/log/cias/agent.log what keeps it"
                 ))
             }
         }
@@ -102,8 +103,8 @@ pub fn read(root: &Sysroot) -> Result<Option<Verdict>> {
 }
 
 fn judge(stored: Found, now: &Moment) -> Verdict {
-    let age = if found.boot == now.boot {
-        now.seconds.checked_sub(found.from)
+    let age = if stored.boot == now.boot {
+        now.seconds.checked_sub(stored.from)
     } else {
         None
     };

@@ -10,7 +10,7 @@ use super::config::{self, Config};
 use super::volume::NAS;
 use crate::host::mounts;
 use crate::host::outcome::Class;
-use crate::host::runner::{Command, Host};
+use crate::host::runner::Command;
 use crate::host::system::{Sysroot, System};
 use crate::services::backup::{self, choose};
 use crate::services::guests::own::Kind;

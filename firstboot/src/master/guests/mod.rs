@@ -35,7 +35,7 @@ pub mod taken_from;
 pub mod takeover;
 #[cfg(test)]
 mod tests;
-pub mod volume;
+pub use cias_platform::guests::volume; // shim
 
 pub use cias_election::master::life; // shim
 pub use cias_election::master::terms; // shim

@@ -11,6 +11,9 @@ use crate::services::guests::own::Kind;
 /// The memory that a node keeps for itself.
 const RESERVE: u64 = 1024;
 
+const NO_ARCHIVE: &str =
+    "a disk of it is on that machine, and no archive of it was found on MooseFS or a NAS";
+
 /// The free memory of the reachable nodes. We add it up ourselves, because the figures of Proxmox
 /// VE lag.
 #[derive(Clone, Debug)]
@@ -52,7 +55,7 @@ impl Room {
         let method = if guest.disks == Disks::Shared {
             Way::Shared
         } else {
-            let archive = newest_archive().ok_or("a disk of it is on that machine, and no archive of it was found on MooseFS or a NAS")?;
+            let archive = newest_archive().ok_or(NO_ARCHIVE)?;
             Way::Restore(archive)
         };
         Ok((self.choose(id, guest.memory)?, method))

@@ -171,7 +171,7 @@ impl Steward {
     /// Adds a line to the log.
     fn note(&self, line: &str) {
         // A log that cannot be opened, as on a full disk, must not hold up a failover.
-        let _ = self.logged(|system| {
+        let _ = self.logged(|_| {
             log::debug!("{line}");
             Ok(())
         });

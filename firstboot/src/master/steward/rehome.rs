@@ -250,11 +250,11 @@ impl Rehoming {
 /// The guests of the node `name`, and those that it was restoring. rgmanager takes care of its own
 /// guests.
 fn stranded(root: &Sysroot, name: &str, open: &[Move]) -> Result<Vec<Stranded>> {
-    let managed = conf::managed_guests(root);
+    let rgmanager_guests = conf::managed_guests(root);
     let mut guests = Vec::new();
 
     for kind in Kind::ALL {
-        for id in config::owned_of(root, name, kind)?.difference(&managed) {
+        for id in config::owned_of(root, name, kind)?.difference(&rgmanager_guests) {
             let config = Config::read(root, &kind.file(name, *id))?;
             let open = open.iter().find(|guest_move| guest_move.id == *id).cloned();
             guests.push(Stranded {

@@ -5,9 +5,10 @@ use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
 use anyhow::Result;
+use cias_platform::cluster::liveness;
 
 use super::{CALM, Steward, locked};
-use crate::cluster::{conf, ledger_store, members, mismatch};
+use crate::cluster::{conf, ledger_store, mismatch};
 use crate::election::MachineId;
 use crate::election::ledger::State;
 use crate::host::clock;
@@ -138,7 +139,7 @@ fn read_members(root: &Sysroot) -> Option<BTreeSet<MachineId>> {
         .filter(|entry| entry.state == State::Member && names.contains(&entry.place.name))
         .filter(|entry| !root.has(&mismatch::published_file(&entry.place.name)));
 
-    if !members::is_writable(root) || pause::check(root).is_err() {
+    if !liveness::is_writable(root) || pause::check(root).is_err() {
         return None;
     }
     Some(voters.map(|entry| entry.machine).collect())

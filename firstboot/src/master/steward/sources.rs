@@ -10,7 +10,6 @@ use super::{Steward, locked};
 use crate::election::MachineId;
 use crate::host::failpoint::{Precaution, is_left_out};
 use crate::host::files;
-use crate::host::system::System;
 use crate::master::guard::state::Phase;
 use crate::master::guard::view::View;
 use crate::master::guard::wire::Card;

@@ -78,7 +78,7 @@ fn read_terms(manager: &Steward, own_name: &str) -> Result<Terms> {
         None
     };
 
-    let managed = conf::managed_guests(root);
+    let rgmanager_guests = conf::managed_guests(root);
     let running = processes::running(root);
     let mut guests = BTreeMap::new();
     for id in config::owned(root, own_name)? {
@@ -86,7 +86,7 @@ fn read_terms(manager: &Steward, own_name: &str) -> Result<Terms> {
             // The configuration cannot be read just now.
             Err(_) => previous.handling(id),
             // rgmanager fences this node before it starts its guests elsewhere.
-            Ok(_) if managed.contains(&id) => Handling::Pinned,
+            Ok(_) if rgmanager_guests.contains(&id) => Handling::Pinned,
             Ok(guest) => {
                 let was_started_paused =
                     |process: &_| processes::was_started_paused(root, *process);

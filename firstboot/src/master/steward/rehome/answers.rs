@@ -157,7 +157,6 @@ mod tests {
     use std::sync::Arc;
 
     use super::*;
-    use crate::cluster::liveness::tests::{freeze, member};
     use crate::master::guard::state::Phase;
     use crate::master::guard::view::{self, Report, tests::alone};
     use crate::master::guests::config;
@@ -166,6 +165,7 @@ mod tests {
     use crate::state::role::VIEW;
     use crate::tree::Tree;
     use crate::tree::cluster::put;
+    use cias_platform::cluster::liveness::testing::{freeze, member};
 
     const ME: MachineId = MachineId([0; 16]);
 

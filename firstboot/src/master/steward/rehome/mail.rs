@@ -82,7 +82,7 @@ impl Outbox {
         self.waits_since = None;
 
         send(manager, &lines);
-        manager.logged(|system| {
+        manager.logged(|_| {
             for line in &lines {
                 log::debug!("guests: {line}");
             }
@@ -111,7 +111,7 @@ fn in_progress(root: &Sysroot, view: &View, open: Vec<Move>) -> Result<Vec<Move>
         {
             // The guest's old node came back before it was taken, or the administrator has moved
             // it.
-            each.remove(root)?;
+            guest_move.remove(root)?;
         }
     }
     Ok(in_progress)
