@@ -275,6 +275,7 @@ mod tests {
         let (master, mut console) = pair();
         // Stay in raw mode between the prompts, so that no key is held back for a line end.
         cfmakeraw(&mut console.terminals[0].settings);
+        console.raw(false);
         let offering = std::thread::spawn(move || console.offer_shell());
 
         for key in [b"x", b"R", b"r"] {
