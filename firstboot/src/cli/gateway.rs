@@ -42,8 +42,8 @@ pub fn changes(examples: &[&str]) -> String {
 pub enum Gateway {
     /// Report everything that is wrong in a router.toml
     ///
-    /// Each finding has its line and column. Warnings, such as an expiry date that has passed, go to
-    /// standard error.
+    /// Each finding has its line and column. Warnings, such as an expiry date that has passed, go
+    /// to standard error.
     #[command(after_long_help = reads(&["cias gateway check", "cias gateway check router.toml --json"]))]
     Check(Reading),
     /// Generate the files for firewall, proxy and DNS, without applying them
@@ -78,8 +78,8 @@ pub enum Gateway {
     Apply(Reading),
     /// Add, change or remove a guest
     ///
-    /// The guest's address and ports follow from its ID: 101 has 10.0.1.1 and the ports 101xx. Needs
-    /// root.
+    /// The guest's address and ports follow from its ID: 101 has 10.0.1.1 and the ports 101xx.
+    /// Needs root.
     #[command(after_long_help = changes(&[
         "cias gateway vm add 101 --domain www.example.com",
         "cias gateway vm set 101 --set services.rdp.enable=true",
@@ -269,7 +269,8 @@ pub fn words(name: &OsStr) -> Option<Vec<OsString>> {
 }
 
 pub fn dispatch(root: &Sysroot, command: Gateway) -> Result<()> {
-    // Only the gateway VM runs programs for these commands, and the list of allowed programs is a node's.
+    // Only the gateway VM runs programs for these commands, and the list of allowed programs is a
+    // node's.
     let host = Host::unrestricted();
     let system = &System::new(root.clone(), &host);
 

@@ -13,8 +13,8 @@ pub struct Run {
     pub stage: Option<Stage>,
     /// Write the host name and network files again
     ///
-    /// Without this option they are written only once, so that manual changes survive. The new files
-    /// take effect at the next reboot.
+    /// Without this option they are written only once, so that manual changes survive. The new
+    /// files take effect at the next reboot.
     #[arg(long)]
     pub again: bool,
 }
@@ -29,8 +29,9 @@ pub struct Setup {
     pub yes: bool,
     /// Leave the join key in the site file
     ///
-    /// Without this option the key is removed from the site file, and from a separate file of secrets,
-    /// once this node has joined. A file on another file system, such as a USB drive, is never changed.
+    /// Without this option the key is removed from the site file, and from a separate file of
+    /// secrets, once this node has joined. A file on another file system, such as a USB drive, is
+    /// never changed.
     #[arg(long)]
     pub keep_file: bool,
 }

@@ -11,8 +11,8 @@ use crate::master::guard::wire::WITNESS_PORT;
 pub struct Promote {
     /// Become the Master without a majority
     ///
-    /// For the last node of a cluster whose other nodes are off for good. Says what it will do, and asks
-    /// you to type the cluster's name.
+    /// For the last node of a cluster whose other nodes are off for good. Says what it will do, and
+    /// asks you to type the cluster's name.
     #[arg(long)]
     pub alone: bool,
 }

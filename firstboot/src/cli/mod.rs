@@ -30,8 +30,8 @@ pub use simulate::{Simulate, SimulateGuard, SimulatePart};
 /// Sets up and operates a node of a Proxmox VE cluster
 ///
 /// A node sets itself up at every boot, so most days you need only `status` and `doctor`.
-/// `cias-firstboot` is the same program. Results go to standard output and errors to standard error,
-/// one line each. The logs are in /var/log/cias.
+/// `cias-firstboot` is the same program. Results go to standard output and errors to standard
+/// error, one line each. The logs are in /var/log/cias.
 #[derive(Debug, Parser)]
 #[command(name = "cias", version, max_term_width = 80, after_help = EXIT_CODES)]
 #[command(help_template = help::template())]
@@ -68,7 +68,8 @@ Examples:
     Run(Run),
     /// Show what `run` would do, and change nothing
     ///
-    /// Prints every step with what it would do, or `nothing to do`. Needs root, because the site file holds secrets.
+    /// Prints every step with what it would do, or `nothing to do`. Needs root, because the site
+    /// file holds secrets.
     #[command(after_long_help = "\
 Exit codes: 0 shown; 1 not root; 3 /etc/cias/site.toml is missing or wrong;
 6 another `cias` is at work on the disks.
@@ -79,9 +80,9 @@ Examples:
     /// Show the state of this node and the cluster
     ///
     /// Shows this node's name, address and state (pending, working, interrupted, done, failed or
-    /// waiting), with the reason and the remedy. Root also sees all nodes of the cluster. Last come the
-    /// addresses of the web interfaces: of the nodes that are online, or else of the founder, the Master
-    /// and this node. Any user may run it.
+    /// waiting), with the reason and the remedy. Root also sees all nodes of the cluster. Last come
+    /// the addresses of the web interfaces: of the nodes that are online, or else of the founder,
+    /// the Master and this node. Any user may run it.
     #[command(after_long_help = "\
 Exit codes: 0 shown, whatever the state is; 1 the journal is not readable;
 3 another version wrote it.
@@ -92,8 +93,8 @@ Examples:
     Status(Output),
     /// Find the other servers, and create or join the cluster
     ///
-    /// Sends raw Ethernet frames on bond0, or on vmbr0 once that exists, until the site's servers have
-    /// elected a founder or a Master has given this server its name and address. Then it runs
+    /// Sends raw Ethernet frames on bond0, or on vmbr0 once that exists, until the site's servers
+    /// have elected a founder or a Master has given this server its name and address. Then it runs
     /// `cias run`. init keeps the agent running. `cias status` shows its state, and its log is
     /// /var/log/cias/agent.log. Needs root.
     #[command(after_long_help = "\
@@ -105,10 +106,10 @@ Examples:
     Agent(Agent),
     /// Control which servers may join the cluster
     ///
-    /// `enrol.mode` in site.toml says who may join: open (all servers of the site), window (those that
-    /// ask while the window is open), list (those with an entry in [[nodes.machine]]) or approve (those
-    /// that an administrator has approved). Works on any node of a cluster with quorum, and takes effect
-    /// at once. Needs root.
+    /// `enrol.mode` in site.toml says who may join: open (all servers of the site), window (those
+    /// that ask while the window is open), list (those with an entry in [[nodes.machine]]) or
+    /// approve (those that an administrator has approved). Works on any node of a cluster with
+    /// quorum, and takes effect at once. Needs root.
     #[command(after_long_help = "\
 Exit codes: 0 done or shown; 1 it cannot be saved; 3 no such server, or the mode
 does not ask for it; 6 no cluster, or no quorum.
@@ -121,17 +122,17 @@ Examples:
     Enrol(Enrol),
     /// Give guests public names and ports at the gateway VM
     ///
-    /// One file, router.toml, says what the gateway VM forwards, proxies, names and leases. The Master
-    /// keeps the file, every node has a copy in /etc/cias-router, and a change takes effect within
-    /// seconds.
+    /// One file, router.toml, says what the gateway VM forwards, proxies, names and leases. The
+    /// Master keeps the file, every node has a copy in /etc/cias-router, and a change takes effect
+    /// within seconds.
     #[command(subcommand, after_long_help = gateway::changes(&["cias gateway vm add 101 --domain www.example.com", "cias gateway table"]))]
     Gateway(gateway::Gateway),
     /// Run the election daemon, which votes for the Master
     ///
-    /// A node is the Master while a majority has voted for it within the last 3 seconds; otherwise its
-    /// kernel closes the ports of the metadata server. The nodes begin to vote once there are two and each
-    /// runs this daemon. init keeps it running. `cias status` shows the votes, and the log is
-    /// /var/log/cias/master.log. Needs root.
+    /// A node is the Master while a majority has voted for it within the last 3 seconds; otherwise
+    /// its kernel closes the ports of the metadata server. The nodes begin to vote once there are
+    /// two and each runs this daemon. init keeps it running. `cias status` shows the votes, and the
+    /// log is /var/log/cias/master.log. Needs root.
     #[command(after_long_help = "\
 Exit codes: 0 its program or the site file was replaced; 1 not root; 6 the
 daemon runs already.
@@ -144,9 +145,9 @@ Examples:
     Steward,
     /// Be the third voter of a site with two nodes
     ///
-    /// Runs on any Linux outside the cluster, as any user, at the address that `network.witness` names.
-    /// The witness only votes, and knows no secret of the site but its own key. Its last vote is stored
-    /// next to the key, on a disk that must survive a restart.
+    /// Runs on any Linux outside the cluster, as any user, at the address that `network.witness`
+    /// names. The witness only votes, and knows no secret of the site but its own key. Its last
+    /// vote is stored next to the key, on a disk that must survive a restart.
     #[command(after_long_help = "\
 Exit codes: 0 the key is printed; 1 it cannot listen or write; 3 the key is
 missing or wrong; 5 its file of votes is damaged; 6 it runs already.
@@ -157,9 +158,9 @@ Examples:
     Witness(Witness),
     /// Take the Master's routes, or become the Master alone
     ///
-    /// keepalived runs this when the VIP arrives. If the VIP is still here after half a second, traffic
-    /// from the site's WAN address leaves by the upstream router from then on. The metadata server
-    /// follows once this node has the votes. Needs root.
+    /// keepalived runs this when the VIP arrives. If the VIP is still here after half a second,
+    /// traffic from the site's WAN address leaves by the upstream router from then on. The metadata
+    /// server follows once this node has the votes. Needs root.
     #[command(after_long_help = "\
 Exit codes: 0 done, or the address is not here; 1 a command failed;
 3 /etc/cias/site.toml is missing or wrong; 4 a program is missing; with --alone:
@@ -170,8 +171,8 @@ Examples:
     Promote(Promote),
     /// Give up the Master's routes, after the VIP has left
     ///
-    /// keepalived runs this. It removes what `cias promote` added and, in a cluster that does not vote
-    /// yet, stops the metadata server. Refuses while this node holds the VIP. Needs root.
+    /// keepalived runs this. It removes what `cias promote` added and, in a cluster that does not
+    /// vote yet, stops the metadata server. Refuses while this node holds the VIP. Needs root.
     #[command(after_long_help = "\
 Exit codes: 0 done, or nothing was there; 1 a command failed;
 3 /etc/cias/site.toml is missing or wrong; 4 a program is missing; 5 the VIP is
@@ -183,9 +184,9 @@ Examples:
     /// Copy the gateway VM's newest archive to the local disk
     ///
     /// Copies the newest complete archive of guest 100 from /mnt/mfs/backup/dump to
-    /// /var/lib/vz/dump/zentyal.tar.vma, from which the gateway VM is restored if its node dies. Waits for
-    /// a running backup to end. The old copy stays until the new one is complete, and an archive that is
-    /// there already is not copied again. Cron runs this on every node. Needs root.
+    /// /var/lib/vz/dump/zentyal.tar.vma, from which the gateway VM is restored if its node dies.
+    /// Waits for a running backup to end. The old copy stays until the new one is complete, and an
+    /// archive that is there already is not copied again. Cron runs this on every node. Needs root.
     #[command(after_long_help = "\
 Exit codes: 0 taken, there already, or no archive is there yet; 1 it cannot be
 copied, or is no archive; 4 a program is missing; 6 MooseFS is not mounted, or a
@@ -198,9 +199,10 @@ Examples:
     /// On the Master, update the lists of addresses and guests
     ///
     /// Writes the cluster's addresses (cias-network.conf) and its guests with their nodes
-    /// (`pve_master_vmid.conf`) to /data/cias and /mnt/mfs/cias, and copies them to /data/cias on every
-    /// node that is online. Lines that you add to cias-network.conf in the Master's /data/cias are kept.
-    /// Does nothing on other nodes. Cron runs this on every node, every five minutes. Needs root.
+    /// (`pve_master_vmid.conf`) to /data/cias and /mnt/mfs/cias, and copies them to /data/cias on
+    /// every node that is online. Lines that you add to cias-network.conf in the Master's
+    /// /data/cias are kept. Does nothing on other nodes. Cron runs this on every node, every five
+    /// minutes. Needs root.
     #[command(after_long_help = "\
 Exit codes: 0 up to date, or this node is not the Master; 1 a node did not get
 it; 3 /etc/cias/site.toml is missing or wrong; 4 a program is missing; 6 MooseFS
@@ -211,10 +213,10 @@ Examples:
     ExportVms,
     /// Make a node the Master by hand
     ///
-    /// The Master closes its ports and stops its metadata server cleanly, and the other node continues
-    /// without losing a change. Writers wait for some seconds. The new Master has priority 254 until
-    /// `cias release`. The gateway VM is the only guest that moves. Works on any node;
-    /// `dlll_cias-switch_to_master.sh` is the same. Needs root.
+    /// The Master closes its ports and stops its metadata server cleanly, and the other node
+    /// continues without losing a change. Writers wait for some seconds. The new Master has
+    /// priority 254 until `cias release`. The gateway VM is the only guest that moves. Works on any
+    /// node; `dlll_cias-switch_to_master.sh` is the same. Needs root.
     #[command(after_long_help = "\
 Exit codes: 0 the node is the Master; 1 it did not take over; 3 no such node, or
 /etc/cias/site.toml is missing or wrong; 5 refused, and nothing was changed;
@@ -225,8 +227,8 @@ Examples:
     Switch(Switch),
     /// Drop the raised priority that `cias switch` gave
     ///
-    /// The Master stays the Master, unless its own priority is 0, but no longer takes the role back after a failure. Works on any
-    /// node. Needs root.
+    /// The Master stays the Master, unless its own priority is 0, but no longer takes the role back
+    /// after a failure. Works on any node. Needs root.
     #[command(after_long_help = "\
 Exit codes: 0 done, or nothing was to do; 1 a node did not answer;
 3 /etc/cias/site.toml is missing or wrong; 6 the election daemon does not
@@ -237,10 +239,10 @@ Examples:
     Release,
     /// Declare a node dead, so that its guests start elsewhere
     ///
-    /// For guests that do not fail over by themselves, or not yet: those with a local disk (they are
-    /// restored from a backup), containers, those on iSCSI, those of a node without an armed watchdog, and
-    /// all guests in a site with `guests.takeover = "leave"`. Says what will happen, and asks you to type
-    /// the node's name. Needs root.
+    /// For guests that do not fail over by themselves, or not yet: those with a local disk (they
+    /// are restored from a backup), containers, those on iSCSI, those of a node without an armed
+    /// watchdog, and all guests in a site with `guests.takeover = "leave"`. Says what will happen,
+    /// and asks you to type the node's name. Needs root.
     #[command(after_long_help = "\
 Exit codes: 0 the Master has taken it; 3 no such node; 5 the node is heard,
 or another name was typed; 6 there is no Master.
@@ -250,9 +252,10 @@ Examples:
     Dead(Dead),
     /// Resume this node's frozen VMs without a Master's grant
     ///
-    /// A last resort for when the other nodes are off or unreachable. If another node has started one of
-    /// these VMs, or does so later, the VM runs twice and destroys its disks. Says why they are frozen, and
-    /// asks you to type this node's name. Lasts until a Master is heard again. Needs root.
+    /// A last resort for when the other nodes are off or unreachable. If another node has started
+    /// one of these VMs, or does so later, the VM runs twice and destroys its disks. Says why they
+    /// are frozen, and asks you to type this node's name. Lasts until a Master is heard again.
+    /// Needs root.
     #[command(after_long_help = "\
 Exit codes: 0 they run, or none was frozen; 5 one of them runs on another node,
 or another name was typed; 6 this node's election daemon does not answer.
@@ -262,18 +265,19 @@ Examples:
     Thaw,
     /// Decide about chunks that were written in a split brain
     ///
-    /// A node that kept running while another one ran `cias promote --alone` keeps its chunkserver out
-    /// when it returns. Without a decision, this shows how many chunks are affected. Needs root.
+    /// A node that kept running while another one ran `cias promote --alone` keeps its chunkserver
+    /// out when it returns. Without a decision, this shows how many chunks are affected. Needs
+    /// root.
     #[command(after_long_help = rival_chunks::HELP)]
     RivalChunks(rival_chunks::RivalChunks),
     #[command(flatten)]
     Operation(operations::Operation),
     /// Test whether messages reach the administrator
     ///
-    /// A node reports the creation of the cluster, each join and refusal, and its own failures: by mail to
-    /// `notify.mail` (else `site.mail`), and by a POST to `notify.webhook` if the site file has one. A
-    /// message that is not accepted is queued in /var/lib/cias/notify, and the agent retries it for three
-    /// days. Needs root.
+    /// A node reports the creation of the cluster, each join and refusal, and its own failures: by
+    /// mail to `notify.mail` (else `site.mail`), and by a POST to `notify.webhook` if the site file
+    /// has one. A message that is not accepted is queued in /var/lib/cias/notify, and the agent
+    /// retries it for three days. Needs root.
     #[command(after_long_help = "\
 Exit codes: 0 all channels accepted it; 1 not root, or a channel failed for
 good; 3 /etc/cias/site.toml is missing or wrong; 6 a channel did not accept it
@@ -294,9 +298,9 @@ Examples:
     CheckMaster(CheckMaster),
     /// Show this server's hardware
     ///
-    /// Prints hardware, NICs and disks, and what the server lacks to be a Master. Sizes are in MiB and
-    /// GiB, and in JSON in bytes. From the JSON, `cias-builder match` predicts what an installation would
-    /// do here; for that, any Linux will do. Needs root to see everything.
+    /// Prints hardware, NICs and disks, and what the server lacks to be a Master. Sizes are in MiB
+    /// and GiB, and in JSON in bytes. From the JSON, `cias-builder match` predicts what an
+    /// installation would do here; for that, any Linux will do. Needs root to see everything.
     #[command(after_long_help = "\
 Exit codes: 0 shown; 1 the disks cannot be listed.
 
@@ -306,12 +310,12 @@ Examples:
     Facts(Output),
     /// Turn a hand-installed Proxmox VE 3.2 server into a node
     ///
-    /// Does what the unattended installation would have done: checks whether the server may become a
-    /// node, asks for what the site file lacks, shows the plan with every disk that would be formatted,
-    /// and waits for Enter. Then the server gets its name, address, bond and data disks; its old database
-    /// is kept next to the new one. After a power cut or a lost connection, the next boot or call
-    /// continues. Once the node has joined, the join key is removed from it and from the site file.
-    /// `dlll_cias-setup.sh [SITE]` is the same. Needs root.
+    /// Does what the unattended installation would have done: checks whether the server may become
+    /// a node, asks for what the site file lacks, shows the plan with every disk that would be
+    /// formatted, and waits for Enter. Then the server gets its name, address, bond and data disks;
+    /// its old database is kept next to the new one. After a power cut or a lost connection, the
+    /// next boot or call continues. Once the node has joined, the join key is removed from it and
+    /// from the site file. `dlll_cias-setup.sh [SITE]` is the same. Needs root.
     #[command(after_long_help = "\
 Exit codes: 0 done; 1 it failed, or another key than Enter; 3 the site file is
 missing or wrong; 5 refused: the reasons are listed; 6 it waits for a Master,
@@ -323,10 +327,11 @@ Examples:
     Setup(Setup),
     /// Bundle logs and facts for a support request
     ///
-    /// Collects the output of `status`, `facts` and `plan`, the journal, the logs of CIAS and the end of
-    /// the system's, the configuration of network, disks and cluster, and the versions of packages. Keys,
-    /// passwords, hashes and the path of the webhook are redacted; names, addresses and public keys stay.
-    /// manifest.json lists what is missing. Prints the bundle's path. Needs root.
+    /// Collects the output of `status`, `facts` and `plan`, the journal, the logs of CIAS and the
+    /// end of the system's, the configuration of network, disks and cluster, and the versions of
+    /// packages. Keys, passwords, hashes and the path of the webhook are redacted; names, addresses
+    /// and public keys stay. manifest.json lists what is missing. Prints the bundle's path. Needs
+    /// root.
     #[command(after_long_help = "\
 Exit codes: 0 written; 1 not root, or it cannot be written; 5 a file of that
 name is there.
@@ -337,10 +342,11 @@ Examples:
     Support(Support),
     /// Simulate discovery and elections on a faulty network
     ///
-    /// Runs the real code that elects the founder and assigns addresses, while frames are lost, delayed,
-    /// duplicated or replayed by an attacker, nodes fail and the network is cut. Each run follows from its
-    /// seed. Stops at the first run in which two nodes create a cluster at once, an address is given twice
-    /// or a node never settles, and prints that run's events. Changes nothing on this machine.
+    /// Runs the real code that elects the founder and assigns addresses, while frames are lost,
+    /// delayed, duplicated or replayed by an attacker, nodes fail and the network is cut. Each run
+    /// follows from its seed. Stops at the first run in which two nodes create a cluster at once,
+    /// an address is given twice or a node never settles, and prints that run's events. Changes
+    /// nothing on this machine.
     #[command(after_long_help = "\
 Exit codes: 0 all runs held; 1 one did not: its seed and its events are shown.
 
@@ -400,8 +406,8 @@ pub struct Output {
     pub json: bool,
 }
 
-/// Returns the arguments to parse. If the program was called through a link that has the name of one
-/// of the original design's scripts, that name is replaced by the equivalent subcommand.
+/// Returns the arguments to parse. If the program was called through a link that has the name of
+/// one of the original design's scripts, that name is replaced by the equivalent subcommand.
 pub fn arguments(argv: impl IntoIterator<Item = OsString>) -> Vec<OsString> {
     let mut rest = argv.into_iter().peekable();
     let program = rest.next().unwrap_or_default();

@@ -51,16 +51,17 @@ Examples:
     },
     /// Start or end maintenance of a node, or of the whole site
     ///
-    /// The node's running guests and the Master's role move to other nodes, once the node holds no chunk's
-    /// only copy. Until `off` it accepts no guests, raises no alarm and is not removed; then its guests
-    /// come back. Needs root.
+    /// The node's running guests and the Master's role move to other nodes, once the node holds no
+    /// chunk's only copy. Until `off` it accepts no guests, raises no alarm and is not removed;
+    /// then its guests come back. Needs root.
     #[command(after_long_help = help(&["cias maintenance on", "cias maintenance off", "cias maintenance on --site"]))]
     Maintenance {
         /// Whether it begins or ends
         state: State,
         /// Another node than this one, which may be unreachable; `on` only marks it
         node: Option<String>,
-        /// The whole site, for work on a switch: no guest moves or is frozen, and the watchers pause
+        /// The whole site, for work on a switch: no guest moves or is frozen, and the watchers
+        /// pause
         #[arg(long, conflicts_with_all = ["node", "force"])]
         site: bool,
         /// Begin although this node has the only copy of a chunk
@@ -71,8 +72,8 @@ Examples:
     },
     /// Evacuate this node, and leave the cluster for good
     ///
-    /// Moves the node's guests and the Master's role, waits until its chunks are on other nodes, leaves,
-    /// sends a mail and powers off. Needs root.
+    /// Moves the node's guests and the Master's role, waits until its chunks are on other nodes,
+    /// leaves, sends a mail and powers off. Needs root.
     #[command(after_long_help = help(&["cias leave --dry-run", "cias leave --mail night-shift@example.com"]))]
     Leave {
         /// Also mail this address at the end
@@ -86,8 +87,8 @@ Examples:
     },
     /// Take a node out of the cluster for good
     ///
-    /// A node that answers is asked to leave. If the node is off, its guests are first moved or restored;
-    /// if it boots again, it joins as a new node. Works on any node. Needs root.
+    /// A node that answers is asked to leave. If the node is off, its guests are first moved or
+    /// restored; if it boots again, it joins as a new node. Works on any node. Needs root.
     #[command(after_long_help = help(&["cias remove pve-rack-a-1-2"]))]
     Remove {
         /// Its name or address
@@ -97,8 +98,9 @@ Examples:
     },
     /// Go back to the disks that a guest had before a restore
     ///
-    /// A node that returns after its guest was restored elsewhere keeps the old disks under new names. This shuts the guest down, keeps
-    /// its present disks in the same way, and starts it on the old ones. Deletes nothing. Works on any node. Needs root.
+    /// A node that returns after its guest was restored elsewhere keeps the old disks under new
+    /// names. This shuts the guest down, keeps its present disks in the same way, and starts it on
+    /// the old ones. Deletes nothing. Works on any node. Needs root.
     #[command(after_long_help = help(&["cias revert", "cias revert 112-20260310T020001Z-pve-rack-a-1-2"]))]
     Revert {
         /// The copy, as the mail names it; without it, all copies are listed
@@ -108,9 +110,9 @@ Examples:
     },
     /// Create the cluster again, if it cannot be repaired
     ///
-    /// Saves each node's database, creates the cluster on this node from the freshest files, and joins the
-    /// others. Running guests keep running; those whose disks are gone are restored from their newest
-    /// archive. Deletes nothing. Needs root.
+    /// Saves each node's database, creates the cluster on this node from the freshest files, and
+    /// joins the others. Running guests keep running; those whose disks are gone are restored from
+    /// their newest archive. Deletes nothing. Needs root.
     #[command(after_long_help = help(&["cias rebuild --dry-run", "cias rebuild --without pve-rack-a-1-2"]))]
     Rebuild {
         /// A node that is off for good, and is removed; may be repeated
@@ -140,7 +142,8 @@ Examples:
     Site(SiteFile),
     /// Replace the site's secrets on all nodes
     ///
-    /// Afterwards old install media and removed nodes are refused. All nodes must answer. Needs root.
+    /// Afterwards old install media and removed nodes are refused. All nodes must answer. Needs
+    /// root.
     #[command(after_long_help = help(&["cias rotate"]))]
     Rotate {
         /// Where to write the site file for new install media
@@ -151,8 +154,9 @@ Examples:
     },
     /// Turn the authentication of chunkservers on or off
     ///
-    /// New clusters require it from the start. `on` first checks that every node has the code, so all must answer. Connected
-    /// chunkservers stay connected. Version 1.6.27 of the storage cannot do this. Needs root.
+    /// New clusters require it from the start. `on` first checks that every node has the code, so
+    /// all must answer. Connected chunkservers stay connected. Version 1.6.27 of the storage cannot
+    /// do this. Needs root.
     #[command(after_long_help = help(&["cias chunkserver-auth on --dry-run", "cias chunkserver-auth on"]))]
     ChunkserverAuth {
         /// Whether it is required
@@ -162,8 +166,8 @@ Examples:
     },
     /// Install another version of this program on all nodes
     ///
-    /// Goes node by node, the Master last, while guests run. A node that does not work with it gets its old version back, and the rest
-    /// are left alone. Needs root.
+    /// Goes node by node, the Master last, while guests run. A node that does not work with it gets
+    /// its old version back, and the rest are left alone. Needs root.
     #[command(after_long_help = help(&["cias upgrade cias-firstboot_0.2.0_amd64.deb", "cias upgrade --back"]))]
     Upgrade {
         /// The package
@@ -190,7 +194,8 @@ Examples:
 pub enum SiteFile {
     /// Give all nodes this site file
     ///
-    /// Shows what each node would do, then goes node by node, the Master last. All nodes must answer. Needs root.
+    /// Shows what each node would do, then goes node by node, the Master last. All nodes must
+    /// answer. Needs root.
     #[command(after_long_help = help(&["cias site apply site.toml --dry-run"]))]
     Apply {
         /// The new file

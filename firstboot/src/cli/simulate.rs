@@ -38,10 +38,11 @@ pub struct Simulate {
 pub enum SimulatePart {
     /// Simulate the election of the Master
     ///
-    /// Runs the real election daemons and guest leases of 2 to 5 nodes on simulated machines, with and without a witness.
-    /// Nodes join, leave, reboot, hang or do not hear each other, some of them for ever, and an administrator switches,
-    /// promotes and declares nodes dead. There must never be two Masters, and no guest may run twice. A majority that is
-    /// connected for 15 s must have a Master, each healthy node must get its vote back, and frozen guests must thaw.
+    /// Runs the real election daemons and guest leases of 2 to 5 nodes on simulated machines, with
+    /// and without a witness. Nodes join, leave, reboot, hang or do not hear each other, some of
+    /// them for ever, and an administrator switches, promotes and declares nodes dead. There must
+    /// never be two Masters, and no guest may run twice. A majority that is connected for 15 s must
+    /// have a Master, each healthy node must get its vote back, and frozen guests must thaw.
     /// Nothing outside of the program is touched.
     #[command(after_long_help = "\
 Exit codes: 0 nothing was broken; 1 a run broke a promise, and is shown with its seed and schedule.

@@ -88,8 +88,8 @@ pub fn run(local_node: &Member, path: &Path, confirmation: Manner) -> Result<Out
         return Ok(plan);
     }
 
-    // With two virtual router IDs on the wire, two nodes would hold the VIP. So a new ID takes effect
-    // only after keepalived has stopped on all nodes but the Master.
+    // With two virtual router IDs on the wire, two nodes would hold the VIP. So a new ID takes
+    // effect only after keepalived has stopped on all nodes but the Master.
     let changes_vrid = changed_keys.contains(VRID);
     for peer in &members {
         log::info!("{} gets the file", peer.name);

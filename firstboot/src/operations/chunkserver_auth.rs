@@ -1,4 +1,5 @@
-//! `cias chunkserver-auth`: turns the authentication of chunkservers on or off in a running cluster.
+//! `cias chunkserver-auth`: turns the authentication of chunkservers on or off in a running
+//! cluster.
 
 use anyhow::{Context, Result};
 
@@ -30,7 +31,8 @@ pub fn run(local_node: &Member, is_required: bool, confirmation: Manner) -> Resu
         }
     }
 
-    // Turning it off must work while a node is down or has an earlier release: it may be the one that is locked out.
+    // Turning it off must work while a node is down or has an earlier release: it may be the one
+    // that is locked out.
     let mut nodes = local_node.members()?;
     if is_required {
         for node in &nodes {

@@ -28,6 +28,7 @@ const STALLED: Duration = Duration::from_hours(1);
 
 /// This node's chunkserver, if it is connected, and the others that accept chunks.
 pub(super) fn servers(local_node: &Member, server: &Server) -> Result<(Option<Usage>, Vec<Usage>)> {
+    // A draining chunkserver reports the size 0.
     let (own, others): (Vec<_>, Vec<_>) = server
         .usage()?
         .into_iter()

@@ -345,7 +345,8 @@ fn resume(local_node: &Member) -> Result<()> {
     files::remove(&root.path(UNDER_WAY))
 }
 
-/// Migrates a guest of this node. A running guest runs afterwards too: here, if the migration failed.
+/// Migrates a guest of this node. A running guest runs afterwards too: here, if the migration
+/// failed.
 pub fn send(local_node: &Member, planned: &Trip) -> Result<()> {
     let root = local_node.root;
     let runner = local_node.system.runner;

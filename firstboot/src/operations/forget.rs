@@ -25,7 +25,8 @@ use crate::notify::{self, event};
 use crate::services::guests::own::Kind;
 use crate::services::moosefs::chunks::Server;
 
-/// Stays in `/etc/pve` from the first step of a removal to the last, so that any Master can finish it.
+/// Stays in `/etc/pve` from the first step of a removal to the last, so that any Master can finish
+/// it.
 #[derive(Serialize, Deserialize)]
 struct Record {
     farewell: Farewell,
@@ -216,7 +217,8 @@ fn clean(local_node: &Member, entry: &Entry, node_directory: &str) -> Result<Vec
     let kept = format!("{REMOVED_NODES_DIR}/{name}");
     for kind in Kind::ALL.map(Kind::folder) {
         for file in root.names(&format!("{node_directory}/{kind}")) {
-            // The prefix keeps pmxcfs from taking the file for a guest, as it does any `NUMBER.conf`.
+            // The prefix keeps pmxcfs from taking the file for a guest, as it does any
+            // `NUMBER.conf`.
             pmxcfs::write_shared(
                 &root.path(&format!("{kept}/{kind}-{file}")),
                 std::fs::read(root.path(&format!("{node_directory}/{kind}/{file}")))?,

@@ -1,8 +1,8 @@
 //! Keeps a node from going into maintenance while it has the only copy of a chunk.
 //!
-//! The metadata server counts copies, but does not say where they are. It does count the copies on draining disks
-//! apart. So if any chunk is at risk, this node drains its disks: the two counts then differ by the chunks that depend
-//! on this node, and `MooseFS` copies those to other nodes.
+//! The metadata server counts copies, but does not say where they are. It does count the copies on
+//! draining disks apart. So if any chunk is at risk, this node drains its disks: the two counts
+//! then differ by the chunks that depend on this node, and `MooseFS` copies those to other nodes.
 
 use std::time::Duration;
 
@@ -41,7 +41,8 @@ impl Others {
                 continue;
             };
             match (peer.in_maintenance, server.is_connected) {
-                // MooseFS 3 makes no copies while it waits for a chunkserver that was shut down cleanly.
+                // MooseFS 3 makes no copies while it waits for a chunkserver that was shut down
+                // cleanly.
                 (true, false) => {
                     others.obstacle = Some(format!(
                         "{} is in maintenance and off: power it on first",
@@ -75,16 +76,18 @@ pub fn ensure_copied(local_node: &Member) -> Result<bool> {
     let asking =
         "asking MooseFS whether this node has the only copy of a chunk (--force skips that)";
     let usage = server.usage().context(asking)?;
-    if !usage.iter().any(|chunkserver| {
+    let holds_chunks = usage.iter().any(|chunkserver| {
         chunkserver.address == local_node.place.address
             && chunkserver.is_connected
             && chunkserver.held > 0
-    }) {
+    });
+    if !holds_chunks {
         return Ok(false);
     }
 
     let others = Others::of(&local_node.place.name, &peers::all(root), &usage);
     let chunks = server.matrix(true).context(asking)?;
+    // A draining chunkserver reports the size 0.
     let is_another_draining = usage.iter().any(|chunkserver| {
         chunkserver.is_connected && chunkserver.size == 0 && chunkserver.held > 0
     });
@@ -136,10 +139,7 @@ fn wait_for_copies(local_node: &Member, server: &Server, others: &Others) -> Res
                     &format!("MooseFS has copied none for {minutes} minutes"),
                 ));
             }
-            (Some(count @ 1..), _)
-                if last_logged_at
-                    .is_none_or(|last_logged_at| clock::since(last_logged_at) >= TELL) =>
-            {
+            (Some(count @ 1..), _) if last_logged_at.is_none_or(|at| clock::since(at) >= TELL) => {
                 log::info!("chunks whose only safe copy is on this node: {count}");
                 last_logged_at = Some(clock::monotonic());
             }
@@ -185,8 +185,8 @@ pub fn end_drain(local_node: &Member) -> Result<()> {
     local_node.converge()
 }
 
-/// Ends the drain of a maintenance that was ended on another node, or that was interrupted before it began. Returns
-/// whether there was one.
+/// Ends the drain of a maintenance that was ended on another node, or that was interrupted before
+/// it began. Returns whether there was one.
 pub fn end_leftover_drain(local_node: &Member) -> Result<bool> {
     if local_node.root.attribute(DRAINING).as_deref() != Some(FOR_MAINTENANCE) {
         return Ok(false);

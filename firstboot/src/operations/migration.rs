@@ -1,7 +1,8 @@
-//! Predicts what `qm migrate` and `pvectl migrate` will do with a guest, and finds everything that they refuse.
+//! Predicts what `qm migrate` and `pvectl migrate` will do with a guest, and finds everything that
+//! they refuse.
 //!
-//! The rules are those of `QemuMigrate.pm` and `OpenVZMigrate.pm` in Proxmox VE 3.2. Those stop at the first obstacle,
-//! and by then the guest has been shut down and other guests have moved.
+//! The rules are those of `QemuMigrate.pm` and `OpenVZMigrate.pm` in Proxmox VE 3.2. Those stop at
+//! the first obstacle, and by then the guest has been shut down and other guests have moved.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Read;
@@ -187,7 +188,8 @@ impl Inspection<'_> {
             return None;
         }
 
-        // A volume on a directory is `STORAGE:OWNER/FILE`, or `STORAGE:BASE/FILE/OWNER/FILE` for a linked clone.
+        // A volume on a directory is `STORAGE:OWNER/FILE`, or `STORAGE:BASE/FILE/OWNER/FILE` for a
+        // linked clone.
         let parts: Vec<&str> = name.split([':', '/']).collect();
         match parts[..] {
             _ if storage.kind != "dir" => self.refuse(unsupported_storage(name, &storage.kind)),
@@ -266,7 +268,8 @@ impl Inspection<'_> {
         }
     }
 
-    /// Notes that the guest needs this storage here and on the target, and returns it if this node can use it.
+    /// Notes that the guest needs this storage here and on the target, and returns it if this node
+    /// can use it.
     fn require_storage(&mut self, name: &str) -> Option<Storage> {
         let storage = self.storages.get(name).cloned();
         let problem = match &storage {
@@ -286,7 +289,8 @@ impl Inspection<'_> {
         None
     }
 
-    /// Is this file known not to exist? Nothing is known of a shared storage that is not mounted or does not answer.
+    /// Is this file known not to exist? Nothing is known of a shared storage that is not mounted or
+    /// does not answer.
     fn is_missing(&self, file: &str, is_local: bool) -> bool {
         let root: &Sysroot = &self.system.root;
         let answers = |point: &String| {

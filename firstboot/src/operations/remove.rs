@@ -1,4 +1,5 @@
-//! `cias remove`: takes a node out of the cluster for good. The Master does it, as only it changes the ledger.
+//! `cias remove`: takes a node out of the cluster for good. The Master does it, as only it changes
+//! the ledger.
 
 use anyhow::Result;
 

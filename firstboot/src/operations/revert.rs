@@ -1,5 +1,5 @@
-//! `cias revert`: goes back to a copy of a guest that was set aside. The guest's present copy is set aside in turn, so
-//! that nothing is lost.
+//! `cias revert`: goes back to a copy of a guest that was set aside. The guest's present copy is
+//! set aside in turn, so that nothing is lost.
 
 use anyhow::Result;
 use cias_platform::guests::commands;

@@ -1,4 +1,5 @@
-//! `cias maintenance --site`: suspends failover and the watchers on all nodes, for work on a switch.
+//! `cias maintenance --site`: suspends failover and the watchers on all nodes, for work on a
+//! switch.
 
 use std::time::Duration;
 
@@ -26,7 +27,8 @@ pub fn on(local_node: &Member) -> Result<Outcome> {
         .into_iter()
         .partition(|peer| view.hears(&peer.name));
 
-    // A node of an earlier version does not know this request. It refuses before any node has changed.
+    // A node of an earlier version does not know this request. It refuses before any node has
+    // changed.
     let replies = crew::each(&reachable, PARALLEL, |peer| {
         local_node.order(peer, request::IsInSiteMaintenance)
     });

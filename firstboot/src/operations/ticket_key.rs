@@ -1,5 +1,5 @@
-//! The part of `cias rotate` for Proxmox VE's ticket key. Whoever has that key, as every node's disk does, can sign a
-//! login as root to the web interface.
+//! The part of `cias rotate` for Proxmox VE's ticket key. Whoever has that key, as every node's
+//! disk does, can sign a login as root to the web interface.
 
 use anyhow::{Result, bail};
 use cias_platform::init::{self, ServiceAction};
@@ -26,7 +26,8 @@ pub(super) fn rotate(local_node: &Member, members: &[Peer]) -> Result<Vec<String
 
     let mut left = Vec::new();
     for peer in members {
-        // A node of an earlier version does not know this request, which must not keep the others from restarting.
+        // A node of an earlier version does not know this request, which must not keep the others
+        // from restarting.
         match local_node.order(peer, request::RestartWebServices) {
             Ok(()) => {}
             Err(error) if Class::of(&error) == Class::Interrupted => return Err(error),
@@ -40,7 +41,8 @@ pub(super) fn rotate(local_node: &Member, members: &[Peer]) -> Result<Vec<String
     Ok(left)
 }
 
-/// Makes the ticket key and the secret of the CSRF tokens, with the commands that Proxmox VE uses for them.
+/// Makes the ticket key and the secret of the CSRF tokens, with the commands that Proxmox VE uses
+/// for them.
 fn replace_keys(system: &System) -> Result<()> {
     let root = &system.root;
     files::remove_folder(&root.path(SCRATCH))?;

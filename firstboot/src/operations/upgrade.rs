@@ -250,7 +250,8 @@ fn repack(local_node: &Member) -> Result<()> {
         }
     }
 
-    // A package must contain every conffile that it lists, and the administrator may have removed one.
+    // A package must contain every conffile that it lists, and the administrator may have removed
+    // one.
     let listed = root
         .attribute(&format!("{info}.conffiles"))
         .unwrap_or_default();

@@ -1,4 +1,5 @@
-//! The guests of a node after a rebuild: they start where their disks are, or come back from an archive.
+//! The guests of a node after a rebuild: they start where their disks are, or come back from an
+//! archive.
 
 use std::time::Duration;
 

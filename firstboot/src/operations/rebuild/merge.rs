@@ -200,8 +200,8 @@ mod tests {
     use super::*;
     use crate::cluster::snapshot::Snapshot;
 
-    /// Keywords: `writable`, `runs`, `disk`, `frozen` (together with `a`) or `frozen-alone`, `at=TIME`
-    /// of the ledger, and `OWNER@TIME` of guest 101.
+    /// Keywords: `writable`, `runs`, `disk`, `frozen` (together with `a`) or `frozen-alone`,
+    /// `at=TIME` of the ledger, and `OWNER@TIME` of guest 101.
     fn holdings(words: &str) -> Holdings {
         let guests = |word| words.contains(word).then_some(101).into_iter().collect();
         let file = |time: &str| File {

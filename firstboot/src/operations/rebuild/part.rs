@@ -101,7 +101,8 @@ fn guests_with_local_files(root: &Sysroot) -> BTreeSet<u32> {
     guests
 }
 
-/// The guests that run here, found without `/etc/pve`. The kernel lists its containers, and the host as number 0.
+/// The guests that run here, found without `/etc/pve`. The kernel lists its containers, and the
+/// host as number 0.
 fn running(root: &Sysroot) -> BTreeSet<u32> {
     let list = root.attribute("/proc/vz/veinfo").unwrap_or_default();
     let containers = list
@@ -115,7 +116,8 @@ fn running(root: &Sysroot) -> BTreeSet<u32> {
 
 /// Leaves the old cluster and starts with an empty database, for the rebuild by `founder`.
 pub fn dissolve(local_node: &Member, founder: &str) -> Result<()> {
-    // The new cluster is made from these holdings, even if another node has to start the rebuild over.
+    // The new cluster is made from these holdings, even if another node has to start the rebuild
+    // over.
     files::write_if_changed(
         &local_node.root.path(HAD),
         serde_json::to_vec(&holdings(local_node))?,
@@ -179,8 +181,8 @@ pub fn resume(local_node: &Member) -> Result<Outcome> {
     local_node.until("a quorum", SETTLE, || local_node.members().ok())?;
     daemons::restart(local_node.system, &database::READERS)?;
 
-    // After a boot without a cluster, `cias run` mounts MooseFS. Its result does not matter yet: it may
-    // fail for a guest that is still to be restored, and runs again below.
+    // After a boot without a cluster, `cias run` mounts MooseFS. Its result does not matter yet: it
+    // may fail for a guest that is still to be restored, and runs again below.
     if !is_moosefs_mounted(local_node.root) {
         bring_up::provision(local_node.system);
     }

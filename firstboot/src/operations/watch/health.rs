@@ -16,7 +16,8 @@ use crate::operations::report::Outcome;
 use crate::state::journal;
 use crate::state::role::{Office, is_voting};
 
-/// A finding is mailed once this many checks in a row have it. A booting node has many for a moment.
+/// A finding is mailed once this many checks in a row have it. A booting node has many for a
+/// moment.
 const LOOKS: u32 = 2;
 
 /// After so many checks, which are 12 hours, one mail says that the site is still in maintenance.

@@ -1,5 +1,5 @@
-//! The Master restores the local guests of a node that has been unreachable for long, and then removes
-//! the node, unless the administrator must decide.
+//! The Master restores the local guests of a node that has been unreachable for long, and then
+//! removes the node, unless the administrator must decide.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -224,7 +224,8 @@ fn next_step(is_moving: bool, local_guests: &BTreeSet<u32>, has_restored: bool) 
     }
 }
 
-/// The VMs with a disk on this node that exist nowhere else, including those whose restore was cut short.
+/// The VMs with a disk on this node that exist nowhere else, including those whose restore was cut
+/// short.
 fn guests_with_local_disks(root: &Sysroot, node: &str) -> Result<BTreeSet<u32>> {
     let mut guests = config::owned(root, node)?;
     guests.retain(|id| {

@@ -1,4 +1,5 @@
-//! Shuts down cleanly while the batteries last: the guests of all nodes, the nodes, the Master last.
+//! Shuts down cleanly while the batteries last: the guests of all nodes, the nodes, the Master
+//! last.
 
 use std::time::Duration;
 
@@ -23,8 +24,8 @@ use crate::services::guests::own::{self, Kind};
 /// its chunkserver.
 const DEFERENCE: Duration = Duration::from_mins(9);
 
-/// How long a UPS must report a low battery before anything is shut down. No firmware powers a server on again after
-/// a wrong reading, because the mains never failed.
+/// How long a UPS must report a low battery before anything is shut down. No firmware powers a
+/// server on again after a wrong reading, because the mains never failed.
 const CONFIRM: Duration = Duration::from_secs(30);
 
 /// The time between two readings while a low battery is being confirmed.
@@ -193,7 +194,8 @@ fn shut_down(local_node: &Member, is_master: bool) -> Result<()> {
         |peer| local_node.order(peer, request::PowerOff),
     )));
 
-    // In a shutdown of the whole site the others stay up until the Master has ended its services, too.
+    // In a shutdown of the whole site the others stay up until the Master has ended its services,
+    // too.
     if !is_whole_site {
         let are_off = || (!others.iter().any(is_reachable)).then_some(());
         warn(local_node.until("the other nodes", Duration::from_mins(3), are_off));

@@ -61,7 +61,8 @@ pub struct Signs {
     pub upstream: Sign,
     /// Whether any other of `power.targets` answers.
     pub internet: bool,
-    /// On the Master, whether it hears any other node. Elsewhere, whether the node hears the Master.
+    /// On the Master, whether it hears any other node. Elsewhere, whether the node hears the
+    /// Master.
     pub others: bool,
     pub is_master: bool,
     /// In a cluster of several nodes: how many of this node's guests need no other node.
@@ -192,7 +193,8 @@ fn neighbour(root: &Sysroot, address: Ipv4Addr) -> Option<String> {
         .map(str::to_owned)
 }
 
-/// Whether the host that answered for this IP address, with this MAC address, is a guest of any node.
+/// Whether the host that answered for this IP address, with this MAC address, is a guest of any
+/// node.
 fn is_a_guests(root: &Sysroot, address: Ipv4Addr, mac: Option<String>) -> bool {
     let address = address.to_string();
     let mac = mac.map(|mac| mac.to_lowercase());
@@ -233,7 +235,8 @@ pub fn ups(local_node: &Member) -> Option<Ups> {
     };
     let apc = stdout_of(Command::new("apcaccess").arg("status"));
 
-    // `upsc -l` knows only a server on this node. A client of another host's server names its UPS in upsmon.conf.
+    // `upsc -l` knows only a server on this node. A client of another host's server names its UPS
+    // in upsmon.conf.
     let served_here = stdout_of(Command::new("upsc").arg("-l"));
     let upsmon = local_node.root.attribute(UPSMON_CONF).unwrap_or_default();
     let mut names: BTreeSet<&str> = served_here.lines().collect();
@@ -250,7 +253,8 @@ pub fn ups(local_node: &Member) -> Option<Ups> {
         .min()
 }
 
-/// The UPS in a line `MONITOR ups@host POWERVALUE ...` of upsmon.conf. One with the power value 0 does not feed this node.
+/// The UPS in a line `MONITOR ups@host POWERVALUE ...` of upsmon.conf. One with the power value 0
+/// does not feed this node.
 fn monitored_ups(line: &str) -> Option<&str> {
     let words: Vec<&str> = line
         .split_whitespace()
