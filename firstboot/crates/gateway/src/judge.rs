@@ -13,17 +13,17 @@ use cias_site::findings::{Findings, shown};
 pub fn judge(router: &Router, findings: &Findings) {
     let are_valid = |paths: &[&str]| !paths.iter().any(|path| findings.is_bad(path));
     // Skip checks that depend on an invalid key: they would report the same mistake again.
-    let is_lan_valid = are_valid(&["lan.address", "lan.master_vip"]);
-    let is_wan_valid = are_valid(&["external.pve", "wan.netmask", "wan.gateway"]);
-    let is_external_valid = are_valid(&["external"]);
+    let can_check_lan = are_valid(&["lan.address", "lan.master_vip"]);
+    let can_check_upstream = are_valid(&["external.pve", "wan.netmask", "wan.gateway"]);
+    let can_check_ports = are_valid(&["external"]);
 
-    if is_lan_valid {
+    if can_check_lan {
         inside(router, findings);
     }
-    if is_lan_valid && is_wan_valid {
+    if can_check_lan && can_check_upstream {
         outside(router, findings);
     }
-    if is_external_valid {
+    if can_check_ports {
         ports(router, findings);
     }
     names(router, findings);

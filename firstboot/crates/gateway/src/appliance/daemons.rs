@@ -123,7 +123,7 @@ pub fn reload(system: &System, directory: &str) -> Result<()> {
         ]),
         None => command,
     };
-    system.runner.run(&call)?;
+    system.runner.run(&command)?;
     Ok(())
 }
 
