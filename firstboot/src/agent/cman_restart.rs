@@ -1,7 +1,8 @@
 //! Decides whether a cman that has ended may be restarted automatically.
 //!
-//! When cman returns, pmxcfs compares its database with the cluster's and drops all changes of one side. So
-//! nothing restarts cman by itself before the doctor has seen that the nodes have one history.
+//! When cman returns, pmxcfs compares its database with the cluster's and drops all changes of one
+//! side. So nothing restarts cman by itself before the doctor has seen that the nodes have one
+//! history.
 
 use std::fs::File;
 
@@ -38,8 +39,8 @@ fn check_restart(system: &System) -> Result<()> {
 
 /// Starts a cman that has ended, unless that is unsafe or other work is under way.
 pub fn restart(system: &System) -> Result<()> {
-    // Check before locking: asking the nodes takes seconds, in which a command that the administrator
-    // types should not find the locks taken.
+    // Check before locking: asking the nodes takes seconds, in which a command that the
+    // administrator types should not find the locks taken.
     check_restart(system)?;
 
     let _locks = lock_out_other_work(&system.root)?;

@@ -1,4 +1,5 @@
-//! Restarts a cman that has ended. Nothing in Proxmox VE does, and without cman `/etc/pve` is frozen.
+//! Restarts a cman that has ended. Nothing in Proxmox VE does, and without cman `/etc/pve` is
+//! frozen.
 
 use std::time::Duration;
 

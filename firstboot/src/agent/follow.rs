@@ -1,5 +1,5 @@
-//! What happens when the VIP arrives on this node: the metadata server resumes with the data that it
-//! left, and a `cias run` that was waiting for the VIP is retried at once.
+//! What happens when the VIP arrives on this node: the metadata server resumes with the data that
+//! it left, and a `cias run` that was waiting for the VIP is retried at once.
 
 use std::net::Ipv4Addr;
 use std::thread::JoinHandle;
@@ -55,8 +55,8 @@ pub struct Follow {
 }
 
 impl Follow {
-    /// Records whether the VIP is on this node now. One that was here when the agent started has not
-    /// "arrived".
+    /// Records whether the VIP is on this node now. One that was here when the agent started has
+    /// not "arrived".
     pub fn look(&mut self, is_here: bool) {
         let has_arrived = is_here && self.was_here == Some(false);
         self.resumes = is_here && (self.resumes || has_arrived);
@@ -68,8 +68,8 @@ impl Follow {
         self.runs
     }
 
-    /// Whether to start `cias run` again now. The journal decides, so call this only while no run is
-    /// active. The journal must be from this `boot`, because the boot's own run comes first.
+    /// Whether to start `cias run` again now. The journal decides, so call this only while no run
+    /// is active. The journal must be from this `boot`, because the boot's own run comes first.
     pub fn runs(&mut self, journal: &State, boot: Option<&str>) -> bool {
         if !self.runs || boot.is_none() || journal.boot.as_deref() != boot {
             return false;

@@ -36,8 +36,8 @@ pub struct Job {
 }
 
 impl Job {
-    /// Stops the `previous` job, waits for its end and starts `task`. `wake` gets a byte when the task
-    /// has ended.
+    /// Stops the `previous` job, waits for its end and starts `task`. `wake` gets a byte when the
+    /// task has ended.
     pub fn start(task: Task, previous: Option<Self>, root: &Sysroot, wake: UnixStream) -> Self {
         let root = root.clone();
         Self::begin(previous, wake, move |cancel| {

@@ -1,5 +1,5 @@
-//! The agent's work on `/etc/pve`, above all the address ledger. It has a thread of its own, because
-//! that file system may block, and a Master that falls silent is replaced.
+//! The agent's work on `/etc/pve`, above all the address ledger. It has a thread of its own,
+//! because that file system may block, and a Master that falls silent is replaced.
 
 use std::io::Write;
 use std::net::Ipv4Addr;
@@ -30,8 +30,8 @@ use crate::state::{journal, pause};
 /// Further requests are dropped, and those servers ask again.
 const MOST: usize = 4096;
 
-/// Each attempt to start the enrolment service fills the log, and delays the answers to servers that
-/// ask for an identity.
+/// Each attempt to start the enrolment service fills the log, and delays the answers to servers
+/// that ask for an identity.
 const REST: Duration = Duration::from_secs(30);
 
 /// This node's membership of the cluster.
@@ -188,8 +188,8 @@ impl LedgerWorker {
         };
 
         if matches!(membership, Ok(Standing::Away)) {
-            // Without an answer, a node that has an identity keeps asking. After a refusal it would wait ten
-            // minutes, and each boot of a site would raise an alarm.
+            // Without an answer, a node that has an identity keeps asking. After a refusal it would
+            // wait ten minutes, and each boot of a site would raise an alarm.
             requests.retain(|asking| asking.request.holds.is_none());
         }
 
@@ -207,8 +207,9 @@ impl LedgerWorker {
         answers
     }
 
-    /// Determines this node's membership. On the Master this also does its periodic duties: it enters
-    /// itself into the ledger, repairs a torn cluster.conf and keeps the enrolment service running.
+    /// Determines this node's membership. On the Master this also does its periodic duties: it
+    /// enters itself into the ledger, repairs a torn cluster.conf and keeps the enrolment service
+    /// running.
     fn stand(&self) -> Result<Standing> {
         let state = journal::read(&self.root)?.unwrap_or_default();
         let (Some(role), Some(place)) = (state.role, state.place) else {
@@ -259,7 +260,8 @@ impl LedgerWorker {
         Ok(Standing::Serving)
     }
 
-    /// Writes what `cias status` on the other nodes shows about this one, unless that is still fresh.
+    /// Writes what `cias status` on the other nodes shows about this one, unless that is still
+    /// fresh.
     fn leave_word(&self, name: &str, is_master: bool) {
         let mut last = self.word.lock().unwrap_or_else(PoisonError::into_inner);
         if last
@@ -273,8 +275,8 @@ impl LedgerWorker {
         }
     }
 
-    /// Keeps the enrolment service running. Without it nobody can join, but identities are still given
-    /// out. A failure is logged only when its reason changes.
+    /// Keeps the enrolment service running. Without it nobody can join, but identities are still
+    /// given out. A failure is logged only when its reason changes.
     fn keep_enrolment(&self, address: Ipv4Addr) {
         let mut last_failure = self.trouble.lock().unwrap_or_else(PoisonError::into_inner);
         if last_failure
@@ -299,7 +301,8 @@ impl LedgerWorker {
         *last_failure = Some((message, Instant::now()));
     }
 
-    /// Regains quorum if this founder is the only node. A failed attempt is repeated at the next check.
+    /// Regains quorum if this founder is the only node. A failed attempt is repeated at the next
+    /// check.
     fn regain_quorum(&self, cluster: &str, members: &Members, place: &NodeAddress) {
         let done =
             self.with_system(|system| self.regained.keep(system, cluster, members, self.me, place));
@@ -439,8 +442,8 @@ fn refuse_all(requests: &[Asking], reason: &str) -> Vec<Answer> {
         .collect()
 }
 
-/// The public SSH host key for an offer: type and key, without the comment. Proxmox VE shares the RSA
-/// key (docs/facts.md 11), and the ECDSA key is used if that is too long for a frame.
+/// The public SSH host key for an offer: type and key, without the comment. Proxmox VE shares the
+/// RSA key (docs/facts.md 11), and the ECDSA key is used if that is too long for a frame.
 fn host_key(root: &Sysroot) -> String {
     let read = |kind: &str| {
         let text = root.attribute(&format!("/etc/ssh/ssh_host_{kind}_key.pub"))?;

@@ -1,6 +1,7 @@
 //! Keeps refreshing the verdict on whether this node may hold the VIP, which keepalived's health
-//! script reads, and repairs a keepalived that does not bring the VIP up. Both run next to the agent's
-//! loop, and even if that cannot start, which is no reason for a Master to lose its addresses.
+//! script reads, and repairs a keepalived that does not bring the VIP up. Both run next to the
+//! agent's loop, and even if that cannot start, which is no reason for a Master to lose its
+//! addresses.
 
 use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
 use std::time::{Duration, Instant};
@@ -15,8 +16,8 @@ use crate::notify;
 
 const PAUSE: Duration = Duration::from_secs(2);
 
-/// Starts both threads, which run until their senders are dropped. They are separate because a repair may
-/// take minutes, longer than a verdict is valid.
+/// Starts both threads, which run until their senders are dropped. They are separate because a
+/// repair may take minutes, longer than a verdict is valid.
 pub fn start(root: &Sysroot, time_scale: u32) -> [Sender<()>; 2] {
     [
         keep_fresh(root.clone(), time_scale),

@@ -1,8 +1,9 @@
-//! `cias agent`: the node's main daemon. It finds the other servers, takes part in the election of the
-//! founder or gets its identity (an address and a host name) from the Master, and runs `cias run`.
+//! `cias agent`: the node's main daemon. It finds the other servers, takes part in the election of
+//! the founder or gets its identity (an address and a host name) from the Master, and runs
+//! `cias run`.
 //!
-//! [`crate::election`] decides; this module has the network, the clock and the files. A decision is on
-//! disk ([`crate::state::agent`]) before it is acted on, so a kill at any moment loses nothing.
+//! [`crate::election`] decides; this module has the network, the clock and the files. A decision is
+//! on disk ([`crate::state::agent`]) before it is acted on, so a kill at any moment loses nothing.
 
 mod backoff;
 mod cman_restart;
@@ -25,8 +26,10 @@ use std::fs::File;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use cias_machine::eligibility;
 use nix::fcntl::Flock;
 
+use self::reporter::Reporter;
 use crate::cluster::enrol;
 use crate::converge::identity::server;
 use crate::election::frame::Codec;
@@ -45,8 +48,6 @@ use crate::state::journal::{self, Role};
 use crate::state::pause::LEFT;
 use crate::state::role::is_voting;
 use crate::state::{agent, runtime};
-use cias_machine::eligibility;
-use reporter::Reporter;
 
 const LOG: &str = "/var/log/cias/agent.log";
 /// The running agent holds the lock on this file.
@@ -93,7 +94,8 @@ pub fn run(request: &Request) -> Result<()> {
     if !is_started_by_init {
         return Err(error);
     }
-    // Without a site file nobody has asked this server for anything yet, so its console is left alone.
+    // Without a site file nobody has asked this server for anything yet, so its console is left
+    // alone.
     if root.has(installed::FILE) {
         eprintln!("error: {}", message(&format!("{error:#}")));
     }
@@ -101,8 +103,8 @@ pub fn run(request: &Request) -> Result<()> {
     Ok(())
 }
 
-/// Waits before the agent ends. init disables a daemon that ends at once for minutes ("respawning too
-/// fast").
+/// Waits before the agent ends. init disables a daemon that ends at once for minutes ("respawning
+/// too fast").
 fn pause(interrupt: &Interrupt) {
     let (stop_sender, stop_receiver) = std::sync::mpsc::channel();
     interrupt.stop().when_asked(move || {

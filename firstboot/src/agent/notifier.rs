@@ -1,5 +1,5 @@
-//! Sends messages to the administrator in a thread of its own, so that no mail or webhook holds up the
-//! agent. The thread also retries what any program of this node could not send.
+//! Sends messages to the administrator in a thread of its own, so that no mail or webhook holds up
+//! the agent. The thread also retries what any program of this node could not send.
 
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 

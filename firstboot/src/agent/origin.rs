@@ -1,5 +1,5 @@
-//! Notices when the program or the site file that the agent started with has changed. The agent then
-//! ends, and init starts it again.
+//! Notices when the program or the site file that the agent started with has changed. The agent
+//! then ends, and init starts it again.
 
 use crate::cluster::enrol::site_copy;
 use crate::host::startup;
@@ -36,8 +36,8 @@ impl Origin {
         None
     }
 
-    /// An invalid file does not count, because somebody may still be writing it; nor does a change during a
-    /// `cias run`, which may change the file again.
+    /// An invalid file does not count, because somebody may still be writing it; nor does a change
+    /// during a `cias run`, which may change the file again.
     fn has_another_site(&mut self, root: &Sysroot) -> bool {
         let Some(text) = text(root).filter(|text| *text != self.site) else {
             return false;

@@ -19,7 +19,8 @@ impl<'a> Reporter<'a> {
         Self { root }
     }
 
-    /// Control characters are escaped first, because the message may quote what came from the network.
+    /// Control characters are escaped first, because the message may quote what came from the
+    /// network.
     pub fn say(&self, message: &str) {
         let message = line(message);
         log::info!("agent: {message}");
@@ -34,7 +35,8 @@ impl<'a> Reporter<'a> {
     /// Writes to syslog's socket directly, which needs no other program.
     fn tell_syslog(&self, text: &str) {
         let message = format!("<{PRIORITY}>cias-agent[{}]: {text}", std::process::id());
-        // Syslog may be missing or busy, which must not block the agent. The log has the message anyway.
+        // Syslog may be missing or busy, which must not block the agent. The log has the message
+        // anyway.
         let _ = UnixDatagram::unbound().and_then(|socket| {
             socket.set_nonblocking(true)?;
             socket.send_to(message.as_bytes(), self.root.path("/dev/log"))

@@ -1,5 +1,5 @@
-//! A node's periodic work: it refreshes its copies of `/etc/pve`, and runs the watchers. Each task has
-//! its own thread, because a file system may block it.
+//! A node's periodic work: it refreshes its copies of `/etc/pve`, and runs the watchers. Each task
+//! has its own thread, because a file system may block it.
 
 use std::time::Duration;
 
@@ -72,7 +72,8 @@ fn run_subcommand(args: &[&str]) -> Result<()> {
     Ok(())
 }
 
-/// Starts `cias run` when a package mismatch has changed or ended. The agent repeats an unfinished run anyway.
+/// Starts `cias run` when a package mismatch has changed or ended. The agent repeats an unfinished
+/// run anyway.
 fn follow_package_changes(root: &Sysroot) -> Result<()> {
     let is_done =
         Status::of(&journal::read(root)?.unwrap_or_default(), false).state == Overall::Done;

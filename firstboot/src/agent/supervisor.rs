@@ -1,5 +1,5 @@
-//! Checks whether the services that `cias run` started still run. This has a thread of its own, because
-//! a network file system may block it.
+//! Checks whether the services that `cias run` started still run. This has a thread of its own,
+//! because a network file system may block it.
 
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::time::Duration;
@@ -56,8 +56,8 @@ impl Supervisor {
         }
     }
 
-    /// What is missing of all that `cias run` has set up. Nothing counts until that run is done, because
-    /// the agent repeats an unfinished run anyway.
+    /// What is missing of all that `cias run` has set up. Nothing counts until that run is done,
+    /// because the agent repeats an unfinished run anyway.
     fn look(&self) -> Result<Vec<String>> {
         let state = journal::read(&self.root)?.unwrap_or_default();
         if !is_watched(&self.root, &state) {
@@ -102,8 +102,8 @@ fn is_watched(root: &Sysroot, state: &State) -> bool {
     Status::of(state, false).state == Overall::Done || waits_for_guests_alone(root, state)
 }
 
-/// Did all steps of this boot finish except the last, because guests do not start yet? That one is retried
-/// after long pauses, and the services that guests need must not wait for it.
+/// Did all steps of this boot finish except the last, because guests do not start yet? That one is
+/// retried after long pauses, and the services that guests need must not wait for it.
 pub(super) fn waits_for_guests_alone(root: &Sysroot, state: &State) -> bool {
     let status = Status::of(state, false);
     let is_last = |step: At| step.number == step.of && step.name == guests::LAST;

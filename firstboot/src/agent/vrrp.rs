@@ -1,4 +1,5 @@
-//! Listens, in a thread of its own, for VRRP adverts of other sites with this site's virtual router ID.
+//! Listens, in a thread of its own, for VRRP adverts of other sites with this site's virtual router
+//! ID.
 
 use std::os::fd::OwnedFd;
 use std::sync::mpsc::{Receiver, Sender, TryRecvError, channel};
@@ -15,10 +16,12 @@ use crate::services::keepalived::BRIDGE;
 use crate::services::keepalived::advert::{Advert, GROUP, Own, PROTOCOL};
 use crate::site::Site;
 
-/// How long to wait for an advert before checking whether to end. Also the least time between reports.
+/// How long to wait for an advert before checking whether to end. Also the least time between
+/// reports.
 const LOOK: Duration = Duration::from_secs(1);
 
-/// How long one socket is used. Once an interface has been created again, only a new socket hears it.
+/// How long one socket is used. Once an interface has been created again, only a new socket hears
+/// it.
 const RENEW: Duration = Duration::from_secs(30);
 
 /// A conflict is over after this long without an advert, which is sent every second.

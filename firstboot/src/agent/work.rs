@@ -86,8 +86,8 @@ pub(super) struct Agent<'a> {
     /// The agent has seen the cluster with quorum since it started.
     had_quorum: bool,
     job: Option<Job>,
-    /// Set while this server must stop creating a cluster, and it is not known yet whether it has begun.
-    /// If it has not, this message is announced.
+    /// Set while this server must stop creating a cluster, and it is not known yet whether it has
+    /// begun. If it has not, this message is announced.
     doubt: Option<String>,
     /// When `cias run` is to be tried again.
     again: Option<Duration>,
@@ -134,7 +134,8 @@ impl<'a> Agent<'a> {
         if let Some(offer) = &saved.offer {
             election.set_master(offer.master);
         }
-        // A founder that listened first would take the Master of its own cluster for a rival, and stop.
+        // A founder that listened first would take the Master of its own cluster for a rival, and
+        // stop.
         if role::is_voting(root) {
             election.set_member(false, Duration::ZERO);
         }
@@ -257,34 +258,20 @@ impl<'a> Agent<'a> {
 
     /// Checks the link, due retries and lost services, and whether any server may create a cluster.
     fn look(&mut self, now: Duration) -> Result<()> {
-        self.choose_port()?;
-
-        let carrier = self
-            .link
-            .as_ref()
-            .is_some_and(|link| port::has_carrier(self.root, link.name()));
-        if carrier != self.shown.carrier {
-            self.reporter.say(if carrier {
-                "the link is there"
-            } else {
-                "the link is gone"
-            });
-        }
-        self.shown.carrier = carrier;
-        self.machine.set_carrier(carrier, now);
-        self.shown.deaf_until = port_delay::told(self.root, self.shown.deaf_until, self.time_scale);
+        self.check_link(now)?;
 
         if self.unwritten.is_some() {
             self.remember()?;
         }
         if self.machine.is_confirmed() && !self.root.has(CONFIRMED) {
-            // Without the file a boot only waits longer.
+            // A failure is harmless: without the file, a boot only waits longer.
             let _ = files::write(&self.root.path(CONFIRMED), "", 0o644);
         }
         self.note_begun()?;
         self.resolve()?;
 
-        // The membership check can write to the ledger and start services, which a stopped server must not.
+        // The membership check can write to the ledger and start services, which a stopped server
+        // must not.
         let may_check = self.memory.stopped.is_none();
         if may_check
             && self
@@ -320,6 +307,28 @@ impl<'a> Agent<'a> {
         Ok(())
     }
 
+    fn check_link(&mut self, now: Duration) -> Result<()> {
+        self.choose_port()?;
+
+        let has_carrier = self
+            .link
+            .as_ref()
+            .is_some_and(|link| port::has_carrier(self.root, link.name()));
+        if has_carrier != self.shown.carrier {
+            self.reporter.say(if has_carrier {
+                "the link is there"
+            } else {
+                "the link is gone"
+            });
+        }
+        self.shown.carrier = has_carrier;
+        self.machine.set_carrier(has_carrier, now);
+        self.shown.deaf_until = port_delay::told(self.root, self.shown.deaf_until, self.time_scale);
+        Ok(())
+    }
+
+    /// Opens the link on the interface that the agent should use now, which changes during the
+    /// setup.
     fn choose_port(&mut self) -> Result<()> {
         let obstacle = match port::choose(self.root) {
             Ok(name) if self.link.as_ref().is_some_and(|link| link.name() == name) => None,
@@ -327,8 +336,10 @@ impl<'a> Agent<'a> {
                 self.link = Link::open(name)?;
                 if self.link.is_some() {
                     self.reporter.say(&format!("speaks on {name}"));
+                    None
+                } else {
+                    Some(format!("{name} went away"))
                 }
-                self.link.is_none().then(|| format!("{name} went away"))
             }
             Err(reason) => {
                 self.link = None;
@@ -385,7 +396,9 @@ impl<'a> Agent<'a> {
                 Received::Lost => self.lose(),
                 Received::Frame(bytes) => {
                     // Any frame shows that the switch port forwards now.
-                    self.shown.deaf_until = self.shown.deaf_until.map(|_| 0);
+                    if let Some(deaf_until) = &mut self.shown.deaf_until {
+                        *deaf_until = 0;
+                    }
                     match self.codec.decode(&bytes) {
                         Ok(frame) => {
                             let outputs = self.machine.receive(&frame, now);
@@ -440,8 +453,8 @@ impl<'a> Agent<'a> {
         Ok(())
     }
 
-    /// Publishes the status if it has changed. The counters of dropped frames change often, so they are
-    /// updated only `with_counters`.
+    /// Publishes the status if it has changed. The counters of dropped frames change often, so they
+    /// are updated only `with_counters`.
     fn publish(&mut self, with_counters: bool) {
         let now = self.clock.elapsed();
         let rank = self.machine.rank();

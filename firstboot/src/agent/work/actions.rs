@@ -50,8 +50,8 @@ impl Agent<'_> {
                         Phase::Founder | Phase::Offered | Phase::Member | Phase::Serving
                     ) {
                         self.shown.refused = None;
-                        // Once the nodes vote, a change of phase is a change of Master and no boot. A scheduled run
-                        // would only hold repairs back.
+                        // Once the nodes vote, a change of phase is a change of Master and no boot.
+                        // A scheduled run would only hold repairs back.
                         if !role::is_voting(self.root) {
                             self.go_on_later();
                         }
@@ -82,7 +82,8 @@ impl Agent<'_> {
                     })?;
                     self.step_back(true)?;
                 }
-                // The previous or next Master is heard for some seconds longer than it has the role.
+                // The previous or next Master is heard for some seconds longer than it has the
+                // role.
                 Output::Rival(other)
                     if View::last(self.root).is_some_and(|view| view.knows(other)) => {}
                 Output::Rival(other) => {
@@ -166,7 +167,8 @@ impl Agent<'_> {
         self.again = None;
         self.memory.stopped = Some(stopped);
         let saved = self.remember();
-        // Notify only after the state is saved: a message that cannot be sent is queued on the same disk.
+        // Notify only after the state is saved: a message that cannot be sent is queued on the same
+        // disk.
         self.tell(notice);
         saved
     }
@@ -193,8 +195,8 @@ impl Agent<'_> {
         }
     }
 
-    /// A node that was removed stops its cluster services. A founder that has stopped for another one
-    /// gives up the address and the services that both would have.
+    /// A node that was removed stops its cluster services. A founder that has stopped for another
+    /// one gives up the address and the services that both would have.
     pub(super) fn step_back(&mut self, is_retired: bool) -> Result<()> {
         self.start_errand(if is_retired {
             Task::Leave
@@ -210,7 +212,8 @@ impl Agent<'_> {
         Ok(())
     }
 
-    /// Writes the state to disk, and only then acts on it. A failed write is repeated at the next check.
+    /// Writes the state to disk, and only then acts on it. A failed write is repeated at the next
+    /// check.
     pub(super) fn remember(&mut self) -> Result<()> {
         match self.memory.write(self.root) {
             Ok(()) => {
@@ -231,8 +234,8 @@ impl Agent<'_> {
         }
     }
 
-    /// Starts `cias run` if this server's role is decided and something is left to do. An election counts
-    /// only while this server is still the founder.
+    /// Starts `cias run` if this server's role is decided and something is left to do. An election
+    /// counts only while this server is still the founder.
     pub(super) fn begin(&mut self) -> Result<()> {
         self.again = None;
         let rank = self.machine.rank();
@@ -259,8 +262,8 @@ impl Agent<'_> {
         }
     }
 
-    /// Runs `cias run` again, as at a boot, because something that it had set up is `lost`. A running job or
-    /// a planned retry goes first, unless that retry is only for guests.
+    /// Runs `cias run` again, as at a boot, because something that it had set up is `lost`. A
+    /// running job or a planned retry goes first, unless that retry is only for guests.
     pub(super) fn mend(&mut self, lost: &str) -> Result<()> {
         if self.is_stopped() || self.job.is_some() {
             return Ok(());
@@ -284,7 +287,8 @@ impl Agent<'_> {
         self.follow_address()
     }
 
-    /// Retries a `cias run` that waits for the VIP as soon as that arrives, instead of after its delay.
+    /// Retries a `cias run` that waits for the VIP as soon as that arrives, instead of after its
+    /// delay.
     fn follow_address(&mut self) -> Result<()> {
         // If the addresses cannot be listed now, the next check tells.
         if let Ok(is_here) = port::has(self.master.address) {
@@ -311,8 +315,8 @@ impl Agent<'_> {
         Ok(())
     }
 
-    /// Every node shows that another site uses this site's virtual router ID. Only the founder, which the
-    /// conflict keeps from being the Master, notifies the administrator.
+    /// Every node shows that another site uses this site's virtual router ID. Only the founder,
+    /// which the conflict keeps from being the Master, notifies the administrator.
     fn hear_foreign(&mut self, now: Duration) {
         let conflict = self.master.ear.foreign();
         if let Some(description) = &conflict

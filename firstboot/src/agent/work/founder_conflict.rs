@@ -1,4 +1,5 @@
-//! A founder may yield to another one only if its journal says that it has not begun to create a cluster.
+//! A founder may yield to another one only if its journal says that it has not begun to create a
+//! cluster.
 
 use anyhow::Result;
 
@@ -7,7 +8,8 @@ use crate::election::rank::Progress;
 use crate::state::journal::{self, Journal};
 
 impl Agent<'_> {
-    /// Once `cias run` has begun to take the founder's identity, this server does not yield any more.
+    /// Once `cias run` has begun to take the founder's identity, this server does not yield any
+    /// more.
     pub(super) fn note_begun(&mut self) -> Result<()> {
         let may_begin =
             self.memory.progress == Progress::Nothing && (self.memory.elected || self.is_pinned);
@@ -18,8 +20,8 @@ impl Agent<'_> {
         Ok(())
     }
 
-    /// Stops creating a cluster, unless that has begun already. The running job is stopped first, which
-    /// takes a moment. `message` is announced if nothing had begun.
+    /// Stops creating a cluster, unless that has begun already. The running job is stopped first,
+    /// which takes a moment. `message` is announced if nothing had begun.
     pub(super) fn doubt(&mut self, message: String) -> Result<()> {
         self.machine.set_in_doubt(true);
         self.again = None;
@@ -30,9 +32,9 @@ impl Agent<'_> {
         self.resolve()
     }
 
-    /// Decides by the journal whether to yield, once no job runs that could change it. If the journal is
-    /// locked, somebody else's `cias run` may be taking the founder's identity, and the next periodic
-    /// check tries again.
+    /// Decides by the journal whether to yield, once no job runs that could change it. If the
+    /// journal is locked, somebody else's `cias run` may be taking the founder's identity, and the
+    /// next periodic check tries again.
     pub(super) fn resolve(&mut self) -> Result<()> {
         if self.doubt.is_none() || self.job.is_some() {
             return Ok(());

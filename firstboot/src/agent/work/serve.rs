@@ -1,4 +1,5 @@
-//! Acts on this node's membership of the cluster, and sends the answers to requests for an identity.
+//! Acts on this node's membership of the cluster, and sends the answers to requests for an
+//! identity.
 
 use std::time::Duration;
 
@@ -61,8 +62,9 @@ impl Agent<'_> {
         }
     }
 
-    /// Follows the elector, even while `/etc/pve` hangs. A node that has lost the Master's role stops
-    /// saying that it serves, and a `cias run` that waits for a Master continues once there is one.
+    /// Follows the elector, even while `/etc/pve` hangs. A node that has lost the Master's role
+    /// stops saying that it serves, and a `cias run` that waits for a Master continues once there
+    /// is one.
     pub(super) fn follow_votes(&mut self, now: Duration) -> Result<()> {
         let votes = Votes::read(self.root).filter(|votes| votes.active);
         if votes.is_some()
@@ -97,7 +99,8 @@ impl Agent<'_> {
     fn stand(&mut self, membership: Standing, now: Duration) -> Result<()> {
         if membership != Standing::Away && !self.had_quorum {
             self.had_quorum = true;
-            // A voting node is a member from its start, and its boot may have taken long to get this far.
+            // A voting node is a member from its start, and its boot may have taken long to get
+            // this far.
             if role::is_voting(self.root) {
                 self.go_on_later();
             }
