@@ -183,7 +183,7 @@ impl Judge<'_> {
                 key,
                 address,
                 wanted,
-            })
+            });
         };
 
         // The default name server is the gateway, which is checked under its own key.

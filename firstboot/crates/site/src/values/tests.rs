@@ -54,15 +54,9 @@ fn an_address_with_more_around_it_is_told_alone() {
 }
 
 #[test]
-fn values_are_judged() {
+fn password_hashes_are_validated() {
     let sha512 = format!("$6$saltsalt${}", "a".repeat(86));
     for (holds, what) in [
-        (mail("admin@example.com").is_ok(), "mail"),
-        (mail("admin@localhost").is_err(), "mail without a dot"),
-        (mail("a b@example.com").is_err(), "mail with a blank"),
-        (label("pve-1").is_ok(), "label"),
-        (label("-pve").is_err(), "leading hyphen"),
-        (label(&"a".repeat(64)).is_err(), "64 characters"),
         (password_hash(&sha512).is_ok(), "sha512"),
         (
             password_hash(&sha512.replace("$6$", "$6$rounds=5000$")).is_ok(),
@@ -97,6 +91,23 @@ fn values_are_judged() {
             password_hash(&sha512.replace("$6$", "$6$rounds=$")).is_err(),
             "no number of rounds",
         ),
+        (password_hash("secret").is_err(), "a plain password"),
+        (
+            password_hash(&sha512.replace("saltsalt", "")).is_err(),
+            "no salt",
+        ),
+        (
+            password_hash(&sha512.replace("saltsalt", "saltsaltsaltsalts")).is_err(),
+            "17 characters of salt",
+        ),
+    ] {
+        assert!(holds, "{what}");
+    }
+}
+
+#[test]
+fn addresses_and_domains_are_validated() {
+    for (holds, what) in [
         (
             address("1.0.0.1").is_ok() && address("223.255.255.254").is_ok(),
             "addresses of hosts",
@@ -123,6 +134,36 @@ fn values_are_judged() {
         ),
         (mac("00:00:00:00:00:00").is_err(), "mac of nobody"),
         (
+            mac("52:54:00:AA:bb:01") == Ok("52:54:00:aa:bb:01".into()),
+            "mac",
+        ),
+        (mac("01:00:5e:00:00:01").is_err(), "multicast mac"),
+        (mac("52:54:00:+a:bb:01").is_err(), "mac with a sign"),
+        (interface("192.168.56.101/24").is_ok(), "interface"),
+        (
+            interface("192.168.56.0/24").is_err(),
+            "the network's own address",
+        ),
+        (
+            domain("k\u{f6}ln.example").is_err_and(|wanted| wanted.contains("xn--")),
+            "a domain with an umlaut",
+        ),
+        (domain("xn--kln-sna.example").is_ok(), "its other form"),
+    ] {
+        assert!(holds, "{what}");
+    }
+}
+
+#[test]
+fn values_are_judged() {
+    for (holds, what) in [
+        (mail("admin@example.com").is_ok(), "mail"),
+        (mail("admin@localhost").is_err(), "mail without a dot"),
+        (mail("a b@example.com").is_err(), "mail with a blank"),
+        (label("pve-1").is_ok(), "label"),
+        (label("-pve").is_err(), "leading hyphen"),
+        (label(&"a".repeat(64)).is_err(), "64 characters"),
+        (
             serial("S1").is_ok() && serial(" ").is_err(),
             "serial number",
         ),
@@ -138,13 +179,6 @@ fn values_are_judged() {
             file_name("a.toml").is_ok() && file_name("a/b").is_err() && file_name("..").is_err(),
             "file name",
         ),
-        (password_hash("secret").is_err(), "a plain password"),
-        (
-            mac("52:54:00:AA:bb:01") == Ok("52:54:00:aa:bb:01".into()),
-            "mac",
-        ),
-        (mac("01:00:5e:00:00:01").is_err(), "multicast mac"),
-        (mac("52:54:00:+a:bb:01").is_err(), "mac with a sign"),
         (
             schedule("+0 2 * * *").is_err() && position("+1-7").is_err(),
             "numbers with a sign",
@@ -152,19 +186,6 @@ fn values_are_judged() {
         (position("1-7") == Ok((1, 7)), "position"),
         (position("1-0").is_err(), "position 0"),
         (timezone("Berlin").is_err(), "zone without a region"),
-        (
-            password_hash(&sha512.replace("saltsalt", "")).is_err(),
-            "no salt",
-        ),
-        (
-            password_hash(&sha512.replace("saltsalt", "saltsaltsaltsalts")).is_err(),
-            "17 characters of salt",
-        ),
-        (interface("192.168.56.101/24").is_ok(), "interface"),
-        (
-            interface("192.168.56.0/24").is_err(),
-            "the network's own address",
-        ),
         (schedule("30 2 * * 1,7").is_ok(), "schedule"),
         (schedule("60 2 * * *").is_err(), "minute 60"),
         (schedule("0 2 1 * *").is_err(), "a day of the month"),
@@ -182,11 +203,6 @@ fn values_are_judged() {
             range(1)("0..9").is_err() && range(0)("9..1").is_err(),
             "range from 0, range backwards",
         ),
-        (
-            domain("k\u{f6}ln.example").is_err_and(|wanted| wanted.contains("xn--")),
-            "a domain with an umlaut",
-        ),
-        (domain("xn--kln-sna.example").is_ok(), "its other form"),
         (
             cluster_name("DLLL-CIAS").is_ok() && cluster_name("-x").is_err(),
             "cluster name",
