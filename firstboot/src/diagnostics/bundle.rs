@@ -1,5 +1,5 @@
-//! Writes the archive of a support bundle. Each text is first filtered into an unnamed scratch file,
-//! because tar needs the size before the content. Only one line is in memory at a time.
+//! Writes the archive of a support bundle. Each text is first filtered into an unnamed scratch
+//! file, because tar needs the size before the content. Only one line is in memory at a time.
 #![expect(
     clippy::disallowed_methods,
     reason = "it empties a scratch file that has no name"
@@ -81,8 +81,8 @@ impl<'a> Bundle<'a> {
         Ok(())
     }
 
-    /// Adds a file of the node, or records why it is missing. If the disk is too full, only the file's
-    /// end is added, which tells what happened last.
+    /// Adds a file of the node, or records why it is missing. If the disk is too full, only the
+    /// file's end is added, which tells what happened last.
     pub fn file(&mut self, root: &Sysroot, source: &Source) -> Result<()> {
         let mut tail = source.tail;
         let why = loop {
@@ -147,7 +147,8 @@ impl<'a> Bundle<'a> {
         }
     }
 
-    /// Copies what can be read. If something is left out, the copy says so, and that note is returned.
+    /// Copies what can be read. If something is left out, the copy says so, and that note is
+    /// returned.
     fn copy(&self, part: Part) -> Result<Option<String>> {
         let mut to = BufWriter::new(&self.scratch);
         let cut = part.cut();

@@ -1,7 +1,7 @@
 //! Redacts secrets. Every text of a support bundle goes through this filter exactly once.
 //!
-//! Any 16 consecutive bytes of a known secret are hidden, as text, base64 or hexadecimal, so that a part of
-//! it that was wrapped or cut off is hidden, too.
+//! Any 16 consecutive bytes of a known secret are hidden, as text, base64 or hexadecimal, so that a
+//! part of it that was wrapped or cut off is hidden, too.
 
 use std::collections::HashSet;
 use std::io::{BufRead, BufReader, Read, Write};
@@ -23,7 +23,8 @@ const PART: usize = WINDOW / 2;
 pub const LEAST: usize = 6;
 /// Longer lines are left out as a whole, so that memory stays bounded.
 const LINE: usize = 256 << 10;
-/// A line with more keywords is hidden as a whole: checking the value after each could take very long.
+/// A line with more keywords is hidden as a whole: checking the value after each could take very
+/// long.
 const WORDS: usize = 64;
 
 /// What every line is searched for, in a single pass.
@@ -155,8 +156,8 @@ impl Filter {
         })
     }
 
-    /// Copies a text line by line, and redacts it. The first `skip` bytes are read, to keep track of PEM
-    /// blocks, but they are not copied, nor is the line in which they end.
+    /// Copies a text line by line, and redacts it. The first `skip` bytes are read, to keep track
+    /// of PEM blocks, but they are not copied, nor is the line in which they end.
     pub fn copy(&self, from: impl Read, mut to: impl Write, skip: u64) -> Result<()> {
         let mut from = BufReader::with_capacity(LINE, from);
         let mut pem = PemScanner::default();
@@ -247,8 +248,8 @@ fn pass_over(from: &mut impl BufRead) -> Result<u64> {
     }
 }
 
-/// `bytes` in hexadecimal and in base64. Base64 depends on the position in a longer text, so there is one
-/// form for each of the three, without the characters that depend on neighbouring bytes.
+/// `bytes` in hexadecimal and in base64. Base64 depends on the position in a longer text, so there
+/// is one form for each of the three, without the characters that depend on neighbouring bytes.
 fn encoded(bytes: &[u8]) -> Vec<Vec<u8>> {
     let hex = cias_host::hex::encode(bytes);
     let mut forms = vec![hex.to_ascii_uppercase().into_bytes(), hex.into_bytes()];

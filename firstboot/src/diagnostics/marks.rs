@@ -1,5 +1,6 @@
-//! Recognises secrets by their form, without knowing them: password hashes, credentials in URLs, and
-//! values after a keyword such as `password`. Each function returns the parts of a line to redact.
+//! Recognises secrets by their form, without knowing them: password hashes, credentials in URLs,
+//! and values after a keyword such as `password`. Each function returns the parts of a line to
+//! redact.
 
 use std::ops::Range;
 
@@ -62,8 +63,8 @@ pub fn user_of_url(line: &[u8], start: usize) -> Option<Range<usize>> {
     Some(start..start + credentials_length)
 }
 
-/// The value after a keyword that ends at `keyword_end` and is a key or part of one, as in `passwd="x"`,
-/// `"secret": "x"` or `auth_pass x`.
+/// The value after a keyword that ends at `keyword_end` and is a key or part of one, as in
+/// `passwd="x"`, `"secret": "x"` or `auth_pass x`.
 pub fn value_behind(line: &[u8], keyword_end: usize, keyword: &str) -> Option<Range<usize>> {
     let blank_is_enough = keyword == "auth_pass";
     let skip = |from: usize, is_skipped: &dyn Fn(u8) -> bool| {

@@ -1,5 +1,5 @@
-//! Finding out what is wrong: [`doctor`], and `cias support`, which writes a bundle of logs and facts
-//! without any secret.
+//! Finding out what is wrong: [`doctor`], and `cias support`, which writes a bundle of logs and
+//! facts without any secret.
 
 mod bundle;
 pub mod doctor;
@@ -81,8 +81,8 @@ pub fn support(request: &Request) -> Result<Written> {
     let site = crate::site::installed::load(&root);
     let filter = secrets::filter(&root, site.as_ref().ok())?;
     let mut manifest = Vec::new();
-    // The bundle has no secret, so a USB drive without file modes will do. The mode is set before the
-    // first write.
+    // The bundle has no secret, so a USB drive without file modes will do. The mode is set before
+    // the first write.
     files::write_by(&path, 0o644, |out| {
         match modes::set(out, 0o600) {
             Err(error) if Class::of(&error) == Class::Refused => log::warn!(

@@ -48,8 +48,8 @@ impl<'a> Part<'a> {
 }
 
 impl Part<'static> {
-    /// Opens a plain file, but nothing that could block: all of its text, or the last `tail` bytes. The error
-    /// says why it cannot be read.
+    /// Opens a plain file, but nothing that could block: all of its text, or the last `tail` bytes.
+    /// The error says why it cannot be read.
     pub fn open(path: &Path, tail: Option<u64>) -> Result<Self, String> {
         let metadata = path.metadata().map_err(|error| error.to_string())?;
         if !metadata.is_file() {

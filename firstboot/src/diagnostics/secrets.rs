@@ -75,7 +75,8 @@ fn of_site(site: &Site) -> Vec<Vec<u8>> {
     all.into_iter().map(String::into_bytes).collect()
 }
 
-/// The part of a URL that may be secret: all after the host, and the host, too, if that is very short.
+/// The part of a URL that may be secret: all after the host, and the host, too, if that is very
+/// short.
 fn of_url(url: &str) -> Option<String> {
     let (_, rest) = url.split_once("://").unwrap_or(("", url));
     let path = rest.find(['/', '?', '#']).map_or("", |at| &rest[at..]);
@@ -83,8 +84,8 @@ fn of_url(url: &str) -> Option<String> {
     (!path.trim_matches('/').is_empty()).then(|| secret.to_owned())
 }
 
-/// The secrets of a site file that may not even be TOML: the values of their keys, and all that may be part
-/// of a private key.
+/// The secrets of a site file that may not even be TOML: the values of their keys, and all that may
+/// be part of a private key.
 fn of_text(text: &str) -> Vec<Vec<u8>> {
     let mut all = Vec::new();
     for line in text.lines() {

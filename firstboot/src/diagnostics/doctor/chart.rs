@@ -1,5 +1,5 @@
-//! A node examines itself. Since anything may hang, each check has its own thread, and all share one
-//! deadline.
+//! A node examines itself. Since anything may hang, each check has its own thread, and all share
+//! one deadline.
 
 use std::sync::mpsc::{Receiver, channel};
 use std::time::{Duration, Instant};
@@ -83,7 +83,8 @@ pub struct Chart {
     /// The node's Unix time when the report was complete.
     pub time: i64,
     pub pmxcfs: Pmxcfs,
-    /// Why pmxcfs accepts no writes although it claims to have quorum. Version 0.1 does not test that.
+    /// Why pmxcfs accepts no writes although it claims to have quorum. Version 0.1 does not test
+    /// that.
     #[serde(default)]
     pub false_quorum: Option<NotLive>,
     /// cman has ended while pmxcfs kept running.

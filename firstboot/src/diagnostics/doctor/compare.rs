@@ -79,7 +79,8 @@ fn reported_findings(answered: &[Answered], off: &[&Peer]) -> Vec<Finding> {
         .collect();
     all.retain(|finding| off.iter().all(|peer| peer.name != finding.node));
 
-    // The Master's remedy for an offline chunkserver, `cias run`, does not start one that is kept out.
+    // The Master's remedy for an offline chunkserver, `cias run`, does not start one that is kept
+    // out.
     let kept_out: Vec<String> = all
         .iter()
         .filter(|finding| finding.kind == Kind::RivalChunks)
@@ -148,7 +149,8 @@ fn two_histories(me: &str, answered: &[Answered]) -> Option<Finding> {
         one.peer.name != other.peer.name
             && !report.online.contains(&other.peer.name)
             && !other_report.online.contains(&one.peer.name)
-            // A node that froze while the other one was off shares its history by way of a third node.
+            // A node that froze while the other one was off shares its history by way of a third
+            // node.
             && !report.online.iter().any(|third| other_report.online.contains(third))
     };
 
@@ -185,8 +187,8 @@ fn databases(me: &str, answered: &[Answered], off: &[&Peer]) -> Vec<Finding> {
     findings
 }
 
-/// What is wrong with one node's database. `donor` is the best node to fetch a database from, which is
-/// `quorate` if any node has quorum.
+/// What is wrong with one node's database. `donor` is the best node to fetch a database from, which
+/// is `quorate` if any node has quorum.
 fn database_finding(
     (node, report): &Answered,
     quorate: Option<&Answered>,

@@ -79,7 +79,8 @@ pub fn is_of_another_cluster(system: &System, certificate: &str) -> bool {
             .args(["verify", "-CAfile"])
             .args(paths),
     );
-    // Complaints about the dates are ignored: they say more about the clock than about the certificate.
+    // Complaints about the dates are ignored: they say more about the clock than about the
+    // certificate.
     let is_foreign = |output: String| {
         ["unable to get", "signature failure", "signed certificate"]
             .iter()
@@ -198,8 +199,8 @@ fn schedule(system: &System, node: &Node) -> Result<Vec<Finding>> {
     Ok(vec![node.finding(Kind::Cron, found).fixed_by(Fix::Cron)])
 }
 
-/// Whether a process with this argument may hold the lock of guest `id`. A task of Proxmox VE has its
-/// kind and its guest in its process title.
+/// Whether a process with this argument may hold the lock of guest `id`. A task of Proxmox VE has
+/// its kind and its guest in its process title.
 fn may_hold_lock(argument: &str, id: u32) -> bool {
     let is_task = argument.starts_with("task UPID:");
     let concerns_guest = argument.contains(":vzdump:") || argument.contains(&format!(":{id}:"));

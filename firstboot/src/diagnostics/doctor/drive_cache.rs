@@ -1,8 +1,8 @@
 //! Finds and repairs VM drives that need `O_DIRECT` on a `MooseFS` mount that refuses it.
 //!
-//! Proxmox VE opens a disk with `cache=none` unless the drive names another mode, and the VM then fails to start
-//! (docs/services.md, "Disk cache of VMs"). `aio=native` may stay: QEMU 1.7 uses threads for a drive without
-//! `O_DIRECT`.
+//! Proxmox VE opens a disk with `cache=none` unless the drive names another mode, and the VM then
+//! fails to start (docs/services.md, "Disk cache of VMs"). `aio=native` may stay: QEMU 1.7 uses
+//! threads for a drive without `O_DIRECT`.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -40,7 +40,8 @@ struct Repair {
     lock: Option<String>,
 }
 
-/// Sets `cache=writethrough` on each drive that uses `O_DIRECT` on `MooseFS`. Snapshots record the past, and stay.
+/// Sets `cache=writethrough` on each drive that uses `O_DIRECT` on `MooseFS`. Snapshots record the
+/// past, and stay.
 fn repair(configuration: &str, moosefs_storages: &BTreeSet<String>) -> Repair {
     let mut repair = Repair::default();
     let mut is_in_snapshot = false;
@@ -149,8 +150,8 @@ pub(super) fn findings(system: &System, node: &Node) -> Result<Vec<Finding>> {
     Ok(findings)
 }
 
-/// Repairs the configuration of this node's VM `id`, under the lock that `qm set` takes. Unlike `qm set`, this
-/// leaves a running VM alone, and does not eject its CD.
+/// Repairs the configuration of this node's VM `id`, under the lock that `qm set` takes. Unlike
+/// `qm set`, this leaves a running VM alone, and does not eject its CD.
 pub(super) fn set_writethrough(system: &System, id: u32) -> Result<()> {
     let root = &system.root;
     let file = config::file(&journal::place(root)?.name, id);

@@ -9,8 +9,8 @@ use crate::master::guard::view::{Report, View};
 use crate::master::guests::{set_aside, site_maintenance};
 use crate::status::votes::missing_votes;
 
-/// The members without a vote, as the election daemon of this node sees them. That includes nodes of release 0.1.0.
-/// A node that is off has a finding of its own.
+/// The members without a vote, as the election daemon of this node sees them. That includes nodes
+/// of release 0.1.0. A node that is off has a finding of its own.
 pub fn members_without_vote(root: &Sysroot) -> Vec<Finding> {
     let Some(view) = View::read(root) else {
         return Vec::new();

@@ -4,7 +4,8 @@ use serde::{Deserialize, Serialize};
 
 use super::fix::Fix;
 
-/// What a finding is about. The order matters: findings are sorted by it, causes before their effects.
+/// What a finding is about. The order matters: findings are sorted by it, causes before their
+/// effects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub(super) enum Kind {

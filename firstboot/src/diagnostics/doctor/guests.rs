@@ -20,8 +20,8 @@ use crate::services::guests::own::{self, Kind as GuestKind, PID_FILES};
 /// How long `/etc/pve` may take to say who owns a guest.
 const LOOKUP: Duration = Duration::from_millis(400);
 
-/// The guests that run on one node, by their processes. Frozen ones are left out, and so are both ends of a live
-/// migration.
+/// The guests that run on one node, by their processes. Frozen ones are left out, and so are both
+/// ends of a live migration.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RunningGuests {
     pub vms: BTreeSet<u32>,

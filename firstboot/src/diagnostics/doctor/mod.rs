@@ -43,7 +43,8 @@ const CATCH_UP: Duration = Duration::from_secs(20);
 
 const FIX: Duration = Duration::from_mins(15);
 
-/// The revision of the exchange between doctor and nodes. Release 0.1.0 sends none, which reads as 0.
+/// The revision of the exchange between doctor and nodes. Release 0.1.0 sends none, which reads as
+/// 0.
 const REVISION: u32 = 1;
 
 /// What the doctor asks of a node.
@@ -78,8 +79,8 @@ fn answer(system: &System, request: &Request) -> Result<Value> {
     }?)
 }
 
-/// A doctor of release 0.1.0 cannot read a report with a kind or a fix that it does not know, and would
-/// call this node unreachable. The findings keep their text and their remedy.
+/// A doctor of release 0.1.0 cannot read a report with a kind or a fix that it does not know, and
+/// would call this node unreachable. The findings keep their text and their remedy.
 fn adapt_to_first_release(findings: &mut [Finding]) {
     for finding in findings {
         finding.kind = finding.kind.in_first_release();
@@ -111,7 +112,8 @@ fn request_membership(system: &System, peer: &Peer) -> Result<Membership> {
     ask(system, peer, &Request::Membership, FIX)
 }
 
-/// Sends a request to a node, which may be this one. The functions above fix the type of each reply.
+/// Sends a request to a node, which may be this one. The functions above fix the type of each
+/// reply.
 fn ask<T: serde::de::DeserializeOwned>(
     system: &System,
     peer: &Peer,
@@ -209,8 +211,8 @@ fn examine_node(system: &System, peer: &Peer, pace: Pace, tries_multicast: bool)
     }
 }
 
-/// The guests that run on a node. Its heartbeat stands in if the node does not answer or is of release
-/// 0.1.0. The report of such an old node also gets the finding about frozen guests.
+/// The guests that run on a node. Its heartbeat stands in if the node does not answer or is of
+/// release 0.1.0. The report of such an old node also gets the finding about frozen guests.
 fn guests_of(
     root: &Sysroot,
     node: &str,
@@ -286,7 +288,8 @@ pub fn run(root: &Sysroot, should_fix: bool, is_patient: bool) -> Result<Report>
     })
 }
 
-/// Tries each fix once. The cluster is examined again after each, because it may change what is found.
+/// Tries each fix once. The cluster is examined again after each, because it may change what is
+/// found.
 fn fix_all(system: &System, pace: Pace, report: &mut Report) -> Result<()> {
     let root = &system.root;
     let fix_of = |finding: &Finding| Some((finding.node.clone(), finding.fix.clone()?));

@@ -122,8 +122,8 @@ fn hanging(system: &System, node: &Node) -> Result<Vec<Finding>> {
     Ok(findings)
 }
 
-/// Compares the metalogger with the metadata server's version of some seconds ago, which the elector
-/// knows.
+/// Compares the metalogger with the metadata server's version of some seconds ago, which the
+/// elector knows.
 fn metalogger(system: &System, node: &Node) -> Result<Vec<Finding>> {
     let root = &system.root;
     let Some(view) = View::read(root).filter(|view| view.leader().is_some()) else {

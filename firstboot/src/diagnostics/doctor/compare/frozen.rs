@@ -62,8 +62,8 @@ pub(super) fn finding(
     Some(finding(Kind::PmxcfsBehind, &found).fixed_by(Fix::Restart))
 }
 
-/// A node that `node` claims to have quorum with, and that sees `node` offline. That is the only sign of a
-/// frozen pmxcfs on a node of version 0.1, which tests no write.
+/// A node that `node` claims to have quorum with, and that sees `node` offline. That is the only
+/// sign of a frozen pmxcfs on a node of version 0.1, which tests no write.
 pub(super) fn contradicted_by<'a>(
     (examined, report): &Answered,
     all: &[Answered<'a>],
@@ -86,8 +86,8 @@ impl Finding {
     /// Why cman must not be restarted automatically on the node `me`, given all `findings` there.
     pub fn obstacle_to_cman_start(findings: &[Self], me: &str) -> Option<String> {
         let needs_rebuild = |finding: &Self| finding.cure.as_deref() == Some("cias rebuild");
-        // A live node that cannot be asked may have a history of its own. A node that is off is reported
-        // on `me`.
+        // A live node that cannot be asked may have a history of its own. A node that is off is
+        // reported on `me`.
         let is_unexamined = |finding: &Self| finding.kind == Kind::Silent && finding.node != me;
         if let Some(finding) = findings
             .iter()
