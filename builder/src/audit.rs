@@ -1,6 +1,6 @@
 //! `cias-builder inspect --verify`: is a built image still what was built?
 //!
-//! The site region is sealed with the site key and has the hash of the manifest. The manifest has
+//! The site region is signed with the site key and has the hash of the manifest. The manifest has
 //! the hashes of all added files and of the stock ISO, which is read out of the built one (see
 //! [`crate::vendor`]). So every file is covered, and the image is read once.
 

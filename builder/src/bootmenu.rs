@@ -21,7 +21,7 @@ pub const REINSTALL_WORD: &str = "cias.reinstall";
 pub const AUTO_WORD: &str = "cias.auto";
 /// How long a person has to choose another label, in tenths of a second.
 const TIMEOUT: u32 = 100;
-/// Settings of the stock file that would override ours wherever they stand.
+/// Settings of the stock file that would override ours wherever they are.
 const OVERRIDDEN: [&str; 6] = [
     "default",
     "timeout",
@@ -136,7 +136,7 @@ impl Menu {
         file.strip_suffix(".c32").map(|_| program)
     }
 
-    /// The label that starts the stock normal installation: the default one, or `linux`.
+    /// The label that starts the normal stock installation: the default one, or `linux`.
     pub fn normal(&self) -> Result<&Label> {
         let default = self
             .default

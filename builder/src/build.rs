@@ -24,8 +24,8 @@ use steps::Build;
 pub struct BuildArgs {
     /// The stock ISO, or the drive that it is in (such as /dev/sr0)
     ///
-    /// An ISO that `build` made will do, too: it has the stock inside. The packages that were added
-    /// to it then are added again.
+    /// An ISO that `build` made will do, too: it contains the stock ISO. The packages of the
+    /// earlier build are added again.
     #[arg(long, value_name = "IN")]
     pub iso: PathBuf,
     /// The site file, made by `init`
@@ -34,13 +34,13 @@ pub struct BuildArgs {
     /// Where the new ISO goes; `-` is standard output
     ///
     /// An ISO for standard output is finished in the directory that TMPDIR names, or else in
-    /// /var/tmp. What is said about it goes to standard error.
+    /// /var/tmp. The summary then goes to standard error.
     #[arg(long, value_name = "OUT")]
     pub out: PathBuf,
     /// Add all .deb files of a directory; may be given several times
     ///
     /// At most 256 MiB each: the installer keeps them in memory. Whatever they depend on must be on
-    /// the ISO or among them. A MooseFS or keepalived among them takes the place of the one that
+    /// the ISO or among them. A MooseFS or keepalived among them replaces the one that
     /// comes with cias-builder.
     #[arg(long, value_name = "DIR")]
     pub packages: Vec<PathBuf>,
@@ -58,8 +58,8 @@ pub struct BuildArgs {
     pub gateway: Option<PathBuf>,
     /// Give the installer's kernel one more argument; may be given several times
     ///
-    /// Such as console=ttyS1 or nomodeset. The stock own boot labels stay as they are, and so does
-    /// the installed system, whose arguments stand in its /etc/default/grub. An ISO that `build`
+    /// Such as console=ttyS1 or nomodeset. The stock boot labels stay as they are, and so does
+    /// the installed system, whose arguments are in its /etc/default/grub. An ISO that `build`
     /// made keeps its arguments, unless others are given.
     #[arg(long = "kernel-arg", value_name = "ARG", value_parser = kernel_args::parse)]
     pub kernel_args: Vec<String>,
@@ -128,7 +128,7 @@ pub fn run(args: &BuildArgs) -> Result<()> {
     output::text(&(summary + "\n"))
 }
 
-/// Builds the ISO. Only the finished ISO is left after, and nothing after an error.
+/// Builds the ISO. Only the finished ISO is left behind, and nothing after an error.
 fn build(args: &BuildArgs, progress: Progress, interrupt: &Interrupt) -> Result<BuildReport> {
     let runner = runner::interruptible(interrupt);
     let (inputs, payload) =

@@ -44,10 +44,9 @@ const FRONT_END_MODULES: [(&str, &str); 6] = [
     ),
 ];
 
-/// What is added to the stock ISO besides its own boot menu.
+/// What a build adds that is not built into this program.
 #[derive(Debug, Default)]
 pub struct Additions {
-    /// The node program.
     pub binary: Vec<u8>,
     /// Packages by the names of their files.
     pub debs: Vec<(String, Vec<u8>)>,

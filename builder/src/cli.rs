@@ -79,7 +79,7 @@ Examples:
     ///
     /// All findings come in one run, in the file's order, each with the line, what was found and
     /// what was wanted. Without a finding it prints what the ISO and the nodes will do. Findings
-    /// and warnings, also of what the cluster will not do, go to standard error. Nothing is
+    /// and warnings, including what the cluster will not do, go to standard error. Nothing is
     /// written.
     #[command(after_long_help = "\
 Exit codes: 0 no finding; 3 findings, or the ISO is not usable.
@@ -93,7 +93,7 @@ Examples:
     /// Checks the site file and the stock ISO, copies the ISO, adds to the copy, reads the result
     /// back and compares. MooseFS and keepalived are added by default; after `cargo install` the
     /// first build compiles them, which takes minutes. The stock ISO is never written to; after an
-    /// error nothing is left after. The result carries the site's secrets: its mode is 0600. The
+    /// error nothing is left behind. The result carries the site's secrets: its mode is 0600. The
     /// same inputs give the same bytes. Needs xorriso, grub-common and grub-pc-bin.
     #[command(after_long_help = "\
 Exit codes: 0 written; 3 the site file, the ISO or a package is not usable;
@@ -151,7 +151,7 @@ Examples:
     Match(MatchArgs),
     /// Write the node program to a file, to run `facts` on a server that does not have it
     ///
-    /// It is static and runs on any Linux with an x86-64 processor.
+    /// The program is static and runs on any Linux with an x86-64 processor.
     #[command(after_long_help = "\
 Exit codes: 0 written; 5 FILE exists and --force was not given.
 
@@ -172,11 +172,11 @@ Examples:
     Diff(DiffArgs),
     /// Put another site onto an ISO that `build` made, in place
     ///
-    /// It takes a moment, however large the ISO is, and works on a USB drive, too. The result has
-    /// the same bytes as an ISO that is built for the new site; packages and kernel arguments stay.
-    /// All is checked before the first byte is written. After a power cut the ISO has the complete
-    /// old or new site: run this again. With the ISO left in, a server that it has installed still
-    /// boots its own system, unless the site key has changed.
+    /// This takes only a moment, however large the ISO is, and works on a USB drive, too. The
+    /// result has the same bytes as an ISO that is built for the new site; packages and kernel
+    /// arguments stay. All is checked before the first byte is written. After a power cut the ISO
+    /// has the complete old or new site: run this again. With the ISO left in, a server that it has
+    /// installed still boots its own system, unless the site key has changed.
     #[command(after_long_help = "\
 Exit codes: 0 the site is on the ISO; 1 writing failed, run it again; 3 the site
 file or the ISO is not usable; 5 the ISO can't be written to; 6 another program

@@ -1,4 +1,4 @@
-//! Which of the stock ISO layouts an image has (docs/facts.md 6).
+//! Detects which of Proxmox's ISO layouts an image has (docs/facts.md 6).
 
 mod version;
 

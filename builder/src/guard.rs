@@ -89,7 +89,7 @@ pub(crate) fn serial(stock_menu: &str) -> Option<Serial> {
     Some(Serial { unit, speed })
 }
 
-/// One word for GRUB's script: in single quotes, so that nothing in it is expanded.
+/// One argument for GRUB's script: in single quotes, so that nothing in it is expanded.
 fn quoted(word: &str) -> String {
     format!("'{}'", word.replace('\'', r"'\''"))
 }

@@ -74,7 +74,7 @@ pub struct FileRecord {
     pub sha256: Option<String>,
 }
 
-/// A stock file, as the installer's kernel shows it. Its CRC-32 finds a badly written medium at
+/// A stock file, as the installer's kernel shows it. Its CRC-32 finds a badly written copy at
 /// little cost; deliberate changes are found by `inspect --verify`, which compares the SHA-256 of
 /// the whole image.
 #[derive(Clone, Debug, Serialize, Deserialize)]

@@ -91,7 +91,11 @@ impl Shadow {
 /// Offset and length of what xorriso reads of a file: all of the boot loader and its catalog, and
 /// the header of a compressed file.
 fn read_part(image: &Image, entry: &Entry) -> Option<(u64, u64)> {
-    let extent = entry.extents.first().filter(|_| entry.kind == Kind::File)?;
+    if entry.kind != Kind::File {
+        return None;
+    }
+    let extent = entry.extents.first()?;
+
     let catalog = image.volume().boot.as_ref();
     let is_boot_file = catalog.is_some_and(|catalog| {
         catalog.block == extent.block

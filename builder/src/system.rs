@@ -16,7 +16,7 @@ use crate::plan::PACKAGES;
 /// The base system that the stock installer unpacks.
 pub const BASE: &str = "/proxmox/pve-base.tar";
 
-/// The fields that apt needs of an installed package. It tells two builds of one version apart by
+/// The fields that apt needs of an installed package. apt tells two builds of one version apart by
 /// size and relations.
 const FIELDS: [&str; 11] = [
     "Version",

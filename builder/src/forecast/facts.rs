@@ -28,7 +28,7 @@ pub fn name(path: &Path) -> String {
     }
 }
 
-/// Reads the facts of one machine.
+/// Reads the facts of one server.
 pub fn read(path: &Path) -> Result<Survey> {
     let refusal = |found: &str, remedy: &str| {
         Class::BadInput.error(format!(

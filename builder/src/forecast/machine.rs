@@ -34,7 +34,7 @@ pub struct Forecast {
     pub node: Option<NodeAddress>,
     /// Whether the server may become the founder, and so the Master. Unknown without a system disk.
     pub master: Option<Master>,
-    /// What can't be known before the machine boots from the medium.
+    /// What can't be known before the server boots from the install media.
     pub unknown: Vec<String>,
 }
 
@@ -83,7 +83,7 @@ pub struct Port {
     pub unused: Option<String>,
 }
 
-/// Whether a machine may become the Master.
+/// Whether a server may become the Master.
 #[derive(Debug, Serialize)]
 pub struct Master {
     pub possible: bool,

@@ -33,16 +33,16 @@ pub struct MatchArgs {
     /// The site file
     #[arg(value_name = "SITE")]
     pub site: PathBuf,
-    /// What `cias facts --json` printed on the machine, or - for standard input; several give a
+    /// What `cias facts --json` printed on the server, or - for standard input; several give a
     /// line each
     ///
-    /// The machine may run any Linux: copy the program cias-firstboot there, and run
+    /// The server may run any Linux: copy the program cias-firstboot there, and run
     /// `./cias-firstboot facts --json` as root.
     #[arg(value_name = "FACTS", required = true)]
     pub facts: Vec<PathBuf>,
     /// Suppose that a person types cias-reinstall in the boot menu
     ///
-    /// That allows the installer to overwrite a finished installation.
+    /// This allows the installer to overwrite a finished installation.
     #[arg(long)]
     pub reinstall: bool,
     /// Print the result as JSON
@@ -50,7 +50,7 @@ pub struct MatchArgs {
     pub json: bool,
 }
 
-/// Prints what would happen on each machine. Nothing is printed if one of the files can't be used.
+/// Prints what would happen on each server. Nothing is printed if one of the files can't be used.
 pub fn forecast(args: &MatchArgs) -> Result<()> {
     let loaded = cias_site::load(&args.site)?;
     let site_file = cias_site::visible(&args.site.display().to_string());

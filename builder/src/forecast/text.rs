@@ -1,4 +1,4 @@
-//! Forecasts for people: several lines for one machine, or a line for each of several.
+//! Forecasts for people: several lines for one server, or a line for each of several.
 
 use cias_host::text::write_line;
 

@@ -117,8 +117,7 @@ impl Archive {
 
     /// Refuses a VM of another kind, or one without a NIC on the nodes' bridge.
     fn require(&self, kind: Kind) -> Result<()> {
-        // Of an LZO archive nothing is known, so it is neither our appliance nor known to lack the
-        // NIC.
+        // An LZO archive can't be inspected, so it counts as a foreign VM that has the NIC.
         let (_, head) = self.look()?;
         let our_first_line = GATEWAY_VM_CONFIG.lines().next().unwrap_or_default();
         let is_appliance = head

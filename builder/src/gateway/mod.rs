@@ -93,7 +93,7 @@ pub fn gateway_image(args: &GatewayImageArgs) -> Result<()> {
     ))
 }
 
-/// Makes the image with this node `program` in it. After an error no image is left after.
+/// Makes the image with this node `program` in it. After an error no image is left behind.
 pub fn make(args: &GatewayImageArgs, program: &[u8], interrupt: &Interrupt) -> Result<Report> {
     let runner = crate::runner::interruptible(interrupt);
     let progress = Progress::new();

@@ -1,4 +1,4 @@
-//! The sums that dpkg keeps of the files that it installed.
+//! Compares files with the checksums that dpkg keeps of everything it has installed.
 
 use anyhow::Result;
 use cias_host::hex;
@@ -45,7 +45,7 @@ impl Files {
     }
 
     /// Compares the files with a list. If two packages have the same path, one of the files was
-    /// diverted, so one matching sum is enough.
+    /// diverted, so one matching checksum is enough.
     pub fn compare(&mut self, list: impl Read) -> Result<()> {
         let mut bytes = Vec::new();
         list.take(LIMIT).read_to_end(&mut bytes)?;

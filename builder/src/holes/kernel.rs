@@ -5,7 +5,7 @@ use crate::sums::crc32;
 use anyhow::{Result, ensure};
 use std::io::Read;
 
-/// The first version of the boot protocol with a sum.
+/// The first version of the boot protocol with a checksum.
 const SINCE: u16 = 0x208;
 /// Bytes of a sector and of a paragraph, in which the header counts.
 const SECTOR: u64 = 512;

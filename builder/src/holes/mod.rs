@@ -164,7 +164,7 @@ fn own_sum(
     }
 }
 
-/// Reads to the end, where gzip and zisofs compare their sums.
+/// Reads to the end, where gzip and zisofs compare their checksums.
 fn read_all(mut content: impl Read) -> Result<()> {
     std::io::copy(&mut content, &mut std::io::sink())?;
     Ok(())

@@ -48,7 +48,7 @@ impl SystemDisk {
         Ok(Self::Filter(key, value))
     }
 
-    /// Puts the rule in the place of its example in the site file `site`.
+    /// Replaces the example in the site file `site` with this rule.
     pub fn put_into(&self, site: &str) -> String {
         let (Self::Filter(key, value), Some((head, section))) = (self, site.split_once(SECTION))
         else {

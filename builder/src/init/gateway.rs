@@ -173,7 +173,7 @@ fn free_address(
 }
 
 impl Gateway {
-    /// Puts the answers in the place of the examples of `site`.
+    /// Replaces the examples in the site file `site` with the answers.
     pub fn put_into(&self, site: &str) -> String {
         let values = [
             ("kind", format!("\"{}\"", self.kind)),

@@ -1,6 +1,6 @@
 //! A small reader of ISO 9660 images with Rock Ridge names: list, read, and say where bytes are.
 //!
-//! It reads what the stock ISOs need and no more: one primary volume, System Use entries
+//! The reader supports what the stock ISOs need and no more: one primary volume, System Use entries
 //! `CE SP PX NM SL CL RE ZF`, several extents per file, El Torito. It does not read Joliet names,
 //! UDF, sparse files or time stamps. Images are untrusted: every length is checked against the
 //! image before memory is allocated, and every walk has a budget.

@@ -30,8 +30,8 @@ pub fn end(source: &dyn Source, volume: &Volume) -> u64 {
         .unwrap_or(min_end)
 }
 
-/// An error if `path` is a copy of a whole USB drive or disk. It names the command that cuts the
-/// ISO image out.
+/// Returns an error if `path` is a copy of a whole USB drive or disk. The error names the command
+/// that cuts the ISO image out.
 pub fn explain(source: &dyn Source, path: &Path) -> Option<anyhow::Error> {
     let what = "this is a copy of a whole USB drive or disk";
     let cut = |start: u64, bytes: u64| {

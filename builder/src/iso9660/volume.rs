@@ -23,7 +23,7 @@ pub struct Volume {
     pub modified: String,
     /// First block and length in bytes of the root directory.
     pub root: (u32, u32),
-    /// Whether a Joliet tree exists next to the Rock Ridge one.
+    /// Whether a Joliet tree exists besides the Rock Ridge one.
     pub joliet: bool,
     /// The boot catalog, where there is one.
     pub boot: Option<BootCatalog>,

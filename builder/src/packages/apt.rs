@@ -20,7 +20,7 @@ const LIMIT: Duration = Duration::from_mins(30);
 const HELPER: &str = "/usr/lib/apt/apt-helper";
 
 /// The common part of all configurations. It names the architectures, so apt does not ask the
-/// `dpkg` of this machine, which may have others.
+/// `dpkg` of this host, which may have others.
 const COMMON: &str = r#"APT::Architecture "amd64";
 APT::Architectures { "amd64"; };
 APT::Install-Recommends "false";
@@ -218,7 +218,7 @@ impl<'a> Apt<'a> {
     }
 
     /// A configuration with these keys and sources. Each path is set: with `Dir` alone, apt would
-    /// use the status file and the configuration parts of the build machine.
+    /// use the status file and the configuration parts of the build host.
     fn configuration(&self, keys: &str, list: &str, lists: &str) -> String {
         let mut text = COMMON.to_owned();
         let root = self.root.display();

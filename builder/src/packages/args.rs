@@ -32,7 +32,7 @@ Examples:
     /// Work out which packages the requested ones need on an ISO
     ///
     /// apt resolves, with the sources and keys of the file alone and against the packages that the
-    /// ISO installs; this machine's own sources, keys and settings are not used. Writes
+    /// ISO installs; this host's own sources, keys and settings are not used. Writes
     /// packages.lock next to the file: name, version, size, SHA-256 and address of each package.
     /// Needs apt and gpgv.
     #[command(after_long_help = "\

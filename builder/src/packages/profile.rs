@@ -1,4 +1,4 @@
-//! Profiles: the packages that a node needs next to the stock, for each release of the system.
+//! Profiles: the packages that a node needs besides the stock ones, for each release of the system.
 
 /// One package of a profile.
 #[derive(Debug)]

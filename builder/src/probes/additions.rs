@@ -37,7 +37,7 @@ pub fn packages(image: &Image, given: Vec<Found>) -> Result<Finding> {
     Ok(Finding::new(8, "packages", Level::Ok, text))
 }
 
-/// The ranges of the image that a build overwrites, if nothing of the stock is in the way.
+/// The ranges of the image that a build overwrites, if no stock file is in the way.
 pub fn room(image: &Image, boot: &BootFiles) -> Result<(Vec<Range>, Finding)> {
     for path in [tables::COUNTRIES, tables::ZONES] {
         let is_file = image

@@ -1,4 +1,4 @@
-//! The initrd: its format, and how its `/init` looks for the medium.
+//! The initrd: its format, and how its `/init` searches for the install media.
 
 use super::{Finding, Level};
 use crate::iso9660::{Entry, Image};

@@ -50,7 +50,7 @@ const KNOWN: [(&str, &str); 8] = [
 
 /// What our front end offers, one item a line. The tests of the front end read the same list.
 const SURFACE: &str = include_str!("../../../preseed/surface.txt");
-/// Methods of Perl's own file and select objects, which the installers use next to Gtk3's.
+/// Methods of Perl's own file and select objects, which the installers use besides Gtk3's.
 const PERL_METHODS: [&str; 18] = [
     "autoflush",
     "binmode",

@@ -18,7 +18,7 @@ const PXELINUX: &str = "pxelinux.cfg/";
 /// The text that pxelinux displays after a refusal.
 const WHY: &str = "why.txt";
 
-/// The state after the web server of `pxe serve`.
+/// The state of the web server of `pxe serve`.
 pub struct Office {
     pub folder: Folder,
     /// The address of this host.

@@ -112,7 +112,7 @@ pub struct Request<'a> {
     pub firstboot: Option<&'a Path>,
 }
 
-/// Makes the directory. After an error or Ctrl-C nothing is left after, and an older directory is
+/// Makes the directory. After an error or Ctrl-C nothing is left behind, and an older directory is
 /// as it was.
 pub fn make(request: &Request, progress: Progress, interrupt: &Interrupt) -> Result<Folder> {
     let Request {

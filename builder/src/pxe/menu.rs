@@ -17,7 +17,7 @@ pub const SITE: &str = "site.cpio";
 /// The query parameter with which iPXE reports the memory size when it requests a menu.
 pub const MEMORY: &str = "memory=";
 
-/// Name of the stock initrd number `index`.
+/// The name under which the stock initrd with this `index` is served.
 pub fn initrd(index: usize) -> String {
     format!("initrd-{}", index + 1)
 }

@@ -50,10 +50,14 @@ pub fn now() -> String {
 impl Show {
     /// Lines go to standard output, bars to a terminal.
     pub fn new(json: bool) -> Self {
+        let shows_bars = std::io::stderr().is_terminal() && logging::is_shown(log::Level::Info);
         Self {
             json,
-            bars: (std::io::stderr().is_terminal() && logging::is_shown(log::Level::Info))
-                .then(MultiProgress::new),
+            bars: if shows_bars {
+                Some(MultiProgress::new())
+            } else {
+                None
+            },
         }
     }
 

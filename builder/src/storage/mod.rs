@@ -22,8 +22,8 @@ pub struct MirrorArgs {
     /// The Debian mirror for the sources of MooseFS and keepalived [default: the one in this host's
     /// apt configuration]
     ///
-    /// It is used only if these packages have to be compiled: once, after `cargo install`. URL is
-    /// the directory that holds `pool`.
+    /// The mirror is used only if these packages have to be compiled: once, after `cargo install`.
+    /// URL is the directory that holds `pool`.
     #[arg(long, value_name = "URL")]
     pub mirror: Option<String>,
 }

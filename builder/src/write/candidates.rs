@@ -45,11 +45,11 @@ struct Listed<'a> {
 }
 
 impl Candidates {
-    /// Examines all disks. A loop device counts as one only if `also` names it.
-    pub fn look(runner: &dyn Runner, iso: &Iso, also: Option<String>) -> Result<Self> {
+    /// Examines all disks. A loop device counts as one only if `loop_device` names it.
+    pub fn look(runner: &dyn Runner, iso: &Iso, loop_device: Option<String>) -> Result<Self> {
         let root = Sysroot::default();
         let source = Source {
-            also: also.into_iter().collect(),
+            also: loop_device.into_iter().collect(),
             ..Source::machine(runner)
         };
 
@@ -84,8 +84,12 @@ impl Candidates {
             .map_err(|what| Class::BadInput.error(format!("{shown} {what}; {list_hint}")))?;
 
         let (name, is_partition) = whole(&number).unwrap_or_default();
-        let also = name.starts_with("loop").then(|| name.clone());
-        let Self(found) = Self::look(runner, iso, also)?;
+        let loop_device = if name.starts_with("loop") {
+            Some(name.clone())
+        } else {
+            None
+        };
+        let Self(found) = Self::look(runner, iso, loop_device)?;
         let found = found
             .into_iter()
             .find(|found| found.disk.name == name.replace('!', "/"));

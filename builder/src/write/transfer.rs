@@ -166,7 +166,7 @@ impl<M: Medium> Transfer<'_, M> {
         Ok(())
     }
 
-    /// Length of the piece at `offset`, in whole sectors.
+    /// The length of the chunk at `offset`, in whole sectors.
     fn piece(&self, offset: u64) -> u64 {
         PIECE
             .min(self.iso.size() - offset)
@@ -244,11 +244,11 @@ mod tests {
     #[derive(Clone, Copy, Debug, PartialEq)]
     enum Fault {
         None,
-        /// It has only so many bytes, and begins again from the first after them.
+        /// The drive has only this many bytes, and higher offsets wrap around.
         Smaller(usize),
         /// This byte always reads as 0xff.
         Stuck(usize),
-        /// It fails from this byte on.
+        /// Access fails from this byte on.
         Ends(u64),
         /// The user presses Ctrl-C when this byte is written.
         Stopped(u64),
@@ -306,7 +306,7 @@ mod tests {
         }
     }
 
-    /// An ISO of two whole pieces and a part of a third that is no whole sector.
+    /// An ISO of two whole chunks and a part of a third that is no whole sector.
     fn iso() -> Vec<u8> {
         (0..(9_u32 << 20) + 100)
             .map(|at| at.to_le_bytes()[1] | 1)
