@@ -47,7 +47,7 @@ pub fn run(root: &Sysroot, mut input: impl BufRead) -> Result<String> {
 
         // The prompt may have been open for a long time.
         view_if_safe(root)?;
-        log::debug!("guests: a person thaws {frozen:?}");
+        log::debug!("guests: the administrator thaws {frozen:?}");
         files::write(&root.path(THAW), "", 0o644)?;
 
         let are_thawed = || Ok(View::read(root).is_some_and(|view| view.guests.frozen.is_empty()));

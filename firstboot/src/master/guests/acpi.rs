@@ -6,6 +6,7 @@ use std::os::unix::net::UnixStream;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use cias_platform::guests::own::PID_FILES;
 
 use super::processes;
 use crate::host::system::System;
@@ -13,7 +14,7 @@ use crate::host::wait::Wait;
 
 /// Sends the ACPI event through QEMU's monitor, and fails if the VM still runs after `timeout`.
 pub fn shut_down(system: &System, id: u32, timeout: Duration) -> Result<()> {
-    let socket = format!("/var/run/qemu-server/{id}.qmp");
+    let socket = format!("{PID_FILES}/{id}.qmp");
     let mut monitor = UnixStream::connect(system.root.path(&socket))
         .with_context(|| format!("connecting to {socket}"))?;
     let commands = b"{\"execute\":\"qmp_capabilities\"}\n{\"execute\":\"system_powerdown\"}\n";

@@ -2,21 +2,20 @@
 
 use std::collections::BTreeMap;
 
+use cias_platform::guests::own::PID_FILES;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
 use crate::host::system::Sysroot;
 use crate::host::{files, syscalls};
 
-const FOLDER: &str = "/var/run/qemu-server";
-
 /// The process of each VM, by guest id. It is found by QEMU's lock on its pid file, because the
 /// number in that file may belong to another process by now.
 pub fn running(root: &Sysroot) -> BTreeMap<u32, Pid> {
     let mut processes = BTreeMap::new();
-    for name in root.names(FOLDER) {
+    for name in root.names(PID_FILES) {
         if let Some(id) = name.strip_suffix(".pid").and_then(|id| id.parse().ok())
-            && let Some(process) = files::holder(&root.path(&format!("{FOLDER}/{name}")))
+            && let Some(process) = files::holder(&root.path(&format!("{PID_FILES}/{name}")))
         {
             processes.insert(id, process);
         }

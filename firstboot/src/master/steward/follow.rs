@@ -25,7 +25,7 @@ pub(super) fn keep(manager: &Arc<Steward>, view: &View) -> Result<()> {
         return Ok(());
     };
 
-    // The leader's history is complete once it carries the leader's own term.
+    // The leader has finished its restore once its history carries its own term.
     let is_behind =
         own_history > 0 && leader.history > own_history && leader.history == leader.ballot.reign;
     if is_behind && health::has_room_for_a_copy(&manager.node.root) {

@@ -21,7 +21,7 @@ mod serve;
 mod sources;
 mod takeover;
 
-pub use rehome::{capacity, room};
+pub use rehome::capacity;
 
 use std::net::TcpListener;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

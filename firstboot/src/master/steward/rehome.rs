@@ -448,17 +448,6 @@ fn used_memory(root: &Sysroot, node: &str, running: &BTreeSet<u32>, open_moves: 
     guests.map(|guest| guest.memory).sum::<u64>() + plan::container_memory(root, node)
 }
 
-// obsolete
-pub fn room(root: &Sysroot, view: &View, open_moves: &[Move]) -> Room {
-    let site = crate::site::installed::load(root).ok();
-    capacity(
-        root,
-        view,
-        open_moves,
-        site.and_then(|site| site.gateway_vm()),
-    )
-}
-
 #[cfg(test)]
 mod tests {
     use std::time::Duration;

@@ -65,7 +65,7 @@ pub(super) fn ask_all<'v>(manager: &Steward, view: &'v View) -> (Vec<Source<'v>>
             nodes.push((*id, &peer.card));
         }
     }
-    // A node that has never voted may belong to another cluster.
+    // A node that has cast no vote may belong to another cluster.
     nodes.retain(|(_, status)| status.ballot.to.is_some());
 
     let answers: Vec<Result<Source>> = std::thread::scope(|scope| {
@@ -119,11 +119,8 @@ pub(super) fn survey<'v>(manager: &Steward, view: &'v View) -> Result<Vec<Source
         .chain(witness)
         .collect();
 
-    if !view
-        .roster
-        .as_ref()
-        .is_some_and(|voter_set| voter_set.voters.is_majority(&answered))
-    {
+    let voter_set = view.roster.as_ref();
+    if !voter_set.is_some_and(|voter_set| voter_set.voters.is_majority(&answered)) {
         bail!(
             "found the metadata of {} nodes, wanted that of a majority: {}",
             sources.len(),
@@ -163,7 +160,8 @@ pub(super) fn choose<'s, 'v>(
         .any(|source| source.summary.is_origin && source.summary.label.reign == known.history);
     if best < known && !has_origin {
         bail!(
-            "found metadata up to change {} of term {}, wanted change {} of term {}, which a node has that is unreachable now",
+            "found metadata up to change {} of term {}, wanted change {} of term {}, \
+             which a node has that is unreachable now",
             best.version,
             best.history,
             known.version,

@@ -88,5 +88,9 @@ fn work(manager: &Steward, own_name: &str, guest_move: &Move) -> Result<()> {
         return Ok(());
     }
 
-    manager.logged(|system| carry::out(system, guest_move, step, manager.node.site.gateway_vm()))
+    manager.logged(|system| {
+        let Move { id, from, to, .. } = guest_move;
+        log::debug!("guests: {id} moves from {from} to {to}: {step:?}");
+        carry::out(system, guest_move, step, manager.node.site.gateway_vm())
+    })
 }

@@ -59,6 +59,7 @@ impl Revival {
         if (is_duplicate || self.owes_comparison) && manager.quorate_members().is_ok() {
             let answer = ask_master(manager, view)?;
             self.act_on(manager, view, &answer)?;
+            manager.note("guests: the Master has confirmed which guests belong to this node");
             self.duplicate_since = None;
         }
         Ok(())

@@ -66,16 +66,16 @@ impl Outbox {
         }
 
         let mut lines = std::mem::take(&mut self.lines);
-        lines.extend(
-            ended
-                .iter()
-                .filter_map(|guest_move| guest_move.outcome.clone()),
-        );
-        lines.extend(
-            unreported.iter().map(|guest_move| {
-                line(guest_move.id, &guest_move.from, &progress(view, guest_move))
-            }),
-        );
+        for guest_move in &ended {
+            lines.extend(guest_move.outcome.clone());
+        }
+        for guest_move in &unreported {
+            lines.push(line(
+                guest_move.id,
+                &guest_move.from,
+                &progress(view, guest_move),
+            ));
+        }
         lines.sort();
         self.named_open
             .extend(unreported.iter().map(|guest_move| guest_move.id));
@@ -86,9 +86,10 @@ impl Outbox {
             for line in &lines {
                 log::debug!("guests: {line}");
             }
-            ended
-                .iter()
-                .try_for_each(|guest_move| guest_move.remove(root))
+            for guest_move in &ended {
+                guest_move.remove(root)?;
+            }
+            Ok(())
         })
     }
 }

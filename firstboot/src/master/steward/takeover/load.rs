@@ -31,15 +31,11 @@ impl Takeover<'_> {
         let manager = self.steward;
         let system = self.system;
         let term = self.reign;
-        for Source {
-            card: status,
-            summary,
-            ..
-        } in sources
-        {
+        for source in sources {
+            let Summary { version, label, .. } = &source.summary;
             self.note(&format!(
-                "{} has version {} of term {}",
-                status.name, summary.version, summary.label.reign
+                "{} has version {version} of term {}",
+                source.card.name, label.reign
             ));
         }
 
@@ -66,8 +62,7 @@ impl Takeover<'_> {
         {
             match self.load_directly(source, next_label) {
                 Ok(summary) => return Ok(summary),
-                // The files already carry this term, so the attempt was not undone, and a second
-                // one is not safe.
+                // The new history is already in place, so there is nothing to fall back to.
                 Err(error) if Label::read(&system.root)?.reign == term => return Err(error),
                 Err(error) => self.note(&format!(
                     "the metadata is restored before it is loaded: {error:#}"
@@ -240,6 +235,7 @@ impl Takeover<'_> {
         files::make_folder(&work_directory, 0o750)?;
         files::link(&incoming.join(FETCHED), &work_directory.join(RUNNING))?;
         files::write(&work_directory.join(LOG), log, 0o640)?;
+        // The empty name is the directory itself.
         for name in ["", RUNNING, LOG] {
             files::set_owner(&work_directory.join(name), account)?;
         }
