@@ -97,16 +97,6 @@ impl Step for Found {
     }
 }
 
-// obsolete
-pub fn pvecm(
-    runner: &dyn cias_host::runner::Runner,
-    words: &[&str],
-    limit: impl FnOnce(cias_host::runner::Command) -> cias_host::runner::Command,
-) -> Result<String> {
-    let call = cias_host::runner::Command::new("pvecm").args(words.iter().copied());
-    pvecm::attempt(runner, &limit(call.env("HOME", "/root").inside("/")))
-}
-
 #[cfg(test)]
 mod tests {
     use super::super::testing::Node;

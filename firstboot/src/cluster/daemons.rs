@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use anyhow::Result;
 use cias_host::outcome::Class;
-use cias_host::runner::Command;
 use cias_host::system::System;
 use cias_host::wait::Wait;
 pub use cias_platform::cluster::COROSYNC_KEY as AUTHKEY; // shim
@@ -68,14 +67,6 @@ pub fn refuse(state: &Stand, name: &str) -> anyhow::Error {
             last_cluster::FILE
         ),
     })
-}
-
-// obsolete
-pub fn service(system: &System, words: &[&str]) -> Result<String> {
-    let call = Command::new("service")
-        .args(words.iter().copied())
-        .limit(Duration::from_mins(3));
-    Ok(system.runner.output(&call)?.failure())
 }
 
 /// Waits until this node and `others` are online in the cluster `name`, with a proven quorum.

@@ -16,7 +16,6 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
 use cias_platform::cluster::cman::multicast_group;
-pub use cias_platform::cluster::cman::multicast_group as group; // shim
 
 use self::frame::{Frame, Nonce};
 

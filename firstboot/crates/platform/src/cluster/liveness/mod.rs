@@ -7,8 +7,6 @@
 mod prober;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
-#[cfg(all(not(test), feature = "testing"))]
-pub use testing as tests; // obsolete
 
 use std::collections::BTreeMap;
 use std::fmt;
