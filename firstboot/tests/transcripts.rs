@@ -12,8 +12,6 @@ use std::os::unix::fs::PermissionsExt;
 
 use cias_firstboot::cluster::conf;
 use cias_firstboot::cluster::members::Members;
-use cias_firstboot::host::log::Log;
-use cias_firstboot::host::runner::{Command, Output, Runner};
 use cias_firstboot::host::system::{Sysroot, System};
 use cias_firstboot::master::guests::config::{Config, Disks};
 use cias_firstboot::services::backup::choose;
@@ -21,6 +19,7 @@ use cias_firstboot::services::guests::own::{self, Kind};
 use cias_firstboot::services::inventory::guests as vmlist;
 use cias_firstboot::services::storage::{config as storage, schedule};
 use cias_firstboot::site::{self, Backup};
+use cias_host::runner::{Command, Output, Runner};
 use transcripts::Record;
 
 const CLUSTER: &str = "DLLL-CIAS";
@@ -122,7 +121,7 @@ fn the_list_of_guests_may_have_no_ids() {
         assert!(
             guests
                 .values()
-                .all(|owner| owner.node == "pve-rack-a-0-1" && owner.kind == "qemu")
+                .all(|owner| owner.node == "pve-rack-a-0-1" && owner.type_name == "qemu")
         );
     }
 }
@@ -198,11 +197,7 @@ fn running_guests_are_read_from_the_lists() {
         ("pvectl", 16, Kind::Container, &[110]),
     ] {
         let (_directory, root) = node(&[]);
-        let system = System {
-            root,
-            runner: &record(file, line),
-            log: &Log::silent(),
-        };
+        let system = System::new(root, &record(file, line));
         let wanted: BTreeSet<u32> = wanted.iter().copied().collect();
         assert_eq!(
             own::running(&system, kind).unwrap(),

@@ -10,12 +10,11 @@ use std::time::Instant;
 use anyhow::{Context, Result, ensure};
 
 use crate::loops::{Loop, run, written};
-use cias_firstboot::host::log::Log;
-use cias_firstboot::host::runner::{Command, Host, Output, Runner};
 use cias_firstboot::host::system::{Sysroot, System};
 use cias_firstboot::services::disks::DataDisks;
 use cias_firstboot::site::Site;
 use cias_firstboot::state::step::Step;
+use cias_host::runner::{Command, Host, Output, Runner};
 
 /// One call of `mkfs.ext3` by the product.
 #[derive(Clone, Debug)]
@@ -70,15 +69,10 @@ impl Node {
     /// Brings all disks up as a boot does. Returns the seconds that it took and what was formatted.
     pub fn boot(&self, site: &Site) -> Result<(f64, Vec<Format>)> {
         let meter = Meter {
-            host: Host::unchecked(|_| ()),
+            host: Host::unrestricted(),
             formats: Mutex::default(),
         };
-        let log = Log::silent();
-        let system = System {
-            root: Sysroot::new(&self.root),
-            runner: &meter,
-            log: &log,
-        };
+        let system = System::new(Sysroot::new(&self.root), &meter);
         let names = self.disks.iter().map(|disk| disk.name.clone()).collect();
         let step = DataDisks::new(site).with(names);
         let started = Instant::now();

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use cias_firstboot::host::runner::{Command, Host, Output, Runner};
+use cias_host::runner::{Command, Host, Output, Runner};
 use nix::sched::{CloneFlags, setns};
 use sha2::{Digest, Sha256};
 use tempfile::TempDir;
@@ -29,7 +29,7 @@ impl Net {
     pub fn new() -> Result<Self> {
         let net = Self {
             name: format!("{PREFIX}{}", std::process::id()),
-            host: Host::unchecked(|_| ()),
+            host: Host::unrestricted(),
             shared: tempfile::tempdir().context("making a folder for connections")?,
         };
         net.remove_left_over()?;

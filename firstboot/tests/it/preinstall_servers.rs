@@ -9,13 +9,12 @@ use std::time::Duration;
 use crate::support::tree::Tree;
 use anyhow::Result;
 use cias_firstboot::facts::disks::Source;
-use cias_firstboot::host::log::Log;
 use cias_firstboot::host::outcome::Class;
-use cias_firstboot::host::runner::{Command, Output, Runner};
 use cias_firstboot::host::system::{Sysroot, System};
 use cias_firstboot::install::preinstall::{self, Decision, Options};
 use cias_firstboot::site::HardwareId;
 use cias_firstboot::site::region::{self, Payload};
+use cias_host::runner::{Command, Output, Runner};
 
 const GB: u64 = 1_000_000_000;
 const MIB: u64 = 1 << 20;
@@ -158,12 +157,7 @@ impl Server {
 
     fn decide(&self) -> Result<Decision> {
         let root = Sysroot::new(self.tree.path());
-        let log = Log::silent();
-        let system = System {
-            root: root.clone(),
-            runner: self,
-            log: &log,
-        };
+        let system = System::new(root.clone(), self);
         let at = |name: &str| self.tree.path().join(name);
         let options = Options {
             region: at("site.bin"),

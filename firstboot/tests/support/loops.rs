@@ -13,10 +13,9 @@ use std::time::{Duration, Instant};
 
 use anyhow::Result;
 use cias_firstboot::facts::disks::Source;
-use cias_firstboot::host::log::Log;
 use cias_firstboot::host::outcome::Class;
-use cias_firstboot::host::runner::{Command, Host, Output, Runner};
 use cias_firstboot::host::system::{Sysroot, System};
+use cias_host::runner::{Command, Output, Runner};
 use nix::errno::Errno;
 use nix::fcntl::OFlag;
 use nix::unistd::{Whence, lseek};
@@ -241,11 +240,7 @@ impl Machine {
 
     /// What a step works on.
     pub fn system(&self) -> System<'_> {
-        System {
-            root: Sysroot::new(self.root()),
-            runner: self,
-            log: &self.log,
-        }
+        System::new(Sysroot::new(self.root()), self)
     }
 
     /// Makes the kernel know the first partition of a disk, sectors from [`put_table`]; some kernels read no tables.
@@ -465,7 +460,7 @@ impl Runner for Machine {
             None => arg.clone(),
         };
         let args: Vec<String> = call.arguments().iter().map(real).collect();
-        Host::new(|_| ()).output(&Command::new(call.program()).args(args))
+        cias_platform::programs::quiet_runner().output(&Command::new(call.program()).args(args))
     }
 }
 

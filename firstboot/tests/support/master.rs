@@ -12,8 +12,6 @@ use cias_firstboot::cluster::ledger_store;
 use cias_firstboot::election::MachineId;
 use cias_firstboot::election::ledger::State;
 use cias_firstboot::host::files;
-use cias_firstboot::host::log::Log;
-use cias_firstboot::host::runner::Host;
 use cias_firstboot::host::system::System;
 use cias_firstboot::site::{HardwareId, Site, installed};
 use nix::fcntl::Flock;
@@ -163,13 +161,8 @@ impl Master {
     }
 
     fn as_system(&self, what: impl FnOnce(&System)) {
-        let log = Log::silent();
-        let host = Host::new(|_| ());
-        what(&System {
-            root: self.root(),
-            runner: &host,
-            log: &log,
-        });
+        let host = cias_platform::programs::quiet_runner();
+        what(&System::new(self.root(), &host));
     }
 
     /// The site as the program reads it.

@@ -9,7 +9,7 @@ use anyhow::{Context, Result};
 use cias_builder::storage::{MirrorArgs, ShippedPackage, obtain};
 use cias_firstboot::host::files;
 use cias_firstboot::host::interrupt::Interrupt;
-use cias_firstboot::host::runner::{Command, Host, Runner};
+use cias_host::runner::{Command, Host, Runner};
 
 use self::round::{Sample, WORKLOADS};
 use crate::line::{self, Goal, Line, Unit};
@@ -57,7 +57,7 @@ fn unpack_shipped(work: &Path) -> Result<PathBuf> {
         &Interrupt::default(),
     )? {
         let extract = Command::new("dpkg-deb").args(["--extract", "-", &tree.to_string_lossy()]);
-        Host::unchecked(|_| ()).run(&extract.stdin(package))?;
+        Host::unrestricted().run(&extract.stdin(package))?;
     }
     Ok(tree)
 }

@@ -4,7 +4,7 @@ use anyhow::{Context, Result};
 
 use super::{Options, Shop, image, node, packages, roots, strict};
 use crate::cache;
-use cias_firstboot::host::runner::{Command, Runner};
+use cias_host::runner::{Command, Runner};
 
 /// Sources of this recipe; a change of any of them makes a new image.
 const RECIPE: [&str; 7] = [

@@ -22,7 +22,7 @@ pub use variant::Variant;
 
 use crate::cache;
 use cias_firstboot::host::outcome::Class;
-use cias_firstboot::host::runner::{Command, Host, Runner};
+use cias_host::runner::{Command, Host, Runner};
 
 /// The date of everything that the lab builds, in seconds since 1970: 10 March 2014.
 pub const EPOCH: u64 = 1_394_409_600;
@@ -78,7 +78,7 @@ pub fn ensure(options: &Options) -> Result<Base> {
     std::fs::create_dir_all(&cache).with_context(|| format!("making {}", cache.display()))?;
     let shop = Shop {
         cache,
-        host: Host::unchecked(|_| ()),
+        host: Host::unrestricted(),
     };
     let variant = options.variant;
     let key = key::of_image(&shop, options)?;
@@ -154,7 +154,7 @@ impl Shop {
         let cache = base.iso.parent().context("finding the cache")?.to_owned();
         Ok(Self {
             cache,
-            host: Host::unchecked(|_| ()),
+            host: Host::unrestricted(),
         })
     }
 

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result};
 use cias_builder::storage::{self, MirrorArgs, ShippedPackage};
 use cias_firstboot::host::interrupt::Interrupt;
-use cias_firstboot::host::runner::{Command, Host, Runner};
+use cias_host::runner::{Command, Host, Runner};
 
 use crate::cache;
 
@@ -24,7 +24,7 @@ pub fn tree(work: &Path) -> Result<PathBuf> {
         for (_, bytes) in packages {
             let extract =
                 Command::new("dpkg-deb").args(["--extract", "-", &tree.display().to_string()]);
-            Host::unchecked(|_| ()).run(&extract.stdin(bytes))?;
+            Host::unrestricted().run(&extract.stdin(bytes))?;
         }
         Ok(())
     })?;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 use cias_builder::iso9660::Image;
-use cias_firstboot::host::runner::{Command, Host, Runner};
+use cias_host::runner::{Command, Host, Runner};
 
 use crate::base::put;
 use crate::scenario::{Lab, install_run, package};
@@ -39,7 +39,7 @@ pub fn install(iso: &Path, folder: &Path) -> Result<()> {
     package::unpack(&Image::open(iso)?, &root)?;
     put(&root, "/usr/sbin/watchdog", 0o755, WATCHDOG)?;
     let run = |command: Command| {
-        Host::unchecked(|_| ()).run(&command.limit(wait::here(Duration::from_mins(10))))
+        Host::unrestricted().run(&command.limit(wait::here(Duration::from_mins(10))))
     };
     let shown = |path: &Path| path.display().to_string();
     run(Command::new("unshare").args([

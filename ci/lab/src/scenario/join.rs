@@ -141,9 +141,9 @@ pub fn late_joiner(lab: &Lab) -> Result<()> {
 
 /// A date some days after today, as QEMU takes it.
 fn later() -> Result<String> {
-    use cias_firstboot::host::runner::{Command, Host, Runner};
+    use cias_host::runner::{Command, Host, Runner};
     let call = Command::new("date").args(["-u", "-d", "9 days", "+%Y-%m-%dT%H:%M:%S"]);
-    Ok(Host::unchecked(|_| ()).run(&call)?.stdout.trim().to_owned())
+    Ok(Host::unrestricted().run(&call)?.stdout.trim().to_owned())
 }
 
 /// A server that is installed again gets its own place; after it was removed, another one.

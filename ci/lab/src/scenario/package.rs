@@ -10,7 +10,7 @@ use cias_builder::iso9660::Image;
 
 use super::Lab;
 use crate::site;
-use cias_firstboot::host::runner::{Command, Host, Output, Runner};
+use cias_host::runner::{Command, Host, Output, Runner};
 
 /// Exceptions for lintian, each with its reason.
 const EXCEPTIONS: &str = include_str!("../../lintian.txt");
@@ -40,7 +40,7 @@ impl Root<'_> {
             .arg(self.0.display().to_string())
             .arg(program)
             .args(args.iter().copied());
-        Host::unchecked(|_| ()).run(
+        Host::unrestricted().run(
             &call
                 .env("DEBIAN_FRONTEND", "noninteractive")
                 .limit(crate::wait::here(Duration::from_mins(5))),
@@ -159,7 +159,7 @@ pub fn unpack(image: &Image, root: &Path) -> Result<Vec<String>> {
     let call = Command::new("tar")
         .args(["--numeric-owner", "-xpf"])
         .arg(tar.display().to_string());
-    Host::unchecked(|_| ()).run(
+    Host::unrestricted().run(
         &call
             .arg("-C")
             .arg(root.display().to_string())
@@ -192,7 +192,7 @@ fn lint(deb: &Path) -> Result<()> {
         ])
         .arg(deb.display().to_string());
     let output =
-        Host::unchecked(|_| ()).output(&call.limit(crate::wait::here(Duration::from_mins(5))))?;
+        Host::unrestricted().output(&call.limit(crate::wait::here(Duration::from_mins(5))))?;
     ensure!(
         output.code == 0,
         "lintian:\n{}{}",

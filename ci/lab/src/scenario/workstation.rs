@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use cias_builder::quote;
-use cias_firstboot::host::runner::{Command, Host, Runner};
+use cias_host::runner::{Command, Host, Runner};
 
 use super::Lab;
 use crate::{base, terminal};
@@ -124,7 +124,7 @@ pub fn script(lines: &str, args: &[&str]) -> Result<String> {
 /// Runs a call that may take long, and returns its standard output.
 pub fn run(call: Command) -> Result<String> {
     let call = call.limit(crate::wait::here(LIMIT));
-    Ok(Host::unchecked(|_| ()).run(&call)?.stdout)
+    Ok(Host::unrestricted().run(&call)?.stdout)
 }
 
 /// A path as an argument.

@@ -13,7 +13,6 @@ use anyhow::{Context, Result};
 use cias_firstboot::election::MachineId;
 use cias_firstboot::election::ledger::{Entry, Ledger, State};
 use cias_firstboot::host::files;
-use cias_firstboot::host::runner::{Command, Host, Output, Runner};
 use cias_firstboot::host::system::Sysroot;
 use cias_firstboot::master::guard::view::View;
 use cias_firstboot::services::keepalived::conf::{self as keepalived, Mode};
@@ -21,6 +20,7 @@ use cias_firstboot::services::moosefs::soft_mount::RETRY_FOREVER;
 use cias_firstboot::services::moosefs::{conf as moosefs, detect};
 use cias_firstboot::site::{self, NodeAddress};
 use cias_firstboot::state::journal::{self, Journal, Progress, Role, Stage};
+use cias_host::runner::{Command, Host, Output, Runner};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
@@ -82,7 +82,7 @@ impl<'n> Node<'n> {
         let own = place(number);
         let folder = recipe.folder.join(format!("node-{number}"));
         let paths = [&folder, recipe.firstboot].map(|path| path.display().to_string());
-        Host::unchecked(|_| ()).run(&Command::new("sh").args(["-c", COPY, "sh"]).args(paths))?;
+        Host::unrestricted().run(&Command::new("sh").args(["-c", COPY, "sh"]).args(paths))?;
         let root = Sysroot::new(&folder);
         let put = |path: &str, mode, text: &str| crate::base::put(&folder, path, mode, text);
         put(site::installed::FILE, 0o600, &recipe.site)?;
@@ -110,10 +110,10 @@ impl<'n> Node<'n> {
         recipe.storage.install(&folder)?;
         let dialect =
             detect::dialect(&root)?.context("found no MooseFS on this machine: run ci/setup")?;
-        let disks = [moosefs::DataDisk {
+        let disks = [cias_firstboot::services::moosefs::data_disks::DataDisk {
             point: "/mnt/disk".to_owned(),
             size: 0,
-            state: moosefs::State::Good,
+            state: cias_firstboot::services::moosefs::data_disks::State::Good,
         }];
         for file in moosefs::File::ALL {
             let requires_auth = true;
@@ -289,12 +289,12 @@ impl<'n> Node<'n> {
 
     /// The output of a line that must succeed there.
     pub fn run(&self, line: &str) -> Result<String> {
-        Ok(Host::unchecked(|_| ()).run(&self.inside(line)?)?.stdout)
+        Ok(Host::unrestricted().run(&self.inside(line)?)?.stdout)
     }
 
     /// Runs a line there, whatever its exit code.
     pub fn output(&self, line: &str) -> Result<Output> {
-        Host::unchecked(|_| ()).output(&self.inside(line)?)
+        Host::unrestricted().output(&self.inside(line)?)
     }
 
     /// Mounts `MooseFS` at `point`, which options may follow, as soon as the metadata server lets it.

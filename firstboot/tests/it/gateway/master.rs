@@ -9,7 +9,6 @@ use std::net::TcpStream;
 use cias_firstboot::gateway::edit::Member;
 use cias_firstboot::gateway::first::First;
 use cias_firstboot::gateway::{load, probe, serve, store};
-use cias_firstboot::host::log::Log;
 use cias_firstboot::host::runner::Cancel;
 use cias_firstboot::host::system::Sysroot;
 

@@ -9,7 +9,7 @@ use std::process;
 use anyhow::{Context, Result, ensure};
 use cias_builder::gateway::{self, GatewayImageArgs, PACKAGES, Report};
 use cias_firstboot::host::interrupt::Interrupt;
-use cias_firstboot::host::runner::{Command, Host, Runner};
+use cias_host::runner::{Command, Host, Runner};
 use nix::sched::{CloneFlags, unshare};
 
 use crate::cache;
@@ -29,7 +29,7 @@ const RECIPE: [&str; 2] = [
 ];
 
 fn said(program: &str, args: &[&str]) -> Result<String> {
-    Ok(Host::unchecked(|_| ())
+    Ok(Host::unrestricted()
         .run(&Command::new(program).args(args.iter().copied()))?
         .stdout)
 }
