@@ -60,7 +60,7 @@ fn programs(root: &Sysroot, restored: &str) -> Fake {
             ..Output::default()
         })
         .does("qmrestore", move || {
-            put(&writer, &config::file("b", 101), &restored)
+            put(&writer, &config::file("b", 101), &restored);
         })
 }
 
@@ -472,7 +472,7 @@ fn a_container_is_restored_under_the_same_rules_and_into_no_existing_directory()
         let fake = Fake::default()
             .prints("tar", archived)
             .does("vzrestore", move || {
-                put(&writer, &Kind::Container.file("b", 101), own)
+                put(&writer, &Kind::Container.file("b", 101), own);
             });
 
         let outcome = finish(&root, &fake);

@@ -91,10 +91,6 @@ pub(super) fn ask_all<'v>(manager: &Steward, view: &'v View) -> (Vec<Source<'v>>
 }
 
 fn ask_node<'v>(manager: &Steward, (id, status): (MachineId, &'v Card)) -> Result<Source<'v>> {
-    #[expect(
-        clippy::redundant_closure_for_method_calls,
-        reason = "the method is not generic over the client's lifetime"
-    )]
     let summary = talk(manager, (id, status), ASKED, |client| {
         client.metadata_summary()
     })?;
