@@ -1,7 +1,9 @@
-//! Decides when a node leaves the Master's role to another because it cannot do the job. No effects.
+//! Decides when a node leaves the Master's role to another because it cannot do the job. No
+//! effects.
 //!
-//! Each node tells the others its worst [`Defect`], and steps aside only for a node that is strictly
-//! better. So the role stays put if all nodes have the same defect, and never moves in a circle.
+//! Each node tells the others its worst [`Defect`], and steps aside only for a node that is
+//! strictly better. So the role stays put if all nodes have the same defect, and never moves in a
+//! circle.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -10,11 +12,12 @@ use super::guard::view::View;
 pub use cias_election::master::defect::Defect;
 use cias_election::master::wire::Card; // shim
 
-/// How long the cluster may be without a Master before a node that has stepped aside takes the role after all.
+/// How long the cluster may be without a Master before a node that has stepped aside takes the role
+/// after all.
 const SUCCESSOR_TIMEOUT: Duration = Duration::from_secs(12);
 
-/// How long a better node must have been available before this one steps aside. `/etc/pve` disappears
-/// and returns on all nodes at slightly different times, for example when a node dies.
+/// How long a better node must have been available before this one steps aside. `/etc/pve`
+/// disappears and returns on all nodes at slightly different times, for example when a node dies.
 fn grace_period(defect: Defect) -> Duration {
     match defect {
         Defect::ServerHung => Duration::ZERO,
@@ -64,20 +67,23 @@ fn has_better_node(view: &View, defect: Defect) -> bool {
     others.any(|(_, status)| would_lead(status) && status.defect < Some(defect))
 }
 
-/// Decides whether this node steps aside, that is, gives the Master's role up and does not campaign.
+/// Decides whether this node steps aside, that is, gives the Master's role up and does not
+/// campaign.
 #[derive(Debug, Default)]
 pub struct Handover {
     /// Since when a better node has been available without a gap.
     outranked_since: Option<Duration>,
     /// Since when no Master has been heard while this node stands aside.
     vacant_since: Option<Duration>,
-    /// The defect for which this node last gave the role up, and until when it will not do so again.
+    /// The defect for which this node last gave the role up, and until when it will not do so
+    /// again.
     paused: Option<(Defect, Duration)>,
     steps_aside: bool,
 }
 
 impl Handover {
-    /// Takes in the current `view` and this node's `defect`. Returns whether the node stands aside now.
+    /// Takes in the current `view` and this node's `defect`. Returns whether the node stands aside
+    /// now.
     pub fn decide(&mut self, view: &View, defect: Option<Defect>) -> bool {
         let now = view.at;
         let Some(defect) = defect.filter(|defect| has_better_node(view, *defect)) else {

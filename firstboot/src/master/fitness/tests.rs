@@ -6,7 +6,8 @@ use cias_election::master::seat::Peer;
 use cias_election::master::state::Phase;
 use cias_election::master::voters::Voters;
 
-/// The founder's view at the time `second`. The founder is in `phase`, and hears voters with these defects.
+/// The founder's view at the time `second`. The founder is in `phase`, and hears voters with these
+/// defects.
 fn view(second: u64, phase: Phase, others: &[Option<Defect>]) -> View {
     let mut view = alone(phase);
     view.at = Duration::from_secs(second);

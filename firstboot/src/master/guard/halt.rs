@@ -1,7 +1,7 @@
 //! Distinguishes a shutdown of the whole site from the shutdown of single nodes.
 //!
-//! A single node gives its vote back, so that the others keep their majority. If all nodes did that, the last one
-//! would be the only voter, and the site could not start without it.
+//! A single node gives its vote back, so that the others keep their majority. If all nodes did
+//! that, the last one would be the only voter, and the site could not start without it.
 
 use std::time::Duration;
 
@@ -13,7 +13,8 @@ use crate::host::{clock, files};
 use crate::services::moosefs::shutdown;
 use cias_election::master::wire::{Card, Halt};
 
-/// Holds the time, by [`clock::monotonic`], at which a shutdown of the site was announced on this node.
+/// Holds the time, by [`clock::monotonic`], at which a shutdown of the site was announced on this
+/// node.
 const ANNOUNCEMENT: &str = "/run/cias/site-shutdown.json";
 
 /// How long an announcement is valid. A shutdown that has not happened by then was abandoned.
@@ -37,7 +38,8 @@ pub fn announce_site_shutdown(root: &Sysroot) -> Result<()> {
     )
 }
 
-/// What this node knows of a shutdown. The files are on a tmpfs, so reading them cannot stall the daemon.
+/// What this node knows of a shutdown. The files are on a tmpfs, so reading them cannot stall the
+/// daemon.
 pub(super) fn read(root: &Sysroot) -> Option<Halt> {
     if root
         .json(ANNOUNCEMENT)
@@ -46,7 +48,8 @@ pub(super) fn read(root: &Sysroot) -> Option<Halt> {
         return Some(Halt::Site);
     }
 
-    // A Master reports that it is leaving only once its metadata server has exited, which takes seconds.
+    // A Master reports that it is leaving only once its metadata server has exited, which takes
+    // seconds.
     if shutdown::were_ended(root) {
         return Some(Halt::Node);
     }
@@ -87,8 +90,8 @@ impl View {
 
 /// Do the other nodes still need this one, whose services have ended?
 ///
-/// A single node is needed until a Master has removed it from the voter set. During a shutdown of the
-/// site, its vote is needed until the last node has ended its services.
+/// A single node is needed until a Master has removed it from the voter set. During a shutdown of
+/// the site, its vote is needed until the last node has ended its services.
 pub fn must_wait_before_power_off(view: &View) -> bool {
     let Some(voter_set) = view
         .roster

@@ -17,7 +17,8 @@ use cias_election::master::terms::{Handling, Hosted, Terms};
 
 const PULSE: Duration = Duration::from_secs(1);
 
-/// The state of the fencing. The daemon publishes it, so that a restarted daemon can resume from it.
+/// The state of the fencing. The daemon publishes it, so that a restarted daemon can resume from
+/// it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Kept {
@@ -42,7 +43,8 @@ pub struct Kept {
 }
 
 impl Kept {
-    /// Announces `policy`. Stricter parts take effect at once, looser parts once a Master has answered.
+    /// Announces `policy`. Stricter parts take effect at once, looser parts once a Master has
+    /// answered.
     fn announce(&mut self, policy: Terms, quorate_at: Duration, now: Duration) {
         if policy != self.announced {
             self.announced = policy;
@@ -98,8 +100,8 @@ impl Kept {
         }
     }
 
-    /// Must the node be cut off from shared storage? Its mounts retry the last writes of frozen guests
-    /// for ever.
+    /// Must the node be cut off from shared storage? Its mounts retry the last writes of frozen
+    /// guests for ever.
     pub fn holds_writes(&self) -> bool {
         !self.pulse.has_life
             && self
@@ -181,8 +183,8 @@ impl Keeper {
         }
     }
 
-    /// Freezes or thaws the guests, and records the result in the heartbeat. `takes_over` is false if
-    /// the site's `guests.takeover` is "leave".
+    /// Freezes or thaws the guests, and records the result in the heartbeat. `takes_over` is false
+    /// if the site's `guests.takeover` is "leave".
     pub fn keep_guests(
         &mut self,
         environment: &mut impl Platform,
@@ -227,8 +229,8 @@ impl Keeper {
             }
         }
 
-        // A frozen guest that has exited may have left writes in a mount, so it stays in the set until
-        // ownership has been compared.
+        // A frozen guest that has exited may have left writes in a mount, so it stays in the set
+        // until ownership has been compared.
         if has_lease || state.is_forced {
             state.frozen.retain(|id| running.contains_key(id));
         }
@@ -238,8 +240,8 @@ impl Keeper {
         state.update_heartbeat(guests, has_lease, hosted.is_site_in_maintenance);
     }
 
-    /// Arms, feeds or disarms the watchdog. While guests run, it is disarmed only after a Master has
-    /// heard that they are no longer fenced.
+    /// Arms, feeds or disarms the watchdog. While guests run, it is disarmed only after a Master
+    /// has heard that they are no longer fenced.
     pub fn keep_watchdog(
         &mut self,
         environment: &mut impl Platform,

@@ -1,9 +1,9 @@
 //! The firewall lease: iptables rules that close the metadata server's ports unless the election
 //! daemon keeps renewing a grant.
 //!
-//! The rules never change. They consult `xt_recent` lists, which the daemon writes without starting a
-//! program, and whose entries the kernel timestamps itself. Most lists serve as flags: a flag is set
-//! if the list contains this node's own addresses.
+//! The rules never change. They consult `xt_recent` lists, which the daemon writes without starting
+//! a program, and whose entries the kernel timestamps itself. Most lists serve as flags: a flag is
+//! set if the list contains this node's own addresses.
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
@@ -23,10 +23,12 @@ use cias_election::master::timing::Timing;
 /// Where the kernel exposes the lists. A list exists as long as a rule names it.
 const LISTS: &str = "/proc/net/xt_recent";
 
-/// How many addresses one list holds. The module's parameter for that cannot be changed while rules use it.
+/// How many addresses one list holds. The module's parameter for that cannot be changed while rules
+/// use it.
 const LIST_CAPACITY: usize = 100;
 
-/// The lists of nodes whose VRRP advertisements are dropped. Two lists hold all nodes of the largest cluster.
+/// The lists of nodes whose VRRP advertisements are dropped. Two lists hold all nodes of the
+/// largest cluster.
 const IGNORED: [&str; 2] = ["ignored", "ignored2"];
 
 /// The lists of nodes whose chunkservers are unreachable.
@@ -108,7 +110,8 @@ impl Lease {
         self.root.has(&format!("{LISTS}/{list}"))
     }
 
-    /// Creates our chains without activating them, which proves that this kernel has what they need.
+    /// Creates our chains without activating them, which proves that this kernel has what they
+    /// need.
     pub fn prepare(&mut self, runner: &dyn Runner) -> Result<()> {
         // A daemon that has just started always replaces the rules, which may be another release's.
         if self.is_prepared && self.has("cias-clients") && self.has("cias-closed") {
@@ -195,8 +198,8 @@ format!("-I OUTPUT ! -d 127.0.0.1 -p tcp --dport {port} -m recent --rcheck --rso
         self.set("servers", admitted >= Admitted::Servers)
     }
 
-    /// Cuts this node off from shared storage, or reconnects it. Its mounts retry the last writes of
-    /// frozen guests for ever, and those guests may have run elsewhere since.
+    /// Cuts this node off from shared storage, or reconnects it. Its mounts retry the last writes
+    /// of frozen guests for ever, and those guests may have run elsewhere since.
     pub fn hold_writes(&mut self, is_blocking: bool) -> Result<()> {
         let was_blocking = self.is_holding.replace(is_blocking);
         if was_blocking == Some(is_blocking) || is_left_out(Precaution::HoldWrites) {
@@ -205,14 +208,15 @@ format!("-I OUTPUT ! -d 127.0.0.1 -p tcp --dport {port} -m recent --rcheck --rso
         self.set("frozen", is_blocking)
     }
 
-    /// Drops the VRRP advertisements of `nodes` for the length of one lease. Otherwise keepalived would
-    /// give the VIP up to any higher priority, such as that of a former Master that wakes from a hang.
+    /// Drops the VRRP advertisements of `nodes` for the length of one lease. Otherwise keepalived
+    /// would give the VIP up to any higher priority, such as that of a former Master that wakes
+    /// from a hang.
     pub fn ignore_adverts(&mut self, nodes: &[Ipv4Addr]) -> Result<()> {
         self.renew(IGNORED, nodes)
     }
 
-    /// Makes connections to the chunkservers of `nodes` fail at once, for the length of one lease. A
-    /// write that is forwarded to a dead chunkserver would otherwise wait for 25 s.
+    /// Makes connections to the chunkservers of `nodes` fail at once, for the length of one lease.
+    /// A write that is forwarded to a dead chunkserver would otherwise wait for 25 s.
     pub fn refuse_chunkservers(&mut self, nodes: &[Ipv4Addr]) -> Result<()> {
         self.renew(SILENT, nodes)
     }
@@ -256,8 +260,9 @@ format!("-I OUTPUT ! -d 127.0.0.1 -p tcp --dport {port} -m recent --rcheck --rso
 /// The rules of our own chains.
 ///
 /// Peers that are not admitted get a reset, because clients retry sooner after a reset than after a
-/// timeout. But a client's connection to the previous Master is kept waiting until the client can have
-/// a new one (`failover::reconnect`). The failover manager itself reaches the server at 127.0.0.1.
+/// timeout. But a client's connection to the previous Master is kept waiting until the client can
+/// have a new one (`failover::reconnect`). The failover manager itself reaches the server at
+/// 127.0.0.1.
 fn rules() -> Vec<String> {
     let seconds = if is_left_out(Precaution::Lease) {
         3600

@@ -1,8 +1,9 @@
-//! `cias guard`, the election daemon: requests votes, grants its own, and renews the firewall lease.
+//! `cias guard`, the election daemon: requests votes, grants its own, and renews the firewall
+//! lease.
 //!
-//! The daemon must answer within seconds on a machine under any load. So it is locked in memory, runs
-//! with real-time priority, writes nothing to disk but its votes, and leaves everything that may be
-//! slow to the failover manager.
+//! The daemon must answer within seconds on a machine under any load. So it is locked in memory,
+//! runs with real-time priority, writes nothing to disk but its votes, and leaves everything that
+//! may be slow to the failover manager.
 
 mod daemon;
 pub(super) mod decision_log;
@@ -129,7 +130,8 @@ impl<'n, P: Platform> Process<'n, P> {
         self.publish()
     }
 
-    /// Handles an election message. Returns true if the sender's phase has changed, so that a tick is due.
+    /// Handles an election message. Returns true if the sender's phase has changed, so that a tick
+    /// is due.
     pub(super) fn hear_letter(&mut self, from: MachineId, envelope: Letter) -> Result<bool> {
         let has_phase_changed = self
             .seat
@@ -145,7 +147,8 @@ impl<'n, P: Platform> Process<'n, P> {
             .seat
             .hear(from, envelope, is_member, self.platform.now())?;
 
-        // A node that was promoted alone may run this node's guests, whoever granted the guest lease.
+        // A node that was promoted alone may run this node's guests, whoever granted the guest
+        // lease.
         let was_overruled = self.seat.take_overruled();
         if was_overruled && !is_left_out(Precaution::OwnershipCheck) {
             self.keeper.kept.life.revoke(self.platform.now());
@@ -156,8 +159,9 @@ impl<'n, P: Platform> Process<'n, P> {
         Ok(has_phase_changed)
     }
 
-    /// Tells the firewall whose VRRP advertisements to drop, and whose chunkservers have just become
-    /// unreachable. While this node has a majority, only `cias switch` can take the VIP from it.
+    /// Tells the firewall whose VRRP advertisements to drop, and whose chunkservers have just
+    /// become unreachable. While this node has a majority, only `cias switch` can take the VIP from
+    /// it.
     fn list_peers(&mut self) -> Result<()> {
         if self.seat.roster.is_none() {
             return Ok(());
@@ -226,7 +230,8 @@ impl<'n, P: Platform> Process<'n, P> {
             return;
         }
 
-        // A daemon that stalled for a whole lease has heard nobody meanwhile, which counts as a gap.
+        // A daemon that stalled for a whole lease has heard nobody meanwhile, which counts as a
+        // gap.
         let term = elector.ballot().reign;
         let since = match self.leads {
             Some(old) if old.term == term && now < old.last_checked + elector.timing().gate => {
@@ -289,7 +294,8 @@ impl<'n, P: Platform> Process<'n, P> {
         others.map(|(id, _)| *id).chain([self.seat.me]).collect()
     }
 
-    /// Admits clients once the failover manager is ready, or resigns if this node cannot be the Master.
+    /// Admits clients once the failover manager is ready, or resigns if this node cannot be the
+    /// Master.
     fn follow_steward(&mut self) -> Result<()> {
         let now = self.platform.now();
         let term = self.seat.guard.ballot().reign;
@@ -314,8 +320,8 @@ impl<'n, P: Platform> Process<'n, P> {
                 self.resign("its takeover has failed")
             }
             Some(Stage::Ready) => {
-                // Neither a witness nor a node with a full disk has the metadata. Knowing of the new
-                // history is enough, because then no older one is restored.
+                // Neither a witness nor a node with a full disk has the metadata. Knowing of the
+                // new history is enough, because then no older one is restored.
                 let informed =
                     self.those(|status| status.history == term || status.mark.history == term);
                 let outputs = self.seat.guard.restored(term, &informed, now);

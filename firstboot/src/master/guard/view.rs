@@ -31,7 +31,8 @@ pub const CALM: Duration = Duration::from_millis(500);
 /// The shortest interval between two ticks, used while the Master's role is moving.
 const ALERT: Duration = Duration::from_millis(50);
 
-/// A pause lasts this many times the CPU time of a tick, which leaves a slow machine's CPU to the takeover.
+/// A pause lasts this many times the CPU time of a tick, which leaves a slow machine's CPU to the
+/// takeover.
 const RESTS: u32 = 30;
 
 pub const REPORT: &str = "/run/cias/steward.json";
@@ -96,7 +97,8 @@ impl View {
             .chain(others.map(|(id, peer)| (*id, &peer.card)))
     }
 
-    /// The status and heartbeat of this node, followed by those of all peers with a recent heartbeat.
+    /// The status and heartbeat of this node, followed by those of all peers with a recent
+    /// heartbeat.
     pub fn hosts(&self) -> impl Iterator<Item = (&Card, &Pulse)> {
         let others = self.peers.values().filter_map(|peer| {
             peer.pulse
@@ -233,8 +235,8 @@ pub struct Report {
 #[serde(rename_all = "lowercase")]
 pub enum Certainty {
     Unsure,
-    /// No guest ran there, or the node's election daemon or watchdog stops them. Local guests are stopped
-    /// only shortly before their restore.
+    /// No guest ran there, or the node's election daemon or watchdog stops them. Local guests are
+    /// stopped only shortly before their restore.
     Guarded,
     /// The administrator has declared that the node is off.
     Declared,

@@ -1,7 +1,7 @@
 //! The wire format of the founder's election (docs/cluster.md has the layout).
 //!
-//! The header is the same in all versions of the protocol, so that a server can tell a neighbour with a
-//! later version which one it supports. All numbers are big-endian.
+//! The header is the same in all versions of the protocol, so that a server can tell a neighbour
+//! with a later version which one it supports. All numbers are big-endian.
 
 use std::net::Ipv4Addr;
 
@@ -232,7 +232,8 @@ impl Codec {
     }
 }
 
-/// Compares two signatures in constant time, so that timing does not reveal how much of a forgery was right.
+/// Compares two signatures in constant time, so that timing does not reveal how much of a forgery
+/// was right.
 pub fn is_same_seal(expected: &[u8], found: &[u8]) -> bool {
     expected.len() == found.len()
         && expected

@@ -21,7 +21,8 @@ impl Asked {
         self.0.iter().any(|(_, nonce)| echoes.contains(nonce))
     }
 
-    /// Did this server send `nonce`? A frame that carries it is then its own, reflected by the network.
+    /// Did this server send `nonce`? A frame that carries it is then its own, reflected by the
+    /// network.
     pub fn is_own(&self, nonce: Nonce) -> bool {
         self.0.iter().any(|(_, own)| *own == nonce)
     }
@@ -44,8 +45,8 @@ pub struct ToEcho {
 }
 
 impl ToEcho {
-    /// Queues the nonce that a server has just sent. Beyond `limit` the oldest are dropped, and their
-    /// senders ask again.
+    /// Queues the nonce that a server has just sent. Beyond `limit` the oldest are dropped, and
+    /// their senders ask again.
     pub fn heard(&mut self, from: MachineId, nonce: Nonce, limit: usize) {
         if let Some(known) = self.queue.iter_mut().find(|(id, _)| *id == from) {
             known.1 = nonce;

@@ -1,9 +1,9 @@
-//! The address ledger: which server has which identity, that is, address and host name. An address is
-//! never assigned to a second server.
+//! The address ledger: which server has which identity, that is, address and host name. An address
+//! is never assigned to a second server.
 //!
-//! The Master keeps the ledger on the cluster file system, so it survives the loss of a Master. Files
-//! there are limited to 128 KiB (docs/facts.md), so each row of addresses has its own file, with one JSON
-//! object per line.
+//! The Master keeps the ledger on the cluster file system, so it survives the loss of a Master.
+//! Files there are limited to 128 KiB (docs/facts.md), so each row of addresses has its own file,
+//! with one JSON object per line.
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
@@ -58,8 +58,8 @@ pub trait Places {
     fn positions(&self) -> Vec<(u8, u8)>;
     /// The identity that this server would get at a row and position.
     fn place(&self, hardware: &HardwareId, position: (u8, u8)) -> Result<NodeAddress>;
-    /// Does the address belong to something else, such as the founder, the VIP, or a server that the site
-    /// file names?
+    /// Does the address belong to something else, such as the founder, the VIP, or a server that
+    /// the site file names?
     fn is_taken(&self, address: Ipv4Addr) -> bool;
     /// Does the site file give this position or name to a server, at whatever address?
     fn is_reserved(&self, _position: (u8, u8), _name: &str) -> bool {
@@ -122,7 +122,8 @@ impl Places for Site {
     }
 }
 
-/// A hint to append to an error if `entry` has the same serial number as this server; otherwise empty.
+/// A hint to append to an error if `entry` has the same serial number as this server; otherwise
+/// empty.
 fn shared(entry: &Entry, hardware: &HardwareId) -> String {
     let serial = hardware
         .serial
@@ -145,8 +146,9 @@ impl Ledger {
         self.entries.values()
     }
 
-    /// Returns this server's identity, and whether it is new. The caller must save the ledger before it
-    /// tells anybody. If no identity is free, the error is a sentence for the server's console.
+    /// Returns this server's identity, and whether it is new. The caller must save the ledger
+    /// before it tells anybody. If no identity is free, the error is a sentence for the server's
+    /// console.
     pub fn grant(
         &mut self,
         machine: MachineId,
@@ -229,8 +231,8 @@ impl Ledger {
             .find(|entry| entry.machine == machine && entry.state != State::Retired)
     }
 
-    /// The entry that has the same name at another address, in any state. The cluster knows its nodes by
-    /// name, so a name occurs twice only in a ledger that was edited by hand.
+    /// The entry that has the same name at another address, in any state. The cluster knows its
+    /// nodes by name, so a name occurs twice only in a ledger that was edited by hand.
     pub fn namesake(&self, identity: &NodeAddress) -> Option<&Entry> {
         self.entries().find(|entry| {
             entry.place.name == identity.name && entry.place.address != identity.address
@@ -259,8 +261,8 @@ impl Ledger {
         Ok(())
     }
 
-    /// Records that the node with this address has joined or was removed. Returns false if the address was
-    /// never assigned.
+    /// Records that the node with this address has joined or was removed. Returns false if the
+    /// address was never assigned.
     pub fn set(&mut self, address: Ipv4Addr, state: State) -> bool {
         let Some(entry) = self.entries.get_mut(&address) else {
             return false;
@@ -288,8 +290,8 @@ impl Ledger {
         Ok(files)
     }
 
-    /// Adds the entries of one row's file. A line that cannot be read is an error, because its address
-    /// might otherwise be assigned twice.
+    /// Adds the entries of one row's file. A line that cannot be read is an error, because its
+    /// address might otherwise be assigned twice.
     pub fn read(&mut self, file: &str, text: &str) -> Result<()> {
         for (number, line) in (1..).zip(text.lines()) {
             let entry: Entry = serde_json::from_str(line).map_err(|error| {

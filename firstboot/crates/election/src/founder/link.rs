@@ -1,8 +1,9 @@
 //! Raw Ethernet frames of one type on one interface.
 //!
 //! Frames are broadcast, because every switch forwards broadcasts, even one that filters multicast
-//! groups. The Ethernet header is written here. The raw socket then needs no destination address, and the
-//! kernel's list of interfaces supplies the one to bind to, so the safe calls of `nix` are enough.
+//! groups. The Ethernet header is written here. The raw socket then needs no destination address,
+//! and the kernel's list of interfaces supplies the one to bind to, so the safe calls of `nix` are
+//! enough.
 
 use std::num::NonZeroU32;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
@@ -49,7 +50,8 @@ pub enum Received {
 }
 
 impl Link {
-    /// Opens the interface `name` for the founder's election; `None` if there is no such interface (any more).
+    /// Opens the interface `name` for the founder's election; `None` if there is no such interface
+    /// (any more).
     pub fn open(name: &str) -> Result<Option<Self>> {
         Self::of_type(name, ETHERTYPE)
     }
@@ -85,7 +87,8 @@ impl Link {
         };
         rustix::net::sockopt::set_socket_recv_buffer_size(&socket, BUFFER).with_context(context)?;
 
-        // This address names no protocol, so the kernel keeps the one that the socket was opened with.
+        // This address names no protocol, so the kernel keeps the one that the socket was opened
+        // with.
         match bind(socket.as_raw_fd(), &address) {
             Err(Errno::ENODEV | Errno::ENXIO) => return Ok(None),
             bound => bound.with_context(context)?,
@@ -139,7 +142,8 @@ impl Link {
 
     /// Returns the next frame without waiting.
     pub fn receive(&self) -> Result<Received> {
-        // One byte more than the longest valid frame, so that a longer one is not cut to a valid length.
+        // One byte more than the longest valid frame, so that a longer one is not cut to a valid
+        // length.
         let mut buffer = [0; HEAD + MOST + 1];
         match rustix::net::recv(&self.socket, &mut buffer, RecvFlags::empty()).map_err(errno) {
             Ok((count, _)) => Ok(Received::Frame(buffer[HEAD.min(count)..count].to_vec())),

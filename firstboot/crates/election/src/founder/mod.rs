@@ -1,14 +1,16 @@
-//! The founder's election: how servers without an address find each other on layer 2, choose the one
-//! that creates the cluster, and get their addresses and names from its Master (docs/cluster.md).
+//! The founder's election: how servers without an address find each other on layer 2, choose the
+//! one that creates the cluster, and get their addresses and names from its Master
+//! (docs/cluster.md).
 //!
-//! [`frame`] defines what goes over the wire, [`state`] makes the decisions, and [`ledger`] remembers which
-//! server got which address. None of them touches a socket, a clock or a file: the caller brings frames
-//! and the time, and executes what comes back. So `cias simulate` runs the same code as a node.
+//! [`frame`] defines what goes over the wire, [`state`] makes the decisions, and [`ledger`]
+//! remembers which server got which address. None of them touches a socket, a clock or a file: the
+//! caller brings frames and the time, and executes what comes back. So `cias simulate` runs the
+//! same code as a node.
 //!
-//! Every frame is signed with a key derived from the site's. Signed frames can still be recorded and
-//! replayed, so a frame changes something only if it echoes a nonce that the receiver sent in the last
-//! few seconds ([`freshness`]). Such a frame is called a proof. Any other frame is only a reason to
-//! challenge its sender for one.
+//! Every frame is signed with a key derived from the site's. Signed frames can still be recorded
+//! and replayed, so a frame changes something only if it echoes a nonce that the receiver sent in
+//! the last few seconds ([`freshness`]). Such a frame is called a proof. Any other frame is only a
+//! reason to challenge its sender for one.
 
 pub mod frame;
 pub mod freshness;
@@ -38,8 +40,8 @@ pub const ETHERTYPE: u16 = 0x88B5;
 pub struct MachineId(pub [u8; 16]);
 
 impl MachineId {
-    /// A hash of the lowest permanent MAC address. No two servers on a segment share one, whereas serial
-    /// numbers are less trustworthy. `None` for a server without a NIC.
+    /// A hash of the lowest permanent MAC address. No two servers on a segment share one, whereas
+    /// serial numbers are less trustworthy. `None` for a server without a NIC.
     pub fn of(macs: &[String]) -> Option<Self> {
         let lowest = macs.iter().map(|mac| mac.to_ascii_lowercase()).min()?;
         let digest = Sha256::new()
@@ -79,8 +81,8 @@ pub struct Nonce(pub u64);
 /// Produces nonces. They must never repeat, or a replayed frame would count as fresh.
 pub type Draw = Box<dyn FnMut() -> Nonce + Send>;
 
-/// Unpredictable nonces that do not repeat. All derive from one secret that is drawn now, so producing
-/// one cannot fail later.
+/// Unpredictable nonces that do not repeat. All derive from one secret that is drawn now, so
+/// producing one cannot fail later.
 pub fn nonces() -> Result<Draw> {
     let secret = random::bytes::<32>()?;
     let mut count = 0_u64;

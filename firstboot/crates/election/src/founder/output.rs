@@ -15,12 +15,12 @@ pub enum Output {
     Phase(Phase),
     /// This server was elected founder. Save that to disk before anything else.
     Elected,
-    /// This server was elected, but the one named here outranks it. Stop the setup, then report how far it
-    /// got with `ElectionState::set_progress`, and that nothing runs any more with
+    /// This server was elected, but the one named here outranks it. Stop the setup, then report how
+    /// far it got with `ElectionState::set_progress`, and that nothing runs any more with
     /// `ElectionState::set_in_doubt`.
     Yielded(MachineId),
-    /// This server has already taken the founder's identity, but the one named here outranks it. It does
-    /// no setup, makes no offers and takes no address until an administrator intervenes.
+    /// This server has already taken the founder's identity, but the one named here outranks it. It
+    /// does no setup, makes no offers and takes no address until an administrator intervenes.
     Stopped(MachineId),
     /// Another founder or Master exists. Reported once for each.
     Rival(MachineId),
@@ -29,12 +29,13 @@ pub enum Output {
     Asked(Asking),
     /// A Master has assigned this server an identity.
     Offered(Offer),
-    /// A Master has refused an identity, or does not know the one that this server has. The request is
-    /// repeated after the pause.
+    /// A Master has refused an identity, or does not know the one that this server has. The request
+    /// is repeated after the pause.
     Refused(String, Duration),
     /// After a refusal, a Master has confirmed this server's identity.
     Confirmed,
-    /// The Master is now another node than the one that assigned the identity, and has this address.
+    /// The Master is now another node than the one that assigned the identity, and has this
+    /// address.
     MasterMoved(std::net::Ipv4Addr),
     /// The Master says that this server's identity was retired for good.
     Retired(String),
@@ -56,8 +57,8 @@ pub struct Asking {
 pub struct Counters {
     /// This server's own frames, reflected by the network.
     pub own: u64,
-    /// Offers, refusals, requests and frames with this server's id that echo no recent nonce, and so are
-    /// replayed or late.
+    /// Offers, refusals, requests and frames with this server's id that echo no recent nonce, and
+    /// so are replayed or late.
     pub stale: u64,
     /// Frames of another server with this one's id.
     pub twins: u64,

@@ -1,4 +1,5 @@
-//! The peers that matter to a server: founders, and those that outrank it. All others are only counted.
+//! The peers that matter to a server: founders, and those that outrank it. All others are only
+//! counted.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -36,8 +37,8 @@ impl Peer {
     }
 }
 
-/// Estimates how many different servers were heard. A table of thousands of ids is not worth its cost,
-/// because the number only spaces frames out and is shown to people.
+/// Estimates how many different servers were heard. A table of thousands of ids is not worth its
+/// cost, because the number only spaces frames out and is shown to people.
 #[derive(Debug)]
 struct Count {
     bits: Box<[u64; BITS / 64]>,
@@ -92,8 +93,8 @@ impl Peers {
         self.count
     }
 
-    /// Records a signed frame. It `is_proof` if it echoes a recent nonce of this server, and `is_relevant`
-    /// if its sender is a founder or outranks this server.
+    /// Records a signed frame. It `is_proof` if it echoes a recent nonce of this server, and
+    /// `is_relevant` if its sender is a founder or outranks this server.
     pub fn heard(
         &mut self,
         rank: Rank,
@@ -109,7 +110,8 @@ impl Peers {
         }
 
         if !is_relevant {
-            // A replayed frame must not make this server forget a peer that has proved to outrank it.
+            // A replayed frame must not make this server forget a peer that has proved to outrank
+            // it.
             if is_proof {
                 self.known.retain(|peer| peer.rank.id != rank.id);
             }
@@ -152,7 +154,8 @@ impl Peers {
         }
     }
 
-    /// Drops the peers that are gone: those that ignored a challenge, and unproved ones that fell silent.
+    /// Drops the peers that are gone: those that ignored a challenge, and unproved ones that fell
+    /// silent.
     pub fn expire(&mut self, now: Duration, timing: &Timing) {
         let unresponsive = &mut self.silent;
         self.known.retain_mut(|peer| {
@@ -207,7 +210,8 @@ impl Peers {
             .filter(move |peer| !peer.is_alive(now, timing) && peer.rank.is_before(own_rank))
     }
 
-    /// Picks the `limit` highest-ranking unproved peers to challenge, and starts their time to answer.
+    /// Picks the `limit` highest-ranking unproved peers to challenge, and starts their time to
+    /// answer.
     pub fn ask(
         &mut self,
         own_rank: &Rank,

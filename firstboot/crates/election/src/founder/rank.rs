@@ -22,8 +22,8 @@ pub enum Phase {
     Offered = 5,
     /// Is a node of the cluster.
     Member = 6,
-    /// Does nothing until an administrator intervenes, because it was a founder and met another one, or
-    /// was removed from its cluster.
+    /// Does nothing until an administrator intervenes, because it was a founder and met another
+    /// one, or was removed from its cluster.
     Stopped = 7,
 }
 
@@ -89,8 +89,8 @@ pub struct Rank {
 }
 
 impl Rank {
-    /// The higher value wins. A node with an identity shows that a cluster exists, so it keeps others from
-    /// creating one.
+    /// The higher value wins. A node with an identity shows that a cluster exists, so it keeps
+    /// others from creating one.
     fn standing(&self) -> u8 {
         match (self.phase, self.progress) {
             (Phase::Stopped, _) => 0,
@@ -111,7 +111,8 @@ impl Rank {
         (self.standing(), self.priority, self.id)
     }
 
-    /// Must `other` yield to this server? Of two that serve, neither must, because both have a cluster.
+    /// Must `other` yield to this server? Of two that serve, neither must, because both have a
+    /// cluster.
     pub fn is_before(&self, other: &Self) -> bool {
         let both_serve = self.phase == Phase::Serving && other.phase == Phase::Serving;
         !both_serve && self.standing() > 0 && self.key() > other.key()

@@ -4,9 +4,9 @@ use std::time::Duration;
 
 #[derive(Clone, Debug)]
 pub struct Timing {
-    /// How long a server with a link must hear no better one before it concludes that there is none. A
-    /// switch port with classic spanning tree passes nothing for its first 30 s, and for up to 50 s if it
-    /// has two delays to learn.
+    /// How long a server with a link must hear no better one before it concludes that there is
+    /// none. A switch port with classic spanning tree passes nothing for its first 30 s, and for up
+    /// to 50 s if it has two delays to learn.
     pub listen: Duration,
     /// How long a claim must stand unopposed.
     pub claim: Duration,
@@ -25,13 +25,13 @@ pub struct Timing {
     pub fast: Duration,
     /// The minimum time between two frames of any other server.
     pub slow: Duration,
-    /// What each known peer adds to the slow interval, so that a thousand servers together send only a few
-    /// hundred frames a second.
+    /// What each known peer adds to the slow interval, so that a thousand servers together send
+    /// only a few hundred frames a second.
     pub slow_per_peer: Duration,
     /// The minimum time between two frames of a node that has its identity.
     pub settled: Duration,
-    /// What each known peer adds to that interval, so that a thousand nodes together send about twenty
-    /// frames a second in the long run.
+    /// What each known peer adds to that interval, so that a thousand nodes together send about
+    /// twenty frames a second in the long run.
     pub settled_per_peer: Duration,
     /// The minimum delay before a challenge is answered.
     pub answer: Duration,

@@ -41,7 +41,8 @@ impl<'a> Reader<'a> {
         (0..count).map(|_| item(self)).collect()
     }
 
-    /// A text of at most `limit` bytes. Control characters are rejected, because the text is shown to people.
+    /// A text of at most `limit` bytes. Control characters are rejected, because the text is shown
+    /// to people.
     pub fn text(&mut self, limit: usize) -> Option<String> {
         let length = usize::from(self.short()?);
         if length > limit {
@@ -85,9 +86,9 @@ impl Writer {
         self
     }
 
-    /// Writes the first `limit` bytes of a text, cut at a character boundary. Control characters, which
-    /// [`Reader::text`] rejects, are escaped: a server must not be ignored because of what its firmware
-    /// calls it.
+    /// Writes the first `limit` bytes of a text, cut at a character boundary. Control characters,
+    /// which [`Reader::text`] rejects, are escaped: a server must not be ignored because of what
+    /// its firmware calls it.
     pub fn text(&mut self, limit: usize, text: &str) -> &mut Self {
         let text = visible(text);
         let end = (0..=text.len().min(limit))

@@ -4,7 +4,8 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-/// What makes a node a poor Master, the mildest first. The wire names are short because every frame has one.
+/// What makes a node a poor Master, the mildest first. The wire names are short because every frame
+/// has one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Defect {
     /// The metadata server has hung recently.
@@ -19,7 +20,8 @@ pub enum Defect {
     /// The node can store neither the metadata nor a vote.
     #[serde(rename = "ro")]
     DiskReadOnly,
-    /// The node would not take the role. An unknown defect from a later release is read as this one.
+    /// The node would not take the role. An unknown defect from a later release is read as this
+    /// one.
     #[serde(rename = "off", other)]
     Unavailable,
 }

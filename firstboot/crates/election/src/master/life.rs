@@ -1,4 +1,5 @@
-//! The guest lease, which allows a node to run its guests, and the heartbeat that requests it. No effects.
+//! The guest lease, which allows a node to run its guests, and the heartbeat that requests it. No
+//! effects.
 
 mod wire;
 
@@ -10,7 +11,8 @@ use serde::{Deserialize, Serialize};
 use super::terms::Handling;
 use crate::founder::Nonce;
 
-/// How long guests may run after a heartbeat that a Master has answered. Electing a new Master takes less.
+/// How long guests may run after a heartbeat that a Master has answered. Electing a new Master
+/// takes less.
 pub const LIFE: Duration = Duration::from_secs(10);
 
 pub const WATCHDOG: Duration = Duration::from_secs(10);
@@ -37,7 +39,8 @@ pub struct Pulse {
     pub memory: u64,
 }
 
-/// Which guests of a node without a lease are frozen. A list of ids would not fit into the heartbeat.
+/// Which guests of a node without a lease are frozen. A list of ids would not fit into the
+/// heartbeat.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Frozen {
@@ -104,8 +107,8 @@ impl Life {
         self.drawn.push_back((nonce, now));
     }
 
-    /// Extends the lease, because a Master has echoed the nonce of a heartbeat. That cannot bring back an
-    /// expired lease: the guests may have moved since.
+    /// Extends the lease, because a Master has echoed the nonce of a heartbeat. That cannot bring
+    /// back an expired lease: the guests may have moved since.
     pub fn prolong(&mut self, nonce: Nonce, now: Duration) {
         if !self.lasts(now) {
             return;
@@ -154,7 +157,8 @@ mod tests {
 
     #[test]
     fn the_shortest_takeover_delay_outlasts_the_lease_and_the_watchdog() {
-        // One late feeding, one closing of the device, and the timeout itself. Clocks may differ by 2 %.
+        // One late feeding, one closing of the device, and the timeout itself. Clocks may differ by
+        // 2 %.
         assert!((LIFE + 3 * WATCHDOG).mul_f64(1.02) < AT(MIN_TAKEOVER_SECONDS.into()));
     }
 

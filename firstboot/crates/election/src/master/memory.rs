@@ -1,8 +1,8 @@
 //! The state that an elector keeps on disk.
 //!
-//! The file has two records that are overwritten alternately, in place. Creating a new file would wait
-//! for the journal of a busy disk, longer than a vote may take. A record torn by a power cut fails its
-//! checksum, which loses nothing, because nobody had been told of its content yet.
+//! The file has two records that are overwritten alternately, in place. Creating a new file would
+//! wait for the journal of a busy disk, longer than a vote may take. A record torn by a power cut
+//! fails its checksum, which loses nothing, because nobody had been told of its content yet.
 
 use std::io::ErrorKind;
 use std::path::PathBuf;
@@ -27,7 +27,8 @@ pub struct Memory {
     pub roster: Roster,
     /// A position that the metadata is known to have reached.
     pub mark: Mark,
-    /// The cluster has other nodes, with or without a vote. Earlier releases neither write nor read this.
+    /// The cluster has other nodes, with or without a vote. Earlier releases neither write nor read
+    /// this.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_peers: bool,
 }
@@ -113,7 +114,8 @@ impl Store {
             files::overwrite(&self.path, (count % 2 * SLOT) as u64, record.as_bytes())?;
         }
 
-        // Count only now: after a failure, the next write must go to the same record and spare the good one.
+        // Count only now: after a failure, the next write must go to the same record and spare the
+        // good one.
         self.count = count;
         Ok(())
     }

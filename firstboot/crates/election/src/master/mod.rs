@@ -1,11 +1,13 @@
 //! The election of the Master (docs/election.md).
 //!
-//! The nodes vote, and the Master holds a lease that its own firewall enforces. That firewall closes the
-//! metadata server's ports before any vote can go to another node, so two Masters never serve at once.
+//! The nodes vote, and the Master holds a lease that its own firewall enforces. That firewall
+//! closes the metadata server's ports before any vote can go to another node, so two Masters never
+//! serve at once.
 //!
-//! [`state`] makes the decisions. It touches no socket, clock or file: the caller brings messages and the
-//! time, and executes the actions that come back. [`seat`] adds the voter set and the votes on disk, and
-//! [`wire`] the frames. The daemon that runs all this, and its simulator, are in `cias-firstboot`.
+//! [`state`] makes the decisions. It touches no socket, clock or file: the caller brings messages
+//! and the time, and executes the actions that come back. [`seat`] adds the voter set and the votes
+//! on disk, and [`wire`] the frames. The daemon that runs all this, and its simulator, are in
+//! `cias-firstboot`.
 //!
 //! The models in `ci/model` check the rules.
 

@@ -1,9 +1,9 @@
 //! The voter set that all electors keep, and how the Master changes it. No effects.
 //!
-//! Each change adds or removes one vote, so every majority before it shares a voter with every majority
-//! after it. The Master makes the next change only when a majority has voted under the last one, and a
-//! new Master first has the set confirmed in its own term. Nobody votes for a node whose set is older
-//! than its own.
+//! Each change adds or removes one vote, so every majority before it shares a voter with every
+//! majority after it. The Master makes the next change only when a majority has voted under the
+//! last one, and a new Master first has the set confirmed in its own term. Nobody votes for a node
+//! whose set is older than its own.
 
 use std::collections::BTreeSet;
 
@@ -19,8 +19,8 @@ pub const MOST: usize = 15;
 /// How many terms `cias promote --alone` skips: more than the other nodes can have begun meanwhile.
 const FORCED_SKIP: Reign = 100_000;
 
-/// How many more terms it skips for each voter with a lower id, so that two promoted nodes never get
-/// the same term.
+/// How many more terms it skips for each voter with a lower id, so that two promoted nodes never
+/// get the same term.
 const FORCED_SKIP_PER_RANK: Reign = 1000;
 
 /// Stands for a founder that was removed from the cluster. No machine has this id.
@@ -33,11 +33,14 @@ pub fn is_forced_between(earlier: Reign, later: Reign) -> bool {
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Roster {
-    /// Drawn at random when voting began. Distinguishes two clusters that were created from one site file.
+    /// Drawn at random when voting began. Distinguishes two clusters that were created from one
+    /// site file.
     pub cluster: u32,
-    /// The term that wrote this set, and a count of the changes. The set with the higher version wins.
+    /// The term that wrote this set, and a count of the changes. The set with the higher version
+    /// wins.
     pub version: (Reign, u64),
-    /// The node whose vote counts twice if there are two voters. If it is neither of them, the Master's does.
+    /// The node whose vote counts twice if there are two voters. If it is neither of them, the
+    /// Master's does.
     pub founder: MachineId,
     pub voters: Voters,
     /// The administrator has told the only voter to continue alone, with whatever metadata it has.
@@ -94,8 +97,8 @@ impl Roster {
 
     /// The set that makes `me`, whose last vote was in `term`, the only voter.
     ///
-    /// A node that was a majority by itself skips fewer terms. If another node was promoted too, that
-    /// happened because this one was away, so the other node's history is the one to keep.
+    /// A node that was a majority by itself skips fewer terms. If another node was promoted too,
+    /// that happened because this one was away, so the other node's history is the one to keep.
     #[must_use]
     pub fn forced(&self, me: MachineId, term: Reign) -> Self {
         let skip = if self.voters.is_majority_alone(me) {
@@ -113,15 +116,15 @@ impl Roster {
         }
     }
 
-    /// Does the `newer` set descend from another node's `cias promote --alone`? `me` has this set, and
-    /// last voted in `term`.
+    /// Does the `newer` set descend from another node's `cias promote --alone`? `me` has this set,
+    /// and last voted in `term`.
     pub fn is_overruled_by(&self, newer: &Self, me: MachineId, term: Reign) -> bool {
         let was_bypassed = self.voters.is_majority_alone(me) && newer.version.0 > term;
         newer.is_forced || was_bypassed || is_forced_between(self.version.0, newer.version.0)
     }
 
-    /// The voters that the cluster should have. An unreachable voter keeps its vote, but a new one gets a
-    /// vote only while it follows the Master.
+    /// The voters that the cluster should have. An unreachable voter keeps its vote, but a new one
+    /// gets a vote only while it follows the Master.
     fn wanted(&self, me: MachineId, census: &Present) -> Voters {
         let others = || census.members.iter().copied().filter(|id| *id != me);
         let existing = others().filter(|id| self.voters.has(*id));

@@ -1,5 +1,5 @@
-//! What a node's election daemon and a witness have in common: both receive messages, keep the newest
-//! voter set, and save each vote to disk before they send it.
+//! What a node's election daemon and a witness have in common: both receive messages, keep the
+//! newest voter set, and save each vote to disk before they send it.
 
 mod leader;
 mod leaderless;
@@ -49,8 +49,8 @@ impl Peer {
 
 /// The addresses of the peers that have only just become unreachable.
 ///
-/// After a while the metadata server has noticed a dead node by itself. If it has not, only the peer's
-/// election daemon is gone, and its chunkserver must be reachable again.
+/// After a while the metadata server has noticed a dead node by itself. If it has not, only the
+/// peer's election daemon is gone, and its chunkserver must be reachable again.
 pub fn just_silent(peers: &BTreeMap<MachineId, Peer>, now: Duration) -> Vec<Ipv4Addr> {
     const METADATA_SERVER_NOTICES_AFTER: Duration = Duration::from_secs(12);
 
@@ -132,7 +132,8 @@ impl Seat {
             .as_ref()
             .map(|voter_set| voter_set.voters.clone())
             .unwrap_or_default();
-        // The running metadata server counts only if the last vote was this node's own, in that term.
+        // The running metadata server counts only if the last vote was this node's own, in that
+        // term.
         let serving_term =
             serving_term.filter(|term| ballot.reign == *term && ballot.to == Some(me));
 
@@ -163,7 +164,8 @@ impl Seat {
             peers: BTreeMap::new(),
             halt: None,
             disk: Disk::new(save, state),
-            // A Master whose daemon was restarted has 3 s to renew its lease, and must not wait for a disk.
+            // A Master whose daemon was restarted has 3 s to renew its lease, and must not wait for
+            // a disk.
             next_disk_check: serving_term.is_none().then_some(now),
             has_peers,
             waits_for_peer,
@@ -175,12 +177,14 @@ impl Seat {
         }
     }
 
-    /// Keeps waiting for a peer if `last`, the status of an earlier daemon in this boot, says that it waited.
+    /// Keeps waiting for a peer if `last`, the status of an earlier daemon in this boot, says that
+    /// it waited.
     pub fn resume_waiting(&mut self, last: &Card) {
         self.waits_for_peer = last.obstacle == Some(Obstacle::WaitsForPeer);
     }
 
-    /// Handles a message. A first voter set is accepted only from a sender that `is_member` of this cluster.
+    /// Handles a message. A first voter set is accepted only from a sender that `is_member` of this
+    /// cluster.
     pub fn hear(
         &mut self,
         from: MachineId,
@@ -256,8 +260,8 @@ impl Seat {
 
     /// Is the sender a Master without a majority, while another node is a candidate?
     ///
-    /// A Master of a release without pre-votes keeps requesting votes. If it cannot hear the answers, it
-    /// would hold those votes for ever.
+    /// A Master of a release without pre-votes keeps requesting votes. If it cannot hear the
+    /// answers, it would hold those votes for ever.
     fn is_superseded(&self, sender: &Card, now: Duration) -> bool {
         let is_candidate = |peer: &Peer| peer.lives(now) && peer.card.phase == Phase::Candidate;
         sender.phase == Phase::Lapsed
@@ -284,8 +288,8 @@ impl Seat {
         Ok(Vec::new())
     }
 
-    /// Has this node adopted the result of another node's `cias promote --alone` since the last call? Its
-    /// guests may then run elsewhere, whoever granted its guest lease.
+    /// Has this node adopted the result of another node's `cias promote --alone` since the last
+    /// call? Its guests may then run elsewhere, whoever granted its guest lease.
     pub fn take_overruled(&mut self) -> bool {
         std::mem::take(&mut self.is_overruled)
     }
@@ -297,14 +301,16 @@ impl Seat {
         self.save()
     }
 
-    /// Notes that the metadata has reached `position`. A new history is saved before any other node hears of it.
+    /// Notes that the metadata has reached `position`. A new history is saved before any other node
+    /// hears of it.
     pub fn reach(&mut self, position: Mark) -> Result<()> {
         let is_new_history = position.history > self.mark.history;
         self.mark = self.mark.max(position);
         if is_new_history { self.save() } else { Ok(()) }
     }
 
-    /// Remembers for the next boot whether the cluster has other nodes. A site of one node waits for nobody.
+    /// Remembers for the next boot whether the cluster has other nodes. A site of one node waits
+    /// for nobody.
     pub fn note_members(&mut self, members: &BTreeSet<MachineId>) -> Result<()> {
         self.has_peers = members.iter().any(|id| *id != self.me);
         self.waits_for_peer &= self.has_peers;
@@ -334,9 +340,9 @@ impl Seat {
 
     /// Writes the persistent state to disk.
     ///
-    /// If that fails the node keeps running, because its guests need its heartbeats, and [`Seat::letter`]
-    /// withholds its votes. The failure is returned only where nothing can be withheld: for the first
-    /// voter set, and for a vote for this node itself.
+    /// If that fails the node keeps running, because its guests need its heartbeats, and
+    /// [`Seat::letter`] withholds its votes. The failure is returned only where nothing can be
+    /// withheld: for the first voter set, and for a vote for this node itself.
     pub fn save(&mut self) -> Result<()> {
         let Some(state) = self.memory() else {
             return Ok(());
@@ -375,7 +381,8 @@ impl Seat {
         }
     }
 
-    /// The part of this node's status that follows from the election. Claims nothing that the disk refused.
+    /// The part of this node's status that follows from the election. Claims nothing that the disk
+    /// refused.
     pub fn card(&self) -> Card {
         let (ballot, position) = match self.disk.saved() {
             Some(saved) if self.disk.error().is_some() => (saved.ballot, saved.mark),

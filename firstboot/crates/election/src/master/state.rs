@@ -8,13 +8,14 @@
 //!     └── a majority is back, or another node was Master since ◄──────────────────────── LeaseExpired
 //! ```
 //!
-//! The Master's lease is enforced by its own firewall, in two slots. Each slot has a timer and a grant,
-//! and clients get in while some slot has both a grant and a timer younger than [`Timing::gate`].
+//! The Master's lease is enforced by its own firewall, in two slots. Each slot has a timer and a
+//! grant, and clients get in while some slot has both a grant and a timer younger than
+//! [`Timing::gate`].
 //!
-//! Before each vote request the elector clears one slot's grant and restarts its timer. It grants that
-//! slot once a majority has voted, and uses the other slot for the next request. The timer thus starts
-//! before any vote is given, so the lease ends before those votes are free again: a daemon that stalls
-//! cannot extend the lease, and one that hangs closes the ports.
+//! Before each vote request the elector clears one slot's grant and restarts its timer. It grants
+//! that slot once a majority has voted, and uses the other slot for the next request. The timer
+//! thus starts before any vote is given, so the lease ends before those votes are free again: a
+//! daemon that stalls cannot extend the lease, and one that hangs closes the ports.
 
 mod decision;
 mod prevote;
@@ -50,11 +51,13 @@ pub enum Phase {
     Taker,
     /// Serves clients.
     Master,
-    /// Was the Master and lost its majority, so its firewall has closed the ports. Requests pre-votes.
+    /// Was the Master and lost its majority, so its firewall has closed the ports. Requests
+    /// pre-votes.
     Lapsed,
 }
 
-/// Something that the caller must do. It executes the actions in order, and stops at the first failure.
+/// Something that the caller must do. It executes the actions in order, and stops at the first
+/// failure.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Output {
     /// Clear this slot's grant and restart its timer, then call [`Guard::stamped`].
@@ -87,9 +90,11 @@ pub struct Start {
     pub voters: Voters,
     /// The last vote, as found on disk.
     pub ballot: Ballot,
-    /// The term of the running metadata server, if an earlier daemon of this boot admitted clients to it.
+    /// The term of the running metadata server, if an earlier daemon of this boot admitted clients
+    /// to it.
     pub serves: Option<Reign>,
-    /// The whole machine has just started, not only the daemon, so the node waits for the last Master.
+    /// The whole machine has just started, not only the daemon, so the node waits for the last
+    /// Master.
     pub is_boot: bool,
     pub timing: Timing,
     pub draw: Draw,
@@ -218,7 +223,8 @@ impl Guard {
         self.rounds.clear();
     }
 
-    /// Is this the Master, and has a majority of the current voters voted for it since they were set?
+    /// Is this the Master, and has a majority of the current voters voted for it since they were
+    /// set?
     pub fn may_change_voters(&self) -> bool {
         self.phase == Phase::Master && self.rounds.iter().any(|round| round.is_won)
     }
@@ -230,8 +236,8 @@ impl Guard {
         self.serves = serving_term;
     }
 
-    /// Ends this node's term for good. The ports are closed first, so the voters need not wait for their
-    /// votes to expire. `reason` is for the log.
+    /// Ends this node's term for good. The ports are closed first, so the voters need not wait for
+    /// their votes to expire. `reason` is for the log.
     pub fn resign(&mut self, reason: &'static str, now: Duration) -> Vec<Output> {
         let mut actions = vec![Output::Close];
         self.end(reason, now, &mut actions);
@@ -275,8 +281,8 @@ impl Guard {
         self.start.voters.is_majority(&reachable)
     }
 
-    /// Handles timeouts and changes of the VIP, and sends what is due. `has_vip` must be false if the
-    /// node has the VIP but must not campaign.
+    /// Handles timeouts and changes of the VIP, and sends what is due. `has_vip` must be false if
+    /// the node has the VIP but must not campaign.
     pub fn tick(&mut self, now: Duration, has_vip: bool) -> Vec<Output> {
         let mut actions = Vec::new();
         self.update_phase(now, has_vip, &mut actions);
@@ -344,7 +350,8 @@ impl Guard {
     }
 
     /// Votes for this node and requests the others' votes, after the caller has executed
-    /// [`Output::Stamp`]. `now` must be read after that, so that this node's own vote outlasts the lease too.
+    /// [`Output::Stamp`]. `now` must be read after that, so that this node's own vote outlasts the
+    /// lease too.
     pub fn stamped(&mut self, now: Duration) -> Vec<Output> {
         let mut actions = Vec::new();
         let me = self.start.me;
@@ -374,8 +381,9 @@ impl Guard {
 
     /// Chooses the term for the next vote request.
     ///
-    /// While the metadata server of its own term still runs, the node keeps that term, and nothing needs
-    /// restoring. Otherwise it takes a new one, because two histories must never share a term.
+    /// While the metadata server of its own term still runs, the node keeps that term, and nothing
+    /// needs restoring. Otherwise it takes a new one, because two histories must never share a
+    /// term.
     fn wanted(&mut self) -> Reign {
         let ballot_term = self.ballot.reign;
         let voted_for_itself = self.ballot.to == Some(self.start.me);
@@ -391,11 +399,11 @@ impl Guard {
         term
     }
 
-    /// Reports that the metadata server runs with the restored metadata, and that the chunkservers have
-    /// connected. `copies` are the nodes that have the new history.
+    /// Reports that the metadata server runs with the restored metadata, and that the chunkservers
+    /// have connected. `copies` are the nodes that have the new history.
     ///
-    /// Clients are admitted only when every possible majority includes a node with that history. The next
-    /// Master then finds it, whatever fails.
+    /// Clients are admitted only when every possible majority includes a node with that history.
+    /// The next Master then finds it, whatever fails.
     pub fn restored(
         &mut self,
         term: Reign,
@@ -446,7 +454,8 @@ impl Guard {
         self.campaign = Some(later.term.max(self.ballot.reign).max(self.highest_term) + 1);
     }
 
-    /// Stops the metadata server or the restore, and becomes a voter. A candidate stays a candidate.
+    /// Stops the metadata server or the restore, and becomes a voter. A candidate stays a
+    /// candidate.
     fn end(&mut self, reason: &'static str, now: Duration, actions: &mut Vec<Output>) {
         let was_serving = self.serves.take().is_some();
         if was_serving || self.phase == Phase::Taker {

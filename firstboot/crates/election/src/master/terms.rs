@@ -1,7 +1,7 @@
 //! Which guests a node freezes when it has no lease, and when. No effects.
 //!
-//! A node announces its policy in every heartbeat, and every Master goes by that. So both sides agree
-//! even if their site files differ.
+//! A node announces its policy in every heartbeat, and every Master goes by that. So both sides
+//! agree even if their site files differ.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -12,8 +12,8 @@ use super::life::LIFE;
 use cias_platform::guests::config::{Config, Disks};
 use cias_site::{RestoreTime, Site};
 
-/// How long before its restore a local guest is frozen. It covers the watchdog, and the time that Proxmox VE
-/// takes to notice that a node is gone.
+/// How long before its restore a local guest is frozen. It covers the watchdog, and the time that
+/// Proxmox VE takes to notice that a node is gone.
 const FREEZE_AHEAD: Duration = Duration::from_secs(90);
 
 /// What happens to a guest whose node has no lease. Ordered from the strictest to the loosest.
@@ -23,7 +23,8 @@ pub enum Handling {
     /// Frozen at once, because the Master may start the guest elsewhere.
     #[default]
     Movable,
-    /// Has a process only because vzdump started one. Frozen at once, and does not count as running.
+    /// Has a process only because vzdump started one. Frozen at once, and does not count as
+    /// running.
     BackupOnly,
     /// Has only local disks. Keeps running until shortly before its restore is due.
     Local,
@@ -32,8 +33,8 @@ pub enum Handling {
 }
 
 impl Handling {
-    /// Classifies a guest by its configuration. `local_grace` comes from [`local_grace`], and is `None` if
-    /// local guests are never restored automatically.
+    /// Classifies a guest by its configuration. `local_grace` comes from [`local_grace`], and is
+    /// `None` if local guests are never restored automatically.
     pub fn of(guest: &Config, is_gateway: bool, local_grace: Option<Duration>) -> Self {
         if guest.has_devices || guest.has_unfenceable_disk() {
             return Self::Pinned;
@@ -58,7 +59,8 @@ pub struct Terms {
     pub guests: BTreeMap<u32, Handling>,
     /// How long the [`Handling::Local`] guests keep running.
     pub local_grace: Duration,
-    /// No guest is frozen at all: `guests.takeover` is "leave", or the whole site is in maintenance.
+    /// No guest is frozen at all: `guests.takeover` is "leave", or the whole site is in
+    /// maintenance.
     pub is_exempt: bool,
 }
 
@@ -91,8 +93,8 @@ impl Terms {
     }
 }
 
-/// What the failover manager finds out about this node's guests for the election daemon, which must not wait for
-/// `/etc/pve` or a disk. All times are those of `clock::monotonic`.
+/// What the failover manager finds out about this node's guests for the election daemon, which must
+/// not wait for `/etc/pve` or a disk. All times are those of `clock::monotonic`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Hosted {
@@ -102,8 +104,8 @@ pub struct Hosted {
     pub is_site_in_maintenance: bool,
     /// For each guest that was frozen, when its storage last answered.
     pub storage_answered: BTreeMap<u32, Duration>,
-    /// Superseded copies of guests with only local disks. They are disconnected from the network, and may
-    /// run without a lease until they have shut down.
+    /// Superseded copies of guests with only local disks. They are disconnected from the network,
+    /// and may run without a lease until they have shut down.
     pub shutting_down: BTreeSet<u32>,
 }
 

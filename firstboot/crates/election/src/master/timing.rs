@@ -7,15 +7,17 @@ use std::time::Duration;
 pub struct Timing {
     /// The time between two vote requests.
     pub ask: Duration,
-    /// How long the firewall admits clients, counted from just before the vote request that won the lease.
+    /// How long the firewall admits clients, counted from just before the vote request that won the
+    /// lease.
     pub gate: Duration,
-    /// How long a vote stays with the node that got it. Longer than the lease, so that the old Master's
-    /// ports are closed before another node can have a majority.
+    /// How long a vote stays with the node that got it. Longer than the lease, so that the old
+    /// Master's ports are closed before another node can have a majority.
     pub vote: Duration,
     /// How long a candidate requests votes without success before it releases the VIP.
     pub candidate: Duration,
-    /// How long keepalived is stopped after a failed campaign. Another node takes the VIP within 5 s. If
-    /// all nodes pause, as after an outage of the switch, the site has no Master for this long.
+    /// How long keepalived is stopped after a failed campaign. Another node takes the VIP within
+    /// 5 s. If all nodes pause, as after an outage of the switch, the site has no Master for this
+    /// long.
     pub candidate_rest: Duration,
     /// How long keepalived is stopped after a failed takeover, so that another node tries.
     pub rest: Duration,
@@ -25,7 +27,8 @@ pub struct Timing {
     pub steady: Duration,
     /// A peer that has not been heard for this long is unreachable.
     pub silent: Duration,
-    /// How long a node waits after its boot for the last Master, whose disk has the newest metadata.
+    /// How long a node waits after its boot for the last Master, whose disk has the newest
+    /// metadata.
     pub returns: Duration,
 }
 

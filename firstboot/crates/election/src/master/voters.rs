@@ -14,8 +14,8 @@ pub const WITNESS_ID: MachineId = MachineId([0xff; 16]);
 pub struct Voters(BTreeMap<MachineId, u8>);
 
 impl Voters {
-    /// Every vote counts once, except that with exactly two voters the `founder`'s counts twice. The
-    /// founder can then continue alone, and the other node never takes over by itself.
+    /// Every vote counts once, except that with exactly two voters the `founder`'s counts twice.
+    /// The founder can then continue alone, and the other node never takes over by itself.
     pub fn new(voters: impl IntoIterator<Item = MachineId>, founder: MachineId) -> Self {
         let mut weights: BTreeMap<MachineId, u8> = voters.into_iter().map(|id| (id, 1)).collect();
         if let (2, Some(weight)) = (weights.len(), weights.get_mut(&founder)) {
@@ -28,8 +28,8 @@ impl Voters {
         self.0.len()
     }
 
-    /// All sets that differ from this one by one vote and are closer to `target`. Those with a vote less
-    /// come first, so that no set is larger than necessary.
+    /// All sets that differ from this one by one vote and are closer to `target`. Those with a vote
+    /// less come first, so that no set is larger than necessary.
     pub fn steps_towards<'v>(&'v self, target: &'v Self) -> impl Iterator<Item = Self> + 'v {
         let lowered = self
             .0
@@ -70,7 +70,8 @@ impl Voters {
         held * 2 > total
     }
 
-    /// Is this voter a majority by itself? That is true of the founder of two, and of an only voter.
+    /// Is this voter a majority by itself? That is true of the founder of two, and of an only
+    /// voter.
     pub fn is_majority_alone(&self, id: MachineId) -> bool {
         self.is_majority(&BTreeSet::from([id]))
     }

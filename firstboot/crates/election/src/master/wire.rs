@@ -1,8 +1,8 @@
 //! The frames of the Master's election: signed, and protected against replay. No effects.
 //!
-//! Each sender numbers its frames, starting at a random number. A receiver trusts a sender once that
-//! has echoed a fresh challenge, and from then on while its sequence numbers keep rising and it does
-//! not fall silent. A recording of a dead Master therefore binds no vote.
+//! Each sender numbers its frames, starting at a random number. A receiver trusts a sender once
+//! that has echoed a fresh challenge, and from then on while its sequence numbers keep rising and
+//! it does not fall silent. A recording of a dead Master therefore binds no vote.
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
@@ -32,7 +32,8 @@ pub const WITNESS_PORT: u16 = 9423;
 /// The kind in the frame header. The lower numbers belong to the founder's election.
 pub const KIND: u8 = 6;
 
-/// The most frames of one sender that may be lost in a row. A larger gap means that it has restarted.
+/// The most frames of one sender that may be lost in a row. A larger gap means that it has
+/// restarted.
 const LOST: u64 = 1 << 16;
 
 /// Derives the key that signs these frames. It is all that a witness knows of the site.
@@ -63,7 +64,8 @@ pub struct Card {
     pub defect: Option<Defect>,
     /// The node is shutting down, and gives its vote back.
     pub is_leaving: bool,
-    /// Set as soon as a shutdown begins, long before `is_leaving`. Earlier releases neither write nor read this.
+    /// Set as soon as a shutdown begins, long before `is_leaving`. Earlier releases neither write
+    /// nor read this.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub halt: Option<Halt>,
     /// What keeps the node from becoming the Master. Earlier releases neither write nor read this.

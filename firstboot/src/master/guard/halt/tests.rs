@@ -15,8 +15,8 @@ fn id(number: u8) -> MachineId {
     MachineId([number; 16])
 }
 
-/// The view of the first of these nodes: `w` works, `h` halts, `s` has announced the site's shutdown, and `l` has ended
-/// its services.
+/// The view of the first of these nodes: `w` works, `h` halts, `s` has announced the site's
+/// shutdown, and `l` has ended its services.
 fn view(nodes: &str) -> View {
     let mut cards = nodes.chars().map(|state| Card {
         address: Some(Ipv4Addr::LOCALHOST),
@@ -65,7 +65,8 @@ fn the_site_shuts_down_if_all_nodes_halt_or_one_has_announced_it() {
 
 #[test]
 fn a_shutdown_is_read_from_the_runlevel_the_end_of_the_services_and_the_announcement() {
-    // The first fields of a `struct utmp`: the type, padding, and for a runlevel the new and the former one.
+    // The first fields of a `struct utmp`: the type, padding, and for a runlevel the new and the
+    // former one.
     let record = |start: &[u8]| [start, &vec![0; 384 - start.len()]].concat();
     let tree = Tree::from_text("/run/cias/\n");
     let root = tree.root();

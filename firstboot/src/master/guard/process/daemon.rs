@@ -19,7 +19,7 @@ use crate::state::role::VOTES;
 use cias_election::master::seat::Seat;
 use cias_election::master::wire::Heard;
 
-/// The same priority as corosync's. With a lower one, a busy corosync would starve the daemon on a
+/// Equal to corosync's priority. With a lower one, a busy corosync would starve the daemon on a
 /// single processor, and the watchdog would reset a healthy machine.
 const PRIORITY: &str = "99";
 
@@ -70,7 +70,8 @@ fn start(node: &Node) -> Result<Process<'_, Machine<'_>>> {
     let serving_term = last.as_ref().and_then(|last| last.serves);
     let participant = Seat::open(node.id, root.path(VOTES), serving_term, last.is_none())?;
 
-    // A watchdog that the previous daemon left armed still protects the guests, and must keep its driver.
+    // A watchdog that the previous daemon left armed still protects the guests, and must keep its
+    // driver.
     let is_armed = last.as_ref().is_some_and(|last| last.guests.is_armed);
     if root.is_machine() && node.site.master.wants_watchdog() && !is_armed {
         watchdog::load_driver(

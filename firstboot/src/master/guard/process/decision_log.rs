@@ -1,7 +1,8 @@
 //! Logs the election daemon's decisions with their reasons, each one once.
 //!
-//! The daemon must never wait for a disk or a console, or it could lose its lease. So it only queues
-//! the lines, and a thread of normal priority writes them. When the queue is full, lines are dropped.
+//! The daemon must never wait for a disk or a console, or it could lose its lease. So it only
+//! queues the lines, and a thread of normal priority writes them. When the queue is full, lines are
+//! dropped.
 
 use std::path::{Path, PathBuf};
 use std::sync::mpsc::{self, Receiver, SyncSender};
@@ -35,9 +36,9 @@ pub(super) fn spawn_writer(log_file: PathBuf) -> SyncSender<String> {
 
 fn write_lines(log_file: &Path, lines: &Receiver<String>) {
     for line in lines {
-        // The file is not kept open: the daemon outlives a shutdown's other processes, and an open file
-        // would prevent the read-only remount of the root file system. If it cannot be opened, the
-        // line still reaches standard error with `--verbose`.
+        // The file is not kept open: the daemon outlives a shutdown's other processes, and an open
+        // file would prevent the read-only remount of the root file system. If it cannot be opened,
+        // the line still reaches standard error with `--verbose`.
         let _log = cias_platform::command::open_log(log_file);
         log::debug!("election: {line}");
     }
@@ -163,8 +164,8 @@ fn name_of(id: MachineId, view: &View) -> String {
     }
 }
 
-/// Names each machine that has gained or lost its vote. The reason is inferred from the rules by which a
-/// Master changes the set, because the set does not carry one.
+/// Names each machine that has gained or lost its vote. The reason is inferred from the rules by
+/// which a Master changes the set, because the set does not carry one.
 fn describe_voter_changes(old: &Roster, new: &Roster, view: &View, lines: &mut Vec<String>) {
     for (id, _) in new.voters.weights().filter(|(id, _)| !old.voters.has(*id)) {
         let name = name_of(id, view);
@@ -214,7 +215,8 @@ fn describe_fencing(old: &Kept, new: &Kept, lines: &mut Vec<String>) {
                 .to_owned(),
         ),
         (false, true) => {
-            lines.push("this node has a guest lease: its guests are known to be its own".to_owned())
+            lines
+                .push("this node has a guest lease: its guests are known to be its own".to_owned());
         }
         _ => {}
     }

@@ -1,4 +1,5 @@
-//! The election daemon's part in changing the voter set, and in keeping guests alive without a Master.
+//! The election daemon's part in changing the voter set, and in keeping guests alive without a
+//! Master.
 
 use std::time::Duration;
 
@@ -16,8 +17,8 @@ use cias_election::master::seat::Membership;
 use cias_election::master::voters::Voters;
 
 impl<P: Platform> Process<'_, P> {
-    /// Creates the first voter set on the founder, a forced one after `cias promote --alone`, or the
-    /// Master's next one.
+    /// Creates the first voter set on the founder, a forced one after `cias promote --alone`, or
+    /// the Master's next one.
     pub(super) fn change_voters(&mut self) -> Result<()> {
         let now = self.platform.now();
         self.seat.halt = self.platform.halt();
@@ -122,7 +123,8 @@ impl<P: Platform> Process<'_, P> {
         }
     }
 
-    /// Extends the guest lease if a majority has confirmed that no Master exists that could take the guests.
+    /// Extends the guest lease if a majority has confirmed that no Master exists that could take
+    /// the guests.
     pub(super) fn prolong_lease_without_master(&mut self) {
         if let Some(heartbeat) = self.seat.leaderless_heartbeat() {
             self.keeper

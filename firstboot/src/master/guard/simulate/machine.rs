@@ -1,9 +1,9 @@
 //! The simulated machine under an election daemon.
 //!
-//! A call into the simulated daemon returns at once, but the real daemon may stall between any two of its
-//! effects. So each effect is queued with its time, a stall advances the daemon's clock, and the
-//! simulation applies the effects when they are due. If the daemon is killed meanwhile, the remaining
-//! effects never happen.
+//! A call into the simulated daemon returns at once, but the real daemon may stall between any two
+//! of its effects. So each effect is queued with its time, a stall advances the daemon's clock, and
+//! the simulation applies the effects when they are due. If the daemon is killed meanwhile, the
+//! remaining effects never happen.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};

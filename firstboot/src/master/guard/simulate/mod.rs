@@ -1,9 +1,10 @@
-//! `cias simulate guard`: runs the election daemons of a cluster, with their guest leases, on simulated machines.
+//! `cias simulate guard`: runs the election daemons of a cluster, with their guest leases, on
+//! simulated machines.
 //!
-//! The daemon is the real one, and the decisions about guests are the failover manager's own. That is why
-//! this simulator is not in `cias-election`. Stand-ins play the kernel, the network, keepalived, the
-//! metadata server, Proxmox VE and the administrator. Everything that happens in a run is drawn from its
-//! seed, so one number reproduces a failure event by event.
+//! The daemon is the real one, and the decisions about guests are the failover manager's own. That
+//! is why this simulator is not in `cias-election`. Stand-ins play the kernel, the network,
+//! keepalived, the metadata server, Proxmox VE and the administrator. Everything that happens in a
+//! run is drawn from its seed, so one number reproduces a failure event by event.
 
 mod group;
 mod machine;

@@ -32,7 +32,8 @@ pub enum Defect {
     ForgottenVote,
     /// A server that reboots has forgotten in which term it voted.
     ForgottenReign,
-    /// Clients get in before another node has the new metadata, and the next Master does not notice.
+    /// Clients get in before another node has the new metadata, and the next Master does not
+    /// notice.
     NoCopy,
 }
 

@@ -209,7 +209,8 @@ impl<'s> Server<'s> {
         Ok(())
     }
 
-    /// Lends the machine to the node's daemon for one call. Between calls, the stand-ins change the machine.
+    /// Lends the machine to the node's daemon for one call. Between calls, the stand-ins change the
+    /// machine.
     pub fn call<T>(
         &mut self,
         call: impl FnOnce(&mut Process<'s, SimulatedMachine>) -> T,

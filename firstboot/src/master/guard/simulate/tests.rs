@@ -5,8 +5,8 @@ use super::*;
 use crate::host::failpoint::leaving_out;
 use crate::site::RestoreTime;
 
-/// How many seeds a search tries. It begins at a seed that is known to show the fault, so it normally
-/// ends at once. But every change to the daemon or the simulator changes the runs.
+/// How many seeds a search tries. It begins at a seed that is known to show the fault, so it
+/// normally ends at once. But every change to the daemon or the simulator changes the runs.
 const SEARCHED_SEEDS: u64 = 100;
 
 const TWO_MASTERS: &str = "have their ports open at the same time";
@@ -44,7 +44,8 @@ fn assert_keeps_all_promises(plan: &Plan) {
     assert_eq!(outcome.broken, None, "{}", outcome.events.join("\n"));
 }
 
-/// The plan must keep all promises, and break the one that `wanted` names once the precaution is left out.
+/// The plan must keep all promises, and break the one that `wanted` names once the precaution is
+/// left out.
 fn assert_needs(precaution: &'static [&'static str], plan: &Plan, wanted: &str) {
     assert_keeps_all_promises(plan);
 
@@ -112,7 +113,8 @@ fn candidates_that_asked_in_vain_are_back_in_time_when_the_switch_is() {
     ));
 }
 
-/// The three nodes that return reach the Master, but are a majority of Proxmox VE without it, with its old files.
+/// The three nodes that return reach the Master, but are a majority of Proxmox VE without it, with
+/// its old files.
 #[test]
 fn nodes_that_return_with_outdated_files_get_no_lease() {
     let mut steps = vec![
@@ -130,7 +132,8 @@ fn nodes_that_return_with_outdated_files_get_no_lease() {
     assert_keeps_all_promises(&Plan::scripted(4, steps));
 }
 
-/// In a site of two, local guests are never restored. The third node changes that, and must not get them frozen.
+/// In a site of two, local guests are never restored. The third node changes that, and must not get
+/// them frozen.
 #[test]
 fn a_local_guest_runs_on_when_its_node_is_cut_off_right_after_a_third_one_has_joined() {
     let steps = vec![

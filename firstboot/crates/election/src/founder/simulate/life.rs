@@ -1,5 +1,5 @@
-//! The life cycle of the simulated servers: they fail, come back, create a cluster, assign identities
-//! and join.
+//! The life cycle of the simulated servers: they fail, come back, create a cluster, assign
+//! identities and join.
 
 use std::net::Ipv4Addr;
 use std::time::Duration;
@@ -56,14 +56,15 @@ impl World<'_> {
             );
         }
 
-        // A Master always comes back, because it may have the only copy of its cluster, which no other
-        // server could replace. So does a node with an identity.
+        // A Master always comes back, because it may have the only copy of its cluster, which no
+        // other server could replace. So does a node with an identity.
         let must_return = serves || self.nodes[index].disk.place.is_some();
         let back = crash
             .back
             .or(must_return.then(|| crash.at + Duration::from_mins(2)));
         if let Some(back) = back {
-            // A Master is not reinstalled, because it would have to be removed from its cluster first.
+            // A Master is not reinstalled, because it would have to be removed from its cluster
+            // first.
             self.agenda.add(
                 back,
                 Event::Boot {
@@ -119,15 +120,15 @@ impl World<'_> {
         );
     }
 
-    /// As with the real agent, winning the election is no progress yet. `cias run` starts at once and waits
-    /// up to a minute for the NIC drivers. Then it takes the founder's identity, and the progress is
-    /// `Settled`. A server that fails before that comes back like any other.
+    /// As with the real agent, winning the election is no progress yet. `cias run` starts at once
+    /// and waits up to a minute for the NIC drivers. Then it takes the founder's identity, and the
+    /// progress is `Settled`. A server that fails before that comes back like any other.
     pub(super) fn begin_founding(&mut self, index: usize) {
         self.later(index, 1, 60);
     }
 
-    /// When a server yields, the agent stops `cias run` and waits until that has exited, which takes up to
-    /// about ten seconds.
+    /// When a server yields, the agent stops `cias run` and waits until that has exited, which
+    /// takes up to about ten seconds.
     pub(super) fn end_founding(&mut self, index: usize) {
         self.nodes[index].in_doubt = true;
         self.later(index, 0, 10);

@@ -1,7 +1,7 @@
 //! `cias simulate`: runs the founder's election many times over a simulated network.
 //!
-//! Everything that happens in a run is drawn from its seed, so one number reproduces a counter-example
-//! event by event.
+//! Everything that happens in a run is drawn from its seed, so one number reproduces a
+//! counter-example event by event.
 
 mod life;
 mod node;
@@ -17,8 +17,8 @@ pub use plan::{Defect, Plan};
 pub use report::Report;
 pub use world::Outcome;
 
-/// One run in this many has as many nodes as the largest pool. The number is odd, so that the seeds of
-/// those runs alternate between odd and even ([`Plan::draw`]).
+/// One run in this many has as many nodes as the largest pool. The number is odd, so that the seeds
+/// of those runs alternate between odd and even ([`Plan::draw`]).
 const LARGE_EACH: u64 = 399;
 
 #[derive(Clone, Copy, Debug)]

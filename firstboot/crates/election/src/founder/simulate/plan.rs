@@ -181,8 +181,8 @@ impl Plan {
             defect,
         };
 
-        // Every other large site is powered on at once and has no failures, to measure how long settling
-        // takes.
+        // Every other large site is powered on at once and has no failures, to measure how long
+        // settling takes.
         if nodes > MANY && seed % 2 == 1 {
             let boots = (0..nodes).map(|_| seconds(&mut rng, 0, 1)).collect();
             return Self {

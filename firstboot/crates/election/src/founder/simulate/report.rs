@@ -34,8 +34,8 @@ pub struct Row {
 pub struct CounterExample {
     pub seed: u64,
     pub nodes: usize,
-    /// The command that repeats the run. It names the number of nodes, which for a large run does not
-    /// follow from the seed.
+    /// The command that repeats the run. It names the number of nodes, which for a large run does
+    /// not follow from the seed.
     pub again: String,
     /// The rule that was broken.
     pub broken: String,

@@ -7,8 +7,8 @@ use anyhow::Result;
 
 use cias_host::outcome::Class;
 
-/// Calls `run` with each index below `runs`, on as many threads as there are processors. Stops early once
-/// an outcome `is_broken`. `progress` is called with the number of finished runs.
+/// Calls `run` with each index below `runs`, on as many threads as there are processors. Stops
+/// early once an outcome `is_broken`. `progress` is called with the number of finished runs.
 pub fn all<T: Send>(
     runs: u64,
     run: impl Fn(u64) -> T + Sync,

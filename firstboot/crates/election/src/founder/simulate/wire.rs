@@ -1,4 +1,5 @@
-//! The simulation's event queue, through which a frame reaches each server late, twice or not at all.
+//! The simulation's event queue, through which a frame reaches each server late, twice or not at
+//! all.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
@@ -37,7 +38,8 @@ pub(super) enum Event {
     },
     /// The attacker replays an old frame.
     Replay,
-    /// The plan is over. This makes the run check all servers once more, even if no other event is left.
+    /// The plan is over. This makes the run check all servers once more, even if no other event is
+    /// left.
     Calm,
 }
 

@@ -14,8 +14,8 @@ use crate::founder::ledger::Ledger;
 use crate::founder::output::Output;
 use crate::founder::rank::Phase;
 
-/// All nodes must have settled this long after the plan's last event. A lost founder is replaced, and the new
-/// one serves, within five minutes; replayed frames may delay that a little.
+/// All nodes must have settled this long after the plan's last event. A lost founder is replaced,
+/// and the new one serves, within five minutes; replayed frames may delay that a little.
 const PATIENCE: Duration = Duration::from_mins(15);
 
 /// The limit for a run in which nothing fails.
@@ -188,8 +188,9 @@ impl<'a> World<'a> {
         }
     }
 
-    /// Is this server right to wait for an administrator? It is if no server is left that may create a
-    /// cluster, or if all that is left of a cluster is nodes that wait for it. No server may decide that.
+    /// Is this server right to wait for an administrator? It is if no server is left that may
+    /// create a cluster, or if all that is left of a cluster is nodes that wait for it. No server
+    /// may decide that.
     fn is_orphan(&self, node: &Node) -> bool {
         let live = || self.nodes.iter().filter(|other| other.machine.is_some());
         let cluster_exists =
@@ -269,7 +270,8 @@ impl<'a> World<'a> {
         }
     }
 
-    /// The attacker cannot sign, but replays a recorded frame: mostly a leader's, which has the most effect.
+    /// The attacker cannot sign, but replays a recorded frame: mostly a leader's, which has the
+    /// most effect.
     fn replay(&mut self) {
         let kind = usize::from(self.rng.u8(0..4) == 0);
         let is_old = |at: Duration| self.now.saturating_sub(at) > OLD;

@@ -1,5 +1,5 @@
-//! The state machine of the founder's election. It uses no socket, clock or file: frames and the time
-//! come in, and events come out.
+//! The state machine of the founder's election. It uses no socket, clock or file: frames and the
+//! time come in, and events come out.
 //!
 //! ```text
 //!              nobody better for `listen`          unopposed for `claim`
@@ -12,8 +12,8 @@
 //!   Offered ──► Member ──► (the Master's election decides) Serving
 //! ```
 //!
-//! A server that was heard but has not yet proved that it is alive keeps others from becoming the founder
-//! until its time to answer is over.
+//! A server that was heard but has not yet proved that it is alive keeps others from becoming the
+//! founder until its time to answer is over.
 
 mod place;
 mod speak;
@@ -95,7 +95,8 @@ pub struct ElectionState {
 }
 
 impl ElectionState {
-    /// Starts listening at `now`, without carrier. `seed` spreads the frames in time, and is no secret.
+    /// Starts listening at `now`, without carrier. `seed` spreads the frames in time, and is no
+    /// secret.
     pub fn new(me: Me, timing: Timing, nonces: Draw, seed: u64, now: Duration) -> Self {
         let mut jitter = fastrand::Rng::with_seed(seed);
         let next = now + between(&mut jitter, Duration::ZERO, timing.fast * 2);
@@ -165,7 +166,8 @@ impl ElectionState {
             .filter(Rank::is_founder)
     }
 
-    /// This server has listened long enough and may not create a cluster, and no server is there that may.
+    /// This server has listened long enough and may not create a cluster, and no server is there
+    /// that may.
     pub fn is_hopeless(&self, now: Duration) -> bool {
         self.phase == Phase::Candidate
             && !self.me.may_found
@@ -196,8 +198,9 @@ impl ElectionState {
         self.me.progress = progress;
     }
 
-    /// Reports whether an abandoned setup as the founder is still running. Until it has ended and its
-    /// progress is known, this server neither claims the founder's role nor requests an identity.
+    /// Reports whether an abandoned setup as the founder is still running. Until it has ended and
+    /// its progress is known, this server neither claims the founder's role nor requests an
+    /// identity.
     pub fn set_in_doubt(&mut self, is_stopping: bool) {
         self.in_doubt = is_stopping;
     }
@@ -283,8 +286,8 @@ impl ElectionState {
         self.frame(Body::Refusal(refusal), now)
     }
 
-    /// Handles a frame with this server's own id. It is either reflected, replayed, or from another server
-    /// with the same id. Only the last kind echoes this server's recent nonces.
+    /// Handles a frame with this server's own id. It is either reflected, replayed, or from another
+    /// server with the same id. Only the last kind echoes this server's recent nonces.
     fn hear_self(&mut self, frame: &Frame, now: Duration, events: &mut Vec<Output>) {
         if self.asked.is_own(frame.nonce) {
             self.counters.own += 1;
@@ -307,7 +310,8 @@ impl ElectionState {
         }
     }
 
-    /// Builds the frame that tells a neighbour with another protocol version which one is supported here.
+    /// Builds the frame that tells a neighbour with another protocol version which one is supported
+    /// here.
     pub fn versions(&mut self, now: Duration) -> Frame {
         self.frame(Body::Versions(VERSION), now)
     }
@@ -320,8 +324,8 @@ impl ElectionState {
         self.peers
             .heard(their_rank, frame.nonce, is_proof, is_relevant, now);
 
-        // Only two kinds of servers need a proof from this one: those that must yield to it, and other
-        // founders, even one for which it has stopped.
+        // Only two kinds of servers need a proof from this one: those that must yield to it, and
+        // other founders, even one for which it has stopped.
         let is_rival =
             their_rank.is_founder() && (own_rank.is_founder() || own_rank.phase == Phase::Stopped);
         if own_rank.is_before(&their_rank) || is_rival {
@@ -335,7 +339,8 @@ impl ElectionState {
         }
 
         if is_proof && their_rank.is_founder() {
-            // A founder that has begun nothing was elected to replace the awaited one, which ends that wait.
+            // A founder that has begun nothing was elected to replace the awaited one, which ends
+            // that wait.
             let pause = if their_rank.progress > Progress::Nothing {
                 self.timing.returns
             } else {
@@ -352,7 +357,8 @@ impl ElectionState {
             self.tell_rival(their_rank.id, events);
         }
         if is_proof && their_rank.phase == Phase::Serving && self.may_ask(now) {
-            // Ask while the Master's nonce is fresh, but at a random time, because many hear the same frame.
+            // Ask while the Master's nonce is fresh, but at a random time, because many hear the
+            // same frame.
             let limit = self.timing.fresh / 5;
             self.next = self
                 .next
@@ -432,8 +438,8 @@ impl ElectionState {
         }
         let unopposed_for = now.saturating_sub(*self.alone.get_or_insert(now));
 
-        // This holds a claim back too: if the link was lost after it, the switch may pass no objections
-        // for a while.
+        // This holds a claim back too: if the link was lost after it, the switch may pass no
+        // objections for a while.
         if !self.has_listened(now) {
             return;
         }

@@ -103,8 +103,8 @@ impl ElectionState {
         self.confirmed.is_some()
     }
 
-    /// Reports the address of a founder whose nodes have begun to vote. From now on it can be removed
-    /// like any other node.
+    /// Reports the address of a founder whose nodes have begun to vote. From now on it can be
+    /// removed like any other node.
     pub fn set_held(&mut self, address: std::net::Ipv4Addr) {
         self.holds = Some(address);
     }
@@ -114,7 +114,8 @@ impl ElectionState {
         self.confirm = now;
     }
 
-    /// Returns whether `echo` is the nonce of a recent request, and counts the frame as stale if not.
+    /// Returns whether `echo` is the nonce of a recent request, and counts the frame as stale if
+    /// not.
     fn is_answer(&mut self, echo: Nonce, now: Duration) -> bool {
         let is_answer = self.asked.proves(&[echo], now, self.timing.fresh);
         self.counters.stale += u64::from(!is_answer);

@@ -44,8 +44,8 @@ impl ElectionState {
         )
     }
 
-    /// The Master's nonce, if it is recent enough for the Master to accept. If not, a hello goes out instead,
-    /// and the Master's answer brings a new one.
+    /// The Master's nonce, if it is recent enough for the Master to accept. If not, a hello goes
+    /// out instead, and the Master's answer brings a new one.
     fn number_of_master(&self, now: Duration) -> Option<Nonce> {
         let master = self.master(now)?;
         let is_fresh = master

@@ -360,8 +360,8 @@ fn a_recorded_request_gets_no_place() {
 fn when_two_founders_meet_who_has_nothing_to_lose_yields_and_else_the_other_stops() {
     use Progress::{Founded, Nothing, Settled};
     for (first, second, wanted) in [
-        // Two founders, each with its progress and whether it serves, and their final phases. The second has
-        // the higher id.
+        // Two founders, each with its progress and whether it serves, and their final phases. The
+        // second has the higher id.
         (
             (Nothing, false),
             (Nothing, false),

@@ -1,8 +1,8 @@
 //! The heartbeat's wire format.
 //!
-//! A Master of an earlier release takes over every guest in `guests` after 45 s, and ignores fields that
-//! it does not know. So `guests` holds only those that are frozen by then, and each other class has a
-//! list of its own.
+//! A Master of an earlier release takes over every guest in `guests` after 45 s, and ignores fields
+//! that it does not know. So `guests` holds only those that are frozen by then, and each other
+//! class has a list of its own.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

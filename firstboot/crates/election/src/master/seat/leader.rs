@@ -1,5 +1,5 @@
-//! The decisions that only a Master or a promoted node makes: the next voter set, and when to begin a
-//! new term.
+//! The decisions that only a Master or a promoted node makes: the next voter set, and when to begin
+//! a new term.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -14,8 +14,8 @@ use crate::master::roster::Present;
 use crate::master::voters::WITNESS_ID;
 use cias_host::failpoint::{Precaution, is_left_out};
 
-/// How long a node that shuts down keeps its vote. If all nodes were told to halt, the others report
-/// that within this time.
+/// How long a node that shuts down keeps its vote. If all nodes were told to halt, the others
+/// report that within this time.
 const LEAVING_GRACE: Duration = Duration::from_secs(2);
 
 /// How long a node must refuse the Master its vote before the Master begins a new term for it.
@@ -63,8 +63,8 @@ impl Seat {
             return;
         };
 
-        // The Master counts its own vote under the new set, so it must not be able to forget that set.
-        // A failed write is kept in `disk`, and shows as an obstacle in this node's status.
+        // The Master counts its own vote under the new set, so it must not be able to forget that
+        // set. A failed write is kept in `disk`, and shows as an obstacle in this node's status.
         let saved = self.disk.write(Memory {
             roster: next.clone(),
             ..state
@@ -85,11 +85,11 @@ impl Seat {
                 .is_none_or(|since| now >= *since + LEAVING_GRACE)
     }
 
-    /// On the Master: returns true if it must now resign and win a later term, because a node has voted
-    /// beyond this one. After that, it returns false for [`NEW_TERM_INTERVAL`].
+    /// On the Master: returns true if it must now resign and win a later term, because a node has
+    /// voted beyond this one. After that, it returns false for [`NEW_TERM_INTERVAL`].
     ///
-    /// Such a node can never vote for this Master. Pre-votes mostly prevent that, but earlier releases
-    /// have none, and a candidate can be cut off right after its pre-vote.
+    /// Such a node can never vote for this Master. Pre-votes mostly prevent that, but earlier
+    /// releases have none, and a candidate can be cut off right after its pre-vote.
     pub fn is_new_term_due(&mut self, membership: Membership, now: Duration) -> bool {
         let ballot = self.guard.ballot();
         let should_vote = |id: &MachineId| {

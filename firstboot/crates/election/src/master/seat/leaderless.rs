@@ -1,9 +1,9 @@
 //! Proves that no node is the Master, so that guests need not freeze while none can be elected.
 //!
-//! A voter whose vote has been free for a second answers every heartbeat. If a majority answers within
-//! that second, all their votes were free when the heartbeat was sent, so no node had a majority then.
-//! A later Master takes no guest until it has led for its whole takeover delay. This proof is therefore
-//! as good as a Master's grant.
+//! A voter whose vote has been free for a second answers every heartbeat. If a majority answers
+//! within that second, all their votes were free when the heartbeat was sent, so no node had a
+//! majority then. A later Master takes no guest until it has led for its whole takeover delay. This
+//! proof is therefore as good as a Master's grant.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -1,7 +1,8 @@
 //! Pre-vote and check-quorum: a node without a majority first asks whether it would get one.
 //!
-//! A pre-vote binds no voter and changes no term. So a Master that can send but not receive holds no
-//! votes once its lease has expired, and a node that is cut off returns in the term that it left.
+//! A pre-vote binds no voter and changes no term. So a Master that can send but not receive holds
+//! no votes once its lease has expired, and a node that is cut off returns in the term that it
+//! left.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -43,7 +44,8 @@ impl Guard {
             round: draw(),
             granted: BTreeMap::new(),
         });
-        // Candidates give way to a higher priority. A former Master that hears nobody must not cause that.
+        // Candidates give way to a higher priority. A former Master that hears nobody must not
+        // cause that.
         let priority = if self.phase == Phase::Lapsed {
             0
         } else {
@@ -94,8 +96,8 @@ impl Guard {
 
     /// Does this message grant the open pre-vote?
     ///
-    /// A voter of a release without pre-votes answers one with [`Message::Later`], like any request for
-    /// an earlier term. That at least shows that the voter hears this node.
+    /// A voter of a release without pre-votes answers one with [`Message::Later`], like any request
+    /// for an earlier term. That at least shows that the voter hears this node.
     pub(super) fn grants_pre_vote(&self, message: Message) -> bool {
         let Some(pre_vote) = &self.pre_vote else {
             return false;

@@ -100,7 +100,8 @@ impl Guard {
             reign: term,
             to: Some(from),
         };
-        // A term has only one winner, so whoever voted for a loser may follow the winner in the same term.
+        // A term has only one winner, so whoever voted for a loser may follow the winner in the
+        // same term.
         let follows_winner = term == self.ballot.reign && requested == self.winner;
         if self.ballot.excludes(requested) && !follows_winner {
             self.record_refusal(
@@ -137,8 +138,8 @@ impl Guard {
         ));
     }
 
-    /// Binds this node's vote to `candidate`. A changed ballot is saved before anybody hears of it, and
-    /// voids this node's own open requests.
+    /// Binds this node's vote to `candidate`. A changed ballot is saved before anybody hears of it,
+    /// and voids this node's own open requests.
     pub(super) fn vote(
         &mut self,
         candidate: MachineId,
@@ -195,7 +196,8 @@ impl Guard {
         match self.phase {
             Phase::Voter => {}
             Phase::Lapsed => {
-                // Nobody else was the Master meanwhile. The node serves again once it has the VIP back.
+                // Nobody else was the Master meanwhile. The node serves again once it has the VIP
+                // back.
                 actions.push(Output::StartAddress);
                 self.enter(
                     Phase::Voter,

@@ -49,7 +49,8 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// One node for each letter of `releases`: `o` is the old release, `n` the new one. Node 0 is the Master.
+    /// One node for each letter of `releases`: `o` is the old release, `n` the new one. Node 0 is
+    /// the Master.
     pub fn new(releases: &str) -> Self {
         let memory = memory(u8::try_from(releases.len()).unwrap());
         let node = |(number, release): (u8, char)| {

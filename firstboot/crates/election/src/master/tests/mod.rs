@@ -33,7 +33,8 @@ fn counter() -> Draw {
     })
 }
 
-/// The votes file in a cluster with this many voters, whose founder (node 0) is the Master in term 1.
+/// The votes file in a cluster with this many voters, whose founder (node 0) is the Master in term
+/// 1.
 fn memory(voters: u8) -> Memory {
     let voters = Voters::new((0..voters).map(id), id(0));
     Memory {

@@ -49,7 +49,8 @@ fn any_census() -> impl Strategy<Value = Present> {
     )
 }
 
-/// Can the machines be split so that one side is a majority of `before`, and the other one of `after`?
+/// Can the machines be split so that one side is a majority of `before`, and the other one of
+/// `after`?
 fn have_disjoint_majorities(before: &Voters, after: &Voters) -> bool {
     (0..1_u8 << (WITNESS + 1)).any(|mask| {
         let (left, right): (BTreeSet<MachineId>, BTreeSet<MachineId>) = (0..=WITNESS)

@@ -1,4 +1,5 @@
-//! Draws the parts of a schedule: single steps, and sequences that chance alone would hardly produce.
+//! Draws the parts of a schedule: single steps, and sequences that chance alone would hardly
+//! produce.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -86,7 +87,8 @@ impl Dice {
         Step::fault(from, until, target, fault)
     }
 
-    /// All nodes but one fail. That one is promoted, and the others return, some of them with a broken network.
+    /// All nodes but one fail. That one is promoted, and the others return, some of them with a
+    /// broken network.
     pub fn last_node(&mut self) -> Vec<Step> {
         let survivor = self.node();
         let failure = self.start();

@@ -11,14 +11,15 @@ use crate::master::guard::simulate::plan::{FORMED, Fault, Noise};
 use cias_election::master::message::Reign;
 use cias_election::master::timing::Timing;
 
-/// A majority that stays connected for this long has a Master. The time of the restore is not counted.
+/// A majority that stays connected for this long has a Master. The time of the restore is not
+/// counted.
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Long enough for the guests of an unreachable node to move.
 const AFTERMATH: Duration = Duration::from_mins(1);
 
-/// All must be well again this long after the schedule: two minutes of waiting for the last Master after
-/// a boot, and two for the takeover and the guests.
+/// All must be well again this long after the schedule: two minutes of waiting for the last Master
+/// after a boot, and two for the takeover and the guests.
 const PATIENCE: Duration = Duration::from_mins(4);
 
 /// A run ends when all has been well for this long.
@@ -214,7 +215,8 @@ impl World<'_> {
     }
 
     fn can_elect(&self, group: Group) -> bool {
-        // The group also learns of newer voter sets and metadata from any server that one of its members hears.
+        // The group also learns of newer voter sets and metadata from any server that one of its
+        // members hears.
         let heard = Group::of(|index| {
             group
                 .servers()

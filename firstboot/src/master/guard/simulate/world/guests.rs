@@ -1,6 +1,8 @@
-//! A stand-in for the failover manager's work on guests, and for Proxmox VE, which starts them at boot.
+//! A stand-in for the failover manager's work on guests, and for Proxmox VE, which starts them at
+//! boot.
 //!
-//! The decisions are the real ones of `master::guests`. This file reads and writes the simulated `/etc/pve` for them.
+//! The decisions are the real ones of `master::guests`. This file reads and writes the simulated
+//! `/etc/pve` for them.
 
 mod hosting;
 
@@ -17,12 +19,13 @@ use crate::master::guests::takeover::{self, Candidate, Decision};
 use crate::site::RestoreTime;
 use cias_election::master::terms::automatic_restore_delay;
 
-/// Each node begins with one guest on shared storage and one on a local disk. Node 0's have these ids.
+/// Each node begins with one guest on shared storage and one on a local disk. Node 0's have these
+/// ids.
 const FIRST_SHARED: u32 = 101;
 const FIRST_LOCAL: u32 = 111;
 
-/// How long a guest's firmware runs before it touches a disk or the network. A guest that Proxmox VE starts on a
-/// node without a lease is frozen only at the daemon's next tick.
+/// How long a guest's firmware runs before it touches a disk or the network. A guest that Proxmox
+/// VE starts on a node without a lease is frozen only at the daemon's next tick.
 const FIRMWARE_TIME: Duration = Duration::from_secs(1);
 
 #[derive(Default)]
@@ -115,7 +118,8 @@ impl World<'_> {
             .is_some_and(|since| self.now < *since + FIRMWARE_TIME)
     }
 
-    /// Proxmox VE waits for quorum, and then starts one guest after the other. It knows nothing of leases.
+    /// Proxmox VE waits for quorum, and then starts one guest after the other. It knows nothing of
+    /// leases.
     fn start_at_boot(&mut self, index: usize) {
         let server = &self.servers[index];
         let mut remaining = server

@@ -6,7 +6,8 @@ use super::{SECOND, World};
 use crate::master::guard::simulate::plan::Fault;
 use crate::services::keepalived::conf::{INTERVAL, MANUAL};
 
-/// The health check fails after this many failures in a row, and passes again after [`RISE`] successes.
+/// The health check fails after this many failures in a row, and passes again after [`RISE`]
+/// successes.
 const FALL: u8 = 3;
 const RISE: u8 = 2;
 
@@ -106,7 +107,8 @@ impl World<'_> {
         }
     }
 
-    /// Of two nodes with the VIP the better one keeps it. Only a node that was chosen by hand takes it from another.
+    /// Of two nodes with the VIP the better one keeps it. Only a node that was chosen by hand takes
+    /// it from another.
     fn hear_advert(&mut self, index: usize, sender: usize) {
         let server = &self.servers[index];
         let is_dropped = server

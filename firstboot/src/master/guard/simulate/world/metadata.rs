@@ -1,5 +1,5 @@
-//! A stand-in for the failover manager's work on the metadata: its report, the takeover, and following a
-//! new history.
+//! A stand-in for the failover manager's work on the metadata: its report, the takeover, and
+//! following a new history.
 
 use std::time::Duration;
 
@@ -90,7 +90,7 @@ impl World<'_> {
                 self.reach(index, term, Stage::Begun);
             }
             None | Some(Stage::Ready) if !boot.metadata.runs => {
-                self.reach(index, term, Stage::Lost)
+                self.reach(index, term, Stage::Lost);
             }
             Some(Stage::Begun) if is_due => {
                 let stage = if self.restore(index, view, term) {
@@ -128,7 +128,8 @@ impl World<'_> {
         }
     }
 
-    /// Begins a new history with the newest metadata of a majority. Returns false if that cannot be had.
+    /// Begins a new history with the newest metadata of a majority. Returns false if that cannot be
+    /// had.
     fn restore(&mut self, index: usize, view: &View, term: Reign) -> bool {
         let Some(voter_set) = &view.roster else {
             return false;
@@ -172,7 +173,8 @@ impl World<'_> {
         let mut histories = self.servers[source].disk.histories.clone();
         histories.push(term);
         if voter_set.is_forced {
-            // The administrator has accepted the loss of everything that only the unreachable nodes have.
+            // The administrator has accepted the loss of everything that only the unreachable nodes
+            // have.
             self.written.term = newest;
         }
         self.servers[index].disk.histories = histories;

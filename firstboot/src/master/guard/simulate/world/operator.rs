@@ -1,5 +1,5 @@
-//! A stand-in for the administrator, who heeds the commands' warnings: only a node that is really off is
-//! declared dead or left behind by `cias promote --alone`.
+//! A stand-in for the administrator, who heeds the commands' warnings: only a node that is really
+//! off is declared dead or left behind by `cias promote --alone`.
 
 use std::time::Duration;
 
@@ -115,7 +115,8 @@ impl World<'_> {
             return false;
         }
 
-        // Servers that run and are a majority need no promotion, and could elect a rival at the same moment.
+        // Servers that run and are a majority need no promotion, and could elect a rival at the
+        // same moment.
         let running = Group::of(|other| self.servers[other].boot.is_on);
         if running
             .servers()
@@ -144,8 +145,9 @@ impl World<'_> {
         })
     }
 
-    /// After `cias promote --alone`, servers that know nothing of it must not return in such numbers that they
-    /// are a majority among themselves. No program could keep them from electing a second Master.
+    /// After `cias promote --alone`, servers that know nothing of it must not return in such
+    /// numbers that they are a majority among themselves. No program could keep them from electing
+    /// a second Master.
     pub(super) fn must_stay_off(&self, index: usize) -> bool {
         let Some((promoted, before)) = self.progress.promotion else {
             return false;
@@ -195,8 +197,8 @@ impl World<'_> {
         true
     }
 
-    /// Refused while the server still is a voter: a real installation takes far longer than the Master
-    /// needs to take a removed node's vote away.
+    /// Refused while the server still is a voter: a real installation takes far longer than the
+    /// Master needs to take a removed node's vote away.
     fn join(&mut self, index: usize) -> bool {
         let Some(master) = self.quorate_master() else {
             return false;

@@ -1,4 +1,5 @@
-//! A stand-in for corosync and `/etc/pve`: who is online, who has quorum, and which node owns which guest.
+//! A stand-in for corosync and `/etc/pve`: who is online, who has quorum, and which node owns which
+//! guest.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -27,7 +28,8 @@ pub(in crate::master::guard::simulate) struct ClusterFiles {
     pub owners: BTreeMap<u32, usize>,
     /// The guests that were moved and that their new node has not yet started.
     pub open_moves: BTreeSet<u32>,
-    /// The nodes that may still have a copy of a guest that was taken from them, each with that guest.
+    /// The nodes that may still have a copy of a guest that was taken from them, each with that
+    /// guest.
     pub taken: BTreeSet<(usize, u32)>,
 }
 

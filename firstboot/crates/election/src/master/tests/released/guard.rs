@@ -1,9 +1,10 @@
-//! A deliberately frozen copy of the state machine of release ca2d6a9, without its comments and without
-//! the methods that no test calls.
+//! A deliberately frozen copy of the state machine of release ca2d6a9, without its comments and
+//! without the methods that no test calls.
 //!
-//! The tests of mixed clusters run it against the current code, as happens during an upgrade. Do not fix,
-//! tidy or extend its logic: it must keep behaving like the nodes in the field. Only the names of the
-//! types and public methods follow the product, so that the tests can drive both alike.
+//! The tests of mixed clusters run it against the current code, as happens during an upgrade. Do
+//! not fix, tidy or extend its logic: it must keep behaving like the nodes in the field. Only the
+//! names of the types and public methods follow the product, so that the tests can drive both
+//! alike.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

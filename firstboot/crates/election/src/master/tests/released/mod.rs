@@ -1,6 +1,7 @@
 //! What a node of release ca2d6a9 decides, reads and writes.
 //!
-//! These types are a deliberately frozen copy, old names included. They must not follow the product.
+//! These types are a deliberately frozen copy, old names included. They must not follow the
+//! product.
 
 pub mod guard;
 

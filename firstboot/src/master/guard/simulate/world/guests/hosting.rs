@@ -101,7 +101,8 @@ impl World<'_> {
                     return self
                         .power_off(index, "resets itself, because guests were taken from it");
                 }
-                // A guest that is disconnected from the network serves nobody, just like one that is killed.
+                // A guest that is disconnected from the network serves nobody, just like one that
+                // is killed.
                 Action::Resume { kill, disconnect } => {
                     let guests = &mut self.servers[index].boot.machine.guests;
                     guests.retain(|guest, _| !kill.contains(guest) && !disconnect.contains(guest));
@@ -152,7 +153,8 @@ impl World<'_> {
         }
     }
 
-    /// Does every node that could have been the Master say that it has taken no guest from this one?
+    /// Does every node that could have been the Master say that it has taken no guest from this
+    /// one?
     fn do_all_members_vouch(&self, index: usize, view: &View) -> bool {
         let members = self.servers[index].boot.machine.report.members.as_ref();
         let known = Group::of(|node| {
