@@ -14,8 +14,6 @@ use super::{BOND, BRIDGE};
 use crate::host::render::render;
 use crate::site::Site;
 
-pub use cias_site::vrid::virtual_router_id as vrid; // obsolete
-
 pub const FILE: &str = "/etc/keepalived/keepalived.conf";
 
 /// The configuration for a manual switch, which applies until `cias release`.

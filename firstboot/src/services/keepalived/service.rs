@@ -100,11 +100,6 @@ pub fn reload(system: &System) -> Result<()> {
     control(system, ServiceAction::Reload)
 }
 
-// obsolete
-pub fn has_it(system: &System, _action: &str, _should_run: bool) -> Result<()> {
-    reload(system)
-}
-
 /// Stops the processes that remain after a crash, with this `--retry` schedule of
 /// start-stop-daemon.
 fn end_rest(system: &System, schedule: &str) -> Result<()> {
