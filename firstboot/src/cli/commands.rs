@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use anyhow::Result;
+use cias_host::runner::Host;
 
 use super::print::{print, print_line};
 use crate::cli::{self, Cli, Command};
@@ -21,7 +22,6 @@ use crate::master::{dead, role, services, steward, switch, thaw};
 use crate::services::{backup, inventory};
 use crate::status::{Status, banner};
 use crate::{agent, diagnostics, notify};
-use cias_host::runner::Host;
 
 const TELL_EACH: u64 = 250;
 
@@ -45,13 +45,7 @@ pub fn dispatch(cli: Cli) -> Result<()> {
             let status = Status::read(&root)?;
             print(output.json, &status, || status.to_string())
         }
-        Command::Facts(output) => {
-            let host = cias_platform::programs::quiet_runner();
-            let system = System::new(root.clone(), &host);
-            let _muted = cias_host::logging::mute();
-            let survey = Survey::gather(&system, &Source::machine(&host).below(&root))?;
-            print(output.json, &survey, || survey.report.show())
-        }
+        Command::Facts(output) => facts(&root, output),
         Command::Enrol(command) => enrol(&root, command),
         Command::Operation(operation) => cli::operations::dispatch(&root, operation),
         Command::Gateway(command) => cli::gateway::dispatch(&root, command),
@@ -90,8 +84,8 @@ pub fn dispatch(cli: Cli) -> Result<()> {
         }
         Command::EndServices => services::shut_down(&root),
         Command::CheckMaster(options) if options.look => role::look(&root, options.keep),
-        Command::WriteIssue => banner::restore(&root),
         Command::CheckMaster(_) => role::check(&root),
+        Command::WriteIssue => banner::restore(&root),
         Command::Setup(options) => adopt::setup(&adopt::Request {
             root,
             site: options.site,
@@ -107,31 +101,42 @@ pub fn dispatch(cli: Cli) -> Result<()> {
         }
         Command::Simulate(options) => simulate(&options),
         Command::Install => unattended::install(),
-        Command::Preinstall(args) => {
-            let defaults = preinstall::Options::default();
-            let options = preinstall::Options {
-                region: args.region,
-                answers: args.answers,
-                dry_run: args.dry_run,
-                ..defaults
-            };
-            unattended::preinstall(&options)?;
-            Ok(())
-        }
-        Command::Postinstall(args) => {
-            let defaults = postinstall::Options::default();
-            let options = postinstall::Options {
-                target: args.target,
-                region: args.region,
-                ..defaults
-            };
-            // Each command goes to standard error, which is the installer's log.
-            let runner = Host::checked(cias_platform::programs::TABLE, |line| {
-                eprintln!("{}", cias_host::text::line(line))
-            });
-            postinstall::postinstall(&options, &runner)
-        }
+        Command::Preinstall(args) => run_preinstall(args),
+        Command::Postinstall(args) => run_postinstall(args),
     }
+}
+
+fn facts(root: &Sysroot, output: cli::Output) -> Result<()> {
+    let _muted = cias_host::logging::mute();
+    let runner = cias_platform::programs::quiet_runner();
+    let system = System::new(root.clone(), &runner);
+
+    let survey = Survey::gather(&system, &Source::machine(&runner).below(root))?;
+    print(output.json, &survey, || survey.report.show())
+}
+
+fn run_preinstall(args: cli::Preinstall) -> Result<()> {
+    let options = preinstall::Options {
+        region: args.region,
+        answers: args.answers,
+        dry_run: args.dry_run,
+        ..preinstall::Options::default()
+    };
+    unattended::preinstall(&options)?;
+    Ok(())
+}
+
+fn run_postinstall(args: cli::Postinstall) -> Result<()> {
+    let options = postinstall::Options {
+        target: args.target,
+        region: args.region,
+        ..postinstall::Options::default()
+    };
+    // Each command goes to standard error, which is the installer's log.
+    let runner = Host::checked(cias_platform::programs::TABLE, |line| {
+        eprintln!("{}", cias_host::text::line(line));
+    });
+    postinstall::postinstall(&options, &runner)
 }
 
 fn enrol(root: &Sysroot, command: cli::Enrol) -> Result<()> {

@@ -69,7 +69,7 @@ Examples:
 /// A server in the address ledger.
 #[derive(Debug, Args)]
 pub struct Whom {
-    /// Its name, address, MAC address, serial number or machine id
+    /// The server's name, address, MAC address, serial number or machine id
     #[arg(value_name = "WHO")]
     pub who: String,
 }

@@ -2,7 +2,7 @@
 
 use std::ffi::{OsStr, OsString};
 use std::net::Ipv4Addr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use anyhow::Result;
 use clap::{Args, Subcommand};
@@ -90,10 +90,10 @@ pub enum Gateway {
         editing: Editing,
         /// The guest's ID, or its address
         vmid: String,
-        /// Its public name
+        /// The public DNS name
         #[arg(long, value_name = "NAME")]
         domain: Option<String>,
-        /// Its MAC address, if it is to get its IP address by DHCP
+        /// The guest's MAC address, if it is to get its IP address by DHCP
         #[arg(long)]
         mac: Option<String>,
         /// A WAN address of its own, with all ports
@@ -107,12 +107,12 @@ pub enum Gateway {
     Nas {
         #[command(flatten)]
         editing: Editing,
-        /// Its host name
+        /// The host name of the NAS
         name: String,
-        /// Its address in the LAN
+        /// The IP address in the LAN
         #[arg(long)]
         ip: Option<String>,
-        /// Its public name
+        /// The public DNS name
         #[arg(long, value_name = "NAME")]
         domain: Option<String>,
     },
@@ -134,7 +134,7 @@ pub enum Gateway {
         editing: Editing,
         /// The name
         domain: String,
-        /// Its address
+        /// The IP address
         #[arg(long)]
         ip: Option<String>,
     },
@@ -149,7 +149,7 @@ pub enum Gateway {
     },
     /// Go back to an earlier version
     ///
-    /// Its text becomes a new version, so that this can be undone, too. Needs root.
+    /// That version's text becomes a new version, so that this can be undone, too. Needs root.
     #[command(after_long_help = changes(&["cias gateway rollback", "cias gateway rollback 7"]))]
     Rollback {
         /// The version's number; by default one step back, and a further one each time
@@ -178,7 +178,7 @@ pub enum Gateway {
     Script {
         /// The link's name
         name: String,
-        /// Its arguments
+        /// The script's arguments
         #[arg(last = true)]
         args: Vec<String>,
     },
@@ -285,40 +285,18 @@ pub fn dispatch(root: &Sysroot, command: Gateway) -> Result<()> {
         root.needs_root("cias gateway")?;
     }
 
-    let print_change = |json: bool, done: change::Done| print(json, &done, || done.to_string());
     match command {
         Gateway::Check(reading) => check(system, &reading),
-        Gateway::Render { out, reading } => {
-            let rendered = Rendered::of(&reading.load(root)?.router)?;
-            rendered.write(&out)?;
-            let files: Vec<String> = rendered
-                .0
-                .keys()
-                .map(|name| out.join(name).display().to_string())
-                .collect();
-            print(reading.output.json, &json!({"files": files}), || {
-                files.join("\n") + "\n"
-            })
-        }
+        Gateway::Render { out, reading } => render(root, &reading, &out),
         Gateway::Table(reading) => {
             let router = reading.load(root)?.router;
             let table = Table::of(&router);
             print(reading.output.json, &table, || table.to_string())
         }
-        Gateway::Hosts { inside, reading } => {
-            let router = reading.load(root)?.router;
-            let hosts = if inside {
-                names::inside(&router)
-            } else {
-                names::outside(&router)
-            };
-            print(reading.output.json, &json!({"hosts": hosts}), || {
-                names::show(&hosts)
-            })
-        }
+        Gateway::Hosts { inside, reading } => print_hosts(root, &reading, inside),
         Gateway::Apply(reading) => print_change(
             reading.output.json,
-            change::apply(system, &reading.path(root))?,
+            &change::apply(system, &reading.path(root))?,
         ),
         Gateway::Vm {
             editing,
@@ -347,29 +325,14 @@ pub fn dispatch(root: &Sysroot, command: Gateway) -> Result<()> {
             domain,
             ip,
         } => editing.run(system, &Row::record(&domain)?, &[("ip", ip)]),
-        Gateway::Versions(output) => {
-            let all = store::versions(root)?;
-            let listed: Vec<_> = all
-                .iter()
-                .map(|version| json!({"version": version.number, "time": version.time, "note": version.note}))
-                .collect();
-            let line = |version: &store::Version| {
-                format!(
-                    "{:>4}  {}  {}\n",
-                    version.number, version.time, version.note
-                )
-            };
-            print(output.json, &json!({"versions": listed}), || {
-                all.iter().map(line).collect()
-            })
-        }
+        Gateway::Versions(output) => print_versions(root, output),
         // Printed unfiltered, because it must stay the exact file.
         Gateway::Show { version } => Ok(std::io::Write::write_all(
             &mut std::io::stdout(),
             copy::shown(root, version)?.as_bytes(),
         )?),
         Gateway::Rollback { version, output } => {
-            print_change(output.json, change::rollback(system, version)?)
+            print_change(output.json, &change::rollback(system, version)?)
         }
         Gateway::Status(output) => {
             let status = change::Status::read(root)?;
@@ -380,13 +343,11 @@ pub fn dispatch(root: &Sysroot, command: Gateway) -> Result<()> {
         }
         Gateway::Adopt => {
             let version = appliance::adopt(system, std::io::stdin().lock())?;
-            print_change(
-                false,
-                change::Done {
-                    version: Some(version),
-                    changed: true,
-                },
-            )
+            let done = change::Done {
+                version: Some(version),
+                changed: true,
+            };
+            print_change(false, &done)
         }
         Gateway::Script { name, args } => {
             let (code, line) = script::run(system, &name, &args, std::io::stdin().lock());
@@ -395,6 +356,51 @@ pub fn dispatch(root: &Sysroot, command: Gateway) -> Result<()> {
             std::process::exit(code.into())
         }
     }
+}
+
+fn print_change(json: bool, done: &change::Done) -> Result<()> {
+    print(json, done, || done.to_string())
+}
+
+fn render(root: &Sysroot, reading: &Reading, directory: &Path) -> Result<()> {
+    let rendered = Rendered::of(&reading.load(root)?.router)?;
+    rendered.write(directory)?;
+
+    let files: Vec<String> = rendered
+        .0
+        .keys()
+        .map(|name| directory.join(name).display().to_string())
+        .collect();
+    print(reading.output.json, &json!({"files": files}), || {
+        files.join("\n") + "\n"
+    })
+}
+
+fn print_hosts(root: &Sysroot, reading: &Reading, lan_names: bool) -> Result<()> {
+    let router = reading.load(root)?.router;
+    let hosts = if lan_names {
+        names::inside(&router)
+    } else {
+        names::outside(&router)
+    };
+    print(reading.output.json, &json!({"hosts": hosts}), || {
+        names::show(&hosts)
+    })
+}
+
+fn print_versions(root: &Sysroot, output: Output) -> Result<()> {
+    let mut entries = Vec::new();
+    let mut lines = Vec::new();
+    for store::Version {
+        number, time, note, ..
+    } in store::versions(root)?
+    {
+        entries.push(json!({"version": number, "time": time, "note": note}));
+        lines.push(format!("{number:>4}  {time}  {note}\n"));
+    }
+    print(output.json, &json!({"versions": entries}), || {
+        lines.concat()
+    })
 }
 
 fn check(system: &System, reading: &Reading) -> Result<()> {

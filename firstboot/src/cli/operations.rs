@@ -91,7 +91,7 @@ Examples:
     /// restored; if it boots again, it joins as a new node. Works on any node. Needs root.
     #[command(after_long_help = help(&["cias remove pve-rack-a-1-2"]))]
     Remove {
-        /// Its name or address
+        /// The node's name or address
         node: String,
         #[command(flatten)]
         confirm: How,

@@ -28,9 +28,9 @@ const SPOOLING: &str = "writing the scratch file";
 /// What became of one text or file that belongs in the bundle.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Item {
-    /// Its name in the bundle, or the path that was looked for.
+    /// The name in the bundle, or the path that was looked for.
     pub name: String,
-    /// Its size in the bundle, in bytes.
+    /// In bytes; `None` if it is not in the bundle.
     pub size: Option<u64>,
     /// Why it is not in the bundle, or not all of it.
     pub reason: Option<String>,
