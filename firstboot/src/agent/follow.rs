@@ -4,6 +4,8 @@
 use std::net::Ipv4Addr;
 use std::thread::JoinHandle;
 
+use cias_host::logging::record_error;
+
 use super::vrrp::Ear;
 use crate::host::port;
 use crate::host::system::{Sysroot, System};
@@ -40,7 +42,7 @@ impl Master {
             let runner = cias_platform::programs::runner();
             let system = System::new(root, &runner);
             if let Err(error) = moosefs::resume::resume(&system, || port::has(address)) {
-                log::warn!("the metadata server does not go on: {error:#}");
+                record_error(&format!("the metadata server does not go on: {error:#}"));
             }
         }));
     }

@@ -9,6 +9,7 @@ use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
+use cias_host::logging::record_error;
 use cias_platform::cluster::liveness;
 use cias_platform::pmxcfs;
 
@@ -254,7 +255,7 @@ impl LedgerWorker {
         }
 
         if let Err(error) = self.with_system(torn::undo) {
-            log::warn!("{error:#}");
+            record_error(&format!("{error:#}"));
         }
         self.keep_enrolment(place.address);
         Ok(Standing::Serving)
@@ -271,7 +272,7 @@ impl LedgerWorker {
         }
         match nodes::leave_word(&self.root, name, is_master) {
             Ok(()) => *last = Some((Instant::now(), is_master)),
-            Err(error) => log::warn!("{error:#}"),
+            Err(error) => record_error(&format!("{error:#}")),
         }
     }
 
@@ -307,7 +308,7 @@ impl LedgerWorker {
         let done =
             self.with_system(|system| self.regained.keep(system, cluster, members, self.me, place));
         if let Err(error) = done {
-            log::warn!("{error:#}");
+            record_error(&format!("{error:#}"));
         }
     }
 
@@ -351,7 +352,7 @@ impl LedgerWorker {
             Ok((decisions, Some(own_identity))) => (decisions, own_identity.address),
             Ok((_, None)) => return refuse_all(requests, "the Master has no address itself"),
             Err(error) => {
-                log::warn!("no address is given out: {error:#}");
+                record_error(&format!("no address is given out: {error:#}"));
                 return refuse_all(
                     requests,
                     &format!("the Master could not read the ledger: {error:#}"),

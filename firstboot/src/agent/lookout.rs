@@ -7,6 +7,7 @@ use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
+use cias_host::logging::record_error;
 
 use super::backoff::Backoff;
 use crate::host::system::{Sysroot, System};
@@ -43,7 +44,7 @@ fn keep_well(root: Sysroot, time_scale: u32) -> Sender<()> {
         let runner = cias_platform::programs::runner();
         let system = System::new(root.clone(), &runner);
         if let Err(error) = mend::mend(&system, fault, expects_vip) {
-            log::warn!("{error:#}");
+            record_error(&format!("{error:#}"));
         }
     })
 }

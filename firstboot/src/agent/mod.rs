@@ -4,6 +4,9 @@
 //!
 //! [`crate::election`] decides; this module has the network, the clock and the files. A decision is
 //! on disk ([`crate::state::agent`]) before it is acted on, so a kill at any moment loses nothing.
+//!
+//! Under init, standard error is the console. So failures that the agent retries by itself go only
+//! to its log file, by [`logging::record_error`].
 
 mod backoff;
 mod cman_restart;

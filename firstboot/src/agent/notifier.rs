@@ -3,6 +3,8 @@
 
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 
+use cias_host::logging::record_error;
+
 use crate::election::MachineId;
 use crate::election::frame::Refusal;
 use crate::host::system::{Sysroot, System};
@@ -71,7 +73,7 @@ impl Notifier {
             News::Founded => match journal::place(&self.root) {
                 Ok(identity) => Event::founded(site, &identity),
                 Err(error) => {
-                    log::warn!("cannot report the new cluster: {error:#}");
+                    record_error(&format!("cannot report the new cluster: {error:#}"));
                     return Vec::new();
                 }
             },

@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use cias_host::logging::record_error;
 
 use crate::cluster::ledger_store;
 use crate::election::frame::{Codec, Frame, Refusal};
@@ -36,7 +37,7 @@ pub fn start(root: &Sysroot, me: &Me, current_key: &str) {
         loop {
             std::thread::sleep(IDLE);
             if let Err(error) = refuse(&root, &me, &current_key) {
-                log::warn!("servers from old media get no answer: {error:#}");
+                record_error(&format!("servers from old media get no answer: {error:#}"));
                 std::thread::sleep(Duration::from_mins(1));
             }
         }

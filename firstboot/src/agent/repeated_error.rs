@@ -1,7 +1,7 @@
 //! Keeps a periodic task that fails in the same way each time from flooding the log.
 
-use anyhow::{Error, Result};
-use log::Level;
+use anyhow::Result;
+use cias_host::logging;
 
 /// Logs an error only if it differs from the previous one, or a success came in between.
 #[derive(Default)]
@@ -11,20 +11,11 @@ pub struct RepeatedError {
 
 impl RepeatedError {
     pub fn observe<T>(&mut self, result: &Result<T>) {
-        self.observe_at(Level::Warn, result.as_ref().err());
-    }
-
-    /// Like [`Self::observe`], for an error that is normal at times.
-    pub fn observe_quietly<T>(&mut self, result: &Result<T>) {
-        self.observe_at(Level::Debug, result.as_ref().err());
-    }
-
-    fn observe_at(&mut self, level: Level, error: Option<&Error>) {
-        let message = error.map(|error| format!("{error:#}"));
+        let message = result.as_ref().err().map(|error| format!("{error:#}"));
         if let Some(text) = &message
             && message != self.last_message
         {
-            log::log!(level, "{text}");
+            logging::record_error(text);
         }
         self.last_message = message;
     }
@@ -45,6 +36,6 @@ mod tests {
             errors.observe(&reason.map_or(Ok(()), |reason| Err(anyhow::anyhow!(reason))));
         }
 
-        assert_eq!(log.lines(), ["warning: a", "warning: b", "warning: b"]);
+        assert_eq!(log.lines(), ["error: a", "error: b", "error: b"]);
     }
 }

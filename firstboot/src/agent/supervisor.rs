@@ -48,7 +48,7 @@ impl Supervisor {
         std::thread::spawn(move || {
             watch(&stop_receiver, &loss_sender, self.time_scale, || {
                 self.look()
-            })
+            });
         });
         Watch {
             seen: losses,

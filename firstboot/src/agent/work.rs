@@ -13,6 +13,7 @@ use std::sync::mpsc::Sender;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
+use cias_host::logging::record_error;
 use nix::errno::Errno;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 
@@ -491,7 +492,7 @@ impl<'a> Agent<'a> {
         if self.shown != self.written {
             if let Err(error) = self.shown.write(self.root) {
                 // A full /run must not keep a founder from sending.
-                log::warn!("{error:#}");
+                record_error(&format!("{error:#}"));
             }
             crate::status::banner::refresh(self.root);
             self.written = self.shown.clone();

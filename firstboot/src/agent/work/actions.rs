@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use cias_host::logging::record_error;
 
 use super::Agent;
 use crate::agent::backoff::{Backoff, LONGEST};
@@ -352,14 +353,18 @@ impl Agent<'_> {
         }
         self.memory.stepped = false;
         if let Err(error) = self.memory.write(self.root) {
-            log::warn!("{error:#}");
+            record_error(&format!("{error:#}"));
         }
     }
 
     /// Schedules a retry, unless this server has stopped, and returns the delay.
     fn try_again(&mut self, reason: &str) -> Duration {
         let delay = self.backoff.pause(reason);
-        self.again = (!self.is_stopped()).then(|| self.clock.elapsed() + delay / self.time_scale);
+        self.again = if self.is_stopped() {
+            None
+        } else {
+            Some(self.clock.elapsed() + delay / self.time_scale)
+        };
         delay
     }
 
