@@ -137,7 +137,7 @@ impl AsRef<str> for Precaution {
 }
 
 /// Whether `CIAS_WITHOUT`, a comma-separated list, turns this precaution off. Never true in a release.
-pub fn is_left_out(precaution: impl AsRef<str>) -> bool {
+pub fn is_left_out(precaution: Precaution) -> bool {
     static NAMES: LazyLock<String> =
         LazyLock::new(|| std::env::var("CIAS_WITHOUT").unwrap_or_default());
 

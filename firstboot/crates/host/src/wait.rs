@@ -66,48 +66,6 @@ impl<'a> Wait<'a> {
     }
 }
 
-// obsolete
-pub const LOOK: Duration = POLL_INTERVAL;
-
-// obsolete
-/// Calls `look` now and then every [`LOOK`], until it finds something or `limit` is over, which returns
-/// `None`.
-pub fn await_until<T>(
-    runner: &dyn Runner,
-    limit: Duration,
-    look: impl FnMut() -> Option<T>,
-) -> Result<Option<T>> {
-    await_each(runner, LOOK, limit, look)
-}
-
-// obsolete
-pub fn await_soon<T>(
-    runner: &dyn Runner,
-    limit: Duration,
-    look: impl FnMut() -> Option<T>,
-) -> Result<Option<T>> {
-    await_each(runner, LOOK / 10, limit, look)
-}
-
-// obsolete
-fn await_each<T>(
-    runner: &dyn Runner,
-    each: Duration,
-    limit: Duration,
-    mut look: impl FnMut() -> Option<T>,
-) -> Result<Option<T>> {
-    let mut left = limit;
-    loop {
-        let found = look();
-        if found.is_some() || left.is_zero() {
-            return Ok(found);
-        }
-        let pause = each.min(left);
-        runner.sleep(pause)?;
-        left -= pause;
-    }
-}
-
 /// Runs `work` in a thread and returns its result, or `None` if that takes longer than `timeout`. The
 /// thread is then left behind.
 pub fn within<T: Send + 'static>(

@@ -47,12 +47,13 @@ impl<'a> Host<'a> {
 
     /// A logging runner for the build machine, where any program may be run.
     pub fn unrestricted() -> Self {
-        Self::unchecked(|line| log::debug!("{line}"))
+        Self {
+            table: None,
+            ..Self::logged(&[])
+        }
     }
 
-    // obsolete
-    /// A runner for the node side: calls outside `table` are errors. `log` gets a line when a
-    /// command starts and one when it ends.
+    /// As [`Host::logged`], but the lines about each command's start and end go to `log`.
     pub fn checked(table: &'a [Row], log: impl Fn(&str) + Sync + Send + 'a) -> Self {
         Self {
             table: Some(table),
