@@ -80,7 +80,8 @@ fn read_prebuilt(path: &Path) -> Result<Vec<u8>, String> {
     let wanted = cargo_var("CARGO_PKG_VERSION")?;
     if reported.split(' ').next_back() != Some(&wanted) {
         return Err(format!(
-            "{PREBUILT_VAR}: {} says that it is {reported:?}, wanted version {wanted}; build it again",
+            "{PREBUILT_VAR}: {} says that it is {reported:?}, wanted version {wanted}; build it \
+             again",
             path.display()
         ));
     }
@@ -145,7 +146,8 @@ fn require_rust_target() -> Result<(), String> {
         return Ok(());
     }
     Err(format!(
-        "the node program needs the Rust target {TARGET}, which is not installed: run `rustup target add {TARGET}`"
+        "the node program needs the Rust target {TARGET}, which is not installed: run `rustup \
+         target add {TARGET}`"
     ))
 }
 

@@ -137,7 +137,8 @@ impl Made {
         let found = payload.site()?.secrets.key;
         if key.is_some_and(|wanted| wanted != found) {
             return Err(Class::BadInput.error(format!(
-                "{} is sealed with another site key than that of --site; this is another site's image",
+                "{} is sealed with another site key than that of --site; this is another site's \
+                 image",
                 region::PATH
             )));
         }

@@ -160,7 +160,11 @@ impl Menu {
             .iter()
             .map(|label| label.name.as_str())
             .collect();
-        Err(Class::BadInput.error(format!("the boot menu has no default label and no label `linux` with kernel and initrd, found labels: [{}]; use the unchanged stock ISO", known.join(", "))))
+        Err(Class::BadInput.error(format!(
+            "the boot menu has no default label and no label `linux` with kernel and initrd, \
+             found labels: [{}]; use the unchanged stock ISO",
+            known.join(", ")
+        )))
     }
 }
 
@@ -287,8 +291,10 @@ fn require_kernel_line_fits(kernel: &str, args: &str) -> Result<()> {
         return Ok(());
     }
     Err(Class::BadInput.error(format!(
-"the kernel line has {length} characters with all arguments, wanted at most {MAX_KERNEL_LINE}, or the kernel drops \
-         the end and with it {AUTO_WORD}; give fewer with --kernel-arg")))
+        "the kernel line has {length} characters with all arguments, wanted at most \
+         {MAX_KERNEL_LINE}, or the kernel drops the end and with it {AUTO_WORD}; give fewer with \
+         --kernel-arg"
+    )))
 }
 
 #[cfg(test)]

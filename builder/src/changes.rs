@@ -61,7 +61,8 @@ pub struct Additions {
 pub fn plan_changes(image: &Image, boot: &BootFiles, additions: Additions) -> Result<Plan> {
     if image.get(FOLDER).is_some() {
         return Err(Class::BadInput.error(format!(
-            "the image has a directory {FOLDER} already, so it was made by cias-builder; use the stock ISO"
+            "the image has a directory {FOLDER} already, so it was made by cias-builder; use the \
+             stock ISO"
         )));
     }
 
@@ -96,7 +97,11 @@ fn require_no_stock_file_overwritten(image: &Image, plan: &Plan) -> Result<()> {
     for added in &plan.added {
         let is_moved_aside = plan.moved.iter().any(|moved| moved.from == added.path);
         if image.get(&added.path).is_some() && !is_moved_aside {
-            return Err(Class::BadInput.error(format!("the image has {} already, and no stock file is overwritten; if it is a package, take it out of --packages", added.path)));
+            return Err(Class::BadInput.error(format!(
+                "the image has {} already, and no stock file is overwritten; if it is a package, \
+                 take it out of --packages",
+                added.path
+            )));
         }
     }
     Ok(())

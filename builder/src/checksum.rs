@@ -16,7 +16,12 @@ const NAMES: [&str; 3] = ["SHA256", "SHA-256", "SHA2-256"];
 /// The digits in lower case; the error says what was found instead. Known lines: sha256sum(1) of
 /// coreutils, without and with `--tag`; openssl-dgst(1); the `sha256:` of container registries.
 pub fn parse(text: &str) -> Result<String, String> {
-    read(text.trim()).map_err(|found| format!("found {found}, wanted a SHA-256: {DIGITS} hexadecimal digits, or the line that `sha256sum` prints"))
+    read(text.trim()).map_err(|found| {
+        format!(
+            "found {found}, wanted a SHA-256: {DIGITS} hexadecimal digits, or the line that \
+             `sha256sum` prints"
+        )
+    })
 }
 
 fn read(text: &str) -> Result<String, String> {

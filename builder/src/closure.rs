@@ -46,8 +46,8 @@ pub fn check(
         return Ok(());
     }
     Err(Class::BadInput.error(format!(
-        "the installation would end at `dpkg --configure -a`: {}; add what is missing with --packages, or take packages \
-         that were made for the image's release of Debian",
+        "the installation would end at `dpkg --configure -a`: {}; add what is missing with \
+         --packages, or take packages that were made for the image's release of Debian",
         problems.join("; ")
     )))
 }
@@ -75,7 +75,11 @@ fn problems_of(unpacked: &Unpacked, world: &World<'_>) -> Vec<String> {
     // Pre-Depends must have been unpacked by then.
     for clause in clauses(control.field("Pre-Depends")) {
         if world.grants(&clause) && !world.grants_before(&clause, file) {
-            problems.push(format!("{name} needs {} before it is unpacked, which comes after {file} in ASCII order: rename its file", shown(&clause)));
+            problems.push(format!(
+                "{name} needs {} before it is unpacked, which comes after {file} in ASCII order: \
+                 rename its file",
+                shown(&clause)
+            ));
         }
     }
 

@@ -119,8 +119,8 @@ impl Change {
         let mut notes: Vec<String> = medium.is_open_to_others().into_iter().collect();
         if loaded.site.secrets.key != payload.site()?.secrets.key {
             notes.push(
-"the site key is another one: with this ISO left in, servers that it installed before stop at a refusal \
-                 instead of starting their system"
+                "the site key is another one: with this ISO left in, servers that it installed \
+                 before stop at a refusal instead of starting their system"
                     .to_owned(),
             );
         }
@@ -189,8 +189,9 @@ fn of_another_version(args: &CustomizeArgs, builder: &str) -> anyhow::Error {
     let iso = quote::path(&args.iso);
     let site = quote::path(&args.site);
     Class::BadInput.error(format!(
-        "{} was built by another version ({builder}), whose programs may not understand this site; nothing was written. Build \
-         it again from itself: `{} build --iso {iso} --site {site} --out new.iso`",
+        "{} was built by another version ({builder}), whose programs may not understand this \
+         site; nothing was written. Build it again from itself: `{} build --iso {iso} --site \
+         {site} --out new.iso`",
         args.iso.display(),
         quote::program()
     ))
@@ -338,7 +339,8 @@ impl Medium {
                 .with_context(writing)?;
             if found != *bytes {
                 return Err(Class::Failed.error(format!(
-                    "{shown} reads back otherwise than it was written at byte {offset}: the drive is worn out, take another"
+                    "{shown} reads back otherwise than it was written at byte {offset}: the \
+                     drive is worn out, take another"
                 )));
             }
         }

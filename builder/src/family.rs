@@ -88,8 +88,13 @@ pub fn detect(image: &Image) -> Result<Family> {
         missing.join(", ")
     };
     Err(Class::BadInput.error(format!(
-        "the image is none that is known: it lacks {lacking} and has {} at its root; use the Proxmox VE 3.2 ISO",
-        if root_names.is_empty() { "nothing".to_owned() } else { root_names.join(", ") }
+        "the image is none that is known: it lacks {lacking} and has {} at its root; use the \
+         Proxmox VE 3.2 ISO",
+        if root_names.is_empty() {
+            "nothing".to_owned()
+        } else {
+            root_names.join(", ")
+        }
     )))
 }
 

@@ -3,6 +3,7 @@
 use crate::deb::{Content, Package};
 use anyhow::{Context, Result};
 use cias_machine::packages::SETUP_SCRIPT_NAME;
+use cias_platform::init;
 use flate2::{Compression, GzBuilder};
 use std::io::Write;
 
@@ -16,11 +17,11 @@ const SCRIPTS: [(&str, &str); 3] = [
 
 const INIT: [(&str, &str); 2] = [
     (
-        "/etc/init.d/cias-identity",
+        "cias-identity",
         include_str!("../../overlay/init.d/cias-identity"),
     ),
     (
-        "/etc/init.d/cias-provision",
+        "cias-provision",
         include_str!("../../overlay/init.d/cias-provision"),
     ),
 ];
@@ -77,8 +78,8 @@ pub fn package(binary: Vec<u8>, version: &str, epoch: u64) -> Result<Package> {
         );
     }
 
-    for (path, text) in INIT {
-        package.add(path, 0o755, Content::Bytes(text.into()));
+    for (name, text) in INIT {
+        package.add(&init::script_path(name), 0o755, Content::Bytes(text.into()));
     }
     package.add(
         "/etc/logrotate.d/cias-firstboot",
@@ -91,7 +92,10 @@ pub fn package(binary: Vec<u8>, version: &str, epoch: u64) -> Result<Package> {
 
     add_documents(&mut package)?;
 
-    package.conffiles = INIT.iter().map(|(path, _)| (*path).to_owned()).collect();
+    package.conffiles = INIT
+        .iter()
+        .map(|(name, _)| init::script_path(name))
+        .collect();
     package
         .conffiles
         .push("/etc/logrotate.d/cias-firstboot".into());

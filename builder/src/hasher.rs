@@ -127,7 +127,8 @@ impl Hasher {
 
                 ensure!(
                     status.success(),
-                    "`openssl dgst -sha256` failed ({status}): repair the package openssl, or remove it"
+                    "`openssl dgst -sha256` failed ({status}): repair the package openssl, or \
+                     remove it"
                 );
                 digest
                     .try_into()

@@ -151,16 +151,22 @@ fn may_write(file: &Path, force: bool) -> Result<()> {
             "{shown} is no plain file, and nothing else is ever replaced: name another file"
         ))),
         Ok(_) if !force => Err(Class::Refused.error(format!(
-            "{shown} exists, and new secrets would lock its nodes out: name another file, or give --force"
+            "{shown} exists, and new secrets would lock its nodes out: name another file, or \
+             give --force"
         ))),
         Ok(_) => Ok(()),
         Err(_) => {
-let Some(directory) = file.parent() else { return Ok(()) };
-if directory.as_os_str().is_empty() || directory.is_dir() { return Ok(()); }
+            let Some(directory) = file.parent() else {
+                return Ok(());
+            };
+            if directory.as_os_str().is_empty() || directory.is_dir() {
+                return Ok(());
+            }
             let shown = cias_site::visible(&directory.display().to_string());
-let quoted = quote::path(directory);
+            let quoted = quote::path(directory);
             Err(Class::BadInput.error(format!(
-                "--out: found no directory {shown}, wanted one that exists: make it with `mkdir -p {quoted}`, or name another"
+                "--out: found no directory {shown}, wanted one that exists: make it with `mkdir \
+                 -p {quoted}`, or name another"
             )))
         }
     }

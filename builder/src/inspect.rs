@@ -80,7 +80,8 @@ impl InspectArgs {
                 Ok(Inspection::Site(iso))
             }
             (false, Some(_), Some(Some(_))) => usage(
-                "--site found two files, wanted one ISO whose site is printed; to check an ISO against a site file, add --verify",
+                "--site found two files, wanted one ISO whose site is printed; to check an ISO \
+                 against a site file, add --verify",
             ),
             (true, _, Some(_)) => usage(
                 "--verify with --site wants two files: `--verify --site site.toml cluster.iso`",

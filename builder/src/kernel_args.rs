@@ -37,9 +37,11 @@ pub fn parse(text: &str) -> Result<String, String> {
         return refuse("found dashes, behind which the kernel reads no more");
     }
     if name.starts_with("cias.") {
-        return Err("found a word of the installer's own, wanted another: the boot labels and `install` in the site file set \
-                    those"
-            .into());
+        return Err(
+            "found a word of the installer's own, wanted another: the boot labels and `install` \
+             in the site file set those"
+                .into(),
+        );
     }
 
     match HARMFUL.iter().find(|(harmful, _)| *harmful == name) {

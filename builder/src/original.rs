@@ -96,7 +96,8 @@ impl Original {
 
         let path = &self.path;
         Err(Class::BadInput.error(format!(
-            "{} was changed after it was built; `{} inspect --verify {}` names the files, build from the stock ISO",
+            "{} was changed after it was built; `{} inspect --verify {}` names the files, build \
+             from the stock ISO",
             path.display(),
             quote::program(),
             quote::path(path)

@@ -175,7 +175,8 @@ impl Plan {
         let to = format!("{path}{VENDOR_SUFFIX}");
         if image.get(path).is_none() || image.get(&to).is_some() {
             return Err(Class::BadInput.error(format!(
-                "wanted {path} and no {to} on the image, found otherwise; use the unchanged stock ISO"
+                "wanted {path} and no {to} on the image, found otherwise; use the unchanged \
+                 stock ISO"
             )));
         }
         self.moved.push(Moved {
@@ -217,7 +218,8 @@ pub fn overwritten(image: &Image) -> Result<Vec<Range>> {
     };
     if tail.bytes > MAX_TAIL {
         return Err(Class::BadInput.error(format!(
-            "{} bytes follow the end of the volume, wanted at most {MAX_TAIL}; use the unchanged stock ISO",
+            "{} bytes follow the end of the volume, wanted at most {MAX_TAIL}; use the unchanged \
+             stock ISO",
             tail.bytes
         )));
     }
@@ -227,7 +229,8 @@ pub fn overwritten(image: &Image) -> Result<Vec<Range>> {
             let start = u64::from(extent.block) * BLOCK;
             if start < HEAD || start + extent.bytes > end {
                 return Err(Class::BadInput.error(format!(
-                    "{} lies at byte {start}, where the image has to be rewritten; use the unchanged stock ISO",
+                    "{} lies at byte {start}, where the image has to be rewritten; use the \
+                     unchanged stock ISO",
                     entry.path
                 )));
             }

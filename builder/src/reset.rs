@@ -84,7 +84,8 @@ fn open(path: &Path) -> Result<Original> {
     let stock_iso = Original::open(path)?;
     if stock_iso.taken_out.is_none() {
         return Err(Class::BadInput.error(format!(
-            "{} was not made by `cias-builder build`, so there is nothing to reset; nothing was written",
+            "{} was not made by `cias-builder build`, so there is nothing to reset; nothing was \
+             written",
             path.display()
         )));
     }

@@ -62,8 +62,8 @@ fn find() -> Result<PathBuf> {
     let is_static = |path: &&PathBuf| read(path).is_ok_and(|bytes| elf::check(&bytes).is_ok());
     candidates.iter().find(is_static).cloned().ok_or_else(|| {
         Class::BadInput.error(format!(
-            "found no static {NAME} at {} nor at {}; build it with `cargo build --release -p {NAME} --target {TARGET}` \
-             or give it with --firstboot",
+            "found no static {NAME} at {} nor at {}; build it with `cargo build --release -p \
+             {NAME} --target {TARGET}` or give it with --firstboot",
             candidates[0].display(),
             candidates[1].display()
         ))

@@ -283,9 +283,9 @@ impl Founder {
         match &self.pinned_by {
             Some(what) => format!("pinned by {what}"),
             None if self.elected => "elected: the highest priority wins".into(),
-            None => {
-                "but nobody becomes it: every priority is 0; pin one in [role], or every server waits".into()
-            }
+            None => "but nobody becomes it: every priority is 0; pin one in [role], or every \
+                     server waits"
+                .into(),
         }
     }
 }

@@ -17,8 +17,8 @@ pub fn about_servers(loaded: &Loaded) -> Vec<String> {
         ));
     };
 
-    let no_rule = "found no rule for the system disk, so the installation stops on any server with two disks that would \
-                   do: set pick = \"smallest\", or name the disk";
+    let no_rule = "found no rule for the system disk, so the installation stops on any server \
+                   with two disks that would do: set pick = \"smallest\", or name the disk";
     if loaded.site.install.disk == DiskFilter::default() {
         warn("install.disk", "install.disk", no_rule);
     }
@@ -35,7 +35,8 @@ pub fn about_servers(loaded: &Loaded) -> Vec<String> {
 
     if machines.len() > MAX_NODES {
         let sentence = format!(
-            "found {} servers, but a cluster has at most {MAX_NODES} nodes and refuses the others: put them into a second site",
+            "found {} servers, but a cluster has at most {MAX_NODES} nodes and refuses the \
+             others: put them into a second site",
             machines.len()
         );
         warn(
@@ -46,8 +47,9 @@ pub fn about_servers(loaded: &Loaded) -> Vec<String> {
     }
 
     if gateway_url_needs_gateway(&loaded.site) {
-        let sentence = "the founder can't reach this host before the gateway VM runs: set network.wan_address and \
-                        network.wan_gateway, or serve the archive from an address in the LAN";
+        let sentence = "the founder can't reach this host before the gateway VM runs: set \
+                        network.wan_address and network.wan_gateway, or serve the archive from an \
+                        address in the LAN";
         warn("gateway.url", "gateway.url", sentence);
     }
     warnings

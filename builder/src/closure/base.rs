@@ -152,7 +152,8 @@ fn each<R: Read>(entries: std::io::Result<Entries<'_, R>>, visit: &mut Take<'_>)
 
 fn bad() -> anyhow::Error {
     Class::BadInput.error(
-        "the base system (/proxmox/pve-base.tar): found no dpkg status file in it, wanted a plain or gzip tar of Debian",
+        "the base system (/proxmox/pve-base.tar): found no dpkg status file in it, wanted a \
+         plain or gzip tar of Debian",
     )
 }
 

@@ -135,7 +135,8 @@ pub fn check_files(
         format!("{first} and {second} both bring {}{more}", paths[0])
     });
     Err(Class::BadInput.error(format!(
-        "the installation would end at `dpkg --unpack`: {}; leave one of each two out of --packages, or take a version that says `Replaces`",
+        "the installation would end at `dpkg --unpack`: {}; leave one of each two out of \
+         --packages, or take a version that says `Replaces`",
         problems.collect::<Vec<_>>().join("; ")
     )))
 }

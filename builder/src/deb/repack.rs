@@ -27,8 +27,8 @@ pub fn repacked(path: &Path, deb: &[u8], incompatibility: News) -> Result<Vec<u8
         let data = tape::rewritten(open()?).map_err(|error| {
             let deb = quote::path(path);
             Class::BadInput.error(format!(
-                "{name}: found {error:#}, wanted files that dpkg 1.16 unpacks: run `dpkg-deb -R {deb} DIR`, fix \
-                 DIR and run `dpkg-deb --root-owner-group -Zgzip -b DIR {deb}`"
+                "{name}: found {error:#}, wanted files that dpkg 1.16 unpacks: run `dpkg-deb -R \
+                 {deb} DIR`, fix DIR and run `dpkg-deb --root-owner-group -Zgzip -b DIR {deb}`"
             ))
         })?;
         ("data.tar.gz", data)

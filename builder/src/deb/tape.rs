@@ -88,7 +88,7 @@ pub fn rewritten(mut tar: impl Read) -> Result<Vec<u8>> {
             EntryType::XGlobalHeader => continue,
             // The `tar` crate fills in the holes when it reads these.
             EntryType::GNUSparse | EntryType::Continuous => {
-                header.set_entry_type(EntryType::Regular)
+                header.set_entry_type(EntryType::Regular);
             }
             kind if matches!(kind.as_byte(), 0 | b'0'..=b'6') => {}
             kind => bail!(

@@ -103,7 +103,7 @@ impl Package {
                 Content::Folder => data.add(path, entry.mode, tar::EntryType::Directory, &[])?,
                 Content::Link(target) => data.link(path, target)?,
                 Content::Bytes(bytes) => {
-                    data.file(path, entry.mode, bytes, &mut md5sums, &mut installed_bytes)?
+                    data.file(path, entry.mode, bytes, &mut md5sums, &mut installed_bytes)?;
                 }
                 Content::File(source) => {
                     let mut bytes = Vec::new();

@@ -23,19 +23,22 @@ pub fn list(
     let kernel = hardware.kernel.as_deref().unwrap_or("unknown");
     if !kernel.starts_with(KERNEL) {
         sentences.push(format!(
-            "the facts come from the kernel {kernel}, and the installer has {KERNEL}: it may name disks and ports otherwise, and \
-             have no driver for newer hardware"
+            "the facts come from the kernel {kernel}, and the installer has {KERNEL}: it may \
+             name disks and ports otherwise, and have no driver for newer hardware"
         ));
     }
     if survey.installer.by_uefi {
         sentences.push(
-            "the machine was started by UEFI, and the ISO starts by BIOS only: its firmware has to allow that (legacy, CSM)".into(),
+            "the machine was started by UEFI, and the ISO starts by BIOS only: its firmware has \
+             to allow that (legacy, CSM)"
+                .into(),
         );
     }
 
     if let Some(path) = &filter.path {
         sentences.push(format!(
-            "install.disk.path wants {path}, and such a name may mean another disk at each boot: install.disk.serial does not"
+            "install.disk.path wants {path}, and such a name may mean another disk at each boot: \
+             install.disk.serial does not"
         ));
     }
 
@@ -43,7 +46,8 @@ pub fn list(
         sentences.extend(used(disk));
         if let Some(why) = &disk.unasked {
             sentences.push(format!(
-                "udev said nothing about {} ({why}), so its serial number may be missing here: gather the facts where udev runs",
+                "udev said nothing about {} ({why}), so its serial number may be missing here: \
+                 gather the facts where udev runs",
                 disk.path.display()
             ));
         }
@@ -57,7 +61,8 @@ pub fn list(
         .any(|signature| signature.kind == Kind::MdRaid);
     if has_array && survey.installer.groups.is_none() {
         sentences.push(
-            "LVM could not be asked where the facts come from, so volume groups on arrays are not known"
+            "LVM could not be asked where the facts come from, so volume groups on arrays are \
+             not known"
                 .into(),
         );
     }
@@ -93,7 +98,8 @@ fn used(disk: &Disk) -> Option<String> {
         (true, false) => return None,
     };
     Some(format!(
-        "{} {how} where the facts come from, and counts as free, as it is after a boot from the install media",
+        "{} {how} where the facts come from, and counts as free, as it is after a boot from the \
+         install media",
         disk.path.display()
     ))
 }

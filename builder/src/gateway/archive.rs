@@ -195,7 +195,8 @@ pub fn fits(site: &Site, archive: Option<&Archive>) -> Result<()> {
                 Kind::Zentyal3 => "your archive of Zentyal".to_owned(),
             };
             Err(Class::BadInput.error(format!(
-                "gateway.kind: found no gateway VM for the ISO, wanted {what}: give it to `build` with --gateway FILE, or set gateway.url"
+                "gateway.kind: found no gateway VM for the ISO, wanted {what}: give it to \
+                 `build` with --gateway FILE, or set gateway.url"
             )))
         }
     }

@@ -62,7 +62,8 @@ pub fn gateway_image(args: &GatewayImageArgs) -> Result<()> {
     let shown = args.out.display();
     if !shown.to_string().ends_with(".vma.gz") {
         return Err(Class::Usage.error(format!(
-            "--out: found {shown}, wanted a name that ends in .vma.gz, by which Proxmox VE knows the format"
+            "--out: found {shown}, wanted a name that ends in .vma.gz, by which Proxmox VE knows \
+             the format"
         )));
     }
 

@@ -66,7 +66,8 @@ impl System {
             .is_ok_and(|mut entries| entries.next().is_none());
         if directory.exists() && !is_empty {
             return Err(Class::Refused.error(format!(
-                "--system: found {shown}, which this version of cias-builder has not made, wanted a new or empty directory"
+                "--system: found {shown}, which this version of cias-builder has not made, \
+                 wanted a new or empty directory"
             )));
         }
         if let Some(sources) = sources
@@ -180,7 +181,8 @@ fn install(runner: &dyn Runner, directory: &Path, sources: Option<&Path>) -> Res
             errors.join("; ")
         };
         return Err(Class::Failed.error(format!(
-            "installing Debian: {reason}; mmdebstrap needs a mirror, which --sources may name, and root or the package uidmap"
+            "installing Debian: {reason}; mmdebstrap needs a mirror, which --sources may name, \
+             and root or the package uidmap"
         )));
     }
 

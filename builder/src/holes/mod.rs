@@ -76,8 +76,8 @@ impl Zeros {
 pub fn check(image: &Image, zeros: &Zeros, interrupt: &Interrupt) -> Result<()> {
     let refuse = |path: &str, why: &str| {
         Class::BadInput.error(format!(
-            "{path} on the image {why}: a part of the image is missing, as after a broken download; get it again and compare \
-             its checksum"
+            "{path} on the image {why}: a part of the image is missing, as after a broken \
+             download; get it again and compare its checksum"
         ))
     };
 

@@ -13,7 +13,8 @@ Each server erases one disk for its system; an operating system on that disk is 
 Which disk? smallest, largest, first, only (stop if there are several), /dev/sdX,
 model=PATTERN, serial=NUMBER or wwn=NAME";
 
-const WANTED: &str = "smallest, largest, first, only, a path such as /dev/sda, model=PATTERN, serial=NUMBER or wwn=NAME";
+const WANTED: &str = "smallest, largest, first, only, a path such as /dev/sda, model=PATTERN, \
+                      serial=NUMBER or wwn=NAME";
 
 /// The section of the site file that holds the rule.
 const SECTION: &str = "[install.disk]\n";

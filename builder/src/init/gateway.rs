@@ -114,8 +114,8 @@ impl GatewayVmArgs {
                 return Ok(None);
             }
             return Err(Class::BadInput.error(format!(
-                "--gateway-vm: found the network {}/{}, wanted 10.0.0.0/8, the only one that a gateway VM serves: leave out \
-                 --gateway or --gateway-vm",
+                "--gateway-vm: found the network {}/{}, wanted 10.0.0.0/8, the only one that a \
+                 gateway VM serves: leave out --gateway or --gateway-vm",
                 lan.base, lan.prefix
             )));
         }

@@ -168,7 +168,8 @@ fn read_hash(option: &str, path: &Path) -> Result<String> {
     read.map_err(|error| {
         let shown = cias_site::visible(&path.display().to_string());
         Class::BadInput.error(format!(
-            "{option}: found {shown}, which can't be read ({error}), wanted a file with the hash, or - for standard input"
+            "{option}: found {shown}, which can't be read ({error}), wanted a file with the \
+             hash, or - for standard input"
         ))
     })?;
     valid_hash(option, &text)

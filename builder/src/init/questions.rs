@@ -133,8 +133,6 @@ fn ask_password(terminal: &Asking, question: &str) -> Result<String> {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
-
     #[test]
     fn a_hashed_password_is_one_that_the_site_accepts() {
         let rounds = sha_crypt::Sha512Params::new(sha_crypt::ROUNDS_DEFAULT).unwrap();

@@ -76,7 +76,8 @@ pub fn line(question: &str) -> Result<String> {
         // The cursor is still on the line of the question.
         eprintln!();
         anyhow::bail!(
-            "the answers ended, and nothing was written: run this again, or give them as options, which `{} init --help` lists",
+            "the answers ended, and nothing was written: run this again, or give them as \
+             options, which `{} init --help` lists",
             program()
         );
     }

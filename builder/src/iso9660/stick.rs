@@ -36,7 +36,8 @@ pub fn explain(source: &dyn Source, path: &Path) -> Option<anyhow::Error> {
     let what = "this is a copy of a whole USB drive or disk";
     let cut = |start: u64, bytes: u64| {
         Class::BadInput.error(format!(
-            "{what}; cut the image out with `dd if={} of=proxmox.iso conv=excl bs={SECTOR} skip={start} count={}`",
+            "{what}; cut the image out with `dd if={} of=proxmox.iso conv=excl bs={SECTOR} \
+             skip={start} count={}`",
             quote::path(path),
             bytes.div_ceil(SECTOR)
         ))

@@ -81,7 +81,7 @@ pub fn read(source: &dyn Source) -> Result<Volume> {
         // Descriptor types: 0 boot record, 1 primary, 2 supplementary, 255 terminator.
         match block.first() {
             Some(0) if block[7..].starts_with(b"EL TORITO SPECIFICATION") => {
-                catalog = le32(&block, 71)
+                catalog = le32(&block, 71);
             }
             Some(1) if primary.is_none() => primary = Some(primary_fields(&block)?),
             Some(2) if block[88..].starts_with(b"%/") => joliet = true,

@@ -154,8 +154,9 @@ fn crowded(bytes: u64) -> Option<String> {
         return None;
     }
     Some(format!(
-        "the installer keeps all packages in memory, {:.0} MiB, and has half of it for them: each server needs more than \
-         {:.0} MiB, or its installation ends after the disk was erased",
+        "the installer keeps all packages in memory, {:.0} MiB, and has half of it for them: \
+         each server needs more than {:.0} MiB, or its installation ends after the disk was \
+         erased",
         mebibytes(bytes),
         mebibytes(needed)
     ))
@@ -192,9 +193,9 @@ fn readable(
         if !knows_all_triggers && let Some(directive) = &contents.new_trigger {
             let path = quote::path(&path);
             return Err(Class::BadInput.error(format!(
-                "{shown}: found the trigger `{directive}`, wanted one that dpkg 1.16 knows: run `dpkg-deb -R {path} DIR`, \
-                 write `interest` or `activate` in DIR/DEBIAN/triggers and run `dpkg-deb --root-owner-group -Zgzip -b \
-                 DIR {path}`"
+                "{shown}: found the trigger `{directive}`, wanted one that dpkg 1.16 knows: run \
+                 `dpkg-deb -R {path} DIR`, write `interest` or `activate` in DIR/DEBIAN/triggers \
+                 and run `dpkg-deb --root-owner-group -Zgzip -b DIR {path}`"
             )));
         }
         if contents.news != News::None {

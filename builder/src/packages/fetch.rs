@@ -75,7 +75,8 @@ fn steps(request: &Order, progress: Progress, interrupt: &Interrupt) -> Result<R
         && let Some(first) = foreign.first()
     {
         return Err(Class::Refused.error(format!(
-            "{}: found {} packages that the lock does not name, such as {first}, wanted none, as `build` would take them: give --force to remove them, or another --out",
+            "{}: found {} packages that the lock does not name, such as {first}, wanted none, as \
+             `build` would take them: give --force to remove them, or another --out",
             out.display(),
             foreign.len()
         )));
@@ -127,8 +128,10 @@ fn steps(request: &Order, progress: Progress, interrupt: &Interrupt) -> Result<R
 fn default_cache(variable: impl Fn(&str) -> Option<std::ffi::OsString>) -> Result<PathBuf> {
     let directory = user_cache(variable).map(|cache| cache.join("packages"));
     directory.ok_or_else(|| {
-        Class::Usage
-            .error("found neither XDG_CACHE_HOME nor HOME, wanted a directory for downloads: give --cache DIR")
+        Class::Usage.error(
+            "found neither XDG_CACHE_HOME nor HOME, wanted a directory for downloads: give \
+             --cache DIR",
+        )
     })
 }
 
@@ -200,7 +203,8 @@ impl Shop<'_> {
         let output = apt.download(uri, part)?;
         if output.code != 0 {
             return Err(Class::Failed.error(format!(
-                "{name} {version}: found no {uri} ({}), wanted it as the lock says: try again when {source} answers, or run `{RESOLVE}` again if it has another version now",
+                "{name} {version}: found no {uri} ({}), wanted it as the lock says: try again \
+                 when {source} answers, or run `{RESOLVE}` again if it has another version now",
                 output.complaint()
             )));
         }
@@ -211,7 +215,9 @@ impl Shop<'_> {
         }
 
         Err(Class::BadInput.error(format!(
-            "{name} {version}: found {bytes} bytes with the SHA-256 {found} at {uri}, wanted {size} bytes with {sha256} as the lock says: the file was changed, find out why before you run `{RESOLVE}` again"
+            "{name} {version}: found {bytes} bytes with the SHA-256 {found} at {uri}, wanted \
+             {size} bytes with {sha256} as the lock says: the file was changed, find out why \
+             before you run `{RESOLVE}` again"
         )))
     }
 

@@ -111,7 +111,8 @@ pub fn check_size(shown: &str, size: u64) -> Result<()> {
         return Ok(());
     }
     Err(Class::BadInput.error(format!(
-        "{shown} has {size} bytes, wanted at most {MAX_PACKAGE}: the installer keeps packages in memory"
+        "{shown} has {size} bytes, wanted at most {MAX_PACKAGE}: the installer keeps packages in \
+         memory"
     )))
 }
 
@@ -135,7 +136,8 @@ fn name_on_image(path: &Path, bytes: &[u8]) -> Result<String> {
     }
 
     Err(Class::BadInput.error(format!(
-        "{}: the name may hold only letters, digits and . _ + ~ -, because {PACKAGES} goes through a shell; rename it",
+        "{}: the name may hold only letters, digits and . _ + ~ -, because {PACKAGES} goes \
+         through a shell; rename it",
         path.display()
     )))
 }

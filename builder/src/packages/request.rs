@@ -170,7 +170,8 @@ fn source(section: &Section<'_, '_>, directory: &Path) -> Source {
         .texts("keys", Show::Value, |name| key(&directory.join(name)))
         .unwrap_or_default();
     if !section.has("keys") || section.length("keys") == Some(0) {
-        let wanted = "files with the public keys that sign the source: packages that nobody signed are never taken";
+        let wanted = "files with the public keys that sign the source: packages that nobody \
+                      signed are never taken";
         section.note("keys", "no key", wanted);
     }
 

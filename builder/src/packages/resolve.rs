@@ -130,7 +130,8 @@ fn update(apt: &Apt, number: usize, source: &Source) -> Result<()> {
     let complaint = output.complaint();
     if !apt.reaches(source)? {
         return Err(Class::Failed.error(format!(
-            "source {name}: found no archive at {} with the suite {} ({complaint}), wanted one: fix uri or suite, or try again when the mirror answers",
+            "source {name}: found no archive at {} with the suite {} ({complaint}), wanted one: \
+             fix uri or suite, or try again when the mirror answers",
             source.uri, source.suite
         )));
     }
@@ -159,14 +160,18 @@ fn update(apt: &Apt, number: usize, source: &Source) -> Result<()> {
                 .map(|(_, key)| format!("`{key} = true`"))
                 .collect();
             return Err(Class::BadInput.error(format!(
-                "source {name}: found an archive that is signed by the given keys, but no longer to be trusted as new ({complaint}), wanted a current one: if that is meant, say {} in its [[source]]",
+                "source {name}: found an archive that is signed by the given keys, but no longer \
+                 to be trusted as new ({complaint}), wanted a current one: if that is meant, say \
+                 {} in its [[source]]",
                 keys.join(" and ")
             )));
         }
     }
 
     Err(Class::BadInput.error(format!(
-        "source {name}: found an archive that apt refuses ({complaint}), wanted one that is whole and signed by the given keys: name the keys that sign it, or another uri, suite or components"
+        "source {name}: found an archive that apt refuses ({complaint}), wanted one that is \
+         whole and signed by the given keys: name the keys that sign it, or another uri, suite or \
+         components"
     )))
 }
 
@@ -182,7 +187,10 @@ fn has_components(source: &Source, release: &str) -> Result<()> {
         return Ok(());
     };
     Err(Class::BadInput.error(format!(
-"source {}: found no component {component} with packages for amd64 in the suite {}, wanted one that it has: fix components", source.name, source.suite)))
+        "source {}: found no component {component} with packages for amd64 in the suite {}, \
+         wanted one that it has: fix components",
+        source.name, source.suite
+    )))
 }
 
 /// A package that apt would install.
@@ -233,7 +241,8 @@ impl World<'_> {
             return Ok((wanted, present));
         }
         Err(self.bad(&format!(
-            "packages: found {}, which no source has and the image neither, wanted packages of theirs: fix the names, or add a [[source]] that has them",
+            "packages: found {}, which no source has and the image neither, wanted packages of \
+             theirs: fix the names, or add a [[source]] that has them",
             unknown.join(", ")
         )))
     }
@@ -247,7 +256,8 @@ impl World<'_> {
         match versions.iter().find(|version| wanted.accepts(version)) {
             Some(version) => Ok(format!("{package}={version}")),
             None => Err(self.bad(&format!(
-                "profile: found {package} {}, wanted {version}, for which its configuration is written: add a [[source]] that has it, or list `{package}=VERSION` in packages",
+                "profile: found {package} {}, wanted {version}, for which its configuration is \
+                 written: add a [[source]] that has it, or list `{package}=VERSION` in packages",
                 versions.join(", ")
             ))),
         }
@@ -270,7 +280,8 @@ impl World<'_> {
                 reason.join(" ")
             };
             return Err(self.bad(&format!(
-                "packages: found no way to install {names} on this image ({reason}), wanted one: add a [[source]] that has what is missing, or ask for other versions"
+                "packages: found no way to install {names} on this image ({reason}), wanted one: \
+                 add a [[source]] that has what is missing, or ask for other versions"
             )));
         }
 
@@ -281,7 +292,9 @@ impl World<'_> {
         {
             let name = name.split(' ').next().unwrap_or_default();
             return Err(self.bad(&format!(
-                "packages: found that {names} can't be installed without removing {name}, which the image brings, wanted packages that get along with it: leave out the one that does not"
+                "packages: found that {names} can't be installed without removing {name}, which \
+                 the image brings, wanted packages that get along with it: leave out the one that \
+                 does not"
             )));
         }
 
@@ -344,7 +357,8 @@ impl World<'_> {
         let sha256 = field("SHA256").to_ascii_lowercase();
         let (Some(size), 64) = (size, sha256.len()) else {
             return Err(self.bad(&format!(
-                "source {source}: its list gives {name} {version} without size and SHA256, wanted both: use another source"
+                "source {source}: its list gives {name} {version} without size and SHA256, \
+                 wanted both: use another source"
             )));
         };
 
@@ -378,7 +392,9 @@ impl World<'_> {
             };
             if !is_newer(version, old) {
                 return Err(self.bad(&format!(
-                    "packages: found that {name} {version} would come in the place of {old}, which the image has, wanted a newer one: ask for versions that go with the image's"
+                    "packages: found that {name} {version} would come in the place of {old}, \
+                     which the image has, wanted a newer one: ask for versions that go with the \
+                     image's"
                 )));
             }
             replaced.push((name.clone(), old.to_owned(), version.clone()));
@@ -445,7 +461,8 @@ pub fn locked(packages: &Path, command: &str) -> Result<(PathBuf, Lock)> {
     }
     let shown = |path: &Path| visible(&path.display().to_string());
     Err(Class::BadInput.error(format!(
-        "{}: found the packages of an earlier {}, wanted those of the present one: run `{RESOLVE}` again",
+        "{}: found the packages of an earlier {}, wanted those of the present one: run \
+         `{RESOLVE}` again",
         shown(&path),
         shown(packages)
     )))

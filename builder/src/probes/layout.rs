@@ -24,11 +24,13 @@ pub fn hybrid(image: &Image) -> Result<Finding> {
         Start::Own => (Level::Ok, "hybrid MBR that points to the boot loader"),
         Start::Added => (
             Level::Ok,
-            "the stock ISO has no hybrid MBR; `build` adds one, so that the new ISO boots from USB, too",
+            "the stock ISO has no hybrid MBR; `build` adds one, so that the new ISO boots from \
+             USB, too",
         ),
         Start::Never => (
             Level::Note,
-            "no hybrid MBR, and isolinux is older than 3.72, which took none: the new ISO boots from CD alone",
+            "no hybrid MBR, and isolinux is older than 3.72, which took none: the new ISO boots \
+             from CD alone",
         ),
     };
     Ok(Finding::new(4, "boot from USB", level, text))

@@ -73,7 +73,8 @@ impl Folder {
         let shown = path.display();
         let text = std::fs::read(path.join(DESCRIPTION)).map_err(|_| {
             Class::BadInput.error(format!(
-                "found no {DESCRIPTION} in {shown}, wanted a directory that `cias-builder pxe ISO --out {shown}` made"
+                "found no {DESCRIPTION} in {shown}, wanted a directory that `cias-builder pxe \
+                 ISO --out {shown}` made"
             ))
         })?;
         let path = path
@@ -274,8 +275,9 @@ impl Content {
 
         if loaded_bytes > memory::MAX_LOADED.min(cpio::MAX_BYTES) {
             return Err(Class::BadInput.error(format!(
-                "{} has {} MiB, wanted at most {} for a boot over the network, where its kernel finds no more; build it with \
-                 fewer packages, or install from a CD or a USB drive",
+                "{} has {} MiB, wanted at most {} for a boot over the network, where its kernel \
+                 finds no more; build it with fewer packages, or install from a CD or a USB \
+                 drive",
                 iso.display(),
                 loaded_bytes >> 20,
                 memory::MAX_LOADED >> 20

@@ -28,8 +28,8 @@ pub fn address(runner: &dyn Runner, interface: &str) -> Result<(Ipv4Addr, Ipv4Ad
         runner.run(&Command::new("ip").args(["-4", "-o", "address", "show", "dev", interface]))?;
     read_address(&output.stdout).ok_or_else(|| {
         Class::BadInput.error(format!(
-            "{interface} has no IPv4 address, wanted one in the servers' network; `ip address add 10.0.0.1/24 dev {interface}` \
-             gives it one"
+            "{interface} has no IPv4 address, wanted one in the servers' network; `ip address \
+             add 10.0.0.1/24 dev {interface}` gives it one"
         ))
     })
 }

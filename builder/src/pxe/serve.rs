@@ -99,8 +99,13 @@ pub fn serve(args: &ServeArgs, interrupt: &Interrupt) -> Result<()> {
         &args.pxelinux,
     )?;
 
-    let listener = TcpListener::bind((address, args.port)).map_err(|error| Class::Failed.error(format!(
-"the web server can't have port {} of {address}: {error}; end what uses it, or choose another with --port", args.port)))?;
+    let listener = TcpListener::bind((address, args.port)).map_err(|error| {
+        Class::Failed.error(format!(
+            "the web server can't have port {} of {address}: {error}; end what uses it, or \
+             choose another with --port",
+            args.port
+        ))
+    })?;
 
     // A server that is to use pxelinux has to get the boot check first, which starts pxelinux.
     let without_ipxe = [&args.without_ipxe[..], &args.pxelinux].concat();
@@ -132,7 +137,8 @@ pub fn serve(args: &ServeArgs, interrupt: &Interrupt) -> Result<()> {
         None => String::new(),
     };
     log::info!(
-        "serving build {} at {server} on {}. Servers on the list: {listed_count}{window}, each needs {} MiB of memory. Ctrl-C ends it.",
+        "serving build {} at {server} on {}. Servers on the list: {listed_count}{window}, each \
+         needs {} MiB of memory. Ctrl-C ends it.",
         directory.build_id,
         args.interface,
         directory.memory_mib
@@ -194,7 +200,11 @@ fn handle_events(handler: &Office, events: &mpsc::Receiver<ServeEvent>) -> Resul
         match events.recv().context("waiting for events")? {
             ServeEvent::Interrupted => return Ok(()),
             ServeEvent::Dnsmasq(Told::Ended(why)) => {
-                return Err(Class::Failed.error(format!("dnsmasq ended: {}; if an address is in use, another DHCP or TFTP server runs on this machine: end it", why.trim_start_matches("dnsmasq: ").trim())));
+                return Err(Class::Failed.error(format!(
+                    "dnsmasq ended: {}; if an address is in use, another DHCP or TFTP server \
+                     runs on this machine: end it",
+                    why.trim_start_matches("dnsmasq: ").trim()
+                )));
             }
             ServeEvent::Dnsmasq(Told::Sent { file, client }) => {
                 if file == INSTALLED
@@ -238,7 +248,10 @@ fn macs_in_site(directory: &Folder) -> Result<Vec<String>> {
         .filter_map(|machine| machine.mac)
         .collect();
     if macs.is_empty() {
-        return Err(Class::BadInput.error("the site file has no MAC address in [[nodes.machine]], which --allow site wants; name the servers with --allow MAC"));
+        return Err(Class::BadInput.error(
+            "the site file has no MAC address in [[nodes.machine]], which --allow site wants; \
+             name the servers with --allow MAC",
+        ));
     }
     Ok(macs)
 }

@@ -41,8 +41,9 @@ pub fn require_tools() -> Result<()> {
     }
 
     Err(Class::MissingTool.error(format!(
-        "MooseFS and keepalived have to be compiled once, and tools for that are missing: run `sudo apt-get install {}`, \
-         or use the .deb or .tar.gz of cias-builder, which contain these programs",
+        "MooseFS and keepalived have to be compiled once, and tools for that are missing: run \
+         `sudo apt-get install {}`, or use the .deb or .tar.gz of cias-builder, which contain \
+         these programs",
         packages.join(" ")
     )))
 }
@@ -94,7 +95,8 @@ pub fn compile(
     if output.code != 0 {
         files::write(log, output.stdout + &output.stderr, 0o644)?;
         return Err(Class::Failed.error(format!(
-            "compiling {} failed; {} has the compiler's output. The .deb and .tar.gz of cias-builder contain the compiled programs",
+            "compiling {} failed; {} has the compiler's output. The .deb and .tar.gz of \
+             cias-builder contain the compiled programs",
             source.name,
             log.display()
         )));

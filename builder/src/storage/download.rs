@@ -40,7 +40,8 @@ pub fn fetch(
     let found = hash_bytes(&bytes);
     if found != archive.sha256 {
         return Err(Class::BadInput.error(format!(
-            "{url}: found the SHA-256 {found}, wanted {}: this is not Debian's file; name another mirror with --mirror URL",
+            "{url}: found the SHA-256 {found}, wanted {}: this is not Debian's file; name \
+             another mirror with --mirror URL",
             archive.sha256
         )));
     }
@@ -71,7 +72,8 @@ fn download(runner: &dyn Runner, url: &str, directory: &Path) -> Result<Vec<u8>>
     let output = runner.output(&call.limit(DOWNLOAD_TIMEOUT))?;
     if output.code != 0 {
         return Err(Class::Failed.error(format!(
-            "could not download {url} ({}): try again, or name a Debian mirror or archive that has this file with --mirror URL",
+            "could not download {url} ({}): try again, or name a Debian mirror or archive that \
+             has this file with --mirror URL",
             output.complaint()
         )));
     }
@@ -102,8 +104,8 @@ fn mirror_of_host(runner: &dyn Runner) -> Result<String> {
 
     mirror.map(str::to_owned).ok_or_else(|| {
         Class::Usage.error(
-            "found no Debian mirror in this host's apt configuration, wanted one for the sources of MooseFS and keepalived: \
-             name one with --mirror URL",
+            "found no Debian mirror in this host's apt configuration, wanted one for the sources \
+             of MooseFS and keepalived: name one with --mirror URL",
         )
     })
 }

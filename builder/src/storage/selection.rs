@@ -105,17 +105,20 @@ impl Selection {
         let sentence = match (self.has_keepalived(), self.has_moosefs()) {
             (true, true) if has_python => return Vec::new(),
             (true, true) => {
-                "the ISO has no Python, so MooseFS will have no web view on port 9425; add it with --packages"
+                "the ISO has no Python, so MooseFS will have no web view on port 9425; add it \
+                 with --packages"
             }
             (true, false) => {
-                "without MooseFS the cluster will have no shared storage, no backups on it, and no failover of the Master or of guests"
+                "without MooseFS the cluster will have no shared storage, no backups on it, and \
+                 no failover of the Master or of guests"
             }
             (false, true) => {
-                "without keepalived the cluster will have no virtual IP address and no failover, and MooseFS will not be mounted"
+                "without keepalived the cluster will have no virtual IP address and no failover, \
+                 and MooseFS will not be mounted"
             }
             (false, false) => {
-                "without keepalived and MooseFS the cluster will have no virtual IP address, no shared storage, no backups on it, \
-                 and no failover of the Master or of guests"
+                "without keepalived and MooseFS the cluster will have no virtual IP address, no \
+                 shared storage, no backups on it, and no failover of the Master or of guests"
             }
         };
         vec![sentence.to_owned()]
@@ -127,8 +130,9 @@ impl Selection {
             return Ok(());
         }
         Err(Class::BadInput.error(
-            "gateway.kind: found a gateway VM and no keepalived, wanted both, because the Master sets the VM up from its virtual \
-             IP address: leave out `--without keepalived`, or set gateway.kind = \"none\"",
+            "gateway.kind: found a gateway VM and no keepalived, wanted both, because the Master \
+             sets the VM up from its virtual IP address: leave out `--without keepalived`, or set \
+             gateway.kind = \"none\"",
         ))
     }
 }
@@ -183,8 +187,8 @@ fn require_complete_moosefs(present: &BTreeSet<String>) -> Result<()> {
     }
 
     Err(Class::BadInput.error(format!(
-        "--packages: found a part of MooseFS ({}), wanted also {}: add these, or remove the others to get the MooseFS that comes \
-         with cias-builder",
+        "--packages: found a part of MooseFS ({}), wanted also {}: add these, or remove the \
+         others to get the MooseFS that comes with cias-builder",
         found.join(", "),
         missing.join(", ")
     )))

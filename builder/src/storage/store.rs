@@ -54,12 +54,15 @@ fn cached_or_new(
     mirror: &MirrorArgs,
     interrupt: &Interrupt,
 ) -> Result<Vec<u8>> {
-    let cache = user_cache(|name| std::env::var_os(name)).map(|cache| cache.join("storage")).ok_or_else(|| {
-        Class::Usage.error(format!(
-            "found neither XDG_CACHE_HOME nor HOME, wanted a directory in which {} is compiled and kept: set one of them",
-            package.name()
-        ))
-    })?;
+    let cache = user_cache(|name| std::env::var_os(name))
+        .map(|cache| cache.join("storage"))
+        .ok_or_else(|| {
+            Class::Usage.error(format!(
+                "found neither XDG_CACHE_HOME nor HOME, wanted a directory in which {} is \
+                 compiled and kept: set one of them",
+                package.name()
+            ))
+        })?;
     let directory = cache.join(package.recipe_id());
     if let Some(bytes) = read_current(package, &directory) {
         return Ok(bytes);

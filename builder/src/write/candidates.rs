@@ -100,7 +100,8 @@ impl Candidates {
         })?;
         if is_partition {
             return Err(Class::Refused.error(format!(
-                "{shown} is a partition, and no server starts from an ISO in one; the whole disk is {}",
+                "{shown} is a partition, and no server starts from an ISO in one; the whole disk \
+                 is {}",
                 found.disk.path.display()
             )));
         }

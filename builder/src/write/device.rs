@@ -29,12 +29,15 @@ pub fn hold(disk: &Candidate) -> Result<File> {
         .open(&disk.disk.path);
     opened.map_err(|error| match error.kind() {
         ErrorKind::ResourceBusy => Class::Refused.error(format!(
-            "{shown} is in use, perhaps by a container or as a part of a ZFS pool; end that first, nothing was written"
+            "{shown} is in use, perhaps by a container or as a part of a ZFS pool; end that \
+             first, nothing was written"
         )),
-        ErrorKind::PermissionDenied => {
-            Class::Failed.error(format!("{shown} may only be written by root; use su or sudo"))
-        }
-        _ => Class::Failed.error(format!("{shown} can't be opened: {error}; nothing was written")),
+        ErrorKind::PermissionDenied => Class::Failed.error(format!(
+            "{shown} may only be written by root; use su or sudo"
+        )),
+        _ => Class::Failed.error(format!(
+            "{shown} can't be opened: {error}; nothing was written"
+        )),
     })
 }
 

@@ -23,8 +23,8 @@ impl Iso {
         let sector = image.raw(0, 512, 512)?;
         if sector[510..] != [0x55, 0xAA] || sector[..440].iter().all(|byte| *byte == 0) {
             return Err(Class::BadInput.error(format!(
-                "{} starts from a CD and not from a USB drive: its first sector has no boot code; burn it to a CD, or use an \
-                 ISO that `build` makes of it",
+                "{} starts from a CD and not from a USB drive: its first sector has no boot \
+                 code; burn it to a CD, or use an ISO that `build` makes of it",
                 path.display()
             )));
         }
@@ -52,7 +52,8 @@ impl Iso {
             return None;
         }
         Some(format!(
-            "{} was not made by `build`: a server that starts from it installs nothing by itself, but asks",
+            "{} was not made by `build`: a server that starts from it installs nothing by \
+             itself, but asks",
             self.shown()
         ))
     }

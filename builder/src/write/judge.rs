@@ -96,7 +96,8 @@ fn refusal(disk: &Disk, bytes: u64) -> Option<String> {
         if let Some(signature) = contents.signatures().iter().find(is_member) {
             let path = quote::path(path);
             return Some(format!(
-                "{path} is a part of something larger ({signature}); if nobody needs that, run `wipefs --all {path}`"
+                "{path} is a part of something larger ({signature}); if nobody needs that, run \
+                 `wipefs --all {path}`"
             ));
         }
     }

@@ -202,7 +202,8 @@ impl<M: Medium> Transfer<'_, M> {
 
     fn broken(&self, offset: u64, what: &str) -> Error {
         Class::Failed.error(format!(
-            "{} {what}, at byte {offset}: it is broken, or was pulled out; install nothing from it, take another one",
+            "{} {what}, at byte {offset}: it is broken, or was pulled out; install nothing from \
+             it, take another one",
             self.name.display()
         ))
     }
