@@ -249,7 +249,7 @@ impl Editing {
 
         let edit = |text: &str| edit::row(text, self.action, row, &settings);
         let done = if let Some(file) = &self.file {
-            change::edit_file(system, file, edit)?
+            change::edit_plain_file(file, edit)?
         } else {
             system.root.needs_root("cias gateway")?;
             change::edit(system, &format!("{verb} {row}"), edit)?

@@ -109,7 +109,11 @@ fn messages_point_to_no_document_that_a_node_lacks() {
         for line in file.text.lines() {
             let code = line.split("//").next().unwrap_or_default();
             let names_a_document = code.contains("docs/") && code.contains(".md");
-            assert!(!names_a_document, "{}: {line}", file.path);
+            assert!(
+                !names_a_document || code.contains("include_str!"),
+                "{}: {line}",
+                file.path
+            );
         }
     }
 }
