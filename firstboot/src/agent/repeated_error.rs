@@ -11,11 +11,20 @@ pub struct RepeatedError {
 
 impl RepeatedError {
     pub fn observe<T>(&mut self, result: &Result<T>) {
+        self.log_if_new(result, logging::record_error);
+    }
+
+    /// Like [`Self::observe`], at debug level, for a failure that is normal at times.
+    pub fn observe_expected<T>(&mut self, result: &Result<T>) {
+        self.log_if_new(result, |message| log::debug!("{message}"));
+    }
+
+    fn log_if_new<T>(&mut self, result: &Result<T>, write: fn(&str)) {
         let message = result.as_ref().err().map(|error| format!("{error:#}"));
         if let Some(text) = &message
             && message != self.last_message
         {
-            logging::record_error(text);
+            write(text);
         }
         self.last_message = message;
     }

@@ -44,7 +44,7 @@ impl Ear {
             while stop_receiver.try_recv() == Err(TryRecvError::Empty) {
                 let listened = listen(&own, &conflict_sender, &stop_receiver)
                     .context("does not hear other sites' VRRP messages now");
-                errors.observe(&listened);
+                errors.observe_expected(&listened);
                 if listened.is_err() {
                     // This is only a pause: the bridge may exist by the next attempt.
                     let _ = stop_receiver.recv_timeout(RENEW);
