@@ -197,7 +197,8 @@ fn running_guests_are_read_from_the_lists() {
         ("pvectl", 16, Kind::Container, &[110]),
     ] {
         let (_directory, root) = node(&[]);
-        let system = System::new(root, &record(file, line));
+        let runner = record(file, line);
+        let system = System::new(root, &runner);
         let wanted: BTreeSet<u32> = wanted.iter().copied().collect();
         assert_eq!(
             own::running(&system, kind).unwrap(),

@@ -78,7 +78,6 @@ pub struct Machine {
     root: PathBuf,
     /// Nothing if another process made the machine.
     own: Option<tempfile::TempDir>,
-    log: Log,
 }
 
 impl Machine {
@@ -132,7 +131,6 @@ impl Machine {
             loops,
             root,
             own,
-            log: Log::silent(),
         }
     }
 

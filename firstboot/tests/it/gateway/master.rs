@@ -69,7 +69,7 @@ impl Site {
                 let stop = stop.0.clone();
                 scope.spawn(move || {
                     self.world.enter(node);
-                    serve::run(&self.root(node), load::MASTER, &Log::stderr(), &stop).unwrap();
+                    serve::listen_and_serve(&self.root(node), load::MASTER, &stop).unwrap();
                 });
                 self.world.await_listeners(node, "7790");
             }
