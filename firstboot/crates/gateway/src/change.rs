@@ -73,11 +73,6 @@ pub fn edit(system: &System, note: &str, edit: impl Fn(&str) -> Result<String>) 
     })
 }
 
-// obsolete
-pub fn edit_file(_: &System, path: &Path, edit: impl Fn(&str) -> Result<String>) -> Result<Done> {
-    edit_plain_file(path, edit)
-}
-
 /// Applies `edit` to a plain file, and activates nothing.
 pub fn edit_plain_file(path: &Path, edit: impl Fn(&str) -> Result<String>) -> Result<Done> {
     let before = load::text(path)?;

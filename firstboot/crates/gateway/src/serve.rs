@@ -19,7 +19,6 @@ use super::load;
 use super::shelf::{Shelf, Stamp, Version};
 use super::store::{self, NAME, Report};
 use super::wire::{self, Ask, PORT};
-use cias_host::log::Log;
 use cias_host::outcome::Class;
 use cias_host::runner::Cancel;
 use cias_host::system::Sysroot;
@@ -55,11 +54,6 @@ struct Server {
     root: Sysroot,
     role: Ipv4Addr,
     state: Mutex<State>,
-}
-
-// obsolete
-pub fn run(root: &Sysroot, vip: Ipv4Addr, _: &Log, stop: &Cancel) -> Result<()> {
-    listen_and_serve(root, vip, stop)
 }
 
 /// Serves requests on `vip`, and keeps this node's copy of the versions current, until `stop`.

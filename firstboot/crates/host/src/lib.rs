@@ -15,7 +15,6 @@ pub mod hex;
 pub mod hosts;
 pub mod interrupt;
 pub mod iptables;
-pub mod log; // obsolete
 pub mod logging;
 pub mod mac;
 pub mod modes;

@@ -7,7 +7,6 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result};
 
 use super::files;
-use super::log::Log;
 use super::outcome::Class;
 use super::runner::Runner;
 
@@ -139,16 +138,11 @@ impl Default for Sysroot {
 pub struct System<'a> {
     pub root: Sysroot,
     pub runner: &'a dyn Runner,
-    pub log: &'a Log, // obsolete
 }
 
 impl<'a> System<'a> {
     pub fn new(root: Sysroot, runner: &'a dyn Runner) -> Self {
-        Self {
-            root,
-            runner,
-            log: &crate::log::FORWARD,
-        }
+        Self { root, runner }
     }
 }
 
