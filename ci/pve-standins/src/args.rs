@@ -1,36 +1,51 @@
-//! The stand-ins' command line: words that are taken one by one.
+//! The stand-ins' command line, from which arguments are taken one by one.
+
+use std::path::PathBuf;
 
 use anyhow::Result;
 
-/// What is left of the words.
+/// The arguments that have not been taken yet.
 #[derive(Clone, Debug)]
 pub struct Args {
-    /// The name of the program.
     pub program: String,
-    /// Its words.
     pub words: Vec<String>,
 }
 
 impl Args {
-    /// Takes a word that stands alone.
+    /// Takes an option without a value, and returns whether it was given.
     pub fn flag(&mut self, name: &str) -> bool {
-        let found = self.words.iter().position(|word| word == name);
-        found.map(|index| self.words.remove(index)).is_some()
+        let Some(index) = self.words.iter().position(|arg| arg == name) else {
+            return false;
+        };
+        self.words.remove(index);
+        true
     }
 
-    /// Takes an option and the word behind it.
+    /// Takes an option and returns its value.
     pub fn value(&mut self, name: &str) -> Option<String> {
         let index = self.words.iter().position(|word| word == name)?;
         self.words.remove(index);
-        (index < self.words.len()).then(|| self.words.remove(index))
+        if index == self.words.len() {
+            return None;
+        }
+        Some(self.words.remove(index))
     }
 
-    /// Takes the first word.
+    /// Takes an option whose value is a path.
+    pub fn take_path(&mut self, name: &str, default: &str) -> PathBuf {
+        self.value(name)
+            .map_or_else(|| PathBuf::from(default), PathBuf::from)
+    }
+
+    /// Takes the first argument.
     pub fn next(&mut self) -> Option<String> {
-        (!self.words.is_empty()).then(|| self.words.remove(0))
+        if self.words.is_empty() {
+            return None;
+        }
+        Some(self.words.remove(0))
     }
 
-    /// Nothing may be left.
+    /// Fails if any argument is left.
     pub fn end(&self) -> Result<()> {
         anyhow::ensure!(
             self.words.is_empty(),

@@ -17,6 +17,13 @@ fn month(rfc3339: &str) -> &'static str {
     MONTHS[rfc3339[5..7].parse::<usize>().unwrap_or(1) - 1]
 }
 
+/// Seconds since 1970.
+pub fn unix_now() -> u64 {
+    SystemTime::now()
+        .duration_since(SystemTime::UNIX_EPOCH)
+        .map_or(0, |time| time.as_secs())
+}
+
 /// The start of a line in a task's log: `Dec 26 06:59:46`.
 pub fn log_stamp() -> String {
     let now = rfc3339(SystemTime::now());

@@ -9,25 +9,22 @@ use crate::quorum::Settings;
 /// The key that cman encrypts with.
 pub const KEY: &str = "/var/lib/pve-cluster/corosync.authkey";
 
+/// An attribute of `<clusternode>` that only the stand-ins have.
 const ADDRESS: &str = "standin_address";
 
 /// One `<clusternode>`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Node {
-    /// Its name.
     pub name: String,
-    /// Its votes.
     pub votes: u32,
-    /// Its number.
     pub id: u32,
-    /// The stand-in's own: cman finds the others by multicast, today's corosync needs their addresses.
+    /// Only in the stand-in: cman finds its peers by multicast, but today's corosync needs addresses.
     pub address: Option<String>,
 }
 
-/// The file, as far as the stand-ins look at it.
+/// The parts of cluster.conf that the stand-ins use.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ClusterConf {
-    /// Name of the cluster.
     pub name: String,
     /// `config_version`.
     pub version: u32,
@@ -40,7 +37,6 @@ pub struct ClusterConf {
 }
 
 impl ClusterConf {
-    /// Reads the file's text.
     pub fn parse(text: &str) -> Result<Self> {
         let document = roxmltree::Document::parse(text).context("parsing cluster.conf")?;
         let root = document.root_element();
@@ -48,6 +44,7 @@ impl ClusterConf {
             root.has_tag_name("cluster"),
             "cluster.conf: found no <cluster>"
         );
+
         let attribute = |name: &str| {
             root.attribute(name)
                 .with_context(|| format!("cluster.conf: <cluster> has no {name}"))
@@ -61,6 +58,7 @@ impl ClusterConf {
         let pair = |found: roxmltree::Attribute<'_, '_>| {
             (found.name().to_owned(), found.value().to_owned())
         };
+
         let mut nodes = Vec::new();
         for entry in root
             .descendants()
@@ -81,6 +79,7 @@ impl ClusterConf {
                 address,
             });
         }
+
         Ok(Self {
             name: attribute("name")?.to_owned(),
             version: number(attribute("config_version")?)?,
@@ -95,19 +94,18 @@ impl ClusterConf {
         })
     }
 
-    /// The node of this name.
     pub fn node(&self, name: &str) -> Option<&Node> {
         self.nodes.iter().find(|node| node.name == name)
     }
 
-    /// The lowest free number.
+    /// The lowest unused node id.
     pub fn free_id(&self) -> u32 {
         (1..u32::MAX)
             .find(|id| self.nodes.iter().all(|node| node.id != *id))
             .unwrap_or(1)
     }
 
-    /// Votes by number.
+    /// Votes by node id.
     pub fn votes(&self) -> BTreeMap<u32, u32> {
         self.nodes
             .iter()
@@ -117,22 +115,22 @@ impl ClusterConf {
 
     /// The input of the quorum arithmetic.
     pub fn settings(&self) -> Settings {
-        let word = |name: &str| {
+        let attribute = |name: &str| {
             self.cman
                 .iter()
-                .find(|(found, _)| found == name)
+                .find(|(key, _)| key == name)
                 .map(|(_, value)| value)
         };
-        let sum = self.nodes.iter().map(|node| node.votes).sum();
+        let total_votes = self.nodes.iter().map(|node| node.votes).sum();
         Settings {
-            expected: word("expected_votes")
+            expected: attribute("expected_votes")
                 .and_then(|text| text.parse().ok())
-                .unwrap_or(sum),
-            two_node: word("two_node").is_some_and(|text| text == "1"),
+                .unwrap_or(total_votes),
+            two_node: attribute("two_node").is_some_and(|text| text == "1"),
         }
     }
 
-    /// The number that cman makes of the cluster's name.
+    /// The id that cman derives from the cluster's name.
     pub fn cluster_id(&self) -> u16 {
         self.name
             .bytes()
@@ -141,8 +139,10 @@ impl ClusterConf {
 
     /// Why cman would not start with this file.
     pub fn refusal(&self) -> Option<&'static str> {
-        let wrong = self.settings().two_node && self.nodes.len() != 2;
-        wrong.then_some("two_node set but there are more than 2 nodes")
+        if self.settings().two_node && self.nodes.len() != 2 {
+            return Some("two_node set but there are more than 2 nodes");
+        }
+        None
     }
 }
 
@@ -190,7 +190,7 @@ pub fn next_version(text: &str, removed: Option<&str>, added: Option<&Node>) -> 
     Ok(text)
 }
 
-/// Where the `<clusternode>` with this name is, with all that it contains.
+/// The byte range of the `<clusternode>` with this name, including its children.
 fn element_of(text: &str, name: &str) -> Option<std::ops::Range<usize>> {
     const END_TAG: &str = "</clusternode>";
     for (start, _) in text.match_indices("<clusternode ") {

@@ -1,4 +1,5 @@
-//! Runs a stand-in in the background: it starts itself again as the daemon and waits until that is ready.
+//! Runs a stand-in in the background: the program starts itself again as the daemon, and waits until
+//! the daemon is ready.
 
 use std::fs::OpenOptions;
 use std::io::{BufRead, BufReader, Read, Write};
@@ -14,12 +15,13 @@ const LOG: &str = "/var/log/pve-standins.log";
 /// Set for the daemon if the process that started it is waiting.
 const WAITED_FOR: &str = "PVE_STANDINS_WAITED_FOR";
 
-/// Starts the daemon with the option `foreground` and waits until it serves; its exit code if it fails.
-pub fn background(args: &Args, foreground: &str) -> Result<u8> {
+/// Starts the daemon with `foreground_option` and waits until it is ready. Returns 0 then, or the
+/// daemon's exit code if it fails.
+pub fn background(args: &Args, foreground_option: &str) -> Result<u8> {
     let log = OpenOptions::new().create(true).append(true).open(LOG);
     let mut child = Command::new(std::env::current_exe().context("finding the own program")?)
         .arg0(&args.program)
-        .arg(foreground)
+        .arg(foreground_option)
         .args(&args.words)
         .env(WAITED_FOR, "1")
         .current_dir("/")
@@ -29,6 +31,7 @@ pub fn background(args: &Args, foreground: &str) -> Result<u8> {
         .stderr(log.map_or_else(|_| Stdio::null(), Stdio::from))
         .spawn()
         .context("starting the daemon")?;
+
     let output = child.stdout.take().context("finding the daemon's output")?;
     for line in BufReader::new(output).lines() {
         let line = line.context("waiting for the daemon")?;
@@ -37,24 +40,14 @@ pub fn background(args: &Args, foreground: &str) -> Result<u8> {
         }
         eprintln!("{line}");
     }
+
     let code = child.wait().context("waiting for the daemon")?.code();
     Ok(code.and_then(|code| u8::try_from(code).ok()).unwrap_or(255))
 }
 
-/// Tells the waiting process that the daemon serves.
-pub struct Ready(());
-
-/// Made early; [`Ready::say`] comes later.
-pub const fn ready() -> Ready {
-    Ready(())
-}
-
-impl Ready {
-    /// Reports that the daemon serves.
-    pub fn say(self) {
-        let Self(()) = self;
-        say("ready");
-    }
+/// Tells the waiting parent process that the daemon is ready.
+pub fn report_ready() {
+    say("ready");
 }
 
 fn say(text: &str) {
@@ -63,7 +56,7 @@ fn say(text: &str) {
     let _ = writeln!(output, "{text}").and_then(|()| output.flush());
 }
 
-/// A message before the daemon serves: to the waiting process, or to the person at the foreground.
+/// Logs a message of the daemon's startup, and passes it on to the parent process if that waits.
 pub fn report(text: &str) {
     if std::env::var_os(WAITED_FOR).is_some() {
         say(text);
@@ -71,7 +64,7 @@ pub fn report(text: &str) {
     crate::log(text);
 }
 
-/// The signals that end a daemon.
+/// The signals that stop a daemon.
 pub struct Signals(UnixStream);
 
 /// Catches SIGTERM and SIGINT from now on.
@@ -85,8 +78,9 @@ pub fn signals() -> Result<Signals> {
 }
 
 impl Signals {
-    /// Waits for one.
+    /// Blocks until one of the signals arrives.
     pub fn wait(mut self) {
+        // After an error no signal can be received any more, so the daemon stops as well.
         let _ = self.0.read(&mut [0]);
     }
 }

@@ -47,7 +47,7 @@ pub fn require_quorum(host: &Host) -> Result<()> {
     }
 }
 
-/// Replaces a file by way of a temporary one beside it.
+/// Replaces a file by renaming a temporary file over it.
 pub fn write(path: &Path, bytes: &[u8]) -> Result<()> {
     let temporary = format!("{}.tmp.{}", path.display(), std::process::id());
     std::fs::write(&temporary, bytes).map_err(|error| {

@@ -21,7 +21,7 @@ impl fmt::Display for Failure {
 
 impl std::error::Error for Failure {}
 
-/// An error with this exit code.
+/// An error with this exit code, like Perl's `die`.
 pub fn die(code: u8, message: impl Into<String>) -> anyhow::Error {
     anyhow::Error::new(Failure {
         code,

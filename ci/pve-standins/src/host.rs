@@ -1,12 +1,13 @@
-//! The node on which a stand-in runs: its paths and its commands. A test makes a folder the node by an
-//! environment variable; commands then keep the test's PATH, in which it has its own ssh and others.
+//! The node on which a stand-in runs: its paths and its commands. A test can make a directory the
+//! node's root with an environment variable; commands then keep the test's PATH, which has fakes
+//! of ssh and other programs.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result};
 
-/// The folder of a test's node.
+/// Names the root directory of a test's node.
 const ROOT: &str = "PVE_STANDINS_ROOT";
 /// The PATH that pvecm sets.
 const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
@@ -34,7 +35,7 @@ impl Host {
         }
     }
 
-    /// A command; an absolute one is looked for on this node.
+    /// Prepares a command. An absolute path is resolved below the node's root.
     pub fn command(&self, program: &str) -> Command {
         let mut command = if program.starts_with('/') {
             Command::new(self.path(program))
@@ -48,7 +49,7 @@ impl Host {
         command
     }
 
-    /// Runs a command whose output goes where ours goes.
+    /// Runs a command that inherits stdout and stderr.
     pub fn run(&self, program: &str, args: &[&str]) -> Result<()> {
         finish(self.command(program).args(args), program)
     }
@@ -64,7 +65,7 @@ impl Host {
         )
     }
 
-    /// The address of a node's name that is not this machine's own loopback.
+    /// Resolves a node's name to an IPv4 address other than loopback.
     pub fn address(&self, name: &str) -> Result<String> {
         use std::net::ToSocketAddrs;
         let unknown = || anyhow::anyhow!("unable to get IP for node '{name}' - node offline?");
@@ -74,6 +75,7 @@ impl Host {
                 .map(|address| address.trim().to_owned())
                 .map_err(|_| unknown());
         }
+
         let found: Vec<_> = (name, 0)
             .to_socket_addrs()
             .map(Iterator::collect)
@@ -83,6 +85,7 @@ impl Host {
             .map(std::net::SocketAddr::ip)
             .filter(std::net::IpAddr::is_ipv4)
             .collect();
+
         if let Some(address) = addresses.iter().find(|address| !address.is_loopback()) {
             return Ok(address.to_string());
         }
@@ -96,12 +99,12 @@ impl Host {
 
     /// The name of this node.
     pub fn name(&self) -> String {
-        let given = self
-            .root
-            .is_some()
-            .then(|| std::fs::read_to_string(self.path("/etc/hostname")).ok())
-            .flatten();
-        given.map_or_else(crate::node_name, |name| name.trim().to_owned())
+        if self.root.is_some()
+            && let Ok(name) = std::fs::read_to_string(self.path("/etc/hostname"))
+        {
+            return name.trim().to_owned();
+        }
+        crate::node_name()
     }
 }
 

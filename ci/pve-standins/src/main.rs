@@ -1,10 +1,11 @@
 //! Stand-ins for programs of Proxmox VE 3.2 that have no Debian package: pmxcfs, pvecm and cman, which form a
 //! cluster; pvesm and vma; and qm, qmrestore, kvm, pvectl, vzdump, vzrestore and startall for guests. All are one
-//! program, which goes by the name under which it is called, or by the first word in `pve-standins NAME ...`.
+//! program, selected by the name it is called by, or by the first argument in `pve-standins NAME ...`.
 //!
-//! Written from the facts (docs/facts.md), not from the vendor's code. Where it differs on purpose:
+//! Written from docs/facts.md, not from Proxmox's code. The deliberate differences:
 //! - config.db and its journal have a format of their own; the backup of `pvecm add` is a copy of config.db.
-//! - Members talk by TCP (ports 5407, 5408) with an HMAC by corosync.authkey; the lowest number leads.
+//! - Members talk over TCP (ports 5407, 5408) with an HMAC keyed by corosync.authkey; the lowest
+//!   node id leads.
 //! - Real corosync (knet) only finds the members. Quorum is computed by cman's rules in `cmand`, which cman's
 //!   init script starts; that of votequorum is ignored. A node is a member once its `cmand` has answered.
 //! - knet needs addresses, multicast did not: cluster.conf has them as `standin_address`, which `addnode`
@@ -48,17 +49,18 @@ use args::Args;
 const NAMES: &str = "pmxcfs, create_pmxcfs_db, pvecm, pvesm, vma, qm, qmrestore, kvm, pvectl, vzdump, vzrestore, startall, cman_tool, cmand, cman-init";
 
 fn main() -> ExitCode {
-    let mut words = std::env::args();
-    let called = words.next().unwrap_or_default();
-    let mut program = called.rsplit('/').next().unwrap_or_default().to_owned();
+    let mut argv = std::env::args();
+    let called_as = argv.next().unwrap_or_default();
+    let mut program = called_as.rsplit('/').next().unwrap_or_default().to_owned();
     if program == "pve-standins" {
-        program = words.next().unwrap_or_default();
+        program = argv.next().unwrap_or_default();
     }
     let args = Args {
         program: program.clone(),
-        words: words.collect(),
+        words: argv.collect(),
     };
-    let done = match program.as_str() {
+
+    let result = match program.as_str() {
         "pmxcfs" => pmxcfs::run(args),
         "pvecm" => pvecm::run(args),
         "pvesm" => pvesm::run(args),
@@ -76,7 +78,8 @@ fn main() -> ExitCode {
         "create_pmxcfs_db" => createdb::run(&args),
         _ => Err(anyhow::anyhow!("found {program:?}, wanted one of {NAMES}")),
     };
-    match done {
+
+    match result {
         Ok(code) => ExitCode::from(code),
         Err(error) => {
             eprintln!("{error:#}");
@@ -85,7 +88,7 @@ fn main() -> ExitCode {
     }
 }
 
-/// A line for the log of a daemon.
+/// Writes a line to the daemon's log.
 pub fn log(text: &str) {
     eprintln!("{}: {text}", std::process::id());
 }

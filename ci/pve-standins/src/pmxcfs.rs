@@ -11,7 +11,7 @@ use anyhow::{Context, Result};
 use fuser::{Config as Mount, MountOption, SessionACL};
 
 use crate::args::Args;
-use crate::daemon::{self, Ready};
+use crate::daemon;
 use crate::db::{Op, Stamp, Tree, store};
 use crate::fs::Fs;
 use crate::group::view::{Cman, FakeFile};
@@ -23,6 +23,7 @@ const FOLDER: &str = "/var/lib/pve-cluster";
 const LOCK_PATIENCE: Duration = Duration::from_secs(10);
 
 struct Options {
+    /// `-l`: run as a standalone node even if there is a cluster.conf.
     local: bool,
     mount: PathBuf,
     folder: PathBuf,
@@ -32,6 +33,7 @@ struct Options {
     name: String,
     address: Option<String>,
     listen: SocketAddr,
+    /// A file that fakes cman, for tests.
     membership: Option<PathBuf>,
     cman: PathBuf,
     lifetime: Duration,
@@ -40,22 +42,19 @@ struct Options {
 /// Runs the daemon, in the background unless `-f`.
 pub fn run(mut args: Args) -> Result<u8> {
     let foreground = args.flag("-f");
+    // `-d` turns on debugging in the real daemon, and has no effect here.
     args.flag("-d");
     if !foreground {
         return daemon::background(&args, "-f");
     }
-    let folder = args
-        .value("--folder")
-        .map_or_else(|| PathBuf::from(FOLDER), PathBuf::from);
-    let path = |value: Option<String>, default: &str| {
-        PathBuf::from(value.unwrap_or_else(|| default.to_owned()))
-    };
+
+    let folder = args.take_path("--folder", FOLDER);
     let options = Options {
         local: args.flag("-l"),
-        mount: path(args.value("--mount"), "/etc/pve"),
-        cluster_conf: path(args.value("--cluster-conf"), "/etc/cluster/cluster.conf"),
+        mount: args.take_path("--mount", "/etc/pve"),
+        cluster_conf: args.take_path("--cluster-conf", "/etc/cluster/cluster.conf"),
         key: folder.join("corosync.authkey"),
-        pid: path(args.value("--pid-file"), "/var/run/pve-cluster.pid"),
+        pid: args.take_path("--pid-file", "/var/run/pve-cluster.pid"),
         name: args.value("--name").unwrap_or_else(crate::node_name),
         address: args.value("--address"),
         listen: args
@@ -65,7 +64,7 @@ pub fn run(mut args: Args) -> Result<u8> {
             })
             .context("--listen")?,
         membership: args.value("--membership").map(PathBuf::from),
-        cman: path(args.value("--cman"), crate::cman::SOCKET),
+        cman: args.take_path("--cman", crate::cman::SOCKET),
         lifetime: args
             .value("--lock-seconds")
             .map_or(Ok(LIFETIME), |text| text.parse().map(Duration::from_secs))
@@ -73,9 +72,8 @@ pub fn run(mut args: Args) -> Result<u8> {
         folder,
     };
     args.end()?;
-    let ready = daemon::ready();
-    let started = start(&options, ready);
-    if let Err(error) = started {
+
+    if let Err(error) = start(&options) {
         daemon::report(&format!("[main] crit: {error:#}"));
         daemon::report("[main] notice: exit proxmox configuration filesystem (-1)");
         return Ok(255);
@@ -83,13 +81,19 @@ pub fn run(mut args: Args) -> Result<u8> {
     Ok(0)
 }
 
-fn start(options: &Options, ready: Ready) -> Result<()> {
+fn start(options: &Options) -> Result<()> {
     own_address(options).context("Unable to get local IP address")?;
-    std::fs::create_dir_all(&options.folder).context("making the folder of the database")?;
+    std::fs::create_dir_all(&options.folder).context("making the directory of the database")?;
     let _lock = lock(&options.folder.join(".pmxcfs.lockfile"))?;
+
     let tree = database(options)?;
     let clustered = !options.local && tree.read("cluster.conf").is_some();
-    let secret = clustered.then(|| secret(&options.key)).transpose()?;
+    let secret = if clustered {
+        Some(secret(&options.key)?)
+    } else {
+        None
+    };
+
     let old_copy = std::fs::read(&options.cluster_conf).ok();
     let group = Group::new(
         Config {
@@ -115,20 +119,21 @@ fn start(options: &Options, ready: Ready) -> Result<()> {
             None => group.join(listener, Cman::new(options.cman.clone())),
         }
     }
-    serve(options, &group, ready)
+    serve(options, &group)
 }
 
 fn own_address(options: &Options) -> Result<IpAddr> {
     if let Some(address) = &options.address {
         return address.parse().context("--address");
     }
+
     let found = (options.name.as_str(), 0)
         .to_socket_addrs()
         .context("looking up the own name")?;
-    let fits = |address: &IpAddr| address.is_ipv4() && !address.is_loopback();
+    let is_usable = |address: &IpAddr| address.is_ipv4() && !address.is_loopback();
     found
         .map(|found| found.ip())
-        .find(fits)
+        .find(is_usable)
         .context("the own name has no address but 127.x")
 }
 
@@ -139,7 +144,7 @@ fn lock(path: &Path) -> Result<nix::fcntl::Flock<File>> {
     loop {
         match Flock::lock(file, FlockArg::LockExclusiveNonblock) {
             Ok(lock) => return Ok(lock),
-            Err((back, _)) if Instant::now() < deadline => file = back,
+            Err((unlocked, _)) if Instant::now() < deadline => file = unlocked,
             Err(_) => anyhow::bail!("unable to aquire pmxcfs lock"),
         }
         std::thread::sleep(Duration::from_millis(200));
@@ -156,6 +161,7 @@ fn database(options: &Options) -> Result<Tree> {
             path.display()
         )
     })?;
+
     let tree = if let Some(tree) = loaded {
         tree
     } else {
@@ -168,6 +174,7 @@ fn database(options: &Options) -> Result<Tree> {
         store::save(&path, &tree)?;
         tree
     };
+
     if let Some(id) = tree.duplicate() {
         anyhow::bail!("detected duplicate VMID {id}\nmemdb_open failed");
     }
@@ -176,10 +183,9 @@ fn database(options: &Options) -> Result<Tree> {
 
 /// Puts a file into the root of a database that no daemon has open.
 pub fn import(tree: &mut Tree, name: &str, bytes: Vec<u8>) -> Result<()> {
-    let time = std::time::SystemTime::now().duration_since(std::time::SystemTime::UNIX_EPOCH);
     let stamp = Stamp {
         writer: 0,
-        time: time.map_or(0, |time| time.as_secs()),
+        time: crate::clock::unix_now(),
     };
     for op in [
         Op::Create(name.to_owned()),
@@ -203,9 +209,11 @@ fn secret(path: &Path) -> Result<Secret> {
     Ok(Secret::new(key, "pmxcfs"))
 }
 
-fn serve(options: &Options, group: &Arc<Group>, ready: Ready) -> Result<()> {
+fn serve(options: &Options, group: &Arc<Group>) -> Result<()> {
     let signals = daemon::signals()?;
-    // A killed daemon leaves a dead mount behind, which answers with ENOTCONN (107).
+
+    // A killed daemon leaves a dead mount behind, which answers with ENOTCONN (107). If either
+    // repair fails, mounting fails below and reports it.
     let _ = std::fs::create_dir_all(&options.mount);
     if std::fs::metadata(&options.mount).is_err_and(|error| error.raw_os_error() == Some(107)) {
         let _ = nix::mount::umount2(&options.mount, nix::mount::MntFlags::MNT_DETACH);
@@ -227,19 +235,22 @@ fn serve(options: &Options, group: &Arc<Group>, ready: Ready) -> Result<()> {
     let fs = Fs::new(Arc::clone(group), &options.name);
     let session = fuser::spawn_mount(fs, &options.mount, &mount)
         .with_context(|| format!("fuse_mount error at {}", options.mount.display()))?;
+
     store::replace(
         &options.pid,
         format!("{}\n", std::process::id()).as_bytes(),
         0o644,
     )?;
-    ready.say();
+    daemon::report_ready();
     signals.wait();
 
     // Detached, so that a process with open files there cannot keep the daemon from ending.
     let _ = nix::mount::umount2(&options.mount, nix::mount::MntFlags::MNT_DETACH);
     drop(session);
     group.close();
-    // Last, because the init script takes a daemon without this file for one that has let go of its database.
-    let _ = std::fs::remove_file(&options.pid);
+    // Last, because the init script assumes that the database is closed once this file is gone.
+    if let Err(error) = std::fs::remove_file(&options.pid) {
+        crate::log(&format!("removing {}: {error}", options.pid.display()));
+    }
     Ok(())
 }

@@ -1,16 +1,15 @@
 //! A stand-in for the quorum arithmetic of cman 3.2 (docs/facts.md 16), without clock and network.
 //!
 //! Real corosync in the lab runs votequorum, whose formula differs. The stand-in therefore takes only the
-//! list of members from corosync and does the sums itself, here.
+//! list of members from corosync, and computes the quorum here.
 
 use std::collections::BTreeMap;
 
-/// The votes and the expectation of one member.
+/// The votes and the expected votes of one member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Ballot {
-    /// Its votes.
     pub votes: u32,
-    /// What it believes to be the number of votes of the whole cluster.
+    /// The votes of the whole cluster, as this member believes.
     pub expected: u32,
 }
 
@@ -23,7 +22,7 @@ pub struct Settings {
     pub two_node: bool,
 }
 
-/// The quorum that `expected` votes need while `present` are there.
+/// The votes needed for quorum if `expected` are expected and `present` are present.
 pub const fn needed(expected: u32, present: u32) -> u32 {
     let by_expected = u32::midpoint(expected, 2);
     let by_present = u32::midpoint(present, 2);
@@ -63,7 +62,7 @@ impl Quorum {
         new
     }
 
-    /// Another node has joined: everybody takes over the highest expectation.
+    /// Another node has joined: all members adopt the highest expected votes.
     pub fn join(&mut self, id: u32, ballot: Ballot) {
         self.members.insert(id, ballot);
         let highest = self.expected();
@@ -71,7 +70,7 @@ impl Quorum {
         self.calculate(false, None);
     }
 
-    /// A node is gone, be it dead or shut down: nothing is lowered.
+    /// A node has died or shut down. The quorum is not lowered.
     pub fn die(&mut self, id: u32) {
         self.members.remove(&id);
         self.calculate(false, None);
@@ -84,7 +83,7 @@ impl Quorum {
         self.calculate(true, None);
     }
 
-    /// `cman_tool expected -e`; false where cman answers EINVAL.
+    /// `cman_tool expected -e`. Returns false where cman answers EINVAL.
     pub fn set_expected(&mut self, expected: u32) -> bool {
         if expected == 0 || needed(expected, self.present()) > self.present() {
             return false;
@@ -94,7 +93,7 @@ impl Quorum {
         true
     }
 
-    /// The configuration was read again: its sum lowers the expectation and never raises it.
+    /// cluster.conf was reloaded. Its total can lower the expected votes, but never raises them.
     pub fn reload(&mut self, settings: Settings, votes: &BTreeMap<u32, u32>) {
         self.two_node = settings.two_node;
         for (id, ballot) in &mut self.members {
@@ -109,7 +108,7 @@ impl Quorum {
         self.members.values().map(|ballot| ballot.votes).sum()
     }
 
-    /// The highest expectation of a member.
+    /// The highest expected votes of any member.
     pub fn expected(&self) -> u32 {
         self.members
             .values()
@@ -128,12 +127,11 @@ impl Quorum {
         self.present() >= self.needed
     }
 
-    /// Whether the mode for two nodes is on.
     pub const fn two_node(&self) -> bool {
         self.two_node
     }
 
-    /// What this node tells one that joins.
+    /// The votes that this node reports to one that joins.
     pub fn own(&self) -> Ballot {
         self.members.get(&self.me).copied().unwrap_or(Ballot {
             votes: 1,
@@ -141,7 +139,6 @@ impl Quorum {
         })
     }
 
-    /// The numbers of the members.
     pub fn members(&self) -> impl Iterator<Item = u32> + '_ {
         self.members.keys().copied()
     }

@@ -2,14 +2,16 @@
 
 use super::*;
 
-const PLAIN: fn(u32) -> Settings = |expected| Settings {
-    expected,
-    two_node: false,
-};
+const fn settings(expected: u32) -> Settings {
+    Settings {
+        expected,
+        two_node: false,
+    }
+}
 
 /// A cluster of `count` nodes, all present, as node 1 sees it.
 fn cluster(count: u32) -> Quorum {
-    let mut quorum = Quorum::start(1, 1, PLAIN(count));
+    let mut quorum = Quorum::start(1, 1, settings(count));
     for id in 2..=count {
         quorum.join(
             id,
@@ -102,8 +104,13 @@ fn expected_is_refused_when_it_would_exceed_those_present() {
 #[test]
 fn a_join_raises_it_again() {
     let mut quorum = cluster(5);
-    (2..=5).for_each(|id| quorum.die(id));
-    assert!(!quorum.quorate() && quorum.set_expected(1) && quorum.quorate());
+    for id in 2..=5 {
+        quorum.die(id);
+    }
+    assert!(!quorum.quorate());
+    assert!(quorum.set_expected(1));
+    assert!(quorum.quorate());
+
     quorum.join(
         2,
         Ballot {
@@ -124,16 +131,16 @@ fn delnode_makes_the_survivors_quorum_permanent() {
     quorum.die(3);
     quorum.die(2);
     assert!(quorum.set_expected(1));
-    quorum.reload(PLAIN(1), &BTreeMap::from([(1, 1)]));
+    quorum.reload(settings(1), &BTreeMap::from([(1, 1)]));
     assert_eq!((quorum.expected(), quorum.quorum()), (1, 1));
-    let again = Quorum::start(1, 1, PLAIN(1));
+    let again = Quorum::start(1, 1, settings(1));
     assert!(again.quorate(), "also after a restart");
 }
 
 #[test]
 fn an_added_node_counts_only_once_it_joins() {
     let mut quorum = cluster(1);
-    quorum.reload(PLAIN(2), &BTreeMap::from([(1, 1), (2, 1)]));
+    quorum.reload(settings(2), &BTreeMap::from([(1, 1), (2, 1)]));
     assert_eq!((quorum.expected(), quorum.quorate()), (1, true));
     quorum.join(
         2,
@@ -146,7 +153,7 @@ fn an_added_node_counts_only_once_it_joins() {
     quorum.die(2);
     assert!(!quorum.quorate());
     assert!(
-        !Quorum::start(1, 1, PLAIN(2)).quorate(),
+        !Quorum::start(1, 1, settings(2)).quorate(),
         "a restart expects both"
     );
 }
@@ -176,9 +183,9 @@ fn two_node_lets_each_half_write() {
 
 #[test]
 fn unequal_votes() {
-    let main = Quorum::start(1, 2, PLAIN(3));
+    let main = Quorum::start(1, 2, settings(3));
     assert!(main.quorate(), "2 of 3");
-    assert!(!Quorum::start(2, 1, PLAIN(3)).quorate(), "1 of 3");
+    assert!(!Quorum::start(2, 1, settings(3)).quorate(), "1 of 3");
 }
 
 #[test]

@@ -1,5 +1,6 @@
-//! A stand-in for corosync's messages between the daemons: one request and one answer over TCP, each with an
-//! HMAC by the cluster's authentication key over a number that the server chose for this connection.
+//! A stand-in for corosync's messages between the daemons: one request and one reply over TCP. Each has
+//! an HMAC, keyed by the cluster's key, that also covers a challenge which the server chose for this
+//! connection.
 
 use std::io::{self, Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
@@ -11,18 +12,18 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use sha2::Sha256;
 
-/// Where the members' pmxcfs listen.
+/// The TCP port on which pmxcfs listens for its peers.
 pub const PORT: u16 = 5407;
 
 /// More than the largest database, in base64.
 const LARGEST: usize = 64 << 20;
-/// A peer that says nothing for so long is taken for gone.
+/// A peer that sends nothing for this long counts as unreachable.
 pub const PATIENCE: Duration = Duration::from_secs(3);
 
 type Seal = [u8; 32];
 type Challenge = [u8; 16];
 
-/// The key and the purpose of a port.
+/// The cluster's key, and the protocol it is used for, so that messages of one are invalid in another.
 #[derive(Clone)]
 pub struct Secret {
     key: Arc<Vec<u8>>,
@@ -30,7 +31,6 @@ pub struct Secret {
 }
 
 impl Secret {
-    /// The key's bytes, and what they are used for here.
     pub fn new(key: Vec<u8>, purpose: &'static str) -> Self {
         Self {
             key: Arc::new(key),
@@ -38,11 +38,16 @@ impl Secret {
         }
     }
 
-    fn mac(&self, way: &str, challenge: &Challenge, payload: &[u8]) -> io::Result<Hmac<Sha256>> {
+    fn mac(
+        &self,
+        direction: &str,
+        challenge: &Challenge,
+        payload: &[u8],
+    ) -> io::Result<Hmac<Sha256>> {
         let mac = <Hmac<Sha256> as Mac>::new_from_slice(&self.key).map_err(|_| broken("no key"))?;
         Ok(mac
             .chain_update(self.purpose)
-            .chain_update(way)
+            .chain_update(direction)
             .chain_update(challenge)
             .chain_update(payload))
     }
@@ -50,52 +55,55 @@ impl Secret {
     fn send(
         &self,
         to: &mut TcpStream,
-        way: &str,
+        direction: &str,
         challenge: &Challenge,
         payload: &[u8],
     ) -> io::Result<()> {
-        let seal: Seal = self
-            .mac(way, challenge, payload)?
+        let tag: Seal = self
+            .mac(direction, challenge, payload)?
             .finalize()
             .into_bytes()
             .into();
         let length = u32::try_from(payload.len()).map_err(|_| broken("too long"))?;
-        to.write_all(&[&length.to_be_bytes(), seal.as_slice(), payload].concat())
+        to.write_all(&[&length.to_be_bytes(), tag.as_slice(), payload].concat())
     }
 
     fn receive(
         &self,
         from: &mut TcpStream,
-        way: &str,
+        direction: &str,
         challenge: &Challenge,
     ) -> io::Result<Vec<u8>> {
-        let (mut length, mut seal): ([u8; 4], Seal) = ([0; 4], [0; 32]);
+        let mut length = [0; 4];
+        let mut tag = Seal::default();
         from.read_exact(&mut length)?;
-        from.read_exact(&mut seal)?;
+        from.read_exact(&mut tag)?;
         let length = u32::from_be_bytes(length) as usize;
         if length > LARGEST {
             return Err(broken("too long"));
         }
+
         let mut payload = Vec::new();
         from.take(length as u64).read_to_end(&mut payload)?;
-        let mac = self.mac(way, challenge, &payload)?;
-        mac.verify_slice(&seal)
-            .map_err(|_| broken("a message has a wrong seal"))?;
+        let mac = self.mac(direction, challenge, &payload)?;
+        mac.verify_slice(&tag)
+            .map_err(|_| broken("a message has a wrong HMAC"))?;
         Ok(payload)
     }
 }
 
-/// Asks the daemon at `address`.
+/// Sends a request to the daemon at `address`, and returns its reply.
 pub fn call<T: DeserializeOwned>(
     address: SocketAddr,
     secret: &Secret,
     request: &impl Serialize,
-    patience: Duration,
+    timeout: Duration,
 ) -> io::Result<T> {
     let mut stream = TcpStream::connect_timeout(&address, PATIENCE)?;
-    prepare(&stream, patience)?;
+    prepare(&stream, timeout)?;
     let mut challenge = Challenge::default();
     stream.read_exact(&mut challenge)?;
+
     secret.send(
         &mut stream,
         "ask",
@@ -109,7 +117,7 @@ pub fn call<T: DeserializeOwned>(
     )?)?)
 }
 
-/// Answers requests until the process ends; each in a thread of its own, because one may wait for another.
+/// Serves requests until the process exits, each in its own thread, because one may wait for another.
 pub fn serve<Q: DeserializeOwned, A: Serialize>(
     listener: TcpListener,
     secret: Secret,
@@ -122,7 +130,7 @@ pub fn serve<Q: DeserializeOwned, A: Serialize>(
             let secret = Arc::clone(&secret);
             let answer = Arc::clone(&answer);
             std::thread::spawn(move || {
-                // A peer that breaks off or can't prove itself gets no answer; it asks again if it wants one.
+                // A peer that disconnects or lacks the key gets no reply; it will retry if it wants one.
                 let _ = one(stream, &secret, &*answer);
             });
         }
@@ -138,6 +146,7 @@ fn one<Q: DeserializeOwned, A: Serialize>(
     let mut challenge = Challenge::default();
     getrandom::fill(&mut challenge).map_err(|_| broken("no random numbers"))?;
     stream.write_all(&challenge)?;
+
     let request = serde_json::from_slice(&secret.receive(&mut stream, "ask", &challenge)?)?;
     let reply = answer(stream.peer_addr()?, request);
     secret.send(
@@ -148,9 +157,9 @@ fn one<Q: DeserializeOwned, A: Serialize>(
     )
 }
 
-fn prepare(stream: &TcpStream, patience: Duration) -> io::Result<()> {
+fn prepare(stream: &TcpStream, timeout: Duration) -> io::Result<()> {
     stream.set_nodelay(true)?;
-    stream.set_read_timeout(Some(patience))?;
+    stream.set_read_timeout(Some(timeout))?;
     stream.set_write_timeout(Some(PATIENCE))
 }
 

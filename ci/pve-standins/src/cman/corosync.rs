@@ -1,4 +1,4 @@
-//! Controls real corosync: writes corosync.conf, starts and ends the daemon, and asks it for the members.
+//! Controls real corosync: writes corosync.conf, starts and stops the daemon, and reads its members.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -17,7 +17,6 @@ use crate::db::store;
 const CONF: &str = "/etc/corosync/corosync.conf";
 const PID: &str = "/var/run/corosync.pid";
 const TOKEN: u32 = 10_000;
-/// How long corosync may take to end.
 const END: Duration = Duration::from_secs(30);
 
 /// Where a member's daemons listen.
@@ -27,17 +26,15 @@ pub struct Reach {
     pub pmxcfs: SocketAddr,
 }
 
-/// What finds the members.
+/// The source of the membership: corosync, or a fake in tests.
 pub trait Engine: Send {
-    /// Starts it with a configuration, or gives it a new one while it is `running`.
+    /// Starts the engine with this configuration, or reloads it if it is already `running`.
     fn configure(&mut self, conf: &ClusterConf, running: bool) -> Result<()>;
-    /// The members; `None` if it does not run.
+    /// The members by node id; `None` if the engine is not running.
     fn members(&mut self) -> Option<BTreeMap<u32, Reach>>;
-    /// Ends.
     fn stop(&mut self);
 }
 
-/// The real one.
 #[derive(Default)]
 pub struct Corosync {
     /// By node id, from cluster.conf: corosync keeps printing an id's first address, even if another node has
@@ -50,20 +47,22 @@ impl Engine for Corosync {
         std::fs::create_dir_all("/etc/corosync").context("making /etc/corosync")?;
         std::fs::create_dir_all("/var/log/cluster").context("making /var/log/cluster")?;
         store::replace(Path::new(CONF), text(conf)?.as_bytes(), 0o644)?;
-        let words: &[&str] = if running {
+
+        let argv: &[&str] = if running {
             &["corosync-cfgtool", "-R"]
         } else {
             &["corosync"]
         };
-        let mut command = Command::new(words[0]);
+        let mut command = Command::new(argv[0]);
         command
-            .args(&words[1..])
+            .args(&argv[1..])
             .stdin(Stdio::null())
             .stdout(Stdio::null());
         let status = command
             .status()
-            .with_context(|| format!("running {}", words[0]))?;
-        anyhow::ensure!(status.success(), "{}: {status}", words.join(" "));
+            .with_context(|| format!("running {}", argv[0]))?;
+        anyhow::ensure!(status.success(), "{}: {status}", argv.join(" "));
+
         let address = |node: &Node| Some((node.id, node.address.as_ref()?.parse().ok()?));
         self.addresses = conf.nodes.iter().filter_map(address).collect();
         Ok(())
@@ -74,23 +73,28 @@ impl Engine for Corosync {
             .arg("runtime.members.")
             .output()
             .ok()?;
-        output
-            .status
-            .success()
-            .then(|| members(&String::from_utf8_lossy(&output.stdout), &self.addresses))
+        if !output.status.success() {
+            return None;
+        }
+        Some(members(
+            &String::from_utf8_lossy(&output.stdout),
+            &self.addresses,
+        ))
     }
 
     fn stop(&mut self) {
         let pid = std::fs::read_to_string(PID).unwrap_or_default();
         let process = Path::new("/proc").join(pid.trim());
-        // It is asked to leave; if it does not run there is nothing to do.
-        let asked = Command::new("corosync-cfgtool")
+
+        // Ask corosync to halt. If it is not running, there is nothing to wait for.
+        let halt = Command::new("corosync-cfgtool")
             .arg("-H")
             .stdout(Stdio::null())
             .status();
+
         let deadline = Instant::now() + END;
-        // corosync answers at once, but runs on for a moment in which no other one can start.
-        while asked.is_ok() && !pid.is_empty() && process.exists() && Instant::now() < deadline {
+        // corosync answers at once but takes a moment to exit, and no other one can start until then.
+        while halt.is_ok() && !pid.is_empty() && process.exists() && Instant::now() < deadline {
             std::thread::sleep(Duration::from_millis(50));
         }
     }
@@ -111,25 +115,26 @@ fn members(text: &str, addresses: &BTreeMap<u32, IpAddr>) -> BTreeMap<u32, Reach
             .parse::<u32>()
             .ok()
     };
-    let mut found = BTreeMap::new();
+
+    let mut joined = BTreeMap::new();
     for id in text.lines().filter_map(id) {
         let Some("joined") = value(id, "status") else {
             continue;
         };
-        let printed = || {
+        let printed_address = || {
             value(id, "ip")
                 .and_then(|text| text.split("ip(").nth(1)?.split(')').next()?.parse().ok())
         };
-        if let Some(ip) = addresses.get(&id).copied().or_else(printed) {
+        if let Some(ip) = addresses.get(&id).copied().or_else(printed_address) {
             let cman = SocketAddr::new(ip, PORT);
             let pmxcfs = SocketAddr::new(ip, crate::wire::PORT);
-            found.insert(id, Reach { cman, pmxcfs });
+            joined.insert(id, Reach { cman, pmxcfs });
         }
     }
-    found
+    joined
 }
 
-/// corosync.conf for today's corosync. Its own quorum is only for people to look at; cman's rules decide.
+/// corosync.conf for today's corosync. Its votequorum is only informative; cman's rules decide.
 fn text(conf: &ClusterConf) -> Result<String> {
     let name = &conf.name;
     let version = conf.version;
@@ -139,6 +144,7 @@ fn text(conf: &ClusterConf) -> Result<String> {
          config_version: {version}\n    transport: knet\n    token: {token}\n    crypto_cipher: aes256\n    \
          crypto_hash: sha256\n    keyfile: {KEY}\n}}\nnodelist {{\n"
     );
+
     for node in &conf.nodes {
         let Some(address) = &node.address else {
             anyhow::bail!(
@@ -155,6 +161,7 @@ fn text(conf: &ClusterConf) -> Result<String> {
              ring0_addr: {address}\n    }}\n"
         );
     }
+
     text.push_str(
         "}\nquorum {\n    provider: corosync_votequorum\n}\nlogging {\n    to_syslog: yes\n    ",
     );
@@ -164,7 +171,7 @@ fn text(conf: &ClusterConf) -> Result<String> {
     Ok(text)
 }
 
-/// A fake for tests: a file with members as JSON. Without the file, corosync has ended.
+/// A fake for tests: a file with the members as JSON. Without the file, corosync has exited.
 pub struct FakeEngine(pub PathBuf);
 
 impl Engine for FakeEngine {

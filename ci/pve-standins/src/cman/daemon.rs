@@ -1,5 +1,5 @@
-//! The daemon of the stand-in for cman. It counts the votes of corosync's members by cman's rules, answers
-//! the programs of this node, and ends when corosync does.
+//! The daemon of the stand-in for cman. It counts the votes of corosync's members by cman's rules,
+//! answers local clients, and exits when corosync does.
 
 use std::io::{BufRead, BufReader, Write};
 use std::net::{SocketAddr, TcpListener};
@@ -18,9 +18,9 @@ use crate::clusterconf::{ClusterConf, KEY};
 use crate::daemon;
 use crate::wire::Secret;
 
-/// Where the members' cman listen.
+/// The TCP port on which cman listens for its peers.
 pub const PORT: u16 = 5408;
-/// How long corosync may take to answer.
+/// How long corosync may take to list this node as a member.
 const START: Duration = Duration::from_mins(1);
 
 /// Runs the daemon, in the background unless `-f`. The long options are for tests.
@@ -28,12 +28,10 @@ pub fn run(mut args: Args) -> Result<u8> {
     if !args.flag("-f") {
         return daemon::background(&args, "-f");
     }
-    let path = |value: Option<String>, default: &str| {
-        PathBuf::from(value.unwrap_or_else(|| default.to_owned()))
-    };
-    let conf = path(args.value("--conf"), CONF);
-    let key = path(args.value("--key"), KEY);
-    let socket = path(args.value("--socket"), SOCKET);
+
+    let conf = args.take_path("--conf", CONF);
+    let key = args.take_path("--key", KEY);
+    let socket = args.take_path("--socket", SOCKET);
     let name = args.value("--name").unwrap_or_else(crate::node_name);
     let listen = args
         .value("--listen")
@@ -41,22 +39,24 @@ pub fn run(mut args: Args) -> Result<u8> {
             text.parse()
         });
     let listen = listen.context("--listen")?;
-    let (engine, pause): (Box<dyn Engine>, _) = match args.value("--fake") {
+    let (engine, poll_ms): (Box<dyn Engine>, _) = match args.value("--fake") {
         Some(file) => (Box::new(FakeEngine(file.into())), 20),
         None => (Box::new(Corosync::default()), 500),
     };
     args.end()?;
-    let done = serve(
+
+    let result = serve(
         conf,
         &key,
         &socket,
         &name,
         listen,
         engine,
-        Duration::from_millis(pause),
+        Duration::from_millis(poll_ms),
     );
+    // The socket is missing if the daemon failed before binding it.
     let _ = std::fs::remove_file(&socket);
-    match done {
+    match result {
         Ok(()) => Ok(0),
         Err(error) => {
             daemon::report(&format!("{error:#}"));
@@ -66,16 +66,16 @@ pub fn run(mut args: Args) -> Result<u8> {
 }
 
 fn serve(
-    path: PathBuf,
+    conf_path: PathBuf,
     key: &Path,
     socket: &Path,
     name: &str,
     listen: SocketAddr,
     mut engine: Box<dyn Engine>,
-    pause: Duration,
+    poll_interval: Duration,
 ) -> Result<()> {
-    let text =
-        std::fs::read_to_string(&path).with_context(|| format!("reading {}", path.display()))?;
+    let text = std::fs::read_to_string(&conf_path)
+        .with_context(|| format!("reading {}", conf_path.display()))?;
     let conf = ClusterConf::parse(&text)?;
     if let Some(refusal) = conf.refusal() {
         anyhow::bail!("{refusal}");
@@ -84,11 +84,14 @@ fn serve(
         .node(name)
         .with_context(|| format!("Unable to find node name {name} in cluster.conf"))?;
     let node = node.clone();
+
     let key = std::fs::read(key).with_context(|| format!("reading {}", key.display()))?;
     let listener = TcpListener::bind(listen).with_context(|| format!("listening at {listen}"))?;
+    // An earlier daemon may have left its socket behind.
     let _ = std::fs::remove_file(socket);
-    let programs =
+    let client_listener =
         UnixListener::bind(socket).with_context(|| format!("listening at {}", socket.display()))?;
+
     engine.configure(&conf, false)?;
     let deadline = Instant::now() + START;
     let members = loop {
@@ -102,31 +105,35 @@ fn serve(
             Instant::now() < deadline,
             "corosync did not answer within {START:?}"
         );
-        std::thread::sleep(pause);
+        std::thread::sleep(poll_interval);
     };
-    let cman = Arc::new(Cman::new(conf, path, node, Secret::new(key, "cman")));
+
+    let cman = Arc::new(Cman::new(conf, conf_path, node, Secret::new(key, "cman")));
     cman.listen(listener);
     cman.count(&members);
-    let answering = Arc::clone(&cman);
+
+    let for_clients = Arc::clone(&cman);
     std::thread::spawn(move || {
-        for stream in programs.incoming().filter_map(Result::ok) {
-            let cman = Arc::clone(&answering);
+        for stream in client_listener.incoming().filter_map(Result::ok) {
+            let cman = Arc::clone(&for_clients);
             std::thread::spawn(move || {
-                // A program that goes away needs no answer.
+                // A client that has disconnected needs no reply.
                 let _ = one(&cman, &stream);
             });
         }
     });
-    daemon::ready().say();
+
+    daemon::report_ready();
     let signals = daemon::signals()?;
-    let ending = Arc::clone(&cman);
+    let for_signals = Arc::clone(&cman);
     std::thread::spawn(move || {
         signals.wait();
-        ending.leave();
+        for_signals.leave();
     });
-    let end = cman.follow(engine.as_mut(), pause);
+
+    let result = cman.follow(engine.as_mut(), poll_interval);
     engine.stop();
-    end
+    result
 }
 
 fn one(cman: &Cman, mut stream: &UnixStream) -> std::io::Result<()> {
@@ -138,9 +145,11 @@ fn one(cman: &Cman, mut stream: &UnixStream) -> std::io::Result<()> {
         Question::Expected(votes) if cman.expected(votes) => Answer::Fine,
         Question::Expected(_) => Answer::Invalid,
         Question::Leave(remove) => {
-            cman.announce(remove);
+            if remove {
+                cman.announce();
+            }
             writeln!(stream, "{}", serde_json::to_string(&Answer::Fine)?)?;
-            // The process ends now, so the answer comes first.
+            // The process is about to exit, so the reply was sent first.
             cman.leave();
             return Ok(());
         }
@@ -152,13 +161,14 @@ fn one(cman: &Cman, mut stream: &UnixStream) -> std::io::Result<()> {
     writeln!(stream, "{}", serde_json::to_string(&answer)?)
 }
 
+/// Sends the view, and then each change of it, until the client disconnects.
 fn watch(cman: &Cman, mut stream: &UnixStream) -> std::io::Result<()> {
-    let mut told = None;
+    let mut last_sent = None;
     loop {
         let view = cman.view();
-        if told.as_ref() != Some(&view) {
+        if last_sent.as_ref() != Some(&view) {
             writeln!(stream, "{}", serde_json::to_string(&view)?)?;
-            told = Some(view);
+            last_sent = Some(view);
         }
         cman.wait(Duration::from_secs(1));
     }

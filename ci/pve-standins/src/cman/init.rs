@@ -17,7 +17,7 @@ pub fn run(mut args: Args) -> u8 {
     let command = args.next().unwrap_or_default();
     let remove = args.flag("remove");
     match command.as_str() {
-        // Without cluster.conf there is nothing to do, and nobody is told.
+        // Without cluster.conf the real script does nothing and prints nothing.
         "start" | "stop" | "restart" if !host.path(super::CONF).exists() => 0,
         "start" => start(&host),
         "stop" => stop(&host, remove),
@@ -26,16 +26,13 @@ pub fn run(mut args: Args) -> u8 {
             start(&host)
         }
         "status" => {
-            let runs = running(&host);
-            println!(
-                "{}",
-                if runs {
-                    "cluster is running."
-                } else {
-                    "cluster is not running."
-                }
-            );
-            u8::from(!runs)
+            if running(&host) {
+                println!("cluster is running.");
+                0
+            } else {
+                println!("cluster is not running.");
+                1
+            }
         }
         _ => {
             eprintln!("Usage: cman {{start|stop|restart|status}}");
@@ -51,69 +48,83 @@ fn running(host: &Host) -> bool {
 /// Runs a step and prints its line; returns whether it succeeded.
 fn step(name: &str, work: impl FnOnce() -> Result<()>) -> bool {
     print!("   {name}... ");
-    let done = work();
-    if let Err(error) = &done {
+    let result = work();
+    if let Err(error) = &result {
         println!("{error:#}");
     }
-    println!("{}", if done.is_ok() { "[  OK  ]" } else { "[FAILED]" });
-    done.is_ok()
+    println!(
+        "{}",
+        if result.is_ok() {
+            "[  OK  ]"
+        } else {
+            "[FAILED]"
+        }
+    );
+    result.is_ok()
+}
+
+/// A number of seconds from the defaults file.
+fn configured_seconds(host: &Host, name: &str) -> Option<u64> {
+    let text = std::fs::read_to_string(host.path(DEFAULTS)).ok()?;
+    let value = text
+        .lines()
+        .find_map(|line| line.trim().strip_prefix(name)?.strip_prefix('='))?;
+    value.trim_matches('"').parse().ok()
+}
+
+fn require_enabled_at_boot() -> Result<()> {
+    let is_booting = std::env::var_os("PREVLEVEL").is_some_and(|level| level == "N");
+    let kernel_args = std::fs::read_to_string("/proc/cmdline").unwrap_or_default();
+    let is_disabled = is_booting && kernel_args.split_whitespace().any(|arg| arg == "nocluster");
+    anyhow::ensure!(!is_disabled, "Cluster has been disabled at boot");
+    Ok(())
+}
+
+fn require_no_network_manager(host: &Host) -> Result<()> {
+    let is_installed = host.path("/usr/sbin/NetworkManager").exists();
+    anyhow::ensure!(
+        !is_installed,
+        "Network Manager is installed and would disturb the cluster"
+    );
+    Ok(())
 }
 
 fn start(host: &Host) -> u8 {
     println!("Starting cluster: ");
-    let default = |name: &str, seconds: u64| {
-        let text = std::fs::read_to_string(host.path(DEFAULTS)).unwrap_or_default();
-        let value = text
-            .lines()
-            .find_map(|line| line.trim().strip_prefix(name)?.strip_prefix('='));
-        value
-            .and_then(|value| value.trim_matches('"').parse().ok())
-            .unwrap_or(seconds)
-    };
-    let quorum = default("CMAN_QUORUM_TIMEOUT", 45);
-    let disabled = || {
-        let booting = std::env::var_os("PREVLEVEL").is_some_and(|level| level == "N");
-        let words = std::fs::read_to_string("/proc/cmdline").unwrap_or_default();
-        let disabled = booting && words.split_whitespace().any(|word| word == "nocluster");
-        anyhow::ensure!(!disabled, "Cluster has been disabled at boot");
-        Ok(())
-    };
-    let manager = || {
-        let there = host.path("/usr/sbin/NetworkManager").exists();
-        anyhow::ensure!(
-            !there,
-            "Network Manager is installed and would disturb the cluster"
-        );
-        Ok(())
-    };
-    // The steps that are `fine` do nothing here: the lab's kernel has no DLM, and nobody fences.
-    let fine = || Ok(());
-    let done = step("Checking if cluster has been disabled at boot", disabled)
-        && step("Checking Network Manager", manager)
-        && step("Global setup", fine)
-        && step("Loading kernel modules", fine)
-        && step("Mounting configfs", fine)
+    let quorum_timeout = configured_seconds(host, "CMAN_QUORUM_TIMEOUT").unwrap_or(45);
+
+    // Most steps do nothing here: the lab's kernel has no DLM, and there is no fenced.
+    let no_op = || Ok(());
+    let succeeded = step(
+        "Checking if cluster has been disabled at boot",
+        require_enabled_at_boot,
+    ) && step("Checking Network Manager", || {
+        require_no_network_manager(host)
+    }) && step("Global setup", no_op)
+        && step("Loading kernel modules", no_op)
+        && step("Mounting configfs", no_op)
         && step("Starting cman", || join(host))
-        && step("Waiting for quorum", || wait(host, quorum))
-        && step("Starting fenced", fine)
-        && step("Starting dlm_controld", fine)
-        && step("Tuning DLM kernel config", fine)
-        && step("Unfencing self", fine);
-    u8::from(!done)
+        && step("Waiting for quorum", || wait(host, quorum_timeout))
+        && step("Starting fenced", no_op)
+        && step("Starting dlm_controld", no_op)
+        && step("Tuning DLM kernel config", no_op)
+        && step("Unfencing self", no_op);
+    u8::from(!succeeded)
 }
 
 fn join(host: &Host) -> Result<()> {
     if running(host) {
         return Ok(());
     }
+
     let output = host
         .command("cman_tool")
         .arg("join")
         .stdin(Stdio::null())
         .output()
         .context("running cman_tool")?;
-    let said = String::from_utf8_lossy(&output.stderr);
-    anyhow::ensure!(output.status.success(), "{}", said.trim());
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    anyhow::ensure!(output.status.success(), "{}", stderr.trim());
     Ok(())
 }
 
@@ -149,15 +160,17 @@ fn stop(host: &Host, remove: bool) -> u8 {
         }
         anyhow::bail!("Timed-out waiting for cman to stop")
     };
-    let fine = || Ok(());
-    if !(step("Stopping dlm_controld", fine)
-        && step("Stopping fenced", fine)
+
+    let no_op = || Ok(());
+    if !(step("Stopping dlm_controld", no_op)
+        && step("Stopping fenced", no_op)
         && step("Stopping cman", leave))
     {
         return 1;
     }
+
     if was_running {
         println!("   Waiting for corosync to shutdown:.[  OK  ]");
     }
-    u8::from(!(step("Unloading kernel modules", fine) && step("Unmounting configfs", fine)))
+    u8::from(!(step("Unloading kernel modules", no_op) && step("Unmounting configfs", no_op)))
 }

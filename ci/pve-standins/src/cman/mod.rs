@@ -14,36 +14,32 @@ use std::path::Path;
 pub use init::run as init;
 use serde::{Deserialize, Serialize};
 
-/// Where cman answers the other programs of this node.
+/// The socket on which cman answers local clients.
 pub const SOCKET: &str = "/var/run/cman_standin.sock";
-/// Where the copy of cluster.conf is.
+/// cman's copy of cluster.conf, which pmxcfs writes.
 pub const CONF: &str = "/etc/cluster/cluster.conf";
 
-/// What a program of this node may ask.
+/// A request from a local client.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Question {
-    /// All that is known.
     Status,
     /// A line for each change, for pmxcfs.
     Watch,
     /// `cman_tool expected -e`.
     Expected(u32),
-    /// `cman_tool leave`, and whether the others shall lower the quorum.
+    /// `cman_tool leave`, and whether the other members should lower the quorum.
     Leave(bool),
-    /// `cman_tool version -r`: look at cluster.conf now.
+    /// `cman_tool version -r`: reload cluster.conf now.
     Reread,
 }
 
-/// The answer.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Answer {
-    /// As asked.
     Fine,
     /// EINVAL.
     Invalid,
-    /// All that is known.
     Status(Box<Status>),
 }
 
@@ -79,10 +75,10 @@ pub struct NodeStatus {
     pub joined: u64,
 }
 
-/// Asks this node's cman.
-pub fn ask(socket: &Path, question: &Question) -> io::Result<Answer> {
+/// Sends a request to this node's cman and reads the reply.
+pub fn ask(socket: &Path, request: &Question) -> io::Result<Answer> {
     let mut stream = UnixStream::connect(socket)?;
-    writeln!(stream, "{}", serde_json::to_string(question)?)?;
+    writeln!(stream, "{}", serde_json::to_string(request)?)?;
     let mut line = String::new();
     BufReader::new(stream).read_line(&mut line)?;
     Ok(serde_json::from_str(&line)?)

@@ -1,5 +1,6 @@
-//! What the members' stand-ins for cman tell each other: votes and expectations when they meet, what a person
-//! sets, and a leave with `remove`. A node counts as a member once its answer has proved that it has the key.
+//! The protocol between the stand-ins for cman: votes and expected votes when two nodes meet,
+//! `cman_tool expected`, and `leave remove`. A node counts as a member once its reply has proved
+//! that it has the cluster's key.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::TcpListener;
@@ -12,6 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use super::corosync::{Engine, Reach};
 use super::{NodeStatus, Status};
+use crate::clock;
 use crate::clusterconf::{ClusterConf, Node};
 use crate::group::view::View;
 use crate::quorum::{Ballot, Quorum};
@@ -38,10 +40,12 @@ struct State {
     conf: ClusterConf,
     quorum: Quorum,
     reach: BTreeMap<u32, Reach>,
+    /// By node id: the generation in which the node joined, and the time.
     joined: BTreeMap<u32, (u64, u64)>,
     /// Nodes that left with `remove`, until corosync no longer sees them.
     removed: BTreeSet<u32>,
     generation: u64,
+    /// The highest `config_version` that any member has reported.
     newest: u32,
     leaving: bool,
 }
@@ -55,12 +59,6 @@ pub struct Cman {
     changed: Condvar,
 }
 
-fn now() -> u64 {
-    SystemTime::now()
-        .duration_since(SystemTime::UNIX_EPOCH)
-        .map_or(0, |time| time.as_secs())
-}
-
 impl Cman {
     pub fn new(conf: ClusterConf, path: PathBuf, node: Node, secret: Secret) -> Self {
         let state = State {
@@ -68,7 +66,7 @@ impl Cman {
             newest: conf.version,
             conf,
             reach: BTreeMap::new(),
-            joined: BTreeMap::from([(node.id, (1, now()))]),
+            joined: BTreeMap::from([(node.id, (1, clock::unix_now()))]),
             removed: BTreeSet::new(),
             generation: 1,
             leaving: false,
@@ -88,14 +86,14 @@ impl Cman {
 
     pub fn listen(self: &Arc<Self>, listener: TcpListener) {
         let cman = Arc::clone(self);
-        wire::serve(listener, self.secret.clone(), move |_, word: Word| {
-            cman.hear(&word)
+        wire::serve(listener, self.secret.clone(), move |_, message: Word| {
+            cman.hear(&message)
         });
     }
 
-    fn hear(&self, word: &Word) -> Hello {
+    fn hear(&self, message: &Word) -> Hello {
         let mut state = self.lock();
-        match word {
+        match message {
             Word::Hello => {}
             Word::Expected(votes) => _ = state.quorum.set_expected(*votes),
             Word::Removed(id) => {
@@ -103,6 +101,7 @@ impl Cman {
                 state.quorum.leave_removed(*id);
             }
         }
+
         let Ballot { votes, expected } = state.quorum.own();
         let hello = Hello {
             votes,
@@ -114,24 +113,25 @@ impl Cman {
         hello
     }
 
-    fn tell(&self, word: &Word) {
-        let (reach, members) = {
+    fn tell(&self, message: &Word) {
+        let (addresses, members) = {
             let state = self.lock();
             (
                 state.reach.clone(),
                 state.quorum.members().collect::<Vec<_>>(),
             )
         };
-        for (_, reach) in reach
-            .iter()
-            .filter(|(id, _)| **id != self.node.id && members.contains(id))
-        {
+
+        for (id, addresses) in &addresses {
+            if *id == self.node.id || !members.contains(id) {
+                continue;
+            }
             // A member that can't be reached is about to leave the membership.
-            let _ = wire::call::<Hello>(reach.cman, &self.secret, word, PATIENCE);
+            let _ = wire::call::<Hello>(addresses.cman, &self.secret, message, PATIENCE);
         }
     }
 
-    /// `cman_tool expected`; false for EINVAL.
+    /// Sets the expected votes on all members. Returns false where cman answers EINVAL.
     pub fn expected(&self, votes: u32) -> bool {
         let accepted = self.lock().quorum.set_expected(votes);
         if accepted {
@@ -141,30 +141,30 @@ impl Cman {
         accepted
     }
 
-    /// Tells the others to lower the quorum when this node leaves.
-    pub fn announce(&self, remove: bool) {
-        if remove {
-            self.tell(&Word::Removed(self.node.id));
-        }
+    /// Tells the other members to lower the quorum, because this node leaves with `remove`.
+    pub fn announce(&self) {
+        self.tell(&Word::Removed(self.node.id));
     }
 
-    /// Ends the daemon.
+    /// Makes the daemon exit.
     pub fn leave(&self) {
         self.lock().leaving = true;
         self.changed.notify_all();
     }
 
-    /// Reads cluster.conf again if it is newer. The vendor's cman only does so on `cman_tool version -r`;
-    /// this one also looks by itself.
+    /// Reloads cluster.conf if it is newer. The real cman does so only on `cman_tool version -r`;
+    /// the stand-in also polls the file.
     pub fn reread(&self) {
         let text = std::fs::read_to_string(&self.path).unwrap_or_default();
         let Ok(conf) = ClusterConf::parse(&text) else {
             return;
         };
+
         let mut state = self.lock();
         if conf.version <= state.conf.version || conf.refusal().is_some() {
             return;
         }
+
         state.quorum.reload(conf.settings(), &conf.votes());
         state.conf = conf;
         state.generation += 1;
@@ -172,35 +172,41 @@ impl Cman {
         self.changed.notify_all();
     }
 
-    /// Follows corosync until it ends, or this node leaves.
-    pub fn follow(&self, engine: &mut dyn Engine, pause: Duration) -> Result<()> {
-        let mut old_since = None;
-        let mut told = self.lock().conf.version;
+    /// Polls corosync until it exits or this node leaves.
+    pub fn follow(&self, engine: &mut dyn Engine, poll_interval: Duration) -> Result<()> {
+        let mut outdated_since = None;
+        let mut configured_version = self.lock().conf.version;
         while !self.lock().leaving {
             let Some(members) = engine.members() else {
                 anyhow::bail!("corosync has ended")
             };
             self.count(&members);
             self.reread();
+
             let (conf, newest) = {
                 let state = self.lock();
                 (state.conf.clone(), state.newest)
             };
-            if conf.version != told {
+            if conf.version != configured_version {
                 engine.configure(&conf, true)?;
-                told = conf.version;
+                configured_version = conf.version;
             }
+
             if newest <= conf.version {
-                old_since = None;
-            } else if old_since.get_or_insert_with(Instant::now).elapsed() > OLD_CONF {
-                anyhow::bail!("Failed to get an up-to-date config file, will not start");
+                outdated_since = None;
+            } else {
+                let since = *outdated_since.get_or_insert_with(Instant::now);
+                if since.elapsed() > OLD_CONF {
+                    anyhow::bail!("Failed to get an up-to-date config file, will not start");
+                }
             }
-            self.wait(pause);
+
+            self.wait(poll_interval);
         }
         Ok(())
     }
 
-    /// Brings the votes in line with corosync's members.
+    /// Drops the members that corosync no longer sees, and asks new ones for their votes.
     pub fn count(&self, members: &BTreeMap<u32, Reach>) {
         let known: BTreeSet<u32> = {
             let mut state = self.lock();
@@ -216,11 +222,14 @@ impl Cman {
             }
             known.union(&state.removed).copied().collect()
         };
-        for (id, reach) in members.iter().filter(|(id, _)| !known.contains(id)) {
-            let Ok(hello) = wire::call::<Hello>(reach.cman, &self.secret, &Word::Hello, PATIENCE)
+
+        for (id, addresses) in members.iter().filter(|(id, _)| !known.contains(id)) {
+            let Ok(hello) =
+                wire::call::<Hello>(addresses.cman, &self.secret, &Word::Hello, PATIENCE)
             else {
                 continue;
             };
+
             let mut state = self.lock();
             state.quorum.join(
                 *id,
@@ -232,12 +241,12 @@ impl Cman {
             state.newest = state.newest.max(hello.version);
             state.generation += 1;
             let generation = state.generation;
-            state.joined.insert(*id, (generation, now()));
+            state.joined.insert(*id, (generation, clock::unix_now()));
         }
         self.changed.notify_all();
     }
 
-    /// Waits for a change, but not long.
+    /// Waits for a change, for at most `limit`.
     pub fn wait(&self, limit: Duration) {
         let state = self.lock();
         drop(self.changed.wait_timeout(state, limit));
@@ -273,6 +282,7 @@ impl Cman {
                 joined,
             }
         };
+
         let mut nodes: Vec<NodeStatus> = state.conf.nodes.iter().map(node).collect();
         // A deleted node that came back has a vote, but no name in cluster.conf.
         for id in members
@@ -288,6 +298,7 @@ impl Cman {
             }));
         }
         nodes.sort_by_key(|node| node.id);
+
         Status {
             config_version: state.conf.version,
             cluster: state.conf.name.clone(),
@@ -305,7 +316,7 @@ impl Cman {
             address: state
                 .reach
                 .get(&self.node.id)
-                .map_or_else(String::new, |reach| reach.cman.ip().to_string()),
+                .map_or_else(String::new, |addresses| addresses.cman.ip().to_string()),
             nodes,
         }
     }

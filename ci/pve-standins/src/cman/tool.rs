@@ -1,7 +1,7 @@
 //! A stand-in for `cman_tool` (docs/facts.md 16).
 
 use std::fmt::Write as _;
-use std::path::PathBuf;
+use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
@@ -9,50 +9,37 @@ use anyhow::Result;
 use super::{Answer, Question, SOCKET, Status, ask, daemon};
 use crate::args::Args;
 
-/// Version of the interface that cman 3.2 tells.
+/// The interface version that cman 3.2 reports.
 const VERSION: &str = "6.2.0";
 
-/// Runs one command.
 pub fn run(mut args: Args) -> Result<u8> {
     // For tests.
-    let socket = args
-        .value("--socket")
-        .map_or_else(|| PathBuf::from(SOCKET), PathBuf::from);
+    let socket = args.take_path("--socket", SOCKET);
     let Some(command) = args.next() else {
         return Ok(usage());
     };
-    let question = |question: &Question| -> Result<Option<Answer>> {
-        let answer = ask(&socket, question);
-        if answer.is_err() {
-            eprintln!("cman_tool: Cannot open connection to cman, is it running ?");
-        }
-        Ok(answer.ok())
-    };
-    let status = || -> Result<Option<Status>> {
-        Ok(match question(&Question::Status)? {
-            Some(Answer::Status(status)) => Some(*status),
-            _ => None,
-        })
-    };
+
     match command.as_str() {
-        "status" => Ok(shown(status()?.map(|status| status_text(&status)))),
-        "nodes" => Ok(shown(status()?.map(|status| nodes_text(&status)))),
+        "status" => Ok(print_status(&socket, status_text)),
+        "nodes" => Ok(print_status(&socket, nodes_text)),
         "wait" => {
-            let quorum = args.flag("-q");
+            let needs_quorum = args.flag("-q");
             let limit = args
                 .value("-t")
                 .and_then(|text| text.parse().ok())
                 .map(Duration::from_secs);
-            wait(quorum, limit, || match ask(&socket, &Question::Status) {
-                Ok(Answer::Status(status)) => Some(status.quorate),
-                _ => None,
+            wait(needs_quorum, limit, || {
+                match ask(&socket, &Question::Status) {
+                    Ok(Answer::Status(status)) => Some(status.quorate),
+                    _ => None,
+                }
             })
         }
         "expected" => {
             let Some(votes) = args.value("-e").and_then(|text| text.parse().ok()) else {
                 return Ok(usage());
             };
-            Ok(match question(&Question::Expected(votes))? {
+            Ok(match send_or_report(&socket, &Question::Expected(votes)) {
                 Some(Answer::Fine) => 0,
                 Some(_) => {
                     eprintln!("cman_tool: can't set expected votes: Invalid argument");
@@ -63,18 +50,20 @@ pub fn run(mut args: Args) -> Result<u8> {
         }
         "leave" => {
             let remove = args.flag("remove");
-            Ok(u8::from(question(&Question::Leave(remove))?.is_none()))
+            Ok(u8::from(
+                send_or_report(&socket, &Question::Leave(remove)).is_none(),
+            ))
         }
         "version" => {
-            let text = || {
-                status().map(|status| {
-                    status.map(|status| format!("{VERSION} config {}\n", status.config_version))
-                })
-            };
-            if args.value("-r").is_some() || args.flag("-r") {
-                return Ok(u8::from(question(&Question::Reread)?.is_none()));
+            let should_reload = args.value("-r").is_some() || args.flag("-r");
+            if should_reload {
+                return Ok(u8::from(
+                    send_or_report(&socket, &Question::Reread).is_none(),
+                ));
             }
-            Ok(shown(text()?))
+            Ok(print_status(&socket, |status| {
+                format!("{VERSION} config {}\n", status.config_version)
+            }))
         }
         "join" => daemon::run(Args {
             program: "cmand".to_owned(),
@@ -89,16 +78,34 @@ fn usage() -> u8 {
     1
 }
 
-fn shown(text: Option<String>) -> u8 {
-    text.map(|text| print!("{text}")).map_or(1, |()| 0)
+/// Sends a request, and prints the real tool's error if cman does not answer.
+fn send_or_report(socket: &Path, request: &Question) -> Option<Answer> {
+    let reply = ask(socket, request);
+    if reply.is_err() {
+        eprintln!("cman_tool: Cannot open connection to cman, is it running ?");
+    }
+    reply.ok()
 }
 
-/// Waits until cman is there, and quorate if wanted; 2 when the time is up.
-fn wait(quorum: bool, limit: Option<Duration>, quorate: impl Fn() -> Option<bool>) -> Result<u8> {
+/// Prints cman's status in the given format, and returns the exit code.
+fn print_status(socket: &Path, render: impl FnOnce(&Status) -> String) -> u8 {
+    let Some(Answer::Status(status)) = send_or_report(socket, &Question::Status) else {
+        return 1;
+    };
+    print!("{}", render(&status));
+    0
+}
+
+/// Waits until cman runs, and has quorum if that is needed. The exit code is 2 on a timeout.
+fn wait(
+    needs_quorum: bool,
+    limit: Option<Duration>,
+    quorate: impl Fn() -> Option<bool>,
+) -> Result<u8> {
     let start = Instant::now();
     loop {
         match quorate() {
-            Some(quorate) if quorate || !quorum => return Ok(0),
+            Some(quorate) if quorate || !needs_quorum => return Ok(0),
             None if limit.is_none() => {
                 eprintln!("cman_tool: Cannot open connection to cman, is it running ?");
                 return Ok(1);
@@ -125,6 +132,7 @@ fn status_text(status: &Status) -> String {
     let high = status.cluster_id >> 8;
     let low = status.cluster_id % 255;
     let members = status.nodes.iter().filter(|node| node.member).count();
+
     let lines = [
         ("Version", VERSION.to_owned()),
         ("Config Version", status.config_version.to_string()),
@@ -146,6 +154,7 @@ fn status_text(status: &Status) -> String {
         ("Multicast addresses", format!("239.192.{high}.{low} ")),
         ("Node addresses", format!("{} ", status.address)),
     ];
+
     lines.iter().fold(String::new(), |mut text, (key, value)| {
         let _ = writeln!(text, "{key}: {value}");
         text
@@ -170,7 +179,7 @@ fn nodes_text(status: &Status) -> String {
     text
 }
 
-/// Seconds since 1970 as a date of the universal time; the vendor's shows local time.
+/// Formats seconds since 1970 in UTC; the real tool shows local time.
 fn date(seconds: u64) -> String {
     let time = std::time::SystemTime::UNIX_EPOCH + Duration::from_secs(seconds);
     humantime::format_rfc3339_seconds(time)

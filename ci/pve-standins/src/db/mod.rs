@@ -10,21 +10,20 @@ pub use tree::{Entry, Mark, Tree};
 
 /// The inode of the root.
 pub const ROOT: u64 = 0;
-/// The largest file (docs/facts.md 15).
+/// The size limit of one file (docs/facts.md 15).
 pub const MAX_FILE: usize = 128 * 1024;
-/// The most bytes in all.
+/// The size limit of all files together.
 pub const MAX_BYTES: usize = 30 * 1024 * 1024;
-/// The most inodes.
 pub const MAX_INODES: usize = 10_000;
-/// The folder of the cluster-wide locks.
+/// The directory of the cluster-wide locks.
 pub const LOCKS: &str = "priv/lock";
 
-/// `path` taken apart into its folder and its last part; the root's folder is empty.
+/// Splits `path` into its directory and its name. The root directory is the empty string.
 pub fn split(path: &str) -> (&str, &str) {
     path.rsplit_once('/').unwrap_or(("", path))
 }
 
-/// Whether only root may look at it: below `priv` of the cluster or of a node.
+/// Whether only root may read `path`, as it is below `priv` of the cluster or of a node.
 pub fn private(path: &str) -> bool {
     let mut parts = path.split('/');
     match parts.next() {

@@ -14,35 +14,35 @@ use super::{LOCKS, MAX_BYTES, MAX_FILE, MAX_INODES, ROOT, split, vm};
 pub enum Op {
     /// A new empty file.
     Create(String),
-    /// A new folder.
+    /// A new directory.
     Mkdir(String),
     /// Bytes at an offset of a file.
     Write(String, u64, #[serde(with = "crate::b64")] Vec<u8>),
     /// A new length of a file.
     Truncate(String, u64),
-    /// A new time in seconds.
+    /// Sets the modification time, in seconds since 1970.
     Touch(String, u64),
     /// Removes a file.
     Unlink(String),
-    /// Removes an empty folder.
+    /// Removes an empty directory.
     Rmdir(String),
     /// From, to.
     Rename(String, String),
-    /// Removes a lock's folder if nobody renewed it for long enough. Asked for by setting its time to 0.
+    /// Removes a lock's directory if the lock has expired. Clients request this by setting its time to 0.
     Unlock(String),
 }
 
 /// Who makes a change, and when.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Stamp {
-    /// The node's number.
+    /// The node id.
     pub writer: u32,
     /// Seconds since 1970.
     pub time: u64,
 }
 
 impl Tree {
-    /// Makes the change, or leaves everything as it is.
+    /// Applies the change. After an error the tree is unchanged.
     pub fn apply(&mut self, op: &Op, stamp: Stamp) -> Result<(), Errno> {
         match op {
             Op::Create(path) => self.create(path, Content::File(Arc::default()), stamp)?,
@@ -67,16 +67,18 @@ impl Tree {
             Op::Rename(from, to) => self.rename(from, to, stamp)?,
             Op::Unlock(path) => self.unlock(path)?,
         }
-        (self.writer, self.mtime) = (stamp.writer, stamp.time);
+
+        self.writer = stamp.writer;
+        self.mtime = stamp.time;
         self.advance(&serde_json::to_vec(&(op, stamp)).unwrap_or_default());
         Ok(())
     }
 
     fn parent(&self, path: &str) -> Result<u64, Errno> {
-        let folder = self.folder_of(path).ok_or(Errno::ENOENT)?;
-        let is_folder = folder == ROOT || self.entry(folder).is_some_and(Entry::is_folder);
-        if is_folder {
-            Ok(folder)
+        let directory = self.folder_of(path).ok_or(Errno::ENOENT)?;
+        let is_directory = directory == ROOT || self.entry(directory).is_some_and(Entry::is_folder);
+        if is_directory {
+            Ok(directory)
         } else {
             Err(Errno::ENOTDIR)
         }
@@ -94,13 +96,19 @@ impl Tree {
         if self.child(parent, name).is_some() {
             return Err(Errno::EEXIST);
         }
-        let guest = vm::of_path(path).filter(|_| content != Content::Folder);
+
+        let guest = if content == Content::Folder {
+            None
+        } else {
+            vm::of_path(path)
+        };
         if guest.is_some_and(|(id, node, kind)| self.vms.taken_by_another(id, node, kind)) {
             return Err(Errno::EEXIST);
         }
         if self.entries.len() + 1 >= MAX_INODES {
             return Err(Errno::ENOSPC);
         }
+
         let inode = self.version + 1;
         let entry = Entry {
             parent,
@@ -118,7 +126,8 @@ impl Tree {
         Ok(())
     }
 
-    /// Sets a file's length as `plan` says, and then its bytes.
+    /// Edits a file. `plan` gets the old content, and returns the new length and a function that
+    /// edits the resized content.
     fn change<F: FnOnce(&mut Vec<u8>)>(
         &mut self,
         path: &str,
@@ -132,6 +141,7 @@ impl Tree {
         let Content::File(bytes) = &mut entry.content else {
             return Err(Errno::EISDIR);
         };
+
         let (length, edit) = plan(bytes);
         if length > MAX_FILE {
             return Err(Errno::EFBIG);
@@ -140,11 +150,15 @@ impl Tree {
         if total > MAX_BYTES {
             return Err(Errno::ENOSPC);
         }
+
         let bytes = Arc::make_mut(bytes);
         bytes.resize(length, 0);
         edit(bytes);
-        (entry.version, entry.writer, entry.mtime) = (version, stamp.writer, stamp.time);
+        entry.version = version;
+        entry.writer = stamp.writer;
+        entry.mtime = stamp.time;
         self.bytes = total;
+
         if let Some((id, node, kind)) = vm::of_path(path) {
             self.vms.note(id, node, kind);
         }
@@ -156,7 +170,9 @@ impl Tree {
         let version = self.version + 1;
         // The root's time is that of the last write.
         if let Some(entry) = self.entries.get_mut(&inode) {
-            (entry.version, entry.writer, entry.mtime) = (version, stamp.writer, time);
+            entry.version = version;
+            entry.writer = stamp.writer;
+            entry.mtime = time;
         }
         Ok(())
     }
@@ -182,11 +198,12 @@ impl Tree {
         if self.list(inode).next().is_some() {
             return Err(Errno::ENOTEMPTY);
         }
+
         self.remove(inode);
         Ok(())
     }
 
-    /// Removes a folder, which must be that of a lock.
+    /// Removes a directory, which must be that of a lock.
     fn unlock(&mut self, path: &str) -> Result<(), Errno> {
         if split(path).0 == LOCKS {
             self.rmdir(path)
@@ -213,6 +230,7 @@ impl Tree {
         if parent == inode {
             return Err(Errno::EINVAL);
         }
+
         let target = self.child(parent, name);
         match target.and_then(|target| self.entry(target)) {
             Some(found) if found.is_folder() && !entry.is_folder() => return Err(Errno::EISDIR),
@@ -222,30 +240,42 @@ impl Tree {
             }
             _ => {}
         }
-        let old = vm::of_path(from).map(|(id, ..)| id);
-        let new = vm::of_path(to).filter(|_| !entry.is_folder());
-        if let Some((id, node, kind)) = new
-            && old != Some(id)
+
+        let old_vmid = vm::of_path(from).map(|(id, ..)| id);
+        let new_guest = if entry.is_folder() {
+            None
+        } else {
+            vm::of_path(to)
+        };
+        if let Some((id, node, kind)) = new_guest
+            && old_vmid != Some(id)
             && self.vms.taken_by_another(id, node, kind)
         {
             return Err(Errno::EEXIST);
         }
+
         if let Some(target) = target.filter(|target| *target != inode) {
             self.remove(target);
         }
-        // As the vendor's: the name alone counts here, wherever the file was.
-        if let Some(id) = vm::number(split(from).1).filter(|_| !entry.is_folder()) {
+
+        // As in the real pmxcfs, only the old name counts here, whatever its directory was.
+        if !entry.is_folder()
+            && let Some(id) = vm::number(split(from).1)
+        {
             self.vms.drop(id);
         }
-        if let Some((id, node, kind)) = new {
+        if let Some((id, node, kind)) = new_guest {
             self.vms.note(id, node, kind);
         }
+
         self.names.remove(&(entry.parent, entry.name));
         self.names.insert((parent, name.to_owned()), inode);
         let version = self.version + 1;
         if let Some(entry) = self.entries.get_mut(&inode) {
             name.clone_into(&mut entry.name);
-            (entry.parent, entry.version, entry.writer) = (parent, version, stamp.writer);
+            entry.parent = parent;
+            entry.version = version;
+            entry.writer = stamp.writer;
         }
         Ok(())
     }

@@ -4,7 +4,7 @@ use nix::errno::Errno;
 
 use super::*;
 
-/// The case, earlier changes, the change, its result, and who owns the guest's number afterwards.
+/// A name, earlier changes, the change, its result, and the node that owns the VMID afterwards.
 type Case<'a> = (&'a str, &'a [Op], Op, Result<(), Errno>, Option<&'a str>);
 
 const STAMP: Stamp = Stamp {
@@ -31,7 +31,7 @@ fn tree() -> Tree {
     for node in ["dead", "pve1"] {
         ops.push(mkdir(&format!("nodes/{node}")));
         ops.extend(
-            ["qemu-server", "openvz"].map(|folder| mkdir(&format!("nodes/{node}/{folder}"))),
+            ["qemu-server", "openvz"].map(|directory| mkdir(&format!("nodes/{node}/{directory}"))),
         );
     }
     ops.push(create("nodes/dead/qemu-server/100.conf"));
@@ -49,7 +49,7 @@ fn owner(tree: &Tree) -> Option<&str> {
 fn the_table_of_guests_numbers() {
     let dead = "nodes/dead/qemu-server/100.conf";
     let mine = "nodes/pve1/qemu-server/100.conf";
-    let aside = "nodes/pve1/qemu-server/100.conf.tmp.77";
+    let temporary = "nodes/pve1/qemu-server/100.conf.tmp.77";
     let cases: [Case; 8] = [
         (
             "create elsewhere",
@@ -60,13 +60,13 @@ fn the_table_of_guests_numbers() {
         ),
         (
             "rename a temporary",
-            &[create(aside)],
-            rename(aside, mine),
+            &[create(temporary)],
+            rename(temporary, mine),
             Err(Errno::EEXIST),
             Some("dead"),
         ),
         (
-            "other sort",
+            "other kind of guest",
             &[],
             create("nodes/dead/openvz/100.conf"),
             Err(Errno::EEXIST),
@@ -101,6 +101,7 @@ fn the_table_of_guests_numbers() {
         for op in before {
             tree.apply(op, STAMP).unwrap();
         }
+
         let old = tree.mark();
         assert_eq!(tree.apply(&op, STAMP), wanted, "{what}");
         assert_eq!(owner(&tree), owned, "{what}");
@@ -109,8 +110,8 @@ fn the_table_of_guests_numbers() {
             wanted.is_err(),
             "{what}: a failure changes nothing"
         );
-        for _ in before.iter().filter(|_| wanted.is_err()) {
-            assert!(tree.find(aside).is_some(), "{what}");
+        if wanted.is_err() && !before.is_empty() {
+            assert!(tree.find(temporary).is_some(), "{what}");
         }
     }
 }
@@ -118,17 +119,18 @@ fn the_table_of_guests_numbers() {
 #[test]
 fn an_own_file_is_replaced_by_rename() {
     let mut tree = tree();
-    let aside = "nodes/dead/qemu-server/100.conf.tmp.1";
+    let temporary = "nodes/dead/qemu-server/100.conf.tmp.1";
     let file = "nodes/dead/qemu-server/100.conf";
-    tree.apply(&create(aside), STAMP).unwrap();
-    tree.apply(&Op::Write(aside.to_owned(), 0, b"new".to_vec()), STAMP)
+
+    tree.apply(&create(temporary), STAMP).unwrap();
+    tree.apply(&Op::Write(temporary.to_owned(), 0, b"new".to_vec()), STAMP)
         .unwrap();
-    tree.apply(&rename(aside, file), STAMP).unwrap();
+    tree.apply(&rename(temporary, file), STAMP).unwrap();
     assert_eq!(
         (tree.read(file), owner(&tree)),
         (Some(b"new".as_slice()), Some("dead"))
     );
-    assert_eq!(tree.find(aside), None);
+    assert_eq!(tree.find(temporary), None);
 }
 
 #[test]
@@ -146,6 +148,7 @@ fn limits() {
         tree.apply(&Op::Truncate("big".to_owned(), MAX_FILE as u64 + 1), STAMP),
         Err(Errno::EFBIG)
     );
+
     for number in 1.. {
         let name = format!("big{number}");
         tree.apply(&create(&name), STAMP).unwrap();
@@ -154,6 +157,7 @@ fn limits() {
             break;
         }
     }
+
     let mut tree = Tree::default();
     let failed = (1..).find_map(|number| {
         tree.apply(&create(&number.to_string()), STAMP)
@@ -206,6 +210,7 @@ fn a_second_claim_of_a_number_is_seen() {
         .clone();
     entry.parent = inode;
     tree.entries.insert(9999, entry);
+
     assert_eq!(tree.duplicate(), Some(100));
 }
 

@@ -1,9 +1,9 @@
-//! A stand-in's config.db: one line that says what it is, then the whole database as JSON. The vendor's is
-//! `SQLite`; nothing but the stand-ins reads this.
+//! A stand-in's config.db: a header line, then the whole database as JSON. The real one is
+//! `SQLite`; only the stand-ins read this format.
 //!
-//! As with the vendor's, a change goes into a journal beside it, config.db-wal, which is not synced: a power
-//! cut loses what the kernel had not written by itself, unless somebody synced the file. The journal is
-//! folded into the database when it is long, or when the daemon ends in order.
+//! As in the real one, a change goes into a journal, config.db-wal, which is not synced: a power
+//! cut loses whatever the kernel had not written yet, unless somebody synced the file. The journal
+//! is checkpointed into the database when it grows long, and when the daemon exits cleanly.
 
 use std::io::Write as _;
 use std::os::unix::fs::OpenOptionsExt as _;
@@ -15,7 +15,7 @@ use super::Tree;
 
 const TITLE: &str = "pve-standins pmxcfs database 1\n";
 
-/// When the journal is folded: 1000 pages of 4 KiB, as `SQLite` does it.
+/// The journal size that triggers a checkpoint: 1000 pages of 4 KiB, as in `SQLite`.
 const LONG: u64 = 4_096_000;
 
 fn journal(path: &Path) -> std::path::PathBuf {
@@ -24,12 +24,13 @@ fn journal(path: &Path) -> std::path::PathBuf {
     name.into()
 }
 
-/// Reads the database with its journal; none if there is no file.
+/// Reads the database and replays its journal. `None` if there is no database.
 pub fn load(path: &Path) -> Result<Option<Tree>> {
     let text = match std::fs::read_to_string(path) {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(None),
         read => read.with_context(|| format!("reading {}", path.display()))?,
     };
+
     let body = text.strip_prefix(TITLE).with_context(|| {
         format!(
             "{}: found no line {:?} at its beginning",
@@ -42,8 +43,8 @@ pub fn load(path: &Path) -> Result<Option<Tree>> {
     Ok(Some(recover(path)?.unwrap_or(tree)))
 }
 
-/// The last whole entry of the journal. What a power cut left of a later one is removed, so that the next
-/// entry follows a whole one.
+/// Returns the last complete entry of the journal. A torn entry after it is cut off, so that the
+/// next entry follows a complete one.
 fn recover(path: &Path) -> Result<Option<Tree>> {
     let journal = journal(path);
     let shown = journal.display();
@@ -51,8 +52,9 @@ fn recover(path: &Path) -> Result<Option<Tree>> {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(None),
         read => read.with_context(|| format!("reading {shown}"))?,
     };
+
     let mut last = None;
-    let mut whole = 0;
+    let mut valid_length = 0;
     for line in bytes
         .split_inclusive(|byte| *byte == b'\n')
         .filter(|line| line.ends_with(b"\n"))
@@ -60,10 +62,12 @@ fn recover(path: &Path) -> Result<Option<Tree>> {
         let Ok(tree) = serde_json::from_slice::<Tree>(line) else {
             break;
         };
-        (last, whole) = (Some(tree), whole + line.len() as u64);
+        last = Some(tree);
+        valid_length += line.len() as u64;
     }
+
     let file = std::fs::OpenOptions::new().write(true).open(&journal);
-    file.and_then(|file| file.set_len(whole))
+    file.and_then(|file| file.set_len(valid_length))
         .with_context(|| format!("cutting {shown}"))?;
     Ok(last)
 }
@@ -73,6 +77,7 @@ pub fn keep(path: &Path, tree: &Tree) -> Result<()> {
     let journal = journal(path);
     let mut entry = serde_json::to_vec(tree).context("writing the database as JSON")?;
     entry.push(b'\n');
+
     let write = || -> std::io::Result<u64> {
         let mut file = std::fs::OpenOptions::new()
             .create(true)
@@ -83,6 +88,7 @@ pub fn keep(path: &Path, tree: &Tree) -> Result<()> {
         Ok(file.metadata()?.len())
     };
     let length = write().with_context(|| format!("writing {}", journal.display()))?;
+
     if length > LONG {
         save(path, tree)
     } else {
@@ -94,6 +100,7 @@ pub fn keep(path: &Path, tree: &Tree) -> Result<()> {
 pub fn save(path: &Path, tree: &Tree) -> Result<()> {
     let body = serde_json::to_string(tree).context("writing the database as JSON")?;
     replace(path, &[TITLE.as_bytes(), body.as_bytes()].concat(), 0o600)?;
+
     let journal = journal(path);
     match std::fs::remove_file(&journal) {
         Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
@@ -103,20 +110,21 @@ pub fn save(path: &Path, tree: &Tree) -> Result<()> {
     }
 }
 
-/// Replaces any file: written aside, synced, renamed.
+/// Replaces any file atomically: writes a temporary file, syncs it, and renames it.
 pub fn replace(path: &Path, bytes: &[u8], mode: u32) -> Result<()> {
     let name = path.file_name().unwrap_or_default().to_string_lossy();
-    let aside = path.with_file_name(format!(".{name}.{}", std::process::id()));
+    let temporary = path.with_file_name(format!(".{name}.{}", std::process::id()));
     let write = || -> std::io::Result<()> {
-        let _ = std::fs::remove_file(&aside);
+        // A crash of an earlier process with this id may have left the file behind.
+        let _ = std::fs::remove_file(&temporary);
         let mut file = std::fs::OpenOptions::new()
             .write(true)
             .create_new(true)
             .mode(mode)
-            .open(&aside)?;
+            .open(&temporary)?;
         file.write_all(bytes)?;
         file.sync_all()?;
-        std::fs::rename(&aside, path)?;
+        std::fs::rename(&temporary, path)?;
         std::fs::File::open(path.parent().unwrap_or(Path::new("/")))?.sync_all()
     };
     write().with_context(|| format!("writing {}", path.display()))
@@ -127,7 +135,7 @@ mod tests {
     use super::super::{Op, Stamp};
     use super::*;
 
-    /// A tree with so many folders.
+    /// A tree with `count` directories.
     fn grown(count: u64) -> Tree {
         let mut tree = Tree::default();
         for number in 0..count {
@@ -145,14 +153,15 @@ mod tests {
 
     #[test]
     fn a_power_cut_takes_back_what_the_journal_has_not_on_the_disk() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("config.db");
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("config.db");
         save(&path, &grown(1)).unwrap();
         for count in [2, 3] {
             keep(&path, &grown(count)).unwrap();
         }
         let count = || load(&path).unwrap().unwrap().count();
         assert_eq!(count(), 3, "the daemon alone was killed");
+
         // The end of the journal did not reach the disk: it may be missing there, or zeroes.
         let whole = std::fs::read(journal(&path)).unwrap();
         let first = whole.iter().position(|byte| *byte == b'\n').unwrap() + 1;
@@ -167,15 +176,17 @@ mod tests {
             keep(&path, &grown(5)).unwrap();
             assert_eq!(count(), 5, "what comes later is found");
         }
+
         save(&path, &grown(6)).unwrap();
         assert!(!journal(&path).exists() && count() == 6);
     }
 
     #[test]
     fn a_long_journal_is_folded_into_the_database() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("config.db");
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("config.db");
         let mut tree = grown(1);
+
         save(&path, &tree).unwrap();
         tree.apply(&Op::Create("big".into()), Stamp { writer: 1, time: 1 })
             .unwrap();
@@ -184,6 +195,7 @@ mod tests {
             Stamp { writer: 1, time: 1 },
         )
         .unwrap();
+
         let lengths = (0..60).map(|_| {
             keep(&path, &tree).unwrap();
             journal(&path).metadata().map_or(0, |file| file.len())
@@ -197,9 +209,10 @@ mod tests {
 
     #[test]
     fn what_is_saved_is_loaded_with_its_guests() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("config.db");
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("config.db");
         assert!(load(&path).unwrap().is_none());
+
         let mut tree = Tree::default();
         let stamp = Stamp { writer: 1, time: 5 };
         for name in ["nodes", "nodes/a", "nodes/a/qemu-server"] {
@@ -209,11 +222,13 @@ mod tests {
         tree.apply(&Op::Create(file.into()), stamp).unwrap();
         tree.apply(&Op::Write(file.into(), 0, vec![0, 255, b'x']), stamp)
             .unwrap();
+
         save(&path, &tree).unwrap();
         let again = load(&path).unwrap().unwrap();
         assert_eq!(again.mark(), tree.mark());
         assert_eq!(again.read(file).unwrap(), [0, 255, b'x']);
         assert_eq!(again.vms.ids[&100].node, "a");
+
         std::fs::write(&path, "something else").unwrap();
         assert!(
             load(&path).is_err(),

@@ -1,4 +1,4 @@
-//! A stand-in's tree of files and folders, with versions.
+//! A stand-in's tree of files and directories, with versions.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,16 +12,14 @@ use sha2::{Digest, Sha256};
 use super::vm::{self, VmList};
 use super::{ROOT, split};
 
-/// A folder, or a file with its bytes.
+/// A directory, or a file with its bytes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Content {
-    /// A folder.
     Folder,
-    /// A file.
     File(Arc<Vec<u8>>),
 }
 
-// A folder is null in the file, a file its bytes in base64.
+// A directory is null in the file, a file its bytes in base64.
 impl Serialize for Content {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         match self {
@@ -43,20 +41,18 @@ impl<'de> Deserialize<'de> for Content {
     }
 }
 
-/// One file or folder.
+/// One file or directory.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Entry {
-    /// The inode of its folder.
+    /// The inode of its directory.
     pub parent: u64,
-    /// Its name there.
     pub name: String,
     /// The database's version at its last change.
     pub version: u64,
-    /// Who changed it.
+    /// The id of the node that changed it last.
     pub writer: u32,
     /// When, in seconds since 1970.
     pub mtime: u64,
-    /// What is in it.
     pub content: Content,
 }
 
@@ -66,19 +62,21 @@ pub struct Entry {
 pub struct Tree {
     /// Counts all writes.
     pub version: u64,
-    /// Who wrote last.
+    /// The id of the node that wrote last.
     pub writer: u32,
     /// When, in seconds since 1970.
     pub mtime: u64,
-    /// Tells two histories apart; equal ones have equal content.
+    /// A hash chain over all changes. Trees with equal digests have equal content.
     pub digest: String,
     /// The guests; not kept in the file.
     pub vms: VmList,
     pub(super) entries: BTreeMap<u64, Entry>,
+    /// Inodes by parent inode and name.
     pub(super) names: BTreeMap<(u64, String), u64>,
     pub(super) bytes: usize,
 }
 
+/// The fields of a [`Tree`] that are written to the file; the others are derived from them.
 #[derive(Serialize, Deserialize)]
 struct Stored {
     version: u64,
@@ -122,6 +120,7 @@ impl From<Stored> for Tree {
             .map(|(inode, entry)| ((entry.parent, entry.name.clone()), *inode));
         let names = names.collect();
         let bytes = entries.values().map(Entry::size).sum();
+
         let mut tree = Self {
             version,
             writer,
@@ -132,6 +131,7 @@ impl From<Stored> for Tree {
             names,
             bytes,
         };
+
         for path in tree.paths() {
             if let Some((id, node, kind)) = vm::of_path(&path) {
                 tree.vms.note(id, node, kind);
@@ -157,7 +157,7 @@ impl Default for Tree {
 }
 
 impl Entry {
-    /// Bytes of a file.
+    /// The size of a file; 0 for a directory.
     pub fn size(&self) -> usize {
         self.bytes().map_or(0, |bytes| bytes.len())
     }
@@ -170,7 +170,6 @@ impl Entry {
         }
     }
 
-    /// Whether it is a folder.
     pub const fn is_folder(&self) -> bool {
         matches!(self.content, Content::Folder)
     }
@@ -185,7 +184,7 @@ impl Tree {
             .try_fold(ROOT, |inode, part| self.child(inode, part))
     }
 
-    /// The inode of `name` in the folder `parent`.
+    /// The inode of `name` in the directory `parent`.
     pub fn child(&self, parent: u64, name: &str) -> Option<u64> {
         self.names.get(&(parent, name.to_owned())).copied()
     }
@@ -202,7 +201,7 @@ impl Tree {
             .map(|bytes| bytes.as_slice())
     }
 
-    /// What is in a folder, by name.
+    /// The names and inodes in a directory, sorted by name.
     pub fn list(&self, parent: u64) -> impl Iterator<Item = (&str, u64)> {
         let from = (parent, String::new());
         let inside = self
@@ -226,7 +225,6 @@ impl Tree {
         })
     }
 
-    /// All paths.
     pub fn paths(&self) -> Vec<String> {
         self.entries
             .keys()
@@ -234,17 +232,22 @@ impl Tree {
             .collect()
     }
 
-    /// The number of a guest that two files claim; a daemon must not start with such a database.
+    /// A VMID that two files claim. The daemon must not start with such a database.
     pub fn duplicate(&self) -> Option<u32> {
         let mut seen = std::collections::BTreeSet::new();
-        let ids = self
-            .paths()
-            .into_iter()
-            .filter_map(|path| vm::of_path(&path).map(|(id, ..)| id));
-        ids.into_iter().find(|id| !seen.insert(*id))
+        for path in self.paths() {
+            let Some((id, ..)) = vm::of_path(&path) else {
+                continue;
+            };
+            let is_new = seen.insert(id);
+            if !is_new {
+                return Some(id);
+            }
+        }
+        None
     }
 
-    /// Which history this is, to compare two databases.
+    /// Identifies the tree's history, to compare two databases.
     pub fn mark(&self) -> Mark {
         Mark {
             version: self.version,
@@ -253,21 +256,20 @@ impl Tree {
         }
     }
 
-    /// Bytes in all files.
     pub const fn used(&self) -> usize {
         self.bytes
     }
 
-    /// How many files and folders.
     pub fn count(&self) -> usize {
         self.entries.len()
     }
 
-    pub(super) fn advance(&mut self, what: &[u8]) {
+    /// Counts a change and adds it to the digest.
+    pub(super) fn advance(&mut self, change: &[u8]) {
         self.version += 1;
         let hash = Sha256::new()
             .chain_update(&self.digest)
-            .chain_update(what)
+            .chain_update(change)
             .finalize();
         self.digest = hash
             .iter()
@@ -280,14 +282,14 @@ impl Tree {
     }
 }
 
-/// Version, time and history of a database: the order is that of the merge rule (docs/facts.md 15).
+/// Version, time and digest of a database. The derived order is the merge rule (docs/facts.md 15).
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Mark {
     /// Counts all writes; the highest wins.
     pub version: u64,
     /// The newest write wins between equal versions.
     pub mtime: u64,
-    /// Equal if and only if the histories are; between equal versions and times it only has to decide the
-    /// same everywhere.
+    /// Equal if and only if the histories are. Between equal versions and times it is an arbitrary
+    /// tie-breaker that is the same on all nodes.
     pub digest: String,
 }

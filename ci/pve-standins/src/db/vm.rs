@@ -1,10 +1,9 @@
-//! A stand-in for the list of guests: which names are those of guests' files, and who owns which number.
+//! A stand-in for the list of guests: which files are guest configurations, and which node owns each VMID.
 
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-/// What sort of guest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Kind {
@@ -14,36 +13,34 @@ pub enum Kind {
     OpenVz,
 }
 
-/// The owner of a number.
+/// The owner of a VMID.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Vm {
-    /// The node in whose folder the file is.
+    /// The node in whose directory the file is.
     pub node: String,
-    /// The sort.
     #[serde(rename = "type")]
     pub kind: Kind,
-    /// The list's version when it was noted.
+    /// The list's version when the entry was made.
     pub version: u64,
 }
 
 /// The list, with a counter of its changes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct VmList {
-    /// The counter.
     pub version: u64,
-    /// Owners by number.
+    /// Owners by VMID.
     pub ids: BTreeMap<u32, Vm>,
 }
 
 impl VmList {
-    /// Whether the number belongs to another guest than this.
+    /// Whether the VMID belongs to a guest on another node or of another kind.
     pub fn taken_by_another(&self, id: u32, node: &str, kind: Kind) -> bool {
         self.ids
             .get(&id)
             .is_some_and(|vm| vm.node != node || vm.kind != kind)
     }
 
-    /// Notes a guest.
+    /// Adds a guest, or changes its owner.
     pub fn note(&mut self, id: u32, node: &str, kind: Kind) {
         if self
             .ids
@@ -52,6 +49,7 @@ impl VmList {
         {
             return;
         }
+
         self.version += 1;
         self.ids.insert(
             id,
@@ -63,7 +61,6 @@ impl VmList {
         );
     }
 
-    /// Drops a number.
     pub fn drop(&mut self, id: u32) {
         if self.ids.remove(&id).is_some() {
             self.version += 1;
@@ -71,20 +68,20 @@ impl VmList {
     }
 }
 
-/// The number in `100.conf`; other names have none.
+/// The VMID in a file name such as `100.conf`.
 pub fn number(name: &str) -> Option<u32> {
     let digits = name.strip_suffix(".conf")?;
     let plain = digits.bytes().all(|byte| byte.is_ascii_digit()) && !digits.starts_with('0');
     if plain { digits.parse().ok() } else { None }
 }
 
-/// Number, node and sort of the guest whose file `path` is.
+/// VMID, node and kind of the guest whose configuration is at `path`.
 pub fn of_path(path: &str) -> Option<(u32, &str, Kind)> {
     let parts: Vec<&str> = path.split('/').collect();
-    let ["nodes", node, folder, name] = parts[..] else {
+    let ["nodes", node, directory, name] = parts[..] else {
         return None;
     };
-    let kind = match folder {
+    let kind = match directory {
         "qemu-server" => Kind::Qemu,
         "openvz" => Kind::OpenVz,
         _ => return None,

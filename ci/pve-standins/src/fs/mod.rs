@@ -31,12 +31,12 @@ struct Inner {
     me: String,
     gid: u32,
     started: SystemTime,
-    /// Synthetic files as they were when they were opened.
+    /// By file handle: the text that a synthetic file had when it was opened.
     open: Mutex<HashMap<u64, Vec<u8>>>,
     handles: AtomicU64,
 }
 
-/// What an inode of FUSE is.
+/// What a FUSE inode number refers to.
 enum Inode {
     Database(u64),
     Synthetic(Synthetic),
@@ -49,7 +49,7 @@ fn inode(number: INodeNo) -> Result<Inode, Errno> {
             let index = usize::try_from(index).map_err(|_| Errno::ENOENT)?;
             synthetic::ALL
                 .get(index)
-                .map(|(_, found)| Inode::Synthetic(*found))
+                .map(|(_, item)| Inode::Synthetic(*item))
                 .ok_or(Errno::ENOENT)
         }
     }
@@ -60,7 +60,7 @@ fn text(name: &OsStr) -> Result<&str, Errno> {
 }
 
 impl Fs {
-    /// The node `me`'s view of the group.
+    /// The file system of the node named `me`.
     pub fn new(group: Arc<Group>, me: &str) -> Self {
         let www = nix::unistd::Group::from_name("www-data").ok().flatten();
         Self(Arc::new(Inner {
@@ -77,23 +77,24 @@ impl Fs {
         self.0.group.lock()
     }
 
-    /// The path of a name in a folder, for something that may be changed.
+    /// The path of `name` in the directory `parent`. EACCES for synthetic entries, which are read-only.
     fn path(&self, parent: INodeNo, name: &OsStr) -> Result<String, Errno> {
-        let (Inode::Database(folder), name) = (inode(parent)?, text(name)?) else {
+        let (Inode::Database(directory), name) = (inode(parent)?, text(name)?) else {
             return Err(Errno::EACCES);
         };
-        if folder == ROOT && synthetic::ALL.iter().any(|(found, _)| *found == name) {
+        if directory == ROOT && synthetic::ALL.iter().any(|(item, _)| *item == name) {
             return Err(Errno::EACCES);
         }
-        let folder = self.state().tree.path(folder).ok_or(Errno::ENOENT)?;
-        Ok(if folder.is_empty() {
+
+        let directory = self.state().tree.path(directory).ok_or(Errno::ENOENT)?;
+        Ok(if directory.is_empty() {
             name.to_owned()
         } else {
-            format!("{folder}/{name}")
+            format!("{directory}/{name}")
         })
     }
 
-    /// The path of something that may be changed.
+    /// The path of an inode. EACCES for synthetic entries.
     fn own_path(&self, number: INodeNo) -> Result<String, Errno> {
         match inode(number)? {
             Inode::Database(inode) => self.state().tree.path(inode).ok_or(Errno::ENOENT),
@@ -101,8 +102,8 @@ impl Fs {
         }
     }
 
-    /// The attributes of what was just made. If it is missing, another member's database has replaced ours
-    /// meanwhile and the change is lost; the error is then the same as without quorum.
+    /// The attributes of an entry that was just created. If it is missing, another member's database
+    /// has replaced ours meanwhile and the change is lost; the error is then the same as without quorum.
     fn made(&self, parent: INodeNo, name: &OsStr) -> Result<FileAttr, Errno> {
         self.lookup(parent, name).map_err(|error| {
             if error == Errno::ENOENT {
@@ -114,36 +115,43 @@ impl Fs {
     }
 
     fn lookup(&self, parent: INodeNo, name: &OsStr) -> Result<FileAttr, Errno> {
-        let (Inode::Database(folder), name) = (inode(parent)?, text(name)?) else {
+        let (Inode::Database(directory), name) = (inode(parent)?, text(name)?) else {
             return Err(Errno::ENOTDIR);
         };
-        let index = synthetic::ALL
+
+        let synthetic_index = synthetic::ALL
             .iter()
-            .position(|(found, _)| *found == name)
-            .filter(|_| folder == ROOT);
-        let number = match index {
-            Some(index) => SYNTHETIC + index as u64,
-            None => self.state().tree.child(folder, name).ok_or(Errno::ENOENT)? + 1,
+            .position(|(synthetic_name, _)| *synthetic_name == name);
+        let number = match synthetic_index {
+            Some(index) if directory == ROOT => SYNTHETIC + index as u64,
+            _ => {
+                self.state()
+                    .tree
+                    .child(directory, name)
+                    .ok_or(Errno::ENOENT)?
+                    + 1
+            }
         };
         self.attributes(INodeNo(number))
     }
 
     fn attributes(&self, number: INodeNo) -> Result<FileAttr, Errno> {
-        let found = inode(number)?;
+        let item = inode(number)?;
         let state = self.state();
         let writable = self.0.group.quorate(&state);
-        let (kind, mode, size, time) = match found {
+
+        let (kind, mode, size, time) = match item {
             Inode::Database(inode) => {
                 let path = state.tree.path(inode).ok_or(Errno::ENOENT)?;
                 let entry = state.tree.entry(inode);
-                let folder = entry.is_none_or(Entry::is_folder);
-                let mode: u16 = match (folder, private(&path)) {
+                let is_directory = entry.is_none_or(Entry::is_folder);
+                let mode: u16 = match (is_directory, private(&path)) {
                     (true, false) => 0o750,
                     (true, true) => 0o700,
                     (false, false) => 0o640,
                     (false, true) => 0o600,
                 };
-                let kind = if folder {
+                let kind = if is_directory {
                     FileType::Directory
                 } else {
                     FileType::RegularFile
@@ -155,13 +163,13 @@ impl Fs {
                     entry.map_or(state.tree.mtime, |e| e.mtime),
                 )
             }
-            Inode::Synthetic(found) => {
+            Inode::Synthetic(item) => {
                 let started = self.started();
-                if let Some(target) = found.target(&self.0.me) {
+                if let Some(target) = item.target(&self.0.me) {
                     (FileType::Symlink, 0o750, target.len(), started)
                 } else {
-                    let size = found.text(&self.0.group, &state, &self.0.me, started).len();
-                    let mode = if found == Synthetic::Debug {
+                    let size = item.text(&self.0.group, &state, &self.0.me, started).len();
+                    let mode = if item == Synthetic::Debug {
                         0o640
                     } else {
                         0o440
@@ -170,6 +178,7 @@ impl Fs {
                 }
             }
         };
+
         let mode = if writable { mode } else { mode & !0o222 };
         Ok(self.attribute(number, kind, mode, size as u64, time))
     }
@@ -202,35 +211,45 @@ impl Fs {
             .map_or(0, |time| time.as_secs())
     }
 
-    /// What is in a folder: inode, type and name.
+    /// The entries of a directory: inode, type and name.
     fn list(&self, number: INodeNo) -> Result<Vec<(u64, FileType, String)>, Errno> {
-        let Inode::Database(folder) = inode(number)? else {
+        let Inode::Database(directory) = inode(number)? else {
             return Err(Errno::ENOTDIR);
         };
         let state = self.state();
-        let parent = state.tree.entry(folder).map_or(ROOT, |entry| entry.parent);
-        let mut all = vec![
+        let parent = state
+            .tree
+            .entry(directory)
+            .map_or(ROOT, |entry| entry.parent);
+
+        let mut entries = vec![
             (number.0, FileType::Directory, ".".to_owned()),
             (parent + 1, FileType::Directory, "..".to_owned()),
         ];
-        for (name, inode) in state.tree.list(folder) {
-            let is_folder = state.tree.entry(inode).is_some_and(Entry::is_folder);
-            let kind = if is_folder {
+
+        for (name, inode) in state.tree.list(directory) {
+            let is_directory = state.tree.entry(inode).is_some_and(Entry::is_folder);
+            let kind = if is_directory {
                 FileType::Directory
             } else {
                 FileType::RegularFile
             };
-            all.push((inode + 1, kind, name.to_owned()));
+            entries.push((inode + 1, kind, name.to_owned()));
         }
-        for (index, (name, found)) in synthetic::ALL.iter().enumerate().filter(|_| folder == ROOT) {
-            let kind = if found.target("").is_some() {
+
+        if directory != ROOT {
+            return Ok(entries);
+        }
+
+        for (index, (name, item)) in synthetic::ALL.iter().enumerate() {
+            let kind = if item.target("").is_some() {
                 FileType::Symlink
             } else {
                 FileType::RegularFile
             };
-            all.push((SYNTHETIC + index as u64, kind, (*name).to_owned()));
+            entries.push((SYNTHETIC + index as u64, kind, (*name).to_owned()));
         }
-        Ok(all)
+        Ok(entries)
     }
 
     /// Opens a file; a synthetic one gets a handle to its text.
@@ -238,8 +257,8 @@ impl Fs {
         match inode(number)? {
             Inode::Database(_) => Ok(None),
             Inode::Synthetic(_) if to_write => Err(Errno::EACCES),
-            Inode::Synthetic(found) => {
-                let text = found.text(&self.0.group, &self.state(), &self.0.me, self.started());
+            Inode::Synthetic(item) => {
+                let text = item.text(&self.0.group, &self.state(), &self.0.me, self.started());
                 let handle = self.0.handles.fetch_add(1, Ordering::Relaxed);
                 self.handles().insert(handle, text.into_bytes());
                 Ok(Some(handle))
@@ -264,6 +283,7 @@ impl Fs {
                 .min(bytes.len());
             bytes[from..bytes.len().min(from + size as usize)].to_vec()
         };
+
         match inode(number)? {
             Inode::Database(inode) => {
                 let state = self.state();
@@ -278,7 +298,7 @@ impl Fs {
         }
     }
 
-    /// Makes a change, then answers.
+    /// Submits a change from a new thread, and calls `answer` with the result.
     fn change(
         &self,
         op: Result<Op, Errno>,
@@ -289,8 +309,8 @@ impl Fs {
             Ok(op) => {
                 let fs = self.clone();
                 std::thread::spawn(move || {
-                    let done = fs.0.group.submit(&op);
-                    answer(&fs, done);
+                    let result = fs.0.group.submit(&op);
+                    answer(&fs, result);
                 });
             }
         }

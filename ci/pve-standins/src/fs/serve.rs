@@ -1,4 +1,4 @@
-//! The stand-in's answers to the kernel. What the vendor's lacks fails with ENOSYS (docs/facts.md 15).
+//! The stand-in's FUSE callbacks. What the real pmxcfs lacks fails with ENOSYS (docs/facts.md 15).
 
 use std::ffi::OsStr;
 use std::path::Path;
@@ -44,19 +44,20 @@ fn answer_attributes(reply: ReplyAttr, attributes: Result<fuser::FileAttr, Errno
     }
 }
 
-fn answer_empty(reply: ReplyEmpty, done: Result<(), Errno>) {
-    match done {
+fn answer_empty(reply: ReplyEmpty, result: Result<(), Errno>) {
+    match result {
         Ok(()) => reply.ok(),
         Err(errno) => reply.error(number(errno)),
     }
 }
 
 impl Filesystem for Fs {
-    /// Like the real daemon, this one ends when its file system is unmounted, but not at once: the recorded `pvecm add`
-    /// unmounts it, and then still finds the daemon running.
+    /// Like the real daemon, this one exits when its file system is unmounted, but not at once: the
+    /// recorded `pvecm add` unmounts it, and then still finds the daemon running.
     fn destroy(&mut self) {
         std::thread::spawn(|| {
             std::thread::sleep(std::time::Duration::from_secs(3));
+            // A process may always signal itself.
             let _ = kill(nix::unistd::getpid(), Signal::SIGTERM);
         });
     }
@@ -90,6 +91,7 @@ impl Filesystem for Fs {
         if mode.is_some() || uid.is_some() || gid.is_some() {
             return reply.error(fuser::Errno::ENOSYS);
         }
+
         let op = self
             .own_path(ino)
             .map(|path| match (size, mtime.map(seconds)) {
@@ -97,17 +99,18 @@ impl Filesystem for Fs {
                 (None, Some(0)) if split(&path).0 == LOCKS => Op::Unlock(path),
                 (None, time) => Op::Touch(path, time.unwrap_or_else(|| seconds(TimeOrNow::Now))),
             });
+
         let old = self.attributes(ino);
         // If a lock was just removed, the answer has its old attributes.
-        let unlock = matches!(op, Ok(Op::Unlock(_)));
-        self.change(op, move |fs, done| {
-            let now = done.and_then(|()| fs.attributes(ino));
+        let is_unlock = matches!(op, Ok(Op::Unlock(_)));
+        self.change(op, move |fs, result| {
+            let new = result.and_then(|()| fs.attributes(ino));
             answer_attributes(
                 reply,
-                if unlock && now == Err(Errno::ENOENT) {
+                if is_unlock && new == Err(Errno::ENOENT) {
                     old
                 } else {
-                    now
+                    new
                 },
             );
         });
@@ -126,20 +129,23 @@ impl Filesystem for Fs {
 
     fn mkdir(&self, _: &Request, parent: INodeNo, name: &OsStr, _: u32, _: u32, reply: ReplyEntry) {
         let name = name.to_owned();
-        self.change(self.path(parent, &name).map(Op::Mkdir), move |fs, done| {
-            answer_entry(reply, done.and_then(|()| Self::made(fs, parent, &name)));
-        });
+        self.change(
+            self.path(parent, &name).map(Op::Mkdir),
+            move |fs, result| {
+                answer_entry(reply, result.and_then(|()| Self::made(fs, parent, &name)));
+            },
+        );
     }
 
     fn unlink(&self, _: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
-        self.change(self.path(parent, name).map(Op::Unlink), |_, done| {
-            answer_empty(reply, done)
+        self.change(self.path(parent, name).map(Op::Unlink), |_, result| {
+            answer_empty(reply, result)
         });
     }
 
     fn rmdir(&self, _: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
-        self.change(self.path(parent, name).map(Op::Rmdir), |_, done| {
-            answer_empty(reply, done)
+        self.change(self.path(parent, name).map(Op::Rmdir), |_, result| {
+            answer_empty(reply, result)
         });
     }
 
@@ -160,11 +166,12 @@ impl Filesystem for Fs {
         if !flags.is_empty() {
             return reply.error(fuser::Errno::EINVAL);
         }
+
         let paths = self
             .path(parent, name)
             .and_then(|from| Ok((from, self.path(newparent, newname)?)));
-        self.change(paths.map(|(from, to)| Op::Rename(from, to)), |_, done| {
-            answer_empty(reply, done)
+        self.change(paths.map(|(from, to)| Op::Rename(from, to)), |_, result| {
+            answer_empty(reply, result)
         });
     }
 
@@ -213,7 +220,7 @@ impl Filesystem for Fs {
         let op = self
             .own_path(ino)
             .map(|path| Op::Write(path, offset, data.to_vec()));
-        self.change(op, move |_, done| match done {
+        self.change(op, move |_, result| match result {
             Ok(()) => reply.written(length),
             Err(errno) => reply.error(number(errno)),
         });
@@ -253,11 +260,12 @@ impl Filesystem for Fs {
         offset: u64,
         mut reply: ReplyDirectory,
     ) {
-        let all = match self.list(ino) {
-            Ok(all) => all,
+        let entries = match self.list(ino) {
+            Ok(entries) => entries,
             Err(errno) => return reply.error(number(errno)),
         };
-        for (index, (inode, kind, name)) in (1..).zip(all) {
+
+        for (index, (inode, kind, name)) in (1..).zip(entries) {
             if index > offset && reply.add(INodeNo(inode), index, kind, name) {
                 break;
             }
@@ -290,7 +298,7 @@ impl Filesystem for Fs {
         let name = name.to_owned();
         self.change(
             self.path(parent, &name).map(Op::Create),
-            move |fs, done| match done.and_then(|()| Self::made(fs, parent, &name)) {
+            move |fs, result| match result.and_then(|()| Self::made(fs, parent, &name)) {
                 Ok(attributes) => {
                     reply.created(&TTL, &attributes, FIRST, FileHandle(0), FopenFlags::empty());
                 }

@@ -18,7 +18,6 @@ pub enum Synthetic {
     Debug,
 }
 
-/// All of them, by name.
 pub const ALL: [(&str, Synthetic); 9] = [
     ("local", Synthetic::Local),
     ("qemu-server", Synthetic::QemuServer),
@@ -43,7 +42,7 @@ const KNOWN: [&str; 7] = [
 ];
 
 impl Synthetic {
-    /// Where a link of the node `me` leads; none for a file.
+    /// The target of a link on the node `me`; `None` for a file.
     pub fn target(self, me: &str) -> Option<String> {
         match self {
             Self::Local => Some(format!("nodes/{me}")),
@@ -72,10 +71,8 @@ fn pretty(value: &Value) -> String {
 
 fn members(group: &Group, state: &State, me: &str) -> String {
     // Until cman has run once, nothing is known of the cluster.
-    let Some(conf) = state
-        .cluster_conf()
-        .filter(|_| group.clustered() && state.view.me != 0)
-    else {
+    let knows_cluster = group.clustered() && state.view.me != 0;
+    let (Some(conf), true) = (state.cluster_conf(), knows_cluster) else {
         return format!("{{\n\"nodename\": \"{me}\",\n\"version\": 0\n}}\n");
     };
 
@@ -134,13 +131,13 @@ fn vmlist(state: &State) -> String {
 }
 
 fn version(state: &State, started: u64) -> String {
-    let mut all = json!({
+    let mut versions = json!({
         "starttime": started, "clinfo": state.generation + 1, "vmlist": state.tree.vms.version + 1
     });
     for path in KNOWN {
         let inode = state.tree.find(path);
         let entry = inode.and_then(|inode| state.tree.entry(inode));
-        all[path] = json!(entry.map_or(0, |entry| entry.version));
+        versions[path] = json!(entry.map_or(0, |entry| entry.version));
     }
-    pretty(&all)
+    pretty(&versions)
 }

@@ -1,4 +1,4 @@
-//! The leader's half of the stand-in: it settles on one database, and orders the changes.
+//! The leader's half of the stand-in: it synchronises the members' databases and orders the changes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -8,16 +8,17 @@ use std::time::{Duration, Instant};
 
 use super::message::{Change, Id, Letter, Reply, Request, Whole};
 use super::view::View;
-use super::{Group, REACH, REMEMBERED, now};
+use super::{Group, REACH, REMEMBERED};
+use crate::clock::unix_now;
 use crate::db::{Mark, Op, Stamp};
 use crate::wire::{self, PATIENCE};
 
-/// What came of sending something to a member.
+/// The outcome of sending a request to a member.
 enum Sent {
     Fine,
-    /// No process listens there, so it is no member of the group.
+    /// No process listens there, so the node is not a member of the group.
     Nobody,
-    /// Unknown: try again until it leaves the view.
+    /// Unknown: retry until the member leaves the view.
     Unsure,
 }
 
@@ -26,26 +27,27 @@ impl Group {
         &self,
         to: SocketAddr,
         body: Request,
-        patience: Duration,
+        timeout: Duration,
     ) -> io::Result<Reply> {
         let secret = self
             .secret
             .as_ref()
             .ok_or_else(|| io::Error::other("standalone"))?;
         let from = self.lock().view.me;
-        wire::call(to, secret, &Letter { from, body }, patience)
+        wire::call(to, secret, &Letter { from, body }, timeout)
     }
 
-    /// Makes a change as the leader: its error number, 0 if it was made, or `None` if it must be tried again.
+    /// Makes a change as the leader. Returns its errno, 0 on success, or `None` if it must be retried.
     pub(super) fn lead(&self, id: Id, op: &Op, writer: u32) -> Option<i32> {
-        let _one = self.leading.lock().unwrap_or_else(PoisonError::into_inner);
+        let _leader_lock = self.leading.lock().unwrap_or_else(PoisonError::into_inner);
         let deadline = Instant::now() + REACH;
         let stamp = Stamp {
             writer,
-            time: now(),
+            time: unix_now(),
         };
+
         while Instant::now() < deadline {
-            let (view, online, whole, op) = {
+            let (view, online, snapshot) = {
                 let state = self.lock();
                 if !state.view.leads() || !state.view.quorate || !state.settled {
                     return None;
@@ -53,42 +55,46 @@ impl Group {
                 if state.recent.contains(&id) {
                     return Some(0);
                 }
-                let Some(op) = self.due(&state, op) else {
+                if self.is_premature_unlock(&state, op) {
                     return Some(0);
-                };
-                (state.view.clone(), state.online.clone(), state.whole(), op)
+                }
+                (state.view.clone(), state.online.clone(), state.whole())
             };
-            let mut trial = whole.tree.clone();
-            if let Err(errno) = trial.apply(&op, stamp) {
+
+            let mut trial = snapshot.tree.clone();
+            if let Err(errno) = trial.apply(op, stamp) {
                 return Some(errno as i32);
             }
             let change = Change {
                 id,
-                op,
+                op: op.clone(),
                 stamp,
-                base: whole.tree.mark(),
+                base: snapshot.tree.mark(),
                 after: trial.mark(),
             };
-            let mut sure = true;
+
+            let mut all_confirmed = true;
             for member in online.iter().filter(|member| **member != view.me) {
-                match self.pass_on(view.members[member], &change, &whole) {
+                match self.pass_on(view.members[member], &change, &snapshot) {
                     Sent::Fine => {}
                     Sent::Nobody => self.offline(*member),
-                    Sent::Unsure => sure = false,
+                    Sent::Unsure => all_confirmed = false,
                 }
             }
+
             let mut state = self.lock();
             // A change only counts once all current members have made it.
-            if sure && state.view == view && !state.frozen {
-                let done = self.commit(&mut state, trial);
+            if all_confirmed && state.view == view && !state.frozen {
+                let result = self.commit(&mut state, trial);
                 state.remember(id);
-                return Some(done.err().map_or(0, |errno| errno as i32));
+                return Some(result.err().map_or(0, |errno| errno as i32));
             }
             drop(self.changed.wait_timeout(state, Duration::from_millis(100)));
         }
         None
     }
 
+    /// Sends a change to a member, preceded by the whole database if the member is behind.
     fn pass_on(&self, to: SocketAddr, change: &Change, base: &Whole) -> Sent {
         let apply = || self.ask(to, Request::Apply(Box::new(change.clone())), PATIENCE);
         let mut reply = apply();
@@ -107,7 +113,7 @@ impl Group {
         }
     }
 
-    /// Settles whenever that is needed; a follower asks its leader to do it.
+    /// Synchronises whenever that is needed; a follower asks its leader to do it.
     pub(super) fn keep_settled(&self) {
         loop {
             let (view, is_due) = {
@@ -116,12 +122,13 @@ impl Group {
             };
             let mut pause = Duration::from_secs(1);
             if is_due && view.leads() {
-                if self.settle().is_some() {
+                let outcome = self.settle();
+                if outcome.is_some() {
                     continue;
                 }
                 pause = Duration::from_millis(100);
-            } else if let Some(leader) = view.leader().filter(|_| is_due) {
-                // The answer does not matter: the leader settles in its own time.
+            } else if is_due && let Some(leader) = view.leader() {
+                // The reply does not matter: the leader synchronises in its own time.
                 let _ = self.ask(view.members[&leader], Request::Join, PATIENCE);
                 pause = Duration::from_millis(300);
             }
@@ -129,26 +136,29 @@ impl Group {
         }
     }
 
-    /// Brings all members to the winning database; `None` if a member could not be asked.
+    /// Brings all members to the winning database. `None` if that must be retried.
     fn settle(&self) -> Option<()> {
-        let _one = self.leading.lock().unwrap_or_else(PoisonError::into_inner);
-        let (view, mark): (View, Mark) = {
+        let _leader_lock = self.leading.lock().unwrap_or_else(PoisonError::into_inner);
+        let (view, revision): (View, Mark) = {
             let state = self.lock();
             (state.view.clone(), state.tree.mark())
         };
+
         let others = view.members.iter().filter(|(id, _)| **id != view.me);
-        let mut marks = BTreeMap::from([(view.me, mark)]);
+        let mut revisions = BTreeMap::from([(view.me, revision)]);
         for (id, address) in others {
             let reply = self.ask(*address, Request::State, PATIENCE);
             match (judged(&reply), reply) {
-                (Sent::Fine, Ok(Reply::State(mark))) => _ = marks.insert(*id, mark),
+                (Sent::Fine, Ok(Reply::State(revision))) => _ = revisions.insert(*id, revision),
                 (Sent::Nobody, _) => {}
                 _ => return None,
             }
         }
-        let (winner, best) = marks.iter().max_by_key(|(_, mark)| *mark)?;
-        if *best != marks[&view.me] {
-            let Ok(Reply::Whole(whole)) = self.ask(view.members[winner], Request::Fetch, PATIENCE)
+
+        let (winner, best) = revisions.iter().max_by_key(|(_, revision)| *revision)?;
+        if *best != revisions[&view.me] {
+            let Ok(Reply::Whole(snapshot)) =
+                self.ask(view.members[winner], Request::Fetch, PATIENCE)
             else {
                 return None;
             };
@@ -156,22 +166,25 @@ impl Group {
             if state.view.members != view.members || state.frozen {
                 return None;
             }
-            self.replace(&mut state, *whole).ok()?;
+            self.replace(&mut state, *snapshot).ok()?;
         }
-        let whole = self.lock().whole();
-        let online: BTreeSet<u32> = marks.keys().copied().collect();
-        for (id, mark) in marks.iter().filter(|(id, _)| **id != view.me) {
+
+        let snapshot = self.lock().whole();
+        let online: BTreeSet<u32> = revisions.keys().copied().collect();
+        for (id, revision) in revisions.iter().filter(|(id, _)| **id != view.me) {
             let address = view.members[id];
-            if *mark != whole.tree.mark() {
-                self.fine(address, Request::Replace(Box::new(whole.clone())))?;
+            if *revision != snapshot.tree.mark() {
+                self.fine(address, Request::Replace(Box::new(snapshot.clone())))?;
             }
             self.fine(address, Request::Settled(online.clone()))?;
         }
+
         let mut state = self.lock();
         if state.view.members != view.members || state.frozen {
             return None;
         }
-        (state.settled, state.online) = (true, online);
+        state.settled = true;
+        state.online = online;
         state.generation += 1;
         drop(state);
         self.changed.notify_all();

@@ -1,34 +1,49 @@
-//! A stand-in for dcdb's watch over the locks in priv/lock: since when each one is unchanged. Every member
-//! measures that by its own clock; the leader's decides.
+//! A stand-in for dcdb's lock expiry: how long each lock in priv/lock has been unchanged. Every
+//! member measures that by its own clock; the leader's measurement decides.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use crate::db::{LOCKS, Tree};
 
-/// When a lock that nobody renews may be taken away.
+/// How long a lock lasts unless it is renewed.
 pub const LIFETIME: Duration = Duration::from_mins(2);
 
 /// Locks by name.
 #[derive(Default)]
-pub struct Locks(BTreeMap<String, (u64, u64, Instant)>);
+pub struct Locks(BTreeMap<String, LockAge>);
+
+struct LockAge {
+    inode: u64,
+    mtime: u64,
+    unchanged_since: Instant,
+}
 
 impl Locks {
-    /// Looks at all locks; a new or renewed one starts anew.
+    /// Reads the locks from the tree. The timer of a new or renewed lock starts at `now`.
     pub fn look(&mut self, tree: &Tree, now: Instant) {
-        let folder = tree.find(LOCKS);
-        let standing: Vec<(String, u64, u64)> = folder
-            .into_iter()
-            .flat_map(|folder| tree.list(folder))
-            .filter_map(|(name, inode)| Some((name.to_owned(), inode, tree.entry(inode)?.mtime)))
-            .collect();
-        self.0
-            .retain(|name, _| standing.iter().any(|(found, ..)| found == name));
-        for (name, inode, mtime) in standing {
-            let known = self.0.entry(name).or_insert((inode, mtime, now));
-            if (known.0, known.1) != (inode, mtime) {
-                *known = (inode, mtime, now);
-            }
+        let previous = std::mem::take(&mut self.0);
+        let Some(directory) = tree.find(LOCKS) else {
+            return;
+        };
+
+        for (name, inode) in tree.list(directory) {
+            let Some(entry) = tree.entry(inode) else {
+                continue;
+            };
+            let mtime = entry.mtime;
+            let unchanged_since = match previous.get(name) {
+                Some(old) if old.inode == inode && old.mtime == mtime => old.unchanged_since,
+                _ => now,
+            };
+            self.0.insert(
+                name.to_owned(),
+                LockAge {
+                    inode,
+                    mtime,
+                    unchanged_since,
+                },
+            );
         }
     }
 
@@ -36,7 +51,7 @@ impl Locks {
     pub fn expired(&self, name: &str, lifetime: Duration, now: Instant) -> bool {
         self.0
             .get(name)
-            .is_some_and(|(.., since)| now.duration_since(*since) > lifetime)
+            .is_some_and(|lock| now.duration_since(lock.unchanged_since) > lifetime)
     }
 }
 
@@ -65,10 +80,12 @@ mod tests {
             )
             .unwrap();
         }
+
         locks.look(&tree, start);
         assert!(!locks.expired("x", LIFETIME, after(120)));
         assert!(locks.expired("x", LIFETIME, after(121)));
         assert!(!locks.expired("y", LIFETIME, after(999)), "no such lock");
+
         tree.apply(
             &Op::Touch("priv/lock/x".into(), 77),
             Stamp {

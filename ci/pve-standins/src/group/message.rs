@@ -1,4 +1,4 @@
-//! A stand-in for dcdb's messages: what the members' pmxcfs ask each other.
+//! A stand-in for dcdb's messages between the members' pmxcfs.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -6,61 +6,53 @@ use serde::{Deserialize, Serialize};
 
 use crate::db::{Mark, Op, Stamp, Tree};
 
-/// Tells one change from all others, so that a repeated request is not made twice.
+/// Identifies a change, so that a repeated request is not applied twice.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Id {
     /// Random for each start of a daemon.
     pub run: u64,
-    /// Counts within it.
+    /// A sequence number within that run.
     pub count: u64,
 }
 
 /// A change with all that the leader decided about it.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Change {
-    /// Which change.
     pub id: Id,
-    /// What to do.
     pub op: Op,
-    /// Who and when.
     pub stamp: Stamp,
-    /// The database before it.
+    /// The database's revision before the change.
     pub base: Mark,
-    /// The database after it.
+    /// The database's revision after the change.
     pub after: Mark,
 }
 
-/// A database with the last changes that it has seen. Whoever takes over the database must also know these,
-/// or a repeated request would be made twice.
+/// A database with the ids of its latest changes. A member that takes over the database needs
+/// these too, or it would apply a repeated request twice.
 #[derive(Clone, Serialize, Deserialize)]
 pub struct Whole {
-    /// The content.
     pub tree: Tree,
-    /// The last changes.
     pub recent: VecDeque<Id>,
 }
 
-/// A request and who sends it.
 #[derive(Serialize, Deserialize)]
 pub struct Letter {
-    /// The sender's number.
+    /// The sender's node id.
     pub from: u32,
-    /// The request.
     pub body: Request,
 }
 
-/// What a member may ask.
 #[derive(Serialize, Deserialize)]
 pub enum Request {
-    /// To the leader: please make this change.
+    /// To the leader: make this change.
     Submit(Id, Op),
-    /// To the leader: I am new here, or have lost touch.
+    /// To the leader: the sender is new or has lost touch, and needs to be synchronised.
     Join,
-    /// From the leader: how far are you?
+    /// From the leader: report the database's revision.
     State,
-    /// From the leader: give me your database.
+    /// From the leader: send the database.
     Fetch,
-    /// From the leader: this is the database.
+    /// From the leader: replace the database with this one.
     Replace(Box<Whole>),
     /// From the leader: make this change.
     Apply(Box<Change>),
@@ -68,21 +60,17 @@ pub enum Request {
     Settled(BTreeSet<u32>),
 }
 
-/// The answers.
 #[derive(Serialize, Deserialize)]
 pub enum Reply {
     /// The change was made, or failed with this error number.
     Done(i32),
-    /// Not now: ask again, perhaps another.
+    /// Ask again later, perhaps another leader.
     Retry,
-    /// How far.
     State(Mark),
-    /// The database.
     Whole(Box<Whole>),
     /// The change does not fit this database.
     Behind,
-    /// As asked.
     Fine,
-    /// Not from you.
+    /// The sender is not a member, or may not make this request.
     Refused,
 }

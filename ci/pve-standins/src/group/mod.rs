@@ -1,4 +1,4 @@
-//! A stand-in for dcdb and dfsm: one database on all members. The member with the lowest number leads: it
+//! A stand-in for dcdb and dfsm: one database on all members. The member with the lowest id leads: it
 //! orders all changes, and a change is only answered once all present members have made it. When members
 //! meet, the database with the highest version replaces all others (docs/facts.md 15).
 
@@ -13,10 +13,11 @@ use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, Instant};
 
 use nix::errno::Errno;
 
+use crate::clock::unix_now;
 use crate::clusterconf::ClusterConf;
 use crate::db::{Op, Stamp, Tree, store};
 use crate::wire::Secret;
@@ -27,12 +28,11 @@ use view::{Membership, View};
 
 /// How long a change waits for a leader before it fails.
 const PATIENCE: Duration = Duration::from_secs(30);
-/// How long the leader tries to reach a member that is said to be there; a dead one leaves the view earlier.
+/// How long the leader retries a member that is still in the view. A dead one leaves the view sooner.
 const REACH: Duration = Duration::from_secs(20);
 /// How many changes are remembered to recognise a repetition.
 const REMEMBERED: usize = 256;
 
-/// Paths and limits.
 pub struct Config {
     /// The database's file.
     pub database: PathBuf,
@@ -44,7 +44,6 @@ pub struct Config {
 
 /// What changes while the daemon runs.
 pub struct State {
-    /// The content.
     pub tree: Tree,
     /// The members as cman sees them.
     pub view: View,
@@ -54,8 +53,9 @@ pub struct State {
     pub generation: u64,
     /// The last known address of each node, by name. A node that goes offline keeps it.
     pub addresses: BTreeMap<String, IpAddr>,
-    /// cman has ended. Like the real pmxcfs of 3.2, the daemon then keeps its last view until cman is back.
+    /// cman has exited. Like the real pmxcfs of 3.2, the daemon then keeps its last view until cman is back.
     frozen: bool,
+    /// The leader has synchronised the members of the current view.
     settled: bool,
     recent: VecDeque<Id>,
     locks: Locks,
@@ -88,8 +88,9 @@ pub struct Group {
     secret: Option<Secret>,
     state: Mutex<State>,
     changed: Condvar,
-    /// Held by the leader for one change or one settling at a time.
+    /// Held by the leader during each change and each synchronisation.
     leading: Mutex<()>,
+    /// Random for each start of the daemon; see [`Id`].
     run: u64,
     count: AtomicU64,
 }
@@ -110,11 +111,13 @@ impl Group {
             recent: VecDeque::new(),
             locks,
         };
+
         let mut run = [0; 8];
         // Without random numbers the time tells two runs apart just as well.
         if getrandom::fill(&mut run).is_err() {
-            run = now().to_be_bytes();
+            run = unix_now().to_be_bytes();
         }
+
         let state = Mutex::new(state);
         let run = u64::from_be_bytes(run);
         let group = Arc::new(Self {
@@ -130,7 +133,7 @@ impl Group {
         group
     }
 
-    /// Starts to follow `members`, to listen, and to settle.
+    /// Starts the threads that follow the membership, answer peers, and synchronise.
     pub fn join(
         self: &Arc<Self>,
         listener: std::net::TcpListener,
@@ -148,7 +151,6 @@ impl Group {
         std::thread::spawn(move || group.keep_settled());
     }
 
-    /// Locks the current state.
     pub fn lock(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -189,12 +191,13 @@ impl Group {
             if frozen || Instant::now() > deadline {
                 return Err(Errno::EBUSY);
             }
-            let done = match view.leader() {
+
+            let result = match view.leader() {
                 Some(leader) if settled && leader == view.me => self.lead(id, op, view.me),
                 Some(leader) if settled => self.ask_leader(view.members[&leader], id, op),
                 _ => None,
             };
-            match done {
+            match result {
                 Some(0) => return Ok(()),
                 Some(errno) => return Err(Errno::from_raw(errno)),
                 None => self.wait(Duration::from_millis(50)),
@@ -204,35 +207,33 @@ impl Group {
 
     fn submit_alone(&self, op: &Op) -> Result<(), Errno> {
         let mut state = self.lock();
-        let Some(op) = self.due(&state, op) else {
+        if self.is_premature_unlock(&state, op) {
             return Ok(());
-        };
+        }
+
         let mut trial = state.tree.clone();
         trial.apply(
-            &op,
+            op,
             Stamp {
                 writer: 0,
-                time: now(),
+                time: unix_now(),
             },
         )?;
         self.commit(&mut state, trial)
     }
 
-    /// The change to make. `None` for the removal of a lock that has not expired: it stays, without an error.
-    fn due(&self, state: &State, op: &Op) -> Option<Op> {
-        match op {
-            Op::Unlock(path) => {
-                let name = crate::db::split(path).1;
-                state
-                    .locks
-                    .expired(name, self.config.lifetime, Instant::now())
-                    .then(|| op.clone())
-            }
-            _ => Some(op.clone()),
-        }
+    /// Whether `op` would remove a lock that has not expired. The lock then stays, without an error.
+    fn is_premature_unlock(&self, state: &State, op: &Op) -> bool {
+        let Op::Unlock(path) = op else {
+            return false;
+        };
+        let name = crate::db::split(path).1;
+        !state
+            .locks
+            .expired(name, self.config.lifetime, Instant::now())
     }
 
-    /// Takes over new content, after writing it to the journal.
+    /// Writes the new tree to the journal, and then makes it the current one.
     fn commit(&self, state: &mut State, tree: Tree) -> Result<(), Errno> {
         if let Err(error) = store::keep(&self.config.database, &tree) {
             crate::log(&format!("{error:#}"));
@@ -244,7 +245,7 @@ impl Group {
         Ok(())
     }
 
-    /// Folds the journal into the database, as a daemon does that ends in order.
+    /// Checkpoints the journal into the database, before a clean exit.
     pub fn close(&self) {
         let state = self.lock();
         if let Err(error) = store::save(&self.config.database, &state.tree) {
@@ -252,10 +253,10 @@ impl Group {
         }
     }
 
-    /// Puts another member's content in the place of this one's.
-    fn replace(&self, state: &mut State, whole: Whole) -> Result<(), Errno> {
-        let Whole { mut tree, recent } = whole;
-        // Readers compare versions: a list that was made anew must not look like an old one.
+    /// Replaces the database with another member's.
+    fn replace(&self, state: &mut State, snapshot: Whole) -> Result<(), Errno> {
+        let Whole { mut tree, recent } = snapshot;
+        // Readers compare versions, so a rebuilt list must not look like an old one.
         tree.vms.version += state.tree.vms.version + 1;
         self.commit(state, tree)?;
         state.recent = recent;
@@ -287,7 +288,7 @@ impl Group {
 
     fn wait(&self, limit: Duration) {
         let state = self.lock();
-        // Woken early or not: the caller looks again.
+        // The caller checks its condition again, whether this timed out or not.
         drop(self.changed.wait_timeout(state, limit));
     }
 
@@ -300,14 +301,19 @@ impl Group {
 
     /// Copies cluster.conf for cman, unless the copy is newer.
     fn publish(&self, state: &State) {
-        let Some(text) = state.tree.read("cluster.conf").filter(|_| self.clustered()) else {
+        if !self.clustered() {
+            return;
+        }
+        let Some(text) = state.tree.read("cluster.conf") else {
             return;
         };
+
         let path = &self.config.cluster_conf;
         let copy = std::fs::read(path).unwrap_or_default();
         if copy == text {
             return;
         }
+
         let version = |bytes: &[u8]| {
             ClusterConf::parse(&String::from_utf8_lossy(bytes))
                 .ok()
@@ -317,18 +323,13 @@ impl Group {
         if version(&copy).is_some_and(|old| old > new) {
             return crate::log("local cluster.conf is newer");
         }
-        if let Some(folder) = path.parent() {
-            let _ = std::fs::create_dir_all(folder);
+
+        if let Some(directory) = path.parent() {
+            // If this fails, so does the write below, which logs it.
+            let _ = std::fs::create_dir_all(directory);
         }
         if let Err(error) = store::replace(path, text, 0o640) {
             crate::log(&format!("{error:#}"));
         }
     }
-}
-
-/// Seconds since 1970.
-fn now() -> u64 {
-    SystemTime::now()
-        .duration_since(SystemTime::UNIX_EPOCH)
-        .map_or(0, |time| time.as_secs())
 }

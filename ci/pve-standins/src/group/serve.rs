@@ -1,5 +1,5 @@
-//! How a member answers the others. It only listens to members of its own view, and only their leader may
-//! change anything: so a node that was cut off cannot change those that no longer see it.
+//! How a member answers its peers. It accepts requests only from members of its own view, and changes
+//! only from their leader, so a node that was cut off cannot change those that no longer see it.
 
 use std::net::TcpListener;
 use std::sync::Arc;
@@ -14,25 +14,26 @@ impl Group {
             return;
         };
         let group = Arc::clone(self);
-        wire::serve(listener, secret, move |_, letter: Letter| {
-            group.answer(letter)
+        wire::serve(listener, secret, move |_, envelope: Letter| {
+            group.answer(envelope)
         });
     }
 
-    fn answer(&self, letter: Letter) -> Reply {
-        let Letter { from, body } = letter;
+    fn answer(&self, envelope: Letter) -> Reply {
+        let Letter { from, body } = envelope;
         let mut state = self.lock();
         if state.frozen || !state.view.members.contains_key(&from) {
             return Reply::Refused;
         }
-        let leads = state.view.leads();
+
+        let is_leader = state.view.leads();
         let from_leader = state.view.leader() == Some(from);
         match body {
-            Request::Submit(id, op) if leads => {
+            Request::Submit(id, op) if is_leader => {
                 drop(state);
                 self.lead(id, &op, from).map_or(Reply::Retry, Reply::Done)
             }
-            Request::Join if leads => {
+            Request::Join if is_leader => {
                 state.settled = false;
                 drop(state);
                 self.changed.notify_all();
@@ -40,12 +41,13 @@ impl Group {
             }
             Request::State if from_leader => Reply::State(state.tree.mark()),
             Request::Fetch if from_leader => Reply::Whole(Box::new(state.whole())),
-            Request::Replace(whole) if from_leader => self
-                .replace(&mut state, *whole)
+            Request::Replace(snapshot) if from_leader => self
+                .replace(&mut state, *snapshot)
                 .map_or(Reply::Retry, |()| Reply::Fine),
             Request::Apply(change) if from_leader => self.follow(&mut state, &change),
             Request::Settled(online) if from_leader => {
-                (state.settled, state.online) = (true, online);
+                state.settled = true;
+                state.online = online;
                 state.generation += 1;
                 drop(state);
                 self.changed.notify_all();
@@ -57,19 +59,21 @@ impl Group {
     }
 
     fn follow(&self, state: &mut State, change: &Change) -> Reply {
-        let mark = state.tree.mark();
+        let revision = state.tree.mark();
         // The leader repeats a change when another member did not answer.
-        if mark == change.after {
+        if revision == change.after {
             return Reply::Fine;
         }
-        if mark != change.base {
+        if revision != change.base {
             return Reply::Behind;
         }
+
         let mut tree = state.tree.clone();
-        let made = tree.apply(&change.op, change.stamp);
-        if made.is_err() || tree.mark() != change.after {
+        let applied = tree.apply(&change.op, change.stamp);
+        if applied.is_err() || tree.mark() != change.after {
             return Reply::Behind;
         }
+
         match self.commit(state, tree) {
             Ok(()) => {
                 state.remember(change.id);

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 /// The members as one node sees them. Without a running cman there are none, and no quorum.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct View {
-    /// This node's number; 0 if cman does not run.
+    /// This node's id; 0 if cman is not running.
     pub me: u32,
     /// Whether the cluster may write.
     pub quorate: bool,
@@ -21,31 +21,28 @@ pub struct View {
 }
 
 impl View {
-    /// The member that orders all writes: the lowest number.
+    /// The member that orders all writes: the one with the lowest id.
     pub fn leader(&self) -> Option<u32> {
         self.members.keys().next().copied()
     }
 
-    /// Whether that is this node.
     pub fn leads(&self) -> bool {
         self.leader() == Some(self.me)
     }
 }
 
-/// Where views come from.
 pub trait Membership: Send {
     /// Waits until something may have changed, and returns the current view.
     fn next(&mut self) -> View;
 }
 
-/// The real source: the cman stand-in, which counts corosync's members and sends one view a line.
+/// The real source: the cman stand-in, which counts corosync's members and sends one view per line.
 pub struct Cman {
     socket: PathBuf,
     connection: Option<BufReader<UnixStream>>,
 }
 
 impl Cman {
-    /// Views from cman's socket.
     pub const fn new(socket: PathBuf) -> Self {
         Self {
             socket,
@@ -59,6 +56,7 @@ impl Cman {
             std::io::Write::write_all(&mut stream, b"\"watch\"\n").ok()?;
             self.connection = Some(BufReader::new(stream));
         }
+
         let mut line = String::new();
         self.connection.as_mut()?.read_line(&mut line).ok()?;
         serde_json::from_str(&line).ok()
@@ -67,12 +65,12 @@ impl Cman {
 
 impl Membership for Cman {
     fn next(&mut self) -> View {
-        let first = self.connection.is_none();
+        let was_disconnected = self.connection.is_none();
         let view = self.line();
         if view.is_none() {
             // A lost connection is reported at once; a cman that does not run is asked again after a pause.
             self.connection = None;
-            if first {
+            if was_disconnected {
                 std::thread::sleep(Duration::from_millis(300));
             }
         }

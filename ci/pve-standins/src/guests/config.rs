@@ -24,7 +24,6 @@ pub struct Drive<'a> {
 }
 
 impl VmConfig {
-    /// Reads the text of a file.
     pub fn parse(text: &str) -> Self {
         let (current, snapshots) = text.find("\n[").map_or((text, ""), |at| text.split_at(at));
         let mut config = Self {
@@ -43,7 +42,7 @@ impl VmConfig {
         config
     }
 
-    /// Its disks and CD drives, sorted by key.
+    /// The disks and CD drives, sorted by key.
     pub fn drives(&self) -> impl Iterator<Item = Drive<'_>> {
         self.numbered(&["ide", "sata", "scsi", "virtio"])
             .map(|(key, value)| {
@@ -67,7 +66,7 @@ impl VmConfig {
             })
     }
 
-    /// The same without its snapshots, as an archive keeps it.
+    /// An archive keeps the configuration without its snapshots.
     pub fn without_snapshots(self) -> Self {
         Self {
             snapshots: String::new(),
@@ -109,22 +108,20 @@ impl Drive<'_> {
             .find_map(|option| option.strip_prefix(name)?.strip_prefix('='))
     }
 
-    /// Whether it is a CD drive.
     pub fn is_cdrom(&self) -> bool {
         self.option("media") == Some("cdrom")
     }
 
-    /// Whether it has `backup=no`.
     pub fn is_excluded_from_backup(&self) -> bool {
         self.option("backup") == Some("no")
     }
 
-    /// Whether a file is behind it, and not an empty or a physical CD drive.
+    /// Whether the drive is backed by a file, unlike an empty or a physical CD drive.
     pub fn has_file(&self) -> bool {
         !["none", "cdrom"].contains(&self.volume)
     }
 
-    /// Its option `size`, in GiB.
+    /// The option `size`, in GiB.
     pub fn gibibytes(&self) -> Option<f64> {
         let size = self.option("size")?;
         let units = [("G", 0), ("M", 1), ("K", 2), ("", 3)];
@@ -134,7 +131,7 @@ impl Drive<'_> {
         Some(number.parse::<f64>().ok()? / 1024_f64.powi(power))
     }
 
-    /// Its setting after a restore into `volume`, which has `size` bytes.
+    /// The drive's setting after a restore into `volume`, which has `size` bytes.
     pub fn restored(&self, volume: &str, size: u64) -> String {
         let mut value = format!("{volume},format=raw");
         for option in self.options.split(',') {

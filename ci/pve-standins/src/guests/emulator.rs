@@ -1,5 +1,6 @@
-//! A stand-in for the vendor's `kvm` that really runs a guest, on a node to which the lab has given QEMU. The machine
-//! has only what QEMU 1.7 gives it: a BIOS, the processor kvm64, and legacy virtio in the slots of Proxmox VE.
+//! A stand-in for Proxmox's `kvm` that really runs a guest, on a node to which the lab has given QEMU.
+//! The VM has only what QEMU 1.7 offers: a BIOS, the CPU kvm64, and legacy virtio in the PCI slots
+//! that Proxmox VE uses.
 
 use std::fmt::Write as _;
 use std::io::Write;
@@ -21,19 +22,20 @@ use crate::pvesm;
 const FOLDER: &str = "/opt/qemu";
 
 impl Guest {
-    /// The file of its disk, if it is a guest that is really run.
+    /// The guest's disk, if QEMU runs the guest: the node has QEMU, and the disk is larger than 1 MiB.
     pub(super) fn real_disk(&self, host: &Host) -> Option<PathBuf> {
         let disk = pvesm::file_of(host, self.value("virtio0:").split(',').next()?).ok()?;
-        (host.path(FOLDER).exists() && disk.metadata().ok()?.len() > 1 << 20).then_some(disk)
+        let is_emulated = host.path(FOLDER).exists() && disk.metadata().ok()?.len() > 1 << 20;
+        is_emulated.then_some(disk)
     }
 
     fn monitor(&self, host: &Host) -> PathBuf {
         self.pid_file(host).with_extension("mon")
     }
 
-    /// Starts it. What its serial port says goes to a log.
+    /// Starts the guest in QEMU, with its serial port going to a log.
     pub(super) fn emulate(&self, host: &Host, disk: &std::path::Path) -> Result<()> {
-        let mut line = format!(
+        let mut options = format!(
             "-accel tcg -cpu kvm64 -m {} -nodefaults -display none -L {FOLDER} -daemonize -pidfile {} \
              -monitor unix:{},server=on,wait=off -serial file:/var/log/guest-{}.log \
              -drive file={},format=raw,if=none,id=disk -device virtio-blk-pci,drive=disk,disable-modern=on,addr=0xa",
@@ -43,25 +45,26 @@ impl Guest {
             self.id,
             disk.display()
         );
-        for (card, slot) in [("net0", "0x12"), ("net1", "0x13")] {
+        for (nic, slot) in [("net0", "0x12"), ("net1", "0x13")] {
             let mac = self
-                .value(&format!("{card}:"))
+                .value(&format!("{nic}:"))
                 .split(['=', ','])
                 .nth(1)
-                .context("finding a card")?;
+                .context("finding a NIC")?;
             write!(
-                line,
-                " -netdev tap,id={card},script={FOLDER}/plug,downscript=no"
+                options,
+                " -netdev tap,id={nic},script={FOLDER}/plug,downscript=no"
             )?;
             write!(
-                line,
-                " -device virtio-net-pci,netdev={card},mac={mac},disable-modern=on,romfile=,addr={slot}"
+                options,
+                " -device virtio-net-pci,netdev={nic},mac={mac},disable-modern=on,romfile=,addr={slot}"
             )?;
         }
+
         let mut command = Command::new(format!("{FOLDER}/qemu"));
         command
             .arg0(self.process())
-            .args(line.split(' '))
+            .args(options.split(' '))
             .env("LD_LIBRARY_PATH", FOLDER);
         ensure!(
             command.stdin(Stdio::null()).status()?.success(),
@@ -70,17 +73,18 @@ impl Guest {
         Ok(())
     }
 
-    /// Presses the power button of one that is really run, and waits for at most `limit` until it is off.
+    /// Presses the power button of a guest that QEMU runs, and waits at most `limit` until it is off.
     pub(super) fn shut_down(&self, host: &Host, limit: Duration) -> Result<()> {
         if self.real_disk(host).is_none() || self.pid(host).is_none() {
             return Ok(());
         }
+
         let mut monitor = UnixStream::connect(self.monitor(host))?;
-        let begin = Instant::now();
+        let started = Instant::now();
         monitor.write_all(b"system_powerdown\n")?;
         while self.pid(host).is_some() {
             ensure!(
-                begin.elapsed() < limit,
+                started.elapsed() < limit,
                 "VM quit/powerdown failed - got timeout"
             );
             std::thread::sleep(Duration::from_millis(200));
@@ -88,15 +92,15 @@ impl Guest {
         Ok(())
     }
 
-    /// Does `work` while the guest stands still, so that its disk is that of one moment.
+    /// Runs `work` while the guest is frozen, so that its disk is consistent.
     pub(super) fn paused(&self, host: &Host, work: impl FnOnce() -> Result<()>) -> Result<()> {
         let send = |signal| {
             self.pid(host)
                 .map_or(Ok(()), |pid| kill(Pid::from_raw(pid), signal))
         };
         send(Signal::SIGSTOP)?;
-        let done = work();
+        let result = work();
         send(Signal::SIGCONT)?;
-        done
+        result
     }
 }

@@ -1,9 +1,9 @@
 //! A stand-in for the process of a running guest. Like QEMU it holds a lock on the file with its process id.
 //!
-//! With `-journal FILE` it writes numbered blocks to its disk, going on from those that are there, and notes each in
-//! that file first. So two that run at once spoil each other's blocks, and the journal shows it. With
-//! `-sibling ADDRESS:PORT` a real guest does that. With `-trace FILE` it writes to all its disks: see [`traced`].
-//! With `-S` it does nothing until it gets the signal [`RESUME`].
+//! With `-journal FILE` it appends numbered blocks to its disk, and records each in that file first.
+//! Two processes that run at once thus overwrite each other's blocks, and the journal shows it. With
+//! `-sibling ADDRESS:PORT` a real guest does the writing. With `-trace FILE` it writes to all its
+//! disks: see [`traced`]. With `-S` it does nothing until it gets the signal [`RESUME`].
 
 mod qmp;
 mod sibling;
@@ -30,13 +30,14 @@ const BLOCK: u64 = 32;
 /// The pause after each block.
 const PACE: Duration = Duration::from_millis(500);
 
-/// Runs until it is killed. It prints a line once it holds the lock.
+/// Runs until it is killed. Prints an empty line once it holds the lock.
 pub fn run(mut args: Args) -> Result<u8> {
     let pid_file = PathBuf::from(args.value("-pidfile").context("-pidfile is missing")?);
     let mut file = File::create(&pid_file)?;
     fcntl_lock(&file, FlockOperation::NonBlockingLockExclusive)
         .context("Could not acquire pid file")?;
     writeln!(file, "{}", std::process::id())?;
+
     let resume = SigSet::from(RESUME);
     resume.thread_block()?;
     qmp::listen(&pid_file)?;
@@ -54,6 +55,7 @@ pub fn run(mut args: Args) -> Result<u8> {
         let disks: Vec<String> = std::iter::from_fn(|| args.value("-drive")).collect();
         return traced::run(&trace, &guest, &node, &disks).map(|()| 0);
     }
+
     if let Some(lab) = args.value("-sibling") {
         let disk = File::options()
             .read(true)
@@ -61,11 +63,13 @@ pub fn run(mut args: Args) -> Result<u8> {
             .open(args.value("-drive").context("-drive is missing")?)?;
         return sibling::serve(&lab, &node, &disk).map(|()| 0);
     }
+
     let Some((journal, disk)) = args.value("-journal").zip(args.value("-drive")) else {
         loop {
             std::thread::park();
         }
     };
+
     let mut journal = File::options().create(true).append(true).open(journal)?;
     let disk = File::options().write(true).open(disk)?;
     for number in disk.metadata()?.len() / BLOCK..u64::MAX {

@@ -49,7 +49,7 @@ pub fn run(host: &Host, kind: Kind, id: &str, target: &str, is_online: bool) -> 
         ));
     }
 
-    let begun = Instant::now();
+    let started = Instant::now();
     let migration = Migration {
         host,
         guest,
@@ -61,7 +61,7 @@ pub fn run(host: &Host, kind: Kind, id: &str, target: &str, is_online: bool) -> 
         Kind::Qemu => migration.move_vm(),
         Kind::OpenVz => migration.move_container(),
     };
-    let duration = clock::duration(begun.elapsed());
+    let duration = clock::duration(started.elapsed());
     if let Err(error) = result {
         log(&format!(
             "ERROR: migration aborted (duration {duration}): {error:#}"
@@ -82,7 +82,7 @@ fn storage_of(volume: &str) -> &str {
     volume.split(':').next().unwrap_or_default()
 }
 
-/// The image that a qcow2 image depends on. Its header has the offset and the length of that name.
+/// The backing file of a qcow2 image. The header has the offset and the length of its name.
 fn backing_file(image: &Path) -> Option<String> {
     let mut header = Vec::new();
     fs::File::open(image)
@@ -94,7 +94,10 @@ fn backing_file(image: &Path) -> Option<String> {
     let offset = usize::try_from(u64::from_be_bytes(fields.get(4..12)?.try_into().ok()?)).ok()?;
     let length = usize::try_from(u32::from_be_bytes(fields.get(12..16)?.try_into().ok()?)).ok()?;
     let name = header.get(offset..)?.get(..length)?;
-    (offset > 0).then(|| String::from_utf8_lossy(name).into_owned())
+    if offset == 0 {
+        return None;
+    }
+    Some(String::from_utf8_lossy(name).into_owned())
 }
 
 fn address_of(host: &Host, target: &str) -> Result<String> {
@@ -121,6 +124,7 @@ impl Migration<'_> {
             devices.all(|(_, value)| value == "spice"),
             "can't migrate VM which uses local devices"
         );
+
         for volume in self.volumes().keys().filter(|volume| volume.contains(':')) {
             pvesm::require_on_both(self.host, storage_of(volume), &self.host.name())?;
             ensure!(
@@ -143,7 +147,9 @@ impl Migration<'_> {
                 .map_err(|error| self.abort(2, error))?;
         }
 
-        copied.iter().try_for_each(fs::remove_file)?;
+        for file in &copied {
+            fs::remove_file(file)?;
+        }
         let moved = self.move_config()?;
         if self.is_live {
             self.guest.stop(self.host)?;
@@ -152,7 +158,7 @@ impl Migration<'_> {
         moved.set_lock(None)
     }
 
-    /// Leaves the guest on this node, unlocked.
+    /// Logs the failure and unlocks the guest, which stays on this node. Returns `error`.
     fn abort(&self, phase: u8, error: anyhow::Error) -> anyhow::Error {
         log(&format!("ERROR: {error:#}"));
         log(&format!("aborting phase {phase} - cleanup resources"));
@@ -182,8 +188,8 @@ impl Migration<'_> {
         volumes
     }
 
-    /// Copies every image with the guest's number on a storage that is not shared, whether the guest uses it or
-    /// not, over any file of that name on the target. Returns the files.
+    /// Copies every image with the guest's VMID on a storage that is not shared, whether the guest uses
+    /// it or not, over any file of that name on the target. Returns the source files.
     fn copy_disks(&self) -> Result<Vec<PathBuf>> {
         let mut local = BTreeSet::from_iter(pvesm::local_volumes_of(self.host, self.guest.id));
         for volume in &local {
@@ -271,6 +277,7 @@ impl Migration<'_> {
         let (storage, is_shared) = pvesm::storage_of_container(self.host, Path::new(&private))
             .context("can't determine assigned storage")?;
         pvesm::require_on_both(self.host, &storage, self.target)?;
+
         log(&format!(
             "starting migration of CT {id} to node '{}' ({})",
             self.target, self.address
@@ -302,7 +309,10 @@ impl Migration<'_> {
         log("load 2nd level quota");
         log("turn off remote quota");
         log("start final cleanup");
-        Ok(copied.into_iter().try_for_each(fs::remove_dir_all)?)
+        if let Some(directory) = copied {
+            fs::remove_dir_all(directory)?;
+        }
+        Ok(())
     }
 
     /// Makes the target the guest's owner, and returns the guest as it is there.
@@ -331,10 +341,10 @@ impl Migration<'_> {
         format!("root@{}:/", self.address)
     }
 
-    fn on_target(&self, words: &[&str]) -> Result<()> {
+    fn on_target(&self, argv: &[&str]) -> Result<()> {
         self.host.run(
             "ssh",
-            &[&[self.address.as_str(), "-o", "BatchMode=yes"], words].concat(),
+            &[&[self.address.as_str(), "-o", "BatchMode=yes"], argv].concat(),
         )
     }
 }

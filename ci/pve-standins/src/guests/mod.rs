@@ -29,7 +29,6 @@ use config::VmConfig;
 /// A guest of this node.
 #[derive(Clone)]
 pub struct Guest {
-    /// Its number.
     pub id: u32,
     kind: Kind,
     file: PathBuf,
@@ -45,7 +44,7 @@ fn directory(host: &Host, node: &str, kind: Kind) -> PathBuf {
     host.path(&format!("/etc/pve/nodes/{node}/{name}"))
 }
 
-/// All guests of this kind on this node, in the order of their numbers.
+/// All guests of this kind on this node, sorted by VMID.
 pub fn all(host: &Host, kind: Kind) -> Vec<Guest> {
     all_on(host, &host.name(), kind)
 }
@@ -71,7 +70,7 @@ fn all_on(host: &Host, node: &str, kind: Kind) -> Vec<Guest> {
     found
 }
 
-/// The guest of this kind with the number `id`.
+/// The guest of this kind with the VMID `id`.
 pub fn find(host: &Host, kind: Kind, id: &str) -> Result<Guest> {
     find_on(host, &host.name(), kind, id)
 }
@@ -95,20 +94,20 @@ impl Guest {
     }
 
     fn pid_file(&self, host: &Host) -> PathBuf {
-        let folder = if self.kind == Kind::Qemu {
+        let directory_name = if self.kind == Kind::Qemu {
             "qemu-server"
         } else {
             "openvz"
         };
-        host.path(&format!("/var/run/{folder}/{}.pid", self.id))
+        host.path(&format!("/var/run/{directory_name}/{}.pid", self.id))
     }
 
-    /// The name under which its process runs.
+    /// The `argv[0]` of the guest's process.
     fn process(&self) -> String {
         format!("guest-{}/kvm", self.id)
     }
 
-    /// The id of its process, if it runs.
+    /// The id of the guest's process, if it is running.
     pub fn pid(&self, host: &Host) -> Option<i32> {
         let pid: i32 = std::fs::read_to_string(self.pid_file(host))
             .ok()?
@@ -116,16 +115,17 @@ impl Guest {
             .parse()
             .ok()?;
         // Another process may have the id by now.
-        let line = std::fs::read(format!("/proc/{pid}/cmdline")).ok()?;
-        (line.split(|byte| *byte == 0).next() == Some(self.process().as_bytes())).then_some(pid)
+        let command_line = std::fs::read(format!("/proc/{pid}/cmdline")).ok()?;
+        let program = command_line.split(|byte| *byte == 0).next()?;
+        (program == self.process().as_bytes()).then_some(pid)
     }
 
-    /// Its configuration, if it is a virtual machine.
+    /// The parsed configuration; only meaningful for a VM.
     fn config(&self) -> VmConfig {
         VmConfig::parse(&self.text)
     }
 
-    /// Starts it, if its disks are there; quorum is not needed.
+    /// Starts the guest if its disks exist. Quorum is not needed.
     pub fn start(&self, host: &Host) -> Result<()> {
         // In a task the exit code is 255, whatever the cause.
         self.require_unlocked()
@@ -133,7 +133,7 @@ impl Guest {
         self.launch(host, false)
     }
 
-    /// Starts its process. One that `is_paused` waits for [`Self::resume`].
+    /// Starts the guest's process. With `is_paused` the process waits for [`Self::resume`].
     fn launch(&self, host: &Host, is_paused: bool) -> Result<()> {
         if self.pid(host).is_some() {
             match self.kind {
@@ -141,6 +141,7 @@ impl Guest {
                 Kind::OpenVz => return Err(die(25, format!("CT {} already running", self.id))),
             }
         }
+
         let config = self.config();
         for drive in config.drives().filter(config::Drive::has_file) {
             if let Some((storage, _)) = drive.volume.split_once(':') {
@@ -154,7 +155,8 @@ impl Guest {
         }
 
         let file = self.pid_file(host);
-        std::fs::create_dir_all(file.with_file_name("")).context("making its folder")?;
+        std::fs::create_dir_all(file.with_file_name(""))
+            .context("making the pid file's directory")?;
         if let Some(disk) = self.real_disk(host) {
             ensure!(
                 !is_paused,
@@ -169,7 +171,9 @@ impl Guest {
             .arg("-pidfile")
             .arg(file)
             .args(self.value("args:").split_whitespace());
-        command.args(is_paused.then_some("-S"));
+        if is_paused {
+            command.arg("-S");
+        }
         for drive in config.drives().filter(|drive| !drive.is_cdrom()) {
             command
                 .arg("-drive")
@@ -181,6 +185,8 @@ impl Guest {
             .stdin(Stdio::null())
             .stdout(Stdio::piped())
             .stderr(Stdio::null());
+
+        // The process prints a line once it holds the lock on its pid file.
         command
             .spawn()?
             .stdout
@@ -189,7 +195,7 @@ impl Guest {
             .context("start failed")
     }
 
-    /// Lets a process that was started paused go on.
+    /// Resumes a process that was started paused.
     fn resume(&self, host: &Host) -> Result<()> {
         let pid = self
             .pid(host)
@@ -197,11 +203,12 @@ impl Guest {
         kill(Pid::from_raw(pid), kvm::RESUME).context("resuming it")
     }
 
-    /// Ends it.
+    /// Kills the guest's process, if there is one.
     pub fn stop(&self, host: &Host) -> Result<()> {
         if let Some(pid) = self.pid(host) {
             kill(Pid::from_raw(pid), Signal::SIGKILL).context("ending it")?;
         }
+        // A guest that was not running has no pid file.
         let _ = std::fs::remove_file(self.pid_file(host));
         Ok(())
     }
@@ -213,12 +220,12 @@ impl Guest {
         }
     }
 
-    /// Locks it for the given reason, or takes any lock off.
+    /// Locks the guest for the given reason, or with `None` removes any lock.
     fn set_lock(&self, reason: Option<&str>) -> Result<()> {
         self.set("lock", reason)
     }
 
-    /// Sets or removes a key. That needs quorum, as it writes.
+    /// Sets or removes a key. Writing to /etc/pve needs quorum.
     fn set(&self, key: &str, value: Option<&str>) -> Result<()> {
         let mut config = self.config();
         match value {

@@ -1,7 +1,7 @@
 //! A stand-in for `qmrestore`. As a task of Proxmox VE it logs to stdout, the reason for a failure included.
 //!
 //! Unlike the real one, it gives an empty disk to each drive of an archive that `vma create` made from a bare
-//! configuration, and it restores disks below 64 KiB, of which the real `vma` dies.
+//! configuration, and it restores disks below 64 KiB, on which the real `vma` crashes.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -40,11 +40,12 @@ struct NewDisk {
     size: u64,
 }
 
-/// Like the real program, it notices only at its end that another node has the guest's number.
+/// Like the real program, notices only at the very end that another node has the VMID.
 pub fn run(mut args: Args) -> Result<u8> {
     let host = Host::new();
     let storage = args.value("-storage");
-    let [is_forced, is_unique] = ["-force", "-unique"].map(|option| args.value(option).is_some());
+    let is_forced = args.value("-force").is_some();
+    let is_unique = args.value("-unique").is_some();
     let (archive, id) = args
         .next()
         .zip(args.next())
@@ -90,7 +91,8 @@ pub fn run(mut args: Args) -> Result<u8> {
     if is_unique {
         renew_mac_addresses(&mut config)?;
     }
-    restore.commit(config).map(|()| 0)
+    restore.commit(config)?;
+    Ok(0)
 }
 
 impl Restore {
@@ -122,7 +124,7 @@ impl Restore {
         result
     }
 
-    /// Adds each disk that it makes to `disks`, by the name of its device.
+    /// Adds each disk that it creates to `disks`, by device name, so that the caller can clean up.
     fn extract(
         &self,
         input: &mut impl Read,
@@ -156,6 +158,7 @@ impl Restore {
             Ok(files[&id].write_all_at(block, offset)?)
         });
         extracted.map_err(|error| self.unpacker_died(&anyhow!("restore failed - {error:#}")))?;
+
         for disk in disks.values() {
             disk.file.set_len(disk.size)?;
             disk.file.sync_all()?;
@@ -218,6 +221,7 @@ impl Restore {
                 .split_once(':')
                 .map_or("local", |(storage, _)| storage);
             let disk = self.new_disk(self.storage.as_deref().unwrap_or(archived_storage), size)?;
+
             println!("new volume ID is '{}'", disk.volume);
             println!(
                 "map '{name}' to '{}' (write zeros = 0)",
@@ -275,7 +279,7 @@ impl Restore {
         bail!("unable to allocate an image name for VM {id} in storage '{storage}'")
     }
 
-    /// Writes the configuration, with every other image of the guest's number as an unused disk. If that fails, the
+    /// Writes the configuration, with every other image of the VMID as an unused disk. If that fails, the
     /// new disks and the temporary file stay behind.
     fn commit(&self, mut config: VmConfig) -> Result<()> {
         let mut unused = pvesm::volumes_of(&self.host, self.id);
@@ -304,12 +308,13 @@ fn renew_mac_addresses(config: &mut VmConfig) -> Result<()> {
         else {
             continue;
         };
+
         let mut bytes = [0; 6];
         getrandom::fill(&mut bytes)
             .ok()
             .context("no random numbers")?;
         // Unicast, and locally administered.
-        bytes[0] = bytes[0] & 0xfe | 0x02;
+        bytes[0] = (bytes[0] & 0xfe) | 0x02;
         let new = bytes.map(|byte| format!("{byte:02X}")).join(":");
         renewed.push((key.to_owned(), value.replace(old, &new)));
     }

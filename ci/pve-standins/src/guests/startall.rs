@@ -6,64 +6,91 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail};
 
-use super::all;
+use super::{Guest, all};
 use crate::args::Args;
 use crate::db::vm::Kind;
 use crate::etc_pve::{NO_QUORUM, is_quorate};
 use crate::host::Host;
 
-/// How long quorum is waited for.
 const QUORUM: Duration = Duration::from_secs(10);
 
 /// Seconds to wait after the start of a virtual machine.
 const PAUSE: u64 = 3;
 
-/// Runs it.
+/// A guest that is set to start at boot.
+struct BootEntry {
+    guest: Guest,
+    order: u64,
+    delay_seconds: u64,
+}
+
 pub fn run(args: &Args) -> Result<u8> {
     args.end()?;
     let host = Host::new();
-    let begun = Instant::now();
+    let started = Instant::now();
     while !is_quorate(&host) {
-        if begun.elapsed() >= QUORUM {
+        if started.elapsed() >= QUORUM {
             bail!(NO_QUORUM);
         }
         std::thread::sleep(Duration::from_millis(200));
     }
-    let mut due = Vec::new();
-    for guest in all(&host, Kind::Qemu)
-        .into_iter()
-        .filter(|guest| guest.value("onboot:") == "1")
+
+    for BootEntry {
+        guest,
+        delay_seconds,
+        ..
+    } in boot_sequence(&host)
     {
-        let number = |key: &str| -> Option<u64> {
-            guest
-                .value("startup:")
-                .split(',')
-                .find_map(|word| word.strip_prefix(key)?.parse().ok())
-        };
-        let order = number("order=").or_else(|| number("")).unwrap_or(u64::MAX);
-        due.push((order, guest.id, number("up=").unwrap_or(PAUSE), guest));
-    }
-    for guest in all(&host, Kind::OpenVz)
-        .into_iter()
-        .filter(|guest| guest.value("ONBOOT=") == "yes")
-    {
-        due.push((
-            guest.value("BOOTORDER=").parse().unwrap_or(u64::MAX),
-            guest.id,
-            0,
-            guest,
-        ));
-    }
-    due.sort_by_key(|(order, id, ..)| (*order, *id));
-    for (_, id, pause, guest) in due
-        .into_iter()
-        .filter(|(.., guest)| guest.pid(&host).is_none())
-    {
+        if guest.pid(&host).is_some() {
+            continue;
+        }
+        let id = guest.id;
         eprintln!("Starting {id}");
         match guest.start(&host) {
-            Ok(()) => std::thread::sleep(Duration::from_secs(pause)),
+            Ok(()) => std::thread::sleep(Duration::from_secs(delay_seconds)),
             Err(error) => eprintln!("Starting {id} failed: {error:#}"),
         }
     }
     Ok(0)
+}
+
+/// The guests to start, sorted by their configured order and then by VMID.
+fn boot_sequence(host: &Host) -> Vec<BootEntry> {
+    let mut entries = Vec::new();
+    for guest in all(host, Kind::Qemu) {
+        if guest.value("onboot:") != "1" {
+            continue;
+        }
+        let order = startup_number(&guest, "order=")
+            .or_else(|| startup_number(&guest, ""))
+            .unwrap_or(u64::MAX);
+        let delay_seconds = startup_number(&guest, "up=").unwrap_or(PAUSE);
+        entries.push(BootEntry {
+            guest,
+            order,
+            delay_seconds,
+        });
+    }
+    for guest in all(host, Kind::OpenVz) {
+        if guest.value("ONBOOT=") != "yes" {
+            continue;
+        }
+        let order = guest.value("BOOTORDER=").parse().unwrap_or(u64::MAX);
+        entries.push(BootEntry {
+            guest,
+            order,
+            delay_seconds: 0,
+        });
+    }
+
+    entries.sort_by_key(|entry| (entry.order, entry.guest.id));
+    entries
+}
+
+/// The number after `prefix` in a setting such as `startup: order=1,up=30`.
+fn startup_number(guest: &Guest, prefix: &str) -> Option<u64> {
+    guest
+        .value("startup:")
+        .split(',')
+        .find_map(|part| part.strip_prefix(prefix)?.parse().ok())
 }

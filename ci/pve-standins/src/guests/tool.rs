@@ -10,45 +10,66 @@ use crate::db::vm::Kind;
 use crate::etc_pve;
 use crate::host::Host;
 
-/// Runs one command.
+/// The arguments that follow the VMID.
+#[derive(Default)]
+struct CommandOptions {
+    target: String,
+    is_online: bool,
+    timeout: Option<String>,
+    force_stop: bool,
+    onboot: Option<String>,
+    migrated_from: Option<String>,
+}
+
+impl CommandOptions {
+    /// Takes the arguments that `command` accepts, and leaves all others.
+    fn take(args: &mut Args, command: &str) -> Self {
+        let mut options = Self::default();
+        match command {
+            "migrate" => {
+                options.target = args.next().unwrap_or_default();
+                options.is_online = args.value("-online").is_some();
+            }
+            "shutdown" => {
+                options.timeout = args.value("-timeout");
+                options.force_stop = args.value("-forceStop").is_some();
+            }
+            "set" => options.onboot = args.value("-onboot"),
+            "start" => options.migrated_from = args.value("--migratedfrom"),
+            _ => {}
+        }
+
+        // These two steps of a migration ignore the lock in any case.
+        if options.migrated_from.is_some() || command == "resume" {
+            args.flag("--skiplock");
+        }
+        options
+    }
+}
+
 pub fn run(mut args: Args, kind: Kind) -> Result<u8> {
     if !nix::unistd::geteuid().is_root() {
         bail!("please run as root");
     }
     let host = Host::new();
     etc_pve::warn_unless_mounted(&host);
+
     let command = args.next().unwrap_or_default();
     if command == "list" {
         args.end()?;
         list(&host, kind);
         return Ok(0);
     }
+
     let Some(id) = args.next() else {
         bail!("400 not enough arguments")
     };
-    let target = if command == "migrate" {
-        args.next().unwrap_or_default()
-    } else {
-        String::new()
-    };
-    let [timeout, force] = ["-timeout", "-forceStop"].map(|option| {
-        (command == "shutdown")
-            .then(|| args.value(option))
-            .flatten()
-    });
-    let onboot = (command == "set").then(|| args.value("-onboot")).flatten();
-    let is_online = command == "migrate" && args.value("-online").is_some();
-    let source = (command == "start")
-        .then(|| args.value("--migratedfrom"))
-        .flatten();
-    if source.is_some() || command == "resume" {
-        args.flag("--skiplock");
-    }
+    let options = CommandOptions::take(&mut args, &command);
     args.end()?;
 
     let guest = || find(&host, kind, &id);
     match (command.as_str(), kind) {
-        ("start", _) => match source {
+        ("start", _) => match options.migrated_from {
             Some(node) => find_on(&host, &node, kind, &id)?.launch(&host, true)?,
             None => guest()?.start(&host)?,
         },
@@ -56,23 +77,24 @@ pub fn run(mut args: Args, kind: Kind) -> Result<u8> {
         ("stop", _) => guest()?.stop(&host)?,
         ("shutdown", _) => {
             let guest = guest()?;
-            let limit = timeout.map_or(Ok(60), |seconds| seconds.parse())?;
+            let limit = options.timeout.map_or(Ok(60), |seconds| seconds.parse())?;
             guest.require_unlocked()?;
-            guest
-                .shut_down(&host, Duration::from_secs(limit))
-                .or_else(|error| force.map(drop).ok_or(error))?;
+            let shutdown = guest.shut_down(&host, Duration::from_secs(limit));
+            if !options.force_stop {
+                shutdown?;
+            }
             guest.stop(&host)?;
         }
         ("set", Kind::Qemu) => {
             let guest = guest()?;
-            let onboot = onboot.context("no options specified")?;
+            let onboot = options.onboot.context("no options specified")?;
             guest.require_unlocked()?;
             println!("update VM {id}: -onboot {onboot}");
             if guest.value("onboot:") != onboot {
                 guest.set("onboot", Some(&onboot))?;
             }
         }
-        ("migrate", _) => migrate::run(&host, kind, &id, &target, is_online)?,
+        ("migrate", _) => migrate::run(&host, kind, &id, &options.target, options.is_online)?,
         ("status", Kind::Qemu) => println!("status: {}", status(&host, &guest()?)),
         ("unlock", Kind::Qemu) => guest()?.set_lock(None)?,
         _ => bail!("ERROR: unknown command '{command}'"),
@@ -88,7 +110,7 @@ fn status(host: &Host, guest: &Guest) -> &'static str {
     }
 }
 
-/// Prints the guests; without any, not even the head of the table.
+/// Prints the table of guests. Without guests even the header is left out.
 fn list(host: &Host, kind: Kind) {
     let guests = all(host, kind);
     if guests.is_empty() {
@@ -106,6 +128,7 @@ fn list(host: &Host, kind: Kind) {
             );
         }
     }
+
     for guest in guests {
         let id = guest.id;
         let status = status(host, &guest);

@@ -1,6 +1,7 @@
-//! A stand-in for `vzdump`. As a task of Proxmox VE it logs to stdout, the reason for a failure included. It mails only
-//! to a given address; then it reports each job, good or bad. Unlike the real one it never deletes an archive, and
-//! does not compress with lzo, and reads a running container without a snapshot or a pause.
+//! A stand-in for `vzdump`. As a task of Proxmox VE it logs to stdout, the reason for a failure included.
+//! It sends mail only if an address is given, and then for every job, successful or not. Unlike the real
+//! one it never deletes an archive, does not compress with lzo, and reads a running container without a
+//! snapshot or a pause.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -56,18 +57,18 @@ struct Job<'a> {
     mode: &'a str,
     is_compressed: bool,
     is_quiet: bool,
-    /// The log of the guest that is being backed up, with times.
+    /// The timestamped log of the guest that is being backed up.
     guest_log: String,
 }
 
-/// Runs one job.
 pub fn run(args: &Args) -> Result<u8> {
     if !nix::unistd::geteuid().is_root() {
         bail!("please run as root");
     }
+
     let host = Host::new();
     let (mut ids, options) = words(&args.words)?;
-    let named = ids.clone();
+    let named_ids = ids.clone();
     let is_on = |name: &str| options.get(name).is_some_and(|value| value == "1");
     if is_on("all") {
         let excluded: Vec<&str> = options
@@ -95,6 +96,7 @@ pub fn run(args: &Args) -> Result<u8> {
         .map_err(|error| die(1, error.to_string()))?;
     let directory = storage.join("dump");
     fs::create_dir_all(&directory).with_context(|| format!("mkdir {}", directory.display()))?;
+
     let file = File::create(host.path(LOCK))
         .with_context(|| format!("can't open lock on file '{LOCK}'"))?;
     let _lock = Flock::lock(file, FlockArg::LockExclusive).map_err(|(_, error)| error)?;
@@ -107,7 +109,8 @@ pub fn run(args: &Args) -> Result<u8> {
         is_quiet: is_on("quiet"),
         guest_log: String::new(),
     };
-    let words: Vec<String> = named
+
+    let shown_args: Vec<String> = named_ids
         .into_iter()
         .chain(
             options
@@ -117,43 +120,45 @@ pub fn run(args: &Args) -> Result<u8> {
         .collect();
     job.print(&format!(
         "INFO: starting new backup job: vzdump {}",
-        words.join(" ")
+        shown_args.join(" ")
     ));
+
     let mut report = String::new();
-    let mut is_good = true;
+    let mut succeeded = true;
     for id in ids {
-        is_good &= job.back_up(&id)?;
+        succeeded &= job.back_up(&id)?;
         report += &std::mem::take(&mut job.guest_log);
     }
-    job.print(if is_good {
+
+    job.print(if succeeded {
         "INFO: Backup job finished successfully"
     } else {
         "INFO: Backup job finished with errors"
     });
 
     if let Some(address) = options.get("mailto") {
-        mail(&host, address, is_good, &report)?;
+        mail(&host, address, succeeded, &report)?;
     }
-    if !is_good && !job.is_quiet {
+    if !succeeded && !job.is_quiet {
         eprintln!("job errors");
     }
-    Ok(if is_good { 0 } else { 255 })
+    Ok(if succeeded { 0 } else { 255 })
 }
 
-/// The guests, and the options with their values.
-fn words(words: &[String]) -> Result<(Vec<String>, BTreeMap<String, String>)> {
+/// Splits the arguments into VMIDs and options with their values.
+fn words(args: &[String]) -> Result<(Vec<String>, BTreeMap<String, String>)> {
     let mut ids = Vec::new();
     let mut options = BTreeMap::new();
-    let mut words = words.iter().peekable();
-    while let Some(word) = words.next() {
-        let Some(name) = word.strip_prefix("--").or_else(|| word.strip_prefix('-')) else {
-            ids.extend(word.split(',').map(str::to_owned));
+    let mut args = args.iter().peekable();
+    while let Some(arg) = args.next() {
+        let Some(name) = arg.strip_prefix("--").or_else(|| arg.strip_prefix('-')) else {
+            ids.extend(arg.split(',').map(str::to_owned));
             continue;
         };
         if !OPTIONS.contains(&name) {
             bail!("Unknown option: {name}\n400 unable to parse option");
         }
-        let value = words
+        let value = args
             .next_if(|next| !next.starts_with('-'))
             .map_or("1", String::as_str);
         options.insert(name.to_owned(), value.to_owned());
@@ -161,7 +166,7 @@ fn words(words: &[String]) -> Result<(Vec<String>, BTreeMap<String, String>)> {
     Ok((ids, options))
 }
 
-/// Does the guest belong to another node? A guest that no node has is looked for here.
+/// Whether the guest belongs to another node. An unknown guest counts as local.
 fn is_elsewhere(host: &Host, id: &str) -> bool {
     let text = std::fs::read_to_string(host.path("/etc/pve/.vmlist")).unwrap_or_default();
     let list: serde_json::Value = serde_json::from_str(&text).unwrap_or_default();
@@ -198,7 +203,7 @@ impl Job<'_> {
         } else {
             "openvz"
         };
-        let begun = Instant::now();
+        let started = Instant::now();
         let name = format!("vzdump-{kind}-{id}-{}", clock::file_stamp());
         let result = match guest.kind {
             Kind::Qemu => self.back_up_locked(&guest, &name),
@@ -207,7 +212,7 @@ impl Job<'_> {
         self.log(&match &result {
             Ok(()) => format!(
                 "INFO: Finished Backup of VM {id} ({})",
-                clock::duration(begun.elapsed())
+                clock::duration(started.elapsed())
             ),
             Err(error) => format!("ERROR: Backup of VM {id} failed - {error:#}"),
         });
@@ -225,6 +230,7 @@ impl Job<'_> {
         } else {
             "INFO: status = stopped"
         });
+
         if let Err(error) = guest
             .require_unlocked()
             .and_then(|()| guest.set_lock(Some("backup")))
@@ -235,6 +241,7 @@ impl Job<'_> {
                 exit_code(&error)
             );
         }
+
         self.log(&format!("INFO: update VM {id}: -lock backup"));
         self.log(&format!(
             "INFO: backup mode: {}",
@@ -264,7 +271,8 @@ impl Job<'_> {
         Ok(())
     }
 
-    /// Packs the private directory, into which the configuration is copied for that time (`PVE/VZDump/OpenVZ.pm`).
+    /// Archives the private directory, with a temporary copy of the configuration in it
+    /// (`PVE/VZDump/OpenVZ.pm`).
     fn back_up_container(&mut self, guest: &Guest, name: &str) -> Result<()> {
         let id = guest.id.to_string();
         self.log(&format!("INFO: Starting Backup of VM {id} (openvz)"));
@@ -273,15 +281,16 @@ impl Job<'_> {
             directory => directory.replace("$VEID", &id),
         };
         let private = self.host.path(&private);
+
         fs::create_dir_all(private.join("etc/vzdump"))?;
         fs::write(private.join(SAVED_CONFIG), &guest.text)?;
 
-        let (ending, action) = if self.is_compressed {
+        let (extension, action) = if self.is_compressed {
             ("tar.gz", "czpf")
         } else {
             ("tar", "cpf")
         };
-        let archive = self.directory.join(format!("{name}.{ending}"));
+        let archive = self.directory.join(format!("{name}.{extension}"));
         let partial = archive.with_extension("dat");
         self.log(&format!("INFO: creating archive '{}'", archive.display()));
         let packed = self.host.run(
@@ -346,13 +355,14 @@ fn pack(host: &Host, guest: &Guest, path: &Path) -> Result<()> {
         &[(GUEST_CONFIG, text.as_bytes())],
         &devices,
     )?)?;
+
     for (device, disk) in devices.iter().zip(&disks) {
         extents::write(&mut output, device, disk)?;
     }
     Ok(output.into_inner()?.sync_all()?)
 }
 
-fn mail(host: &Host, address: &str, is_good: bool, report: &str) -> Result<()> {
+fn mail(host: &Host, address: &str, succeeded: bool, report: &str) -> Result<()> {
     let mut command = host.command("sendmail");
     let mut child = command
         .args(["-B", "8BITMIME", address])
@@ -361,7 +371,7 @@ fn mail(host: &Host, address: &str, is_good: bool, report: &str) -> Result<()> {
     let child = child
         .as_mut()
         .map_err(|error| anyhow::anyhow!("unable to open 'sendmail' - {error}"))?;
-    let state = if is_good {
+    let state = if succeeded {
         "backup successful"
     } else {
         "backup failed"
@@ -373,5 +383,6 @@ fn mail(host: &Host, address: &str, is_good: bool, report: &str) -> Result<()> {
     if let Some(mut input) = child.stdin.take() {
         input.write_all(text.as_bytes()).context("writing a mail")?;
     }
-    child.wait().context("waiting for sendmail").map(drop)
+    child.wait().context("waiting for sendmail")?;
+    Ok(())
 }

@@ -15,7 +15,7 @@ use crate::{etc_pve, pvesm};
 /// Where vzdump puts a container's configuration, below its private directory.
 pub(super) const SAVED_CONFIG: &str = "etc/vzdump/vps.conf";
 
-/// Like the real program, it notices only at its end that another node has the container's number.
+/// Like the real program, notices only at the very end that another node has the VMID.
 pub fn run(mut args: Args) -> Result<u8> {
     let host = Host::new();
     let storage = args.value("-storage").unwrap_or_else(|| "local".to_owned());
@@ -29,8 +29,9 @@ pub fn run(mut args: Args) -> Result<u8> {
     if !host.path(&archive).is_file() {
         return Err(die(2, format!("can't find file '{archive}'")));
     }
-    let file = super::directory(&host, &host.name(), Kind::OpenVz).join(format!("{id}.conf"));
-    ensure!(!file.exists(), "CT {id} already exists");
+    let config_path =
+        super::directory(&host, &host.name(), Kind::OpenVz).join(format!("{id}.conf"));
+    ensure!(!config_path.exists(), "CT {id} already exists");
     etc_pve::require_quorum(&host)?;
 
     let private = format!("{directory}/{id}");
@@ -42,16 +43,23 @@ pub fn run(mut args: Args) -> Result<u8> {
         );
     }
 
-    let restored = extract(&host, &archive, &private, &root, &file);
+    let restored = extract(&host, &archive, &private, &root, &config_path);
     if restored.is_err() {
         for directory in [&private, &root] {
             fs::remove_dir_all(host.path(directory))?;
         }
     }
-    restored.map(|()| 0)
+    restored?;
+    Ok(0)
 }
 
-fn extract(host: &Host, archive: &str, private: &str, root: &str, file: &Path) -> Result<()> {
+fn extract(
+    host: &Host,
+    archive: &str,
+    private: &str,
+    root: &str,
+    config_path: &Path,
+) -> Result<()> {
     let target = host.path(private);
     fs::create_dir_all(&target)?;
     fs::create_dir_all(host.path(root))?;
@@ -67,7 +75,7 @@ fn extract(host: &Host, archive: &str, private: &str, root: &str, file: &Path) -
         ],
     )?;
 
-    println!("restore configuration to '{}'", file.display());
+    println!("restore configuration to '{}'", config_path.display());
     let mut text = String::new();
     for line in fs::read_to_string(target.join(SAVED_CONFIG))?.lines() {
         let line = match line.split_once('=') {
@@ -77,6 +85,6 @@ fn extract(host: &Host, archive: &str, private: &str, root: &str, file: &Path) -
         };
         text.extend([&line, "\n"]);
     }
-    etc_pve::write(file, text.as_bytes())?;
+    etc_pve::write(config_path, text.as_bytes())?;
     Ok(fs::remove_dir_all(target.join("etc/vzdump"))?)
 }

@@ -2,7 +2,7 @@
 
 use std::io::Write as _;
 use std::os::unix::fs::PermissionsExt as _;
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use nix::mount::{MntFlags, umount2};
@@ -16,7 +16,6 @@ use crate::failure::die;
 
 const DATABASE: &str = "/var/lib/pve-cluster/config.db";
 const BACKUP: &str = "/var/lib/pve-cluster/backup";
-/// Backups that are kept.
 const KEPT: usize = 10;
 
 impl Run {
@@ -25,6 +24,7 @@ impl Run {
         if !self.given.force {
             self.check()?;
         }
+
         self.prepare_ssh()?;
         self.reach()?;
         println!("copy corosync auth key");
@@ -32,6 +32,7 @@ impl Run {
         store::replace(&self.folder_of(cman::CONF)?, &conf, 0o640)?;
         store::replace(&self.folder_of(KEY)?, &key, 0o400)?;
         self.change_over()?;
+
         print!("waiting for quorum...");
         std::io::stdout().flush()?;
         while !etc_pve::is_quorate(&self.host) || !self.host.path(CONF).exists() {
@@ -39,6 +40,7 @@ impl Run {
         }
         println!("OK");
         self.service_if_there("clvm", "start");
+
         println!("generating node certificates");
         self.folders(&self.me)?;
         self.merge_keys()?;
@@ -46,6 +48,7 @@ impl Run {
         println!("merge known_hosts file");
         self.known_hosts()?;
         self.link_known_hosts()?;
+
         println!("restart services");
         for service in ["pvedaemon", "pveproxy"] {
             self.service_if_there(service, "restart");
@@ -72,7 +75,8 @@ impl Run {
         Ok(())
     }
 
-    /// Steps 2 and 3. Only ssh-copy-id may ask something at the terminal.
+    /// Steps 2 and 3: copies this node's key to the member, and runs `pvecm addnode` there. Only
+    /// ssh-copy-id may prompt at the terminal.
     fn reach(&self) -> Result<()> {
         let target = format!("root@{}", self.given.word);
         let identity = self.host.path("/root/.ssh/id_rsa");
@@ -82,7 +86,8 @@ impl Run {
         if copied.is_err() {
             return Err(die(2, "unable to copy ssh ID"));
         }
-        let mut words: Vec<String> = [
+
+        let mut ssh_args: Vec<String> = [
             &self.given.word,
             "-o",
             "BatchMode=yes",
@@ -98,28 +103,28 @@ impl Run {
             ("--nodeid", self.given.nodeid),
             ("--votes", self.given.votes),
         ] {
-            words.extend(
-                value
-                    .into_iter()
-                    .flat_map(|value| [name.to_owned(), value.to_string()]),
-            );
+            if let Some(value) = value {
+                ssh_args.extend([name.to_owned(), value.to_string()]);
+            }
         }
-        let words: Vec<&str> = words.iter().map(String::as_str).collect();
+        let ssh_args: Vec<&str> = ssh_args.iter().map(String::as_str).collect();
         self.host
-            .run("ssh", &words)
+            .run("ssh", &ssh_args)
             .map_err(|error| anyhow::anyhow!("unable to add node: command failed ({error:#})"))
     }
 
     /// Fetches the cluster's key and cluster.conf from the member.
     fn fetch(&self) -> Result<(Vec<u8>, Vec<u8>)> {
-        let folder = self
+        let directory = self
             .host
             .path(&format!("/tmp/pvecm-{}", std::process::id()));
-        std::fs::create_dir_all(&folder).with_context(|| format!("making {}", folder.display()))?;
-        std::fs::set_permissions(&folder, std::fs::Permissions::from_mode(0o700))?;
+        std::fs::create_dir_all(&directory)
+            .with_context(|| format!("making {}", directory.display()))?;
+        std::fs::set_permissions(&directory, std::fs::Permissions::from_mode(0o700))?;
+
         let host = &self.given.word;
-        let shown = folder.to_string_lossy().into_owned();
-        // The real one names both files in one word, which today's rsync no longer splits.
+        let shown = directory.to_string_lossy().into_owned();
+        // The real one names both files in one argument, which today's rsync no longer splits.
         let key = format!("{host}:{KEY}");
         let conf = format!(":{CONF}");
         let copied = self.host.run(
@@ -132,20 +137,22 @@ impl Run {
                 &shown,
             ],
         );
-        let read = |name: &str| std::fs::read(folder.join(name));
+        let read = |name: &str| std::fs::read(directory.join(name));
+
         let files = copied.and_then(|()| Ok((read("corosync.authkey")?, read("cluster.conf")?)));
         // The key must not be left behind, even after an error.
-        let removed = std::fs::remove_dir_all(&folder);
+        let removed = std::fs::remove_dir_all(&directory);
         let files = files.map_err(|_| anyhow::anyhow!("can't rsync data from host '{host}'"))?;
-        removed.with_context(|| format!("removing {}", folder.display()))?;
+        removed.with_context(|| format!("removing {}", directory.display()))?;
         Ok(files)
     }
 
+    /// Creates the directory that `path` is in, and returns the path on this node.
     fn folder_of(&self, path: &str) -> Result<std::path::PathBuf> {
         let path = self.host.path(path);
-        if let Some(folder) = path.parent() {
-            std::fs::create_dir_all(folder)
-                .with_context(|| format!("making {}", folder.display()))?;
+        if let Some(directory) = path.parent() {
+            std::fs::create_dir_all(directory)
+                .with_context(|| format!("making {}", directory.display()))?;
         }
         Ok(path)
     }
@@ -157,26 +164,26 @@ impl Run {
         let _ = umount2(&self.host.path("/etc/pve"), MntFlags::MNT_FORCE);
         self.service("pve-cluster", "stop")
             .context("can't stop pve-cluster service")?;
+
         println!("backup old database");
         let database = self.host.path(DATABASE);
         if database.exists() {
-            let folder = self.host.path(BACKUP);
-            std::fs::create_dir_all(&folder)
-                .with_context(|| format!("making {}", folder.display()))?;
-            let now = SystemTime::now()
-                .duration_since(SystemTime::UNIX_EPOCH)
-                .map_or(0, |time| time.as_secs());
-            // The vendor's is a dump of SQL; this one is the stand-in's database as it is.
-            let copy = folder.join(format!("config-{now}.sql"));
+            let directory = self.host.path(BACKUP);
+            std::fs::create_dir_all(&directory)
+                .with_context(|| format!("making {}", directory.display()))?;
+            let now = crate::clock::unix_now();
+            // The real backup is an SQL dump; this one is a copy of the stand-in's database.
+            let copy = directory.join(format!("config-{now}.sql"));
             store::replace(&copy, &std::fs::read(&database)?, 0o600)?;
             self.host
                 .quietly("gzip", &["-f", &copy.to_string_lossy()])?;
-            let mut all: Vec<_> = std::fs::read_dir(&folder)?
+
+            let mut backups: Vec<_> = std::fs::read_dir(&directory)?
                 .filter_map(Result::ok)
                 .map(|entry| entry.path())
                 .collect();
-            all.sort();
-            for old in all.iter().rev().skip(KEPT) {
+            backups.sort();
+            for old in backups.iter().rev().skip(KEPT) {
                 std::fs::remove_file(old).with_context(|| format!("removing {}", old.display()))?;
             }
             std::fs::remove_file(&database)

@@ -1,4 +1,4 @@
-//! The stand-in's `pvecm updatecerts`: folders, ssh keys, certificates, the schedule (docs/facts.md 11 and 16).
+//! The stand-in's `pvecm updatecerts`: directories, ssh keys, certificates, the schedule (docs/facts.md 11 and 16).
 
 use std::fmt::Write as _;
 use std::os::unix::fs::symlink;
@@ -18,7 +18,7 @@ const CRON: &str = "/etc/pve/vzdump.cron";
 const SCHEDULE: &str = "# cluster wide vzdump cron schedule\n# Atomatically generated file - do not edit\n\n\
                         PATH=\"/usr/sbin:/usr/bin:/sbin:/bin\"\n\n";
 
-/// The real program takes seconds to make a new database's keys, while /etc/pve is already mounted.
+/// The real program takes seconds to generate a new database's keys, while /etc/pve is already mounted.
 const KEY_MAKING: Duration = Duration::from_secs(1);
 
 impl Run {
@@ -31,6 +31,7 @@ impl Run {
             }
             return Err(die(2, "no quorum - unable to update files"));
         }
+
         self.link_keys()?;
         self.folders(&self.me)?;
         self.merge_keys()?;
@@ -62,11 +63,11 @@ impl Run {
     }
 
     fn prepare_client(&self) -> Result<()> {
-        let folder = self.host.path("/root/.ssh");
+        let directory = self.host.path("/root/.ssh");
         let key = self.host.path("/root/.ssh/id_rsa");
-        std::fs::create_dir_all(&folder).context("making /root/.ssh")?;
+        std::fs::create_dir_all(&directory).context("making /root/.ssh")?;
         if !key.exists() {
-            let words = [
+            let args = [
                 "-q",
                 "-t",
                 "rsa",
@@ -77,11 +78,12 @@ impl Run {
                 "-f",
                 &key.to_string_lossy(),
             ];
-            self.host.run("ssh-keygen", &words)?;
+            self.host.run("ssh-keygen", &args)?;
         }
-        let config = folder.join("config");
+
+        let config = directory.join("config");
         if !config.exists() {
-            // Today's ssh does not know the vendor's list of 2014 any more.
+            // Today's ssh no longer supports the cipher list of 2014.
             store::replace(
                 &config,
                 b"Ciphers aes128-ctr,aes192-ctr,aes256-ctr\n",
@@ -91,7 +93,7 @@ impl Run {
         Ok(())
     }
 
-    /// The file `authorized_keys` becomes a link into the cluster file system, with what was in it.
+    /// Turns `authorized_keys` into a link to the shared file, which receives its old content.
     fn link_keys(&self) -> Result<()> {
         let link = self.host.path("/root/.ssh/authorized_keys");
         if link.is_symlink() {
@@ -105,25 +107,26 @@ impl Run {
 
     fn make_folder(&self, path: &str) -> Result<()> {
         etc_pve::require_mounted(&self.host)?;
-        let folder = self.host.path(&format!("/etc/pve/{path}"));
-        std::fs::create_dir_all(&folder).with_context(|| format!("making {}", folder.display()))
+        let directory = self.host.path(&format!("/etc/pve/{path}"));
+        std::fs::create_dir_all(&directory)
+            .with_context(|| format!("making {}", directory.display()))
     }
 
-    /// The folders of a node.
     pub(super) fn folders(&self, node: &str) -> Result<()> {
         self.make_folder("priv/lock")?;
-        ["qemu-server", "openvz", "priv"]
-            .iter()
-            .try_for_each(|name| self.make_folder(&format!("nodes/{node}/{name}")))
+        for name in ["qemu-server", "openvz", "priv"] {
+            self.make_folder(&format!("nodes/{node}/{name}"))?;
+        }
+        Ok(())
     }
 
     /// Adds lines that are not there yet, and removes duplicates.
-    fn add_lines(&self, path: &str, more: &str) -> Result<()> {
+    fn add_lines(&self, path: &str, additions: &str) -> Result<()> {
         let old = std::fs::read_to_string(self.host.path(path)).unwrap_or_default();
         let mut lines: Vec<&str> = Vec::new();
         for line in old
             .lines()
-            .chain(more.lines())
+            .chain(additions.lines())
             .filter(|line| !line.trim().is_empty())
         {
             if !lines.contains(&line) {
@@ -152,31 +155,34 @@ impl Run {
                 .ok()
         });
         let key = key.context("found no host key in /etc/ssh")?;
-        let plain: Vec<&str> = key.split_whitespace().take(2).collect();
+        let key_fields: Vec<&str> = key.split_whitespace().take(2).collect();
         let address = self.host.address(&self.me)?;
-        let aside = self
+
+        let temporary = self
             .host
             .path(&format!("/tmp/known_hosts.{}", std::process::id()));
-        let file = aside.to_string_lossy().into_owned();
+        let file = temporary.to_string_lossy().into_owned();
         let hashed = || -> Result<Vec<u8>> {
             let old = std::fs::read(self.host.path(HOSTS)).unwrap_or_default();
-            store::replace(&aside, &old, 0o600)?;
+            store::replace(&temporary, &old, 0o600)?;
             // Stale entries of this node go first: a hashed one can only be found by ssh-keygen.
             for name in [&self.me, &address] {
                 self.host
                     .quietly("ssh-keygen", &["-f", &file, "-R", name])?;
             }
             let mut lines =
-                std::fs::read_to_string(&aside).context("reading the kept host keys")?;
+                std::fs::read_to_string(&temporary).context("reading the kept host keys")?;
             for name in [&address, &self.me] {
-                let _ = writeln!(lines, "{name} {}", plain.join(" "));
+                let _ = writeln!(lines, "{name} {}", key_fields.join(" "));
             }
-            store::replace(&aside, lines.as_bytes(), 0o600)?;
+            store::replace(&temporary, lines.as_bytes(), 0o600)?;
             self.host.quietly("ssh-keygen", &["-H", "-f", &file])?;
-            std::fs::read(&aside).context("reading hashed host keys")
+            std::fs::read(&temporary).context("reading hashed host keys")
         };
+
         let hashed = hashed();
-        for leftover in [aside.clone(), PathBuf::from(format!("{file}.old"))] {
+        for leftover in [temporary.clone(), PathBuf::from(format!("{file}.old"))] {
+            // After an early error the file may not exist.
             let _ = std::fs::remove_file(leftover);
         }
         self.write(HOSTS, &hashed?)
@@ -209,6 +215,7 @@ impl Run {
                 self.write(&format!("/etc/pve/{path}"), &key)?;
             }
         }
+
         if has_new_ticket_key || !at("authkey.pub").exists() {
             let public = self.openssl(&[
                 "rsa",
@@ -218,20 +225,22 @@ impl Run {
             ])?;
             self.write("/etc/pve/authkey.pub", &public)?;
         }
+
         let ca_key = at("priv/pve-root-ca.key");
         let ca = at("pve-root-ca.pem");
         let ca_key = ca_key.to_string_lossy();
-        let shown = ca.to_string_lossy();
+        let ca_certificate = ca.to_string_lossy();
         if !ca.exists() {
             std::thread::sleep(KEY_MAKING);
             let subject = "/CN=Proxmox Virtual Environment/O=PVE Cluster Manager CA (stand-in)";
-            let made = self.openssl(&[
+            let certificate = self.openssl(&[
                 "req", "-batch", "-new", "-x509", "-days", "3650", "-key", &ca_key, "-subj",
                 subject,
             ])?;
-            self.write("/etc/pve/pve-root-ca.pem", &made)?;
+            self.write("/etc/pve/pve-root-ca.pem", &certificate)?;
             self.write("/etc/pve/priv/pve-root-ca.srl", b"01\n")?;
         }
+
         let pem = own("pve-ssl.pem");
         if force || !at(&pem).exists() {
             let address = self.host.address(&self.me)?;
@@ -241,7 +250,7 @@ impl Run {
             );
             let key = at(&own("pve-ssl.key"));
             let subject = format!("/O=PVE Cluster Node/CN={}", self.me);
-            let made = self.openssl(&[
+            let certificate = self.openssl(&[
                 "req",
                 "-batch",
                 "-new",
@@ -251,7 +260,7 @@ impl Run {
                 "-key",
                 &key.to_string_lossy(),
                 "-CA",
-                &shown,
+                &ca_certificate,
                 "-CAkey",
                 &ca_key,
                 "-subj",
@@ -259,34 +268,35 @@ impl Run {
                 "-addext",
                 &names,
             ])?;
-            self.write(&format!("/etc/pve/{pem}"), &made)?;
+            self.write(&format!("/etc/pve/{pem}"), &certificate)?;
         }
         Ok(())
     }
 
-    fn openssl(&self, words: &[&str]) -> Result<Vec<u8>> {
+    fn openssl(&self, args: &[&str]) -> Result<Vec<u8>> {
         let output = self
             .host
             .command("openssl")
-            .args(words)
+            .args(args)
             .output()
             .context("running openssl")?;
-        let said = String::from_utf8_lossy(&output.stderr);
+        let stderr = String::from_utf8_lossy(&output.stderr);
         anyhow::ensure!(
             output.status.success(),
             "openssl {}: {}",
-            words[0],
-            said.trim()
+            args[0],
+            stderr.trim()
         );
         Ok(output.stdout)
     }
 }
 
-/// Puts a link in the place of whatever is there.
+/// Replaces whatever is at `link` with a symbolic link to `target`.
 fn relink(target: &Path, link: &Path) -> Result<()> {
     if std::fs::read_link(link).is_ok_and(|found| found == target) {
         return Ok(());
     }
+    // Usually nothing is there. If something stays, `symlink` fails and reports it.
     let _ = std::fs::remove_file(link);
     symlink(target, link).with_context(|| format!("linking {}", link.display()))
 }

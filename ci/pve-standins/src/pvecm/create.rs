@@ -20,10 +20,12 @@ impl Run {
         if self.host.path(CONF).exists() {
             return Err(die(2, format!("cluster config '{CONF}' already exists")));
         }
+
         self.prepare_ssh()?;
         if !self.key_exists() {
             Self::keygen(&self.host.path(KEY))?;
         }
+
         let id = self.given.nodeid.unwrap_or(1);
         let votes = self.given.votes.unwrap_or(1);
         let node = Node {
@@ -33,13 +35,15 @@ impl Run {
             address: Some(address),
         };
         self.write(CONF, clusterconf::first_version(name, &node).as_bytes())?;
+
         self.folders(&self.me)?;
         self.merge_keys()?;
         self.certificates(false)?;
         self.known_hosts()?;
         self.link_known_hosts()?;
+
         self.service("pve-cluster", "restart")?;
-        // The vendor's does not look at these results either: exit 0 proves no running cluster.
+        // The real one ignores these results too: exit code 0 does not prove that the cluster runs.
         self.service_if_there("cman", "start");
         self.service_if_there("clvm", "start");
         Ok(0)
@@ -48,10 +52,10 @@ impl Run {
 
 /// Letters, digits, inner hyphens, at most 15.
 fn fits(name: &str) -> bool {
-    let inner = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'-';
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'-';
     name.len() <= 15
         && !name.is_empty()
-        && name.bytes().all(inner)
+        && name.bytes().all(is_allowed)
         && !name.starts_with('-')
         && !name.ends_with('-')
 }

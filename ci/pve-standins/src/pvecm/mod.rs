@@ -27,37 +27,42 @@ pub struct Run {
     given: Given,
 }
 
-/// Runs one command.
 pub fn run(mut args: Args) -> Result<u8> {
     if !nix::unistd::geteuid().is_root() {
         bail!("please run as root");
     }
+
     let command = args.next().unwrap_or_default();
-    let Some(form) = options::form(&command).filter(|form| form.name != "help") else {
-        let help = "help".starts_with(&command) && !command.is_empty();
+    let Some(command_spec) =
+        options::form(&command).filter(|command_spec| command_spec.name != "help")
+    else {
+        let is_help = "help".starts_with(&command) && !command.is_empty();
         let lines: Vec<String> = options::FORMS.iter().map(options::usage).collect();
         let text = format!(
             "USAGE: pvecm <COMMAND> [ARGS] [OPTIONS]\n       {}",
             lines.join("\n       ")
         );
-        if help {
+        if is_help {
             println!("{text}");
             return Ok(0);
         }
         bail!("ERROR: unknown command '{command}'\n{text}");
     };
-    let given = options::read(form, &args.words)?;
+
+    let arguments = options::read(command_spec, &args.words)?;
     let host = Host::new();
     let run = Run {
         me: host.name(),
         host,
-        given,
+        given: arguments,
     };
-    if form.name == "keygen" {
-        return Run::keygen(Path::new(&run.given.word)).map(|()| 0);
+    if command_spec.name == "keygen" {
+        Run::keygen(Path::new(&run.given.word))?;
+        return Ok(0);
     }
+
     etc_pve::require_mounted(&run.host)?;
-    match form.name {
+    match command_spec.name {
         "create" => run.create(),
         "add" => run.add(),
         "addnode" => run.addnode(),
@@ -78,11 +83,11 @@ pub fn run(mut args: Args) -> Result<u8> {
 }
 
 impl Run {
-    fn cman_tool(&self, words: &[&str]) -> Result<u8> {
+    fn cman_tool(&self, args: &[&str]) -> Result<u8> {
         let status = self
             .host
             .command("cman_tool")
-            .args(words)
+            .args(args)
             .status()
             .context("running cman_tool")?;
         Ok(status
@@ -91,7 +96,7 @@ impl Run {
             .unwrap_or(255))
     }
 
-    /// 128 random bytes.
+    /// Writes a key of 128 random bytes.
     fn keygen(path: &Path) -> Result<()> {
         let mut key = [0; 128];
         getrandom::fill(&mut key)
@@ -112,15 +117,15 @@ impl Run {
         etc_pve::write(&self.host.path(path), bytes)
     }
 
-    /// Runs a service's script; an error is the caller's to judge.
-    fn service(&self, name: &str, word: &str) -> Result<()> {
-        self.host.run(&format!("/etc/init.d/{name}"), &[word])
+    /// Runs a service's init script.
+    fn service(&self, name: &str, action: &str) -> Result<()> {
+        self.host.run(&format!("/etc/init.d/{name}"), &[action])
     }
 
-    /// Runs the script of a service that may be missing or may fail, as the vendor's does.
-    fn service_if_there(&self, name: &str, word: &str) {
+    /// Runs the init script of a service that may be missing. Like the real pvecm, ignores a failure.
+    fn service_if_there(&self, name: &str, action: &str) {
         if self.host.path(&format!("/etc/init.d/{name}")).exists() {
-            let _ = self.service(name, word);
+            let _ = self.service(name, action);
         }
     }
 

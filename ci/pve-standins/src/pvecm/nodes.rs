@@ -13,6 +13,7 @@ impl Run {
         let conf = self.conf()?;
         let name = &self.given.word;
         let address = sender().or_else(|| self.host.address(name).ok());
+
         if let Some(found) = conf.node(name) {
             let same = self.given.nodeid.is_none_or(|id| id == found.id)
                 && self.given.votes.is_none_or(|votes| votes == found.votes);
@@ -24,7 +25,7 @@ impl Run {
             if !self.given.force {
                 return Ok(255);
             }
-            // The stand-in's own: a node that comes back with another address must be found.
+            // Only in the stand-in: a node that comes back with another address must be reachable.
             if address.is_some() && found.address != address {
                 self.edit(
                     Some(name),
@@ -47,6 +48,7 @@ impl Run {
                 }),
             )?;
         }
+
         self.folders(name)?;
         self.merge_keys()?;
         Ok(0)
@@ -64,17 +66,18 @@ impl Run {
         Ok(0)
     }
 
-    /// As `ccs_tool` does it: writes the next version aside, renames the old file away and the new one into
-    /// place, and tells cman. Between the two renames there is no cluster.conf.
+    /// Like `ccs_tool`: writes the next version to a temporary file, renames the old file away and the
+    /// new one into place, and notifies cman. Between the two renames there is no cluster.conf.
     fn edit(&self, removed: Option<&str>, added: Option<&Node>) -> Result<()> {
         let [new, old] = ["tmp", "old"].map(|end| self.host.path(&format!("{CONF}.{end}")));
         let path = self.host.path(CONF);
         let text = std::fs::read_to_string(&path).with_context(|| format!("reading {CONF}"))?;
-        let done = std::fs::write(&new, clusterconf::next_version(&text, removed, added)?)
+        let result = std::fs::write(&new, clusterconf::next_version(&text, removed, added)?)
             .and_then(|()| std::fs::rename(&path, old))
             .and_then(|()| std::fs::rename(new, &path));
-        done.with_context(|| format!("replacing {CONF}"))?;
-        // Without a running cman there is nobody to tell.
+        result.with_context(|| format!("replacing {CONF}"))?;
+
+        // This fails if cman is not running, and then there is nothing to reload.
         let _ = self.host.quietly("cman_tool", &["version", "-r", "-S"]);
         Ok(())
     }

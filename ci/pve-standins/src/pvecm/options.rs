@@ -1,21 +1,17 @@
-//! The stand-in's reading of pvecm's words, with the rule of `Getopt::Long` that makes a boolean option
-//! swallow the next word (docs/facts.md 16).
+//! The stand-in's parser of pvecm's arguments, with the rule of `Getopt::Long` that makes a boolean
+//! option swallow the next argument (docs/facts.md 16).
 
 use anyhow::{Context, Result, bail};
 
-/// What a command takes.
+/// The arguments that a command accepts.
 pub struct Form {
-    /// Its name.
     pub name: &'static str,
-    /// Its plain words.
+    /// The names of the positional arguments.
     pub plain: &'static [&'static str],
-    /// Its options that are numbers.
     pub numbers: &'static [&'static str],
-    /// Its boolean options.
     pub booleans: &'static [&'static str],
 }
 
-/// All commands.
 pub const FORMS: [Form; 10] = [
     Form {
         name: "create",
@@ -79,10 +75,9 @@ pub const FORMS: [Form; 10] = [
     },
 ];
 
-/// What was given.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Given {
-    /// The plain word; commands take at most one.
+    /// The positional argument; commands take at most one.
     pub word: String,
     /// `-nodeid`.
     pub nodeid: Option<u32>,
@@ -94,45 +89,47 @@ pub struct Given {
     pub silent: bool,
 }
 
-/// The command that a word means: its name, or the only one that begins so.
-pub fn form(word: &str) -> Option<&'static Form> {
-    if let Some(form) = FORMS.iter().find(|form| form.name == word) {
-        return Some(form);
+/// Finds a command by its name, or by an unambiguous prefix.
+pub fn form(arg: &str) -> Option<&'static Form> {
+    if let Some(command) = FORMS.iter().find(|command| command.name == arg) {
+        return Some(command);
     }
-    let mut fitting = FORMS
+    let mut matches = FORMS
         .iter()
-        .filter(|form| !word.is_empty() && form.name.starts_with(word));
-    fitting.next().filter(|_| fitting.next().is_none())
+        .filter(|command| !arg.is_empty() && command.name.starts_with(arg));
+    let first = matches.next()?;
+    let is_ambiguous = matches.next().is_some();
+    if is_ambiguous { None } else { Some(first) }
 }
 
-/// Reads the words of a command.
-pub fn read(form: &Form, words: &[String]) -> Result<Given> {
-    let mut given = Given::default();
-    let mut plain = Vec::new();
-    let mut words = words.iter().peekable();
-    while let Some(word) = words.next() {
-        let Some(option) = word
+pub fn read(command: &Form, args: &[String]) -> Result<Given> {
+    let mut parsed = Given::default();
+    let mut positional = Vec::new();
+    let mut args = args.iter().peekable();
+    while let Some(arg) = args.next() {
+        let Some(option) = arg
             .strip_prefix("--")
-            .or_else(|| word.strip_prefix('-'))
+            .or_else(|| arg.strip_prefix('-'))
             .filter(|o| !o.is_empty())
         else {
-            plain.push(word.clone());
+            positional.push(arg.clone());
             continue;
         };
         let (name, inline) = option
             .split_once('=')
             .map_or((option, None), |(name, value)| (name, Some(value)));
-        let known = form.numbers.contains(&name) || form.booleans.contains(&name);
+        let known = command.numbers.contains(&name) || command.booleans.contains(&name);
         anyhow::ensure!(known, "Unknown option: {name}\n400 unable to parse option");
-        // Numbers and booleans both take the next word; only a boolean may do without one.
-        let next = || words.next_if(|next| !next.starts_with('-')).cloned();
+
+        // Numbers and booleans both take the next argument; only a boolean may go without one.
+        let next = || args.next_if(|next| !next.starts_with('-')).cloned();
         let value = inline.map(str::to_owned).or_else(next);
-        if form.booleans.contains(&name) {
+        if command.booleans.contains(&name) {
             let value = boolean(value.as_deref().unwrap_or("1"))?;
             if name == "force" {
-                given.force = value
+                parsed.force = value
             } else {
-                given.silent = value
+                parsed.silent = value
             }
         } else {
             let value = value.with_context(|| {
@@ -147,20 +144,21 @@ pub fn read(form: &Form, words: &[String]) -> Result<Given> {
                     number > 0,
                     "400 Parameter verification failed.\nnodeid: value must have a minimum value of 1"
                 );
-                given.nodeid = Some(number);
+                parsed.nodeid = Some(number);
             } else {
-                given.votes = Some(number).filter(|votes| *votes > 0);
+                parsed.votes = Some(number).filter(|votes| *votes > 0);
             }
         }
     }
-    if plain.len() < form.plain.len() {
-        bail!("400 not enough arguments\n{}", usage(form));
+
+    if positional.len() < command.plain.len() {
+        bail!("400 not enough arguments\n{}", usage(command));
     }
-    if plain.len() > form.plain.len() {
-        bail!("400 wrong number of arguments\n{}", usage(form));
+    if positional.len() > command.plain.len() {
+        bail!("400 wrong number of arguments\n{}", usage(command));
     }
-    given.word = plain.pop().unwrap_or_default();
-    Ok(given)
+    parsed.word = positional.pop().unwrap_or_default();
+    Ok(parsed)
 }
 
 fn boolean(text: &str) -> Result<bool> {
@@ -172,27 +170,28 @@ fn boolean(text: &str) -> Result<bool> {
 }
 
 /// One command's line of the usage.
-pub fn usage(form: &Form) -> String {
-    let plain = form.plain.iter().map(|word| format!(" <{word}>"));
-    let more = if form.numbers.is_empty() && form.booleans.is_empty() {
+pub fn usage(command: &Form) -> String {
+    let positional = command.plain.iter().map(|arg| format!(" <{arg}>"));
+    let more = if command.numbers.is_empty() && command.booleans.is_empty() {
         ""
     } else {
         " [OPTIONS]"
     };
-    format!("pvecm {}{}{more}", form.name, plain.collect::<String>())
+    format!(
+        "pvecm {}{}{more}",
+        command.name,
+        positional.collect::<String>()
+    )
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn add(words: &[&str]) -> Result<Given> {
+    fn add(args: &[&str]) -> Result<Given> {
         read(
             form("add").unwrap(),
-            &words
-                .iter()
-                .map(|word| (*word).to_owned())
-                .collect::<Vec<_>>(),
+            &args.iter().map(|arg| (*arg).to_owned()).collect::<Vec<_>>(),
         )
     }
 
@@ -200,17 +199,17 @@ mod tests {
     fn a_boolean_swallows_the_next_word() {
         let error = add(&["-force", "10.0.0.1"]).unwrap_err().to_string();
         assert_eq!(error, "unable to parse boolean option");
-        for words in [
+        for args in [
             &["10.0.0.1", "-force", "1"][..],
             &["10.0.0.1", "--force"],
             &["--force=1", "10.0.0.1"],
             &["-force", "1", "10.0.0.1"],
         ] {
-            let given = add(words).unwrap();
+            let parsed = add(args).unwrap();
             assert_eq!(
-                (given.word.as_str(), given.force),
+                (parsed.word.as_str(), parsed.force),
                 ("10.0.0.1", true),
-                "{words:?}"
+                "{args:?}"
             );
         }
         assert!(!add(&["10.0.0.1", "-force", "0"]).unwrap().force);
@@ -218,15 +217,15 @@ mod tests {
 
     #[test]
     fn parameter_errors_begin_with_400() {
-        for words in [
+        for args in [
             &[][..],
             &["a", "b"],
             &["a", "-nodeid", "x"],
             &["a", "-nodeid", "0"],
         ] {
             assert!(
-                add(words).unwrap_err().to_string().starts_with("400 "),
-                "{words:?}"
+                add(args).unwrap_err().to_string().starts_with("400 "),
+                "{args:?}"
             );
         }
         assert!(
@@ -253,7 +252,7 @@ mod tests {
 
     #[test]
     fn commands_may_be_abbreviated_when_unique() {
-        for (word, wanted) in [
+        for (arg, wanted) in [
             ("add", Some("add")),
             ("addn", Some("addnode")),
             ("st", Some("status")),
@@ -261,7 +260,7 @@ mod tests {
             ("", None),
             ("x", None),
         ] {
-            assert_eq!(form(word).map(|form| form.name), wanted, "{word}");
+            assert_eq!(form(arg).map(|command| command.name), wanted, "{arg}");
         }
     }
 }

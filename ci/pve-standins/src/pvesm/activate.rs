@@ -1,5 +1,5 @@
-//! What the stand-in of pvesm does with a storage on this node (PS PVE/Storage.pm, NFSPlugin.pm, DirPlugin.pm
-//! and Plugin.pm of March 2014, read; docs/facts.md 19).
+//! How the stand-in for pvesm activates a storage on this node (after pve-storage's PVE/Storage.pm,
+//! NFSPlugin.pm, DirPlugin.pm and Plugin.pm of March 2014; docs/facts.md 19).
 
 use std::io::Read;
 use std::path::Path;
@@ -13,7 +13,7 @@ use super::schema;
 use crate::failure::strerror;
 use crate::host::Host;
 
-/// Folders below a storage's path, by what it holds.
+/// The subdirectory of a storage for each content type.
 const FOLDERS: [(&str, &str); 5] = [
     ("images", "images"),
     ("rootdir", "private"),
@@ -22,16 +22,16 @@ const FOLDERS: [(&str, &str); 5] = [
     ("backup", "dump"),
 ];
 
-/// How long a server may take to answer.
 const LIMIT: Duration = Duration::from_secs(2);
 
-/// Is it in use on this node?
+/// Whether the storage is enabled on this node.
 pub fn is_enabled(host: &Host, storage: &Storage) -> bool {
     let nodes = schema::words(storage.value("nodes"));
     !storage.has("disable") && (nodes.is_empty() || nodes.contains(&host.name()))
 }
 
-/// Makes it usable: a folder is made, wherever it is, and an NFS export is mounted if its server answers.
+/// Makes the storage usable: creates its directories, even if nothing is mounted there, and mounts an
+/// NFS export if its server answers.
 pub fn activate(host: &Host, storage: &Storage) -> Result<()> {
     let path = host.path(storage.value("path"));
     if storage.kind == "nfs" {
@@ -52,32 +52,33 @@ pub fn activate(host: &Host, storage: &Storage) -> Result<()> {
             storage.value("path")
         );
     }
+
     let mut content = schema::words(storage.value("content"));
     if content.is_empty() {
-        let usual = schema::kind(&storage.kind).map_or(&[][..], |kind| kind.content);
-        content.extend(usual.iter().map(|word| (*word).to_owned()));
+        let defaults = schema::kind(&storage.kind).map_or(&[][..], |kind| kind.content);
+        content.extend(defaults.iter().map(|word| (*word).to_owned()));
     }
-    let holds = |what: &str| content.iter().any(|word| word == what);
-    for (what, below) in FOLDERS {
-        if holds(what) || (what == "backup" && holds("rootdir")) {
-            folder(&path.join(below))?;
+    let holds = |content_type: &str| content.iter().any(|word| word == content_type);
+    for (content_type, subdirectory) in FOLDERS {
+        if holds(content_type) || (content_type == "backup" && holds("rootdir")) {
+            folder(&path.join(subdirectory))?;
         }
     }
     Ok(())
 }
 
-/// Total, used and available bytes; nothing, if it is not active.
+/// Total, used and available bytes; `None` if the storage is not active.
 pub fn space(host: &Host, storage: &Storage) -> Result<Option<[u64; 3]>> {
     if storage.kind == "nfs" && !is_mounted(host, storage) {
         return Ok(None);
     }
     let path = host.path(storage.value("path"));
-    let found = nix::sys::statvfs::statvfs(&path)
+    let statistics = nix::sys::statvfs::statvfs(&path)
         .with_context(|| format!("looking at {}", path.display()))?;
-    let bytes = |blocks: u64| blocks * found.fragment_size();
-    let total = bytes(found.blocks());
-    let used = bytes(found.blocks() - found.blocks_free());
-    Ok((total > 0).then(|| [total, used, bytes(found.blocks_available())]))
+    let bytes = |blocks: u64| blocks * statistics.fragment_size();
+    let total = bytes(statistics.blocks());
+    let used = bytes(statistics.blocks() - statistics.blocks_free());
+    Ok((total > 0).then(|| [total, used, bytes(statistics.blocks_available())]))
 }
 
 /// Makes a directory and its parents.
@@ -89,7 +90,7 @@ pub fn folder(path: &Path) -> Result<()> {
     })
 }
 
-/// Does the server's portmapper answer in time? Nothing else of it is looked at.
+/// Whether the server's portmapper answers in time. Nothing else is checked.
 fn answers(host: &Host, server: &str) -> Result<bool> {
     let mut command = host.command("/usr/bin/rpcinfo");
     let command = command
@@ -98,6 +99,7 @@ fn answers(host: &Host, server: &str) -> Result<bool> {
         .stdout(Stdio::null())
         .stderr(Stdio::null());
     let mut child = command.spawn().context("running rpcinfo")?;
+
     let start = Instant::now();
     while start.elapsed() < LIMIT {
         if let Some(status) = child.try_wait()? {
@@ -114,10 +116,10 @@ fn is_mounted(host: &Host, storage: &Storage) -> bool {
     let source = format!("{}:{}", storage.value("server"), storage.value("export"));
     let mounts = std::fs::read_to_string(host.path("/proc/mounts")).unwrap_or_default();
     mounts.lines().any(|line| {
-        let mut words = line.split(' ');
-        let from = words.next().unwrap_or_default();
-        let to = words.next().unwrap_or_default();
-        let kind = words.next().unwrap_or_default();
+        let mut fields = line.split(' ');
+        let from = fields.next().unwrap_or_default();
+        let to = fields.next().unwrap_or_default();
+        let kind = fields.next().unwrap_or_default();
         from.trim_end_matches('/') == source
             && to == storage.value("path")
             && kind.starts_with("nfs")
@@ -136,14 +138,15 @@ fn mount(host: &Host, storage: &Storage) -> Result<()> {
         .stderr(Stdio::piped())
         .spawn()
         .context("running mount")?;
-    let mut said = String::new();
+
+    let mut stderr = String::new();
     child
         .stderr
         .take()
         .context("mount's messages")?
-        .read_to_string(&mut said)?;
+        .read_to_string(&mut stderr)?;
     if !child.wait()?.success() {
-        bail!("mount error: {}", said.trim());
+        bail!("mount error: {}", stderr.trim());
     }
     Ok(())
 }

@@ -1,6 +1,5 @@
-//! The stand-in's storage.cfg (CM data/PVE/SectionConfig.pm and PS PVE/Storage/Plugin.pm of March 2014, read;
-//! docs/facts.md 15): invalid lines are left out with a warning, and the file is always written as a
-//! whole.
+//! The stand-in's storage.cfg (after PVE/SectionConfig.pm and PVE/Storage/Plugin.pm of March 2014;
+//! docs/facts.md 15). Invalid lines are skipped with a warning, and the file is always written as a whole.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -9,10 +8,8 @@ use anyhow::{Result, bail};
 
 use super::schema::{self, BOOLEANS, Kind};
 
-/// A storage.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Storage {
-    /// Its id.
     pub id: String,
     /// `dir` or `nfs`.
     pub kind: String,
@@ -25,22 +22,22 @@ pub struct Storage {
 pub struct Config(pub Vec<Storage>);
 
 impl Storage {
-    /// A property.
+    /// The value of a property; empty if it is not set.
     pub fn value(&self, name: &str) -> &str {
         self.values.get(name).map_or("", String::as_str)
     }
 
-    /// Is the property set, and not to 0?
+    /// Whether the property is set, and not to 0.
     pub fn has(&self, name: &str) -> bool {
         !matches!(self.value(name), "" | "0")
     }
 
-    /// Whether all nodes reach it.
+    /// Whether all nodes can reach the storage.
     pub fn is_shared(&self) -> bool {
         self.kind == "nfs" || self.has("shared")
     }
 
-    /// A new storage with `values`, which were checked before.
+    /// A new storage with `values`, which the caller has validated.
     pub fn new(id: &str, kind: &Kind, mut values: BTreeMap<String, String>) -> Result<Self> {
         if kind.name == "nfs" {
             values
@@ -65,12 +62,11 @@ impl Storage {
 }
 
 impl Config {
-    /// The storage `id`.
     pub fn get(&self, id: &str) -> Option<&Storage> {
         self.0.iter().find(|storage| storage.id == id)
     }
 
-    /// Reads the file, and returns the warnings with it.
+    /// Parses the file, and returns the warnings with it.
     pub fn parse(text: &str) -> (Self, Vec<String>) {
         let mut config = Self::default();
         let mut warnings = Vec::new();
@@ -82,16 +78,17 @@ impl Config {
             if line.trim().is_empty() {
                 continue;
             }
-            let at = format!("file storage.cfg line {number}");
+
+            let location = format!("file storage.cfg line {number}");
             let Some((kind, id)) = header(line) else {
-                warnings.push(format!("{at} - ignore config line: {line}"));
+                warnings.push(format!("{location} - ignore config line: {line}"));
                 continue;
             };
             let section: Vec<_> = lines
                 .by_ref()
                 .take_while(|(line, _)| !line.trim().is_empty())
                 .collect();
-            let skipped = |why: &str| format!("{at} (skip section '{id}'): {why}");
+            let skipped = |why: &str| format!("{location} (skip section '{id}'): {why}");
             if !schema::is_id(id) {
                 warnings.push(skipped(&format!(
                     "storage ID '{id}' contains illegal characters"
@@ -102,17 +99,23 @@ impl Config {
                 warnings.push(skipped(&format!("unsupported type '{kind}'")));
                 continue;
             };
+
             let mut values = BTreeMap::new();
             for (line, number) in section {
-                let at = format!("file storage.cfg line {number} (section '{id}')");
+                let location = format!("file storage.cfg line {number} (section '{id}')");
                 match property(kind, line, &values) {
-                    None => warnings.push(format!("{at} - ignore config line: {line}")),
+                    None => warnings.push(format!("{location} - ignore config line: {line}")),
                     Some((name, Err(why))) => {
-                        warnings.push(format!("{at} - unable to parse value of '{name}': {why}"));
+                        warnings.push(format!(
+                            "{location} - unable to parse value of '{name}': {why}"
+                        ));
                     }
-                    Some((name, Ok(value))) => drop(values.insert(name, value)),
+                    Some((name, Ok(value))) => {
+                        values.insert(name, value);
+                    }
                 }
             }
+
             match Storage::new(id, kind, values) {
                 Ok(storage) => {
                     config.0.retain(|other| other.id != id);
@@ -121,6 +124,7 @@ impl Config {
                 Err(error) => warnings.push(skipped(&error.to_string())),
             }
         }
+
         config.with_local();
         (config, warnings)
     }
@@ -145,6 +149,7 @@ impl Config {
                     values: values.into(),
                 }
             });
+
         let mut content = schema::words(local.value("content"));
         for needed in ["rootdir", "vztmpl"] {
             if !content.iter().any(|word| word == needed) {
@@ -158,7 +163,7 @@ impl Config {
         self.0.insert(0, local);
     }
 
-    /// The file.
+    /// The text of the file.
     pub fn text(&self) -> String {
         let mut out = String::new();
         for storage in &self.0 {
@@ -188,7 +193,7 @@ impl Config {
     }
 }
 
-/// `TYPE: ID`; the type in small letters.
+/// Parses `TYPE: ID`, and returns the type in lower case.
 fn header(line: &str) -> Option<(String, &str)> {
     let (kind, id) = line.split_once(':')?;
     let id = id.trim();
@@ -196,18 +201,18 @@ fn header(line: &str) -> Option<(String, &str)> {
     (is_word(kind) && is_word(id)).then(|| (kind.to_lowercase(), id))
 }
 
-/// A property's line: its name, and its value or what is wrong with it.
+/// Parses a property's line: its name, and its value or what is wrong with it.
 fn property(
     kind: &Kind,
     line: &str,
-    before: &BTreeMap<String, String>,
+    earlier_values: &BTreeMap<String, String>,
 ) -> Option<(String, Result<String, String>)> {
     let inside = line.strip_prefix([' ', '\t'])?.trim();
     let (name, value) = inside
         .split_once(char::is_whitespace)
         .unwrap_or((inside, ""));
     let value = value.trim();
-    let judged = if before.contains_key(name) {
+    let validated = if earlier_values.contains_key(name) {
         Err("duplicate attribute".to_owned())
     } else if !kind.fixed.contains(&name) && !kind.optional.contains(&name) {
         Err(format!("unexpected property '{name}'"))
@@ -222,7 +227,7 @@ fn property(
     } else {
         schema::against(name, value).map_or_else(|| Ok(value.to_owned()), Err)
     };
-    Some((name.to_owned(), judged))
+    Some((name.to_owned(), validated))
 }
 
 #[cfg(test)]

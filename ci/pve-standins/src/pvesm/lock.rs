@@ -1,4 +1,4 @@
-//! The stand-in's cluster-wide lock of storage.cfg (PC data/PVE/Cluster.pm `$cfs_lock` of March 2014, read;
+//! The stand-in's cluster-wide lock of storage.cfg (after `$cfs_lock` in PVE/Cluster.pm of March 2014;
 //! docs/facts.md 15).
 
 use std::time::{Duration, Instant, SystemTime};
@@ -12,22 +12,22 @@ use crate::host::Host;
 const LOCKS: &str = "/etc/pve/priv/lock";
 const NAME: &str = "file-storage_cfg";
 
-/// How long the lock is waited for.
 const LIMIT: Duration = Duration::from_secs(10);
 
-/// Runs `job` with the lock, and returns its result or why the lock was not to be had. The outer error is the lack of
-/// quorum, of which the real program dies before its caller can add to the message.
+/// Runs `job` under the lock, and returns its result or why the lock could not be taken. The outer
+/// error is the lack of quorum, on which the real program dies before its caller can add to the message.
 pub fn held(host: &Host, job: impl FnOnce() -> Result<()>) -> Result<Result<()>> {
-    let folder = host.path(LOCKS);
+    let directory = host.path(LOCKS);
     let lock = host.path(&format!("{LOCKS}/{NAME}"));
     let message = format!("can't aquire cfs lock '{NAME}'");
-    // Fails if the folder exists, as it does after the first lock.
-    let _ = std::fs::create_dir(&folder);
-    if !folder.is_dir() {
+    // Fails if the directory exists, as it does after the first lock.
+    let _ = std::fs::create_dir(&directory);
+    if !directory.is_dir() {
         return Ok(Err(anyhow!(
             "{message}: pve cluster filesystem not online."
         )));
     }
+
     let start = Instant::now();
     let mut is_waiting = false;
     while std::fs::create_dir(&lock).is_err() {
@@ -39,16 +39,19 @@ pub fn held(host: &Host, job: impl FnOnce() -> Result<()>) -> Result<Result<()>>
             if !is_quorate(host) {
                 return Err(die(4, NO_QUORUM));
             }
-            // As the vendor's, this removes the lock even if somebody still holds it.
+            // Like the real program, remove the lock even if somebody still holds it.
             let _ = std::fs::remove_dir(&lock);
             return Ok(Err(anyhow!("got lock request timeout")));
         }
-        // Setting the time to 0 asks the cluster to remove a lock that nobody renews.
+        // Setting the time to 0 asks pmxcfs to remove the lock if it has expired. This fails if the
+        // lock has just been released.
         let _ =
             std::fs::File::open(&lock).and_then(|file| file.set_modified(SystemTime::UNIX_EPOCH));
         std::thread::sleep(Duration::from_secs(1));
     }
-    let done = job();
+
+    let result = job();
+    // A lock that cannot be removed, as after a loss of quorum, expires by itself.
     let _ = std::fs::remove_dir(&lock);
-    Ok(done)
+    Ok(result)
 }

@@ -17,14 +17,13 @@ use crate::failure::die;
 use crate::host::Host;
 use config::{Config, Storage};
 
-/// The file in the cluster file system.
 const CONFIG: &str = "/etc/pve/storage.cfg";
 
-/// Runs one command.
 pub fn run(mut args: Args) -> Result<u8> {
     if !nix::unistd::geteuid().is_root() {
         bail!("please run as root");
     }
+
     let command = args.next().unwrap_or_default();
     if command == "help" {
         println!("{}", words::help());
@@ -40,10 +39,13 @@ pub fn run(mut args: Args) -> Result<u8> {
         status(&host);
         return Ok(0);
     }
+
     // A new storage is checked before anybody has to wait for the lock.
-    let added = (form.name == "add")
-        .then(|| new(&id, values.clone()))
-        .transpose()?;
+    let added = if form.name == "add" {
+        Some(new(&id, values.clone())?)
+    } else {
+        None
+    };
     let edited = lock::held(&host, || {
         let mut config = read(&host);
         match added {
@@ -54,16 +56,17 @@ pub fn run(mut args: Args) -> Result<u8> {
         }
         etc_pve::write(&host.path(CONFIG), config.text().as_bytes())
     })?;
-    let what = match form.name {
+
+    let action = match form.name {
         "add" => "create",
         "set" => "update",
         _ => "delete",
     };
-    edited.with_context(|| format!("{what} storage failed"))?;
+    edited.with_context(|| format!("{action} storage failed"))?;
     Ok(0)
 }
 
-/// A new storage of what was given.
+/// A new storage from the options of `add`.
 fn new(id: &str, mut values: BTreeMap<String, String>) -> Result<Storage> {
     let name = values.remove("type").unwrap_or_default();
     let kind =
@@ -103,22 +106,21 @@ fn set(config: &mut Config, id: &str, values: BTreeMap<String, String>) -> Resul
 /// One line for each storage that this node uses, in the order of their ids; each is activated first.
 fn status(host: &Host) {
     let config = read(host);
-    let mut used: Vec<&Storage> = config
+    let mut enabled: Vec<&Storage> = config
         .0
         .iter()
         .filter(|storage| activate::is_enabled(host, storage))
         .collect();
-    used.sort_by_key(|storage| &storage.id);
-    let width = used
+    enabled.sort_by_key(|storage| &storage.id);
+    let width = enabled
         .iter()
         .map(|storage| storage.id.len())
         .max()
         .unwrap_or_default()
         + 1;
-    for storage in used {
-        let looked =
-            activate::activate(host, storage).and_then(|()| activate::space(host, storage));
-        let space = looked.unwrap_or_else(|error| {
+    for storage in enabled {
+        let usage = activate::activate(host, storage).and_then(|()| activate::space(host, storage));
+        let space = usage.unwrap_or_else(|error| {
             eprintln!("{error}");
             None
         });
@@ -129,7 +131,7 @@ fn status(host: &Host) {
 /// A line of the status, with total, used and available bytes if the storage is active.
 #[expect(
     clippy::cast_precision_loss,
-    reason = "a percentage, computed as the vendor does"
+    reason = "a percentage, computed as Proxmox does"
 )]
 fn line(storage: &Storage, space: Option<[u64; 3]>, width: usize) -> String {
     let [total, used, free] = space.unwrap_or_default();
@@ -149,7 +151,7 @@ fn line(storage: &Storage, space: Option<[u64; 3]>, width: usize) -> String {
     )
 }
 
-/// Where a storage is.
+/// The directory of a storage.
 fn path_of(host: &Host, id: &str) -> Result<PathBuf> {
     let config = read(host);
     let storage = config
@@ -158,10 +160,11 @@ fn path_of(host: &Host, id: &str) -> Result<PathBuf> {
     Ok(host.path(storage.value("path")))
 }
 
-/// Makes a storage's directory, wherever it is, and returns it.
+/// Creates a storage's directory, even if nothing is mounted there, and returns it.
 pub fn make_path(host: &Host, id: &str) -> Result<PathBuf> {
     let path = path_of(host, id)?;
-    activate::folder(&path).map(|()| path)
+    activate::folder(&path)?;
+    Ok(path)
 }
 
 /// The directory in which a storage keeps the private directories of containers.
@@ -193,13 +196,13 @@ pub fn is_shared(host: &Host, volume: &str) -> Result<bool> {
 
 /// The id of the storage that has a container's directory, and whether it is shared.
 pub fn storage_of_container(host: &Host, directory: &Path) -> Option<(String, bool)> {
-    let holds_it = |storage: &Storage| {
+    let contains_directory = |storage: &Storage| {
         directory.parent() == Some(&Path::new(storage.value("path")).join("private"))
     };
     read(host)
         .0
         .into_iter()
-        .find(holds_it)
+        .find(contains_directory)
         .map(|storage| (storage.id.clone(), storage.is_shared()))
 }
 
@@ -222,12 +225,12 @@ pub fn require_on_both(host: &Host, id: &str, target: &str) -> Result<()> {
     Ok(())
 }
 
-/// All disk images with this guest's number on the storages of this node, sorted.
+/// All disk images with this VMID on the storages of this node, sorted.
 pub fn volumes_of(host: &Host, guest: u32) -> Vec<String> {
     volumes_on(host, guest, |_| true)
 }
 
-/// The same without the shared storages, which are not even read, as they may hang.
+/// Like [`volumes_of`], but without the shared storages, which are not even read, as they may hang.
 pub fn local_volumes_of(host: &Host, guest: u32) -> Vec<String> {
     volumes_on(host, guest, |storage| !storage.is_shared())
 }
@@ -265,12 +268,12 @@ pub fn file_of(host: &Host, volume: &str) -> Result<PathBuf> {
     let Some((id, name)) = volume.split_once(':') else {
         return Ok(host.path(volume));
     };
-    let folder = if name.starts_with("iso/") {
+    let subdirectory = if name.starts_with("iso/") {
         "template"
     } else {
         "images"
     };
-    Ok(path_of(host, id)?.join(folder).join(name))
+    Ok(path_of(host, id)?.join(subdirectory).join(name))
 }
 
 /// Reads the file; a missing one counts as empty. Warnings go to standard error.

@@ -1,19 +1,14 @@
-//! The stand-in's types of storages, and what their properties may be (PS PVE/Storage/*.pm of March 2014,
-//! read; docs/facts.md 19).
+//! The stand-in's storage types and the valid values of their properties (after PVE/Storage/*.pm of
+//! March 2014; docs/facts.md 19).
 
 use anyhow::{Result, bail};
 
-/// A type of storage.
 pub struct Kind {
-    /// Its name.
     pub name: &'static str,
-    /// Properties that it must have; they cannot be changed.
+    /// Required properties, which cannot be changed.
     pub fixed: &'static [&'static str],
-    /// Properties that it may have.
     pub optional: &'static [&'static str],
-    /// What it may hold.
     contents: &'static [&'static str],
-    /// What it holds by default.
     pub content: &'static [&'static str],
 }
 
@@ -39,7 +34,7 @@ const KINDS: [Kind; 2] = [
     },
 ];
 
-/// The vendor's types that the stand-in lacks.
+/// Proxmox's types that the stand-in lacks.
 const OTHERS: [&str; 7] = [
     "lvm",
     "iscsi",
@@ -50,18 +45,18 @@ const OTHERS: [&str; 7] = [
     "zfs",
 ];
 
-/// What `add` takes.
+/// The options of `add`.
 pub const ADD: [&str; 10] = [
     "type", "path", "server", "export", "options", "nodes", "content", "disable", "maxfiles",
     "format",
 ];
 
-/// What `set` takes: whatever can be changed in any of the vendor's types; `server` can be in glusterfs.
+/// The options of `set`: whatever can be changed in any of Proxmox's types, as `server` can in glusterfs.
 pub const SET: [&str; 7] = [
     "server", "options", "nodes", "content", "disable", "maxfiles", "format",
 ];
 
-/// What both take.
+/// The options of both `add` and `set`.
 pub const BOTH: [&str; 1] = ["shared"];
 
 /// Properties that are on or off.
@@ -70,23 +65,21 @@ pub const BOOLEANS: [&str; 2] = ["disable", "shared"];
 /// Properties that are lists, of which several may be given.
 pub const LISTS: [&str; 2] = ["content", "nodes"];
 
-/// The type `name`.
 pub fn kind(name: &str) -> Option<&'static Kind> {
     KINDS.iter().find(|kind| kind.name == name)
 }
 
-/// Is `name` the id of a storage?
 pub fn is_id(name: &str) -> bool {
-    let plain = |c: char| c.is_ascii_alphanumeric() || "-_.".contains(c);
+    let is_allowed = |c: char| c.is_ascii_alphanumeric() || "-_.".contains(c);
     name.len() > 1
         && name.starts_with(|c: char| c.is_ascii_alphabetic())
         && name.ends_with(|c: char| c.is_ascii_alphanumeric())
-        && name.chars().all(plain)
+        && name.chars().all(is_allowed)
 }
 
-/// What is wrong with a value, in the words of the vendor's schema.
+/// What is wrong with a value, in the wording of Proxmox's schema.
 pub fn against(name: &str, value: &str) -> Option<String> {
-    let word = |c: char| c.is_ascii_alphanumeric() || "-.".contains(c);
+    let is_host_character = |c: char| c.is_ascii_alphanumeric() || "-.".contains(c);
     match name {
         "type" if kind(value).is_none() && !OTHERS.contains(&value) => {
             let known: Vec<&str> = KINDS.iter().map(|kind| kind.name).chain(OTHERS).collect();
@@ -104,7 +97,7 @@ pub fn against(name: &str, value: &str) -> Option<String> {
         {
             Some("invalid format - value does not look like a valid absolute path".into())
         }
-        "server" if value.is_empty() || !value.chars().all(word) => Some(
+        "server" if value.is_empty() || !value.chars().all(is_host_character) => Some(
             "invalid format - value does not look like a valid server name or IP address".into(),
         ),
         "options" if value.is_empty() || value.contains(char::is_whitespace) => {
@@ -133,7 +126,6 @@ pub fn against(name: &str, value: &str) -> Option<String> {
     }
 }
 
-/// A list's words.
 pub fn words(text: &str) -> Vec<String> {
     text.split([',', ';', ' '])
         .filter(|word| !word.is_empty())
@@ -142,7 +134,7 @@ pub fn words(text: &str) -> Vec<String> {
 }
 
 impl Kind {
-    /// The value as a storage of this type has it.
+    /// Validates a property for this type, and returns the value as it is stored.
     pub fn decoded(&self, name: &str, value: &str) -> Result<String> {
         if !self.fixed.contains(&name) && !self.optional.contains(&name) {
             bail!("unexpected property '{name}'");
@@ -150,6 +142,7 @@ impl Kind {
         if name != "content" {
             return Ok(value.to_owned());
         }
+
         let mut words = words(value);
         if let Some(wrong) = words
             .iter()
@@ -160,7 +153,8 @@ impl Kind {
         if words.len() > 1 && words.iter().any(|word| word == "none") {
             bail!("unable to combine 'none' with other content types");
         }
-        // The vendor's order is that of a Perl hash, so no program may rely on this one either.
+
+        // The real order is that of a Perl hash, so no program may rely on this one either.
         words.sort();
         words.dedup();
         words.reverse();

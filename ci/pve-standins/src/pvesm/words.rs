@@ -1,4 +1,4 @@
-//! The stand-in's reading of pvesm's words (CM data/PVE/JSONSchema.pm `get_options` of March 2014, read;
+//! The stand-in's parser of pvesm's arguments (after `get_options` in PVE/JSONSchema.pm of March 2014;
 //! docs/facts.md 16 and 19).
 
 use std::collections::BTreeMap;
@@ -8,13 +8,11 @@ use anyhow::{Result, bail};
 use super::schema::{self, ADD, BOOLEANS, BOTH, LISTS, SET};
 use crate::failure::die;
 
-/// A command.
+/// The arguments that a command accepts.
 pub struct Form {
-    /// Its name.
     pub name: &'static str,
-    /// Does it take a storage's id?
+    /// Whether the command takes a storage's id.
     pub has_id: bool,
-    /// Its options.
     pub options: &'static [&'static str],
 }
 
@@ -42,38 +40,40 @@ const FORMS: [Form; 4] = [
     },
 ];
 
-/// What was given: the id, and the options.
+/// The storage's id, and the options.
 pub type Given = (String, BTreeMap<String, String>);
 
-/// The command that a word means: its name, or the only one that begins so.
-pub fn form(word: &str) -> Option<&'static Form> {
-    let mut fitting = FORMS
+/// Finds a command by an unambiguous prefix of its name.
+pub fn form(arg: &str) -> Option<&'static Form> {
+    let mut matches = FORMS
         .iter()
-        .filter(|form| !word.is_empty() && form.name.starts_with(word));
-    fitting.next().filter(|_| fitting.next().is_none())
+        .filter(|command| !arg.is_empty() && command.name.starts_with(arg));
+    let first = matches.next()?;
+    let is_ambiguous = matches.next().is_some();
+    if is_ambiguous { None } else { Some(first) }
 }
 
-/// Reads the words of a command.
-pub fn read(form: &Form, words: &[String]) -> Result<Given> {
-    let mut plain = Vec::new();
+pub fn read(command: &Form, args: &[String]) -> Result<Given> {
+    let mut positional = Vec::new();
     let mut values = BTreeMap::<String, String>::new();
-    let mut words = words.iter().peekable();
-    while let Some(word) = words.next() {
-        let option = word.strip_prefix("--").or_else(|| word.strip_prefix('-'));
+    let mut args = args.iter().peekable();
+    while let Some(arg) = args.next() {
+        let option = arg.strip_prefix("--").or_else(|| arg.strip_prefix('-'));
         let Some(option) = option.filter(|option| !option.is_empty()) else {
-            plain.push(word.clone());
+            positional.push(arg.clone());
             continue;
         };
         let (name, inline) = option
             .split_once('=')
             .map_or((option, None), |(n, v)| (n, Some(v.to_owned())));
-        let is_known = form.options.contains(&name)
-            || (!form.options.is_empty() && form.has_id && BOTH.contains(&name));
+        let is_known = command.options.contains(&name)
+            || (!command.options.is_empty() && command.has_id && BOTH.contains(&name));
         if !is_known {
             bail!("Unknown option: {name}\n400 unable to parse option");
         }
-        // A boolean may do without a value, and takes the next word for one where there is one.
-        let value = inline.or_else(|| words.next_if(|next| !next.starts_with('-')).cloned());
+
+        // A boolean may go without a value, but takes the next argument if there is one.
+        let value = inline.or_else(|| args.next_if(|next| !next.starts_with('-')).cloned());
         let value = match value {
             Some(value) if BOOLEANS.contains(&name) => boolean(&value)?.to_owned(),
             None if BOOLEANS.contains(&name) => "1".to_owned(),
@@ -91,24 +91,26 @@ pub fn read(form: &Form, words: &[String]) -> Result<Given> {
             })
             .or_insert(value);
     }
-    if plain.len() != usize::from(form.has_id) {
-        bail!("400 wrong number of arguments\n{}", usage(form));
+
+    if positional.len() != usize::from(command.has_id) {
+        bail!("400 wrong number of arguments\n{}", usage(command));
     }
-    let id = plain.pop().unwrap_or_default();
-    let mut wrong: Vec<String> = values
+    let id = positional.pop().unwrap_or_default();
+
+    let mut errors: Vec<String> = values
         .iter()
         .map(|(name, value)| (name.as_str(), value.as_str()))
-        .chain(form.has_id.then_some(("storage", id.as_str())))
+        .chain(command.has_id.then_some(("storage", id.as_str())))
         .filter_map(|(name, value)| Some(format!("{name}: {}", schema::against(name, value)?)))
         .collect();
-    if form.name == "add" && !values.contains_key("type") {
-        wrong.push("type: property is missing and it is not optional".into());
+    if command.name == "add" && !values.contains_key("type") {
+        errors.push("type: property is missing and it is not optional".into());
     }
-    if !wrong.is_empty() {
+    if !errors.is_empty() {
         let message = format!(
             "400 Parameter verification failed.\n{}\n\n{}",
-            wrong.join("\n"),
-            usage(form)
+            errors.join("\n"),
+            usage(command)
         );
         return Err(die(2, message));
     }
@@ -124,19 +126,19 @@ fn boolean(text: &str) -> Result<&'static str> {
 }
 
 /// One command's line of the usage.
-fn usage(form: &Form) -> String {
-    let id = if form.has_id { " <storage>" } else { "" };
-    let kind = if form.name == "add" {
+fn usage(command: &Form) -> String {
+    let id = if command.has_id { " <storage>" } else { "" };
+    let kind = if command.name == "add" {
         " -type <string>"
     } else {
         ""
     };
-    let more = if form.options.is_empty() {
+    let more = if command.options.is_empty() {
         ""
     } else {
         " [OPTIONS]"
     };
-    format!("pvesm {}{id}{kind}{more}", form.name)
+    format!("pvesm {}{id}{kind}{more}", command.name)
 }
 
 /// The usage of all commands.

@@ -14,7 +14,7 @@ use super::header::{Device, Header, UUID, big_endian};
 
 const BLOCK: usize = 4096;
 const CLUSTER: u64 = 65536;
-/// The size of an extent's head, and how many clusters it can list.
+/// The size of an extent's header, and how many clusters it can list.
 const HEAD: usize = 512;
 const CLUSTERS: usize = 59;
 
@@ -48,7 +48,7 @@ pub fn read(
             ensure!(!*is_seen, "found duplicated cluster {cluster}");
             *is_seen = true;
 
-            for bit in (0..16).filter(|bit| mask >> bit & 1 == 1) {
+            for bit in (0..16).filter(|bit| (mask >> bit) & 1 == 1) {
                 let block = blocks
                     .next()
                     .context("short vma extent - too many blocks")?;
@@ -120,7 +120,7 @@ pub fn write(output: &mut impl Write, device: &Device, disk: &File) -> Result<()
         let mut data = Vec::new();
         for cluster in clusters {
             let mask = append_blocks(&mut data, disk, cluster * CLUSTER, device.size)?;
-            entries.extend((mask << 48 | u64::from(device.id) << 32 | cluster).to_be_bytes());
+            entries.extend(((mask << 48) | (u64::from(device.id) << 32) | cluster).to_be_bytes());
         }
 
         let blocks = u16::try_from(data.len() / BLOCK)?.to_be_bytes();

@@ -32,7 +32,7 @@ pub const UUID: [u8; 16] = *b"lab archive only";
 /// A disk in an archive.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Device {
-    /// Its number in the extents, from 1.
+    /// The disk's number in the extents, from 1.
     pub id: u8,
     /// Such as `drive-virtio0`.
     pub name: String,
@@ -43,13 +43,12 @@ pub struct Device {
 /// What a valid header says.
 #[derive(Debug)]
 pub struct Header {
-    /// Every extent repeats it.
+    /// Repeated in every extent.
     pub uuid: Vec<u8>,
     /// When the archive was made, in seconds since 1970.
     pub created: u64,
     /// Names and contents.
     pub configs: Vec<(String, Vec<u8>)>,
-    /// The disks.
     pub devices: Vec<Device>,
 }
 
@@ -88,9 +87,9 @@ impl Header {
     /// The content of the configuration with this name.
     pub fn config(&self, name: &str) -> Result<&[u8]> {
         let found = self.configs.iter().find(|(found, _)| found == name);
-        Ok(&found
-            .with_context(|| format!("unable to find configuration data '{name}'"))?
-            .1)
+        let (_, content) =
+            found.with_context(|| format!("unable to find configuration data '{name}'"))?;
+        Ok(content)
     }
 }
 
@@ -103,10 +102,10 @@ pub fn big_endian(bytes: &[u8]) -> u64 {
 
 /// Validates a header, and returns the part that holds all names and texts.
 fn checked_blobs(header: &[u8]) -> Result<&[u8]> {
-    let mut plain = header.to_vec();
-    plain[SUM].fill(0);
+    let mut without_checksum = header.to_vec();
+    without_checksum[SUM].fill(0);
     ensure!(
-        header[SUM] == Md5::digest(&plain)[..],
+        header[SUM] == Md5::digest(&without_checksum)[..],
         "wrong vma header chechsum"
     );
     ensure!(
@@ -114,14 +113,15 @@ fn checked_blobs(header: &[u8]) -> Result<&[u8]> {
         "wrong vma version {}",
         number(header, 4)?
     );
-    let at = number(header, BLOBS_AT)?;
+
+    let offset = number(header, BLOBS_AT)?;
     let size = number(header, BLOBS_SIZE)?;
-    ensure!(at >= HEADER, "wrong vma blob buffer offset {at}");
+    ensure!(offset >= HEADER, "wrong vma blob buffer offset {offset}");
     ensure!(
-        at + size <= header.len(),
-        "wrong vma blob buffer size {at}/{size}"
+        offset + size <= header.len(),
+        "wrong vma blob buffer size {offset}/{size}"
     );
-    Ok(&header[at..at + size])
+    Ok(&header[offset..offset + size])
 }
 
 fn configs(header: &[u8], blobs: &[u8]) -> Result<Vec<(String, Vec<u8>)>> {
@@ -154,20 +154,20 @@ fn devices(header: &[u8], blobs: &[u8]) -> Result<Vec<Device>> {
     Ok(found)
 }
 
-fn text_blob(blobs: &[u8], at: usize) -> Result<String> {
-    let text = blob(blobs, at).and_then(|bytes| bytes.strip_suffix(b"\0"));
+fn text_blob(blobs: &[u8], offset: usize) -> Result<String> {
+    let text = blob(blobs, offset).and_then(|bytes| bytes.strip_suffix(b"\0"));
     Ok(String::from_utf8_lossy(text.context("vma contains invalid data pointers")?).into_owned())
 }
 
 /// A blob: two bytes of size, the lower one first, and its bytes.
-fn blob(blobs: &[u8], at: usize) -> Option<&[u8]> {
-    let size = u16::from_le_bytes(blobs.get(at..at + 2)?.try_into().ok()?);
-    blobs.get(at + 2..at + 2 + usize::from(size))
+fn blob(blobs: &[u8], offset: usize) -> Option<&[u8]> {
+    let size = u16::from_le_bytes(blobs.get(offset..offset + 2)?.try_into().ok()?);
+    blobs.get(offset + 2..offset + 2 + usize::from(size))
 }
 
-fn number(bytes: &[u8], at: usize) -> Result<usize> {
+fn number(bytes: &[u8], offset: usize) -> Result<usize> {
     let four = bytes
-        .get(at..at + 4)
+        .get(offset..offset + 4)
         .and_then(|four| four.try_into().ok())
         .context("a short vma header")?;
     Ok(usize::try_from(u32::from_be_bytes(four))?)
@@ -175,19 +175,20 @@ fn number(bytes: &[u8], at: usize) -> Result<usize> {
 
 /// The header of an archive. Without disks it is the whole archive.
 pub fn encode(configs: &[(&str, &[u8])], devices: &[Device]) -> Result<Vec<u8>> {
-    // A place of 0 means that there is nothing, so that the first byte is not used.
+    // An offset of 0 means "none", so the first byte is unused.
     let mut blobs = vec![0];
     let mut header = vec![0; HEADER];
     let mut add = |bytes: &[u8]| -> Result<[u8; 4]> {
-        let at = u32::try_from(blobs.len())?;
+        let offset = u32::try_from(blobs.len())?;
         blobs.extend(
             u16::try_from(bytes.len())
                 .context("a configuration of 64 KiB or more")?
                 .to_le_bytes(),
         );
         blobs.extend(bytes);
-        Ok(at.to_be_bytes())
+        Ok(offset.to_be_bytes())
     };
+
     for (index, (name, data)) in configs.iter().enumerate() {
         let name = add(&[name.as_bytes(), b"\0"].concat())?;
         let data = add(data)?;
@@ -199,20 +200,22 @@ pub fn encode(configs: &[(&str, &[u8])], devices: &[Device]) -> Result<Vec<u8>> 
         header[entry..][..4].copy_from_slice(&add(&[device.name.as_bytes(), b"\0"].concat())?);
         header[entry + 8..][..8].copy_from_slice(&device.size.to_be_bytes());
     }
+
     blobs.resize(blobs.len().next_multiple_of(STEP), 0);
     header[..4].copy_from_slice(b"VMA\0");
     header[8..24].copy_from_slice(&UUID);
-    for (at, value) in [
+    for (offset, value) in [
         (4, 1),
         (BLOBS_AT, HEADER),
         (BLOBS_SIZE, blobs.len()),
         (SIZE, HEADER + blobs.len()),
     ] {
-        header[at..at + 4].copy_from_slice(&u32::try_from(value)?.to_be_bytes());
+        header[offset..offset + 4].copy_from_slice(&u32::try_from(value)?.to_be_bytes());
     }
+
     header.extend(blobs);
-    let sum = Md5::digest(&header);
-    header[SUM].copy_from_slice(&sum);
+    let checksum = Md5::digest(&header);
+    header[SUM].copy_from_slice(&checksum);
     Ok(header)
 }
 
@@ -254,14 +257,18 @@ mod tests {
     fn a_damaged_or_short_one_is_refused() {
         let good = encode(&[("qemu-server.conf", b"memory: 512\n")], &[]).unwrap();
         let refused = |mut bytes: &[u8]| format!("{:#}", Header::read(&mut bytes).unwrap_err());
-        for (at, wanted) in [
+        for (offset, wanted) in [
             (HEADER + 5, "chechsum"),
             (0, "wrong magic number"),
             (2043 + 4, "chechsum"),
         ] {
             let mut bad = good.clone();
-            bad[at] ^= 1;
-            assert!(refused(&bad).contains(wanted), "{at}: {}", refused(&bad));
+            bad[offset] ^= 1;
+            assert!(
+                refused(&bad).contains(wanted),
+                "{offset}: {}",
+                refused(&bad)
+            );
         }
         for length in [0, 100, HEADER, good.len() - 1] {
             assert!(refused(&good[..length]).contains("got EOF"), "{length}");

@@ -14,13 +14,16 @@ use crate::args::Args;
 use crate::clock;
 use header::{GUEST_CONFIG, Header};
 
-/// Runs one command.
 pub fn run(mut args: Args) -> Result<u8> {
     let command = args.next().unwrap_or_default();
     let config = args.value("-c");
-    let (Some(file), true) = (args.next(), args.words.is_empty()) else {
+    let Some(file) = args.next() else {
         return Ok(help());
     };
+    if !args.words.is_empty() {
+        return Ok(help());
+    }
+
     match command.as_str() {
         "config" => show(&file, config.as_deref().unwrap_or(GUEST_CONFIG)),
         "verify" => verify(&file).map_or_else(|error| abort(&error), |()| Ok(0)),

@@ -13,12 +13,12 @@ struct Node {
 
 impl Node {
     fn new(id: u32, conf: &str) -> Self {
-        let folder = tempfile::tempdir().unwrap();
-        std::fs::write(folder.path().join("key"), [7; 128]).unwrap();
-        std::fs::write(folder.path().join("conf"), conf).unwrap();
+        let directory = tempfile::tempdir().unwrap();
+        std::fs::write(directory.path().join("key"), [7; 128]).unwrap();
+        std::fs::write(directory.path().join("conf"), conf).unwrap();
         Self {
             id,
-            folder,
+            folder: directory,
             place: place(),
             child: None,
         }
@@ -62,16 +62,16 @@ impl Node {
         }
     }
 
-    /// What the fake corosync of this node shows.
+    /// Sets the members that this node's fake corosync reports.
     fn sees(&self, nodes: &[&Self]) {
-        let reach = |node: &&Self| {
+        let addresses = |node: &&Self| {
             let cman = &node.place;
             (
                 node.id.to_string(),
                 serde_json::json!({ "cman": cman, "pmxcfs": "127.0.0.1:1" }),
             )
         };
-        let members: serde_json::Map<_, _> = nodes.iter().map(reach).collect();
+        let members: serde_json::Map<_, _> = nodes.iter().map(addresses).collect();
         std::fs::write(
             self.at("fake.new"),
             serde_json::Value::Object(members).to_string(),
@@ -80,11 +80,12 @@ impl Node {
         std::fs::rename(self.at("fake.new"), self.at("fake")).unwrap();
     }
 
-    fn tool(&self, words: &[&str]) -> (Option<i32>, String, String) {
+    /// Runs `cman_tool`, and returns its exit code, stdout and stderr.
+    fn tool(&self, args: &[&str]) -> (Option<i32>, String, String) {
         let mut command = Command::new(PROGRAM);
         let output = command
             .args(["cman_tool", "--socket", &self.at("socket")])
-            .args(words)
+            .args(args)
             .output()
             .unwrap();
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
@@ -130,17 +131,17 @@ fn meet(nodes: &[&Node]) {
 #[test]
 fn not_running() {
     let node = Node::new(1, &conf(1));
-    let not = "cman_tool: Cannot open connection to cman, is it running ?\n";
-    for words in [&["status"][..], &["nodes"], &["expected", "-e", "1"]] {
+    let error = "cman_tool: Cannot open connection to cman, is it running ?\n";
+    for args in [&["status"][..], &["nodes"], &["expected", "-e", "1"]] {
         assert_eq!(
-            node.tool(words),
-            (Some(1), String::new(), not.to_owned()),
-            "{words:?}"
+            node.tool(args),
+            (Some(1), String::new(), error.to_owned()),
+            "{args:?}"
         );
     }
-    let (code, _, said) = node.tool(&["wait", "-q", "-t", "1"]);
+    let (code, _, stderr) = node.tool(&["wait", "-q", "-t", "1"]);
     assert_eq!(
-        (code, said.contains("Timed-out waiting for cluster")),
+        (code, stderr.contains("Timed-out waiting for cluster")),
         (Some(2), true)
     );
 }
@@ -184,6 +185,7 @@ fn what_status_and_nodes_print() {
         status.contains("\nQuorum: 2  \n"),
         "two blanks when quorate: {status}"
     );
+
     nodes[1].sees(&[&nodes[1]]);
     wait("the loss", || {
         nodes[1].line("Quorum") == "2 Activity blocked"
@@ -201,7 +203,7 @@ fn what_status_and_nodes_print() {
     );
 }
 
-/// One of two dies: `expected 2` is refused, `expected 1` helps, a return takes it away again.
+/// One of three is cut off: `expected 2` is refused, `expected 1` restores quorum, and rejoining undoes it.
 #[test]
 fn expected_votes() {
     let nodes = cluster(3);
@@ -217,6 +219,7 @@ fn expected_votes() {
         Some(0),
         "the majority goes on"
     );
+
     let refused = (
         Some(1),
         String::new(),
@@ -231,12 +234,14 @@ fn expected_votes() {
         (one.line("Quorum"), one.line("Expected votes")),
         ("1  ".into(), "1".into())
     );
+
     meet(&[one, two, three]);
     wait("the return", || one.line("Nodes") == "3");
     assert_eq!(
         (one.line("Quorum"), one.line("Expected votes")),
         ("2  ".into(), "3".into())
     );
+
     // What is set on one is set on all.
     assert_eq!(two.tool(&["expected", "-e", "1"]).0, Some(0));
     wait("the others", || {
@@ -244,7 +249,7 @@ fn expected_votes() {
     });
 }
 
-/// It has its old cluster.conf, in which there are two.
+/// The deleted node still has its old cluster.conf, which lists two nodes.
 #[test]
 fn a_deleted_node_that_boots_votes_and_takes_the_quorum_with_it_when_it_goes() {
     let mut master = Node::new(1, &conf(1));
@@ -257,6 +262,7 @@ fn a_deleted_node_that_boots_votes_and_takes_the_quorum_with_it_when_it_goes() {
         (master.line("Quorum"), master.line("Expected votes")),
         ("1  ".into(), "1".into())
     );
+
     meet(&[&master, &deleted]);
     deleted.start();
     wait("its vote", || master.line("Total votes") == "2");
@@ -272,6 +278,7 @@ fn a_deleted_node_that_boots_votes_and_takes_the_quorum_with_it_when_it_goes() {
             .is_some_and(|line| line.ends_with("  Node2")),
         "{listed}"
     );
+
     deleted.kill();
     master.sees(&[&master]);
     wait("the loss of quorum", || {
@@ -290,6 +297,7 @@ fn a_node_with_an_older_file_than_another_member_has_the_flag_error() {
     old.start();
     wait("the flag", || old.line("Flags") == "Error ");
     assert_eq!(new.line("Flags"), "");
+
     std::fs::write(old.at("conf"), conf(3)).unwrap();
     wait("the newer file", || old.line("Config Version") == "3");
     assert_eq!(old.line("Flags"), "");
@@ -304,6 +312,7 @@ fn expected_is_forgotten_by_a_restart() {
     wait("the death", || one.line("Nodes") == "1");
     assert_eq!(one.tool(&["expected", "-e", "1"]).0, Some(0));
     assert_eq!(one.line("Quorum"), "1  ");
+
     one.kill();
     one.start();
     assert_eq!(one.line("Quorum"), "2 Activity blocked");
@@ -339,18 +348,18 @@ fn a_newer_file_lowers_and_never_raises() {
 
 #[test]
 fn leave_remove_lowers_and_a_plain_leave_does_not() {
-    for (words, quorum) in [
+    for (args, quorum) in [
         (&["leave", "remove"][..], "1  "),
         (&["leave"], "2 Activity blocked"),
     ] {
         let nodes = cluster(2);
-        assert_eq!(nodes[1].tool(words).0, Some(0));
+        assert_eq!(nodes[1].tool(args).0, Some(0));
         wait("the end of cman", || {
             nodes[1].tool(&["status"]).0 == Some(1)
         });
         nodes[0].sees(&[&nodes[0]]);
         wait("the loss", || nodes[0].line("Nodes") == "1");
-        assert_eq!(nodes[0].line("Quorum"), quorum, "{words:?}");
+        assert_eq!(nodes[0].line("Quorum"), quorum, "{args:?}");
     }
 }
 
@@ -363,18 +372,19 @@ fn it_does_not_start_with_a_wrong_file_and_ends_with_corosync() {
     node.sees(&[&node]);
     let failed = node.daemon().output().unwrap();
     assert_eq!(failed.status.code(), Some(1));
-    let said = String::from_utf8_lossy(&failed.stderr).into_owned();
+    let stderr = String::from_utf8_lossy(&failed.stderr).into_owned();
     assert!(
-        said.contains("two_node set but there are more than 2 nodes"),
-        "{said}"
+        stderr.contains("two_node set but there are more than 2 nodes"),
+        "{stderr}"
     );
+
     std::fs::write(node.at("conf"), conf(1)).unwrap();
     node.start();
     std::fs::remove_file(node.at("fake")).unwrap();
     wait("its end", || node.tool(&["status"]).0 == Some(1));
 }
 
-/// Without the cluster's key a node is seen by corosync and still is no member.
+/// Without the cluster's key a node is not a member, even if corosync sees it.
 #[test]
 fn a_wrong_key_is_no_member() {
     let mut one = Node::new(1, &conf(2));

@@ -1,12 +1,13 @@
 //! The stand-in of pmxcfs through real system calls, on one node (docs/facts.md 15).
+
 use std::fs;
 use std::os::unix::fs::{PermissionsExt, symlink};
 use std::time::{Duration, Instant, SystemTime};
 
-use crate::support::{Node, conf, errno, may_mount, wait};
+use crate::support::{Node, conf, errno, needs_fuse, wait};
 use nix::libc::{EACCES, EEXIST, EFBIG, EINVAL, ENOSYS, ENOTEMPTY, EPERM};
 
-/// A standalone node with the folders of two nodes, as `pvecm updatecerts` makes them.
+/// A standalone node with the directories of two nodes, as `pvecm updatecerts` makes them.
 fn standalone() -> Node {
     let mut node = Node::new(1, None);
     node.start(&["--lock-seconds", "1"]);
@@ -16,8 +17,8 @@ fn standalone() -> Node {
 
 fn folders(node: &Node) {
     for name in ["dead", "pve1"] {
-        for folder in ["qemu-server", "openvz", "priv"] {
-            fs::create_dir_all(node.pve(&format!("nodes/{name}/{folder}"))).unwrap();
+        for directory in ["qemu-server", "openvz", "priv"] {
+            fs::create_dir_all(node.pve(&format!("nodes/{name}/{directory}"))).unwrap();
         }
     }
     fs::create_dir_all(node.pve("priv/lock")).unwrap();
@@ -29,9 +30,7 @@ fn owner(node: &Node) -> serde_json::Value {
 
 #[test]
 fn the_number_of_a_guest_has_one_owner() {
-    if !may_mount() {
-        return;
-    }
+    needs_fuse!();
     let node = standalone();
     let dead = node.pve("nodes/dead/qemu-server/100.conf");
     let mine = node.pve("nodes/pve1/qemu-server/100.conf");
@@ -41,20 +40,23 @@ fn the_number_of_a_guest_has_one_owner() {
         errno(fs::write(node.pve("nodes/pve1/openvz/100.conf"), "x")),
         Some(EEXIST)
     );
-    let aside = node.pve("nodes/pve1/qemu-server/100.conf.tmp.77");
-    fs::write(&aside, "x").unwrap();
-    assert_eq!(errno(fs::rename(&aside, &mine)), Some(EEXIST));
-    assert!(aside.exists(), "the temporary file stays");
+    let temporary = node.pve("nodes/pve1/qemu-server/100.conf.tmp.77");
+    fs::write(&temporary, "x").unwrap();
+    assert_eq!(errno(fs::rename(&temporary, &mine)), Some(EEXIST));
+    assert!(temporary.exists(), "the temporary file stays");
+
     assert_eq!(
         errno(fs::rename(node.pve("nodes/dead"), node.pve("nodes/x"))),
         Some(ENOTEMPTY)
     );
     assert_eq!(owner(&node), "dead");
+
     fs::rename(&dead, &mine).unwrap();
     assert_eq!(owner(&node), "pve1");
     assert_eq!(node.read("qemu-server/100.conf"), "memory: 512\n");
     fs::rename(&mine, node.pve("local/qemu-server/100.conf.dead")).unwrap();
     assert!(node.json(".vmlist").get("ids").is_none());
+
     fs::write(&dead, "again").unwrap();
     fs::remove_dir_all(node.pve("nodes/dead")).unwrap();
     fs::write(&mine, "free now").unwrap();
@@ -63,9 +65,7 @@ fn the_number_of_a_guest_has_one_owner() {
 
 #[test]
 fn what_is_not_posix() {
-    if !may_mount() {
-        return;
-    }
+    needs_fuse!();
     let node = standalone();
     let file = node.pve("storage.cfg");
     fs::write(&file, "dir: local\n").unwrap();
@@ -85,6 +85,7 @@ fn what_is_not_posix() {
     let fifo = nix::unistd::mkfifo(&node.pve("pipe"), nix::sys::stat::Mode::S_IRUSR);
     assert_eq!(fifo, Err(nix::errno::Errno::ENOSYS));
     fs::File::open(&file).unwrap().sync_all().unwrap();
+
     let big = vec![b'x'; 128 * 1024];
     fs::write(node.pve("big"), &big).unwrap();
     assert_eq!(fs::read(node.pve("big")).unwrap(), big);
@@ -95,10 +96,12 @@ fn what_is_not_posix() {
         )),
         Some(EFBIG)
     );
+
     // The safe way to write, as PVE does it.
     fs::write(node.pve("storage.cfg.tmp.1"), "dir: other\n").unwrap();
     fs::rename(node.pve("storage.cfg.tmp.1"), &file).unwrap();
     assert_eq!(node.read("storage.cfg"), "dir: other\n");
+
     let mut names: Vec<_> = fs::read_dir(node.pve(""))
         .unwrap()
         .map(|entry| entry.unwrap().file_name().into_string().unwrap())
@@ -127,6 +130,7 @@ fn what_is_not_posix() {
     .concat();
     wanted.push("storage.cfg");
     assert_eq!(names, wanted);
+
     for name in synthetic {
         assert_eq!(
             errno(fs::write(node.pve(name), "x")),
@@ -140,9 +144,7 @@ fn what_is_not_posix() {
 
 #[test]
 fn a_standalone_node_knows_no_cluster() {
-    if !may_mount() {
-        return;
-    }
+    needs_fuse!();
     let node = standalone();
     let members = node.json(".members");
     assert_eq!(members["nodename"], "pve1");
@@ -165,9 +167,7 @@ fn a_standalone_node_knows_no_cluster() {
 
 #[test]
 fn a_lock_is_taken_over_once_it_is_old() {
-    if !may_mount() {
-        return;
-    }
+    needs_fuse!();
     let node = standalone();
     let lock = node.pve("priv/lock/file-storage_cfg");
     let unlock =
@@ -175,6 +175,7 @@ fn a_lock_is_taken_over_once_it_is_old() {
     fs::create_dir(&lock).unwrap();
     let start = Instant::now();
     assert_eq!(errno(fs::create_dir(&lock)), Some(EEXIST));
+
     unlock().unwrap();
     assert!(
         lock.exists() || start.elapsed() > Duration::from_secs(1),
@@ -188,9 +189,7 @@ fn a_lock_is_taken_over_once_it_is_old() {
 
 #[test]
 fn without_quorum_all_writes_fail_and_reads_work() {
-    if !may_mount() {
-        return;
-    }
+    needs_fuse!();
     let mut node = Node::new(1, Some(&conf(1)));
     node.start(&[]);
     assert!(
@@ -198,6 +197,7 @@ fn without_quorum_all_writes_fail_and_reads_work() {
         "cman does not run yet"
     );
     assert_eq!(errno(fs::create_dir(node.pve("nodes"))), Some(EACCES));
+
     node.sees(&[&node], true);
     wait("quorum", || node.mode("local") == 0o750);
     folders(&node);
@@ -207,11 +207,13 @@ fn without_quorum_all_writes_fail_and_reads_work() {
         ["user.cfg", "priv/shadow.cfg", "nodes", "priv", "local"].map(|path| node.mode(path))
     };
     assert_eq!(modes(&node), [0o640, 0o600, 0o750, 0o700, 0o750]);
+
     node.sees(&[&node], false);
     wait("the loss of quorum", || node.mode("local") == 0o550);
     assert_eq!(modes(&node), [0o440, 0o400, 0o550, 0o500, 0o550]);
+
     let user = node.pve("user.cfg");
-    for (what, done) in [
+    for (what, result) in [
         ("create", fs::write(node.pve("new"), "x")),
         ("write", fs::write(&user, "x")),
         ("unlink", fs::remove_file(&user)),
@@ -225,7 +227,7 @@ fn without_quorum_all_writes_fail_and_reads_work() {
                 .set_modified(SystemTime::now()),
         ),
     ] {
-        assert_eq!(errno(done), Some(EACCES), "{what}");
+        assert_eq!(errno(result), Some(EACCES), "{what}");
     }
     assert_eq!(node.read("user.cfg"), "user");
     let members = node.json(".members");
@@ -237,9 +239,7 @@ fn without_quorum_all_writes_fail_and_reads_work() {
 
 #[test]
 fn the_state_freezes_when_cman_ends_until_it_is_back() {
-    if !may_mount() {
-        return;
-    }
+    needs_fuse!();
     let mut node = Node::new(1, Some(&conf(1)));
     node.start(&[]);
     node.sees(&[&node], true);
@@ -268,9 +268,7 @@ fn the_state_freezes_when_cman_ends_until_it_is_back() {
 
 #[test]
 fn the_database_outlives_the_daemon_and_its_death() {
-    if !may_mount() {
-        return;
-    }
+    needs_fuse!();
     let mut node = standalone();
     fs::write(node.pve("nodes/pve1/qemu-server/100.conf"), "memory: 1\n").unwrap();
     node.stop();
@@ -289,19 +287,19 @@ fn the_database_outlives_the_daemon_and_its_death() {
 
 #[test]
 fn options_and_fatal_errors() {
-    if !may_mount() {
-        return;
-    }
+    needs_fuse!();
     let mut node = Node::new(1, Some(&conf(2)));
     node.start(&["-l"]);
     assert_eq!(node.mode("local"), 0o750, "-l forces quorum");
     assert!(!node.pve("cluster.conf").exists(), "-l imports nothing");
+
     let second = node.command(&[]).output().unwrap();
     assert_eq!(second.status.code(), Some(255));
     assert!(
         String::from_utf8_lossy(&second.stderr).contains("unable to aquire pmxcfs lock"),
         "{second:?}"
     );
+
     node.stop();
     fs::remove_file(node.at("lib/config.db")).unwrap();
     node.start(&[]);
@@ -310,24 +308,25 @@ fn options_and_fatal_errors() {
         conf(2),
         "a missing database begins with cluster.conf"
     );
+
     node.stop();
-    let mut nowhere = std::process::Command::new(crate::support::PROGRAM);
-    nowhere
+    let mut without_address = std::process::Command::new(crate::support::PROGRAM);
+    without_address
         .args(["pmxcfs", "-f", "--name", "localhost", "--folder"])
         .arg(node.at("lib"));
-    let nowhere = nowhere.output().unwrap();
-    assert_eq!(nowhere.status.code(), Some(255));
+    let without_address = without_address.output().unwrap();
+    assert_eq!(without_address.status.code(), Some(255));
     assert!(
-        String::from_utf8_lossy(&nowhere.stderr).contains("Unable to get local IP address"),
-        "{nowhere:?}"
+        String::from_utf8_lossy(&without_address.stderr).contains("Unable to get local IP address"),
+        "{without_address:?}"
     );
 }
 
 #[test]
 fn the_installers_database() {
-    let folder = tempfile::tempdir().unwrap();
-    let files = folder.path().join("files");
-    let database = folder.path().join("lib/config.db");
+    let directory = tempfile::tempdir().unwrap();
+    let files = directory.path().join("files");
+    let database = directory.path().join("lib/config.db");
     fs::create_dir_all(files.join("folder")).unwrap();
     fs::write(files.join("datacenter.cfg"), "keyboard: de\n").unwrap();
     fs::write(
@@ -335,6 +334,7 @@ fn the_installers_database() {
         "user:root@pam:1:0:::a@example.org::\n",
     )
     .unwrap();
+
     let run = |args: &[&std::path::Path]| {
         let output = std::process::Command::new(crate::support::PROGRAM)
             .arg("create_pmxcfs_db")
@@ -351,16 +351,16 @@ fn the_installers_database() {
         fs::metadata(&database).unwrap().permissions().mode() & 0o777,
         0o600
     );
-    let (code, said) = run(&[&files, &database]);
+
+    let (code, stderr) = run(&[&files, &database]);
     assert_eq!(code, Some(255));
     assert!(
-        said.contains("memdb_create 'datacenter.cfg' failed"),
-        "{said}"
+        stderr.contains("memdb_create 'datacenter.cfg' failed"),
+        "{stderr}"
     );
     assert_eq!(run(&[&files]).0, Some(255));
-    if !may_mount() {
-        return;
-    }
+
+    needs_fuse!();
     let mut node = Node::new(1, None);
     fs::copy(&database, node.at("lib/config.db")).unwrap();
     node.start(&[]);

@@ -1,4 +1,4 @@
-//! The stand-ins of qm, pvectl, vzdump and startall through their own programs, on a node in a folder (docs/facts.md 8, 16 and 19).
+//! The stand-ins of qm, pvectl, vzdump and startall through their own programs, on a node in a directory (docs/facts.md 8, 16 and 19).
 
 use std::fs;
 use std::os::unix::fs::symlink;
@@ -12,17 +12,17 @@ use crate::support::PROGRAM;
 struct Root(tempfile::TempDir);
 
 impl Root {
-    /// With two virtual machines, one of which has a disk that is not there, and a container.
+    /// A node with a container and two VMs, one of which lacks its disk.
     fn new() -> Self {
         let root = Self(tempfile::tempdir().unwrap());
-        for folder in [
+        for directory in [
             "etc/pve/nodes/pve1/qemu-server",
             "etc/pve/nodes/pve1/openvz",
             "var/run",
             "var/lib/vz/dump",
             "bin",
         ] {
-            fs::create_dir_all(root.at(folder)).unwrap();
+            fs::create_dir_all(root.at(directory)).unwrap();
         }
         symlink("nodes/pve1", root.at("etc/pve/local")).unwrap();
         for (path, text) in [
@@ -78,14 +78,14 @@ impl Root {
 
     fn refuses(&self, line: &str, wanted: &str) {
         let output = self.run(line);
-        let said = String::from_utf8(output.stderr).unwrap();
+        let stderr = String::from_utf8(output.stderr).unwrap();
         assert!(
-            output.status.code() == Some(255) && said.contains(wanted),
-            "{line}: {said}"
+            output.status.code() == Some(255) && stderr.contains(wanted),
+            "{line}: {stderr}"
         );
     }
 
-    /// Numbers and states, by both lists.
+    /// VMID and state of each guest, from `qm list` and `pvectl list`.
     fn states(&self) -> Vec<String> {
         let lists = self.says("qm list") + &self.says("pvectl list");
         let lines = lines_of(&lists)
@@ -128,20 +128,22 @@ impl Drop for Root {
 fn a_boot_starts_what_can_start_and_nothing_at_all_without_quorum() {
     let root = Root::new();
     fs::remove_file(root.at("etc/pve/local")).unwrap();
-    let begun = Instant::now();
+    let started = Instant::now();
     root.refuses("startall", "cluster not ready - no quorum?");
     assert!(
-        begun.elapsed() >= Duration::from_secs(10),
+        started.elapsed() >= Duration::from_secs(10),
         "quorum is waited for"
     );
+
     symlink("nodes/pve1", root.at("etc/pve/local")).unwrap();
     assert_eq!(root.states(), ["100 stopped", "101 stopped", "102 stopped"]);
+
     let output = root.run("startall");
-    let said = String::from_utf8(output.stderr).unwrap();
+    let stderr = String::from_utf8(output.stderr).unwrap();
     assert!(output.status.success(), "whatever became of them");
     assert!(
-        said.contains("Starting 101 failed: volume 'local:101/vm-101-disk-1.raw' does not exist"),
-        "{said}"
+        stderr.contains("Starting 101 failed: volume 'local:101/vm-101-disk-1.raw' does not exist"),
+        "{stderr}"
     );
     assert_eq!(root.states(), ["100 running", "101 stopped", "102 running"]);
 }
@@ -150,8 +152,8 @@ fn a_boot_starts_what_can_start_and_nothing_at_all_without_quorum() {
 fn a_locked_guest_neither_starts_nor_is_backed_up_until_it_is_unlocked() {
     let root = Root::new();
     let path = root.at("etc/pve/local/qemu-server/100.conf");
-    let whole = fs::read_to_string(&path).unwrap();
-    fs::write(&path, format!("lock: backup\n{whole}")).unwrap();
+    let original = fs::read_to_string(&path).unwrap();
+    fs::write(&path, format!("lock: backup\n{original}")).unwrap();
     root.refuses("qm start 100", "VM is locked (backup)");
     root.refuses("vzdump 100 --storage local", "job errors");
     let reason = String::from_utf8(root.run("vzdump 100 --storage local").stdout).unwrap();
@@ -159,8 +161,9 @@ fn a_locked_guest_neither_starts_nor_is_backed_up_until_it_is_unlocked() {
         reason.contains("INFO: VM is locked (backup)\nERROR: Backup of VM 100 failed"),
         "{reason}"
     );
+
     assert_eq!(root.says("qm unlock 100"), "");
-    assert_eq!(fs::read_to_string(&path).unwrap(), whole);
+    assert_eq!(fs::read_to_string(&path).unwrap(), original);
     assert_eq!(root.says("qm start 100"), "");
     root.refuses("qm start 100", "VM 100 already running");
     root.refuses("qm start 109", "no such VM ('109')");
@@ -185,12 +188,14 @@ fn a_job_is_done_where_its_guest_is_and_mailed_only_with_an_address() {
         (0, ""),
         "it is another node's"
     );
+
     assert_eq!(
         root.says("vzdump 100 --quiet 1 --mode snapshot --compress 0 --storage local"),
         ""
     );
     assert_eq!((archives(), root.mails().as_str()), (1, ""));
-    // One that nobody has.
+
+    // A guest that no node has.
     let output = root.run("vzdump 108 --quiet 1 --storage local --mailto me@example.com");
     assert_eq!((output.status.code(), output.stderr.len()), (Some(255), 0));
     let mails = root.mails();
@@ -199,6 +204,7 @@ fn a_job_is_done_where_its_guest_is_and_mailed_only_with_an_address() {
         "{mails}"
     );
     assert!(mails.contains("unable to find VM '108'"), "{mails}");
+
     fs::create_dir_all(root.at("var/lib/vz/images/101")).unwrap();
     fs::write(root.at("var/lib/vz/images/101/vm-101-disk-1.raw"), "data").unwrap();
     root.says("vzdump --all 1 --exclude 100 --quiet 1 --storage local --mailto me@example.com");
@@ -206,6 +212,7 @@ fn a_job_is_done_where_its_guest_is_and_mailed_only_with_an_address() {
         root.mails().contains(": backup successful\n"),
         "also where all went well"
     );
+
     root.refuses(
         "vzdump 100 --mailnotification failure",
         "Unknown option: mailnotification",

@@ -36,7 +36,6 @@ esac"#;
 const SSH_COPY_ID: &str = r#"[ "$1" = -i ] || exit 99; root=$PVE_STANDINS_ROOT/../${3#root@}
 [ ! -e "$root/down" ] && cat "$2.pub" >>"$root/etc/pve/priv/authorized_keys""#;
 
-/// One of the nodes.
 pub struct LabNode {
     pub name: &'static str,
     /// The address that its name resolves to.
@@ -214,7 +213,7 @@ impl Lab {
         command
     }
 
-    /// Runs a line of shell on a node. Only the stand-ins take absolute paths for the node's own.
+    /// Runs a shell command on a node. Only the stand-ins resolve absolute paths below the node's root.
     pub fn shell(&self, node: &str, line: &str) -> Output {
         self.program(node, "timeout")
             .args(["120", "bash", "-c", line])
@@ -222,7 +221,7 @@ impl Lab {
             .unwrap()
     }
 
-    /// The same for a line that must succeed.
+    /// Runs a shell command that must succeed.
     pub fn must(&self, node: &str, line: &str) {
         let output = self.shell(node, line);
         assert!(output.status.success(), "{node}: {line}: {output:?}");
@@ -239,7 +238,7 @@ impl Drop for Lab {
         const STOP: &str = "for file in var/run/{qemu-server,openvz}/*.pid; do kill $(cat $file); done; \
                             service cman stop; service pve-cluster stop";
         for LabNode { name, .. } in &self.nodes {
-            // None of them may have been started.
+            // Each of these commands, and the unmount, may fail: the node may never have been started.
             self.shell(name, STOP);
             let _ =
                 nix::mount::umount2(&self.at(name, "etc/pve"), nix::mount::MntFlags::MNT_DETACH);

@@ -1,14 +1,15 @@
 //! Two and three stand-ins of pmxcfs on loopback, with a fake membership: replication, minority, merge and locks
 //! (docs/facts.md 15).
+
 use std::fs;
 use std::sync::Barrier;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use crate::support::{Node, conf, errno, may_mount, wait};
+use crate::support::{Node, conf, errno, needs_fuse, wait};
 use nix::libc::{EACCES, EEXIST, EPERM};
 
-/// Nodes that all see each other and have settled on one database.
+/// Nodes that all see each other and have the same database.
 fn cluster(count: u32) -> Vec<Node> {
     let mut nodes: Vec<Node> = (1..=count)
         .map(|id| Node::new(id, Some(&conf(count))))
@@ -20,7 +21,7 @@ fn cluster(count: u32) -> Vec<Node> {
     nodes
 }
 
-/// All of these see each other, and can write.
+/// Lets the nodes see each other with quorum, and waits until they are synchronised.
 fn meet(nodes: &[&Node]) {
     for node in nodes {
         node.sees(nodes, true);
@@ -42,9 +43,7 @@ fn online(node: &Node) -> usize {
 
 #[test]
 fn what_one_writes_all_read_at_once() {
-    if !may_mount() {
-        return;
-    }
+    needs_fuse!();
     let nodes = cluster(3);
     for (round, writer) in nodes.iter().enumerate() {
         let name = format!("file{round}");
@@ -58,6 +57,7 @@ fn what_one_writes_all_read_at_once() {
             );
         }
     }
+
     fs::create_dir_all(nodes[2].pve("nodes/pve3/qemu-server")).unwrap();
     fs::create_dir_all(nodes[1].pve("nodes/pve2/qemu-server")).unwrap();
     fs::write(nodes[2].pve("qemu-server/100.conf"), "memory: 1\n").unwrap();
@@ -78,6 +78,7 @@ fn what_one_writes_all_read_at_once() {
             node.name
         );
     }
+
     let members = nodes[2].json(".members");
     assert_eq!(members["cluster"]["name"], "DLLL-CIAS");
     assert_eq!(
@@ -91,9 +92,7 @@ fn what_one_writes_all_read_at_once() {
 
 #[test]
 fn exactly_one_gets_the_lock() {
-    if !may_mount() {
-        return;
-    }
+    needs_fuse!();
     let nodes = cluster(3);
     fs::create_dir_all(nodes[0].pve("priv/lock")).unwrap();
     for round in 0..20 {
@@ -131,14 +130,13 @@ fn exactly_one_gets_the_lock() {
 
 #[test]
 fn a_minority_only_reads_and_takes_over_what_the_others_wrote() {
-    if !may_mount() {
-        return;
-    }
+    needs_fuse!();
     let nodes = cluster(3);
     let [one, two, three] = &nodes[..] else {
         panic!("three nodes")
     };
     fs::write(one.pve("before"), "all").unwrap();
+
     // The node that led is cut off.
     one.sees(&[one], false);
     two.sees(&[two, three], true);
@@ -154,18 +152,17 @@ fn a_minority_only_reads_and_takes_over_what_the_others_wrote() {
         (one.read("before").as_str(), online(one), online(two)),
         ("all", 1, 2)
     );
+
     meet(&[one, two, three]);
     assert_eq!(one.read("after"), "majority");
     fs::write(one.pve("again"), "together").unwrap();
     assert_eq!(three.read("again"), "together");
 }
 
-/// Both halves were written to: the one that wrote more replaces the other as a whole, whatever its number.
+/// Both halves were written to. The one with more writes replaces the other, whatever its node id.
 #[test]
 fn the_highest_version_wins_whole() {
-    if !may_mount() {
-        return;
-    }
+    needs_fuse!();
     let nodes = cluster(2);
     let [one, two] = &nodes[..] else {
         panic!("two nodes")
@@ -177,6 +174,7 @@ fn the_highest_version_wins_whole() {
     for name in ["two", "more"] {
         fs::write(two.pve(name), "x").unwrap();
     }
+
     meet(&[one, two]);
     for node in &nodes {
         assert!(
@@ -193,9 +191,7 @@ fn the_highest_version_wins_whole() {
 
 #[test]
 fn a_joining_node_gets_everything() {
-    if !may_mount() {
-        return;
-    }
+    needs_fuse!();
     let one = {
         let mut one = Node::new(1, Some(&conf(2)));
         one.start(&[]);
@@ -207,12 +203,14 @@ fn a_joining_node_gets_everything() {
     });
     fs::create_dir_all(one.pve("nodes/pve2/qemu-server")).unwrap();
     fs::write(one.pve("nodes/pve2/qemu-server/100.conf"), "memory: 1\n").unwrap();
+
     let mut two = Node::new(2, Some(&conf(2)));
-    // cman counts it before its file system runs: nobody has to wait for that.
+    // cman counts the node before its pmxcfs runs, which must not delay writes.
     one.sees(&[&one, &two], true);
     two.sees(&[&one, &two], true);
     fs::write(one.pve("meanwhile"), "x").unwrap();
     assert_eq!(online(&one), 1);
+
     two.start(&[]);
     wait("both", || online(&one) == 2 && online(&two) == 2);
     assert_eq!(
@@ -222,6 +220,7 @@ fn a_joining_node_gets_everything() {
         ),
         ("memory: 1\n", "x")
     );
+
     two.kill();
     fs::write(one.pve("while it was dead"), "x").unwrap();
     two.start(&[]);
@@ -230,17 +229,15 @@ fn a_joining_node_gets_everything() {
     assert_eq!(one.read("alive"), "x");
 }
 
-/// A member that is said to be there and does not answer holds a write up until it leaves the view, as corosync does.
+/// As with corosync, a member that is in the view but does not answer delays writes until it leaves.
 #[test]
 fn a_dead_member_holds_writes_up_until_it_is_noticed() {
-    if !may_mount() {
-        return;
-    }
+    needs_fuse!();
     let nodes = cluster(3);
     let [one, two, three] = &nodes[..] else {
         panic!("three nodes")
     };
-    // It refuses those that it does not see.
+    // The third node refuses requests from nodes that it does not see.
     three.sees(&[three], false);
     wait("its view", || online(three) == 1);
     let start = Instant::now();
@@ -265,9 +262,7 @@ fn a_dead_member_holds_writes_up_until_it_is_noticed() {
 /// The real pmxcfs does the same on a node whose cable was just pulled.
 #[test]
 fn a_write_that_waits_when_quorum_is_lost_fails_with_eperm() {
-    if !may_mount() {
-        return;
-    }
+    needs_fuse!();
     let nodes = cluster(2);
     let [one, two] = &nodes[..] else {
         panic!("two nodes")
@@ -289,9 +284,7 @@ fn a_write_that_waits_when_quorum_is_lost_fails_with_eperm() {
 
 #[test]
 fn a_wrong_key_gets_nobody_in() {
-    if !may_mount() {
-        return;
-    }
+    needs_fuse!();
     let mut one = Node::new(1, Some(&conf(2)));
     let mut two = Node::new(2, Some(&conf(2)));
     fs::write(two.at("lib/corosync.authkey"), [8; 128]).unwrap();
@@ -300,6 +293,7 @@ fn a_wrong_key_gets_nobody_in() {
     one.sees(&[&one], true);
     wait("one node", || one.mode("local") == 0o750);
     fs::write(one.pve("secret"), "x").unwrap();
+
     one.sees(&[&one, &two], true);
     two.sees(&[&one, &two], true);
     let start = Instant::now();
@@ -312,9 +306,7 @@ fn a_wrong_key_gets_nobody_in() {
 /// cluster.conf is copied for cman on each node, never over a newer one.
 #[test]
 fn cluster_conf_is_copied_unless_the_copy_is_newer() {
-    if !may_mount() {
-        return;
-    }
+    needs_fuse!();
     let nodes = cluster(2);
     let write = |text: &str| {
         fs::write(nodes[1].pve("cluster.conf.new"), text).unwrap();
@@ -334,6 +326,7 @@ fn cluster_conf_is_copied_unless_the_copy_is_newer() {
         );
         assert_eq!(node.json(".members")["cluster"]["version"], 5);
     }
+
     write(&conf(4));
     for node in &nodes {
         assert_eq!(
@@ -347,12 +340,10 @@ fn cluster_conf_is_copied_unless_the_copy_is_newer() {
     }
 }
 
-/// One after the other is cut off and comes back, while all write: what was answered with success is on all in the end.
+/// Each node in turn is cut off and returns while all write. In the end all have every acknowledged write.
 #[test]
 fn nothing_that_was_answered_is_lost() {
-    if !may_mount() {
-        return;
-    }
+    needs_fuse!();
     let nodes = cluster(3);
     let done = AtomicBool::new(false);
     let write = |node: &Node| {
@@ -375,6 +366,7 @@ fn nothing_that_was_answered_is_lost() {
         }
         written
     };
+
     let written: Vec<String> = std::thread::scope(|scope| {
         let writers: Vec<_> = nodes
             .iter()
@@ -396,6 +388,7 @@ fn nothing_that_was_answered_is_lost() {
             .flat_map(|writer| writer.join().unwrap())
             .collect()
     });
+
     assert!(
         written.len() > 20,
         "found {} writes, wanted enough to prove something",

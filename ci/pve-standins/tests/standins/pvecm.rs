@@ -6,7 +6,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::process::{Command, Output, Stdio};
 
 use crate::lab::Lab;
-use crate::support::{PROGRAM, errno, may_mount, wait};
+use crate::support::{PROGRAM, errno, needs_fuse, wait};
 
 /// Two standalone nodes as they are after the installation.
 fn two_nodes() -> Lab {
@@ -18,28 +18,28 @@ fn two_nodes() -> Lab {
 }
 
 impl Lab {
-    fn command(&self, node: &str, words: &[&str]) -> Command {
+    fn command(&self, node: &str, args: &[&str]) -> Command {
         let mut command = self.program(node, PROGRAM);
-        command.arg("pvecm").args(words);
+        command.arg("pvecm").args(args);
         command
     }
 
-    /// One that waits for ever ends with code 124.
-    fn run(&self, node: &str, words: &[&str]) -> Output {
+    /// Runs pvecm. If it hangs, it is ended with exit code 124.
+    fn run(&self, node: &str, args: &[&str]) -> Output {
         self.program(node, "timeout")
             .args(["120", PROGRAM, "pvecm"])
-            .args(words)
+            .args(args)
             .output()
             .unwrap()
     }
 
-    /// Exit code, output and errors.
-    fn said(&self, node: &str, words: &[&str]) -> (Option<i32>, String, String) {
+    /// Runs pvecm, and returns its exit code, stdout and stderr.
+    fn said(&self, node: &str, args: &[&str]) -> (Option<i32>, String, String) {
         let Output {
             status,
             stdout,
             stderr,
-        } = self.run(node, words);
+        } = self.run(node, args);
         let text = |bytes: Vec<u8>| String::from_utf8(bytes).unwrap();
         (status.code(), text(stdout), text(stderr))
     }
@@ -51,9 +51,7 @@ fn failed(code: i32, text: &str) -> (Option<i32>, String, String) {
 
 #[test]
 fn from_two_standalone_nodes_to_a_cluster_and_back() {
-    if !may_mount() {
-        return;
-    }
+    needs_fuse!();
     let lab = two_nodes();
     fs::write(lab.at("pve1", "root/.ssh/other"), "x").unwrap();
     let created = lab.run("pve1", &["create", "DLLL-CIAS"]);
@@ -79,7 +77,7 @@ fn from_two_standalone_nodes_to_a_cluster_and_back() {
         "the old mount is gone"
     );
     assert_eq!(code, Some(0), "{output}{errors}");
-    let spoken = [
+    let expected_lines = [
         "copy corosync auth key",
         "stopping pve-cluster service",
         "backup old database",
@@ -91,13 +89,14 @@ fn from_two_standalone_nodes_to_a_cluster_and_back() {
         "successfully added node 'pve2' to cluster.",
     ];
     let mut rest = output.as_str();
-    for line in spoken {
+    for line in expected_lines {
         let at = rest
             .find(line)
             .unwrap_or_else(|| panic!("found no {line:?} in its place: {output}"));
         rest = &rest[at + line.len()..];
     }
     assert_eq!(rest, "\n");
+
     for node in ["pve1", "pve2"] {
         wait("both", || {
             let list = &lab.members(node)["nodelist"];
@@ -124,12 +123,13 @@ fn from_two_standalone_nodes_to_a_cluster_and_back() {
             .count()
             == 1
     );
+
     assert_eq!(
         lab.said("pve2", &["add", "pve1"]),
         failed(17, "authentication key already exists")
     );
 
-    // The other is stopped: the first loses quorum, and gets it back by `expected 1`, silently.
+    // The second node stops: the first loses quorum, and `expected 1` restores it without any output.
     lab.must("pve2", "service cman stop");
     let local = lab.at("pve1", "etc/pve/local");
     let writable = || local.symlink_metadata().unwrap().permissions().mode() & 0o200 != 0;
@@ -158,6 +158,7 @@ fn from_two_standalone_nodes_to_a_cluster_and_back() {
         (Some(0), String::new(), String::new())
     );
     wait("quorum", writable);
+
     let unknown = "node nobody does not exist in /etc/pve/cluster.conf\n".to_owned();
     assert_eq!(
         lab.said("pve1", &["delnode", "nobody"]),
@@ -186,14 +187,13 @@ fn from_two_standalone_nodes_to_a_cluster_and_back() {
 
 #[test]
 fn add_waits_without_end_for_quorum() {
-    if !may_mount() {
-        return;
-    }
+    needs_fuse!();
     let lab = two_nodes();
     assert!(lab.run("pve1", &["create", "DLLL-CIAS"]).status.success());
     wait("the first node", || {
         lab.members("pve1")["cluster"]["quorate"] == 1
     });
+
     // As when multicast is cut off: the second node sees nobody but itself.
     lab.sees("pve2", &["pve2"]);
     lab.put(
@@ -207,12 +207,12 @@ fn add_waits_without_end_for_quorum() {
         .stdout(output)
         .spawn()
         .unwrap();
-    let said = || fs::read_to_string(lab.at("pve2", "output")).unwrap();
-    wait("the wait", || said().ends_with("waiting for quorum..."));
+    let printed = || fs::read_to_string(lab.at("pve2", "output")).unwrap();
+    wait("the wait", || printed().ends_with("waiting for quorum..."));
     assert!(
-        said().contains("Waiting for quorum... ") && said().contains("[FAILED]"),
+        printed().contains("Waiting for quorum... ") && printed().contains("[FAILED]"),
         "{}",
-        said()
+        printed()
     );
     std::thread::sleep(std::time::Duration::from_secs(2));
     assert!(
@@ -233,15 +233,13 @@ fn add_waits_without_end_for_quorum() {
 
 #[test]
 fn what_add_did_not_come_to_is_made_by_updatecerts_but_for_the_link() {
-    if !may_mount() {
-        return;
-    }
+    needs_fuse!();
     let lab = two_nodes();
     assert!(lab.run("pve1", &["create", "DLLL-CIAS"]).status.success());
     wait("the first node", || {
         lab.members("pve1")["cluster"]["quorate"] == 1
     });
-    // It is cut off while it makes the certificate.
+    // The second node is interrupted while it creates its certificate.
     lab.fake("pve2", "bin/openssl", "echo $$ >$0.pid; exec sleep 300");
     let mut add = lab
         .command("pve2", &["add", "pve1"])
@@ -274,9 +272,7 @@ fn what_add_did_not_come_to_is_made_by_updatecerts_but_for_the_link() {
 
 #[test]
 fn a_first_start_that_is_cut_short_leaves_cron_without_the_schedule() {
-    if !may_mount() {
-        return;
-    }
+    needs_fuse!();
     let lab = Lab::new(&[("pve1", "10.0.0.1")]);
     let link = lab.at("pve1", "etc/cron.d/vzdump");
     lab.fake("pve1", "bin/openssl", "exit 1");
@@ -294,11 +290,9 @@ fn a_first_start_that_is_cut_short_leaves_cron_without_the_schedule() {
 
 #[test]
 fn refusals_before_anything_happens() {
-    if !may_mount() {
-        return;
-    }
+    needs_fuse!();
     let lab = two_nodes();
-    for (words, text) in [
+    for (args, text) in [
         (
             &["add", "-force", "10.0.0.1"][..],
             "unable to parse boolean option",
@@ -308,23 +302,24 @@ fn refusals_before_anything_happens() {
             "cman_tool: Cannot open connection to cman, is it running ?",
         ),
     ] {
-        let (code, output, errors) = lab.said("pve2", words);
-        assert!(code != Some(0) && output.is_empty(), "{words:?}");
-        assert_eq!(errors, format!("{text}\n"), "{words:?}");
+        let (code, output, errors) = lab.said("pve2", args);
+        assert!(code != Some(0) && output.is_empty(), "{args:?}");
+        assert_eq!(errors, format!("{text}\n"), "{args:?}");
     }
-    for words in [
+    for args in [
         &["create", "no_name"][..],
         &["create"],
         &["add"],
         &["expected", "x"],
         &["delnode", "a", "b"],
     ] {
-        let (code, _, errors) = lab.said("pve2", words);
+        let (code, _, errors) = lab.said("pve2", args);
         assert!(
             code != Some(0) && errors.starts_with("400 "),
-            "{words:?}: {errors}"
+            "{args:?}: {errors}"
         );
     }
+
     fs::create_dir_all(lab.at("pve2", "etc/pve/nodes/pve2/qemu-server")).unwrap();
     fs::write(
         lab.at("pve2", "etc/pve/qemu-server/100.conf"),
@@ -336,6 +331,7 @@ fn refusals_before_anything_happens() {
         "this host already contains virtual machines - please remove the first",
     );
     assert_eq!(lab.said("pve2", &["add", "pve1"]), guests);
+
     fs::remove_file(lab.at("pve2", "etc/pve/qemu-server/100.conf")).unwrap();
     lab.put("pve1", "down", "");
     assert_eq!(
@@ -346,15 +342,17 @@ fn refusals_before_anything_happens() {
         !lab.at("pve2", "var/lib/pve-cluster/corosync.authkey")
             .exists()
     );
-    // It succeeds without cluster.conf.
+
+    // cman's init script succeeds without cluster.conf.
     lab.must("pve2", "service cman start");
-    // exit 0 of create although cman does not start
+    // `create` exits with 0 although cman does not start.
     lab.fake("pve1", "bin/cman_tool", "exit 1");
     assert_eq!(
         lab.run("pve1", &["create", "DLLL-CIAS"]).status.code(),
         Some(0)
     );
     assert!(lab.members("pve1").get("cluster").is_none());
+
     lab.must("pve2", "service pve-cluster stop");
     assert_eq!(
         lab.said("pve2", &["add", "pve1"]),

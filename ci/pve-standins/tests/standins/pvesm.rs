@@ -1,5 +1,5 @@
-//! The stand-ins of pvesm and vma through their own programs: on a node in a folder, with fakes of rpcinfo and mount, and on
-//! the stand-in of pmxcfs (docs/facts.md 15 and 19, docs/facts.md 19).
+//! The stand-ins of pvesm and vma through their own programs: on a node in a directory, with fakes of
+//! rpcinfo and mount, and on the stand-in of pmxcfs (docs/facts.md 15 and 19).
 
 use std::fs;
 use std::os::unix::fs::symlink;
@@ -9,17 +9,17 @@ use std::process::{Command, Output};
 use std::time::{Duration, Instant};
 
 use crate::program;
-use crate::support::{Node, PROGRAM, conf, may_mount, wait};
+use crate::support::{Node, PROGRAM, conf, needs_fuse, wait};
 
-/// The node's own root.
+/// A node's root directory.
 struct Root(tempfile::TempDir);
 
 impl Root {
-    /// With a plain folder in place of the cluster's file system, and fakes that answer and mount.
+    /// A node with a plain directory in place of pmxcfs, and fakes of rpcinfo and mount that succeed.
     fn new() -> Self {
         let root = Self(tempfile::tempdir().unwrap());
-        for folder in ["etc/pve/priv/lock", "usr/bin", "bin", "proc"] {
-            fs::create_dir_all(root.at(folder)).unwrap();
+        for directory in ["etc/pve/priv/lock", "usr/bin", "bin", "proc"] {
+            fs::create_dir_all(root.at(directory)).unwrap();
         }
         symlink("nodes/pve1", root.at("etc/pve/local")).unwrap();
         fs::write(root.at("etc/hostname"), "pve1\n").unwrap();
@@ -42,7 +42,7 @@ impl Root {
         );
     }
 
-    /// What a question to the portmapper of a server does.
+    /// Sets the script that fakes rpcinfo.
     fn server(&self, text: &str) {
         self.script("usr/bin/rpcinfo", text);
     }
@@ -60,7 +60,7 @@ impl Root {
         command.output().unwrap()
     }
 
-    /// It must work, and say nothing.
+    /// The command must succeed with an empty stderr.
     fn does(&self, line: &str) {
         let output = self.run(line);
         assert!(
@@ -69,14 +69,14 @@ impl Root {
         );
     }
 
-    /// It must fail, say `wanted`, and leave the file as it is.
+    /// The command must fail with `wanted` in its stderr, and leave storage.cfg unchanged.
     fn refuses(&self, line: &str, wanted: &str) {
         let before = self.config();
         let output = self.run(line);
-        let said = String::from_utf8(output.stderr).unwrap();
+        let stderr = String::from_utf8(output.stderr).unwrap();
         assert!(
-            !output.status.success() && said.contains(wanted),
-            "{line}: {said}"
+            !output.status.success() && stderr.contains(wanted),
+            "{line}: {stderr}"
         );
         assert_eq!(self.config(), before, "{line}");
         assert!(
@@ -92,13 +92,14 @@ const NAS: &str = "nas-1 -type nfs -server 10.1.1.1 -export /nas-1 -content back
 fn storages_are_defined_changed_shown_and_removed() {
     let root = Root::new();
     root.does("add a_mfs -type dir -path /mnt/mfs/a -content images,iso,vztmpl,backup -maxfiles 1 -shared 1");
-    // It is made at once, also where nothing is mounted.
-    for folder in ["images", "template/iso", "template/cache", "dump"] {
-        assert!(root.at("mnt/mfs/a").join(folder).is_dir(), "{folder}");
+    // The directories are created at once, even if nothing is mounted there.
+    for directory in ["images", "template/iso", "template/cache", "dump"] {
+        assert!(root.at("mnt/mfs/a").join(directory).is_dir(), "{directory}");
     }
     let wanted = "dir: local\n\tpath /var/lib/vz\n\tcontent vztmpl,rootdir,iso,images\n\tmaxfiles 0\n\n\
                   dir: a_mfs\n\tpath /mnt/mfs/a\n\tcontent vztmpl,iso,images,backup\n\tmaxfiles 1\n\tshared\n\n";
     assert_eq!(root.config(), wanted);
+
     root.does("set a_mfs -maxfiles 3");
     root.does("set a_mfs -shared 0");
     assert!(
@@ -107,6 +108,7 @@ fn storages_are_defined_changed_shown_and_removed() {
         "{}",
         root.config()
     );
+
     root.refuses(
         "set other -maxfiles 3",
         "update storage failed: storage 'other' does not exists\n",
@@ -120,6 +122,7 @@ fn storages_are_defined_changed_shown_and_removed() {
         "create storage failed: storage ID 'a_mfs' already defined\n",
     );
     assert!(!root.at("x").exists());
+
     let status = String::from_utf8(root.run("status").stdout).unwrap();
     let words: Vec<Vec<&str>> = status
         .lines()
@@ -130,6 +133,7 @@ fn storages_are_defined_changed_shown_and_removed() {
         (words[0][..3].join(" "), words[1][..3].join(" ")),
         ("a_mfs dir 1".into(), "local dir 1".into())
     );
+
     root.does("remove a_mfs");
     root.does("remove a_mfs");
     assert!(!root.config().contains("a_mfs") && root.at("mnt/mfs/a/dump").is_dir());
@@ -183,6 +187,7 @@ fn an_nfs_server_is_looked_at_unless_the_storage_is_disabled() {
         &format!("add {NAS}"),
         "create storage failed: storage 'nas-1' is not online\n",
     );
+
     root.server("sleep 60");
     let start = Instant::now();
     root.refuses(
@@ -193,6 +198,7 @@ fn an_nfs_server_is_looked_at_unless_the_storage_is_disabled() {
         start.elapsed() < Duration::from_secs(20),
         "it waits for two seconds"
     );
+
     root.does(&format!("add {NAS} -disable 1"));
     assert!(
         root.config().contains("nfs: nas-1\n\tdisable\n"),
@@ -210,21 +216,23 @@ fn an_nfs_server_is_looked_at_unless_the_storage_is_disabled() {
         "can't change value of fixed parameter 'server'\n",
     );
     root.does("set nas-1 -disable 0");
+
     let status = |wanted: &str| {
         let output = root.run("status");
-        let said = String::from_utf8(output.stdout).unwrap();
-        let told = String::from_utf8(output.stderr).unwrap();
-        let line = said
+        let stdout = String::from_utf8(output.stdout).unwrap();
+        let stderr = String::from_utf8(output.stderr).unwrap();
+        let line = stdout
             .lines()
             .find(|line| line.starts_with("nas-1 "))
             .unwrap()
             .to_owned();
         let words: Vec<&str> = line.split_whitespace().collect();
-        assert_eq!(words[..3].join(" "), wanted, "{told}");
-        told
+        assert_eq!(words[..3].join(" "), wanted, "{stderr}");
+        stderr
     };
     assert_eq!(status("nas-1 nfs 0"), "storage 'nas-1' is not online\n");
-    // The next look mounts it.
+
+    // The next `status` mounts the storage.
     root.server("echo asked >>$PVE_STANDINS_ROOT/asked");
     assert_eq!(status("nas-1 nfs 1"), "");
     let mounts = || fs::read_to_string(root.at("proc/mounts")).unwrap();
@@ -234,6 +242,7 @@ fn an_nfs_server_is_looked_at_unless_the_storage_is_disabled() {
     );
     status("nas-1 nfs 1");
     assert_eq!(mounts().lines().count(), 1, "it is mounted once");
+
     root.script("bin/mount", "echo 'access denied by server' >&2; exit 32");
     fs::write(root.at("proc/mounts"), "").unwrap();
     assert_eq!(
@@ -244,9 +253,7 @@ fn an_nfs_server_is_looked_at_unless_the_storage_is_disabled() {
 
 #[test]
 fn without_quorum_or_the_clusters_file_system_nothing_is_written() {
-    if !may_mount() {
-        return;
-    }
+    needs_fuse!();
     let mut node = Node::new(1, Some(&conf(2)));
     node.start(&[]);
     let root = Root::new();
@@ -257,6 +264,7 @@ fn without_quorum_or_the_clusters_file_system_nothing_is_written() {
     fs::create_dir_all(node.pve("priv/lock")).unwrap();
     root.does("add a_mfs -type dir -path /mnt/mfs/a -shared 1");
     assert!(node.read("storage.cfg").contains("dir: a_mfs\n"));
+
     node.sees(&[&node], false);
     wait("no quorum", || node.mode("local") & 0o200 == 0);
     let start = Instant::now();
@@ -268,8 +276,9 @@ fn without_quorum_or_the_clusters_file_system_nothing_is_written() {
         start.elapsed() >= Duration::from_secs(10),
         "the lock is waited for"
     );
-    // Who reads needs none.
+    // Reading needs no quorum.
     assert!(root.run("status").status.success());
+
     node.stop();
     root.refuses(
         "remove a_mfs",
@@ -290,7 +299,7 @@ fn a_lock_that_somebody_has_is_waited_for() {
         .stderr(std::process::Stdio::piped())
         .spawn()
         .unwrap();
-    // It asks for the lock by its time.
+    // pvesm asks for the lock by setting its time to 0.
     wait("a request", || {
         fs::metadata(&lock).unwrap().modified().unwrap() == std::time::SystemTime::UNIX_EPOCH
     });
@@ -306,49 +315,51 @@ fn a_lock_that_somebody_has_is_waited_for() {
     assert!(root.config().contains("dir: ab\n") && !lock.exists());
 }
 
-fn vma(words: &[&str], folder: &Path) -> Output {
+fn vma(words: &[&str], directory: &Path) -> Output {
     Command::new(PROGRAM)
         .arg("vma")
         .args(words)
-        .current_dir(folder)
+        .current_dir(directory)
         .output()
         .unwrap()
 }
 
 #[test]
 fn vma_shows_a_guests_configuration() {
-    let folder = tempfile::tempdir().unwrap();
+    let directory = tempfile::tempdir().unwrap();
     fs::write(
-        folder.path().join("qemu-server.conf"),
+        directory.path().join("qemu-server.conf"),
         "bootdisk: virtio0\nmemory: 512\n",
     )
     .unwrap();
     let made = vma(
         &["create", "x.vma", "-c", "qemu-server.conf"],
-        folder.path(),
+        directory.path(),
     );
     assert!(made.status.success(), "{made:?}");
-    let shown = vma(&["config", "x.vma"], folder.path());
+    let shown = vma(&["config", "x.vma"], directory.path());
     assert!(
         shown.status.success() && shown.stdout == b"bootdisk: virtio0\nmemory: 512\n",
         "{shown:?}"
     );
-    let other = vma(&["config", "x.vma", "-c", "other"], folder.path());
+
+    let other = vma(&["config", "x.vma", "-c", "other"], directory.path());
     assert_eq!(other.status.code(), Some(255));
     assert_eq!(other.stderr, b"unable to find configuration data 'other'\n");
     assert!(
         !vma(
             &["create", "x.vma", "-c", "qemu-server.conf"],
-            folder.path()
+            directory.path()
         )
         .status
         .success()
     );
-    // What is no archive ends it by a signal, as g_error does.
-    fs::write(folder.path().join("y.vma"), "no archive").unwrap();
+
+    // Bad input ends vma with a signal, as g_error does.
+    fs::write(directory.path().join("y.vma"), "no archive").unwrap();
     for name in ["y.vma", "z.vma"] {
-        let ended = vma(&["config", name], folder.path());
+        let ended = vma(&["config", name], directory.path());
         assert_eq!(ended.status.signal(), Some(nix::libc::SIGTRAP), "{ended:?}");
     }
-    assert_eq!(vma(&["config"], folder.path()).status.code(), Some(1));
+    assert_eq!(vma(&["config"], directory.path()).status.code(), Some(1));
 }

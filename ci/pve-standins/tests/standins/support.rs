@@ -1,46 +1,51 @@
-//! Nodes of stand-ins on loopback: each has a mounted folder, and a fake membership that the test writes.
+//! Nodes of stand-ins on loopback. Each has a mounted directory, and a fake membership that the test writes.
 
 use std::os::unix::fs::PermissionsExt;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 use std::sync::atomic::{AtomicU8, Ordering};
 use std::time::{Duration, Instant};
 
-/// The program.
 pub const PROGRAM: &str = env!("CARGO_BIN_EXE_pve-standins");
 /// How long a test waits for anything.
 const LIMIT: Duration = Duration::from_mins(1);
 
-/// Whether FUSE can be used; says so if not.
-pub fn may_mount() -> bool {
-    let root = nix::unistd::geteuid().is_root() && Path::new("/dev/fuse").exists();
-    if !root {
-        println!("skipped: mounting needs root and /dev/fuse");
-    }
-    root
+/// Skips the test unless it can mount a FUSE file system.
+macro_rules! needs_fuse {
+    () => {
+        cias_host::needs_root!();
+        cias_host::needs!(
+            std::path::Path::new("/dev/fuse").exists(),
+            "needs /dev/fuse"
+        );
+    };
 }
+pub(crate) use needs_fuse;
 
-/// Waits until it is so.
-pub fn wait(what: &str, mut so: impl FnMut() -> bool) {
+/// Waits until `condition` holds.
+pub fn wait(what: &str, mut condition: impl FnMut() -> bool) {
     let start = Instant::now();
-    while !so() {
+    while !condition() {
         assert!(start.elapsed() < LIMIT, "waited {LIMIT:?} for: {what}");
         std::thread::sleep(Duration::from_millis(20));
     }
 }
 
-/// A place to listen at, of its own for each call and each test program. A free port that the kernel names is free only until
-/// the next one asks.
+/// A loopback address and port that is unique to this call and this test process. A free port from
+/// the kernel would be free only until the next process asks for one.
 pub fn place() -> String {
-    static GIVEN: AtomicU8 = AtomicU8::new(1);
+    static NEXT_HOST: AtomicU8 = AtomicU8::new(1);
     let [.., high, low] = std::process::id().to_be_bytes();
-    let number = GIVEN.fetch_add(1, Ordering::Relaxed);
-    assert!(number < u8::MAX, "all places of this program are given");
-    // Below those that the kernel picks for connections.
+    let number = NEXT_HOST.fetch_add(1, Ordering::Relaxed);
+    assert!(
+        number < u8::MAX,
+        "this process has used up its loopback addresses"
+    );
+    // The port is below the kernel's ephemeral range.
     format!("127.{}.{low}.{number}:5407", 64 + (high & 63))
 }
 
-/// One node.
+/// A node that runs only pmxcfs.
 pub struct Node {
     pub id: u32,
     pub name: String,
@@ -50,13 +55,13 @@ pub struct Node {
 }
 
 impl Node {
-    /// A node that was never started; with `conf`, its cluster's file is already there.
+    /// A node that was never started. With `conf` it already has a cluster.conf and a key.
     pub fn new(id: u32, conf: Option<&str>) -> Self {
-        let folder = tempfile::tempdir().unwrap();
+        let directory = tempfile::tempdir().unwrap();
         let node = Self {
             id,
             name: format!("pve{id}"),
-            folder,
+            folder: directory,
             place: place(),
             child: None,
         };
@@ -87,8 +92,8 @@ impl Node {
         serde_json::from_str(&self.read(path)).unwrap()
     }
 
-    /// The daemon, not started yet.
-    pub fn command(&self, more: &[&str]) -> Command {
+    /// The command that starts the daemon.
+    pub fn command(&self, extra_args: &[&str]) -> Command {
         let mut command = Command::new(PROGRAM);
         command
             .args([
@@ -110,18 +115,18 @@ impl Node {
             .arg("--membership")
             .arg(self.at("view"))
             .args(["--listen", &self.place])
-            .args(more);
+            .args(extra_args);
         command
     }
 
-    pub fn start(&mut self, more: &[&str]) {
+    pub fn start(&mut self, extra_args: &[&str]) {
         let log = std::fs::OpenOptions::new()
             .create(true)
             .append(true)
             .open(self.at("log"))
             .unwrap();
         let child = self
-            .command(more)
+            .command(extra_args)
             .stdout(Stdio::null())
             .stderr(log)
             .spawn()
@@ -131,7 +136,7 @@ impl Node {
         wait(&format!("{} to mount", self.name), mounted);
     }
 
-    /// Ends the daemon as the init script does.
+    /// Stops the daemon as the init script does.
     pub fn stop(&mut self) {
         if let Some(mut child) = self.child.take() {
             let pid = nix::unistd::Pid::from_raw(child.id().cast_signed());
@@ -173,6 +178,7 @@ impl Node {
 impl Drop for Node {
     fn drop(&mut self) {
         self.kill();
+        // Fails if the daemon was never started or has unmounted cleanly.
         let _ = nix::mount::umount2(&self.at("mnt"), nix::mount::MntFlags::MNT_DETACH);
         if std::thread::panicking() {
             eprintln!(

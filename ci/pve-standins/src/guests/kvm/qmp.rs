@@ -1,5 +1,5 @@
-//! A stand-in for QEMU's monitor, which Proxmox VE puts beside the file with the process id. The guest obeys its power
-//! button at once.
+//! A stand-in for QEMU's monitor, whose socket Proxmox VE puts next to the pid file. The guest obeys
+//! its power button at once.
 
 use std::io::{BufRead, BufReader, Write};
 use std::os::unix::net::{UnixListener, UnixStream};
@@ -13,21 +13,21 @@ const GREETING: &str = r#"{"QMP": {"version": {"qemu": {"micro": 0, "minor": 7, 
 /// Serves the monitor in a thread.
 pub fn listen(pid_file: &Path) -> Result<()> {
     let socket = pid_file.with_extension("qmp");
-    // The last process of this guest has left it behind, if there was one.
+    // An earlier process of this guest may have left the socket behind.
     let _ = std::fs::remove_file(&socket);
     let listener =
         UnixListener::bind(&socket).with_context(|| format!("binding {}", socket.display()))?;
 
     std::thread::spawn(move || {
         for client in listener.incoming().flatten() {
-            // A client that goes away is no reason to end.
+            // A client that disconnects must not stop the guest.
             let _ = serve(&client);
         }
     });
     Ok(())
 }
 
-/// Like QEMU, it takes no command before `qmp_capabilities`.
+/// Like QEMU, accepts no command before `qmp_capabilities`.
 fn serve(mut client: &UnixStream) -> Result<()> {
     writeln!(client, "{GREETING}")?;
     let mut has_negotiated = false;

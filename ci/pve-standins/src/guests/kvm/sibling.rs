@@ -1,6 +1,6 @@
-//! A stand-in for the emulator within `kvm`: a guest in a guest is too slow, so the lab runs it beside the node.
-//! This process serves its disk, by the old style of the NBD protocol. So the guest writes nothing while this
-//! process is frozen, and nothing after its node's death.
+//! A stand-in for the emulator within `kvm`. A nested guest is too slow, so the lab runs it next to
+//! the node, and this process serves its disk over old-style NBD. The guest therefore writes nothing
+//! while this process is frozen, and nothing after its node has died.
 
 use std::fs::File;
 use std::io::{Read, Write};
@@ -9,7 +9,7 @@ use std::os::unix::fs::FileExt;
 
 use anyhow::{Context, Result, bail, ensure};
 
-/// The size of the disk. What lies beyond the end of its file is empty.
+/// The size of the disk. What lies beyond the end of its file reads as zeroes.
 const SIZE: u64 = 4 << 20;
 
 const OLD_STYLE: u64 = 0x4202_8186_1253;
@@ -17,7 +17,7 @@ const REPLY: u32 = 0x6744_6698;
 const READ: u16 = 0;
 const WRITE: u16 = 1;
 
-/// Asks the `lab` at this address and port for a guest, and serves it `disk` until one of them ends.
+/// Asks the lab at the address `lab` for a guest, and serves it `disk` until either side exits.
 pub fn serve(lab: &str, node: &str, disk: &File) -> Result<()> {
     let mut stream =
         TcpStream::connect(lab).with_context(|| format!("connecting to the lab at {lab}"))?;
@@ -32,6 +32,7 @@ pub fn serve(lab: &str, node: &str, disk: &File) -> Result<()> {
         ]
         .concat(),
     )?;
+
     loop {
         let mut request = [0; 28];
         stream
@@ -43,15 +44,16 @@ pub fn serve(lab: &str, node: &str, disk: &File) -> Result<()> {
             offset.saturating_add(length.into()) <= SIZE,
             "found a request beyond the disk's end"
         );
+
         let mut data = vec![0; length.try_into()?];
         match u16::from_be_bytes([request[6], request[7]]) {
             READ => {
-                let there = disk
+                let available = disk
                     .metadata()?
                     .len()
                     .saturating_sub(offset)
                     .min(length.into());
-                disk.read_exact_at(&mut data[..there.try_into()?], offset)?;
+                disk.read_exact_at(&mut data[..available.try_into()?], offset)?;
             }
             WRITE => {
                 stream.read_exact(&mut data)?;

@@ -112,7 +112,7 @@ fn open(path: &str) -> Result<(File, Vec<u128>)> {
     Ok((file, writers))
 }
 
-/// Like QEMU, it waits while the host's disk is full, and passes any other error on to the guest.
+/// Like QEMU, waits while the host's disk is full, and passes any other error on to the guest.
 fn write_block(file: &File, number: usize, block: &str) -> std::io::Result<()> {
     loop {
         let written = file.write_all_at(block.as_bytes(), (number * BLOCK_SIZE) as u64);

@@ -9,7 +9,7 @@ mod single;
 #[path = "../../transcripts/reader.rs"]
 mod transcripts;
 
-use crate::support::may_mount;
+use crate::support::needs_fuse;
 use replay::Ledger;
 
 /// The nodes of the recordings.
@@ -40,9 +40,7 @@ const NOT_REPLAYED: [(&str, usize, &str); 6] = [
 
 #[test]
 fn each_recorded_command_is_replayed_or_listed() {
-    if !may_mount() {
-        return;
-    }
+    needs_fuse!();
     let ledger = Ledger::new();
     std::thread::scope(|scope| {
         for session in [

@@ -63,8 +63,12 @@ pub struct Player<'a> {
 
 impl<'a> Player<'a> {
     /// Starts a node for the first time. Its keys are fakes, because real ones take long to make.
-    pub fn boot(lab: &'a Lab, name: &'a str, ledger: &'a Ledger) -> Self {
-        let node = Self { lab, name, ledger };
+    pub fn boot(lab: &'a Lab, name: &'a str, replay_log: &'a Ledger) -> Self {
+        let node = Self {
+            lab,
+            name,
+            ledger: replay_log,
+        };
         lab.fake(name, "bin/openssl", "echo a fake key");
         node.must("mkdir root/.ssh && ssh-keygen -q -t ed25519 -N '' -f root/.ssh/id_rsa");
         node.must("service pve-cluster start");
@@ -97,7 +101,7 @@ impl<'a> Player<'a> {
         self.replay_with(file, lines, &[]);
     }
 
-    /// The same, after each of `replacements` was made in the records, such as that of another node's name.
+    /// Like [`Self::replay`], but first makes `replacements` in the records, such as another node's name.
     pub fn replay_with(&self, file: &str, lines: &[usize], replacements: &[(&str, &str)]) {
         let replace = |text: &str| {
             replacements
@@ -114,9 +118,12 @@ impl<'a> Player<'a> {
             )));
             let found = normalize(&self.run(&command));
 
-            let difference = (found != recorded).then(|| {
-                format!("{file}.txt:{line}: $ {command}\nRECORDED {recorded}STAND-IN {found}")
-            });
+            let mut difference = None;
+            if found != recorded {
+                difference = Some(format!(
+                    "{file}.txt:{line}: $ {command}\nRECORDED {recorded}STAND-IN {found}"
+                ));
+            }
             let earlier = self
                 .ledger
                 .results
@@ -130,7 +137,7 @@ impl<'a> Player<'a> {
     /// The result of a recorded command, as it would look on a node with its own root and address.
     fn run(&self, command: &str) -> String {
         let root = self.lab.root(self.name).display().to_string();
-        // The root is itself below one of the directories, so a mark stands for it until all are replaced.
+        // The root is itself below one of the directories, so a NUL stands for it until all are replaced.
         let mut command = command.to_owned();
         for directory in TOP_DIRECTORIES {
             for before in [' ', '>'] {

@@ -10,9 +10,9 @@ use super::{FOUNDER, SECOND, THIRD};
 use crate::lab::Lab;
 
 /// A server stands alone, creates a cluster, and loses cman, pmxcfs and its database.
-pub fn founder(ledger: &Ledger) {
+pub fn founder(replay_log: &Ledger) {
     let lab = Lab::new(&[FOUNDER]);
-    let node = Player::boot(&lab, FOUNDER.0, ledger);
+    let node = Player::boot(&lab, FOUNDER.0, replay_log);
     node.replay_with("pmxcfs-files", &[274], &[("pve1", node.name)]);
     node.replay("init-scripts", &[1, 5, 11]);
     node.replay("pvecm", &[198, 204, 208, 214]);
@@ -55,9 +55,9 @@ pub fn founder(ledger: &Ledger) {
 }
 
 /// One node of three has booted alone, and `MooseFS` is not mounted.
-pub fn without_quorum(ledger: &Ledger) {
+pub fn without_quorum(replay_log: &Ledger) {
     let lab = Lab::new(&[FOUNDER, SECOND, THIRD]);
-    let node = Player::boot(&lab, THIRD.0, ledger);
+    let node = Player::boot(&lab, THIRD.0, replay_log);
     add_storages(node);
     create_vm(
         node,
@@ -83,7 +83,7 @@ pub fn without_quorum(ledger: &Ledger) {
     lab.put(
         node.name,
         "etc/pve/cluster.conf",
-        &ledger.record("pmxcfs-files", 54).stdout,
+        &replay_log.record("pmxcfs-files", 54).stdout,
     );
     lab.put(
         node.name,
