@@ -53,7 +53,7 @@ impl Tree {
                 self.change(path, stamp, |bytes| {
                     let length = bytes.len().max(end);
                     (length, move |bytes: &mut Vec<u8>| {
-                        bytes[offset..end].copy_from_slice(data)
+                        bytes[offset..end].copy_from_slice(data);
                     })
                 })?;
             }

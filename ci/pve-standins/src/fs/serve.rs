@@ -139,13 +139,13 @@ impl Filesystem for Fs {
 
     fn unlink(&self, _: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
         self.change(self.path(parent, name).map(Op::Unlink), |_, result| {
-            answer_empty(reply, result)
+            answer_empty(reply, result);
         });
     }
 
     fn rmdir(&self, _: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
         self.change(self.path(parent, name).map(Op::Rmdir), |_, result| {
-            answer_empty(reply, result)
+            answer_empty(reply, result);
         });
     }
 
@@ -171,7 +171,7 @@ impl Filesystem for Fs {
             .path(parent, name)
             .and_then(|from| Ok((from, self.path(newparent, newname)?)));
         self.change(paths.map(|(from, to)| Op::Rename(from, to)), |_, result| {
-            answer_empty(reply, result)
+            answer_empty(reply, result);
         });
     }
 

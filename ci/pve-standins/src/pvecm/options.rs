@@ -127,9 +127,9 @@ pub fn read(command: &Form, args: &[String]) -> Result<Given> {
         if command.booleans.contains(&name) {
             let value = boolean(value.as_deref().unwrap_or("1"))?;
             if name == "force" {
-                parsed.force = value
+                parsed.force = value;
             } else {
-                parsed.silent = value
+                parsed.silent = value;
             }
         } else {
             let value = value.with_context(|| {

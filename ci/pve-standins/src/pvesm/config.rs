@@ -13,7 +13,7 @@ pub struct Storage {
     pub id: String,
     /// `dir` or `nfs`.
     pub kind: String,
-    /// Its properties; boolean ones that are on have the value `1`.
+    /// The properties. A boolean that is on has the value `1`.
     pub values: BTreeMap<String, String>,
 }
 

@@ -53,6 +53,12 @@ fn failed(code: i32, text: &str) -> (Option<i32>, String, String) {
 fn from_two_standalone_nodes_to_a_cluster_and_back() {
     needs_fuse!();
     let lab = two_nodes();
+    create_cluster_on_first_node(&lab);
+    add_second_node(&lab);
+    stop_and_delete_second_node(&lab);
+}
+
+fn create_cluster_on_first_node(lab: &Lab) {
     fs::write(lab.at("pve1", "root/.ssh/other"), "x").unwrap();
     let created = lab.run("pve1", &["create", "DLLL-CIAS"]);
     assert!(created.status.success(), "{created:?}");
@@ -68,7 +74,9 @@ fn from_two_standalone_nodes_to_a_cluster_and_back() {
     );
     let exists = failed(2, "cluster config '/etc/pve/cluster.conf' already exists");
     assert_eq!(lab.said("pve1", &["create", "OTHER"]), exists);
+}
 
+fn add_second_node(lab: &Lab) {
     let mut open_file = fs::File::open(lab.at("pve2", "etc/pve/.members")).unwrap();
     let (code, output, errors) = lab.said("pve2", &["add", "pve1"]);
     assert_eq!(
@@ -128,8 +136,10 @@ fn from_two_standalone_nodes_to_a_cluster_and_back() {
         lab.said("pve2", &["add", "pve1"]),
         failed(17, "authentication key already exists")
     );
+}
 
-    // The second node stops: the first loses quorum, and `expected 1` restores it without any output.
+/// The second node stops: the first loses quorum, and `expected 1` restores it without any output.
+fn stop_and_delete_second_node(lab: &Lab) {
     lab.must("pve2", "service cman stop");
     let local = lab.at("pve1", "etc/pve/local");
     let writable = || local.symlink_metadata().unwrap().permissions().mode() & 0o200 != 0;
@@ -178,7 +188,7 @@ fn from_two_standalone_nodes_to_a_cluster_and_back() {
     );
     assert!(
         lab.at("pve1", "etc/pve/nodes/pve2").exists(),
-        "delnode leaves the folder"
+        "delnode leaves the directory"
     );
     // Permanent: a restart keeps quorum.
     lab.must("pve1", "service cman restart");

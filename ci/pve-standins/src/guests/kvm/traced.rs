@@ -118,7 +118,7 @@ fn write_block(file: &File, number: usize, block: &str) -> std::io::Result<()> {
         let written = file.write_all_at(block.as_bytes(), (number * BLOCK_SIZE) as u64);
         match written.and_then(|()| file.sync_all()) {
             Err(error) if error.kind() == ErrorKind::StorageFull => {
-                std::thread::sleep(WRITE_INTERVAL)
+                std::thread::sleep(WRITE_INTERVAL);
             }
             result => return result,
         }
