@@ -49,15 +49,15 @@ use args::Args;
 const NAMES: &str = "pmxcfs, create_pmxcfs_db, pvecm, pvesm, vma, qm, qmrestore, kvm, pvectl, vzdump, vzrestore, startall, cman_tool, cmand, cman-init";
 
 fn main() -> ExitCode {
-    let mut argv = std::env::args();
-    let called_as = argv.next().unwrap_or_default();
+    let mut command_line = std::env::args();
+    let called_as = command_line.next().unwrap_or_default();
     let mut program = called_as.rsplit('/').next().unwrap_or_default().to_owned();
     if program == "pve-standins" {
-        program = argv.next().unwrap_or_default();
+        program = command_line.next().unwrap_or_default();
     }
     let args = Args {
         program: program.clone(),
-        words: argv.collect(),
+        words: command_line.collect(),
     };
 
     let result = match program.as_str() {
