@@ -4,25 +4,25 @@
 //! notice to be as long as on ISOs of earlier releases.
 
 use anyhow::Result;
-use cias_host::outcome::Class;
+use cias_host::outcome::ErrorClass;
 use cias_host::text;
 
 /// The default label, which runs the boot check and then the installation.
-pub const LABEL: &str = "cias";
+pub const DEFAULT_LABEL: &str = "cias";
 /// The label that installs without the boot check. A person can give it more kernel arguments.
-pub const DIRECT: &str = "cias-direct";
+pub const DIRECT_LABEL: &str = "cias-direct";
 /// The label that overwrites a finished installation.
-pub const REINSTALL: &str = "cias-reinstall";
+pub const REINSTALL_LABEL: &str = "cias-reinstall";
 /// The boot check, next to the menu. isolinux starts a file with an unknown extension as a kernel.
-pub const GUARD: &str = "cias.lnx";
+pub const BOOT_CHECK_FILE: &str = "cias.lnx";
 /// Allows the installer to overwrite a finished installation.
-pub const REINSTALL_WORD: &str = "cias.reinstall";
+pub const REINSTALL_ARG: &str = "cias.reinstall";
 /// Makes the installation unattended.
-pub const AUTO_WORD: &str = "cias.auto";
+pub const UNATTENDED_ARG: &str = "cias.auto";
 /// How long a person has to choose another label, in tenths of a second.
-const TIMEOUT: u32 = 100;
+const TIMEOUT_TENTHS: u32 = 100;
 /// Settings of the stock file that would override ours wherever they are.
-const OVERRIDDEN: [&str; 6] = [
+const OVERRIDING_KEYWORDS: [&str; 6] = [
     "default",
     "timeout",
     "totaltimeout",
@@ -31,26 +31,26 @@ const OVERRIDDEN: [&str; 6] = [
     "display",
 ];
 /// A site has the name of its cluster, which is at most this long.
-const LONGEST: usize = 15;
+const MAX_SITE_NAME: usize = 15;
 /// File with the text above the prompt, next to the menu.
-pub const NOTICE: &str = "cias.txt";
+pub const NOTICE_FILE: &str = "cias.txt";
 /// Linux 2.6.32 keeps 2048 bytes of the kernel line, including the final zero, and drops the rest
 /// (`COMMAND_LINE_SIZE`, arch/x86/include/asm/setup.h).
 const MAX_KERNEL_LINE: usize = 2047;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Menu {
+pub struct BootMenu {
     /// Value of `default`, if set.
     pub default: Option<String>,
     /// Whether a menu program shows the labels, instead of the `boot:` prompt.
     pub graphical: bool,
     /// Arguments for labels that have none of their own.
     pub append: Option<String>,
-    pub labels: Vec<Label>,
+    pub labels: Vec<BootLabel>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Label {
+pub struct BootLabel {
     pub name: String,
     /// Kernel file, as written.
     pub kernel: Option<String>,
@@ -60,7 +60,7 @@ pub struct Label {
     pub initrd: Option<String>,
 }
 
-impl Label {
+impl BootLabel {
     /// The initrd files, from the setting or from the kernel arguments.
     pub fn initrds(&self) -> Vec<&str> {
         let args = self.append.iter().flat_map(|text| text.split_whitespace());
@@ -73,7 +73,7 @@ impl Label {
 }
 
 /// Splits a line into its keyword (in lower case) and value. `None` for blank lines and comments.
-fn setting(line: &str) -> Option<(String, &str)> {
+fn parse_setting(line: &str) -> Option<(String, &str)> {
     let line = line.trim();
     if line.is_empty() || line.starts_with('#') {
         return None;
@@ -83,30 +83,30 @@ fn setting(line: &str) -> Option<(String, &str)> {
 }
 
 /// Value of a setting of the whole menu; the last one counts, as for isolinux.
-pub fn value_of<'a>(text: &'a str, key: &str) -> Option<&'a str> {
+pub fn global_setting<'a>(text: &'a str, key: &str) -> Option<&'a str> {
     text.lines()
-        .filter_map(setting)
+        .filter_map(parse_setting)
         .filter(|(found, _)| found == key)
         .map(|(_, value)| value)
         .next_back()
 }
 
 /// Reads a configuration.
-pub fn parse(text: &str) -> Menu {
-    let mut menu = Menu {
+pub fn parse(text: &str) -> BootMenu {
+    let mut menu = BootMenu {
         default: None,
         graphical: false,
         append: None,
         labels: Vec::new(),
     };
-    for (key, value) in text.lines().filter_map(setting) {
+    for (key, value) in text.lines().filter_map(parse_setting) {
         let owned = Some(value.to_owned());
         match (key.as_str(), menu.labels.last_mut()) {
             ("default", _) => menu.default = owned,
             ("ui", _) => menu.graphical = true,
-            ("label", _) => menu.labels.push(Label {
+            ("label", _) => menu.labels.push(BootLabel {
                 name: value.to_owned(),
-                ..Label::default()
+                ..BootLabel::default()
             }),
             ("kernel" | "linux", Some(label)) => label.kernel = owned,
             ("append", Some(label)) => label.append = owned,
@@ -116,7 +116,7 @@ pub fn parse(text: &str) -> Menu {
         }
     }
 
-    menu.graphical |= menu.program().is_some();
+    menu.graphical |= menu.menu_program().is_some();
     for label in &mut menu.labels {
         // A dash means no arguments, not even the global ones.
         label.append = match label.append.take() {
@@ -128,16 +128,16 @@ pub fn parse(text: &str) -> Menu {
     menu
 }
 
-impl Menu {
+impl BootMenu {
     /// The menu program (`*.c32`), if `default` names one instead of a label.
-    fn program(&self) -> Option<&str> {
+    fn menu_program(&self) -> Option<&str> {
         let program = self.default.as_deref()?;
         let file = program.split_whitespace().next()?;
         file.strip_suffix(".c32").map(|_| program)
     }
 
     /// The label that starts the normal stock installation: the default one, or `linux`.
-    pub fn normal(&self) -> Result<&Label> {
+    pub fn normal_label(&self) -> Result<&BootLabel> {
         let default = self
             .default
             .as_deref()
@@ -160,7 +160,7 @@ impl Menu {
             .iter()
             .map(|label| label.name.as_str())
             .collect();
-        Err(Class::BadInput.error(format!(
+        Err(ErrorClass::BadInput.error(format!(
             "the boot menu has no default label and no label `linux` with kernel and initrd, \
              found labels: [{}]; use the unchanged stock ISO",
             known.join(", ")
@@ -174,39 +174,42 @@ impl Menu {
 pub fn render(stock_text: &str, extra_args: &[String]) -> Result<String> {
     let menu = parse(stock_text);
     if let Some(label) = menu.labels.iter().find(|label| is_our_label(&label.name)) {
-        return Err(Class::BadInput.error(format!(
+        return Err(ErrorClass::BadInput.error(format!(
             "the boot menu has a label `{}` already; use the unchanged stock ISO",
             label.name
         )));
     }
-    let normal = menu.normal()?;
+    let normal = menu.normal_label()?;
 
     let serial = stock_text
         .lines()
         .filter(|line| sets_any_of(line, &["serial"]));
     let mut lines: Vec<String> = serial.map(str::to_owned).collect();
     if menu.graphical {
-        lines.extend(menu.program().map(|program| format!("default {program}")));
+        lines.extend(
+            menu.menu_program()
+                .map(|program| format!("default {program}")),
+        );
     } else {
-        lines.push(format!("default {LABEL}"));
+        lines.push(format!("default {DEFAULT_LABEL}"));
     }
 
     lines.extend([
         format!("prompt {}", u8::from(!menu.graphical)),
-        format!("timeout {TIMEOUT}"),
-        format!("ontimeout {LABEL}"),
-        format!("display {NOTICE}"),
+        format!("timeout {TIMEOUT_TENTHS}"),
+        format!("ontimeout {DEFAULT_LABEL}"),
+        format!("display {NOTICE_FILE}"),
         String::new(),
     ]);
 
     lines.extend([
-        format!("label {LABEL}"),
-        format!("linux {GUARD}"),
+        format!("label {DEFAULT_LABEL}"),
+        format!("linux {BOOT_CHECK_FILE}"),
         String::new(),
     ]);
     for (name, args) in [
-        (DIRECT, &[AUTO_WORD][..]),
-        (REINSTALL, &[AUTO_WORD, REINSTALL_WORD]),
+        (DIRECT_LABEL, &[UNATTENDED_ARG][..]),
+        (REINSTALL_LABEL, &[UNATTENDED_ARG, REINSTALL_ARG]),
     ] {
         let args = extra_args
             .iter()
@@ -220,7 +223,7 @@ pub fn render(stock_text: &str, extra_args: &[String]) -> Result<String> {
         "# The vendor's menu. Lines marked `vendor:` were settings of the whole menu.".to_owned(),
     );
     for line in stock_text.lines() {
-        if sets_any_of(line, &OVERRIDDEN) {
+        if sets_any_of(line, &OVERRIDING_KEYWORDS) {
             lines.push(format!("# vendor: {line}"));
         } else if !sets_any_of(line, &["serial"]) {
             lines.push(line.to_owned());
@@ -230,37 +233,37 @@ pub fn render(stock_text: &str, extra_args: &[String]) -> Result<String> {
 }
 
 fn is_our_label(name: &str) -> bool {
-    [LABEL, DIRECT, REINSTALL]
+    [DEFAULT_LABEL, DIRECT_LABEL, REINSTALL_LABEL]
         .iter()
         .any(|ours| name.eq_ignore_ascii_case(ours))
 }
 
 fn sets_any_of(line: &str, keywords: &[&str]) -> bool {
-    setting(line).is_some_and(|(keyword, _)| keywords.contains(&keyword.as_str()))
+    parse_setting(line).is_some_and(|(keyword, _)| keywords.contains(&keyword.as_str()))
 }
 
 /// The text above the prompt: what happens automatically, when, and how to stop it. The text has
 /// the same length for every site.
-pub fn notice(stock_text: &str, site: &str) -> String {
+pub fn boot_notice(stock_text: &str, site: &str) -> String {
     let labels: Vec<String> = parse(stock_text)
         .labels
         .into_iter()
         .map(|label| label.name)
         .collect();
     format!(
-        "\r\nCIAS, site {site:LONGEST$}\r\n\
+        "\r\nCIAS, site {site:MAX_SITE_NAME$}\r\n\
          In {} seconds this server INSTALLS ITSELF WITHOUT A QUESTION;\r\n\
          if this medium installed it before, its own system starts instead.\r\n\
-         Any key stops the clock. Then type: {LABEL} to go on, {REINSTALL} to install\r\n\
+         Any key stops the clock. Then type: {DEFAULT_LABEL} to go on, {REINSTALL_LABEL} to install\r\n\
          once more (ALL DATA IS LOST), or a label of the vendor's: {}\r\n\r\n",
-        TIMEOUT / 10,
+        TIMEOUT_TENTHS / 10,
         text::line(&labels.join(", "))
     )
 }
 
 fn label_lines<'a>(
     name: &str,
-    normal: &'a Label,
+    normal: &'a BootLabel,
     extra_args: impl Iterator<Item = &'a str>,
 ) -> Result<Vec<String>> {
     let mut lines = vec![format!("label {name}")];
@@ -290,9 +293,9 @@ fn require_kernel_line_fits(kernel: &str, args: &str) -> Result<()> {
     if length <= MAX_KERNEL_LINE {
         return Ok(());
     }
-    Err(Class::BadInput.error(format!(
+    Err(ErrorClass::BadInput.error(format!(
         "the kernel line has {length} characters with all arguments, wanted at most \
-         {MAX_KERNEL_LINE}, or the kernel drops the end and with it {AUTO_WORD}; give fewer with \
+         {MAX_KERNEL_LINE}, or the kernel drops the end and with it {UNATTENDED_ARG}; give fewer with \
          --kernel-arg"
     )))
 }
@@ -301,11 +304,11 @@ fn require_kernel_line_fits(kernel: &str, args: &str) -> Result<()> {
 mod tests {
     use super::*;
 
-    const PLAIN: &str = "serial 0 115200\nPROMPT 1\ntimeout 50\nDEFAULT linux\ndisplay pve.txt\n\nlabel linux\n  kernel linux26\n  append initrd=initrd.img rw quiet\nlabel debug\n  kernel linux26\n  append initrd=initrd.img rw proxdebug\n";
+    const STOCK_MENU: &str = "serial 0 115200\nPROMPT 1\ntimeout 50\nDEFAULT linux\ndisplay pve.txt\n\nlabel linux\n  kernel linux26\n  append initrd=initrd.img rw quiet\nlabel debug\n  kernel linux26\n  append initrd=initrd.img rw proxdebug\n";
 
     #[test]
-    fn the_new_labels_start_the_guard_or_what_the_normal_one_starts() {
-        let text = render(PLAIN, &[]).unwrap();
+    fn our_labels_start_the_boot_check_or_the_normal_kernel() {
+        let text = render(STOCK_MENU, &[]).unwrap();
         let menu = parse(&text);
         assert_eq!(menu.default.as_deref(), Some("cias"));
         let names: Vec<_> = menu
@@ -314,7 +317,7 @@ mod tests {
             .map(|label| label.name.as_str())
             .collect();
         assert_eq!(names[..3], ["cias", "cias-direct", "cias-reinstall"]);
-        assert_eq!(menu.labels[0].kernel.as_deref(), Some(GUARD));
+        assert_eq!(menu.labels[0].kernel.as_deref(), Some(BOOT_CHECK_FILE));
         assert_eq!(
             menu.labels[1].append.as_deref(),
             Some("initrd=initrd.img rw quiet cias.auto")
@@ -322,12 +325,13 @@ mod tests {
         let again = Some("initrd=initrd.img rw quiet cias.auto cias.reinstall");
         assert_eq!(menu.labels[2].append.as_deref(), again);
         assert_eq!(menu.labels[1].initrds(), ["initrd.img"]);
-        assert_eq!(menu.labels[3..], parse(PLAIN).labels[..]);
+        assert_eq!(menu.labels[3..], parse(STOCK_MENU).labels[..]);
     }
 
     #[test]
     fn more_arguments_come_before_our_own_words_and_only_in_our_labels() {
-        let menu = parse(&render(PLAIN, &["console=ttyS1".into(), "nomodeset".into()]).unwrap());
+        let menu =
+            parse(&render(STOCK_MENU, &["console=ttyS1".into(), "nomodeset".into()]).unwrap());
         let labels: Vec<&str> = menu
             .labels
             .iter()
@@ -335,14 +339,14 @@ mod tests {
             .collect();
         let line = "initrd=initrd.img rw quiet console=ttyS1 nomodeset cias.auto";
         assert_eq!(labels[..2], [line, &format!("{line} cias.reinstall")]);
-        assert_eq!(menu.labels[3..], parse(PLAIN).labels[..]);
-        assert!(render(PLAIN, &["a".repeat(2000)]).is_err());
+        assert_eq!(menu.labels[3..], parse(STOCK_MENU).labels[..]);
+        assert!(render(STOCK_MENU, &["a".repeat(2000)]).is_err());
     }
 
     #[test]
     fn the_notice_is_as_long_for_every_site() {
-        let lengths =
-            ["", "a", "DLLL-CIAS", "fifteen-letters"].map(|site| notice(PLAIN, site).len());
+        let lengths = ["", "a", "DLLL-CIAS", "fifteen-letters"]
+            .map(|site| boot_notice(STOCK_MENU, site).len());
         assert!(
             lengths.iter().all(|length| *length == lengths[0]),
             "{lengths:?}"
@@ -351,7 +355,7 @@ mod tests {
 
     #[test]
     fn serial_stays_first_and_vendor_settings_become_comments() {
-        let text = render(PLAIN, &[]).unwrap();
+        let text = render(STOCK_MENU, &[]).unwrap();
         assert!(text.starts_with("serial 0 115200\n"), "{text}");
         assert!(
             text.contains("# vendor: timeout 50\n") && text.contains("# vendor: DEFAULT linux\n"),
@@ -386,7 +390,7 @@ mod tests {
         for (text, wanted) in table {
             let menu = parse(&text);
             assert_eq!(
-                menu.normal().ok().map(|label| label.name.as_str()),
+                menu.normal_label().ok().map(|label| label.name.as_str()),
                 wanted,
                 "{text}"
             );
@@ -411,12 +415,12 @@ mod tests {
             text.starts_with("default vesamenu.c32\nprompt 0\ntimeout 100\nontimeout cias\n"),
             "{text}"
         );
-        assert!(notice(PLAIN, "site X").contains("linux, debug"));
+        assert!(boot_notice(STOCK_MENU, "site X").contains("linux, debug"));
     }
 
     #[test]
     fn an_image_that_is_ours_already_is_refused() {
-        let ours = render(PLAIN, &[]).unwrap();
+        let ours = render(STOCK_MENU, &[]).unwrap();
         assert!(render(&ours, &[]).is_err());
     }
 

@@ -15,9 +15,9 @@ use clap::Args;
 use serde::Serialize;
 
 use crate::progress::Progress;
-use crate::storage::{self, MirrorArgs, Without};
+use crate::storage::{self, MirrorArgs, OmittedProgram};
 use crate::{checksum, kernel_args, output, runner, stream, workplace};
-use steps::Build;
+use steps::BuildSteps;
 
 /// Arguments of `build`.
 #[derive(Debug, Args)]
@@ -46,7 +46,7 @@ pub struct BuildArgs {
     pub packages: Vec<PathBuf>,
     /// Leave out the MooseFS or the keepalived that comes with cias-builder
     #[arg(long, value_name = "PROGRAM", value_delimiter = ',')]
-    pub without: Vec<Without>,
+    pub without: Vec<OmittedProgram>,
     /// Where the sources of MooseFS and keepalived come from.
     #[command(flatten)]
     pub mirror: MirrorArgs,
@@ -103,9 +103,9 @@ pub struct BuildReport {
 
 /// Builds the ISO and prints the result.
 pub fn run(args: &BuildArgs) -> Result<()> {
-    let to_stdout = stream::is_meant(&args.out);
+    let to_stdout = stream::is_stdout(&args.out);
     if to_stdout {
-        stream::check(args.json)?;
+        stream::require_usable_stdout(args.json)?;
     }
 
     let report = build(args, Progress::new(), &Interrupt::install()?)?;
@@ -118,27 +118,28 @@ pub fn run(args: &BuildArgs) -> Result<()> {
     }
 
     if args.json {
-        return output::json(&report);
+        return output::print_json(&report);
     }
     let summary = report.summary(!args.packages.is_empty());
     if to_stdout {
         eprintln!("{summary}");
         return Ok(());
     }
-    output::text(&(summary + "\n"))
+    output::print_text(&(summary + "\n"))
 }
 
 /// Builds the ISO. Only the finished ISO is left behind, and nothing after an error.
 fn build(args: &BuildArgs, progress: Progress, interrupt: &Interrupt) -> Result<BuildReport> {
     let runner = runner::interruptible(interrupt);
-    let (inputs, payload) =
-        interrupt.at_once(|| inputs::open_and_check(args, &runner, progress, interrupt))?;
+    let (inputs, payload) = interrupt
+        .exit_on_signal_during(|| inputs::open_and_check(args, &runner, progress, interrupt))?;
 
     // After all checks, because the first build may compile these packages, which takes minutes.
-    let shipped_debs = storage::obtain(&inputs.selection.shipped, &args.mirror, interrupt)?;
+    let shipped_debs =
+        storage::obtain_packages(&inputs.selection.shipped, &args.mirror, interrupt)?;
 
-    workplace::within(&args.out, interrupt, |workdir| {
-        let build = Build {
+    workplace::with_workdir(&args.out, interrupt, |workdir| {
+        let build = BuildSteps {
             args,
             inputs: &inputs,
             runner: &runner,
@@ -147,7 +148,7 @@ fn build(args: &BuildArgs, progress: Progress, interrupt: &Interrupt) -> Result<
             interrupt,
         };
         let report = build.write_image(payload, shipped_debs)?;
-        workdir.finish(&args.out, args.force, progress, interrupt)?;
+        workdir.publish(&args.out, args.force, progress, interrupt)?;
         Ok(report)
     })
 }

@@ -1,12 +1,12 @@
 //! Plans what a build changes on the stock ISO. Pure: it depends only on the ISO and the packages.
 
 use anyhow::Result;
-use cias_host::outcome::Class;
+use cias_host::outcome::ErrorClass;
 
 use crate::bootmenu;
-use crate::embedded::Screen;
-use crate::iso9660::Image;
-use crate::plan::{BootFiles, FOLDER, PACKAGES, Plan};
+use crate::embedded::BootScreen;
+use crate::iso9660::IsoImage;
+use crate::plan::{BootFiles, BuildPlan, CIAS_DIR, PACKAGES_DIR};
 
 /// The program with which the stock installer starts X.
 const XINIT_PATH: &str = "/usr/bin/xinit";
@@ -46,58 +46,62 @@ const FRONT_END_MODULES: [(&str, &str); 6] = [
 
 /// What a build adds that is not built into this program.
 #[derive(Debug, Default)]
-pub struct Additions {
-    pub binary: Vec<u8>,
+pub struct IsoAdditions {
+    pub node_program: Vec<u8>,
     /// Packages by the names of their files.
     pub debs: Vec<(String, Vec<u8>)>,
     /// The stock packages that these replace. They are renamed, so that the installer skips them.
-    pub outdated: Vec<String>,
+    pub outdated_debs: Vec<String>,
     /// Kernel arguments for our boot labels.
     pub kernel_args: Vec<String>,
 }
 
 /// Plans the changes that do not depend on the site. The site's files are planned as placeholders,
 /// and the caller adds the manifest.
-pub fn plan_changes(image: &Image, boot: &BootFiles, additions: Additions) -> Result<Plan> {
-    if image.get(FOLDER).is_some() {
-        return Err(Class::BadInput.error(format!(
-            "the image has a directory {FOLDER} already, so it was made by cias-builder; use the \
+pub fn plan_changes(
+    image: &IsoImage,
+    boot: &BootFiles,
+    additions: IsoAdditions,
+) -> Result<BuildPlan> {
+    if image.get(CIAS_DIR).is_some() {
+        return Err(ErrorClass::BadInput.error(format!(
+            "the image has a directory {CIAS_DIR} already, so it was made by cias-builder; use the \
              stock ISO"
         )));
     }
 
-    let screen = Screen::new(image, boot)?;
+    let screen = BootScreen::for_stock_iso(image, boot)?;
     let menu = bootmenu::render(&screen.menu, &additions.kernel_args)?;
-    let mut plan = Plan {
+    let mut plan = BuildPlan {
         kernel_args: additions.kernel_args,
-        ..Plan::default()
+        ..BuildPlan::default()
     };
     plan.replace(image, XINIT_PATH, 0o755, OUR_XINIT.into())?;
     plan.replace(image, INTERFACES_PATH, 0o644, OUR_INTERFACES.into())?;
     plan.replace(image, &boot.menu, 0o644, menu.into_bytes())?;
 
-    plan.added.extend(screen.blank());
-    plan.add("/cias/cias-firstboot", 0o755, additions.binary);
+    plan.added.extend(screen.placeholder_files());
+    plan.add("/cias/cias-firstboot", 0o755, additions.node_program);
     for (path, text) in FRONT_END_MODULES {
         plan.add(path, 0o644, text.into());
     }
 
-    for name in additions.outdated {
-        plan.put_aside(image, &format!("{PACKAGES}/{name}"))?;
+    for name in additions.outdated_debs {
+        plan.move_aside(image, &format!("{PACKAGES_DIR}/{name}"))?;
     }
     for (name, bytes) in additions.debs {
-        plan.add(&format!("{PACKAGES}/{name}"), 0o644, bytes);
+        plan.add(&format!("{PACKAGES_DIR}/{name}"), 0o644, bytes);
     }
 
     require_no_stock_file_overwritten(image, &plan)?;
     Ok(plan)
 }
 
-fn require_no_stock_file_overwritten(image: &Image, plan: &Plan) -> Result<()> {
+fn require_no_stock_file_overwritten(image: &IsoImage, plan: &BuildPlan) -> Result<()> {
     for added in &plan.added {
         let is_moved_aside = plan.moved.iter().any(|moved| moved.from == added.path);
         if image.get(&added.path).is_some() && !is_moved_aside {
-            return Err(Class::BadInput.error(format!(
+            return Err(ErrorClass::BadInput.error(format!(
                 "the image has {} already, and no stock file is overwritten; if it is a package, \
                  take it out of --packages",
                 added.path

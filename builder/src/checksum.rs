@@ -1,7 +1,7 @@
 //! Parses a SHA-256 as people paste it: the bare digits, or a line of output of a checksum program.
 
 /// Other hash algorithms, by the number of their hexadecimal digits.
-const OTHERS: [(usize, &str); 5] = [
+const OTHER_ALGORITHMS: [(usize, &str); 5] = [
     (32, "MD5"),
     (40, "SHA-1"),
     (56, "SHA-224"),
@@ -9,22 +9,22 @@ const OTHERS: [(usize, &str); 5] = [
     (128, "SHA-512"),
 ];
 /// Hexadecimal digits of a SHA-256.
-const DIGITS: usize = 64;
+const SHA256_DIGITS: usize = 64;
 /// How checksum programs spell SHA-256.
-const NAMES: [&str; 3] = ["SHA256", "SHA-256", "SHA2-256"];
+const SHA256_SPELLINGS: [&str; 3] = ["SHA256", "SHA-256", "SHA2-256"];
 
 /// The digits in lower case; the error says what was found instead. Known lines: sha256sum(1) of
 /// coreutils, without and with `--tag`; openssl-dgst(1); the `sha256:` of container registries.
 pub fn parse(text: &str) -> Result<String, String> {
-    read(text.trim()).map_err(|found| {
+    extract_digits(text.trim()).map_err(|found| {
         format!(
-            "found {found}, wanted a SHA-256: {DIGITS} hexadecimal digits, or the line that \
+            "found {found}, wanted a SHA-256: {SHA256_DIGITS} hexadecimal digits, or the line that \
              `sha256sum` prints"
         )
     })
 }
 
-fn read(text: &str) -> Result<String, String> {
+fn extract_digits(text: &str) -> Result<String, String> {
     if text.is_empty() {
         return Err("nothing, as of a variable that is not set".into());
     }
@@ -33,9 +33,9 @@ fn read(text: &str) -> Result<String, String> {
         return Err(format!("{lines} lines"));
     }
 
-    let checksum = match named(text) {
+    let checksum = match split_tagged(text) {
         Some((algorithm, checksum))
-            if NAMES
+            if SHA256_SPELLINGS
                 .iter()
                 .any(|name| algorithm.eq_ignore_ascii_case(name)) =>
         {
@@ -53,21 +53,24 @@ fn read(text: &str) -> Result<String, String> {
     if !checksum.bytes().all(|byte| byte.is_ascii_hexdigit()) {
         return Err("something else than hexadecimal digits".into());
     }
-    if checksum.len() == DIGITS {
+    if checksum.len() == SHA256_DIGITS {
         return Ok(checksum.to_ascii_lowercase());
     }
 
-    match OTHERS.iter().find(|(digits, _)| *digits == checksum.len()) {
+    match OTHER_ALGORITHMS
+        .iter()
+        .find(|(digits, _)| *digits == checksum.len())
+    {
         Some((digits, name)) => Err(format!("{digits} digits, as of an {name}")),
         None => Err(format!("{} digits", checksum.len())),
     }
 }
 
 /// Splits `ALGORITHM (FILE) = CHECKSUM`, with or without the spaces, and `ALGORITHM:CHECKSUM`.
-fn named(text: &str) -> Option<(&str, &str)> {
+fn split_tagged(text: &str) -> Option<(&str, &str)> {
     if let Some((algorithm, checksum)) = text
         .split_once(':')
-        .filter(|(algorithm, _)| algorithm.len() < DIGITS && !algorithm.contains([' ', '(']))
+        .filter(|(algorithm, _)| algorithm.len() < SHA256_DIGITS && !algorithm.contains([' ', '(']))
     {
         return Some((algorithm, checksum.trim()));
     }

@@ -17,7 +17,7 @@ use crate::write::{self, WriteArgs};
 use crate::{iso_versions, packages};
 use anyhow::Result;
 use cias_host::logging::Verbosity;
-use cias_host::outcome::EXIT_CODES;
+use cias_host::outcome::EXIT_CODES_HELP;
 use clap::{Parser, Subcommand};
 
 /// Remasters the Proxmox VE 3.2 ISO so that servers install themselves
@@ -25,7 +25,7 @@ use clap::{Parser, Subcommand};
 /// Write a site file with `init`, fix what `check` reports, and `build` the ISO. Results go to
 /// standard output, progress and errors to standard error; every error is one line.
 #[derive(Debug, Parser)]
-#[command(name = "cias-builder", version, max_term_width = 80, after_help = EXIT_CODES)]
+#[command(name = "cias-builder", version, max_term_width = 80, after_help = EXIT_CODES_HELP)]
 pub struct Cli {
     #[command(subcommand)]
     pub command: Command,
@@ -38,20 +38,20 @@ pub fn run(cli: Cli) -> Result<()> {
     iso_versions::check_iso_versions(&cli.command)?;
 
     match cli.command {
-        Command::Init(args) => init::init(&args),
-        Command::Check(args) => check::check(&args),
+        Command::Init(args) => init::run(&args),
+        Command::Check(args) => check::run(&args),
         Command::Build(args) => build::run(&args),
         Command::Inspect(args) => inspect::run(&args),
-        Command::Packages(args) => packages::packages(args),
-        Command::GatewayImage(args) => gateway::gateway_image(&args),
-        Command::Match(args) => forecast::forecast(&args),
-        Command::NodeProgram(args) => node_program::node_program(&args),
-        Command::Diff(args) => diff::diff(&args),
-        Command::Customize(args) => customize::customize(&args),
-        Command::Reset(args) => reset::reset(&args),
-        Command::Write(args) => write::write(&args),
-        Command::Pxe(args) => pxe::pxe(&args),
-        Command::Completions(args) => completions::completions(&args),
+        Command::Packages(args) => packages::run(args),
+        Command::GatewayImage(args) => gateway::run(&args),
+        Command::Match(args) => forecast::run(&args),
+        Command::NodeProgram(args) => node_program::run(&args),
+        Command::Diff(args) => diff::run(&args),
+        Command::Customize(args) => customize::run(&args),
+        Command::Reset(args) => reset::run(&args),
+        Command::Write(args) => write::run(&args),
+        Command::Pxe(args) => pxe::run(&args),
+        Command::Completions(args) => completions::run(&args),
     }
 }
 

@@ -9,35 +9,35 @@ mod world;
 use std::collections::HashSet;
 
 use anyhow::Result;
-use cias_host::outcome::Class;
+use cias_host::outcome::ErrorClass;
 
-use crate::deb::control::Paragraph;
-use crate::deb::relation::{clauses, shown};
+use crate::deb::control::ControlParagraph;
+use crate::deb::relation::{clauses, format_clause};
 
-pub use base::{Files, base_files, base_files_in, base_status, base_status_in};
-pub use overlap::{Bringing, check_files};
-pub use world::{World, has_dpkg};
+pub use base::{BaseFileOwners, base_files, base_files_seeking, base_status, base_status_seeking};
+pub use overlap::{DebWithFiles, check_files};
+pub use world::{ProviderIndex, has_dpkg_version};
 
 /// A package that the installer unpacks from the image.
 #[derive(Clone, Debug)]
-pub struct Unpacked {
+pub struct UnpackedDeb {
     /// The name of its file: files are unpacked in ASCII order.
     pub file: String,
     /// The package's control file.
-    pub control: Paragraph,
+    pub control: ControlParagraph,
 }
 
 /// Checks the relations between the `added` packages, the base system and the packages of the
 /// `image`, also those that break because `outdated` packages of the image are left out. One error
 /// names all problems.
-pub fn check(
-    base: &[Paragraph],
-    image: &[Unpacked],
-    outdated: &[Unpacked],
-    added: &[Unpacked],
+pub fn check_relations(
+    base: &[ControlParagraph],
+    image: &[UnpackedDeb],
+    outdated: &[UnpackedDeb],
+    added: &[UnpackedDeb],
 ) -> Result<()> {
-    let world = World::new(base, image.iter().chain(added));
-    let mut problems = harm(base, image, outdated, added, &world);
+    let world = ProviderIndex::new(base, image.iter().chain(added));
+    let mut problems = problems_for_others(base, image, outdated, added, &world);
     for package in added {
         problems.extend(problems_of(package, &world));
     }
@@ -45,7 +45,7 @@ pub fn check(
     if problems.is_empty() {
         return Ok(());
     }
-    Err(Class::BadInput.error(format!(
+    Err(ErrorClass::BadInput.error(format!(
         "the installation would end at `dpkg --configure -a`: {}; add what is missing with \
          --packages, or take packages that were made for the image's release of Debian",
         problems.join("; ")
@@ -53,8 +53,8 @@ pub fn check(
 }
 
 /// What keeps one added package from being installed.
-fn problems_of(unpacked: &Unpacked, world: &World<'_>) -> Vec<String> {
-    let Unpacked { file, control } = unpacked;
+fn problems_of(unpacked: &UnpackedDeb, world: &ProviderIndex<'_>) -> Vec<String> {
+    let UnpackedDeb { file, control } = unpacked;
     let name = control.field("Package");
     let mut problems = Vec::new();
 
@@ -65,8 +65,8 @@ fn problems_of(unpacked: &Unpacked, world: &World<'_>) -> Vec<String> {
 
     for field in ["Pre-Depends", "Depends"] {
         for clause in clauses(control.field(field)) {
-            if !world.grants(&clause) {
-                problems.push(format!("{name} needs {}", shown(&clause)));
+            if !world.satisfies(&clause) {
+                problems.push(format!("{name} needs {}", format_clause(&clause)));
             }
         }
     }
@@ -74,19 +74,22 @@ fn problems_of(unpacked: &Unpacked, world: &World<'_>) -> Vec<String> {
     // A preinst runs during unpacking, before any package of the image is configured. So the
     // Pre-Depends must have been unpacked by then.
     for clause in clauses(control.field("Pre-Depends")) {
-        if world.grants(&clause) && !world.grants_before(&clause, file) {
+        if world.satisfies(&clause) && !world.satisfies_before(&clause, file) {
             problems.push(format!(
                 "{name} needs {} before it is unpacked, which comes after {file} in ASCII order: \
                  rename its file",
-                shown(&clause)
+                format_clause(&clause)
             ));
         }
     }
 
     for field in ["Conflicts", "Breaks"] {
         for relation in clauses(control.field(field)).flatten() {
-            if world.has_beside(&relation, name) {
-                problems.push(format!("{name} does not go with {}", shown(&[relation])));
+            if world.satisfied_by_other_than(&relation, name) {
+                problems.push(format!(
+                    "{name} does not go with {}",
+                    format_clause(&[relation])
+                ));
             }
         }
     }
@@ -95,29 +98,33 @@ fn problems_of(unpacked: &Unpacked, world: &World<'_>) -> Vec<String> {
 
 /// Problems that the `added` packages cause for others: dependencies of the image's packages that
 /// they break, and packages that conflict with one of them.
-fn harm(
-    base: &[Paragraph],
-    image: &[Unpacked],
-    outdated: &[Unpacked],
-    added: &[Unpacked],
-    world: &World<'_>,
+fn problems_for_others(
+    base: &[ControlParagraph],
+    image: &[UnpackedDeb],
+    outdated: &[UnpackedDeb],
+    added: &[UnpackedDeb],
+    world: &ProviderIndex<'_>,
 ) -> Vec<String> {
-    let before = World::new(base, image.iter().chain(outdated));
+    let before = ProviderIndex::new(base, image.iter().chain(outdated));
     let mut problems = Vec::new();
-    for Unpacked {
+    for UnpackedDeb {
         control: package, ..
     } in image
     {
         for field in ["Pre-Depends", "Depends"] {
             let lost = clauses(package.field(field))
-                .filter(|clause| before.grants(clause) && !world.grants(clause));
-            problems.extend(
-                lost.map(|clause| format!("{} needs {}", package.field("Package"), shown(&clause))),
-            );
+                .filter(|clause| before.satisfies(clause) && !world.satisfies(clause));
+            problems.extend(lost.map(|clause| {
+                format!(
+                    "{} needs {}",
+                    package.field("Package"),
+                    format_clause(&clause)
+                )
+            }));
         }
     }
 
-    let names = |packages: &[Unpacked]| -> HashSet<String> {
+    let names = |packages: &[UnpackedDeb]| -> HashSet<String> {
         packages
             .iter()
             .map(|package| package.control.field("Package").to_owned())
@@ -125,7 +132,7 @@ fn harm(
     };
     let added_names = names(added);
     let image_names = names(image);
-    let is_not_replaced = |package: &&Paragraph| {
+    let is_not_replaced = |package: &&ControlParagraph| {
         let name = package.field("Package");
         !added_names.contains(name) && !image_names.contains(name)
     };
@@ -137,7 +144,8 @@ fn harm(
     {
         for field in ["Conflicts", "Breaks"] {
             let conflicts = clauses(package.field(field)).flatten();
-            let conflicts = conflicts.filter_map(|relation| world.met_by(&relation, &added_names));
+            let conflicts =
+                conflicts.filter_map(|relation| world.provider_among(&relation, &added_names));
             problems.extend(
                 conflicts
                     .map(|other| format!("{} does not go with {other}", package.field("Package"))),
@@ -148,8 +156,8 @@ fn harm(
 }
 
 /// The names in the Pre-Depends of `package` that `base` does not fulfil.
-pub fn needed_before(package: &Paragraph, base: &World<'_>) -> Vec<String> {
-    let missing = clauses(package.field("Pre-Depends")).filter(|clause| !base.grants(clause));
+pub fn missing_pre_depends(package: &ControlParagraph, base: &ProviderIndex<'_>) -> Vec<String> {
+    let missing = clauses(package.field("Pre-Depends")).filter(|clause| !base.satisfies(clause));
     missing.flatten().map(|relation| relation.name).collect()
 }
 
@@ -160,8 +168,8 @@ mod tests {
     use crate::deb::relation::READ;
 
     /// Packages in files of their own names.
-    fn unpacked(text: &str) -> Vec<Unpacked> {
-        let package = |control: Paragraph| Unpacked {
+    fn unpacked(text: &str) -> Vec<UnpackedDeb> {
+        let package = |control: ControlParagraph| UnpackedDeb {
             file: format!("{}.deb", control.field("Package")),
             control,
         };
@@ -172,7 +180,7 @@ mod tests {
                         Package: exim4\nVersion: 4.80-7\nProvides: mail-transport-agent\nStatus: install ok installed\n";
 
     #[test]
-    fn dependencies_are_judged_as_dpkg_would() {
+    fn dependencies_are_checked_as_dpkg_would() {
         for (fields, problem) in [
             ("Depends: libc6 (>= 2.3)", ""),
             ("Depends: libc6 (>= 2.14)", "demo needs libc6 (>= 2.14)"),
@@ -199,7 +207,7 @@ mod tests {
                 "Package: demo\nVersion: 1.0\nArchitecture: amd64\n{fields}\n"
             ));
             let image = unpacked("Package: image-package\nVersion: 1\n");
-            match check(&parse(BASE), &image, &[], &added) {
+            match check_relations(&parse(BASE), &image, &[], &added) {
                 Ok(()) => assert_eq!(problem, "", "{fields}"),
                 Err(error) => {
                     let error = error.to_string();
@@ -213,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_installed_loses_nothing_and_stays_beside_what_comes() {
+    fn added_packages_must_not_break_installed_ones() {
         let base = "Package: dpkg\nVersion: 1.16.12\n\nPackage: postfix\nVersion: 2.9\nConflicts: mail-transport-agent\n\n\
                     Package: lib\nVersion: 1\n";
         let image = "Package: tool\nVersion: 1\nDepends: lib (= 1), gone\n\nPackage: other\nVersion: 1\nBreaks: new (<< 2)\n";
@@ -231,7 +239,7 @@ mod tests {
                 "",
             ),
         ] {
-            let result = check(
+            let result = check_relations(
                 &parse(base),
                 &unpacked(image),
                 &[],
@@ -250,7 +258,7 @@ mod tests {
         let outdated = unpacked("Package: part\nVersion: 1\n");
         let needs = unpacked("Package: whole\nVersion: 1\nDepends: part (<< 2)\n");
         let added = unpacked("Package: part\nVersion: 2\nArchitecture: all\n");
-        let error = check(&[], &needs, &outdated, &added)
+        let error = check_relations(&[], &needs, &outdated, &added)
             .unwrap_err()
             .to_string();
         assert!(error.contains("`: whole needs part (<< 2); add"), "{error}");
@@ -260,7 +268,7 @@ mod tests {
     fn another_architecture_is_refused() {
         let added = unpacked("Package: demo\nVersion: 1\nArchitecture: i386\n");
         assert!(
-            check(&[], &[], &[], &added)
+            check_relations(&[], &[], &[], &added)
                 .unwrap_err()
                 .to_string()
                 .contains("demo is for i386")
@@ -275,14 +283,15 @@ mod tests {
                  Package: demo\nVersion: 1\nArchitecture: all\nBreaks: exim4 (<< 4.90)\nDepends: mail-transport-agent\n"
             )
         };
-        check(
+        check_relations(
             &parse(BASE),
             &[],
             &[],
             &unpacked(&both("Provides: mail-transport-agent")),
         )
         .unwrap();
-        let error = check(&parse(BASE), &[], &[], &unpacked(&both("Section: mail"))).unwrap_err();
+        let error =
+            check_relations(&parse(BASE), &[], &[], &unpacked(&both("Section: mail"))).unwrap_err();
         assert!(
             error
                 .to_string()
@@ -295,18 +304,18 @@ mod tests {
     fn what_is_needed_before_unpacking_must_come_first() {
         let demo = "Package: demo\nVersion: 1\nArchitecture: all\nPre-Depends: tool\n\n";
         let tool = "Package: tool\nVersion: 1\nArchitecture: all\n";
-        let error = check(&parse(BASE), &[], &[], &unpacked(&format!("{demo}{tool}")))
+        let error = check_relations(&parse(BASE), &[], &[], &unpacked(&format!("{demo}{tool}")))
             .unwrap_err()
             .to_string();
         assert!(
             error.contains("`: demo needs tool before it is unpacked"),
             "{error}"
         );
-        assert!(check(&parse(BASE), &unpacked(tool), &[], &unpacked(demo)).is_err());
-        check(&parse(tool), &[], &[], &unpacked(&format!("{demo}{tool}"))).unwrap();
+        assert!(check_relations(&parse(BASE), &unpacked(tool), &[], &unpacked(demo)).is_err());
+        check_relations(&parse(tool), &[], &[], &unpacked(&format!("{demo}{tool}"))).unwrap();
         let mut early = unpacked(&format!("{demo}{tool}"));
         early[1].file = "0-tool.deb".into();
-        check(&parse(BASE), &[], &[], &early).unwrap();
+        check_relations(&parse(BASE), &[], &[], &early).unwrap();
     }
 
     #[test]
@@ -316,7 +325,7 @@ mod tests {
                 |n| format!("Package: p{n}\nVersion: 1\nArchitecture: all\nPre-Depends: libc6\n\n");
             let added = unpacked(&(0..count).map(package).collect::<String>());
             let before = READ.get();
-            check(&parse(BASE), &[], &[], &added).unwrap();
+            check_relations(&parse(BASE), &[], &[], &added).unwrap();
             READ.get() - before
         };
         let few = work(50);

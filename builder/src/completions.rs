@@ -29,20 +29,19 @@ pub enum Shell {
     Fish,
 }
 
-pub fn completions(args: &CompletionsArgs) -> Result<()> {
+pub fn run(args: &CompletionsArgs) -> Result<()> {
     let script = match args.shell {
         // clap_complete spells the name of a program with a hyphen in two ways, and then offers no
         // options (https://github.com/clap-rs/clap/issues/6421).
-        Shell::Bash => {
-            script(shells::Bash).map(|text| text.replace("cias__subcmd__builder", "cias__builder"))
-        }
-        Shell::Zsh => script(shells::Zsh),
-        Shell::Fish => script(shells::Fish),
+        Shell::Bash => generate_script(shells::Bash)
+            .map(|text| text.replace("cias__subcmd__builder", "cias__builder")),
+        Shell::Zsh => generate_script(shells::Zsh),
+        Shell::Fish => generate_script(shells::Fish),
     };
-    output::text(&script?)
+    output::print_text(&script?)
 }
 
-fn script(shell: impl Generator) -> Result<String> {
+fn generate_script(shell: impl Generator) -> Result<String> {
     let mut command = Cli::command();
     let name = command.get_name().to_owned();
     let mut script = Vec::new();

@@ -3,8 +3,8 @@
 //! Copying and hashing take about the same time, so each has a thread. A third thread syncs as the
 //! copy grows, so that the disk does not begin to write only at the end.
 
-use crate::hasher::Hasher;
-use crate::progress::Phase;
+use crate::hasher::Sha256Hasher;
+use crate::progress::ProgressPhase;
 use anyhow::{Context, Result, anyhow};
 use cias_host::hex;
 use cias_host::interrupt::Interrupt;
@@ -18,20 +18,20 @@ use std::sync::mpsc;
 use std::thread::{self, ScopedJoinHandle};
 
 /// Large enough to be fast, small enough to notice Ctrl-C soon.
-const STEP: usize = 512 << 10;
+const CHUNK_BYTES: usize = 512 << 10;
 /// How many chunks may be read before they are hashed.
-const AHEAD: usize = 4;
+const MAX_CHUNKS_READ_AHEAD: usize = 4;
 /// How many chunks may be written before they are hashed: so few that they are still in the page
 /// cache.
-const LEAD: usize = 32;
+const MAX_CHUNKS_WRITTEN_AHEAD: usize = 32;
 /// The copy is synced after every this many bytes, unless the disk is still busy.
-const FLUSH: u64 = 16 << 20;
+const SYNC_INTERVAL_BYTES: u64 = 16 << 20;
 
-const WRITING: &str = "writing the copy of the image";
-const READING: &str = "reading the image";
+const WRITING_CONTEXT: &str = "writing the copy of the image";
+const READING_CONTEXT: &str = "reading the image";
 
 /// Makes the empty `target` a reflink of `source`. Returns false if the file system can't do that.
-pub fn share(source: &Path, target: &File) -> Result<bool> {
+pub fn try_reflink(source: &Path, target: &File) -> Result<bool> {
     let input = File::open(source).with_context(|| format!("reading {}", source.display()))?;
     match rustix::fs::ioctl_ficlone(target, input) {
         Ok(()) => Ok(true),
@@ -55,25 +55,30 @@ pub fn copy_and_hash(
     mut target: &File,
     mut on_bytes: impl FnMut(&[u8]),
     interrupt: &Interrupt,
-    phase: &mut Phase,
+    phase: &mut ProgressPhase,
 ) -> Result<String> {
     thread::scope(|scope| {
-        let (to_hash, written) = mpsc::sync_channel(LEAD);
-        let hasher = scope.spawn(move || Hasher::large().of_parts(target, written));
+        let (to_hash, written) = mpsc::sync_channel(MAX_CHUNKS_WRITTEN_AHEAD);
+        let hasher = scope.spawn(move || Sha256Hasher::fastest().hash_ranges(target, written));
         let (to_sync, due) = mpsc::sync_channel(1);
-        let syncer = scope.spawn(move || due.iter().try_for_each(|written| flush(target, written)));
+        let syncer = scope.spawn(move || {
+            due.iter()
+                .try_for_each(|written| sync_and_drop_cache(target, written))
+        });
 
-        let mut buffer = vec![0; STEP];
+        let mut buffer = vec![0; CHUNK_BYTES];
         let mut at = 0;
         loop {
             interrupt.check()?;
-            let count = fill(input, &mut buffer).context(READING)?;
+            let count = read_retrying(input, &mut buffer).context(READING_CONTEXT)?;
             on_bytes(&buffer[..count]);
-            target.write_all(&buffer[..count]).context(WRITING)?;
+            target
+                .write_all(&buffer[..count])
+                .context(WRITING_CONTEXT)?;
             phase.add(count as u64);
 
             let end = at + count as u64;
-            if count == 0 || at / FLUSH < end / FLUSH {
+            if count == 0 || at / SYNC_INTERVAL_BYTES < end / SYNC_INTERVAL_BYTES {
                 // A full channel means that the disk is still busy. A closed one is reported below.
                 let _ = to_sync.try_send(end);
             }
@@ -88,16 +93,18 @@ pub fn copy_and_hash(
         }
 
         drop((to_hash, to_sync));
-        joined(syncer)?.context(WRITING)?;
-        Ok(hex::encode(joined(hasher)??))
+        join_thread(syncer)?.context(WRITING_CONTEXT)?;
+        Ok(hex::encode(join_thread(hasher)??))
     })
 }
 
 /// Syncs the first `written` bytes of the copy. That also empties the disk's own cache, which the
 /// final sync would otherwise have to do for the whole image.
-fn flush(target: &File, written: u64) -> std::io::Result<()> {
+fn sync_and_drop_cache(target: &File, written: u64) -> std::io::Result<()> {
     target.sync_data()?;
-    if let hashed @ Some(_) = NonZeroU64::new(written.saturating_sub(((LEAD + 2) * STEP) as u64)) {
+    if let hashed @ Some(_) = NonZeroU64::new(
+        written.saturating_sub(((MAX_CHUNKS_WRITTEN_AHEAD + 2) * CHUNK_BYTES) as u64),
+    ) {
         // Frees the cached pages for the next bytes. This is only a hint, so an error does no harm.
         let _ = fadvise(target, 0, hashed, Advice::DontNeed);
     }
@@ -105,45 +112,47 @@ fn flush(target: &File, written: u64) -> std::io::Result<()> {
 }
 
 /// Waits for a thread, and turns its panic into an error.
-pub fn joined<T>(thread: ScopedJoinHandle<'_, T>) -> Result<T> {
+pub fn join_thread<T>(thread: ScopedJoinHandle<'_, T>) -> Result<T> {
     thread
         .join()
         .map_err(|_| anyhow!("a thread of the build panicked"))
 }
 
 /// The SHA-256 of everything in `input`, in hex, and its length.
-pub fn hash(
+pub fn hash_reader(
     input: &mut impl Read,
     interrupt: &Interrupt,
-    phase: &mut Phase,
+    phase: &mut ProgressPhase,
 ) -> Result<(String, u64)> {
-    consume(Hasher::small(), input, interrupt, phase, |_| Ok(()))
+    hash_in_thread(Sha256Hasher::in_process(), input, interrupt, phase, |_| {
+        Ok(())
+    })
 }
 
-/// Like [`hash`], but for a whole image, and passes all bytes to `on_bytes`.
-pub fn hash_and_show(
+/// Like [`hash_reader`], but for a whole image, and passes all bytes to `on_bytes`.
+pub fn hash_and_scan(
     input: &mut impl Read,
     mut on_bytes: impl FnMut(&[u8]),
     interrupt: &Interrupt,
-    phase: &mut Phase,
+    phase: &mut ProgressPhase,
 ) -> Result<(String, u64)> {
-    consume(Hasher::large(), input, interrupt, phase, |bytes| {
+    hash_in_thread(Sha256Hasher::fastest(), input, interrupt, phase, |bytes| {
         on_bytes(bytes);
         Ok(())
     })
 }
 
 /// Passes all bytes of `input` to `on_bytes`.
-pub fn show(
+pub fn scan(
     input: &mut impl Read,
     mut on_bytes: impl FnMut(&[u8]),
     interrupt: &Interrupt,
-    phase: &mut Phase,
+    phase: &mut ProgressPhase,
 ) -> Result<()> {
-    let mut buffer = vec![0; STEP];
+    let mut buffer = vec![0; CHUNK_BYTES];
     loop {
         interrupt.check()?;
-        let count = fill(input, &mut buffer).context(READING)?;
+        let count = read_retrying(input, &mut buffer).context(READING_CONTEXT)?;
         if count == 0 {
             return Ok(());
         }
@@ -158,11 +167,11 @@ pub fn hash_bytes(bytes: &[u8]) -> String {
 }
 
 /// Passes all bytes of `input` to `each`, while another thread hashes them.
-fn consume(
-    mut hasher: Hasher,
+fn hash_in_thread(
+    mut hasher: Sha256Hasher,
     input: &mut impl Read,
     interrupt: &Interrupt,
-    phase: &mut Phase,
+    phase: &mut ProgressPhase,
     mut each: impl FnMut(&[u8]) -> Result<()>,
 ) -> Result<(String, u64)> {
     thread::scope(|scope| {
@@ -181,14 +190,14 @@ fn consume(
         let mut buffers = 0;
         loop {
             interrupt.check()?;
-            let mut buffer = if buffers < AHEAD {
+            let mut buffer = if buffers < MAX_CHUNKS_READ_AHEAD {
                 buffers += 1;
-                vec![0; STEP]
+                vec![0; CHUNK_BYTES]
             } else {
                 let Ok(buffer) = freed.recv() else { break };
                 buffer
             };
-            let count = fill(input, &mut buffer).context(READING)?;
+            let count = read_retrying(input, &mut buffer).context(READING_CONTEXT)?;
             if count == 0 {
                 break;
             }
@@ -202,13 +211,13 @@ fn consume(
         }
 
         drop(full);
-        let sum = joined(hasher)??;
+        let sum = join_thread(hasher)??;
         Ok((hex::encode(sum), total))
     })
 }
 
 /// One read, repeated if a signal interrupts it.
-fn fill(input: &mut impl Read, buffer: &mut [u8]) -> std::io::Result<usize> {
+fn read_retrying(input: &mut impl Read, buffer: &mut [u8]) -> std::io::Result<usize> {
     loop {
         match input.read(buffer) {
             Err(error) if error.kind() == std::io::ErrorKind::Interrupted => {}
@@ -237,17 +246,17 @@ mod tests {
             127,
             128,
             1000,
-            STEP,
-            STEP + 1,
+            CHUNK_BYTES,
+            CHUNK_BYTES + 1,
             bytes.len(),
         ] {
             let interrupt = Interrupt::default();
-            let mut phase = Phase::silent();
-            let found = hash(&mut &bytes[..length], &interrupt, &mut phase).unwrap();
+            let mut phase = ProgressPhase::silent();
+            let found = hash_reader(&mut &bytes[..length], &interrupt, &mut phase).unwrap();
             let wanted = hex::encode(Sha256::digest(&bytes[..length]));
             assert_eq!(found, (wanted.clone(), length as u64), "{length} bytes");
             let large =
-                hash_and_show(&mut &bytes[..length], |_| (), &interrupt, &mut phase).unwrap();
+                hash_and_scan(&mut &bytes[..length], |_| (), &interrupt, &mut phase).unwrap();
             assert_eq!(large.0, wanted, "{length} bytes");
             assert_eq!(hash_bytes(&bytes[..length]), wanted, "{length} bytes");
         }

@@ -6,16 +6,16 @@ use std::rc::Rc;
 
 use anyhow::Result;
 use cias_host::interrupt::Interrupt;
-use cias_host::outcome::Class;
+use cias_host::outcome::ErrorClass;
 
 use crate::copy;
-use crate::holes::{self, Zeros};
+use crate::holes::{self, ZeroRuns};
 use crate::iso9660::FileSource;
-use crate::original::Original;
-use crate::plan::Range;
-use crate::progress::{Phase, Progress};
-use crate::sums::{self, Sums};
-use crate::vendor::{Shared, Stream, Vendor};
+use crate::original::StockIso;
+use crate::plan::ByteRange;
+use crate::progress::{Progress, ProgressPhase};
+use crate::sums::{self, CrcTable};
+use crate::vendor::{SharedSource, SourceReader, StockView};
 
 /// The work of a build's copy thread.
 pub struct CopyJob<'a> {
@@ -32,7 +32,7 @@ pub struct CopyJob<'a> {
 /// The checksums of the stock ISO.
 pub struct CopiedIso {
     pub sha256: String,
-    pub crcs: Sums,
+    pub crcs: CrcTable,
 }
 
 impl CopyJob<'_> {
@@ -52,22 +52,22 @@ impl CopyJob<'_> {
     /// SHA-256 than expected.
     pub fn run(&self) -> Result<CopiedIso> {
         // An open image can't be shared between threads, so this thread opens its own.
-        let stock_iso = Original::open(self.iso)?;
+        let stock_iso = StockIso::open(self.iso)?;
         let image = &stock_iso.image;
 
-        let mut crcs = Sums::new(sums::stretches(image)?);
-        let mut zero_runs = Zeros::default();
-        let mut phase = self.progress.phase("copy", image.size());
+        let mut crcs = CrcTable::new(sums::data_ranges(image)?);
+        let mut zero_runs = ZeroRuns::default();
+        let mut phase = self.progress.start_phase("copy", image.size());
         let sha256 = self.read_all(&stock_iso, &mut phase, |bytes| {
             crcs.update(bytes);
             zero_runs.update(bytes);
         })?;
-        phase.done();
+        phase.finish();
 
-        stock_iso.same_length()?;
-        holes::check(image, &zero_runs, self.interrupt)?;
+        stock_iso.require_unchanged_length()?;
+        holes::require_no_holes(image, &zero_runs, self.interrupt)?;
         if let Some(expected) = self.expected_sha256 {
-            let prefix = if stock_iso.taken_out.is_some() {
+            let prefix = if stock_iso.recorded_sha256.is_some() {
                 "the stock ISO inside "
             } else {
                 ""
@@ -78,28 +78,28 @@ impl CopyJob<'_> {
                 &sha256,
             )?;
         }
-        stock_iso.is_as_it_was(&sha256)?;
+        stock_iso.require_recorded_sha256(&sha256)?;
         Ok(CopiedIso { sha256, crcs })
     }
 
     /// Passes every byte of the stock ISO to `on_bytes`, and returns its SHA-256.
     fn read_all(
         &self,
-        stock_iso: &Original,
-        phase: &mut Phase,
+        stock_iso: &StockIso,
+        phase: &mut ProgressPhase,
         on_bytes: impl FnMut(&[u8]),
     ) -> Result<String> {
         let mut target = self.target;
         if let Some(assumed) = self.assumed_sha256() {
-            copy::show(&mut target, on_bytes, self.interrupt, phase)?;
+            copy::scan(&mut target, on_bytes, self.interrupt, phase)?;
             Ok(assumed.to_owned())
         } else if self.is_reflink {
-            let (sha256, _) = copy::hash_and_show(&mut target, on_bytes, self.interrupt, phase)?;
+            let (sha256, _) = copy::hash_and_scan(&mut target, on_bytes, self.interrupt, phase)?;
             Ok(sha256)
         } else {
             let source = stock_iso.image.source();
             copy::copy_and_hash(
-                &mut Stream::new(source.as_ref()),
+                &mut SourceReader::new(source.as_ref()),
                 target,
                 on_bytes,
                 self.interrupt,
@@ -118,7 +118,7 @@ fn compare_sha256(shown: &str, wanted: &str, found: &str) -> Result<()> {
     if wanted.eq_ignore_ascii_case(found) {
         return Ok(());
     }
-    Err(Class::BadInput.error(format!(
+    Err(ErrorClass::BadInput.error(format!(
         "{shown} has the SHA-256 {found}, wanted {wanted}; get the image again"
     )))
 }
@@ -128,21 +128,21 @@ fn compare_sha256(shown: &str, wanted: &str, found: &str) -> Result<()> {
 pub fn hash_stock_iso_in_copy(
     copy: &Path,
     size: u64,
-    overwritten: &[Range],
+    overwritten: &[ByteRange],
     overwritten_bytes: &[u8],
     interrupt: &Interrupt,
 ) -> Result<String> {
-    let stock = Vendor::new(
-        Shared(Rc::new(FileSource::open(copy)?)),
+    let stock = StockView::new(
+        SharedSource(Rc::new(FileSource::open(copy)?)),
         size,
         overwritten,
         overwritten_bytes,
     )?;
-    let (sha256, _) = copy::hash_and_show(
-        &mut Stream::new(&stock),
+    let (sha256, _) = copy::hash_and_scan(
+        &mut SourceReader::new(&stock),
         |_| (),
         interrupt,
-        &mut Phase::silent(),
+        &mut ProgressPhase::silent(),
     )?;
     Ok(sha256)
 }

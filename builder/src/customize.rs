@@ -1,16 +1,16 @@
 //! `cias-builder customize`: puts another site onto an image that was built, in place.
 
-use crate::embedded::{self, Screen};
-use crate::gateway::archive::{self, Archive};
-use crate::iso9660::{BLOCK, Image};
+use crate::embedded::{self, BootScreen};
+use crate::gateway::archive::{self, GatewayArchive};
+use crate::iso9660::{BLOCK_BYTES, IsoImage};
 use crate::manifest::{self, Manifest};
-use crate::plan::{self, Added};
+use crate::plan::{self, AddedFile};
 use crate::{output, quote, site_fit};
 use anyhow::{Context, Result, bail, ensure};
 use cias_host::interrupt::Interrupt;
 use cias_host::modes;
-use cias_host::outcome::Class;
-use cias_site::region::{self, COPY};
+use cias_host::outcome::ErrorClass;
+use cias_site::region::{self, COPY_SIZE};
 use cias_site::tables;
 use clap::Args;
 use rustix::fs::{Advice, FlockOperation, OFlags, fadvise, flock};
@@ -37,7 +37,7 @@ pub struct CustomizeArgs {
 
 /// The site that the image has afterwards.
 #[derive(Debug, Serialize)]
-struct Report {
+struct CustomizeReport {
     iso: String,
     /// Name of the site's cluster.
     site: String,
@@ -48,75 +48,79 @@ struct Report {
 }
 
 /// Replaces the site. Everything is checked before the first byte is written.
-pub fn customize(args: &CustomizeArgs) -> Result<()> {
+pub fn run(args: &CustomizeArgs) -> Result<()> {
     let interrupt = Interrupt::install()?;
-    let change = interrupt.at_once(|| Change::new(args))?;
+    let change = interrupt.exit_on_signal_during(|| SiteChange::prepare(args))?;
 
     // From here on Ctrl-C has to wait: writing takes only milliseconds.
-    change.medium.carry_out(&change.writes)?;
+    change.target.write_and_verify(&change.writes)?;
 
     for note in &change.notes {
         output::note(note);
     }
-    let report = Report {
+    let report = CustomizeReport {
         iso: args.iso.display().to_string(),
         site: change.site,
         build_id: change.build_id,
         changed: !change.writes.is_empty(),
     };
     if args.json {
-        return output::json(&report);
+        return output::print_json(&report);
     }
 
     let unchanged = if report.changed { "" } else { ", as before" };
-    output::text(&format!(
+    output::print_text(&format!(
         "{}: site {}, build {}{unchanged}\n",
         report.iso, report.site, report.build_id
     ))
 }
 
 /// A checked change of site, with the locked file or drive that it is for.
-struct Change {
-    medium: Medium,
-    writes: Vec<Write>,
+struct SiteChange {
+    target: LockedImage,
+    writes: Vec<PendingWrite>,
     site: String,
     build_id: String,
     notes: Vec<String>,
 }
 
-impl Change {
-    fn new(args: &CustomizeArgs) -> Result<Self> {
+impl SiteChange {
+    fn prepare(args: &CustomizeArgs) -> Result<Self> {
         let CustomizeArgs {
             iso,
             site: site_path,
             ..
         } = args;
         let loaded = cias_site::load(site_path)?;
-        let cias_files = Image::open_part(iso, &|directory| directory == plan::FOLDER)?;
-        let medium = Medium::open(iso)?;
+        let cias_files = IsoImage::open_partially(iso, &|directory| directory == plan::CIAS_DIR)?;
+        let medium = LockedImage::open(iso)?;
 
         // Read the site only now that the lock keeps others from changing it.
-        let (current_copy, payload) = region::decode_at(&embedded::region(&cias_files)?)
-            .with_context(|| format!("reading the site on {}", iso.display()))?;
-        let manifest_bytes = embedded::manifest(&cias_files, &payload)?.ok_or_else(|| {
-            let what = format!("{} was changed after the build", manifest::PATH);
-            Class::BadInput.error(format!(
+        let (current_copy, payload) =
+            region::decode_with_index(&embedded::read_region(&cias_files)?)
+                .with_context(|| format!("reading the site on {}", iso.display()))?;
+        let manifest_bytes = embedded::read_manifest(&cias_files, &payload)?.ok_or_else(|| {
+            let what = format!("{} was changed after the build", manifest::MANIFEST_PATH);
+            ErrorClass::BadInput.error(format!(
                 "{}: {what}; copy or build the image again",
                 iso.display()
             ))
         })?;
         let manifest = Manifest::from_bytes(&manifest_bytes)?;
-        let image = open(iso, &manifest)?;
+        let image = open_needed_directories(iso, &manifest)?;
 
-        let screen = match Screen::of(&image, &manifest)? {
+        let screen = match BootScreen::of_built_iso(&image, &manifest)? {
             Some(screen) if can_read_site(&manifest.builder, &loaded.text) => screen,
-            _ => return Err(of_another_version(args, &manifest.builder)),
+            _ => return Err(other_version_error(args, &manifest.builder)),
         };
         site_fit::require_site_fits_iso(&loaded, site_path, &image, iso)?;
-        archive::fits(&loaded.site, Archive::on(&cias_files, iso).as_ref())?;
+        archive::require_gateway_for_site(
+            &loaded.site,
+            GatewayArchive::on_iso(&cias_files, iso).as_ref(),
+        )?;
 
-        let (build_id, files) = screen.filled(&loaded.site, &loaded.text, &manifest_bytes)?;
-        let mut notes: Vec<String> = medium.is_open_to_others().into_iter().collect();
+        let (build_id, files) = screen.site_files(&loaded.site, &loaded.text, &manifest_bytes)?;
+        let mut notes: Vec<String> = medium.permission_warning().into_iter().collect();
         if loaded.site.secrets.key != payload.site()?.secrets.key {
             notes.push(
                 "the site key is another one: with this ISO left in, servers that it installed \
@@ -127,8 +131,8 @@ impl Change {
 
         let site = loaded.site.site.cluster_name;
         Ok(Self {
-            writes: writes(&image, files, current_copy)?,
-            medium,
+            writes: plan_writes(&image, files, current_copy)?,
+            target: medium,
             site,
             build_id,
             notes,
@@ -138,18 +142,20 @@ impl Change {
 
 /// Opens the image without reading more of its tree than is needed, so that its size does not
 /// matter.
-fn open(path: &Path, manifest: &Manifest) -> Result<Image> {
+fn open_needed_directories(path: &Path, manifest: &Manifest) -> Result<IsoImage> {
     let of_site = manifest
         .files
         .iter()
         .filter(|file| file.sha256.is_none())
         .map(|file| file.path.as_str());
-    let wanted: Vec<&str> = of_site.chain([tables::COUNTRIES, tables::ZONES]).collect();
+    let wanted: Vec<&str> = of_site
+        .chain([tables::COUNTRY_TABLE_PATH, tables::ZONE_TABLE_PATH])
+        .collect();
     let is_parent_of = |directory: &str, file: &str| {
         file.strip_prefix(directory)
             .is_some_and(|rest| rest.starts_with('/'))
     };
-    let image = Image::open_part(path, &|directory| {
+    let image = IsoImage::open_partially(path, &|directory| {
         wanted.iter().any(|file| is_parent_of(directory, file))
     })?;
 
@@ -157,7 +163,7 @@ fn open(path: &Path, manifest: &Manifest) -> Result<Image> {
     if wanted.iter().all(|file| image.resolve(file).is_some()) {
         Ok(image)
     } else {
-        Image::open(path)
+        IsoImage::open(path)
     }
 }
 
@@ -172,7 +178,7 @@ const KEYS_SINCE_0_2: [(&str, &str); 3] = [
 /// does not replace that program.
 fn can_read_site(builder: &str, site_toml: &str) -> bool {
     if builder != "cias-builder 0.1.0" {
-        return builder == manifest::BUILDER;
+        return builder == manifest::BUILDER_VERSION;
     }
 
     let Ok(site) = site_toml.parse::<toml_edit::DocumentMut>() else {
@@ -185,21 +191,21 @@ fn can_read_site(builder: &str, site_toml: &str) -> bool {
     })
 }
 
-fn of_another_version(args: &CustomizeArgs, builder: &str) -> anyhow::Error {
+fn other_version_error(args: &CustomizeArgs, builder: &str) -> anyhow::Error {
     let iso = quote::path(&args.iso);
     let site = quote::path(&args.site);
-    Class::BadInput.error(format!(
+    ErrorClass::BadInput.error(format!(
         "{} was built by another version ({builder}), whose programs may not understand this \
          site; nothing was written. Build it again from itself: `{} build --iso {iso} --site \
          {site} --out new.iso`",
         args.iso.display(),
-        quote::program()
+        quote::own_command()
     ))
 }
 
 /// Bytes to be written at one offset of the image.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Write {
+pub struct PendingWrite {
     pub offset: u64,
     pub bytes: Vec<u8>,
 }
@@ -208,17 +214,17 @@ pub struct Write {
 ///
 /// The site region has two copies, of which `current` is in force. That copy stays intact until the
 /// other holds the new site, so a power cut leaves the complete old or new site.
-pub fn writes(
-    image: &Image,
-    files: impl IntoIterator<Item = Added>,
+pub fn plan_writes(
+    image: &IsoImage,
+    files: impl IntoIterator<Item = AddedFile>,
     current: usize,
-) -> Result<Vec<Write>> {
+) -> Result<Vec<PendingWrite>> {
     let mut writes = Vec::new();
     for file in files {
         let entry = image
             .get(&file.path)
             .with_context(|| format!("finding {}", file.path))?;
-        let found = image.read(entry, region::SIZE as u64)?;
+        let found = image.read(entry, region::REGION_SIZE as u64)?;
         let [extent] = entry.extents[..] else {
             bail!("{} lies in several pieces", file.path)
         };
@@ -228,10 +234,10 @@ pub fn writes(
             file.path
         );
 
-        let offset = u64::from(extent.block) * BLOCK;
+        let offset = u64::from(extent.block) * BLOCK_BYTES;
         let mut pieces: Vec<_> = found
-            .chunks(COPY)
-            .zip(file.bytes.chunks(COPY))
+            .chunks(COPY_SIZE)
+            .zip(file.bytes.chunks(COPY_SIZE))
             .enumerate()
             .collect();
         if current == 0 {
@@ -239,8 +245,8 @@ pub fn writes(
         }
         for (index, (old, new)) in pieces {
             if old != new {
-                writes.push(Write {
-                    offset: offset + (index * COPY) as u64,
+                writes.push(PendingWrite {
+                    offset: offset + (index * COPY_SIZE) as u64,
                     bytes: new.to_vec(),
                 });
             }
@@ -250,12 +256,12 @@ pub fn writes(
 }
 
 /// A file or drive that this process has locked for writing.
-struct Medium {
+struct LockedImage {
     file: File,
     path: PathBuf,
 }
 
-impl Medium {
+impl LockedImage {
     fn open(path: &Path) -> Result<Self> {
         let shown = path.display();
         let is_drive = path
@@ -278,13 +284,13 @@ impl Medium {
                 Some(Errno::BUSY) => "unmount it first",
                 _ => "make it writable, or build a new image",
             };
-            Class::Refused.error(format!("{shown} can't be changed ({error}); {remedy}"))
+            ErrorClass::Refused.error(format!("{shown} can't be changed ({error}); {remedy}"))
         })?;
 
         // Other errors are ignored: a file system without locks is no reason to stop.
         let locked = flock(&file, FlockOperation::NonBlockingLockExclusive);
         if locked == Err(Errno::WOULDBLOCK) {
-            return Err(Class::TryLater.error(format!(
+            return Err(ErrorClass::TryLater.error(format!(
                 "another program is changing {shown}; wait for it, then run this again"
             )));
         }
@@ -296,14 +302,14 @@ impl Medium {
     }
 
     /// A warning if users other than the owner can read the site's secrets in this file.
-    fn is_open_to_others(&self) -> Option<String> {
+    fn permission_warning(&self) -> Option<String> {
         let found = self
             .file
             .metadata()
             .ok()
             .filter(|found| found.is_file() && found.mode() & 0o077 != 0)?;
         let shown = self.path.display();
-        let remedy = modes::way_out(&self.path);
+        let remedy = modes::privacy_advice(&self.path);
         Some(format!(
             "{shown} holds secrets, and others can read it (mode {:04o}): {remedy}",
             found.mode() & 0o777
@@ -311,19 +317,19 @@ impl Medium {
     }
 
     /// Makes the writes in order, syncing after each, and then reads all of them back.
-    fn carry_out(&self, writes: &[Write]) -> Result<()> {
+    fn write_and_verify(&self, writes: &[PendingWrite]) -> Result<()> {
         let shown = self.path.display();
         let writing = || {
             format!("writing the site to {shown}, which has the old or the new one; run this again")
         };
-        for Write { offset, bytes } in writes {
+        for PendingWrite { offset, bytes } in writes {
             self.file
                 .write_all_at(bytes, *offset)
                 .with_context(writing)?;
             self.file.sync_data().with_context(writing)?;
         }
 
-        for Write { offset, bytes } in writes {
+        for PendingWrite { offset, bytes } in writes {
             let length = bytes.len() as u64;
             // Read from the device, not from the page cache. This is only a hint, so an error does
             // no harm.
@@ -338,7 +344,7 @@ impl Medium {
                 .read_exact_at(&mut found, *offset)
                 .with_context(writing)?;
             if found != *bytes {
-                return Err(Class::Failed.error(format!(
+                return Err(ErrorClass::Failed.error(format!(
                     "{shown} reads back otherwise than it was written at byte {offset}: the \
                      drive is worn out, take another"
                 )));
@@ -355,7 +361,7 @@ mod tests {
     #[test]
     fn an_image_of_the_earlier_release_takes_a_site_without_the_new_keys() {
         for (builder, site, wanted) in [
-            (manifest::BUILDER, "[power]\nups = []\n", true),
+            (manifest::BUILDER_VERSION, "[power]\nups = []\n", true),
             (
                 "cias-builder 0.1.0",
                 "[power]\nminutes = 0\n# ups = []\n",

@@ -6,44 +6,44 @@
 
 use crate::bootmenu;
 use crate::copy;
-use crate::iso9660::Image;
+use crate::iso9660::IsoImage;
 use crate::manifest::{self, Manifest};
-use crate::plan::{self, Added, BootFiles, VENDOR_SUFFIX};
+use crate::plan::{self, AddedFile, BootFiles, STOCK_SUFFIX};
 use anyhow::{Context, Result};
-use cias_host::outcome::Class;
+use cias_host::outcome::ErrorClass;
 use cias_site::Site;
-use cias_site::region::{self, Payload};
+use cias_site::region::{self, RegionPayload};
 
 /// Tells the boot check the build id.
-pub const BUILD: &str = "/cias/build.cfg";
+pub const BUILD_ID_PATH: &str = "/cias/build.cfg";
 
 /// The notice above the boot prompt, before a site's name is filled in.
 #[derive(Clone, Debug)]
-pub struct Screen {
+pub struct BootScreen {
     /// The notice's path on the image.
     pub path: String,
     /// The text of the stock boot menu, whose labels the notice lists.
     pub menu: String,
 }
 
-impl Screen {
+impl BootScreen {
     /// The boot screen that a build gives the stock `image`.
-    pub fn new(image: &Image, boot: &BootFiles) -> Result<Self> {
-        let directory = boot.menu.strip_suffix(plan::MENU).unwrap_or_default();
+    pub fn for_stock_iso(image: &IsoImage, boot: &BootFiles) -> Result<Self> {
+        let directory = boot.menu.strip_suffix(plan::MENU_FILE).unwrap_or_default();
         Ok(Self {
-            path: format!("{directory}{}", bootmenu::NOTICE),
-            menu: plan::menu_text(image, &boot.menu)?,
+            path: format!("{directory}{}", bootmenu::NOTICE_FILE),
+            menu: plan::read_menu(image, &boot.menu)?,
         })
     }
 
     /// The boot screen of a built image. `None` if the version that built it had no fixed-length
     /// site files.
-    pub fn of(image: &Image, manifest: &Manifest) -> Result<Option<Self>> {
-        let has_build_file = manifest.files.iter().any(|file| file.path == BUILD);
+    pub fn of_built_iso(image: &IsoImage, manifest: &Manifest) -> Result<Option<Self>> {
+        let has_build_file = manifest.files.iter().any(|file| file.path == BUILD_ID_PATH);
         let notice = manifest
             .files
             .iter()
-            .find_map(|file| file.path.strip_suffix(bootmenu::NOTICE));
+            .find_map(|file| file.path.strip_suffix(bootmenu::NOTICE_FILE));
         let Some(directory) = notice else {
             return Ok(None);
         };
@@ -51,28 +51,31 @@ impl Screen {
             return Ok(None);
         }
 
-        let menu = plan::menu_text(image, &format!("{directory}{}{VENDOR_SUFFIX}", plan::MENU))?;
+        let menu = plan::read_menu(
+            image,
+            &format!("{directory}{}{STOCK_SUFFIX}", plan::MENU_FILE),
+        )?;
         Ok(Some(Self {
-            path: format!("{directory}{}", bootmenu::NOTICE),
+            path: format!("{directory}{}", bootmenu::NOTICE_FILE),
             menu,
         }))
     }
 
     /// Placeholders for the site's files.
-    pub fn blank(&self) -> [Added; 3] {
-        self.files("", &"0".repeat(16), vec![0; region::SIZE])
+    pub fn placeholder_files(&self) -> [AddedFile; 3] {
+        self.files("", &"0".repeat(16), vec![0; region::REGION_SIZE])
     }
 
     /// The build id and the files for `site`, whose text is `site_toml`, on an image with this
     /// manifest.
-    pub fn filled(
+    pub fn site_files(
         &self,
         site: &Site,
         site_toml: &str,
         manifest: &[u8],
-    ) -> Result<(String, [Added; 3])> {
+    ) -> Result<(String, [AddedFile; 3])> {
         let build_id = manifest::build_id(&site.secrets.key, manifest)?;
-        let payload = Payload {
+        let payload = RegionPayload {
             build_id: build_id.clone(),
             manifest_sha256: copy::hash_bytes(manifest),
             site_toml: site_toml.to_owned(),
@@ -85,40 +88,40 @@ impl Screen {
         Ok((build_id, files))
     }
 
-    fn files(&self, site: &str, build_id: &str, region: Vec<u8>) -> [Added; 3] {
+    fn files(&self, site: &str, build_id: &str, region: Vec<u8>) -> [AddedFile; 3] {
         let build = format!("set build={build_id}\n");
-        let notice = bootmenu::notice(&self.menu, site);
+        let notice = bootmenu::boot_notice(&self.menu, site);
         [
-            (region::PATH, 0o600, region),
-            (BUILD, 0o644, build.into_bytes()),
+            (region::REGION_PATH, 0o600, region),
+            (BUILD_ID_PATH, 0o644, build.into_bytes()),
             (&self.path, 0o644, notice.into_bytes()),
         ]
-        .map(|(path, mode, bytes)| Added {
+        .map(|(path, mode, bytes)| AddedFile {
             path: path.to_owned(),
             mode,
             bytes,
-            of_site: true,
-            ..Added::default()
+            depends_on_site: true,
+            ..AddedFile::default()
         })
     }
 }
 
 /// The bytes of the site's region on a built image.
-pub fn region(image: &Image) -> Result<Vec<u8>> {
-    let entry = image.get(region::PATH).ok_or_else(|| {
-        Class::BadInput.error(format!(
+pub fn read_region(image: &IsoImage) -> Result<Vec<u8>> {
+    let entry = image.get(region::REGION_PATH).ok_or_else(|| {
+        ErrorClass::BadInput.error(format!(
             "found no {} on the image, wanted one that cias-builder has built",
-            region::PATH
+            region::REGION_PATH
         ))
     })?;
-    image.read(entry, region::SIZE as u64)
+    image.read(entry, region::REGION_SIZE as u64)
 }
 
 /// The manifest's bytes, or `None` if they do not have the hash that the site region records.
-pub fn manifest(image: &Image, payload: &Payload) -> Result<Option<Vec<u8>>> {
+pub fn read_manifest(image: &IsoImage, payload: &RegionPayload) -> Result<Option<Vec<u8>>> {
     let entry = image
-        .get(manifest::PATH)
-        .with_context(|| format!("finding {}", manifest::PATH))?;
-    let bytes = image.read(entry, manifest::LIMIT)?;
+        .get(manifest::MANIFEST_PATH)
+        .with_context(|| format!("finding {}", manifest::MANIFEST_PATH))?;
+    let bytes = image.read(entry, manifest::MAX_MANIFEST_BYTES)?;
     Ok((copy::hash_bytes(&bytes) == payload.manifest_sha256).then_some(bytes))
 }

@@ -2,11 +2,11 @@
 
 mod version;
 
-pub use version::OtherVersion;
+pub use version::OtherVersionIso;
 
-use crate::iso9660::Image;
+use crate::iso9660::IsoImage;
 use anyhow::Result;
-use cias_host::outcome::Class;
+use cias_host::outcome::ErrorClass;
 use serde::Serialize;
 use std::fmt;
 
@@ -21,7 +21,7 @@ pub const LIVE_ROOT_FILES: [&str; 4] = [
 /// Layouts of the installation image.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Family {
+pub enum IsoFamily {
     /// Proxmox VE 3.0 to 4.2: the image's tree is the installer's root file system.
     LiveRoot,
     /// 4.3 to 8.1: the installer is a squashfs.
@@ -30,7 +30,7 @@ pub enum Family {
     Auto,
 }
 
-impl Family {
+impl IsoFamily {
     /// The releases that have this layout.
     fn releases(self) -> &'static str {
         match self {
@@ -41,7 +41,7 @@ impl Family {
     }
 }
 
-impl fmt::Display for Family {
+impl fmt::Display for IsoFamily {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         let name = match self {
             Self::LiveRoot => "live-root",
@@ -53,19 +53,19 @@ impl fmt::Display for Family {
 }
 
 /// The family of an image whose installer is a squashfs. The root directory is enough to tell.
-fn squashfs_family(image: &Image) -> Option<Family> {
+fn squashfs_family(image: &IsoImage) -> Option<IsoFamily> {
     if image.get("/auto-installer-capable").is_some() {
-        return Some(Family::Auto);
+        return Some(IsoFamily::Auto);
     }
     let has_squashfs = image
         .children("/")
         .any(|entry| entry.name().ends_with(".squashfs"));
-    has_squashfs.then_some(Family::Squashfs)
+    has_squashfs.then_some(IsoFamily::Squashfs)
 }
 
 /// The family of the image; an unknown one is bad input, and the error lists what was found at its
 /// root.
-pub fn detect(image: &Image) -> Result<Family> {
+pub fn detect(image: &IsoImage) -> Result<IsoFamily> {
     if let Some(family) = squashfs_family(image) {
         return Ok(family);
     }
@@ -73,13 +73,13 @@ pub fn detect(image: &Image) -> Result<Family> {
         .into_iter()
         .filter(|path| image.resolve(path).is_none())
         .collect();
-    if missing.is_empty() && image.rock_ridge() {
-        return Ok(Family::LiveRoot);
+    if missing.is_empty() && image.has_rock_ridge() {
+        return Ok(IsoFamily::LiveRoot);
     }
 
     let root_names: Vec<_> = image
         .children("/")
-        .map(crate::iso9660::Entry::name)
+        .map(crate::iso9660::IsoEntry::name)
         .take(24)
         .collect();
     let lacking = if missing.is_empty() {
@@ -87,7 +87,7 @@ pub fn detect(image: &Image) -> Result<Family> {
     } else {
         missing.join(", ")
     };
-    Err(Class::BadInput.error(format!(
+    Err(ErrorClass::BadInput.error(format!(
         "the image is none that is known: it lacks {lacking} and has {} at its root; use the \
          Proxmox VE 3.2 ISO",
         if root_names.is_empty() {
@@ -99,11 +99,11 @@ pub fn detect(image: &Image) -> Result<Family> {
 }
 
 /// Refuses a family that this version can't build.
-pub fn require_live_root(family: Family) -> Result<()> {
-    if family == Family::LiveRoot {
+pub fn require_live_root(family: IsoFamily) -> Result<()> {
+    if family == IsoFamily::LiveRoot {
         return Ok(());
     }
-    Err(Class::BadInput.error(format!(
+    Err(ErrorClass::BadInput.error(format!(
         "the ISO is {}, but cias-builder needs the ISO of Proxmox VE 3.2",
         family.releases()
     )))

@@ -1,21 +1,21 @@
 //! The package `cias-firstboot`, by which the stock installer installs the node program.
 
-use crate::deb::{Content, Package};
+use crate::deb::{DebPackage, FileContent};
 use anyhow::{Context, Result};
 use cias_machine::packages::SETUP_SCRIPT_NAME;
 use cias_platform::init;
 use flate2::{Compression, GzBuilder};
 use std::io::Write;
 
-pub const NAME: &str = "cias-firstboot";
+pub const PACKAGE_NAME: &str = "cias-firstboot";
 
-const SCRIPTS: [(&str, &str); 3] = [
+const MAINTAINER_SCRIPTS: [(&str, &str); 3] = [
     ("postinst", include_str!("../../overlay/debian/postinst")),
     ("postrm", include_str!("../../overlay/debian/postrm")),
     ("prerm", include_str!("../../overlay/debian/prerm")),
 ];
 
-const INIT: [(&str, &str); 2] = [
+const INIT_SCRIPTS: [(&str, &str); 2] = [
     (
         "cias-identity",
         include_str!("../../overlay/init.d/cias-identity"),
@@ -27,7 +27,7 @@ const INIT: [(&str, &str); 2] = [
 ];
 
 /// Name and text of each man page. `build.rs` writes the list.
-const MANUALS: &[(&str, &str)] = include!(concat!(env!("OUT_DIR"), "/manuals.rs"));
+const MAN_PAGES: &[(&str, &str)] = include!(concat!(env!("OUT_DIR"), "/manuals.rs"));
 
 /// The fields of a control file, each with its continuation lines.
 pub(crate) fn control_fields(control: &str) -> Vec<(String, String)> {
@@ -43,76 +43,84 @@ pub(crate) fn control_fields(control: &str) -> Vec<(String, String)> {
 }
 
 /// Compresses a document as Debian's policy wants it: at the highest level, and without a date.
-fn compressed(text: &str) -> Result<Content> {
+fn compress_document(text: &str) -> Result<FileContent> {
     let mut encoder = GzBuilder::new()
         .mtime(0)
         .write(Vec::new(), Compression::best());
     encoder
         .write_all(text.as_bytes())
         .context("compressing a document")?;
-    Ok(Content::Bytes(
+    Ok(FileContent::Bytes(
         encoder.finish().context("compressing a document")?,
     ))
 }
 
 /// The package around the static program `binary`, dated `epoch`.
-pub fn package(binary: Vec<u8>, version: &str, epoch: u64) -> Result<Package> {
+pub fn assemble(binary: Vec<u8>, version: &str, epoch: u64) -> Result<DebPackage> {
     let control = include_str!("../../overlay/debian/control").replace("{{ version }}", version);
     let fields = control_fields(&control);
     let fields: Vec<(&str, &str)> = fields
         .iter()
         .map(|(name, value)| (name.as_str(), value.as_str()))
         .collect();
-    let mut package = Package::new(epoch, &fields);
+    let mut package = DebPackage::new(epoch, &fields);
 
     // Every build packs the package again. The default level takes three times as long and saves a
     // tenth.
-    package.level = 1;
+    package.gzip_level = 1;
 
-    package.add("/usr/sbin/cias-firstboot", 0o755, Content::Bytes(binary));
+    package.add(
+        "/usr/sbin/cias-firstboot",
+        0o755,
+        FileContent::Bytes(binary),
+    );
     for alias in ["cias", SETUP_SCRIPT_NAME] {
         package.add(
             &format!("/usr/sbin/{alias}"),
             0o777,
-            Content::Link(NAME.into()),
+            FileContent::Link(PACKAGE_NAME.into()),
         );
     }
 
-    for (name, text) in INIT {
-        package.add(&init::script_path(name), 0o755, Content::Bytes(text.into()));
+    for (name, text) in INIT_SCRIPTS {
+        package.add(
+            &init::script_path(name),
+            0o755,
+            FileContent::Bytes(text.into()),
+        );
     }
     package.add(
         "/etc/logrotate.d/cias-firstboot",
         0o644,
-        Content::Bytes(include_bytes!("../../overlay/logrotate").to_vec()),
+        FileContent::Bytes(include_bytes!("../../overlay/logrotate").to_vec()),
     );
     for directory in ["/etc/cias", "/var/lib/cias", "/var/log/cias"] {
-        package.add(directory, 0o700, Content::Folder);
+        package.add(directory, 0o700, FileContent::Directory);
     }
 
     add_documents(&mut package)?;
 
-    package.conffiles = INIT
+    package.conffiles = INIT_SCRIPTS
         .iter()
         .map(|(name, _)| init::script_path(name))
         .collect();
     package
         .conffiles
         .push("/etc/logrotate.d/cias-firstboot".into());
-    for (name, text) in SCRIPTS {
-        package.script(name, text);
+    for (name, text) in MAINTAINER_SCRIPTS {
+        package.add_script(name, text);
     }
     Ok(package)
 }
 
-fn add_documents(package: &mut Package) -> Result<()> {
+fn add_documents(package: &mut DebPackage) -> Result<()> {
     let copyright = include_str!("../../overlay/debian/copyright");
     package.add(
         "/usr/share/doc/cias-firstboot/copyright",
         0o644,
-        Content::Bytes(copyright.into()),
+        FileContent::Bytes(copyright.into()),
     );
-    let changelog = compressed(include_str!("../../overlay/debian/changelog"))?;
+    let changelog = compress_document(include_str!("../../overlay/debian/changelog"))?;
     package.add(
         "/usr/share/doc/cias-firstboot/changelog.gz",
         0o644,
@@ -120,15 +128,15 @@ fn add_documents(package: &mut Package) -> Result<()> {
     );
 
     let man_path = |name: &str| format!("/usr/share/man/man8/{name}.8.gz");
-    for &(name, text) in MANUALS {
-        package.add(&man_path(name), 0o644, compressed(text)?);
+    for &(name, text) in MAN_PAGES {
+        package.add(&man_path(name), 0o644, compress_document(text)?);
     }
 
-    for (alias, page) in [(NAME, "cias"), (SETUP_SCRIPT_NAME, "cias-setup")] {
+    for (alias, page) in [(PACKAGE_NAME, "cias"), (SETUP_SCRIPT_NAME, "cias-setup")] {
         package.add(
             &man_path(alias),
             0o777,
-            Content::Link(format!("{page}.8.gz")),
+            FileContent::Link(format!("{page}.8.gz")),
         );
     }
     Ok(())
@@ -139,8 +147,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn it_carries_the_program_and_its_boot_scripts() {
-        let package = package(Vec::new(), "0.1.0", 0).unwrap();
+    fn the_package_has_the_program_and_its_init_scripts() {
+        let package = assemble(Vec::new(), "0.1.0", 0).unwrap();
         assert_eq!(package.file_name(), "cias-firstboot_0.1.0_amd64.deb");
         for path in [
             "/usr/sbin/cias-firstboot",

@@ -5,11 +5,11 @@
 //! and the first 64 KiB are rewritten to point there. All dates, owners and modes are given, so
 //! that the same inputs give the same bytes.
 
-use crate::hybrid::Start;
-use crate::iso9660::{Image, Volume};
-use crate::plan::Plan;
+use crate::hybrid::UsbBoot;
+use crate::iso9660::{IsoImage, VolumeInfo};
+use crate::plan::BuildPlan;
 use anyhow::{Context, Result, anyhow};
-use cias_host::outcome::Class;
+use cias_host::outcome::ErrorClass;
 use cias_host::runner::{Command, Runner};
 use std::fs::{FileTimes, OpenOptions};
 use std::io::{self, Read};
@@ -18,26 +18,26 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
 /// xorriso writes some tens of MiB.
-const LIMIT: Duration = Duration::from_mins(30);
+const XORRISO_TIMEOUT: Duration = Duration::from_mins(30);
 /// The date for an image that has none: the release day of Proxmox VE 3.2.
 const FALLBACK_DATE: &str = "2014031000000000";
 /// The staged file with the MBR boot code. All other staged files have numbers as names.
-const CODE: &str = "mbr";
+const BOOT_CODE_FILE: &str = "mbr";
 
 /// Dates for everything that is written, taken from the source image.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Dates {
+pub struct VolumeDates {
     /// 16 digits, as in the volume descriptor.
     pub volume: String,
     /// That date in seconds since 1970 (UTC).
     pub epoch: u64,
 }
 
-impl Dates {
+impl VolumeDates {
     /// The creation date of the stock volume.
-    pub fn of(volume: &Volume) -> Self {
+    pub fn of(volume: &VolumeInfo) -> Self {
         let parsed = |text: &str| {
-            epoch(text).map(|epoch| Self {
+            parse_volume_date(text).map(|epoch| Self {
                 volume: text.to_owned(),
                 epoch,
             })
@@ -53,7 +53,7 @@ impl Dates {
 
 /// Parses `YYYYMMDDhhmmsscc` as UTC, into seconds since 1970. `None` unless it is a date from 1970
 /// to 2105.
-fn epoch(digits: &str) -> Option<u64> {
+fn parse_volume_date(digits: &str) -> Option<u64> {
     if digits.len() != 16 || !digits.bytes().all(|byte| byte.is_ascii_digit()) {
         return None;
     }
@@ -83,11 +83,11 @@ fn epoch(digits: &str) -> Option<u64> {
 }
 
 /// The name and version of xorriso; fails if it is not installed.
-pub fn version(runner: &dyn Runner) -> Result<String> {
+pub fn xorriso_version(runner: &dyn Runner) -> Result<String> {
     let output = runner
         .run(&Command::new("xorriso").arg("-version"))
         .map_err(|error| {
-            Class::MissingTool.error(format!(
+            ErrorClass::MissingTool.error(format!(
                 "{error:#}; install it with `apt-get install xorriso`"
             ))
         })?;
@@ -101,12 +101,12 @@ pub fn version(runner: &dyn Runner) -> Result<String> {
 
 /// Writes the added files into the empty directory `stage`, with numbers as names. Some hold
 /// secrets, so only this user can read them; on the image they get the modes of the plan.
-pub fn stage(plan: &Plan, dates: &Dates, stage: &Path) -> Result<()> {
+pub fn stage_files(plan: &BuildPlan, dates: &VolumeDates, stage: &Path) -> Result<()> {
     for (index, added) in plan.added.iter().enumerate() {
         let path = stage.join(index.to_string());
         match &added.archive {
-            Some(archive) => put(&path, archive.reader()?, dates)?,
-            None => put(&path, &*added.bytes, dates)?,
+            Some(archive) => write_staged_file(&path, archive.reader()?, dates)?,
+            None => write_staged_file(&path, &*added.bytes, dates)?,
         };
     }
     Ok(())
@@ -114,7 +114,7 @@ pub fn stage(plan: &Plan, dates: &Dates, stage: &Path) -> Result<()> {
 
 /// Writes a file for xorriso and returns its path. Avoids `files::write`, because the file is
 /// temporary and every sync would also wait for the copy of the image.
-fn put(path: &Path, mut content: impl Read, dates: &Dates) -> Result<PathBuf> {
+fn write_staged_file(path: &Path, mut content: impl Read, dates: &VolumeDates) -> Result<PathBuf> {
     let date = SystemTime::UNIX_EPOCH + Duration::from_secs(dates.epoch);
     OpenOptions::new()
         .write(true)
@@ -133,7 +133,12 @@ fn put(path: &Path, mut content: impl Read, dates: &Dates) -> Result<PathBuf> {
 /// limit of length.
 ///
 /// `boot_code` is the path of a file for the first sector, if the stock image has no code there.
-fn arguments(source: &Image, dates: &Dates, image: &str, boot_code: Option<&str>) -> Vec<String> {
+fn arguments(
+    source: &IsoImage,
+    dates: &VolumeDates,
+    image: &str,
+    boot_code: Option<&str>,
+) -> Vec<String> {
     let mut args: Vec<String> = Vec::new();
     let mut command = |words: &[&str]| args.extend(words.iter().map(|word| (*word).to_owned()));
     command(&[
@@ -172,7 +177,7 @@ fn arguments(source: &Image, dates: &Dates, image: &str, boot_code: Option<&str>
 /// The commands that change the image, one a line. xorriso searches the whole directory for each
 /// path that a command names, so one `-find` sets owner and the most common mode of all added files
 /// (`-pending_data`).
-fn commands(plan: &Plan, directories: &[String], stage: &str) -> String {
+fn command_script(plan: &BuildPlan, directories: &[String], stage: &str) -> String {
     let mut lines = String::new();
     let mut command = |words: &[&str]| {
         let words: Vec<String> = words.iter().map(|word| quoted(word)).collect();
@@ -217,18 +222,22 @@ fn quoted(word: &str) -> String {
     format!("'{}'", word.replace('\'', r#"'"'"'"#))
 }
 
-/// Applies `plan` to the image at `image`. [`stage`] has put the added files into the directory
+/// Applies `plan` to the image at `image`. [`stage_files`] has put the added files into the directory
 /// `stage`.
-pub fn grow(
+pub fn apply_plan(
     runner: &dyn Runner,
-    plan: &Plan,
-    source: &Image,
-    dates: &Dates,
+    plan: &BuildPlan,
+    source: &IsoImage,
+    dates: &VolumeDates,
     image: &Path,
     stage: &Path,
 ) -> Result<()> {
-    let boot_code = match Start::of(source)?.code() {
-        Some(code) => Some(plain_text(&put(&stage.join(CODE), code, dates)?)?),
+    let boot_code = match UsbBoot::of(source)?.code_to_add() {
+        Some(code) => Some(plain_text(&write_staged_file(
+            &stage.join(BOOT_CODE_FILE),
+            code,
+            dates,
+        )?)?),
         None => None,
     };
 
@@ -239,14 +248,14 @@ pub fn grow(
             &plain_text(image)?,
             boot_code.as_deref(),
         ))
-        .stdin(commands(
+        .stdin(command_script(
             plan,
-            &plan.new_folders(source),
+            &plan.new_directories(source),
             &plain_text(stage)?,
         ))
         .env("SOURCE_DATE_EPOCH", dates.epoch.to_string())
         .env("TZ", "UTC")
-        .limit(LIMIT);
+        .timeout(XORRISO_TIMEOUT);
     let adding = "adding the files to the image";
     let output = runner.output(&call).context(adding)?;
     if output.code == 0 {
@@ -261,7 +270,7 @@ pub fn grow(
     };
     let errors: Vec<&str> = output.stderr.lines().filter(is_error).collect();
     let reason = if errors.is_empty() {
-        output.complaint()
+        output.stderr_summary()
     } else {
         errors.join("; ")
     };
@@ -272,7 +281,7 @@ pub fn grow(
 fn plain_text(path: &Path) -> Result<String> {
     match path.to_str() {
         Some(text) if !text.contains(char::is_control) => Ok(text.to_owned()),
-        _ => Err(Class::BadInput.error(format!(
+        _ => Err(ErrorClass::BadInput.error(format!(
             "the path {} is no plain UTF-8 text; choose another --out",
             path.display()
         ))),
@@ -295,16 +304,16 @@ mod tests {
             ("20140310", None),
         ];
         for (text, wanted) in table {
-            assert_eq!(epoch(text), wanted, "{text}");
+            assert_eq!(parse_volume_date(text), wanted, "{text}");
         }
     }
 
     #[test]
     fn every_file_has_a_line_of_its_own_whatever_its_name() {
-        let mut plan = Plan::default();
+        let mut plan = BuildPlan::default();
         plan.add("/it's here/a \"b\"", 0o644, Vec::new());
         plan.add("/b", 0o600, Vec::new());
-        let lines = commands(&plan, &["/it's here".into()], "/tmp/a b");
+        let lines = command_script(&plan, &["/it's here".into()], "/tmp/a b");
         let lines: Vec<&str> = lines.lines().collect();
         assert_eq!(lines[0], r#"'-mkdir' '/it'"'"'s here' '--'"#);
         assert_eq!(

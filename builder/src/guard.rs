@@ -5,25 +5,25 @@
 
 use std::path::Path;
 
-use crate::bootmenu::{self, AUTO_WORD, DIRECT, Label, REINSTALL_WORD};
+use crate::bootmenu::{self, BootLabel, DIRECT_LABEL, REINSTALL_ARG, UNATTENDED_ARG};
 use crate::embedded;
-use crate::iso9660::Image;
+use crate::iso9660::IsoImage;
 use crate::plan::BootFiles;
 use anyhow::{Context, Result};
-use cias_host::outcome::Class;
+use cias_host::outcome::ErrorClass;
 use cias_host::render::render;
 use cias_host::runner::{Command, Runner};
 use cias_machine::install::preinstall::marker;
 use serde::Serialize;
 
 /// Where Debian's package `grub-pc-bin` has the parts of a GRUB image.
-pub(crate) const PARTS: &str = "/usr/lib/grub/i386-pc";
+pub(crate) const GRUB_MODULE_DIR: &str = "/usr/lib/grub/i386-pc";
 /// Put in front of a GRUB image, this file makes it look like a Linux kernel.
-const HEAD: &str = "lnxboot.img";
+const KERNEL_HEADER_FILE: &str = "lnxboot.img";
 /// Where GRUB finds its configuration in the archive that it carries.
-const CONFIG: &str = "boot/grub/grub.cfg";
+const GRUB_CONFIG_PATH: &str = "boot/grub/grub.cfg";
 /// The GRUB modules that the configuration needs.
-pub(crate) const MODULES: [&str; 20] = [
+pub(crate) const GRUB_MODULES: [&str; 20] = [
     "memdisk",
     "tar",
     "normal",
@@ -46,21 +46,23 @@ pub(crate) const MODULES: [&str; 20] = [
     "sleep",
 ];
 /// Seconds in which a person can choose another entry.
-const TIMEOUT: u32 = 10;
+const MENU_TIMEOUT_SECONDS: u32 = 10;
 /// How to get the missing programs.
-const INSTALL: &str = "install it with `apt-get install grub-common grub-pc-bin`";
+const INSTALL_HINT: &str = "install it with `apt-get install grub-common grub-pc-bin`";
 
 /// The path of a file that only this image has, whatever its site. The boot check finds the install
 /// media by it.
-pub fn medium(image_id: &str) -> String {
+pub fn media_marker_path(image_id: &str) -> String {
     format!("/cias/medium-{image_id}")
 }
 
 /// GRUB's name and version; fails if it is not installed.
-pub fn version(runner: &dyn Runner) -> Result<String> {
-    let missing = |what: String| Class::MissingTool.error(format!("{what}; {INSTALL}"));
-    if !Path::new(PARTS).join(HEAD).exists() {
-        return Err(missing(format!("found no {PARTS}/{HEAD}")));
+pub fn grub_version(runner: &dyn Runner) -> Result<String> {
+    let missing = |what: String| ErrorClass::MissingTool.error(format!("{what}; {INSTALL_HINT}"));
+    if !Path::new(GRUB_MODULE_DIR).join(KERNEL_HEADER_FILE).exists() {
+        return Err(missing(format!(
+            "found no {GRUB_MODULE_DIR}/{KERNEL_HEADER_FILE}"
+        )));
     }
     let output = runner
         .run(&Command::new("grub-mkimage").arg("--version"))
@@ -70,7 +72,7 @@ pub fn version(runner: &dyn Runner) -> Result<String> {
 
 /// The serial console of the stock menu.
 #[derive(Debug, PartialEq, Eq, Serialize)]
-pub struct Serial {
+pub struct SerialConsole {
     pub unit: u8,
     /// In bits per second.
     pub speed: u32,
@@ -78,15 +80,15 @@ pub struct Serial {
 
 /// Reads the value of isolinux's `serial`: port, speed (9600 unless given), flow control. A port
 /// above 3 is an I/O address, which GRUB's `--unit` does not know.
-pub(crate) fn serial(stock_menu: &str) -> Option<Serial> {
-    let value = bootmenu::value_of(stock_menu, "serial")?;
+pub(crate) fn parse_serial_console(stock_menu: &str) -> Option<SerialConsole> {
+    let value = bootmenu::global_setting(stock_menu, "serial")?;
     let mut words = value.split_whitespace();
     let unit = words.next()?.parse().ok().filter(|unit| *unit < 4)?;
     let speed = match words.next() {
         Some(speed) => speed.parse().ok()?,
         None => 9600,
     };
-    Some(Serial { unit, speed })
+    Some(SerialConsole { unit, speed })
 }
 
 /// One argument for GRUB's script: in single quotes, so that nothing in it is expanded.
@@ -95,7 +97,7 @@ fn quoted(word: &str) -> String {
 }
 
 /// What a boot check is made from.
-pub struct Subject<'a> {
+pub struct BootCheckParams<'a> {
     /// Identifies the image regardless of its site.
     pub image_id: &'a str,
     /// Text of the stock boot menu.
@@ -105,10 +107,14 @@ pub struct Subject<'a> {
 }
 
 /// GRUB's configuration. `path` maps a file name in the menu to its path on the ISO.
-fn config(params: &Subject, normal: &Label, path: impl Fn(&str) -> String) -> Result<String> {
+fn render_config(
+    params: &BootCheckParams,
+    normal: &BootLabel,
+    path: impl Fn(&str) -> String,
+) -> Result<String> {
     #[derive(Serialize)]
     struct Values {
-        serial: Option<Serial>,
+        serial: Option<SerialConsole>,
         marker: &'static str,
         medium: String,
         build: &'static str,
@@ -127,12 +133,12 @@ fn config(params: &Subject, normal: &Label, path: impl Fn(&str) -> String) -> Re
     let args = stock_args
         .filter(|arg| !arg.starts_with("initrd="))
         .chain(params.kernel_args.iter().map(String::as_str))
-        .chain([AUTO_WORD]);
+        .chain([UNATTENDED_ARG]);
     let values = Values {
-        serial: serial(params.menu),
-        marker: marker::PREFIX,
-        medium: medium(params.image_id),
-        build: embedded::BUILD,
+        serial: parse_serial_console(params.menu),
+        marker: marker::MARKER_PREFIX,
+        medium: media_marker_path(params.image_id),
+        build: embedded::BUILD_ID_PATH,
         kernel: quoted(&path(normal.kernel.as_deref().unwrap_or_default())),
         initrds: normal
             .initrds()
@@ -140,9 +146,9 @@ fn config(params: &Subject, normal: &Label, path: impl Fn(&str) -> String) -> Re
             .map(|name| quoted(&path(name)))
             .collect(),
         words: args.map(quoted).collect::<Vec<_>>().join(" "),
-        reinstall: REINSTALL_WORD,
-        direct: DIRECT,
-        timeout: TIMEOUT,
+        reinstall: REINSTALL_ARG,
+        direct: DIRECT_LABEL,
+        timeout: MENU_TIMEOUT_SECONDS,
     };
     render(
         "guard.cfg",
@@ -153,11 +159,11 @@ fn config(params: &Subject, normal: &Label, path: impl Fn(&str) -> String) -> Re
 
 /// Makes the boot check for an image. `directory` is an empty directory that only this user can
 /// read.
-pub fn image(
+pub fn make_image(
     runner: &dyn Runner,
-    source: &Image,
+    source: &IsoImage,
     boot: &BootFiles,
-    params: &Subject,
+    params: &BootCheckParams,
     directory: &Path,
 ) -> Result<Vec<u8>> {
     let menu = bootmenu::parse(params.menu);
@@ -168,7 +174,7 @@ pub fn image(
             .resolve(&path)
             .map_or(path, |entry| entry.path.clone())
     };
-    let config = config(params, menu.normal()?, path)?;
+    let config = render_config(params, menu.normal_label()?, path)?;
 
     // grub-mkimage syncs what it writes, which on a disk would wait for the copy of the image.
     let scratch = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir_in(directory));
@@ -177,26 +183,26 @@ pub fn image(
     let directory = scratch.path();
     let memdisk = directory.join("guard.tar");
     let core = directory.join("guard.img");
-    let archive = archive(&config).context("packing GRUB's configuration")?;
+    let archive = memdisk_with_config(&config).context("packing GRUB's configuration")?;
     // Not `files::write`: its syncs would wait for the copy of the image, too.
     std::fs::write(&memdisk, archive).with_context(|| format!("writing {}", memdisk.display()))?;
 
     let prefix = format!(
         "(memdisk)/{}",
-        CONFIG
+        GRUB_CONFIG_PATH
             .rsplit_once('/')
             .map_or("", |(directory, _)| directory)
     );
     let call = Command::new("grub-mkimage")
-        .args(["-O", "i386-pc", "-d", PARTS, "-p", &prefix, "-m"])
+        .args(["-O", "i386-pc", "-d", GRUB_MODULE_DIR, "-p", &prefix, "-m"])
         .arg(memdisk.to_string_lossy())
         .arg("-o")
         .arg(core.to_string_lossy())
-        .args(MODULES);
+        .args(GRUB_MODULES);
     runner.run(&call).context("making the boot check")?;
 
     let mut bytes = Vec::new();
-    for part in [Path::new(PARTS).join(HEAD), core] {
+    for part in [Path::new(GRUB_MODULE_DIR).join(KERNEL_HEADER_FILE), core] {
         bytes.extend(std::fs::read(&part).with_context(|| format!("reading {}", part.display()))?);
     }
     Ok(bytes)
@@ -204,13 +210,13 @@ pub fn image(
 
 /// A tar that holds only the configuration. Date and owner are fixed, so that the same
 /// configuration gives the same bytes.
-pub(crate) fn archive(config: &str) -> Result<Vec<u8>> {
+pub(crate) fn memdisk_with_config(config: &str) -> Result<Vec<u8>> {
     let mut header = tar::Header::new_ustar();
     header.set_size(config.len() as u64);
     header.set_mode(0o644);
     header.set_mtime(0);
     let mut archive = tar::Builder::new(Vec::new());
-    archive.append_data(&mut header, CONFIG, config.as_bytes())?;
+    archive.append_data(&mut header, GRUB_CONFIG_PATH, config.as_bytes())?;
     Ok(archive.into_inner()?)
 }
 
@@ -220,16 +226,16 @@ mod tests {
     use std::io::Write;
     use std::process::Stdio;
 
-    const VENDOR: &str = "serial 0 115200\ndefault linux\nlabel linux\nkernel linux26\nappend initrd=a.img,b.img rw x='$(y)'\n";
+    const STOCK_MENU: &str = "serial 0 115200\ndefault linux\nlabel linux\nkernel linux26\nappend initrd=a.img,b.img rw x='$(y)'\n";
 
     fn example(vendor: &str) -> String {
         let menu = bootmenu::parse(vendor);
-        let params = Subject {
+        let params = BootCheckParams {
             image_id: "00ff",
             menu: vendor,
             kernel_args: &["console=ttyS1".into()],
         };
-        config(&params, menu.normal().unwrap(), |name| {
+        render_config(&params, menu.normal_label().unwrap(), |name| {
             format!("/boot/{name}")
         })
         .unwrap()
@@ -237,7 +243,7 @@ mod tests {
 
     #[test]
     fn the_configuration_is_a_grub_script() {
-        for vendor in [VENDOR, "label linux\nkernel k\nappend initrd=i\n"] {
+        for vendor in [STOCK_MENU, "label linux\nkernel k\nappend initrd=i\n"] {
             let mut check = std::process::Command::new("grub-script-check")
                 .stdin(Stdio::piped())
                 .spawn()
@@ -253,8 +259,8 @@ mod tests {
     }
 
     #[test]
-    fn it_names_marker_medium_and_what_the_normal_label_starts() {
-        let text = example(VENDOR);
+    fn the_configuration_names_marker_media_and_kernel() {
+        let text = example(STOCK_MENU);
         for wanted in [
             "serial --unit=0 --speed=115200\n",
             "in $device/cias-installed-$build $device/boot/cias-installed-$build;",
@@ -269,18 +275,18 @@ mod tests {
     }
 
     #[test]
-    fn the_serial_console_is_the_vendors() {
+    fn the_serial_console_comes_from_the_stock_menu() {
         for (line, wanted) in [
             (
                 "serial 1",
-                Some(Serial {
+                Some(SerialConsole {
                     unit: 1,
                     speed: 9600,
                 }),
             ),
             (
                 "SERIAL 0 115200 0x3",
-                Some(Serial {
+                Some(SerialConsole {
                     unit: 0,
                     speed: 115_200,
                 }),
@@ -289,7 +295,7 @@ mod tests {
             ("serial 0 fast", None),
             ("label x\nkernel serial", None),
         ] {
-            assert_eq!(serial(line), wanted, "{line}");
+            assert_eq!(parse_serial_console(line), wanted, "{line}");
         }
     }
 }

@@ -20,41 +20,41 @@ use std::os::unix::process::CommandExt;
 use std::process::{Child, Command, Stdio};
 
 /// Tells OpenSSL which instructions not to use. If it is set, OpenSSL is used on any processor.
-const LIMITS: &str = "OPENSSL_ia32cap";
+const OPENSSL_CPU_FLAGS_VAR: &str = "OPENSSL_ia32cap";
 /// The send buffer of the socket to OpenSSL, as far as the kernel allows.
-const BUFFER: usize = 4 << 20;
+const SOCKET_BUFFER_BYTES: usize = 4 << 20;
 /// Small enough for the processor's cache.
-const PIECE: usize = 128 << 10;
-pub const LENGTH: usize = 32;
+const READ_CHUNK_BYTES: usize = 128 << 10;
+pub const SHA256_BYTES: usize = 32;
 
-pub enum Hasher {
-    Here(Sha256),
+pub enum Sha256Hasher {
+    InProcess(Sha256),
     /// An `openssl` process, and the socket that it reads from.
     OpenSsl(Child, UnixStream),
 }
 
-impl Hasher {
+impl Sha256Hasher {
     /// For inputs too small to be worth starting a process.
-    pub fn small() -> Self {
-        Self::Here(Sha256::new())
+    pub fn in_process() -> Self {
+        Self::InProcess(Sha256::new())
     }
 
     /// For a whole image.
-    pub fn large() -> Self {
-        if is_x86_feature_detected!("sha") && env::var_os(LIMITS).is_none() {
-            return Self::small();
+    pub fn fastest() -> Self {
+        if is_x86_feature_detected!("sha") && env::var_os(OPENSSL_CPU_FLAGS_VAR).is_none() {
+            return Self::in_process();
         }
-        Self::openssl().unwrap_or_else(|error| {
+        Self::spawn_openssl().unwrap_or_else(|error| {
             log::debug!("hashing without openssl: {error}");
-            Self::small()
+            Self::in_process()
         })
     }
 
     /// A pipe would wake its writer after each of OpenSSL's small reads, and take half as long
     /// again as a socket.
-    fn openssl() -> std::io::Result<Self> {
+    fn spawn_openssl() -> std::io::Result<Self> {
         let (ours, theirs) = UnixStream::pair()?;
-        set_socket_send_buffer_size(&ours, BUFFER)?;
+        set_socket_send_buffer_size(&ours, SOCKET_BUFFER_BYTES)?;
         let child = Command::new("openssl")
             .args(["dgst", "-sha256", "-binary"])
             .stdin(OwnedFd::from(theirs))
@@ -68,7 +68,7 @@ impl Hasher {
 
     pub fn update(&mut self, bytes: &[u8]) -> Result<()> {
         match self {
-            Self::Here(hasher) => hasher.update(bytes),
+            Self::InProcess(hasher) => hasher.update(bytes),
             Self::OpenSsl(_, input) => {
                 input
                     .write_all(bytes)
@@ -79,12 +79,12 @@ impl Hasher {
     }
 
     /// The SHA-256 of these parts of `file`, which must not change meanwhile.
-    pub fn of_parts(
+    pub fn hash_ranges(
         mut self,
         file: &File,
         parts: impl IntoIterator<Item = Range<u64>>,
-    ) -> Result<[u8; LENGTH]> {
-        let mut buffer = vec![0; PIECE];
+    ) -> Result<[u8; SHA256_BYTES]> {
+        let mut buffer = vec![0; READ_CHUNK_BYTES];
         for Range { mut start, end } in parts {
             while start < end {
                 let left = usize::try_from(end - start)?;
@@ -98,7 +98,7 @@ impl Hasher {
                     }
                 }
 
-                let piece = &mut buffer[..left.min(PIECE)];
+                let piece = &mut buffer[..left.min(READ_CHUNK_BYTES)];
                 file.read_exact_at(piece, start)
                     .context("reading the copy of the image")?;
                 self.update(piece)?;
@@ -108,9 +108,9 @@ impl Hasher {
         self.finish()
     }
 
-    pub fn finish(self) -> Result<[u8; LENGTH]> {
+    pub fn finish(self) -> Result<[u8; SHA256_BYTES]> {
         match self {
-            Self::Here(hasher) => Ok(hasher.finalize().into()),
+            Self::InProcess(hasher) => Ok(hasher.finalize().into()),
             Self::OpenSsl(mut child, input) => {
                 input
                     .shutdown(Shutdown::Write)

@@ -1,18 +1,18 @@
 //! `cias-builder inspect`: probes an ISO, verifies a built one, or prints the site on it.
 
-use crate::family::{self, Family, OtherVersion};
-use crate::iso9660::Image;
-use crate::original::Original;
+use crate::family::{self, IsoFamily, OtherVersionIso};
+use crate::iso9660::IsoImage;
+use crate::original::StockIso;
 use crate::packages::folders;
 use crate::plan;
-use crate::probes::{self, Finding, Level};
+use crate::probes::{self, ProbeFinding, ProbeLevel};
 use crate::progress::Progress;
-use crate::storage::{Selection, Without};
+use crate::storage::{OmittedProgram, PackageSelection};
 use crate::{audit, checksum, embedded, output};
 use anyhow::{Context, Result};
 use cias_host::colour::Palette;
 use cias_host::interrupt::Interrupt;
-use cias_host::outcome::Class;
+use cias_host::outcome::ErrorClass;
 use cias_site::Site;
 use cias_site::redact;
 use cias_site::region;
@@ -37,7 +37,7 @@ pub struct InspectArgs {
     pub packages: Vec<PathBuf>,
     /// Leave out MooseFS or keepalived, as `build` does
     #[arg(long, value_name = "PROGRAM", value_delimiter = ',', conflicts_with_all = ["verify", "site"])]
-    pub without: Vec<Without>,
+    pub without: Vec<OmittedProgram>,
     /// Check that an ISO made by `build` is still what was built
     ///
     /// Every file is compared with the build's record of it, stock files included; the ISO is read
@@ -57,7 +57,7 @@ pub struct InspectArgs {
 
 /// The three modes of `inspect`.
 #[derive(Debug)]
-pub enum Inspection<'a> {
+pub enum InspectMode<'a> {
     /// Say whether the image can be built.
     Probe(&'a Path),
     /// Check that a built image is intact, and that it belongs to a site if a site file is given.
@@ -69,15 +69,15 @@ pub enum Inspection<'a> {
 impl InspectArgs {
     /// The mode that was asked for. The path after `--site` is a site file with `--verify`, and
     /// else the image.
-    pub fn wanted(&self) -> Result<Inspection<'_>> {
+    pub fn mode(&self) -> Result<InspectMode<'_>> {
         let site_option = self.site.as_ref().map(Option::as_deref);
-        let usage = |what: &str| Err(Class::Usage.error(what));
+        let usage = |what: &str| Err(ErrorClass::Usage.error(what));
         match (self.verify, self.iso.as_deref(), site_option) {
-            (false, Some(iso), None) => Ok(Inspection::Probe(iso)),
-            (true, Some(iso), None) => Ok(Inspection::Verify(iso, None)),
-            (true, Some(iso), Some(Some(site))) => Ok(Inspection::Verify(iso, Some(site))),
+            (false, Some(iso), None) => Ok(InspectMode::Probe(iso)),
+            (true, Some(iso), None) => Ok(InspectMode::Verify(iso, None)),
+            (true, Some(iso), Some(Some(site))) => Ok(InspectMode::Verify(iso, Some(site))),
             (false, None, Some(Some(iso))) | (false, Some(iso), Some(None)) => {
-                Ok(Inspection::Site(iso))
+                Ok(InspectMode::Site(iso))
             }
             (false, Some(_), Some(Some(_))) => usage(
                 "--site found two files, wanted one ISO whose site is printed; to check an ISO \
@@ -93,15 +93,15 @@ impl InspectArgs {
 
 /// Runs `inspect` in the mode that the arguments ask for.
 pub fn run(args: &InspectArgs) -> Result<()> {
-    match args.wanted()? {
-        Inspection::Probe(iso) => print_probes(args, iso),
-        Inspection::Verify(iso, site_path) => print_verification(args, iso, site_path),
-        Inspection::Site(iso) => {
-            let report = site(iso)?;
+    match args.mode()? {
+        InspectMode::Probe(iso) => print_probes(args, iso),
+        InspectMode::Verify(iso, site_path) => print_verification(args, iso, site_path),
+        InspectMode::Site(iso) => {
+            let report = read_site(iso)?;
             if args.json {
-                output::json(&report)
+                output::print_json(&report)
             } else {
-                output::text(&report.site_toml)
+                output::print_text(&report.site_toml)
             }
         }
     }
@@ -109,8 +109,8 @@ pub fn run(args: &InspectArgs) -> Result<()> {
 
 fn print_probes(args: &InspectArgs, iso: &Path) -> Result<()> {
     let interrupt = Interrupt::install()?;
-    let report = interrupt.at_once(|| {
-        inspect(
+    let report = interrupt.exit_on_signal_during(|| {
+        probe_iso(
             iso,
             &args.packages,
             &args.without,
@@ -121,48 +121,48 @@ fn print_probes(args: &InspectArgs, iso: &Path) -> Result<()> {
     })?;
 
     if args.json {
-        output::json(&report)?;
+        output::print_json(&report)?;
     } else {
-        output::text(&report.text())?;
+        output::print_text(&report.to_text())?;
     }
     report.require_usable(iso)
 }
 
 fn print_verification(args: &InspectArgs, iso: &Path, site_path: Option<&Path>) -> Result<()> {
     let interrupt = Interrupt::install()?;
-    let report = interrupt.at_once(|| {
+    let report = interrupt.exit_on_signal_during(|| {
         let site_key = match site_path {
             Some(path) => Some(cias_site::load(path)?.site.secrets.key),
             None => None,
         };
-        audit::audit(iso, site_key.as_deref(), Progress::new(), &interrupt)
+        audit::verify_iso(iso, site_key.as_deref(), Progress::new(), &interrupt)
     })?;
 
     if args.json {
-        return output::json(&report);
+        return output::print_json(&report);
     }
-    output::text(&format!(
+    output::print_text(&format!(
         "{}: {}, build {} of {}, {} files added to {} of the stock ISO\n",
         iso.display(),
         Palette::stdout().ok("intact"),
         report.build_id,
         report.builder,
         report.added,
-        report.vendor_files
+        report.stock_files
     ))
 }
 
 /// The results of all probes.
 #[derive(Debug, Serialize)]
-pub struct Report {
+pub struct ProbeReport {
     /// Layout, if known.
-    pub family: Option<Family>,
+    pub family: Option<IsoFamily>,
     /// SHA-256 of the image.
     pub sha256: String,
     /// Whether `build` would accept the image.
     pub usable: bool,
     /// All probes.
-    pub probes: Vec<Finding>,
+    pub probes: Vec<ProbeFinding>,
     /// The message for an ISO of another version, on which the probes of Proxmox VE 3.2 are not
     /// run.
     #[serde(skip)]
@@ -181,11 +181,11 @@ pub struct SiteReport {
 }
 
 /// Reads the site on the image at `path`.
-pub fn site(path: &Path) -> Result<SiteReport> {
+pub fn read_site(path: &Path) -> Result<SiteReport> {
     let reading = || format!("reading the site on {}", path.display());
-    let image = Image::open_part(path, &|directory| directory == plan::FOLDER)?;
-    let payload =
-        region::decode(&embedded::region(&image).with_context(reading)?).with_context(reading)?;
+    let image = IsoImage::open_partially(path, &|directory| directory == plan::CIAS_DIR)?;
+    let payload = region::decode(&embedded::read_region(&image).with_context(reading)?)
+        .with_context(reading)?;
     let site = payload.site().with_context(reading)?;
     let site_toml = redact::without_secrets(&payload.site_toml).with_context(reading)?;
     Ok(SiteReport {
@@ -197,56 +197,58 @@ pub fn site(path: &Path) -> Result<SiteReport> {
 
 /// Runs all probes on the image at `path`, with the packages in `package_dirs` added and the
 /// programs in `without` left out. An unusable image is not an error here.
-pub fn inspect(
+pub fn probe_iso(
     path: &Path,
     package_dirs: &[PathBuf],
-    without: &[Without],
+    without: &[OmittedProgram],
     wanted: Option<&str>,
     progress: Progress,
     interrupt: &Interrupt,
-) -> Result<Report> {
-    let mut original = Original::open(path)?;
-    let given = folders::given(mem::take(&mut original.added), package_dirs)?;
+) -> Result<ProbeReport> {
+    let mut original = StockIso::open(path)?;
+    let given = folders::collect_local_debs(mem::take(&mut original.inherited_debs), package_dirs)?;
     let image = &original.image;
-    let other_version = OtherVersion::of(path)
+    let other_version = OtherVersionIso::identify(path)
         .filter(|other| !other.is_buildable)
-        .map(|other| other.sentence);
+        .map(|other| other.message);
 
-    let mut phase = progress.phase("hash", original.size());
-    let (sha256, zeros) = original.hash(interrupt, &mut phase)?;
-    phase.done();
+    let mut phase = progress.start_phase("hash", original.file_size());
+    let (sha256, zeros) = original.hash_file(interrupt, &mut phase)?;
+    phase.finish();
 
-    let mut probes = vec![probes::checksum(&sha256, wanted)];
+    let mut probes = vec![probes::probe_checksum(&sha256, wanted)];
     if let Some(sentence) = &other_version {
-        probes.push(Finding {
+        probes.push(ProbeFinding {
             probe: 1,
             name: "layout",
-            level: Level::Fatal,
+            level: ProbeLevel::Fatal,
             found: sentence.clone(),
         });
     } else {
-        probes.push(probes::storage::to_be_built(Selection::for_image(
-            image, &given, without,
-        )));
-        probes.extend(probes::survey(image, Some(given)).findings);
-        probes.push(probes::whole(image, &zeros, interrupt));
+        probes.push(probes::storage::probe_selection(
+            PackageSelection::for_image(image, &given, without),
+        ));
+        probes.extend(probes::run_probes(image, Some(given)).findings);
+        probes.push(probes::probe_holes(image, &zeros, interrupt));
     }
 
-    if original.taken_out.is_some() {
-        probes.extend(probes::storage::as_built(&Image::open(path)?));
+    if original.recorded_sha256.is_some() {
+        probes.extend(probes::storage::probe_built_iso(&IsoImage::open(path)?));
     }
     probes.sort_by_key(|finding| finding.probe);
 
-    Ok(Report {
+    Ok(ProbeReport {
         family: family::detect(image).ok(),
         sha256,
-        usable: probes.iter().all(|finding| finding.level != Level::Fatal),
+        usable: probes
+            .iter()
+            .all(|finding| finding.level != ProbeLevel::Fatal),
         probes,
         other_version,
     })
 }
 
-impl Report {
+impl ProbeReport {
     /// Refuses the image at `path`, which this report is about, unless it is usable.
     pub fn require_usable(&self, path: &Path) -> Result<()> {
         if self.usable {
@@ -258,17 +260,17 @@ impl Report {
                 path.display()
             )
         };
-        Err(Class::BadInput.error(self.other_version.clone().unwrap_or_else(fatal)))
+        Err(ErrorClass::BadInput.error(self.other_version.clone().unwrap_or_else(fatal)))
     }
 
-    pub fn text(&self) -> String {
+    pub fn to_text(&self) -> String {
         let palette = Palette::stdout();
-        let line = |finding: &Finding| {
+        let line = |finding: &ProbeFinding| {
             // Padded here, because a width in the format would count the colour codes.
             let level = match finding.level {
-                Level::Ok => palette.ok("   ok"),
-                Level::Note => palette.warning(" note"),
-                Level::Fatal => palette.error("FATAL"),
+                ProbeLevel::Ok => palette.ok("   ok"),
+                ProbeLevel::Note => palette.warning(" note"),
+                ProbeLevel::Fatal => palette.error("FATAL"),
             };
             format!(
                 "{level}  {:>2} {}: {}\n",

@@ -3,11 +3,11 @@
 use std::path::Path;
 
 use anyhow::Result;
-use cias_host::outcome::Class;
+use cias_host::outcome::ErrorClass;
 
 use crate::cli::Command;
-use crate::family::OtherVersion;
-use crate::inspect::Inspection;
+use crate::family::OtherVersionIso;
+use crate::inspect::InspectMode;
 use crate::output;
 use crate::packages::args::PackagesCommand;
 
@@ -16,18 +16,18 @@ use crate::packages::args::PackagesCommand;
 pub fn check_iso_versions(command: &Command) -> Result<()> {
     let takes_any_iso = matches!(command, Command::Diff(_) | Command::Write(_));
 
-    for path in isos(command) {
-        let Some(other) = OtherVersion::of(path) else {
+    for path in input_isos(command) {
+        let Some(other) = OtherVersionIso::identify(path) else {
             continue;
         };
         if !takes_any_iso && !other.is_buildable {
             // `inspect --json` still prints its report, and then ends with the same message.
             if !reports_as_json(command) {
-                return Err(Class::BadInput.error(other.sentence));
+                return Err(ErrorClass::BadInput.error(other.message));
             }
             continue;
         }
-        output::note(&other.sentence);
+        output::note(&other.message);
     }
     Ok(())
 }
@@ -36,16 +36,16 @@ fn reports_as_json(command: &Command) -> bool {
     let Command::Inspect(args) = command else {
         return false;
     };
-    args.json && matches!(args.wanted(), Ok(Inspection::Probe(_)))
+    args.json && matches!(args.mode(), Ok(InspectMode::Probe(_)))
 }
 
 /// The ISOs that `command` reads.
-fn isos(command: &Command) -> Vec<&Path> {
+fn input_isos(command: &Command) -> Vec<&Path> {
     match command {
         Command::Check(args) => args.iso.as_deref().into_iter().collect(),
         Command::Build(args) => vec![&args.iso],
-        Command::Inspect(args) => match args.wanted() {
-            Ok(Inspection::Probe(iso) | Inspection::Verify(iso, _) | Inspection::Site(iso)) => {
+        Command::Inspect(args) => match args.mode() {
+            Ok(InspectMode::Probe(iso) | InspectMode::Verify(iso, _) | InspectMode::Site(iso)) => {
                 vec![iso]
             }
             Err(_) => Vec::new(),

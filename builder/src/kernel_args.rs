@@ -1,7 +1,7 @@
 //! Kernel arguments that `build --kernel-arg` gives our boot labels.
 
 /// Arguments that would keep the installation from starting or from running unattended, and why.
-const HARMFUL: [(&str, &str); 7] = [
+const HARMFUL_ARGS: [(&str, &str); 7] = [
     ("root", "the installer would look for its own files there"),
     (
         "lvm2root",
@@ -44,7 +44,7 @@ pub fn parse(text: &str) -> Result<String, String> {
         );
     }
 
-    match HARMFUL.iter().find(|(harmful, _)| *harmful == name) {
+    match HARMFUL_ARGS.iter().find(|(harmful, _)| *harmful == name) {
         Some((_, why)) => refuse(&format!("found {name}, with which {why}")),
         None => Ok(text.to_owned()),
     }

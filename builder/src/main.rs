@@ -4,7 +4,7 @@ use std::process::ExitCode;
 
 use cias_builder::cli::{self, Cli};
 use cias_host::logging;
-use cias_host::outcome::{self, conclude};
+use cias_host::outcome::{self, report_and_exit_code};
 use clap::Parser;
 
 /// The allocator of musl maps and unmaps memory for each package that is read, which stalls all
@@ -13,7 +13,7 @@ use clap::Parser;
 static ALLOCATOR: dlmalloc::GlobalDlmalloc = dlmalloc::GlobalDlmalloc;
 
 fn main() -> ExitCode {
-    let cli = outcome::parsed(Cli::try_parse());
+    let cli = outcome::parsed_or_exit(Cli::try_parse());
     logging::init("", cli.verbosity);
-    conclude(cli::run(cli))
+    report_and_exit_code(cli::run(cli))
 }

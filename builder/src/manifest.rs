@@ -1,56 +1,58 @@
 //! `/cias/manifest.json`: what was built from what. It holds no secret and no hash of one.
 
 use crate::copy::hash_bytes;
-use crate::plan::{Added, Moved, Plan, Range};
+use crate::plan::{AddedFile, BuildPlan, ByteRange, MovedFile};
 use anyhow::{Context, Result};
-use cias_host::outcome::Class;
+use cias_host::outcome::ErrorClass;
 use cias_site::region;
 use serde::{Deserialize, Serialize};
 
-pub const PATH: &str = "/cias/manifest.json";
+pub const MANIFEST_PATH: &str = "/cias/manifest.json";
 /// How this program names itself in what it builds.
-pub const BUILDER: &str = concat!("cias-builder ", env!("CARGO_PKG_VERSION"));
+pub const BUILDER_VERSION: &str = concat!("cias-builder ", env!("CARGO_PKG_VERSION"));
 /// The file that keeps the overwritten bytes of the stock image, range after range.
-pub const VENDOR_SECTORS: &str = "/cias/vendor-sectors.bin";
+pub const STOCK_SECTORS_PATH: &str = "/cias/vendor-sectors.bin";
 /// The manifest has some 200 bytes for each file.
-pub const LIMIT: u64 = 32 << 20;
-/// Largest size of [`VENDOR_SECTORS`] and of [`crate::sums::PATH`], which are read into memory.
-pub const KEPT_LIMIT: u64 = 80 << 20;
+pub const MAX_MANIFEST_BYTES: u64 = 32 << 20;
+/// Largest size of [`STOCK_SECTORS_PATH`] and of [`crate::sums::MANIFEST_PATH`], which are read into memory.
+pub const MAX_RESTORE_DATA_BYTES: u64 = 80 << 20;
 /// Raised when a reader of an older version could misread the file.
-const FORMAT: u32 = 1;
+const MANIFEST_FORMAT: u32 = 1;
 
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Manifest {
     pub format: u32,
     /// The program that wrote the manifest.
     pub builder: String,
-    pub tools: Tools,
-    pub source: Source,
+    pub tools: ToolVersions,
+    pub source: StockIsoRecord,
     /// The added files. Those that depend on the site have no hash here: the region's signature
     /// covers them.
     pub files: Vec<FileRecord>,
     /// The stock files that the installer reads. It checks their CRCs before it touches a disk.
     #[serde(default)]
-    pub installed: Vec<VendorFile>,
+    #[serde(rename = "installed")]
+    pub installer_files: Vec<StockFileRecord>,
     /// The stock files that were moved aside.
     pub moved: Vec<MovedRecord>,
     /// What our boot labels give the kernel besides the stock arguments.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub kernel_args: Vec<String>,
-    /// The ranges of the stock ISO that [`VENDOR_SECTORS`] holds, in this order.
-    pub vendor_sectors: Vec<Range>,
+    /// The ranges of the stock ISO that [`STOCK_SECTORS_PATH`] holds, in this order.
+    #[serde(rename = "vendor_sectors")]
+    pub stock_sectors: Vec<ByteRange>,
 }
 
 /// The versions of the programs that made parts of the image.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Tools {
+pub struct ToolVersions {
     pub xorriso: String,
     pub grub: String,
 }
 
 /// The stock ISO.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Source {
+pub struct StockIsoRecord {
     /// SHA-256 of the whole image.
     pub sha256: String,
     pub bytes: u64,
@@ -78,7 +80,7 @@ pub struct FileRecord {
 /// little cost; deliberate changes are found by `inspect --verify`, which compares the SHA-256 of
 /// the whole image.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct VendorFile {
+pub struct StockFileRecord {
     /// Absolute path on the image.
     pub path: String,
     pub bytes: u64,
@@ -96,14 +98,14 @@ pub struct MovedRecord {
 impl Manifest {
     /// Describes `plan`. The result is the same for every site.
     pub fn new(
-        source: &Source,
-        tools: &Tools,
-        plan: &Plan,
-        installed: &[VendorFile],
-        vendor_sectors: &[Range],
+        source: &StockIsoRecord,
+        tools: &ToolVersions,
+        plan: &BuildPlan,
+        installed: &[StockFileRecord],
+        vendor_sectors: &[ByteRange],
     ) -> Self {
-        let file = |added: &Added| {
-            let sha256 = if added.of_site {
+        let file = |added: &AddedFile| {
+            let sha256 = if added.depends_on_site {
                 None
             } else {
                 Some(
@@ -120,47 +122,47 @@ impl Manifest {
                 sha256,
             }
         };
-        let moved = |moved: &Moved| MovedRecord {
+        let moved = |moved: &MovedFile| MovedRecord {
             from: moved.from.clone(),
             to: moved.to.clone(),
         };
         Self {
-            format: FORMAT,
-            builder: BUILDER.into(),
+            format: MANIFEST_FORMAT,
+            builder: BUILDER_VERSION.into(),
             tools: tools.clone(),
             source: source.clone(),
             files: plan.added.iter().map(file).collect(),
-            installed: installed.to_vec(),
+            installer_files: installed.to_vec(),
             moved: plan.moved.iter().map(moved).collect(),
             kernel_args: plan.kernel_args.clone(),
-            vendor_sectors: vendor_sectors.to_vec(),
+            stock_sectors: vendor_sectors.to_vec(),
         }
     }
 
     /// Parses the manifest. Comparing `bytes` with the hash in the site region is up to the caller.
     pub fn from_bytes(bytes: &[u8]) -> Result<Self> {
         match serde_json::from_slice::<Self>(bytes) {
-            Ok(manifest) if manifest.format == FORMAT => Ok(manifest),
-            _ => Err(Class::BadInput.error(format!(
-                "{PATH} is of another version of cias-builder; use that one"
+            Ok(manifest) if manifest.format == MANIFEST_FORMAT => Ok(manifest),
+            _ => Err(ErrorClass::BadInput.error(format!(
+                "{MANIFEST_PATH} is of another version of cias-builder; use that one"
             ))),
         }
     }
 
     /// The plan that the file describes, without contents.
-    pub fn plan(&self) -> Result<Plan> {
-        let mut plan = Plan::default();
+    pub fn to_plan(&self) -> Result<BuildPlan> {
+        let mut plan = BuildPlan::default();
         for file in &self.files {
             let mode = u32::from_str_radix(&file.mode, 8)
                 .with_context(|| format!("reading the mode of {}", file.path))?;
             plan.add(&file.path, mode, Vec::new());
         }
 
-        plan.add(PATH, 0o644, Vec::new());
+        plan.add(MANIFEST_PATH, 0o644, Vec::new());
         plan.moved = self
             .moved
             .iter()
-            .map(|moved| Moved {
+            .map(|moved| MovedFile {
                 from: moved.from.clone(),
                 to: moved.to.clone(),
             })

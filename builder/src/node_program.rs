@@ -4,7 +4,7 @@
 use crate::{binary, output};
 use anyhow::Result;
 use cias_host::files;
-use cias_host::outcome::Class;
+use cias_host::outcome::ErrorClass;
 use clap::Args;
 use std::path::PathBuf;
 
@@ -19,15 +19,15 @@ pub struct NodeProgramArgs {
     pub force: bool,
 }
 
-pub fn node_program(args: &NodeProgramArgs) -> Result<()> {
+pub fn run(args: &NodeProgramArgs) -> Result<()> {
     let shown = args.out.display();
     if !args.force && args.out.symlink_metadata().is_ok() {
-        return Err(Class::Refused.error(format!(
+        return Err(ErrorClass::Refused.error(format!(
             "{shown} exists; choose another name, or replace it with --force"
         )));
     }
     files::write(&args.out, binary::load(None)?, 0o755)?;
-    output::text(&format!(
+    output::print_text(&format!(
         "{shown}: copy it to the server, and run `./cias-firstboot facts --json` there as root\n"
     ))
 }

@@ -3,91 +3,95 @@
 use crate::copy;
 use crate::deb::read;
 use crate::firstboot_package;
-use crate::gateway::archive::Archive;
-use crate::holes::Zeros;
-use crate::iso9660::{FileSource, Image, Source};
+use crate::gateway::archive::GatewayArchive;
+use crate::holes::ZeroRuns;
+use crate::iso9660::{ByteSource, FileSource, IsoImage};
 use crate::manifest::{self, Manifest};
-use crate::packages::folders::{Found, MAX_PACKAGE, is_package};
-use crate::plan::PACKAGES;
-use crate::progress::Phase;
+use crate::packages::folders::{LocalDeb, MAX_DEB_BYTES, is_package};
+use crate::plan::PACKAGES_DIR;
+use crate::progress::ProgressPhase;
 use crate::quote;
 use crate::storage::ShippedPackage;
-use crate::vendor::{Shared, Stream, Vendor};
+use crate::vendor::{SharedSource, SourceReader, StockView};
 use anyhow::{Context, Result};
 use cias_host::interrupt::Interrupt;
-use cias_host::outcome::Class;
+use cias_host::outcome::ErrorClass;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
 /// The stock ISO, and what a new build inherits if it came out of a built ISO.
-pub struct Original {
-    pub image: Image,
+pub struct StockIso {
+    pub image: IsoImage,
     /// If `image` was extracted from a built ISO: the SHA-256 that it had at the time of that
     /// build.
-    pub taken_out: Option<String>,
+    pub recorded_sha256: Option<String>,
     /// The user's packages that the earlier build added.
-    pub added: Vec<Found>,
+    pub inherited_debs: Vec<LocalDeb>,
     /// The kernel arguments that the earlier build gave our boot labels.
-    pub kernel_args: Vec<String>,
+    pub inherited_kernel_args: Vec<String>,
     /// The gateway VM that the earlier build added.
-    pub gateway: Option<Archive>,
+    pub inherited_gateway: Option<GatewayArchive>,
     /// The file or drive that was opened, and all of its bytes.
     path: PathBuf,
-    file: Rc<dyn Source>,
+    file: Rc<dyn ByteSource>,
 }
 
-impl Original {
+impl StockIso {
     pub fn open(path: &Path) -> Result<Self> {
-        let image = Image::open(path)?;
+        let image = IsoImage::open(path)?;
         let path = path.to_owned();
         let file = image.source();
 
-        if image.get(manifest::PATH).is_none() {
+        if image.get(manifest::MANIFEST_PATH).is_none() {
             return Ok(Self {
                 image,
-                taken_out: None,
-                added: Vec::new(),
-                kernel_args: Vec::new(),
-                gateway: None,
+                recorded_sha256: None,
+                inherited_debs: Vec::new(),
+                inherited_kernel_args: Vec::new(),
+                inherited_gateway: None,
                 path,
                 file,
             });
         }
 
         let extracting = || format!("taking the stock ISO out of {}", path.display());
-        let (stock, manifest) = inside(&image).with_context(extracting)?;
-        let added = added(&image, &stock).with_context(extracting)?;
-        let gateway = Archive::on(&image, &path);
+        let (stock, manifest) = extract_stock_image(&image).with_context(extracting)?;
+        let added = read_user_debs(&image, &stock).with_context(extracting)?;
+        let gateway = GatewayArchive::on_iso(&image, &path);
         Ok(Self {
             image: stock,
-            taken_out: Some(manifest.source.sha256),
-            added,
-            kernel_args: manifest.kernel_args,
-            gateway,
+            recorded_sha256: Some(manifest.source.sha256),
+            inherited_debs: added,
+            inherited_kernel_args: manifest.kernel_args,
+            inherited_gateway: gateway,
             path,
             file,
         })
     }
 
     /// Length of the file or drive that was opened.
-    pub fn size(&self) -> u64 {
+    pub fn file_size(&self) -> u64 {
         self.file.size()
     }
 
     /// The SHA-256 of the file or drive that was opened, and its runs of zeros.
-    pub fn hash(&self, interrupt: &Interrupt, phase: &mut Phase) -> Result<(String, Zeros)> {
-        let mut zeros = Zeros::default();
-        let mut stream = Stream::new(self.file.as_ref());
+    pub fn hash_file(
+        &self,
+        interrupt: &Interrupt,
+        phase: &mut ProgressPhase,
+    ) -> Result<(String, ZeroRuns)> {
+        let mut zeros = ZeroRuns::default();
+        let mut stream = SourceReader::new(self.file.as_ref());
         let (sha256, _) =
-            copy::hash_and_show(&mut stream, |bytes| zeros.update(bytes), interrupt, phase)?;
+            copy::hash_and_scan(&mut stream, |bytes| zeros.update(bytes), interrupt, phase)?;
         Ok((sha256, zeros))
     }
 
     /// Refuses an image that was taken out of a built one and whose SHA-256 has changed since that
     /// build.
-    pub fn is_as_it_was(&self, sha256: &str) -> Result<()> {
+    pub fn require_recorded_sha256(&self, sha256: &str) -> Result<()> {
         if self
-            .taken_out
+            .recorded_sha256
             .as_ref()
             .is_none_or(|wanted| wanted == sha256)
         {
@@ -95,50 +99,56 @@ impl Original {
         }
 
         let path = &self.path;
-        Err(Class::BadInput.error(format!(
+        Err(ErrorClass::BadInput.error(format!(
             "{} was changed after it was built; `{} inspect --verify {}` names the files, build \
              from the stock ISO",
             path.display(),
-            quote::program(),
+            quote::own_command(),
             quote::path(path)
         )))
     }
 
     /// Refuses a file that has grown or shrunk since it was opened.
-    pub fn same_length(&self) -> Result<()> {
+    pub fn require_unchanged_length(&self) -> Result<()> {
         let before = self.file.size();
         let now = FileSource::open(&self.path)?.size();
         if before == now {
             return Ok(());
         }
         let shown = self.path.display();
-        Err(Class::BadInput.error(format!(
+        Err(ErrorClass::BadInput.error(format!(
             "{shown} had {before} bytes and now has {now}; let whatever writes it finish"
         )))
     }
 }
 
-fn inside(image: &Image) -> Result<(Image, Manifest)> {
+fn extract_stock_image(image: &IsoImage) -> Result<(IsoImage, Manifest)> {
     let read = |path: &str, limit: u64| {
         let entry = image.get(path).with_context(|| format!("finding {path}"))?;
         image.read(entry, limit)
     };
-    let manifest = Manifest::from_bytes(&read(manifest::PATH, manifest::LIMIT)?)?;
-    let sectors = read(manifest::VENDOR_SECTORS, manifest::KEPT_LIMIT)?;
+    let manifest = Manifest::from_bytes(&read(
+        manifest::MANIFEST_PATH,
+        manifest::MAX_MANIFEST_BYTES,
+    )?)?;
+    let sectors = read(
+        manifest::STOCK_SECTORS_PATH,
+        manifest::MAX_RESTORE_DATA_BYTES,
+    )?;
 
-    let vendor = Vendor::new(
-        Shared(image.source()),
+    let vendor = StockView::new(
+        SharedSource(image.source()),
         manifest.source.bytes,
-        &manifest.vendor_sectors,
+        &manifest.stock_sectors,
         &sectors,
     )?;
-    Ok((Image::from_source(Box::new(vendor))?, manifest))
+    Ok((IsoImage::from_source(Box::new(vendor))?, manifest))
 }
 
 /// The packages on `built` that are neither stock packages nor our own.
-fn added(built: &Image, stock: &Image) -> Result<Vec<Found>> {
+fn read_user_debs(built: &IsoImage, stock: &IsoImage) -> Result<Vec<LocalDeb>> {
     let mut debs = Vec::new();
-    for entry in built.children(PACKAGES) {
+    for entry in built.children(PACKAGES_DIR) {
         let path = PathBuf::from(&entry.path);
         // The stock files stay where they are; an added one may have the name of one that it
         // replaced.
@@ -149,17 +159,17 @@ fn added(built: &Image, stock: &Image) -> Result<Vec<Found>> {
             continue;
         }
 
-        let deb = built.read(entry, MAX_PACKAGE)?;
-        let control = read::control(&entry.path, &deb)?;
+        let deb = built.read(entry, MAX_DEB_BYTES)?;
+        let control = read::read_control(&entry.path, &deb)?;
         let name = control.field("Package");
         let is_shipped = ShippedPackage::ALL
             .iter()
             .any(|package| package.name() == name);
-        if name != firstboot_package::NAME && !is_shipped {
-            debs.push(Found {
-                file: entry.name().to_owned(),
+        if name != firstboot_package::PACKAGE_NAME && !is_shipped {
+            debs.push(LocalDeb {
+                file_name: entry.name().to_owned(),
                 path,
-                deb,
+                bytes: deb,
             });
         }
     }

@@ -1,38 +1,38 @@
 //! The plan of a build: which files it adds and moves. Also finds the stock ISO's boot files.
 
-use crate::gateway::archive::Archive;
-use crate::iso9660::{BLOCK, Image, Kind, MAX_TAIL};
+use crate::gateway::archive::GatewayArchive;
+use crate::iso9660::{BLOCK_BYTES, EntryKind, IsoImage, MAX_PADDING_BYTES};
 use anyhow::{Context, Result};
-use cias_host::outcome::Class;
+use cias_host::outcome::ErrorClass;
 use std::io::Read;
 
 /// Appended to the name of a stock file that is moved aside.
-pub const VENDOR_SUFFIX: &str = ".vendor";
+pub const STOCK_SUFFIX: &str = ".vendor";
 /// The directory for our own files.
-pub const FOLDER: &str = "/cias";
+pub const CIAS_DIR: &str = "/cias";
 /// The directory from which the stock installer takes its packages.
-pub const PACKAGES: &str = "/proxmox/packages";
+pub const PACKAGES_DIR: &str = "/proxmox/packages";
 /// xorriso rewrites this many bytes at the start of an image when it adds files.
-pub const HEAD: u64 = 32 * BLOCK;
-pub const MENU: &str = "isolinux.cfg";
-const MAX_MENU: u64 = 1 << 20;
+pub const REWRITTEN_HEAD_BYTES: u64 = 32 * BLOCK_BYTES;
+pub const MENU_FILE: &str = "isolinux.cfg";
+const MAX_MENU_BYTES: u64 = 1 << 20;
 
 /// A file that is added.
 #[derive(Clone, Debug, Default)]
-pub struct Added {
+pub struct AddedFile {
     /// Absolute path on the image.
     pub path: String,
     pub mode: u32,
     pub bytes: Vec<u8>,
     /// Whether the content depends on the site. Its length is the same for every site.
-    pub of_site: bool,
+    pub depends_on_site: bool,
     /// Caches the SHA-256 of the content, because a build makes three manifests.
     pub sha256: std::cell::OnceCell<String>,
     /// A content too large for `bytes`. If this is set, `sha256` must be set, too.
-    pub archive: Option<Archive>,
+    pub archive: Option<GatewayArchive>,
 }
 
-impl Added {
+impl AddedFile {
     pub fn size(&self) -> u64 {
         self.archive
             .as_ref()
@@ -49,25 +49,25 @@ impl Added {
 
 /// A stock file that is renamed. Its blocks stay where they are.
 #[derive(Clone, Debug)]
-pub struct Moved {
+pub struct MovedFile {
     pub from: String,
     pub to: String,
 }
 
 /// Everything that changes on the image.
 #[derive(Clone, Debug, Default)]
-pub struct Plan {
+pub struct BuildPlan {
     /// Files added, in the order in which they are written.
-    pub added: Vec<Added>,
+    pub added: Vec<AddedFile>,
     /// Files moved aside.
-    pub moved: Vec<Moved>,
+    pub moved: Vec<MovedFile>,
     /// What our boot labels give the kernel besides the stock arguments.
     pub kernel_args: Vec<String>,
 }
 
 /// A range of bytes of the source image.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
-pub struct Range {
+pub struct ByteRange {
     pub offset: u64,
     pub bytes: u64,
 }
@@ -79,7 +79,7 @@ pub struct BootFiles {
     pub loader: String,
     pub menu: String,
     /// Directory that relative names in the menu start from.
-    pub folder: String,
+    pub menu_dir: String,
 }
 
 impl BootFiles {
@@ -88,16 +88,16 @@ impl BootFiles {
         if name.starts_with('/') {
             name.to_owned()
         } else {
-            format!("{}/{name}", self.folder)
+            format!("{}/{name}", self.menu_dir)
         }
     }
 }
 
 /// Finds isolinux and its menu: the loader from the boot catalog, the menu where isolinux looks for
 /// it.
-pub fn boot_files(image: &Image) -> Result<BootFiles> {
+pub fn find_boot_files(image: &IsoImage) -> Result<BootFiles> {
     let refuse = |what: String| {
-        Class::BadInput.error(format!(
+        ErrorClass::BadInput.error(format!(
             "{what}; wanted an ISO that boots by isolinux, use the Proxmox VE 3.2 ISO"
         ))
     };
@@ -116,11 +116,11 @@ pub fn boot_files(image: &Image) -> Result<BootFiles> {
 
     let menu = [parent_of(&loader.path), "/boot/isolinux", "/isolinux", ""]
         .into_iter()
-        .find_map(|directory| image.get(&format!("{directory}/{MENU}")))
-        .ok_or_else(|| refuse(format!("found no {MENU} beside {}", loader.path)))?;
+        .find_map(|directory| image.get(&format!("{directory}/{MENU_FILE}")))
+        .ok_or_else(|| refuse(format!("found no {MENU_FILE} beside {}", loader.path)))?;
     Ok(BootFiles {
         loader: loader.path.clone(),
-        folder: parent_of(&menu.path).to_owned(),
+        menu_dir: parent_of(&menu.path).to_owned(),
         menu: menu.path.clone(),
     })
 }
@@ -131,28 +131,28 @@ fn parent_of(path: &str) -> &str {
 
 /// The text of the boot menu at `path`. Invalid UTF-8 is refused, because rewriting would change
 /// it.
-pub fn menu_text(image: &Image, path: &str) -> Result<String> {
+pub fn read_menu(image: &IsoImage, path: &str) -> Result<String> {
     let entry = image.get(path).context("finding the boot menu")?;
-    String::from_utf8(image.read(entry, MAX_MENU)?).map_err(|_| {
-        Class::BadInput.error(format!(
+    String::from_utf8(image.read(entry, MAX_MENU_BYTES)?).map_err(|_| {
+        ErrorClass::BadInput.error(format!(
             "{path} is no UTF-8 text; use the unchanged stock ISO"
         ))
     })
 }
 
-impl Plan {
+impl BuildPlan {
     pub fn add(&mut self, path: &str, mode: u32, bytes: Vec<u8>) {
-        self.added.push(Added {
+        self.added.push(AddedFile {
             path: path.to_owned(),
             mode,
             bytes,
-            of_site: false,
-            ..Added::default()
+            depends_on_site: false,
+            ..AddedFile::default()
         });
     }
 
     /// Replaces placeholders with `files` of the same paths.
-    pub fn fill(&mut self, files: impl IntoIterator<Item = Added>) {
+    pub fn fill_placeholders(&mut self, files: impl IntoIterator<Item = AddedFile>) {
         for file in files {
             self.remove(&file.path);
             self.added.push(file);
@@ -164,22 +164,28 @@ impl Plan {
     }
 
     /// Moves the stock file at `path` aside and puts ours there.
-    pub fn replace(&mut self, image: &Image, path: &str, mode: u32, bytes: Vec<u8>) -> Result<()> {
-        self.put_aside(image, path)?;
+    pub fn replace(
+        &mut self,
+        image: &IsoImage,
+        path: &str,
+        mode: u32,
+        bytes: Vec<u8>,
+    ) -> Result<()> {
+        self.move_aside(image, path)?;
         self.add(path, mode, bytes);
         Ok(())
     }
 
     /// Moves the stock file at `path` aside. If it is a link, the link is moved, not its target.
-    pub fn put_aside(&mut self, image: &Image, path: &str) -> Result<()> {
-        let to = format!("{path}{VENDOR_SUFFIX}");
+    pub fn move_aside(&mut self, image: &IsoImage, path: &str) -> Result<()> {
+        let to = format!("{path}{STOCK_SUFFIX}");
         if image.get(path).is_none() || image.get(&to).is_some() {
-            return Err(Class::BadInput.error(format!(
+            return Err(ErrorClass::BadInput.error(format!(
                 "wanted {path} and no {to} on the image, found otherwise; use the unchanged \
                  stock ISO"
             )));
         }
-        self.moved.push(Moved {
+        self.moved.push(MovedFile {
             from: path.to_owned(),
             to,
         });
@@ -187,7 +193,7 @@ impl Plan {
     }
 
     /// The directories that the added files need and the image lacks, parents first.
-    pub fn new_folders(&self, image: &Image) -> Vec<String> {
+    pub fn new_directories(&self, image: &IsoImage) -> Vec<String> {
         let mut directories: Vec<String> = Vec::new();
         for added in &self.added {
             for (at, _) in added.path.match_indices('/').skip(1) {
@@ -203,32 +209,35 @@ impl Plan {
     }
 
     /// The total size of the added files.
-    pub fn bytes(&self) -> u64 {
-        self.added.iter().map(Added::size).sum()
+    pub fn added_bytes(&self) -> u64 {
+        self.added.iter().map(AddedFile::size).sum()
     }
 }
 
 /// The ranges of the source image that a build overwrites: its head, and whatever is after the end
 /// of the volume (padding, a backup GPT). File data in either would be lost, so it is refused.
-pub fn overwritten(image: &Image) -> Result<Vec<Range>> {
-    let end = u64::from(image.volume().blocks) * BLOCK;
-    let tail = Range {
+pub fn overwritten_ranges(image: &IsoImage) -> Result<Vec<ByteRange>> {
+    let end = u64::from(image.volume().blocks) * BLOCK_BYTES;
+    let tail = ByteRange {
         offset: end,
         bytes: image.size().saturating_sub(end),
     };
-    if tail.bytes > MAX_TAIL {
-        return Err(Class::BadInput.error(format!(
-            "{} bytes follow the end of the volume, wanted at most {MAX_TAIL}; use the unchanged \
+    if tail.bytes > MAX_PADDING_BYTES {
+        return Err(ErrorClass::BadInput.error(format!(
+            "{} bytes follow the end of the volume, wanted at most {MAX_PADDING_BYTES}; use the unchanged \
              stock ISO",
             tail.bytes
         )));
     }
 
-    for entry in image.entries().filter(|entry| entry.kind == Kind::File) {
+    for entry in image
+        .entries()
+        .filter(|entry| entry.kind == EntryKind::File)
+    {
         for extent in &entry.extents {
-            let start = u64::from(extent.block) * BLOCK;
-            if start < HEAD || start + extent.bytes > end {
-                return Err(Class::BadInput.error(format!(
+            let start = u64::from(extent.block) * BLOCK_BYTES;
+            if start < REWRITTEN_HEAD_BYTES || start + extent.bytes > end {
+                return Err(ErrorClass::BadInput.error(format!(
                     "{} lies at byte {start}, where the image has to be rewritten; use the \
                      unchanged stock ISO",
                     entry.path
@@ -237,9 +246,9 @@ pub fn overwritten(image: &Image) -> Result<Vec<Range>> {
         }
     }
 
-    let head = Range {
+    let head = ByteRange {
         offset: 0,
-        bytes: HEAD,
+        bytes: REWRITTEN_HEAD_BYTES,
     };
     Ok(if tail.bytes == 0 {
         vec![head]

@@ -8,20 +8,20 @@ use std::time::Instant;
 /// Starts the display of each phase of a command.
 #[derive(Clone, Copy, Debug)]
 pub struct Progress {
-    terminal: bool,
+    shows_bars: bool,
 }
 
 impl Progress {
     /// Shows bars if stderr is a terminal, except with `--quiet`.
     pub fn new() -> Self {
         Self {
-            terminal: std::io::stderr().is_terminal() && logging::is_shown(log::Level::Info),
+            shows_bars: std::io::stderr().is_terminal() && logging::is_shown(log::Level::Info),
         }
     }
 
     /// Starts a phase of `bytes` bytes.
-    pub fn phase(self, name: &'static str, bytes: u64) -> Phase {
-        let bar = if self.terminal {
+    pub fn start_phase(self, name: &'static str, bytes: u64) -> ProgressPhase {
+        let bar = if self.shows_bars {
             ProgressBar::with_draw_target(Some(bytes), ProgressDrawTarget::stderr())
         } else {
             ProgressBar::hidden()
@@ -33,12 +33,12 @@ impl Progress {
         }
 
         bar.set_message(name);
-        Phase {
+        ProgressPhase {
             name,
             bar,
             started: Instant::now(),
             bytes: 0,
-            plain: !self.terminal,
+            prints_summary: !self.shows_bars,
         }
     }
 }
@@ -50,16 +50,16 @@ impl Default for Progress {
 }
 
 #[derive(Debug)]
-pub struct Phase {
+pub struct ProgressPhase {
     name: &'static str,
     bar: ProgressBar,
     started: Instant,
     bytes: u64,
     /// Whether to print a line at the end.
-    plain: bool,
+    prints_summary: bool,
 }
 
-impl Phase {
+impl ProgressPhase {
     /// A phase that shows nothing, for work that runs during another one.
     pub fn silent() -> Self {
         Self {
@@ -67,7 +67,7 @@ impl Phase {
             bar: ProgressBar::hidden(),
             started: Instant::now(),
             bytes: 0,
-            plain: false,
+            prints_summary: false,
         }
     }
 
@@ -77,9 +77,9 @@ impl Phase {
         self.bar.set_position(self.bytes);
     }
 
-    pub fn done(self) {
+    pub fn finish(self) {
         self.bar.finish_and_clear();
-        if self.plain {
+        if self.prints_summary {
             let seconds = self.started.elapsed().as_secs_f32();
             log::info!(
                 "{}: {:.1} MiB in {seconds:.1} s",

@@ -1,14 +1,14 @@
 //! `cias-builder reset`: restores the stock ISO from which an ISO was built.
 
 use crate::copy;
-use crate::original::Original;
+use crate::original::StockIso;
 use crate::progress::Progress;
-use crate::vendor::Stream;
-use crate::workplace::{self, Workplace};
+use crate::vendor::SourceReader;
+use crate::workplace::{self, WorkDir};
 use crate::{output, stream};
 use anyhow::{Context, Result};
 use cias_host::interrupt::Interrupt;
-use cias_host::outcome::Class;
+use cias_host::outcome::ErrorClass;
 use clap::Args;
 use serde::Serialize;
 use std::path::{Path, PathBuf};
@@ -31,7 +31,7 @@ pub struct ResetArgs {
 }
 
 #[derive(Debug, Serialize)]
-struct Report {
+struct ResetReport {
     out: String,
     bytes: u64,
     /// Equals the SHA-256 that the build recorded.
@@ -39,51 +39,51 @@ struct Report {
 }
 
 /// Writes the stock ISO. An existing file stays until the new one is complete and verified.
-pub fn reset(args: &ResetArgs) -> Result<()> {
+pub fn run(args: &ResetArgs) -> Result<()> {
     let out = args.out.as_deref().unwrap_or(&args.iso);
-    let to_stdout = stream::is_meant(out);
+    let to_stdout = stream::is_stdout(out);
     let progress = Progress::new();
     let interrupt = Interrupt::install()?;
     // Without --out, the built ISO itself is replaced.
     let replaces = args.force || args.out.is_none();
-    let stock_iso = interrupt.at_once(|| {
+    let stock_iso = interrupt.exit_on_signal_during(|| {
         if to_stdout {
-            stream::check(args.json)?;
+            stream::require_usable_stdout(args.json)?;
         } else {
             let protected_input = args.out.is_some().then_some(&args.iso);
-            workplace::check(out, replaces, protected_input.into_iter())?;
+            workplace::require_replaceable(out, replaces, protected_input.into_iter())?;
         }
-        open(&args.iso)
+        open_built_iso(&args.iso)
     })?;
 
-    let sha256 = workplace::within(out, &interrupt, |workdir| {
-        let sha256 = write(&stock_iso, workdir, progress, &interrupt)?;
-        workdir.finish(out, replaces, progress, &interrupt)?;
+    let sha256 = workplace::with_workdir(out, &interrupt, |workdir| {
+        let sha256 = copy_stock_iso(&stock_iso, workdir, progress, &interrupt)?;
+        workdir.publish(out, replaces, progress, &interrupt)?;
         Ok(sha256)
     })?;
 
-    let report = Report {
+    let report = ResetReport {
         out: out.display().to_string(),
         bytes: stock_iso.image.size(),
         sha256,
     };
     if args.json {
-        return output::json(&report);
+        return output::print_json(&report);
     }
 
-    let Report { out, bytes, sha256 } = report;
+    let ResetReport { out, bytes, sha256 } = report;
     let line = format!("{out}: {bytes} bytes, the stock ISO with the SHA-256 {sha256}");
     if to_stdout {
         eprintln!("{line}");
         return Ok(());
     }
-    output::text(&(line + "\n"))
+    output::print_text(&(line + "\n"))
 }
 
-fn open(path: &Path) -> Result<Original> {
-    let stock_iso = Original::open(path)?;
-    if stock_iso.taken_out.is_none() {
-        return Err(Class::BadInput.error(format!(
+fn open_built_iso(path: &Path) -> Result<StockIso> {
+    let stock_iso = StockIso::open(path)?;
+    if stock_iso.recorded_sha256.is_none() {
+        return Err(ErrorClass::BadInput.error(format!(
             "{} was not made by `cias-builder build`, so there is nothing to reset; nothing was \
              written",
             path.display()
@@ -93,18 +93,24 @@ fn open(path: &Path) -> Result<Original> {
 }
 
 /// Copies the stock ISO into the work directory, and checks it against the recorded SHA-256.
-fn write(
-    stock_iso: &Original,
-    workdir: &Workplace,
+fn copy_stock_iso(
+    stock_iso: &StockIso,
+    workdir: &WorkDir,
     progress: Progress,
     interrupt: &Interrupt,
 ) -> Result<String> {
     let source = stock_iso.image.source();
-    let mut phase = progress.phase("copy", stock_iso.image.size());
-    let mut stream = Stream::new(source.as_ref());
-    let sha256 = copy::copy_and_hash(&mut stream, &workdir.file, |_| (), interrupt, &mut phase)
-        .context("writing the stock ISO")?;
-    phase.done();
-    stock_iso.is_as_it_was(&sha256)?;
+    let mut phase = progress.start_phase("copy", stock_iso.image.size());
+    let mut stream = SourceReader::new(source.as_ref());
+    let sha256 = copy::copy_and_hash(
+        &mut stream,
+        &workdir.image_file,
+        |_| (),
+        interrupt,
+        &mut phase,
+    )
+    .context("writing the stock ISO")?;
+    phase.finish();
+    stock_iso.require_recorded_sha256(&sha256)?;
     Ok(sha256)
 }

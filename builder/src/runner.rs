@@ -1,14 +1,14 @@
 //! Runs the external programs that the builder needs.
 
 use cias_host::interrupt::Interrupt;
-use cias_host::runner::Host;
+use cias_host::runner::HostRunner;
 
 /// A runner whose commands go on after Ctrl-C.
-pub fn uninterruptible() -> Host<'static> {
-    Host::unrestricted()
+pub fn uninterruptible() -> HostRunner<'static> {
+    HostRunner::unrestricted()
 }
 
 /// A runner whose commands Ctrl-C ends.
-pub fn interruptible(interrupt: &Interrupt) -> Host<'static> {
-    uninterruptible().stopped_by(interrupt.stop())
+pub fn interruptible(interrupt: &Interrupt) -> HostRunner<'static> {
+    uninterruptible().stopped_by(interrupt.cancel_token())
 }

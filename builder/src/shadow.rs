@@ -4,26 +4,26 @@
 //! xorriso reads descriptors and directories, appends after the end of the volume, and rewrites the
 //! first 64 KiB. So only those parts have to be transferred to the copy afterwards.
 
-use crate::iso9660::{BLOCK, Entry, Image, Kind};
-use crate::plan::{Added, HEAD};
+use crate::iso9660::{BLOCK_BYTES, EntryKind, IsoEntry, IsoImage};
+use crate::plan::{AddedFile, REWRITTEN_HEAD_BYTES};
 use crate::sums;
 use anyhow::{Context, Result, bail, ensure};
 use std::fs::{File, OpenOptions};
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
-const STEP: u64 = 1 << 20;
+const CHUNK_BYTES: u64 = 1 << 20;
 
 /// A sparse file with everything of an image but the content of its files.
-pub struct Shadow {
+pub struct SkeletonIso {
     file: File,
     pub path: PathBuf,
     /// Where the volume ends.
-    end: u64,
+    volume_end: u64,
 }
 
-impl Shadow {
-    pub fn new(image: &Image, path: &Path) -> Result<Self> {
+impl SkeletonIso {
+    pub fn create(image: &IsoImage, path: &Path) -> Result<Self> {
         let making = || format!("making {}", path.display());
         let file = OpenOptions::new()
             .read(true)
@@ -34,33 +34,36 @@ impl Shadow {
         let file = file.with_context(making)?;
         file.set_len(image.size()).with_context(making)?;
 
-        let end = u64::from(image.volume().blocks) * BLOCK;
+        let end = u64::from(image.volume().blocks) * BLOCK_BYTES;
         let skeleton = Self {
             file,
             path: path.to_owned(),
-            end,
+            volume_end: end,
         };
 
         let mut at = 0;
-        for stretch in sums::stretches(image)? {
-            skeleton.put(image, at, stretch.start as u64)?;
+        for stretch in sums::data_ranges(image)? {
+            skeleton.copy_range(image, at, stretch.start as u64)?;
             // The rest of a file's last block is padding.
-            at = (stretch.end as u64).next_multiple_of(BLOCK);
+            at = (stretch.end as u64).next_multiple_of(BLOCK_BYTES);
         }
-        skeleton.put(image, at, image.size())?;
+        skeleton.copy_range(image, at, image.size())?;
 
-        for (start, bytes) in image.entries().filter_map(|entry| read_part(image, entry)) {
-            skeleton.put(image, start, start + bytes)?;
+        for (start, bytes) in image
+            .entries()
+            .filter_map(|entry| part_read_by_xorriso(image, entry))
+        {
+            skeleton.copy_range(image, start, start + bytes)?;
         }
         Ok(skeleton)
     }
 
     /// Copies the bytes from `start` to `end`.
-    fn put(&self, image: &Image, start: u64, end: u64) -> Result<()> {
+    fn copy_range(&self, image: &IsoImage, start: u64, end: u64) -> Result<()> {
         let mut at = start;
         while at < end {
-            let length = STEP.min(end - at);
-            let bytes = image.raw(at, length, STEP)?;
+            let length = CHUNK_BYTES.min(end - at);
+            let bytes = image.read_raw(at, length, CHUNK_BYTES)?;
             self.file
                 .write_all_at(&bytes, at)
                 .with_context(|| format!("writing {}", self.path.display()))?;
@@ -70,14 +73,14 @@ impl Shadow {
     }
 
     /// Transfers what xorriso has written to `copy`, which holds the whole stock image.
-    pub fn carry_over(&self, copy: &File) -> Result<()> {
+    pub fn transfer_changes_to(&self, copy: &File) -> Result<()> {
         let carrying = || format!("adding the new files from {}", self.path.display());
         let size = self.file.metadata().with_context(carrying)?.len();
-        let mut buffer = vec![0; usize::try_from(STEP)?];
-        for (start, end) in [(0, HEAD), (self.end, size)] {
+        let mut buffer = vec![0; usize::try_from(CHUNK_BYTES)?];
+        for (start, end) in [(0, REWRITTEN_HEAD_BYTES), (self.volume_end, size)] {
             let mut at = start;
             while at < end {
-                let length = usize::try_from(STEP.min(end - at))?;
+                let length = usize::try_from(CHUNK_BYTES.min(end - at))?;
                 let part = &mut buffer[..length];
                 self.file.read_exact_at(part, at).with_context(carrying)?;
                 copy.write_all_at(part, at).with_context(carrying)?;
@@ -90,8 +93,8 @@ impl Shadow {
 
 /// Offset and length of what xorriso reads of a file: all of the boot loader and its catalog, and
 /// the header of a compressed file.
-fn read_part(image: &Image, entry: &Entry) -> Option<(u64, u64)> {
-    if entry.kind != Kind::File {
+fn part_read_by_xorriso(image: &IsoImage, entry: &IsoEntry) -> Option<(u64, u64)> {
+    if entry.kind != EntryKind::File {
         return None;
     }
     let extent = entry.extents.first()?;
@@ -106,14 +109,14 @@ fn read_part(image: &Image, entry: &Entry) -> Option<(u64, u64)> {
     });
     let bytes = match (is_boot_file, entry.zisofs) {
         (true, _) => extent.bytes,
-        (false, Some(_)) => extent.bytes.min(BLOCK),
+        (false, Some(_)) => extent.bytes.min(BLOCK_BYTES),
         (false, None) => return None,
     };
-    Some((u64::from(extent.block) * BLOCK, bytes))
+    Some((u64::from(extent.block) * BLOCK_BYTES, bytes))
 }
 
 /// Overwrites the content of a file on the `built` image with content of the same length.
-pub fn replace(built: &Image, file: &File, added: &Added) -> Result<()> {
+pub fn overwrite_file(built: &IsoImage, file: &File, added: &AddedFile) -> Result<()> {
     let path = &added.path;
     let entry = built.get(path).with_context(|| format!("finding {path}"))?;
     let [extent] = entry.extents[..] else {
@@ -123,6 +126,6 @@ pub fn replace(built: &Image, file: &File, added: &Added) -> Result<()> {
         extent.bytes == added.bytes.len() as u64,
         "{path} has another length than was planned"
     );
-    file.write_all_at(&added.bytes, u64::from(extent.block) * BLOCK)
+    file.write_all_at(&added.bytes, u64::from(extent.block) * BLOCK_BYTES)
         .with_context(|| format!("writing {path}"))
 }

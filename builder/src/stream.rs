@@ -5,7 +5,7 @@
 use crate::progress::Progress;
 use anyhow::{Context, Result, anyhow};
 use cias_host::interrupt::Interrupt;
-use cias_host::outcome::Class;
+use cias_host::outcome::ErrorClass;
 use std::fs::File;
 use std::io::{ErrorKind, IsTerminal, Write};
 use std::os::fd::AsFd;
@@ -14,17 +14,17 @@ use std::path::{Path, PathBuf};
 use std::sync::mpsc;
 use std::thread;
 
-const STEP: usize = 1 << 20;
+const CHUNK_BYTES: usize = 1 << 20;
 
 /// Whether `out` stands for standard output. A file of this name is `./-`.
-pub fn is_meant(out: &Path) -> bool {
+pub fn is_stdout(out: &Path) -> bool {
     out == Path::new("-")
 }
 
 /// Refuses to send an image to a terminal, or to where the JSON result goes, too.
-pub fn check(json: bool) -> Result<()> {
+pub fn require_usable_stdout(json: bool) -> Result<()> {
     let refuse = |what: &str| {
-        Err(Class::Usage.error(format!("--out - sends the ISO to standard output, {what}")))
+        Err(ErrorClass::Usage.error(format!("--out - sends the ISO to standard output, {what}")))
     };
     if json {
         return refuse("where the result of --json would go, too; leave one of them out");
@@ -38,7 +38,7 @@ pub fn check(json: bool) -> Result<()> {
 }
 
 /// The directory in which the image is finished. Not /tmp, which is in memory on many hosts.
-pub fn folder() -> PathBuf {
+pub fn temp_dir() -> PathBuf {
     std::env::var_os("TMPDIR")
         .filter(|directory| !directory.is_empty())
         .map_or_else(|| "/var/tmp".into(), PathBuf::from)
@@ -59,15 +59,15 @@ pub fn send(image: &File, progress: Progress, interrupt: &Interrupt) -> Result<(
     let (result_sender, first_result) = mpsc::channel();
     let interrupt_sender = result_sender.clone();
     let interruption = interrupt.clone();
-    interrupt.stop().when_asked(move || {
+    interrupt.cancel_token().on_cancel(move || {
         let _ = interrupt_sender.send(interruption.check());
     });
 
     // This thread is never joined. After an interruption it ends with the program.
     thread::spawn(move || {
-        let mut phase = progress.phase("send", size);
-        let sent = copy(&image, size, &mut File::from(out), |count| phase.add(count));
-        phase.done();
+        let mut phase = progress.start_phase("send", size);
+        let sent = copy_to_stdout(&image, size, &mut File::from(out), |count| phase.add(count));
+        phase.finish();
         let _ = result_sender.send(sent);
     });
 
@@ -77,16 +77,18 @@ pub fn send(image: &File, progress: Progress, interrupt: &Interrupt) -> Result<(
         .context(sending)
 }
 
-fn copy(
+fn copy_to_stdout(
     image: &File,
     size: u64,
     out: &mut impl Write,
     mut on_progress: impl FnMut(u64),
 ) -> Result<()> {
-    let mut buffer = vec![0; STEP];
+    let mut buffer = vec![0; CHUNK_BYTES];
     let mut at = 0;
     while at < size {
-        let step = usize::try_from(size - at).unwrap_or(STEP).min(STEP);
+        let step = usize::try_from(size - at)
+            .unwrap_or(CHUNK_BYTES)
+            .min(CHUNK_BYTES);
         image.read_exact_at(&mut buffer[..step], at)?;
         out.write_all(&buffer[..step])
             .map_err(|error| match error.kind() {

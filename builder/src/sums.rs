@@ -4,24 +4,25 @@
 //! The SHA-256 of the whole image shows whether any stock file has changed. The CRCs only show
 //! which one, and cost little in comparison.
 
-use crate::iso9660::{BLOCK, Entry, Image, Kind};
-use crate::manifest::VendorFile;
+use crate::iso9660::{BLOCK_BYTES, EntryKind, IsoEntry, IsoImage};
+use crate::manifest::StockFileRecord;
 use anyhow::{Context, Result};
 use std::io::Read;
 use std::ops::Range;
 
 /// The CRC table: four bytes for each range, little endian, in the order of the ranges on the
 /// image.
-pub const PATH: &str = "/cias/vendor-sums.bin";
+pub const CRC_TABLE_PATH: &str = "/cias/vendor-sums.bin";
 
 /// The files that the installer reads: all that it installs, and the scripts that run it.
-const INSTALLED: [&str; 3] = ["/proxmox/", "/sbin/unconfigured.sh", "/usr/bin/proxinstall"];
+const INSTALLER_PATH_PREFIXES: [&str; 3] =
+    ["/proxmox/", "/sbin/unconfigured.sh", "/usr/bin/proxinstall"];
 
 /// The byte ranges of an image that belong to files, in ascending order and without overlaps.
-pub fn stretches(image: &Image) -> Result<Vec<Range<usize>>> {
+pub fn data_ranges(image: &IsoImage) -> Result<Vec<Range<usize>>> {
     let mut all: Vec<Range<usize>> = Vec::new();
     for entry in image.entries() {
-        all.extend(places(entry).context("measuring the image")?);
+        all.extend(file_ranges(entry).context("measuring the image")?);
     }
     all.sort_by_key(|range| (range.start, range.end));
 
@@ -35,14 +36,14 @@ pub fn stretches(image: &Image) -> Result<Vec<Range<usize>>> {
     Ok(merged)
 }
 
-fn places(entry: &Entry) -> Result<Vec<Range<usize>>, std::num::TryFromIntError> {
+fn file_ranges(entry: &IsoEntry) -> Result<Vec<Range<usize>>, std::num::TryFromIntError> {
     let extents = entry
         .extents
         .iter()
-        .filter(|extent| entry.kind == Kind::File && extent.bytes > 0);
+        .filter(|extent| entry.kind == EntryKind::File && extent.bytes > 0);
     extents
         .map(|extent| {
-            let start = u64::from(extent.block) * BLOCK;
+            let start = u64::from(extent.block) * BLOCK_BYTES;
             Ok(usize::try_from(start)?..usize::try_from(start + extent.bytes)?)
         })
         .collect()
@@ -60,17 +61,23 @@ pub fn crc32(mut content: impl Read) -> std::io::Result<u32> {
 }
 
 /// The stock files that the installer reads, with placeholders for their CRCs.
-pub fn blank_installed(image: &Image) -> Result<Vec<VendorFile>> {
-    installed(image, |_| Ok(0))
+pub fn placeholder_installer_files(image: &IsoImage) -> Result<Vec<StockFileRecord>> {
+    installer_files(image, |_| Ok(0))
 }
 
-fn installed(image: &Image, crc: impl Fn(&Entry) -> Result<u32>) -> Result<Vec<VendorFile>> {
-    let is_read = |entry: &&Entry| {
-        entry.kind == Kind::File && INSTALLED.iter().any(|start| entry.path.starts_with(start))
+fn installer_files(
+    image: &IsoImage,
+    crc: impl Fn(&IsoEntry) -> Result<u32>,
+) -> Result<Vec<StockFileRecord>> {
+    let is_read = |entry: &&IsoEntry| {
+        entry.kind == EntryKind::File
+            && INSTALLER_PATH_PREFIXES
+                .iter()
+                .any(|start| entry.path.starts_with(start))
     };
-    let record = |entry: &Entry| {
+    let record = |entry: &IsoEntry| {
         let crc32 = format!("{:08x}", crc(entry)?);
-        Ok(VendorFile {
+        Ok(StockFileRecord {
             path: entry.path.clone(),
             bytes: entry.size(),
             crc32,
@@ -80,90 +87,90 @@ fn installed(image: &Image, crc: impl Fn(&Entry) -> Result<u32>) -> Result<Vec<V
 }
 
 /// A placeholder for the CRC table, of the final length.
-pub fn blank(image: &Image) -> Result<Vec<u8>> {
-    Ok(vec![0; stretches(image)?.len() * size_of::<u32>()])
+pub fn placeholder_table(image: &IsoImage) -> Result<Vec<u8>> {
+    Ok(vec![0; data_ranges(image)?.len() * size_of::<u32>()])
 }
 
 /// Computes the CRCs of an image's data ranges while it is fed the image from the first byte on.
 #[derive(Debug)]
-pub struct Sums {
-    stretches: Vec<Range<usize>>,
-    at: usize,
+pub struct CrcTable {
+    ranges: Vec<Range<usize>>,
+    position: usize,
     current: crc32fast::Hasher,
-    done: Vec<u32>,
+    crcs: Vec<u32>,
 }
 
-impl Sums {
+impl CrcTable {
     pub fn new(stretches: Vec<Range<usize>>) -> Self {
         Self {
-            stretches,
-            at: 0,
+            ranges: stretches,
+            position: 0,
             current: crc32fast::Hasher::new(),
-            done: Vec::new(),
+            crcs: Vec::new(),
         }
     }
 
     /// Takes the next bytes of the image.
     pub fn update(&mut self, bytes: &[u8]) {
-        let end = self.at + bytes.len();
+        let end = self.position + bytes.len();
         while let Some(range) = self
-            .stretches
-            .get(self.done.len())
+            .ranges
+            .get(self.crcs.len())
             .filter(|range| range.start < end)
         {
-            let from = range.start.saturating_sub(self.at);
+            let from = range.start.saturating_sub(self.position);
             self.current
-                .update(&bytes[from..range.end.min(end) - self.at]);
+                .update(&bytes[from..range.end.min(end) - self.position]);
             if range.end > end {
                 break;
             }
-            self.done.push(std::mem::take(&mut self.current).finalize());
+            self.crcs.push(std::mem::take(&mut self.current).finalize());
         }
-        self.at = end;
+        self.position = end;
     }
 
     /// The stock files that the installer reads, with their CRCs. Call this after the last byte. A
     /// file is read again only if it is compressed or stored in several pieces.
-    pub fn installed(&self, image: &Image) -> Result<Vec<VendorFile>> {
-        installed(image, |entry| match self.of(entry) {
+    pub fn installer_files(&self, image: &IsoImage) -> Result<Vec<StockFileRecord>> {
+        installer_files(image, |entry| match self.crc_of(entry) {
             Some(crc) => Ok(crc),
             None => crc32(image.reader(entry)?).with_context(|| format!("reading {}", entry.path)),
         })
     }
 
     /// The CRC of a file that is stored uncompressed and in one piece.
-    fn of(&self, entry: &Entry) -> Option<u32> {
+    fn crc_of(&self, entry: &IsoEntry) -> Option<u32> {
         if entry.zisofs.is_some() {
             return None;
         }
-        let ranges = places(entry).ok()?;
+        let ranges = file_ranges(entry).ok()?;
         let [range] = ranges.as_slice() else {
             return None;
         };
 
         let index = self
-            .stretches
+            .ranges
             .binary_search_by_key(&range.start, |known| known.start)
             .ok()?;
-        if self.stretches[index] != *range {
+        if self.ranges[index] != *range {
             return None;
         }
-        self.done.get(index).copied()
+        self.crcs.get(index).copied()
     }
 
-    /// The content of [`PATH`], after the last byte.
+    /// The content of [`CRC_TABLE_PATH`], after the last byte.
     pub fn to_bytes(&self) -> Vec<u8> {
-        self.done.iter().flat_map(|crc| crc.to_le_bytes()).collect()
+        self.crcs.iter().flat_map(|crc| crc.to_le_bytes()).collect()
     }
 
     /// The paths of the files in those ranges whose CRCs differ from the table `wanted`.
-    pub fn changed<'a>(&self, image: &'a Image, wanted: &[u8]) -> Vec<&'a str> {
+    pub fn changed_files<'a>(&self, image: &'a IsoImage, wanted: &[u8]) -> Vec<&'a str> {
         let found = self.to_bytes();
         let found = found.chunks(4);
         let wanted = wanted.chunks(4);
         let changed_ranges: Vec<&Range<usize>> = found
             .zip(wanted)
-            .zip(&self.stretches)
+            .zip(&self.ranges)
             .filter_map(|((found, wanted), range)| (found != wanted).then_some(range))
             .collect();
 
@@ -172,8 +179,8 @@ impl Sums {
                 .iter()
                 .any(|range| file_range.start < range.end && range.start < file_range.end)
         };
-        let is_changed = |entry: &&Entry| {
-            places(entry).is_ok_and(|places| places.iter().any(is_in_changed_range))
+        let is_changed = |entry: &&IsoEntry| {
+            file_ranges(entry).is_ok_and(|places| places.iter().any(is_in_changed_range))
         };
         image
             .entries()
@@ -188,7 +195,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn however_the_bytes_come_the_sums_are_those_of_the_stretches() {
+    fn the_crcs_do_not_depend_on_the_chunk_size() {
         let bytes: Vec<u8> = (0..=255).collect();
         let stretches = vec![3..10, 10..11, 40..200, 250..256];
         let wanted: Vec<u8> = stretches
@@ -196,7 +203,7 @@ mod tests {
             .flat_map(|stretch| crc32fast::hash(&bytes[stretch.clone()]).to_le_bytes())
             .collect();
         for step in [1, 7, 64, 256] {
-            let mut sums = Sums::new(stretches.clone());
+            let mut sums = CrcTable::new(stretches.clone());
             bytes.chunks(step).for_each(|chunk| sums.update(chunk));
             assert_eq!(sums.to_bytes(), wanted, "in steps of {step}");
         }

@@ -5,20 +5,20 @@ use std::fmt::Write as _;
 use std::path::Path;
 
 use anyhow::Result;
-use cias_host::outcome::Class;
+use cias_host::outcome::ErrorClass;
 
-use crate::closure::{self, Unpacked};
-use crate::deb::control::Paragraph;
-use crate::deb::read::control_of;
-use crate::iso9660::Image;
-use crate::plan::PACKAGES;
+use crate::closure::{self, UnpackedDeb};
+use crate::deb::control::ControlParagraph;
+use crate::deb::read::read_control_from_start;
+use crate::iso9660::IsoImage;
+use crate::plan::PACKAGES_DIR;
 
 /// The base system that the stock installer unpacks.
-pub const BASE: &str = "/proxmox/pve-base.tar";
+pub const BASE_SYSTEM_TAR: &str = "/proxmox/pve-base.tar";
 
 /// The fields that apt needs of an installed package. apt tells two builds of one version apart by
 /// size and relations.
-const FIELDS: [&str; 11] = [
+const STATUS_FIELDS: [&str; 11] = [
     "Version",
     "Architecture",
     "Multi-Arch",
@@ -34,33 +34,33 @@ const FIELDS: [&str; 11] = [
 
 /// The packages that the stock ISO installs.
 #[derive(Debug)]
-pub struct System {
+pub struct StockPackages {
     /// The base system's packages.
-    pub base: Vec<Paragraph>,
+    pub base: Vec<ControlParagraph>,
     /// The packages on the image, which are unpacked over the base system.
-    pub image: Vec<Unpacked>,
+    pub image: Vec<UnpackedDeb>,
 }
 
-impl System {
-    pub fn read(image: &Image) -> Result<Self> {
-        let base = image
-            .get(BASE)
-            .ok_or_else(|| Class::BadInput.error(format!("the image has no {BASE}")))?;
+impl StockPackages {
+    pub fn read(image: &IsoImage) -> Result<Self> {
+        let base = image.get(BASE_SYSTEM_TAR).ok_or_else(|| {
+            ErrorClass::BadInput.error(format!("the image has no {BASE_SYSTEM_TAR}"))
+        })?;
         let base = match base.zisofs {
-            None => closure::base_status_in(image.stored(base))?,
+            None => closure::base_status_seeking(image.stored_bytes(base))?,
             Some(_) => closure::base_status(image.reader(base)?)?,
         };
 
         let image = image
-            .children(PACKAGES)
+            .children(PACKAGES_DIR)
             .filter(|entry| {
                 Path::new(&entry.path)
                     .extension()
                     .is_some_and(|extension| extension == "deb")
             })
             .map(|entry| {
-                let control = control_of(&entry.path, image.reader(entry)?)?;
-                Ok(Unpacked {
+                let control = read_control_from_start(&entry.path, image.reader(entry)?)?;
+                Ok(UnpackedDeb {
                     file: entry.name().to_owned(),
                     control,
                 })
@@ -71,7 +71,7 @@ impl System {
 
     /// The packages by name after the installation: those on the image replace those of the base
     /// system.
-    pub fn installed(&self) -> BTreeMap<&str, &Paragraph> {
+    pub fn installed(&self) -> BTreeMap<&str, &ControlParagraph> {
         let all = self
             .base
             .iter()
@@ -81,12 +81,12 @@ impl System {
     }
 
     /// dpkg's status file with these packages.
-    pub fn status(&self) -> String {
+    pub fn dpkg_status(&self) -> String {
         let mut text = String::new();
         for (name, package) in self.installed() {
             // Writing into a String cannot fail.
             let _ = write!(text, "Package: {name}\nStatus: install ok installed\n");
-            for field in FIELDS {
+            for field in STATUS_FIELDS {
                 if let Some(value) = package.get(field) {
                     let _ = writeln!(text, "{field}: {}", value.replace('\n', "\n "));
                 }
@@ -108,16 +108,16 @@ mod tests {
             "Package: a\nVersion: 1\nDepends: b,\n c (>= 2)\nMaintainer: x\n\nPackage: d\nVersion: 1\n",
         );
         let control = parse("Package: d\nVersion: 2\nArchitecture: all\n").remove(0);
-        let system = System {
+        let system = StockPackages {
             base,
-            image: vec![Unpacked {
+            image: vec![UnpackedDeb {
                 file: "d_2_all.deb".into(),
                 control,
             }],
         };
         let status = "Package: a\nStatus: install ok installed\nVersion: 1\nDepends: b,\n c (>= 2)\n\n\
                       Package: d\nStatus: install ok installed\nVersion: 2\nArchitecture: all\n\n";
-        assert_eq!(system.status(), status);
-        assert_eq!(parse(&system.status()).len(), 2);
+        assert_eq!(system.dpkg_status(), status);
+        assert_eq!(parse(&system.dpkg_status()).len(), 2);
     }
 }

@@ -2,37 +2,37 @@
 //!
 //! A build overwrites only the head and the tail of the stock ISO, and saves their bytes in a file.
 
-use crate::iso9660::Source;
-use crate::plan::Range;
+use crate::iso9660::ByteSource;
+use crate::plan::ByteRange;
 use anyhow::{Context, Result, ensure};
 use std::io::{Error, Read};
 use std::rc::Rc;
 
 /// A source of bytes that several images read.
 #[derive(Clone)]
-pub struct Shared(pub Rc<dyn Source>);
+pub struct SharedSource(pub Rc<dyn ByteSource>);
 
-impl Source for Shared {
+impl ByteSource for SharedSource {
     fn size(&self) -> u64 {
         self.0.size()
     }
-    fn fill(&self, buffer: &mut [u8], offset: u64) -> std::io::Result<()> {
-        self.0.fill(buffer, offset)
+    fn read_exact_at(&self, buffer: &mut [u8], offset: u64) -> std::io::Result<()> {
+        self.0.read_exact_at(buffer, offset)
     }
 }
 
 /// The bytes of the stock ISO: those of the built one, with the overwritten ranges restored.
 #[derive(Clone)]
-pub struct Vendor {
-    made: Shared,
+pub struct StockView {
+    built: SharedSource,
     size: u64,
-    kept: Rc<[(Range, Vec<u8>)]>,
+    saved_ranges: Rc<[(ByteRange, Vec<u8>)]>,
 }
 
-impl Vendor {
+impl StockView {
     /// The stock image of `size` bytes from which `built` was made. `kept` has the original bytes
     /// of `ranges`, concatenated.
-    pub fn new(built: Shared, size: u64, ranges: &[Range], kept: &[u8]) -> Result<Self> {
+    pub fn new(built: SharedSource, size: u64, ranges: &[ByteRange], kept: &[u8]) -> Result<Self> {
         let mut rest = kept;
         let mut pieces = Vec::new();
         for range in ranges {
@@ -57,27 +57,28 @@ impl Vendor {
         let available = built.size().saturating_add(kept.len() as u64);
         ensure!(size <= available, "the image is smaller than the stock ISO");
         Ok(Self {
-            made: built,
+            built,
             size,
-            kept: pieces.into(),
+            saved_ranges: pieces.into(),
         })
     }
 }
 
-impl Source for Vendor {
+impl ByteSource for StockView {
     fn size(&self) -> u64 {
         self.size
     }
 
-    fn fill(&self, buffer: &mut [u8], offset: u64) -> std::io::Result<()> {
+    fn read_exact_at(&self, buffer: &mut [u8], offset: u64) -> std::io::Result<()> {
         let to_usize = |number: u64| usize::try_from(number).map_err(Error::other);
         // The stock ISO may be longer than the built one: the kept bytes fill the rest.
-        let from_built = to_usize(self.made.size().saturating_sub(offset))?.min(buffer.len());
-        self.made.fill(&mut buffer[..from_built], offset)?;
+        let from_built = to_usize(self.built.size().saturating_sub(offset))?.min(buffer.len());
+        self.built
+            .read_exact_at(&mut buffer[..from_built], offset)?;
         buffer[from_built..].fill(0);
 
         let end = offset + buffer.len() as u64;
-        for (range, bytes) in self.kept.iter() {
+        for (range, bytes) in self.saved_ranges.iter() {
             let from = range.offset.max(offset);
             let to = (range.offset + range.bytes).min(end);
             if from < to {
@@ -91,23 +92,27 @@ impl Source for Vendor {
 }
 
 /// Reads a source from its first byte to its last.
-pub struct Stream<'a> {
-    source: &'a dyn Source,
-    at: u64,
+pub struct SourceReader<'a> {
+    source: &'a dyn ByteSource,
+    position: u64,
 }
 
-impl<'a> Stream<'a> {
-    pub fn new(source: &'a dyn Source) -> Self {
-        Self { source, at: 0 }
+impl<'a> SourceReader<'a> {
+    pub fn new(source: &'a dyn ByteSource) -> Self {
+        Self {
+            source,
+            position: 0,
+        }
     }
 }
 
-impl Read for Stream<'_> {
+impl Read for SourceReader<'_> {
     fn read(&mut self, buffer: &mut [u8]) -> std::io::Result<usize> {
-        let left = usize::try_from(self.source.size() - self.at).map_err(Error::other)?;
+        let left = usize::try_from(self.source.size() - self.position).map_err(Error::other)?;
         let count = buffer.len().min(left);
-        self.source.fill(&mut buffer[..count], self.at)?;
-        self.at += count as u64;
+        self.source
+            .read_exact_at(&mut buffer[..count], self.position)?;
+        self.position += count as u64;
         Ok(count)
     }
 }
@@ -116,24 +121,29 @@ impl Read for Stream<'_> {
 mod tests {
     use super::*;
 
-    fn vendor(made: Vec<u8>, size: u64, ranges: &[(u64, u64)], kept: &[u8]) -> Result<Vendor> {
-        let ranges: Vec<Range> = ranges
+    fn stock_view(
+        made: Vec<u8>,
+        size: u64,
+        ranges: &[(u64, u64)],
+        kept: &[u8],
+    ) -> Result<StockView> {
+        let ranges: Vec<ByteRange> = ranges
             .iter()
-            .map(|(offset, bytes)| Range {
+            .map(|(offset, bytes)| ByteRange {
                 offset: *offset,
                 bytes: *bytes,
             })
             .collect();
-        Vendor::new(Shared(Rc::new(made)), size, &ranges, kept)
+        StockView::new(SharedSource(Rc::new(made)), size, &ranges, kept)
     }
 
     #[test]
     fn what_was_overwritten_is_read_from_what_was_kept() {
         let made = b"..cdef..++++".to_vec();
-        let vendor = vendor(made, 8, &[(0, 2), (6, 2)], b"abgh").unwrap();
+        let vendor = stock_view(made, 8, &[(0, 2), (6, 2)], b"abgh").unwrap();
         for step in 1..9 {
             let mut seen: Vec<u8> = Vec::new();
-            let mut stream = Stream::new(&vendor);
+            let mut stream = SourceReader::new(&vendor);
             let mut buffer = vec![0; step];
             while let Ok(count @ 1..) = stream.read(&mut buffer) {
                 seen.extend(&buffer[..count]);
@@ -151,10 +161,10 @@ mod tests {
             (99, &[], b""),
         ] {
             assert!(
-                vendor(vec![0; 12], size, ranges, kept).is_err(),
+                stock_view(vec![0; 12], size, ranges, kept).is_err(),
                 "{ranges:?}"
             );
         }
-        assert!(vendor(vec![0; 12], 8, &[(u64::MAX, 2)], b"ab").is_err());
+        assert!(stock_view(vec![0; 12], 8, &[(u64::MAX, 2)], b"ab").is_err());
     }
 }

@@ -1,9 +1,9 @@
 //! Reads a finished image back and compares it with what it was made from.
 
 use crate::hybrid;
-use crate::iso9660::{BLOCK, Entry, Image, Kind};
-use crate::plan::{Added, BootFiles, Plan};
-use crate::progress::Phase;
+use crate::iso9660::{BLOCK_BYTES, EntryKind, IsoEntry, IsoImage};
+use crate::plan::{AddedFile, BootFiles, BuildPlan};
+use crate::progress::ProgressPhase;
 use anyhow::{Context, Result, bail, ensure};
 use cias_host::interrupt::Interrupt;
 use std::collections::{BTreeMap, BTreeSet};
@@ -11,26 +11,26 @@ use std::io::Read;
 
 /// Bytes 8 to 63 of isolinux.bin are the boot information table, which changes when the loader
 /// moves.
-const BOOT_INFO: std::ops::Range<usize> = 8..64;
+const BOOT_INFO_TABLE: std::ops::Range<usize> = 8..64;
 /// The block of the primary volume descriptor, and where the root directory's record is in it.
-const DESCRIPTOR: u64 = 16;
-const ROOT: std::ops::Range<usize> = 156..190;
-const STEP: u64 = 1 << 20;
-const MAX_LOADER: u64 = 1 << 20;
+const DESCRIPTOR_BLOCK: u64 = 16;
+const ROOT_RECORD: std::ops::Range<usize> = 156..190;
+const CHUNK_BYTES: u64 = 1 << 20;
+const MAX_LOADER_BYTES: u64 = 1 << 20;
 
 /// Fails unless `built` is `stock` with exactly `plan` applied.
-pub fn compare(
-    stock: &Image,
-    built: &Image,
-    plan: &Plan,
+pub fn verify_built_iso(
+    stock: &IsoImage,
+    built: &IsoImage,
+    plan: &BuildPlan,
     boot: &BootFiles,
     interrupt: &Interrupt,
-    phase: &mut Phase,
+    phase: &mut ProgressPhase,
 ) -> Result<()> {
-    tree(stock, built, plan, boot)?;
+    require_tree_unchanged(stock, built, plan, boot)?;
     for added in &plan.added {
-        let entry = entry(built, added)?;
-        let equal = same(built.reader(entry)?, added.reader()?, interrupt, phase)?;
+        let entry = checked_entry(built, added)?;
+        let equal = readers_equal(built.reader(entry)?, added.reader()?, interrupt, phase)?;
         ensure!(equal, "{} reads back otherwise", added.path);
     }
 
@@ -40,19 +40,24 @@ pub fn compare(
         let (from, to) = from
             .zip(to)
             .with_context(|| format!("finding {}", moved.to))?;
-        let equal = same(built.stored(to), stock.stored(from), interrupt, phase)?;
+        let equal = readers_equal(
+            built.stored_bytes(to),
+            stock.stored_bytes(from),
+            interrupt,
+            phase,
+        )?;
         ensure!(equal, "{} reads back otherwise", moved.to);
     }
-    hybrid::is_there(stock, built)?;
-    boots(stock, built, boot)
+    hybrid::require_hybrid(stock, built)?;
+    require_bootable(stock, built, boot)
 }
 
 /// Whether both readers yield the same bytes.
-fn same(
+fn readers_equal(
     mut found: impl Read,
     mut wanted: impl Read,
     interrupt: &Interrupt,
-    phase: &mut Phase,
+    phase: &mut ProgressPhase,
 ) -> Result<bool> {
     let mut left = Vec::new();
     let mut right = Vec::new();
@@ -62,12 +67,12 @@ fn same(
         right.clear();
         found
             .by_ref()
-            .take(STEP)
+            .take(CHUNK_BYTES)
             .read_to_end(&mut left)
             .context("reading the new image")?;
         wanted
             .by_ref()
-            .take(STEP)
+            .take(CHUNK_BYTES)
             .read_to_end(&mut right)
             .context("reading what it was made from")?;
         if left != right {
@@ -81,12 +86,14 @@ fn same(
 }
 
 /// The entry of an added file, after checking its kind, mode and owner.
-pub fn entry<'a>(built: &'a Image, added: &Added) -> Result<&'a Entry> {
+pub fn checked_entry<'a>(built: &'a IsoImage, added: &AddedFile) -> Result<&'a IsoEntry> {
     let entry = built
         .get(&added.path)
         .with_context(|| format!("{} is missing", added.path))?;
     ensure!(
-        entry.kind == Kind::File && entry.mode == added.mode && (entry.uid, entry.gid) == (0, 0),
+        entry.kind == EntryKind::File
+            && entry.mode == added.mode
+            && (entry.uid, entry.gid) == (0, 0),
         "{} is {entry}, wanted a file, mode {:04o}, owner 0:0",
         added.path,
         added.mode
@@ -96,8 +103,13 @@ pub fn entry<'a>(built: &'a Image, added: &Added) -> Result<&'a Entry> {
 
 /// Fails unless every entry that the build did not add is unchanged: kind, mode, owner, position,
 /// compression.
-pub fn tree(stock: &Image, built: &Image, plan: &Plan, boot: &BootFiles) -> Result<()> {
-    let mut wanted: BTreeMap<&str, &Entry> = stock
+pub fn require_tree_unchanged(
+    stock: &IsoImage,
+    built: &IsoImage,
+    plan: &BuildPlan,
+    boot: &BootFiles,
+) -> Result<()> {
+    let mut wanted: BTreeMap<&str, &IsoEntry> = stock
         .entries()
         .map(|entry| (entry.path.as_str(), entry))
         .collect();
@@ -107,7 +119,7 @@ pub fn tree(stock: &Image, built: &Image, plan: &Plan, boot: &BootFiles) -> Resu
         }
     }
 
-    let new_directories = plan.new_folders(stock);
+    let new_directories = plan.new_directories(stock);
     let ours: BTreeSet<&str> = plan
         .added
         .iter()
@@ -126,7 +138,8 @@ pub fn tree(stock: &Image, built: &Image, plan: &Plan, boot: &BootFiles) -> Resu
         };
 
         // xorriso writes directories, the boot loader and the boot catalog to new blocks.
-        let may_move = entry.kind != Kind::File || path == boot.loader || Some(path) == catalog;
+        let may_move =
+            entry.kind != EntryKind::File || path == boot.loader || Some(path) == catalog;
         let same_permissions = path == "/"
             || (entry.mode, entry.uid, entry.gid) == (before.mode, before.uid, before.gid);
         let is_unchanged = entry.kind == before.kind
@@ -154,36 +167,36 @@ pub fn tree(stock: &Image, built: &Image, plan: &Plan, boot: &BootFiles) -> Resu
     }
 }
 
-fn catalog_path(image: &Image) -> Option<&str> {
+fn catalog_path(image: &IsoImage) -> Option<&str> {
     let block = image.volume().boot.as_ref()?.block;
     image.file_at_block(block).map(|entry| entry.path.as_str())
 }
 
 /// Fails unless the boot loader is the stock one, and the BIOS finds it on a CD and through the
 /// MBR.
-pub fn boots(stock: &Image, built: &Image, boot: &BootFiles) -> Result<()> {
+pub fn require_bootable(stock: &IsoImage, built: &IsoImage, boot: &BootFiles) -> Result<()> {
     let missing = || format!("finding {}", boot.loader);
     let before = stock.get(&boot.loader).with_context(missing)?;
     let after = built.get(&boot.loader).with_context(missing)?;
     let block = first_block(after)?;
-    let mut old = stock.read(before, MAX_LOADER)?;
-    let mut new = built.read(after, MAX_LOADER)?;
+    let mut old = stock.read(before, MAX_LOADER_BYTES)?;
+    let mut new = built.read(after, MAX_LOADER_BYTES)?;
 
-    let table = boot_info(built, &new, block);
+    let table = expected_boot_info(built, &new, block);
     ensure!(
-        table.is_some() && table.as_deref() == new.get(BOOT_INFO),
+        table.is_some() && table.as_deref() == new.get(BOOT_INFO_TABLE),
         "{} does not know its own place: its boot information table reads back otherwise",
         boot.loader
     );
 
     for loader in [&mut old, &mut new] {
-        if let Some(table) = loader.get_mut(BOOT_INFO) {
+        if let Some(table) = loader.get_mut(BOOT_INFO_TABLE) {
             table.fill(0);
         }
     }
     ensure!(old == new, "{} reads back otherwise", boot.loader);
 
-    let images = |image: &Image| {
+    let images = |image: &IsoImage| {
         let catalog = image.volume().boot.as_ref();
         let keys = catalog.into_iter().flat_map(|catalog| &catalog.images);
         keys.map(|entry| (entry.platform, entry.bootable, entry.media, entry.sectors))
@@ -202,7 +215,7 @@ pub fn boots(stock: &Image, built: &Image, boot: &BootFiles) -> Result<()> {
         .any(|entry| entry.block == block);
     ensure!(found, "{path} does not point to {}", boot.loader);
     ensure!(
-        is_plain_catalog(stock, built)?,
+        is_catalog_intact(stock, built)?,
         "{path} reads back otherwise"
     );
 
@@ -212,19 +225,19 @@ pub fn boots(stock: &Image, built: &Image, boot: &BootFiles) -> Result<()> {
         stock.volume().label,
         built.volume().label
     );
-    hybrid::is_unchanged(stock, built)
+    hybrid::require_boot_code_unchanged(stock, built)
 }
 
 /// Fails unless the boot loader has a correct boot information table, without which it finds
 /// nothing.
-pub fn knows_its_place(image: &Image, boot: &BootFiles) -> Result<()> {
+pub fn require_boot_info_table(image: &IsoImage, boot: &BootFiles) -> Result<()> {
     let entry = image
         .get(&boot.loader)
         .with_context(|| format!("finding {}", boot.loader))?;
-    let loader = image.read(entry, MAX_LOADER)?;
-    let table = boot_info(image, &loader, first_block(entry)?);
+    let loader = image.read(entry, MAX_LOADER_BYTES)?;
+    let table = expected_boot_info(image, &loader, first_block(entry)?);
     // Only its four numbers count: not every program clears the reserved bytes after them.
-    let is_right = table.is_some_and(|table| loader[BOOT_INFO].starts_with(&table[..16]));
+    let is_right = table.is_some_and(|table| loader[BOOT_INFO_TABLE].starts_with(&table[..16]));
     ensure!(
         is_right,
         "{} does not know its own place: its boot information table is missing or wrong",
@@ -233,7 +246,7 @@ pub fn knows_its_place(image: &Image, boot: &BootFiles) -> Result<()> {
     Ok(())
 }
 
-fn first_block(entry: &Entry) -> Result<u32> {
+fn first_block(entry: &IsoEntry) -> Result<u32> {
     Ok(entry
         .extents
         .first()
@@ -244,17 +257,17 @@ fn first_block(entry: &Entry) -> Result<u32> {
 /// The boot information table that a loader at `block` must have: the block of the volume
 /// descriptor, its own block, its length, and the sum of its 32-bit words after the table. Source:
 /// xorriso, man page, `boot_info_table`.
-fn boot_info(built: &Image, loader: &[u8], block: u32) -> Option<Vec<u8>> {
+fn expected_boot_info(built: &IsoImage, loader: &[u8], block: u32) -> Option<Vec<u8>> {
     let descriptor = u32::from_le_bytes(loader.get(8..12)?.try_into().ok()?);
     let root = |block: u64| {
         built
-            .raw(block * BLOCK, BLOCK, BLOCK)
+            .read_raw(block * BLOCK_BYTES, BLOCK_BYTES, BLOCK_BYTES)
             .ok()
-            .map(|found| found[ROOT].to_vec())
+            .map(|found| found[ROOT_RECORD].to_vec())
     };
     // In a grown image the table points to a second descriptor, before the new tree: both must name
     // the same root.
-    if root(descriptor.into())? != root(DESCRIPTOR)? {
+    if root(descriptor.into())? != root(DESCRIPTOR_BLOCK)? {
         return None;
     }
 
@@ -264,7 +277,7 @@ fn boot_info(built: &Image, loader: &[u8], block: u32) -> Option<Vec<u8>> {
             .rev()
             .fold(0_u32, |word, byte| word << 8 | u32::from(*byte))
     };
-    let sum = loader[BOOT_INFO.end..]
+    let sum = loader[BOOT_INFO_TABLE.end..]
         .chunks(4)
         .map(word)
         .fold(0, u32::wrapping_add);
@@ -273,22 +286,22 @@ fn boot_info(built: &Image, loader: &[u8], block: u32) -> Option<Vec<u8>> {
         .iter()
         .flat_map(|number| number.to_le_bytes())
         .collect();
-    table.resize(BOOT_INFO.len(), 0);
+    table.resize(BOOT_INFO_TABLE.len(), 0);
     Some(table)
 }
 
 /// Checks the boot catalog where [`crate::iso9660`] does not look: the checksum of its first entry,
 /// and that all but the loader's position is as in the stock ISO. Source: El Torito 1.0, sections
 /// 2.1 and 2.2.
-fn is_plain_catalog(stock: &Image, built: &Image) -> Result<bool> {
-    let raw = |image: &Image| {
+fn is_catalog_intact(stock: &IsoImage, built: &IsoImage) -> Result<bool> {
+    let raw = |image: &IsoImage| {
         let block = image
             .volume()
             .boot
             .as_ref()
             .context("finding the boot catalog")?
             .block;
-        image.raw(u64::from(block) * BLOCK, BLOCK, BLOCK)
+        image.read_raw(u64::from(block) * BLOCK_BYTES, BLOCK_BYTES, BLOCK_BYTES)
     };
     let old = raw(stock)?;
     let new = raw(built)?;

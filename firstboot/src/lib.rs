@@ -46,7 +46,7 @@ pub mod host {
 
     pub mod clock {
         pub use cias_host::clock::*;
-        pub use cias_platform::clock::keep; // shim
+        pub use cias_platform::clock::persist_clock; // shim
     }
 
     pub mod files {
@@ -65,34 +65,39 @@ pub mod host {
 
         pub mod table {
             pub use cias_host::runner::table::*;
-            pub use cias_platform::programs::SCRIPTED; // shim
-            pub use cias_platform::programs::TABLE; // shim
+            pub use cias_platform::programs::NODE_PROGRAMS;
+            pub use cias_platform::programs::SCRIPT_PROGRAMS; // shim // shim
         }
 
         pub struct Host; // obsolete
 
         #[allow(clippy::new_ret_no_self)]
         impl Host {
-            pub fn new<'a>(log: impl Fn(&str) + Sync + Send + 'a) -> cias_host::runner::Host<'a> {
-                cias_host::runner::Host::checked(cias_platform::programs::TABLE, log)
+            pub fn new<'a>(
+                log: impl Fn(&str) + Sync + Send + 'a,
+            ) -> cias_host::runner::HostRunner<'a> {
+                cias_host::runner::HostRunner::with_command_log(
+                    cias_platform::programs::NODE_PROGRAMS,
+                    log,
+                )
             }
 
-            pub fn logged() -> cias_host::runner::Host<'static> {
+            pub fn logged() -> cias_host::runner::HostRunner<'static> {
                 cias_platform::programs::runner()
             }
 
-            pub fn unlogged() -> cias_host::runner::Host<'static> {
+            pub fn unlogged() -> cias_host::runner::HostRunner<'static> {
                 cias_platform::programs::quiet_runner()
             }
 
-            pub fn unrestricted() -> cias_host::runner::Host<'static> {
-                cias_host::runner::Host::unrestricted()
+            pub fn unrestricted() -> cias_host::runner::HostRunner<'static> {
+                cias_host::runner::HostRunner::unrestricted()
             }
 
             pub fn unchecked<'a>(
                 log: impl Fn(&str) + Sync + Send + 'a,
-            ) -> cias_host::runner::Host<'a> {
-                cias_host::runner::Host::unchecked(log)
+            ) -> cias_host::runner::HostRunner<'a> {
+                cias_host::runner::HostRunner::unchecked(log)
             }
         }
     }

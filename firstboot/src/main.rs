@@ -12,16 +12,16 @@ const LOG_PREFIX: &str = "cias: ";
 
 fn main() -> ExitCode {
     // This comes before the startup check, which needs things that do not exist so early in a boot.
-    if netboot::is_called(std::env::args_os().next().as_deref()) {
+    if netboot::is_netboot_init(std::env::args_os().next().as_deref()) {
         logging::init(LOG_PREFIX, Verbosity::default());
         netboot::start();
     }
-    if let Err(error) = startup::check() {
-        return outcome::conclude(Err(error));
+    if let Err(error) = startup::check_environment() {
+        return outcome::report_and_exit_code(Err(error));
     }
 
-    let arguments = cli::arguments(std::env::args_os());
-    let command_line = outcome::parsed(cli::Cli::try_parse_from(arguments));
+    let arguments = cli::expand_script_name(std::env::args_os());
+    let command_line = outcome::parsed_or_exit(cli::Cli::try_parse_from(arguments));
     logging::init(LOG_PREFIX, command_line.verbosity);
-    outcome::conclude(commands::dispatch(command_line))
+    outcome::report_and_exit_code(commands::dispatch(command_line))
 }

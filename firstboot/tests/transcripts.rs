@@ -13,12 +13,12 @@ use std::os::unix::fs::PermissionsExt;
 use cias_firstboot::cluster::conf;
 use cias_firstboot::cluster::members::Members;
 use cias_firstboot::host::system::{Sysroot, System};
-use cias_firstboot::master::guests::config::{Config, Disks};
+use cias_firstboot::master::guests::config::{DiskSharing, GuestConfig};
 use cias_firstboot::services::backup::choose;
-use cias_firstboot::services::guests::own::{self, Kind};
+use cias_firstboot::services::guests::own::{self, GuestKind};
 use cias_firstboot::services::inventory::guests as vmlist;
 use cias_firstboot::services::storage::{config as storage, schedule};
-use cias_firstboot::site::{self, Backup};
+use cias_firstboot::site::{self, BackupConfig};
 use cias_host::runner::{Command, Output, Runner};
 use transcripts::Record;
 
@@ -134,50 +134,56 @@ fn nodes_that_share_a_line_of_cluster_conf_are_all_found() {
             "/etc/pve/cluster.conf",
             &record("pmxcfs-files", line).stdout,
         )]);
-        assert_eq!(conf::nodes(&root), wanted);
+        assert_eq!(conf::configured_nodes(&root), wanted);
     }
 }
 
 #[test]
 fn the_recorded_storages_need_no_change() {
-    let (_directory, root) = node(&[(site::installed::FILE, include_str!("support/site.toml"))]);
+    let (_directory, root) = node(&[(
+        site::installed::SITE_FILE,
+        include_str!("support/site.toml"),
+    )]);
     fs::set_permissions(
-        root.path(site::installed::FILE),
+        root.path(site::installed::SITE_FILE),
         fs::Permissions::from_mode(0o600),
     )
     .unwrap();
-    let mut wanted = storage::wanted(&site::installed::load(&root).unwrap(), true);
+    let mut wanted = storage::wanted_storages(&site::installed::load(&root).unwrap(), true);
     wanted.retain(|storage| storage.kind == "dir");
     assert_eq!(wanted.len(), 2);
 
-    let found = storage::parse(&record("pvesm", 1).stdout);
-    assert_eq!(storage::deeds(&found, wanted), (vec![], vec![]));
+    let found = storage::parse_storage_cfg(&record("pvesm", 1).stdout);
+    assert_eq!(
+        storage::plan_storage_actions(&found, wanted),
+        (vec![], vec![])
+    );
 }
 
 #[test]
 fn a_disabled_nas_is_told_from_an_enabled_one() {
     for (line, is_disabled) in [(52, true), (68, false)] {
-        let nas = storage::parse(&record("pvesm", line).stdout)
+        let nas = storage::parse_storage_cfg(&record("pvesm", line).stdout)
             .remove("nas1")
             .unwrap();
         assert_eq!(
-            (nas.kind.as_str(), nas.values["server"].as_str()),
+            (nas.kind.as_str(), nas.properties["server"].as_str()),
             ("nfs", "10.253.0.1")
         );
-        assert_eq!(nas.values.contains_key("disable"), is_disabled);
+        assert_eq!(nas.properties.contains_key("disable"), is_disabled);
     }
 }
 
 #[test]
 fn the_schedule_that_the_real_web_interface_listed_is_the_products() {
-    let backup = Backup {
+    let backup = BackupConfig {
         guests: "0 2 * * 7".to_owned(),
         gateway: "0 2 * * 1".to_owned(),
     };
-    let wanted = schedule::Wanted {
+    let wanted = schedule::ScheduleSettings {
         backup: &backup,
         mail: "admin@example.com",
-        gateway: schedule::Gateway::Missing,
+        gateway: schedule::GatewayPresence::Missing,
     };
     let written = schedule::corrected(None, &wanted).unwrap();
     assert_eq!(
@@ -189,19 +195,19 @@ fn the_schedule_that_the_real_web_interface_listed_is_the_products() {
 #[test]
 fn running_guests_are_read_from_the_lists() {
     for (file, line, kind, wanted) in [
-        ("qm", 1, Kind::Machine, &[][..]),
-        ("qm", 5, Kind::Machine, &[101, 102, 103]),
-        ("qm", 90, Kind::Machine, &[]),
-        ("pvectl", 1, Kind::Container, &[]),
-        ("pvectl", 5, Kind::Container, &[]),
-        ("pvectl", 16, Kind::Container, &[110]),
+        ("qm", 1, GuestKind::Vm, &[][..]),
+        ("qm", 5, GuestKind::Vm, &[101, 102, 103]),
+        ("qm", 90, GuestKind::Vm, &[]),
+        ("pvectl", 1, GuestKind::Container, &[]),
+        ("pvectl", 5, GuestKind::Container, &[]),
+        ("pvectl", 16, GuestKind::Container, &[110]),
     ] {
         let (_directory, root) = node(&[]);
         let runner = record(file, line);
         let system = System::new(root, &runner);
         let wanted: BTreeSet<u32> = wanted.iter().copied().collect();
         assert_eq!(
-            own::running(&system, kind).unwrap(),
+            own::running_guests(&system, kind).unwrap(),
             wanted,
             "{file}.txt:{line}"
         );
@@ -217,19 +223,19 @@ fn the_disks_of_recorded_guests_are_located() {
         (
             "qm",
             14,
-            Disks::Shared,
+            DiskSharing::Shared,
             &["/mnt/mfs/a/images/103/vm-103-disk-1.raw"][..],
         ),
         (
             "qmrestore",
             1,
-            Disks::Local,
+            DiskSharing::Local,
             &["/var/lib/vz/images/107/vm-107-disk-1.raw"],
         ),
         (
             "qmrestore",
             13,
-            Disks::Mixed,
+            DiskSharing::Mixed,
             &[
                 "/var/lib/vz/images/108/vm-108-disk-1.raw",
                 "/mnt/mfs/a/images/108/vm-108-disk-2.raw",
@@ -238,13 +244,13 @@ fn the_disks_of_recorded_guests_are_located() {
         (
             "qmrestore",
             41,
-            Disks::Local,
+            DiskSharing::Local,
             &["/var/lib/vz/images/130/vm-130-disk-1.raw"],
         ),
         (
             "vma",
             1,
-            Disks::Local,
+            DiskSharing::Local,
             &["/var/lib/vz/images/102/vm-102-disk-1.raw"],
         ),
     ] {
@@ -252,16 +258,16 @@ fn the_disks_of_recorded_guests_are_located() {
             ("/etc/pve/storage.cfg", &storages),
             (path, &record(file, line).stdout),
         ]);
-        let config = Config::read(&root, path).unwrap();
-        assert_eq!(config.files, files, "{file}.txt:{line}");
+        let config = GuestConfig::read(&root, path).unwrap();
+        assert_eq!(config.disk_paths, files, "{file}.txt:{line}");
         assert_eq!(
-            (config.disks, config.starts_at_boot),
+            (config.disk_sharing, config.starts_at_boot),
             (disks, true),
             "{file}.txt:{line}"
         );
         assert_eq!(
-            own::all(&root).unwrap()[0].is_on_moosefs,
-            disks != Disks::Local,
+            own::local_guests(&root).unwrap()[0].is_on_moosefs,
+            disks != DiskSharing::Local,
             "{file}.txt:{line}"
         );
     }
@@ -271,7 +277,7 @@ fn the_disks_of_recorded_guests_are_located() {
 fn an_archive_is_chosen_and_not_its_log() {
     let listing = record("vzdump", 92).stdout;
     let names: Vec<String> = listing.lines().take(6).map(str::to_owned).collect();
-    let newest = choose::finished(&names, own::Kind::Machine, 107)
+    let newest = choose::finished_archives(&names, own::GuestKind::Vm, 107)
         .first()
         .copied();
     assert_eq!(newest, Some("vzdump-qemu-107-2026_12_26-07_16_54.vma.gz"));

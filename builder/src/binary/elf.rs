@@ -6,7 +6,7 @@ pub const TARGET: &str = "x86_64-unknown-linux-musl";
 /// The program is on the ISO twice, and in the installer's memory.
 pub const MAX_BYTES: usize = 8 << 20;
 /// Program header types that a fully static binary must not have: dynamic section, interpreter.
-const FORBIDDEN_SEGMENTS: [(u64, &str); 2] =
+const DYNAMIC_SEGMENT_TYPES: [(u64, &str); 2] =
     [(2, "has a dynamic section"), (3, "has an interpreter")];
 
 /// Checks that `bytes` are a static x86-64 ELF program that is not too large. Layout: elf(5).
@@ -14,28 +14,28 @@ pub fn check(bytes: &[u8]) -> Result<(), String> {
     if bytes.len() > MAX_BYTES {
         return Err(format!("is too large, wanted at most {MAX_BYTES} bytes"));
     }
-    shape(bytes).map_err(|what| format!("{what}, wanted a static x86-64 program"))
+    check_headers(bytes).map_err(|what| format!("{what}, wanted a static x86-64 program"))
 }
 
-fn shape(bytes: &[u8]) -> Result<(), &'static str> {
-    if bytes.get(..6) != Some(b"\x7fELF\x02\x01") || number(bytes, 18, 2) != Some(62) {
+fn check_headers(bytes: &[u8]) -> Result<(), &'static str> {
+    if bytes.get(..6) != Some(b"\x7fELF\x02\x01") || read_le(bytes, 18, 2) != Some(62) {
         return Err("is no x86-64 ELF file");
     }
-    if !matches!(number(bytes, 16, 2), Some(2 | 3)) {
+    if !matches!(read_le(bytes, 16, 2), Some(2 | 3)) {
         return Err("is no ELF program");
     }
 
     let cut_off = "is cut off";
-    let table_offset = number(bytes, 32, 8).ok_or(cut_off)?;
-    let entry_size = number(bytes, 54, 2).ok_or(cut_off)?;
-    let count = number(bytes, 56, 2).ok_or(cut_off)?;
+    let table_offset = read_le(bytes, 32, 8).ok_or(cut_off)?;
+    let entry_size = read_le(bytes, 54, 2).ok_or(cut_off)?;
+    let count = read_le(bytes, 56, 2).ok_or(cut_off)?;
     for index in 0..count {
         let at = table_offset
             .checked_add(index * entry_size)
             .and_then(|at| usize::try_from(at).ok())
             .ok_or(cut_off)?;
-        let kind = number(bytes, at, 4).ok_or(cut_off)?;
-        if let Some((_, what)) = FORBIDDEN_SEGMENTS
+        let kind = read_le(bytes, at, 4).ok_or(cut_off)?;
+        if let Some((_, what)) = DYNAMIC_SEGMENT_TYPES
             .iter()
             .find(|(forbidden, _)| *forbidden == kind)
         {
@@ -45,7 +45,7 @@ fn shape(bytes: &[u8]) -> Result<(), &'static str> {
     Ok(())
 }
 
-fn number(bytes: &[u8], at: usize, length: usize) -> Option<u64> {
+fn read_le(bytes: &[u8], at: usize, length: usize) -> Option<u64> {
     let bytes = bytes.get(at..at.checked_add(length)?)?;
     Some(
         bytes
@@ -77,14 +77,14 @@ mod tests {
 
     #[test]
     fn only_static_programs_pass() {
-        assert_eq!(shape(&elf(&[1, 1])), Ok(()));
-        assert_eq!(shape(&elf(&[1, 2])), Err("has a dynamic section"));
-        assert_eq!(shape(&elf(&[3])), Err("has an interpreter"));
-        assert_eq!(shape(b"#!/bin/sh\n"), Err("is no x86-64 ELF file"));
-        assert_eq!(shape(&elf(&[1])[..70]), Ok(()));
-        assert_eq!(shape(&elf(&[1])[..60]), Err("is cut off"));
+        assert_eq!(check_headers(&elf(&[1, 1])), Ok(()));
+        assert_eq!(check_headers(&elf(&[1, 2])), Err("has a dynamic section"));
+        assert_eq!(check_headers(&elf(&[3])), Err("has an interpreter"));
+        assert_eq!(check_headers(b"#!/bin/sh\n"), Err("is no x86-64 ELF file"));
+        assert_eq!(check_headers(&elf(&[1])[..70]), Ok(()));
+        assert_eq!(check_headers(&elf(&[1])[..60]), Err("is cut off"));
         let mut far = elf(&[1]);
         far[32..40].fill(0xFF);
-        assert_eq!(shape(&far), Err("is cut off"));
+        assert_eq!(check_headers(&far), Err("is cut off"));
     }
 }

@@ -7,24 +7,24 @@ use cias_host::interrupt::Interrupt;
 use cias_host::runner::Runner;
 
 use super::BuildArgs;
-use crate::gateway::archive::{self, Archive};
-use crate::grow::{self, Dates};
-use crate::iso9660::Image;
-use crate::manifest::Tools;
-use crate::original::Original;
-use crate::packages::folders::{self, Found};
-use crate::plan::{Added, BootFiles, Range};
+use crate::gateway::archive::{self, GatewayArchive};
+use crate::grow::{self, VolumeDates};
+use crate::iso9660::IsoImage;
+use crate::manifest::ToolVersions;
+use crate::original::StockIso;
+use crate::packages::folders::{self, LocalDeb};
+use crate::plan::{AddedFile, BootFiles, ByteRange};
 use crate::progress::Progress;
-use crate::storage::Selection;
+use crate::storage::PackageSelection;
 use crate::{binary, family, guard, probes, site_fit, stream, workplace};
 
 /// The checked inputs that all later steps refer to.
 pub struct BuildInputs {
-    pub site_file: cias_site::Loaded,
-    pub tool_versions: Tools,
-    pub stock_iso: Original,
+    pub site_file: cias_site::LoadedSite,
+    pub tool_versions: ToolVersions,
+    pub stock_iso: StockIso,
     pub probed: ProbedIso,
-    pub selection: Selection,
+    pub selection: PackageSelection,
     /// The stock ISO's bytes in [`ProbedIso::overwritten`], from which `reset` restores it.
     pub overwritten_bytes: Vec<u8>,
     pub warnings: Vec<String>,
@@ -34,8 +34,8 @@ pub struct BuildInputs {
 pub struct BuildPayload {
     pub node_program: Vec<u8>,
     /// The user's packages, from which those to be added are chosen.
-    pub local_debs: Vec<Found>,
-    pub gateway_vm: Option<Added>,
+    pub local_debs: Vec<LocalDeb>,
+    pub gateway_vm: Option<AddedFile>,
 }
 
 /// What the probes found out about a usable ISO.
@@ -44,9 +44,9 @@ pub struct ProbedIso {
     pub kernel_version: String,
     /// The name of the installer, if it is a known one.
     pub installer: Option<&'static str>,
-    pub dates: Dates,
+    pub dates: VolumeDates,
     /// The byte ranges that a build overwrites.
-    pub overwritten: Vec<Range>,
+    pub overwritten: Vec<ByteRange>,
     notes: Vec<String>,
 }
 
@@ -56,35 +56,36 @@ pub fn open_and_check(
     progress: Progress,
     interrupt: &Interrupt,
 ) -> Result<(BuildInputs, BuildPayload)> {
-    if !stream::is_meant(&args.out) {
+    if !stream::is_stdout(&args.out) {
         let input_paths = [&args.iso, &args.site]
             .into_iter()
             .chain(&args.firstboot)
             .chain(&args.gateway);
-        workplace::check(&args.out, args.force, input_paths)?;
+        workplace::require_replaceable(&args.out, args.force, input_paths)?;
     }
 
     // Open. An ISO that was built before passes on its packages and its gateway VM.
     let site_file = cias_site::load(&args.site)?;
     let node_program = binary::load(args.firstboot.as_deref())?;
-    let tool_versions = Tools {
-        xorriso: grow::version(runner)?,
-        grub: guard::version(runner)?,
+    let tool_versions = ToolVersions {
+        xorriso: grow::xorriso_version(runner)?,
+        grub: guard::grub_version(runner)?,
     };
-    let mut stock_iso = Original::open(&args.iso)?;
-    let local_debs = folders::given(mem::take(&mut stock_iso.added), &args.packages)?;
+    let mut stock_iso = StockIso::open(&args.iso)?;
+    let local_debs =
+        folders::collect_local_debs(mem::take(&mut stock_iso.inherited_debs), &args.packages)?;
     let gateway_archive = match &args.gateway {
-        Some(path) => Some(Archive::open(path)?),
-        None => stock_iso.gateway.take(),
+        Some(path) => Some(GatewayArchive::open(path)?),
+        None => stock_iso.inherited_gateway.take(),
     };
 
     // Check.
     let image = &stock_iso.image;
     let probed = probe(image)?;
     site_fit::require_site_fits_iso(&site_file, &args.site, image, &args.iso)?;
-    archive::fits(&site_file.site, gateway_archive.as_ref())?;
-    let selection = Selection::for_image(image, &local_debs, &args.without)?;
-    selection.require_fit(&site_file.site)?;
+    archive::require_gateway_for_site(&site_file.site, gateway_archive.as_ref())?;
+    let selection = PackageSelection::for_image(image, &local_debs, &args.without)?;
+    selection.require_fits_site(&site_file.site)?;
 
     let mut warnings = probed.notes.clone();
     if gateway_archive.is_some() && site_file.site.gateway.is_none() {
@@ -120,9 +121,9 @@ pub fn open_and_check(
 }
 
 /// Runs the probes, and refuses an ISO that fails one.
-fn probe(image: &Image) -> Result<ProbedIso> {
+fn probe(image: &IsoImage) -> Result<ProbedIso> {
     family::require_live_root(family::detect(image)?)?;
-    let survey = probes::survey(image, None);
+    let survey = probes::run_probes(image, None);
     survey.require_usable()?;
 
     Ok(ProbedIso {
@@ -130,33 +131,33 @@ fn probe(image: &Image) -> Result<ProbedIso> {
         boot_files: survey.boot.context("finding the boot files")?,
         kernel_version: survey.kernel.context("finding the kernel's version")?,
         installer: survey.installer,
-        dates: Dates::of(image.volume()),
+        dates: VolumeDates::of(image.volume()),
         overwritten: survey.overwritten.context("finding what is overwritten")?,
     })
 }
 
 /// Checks the gateway VM's archive, and returns it as a file for the ISO.
 fn checked_gateway_file(
-    archive: Archive,
+    archive: GatewayArchive,
     progress: Progress,
     interrupt: &Interrupt,
-) -> Result<Added> {
+) -> Result<AddedFile> {
     let path = archive.path_on_iso()?;
     let sha256 = archive.hash_and_test(progress, interrupt)?;
-    Ok(Added {
+    Ok(AddedFile {
         path,
         mode: 0o600,
         sha256: sha256.into(),
         archive: Some(archive),
-        ..Added::default()
+        ..AddedFile::default()
     })
 }
 
 /// The bytes in `ranges`, concatenated.
-fn read_ranges(image: &Image, ranges: &[Range]) -> Result<Vec<u8>> {
+fn read_ranges(image: &IsoImage, ranges: &[ByteRange]) -> Result<Vec<u8>> {
     let mut bytes = Vec::new();
     for range in ranges {
-        bytes.extend(image.raw(range.offset, range.bytes, range.bytes)?);
+        bytes.extend(image.read_raw(range.offset, range.bytes, range.bytes)?);
     }
     Ok(bytes)
 }

@@ -10,47 +10,47 @@ use log::debug;
 
 use super::inputs::{BuildInputs, BuildPayload};
 use super::{BuildArgs, BuildReport};
-use crate::changes::{self, Additions};
+use crate::changes::{self, IsoAdditions};
 use crate::copying::{self, CopiedIso, CopyJob};
-use crate::embedded::Screen;
+use crate::embedded::BootScreen;
 use crate::gateway::archive;
-use crate::guard::{self, Subject};
-use crate::iso9660::Image;
-use crate::manifest::{self, Manifest, VendorFile};
+use crate::guard::{self, BootCheckParams};
+use crate::iso9660::IsoImage;
+use crate::manifest::{self, Manifest, StockFileRecord};
 use crate::packages::chosen;
-use crate::plan::{Added, Plan};
+use crate::plan::{AddedFile, BuildPlan};
 use crate::progress::Progress;
-use crate::shadow::{self, Shadow};
-use crate::workplace::Workplace;
+use crate::shadow::{self, SkeletonIso};
+use crate::workplace::WorkDir;
 use crate::{bootmenu, copy, firstboot_package, grow, sums, verify};
 
 /// The files whose content is known only once the whole stock ISO has been read.
-const FILES_FILLED_IN_LAST: [&str; 2] = [sums::PATH, manifest::PATH];
+const FILES_FILLED_IN_LAST: [&str; 2] = [sums::CRC_TABLE_PATH, manifest::MANIFEST_PATH];
 
 const READING_BACK: &str = "reading the new image back, which is not what was wanted";
 
 /// A build whose inputs have been checked.
-pub struct Build<'a> {
+pub struct BuildSteps<'a> {
     pub args: &'a BuildArgs,
     pub inputs: &'a BuildInputs,
     pub runner: &'a dyn Runner,
-    pub workdir: &'a Workplace,
+    pub workdir: &'a WorkDir,
     pub progress: Progress,
     pub interrupt: &'a Interrupt,
 }
 
 /// The result of the planning step.
 struct PlannedBuild {
-    plan: Plan,
+    plan: BuildPlan,
     /// Identifies the ISO regardless of its site.
     image_id: String,
-    boot_screen: Screen,
+    boot_screen: BootScreen,
     /// How many packages of `--packages` are added.
     package_count: usize,
     package_notes: Vec<String>,
 }
 
-impl Build<'_> {
+impl BuildSteps<'_> {
     /// Plans, copies and hashes, adds, and verifies. `shipped_debs` has file names and contents.
     pub fn write_image(
         &self,
@@ -62,12 +62,12 @@ impl Build<'_> {
         let job = CopyJob {
             iso: &self.args.iso,
             expected_sha256: self.args.sha256.as_deref(),
-            target: &self.workdir.file,
+            target: &self.workdir.image_file,
             is_reflink: self.try_reflink()?,
             progress: self.progress,
             interrupt: &background,
         };
-        let copy_path = &self.workdir.image;
+        let copy_path = &self.workdir.image_path;
         let stock_size = self.stock_image().size();
         let overwritten = &self.inputs.probed.overwritten;
         let overwritten_bytes = &self.inputs.overwritten_bytes;
@@ -89,17 +89,17 @@ impl Build<'_> {
             yield_cpu_to_hashing();
 
             let planned = self.plan(payload, shipped_debs);
-            let mut planned = planned.inspect_err(|_| background.stop().ask())?;
+            let mut planned = planned.inspect_err(|_| background.cancel_token().cancel())?;
             let skeleton = self.assemble_on_skeleton(&mut planned);
 
             // The copy's error goes before the skeleton's: on a full disk it says more.
-            let report = copy::joined(copy_thread)?
+            let report = copy::join_thread(copy_thread)?
                 .and_then(|copied| self.add_and_verify(planned, &skeleton?, copied));
 
             let Some(hash_thread) = hash_thread else {
                 return report;
             };
-            match copy::joined(hash_thread)? {
+            match copy::join_thread(hash_thread)? {
                 // A wrong checksum explains any other error.
                 Ok(comparison) => comparison.and(report),
                 // If both failed, the error of the build says more.
@@ -108,17 +108,17 @@ impl Build<'_> {
         })
     }
 
-    fn stock_image(&self) -> &Image {
+    fn stock_image(&self) -> &IsoImage {
         &self.inputs.stock_iso.image
     }
 
     /// Makes the copy share the stock ISO's blocks if it can, and returns whether it does.
     fn try_reflink(&self) -> Result<bool> {
         // The file is an ISO that was built before, and so has other bytes than the stock ISO.
-        if self.inputs.stock_iso.taken_out.is_some() {
+        if self.inputs.stock_iso.recorded_sha256.is_some() {
             return Ok(false);
         }
-        copy::share(&self.args.iso, &self.workdir.file)
+        copy::try_reflink(&self.args.iso, &self.workdir.image_file)
     }
 
     /// Chooses the packages, and lists the files to add and to move.
@@ -130,29 +130,29 @@ impl Build<'_> {
         let stock = self.stock_image();
         let probed = &self.inputs.probed;
 
-        let node_package = firstboot_package::package(
+        let node_package = firstboot_package::assemble(
             payload.node_program.clone(),
             env!("CARGO_PKG_VERSION"),
             probed.dates.epoch,
         )?;
-        own_debs.push((node_package.file_name(), node_package.write()?));
-        let chosen = chosen::choose(stock, payload.local_debs, own_debs, self.interrupt)?;
+        own_debs.push((node_package.file_name(), node_package.to_bytes()?));
+        let chosen = chosen::choose_packages(stock, payload.local_debs, own_debs, self.interrupt)?;
 
         let kernel_args = if self.args.kernel_args.is_empty() {
-            self.inputs.stock_iso.kernel_args.clone()
+            self.inputs.stock_iso.inherited_kernel_args.clone()
         } else {
             self.args.kernel_args.clone()
         };
-        let additions = Additions {
-            binary: payload.node_program,
+        let additions = IsoAdditions {
+            node_program: payload.node_program,
             debs: chosen.debs,
-            outdated: chosen.outdated,
+            outdated_debs: chosen.outdated,
             kernel_args,
         };
         let mut plan = changes::plan_changes(stock, &probed.boot_files, additions)?;
         plan.added.extend(payload.gateway_vm);
         plan.add(
-            manifest::VENDOR_SECTORS,
+            manifest::STOCK_SECTORS_PATH,
             0o644,
             self.inputs.overwritten_bytes.clone(),
         );
@@ -165,9 +165,9 @@ impl Build<'_> {
         let draft_manifest = self.manifest(&plan, "", &[])?;
         Ok(PlannedBuild {
             image_id: manifest::image_id(&draft_manifest),
-            boot_screen: Screen::new(stock, &probed.boot_files)?,
+            boot_screen: BootScreen::for_stock_iso(stock, &probed.boot_files)?,
             plan,
-            package_count: chosen.count,
+            package_count: chosen.user_package_count,
             package_notes: chosen.notes,
         })
     }
@@ -175,32 +175,42 @@ impl Build<'_> {
     /// Makes the boot check, and has xorriso apply the plan to a skeleton of the stock ISO.
     ///
     /// Files that depend on the stock ISO's checksums get placeholders of their final length.
-    fn assemble_on_skeleton(&self, planned: &mut PlannedBuild) -> Result<Shadow> {
+    fn assemble_on_skeleton(&self, planned: &mut PlannedBuild) -> Result<SkeletonIso> {
         let stock = self.stock_image();
         let probed = &self.inputs.probed;
-        let staging = &self.workdir.stage;
+        let staging = &self.workdir.staging_dir;
         let plan = &mut planned.plan;
 
-        let subject = Subject {
+        let subject = BootCheckParams {
             image_id: &planned.image_id,
             menu: &planned.boot_screen.menu,
             kernel_args: &plan.kernel_args,
         };
-        let boot_check = guard::image(self.runner, stock, &probed.boot_files, &subject, staging)?;
-        plan.add(&guard::medium(&planned.image_id), 0o644, Vec::new());
+        let boot_check =
+            guard::make_image(self.runner, stock, &probed.boot_files, &subject, staging)?;
         plan.add(
-            &probed.boot_files.resolve(bootmenu::GUARD),
+            &guard::media_marker_path(&planned.image_id),
+            0o644,
+            Vec::new(),
+        );
+        plan.add(
+            &probed.boot_files.resolve(bootmenu::BOOT_CHECK_FILE),
             0o644,
             boot_check,
         );
 
-        plan.add(sums::PATH, 0o644, sums::blank(stock)?);
-        let placeholder = self.manifest(plan, &"0".repeat(64), &sums::blank_installed(stock)?)?;
-        plan.add(manifest::PATH, 0o644, placeholder);
+        plan.add(sums::CRC_TABLE_PATH, 0o644, sums::placeholder_table(stock)?);
+        let placeholder = self.manifest(
+            plan,
+            &"0".repeat(64),
+            &sums::placeholder_installer_files(stock)?,
+        )?;
+        plan.add(manifest::MANIFEST_PATH, 0o644, placeholder);
 
-        grow::stage(plan, &probed.dates, staging).context("writing the files to be added")?;
-        let skeleton = Shadow::new(stock, &self.workdir.image.with_file_name("shadow.iso"))?;
-        grow::grow(
+        grow::stage_files(plan, &probed.dates, staging).context("writing the files to be added")?;
+        let skeleton =
+            SkeletonIso::create(stock, &self.workdir.image_path.with_file_name("shadow.iso"))?;
+        grow::apply_plan(
             self.runner,
             plan,
             stock,
@@ -215,25 +225,28 @@ impl Build<'_> {
     fn add_and_verify(
         &self,
         mut planned: PlannedBuild,
-        skeleton: &Shadow,
+        skeleton: &SkeletonIso,
         copied: CopiedIso,
     ) -> Result<BuildReport> {
-        let mut phase = self.progress.phase("write", planned.plan.bytes());
-        skeleton.carry_over(&self.workdir.file)?;
+        let mut phase = self
+            .progress
+            .start_phase("write", planned.plan.added_bytes());
+        skeleton.transfer_changes_to(&self.workdir.image_file)?;
         let build_id = self.fill_in_placeholders(&mut planned, &copied)?;
         let plan = &planned.plan;
-        let built = Image::open(&self.workdir.image)?;
+        let built = IsoImage::open(&self.workdir.image_path)?;
         for file in &plan.added {
-            if file.of_site || FILES_FILLED_IN_LAST.contains(&file.path.as_str()) {
-                shadow::replace(&built, &self.workdir.file, file).context(READING_BACK)?;
+            if file.depends_on_site || FILES_FILLED_IN_LAST.contains(&file.path.as_str()) {
+                shadow::overwrite_file(&built, &self.workdir.image_file, file)
+                    .context(READING_BACK)?;
             }
         }
-        phase.add(plan.bytes());
-        phase.done();
+        phase.add(plan.added_bytes());
+        phase.finish();
 
-        let mut phase = self.progress.phase("verify", plan.bytes());
+        let mut phase = self.progress.start_phase("verify", plan.added_bytes());
         let boot_files = &self.inputs.probed.boot_files;
-        verify::compare(
+        verify::verify_built_iso(
             self.stock_image(),
             &built,
             plan,
@@ -242,11 +255,11 @@ impl Build<'_> {
             &mut phase,
         )
         .context(READING_BACK)?;
-        phase.done();
+        phase.finish();
 
         let mut report = self.report(&planned, build_id, copied.sha256, built.size());
         // On a file system without modes the ISO is usable, but others may read its secrets.
-        if let Err(error) = modes::set(&self.workdir.file, 0o600) {
+        if let Err(error) = modes::set_mode(&self.workdir.image_file, 0o600) {
             report.warnings.push(format!("{}: {error}", report.out));
         }
         Ok(report)
@@ -259,38 +272,38 @@ impl Build<'_> {
         copied: &CopiedIso,
     ) -> Result<String> {
         let plan = &mut planned.plan;
-        plan.fill([Added {
-            path: sums::PATH.to_owned(),
+        plan.fill_placeholders([AddedFile {
+            path: sums::CRC_TABLE_PATH.to_owned(),
             mode: 0o644,
             bytes: copied.crcs.to_bytes(),
-            ..Added::default()
+            ..AddedFile::default()
         }]);
 
         // The manifest does not list itself.
-        plan.remove(manifest::PATH);
-        let installer_files = copied.crcs.installed(self.stock_image())?;
+        plan.remove(manifest::MANIFEST_PATH);
+        let installer_files = copied.crcs.installer_files(self.stock_image())?;
         let manifest = self.manifest(plan, &copied.sha256, &installer_files)?;
 
         let site_file = &self.inputs.site_file;
         let (build_id, site_files) =
             planned
                 .boot_screen
-                .filled(&site_file.site, &site_file.text, &manifest)?;
-        plan.fill(site_files);
-        plan.add(manifest::PATH, 0o644, manifest);
+                .site_files(&site_file.site, &site_file.text, &manifest)?;
+        plan.fill_placeholders(site_files);
+        plan.add(manifest::MANIFEST_PATH, 0o644, manifest);
         Ok(build_id)
     }
 
     /// The serialised manifest of `plan`.
     fn manifest(
         &self,
-        plan: &Plan,
+        plan: &BuildPlan,
         stock_sha256: &str,
-        installer_files: &[VendorFile],
+        installer_files: &[StockFileRecord],
     ) -> Result<Vec<u8>> {
         let stock = self.stock_image();
         let probed = &self.inputs.probed;
-        let source = manifest::Source {
+        let source = manifest::StockIsoRecord {
             sha256: stock_sha256.to_owned(),
             bytes: stock.size(),
             label: stock.volume().label.clone(),
@@ -331,7 +344,7 @@ impl Build<'_> {
             shipped: selection.shipped_names(),
             limitations: selection.limitations(),
             gateway: planned.plan.added.iter().any(|file| file.archive.is_some()),
-            medium: archive::medium(bytes),
+            medium: archive::smallest_media(bytes),
             warnings,
         }
     }

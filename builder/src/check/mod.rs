@@ -6,16 +6,16 @@ mod warnings;
 use std::path::PathBuf;
 
 use anyhow::Result;
-use cias_host::outcome::Class;
-use cias_site::Loaded;
+use cias_host::outcome::ErrorClass;
+use cias_site::LoadedSite;
 
 use clap::Args;
 use serde_json::json;
 
 use crate::packages::folders;
-use crate::storage::{Selection, Without};
+use crate::storage::{OmittedProgram, PackageSelection};
 use crate::{output, probes, site_fit};
-use plan::Plan;
+use plan::SitePlan;
 
 /// Arguments of `check`.
 #[derive(Debug, Args)]
@@ -35,26 +35,29 @@ pub struct CheckArgs {
     pub packages: Vec<PathBuf>,
     /// Suppose that `build` leaves out MooseFS or keepalived
     #[arg(long, value_name = "PROGRAM", value_delimiter = ',')]
-    pub without: Vec<Without>,
+    pub without: Vec<OmittedProgram>,
     /// Print findings or plan as JSON
     #[arg(long)]
     pub json: bool,
 }
 
 /// Prints the plan of the site. Any finding is an error.
-pub fn check(args: &CheckArgs) -> Result<()> {
+pub fn run(args: &CheckArgs) -> Result<()> {
     let (tables, selection) = if let Some(iso) = &args.iso {
-        let (image, selection) = probes::usable(iso, &args.packages, &args.without)?;
+        let (image, selection) = probes::open_usable_iso(iso, &args.packages, &args.without)?;
         (
             Some(site_fit::read_installer_tables(&image, iso)?),
             selection,
         )
     } else {
-        let given = folders::given(Vec::new(), &args.packages)?;
-        (None, Selection::for_any_image(&given, &args.without)?)
+        let given = folders::collect_local_debs(Vec::new(), &args.packages)?;
+        (
+            None,
+            PackageSelection::for_any_image(&given, &args.without)?,
+        )
     };
 
-    let validated = cias_site::examine(&args.site)?.and_then(|loaded| {
+    let validated = cias_site::validate_site(&args.site)?.and_then(|loaded| {
         let findings = site_fit::find_misfits(&loaded, tables.as_ref());
         if findings.is_empty() {
             Ok(loaded)
@@ -64,14 +67,14 @@ pub fn check(args: &CheckArgs) -> Result<()> {
     });
     match validated {
         Ok(loaded) => {
-            selection.require_fit(&loaded.site)?;
+            selection.require_fits_site(&loaded.site)?;
             print_plan(&loaded, &selection, args.json)
         }
         Err(findings) if args.json => {
-            output::json(&json!({"findings": findings}))?;
-            let shown = cias_site::visible(&args.site.display().to_string());
+            output::print_json(&json!({"findings": findings}))?;
+            let shown = cias_site::escape_invisible(&args.site.display().to_string());
             let number = findings.len();
-            Err(Class::BadInput.error(format!(
+            Err(ErrorClass::BadInput.error(format!(
                 "{shown}: {number} finding(s), fix them and run this again"
             )))
         }
@@ -84,14 +87,14 @@ pub fn check(args: &CheckArgs) -> Result<()> {
 }
 
 /// Prints the plan of a valid site, its warnings, and what the cluster will not do.
-fn print_plan(loaded: &Loaded, selection: &Selection, as_json: bool) -> Result<()> {
-    let plan = Plan::new(&loaded.site);
+fn print_plan(loaded: &LoadedSite, selection: &PackageSelection, as_json: bool) -> Result<()> {
+    let plan = SitePlan::new(&loaded.site);
     let warnings = [loaded.warnings.clone(), warnings::about_servers(loaded)].concat();
     let limitations = selection.limitations();
     let shipped = selection.shipped_names();
 
     if as_json {
-        return output::json(&json!({
+        return output::print_json(&json!({
             "site": loaded.site,
             "plan": plan,
             "warnings": warnings,
@@ -108,5 +111,5 @@ fn print_plan(loaded: &Loaded, selection: &Selection, as_json: bool) -> Result<(
     } else {
         format!("packages  `build` adds {}\n", shipped.join(", "))
     };
-    output::text(&(plan.text(&loaded.site, selection) + &added))
+    output::print_text(&(plan.to_text(&loaded.site, selection) + &added))
 }

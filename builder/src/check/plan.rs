@@ -5,34 +5,36 @@ use std::fmt::Write;
 use std::net::Ipv4Addr;
 
 use cias_gateway::vm::GATEWAY_VM_ID;
-use cias_machine::facts::minimum::PRIORITY;
+use cias_machine::facts::minimum::DEFAULT_PRIORITY;
 use cias_site::vrid::virtual_router_id;
-use cias_site::{DiskFilter, MAX_NODES, Machine, Nas, NodeAddress, PortRules, Site, gateway};
+use cias_site::{
+    DiskFilter, MAX_NODES, MachineEntry, NasConfig, NicRules, NodeIdentity, Site, gateway,
+};
 use serde::Serialize;
 
-use crate::storage::Selection;
+use crate::storage::PackageSelection;
 
 /// The minimum hardware of a Master. With less, the priority "auto" is 0.
-const MINIMUM: &str = "8 GB of memory, an 80 GB system disk, and VT or AMD-V";
+const MASTER_MINIMUM_HARDWARE: &str = "8 GB of memory, an 80 GB system disk, and VT or AMD-V";
 
 #[derive(Debug, Serialize)]
-pub struct Plan {
-    pub founder: Founder,
+pub struct SitePlan {
+    pub founder: FounderPlan,
     /// The VIP.
     pub master: Ipv4Addr,
     /// The addresses and names of the other nodes.
-    pub pool: Pool,
+    pub pool: AddressPool,
     /// The servers that the site names.
-    pub machines: Vec<Server>,
+    pub machines: Vec<ListedServer>,
     /// The storage servers outside the cluster.
-    pub nas: Vec<Nas>,
+    pub nas: Vec<NasConfig>,
     /// The virtual machine through which the guests are reached.
-    pub gateway: Gateway,
+    pub gateway: GatewayPlan,
 }
 
 /// The node that creates the cluster.
 #[derive(Debug, Serialize)]
-pub struct Founder {
+pub struct FounderPlan {
     /// The MAC address or serial number that pins the founder, if any.
     pub pinned_by: Option<String>,
     /// Whether the servers elect the founder. If none is pinned and every priority is 0, there is
@@ -40,12 +42,12 @@ pub struct Founder {
     pub elected: bool,
     /// The founder's permanent address and names.
     #[serde(flatten)]
-    pub place: NodeAddress,
+    pub identity: NodeIdentity,
 }
 
 /// The gateway VM.
 #[derive(Debug, Serialize)]
-pub struct Gateway {
+pub struct GatewayPlan {
     /// The guest id.
     pub guest: u32,
     /// The backup schedule, in cron's format.
@@ -54,7 +56,7 @@ pub struct Gateway {
 
 /// The addresses that nodes get one by one as they join.
 #[derive(Debug, Serialize)]
-pub struct Pool {
+pub struct AddressPool {
     pub first: Ipv4Addr,
     pub first_name: String,
     pub last: Ipv4Addr,
@@ -64,23 +66,24 @@ pub struct Pool {
 
 /// One entry of `[[nodes.machine]]`.
 #[derive(Debug, Serialize)]
-pub struct Server {
+pub struct ListedServer {
     /// The MAC address or serial number that identifies the server.
     pub matched_by: String,
     pub founder: bool,
     /// Address and names, if the entry fixes them.
-    pub place: Option<NodeAddress>,
+    #[serde(rename = "place")]
+    pub identity: Option<NodeIdentity>,
     /// `None` if the priority follows from the hardware.
     pub priority: Option<u8>,
     /// Which disk becomes the system's.
     pub disk: DiskFilter,
 }
 
-impl Plan {
+impl SitePlan {
     pub fn new(site: &Site) -> Self {
         let mac = &site.role.founder_mac;
         let serial = &site.role.founder_serial;
-        let is_founder = |machine: &&Machine| {
+        let is_founder = |machine: &&MachineEntry| {
             (mac.is_some() && machine.mac == *mac)
                 || (serial.is_some() && machine.serial == *serial)
         };
@@ -91,16 +94,16 @@ impl Plan {
         let last = (rows.1, positions.1);
         let count = |(low, high): (u8, u8)| u32::from(high - low) + 1;
 
-        let server = |machine: &Machine| {
+        let server = |machine: &MachineEntry| {
             let founder = is_founder(&machine);
-            Server {
-                matched_by: known_by(machine.mac.as_deref(), machine.serial.as_deref())
+            ListedServer {
+                matched_by: describe_hardware_id(machine.mac.as_deref(), machine.serial.as_deref())
                     .unwrap_or_default(),
                 founder,
-                place: if founder {
-                    Some(site.founder_place(Some(machine)))
+                identity: if founder {
+                    Some(site.founder_identity(Some(machine)))
                 } else {
-                    site.entry_place(machine)
+                    site.entry_identity(machine)
                 },
                 priority: machine.priority.or(site.role.priority),
                 disk: machine
@@ -110,7 +113,7 @@ impl Plan {
             }
         };
 
-        let pinned_by = known_by(mac.as_deref(), serial.as_deref());
+        let pinned_by = describe_hardware_id(mac.as_deref(), serial.as_deref());
         // `None` follows from the hardware and may be above 0.
         let mut priorities = site
             .nodes
@@ -121,22 +124,22 @@ impl Plan {
             site.role.priority != Some(0) || priorities.any(|priority| priority != Some(0));
 
         Self {
-            founder: Founder {
+            founder: FounderPlan {
                 elected: pinned_by.is_none() && has_candidate,
                 pinned_by,
-                place: site.founder_place(site.nodes.machine.iter().find(is_founder)),
+                identity: site.founder_identity(site.nodes.machine.iter().find(is_founder)),
             },
             master: site.network.vip,
-            pool: Pool {
+            pool: AddressPool {
                 first: site.address_of(first),
-                first_name: site.pool_place(None, first).name,
+                first_name: site.pool_identity(None, first).name,
                 last: site.address_of(last),
-                last_name: site.pool_place(None, last).name,
+                last_name: site.pool_identity(None, last).name,
                 nodes: count(rows) * count(positions),
             },
             machines: site.nodes.machine.iter().map(server).collect(),
             nas: site.nas.clone(),
-            gateway: Gateway {
+            gateway: GatewayPlan {
                 guest: GATEWAY_VM_ID,
                 backup: site.backup.gateway.clone(),
             },
@@ -144,7 +147,7 @@ impl Plan {
     }
 
     /// The plan as text, for an ISO with the programs of `selection`.
-    pub fn text(&self, site: &Site, selection: &Selection) -> String {
+    pub fn to_text(&self, site: &Site, selection: &PackageSelection) -> String {
         let founder = &self.founder;
         let pool = &self.pool;
         let net = &site.network;
@@ -178,11 +181,13 @@ impl Plan {
              network   {}/{}, gateway {}, bond0 {} below vmbr0\n{}{}",
             site.site.cluster_name,
             site.site.domain,
-            founder.place.fqdn,
-            founder.place.address,
-            founder.chosen(),
+            founder.identity.fqdn,
+            founder.identity.address,
+            founder.how_chosen(),
             site.role.priority.map_or_else(
-                || format!("{PRIORITY}, or 0 (never Master) without {MINIMUM}"),
+                || format!(
+                    "{DEFAULT_PRIORITY}, or 0 (never Master) without {MASTER_MINIMUM_HARDWARE}"
+                ),
                 |own| own.to_string()
             ),
             pool.first,
@@ -195,7 +200,7 @@ impl Plan {
             net.lan.prefix,
             net.gateway,
             net.bond_mode,
-            ports(&net.ports),
+            nics_line(&net.ports),
             wan_line.unwrap_or_default(),
         );
 
@@ -213,14 +218,14 @@ impl Plan {
              joining   {} on port {}\n\
              mail      {mail}\n",
             site.install.filesystem,
-            rule(&site.install.disk),
-            models(&site.disks.models),
+            describe_disk_filter(&site.install.disk),
+            describe_data_disks(&site.disks.models),
             site.enrol.mode,
             site.enrol.port,
         );
 
         text += &self.guests_line(site, selection);
-        text.extend(site.gateway.as_ref().map(outside_of));
+        text.extend(site.gateway.as_ref().map(gateway_line));
         for nas in &self.nas {
             let name = &nas.name;
             let content = nas.content.join(", ");
@@ -235,12 +240,12 @@ impl Plan {
     }
 
     /// The line on the backups of guests, which go to `MooseFS`.
-    fn guests_line(&self, site: &Site, selection: &Selection) -> String {
+    fn guests_line(&self, site: &Site, selection: &PackageSelection) -> String {
         if !(selection.has_moosefs() && selection.has_keepalived()) {
             return "guests    no backups on shared storage\n".to_owned();
         }
 
-        let Gateway { guest, backup } = &self.gateway;
+        let GatewayPlan { guest, backup } = &self.gateway;
         let gateway = match site.gateway {
             Some(_) => format!("; number {guest} is the gateway VM, backed up at {backup}"),
             None => String::new(),
@@ -250,15 +255,15 @@ impl Plan {
 }
 
 /// The line on the gateway VM that the founder sets up.
-fn outside_of(gateway: &gateway::Gateway) -> String {
+fn gateway_line(gateway: &gateway::GatewayConfig) -> String {
     let kind = match gateway.kind {
-        gateway::Kind::Appliance => "the appliance",
-        gateway::Kind::Zentyal3 => "Zentyal 3.0",
+        gateway::GatewayKind::Appliance => "the appliance",
+        gateway::GatewayKind::Zentyal3 => "Zentyal 3.0",
     };
     let mut parts = vec![format!(
         "{}/{} for the nodes",
         gateway.proxmox_address,
-        gateway.outside().prefix
+        gateway.wan_network().prefix
     )];
     if let Some(address) = gateway.nas_address {
         parts.push(format!("{address} for the NAS"));
@@ -277,9 +282,9 @@ fn outside_of(gateway: &gateway::Gateway) -> String {
     )
 }
 
-impl Founder {
+impl FounderPlan {
     /// How the founder is chosen, in words.
-    fn chosen(&self) -> String {
+    fn how_chosen(&self) -> String {
         match &self.pinned_by {
             Some(what) => format!("pinned by {what}"),
             None if self.elected => "elected: the highest priority wins".into(),
@@ -290,15 +295,15 @@ impl Founder {
     }
 }
 
-impl Server {
+impl ListedServer {
     /// The server's line in the plan.
-    fn line(&self, founder: &Founder) -> String {
-        let identity = match &self.place {
+    fn line(&self, founder: &FounderPlan) -> String {
+        let identity = match &self.identity {
             Some(identity) => format!("{} at {}", identity.fqdn, identity.address),
             None => "the next free address and name".into(),
         };
         let elected_address = if founder.elected && self.priority != Some(0) {
-            format!(" (if it is elected, {})", founder.place.address)
+            format!(" (if it is elected, {})", founder.identity.address)
         } else {
             String::new()
         };
@@ -306,7 +311,7 @@ impl Server {
         let priority = self
             .priority
             .map_or("from the hardware".into(), |number| number.to_string());
-        let disk = rule(&self.disk);
+        let disk = describe_disk_filter(&self.disk);
         format!(
             "machine   {}: {role}{identity}{}, priority {priority}, system on the disk: {disk}\n",
             self.matched_by, elected_address
@@ -315,7 +320,7 @@ impl Server {
 }
 
 /// The line on NICs that are chosen differently from the default, if any.
-fn ports(rules: &PortRules) -> String {
+fn nics_line(rules: &NicRules) -> String {
     let mut exceptions = Vec::new();
     for (word, marks) in [("also", &rules.also), ("but not", &rules.except)] {
         if !marks.is_empty() {
@@ -329,7 +334,7 @@ fn ports(rules: &PortRules) -> String {
     format!("ports     as usual, {}\n", exceptions.join(", "))
 }
 
-fn known_by(mac: Option<&str>, serial: Option<&str>) -> Option<String> {
+fn describe_hardware_id(mac: Option<&str>, serial: Option<&str>) -> Option<String> {
     match (mac, serial) {
         (Some(mac), Some(serial)) => Some(format!("MAC {mac} or serial {serial}")),
         (Some(mac), None) => Some(format!("MAC {mac}")),
@@ -339,7 +344,7 @@ fn known_by(mac: Option<&str>, serial: Option<&str>) -> Option<String> {
 }
 
 /// Which disks pass `filter`, in words.
-fn rule(filter: &DiskFilter) -> String {
+fn describe_disk_filter(filter: &DiskFilter) -> String {
     let text =
         |key: &str, value: &Option<String>| value.as_ref().map(|value| format!("{key} {value}"));
     let size = |key: &str, gib: Option<u32>| gib.map(|gib| format!("{key} {gib} GiB"));
@@ -361,7 +366,7 @@ fn rule(filter: &DiskFilter) -> String {
     }
 }
 
-fn models(models: &[String]) -> String {
+fn describe_data_disks(models: &[String]) -> String {
     if models.is_empty() {
         "every other disk".into()
     } else {

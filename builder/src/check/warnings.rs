@@ -3,17 +3,17 @@
 
 use std::net::Ipv4Addr;
 
-use cias_site::{DiskFilter, Loaded, MAX_NODES, Site, values};
+use cias_site::{DiskFilter, LoadedSite, MAX_NODES, Site, values};
 
 /// The warnings, each with its line and column in the site file.
-pub fn about_servers(loaded: &Loaded) -> Vec<String> {
+pub fn about_servers(loaded: &LoadedSite) -> Vec<String> {
     let machines = &loaded.site.nodes.machine;
     let mut warnings = Vec::new();
     let mut warn = |path: &str, key: &str, sentence: &str| {
-        let (line, column) = loaded.places.of(path);
+        let (line, column) = loaded.locations.of(path);
         warnings.push(format!(
             "{}:{line}:{column}: {key}: {sentence}",
-            cias_site::visible(&loaded.file)
+            cias_site::escape_invisible(&loaded.file)
         ));
     };
 
@@ -70,7 +70,7 @@ fn gateway_url_needs_gateway(site: &Site) -> bool {
     }
 
     // `host_of` gives `SCHEME://HOST[:PORT]/...`.
-    let url = values::host_of(&download.url);
+    let url = values::redacted_url(&download.url);
     let host = url.split(['/', ':']).nth(3).unwrap_or_default();
     match host.parse::<Ipv4Addr>() {
         Ok(address) => !network.lan.contains(address),

@@ -5,74 +5,82 @@ use std::io::{Cursor, Read, Seek};
 use std::ops::ControlFlow;
 
 use anyhow::{Context, Result};
-use cias_host::outcome::Class;
+use cias_host::outcome::ErrorClass;
 use tar::{Archive, Entries};
 
-use crate::deb::control::{Paragraph, parse};
+use crate::deb::control::{ControlParagraph, parse};
 
 /// The largest of dpkg's files that is read, in bytes.
-const LIMIT: u64 = 64 << 20;
+const MAX_DPKG_FILE_BYTES: u64 = 64 << 20;
 /// The first bytes of a gzip file: RFC 1952.
-const GZIP: [u8; 2] = [0x1f, 0x8b];
-const READING: &str = "reading the base system";
+const GZIP_MAGIC: [u8; 2] = [0x1f, 0x8b];
+const READING_CONTEXT: &str = "reading the base system";
 
 /// Called for each tar entry with its absolute path, whether it is a directory, and its content.
 /// The visitor may end the walk.
-type Take<'a> = dyn FnMut(&str, bool, &mut dyn Read) -> Result<ControlFlow<()>> + 'a;
+type EntryVisitor<'a> = dyn FnMut(&str, bool, &mut dyn Read) -> Result<ControlFlow<()>> + 'a;
 
 /// The owners of those files of the base system that were asked for.
 #[derive(Debug, Default)]
-pub struct Files {
+pub struct BaseFileOwners {
     /// By absolute path, the packages that have the file, in no order.
     pub owners: BTreeMap<String, Vec<String>>,
     /// Paths that are directories.
-    pub folders: BTreeSet<String>,
+    pub directories: BTreeSet<String>,
     /// By path, the package that has diverted it.
     pub diverted: BTreeMap<String, String>,
 }
 
 /// The installed packages, from dpkg's status file.
-pub fn base_status(tar: impl Read) -> Result<Vec<Paragraph>> {
-    status(|visit| read(tar, visit))
+pub fn base_status(tar: impl Read) -> Result<Vec<ControlParagraph>> {
+    collect_status(|visit| walk(tar, visit))
 }
 
 /// Like [`base_status`], but seeks past other files instead of reading them.
-pub fn base_status_in(tar: impl Read + Seek) -> Result<Vec<Paragraph>> {
-    status(|visit| read_in(tar, visit))
+pub fn base_status_seeking(tar: impl Read + Seek) -> Result<Vec<ControlParagraph>> {
+    collect_status(|visit| walk_seeking(tar, visit))
 }
 
 /// The owners of the files at the `wanted` paths.
-pub fn base_files(tar: impl Read, wanted: &BTreeSet<&str>) -> Result<Files> {
-    files(wanted, |visit| read(tar, visit))
+pub fn base_files(tar: impl Read, wanted: &BTreeSet<&str>) -> Result<BaseFileOwners> {
+    collect_owners(wanted, |visit| walk(tar, visit))
 }
 
 /// Like [`base_files`], but seeks past other files instead of reading them.
-pub fn base_files_in(tar: impl Read + Seek, wanted: &BTreeSet<&str>) -> Result<Files> {
-    files(wanted, |visit| read_in(tar, visit))
+pub fn base_files_seeking(
+    tar: impl Read + Seek,
+    wanted: &BTreeSet<&str>,
+) -> Result<BaseFileOwners> {
+    collect_owners(wanted, |visit| walk_seeking(tar, visit))
 }
 
-fn status(walk: impl FnOnce(&mut Take<'_>) -> Result<()>) -> Result<Vec<Paragraph>> {
+fn collect_status(
+    walk: impl FnOnce(&mut EntryVisitor<'_>) -> Result<()>,
+) -> Result<Vec<ControlParagraph>> {
     let mut status = None;
     walk(&mut |path, _, content| {
         if path != "/var/lib/dpkg/status" {
             return Ok(ControlFlow::Continue(()));
         }
-        status = Some(text(content)?);
+        status = Some(read_text(content)?);
         Ok(ControlFlow::Break(()))
     })?;
 
-    let installed = |package: &Paragraph| package.field("Status").ends_with(" installed");
-    Ok(parse(&status.ok_or_else(bad)?)
+    let installed = |package: &ControlParagraph| package.field("Status").ends_with(" installed");
+    Ok(parse(&status.ok_or_else(no_status_error)?)
         .into_iter()
         .filter(installed)
         .collect())
 }
 
-fn files(wanted: &BTreeSet<&str>, walk: impl FnOnce(&mut Take<'_>) -> Result<()>) -> Result<Files> {
-    let mut files = Files::default();
+fn collect_owners(
+    wanted: &BTreeSet<&str>,
+    walk: impl FnOnce(&mut EntryVisitor<'_>) -> Result<()>,
+) -> Result<BaseFileOwners> {
+    let mut files = BaseFileOwners::default();
     walk(&mut |path, is_directory, content| {
         if is_directory && wanted.contains(path) {
-            files.folders.insert(path.to_owned());
+            files.directories.insert(path.to_owned());
         }
         let Some(name) = path.strip_prefix("/var/lib/dpkg/") else {
             return Ok(ControlFlow::Continue(()));
@@ -83,7 +91,10 @@ fn files(wanted: &BTreeSet<&str>, walk: impl FnOnce(&mut Take<'_>) -> Result<()>
             .and_then(|name| name.strip_suffix(".list"))
         {
             let package = package.split(':').next().unwrap_or_default();
-            for path in text(content)?.lines().filter(|path| wanted.contains(path)) {
+            for path in read_text(content)?
+                .lines()
+                .filter(|path| wanted.contains(path))
+            {
                 files
                     .owners
                     .entry(path.to_owned())
@@ -94,7 +105,7 @@ fn files(wanted: &BTreeSet<&str>, walk: impl FnOnce(&mut Take<'_>) -> Result<()>
         if name == "diversions" {
             // Three lines for each diversion: the path, the new path, and the package that diverts
             // it.
-            let text = text(content)?;
+            let text = read_text(content)?;
             let lines: Vec<&str> = text.lines().collect();
             let diverted = lines
                 .chunks_exact(3)
@@ -106,34 +117,37 @@ fn files(wanted: &BTreeSet<&str>, walk: impl FnOnce(&mut Take<'_>) -> Result<()>
     Ok(files)
 }
 
-fn read(mut tar: impl Read, visit: &mut Take<'_>) -> Result<()> {
+fn walk(mut tar: impl Read, visit: &mut EntryVisitor<'_>) -> Result<()> {
     let mut magic = [0; 2];
-    tar.read_exact(&mut magic).context(READING)?;
+    tar.read_exact(&mut magic).context(READING_CONTEXT)?;
     let archive = Cursor::new(magic).chain(tar);
-    if magic == GZIP {
-        return each(
+    if magic == GZIP_MAGIC {
+        return visit_entries(
             Archive::new(flate2::read::MultiGzDecoder::new(archive)).entries(),
             visit,
         );
     }
-    each(Archive::new(archive).entries(), visit)
+    visit_entries(Archive::new(archive).entries(), visit)
 }
 
-fn read_in(mut tar: impl Read + Seek, visit: &mut Take<'_>) -> Result<()> {
+fn walk_seeking(mut tar: impl Read + Seek, visit: &mut EntryVisitor<'_>) -> Result<()> {
     let mut magic = [0; 2];
     tar.read_exact(&mut magic)
         .and_then(|()| tar.rewind())
-        .context(READING)?;
-    if magic == GZIP {
-        return read(tar, visit);
+        .context(READING_CONTEXT)?;
+    if magic == GZIP_MAGIC {
+        return walk(tar, visit);
     }
-    each(Archive::new(tar).entries_with_seek(), visit)
+    visit_entries(Archive::new(tar).entries_with_seek(), visit)
 }
 
-fn each<R: Read>(entries: std::io::Result<Entries<'_, R>>, visit: &mut Take<'_>) -> Result<()> {
-    for entry in entries.context(READING)? {
+fn visit_entries<R: Read>(
+    entries: std::io::Result<Entries<'_, R>>,
+    visit: &mut EntryVisitor<'_>,
+) -> Result<()> {
+    for entry in entries.context(READING_CONTEXT)? {
         let Ok(mut entry) = entry else {
-            return Err(bad());
+            return Err(no_status_error());
         };
         let path = String::from_utf8_lossy(&entry.path_bytes()).into_owned();
         let path = format!(
@@ -150,17 +164,17 @@ fn each<R: Read>(entries: std::io::Result<Entries<'_, R>>, visit: &mut Take<'_>)
     Ok(())
 }
 
-fn bad() -> anyhow::Error {
-    Class::BadInput.error(
+fn no_status_error() -> anyhow::Error {
+    ErrorClass::BadInput.error(
         "the base system (/proxmox/pve-base.tar): found no dpkg status file in it, wanted a \
          plain or gzip tar of Debian",
     )
 }
 
-fn text(content: &mut dyn Read) -> Result<String> {
+fn read_text(content: &mut dyn Read) -> Result<String> {
     let mut text = Vec::new();
     content
-        .take(LIMIT)
+        .take(MAX_DPKG_FILE_BYTES)
         .read_to_end(&mut text)
         .context("reading dpkg's records in the base system")?;
     Ok(String::from_utf8_lossy(&text).into_owned())
@@ -209,26 +223,28 @@ mod tests {
         let wanted = BTreeSet::from(["/lib", "/bin/sendmail", "/bin/sh"]);
         for bytes in [plain, packed.finish().unwrap()] {
             assert_eq!(base_status(&bytes[..]).unwrap().len(), 2);
-            assert_eq!(base_status_in(Cursor::new(&bytes)).unwrap().len(), 2);
+            assert_eq!(base_status_seeking(Cursor::new(&bytes)).unwrap().len(), 2);
             for files in [
                 base_files(&bytes[..], &wanted),
-                base_files_in(Cursor::new(&bytes), &wanted),
+                base_files_seeking(Cursor::new(&bytes), &wanted),
             ] {
                 let files = files.unwrap();
                 assert_eq!(files.owners["/lib"], ["libc6", "exim4"]);
                 assert_eq!(files.owners["/bin/sendmail"], ["exim4"]);
                 assert_eq!(files.owners.len(), 2);
-                assert!(files.folders.iter().eq(["/lib"]) && files.diverted["/bin/sh"] == "dash");
+                assert!(
+                    files.directories.iter().eq(["/lib"]) && files.diverted["/bin/sh"] == "dash"
+                );
             }
         }
 
         assert_eq!(
-            Class::of(&base_status(&[0; 2048][..]).unwrap_err()),
-            Class::BadInput
+            ErrorClass::of(&base_status(&[0; 2048][..]).unwrap_err()),
+            ErrorClass::BadInput
         );
         assert_eq!(
-            Class::of(&base_status_in(Cursor::new([0; 2048])).unwrap_err()),
-            Class::BadInput
+            ErrorClass::of(&base_status_seeking(Cursor::new([0; 2048])).unwrap_err()),
+            ErrorClass::BadInput
         );
     }
 }

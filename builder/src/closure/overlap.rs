@@ -4,19 +4,19 @@
 use std::collections::{BTreeMap, HashMap};
 
 use anyhow::Result;
-use cias_host::outcome::Class;
+use cias_host::outcome::ErrorClass;
 
-use super::base::Files;
-use crate::deb::control::Paragraph;
-use crate::deb::read::Whole;
+use super::base::BaseFileOwners;
+use crate::deb::control::ControlParagraph;
+use crate::deb::read::DebContents;
 use crate::deb::relation::replaces;
 
 /// A package that the installer unpacks, with its files.
 #[derive(Clone, Debug)]
-pub struct Bringing<'a> {
+pub struct DebWithFiles<'a> {
     /// The name of its file: files are unpacked in ASCII order.
     pub file: &'a str,
-    pub whole: &'a Whole,
+    pub contents: &'a DebContents,
     /// Whether the build adds the package. A file that only stock packages share is not the build's
     /// problem.
     pub is_added: bool,
@@ -24,15 +24,15 @@ pub struct Bringing<'a> {
 
 /// A package that has a certain file.
 #[derive(Clone, Copy)]
-struct Owner<'a> {
-    control: &'a Paragraph,
+struct FileOwner<'a> {
+    control: &'a ControlParagraph,
     preinst: &'a str,
     is_added: bool,
     /// The package's position in the unpack order; `None` for one of the base system.
-    turn: Option<usize>,
+    position: Option<usize>,
 }
 
-impl<'a> Owner<'a> {
+impl<'a> FileOwner<'a> {
     fn name(&self) -> &'a str {
         self.control.field("Package")
     }
@@ -48,23 +48,23 @@ impl<'a> Owner<'a> {
 /// Simulates the unpacking of `packages` over the base system. One error names all files on which
 /// it would fail.
 pub fn check_files(
-    base: &[Paragraph],
-    files: &Files,
-    mut packages: Vec<Bringing<'_>>,
+    base: &[ControlParagraph],
+    files: &BaseFileOwners,
+    mut packages: Vec<DebWithFiles<'_>>,
 ) -> Result<()> {
     packages.sort_by_key(|package| package.file);
-    let installed: HashMap<&str, &Paragraph> = base
+    let installed: HashMap<&str, &ControlParagraph> = base
         .iter()
         .map(|package| (package.field("Package"), package))
         .collect();
-    let mut owners: HashMap<&str, Vec<Owner<'_>>> = HashMap::new();
+    let mut owners: HashMap<&str, Vec<FileOwner<'_>>> = HashMap::new();
     for (path, names) in &files.owners {
         let found = names.iter().filter_map(|name| installed.get(name.as_str()));
-        let found = found.map(|control| Owner {
+        let found = found.map(|control| FileOwner {
             control,
             preinst: "",
             is_added: false,
-            turn: None,
+            position: None,
         });
         owners.insert(path, found.collect());
     }
@@ -72,30 +72,30 @@ pub fn check_files(
     let mut latest_positions: HashMap<&str, usize> = HashMap::new();
     let mut problems: BTreeMap<(&str, &str), Vec<&str>> = BTreeMap::new();
     for (position, package) in packages.iter().enumerate() {
-        let Whole {
+        let DebContents {
             control,
             preinst,
             files: package_files,
             ..
-        } = package.whole;
-        let unpacking = Owner {
+        } = package.contents;
+        let unpacking = FileOwner {
             control,
             preinst,
             is_added: package.is_added,
-            turn: Some(position),
+            position: Some(position),
         };
         latest_positions.insert(unpacking.name(), position);
 
         for file in package_files {
             let path = file.path.as_str();
             // dpkg keeps a directory where a package has a link.
-            if file.is_link && files.folders.contains(path) {
+            if file.is_link && files.directories.contains(path) {
                 continue;
             }
             let previous_owners = owners.entry(path).or_default();
             // Files of older versions and of packages that this one replaces no longer count.
             previous_owners.retain(|other| {
-                latest_positions.get(other.name()).copied() == other.turn
+                latest_positions.get(other.name()).copied() == other.position
                     && !replaces(control, other.control)
             });
             if previous_owners
@@ -134,7 +134,7 @@ pub fn check_files(
         };
         format!("{first} and {second} both bring {}{more}", paths[0])
     });
-    Err(Class::BadInput.error(format!(
+    Err(ErrorClass::BadInput.error(format!(
         "the installation would end at `dpkg --unpack`: {}; leave one of each two out of \
          --packages, or take a version that says `Replaces`",
         problems.collect::<Vec<_>>().join("; ")
@@ -144,9 +144,9 @@ pub fn check_files(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::deb::Brought;
+    use crate::deb::PackagedFile;
     use crate::deb::control::parse;
-    use crate::deb::read::News;
+    use crate::deb::read::DpkgIncompatibility;
 
     /// A package with the file /bin/tool: the name of the .deb, its control file, its `preinst`,
     /// and whether it is added.
@@ -154,22 +154,22 @@ mod tests {
 
     const BASE: &str = "Package: base-tool\nVersion: 1.0\n\nPackage: dash\nVersion: 0.5\n";
 
-    fn judge(files: &Files, cases: &[Case<'_>], is_link: bool) -> String {
-        let whole = |(_, control, preinst, _): &Case<'_>| Whole {
+    fn overlap_error(files: &BaseFileOwners, cases: &[Case<'_>], is_link: bool) -> String {
+        let whole = |(_, control, preinst, _): &Case<'_>| DebContents {
             control: parse(control).remove(0),
             preinst: (*preinst).to_owned(),
-            files: vec![Brought {
+            files: vec![PackagedFile {
                 path: "/bin/tool".into(),
                 is_link,
             }],
-            news: News::None,
-            new_trigger: None,
+            incompatibility: DpkgIncompatibility::None,
+            unknown_trigger: None,
         };
-        let wholes: Vec<Whole> = cases.iter().map(whole).collect();
+        let wholes: Vec<DebContents> = cases.iter().map(whole).collect();
         let packages = cases.iter().zip(&wholes);
-        let packages = packages.map(|((file, _, _, is_added), whole)| Bringing {
+        let packages = packages.map(|((file, _, _, is_added), whole)| DebWithFiles {
             file,
-            whole,
+            contents: whole,
             is_added: *is_added,
         });
         let result = check_files(&parse(BASE), files, packages.collect());
@@ -180,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn packages_on_the_image_are_judged_in_the_order_in_which_they_are_unpacked() {
+    fn packages_are_checked_in_unpack_order() {
         let a = "Package: a\nVersion: 1\n";
         let b = "Package: b\nVersion: 1\n";
         let diverts = "dpkg-divert --package b --rename --add /bin/tool";
@@ -217,7 +217,7 @@ mod tests {
                 "",
             ),
         ] {
-            let error = judge(&Files::default(), cases, false);
+            let error = overlap_error(&BaseFileOwners::default(), cases, false);
             assert!(
                 error.contains(wanted) && error.is_empty() == wanted.is_empty(),
                 "{cases:?}: {error}"
@@ -226,21 +226,21 @@ mod tests {
     }
 
     #[test]
-    fn files_of_the_base_system_stay_whose_they_are() {
-        let owned = |by: &str| Files {
+    fn files_of_the_base_system_keep_their_owners() {
+        let owned = |by: &str| BaseFileOwners {
             owners: BTreeMap::from([("/bin/tool".to_owned(), vec![by.to_owned()])]),
-            ..Files::default()
+            ..BaseFileOwners::default()
         };
         let new = &[("a", "Package: a\nVersion: 1\n", "", true)][..];
         let clash = "base-tool and a both bring /bin/tool;";
-        assert!(judge(&owned("base-tool"), new, false).contains(clash));
+        assert!(overlap_error(&owned("base-tool"), new, false).contains(clash));
         assert_eq!(
-            judge(&owned("removed"), new, false),
+            overlap_error(&owned("removed"), new, false),
             "",
             "a file of a package that is gone"
         );
         assert_eq!(
-            judge(
+            overlap_error(
                 &owned("base-tool"),
                 &[("a", "Package: base-tool\nVersion: 2\n", "", true)],
                 false
@@ -250,20 +250,20 @@ mod tests {
         let mut diverted = owned("base-tool");
         diverted.diverted.insert("/bin/tool".into(), "dash".into());
         assert!(
-            judge(&diverted, new, false).contains(clash),
+            overlap_error(&diverted, new, false).contains(clash),
             "diverted by a third package"
         );
         diverted
             .diverted
             .insert("/bin/tool".into(), "base-tool".into());
-        assert_eq!(judge(&diverted, new, false), "");
+        assert_eq!(overlap_error(&diverted, new, false), "");
         let mut directory = owned("base-tool");
-        directory.folders.insert("/bin/tool".into());
+        directory.directories.insert("/bin/tool".into());
         assert_eq!(
-            judge(&directory, new, true),
+            overlap_error(&directory, new, true),
             "",
             "a link where there is a directory"
         );
-        assert!(judge(&directory, new, false).contains(clash));
+        assert!(overlap_error(&directory, new, false).contains(clash));
     }
 }

@@ -5,15 +5,15 @@ use std::collections::{HashMap, HashSet};
 
 use debversion::Version;
 
-use super::Unpacked;
-use crate::deb::control::Paragraph;
-use crate::deb::relation::{Wish, clauses};
+use super::UnpackedDeb;
+use crate::deb::control::ControlParagraph;
+use crate::deb::relation::{Relation, clauses};
 
 /// The first dpkg that regards versions in `Provides` (its changelog).
-const VERSIONED_PROVIDES: &str = "1.17.11";
+const VERSIONED_PROVIDES_SINCE: &str = "1.17.11";
 
 /// Whether the base system has this version of dpkg, or a later one.
-pub fn has_dpkg(base: &[Paragraph], version: &str) -> bool {
+pub fn has_dpkg_version(base: &[ControlParagraph], version: &str) -> bool {
     let dpkg = base
         .iter()
         .find(|package| package.field("Package") == "dpkg");
@@ -24,13 +24,13 @@ pub fn has_dpkg(base: &[Paragraph], version: &str) -> bool {
 }
 
 /// All packages, indexed by their own names and by the names that they provide.
-pub struct World<'a> {
-    offers: HashMap<String, Vec<Offer<'a>>>,
+pub struct ProviderIndex<'a> {
+    providers: HashMap<String, Vec<Provider<'a>>>,
 }
 
 /// A package under its own name, or under one that it provides.
-struct Offer<'a> {
-    by: &'a str,
+struct Provider<'a> {
+    package: &'a str,
     version: Option<Version>,
     /// The file that the package is unpacked from; empty for the base system.
     since: &'a str,
@@ -38,12 +38,15 @@ struct Offer<'a> {
     until: Option<&'a str>,
 }
 
-impl<'a> World<'a> {
+impl<'a> ProviderIndex<'a> {
     /// The base system and the packages unpacked over it. Of two packages with one name, dpkg keeps
     /// the later one.
-    pub fn new(base: &'a [Paragraph], unpacked: impl Iterator<Item = &'a Unpacked>) -> Self {
-        let version = |package: &Paragraph| package.field("Version").parse::<Version>().ok();
-        let has_versioned_provides = has_dpkg(base, VERSIONED_PROVIDES);
+    pub fn new(
+        base: &'a [ControlParagraph],
+        unpacked: impl Iterator<Item = &'a UnpackedDeb>,
+    ) -> Self {
+        let version = |package: &ControlParagraph| package.field("Version").parse::<Version>().ok();
+        let has_versioned_provides = has_dpkg_version(base, VERSIONED_PROVIDES_SINCE);
         let unpacked = unpacked.map(|package| (package.file.as_str(), &package.control));
         let mut packages: Vec<_> = base
             .iter()
@@ -52,14 +55,14 @@ impl<'a> World<'a> {
             .collect();
         packages.sort_by_key(|(file, _)| *file);
 
-        let mut offers: HashMap<String, Vec<Offer<'a>>> = HashMap::new();
+        let mut offers: HashMap<String, Vec<Provider<'a>>> = HashMap::new();
         let mut next_file_by_package = HashMap::new();
         for (since, package) in packages.into_iter().rev() {
             let by = package.field("Package");
             let until = next_file_by_package.insert(by, since);
             let mut offer = |name: String, version| {
-                offers.entry(name).or_default().push(Offer {
-                    by,
+                offers.entry(name).or_default().push(Provider {
+                    package: by,
                     version,
                     since,
                     until,
@@ -74,45 +77,49 @@ impl<'a> World<'a> {
                 offer(provided.name, version);
             }
         }
-        Self { offers }
+        Self { providers: offers }
     }
 
     /// Is one of the alternatives installed after all files are unpacked?
-    pub fn grants(&self, clause: &[Wish]) -> bool {
-        self.has(clause, |provider| provider.until.is_none())
+    pub fn satisfies(&self, clause: &[Relation]) -> bool {
+        self.any_provider(clause, |provider| provider.until.is_none())
     }
 
     /// Is one of the alternatives installed just before `file` is unpacked?
-    pub fn grants_before(&self, clause: &[Wish], file: &str) -> bool {
-        self.has(clause, |provider| {
+    pub fn satisfies_before(&self, clause: &[Relation], file: &str) -> bool {
+        self.any_provider(clause, |provider| {
             provider.since < file && provider.until.is_none_or(|until| until >= file)
         })
     }
 
     /// Does a package other than `own` fulfil `relation` after all files are unpacked?
-    pub fn has_beside(&self, relation: &Wish, own: &str) -> bool {
-        self.has(std::slice::from_ref(relation), |provider| {
-            provider.until.is_none() && provider.by != own
+    pub fn satisfied_by_other_than(&self, relation: &Relation, own: &str) -> bool {
+        self.any_provider(std::slice::from_ref(relation), |provider| {
+            provider.until.is_none() && provider.package != own
         })
     }
 
     /// Which of the packages in `among` fulfils `relation` after all files are unpacked?
-    pub fn met_by(&self, relation: &Wish, among: &HashSet<String>) -> Option<&'a str> {
-        let is_eligible = |provider: &&Offer<'a>| {
+    pub fn provider_among(&self, relation: &Relation, among: &HashSet<String>) -> Option<&'a str> {
+        let is_eligible = |provider: &&Provider<'a>| {
             provider.until.is_none()
-                && among.contains(provider.by)
+                && among.contains(provider.package)
                 && relation.accepts(provider.version.as_ref())
         };
-        self.offers
+        self.providers
             .get(&relation.name)?
             .iter()
             .find(is_eligible)
-            .map(|provider| provider.by)
+            .map(|provider| provider.package)
     }
 
-    fn has(&self, clause: &[Wish], is_eligible: impl Fn(&Offer<'_>) -> bool) -> bool {
+    fn any_provider(
+        &self,
+        clause: &[Relation],
+        is_eligible: impl Fn(&Provider<'_>) -> bool,
+    ) -> bool {
         clause.iter().any(|relation| {
-            let mut providers = self.offers.get(&relation.name).into_iter().flatten();
+            let mut providers = self.providers.get(&relation.name).into_iter().flatten();
             providers.any(|provider| {
                 is_eligible(provider) && relation.accepts(provider.version.as_ref())
             })
@@ -131,8 +138,8 @@ mod tests {
             let base = parse(&format!(
                 "Package: libc6\nVersion: 2.13\n\nPackage: dpkg\nVersion: {found}\n"
             ));
-            assert_eq!(has_dpkg(&base, "1.17.21"), wanted, "{found}");
+            assert_eq!(has_dpkg_version(&base, "1.17.21"), wanted, "{found}");
         }
-        assert!(!has_dpkg(&[], "1.17.21"));
+        assert!(!has_dpkg_version(&[], "1.17.21"));
     }
 }

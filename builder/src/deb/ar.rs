@@ -4,12 +4,12 @@ use std::io::{self, Write};
 
 use anyhow::{Result, bail};
 
-const MAGIC: &[u8] = b"!<arch>\n";
-const HEADER: usize = 60;
+const AR_MAGIC: &[u8] = b"!<arch>\n";
+const HEADER_BYTES: usize = 60;
 
 /// Writes `members` as an archive owned by root, every member dated `epoch`.
 pub fn write(out: &mut impl Write, epoch: u64, members: &[(&str, &[u8])]) -> io::Result<()> {
-    out.write_all(MAGIC)?;
+    out.write_all(AR_MAGIC)?;
     for (name, bytes) in members {
         // dpkg 1.16 wants the name without the slash that System V puts after it.
         writeln!(
@@ -31,12 +31,12 @@ pub fn write(out: &mut impl Write, epoch: u64, members: &[(&str, &[u8])]) -> io:
 /// Splits an archive into names and contents. A truncated member is an error, unless `is_prefix`
 /// says that `archive` is only the beginning of a file: then it is left out.
 pub fn read(archive: &[u8], is_prefix: bool) -> Result<Vec<(&str, &[u8])>> {
-    let Some(mut rest) = archive.strip_prefix(MAGIC) else {
+    let Some(mut rest) = archive.strip_prefix(AR_MAGIC) else {
         bail!("found no ar archive")
     };
     let mut members = Vec::new();
     while !rest.is_empty() {
-        let Some((header, tail)) = rest.split_at_checked(HEADER) else {
+        let Some((header, tail)) = rest.split_at_checked(HEADER_BYTES) else {
             if is_prefix {
                 break;
             }

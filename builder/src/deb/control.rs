@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 
 /// One paragraph: fields by name in lower case, each with its continuation lines.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Paragraph(BTreeMap<String, String>);
+pub struct ControlParagraph(BTreeMap<String, String>);
 
-impl Paragraph {
+impl ControlParagraph {
     /// The value of the field `name`, in any case.
     pub fn get(&self, name: &str) -> Option<&str> {
         self.0.get(&name.to_ascii_lowercase()).map(String::as_str)
@@ -20,9 +20,9 @@ impl Paragraph {
 
 /// All paragraphs of `text`. Lines that are neither a field nor a continuation are skipped, as
 /// dpkg's own files hold none.
-pub fn parse(text: &str) -> Vec<Paragraph> {
+pub fn parse(text: &str) -> Vec<ControlParagraph> {
     let mut paragraphs = Vec::new();
-    let mut current = Paragraph::default();
+    let mut current = ControlParagraph::default();
     let mut last_field = String::new();
     for line in text.lines() {
         if line.trim().is_empty() {

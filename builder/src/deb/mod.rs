@@ -9,6 +9,6 @@ mod repack;
 mod tape;
 mod write;
 
-pub use repack::repacked;
-pub use tape::Brought;
-pub use write::{Content, Entry, Package};
+pub use repack::repack_for_old_dpkg;
+pub use tape::PackagedFile;
+pub use write::{DebPackage, FileContent, PackageEntry};

@@ -7,32 +7,34 @@ use flate2::{Compression, GzBuilder};
 use ruzstd::decoding::StreamingDecoder;
 
 /// The most that xz, lzma and zstd may unpack to, in bytes: they are unpacked in memory.
-const LIMIT: usize = 2 << 30;
+const MAX_UNPACKED_BYTES: usize = 2 << 30;
 const TOO_LARGE: &str = "it unpacks to more than 2 GiB";
 
 /// The extensions of the data member that dpkg 1.16 reads (its `lib/dpkg/compress.c`). The control
 /// member must be gzip.
-pub const OLD: [&str; 5] = ["tar", "gz", "xz", "bz2", "lzma"];
+pub const DPKG_1_16_EXTENSIONS: [&str; 5] = ["tar", "gz", "xz", "bz2", "lzma"];
 
 /// The extension of the member `name`: `tar` if it is not compressed.
-pub fn ending(name: &str) -> &str {
+pub fn extension(name: &str) -> &str {
     name.rsplit('.').next().unwrap_or_default()
 }
 
 /// The unpacked bytes of the member `name`. A wrong checksum is an error at the latest when all has
 /// been read.
-pub fn open<'a>(name: &str, content: &'a [u8]) -> Result<Box<dyn Read + 'a>> {
-    let mut plain = Bounded(Vec::new());
-    match ending(name) {
+pub fn decompress<'a>(name: &str, content: &'a [u8]) -> Result<Box<dyn Read + 'a>> {
+    let mut plain = BoundedBuffer(Vec::new());
+    match extension(name) {
         "tar" => return Ok(Box::new(content)),
         "gz" => return Ok(Box::new(flate2::read::MultiGzDecoder::new(content))),
         "bz2" => return Ok(Box::new(bzip2_rs::DecoderReader::new(content))),
         // `lzma_rs` unpacks a whole block before it writes any of it, so the size has to be checked
         // first.
-        "xz" if xz_size(content).is_some_and(|size| size > LIMIT as u64) => bail!(TOO_LARGE),
+        "xz" if xz_size(content).is_some_and(|size| size > MAX_UNPACKED_BYTES as u64) => {
+            bail!(TOO_LARGE)
+        }
         "xz" => lzma_rs::xz_decompress(&mut BufReader::new(content), &mut plain)?,
         "lzma" => lzma_rs::lzma_decompress(&mut BufReader::new(content), &mut plain)?,
-        "zst" => zstd(content, &mut plain)?,
+        "zst" => decompress_zstd(content, &mut plain)?,
         other => bail!("found the ending {other:?}, wanted gz, xz, zst, bz2 or lzma"),
     }
     Ok(Box::new(Cursor::new(plain.0)))
@@ -64,7 +66,7 @@ fn xz_size(content: &[u8]) -> Option<u64> {
     Some(size)
 }
 
-fn zstd(mut content: &[u8], plain: &mut Bounded) -> Result<()> {
+fn decompress_zstd(mut content: &[u8], plain: &mut BoundedBuffer) -> Result<()> {
     while !content.is_empty() {
         let mut frame = StreamingDecoder::new(&mut content).map_err(|error| anyhow!("{error}"))?;
         io::copy(&mut frame, plain)?;
@@ -88,12 +90,12 @@ pub fn gzip(mut plain: impl Read) -> io::Result<Vec<u8>> {
     packed.finish()
 }
 
-/// A buffer that refuses to grow beyond [`LIMIT`].
-struct Bounded(Vec<u8>);
+/// A buffer that refuses to grow beyond [`MAX_UNPACKED_BYTES`].
+struct BoundedBuffer(Vec<u8>);
 
-impl Write for Bounded {
+impl Write for BoundedBuffer {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        if self.0.len() + bytes.len() > LIMIT {
+        if self.0.len() + bytes.len() > MAX_UNPACKED_BYTES {
             return Err(io::Error::other(TOO_LARGE));
         }
         self.0.extend(bytes);

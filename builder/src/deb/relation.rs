@@ -2,18 +2,18 @@
 
 use debversion::Version;
 
-use super::control::Paragraph;
+use super::control::ControlParagraph;
 
 /// One alternative of a relation: a name, and perhaps a version with how it is compared.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Wish {
+pub struct Relation {
     /// The package, or what packages provide.
     pub name: String,
     /// The comparison, such as `>=`, and the version.
     pub version: Option<(String, Version)>,
 }
 
-impl Wish {
+impl Relation {
     /// Whether a package of `version` satisfies the relation. A provided name without a version
     /// satisfies only a relation without one.
     pub fn accepts(&self, version: Option<&Version>) -> bool {
@@ -39,16 +39,16 @@ thread_local! {
 }
 
 /// Parses a field such as `Depends` into its clauses, each with its alternatives.
-pub fn clauses(field: &str) -> impl Iterator<Item = Vec<Wish>> {
+pub fn clauses(field: &str) -> impl Iterator<Item = Vec<Relation>> {
     #[cfg(test)]
     READ.set(READ.get() + 1);
     field
         .split(',')
         .filter(|clause| !clause.trim().is_empty())
-        .map(|clause| clause.split('|').filter_map(wish).collect())
+        .map(|clause| clause.split('|').filter_map(parse_relation).collect())
 }
 
-fn wish(text: &str) -> Option<Wish> {
+fn parse_relation(text: &str) -> Option<Relation> {
     let text = text.split('[').next()?.trim();
     let (name, rest) = text
         .split_once('(')
@@ -63,12 +63,12 @@ fn wish(text: &str) -> Option<Wish> {
         }
         None => None,
     };
-    Some(Wish { name, version })
+    Some(Relation { name, version })
 }
 
 /// The clause as people write it.
-pub fn shown(clause: &[Wish]) -> String {
-    let format_one = |relation: &Wish| match &relation.version {
+pub fn format_clause(clause: &[Relation]) -> String {
+    let format_one = |relation: &Relation| match &relation.version {
         Some((operator, version)) => format!("{} ({operator} {version})", relation.name),
         None => relation.name.clone(),
     };
@@ -81,7 +81,7 @@ pub fn shown(clause: &[Wish]) -> String {
 
 /// May files of `new` replace those of `old`? Here dpkg compares package names only, not those in
 /// `Provides`.
-pub fn replaces(new: &Paragraph, old: &Paragraph) -> bool {
+pub fn replaces(new: &ControlParagraph, old: &ControlParagraph) -> bool {
     let version = old.field("Version").parse().ok();
     clauses(new.field("Replaces"))
         .flatten()

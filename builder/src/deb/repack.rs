@@ -3,36 +3,41 @@
 use std::path::Path;
 
 use anyhow::{Context, Result};
-use cias_host::outcome::Class;
+use cias_host::outcome::ErrorClass;
 
-use super::packing::{self, OLD, ending, gzip};
-use super::read::{News, Parts};
+use super::packing::{self, DPKG_1_16_EXTENSIONS, extension, gzip};
+use super::read::{DebMembers, DpkgIncompatibility};
 use super::{ar, tape};
 use crate::quote;
 
 /// The package `deb`, repacked with the same files, modes, owners and dates. `incompatibility` is
 /// what dpkg 1.16 can't read in it; `path` is for errors.
-pub fn repacked(path: &Path, deb: &[u8], incompatibility: News) -> Result<Vec<u8>> {
+pub fn repack_for_old_dpkg(
+    path: &Path,
+    deb: &[u8],
+    incompatibility: DpkgIncompatibility,
+) -> Result<Vec<u8>> {
     let name = path.display().to_string();
-    let parts = Parts::of(&name, deb)?;
+    let parts = DebMembers::split(&name, deb)?;
     let (member, control) = parts.control;
     let control = match member {
         "control.tar.gz" => control.to_vec(),
-        _ => gzip(packing::open(member, control)?).with_context(|| format!("packing {name}"))?,
+        _ => gzip(packing::decompress(member, control)?)
+            .with_context(|| format!("packing {name}"))?,
     };
 
     let (member, data) = parts.data;
-    let open = || packing::open(member, data);
-    let (member, data) = if incompatibility == News::Headers {
-        let data = tape::rewritten(open()?).map_err(|error| {
+    let open = || packing::decompress(member, data);
+    let (member, data) = if incompatibility == DpkgIncompatibility::Headers {
+        let data = tape::rewrite_for_old_dpkg(open()?).map_err(|error| {
             let deb = quote::path(path);
-            Class::BadInput.error(format!(
+            ErrorClass::BadInput.error(format!(
                 "{name}: found {error:#}, wanted files that dpkg 1.16 unpacks: run `dpkg-deb -R \
                  {deb} DIR`, fix DIR and run `dpkg-deb --root-owner-group -Zgzip -b DIR {deb}`"
             ))
         })?;
         ("data.tar.gz", data)
-    } else if OLD.contains(&ending(member)) {
+    } else if DPKG_1_16_EXTENSIONS.contains(&extension(member)) {
         (member, data.to_vec())
     } else {
         (

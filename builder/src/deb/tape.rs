@@ -9,48 +9,48 @@ use flate2::{Compression, GzBuilder};
 use tar::{Archive, Builder, Entry, EntryType, Header};
 
 /// Where fields are in a header. Source: POSIX, `pax`, and GNU tar's `tar.h`.
-const NAME: std::ops::Range<usize> = 0..100;
-const LINK: std::ops::Range<usize> = 157..257;
-const MAGIC: std::ops::Range<usize> = 257..265;
+const NAME_FIELD: std::ops::Range<usize> = 0..100;
+const LINK_FIELD: std::ops::Range<usize> = 157..257;
+const MAGIC_FIELD: std::ops::Range<usize> = 257..265;
 /// Holds the rest of a long name in POSIX, and data on sparse files and dates in GNU.
-const REST: std::ops::Range<usize> = 345..512;
+const EXTENSION_FIELDS: std::ops::Range<usize> = 345..512;
 
 /// The PAX records that can be dropped without loss: names and numbers fit into the old header, and
 /// no dpkg sets the other dates.
-const CARRIED: [&str; 11] = [
+const LOSSLESS_PAX_KEYS: [&str; 11] = [
     "path", "linkpath", "size", "uid", "gid", "uname", "gname", "mtime", "atime", "ctime",
     "comment",
 ];
 
 /// A file, link or device in a package. Directories are left out, because packages may share them.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Brought {
+pub struct PackagedFile {
     /// The absolute path.
     pub path: String,
     pub is_link: bool,
 }
 
 #[derive(Debug, Default)]
-pub struct Contents {
-    pub files: Vec<Brought>,
+pub struct TarListing {
+    pub files: Vec<PackagedFile>,
     /// Whether there is an entry that dpkg 1.16 can't read.
-    pub is_new: bool,
+    pub has_new_headers: bool,
 }
 
 /// Reads `tar` to its end, which also shows whether it is intact.
-pub fn contents(mut tar: impl Read) -> Result<Contents> {
-    let mut contents = Contents::default();
+pub fn list(mut tar: impl Read) -> Result<TarListing> {
+    let mut contents = TarListing::default();
     let mut archive = Archive::new(&mut tar);
     for entry in archive.entries()? {
         // The message of the `tar` crate would show the raw bytes of the broken header.
         let mut entry = entry.map_err(|_| anyhow!("its files can't be listed"))?;
         let kind = entry.header().entry_type();
-        contents.is_new |=
+        contents.has_new_headers |=
             entry.pax_extensions()?.is_some() || !matches!(kind.as_byte(), 0 | b'0'..=b'6');
         let path = entry.path_bytes();
         if !kind.is_dir() && !kind.is_pax_global_extensions() && !path.ends_with(b"/") {
-            let path = absolute(&String::from_utf8_lossy(&path));
-            contents.files.push(Brought {
+            let path = absolute_path(&String::from_utf8_lossy(&path));
+            contents.files.push(PackagedFile {
                 path,
                 is_link: kind.is_symlink(),
             });
@@ -61,7 +61,7 @@ pub fn contents(mut tar: impl Read) -> Result<Contents> {
 }
 
 /// `./usr/bin/a`, `usr/bin/a` and `/usr/bin/a` are one file for dpkg.
-fn absolute(path: &str) -> String {
+fn absolute_path(path: &str) -> String {
     let mut rest = path;
     while let Some(shorter) = rest.strip_prefix('/').or_else(|| rest.strip_prefix("./")) {
         rest = shorter;
@@ -71,7 +71,7 @@ fn absolute(path: &str) -> String {
 
 /// Rewrites the archive with headers that dpkg 1.16 reads, compressed with gzip. An attribute that
 /// would be lost is an error.
-pub fn rewritten(mut tar: impl Read) -> Result<Vec<u8>> {
+pub fn rewrite_for_old_dpkg(mut tar: impl Read) -> Result<Vec<u8>> {
     let mut builder = Builder::new(
         GzBuilder::new()
             .mtime(0)
@@ -83,7 +83,7 @@ pub fn rewritten(mut tar: impl Read) -> Result<Vec<u8>> {
         let mut header = entry.header().clone();
         let path = entry.path_bytes().into_owned();
         let shown = String::from_utf8_lossy(&path).into_owned();
-        carry(&mut entry, &mut header, &shown)?;
+        apply_pax_records(&mut entry, &mut header, &shown)?;
         match entry.header().entry_type() {
             EntryType::XGlobalHeader => continue,
             // The `tar` crate fills in the holes when it reads these.
@@ -100,17 +100,17 @@ pub fn rewritten(mut tar: impl Read) -> Result<Vec<u8>> {
         header.set_size(entry.size());
         let link = entry.link_name_bytes().unwrap_or_default().into_owned();
         let bytes = header.as_mut_bytes();
-        bytes[MAGIC].copy_from_slice(b"ustar  \0");
-        bytes[REST].fill(0);
-        place(
+        bytes[MAGIC_FIELD].copy_from_slice(b"ustar  \0");
+        bytes[EXTENSION_FIELDS].fill(0);
+        write_name_field(
             &mut builder,
-            &mut bytes[LINK],
+            &mut bytes[LINK_FIELD],
             EntryType::GNULongLink,
             &link,
         )?;
-        place(
+        write_name_field(
             &mut builder,
-            &mut bytes[NAME],
+            &mut bytes[NAME_FIELD],
             EntryType::GNULongName,
             &path,
         )?;
@@ -123,7 +123,11 @@ pub fn rewritten(mut tar: impl Read) -> Result<Vec<u8>> {
 
 /// Copies the PAX records of `entry` into `header`, except path, link and size, which the caller
 /// sets.
-fn carry(entry: &mut Entry<'_, impl Read>, header: &mut Header, shown: &str) -> Result<()> {
+fn apply_pax_records(
+    entry: &mut Entry<'_, impl Read>,
+    header: &mut Header,
+    shown: &str,
+) -> Result<()> {
     for extension in entry.pax_extensions()?.into_iter().flatten() {
         let extension = extension?;
         let key = String::from_utf8_lossy(extension.key_bytes());
@@ -139,7 +143,7 @@ fn carry(entry: &mut Entry<'_, impl Read>, header: &mut Header, shown: &str) -> 
                     .and_then(|seconds| seconds.parse().ok());
                 header.set_mtime(seconds.unwrap_or_default());
             }
-            known if CARRIED.contains(&known) => {}
+            known if LOSSLESS_PAX_KEYS.contains(&known) => {}
             other => bail!("the attribute {other} of {shown}, which no dpkg installs"),
         }
     }
@@ -148,7 +152,7 @@ fn carry(entry: &mut Entry<'_, impl Read>, header: &mut Header, shown: &str) -> 
 
 /// Writes `text` into `field`. If it is too long, a GNU entry with the whole text goes before the
 /// file's entry.
-fn place(
+fn write_name_field(
     builder: &mut Builder<GzEncoder<Vec<u8>>>,
     field: &mut [u8],
     kind: EntryType,
@@ -201,8 +205,8 @@ mod tests {
                 ("path", b"./a"),
             ],
         );
-        assert!(contents(&tar[..]).unwrap().is_new);
-        let old = rewritten(&tar[..]).unwrap();
+        assert!(list(&tar[..]).unwrap().has_new_headers);
+        let old = rewrite_for_old_dpkg(&tar[..]).unwrap();
         let old = flate2::read::GzDecoder::new(&old[..]);
         let mut old = Archive::new(old);
         let entry = old.entries().unwrap().raw(true).next().unwrap().unwrap();
@@ -226,7 +230,7 @@ mod tests {
                 "an entry usr/bin/ping of the unknown kind 'V'",
             ),
         ] {
-            let error = rewritten(&archive(kind, records)[..])
+            let error = rewrite_for_old_dpkg(&archive(kind, records)[..])
                 .unwrap_err()
                 .to_string();
             assert!(error.contains(wanted), "{error}");
@@ -236,7 +240,7 @@ mod tests {
     #[test]
     fn one_file_has_one_path() {
         for path in ["usr/a", "./usr/a", "/usr/a", "././/usr/a"] {
-            assert_eq!(absolute(path), "/usr/a");
+            assert_eq!(absolute_path(path), "/usr/a");
         }
     }
 }

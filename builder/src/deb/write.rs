@@ -12,25 +12,25 @@ use md5::{Digest, Md5};
 use super::ar;
 
 #[derive(Clone, Debug)]
-pub enum Content {
+pub enum FileContent {
     Bytes(Vec<u8>),
     /// The content of a file on the build host.
     File(PathBuf),
     /// A symbolic link with this target.
     Link(String),
-    Folder,
+    Directory,
 }
 
 /// One file, directory or link of a package.
 #[derive(Clone, Debug)]
-pub struct Entry {
+pub struct PackageEntry {
     pub mode: u32,
-    pub content: Content,
+    pub content: FileContent,
 }
 
 /// A package before it is written.
 #[derive(Clone, Debug)]
-pub struct Package {
+pub struct DebPackage {
     /// Fields of the control file, in this order; `Installed-Size` is added.
     pub control: Vec<(String, String)>,
     /// Maintainer scripts by name, such as `postinst`.
@@ -38,14 +38,14 @@ pub struct Package {
     /// Absolute paths that dpkg treats as configuration.
     pub conffiles: Vec<String>,
     /// By absolute path; parents are added.
-    pub files: BTreeMap<String, Entry>,
+    pub files: BTreeMap<String, PackageEntry>,
     /// The date of every file, in seconds since 1970.
     pub epoch: u64,
     /// gzip's level for the data, 1 to 9.
-    pub level: u32,
+    pub gzip_level: u32,
 }
 
-impl Package {
+impl DebPackage {
     pub fn new(epoch: u64, fields: &[(&str, &str)]) -> Self {
         let control = fields
             .iter()
@@ -57,17 +57,18 @@ impl Package {
             conffiles: Vec::new(),
             files: BTreeMap::new(),
             epoch,
-            level: 6,
+            gzip_level: 6,
         }
     }
 
     /// Adds a file, directory or link at the absolute `path`.
-    pub fn add(&mut self, path: &str, mode: u32, content: Content) -> &mut Self {
-        self.files.insert(path.to_owned(), Entry { mode, content });
+    pub fn add(&mut self, path: &str, mode: u32, content: FileContent) -> &mut Self {
+        self.files
+            .insert(path.to_owned(), PackageEntry { mode, content });
         self
     }
 
-    pub fn script(&mut self, name: &str, text: impl Into<String>) -> &mut Self {
+    pub fn add_script(&mut self, name: &str, text: impl Into<String>) -> &mut Self {
         self.scripts.push((name.to_owned(), text.into()));
         self
     }
@@ -90,32 +91,34 @@ impl Package {
     }
 
     /// The bytes of the .deb. The same package always gives the same bytes.
-    pub fn write(&self) -> Result<Vec<u8>> {
-        let mut data = Archive::new(self.epoch, self.level);
+    pub fn to_bytes(&self) -> Result<Vec<u8>> {
+        let mut data = MemberWriter::new(self.epoch, self.gzip_level);
         let mut md5sums = String::new();
         let mut installed_bytes = 0;
-        for path in self.folders() {
+        for path in self.implied_directories() {
             data.add(&path, 0o755, tar::EntryType::Directory, &[])?;
         }
 
         for (path, entry) in &self.files {
             match &entry.content {
-                Content::Folder => data.add(path, entry.mode, tar::EntryType::Directory, &[])?,
-                Content::Link(target) => data.link(path, target)?,
-                Content::Bytes(bytes) => {
-                    data.file(path, entry.mode, bytes, &mut md5sums, &mut installed_bytes)?;
+                FileContent::Directory => {
+                    data.add(path, entry.mode, tar::EntryType::Directory, &[])?
                 }
-                Content::File(source) => {
+                FileContent::Link(target) => data.add_link(path, target)?,
+                FileContent::Bytes(bytes) => {
+                    data.add_file(path, entry.mode, bytes, &mut md5sums, &mut installed_bytes)?;
+                }
+                FileContent::File(source) => {
                     let mut bytes = Vec::new();
                     std::fs::File::open(source)
                         .and_then(|mut file| file.read_to_end(&mut bytes))
                         .with_context(|| format!("reading {}", source.display()))?;
-                    data.file(path, entry.mode, &bytes, &mut md5sums, &mut installed_bytes)?;
+                    data.add_file(path, entry.mode, &bytes, &mut md5sums, &mut installed_bytes)?;
                 }
             }
         }
 
-        let mut control = Archive::new(self.epoch, 9);
+        let mut control = MemberWriter::new(self.epoch, 9);
         control.add("/", 0o755, tar::EntryType::Directory, &[])?;
         control.add(
             "/control",
@@ -159,7 +162,7 @@ impl Package {
         Ok(deb)
     }
 
-    fn folders(&self) -> Vec<String> {
+    fn implied_directories(&self) -> Vec<String> {
         let mut all = std::collections::BTreeSet::from(["/".to_owned()]);
         for path in self.files.keys() {
             all.extend(
@@ -186,12 +189,12 @@ impl Package {
     }
 }
 
-struct Archive {
+struct MemberWriter {
     epoch: u64,
     tar: tar::Builder<flate2::write::GzEncoder<Vec<u8>>>,
 }
 
-impl Archive {
+impl MemberWriter {
     fn new(epoch: u64, level: u32) -> Self {
         let gzip = GzBuilder::new()
             .mtime(0)
@@ -229,7 +232,7 @@ impl Archive {
             .with_context(|| format!("packing {path}"))
     }
 
-    fn file(
+    fn add_file(
         &mut self,
         path: &str,
         mode: u32,
@@ -244,7 +247,7 @@ impl Archive {
         self.add(path, mode, tar::EntryType::Regular, bytes)
     }
 
-    fn link(&mut self, path: &str, target: &str) -> Result<()> {
+    fn add_link(&mut self, path: &str, target: &str) -> Result<()> {
         let mut header = self.header(0o777, tar::EntryType::Symlink, 0);
         self.tar
             .append_link(&mut header, format!(".{path}"), target)

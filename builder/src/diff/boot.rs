@@ -1,21 +1,24 @@
 //! What the firmware and the boot loader see of an image.
 
-use super::{Change, changes};
+use super::{ValueChange, changed_values};
 use crate::copy;
-use crate::iso9660::{BLOCK, Image};
+use crate::iso9660::{BLOCK_BYTES, IsoImage};
 use anyhow::Result;
 
 /// The length of the boot code in the first sector. Block numbers follow it.
-const CODE: usize = 432;
+const BOOT_CODE_BYTES: usize = 432;
 /// The offset of the partition table, and the length of each entry.
-const TABLE: usize = 446;
-const ENTRY: usize = 16;
+const PARTITION_TABLE_OFFSET: usize = 446;
+const PARTITION_ENTRY_BYTES: usize = 16;
 
-pub fn compare(before: &Image, after: &Image) -> Result<Vec<Change>> {
-    Ok(changes(&facts(before)?, &facts(after)?))
+pub fn compare(before: &IsoImage, after: &IsoImage) -> Result<Vec<ValueChange>> {
+    Ok(changed_values(
+        &boot_properties(before)?,
+        &boot_properties(after)?,
+    ))
 }
 
-fn facts(image: &Image) -> Result<Vec<(String, String)>> {
+fn boot_properties(image: &IsoImage) -> Result<Vec<(String, String)>> {
     let volume = image.volume();
     let mut properties = vec![
         (
@@ -50,9 +53,9 @@ fn facts(image: &Image) -> Result<Vec<(String, String)>> {
         properties.push((format!("boot image {}", index + 1), value));
     }
 
-    let sector = image.raw(0, BLOCK, BLOCK)?;
-    if sector[..CODE].iter().any(|byte| *byte != 0) {
-        let checksum = &copy::hash_bytes(&sector[..CODE])[..16];
+    let sector = image.read_raw(0, BLOCK_BYTES, BLOCK_BYTES)?;
+    if sector[..BOOT_CODE_BYTES].iter().any(|byte| *byte != 0) {
+        let checksum = &copy::hash_bytes(&sector[..BOOT_CODE_BYTES])[..16];
         properties.push((
             "boot code for sticks and disks".to_owned(),
             format!("one with the SHA-256 {checksum}..."),
@@ -65,7 +68,11 @@ fn facts(image: &Image) -> Result<Vec<(String, String)>> {
             .rev()
             .fold(0_u64, |checksum, byte| checksum << 8 | u64::from(*byte))
     };
-    for (index, entry) in sector[TABLE..TABLE + 4 * ENTRY].chunks(ENTRY).enumerate() {
+    for (index, entry) in sector
+        [PARTITION_TABLE_OFFSET..PARTITION_TABLE_OFFSET + 4 * PARTITION_ENTRY_BYTES]
+        .chunks(PARTITION_ENTRY_BYTES)
+        .enumerate()
+    {
         if entry[4] != 0 {
             let start = read_le(&entry[8..12]);
             let length = read_le(&entry[12..16]);

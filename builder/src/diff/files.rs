@@ -1,36 +1,36 @@
 //! The trees of two images: what was added, removed, changed and moved.
 
-use crate::iso9660::{Entry, Image, Kind};
+use crate::iso9660::{EntryKind, IsoEntry, IsoImage};
 use anyhow::{Context, Result};
 use serde::Serialize;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
 use std::io::Read;
 
-const STEP: usize = 1 << 18;
+const CHUNK_BYTES: usize = 1 << 18;
 /// These bytes of the boot loader are block numbers. Source: xorriso, man page, `boot_info_table`.
-const BOOT_INFO: std::ops::Range<usize> = 8..64;
+const BOOT_INFO_TABLE: std::ops::Range<usize> = 8..64;
 
 /// The differences between two trees. If a path holds a different file now, and the old file is
 /// elsewhere, the path is in both `changed` and `moved`.
 #[derive(Debug, Default, Serialize)]
-pub struct Files {
-    added: Vec<Added>,
-    removed: Vec<Added>,
-    changed: Vec<Changed>,
-    moved: Vec<Moved>,
+pub struct FileDifferences {
+    added: Vec<OneSidedEntry>,
+    removed: Vec<OneSidedEntry>,
+    changed: Vec<ChangedEntry>,
+    moved: Vec<MovedEntry>,
 }
 
 /// An entry that only one of the images has.
 #[derive(Debug, Serialize)]
-struct Added {
+struct OneSidedEntry {
     path: String,
     what: String,
 }
 
 /// An entry that both have.
 #[derive(Debug, Serialize)]
-struct Changed {
+struct ChangedEntry {
     path: String,
     /// What differs, in words.
     what: Vec<String>,
@@ -38,24 +38,28 @@ struct Changed {
 
 /// A file whose content is at another path.
 #[derive(Debug, Serialize)]
-struct Moved {
+struct MovedEntry {
     from: String,
     to: String,
 }
 
 /// Compares all entries, and calls `count` with the number of bytes that were compared.
-pub fn compare(before: &Image, after: &Image, mut count: impl FnMut(u64)) -> Result<Files> {
-    let mut pair = Pair {
+pub fn compare(
+    before: &IsoImage,
+    after: &IsoImage,
+    mut count: impl FnMut(u64),
+) -> Result<FileDifferences> {
+    let mut pair = ImagePair {
         before,
         after,
-        count: &mut count,
+        on_progress: &mut count,
     };
-    let mut files = Files::default();
+    let mut files = FileDifferences::default();
     // Files whose content is no longer at its old path.
-    let mut gone: Vec<&Entry> = Vec::new();
+    let mut gone: Vec<&IsoEntry> = Vec::new();
 
     // Reading in the order of the blocks is fastest.
-    let mut entries: Vec<&Entry> = before.entries().collect();
+    let mut entries: Vec<&IsoEntry> = before.entries().collect();
     entries.sort_by_key(|entry| entry.extents.first().map_or(0, |extent| extent.block));
     let mut changed = BTreeMap::new();
     for old in entries {
@@ -63,10 +67,12 @@ pub fn compare(before: &Image, after: &Image, mut count: impl FnMut(u64)) -> Res
             gone.push(old);
             continue;
         };
-        let mut what = attributes(old, new);
-        if old.kind == Kind::File && (new.kind != Kind::File || !pair.is_same(old, new)?) {
+        let mut what = attribute_changes(old, new);
+        if old.kind == EntryKind::File
+            && (new.kind != EntryKind::File || !pair.have_same_content(old, new)?)
+        {
             gone.push(old);
-            if new.kind == Kind::File {
+            if new.kind == EntryKind::File {
                 what.push(match (old.size(), new.size()) {
                     (old, new) if old == new => "another content of the same length".to_owned(),
                     (old, new) => format!("{old} bytes, now {new}"),
@@ -80,7 +86,7 @@ pub fn compare(before: &Image, after: &Image, mut count: impl FnMut(u64)) -> Res
 
     files.changed = changed
         .into_iter()
-        .map(|(path, what)| Changed { path, what })
+        .map(|(path, what)| ChangedEntry { path, what })
         .collect();
 
     let mut moved_away = BTreeSet::new();
@@ -88,33 +94,37 @@ pub fn compare(before: &Image, after: &Image, mut count: impl FnMut(u64)) -> Res
         .entries()
         .filter(|new| before.get(&new.path).is_none())
     {
-        match pair.origin(new, &gone)? {
+        match pair.find_origin(new, &gone)? {
             Some(old) => {
                 moved_away.insert(old.path.clone());
-                files.moved.push(Moved {
+                files.moved.push(MovedEntry {
                     from: old.path.clone(),
                     to: new.path.clone(),
                 });
             }
-            None => files.added.push(Added::new(new)),
+            None => files.added.push(OneSidedEntry::new(new)),
         }
     }
 
     let is_removed =
-        |old: &&Entry| after.get(&old.path).is_none() && !moved_away.contains(&old.path);
+        |old: &&IsoEntry| after.get(&old.path).is_none() && !moved_away.contains(&old.path);
     files.removed = before
         .entries()
         .filter(is_removed)
-        .map(Added::new)
+        .map(OneSidedEntry::new)
         .collect();
     Ok(files)
 }
 
 /// The differences other than the content.
-fn attributes(old: &Entry, new: &Entry) -> Vec<String> {
+fn attribute_changes(old: &IsoEntry, new: &IsoEntry) -> Vec<String> {
     let mut what = Vec::new();
     if old.kind != new.kind {
-        what.push(format!("{}, now {}", kind(old), kind(new)));
+        what.push(format!(
+            "{}, now {}",
+            describe_kind(old),
+            describe_kind(new)
+        ));
     }
     if old.mode != new.mode {
         what.push(format!("mode {:04o}, now {:04o}", old.mode, new.mode));
@@ -128,25 +138,25 @@ fn attributes(old: &Entry, new: &Entry) -> Vec<String> {
     what
 }
 
-fn kind(entry: &Entry) -> String {
+fn describe_kind(entry: &IsoEntry) -> String {
     match &entry.kind {
-        Kind::Directory => "a folder".to_owned(),
-        Kind::File => format!("a file of {} bytes", entry.size()),
-        Kind::Link(target) => format!("a link to {target}"),
-        Kind::Special => "a device, socket or pipe".to_owned(),
+        EntryKind::Directory => "a folder".to_owned(),
+        EntryKind::File => format!("a file of {} bytes", entry.size()),
+        EntryKind::Link(target) => format!("a link to {target}"),
+        EntryKind::Special => "a device, socket or pipe".to_owned(),
     }
 }
 
 /// The two images, and the callback that counts compared bytes.
-struct Pair<'a> {
-    before: &'a Image,
-    after: &'a Image,
-    count: &'a mut dyn FnMut(u64),
+struct ImagePair<'a> {
+    before: &'a IsoImage,
+    after: &'a IsoImage,
+    on_progress: &'a mut dyn FnMut(u64),
 }
 
-impl Pair<'_> {
+impl ImagePair<'_> {
     /// Whether two files have the same content, as the installer's kernel shows it.
-    fn is_same(&mut self, old: &Entry, new: &Entry) -> Result<bool> {
+    fn have_same_content(&mut self, old: &IsoEntry, new: &IsoEntry) -> Result<bool> {
         if self.is_catalog(old, new) {
             // The catalog holds only block numbers, and `boot` compares its meaning.
             return Ok(true);
@@ -158,11 +168,11 @@ impl Pair<'_> {
 
         // Most compressed files are stored in the same way on both, which spares unpacking them.
         if old.zisofs == new.zisofs && old.stored_size() == new.stored_size() {
-            let mut old_bytes = self.before.stored(old);
-            let mut new_bytes = self.after.stored(new);
-            let loader = self.is_loader(old, new).then_some(BOOT_INFO);
-            let same =
-                equal(&mut old_bytes, &mut new_bytes, loader, self.count).with_context(reading)?;
+            let mut old_bytes = self.before.stored_bytes(old);
+            let mut new_bytes = self.after.stored_bytes(new);
+            let loader = self.is_loader(old, new).then_some(BOOT_INFO_TABLE);
+            let same = readers_equal(&mut old_bytes, &mut new_bytes, loader, self.on_progress)
+                .with_context(reading)?;
             if same || old.zisofs.is_none() {
                 return Ok(same);
             }
@@ -170,25 +180,29 @@ impl Pair<'_> {
 
         let mut old_bytes = self.before.reader(old)?;
         let mut new_bytes = self.after.reader(new)?;
-        equal(&mut old_bytes, &mut new_bytes, None, self.count).with_context(reading)
+        readers_equal(&mut old_bytes, &mut new_bytes, None, self.on_progress).with_context(reading)
     }
 
     /// The file among `gone` that has the content of the new file.
-    fn origin<'e>(&mut self, new: &Entry, gone: &[&'e Entry]) -> Result<Option<&'e Entry>> {
-        let is_like = |old: &&&Entry| {
-            old.kind == Kind::File && new.kind == Kind::File && old.size() == new.size()
+    fn find_origin<'e>(
+        &mut self,
+        new: &IsoEntry,
+        gone: &[&'e IsoEntry],
+    ) -> Result<Option<&'e IsoEntry>> {
+        let is_like = |old: &&&IsoEntry| {
+            old.kind == EntryKind::File && new.kind == EntryKind::File && old.size() == new.size()
         };
         // Empty files all look alike, and nobody moves one.
         for old in gone.iter().filter(is_like).filter(|old| old.size() > 0) {
-            if self.is_same(old, new)? {
+            if self.have_same_content(old, new)? {
                 return Ok(Some(old));
             }
         }
         Ok(None)
     }
 
-    fn is_loader(&self, old: &Entry, new: &Entry) -> bool {
-        let is_one = |image: &Image, entry: &Entry| {
+    fn is_loader(&self, old: &IsoEntry, new: &IsoEntry) -> bool {
+        let is_one = |image: &IsoImage, entry: &IsoEntry| {
             let mut images = image
                 .volume()
                 .boot
@@ -199,8 +213,8 @@ impl Pair<'_> {
         is_one(self.before, old) && is_one(self.after, new)
     }
 
-    fn is_catalog(&self, old: &Entry, new: &Entry) -> bool {
-        let is_one = |image: &Image, entry: &Entry| {
+    fn is_catalog(&self, old: &IsoEntry, new: &IsoEntry) -> bool {
+        let is_one = |image: &IsoImage, entry: &IsoEntry| {
             let catalog = image.volume().boot.as_ref();
             catalog.is_some_and(|catalog| entry.starts_at_block(catalog.block))
         };
@@ -209,17 +223,17 @@ impl Pair<'_> {
 }
 
 /// Whether both readers yield the same bytes, apart from the `ignored` range in the first chunk.
-fn equal(
+fn readers_equal(
     old: &mut dyn Read,
     new: &mut dyn Read,
     mut ignored: Option<std::ops::Range<usize>>,
     count: &mut dyn FnMut(u64),
 ) -> std::io::Result<bool> {
-    let mut old_chunk = vec![0; STEP];
-    let mut new_chunk = vec![0; STEP];
+    let mut old_chunk = vec![0; CHUNK_BYTES];
+    let mut new_chunk = vec![0; CHUNK_BYTES];
     loop {
-        let old_length = fill(old, &mut old_chunk)?;
-        let new_length = fill(new, &mut new_chunk)?;
+        let old_length = read_chunk(old, &mut old_chunk)?;
+        let new_length = read_chunk(new, &mut new_chunk)?;
         if let Some(range) = ignored.take() {
             old_chunk[range.clone()].fill(0);
             new_chunk[range].fill(0);
@@ -229,14 +243,14 @@ fn equal(
         if old_chunk[..old_length] != new_chunk[..new_length] {
             return Ok(false);
         }
-        if old_length < STEP {
+        if old_length < CHUNK_BYTES {
             return Ok(true);
         }
     }
 }
 
 /// Reads until the buffer is full or the file ends.
-fn fill(from: &mut dyn Read, buffer: &mut [u8]) -> std::io::Result<usize> {
+fn read_chunk(from: &mut dyn Read, buffer: &mut [u8]) -> std::io::Result<usize> {
     let mut filled = 0;
     while filled < buffer.len() {
         match from.read(&mut buffer[filled..])? {
@@ -247,32 +261,32 @@ fn fill(from: &mut dyn Read, buffer: &mut [u8]) -> std::io::Result<usize> {
     Ok(filled)
 }
 
-impl Added {
-    fn new(entry: &Entry) -> Self {
+impl OneSidedEntry {
+    fn new(entry: &IsoEntry) -> Self {
         Self {
             path: entry.path.clone(),
-            what: kind(entry),
+            what: describe_kind(entry),
         }
     }
 }
 
-impl Files {
+impl FileDifferences {
     pub fn count(&self) -> usize {
         self.added.len() + self.removed.len() + self.changed.len() + self.moved.len()
     }
 
-    pub fn text(&self) -> String {
+    pub fn to_text(&self) -> String {
         let mut text = String::new();
         // Writing into a String cannot fail.
-        for Moved { from, to } in &self.moved {
+        for MovedEntry { from, to } in &self.moved {
             let _ = writeln!(text, "moved    {from} to {to}");
         }
 
-        for Changed { path, what } in &self.changed {
+        for ChangedEntry { path, what } in &self.changed {
             let _ = writeln!(text, "changed  {path}: {}", what.join("; "));
         }
         for (name, list) in [("removed", &self.removed), ("added", &self.added)] {
-            for Added { path, what } in list {
+            for OneSidedEntry { path, what } in list {
                 let _ = writeln!(text, "{name:<8} {path}, {what}");
             }
         }

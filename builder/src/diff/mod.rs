@@ -4,13 +4,13 @@ mod boot;
 mod files;
 mod site;
 
-use crate::iso9660::Image;
+use crate::iso9660::IsoImage;
 use crate::output;
 use crate::progress::Progress;
 use anyhow::Result;
 use cias_host::interrupt::Interrupt;
 use clap::Args;
-use files::Files;
+use files::FileDifferences;
 use serde::Serialize;
 use std::fmt::Write;
 use std::path::PathBuf;
@@ -33,37 +33,37 @@ pub struct DiffArgs {
 }
 
 #[derive(Debug, Serialize)]
-struct Report {
+struct DiffReport {
     /// The total of all kinds of differences.
     differences: usize,
     #[serde(flatten)]
-    files: Files,
+    files: FileDifferences,
     /// What the firmware and the boot loader see.
-    boot: Vec<Change>,
+    boot: Vec<ValueChange>,
     /// Keys of the sites on the images.
-    site: Vec<Change>,
+    site: Vec<ValueChange>,
 }
 
 /// A value that differs. `None` means that one image does not have it.
 #[derive(Debug, Serialize)]
-struct Change {
+struct ValueChange {
     what: String,
     before: Option<String>,
     after: Option<String>,
 }
 
 /// Compares the images. A difference is not an error.
-pub fn diff(args: &DiffArgs) -> Result<()> {
-    let report = Interrupt::install()?.at_once(|| {
-        let before = Image::open(&args.before)?;
-        let after = Image::open(&args.after)?;
-        let mut phase = Progress::new().phase("compare", before.size());
+pub fn run(args: &DiffArgs) -> Result<()> {
+    let report = Interrupt::install()?.exit_on_signal_during(|| {
+        let before = IsoImage::open(&args.before)?;
+        let after = IsoImage::open(&args.after)?;
+        let mut phase = Progress::new().start_phase("compare", before.size());
         let files = files::compare(&before, &after, |bytes| phase.add(bytes))?;
-        phase.done();
+        phase.finish();
         let boot = boot::compare(&before, &after)?;
         let site = site::compare(&before, &after)?;
         let differences = files.count() + boot.len() + site.len();
-        anyhow::Ok(Report {
+        anyhow::Ok(DiffReport {
             differences,
             files,
             boot,
@@ -71,9 +71,9 @@ pub fn diff(args: &DiffArgs) -> Result<()> {
         })
     })?;
     if args.json {
-        output::json(&report)?;
+        output::print_json(&report)?;
     } else {
-        output::text(&report.text())?;
+        output::print_text(&report.to_text())?;
     }
 
     if args.exit_code && report.differences > 0 {
@@ -83,11 +83,11 @@ pub fn diff(args: &DiffArgs) -> Result<()> {
     Ok(())
 }
 
-impl Report {
-    fn text(&self) -> String {
-        let mut text = self.files.text();
+impl DiffReport {
+    fn to_text(&self) -> String {
+        let mut text = self.files.to_text();
         for (name, changes) in [("boot", &self.boot), ("site", &self.site)] {
-            for Change {
+            for ValueChange {
                 what,
                 before,
                 after,
@@ -114,7 +114,7 @@ impl Report {
 }
 
 /// The values that differ, in the order of `before`, then those that only `after` has.
-fn changes(before: &[(String, String)], after: &[(String, String)]) -> Vec<Change> {
+fn changed_values(before: &[(String, String)], after: &[(String, String)]) -> Vec<ValueChange> {
     let value = |list: &[(String, String)], what: &str| {
         list.iter()
             .find(|(name, _)| name == what)
@@ -123,7 +123,7 @@ fn changes(before: &[(String, String)], after: &[(String, String)]) -> Vec<Chang
     let new = after
         .iter()
         .filter(|(what, _)| value(before, what).is_none());
-    let all = before.iter().chain(new).map(|(what, _)| Change {
+    let all = before.iter().chain(new).map(|(what, _)| ValueChange {
         what: what.clone(),
         before: value(before, what),
         after: value(after, what),

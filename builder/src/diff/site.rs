@@ -1,33 +1,33 @@
 //! The keys in which the sites on two built images differ. The values of secrets are not shown.
 
-use super::{Change, changes};
+use super::{ValueChange, changed_values};
 use crate::embedded;
-use crate::iso9660::Image;
+use crate::iso9660::IsoImage;
 use anyhow::{Context, Result};
 use cias_site::redact;
-use cias_site::{region, visible};
+use cias_site::{escape_invisible, region};
 use toml_edit::{DocumentMut, Item, TableLike, Value};
 
 /// Shown instead of a secret.
-const HIDDEN: &str = "a secret";
+const SECRET_PLACEHOLDER: &str = "a secret";
 
 /// The changed keys; none if one of the images has no site.
-pub fn compare(before: &Image, after: &Image) -> Result<Vec<Change>> {
+pub fn compare(before: &IsoImage, after: &IsoImage) -> Result<Vec<ValueChange>> {
     if [before, after]
         .iter()
-        .any(|image| image.get(region::PATH).is_none())
+        .any(|image| image.get(region::REGION_PATH).is_none())
     {
         return Ok(Vec::new());
     }
 
-    let mut entries = changes(&keys(before)?, &keys(after)?);
+    let mut entries = changed_values(&site_entries(before)?, &site_entries(after)?);
     for change in &mut entries {
         if redact::is_secret_key(change.what.rsplit('.').next().unwrap_or_default()) {
             for value in [&mut change.before, &mut change.after]
                 .into_iter()
                 .flatten()
             {
-                HIDDEN.clone_into(value);
+                SECRET_PLACEHOLDER.clone_into(value);
             }
             if change.before.is_some() && change.after.is_some() {
                 change.after = Some("another one".to_owned());
@@ -38,48 +38,48 @@ pub fn compare(before: &Image, after: &Image) -> Result<Vec<Change>> {
 }
 
 /// The keys of an image's site, as in `nodes.machine.1.mac`, with their values as they are written.
-fn keys(image: &Image) -> Result<Vec<(String, String)>> {
-    let payload = region::decode(&embedded::region(image)?)?;
+fn site_entries(image: &IsoImage) -> Result<Vec<(String, String)>> {
+    let payload = region::decode(&embedded::read_region(image)?)?;
     // The whole error would show a line, and so perhaps a secret.
     let document = payload.site_toml.parse::<DocumentMut>();
     let document = document.ok().context("reading the site on the image")?;
     let mut entries = Vec::new();
-    table("", document.as_table(), &mut entries);
+    flatten_table("", document.as_table(), &mut entries);
     Ok(entries)
 }
 
-fn table(name: &str, table: &dyn TableLike, entries: &mut Vec<(String, String)>) {
+fn flatten_table(name: &str, table: &dyn TableLike, entries: &mut Vec<(String, String)>) {
     for (key, item) in table.iter() {
         let name = if name.is_empty() {
             key.to_owned()
         } else {
             format!("{name}.{key}")
         };
-        put(&name, item, entries);
+        flatten_item(&name, item, entries);
     }
 }
 
-fn put(name: &str, item: &Item, entries: &mut Vec<(String, String)>) {
+fn flatten_item(name: &str, item: &Item, entries: &mut Vec<(String, String)>) {
     if let Some(inner) = item.as_table_like() {
-        return table(name, inner, entries);
+        return flatten_table(name, inner, entries);
     }
     if let Some(tables) = item.as_array_of_tables() {
         for (at, inner) in tables.iter().enumerate() {
-            table(&format!("{name}.{}", at + 1), inner, entries);
+            flatten_table(&format!("{name}.{}", at + 1), inner, entries);
         }
     }
     if let Some(value) = item.as_value() {
-        entries.push((name.to_owned(), plain(value)));
+        entries.push((name.to_owned(), format_value(value)));
     }
 }
 
 /// The value in one line, without the comments around it.
-fn plain(value: &Value) -> String {
+fn format_value(value: &Value) -> String {
     match value.as_array() {
         Some(list) => format!(
             "[{}]",
-            list.iter().map(plain).collect::<Vec<_>>().join(", ")
+            list.iter().map(format_value).collect::<Vec<_>>().join(", ")
         ),
-        None => visible(&value.clone().decorated("", "").to_string()),
+        None => escape_invisible(&value.clone().decorated("", "").to_string()),
     }
 }

@@ -2,11 +2,11 @@
 
 use std::path::Path;
 
-use cias_site::visible;
+use cias_site::escape_invisible;
 
-use super::{Family, squashfs_family};
-use crate::iso9660::Image;
-use crate::plan::PACKAGES;
+use super::{IsoFamily, squashfs_family};
+use crate::iso9660::IsoImage;
+use crate::plan::PACKAGES_DIR;
 use crate::{manifest, probes};
 
 /// Files with lines `KEY='value'` that name product and release.
@@ -16,35 +16,35 @@ const RELEASE_FILES: [&str; 2] = ["/.cd-info", "/.disk/info"];
 const RELEASE_FILE_LIMIT: u64 = 4096;
 
 /// An ISO of Proxmox that is not Proxmox VE 3.2.
-pub struct OtherVersion {
+pub struct OtherVersionIso {
     /// Names the ISO's version, and the one that is needed.
-    pub sentence: String,
+    pub message: String,
     /// Whether `build` accepts the ISO anyway: another release of Proxmox VE 3 that passes all
     /// probes.
     pub is_buildable: bool,
 }
 
-impl OtherVersion {
+impl OtherVersionIso {
     /// Identifies the ISO at `path`. `None` for Proxmox VE 3.2, for an ISO that `build` made, and
     /// for a file that can't be identified, because the command itself reports what is wrong with
     /// that.
-    pub fn of(path: &Path) -> Option<Self> {
+    pub fn identify(path: &Path) -> Option<Self> {
         let is_needed = |directory: &str| {
-            ["/.disk", "/proxmox", PACKAGES, crate::plan::FOLDER].contains(&directory)
+            ["/.disk", "/proxmox", PACKAGES_DIR, crate::plan::CIAS_DIR].contains(&directory)
         };
-        let image = Image::open_part(path, &is_needed).ok()?;
-        if image.get(manifest::PATH).is_some() {
+        let image = IsoImage::open_partially(path, &is_needed).ok()?;
+        if image.get(manifest::MANIFEST_PATH).is_some() {
             return None;
         }
 
-        let name = name(&image)?;
+        let name = product_and_release(&image)?;
         let is_live_root = squashfs_family(&image).is_none();
         let is_pve_3 = is_live_root && name.starts_with("Proxmox VE 3.");
         if is_live_root && name == "Proxmox VE 3.2" {
             return None;
         }
 
-        let shown = visible(&path.display().to_string());
+        let shown = escape_invisible(&path.display().to_string());
         let is_buildable = is_pve_3 && passes_probes(path);
         let sentence = if is_buildable {
             format!("{shown} is {name}, and cias-builder is made for Proxmox VE 3.2")
@@ -52,19 +52,20 @@ impl OtherVersion {
             format!("{shown} is {name}, but cias-builder needs the ISO of Proxmox VE 3.2")
         };
         Some(Self {
-            sentence,
+            message: sentence,
             is_buildable,
         })
     }
 }
 
 fn passes_probes(path: &Path) -> bool {
-    Image::open(path).is_ok_and(|image| probes::survey(&image, None).require_usable().is_ok())
+    IsoImage::open(path)
+        .is_ok_and(|image| probes::run_probes(&image, None).require_usable().is_ok())
 }
 
 /// Product and release, such as `Proxmox VE 9.2`; the range of releases if only the layout is
 /// known.
-fn name(image: &Image) -> Option<String> {
+fn product_and_release(image: &IsoImage) -> Option<String> {
     let product = match release_value(image, "product").as_deref() {
         Some("pve") | None => "Proxmox VE",
         Some("pbs") => "Proxmox Backup Server",
@@ -76,13 +77,13 @@ fn name(image: &Image) -> Option<String> {
     match release.as_deref().and_then(major_and_minor) {
         Some(release) => Some(format!("{product} {release}")),
         None => squashfs_family(image)
-            .map(Family::releases)
+            .map(IsoFamily::releases)
             .map(str::to_owned),
     }
 }
 
 /// The value of `key` in the first of [`RELEASE_FILES`] that has it.
-fn release_value(image: &Image, key: &str) -> Option<String> {
+fn release_value(image: &IsoImage, key: &str) -> Option<String> {
     RELEASE_FILES.iter().find_map(|path| {
         let bytes = image.read(image.resolve(path)?, RELEASE_FILE_LIMIT).ok()?;
         let text = String::from_utf8_lossy(&bytes);
@@ -93,9 +94,9 @@ fn release_value(image: &Image, key: &str) -> Option<String> {
 }
 
 /// The version of the package pve-manager, which is that of the release.
-fn manager_version(image: &Image) -> Option<String> {
+fn manager_version(image: &IsoImage) -> Option<String> {
     image
-        .children(PACKAGES)
+        .children(PACKAGES_DIR)
         .find_map(|entry| entry.name().strip_prefix("pve-manager_"))
         .map(str::to_owned)
 }

@@ -5,51 +5,54 @@ use std::io::Read;
 use std::path::Path;
 
 use anyhow::Result;
-use cias_host::outcome::Class;
+use cias_host::outcome::ErrorClass;
 use cias_machine::install::survey::Survey;
 
 use serde_json::Value;
 
 /// No server has so many disks that its facts are longer.
-const LIMIT: u64 = 16 << 20;
+const MAX_FACTS_BYTES: u64 = 16 << 20;
 
 /// The name of standard input.
-const STDIN: &str = "-";
+const STDIN_PATH: &str = "-";
 
 /// No disk is larger: the kernel counts sectors of 512 bytes in a signed 64-bit number.
-const LARGEST: u64 = i64::MAX as u64;
+const MAX_DISK_BYTES: u64 = i64::MAX as u64;
 
 /// The name of the facts in messages.
-pub fn name(path: &Path) -> String {
-    if path == Path::new(STDIN) {
+pub fn display_name(path: &Path) -> String {
+    if path == Path::new(STDIN_PATH) {
         "standard input".into()
     } else {
-        cias_site::visible(&path.display().to_string())
+        cias_site::escape_invisible(&path.display().to_string())
     }
 }
 
 /// Reads the facts of one server.
 pub fn read(path: &Path) -> Result<Survey> {
     let refusal = |found: &str, remedy: &str| {
-        Class::BadInput.error(format!(
+        ErrorClass::BadInput.error(format!(
             "{}: found {found}, wanted what `cias facts --json` prints: {remedy}",
-            name(path)
+            display_name(path)
         ))
     };
     let rerun = "run it as root on the machine, and keep its output in a file";
 
     let mut bytes = Vec::new();
-    let read = if path == Path::new(STDIN) {
+    let read = if path == Path::new(STDIN_PATH) {
         std::io::stdin()
             .lock()
-            .take(LIMIT + 1)
+            .take(MAX_FACTS_BYTES + 1)
             .read_to_end(&mut bytes)
     } else {
-        File::open(path).and_then(|file| file.take(LIMIT + 1).read_to_end(&mut bytes))
+        File::open(path).and_then(|file| file.take(MAX_FACTS_BYTES + 1).read_to_end(&mut bytes))
     };
     read.map_err(|error| refusal(&format!("nothing that can be read ({error})"), rerun))?;
-    if bytes.len() as u64 > LIMIT {
-        return Err(refusal(&format!("more than {} MiB", LIMIT >> 20), rerun));
+    if bytes.len() as u64 > MAX_FACTS_BYTES {
+        return Err(refusal(
+            &format!("more than {} MiB", MAX_FACTS_BYTES >> 20),
+            rerun,
+        ));
     }
 
     if bytes.trim_ascii().is_empty() {
@@ -80,7 +83,7 @@ pub fn read(path: &Path) -> Result<Survey> {
     let mut sizes = partitions
         .flat_map(|partition| [partition.start, partition.size])
         .chain(disks.iter().map(|disk| disk.size));
-    if sizes.any(|size| size > LARGEST) {
+    if sizes.any(|size| size > MAX_DISK_BYTES) {
         return Err(refusal("a disk of a size that none has", rerun));
     }
     Ok(survey)

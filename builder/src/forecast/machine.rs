@@ -2,45 +2,46 @@
 //! Pure. The decisions are made by the same functions that the installer and the node use.
 
 use anyhow::{Context, Result};
-use cias_machine::data_disks::{self, Policy, Verdict};
-use cias_machine::eligibility::{PINNED, standing};
-use cias_machine::facts::disks::{Contents, Disk};
-use cias_machine::facts::{Facts, Hardware, Nic, minimum};
+use cias_machine::data_disks::{self, DataDiskPolicy, DiskVerdict};
+use cias_machine::eligibility::{PINNED_PRIORITY, eligibility};
+use cias_machine::facts::disks::{Disk, DiskSignatures};
+use cias_machine::facts::{Hardware, Nic, ServerFacts, minimum};
 use cias_machine::install::preinstall::{self, guards};
 use cias_machine::install::survey::Survey;
-use cias_machine::install::survey::foresee::{self, Chosen};
-use cias_site::{HardwareId, NodeAddress, Site, installed};
+use cias_machine::install::survey::foresee::{self, ChosenDisk};
+use cias_site::{HardwareId, NodeIdentity, Site, installed};
 use serde::Serialize;
 
 use super::unknown;
 
 /// What would happen on one server.
 #[derive(Debug, Serialize)]
-pub struct Forecast {
+pub struct ServerForecast {
     /// The name of the file with the server's facts.
     pub facts: String,
-    pub machine: Machine,
+    pub machine: FirmwareIdentity,
     /// Why the installer would refuse; `None` if it would install.
     pub refusal: Option<String>,
     /// The disk that would be cleared for the system.
-    pub system: Option<SystemDisk>,
+    pub system: Option<SystemDiskForecast>,
     /// A sentence for each disk: chosen, or why not.
     pub disks: Vec<String>,
     /// What happens to the other disks at the first boot.
-    pub data: Vec<DataDisk>,
+    pub data: Vec<DataDiskForecast>,
     /// The NICs, those in the bond first.
-    pub ports: Vec<Port>,
+    #[serde(rename = "ports")]
+    pub nics: Vec<NicForecast>,
     /// Address and names, if the site file fixes them.
-    pub node: Option<NodeAddress>,
+    pub node: Option<NodeIdentity>,
     /// Whether the server may become the founder, and so the Master. Unknown without a system disk.
-    pub master: Option<Master>,
+    pub master: Option<MasterForecast>,
     /// What can't be known before the server boots from the install media.
     pub unknown: Vec<String>,
 }
 
 /// The server's identity according to its firmware.
 #[derive(Debug, Serialize)]
-pub struct Machine {
+pub struct FirmwareIdentity {
     pub vendor: Option<String>,
     pub product: Option<String>,
     pub serial: Option<String>,
@@ -48,7 +49,7 @@ pub struct Machine {
 
 /// The disk for the system.
 #[derive(Debug, Serialize)]
-pub struct SystemDisk {
+pub struct SystemDiskForecast {
     /// The device on the server that gave the facts.
     pub path: String,
     /// The device with size, model and serial number.
@@ -61,19 +62,20 @@ pub struct SystemDisk {
 
 /// A disk that is not the system's.
 #[derive(Debug, Serialize)]
-pub struct DataDisk {
+pub struct DataDiskForecast {
     /// Device, size, model and serial number.
     pub name: String,
     /// Whether the disk is formatted, which destroys its data.
     pub formatted: bool,
     /// The mount point; `None` if the disk is left alone.
-    pub point: Option<String>,
+    #[serde(rename = "point")]
+    pub mount_point: Option<String>,
     /// Why the disk is left alone.
     pub reason: Option<String>,
 }
 
 #[derive(Debug, Serialize)]
-pub struct Port {
+pub struct NicForecast {
     /// The interface name on the server that gave the facts.
     pub name: String,
     pub mac: String,
@@ -85,19 +87,20 @@ pub struct Port {
 
 /// Whether a server may become the Master.
 #[derive(Debug, Serialize)]
-pub struct Master {
+pub struct MasterForecast {
     pub possible: bool,
     /// Whether `role.founder` names the server. Then no election is held.
     pub pinned: bool,
     /// The highest priority wins the election.
     pub priority: u8,
     /// The server's address and names if it becomes the founder.
-    pub place: NodeAddress,
+    #[serde(rename = "place")]
+    pub identity: NodeIdentity,
     /// Why the server may not become the Master.
     pub obstacles: Vec<String>,
 }
 
-impl Forecast {
+impl ServerForecast {
     /// Predicts what `site`, which was read from `site_file`, means for the server of `survey`.
     /// Fails if the site file contradicts itself about this server.
     pub fn new(
@@ -107,15 +110,21 @@ impl Forecast {
         survey: &Survey,
         reinstall: bool,
     ) -> Result<Self> {
-        let server_facts = survey.report.facts.clone().under(&site.network.ports);
-        let hardware_id = server_facts.who();
-        let entry = site.machine(&hardware_id).with_context(|| facts.clone())?;
+        let server_facts = survey
+            .report
+            .facts
+            .clone()
+            .with_nic_rules(&site.network.ports);
+        let hardware_id = server_facts.hardware_id();
+        let entry = site
+            .matching_entry(&hardware_id)
+            .with_context(|| facts.clone())?;
 
-        let filter = preinstall::filter(site, entry);
-        let foreseen = foresee::foresee(survey, filter, reinstall);
+        let filter = preinstall::system_disk_filter(site, entry);
+        let foreseen = foresee::forecast_install(survey, filter, reinstall);
         let (system, refusal) = match foreseen
-            .system
-            .and_then(|disk| guards::guard_ports(&server_facts).map(|()| disk))
+            .system_disk
+            .and_then(|disk| guards::check_has_nic(&server_facts).map(|()| disk))
         {
             Ok(disk) => (Some(disk), None),
             Err(error) => (None, Some(format!("{error:#}"))),
@@ -123,14 +132,14 @@ impl Forecast {
 
         let items = system
             .as_ref()
-            .map_or_else(Vec::new, |system| data_disks(site, survey, system));
+            .map_or_else(Vec::new, |system| plan_data_disks(site, survey, system));
         let node = if site.is_founder(&hardware_id) {
-            Some(site.founder_place(entry))
+            Some(site.founder_identity(entry))
         } else {
-            entry.and_then(|entry| site.entry_place(entry))
+            entry.and_then(|entry| site.entry_identity(entry))
         };
         let master = system.as_ref().map(|system| {
-            master(
+            forecast_master(
                 site,
                 site_file,
                 &server_facts.hardware,
@@ -148,7 +157,7 @@ impl Forecast {
         } = server_facts.hardware.clone();
         Ok(Self {
             facts,
-            machine: Machine {
+            machine: FirmwareIdentity {
                 vendor,
                 product,
                 serial,
@@ -159,31 +168,35 @@ impl Forecast {
                 .iter()
                 .map(|line| line.trim().to_owned())
                 .collect(),
-            data: items.iter().filter_map(DataDisk::of).collect(),
-            ports: ports(&server_facts),
+            data: items.iter().filter_map(DataDiskForecast::of).collect(),
+            nics: forecast_nics(&server_facts),
             node,
             master: master.transpose()?,
             unknown,
-            system: system.as_ref().map(SystemDisk::of),
+            system: system.as_ref().map(SystemDiskForecast::of),
         })
     }
 }
 
 /// What the first boot of the installed system does with each disk.
-fn data_disks(site: &Site, survey: &Survey, system: &Chosen) -> Vec<data_disks::Item> {
+fn plan_data_disks(
+    site: &Site,
+    survey: &Survey,
+    system: &ChosenDisk,
+) -> Vec<data_disks::PlannedDisk> {
     // An array or volume group that no longer runs then does not protect its disks, so none counts
     // as running.
-    let disks_at_boot = foresee::at_boot(survey).into_iter().map(|disk| {
+    let disks_at_boot = foresee::disks_at_boot(survey).into_iter().map(|disk| {
         let disk = Disk {
             holders: Vec::new(),
-            together: Vec::new(),
+            sibling_disks: Vec::new(),
             ..disk
         };
         if disk.name == system.disk.name {
             Disk {
                 system: true,
                 partitions: Vec::new(),
-                contents: Contents::Read(Vec::new()),
+                contents: DiskSignatures::Read(Vec::new()),
                 ..disk
             }
         } else {
@@ -192,8 +205,8 @@ fn data_disks(site: &Site, survey: &Survey, system: &Chosen) -> Vec<data_disks::
     });
     let disks_at_boot: Vec<Disk> = disks_at_boot.collect();
 
-    let policy = Policy::of(&site.disks, &site.secrets.key, Vec::new(), Vec::new());
-    let mut items = data_disks::plan(
+    let policy = DataDiskPolicy::new(&site.disks, &site.secrets.key, Vec::new(), Vec::new());
+    let mut items = data_disks::plan_data_disks(
         &disks_at_boot,
         &policy,
         &std::collections::BTreeMap::new(),
@@ -201,77 +214,77 @@ fn data_disks(site: &Site, survey: &Survey, system: &Chosen) -> Vec<data_disks::
     );
     for item in items
         .iter_mut()
-        .filter(|item| item.verdict == Verdict::Format)
+        .filter(|item| item.verdict == DiskVerdict::Format)
     {
         if let Some(look) = survey.installer.looks.get(&item.disk.name) {
-            item.spare(look);
+            item.protect_installation(look);
         }
     }
     items
 }
 
-fn master(
+fn forecast_master(
     site: &Site,
     site_file: &str,
     hardware: &Hardware,
     hardware_id: &HardwareId,
-    system: &Chosen,
-) -> Result<Master> {
-    let eligibility = standing(
+    system: &ChosenDisk,
+) -> Result<MasterForecast> {
+    let eligibility = eligibility(
         site,
         hardware_id,
-        &minimum::misses(hardware, Some(system.disk.size)),
+        &minimum::shortfalls(hardware, Some(system.disk.size)),
     )?;
     // The obstacles name the site file's path on a node.
     let obstacles = eligibility
         .obstacles
         .iter()
-        .map(|why| why.replace(installed::FILE, site_file));
-    Ok(Master {
-        possible: eligibility.may_found,
-        pinned: eligibility.priority == PINNED,
+        .map(|why| why.replace(installed::SITE_FILE, site_file));
+    Ok(MasterForecast {
+        possible: eligibility.may_create_cluster,
+        pinned: eligibility.priority == PINNED_PRIORITY,
         priority: eligibility.priority,
-        place: site.founder_place(site.machine(hardware_id)?),
+        identity: site.founder_identity(site.matching_entry(hardware_id)?),
         obstacles: obstacles.collect(),
     })
 }
 
-fn ports(facts: &Facts) -> Vec<Port> {
-    let port = |nic: &Nic| Port {
+fn forecast_nics(facts: &ServerFacts) -> Vec<NicForecast> {
+    let port = |nic: &Nic| NicForecast {
         name: nic.name.clone(),
         mac: nic.mac.clone(),
         driver: nic.driver.clone(),
-        unused: nic.unused.clone(),
+        unused: nic.unused_reason.clone(),
     };
-    let mut ports: Vec<Port> = facts.nics.iter().map(port).collect();
+    let mut ports: Vec<NicForecast> = facts.nics.iter().map(port).collect();
     ports.sort_by_key(|port| port.unused.is_some());
     ports
 }
 
-impl SystemDisk {
-    fn of(system: &Chosen) -> Self {
+impl SystemDiskForecast {
+    fn of(system: &ChosenDisk) -> Self {
         Self {
             path: system.disk.path.display().to_string(),
             name: system.disk.describe(),
             holds: system.content.describe().map(ToOwned::to_owned),
-            groups: system.groups.clone(),
+            groups: system.volume_groups.clone(),
         }
     }
 }
 
-impl DataDisk {
+impl DataDiskForecast {
     /// `None` for the system disk.
-    fn of(item: &data_disks::Item) -> Option<Self> {
+    fn of(item: &data_disks::PlannedDisk) -> Option<Self> {
         let reason = match &item.verdict {
-            Verdict::System => return None,
-            Verdict::Refuse(reason) => Some(reason.clone()),
-            Verdict::Format | Verdict::Reuse { .. } => None,
+            DiskVerdict::System => return None,
+            DiskVerdict::Refuse(reason) => Some(reason.clone()),
+            DiskVerdict::Format | DiskVerdict::Reuse { .. } => None,
         };
-        let formatted = item.verdict == Verdict::Format;
+        let formatted = item.verdict == DiskVerdict::Format;
         Some(Self {
             name: item.disk.describe(),
             formatted,
-            point: item.point(),
+            mount_point: item.mount_point(),
             reason,
         })
     }

@@ -9,14 +9,14 @@ mod unknown;
 use std::path::PathBuf;
 
 use anyhow::Result;
-use cias_host::outcome::Class;
+use cias_host::outcome::ErrorClass;
 use cias_host::text::lines;
 
 use clap::Args;
 use serde_json::json;
 
 use crate::output;
-use machine::Forecast;
+use machine::ServerForecast;
 
 /// Arguments of `match`.
 #[derive(Debug, Args)]
@@ -51,18 +51,18 @@ pub struct MatchArgs {
 }
 
 /// Prints what would happen on each server. Nothing is printed if one of the files can't be used.
-pub fn forecast(args: &MatchArgs) -> Result<()> {
+pub fn run(args: &MatchArgs) -> Result<()> {
     let loaded = cias_site::load(&args.site)?;
-    let site_file = cias_site::visible(&args.site.display().to_string());
+    let site_file = cias_site::escape_invisible(&args.site.display().to_string());
 
     let mut machines = Vec::new();
     let mut unusable = Vec::new();
     for path in &args.facts {
         let forecast = facts::read(path).and_then(|survey| {
-            Forecast::new(
+            ServerForecast::new(
                 &loaded.site,
                 &site_file,
-                facts::name(path),
+                facts::display_name(path),
                 &survey,
                 args.reinstall,
             )
@@ -74,12 +74,12 @@ pub fn forecast(args: &MatchArgs) -> Result<()> {
     }
 
     if !unusable.is_empty() {
-        return Err(Class::BadInput.error(unusable.join("\n")));
+        return Err(ErrorClass::BadInput.error(unusable.join("\n")));
     }
     if args.json {
-        output::json(&json!({"machines": machines}))?;
+        output::print_json(&json!({"machines": machines}))?;
     } else {
-        output::text(&lines(&text::show(&machines)))?;
+        output::print_text(&lines(&text::format_forecasts(&machines)))?;
     }
 
     let refused: Vec<&str> = machines
@@ -91,7 +91,7 @@ pub fn forecast(args: &MatchArgs) -> Result<()> {
         return Ok(());
     }
 
-    Err(Class::Refused.error(format!(
+    Err(ErrorClass::Refused.error(format!(
         "{}: the installer would refuse, for the reason that is marked REFUSED",
         refused.join(", ")
     )))

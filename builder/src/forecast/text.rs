@@ -2,42 +2,44 @@
 
 use cias_host::text::write_line;
 
-use super::machine::{Forecast, Master, Port};
+use super::machine::{MasterForecast, NicForecast, ServerForecast};
 
-pub fn show(machines: &[Forecast]) -> String {
+pub fn format_forecasts(machines: &[ServerForecast]) -> String {
     match machines {
-        [machine] => whole(machine),
-        machines => machines.iter().map(brief).collect(),
+        [machine] => full_report(machine),
+        machines => machines.iter().map(summary_line).collect(),
     }
 }
 
 /// One line for a server.
-fn brief(machine: &Forecast) -> String {
+fn summary_line(machine: &ServerForecast) -> String {
     let mut text = String::new();
     let what = match (&machine.refusal, &machine.system) {
         (None, Some(system)) => {
             let data = machine
                 .data
                 .iter()
-                .filter(|disk| disk.point.is_some())
+                .filter(|disk| disk.mount_point.is_some())
                 .count();
-            let names: Vec<&str> = bonded(machine).map(|port| port.name.as_str()).collect();
+            let names: Vec<&str> = bonded_nics(machine)
+                .map(|port| port.name.as_str())
+                .collect();
             let disks = if data == 1 { "disk" } else { "disks" };
             format!(
                 "{}; {data} data {disks}; bond0 of {}; {}",
                 system.name,
                 names.join(", "),
-                node(machine)
+                describe_identity(machine)
             )
         }
         (refusal, _) => format!("REFUSED: {}", refusal.as_deref().unwrap_or_default()),
     };
-    add(&mut text, format_args!("{}: {what}", machine.facts));
+    push_line(&mut text, format_args!("{}: {what}", machine.facts));
     text
 }
 
 /// Everything that is known about a server, each line with a label.
-fn whole(machine: &Forecast) -> String {
+fn full_report(machine: &ServerForecast) -> String {
     let mut text = String::new();
     let firmware = &machine.machine;
     let names = [&firmware.vendor, &firmware.product]
@@ -54,25 +56,25 @@ fn whole(machine: &Forecast) -> String {
     } else {
         identity.join(" ")
     };
-    add(&mut text, format_args!("machine   {identity}"));
+    push_line(&mut text, format_args!("machine   {identity}"));
     for line in &machine.disks {
-        add(&mut text, format_args!("disk      {line}"));
+        push_line(&mut text, format_args!("disk      {line}"));
     }
 
     if let Some(refusal) = &machine.refusal {
-        add(&mut text, format_args!("REFUSED   {refusal}"));
+        push_line(&mut text, format_args!("REFUSED   {refusal}"));
     }
     if let Some(system) = &machine.system {
         let holds = system
             .holds
             .as_ref()
             .map_or(String::new(), |what| format!(", which holds {what}"));
-        add(
+        push_line(
             &mut text,
             format_args!("system    ALL DATA ON {}{holds} WOULD BE LOST", system.name),
         );
         for group in &system.groups {
-            add(
+            push_line(
                 &mut text,
                 format_args!("system    its volume group {group} would be stopped"),
             );
@@ -80,16 +82,16 @@ fn whole(machine: &Forecast) -> String {
     }
 
     for disk in &machine.data {
-        let fate = match (&disk.point, &disk.reason) {
+        let fate = match (&disk.mount_point, &disk.reason) {
             (Some(point), _) if disk.formatted => format!("formatted, and mounted at {point}"),
             (Some(point), _) => format!("this site's own, mounted at {point} as it is"),
             (None, reason) => format!("left alone, {}", reason.as_deref().unwrap_or_default()),
         };
-        add(&mut text, format_args!("data      {}: {fate}", disk.name));
+        push_line(&mut text, format_args!("data      {}: {fate}", disk.name));
     }
 
-    for port in &machine.ports {
-        let Port {
+    for port in &machine.nics {
+        let NicForecast {
             name,
             mac,
             driver,
@@ -101,39 +103,45 @@ fn whole(machine: &Forecast) -> String {
         let fate = unused
             .as_ref()
             .map_or("in bond0".to_owned(), |why| format!("not used, {why}"));
-        add(
+        push_line(
             &mut text,
             format_args!("port      {name}, {mac}{driver}: {fate}"),
         );
     }
 
-    add(&mut text, format_args!("node      {}", node(machine)));
+    push_line(
+        &mut text,
+        format_args!("node      {}", describe_identity(machine)),
+    );
     if let Some(master) = &machine.master {
-        add(&mut text, format_args!("Master    {}", chances(master)));
+        push_line(
+            &mut text,
+            format_args!("Master    {}", describe_master_chances(master)),
+        );
     }
 
     for sentence in &machine.unknown {
-        add(&mut text, format_args!("unknown   {sentence}"));
+        push_line(&mut text, format_args!("unknown   {sentence}"));
     }
     text
 }
 
-fn bonded(machine: &Forecast) -> impl Iterator<Item = &Port> {
-    machine.ports.iter().filter(|port| port.unused.is_none())
+fn bonded_nics(machine: &ServerForecast) -> impl Iterator<Item = &NicForecast> {
+    machine.nics.iter().filter(|port| port.unused.is_none())
 }
 
-fn node(machine: &Forecast) -> String {
+fn describe_identity(machine: &ServerForecast) -> String {
     machine.node.as_ref().map_or_else(
         || "the next free address and name, which the Master gives".to_owned(),
         |identity| format!("{} at {}", identity.fqdn, identity.address),
     )
 }
 
-fn chances(master: &Master) -> String {
-    let identity = || format!("{} at {}", master.place.fqdn, master.place.address);
+fn describe_master_chances(master: &MasterForecast) -> String {
+    let identity = || format!("{} at {}", master.identity.fqdn, master.identity.address);
     match master {
-        Master { pinned: true, .. } => "yes, role.founder names it".to_owned(),
-        Master {
+        MasterForecast { pinned: true, .. } => "yes, role.founder names it".to_owned(),
+        MasterForecast {
             possible: true,
             priority,
             ..
@@ -143,11 +151,11 @@ fn chances(master: &Master) -> String {
                 identity()
             )
         }
-        Master { obstacles, .. } => format!("no: {}", obstacles.join("; ")),
+        MasterForecast { obstacles, .. } => format!("no: {}", obstacles.join("; ")),
     }
 }
 
-fn add(text: &mut String, line: std::fmt::Arguments) {
+fn push_line(text: &mut String, line: std::fmt::Arguments) {
     // Writing to a string cannot fail.
     let _ = write_line(text, line);
 }

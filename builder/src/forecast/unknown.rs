@@ -1,29 +1,29 @@
 //! What can't be known before a server boots from the install media. Pure.
 
-use cias_machine::data_disks::{Item, Verdict};
+use cias_machine::data_disks::{DiskVerdict, PlannedDisk};
 use cias_machine::facts::disks::Disk;
-use cias_machine::facts::signatures::{Kind, Signature};
+use cias_machine::facts::signatures::{Signature, SignatureKind};
 use cias_machine::install::survey::Survey;
-use cias_machine::install::survey::foresee::Chosen;
+use cias_machine::install::survey::foresee::ChosenDisk;
 use cias_site::DiskFilter;
 
 /// The installer's kernel, without its build (docs/facts.md, sources).
-const KERNEL: &str = "2.6.32";
+const INSTALLER_KERNEL: &str = "2.6.32";
 
 /// A sentence for each reason why the installation may differ from the forecast.
 pub fn list(
     survey: &Survey,
     filter: &DiskFilter,
-    system: Option<&Chosen>,
-    data: &[Item],
+    system: Option<&ChosenDisk>,
+    data: &[PlannedDisk],
     reinstall: bool,
 ) -> Vec<String> {
     let mut sentences = Vec::new();
     let hardware = &survey.report.facts.hardware;
     let kernel = hardware.kernel.as_deref().unwrap_or("unknown");
-    if !kernel.starts_with(KERNEL) {
+    if !kernel.starts_with(INSTALLER_KERNEL) {
         sentences.push(format!(
-            "the facts come from the kernel {kernel}, and the installer has {KERNEL}: it may \
+            "the facts come from the kernel {kernel}, and the installer has {INSTALLER_KERNEL}: it may \
              name disks and ports otherwise, and have no driver for newer hardware"
         ));
     }
@@ -43,8 +43,8 @@ pub fn list(
     }
 
     for disk in &survey.report.disks {
-        sentences.extend(used(disk));
-        if let Some(why) = &disk.unasked {
+        sentences.extend(in_use_note(disk));
+        if let Some(why) = &disk.udev_error {
             sentences.push(format!(
                 "udev said nothing about {} ({why}), so its serial number may be missing here: \
                  gather the facts where udev runs",
@@ -58,7 +58,7 @@ pub fn list(
         .disks
         .iter()
         .flat_map(Disk::signatures)
-        .any(|signature| signature.kind == Kind::MdRaid);
+        .any(|signature| signature.kind == SignatureKind::MdRaid);
     if has_array && survey.installer.groups.is_none() {
         sentences.push(
             "LVM could not be asked where the facts come from, so volume groups on arrays are \
@@ -69,7 +69,7 @@ pub fn list(
 
     if !reinstall && let Some(system) = system {
         for (name, content) in &survey.installer.looks {
-            if *name != system.disk.name && !content.installed.is_empty() {
+            if *name != system.disk.name && !content.installations.is_empty() {
                 sentences.push(format!(
                     "/dev/{name} carries {}: an ISO of that very build refuses to install again",
                     content.describe().unwrap_or_default()
@@ -79,7 +79,7 @@ pub fn list(
     }
 
     for item in data {
-        if item.verdict == Verdict::Format && item.disk.signatures().any(Signature::is_member) {
+        if item.verdict == DiskVerdict::Format && item.disk.signatures().any(Signature::is_member) {
             sentences.push(format!(
                 "{} is formatted unless its array or volume group runs by then",
                 item.disk.path.display()
@@ -90,7 +90,7 @@ pub fn list(
 }
 
 /// A sentence if the forecast treats a disk as free although it is in use now.
-fn used(disk: &Disk) -> Option<String> {
+fn in_use_note(disk: &Disk) -> Option<String> {
     let points = disk.mounts.join(", ");
     let how = match (points.is_empty(), disk.swap) {
         (false, _) => format!("is mounted at {points}"),

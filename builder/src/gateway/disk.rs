@@ -18,25 +18,25 @@ use cias_gateway::script;
 use cias_gateway::vm::{SEED_LABEL, SEED_LABEL_OFFSET};
 use cias_host::runner::{Command, Runner};
 
-use super::system::System;
-use crate::guard::PARTS;
+use super::system::DebianSystem;
+use crate::guard::GRUB_MODULE_DIR;
 use crate::pxe::cpio;
 
-pub const BYTES: u64 = 4 << 30;
+pub const DISK_BYTES: u64 = 4 << 30;
 
-const SECTOR: usize = 512;
+const SECTOR_BYTES: usize = 512;
 const MIB: usize = 1 << 20;
-const KERNEL_AT: usize = 2 * MIB;
+const KERNEL_OFFSET: usize = 2 * MIB;
 /// Where the partition table begins in the first sector.
-const TABLE: usize = 446;
+const PARTITION_TABLE_OFFSET: usize = 446;
 /// The VM reboots after a panic. Programs use the last console, and Proxmox VE shows only that one.
 const KERNEL_ARGS: &str = "quiet panic=10 console=ttyS0 console=tty0";
 
-const PROGRAM: &str = "usr/sbin/cias-firstboot";
-const INIT: &str = include_str!("../../../overlay/gateway/init");
+const NODE_PROGRAM_PATH: &str = "usr/sbin/cias-firstboot";
+const INIT_SCRIPT: &str = include_str!("../../../overlay/gateway/init");
 
 /// The files that are laid over Debian's: path, mode and text.
-const FILES: [(&str, u32, &str); 7] = [
+const OVERLAY_FILES: [(&str, u32, &str); 7] = [
     (
         "etc/acpi/PWRF/00000080",
         0o755,
@@ -68,13 +68,13 @@ const FILES: [(&str, u32, &str); 7] = [
 
 /// The disk's content up to where only zeros follow, and its length. `scratch` is for temporary
 /// files.
-pub fn content(
+pub fn assemble(
     runner: &dyn Runner,
-    system: &System,
+    system: &DebianSystem,
     program: &[u8],
     scratch: &Path,
 ) -> Result<(impl Read, u64)> {
-    let mut head = vec![0; KERNEL_AT];
+    let mut head = vec![0; KERNEL_OFFSET];
     let label_offset = usize::try_from(SEED_LABEL_OFFSET)?;
     head[label_offset..label_offset + SEED_LABEL.len()].copy_from_slice(SEED_LABEL);
 
@@ -82,17 +82,17 @@ pub fn content(
     let mut append = |bytes: Vec<u8>| {
         let sectors = format!(
             "(hd0){}+{}",
-            head.len() / SECTOR,
-            bytes.len().div_ceil(SECTOR)
+            head.len() / SECTOR_BYTES,
+            bytes.len().div_ceil(SECTOR_BYTES)
         );
         head.extend(bytes);
         head.resize(head.len().next_multiple_of(MIB), 0);
         sectors
     };
     let kernel = append(system.read("vmlinuz")?);
-    let initrd = append(initrd(system, program)?);
+    let initrd = append(make_initrd(system, program)?);
 
-    let loader = loader(
+    let loader = make_boot_loader(
         runner,
         &format!("linux {kernel} {KERNEL_ARGS}\ninitrd {initrd}\nboot\n"),
         scratch,
@@ -104,23 +104,23 @@ pub fn content(
     );
     head[..loader.len()].copy_from_slice(&loader);
 
-    let root = system.root()?;
+    let root = system.open_root_image()?;
     let root_start = head.len() as u64;
     let used = head.len() as u64 + root.metadata()?.len();
     let data_start = used.next_multiple_of(MIB as u64);
     let table = [
-        partition(0x80, root_start, data_start)?,
-        partition(0, data_start, BYTES)?,
+        partition_entry(0x80, root_start, data_start)?,
+        partition_entry(0, data_start, DISK_BYTES)?,
         vec![0; 32],
     ]
     .concat();
-    head[TABLE..SECTOR - 2].copy_from_slice(&table);
+    head[PARTITION_TABLE_OFFSET..SECTOR_BYTES - 2].copy_from_slice(&table);
     Ok((Cursor::new(head).chain(root), used))
 }
 
 /// A partition table entry of type Linux, without cylinders and heads.
-fn partition(flag: u8, start: u64, end: u64) -> Result<Vec<u8>> {
-    let sectors = |bytes: u64| u32::try_from(bytes / SECTOR as u64).map(u32::to_le_bytes);
+fn partition_entry(flag: u8, start: u64, end: u64) -> Result<Vec<u8>> {
+    let sectors = |bytes: u64| u32::try_from(bytes / SECTOR_BYTES as u64).map(u32::to_le_bytes);
     Ok([
         [flag, 0xfe, 0xff, 0xff],
         [0x83, 0xfe, 0xff, 0xff],
@@ -131,7 +131,7 @@ fn partition(flag: u8, start: u64, end: u64) -> Result<Vec<u8>> {
 }
 
 /// GRUB with these commands. By default its first sector loads the rest from the second sector on.
-fn loader(runner: &dyn Runner, commands: &str, scratch: &Path) -> Result<Vec<u8>> {
+fn make_boot_loader(runner: &dyn Runner, commands: &str, scratch: &Path) -> Result<Vec<u8>> {
     let config = scratch.join("grub.cfg");
     let core = scratch.join("core.img");
     fs::write(&config, commands).with_context(|| format!("writing {}", config.display()))?;
@@ -140,7 +140,7 @@ fn loader(runner: &dyn Runner, commands: &str, scratch: &Path) -> Result<Vec<u8>
             "-O",
             "i386-pc",
             "-d",
-            PARTS,
+            GRUB_MODULE_DIR,
             "-p",
             "(hd0)",
             "-c",
@@ -149,15 +149,23 @@ fn loader(runner: &dyn Runner, commands: &str, scratch: &Path) -> Result<Vec<u8>
         .args(["-o", &core.to_string_lossy(), "biosdisk", "linux", "boot"]);
     runner.run(&call).context("making the boot loader")?;
     let read = |path: &Path| fs::read(path).with_context(|| format!("reading {}", path.display()));
-    Ok([read(&Path::new(PARTS).join("boot.img"))?, read(&core)?].concat())
+    Ok([
+        read(&Path::new(GRUB_MODULE_DIR).join("boot.img"))?,
+        read(&core)?,
+    ]
+    .concat())
 }
 
-fn initrd(system: &System, program: &[u8]) -> Result<Vec<u8>> {
-    let mut archive = [cpio::folder("dev"), cpio::device("dev/console", (5, 1))].concat();
-    archive.extend(cpio::whole("init", 0o755, INIT.as_bytes()));
-    archive.extend(cpio::whole("busybox", 0o755, &system.read("busybox")?));
-    for name in system.modules()? {
-        archive.extend(cpio::whole(&name, 0o644, &system.read(&name)?));
+fn make_initrd(system: &DebianSystem, program: &[u8]) -> Result<Vec<u8>> {
+    let mut archive = [
+        cpio::directory("dev"),
+        cpio::char_device("dev/console", (5, 1)),
+    ]
+    .concat();
+    archive.extend(cpio::small_file("init", 0o755, INIT_SCRIPT.as_bytes()));
+    archive.extend(cpio::small_file("busybox", 0o755, &system.read("busybox")?));
+    for name in system.boot_modules()? {
+        archive.extend(cpio::small_file(&name, 0o644, &system.read(&name)?));
     }
 
     let mut add = |path: &str, entry: &dyn Fn(&str) -> Vec<u8>| {
@@ -165,19 +173,23 @@ fn initrd(system: &System, program: &[u8]) -> Result<Vec<u8>> {
         // The kernel creates no missing directory, and does not mind one that comes twice.
         archive.extend(
             path.match_indices('/')
-                .flat_map(|(at, _)| cpio::folder(&path[..at])),
+                .flat_map(|(at, _)| cpio::directory(&path[..at])),
         );
         archive.extend(entry(&path));
     };
-    for (path, mode, text) in FILES {
-        add(path, &|name| cpio::whole(name, mode, text.as_bytes()));
+    for (path, mode, text) in OVERLAY_FILES {
+        add(path, &|name| cpio::small_file(name, mode, text.as_bytes()));
     }
-    add(PROGRAM, &|name| cpio::whole(name, 0o755, program));
+    add(NODE_PROGRAM_PATH, &|name| {
+        cpio::small_file(name, 0o755, program)
+    });
 
-    let scripts = script::NAMES.map(|name| format!("{}/{name}", script::FOLDER));
+    let scripts = script::SCRIPT_NAMES.map(|name| format!("{}/{name}", script::SCRIPT_DIR));
     for path in scripts.iter().map(String::as_str).chain(["/usr/sbin/cias"]) {
-        add(&path[1..], &|name| cpio::link(name, &format!("/{PROGRAM}")));
+        add(&path[1..], &|name| {
+            cpio::symlink(name, &format!("/{NODE_PROGRAM_PATH}"))
+        });
     }
-    archive.extend(cpio::end());
+    archive.extend(cpio::trailer());
     Ok(archive)
 }

@@ -11,17 +11,17 @@ use std::path::PathBuf;
 
 use anyhow::{Context, Result};
 use cias_host::interrupt::Interrupt;
-use cias_host::outcome::Class;
+use cias_host::outcome::ErrorClass;
 use clap::Args;
 use flate2::Compression;
 use flate2::write::GzEncoder;
 use serde::Serialize;
 
 use crate::gateway::archive::GATEWAY_VM_CONFIG;
-use crate::progress::{Phase, Progress};
+use crate::progress::{Progress, ProgressPhase};
 use crate::{binary, copy, guard, output, workplace};
-pub use system::PACKAGES;
-use system::System;
+pub use system::DEBIAN_PACKAGES;
+use system::DebianSystem;
 
 /// Arguments of `gateway-image`.
 #[derive(Debug, Args)]
@@ -50,7 +50,7 @@ pub struct GatewayImageArgs {
 }
 
 #[derive(Debug, Serialize)]
-pub struct Report {
+pub struct GatewayImageReport {
     pub out: String,
     pub bytes: u64,
     pub sha256: String,
@@ -58,63 +58,67 @@ pub struct Report {
     pub packages: Vec<String>,
 }
 
-pub fn gateway_image(args: &GatewayImageArgs) -> Result<()> {
+pub fn run(args: &GatewayImageArgs) -> Result<()> {
     let shown = args.out.display();
     if !shown.to_string().ends_with(".vma.gz") {
-        return Err(Class::Usage.error(format!(
+        return Err(ErrorClass::Usage.error(format!(
             "--out: found {shown}, wanted a name that ends in .vma.gz, by which Proxmox VE knows \
              the format"
         )));
     }
 
-    workplace::check(
+    workplace::require_replaceable(
         &args.out,
         args.force,
         [&args.firstboot, &args.sources].into_iter().flatten(),
     )?;
 
-    let report = make(
+    let report = make_image(
         args,
         &binary::load(args.firstboot.as_deref())?,
         &Interrupt::install()?,
     )?;
 
     if args.json {
-        return output::json(&report);
+        return output::print_json(&report);
     }
-    let Report {
+    let GatewayImageReport {
         out,
         bytes,
         sha256,
         packages,
     } = report;
-    output::text(&format!(
+    output::print_text(&format!(
         "{out}: {bytes} bytes, {} packages, SHA-256 {sha256}\n",
         packages.len()
     ))
 }
 
 /// Makes the image with this node `program` in it. After an error no image is left behind.
-pub fn make(args: &GatewayImageArgs, program: &[u8], interrupt: &Interrupt) -> Result<Report> {
+pub fn make_image(
+    args: &GatewayImageArgs,
+    program: &[u8],
+    interrupt: &Interrupt,
+) -> Result<GatewayImageReport> {
     let runner = crate::runner::interruptible(interrupt);
     let progress = Progress::new();
-    guard::version(&runner)?;
+    guard::grub_version(&runner)?;
 
-    workplace::within(&args.out, interrupt, |workdir| {
+    workplace::with_workdir(&args.out, interrupt, |workdir| {
         let directory = args
             .system
             .clone()
-            .unwrap_or_else(|| workdir.stage.join("system"));
-        let system = System::ensure(&runner, &directory, args.sources.as_deref())?;
-        let (content, bytes) = disk::content(&runner, &system, program, &workdir.stage)?;
+            .unwrap_or_else(|| workdir.staging_dir.join("system"));
+        let system = DebianSystem::ensure(&runner, &directory, args.sources.as_deref())?;
+        let (content, bytes) = disk::assemble(&runner, &system, program, &workdir.staging_dir)?;
 
-        let mut phase = progress.phase("pack", bytes);
-        let mut packed = GzEncoder::new(BufWriter::new(&workdir.file), Compression::fast());
+        let mut phase = progress.start_phase("pack", bytes);
+        let mut packed = GzEncoder::new(BufWriter::new(&workdir.image_file), Compression::fast());
         vma::write(
             &mut packed,
             GATEWAY_VM_CONFIG,
             content,
-            disk::BYTES,
+            disk::DISK_BYTES,
             |count| {
                 phase.add(count);
                 interrupt.check()
@@ -124,15 +128,15 @@ pub fn make(args: &GatewayImageArgs, program: &[u8], interrupt: &Interrupt) -> R
             .finish()
             .and_then(|mut file| file.flush())
             .context("writing the image")?;
-        phase.done();
+        phase.finish();
 
-        let (sha256, bytes) = copy::hash(
-            &mut std::fs::File::open(&workdir.image)?,
+        let (sha256, bytes) = copy::hash_reader(
+            &mut std::fs::File::open(&workdir.image_path)?,
             interrupt,
-            &mut Phase::silent(),
+            &mut ProgressPhase::silent(),
         )?;
-        workdir.finish(&args.out, args.force, progress, interrupt)?;
-        Ok(Report {
+        workdir.publish(&args.out, args.force, progress, interrupt)?;
+        Ok(GatewayImageReport {
             out: args.out.display().to_string(),
             bytes,
             sha256,

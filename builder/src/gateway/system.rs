@@ -7,13 +7,13 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use cias_host::files;
-use cias_host::outcome::Class;
+use cias_host::outcome::ErrorClass;
 use cias_host::runner::{Command, Runner};
 
 use crate::{copy, quote};
 
 /// The packages besides Debian's essential ones and the kernel.
-pub const PACKAGES: [&str; 11] = [
+pub const DEBIAN_PACKAGES: [&str; 11] = [
     "busybox-static",
     "dnsmasq-base",
     "e2fsprogs",
@@ -27,37 +27,42 @@ pub const PACKAGES: [&str; 11] = [
     "sudo",
 ];
 
-const SUITE: &str = "bookworm";
+const DEBIAN_SUITE: &str = "bookworm";
 /// The date of every file that the installation writes: the release day of that suite.
-const EPOCH: &str = "1686355200";
-const FINISH: &str = include_str!("../../../overlay/gateway/finish.sh");
+const SOURCE_DATE_EPOCH: &str = "1686355200";
+const FINISH_SCRIPT: &str = include_str!("../../../overlay/gateway/finish.sh");
 /// The programs that are needed, each with its package and the option that prints its version.
-const TOOLS: [(&str, &str, &str); 3] = [
+const REQUIRED_TOOLS: [(&str, &str, &str); 3] = [
     ("mmdebstrap", "mmdebstrap", "--version"),
     ("tar2sqfs", "squashfs-tools-ng", "--version"),
     ("/sbin/depmod", "kmod", "-V"),
 ];
-const LIMIT: Duration = Duration::from_hours(2);
+const INSTALL_TIMEOUT: Duration = Duration::from_hours(2);
 
 /// The file with the hash of the recipe by which a directory was made.
-const RECIPE: &str = "recipe";
-const ROOT: &str = "root.squashfs";
+const RECIPE_FILE: &str = "recipe";
+const ROOT_IMAGE_FILE: &str = "root.squashfs";
 
-/// A directory with the root file system, and with what [`FINISH`] has collected.
-pub struct System(PathBuf);
+/// A directory with the root file system, and with what [`FINISH_SCRIPT`] has collected.
+pub struct DebianSystem(PathBuf);
 
-impl System {
+impl DebianSystem {
     /// Uses the system in `directory`, or installs one there. The directory appears only when it is
     /// complete.
     pub fn ensure(runner: &dyn Runner, directory: &Path, sources: Option<&Path>) -> Result<Self> {
         let recipe = copy::hash_bytes(
-            [SUITE, EPOCH, FINISH, &PACKAGES.join(",")]
-                .concat()
-                .as_bytes(),
+            [
+                DEBIAN_SUITE,
+                SOURCE_DATE_EPOCH,
+                FINISH_SCRIPT,
+                &DEBIAN_PACKAGES.join(","),
+            ]
+            .concat()
+            .as_bytes(),
         );
         let system = Self(directory.to_owned());
         let shown = directory.display();
-        if fs::read_to_string(directory.join(RECIPE)).is_ok_and(|found| found == recipe) {
+        if fs::read_to_string(directory.join(RECIPE_FILE)).is_ok_and(|found| found == recipe) {
             return Ok(system);
         }
 
@@ -65,7 +70,7 @@ impl System {
             .read_dir()
             .is_ok_and(|mut entries| entries.next().is_none());
         if directory.exists() && !is_empty {
-            return Err(Class::Refused.error(format!(
+            return Err(ErrorClass::Refused.error(format!(
                 "--system: found {shown}, which this version of cias-builder has not made, \
                  wanted a new or empty directory"
             )));
@@ -73,16 +78,15 @@ impl System {
         if let Some(sources) = sources
             && let Err(error) = fs::read(sources)
         {
-            return Err(
-                Class::BadInput.error(format!("--sources: {error}, wanted a source list of apt"))
-            );
+            return Err(ErrorClass::BadInput
+                .error(format!("--sources: {error}, wanted a source list of apt")));
         }
 
-        for (program, package, option) in TOOLS {
+        for (program, package, option) in REQUIRED_TOOLS {
             runner
                 .run(&Command::new(program).arg(option))
                 .map_err(|error| {
-                    Class::MissingTool.error(format!(
+                    ErrorClass::MissingTool.error(format!(
                         "{error:#}; install it with `apt-get install {package}`"
                     ))
                 })?;
@@ -96,15 +100,15 @@ impl System {
             .with_context(|| format!("making a temporary directory in {}", parent.display()))?;
         log::info!("installing Debian's packages, which takes a few minutes");
         install(runner, staging.path(), sources)?;
-        files::write(&staging.path().join(RECIPE), recipe, 0o644)?;
+        files::write(&staging.path().join(RECIPE_FILE), recipe, 0o644)?;
         files::rename(staging.path(), directory)?;
         Ok(system)
     }
 
     /// The root file system.
-    pub fn root(&self) -> Result<File> {
-        File::open(self.0.join(ROOT))
-            .with_context(|| format!("opening {ROOT} in {}", self.0.display()))
+    pub fn open_root_image(&self) -> Result<File> {
+        File::open(self.0.join(ROOT_IMAGE_FILE))
+            .with_context(|| format!("opening {ROOT_IMAGE_FILE} in {}", self.0.display()))
     }
 
     /// One of the collected files.
@@ -115,7 +119,7 @@ impl System {
 
     /// The names of the modules without which the root can't be mounted, in the order in which they
     /// are loaded.
-    pub fn modules(&self) -> Result<Vec<String>> {
+    pub fn boot_modules(&self) -> Result<Vec<String>> {
         let mut names = Vec::new();
         for entry in self
             .0
@@ -142,7 +146,7 @@ impl System {
 
 fn install(runner: &dyn Runner, directory: &Path, sources: Option<&Path>) -> Result<()> {
     let tar = directory.join("root.tar");
-    let root = directory.join(ROOT);
+    let root = directory.join(ROOT_IMAGE_FILE);
     let shown = |path: &Path| path.display().to_string();
     let unwanted = ["doc", "info", "locale", "man"]
         .map(|name| format!("--dpkgopt=path-exclude=/usr/share/{name}/*"));
@@ -150,7 +154,7 @@ fn install(runner: &dyn Runner, directory: &Path, sources: Option<&Path>) -> Res
     // The hook is given as text: for an ordinary user it runs under an id that can't read that
     // user's files.
     let hooks = [
-        FINISH,
+        FINISH_SCRIPT,
         &format!("sync-out /start {}", quote::path(directory)),
         "rm -r \"$1/start\"",
     ];
@@ -160,14 +164,14 @@ fn install(runner: &dyn Runner, directory: &Path, sources: Option<&Path>) -> Res
             "--architectures=amd64",
             "--format=tar",
         ])
-        .arg(format!("--include={}", PACKAGES.join(",")))
+        .arg(format!("--include={}", DEBIAN_PACKAGES.join(",")))
         .args(unwanted)
         .args(hooks.map(|hook| format!("--customize-hook={hook}")))
-        .args(["--", SUITE, &shown(&tar)])
+        .args(["--", DEBIAN_SUITE, &shown(&tar)])
         .args(sources.map(shown))
-        .env("SOURCE_DATE_EPOCH", EPOCH);
+        .env("SOURCE_DATE_EPOCH", SOURCE_DATE_EPOCH);
 
-    let output = runner.output(&call.limit(LIMIT))?;
+    let output = runner.output(&call.timeout(INSTALL_TIMEOUT))?;
     if output.code != 0 {
         let errors: Vec<&str> = output
             .stderr
@@ -180,7 +184,7 @@ fn install(runner: &dyn Runner, directory: &Path, sources: Option<&Path>) -> Res
         } else {
             errors.join("; ")
         };
-        return Err(Class::Failed.error(format!(
+        return Err(ErrorClass::Failed.error(format!(
             "installing Debian: {reason}; mmdebstrap needs a mirror, which --sources may name, \
              and root or the package uidmap"
         )));
@@ -191,7 +195,11 @@ fn install(runner: &dyn Runner, directory: &Path, sources: Option<&Path>) -> Res
         "exec tar2sqfs --quiet --no-xattr --compressor zstd --comp-extra level=7 \"$1\" <\"$2\"";
     let call = Command::new("sh").args(["-c", pack, "sh", &shown(&root), &shown(&tar)]);
     runner
-        .run(&call.env("SOURCE_DATE_EPOCH", EPOCH).limit(LIMIT))
+        .run(
+            &call
+                .env("SOURCE_DATE_EPOCH", SOURCE_DATE_EPOCH)
+                .timeout(INSTALL_TIMEOUT),
+        )
         .context("packing the root file system")?;
     File::open(&root)?.sync_all()?;
     files::remove(&tar)

@@ -6,10 +6,10 @@ use anyhow::{Result, ensure};
 use std::io::Read;
 
 /// The first version of the boot protocol with a checksum.
-const SINCE: u16 = 0x208;
+const FIRST_PROTOCOL_WITH_CRC: u16 = 0x208;
 /// Bytes of a sector and of a paragraph, in which the header counts.
-const SECTOR: u64 = 512;
-const PARAGRAPH: u64 = 16;
+const SECTOR_BYTES: u64 = 512;
+const PARAGRAPH_BYTES: u64 = 16;
 
 /// Fails unless the kernel of `size` bytes is intact. `None` if it is not a kernel, or if something
 /// follows its checksum, such as a signature, which changes the header.
@@ -19,8 +19,9 @@ pub fn check(mut content: impl Read, size: u64) -> Option<Result<()>> {
     let version = u16::from_le_bytes([head[0x206], head[0x207]]);
     let sectors = if head[0x1f1] == 0 { 4 } else { head[0x1f1] };
     let paragraphs = u32::from_le_bytes([head[0x1f4], head[0x1f5], head[0x1f6], head[0x1f7]]);
-    let end = (u64::from(sectors) + 1) * SECTOR + u64::from(paragraphs) * PARAGRAPH;
-    let has_checksum = head[0x202..0x206] == *b"HdrS" && version >= SINCE && end == size;
+    let end = (u64::from(sectors) + 1) * SECTOR_BYTES + u64::from(paragraphs) * PARAGRAPH_BYTES;
+    let has_checksum =
+        head[0x202..0x206] == *b"HdrS" && version >= FIRST_PROTOCOL_WITH_CRC && end == size;
     if !has_checksum {
         return None;
     }

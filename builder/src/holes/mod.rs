@@ -9,12 +9,12 @@ mod base;
 mod dpkg;
 mod kernel;
 
-use crate::deb::read::whole;
-use crate::iso9660::{BLOCK, Entry, Image, Kind};
-use crate::packages::chosen::MAX_VENDORS;
+use crate::deb::read::read_contents;
+use crate::iso9660::{BLOCK_BYTES, EntryKind, IsoEntry, IsoImage};
+use crate::packages::chosen::MAX_STOCK_DEB_BYTES;
 use anyhow::Result;
 use cias_host::interrupt::Interrupt;
-use cias_host::outcome::Class;
+use cias_host::outcome::ErrorClass;
 use flate2::read::MultiGzDecoder;
 use std::collections::BTreeSet;
 use std::io::Read;
@@ -22,42 +22,45 @@ use std::ops::Range;
 use std::path::Path;
 
 /// Shorter runs of zeros are ignored: most programs have some, and downloads come in larger pieces.
-const LEAST: u64 = 16 << 10;
+const MIN_RUN_BYTES: u64 = 16 << 10;
 /// This many adjacent files of nothing but zeros are a hole. Two could be the empty logs of two
 /// programs.
-const HOLLOW: usize = 3;
+const MIN_ZEROED_FILES: usize = 3;
 
 /// Collects the long runs of zeros in an image while it is fed the image from the first byte on.
 #[derive(Debug, Default)]
-pub struct Zeros {
-    at: u64,
+pub struct ZeroRuns {
+    position: u64,
     runs: Vec<Range<u64>>,
 }
 
-impl Zeros {
+impl ZeroRuns {
     /// Takes the next bytes of the image.
     pub fn update(&mut self, bytes: &[u8]) {
-        for piece in bytes.chunks(usize::try_from(BLOCK).unwrap_or(usize::MAX)) {
-            let end = self.at + piece.len() as u64;
-            let last = self.runs.last_mut().filter(|last| last.end == self.at);
+        for piece in bytes.chunks(usize::try_from(BLOCK_BYTES).unwrap_or(usize::MAX)) {
+            let end = self.position + piece.len() as u64;
+            let last = self
+                .runs
+                .last_mut()
+                .filter(|last| last.end == self.position);
             match (piece.iter().all(|byte| *byte == 0), last) {
                 (true, Some(last)) => last.end = end,
-                (true, None) => self.runs.push(self.at..end),
-                (false, Some(last)) if last.end - last.start < LEAST => {
+                (true, None) => self.runs.push(self.position..end),
+                (false, Some(last)) if last.end - last.start < MIN_RUN_BYTES => {
                     self.runs.pop();
                 }
                 (false, _) => {}
             }
-            self.at = end;
+            self.position = end;
         }
     }
 
     /// The runs inside a file, as offsets in the file.
-    fn inside(&self, entry: &Entry) -> Vec<Range<u64>> {
+    fn runs_in_file(&self, entry: &IsoEntry) -> Vec<Range<u64>> {
         let mut in_file = Vec::new();
         let mut extent_offset = 0;
         for extent in &entry.extents {
-            let start = u64::from(extent.block) * BLOCK;
+            let start = u64::from(extent.block) * BLOCK_BYTES;
             let from = self.runs.partition_point(|run| run.end <= start);
             let runs = self.runs[from..]
                 .iter()
@@ -73,23 +76,23 @@ impl Zeros {
 }
 
 /// Refuses an image with a hole. `zeros` must have seen the whole image.
-pub fn check(image: &Image, zeros: &Zeros, interrupt: &Interrupt) -> Result<()> {
+pub fn require_no_holes(image: &IsoImage, zeros: &ZeroRuns, interrupt: &Interrupt) -> Result<()> {
     let refuse = |path: &str, why: &str| {
-        Class::BadInput.error(format!(
+        ErrorClass::BadInput.error(format!(
             "{path} on the image {why}: a part of the image is missing, as after a broken \
              download; get it again and compare its checksum"
         ))
     };
 
-    let suspects: Vec<(&Entry, Vec<Range<u64>>)> = image
+    let suspects: Vec<(&IsoEntry, Vec<Range<u64>>)> = image
         .entries()
-        .filter(|entry| entry.kind == Kind::File)
-        .map(|entry| (entry, zeros.inside(entry)))
+        .filter(|entry| entry.kind == EntryKind::File)
+        .map(|entry| (entry, zeros.runs_in_file(entry)))
         .filter(|(_, runs)| !runs.is_empty())
         .collect();
 
     for run in &zeros.runs {
-        let zeroed: Vec<&Entry> = suspects
+        let zeroed: Vec<&IsoEntry> = suspects
             .iter()
             .map(|(entry, _)| *entry)
             .filter(|entry| lies_in(entry, run))
@@ -97,7 +100,7 @@ pub fn check(image: &Image, zeros: &Zeros, interrupt: &Interrupt) -> Result<()> 
         // One file may have several names.
         let first_blocks: BTreeSet<u32> =
             zeroed.iter().map(|entry| entry.extents[0].block).collect();
-        if first_blocks.len() >= HOLLOW {
+        if first_blocks.len() >= MIN_ZEROED_FILES {
             return Err(refuse(
                 &zeroed[0].path,
                 "holds nothing but zeros, and so do those beside it",
@@ -105,11 +108,11 @@ pub fn check(image: &Image, zeros: &Zeros, interrupt: &Interrupt) -> Result<()> 
         }
     }
 
-    let mut installed = dpkg::Files::default();
+    let mut installed = dpkg::SuspectFiles::default();
     for (entry, runs) in suspects {
         interrupt.check()?;
-        match own_sum(image, entry, &runs, interrupt) {
-            Some(Err(error)) if Class::of(&error) != Class::Interrupted => {
+        match check_own_checksum(image, entry, &runs, interrupt) {
+            Some(Err(error)) if ErrorClass::of(&error) != ErrorClass::Interrupted => {
                 return Err(refuse(&entry.path, &format!("is damaged ({error:#})")));
             }
             Some(result) => result?,
@@ -120,29 +123,29 @@ pub fn check(image: &Image, zeros: &Zeros, interrupt: &Interrupt) -> Result<()> 
     if !installed.is_empty() {
         for list in image
             .entries()
-            .filter(|entry| dpkg::is_list(&entry.path[1..]))
+            .filter(|entry| dpkg::is_checksum_list(&entry.path[1..]))
         {
-            installed.compare(image.reader(list)?)?;
+            installed.compare_with_list(image.reader(list)?)?;
         }
     }
 
-    match installed.changed() {
+    match installed.first_mismatch() {
         Some(path) => Err(refuse(&format!("/{path}"), "is not what its package had")),
         None => Ok(()),
     }
 }
 
-fn lies_in(entry: &Entry, run: &Range<u64>) -> bool {
+fn lies_in(entry: &IsoEntry, run: &Range<u64>) -> bool {
     entry.extents.iter().all(|extent| {
-        let start = u64::from(extent.block) * BLOCK;
+        let start = u64::from(extent.block) * BLOCK_BYTES;
         run.start <= start && start + extent.bytes <= run.end
     })
 }
 
 /// Checks a file against the checksum in its own format; `None` if the format has none.
-fn own_sum(
-    image: &Image,
-    entry: &Entry,
+fn check_own_checksum(
+    image: &IsoImage,
+    entry: &IsoEntry,
     runs: &[Range<u64>],
     interrupt: &Interrupt,
 ) -> Option<Result<()>> {
@@ -154,13 +157,13 @@ fn own_sum(
         .and_then(|kind| kind.to_str())
         .unwrap_or_default()
     {
-        "deb" => Some(image.read(entry, MAX_VENDORS).and_then(|bytes| {
-            whole(&entry.path, &bytes)?;
+        "deb" => Some(image.read(entry, MAX_STOCK_DEB_BYTES).and_then(|bytes| {
+            read_contents(&entry.path, &bytes)?;
             Ok(())
         })),
-        "tar" => Some(base::check(image.stored(entry), runs, interrupt)),
-        "gz" => Some(read_all(MultiGzDecoder::new(image.stored(entry)))),
-        _ => kernel::check(image.stored(entry), entry.size()),
+        "tar" => Some(base::check(image.stored_bytes(entry), runs, interrupt)),
+        "gz" => Some(read_all(MultiGzDecoder::new(image.stored_bytes(entry)))),
+        _ => kernel::check(image.stored_bytes(entry), entry.size()),
     }
 }
 
@@ -175,7 +178,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn however_the_bytes_come_long_runs_are_found_and_short_ones_are_not() {
+    fn only_long_runs_are_found_at_any_chunk_size() {
         let mut bytes = vec![1; 200 << 10];
         // All runs consist of whole blocks; the second one is too short.
         for run in [
@@ -187,7 +190,7 @@ mod tests {
         }
 
         for step in [2048, 4096, 100 << 10, 200 << 10] {
-            let mut zeros = Zeros::default();
+            let mut zeros = ZeroRuns::default();
             bytes.chunks(step).for_each(|chunk| zeros.update(chunk));
             assert_eq!(
                 zeros.runs,

@@ -6,85 +6,85 @@
 //! its package is needed for nothing else, and so that the same inputs give the same bytes on every
 //! host.
 
-use crate::iso9660::{BLOCK, Image};
+use crate::iso9660::{BLOCK_BYTES, IsoImage};
 use anyhow::{Result, ensure};
 
 /// The licence is in `isohdpfx.txt`.
-const CODE: &[u8; 432] = include_bytes!("isohdpfx.bin");
+const HYBRID_BOOT_CODE: &[u8; 432] = include_bytes!("isohdpfx.bin");
 /// The loader's position follows the code, as a u32 in units of 512 bytes.
 /// Source: syslinux, utils/isohybrid.c.
-const LOADER: u64 = CODE.len() as u64;
+const BOOT_CODE_BYTES: u64 = HYBRID_BOOT_CODE.len() as u64;
 /// What isolinux has at byte 64 if such code can load it. Source: syslinux, core/isolinux.asm.
-const MAGIC: [u8; 4] = 0x7078_c0fb_u32.to_le_bytes();
-const MAGIC_AT: u64 = 64;
+const HYBRID_MAGIC: [u8; 4] = 0x7078_c0fb_u32.to_le_bytes();
+const HYBRID_MAGIC_OFFSET: u64 = 64;
 
 /// How an image boots from a USB drive or a hard disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Start {
+pub enum UsbBoot {
     /// With boot code that the stock image has.
-    Own,
+    StockCode,
     /// With the boot code that a build adds.
-    Added,
+    AddedCode,
     /// Not at all: its isolinux boots only from a CD.
-    Never,
+    Impossible,
 }
 
-impl Start {
+impl UsbBoot {
     /// How an ISO that is built from the stock `image` will boot.
-    pub fn of(image: &Image) -> Result<Self> {
+    pub fn of(image: &IsoImage) -> Result<Self> {
         if is_hybrid(image)? {
-            return Ok(Self::Own);
+            return Ok(Self::StockCode);
         }
-        let Some(block) = loader(image) else {
-            return Ok(Self::Never);
+        let Some(block) = loader_block(image) else {
+            return Ok(Self::Impossible);
         };
-        let magic = image.raw(u64::from(block) * BLOCK + MAGIC_AT, 4, 4)?;
-        Ok(if magic == MAGIC {
-            Self::Added
+        let magic = image.read_raw(u64::from(block) * BLOCK_BYTES + HYBRID_MAGIC_OFFSET, 4, 4)?;
+        Ok(if magic == HYBRID_MAGIC {
+            Self::AddedCode
         } else {
-            Self::Never
+            Self::Impossible
         })
     }
 
     /// The boot code that has to be added.
-    pub fn code(self) -> Option<&'static [u8]> {
-        (self == Self::Added).then_some(CODE)
+    pub fn code_to_add(self) -> Option<&'static [u8]> {
+        (self == Self::AddedCode).then_some(HYBRID_BOOT_CODE)
     }
 }
 
 /// The block of the loader that the BIOS starts from a CD.
-fn loader(image: &Image) -> Option<u32> {
+fn loader_block(image: &IsoImage) -> Option<u32> {
     Some(image.volume().boot.as_ref()?.images.first()?.block)
 }
 
 /// Whether the first sector has boot code that points to the image's boot loader.
-pub fn is_hybrid(image: &Image) -> Result<bool> {
-    let sector = image.raw(0, 512, 512)?;
+pub fn is_hybrid(image: &IsoImage) -> Result<bool> {
+    let sector = image.read_raw(0, 512, 512)?;
     let loader_sector = u32::from_le_bytes([sector[432], sector[433], sector[434], sector[435]]);
-    let expected = loader(image).map(|block| u64::from(block) * BLOCK / 512);
+    let expected = loader_block(image).map(|block| u64::from(block) * BLOCK_BYTES / 512);
     Ok(sector[510..] == [0x55, 0xAA] && expected == Some(u64::from(loader_sector)))
 }
 
 /// Fails unless `built`, which was just built from `source`, is a hybrid wherever that is possible.
-pub fn is_there(source: &Image, built: &Image) -> Result<()> {
-    let is_right = Start::of(source)? == Start::Never || is_hybrid(built)?;
+pub fn require_hybrid(source: &IsoImage, built: &IsoImage) -> Result<()> {
+    let is_right = UsbBoot::of(source)? == UsbBoot::Impossible || is_hybrid(built)?;
     ensure!(is_right, "the MBR does not point to the boot loader");
     Ok(())
 }
 
 /// Fails unless the first sector of `built` has the boot code that a build from `source` gives it.
 /// If the stock image has no boot code, none is accepted, too: earlier releases added none.
-pub fn is_unchanged(source: &Image, built: &Image) -> Result<()> {
-    let code = |image: &Image| image.raw(0, LOADER, LOADER);
+pub fn require_boot_code_unchanged(source: &IsoImage, built: &IsoImage) -> Result<()> {
+    let code = |image: &IsoImage| image.read_raw(0, BOOT_CODE_BYTES, BOOT_CODE_BYTES);
     let before = code(source)?;
     let after = code(built)?;
-    let start = Start::of(source)?;
-    if start != Start::Own && before == after {
+    let start = UsbBoot::of(source)?;
+    if start != UsbBoot::StockCode && before == after {
         return Ok(());
     }
 
     ensure!(
-        after == start.code().unwrap_or(&before),
+        after == start.code_to_add().unwrap_or(&before),
         "the boot code of the MBR changed"
     );
     ensure!(

@@ -4,29 +4,29 @@
 use anyhow::Result;
 use toml_edit::Value;
 
-use super::gateway::Gateway;
-use super::given::Given;
+use super::gateway::GatewayAnswers;
+use super::given::SiteAnswers;
 use super::keys;
 
 /// How to treat a file with secrets.
-const CARE: &str =
+const SECRETS_WARNING: &str =
     "# It holds secrets: keep it at mode 0600, and keep a copy where you keep root passwords.";
 
 /// Where a password hash comes from.
-const HASH_NOTE: &str = "# $6$ or $5$, as `openssl passwd -6` makes it";
+const HASH_COMMENT: &str = "# $6$ or $5$, as `openssl passwd -6` makes it";
 
 /// How long a new site keeps deleted files, in seconds. With `MooseFS`'s own default of a day, the
 /// disk of a deleted guest would take up space for that long.
-const TRASH_TIME: u32 = 3600;
+const NEW_SITE_TRASH_SECONDS: u32 = 3600;
 
 /// The site file and, if `secrets_file` names one, the file with its secrets.
-pub fn render(given: &Given, secrets_file: Option<&str>) -> Result<(String, Option<String>)> {
-    let join = keys::pair("cias-join")?;
-    let host = keys::pair("cias-enrol")?;
-    let key = keys::hexadecimal()?;
-    let vrrp = keys::word()?;
+pub fn render(given: &SiteAnswers, secrets_file: Option<&str>) -> Result<(String, Option<String>)> {
+    let join = keys::generate_key_pair("cias-join")?;
+    let host = keys::generate_key_pair("cias-enrol")?;
+    let key = keys::generate_site_key()?;
+    let vrrp = keys::generate_vrrp_password()?;
 
-    let secrets = fill(
+    let secrets = fill_template(
         include_str!("../../../overlay/templates/secrets.toml"),
         &[
             ("key", &key),
@@ -40,28 +40,31 @@ pub fn render(given: &Given, secrets_file: Option<&str>) -> Result<(String, Opti
                 &given
                     .gateway
                     .as_ref()
-                    .and_then(Gateway::secret)
+                    .and_then(GatewayAnswers::secret_line)
                     .unwrap_or_default(),
             ),
         ],
     );
 
-    let hash = format!("{HASH_NOTE}\nroot_password_hash = \"{}\"", given.hash);
+    let hash = format!(
+        "{HASH_COMMENT}\nroot_password_hash = \"{}\"",
+        given.root_hash
+    );
     let site = |root: &str, care: &str, secrets: &str| {
-        let eula = given.eula.to_string();
+        let eula = given.accepts_eula.to_string();
         let values = [
             ("domain", &*given.domain),
             ("mail", &given.mail),
             ("eula", &eula),
         ];
         let parts = [("root", root), ("care", care), ("secrets", secrets)];
-        let site = fill(&template(given), &[values, parts].concat());
+        let site = fill_template(&site_template(given), &[values, parts].concat());
         // Last, because a disk's model or serial number may look like a placeholder.
-        given.system_disk.put_into(&site)
+        given.system_disk.apply_to(&site)
     };
 
     Ok(match secrets_file {
-        None => (site(&hash, CARE, &format!("{secrets}\n")), None),
+        None => (site(&hash, SECRETS_WARNING, &format!("{secrets}\n")), None),
         Some(name) => {
             let root = format!(
                 "# The second file, at mode 0600\nsecrets_file = {}",
@@ -69,7 +72,7 @@ pub fn render(given: &Given, secrets_file: Option<&str>) -> Result<(String, Opti
             );
             let care = format!("# Its secrets stand in {name}, a file beside this one.");
             let secrets_text = format!(
-                "# The secrets of a site, for its site file.\n{CARE}\n[site]\n{hash}\n\n{secrets}"
+                "# The secrets of a site, for its site file.\n{SECRETS_WARNING}\n[site]\n{hash}\n\n{secrets}"
             );
             (site(&root, &care, ""), Some(secrets_text))
         }
@@ -77,29 +80,33 @@ pub fn render(given: &Given, secrets_file: Option<&str>) -> Result<(String, Opti
 }
 
 /// The template of the site file, with the keys set that have no placeholder.
-fn template(given: &Given) -> String {
+fn site_template(given: &SiteAnswers) -> String {
     let mut site = given
         .addresses
-        .put_into(include_str!("../../../overlay/templates/site.toml"));
-    site = put(
+        .apply_to(include_str!("../../../overlay/templates/site.toml"));
+    site = set_unless_default(
         &site,
         "timezone",
         &format!("timezone = \"{}\"", given.timezone),
     );
-    site = put(
+    site = set_unless_default(
         &site,
         "keyboard",
         &format!("keyboard = \"{}\"", given.keyboard),
     );
-    site = put(&site, "trash_time", &format!("trash_time = {TRASH_TIME}"));
+    site = set_unless_default(
+        &site,
+        "trash_time",
+        &format!("trash_time = {NEW_SITE_TRASH_SECONDS}"),
+    );
     match &given.gateway {
-        Some(gateway) => gateway.put_into(&site),
+        Some(gateway) => gateway.apply_to(&site),
         None => site,
     }
 }
 
 /// Replaces the comment with the default of `key` by `line`, unless `line` is that default.
-pub fn put(site: &str, key: &str, line: &str) -> String {
+pub fn set_unless_default(site: &str, key: &str, line: &str) -> String {
     if site.lines().any(|old| old.strip_prefix("# ") == Some(line)) {
         return site.to_owned();
     }
@@ -115,7 +122,7 @@ pub fn replace_line(text: &str, start: &str, line: &str) -> String {
 }
 
 /// Fills in a template in one pass, so that a value that looks like a placeholder stays as it is.
-fn fill(template: &str, values: &[(&str, &str)]) -> String {
+fn fill_template(template: &str, values: &[(&str, &str)]) -> String {
     let mut text = String::new();
     let mut rest = template;
     loop {
@@ -134,24 +141,24 @@ fn fill(template: &str, values: &[(&str, &str)]) -> String {
 #[cfg(test)]
 mod tests {
 
-    use super::super::disk::{self, SystemDisk};
-    use super::super::network::{Addresses, GATEWAY};
+    use super::super::disk::{self, SystemDiskRule};
+    use super::super::network::{DEFAULT_GATEWAY, SiteAddresses};
     use super::*;
 
-    fn complete() -> Given {
-        behind(GATEWAY)
+    fn complete() -> SiteAnswers {
+        behind(DEFAULT_GATEWAY)
     }
 
-    fn behind(gateway: &str) -> Given {
-        Given {
+    fn behind(gateway: &str) -> SiteAnswers {
+        SiteAnswers {
             domain: "example.com".into(),
             mail: "a@example.com".into(),
-            hash: format!("$6$salt${}", "a".repeat(86)),
-            addresses: Addresses::behind(gateway).unwrap(),
-            system_disk: SystemDisk::parse(disk::DEFAULT).unwrap(),
+            root_hash: format!("$6$salt${}", "a".repeat(86)),
+            addresses: SiteAddresses::for_gateway(gateway).unwrap(),
+            system_disk: SystemDiskRule::parse(disk::DEFAULT_RULE).unwrap(),
             timezone: "Europe/Berlin".into(),
             keyboard: "en-us".into(),
-            eula: true,
+            accepts_eula: true,
             gateway: None,
         }
     }
@@ -167,10 +174,10 @@ mod tests {
             "a placeholder is left: {text}"
         );
         cias_site::from_text(&text).unwrap();
-        let empty = Given {
+        let empty = SiteAnswers {
             mail: String::new(),
-            hash: String::new(),
-            eula: false,
+            root_hash: String::new(),
+            accepts_eula: false,
             ..complete()
         };
         let text = render(&empty, None).unwrap().0;
@@ -208,7 +215,7 @@ mod tests {
     #[test]
     fn what_the_comments_call_defaults_are_the_defaults_behind_each_gateway() {
         for gateway in [
-            GATEWAY,
+            DEFAULT_GATEWAY,
             "10.0.0.1/8",
             "192.168.1.1/24",
             "172.16.4.254/12",
@@ -227,7 +234,7 @@ mod tests {
             let lan = read(&text).network.lan;
             assert!(
                 gateway.ends_with(&format!("/{}", lan.prefix))
-                    && lan.holds(read(&text).network.gateway)
+                    && lan.has_host_address(read(&text).network.gateway)
             );
         }
     }
@@ -261,8 +268,8 @@ mod tests {
                 Some(("wwn", "0x5000c500a1b2c3d5")),
             ),
         ] {
-            let given = Given {
-                system_disk: SystemDisk::parse(rule).unwrap(),
+            let given = SiteAnswers {
+                system_disk: SystemDiskRule::parse(rule).unwrap(),
                 ..complete()
             };
             let site = cias_site::from_text(&render(&given, None).unwrap().0).unwrap();

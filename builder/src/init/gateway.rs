@@ -5,11 +5,11 @@ use std::net::Ipv4Addr;
 use std::path::PathBuf;
 
 use anyhow::Result;
-use cias_host::outcome::Class;
-use cias_site::{Interface, Network, values};
+use cias_host::outcome::ErrorClass;
+use cias_site::{InterfaceAddress, Network, values};
 use clap::Args;
 
-use super::questions::{Question, Questions, judged};
+use super::questions::{InitQuestion, Prompter, parse_option};
 
 /// The options of `init` for the gateway VM.
 #[derive(Args, Default)]
@@ -51,30 +51,30 @@ pub struct GatewayVmArgs {
 }
 
 /// The answers about the gateway VM.
-pub struct Gateway {
+pub struct GatewayAnswers {
     kind: String,
-    nodes: Interface,
+    nodes_address: InterfaceAddress,
     router: Ipv4Addr,
-    guests: Ipv4Addr,
-    hash: Option<String>,
+    guests_address: Ipv4Addr,
+    admin_hash: Option<String>,
 }
 
-const KIND: Question = Question {
+const KIND_QUESTION: InitQuestion = InitQuestion {
     option: "--gateway-vm",
     prompt: "A gateway VM with DNS, DHCP, proxy and port forwarding: appliance, zentyal3 or none",
     default: Some("none"),
 };
-const NODES_ADDRESS: Question = Question {
+const NODES_ADDRESS_QUESTION: InitQuestion = InitQuestion {
     option: "--gateway-vm-address",
     prompt: "Its WAN address for the nodes, such as 192.168.56.102/24",
     default: None,
 };
-const ROUTER: Question = Question {
+const ROUTER_QUESTION: InitQuestion = InitQuestion {
     option: "--gateway-vm-router",
     prompt: "The router of that network",
     default: None,
 };
-const GUEST_ADDRESS: Question = Question {
+const GUEST_ADDRESS_QUESTION: InitQuestion = InitQuestion {
     option: "--gateway-vm-guest-address",
     prompt: "Its WAN address for the guests",
     default: None,
@@ -83,21 +83,21 @@ const GUEST_ADDRESS: Question = Question {
 impl GatewayVmArgs {
     /// Validates the options that were given.
     pub fn validate(&self) -> Result<()> {
-        KIND.validate(self.kind.as_deref(), kind)?;
+        KIND_QUESTION.validate(self.kind.as_deref(), parse_kind)?;
 
         // Each of these options requires the one before it.
         let Some(nodes) = &self.nodes_address else {
             return Ok(());
         };
-        let nodes = judged(NODES_ADDRESS.option, nodes, wan_interface)?;
+        let nodes = parse_option(NODES_ADDRESS_QUESTION.option, nodes, parse_wan_interface)?;
         let Some(router) = &self.router else {
             return Ok(());
         };
-        let router = judged(ROUTER.option, router, |text| {
-            free_address(text, nodes, None)
+        let router = parse_option(ROUTER_QUESTION.option, router, |text| {
+            parse_free_address(text, nodes, None)
         })?;
-        GUEST_ADDRESS.validate(self.guest_address.as_deref(), |text| {
-            free_address(text, nodes, Some(router))
+        GUEST_ADDRESS_QUESTION.validate(self.guest_address.as_deref(), |text| {
+            parse_free_address(text, nodes, Some(router))
         })
     }
 
@@ -105,65 +105,73 @@ impl GatewayVmArgs {
     /// `admin_hash_file`.
     pub fn resolve(
         &self,
-        questions: &Questions,
+        questions: &Prompter,
         lan: Network,
         hash: Option<String>,
-    ) -> Result<Option<Gateway>> {
-        if lan != Network::LAN {
+    ) -> Result<Option<GatewayAnswers>> {
+        if lan != Network::DEFAULT_LAN {
             if self.kind.as_ref().is_none_or(|kind| kind == "none") {
                 return Ok(None);
             }
-            return Err(Class::BadInput.error(format!(
+            return Err(ErrorClass::BadInput.error(format!(
                 "--gateway-vm: found the network {}/{}, wanted 10.0.0.0/8, the only one that a \
                  gateway VM serves: leave out --gateway or --gateway-vm",
                 lan.base, lan.prefix
             )));
         }
 
-        let kind = questions.answer(&KIND, self.kind.as_deref(), kind)?;
+        let kind = questions.answer(&KIND_QUESTION, self.kind.as_deref(), parse_kind)?;
         if kind == "none" {
             return Ok(None);
         }
 
-        let nodes =
-            questions.answer(&NODES_ADDRESS, self.nodes_address.as_deref(), wan_interface)?;
-        let router = questions.answer(&ROUTER, self.router.as_deref(), |text| {
-            free_address(text, nodes, None)
+        let nodes = questions.answer(
+            &NODES_ADDRESS_QUESTION,
+            self.nodes_address.as_deref(),
+            parse_wan_interface,
+        )?;
+        let router = questions.answer(&ROUTER_QUESTION, self.router.as_deref(), |text| {
+            parse_free_address(text, nodes, None)
         })?;
-        let guests = questions.answer(&GUEST_ADDRESS, self.guest_address.as_deref(), |text| {
-            free_address(text, nodes, Some(router))
-        })?;
+        let guests = questions.answer(
+            &GUEST_ADDRESS_QUESTION,
+            self.guest_address.as_deref(),
+            |text| parse_free_address(text, nodes, Some(router)),
+        )?;
         let hash = questions.password_hash("The password of its account admin: ", hash)?;
-        Ok(Some(Gateway {
+        Ok(Some(GatewayAnswers {
             kind,
-            nodes,
+            nodes_address: nodes,
             router,
-            guests,
-            hash,
+            guests_address: guests,
+            admin_hash: hash,
         }))
     }
 }
 
-fn kind(text: &str) -> Result<String, String> {
-    values::word(&["appliance", "zentyal3", "none"])(text)
+fn parse_kind(text: &str) -> Result<String, String> {
+    values::one_of(&["appliance", "zentyal3", "none"])(text)
 }
 
-fn wan_interface(text: &str) -> Result<Interface, String> {
+fn parse_wan_interface(text: &str) -> Result<InterfaceAddress, String> {
     let interface = values::interface(text)?;
-    if interface.network.overlaps(&Network::LAN) {
+    if interface.network.overlaps(&Network::DEFAULT_LAN) {
         return Err("an address outside 10.0.0.0/8".into());
     }
     Ok(interface)
 }
 
 /// An address in the network of `nodes` that neither the nodes nor the router have.
-fn free_address(
+fn parse_free_address(
     text: &str,
-    nodes: Interface,
+    nodes: InterfaceAddress,
     router: Option<Ipv4Addr>,
 ) -> Result<Ipv4Addr, String> {
     let address = values::address(text)?;
-    if !nodes.network.holds(address) || address == nodes.address || Some(address) == router {
+    if !nodes.network.has_host_address(address)
+        || address == nodes.address
+        || Some(address) == router
+    {
         return Err(format!(
             "another address inside {}/{}",
             nodes.network.base, nodes.network.prefix
@@ -172,14 +180,20 @@ fn free_address(
     Ok(address)
 }
 
-impl Gateway {
+impl GatewayAnswers {
     /// Replaces the examples in the site file `site` with the answers.
-    pub fn put_into(&self, site: &str) -> String {
+    pub fn apply_to(&self, site: &str) -> String {
         let values = [
             ("kind", format!("\"{}\"", self.kind)),
-            ("proxmox_address", format!("\"{}\"", self.nodes.address)),
-            ("vm_addresses", format!("[\"{}\"]", self.guests)),
-            ("netmask", format!("\"{}\"", self.nodes.network.mask())),
+            (
+                "proxmox_address",
+                format!("\"{}\"", self.nodes_address.address),
+            ),
+            ("vm_addresses", format!("[\"{}\"]", self.guests_address)),
+            (
+                "netmask",
+                format!("\"{}\"", self.nodes_address.network.mask()),
+            ),
             ("gateway", format!("\"{}\"", self.router)),
         ];
         let line = |line: &str| match values
@@ -196,8 +210,8 @@ impl Gateway {
     }
 
     /// The line for `[site.secrets]`, if the VM's administrator has a password.
-    pub fn secret(&self) -> Option<String> {
-        self.hash
+    pub fn secret_line(&self) -> Option<String> {
+        self.admin_hash
             .as_ref()
             .map(|hash| format!("gateway_password_hash = \"{hash}\"\n"))
     }

@@ -7,7 +7,7 @@ use p256::SecretKey;
 use p256::elliptic_curve::sec1::ToEncodedPoint;
 
 /// An ECDSA P-256 key pair.
-pub struct Pair {
+pub struct KeyPair {
     /// PEM in the form of SEC 1: OpenSSH 6.0 reads no other.
     pub private: String,
     /// As one line of `authorized_keys`.
@@ -15,10 +15,10 @@ pub struct Pair {
 }
 
 /// A new key pair; `comment` ends the public half.
-pub fn pair(comment: &str) -> Result<Pair> {
+pub fn generate_key_pair(comment: &str) -> Result<KeyPair> {
     // One in 2^32 random values is not a valid key.
     let secret = loop {
-        if let Ok(secret) = SecretKey::from_slice(&random::<32>()?) {
+        if let Ok(secret) = SecretKey::from_slice(&random_bytes::<32>()?) {
             break secret;
         }
     };
@@ -51,25 +51,25 @@ pub fn pair(comment: &str) -> Result<Pair> {
         blob.extend(part);
     }
     let public = format!("ecdsa-sha2-nistp256 {} {comment}", STANDARD.encode(blob));
-    Ok(Pair { private, public })
+    Ok(KeyPair { private, public })
 }
 
 /// 32 random bytes as hexadecimal digits.
-pub fn hexadecimal() -> Result<String> {
-    Ok(cias_host::hex::encode(random::<32>()?))
+pub fn generate_site_key() -> Result<String> {
+    Ok(cias_host::hex::encode(random_bytes::<32>()?))
 }
 
 /// Eight random letters and digits.
-pub fn word() -> Result<String> {
+pub fn generate_vrrp_password() -> Result<String> {
     const LETTERS: &[u8; 32] = b"abcdefghijkmnpqrstuvwxyz23456789";
     // 256 is a multiple of 32, so every letter is as likely as the others.
-    Ok(random::<8>()?
+    Ok(random_bytes::<8>()?
         .iter()
         .map(|byte| char::from(LETTERS[usize::from(*byte) % LETTERS.len()]))
         .collect())
 }
 
-fn random<const N: usize>() -> Result<[u8; N]> {
+fn random_bytes<const N: usize>() -> Result<[u8; N]> {
     let mut bytes = [0; N];
     getrandom::fill(&mut bytes)
         .map_err(|error| anyhow::anyhow!("asking the kernel for randomness: {error}"))?;

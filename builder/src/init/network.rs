@@ -2,48 +2,49 @@
 
 use std::net::Ipv4Addr;
 
-use cias_site::values::{self, Interface};
-use cias_site::{Nas, Network};
+use cias_site::values::{self, InterfaceAddress};
+use cias_site::{NasConfig, Network};
 
-use super::file::put;
+use super::file::set_unless_default;
 
 /// The gateway of the original plan, whose addresses are the defaults of a site file (docs/facts.md
 /// 12).
-pub const GATEWAY: &str = "10.0.0.254/8";
+pub const DEFAULT_GATEWAY: &str = "10.0.0.254/8";
 
 /// Where the original plan has its nodes.
-const NODES: Network = Network {
+const DEFAULT_NODE_NETWORK: Network = Network {
     base: Ipv4Addr::new(10, 254, 0, 0),
     prefix: 16,
 };
 
 /// The number of addresses for nodes, if the network has that many.
-const POOL: u8 = 50;
+const POOL_SIZE: u8 = 50;
 
 /// The addresses of a site.
 #[derive(Debug)]
-pub struct Addresses {
-    gateway: Interface,
+pub struct SiteAddresses {
+    gateway: InterfaceAddress,
     /// The addresses of the servers, if those of the original plan do not fit.
-    servers: Option<Servers>,
+    servers: Option<ServerAddresses>,
 }
 
 #[derive(Debug)]
-struct Servers {
-    master: Ipv4Addr,
+struct ServerAddresses {
+    vip: Ipv4Addr,
     founder: Ipv4Addr,
     row: u8,
     positions: (u8, u8),
 }
 
-impl Addresses {
+impl SiteAddresses {
     /// The addresses for a gateway such as `192.168.1.1/24`. The error says what is wanted.
-    pub fn behind(gateway: &str) -> Result<Self, String> {
+    pub fn for_gateway(gateway: &str) -> Result<Self, String> {
         let gateway = values::interface(gateway)?;
         let lan = gateway.network;
-        let includes_default_range = lan.prefix < NODES.prefix && lan.overlaps(&NODES);
-        let gateway_is_in_the_way =
-            NODES.contains(gateway.address) || Nas::NETWORK.contains(gateway.address);
+        let includes_default_range =
+            lan.prefix < DEFAULT_NODE_NETWORK.prefix && lan.overlaps(&DEFAULT_NODE_NETWORK);
+        let gateway_is_in_the_way = DEFAULT_NODE_NETWORK.contains(gateway.address)
+            || NasConfig::NETWORK.contains(gateway.address);
         if includes_default_range && !gateway_is_in_the_way {
             return Ok(Self {
                 gateway,
@@ -51,7 +52,7 @@ impl Addresses {
             });
         }
 
-        let servers = Servers::beside(&gateway)
+        let servers = ServerAddresses::near_gateway(&gateway)
             .ok_or("a network with room for servers: a prefix of 8 to 29")?;
         Ok(Self {
             gateway,
@@ -65,9 +66,9 @@ impl Addresses {
     }
 
     /// Puts the addresses into `site`, a site file in which the default addresses are comments.
-    pub fn put_into(&self, site: &str) -> String {
+    pub fn apply_to(&self, site: &str) -> String {
         let mut site = site.to_owned();
-        let Interface {
+        let InterfaceAddress {
             address,
             network: lan,
         } = self.gateway;
@@ -76,8 +77,8 @@ impl Addresses {
             ("gateway", format!("gateway = \"{address}\"")),
             ("dns", format!("# dns = [\"{address}\"]")),
         ];
-        if let Some(Servers {
-            master,
+        if let Some(ServerAddresses {
+            vip: master,
             founder,
             row,
             positions: (first, last),
@@ -100,31 +101,31 @@ impl Addresses {
         }
 
         for (key, line) in lines {
-            site = put(&site, key, &line);
+            site = set_unless_default(&site, key, &line);
         }
         site
     }
 }
 
-impl Servers {
+impl ServerAddresses {
     /// The highest addresses that differ from the gateway's only in the last octet, because most
     /// routers use lower ones for DHCP.
-    fn beside(gateway: &Interface) -> Option<Self> {
+    fn near_gateway(gateway: &InterfaceAddress) -> Option<Self> {
         let [a, b, row, gateway_octet] = gateway.address.octets();
         let address = |pos| Ipv4Addr::new(a, b, row, pos);
         let mut free = (1..=254)
             .rev()
-            .filter(|pos| *pos != gateway_octet && gateway.network.holds(address(*pos)));
+            .filter(|pos| *pos != gateway_octet && gateway.network.has_host_address(address(*pos)));
         let master = free.next()?;
         let founder = free.next()?;
         let last = free.next()?;
         // The pool is one range without a gap, and the gateway must not be in it.
         let first = free
-            .take(usize::from(POOL) - 1)
+            .take(usize::from(POOL_SIZE) - 1)
             .take_while(|pos| gateway_octet > last || *pos > gateway_octet)
             .last();
         Some(Self {
-            master: address(master),
+            vip: address(master),
             founder: address(founder),
             row,
             positions: (first.unwrap_or(last), last),
@@ -176,12 +177,15 @@ mod tests {
             ),
             ("10.0.5.9/29", "10.0.5.14", "10.0.5.13", 5, (10, 12)),
         ] {
-            let Servers {
-                master: found,
+            let ServerAddresses {
+                vip: found,
                 founder: own,
                 row: at,
                 positions: pool,
-            } = Addresses::behind(gateway).unwrap().servers.unwrap();
+            } = SiteAddresses::for_gateway(gateway)
+                .unwrap()
+                .servers
+                .unwrap();
             let found = (found.to_string(), own.to_string(), at, pool);
             assert_eq!(
                 found,
@@ -193,9 +197,12 @@ mod tests {
 
     #[test]
     fn a_network_that_has_the_plans_addresses_keeps_them() {
-        for gateway in [GATEWAY, "10.0.0.1/8", "10.128.0.1/9"] {
+        for gateway in [DEFAULT_GATEWAY, "10.0.0.1/8", "10.128.0.1/9"] {
             assert!(
-                Addresses::behind(gateway).unwrap().servers.is_none(),
+                SiteAddresses::for_gateway(gateway)
+                    .unwrap()
+                    .servers
+                    .is_none(),
                 "{gateway}"
             );
         }
@@ -208,7 +215,7 @@ mod tests {
             ("192.168.1.0/24", "with its prefix"),
             ("192.168.1.1/30", "room for servers"),
         ] {
-            let found = Addresses::behind(text).unwrap_err();
+            let found = SiteAddresses::for_gateway(text).unwrap_err();
             assert!(found.contains(wanted), "{text}: {found}");
         }
     }

@@ -2,12 +2,12 @@
 //! default.
 
 use anyhow::Result;
-use cias_host::outcome::Class;
+use cias_host::outcome::ErrorClass;
 
-use super::terminal::{Asking, line};
+use super::terminal::{TerminalSession, read_line};
 
 /// A question, and the option that answers it in advance.
-pub struct Question {
+pub struct InitQuestion {
     /// The option, such as `--domain`.
     pub option: &'static str,
     /// The text of the question, without its default.
@@ -16,7 +16,7 @@ pub struct Question {
     pub default: Option<&'static str>,
 }
 
-impl Question {
+impl InitQuestion {
     /// Validates the value of the option, if it was given.
     pub fn validate<T>(
         &self,
@@ -24,21 +24,21 @@ impl Question {
         parse: impl Fn(&str) -> Result<T, String>,
     ) -> Result<()> {
         if let Some(text) = given {
-            judged(self.option, text, parse)?;
+            parse_option(self.option, text, parse)?;
         }
         Ok(())
     }
 }
 
 /// Who answers the questions.
-pub enum Questions {
+pub enum Prompter {
     /// A person answers what the options leave open.
-    Interactive(Asking),
+    Interactive(TerminalSession),
     /// Nothing is asked.
     Unattended,
 }
 
-impl Questions {
+impl Prompter {
     /// Is there a person to ask?
     pub fn is_interactive(&self) -> bool {
         matches!(self, Self::Interactive(_))
@@ -47,17 +47,17 @@ impl Questions {
     /// The value for `question`; `given` is that of its option.
     pub fn answer<T>(
         &self,
-        question: &Question,
+        question: &InitQuestion,
         given: Option<&str>,
         parse: impl Fn(&str) -> Result<T, String>,
     ) -> Result<T> {
-        let Question {
+        let InitQuestion {
             option,
             prompt,
             default,
         } = *question;
         if let Some(text) = given {
-            return judged(option, text, parse);
+            return parse_option(option, text, parse);
         }
 
         match (self, default) {
@@ -65,8 +65,8 @@ impl Questions {
                 ask(&format!("{prompt} [{default}]: "), default, parse)
             }
             (Self::Interactive(_), None) => ask(&format!("{prompt}: "), "", parse),
-            (Self::Unattended, Some(default)) => judged(option, default, parse),
-            (Self::Unattended, None) => Err(Class::BadInput.error(format!(
+            (Self::Unattended, Some(default)) => parse_option(option, default, parse),
+            (Self::Unattended, None) => Err(ErrorClass::BadInput.error(format!(
                 "{option}: found nothing, wanted a value, because it has no default"
             ))),
         }
@@ -84,11 +84,15 @@ impl Questions {
 }
 
 /// The value of an option, or an error that says what was wanted.
-pub fn judged<T>(option: &str, text: &str, parse: impl Fn(&str) -> Result<T, String>) -> Result<T> {
+pub fn parse_option<T>(
+    option: &str,
+    text: &str,
+    parse: impl Fn(&str) -> Result<T, String>,
+) -> Result<T> {
     parse(text).map_err(|wanted| {
-        Class::BadInput.error(format!(
+        ErrorClass::BadInput.error(format!(
             "{option}: found {}, wanted {wanted}",
-            cias_site::shown_value(text)
+            cias_site::describe_value(text)
         ))
     })
 }
@@ -100,7 +104,7 @@ pub fn ask<T>(
     parse: impl Fn(&str) -> Result<T, String>,
 ) -> Result<T> {
     loop {
-        let input = line(question)?;
+        let input = read_line(question)?;
         let answer = match input.trim() {
             "" => default,
             text => text,
@@ -113,14 +117,14 @@ pub fn ask<T>(
 }
 
 /// Asks for a password twice, without showing it, and returns its hash.
-fn ask_password(terminal: &Asking, question: &str) -> Result<String> {
+fn ask_password(terminal: &TerminalSession, question: &str) -> Result<String> {
     loop {
-        let password = terminal.password(question)?;
+        let password = terminal.read_password(question)?;
         if password.chars().count() < 8 {
             eprintln!("wanted at least eight characters");
         } else if password.chars().any(char::is_control) {
             eprintln!("wanted no keys that write nothing, such as arrows");
-        } else if terminal.password("Once more: ")? != password {
+        } else if terminal.read_password("Once more: ")? != password {
             eprintln!("the two differ");
         } else {
             let rounds = sha_crypt::Sha512Params::new(sha_crypt::ROUNDS_DEFAULT);

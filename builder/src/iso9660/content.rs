@@ -1,20 +1,20 @@
 //! The stored bytes of a file: its extents, read one after the other.
 
-use super::source::Source;
-use super::{BLOCK, Extent, damaged};
+use super::source::ByteSource;
+use super::{BLOCK_BYTES, Extent, damaged_image_error};
 use anyhow::{Context, Result};
 use std::io::{ErrorKind, Read, Seek, SeekFrom};
 
 /// Reads the stored bytes of a file. The extents were checked against the image when it was opened.
 #[derive(Clone)]
-pub struct Content<'a> {
-    source: &'a dyn Source,
+pub struct StoredBytes<'a> {
+    source: &'a dyn ByteSource,
     extents: &'a [Extent],
     position: u64,
 }
 
-impl<'a> Content<'a> {
-    pub(super) fn new(source: &'a dyn Source, extents: &'a [Extent]) -> Self {
+impl<'a> StoredBytes<'a> {
+    pub(super) fn new(source: &'a dyn ByteSource, extents: &'a [Extent]) -> Self {
         Self {
             source,
             extents,
@@ -34,7 +34,7 @@ impl<'a> Content<'a> {
                 .read(&mut buffer[filled..])
                 .context("reading a file of the image")?
             {
-                0 => return Err(damaged("a compressed file is cut off")),
+                0 => return Err(damaged_image_error("a compressed file is cut off")),
                 count => filled += count,
             }
         }
@@ -42,7 +42,7 @@ impl<'a> Content<'a> {
     }
 }
 
-impl Read for Content<'_> {
+impl Read for StoredBytes<'_> {
     fn read(&mut self, buffer: &mut [u8]) -> std::io::Result<usize> {
         let mut extent_start = 0;
         for extent in self.extents {
@@ -51,8 +51,8 @@ impl Read for Content<'_> {
                 let count = buffer
                     .len()
                     .min(usize::try_from(extent.bytes - offset_in_extent).unwrap_or(usize::MAX));
-                let offset = u64::from(extent.block) * BLOCK + offset_in_extent;
-                self.source.fill(&mut buffer[..count], offset)?;
+                let offset = u64::from(extent.block) * BLOCK_BYTES + offset_in_extent;
+                self.source.read_exact_at(&mut buffer[..count], offset)?;
                 self.position += count as u64;
                 return Ok(count);
             }
@@ -62,7 +62,7 @@ impl Read for Content<'_> {
     }
 }
 
-impl Seek for Content<'_> {
+impl Seek for StoredBytes<'_> {
     fn seek(&mut self, to: SeekFrom) -> std::io::Result<u64> {
         let end = self.extents.iter().map(|extent| extent.bytes).sum();
         let position = match to {

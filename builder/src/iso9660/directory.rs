@@ -1,18 +1,18 @@
 //! Directory records (ECMA-119 section 9) and the walk over all directories.
 
-use super::rockridge::{self, Attributes, PosixAttributes};
-use super::source::{Source, check_range, le32, read_range};
-use super::{BLOCK, Budget, Entry, Extent, Kind, damaged};
+use super::rockridge::{self, PosixAttributes, RockRidgeAttributes};
+use super::source::{ByteSource, check_range, le32, read_range};
+use super::{BLOCK_BYTES, EntryKind, Extent, IsoEntry, WalkBudget, damaged_image_error};
 use anyhow::Result;
 use std::collections::{BTreeMap, HashSet};
 use std::fmt::Write as _;
 
 /// Longest directory, in bytes: some 200 000 records.
-const MAX_DIRECTORY: u64 = 32 << 20;
+const MAX_DIRECTORY_BYTES: u64 = 32 << 20;
 /// Longest path.
 const MAX_PATH: usize = 4096;
 /// Shortest record: 33 bytes and a name of one.
-const MIN_RECORD: usize = 34;
+const MIN_RECORD_BYTES: usize = 34;
 
 const FLAG_DIRECTORY: u8 = 0x02;
 const FLAG_ASSOCIATED: u8 = 0x04;
@@ -21,36 +21,38 @@ const FLAG_MORE_EXTENTS: u8 = 0x80;
 /// The entries of the tree below `root`, by path, and whether the image has Rock Ridge. Directories
 /// that `should_enter` rejects are listed, but their content is not.
 pub fn walk(
-    source: &dyn Source,
+    source: &dyn ByteSource,
     root: (u32, u32),
     should_enter: &dyn Fn(&str) -> bool,
-) -> Result<(BTreeMap<String, Entry>, bool)> {
-    let mut budget = Budget::new();
-    let skip = root_skip(source, root.0, &mut budget)?;
+) -> Result<(BTreeMap<String, IsoEntry>, bool)> {
+    let mut budget = WalkBudget::new();
+    let skip = system_use_skip(source, root.0, &mut budget)?;
     let mut entries = BTreeMap::new();
     let mut seen = HashSet::new();
     let mut pending = vec![(String::new(), root.0, root.1)];
-    entries.insert("/".to_owned(), Entry::root(root));
+    entries.insert("/".to_owned(), IsoEntry::root(root));
 
     while let Some((path, block, bytes)) = pending.pop() {
         let is_new = seen.insert(block);
         if !is_new {
-            return Err(damaged(&format!("directory {path}/ contains itself")));
+            return Err(damaged_image_error(&format!(
+                "directory {path}/ contains itself"
+            )));
         }
-        for entry in list(
+        for entry in read_directory(
             source,
             &path,
             (block, bytes),
             skip.unwrap_or(0),
             &mut budget,
         )? {
-            if entry.kind == Kind::Directory && should_enter(&entry.path) {
+            if entry.kind == EntryKind::Directory && should_enter(&entry.path) {
                 let extent = entry.extents.first().copied().unwrap_or_default();
                 let bytes = u32::try_from(extent.bytes).unwrap_or(u32::MAX);
                 pending.push((entry.path.clone(), extent.block, bytes));
             }
             if let Some(duplicate) = entries.insert(entry.path.clone(), entry) {
-                return Err(damaged(&format!(
+                return Err(damaged_image_error(&format!(
                     "it has two entries named {}",
                     duplicate.path
                 )));
@@ -62,45 +64,51 @@ pub fn walk(
 
 /// How many bytes to skip in each System Use area, from the `SP` entry in the root's first record.
 /// `None` without Rock Ridge.
-fn root_skip(source: &dyn Source, block: u32, budget: &mut Budget) -> Result<Option<u8>> {
+fn system_use_skip(
+    source: &dyn ByteSource,
+    block: u32,
+    budget: &mut WalkBudget,
+) -> Result<Option<u8>> {
     let bytes = read_range(
         source,
-        u64::from(block) * BLOCK,
-        BLOCK,
-        BLOCK,
+        u64::from(block) * BLOCK_BYTES,
+        BLOCK_BYTES,
+        BLOCK_BYTES,
         "the root directory",
     )?;
     let length = usize::from(bytes[0]);
     let Some(record) = bytes
         .get(..length)
-        .filter(|record| record.len() >= MIN_RECORD)
+        .filter(|record| record.len() >= MIN_RECORD_BYTES)
     else {
-        return Err(damaged("its root directory starts with a broken record"));
+        return Err(damaged_image_error(
+            "its root directory starts with a broken record",
+        ));
     };
-    Ok(rockridge::parse(source, &record[MIN_RECORD..], budget)?.skip)
+    Ok(rockridge::parse(source, &record[MIN_RECORD_BYTES..], budget)?.skip)
 }
 
 /// The entries of one directory, without `.`, `..` and relocated copies.
-fn list(
-    source: &dyn Source,
+fn read_directory(
+    source: &dyn ByteSource,
     parent: &str,
     (block, length): (u32, u32),
     skip: u8,
-    budget: &mut Budget,
-) -> Result<Vec<Entry>> {
+    budget: &mut WalkBudget,
+) -> Result<Vec<IsoEntry>> {
     budget.spend(length.into())?;
     let what = format!("directory {parent}/");
     let bytes = read_range(
         source,
-        u64::from(block) * BLOCK,
+        u64::from(block) * BLOCK_BYTES,
         length.into(),
-        MAX_DIRECTORY,
+        MAX_DIRECTORY_BYTES,
         &what,
     )?;
 
     let mut entries = Vec::new();
     let mut pending_extents: Vec<Extent> = Vec::new();
-    for record in records(&bytes, &what)? {
+    for record in split_records(&bytes, &what)? {
         let extent = Extent {
             block: le32(record, 2).unwrap_or_default(),
             bytes: le32(record, 10).unwrap_or_default().into(),
@@ -108,7 +116,7 @@ fn list(
         let flags = record[25];
         let name_length = usize::from(record[32]);
         let Some(name) = record.get(33..33 + name_length) else {
-            return Err(damaged(&format!(
+            return Err(damaged_image_error(&format!(
                 "{what} has a record whose name is cut off"
             )));
         };
@@ -128,7 +136,9 @@ fn list(
             .unwrap_or_default();
         let attributes = rockridge::parse(source, area, budget)?;
         if !attributes.relocated {
-            entries.push(entry(source, parent, name, flags, extents, attributes)?);
+            entries.push(make_entry(
+                source, parent, name, flags, extents, attributes,
+            )?);
         }
     }
     Ok(entries)
@@ -136,14 +146,16 @@ fn list(
 
 /// Splits a directory into its records. They never cross a block boundary; the rest of a block is
 /// zero.
-fn records<'a>(bytes: &'a [u8], what: &str) -> Result<Vec<&'a [u8]>> {
+fn split_records<'a>(bytes: &'a [u8], what: &str) -> Result<Vec<&'a [u8]>> {
     let mut found = Vec::new();
-    for block in bytes.chunks(usize::try_from(BLOCK)?) {
+    for block in bytes.chunks(usize::try_from(BLOCK_BYTES)?) {
         let mut rest = block;
         while let Some(&length) = rest.first().filter(|&&length| length != 0) {
             let length = usize::from(length);
-            if length < MIN_RECORD || length > rest.len() {
-                return Err(damaged(&format!("{what} has a record of {length} bytes")));
+            if length < MIN_RECORD_BYTES || length > rest.len() {
+                return Err(damaged_image_error(&format!(
+                    "{what} has a record of {length} bytes"
+                )));
             }
             let (record, tail) = rest.split_at(length);
             found.push(record);
@@ -153,40 +165,42 @@ fn records<'a>(bytes: &'a [u8], what: &str) -> Result<Vec<&'a [u8]>> {
     Ok(found)
 }
 
-fn entry(
-    source: &dyn Source,
+fn make_entry(
+    source: &dyn ByteSource,
     parent: &str,
     iso_name: &[u8],
     flags: u8,
     mut extents: Vec<Extent>,
-    attributes: Attributes,
-) -> Result<Entry> {
+    attributes: RockRidgeAttributes,
+) -> Result<IsoEntry> {
     let name = attributes
         .name
         .unwrap_or_else(|| plain_name(iso_name).to_vec());
     if matches!(name.as_slice(), b"" | b"." | b"..")
         || name.iter().any(|byte| matches!(byte, b'/' | 0))
     {
-        return Err(damaged(&format!(
+        return Err(damaged_image_error(&format!(
             "directory {parent}/ has an entry with the name {:?}",
-            readable(&name)
+            printable_name(&name)
         )));
     }
 
-    let name = readable(&name);
+    let name = printable_name(&name);
     let path = format!("{parent}/{name}");
     if path.len() > MAX_PATH {
-        return Err(damaged(&format!("a path is longer than {MAX_PATH} bytes")));
+        return Err(damaged_image_error(&format!(
+            "a path is longer than {MAX_PATH} bytes"
+        )));
     }
 
-    let is_directory = flags & FLAG_DIRECTORY != 0 || attributes.child.is_some();
+    let is_directory = flags & FLAG_DIRECTORY != 0 || attributes.child_link.is_some();
     let default_mode = if is_directory { 0o040_555 } else { 0o100_444 };
     let PosixAttributes { mode, uid, gid } = attributes.posix.unwrap_or(PosixAttributes {
         mode: default_mode,
         uid: 0,
         gid: 0,
     });
-    if let Some(block) = attributes.child {
+    if let Some(block) = attributes.child_link {
         extents = vec![Extent {
             block,
             bytes: relocated_length(source, block)?,
@@ -194,24 +208,29 @@ fn entry(
     }
 
     let kind = if is_directory {
-        Kind::Directory
+        EntryKind::Directory
     } else if let Some(target) = attributes.target {
-        Kind::Link(readable(&target))
+        EntryKind::Link(printable_name(&target))
     } else if mode & 0o170_000 == 0o100_000 {
-        Kind::File
+        EntryKind::File
     } else {
-        Kind::Special
+        EntryKind::Special
     };
-    if kind == Kind::File {
+    if kind == EntryKind::File {
         extents.retain(|extent| extent.bytes > 0);
         for extent in &extents {
-            check_range(source, u64::from(extent.block) * BLOCK, extent.bytes, &path)?;
+            check_range(
+                source,
+                u64::from(extent.block) * BLOCK_BYTES,
+                extent.bytes,
+                &path,
+            )?;
         }
     }
 
-    Ok(Entry {
+    Ok(IsoEntry {
         path,
-        zisofs: if kind == Kind::File {
+        zisofs: if kind == EntryKind::File {
             attributes.zisofs
         } else {
             None
@@ -226,7 +245,7 @@ fn entry(
 
 /// Text that is safe to print and differs for different bytes. Control characters, invalid UTF-8
 /// and U+FFFD itself become U+FFFD and two hexadecimal digits for each byte.
-fn readable(bytes: &[u8]) -> String {
+fn printable_name(bytes: &[u8]) -> String {
     let mut text = String::new();
     let escape = |text: &mut String, bytes: &[u8]| {
         for byte in bytes {
@@ -248,9 +267,15 @@ fn readable(bytes: &[u8]) -> String {
 }
 
 /// Length of a relocated directory, from its own first record.
-fn relocated_length(source: &dyn Source, block: u32) -> Result<u64> {
+fn relocated_length(source: &dyn ByteSource, block: u32) -> Result<u64> {
     let what = "a relocated directory";
-    let bytes = read_range(source, u64::from(block) * BLOCK, BLOCK, BLOCK, what)?;
+    let bytes = read_range(
+        source,
+        u64::from(block) * BLOCK_BYTES,
+        BLOCK_BYTES,
+        BLOCK_BYTES,
+        what,
+    )?;
     Ok(le32(&bytes, 10).unwrap_or_default().into())
 }
 
@@ -276,7 +301,7 @@ mod tests {
             b"caf\n",
             b"caf\x1b",
         ];
-        let readable: HashSet<String> = names.iter().map(|name| readable(name)).collect();
+        let readable: HashSet<String> = names.iter().map(|name| printable_name(name)).collect();
         assert_eq!(readable.len(), names.len(), "{readable:?}");
         assert!(
             readable.contains("caf\u{e9}") && readable.contains("caf\u{fffd}e9"),

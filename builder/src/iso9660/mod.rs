@@ -13,21 +13,21 @@ mod stick;
 mod volume;
 mod zisofs;
 
-pub use content::Content;
-pub use source::{FileSource, Source};
-pub use stick::MAX_TAIL;
-pub use volume::{BootCatalog, BootImage, Volume};
-pub use zisofs::{MAGIC as ZISOFS_MAGIC, Zisofs};
+pub use content::StoredBytes;
+pub use source::{ByteSource, FileSource};
+pub use stick::MAX_PADDING_BYTES;
+pub use volume::{BootCatalog, BootImage, VolumeInfo};
+pub use zisofs::{MAGIC as ZISOFS_MAGIC, ZisofsParams};
 
 use anyhow::{Context, Result};
-use cias_host::outcome::Class;
+use cias_host::outcome::ErrorClass;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::io::Read;
 use std::path::Path;
 use std::rc::Rc;
 
-pub const BLOCK: u64 = 2048;
+pub const BLOCK_BYTES: u64 = 2048;
 /// A path that needs more links than this counts as a loop.
 const MAX_LINKS: usize = 16;
 
@@ -39,7 +39,7 @@ pub struct Extent {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Kind {
+pub enum EntryKind {
     Directory,
     File,
     /// A symbolic link with its target.
@@ -49,10 +49,10 @@ pub enum Kind {
 
 /// One entry of the tree.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Entry {
+pub struct IsoEntry {
     /// Absolute path inside the image.
     pub path: String,
-    pub kind: Kind,
+    pub kind: EntryKind,
     /// Permission bits, without the file type.
     pub mode: u32,
     /// Owner.
@@ -62,14 +62,14 @@ pub struct Entry {
     /// Where the stored bytes are.
     pub extents: Vec<Extent>,
     /// Set if the stored bytes are compressed.
-    pub zisofs: Option<Zisofs>,
+    pub zisofs: Option<ZisofsParams>,
 }
 
-impl Entry {
+impl IsoEntry {
     fn root((block, bytes): (u32, u32)) -> Self {
         Self {
             path: "/".to_owned(),
-            kind: Kind::Directory,
+            kind: EntryKind::Directory,
             mode: 0o555,
             uid: 0,
             gid: 0,
@@ -106,16 +106,16 @@ impl Entry {
 }
 
 /// Kind, position, mode and owner, for error messages.
-impl fmt::Display for Entry {
+impl fmt::Display for IsoEntry {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.kind {
-            Kind::Directory => write!(out, "a directory")?,
-            Kind::File => write!(out, "a file of {} bytes", self.stored_size())?,
-            Kind::Link(target) => write!(out, "a link to {target}")?,
-            Kind::Special => write!(out, "a device, socket or pipe")?,
+            EntryKind::Directory => write!(out, "a directory")?,
+            EntryKind::File => write!(out, "a file of {} bytes", self.stored_size())?,
+            EntryKind::Link(target) => write!(out, "a link to {target}")?,
+            EntryKind::Special => write!(out, "a device, socket or pipe")?,
         }
 
-        if let (Kind::File, Some(extent)) = (&self.kind, self.extents.first()) {
+        if let (EntryKind::File, Some(extent)) = (&self.kind, self.extents.first()) {
             write!(out, " at block {}", extent.block)?;
         }
         write!(
@@ -127,38 +127,41 @@ impl fmt::Display for Entry {
 }
 
 /// An opened image: its descriptors and its whole tree.
-pub struct Image {
-    source: Rc<dyn Source>,
-    volume: Volume,
-    entries: BTreeMap<String, Entry>,
+pub struct IsoImage {
+    source: Rc<dyn ByteSource>,
+    volume: VolumeInfo,
+    entries: BTreeMap<String, IsoEntry>,
     rock_ridge: bool,
 }
 
-impl Image {
+impl IsoImage {
     /// Opens the image at `path` and reads its tree.
     pub fn open(path: &Path) -> Result<Self> {
-        Self::open_part(path, &|_| true)
+        Self::open_partially(path, &|_| true)
     }
 
-    /// Like [`Image::open`], but reads only the directories that `should_enter` accepts, so the
+    /// Like [`IsoImage::open`], but reads only the directories that `should_enter` accepts, so the
     /// image's size does not matter. It must accept their parents, too.
-    pub fn open_part(path: &Path, should_enter: &dyn Fn(&str) -> bool) -> Result<Self> {
+    pub fn open_partially(path: &Path, should_enter: &dyn Fn(&str) -> bool) -> Result<Self> {
         let source = FileSource::open(path)?;
         let reading = || format!("reading the ISO image {}", path.display());
-        if let Some(error) = stick::explain(&source, path) {
+        if let Some(error) = stick::whole_drive_error(&source, path) {
             return Err(error.context(reading()));
         }
-        Self::read_part(Box::new(source), should_enter).with_context(reading)
+        Self::read_partially(Box::new(source), should_enter).with_context(reading)
     }
 
-    /// Reads the tree of an image that is a [`Source`].
-    pub fn from_source(source: Box<dyn Source>) -> Result<Self> {
-        Self::read_part(source, &|_| true)
+    /// Reads the tree of an image that is a [`ByteSource`].
+    pub fn from_source(source: Box<dyn ByteSource>) -> Result<Self> {
+        Self::read_partially(source, &|_| true)
     }
 
-    fn read_part(source: Box<dyn Source>, should_enter: &dyn Fn(&str) -> bool) -> Result<Self> {
+    fn read_partially(
+        source: Box<dyn ByteSource>,
+        should_enter: &dyn Fn(&str) -> bool,
+    ) -> Result<Self> {
         let volume = volume::read(source.as_ref())?;
-        let bytes = u64::from(volume.blocks) * BLOCK;
+        let bytes = u64::from(volume.blocks) * BLOCK_BYTES;
         source::check_range(source.as_ref(), 0, bytes, "the volume")?;
         let (entries, rock_ridge) = directory::walk(source.as_ref(), volume.root, should_enter)?;
         Ok(Self {
@@ -170,18 +173,18 @@ impl Image {
     }
 
     /// All bytes of the image.
-    pub fn source(&self) -> Rc<dyn Source> {
+    pub fn source(&self) -> Rc<dyn ByteSource> {
         Rc::clone(&self.source)
     }
 
     /// What the volume descriptors say.
-    pub fn volume(&self) -> &Volume {
+    pub fn volume(&self) -> &VolumeInfo {
         &self.volume
     }
 
     /// Whether names and modes come from Rock Ridge. Without it the tree can't be a root file
     /// system.
-    pub fn rock_ridge(&self) -> bool {
+    pub fn has_rock_ridge(&self) -> bool {
         self.rock_ridge
     }
 
@@ -191,23 +194,23 @@ impl Image {
     }
 
     /// All entries in the order of their paths.
-    pub fn entries(&self) -> impl Iterator<Item = &Entry> {
+    pub fn entries(&self) -> impl Iterator<Item = &IsoEntry> {
         self.entries.values()
     }
 
     /// The entry at exactly this path; links are not followed.
-    pub fn get(&self, path: &str) -> Option<&Entry> {
+    pub fn get(&self, path: &str) -> Option<&IsoEntry> {
         self.entries.get(path)
     }
 
     /// The regular file that begins at `block`.
-    pub fn file_at_block(&self, block: u32) -> Option<&Entry> {
+    pub fn file_at_block(&self, block: u32) -> Option<&IsoEntry> {
         self.entries()
-            .find(|entry| entry.kind == Kind::File && entry.starts_at_block(block))
+            .find(|entry| entry.kind == EntryKind::File && entry.starts_at_block(block))
     }
 
     /// The entries directly inside `directory`, in the order of their names.
-    pub fn children<'a>(&'a self, directory: &str) -> impl Iterator<Item = &'a Entry> {
+    pub fn children<'a>(&'a self, directory: &str) -> impl Iterator<Item = &'a IsoEntry> {
         let prefix = format!("{}/", directory.trim_end_matches('/'));
         let prefix_length = prefix.len();
         self.entries
@@ -221,7 +224,7 @@ impl Image {
     }
 
     /// The entry that `path` leads to when links inside the image are followed.
-    pub fn resolve(&self, path: &str) -> Option<&Entry> {
+    pub fn resolve(&self, path: &str) -> Option<&IsoEntry> {
         let mut links = 0;
         let mut pending: Vec<String> = path.split('/').rev().map(str::to_owned).collect();
         let mut current = "/".to_owned();
@@ -237,7 +240,7 @@ impl Image {
 
             let next = format!("{}/{component}", current.trim_end_matches('/'));
             let entry = self.entries.get(&next)?;
-            if let Kind::Link(target) = &entry.kind {
+            if let EntryKind::Link(target) = &entry.kind {
                 links += 1;
                 if links > MAX_LINKS {
                     return None;
@@ -254,29 +257,29 @@ impl Image {
     }
 
     /// The stored bytes of a file: a compressed one is not unpacked.
-    pub fn stored<'a>(&'a self, entry: &'a Entry) -> Content<'a> {
-        Content::new(self.source.as_ref(), &entry.extents)
+    pub fn stored_bytes<'a>(&'a self, entry: &'a IsoEntry) -> StoredBytes<'a> {
+        StoredBytes::new(self.source.as_ref(), &entry.extents)
     }
 
     /// The bytes of a file as the installer's kernel shows them: a compressed one is unpacked.
-    pub fn reader<'a>(&'a self, entry: &'a Entry) -> Result<Box<dyn Read + 'a>> {
-        let stored = self.stored(entry);
+    pub fn reader<'a>(&'a self, entry: &'a IsoEntry) -> Result<Box<dyn Read + 'a>> {
+        let stored = self.stored_bytes(entry);
         Ok(match entry.zisofs {
             Some(parameters) => Box::new(
-                zisofs::Unpack::new(stored, parameters)
+                zisofs::ZisofsReader::new(stored, parameters)
                     .with_context(|| format!("reading {}", entry.path))?,
             ),
             None => Box::new(stored),
         })
     }
 
-    /// Reads a whole small file (see [`Image::reader`]); more than `limit` bytes are an error.
-    pub fn read(&self, entry: &Entry, limit: u64) -> Result<Vec<u8>> {
-        if entry.kind != Kind::File {
-            return Err(Class::BadInput.error(format!("{} is not a regular file", entry.path)));
+    /// Reads a whole small file (see [`IsoImage::reader`]); more than `limit` bytes are an error.
+    pub fn read(&self, entry: &IsoEntry, limit: u64) -> Result<Vec<u8>> {
+        if entry.kind != EntryKind::File {
+            return Err(ErrorClass::BadInput.error(format!("{} is not a regular file", entry.path)));
         }
         if entry.size() > limit {
-            return Err(damaged(&format!(
+            return Err(damaged_image_error(&format!(
                 "{} has {} bytes, more than the {limit} that make sense",
                 entry.path,
                 entry.size()
@@ -292,7 +295,7 @@ impl Image {
     }
 
     /// Raw bytes of the image: `bytes` at `offset`, at most `limit`.
-    pub fn raw(&self, offset: u64, bytes: u64, limit: u64) -> Result<Vec<u8>> {
+    pub fn read_raw(&self, offset: u64, bytes: u64, limit: u64) -> Result<Vec<u8>> {
         source::read_range(
             self.source.as_ref(),
             offset,
@@ -304,20 +307,20 @@ impl Image {
 }
 
 /// The error for an image that is not valid ISO 9660.
-fn damaged(what: &str) -> anyhow::Error {
-    Class::BadInput.error(format!(
+fn damaged_image_error(what: &str) -> anyhow::Error {
+    ErrorClass::BadInput.error(format!(
         "the image is damaged or no ISO 9660 image: {what}; get it again and compare its checksum"
     ))
 }
 
 /// What one walk over an image may use up, so that a hostile image ends in an error instead of a
 /// long wait.
-struct Budget {
+struct WalkBudget {
     entries: u32,
     bytes: u64,
 }
 
-impl Budget {
+impl WalkBudget {
     /// Ten times what the largest Proxmox ISO needs.
     fn new() -> Self {
         Self {
@@ -330,7 +333,7 @@ impl Budget {
         self.entries = self
             .entries
             .checked_sub(1)
-            .ok_or_else(|| damaged("it has more than 500000 files"))?;
+            .ok_or_else(|| damaged_image_error("it has more than 500000 files"))?;
         Ok(())
     }
 
@@ -338,7 +341,7 @@ impl Budget {
         self.bytes = self
             .bytes
             .checked_sub(bytes)
-            .ok_or_else(|| damaged("its directories are longer than 256 MiB"))?;
+            .ok_or_else(|| damaged_image_error("its directories are longer than 256 MiB"))?;
         Ok(())
     }
 }

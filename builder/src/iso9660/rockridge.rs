@@ -1,8 +1,8 @@
 //! System Use entries (SUSP) and the Rock Ridge ones among them, plus zisofs' `ZF`.
 
-use super::source::{Source, le32, read_range};
-use super::zisofs::Zisofs;
-use super::{BLOCK, Budget, damaged};
+use super::source::{ByteSource, le32, read_range};
+use super::zisofs::ZisofsParams;
+use super::{BLOCK_BYTES, WalkBudget, damaged_image_error};
 use anyhow::Result;
 
 /// Continuation areas that one record may chain.
@@ -14,18 +14,18 @@ const MAX_TARGET: usize = 4096;
 
 /// What the System Use area of one directory record says.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Attributes {
+pub struct RockRidgeAttributes {
     /// Rock Ridge name, if any.
     pub name: Option<Vec<u8>>,
     pub posix: Option<PosixAttributes>,
     /// Target of a symbolic link.
     pub target: Option<Vec<u8>>,
     /// The block of the directory that belongs here (`CL`), if it was relocated.
-    pub child: Option<u32>,
+    pub child_link: Option<u32>,
     /// Whether this is the relocated copy (`RE`), to be left out of listings.
     pub relocated: bool,
     /// zisofs parameters.
-    pub zisofs: Option<Zisofs>,
+    pub zisofs: Option<ZisofsParams>,
     /// Bytes to skip at the start of each System Use area (`SP`, only in the root's first record).
     pub skip: Option<u8>,
 }
@@ -46,10 +46,14 @@ struct Continuation {
 }
 
 /// Reads the entries in `area`, following continuations.
-pub fn parse(source: &dyn Source, area: &[u8], budget: &mut Budget) -> Result<Attributes> {
-    let mut attributes = Attributes::default();
-    let mut link = Link::default();
-    let mut next = scan(area, &mut attributes, &mut link)?;
+pub fn parse(
+    source: &dyn ByteSource,
+    area: &[u8],
+    budget: &mut WalkBudget,
+) -> Result<RockRidgeAttributes> {
+    let mut attributes = RockRidgeAttributes::default();
+    let mut link = LinkBuilder::default();
+    let mut next = parse_area(area, &mut attributes, &mut link)?;
     for _ in 0..MAX_CONTINUATIONS {
         let Some(Continuation {
             block,
@@ -60,29 +64,31 @@ pub fn parse(source: &dyn Source, area: &[u8], budget: &mut Budget) -> Result<At
             break;
         };
         budget.spend(u64::from(bytes))?;
-        let start = u64::from(block) * BLOCK + u64::from(offset);
+        let start = u64::from(block) * BLOCK_BYTES + u64::from(offset);
         let area = read_range(
             source,
             start,
             bytes.into(),
-            16 * BLOCK,
+            16 * BLOCK_BYTES,
             "a continuation area",
         )?;
-        next = scan(&area, &mut attributes, &mut link)?;
+        next = parse_area(&area, &mut attributes, &mut link)?;
     }
 
     if next.is_some() {
-        return Err(damaged("a chain of continuation areas has no end"));
+        return Err(damaged_image_error(
+            "a chain of continuation areas has no end",
+        ));
     }
     attributes.target = link.finish();
     Ok(attributes)
 }
 
 /// Reads one area, and returns its continuation.
-fn scan(
+fn parse_area(
     mut area: &[u8],
-    attributes: &mut Attributes,
-    link: &mut Link,
+    attributes: &mut RockRidgeAttributes,
+    link: &mut LinkBuilder,
 ) -> Result<Option<Continuation>> {
     let mut next = None;
     while area.len() >= 4 {
@@ -94,21 +100,21 @@ fn scan(
         area = rest;
         match &entry[..2] {
             b"ST" => break,
-            b"CE" => next = continuation(entry),
+            b"CE" => next = parse_continuation(entry),
             b"SP" => attributes.skip = entry.get(6).copied(),
-            b"PX" => attributes.posix = posix(entry),
+            b"PX" => attributes.posix = parse_posix(entry),
             b"NM" => add_name(entry, attributes)?,
             b"SL" => link.add(entry)?,
-            b"CL" => attributes.child = le32(entry, 4),
+            b"CL" => attributes.child_link = le32(entry, 4),
             b"RE" => attributes.relocated = true,
-            b"ZF" => attributes.zisofs = Zisofs::from_entry(entry),
+            b"ZF" => attributes.zisofs = ZisofsParams::from_entry(entry),
             _ => {}
         }
     }
     Ok(next)
 }
 
-fn continuation(entry: &[u8]) -> Option<Continuation> {
+fn parse_continuation(entry: &[u8]) -> Option<Continuation> {
     Some(Continuation {
         block: le32(entry, 4)?,
         offset: le32(entry, 12)?,
@@ -116,7 +122,7 @@ fn continuation(entry: &[u8]) -> Option<Continuation> {
     })
 }
 
-fn posix(entry: &[u8]) -> Option<PosixAttributes> {
+fn parse_posix(entry: &[u8]) -> Option<PosixAttributes> {
     Some(PosixAttributes {
         mode: le32(entry, 4)?,
         uid: le32(entry, 20)?,
@@ -124,7 +130,7 @@ fn posix(entry: &[u8]) -> Option<PosixAttributes> {
     })
 }
 
-fn add_name(entry: &[u8], attributes: &mut Attributes) -> Result<()> {
+fn add_name(entry: &[u8], attributes: &mut RockRidgeAttributes) -> Result<()> {
     let flags = entry.get(4).copied().unwrap_or_default();
     // Bits 1 and 2 mean "." and "..": those records are known by their ISO name.
     if flags & 0b110 != 0 {
@@ -134,7 +140,7 @@ fn add_name(entry: &[u8], attributes: &mut Attributes) -> Result<()> {
     let name = attributes.name.get_or_insert_default();
     name.extend_from_slice(entry.get(5..).unwrap_or_default());
     if name.len() > MAX_NAME {
-        return Err(damaged(&format!(
+        return Err(damaged_image_error(&format!(
             "a file name is longer than {MAX_NAME} bytes"
         )));
     }
@@ -143,23 +149,23 @@ fn add_name(entry: &[u8], attributes: &mut Attributes) -> Result<()> {
 
 /// Builds the target of a symbolic link from the components of one or several `SL` entries.
 #[derive(Default)]
-struct Link {
+struct LinkBuilder {
     target: Vec<u8>,
-    seen: bool,
+    has_components: bool,
     /// Whether the last component continues in the next record.
-    open: bool,
+    continues: bool,
 }
 
-impl Link {
+impl LinkBuilder {
     fn add(&mut self, entry: &[u8]) -> Result<()> {
-        self.seen = true;
+        self.has_components = true;
         let mut rest = entry.get(5..).unwrap_or_default();
         while let [flags, length, tail @ ..] = rest {
             let Some((content, tail)) = tail.split_at_checked(usize::from(*length)) else {
-                return Err(damaged("a symbolic link is cut off"));
+                return Err(damaged_image_error("a symbolic link is cut off"));
             };
             rest = tail;
-            if !self.open && !self.target.is_empty() && self.target.last() != Some(&b'/') {
+            if !self.continues && !self.target.is_empty() && self.target.last() != Some(&b'/') {
                 self.target.push(b'/');
             }
             match flags & 0b1110 {
@@ -168,9 +174,9 @@ impl Link {
                 0b1000 => self.target = b"/".to_vec(),
                 _ => self.target.extend_from_slice(content),
             }
-            self.open = flags & 1 != 0;
+            self.continues = flags & 1 != 0;
             if self.target.len() > MAX_TARGET {
-                return Err(damaged(&format!(
+                return Err(damaged_image_error(&format!(
                     "a symbolic link is longer than {MAX_TARGET} bytes"
                 )));
             }
@@ -179,7 +185,7 @@ impl Link {
     }
 
     fn finish(self) -> Option<Vec<u8>> {
-        self.seen.then_some(self.target)
+        self.has_components.then_some(self.target)
     }
 }
 
@@ -187,8 +193,8 @@ impl Link {
 mod tests {
     use super::*;
 
-    fn attributes(area: &[u8]) -> Attributes {
-        let mut budget = Budget::new();
+    fn attributes(area: &[u8]) -> RockRidgeAttributes {
+        let mut budget = WalkBudget::new();
         parse(&Vec::new(), area, &mut budget).unwrap()
     }
 
@@ -216,6 +222,9 @@ mod tests {
 
     #[test]
     fn an_entry_longer_than_its_area_ends_the_scan() {
-        assert_eq!(attributes(b"NM\xff\x01\x00abc"), Attributes::default());
+        assert_eq!(
+            attributes(b"NM\xff\x01\x00abc"),
+            RockRidgeAttributes::default()
+        );
     }
 }

@@ -1,19 +1,19 @@
 //! The sources of an image's bytes, and functions that read from them with all ranges checked.
 
-use super::{BLOCK, MAX_TAIL, damaged, stick, volume};
+use super::{BLOCK_BYTES, MAX_PADDING_BYTES, damaged_image_error, stick, volume};
 use anyhow::{Context, Result};
-use cias_host::outcome::Class;
+use cias_host::outcome::ErrorClass;
 use std::fs::File;
 use std::io::{Error, Seek, SeekFrom};
 use std::os::unix::fs::{FileExt, FileTypeExt};
 use std::path::{Path, PathBuf};
 
 /// Bytes that can be read at any offset.
-pub trait Source {
+pub trait ByteSource {
     /// Length in bytes.
     fn size(&self) -> u64;
-    /// Fills `buffer` from `offset`. The range was checked against [`Source::size`] before.
-    fn fill(&self, buffer: &mut [u8], offset: u64) -> std::io::Result<()>;
+    /// Fills `buffer` from `offset`. The range was checked against [`ByteSource::size`] before.
+    fn read_exact_at(&self, buffer: &mut [u8], offset: u64) -> std::io::Result<()>;
 }
 
 /// An image file, or a drive with an image in it. Its length is taken once, so a file that shrinks
@@ -29,7 +29,7 @@ impl FileSource {
     /// Opens the image at `path`. On a drive, the source ends with the image if unreadable blocks
     /// follow, as on a disc, or a lot of other data, as on a USB drive.
     pub fn open(path: &Path) -> Result<Self> {
-        let (mut file, is_drive) = open(path)?;
+        let (mut file, is_drive) = open_file_or_drive(path)?;
         // A drive has no length in its metadata.
         let size = file
             .seek(SeekFrom::End(0))
@@ -40,10 +40,10 @@ impl FileSource {
             path: path.to_owned(),
         };
         if is_drive && let Ok(volume) = volume::read(&source) {
-            let end = stick::end(&source, &volume).min(size);
-            let last = size.saturating_sub(BLOCK);
-            if size - end > MAX_TAIL
-                || read_range(&source, last, BLOCK, BLOCK, "the last block").is_err()
+            let end = stick::image_end(&source, &volume).min(size);
+            let last = size.saturating_sub(BLOCK_BYTES);
+            if size - end > MAX_PADDING_BYTES
+                || read_range(&source, last, BLOCK_BYTES, BLOCK_BYTES, "the last block").is_err()
             {
                 source.size = end;
             }
@@ -54,10 +54,11 @@ impl FileSource {
 
 /// Opens a file or a drive, and says whether it is a drive. Anything else is refused unopened:
 /// opening a pipe would block.
-fn open(path: &Path) -> Result<(File, bool)> {
+fn open_file_or_drive(path: &Path) -> Result<(File, bool)> {
     let shown = path.display();
-    let refuse =
-        |error| Class::BadInput.error(format!("{shown} can't be opened: {error}; check the path"));
+    let refuse = |error| {
+        ErrorClass::BadInput.error(format!("{shown} can't be opened: {error}; check the path"))
+    };
     let metadata = path.metadata().map_err(refuse)?;
     let kind = metadata.file_type();
 
@@ -72,16 +73,16 @@ fn open(path: &Path) -> Result<(File, bool)> {
     } else {
         "neither a file nor a drive"
     };
-    Err(Class::BadInput.error(format!(
+    Err(ErrorClass::BadInput.error(format!(
         "{shown} is {what}, wanted an ISO image or a drive that holds one"
     )))
 }
 
-impl Source for FileSource {
+impl ByteSource for FileSource {
     fn size(&self) -> u64 {
         self.size
     }
-    fn fill(&self, buffer: &mut [u8], offset: u64) -> std::io::Result<()> {
+    fn read_exact_at(&self, buffer: &mut [u8], offset: u64) -> std::io::Result<()> {
         let with_position = |error: Error| {
             Error::new(
                 error.kind(),
@@ -94,11 +95,11 @@ impl Source for FileSource {
     }
 }
 
-impl Source for Vec<u8> {
+impl ByteSource for Vec<u8> {
     fn size(&self) -> u64 {
         self.len() as u64
     }
-    fn fill(&self, buffer: &mut [u8], offset: u64) -> std::io::Result<()> {
+    fn read_exact_at(&self, buffer: &mut [u8], offset: u64) -> std::io::Result<()> {
         let start = usize::try_from(offset).map_err(|_| std::io::ErrorKind::UnexpectedEof)?;
         let range = start
             .checked_add(buffer.len())
@@ -110,10 +111,10 @@ impl Source for Vec<u8> {
 }
 
 /// Fails unless `bytes` bytes at `offset` are inside the image. `what` names them in the error.
-pub fn check_range(source: &dyn Source, offset: u64, bytes: u64, what: &str) -> Result<()> {
+pub fn check_range(source: &dyn ByteSource, offset: u64, bytes: u64, what: &str) -> Result<()> {
     let size = source.size();
     if offset.checked_add(bytes).is_none_or(|end| end > size) {
-        return Err(damaged(&format!(
+        return Err(damaged_image_error(&format!(
             "{what} lies at byte {offset} with {bytes} bytes, but the image ends at byte {size}"
         )));
     }
@@ -123,7 +124,7 @@ pub fn check_range(source: &dyn Source, offset: u64, bytes: u64, what: &str) -> 
 /// Reads `bytes` bytes at `offset`; allocates only after the range was found to exist and to be at
 /// most `limit` bytes.
 pub fn read_range(
-    source: &dyn Source,
+    source: &dyn ByteSource,
     offset: u64,
     bytes: u64,
     limit: u64,
@@ -131,13 +132,13 @@ pub fn read_range(
 ) -> Result<Vec<u8>> {
     check_range(source, offset, bytes, what)?;
     if bytes > limit {
-        return Err(damaged(&format!(
+        return Err(damaged_image_error(&format!(
             "{what} has {bytes} bytes, more than the {limit} that make sense"
         )));
     }
     let mut buffer = vec![0; usize::try_from(bytes).context("sizing a buffer")?];
     source
-        .fill(&mut buffer, offset)
+        .read_exact_at(&mut buffer, offset)
         .with_context(|| format!("reading {what}"))?;
     Ok(buffer)
 }

@@ -1,30 +1,30 @@
 //! ISO images on USB drives and disks, and in copies of whole drives: other data may follow the
 //! image, or a partition table may precede it.
 
-use super::source::{Source, le32, read_range};
-use super::{BLOCK, Volume, volume};
+use super::source::{ByteSource, le32, read_range};
+use super::{BLOCK_BYTES, VolumeInfo, volume};
 use crate::quote;
 use anyhow::Result;
-use cias_host::outcome::Class;
+use cias_host::outcome::ErrorClass;
 use std::path::Path;
 
 /// Bytes of a sector of a partition table.
-const SECTOR: u64 = 512;
+const SECTOR_BYTES: u64 = 512;
 const MAX_PARTITIONS: u64 = 128;
 /// Up to this many bytes after the volume still belong to the image: ISOs are padded with some 300
 /// KiB or to the next MiB.
-pub const MAX_TAIL: u64 = 64 << 20;
+pub const MAX_PADDING_BYTES: u64 = 64 << 20;
 
 /// The end of the image that begins at the first byte. In a hybrid image the partition table has
 /// it, with the padding.
-pub fn end(source: &dyn Source, volume: &Volume) -> u64 {
-    let min_end = u64::from(volume.blocks) * BLOCK;
-    let max_end = min_end.saturating_add(MAX_TAIL).min(source.size());
-    let partitions = partitions(source).unwrap_or_default();
+pub fn image_end(source: &dyn ByteSource, volume: &VolumeInfo) -> u64 {
+    let min_end = u64::from(volume.blocks) * BLOCK_BYTES;
+    let max_end = min_end.saturating_add(MAX_PADDING_BYTES).min(source.size());
+    let partitions = read_partitions(source).unwrap_or_default();
     let ends = partitions
         .iter()
         .filter(|partition| partition.start == 0)
-        .map(|partition| partition.sectors * SECTOR);
+        .map(|partition| partition.sectors * SECTOR_BYTES);
     ends.filter(|end| (min_end..=max_end).contains(end))
         .max()
         .unwrap_or(min_end)
@@ -32,20 +32,20 @@ pub fn end(source: &dyn Source, volume: &Volume) -> u64 {
 
 /// Returns an error if `path` is a copy of a whole USB drive or disk. The error names the command
 /// that cuts the ISO image out.
-pub fn explain(source: &dyn Source, path: &Path) -> Option<anyhow::Error> {
+pub fn whole_drive_error(source: &dyn ByteSource, path: &Path) -> Option<anyhow::Error> {
     let what = "this is a copy of a whole USB drive or disk";
     let cut = |start: u64, bytes: u64| {
-        Class::BadInput.error(format!(
-            "{what}; cut the image out with `dd if={} of=proxmox.iso conv=excl bs={SECTOR} \
+        ErrorClass::BadInput.error(format!(
+            "{what}; cut the image out with `dd if={} of=proxmox.iso conv=excl bs={SECTOR_BYTES} \
              skip={start} count={}`",
             quote::path(path),
-            bytes.div_ceil(SECTOR)
+            bytes.div_ceil(SECTOR_BYTES)
         ))
     };
 
-    if volume::is_there(source) {
-        let image_end = end(source, &volume::read(source).ok()?);
-        if source.size() <= image_end.saturating_add(MAX_TAIL) {
+    if volume::has_volume(source) {
+        let image_end = image_end(source, &volume::read(source).ok()?);
+        if source.size() <= image_end.saturating_add(MAX_PADDING_BYTES) {
             return None;
         }
         return Some(cut(0, image_end));
@@ -53,25 +53,25 @@ pub fn explain(source: &dyn Source, path: &Path) -> Option<anyhow::Error> {
 
     // Without a readable partition table this is no copy of a drive, and the caller reports the
     // damage.
-    let partitions = partitions(source).ok()?;
+    let partitions = read_partitions(source).ok()?;
     if partitions.is_empty() {
         return None;
     }
 
     for Partition { start, .. } in partitions {
-        let Some(offset) = start.checked_mul(SECTOR) else {
+        let Some(offset) = start.checked_mul(SECTOR_BYTES) else {
             continue;
         };
-        let partition = Inside {
+        let partition = OffsetSource {
             source,
             start: offset,
         };
         if let Ok(volume) = volume::read(&partition) {
-            return Some(cut(start, end(&partition, &volume)));
+            return Some(cut(start, image_end(&partition, &volume)));
         }
     }
 
-    Some(Class::BadInput.error(format!(
+    Some(ErrorClass::BadInput.error(format!(
         "{what}, and no partition of it holds an ISO image; give the ISO file itself"
     )))
 }
@@ -83,8 +83,14 @@ struct Partition {
 }
 
 /// All partitions. Sources: UEFI specification 2.10, sections 5.2.1 (MBR), 5.3.2 and 5.3.3 (GPT).
-fn partitions(source: &dyn Source) -> Result<Vec<Partition>> {
-    let head = read_range(source, 0, 2 * SECTOR, 2 * SECTOR, "the partition table")?;
+fn read_partitions(source: &dyn ByteSource) -> Result<Vec<Partition>> {
+    let head = read_range(
+        source,
+        0,
+        2 * SECTOR_BYTES,
+        2 * SECTOR_BYTES,
+        "the partition table",
+    )?;
     let mut found = Vec::new();
     let field = |record: &[u8], at: usize| le32(record, at).map_or(0, u64::from);
     if head[510..512] == [0x55, 0xaa] {
@@ -101,7 +107,7 @@ fn partitions(source: &dyn Source) -> Result<Vec<Partition>> {
         let size = field(head, 84).clamp(128, 4096);
         let bytes = read_range(
             source,
-            table * SECTOR,
+            table * SECTOR_BYTES,
             count * size,
             MAX_PARTITIONS * 4096,
             "the partition table",
@@ -122,17 +128,17 @@ fn partitions(source: &dyn Source) -> Result<Vec<Partition>> {
 }
 
 /// The part of `source` that begins at `start`.
-struct Inside<'a> {
-    source: &'a dyn Source,
+struct OffsetSource<'a> {
+    source: &'a dyn ByteSource,
     start: u64,
 }
 
-impl Source for Inside<'_> {
+impl ByteSource for OffsetSource<'_> {
     fn size(&self) -> u64 {
         self.source.size().saturating_sub(self.start)
     }
-    fn fill(&self, buffer: &mut [u8], offset: u64) -> std::io::Result<()> {
-        self.source.fill(buffer, self.start + offset)
+    fn read_exact_at(&self, buffer: &mut [u8], offset: u64) -> std::io::Result<()> {
+        self.source.read_exact_at(buffer, self.start + offset)
     }
 }
 
@@ -159,7 +165,7 @@ mod tests {
     }
 
     fn explained(bytes: &Vec<u8>) -> Option<String> {
-        explain(bytes, Path::new("my stick.img")).map(|error| error.to_string())
+        whole_drive_error(bytes, Path::new("my stick.img")).map(|error| error.to_string())
     }
 
     #[test]
@@ -185,10 +191,10 @@ mod tests {
     }
 
     #[test]
-    fn an_image_ends_where_its_partition_does_and_what_follows_is_the_sticks() {
+    fn an_image_ends_with_its_partition() {
         let padding = vec![0; 8 * 512];
         let mut image = [volume(), padding].concat();
-        let length = |bytes: &Vec<u8>| end(bytes, &super::volume::read(bytes).unwrap());
+        let length = |bytes: &Vec<u8>| image_end(bytes, &super::volume::read(bytes).unwrap());
         assert_eq!(length(&image), 80 * 512);
         partition(&mut image, 0, 88);
         assert_eq!(length(&image), 88 * 512);

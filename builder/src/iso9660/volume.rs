@@ -1,7 +1,7 @@
 //! Volume descriptors (ECMA-119 section 8) and the El Torito boot catalog.
 
-use super::source::{Source, le16, le32, read_range};
-use super::{BLOCK, damaged};
+use super::source::{ByteSource, le16, le32, read_range};
+use super::{BLOCK_BYTES, damaged_image_error};
 use anyhow::Result;
 
 /// Block of the first volume descriptor; the 16 blocks before it are the system area (MBR and
@@ -12,7 +12,7 @@ const MAX_DESCRIPTORS: u64 = 64;
 
 /// What the volume descriptors say.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Volume {
+pub struct VolumeInfo {
     /// Volume label.
     pub label: String,
     /// Blocks of 2048 bytes that the volume says it has. The file may be longer.
@@ -54,27 +54,33 @@ pub struct BootImage {
 }
 
 /// Whether a volume begins at the first byte of `source`.
-pub fn is_there(source: &dyn Source) -> bool {
+pub fn has_volume(source: &dyn ByteSource) -> bool {
     read_range(
         source,
-        FIRST_DESCRIPTOR * BLOCK,
-        BLOCK,
-        BLOCK,
+        FIRST_DESCRIPTOR * BLOCK_BYTES,
+        BLOCK_BYTES,
+        BLOCK_BYTES,
         "a volume descriptor",
     )
     .is_ok_and(|block| block[1..6] == *b"CD001")
 }
 
 /// Reads the descriptors.
-pub fn read(source: &dyn Source) -> Result<Volume> {
+pub fn read(source: &dyn ByteSource) -> Result<VolumeInfo> {
     let mut primary = None;
     let mut joliet = false;
     let mut catalog = None;
     for index in 0..MAX_DESCRIPTORS {
-        let offset = (FIRST_DESCRIPTOR + index) * BLOCK;
-        let block = read_range(source, offset, BLOCK, BLOCK, "a volume descriptor")?;
+        let offset = (FIRST_DESCRIPTOR + index) * BLOCK_BYTES;
+        let block = read_range(
+            source,
+            offset,
+            BLOCK_BYTES,
+            BLOCK_BYTES,
+            "a volume descriptor",
+        )?;
         if block.get(1..6) != Some(b"CD001") {
-            return Err(damaged(&format!(
+            return Err(damaged_image_error(&format!(
                 "found no ISO 9660 volume descriptor at byte {offset}"
             )));
         }
@@ -83,7 +89,7 @@ pub fn read(source: &dyn Source) -> Result<Volume> {
             Some(0) if block[7..].starts_with(b"EL TORITO SPECIFICATION") => {
                 catalog = le32(&block, 71);
             }
-            Some(1) if primary.is_none() => primary = Some(primary_fields(&block)?),
+            Some(1) if primary.is_none() => primary = Some(parse_primary_descriptor(&block)?),
             Some(2) if block[88..].starts_with(b"%/") => joliet = true,
             Some(255) => break,
             _ => {}
@@ -91,7 +97,7 @@ pub fn read(source: &dyn Source) -> Result<Volume> {
     }
 
     let Some(mut volume) = primary else {
-        return Err(damaged("it has no primary volume descriptor"));
+        return Err(damaged_image_error("it has no primary volume descriptor"));
     };
     volume.joliet = joliet;
     volume.boot = catalog
@@ -100,20 +106,20 @@ pub fn read(source: &dyn Source) -> Result<Volume> {
     Ok(volume)
 }
 
-fn primary_fields(block: &[u8]) -> Result<Volume> {
-    let too_short = || damaged("its primary volume descriptor is short");
+fn parse_primary_descriptor(block: &[u8]) -> Result<VolumeInfo> {
+    let too_short = || damaged_image_error("its primary volume descriptor is short");
     let block_size = le16(block, 128).ok_or_else(too_short)?;
-    if u64::from(block_size) != BLOCK {
-        return Err(damaged(&format!(
-            "its block size is {block_size}, wanted {BLOCK}"
+    if u64::from(block_size) != BLOCK_BYTES {
+        return Err(damaged_image_error(&format!(
+            "its block size is {block_size}, wanted {BLOCK_BYTES}"
         )));
     }
 
-    Ok(Volume {
-        label: text(&block[40..72]),
+    Ok(VolumeInfo {
+        label: padded_text(&block[40..72]),
         blocks: le32(block, 80).ok_or_else(too_short)?,
-        created: text(&block[813..829]),
-        modified: text(&block[830..846]),
+        created: padded_text(&block[813..829]),
+        modified: padded_text(&block[830..846]),
         root: (
             le32(block, 158).ok_or_else(too_short)?,
             le32(block, 166).ok_or_else(too_short)?,
@@ -125,18 +131,20 @@ fn primary_fields(block: &[u8]) -> Result<Volume> {
 
 /// The catalog is a sequence of 32-byte records in one block: validation, initial entry, then
 /// sections.
-fn read_catalog(source: &dyn Source, block: u32) -> Result<BootCatalog> {
+fn read_catalog(source: &dyn ByteSource, block: u32) -> Result<BootCatalog> {
     let bytes = read_range(
         source,
-        u64::from(block) * BLOCK,
-        BLOCK,
-        BLOCK,
+        u64::from(block) * BLOCK_BYTES,
+        BLOCK_BYTES,
+        BLOCK_BYTES,
         "the boot catalog",
     )?;
     let mut records = bytes.chunks_exact(32);
     let validation = records.next().unwrap_or_default();
     if validation.first() != Some(&1) || validation.get(30..32) != Some(&[0x55, 0xAA]) {
-        return Err(damaged("its boot catalog has no validation entry"));
+        return Err(damaged_image_error(
+            "its boot catalog has no validation entry",
+        ));
     }
 
     let mut platform = validation[1];
@@ -145,10 +153,10 @@ fn read_catalog(source: &dyn Source, block: u32) -> Result<BootCatalog> {
         match record[0] {
             // A section header.
             0x90 | 0x91 => platform = record[1],
-            0x88 => images.push(image(record, platform, true)),
+            0x88 => images.push(parse_boot_image(record, platform, true)),
             // An initial entry that is not bootable.
             0x00 if images.is_empty() && record[1..].iter().any(|&byte| byte != 0) => {
-                images.push(image(record, platform, false));
+                images.push(parse_boot_image(record, platform, false));
             }
             // An extension of the previous entry.
             0x44 => {}
@@ -162,7 +170,7 @@ fn read_catalog(source: &dyn Source, block: u32) -> Result<BootCatalog> {
     })
 }
 
-fn image(record: &[u8], platform: u8, bootable: bool) -> Option<BootImage> {
+fn parse_boot_image(record: &[u8], platform: u8, bootable: bool) -> Option<BootImage> {
     Some(BootImage {
         platform,
         bootable,
@@ -172,7 +180,7 @@ fn image(record: &[u8], platform: u8, bootable: bool) -> Option<BootImage> {
     })
 }
 
-fn text(bytes: &[u8]) -> String {
+fn padded_text(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes)
         .trim_end_matches([' ', '\0'])
         .to_owned()

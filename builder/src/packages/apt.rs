@@ -8,20 +8,20 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 
-use crate::packages::request::{Source, key_form};
+use crate::packages::request::{AptSource, key_extension};
 use cias_host::files;
-use cias_host::outcome::Class;
+use cias_host::outcome::ErrorClass;
 use cias_host::runner::{Command, Output, Runner};
 
 /// A package list of Debian has some ten megabytes, and a package at most 256 MiB.
-const LIMIT: Duration = Duration::from_mins(30);
+const APT_TIMEOUT: Duration = Duration::from_mins(30);
 
 /// apt's own downloader.
-const HELPER: &str = "/usr/lib/apt/apt-helper";
+const APT_HELPER: &str = "/usr/lib/apt/apt-helper";
 
 /// The common part of all configurations. It names the architectures, so apt does not ask the
 /// `dpkg` of this host, which may have others.
-const COMMON: &str = r#"APT::Architecture "amd64";
+const COMMON_CONFIG: &str = r#"APT::Architecture "amd64";
 APT::Architectures { "amd64"; };
 APT::Install-Recommends "false";
 APT::Install-Suggests "false";
@@ -39,18 +39,18 @@ Acquire::Retries "2";
 "#;
 
 /// apt with all of its files in a directory of its own.
-pub struct Apt<'a> {
+pub struct PrivateApt<'a> {
     runner: &'a dyn Runner,
     root: PathBuf,
 }
 
-impl<'a> Apt<'a> {
+impl<'a> PrivateApt<'a> {
     /// Sets apt up in `root`, an empty directory of ours.
     pub fn new(runner: &'a dyn Runner, root: &Path) -> Result<Self> {
         let shown = root.display().to_string();
         // apt's configuration has no way to escape these characters.
         if shown.contains(['"', '\n', '\\']) {
-            return Err(Class::BadInput.error(format!(
+            return Err(ErrorClass::BadInput.error(format!(
                 "the temporary directory {shown:?}: wanted a path without quotes; set TMPDIR"
             )));
         }
@@ -70,35 +70,35 @@ impl<'a> Apt<'a> {
             std::fs::create_dir_all(&path).with_context(|| format!("making {}", path.display()))?;
         }
 
-        apt.put(
+        apt.write_file(
             "apt.conf",
             &apt.configuration("no-parts", "no-list", "sources"),
         )?;
-        apt.put("status", "")?;
+        apt.write_file("status", "")?;
         let script = apt.root.join("gpgv");
         files::write(&script, include_str!("gpgv.sh"), 0o755)?;
         Ok(apt)
     }
 
     /// Makes apt regard the packages of dpkg's `status` as installed.
-    pub fn installed(&self, status: &str) -> Result<()> {
-        self.put("status", status)
+    pub fn set_installed(&self, status: &str) -> Result<()> {
+        self.write_file("status", status)
     }
 
     /// Fetches the lists of the source with this `number`. Only its own keys may have signed them.
-    pub fn update(&self, number: usize, source: &Source) -> Result<Output> {
+    pub fn update(&self, number: usize, source: &AptSource) -> Result<Output> {
         let keys = format!("keys-{number}");
         let directory = self.root.join(&keys);
         std::fs::create_dir_all(&directory)
             .with_context(|| format!("making {}", directory.display()))?;
         for (index, key) in source.keys.iter().enumerate() {
             let bytes = std::fs::read(key).with_context(|| format!("reading {}", key.display()))?;
-            let form = key_form(&bytes).unwrap_or("gpg");
+            let form = key_extension(&bytes).unwrap_or("gpg");
             files::write(&directory.join(format!("{index}.{form}")), bytes, 0o644)?;
         }
 
         let list = format!("sources/{number}.sources");
-        self.put(&list, &stanza(source))?;
+        self.write_file(&list, &deb822_stanza(source))?;
         let mut text = self.configuration(&keys, &list, "no-parts");
         if source.allow_expired {
             let script = self.root.join("gpgv");
@@ -117,15 +117,18 @@ impl<'a> Apt<'a> {
         }
 
         let configuration = format!("apt-{number}.conf");
-        self.put(&configuration, &text)?;
-        self.runner
-            .output(&self.call("apt-get", &configuration).args(["-q", "update"]))
+        self.write_file(&configuration, &text)?;
+        self.runner.output(
+            &self
+                .command("apt-get", &configuration)
+                .args(["-q", "update"]),
+        )
     }
 
     /// The package lists of the `number`th source, after an update. apt writes no file for an empty
     /// list.
-    pub fn lists(&self, number: usize) -> Result<Vec<PathBuf>> {
-        let call = self.call("apt-get", &format!("apt-{number}.conf"));
+    pub fn package_lists(&self, number: usize) -> Result<Vec<PathBuf>> {
+        let call = self.command("apt-get", &format!("apt-{number}.conf"));
         let output = self.runner.run(&call.args([
             "indextargets",
             "--format",
@@ -141,7 +144,7 @@ impl<'a> Apt<'a> {
     }
 
     /// The Release files of all sources that were fetched, by file name.
-    pub fn releases(&self) -> Result<BTreeMap<String, String>> {
+    pub fn release_files(&self) -> Result<BTreeMap<String, String>> {
         let directory = self.root.join("lists");
         let mut found = BTreeMap::new();
         for entry in std::fs::read_dir(&directory)
@@ -165,9 +168,9 @@ impl<'a> Apt<'a> {
     }
 
     /// apt's output on what it would do to install `packages`.
-    pub fn simulate(&self, packages: impl IntoIterator<Item = String>) -> Result<Output> {
+    pub fn simulate_install(&self, packages: impl IntoIterator<Item = String>) -> Result<Output> {
         let call = self
-            .call("apt-get", "apt.conf")
+            .command("apt-get", "apt.conf")
             .args(["-q", "-y", "-s", "install", "--"])
             .args(packages);
         self.runner.output(&call)
@@ -176,13 +179,13 @@ impl<'a> Apt<'a> {
     /// Downloads `uri` to `path`; the caller has to check the content.
     pub fn download(&self, uri: &str, path: &Path) -> Result<Output> {
         let call = self
-            .call(HELPER, "apt.conf")
+            .command(APT_HELPER, "apt.conf")
             .args(["-q", "download-file", uri]);
         self.runner.output(&call.arg(path.display().to_string()))
     }
 
     /// Can the Release file of the source be downloaded at all?
-    pub fn reaches(&self, source: &Source) -> Result<bool> {
+    pub fn can_reach(&self, source: &AptSource) -> Result<bool> {
         let flat = source.suite.ends_with('/');
         let directory = if flat {
             format!("{}/{}", source.uri, source.suite)
@@ -207,20 +210,20 @@ impl<'a> Apt<'a> {
         Ok(())
     }
 
-    fn call(&self, program: &str, configuration: &str) -> Command {
+    fn command(&self, program: &str, configuration: &str) -> Command {
         Command::new(program)
-            .limit(LIMIT)
+            .timeout(APT_TIMEOUT)
             .env("APT_CONFIG", self.root.join(configuration))
     }
 
-    fn put(&self, name: &str, text: &str) -> Result<()> {
+    fn write_file(&self, name: &str, text: &str) -> Result<()> {
         files::write(&self.root.join(name), text, 0o644)
     }
 
     /// A configuration with these keys and sources. Each path is set: with `Dir` alone, apt would
     /// use the status file and the configuration parts of the build host.
     fn configuration(&self, keys: &str, list: &str, lists: &str) -> String {
-        let mut text = COMMON.to_owned();
+        let mut text = COMMON_CONFIG.to_owned();
         let root = self.root.display();
         for (key, value) in [
             ("Dir", ""),
@@ -251,7 +254,7 @@ impl<'a> Apt<'a> {
 }
 
 /// A source in apt's deb822 format.
-fn stanza(source: &Source) -> String {
+fn deb822_stanza(source: &AptSource) -> String {
     let components = if source.components.is_empty() {
         String::new()
     } else {

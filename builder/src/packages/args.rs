@@ -28,7 +28,7 @@ Exit codes: 0 written; 5 the file exists and --force was not given.
 Examples:
   cias-builder packages init
   cias-builder packages init --profile lab --out lab.toml")]
-    Init(InitArgs),
+    Init(PackagesInitArgs),
     /// Work out which packages the requested ones need on an ISO
     ///
     /// apt resolves, with the sources and keys of the file alone and against the packages that the
@@ -74,9 +74,9 @@ Examples:
 
 /// Arguments of `packages init`.
 #[derive(Debug, Args)]
-pub struct InitArgs {
+pub struct PackagesInitArgs {
     /// The system that the packages are for
-    #[arg(long, value_name = "NAME", default_value = profile::NAMES[0], value_parser = PossibleValuesParser::new(profile::NAMES))]
+    #[arg(long, value_name = "NAME", default_value = profile::PROFILE_NAMES[0], value_parser = PossibleValuesParser::new(profile::PROFILE_NAMES))]
     pub profile: String,
     /// Where the file goes
     #[arg(long, value_name = "FILE", default_value = "packages.toml")]

@@ -5,58 +5,59 @@ use std::collections::BTreeSet;
 
 use anyhow::{Context, Result};
 use cias_host::interrupt::Interrupt;
-use cias_host::outcome::Class;
+use cias_host::outcome::ErrorClass;
 
-use super::folders::{Found, check_size};
-use super::versions::{Candidate, Origin, newest};
-use crate::closure::{self, Bringing, Unpacked};
-use crate::deb::control::Paragraph;
-use crate::deb::read::{News, whole};
-use crate::deb::repacked;
-use crate::iso9660::{Entry, Image};
-use crate::plan::PACKAGES;
+use super::folders::{LocalDeb, check_size};
+use super::versions::{PackageCandidate, PackageOrigin, keep_newest};
+use crate::closure::{self, DebWithFiles, UnpackedDeb};
+use crate::deb::control::ControlParagraph;
+use crate::deb::read::{DpkgIncompatibility, read_contents};
+use crate::deb::repack_for_old_dpkg;
+use crate::iso9660::{IsoEntry, IsoImage};
+use crate::plan::PACKAGES_DIR;
 use crate::progress::mebibytes;
 use crate::quote;
-use crate::system::{BASE, System};
+use crate::system::{BASE_SYSTEM_TAR, StockPackages};
 
 /// The largest stock package that is read, in bytes.
-pub const MAX_VENDORS: u64 = 1 << 30;
+pub const MAX_STOCK_DEB_BYTES: u64 = 1 << 30;
 /// The first dpkg that knows `interest-await` and `activate-await` (deb-triggers(5)).
-const AWAITING_TRIGGERS: &str = "1.17.21";
+const AWAIT_TRIGGERS_SINCE: &str = "1.17.21";
 /// A note lists at most this many files.
-const NAMED: usize = 8;
+const MAX_LISTED_FILES: usize = 8;
 /// The minimum memory that Proxmox names for version 3.2, in bytes.
-const LEAST_MEMORY: u64 = 1 << 30;
+const MIN_SERVER_MEMORY: u64 = 1 << 30;
 
 /// The packages of a build.
 #[derive(Debug)]
-pub struct Chosen {
+pub struct ChosenPackages {
     /// Names and contents of the files that are added, including our own packages.
     pub debs: Vec<(String, Vec<u8>)>,
     /// Files of the stock packages that newer versions replace.
     pub outdated: Vec<String>,
     /// How many of the site's packages are added.
-    pub count: usize,
+    pub user_package_count: usize,
     /// What the user should know.
     pub notes: Vec<String>,
 }
 
 /// Chooses among the user's packages `given`, and adds `ours`. Fails if the installation from
 /// `image` would fail with them.
-pub fn choose(
-    image: &Image,
-    given: Vec<Found>,
+pub fn choose_packages(
+    image: &IsoImage,
+    given: Vec<LocalDeb>,
     ours: Vec<(String, Vec<u8>)>,
     interrupt: &Interrupt,
-) -> Result<Chosen> {
-    let System { base, image: stock } = System::read(image)?;
-    let knows_all_triggers = closure::has_dpkg(&base, AWAITING_TRIGGERS);
+) -> Result<ChosenPackages> {
+    let StockPackages { base, image: stock } = StockPackages::read(image)?;
+    let knows_all_triggers = closure::has_dpkg_version(&base, AWAIT_TRIGGERS_SINCE);
 
-    let (mut candidates, repacked_files) = readable(given, knows_all_triggers, interrupt)?;
+    let (mut candidates, repacked_files) =
+        make_readable_for_old_dpkg(given, knows_all_triggers, interrupt)?;
     for (file, deb) in ours {
-        let contents = whole(&file, &deb)?;
-        candidates.push(Candidate::new(
-            Origin::Builder,
+        let contents = read_contents(&file, &deb)?;
+        candidates.push(PackageCandidate::new(
+            PackageOrigin::Builder,
             file,
             contents.control.clone(),
             Some((deb, contents)),
@@ -64,20 +65,20 @@ pub fn choose(
     }
 
     for package in stock {
-        candidates.push(Candidate::new(
-            Origin::Vendor,
+        candidates.push(PackageCandidate::new(
+            PackageOrigin::Stock,
             package.file,
             package.control,
             None,
         ));
     }
 
-    let (winners, losers) = newest(&base, candidates);
-    let is_stock = |candidate: &Candidate| candidate.origin == Origin::Vendor;
+    let (winners, losers) = keep_newest(&base, candidates);
+    let is_stock = |candidate: &PackageCandidate| candidate.origin == PackageOrigin::Stock;
     let (stock, added): (Vec<_>, Vec<_>) = winners.into_iter().partition(is_stock);
     let (outdated, skipped): (Vec<_>, Vec<_>) = losers.into_iter().partition(is_stock);
 
-    closure::check(
+    closure::check_relations(
         &base,
         &packages_of(&stock),
         &packages_of(&outdated),
@@ -85,10 +86,10 @@ pub fn choose(
     )?;
     let count = added
         .iter()
-        .filter(|candidate| candidate.origin == Origin::Site)
+        .filter(|candidate| candidate.origin == PackageOrigin::User)
         .count();
     if count > 0 {
-        check_files(image, &base, &stock, &added, interrupt)?;
+        check_file_conflicts(image, &base, &stock, &added, interrupt)?;
     }
 
     let outdated = file_names(outdated);
@@ -108,7 +109,7 @@ pub fn choose(
         ),
     ] {
         if !files.is_empty() {
-            notes.push(format!("{reason}: {}", named(files)));
+            notes.push(format!("{reason}: {}", abbreviated_list(files)));
         }
     }
 
@@ -119,27 +120,27 @@ pub fn choose(
     let added_bytes: u64 = debs.iter().map(|(_, deb)| deb.len() as u64).sum();
     let stock_bytes: u64 = stock
         .iter()
-        .filter_map(|candidate| image.get(&format!("{PACKAGES}/{}", candidate.package.file)))
-        .map(Entry::size)
+        .filter_map(|candidate| image.get(&format!("{PACKAGES_DIR}/{}", candidate.package.file)))
+        .map(IsoEntry::size)
         .sum();
-    notes.extend(crowded(stock_bytes + added_bytes));
+    notes.extend(memory_note(stock_bytes + added_bytes));
 
-    Ok(Chosen {
+    Ok(ChosenPackages {
         debs,
         outdated,
-        count,
+        user_package_count: count,
         notes,
     })
 }
 
-fn packages_of(candidates: &[Candidate]) -> Vec<Unpacked> {
+fn packages_of(candidates: &[PackageCandidate]) -> Vec<UnpackedDeb> {
     candidates
         .iter()
         .map(|candidate| candidate.package.clone())
         .collect()
 }
 
-fn file_names(candidates: Vec<Candidate>) -> Vec<String> {
+fn file_names(candidates: Vec<PackageCandidate>) -> Vec<String> {
     candidates
         .into_iter()
         .map(|candidate| candidate.package.file)
@@ -148,9 +149,9 @@ fn file_names(candidates: Vec<Candidate>) -> Vec<String> {
 
 /// A note if packages of `bytes` bytes need more memory than Proxmox asks for: the installer copies
 /// them into a tmpfs, which holds half of the memory (docs/facts.md 3.5).
-fn crowded(bytes: u64) -> Option<String> {
+fn memory_note(bytes: u64) -> Option<String> {
     let needed = bytes.saturating_mul(2);
-    if needed <= LEAST_MEMORY {
+    if needed <= MIN_SERVER_MEMORY {
         return None;
     }
     Some(format!(
@@ -163,9 +164,9 @@ fn crowded(bytes: u64) -> Option<String> {
 }
 
 /// The first of `files`, and how many more there are.
-fn named(files: &[String]) -> String {
-    let first = files[..files.len().min(NAMED)].join(", ");
-    match files.len().saturating_sub(NAMED) {
+fn abbreviated_list(files: &[String]) -> String {
+    let first = files[..files.len().min(MAX_LISTED_FILES)].join(", ");
+    match files.len().saturating_sub(MAX_LISTED_FILES) {
         0 => first,
         more => format!("{first} and {more} more"),
     }
@@ -174,37 +175,37 @@ fn named(files: &[String]) -> String {
 /// The packages in `debs` in a form that dpkg 1.16 reads, and the files that had to be repacked for
 /// that. `knows_all_triggers` says whether the image's dpkg is new enough for all trigger
 /// directives.
-fn readable(
-    debs: Vec<Found>,
+fn make_readable_for_old_dpkg(
+    debs: Vec<LocalDeb>,
     knows_all_triggers: bool,
     interrupt: &Interrupt,
-) -> Result<(Vec<Candidate>, Vec<String>)> {
+) -> Result<(Vec<PackageCandidate>, Vec<String>)> {
     let mut candidates = Vec::new();
     let mut repacked_files = Vec::new();
-    for Found {
-        file,
+    for LocalDeb {
+        file_name: file,
         path,
-        mut deb,
+        bytes: mut deb,
     } in debs
     {
         interrupt.check()?;
         let shown = path.display().to_string();
-        let contents = whole(&shown, &deb)?;
-        if !knows_all_triggers && let Some(directive) = &contents.new_trigger {
+        let contents = read_contents(&shown, &deb)?;
+        if !knows_all_triggers && let Some(directive) = &contents.unknown_trigger {
             let path = quote::path(&path);
-            return Err(Class::BadInput.error(format!(
+            return Err(ErrorClass::BadInput.error(format!(
                 "{shown}: found the trigger `{directive}`, wanted one that dpkg 1.16 knows: run \
                  `dpkg-deb -R {path} DIR`, write `interest` or `activate` in DIR/DEBIAN/triggers \
                  and run `dpkg-deb --root-owner-group -Zgzip -b DIR {path}`"
             )));
         }
-        if contents.news != News::None {
-            deb = repacked(&path, &deb, contents.news)?;
+        if contents.incompatibility != DpkgIncompatibility::None {
+            deb = repack_for_old_dpkg(&path, &deb, contents.incompatibility)?;
             check_size(&shown, deb.len() as u64)?;
             repacked_files.push(file.clone());
         }
-        candidates.push(Candidate::new(
-            Origin::Site,
+        candidates.push(PackageCandidate::new(
+            PackageOrigin::User,
             file,
             contents.control.clone(),
             Some((deb, contents)),
@@ -214,11 +215,11 @@ fn readable(
 }
 
 /// Refuses packages that contain a file of another package.
-fn check_files(
-    image: &Image,
-    base: &[Paragraph],
-    stock: &[Candidate],
-    added: &[Candidate],
+fn check_file_conflicts(
+    image: &IsoImage,
+    base: &[ControlParagraph],
+    stock: &[PackageCandidate],
+    added: &[PackageCandidate],
     interrupt: &Interrupt,
 ) -> Result<()> {
     let added_contents = added
@@ -230,9 +231,11 @@ fn check_files(
         .map(|file| file.path.as_str())
         .collect();
 
-    let tar = image.get(BASE).with_context(|| format!("finding {BASE}"))?;
+    let tar = image
+        .get(BASE_SYSTEM_TAR)
+        .with_context(|| format!("finding {BASE_SYSTEM_TAR}"))?;
     let files = match tar.zisofs {
-        None => closure::base_files_in(image.stored(tar), &wanted)?,
+        None => closure::base_files_seeking(image.stored_bytes(tar), &wanted)?,
         Some(_) => closure::base_files(image.reader(tar)?, &wanted)?,
     };
 
@@ -240,11 +243,14 @@ fn check_files(
         .iter()
         .map(|candidate| {
             interrupt.check()?;
-            let path = format!("{PACKAGES}/{}", candidate.package.file);
+            let path = format!("{PACKAGES_DIR}/{}", candidate.package.file);
             let entry = image
                 .get(&path)
                 .with_context(|| format!("finding {path}"))?;
-            Ok((candidate, whole(&path, &image.read(entry, MAX_VENDORS)?)?))
+            Ok((
+                candidate,
+                read_contents(&path, &image.read(entry, MAX_STOCK_DEB_BYTES)?)?,
+            ))
         })
         .collect::<Result<Vec<_>>>()?;
 
@@ -252,10 +258,10 @@ fn check_files(
         .iter()
         .map(|(candidate, whole)| (*candidate, whole))
         .chain(added_contents);
-    let packages = packages.map(|(candidate, whole)| Bringing {
+    let packages = packages.map(|(candidate, whole)| DebWithFiles {
         file: &candidate.package.file,
-        whole,
-        is_added: candidate.origin != Origin::Vendor,
+        contents: whole,
+        is_added: candidate.origin != PackageOrigin::Stock,
     });
     closure::check_files(base, &files, packages.collect())
 }
@@ -265,9 +271,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn packages_that_ask_for_more_memory_than_the_vendor_are_told() {
-        assert_eq!(crowded(512 << 20), None);
-        let note = crowded(700 << 20).unwrap();
+    fn packages_that_need_more_than_the_minimum_memory_get_a_note() {
+        assert_eq!(memory_note(512 << 20), None);
+        let note = memory_note(700 << 20).unwrap();
         assert!(
             note.contains("700 MiB") && note.contains("more than 1400 MiB"),
             "{note}"

@@ -8,22 +8,22 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result};
 use cias_host::files;
 use cias_host::interrupt::Interrupt;
-use cias_host::outcome::Class;
+use cias_host::outcome::ErrorClass;
 
 use serde::Serialize;
 
-use super::apt::Apt;
+use super::apt::PrivateApt;
 use super::resolve;
 use crate::cache::{temp_dir_for_apt, user_cache};
 use crate::packages::folders;
-use crate::packages::lock::{Locked, RESOLVE};
-use crate::progress::{Phase, Progress};
+use crate::packages::lock::{LockedPackage, RESOLVE_COMMAND};
+use crate::progress::{Progress, ProgressPhase};
 use crate::{copy, quote, runner};
 
-const FETCH: &str = "cias-builder packages fetch";
+const FETCH_COMMAND: &str = "cias-builder packages fetch";
 
 #[derive(Clone, Debug)]
-pub struct Order {
+pub struct FetchRequest {
     /// `packages.toml`.
     pub packages: PathBuf,
     /// Where the packages go; without it, the path of `packages.toml` without its extension.
@@ -35,7 +35,7 @@ pub struct Order {
 }
 
 #[derive(Debug, Serialize)]
-pub struct Report {
+pub struct FetchReport {
     /// The directory for `build --packages`.
     pub out: String,
     /// How many packages it holds.
@@ -47,8 +47,12 @@ pub struct Report {
 }
 
 /// Fetches the packages. An interrupted download never leaves a file with a package's name.
-pub fn fetch(request: &Order, progress: Progress, interrupt: &Interrupt) -> Result<Report> {
-    let result = steps(request, progress, interrupt);
+pub fn fetch(
+    request: &FetchRequest,
+    progress: Progress,
+    interrupt: &Interrupt,
+) -> Result<FetchReport> {
+    let result = fetch_locked(request, progress, interrupt);
     if result.is_err() {
         // After Ctrl-C, report the interruption: it caused the error.
         interrupt.check()?;
@@ -56,10 +60,14 @@ pub fn fetch(request: &Order, progress: Progress, interrupt: &Interrupt) -> Resu
     result
 }
 
-fn steps(request: &Order, progress: Progress, interrupt: &Interrupt) -> Result<Report> {
-    let (_, lock) = resolve::locked(
+fn fetch_locked(
+    request: &FetchRequest,
+    progress: Progress,
+    interrupt: &Interrupt,
+) -> Result<FetchReport> {
+    let (_, lock) = resolve::load_current_lock(
         &request.packages,
-        &format!("{} packages fetch", quote::program()),
+        &format!("{} packages fetch", quote::own_command()),
     )?;
     let out = request
         .out
@@ -70,11 +78,11 @@ fn steps(request: &Order, progress: Progress, interrupt: &Interrupt) -> Result<R
         None => default_cache(|name| std::env::var_os(name))?,
     };
 
-    let foreign = foreign(&out, &lock.packages)?;
+    let foreign = unlisted_packages(&out, &lock.packages)?;
     if !request.force
         && let Some(first) = foreign.first()
     {
-        return Err(Class::Refused.error(format!(
+        return Err(ErrorClass::Refused.error(format!(
             "{}: found {} packages that the lock does not name, such as {first}, wanted none, as \
              `build` would take them: give --force to remove them, or another --out",
             out.display(),
@@ -89,35 +97,35 @@ fn steps(request: &Order, progress: Progress, interrupt: &Interrupt) -> Result<R
 
     let busy = || {
         format!(
-            "another `{FETCH}` works in {}; wait until it has ended",
+            "another `{FETCH_COMMAND}` works in {}; wait until it has ended",
             cache.display()
         )
     };
-    let _lock = files::lock(&cache.join("lock"), busy)?;
+    let _lock = files::try_lock(&cache.join("lock"), busy)?;
 
     let runner = runner::interruptible(interrupt);
-    let mut fetcher = Shop {
+    let mut fetcher = Fetcher {
         cache: &cache,
         out: &out,
         interrupt,
         downloaded: 0,
     };
     let bytes = lock.packages.iter().map(|package| package.size).sum();
-    let mut phase = progress.phase("fetch", bytes);
+    let mut phase = progress.start_phase("fetch", bytes);
     let directory = temp_dir_for_apt(&cache)?;
-    let apt = Apt::new(&runner, directory.path())?;
+    let apt = PrivateApt::new(&runner, directory.path())?;
     for package in &lock.packages {
         interrupt.check()?;
         fetcher.fetch(&apt, package, &directory.path().join("part"))?;
         phase.add(package.size);
     }
-    phase.done();
+    phase.finish();
 
     for name in &foreign {
         files::remove(&out.join(name))?;
     }
     let out = out.display().to_string();
-    Ok(Report {
+    Ok(FetchReport {
         out,
         packages: lock.packages.len(),
         downloaded: fetcher.downloaded,
@@ -128,7 +136,7 @@ fn steps(request: &Order, progress: Progress, interrupt: &Interrupt) -> Result<R
 fn default_cache(variable: impl Fn(&str) -> Option<std::ffi::OsString>) -> Result<PathBuf> {
     let directory = user_cache(variable).map(|cache| cache.join("packages"));
     directory.ok_or_else(|| {
-        Class::Usage.error(
+        ErrorClass::Usage.error(
             "found neither XDG_CACHE_HOME nor HOME, wanted a directory for downloads: give \
              --cache DIR",
         )
@@ -136,7 +144,7 @@ fn default_cache(variable: impl Fn(&str) -> Option<std::ffi::OsString>) -> Resul
 }
 
 /// Packages in `out` that are not among `packages`.
-fn foreign(out: &Path, packages: &[Locked]) -> Result<Vec<String>> {
+fn unlisted_packages(out: &Path, packages: &[LockedPackage]) -> Result<Vec<String>> {
     let ours: BTreeSet<&str> = packages
         .iter()
         .map(|package| package.file.as_str())
@@ -145,7 +153,7 @@ fn foreign(out: &Path, packages: &[Locked]) -> Result<Vec<String>> {
         Ok(entries) => entries,
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(Vec::new()),
         Err(error) => {
-            return Err(Class::BadInput.error(format!(
+            return Err(ErrorClass::BadInput.error(format!(
                 "{}: {error}, wanted a directory: give another --out",
                 out.display()
             )));
@@ -165,23 +173,23 @@ fn foreign(out: &Path, packages: &[Locked]) -> Result<Vec<String>> {
     Ok(found)
 }
 
-struct Shop<'a> {
+struct Fetcher<'a> {
     cache: &'a Path,
     out: &'a Path,
     interrupt: &'a Interrupt,
     downloaded: usize,
 }
 
-impl Shop<'_> {
+impl Fetcher<'_> {
     /// Puts `package` into the output directory, unless it is there. A download goes to `part`
     /// first.
-    fn fetch(&mut self, apt: &Apt, package: &Locked, part: &Path) -> Result<()> {
+    fn fetch(&mut self, apt: &PrivateApt, package: &LockedPackage, part: &Path) -> Result<()> {
         let cached = self.cache.join(format!("{}.deb", package.sha256));
         let target = self.out.join(&package.file);
-        if self.is(&target, package)? {
+        if self.is_intact_copy(&target, package)? {
             return Ok(());
         }
-        if !self.is(&cached, package)? {
+        if !self.is_intact_copy(&cached, package)? {
             self.download(apt, package, part)?;
             copy_to(part, &cached)?;
             files::remove(part)?;
@@ -190,8 +198,8 @@ impl Shop<'_> {
         copy_to(&cached, &target)
     }
 
-    fn download(&self, apt: &Apt, package: &Locked, part: &Path) -> Result<()> {
-        let Locked {
+    fn download(&self, apt: &PrivateApt, package: &LockedPackage, part: &Path) -> Result<()> {
+        let LockedPackage {
             name,
             version,
             uri,
@@ -202,44 +210,44 @@ impl Shop<'_> {
         } = package;
         let output = apt.download(uri, part)?;
         if output.code != 0 {
-            return Err(Class::Failed.error(format!(
+            return Err(ErrorClass::Failed.error(format!(
                 "{name} {version}: found no {uri} ({}), wanted it as the lock says: try again \
-                 when {source} answers, or run `{RESOLVE}` again if it has another version now",
-                output.complaint()
+                 when {source} answers, or run `{RESOLVE_COMMAND}` again if it has another version now",
+                output.stderr_summary()
             )));
         }
 
-        let (found, bytes) = self.measure(part)?;
+        let (found, bytes) = self.hash_file(part)?;
         if (found.as_str(), bytes) == (sha256.as_str(), *size) {
             return Ok(());
         }
 
-        Err(Class::BadInput.error(format!(
+        Err(ErrorClass::BadInput.error(format!(
             "{name} {version}: found {bytes} bytes with the SHA-256 {found} at {uri}, wanted \
              {size} bytes with {sha256} as the lock says: the file was changed, find out why \
-             before you run `{RESOLVE}` again"
+             before you run `{RESOLVE_COMMAND}` again"
         )))
     }
 
     /// Whether the file at `path` has the size and the SHA-256 of `package`.
-    fn is(&self, path: &Path, package: &Locked) -> Result<bool> {
+    fn is_intact_copy(&self, path: &Path, package: &LockedPackage) -> Result<bool> {
         match path.metadata() {
             Ok(found) if found.is_file() && found.len() == package.size => {
-                Ok(self.measure(path)?.0 == package.sha256)
+                Ok(self.hash_file(path)?.0 == package.sha256)
             }
             _ => Ok(false),
         }
     }
 
-    fn measure(&self, path: &Path) -> Result<(String, u64)> {
+    fn hash_file(&self, path: &Path) -> Result<(String, u64)> {
         let mut file = File::open(path).with_context(|| format!("reading {}", path.display()))?;
-        copy::hash(&mut file, self.interrupt, &mut Phase::silent())
+        copy::hash_reader(&mut file, self.interrupt, &mut ProgressPhase::silent())
             .with_context(|| format!("reading {}", path.display()))
     }
 }
 
 fn copy_to(from: &Path, to: &Path) -> Result<()> {
-    files::write_by(to, 0o644, |file| {
+    files::write_with(to, 0o644, |file| {
         let mut source = File::open(from).with_context(|| format!("reading {}", from.display()))?;
         std::io::copy(&mut source, file).context("copying it")?;
         Ok(())
@@ -263,7 +271,7 @@ mod tests {
         ] {
             let found = default_cache(|name| Some(if name == "HOME" { home } else { xdg }.into()));
             assert_eq!(found.as_ref().ok().and_then(|path| path.to_str()), wanted);
-            assert!(found.is_ok() || Class::of(&found.unwrap_err()) == Class::Usage);
+            assert!(found.is_ok() || ErrorClass::of(&found.unwrap_err()) == ErrorClass::Usage);
         }
     }
 }

@@ -4,47 +4,50 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
-use cias_host::outcome::Class;
+use cias_host::outcome::ErrorClass;
 
-use super::lock::{self, is_usable};
+use super::lock::{self, is_shell_safe};
 use crate::deb::read;
-use crate::plan::PACKAGES;
+use crate::plan::PACKAGES_DIR;
 
 /// All packages have to fit into the installer's memory.
-pub const MAX_PACKAGE: u64 = 256 << 20;
+pub const MAX_DEB_BYTES: u64 = 256 << 20;
 
 /// One of the user's packages.
 #[derive(Debug)]
-pub struct Found {
+pub struct LocalDeb {
     /// The name that its file gets on the image.
-    pub file: String,
+    pub file_name: String,
     /// For error messages.
     pub path: PathBuf,
-    pub deb: Vec<u8>,
+    pub bytes: Vec<u8>,
 }
 
 /// The packages in `directories`, and those `inherited` from an earlier build. If two have the same
 /// file name, the one in a directory wins.
-pub fn given(inherited: Vec<Found>, directories: &[PathBuf]) -> Result<Vec<Found>> {
-    let mut all: BTreeMap<String, Found> = inherited
+pub fn collect_local_debs(
+    inherited: Vec<LocalDeb>,
+    directories: &[PathBuf],
+) -> Result<Vec<LocalDeb>> {
+    let mut all: BTreeMap<String, LocalDeb> = inherited
         .into_iter()
-        .map(|deb| (deb.file.clone(), deb))
+        .map(|deb| (deb.file_name.clone(), deb))
         .collect();
     all.extend(
-        read_folders(directories)?
+        read_directories(directories)?
             .into_iter()
-            .map(|deb| (deb.file.clone(), deb)),
+            .map(|deb| (deb.file_name.clone(), deb)),
     );
     Ok(all.into_values().collect())
 }
 
 /// All packages in `directories`, in the order of their names on the image.
-fn read_folders(directories: &[PathBuf]) -> Result<Vec<Found>> {
-    let mut found: BTreeMap<String, Found> = BTreeMap::new();
+fn read_directories(directories: &[PathBuf]) -> Result<Vec<LocalDeb>> {
+    let mut found: BTreeMap<String, LocalDeb> = BTreeMap::new();
     for directory in directories {
         let shown = directory.display();
         let entries = std::fs::read_dir(directory).map_err(|error| {
-            Class::BadInput.error(format!(
+            ErrorClass::BadInput.error(format!(
                 "--packages {shown}: {error}; give a directory that holds .deb files"
             ))
         })?;
@@ -59,17 +62,26 @@ fn read_folders(directories: &[PathBuf]) -> Result<Vec<Found>> {
             let deb = read_package(&path)?;
             let file = name_on_image(&path, &deb)?;
             if let Some(other) = found.get(&file) {
-                return Err(Class::BadInput.error(format!(
+                return Err(ErrorClass::BadInput.error(format!(
                     "{} and {} would both be {file} on the image; remove or rename one",
                     other.path.display(),
                     path.display()
                 )));
             }
-            found.insert(file.clone(), Found { file, path, deb });
+            found.insert(
+                file.clone(),
+                LocalDeb {
+                    file_name: file,
+                    path,
+                    bytes: deb,
+                },
+            );
             count += 1;
         }
         if count == 0 {
-            return Err(Class::BadInput.error(format!("--packages {shown} holds no .deb file")));
+            return Err(
+                ErrorClass::BadInput.error(format!("--packages {shown} holds no .deb file"))
+            );
         }
     }
     Ok(found.into_values().collect())
@@ -80,12 +92,12 @@ fn read_folders(directories: &[PathBuf]) -> Result<Vec<Found>> {
 fn read_package(path: &Path) -> Result<Vec<u8>> {
     let shown = path.display();
     let metadata = path.metadata().map_err(|error| {
-        Class::BadInput.error(format!(
+        ErrorClass::BadInput.error(format!(
             "{shown} can't be read: {error}; remove it or get it again"
         ))
     })?;
     if !metadata.is_file() {
-        return Err(Class::BadInput.error(format!(
+        return Err(ErrorClass::BadInput.error(format!(
             "{shown} is no plain file, wanted a package; remove it"
         )));
     }
@@ -107,11 +119,11 @@ pub fn is_package(path: &Path) -> bool {
 
 /// Refuses a package of `size` bytes that the installer can't hold.
 pub fn check_size(shown: &str, size: u64) -> Result<()> {
-    if size <= MAX_PACKAGE {
+    if size <= MAX_DEB_BYTES {
         return Ok(());
     }
-    Err(Class::BadInput.error(format!(
-        "{shown} has {size} bytes, wanted at most {MAX_PACKAGE}: the installer keeps packages in \
+    Err(ErrorClass::BadInput.error(format!(
+        "{shown} has {size} bytes, wanted at most {MAX_DEB_BYTES}: the installer keeps packages in \
          memory"
     )))
 }
@@ -124,19 +136,19 @@ fn name_on_image(path: &Path, bytes: &[u8]) -> Result<String> {
         .file_stem()
         .and_then(|name| name.to_str())
         .unwrap_or_default();
-    if is_usable(stem) {
+    if is_shell_safe(stem) {
         return Ok(format!("{stem}.deb"));
     }
 
-    let control = read::control(&path.display().to_string(), bytes)?;
+    let control = read::read_control(&path.display().to_string(), bytes)?;
     let field = |name| control.field(name);
     let name = lock::file_name(field("Package"), field("Version"), field("Architecture"));
-    if is_usable(&name) {
+    if is_shell_safe(&name) {
         return Ok(name);
     }
 
-    Err(Class::BadInput.error(format!(
-        "{}: the name may hold only letters, digits and . _ + ~ -, because {PACKAGES} goes \
+    Err(ErrorClass::BadInput.error(format!(
+        "{}: the name may hold only letters, digits and . _ + ~ -, because {PACKAGES_DIR} goes \
          through a shell; rename it",
         path.display()
     )))

@@ -6,24 +6,24 @@ use std::path::PathBuf;
 use anyhow::{Context, Result};
 use debversion::Version;
 
-use crate::deb::control::{Paragraph, parse};
+use crate::deb::control::{ControlParagraph, parse};
 
 /// A package of a source.
 #[derive(Debug)]
-pub struct Listed {
+pub struct ListedPackage {
     /// The source's number.
     pub source: usize,
     /// The package's entry in the list.
-    pub paragraph: Paragraph,
+    pub paragraph: ControlParagraph,
 }
 
 /// The lists of all sources.
 #[derive(Debug, Default)]
-pub struct Index {
+pub struct PackageIndex {
     lists: Vec<(usize, String)>,
 }
 
-impl Index {
+impl PackageIndex {
     /// Adds the lists in `files`, which belong to the source with the number `source`.
     pub fn add(&mut self, source: usize, files: &[PathBuf]) -> Result<()> {
         for file in files {
@@ -46,7 +46,7 @@ impl Index {
 
     /// The available versions of the package `name`, the newest first.
     pub fn versions(&self, name: &str) -> Vec<String> {
-        let listed = self.listed(|found| found == name);
+        let listed = self.matching(|found| found == name);
         let mut versions: Vec<Version> = listed
             .filter_map(|listed| listed.paragraph.field("Version").parse().ok())
             .collect();
@@ -57,10 +57,10 @@ impl Index {
 
     /// The packages with these names and versions. If several sources have one, the first source
     /// wins.
-    pub fn find(&self, wanted: &[(String, String)]) -> BTreeMap<(String, String), Listed> {
+    pub fn find(&self, wanted: &[(String, String)]) -> BTreeMap<(String, String), ListedPackage> {
         let names: BTreeSet<&str> = wanted.iter().map(|(name, _)| name.as_str()).collect();
         let mut found = BTreeMap::new();
-        for listed in self.listed(|name| names.contains(name)) {
+        for listed in self.matching(|name| names.contains(name)) {
             let field = |name: &str| listed.paragraph.field(name).to_owned();
             let key = (field("Package"), field("Version"));
             if wanted.contains(&key) {
@@ -71,7 +71,7 @@ impl Index {
     }
 
     /// The packages whose names are wanted. Only these are parsed, because the lists are long.
-    fn listed(&self, wanted: impl Fn(&str) -> bool) -> impl Iterator<Item = Listed> {
+    fn matching(&self, wanted: impl Fn(&str) -> bool) -> impl Iterator<Item = ListedPackage> {
         let texts = self
             .lists
             .iter()
@@ -86,7 +86,7 @@ impl Index {
         texts.flat_map(|(source, text)| {
             parse(text)
                 .into_iter()
-                .map(move |paragraph| Listed { source, paragraph })
+                .map(move |paragraph| ListedPackage { source, paragraph })
         })
     }
 }
@@ -98,7 +98,7 @@ mod tests {
     #[test]
     fn the_version_that_is_wanted_is_found_in_the_first_source_that_has_it() {
         let list = "Package: a\nVersion: 1\nSize: 1\n\nPackage: ab\nVersion: 1\n\nPackage: a\nVersion: 2\nSize: 2\n";
-        let index = Index {
+        let index = PackageIndex {
             lists: vec![(0, list.into()), (1, list.replace("Size: 2", "Size: 3"))],
         };
         assert_eq!(index.names().len(), 2);

@@ -2,25 +2,25 @@
 
 use anyhow::Result;
 use cias_host::files;
-use cias_site::visible;
+use cias_site::escape_invisible;
 
-use super::args::InitArgs;
+use super::args::PackagesInitArgs;
 use crate::{quote, workplace};
 
-pub fn init(args: &InitArgs) -> Result<()> {
-    workplace::check(&args.out, args.force, std::iter::empty())?;
-    files::write(&args.out, text(&args.profile), 0o644)?;
-    let shown = visible(&args.out.display().to_string());
+pub fn run(args: &PackagesInitArgs) -> Result<()> {
+    workplace::require_replaceable(&args.out, args.force, std::iter::empty())?;
+    files::write(&args.out, render(&args.profile), 0o644)?;
+    let shown = escape_invisible(&args.out.display().to_string());
     log::info!("wrote {shown}; fill in mirrors and keys");
     log::info!(
         "next: {} packages resolve --iso IN {}",
-        quote::program(),
+        quote::own_command(),
         quote::path(&args.out)
     );
     Ok(())
 }
 
-fn text(profile: &str) -> String {
+fn render(profile: &str) -> String {
     let sources = match profile {
         "lab" => include_str!("../../../overlay/templates/packages-lab.toml"),
         _ => include_str!("../../../overlay/templates/packages-pve-3.2.toml"),
@@ -33,15 +33,15 @@ fn text(profile: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::packages::profile::NAMES;
+    use crate::packages::profile::PROFILE_NAMES;
     use crate::packages::request;
 
     #[test]
     fn only_mirrors_and_keys_are_to_be_filled_in_and_the_comments_say_the_defaults() {
-        for profile in NAMES {
+        for profile in PROFILE_NAMES {
             let directory = tempfile::tempdir().unwrap();
             let path = directory.path().join("packages.toml");
-            std::fs::write(&path, text(profile)).unwrap();
+            std::fs::write(&path, render(profile)).unwrap();
             let error = request::load(&path, "x").unwrap_err().to_string();
             let findings: Vec<&str> = error.lines().skip(1).collect();
             assert!(
@@ -52,7 +52,7 @@ mod tests {
             );
 
             let mut filled =
-                text(profile).replace("uri = \"\"", "uri = \"http://mirror.example.com/debian\"");
+                render(profile).replace("uri = \"\"", "uri = \"http://mirror.example.com/debian\"");
             for key in filled.clone().split('"').filter(|word| {
                 ["debian-wheezy.asc", "moosefs.asc", "debian-bookworm.asc"].contains(word)
             }) {

@@ -5,29 +5,29 @@ use std::path::{Path, PathBuf};
 
 use anyhow::Result;
 use cias_host::files;
-use cias_host::outcome::Class;
-use cias_site::reader::Section;
-use cias_site::{document, visible};
+use cias_host::outcome::ErrorClass;
+use cias_site::reader::TableReader;
+use cias_site::{document, escape_invisible};
 use serde::Serialize;
 use toml_edit::{ArrayOfTables, DocumentMut, Item, Table, value};
 
-use super::request::uri;
+use super::request::parse_uri;
 
 /// The command that writes the file.
-pub const RESOLVE: &str = "cias-builder packages resolve";
+pub const RESOLVE_COMMAND: &str = "cias-builder packages resolve";
 
-const HEAD: &str = "# Written by `cias-builder packages resolve`: do not edit, but keep it beside packages.toml.\n";
+const HEADER_COMMENT: &str = "# Written by `cias-builder packages resolve`: do not edit, but keep it beside packages.toml.\n";
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Lock {
+pub struct PackageLock {
     /// The id of the request in `packages.toml`.
     pub request: String,
     /// The packages, sorted by name.
-    pub packages: Vec<Locked>,
+    pub packages: Vec<LockedPackage>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
-pub struct Locked {
+pub struct LockedPackage {
     pub name: String,
     /// Includes the epoch.
     pub version: String,
@@ -45,7 +45,7 @@ pub struct Locked {
 }
 
 /// The path of the lock for the file `packages`.
-pub fn path(packages: &Path) -> PathBuf {
+pub fn lock_path(packages: &Path) -> PathBuf {
     packages.with_extension("lock")
 }
 
@@ -56,14 +56,14 @@ pub fn file_name(name: &str, version: &str, architecture: &str) -> String {
 }
 
 /// Whether the name is safe in a shell without quotes.
-pub fn is_usable(name: &str) -> bool {
+pub fn is_shell_safe(name: &str) -> bool {
     !name.is_empty()
         && name
             .chars()
             .all(|c| c.is_ascii_alphanumeric() || "._+~-".contains(c))
 }
 
-impl Lock {
+impl PackageLock {
     /// Writes the lock. The same packages give the same bytes.
     pub fn write(&self, path: &Path) -> Result<()> {
         let mut document = DocumentMut::new();
@@ -86,75 +86,75 @@ impl Lock {
         if !array.is_empty() {
             document["package"] = Item::ArrayOfTables(array);
         }
-        files::write(path, format!("{HEAD}{document}"), 0o644)
+        files::write(path, format!("{HEADER_COMMENT}{document}"), 0o644)
     }
 
     pub fn load(path: &Path) -> Result<Self> {
-        let remedy = format!("one that `{RESOLVE}` makes");
-        document::examine(path, &remedy, read)?.map_err(|findings| {
+        let remedy = format!("one that `{RESOLVE_COMMAND}` makes");
+        document::validate_file(path, &remedy, read_lock)?.map_err(|findings| {
             let lines: Vec<String> = findings.iter().map(ToString::to_string).collect();
-            let shown = visible(&path.display().to_string());
-            Class::BadInput.error(format!(
-                "{shown} was changed, make it again with `{RESOLVE}`:\n{}",
+            let shown = escape_invisible(&path.display().to_string());
+            ErrorClass::BadInput.error(format!(
+                "{shown} was changed, make it again with `{RESOLVE_COMMAND}`:\n{}",
                 lines.join("\n")
             ))
         })
     }
 }
 
-fn read(root: &Section<'_, '_>) -> Lock {
+fn read_lock(root: &TableReader<'_, '_>) -> PackageLock {
     if root.number("schema", 1..=1).is_none() && !root.has("schema") {
-        root.note_missing("schema", "schema = 1");
+        root.report_missing("schema", "schema = 1");
     }
     let request = root
-        .needed("request", "64 hexadecimal digits", sha256)
+        .required("request", "64 hexadecimal digits", parse_sha256)
         .unwrap_or_default();
 
     let sections = root.sections("package");
-    let packages: Vec<_> = sections.iter().map(package).collect();
+    let packages: Vec<_> = sections.iter().map(read_package).collect();
     let mut seen = BTreeSet::new();
     for (package, section) in packages.iter().zip(&sections) {
         let is_new = seen.insert(&package.file);
         if !is_new {
-            section.note(
+            section.report(
                 "file",
                 "a name that an earlier package has",
                 "another one for each",
             );
         }
     }
-    Lock { request, packages }
+    PackageLock { request, packages }
 }
 
-fn package(section: &Section<'_, '_>) -> Locked {
+fn read_package(section: &TableReader<'_, '_>) -> LockedPackage {
     let text = |key, parse: fn(&str) -> Result<String, String>| {
         section
-            .needed(key, "what `resolve` writes", parse)
+            .required(key, "what `resolve` writes", parse)
             .unwrap_or_default()
     };
     if !section.has("size") {
-        section.note_missing("size", "a number of bytes");
+        section.report_missing("size", "a number of bytes");
     }
 
     let size = section
         .number("size", 0..=i64::MAX)
         .and_then(|size| u64::try_from(size).ok());
-    let line = cias_site::values::line;
-    let locked = Locked {
+    let line = cias_site::values::single_line;
+    let locked = LockedPackage {
         name: text("name", line),
         version: text("version", line),
         architecture: text("architecture", line),
         size: size.unwrap_or_default(),
-        sha256: text("sha256", sha256),
+        sha256: text("sha256", parse_sha256),
         source: text("source", line),
-        uri: text("uri", uri),
-        file: text("file", file),
+        uri: text("uri", parse_uri),
+        file: text("file", parse_file_name),
     };
     section.finish();
     locked
 }
 
-fn sha256(text: &str) -> Result<String, String> {
+fn parse_sha256(text: &str) -> Result<String, String> {
     let is_valid = text.len() == 64 && text.chars().all(|c| matches!(c, '0'..='9' | 'a'..='f'));
     if is_valid {
         Ok(text.to_owned())
@@ -163,11 +163,11 @@ fn sha256(text: &str) -> Result<String, String> {
     }
 }
 
-fn file(text: &str) -> Result<String, String> {
+fn parse_file_name(text: &str) -> Result<String, String> {
     let is_deb = Path::new(text)
         .extension()
         .is_some_and(|extension| extension == "deb");
-    if is_deb && is_usable(text) && !text.starts_with('.') {
+    if is_deb && is_shell_safe(text) && !text.starts_with('.') {
         Ok(text.to_owned())
     } else {
         Err("a file name that ends in .deb, of letters, digits and . _ + ~ -".into())
@@ -178,8 +178,8 @@ fn file(text: &str) -> Result<String, String> {
 mod tests {
     use super::*;
 
-    fn locked(name: &str, file: &str) -> Locked {
-        Locked {
+    fn locked(name: &str, file: &str) -> LockedPackage {
+        LockedPackage {
             name: name.into(),
             version: "1:2.0-1+b1".into(),
             architecture: "amd64".into(),
@@ -195,12 +195,12 @@ mod tests {
     fn what_was_written_is_read_and_a_bad_name_is_refused() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("packages.lock");
-        let mut lock = Lock {
+        let mut lock = PackageLock {
             request: "1".repeat(64),
             packages: vec![locked("a", "a.deb"), locked("b", "b.deb")],
         };
         lock.write(&path).unwrap();
-        assert_eq!(Lock::load(&path).unwrap(), lock);
+        assert_eq!(PackageLock::load(&path).unwrap(), lock);
         for (file, wanted) in [
             ("../b.deb", "a file name"),
             ("a.deb", "another one"),
@@ -208,14 +208,14 @@ mod tests {
         ] {
             lock.packages[1].file = file.into();
             lock.write(&path).unwrap();
-            let error = Lock::load(&path).unwrap_err();
-            assert_eq!(Class::of(&error), Class::BadInput);
+            let error = PackageLock::load(&path).unwrap_err();
+            assert_eq!(ErrorClass::of(&error), ErrorClass::BadInput);
             assert!(error.to_string().contains(wanted), "{error}");
         }
 
         lock.packages.clear();
         lock.write(&path).unwrap();
-        assert_eq!(Lock::load(&path).unwrap(), lock);
+        assert_eq!(PackageLock::load(&path).unwrap(), lock);
     }
 
     #[test]

@@ -23,23 +23,23 @@ use crate::progress::Progress;
 use args::{PackagesArgs, PackagesCommand};
 
 /// Runs a command of `cias-builder packages`.
-pub fn packages(args: PackagesArgs) -> Result<()> {
+pub fn run(args: PackagesArgs) -> Result<()> {
     match args.command {
-        PackagesCommand::Init(args) => init::init(&args),
+        PackagesCommand::Init(args) => init::run(&args),
         PackagesCommand::Resolve(args) => {
             let report = resolve::resolve(&args.file, &args.iso, &Interrupt::install()?)?;
             for note in report.notes() {
                 output::note(&note);
             }
             if args.json {
-                output::json(&report)
+                output::print_json(&report)
             } else {
-                output::text(&report.text())
+                output::print_text(&report.to_text())
             }
         }
         PackagesCommand::Storage(args) => shipped::write_packages(&args),
         PackagesCommand::Fetch(args) => {
-            let request = fetch::Order {
+            let request = fetch::FetchRequest {
                 packages: args.file,
                 out: args.out,
                 cache: args.cache,
@@ -47,15 +47,15 @@ pub fn packages(args: PackagesArgs) -> Result<()> {
             };
             let report = fetch::fetch(&request, Progress::new(), &Interrupt::install()?)?;
             if args.json {
-                return output::json(&report);
+                return output::print_json(&report);
             }
-            let fetch::Report {
+            let fetch::FetchReport {
                 out,
                 packages,
                 downloaded,
                 bytes,
             } = report;
-            output::text(&format!(
+            output::print_text(&format!(
                 "{out}: {packages} packages, {bytes} bytes, {downloaded} downloaded now\n"
             ))
         }

@@ -2,21 +2,25 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::closure::{self, World};
-use crate::deb::control::Paragraph;
+use crate::closure::{self, ProviderIndex};
+use crate::deb::control::ControlParagraph;
 use crate::deb::relation::clauses;
 
-use super::lock::Locked;
+use super::lock::LockedPackage;
 
 /// The longest chain of Pre-Depends that one digit can order. The dependency check refuses longer
 /// ones.
-const DEEPEST: usize = 9;
+const MAX_CHAIN_LENGTH: usize = 9;
 
 /// Puts `0-` to `9-` before the file names of packages in the Pre-Depends of others, unless the
 /// base system has them, so that they come first in ASCII order. `added` and `locked` are the same
 /// packages in the same order.
-pub fn name_files(base: &[Paragraph], added: &[Paragraph], locked: &mut [Locked]) {
-    let base = World::new(base, std::iter::empty());
+pub fn name_files(
+    base: &[ControlParagraph],
+    added: &[ControlParagraph],
+    locked: &mut [LockedPackage],
+) {
+    let base = ProviderIndex::new(base, std::iter::empty());
     let mut providers: BTreeMap<String, Vec<usize>> = BTreeMap::new();
     for (index, package) in added.iter().enumerate() {
         let provided = clauses(package.field("Provides"))
@@ -30,7 +34,7 @@ pub fn name_files(base: &[Paragraph], added: &[Paragraph], locked: &mut [Locked]
     let needs: Vec<Vec<usize>> = added
         .iter()
         .map(|package| {
-            let missing = closure::needed_before(package, &base);
+            let missing = closure::missing_pre_depends(package, &base);
             missing
                 .iter()
                 .filter_map(|name| providers.get(name))
@@ -42,8 +46,8 @@ pub fn name_files(base: &[Paragraph], added: &[Paragraph], locked: &mut [Locked]
 
     let needed: BTreeSet<usize> = needs.iter().flatten().copied().collect();
     for (index, package) in locked.iter_mut().enumerate() {
-        let depth = depth_below(&needs, index, DEEPEST + 1);
-        if depth <= DEEPEST && needed.contains(&index) {
+        let depth = chain_length(&needs, index, MAX_CHAIN_LENGTH + 1);
+        if depth <= MAX_CHAIN_LENGTH && needed.contains(&index) {
             package.file = format!("{depth}-{}", package.file);
         }
     }
@@ -51,13 +55,13 @@ pub fn name_files(base: &[Paragraph], added: &[Paragraph], locked: &mut [Locked]
 
 /// Length of the longest chain of Pre-Depends that starts at the `index`th package, at most
 /// `limit`.
-fn depth_below(needs: &[Vec<usize>], index: usize, limit: usize) -> usize {
+fn chain_length(needs: &[Vec<usize>], index: usize, limit: usize) -> usize {
     if limit == 0 {
         return 0;
     }
     needs[index]
         .iter()
-        .map(|&other| 1 + depth_below(needs, other, limit - 1))
+        .map(|&other| 1 + chain_length(needs, other, limit - 1))
         .max()
         .unwrap_or(0)
 }
@@ -65,17 +69,17 @@ fn depth_below(needs: &[Vec<usize>], index: usize, limit: usize) -> usize {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::closure::Unpacked;
+    use crate::closure::UnpackedDeb;
     use crate::deb::control::parse;
     use crate::packages::lock::file_name;
 
     fn named(base: &str, packages: &str) -> Vec<String> {
         let added = parse(packages);
-        let mut locked: Vec<Locked> = added
+        let mut locked: Vec<LockedPackage> = added
             .iter()
             .map(|package| {
                 let file = file_name(package.field("Package"), "1", "all");
-                Locked {
+                LockedPackage {
                     name: String::new(),
                     version: String::new(),
                     architecture: String::new(),
@@ -93,8 +97,8 @@ mod tests {
             .iter()
             .cloned()
             .zip(added)
-            .map(|(file, control)| Unpacked { file, control });
-        closure::check(&parse(base), &[], &[], &unpacked.collect::<Vec<_>>()).unwrap();
+            .map(|(file, control)| UnpackedDeb { file, control });
+        closure::check_relations(&parse(base), &[], &[], &unpacked.collect::<Vec<_>>()).unwrap();
         files
     }
 

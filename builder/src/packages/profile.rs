@@ -2,24 +2,24 @@
 
 /// One package of a profile.
 #[derive(Debug)]
-pub struct Wanted {
+pub struct ProfilePackage {
     pub name: &'static str,
     /// The prefix of the version, after the epoch; `None` if any version will do.
     pub version: Option<&'static str>,
 }
 
 /// Names of all profiles.
-pub const NAMES: [&str; 2] = ["pve-3.2", "lab"];
+pub const PROFILE_NAMES: [&str; 2] = ["pve-3.2", "lab"];
 
-const fn old(name: &'static str, version: &'static str) -> Wanted {
-    Wanted {
+const fn pinned(name: &'static str, version: &'static str) -> ProfilePackage {
+    ProfilePackage {
         name,
         version: Some(version),
     }
 }
 
-const fn any(name: &'static str) -> Wanted {
-    Wanted {
+const fn any_version(name: &'static str) -> ProfilePackage {
+    ProfilePackage {
         name,
         version: None,
     }
@@ -27,39 +27,39 @@ const fn any(name: &'static str) -> Wanted {
 
 /// For Debian 7. The nodes' configurations are written for these versions. The MooseFS packages
 /// have their upstream names.
-const PVE: [Wanted; 8] = [
-    old("keepalived", "1.2.2"),
-    old("mfs-master", "1.6.27"),
-    old("mfs-metalogger", "1.6.27"),
-    old("mfs-chunkserver", "1.6.27"),
-    old("mfs-client", "1.6.27"),
-    old("mfs-cgi", "1.6.27"),
-    old("mfs-cgiserv", "1.6.27"),
-    old("mfs-common", "1.6.27"),
+const PVE_3_2_PACKAGES: [ProfilePackage; 8] = [
+    pinned("keepalived", "1.2.2"),
+    pinned("mfs-master", "1.6.27"),
+    pinned("mfs-metalogger", "1.6.27"),
+    pinned("mfs-chunkserver", "1.6.27"),
+    pinned("mfs-client", "1.6.27"),
+    pinned("mfs-cgi", "1.6.27"),
+    pinned("mfs-cgiserv", "1.6.27"),
+    pinned("mfs-common", "1.6.27"),
 ];
 
 /// Debian 12.
-const LAB: [Wanted; 8] = [
-    any("keepalived"),
-    any("moosefs-master"),
-    any("moosefs-metalogger"),
-    any("moosefs-chunkserver"),
-    any("moosefs-client"),
-    any("moosefs-cli"),
-    any("moosefs-cgi"),
-    any("moosefs-cgiserv"),
+const LAB_PACKAGES: [ProfilePackage; 8] = [
+    any_version("keepalived"),
+    any_version("moosefs-master"),
+    any_version("moosefs-metalogger"),
+    any_version("moosefs-chunkserver"),
+    any_version("moosefs-client"),
+    any_version("moosefs-cli"),
+    any_version("moosefs-cgi"),
+    any_version("moosefs-cgiserv"),
 ];
 
 /// The packages of the profile `name`.
-pub fn packages(name: &str) -> &'static [Wanted] {
+pub fn packages(name: &str) -> &'static [ProfilePackage] {
     match name {
-        "pve-3.2" => &PVE,
-        "lab" => &LAB,
+        "pve-3.2" => &PVE_3_2_PACKAGES,
+        "lab" => &LAB_PACKAGES,
         _ => &[],
     }
 }
 
-impl Wanted {
+impl ProfilePackage {
     /// Whether `version` has the wanted prefix, as a whole number: 1.2.2 does not accept 1.2.20.
     pub fn accepts(&self, version: &str) -> bool {
         let upstream = version.split_once(':').map_or(version, |(_, rest)| rest);
@@ -84,16 +84,16 @@ mod tests {
             ("1.2.2.1-1", true),
         ] {
             assert_eq!(
-                old("keepalived", "1.2.2").accepts(version),
+                pinned("keepalived", "1.2.2").accepts(version),
                 good,
                 "{version}"
             );
         }
-        assert!(any("keepalived").accepts("1:2.2.7-1+b2"));
+        assert!(any_version("keepalived").accepts("1:2.2.7-1+b2"));
     }
 
     #[test]
     fn every_name_is_a_profile() {
-        assert!(NAMES.iter().all(|name| !packages(name).is_empty()));
+        assert!(PROFILE_NAMES.iter().all(|name| !packages(name).is_empty()));
     }
 }

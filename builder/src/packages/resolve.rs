@@ -5,28 +5,28 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
 use cias_host::interrupt::Interrupt;
-use cias_host::outcome::Class;
+use cias_host::outcome::ErrorClass;
 
-use cias_site::visible;
+use cias_site::escape_invisible;
 use debversion::Version;
 use serde::Serialize;
 
-use super::apt::Apt;
-use super::index::{Index, Listed};
+use super::apt::PrivateApt;
+use super::index::{ListedPackage, PackageIndex};
 use crate::cache::temp_dir_for_apt;
-use crate::closure::{self, Unpacked};
-use crate::original::Original;
-use crate::packages::lock::{self, Lock, Locked, RESOLVE};
+use crate::closure::{self, UnpackedDeb};
+use crate::original::StockIso;
+use crate::packages::lock::{self, LockedPackage, PackageLock, RESOLVE_COMMAND};
 use crate::packages::naming;
-use crate::packages::request::{self, Request, Source, name_of};
-use crate::system::System;
+use crate::packages::request::{self, AptSource, PackageRequest, name_of};
+use crate::system::StockPackages;
 use crate::{quote, runner};
 
 #[derive(Debug, Serialize)]
-pub struct Report {
+pub struct ResolveReport {
     /// The file that was written.
     pub lock: String,
-    pub packages: Vec<Locked>,
+    pub packages: Vec<LockedPackage>,
     /// Wanted packages that the image has.
     pub present: Vec<String>,
     /// Packages of the image that are replaced: name, old and new version. In JSON each is an
@@ -35,8 +35,8 @@ pub struct Report {
 }
 
 /// Resolves the file at `packages` against the image at `iso`.
-pub fn resolve(packages: &Path, iso: &Path, interrupt: &Interrupt) -> Result<Report> {
-    let result = steps(packages, iso, interrupt);
+pub fn resolve(packages: &Path, iso: &Path, interrupt: &Interrupt) -> Result<ResolveReport> {
+    let result = resolve_and_lock(packages, iso, interrupt);
     if result.is_err() {
         // After Ctrl-C, report the interruption: it caused the error.
         interrupt.check()?;
@@ -44,56 +44,56 @@ pub fn resolve(packages: &Path, iso: &Path, interrupt: &Interrupt) -> Result<Rep
     result
 }
 
-fn steps(packages: &Path, iso: &Path, interrupt: &Interrupt) -> Result<Report> {
+fn resolve_and_lock(packages: &Path, iso: &Path, interrupt: &Interrupt) -> Result<ResolveReport> {
     let command = format!(
         "{} packages resolve --iso {}",
-        quote::program(),
+        quote::own_command(),
         quote::path(iso)
     );
     let request = request::load(packages, &command)?;
-    let system = System::read(&Original::open(iso)?.image)?;
+    let system = StockPackages::read(&StockIso::open(iso)?.image)?;
 
     let runner = runner::interruptible(interrupt);
     let apt_root = temp_dir_for_apt(&std::env::temp_dir())?;
-    let apt = Apt::new(&runner, apt_root.path())?;
+    let apt = PrivateApt::new(&runner, apt_root.path())?;
     apt.require_gpgv()?;
-    apt.installed(&system.status())?;
+    apt.set_installed(&system.dpkg_status())?;
     let index = fetch_index(&apt, &request, interrupt)?;
 
-    let shown = visible(&packages.display().to_string());
-    let resolver = World {
+    let shown = escape_invisible(&packages.display().to_string());
+    let resolver = Resolver {
         request: &request,
         system: &system,
         index: &index,
-        shown: &shown,
+        file_name: &shown,
     };
-    let (wanted, present) = resolver.wanted()?;
+    let (wanted, present) = resolver.split_requested()?;
     let changes = if wanted.is_empty() {
         Vec::new()
     } else {
-        resolver.changes(&apt, wanted)?
+        resolver.simulate_install(&apt, wanted)?
     };
     let (mut locked, added) = resolver.lock_packages(&changes)?;
-    let replaced = resolver.replaced(&changes)?;
+    let replaced = resolver.replaced_packages(&changes)?;
 
-    let is_replaced = |package: &Unpacked| {
+    let is_replaced = |package: &UnpackedDeb| {
         replaced
             .iter()
             .any(|(name, ..)| name == package.control.field("Package"))
     };
     let (outdated, image): (Vec<_>, Vec<_>) = system.image.iter().cloned().partition(is_replaced);
-    closure::check(&system.base, &image, &outdated, &added)
+    closure::check_relations(&system.base, &image, &outdated, &added)
         .with_context(|| format!("checking what {shown} asks for"))?;
 
     interrupt.check()?;
     locked.sort();
-    let path = lock::path(packages);
-    let lock = Lock {
+    let path = lock::lock_path(packages);
+    let lock = PackageLock {
         request: request.id()?,
         packages: locked,
     };
     lock.write(&path)?;
-    Ok(Report {
+    Ok(ResolveReport {
         lock: path.display().to_string(),
         packages: lock.packages,
         present,
@@ -102,34 +102,38 @@ fn steps(packages: &Path, iso: &Path, interrupt: &Interrupt) -> Result<Report> {
 }
 
 /// Fetches the package lists of all sources.
-fn fetch_index(apt: &Apt, request: &Request, interrupt: &Interrupt) -> Result<Index> {
-    let mut index = Index::default();
+fn fetch_index(
+    apt: &PrivateApt,
+    request: &PackageRequest,
+    interrupt: &Interrupt,
+) -> Result<PackageIndex> {
+    let mut index = PackageIndex::default();
     for (number, source) in request.sources.iter().enumerate() {
         log::info!("asking {}: {}", source.name, source.uri);
-        let earlier_releases = apt.releases()?;
-        update(apt, number, source)?;
+        let earlier_releases = apt.release_files()?;
+        update_source(apt, number, source)?;
 
-        let mut releases = apt.releases()?;
+        let mut releases = apt.release_files()?;
         releases.retain(|name, _| !earlier_releases.contains_key(name));
-        has_components(source, &releases.into_values().collect::<String>())?;
+        require_components(source, &releases.into_values().collect::<String>())?;
 
-        index.add(number, &apt.lists(number)?)?;
+        index.add(number, &apt.package_lists(number)?)?;
         interrupt.check()?;
     }
     Ok(index)
 }
 
 /// Fetches a source's lists. If apt refuses the source, the error says which setting would help.
-fn update(apt: &Apt, number: usize, source: &Source) -> Result<()> {
+fn update_source(apt: &PrivateApt, number: usize, source: &AptSource) -> Result<()> {
     let output = apt.update(number, source)?;
     if output.code == 0 {
         return Ok(());
     }
 
     let name = &source.name;
-    let complaint = output.complaint();
-    if !apt.reaches(source)? {
-        return Err(Class::Failed.error(format!(
+    let complaint = output.stderr_summary();
+    if !apt.can_reach(source)? {
+        return Err(ErrorClass::Failed.error(format!(
             "source {name}: found no archive at {} with the suite {} ({complaint}), wanted one: \
              fix uri or suite, or try again when the mirror answers",
             source.uri, source.suite
@@ -141,7 +145,7 @@ fn update(apt: &Apt, number: usize, source: &Source) -> Result<()> {
     for (expired, sha1) in [(true, false), (false, true), (true, true)] {
         let allow_expired = source.allow_expired || expired;
         let allow_sha1 = source.allow_sha1 || sha1;
-        let tried = Source {
+        let tried = AptSource {
             allow_expired,
             allow_sha1,
             ..source.clone()
@@ -159,7 +163,7 @@ fn update(apt: &Apt, number: usize, source: &Source) -> Result<()> {
                 .filter(|(on, _)| *on)
                 .map(|(_, key)| format!("`{key} = true`"))
                 .collect();
-            return Err(Class::BadInput.error(format!(
+            return Err(ErrorClass::BadInput.error(format!(
                 "source {name}: found an archive that is signed by the given keys, but no longer \
                  to be trusted as new ({complaint}), wanted a current one: if that is meant, say \
                  {} in its [[source]]",
@@ -168,7 +172,7 @@ fn update(apt: &Apt, number: usize, source: &Source) -> Result<()> {
         }
     }
 
-    Err(Class::BadInput.error(format!(
+    Err(ErrorClass::BadInput.error(format!(
         "source {name}: found an archive that apt refuses ({complaint}), wanted one that is \
          whole and signed by the given keys: name the keys that sign it, or another uri, suite or \
          components"
@@ -176,7 +180,7 @@ fn update(apt: &Apt, number: usize, source: &Source) -> Result<()> {
 }
 
 /// Refuses a component that the source's Release file does not list: apt only warns of it.
-fn has_components(source: &Source, release: &str) -> Result<()> {
+fn require_components(source: &AptSource, release: &str) -> Result<()> {
     let lacks = |component: &&String| {
         // Debian's old security archives called a component `updates/main`, but its directory
         // `main`.
@@ -186,7 +190,7 @@ fn has_components(source: &Source, release: &str) -> Result<()> {
     let Some(component) = source.components.iter().find(lacks) else {
         return Ok(());
     };
-    Err(Class::BadInput.error(format!(
+    Err(ErrorClass::BadInput.error(format!(
         "source {}: found no component {component} with packages for amd64 in the suite {}, \
          wanted one that it has: fix components",
         source.name, source.suite
@@ -194,32 +198,32 @@ fn has_components(source: &Source, release: &str) -> Result<()> {
 }
 
 /// A package that apt would install.
-struct Change {
+struct PlannedInstall {
     name: String,
     version: String,
 }
 
 /// The inputs of a resolution.
-struct World<'a> {
-    request: &'a Request,
-    system: &'a System,
-    index: &'a Index,
-    shown: &'a str,
+struct Resolver<'a> {
+    request: &'a PackageRequest,
+    system: &'a StockPackages,
+    index: &'a PackageIndex,
+    file_name: &'a str,
 }
 
-impl World<'_> {
-    fn bad(&self, text: &str) -> anyhow::Error {
-        Class::BadInput.error(format!("{}: {text}", self.shown))
+impl Resolver<'_> {
+    fn error(&self, text: &str) -> anyhow::Error {
+        ErrorClass::BadInput.error(format!("{}: {text}", self.file_name))
     }
 
     /// The packages that apt has to install, and those that the image has already.
-    fn wanted(&self) -> Result<(Vec<String>, Vec<String>)> {
+    fn split_requested(&self) -> Result<(Vec<String>, Vec<String>)> {
         let installed = self.system.installed();
         let names = self.index.names();
         let mut wanted = Vec::new();
         let mut present = Vec::new();
         let mut unknown = Vec::new();
-        for package in self.request.wanted() {
+        for package in self.request.all_packages() {
             let name = name_of(&package);
             let installed_version = installed.get(name).map(|package| package.field("Version"));
             let is_requested = |version: &&str| {
@@ -227,11 +231,11 @@ impl World<'_> {
             };
             match installed_version.filter(is_requested) {
                 Some(version) => {
-                    self.chosen(&package, &[version.to_owned()])?;
+                    self.pin_version(&package, &[version.to_owned()])?;
                     present.push(package);
                 }
                 None if names.contains(name) => {
-                    wanted.push(self.chosen(&package, &self.index.versions(name))?);
+                    wanted.push(self.pin_version(&package, &self.index.versions(name))?);
                 }
                 None => unknown.push(package),
             }
@@ -240,7 +244,7 @@ impl World<'_> {
         if unknown.is_empty() {
             return Ok((wanted, present));
         }
-        Err(self.bad(&format!(
+        Err(self.error(&format!(
             "packages: found {}, which no source has and the image neither, wanted packages of \
              theirs: fix the names, or add a [[source]] that has them",
             unknown.join(", ")
@@ -249,13 +253,13 @@ impl World<'_> {
 
     /// `package=VERSION` with the newest of `versions` for which the profile's configuration is
     /// written, or `package` alone if the profile wants no certain version of it.
-    fn chosen(&self, package: &str, versions: &[String]) -> Result<String> {
+    fn pin_version(&self, package: &str, versions: &[String]) -> Result<String> {
         let Some((wanted, version)) = self.request.pinned(package) else {
             return Ok(package.to_owned());
         };
         match versions.iter().find(|version| wanted.accepts(version)) {
             Some(version) => Ok(format!("{package}={version}")),
-            None => Err(self.bad(&format!(
+            None => Err(self.error(&format!(
                 "profile: found {package} {}, wanted {version}, for which its configuration is \
                  written: add a [[source]] that has it, or list `{package}=VERSION` in packages",
                 versions.join(", ")
@@ -264,10 +268,14 @@ impl World<'_> {
     }
 
     /// What apt would install.
-    fn changes(&self, apt: &Apt, wanted: Vec<String>) -> Result<Vec<Change>> {
+    fn simulate_install(
+        &self,
+        apt: &PrivateApt,
+        wanted: Vec<String>,
+    ) -> Result<Vec<PlannedInstall>> {
         let installed = self.system.installed();
         let names = wanted.join(", ");
-        let output = apt.simulate(wanted)?;
+        let output = apt.simulate_install(wanted)?;
         if output.code != 0 {
             let reason = output
                 .stdout
@@ -275,11 +283,11 @@ impl World<'_> {
                 .map(|(_, rest)| rest);
             let reason: Vec<&str> = reason.unwrap_or_default().split_whitespace().collect();
             let reason = if reason.is_empty() {
-                output.complaint()
+                output.stderr_summary()
             } else {
                 reason.join(" ")
             };
-            return Err(self.bad(&format!(
+            return Err(self.error(&format!(
                 "packages: found no way to install {names} on this image ({reason}), wanted one: \
                  add a [[source]] that has what is missing, or ask for other versions"
             )));
@@ -291,7 +299,7 @@ impl World<'_> {
             .find_map(|line| line.strip_prefix("Remv "))
         {
             let name = name.split(' ').next().unwrap_or_default();
-            return Err(self.bad(&format!(
+            return Err(self.error(&format!(
                 "packages: found that {names} can't be installed without removing {name}, which \
                  the image brings, wanted packages that get along with it: leave out the one that \
                  does not"
@@ -302,9 +310,9 @@ impl World<'_> {
             .stdout
             .lines()
             .filter_map(|line| line.strip_prefix("Inst "))
-            .map(change);
+            .map(parse_install_line);
         // Another build of a version that is installed already changes nothing.
-        let is_new = |change: &Change| {
+        let is_new = |change: &PlannedInstall| {
             let installed_version = installed
                 .get(change.name.as_str())
                 .map(|installed_version| installed_version.field("Version"));
@@ -316,7 +324,10 @@ impl World<'_> {
     }
 
     /// The lock entries for `changes`, and the same packages as the installer would see them.
-    fn lock_packages(&self, changes: &[Change]) -> Result<(Vec<Locked>, Vec<Unpacked>)> {
+    fn lock_packages(
+        &self,
+        changes: &[PlannedInstall],
+    ) -> Result<(Vec<LockedPackage>, Vec<UnpackedDeb>)> {
         let keys: Vec<_> = changes
             .iter()
             .map(|change| (change.name.clone(), change.version.clone()))
@@ -329,7 +340,7 @@ impl World<'_> {
             let listed = listed_packages.get(key).with_context(|| {
                 format!("finding {name} {version} in the lists that apt fetched")
             })?;
-            locked.push(self.locked(listed)?);
+            locked.push(self.lock_entry(listed)?);
             controls.push(listed.paragraph.clone());
         }
         naming::name_files(&self.system.base, &controls, &mut locked);
@@ -337,7 +348,7 @@ impl World<'_> {
         let added = locked
             .iter()
             .zip(controls)
-            .map(|(package, control)| Unpacked {
+            .map(|(package, control)| UnpackedDeb {
                 file: package.file.clone(),
                 control,
             })
@@ -345,8 +356,11 @@ impl World<'_> {
         Ok((locked, added))
     }
 
-    fn locked(&self, Listed { source, paragraph }: &Listed) -> Result<Locked> {
-        let Source {
+    fn lock_entry(
+        &self,
+        ListedPackage { source, paragraph }: &ListedPackage,
+    ) -> Result<LockedPackage> {
+        let AptSource {
             name: source, uri, ..
         } = &self.request.sources[*source];
         let field = |name: &str| paragraph.field(name).to_owned();
@@ -356,7 +370,7 @@ impl World<'_> {
         let size = field("Size").parse().ok();
         let sha256 = field("SHA256").to_ascii_lowercase();
         let (Some(size), 64) = (size, sha256.len()) else {
-            return Err(self.bad(&format!(
+            return Err(self.error(&format!(
                 "source {source}: its list gives {name} {version} without size and SHA256, \
                  wanted both: use another source"
             )));
@@ -365,7 +379,7 @@ impl World<'_> {
         let path = field("Filename");
         let file = lock::file_name(&name, &version, &architecture);
         let uri = format!("{uri}/{}", path.trim_start_matches("./"));
-        Ok(Locked {
+        Ok(LockedPackage {
             name,
             version,
             architecture,
@@ -379,19 +393,22 @@ impl World<'_> {
 
     /// The image's packages that newer versions replace. Older versions are refused, because
     /// `build` puts only the newer one of two packages on the image.
-    fn replaced(&self, changes: &[Change]) -> Result<Vec<(String, String, String)>> {
+    fn replaced_packages(
+        &self,
+        changes: &[PlannedInstall],
+    ) -> Result<Vec<(String, String, String)>> {
         let installed = self.system.installed();
         let is_newer = |new: &str, old: &str| {
             let version = |text: &str| text.parse::<Version>().ok();
             version(new) > version(old)
         };
         let mut replaced = Vec::new();
-        for Change { name, version } in changes {
+        for PlannedInstall { name, version } in changes {
             let Some(old) = installed.get(name.as_str()).map(|old| old.field("Version")) else {
                 continue;
             };
             if !is_newer(version, old) {
-                return Err(self.bad(&format!(
+                return Err(self.error(&format!(
                     "packages: found that {name} {version} would come in the place of {old}, \
                      which the image has, wanted a newer one: ask for versions that go with the \
                      image's"
@@ -404,7 +421,7 @@ impl World<'_> {
 }
 
 /// Parses what apt writes after `Inst`: `NAME [OLD] (VERSION ORIGIN [ARCHITECTURE])`.
-fn change(line: &str) -> Result<Change> {
+fn parse_install_line(line: &str) -> Result<PlannedInstall> {
     let name = line.split([' ', ':']).next().unwrap_or_default().to_owned();
     let version = line
         .split_once('(')
@@ -412,13 +429,13 @@ fn change(line: &str) -> Result<Change> {
     let version = version
         .with_context(|| format!("reading apt's line `Inst {line}`"))?
         .to_owned();
-    Ok(Change { name, version })
+    Ok(PlannedInstall { name, version })
 }
 
-impl Report {
-    pub fn text(&self) -> String {
+impl ResolveReport {
+    pub fn to_text(&self) -> String {
         let lines = self.packages.iter().map(|package| {
-            let Locked {
+            let LockedPackage {
                 name,
                 version,
                 architecture,
@@ -452,17 +469,17 @@ impl Report {
 
 /// The lock of the file at `packages`. Fails if the file has changed its request since the lock was
 /// made.
-pub fn locked(packages: &Path, command: &str) -> Result<(PathBuf, Lock)> {
+pub fn load_current_lock(packages: &Path, command: &str) -> Result<(PathBuf, PackageLock)> {
     let request = request::load(packages, command)?;
-    let path = lock::path(packages);
-    let lock = Lock::load(&path)?;
+    let path = lock::lock_path(packages);
+    let lock = PackageLock::load(&path)?;
     if lock.request == request.id()? {
         return Ok((path, lock));
     }
-    let shown = |path: &Path| visible(&path.display().to_string());
-    Err(Class::BadInput.error(format!(
+    let shown = |path: &Path| escape_invisible(&path.display().to_string());
+    Err(ErrorClass::BadInput.error(format!(
         "{}: found the packages of an earlier {}, wanted those of the present one: run \
-         `{RESOLVE}` again",
+         `{RESOLVE_COMMAND}` again",
         shown(&path),
         shown(packages)
     )))
@@ -487,12 +504,12 @@ mod tests {
             ),
             ("a:amd64 (1)", "a", "1"),
         ] {
-            let change = change(line).unwrap();
+            let change = parse_install_line(line).unwrap();
             assert_eq!(
                 (change.name.as_str(), change.version.as_str()),
                 (name, version)
             );
         }
-        assert!(change("a").is_err());
+        assert!(parse_install_line("a").is_err());
     }
 }

@@ -9,7 +9,7 @@ use clap::Args;
 use serde_json::json;
 
 use crate::output;
-use crate::storage::{MirrorArgs, ShippedPackage, obtain};
+use crate::storage::{MirrorArgs, ShippedPackage, obtain_packages};
 
 /// Arguments of `packages storage`.
 #[derive(Debug, Args)]
@@ -26,7 +26,7 @@ pub struct StorageArgs {
 }
 
 pub fn write_packages(args: &StorageArgs) -> Result<()> {
-    let packages = obtain(&ShippedPackage::ALL, &args.mirror, &Interrupt::install()?)?;
+    let packages = obtain_packages(&ShippedPackage::ALL, &args.mirror, &Interrupt::install()?)?;
     std::fs::create_dir_all(&args.out)
         .with_context(|| format!("creating {}", args.out.display()))?;
 
@@ -38,7 +38,7 @@ pub fn write_packages(args: &StorageArgs) -> Result<()> {
     }
 
     if args.json {
-        return output::json(&json!({"packages": written}));
+        return output::print_json(&json!({"packages": written}));
     }
-    output::text(&(written.join("\n") + "\n"))
+    output::print_text(&(written.join("\n") + "\n"))
 }

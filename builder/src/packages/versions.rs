@@ -6,41 +6,41 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use debversion::Version;
 
-use crate::closure::Unpacked;
-use crate::deb::control::Paragraph;
-use crate::deb::read::Whole;
+use crate::closure::UnpackedDeb;
+use crate::deb::control::ControlParagraph;
+use crate::deb::read::DebContents;
 
 /// Where a package comes from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Origin {
+pub enum PackageOrigin {
     /// A directory of `--packages`.
-    Site,
+    User,
     /// The stock ISO.
-    Vendor,
+    Stock,
     /// This program: the node must run the `cias-firstboot` of the same build.
     Builder,
 }
 
 /// A package that may be on the new image.
 #[derive(Debug)]
-pub struct Candidate {
-    pub origin: Origin,
+pub struct PackageCandidate {
+    pub origin: PackageOrigin,
     /// What the installer sees of the package.
-    pub package: Unpacked,
+    pub package: UnpackedDeb,
     /// The package's bytes and contents, if it is not on the image yet.
-    pub content: Option<(Vec<u8>, Whole)>,
+    pub content: Option<(Vec<u8>, DebContents)>,
 }
 
-impl Candidate {
+impl PackageCandidate {
     pub fn new(
-        origin: Origin,
+        origin: PackageOrigin,
         file: String,
-        control: Paragraph,
-        content: Option<(Vec<u8>, Whole)>,
+        control: ControlParagraph,
+        content: Option<(Vec<u8>, DebContents)>,
     ) -> Self {
         Self {
             origin,
-            package: Unpacked { file, control },
+            package: UnpackedDeb { file, control },
             content,
         }
     }
@@ -53,8 +53,8 @@ impl Candidate {
     /// equal versions the stock one.
     fn rank(&self) -> impl Ord + use<> {
         let version: Option<Version> = self.package.control.field("Version").parse().ok();
-        let is_ours = self.origin == Origin::Builder;
-        let is_stock = self.origin == Origin::Vendor;
+        let is_ours = self.origin == PackageOrigin::Builder;
+        let is_stock = self.origin == PackageOrigin::Stock;
         (
             is_ours,
             version,
@@ -66,23 +66,26 @@ impl Candidate {
 
 /// Splits the candidates into those that stay, and those for which there is a better version, even
 /// if in the base system. Packages that only the stock ISO has all stay.
-pub fn newest(base: &[Paragraph], all: Vec<Candidate>) -> (Vec<Candidate>, Vec<Candidate>) {
-    let version = |package: &Paragraph| package.field("Version").parse::<Version>().ok();
+pub fn keep_newest(
+    base: &[ControlParagraph],
+    all: Vec<PackageCandidate>,
+) -> (Vec<PackageCandidate>, Vec<PackageCandidate>) {
+    let version = |package: &ControlParagraph| package.field("Version").parse::<Version>().ok();
     let base: BTreeMap<&str, _> = base
         .iter()
         .map(|package| (package.field("Package"), version(package)))
         .collect();
-    let is_in_base_already = |candidate: &Candidate| {
+    let is_in_base_already = |candidate: &PackageCandidate| {
         let installed = base.get(candidate.name());
-        candidate.origin == Origin::Site
+        candidate.origin == PackageOrigin::User
             && installed.is_some_and(|old| *old >= version(&candidate.package.control))
     };
     let (mut outdated, all): (Vec<_>, Vec<_>) = all.into_iter().partition(is_in_base_already);
 
     let added = all
         .iter()
-        .filter(|candidate| candidate.origin != Origin::Vendor);
-    let added: BTreeSet<&str> = added.map(Candidate::name).collect();
+        .filter(|candidate| candidate.origin != PackageOrigin::Stock);
+    let added: BTreeSet<&str> = added.map(PackageCandidate::name).collect();
     let mut best = BTreeMap::new();
     for candidate in all
         .iter()
@@ -108,15 +111,15 @@ mod tests {
     use crate::deb::control::parse;
 
     /// `vendor a_1.deb a 1` and so on.
-    fn candidate(line: &str) -> Candidate {
+    fn candidate(line: &str) -> PackageCandidate {
         let words: Vec<&str> = line.split(' ').collect();
         let origin = match words[0] {
-            "site" => Origin::Site,
-            "vendor" => Origin::Vendor,
-            _ => Origin::Builder,
+            "site" => PackageOrigin::User,
+            "vendor" => PackageOrigin::Stock,
+            _ => PackageOrigin::Builder,
         };
         let control = parse(&format!("Package: {}\nVersion: {}\n", words[2], words[3])).remove(0);
-        Candidate::new(origin, words[1].into(), control, None)
+        PackageCandidate::new(origin, words[1].into(), control, None)
     }
 
     #[test]
@@ -148,7 +151,7 @@ mod tests {
         ] {
             let base = parse("Package: based\nVersion: 2\n");
             let (kept, outdated) =
-                newest(&base, lines.iter().map(|line| candidate(line)).collect());
+                keep_newest(&base, lines.iter().map(|line| candidate(line)).collect());
             let files: Vec<&str> = kept.iter().map(|one| one.package.file.as_str()).collect();
             assert_eq!(files, stay, "{lines:?}");
             assert_eq!(kept.len() + outdated.len(), lines.len());

@@ -1,59 +1,62 @@
 //! Probes whether the image has what a build needs, and whether anything is in the way of what it
 //! adds.
 
-use super::{Finding, Level};
-use crate::changes::{self, Additions};
+use super::{ProbeFinding, ProbeLevel};
+use crate::changes::{self, IsoAdditions};
 use crate::firstboot_package;
-use crate::iso9660::{Image, Kind};
+use crate::iso9660::{EntryKind, IsoImage};
 use crate::packages::chosen;
-use crate::packages::folders::{Found, is_package};
-use crate::plan::{self, BootFiles, PACKAGES, Range};
+use crate::packages::folders::{LocalDeb, is_package};
+use crate::plan::{self, BootFiles, ByteRange, PACKAGES_DIR};
 use anyhow::{Result, ensure};
 use cias_host::interrupt::Interrupt;
 use cias_site::tables;
 use std::path::Path;
 
 /// Whether the image installs with our own package and those that are `given`.
-pub fn packages(image: &Image, given: Vec<Found>) -> Result<Finding> {
+pub fn probe_packages(image: &IsoImage, given: Vec<LocalDeb>) -> Result<ProbeFinding> {
     let count = image
-        .children(PACKAGES)
+        .children(PACKAGES_DIR)
         .filter(|entry| is_package(Path::new(&entry.path)))
         .count();
-    ensure!(count > 0, "found no package in {PACKAGES}");
+    ensure!(count > 0, "found no package in {PACKAGES_DIR}");
 
-    let node_package = firstboot_package::package(Vec::new(), env!("CARGO_PKG_VERSION"), 0)?;
-    let chosen = chosen::choose(
+    let node_package = firstboot_package::assemble(Vec::new(), env!("CARGO_PKG_VERSION"), 0)?;
+    let chosen = chosen::choose_packages(
         image,
         given,
-        vec![(node_package.file_name(), node_package.write()?)],
+        vec![(node_package.file_name(), node_package.to_bytes()?)],
         &Interrupt::default(),
     )?;
 
-    let added = match chosen.count {
+    let added = match chosen.user_package_count {
         0 => String::new(),
         count => format!(" and {count} more"),
     };
-    let text = format!("{count} packages in {PACKAGES}{added}, with all that a build needs");
-    Ok(Finding::new(8, "packages", Level::Ok, text))
+    let text = format!("{count} packages in {PACKAGES_DIR}{added}, with all that a build needs");
+    Ok(ProbeFinding::new(8, "packages", ProbeLevel::Ok, text))
 }
 
 /// The ranges of the image that a build overwrites, if no stock file is in the way.
-pub fn room(image: &Image, boot: &BootFiles) -> Result<(Vec<Range>, Finding)> {
-    for path in [tables::COUNTRIES, tables::ZONES] {
+pub fn probe_additions(
+    image: &IsoImage,
+    boot: &BootFiles,
+) -> Result<(Vec<ByteRange>, ProbeFinding)> {
+    for path in [tables::COUNTRY_TABLE_PATH, tables::ZONE_TABLE_PATH] {
         let is_file = image
             .resolve(path)
-            .is_some_and(|entry| entry.kind == Kind::File);
+            .is_some_and(|entry| entry.kind == EntryKind::File);
         ensure!(is_file, "found no {path}, which the stock installer reads");
     }
 
-    changes::plan_changes(image, boot, Additions::default())?;
-    let ranges = plan::overwritten(image)?;
+    changes::plan_changes(image, boot, IsoAdditions::default())?;
+    let ranges = plan::overwritten_ranges(image)?;
     Ok((
         ranges,
-        Finding::new(
+        ProbeFinding::new(
             18,
             "additions",
-            Level::Ok,
+            ProbeLevel::Ok,
             "nothing is in the way of what a build adds",
         ),
     ))

@@ -1,19 +1,19 @@
 //! The initrd: its format, and how its `/init` searches for the install media.
 
-use super::{Finding, Level};
-use crate::iso9660::{Entry, Image};
+use super::{ProbeFinding, ProbeLevel};
+use crate::iso9660::{IsoEntry, IsoImage};
 use anyhow::{Context, Result, bail, ensure};
 use std::io::{BufRead, Read};
 
-const MAX_INITRD: u64 = 256 << 20;
+const MAX_INITRD_BYTES: u64 = 256 << 20;
 /// Largest unpacked segment; the rest of a larger one is not read.
-const MAX_UNPACKED: u64 = 1 << 30;
-const MAX_INIT: u64 = 1 << 20;
+const MAX_SEGMENT_BYTES: u64 = 1 << 30;
+const MAX_INIT_BYTES: u64 = 1 << 20;
 /// Length of a newc header: magic and 13 numbers of 8 hex digits.
-const HEADER: usize = 110;
+const CPIO_HEADER_BYTES: usize = 110;
 
 /// The strings that `/init` is searched for, and what each one means.
-const TRACES: [(&str, &str); 5] = [
+const INIT_KEYWORDS: [(&str, &str); 5] = [
     ("proxmox.iso", "takes /proxmox.iso (netboot)"),
     ("cd-id", "compares the medium's id"),
     ("/sys/block", "looks at block devices"),
@@ -22,23 +22,23 @@ const TRACES: [(&str, &str); 5] = [
 ];
 
 /// The findings of probes 5 and 6.
-pub fn probe(image: &Image, initrd: Option<&Entry>) -> [Result<Finding>; 2] {
+pub fn probe(image: &IsoImage, initrd: Option<&IsoEntry>) -> [Result<ProbeFinding>; 2] {
     match read_and_scan(image, initrd) {
         Ok(scan) => {
             let text = format!("segments: {}", scan.formats.join(", "));
             [
-                Ok(Finding::new(5, "initrd format", Level::Ok, text)),
-                Ok(medium(&scan)),
+                Ok(ProbeFinding::new(5, "initrd format", ProbeLevel::Ok, text)),
+                Ok(media_search_finding(&scan)),
             ]
         }
         Err(error) => {
             let unknown = "not looked at, because the initrd can't be read";
             [
                 Err(error),
-                Ok(Finding::new(
+                Ok(ProbeFinding::new(
                     6,
                     "search for the medium",
-                    Level::Note,
+                    ProbeLevel::Note,
                     unknown,
                 )),
             ]
@@ -46,50 +46,50 @@ pub fn probe(image: &Image, initrd: Option<&Entry>) -> [Result<Finding>; 2] {
     }
 }
 
-fn read_and_scan(image: &Image, initrd: Option<&Entry>) -> Result<Scan> {
+fn read_and_scan(image: &IsoImage, initrd: Option<&IsoEntry>) -> Result<InitrdContents> {
     let entry = initrd.context("the initrd of the normal label is not on the image")?;
-    let bytes = image.read(entry, MAX_INITRD)?;
+    let bytes = image.read(entry, MAX_INITRD_BYTES)?;
     scan(&bytes).with_context(|| format!("looking into {}", entry.path))
 }
 
-fn medium(scan: &Scan) -> Finding {
+fn media_search_finding(scan: &InitrdContents) -> ProbeFinding {
     let name = "search for the medium";
     let Some(init) = &scan.init else {
-        return Finding::new(6, name, Level::Note, "found no /init that can be read");
+        return ProbeFinding::new(6, name, ProbeLevel::Note, "found no /init that can be read");
     };
     let has = |word: &str| {
         init.windows(word.len())
             .any(|window| window == word.as_bytes())
     };
-    let found: Vec<_> = TRACES
+    let found: Vec<_> = INIT_KEYWORDS
         .iter()
         .filter(|(word, _)| has(word))
         .map(|(_, meaning)| *meaning)
         .collect();
     let level = if has("unconfigured.sh") && has("proxmox.iso") {
-        Level::Ok
+        ProbeLevel::Ok
     } else {
-        Level::Note
+        ProbeLevel::Note
     };
     let summary = if found.is_empty() {
         "has no known trace".into()
     } else {
         found.join(", ")
     };
-    Finding::new(6, name, level, format!("/init {summary}"))
+    ProbeFinding::new(6, name, level, format!("/init {summary}"))
 }
 
 /// What an initrd holds.
 #[derive(Debug, Default)]
-struct Scan {
+struct InitrdContents {
     formats: Vec<&'static str>,
     init: Option<Vec<u8>>,
 }
 
 /// Walks over the segments as the kernel does (Linux init/initramfs.c): NULs between them are
 /// skipped.
-fn scan(bytes: &[u8]) -> Result<Scan> {
-    let mut contents = Scan::default();
+fn scan(bytes: &[u8]) -> Result<InitrdContents> {
+    let mut contents = InitrdContents::default();
     let mut rest = bytes;
     loop {
         rest = &rest[rest.iter().take_while(|byte| **byte == 0).count()..];
@@ -98,16 +98,16 @@ fn scan(bytes: &[u8]) -> Result<Scan> {
             [0x1F, 0x8B, ..] => {
                 contents.formats.push("gzip");
                 let mut decoder = flate2::bufread::GzDecoder::new(rest);
-                let mut unpacked = std::io::BufReader::new((&mut decoder).take(MAX_UNPACKED));
+                let mut unpacked = std::io::BufReader::new((&mut decoder).take(MAX_SEGMENT_BYTES));
                 // One segment may hold several archives.
                 while !unpacked.fill_buf().context("unpacking it")?.is_empty() {
-                    archive(&mut unpacked, &mut contents)?;
+                    scan_cpio(&mut unpacked, &mut contents)?;
                 }
                 rest = decoder.into_inner();
             }
             [b'0', b'7', b'0', b'7', b'0', b'1' | b'2', ..] => {
                 contents.formats.push("cpio");
-                archive(&mut rest, &mut contents)?;
+                scan_cpio(&mut rest, &mut contents)?;
             }
             // The kernel can unpack these two, but this program can't, nor find what follows them.
             [b'B', b'Z', b'h', ..] => {
@@ -131,10 +131,10 @@ fn scan(bytes: &[u8]) -> Result<Scan> {
 }
 
 /// Reads one newc archive and the zeros that follow it.
-fn archive(input: &mut impl BufRead, contents: &mut Scan) -> Result<()> {
+fn scan_cpio(input: &mut impl BufRead, contents: &mut InitrdContents) -> Result<()> {
     let mut position = 0_u64;
     loop {
-        let mut header = [0; HEADER];
+        let mut header = [0; CPIO_HEADER_BYTES];
         input
             .read_exact(&mut header)
             .context("a cpio archive is cut off")?;
@@ -152,7 +152,7 @@ fn archive(input: &mut impl BufRead, contents: &mut Scan) -> Result<()> {
         let name_length = hex_field(11)?;
         ensure!(name_length <= 4096, "a cpio name has {name_length} bytes");
 
-        position += HEADER as u64 + name_length;
+        position += CPIO_HEADER_BYTES as u64 + name_length;
         let mut name = vec![0; usize::try_from(name_length)?];
         input
             .read_exact(&mut name)
@@ -165,7 +165,7 @@ fn archive(input: &mut impl BufRead, contents: &mut Scan) -> Result<()> {
             // segment.
             return skip_zeros(input);
         }
-        if matches!(name, b"init" | b"/init" | b"./init") && size <= MAX_INIT {
+        if matches!(name, b"init" | b"/init" | b"./init") && size <= MAX_INIT_BYTES {
             let mut content = Vec::new();
             input
                 .by_ref()

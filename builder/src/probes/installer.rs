@@ -1,19 +1,19 @@
 //! Checks the stock installer: it must be a known one, or use only those parts of Gtk3 that our
 //! front end has.
 
-use super::{Finding, Level};
+use super::{ProbeFinding, ProbeLevel};
 use crate::copy::hash_bytes;
-use crate::iso9660::{Image, Kind};
+use crate::iso9660::{EntryKind, IsoImage};
 use anyhow::{Context, Result, ensure};
 use std::collections::BTreeSet;
 
 /// The installer, and what starts it.
 const PROXINSTALL: &str = "/usr/bin/proxinstall";
-const STARTER: &str = "/sbin/unconfigured.sh";
-const MAX_SCRIPT: u64 = 4 << 20;
+const INSTALLER_STARTER: &str = "/sbin/unconfigured.sh";
+const MAX_SCRIPT_BYTES: u64 = 4 << 20;
 
 /// Known installers by SHA-256, named by version and commit of proxmox/pve-installer.
-const KNOWN: [(&str, &str); 8] = [
+const KNOWN_INSTALLERS: [(&str, &str); 8] = [
     (
         "2ee293dc8ad8da86e364402dcf4ee4208bbd79f80c7d08242ab54973b928746f",
         "3.0 (848894f)",
@@ -49,7 +49,7 @@ const KNOWN: [(&str, &str); 8] = [
 ];
 
 /// What our front end offers, one item a line. The tests of the front end read the same list.
-const SURFACE: &str = include_str!("../../../preseed/surface.txt");
+const FRONT_END_API: &str = include_str!("../../../preseed/surface.txt");
 /// Methods of Perl's own file and select objects, which the installers use besides Gtk3's.
 const PERL_METHODS: [&str; 18] = [
     "autoflush",
@@ -73,26 +73,26 @@ const PERL_METHODS: [&str; 18] = [
 ];
 
 /// The installer's name, if it is a known one, and the finding.
-pub fn probe(image: &Image) -> Result<(Option<&'static str>, Finding)> {
+pub fn probe(image: &IsoImage) -> Result<(Option<&'static str>, ProbeFinding)> {
     let entry = image
         .resolve(PROXINSTALL)
         .with_context(|| format!("{PROXINSTALL} is not on the image"))?;
-    let script = image.read(entry, MAX_SCRIPT)?;
+    let script = image.read(entry, MAX_SCRIPT_BYTES)?;
     let starter = image
-        .resolve(STARTER)
-        .with_context(|| format!("{STARTER} is not on the image"))?;
-    ensure!(starter.size() > 0, "{STARTER} is empty");
+        .resolve(INSTALLER_STARTER)
+        .with_context(|| format!("{INSTALLER_STARTER} is not on the image"))?;
+    ensure!(starter.size() > 0, "{INSTALLER_STARTER} is empty");
     ensure!(!script.is_empty(), "{PROXINSTALL} is empty");
 
     let sha256 = hash_bytes(&script);
-    let known = KNOWN
+    let known = KNOWN_INSTALLERS
         .iter()
         .find(|(known, _)| *known == sha256)
         .map(|(_, name)| *name);
     if let Some(name) = known {
         return Ok((
             known,
-            Finding::new(0, "installer", Level::Ok, format!("known: {name}")),
+            ProbeFinding::new(0, "installer", ProbeLevel::Ok, format!("known: {name}")),
         ));
     }
 
@@ -101,10 +101,10 @@ pub fn probe(image: &Image) -> Result<(Option<&'static str>, Finding)> {
         script.contains("Gtk3"),
         "{PROXINSTALL} is no installer of Proxmox's: it does not use Gtk3"
     );
-    let unknown = uncovered(&script);
+    let unknown = unsupported_usages(&script);
     let (level, text) = if unknown.is_empty() {
         (
-            Level::Note,
+            ProbeLevel::Note,
             format!(
                 "not a known one (SHA-256 {sha256}), but it uses only what the front end offers"
             ),
@@ -112,18 +112,18 @@ pub fn probe(image: &Image) -> Result<(Option<&'static str>, Finding)> {
     } else {
         let list = unknown.into_iter().collect::<Vec<_>>().join(", ");
         (
-            Level::Fatal,
+            ProbeLevel::Fatal,
             format!(
                 "not a known one (SHA-256 {sha256}), and it uses what the front end has not: {list}"
             ),
         )
     };
-    Ok((None, Finding::new(0, "installer", level, text)))
+    Ok((None, ProbeFinding::new(0, "installer", level, text)))
 }
 
-/// Everything in the script that touches Gtk3 and is not in [`SURFACE`].
-fn uncovered(script: &str) -> BTreeSet<String> {
-    let offered: BTreeSet<&str> = SURFACE
+/// Everything in the script that touches Gtk3 and is not in [`FRONT_END_API`].
+fn unsupported_usages(script: &str) -> BTreeSet<String> {
+    let offered: BTreeSet<&str> = FRONT_END_API
         .lines()
         .filter(|line| !line.starts_with('#'))
         .map(str::trim)
@@ -147,7 +147,8 @@ fn uncovered(script: &str) -> BTreeSet<String> {
         .filter(|line| !line.trim_start().starts_with('#'))
     {
         for (at, _) in line.match_indices("Gtk3") {
-            let name = take(&line[at..], |c| is_word(c) || c == ':').trim_end_matches(':');
+            let name =
+                prefix_while(&line[at..], |c| is_word_char(c) || c == ':').trim_end_matches(':');
             let rest = &line[at + name.len()..];
             let (is_offered, usage) = if let Some(constant) = name.strip_prefix("Gtk3::Gdk::") {
                 (
@@ -155,7 +156,7 @@ fn uncovered(script: &str) -> BTreeSet<String> {
                     name.to_owned(),
                 )
             } else if let Some(rest) = rest.strip_prefix("->") {
-                let method = take(rest, is_word);
+                let method = prefix_while(rest, is_word_char);
                 (offers_method(name, method), format!("{name}->{method}"))
             } else if rest.starts_with('(') {
                 // Later installers call Gtk3::main_iteration() as a function.
@@ -173,7 +174,7 @@ fn uncovered(script: &str) -> BTreeSet<String> {
         }
 
         for (at, _) in line.match_indices("->") {
-            let method = take(&line[at + 2..], is_word);
+            let method = prefix_while(&line[at + 2..], is_word_char);
             if !method.is_empty() && !methods.contains(method) {
                 unknown.insert(format!("->{method}"));
             }
@@ -181,7 +182,7 @@ fn uncovered(script: &str) -> BTreeSet<String> {
 
         for (at, _) in line.match_indices(".htm") {
             let start = line[..at]
-                .rfind(|c| !(is_word(c) || c == '-'))
+                .rfind(|c| !(is_word_char(c) || c == '-'))
                 .map_or(0, |found| found + 1);
             if line[..start].ends_with('$') {
                 // The name is built at run time, and the front end then reports a page that it does
@@ -197,25 +198,25 @@ fn uncovered(script: &str) -> BTreeSet<String> {
     unknown
 }
 
-fn is_word(c: char) -> bool {
+fn is_word_char(c: char) -> bool {
     c.is_ascii_alphanumeric() || c == '_'
 }
 
-fn take(text: &str, accept: impl Fn(char) -> bool) -> &str {
+fn prefix_while(text: &str, accept: impl Fn(char) -> bool) -> &str {
     &text[..text.find(|c| !accept(c)).unwrap_or(text.len())]
 }
 
 /// Finds perl, and any real Gtk3 module, which ours must precede in the search path (probe 10).
-pub fn perl(image: &Image) -> Finding {
+pub fn probe_perl(image: &IsoImage) -> ProbeFinding {
     let name = "perl";
     if image
         .resolve("/usr/bin/perl")
-        .is_none_or(|entry| entry.kind != Kind::File || entry.size() == 0)
+        .is_none_or(|entry| entry.kind != EntryKind::File || entry.size() == 0)
     {
-        return Finding::new(
+        return ProbeFinding::new(
             10,
             name,
-            Level::Fatal,
+            ProbeLevel::Fatal,
             "/usr/bin/perl is not on the image, or it is empty",
         );
     }
@@ -223,7 +224,7 @@ pub fn perl(image: &Image) -> Finding {
     let versions: Vec<_> = image
         .children("/usr/share/perl")
         .chain(image.children("/usr/lib/perl"))
-        .map(crate::iso9660::Entry::name)
+        .map(crate::iso9660::IsoEntry::name)
         .filter(|name| name.starts_with(|c: char| c.is_ascii_digit()))
         .collect::<BTreeSet<_>>()
         .into_iter()
@@ -245,7 +246,7 @@ pub fn perl(image: &Image) -> Finding {
         list(versions),
         list(gtk)
     );
-    Finding::new(10, name, Level::Ok, text)
+    ProbeFinding::new(10, name, ProbeLevel::Ok, text)
 }
 
 #[cfg(test)]
@@ -257,7 +258,7 @@ mod tests {
         let script = "use Gtk3 '-init';\nuse Gtk3::WebKit;\nmy $w = Gtk3::Window->new('toplevel');\n\
             #my $f = Gtk3::Frame->new();\n$w->show_all(); $fh->close();\nGtk3::main_iteration();\n\
             if ($k == Gtk3::Gdk::KEY_Tab) {}\ndisplay_html ('page1.htm'); \"$dir/html/$x.htm\"\n";
-        assert_eq!(uncovered(script), BTreeSet::new());
+        assert_eq!(unsupported_usages(script), BTreeSet::new());
     }
 
     #[test]
@@ -275,7 +276,7 @@ mod tests {
             "summary.htm",
         ];
         assert_eq!(
-            uncovered(script)
+            unsupported_usages(script)
                 .iter()
                 .map(String::as_str)
                 .collect::<Vec<_>>(),

@@ -1,32 +1,32 @@
 //! The kernel that boots must be the one that is packaged: the stock installer makes an initramfs
 //! for `uname -r` in the new system (docs/facts.md 3.6).
 
-use super::{Finding, Level};
-use crate::iso9660::{Entry, Image};
-use crate::plan::PACKAGES;
+use super::{ProbeFinding, ProbeLevel};
+use crate::iso9660::{IsoEntry, IsoImage};
+use crate::plan::PACKAGES_DIR;
 use anyhow::{Context, Result, bail};
 use std::io::Read;
 
 /// The header and the version string are in the first sectors; see Linux
 /// Documentation/x86/boot.txt.
-const HEAD: u64 = 64 << 10;
+const HEADER_BYTES: u64 = 64 << 10;
 
 /// Version in the header of the bzImage.
-pub fn version(image: &Image, kernel: Option<&Entry>) -> Result<String> {
+pub fn read_version(image: &IsoImage, kernel: Option<&IsoEntry>) -> Result<String> {
     let entry = kernel.context("the kernel of the normal label is not on the image")?;
     let mut head = Vec::new();
     image
         .reader(entry)?
-        .take(HEAD)
+        .take(HEADER_BYTES)
         .read_to_end(&mut head)
         .with_context(|| format!("reading {}", entry.path))?;
-    match parse(&head) {
+    match parse_version(&head) {
         Some(version) => Ok(version),
         None => bail!("{} has no kernel header with a version", entry.path),
     }
 }
 
-fn parse(head: &[u8]) -> Option<String> {
+fn parse_version(head: &[u8]) -> Option<String> {
     if head.get(0x202..0x206)? != b"HdrS" {
         return None;
     }
@@ -43,24 +43,24 @@ fn parse(head: &[u8]) -> Option<String> {
         .filter(|version| pointer != 0 && version.starts_with(|c: char| c.is_ascii_digit()))
 }
 
-pub fn package(image: &Image, version: &str) -> Finding {
+pub fn probe_package(image: &IsoImage, version: &str) -> ProbeFinding {
     let prefix = format!("pve-kernel-{version}_");
     let kernels = image
-        .children(PACKAGES)
-        .map(Entry::name)
+        .children(PACKAGES_DIR)
+        .map(IsoEntry::name)
         .filter(|name| name.starts_with("pve-kernel-"));
     let kernels: Vec<_> = kernels.collect();
     let (level, text) = match kernels.iter().find(|name| name.starts_with(&prefix)) {
-        Some(name) => (Level::Ok, format!("{version}, packaged as {name}")),
+        Some(name) => (ProbeLevel::Ok, format!("{version}, packaged as {name}")),
         None => (
-            Level::Fatal,
+            ProbeLevel::Fatal,
             format!(
                 "boots {version}, but the kernel packages are [{}]",
                 kernels.join(", ")
             ),
         ),
     };
-    Finding::new(7, "kernel and package", level, text)
+    ProbeFinding::new(7, "kernel and package", level, text)
 }
 
 #[cfg(test)]
@@ -70,14 +70,14 @@ mod tests {
     #[test]
     fn a_header_without_a_version_is_none() {
         let mut head = vec![0; 4096];
-        assert_eq!(parse(&head), None);
+        assert_eq!(parse_version(&head), None);
         head[0x202..0x206].copy_from_slice(b"HdrS");
-        assert_eq!(parse(&head), None);
+        assert_eq!(parse_version(&head), None);
         head[0x20E] = 0xFF;
         head[0x20F] = 0xFF;
-        assert_eq!(parse(&head), None);
+        assert_eq!(parse_version(&head), None);
         head[0x20E..0x210].copy_from_slice(&[0, 4]);
         head[0x600..0x60E].copy_from_slice(b"2.6.32-27-pve ");
-        assert_eq!(parse(&head).as_deref(), Some("2.6.32-27-pve"));
+        assert_eq!(parse_version(&head).as_deref(), Some("2.6.32-27-pve"));
     }
 }

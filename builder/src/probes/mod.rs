@@ -9,16 +9,16 @@ mod kernel;
 mod layout;
 pub mod storage;
 
-use crate::holes::{self, Zeros};
-use crate::iso9660::Image;
-use crate::original::Original;
-use crate::packages::folders::{self, Found};
-use crate::plan::{self, BootFiles, Range};
-use crate::storage::{Selection, Without};
+use crate::holes::{self, ZeroRuns};
+use crate::iso9660::IsoImage;
+use crate::original::StockIso;
+use crate::packages::folders::{self, LocalDeb};
+use crate::plan::{self, BootFiles, ByteRange};
+use crate::storage::{OmittedProgram, PackageSelection};
 use crate::{bootmenu, family, verify};
 use anyhow::{Context, Result};
 use cias_host::interrupt::Interrupt;
-use cias_host::outcome::Class;
+use cias_host::outcome::ErrorClass;
 use cias_host::text;
 use serde::Serialize;
 use std::path::{Path, PathBuf};
@@ -26,7 +26,7 @@ use std::path::{Path, PathBuf};
 /// How a probe ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Level {
+pub enum ProbeLevel {
     Ok,
     /// Worth knowing, but no obstacle.
     Note,
@@ -36,18 +36,18 @@ pub enum Level {
 
 /// Result of one probe.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct Finding {
+pub struct ProbeFinding {
     /// The probe's number; 0 is the comparison with the known installers (docs/facts.md 7.1).
     pub probe: u8,
     /// What was checked.
     pub name: &'static str,
-    pub level: Level,
+    pub level: ProbeLevel,
     /// What was found, and what it means.
     pub found: String,
 }
 
-impl Finding {
-    fn new(probe: u8, name: &'static str, level: Level, found: impl Into<String>) -> Self {
+impl ProbeFinding {
+    fn new(probe: u8, name: &'static str, level: ProbeLevel, found: impl Into<String>) -> Self {
         // Names and labels come from the image, so make them safe to print.
         Self {
             probe,
@@ -59,15 +59,16 @@ impl Finding {
 
     /// The finding of a probe, or a fatal one if the probe failed.
     fn or_fatal(probe: u8, name: &'static str, result: Result<Self>) -> Self {
-        result.unwrap_or_else(|error| Self::new(probe, name, Level::Fatal, format!("{error:#}")))
+        result
+            .unwrap_or_else(|error| Self::new(probe, name, ProbeLevel::Fatal, format!("{error:#}")))
     }
 }
 
 /// All probes of an image, and the parts that a build needs of them.
 #[derive(Debug)]
-pub struct Survey {
+pub struct ProbeResults {
     /// Results in the order of the list.
-    pub findings: Vec<Finding>,
+    pub findings: Vec<ProbeFinding>,
     /// Where boot loader and menu are.
     pub boot: Option<BootFiles>,
     /// Version of the kernel that boots.
@@ -75,16 +76,16 @@ pub struct Survey {
     /// Name of the installer, if it is a known one.
     pub installer: Option<&'static str>,
     /// What a build overwrites.
-    pub overwritten: Option<Vec<Range>>,
+    pub overwritten: Option<Vec<ByteRange>>,
 }
 
-impl Survey {
+impl ProbeResults {
     /// An error with every fatal finding, if there is one.
     pub fn require_usable(&self) -> Result<()> {
         let fatal: Vec<_> = self
             .findings
             .iter()
-            .filter(|finding| finding.level == Level::Fatal)
+            .filter(|finding| finding.level == ProbeLevel::Fatal)
             .map(|finding| {
                 format!(
                     "probe {} ({}): {}",
@@ -96,7 +97,7 @@ impl Survey {
             return Ok(());
         }
 
-        Err(Class::BadInput.error(format!(
+        Err(ErrorClass::BadInput.error(format!(
             "the image can't be used: {}; use the Proxmox VE 3.2 ISO",
             fatal.join("; ")
         )))
@@ -107,7 +108,7 @@ impl Survey {
         let notes = self
             .findings
             .iter()
-            .filter(|finding| finding.level == Level::Note);
+            .filter(|finding| finding.level == ProbeLevel::Note);
         notes
             .map(|finding| format!("{}: {}", finding.name, finding.found))
             .collect()
@@ -116,17 +117,21 @@ impl Survey {
 
 /// Opens the stock ISO at `path`, and fails unless servers can be installed from it with the
 /// packages in `package_dirs`. Also returns which shipped packages a build would add.
-pub fn usable(
+pub fn open_usable_iso(
     path: &Path,
     package_dirs: &[PathBuf],
-    without: &[Without],
-) -> Result<(Image, Selection)> {
-    let Original { image, added, .. } = Original::open(path)?;
-    let given = folders::given(added, package_dirs)?;
+    without: &[OmittedProgram],
+) -> Result<(IsoImage, PackageSelection)> {
+    let StockIso {
+        image,
+        inherited_debs: added,
+        ..
+    } = StockIso::open(path)?;
+    let given = folders::collect_local_debs(added, package_dirs)?;
 
     // An error of the selection is reported last: if the image is damaged, the probes say more.
-    let selection = Selection::for_image(&image, &given, without);
-    survey(&image, Some(given))
+    let selection = PackageSelection::for_image(&image, &given, without);
+    run_probes(&image, Some(given))
         .require_usable()
         .with_context(|| format!("looking at {}", path.display()))?;
     Ok((image, selection?))
@@ -135,72 +140,80 @@ pub fn usable(
 /// Runs all probes; every command validates an image with them. What would end a build or an
 /// installation is a fatal finding, not an error, so that one run shows everything. `given` are the
 /// packages to be added; a build passes `None`, because it checks them itself.
-pub fn survey(image: &Image, given: Option<Vec<Found>>) -> Survey {
+pub fn run_probes(image: &IsoImage, given: Option<Vec<LocalDeb>>) -> ProbeResults {
     let mut findings = vec![
-        Finding::or_fatal(1, "layout", installer_family(image)),
-        layout::zisofs(image),
+        ProbeFinding::or_fatal(1, "layout", probe_family(image)),
+        layout::probe_compression(image),
     ];
 
     // An unreadable menu is reported by the probe of the boot loader.
-    let boot = plan::boot_files(image);
+    let boot = plan::find_boot_files(image);
     let menu = match &boot {
-        Ok(boot) => plan::menu_text(image, &boot.menu)
+        Ok(boot) => plan::read_menu(image, &boot.menu)
             .ok()
             .map(|text| bootmenu::parse(&text)),
         Err(_) => None,
     };
-    findings.push(Finding::or_fatal(
+    findings.push(ProbeFinding::or_fatal(
         3,
         "boot loader",
-        boot_loader(image, &boot, menu.as_ref()),
+        probe_boot_loader(image, &boot, menu.as_ref()),
     ));
-    findings.push(Finding::or_fatal(4, "boot from USB", layout::hybrid(image)));
+    findings.push(ProbeFinding::or_fatal(
+        4,
+        "boot from USB",
+        layout::probe_usb_boot(image),
+    ));
     let boot = boot.ok();
 
-    let normal_label = menu.as_ref().and_then(|menu| menu.normal().ok());
+    let normal_label = menu.as_ref().and_then(|menu| menu.normal_label().ok());
     let find_boot_file = |name: &str| image.resolve(&boot.as_ref()?.resolve(name));
     let initrd =
         normal_label.and_then(|label| label.initrds().into_iter().find_map(find_boot_file));
     let [format, media_search] = initrd::probe(image, initrd);
-    findings.push(Finding::or_fatal(5, "initrd format", format));
-    findings.push(Finding::or_fatal(6, "search for the medium", media_search));
+    findings.push(ProbeFinding::or_fatal(5, "initrd format", format));
+    findings.push(ProbeFinding::or_fatal(
+        6,
+        "search for the medium",
+        media_search,
+    ));
 
     let kernel_file = normal_label
         .and_then(|label| label.kernel.as_deref())
         .and_then(find_boot_file);
-    let (kernel, finding) = parts(kernel::version(image, kernel_file).map(|version| {
-        let finding = kernel::package(image, &version);
+    let (kernel, finding) = split_result(kernel::read_version(image, kernel_file).map(|version| {
+        let finding = kernel::probe_package(image, &version);
         (version, finding)
     }));
-    findings.push(Finding::or_fatal(7, "kernel and package", finding));
+    findings.push(ProbeFinding::or_fatal(7, "kernel and package", finding));
 
     if let Some(given) = given {
-        findings.push(Finding::or_fatal(
+        findings.push(ProbeFinding::or_fatal(
             8,
             "packages",
-            additions::packages(image, given),
+            additions::probe_packages(image, given),
         ));
     }
 
     findings.extend([
-        layout::memory(image),
-        installer::perl(image),
-        layout::writable(image),
-        layout::identity(image),
+        layout::probe_memory(image),
+        installer::probe_perl(image),
+        layout::probe_writable_paths(image),
+        layout::probe_identity(image),
     ]);
 
-    let (overwritten, finding) = parts(match &boot {
-        Some(boot) => additions::room(image, boot),
+    let (overwritten, finding) = split_result(match &boot {
+        Some(boot) => additions::probe_additions(image, boot),
         None => Err(anyhow::anyhow!(
             "not looked at, because the image has no boot loader"
         )),
     });
-    findings.push(Finding::or_fatal(18, "additions", finding));
+    findings.push(ProbeFinding::or_fatal(18, "additions", finding));
 
-    let (installer, finding) = parts(installer::probe(image));
-    findings.push(Finding::or_fatal(0, "installer", finding));
+    let (installer, finding) = split_result(installer::probe(image));
+    findings.push(ProbeFinding::or_fatal(0, "installer", finding));
 
-    Survey {
+    ProbeResults {
         findings,
         boot,
         kernel,
@@ -210,39 +223,44 @@ pub fn survey(image: &Image, given: Option<Vec<Found>>) -> Survey {
 }
 
 /// Splits the result of a probe into what a build needs of it and the finding.
-fn parts<T>(found: Result<(T, Finding)>) -> (Option<T>, Result<Finding>) {
+fn split_result<T>(found: Result<(T, ProbeFinding)>) -> (Option<T>, Result<ProbeFinding>) {
     match found {
         Ok((part, finding)) => (Some(part), Ok(finding)),
         Err(error) => (None, Err(error)),
     }
 }
 
-fn installer_family(image: &Image) -> Result<Finding> {
+fn probe_family(image: &IsoImage) -> Result<ProbeFinding> {
     let family = family::detect(image)?;
     family::require_live_root(family)?;
-    Ok(Finding::new(1, "layout", Level::Ok, family.to_string()))
+    Ok(ProbeFinding::new(
+        1,
+        "layout",
+        ProbeLevel::Ok,
+        family.to_string(),
+    ))
 }
 
-fn boot_loader(
-    image: &Image,
+fn probe_boot_loader(
+    image: &IsoImage,
     boot: &Result<BootFiles>,
-    menu: Option<&bootmenu::Menu>,
-) -> Result<Finding> {
+    menu: Option<&bootmenu::BootMenu>,
+) -> Result<ProbeFinding> {
     let boot = boot
         .as_ref()
         .map_err(|error| anyhow::anyhow!("{error:#}"))?;
-    verify::knows_its_place(image, boot)?;
+    verify::require_boot_info_table(image, boot)?;
     let menu = menu.ok_or_else(|| anyhow::anyhow!("{} can't be read", boot.menu))?;
-    let normal = menu.normal()?;
+    let normal = menu.normal_label()?;
     let labels: Vec<_> = menu
         .labels
         .iter()
         .map(|label| label.name.as_str())
         .collect();
-    Ok(Finding::new(
+    Ok(ProbeFinding::new(
         3,
         "boot loader",
-        Level::Ok,
+        ProbeLevel::Ok,
         format!(
             "{} with {}, labels [{}], normal label {}",
             boot.loader,
@@ -254,30 +272,33 @@ fn boot_loader(
 }
 
 /// The finding on the checksum of the image (probe 16).
-pub fn checksum(found: &str, wanted: Option<&str>) -> Finding {
+pub fn probe_checksum(found: &str, wanted: Option<&str>) -> ProbeFinding {
     let (level, text) = match wanted {
         Some(wanted) if wanted.eq_ignore_ascii_case(found) => {
-            (Level::Ok, format!("SHA-256 {found}, as wanted"))
+            (ProbeLevel::Ok, format!("SHA-256 {found}, as wanted"))
         }
-        Some(wanted) => (Level::Fatal, format!("SHA-256 {found}, wanted {wanted}")),
+        Some(wanted) => (
+            ProbeLevel::Fatal,
+            format!("SHA-256 {found}, wanted {wanted}"),
+        ),
         None => (
-            Level::Note,
+            ProbeLevel::Note,
             format!("SHA-256 {found}, compared with nothing (give --sha256)"),
         ),
     };
-    Finding::new(16, "checksum", level, text)
+    ProbeFinding::new(16, "checksum", level, text)
 }
 
 /// The finding on parts that are missing inside the image. `zeros` must have seen the whole image.
-pub fn whole(image: &Image, zeros: &Zeros, interrupt: &Interrupt) -> Finding {
+pub fn probe_holes(image: &IsoImage, zeros: &ZeroRuns, interrupt: &Interrupt) -> ProbeFinding {
     let name = "holes";
-    match holes::check(image, zeros, interrupt) {
-        Ok(()) => Finding::new(
+    match holes::require_no_holes(image, zeros, interrupt) {
+        Ok(()) => ProbeFinding::new(
             19,
             name,
-            Level::Ok,
+            ProbeLevel::Ok,
             "none in the files that have a checksum",
         ),
-        Err(error) => Finding::new(19, name, Level::Fatal, format!("{error:#}")),
+        Err(error) => ProbeFinding::new(19, name, ProbeLevel::Fatal, format!("{error:#}")),
     }
 }

@@ -2,18 +2,25 @@
 
 use anyhow::Result;
 
-use super::{Finding, Level};
-use crate::iso9660::Image;
-use crate::storage::{Selection, Without};
+use super::{ProbeFinding, ProbeLevel};
+use crate::iso9660::IsoImage;
+use crate::storage::{OmittedProgram, PackageSelection};
 
-const PROBE: u8 = 20;
-const NAME: &str = "storage and failover";
+const PROBE_NUMBER: u8 = 20;
+const PROBE_NAME: &str = "storage and failover";
 
 /// What `build` would add with this selection, and what the cluster would then lack.
-pub fn to_be_built(selection: Result<Selection>) -> Finding {
+pub fn probe_selection(selection: Result<PackageSelection>) -> ProbeFinding {
     let selection = match selection {
         Ok(selection) => selection,
-        Err(error) => return Finding::new(PROBE, NAME, Level::Fatal, format!("{error:#}")),
+        Err(error) => {
+            return ProbeFinding::new(
+                PROBE_NUMBER,
+                PROBE_NAME,
+                ProbeLevel::Fatal,
+                format!("{error:#}"),
+            );
+        }
     };
 
     let added = selection.shipped_names();
@@ -26,18 +33,22 @@ pub fn to_be_built(selection: Result<Selection>) -> Finding {
 
     let limitations = selection.limitations();
     let level = if limitations.is_empty() {
-        Level::Ok
+        ProbeLevel::Ok
     } else {
-        Level::Note
+        ProbeLevel::Note
     };
     sentences.extend(limitations);
-    Finding::new(PROBE, NAME, level, sentences.join("; "))
+    ProbeFinding::new(PROBE_NUMBER, PROBE_NAME, level, sentences.join("; "))
 }
 
 /// What a cluster lacks that is installed from `built`, an ISO that `build` made. `None` if it
 /// lacks nothing.
-pub fn as_built(built: &Image) -> Option<Finding> {
-    let text = match Selection::for_image(built, &[], &[Without::Moosefs, Without::Keepalived]) {
+pub fn probe_built_iso(built: &IsoImage) -> Option<ProbeFinding> {
+    let text = match PackageSelection::for_image(
+        built,
+        &[],
+        &[OmittedProgram::Moosefs, OmittedProgram::Keepalived],
+    ) {
         Ok(selection) => selection.limitations().join("; "),
         Err(error) => format!("{error:#}"),
     };
@@ -45,10 +56,10 @@ pub fn as_built(built: &Image) -> Option<Finding> {
         return None;
     }
 
-    Some(Finding::new(
-        PROBE + 1,
+    Some(ProbeFinding::new(
+        PROBE_NUMBER + 1,
         "this ISO as it was built",
-        Level::Note,
+        ProbeLevel::Note,
         text,
     ))
 }

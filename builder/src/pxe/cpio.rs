@@ -4,40 +4,40 @@
 use std::fmt::Write as _;
 
 /// File types of `st_mode`.
-const FILE: u32 = 0o100_000;
-const FOLDER: u32 = 0o040_000;
-const DEVICE: u32 = 0o020_000;
-const LINK: u32 = 0o120_000;
+const TYPE_FILE: u32 = 0o100_000;
+const TYPE_DIRECTORY: u32 = 0o040_000;
+const TYPE_CHAR_DEVICE: u32 = 0o020_000;
+const TYPE_SYMLINK: u32 = 0o120_000;
 
 /// Headers and contents begin at multiples of this.
-const ALIGNED: usize = 4;
+const ALIGNMENT: usize = 4;
 /// The largest size that the header's eight hex digits can hold.
-pub const MAX_BYTES: u64 = u32::MAX as u64;
+pub const MAX_FILE_BYTES: u64 = u32::MAX as u64;
 
-pub fn folder(name: &str) -> Vec<u8> {
-    entry(name, FOLDER | 0o755, 0, (0, 0))
+pub fn directory(name: &str) -> Vec<u8> {
+    entry(name, TYPE_DIRECTORY | 0o755, 0, (0, 0))
 }
 
-pub fn device(name: &str, numbers: (u32, u32)) -> Vec<u8> {
-    entry(name, DEVICE | 0o600, 0, numbers)
+pub fn char_device(name: &str, numbers: (u32, u32)) -> Vec<u8> {
+    entry(name, TYPE_CHAR_DEVICE | 0o600, 0, numbers)
 }
 
 /// The header of a file. The caller appends the content, and then [`padding`].
-pub fn file(name: &str, mode: u32, bytes: u64) -> Vec<u8> {
-    entry(name, FILE | mode, bytes, (0, 0))
+pub fn file_header(name: &str, mode: u32, bytes: u64) -> Vec<u8> {
+    entry(name, TYPE_FILE | mode, bytes, (0, 0))
 }
 
-pub fn whole(name: &str, mode: u32, content: &[u8]) -> Vec<u8> {
-    let mut out = file(name, mode, content.len() as u64);
+pub fn small_file(name: &str, mode: u32, content: &[u8]) -> Vec<u8> {
+    let mut out = file_header(name, mode, content.len() as u64);
     out.extend(content);
     out.extend(padding(content.len() as u64));
     out
 }
 
-pub fn link(name: &str, target: &str) -> Vec<u8> {
+pub fn symlink(name: &str, target: &str) -> Vec<u8> {
     let bytes = target.len() as u64;
     [
-        &entry(name, LINK | 0o777, bytes, (0, 0)),
+        &entry(name, TYPE_SYMLINK | 0o777, bytes, (0, 0)),
         target.as_bytes(),
         padding(bytes),
     ]
@@ -46,12 +46,12 @@ pub fn link(name: &str, target: &str) -> Vec<u8> {
 
 /// The zeros that follow `bytes` of content.
 pub fn padding(bytes: u64) -> &'static [u8] {
-    let over = usize::try_from(bytes % ALIGNED as u64).unwrap_or_default();
-    &[0; ALIGNED][..(ALIGNED - over) % ALIGNED]
+    let over = usize::try_from(bytes % ALIGNMENT as u64).unwrap_or_default();
+    &[0; ALIGNMENT][..(ALIGNMENT - over) % ALIGNMENT]
 }
 
 /// The entry that ends an archive.
-pub fn end() -> Vec<u8> {
+pub fn trailer() -> Vec<u8> {
     entry("TRAILER!!!", 0, 0, (0, 0))
 }
 
@@ -96,11 +96,11 @@ mod tests {
     #[test]
     fn another_program_reads_what_is_written() {
         let archive = [
-            folder("dev"),
-            device("dev/null", (1, 3)),
-            whole("three", 0o600, b"abc"),
-            whole("none", 0o755, b""),
-            end(),
+            directory("dev"),
+            char_device("dev/null", (1, 3)),
+            small_file("three", 0o600, b"abc"),
+            small_file("none", 0o755, b""),
+            trailer(),
         ];
         let mut cpio = Command::new("cpio")
             .args(["-itv", "--quiet"])

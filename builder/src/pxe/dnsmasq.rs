@@ -3,7 +3,7 @@
 
 use anyhow::{Context, Result};
 use cias_host::mac::Mac;
-use cias_host::outcome::Class;
+use cias_host::outcome::ErrorClass;
 use std::fmt::Write;
 use std::io::{BufRead, BufReader};
 use std::net::Ipv4Addr;
@@ -13,39 +13,39 @@ use std::process::{Child, Command, Stdio};
 use std::sync::mpsc;
 use std::thread;
 
-const PROGRAM: &str = "/usr/sbin/dnsmasq";
+const DNSMASQ_PATH: &str = "/usr/sbin/dnsmasq";
 /// The first boot loader: the boot check, which finds out whether the server is installed already.
-pub const GUARD: &str = "cias.0";
+pub const BOOT_CHECK_FILE: &str = "cias.0";
 /// The boot check fetches this file when it boots the installed system.
-pub const INSTALLED: &str = "installed";
+pub const INSTALLED_SIGNAL_FILE: &str = "installed";
 
-pub struct Config<'a> {
+pub struct DnsmasqConfig<'a> {
     /// The only interface on which dnsmasq answers.
     pub interface: &'a str,
     /// The interface's address and mask.
     pub address: (Ipv4Addr, Ipv4Addr),
     /// The URL of iPXE's menu.
-    pub menu: String,
+    pub menu_url: String,
     /// Servers whose built-in iPXE is to be treated as plain PXE.
     pub without_ipxe: &'a [Mac],
     /// The addresses to lease, on a network without a DHCP server.
-    pub range: Option<(Ipv4Addr, Ipv4Addr)>,
+    pub dhcp_range: Option<(Ipv4Addr, Ipv4Addr)>,
     /// The TFTP root.
-    pub files: &'a Path,
+    pub tftp_root: &'a Path,
     /// The file in which dnsmasq records its leases.
     pub leases: &'a Path,
 }
 
-impl Config<'_> {
+impl DnsmasqConfig<'_> {
     /// The text of the configuration file. iPXE identifies itself by DHCP option 175.
-    fn text(&self) -> String {
+    fn render(&self) -> String {
         let Self {
             interface,
             address: (address, mask),
-            menu,
+            menu_url: menu,
             without_ipxe,
-            range,
-            files,
+            dhcp_range: range,
+            tftp_root: files,
             leases,
         } = self;
         let mut text = format!(
@@ -70,7 +70,7 @@ impl Config<'_> {
 
         let _ = write!(
             text,
-            "pxe-service=tag:!ipxe,X86PC,CIAS,{GUARD}\npxe-service=tag:ipxe,tag:plain,X86PC,CIAS,{GUARD}\n\
+            "pxe-service=tag:!ipxe,X86PC,CIAS,{BOOT_CHECK_FILE}\npxe-service=tag:ipxe,tag:plain,X86PC,CIAS,{BOOT_CHECK_FILE}\n\
              pxe-service=tag:ipxe,tag:!plain,X86PC,CIAS,{menu}\n"
         );
         text
@@ -79,7 +79,7 @@ impl Config<'_> {
 
 /// What dnsmasq's log reports.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Told {
+pub enum DnsmasqEvent {
     /// The client with this address has received the whole file.
     Sent { file: String, client: String },
     /// dnsmasq has exited, with this as its last line.
@@ -91,16 +91,16 @@ pub enum Told {
 /// Call this from the main thread: the kernel kills dnsmasq when the calling thread ends, so that
 /// it never outlives this program.
 pub fn start(
-    config: &Config,
+    config: &DnsmasqConfig,
     file: &Path,
-    on_event: impl Fn(Told) + Send + 'static,
+    on_event: impl Fn(DnsmasqEvent) + Send + 'static,
 ) -> Result<Child> {
-    if !Path::new(PROGRAM).exists() {
-        return Err(Class::MissingTool.error(format!(
-            "found no {PROGRAM}; install it with `apt-get install dnsmasq-base`"
+    if !Path::new(DNSMASQ_PATH).exists() {
+        return Err(ErrorClass::MissingTool.error(format!(
+            "found no {DNSMASQ_PATH}; install it with `apt-get install dnsmasq-base`"
         )));
     }
-    cias_host::files::write(file, config.text(), 0o600)?;
+    cias_host::files::write(file, config.render(), 0o600)?;
 
     let mut child = Command::new("setpriv")
         // If dnsmasq changed to another user or group, the kernel would clear the parent-death
@@ -108,7 +108,7 @@ pub fn start(
         .args([
             "--pdeathsig",
             "KILL",
-            PROGRAM,
+            DNSMASQ_PATH,
             "--keep-in-foreground",
             "--log-facility=-",
             "--pid-file=",
@@ -131,13 +131,13 @@ pub fn start(
                 // Only the first message has a receiver.
                 let _ = ready.send(());
             }
-            match sent(&line) {
+            match parse_sent_line(&line) {
                 Some(event) => on_event(event),
                 None => last_line = line,
             }
         }
         drop(ready);
-        on_event(Told::Ended(last_line));
+        on_event(DnsmasqEvent::Ended(last_line));
     });
     // An error means that dnsmasq has exited, which `on_event` reports with the reason.
     let _ = started.recv();
@@ -145,12 +145,12 @@ pub fn start(
 }
 
 /// Parses the log line about a file that was sent.
-fn sent(line: &str) -> Option<Told> {
+fn parse_sent_line(line: &str) -> Option<DnsmasqEvent> {
     // The process id follows the program's name.
     let message = line.split_once("dnsmasq-tftp")?.1.split_once(": ")?.1;
     let (path, client) = message.strip_prefix("sent ")?.rsplit_once(" to ")?;
     let file = path.rsplit('/').next()?.to_owned();
-    Some(Told::Sent {
+    Some(DnsmasqEvent::Sent {
         file,
         client: client.trim().to_owned(),
     })
@@ -166,16 +166,16 @@ mod tests {
         let leases = Path::new("/d/private/leases");
         let menu = "http://10.0.0.1/boot.ipxe".to_owned();
         let without_ipxe = &["52:54:00:00:00:01".parse().unwrap()];
-        Config {
+        DnsmasqConfig {
             interface: "lan",
             address,
-            menu,
+            menu_url: menu,
             without_ipxe,
-            range,
-            files,
+            dhcp_range: range,
+            tftp_root: files,
             leases,
         }
-        .text()
+        .render()
     }
 
     #[test]
@@ -186,7 +186,7 @@ mod tests {
         ] {
             let file = tempfile::NamedTempFile::new().unwrap();
             std::fs::write(file.path(), text(range)).unwrap();
-            let output = Command::new(PROGRAM)
+            let output = Command::new(DNSMASQ_PATH)
                 .args(["--test", &format!("--conf-file={}", file.path().display())])
                 .output()
                 .expect("dnsmasq is installed by ci/setup");
@@ -205,21 +205,21 @@ mod tests {
     }
 
     #[test]
-    fn a_sent_file_is_told_from_other_lines() {
-        let told = sent("dnsmasq-tftp[4711]: sent /d/tftp/installed to 10.0.1.55");
+    fn only_lines_about_sent_files_are_events() {
+        let told = parse_sent_line("dnsmasq-tftp[4711]: sent /d/tftp/installed to 10.0.1.55");
         assert_eq!(
             told,
-            Some(Told::Sent {
+            Some(DnsmasqEvent::Sent {
                 file: "installed".into(),
                 client: "10.0.1.55".into()
             })
         );
         assert_eq!(
-            sent("dnsmasq-tftp[4711]: file /d/x not found for 10.0.1.55"),
+            parse_sent_line("dnsmasq-tftp[4711]: file /d/x not found for 10.0.1.55"),
             None
         );
         assert_eq!(
-            sent("dnsmasq-tftp[4711]: error 0 TFTP Aborted received from 10.0.1.55"),
+            parse_sent_line("dnsmasq-tftp[4711]: error 0 TFTP Aborted received from 10.0.1.55"),
             None
         );
     }

@@ -2,11 +2,11 @@
 //! disk if this build is installed there, and otherwise loads iPXE or pxelinux. So a server whose
 //! first boot device is the network installs only once, even if the list of servers is lost.
 
-use super::dnsmasq::INSTALLED;
-use super::folder::{Folder, TFTP};
+use super::dnsmasq::INSTALLED_SIGNAL_FILE;
+use super::folder::{NetbootDir, TFTP_DIR};
 use super::memory;
-use super::register::Register;
-use crate::guard::{self, MODULES, PARTS};
+use super::register::ServerList;
+use crate::guard::{self, GRUB_MODULE_DIR, GRUB_MODULES};
 use anyhow::{Context, Result};
 use cias_host::files;
 use cias_host::mac::Mac;
@@ -18,12 +18,12 @@ use std::fmt::Write;
 use std::path::Path;
 
 /// The GRUB modules that are needed besides those of the boot check on an ISO.
-const MORE: [&str; 4] = ["pxe", "tftp", "pxechain", "smbios"];
+const NETWORK_MODULES: [&str; 4] = ["pxe", "tftp", "pxechain", "smbios"];
 
 /// The variables of the template of GRUB's configuration.
 #[derive(Serialize)]
-pub struct Values<'a> {
-    pub serial: Option<guard::Serial>,
+pub struct NetbootCheckParams<'a> {
+    pub serial: Option<guard::SerialConsole>,
     /// The address of the TFTP server.
     pub server: String,
     pub ipxe_file: &'a str,
@@ -39,7 +39,7 @@ pub struct Values<'a> {
 /// Writes the file that the boot check fetches when it has found the installed system. The file
 /// lists the servers that reinstall anyway, and its download tells `serve` that a server boots its
 /// system.
-pub fn write_installed(directory: &Folder, register: &Register) -> Result<()> {
+pub fn write_installed_signal(directory: &NetbootDir, register: &ServerList) -> Result<()> {
     let machines = register.read()?;
     let mut text = "# Made by cias-builder.\n".to_owned();
     for (mac, _) in machines.iter().filter(|(_, machine)| machine.reinstall) {
@@ -49,11 +49,15 @@ pub fn write_installed(directory: &Folder, register: &Register) -> Result<()> {
             "if [ \"$net_default_mac\" = {mac} ]; then set again=1; fi"
         );
     }
-    files::write(&directory.path.join(TFTP).join(INSTALLED), text, 0o644)
+    files::write(
+        &directory.path.join(TFTP_DIR).join(INSTALLED_SIGNAL_FILE),
+        text,
+        0o644,
+    )
 }
 
 /// GRUB's configuration for the build `build_id`.
-fn config(build_id: &str, values: &Values) -> Result<String> {
+fn render_config(build_id: &str, values: &NetbootCheckParams) -> Result<String> {
     #[derive(Serialize)]
     struct All<'a> {
         marker: String,
@@ -61,14 +65,14 @@ fn config(build_id: &str, values: &Values) -> Result<String> {
         smallest: u32,
         least: u64,
         #[serde(flatten)]
-        values: &'a Values<'a>,
+        values: &'a NetbootCheckParams<'a>,
     }
-    let marker = format!("{}{build_id}", marker::PREFIX);
-    let least = memory::counted(values.memory);
+    let marker = format!("{}{build_id}", marker::MARKER_PREFIX);
+    let least = memory::min_reported_kib(values.memory);
     let all = All {
         marker,
-        installed: INSTALLED,
-        smallest: memory::SMALLEST,
+        installed: INSTALLED_SIGNAL_FILE,
+        smallest: memory::MIN_PLAUSIBLE_KIB,
         least,
         values,
     };
@@ -80,12 +84,17 @@ fn config(build_id: &str, values: &Values) -> Result<String> {
 }
 
 /// Writes the boot check for the build `build_id` to `out`, using a temporary file next to it.
-pub fn write(runner: &dyn Runner, build_id: &str, values: &Values, out: &Path) -> Result<()> {
-    let config = config(build_id, values)?;
+pub fn write(
+    runner: &dyn Runner,
+    build_id: &str,
+    values: &NetbootCheckParams,
+    out: &Path,
+) -> Result<()> {
+    let config = render_config(build_id, values)?;
     let memdisk = out.with_extension("tar");
     files::write(
         &memdisk,
-        guard::archive(&config).context("packing GRUB's configuration")?,
+        guard::memdisk_with_config(&config).context("packing GRUB's configuration")?,
         0o644,
     )?;
     let call = Command::new("grub-mkimage")
@@ -93,7 +102,7 @@ pub fn write(runner: &dyn Runner, build_id: &str, values: &Values, out: &Path) -
             "-O",
             "i386-pc-pxe",
             "-d",
-            PARTS,
+            GRUB_MODULE_DIR,
             "-p",
             "(memdisk)/boot/grub",
             "-m",
@@ -101,8 +110,8 @@ pub fn write(runner: &dyn Runner, build_id: &str, values: &Values, out: &Path) -
         .arg(memdisk.to_string_lossy())
         .arg("-o")
         .arg(out.to_string_lossy())
-        .args(MODULES)
-        .args(MORE);
+        .args(GRUB_MODULES)
+        .args(NETWORK_MODULES);
     let made = runner.run(&call).context("making the boot check");
     files::remove(&memdisk)?;
     made?;
@@ -121,14 +130,14 @@ mod tests {
         for (serial, pxelinux) in [
             (None, &mac[..0]),
             (
-                Some(guard::Serial {
+                Some(guard::SerialConsole {
                     unit: 0,
                     speed: 9600,
                 }),
                 &mac,
             ),
         ] {
-            let values = Values {
+            let values = NetbootCheckParams {
                 serial,
                 server: "10.0.0.1".into(),
                 ipxe_file: "ipxe.lkrn",
@@ -137,7 +146,7 @@ mod tests {
                 pxelinux,
                 memory: 1280,
             };
-            let text = config("00ff", &values).unwrap();
+            let text = render_config("00ff", &values).unwrap();
             let mut check = Command::new("grub-script-check")
                 .stdin(Stdio::piped())
                 .spawn()

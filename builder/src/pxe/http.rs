@@ -10,15 +10,15 @@ use std::thread;
 use std::time::Duration;
 
 /// The longest request. A loader's has some 200 bytes.
-const MAX_HEAD: usize = 8 << 10;
+const MAX_REQUEST_BYTES: usize = 8 << 10;
 /// A client that neither sends nor receives for this long is gone. Firmware can be slow.
-const PATIENCE: Duration = Duration::from_mins(10);
+const CLIENT_TIMEOUT: Duration = Duration::from_mins(10);
 /// Further connections wait until one is closed.
-const MOST: usize = 256;
+const MAX_CONNECTIONS: usize = 256;
 /// Progress is reported after each chunk.
-const STEP: u64 = 1 << 20;
+const CHUNK_BYTES: u64 = 1 << 20;
 
-pub enum Answer {
+pub enum HttpResponse {
     /// A file, and a callback that gets the position reached and the file's length.
     File(File, Box<dyn FnMut(u64, u64) + Send>),
     /// Made for this request.
@@ -27,16 +27,16 @@ pub enum Answer {
     Missing,
 }
 
-pub trait Desk: Send + Sync + 'static {
+pub trait RequestHandler: Send + Sync + 'static {
     /// Answers a request for `target`, which may have a query. A `HEAD` request must change
     /// nothing.
-    fn answer(&self, target: &str, client: SocketAddr, is_get: bool) -> Answer;
+    fn answer(&self, target: &str, client: SocketAddr, is_get: bool) -> HttpResponse;
 }
 
 /// Answers until the program ends.
-pub fn serve(listener: &TcpListener, handler: &Arc<impl Desk>) {
+pub fn serve(listener: &TcpListener, handler: &Arc<impl RequestHandler>) {
     // The bounded channel is a semaphore: sending takes a slot, and receiving frees one.
-    let (take_slot, free_slot) = mpsc::sync_channel(MOST);
+    let (take_slot, free_slot) = mpsc::sync_channel(MAX_CONNECTIONS);
     let free_slot = Arc::new(Mutex::new(free_slot));
 
     for stream in listener.incoming() {
@@ -56,7 +56,7 @@ pub fn serve(listener: &TcpListener, handler: &Arc<impl Desk>) {
         let free_slot = Arc::clone(&free_slot);
         thread::spawn(move || {
             // Such an error is on the client's side, and the client asks again.
-            if let Err(error) = talk(&stream, handler.as_ref()) {
+            if let Err(error) = handle_connection(&stream, handler.as_ref()) {
                 log::debug!("a request failed: {error:#}");
             }
             // This fails only if the server has ended.
@@ -69,16 +69,16 @@ pub fn serve(listener: &TcpListener, handler: &Arc<impl Desk>) {
 }
 
 #[derive(Debug, PartialEq, Eq)]
-struct Request {
+struct HttpRequest {
     path: String,
     /// False for `HEAD`.
-    ask: bool,
+    is_get: bool,
     /// The first and the last byte, if only a part is wanted.
     range: Option<(u64, Option<u64>)>,
 }
 
 /// Reads a request; `None` while it is not complete.
-fn parse(head: &[u8]) -> Result<Option<Request>> {
+fn parse_request(head: &[u8]) -> Result<Option<HttpRequest>> {
     let mut headers = [httparse::EMPTY_HEADER; 64];
     let mut request = httparse::Request::new(&mut headers);
     if request
@@ -102,9 +102,9 @@ fn parse(head: &[u8]) -> Result<Option<Request>> {
         .iter()
         .find(|header| header.name.eq_ignore_ascii_case("range"));
     let range = range.and_then(|header| parse_range(header.value));
-    Ok(Some(Request {
+    Ok(Some(HttpRequest {
         path,
-        ask: is_get,
+        is_get,
         range,
     }))
 }
@@ -123,9 +123,9 @@ fn parse_range(value: &[u8]) -> Option<(u64, Option<u64>)> {
     Some((first.parse().ok()?, last))
 }
 
-fn talk(mut stream: &TcpStream, handler: &dyn Desk) -> Result<()> {
-    stream.set_read_timeout(Some(PATIENCE))?;
-    stream.set_write_timeout(Some(PATIENCE))?;
+fn handle_connection(mut stream: &TcpStream, handler: &dyn RequestHandler) -> Result<()> {
+    stream.set_read_timeout(Some(CLIENT_TIMEOUT))?;
+    stream.set_write_timeout(Some(CLIENT_TIMEOUT))?;
     stream.set_nodelay(true)?;
 
     let mut head = Vec::new();
@@ -133,27 +133,27 @@ fn talk(mut stream: &TcpStream, handler: &dyn Desk) -> Result<()> {
     let request = loop {
         let count = stream.read(&mut buffer)?;
         head.extend(&buffer[..count]);
-        if count == 0 || head.len() > MAX_HEAD {
+        if count == 0 || head.len() > MAX_REQUEST_BYTES {
             return Ok(());
         }
-        match parse(&head) {
+        match parse_request(&head) {
             Ok(None) => {}
             Ok(Some(request)) => break request,
             Err(_) => return write_head(stream, "400 Bad Request", 0, ""),
         }
     };
 
-    match handler.answer(&request.path, stream.peer_addr()?, request.ask) {
-        Answer::Missing => write_head(stream, "404 Not Found", 0, ""),
-        Answer::Forbidden => write_head(stream, "403 Forbidden", 0, ""),
-        Answer::Bytes(bytes) => {
+    match handler.answer(&request.path, stream.peer_addr()?, request.is_get) {
+        HttpResponse::Missing => write_head(stream, "404 Not Found", 0, ""),
+        HttpResponse::Forbidden => write_head(stream, "403 Forbidden", 0, ""),
+        HttpResponse::Bytes(bytes) => {
             write_head(stream, "200 OK", bytes.len() as u64, "")?;
-            if request.ask {
+            if request.is_get {
                 stream.write_all(&bytes)?;
             }
             Ok(())
         }
-        Answer::File(file, sent) => send(stream, &request, &file, sent),
+        HttpResponse::File(file, sent) => send_file(stream, &request, &file, sent),
     }
 }
 
@@ -165,9 +165,9 @@ fn write_head(mut stream: &TcpStream, status: &str, bytes: u64, extra_headers: &
 }
 
 /// Sends a file, or the part of it that was asked for.
-fn send(
+fn send_file(
     mut stream: &TcpStream,
-    request: &Request,
+    request: &HttpRequest,
     mut file: &File,
     mut on_progress: impl FnMut(u64, u64),
 ) -> Result<()> {
@@ -199,8 +199,8 @@ fn send(
 
     file.seek(SeekFrom::Start(first))?;
     let mut position = first;
-    while request.ask && position < end {
-        let count = io::copy(&mut file.take(STEP.min(end - position)), &mut stream)?;
+    while request.is_get && position < end {
+        let count = io::copy(&mut file.take(CHUNK_BYTES.min(end - position)), &mut stream)?;
         anyhow::ensure!(count > 0, "the file became shorter");
         position += count;
         on_progress(position, total);
@@ -212,15 +212,15 @@ fn send(
 mod tests {
     use super::*;
 
-    struct Shelf(tempfile::NamedTempFile);
+    struct TestHandler(tempfile::NamedTempFile);
 
-    impl Desk for Shelf {
-        fn answer(&self, path: &str, _client: SocketAddr, _ask: bool) -> Answer {
+    impl RequestHandler for TestHandler {
+        fn answer(&self, path: &str, _client: SocketAddr, _ask: bool) -> HttpResponse {
             match path {
-                "file" => Answer::File(self.0.reopen().unwrap(), Box::new(|_, _| ())),
-                "text" => Answer::Bytes(b"abc".to_vec()),
-                "secret" => Answer::Forbidden,
-                _ => Answer::Missing,
+                "file" => HttpResponse::File(self.0.reopen().unwrap(), Box::new(|_, _| ())),
+                "text" => HttpResponse::Bytes(b"abc".to_vec()),
+                "secret" => HttpResponse::Forbidden,
+                _ => HttpResponse::Missing,
             }
         }
     }
@@ -230,7 +230,7 @@ mod tests {
         let mut file = tempfile::NamedTempFile::new().unwrap();
         file.write_all(b"0123456789").unwrap();
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        let desk = Arc::new(Shelf(file));
+        let desk = Arc::new(TestHandler(file));
         let address = listener.local_addr().unwrap();
         thread::spawn(move || serve(&listener, &desk));
         for (request, status, body) in [

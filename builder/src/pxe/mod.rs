@@ -87,7 +87,7 @@ pub struct ServeArgs {
     pub interface: String,
     /// Let the server with this MAC address install, or `site` for all that the site file lists;
     /// may be given several times
-    #[arg(long, value_name = "MAC", value_parser = allowed)]
+    #[arg(long, value_name = "MAC", value_parser = parse_allowed)]
     pub allow: Vec<AllowedServers>,
     /// Let every server install that boots within this time, such as 30m
     #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration)]
@@ -96,19 +96,19 @@ pub struct ServeArgs {
     #[arg(long, value_name = "N", default_value_t = 80, value_parser = clap::value_parser!(u16).range(1..))]
     pub port: u16,
     /// Lease these addresses, on a network without a DHCP server
-    #[arg(long, value_name = "FIRST-LAST", value_parser = range)]
+    #[arg(long, value_name = "FIRST-LAST", value_parser = parse_dhcp_range)]
     pub dhcp: Option<(Ipv4Addr, Ipv4Addr)>,
     /// Don't use the iPXE in the firmware of the server with this MAC address; may be given several
     /// times
     ///
     /// Use this if that iPXE hangs or lacks HTTP. The server then gets another iPXE.
-    #[arg(long, value_name = "MAC", value_parser = register::mac)]
+    #[arg(long, value_name = "MAC", value_parser = register::parse_mac)]
     pub without_ipxe: Vec<Mac>,
     /// Load the image with pxelinux on the server with this MAC address; may be given several times
     ///
     /// Use this for a NIC that iPXE has no driver for. pxelinux uses the firmware's driver, which
     /// can be slow.
-    #[arg(long, value_name = "MAC", value_parser = register::mac)]
+    #[arg(long, value_name = "MAC", value_parser = register::parse_mac)]
     pub pxelinux: Vec<Mac>,
     /// Print events as lines of JSON
     #[arg(long)]
@@ -122,7 +122,7 @@ pub struct AllowArgs {
     #[arg(value_name = "DIR")]
     pub folder: PathBuf,
     /// The servers' MAC addresses
-    #[arg(value_name = "MAC", required = true, value_parser = register::mac)]
+    #[arg(value_name = "MAC", required = true, value_parser = register::parse_mac)]
     pub macs: Vec<Mac>,
     /// Install even over a finished installation: ALL DATA ON THE SYSTEM DISK IS LOST
     #[arg(long)]
@@ -141,15 +141,15 @@ pub enum AllowedServers {
     One(Mac),
 }
 
-fn allowed(text: &str) -> Result<AllowedServers, String> {
+fn parse_allowed(text: &str) -> Result<AllowedServers, String> {
     if text == "site" {
         Ok(AllowedServers::OfSite)
     } else {
-        register::mac(text).map(AllowedServers::One)
+        register::parse_mac(text).map(AllowedServers::One)
     }
 }
 
-fn range(text: &str) -> Result<(Ipv4Addr, Ipv4Addr), String> {
+fn parse_dhcp_range(text: &str) -> Result<(Ipv4Addr, Ipv4Addr), String> {
     let parsed = text
         .split_once('-')
         .and_then(|(first, last)| Some((first.parse().ok()?, last.parse().ok()?)));
@@ -158,31 +158,33 @@ fn range(text: &str) -> Result<(Ipv4Addr, Ipv4Addr), String> {
         .ok_or_else(|| format!("found {text:?}, wanted two addresses such as 10.0.0.10-10.0.0.50"))
 }
 
-pub fn pxe(args: &PxeArgs) -> Result<()> {
+pub fn run(args: &PxeArgs) -> Result<()> {
     match (&args.command, &args.iso, &args.out) {
         (Some(PxeCommand::Serve(serve_args)), ..) => {
             serve::serve(serve_args, &Interrupt::install()?)
         }
-        (Some(PxeCommand::Allow(allow_args)), ..) => output::text(&serve::let_install(allow_args)?),
+        (Some(PxeCommand::Allow(allow_args)), ..) => {
+            output::print_text(&serve::allow_servers(allow_args)?)
+        }
         (None, Some(iso), Some(out)) => {
             let firstboot = args.firstboot.as_deref();
-            let request = folder::Request {
+            let request = folder::NetbootRequest {
                 iso,
                 out,
                 force: args.force,
                 firstboot,
             };
-            let folder = folder::make(&request, Progress::new(), &Interrupt::install()?)?;
+            let folder = folder::create(&request, Progress::new(), &Interrupt::install()?)?;
             if args.json {
-                return output::json(&folder);
+                return output::print_json(&folder);
             }
-            output::text(&format!(
+            output::print_text(&format!(
                 "{}: build {}, each server needs {} MiB of memory and loads {} MiB\nnext: {} pxe serve {} --interface IF --allow MAC\n",
                 out.display(),
                 folder.build_id,
                 folder.memory_mib,
                 folder.loaded_bytes >> 20,
-                quote::program(),
+                quote::own_command(),
                 quote::path(out)
             ))
         }

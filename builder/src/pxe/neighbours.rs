@@ -1,16 +1,16 @@
 //! Finds an interface's own address, and the MAC address of a client.
 
 use anyhow::{Context, Result};
-use cias_host::outcome::Class;
+use cias_host::outcome::ErrorClass;
 use cias_host::runner::{Command, Runner};
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::Path;
 
 /// The kernel's ARP table. Source: proc(5).
-pub const TABLE: &str = "/proc/net/arp";
+pub const ARP_TABLE: &str = "/proc/net/arp";
 
 /// An interface's first address and its mask.
-pub fn address(runner: &dyn Runner, interface: &str) -> Result<(Ipv4Addr, Ipv4Addr)> {
+pub fn interface_address(runner: &dyn Runner, interface: &str) -> Result<(Ipv4Addr, Ipv4Addr)> {
     if interface.contains('/') || !Path::new("/sys/class/net").join(interface).exists() {
         let mut known: Vec<String> = std::fs::read_dir("/sys/class/net")
             .context("listing the network interfaces")?
@@ -18,7 +18,7 @@ pub fn address(runner: &dyn Runner, interface: &str) -> Result<(Ipv4Addr, Ipv4Ad
             .filter(|name| name != "lo")
             .collect();
         known.sort();
-        return Err(Class::BadInput.error(format!(
+        return Err(ErrorClass::BadInput.error(format!(
             "found no network interface {interface:?}, wanted one of: {}",
             known.join(", ")
         )));
@@ -26,8 +26,8 @@ pub fn address(runner: &dyn Runner, interface: &str) -> Result<(Ipv4Addr, Ipv4Ad
 
     let output =
         runner.run(&Command::new("ip").args(["-4", "-o", "address", "show", "dev", interface]))?;
-    read_address(&output.stdout).ok_or_else(|| {
-        Class::BadInput.error(format!(
+    parse_address(&output.stdout).ok_or_else(|| {
+        ErrorClass::BadInput.error(format!(
             "{interface} has no IPv4 address, wanted one in the servers' network; `ip address \
              add 10.0.0.1/24 dev {interface}` gives it one"
         ))
@@ -35,7 +35,7 @@ pub fn address(runner: &dyn Runner, interface: &str) -> Result<(Ipv4Addr, Ipv4Ad
 }
 
 /// Parses the output of `ip -4 -o address`.
-fn read_address(output: &str) -> Option<(Ipv4Addr, Ipv4Addr)> {
+fn parse_address(output: &str) -> Option<(Ipv4Addr, Ipv4Addr)> {
     let cidr = output.split_once(" inet ")?.1.split_whitespace().next()?;
     let network: ipnet::Ipv4Net = cidr.parse().ok()?;
     Some((network.addr(), network.netmask()))
@@ -44,7 +44,7 @@ fn read_address(output: &str) -> Option<(Ipv4Addr, Ipv4Addr)> {
 /// The MAC address of a client, from the kernel's ARP table. A client cannot choose it in its
 /// request, only by sending frames with another server's address. A client in another network has
 /// none.
-pub fn mac(table: &Path, client: IpAddr) -> Option<String> {
+pub fn client_mac(table: &Path, client: IpAddr) -> Option<String> {
     let table = std::fs::read_to_string(table)
         .inspect_err(|error| log::warn!("can't read {}: {error}", table.display()))
         .ok()?;
@@ -68,14 +68,14 @@ mod tests {
     fn address_and_mask_are_read_as_ip_prints_them() {
         let shown = "4: lan    inet 10.0.0.254/8 scope global lan\\       valid_lft forever preferred_lft forever\n";
         assert_eq!(
-            read_address(shown),
+            parse_address(shown),
             Some(("10.0.0.254".parse().unwrap(), "255.0.0.0".parse().unwrap()))
         );
         assert_eq!(
-            read_address(&shown.replace("/8", "/0")).unwrap().1,
+            parse_address(&shown.replace("/8", "/0")).unwrap().1,
             Ipv4Addr::UNSPECIFIED
         );
-        assert_eq!(read_address(""), None);
+        assert_eq!(parse_address(""), None);
     }
 
     #[test]
@@ -83,7 +83,7 @@ mod tests {
         let file = tempfile::NamedTempFile::new().unwrap();
         let table = "IP address  HW type  Flags  HW address  Mask  Device\n10.0.1.5  0x1  0x2  52:54:00:ca:00:0a  *  lan\n";
         std::fs::write(file.path(), table).unwrap();
-        let of = |client: &str| mac(file.path(), client.parse().unwrap());
+        let of = |client: &str| client_mac(file.path(), client.parse().unwrap());
         assert_eq!(of("10.0.1.5").as_deref(), Some("52:54:00:ca:00:0a"));
         assert_eq!(of("10.0.1.50"), None);
     }

@@ -1,19 +1,19 @@
 //! `cias-builder pxe serve`: answers servers that boot from the network, until Ctrl-C.
 
-use super::desk::Office;
-use super::dnsmasq::{self, Config, GUARD, INSTALLED, Told};
-use super::folder::{Folder, TFTP};
-use super::guard::{self, Values};
-use super::register::{Machine, Register};
-use super::show::Show;
+use super::desk::BootHandler;
+use super::dnsmasq::{self, BOOT_CHECK_FILE, DnsmasqConfig, DnsmasqEvent, INSTALLED_SIGNAL_FILE};
+use super::folder::{NetbootDir, TFTP_DIR};
+use super::guard::{self, NetbootCheckParams};
+use super::register::{ServerList, ServerRecord};
+use super::show::EventReporter;
 use super::{AllowArgs, AllowedServers, ServeArgs, http, menu, neighbours};
 use crate::{quote, runner};
 use anyhow::{Context, Result};
 use cias_host::files;
 use cias_host::interrupt::Interrupt;
 use cias_host::mac::Mac;
-use cias_host::outcome::Class;
-use cias_host::runner::Host;
+use cias_host::outcome::ErrorClass;
+use cias_host::runner::HostRunner;
 use cias_site::region;
 use std::net::{Ipv4Addr, TcpListener};
 use std::path::{Path, PathBuf};
@@ -42,9 +42,9 @@ const PXELINUX: LoaderFile = LoaderFile {
     package: "pxelinux",
 };
 /// The module that pxelinux needs.
-pub const MODULE: &str = "ldlinux.c32";
+pub const PXELINUX_MODULE_FILE: &str = "ldlinux.c32";
 const PXELINUX_MODULE: LoaderFile = LoaderFile {
-    name: MODULE,
+    name: PXELINUX_MODULE_FILE,
     directory: "/usr/lib/syslinux/modules/bios",
     package: "syslinux-common",
 };
@@ -59,30 +59,30 @@ impl LoaderFile {
     }
 }
 
-pub fn module() -> PathBuf {
+pub fn pxelinux_module_path() -> PathBuf {
     PXELINUX_MODULE.path()
 }
 
 /// What the main thread waits for.
 enum ServeEvent {
     Interrupted,
-    Dnsmasq(Told),
+    Dnsmasq(DnsmasqEvent),
 }
 
 /// Serves until Ctrl-C, which is the normal end.
 pub fn serve(args: &ServeArgs, interrupt: &Interrupt) -> Result<()> {
-    let directory = Folder::open(&args.folder)?;
+    let directory = NetbootDir::open(&args.folder)?;
     let runner = runner::uninterruptible();
     require_tools_and_root(&runner)?;
     // dnsmasq would not notice that another one answers already.
-    let _serve_lock = files::lock(&directory.private("serve.lock"), || {
+    let _serve_lock = files::try_lock(&directory.private_path("serve.lock"), || {
         format!(
             "another `pxe serve` works with {}; end that one first",
             args.folder.display()
         )
     })?;
 
-    let (address, mask) = neighbours::address(&runner, &args.interface)?;
+    let (address, mask) = neighbours::interface_address(&runner, &args.interface)?;
     let server = if args.port == 80 {
         address.to_string()
     } else {
@@ -100,7 +100,7 @@ pub fn serve(args: &ServeArgs, interrupt: &Interrupt) -> Result<()> {
     )?;
 
     let listener = TcpListener::bind((address, args.port)).map_err(|error| {
-        Class::Failed.error(format!(
+        ErrorClass::Failed.error(format!(
             "the web server can't have port {} of {address}: {error}; end what uses it, or \
              choose another with --port",
             args.port
@@ -109,23 +109,27 @@ pub fn serve(args: &ServeArgs, interrupt: &Interrupt) -> Result<()> {
 
     // A server that is to use pxelinux has to get the boot check first, which starts pxelinux.
     let without_ipxe = [&args.without_ipxe[..], &args.pxelinux].concat();
-    let config = Config {
+    let config = DnsmasqConfig {
         interface: &args.interface,
         address: (address, mask),
-        menu: format!("http://{server}/boot.ipxe"),
+        menu_url: format!("http://{server}/boot.ipxe"),
         without_ipxe: &without_ipxe,
-        range: args.dhcp,
-        files: &tftp_root,
-        leases: &directory.private("leases"),
+        dhcp_range: args.dhcp,
+        tftp_root: &tftp_root,
+        leases: &directory.private_path("leases"),
     };
 
     // Sending fails only after the end, when nobody waits for events any more.
     let (event_sender, events) = mpsc::channel();
     let dnsmasq_sender = event_sender.clone();
-    let mut child = dnsmasq::start(&config, &directory.private("dnsmasq.conf"), move |event| {
-        let _ = dnsmasq_sender.send(ServeEvent::Dnsmasq(event));
-    })?;
-    interrupt.stop().when_asked(move || {
+    let mut child = dnsmasq::start(
+        &config,
+        &directory.private_path("dnsmasq.conf"),
+        move |event| {
+            let _ = dnsmasq_sender.send(ServeEvent::Dnsmasq(event));
+        },
+    )?;
+    interrupt.cancel_token().on_cancel(move || {
         let _ = event_sender.send(ServeEvent::Interrupted);
     });
 
@@ -144,19 +148,19 @@ pub fn serve(args: &ServeArgs, interrupt: &Interrupt) -> Result<()> {
         directory.memory_mib
     );
 
-    let handler = Arc::new(Office {
+    let handler = Arc::new(BootHandler {
         address,
         server,
-        register: server_list,
+        server_list,
         open_until: args.open.map(|time| Instant::now() + time),
-        neighbours: neighbours::TABLE.into(),
-        show: Show::new(args.json),
-        allow: format!(
+        arp_table: neighbours::ARP_TABLE.into(),
+        events: EventReporter::new(args.json),
+        allow_command: format!(
             "{} pxe allow {}",
-            quote::program(),
+            quote::own_command(),
             quote::path(&args.folder)
         ),
-        folder: directory,
+        directory,
     });
     let http_handler = Arc::clone(&handler);
     thread::spawn(move || http::serve(&listener, &http_handler));
@@ -168,12 +172,12 @@ pub fn serve(args: &ServeArgs, interrupt: &Interrupt) -> Result<()> {
     result
 }
 
-fn require_tools_and_root(runner: &Host) -> Result<()> {
-    crate::guard::version(runner)?;
+fn require_tools_and_root(runner: &HostRunner) -> Result<()> {
+    crate::guard::grub_version(runner)?;
     for file in LOADER_FILES {
         let path = file.path();
         if !path.exists() {
-            return Err(Class::MissingTool.error(format!(
+            return Err(ErrorClass::MissingTool.error(format!(
                 "found no {}; install it with `apt-get install {}`",
                 path.display(),
                 file.package
@@ -182,35 +186,35 @@ fn require_tools_and_root(runner: &Host) -> Result<()> {
     }
 
     if !rustix::process::geteuid().is_root() {
-        return Err(Class::Failed
+        return Err(ErrorClass::Failed
             .error("the ports of DHCP and TFTP are root's; run it with sudo or as root"));
     }
     Ok(())
 }
 
-fn server_list_of(directory: &Folder) -> Register {
-    Register {
-        path: directory.private("machines.json"),
+fn server_list_of(directory: &NetbootDir) -> ServerList {
+    ServerList {
+        path: directory.private_path("machines.json"),
     }
 }
 
 /// Records which servers boot their installed system, until Ctrl-C or the end of dnsmasq.
-fn handle_events(handler: &Office, events: &mpsc::Receiver<ServeEvent>) -> Result<()> {
+fn handle_events(handler: &BootHandler, events: &mpsc::Receiver<ServeEvent>) -> Result<()> {
     loop {
         match events.recv().context("waiting for events")? {
             ServeEvent::Interrupted => return Ok(()),
-            ServeEvent::Dnsmasq(Told::Ended(why)) => {
-                return Err(Class::Failed.error(format!(
+            ServeEvent::Dnsmasq(DnsmasqEvent::Ended(why)) => {
+                return Err(ErrorClass::Failed.error(format!(
                     "dnsmasq ended: {}; if an address is in use, another DHCP or TFTP server \
                      runs on this machine: end it",
                     why.trim_start_matches("dnsmasq: ").trim()
                 )));
             }
-            ServeEvent::Dnsmasq(Told::Sent { file, client }) => {
-                if file == INSTALLED
+            ServeEvent::Dnsmasq(DnsmasqEvent::Sent { file, client }) => {
+                if file == INSTALLED_SIGNAL_FILE
                     && let Ok(client) = client.parse()
                 {
-                    handler.installed(client)?;
+                    handler.record_installed(client)?;
                 }
             }
         }
@@ -220,8 +224,8 @@ fn handle_events(handler: &Office, events: &mpsc::Receiver<ServeEvent>) -> Resul
 /// Adds the servers of `--allow` to the list, and returns its length. Servers on the list keep
 /// their state, so restarting `serve` lets none of them install again.
 fn add_allowed_servers(
-    directory: &Folder,
-    server_list: &Register,
+    directory: &NetbootDir,
+    server_list: &ServerList,
     allowed: &[AllowedServers],
 ) -> Result<usize> {
     let mut macs = Vec::new();
@@ -232,23 +236,23 @@ fn add_allowed_servers(
         }
     }
 
-    server_list.change(|machines| {
+    server_list.update(|machines| {
         for mac in macs {
-            machines.entry(mac).or_insert_with(Machine::allowed);
+            machines.entry(mac).or_insert_with(ServerRecord::allowed);
         }
         machines.len()
     })
 }
 
-fn macs_in_site(directory: &Folder) -> Result<Vec<String>> {
-    let region = std::fs::read(directory.private("site.bin")).context("reading the site")?;
+fn macs_in_site(directory: &NetbootDir) -> Result<Vec<String>> {
+    let region = std::fs::read(directory.private_path("site.bin")).context("reading the site")?;
     let listed = region::decode(&region)?.site()?.nodes.machine;
     let macs: Vec<String> = listed
         .into_iter()
         .filter_map(|machine| machine.mac)
         .collect();
     if macs.is_empty() {
-        return Err(Class::BadInput.error(
+        return Err(ErrorClass::BadInput.error(
             "the site file has no MAC address in [[nodes.machine]], which --allow site wants; \
              name the servers with --allow MAC",
         ));
@@ -259,21 +263,21 @@ fn macs_in_site(directory: &Folder) -> Result<Vec<String>> {
 /// Writes the first boot loaders, which are made for this host's `address`, and returns their
 /// directory.
 fn fill_tftp_root(
-    runner: &Host,
-    directory: &Folder,
-    server_list: &Register,
+    runner: &HostRunner,
+    directory: &NetbootDir,
+    server_list: &ServerList,
     address: Ipv4Addr,
     server: &str,
     pxelinux: &[Mac],
 ) -> Result<PathBuf> {
-    let root = directory.path.join(TFTP);
-    files::make_folder(&root.join("pxelinux.cfg"), 0o755)?;
+    let root = directory.path.join(TFTP_DIR);
+    files::create_dir(&root.join("pxelinux.cfg"), 0o755)?;
 
-    let params = Values {
+    let params = NetbootCheckParams {
         serial: directory
             .serial
             .as_ref()
-            .and_then(|value| crate::guard::serial(&format!("serial {value}\n"))),
+            .and_then(|value| crate::guard::parse_serial_console(&format!("serial {value}\n"))),
         server: address.to_string(),
         ipxe_file: IPXE.name,
         script: IPXE_START_SCRIPT,
@@ -281,15 +285,24 @@ fn fill_tftp_root(
         pxelinux,
         memory: directory.memory_mib,
     };
-    guard::write(runner, &directory.build_id, &params, &root.join(GUARD))?;
+    guard::write(
+        runner,
+        &directory.build_id,
+        &params,
+        &root.join(BOOT_CHECK_FILE),
+    )?;
     for file in LOADER_FILES {
         let source = file.path();
         let bytes =
             std::fs::read(&source).with_context(|| format!("reading {}", source.display()))?;
         files::write(&root.join(file.name), bytes, 0o644)?;
     }
-    guard::write_installed(directory, server_list)?;
-    files::write(&root.join(IPXE_START_SCRIPT), menu::first(server), 0o644)?;
+    guard::write_installed_signal(directory, server_list)?;
+    files::write(
+        &root.join(IPXE_START_SCRIPT),
+        menu::ipxe_start_script(server),
+        0o644,
+    )?;
 
     // pxelinux fetches its menu from where it was loaded. This menu redirects it to the web server.
     let redirect =
@@ -300,12 +313,12 @@ fn fill_tftp_root(
 
 /// `cias-builder pxe allow`: lets servers install, even those that have before. Returns the
 /// message.
-pub fn let_install(args: &AllowArgs) -> Result<String> {
-    let directory = Folder::open(&args.folder)?;
+pub fn allow_servers(args: &AllowArgs) -> Result<String> {
+    let directory = NetbootDir::open(&args.folder)?;
     let server_list = server_list_of(&directory);
     let macs: Vec<String> = args.macs.iter().map(Mac::to_string).collect();
 
-    server_list.change(|machines| {
+    server_list.update(|machines| {
         for mac in &macs {
             machines
                 .entry(mac.clone())
@@ -313,8 +326,8 @@ pub fn let_install(args: &AllowArgs) -> Result<String> {
                 .allow(args.reinstall, args.times);
         }
     })?;
-    files::make_folder(&directory.path.join(TFTP), 0o755)?;
-    guard::write_installed(&directory, &server_list)?;
+    files::create_dir(&directory.path.join(TFTP_DIR), 0o755)?;
+    guard::write_installed_signal(&directory, &server_list)?;
 
     let warning = if args.reinstall {
         "; ALL DATA ON THEIR SYSTEM DISKS IS LOST"

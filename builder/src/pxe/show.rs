@@ -7,16 +7,17 @@ use std::io::{IsTerminal, Write};
 use std::time::SystemTime;
 
 /// Without a progress bar, a download is reported in steps of this many percent.
-const STEP: u64 = 25;
+const REPORT_STEP_PERCENT: u64 = 25;
 
 /// What happened to a server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Event {
+pub enum BootEvent {
     /// The server got the menu that installs.
     Menu,
     /// The server is sent to the boot check.
-    Look,
+    #[serde(rename = "look")]
+    BootCheck,
     Refused,
     /// The server is downloading the image.
     Image,
@@ -28,26 +29,26 @@ pub enum Event {
 
 /// One line of `--json`.
 #[derive(Debug, Serialize)]
-struct Line<'a> {
+struct JsonLine<'a> {
     time: String,
     mac: &'a str,
     address: &'a str,
-    event: Event,
+    event: BootEvent,
     detail: &'a str,
 }
 
 #[derive(Clone, Debug)]
-pub struct Show {
+pub struct EventReporter {
     json: bool,
     bars: Option<MultiProgress>,
 }
 
 /// The current time, in the format of the server list and of the events.
-pub fn now() -> String {
+pub fn timestamp() -> String {
     humantime::format_rfc3339_seconds(SystemTime::now()).to_string()
 }
 
-impl Show {
+impl EventReporter {
     /// Lines go to standard output, bars to a terminal.
     pub fn new(json: bool) -> Self {
         let shows_bars = std::io::stderr().is_terminal() && logging::is_shown(log::Level::Info);
@@ -61,10 +62,10 @@ impl Show {
         }
     }
 
-    pub fn tell(&self, mac: &str, address: &str, event: Event, detail: &str) {
-        let time = now();
+    pub fn report(&self, mac: &str, address: &str, event: BootEvent, detail: &str) {
+        let time = timestamp();
         let line = if self.json {
-            serde_json::to_string(&Line {
+            serde_json::to_string(&JsonLine {
                 time,
                 mac,
                 address,
@@ -87,7 +88,11 @@ impl Show {
 
     /// Returns a callback that reports a download of the image. It takes the bytes sent and their
     /// total.
-    pub fn download(&self, mac: &str, address: &str) -> impl FnMut(u64, u64) + Send + 'static {
+    pub fn download_progress(
+        &self,
+        mac: &str,
+        address: &str,
+    ) -> impl FnMut(u64, u64) + Send + 'static {
         let reporter = self.clone();
         let mac = mac.to_owned();
         let address = address.to_owned();
@@ -99,23 +104,23 @@ impl Show {
                 bar.set_style(style.progress_chars("=> "));
             }
             bar.set_message(mac.clone());
-            Finished(bar)
+            TransientBar(bar)
         });
 
         let mut reported_percent = 0;
         move |sent, total| {
             let percent = sent * 100 / total.max(1);
-            if let Some(Finished(bar)) = &bar {
+            if let Some(TransientBar(bar)) = &bar {
                 bar.set_length(total);
                 bar.set_position(sent);
             }
-            let step = percent / STEP * STEP;
+            let step = percent / REPORT_STEP_PERCENT * REPORT_STEP_PERCENT;
             if step > reported_percent && (bar.is_none() || step == 100) {
                 reported_percent = step;
-                reporter.tell(
+                reporter.report(
                     &mac,
                     &address,
-                    Event::Image,
+                    BootEvent::Image,
                     &format!("has {step}% of the image"),
                 );
             }
@@ -124,9 +129,9 @@ impl Show {
 }
 
 /// A bar that disappears with its download, also with one that was cut off.
-struct Finished(ProgressBar);
+struct TransientBar(ProgressBar);
 
-impl Drop for Finished {
+impl Drop for TransientBar {
     fn drop(&mut self) {
         self.0.finish_and_clear();
     }

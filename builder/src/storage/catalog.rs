@@ -43,7 +43,7 @@ impl SourceArchive {
 
 /// A program or library that is compiled.
 #[derive(Debug)]
-pub struct Source {
+pub struct UpstreamSource {
     /// The name of Debian's source package.
     /// The name of Debian's source package.
     pub name: &'static str,
@@ -58,13 +58,13 @@ pub struct Source {
     pub licence_files: &'static [&'static str],
 }
 
-impl Source {
+impl UpstreamSource {
     pub fn archives(&self) -> impl Iterator<Item = &SourceArchive> {
         std::iter::once(&self.upstream).chain(&self.debian)
     }
 }
 
-const ZLIB: Source = Source {
+const ZLIB_SOURCE: UpstreamSource = UpstreamSource {
     name: "zlib",
     upstream: SourceArchive {
         pool_path: "pool/main/z/zlib/zlib_1.3.dfsg+really1.3.1.orig.tar.gz",
@@ -76,7 +76,7 @@ const ZLIB: Source = Source {
     licence_files: &["LICENSE"],
 };
 
-const FUSE: Source = Source {
+const FUSE_SOURCE: UpstreamSource = UpstreamSource {
     name: "fuse3",
     upstream: SourceArchive {
         pool_path: "pool/main/f/fuse3/fuse3_3.17.2.orig.tar.gz",
@@ -91,7 +91,7 @@ const FUSE: Source = Source {
     licence_files: &["LICENSE", "LGPL2.txt"],
 };
 
-const MOOSEFS: Source = Source {
+const MOOSEFS_SOURCE: UpstreamSource = UpstreamSource {
     name: "moosefs",
     upstream: SourceArchive {
         pool_path: "pool/main/m/moosefs/moosefs_4.57.5.orig.tar.xz",
@@ -112,7 +112,7 @@ const MOOSEFS: Source = Source {
 
 /// This is the version of Debian 12, which is known to run on kernel 2.6.32. That of Debian 13
 /// locks its pid files in a way that needs kernel 3.15.
-const KEEPALIVED: Source = Source {
+const KEEPALIVED_SOURCE: UpstreamSource = UpstreamSource {
     name: "keepalived",
     upstream: SourceArchive {
         pool_path: "pool/main/k/keepalived/keepalived_2.2.7.orig.tar.gz",
@@ -124,7 +124,7 @@ const KEEPALIVED: Source = Source {
     licence_files: &["COPYING"],
 };
 
-const IPTABLES: Source = Source {
+const IPTABLES_SOURCE: UpstreamSource = UpstreamSource {
     name: "iptables",
     upstream: SourceArchive {
         pool_path: "pool/main/i/iptables/iptables_1.8.11.orig.tar.xz",
@@ -138,19 +138,19 @@ const IPTABLES: Source = Source {
 
 /// Everything that goes into one package.
 #[derive(Debug)]
-pub struct Definition {
+pub struct PackageDefinition {
     pub control: EmbeddedFile,
     /// What is compiled, libraries first.
-    pub sources: &'static [Source],
+    pub sources: &'static [UpstreamSource],
     /// By script name, such as `postinst`.
     pub maintainer_scripts: &'static [(&'static str, EmbeddedFile)],
     /// Our scripts that the package installs, by path.
     pub installed_scripts: &'static [(&'static str, EmbeddedFile)],
 }
 
-const MOOSEFS_PACKAGE: Definition = Definition {
+const MOOSEFS_PACKAGE: PackageDefinition = PackageDefinition {
     control: embedded!("debian/cias-moosefs.control"),
-    sources: &[ZLIB, FUSE, MOOSEFS],
+    sources: &[ZLIB_SOURCE, FUSE_SOURCE, MOOSEFS_SOURCE],
     maintainer_scripts: &[("postinst", embedded!("debian/cias-moosefs.postinst"))],
     installed_scripts: &[(
         "/usr/lib/cias-moosefs/python",
@@ -158,9 +158,9 @@ const MOOSEFS_PACKAGE: Definition = Definition {
     )],
 };
 
-const KEEPALIVED_PACKAGE: Definition = Definition {
+const KEEPALIVED_PACKAGE: PackageDefinition = PackageDefinition {
     control: embedded!("debian/cias-keepalived.control"),
-    sources: &[KEEPALIVED],
+    sources: &[KEEPALIVED_SOURCE],
     maintainer_scripts: &[
         ("postinst", embedded!("debian/cias-keepalived.postinst")),
         ("postrm", embedded!("debian/cias-keepalived.postrm")),
@@ -171,9 +171,9 @@ const KEEPALIVED_PACKAGE: Definition = Definition {
     )],
 };
 
-const IPTABLES_PACKAGE: Definition = Definition {
+const IPTABLES_PACKAGE: PackageDefinition = PackageDefinition {
     control: embedded!("debian/cias-iptables.control"),
-    sources: &[IPTABLES],
+    sources: &[IPTABLES_SOURCE],
     maintainer_scripts: &[],
     installed_scripts: &[],
 };
@@ -192,7 +192,7 @@ pub enum ShippedPackage {
 impl ShippedPackage {
     pub const ALL: [Self; 3] = [Self::MooseFs, Self::Keepalived, Self::Iptables];
 
-    pub(super) fn definition(self) -> &'static Definition {
+    pub(super) fn definition(self) -> &'static PackageDefinition {
         match self {
             Self::MooseFs => &MOOSEFS_PACKAGE,
             Self::Keepalived => &KEEPALIVED_PACKAGE,

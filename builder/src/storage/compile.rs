@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use cias_host::files;
-use cias_host::outcome::Class;
+use cias_host::outcome::ErrorClass;
 use cias_host::runner::{Command, Runner};
 
-use super::catalog::{COMMON_RECIPE, EmbeddedFile, Source};
+use super::catalog::{COMMON_RECIPE, EmbeddedFile, UpstreamSource};
 use super::pack::{EPOCH, MUSL_LICENCE};
 
 /// The only search path of a recipe, so that nothing in the user's own changes the result.
@@ -31,7 +31,7 @@ const BUILD_DEPENDENCIES: [(&str, &str); 10] = [
 const COMPILE_TIMEOUT: Duration = Duration::from_hours(2);
 
 /// Fails with the packages to install if this host cannot compile the programs.
-pub fn require_tools() -> Result<()> {
+pub fn require_build_tools() -> Result<()> {
     let missing = BUILD_DEPENDENCIES
         .iter()
         .filter(|(path, _)| !Path::new(path).exists());
@@ -40,7 +40,7 @@ pub fn require_tools() -> Result<()> {
         return Ok(());
     }
 
-    Err(Class::MissingTool.error(format!(
+    Err(ErrorClass::MissingTool.error(format!(
         "MooseFS and keepalived have to be compiled once, and tools for that are missing: run \
          `sudo apt-get install {}`, or use the .deb or .tar.gz of cias-builder, which contain \
          these programs",
@@ -52,7 +52,7 @@ pub fn require_tools() -> Result<()> {
 /// `work`/installed. If the recipe fails, its output is kept in `log`.
 pub fn compile(
     runner: &dyn Runner,
-    source: &Source,
+    source: &UpstreamSource,
     archives: &Path,
     work: &Path,
     log: &Path,
@@ -63,7 +63,7 @@ pub fn compile(
     let unpack = |file_name: &str, options: &[&str]| {
         let archive = archives.join(file_name).display().to_string();
         let call =
-            in_directory(&tree, "tar").args(["--extract", "--no-same-owner", "--file", &archive]);
+            command_in(&tree, "tar").args(["--extract", "--no-same-owner", "--file", &archive]);
         runner.run(&call.args(options.iter().copied()))
     };
     unpack(source.upstream.file_name(), &["--strip-components=1"])?;
@@ -82,19 +82,19 @@ pub fn compile(
     );
     for patch in patches {
         runner.run(
-            &in_directory(&tree, "patch")
+            &command_in(&tree, "patch")
                 .args(["--batch", "--strip=1"])
                 .stdin(patch),
         )?;
     }
 
-    place(work, COMMON_RECIPE)?;
-    place(work, source.recipe)?;
-    let recipe = in_directory(&tree, "sh").arg(format!("../{}", source.recipe.path));
-    let output = runner.output(&recipe.limit(COMPILE_TIMEOUT))?;
+    write_embedded_file(work, COMMON_RECIPE)?;
+    write_embedded_file(work, source.recipe)?;
+    let recipe = command_in(&tree, "sh").arg(format!("../{}", source.recipe.path));
+    let output = runner.output(&recipe.timeout(COMPILE_TIMEOUT))?;
     if output.code != 0 {
         files::write(log, output.stdout + &output.stderr, 0o644)?;
-        return Err(Class::Failed.error(format!(
+        return Err(ErrorClass::Failed.error(format!(
             "compiling {} failed; {} has the compiler's output. The .deb and .tar.gz of \
              cias-builder contain the compiled programs",
             source.name,
@@ -105,7 +105,7 @@ pub fn compile(
 }
 
 /// A call of `program` in `directory`, with the same environment and umask for every user.
-fn in_directory(directory: &Path, program: &str) -> Command {
+fn command_in(directory: &Path, program: &str) -> Command {
     Command::new("env")
         .args([
             "-i",
@@ -138,8 +138,8 @@ fn debian_patches(directory: &Path) -> Result<Vec<Vec<u8>>> {
         .collect()
 }
 
-fn place(work: &Path, file: EmbeddedFile) -> Result<()> {
+fn write_embedded_file(work: &Path, file: EmbeddedFile) -> Result<()> {
     let path = work.join(file.path);
-    files::make_folder(&path.with_file_name(""), 0o755)?;
+    files::create_dir(&path.with_file_name(""), 0o755)?;
     files::write(&path, file.text, 0o644)
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use cias_host::files;
-use cias_host::outcome::Class;
+use cias_host::outcome::ErrorClass;
 use cias_host::runner::{Command, Runner};
 
 use super::MirrorArgs;
@@ -19,7 +19,7 @@ const APT_HELPER: &str = "/usr/lib/apt/apt-helper";
 const DOWNLOAD_TIMEOUT: Duration = Duration::from_mins(15);
 
 /// Returns the path of `archive` in `directory`, after downloading it unless it is there already.
-pub fn fetch(
+pub fn fetch_source_archive(
     runner: &dyn Runner,
     archive: &SourceArchive,
     mirror: &MirrorArgs,
@@ -39,7 +39,7 @@ pub fn fetch(
 
     let found = hash_bytes(&bytes);
     if found != archive.sha256 {
-        return Err(Class::BadInput.error(format!(
+        return Err(ErrorClass::BadInput.error(format!(
             "{url}: found the SHA-256 {found}, wanted {}: this is not Debian's file; name \
              another mirror with --mirror URL",
             archive.sha256
@@ -69,12 +69,12 @@ fn download(runner: &dyn Runner, url: &str, directory: &Path) -> Result<Vec<u8>>
             url,
         ])
     };
-    let output = runner.output(&call.limit(DOWNLOAD_TIMEOUT))?;
+    let output = runner.output(&call.timeout(DOWNLOAD_TIMEOUT))?;
     if output.code != 0 {
-        return Err(Class::Failed.error(format!(
+        return Err(ErrorClass::Failed.error(format!(
             "could not download {url} ({}): try again, or name a Debian mirror or archive that \
              has this file with --mirror URL",
-            output.complaint()
+            output.stderr_summary()
         )));
     }
 
@@ -103,7 +103,7 @@ fn mirror_of_host(runner: &dyn Runner) -> Result<String> {
         .or_else(|| all.lines().find(|url| url.ends_with("/debian/")));
 
     mirror.map(str::to_owned).ok_or_else(|| {
-        Class::Usage.error(
+        ErrorClass::Usage.error(
             "found no Debian mirror in this host's apt configuration, wanted one for the sources \
              of MooseFS and keepalived: name one with --mirror URL",
         )

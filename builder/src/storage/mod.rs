@@ -13,8 +13,8 @@ mod store;
 use clap::Args;
 
 pub use catalog::ShippedPackage;
-pub use selection::{Selection, Without};
-pub use store::obtain;
+pub use selection::{OmittedProgram, PackageSelection};
+pub use store::obtain_packages;
 
 /// Where source archives come from.
 #[derive(Clone, Debug, Default, Args)]

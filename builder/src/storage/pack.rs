@@ -6,7 +6,7 @@ use std::path::Path;
 use anyhow::{Context, Result};
 
 use super::catalog::{COMMON_RECIPE, EmbeddedFile, SOURCE_README, ShippedPackage};
-use crate::deb::{Content, Package};
+use crate::deb::{DebPackage, FileContent};
 use crate::firstboot_package::control_fields;
 
 /// The date of every file, in seconds since 1970: 1 January 2025.
@@ -21,7 +21,7 @@ pub const MUSL_LICENCE: &str = "/usr/share/doc/musl/copyright";
 /// The bytes of the package. `work` is where its sources were compiled, and `archives` holds their archives.
 pub fn pack(shipped: ShippedPackage, work: &Path, archives: &Path) -> Result<Vec<u8>> {
     let definition = shipped.definition();
-    let mut package = Package::new(EPOCH, &[]);
+    let mut package = DebPackage::new(EPOCH, &[]);
     package.control = control_fields(definition.control.text);
     package
         .control
@@ -29,20 +29,20 @@ pub fn pack(shipped: ShippedPackage, work: &Path, archives: &Path) -> Result<Vec
 
     add_tree(&mut package, &work.join("installed"), "")?;
     for (path, script) in definition.installed_scripts {
-        package.add(path, 0o755, Content::Bytes(script.text.into()));
+        package.add(path, 0o755, FileContent::Bytes(script.text.into()));
         if path.starts_with("/etc/") {
             package.conffiles.push((*path).to_owned());
         }
     }
     for (name, script) in definition.maintainer_scripts {
-        package.script(name, script.text);
+        package.add_script(name, script.text);
     }
 
     let documents = format!("/usr/share/doc/{}", shipped.name());
     package.add(
         &format!("{documents}/copyright"),
         0o644,
-        Content::Bytes(licences(shipped, work)?),
+        FileContent::Bytes(licences(shipped, work)?),
     );
 
     let mut recipes: Vec<EmbeddedFile> = vec![SOURCE_README, COMMON_RECIPE];
@@ -54,7 +54,7 @@ pub fn pack(shipped: ShippedPackage, work: &Path, archives: &Path) -> Result<Vec
             package.add(
                 &format!("{documents}/source/{name}"),
                 0o644,
-                Content::File(archives.join(name)),
+                FileContent::File(archives.join(name)),
             );
         }
     }
@@ -62,15 +62,15 @@ pub fn pack(shipped: ShippedPackage, work: &Path, archives: &Path) -> Result<Vec
         package.add(
             &format!("{documents}/source/{}", file.path),
             0o644,
-            Content::Bytes(file.text.into()),
+            FileContent::Bytes(file.text.into()),
         );
     }
 
-    package.write()
+    package.to_bytes()
 }
 
 /// Adds all that is in `directory` to the package, below `prefix`.
-fn add_tree(package: &mut Package, directory: &Path, prefix: &str) -> Result<()> {
+fn add_tree(package: &mut DebPackage, directory: &Path, prefix: &str) -> Result<()> {
     for entry in directory
         .read_dir()
         .with_context(|| format!("listing {}", directory.display()))?
@@ -80,17 +80,21 @@ fn add_tree(package: &mut Package, directory: &Path, prefix: &str) -> Result<()>
         let path = format!("{prefix}/{}", entry.file_name().to_string_lossy());
 
         if metadata.is_dir() {
-            package.add(&path, 0o755, Content::Folder);
+            package.add(&path, 0o755, FileContent::Directory);
             add_tree(package, &entry.path(), &path)?;
         } else if metadata.is_symlink() {
             let target = entry.path().read_link()?;
-            package.add(&path, 0o777, Content::Link(target.display().to_string()));
+            package.add(
+                &path,
+                0o777,
+                FileContent::Link(target.display().to_string()),
+            );
         } else {
             let is_executable = metadata.permissions().mode() & 0o100 != 0;
             package.add(
                 &path,
                 if is_executable { 0o755 } else { 0o644 },
-                Content::File(entry.path()),
+                FileContent::File(entry.path()),
             );
         }
     }

@@ -3,20 +3,20 @@
 use std::collections::BTreeSet;
 
 use anyhow::Result;
-use cias_host::outcome::Class;
+use cias_host::outcome::ErrorClass;
 use cias_machine::packages::{MOOSEFS_1_6_PACKAGES, MOOSEFS_3_0_PACKAGES, MOOSEFS_4_PACKAGES};
 use cias_site::Site;
 use clap::ValueEnum;
 
 use super::ShippedPackage;
 use crate::deb::read;
-use crate::iso9660::Image;
-use crate::packages::folders::Found;
-use crate::system::System;
+use crate::iso9660::IsoImage;
+use crate::packages::folders::LocalDeb;
+use crate::system::StockPackages;
 
 /// A value of `--without`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub enum Without {
+pub enum OmittedProgram {
     /// No shared storage, and no failover of the Master
     Moosefs,
     /// No virtual IP address, and so no MooseFS and no gateway VM either
@@ -25,47 +25,51 @@ pub enum Without {
 
 /// Which packages for storage and failover an ISO gets.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Selection {
+pub struct PackageSelection {
     /// The shipped packages that are added.
     pub shipped: Vec<ShippedPackage>,
     /// The names of all packages that a node will have.
     installed: BTreeSet<String>,
 }
 
-impl Selection {
+impl PackageSelection {
     /// The selection for `image` with the user's packages `given`.
-    pub fn for_image(image: &Image, given: &[Found], without: &[Without]) -> Result<Self> {
-        let system = System::read(image)?;
+    pub fn for_image(
+        image: &IsoImage,
+        given: &[LocalDeb],
+        without: &[OmittedProgram],
+    ) -> Result<Self> {
+        let system = StockPackages::read(image)?;
         let mut names: BTreeSet<String> =
             system.installed().into_keys().map(str::to_owned).collect();
-        names.extend(names_of(given)?);
+        names.extend(package_names(given)?);
         Self::new(names, without)
     }
 
     /// The selection when no ISO is at hand. Assumes that it has Python and iptables, as Debian 7
     /// does.
-    pub fn for_any_image(given: &[Found], without: &[Without]) -> Result<Self> {
-        let mut names = names_of(given)?;
+    pub fn for_any_image(given: &[LocalDeb], without: &[OmittedProgram]) -> Result<Self> {
+        let mut names = package_names(given)?;
         names.extend(["python", "iptables"].map(str::to_owned));
         Self::new(names, without)
     }
 
     /// `present` names the packages that are installed anyway.
-    fn new(present: BTreeSet<String>, without: &[Without]) -> Result<Self> {
+    fn new(present: BTreeSet<String>, without: &[OmittedProgram]) -> Result<Self> {
         require_complete_moosefs(&present)?;
         let mut selection = Self {
             shipped: Vec::new(),
             installed: present,
         };
 
-        if !selection.has_keepalived() && !without.contains(&Without::Keepalived) {
+        if !selection.has_keepalived() && !without.contains(&OmittedProgram::Keepalived) {
             selection.add(ShippedPackage::Keepalived);
         }
         // Nodes reach the metadata server at the virtual IP address, so MooseFS is of no use
         // without keepalived.
         if selection.has_keepalived()
             && !selection.has_moosefs()
-            && !without.contains(&Without::Moosefs)
+            && !without.contains(&OmittedProgram::Moosefs)
         {
             selection.add(ShippedPackage::MooseFs);
         }
@@ -125,11 +129,11 @@ impl Selection {
     }
 
     /// Refuses a site that cannot work with this selection.
-    pub fn require_fit(&self, site: &Site) -> Result<()> {
+    pub fn require_fits_site(&self, site: &Site) -> Result<()> {
         if site.gateway.is_none() || self.has_keepalived() {
             return Ok(());
         }
-        Err(Class::BadInput.error(
+        Err(ErrorClass::BadInput.error(
             "gateway.kind: found a gateway VM and no keepalived, wanted both, because the Master \
              sets the VM up from its virtual IP address: leave out `--without keepalived`, or set \
              gateway.kind = \"none\"",
@@ -137,9 +141,9 @@ impl Selection {
     }
 }
 
-fn names_of(packages: &[Found]) -> Result<BTreeSet<String>> {
-    let name = |found: &Found| {
-        let control = read::control(&found.path.display().to_string(), &found.deb)?;
+fn package_names(packages: &[LocalDeb]) -> Result<BTreeSet<String>> {
+    let name = |found: &LocalDeb| {
+        let control = read::read_control(&found.path.display().to_string(), &found.bytes)?;
         Ok(control.field("Package").to_owned())
     };
     packages.iter().map(name).collect()
@@ -166,7 +170,7 @@ fn require_complete_moosefs(present: &BTreeSet<String>) -> Result<()> {
     // The packages of one version begin with the same word: `mfs`, `moosefs` or `cias`.
     let family = |package: &str| package.split('-').next().unwrap_or_default().to_owned();
     if found.iter().any(|package| family(package) != family(first)) {
-        return Err(Class::BadInput.error(format!(
+        return Err(ErrorClass::BadInput.error(format!(
             "--packages: found two versions of MooseFS ({}), wanted one: remove the other",
             found.join(", ")
         )));
@@ -186,7 +190,7 @@ fn require_complete_moosefs(present: &BTreeSet<String>) -> Result<()> {
         return Ok(());
     }
 
-    Err(Class::BadInput.error(format!(
+    Err(ErrorClass::BadInput.error(format!(
         "--packages: found a part of MooseFS ({}), wanted also {}: add these, or remove the \
          others to get the MooseFS that comes with cias-builder",
         found.join(", "),
@@ -202,8 +206,8 @@ mod tests {
     const OLD_MOOSEFS: &str =
         "mfs-common mfs-master mfs-metalogger mfs-chunkserver mfs-client mfs-cgi mfs-cgiserv";
 
-    fn select(present: &str, without: &[Without]) -> Result<Selection> {
-        Selection::new(
+    fn select(present: &str, without: &[OmittedProgram]) -> Result<PackageSelection> {
+        PackageSelection::new(
             present.split_whitespace().map(str::to_owned).collect(),
             without,
         )
@@ -224,28 +228,28 @@ mod tests {
                 "",
             ),
             (&own_moosefs, &[], &[Keepalived], ""),
-            (&own_moosefs, &[Without::Moosefs], &[Keepalived], ""),
+            (&own_moosefs, &[OmittedProgram::Moosefs], &[Keepalived], ""),
             (
                 &own_moosefs,
-                &[Without::Keepalived],
+                &[OmittedProgram::Keepalived],
                 &[],
                 "MooseFS will not be mounted",
             ),
             (
                 "python",
-                &[Without::Moosefs],
+                &[OmittedProgram::Moosefs],
                 &[Keepalived],
                 "without MooseFS",
             ),
             (
                 "python keepalived",
-                &[Without::Moosefs],
+                &[OmittedProgram::Moosefs],
                 &[],
                 "without MooseFS",
             ),
             (
                 "python",
-                &[Without::Keepalived],
+                &[OmittedProgram::Keepalived],
                 &[],
                 "without keepalived and MooseFS",
             ),
@@ -273,7 +277,7 @@ mod tests {
             (format!("{OLD_MOOSEFS} cias-moosefs"), "two versions"),
         ] {
             let error = select(&present, &[]).unwrap_err();
-            assert_eq!(Class::of(&error), Class::BadInput);
+            assert_eq!(ErrorClass::of(&error), ErrorClass::BadInput);
             assert!(error.to_string().contains(wanted), "{error}");
         }
     }

@@ -7,7 +7,7 @@ use std::time::Instant;
 use anyhow::{Context, Result};
 use cias_host::files;
 use cias_host::interrupt::Interrupt;
-use cias_host::outcome::Class;
+use cias_host::outcome::ErrorClass;
 
 use super::{MirrorArgs, ShippedPackage, compile, download, pack};
 use crate::cache::user_cache;
@@ -15,7 +15,7 @@ use crate::deb::read;
 use crate::runner;
 
 /// The file name and the bytes of each of the `packages`.
-pub fn obtain(
+pub fn obtain_packages(
     packages: &[ShippedPackage],
     mirror: &MirrorArgs,
     interrupt: &Interrupt,
@@ -23,10 +23,10 @@ pub fn obtain(
     let mut obtained = Vec::new();
     for &package in packages {
         let installed =
-            installed_directory().and_then(|directory| read_current(package, &directory));
+            installed_directory().and_then(|directory| read_if_current(package, &directory));
         let bytes = match installed {
             Some(bytes) => bytes,
-            None => cached_or_new(package, mirror, interrupt)?,
+            None => read_cached_or_compile(package, mirror, interrupt)?,
         };
         obtained.push((package.file_name(), bytes));
     }
@@ -42,14 +42,14 @@ fn installed_directory() -> Option<PathBuf> {
 
 /// The package in `directory`, unless it is missing or was made from other inputs than this
 /// program's.
-fn read_current(package: ShippedPackage, directory: &Path) -> Option<Vec<u8>> {
+fn read_if_current(package: ShippedPackage, directory: &Path) -> Option<Vec<u8>> {
     let name = package.file_name();
     let bytes = std::fs::read(directory.join(&name)).ok()?;
-    let control = read::control(&name, &bytes).ok()?;
+    let control = read::read_control(&name, &bytes).ok()?;
     (control.field(pack::RECIPE_FIELD) == package.recipe_id()).then_some(bytes)
 }
 
-fn cached_or_new(
+fn read_cached_or_compile(
     package: ShippedPackage,
     mirror: &MirrorArgs,
     interrupt: &Interrupt,
@@ -57,28 +57,29 @@ fn cached_or_new(
     let cache = user_cache(|name| std::env::var_os(name))
         .map(|cache| cache.join("storage"))
         .ok_or_else(|| {
-            Class::Usage.error(format!(
+            ErrorClass::Usage.error(format!(
                 "found neither XDG_CACHE_HOME nor HOME, wanted a directory in which {} is \
                  compiled and kept: set one of them",
                 package.name()
             ))
         })?;
     let directory = cache.join(package.recipe_id());
-    if let Some(bytes) = read_current(package, &directory) {
+    if let Some(bytes) = read_if_current(package, &directory) {
         return Ok(bytes);
     }
 
-    compile::require_tools()?;
+    compile::require_build_tools()?;
     std::fs::create_dir_all(&directory)
         .with_context(|| format!("creating {}", directory.display()))?;
 
     // Another build may be making the same package. It is there once that build releases the lock.
-    let _lock = interrupt.at_once(|| files::lock_in_turn(&directory.join("lock")))?;
-    if let Some(bytes) = read_current(package, &directory) {
+    let _lock =
+        interrupt.exit_on_signal_during(|| files::lock_blocking(&directory.join("lock")))?;
+    if let Some(bytes) = read_if_current(package, &directory) {
         return Ok(bytes);
     }
 
-    let made = make(package, mirror, &cache, interrupt);
+    let made = download_and_compile(package, mirror, &cache, interrupt);
     // After Ctrl-C the interruption is reported, and not the compiler that it has killed.
     interrupt.check()?;
     let bytes = made.with_context(|| format!("making the package {}", package.name()))?;
@@ -86,7 +87,7 @@ fn cached_or_new(
     Ok(bytes)
 }
 
-fn make(
+fn download_and_compile(
     package: ShippedPackage,
     mirror: &MirrorArgs,
     cache: &Path,
@@ -103,8 +104,11 @@ fn make(
     let archives = cache.join("sources");
     std::fs::create_dir_all(&archives)
         .with_context(|| format!("creating {}", archives.display()))?;
-    for archive in sources.iter().flat_map(super::catalog::Source::archives) {
-        download::fetch(&runner, archive, mirror, &archives)?;
+    for archive in sources
+        .iter()
+        .flat_map(super::catalog::UpstreamSource::archives)
+    {
+        download::fetch_source_archive(&runner, archive, mirror, &archives)?;
     }
 
     // The cache may be below a home directory with blanks in its name, which makefiles cannot

@@ -1,35 +1,35 @@
 //! The ISO that is written.
 
-use crate::iso9660::{Image, Source};
+use crate::iso9660::{ByteSource, IsoImage};
 use crate::manifest;
 use anyhow::Result;
-use cias_host::outcome::Class;
+use cias_host::outcome::ErrorClass;
 use cias_host::text;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
 /// An ISO that also boots from a USB drive.
-pub struct Iso {
+pub struct HybridIso {
     pub path: PathBuf,
-    pub source: Rc<dyn Source>,
+    pub source: Rc<dyn ByteSource>,
     /// Whether `build` made the ISO.
     is_ours: bool,
 }
 
-impl Iso {
+impl HybridIso {
     /// Opens the ISO, and refuses one that boots only from a CD.
     pub fn open(path: &Path) -> Result<Self> {
-        let image = Image::open(path)?;
-        let sector = image.raw(0, 512, 512)?;
+        let image = IsoImage::open(path)?;
+        let sector = image.read_raw(0, 512, 512)?;
         if sector[510..] != [0x55, 0xAA] || sector[..440].iter().all(|byte| *byte == 0) {
-            return Err(Class::BadInput.error(format!(
+            return Err(ErrorClass::BadInput.error(format!(
                 "{} starts from a CD and not from a USB drive: its first sector has no boot \
                  code; burn it to a CD, or use an ISO that `build` makes of it",
                 path.display()
             )));
         }
 
-        let is_ours = image.get(manifest::PATH).is_some();
+        let is_ours = image.get(manifest::MANIFEST_PATH).is_some();
         Ok(Self {
             path: path.to_owned(),
             source: image.source(),
@@ -37,12 +37,12 @@ impl Iso {
         })
     }
 
-    pub fn bytes(&self) -> u64 {
+    pub fn size(&self) -> u64 {
         self.source.size()
     }
 
     /// The path, safe for messages.
-    pub fn shown(&self) -> String {
+    pub fn display_path(&self) -> String {
         text::line(&self.path.display().to_string())
     }
 
@@ -54,7 +54,7 @@ impl Iso {
         Some(format!(
             "{} was not made by `build`: a server that starts from it installs nothing by \
              itself, but asks",
-            self.shown()
+            self.display_path()
         ))
     }
 }

@@ -1,14 +1,14 @@
 //! Whether a disk may be overwritten, and what kind of disk it is.
 
 use super::candidates;
-use super::image::Iso;
+use super::image::HybridIso;
 use crate::quote;
 use anyhow::Result;
 use cias_host::runner::Runner;
 use cias_host::system::Sysroot;
 use cias_host::wait::Wait;
 use cias_machine::facts::disks::Disk;
-use cias_machine::facts::signatures::{Kind as Signed, Signature};
+use cias_machine::facts::signatures::{Signature, SignatureKind as Signed};
 use cias_machine::install::preinstall::writers;
 use serde::Serialize;
 use std::os::unix::fs::{FileTypeExt, MetadataExt};
@@ -16,46 +16,48 @@ use std::path::Path;
 use std::time::Duration;
 
 /// A program that keeps a disk open this long is really using it.
-const PASSING: Duration = Duration::from_secs(2);
+const WRITER_GRACE_PERIOD: Duration = Duration::from_secs(2);
 
 /// How a disk is attached.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Kind {
+pub enum DiskAttachment {
     /// A USB drive, or a card in a USB reader.
-    Stick,
+    #[serde(rename = "stick")]
+    UsbFlash,
     /// An SD card.
-    Card,
+    #[serde(rename = "card")]
+    SdCard,
     /// Anything else, such as a disk in a USB case, which may hold somebody's backups.
     Fixed,
 }
 
 /// Why a disk can't take the ISO, whatever the user says; `None` if it can.
-pub fn reason(
+pub fn refusal_reason(
     runner: &dyn Runner,
     root: &Sysroot,
     disk: &Disk,
-    iso: &Iso,
+    iso: &HybridIso,
 ) -> Result<Option<String>> {
     let numbers: Vec<&str> = disk
         .partitions
         .iter()
-        .map(|part| part.number.as_str())
-        .chain([disk.number.as_str()])
+        .map(|part| part.device_number.as_str())
+        .chain([disk.device_number.as_str()])
         .collect();
 
     // This reason comes before "it is mounted": unmounting the disk would make the ISO unreachable.
-    if !disk.system && carries(root, disk, &numbers, &iso.path) {
-        return Ok(Some(format!("{} is on it", iso.shown())));
+    if !disk.system && holds_iso(root, disk, &numbers, &iso.path) {
+        return Ok(Some(format!("{} is on it", iso.display_path())));
     }
-    if let Some(reason) = refusal(disk, iso.bytes()) {
+    if let Some(reason) = refusal_from_facts(disk, iso.size()) {
         return Ok(Some(reason));
     }
-    used(runner, root, &numbers)
+    hidden_user(runner, root, &numbers)
 }
 
 /// What the facts about a disk say against an ISO of `bytes` bytes.
-fn refusal(disk: &Disk, bytes: u64) -> Option<String> {
+fn refusal_from_facts(disk: &Disk, bytes: u64) -> Option<String> {
     if disk.system {
         return Some("the system is on it".into());
     }
@@ -106,7 +108,7 @@ fn refusal(disk: &Disk, bytes: u64) -> Option<String> {
 
 /// Whether `iso` is on the disk, is the disk, or is the backing file of this loop device. `numbers`
 /// are the device numbers of the disk and its partitions.
-fn carries(root: &Sysroot, disk: &Disk, numbers: &[&str], iso: &Path) -> bool {
+fn holds_iso(root: &Sysroot, disk: &Disk, numbers: &[&str], iso: &Path) -> bool {
     let Ok(iso) = std::fs::metadata(iso) else {
         return false;
     };
@@ -115,8 +117,8 @@ fn carries(root: &Sysroot, disk: &Disk, numbers: &[&str], iso: &Path) -> bool {
     } else {
         iso.dev()
     };
-    let backing_file = backing(root, &disk.name).and_then(|path| std::fs::metadata(path).ok());
-    numbers.contains(&candidates::text(device).as_str())
+    let backing_file = backing_file(root, &disk.name).and_then(|path| std::fs::metadata(path).ok());
+    numbers.contains(&candidates::format_device_number(device).as_str())
         || backing_file.is_some_and(|backing_file| {
             (backing_file.dev(), backing_file.ino()) == (iso.dev(), iso.ino())
         })
@@ -124,21 +126,25 @@ fn carries(root: &Sysroot, disk: &Disk, numbers: &[&str], iso: &Path) -> bool {
 
 /// Describes a user of the disk that its facts do not show: a loop device, or a program that writes
 /// to it.
-fn used(runner: &dyn Runner, root: &Sysroot, numbers: &[&str]) -> Result<Option<String>> {
+fn hidden_user(runner: &dyn Runner, root: &Sysroot, numbers: &[&str]) -> Result<Option<String>> {
     let is_below = |name: &String| {
-        let found = backing(root, name).and_then(|path| std::fs::metadata(path).ok());
+        let found = backing_file(root, name).and_then(|path| std::fs::metadata(path).ok());
         found.is_some_and(|found| {
             found.file_type().is_block_device()
-                && numbers.contains(&candidates::text(found.rdev()).as_str())
+                && numbers.contains(&candidates::format_device_number(found.rdev()).as_str())
         })
     };
-    if let Some(name) = root.names("/sys/block").iter().find(|name| is_below(name)) {
+    if let Some(name) = root
+        .list_dir("/sys/block")
+        .iter()
+        .find(|name| is_below(name))
+    {
         return Ok(Some(format!(
             "/dev/{name} is built on it; run `losetup --detach /dev/{name}` first"
         )));
     }
 
-    let writers = lasting(runner, root, numbers)?;
+    let writers = persistent_writers(runner, root, numbers)?;
     if writers.is_empty() {
         return Ok(None);
     }
@@ -151,26 +157,30 @@ fn used(runner: &dyn Runner, root: &Sysroot, numbers: &[&str]) -> Result<Option<
 
 /// The programs that still have a disk open after a while. Tools that scan all disks open each one
 /// briefly.
-fn lasting(runner: &dyn Runner, root: &Sysroot, numbers: &[&str]) -> Result<Vec<String>> {
+fn persistent_writers(
+    runner: &dyn Runner,
+    root: &Sysroot,
+    numbers: &[&str],
+) -> Result<Vec<String>> {
     let mut programs = Vec::new();
-    Wait::fast(runner, PASSING).until(|| {
-        programs = writers::find(root, numbers);
+    Wait::fast(runner, WRITER_GRACE_PERIOD).until(|| {
+        programs = writers::find_writers(root, numbers);
         Ok(programs.is_empty())
     })?;
     Ok(programs)
 }
 
 /// The backing file of a loop device.
-fn backing(root: &Sysroot, name: &str) -> Option<String> {
-    root.attribute(&format!("/sys/block/{name}/loop/backing_file"))
+fn backing_file(root: &Sysroot, name: &str) -> Option<String> {
+    root.read_trimmed(&format!("/sys/block/{name}/loop/backing_file"))
 }
 
 /// How a disk is attached. A USB flash drive reports that it is removable; a disk in a USB case
 /// does not.
-pub fn kind(root: &Sysroot, disk: &Disk) -> Kind {
+pub fn attachment(root: &Sysroot, disk: &Disk) -> DiskAttachment {
     let name = disk.name.replace('/', "!");
     let has_attribute = |attribute: &str, value: &str| {
-        root.attribute(&format!("/sys/block/{name}/{attribute}"))
+        root.read_trimmed(&format!("/sys/block/{name}/{attribute}"))
             .as_deref()
             == Some(value)
     };
@@ -184,18 +194,18 @@ pub fn kind(root: &Sysroot, disk: &Disk) -> Kind {
         .iter()
         .any(|part| part.to_str().is_some_and(is_usb));
     if is_on_usb && has_attribute("removable", "1") {
-        Kind::Stick
+        DiskAttachment::UsbFlash
     } else if has_attribute("device/type", "SD") {
-        Kind::Card
+        DiskAttachment::SdCard
     } else {
-        Kind::Fixed
+        DiskAttachment::Fixed
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use cias_machine::facts::disks::{Contents, Partition};
+    use cias_machine::facts::disks::{DiskSignatures, Partition};
     use cias_machine::facts::signatures::scan;
     use std::fs;
     use std::io::Cursor;
@@ -206,12 +216,12 @@ mod tests {
         Disk {
             name: "sdb".into(),
             path: "/dev/sdb".into(),
-            number: "8:16".into(),
+            device_number: "8:16".into(),
             size: 1 << 30,
             serial: None,
             scsi_serial: None,
             wwn: None,
-            unasked: None,
+            udev_error: None,
             model: None,
             rotational: false,
             removable: true,
@@ -222,9 +232,9 @@ mod tests {
             mounts: Vec::new(),
             swap: false,
             holders: Vec::new(),
-            together: Vec::new(),
+            sibling_disks: Vec::new(),
             partitions: Vec::new(),
-            contents: Contents::Read(Vec::new()),
+            contents: DiskSignatures::Read(Vec::new()),
         }
     }
 
@@ -232,14 +242,14 @@ mod tests {
     fn holding(disk: &mut Disk, mark: &[u8]) {
         let mut bytes = vec![0; 1 << 20];
         bytes[..mark.len()].copy_from_slice(mark);
-        let contents = Contents::Read(scan(&mut Cursor::new(bytes), 1 << 20).unwrap());
+        let contents = DiskSignatures::Read(scan(&mut Cursor::new(bytes), 1 << 20).unwrap());
         let name = "sdb1".into();
         let path = "/dev/sdb1".into();
         let number = "8:17".into();
         disk.partitions.push(Partition {
             name,
             path,
-            number,
+            device_number: number,
             start: 1 << 20,
             size: 1 << 20,
             contents,
@@ -274,7 +284,7 @@ mod tests {
         for (change, wanted) in table {
             let mut disk = stick();
             change(&mut disk);
-            let found = refusal(&disk, 100);
+            let found = refusal_from_facts(&disk, 100);
             let fits = match (&found, wanted) {
                 (Some(found), Some(wanted)) => found.contains(wanted),
                 (found, wanted) => found.is_none() && wanted.is_none(),
@@ -284,32 +294,32 @@ mod tests {
     }
 
     #[test]
-    fn a_stick_is_told_from_a_disk_in_a_usb_case_and_a_card_from_a_soldered_chip() {
+    fn flash_drives_and_sd_cards_differ_from_fixed_disks() {
         for (place, attributes, wanted) in [
             (
                 "pci/usb1/1-2/host4",
                 [("removable", "1"), ("device/type", "0")],
-                Kind::Stick,
+                DiskAttachment::UsbFlash,
             ),
             (
                 "pci/usb1/1-2/host4",
                 [("removable", "0"), ("device/type", "0")],
-                Kind::Fixed,
+                DiskAttachment::Fixed,
             ),
             (
                 "pci/ata2/host4",
                 [("removable", "1"), ("device/type", "0")],
-                Kind::Fixed,
+                DiskAttachment::Fixed,
             ),
             (
                 "pci/mmc0",
                 [("removable", "0"), ("device/type", "SD")],
-                Kind::Card,
+                DiskAttachment::SdCard,
             ),
             (
                 "pci/mmc0",
                 [("removable", "0"), ("device/type", "MMC")],
-                Kind::Fixed,
+                DiskAttachment::Fixed,
             ),
         ] {
             let directory = tempfile::tempdir().unwrap();
@@ -325,7 +335,7 @@ mod tests {
             fs::create_dir_all(directory.path().join("sys/block")).unwrap();
             symlink(&device, directory.path().join("sys/block/sdb")).unwrap();
             assert_eq!(
-                kind(&Sysroot::new(directory.path()), &stick()),
+                attachment(&Sysroot::new(directory.path()), &stick()),
                 wanted,
                 "{place} {attributes:?}"
             );

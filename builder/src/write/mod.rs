@@ -12,14 +12,14 @@ mod transfer;
 use crate::output;
 use crate::progress::Progress;
 use crate::quote;
-use crate::quote::program;
+use crate::quote::own_command;
 use anyhow::{Context, Result};
-use candidates::Candidates;
+use candidates::TargetDisks;
 use cias_host::interrupt::Interrupt;
-use cias_host::outcome::Class;
+use cias_host::outcome::ErrorClass;
 
 use clap::Args;
-use image::Iso;
+use image::HybridIso;
 use serde::Serialize;
 use std::io::{IsTerminal, Write};
 use std::path::{Path, PathBuf};
@@ -58,7 +58,7 @@ pub struct WriteArgs {
 }
 
 #[derive(Debug, Serialize)]
-struct Report {
+struct WriteReport {
     iso: String,
     device: PathBuf,
     bytes: u64,
@@ -68,33 +68,34 @@ struct Report {
 }
 
 /// Writes the ISO to the device, or lists the disks if none is named.
-pub fn write(args: &WriteArgs) -> Result<()> {
+pub fn run(args: &WriteArgs) -> Result<()> {
     let interrupt = Interrupt::install()?;
     let runner = crate::runner::interruptible(&interrupt);
-    let iso = interrupt.at_once(|| Iso::open(&args.iso))?;
+    let iso = interrupt.exit_on_signal_during(|| HybridIso::open(&args.iso))?;
     let Some(device) = &args.device else {
-        let found = interrupt.at_once(|| Candidates::look(&runner, &iso, None))?;
+        let found =
+            interrupt.exit_on_signal_during(|| TargetDisks::examine(&runner, &iso, None))?;
         return if args.json {
-            output::json(&found.list())
+            output::print_json(&found.to_list())
         } else {
-            output::text(&found.text(&iso))
+            output::print_text(&found.to_text(&iso))
         };
     };
-    let choose = || Candidates::choose(&runner, &iso, device, args.fixed_disk.as_deref());
-    let chosen = interrupt.at_once(choose)?;
-    let open_disk = device::hold(&chosen)?;
+    let choose = || TargetDisks::choose(&runner, &iso, device, args.fixed_disk.as_deref());
+    let chosen = interrupt.exit_on_signal_during(choose)?;
+    let open_disk = device::open_exclusively(&chosen)?;
     // Examine the disk again, now that nothing can change it: what is shown is what will be lost.
-    let chosen = interrupt.at_once(choose)?;
-    device::is_same(&open_disk, &chosen)?;
+    let chosen = interrupt.exit_on_signal_during(choose)?;
+    device::require_same_disk(&open_disk, &chosen)?;
 
     let mut warnings: Vec<String> = iso.note().into_iter().collect();
     for warning in &warnings {
         output::note(warning);
     }
 
-    eprint!("{}", chosen.loss());
+    eprint!("{}", chosen.data_loss_warning());
     if !args.yes {
-        interrupt.at_once(|| agreed(&iso))?;
+        interrupt.exit_on_signal_during(|| confirm_overwrite(&iso))?;
     }
 
     transfer::transfer(
@@ -106,18 +107,18 @@ pub fn write(args: &WriteArgs) -> Result<()> {
         &interrupt,
     )?;
     drop(open_disk);
-    if let Some(warning) = device::read_table(&runner, &chosen) {
+    if let Some(warning) = device::reread_partitions(&runner, &chosen) {
         output::note(&warning);
         warnings.push(warning);
     }
 
     let path = chosen.disk.path.clone();
-    let bytes = iso.bytes();
+    let bytes = iso.size();
     if args.json {
         let model = chosen.disk.model.clone();
         let serial = chosen.disk.serial.clone();
-        return output::json(&Report {
-            iso: iso.shown(),
+        return output::print_json(&WriteReport {
+            iso: iso.display_path(),
             device: path,
             bytes,
             model,
@@ -131,23 +132,23 @@ pub fn write(args: &WriteArgs) -> Result<()> {
     } else {
         "Start a server from it."
     };
-    output::text(&format!(
+    output::print_text(&format!(
         "{}: {bytes} bytes of {} written and compared. {next}\n",
         path.display(),
-        iso.shown()
+        iso.display_path()
     ))
 }
 
 /// Asks whether the disk may be overwritten. Anything but yes is a refusal.
-fn agreed(iso: &Iso) -> Result<()> {
-    let refused = |what: &str| Class::Refused.error(format!("{what}: nothing was written"));
+fn confirm_overwrite(iso: &HybridIso) -> Result<()> {
+    let refused = |what: &str| ErrorClass::Refused.error(format!("{what}: nothing was written"));
     if !std::io::stdin().is_terminal() || !std::io::stderr().is_terminal() {
         return Err(refused(
             "there is no terminal to ask at, and --yes was not given",
         ));
     }
 
-    eprint!("Write {} to it? (yes/no) ", iso.shown());
+    eprint!("Write {} to it? (yes/no) ", iso.display_path());
     std::io::stderr().flush().context("asking")?;
     let mut answer = String::new();
     std::io::stdin()
@@ -160,10 +161,10 @@ fn agreed(iso: &Iso) -> Result<()> {
 }
 
 /// The command that writes `iso` to `device`, as a user of this program would type it.
-fn command(iso: &Iso, device: &Path) -> String {
+fn write_command(iso: &HybridIso, device: &Path) -> String {
     format!(
         "{} write {} {}",
-        program(),
+        own_command(),
         quote::path(&iso.path),
         quote::path(device)
     )

@@ -4,39 +4,39 @@
 //! disk. The first chunk is written last: until then the disk looks blank, and no server boots from
 //! half an image.
 
-use crate::iso9660::Source;
-use crate::progress::{Phase, Progress};
+use crate::iso9660::ByteSource;
+use crate::progress::{Progress, ProgressPhase};
 use anyhow::{Context, Error, Result};
 use cias_host::interrupt::Interrupt;
-use cias_host::outcome::Class;
-use cias_machine::facts::signatures::END;
+use cias_host::outcome::ErrorClass;
+use cias_machine::facts::signatures::SCANNED_END_SIZE;
 use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
 /// Large enough for a USB drive to be fast, and small enough to notice Ctrl-C soon.
-const STEP: usize = 4 << 20;
-const PIECE: u64 = STEP as u64;
+const CHUNK_SIZE: usize = 4 << 20;
+const CHUNK_BYTES: u64 = CHUNK_SIZE as u64;
 /// Buffers for direct I/O must be aligned to a page.
-const PAGE: usize = 4096;
+const PAGE_SIZE: usize = 4096;
 
 /// A disk that reads and writes whole sectors.
-trait Medium {
-    fn put(&self, bytes: &[u8], at: u64) -> io::Result<()>;
-    fn get(&self, bytes: &mut [u8], at: u64) -> io::Result<()>;
+trait BlockDevice {
+    fn write_sectors(&self, bytes: &[u8], at: u64) -> io::Result<()>;
+    fn read_sectors(&self, bytes: &mut [u8], at: u64) -> io::Result<()>;
     /// Returns when everything written is stored durably.
-    fn settle(&self) -> io::Result<()>;
+    fn sync(&self) -> io::Result<()>;
 }
 
-impl Medium for File {
-    fn put(&self, bytes: &[u8], at: u64) -> io::Result<()> {
+impl BlockDevice for File {
+    fn write_sectors(&self, bytes: &[u8], at: u64) -> io::Result<()> {
         self.write_all_at(bytes, at)
     }
-    fn get(&self, bytes: &mut [u8], at: u64) -> io::Result<()> {
+    fn read_sectors(&self, bytes: &mut [u8], at: u64) -> io::Result<()> {
         self.read_exact_at(bytes, at)
     }
-    fn settle(&self) -> io::Result<()> {
+    fn sync(&self) -> io::Result<()> {
         self.sync_all()
     }
 }
@@ -46,13 +46,13 @@ pub fn transfer(
     disk: &File,
     name: &Path,
     size: u64,
-    iso: &dyn Source,
+    iso: &dyn ByteSource,
     progress: Progress,
     interrupt: &Interrupt,
 ) -> Result<()> {
     let sector =
         rustix::fs::ioctl_blksszget(disk).context("asking for the size of the disk's sectors")?;
-    Transfer {
+    IsoTransfer {
         disk,
         name,
         size,
@@ -64,66 +64,67 @@ pub fn transfer(
 }
 
 /// What is written where. All numbers are bytes.
-struct Transfer<'a, M> {
+struct IsoTransfer<'a, M> {
     disk: &'a M,
     name: &'a Path,
     size: u64,
     sector: u64,
-    iso: &'a dyn Source,
+    iso: &'a dyn ByteSource,
     interrupt: &'a Interrupt,
 }
 
-impl<M: Medium> Transfer<'_, M> {
+impl<M: BlockDevice> IsoTransfer<'_, M> {
     fn run(&self, progress: Progress) -> Result<()> {
         self.interrupt.check()?;
-        let mut phase = progress.phase("write", self.iso.size());
+        let mut phase = progress.start_phase("write", self.iso.size());
         let crcs = self.write(&mut phase).map_err(|error| {
-            self.stopped(
+            self.explain_interruption(
                 error,
                 "is half written, so that no server starts from it, and its old data is lost",
             )
         })?;
-        phase.done();
+        phase.finish();
 
-        let mut phase = progress.phase("compare", self.iso.size());
-        self.compare(&crcs, &mut phase)
-            .map_err(|error| self.stopped(error, "was written, but not compared to its end"))?;
-        phase.done();
+        let mut phase = progress.start_phase("compare", self.iso.size());
+        self.compare(&crcs, &mut phase).map_err(|error| {
+            self.explain_interruption(error, "was written, but not compared to its end")
+        })?;
+        phase.finish();
         Ok(())
     }
 
     /// Turns an interruption into an error that says in what `state` the disk is left.
-    fn stopped(&self, error: Error, state: &str) -> Error {
-        if Class::of(&error) != Class::Interrupted {
+    fn explain_interruption(&self, error: Error, state: &str) -> Error {
+        if ErrorClass::of(&error) != ErrorClass::Interrupted {
             return error;
         }
-        Class::Interrupted.error(format!(
+        ErrorClass::Interrupted.error(format!(
             "interrupted: {} {state}; write it again",
             self.name.display()
         ))
     }
 
     /// Writes everything, and returns the CRC-32 of each chunk.
-    fn write(&self, phase: &mut Phase) -> Result<Vec<u32>> {
-        let mut buffer = Pages::new();
+    fn write(&self, phase: &mut ProgressPhase) -> Result<Vec<u32>> {
+        let mut buffer = AlignedBuffer::new();
 
         // An old GPT, RAID or file system that is found from the end would hide the image.
-        let (tail_offset, tail_length) = self.end();
-        self.put(buffer.zeroes(tail_length)?, tail_offset)?;
-        self.put(buffer.zeroes(self.piece(0))?, 0)?;
-        self.settle()?;
+        let (tail_offset, tail_length) = self.tail_range();
+        self.write_at(buffer.zeroed(tail_length)?, tail_offset)?;
+        self.write_at(buffer.zeroed(self.chunk_length(0))?, 0)?;
+        self.sync()?;
 
-        let starts: Vec<u64> = (0..self.iso.size()).step_by(STEP).collect();
+        let starts: Vec<u64> = (0..self.iso.size()).step_by(CHUNK_SIZE).collect();
         let mut crcs = vec![0; starts.len()];
         for (index, offset) in starts.into_iter().enumerate().skip(1).chain([(0, 0)]) {
             self.interrupt.check()?;
             if offset == 0 {
-                self.settle()?;
+                self.sync()?;
             }
-            let bytes = buffer.zeroes(self.piece(offset))?;
-            let length = PIECE.min(self.iso.size() - offset);
+            let bytes = buffer.zeroed(self.chunk_length(offset))?;
+            let length = CHUNK_BYTES.min(self.iso.size() - offset);
             self.iso
-                .fill(&mut bytes[..usize::try_from(length)?], offset)
+                .read_exact_at(&mut bytes[..usize::try_from(length)?], offset)
                 .with_context(|| {
                     format!(
                         "reading the ISO, and {} is half written",
@@ -131,34 +132,36 @@ impl<M: Medium> Transfer<'_, M> {
                     )
                 })?;
             crcs[index] = crc32fast::hash(bytes);
-            self.put(bytes, offset)?;
+            self.write_at(bytes, offset)?;
             phase.add(length);
         }
-        self.settle()?;
+        self.sync()?;
         Ok(crcs)
     }
 
     /// Reads everything back.
-    fn compare(&self, crcs: &[u32], phase: &mut Phase) -> Result<()> {
-        let mut buffer = Pages::new();
+    fn compare(&self, crcs: &[u32], phase: &mut ProgressPhase) -> Result<()> {
+        let mut buffer = AlignedBuffer::new();
         let mut offset = 0;
         for wanted in crcs {
             self.interrupt.check()?;
-            let bytes = self.get(&mut buffer, offset, self.piece(offset))?;
+            let bytes = self.read_at(&mut buffer, offset, self.chunk_length(offset))?;
             if crc32fast::hash(bytes) != *wanted {
-                return Err(self.broken(offset, "gives back other bytes than were written"));
+                return Err(
+                    self.broken_disk_error(offset, "gives back other bytes than were written")
+                );
             }
-            phase.add(PIECE.min(self.iso.size() - offset));
-            offset += PIECE;
+            phase.add(CHUNK_BYTES.min(self.iso.size() - offset));
+            offset += CHUNK_BYTES;
         }
 
-        let (tail_offset, tail_length) = self.end();
+        let (tail_offset, tail_length) = self.tail_range();
         if self
-            .get(&mut buffer, tail_offset, tail_length)?
+            .read_at(&mut buffer, tail_offset, tail_length)?
             .iter()
             .any(|byte| *byte != 0)
         {
-            return Err(self.broken(
+            return Err(self.broken_disk_error(
                 tail_offset,
                 "gives back other bytes than were written, as if it had less capacity than it says",
             ));
@@ -167,41 +170,50 @@ impl<M: Medium> Transfer<'_, M> {
     }
 
     /// The length of the chunk at `offset`, in whole sectors.
-    fn piece(&self, offset: u64) -> u64 {
-        PIECE
+    fn chunk_length(&self, offset: u64) -> u64 {
+        CHUNK_BYTES
             .min(self.iso.size() - offset)
             .next_multiple_of(self.sector)
     }
 
     /// Offset and length of the range at the end of the disk that is zeroed.
-    fn end(&self) -> (u64, u64) {
+    fn tail_range(&self) -> (u64, u64) {
         let image = self.iso.size().next_multiple_of(self.sector);
-        let from = self.size.saturating_sub(END).max(image).min(self.size);
+        let from = self
+            .size
+            .saturating_sub(SCANNED_END_SIZE)
+            .max(image)
+            .min(self.size);
         (from, self.size - from)
     }
 
-    fn put(&self, bytes: &[u8], offset: u64) -> Result<()> {
+    fn write_at(&self, bytes: &[u8], offset: u64) -> Result<()> {
         self.disk
-            .put(bytes, offset)
-            .map_err(|error| self.broken(offset, &format!("takes no data ({error})")))
+            .write_sectors(bytes, offset)
+            .map_err(|error| self.broken_disk_error(offset, &format!("takes no data ({error})")))
     }
 
-    fn get<'p>(&self, buffer: &'p mut Pages, offset: u64, length: u64) -> Result<&'p [u8]> {
-        let bytes = buffer.zeroes(length)?;
-        match self.disk.get(bytes, offset) {
+    fn read_at<'p>(
+        &self,
+        buffer: &'p mut AlignedBuffer,
+        offset: u64,
+        length: u64,
+    ) -> Result<&'p [u8]> {
+        let bytes = buffer.zeroed(length)?;
+        match self.disk.read_sectors(bytes, offset) {
             Ok(()) => Ok(bytes),
-            Err(error) => Err(self.broken(offset, &format!("can't be read ({error})"))),
+            Err(error) => Err(self.broken_disk_error(offset, &format!("can't be read ({error})"))),
         }
     }
 
-    fn settle(&self) -> Result<()> {
-        self.disk
-            .settle()
-            .map_err(|error| self.broken(0, &format!("does not keep its data ({error})")))
+    fn sync(&self) -> Result<()> {
+        self.disk.sync().map_err(|error| {
+            self.broken_disk_error(0, &format!("does not keep its data ({error})"))
+        })
     }
 
-    fn broken(&self, offset: u64, what: &str) -> Error {
-        Class::Failed.error(format!(
+    fn broken_disk_error(&self, offset: u64, what: &str) -> Error {
+        ErrorClass::Failed.error(format!(
             "{} {what}, at byte {offset}: it is broken, or was pulled out; install nothing from \
              it, take another one",
             self.name.display()
@@ -210,20 +222,20 @@ impl<M: Medium> Transfer<'_, M> {
 }
 
 /// A page-aligned buffer for one chunk.
-struct Pages {
+struct AlignedBuffer {
     bytes: Vec<u8>,
     start: usize,
 }
 
-impl Pages {
+impl AlignedBuffer {
     fn new() -> Self {
-        let bytes = vec![0; STEP + PAGE];
-        let start = bytes.as_ptr().align_offset(PAGE);
+        let bytes = vec![0; CHUNK_SIZE + PAGE_SIZE];
+        let start = bytes.as_ptr().align_offset(PAGE_SIZE);
         Self { bytes, start }
     }
 
     /// The first `length` bytes, zeroed.
-    fn zeroes(&mut self, length: u64) -> Result<&mut [u8]> {
+    fn zeroed(&mut self, length: u64) -> Result<&mut [u8]> {
         let found = &mut self.bytes[self.start..self.start + usize::try_from(length)?];
         found.fill(0);
         Ok(found)
@@ -236,7 +248,7 @@ mod tests {
     use std::cell::RefCell;
 
     /// A USB drive in memory, with a fault.
-    struct Stick {
+    struct FakeDrive {
         bytes: RefCell<Vec<u8>>,
         fault: Fault,
         interrupt: Interrupt,
@@ -255,20 +267,20 @@ mod tests {
         Stopped(u64),
     }
 
-    impl Stick {
-        fn place(&self, at: usize) -> usize {
+    impl FakeDrive {
+        fn wrapped_offset(&self, at: usize) -> usize {
             if let Fault::Smaller(room) = self.fault {
                 at % room
             } else {
                 at
             }
         }
-        fn happens(&self, at: u64, length: usize) -> io::Result<()> {
+        fn trigger_fault(&self, at: u64, length: usize) -> io::Result<()> {
             let range = at..at + length as u64;
             match self.fault {
                 Fault::Ends(end) if range.end > end => Err(io::Error::other("no such sector")),
                 Fault::Stopped(place) if range.contains(&place) => {
-                    self.interrupt.stop().ask();
+                    self.interrupt.cancel_token().cancel();
                     Ok(())
                 }
                 _ => Ok(()),
@@ -276,24 +288,24 @@ mod tests {
         }
     }
 
-    impl Medium for Stick {
-        fn put(&self, bytes: &[u8], at: u64) -> io::Result<()> {
+    impl BlockDevice for FakeDrive {
+        fn write_sectors(&self, bytes: &[u8], at: u64) -> io::Result<()> {
             assert!(
                 at.is_multiple_of(512)
                     && bytes.len().is_multiple_of(512)
-                    && bytes.as_ptr().addr().is_multiple_of(PAGE)
+                    && bytes.as_ptr().addr().is_multiple_of(PAGE_SIZE)
             );
-            self.happens(at, bytes.len())?;
+            self.trigger_fault(at, bytes.len())?;
             for (index, byte) in bytes.iter().enumerate() {
-                let place = self.place(usize::try_from(at).unwrap() + index);
+                let place = self.wrapped_offset(usize::try_from(at).unwrap() + index);
                 self.bytes.borrow_mut()[place] = *byte;
             }
             Ok(())
         }
-        fn get(&self, bytes: &mut [u8], at: u64) -> io::Result<()> {
-            self.happens(at, bytes.len())?;
+        fn read_sectors(&self, bytes: &mut [u8], at: u64) -> io::Result<()> {
+            self.trigger_fault(at, bytes.len())?;
             for (index, byte) in bytes.iter_mut().enumerate() {
-                let place = self.place(usize::try_from(at).unwrap() + index);
+                let place = self.wrapped_offset(usize::try_from(at).unwrap() + index);
                 *byte = if self.fault == Fault::Stuck(place) {
                     0xff
                 } else {
@@ -302,7 +314,7 @@ mod tests {
             }
             Ok(())
         }
-        fn settle(&self) -> io::Result<()> {
+        fn sync(&self) -> io::Result<()> {
             Ok(())
         }
     }
@@ -319,14 +331,14 @@ mod tests {
     /// Writes the ISO to a USB drive that is full of old data.
     fn written(fault: Fault) -> (Vec<u8>, Result<()>) {
         let interrupt = Interrupt::default();
-        let stick = Stick {
+        let stick = FakeDrive {
             bytes: RefCell::new(vec![7; SIZE]),
             fault,
             interrupt: interrupt.clone(),
         };
         let name = Path::new("/dev/sdx");
         let iso = iso();
-        let transfer = Transfer {
+        let transfer = IsoTransfer {
             disk: &stick,
             name,
             size: SIZE as u64,
@@ -369,7 +381,8 @@ mod tests {
             let error = written(fault).1.unwrap_err();
             assert!(error.to_string().contains(wanted), "{fault:?}: {error}");
             assert!(
-                error.to_string().contains("it is broken") && Class::of(&error) == Class::Failed
+                error.to_string().contains("it is broken")
+                    && ErrorClass::of(&error) == ErrorClass::Failed
             );
         }
     }
@@ -378,7 +391,7 @@ mod tests {
     fn a_stick_that_is_half_written_looks_blank() {
         let (bytes, result) = written(Fault::Stopped(5 << 20));
         let error = result.unwrap_err();
-        assert_eq!(Class::of(&error), Class::Interrupted);
+        assert_eq!(ErrorClass::of(&error), ErrorClass::Interrupted);
         assert!(
             error.to_string().contains("/dev/sdx is half written"),
             "{error}"

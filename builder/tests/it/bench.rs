@@ -4,7 +4,7 @@ use std::fs;
 use std::path::Path;
 use std::process::{Command, Output};
 
-use cias_builder::iso9660::Image;
+use cias_builder::iso9660::IsoImage;
 
 use crate::common;
 
@@ -82,7 +82,7 @@ impl Bench {
         self.run(&[&ARGS_WITH_STORAGE[..], &["--out", out], more].concat())
     }
 
-    pub fn built(&self) -> Image {
+    pub fn built(&self) -> IsoImage {
         let output = self.build("out.iso", &[]);
         assert_eq!(
             output.status.code(),
@@ -90,7 +90,7 @@ impl Bench {
             "{}",
             String::from_utf8_lossy(&output.stderr)
         );
-        Image::open(&self.path().join("out.iso")).unwrap()
+        IsoImage::open(&self.path().join("out.iso")).unwrap()
     }
 
     pub fn names(&self) -> Vec<String> {
@@ -107,7 +107,7 @@ impl Bench {
     }
 }
 
-pub fn read(image: &Image, path: &str) -> Vec<u8> {
+pub fn read(image: &IsoImage, path: &str) -> Vec<u8> {
     image
         .read(
             image.get(path).unwrap_or_else(|| panic!("no {path}")),

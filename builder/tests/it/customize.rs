@@ -4,9 +4,9 @@ use std::fs::{self, File, Permissions};
 use std::os::unix::fs::PermissionsExt;
 use std::process::{Command, Stdio};
 
-use cias_builder::customize::{Write, writes};
-use cias_builder::embedded::Screen;
-use cias_builder::iso9660::Image;
+use cias_builder::customize::{PendingWrite, plan_writes};
+use cias_builder::embedded::BootScreen;
+use cias_builder::iso9660::IsoImage;
 use cias_builder::manifest::Manifest;
 use cias_firstboot::site::{self, region};
 use flate2::read::GzDecoder;
@@ -93,8 +93,8 @@ fn a_new_image_a_stream_and_a_change_in_place_are_the_same_bytes() {
         let told: serde_json::Value = serde_json::from_str(&told).unwrap();
         assert!(bench.bytes("old.iso") == *wanted, "{site}: {told}");
         let payload = region::decode(&read(
-            &Image::open(&bench.path().join("old.iso")).unwrap(),
-            region::PATH,
+            &IsoImage::open(&bench.path().join("old.iso")).unwrap(),
+            region::REGION_PATH,
         ));
         assert_eq!(told["build_id"], payload.unwrap().build_id);
         succeeded(&bench.run(&["inspect", "--verify", "--site", site, "old.iso"]));
@@ -102,7 +102,7 @@ fn a_new_image_a_stream_and_a_change_in_place_are_the_same_bytes() {
 }
 
 /// The image with the first of the writes, and as much of the next one as reached the medium.
-fn cut_off(image: &[u8], writes: &[Write], whole: usize, torn: usize) -> Vec<u8> {
+fn cut_off(image: &[u8], writes: &[PendingWrite], whole: usize, torn: usize) -> Vec<u8> {
     let mut bytes = image.to_vec();
     for (at, write) in writes.iter().enumerate().take(whole + 1) {
         let start = usize::try_from(write.offset).unwrap();
@@ -123,16 +123,18 @@ fn wherever_the_power_goes_the_old_or_the_new_site_is_there_and_a_second_run_com
     let image = bench.built();
     let old = bench.bytes("out.iso");
     let text = read(&image, "/cias/manifest.json");
-    let screen = Screen::of(&image, &Manifest::from_bytes(&text).unwrap())
+    let screen = BootScreen::of_built_iso(&image, &Manifest::from_bytes(&text).unwrap())
         .unwrap()
         .unwrap();
     let loaded = site::load(&bench.path().join("new.toml")).unwrap();
-    let (_, files) = screen.filled(&loaded.site, &loaded.text, &text).unwrap();
-    let steps = writes(&image, files.clone(), 0).unwrap();
+    let (_, files) = screen
+        .site_files(&loaded.site, &loaded.text, &text)
+        .unwrap();
+    let steps = plan_writes(&image, files.clone(), 0).unwrap();
     let new = cut_off(&old, &steps, steps.len(), 0);
     let name = |bytes: &[u8]| {
-        let image = Image::from_source(Box::new(bytes.to_vec())).unwrap();
-        region::decode(&read(&image, region::PATH))
+        let image = IsoImage::from_source(Box::new(bytes.to_vec())).unwrap();
+        region::decode(&read(&image, region::REGION_PATH))
             .unwrap()
             .site()
             .unwrap()
@@ -141,13 +143,14 @@ fn wherever_the_power_goes_the_old_or_the_new_site_is_there_and_a_second_run_com
     };
     let mut names = Vec::new();
     for whole in 0..steps.len() {
-        for torn in [0, 512, 8192, region::COPY - 512] {
+        for torn in [0, 512, 8192, region::COPY_SIZE - 512] {
             let left = cut_off(&old, &steps, whole, torn);
             names.push(name(&left));
             // The second run finds one copy that may be torn, and is cut off, too.
-            let image = Image::from_source(Box::new(left.clone())).unwrap();
-            let (current, _) = region::decode_at(&read(&image, region::PATH)).unwrap();
-            let again = writes(&image, files.clone(), current).unwrap();
+            let image = IsoImage::from_source(Box::new(left.clone())).unwrap();
+            let (current, _) =
+                region::decode_with_index(&read(&image, region::REGION_PATH)).unwrap();
+            let again = plan_writes(&image, files.clone(), current).unwrap();
             for whole in 0..again.len() {
                 name(&cut_off(&left, &again, whole, 512));
             }

@@ -2,9 +2,9 @@
 use std::path::Path;
 use std::process::Command;
 
-use cias_builder::deb::{Content, Package};
+use cias_builder::deb::{DebPackage, FileContent};
 
-fn package() -> Package {
+fn package() -> DebPackage {
     let fields = [
         ("Package", "demo"),
         ("Version", "1.0"),
@@ -12,15 +12,19 @@ fn package() -> Package {
         ("Maintainer", "Demo <demo@example.com>"),
         ("Description", "a package for a test"),
     ];
-    let mut package = Package::new(1_400_000_000, &fields);
+    let mut package = DebPackage::new(1_400_000_000, &fields);
     package.add(
         "/usr/share/demo/file",
         0o640,
-        Content::Bytes(b"content\n".to_vec()),
+        FileContent::Bytes(b"content\n".to_vec()),
     );
-    package.add("/usr/share/demo/link", 0o777, Content::Link("file".into()));
-    package.add("/etc/demo", 0o700, Content::Folder);
-    package.script("postinst", "#!/bin/sh\nset -e\n");
+    package.add(
+        "/usr/share/demo/link",
+        0o777,
+        FileContent::Link("file".into()),
+    );
+    package.add("/etc/demo", 0o700, FileContent::Directory);
+    package.add_script("postinst", "#!/bin/sh\nset -e\n");
     package
 }
 
@@ -42,7 +46,7 @@ fn output(program: &str, args: &[&str]) -> String {
 fn dpkg_reads_it_and_everything_belongs_to_root() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("demo.deb");
-    std::fs::write(&path, package().write().unwrap()).unwrap();
+    std::fs::write(&path, package().to_bytes().unwrap()).unwrap();
     let deb = path.to_str().unwrap();
     // By number: dpkg goes by names first, and a root without them by numbers.
     for archive in ["--fsys-tarfile", "--ctrl-tarfile"] {
@@ -97,5 +101,5 @@ fn dpkg_reads_it_and_everything_belongs_to_root() {
 
 #[test]
 fn the_same_package_gives_the_same_bytes() {
-    assert_eq!(package().write().unwrap(), package().write().unwrap());
+    assert_eq!(package().to_bytes().unwrap(), package().to_bytes().unwrap());
 }

@@ -4,7 +4,7 @@ use std::fs;
 use std::io::Read;
 use std::process::{Command, Output};
 
-use cias_builder::iso9660::Image;
+use cias_builder::iso9660::IsoImage;
 use flate2::read::GzDecoder;
 
 use crate::bench::{Bench, HASH, read, refused};
@@ -122,7 +122,7 @@ fn the_image_goes_onto_the_iso_and_stays_there_when_that_is_built_again() {
     );
     let said = succeeded(&bench.build_with_storage("out.iso", &["--gateway", "gateway.vma.gz"]));
     assert!(said.contains("with the gateway VM, fits on a CD"), "{said}");
-    let iso = Image::open(&bench.path().join("out.iso")).unwrap();
+    let iso = IsoImage::open(&bench.path().join("out.iso")).unwrap();
     assert!(read(&iso, "/cias/gateway.vma.gz") == bench.bytes("gateway.vma.gz"));
     succeeded(&bench.run(&["inspect", "--verify", "out.iso"]));
     succeeded(&bench.run(&["customize", "out.iso", "--site", "site.toml"]));
@@ -153,7 +153,10 @@ fn an_archive_gets_the_ending_of_its_content_whatever_its_name() {
             &bench.build_with_storage("out.iso", &["--gateway", "zentyal.tar.gz", "--force"]),
         );
         assert_eq!(
-            read(&Image::open(&bench.path().join("out.iso")).unwrap(), path),
+            read(
+                &IsoImage::open(&bench.path().join("out.iso")).unwrap(),
+                path
+            ),
             content
         );
     }

@@ -1,8 +1,8 @@
 //! The reader against images that xorriso made, whole and broken.
 
 use crate::common;
-use cias_builder::iso9660::{BLOCK, Entry, Image, Kind};
-use cias_firstboot::host::outcome::Class;
+use cias_builder::iso9660::{BLOCK_BYTES, EntryKind, IsoEntry, IsoImage};
+use cias_firstboot::host::outcome::ErrorClass;
 use std::fs;
 use std::io::Read;
 
@@ -12,8 +12,8 @@ fn image() -> (tempfile::TempDir, Vec<u8>) {
     (directory, bytes)
 }
 
-fn open(bytes: &[u8]) -> anyhow::Result<Image> {
-    Image::from_source(Box::new(bytes.to_vec()))
+fn open(bytes: &[u8]) -> anyhow::Result<IsoImage> {
+    IsoImage::from_source(Box::new(bytes.to_vec()))
 }
 
 #[test]
@@ -22,7 +22,7 @@ fn descriptors_and_boot_catalog_are_read() {
     let image = open(&bytes).unwrap();
     let volume = image.volume();
     assert_eq!(volume.label, "PVE");
-    assert!(image.rock_ridge() && volume.joliet);
+    assert!(image.has_rock_ridge() && volume.joliet);
     assert!(u64::from(volume.blocks) * 2048 <= bytes.len() as u64);
     let boot = volume.boot.as_ref().unwrap();
     let isolinux = image.get("/boot/isolinux/isolinux.bin").unwrap();
@@ -39,7 +39,10 @@ fn every_file_reads_as_it_was_put_in() {
     let tree = directory.path().join("tree");
     let mut compressed = 0;
     let mut files = 0;
-    for entry in image.entries().filter(|entry| entry.kind == Kind::File) {
+    for entry in image
+        .entries()
+        .filter(|entry| entry.kind == EntryKind::File)
+    {
         // Both are rewritten by xorriso: boot information table and boot catalog.
         if entry.path.ends_with("/isolinux.bin") || entry.path.ends_with("/boot.cat") {
             continue;
@@ -61,7 +64,7 @@ fn every_file_reads_as_it_was_put_in() {
     let large = image.get("/usr/share/large").unwrap();
     assert!(large.stored_size() < large.size() / 10);
     let mut magic = [0; 8];
-    image.stored(large).read_exact(&mut magic).unwrap();
+    image.stored_bytes(large).read_exact(&mut magic).unwrap();
     assert_eq!(magic, cias_builder::iso9660::ZISOFS_MAGIC);
 }
 
@@ -70,13 +73,16 @@ fn modes_links_and_directories_are_as_in_the_tree() {
     let (_directory, bytes) = image();
     let image = open(&bytes).unwrap();
     assert_eq!(image.get("/sbin/unconfigured.sh").unwrap().mode, 0o755);
-    assert_eq!(image.get("/debian").unwrap().kind, Kind::Link(".".into()));
+    assert_eq!(
+        image.get("/debian").unwrap().kind,
+        EntryKind::Link(".".into())
+    );
     assert_eq!(
         image.resolve("/debian/debian/sbin/perl").unwrap().path,
         "/usr/bin/perl"
     );
     assert!(image.resolve("/debian/nothing").is_none());
-    let names: Vec<_> = image.children("/proxmox").map(Entry::name).collect();
+    let names: Vec<_> = image.children("/proxmox").map(IsoEntry::name).collect();
     assert_eq!(
         names,
         ["country.dat", "packages", "pve-base.cnt", "pve-base.tar"]
@@ -101,7 +107,7 @@ fn a_truncated_image_is_refused_as_bad_input() {
         let Err(error) = open(&bytes[..length]) else {
             panic!("an image cut at {length} was accepted");
         };
-        assert_eq!(Class::of(&error), Class::BadInput, "{error:#}");
+        assert_eq!(ErrorClass::of(&error), ErrorClass::BadInput, "{error:#}");
         assert!(format!("{error:#}").contains("damaged"), "{error:#}");
     }
 }
@@ -138,7 +144,7 @@ fn no_broken_image_makes_the_reader_panic() {
         let mut dice = Dice(0x9E37_79B9_7F4A_7C15 ^ (seed << 20));
         let mut broken = bytes.clone();
         for _ in 0..=dice.roll(12) {
-            let block = usize::try_from(blocks[dice.roll(blocks.len())] * BLOCK).unwrap();
+            let block = usize::try_from(blocks[dice.roll(blocks.len())] * BLOCK_BYTES).unwrap();
             let at = block + dice.roll(400);
             broken[at] = [0, 1, 0x7F, 0xFF, u8::try_from(dice.roll(256)).unwrap()][dice.roll(5)];
         }
@@ -152,7 +158,11 @@ fn no_broken_image_makes_the_reader_panic() {
             }
             Err(error) => {
                 refused += 1;
-                assert_eq!(Class::of(&error), Class::BadInput, "seed {seed}: {error:#}");
+                assert_eq!(
+                    ErrorClass::of(&error),
+                    ErrorClass::BadInput,
+                    "seed {seed}: {error:#}"
+                );
             }
         }
     }

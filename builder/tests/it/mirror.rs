@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use cias_builder::copy::hash_bytes;
-use cias_builder::deb::Package;
+use cias_builder::deb::DebPackage;
 
 /// The name of the mirror's suite.
 pub const SUITE: &str = "test";
@@ -121,7 +121,7 @@ impl Mirror {
         ];
         let rest = [("Maintainer", "a <a@example.com>"), ("Description", "x")];
         let fields = [&always[..], fields, &rest].concat();
-        let deb = Package::new(0, &fields).write().unwrap();
+        let deb = DebPackage::new(0, &fields).to_bytes().unwrap();
         // As Debian writes an epoch into a file's name.
         let path = format!("pool/{name}_{}_amd64.deb", version.replace(':', "%3a"));
         fs::write(self.root.join(&path), &deb).unwrap();

@@ -61,7 +61,7 @@ fn what_a_server_loads_becomes_the_very_image() {
         root.join("cias-site.bin"),
     )
     .unwrap();
-    netboot::prepare(&Sysroot::new(&root), 512).unwrap();
+    netboot::embed_site_region(&Sysroot::new(&root), 512).unwrap();
     assert!(
         fs::read(root.join("proxmox.iso")).unwrap() == bench.bytes("out.iso"),
         "the image is another one"

@@ -4,8 +4,8 @@
 use std::fs;
 use std::process::{Command, Output};
 
-use cias_builder::deb::read::{News, whole};
-use cias_builder::iso9660::Image;
+use cias_builder::deb::read::{DpkgIncompatibility, read_contents};
+use cias_builder::iso9660::IsoImage;
 use cias_builder::storage::ShippedPackage;
 
 use crate::bench::{ARGS_WITH_STORAGE, Bench, refused};
@@ -29,7 +29,7 @@ fn added_packages(bench: &Bench, output: &Output) -> Vec<String> {
         String::from_utf8_lossy(&output.stderr)
     );
     let names = |iso: &str| -> Vec<String> {
-        let image = Image::open(&bench.path().join(iso)).unwrap();
+        let image = IsoImage::open(&bench.path().join(iso)).unwrap();
         let files = image.children("/proxmox/packages");
         files
             .map(|entry| entry.name().split('_').next().unwrap().to_owned())
@@ -175,8 +175,10 @@ fn each_package_suits_dpkg_1_16_and_carries_its_licences_and_its_source() {
     ] {
         let file = format!("storage/{}", package.file_name());
         assert_eq!(
-            whole(&file, &bench.bytes(&file)).unwrap().news,
-            News::None,
+            read_contents(&file, &bench.bytes(&file))
+                .unwrap()
+                .incompatibility,
+            DpkgIncompatibility::None,
             "{file}"
         );
 

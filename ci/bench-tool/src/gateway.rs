@@ -140,5 +140,5 @@ pub fn lines(programs: &Programs, work: &Path) -> Result<Vec<Line>> {
         ]);
     }
     files::remove(&file)?;
-    files::remove_folder(&out).map(|()| lines)
+    files::remove_dir_all(&out).map(|()| lines)
 }

@@ -4,16 +4,16 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
-use cias_host::runner::{Command, Host, Runner};
+use cias_host::runner::{Command, HostRunner, Runner};
 
 /// Runs `program`; any exit code but 0 is an error.
 pub fn run(program: &str, args: &[&str]) -> Result<String> {
     let limit = std::time::Duration::from_mins(20);
-    Ok(Host::unrestricted()
+    Ok(HostRunner::unrestricted()
         .run(
             &Command::new(program)
                 .args(args.iter().copied())
-                .limit(limit),
+                .timeout(limit),
         )?
         .stdout)
 }

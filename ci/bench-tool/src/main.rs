@@ -22,7 +22,7 @@ use std::process::ExitCode;
 
 use anyhow::{Context, Result};
 use cias_firstboot::host::files;
-use cias_firstboot::host::outcome::{Class, conclude};
+use cias_firstboot::host::outcome::{ErrorClass, report_and_exit_code};
 use clap::{Parser, Subcommand, ValueEnum};
 use line::Line;
 use report::Report;
@@ -107,7 +107,7 @@ enum Part {
 
 fn main() -> ExitCode {
     let cli = Cli::parse();
-    conclude(match &cli.command {
+    report_and_exit_code(match &cli.command {
         Some(Command::Measure { command }) => measure::child(command),
         Some(Command::Open { iso }) => quick::open(iso),
         Some(Command::StorageRound { programs }) => storage::round::print(programs),
@@ -117,9 +117,9 @@ fn main() -> ExitCode {
 
 fn bench(cli: &Cli) -> Result<()> {
     if !nix::unistd::geteuid().is_root() {
-        return Err(Class::Failed.error("loop devices need root: run ci/bench as root"));
+        return Err(ErrorClass::Failed.error("loop devices need root: run ci/bench as root"));
     }
-    files::make_folder(&cli.work, 0o755)?;
+    files::create_dir(&cli.work, 0o755)?;
     let work = cli
         .work
         .canonicalize()

@@ -14,7 +14,7 @@ use cias_firstboot::host::system::{Sysroot, System};
 use cias_firstboot::services::disks::DataDisks;
 use cias_firstboot::site::Site;
 use cias_firstboot::state::step::Step;
-use cias_host::runner::{Command, Host, Output, Runner};
+use cias_host::runner::{Command, HostRunner, Output, Runner};
 
 /// One call of `mkfs.ext3` by the product.
 #[derive(Clone, Debug)]
@@ -69,12 +69,12 @@ impl Node {
     /// Brings all disks up as a boot does. Returns the seconds that it took and what was formatted.
     pub fn boot(&self, site: &Site) -> Result<(f64, Vec<Format>)> {
         let meter = Meter {
-            host: Host::unrestricted(),
+            host: HostRunner::unrestricted(),
             formats: Mutex::default(),
         };
         let system = System::new(Sysroot::new(&self.root), &meter);
         let names = self.disks.iter().map(|disk| disk.name.clone()).collect();
-        let step = DataDisks::new(site).with(names);
+        let step = DataDisks::new(site).with_extra_devices(names);
         let started = Instant::now();
         step.apply(&system)?;
         let seconds = started.elapsed().as_secs_f64();
@@ -112,7 +112,7 @@ impl Drop for Node {
 
 /// Runs commands, and counts what each `mkfs.ext3` writes.
 struct Meter {
-    host: Host<'static>,
+    host: HostRunner<'static>,
     formats: Mutex<Vec<Format>>,
 }
 

@@ -6,7 +6,7 @@ use std::path::Path;
 
 use anyhow::{Context, Result};
 use cias_builder::family;
-use cias_builder::iso9660::Image;
+use cias_builder::iso9660::IsoImage;
 
 use crate::line::{Goal, Line, Unit, median, range};
 use crate::measure;
@@ -80,7 +80,7 @@ fn node_root(programs: &Programs, work: &Path) -> Result<std::path::PathBuf> {
     if root.exists() {
         fs::remove_dir_all(&root).with_context(|| format!("removing {}", root.display()))?;
     }
-    let site = root.join(installed::FILE.trim_start_matches('/'));
+    let site = root.join(installed::SITE_FILE.trim_start_matches('/'));
     let folder = site.parent().unwrap_or(&root);
     fs::create_dir_all(folder).with_context(|| format!("making {}", folder.display()))?;
     fs::copy(&programs.site, &site).with_context(|| format!("writing {}", site.display()))?;
@@ -94,7 +94,7 @@ fn node_root(programs: &Programs, work: &Path) -> Result<std::path::PathBuf> {
 
 /// What `inspect` does before its probes: the whole tree, and the family. Prints both, as `inspect` would.
 pub fn open(iso: &Path) -> Result<()> {
-    let image = Image::open(iso)?;
+    let image = IsoImage::open(iso)?;
     println!(
         "{}: {}, {} entries",
         iso.display(),

@@ -139,10 +139,10 @@ fn node(programs: &Programs, work: &Path, disks: usize) -> Result<PathBuf> {
         put(path, "")?;
     }
     // Makes the folder. The copy then takes over the site file's mode, which matters too.
-    put(installed::FILE.trim_start_matches('/'), "")?;
+    put(installed::SITE_FILE.trim_start_matches('/'), "")?;
     fs::copy(
         &programs.site,
-        root.join(installed::FILE.trim_start_matches('/')),
+        root.join(installed::SITE_FILE.trim_start_matches('/')),
     )
     .context("copying the site file")?;
     put("dev/blank", "")?;

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
 use cias_firstboot::host::files;
-use cias_firstboot::host::outcome::Class;
+use cias_firstboot::host::outcome::ErrorClass;
 
 use crate::loops::run;
 
@@ -27,7 +27,7 @@ impl Programs {
     pub fn new(builder: &Path, node: &Path, work: &Path) -> Result<Self> {
         let found = |path: &Path| {
             path.canonicalize().map_err(|_| {
-                Class::MissingTool.error(format!(
+                ErrorClass::MissingTool.error(format!(
                     "{} is missing; `ci/build` makes it",
                     path.display()
                 ))

@@ -47,8 +47,8 @@ pub fn make(work: &Path) -> Result<Standin> {
             .with_context(|| format!("moving the image to {}", iso.display()))?;
     }
     let mut file = fs::File::open(&iso).with_context(|| format!("reading {}", iso.display()))?;
-    let mut phase = Progress::new().phase("hash", 0);
-    let (sha256, bytes) = copy::hash(&mut file, &Interrupt::default(), &mut phase)?;
+    let mut phase = Progress::new().start_phase("hash", 0);
+    let (sha256, bytes) = copy::hash_reader(&mut file, &Interrupt::default(), &mut phase)?;
     Ok(Standin { iso, bytes, sha256 })
 }
 
@@ -111,7 +111,7 @@ fn base(path: &Path, noise: &mut Noise) -> Result<()> {
 
 fn put(path: &Path, bytes: &[u8]) -> Result<()> {
     if let Some(folder) = path.parent().filter(|folder| !folder.exists()) {
-        files::make_folder(folder, 0o755)?;
+        files::create_dir(folder, 0o755)?;
     }
     fs::write(path, bytes).with_context(|| format!("writing {}", path.display()))
 }

@@ -8,7 +8,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
-use cias_firstboot::host::outcome::Class;
+use cias_firstboot::host::outcome::ErrorClass;
 
 use crate::loops::Loop;
 
@@ -36,7 +36,7 @@ impl Throttle {
     pub fn new(disks: &[Loop], rate: u64) -> Result<Self> {
         let mounts = fs::read_to_string("/proc/mounts").context("reading /proc/mounts")?;
         let lacking = || {
-            Class::MissingTool.error(
+            ErrorClass::MissingTool.error(
                 "the kernel has no I/O controller that limits writes (cgroup v1 `blkio.throttle` or v2 `io`); use a \
                  kernel with CONFIG_BLK_DEV_THROTTLING",
             )

@@ -2,7 +2,7 @@
 
 use std::io::{self, Read, Seek, SeekFrom};
 
-use cias_machine::facts::signatures::ext::Ext;
+use cias_machine::facts::signatures::ext::ExtReader;
 use cias_machine::facts::signatures::ntfs;
 
 const BLOCK_SIZE: usize = 1024;
@@ -56,15 +56,15 @@ impl Seek for SparseDisk<'_> {
 pub fn read_ext(bytes: &[u8]) -> Option<Vec<String>> {
     const MAX_FILE_SIZE: u16 = 4096;
 
-    let mut file_system = Ext::open(SparseDisk::new(bytes)).ok()??;
-    let _ = file_system.folder("etc");
-    if let Ok(Some(content)) = file_system.file("etc/os-release", MAX_FILE_SIZE.into()) {
+    let mut file_system = ExtReader::open(SparseDisk::new(bytes)).ok()??;
+    let _ = file_system.list_directory("etc");
+    if let Ok(Some(content)) = file_system.read_file("etc/os-release", MAX_FILE_SIZE.into()) {
         assert!(content.len() <= MAX_FILE_SIZE.into());
     }
-    file_system.folder("").ok()?
+    file_system.list_directory("").ok()?
 }
 
 /// Returns the names in the root directory of an NTFS file system.
 pub fn read_ntfs(bytes: &[u8]) -> Option<Vec<String>> {
-    ntfs::top(&mut SparseDisk::new(bytes)).ok()
+    ntfs::list_root_directory(&mut SparseDisk::new(bytes)).ok()
 }

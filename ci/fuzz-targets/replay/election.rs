@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use cias_election::founder::frame::Codec;
+use cias_election::founder::frame::FrameCodec;
 use cias_election::founder::{MachineId, Nonce};
-use cias_election::master::seat::Seat;
-use cias_election::master::wire::{Heard, Wire};
+use cias_election::master::seat::Participant;
+use cias_election::master::wire::{DecodedFrame, ElectorChannel};
 
 const FRAME_KIND: u8 = 6;
 const RECEIVER: MachineId = MachineId([1; 16]);
@@ -15,10 +15,11 @@ const SENDER: MachineId = MachineId([2; 16]);
 /// a peer that has passed the handshake. Returns how many frames the node accepted.
 pub fn feed(bytes: &[u8]) -> usize {
     let key = "5a".repeat(32);
-    let codec = Codec::new(&key).expect("the key is valid");
-    let mut wire = Wire::new(&key, RECEIVER, Box::new(|| Nonce(7))).expect("the key is valid");
+    let codec = FrameCodec::new(&key).expect("the key is valid");
+    let mut wire =
+        ElectorChannel::new(&key, RECEIVER, Box::new(|| Nonce(7))).expect("the key is valid");
     let mut now = Duration::from_mins(1);
-    let mut participant = Seat::new(
+    let mut participant = Participant::new(
         RECEIVER,
         None,
         Box::new(|_| Ok(())),
@@ -29,8 +30,8 @@ pub fn feed(bytes: &[u8]) -> usize {
     );
 
     assert_eq!(
-        wire.read(bytes, now).ok(),
-        Some(Heard::Nothing),
+        wire.decode(bytes, now).ok(),
+        Some(DecodedFrame::Nothing),
         "an unsigned frame was accepted"
     );
 
@@ -42,20 +43,20 @@ pub fn feed(bytes: &[u8]) -> usize {
 
     let mut accepted = 0;
     for (sequence, body) in (1..).zip(bodies) {
-        let Ok(frame) = codec.wrap(FRAME_KIND, SENDER, Nonce(sequence), body) else {
+        let Ok(frame) = codec.encode_raw(FRAME_KIND, SENDER, Nonce(sequence), body) else {
             continue;
         };
         now += Duration::from_millis(500);
 
-        match wire.read(&frame, now).expect("bad input is no error") {
-            Heard::Letter(sender, envelope) => {
+        match wire.decode(&frame, now).expect("bad input is no error") {
+            DecodedFrame::Envelope(sender, envelope) => {
                 accepted += 1;
                 participant
-                    .hear(sender, *envelope, true, now)
+                    .receive(sender, *envelope, true, now)
                     .expect("the disk never fails");
             }
-            Heard::Word(..) => accepted += 1,
-            Heard::Reply(_) | Heard::Nothing => {}
+            DecodedFrame::Lease(..) => accepted += 1,
+            DecodedFrame::Reply(_) | DecodedFrame::Nothing => {}
         }
     }
     accepted

@@ -9,25 +9,25 @@ pub mod router;
 use std::io::Read;
 use std::time::Duration;
 
-use cias_builder::iso9660::{Image, Kind};
+use cias_builder::iso9660::{EntryKind, IsoImage};
 use cias_builder::{deb, family, probes};
-use cias_firstboot::election::frame::Codec;
-use cias_firstboot::election::output::Output;
-use cias_firstboot::election::rank::Progress;
-use cias_firstboot::election::state::{ElectionState, Me};
-use cias_firstboot::election::timing::Timing;
+use cias_firstboot::election::frame::FrameCodec;
+use cias_firstboot::election::output::DiscoveryEvent;
+use cias_firstboot::election::rank::FounderProgress;
+use cias_firstboot::election::state::{FounderElection, OwnProfile};
+use cias_firstboot::election::timing::DiscoveryTiming;
 use cias_firstboot::election::{MachineId, Nonce};
 use cias_firstboot::site::region::keyed_hash;
 use cias_firstboot::site::{self, HardwareId};
 use cias_firstboot::state::journal;
-use cias_firstboot::status::Status;
+use cias_firstboot::status::NodeStatus;
 
 /// So much of each file is read, in bytes: more says nothing new of a reader.
 const PIECE: u64 = 1 << 16;
 
 /// An image: its tree, what every file holds, its family and what the probes say.
 pub fn iso(bytes: &[u8]) {
-    let Ok(image) = Image::from_source(Box::new(bytes.to_vec())) else {
+    let Ok(image) = IsoImage::from_source(Box::new(bytes.to_vec())) else {
         return;
     };
     for entry in image.entries() {
@@ -38,19 +38,19 @@ pub fn iso(bytes: &[u8]) {
             entry.path
         );
         assert!(!entry.path.contains('\0'), "{:?}", entry.path);
-        if let (Kind::File, Ok(reader)) = (&entry.kind, image.reader(entry)) {
+        if let (EntryKind::File, Ok(reader)) = (&entry.kind, image.reader(entry)) {
             let _ = reader.take(PIECE).read_to_end(&mut Vec::new());
         }
         let _ = image.resolve(&entry.path);
     }
     let _ = family::detect(&image);
-    let _ = probes::survey(&image, Some(Vec::new()));
+    let _ = probes::run_probes(&image, Some(Vec::new()));
 }
 
 /// A package: its members and its control paragraph, whole and read from the start.
 pub fn deb(bytes: &[u8]) {
-    let _ = deb::read::control("fuzzed.deb", bytes);
-    let _ = deb::read::control_of("fuzzed.deb", bytes);
+    let _ = deb::read::read_control("fuzzed.deb", bytes);
+    let _ = deb::read::read_control_from_start("fuzzed.deb", bytes);
 }
 
 /// A site file; each finding stands in a line that there is, on one line of its own, and nothing in it drives a terminal.
@@ -74,7 +74,7 @@ pub fn site(bytes: &[u8]) {
 /// A journal, and the status that it gives.
 pub fn journal(bytes: &[u8]) {
     if let Ok(state) = journal::parse(bytes) {
-        let _ = Status::of(&state, false).to_string();
+        let _ = NodeStatus::from_journal(&state, false).to_string();
     }
 }
 
@@ -82,7 +82,9 @@ pub fn journal(bytes: &[u8]) {
 /// read as a frame is written as the same bytes, and no frame moves a machine to send one that can't be read.
 pub fn hello(bytes: &[u8]) {
     let key = "5a".repeat(32);
-    let Ok(codec) = Codec::new(&key) else { return };
+    let Ok(codec) = FrameCodec::new(&key) else {
+        return;
+    };
     let _ = codec.decode(bytes);
     let Some(signed) = sign(&key, bytes) else {
         return;
@@ -95,26 +97,32 @@ pub fn hello(bytes: &[u8]) {
         Some(&signed[..]),
         "{frame:?}"
     );
-    let me = Me {
+    let me = OwnProfile {
         id: MachineId([1; 16]),
-        may_found: true,
+        may_create_cluster: true,
         priority: 50,
-        progress: Progress::Nothing,
-        who: HardwareId::default(),
+        progress: FounderProgress::Nothing,
+        hardware: HardwareId::default(),
         release: String::new(),
     };
     let mut now = Duration::ZERO;
-    let mut machine = ElectionState::new(me, Timing::default(), Box::new(|| Nonce(1)), 1, now);
+    let mut machine = FounderElection::new(
+        me,
+        DiscoveryTiming::default(),
+        Box::new(|| Nonce(1)),
+        1,
+        now,
+    );
     machine.set_carrier(true, now);
     for _ in 0..4 {
         let heard = machine.receive(&frame, now);
         for output in heard.into_iter().chain(machine.tick(now)) {
-            if let Output::Send(frame) = output {
+            if let DiscoveryEvent::Send(frame) = output {
                 let sent = codec.encode(&frame).unwrap_or_default();
                 assert_eq!(codec.decode(&sent), Ok(frame));
             }
         }
-        now = machine.due();
+        now = machine.next_tick();
     }
 }
 

@@ -1,7 +1,7 @@
 //! `router.toml`, and what the gateway renders from it.
 
 use cias_gateway::load;
-use cias_gateway::render::Rendered;
+use cias_gateway::render::RenderedFiles;
 
 /// A file that passes validation must render. Each finding is one line without control characters.
 /// Returns whether the file is valid.
@@ -10,9 +10,9 @@ pub fn feed(bytes: &[u8]) -> bool {
         return false;
     };
 
-    match load::examine("router.toml", text) {
+    match load::validate_text("router.toml", text) {
         Ok(loaded) => {
-            Rendered::of(&loaded.router).expect("a valid file renders");
+            RenderedFiles::of(&loaded.router).expect("a valid file renders");
             true
         }
         Err(findings) => {

@@ -5,7 +5,7 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
-use cias_firstboot::host::outcome::{Class, conclude};
+use cias_firstboot::host::outcome::{ErrorClass, report_and_exit_code};
 use clap::{Parser, Subcommand};
 use lab::base::{self, Variant};
 use lab::ci::list::LIST;
@@ -116,7 +116,7 @@ const SLOWEST: f64 = 5.0;
 
 fn main() -> ExitCode {
     let cli = Cli::parse();
-    conclude(match cli.command {
+    report_and_exit_code(match cli.command {
         Command::Base {
             installer,
             services,
@@ -222,7 +222,7 @@ impl Bench {
         let work = std::path::absolute(work).context("finding the work folder")?;
         for program in [&with.builder, &with.firstboot] {
             if !program.exists() {
-                return Err(Class::MissingTool.error(format!(
+                return Err(ErrorClass::MissingTool.error(format!(
                     "found no {}, wanted the program under test: run `ci/test`, or build it and name it with an option",
                     program.display()
                 )));
@@ -275,7 +275,7 @@ fn chosen(names: &[String]) -> Result<Vec<&'static Scenario>> {
         list.extend(all().filter(|each| name == "all" || name == each.name));
         if list.len() == before {
             let known: Vec<&str> = all().map(|each| each.name).collect();
-            return Err(Class::Usage.error(format!(
+            return Err(ErrorClass::Usage.error(format!(
                 "found the scenario {name}, wanted one of: all, {}",
                 known.join(", ")
             )));
@@ -300,7 +300,7 @@ fn test(bench: &Bench, list: &[&Scenario]) -> Result<()> {
         }
         if let Err(error) = result {
             if error.is::<TimeIsUp>() {
-                return Err(Class::TryLater.error(format!("{}: {TimeIsUp}", scenario.name)));
+                return Err(ErrorClass::TryLater.error(format!("{}: {TimeIsUp}", scenario.name)));
             }
             eprintln!("lab: {}: FAILED: {error:#}", scenario.name);
             failed.push(scenario.name);

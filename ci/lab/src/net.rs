@@ -5,7 +5,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use cias_host::runner::{Command, Host, Output, Runner};
+use cias_host::runner::{Command, HostRunner, Output, Runner};
 use nix::sched::{CloneFlags, setns};
 use sha2::{Digest, Sha256};
 use tempfile::TempDir;
@@ -19,7 +19,7 @@ const PREFIX: &str = "cias-lab-";
 /// A network namespace that is gone when this is dropped.
 pub struct Net {
     name: String,
-    host: Host<'static>,
+    host: HostRunner<'static>,
     /// Folder for the control sockets of shared ssh connections.
     shared: TempDir,
 }
@@ -29,7 +29,7 @@ impl Net {
     pub fn new() -> Result<Self> {
         let net = Self {
             name: format!("{PREFIX}{}", std::process::id()),
-            host: Host::unrestricted(),
+            host: HostRunner::unrestricted(),
             shared: tempfile::tempdir().context("making a folder for connections")?,
         };
         net.remove_left_over()?;
@@ -213,13 +213,13 @@ impl Net {
             &call
                 .args([&format!("root@{address}"), command])
                 .stdin(stdin)
-                .limit(crate::wait::here(Duration::from_mins(4))),
+                .timeout(crate::wait::here(Duration::from_mins(4))),
         )
     }
 
     fn wrapped(&self, call: &Command) -> Command {
         let [first, rest @ ..] = self.inside();
-        call.behind(&first, &rest)
+        call.wrapped_in(&first, &rest)
     }
 }
 

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
 use cias_firstboot::host::files;
-use cias_host::runner::{Command, Host, Runner};
+use cias_host::runner::{Command, HostRunner, Runner};
 use toml_edit::{DocumentMut, value};
 
 /// Root's password in the lab.
@@ -54,7 +54,7 @@ pub fn make(
     change: impl FnOnce(&mut DocumentMut),
 ) -> Result<LabSite> {
     std::fs::create_dir_all(folder).with_context(|| format!("making {}", folder.display()))?;
-    let host = Host::unrestricted();
+    let host = HostRunner::unrestricted();
     let site = LabSite::in_folder(folder);
     let file = site.file.display().to_string();
     let hash = host
@@ -96,7 +96,7 @@ pub fn open_to_lab(site: &mut DocumentMut, key: &Path) -> Result<()> {
     files::remove(&public_file)?;
     let generate =
         Command::new("ssh-keygen").args(["-q", "-t", "ecdsa", "-b", "256", "-N", "", "-f"]);
-    Host::unrestricted().run(&generate.arg(key.display().to_string()))?;
+    HostRunner::unrestricted().run(&generate.arg(key.display().to_string()))?;
 
     let public = std::fs::read_to_string(&public_file).context("reading the lab's key")?;
     site["site"]["ssh_keys"] = value(toml_edit::Array::from_iter([public.trim()]));
@@ -136,6 +136,7 @@ pub fn remaster(
             .iter()
             .flat_map(|archive| ["--gateway".to_owned(), shown(archive)]),
     );
-    Host::unrestricted().run(&call.limit(crate::wait::here(std::time::Duration::from_mins(10))))?;
+    HostRunner::unrestricted()
+        .run(&call.timeout(crate::wait::here(std::time::Duration::from_mins(10))))?;
     Ok(())
 }

@@ -8,7 +8,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::Result;
-use cias_firstboot::host::outcome::Class;
+use cias_firstboot::host::outcome::ErrorClass;
 
 use crate::wait;
 
@@ -42,9 +42,8 @@ impl SlowMotion {
     /// The words that stand before QEMU's command.
     pub(crate) fn prefix(self) -> Result<[String; 3]> {
         if !Path::new(LIBRARY).exists() {
-            return Err(
-                Class::MissingTool.error(format!("found no {LIBRARY}: `ci/setup` installs it"))
-            );
+            return Err(ErrorClass::MissingTool
+                .error(format!("found no {LIBRARY}: `ci/setup` installs it")));
         }
         let rate = self.second.as_secs_f64().recip();
         Ok([

@@ -5,7 +5,7 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
-use cias_host::runner::{Command, Host, Runner};
+use cias_host::runner::{Command, HostRunner, Runner};
 
 /// Partitions and extents of LVM begin at multiples of this many bytes.
 const STEP: u64 = 1 << 20;
@@ -74,7 +74,7 @@ impl<'a> Inside<'a> {
         let call = Command::new("debugfs")
             .args(args.iter().copied())
             .arg(image);
-        Ok(Host::unrestricted().run(&call)?.stdout)
+        Ok(HostRunner::unrestricted().run(&call)?.stdout)
     }
 }
 
@@ -107,7 +107,7 @@ mod tests {
         std::fs::create_dir_all(&tree).unwrap();
         std::fs::write(tree.join("file"), "old\n").unwrap();
         File::create(&image).unwrap().set_len(32 << 20).unwrap();
-        let host = Host::unrestricted();
+        let host = HostRunner::unrestricted();
         for (offset, more) in [(1, None), (11, Some(folder.path().join("tree")))] {
             let mut call = Command::new("mkfs.ext3").args([
                 "-q",

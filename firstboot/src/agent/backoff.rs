@@ -4,33 +4,33 @@ use std::time::Duration;
 
 use crate::notify;
 
-const FIRST: Duration = Duration::from_secs(30);
+const FIRST_RETRY_DELAY: Duration = Duration::from_secs(30);
 
-pub const LONGEST: Duration = Duration::from_mins(10);
+pub const MAX_RETRY_DELAY: Duration = Duration::from_mins(10);
 
 /// Exponential backoff: the delay doubles for as long as attempts fail for the same reason.
 #[derive(Debug, Default)]
 pub struct Backoff {
     reason: String,
-    pause: Duration,
+    delay: Duration,
 }
 
 impl Backoff {
     /// The delay after an attempt that failed for `reason`.
-    pub fn pause(&mut self, reason: &str) -> Duration {
-        let reason = notify::gist(reason);
-        self.pause = if reason == self.reason {
-            (self.pause * 2).min(LONGEST)
+    pub fn next_delay(&mut self, reason: &str) -> Duration {
+        let reason = notify::deduplication_key(reason);
+        self.delay = if reason == self.reason {
+            (self.delay * 2).min(MAX_RETRY_DELAY)
         } else {
-            FIRST
+            FIRST_RETRY_DELAY
         };
         self.reason = reason;
-        self.pause
+        self.delay
     }
 
     /// Zero if there was no failure yet.
-    pub fn last(&self) -> Duration {
-        self.pause
+    pub fn last_delay(&self) -> Duration {
+        self.delay
     }
 }
 
@@ -39,9 +39,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_pause_grows_while_the_reason_stays_and_begins_anew_with_another() {
+    fn the_delay_doubles_while_the_reason_stays_and_restarts_with_another() {
         let mut backoff = Backoff::default();
-        let mut seconds = |reason: &str| backoff.pause(reason).as_secs();
+        let mut seconds = |reason: &str| backoff.next_delay(reason).as_secs();
         let same: Vec<u64> = (0..7)
             .map(|count| seconds(&format!("{count} of 50 answered")))
             .collect();

@@ -9,17 +9,17 @@ use std::fs::File;
 use anyhow::Result;
 use nix::fcntl::Flock;
 
-use crate::cluster::cman::{self, KEEP_STOPPED};
+use crate::cluster::cman::{self, KEEP_CMAN_STOPPED_MARKER};
 use crate::diagnostics::doctor::{self, Finding};
 use crate::host::files;
-use crate::host::outcome::Class;
+use crate::host::outcome::ErrorClass;
 use crate::host::system::{Sysroot, System};
 use crate::services::moosefs::shutdown;
 use crate::state::{agent, journal, pause};
 
 /// The locks of all work that may stop cman on purpose, or that changes who is a member.
-const LOCKS: [(&str, &str); 3] = [
-    (journal::LOCK, "`cias run` or a repair"),
+const CONFLICTING_LOCKS: [(&str, &str); 3] = [
+    (journal::JOURNAL_LOCK_FILE, "`cias run` or a repair"),
     ("/run/cias/operation.lock", "an operation"),
     ("/run/cias/join.lock", "the join of another node"),
 ];
@@ -29,7 +29,7 @@ fn check_restart(system: &System) -> Result<()> {
     check_not_stopped_on_purpose(system)?;
 
     let findings = doctor::examine(system)?;
-    match Finding::obstacle_to_cman_start(&findings, &journal::place(&system.root)?.name) {
+    match Finding::obstacle_to_cman_start(&findings, &journal::read_identity(&system.root)?.name) {
         None => Ok(()),
         Some(obstacle) => Err(left_stopped(&format!(
             "{obstacle}; `cias doctor` shows all findings"
@@ -45,19 +45,19 @@ pub fn restart(system: &System) -> Result<()> {
 
     let _locks = lock_out_other_work(&system.root)?;
     check_not_stopped_on_purpose(system)?;
-    cman::start(system)
+    cman::start_and_wait(system)
 }
 
 fn check_not_stopped_on_purpose(system: &System) -> Result<()> {
     let root = &system.root;
-    pause::check(root)?;
-    if root.has(KEEP_STOPPED) {
-        return Err(left_stopped(&format!("{KEEP_STOPPED} exists")));
+    pause::ensure_not_paused(root)?;
+    if root.exists(KEEP_CMAN_STOPPED_MARKER) {
+        return Err(left_stopped(&format!("{KEEP_CMAN_STOPPED_MARKER} exists")));
     }
-    if shutdown::were_ended(root) {
+    if shutdown::services_were_stopped(root) {
         return Err(left_stopped("this node is shutting down"));
     }
-    match agent::stopped(root, system.runner)? {
+    match agent::read_stop_reason(root, system.runner)? {
         Some(stopped) => Err(left_stopped(&stopped.reason)),
         None => Ok(()),
     }
@@ -65,15 +65,15 @@ fn check_not_stopped_on_purpose(system: &System) -> Result<()> {
 
 fn lock_out_other_work(root: &Sysroot) -> Result<Vec<Flock<File>>> {
     let lock = |(path, work): (&str, &str)| {
-        files::lock(&root.path(path), || {
+        files::try_lock(&root.path(path), || {
             left_stopped(&format!("{work} is under way")).to_string()
         })
     };
-    LOCKS.into_iter().map(lock).collect()
+    CONFLICTING_LOCKS.into_iter().map(lock).collect()
 }
 
 fn left_stopped(reason: &str) -> anyhow::Error {
-    Class::TryLater.error(format!(
+    ErrorClass::TryLater.error(format!(
         "cman has ended, and is not started again: {reason}"
     ))
 }
@@ -83,34 +83,34 @@ mod tests {
     use super::*;
     use crate::host::testing::assert_fails;
     use crate::tree::cluster::put;
-    use cias_platform::cluster::liveness::testing::member;
+    use cias_platform::cluster::liveness::testing::quorate_member;
     use cias_platform::programs::Fake;
 
     #[test]
     fn a_cman_that_was_stopped_on_purpose_is_not_started() {
         for (marker, wanted) in [
-            (pause::LEFT, "has left"),
-            (pause::REBUILDING, "being rebuilt"),
-            (pause::ANEW, "was removed"),
-            (KEEP_STOPPED, KEEP_STOPPED),
+            (pause::LEFT_MARKER, "has left"),
+            (pause::REBUILDING_MARKER, "being rebuilt"),
+            (pause::REJOIN_MARKER, "was removed"),
+            (KEEP_CMAN_STOPPED_MARKER, KEEP_CMAN_STOPPED_MARKER),
             ("/run/cias/services-ended", "shutting down"),
         ] {
-            let tree = member();
+            let tree = quorate_member();
             let fake = Fake::default();
             put(&tree.root().path(marker), "a");
-            assert_fails(restart(&fake.on(tree.root())), Class::TryLater, wanted);
+            assert_fails(restart(&fake.on(tree.root())), ErrorClass::TryLater, wanted);
             assert_eq!(fake.lines(), [""; 0], "{marker}");
         }
     }
 
     #[test]
     fn a_join_or_an_operation_holds_the_restart_back() {
-        let tree = member();
-        for (path, work) in LOCKS {
-            let _held = files::lock(&tree.root().path(path), String::new).unwrap();
+        let tree = quorate_member();
+        for (path, work) in CONFLICTING_LOCKS {
+            let _held = files::try_lock(&tree.root().path(path), String::new).unwrap();
             assert_fails(
                 lock_out_other_work(&tree.root()).map(drop),
-                Class::TryLater,
+                ErrorClass::TryLater,
                 work,
             );
         }

@@ -11,14 +11,14 @@ use super::cman_restart;
 use super::repeated_error::RepeatedError;
 use crate::cluster::{cman, last_cluster};
 use crate::host::system::{Sysroot, System};
-use crate::notify::event::Kind;
+use crate::notify::event::EventKind;
 use crate::notify::{self, Event};
 use crate::site::installed;
 
-const INTERVAL: Duration = Duration::from_secs(10);
+const CMAN_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 /// An extra pause, because each attempt asks all nodes.
-const PAUSE_AFTER_TRY: Duration = Duration::from_secs(20);
+const PAUSE_AFTER_ATTEMPT: Duration = Duration::from_secs(20);
 
 /// Starts the thread, which ends with the process.
 pub fn start(root: &Sysroot) {
@@ -30,8 +30,8 @@ fn watch(system: &System) {
     let mut was_dead = false;
     let mut errors = RepeatedError::default();
     loop {
-        std::thread::sleep(INTERVAL);
-        if !is_dead_on_a_member(&system.root) {
+        std::thread::sleep(CMAN_CHECK_INTERVAL);
+        if !is_cman_dead_in_cluster(&system.root) {
             was_dead = false;
             errors = RepeatedError::default();
             continue;
@@ -44,14 +44,14 @@ fn watch(system: &System) {
         }
 
         errors.observe(&restart_and_notify(system));
-        std::thread::sleep(PAUSE_AFTER_TRY);
+        std::thread::sleep(PAUSE_AFTER_ATTEMPT);
     }
 }
 
 /// A node that is still joining starts and stops cman itself. The process list is searched last,
 /// because that is the expensive test.
-fn is_dead_on_a_member(root: &Sysroot) -> bool {
-    last_cluster::read(root).is_some() && !liveness::is_writable(root) && cman::has_ended(root)
+fn is_cman_dead_in_cluster(root: &Sysroot) -> bool {
+    last_cluster::read(root).is_some() && !liveness::is_writable(root) && cman::has_exited(root)
 }
 
 fn restart_and_notify(system: &System) -> Result<()> {
@@ -64,16 +64,16 @@ fn restart_and_notify(system: &System) -> Result<()> {
     let advice = format!("{COROSYNC_LOG} and /var/log/syslog on that node tell why it ended");
     let details = [format!(
         "to keep cman stopped until the next boot: `touch {}`",
-        cman::KEEP_STOPPED
+        cman::KEEP_CMAN_STOPPED_MARKER
     )];
     let event = Event::report(
-        Kind::Findings,
+        EventKind::Findings,
         &site,
-        &notify::here(&system.root),
+        &notify::local_node(&system.root),
         subject,
         &advice,
         &details,
     );
-    notify::tell_once(system, &site, event);
+    notify::send_event_rate_limited(system, &site, event);
     Ok(())
 }

@@ -6,42 +6,44 @@ use std::thread::JoinHandle;
 
 use cias_host::logging::record_error;
 
-use super::vrrp::Ear;
+use super::vrrp::VrrpListener;
 use crate::host::port;
 use crate::host::system::{Sysroot, System};
 use crate::services::moosefs;
-use crate::state::journal::State;
-use crate::status::{Overall, Status};
+use crate::state::journal::JournalState;
+use crate::status::{NodeStatus, OverallState};
 
 /// What the agent's loop knows about the VIP.
-pub struct Master {
+pub struct VipState {
     pub address: Ipv4Addr,
-    pub follow: Follow,
+    pub arrival: VipArrival,
     /// Listens for another site whose VRRP could take the VIP away from every node of this one.
-    pub ear: Ear,
+    pub vrrp_listener: VrrpListener,
     /// The thread that resumes the metadata server.
     pub resuming: Option<JoinHandle<()>>,
 }
 
-impl Master {
+impl VipState {
     /// Resumes the metadata server if the VIP has arrived, even during a `cias run`, which may take
     /// long. Anything more involved than a start is left to `cias run`.
-    pub fn resume(&mut self, root: &Sysroot) {
+    pub fn resume_metadata_server(&mut self, root: &Sysroot) {
         let is_busy = self
             .resuming
             .as_ref()
             .is_some_and(|thread| !thread.is_finished());
-        if is_busy || !self.follow.resumes {
+        if is_busy || !self.arrival.resume_pending {
             return;
         }
-        self.follow.resumes = false;
+        self.arrival.resume_pending = false;
 
         let root = root.clone();
         let address = self.address;
         self.resuming = Some(std::thread::spawn(move || {
             let runner = cias_platform::programs::runner();
             let system = System::new(root, &runner);
-            if let Err(error) = moosefs::resume::resume(&system, || port::has(address)) {
+            if let Err(error) =
+                moosefs::resume::resume_metadata_server(&system, || port::has_address(address))
+            {
                 record_error(&format!("the metadata server does not go on: {error:#}"));
             }
         }));
@@ -50,37 +52,37 @@ impl Master {
 
 /// Whether the VIP is here, and what is still to be done because it has arrived.
 #[derive(Debug, Default)]
-pub struct Follow {
+pub struct VipArrival {
     was_here: Option<bool>,
-    resumes: bool,
-    runs: bool,
+    resume_pending: bool,
+    run_pending: bool,
 }
 
-impl Follow {
+impl VipArrival {
     /// Records whether the VIP is on this node now. One that was here when the agent started has
     /// not "arrived".
-    pub fn look(&mut self, is_here: bool) {
+    pub fn observe(&mut self, is_here: bool) {
         let has_arrived = is_here && self.was_here == Some(false);
-        self.resumes = is_here && (self.resumes || has_arrived);
-        self.runs = is_here && (self.runs || has_arrived);
+        self.resume_pending = is_here && (self.resume_pending || has_arrived);
+        self.run_pending = is_here && (self.run_pending || has_arrived);
         self.was_here = Some(is_here);
     }
 
-    pub fn may_run(&self) -> bool {
-        self.runs
+    pub fn is_run_pending(&self) -> bool {
+        self.run_pending
     }
 
     /// Whether to start `cias run` again now. The journal decides, so call this only while no run
     /// is active. The journal must be from this `boot`, because the boot's own run comes first.
-    pub fn runs(&mut self, journal: &State, boot: Option<&str>) -> bool {
-        if !self.runs || boot.is_none() || journal.boot.as_deref() != boot {
+    pub fn take_pending_run(&mut self, journal: &JournalState, boot: Option<&str>) -> bool {
+        if !self.run_pending || boot.is_none() || journal.boot_id.as_deref() != boot {
             return false;
         }
 
-        let state = Status::of(journal, false).state;
-        let needs_retry = matches!(state, Overall::Waiting | Overall::Failed);
+        let state = NodeStatus::from_journal(journal, false).state;
+        let needs_retry = matches!(state, OverallState::Waiting | OverallState::Failed);
         // While a run is unfinished, the question stays open.
-        self.runs = !needs_retry && state != Overall::Done;
+        self.run_pending = !needs_retry && state != OverallState::Done;
         needs_retry
     }
 }
@@ -88,21 +90,21 @@ impl Follow {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::state::journal::{IDENTITY, PROVISION, Progress};
+    use crate::state::journal::{IDENTITY_STAGE, PROVISION_STAGE, WorkProgress};
 
-    fn journal(progress: Progress, boot: &str) -> State {
-        let mut state = State {
-            boot: Some(boot.to_owned()),
-            ..State::default()
+    fn journal(progress: WorkProgress, boot: &str) -> JournalState {
+        let mut state = JournalState {
+            boot_id: Some(boot.to_owned()),
+            ..JournalState::default()
         };
-        state.stage_mut(IDENTITY).progress = Progress::Done;
-        state.stage_mut(PROVISION).progress = progress;
+        state.stage_mut(IDENTITY_STAGE).progress = WorkProgress::Done;
+        state.stage_mut(PROVISION_STAGE).progress = progress;
         state
     }
 
     #[test]
-    fn what_waited_goes_on_once_when_the_address_comes() {
-        let waits = journal(Progress::Waiting, "now");
+    fn a_waiting_run_is_retried_once_when_the_vip_arrives() {
+        let waits = journal(WorkProgress::Waiting, "now");
         for (observations, wanted) in [
             (&[false, true][..], true),
             (&[false, true, true], true),
@@ -111,15 +113,19 @@ mod tests {
             (&[false, false], false),
             (&[false, true, false], false),
         ] {
-            let mut follow = Follow::default();
+            let mut follow = VipArrival::default();
             for is_here in observations {
-                follow.look(*is_here);
+                follow.observe(*is_here);
             }
-            assert_eq!(follow.resumes, wanted, "{observations:?}");
-            assert_eq!(follow.runs(&waits, Some("now")), wanted, "{observations:?}");
-            follow.look(observations[observations.len() - 1]);
+            assert_eq!(follow.resume_pending, wanted, "{observations:?}");
+            assert_eq!(
+                follow.take_pending_run(&waits, Some("now")),
+                wanted,
+                "{observations:?}"
+            );
+            follow.observe(observations[observations.len() - 1]);
             assert!(
-                !follow.runs(&waits, Some("now")),
+                !follow.take_pending_run(&waits, Some("now")),
                 "{observations:?} once more"
             );
         }
@@ -128,28 +134,28 @@ mod tests {
     #[test]
     fn what_a_boot_does_anyway_comes_first() {
         for (progress, boot, wanted, is_kept) in [
-            (Progress::Waiting, "now", true, false),
-            (Progress::Failed, "now", true, false),
-            (Progress::Done, "now", false, false),
-            (Progress::Warning, "now", false, false),
-            (Progress::Pending, "now", false, true),
-            (Progress::Working, "now", false, true),
-            (Progress::Waiting, "before", false, true),
-            (Progress::Done, "before", false, true),
+            (WorkProgress::Waiting, "now", true, false),
+            (WorkProgress::Failed, "now", true, false),
+            (WorkProgress::Done, "now", false, false),
+            (WorkProgress::Warning, "now", false, false),
+            (WorkProgress::Pending, "now", false, true),
+            (WorkProgress::Working, "now", false, true),
+            (WorkProgress::Waiting, "before", false, true),
+            (WorkProgress::Done, "before", false, true),
         ] {
-            let mut follow = Follow::default();
-            follow.look(false);
-            follow.look(true);
+            let mut follow = VipArrival::default();
+            follow.observe(false);
+            follow.observe(true);
             assert_eq!(
-                follow.runs(&journal(progress, boot), Some("now")),
+                follow.take_pending_run(&journal(progress, boot), Some("now")),
                 wanted,
                 "{progress:?} {boot}"
             );
-            assert_eq!(follow.may_run(), is_kept, "{progress:?} {boot}");
+            assert_eq!(follow.is_run_pending(), is_kept, "{progress:?} {boot}");
         }
-        let mut follow = Follow::default();
-        follow.look(false);
-        follow.look(true);
-        assert!(!follow.runs(&State::default(), None));
+        let mut follow = VipArrival::default();
+        follow.observe(false);
+        follow.observe(true);
+        assert!(!follow.take_pending_run(&JournalState::default(), None));
     }
 }

@@ -5,70 +5,70 @@ use std::os::unix::net::UnixStream;
 use std::sync::mpsc::{Receiver, TryRecvError, channel};
 use std::thread::JoinHandle;
 
-use crate::host::runner::Cancel;
+use crate::host::runner::CancelToken;
 use crate::host::system::{Sysroot, System};
-use crate::master::Ended;
-use crate::master::bring_up::{arrive, begin_anew, leave, provision};
+use crate::master::ActionOutcome;
+use crate::master::bring_up::{leave_cluster, provision, reboot_to_rejoin, set_up_node};
 use crate::master::step_down::withdraw;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Task {
+pub enum JobKind {
     /// Set the node up, now that it is the founder or has its identity.
-    Arrive {
+    BringUp {
         /// The system clock was stepped, so the hardware clock must be set, too.
         stepped: bool,
     },
     /// Run `cias run`, as at each boot.
-    Mend,
+    Repair,
     /// Stop the services of a node that was removed from its cluster.
     Leave,
     /// Restart a removed node, which then joins as a new one.
-    BeginAnew,
+    RejoinAsNew,
     /// Give up the address and services of a founder that has stopped for another one.
     Withdraw,
 }
 
 /// A running task.
 pub struct Job {
-    ended: Receiver<Ended>,
-    stop: Cancel,
+    result_receiver: Receiver<ActionOutcome>,
+    cancel: CancelToken,
     thread: JoinHandle<()>,
 }
 
 impl Job {
     /// Stops the `previous` job, waits for its end and starts `task`. `wake` gets a byte when the
     /// task has ended.
-    pub fn start(task: Task, previous: Option<Self>, root: &Sysroot, wake: UnixStream) -> Self {
+    pub fn start(task: JobKind, previous: Option<Self>, root: &Sysroot, wake: UnixStream) -> Self {
         let root = root.clone();
-        Self::begin(previous, wake, move |cancel| {
+        Self::spawn_after(previous, wake, move |cancel| {
             let runner = cias_platform::programs::runner().stopped_by(cancel);
             let system = System::new(root, &runner);
             match task {
-                Task::Arrive { stepped } => {
+                JobKind::BringUp { stepped } => {
                     if stepped {
-                        cias_platform::clock::keep(&system);
+                        cias_platform::clock::persist_clock(&system);
                     }
-                    arrive(&system)
+                    set_up_node(&system)
                 }
-                Task::Mend => provision(&system),
-                Task::BeginAnew => begin_anew(&system),
-                Task::Leave => leave(&system),
-                Task::Withdraw => withdraw(&system),
+                JobKind::Repair => provision(&system),
+                JobKind::RejoinAsNew => reboot_to_rejoin(&system),
+                JobKind::Leave => leave_cluster(&system),
+                JobKind::Withdraw => withdraw(&system),
             }
         })
     }
 
-    fn begin(
+    fn spawn_after(
         previous: Option<Self>,
         mut wake: UnixStream,
-        work: impl FnOnce(&Cancel) -> Ended + Send + 'static,
+        work: impl FnOnce(&CancelToken) -> ActionOutcome + Send + 'static,
     ) -> Self {
         let (result_sender, ended) = channel();
-        let stop = Cancel::default();
+        let stop = CancelToken::default();
         let cancel = stop.clone();
         let thread = std::thread::spawn(move || {
             if let Some(previous) = previous {
-                previous.finish();
+                previous.stop_and_join();
             }
             // If nobody listens any more, the agent is about to end.
             let _ = result_sender.send(work(&cancel));
@@ -77,30 +77,30 @@ impl Job {
         });
 
         Self {
-            ended,
-            stop,
+            result_receiver: ended,
+            cancel: stop,
             thread,
         }
     }
 
     /// Asks the job to end early.
     pub fn stop(&self) {
-        self.stop.ask();
+        self.cancel.cancel();
     }
 
     /// Stops the job and waits until it has ended. That takes seconds: its command is killed.
-    fn finish(self) {
+    fn stop_and_join(self) {
         self.stop();
         // A job that panicked has ended, too.
         let _ = self.thread.join();
     }
 
     /// How the job ended, or `None` while it runs.
-    pub fn ended(&self) -> Option<Ended> {
-        match self.ended.try_recv() {
+    pub fn result(&self) -> Option<ActionOutcome> {
+        match self.result_receiver.try_recv() {
             Ok(ended) => Some(ended),
             Err(TryRecvError::Empty) => None,
-            Err(TryRecvError::Disconnected) => Some(Ended::Failed(
+            Err(TryRecvError::Disconnected) => Some(ActionOutcome::Failed(
                 "its thread ended without a result".to_owned(),
             )),
         }
@@ -116,7 +116,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_follows_begins_when_what_was_before_has_ended() {
+    fn a_job_starts_only_after_the_previous_one_has_ended() {
         let (wake, _other) = UnixStream::pair().unwrap();
         let events = Arc::new(Mutex::new(Vec::new()));
         let recorder = |what: &'static str| {
@@ -125,7 +125,7 @@ mod tests {
         };
         let end = recorder("the first ends");
         let (sender, receiver) = channel();
-        let first = Job::begin(None, wake.try_clone().unwrap(), move |stop| {
+        let first = Job::spawn_after(None, wake.try_clone().unwrap(), move |stop| {
             assert!(stop.sleep(Duration::from_mins(1)), "nobody stopped it");
             // A second job that did not wait would send within this time.
             assert_eq!(
@@ -133,20 +133,23 @@ mod tests {
                 Err(RecvTimeoutError::Timeout)
             );
             end();
-            Ended::Failed("stopped".to_owned())
+            ActionOutcome::Failed("stopped".to_owned())
         });
         let begin = recorder("the second begins");
-        let second = Job::begin(Some(first), wake, move |_| {
+        let second = Job::spawn_after(Some(first), wake, move |_| {
             // The first job has ended, so nobody receives this.
             let _ = sender.send(());
             begin();
-            Ended::Left
+            ActionOutcome::Left
         });
         second.thread.join().unwrap();
         assert_eq!(
             *events.lock().unwrap(),
             ["the first ends", "the second begins"]
         );
-        assert!(matches!(second.ended.recv(), Ok(Ended::Left)));
+        assert!(matches!(
+            second.result_receiver.recv(),
+            Ok(ActionOutcome::Left)
+        ));
     }
 }

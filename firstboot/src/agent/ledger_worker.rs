@@ -17,29 +17,29 @@ use crate::cluster::enrol::returning;
 use crate::cluster::members::Members;
 use crate::cluster::{enrol, ledger_store, lone, nodes, torn};
 use crate::election::MachineId;
-use crate::election::frame::{MOST_KEY, Offer, Refusal};
-use crate::election::ledger::{Entry, Held, Ledger, State};
-use crate::election::output::Asking;
-use crate::host::files::NO_QUORUM;
-use crate::host::outcome::Class;
-use crate::host::ssh_keys::Key;
+use crate::election::frame::{IdentityOffer, IdentityRefusal, MAX_HOST_KEY_LENGTH};
+use crate::election::ledger::{ClaimStatus, Ledger, LedgerEntry, LedgerState};
+use crate::election::output::PendingRequest;
+use crate::host::files::NO_QUORUM_MESSAGE;
+use crate::host::outcome::ErrorClass;
+use crate::host::ssh_keys::PublicKeyLine;
 use crate::host::system::{Sysroot, System};
-use crate::site::{HardwareId, NodeAddress, Site};
-use crate::state::role::Office;
+use crate::site::{HardwareId, NodeIdentity, Site};
+use crate::state::role::MasterRole;
 use crate::state::{journal, pause};
 
 /// Further requests are dropped, and those servers ask again.
-const MOST: usize = 4096;
+const MAX_PENDING_REQUESTS: usize = 4096;
 
 /// Each attempt to start the enrolment service fills the log, and delays the answers to servers
 /// that ask for an identity.
-const REST: Duration = Duration::from_secs(30);
+const ENROLMENT_RETRY_DELAY: Duration = Duration::from_secs(30);
 
 /// This node's membership of the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Standing {
+pub enum Membership {
     /// In no cluster, or in one without quorum.
-    Away,
+    NoQuorum,
     /// A member with quorum.
     Member,
     /// The Master, with quorum and entered in the ledger.
@@ -47,19 +47,19 @@ pub enum Standing {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Answer {
-    Stands(Standing),
+pub enum WorkerReply {
+    Membership(Membership),
     /// The membership could not be determined, for this reason.
     Unknown(String),
     /// The server that asked gets this identity, which is in the ledger already.
-    Offer(Offer),
+    Offer(IdentityOffer),
     /// The server with this hardware ID gets no identity.
-    Refusal(Refusal, HardwareId),
+    Refusal(IdentityRefusal, HardwareId),
 }
 
-enum Work {
-    Look,
-    Ask(Asking),
+enum WorkerRequest {
+    CheckMembership,
+    AssignIdentity(PendingRequest),
 }
 
 /// Why a server gets no identity.
@@ -86,43 +86,43 @@ impl Denial {
 }
 
 /// The agent's end of the channels to and from the thread.
-pub struct Desk {
-    work: Sender<Work>,
-    answers: Receiver<Answer>,
-    waiting: usize,
-    looking: bool,
+pub struct LedgerClient {
+    requests: Sender<WorkerRequest>,
+    replies: Receiver<WorkerReply>,
+    pending_requests: usize,
+    is_checking: bool,
 }
 
 pub struct LedgerWorker {
     pub root: Sysroot,
     pub site: Site,
-    pub me: MachineId,
+    pub machine_id: MachineId,
     /// This server's serial number, which the ledger shows to the administrator.
     pub serial: Option<String>,
     /// This server's version of Proxmox VE.
     pub release: String,
     /// Why the last attempt to start the enrolment service failed, and when.
-    pub trouble: Mutex<Option<(String, Instant)>>,
+    pub enrolment_failure: Mutex<Option<(String, Instant)>>,
     /// When this node last wrote its status for the other nodes, and whether as the Master.
-    pub word: Mutex<Option<(Instant, bool)>>,
+    pub last_status_written: Mutex<Option<(Instant, bool)>>,
     /// When this founder last tried to regain quorum as the only node.
-    pub regained: lone::Regained,
+    pub regained: lone::LoneQuorumRestorer,
     /// Keeps the enrolment service running; replaced in tests.
-    pub keep: fn(&System, &Site, Ipv4Addr) -> Result<()>,
+    pub keep_enrolment_running: fn(&System, &Site, Ipv4Addr) -> Result<()>,
 }
 
-impl Desk {
+impl LedgerClient {
     /// Starts the thread. `wake` gets a byte for each answer.
-    pub fn open(worker: LedgerWorker, mut wake: UnixStream) -> Self {
-        let (work, request_receiver) = channel::<Work>();
+    pub fn start(worker: LedgerWorker, mut wake: UnixStream) -> Self {
+        let (work, request_receiver) = channel::<WorkerRequest>();
         let (reply_sender, answers) = channel();
         std::thread::spawn(move || {
             while let Ok(first) = request_receiver.recv() {
                 // All waiting requests share one change of the ledger.
-                let batch: Vec<Work> = std::iter::once(first)
+                let batch: Vec<WorkerRequest> = std::iter::once(first)
                     .chain(request_receiver.try_iter())
                     .collect();
-                for answer in worker.work(batch) {
+                for answer in worker.handle_batch(batch) {
                     if reply_sender.send(answer).is_err() {
                         return;
                     }
@@ -132,77 +132,85 @@ impl Desk {
             }
         });
         Self {
-            work,
-            answers,
-            waiting: 0,
-            looking: false,
+            requests: work,
+            replies: answers,
+            pending_requests: 0,
+            is_checking: false,
         }
     }
 
     /// Has the thread check this node's membership, unless it is doing so already.
-    pub fn look(&mut self) {
-        if !self.looking {
-            self.looking = self.work.send(Work::Look).is_ok();
+    pub fn request_membership_check(&mut self) {
+        if !self.is_checking {
+            self.is_checking = self.requests.send(WorkerRequest::CheckMembership).is_ok();
         }
     }
 
     /// Passes a server's request for an identity to the thread.
-    pub fn ask(&mut self, asking: Asking) {
-        if self.waiting < MOST && self.work.send(Work::Ask(asking)).is_ok() {
-            self.waiting += 1;
+    pub fn request_identity(&mut self, asking: PendingRequest) {
+        if self.pending_requests < MAX_PENDING_REQUESTS
+            && self
+                .requests
+                .send(WorkerRequest::AssignIdentity(asking))
+                .is_ok()
+        {
+            self.pending_requests += 1;
         }
     }
 
-    pub fn answer(&mut self) -> Option<Answer> {
-        let answer = self.answers.try_recv().ok()?;
+    pub fn next_reply(&mut self) -> Option<WorkerReply> {
+        let answer = self.replies.try_recv().ok()?;
         match answer {
-            Answer::Stands(_) | Answer::Unknown(_) => self.looking = false,
-            Answer::Offer(_) | Answer::Refusal(..) => self.waiting -= 1,
+            WorkerReply::Membership(_) | WorkerReply::Unknown(_) => self.is_checking = false,
+            WorkerReply::Offer(_) | WorkerReply::Refusal(..) => self.pending_requests -= 1,
         }
         Some(answer)
     }
 }
 
 impl LedgerWorker {
-    fn work(&self, batch: Vec<Work>) -> Vec<Answer> {
+    fn handle_batch(&self, batch: Vec<WorkerRequest>) -> Vec<WorkerReply> {
         let mut requests = Vec::new();
         let mut wants_membership = false;
         for work in batch {
             match work {
-                Work::Look => wants_membership = true,
-                Work::Ask(asking) => requests.push(asking),
+                WorkerRequest::CheckMembership => wants_membership = true,
+                WorkerRequest::AssignIdentity(asking) => requests.push(asking),
             }
         }
         if !wants_membership && requests.is_empty() {
             return Vec::new();
         }
 
-        let membership = self.stand();
+        let membership = self.check_membership();
         let obstacle = match &membership {
-            Ok(Standing::Serving) => None,
-            Ok(Standing::Member) => Some("this node is not the Master".to_owned()),
-            Ok(Standing::Away) => {
-                let unmounted = pmxcfs::needs_mounted(&self.root).err();
-                Some(unmounted.map_or_else(|| NO_QUORUM.to_owned(), |error| format!("{error:#}")))
+            Ok(Membership::Serving) => None,
+            Ok(Membership::Member) => Some("this node is not the Master".to_owned()),
+            Ok(Membership::NoQuorum) => {
+                let unmounted = pmxcfs::require_mounted(&self.root).err();
+                Some(unmounted.map_or_else(
+                    || NO_QUORUM_MESSAGE.to_owned(),
+                    |error| format!("{error:#}"),
+                ))
             }
             Err(error) => Some(format!("{error:#}")),
         };
 
-        if matches!(membership, Ok(Standing::Away)) {
+        if matches!(membership, Ok(Membership::NoQuorum)) {
             // Without an answer, a node that has an identity keeps asking. After a refusal it would
             // wait ten minutes, and each boot of a site would raise an alarm.
-            requests.retain(|asking| asking.request.holds.is_none());
+            requests.retain(|asking| asking.request.held_address.is_none());
         }
 
         let mut answers = if requests.is_empty() {
             Vec::new()
         } else {
-            self.answer(&requests, obstacle)
+            self.answer_identity_requests(&requests, obstacle)
         };
         if wants_membership {
             answers.push(match membership {
-                Ok(membership) => Answer::Stands(membership),
-                Err(error) => Answer::Unknown(format!("{error:#}")),
+                Ok(membership) => WorkerReply::Membership(membership),
+                Err(error) => WorkerReply::Unknown(format!("{error:#}")),
             });
         }
         answers
@@ -211,15 +219,15 @@ impl LedgerWorker {
     /// Determines this node's membership. On the Master this also does its periodic duties: it
     /// enters itself into the ledger, repairs a torn cluster.conf and keeps the enrolment service
     /// running.
-    fn stand(&self) -> Result<Standing> {
+    fn check_membership(&self) -> Result<Membership> {
         let state = journal::read(&self.root)?.unwrap_or_default();
-        let (Some(role), Some(place)) = (state.role, state.place) else {
-            return Ok(Standing::Away);
+        let (Some(role), Some(place)) = (state.role, state.identity) else {
+            return Ok(Membership::NoQuorum);
         };
-        pause::check(&self.root)?;
-        let is_master = Office::of(&self.root, Some(role)).is_master();
+        pause::ensure_not_paused(&self.root)?;
+        let is_master = MasterRole::of(&self.root, Some(role)).is_master();
         if !is_master {
-            self.with_system(enrol::service::end)?;
+            self.with_system(enrol::service::stop)?;
         }
 
         let members = Members::read(&self.root)?.unwrap_or_default();
@@ -228,49 +236,55 @@ impl LedgerWorker {
             if is_master {
                 self.regain_quorum(cluster, &members, &place);
             }
-            return Ok(Standing::Away);
+            return Ok(Membership::NoQuorum);
         }
 
-        self.leave_word(&members.name, is_master);
+        self.publish_status(&members.own_name, is_master);
         if !is_master {
-            return Ok(Standing::Member);
+            return Ok(Membership::Member);
         }
 
         let ledger = ledger_store::read(&self.root)?;
         let known = ledger
             .entries()
-            .find(|entry| entry.place.address == place.address);
+            .find(|entry| entry.identity.address == place.address);
         match known {
-            Some(entry) if entry.machine == self.me && entry.state == State::Member => {}
-            Some(entry) if entry.machine != self.me || entry.state == State::Retired => {
-                return Err(Class::Refused.error(format!(
+            Some(entry)
+                if entry.machine == self.machine_id && entry.state == LedgerState::Member => {}
+            Some(entry)
+                if entry.machine != self.machine_id || entry.state == LedgerState::Retired =>
+            {
+                return Err(ErrorClass::Refused.error(format!(
                     "the ledger has this founder's address {} as {} of machine {}, and this is machine {}: it does not serve until the administrator has checked",
                     place.address,
                     entry.state.name(),
                     entry.machine,
-                    self.me
+                    self.machine_id
                 )));
             }
-            _ => self.enter(&place)?,
+            _ => self.enter_into_ledger(&place)?,
         }
 
-        if let Err(error) = self.with_system(torn::undo) {
+        if let Err(error) = self.with_system(torn::restore_conf_with_quorum) {
             record_error(&format!("{error:#}"));
         }
         self.keep_enrolment(place.address);
-        Ok(Standing::Serving)
+        Ok(Membership::Serving)
     }
 
     /// Writes what `cias status` on the other nodes shows about this one, unless that is still
     /// fresh.
-    fn leave_word(&self, name: &str, is_master: bool) {
-        let mut last = self.word.lock().unwrap_or_else(PoisonError::into_inner);
-        if last
-            .is_some_and(|(at, was_master)| was_master == is_master && at.elapsed() < nodes::EVERY)
-        {
+    fn publish_status(&self, name: &str, is_master: bool) {
+        let mut last = self
+            .last_status_written
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        if last.is_some_and(|(at, was_master)| {
+            was_master == is_master && at.elapsed() < nodes::PUBLISH_INTERVAL
+        }) {
             return;
         }
-        match nodes::leave_word(&self.root, name, is_master) {
+        match nodes::publish_status(&self.root, name, is_master) {
             Ok(()) => *last = Some((Instant::now(), is_master)),
             Err(error) => record_error(&format!("{error:#}")),
         }
@@ -279,15 +293,20 @@ impl LedgerWorker {
     /// Keeps the enrolment service running. Without it nobody can join, but identities are still
     /// given out. A failure is logged only when its reason changes.
     fn keep_enrolment(&self, address: Ipv4Addr) {
-        let mut last_failure = self.trouble.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut last_failure = self
+            .enrolment_failure
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
         if last_failure
             .as_ref()
-            .is_some_and(|(_, failed_at)| failed_at.elapsed() < REST)
+            .is_some_and(|(_, failed_at)| failed_at.elapsed() < ENROLMENT_RETRY_DELAY)
         {
             return;
         }
 
-        let Err(error) = self.with_system(|system| (self.keep)(system, &self.site, address)) else {
+        let Err(error) =
+            self.with_system(|system| (self.keep_enrolment_running)(system, &self.site, address))
+        else {
             *last_failure = None;
             return;
         };
@@ -304,9 +323,11 @@ impl LedgerWorker {
 
     /// Regains quorum if this founder is the only node. A failed attempt is repeated at the next
     /// check.
-    fn regain_quorum(&self, cluster: &str, members: &Members, place: &NodeAddress) {
-        let done =
-            self.with_system(|system| self.regained.keep(system, cluster, members, self.me, place));
+    fn regain_quorum(&self, cluster: &str, members: &Members, place: &NodeIdentity) {
+        let done = self.with_system(|system| {
+            self.regained
+                .restore_if_alone(system, cluster, members, self.machine_id, place)
+        });
         if let Err(error) = done {
             record_error(&format!("{error:#}"));
         }
@@ -319,18 +340,22 @@ impl LedgerWorker {
         ))
     }
 
-    fn enter(&self, place: &NodeAddress) -> Result<()> {
-        let entry = Entry {
-            machine: self.me,
-            state: State::Member,
-            place: place.clone(),
+    fn enter_into_ledger(&self, place: &NodeIdentity) -> Result<()> {
+        let entry = LedgerEntry {
+            machine: self.machine_id,
+            state: LedgerState::Member,
+            identity: place.clone(),
             serial: self.serial.clone(),
         };
-        ledger_store::change(&self.root, |ledger| ledger.enter(entry))
+        ledger_store::update(&self.root, |ledger| ledger.insert(entry))
     }
 
     /// Answers all requests with a single change of the ledger, or refuses them all for `obstacle`.
-    fn answer(&self, requests: &[Asking], obstacle: Option<String>) -> Vec<Answer> {
+    fn answer_identity_requests(
+        &self,
+        requests: &[PendingRequest],
+        obstacle: Option<String>,
+    ) -> Vec<WorkerReply> {
         if let Some(obstacle) = obstacle {
             return refuse_all(
                 requests,
@@ -338,14 +363,14 @@ impl LedgerWorker {
             );
         }
 
-        let decided = ledger_store::change(&self.root, |ledger| {
+        let decided = ledger_store::update(&self.root, |ledger| {
             Ok(requests
                 .iter()
-                .map(|asking| self.decide(ledger, asking))
+                .map(|asking| self.assign_identity(ledger, asking))
                 .collect::<Vec<_>>())
         })
         .and_then(|decisions| {
-            let own_identity = journal::read(&self.root)?.and_then(|state| state.place);
+            let own_identity = journal::read(&self.root)?.and_then(|state| state.identity);
             Ok((decisions, own_identity))
         });
         let (decisions, master) = match decided {
@@ -366,7 +391,7 @@ impl LedgerWorker {
             .iter()
             .zip(decisions)
             .map(|(asking, decision)| match decision {
-                Ok(identity) => Answer::Offer(Offer {
+                Ok(identity) => WorkerReply::Offer(IdentityOffer {
                     to: asking.from,
                     echo: asking.nonce,
                     address: identity.address,
@@ -381,9 +406,13 @@ impl LedgerWorker {
     }
 
     /// Confirms the identity that a server holds already, or gives it a new one.
-    fn decide(&self, ledger: &mut Ledger, asking: &Asking) -> Result<NodeAddress, Denial> {
+    fn assign_identity(
+        &self,
+        ledger: &mut Ledger,
+        asking: &PendingRequest,
+    ) -> Result<NodeIdentity, Denial> {
         let request = &asking.request;
-        if let Some(address) = request.holds {
+        if let Some(address) = request.held_address {
             return self.confirm_identity(ledger, asking.from, address);
         }
 
@@ -393,7 +422,7 @@ impl LedgerWorker {
                 request.release, self.release
             )));
         }
-        match ledger.grant(asking.from, &request.who, &self.site) {
+        match ledger.assign(asking.from, &request.hardware, &self.site) {
             Ok((identity, _)) => Ok(identity),
             Err(error) => Err(Denial::temporary(format!("{error:#}"))),
         }
@@ -404,39 +433,41 @@ impl LedgerWorker {
         ledger: &Ledger,
         server: MachineId,
         address: Ipv4Addr,
-    ) -> Result<NodeAddress, Denial> {
-        let denial = match ledger.held(server, address) {
-            Held::Stands(identity) => return Ok(identity.clone()),
-            Held::Retired if returning::is_allowed(&self.root, server) => {
+    ) -> Result<NodeIdentity, Denial> {
+        let denial = match ledger.check_claim(server, address) {
+            ClaimStatus::Valid(identity) => return Ok(identity.clone()),
+            ClaimStatus::Retired if returning::is_allowed(&self.root, server) => {
                 Denial::permanent(format!(
                     "the node with {address} was removed: {}",
-                    returning::INVITATION
+                    returning::REJOIN_INVITATION
                 ))
             }
-            Held::Retired => Denial::permanent(format!(
+            ClaimStatus::Retired => Denial::permanent(format!(
                 "{address} was taken from its node, which was removed from the cluster for good: reinstall this server, with \
                  cias.reinstall on the kernel line, and it gets a new address"
             )),
-            Held::Other(machine) => Denial::temporary(format!(
+            ClaimStatus::Other(machine) => Denial::temporary(format!(
                 "the ledger has {address} as machine {machine}'s, and this is {server}: another NIC?"
             )),
-            Held::Unknown => Denial::temporary(format!("the ledger does not know {address}")),
+            ClaimStatus::Unknown => {
+                Denial::temporary(format!("the ledger does not know {address}"))
+            }
         };
         Err(denial)
     }
 }
 
-fn refuse(asking: &Asking, denial: Denial) -> Answer {
-    let refusal = Refusal {
+fn refuse(asking: &PendingRequest, denial: Denial) -> WorkerReply {
+    let refusal = IdentityRefusal {
         to: asking.from,
         echo: asking.nonce,
         is_final: denial.is_final,
         reason: denial.reason,
     };
-    Answer::Refusal(refusal, asking.request.who.clone())
+    WorkerReply::Refusal(refusal, asking.request.hardware.clone())
 }
 
-fn refuse_all(requests: &[Asking], reason: &str) -> Vec<Answer> {
+fn refuse_all(requests: &[PendingRequest], reason: &str) -> Vec<WorkerReply> {
     requests
         .iter()
         .map(|asking| refuse(asking, Denial::temporary(reason.to_owned())))
@@ -447,9 +478,10 @@ fn refuse_all(requests: &[Asking], reason: &str) -> Vec<Answer> {
 /// RSA key (docs/facts.md 11), and the ECDSA key is used if that is too long for a frame.
 fn host_key(root: &Sysroot) -> String {
     let read = |kind: &str| {
-        let text = root.attribute(&format!("/etc/ssh/ssh_host_{kind}_key.pub"))?;
-        let key = Key::read(&text).map(|key| format!("{} {}", key.kind, key.material))?;
-        (key.len() <= MOST_KEY).then_some(key)
+        let text = root.read_trimmed(&format!("/etc/ssh/ssh_host_{kind}_key.pub"))?;
+        let key =
+            PublicKeyLine::parse(&text).map(|key| format!("{} {}", key.kind, key.material))?;
+        (key.len() <= MAX_HOST_KEY_LENGTH).then_some(key)
     };
     ["rsa", "ecdsa"]
         .into_iter()

@@ -2,7 +2,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 
 use super::*;
 use crate::election::Nonce;
-use crate::election::frame::Request;
+use crate::election::frame::IdentityRequest;
 use crate::site::HardwareId;
 use crate::site::testing::example_site;
 use crate::tree::Tree;
@@ -11,54 +11,54 @@ const ME: MachineId = MachineId([1; 16]);
 const OTHER: MachineId = MachineId([2; 16]);
 
 /// Gives the node's cluster quorum or not. A second node is off, so that one vote is never enough.
-fn quorum(root: &Sysroot, quorate: u8) {
+fn set_quorum(root: &Sysroot, quorate: u8) {
     crate::tree::cluster::join(&root.path("/"), "m", quorate, &[("m", 1), ("other", 0)]);
 }
 
 /// A worker on a node with this role, in a cluster with quorum.
-fn master(role: &str) -> (Tree, LedgerWorker) {
+fn worker_on_node(role: &str) -> (Tree, LedgerWorker) {
     let place = "{\"address\":\"10.254.0.1\",\"name\":\"m\",\"fqdn\":\"m.example.com\"}";
     let tree = Tree::from_text(&format!(
         "/run/cias/\n/etc/ssh/ssh_host_rsa_key.pub = ssh-rsa AAAA root@m\n\
          /var/lib/cias/journal.json = {{\"schema\":1,\"role\":\"{role}\",\"place\":{place},\"machine\":[],\"stages\":[]}}\n"
     ));
-    quorum(&tree.root(), 1);
+    set_quorum(&tree.root(), 1);
     let site = example_site();
     let worker = LedgerWorker {
         root: tree.root(),
         site,
-        me: ME,
+        machine_id: ME,
         serial: None,
         release: "3.2".into(),
-        trouble: Mutex::default(),
-        word: Mutex::default(),
-        regained: lone::Regained::default(),
-        keep: |_, _, _| Ok(()),
+        enrolment_failure: Mutex::default(),
+        last_status_written: Mutex::default(),
+        regained: lone::LoneQuorumRestorer::default(),
+        keep_enrolment_running: |_, _, _| Ok(()),
     };
     (tree, worker)
 }
 
-fn asking(from: MachineId, release: &str, holds: Option<[u8; 4]>) -> Asking {
+fn identity_request(from: MachineId, release: &str, holds: Option<[u8; 4]>) -> PendingRequest {
     let who = HardwareId {
         macs: vec!["52:54:00:00:00:02".into()],
         serial: None,
     };
-    let request = Request {
+    let request = IdentityRequest {
         echo: Nonce(1),
-        who,
+        hardware: who,
         release: release.into(),
-        holds: holds.map(Into::into),
+        held_address: holds.map(Into::into),
     };
-    Asking {
+    PendingRequest {
         from,
         nonce: Nonce(9),
         request,
     }
 }
 
-fn sentence(answers: &[Answer]) -> (String, bool) {
+fn first_refusal(answers: &[WorkerReply]) -> (String, bool) {
     match &answers[0] {
-        Answer::Refusal(refusal, who) if who.macs == ["52:54:00:00:00:02"] => {
+        WorkerReply::Refusal(refusal, who) if who.macs == ["52:54:00:00:00:02"] => {
             (refusal.reason.clone(), refusal.is_final)
         }
         other => panic!("{other:?}"),
@@ -66,33 +66,37 @@ fn sentence(answers: &[Answer]) -> (String, bool) {
 }
 
 #[test]
-fn the_founder_serves_once_its_cluster_stands_and_the_ledger_has_it() {
-    let (_tree, worker) = master("founder");
-    assert_eq!(worker.stand().unwrap(), Standing::Serving);
+fn the_founder_serves_once_it_has_quorum_and_is_in_the_ledger() {
+    let (_tree, worker) = worker_on_node("founder");
+    assert_eq!(worker.check_membership().unwrap(), Membership::Serving);
     let ledger = ledger_store::read(&worker.root).unwrap();
-    let entry = ledger.of(ME).unwrap();
+    let entry = ledger.entry_of(ME).unwrap();
     assert_eq!(
-        (entry.state, entry.place.name.as_str()),
-        (State::Member, "m")
+        (entry.state, entry.identity.name.as_str()),
+        (LedgerState::Member, "m")
     );
 
-    quorum(&worker.root, 0);
-    assert_eq!(worker.stand().unwrap(), Standing::Away);
+    set_quorum(&worker.root, 0);
+    assert_eq!(worker.check_membership().unwrap(), Membership::NoQuorum);
     std::fs::remove_file(worker.root.path("/etc/pve/local")).unwrap();
-    assert_eq!(worker.stand().unwrap(), Standing::Away);
+    assert_eq!(worker.check_membership().unwrap(), Membership::NoQuorum);
 
-    let (_tree, worker) = master("node");
-    assert_eq!(worker.stand().unwrap(), Standing::Member);
-    assert!(ledger_store::read(&worker.root).unwrap().of(ME).is_none());
+    let (_tree, worker) = worker_on_node("node");
+    assert_eq!(worker.check_membership().unwrap(), Membership::Member);
+    assert!(
+        ledger_store::read(&worker.root)
+            .unwrap()
+            .entry_of(ME)
+            .is_none()
+    );
 }
 
 #[test]
-fn a_service_of_the_enrolment_that_does_not_run_is_tried_again_after_a_rest_and_keeps_no_place_waiting()
- {
+fn a_failed_enrolment_service_is_retried_after_a_delay_and_blocks_no_offer() {
     static TRIES: AtomicU32 = AtomicU32::new(0);
-    let (_tree, worker) = master("founder");
+    let (_tree, worker) = worker_on_node("founder");
     let worker = LedgerWorker {
-        keep: |_, _, _| match TRIES.fetch_add(1, Ordering::Relaxed) {
+        keep_enrolment_running: |_, _, _| match TRIES.fetch_add(1, Ordering::Relaxed) {
             2 => Ok(()),
             _ => anyhow::bail!("the port is taken"),
         },
@@ -100,13 +104,13 @@ fn a_service_of_the_enrolment_that_does_not_run_is_tried_again_after_a_rest_and_
     };
 
     let tries = |rested: bool| {
-        if let Some((_, tried)) = &mut *worker.trouble.lock().unwrap()
+        if let Some((_, tried)) = &mut *worker.enrolment_failure.lock().unwrap()
             && rested
         {
-            *tried = tried.checked_sub(REST).unwrap();
+            *tried = tried.checked_sub(ENROLMENT_RETRY_DELAY).unwrap();
         }
         for _ in 0..2 {
-            assert_eq!(worker.stand().unwrap(), Standing::Serving);
+            assert_eq!(worker.check_membership().unwrap(), Membership::Serving);
         }
         TRIES.load(Ordering::Relaxed)
     };
@@ -114,7 +118,7 @@ fn a_service_of_the_enrolment_that_does_not_run_is_tried_again_after_a_rest_and_
     assert_eq!([tries(false), tries(true)], [1, 2]);
     assert!(
         worker
-            .trouble
+            .enrolment_failure
             .lock()
             .unwrap()
             .as_ref()
@@ -127,31 +131,42 @@ fn a_service_of_the_enrolment_that_does_not_run_is_tried_again_after_a_rest_and_
 
 #[test]
 fn a_founder_that_the_ledger_does_not_know_as_such_does_not_serve() {
-    let (_tree, worker) = master("founder");
-    worker.stand().unwrap();
+    let (_tree, worker) = worker_on_node("founder");
+    worker.check_membership().unwrap();
     let stranger = LedgerWorker {
-        me: OTHER,
-        ..master("founder").1
+        machine_id: OTHER,
+        ..worker_on_node("founder").1
     };
     let stranger = LedgerWorker {
         root: worker.root.clone(),
         ..stranger
     };
-    assert_eq!(Class::of(&stranger.stand().unwrap_err()), Class::Refused);
-    ledger_store::change(&worker.root, |ledger| {
-        Ok(ledger.set([10, 254, 0, 1].into(), State::Retired))
+    assert_eq!(
+        ErrorClass::of(&stranger.check_membership().unwrap_err()),
+        ErrorClass::Refused
+    );
+    ledger_store::update(&worker.root, |ledger| {
+        Ok(ledger.set_state([10, 254, 0, 1].into(), LedgerState::Retired))
     })
     .unwrap();
-    assert_eq!(Class::of(&worker.stand().unwrap_err()), Class::Refused);
+    assert_eq!(
+        ErrorClass::of(&worker.check_membership().unwrap_err()),
+        ErrorClass::Refused
+    );
 }
 
 #[test]
-fn a_place_is_in_the_ledger_before_it_is_offered_and_stays_the_same() {
-    let (_tree, worker) = master("founder");
-    let asked = || vec![Work::Ask(asking(OTHER, "3.2", None)), Work::Look];
+fn an_identity_is_in_the_ledger_before_it_is_offered_and_stays_the_same() {
+    let (_tree, worker) = worker_on_node("founder");
+    let asked = || {
+        vec![
+            WorkerRequest::AssignIdentity(identity_request(OTHER, "3.2", None)),
+            WorkerRequest::CheckMembership,
+        ]
+    };
     for _ in 0..2 {
-        let answers = worker.work(asked());
-        let Answer::Offer(offer) = &answers[0] else {
+        let answers = worker.handle_batch(asked());
+        let WorkerReply::Offer(offer) = &answers[0] else {
             panic!("{answers:?}")
         };
         assert_eq!((offer.to, offer.echo), (OTHER, Nonce(9)));
@@ -163,45 +178,53 @@ fn a_place_is_in_the_ledger_before_it_is_offered_and_stays_the_same() {
             )
         );
         assert_eq!(offer.host_key, "ssh-rsa AAAA");
-        assert_eq!(answers[1], Answer::Stands(Standing::Serving));
+        assert_eq!(answers[1], WorkerReply::Membership(Membership::Serving));
         let ledger = ledger_store::read(&worker.root).unwrap();
-        assert_eq!(ledger.of(OTHER).unwrap().state, State::Offered);
+        assert_eq!(ledger.entry_of(OTHER).unwrap().state, LedgerState::Offered);
     }
 }
 
 #[test]
-fn a_place_that_a_power_cut_could_take_back_is_not_offered() {
-    let (tree, worker) = master("founder");
-    worker.stand().unwrap();
+fn an_identity_that_a_power_cut_could_undo_is_not_offered() {
+    let (tree, worker) = worker_on_node("founder");
+    worker.check_membership().unwrap();
     let journal = tree.root().path("/var/lib/pve-cluster/config.db-wal");
     std::os::unix::fs::symlink("/dev/null", &journal).unwrap();
-    let ask = || worker.work(vec![Work::Ask(asking(OTHER, "3.2", None))]);
-    let (reason, is_final) = sentence(&ask());
+    let ask = || {
+        worker.handle_batch(vec![WorkerRequest::AssignIdentity(identity_request(
+            OTHER, "3.2", None,
+        ))])
+    };
+    let (reason, is_final) = first_refusal(&ask());
     assert!(
         reason.contains("syncing /var/lib/pve-cluster/config.db") && !is_final,
         "{reason}"
     );
     std::fs::remove_file(journal).unwrap();
-    assert!(matches!(ask()[0], Answer::Offer(_)));
+    assert!(matches!(ask()[0], WorkerReply::Offer(_)));
 }
 
 #[test]
-fn each_refusal_says_why_and_only_a_retired_place_is_for_good() {
-    let (_tree, worker) = master("founder");
-    worker.work(vec![Work::Ask(asking(OTHER, "3.2", None))]);
+fn each_refusal_says_why_and_only_a_retired_address_is_final() {
+    let (_tree, worker) = worker_on_node("founder");
+    worker.handle_batch(vec![WorkerRequest::AssignIdentity(identity_request(
+        OTHER, "3.2", None,
+    ))]);
     let third = MachineId([3; 16]);
-    let ask = |asking: Asking| sentence(&worker.work(vec![Work::Ask(asking)]));
+    let ask = |asking: PendingRequest| {
+        first_refusal(&worker.handle_batch(vec![WorkerRequest::AssignIdentity(asking)]))
+    };
     for (asking, wanted) in [
         (
-            asking(third, "3.1", None),
+            identity_request(third, "3.1", None),
             "has Proxmox VE \"3.1\", wanted \"3.2\"",
         ),
         (
-            asking(third, "3.2", Some([10, 254, 1, 1])),
+            identity_request(third, "3.2", Some([10, 254, 1, 1])),
             "as machine 0202",
         ),
         (
-            asking(third, "3.2", Some([10, 254, 1, 9])),
+            identity_request(third, "3.2", Some([10, 254, 1, 9])),
             "does not know 10.254.1.9",
         ),
     ] {
@@ -209,13 +232,16 @@ fn each_refusal_says_why_and_only_a_retired_place_is_for_good() {
         assert!(reason.contains(wanted) && !is_final, "{reason}");
     }
 
-    let held = || asking(OTHER, "3.1", Some([10, 254, 1, 1]));
+    let held = || identity_request(OTHER, "3.1", Some([10, 254, 1, 1]));
     assert!(
-        matches!(worker.work(vec![Work::Ask(held())])[0], Answer::Offer(_)),
+        matches!(
+            worker.handle_batch(vec![WorkerRequest::AssignIdentity(held())])[0],
+            WorkerReply::Offer(_)
+        ),
         "its place stands"
     );
-    ledger_store::change(&worker.root, |ledger| {
-        Ok(ledger.set([10, 254, 1, 1].into(), State::Retired))
+    ledger_store::update(&worker.root, |ledger| {
+        Ok(ledger.set_state([10, 254, 1, 1].into(), LedgerState::Retired))
     })
     .unwrap();
     let (reason, is_final) = ask(held());
@@ -224,8 +250,8 @@ fn each_refusal_says_why_and_only_a_retired_place_is_for_good() {
         "{reason}"
     );
 
-    ledger_store::change(&worker.root, |ledger| {
-        Ok(ledger.set([10, 254, 0, 1].into(), State::Retired))
+    ledger_store::update(&worker.root, |ledger| {
+        Ok(ledger.set_state([10, 254, 0, 1].into(), LedgerState::Retired))
     })
     .unwrap();
     let (reason, is_final) = ask(held());
@@ -234,11 +260,13 @@ fn each_refusal_says_why_and_only_a_retired_place_is_for_good() {
         "{reason}"
     );
 
-    quorum(&worker.root, 0);
+    set_quorum(&worker.root, 0);
     assert!(
-        worker.work(vec![Work::Ask(held())]).is_empty(),
+        worker
+            .handle_batch(vec![WorkerRequest::AssignIdentity(held())])
+            .is_empty(),
         "a node with a place asks on"
     );
-    let (reason, is_final) = ask(asking(OTHER, "3.1", None));
+    let (reason, is_final) = ask(identity_request(OTHER, "3.1", None));
     assert!(reason.contains("no quorum") && !is_final, "{reason}");
 }

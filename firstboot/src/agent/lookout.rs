@@ -11,39 +11,41 @@ use cias_host::logging::record_error;
 
 use super::backoff::Backoff;
 use crate::host::system::{Sysroot, System};
-use crate::master::mend::{self, Trouble};
+use crate::master::mend::{self, KeepalivedFault};
 use crate::master::role;
 use crate::notify;
 
-const PAUSE: Duration = Duration::from_secs(2);
+const VIP_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Starts both threads, which run until their senders are dropped. They are separate because a
 /// repair may take minutes, longer than a verdict is valid.
 pub fn start(root: &Sysroot, time_scale: u32) -> [Sender<()>; 2] {
     [
-        keep_fresh(root.clone(), time_scale),
-        keep_well(root.clone(), time_scale),
+        start_verdict_refresher(root.clone(), time_scale),
+        start_keepalived_repairer(root.clone(), time_scale),
     ]
 }
 
-fn keep_fresh(root: Sysroot, time_scale: u32) -> Sender<()> {
-    let mut verdicts = Notes::default();
-    repeat(time_scale, move || verdicts.tell(role::refresh(&root)))
+fn start_verdict_refresher(root: Sysroot, time_scale: u32) -> Sender<()> {
+    let mut verdicts = VerdictLog::default();
+    repeat(time_scale, move || {
+        verdicts.log_if_changed(role::refresh(&root))
+    })
 }
 
-fn keep_well(root: Sysroot, time_scale: u32) -> Sender<()> {
+fn start_keepalived_repairer(root: Sysroot, time_scale: u32) -> Sender<()> {
     let started = Instant::now();
-    let mut schedule = Keeper::default();
+    let mut schedule = RepairSchedule::default();
     repeat(time_scale, move || {
         let expects_vip = role::expects_addresses(&root);
-        let observed = mend::trouble(&root, expects_vip);
+        let observed = mend::detect_fault(&root, expects_vip);
         let Some(fault) = schedule.due(observed, started.elapsed() * time_scale) else {
             return;
         };
 
         let runner = cias_platform::programs::runner();
         let system = System::new(root.clone(), &runner);
-        if let Err(error) = mend::mend(&system, fault, expects_vip) {
+        if let Err(error) = mend::repair(&system, fault, expects_vip) {
             record_error(&format!("{error:#}"));
         }
     })
@@ -55,7 +57,9 @@ fn repeat(time_scale: u32, mut work: impl FnMut() + Send + 'static) -> Sender<()
     std::thread::spawn(move || {
         loop {
             work();
-            if stop_receiver.recv_timeout(PAUSE / time_scale) != Err(RecvTimeoutError::Timeout) {
+            if stop_receiver.recv_timeout(VIP_CHECK_INTERVAL / time_scale)
+                != Err(RecvTimeoutError::Timeout)
+            {
                 return;
             }
         }
@@ -65,15 +69,15 @@ fn repeat(time_scale: u32, mut work: impl FnMut() + Send + 'static) -> Sender<()
 
 /// Logs a verdict only when it differs from the last one, whose gist this holds.
 #[derive(Default)]
-struct Notes(String);
+struct VerdictLog(String);
 
-impl Notes {
-    fn tell(&mut self, verdict: Result<()>) {
+impl VerdictLog {
+    fn log_if_changed(&mut self, verdict: Result<()>) {
         let message = match verdict {
             Ok(()) => "this node may have the Master's addresses".to_owned(),
             Err(error) => format!("this node may not have the Master's addresses: {error:#}"),
         };
-        let gist = notify::gist(&message);
+        let gist = notify::deduplication_key(&message);
         if self.0 != gist {
             log::debug!("{message}");
             self.0 = gist;
@@ -83,28 +87,29 @@ impl Notes {
 
 /// Decides when a fault is repaired: once it has lasted for a while, and then after growing delays.
 #[derive(Default)]
-struct Keeper {
+struct RepairSchedule {
     /// The present fault, and when its repair is due.
-    waits: Option<(Trouble, Duration)>,
+    next_repair: Option<(KeepalivedFault, Duration)>,
     backoff: Backoff,
 }
 
-impl Keeper {
+impl RepairSchedule {
     /// The `fault` to repair at `now`, if a repair is due.
-    fn due(&mut self, fault: Option<Trouble>, now: Duration) -> Option<Trouble> {
+    fn due(&mut self, fault: Option<KeepalivedFault>, now: Duration) -> Option<KeepalivedFault> {
         let Some(fault) = fault else {
             *self = Self::default();
             return None;
         };
 
-        match self.waits {
+        match self.next_repair {
             Some((known, due_at)) if known == fault && now < due_at => None,
             Some((known, _)) if known == fault => {
-                self.waits = Some((fault, now + self.backoff.pause("it has not helped")));
+                self.next_repair =
+                    Some((fault, now + self.backoff.next_delay("it has not helped")));
                 Some(fault)
             }
             _ => {
-                self.waits = Some((fault, now + fault.lasts()));
+                self.next_repair = Some((fault, now + fault.grace_period()));
                 None
             }
         }
@@ -122,16 +127,16 @@ mod tests {
 
     use super::*;
     use crate::host::wait::Wait;
-    use crate::master::verdict::{self, Verdict};
+    use crate::master::verdict::{self, MasterVerdict};
     use crate::services::keepalived::conf;
     use crate::tree::Tree;
 
     #[test]
-    fn the_answer_stays_fresh_while_whoever_mends_is_kept_waiting() {
+    fn the_verdict_stays_fresh_while_the_repairer_is_blocked() {
         let tree = Tree::from_text("/etc/keepalived/\n/run/cias/\n");
         let root = tree.root();
         // Reading this pipe blocks until it has a writer.
-        let pipe = root.path(conf::FILE);
+        let pipe = root.path(conf::KEEPALIVED_CONF);
         mkfifo(&pipe, Mode::S_IRUSR | Mode::S_IWUSR).unwrap();
         let stop_senders = start(&root, 100);
         let runner = cias_platform::programs::quiet_runner();
@@ -150,8 +155,13 @@ mod tests {
             .expect("the repairer does not read the file");
 
         // The file may not exist yet.
-        let _ = std::fs::remove_file(root.path(verdict::FILE));
-        let is_new = || Ok(matches!(verdict::read(&root), Ok(Some(Verdict::No(_)))));
+        let _ = std::fs::remove_file(root.path(verdict::VERDICT_FILE));
+        let is_new = || {
+            Ok(matches!(
+                verdict::read(&root),
+                Ok(Some(MasterVerdict::Denied(_)))
+            ))
+        };
         assert!(
             wait().until(is_new).unwrap(),
             "the verdict is not refreshed any more"
@@ -160,9 +170,9 @@ mod tests {
     }
 
     #[test]
-    fn what_changed_is_noted_once() {
+    fn a_verdict_is_logged_only_when_it_changes() {
         let log = cias_host::testing::CapturedLog::start();
-        let mut notes = Notes::default();
+        let mut notes = VerdictLog::default();
         for reason in [
             Some("no quorum, 1 of 3"),
             Some("no quorum, 2 of 3"),
@@ -171,7 +181,7 @@ mod tests {
             Some("stopped"),
         ] {
             let found = reason.map_or(Ok(()), |reason| Err(anyhow::anyhow!(reason)));
-            notes.tell(found);
+            notes.log_if_changed(found);
         }
         assert_eq!(
             log.lines(),
@@ -184,10 +194,10 @@ mod tests {
     }
 
     #[test]
-    fn a_trouble_is_mended_when_it_has_lasted_and_again_after_growing_pauses() {
-        let missing = Some(Trouble::Missing);
-        let crashed = Some(Trouble::Crashed);
-        let mut keeper = Keeper::default();
+    fn a_fault_is_repaired_once_it_has_lasted_and_again_after_growing_delays() {
+        let missing = Some(KeepalivedFault::AddressesMissing);
+        let crashed = Some(KeepalivedFault::Crashed);
+        let mut keeper = RepairSchedule::default();
         let mut at = |seconds, trouble| keeper.due(trouble, Duration::from_secs(seconds));
         for (seconds, trouble, wanted) in [
             (0, missing, None),

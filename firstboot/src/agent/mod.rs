@@ -35,32 +35,32 @@ use nix::fcntl::Flock;
 use self::reporter::Reporter;
 use crate::cluster::enrol;
 use crate::converge::identity::server;
-use crate::election::frame::Codec;
-use crate::election::nonces;
-use crate::election::rank::Progress;
-use crate::election::state::Me;
-use crate::facts::{Facts, minimum};
+use crate::election::frame::FrameCodec;
+use crate::election::random_nonces;
+use crate::election::rank::FounderProgress;
+use crate::election::state::OwnProfile;
+use crate::facts::{ServerFacts, minimum};
 use crate::host::files;
 use crate::host::interrupt::Interrupt;
 use crate::host::logging;
-use crate::host::outcome::Class;
+use crate::host::outcome::ErrorClass;
 use crate::host::system::{Sysroot, System};
 use crate::host::text::message;
 use crate::site::installed;
-use crate::state::journal::{self, Role};
-use crate::state::pause::LEFT;
+use crate::state::journal::{self, NodeRole};
+use crate::state::pause::LEFT_MARKER;
 use crate::state::role::is_voting;
 use crate::state::{agent, runtime};
 
-const LOG: &str = "/var/log/cias/agent.log";
+const AGENT_LOG: &str = "/var/log/cias/agent.log";
 /// The running agent holds the lock on this file.
-const LOCK: &str = "/run/cias/agent.lock";
+const AGENT_LOCK: &str = "/run/cias/agent.lock";
 
 /// How long the agent waits after an error before it ends and init starts it again.
-const PAUSE: Duration = Duration::from_mins(1);
+const DELAY_BEFORE_EXIT: Duration = Duration::from_mins(1);
 
 #[derive(Clone, Debug)]
-pub struct Request {
+pub struct AgentOptions {
     /// Where the files are; `/` except in tests.
     pub root: Sysroot,
     /// Divides all waits; 1 except in tests.
@@ -68,27 +68,27 @@ pub struct Request {
 }
 
 /// Runs the agent until it is told to stop.
-pub fn run(request: &Request) -> Result<()> {
+pub fn run(request: &AgentOptions) -> Result<()> {
     let root = &request.root;
-    if root.is_machine() && request.time_scale != 1 {
-        return Err(Class::Refused.error(
+    if root.is_real() && request.time_scale != 1 {
+        return Err(ErrorClass::Refused.error(
             "--hurry is for tests, which name another directory with --root: on a machine, shorter waits could make two founders",
         ));
     }
 
-    root.needs_root("cias agent")?;
+    root.require_root("cias agent")?;
     let _lock = lock(root)?;
-    let _log = cias_platform::command::open_log(&root.path(LOG))?;
+    let _log = cias_platform::command::open_log(&root.path(AGENT_LOG))?;
     let interrupt = Interrupt::install()?;
-    if root.has(LEFT) {
-        pause(&interrupt);
+    if root.exists(LEFT_MARKER) {
+        wait_before_exit(&interrupt);
         return Ok(());
     }
 
     rounds::start(root);
     cman_watcher::start(root);
     let _vip_monitor = lookout::start(root, request.time_scale);
-    let Err(error) = prepare(request).and_then(|mut agent| agent.work(&interrupt)) else {
+    let Err(error) = build_agent(request).and_then(|mut agent| agent.run(&interrupt)) else {
         return Ok(());
     };
 
@@ -99,61 +99,64 @@ pub fn run(request: &Request) -> Result<()> {
     }
     // Without a site file nobody has asked this server for anything yet, so its console is left
     // alone.
-    if root.has(installed::FILE) {
+    if root.exists(installed::SITE_FILE) {
         eprintln!("error: {}", message(&format!("{error:#}")));
     }
-    pause(&interrupt);
+    wait_before_exit(&interrupt);
     Ok(())
 }
 
 /// Waits before the agent ends. init disables a daemon that ends at once for minutes ("respawning
 /// too fast").
-fn pause(interrupt: &Interrupt) {
+fn wait_before_exit(interrupt: &Interrupt) {
     let (stop_sender, stop_receiver) = std::sync::mpsc::channel();
-    interrupt.stop().when_asked(move || {
+    interrupt.cancel_token().on_cancel(move || {
         // The receiver is gone only if the wait is over already.
         let _ = stop_sender.send(());
     });
     // After a stop request as after the timeout, the agent ends.
-    let _ = stop_receiver.recv_timeout(PAUSE);
+    let _ = stop_receiver.recv_timeout(DELAY_BEFORE_EXIT);
 }
 
-fn prepare(request: &Request) -> Result<work::Agent<'_>> {
+fn build_agent(request: &AgentOptions) -> Result<work::Agent<'_>> {
     let root = &request.root;
     let reporter = Reporter::new(root);
     let runner = cias_platform::programs::runner();
-    let origin = origin::Origin::look(root);
+    let origin = origin::RestartTrigger::capture(root);
     let site = installed::load(root)?;
-    let facts = Facts::gather(root, &runner);
-    let shortcomings = minimum::look_or_say(root, &facts.hardware, |message| reporter.say(message));
-    facts.need_port()?;
+    let facts = ServerFacts::gather(root, &runner);
+    let shortcomings =
+        minimum::check_server_or_warn(root, &facts.hardware, |message| reporter.announce(message));
+    facts.require_nic()?;
 
-    let who = facts.who();
+    let who = facts.hardware_id();
     let state = journal::read(root)?.unwrap_or_default();
-    server::require_same(&System::new(root.clone(), &runner), &facts, &state)?;
+    server::require_same_server(&System::new(root.clone(), &runner), &facts, &state)?;
 
-    let id = state.id(&who.macs).context("found no NIC to use")?;
-    let standing = eligibility::standing(&site, &who, &shortcomings)?;
-    let mut saved = agent::open(root, &who, |message| reporter.say(message))?;
-    let role = state.place.as_ref().and(state.role);
-    if state.is_founders() {
+    let id = state
+        .effective_machine_id(&who.macs)
+        .context("found no NIC to use")?;
+    let standing = eligibility::eligibility(&site, &who, &shortcomings)?;
+    let mut saved = agent::load_or_reset(root, &who, |message| reporter.announce(message))?;
+    let role = state.identity.as_ref().and(state.role);
+    if state.has_founder_identity() {
         // A founder may have formatted disks under this name, even if the agent's own file is lost.
-        saved.progress = saved.progress.max(Progress::Settled);
+        saved.progress = saved.progress.max(FounderProgress::Settled);
     }
 
-    let me = Me {
+    let me = OwnProfile {
         id,
-        may_found: standing.may_found,
+        may_create_cluster: standing.may_create_cluster,
         priority: standing.priority,
         progress: saved.progress,
-        who,
+        hardware: who,
         release: facts.hardware.pve_version.unwrap_or_default(),
     };
     old_media::start(root, &me, &site.secrets.key);
 
     // Once the nodes vote, the founder can be removed like any other node.
-    let can_be_removed = role == Some(Role::Node) || is_voting(root);
-    let settled_address = match &state.place {
+    let can_be_removed = role == Some(NodeRole::Node) || is_voting(root);
+    let settled_address = match &state.identity {
         Some(identity) if can_be_removed => Some(identity.address),
         _ => None,
     };
@@ -161,13 +164,13 @@ fn prepare(request: &Request) -> Result<work::Agent<'_>> {
     let worker = ledger_worker::LedgerWorker {
         root: root.clone(),
         site: site.clone(),
-        me: id,
-        serial: me.who.serial.clone(),
+        machine_id: id,
+        serial: me.hardware.serial.clone(),
         release: me.release.clone(),
-        trouble: std::sync::Mutex::default(),
-        word: std::sync::Mutex::default(),
-        regained: crate::cluster::lone::Regained::default(),
-        keep: enrol::service::keep,
+        enrolment_failure: std::sync::Mutex::default(),
+        last_status_written: std::sync::Mutex::default(),
+        regained: crate::cluster::lone::LoneQuorumRestorer::default(),
+        keep_enrolment_running: enrol::service::ensure_running,
     };
     let notifier = notifier::Notifier {
         root: root.clone(),
@@ -180,21 +183,21 @@ fn prepare(request: &Request) -> Result<work::Agent<'_>> {
         time_scale: request.time_scale,
     };
 
-    let parts = work::Parts {
-        origin,
-        codec: Codec::new(&site.secrets.key)?,
-        draw: nonces()?,
-        is_pinned: site.is_founder(&me.who),
+    let parts = work::AgentParts {
+        restart_trigger: origin,
+        codec: FrameCodec::new(&site.secrets.key)?,
+        nonces: random_nonces()?,
+        is_pinned: site.is_founder(&me.hardware),
         obstacles: standing.obstacles,
-        held: saved
+        held_address: saved
             .offer
             .as_ref()
             .map(|offer| offer.address)
             .or(settled_address),
-        master: follow::Master {
+        vip: follow::VipState {
             address: site.network.vip,
-            follow: follow::Follow::default(),
-            ear: vrrp::Ear::start(&site)?,
+            arrival: follow::VipArrival::default(),
+            vrrp_listener: vrrp::VrrpListener::start(&site)?,
             resuming: None,
         },
         worker,
@@ -206,10 +209,10 @@ fn prepare(request: &Request) -> Result<work::Agent<'_>> {
 
 /// Only one agent may run: two would send under the same machine ID.
 fn lock(root: &Sysroot) -> Result<Flock<File>> {
-    files::make_folder(&root.path(runtime::FOLDER), 0o755)?;
-    files::lock(&root.path(LOCK), || {
+    files::create_dir(&root.path(runtime::RUN_DIR), 0o755)?;
+    files::try_lock(&root.path(AGENT_LOCK), || {
         format!(
-            "the agent of this node runs already (it holds {LOCK}): `cias status` shows what it says"
+            "the agent of this node runs already (it holds {AGENT_LOCK}): `cias status` shows what it says"
         )
     })
 }
@@ -220,13 +223,13 @@ mod tests {
     use crate::host::testing::assert_fails;
 
     #[test]
-    fn a_machine_is_not_hurried() {
+    fn waits_are_not_shortened_on_a_real_machine() {
         assert_fails(
-            run(&Request {
+            run(&AgentOptions {
                 root: Sysroot::default(),
                 time_scale: 10,
             }),
-            Class::Refused,
+            ErrorClass::Refused,
             "",
         );
     }

@@ -6,20 +6,20 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use cias_host::logging::record_error;
 
 use crate::election::MachineId;
-use crate::election::frame::Refusal;
+use crate::election::frame::IdentityRefusal;
 use crate::host::system::{Sysroot, System};
-use crate::notify::{self, Courier, Event};
+use crate::notify::{self, Event, QueueSender};
 use crate::site::{HardwareId, Site};
 use crate::state::journal;
 use crate::status;
 
 /// A message to the administrator.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum News {
+pub enum AgentNotice {
     /// This founder has created the cluster.
-    Founded,
+    ClusterCreated,
     /// A server was refused an identity.
-    NoPlace(Refusal, HardwareId),
+    IdentityRefused(IdentityRefusal, HardwareId),
     /// Another founder or Master was heard.
     Rival(MachineId),
     /// Another site uses this site's virtual router ID.
@@ -29,7 +29,7 @@ pub enum News {
     /// Bringing the node up failed.
     Failed { reason: String, will_retry: bool },
     /// `cias run` keeps asking to be tried later.
-    Waits { reason: String, retry_seconds: u64 },
+    StillWaiting { reason: String, retry_seconds: u64 },
 }
 
 pub struct Notifier {
@@ -41,22 +41,22 @@ pub struct Notifier {
 
 impl Notifier {
     /// Starts the thread; it ends when the sender is gone.
-    pub fn start(self) -> Sender<News> {
+    pub fn start(self) -> Sender<AgentNotice> {
         let (sender, receiver) = channel();
-        std::thread::spawn(move || self.work(&receiver));
+        std::thread::spawn(move || self.run(&receiver));
         sender
     }
 
-    fn work(&self, receiver: &Receiver<News>) {
+    fn run(&self, receiver: &Receiver<AgentNotice>) {
         let runner = cias_platform::programs::runner();
         let system = System::new(self.root.clone(), &runner);
-        let mut courier = Courier::new(self.time_scale);
+        let mut courier = QueueSender::new(self.time_scale);
         loop {
-            courier.pass(&system, &self.site);
-            match receiver.recv_timeout(notify::LOOK / self.time_scale) {
+            courier.retry_due(&system, &self.site);
+            match receiver.recv_timeout(notify::QUEUE_POLL_INTERVAL / self.time_scale) {
                 Ok(notice) => {
-                    for channel_name in self.tell(&system, notice) {
-                        courier.failed(channel_name);
+                    for channel_name in self.send(&system, notice) {
+                        courier.record_failure(channel_name);
                     }
                 }
                 Err(RecvTimeoutError::Timeout) => {}
@@ -66,19 +66,19 @@ impl Notifier {
     }
 
     /// Sends one message, and returns the channels that did not accept it.
-    fn tell(&self, system: &System, notice: News) -> Vec<notify::Way> {
+    fn send(&self, system: &System, notice: AgentNotice) -> Vec<notify::NotifyChannel> {
         let site = &self.site;
-        let here = notify::here(&self.root);
+        let here = notify::local_node(&self.root);
         let event = match notice {
-            News::Founded => match journal::place(&self.root) {
-                Ok(identity) => Event::founded(site, &identity),
+            AgentNotice::ClusterCreated => match journal::read_identity(&self.root) {
+                Ok(identity) => Event::cluster_created(site, &identity),
                 Err(error) => {
                     record_error(&format!("cannot report the new cluster: {error:#}"));
                     return Vec::new();
                 }
             },
-            News::NoPlace(refusal, who) => {
-                let Refusal {
+            AgentNotice::IdentityRefused(refusal, who) => {
+                let IdentityRefusal {
                     to,
                     reason,
                     is_final,
@@ -91,25 +91,27 @@ impl Notifier {
                     .map(String::as_str)
                     .collect();
                 let machine = format!("Machine {to} ({})", hardware_ids.join(", "));
-                Event::no_place(site, &to.to_string(), &reason, is_final, &[machine])
+                Event::identity_refused(site, &to.to_string(), &reason, is_final, &[machine])
             }
-            News::Rival(other) => Event::rival(site, &here, &other.to_string()),
-            News::ForeignVrrp(reason) => Event::foreign_vrrp(site, &here, &reason),
-            News::Stopped(reason) => Event::stopped(site, &here, &reason, &status::out_of_a_stop()),
+            AgentNotice::Rival(other) => Event::rival(site, &here, &other.to_string()),
+            AgentNotice::ForeignVrrp(reason) => Event::foreign_vrrp(site, &here, &reason),
+            AgentNotice::Stopped(reason) => {
+                Event::stopped(site, &here, &reason, &status::stop_remedy())
+            }
             // `cias run` reports its own failures, so one with the same gist is not sent again.
-            News::Failed { reason, will_retry } => {
+            AgentNotice::Failed { reason, will_retry } => {
                 let mut event = Event::step_failed(site, &here, "bring the node up", &reason);
                 if will_retry {
-                    event = event.tried_again();
+                    event = event.with_automatic_retry();
                 }
-                return notify::tell_once(system, site, event);
+                return notify::send_event_rate_limited(system, site, event);
             }
-            News::Waits {
+            AgentNotice::StillWaiting {
                 reason,
                 retry_seconds,
             } => Event::still_waits(site, &here, &reason, retry_seconds),
         };
-        notify::tell(system, site, event)
+        notify::send_event(system, site, event)
     }
 }
 
@@ -121,7 +123,7 @@ mod tests {
     use cias_platform::programs::Fake;
 
     #[test]
-    fn what_cias_run_has_told_is_not_told_again() {
+    fn a_failure_that_cias_run_has_reported_is_not_sent_again() {
         let tree = Tree::from_text("/etc/hostname = n\n");
         let fake = Fake::default();
         let system = fake.on(tree.root());
@@ -133,19 +135,19 @@ mod tests {
         };
         let told = Event::step_failed(
             &site,
-            &notify::here(&system.root),
+            &notify::local_node(&system.root),
             "b",
             "step 2 of 4: b: no such disk",
         );
-        notify::tell_once(&system, &site, told);
-        let failed = |reason: &str| News::Failed {
+        notify::send_event_rate_limited(&system, &site, told);
+        let failed = |reason: &str| AgentNotice::Failed {
             reason: reason.to_owned(),
             will_retry: true,
         };
 
-        notifier.tell(&system, failed("step 2 of 4: b: no such disk"));
+        notifier.send(&system, failed("step 2 of 4: b: no such disk"));
         assert_eq!(fake.lines().len(), 1);
-        notifier.tell(&system, failed("vmbr0 does not come up"));
+        notifier.send(&system, failed("vmbr0 does not come up"));
         assert_eq!(fake.lines().len(), 2);
     }
 }

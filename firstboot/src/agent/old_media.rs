@@ -7,36 +7,36 @@ use anyhow::{Context, Result};
 use cias_host::logging::record_error;
 
 use crate::cluster::ledger_store;
-use crate::election::frame::{Codec, Frame, Refusal};
-use crate::election::link::{Link, Received};
-use crate::election::nonces;
-use crate::election::output::{Asking, Output};
-use crate::election::state::{ElectionState, Me};
-use crate::election::timing::Timing;
+use crate::election::frame::{DiscoveryFrame, FrameCodec, IdentityRefusal};
+use crate::election::link::{EthernetLink, ReceiveOutcome};
+use crate::election::output::{DiscoveryEvent, PendingRequest};
+use crate::election::random_nonces;
+use crate::election::state::{FounderElection, OwnProfile};
+use crate::election::timing::DiscoveryTiming;
 use crate::host::clock;
 use crate::host::system::Sysroot;
 use crate::operations::rotate;
 use crate::services::keepalived::BRIDGE;
 use crate::state::journal;
-use crate::state::role::Office;
+use crate::state::role::MasterRole;
 
-const REASON: &str = "this server has a site key that `cias rotate` has replaced: install it from install media with the new site file";
+const OLD_KEY_REFUSAL: &str = "this server has a site key that `cias rotate` has replaced: install it from install media with the new site file";
 
 /// How often the thread checks whether there is anything to answer for.
-const IDLE: Duration = Duration::from_secs(5);
+const ROLE_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 const RECEIVE_INTERVAL: Duration = Duration::from_millis(200);
 const MAX_FRAMES_PER_INTERVAL: usize = 1000;
 
 /// Starts the thread, which ends with the process.
-pub fn start(root: &Sysroot, me: &Me, current_key: &str) {
+pub fn start(root: &Sysroot, me: &OwnProfile, current_key: &str) {
     let root = root.clone();
     let me = me.clone();
     let current_key = current_key.to_owned();
     std::thread::spawn(move || {
         loop {
-            std::thread::sleep(IDLE);
-            if let Err(error) = refuse(&root, &me, &current_key) {
+            std::thread::sleep(ROLE_CHECK_INTERVAL);
+            if let Err(error) = refuse_while_master(&root, &me, &current_key) {
                 record_error(&format!("servers from old media get no answer: {error:#}"));
                 std::thread::sleep(Duration::from_mins(1));
             }
@@ -45,9 +45,9 @@ pub fn start(root: &Sysroot, me: &Me, current_key: &str) {
 }
 
 /// Acts as a Master under each former site key, for as long as this node is the Master.
-fn refuse(root: &Sysroot, me: &Me, current_key: &str) -> Result<()> {
+fn refuse_while_master(root: &Sysroot, me: &OwnProfile, current_key: &str) -> Result<()> {
     let role = journal::read(root)?.and_then(|state| state.role);
-    let is_master = || Office::of(root, role).is_master();
+    let is_master = || MasterRole::of(root, role).is_master();
     if !is_master() {
         return Ok(());
     }
@@ -59,27 +59,27 @@ fn refuse(root: &Sysroot, me: &Me, current_key: &str) -> Result<()> {
         return Ok(());
     }
 
-    let link = Link::open(BRIDGE)?.context("there is no bridge")?;
+    let link = EthernetLink::open(BRIDGE)?.context("there is no bridge")?;
     let mut elections = Vec::new();
     for key in &keys {
         let now = clock::monotonic();
-        let mut state = ElectionState::new(
+        let mut state = FounderElection::new(
             me.clone(),
-            Timing::default(),
-            nonces()?,
+            DiscoveryTiming::default(),
+            random_nonces()?,
             fastrand::u64(..),
             now,
         );
         state.set_carrier(true, now);
         state.set_member(true, now);
-        elections.push((Codec::new(key)?, state));
+        elections.push((FrameCodec::new(key)?, state));
     }
 
     while is_master() {
         std::thread::sleep(RECEIVE_INTERVAL);
         let mut received = Vec::new();
         while received.len() < MAX_FRAMES_PER_INTERVAL
-            && let Ok(Received::Frame(bytes)) = link.receive()
+            && let Ok(ReceiveOutcome::Frame(bytes)) = link.receive()
         {
             received.push(bytes);
         }
@@ -94,8 +94,10 @@ fn refuse(root: &Sysroot, me: &Me, current_key: &str) -> Result<()> {
 
             for output in outputs {
                 let frame = match output {
-                    Output::Send(frame) => frame,
-                    Output::Asked(asking) => refusal_frame(root, state, &asking, now),
+                    DiscoveryEvent::Send(frame) => frame,
+                    DiscoveryEvent::IdentityRequested(asking) => {
+                        refusal_frame(root, state, &asking, now)
+                    }
                     _ => continue,
                 };
                 link.send(&codec.encode(&frame)?)?;
@@ -108,18 +110,18 @@ fn refuse(root: &Sysroot, me: &Me, current_key: &str) -> Result<()> {
 /// The refusal is final for a node that was removed from the cluster.
 fn refusal_frame(
     root: &Sysroot,
-    state: &mut ElectionState,
-    asking: &Asking,
+    state: &mut FounderElection,
+    asking: &PendingRequest,
     now: Duration,
-) -> Frame {
-    log::debug!("gives {} no address: {REASON}", asking.from);
+) -> DiscoveryFrame {
+    log::debug!("gives {} no address: {OLD_KEY_REFUSAL}", asking.from);
     let is_retired =
         |address| ledger_store::read(root).is_ok_and(|ledger| ledger.is_retired(address));
-    let refusal = Refusal {
+    let refusal = IdentityRefusal {
         to: asking.from,
         echo: asking.nonce,
-        is_final: asking.request.holds.is_some_and(is_retired),
-        reason: REASON.to_owned(),
+        is_final: asking.request.held_address.is_some_and(is_retired),
+        reason: OLD_KEY_REFUSAL.to_owned(),
     };
     state.refuse(refusal, now)
 }

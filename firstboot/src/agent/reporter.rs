@@ -8,7 +8,7 @@ use crate::host::system::Sysroot;
 use crate::host::text::line;
 
 /// Facility daemon, severity notice (RFC 3164, 4.1.1).
-const PRIORITY: u8 = (3 << 3) | 5;
+const SYSLOG_PRIORITY: u8 = (3 << 3) | 5;
 
 pub struct Reporter<'a> {
     root: &'a Sysroot,
@@ -21,20 +21,23 @@ impl<'a> Reporter<'a> {
 
     /// Control characters are escaped first, because the message may quote what came from the
     /// network.
-    pub fn say(&self, message: &str) {
+    pub fn announce(&self, message: &str) {
         let message = line(message);
         log::info!("agent: {message}");
         // Whoever started the agent in a terminal has just read the message there.
         if !std::io::stderr().is_terminal() {
-            let kernel_line = self.root.text("/proc/cmdline").unwrap_or_default();
-            Console::open(&self.root.path("/dev"), &kernel_line).say(&format!("cias: {message}"));
+            let kernel_line = self.root.read_text("/proc/cmdline").unwrap_or_default();
+            Console::open(&self.root.path("/dev"), &kernel_line).print(&format!("cias: {message}"));
         }
-        self.tell_syslog(&message);
+        self.send_to_syslog(&message);
     }
 
     /// Writes to syslog's socket directly, which needs no other program.
-    fn tell_syslog(&self, text: &str) {
-        let message = format!("<{PRIORITY}>cias-agent[{}]: {text}", std::process::id());
+    fn send_to_syslog(&self, text: &str) {
+        let message = format!(
+            "<{SYSLOG_PRIORITY}>cias-agent[{}]: {text}",
+            std::process::id()
+        );
         // Syslog may be missing or busy, which must not block the agent. The log has the message
         // anyway.
         let _ = UnixDatagram::unbound().and_then(|socket| {
@@ -50,11 +53,11 @@ mod tests {
     use crate::tree::Tree;
 
     #[test]
-    fn a_sentence_reaches_syslog_on_one_line_without_control_characters() {
+    fn a_message_reaches_syslog_on_one_line_without_control_characters() {
         let tree = Tree::from_text("/dev/\n");
         let root = tree.root();
         let syslog = UnixDatagram::bind(root.path("/dev/log")).unwrap();
-        Reporter::new(&root).say("refused: \u{1b}[2Jfull");
+        Reporter::new(&root).announce("refused: \u{1b}[2Jfull");
         let mut buffer = [0; 256];
         let count = syslog.recv(&mut buffer).unwrap();
         let text = String::from_utf8_lossy(&buffer[..count]).into_owned();

@@ -8,56 +8,56 @@ use cias_platform::cluster::liveness;
 use cias_platform::programs::quiet_runner;
 
 use super::repeated_error::RepeatedError;
-use crate::cluster::snapshot::Snapshot;
+use crate::cluster::snapshot::PmxcfsSnapshot;
 use crate::cluster::{last_cluster, peers};
 use crate::converge::network;
 use crate::gateway::serve;
-use crate::host::runner::{Cancel, Command, Runner};
+use crate::host::runner::{CancelToken, Command, Runner};
 use crate::host::system::{Sysroot, System};
 use crate::operations::watch::Watcher;
 use crate::services::backup;
 use crate::services::gateway::duties;
 use crate::services::mismatch::ComparePackages;
-use crate::site::gateway::Kind;
+use crate::site::gateway::GatewayKind;
 use crate::site::installed;
 use crate::state::step::Step;
 use crate::state::{journal, pause};
-use crate::status::{Overall, Status};
+use crate::status::{NodeStatus, OverallState};
 
-const PEERS: Duration = Duration::from_secs(15);
+const PEER_REFRESH_INTERVAL: Duration = Duration::from_secs(15);
 
 /// How often `/etc/pve` is copied.
-const SNAPSHOT: Duration = Duration::from_mins(1);
+const SNAPSHOT_INTERVAL: Duration = Duration::from_mins(1);
 
 /// How often a node whose packages differ from the cluster's compares them again.
-const PACKAGES: Duration = Duration::from_mins(1);
+const PACKAGE_CHECK_INTERVAL: Duration = Duration::from_mins(1);
 
 /// How often the gateway VM's backup and its list of nodes are checked.
-const GATEWAY: Duration = Duration::from_secs(10);
+const GATEWAY_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The pause before the gateway's listener is started, or started again.
-const SERVE: Duration = Duration::from_secs(2);
+const LISTENER_RESTART_DELAY: Duration = Duration::from_secs(2);
 
 /// Starts the threads, which end with the process.
 pub fn start(root: &Sysroot) {
-    each(root, PEERS, |root| {
-        peers::refresh(root, &journal::place(root)?.name)?;
+    spawn_periodic(root, PEER_REFRESH_INTERVAL, |root| {
+        peers::refresh(root, &journal::read_identity(root)?.name)?;
         Ok(())
     });
-    each(root, SNAPSHOT, |root| {
+    spawn_periodic(root, SNAPSHOT_INTERVAL, |root| {
         if liveness::is_writable(root) {
-            Snapshot::take(root)?.keep(root)?;
+            PmxcfsSnapshot::take(root)?.save(root)?;
         }
         Ok(())
     });
-    each(root, PACKAGES, follow_package_changes);
-    each(root, network::INTERVAL, network::maintain);
+    spawn_periodic(root, PACKAGE_CHECK_INTERVAL, follow_package_changes);
+    spawn_periodic(root, network::CHECK_INTERVAL, network::apply_due_settings);
     start_for_gateway(root);
 
     // The watchers ignore `--root` and act on the real machine, so they do not run in tests.
-    if root.is_machine() {
+    if root.is_real() {
         for watcher in Watcher::ALL {
-            each(root, watcher.interval(), move |_| {
+            spawn_periodic(root, watcher.interval(), move |_| {
                 run_subcommand(&["watch", watcher.name()])
             });
         }
@@ -67,7 +67,7 @@ pub fn start(root: &Sysroot) {
 fn run_subcommand(args: &[&str]) -> Result<()> {
     let command = Command::new("cias-firstboot")
         .args(args.iter().copied())
-        .limit(Duration::from_hours(24));
+        .timeout(Duration::from_hours(24));
     quiet_runner().run(&command)?;
     Ok(())
 }
@@ -75,20 +75,20 @@ fn run_subcommand(args: &[&str]) -> Result<()> {
 /// Starts `cias run` when a package mismatch has changed or ended. The agent repeats an unfinished
 /// run anyway.
 fn follow_package_changes(root: &Sysroot) -> Result<()> {
-    let is_done =
-        Status::of(&journal::read(root)?.unwrap_or_default(), false).state == Overall::Done;
-    if !root.is_machine() || !is_done || !liveness::is_writable(root) {
+    let is_done = NodeStatus::from_journal(&journal::read(root)?.unwrap_or_default(), false).state
+        == OverallState::Done;
+    if !root.is_real() || !is_done || !liveness::is_writable(root) {
         return Ok(());
     }
 
     let runner = quiet_runner();
     let system = System::new(root.clone(), &runner);
     let _muted = cias_host::logging::mute();
-    let comparison = ComparePackages::new(&journal::place(root)?).check(&system)?;
+    let comparison = ComparePackages::new(&journal::read_identity(root)?).check(&system)?;
     if comparison.todo.is_empty() {
         return Ok(());
     }
-    run_subcommand(&["run", "--stage", journal::PROVISION])
+    run_subcommand(&["run", "--stage", journal::PROVISION_STAGE])
 }
 
 /// In a site with a gateway VM, each node keeps a copy of its newest backup, and answers the VM's
@@ -102,23 +102,25 @@ fn start_for_gateway(root: &Sysroot) {
         return;
     };
 
-    each(root, GATEWAY, |root| {
-        if root.is_machine() && backup::is_behind(root) {
+    spawn_periodic(root, GATEWAY_CHECK_INTERVAL, |root| {
+        if root.is_real() && backup::is_local_copy_outdated(root) {
             run_subcommand(&["backup-gateway"])?;
         }
         Ok(())
     });
-    if gateway.kind == Kind::Appliance {
+    if gateway.kind == GatewayKind::Appliance {
         let vip = site.network.vip;
-        each(root, SERVE, move |root| {
-            serve::listen_and_serve(root, vip, &Cancel::default())
+        spawn_periodic(root, LISTENER_RESTART_DELAY, move |root| {
+            serve::listen_and_serve(root, vip, &CancelToken::default())
         });
-        each(root, GATEWAY, move |root| duties::enlist(root, &site));
+        spawn_periodic(root, GATEWAY_CHECK_INTERVAL, move |root| {
+            duties::sync_router_members(root, &site)
+        });
     }
 }
 
 /// Repeats `work` in a new thread, whenever this node is in a cluster and not paused.
-fn each(
+fn spawn_periodic(
     root: &Sysroot,
     interval: Duration,
     work: impl Fn(&Sysroot) -> Result<()> + Send + 'static,
@@ -128,7 +130,7 @@ fn each(
         let mut errors = RepeatedError::default();
         loop {
             std::thread::sleep(interval);
-            if last_cluster::read(&root).is_some() && pause::check(&root).is_ok() {
+            if last_cluster::read(&root).is_some() && pause::ensure_not_paused(&root).is_ok() {
                 errors.observe(&work(&root));
             }
         }

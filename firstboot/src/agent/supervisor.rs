@@ -15,11 +15,11 @@ use crate::services::guests;
 use crate::services::moosefs::steps;
 use crate::site::Site;
 use crate::state::engine;
-use crate::state::journal::{self, State};
-use crate::state::role::Office;
-use crate::status::{At, Overall, Status, at_work};
+use crate::state::journal::{self, JournalState};
+use crate::state::role::MasterRole;
+use crate::status::{CurrentStep, NodeStatus, OverallState, is_journal_locked};
 
-const EVERY: Duration = Duration::from_secs(15);
+const SUPERVISION_INTERVAL: Duration = Duration::from_secs(15);
 
 pub struct Supervisor {
     pub root: Sysroot,
@@ -29,58 +29,58 @@ pub struct Supervisor {
 }
 
 /// Receives the losses that the thread reports. The thread ends when this is dropped.
-pub struct Watch {
-    seen: Receiver<String>,
-    _end: Sender<()>,
+pub struct SupervisorHandle {
+    losses: Receiver<String>,
+    _stop_on_drop: Sender<()>,
 }
 
-impl Watch {
+impl SupervisorHandle {
     /// What was lost since the last call, if anything.
-    pub fn lost(&self) -> Option<String> {
-        self.seen.try_iter().last()
+    pub fn latest_loss(&self) -> Option<String> {
+        self.losses.try_iter().last()
     }
 }
 
 impl Supervisor {
-    pub fn start(self) -> Watch {
+    pub fn start(self) -> SupervisorHandle {
         let (stop_sender, stop_receiver) = channel();
         let (loss_sender, losses) = channel();
         std::thread::spawn(move || {
-            watch(&stop_receiver, &loss_sender, self.time_scale, || {
-                self.look()
+            supervise(&stop_receiver, &loss_sender, self.time_scale, || {
+                self.find_missing()
             });
         });
-        Watch {
-            seen: losses,
-            _end: stop_sender,
+        SupervisorHandle {
+            losses,
+            _stop_on_drop: stop_sender,
         }
     }
 
     /// What is missing of all that `cias run` has set up. Nothing counts until that run is done,
     /// because the agent repeats an unfinished run anyway.
-    fn look(&self) -> Result<Vec<String>> {
+    fn find_missing(&self) -> Result<Vec<String>> {
         let state = journal::read(&self.root)?.unwrap_or_default();
-        if !is_watched(&self.root, &state) {
+        if !is_supervised(&self.root, &state) {
             return Ok(Vec::new());
         }
-        let (Some(role), Some(place)) = (state.role, &state.place) else {
+        let (Some(role), Some(place)) = (state.role, &state.identity) else {
             return Ok(Vec::new());
         };
 
         // Successful commands do not belong in the log four times a minute.
         let runner = cias_platform::programs::quiet_runner();
         let system = System::new(self.root.clone(), &runner);
-        let office = Office::of(&self.root, Some(role));
-        let mut lost = steps::missing(&self.site, place, office, &system)?;
-        if office == Office::Elected && liveness::is_writable(&self.root) {
-            lost.extend(left_out(&self.site, &state, office));
+        let office = MasterRole::of(&self.root, Some(role));
+        let mut lost = steps::needed_repairs(&self.site, place, office, &system)?;
+        if office == MasterRole::Elected && liveness::is_writable(&self.root) {
+            lost.extend(master_steps_not_yet_run(&self.site, &state, office));
         }
         Ok(lost)
     }
 }
 
 /// The Master's steps that the last `cias run` lacked, because the node was not the Master then.
-fn left_out(site: &Site, state: &State, office: Office) -> Vec<String> {
+fn master_steps_not_yet_run(site: &Site, state: &JournalState, office: MasterRole) -> Vec<String> {
     let has_run = |name: &str| {
         state
             .stages
@@ -88,7 +88,7 @@ fn left_out(site: &Site, state: &State, office: Office) -> Vec<String> {
             .flat_map(|stage| &stage.steps)
             .any(|step| step.name == name)
     };
-    let ordinary_steps = provision::steps(site, state, Office::None);
+    let ordinary_steps = provision::steps(site, state, MasterRole::NotMaster);
     let names = provision::steps(site, state, office)
         .into_iter()
         .map(|step| step.name().to_owned());
@@ -98,25 +98,28 @@ fn left_out(site: &Site, state: &State, office: Office) -> Vec<String> {
 }
 
 /// Has `cias run` finished, apart from guests that do not start?
-fn is_watched(root: &Sysroot, state: &State) -> bool {
-    Status::of(state, false).state == Overall::Done || waits_for_guests_alone(root, state)
+fn is_supervised(root: &Sysroot, state: &JournalState) -> bool {
+    NodeStatus::from_journal(state, false).state == OverallState::Done
+        || waits_only_for_guests(root, state)
 }
 
 /// Did all steps of this boot finish except the last, because guests do not start yet? That one is
 /// retried after long pauses, and the services that guests need must not wait for it.
-pub(super) fn waits_for_guests_alone(root: &Sysroot, state: &State) -> bool {
-    let status = Status::of(state, false);
-    let is_last = |step: At| step.number == step.of && step.name == guests::LAST;
-    status.state == Overall::Waiting
+pub(super) fn waits_only_for_guests(root: &Sysroot, state: &JournalState) -> bool {
+    let status = NodeStatus::from_journal(state, false);
+    let is_last = |step: CurrentStep| {
+        step.number == step.step_count && step.name == guests::START_GUESTS_STEP
+    };
+    status.state == OverallState::Waiting
         && status.step.is_some_and(is_last)
-        && state.boot.is_some()
-        && state.boot == engine::boot(root)
-        && !at_work(root)
+        && state.boot_id.is_some()
+        && state.boot_id == engine::current_boot_id(root)
+        && !is_journal_locked(root)
 }
 
 /// Checks until the other end of a channel is dropped. A loss that lasts is reported again after
 /// growing delays.
-fn watch(
+fn supervise(
     stop: &Receiver<()>,
     losses: &Sender<String>,
     time_scale: u32,
@@ -124,9 +127,9 @@ fn watch(
 ) {
     let mut backoff = Backoff::default();
     let mut errors = RepeatedError::default();
-    let mut delay = EVERY;
+    let mut delay = SUPERVISION_INTERVAL;
     while stop.recv_timeout(delay / time_scale) == Err(RecvTimeoutError::Timeout) {
-        delay = EVERY;
+        delay = SUPERVISION_INTERVAL;
         let checked = find_missing().context("cannot tell whether MooseFS runs");
         errors.observe(&checked);
         let Ok(missing) = checked else {
@@ -138,7 +141,7 @@ fn watch(
             continue;
         }
         let lost = missing.join("; ");
-        delay = backoff.pause(&lost);
+        delay = backoff.next_delay(&lost);
         if losses.send(lost).is_err() {
             return;
         }
@@ -151,11 +154,11 @@ mod tests {
 
     use super::*;
     use crate::site::testing::example_site;
-    use crate::state::journal::Progress;
+    use crate::state::journal::WorkProgress;
     use crate::tree::Tree;
 
     #[test]
-    fn what_is_gone_is_told_and_an_error_ends_nothing() {
+    fn losses_are_reported_and_an_error_does_not_end_the_supervision() {
         let looks = Mutex::new(vec![
             Ok(vec![]),
             Ok(vec![
@@ -169,7 +172,7 @@ mod tests {
         let (end, ended) = channel();
         let end = Mutex::new(Some(end));
         let (tell, seen) = channel();
-        watch(&ended, &tell, 1_000_000, || {
+        supervise(&ended, &tell, 1_000_000, || {
             looks.lock().unwrap().pop().unwrap_or_else(|| {
                 drop(end.lock().unwrap().take());
                 Ok(vec![])
@@ -183,18 +186,18 @@ mod tests {
     }
 
     #[test]
-    fn guests_that_do_not_start_keep_nobody_from_looking() {
+    fn guests_that_do_not_start_do_not_suspend_the_supervision() {
         let tree = Tree::from_text("/proc/sys/kernel/random/boot_id = now\n/var/lib/cias/\n");
         let root = tree.root();
-        let state = |boot: &str, progress, steps: &[(&str, Progress)]| {
-            let mut state = State {
-                boot: Some(boot.to_owned()),
-                ..State::default()
+        let state = |boot: &str, progress, steps: &[(&str, WorkProgress)]| {
+            let mut state = JournalState {
+                boot_id: Some(boot.to_owned()),
+                ..JournalState::default()
             };
-            state.stage_mut(journal::IDENTITY).progress = Progress::Done;
-            let known = state.stage_mut(journal::PROVISION);
+            state.stage_mut(journal::IDENTITY_STAGE).progress = WorkProgress::Done;
+            let known = state.stage_mut(journal::PROVISION_STAGE);
             known.progress = progress;
-            let step = |(name, progress): &(&str, Progress)| journal::Step {
+            let step = |(name, progress): &(&str, WorkProgress)| journal::StepRecord {
                 name: (*name).to_owned(),
                 progress: *progress,
                 warnings: Vec::new(),
@@ -202,66 +205,76 @@ mod tests {
             known.steps = steps.iter().map(step).collect();
             state
         };
-        let done = Progress::Done;
-        let failed = Progress::Failed;
+        let done = WorkProgress::Done;
+        let failed = WorkProgress::Failed;
         for (boot, progress, steps, wanted) in [
             (
                 "now",
-                Progress::Waiting,
-                [("mount MooseFS", done), (guests::LAST, failed)],
+                WorkProgress::Waiting,
+                [("mount MooseFS", done), (guests::START_GUESTS_STEP, failed)],
                 true,
             ),
             // In an earlier boot: the run that each boot does anyway comes first.
             (
                 "before",
-                Progress::Waiting,
-                [("mount MooseFS", done), (guests::LAST, failed)],
+                WorkProgress::Waiting,
+                [("mount MooseFS", done), (guests::START_GUESTS_STEP, failed)],
                 false,
             ),
             (
                 "now",
-                Progress::Working,
-                [("mount MooseFS", done), (guests::LAST, Progress::Working)],
+                WorkProgress::Working,
+                [
+                    ("mount MooseFS", done),
+                    (guests::START_GUESTS_STEP, WorkProgress::Working),
+                ],
                 false,
             ),
             (
                 "now",
-                Progress::Waiting,
-                [("mount MooseFS", failed), (guests::LAST, failed)],
+                WorkProgress::Waiting,
+                [
+                    ("mount MooseFS", failed),
+                    (guests::START_GUESTS_STEP, failed),
+                ],
                 false,
             ),
             (
                 "now",
-                Progress::Waiting,
+                WorkProgress::Waiting,
                 [("mount MooseFS", done), ("another step", failed)],
                 false,
             ),
             (
                 "now",
                 failed,
-                [("mount MooseFS", done), (guests::LAST, failed)],
+                [("mount MooseFS", done), (guests::START_GUESTS_STEP, failed)],
                 false,
             ),
         ] {
             let state = state(boot, progress, &steps);
-            assert_eq!(waits_for_guests_alone(&root, &state), wanted, "{state:?}");
-            assert_eq!(is_watched(&root, &state), wanted, "{state:?}");
+            assert_eq!(waits_only_for_guests(&root, &state), wanted, "{state:?}");
+            assert_eq!(is_supervised(&root, &state), wanted, "{state:?}");
         }
-        let waits = state("now", Progress::Waiting, &[(guests::LAST, failed)]);
+        let waits = state(
+            "now",
+            WorkProgress::Waiting,
+            &[(guests::START_GUESTS_STEP, failed)],
+        );
         let at_work = journal::Journal::open(&root).unwrap();
         assert!(
-            !waits_for_guests_alone(&root, &waits),
+            !waits_only_for_guests(&root, &waits),
             "it is tried just now"
         );
         drop(at_work);
-        assert!(is_watched(
+        assert!(is_supervised(
             &root,
-            &state("before", done, &[(guests::LAST, done)])
+            &state("before", done, &[(guests::START_GUESTS_STEP, done)])
         ));
     }
 
     #[test]
-    fn before_cias_run_is_done_nothing_counts_as_gone() {
+    fn nothing_counts_as_missing_before_cias_run_is_done() {
         let tree = Tree::from_text("/etc/hostname = n\n");
         let site = example_site();
         let supervisor = Supervisor {
@@ -269,6 +282,6 @@ mod tests {
             site,
             time_scale: 1,
         };
-        assert_eq!(supervisor.look().unwrap(), [""; 0]);
+        assert_eq!(supervisor.find_missing().unwrap(), [""; 0]);
     }
 }

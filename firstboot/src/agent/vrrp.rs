@@ -13,30 +13,32 @@ use rustix::net::{AddressFamily, Protocol, RecvFlags, SocketFlags, SocketType};
 
 use super::repeated_error::RepeatedError;
 use crate::services::keepalived::BRIDGE;
-use crate::services::keepalived::advert::{Advert, GROUP, Own, PROTOCOL};
+use crate::services::keepalived::advert::{
+    SiteVrrpIdentity, VRRP_MULTICAST_GROUP, VRRP_PROTOCOL, VrrpAdvert,
+};
 use crate::site::Site;
 
 /// How long to wait for an advert before checking whether to end. Also the least time between
 /// reports.
-const LOOK: Duration = Duration::from_secs(1);
+const RECEIVE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How long one socket is used. Once an interface has been created again, only a new socket hears
 /// it.
-const RENEW: Duration = Duration::from_secs(30);
+const SOCKET_LIFETIME: Duration = Duration::from_secs(30);
 
 /// A conflict is over after this long without an advert, which is sent every second.
-const FORGET: Duration = Duration::from_mins(1);
+const CONFLICT_EXPIRY: Duration = Duration::from_mins(1);
 
 /// The agent's end of the listener. The thread ends when this is dropped.
-pub struct Ear {
-    heard: Receiver<String>,
-    last: Option<(String, Instant)>,
-    _end: Sender<()>,
+pub struct VrrpListener {
+    conflicts: Receiver<String>,
+    last_conflict: Option<(String, Instant)>,
+    _stop_on_drop: Sender<()>,
 }
 
-impl Ear {
+impl VrrpListener {
     pub fn start(site: &Site) -> Result<Self> {
-        let own = Own::of(site)?;
+        let own = SiteVrrpIdentity::of(site)?;
         let (conflict_sender, heard) = channel();
         let (stop_sender, stop_receiver) = channel();
         std::thread::spawn(move || {
@@ -47,48 +49,57 @@ impl Ear {
                 errors.observe_expected(&listened);
                 if listened.is_err() {
                     // This is only a pause: the bridge may exist by the next attempt.
-                    let _ = stop_receiver.recv_timeout(RENEW);
+                    let _ = stop_receiver.recv_timeout(SOCKET_LIFETIME);
                 }
             }
         });
         Ok(Self {
-            heard,
-            last: None,
-            _end: stop_sender,
+            conflicts: heard,
+            last_conflict: None,
+            _stop_on_drop: stop_sender,
         })
     }
 
     /// Describes the other site that uses this site's virtual router ID now, if any does.
-    pub fn foreign(&mut self) -> Option<String> {
-        if let Some(conflict) = self.heard.try_iter().last() {
-            self.last = Some((conflict, Instant::now()));
+    pub fn current_conflict(&mut self) -> Option<String> {
+        if let Some(conflict) = self.conflicts.try_iter().last() {
+            self.last_conflict = Some((conflict, Instant::now()));
         }
         if self
-            .last
+            .last_conflict
             .as_ref()
-            .is_some_and(|(_, heard_at)| heard_at.elapsed() >= FORGET)
+            .is_some_and(|(_, heard_at)| heard_at.elapsed() >= CONFLICT_EXPIRY)
         {
-            self.last = None;
+            self.last_conflict = None;
         }
-        self.last.as_ref().map(|(conflict, _)| conflict.clone())
+        self.last_conflict
+            .as_ref()
+            .map(|(conflict, _)| conflict.clone())
     }
 }
 
-/// Listens on one socket for [`RENEW`].
-fn listen(own: &Own, conflict_sender: &Sender<String>, stop_receiver: &Receiver<()>) -> Result<()> {
-    let socket = open()?;
+/// Listens on one socket for [`SOCKET_LIFETIME`].
+fn listen(
+    own: &SiteVrrpIdentity,
+    conflict_sender: &Sender<String>,
+    stop_receiver: &Receiver<()>,
+) -> Result<()> {
+    let socket = open_vrrp_socket()?;
     let opened_at = Instant::now();
     let mut buffer = [0; 256];
     let mut reported_at = None::<Instant>;
 
-    while opened_at.elapsed() < RENEW && stop_receiver.try_recv() == Err(TryRecvError::Empty) {
+    while opened_at.elapsed() < SOCKET_LIFETIME
+        && stop_receiver.try_recv() == Err(TryRecvError::Empty)
+    {
         match rustix::net::recv(&socket, &mut buffer, RecvFlags::empty()) {
             Ok((count, _)) => {
                 // Even in a flood, one report a second is enough.
-                let is_due = reported_at.is_none_or(|reported_at| reported_at.elapsed() >= LOOK);
+                let is_due =
+                    reported_at.is_none_or(|reported_at| reported_at.elapsed() >= RECEIVE_TIMEOUT);
                 if is_due
-                    && let Some(advert) = Advert::read(&buffer[..count])
-                    && let Some(conflict) = own.foreign(&advert)
+                    && let Some(advert) = VrrpAdvert::parse(&buffer[..count])
+                    && let Some(conflict) = own.foreign_advert_warning(&advert)
                 {
                     // If nobody listens, the agent is about to end.
                     let _ = conflict_sender.send(conflict);
@@ -102,10 +113,10 @@ fn listen(own: &Own, conflict_sender: &Sender<String>, stop_receiver: &Receiver<
     Ok(())
 }
 
-fn open() -> Result<OwnedFd> {
+fn open_vrrp_socket() -> Result<OwnedFd> {
     let opening = || format!("opening a socket for VRRP messages on {BRIDGE}");
     let interface = if_nametoindex(BRIDGE).with_context(opening)?;
-    let protocol = std::num::NonZeroU32::new(PROTOCOL).map(Protocol::from_raw);
+    let protocol = std::num::NonZeroU32::new(VRRP_PROTOCOL).map(Protocol::from_raw);
     let socket = rustix::net::socket_with(
         AddressFamily::INET,
         SocketType::RAW,
@@ -117,11 +128,11 @@ fn open() -> Result<OwnedFd> {
     setsockopt(&socket, BindToDevice, &BRIDGE.into()).with_context(opening)?;
     set_ip_add_membership_with_ifindex(
         &socket,
-        &GROUP,
+        &VRRP_MULTICAST_GROUP,
         &std::net::Ipv4Addr::UNSPECIFIED,
         interface,
     )
     .with_context(opening)?;
-    set_socket_timeout(&socket, Timeout::Recv, Some(LOOK)).with_context(opening)?;
+    set_socket_timeout(&socket, Timeout::Recv, Some(RECEIVE_TIMEOUT)).with_context(opening)?;
     Ok(socket)
 }

@@ -18,94 +18,96 @@ use nix::errno::Errno;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 
 use super::backoff::Backoff;
-use super::follow::Master;
+use super::follow::VipState;
 use super::job::Job;
-use super::ledger_worker::{Desk, LedgerWorker};
-use super::notifier::{News, Notifier};
-use super::origin::Origin;
+use super::ledger_worker::{LedgerClient, LedgerWorker};
+use super::notifier::{AgentNotice, Notifier};
+use super::origin::RestartTrigger;
 use super::reporter::Reporter;
-use super::supervisor::{Supervisor, Watch};
-use crate::election::Draw;
-use crate::election::frame::{Codec, Dropped, Frame};
-use crate::election::link::{Link, Received, Sent};
-use crate::election::rank::{Phase, Progress};
-use crate::election::state::{ElectionState, Me};
-use crate::election::timing::Timing;
+use super::supervisor::{Supervisor, SupervisorHandle};
+use crate::election::NonceSource;
+use crate::election::frame::{DiscoveryFrame, DropReason, FrameCodec};
+use crate::election::link::{EthernetLink, ReceiveOutcome, SendOutcome};
+use crate::election::rank::{DiscoveryPhase, FounderProgress};
+use crate::election::state::{FounderElection, OwnProfile};
+use crate::election::timing::DiscoveryTiming;
 use crate::host::interrupt::Interrupt;
 use crate::host::system::Sysroot;
 use crate::host::{files, port};
-use crate::notify::Mailed;
+use crate::notify::MailRateLimiter;
 use crate::state::agent::AgentState;
-use crate::state::runtime::{CONFIRMED, Dropped as Counts, Leader, RuntimeStatus};
+use crate::state::runtime::{
+    DroppedFrames as Counts, HeardLeader, IDENTITY_CONFIRMED_MARKER, RuntimeStatus,
+};
 use crate::state::{port_delay, role};
-use crate::status::votes::Votes;
+use crate::status::votes::ElectionStatus;
 
 /// How often the agent checks the link and publishes its status.
-const LOOK: Duration = Duration::from_secs(1);
+const PERIODIC_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The least time between two answers to servers that speak another version of the protocol.
-const VERSIONS: Duration = Duration::from_secs(1);
+const VERSION_REPLY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// After this many frames the timers are checked: a flood must not keep this server from sending.
-const AT_ONCE: usize = 256;
+const MAX_FRAMES_PER_ITERATION: usize = 256;
 
 /// The parts of an agent, apart from its saved state.
-pub(super) struct Parts {
-    pub origin: Origin,
-    pub codec: Codec,
-    pub draw: Draw,
+pub(super) struct AgentParts {
+    pub restart_trigger: RestartTrigger,
+    pub codec: FrameCodec,
+    pub nonces: NonceSource,
     pub is_pinned: bool,
     pub obstacles: Vec<String>,
     pub worker: LedgerWorker,
     pub notifier: Notifier,
     pub supervisor: Supervisor,
     /// This server's address, if it is a node already.
-    pub held: Option<Ipv4Addr>,
-    pub master: Master,
+    pub held_address: Option<Ipv4Addr>,
+    pub vip: VipState,
 }
 
 pub(super) struct Agent<'a> {
     root: &'a Sysroot,
-    origin: Origin,
+    restart_trigger: RestartTrigger,
     time_scale: u32,
     reporter: Reporter<'a>,
-    clock: Instant,
-    codec: Codec,
-    machine: ElectionState,
-    memory: AgentState,
+    started: Instant,
+    codec: FrameCodec,
+    election: FounderElection,
+    saved: AgentState,
     /// Why the saved state is not on disk yet; `None` if it is.
-    unwritten: Option<String>,
+    save_error: Option<String>,
     /// `role.founder` in the site file names this server.
     is_pinned: bool,
     /// Why this server may not create a cluster.
     obstacles: Vec<String>,
-    link: Option<Link>,
-    desk: Desk,
-    news: Sender<News>,
-    watch: Watch,
-    stood: Option<Duration>,
+    link: Option<EthernetLink>,
+    ledger: LedgerClient,
+    notices: Sender<AgentNotice>,
+    supervisor: SupervisorHandle,
+    membership_checked_at: Option<Duration>,
     /// The agent has seen the cluster with quorum since it started.
     had_quorum: bool,
     job: Option<Job>,
     /// Set while this server must stop creating a cluster, and it is not known yet whether it has
     /// begun. If it has not, this message is announced.
-    doubt: Option<String>,
+    pending_yield: Option<String>,
     /// When `cias run` is to be tried again.
-    again: Option<Duration>,
+    retry_at: Option<Duration>,
     backoff: Backoff,
-    master: Master,
+    vip: VipState,
     /// What was mailed already, with times since the agent started.
-    mailed: Mailed,
+    mailed: MailRateLimiter,
     /// A socket pair by which other threads wake the loop.
-    woken: UnixStream,
-    wake: UnixStream,
-    looked: Option<Duration>,
-    answered: Option<Duration>,
-    counts: Counts,
-    shown: RuntimeStatus,
-    written: RuntimeStatus,
+    wake_receiver: UnixStream,
+    wake_sender: UnixStream,
+    checked_at: Option<Duration>,
+    version_reply_at: Option<Duration>,
+    dropped_frames: Counts,
+    status: RuntimeStatus,
+    published_status: RuntimeStatus,
     /// The vote as the banner shows it.
-    votes: Option<Votes>,
+    votes: Option<ElectionStatus>,
 }
 
 impl<'a> Agent<'a> {
@@ -113,9 +115,9 @@ impl<'a> Agent<'a> {
         root: &'a Sysroot,
         time_scale: u32,
         reporter: Reporter<'a>,
-        me: Me,
+        me: OwnProfile,
         saved: AgentState,
-        parts: Parts,
+        parts: AgentParts,
     ) -> Result<Self> {
         let (woken, wake) = UnixStream::pair().context("making a pair of sockets")?;
         woken.set_nonblocking(true).context("setting a socket up")?;
@@ -126,10 +128,10 @@ impl<'a> Agent<'a> {
             ..RuntimeStatus::of_this_process()
         };
 
-        let timing = Timing::default().hurried(time_scale);
+        let timing = DiscoveryTiming::default().sped_up(time_scale);
         let mut election =
-            ElectionState::new(me, timing, parts.draw, fastrand::u64(..), Duration::ZERO);
-        if let Some(held) = parts.held {
+            FounderElection::new(me, timing, parts.nonces, fastrand::u64(..), Duration::ZERO);
+        if let Some(held) = parts.held_address {
             election.set_offered(held);
         }
         if let Some(offer) = &saved.offer {
@@ -144,199 +146,202 @@ impl<'a> Agent<'a> {
             election.set_stopped();
         }
 
-        let desk = Desk::open(parts.worker, wake.try_clone().context("copying a socket")?);
+        let desk = LedgerClient::start(parts.worker, wake.try_clone().context("copying a socket")?);
         Ok(Self {
             root,
-            origin: parts.origin,
+            restart_trigger: parts.restart_trigger,
             time_scale,
             reporter,
-            clock: Instant::now(),
+            started: Instant::now(),
             codec: parts.codec,
-            machine: election,
-            memory: saved,
-            unwritten: None,
+            election,
+            saved,
+            save_error: None,
             is_pinned: parts.is_pinned,
             obstacles: parts.obstacles,
             link: None,
-            desk,
-            news: parts.notifier.start(),
-            watch: parts.supervisor.start(),
-            stood: None,
+            ledger: desk,
+            notices: parts.notifier.start(),
+            supervisor: parts.supervisor.start(),
+            membership_checked_at: None,
             had_quorum: false,
             job: None,
-            doubt: None,
-            again: None,
+            pending_yield: None,
+            retry_at: None,
             backoff: Backoff::default(),
-            master: parts.master,
-            mailed: Mailed::default(),
-            woken,
-            wake,
-            looked: None,
-            answered: None,
-            counts: Counts::default(),
-            shown,
-            written: RuntimeStatus::default(),
+            vip: parts.vip,
+            mailed: MailRateLimiter::default(),
+            wake_receiver: woken,
+            wake_sender: wake,
+            checked_at: None,
+            version_reply_at: None,
+            dropped_frames: Counts::default(),
+            status: shown,
+            published_status: RuntimeStatus::default(),
             votes: None,
         })
     }
 
     /// Runs until it is told to stop, or until its program or site file has changed.
-    pub(super) fn work(&mut self, interrupt: &Interrupt) -> Result<()> {
-        let mut wake = self.wake.try_clone().context("copying a socket")?;
+    pub(super) fn run(&mut self, interrupt: &Interrupt) -> Result<()> {
+        let mut wake = self.wake_sender.try_clone().context("copying a socket")?;
         // If the socket is full, the loop has been woken already.
-        interrupt.stop().when_asked(move || {
+        interrupt.cancel_token().on_cancel(move || {
             let _ = std::io::Write::write(&mut wake, b"x");
         });
 
         self.resume_from_saved_state()?;
 
-        while !interrupt.stop().asked() {
-            if let Some(reason) = self.change() {
+        while !interrupt.cancel_token().is_cancelled() {
+            if let Some(reason) = self.reason_to_restart() {
                 self.reporter
-                    .say(&format!("ends, because {reason}: init starts the new one"));
+                    .announce(&format!("ends, because {reason}: init starts the new one"));
                 return Ok(());
             }
 
-            let now = self.clock.elapsed();
+            let now = self.started.elapsed();
             if self.is_check_due(now) {
-                self.looked = Some(now);
-                self.look(now)?;
+                self.checked_at = Some(now);
+                self.periodic_check(now)?;
             }
 
-            let outputs = self.machine.tick(now);
-            self.carry_out(outputs)?;
-            self.wait(now)?;
-            self.hear()?;
-            self.take_answers()?;
-            self.end_errand()?;
-            self.publish(false);
+            let outputs = self.election.tick(now);
+            self.apply_outputs(outputs)?;
+            self.wait_for_event(now)?;
+            self.receive_frames()?;
+            self.handle_ledger_replies()?;
+            self.collect_finished_job()?;
+            self.publish_status(false);
         }
 
         if let Some(job) = &self.job {
             job.stop();
         }
-        self.reporter.say("ends, because it was told to");
+        self.reporter.announce("ends, because it was told to");
         Ok(())
     }
 
     /// Continues where the agent's last run ended.
     fn resume_from_saved_state(&mut self) -> Result<()> {
-        let rank = self.machine.rank();
-        self.reporter.say(&format!(
+        let rank = self.election.rank();
+        self.reporter.announce(&format!(
             "begins as {} with priority {}",
             rank.phase.name(),
             rank.priority
         ));
 
-        if let Some(stopped) = self.memory.stopped.clone() {
+        if let Some(stopped) = self.saved.stopped.clone() {
             self.reporter
-                .say(&format!("does nothing: {}", stopped.reason));
+                .announce(&format!("does nothing: {}", stopped.reason));
             self.step_back(stopped.is_retired)?;
-        } else if rank.phase == Phase::Offered {
-            self.begin()?;
-        } else if rank.phase == Phase::Member {
-            self.begin()?;
-            self.go_on_later();
-        } else if self.memory.elected && self.memory.progress == Progress::Nothing {
-            self.doubt("was elected before it was restarted, and nothing was begun".to_owned())?;
+        } else if rank.phase == DiscoveryPhase::Offered {
+            self.start_run_if_needed()?;
+        } else if rank.phase == DiscoveryPhase::Member {
+            self.start_run_if_needed()?;
+            self.schedule_run_after_boot();
+        } else if self.saved.elected && self.saved.progress == FounderProgress::Nothing {
+            self.begin_yield(
+                "was elected before it was restarted, and nothing was begun".to_owned(),
+            )?;
         }
         Ok(())
     }
 
     fn is_check_due(&self, now: Duration) -> bool {
-        self.looked
-            .is_none_or(|checked_at| now >= checked_at + LOOK / self.time_scale)
+        self.checked_at
+            .is_none_or(|checked_at| now >= checked_at + PERIODIC_CHECK_INTERVAL / self.time_scale)
     }
 
     /// Why the agent must be restarted, if it must. A running job may finish first.
-    fn change(&mut self) -> Option<&'static str> {
-        if self.is_check_due(self.clock.elapsed()) && self.job.is_none() {
-            self.origin.change(self.root)
+    fn reason_to_restart(&mut self) -> Option<&'static str> {
+        if self.is_check_due(self.started.elapsed()) && self.job.is_none() {
+            self.restart_trigger.reason_to_restart(self.root)
         } else {
             None
         }
     }
 
     /// Checks the link, due retries and lost services, and whether any server may create a cluster.
-    fn look(&mut self, now: Duration) -> Result<()> {
+    fn periodic_check(&mut self, now: Duration) -> Result<()> {
         self.check_link(now)?;
 
-        if self.unwritten.is_some() {
-            self.remember()?;
+        if self.save_error.is_some() {
+            self.save_and_act()?;
         }
-        if self.machine.is_confirmed() && !self.root.has(CONFIRMED) {
+        if self.election.is_confirmed() && !self.root.exists(IDENTITY_CONFIRMED_MARKER) {
             // A failure is harmless: without the file, a boot only waits longer.
-            let _ = files::write(&self.root.path(CONFIRMED), "", 0o644);
+            let _ = files::write(&self.root.path(IDENTITY_CONFIRMED_MARKER), "", 0o644);
         }
-        self.note_begun()?;
-        self.resolve()?;
+        self.record_creation_begun()?;
+        self.try_finish_yield()?;
 
         // The membership check can write to the ledger and start services, which a stopped server
         // must not.
-        let may_check = self.memory.stopped.is_none();
+        let may_check = self.saved.stopped.is_none();
         if may_check
-            && self
-                .stood
-                .is_none_or(|checked_at| now >= checked_at + serve::STAND / self.time_scale)
+            && self.membership_checked_at.is_none_or(|checked_at| {
+                now >= checked_at + serve::MEMBERSHIP_CHECK_INTERVAL / self.time_scale
+            })
         {
-            self.stood = Some(now);
-            self.desk.look();
+            self.membership_checked_at = Some(now);
+            self.ledger.request_membership_check();
         }
-        if self.again.is_some_and(|retry_at| now >= retry_at) {
-            self.begin()?;
+        if self.retry_at.is_some_and(|retry_at| now >= retry_at) {
+            self.start_run_if_needed()?;
         }
-        self.follow_master(now)?;
+        self.check_vip(now)?;
         self.follow_votes(now)?;
 
-        if let Some(lost) = self.watch.lost() {
-            self.mend(&lost)?;
+        if let Some(lost) = self.supervisor.latest_loss() {
+            self.repair_loss(&lost)?;
         }
 
-        let hopeless = self.machine.is_hopeless(now);
-        if hopeless && self.shown.hopeless.is_empty() {
-            self.reporter.say(&format!(
+        let hopeless = self.election.has_no_possible_founder(now);
+        if hopeless && self.status.founder_obstacles.is_empty() {
+            self.reporter.announce(&format!(
                 "nobody here may create a cluster; this machine may not because {}",
                 self.obstacles.join("; ")
             ));
         }
-        self.shown.hopeless = if hopeless {
+        self.status.founder_obstacles = if hopeless {
             self.obstacles.clone()
         } else {
             Vec::new()
         };
-        self.publish(true);
+        self.publish_status(true);
         Ok(())
     }
 
     fn check_link(&mut self, now: Duration) -> Result<()> {
-        self.choose_port()?;
+        self.choose_interface()?;
 
         let has_carrier = self
             .link
             .as_ref()
             .is_some_and(|link| port::has_carrier(self.root, link.name()));
-        if has_carrier != self.shown.carrier {
-            self.reporter.say(if has_carrier {
+        if has_carrier != self.status.carrier {
+            self.reporter.announce(if has_carrier {
                 "the link is there"
             } else {
                 "the link is gone"
             });
         }
-        self.shown.carrier = has_carrier;
-        self.machine.set_carrier(has_carrier, now);
-        self.shown.deaf_until = port_delay::told(self.root, self.shown.deaf_until, self.time_scale);
+        self.status.carrier = has_carrier;
+        self.election.set_carrier(has_carrier, now);
+        self.status.blocked_until =
+            port_delay::deadline_to_publish(self.root, self.status.blocked_until, self.time_scale);
         Ok(())
     }
 
     /// Opens the link on the interface that the agent should use now, which changes during the
     /// setup.
-    fn choose_port(&mut self) -> Result<()> {
-        let obstacle = match port::choose(self.root) {
+    fn choose_interface(&mut self) -> Result<()> {
+        let obstacle = match port::lan_interface(self.root) {
             Ok(name) if self.link.as_ref().is_some_and(|link| link.name() == name) => None,
             Ok(name) => {
-                self.link = Link::open(name)?;
+                self.link = EthernetLink::open(name)?;
                 if self.link.is_some() {
-                    self.reporter.say(&format!("speaks on {name}"));
+                    self.reporter.announce(&format!("speaks on {name}"));
                     None
                 } else {
                     Some(format!("{name} went away"))
@@ -348,28 +353,28 @@ impl<'a> Agent<'a> {
             }
         };
         if let Some(reason) = &obstacle
-            && obstacle != self.shown.silent
+            && obstacle != self.status.silence_reason
         {
-            self.reporter.say(&format!("waits: {reason}"));
+            self.reporter.announce(&format!("waits: {reason}"));
         }
-        self.shown.silent = obstacle;
-        self.shown.port = self.link.as_ref().map(|link| link.name().to_owned());
+        self.status.silence_reason = obstacle;
+        self.status.interface = self.link.as_ref().map(|link| link.name().to_owned());
         Ok(())
     }
 
     /// Waits for a frame, the next due time or another wake-up.
-    fn wait(&mut self, now: Duration) -> Result<()> {
-        let next_check = self.looked.unwrap_or(now) + LOOK / self.time_scale;
+    fn wait_for_event(&mut self, now: Duration) -> Result<()> {
+        let next_check = self.checked_at.unwrap_or(now) + PERIODIC_CHECK_INTERVAL / self.time_scale;
         let remaining = self
-            .machine
-            .due()
+            .election
+            .next_tick()
             .min(next_check)
-            .saturating_sub(self.clock.elapsed());
+            .saturating_sub(self.started.elapsed());
         // Round up, so that less than a millisecond does not become a busy loop.
         let timeout = PollTimeout::try_from(remaining.as_millis().saturating_add(1))
             .unwrap_or(PollTimeout::MAX);
 
-        let mut polled = vec![PollFd::new(self.woken.as_fd(), PollFlags::POLLIN)];
+        let mut polled = vec![PollFd::new(self.wake_receiver.as_fd(), PollFlags::POLLIN)];
         polled.extend(
             self.link
                 .as_ref()
@@ -382,30 +387,30 @@ impl<'a> Agent<'a> {
         }
 
         // Empty the wake-up socket.
-        while matches!((&self.woken).read(&mut [0; 64]), Ok(1..)) {}
+        while matches!((&self.wake_receiver).read(&mut [0; 64]), Ok(1..)) {}
         Ok(())
     }
 
-    fn hear(&mut self) -> Result<()> {
-        for _ in 0..AT_ONCE {
+    fn receive_frames(&mut self) -> Result<()> {
+        for _ in 0..MAX_FRAMES_PER_ITERATION {
             let Some(link) = &self.link else {
                 return Ok(());
             };
-            let now = self.clock.elapsed();
+            let now = self.started.elapsed();
             match link.receive()? {
-                Received::Nothing => return Ok(()),
-                Received::Lost => self.lose(),
-                Received::Frame(bytes) => {
+                ReceiveOutcome::Nothing => return Ok(()),
+                ReceiveOutcome::LinkLost => self.drop_link(),
+                ReceiveOutcome::Frame(bytes) => {
                     // Any frame shows that the switch port forwards now.
-                    if let Some(deaf_until) = &mut self.shown.deaf_until {
+                    if let Some(deaf_until) = &mut self.status.blocked_until {
                         *deaf_until = 0;
                     }
                     match self.codec.decode(&bytes) {
                         Ok(frame) => {
-                            let outputs = self.machine.receive(&frame, now);
-                            self.carry_out(outputs)?;
+                            let outputs = self.election.receive(&frame, now);
+                            self.apply_outputs(outputs)?;
                         }
-                        Err(reason) => self.drop_frame(reason, now)?,
+                        Err(reason) => self.handle_dropped_frame(reason, now)?,
                     }
                 }
             }
@@ -414,90 +419,92 @@ impl<'a> Agent<'a> {
     }
 
     /// Drops the link; the next periodic check opens another one.
-    fn lose(&mut self) {
+    fn drop_link(&mut self) {
         if let Some(link) = self.link.take() {
             self.reporter
-                .say(&format!("{} went away or down", link.name()));
+                .announce(&format!("{} went away or down", link.name()));
         }
     }
 
-    fn drop_frame(&mut self, reason: Dropped, now: Duration) -> Result<()> {
-        let counts = &mut self.counts;
+    fn handle_dropped_frame(&mut self, reason: DropReason, now: Duration) -> Result<()> {
+        let counts = &mut self.dropped_frames;
         match reason {
-            Dropped::Malformed => counts.malformed += 1,
-            Dropped::Foreign => counts.foreign += 1,
-            Dropped::Forged => counts.forged += 1,
-            Dropped::Version(_) => counts.version += 1,
+            DropReason::Malformed => counts.malformed += 1,
+            DropReason::Foreign => counts.foreign += 1,
+            DropReason::Forged => counts.forged += 1,
+            DropReason::Version(_) => counts.version += 1,
         }
 
-        let may_answer = self.answered.is_none_or(|last| now >= last + VERSIONS);
-        if may_answer && let Dropped::Version(version) = reason {
-            if self.answered.is_none() {
-                self.reporter.say(&format!(
+        let may_answer = self
+            .version_reply_at
+            .is_none_or(|last| now >= last + VERSION_REPLY_INTERVAL);
+        if may_answer && let DropReason::Version(version) = reason {
+            if self.version_reply_at.is_none() {
+                self.reporter.announce(&format!(
 "another machine of the site speaks version {version} of the protocol, which this one does not know"
 ));
             }
-            self.answered = Some(now);
-            let frame = self.machine.versions(now);
+            self.version_reply_at = Some(now);
+            let frame = self.election.versions(now);
             self.send(&frame)?;
         }
         Ok(())
     }
 
-    fn send(&mut self, frame: &Frame) -> Result<()> {
+    fn send(&mut self, frame: &DiscoveryFrame) -> Result<()> {
         let Some(link) = &self.link else {
             return Ok(());
         };
-        if link.send(&self.codec.encode(frame)?)? == Sent::Lost {
-            self.lose();
+        if link.send(&self.codec.encode(frame)?)? == SendOutcome::LinkLost {
+            self.drop_link();
         }
         Ok(())
     }
 
     /// Publishes the status if it has changed. The counters of dropped frames change often, so they
     /// are updated only `with_counters`.
-    fn publish(&mut self, with_counters: bool) {
-        let now = self.clock.elapsed();
-        let rank = self.machine.rank();
-        let counters = self.machine.counters();
-        rank.phase.name().clone_into(&mut self.shown.phase);
-        let role = if self.memory.offer.is_some() {
+    fn publish_status(&mut self, with_counters: bool) {
+        let now = self.started.elapsed();
+        let rank = self.election.rank();
+        let counters = self.election.counters();
+        rank.phase.name().clone_into(&mut self.status.phase);
+        let role = if self.saved.offer.is_some() {
             "node"
-        } else if self.memory.elected || self.is_pinned {
+        } else if self.saved.elected || self.is_pinned {
             "founder"
         } else {
             "waiting"
         };
-        role.clone_into(&mut self.shown.role);
-        self.shown.heard = self.machine.heard();
-        self.shown.stopped = self
-            .memory
+        role.clone_into(&mut self.status.role);
+        self.status.peers_heard = self.election.peer_count();
+        self.status.stopped = self
+            .saved
             .stopped
             .as_ref()
             .map(|stopped| stopped.reason.clone());
-        self.shown.leader = self.machine.leader(now).map(|leader| Leader {
+        self.status.leader = self.election.leader(now).map(|leader| HeardLeader {
             id: leader.id.to_string(),
             priority: leader.priority,
             phase: leader.phase.name().to_owned(),
         });
         if with_counters {
-            self.shown.dropped = Counts {
+            self.status.dropped = Counts {
                 stale: counters.stale,
                 own: counters.own,
-                twins: counters.twins,
-                ..self.counts
+                duplicate_id: counters.twins,
+                ..self.dropped_frames
             };
         }
 
-        if self.shown != self.written {
-            if let Err(error) = self.shown.write(self.root) {
+        if self.status != self.published_status {
+            if let Err(error) = self.status.write(self.root) {
                 // A full /run must not keep a founder from sending.
                 record_error(&format!("{error:#}"));
             }
-            crate::status::banner::refresh(self.root);
-            self.written = self.shown.clone();
-        } else if with_counters && crate::status::banner::is_lost(self.root) {
-            crate::status::banner::refresh(self.root);
+            crate::status::banner::refresh_in_background(self.root);
+            self.published_status = self.status.clone();
+        } else if with_counters && crate::status::banner::is_overwritten(self.root) {
+            crate::status::banner::refresh_in_background(self.root);
         }
     }
 }

@@ -3,46 +3,46 @@
 use std::time::Duration;
 
 use anyhow::Result;
-use cias_host::runner::Host;
+use cias_host::runner::HostRunner;
 
 use super::print::{print, print_line};
 use crate::cli::{self, Cli, Command};
-use crate::cluster::enrol::policy::Standing;
+use crate::cluster::enrol::policy::Approval;
 use crate::cluster::enrol::{manage, serve};
 use crate::converge::{adopt, plan, run};
-use crate::election::simulate::{self, Request};
-use crate::facts::disks::Source;
-use crate::host::outcome::Class;
+use crate::election::simulate::{self, SimulationOptions};
+use crate::facts::disks::DiskSource;
+use crate::host::outcome::ErrorClass;
 use crate::host::system::{Sysroot, System};
 use crate::install::survey::Survey;
 use crate::install::{postinstall, preinstall, unattended};
 use crate::master::guard::{process, simulate as guard, witness};
-use crate::master::transitions::{self, Moved};
+use crate::master::transitions::{self, VipTransition};
 use crate::master::{dead, role, services, steward, switch, thaw};
 use crate::services::{backup, inventory};
-use crate::status::{Status, banner};
+use crate::status::{NodeStatus, banner};
 use crate::{agent, diagnostics, notify};
 
-const TELL_EACH: u64 = 250;
+const RUNS_PER_PROGRESS_LINE: u64 = 250;
 
 pub fn dispatch(cli: Cli) -> Result<()> {
     let root = Sysroot::new(cli.root);
     match cli.command {
-        Command::Run(options) => run::run(&run::Request {
+        Command::Run(options) => run::run(&run::RunRequest {
             root,
             stage: options.stage,
             again: options.again,
         }),
-        Command::Agent(options) => agent::run(&agent::Request {
+        Command::Agent(options) => agent::run(&agent::AgentOptions {
             root,
             time_scale: options.hurry,
         }),
         Command::Plan(output) => {
             let planned = plan::plan(&root)?;
-            print(output.json, &planned, || plan::show(&planned))
+            print(output.json, &planned, || plan::format_plan(&planned))
         }
         Command::Status(output) => {
-            let status = Status::read(&root)?;
+            let status = NodeStatus::read(&root)?;
             print(output.json, &status, || status.to_string())
         }
         Command::Facts(output) => facts(&root, output),
@@ -51,21 +51,21 @@ pub fn dispatch(cli: Cli) -> Result<()> {
         Command::Gateway(command) => cli::gateway::dispatch(&root, command),
         Command::Guard => process::run(&root),
         Command::Steward => steward::run(&root),
-        Command::Witness(cli::Witness {
+        Command::Witness(cli::WitnessArgs {
             key: Some(key),
             listen,
             ..
         }) => witness::run(&key, listen),
-        Command::Witness(_) => print_line(&witness::key(&root)?),
+        Command::Witness(_) => print_line(&witness::key_of_site(&root)?),
         Command::Promote(options) if options.alone => {
-            print_line(&switch::go_on_alone(&root, std::io::stdin().lock())?)
+            print_line(&switch::promote_alone(&root, std::io::stdin().lock())?)
         }
-        Command::Promote(_) => transitions::moved(&root, Moved::Here),
-        Command::Demote => transitions::moved(&root, Moved::Away),
+        Command::Promote(_) => transitions::handle_transition(&root, VipTransition::Gained),
+        Command::Demote => transitions::handle_transition(&root, VipTransition::Lost),
         Command::BackupGateway(options) => {
             print_line(&backup::run(&root, Duration::from_mins(options.wait))?)
         }
-        Command::ExportVms => print_line(&inventory::export::run(&root, role::is_master)?),
+        Command::ExportVms => print_line(&inventory::export::run(&root, role::ensure_is_master)?),
         Command::Switch(options) => print_line(&switch::switch(
             &root,
             options.node.as_deref(),
@@ -77,27 +77,29 @@ pub fn dispatch(cli: Cli) -> Result<()> {
         Command::Thaw => print_line(&thaw::run(&root, std::io::stdin().lock())?),
         Command::RivalChunks(options) => cli::rival_chunks::run(&root, &options),
         Command::Release => print_line(&switch::release(&root)?),
-        Command::Notify(cli::Notify::Test(output)) => {
-            let tested = notify::test::test(&root)?;
-            print(output.json, &tested, || tested.show())?;
-            tested.judge()
+        Command::Notify(cli::NotifyCommand::Test(output)) => {
+            let tested = notify::test::send_test_message(&root)?;
+            print(output.json, &tested, || tested.to_text())?;
+            tested.ensure_all_accepted()
         }
         Command::EndServices => services::shut_down(&root),
-        Command::CheckMaster(options) if options.look => role::look(&root, options.keep),
+        Command::CheckMaster(options) if options.look => role::check_now(&root, options.keep),
         Command::CheckMaster(_) => role::check(&root),
         Command::WriteIssue => banner::restore(&root),
-        Command::Setup(options) => adopt::setup(&adopt::Request {
+        Command::Setup(options) => adopt::setup(&adopt::SetupRequest {
             root,
             site: options.site,
             yes: options.yes,
             keep_file: options.keep_file,
         }),
         Command::Support(options) => {
-            let written = diagnostics::support(&diagnostics::Request {
+            let written = diagnostics::write_support_bundle(&diagnostics::SupportOptions {
                 root,
                 out: options.out,
             })?;
-            print(options.json, &written, || diagnostics::show(&written))
+            print(options.json, &written, || {
+                diagnostics::bundle_path_line(&written)
+            })
         }
         Command::Simulate(options) => simulate(&options),
         Command::Install => unattended::install(),
@@ -106,66 +108,71 @@ pub fn dispatch(cli: Cli) -> Result<()> {
     }
 }
 
-fn facts(root: &Sysroot, output: cli::Output) -> Result<()> {
+fn facts(root: &Sysroot, output: cli::OutputArgs) -> Result<()> {
     let _muted = cias_host::logging::mute();
     let runner = cias_platform::programs::quiet_runner();
     let system = System::new(root.clone(), &runner);
 
-    let survey = Survey::gather(&system, &Source::machine(&runner).below(root))?;
-    print(output.json, &survey, || survey.report.show())
+    let survey = Survey::gather(
+        &system,
+        &DiskSource::of_this_server(&runner).with_root(root),
+    )?;
+    print(output.json, &survey, || survey.report.to_text())
 }
 
-fn run_preinstall(args: cli::Preinstall) -> Result<()> {
-    let options = preinstall::Options {
+fn run_preinstall(args: cli::PreinstallArgs) -> Result<()> {
+    let options = preinstall::PreinstallOptions {
         region: args.region,
         answers: args.answers,
         dry_run: args.dry_run,
-        ..preinstall::Options::default()
+        ..preinstall::PreinstallOptions::default()
     };
     unattended::preinstall(&options)?;
     Ok(())
 }
 
-fn run_postinstall(args: cli::Postinstall) -> Result<()> {
-    let options = postinstall::Options {
+fn run_postinstall(args: cli::PostinstallArgs) -> Result<()> {
+    let options = postinstall::PostinstallOptions {
         target: args.target,
         region: args.region,
-        ..postinstall::Options::default()
+        ..postinstall::PostinstallOptions::default()
     };
     // Each command goes to standard error, which is the installer's log.
-    let runner = Host::checked(cias_platform::programs::TABLE, |line| {
+    let runner = HostRunner::with_command_log(cias_platform::programs::NODE_PROGRAMS, |line| {
         eprintln!("{}", cias_host::text::line(line));
     });
     postinstall::postinstall(&options, &runner)
 }
 
-fn enrol(root: &Sysroot, command: cli::Enrol) -> Result<()> {
+fn enrol(root: &Sysroot, command: cli::EnrolCommand) -> Result<()> {
     match command {
-        cli::Enrol::Serve(options) => serve::serve(&serve::Request {
+        cli::EnrolCommand::Serve(options) => serve::serve(&serve::ServeRequest {
             root: root.clone(),
             time_scale: options.hurry,
         }),
-        cli::Enrol::List(output) => {
+        cli::EnrolCommand::List(output) => {
             let list = manage::list(root)?;
             print(output.json, &list, || list.to_string())
         }
-        cli::Enrol::Open { minutes } => print_line(&manage::open(root, minutes)?),
-        cli::Enrol::Close => print_line(&manage::close(root)?),
-        cli::Enrol::Approve(server) => {
-            print_line(&manage::decide(root, &server.who, Standing::Approved)?)
-        }
-        cli::Enrol::Deny(server) => {
-            print_line(&manage::decide(root, &server.who, Standing::Denied)?)
+        cli::EnrolCommand::Open { minutes } => print_line(&manage::open_window(root, minutes)?),
+        cli::EnrolCommand::Close => print_line(&manage::close_window(root)?),
+        cli::EnrolCommand::Approve(server) => print_line(&manage::set_approval(
+            root,
+            &server.who,
+            Approval::Approved,
+        )?),
+        cli::EnrolCommand::Deny(server) => {
+            print_line(&manage::set_approval(root, &server.who, Approval::Denied)?)
         }
     }
 }
 
 /// Prints the report, and fails if it has a counter-example.
-fn simulate(options: &cli::Simulate) -> Result<()> {
-    if let Some(cli::SimulatePart::Guard(options)) = &options.part {
-        return simulate_guard(options);
+fn simulate(options: &cli::SimulateArgs) -> Result<()> {
+    if let Some(cli::SimulateCommand::Guard(options)) = &options.part {
+        return simulate_elector(options);
     }
-    let cli::Simulate {
+    let cli::SimulateArgs {
         runs,
         seed,
         nodes,
@@ -173,7 +180,7 @@ fn simulate(options: &cli::Simulate) -> Result<()> {
         defect,
         ..
     } = *options;
-    let request = Request {
+    let request = SimulationOptions {
         runs,
         seed,
         nodes,
@@ -182,26 +189,26 @@ fn simulate(options: &cli::Simulate) -> Result<()> {
     };
 
     if options.events {
-        tell_events(&simulate::trace(&request).events);
+        print_events(&simulate::trace(&request).events);
     }
 
-    let report = simulate::simulate(&request, |done| tell_progress(done, runs))?;
-    print(options.json, &report, || report.show())?;
+    let report = simulate::simulate(&request, |done| print_progress(done, runs))?;
+    print(options.json, &report, || report.to_text())?;
     match &report.counter_example {
-        Some(example) => Err(broke(example.seed, &example.broken)),
+        Some(example) => Err(invariant_violated(example.seed, &example.violation)),
         None => Ok(()),
     }
 }
 
-fn simulate_guard(options: &cli::SimulateGuard) -> Result<()> {
-    let cli::SimulateGuard {
+fn simulate_elector(options: &cli::SimulateElectorArgs) -> Result<()> {
+    let cli::SimulateElectorArgs {
         runs,
         seed,
         nodes,
         defect,
         ..
     } = *options;
-    let request = guard::Request {
+    let request = guard::ElectorSimulationOptions {
         runs,
         seed,
         nodes,
@@ -209,31 +216,32 @@ fn simulate_guard(options: &cli::SimulateGuard) -> Result<()> {
     };
 
     if options.events {
-        tell_events(&guard::trace(&request));
+        print_events(&guard::trace(&request));
     }
 
-    let report = guard::simulate(&request, |done| tell_progress(done, runs))?;
-    print(options.json, &report, || report.show())?;
+    let report = guard::simulate(&request, |done| print_progress(done, runs))?;
+    print(options.json, &report, || report.to_text())?;
     match &report.counter_example {
-        Some(example) => Err(broke(example.seed, &example.broken)),
+        Some(example) => Err(invariant_violated(example.seed, &example.violation)),
         None => Ok(()),
     }
 }
 
-fn tell_events(events: &[String]) {
+fn print_events(events: &[String]) {
     for event in events {
         eprintln!("{event}");
     }
 }
 
-fn tell_progress(done: u64, runs: u64) {
-    if done.is_multiple_of(TELL_EACH) && cias_host::logging::is_shown(log::Level::Info) {
+fn print_progress(done: u64, runs: u64) {
+    if done.is_multiple_of(RUNS_PER_PROGRESS_LINE) && cias_host::logging::is_shown(log::Level::Info)
+    {
         eprintln!("{done} of {runs} runs done");
     }
 }
 
-fn broke(seed: u64, invariant: &str) -> anyhow::Error {
-    Class::Failed.error(format!(
+fn invariant_violated(seed: u64, invariant: &str) -> anyhow::Error {
+    ErrorClass::Failed.error(format!(
         "the run with seed {seed} broke a promise: {invariant}"
     ))
 }

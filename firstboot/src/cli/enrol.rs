@@ -2,11 +2,11 @@
 
 use clap::{Args, Subcommand};
 
-use super::Output;
+use super::OutputArgs;
 use crate::cluster::enrol::policy;
 
 #[derive(Debug, Subcommand)]
-pub enum Enrol {
+pub enum EnrolCommand {
     /// Open the window in which servers may join
     ///
     /// Only with enrol.mode = "window". If the window is open already, it gets a new end.
@@ -18,7 +18,7 @@ Examples:
   cias enrol open --minutes 30")]
     Open {
         /// For how long, 1 to 1440
-        #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=i64::from(policy::LONGEST)))]
+        #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=i64::from(policy::MAX_WINDOW_MINUTES)))]
         minutes: u32,
     },
     /// Close the window
@@ -42,7 +42,7 @@ cluster, or no quorum.
 Examples:
   cias enrol approve pve-rack-a-1-1
   cias enrol approve 52:54:00:00:00:01")]
-    Approve(Whom),
+    Approve(ServerArgs),
     /// Keep a server out, whatever the mode is
     ///
     /// The server is refused when it asks. A node that has joined stays in the cluster.
@@ -52,7 +52,7 @@ cluster, or no quorum.
 
 Examples:
   cias enrol deny pve-rack-a-1-1")]
-    Deny(Whom),
+    Deny(ServerArgs),
     /// Show the mode, the window, and every server in the address ledger
     #[command(after_long_help = "\
 Exit codes: 0 shown; 1 it cannot be read; 3 an entry is broken; 6 no cluster.
@@ -60,22 +60,22 @@ Exit codes: 0 shown; 1 it cannot be read; 3 an entry is broken; 6 no cluster.
 Examples:
   cias enrol list
   cias enrol list --json")]
-    List(Output),
+    List(OutputArgs),
     /// Serve one server that asks to join; the join key's forced command
     #[command(hide = true)]
-    Serve(Serve),
+    Serve(ServeArgs),
 }
 
 /// A server in the address ledger.
 #[derive(Debug, Args)]
-pub struct Whom {
+pub struct ServerArgs {
     /// The server's name, address, MAC address, serial number or machine id
     #[arg(value_name = "WHO")]
     pub who: String,
 }
 
 #[derive(Debug, Args)]
-pub struct Serve {
+pub struct ServeArgs {
     /// Divide all waits by N (for tests, with --root)
     #[arg(long, hide = true, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=100))]
     pub hurry: u32,

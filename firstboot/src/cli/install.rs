@@ -4,13 +4,13 @@ use std::path::PathBuf;
 
 use clap::Args;
 
-use crate::converge::node::Stage;
+use crate::converge::node::BootStage;
 
 #[derive(Debug, Args)]
-pub struct Run {
+pub struct RunArgs {
     /// Run one stage only
     #[arg(long, value_enum)]
-    pub stage: Option<Stage>,
+    pub stage: Option<BootStage>,
     /// Write the host name and network files again
     ///
     /// Without this option they are written only once, so that manual changes survive. The new
@@ -20,7 +20,7 @@ pub struct Run {
 }
 
 #[derive(Debug, Args)]
-pub struct Setup {
+pub struct SetupArgs {
     /// The site file; by default /etc/cias/site.toml, or site.toml in this directory
     #[arg(long, value_name = "FILE")]
     pub site: Option<PathBuf>,
@@ -37,9 +37,9 @@ pub struct Setup {
 }
 
 #[derive(Debug, Args)]
-pub struct Preinstall {
+pub struct PreinstallArgs {
     /// The site's region
-    #[arg(long, value_name = "FILE", default_value = crate::site::region::PATH)]
+    #[arg(long, value_name = "FILE", default_value = crate::site::region::REGION_PATH)]
     pub region: PathBuf,
     /// Where the answers go
     #[arg(long, value_name = "FILE", default_value = "/tmp/cias/answers.json")]
@@ -50,11 +50,11 @@ pub struct Preinstall {
 }
 
 #[derive(Debug, Args)]
-pub struct Postinstall {
+pub struct PostinstallArgs {
     /// Where the installed system is mounted
     #[arg(long, value_name = "DIR", default_value = "/target")]
     pub target: PathBuf,
     /// The site's region
-    #[arg(long, value_name = "FILE", default_value = crate::site::region::PATH)]
+    #[arg(long, value_name = "FILE", default_value = crate::site::region::REGION_PATH)]
     pub region: PathBuf,
 }

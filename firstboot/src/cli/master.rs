@@ -8,7 +8,7 @@ use clap::Args;
 use crate::master::guard::wire::WITNESS_PORT;
 
 #[derive(Debug, Args)]
-pub struct Promote {
+pub struct PromoteArgs {
     /// Become the Master without a majority
     ///
     /// For the last node of a cluster whose other nodes are off for good. Says what it will do, and
@@ -18,7 +18,7 @@ pub struct Promote {
 }
 
 #[derive(Debug, Args)]
-pub struct Switch {
+pub struct SwitchArgs {
     /// Name or address of the new Master; by default this node
     pub node: Option<String>,
     /// Switch even if the node has priority 0, or a chunkserver is offline
@@ -27,7 +27,7 @@ pub struct Switch {
 }
 
 #[derive(Debug, Args)]
-pub struct Witness {
+pub struct WitnessArgs {
     /// The file with the witness's key
     #[arg(long, value_name = "FILE", required_unless_present = "print_key")]
     pub key: Option<PathBuf>,
@@ -40,7 +40,7 @@ pub struct Witness {
 }
 
 #[derive(Debug, Args)]
-pub struct Dead {
+pub struct DeadArgs {
     /// Name of the node that is off
     pub node: String,
 }

@@ -8,7 +8,7 @@ use super::Cli;
 use cias_host::testing::sources::product_sources;
 
 /// The actions that the init scripts support (docs/facts.md 16, 17), of the services in messages.
-const ACTIONS: [(&str, &[&str]); 6] = [
+const INIT_SCRIPT_ACTIONS: [(&str, &[&str]); 6] = [
     ("cman", &["start", "stop"]),
     ("keepalived", &["start", "stop", "restart", "reload"]),
     ("postfix", &["start", "stop", "restart", "reload", "status"]),
@@ -19,10 +19,10 @@ const ACTIONS: [(&str, &[&str]); 6] = [
 
 /// Programs that a node lacks. A message must say where to run them, unless it only describes their
 /// output.
-const ELSEWHERE: [&str; 2] = ["cias-builder", "openssl"];
+const WORKSTATION_PROGRAMS: [&str; 2] = ["cias-builder", "openssl"];
 
 /// Why the command in `quoted`, which stands between these two texts, cannot be run as it is.
-fn fault(before: &str, quoted: &str, after: &str) -> Option<String> {
+fn why_not_runnable(before: &str, quoted: &str, after: &str) -> Option<String> {
     let words = quoted
         .split_whitespace()
         .filter(|word| !["\\", "//!", "///", "//"].contains(word));
@@ -41,11 +41,11 @@ fn fault(before: &str, quoted: &str, after: &str) -> Option<String> {
             (!exists.contains(&error.kind())).then(|| error.to_string())
         }
         ["service", name, action] if name != "x" => {
-            let known = ACTIONS.iter().find(|(known, _)| *known == name);
+            let known = INIT_SCRIPT_ACTIONS.iter().find(|(known, _)| *known == name);
             let exists = known.is_some_and(|(_, actions)| actions.contains(&action));
             (!exists).then(|| format!("the boot script of {name} knows no {action}"))
         }
-        [program, _, ..] if ELSEWHERE.contains(&program) => {
+        [program, _, ..] if WORKSTATION_PROGRAMS.contains(&program) => {
             let says_where = before.ends_with("as ") || after.starts_with(" on your workstation");
             (!says_where).then(|| format!("{program} is on no node"))
         }
@@ -54,16 +54,16 @@ fn fault(before: &str, quoted: &str, after: &str) -> Option<String> {
 }
 
 /// All faults of a text with commands between backquotes.
-fn faults(text: &str) -> Vec<String> {
+fn unrunnable_commands(text: &str) -> Vec<String> {
     let parts: Vec<&str> = text.split('`').collect();
     let found = parts.windows(3).filter_map(|part| {
-        fault(part[0], part[1], part[2]).map(|fault| format!("`{}`: {fault}", part[1]))
+        why_not_runnable(part[0], part[1], part[2]).map(|fault| format!("`{}`: {fault}", part[1]))
     });
     found.collect()
 }
 
 #[test]
-fn a_command_that_is_not_there_is_seen() {
+fn a_command_that_does_not_exist_is_detected() {
     for (text, wanted) in [
         ("see `cias status`, or `cias enrol approve {name}`", ""),
         ("`cias run --stage identity --again` and `cias enrol`", ""),
@@ -79,7 +79,7 @@ fn a_command_that_is_not_there_is_seen() {
         ("make one with `cias-builder init` on your workstation", ""),
         ("run `cias-builder check site.toml` again", "is on no node"),
     ] {
-        let found = faults(text).join(" ");
+        let found = unrunnable_commands(text).join(" ");
         assert!(
             found.contains(wanted) && found.is_empty() == wanted.is_empty(),
             "{text}: {found}"
@@ -88,7 +88,7 @@ fn a_command_that_is_not_there_is_seen() {
 }
 
 #[test]
-fn messages_name_just_what_is_there() {
+fn messages_name_only_commands_that_exist() {
     let mut all = Vec::new();
     for file in product_sources() {
         let code: Vec<&str> = file
@@ -96,7 +96,7 @@ fn messages_name_just_what_is_there() {
             .lines()
             .filter(|line| !line.trim_start().starts_with("//"))
             .collect();
-        for fault in faults(&code.join("\n")) {
+        for fault in unrunnable_commands(&code.join("\n")) {
             all.push(format!("{}: {fault}", file.path));
         }
     }

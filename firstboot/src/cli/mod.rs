@@ -18,14 +18,14 @@ use std::path::{Path, PathBuf};
 use clap::{Args, Parser, Subcommand};
 
 use crate::host::logging::Verbosity;
-use crate::host::outcome::EXIT_CODES;
+use crate::host::outcome::EXIT_CODES_HELP;
 use crate::services::inventory::names;
 
-pub use enrol::Enrol;
-pub use install::{Postinstall, Preinstall, Run, Setup};
-pub use master::{Dead, Promote, Switch, Witness};
-pub use notify::Notify;
-pub use simulate::{Simulate, SimulateGuard, SimulatePart};
+pub use enrol::EnrolCommand;
+pub use install::{PostinstallArgs, PreinstallArgs, RunArgs, SetupArgs};
+pub use master::{DeadArgs, PromoteArgs, SwitchArgs, WitnessArgs};
+pub use notify::NotifyCommand;
+pub use simulate::{SimulateArgs, SimulateCommand, SimulateElectorArgs};
 
 /// Sets up and operates a node of a Proxmox VE cluster
 ///
@@ -33,7 +33,7 @@ pub use simulate::{Simulate, SimulateGuard, SimulatePart};
 /// `cias-firstboot` is the same program. Results go to standard output and errors to standard
 /// error, one line each. The logs are in /var/log/cias.
 #[derive(Debug, Parser)]
-#[command(name = "cias", version, max_term_width = 80, after_help = EXIT_CODES)]
+#[command(name = "cias", version, max_term_width = 80, after_help = EXIT_CODES_HELP)]
 #[command(help_template = help::template())]
 pub struct Cli {
     /// Directory that stands for / (for tests; commands still run on this machine)
@@ -65,7 +65,7 @@ or another `cias run` is at work.
 Examples:
   cias run
   cias run --stage provision")]
-    Run(Run),
+    Run(RunArgs),
     /// Show what `run` would do, and change nothing
     ///
     /// Prints every step with what it would do, or `nothing to do`. Needs root, because the site
@@ -76,7 +76,7 @@ Exit codes: 0 shown; 1 not root; 3 /etc/cias/site.toml is missing or wrong;
 
 Examples:
   cias plan")]
-    Plan(Output),
+    Plan(OutputArgs),
     /// Show the state of this node and the cluster
     ///
     /// Shows this node's name, address and state (pending, working, interrupted, done, failed or
@@ -90,7 +90,7 @@ Exit codes: 0 shown, whatever the state is; 1 the journal is not readable;
 Examples:
   cias status
   cias status --json")]
-    Status(Output),
+    Status(OutputArgs),
     /// Find the other servers, and create or join the cluster
     ///
     /// Sends raw Ethernet frames on bond0, or on vmbr0 once that exists, until the site's servers
@@ -103,7 +103,7 @@ or wrong; 6 the agent runs already.
 
 Examples:
   cias agent --help")]
-    Agent(Agent),
+    Agent(AgentArgs),
     /// Control which servers may join the cluster
     ///
     /// `enrol.mode` in site.toml says who may join: open (all servers of the site), window (those
@@ -119,14 +119,14 @@ Examples:
   cias enrol open --minutes 30
   cias enrol approve pve-rack-a-1-1")]
     #[command(subcommand)]
-    Enrol(Enrol),
+    Enrol(EnrolCommand),
     /// Give guests public names and ports at the gateway VM
     ///
     /// One file, router.toml, says what the gateway VM forwards, proxies, names and leases. The
     /// Master keeps the file, every node has a copy in /etc/cias-router, and a change takes effect
     /// within seconds.
-    #[command(subcommand, after_long_help = gateway::changes(&["cias gateway vm add 101 --domain www.example.com", "cias gateway table"]))]
-    Gateway(gateway::Gateway),
+    #[command(subcommand, after_long_help = gateway::change_help(&["cias gateway vm add 101 --domain www.example.com", "cias gateway table"]))]
+    Gateway(gateway::GatewayCommand),
     /// Run the election daemon, which votes for the Master
     ///
     /// A node is the Master while a majority has voted for it within the last 3 seconds; otherwise
@@ -155,7 +155,7 @@ missing or wrong; 5 its file of votes is damaged; 6 it runs already.
 Examples:
   cias witness --print-key
   cias witness --key witness.key")]
-    Witness(Witness),
+    Witness(WitnessArgs),
     /// Take the Master's routes, or become the Master alone
     ///
     /// keepalived runs this when the VIP arrives. If the VIP is still here after half a second,
@@ -168,7 +168,7 @@ Exit codes: 0 done, or the address is not here; 1 a command failed;
 
 Examples:
   cias promote")]
-    Promote(Promote),
+    Promote(PromoteArgs),
     /// Give up the Master's routes, after the VIP has left
     ///
     /// keepalived runs this. It removes what `cias promote` added and, in a cluster that does not
@@ -195,7 +195,7 @@ backup is being made for longer than --wait says.
 Examples:
   cias backup-gateway
   cias backup-gateway --wait 0")]
-    BackupGateway(BackupGateway),
+    BackupGateway(BackupGatewayArgs),
     /// On the Master, update the lists of addresses and guests
     ///
     /// Writes the cluster's addresses (cias-network.conf) and its guests with their nodes
@@ -224,7 +224,7 @@ Exit codes: 0 the node is the Master; 1 it did not take over; 3 no such node, or
 
 Examples:
   cias switch")]
-    Switch(Switch),
+    Switch(SwitchArgs),
     /// Drop the raised priority that `cias switch` gave
     ///
     /// The Master stays the Master, unless its own priority is 0, but no longer takes the role back
@@ -249,7 +249,7 @@ or another name was typed; 6 there is no Master.
 
 Examples:
   cias dead pve-rack-a-1-2")]
-    Dead(Dead),
+    Dead(DeadArgs),
     /// Resume this node's frozen VMs without a Master's grant
     ///
     /// A last resort for when the other nodes are off or unreachable. If another node has started
@@ -268,10 +268,10 @@ Examples:
     /// A node that kept running while another one ran `cias promote --alone` keeps its chunkserver
     /// out when it returns. Without a decision, this shows how many chunks are affected. Needs
     /// root.
-    #[command(after_long_help = rival_chunks::HELP)]
-    RivalChunks(rival_chunks::RivalChunks),
+    #[command(after_long_help = rival_chunks::AFTER_HELP)]
+    RivalChunks(rival_chunks::RivalChunksArgs),
     #[command(flatten)]
-    Operation(operations::Operation),
+    Operation(operations::OperationCommand),
     /// Test whether messages reach the administrator
     ///
     /// A node reports the creation of the cluster, each join and refusal, and its own failures: by
@@ -286,7 +286,7 @@ now.
 Examples:
   cias notify test")]
     #[command(subcommand)]
-    Notify(Notify),
+    Notify(NotifyCommand),
     /// Unmount `MooseFS` and stop its daemons; the init script runs this at shutdown
     #[command(hide = true)]
     EndServices,
@@ -295,7 +295,7 @@ Examples:
     WriteIssue,
     /// Say whether this node may hold the VIP, or why not
     #[command(hide = true)]
-    CheckMaster(CheckMaster),
+    CheckMaster(CheckMasterArgs),
     /// Show this server's hardware
     ///
     /// Prints hardware, NICs and disks, and what the server lacks to be a Master. Sizes are in MiB
@@ -307,7 +307,7 @@ Exit codes: 0 shown; 1 the disks cannot be listed.
 Examples:
   cias facts
   cias facts --json")]
-    Facts(Output),
+    Facts(OutputArgs),
     /// Turn a hand-installed Proxmox VE 3.2 server into a node
     ///
     /// Does what the unattended installation would have done: checks whether the server may become
@@ -324,7 +324,7 @@ and the agent goes on; 130 Ctrl-C.
 Examples:
   cias setup --site site.toml
   cias setup --yes")]
-    Setup(Setup),
+    Setup(SetupArgs),
     /// Bundle logs and facts for a support request
     ///
     /// Collects the output of `status`, `facts` and `plan`, the journal, the logs of CIAS and the
@@ -339,7 +339,7 @@ name is there.
 Examples:
   cias support
   cias support --out for-help.tar.gz --json")]
-    Support(Support),
+    Support(SupportArgs),
     /// Simulate discovery and elections on a faulty network
     ///
     /// Runs the real code that elects the founder and assigns addresses, while frames are lost,
@@ -353,20 +353,20 @@ Exit codes: 0 all runs held; 1 one did not: its seed and its events are shown.
 Examples:
   cias simulate --runs 50 --small
   cias simulate --runs 1 --seed 4711 --nodes 9 --events")]
-    Simulate(Simulate),
+    Simulate(SimulateArgs),
     /// Install this server unattended; the installer's X starter runs it
     #[command(hide = true)]
     Install,
     /// Choose the system disk, or refuse; clear it and write the answers
     #[command(hide = true)]
-    Preinstall(Preinstall),
+    Preinstall(PreinstallArgs),
     /// Finish the installed system: password, site, log and marker
     #[command(hide = true)]
-    Postinstall(Postinstall),
+    Postinstall(PostinstallArgs),
 }
 
 #[derive(Debug, Args)]
-pub struct Support {
+pub struct SupportArgs {
     /// Where to write the bundle; by default /root/cias-support-HOST-TIME.tar.gz
     #[arg(long, value_name = "FILE")]
     pub out: Option<PathBuf>,
@@ -376,21 +376,21 @@ pub struct Support {
 }
 
 #[derive(Debug, Args)]
-pub struct Agent {
+pub struct AgentArgs {
     /// Divide all waits by N (for tests, with --root)
     #[arg(long, hide = true, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=100))]
     pub hurry: u32,
 }
 
 #[derive(Debug, Args)]
-pub struct BackupGateway {
+pub struct BackupGatewayArgs {
     /// How many minutes to wait for the end of a backup, up to a day
     #[arg(long, value_name = "N", default_value_t = 720, value_parser = clap::value_parser!(u64).range(..=1440))]
     pub wait: u64,
 }
 
 #[derive(Debug, Args)]
-pub struct CheckMaster {
+pub struct CheckMasterArgs {
     /// Check in this process, however long it takes
     #[arg(long, hide = true)]
     pub look: bool,
@@ -400,7 +400,7 @@ pub struct CheckMaster {
 }
 
 #[derive(Clone, Copy, Debug, Args)]
-pub struct Output {
+pub struct OutputArgs {
     /// Print JSON
     #[arg(long)]
     pub json: bool,
@@ -408,12 +408,12 @@ pub struct Output {
 
 /// Returns the arguments to parse. If the program was called through a link that has the name of
 /// one of the original design's scripts, that name is replaced by the equivalent subcommand.
-pub fn arguments(argv: impl IntoIterator<Item = OsString>) -> Vec<OsString> {
+pub fn expand_script_name(argv: impl IntoIterator<Item = OsString>) -> Vec<OsString> {
     let mut rest = argv.into_iter().peekable();
     let program = rest.next().unwrap_or_default();
-    let subcommand = Path::new(&program)
-        .file_name()
-        .and_then(|name| names::words(name, rest.peek()).or_else(|| gateway::words(name)));
+    let subcommand = Path::new(&program).file_name().and_then(|name| {
+        names::alias_arguments(name, rest.peek()).or_else(|| gateway::script_arguments(name))
+    });
 
     let mut expanded = subcommand.unwrap_or_else(|| vec![program]);
     expanded.extend(rest);

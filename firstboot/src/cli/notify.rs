@@ -2,10 +2,10 @@
 
 use clap::Subcommand;
 
-use super::Output;
+use super::OutputArgs;
 
 #[derive(Debug, Subcommand)]
-pub enum Notify {
+pub enum NotifyCommand {
     /// Send a test message now, on every channel that the site file names
     ///
     /// Prints for each channel where the message went, and whether it was accepted or why not. Of a
@@ -19,5 +19,5 @@ Exit codes: 0 all channels accepted it; 1 not root, or a channel failed for good
 Examples:
   cias notify test
   cias notify test --json")]
-    Test(Output),
+    Test(OutputArgs),
 }

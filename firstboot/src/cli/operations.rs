@@ -6,20 +6,20 @@ use std::time::Duration;
 use anyhow::Result;
 use clap::{Args, Subcommand, ValueEnum};
 
-use super::Output;
+use super::OutputArgs;
 use super::print::print_coloured;
 use crate::converge::anew;
 use crate::diagnostics::doctor;
 use crate::host::system::Sysroot;
 use crate::operations::watch::{self, Watcher};
 use crate::operations::{
-    Manner, Member, Outcome, apply, chunkserver_auth, leave, maintenance, rebuild, remove, revert,
-    rotate, run_operation, serve_request, site_maintenance, upgrade,
+    Confirmation, LocalNode, OperationReport, apply, chunkserver_auth, leave, maintenance, rebuild,
+    remove, revert, rotate, run_operation, serve_request, site_maintenance, upgrade,
 };
 use crate::site::values;
 
 /// The exit codes that most operations share, followed by `examples`.
-fn help(examples: &[&str]) -> String {
+fn after_help(examples: &[&str]) -> String {
     format!(
         "Exit codes: 0 done or shown; 1 failed; 3 a name or a file is wrong; 5 refused;\n\
          6 a node, the quorum or a Master is missing. After 1 or 6 the same command goes\non.\n\nExamples:\n  {}",
@@ -28,7 +28,7 @@ fn help(examples: &[&str]) -> String {
 }
 
 #[derive(Debug, Subcommand)]
-pub enum Operation {
+pub enum OperationCommand {
     /// Find what is wrong in the cluster, and how to repair it
     ///
     /// Examines all nodes within 5 seconds, from any node and without quorum too. Needs root.
@@ -47,17 +47,17 @@ Examples:
         #[arg(long)]
         patient: bool,
         #[command(flatten)]
-        output: Output,
+        output: OutputArgs,
     },
     /// Start or end maintenance of a node, or of the whole site
     ///
     /// The node's running guests and the Master's role move to other nodes, once the node holds no
     /// chunk's only copy. Until `off` it accepts no guests, raises no alarm and is not removed;
     /// then its guests come back. Needs root.
-    #[command(after_long_help = help(&["cias maintenance on", "cias maintenance off", "cias maintenance on --site"]))]
+    #[command(after_long_help = after_help(&["cias maintenance on", "cias maintenance off", "cias maintenance on --site"]))]
     Maintenance {
         /// Whether it begins or ends
-        state: State,
+        state: OnOff,
         /// Another node than this one, which may be unreachable; `on` only marks it
         node: Option<String>,
         /// The whole site, for work on a switch: no guest moves or is frozen, and the watchers
@@ -68,13 +68,13 @@ Examples:
         #[arg(long)]
         force: bool,
         #[command(flatten)]
-        output: Output,
+        output: OutputArgs,
     },
     /// Evacuate this node, and leave the cluster for good
     ///
     /// Moves the node's guests and the Master's role, waits until its chunks are on other nodes,
     /// leaves, sends a mail and powers off. Needs root.
-    #[command(after_long_help = help(&["cias leave --dry-run", "cias leave --mail night-shift@example.com"]))]
+    #[command(after_long_help = after_help(&["cias leave --dry-run", "cias leave --mail night-shift@example.com"]))]
     Leave {
         /// Also mail this address at the end
         #[arg(long, value_name = "ADDRESS", value_parser = |text: &str| values::mail(text).map_err(|wanted| format!("wanted {wanted}")))]
@@ -83,48 +83,48 @@ Examples:
         #[arg(long)]
         stay: bool,
         #[command(flatten)]
-        confirm: How,
+        confirm: ConfirmArgs,
     },
     /// Take a node out of the cluster for good
     ///
     /// A node that answers is asked to leave. If the node is off, its guests are first moved or
     /// restored; if it boots again, it joins as a new node. Works on any node. Needs root.
-    #[command(after_long_help = help(&["cias remove pve-rack-a-1-2"]))]
+    #[command(after_long_help = after_help(&["cias remove pve-rack-a-1-2"]))]
     Remove {
         /// The node's name or address
         node: String,
         #[command(flatten)]
-        confirm: How,
+        confirm: ConfirmArgs,
     },
     /// Go back to the disks that a guest had before a restore
     ///
     /// A node that returns after its guest was restored elsewhere keeps the old disks under new
     /// names. This shuts the guest down, keeps its present disks in the same way, and starts it on
     /// the old ones. Deletes nothing. Works on any node. Needs root.
-    #[command(after_long_help = help(&["cias revert", "cias revert 112-20260310T020001Z-pve-rack-a-1-2"]))]
+    #[command(after_long_help = after_help(&["cias revert", "cias revert 112-20260310T020001Z-pve-rack-a-1-2"]))]
     Revert {
         /// The copy, as the mail names it; without it, all copies are listed
         copy: Option<String>,
         #[command(flatten)]
-        confirm: How,
+        confirm: ConfirmArgs,
     },
     /// Create the cluster again, if it cannot be repaired
     ///
     /// Saves each node's database, creates the cluster on this node from the freshest files, and
     /// joins the others. Running guests keep running; those whose disks are gone are restored from
     /// their newest archive. Deletes nothing. Needs root.
-    #[command(after_long_help = help(&["cias rebuild --dry-run", "cias rebuild --without pve-rack-a-1-2"]))]
+    #[command(after_long_help = after_help(&["cias rebuild --dry-run", "cias rebuild --without pve-rack-a-1-2"]))]
     Rebuild {
         /// A node that is off for good, and is removed; may be repeated
         #[arg(long, value_name = "NODE")]
         without: Vec<String>,
         #[command(flatten)]
-        confirm: How,
+        confirm: ConfirmArgs,
     },
     /// Run a watcher once; the agent does so every few minutes
     ///
     /// Needs root.
-    #[command(after_long_help = help(&["cias watch power --dry-run", "cias watch nodes --dry-run --later 30"]))]
+    #[command(after_long_help = after_help(&["cias watch power --dry-run", "cias watch nodes --dry-run --later 30"]))]
     Watch {
         /// The watcher to run
         watcher: Watcher,
@@ -135,40 +135,40 @@ Examples:
         #[arg(long, value_name = "MINUTES", default_value_t = 0)]
         later: u16,
         #[command(flatten)]
-        output: Output,
+        output: OutputArgs,
     },
     /// Change the site file of a running cluster
-    #[command(subcommand, after_long_help = help(&["cias site apply site.toml"]))]
-    Site(SiteFile),
+    #[command(subcommand, after_long_help = after_help(&["cias site apply site.toml"]))]
+    Site(SiteCommand),
     /// Replace the site's secrets on all nodes
     ///
     /// Afterwards old install media and removed nodes are refused. All nodes must answer. Needs
     /// root.
-    #[command(after_long_help = help(&["cias rotate"]))]
+    #[command(after_long_help = after_help(&["cias rotate"]))]
     Rotate {
         /// Where to write the site file for new install media
         #[arg(long, value_name = "FILE", default_value = "/root/site-rotated.toml")]
         out: PathBuf,
         #[command(flatten)]
-        confirm: How,
+        confirm: ConfirmArgs,
     },
     /// Turn the authentication of chunkservers on or off
     ///
     /// New clusters require it from the start. `on` first checks that every node has the code, so
     /// all must answer. Connected chunkservers stay connected. Version 1.6.27 of the storage cannot
     /// do this. Needs root.
-    #[command(after_long_help = help(&["cias chunkserver-auth on --dry-run", "cias chunkserver-auth on"]))]
+    #[command(after_long_help = after_help(&["cias chunkserver-auth on --dry-run", "cias chunkserver-auth on"]))]
     ChunkserverAuth {
         /// Whether it is required
-        state: State,
+        state: OnOff,
         #[command(flatten)]
-        confirm: How,
+        confirm: ConfirmArgs,
     },
     /// Install another version of this program on all nodes
     ///
     /// Goes node by node, the Master last, while guests run. A node that does not work with it gets
     /// its old version back, and the rest are left alone. Needs root.
-    #[command(after_long_help = help(&["cias upgrade cias-firstboot_0.2.0_amd64.deb", "cias upgrade --back"]))]
+    #[command(after_long_help = after_help(&["cias upgrade cias-firstboot_0.2.0_amd64.deb", "cias upgrade --back"]))]
     Upgrade {
         /// The package
         #[arg(value_name = "DEB", required_unless_present = "back")]
@@ -177,7 +177,7 @@ Examples:
         #[arg(long, conflicts_with = "package")]
         back: bool,
         #[command(flatten)]
-        confirm: How,
+        confirm: ConfirmArgs,
     },
     /// Answer a request of another node's operation
     #[command(hide = true)]
@@ -191,22 +191,22 @@ Examples:
 }
 
 #[derive(Debug, Subcommand)]
-pub enum SiteFile {
+pub enum SiteCommand {
     /// Give all nodes this site file
     ///
     /// Shows what each node would do, then goes node by node, the Master last. All nodes must
     /// answer. Needs root.
-    #[command(after_long_help = help(&["cias site apply site.toml --dry-run"]))]
+    #[command(after_long_help = after_help(&["cias site apply site.toml --dry-run"]))]
     Apply {
         /// The new file
         file: PathBuf,
         #[command(flatten)]
-        confirm: How,
+        confirm: ConfirmArgs,
     },
 }
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
-pub enum State {
+pub enum OnOff {
     /// Start it
     On,
     /// End it
@@ -215,7 +215,7 @@ pub enum State {
 
 /// Options of the commands that show a plan first.
 #[derive(Clone, Copy, Debug, Args)]
-pub struct How {
+pub struct ConfirmArgs {
     /// Only print the plan
     #[arg(long, conflicts_with = "yes")]
     dry_run: bool,
@@ -223,70 +223,76 @@ pub struct How {
     #[arg(long)]
     yes: bool,
     #[command(flatten)]
-    output: Output,
+    output: OutputArgs,
 }
 
-impl How {
-    fn manner(self) -> Manner {
+impl ConfirmArgs {
+    fn confirmation(self) -> Confirmation {
         match (self.dry_run, self.yes) {
-            (true, _) => Manner::DryRun,
-            (_, true) => Manner::Unasked,
-            _ => Manner::Asking,
+            (true, _) => Confirmation::DryRun,
+            (_, true) => Confirmation::AssumeYes,
+            _ => Confirmation::Ask,
         }
     }
 }
 
-pub(super) fn dispatch(root: &Sysroot, operation: Operation) -> Result<()> {
-    let run = |name: &str, output: Output, operation: &dyn Fn(&Member) -> Result<Outcome>| {
+pub(super) fn dispatch(root: &Sysroot, operation: OperationCommand) -> Result<()> {
+    let run = |name: &str,
+               output: OutputArgs,
+               operation: &dyn Fn(&LocalNode) -> Result<OperationReport>| {
         let report = run_operation(root, &format!("cias {name}"), operation)?;
         print_report(output, &report)
     };
     match operation {
-        Operation::Doctor {
+        OperationCommand::Doctor {
             fix,
             patient,
             output,
         } => {
             let report = doctor::run(root, fix, patient)?;
             print_diagnosis(output, &report)?;
-            report.judge()
+            report.require_no_findings()
         }
-        Operation::Maintenance {
+        OperationCommand::Maintenance {
             state,
             node,
             site,
             force,
             output,
         } => run("maintenance", output, &|local_node| match (state, site) {
-            (State::On, false) => maintenance::on(local_node, node.as_deref(), force),
-            (State::Off, false) => maintenance::off(local_node, node.as_deref()),
-            (State::On, true) => site_maintenance::on(local_node),
-            (State::Off, true) => site_maintenance::off(local_node),
+            (OnOff::On, false) => maintenance::begin(local_node, node.as_deref(), force),
+            (OnOff::Off, false) => maintenance::end(local_node, node.as_deref()),
+            (OnOff::On, true) => site_maintenance::begin(local_node),
+            (OnOff::Off, true) => site_maintenance::end(local_node),
         }),
-        Operation::Leave {
+        OperationCommand::Leave {
             mail,
             stay,
             confirm,
         } => run("leave", confirm.output, &|local_node| {
-            leave::run(local_node, mail.clone(), stay, confirm.manner())
+            leave::run(local_node, mail.clone(), stay, confirm.confirmation())
         }),
-        Operation::Remove { node, confirm } => run("remove", confirm.output, &|local_node| {
-            remove::run(local_node, &node, confirm.manner())
-        }),
-        Operation::Revert {
+        OperationCommand::Remove { node, confirm } => {
+            run("remove", confirm.output, &|local_node| {
+                remove::run(local_node, &node, confirm.confirmation())
+            })
+        }
+        OperationCommand::Revert {
             copy: None,
             confirm,
         } => run("revert", confirm.output, &revert::list),
-        Operation::Revert {
+        OperationCommand::Revert {
             copy: Some(copy),
             confirm,
         } => run("revert", confirm.output, &|local_node| {
-            revert::run(local_node, &copy, confirm.manner())
+            revert::run(local_node, &copy, confirm.confirmation())
         }),
-        Operation::Rebuild { without, confirm } => run("rebuild", confirm.output, &|local_node| {
-            rebuild::run(local_node, &without, confirm.manner())
-        }),
-        Operation::Watch {
+        OperationCommand::Rebuild { without, confirm } => {
+            run("rebuild", confirm.output, &|local_node| {
+                rebuild::run(local_node, &without, confirm.confirmation())
+            })
+        }
+        OperationCommand::Watch {
             watcher,
             dry_run,
             later,
@@ -299,34 +305,42 @@ pub(super) fn dispatch(root: &Sysroot, operation: Operation) -> Result<()> {
                 dry_run,
             )
         }),
-        Operation::Site(SiteFile::Apply { file, confirm }) => {
+        OperationCommand::Site(SiteCommand::Apply { file, confirm }) => {
             run("site apply", confirm.output, &|local_node| {
-                apply::run(local_node, &file, confirm.manner())
+                apply::run(local_node, &file, confirm.confirmation())
             })
         }
-        Operation::Rotate { out, confirm } => run("rotate", confirm.output, &|local_node| {
-            rotate::run(local_node, &std::path::absolute(&out)?, confirm.manner())
+        OperationCommand::Rotate { out, confirm } => run("rotate", confirm.output, &|local_node| {
+            rotate::run(
+                local_node,
+                &std::path::absolute(&out)?,
+                confirm.confirmation(),
+            )
         }),
-        Operation::ChunkserverAuth { state, confirm } => {
+        OperationCommand::ChunkserverAuth { state, confirm } => {
             run("chunkserver-auth", confirm.output, &|local_node| {
-                chunkserver_auth::run(local_node, matches!(state, State::On), confirm.manner())
+                chunkserver_auth::run(
+                    local_node,
+                    matches!(state, OnOff::On),
+                    confirm.confirmation(),
+                )
             })
         }
-        Operation::Upgrade {
+        OperationCommand::Upgrade {
             package, confirm, ..
         } => run("upgrade", confirm.output, &|local_node| {
-            upgrade::run(local_node, package.as_deref(), confirm.manner())
+            upgrade::run(local_node, package.as_deref(), confirm.confirmation())
         }),
-        Operation::Obey => serve_request(root),
-        Operation::Consult => doctor::consult(root),
-        Operation::AwaitVerdict => anew::await_verdict(root),
+        OperationCommand::Obey => serve_request(root),
+        OperationCommand::Consult => doctor::serve_request(root),
+        OperationCommand::AwaitVerdict => anew::wait_for_membership_verdict(root),
     }
 }
 
-fn print_report(output: Output, report: &Outcome) -> Result<()> {
+fn print_report(output: OutputArgs, report: &OperationReport) -> Result<()> {
     let render = || report.lines().join("\n") + "\n";
     print_coloured(output.json, report, render, |palette, line| {
-        if line.starts_with(Outcome::FOLLOW_UP_PREFIX) {
+        if line.starts_with(OperationReport::FOLLOW_UP_PREFIX) {
             palette.warning(line)
         } else {
             line.to_owned()
@@ -335,12 +349,12 @@ fn print_report(output: Output, report: &Outcome) -> Result<()> {
 }
 
 /// Findings are red. Their remedies, which are indented, stay plain.
-fn print_diagnosis(output: Output, report: &doctor::Report) -> Result<()> {
-    let is_healthy = report.judge().is_ok();
+fn print_diagnosis(output: OutputArgs, report: &doctor::Diagnosis) -> Result<()> {
+    let is_healthy = report.require_no_findings().is_ok();
     print_coloured(
         output.json,
         report,
-        || report.show(),
+        || report.to_text(),
         |palette, line| {
             if is_healthy {
                 palette.ok(line)

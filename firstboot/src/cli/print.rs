@@ -21,7 +21,7 @@ pub(super) fn print_coloured(
 ) -> Result<()> {
     if json {
         let document = serde_json::to_string_pretty(value).context("writing JSON")?;
-        outcome::has_answered();
+        outcome::mark_json_printed();
         return write_stdout(&format!("{document}\n"));
     }
 

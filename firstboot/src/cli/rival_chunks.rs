@@ -5,10 +5,10 @@ use clap::{Args, ValueEnum};
 
 use super::print::print;
 use crate::host::system::Sysroot;
-use crate::master::rival_chunks::{self, Situation};
+use crate::master::rival_chunks::{self, QuarantineStatus};
 
 /// The end of the command's help.
-pub(super) const HELP: &str = "\
+pub(super) const AFTER_HELP: &str = "\
 Exit codes: 0 shown, done, or nothing was to decide; 1 a chunk cannot be moved,
 or the chunkserver does not start; 5 a data disk is missing, or another name
 was typed.
@@ -18,30 +18,30 @@ Examples:
   cias rival-chunks set-aside";
 
 #[derive(Debug, Args)]
-pub struct RivalChunks {
+pub struct RivalChunksArgs {
     /// What to do with the chunks; without it, nothing is changed
     #[arg(value_enum)]
-    pub decision: Option<Decision>,
+    pub decision: Option<RivalChunksDecision>,
     /// Print the situation as JSON
     #[arg(long, conflicts_with = "decision")]
     pub json: bool,
 }
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
-pub enum Decision {
+pub enum RivalChunksDecision {
     /// Move the chunks that were changed since the split aside, and let the others in
     SetAside,
     /// Let all chunks in as they are; asks for the cluster's name
     Admit,
 }
 
-pub(super) fn run(root: &Sysroot, options: &RivalChunks) -> Result<()> {
+pub(super) fn run(root: &Sysroot, options: &RivalChunksArgs) -> Result<()> {
     let done = match options.decision {
-        Some(Decision::SetAside) => rival_chunks::set_aside(root)?,
-        Some(Decision::Admit) => rival_chunks::admit(root, std::io::stdin().lock())?,
+        Some(RivalChunksDecision::SetAside) => rival_chunks::set_aside(root)?,
+        Some(RivalChunksDecision::Admit) => rival_chunks::admit(root, std::io::stdin().lock())?,
         None => {
-            let situation = Situation::read(root)?;
-            return print(options.json, &situation, || situation.show());
+            let situation = QuarantineStatus::read(root)?;
+            return print(options.json, &situation, || situation.to_text());
         }
     };
     print(false, &done, || format!("{done}\n"))

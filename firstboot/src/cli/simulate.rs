@@ -2,15 +2,15 @@
 
 use clap::{Args, Subcommand};
 
-use crate::election::simulate::Defect;
+use crate::election::simulate::SeededDefect;
 use crate::master::guard::simulate as guard;
 
 #[derive(Debug, Args)]
 #[command(args_conflicts_with_subcommands = true)]
-pub struct Simulate {
+pub struct SimulateArgs {
     /// Without a subcommand, the election of the founder is simulated.
     #[command(subcommand)]
-    pub part: Option<SimulatePart>,
+    pub part: Option<SimulateCommand>,
     /// How many runs
     #[arg(long, value_name = "N", default_value_t = 2000, value_parser = clap::value_parser!(u64).range(1..))]
     pub runs: u64,
@@ -25,7 +25,7 @@ pub struct Simulate {
     pub small: bool,
     /// Inject a defect, to check that the simulation finds it
     #[arg(long, value_enum)]
-    pub defect: Option<Defect>,
+    pub defect: Option<SeededDefect>,
     /// Show the events of the first run, even if it passes
     #[arg(long)]
     pub events: bool,
@@ -35,7 +35,7 @@ pub struct Simulate {
 }
 
 #[derive(Debug, Subcommand)]
-pub enum SimulatePart {
+pub enum SimulateCommand {
     /// Simulate the election of the Master
     ///
     /// Runs the real election daemons and guest leases of 2 to 5 nodes on simulated machines, with
@@ -50,11 +50,11 @@ Exit codes: 0 nothing was broken; 1 a run broke a promise, and is shown with its
 Examples:
   cias simulate guard --runs 200
   cias simulate guard --runs 1 --seed 39 --events")]
-    Guard(SimulateGuard),
+    Guard(SimulateElectorArgs),
 }
 
 #[derive(Debug, Args)]
-pub struct SimulateGuard {
+pub struct SimulateElectorArgs {
     /// How many runs
     #[arg(long, value_name = "N", default_value_t = 2000, value_parser = clap::value_parser!(u64).range(1..))]
     pub runs: u64,
@@ -66,7 +66,7 @@ pub struct SimulateGuard {
     pub nodes: Option<u8>,
     /// Inject a defect, to check that the simulation finds it
     #[arg(long, value_enum)]
-    pub defect: Option<guard::Defect>,
+    pub defect: Option<guard::ElectorSeededDefect>,
     /// Show the events of the first run, even if it passes
     #[arg(long)]
     pub events: bool,

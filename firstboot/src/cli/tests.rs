@@ -4,7 +4,7 @@ use super::*;
 use clap::CommandFactory;
 
 #[test]
-fn the_command_line_is_sound() {
+fn the_clap_definitions_are_consistent() {
     Cli::command().debug_assert();
 }
 
@@ -21,10 +21,10 @@ fn verbosity_may_follow_any_command_but_not_contradict_itself() {
     assert!(parse("cias status --verbose --quiet").is_err());
 }
 #[test]
-fn the_plans_names_are_sub_commands_and_setup_takes_a_site_file() {
+fn script_names_map_to_subcommands_and_setup_takes_a_site_file() {
     let read = |words: &[&str]| -> Vec<String> {
         let typed = words.iter().map(OsString::from);
-        arguments(typed)
+        expand_script_name(typed)
             .into_iter()
             .map(|word| word.into_string().unwrap())
             .collect()

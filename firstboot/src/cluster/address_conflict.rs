@@ -13,37 +13,37 @@ use anyhow::{Context, Result};
 use nix::errno::Errno;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 
-use crate::election::link::{Link, Received};
-use crate::host::outcome::Class;
+use crate::election::link::{EthernetLink, ReceiveOutcome};
+use crate::host::outcome::ErrorClass;
 use crate::host::runner::Command;
 use crate::host::system::System;
 use crate::site::{Site, installed};
-use crate::state::step::{Finding, Step};
+use crate::state::step::{Step, StepFinding};
 use crate::state::{journal, port_delay};
 
 /// The interface that carries the node's address.
 const BRIDGE: &str = "vmbr0";
 
 /// Address resolution (RFC 826).
-const ETHERTYPE: u16 = 0x0806;
+const ETHERTYPE_ARP: u16 = 0x0806;
 
 /// How many probes must go unanswered, since one may be lost.
-const QUESTIONS: u32 = 3;
+const PROBE_COUNT: u32 = 3;
 
 /// How long to wait for a reply after each probe.
-const PATIENCE: Duration = Duration::from_millis(700);
+const REPLY_TIMEOUT: Duration = Duration::from_millis(700);
 
-/// How long [`glance`] waits for a reply after each probe.
-const GLANCE: Duration = Duration::from_millis(150);
+/// How long [`find_holder_quickly`] waits for a reply after each probe.
+const QUICK_REPLY_TIMEOUT: Duration = Duration::from_millis(150);
 
 /// A MAC address as it stands in a packet.
-type Mac = [u8; 6];
+type MacOctets = [u8; 6];
 
 /// The header of an ARP request: Ethernet, IPv4, addresses of six and four bytes, operation 1.
-const HEAD: [u8; 8] = [0, 1, 8, 0, 6, 4, 0, 1];
+const ARP_REQUEST_HEADER: [u8; 8] = [0, 1, 8, 0, 6, 4, 0, 1];
 
-/// The target MAC address that marks a [`knock`].
-const KNOCK: Mac = [0xff; 6];
+/// The target MAC address that marks a [`arp_ping`].
+const PING_MARKER: MacOctets = [0xff; 6];
 
 const ARP_PACKET_LENGTH: usize = 28;
 const OPERATION: usize = 7;
@@ -53,43 +53,59 @@ const TARGET_MAC: Range<usize> = 18..24;
 const TARGET_IP: Range<usize> = 24..28;
 
 /// An ARP probe, which says that the sender is about to take `address`.
-fn question(from: Mac, address: Ipv4Addr) -> Vec<u8> {
-    [&HEAD[..], &from, &[0; 4], &[0; 6], &address.octets()].concat()
+fn arp_probe(from: MacOctets, address: Ipv4Addr) -> Vec<u8> {
+    [
+        &ARP_REQUEST_HEADER[..],
+        &from,
+        &[0; 4],
+        &[0; 6],
+        &address.octets(),
+    ]
+    .concat()
 }
 
 /// An ARP request that only wants a reply. Its target MAC address, which a probe leaves empty,
 /// tells it apart from the probe of a machine that is about to take the address.
-fn knock(from: Mac, address: Ipv4Addr) -> Vec<u8> {
-    [&HEAD[..], &from, &[0; 4], &KNOCK, &address.octets()].concat()
+fn arp_ping(from: MacOctets, address: Ipv4Addr) -> Vec<u8> {
+    [
+        &ARP_REQUEST_HEADER[..],
+        &from,
+        &[0; 4],
+        &PING_MARKER,
+        &address.octets(),
+    ]
+    .concat()
 }
 
 /// The sender's MAC address; `None` if the packet is not ARP for IPv4 over Ethernet.
-fn sender(packet: &[u8]) -> Option<Mac> {
-    let (header, body) = packet.get(..ARP_PACKET_LENGTH)?.split_at(HEAD.len());
-    if header[..OPERATION] != HEAD[..OPERATION] {
+fn sender_mac(packet: &[u8]) -> Option<MacOctets> {
+    let (header, body) = packet
+        .get(..ARP_PACKET_LENGTH)?
+        .split_at(ARP_REQUEST_HEADER.len());
+    if header[..OPERATION] != ARP_REQUEST_HEADER[..OPERATION] {
         return None;
     }
     body.first_chunk().copied()
 }
 
 /// The sender's MAC address, if the packet says that it has `address` or is about to take it.
-fn claims(packet: &[u8], address: Ipv4Addr) -> Option<Mac> {
-    let mac = sender(packet)?;
+fn claimant(packet: &[u8], address: Ipv4Addr) -> Option<MacOctets> {
+    let mac = sender_mac(packet)?;
     let address = address.octets();
     let has_address = packet[SENDER_IP] == address;
     let is_probe = packet[OPERATION] == OPERATION_REQUEST
         && packet[SENDER_IP] == [0; 4]
         && packet[TARGET_IP] == address
-        && packet[TARGET_MAC] != KNOCK;
+        && packet[TARGET_MAC] != PING_MARKER;
     (has_address || is_probe).then_some(mac)
 }
 
-fn format_mac(mac: Mac) -> String {
+fn format_mac(mac: MacOctets) -> String {
     cias_host::mac::Mac(mac).to_string()
 }
 
 /// Like `probe_for_conflict`, for a caller that has not loaded the site file.
-pub fn find(
+pub fn find_conflict(
     system: &System,
     interface: &str,
     address: Ipv4Addr,
@@ -119,10 +135,10 @@ fn probe_for_conflict(
     address: Ipv4Addr,
     wait_for_forwarding: bool,
 ) -> Result<Option<String>> {
-    let Some(link) = Link::of_type(interface, ETHERTYPE)? else {
+    let Some(link) = EthernetLink::open_with_ethertype(interface, ETHERTYPE_ARP)? else {
         return Ok(None);
     };
-    let own_macs = own_addresses()?;
+    let own_macs = own_mac_addresses()?;
 
     // A reply from any of these proves that the switch port forwards.
     let mut neighbours = Vec::new();
@@ -131,59 +147,60 @@ fn probe_for_conflict(
         neighbours.retain(|neighbour| *neighbour != address);
     }
     let forwards_at = if wait_for_forwarding {
-        port_delay::until(&system.root)
+        port_delay::forwarding_deadline(&system.root)
     } else {
         Duration::ZERO
     };
 
-    let mut progress = Port {
-        is_open: false,
-        questions: QUESTIONS,
+    let mut progress = ProbeProgress {
+        is_forwarding: false,
+        probes_left: PROBE_COUNT,
     };
     let mut has_logged_wait = false;
-    while progress.questions > 0 {
+    while progress.probes_left > 0 {
         // Fails if this program was asked to stop meanwhile.
         system.runner.sleep(Duration::ZERO)?;
-        link.send(&question(link.address(), address))?;
-        if !progress.is_open {
+        link.send(&arp_probe(link.mac_address(), address))?;
+        if !progress.is_forwarding {
             for neighbour in &neighbours {
-                link.send(&knock(link.address(), *neighbour))?;
+                link.send(&arp_ping(link.mac_address(), *neighbour))?;
             }
         }
 
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + REPLY_TIMEOUT;
         let mut saw_first_packet = false;
         while let Some(remaining) = deadline
             .checked_duration_since(Instant::now())
             .filter(|remaining| !remaining.is_zero())
         {
             match link.receive()? {
-                Received::Frame(packet) => {
-                    let Some(from) = sender(&packet).filter(|mac| !own_macs.contains(mac)) else {
+                ReceiveOutcome::Frame(packet) => {
+                    let Some(from) = sender_mac(&packet).filter(|mac| !own_macs.contains(mac))
+                    else {
                         continue;
                     };
-                    if claims(&packet, address).is_some() {
-                        return Ok(Some(sentence(address, &format_mac(from), site)));
+                    if claimant(&packet, address).is_some() {
+                        return Ok(Some(conflict_message(address, &format_mac(from), site)));
                     }
-                    if !progress.is_open {
+                    if !progress.is_forwarding {
                         saw_first_packet = true;
                         break;
                     }
                 }
-                Received::Nothing => wait(&link, remaining)?,
-                Received::Lost => return Ok(None),
+                ReceiveOutcome::Nothing => wait_for_packet(&link, remaining)?,
+                ReceiveOutcome::LinkLost => return Ok(None),
             }
         }
 
-        progress.asked(
+        progress.count_probe(
             saw_first_packet,
             cias_host::clock::monotonic() >= forwards_at,
         );
-        if !progress.is_open && progress.questions == QUESTIONS && !has_logged_wait {
+        if !progress.is_forwarding && progress.probes_left == PROBE_COUNT && !has_logged_wait {
             has_logged_wait = true;
             log::info!(
                 "nothing comes through {interface} yet, and a switch may pass nothing for the first {} s: waits for an answer before {address} counts as free",
-                port_delay::LONGEST.as_secs()
+                port_delay::MAX_FORWARDING_DELAY.as_secs()
             );
         }
     }
@@ -191,41 +208,41 @@ fn probe_for_conflict(
 }
 
 /// The MAC address of another machine on the LAN of `interface` that answers for `address`. Unlike
-/// in [`find`], a machine that only probes for it does not count: nodes may probe at the same time.
-pub fn holder(interface: &str, address: Ipv4Addr) -> Result<Option<String>> {
-    holder_within(interface, address, PATIENCE)
+/// in [`find_conflict`], a machine that only probes for it does not count: nodes may probe at the same time.
+pub fn find_holder(interface: &str, address: Ipv4Addr) -> Result<Option<String>> {
+    find_holder_within(interface, address, REPLY_TIMEOUT)
 }
 
-/// Like [`holder`], but takes half a second. For an address that this node has had for a long time.
-pub fn glance(address: Ipv4Addr) -> Result<Option<String>> {
-    holder_within(BRIDGE, address, GLANCE)
+/// Like [`find_holder`], but takes half a second. For an address that this node has had for a long time.
+pub fn find_holder_quickly(address: Ipv4Addr) -> Result<Option<String>> {
+    find_holder_within(BRIDGE, address, QUICK_REPLY_TIMEOUT)
 }
 
-fn holder_within(
+fn find_holder_within(
     interface: &str,
     address: Ipv4Addr,
     reply_timeout: Duration,
 ) -> Result<Option<String>> {
-    let Some(link) = Link::of_type(interface, ETHERTYPE)? else {
+    let Some(link) = EthernetLink::open_with_ethertype(interface, ETHERTYPE_ARP)? else {
         return Ok(None);
     };
-    let own_macs = own_addresses()?;
+    let own_macs = own_mac_addresses()?;
 
-    for _ in 0..QUESTIONS {
-        link.send(&knock(link.address(), address))?;
+    for _ in 0..PROBE_COUNT {
+        link.send(&arp_ping(link.mac_address(), address))?;
         let deadline = Instant::now() + reply_timeout;
         while let Some(remaining) = deadline.checked_duration_since(Instant::now()) {
             match link.receive()? {
-                Received::Frame(packet) => {
-                    if let Some(from) = sender(&packet)
+                ReceiveOutcome::Frame(packet) => {
+                    if let Some(from) = sender_mac(&packet)
                         && packet[SENDER_IP] == address.octets()
                         && !own_macs.contains(&from)
                     {
                         return Ok(Some(format_mac(from)));
                     }
                 }
-                Received::Nothing => wait(&link, remaining)?,
-                Received::Lost => return Ok(None),
+                ReceiveOutcome::Nothing => wait_for_packet(&link, remaining)?,
+                ReceiveOutcome::LinkLost => return Ok(None),
             }
         }
     }
@@ -233,30 +250,30 @@ fn holder_within(
 }
 
 #[derive(Debug, PartialEq, Eq)]
-struct Port {
+struct ProbeProgress {
     /// Another machine's packet has come through the switch port.
-    is_open: bool,
+    is_forwarding: bool,
     /// How many probes must still go unanswered before the address counts as free.
-    questions: u32,
+    probes_left: u32,
 }
 
-impl Port {
+impl ProbeProgress {
     /// Counts a probe whose time is over. If this round `saw_first_packet` of another machine,
     /// earlier probes may have been lost. `delay_is_over` says that no switch blocks a port for
     /// this long.
-    fn asked(&mut self, saw_first_packet: bool, delay_is_over: bool) {
+    fn count_probe(&mut self, saw_first_packet: bool, delay_is_over: bool) {
         if saw_first_packet {
             *self = Self {
-                is_open: true,
-                questions: QUESTIONS,
+                is_forwarding: true,
+                probes_left: PROBE_COUNT,
             };
-        } else if self.is_open || delay_is_over {
-            self.questions -= 1;
+        } else if self.is_forwarding || delay_is_over {
+            self.probes_left -= 1;
         }
     }
 }
 
-fn wait(link: &Link, left: Duration) -> Result<()> {
+fn wait_for_packet(link: &EthernetLink, left: Duration) -> Result<()> {
     let timeout =
         PollTimeout::try_from(left.as_millis().saturating_add(1)).unwrap_or(PollTimeout::MAX);
     match poll(&mut [PollFd::new(link.as_fd(), PollFlags::POLLIN)], timeout) {
@@ -266,14 +283,14 @@ fn wait(link: &Link, left: Duration) -> Result<()> {
 }
 
 /// The MAC addresses of all interfaces, since a bond may send with any of them.
-fn own_addresses() -> Result<Vec<Mac>> {
+fn own_mac_addresses() -> Result<Vec<MacOctets>> {
     let interfaces = nix::ifaddrs::getifaddrs().context("listing the network ports")?;
     Ok(interfaces
         .filter_map(|interface| interface.address?.as_link_addr()?.addr())
         .collect())
 }
 
-fn sentence(address: Ipv4Addr, holder: &str, site: Option<&Site>) -> String {
+fn conflict_message(address: Ipv4Addr, holder: &str, site: Option<&Site>) -> String {
     let serial_hint = if let Some(site) = site
         && let Some(serial) = &site.role.founder_serial
         && address == site.network.founder
@@ -292,25 +309,25 @@ fn sentence(address: Ipv4Addr, holder: &str, site: Option<&Site>) -> String {
 
 /// Makes sure that no other machine has the node's address. If this step was done before, it only
 /// warns: a node must not stop its services because a stranger was plugged in.
-pub struct Alone {
+pub struct AddressConflictStep {
     site: Site,
 }
 
-pub const STEP: &str = "look whether the address is free";
+pub const STEP_NAME: &str = "look whether the address is free";
 
-impl Alone {
+impl AddressConflictStep {
     pub fn new(site: &Site) -> Self {
         Self { site: site.clone() }
     }
 
     /// Looks for another machine with the address. If this step was done before, the search does
     /// not wait for the switch port's forwarding delay.
-    fn look(&self, system: &System) -> Result<Option<String>> {
+    fn detect(&self, system: &System) -> Result<Option<String>> {
         let state = journal::read(&system.root)?.unwrap_or_default();
-        let Some(identity) = state.place else {
+        let Some(identity) = state.identity else {
             return Ok(None);
         };
-        if !system.root.has(&format!("/sys/class/net/{BRIDGE}")) {
+        if !system.root.exists(&format!("/sys/class/net/{BRIDGE}")) {
             return Ok(None);
         }
 
@@ -326,41 +343,41 @@ impl Alone {
 
     fn was_done(system: &System) -> Result<bool> {
         let state = journal::read(&system.root)?.unwrap_or_default();
-        Ok(state.stage(journal::PROVISION).is_some_and(|stage| {
+        Ok(state.stage(journal::PROVISION_STAGE).is_some_and(|stage| {
             stage
                 .steps
                 .iter()
-                .any(|step| step.name == STEP && step.progress.is_done())
+                .any(|step| step.name == STEP_NAME && step.progress.is_done())
         }))
     }
 }
 
-impl Step for Alone {
+impl Step for AddressConflictStep {
     fn name(&self) -> &'static str {
-        STEP
+        STEP_NAME
     }
 
-    fn check(&self, system: &System) -> Result<Finding> {
-        let Some(conflict) = self.look(system)? else {
-            return Ok(Finding::done());
+    fn check(&self, system: &System) -> Result<StepFinding> {
+        let Some(conflict) = self.detect(system)? else {
+            return Ok(StepFinding::done());
         };
         if Self::was_done(system)? {
-            return Ok(Finding {
+            return Ok(StepFinding {
                 todo: Vec::new(),
                 warnings: vec![conflict],
             });
         }
-        Ok(Finding::todo(format!(
+        Ok(StepFinding::todo(format!(
             "take {BRIDGE} down and stop, because {conflict}"
         )))
     }
 
     fn apply(&self, system: &System) -> Result<Vec<String>> {
-        let Some(conflict) = self.look(system)? else {
+        let Some(conflict) = self.detect(system)? else {
             return Ok(Vec::new());
         };
         system.runner.run(&Command::new("ifdown").arg(BRIDGE))?;
-        Err(Class::Refused.error(format!(
+        Err(ErrorClass::Refused.error(format!(
             "{conflict}; {BRIDGE} was taken down, `ifup {BRIDGE}` brings it up again"
         )))
     }
@@ -368,11 +385,20 @@ impl Step for Alone {
 
 /// Sends a gratuitous ARP on `interface`, which tells all machines that this one has `address`.
 pub fn announce(interface: &str, address: Ipv4Addr) -> Result<()> {
-    let Some(link) = Link::of_type(interface, ETHERTYPE)? else {
+    let Some(link) = EthernetLink::open_with_ethertype(interface, ETHERTYPE_ARP)? else {
         return Ok(());
     };
     let octets = address.octets();
-    link.send(&[&HEAD[..], &link.address(), &octets, &[0; 6], &octets].concat())?;
+    link.send(
+        &[
+            &ARP_REQUEST_HEADER[..],
+            &link.mac_address(),
+            &octets,
+            &[0; 6],
+            &octets,
+        ]
+        .concat(),
+    )?;
     Ok(())
 }
 
@@ -382,9 +408,9 @@ mod tests {
 
     #[test]
     fn whoever_has_the_address_or_is_about_to_take_it_is_found() {
-        let (me, other): (Mac, Mac) = ([2, 0, 0, 0, 0, 1], [2, 0, 0, 0, 0, 2]);
+        let (me, other): (MacOctets, MacOctets) = ([2, 0, 0, 0, 0, 1], [2, 0, 0, 0, 0, 2]);
         let address = Ipv4Addr::new(10, 254, 0, 1);
-        let packet = |kind: u8, from: Mac, sender: [u8; 4], target: [u8; 4]| {
+        let packet = |kind: u8, from: MacOctets, sender: [u8; 4], target: [u8; 4]| {
             [
                 &[0, 1, 8, 0, 6, 4, 0, kind][..],
                 &from,
@@ -425,29 +451,33 @@ mod tests {
                 [&[0, 1, 8, 1][..], &packet(2, other, ours, ours)[4..]].concat(),
                 None,
             ),
-            ("another node tries its port", knock(other, address), None),
-            ("our own probe", question(me, address), Some(me)),
+            (
+                "another node tries its port",
+                arp_ping(other, address),
+                None,
+            ),
+            ("our own probe", arp_probe(me, address), Some(me)),
         ] {
-            assert_eq!(claims(&bytes, address), wanted, "{what}");
+            assert_eq!(claimant(&bytes, address), wanted, "{what}");
         }
-        let other_site = question(other, Ipv4Addr::new(10, 254, 0, 2));
+        let other_site = arp_probe(other, Ipv4Addr::new(10, 254, 0, 2));
         assert_eq!(
-            (sender(&other_site), sender(&other_site[..20])),
+            (sender_mac(&other_site), sender_mac(&other_site[..20])),
             (Some(other), None)
         );
         let padded = [packet(2, other, ours, [0; 4]), vec![0; 18]].concat();
-        assert_eq!(claims(&padded, address), Some(other));
+        assert_eq!(claimant(&padded, address), Some(other));
     }
 
     #[test]
     fn silence_counts_only_once_the_port_passes_something_or_has_had_its_time() {
         for (what, looks, questions) in [
             ("the port was open all the time", vec![(false, true); 3], 0),
-            ("it may be closed", vec![(false, false); 60], QUESTIONS),
+            ("it may be closed", vec![(false, false); 60], PROBE_COUNT),
             (
                 "what was asked before the first answer may be lost",
                 vec![(false, true), (false, true), (true, true)],
-                QUESTIONS,
+                PROBE_COUNT,
             ),
             (
                 "somebody answers at once",
@@ -460,14 +490,14 @@ mod tests {
                 0,
             ),
         ] {
-            let mut port = Port {
-                is_open: false,
-                questions: QUESTIONS,
+            let mut port = ProbeProgress {
+                is_forwarding: false,
+                probes_left: PROBE_COUNT,
             };
             for (opened, must_pass) in looks {
-                port.asked(opened, must_pass);
+                port.count_probe(opened, must_pass);
             }
-            assert_eq!(port.questions, questions, "{what}");
+            assert_eq!(port.probes_left, questions, "{what}");
         }
     }
 }

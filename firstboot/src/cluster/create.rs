@@ -6,52 +6,60 @@ use std::time::Duration;
 use anyhow::Result;
 use cias_platform::cluster::{database, pvecm, stack, start_cman};
 
-use super::membership::{self, Seen, Stand};
+use super::membership::{self, ClusterObservation, MembershipState};
 use super::{daemons, keys};
 use crate::host::hosts;
-use crate::host::outcome::Class;
+use crate::host::outcome::ErrorClass;
 use crate::host::system::System;
-use crate::site::{NodeAddress, Site};
-use crate::state::step::{Finding, Step};
+use crate::site::{NodeIdentity, Site};
+use crate::state::step::{Step, StepFinding};
 
 /// How long `pvecm create` may take.
-const CREATE: Duration = Duration::from_mins(3);
+const CREATE_TIMEOUT: Duration = Duration::from_mins(3);
 
-pub struct Found {
-    name: String,
-    place: NodeAddress,
+pub struct CreateClusterStep {
+    cluster_name: String,
+    identity: NodeIdentity,
 }
 
-impl Found {
-    pub fn new(site: &Site, identity: &NodeAddress) -> Self {
+impl CreateClusterStep {
+    pub fn new(site: &Site, identity: &NodeIdentity) -> Self {
         Self {
-            name: site.site.cluster_name.clone(),
-            place: identity.clone(),
+            cluster_name: site.site.cluster_name.clone(),
+            identity: identity.clone(),
         }
     }
 
     /// Creates the cluster. The output of `pvecm` is reported only if the cluster does not appear.
     fn create(&self, system: &System) -> Result<()> {
-        hosts::require(&system.root, &self.place.name, self.place.address)?;
-        keys::keep(&system.root)?;
+        hosts::require_entry(&system.root, &self.identity.name, self.identity.address)?;
+        keys::back_up(&system.root)?;
 
         database::set_aside_stale_key(&system.root)?;
 
-        let failure = pvecm::attempt(system.runner, &pvecm::create(&self.name).limit(CREATE))?;
-        self.confirm(system, &failure)
+        let failure = pvecm::attempt(
+            system.runner,
+            &pvecm::create(&self.cluster_name).timeout(CREATE_TIMEOUT),
+        )?;
+        self.wait_for_cluster(system, &failure)
     }
 
     /// Completes a `pvecm create` that was interrupted.
-    fn go_on(&self, system: &System) -> Result<()> {
-        keys::keep(&system.root)?;
+    fn resume_creation(&self, system: &System) -> Result<()> {
+        keys::back_up(&system.root)?;
         // A file system that was mounted before there was a cluster does not know of it.
         stack::restart_pmxcfs(system)?;
         let failure = start_cman(system)?;
-        self.confirm(system, &failure)
+        self.wait_for_cluster(system, &failure)
     }
 
-    fn confirm(&self, system: &System, failure: &str) -> Result<()> {
-        if daemons::await_members(system, &self.name, &[], daemons::SEEN)? {
+    fn wait_for_cluster(&self, system: &System, failure: &str) -> Result<()> {
+        if daemons::wait_for_members(
+            system,
+            &self.cluster_name,
+            &[],
+            daemons::CLUSTER_VISIBLE_TIMEOUT,
+        )? {
             return Ok(());
         }
         let output = if failure.is_empty() {
@@ -59,61 +67,64 @@ impl Found {
         } else {
             failure
         };
-        Err(Class::TryLater.error(format!(
+        Err(ErrorClass::TryLater.error(format!(
             "the cluster {} was made, but /etc/pve/.members does not show it with quorum after {} s (its start said: {output}): `cman_tool status` and \
              /var/log/cluster/corosync.log tell more",
-            self.name,
-            daemons::SEEN.as_secs()
+            self.cluster_name,
+            daemons::CLUSTER_VISIBLE_TIMEOUT.as_secs()
         )))
     }
 }
 
-impl Step for Found {
+impl Step for CreateClusterStep {
     fn name(&self) -> &'static str {
         "found the cluster"
     }
 
-    fn check(&self, system: &System) -> Result<Finding> {
-        let state = membership::stand(&Seen::look(&system.root), &self.name);
+    fn check(&self, system: &System) -> Result<StepFinding> {
+        let state =
+            membership::classify(&ClusterObservation::read(&system.root), &self.cluster_name);
         match state {
-            Stand::Done => Ok(Finding::done()),
-            Stand::Foreign(_) | Stand::Left(_) => Err(daemons::refuse(&state, &self.name)),
-            _ => Ok(Finding::todo(format!(
+            MembershipState::Complete => Ok(StepFinding::done()),
+            MembershipState::Foreign(_) | MembershipState::Removed(_) => {
+                Err(daemons::refusal(&state, &self.cluster_name))
+            }
+            _ => Ok(StepFinding::todo(format!(
                 "found the cluster {} with this node",
-                self.name
+                self.cluster_name
             ))),
         }
     }
 
     fn apply(&self, system: &System) -> Result<Vec<String>> {
-        match daemons::stand(system, &self.name)? {
-            Stand::Alone => self.create(system)?,
-            Stand::Half => self.go_on(system)?,
-            Stand::Lost => daemons::await_quorum(system, &self.name)?,
+        match daemons::repair_and_read_state(system, &self.cluster_name)? {
+            MembershipState::Standalone => self.create(system)?,
+            MembershipState::HalfJoined => self.resume_creation(system)?,
+            MembershipState::NoQuorum => daemons::wait_for_quorum(system, &self.cluster_name)?,
             _ => {}
         }
-        daemons::conclude(system, &self.name)?;
+        daemons::finish_membership(system, &self.cluster_name)?;
         Ok(Vec::new())
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::testing::Node;
+    use super::super::testing::TestNode;
     use super::*;
     use crate::host::testing::assert_fails;
-    use crate::tree::cluster::NAME;
+    use crate::tree::cluster::CLUSTER_NAME;
 
-    fn step(node: &Node) -> Box<dyn Step> {
-        Box::new(Found::new(&node.site, &node.place))
+    fn step(node: &TestNode) -> Box<dyn Step> {
+        Box::new(CreateClusterStep::new(&node.site, &node.identity))
     }
 
     #[test]
-    fn a_cluster_is_founded_once_wherever_the_power_goes() {
-        Node::survives_cuts(step, Node::commands);
-        let node = Node::new();
+    fn a_cluster_is_created_once_wherever_the_power_fails() {
+        TestNode::assert_survives_power_cuts(step, TestNode::commands);
+        let node = TestNode::new();
         node.run(step(&node).as_ref(), &node.commands()).unwrap();
-        node.is_member("founded");
+        node.assert_member("founded");
         let again = node.commands();
         node.run(step(&node).as_ref(), &again).unwrap();
         assert_eq!(again.lines(), [""; 0]);
@@ -121,44 +132,44 @@ mod tests {
 
     #[test]
     fn a_founder_without_quorum_waits_and_keeps_its_cluster() {
-        let node = Node::new();
+        let node = TestNode::new();
         node.run(step(&node).as_ref(), &node.commands()).unwrap();
-        node.world.has_others(false);
+        node.world.set_others_reachable(false);
         node.world.boot();
         let commands = node.commands();
         assert_fails(
             node.run(step(&node).as_ref(), &commands),
-            Class::TryLater,
+            ErrorClass::TryLater,
             "",
         );
         assert_eq!(
-            (commands.lines(), commands.rested()),
-            (vec!["service cman start".into()], daemons::QUORUM)
+            (commands.lines(), commands.time_slept()),
+            (vec!["service cman start".into()], daemons::QUORUM_TIMEOUT)
         );
-        assert!(node.root().has("/etc/cluster/cluster.conf"));
+        assert!(node.root().exists("/etc/cluster/cluster.conf"));
     }
 
     #[test]
     fn a_founder_whose_pmxcfs_is_frozen_is_not_done() {
-        let node = Node::new();
+        let node = TestNode::new();
         node.run(step(&node).as_ref(), &node.commands()).unwrap();
         crate::cluster::liveness::testing::freeze(&node.root());
         assert_fails(
             node.run(step(&node).as_ref(), &node.commands()),
-            Class::TryLater,
+            ErrorClass::TryLater,
             "takes no writes",
         );
     }
 
     #[test]
-    fn a_cluster_of_another_name_or_one_that_was_left_is_a_persons_to_decide() {
-        let node = Node::new();
+    fn a_foreign_or_abandoned_cluster_is_refused() {
+        let node = TestNode::new();
         std::fs::write(
             node.root().path("/etc/pve/cluster.conf"),
             "<cluster name=\"OTHER\">",
         )
         .unwrap();
-        node.world.has_others(false);
+        node.world.set_others_reachable(false);
         for change in ["", "left"] {
             let wanted = if change.is_empty() {
                 "\"OTHER\""
@@ -167,12 +178,12 @@ mod tests {
             };
             if !change.is_empty() {
                 std::fs::remove_file(node.root().path("/etc/pve/cluster.conf")).unwrap();
-                crate::cluster::last_cluster::remember(&node.root(), NAME).unwrap();
+                crate::cluster::last_cluster::record(&node.root(), CLUSTER_NAME).unwrap();
             }
             let commands = node.commands();
             assert_fails(
                 node.run(step(&node).as_ref(), &commands),
-                Class::Refused,
+                ErrorClass::Refused,
                 wanted,
             );
             assert_eq!(commands.lines(), [""; 0]);
@@ -180,8 +191,8 @@ mod tests {
     }
 
     #[test]
-    fn what_a_former_life_left_is_put_aside_and_a_name_without_its_address_refused() {
-        let node = Node::new();
+    fn an_old_authkey_is_set_aside_and_a_wrong_hosts_entry_refused() {
+        let node = TestNode::new();
         std::fs::write(
             node.root().path(cias_platform::cluster::COROSYNC_KEY),
             "old",
@@ -190,12 +201,12 @@ mod tests {
         node.run(step(&node).as_ref(), &node.commands()).unwrap();
         assert_eq!(
             node.root()
-                .text("/var/lib/pve-cluster/corosync.authkey.before")
+                .read_text("/var/lib/pve-cluster/corosync.authkey.before")
                 .unwrap(),
             "old"
         );
 
-        let node = Node::new();
+        let node = TestNode::new();
         std::fs::write(
             node.root().path("/etc/hosts"),
             "127.0.1.1 me\n10.254.1.1 me\n",

@@ -1,27 +1,30 @@
 //! The repair of what an interrupted `pvecm` has left out, on a simulated node.
 
-use cias_host::outcome::Class;
-use cias_platform::cluster::credentials::{KNOWN_HOSTS_LINK, missing};
+use cias_host::outcome::ErrorClass;
+use cias_platform::cluster::credentials::{KNOWN_HOSTS_LINK, find_missing};
 use cias_platform::pmxcfs::{BACKUP_SCHEDULE, BACKUP_SCHEDULE_LINK, KNOWN_HOSTS};
 
-use super::create::Found;
-use super::testing::Node;
+use super::create::CreateClusterStep;
+use super::testing::TestNode;
 
 const KEY: &str = "/etc/pve/nodes/me/pve-ssl.key";
 const PEM: &str = "/etc/pve/nodes/me/pve-ssl.pem";
 
 /// A member with all of the files.
-fn member() -> Node {
-    let node = Node::new();
-    node.run(&Found::new(&node.site, &node.place), &node.commands())
-        .unwrap();
-    assert_eq!(missing(&node.root()).unwrap(), [""; 0]);
+fn member() -> TestNode {
+    let node = TestNode::new();
+    node.run(
+        &CreateClusterStep::new(&node.site, &node.identity),
+        &node.commands(),
+    )
+    .unwrap();
+    assert_eq!(find_missing(&node.root()).unwrap(), [""; 0]);
     node
 }
 
 #[test]
-fn a_member_gets_what_pvecm_did_not_come_to_at_the_next_run() {
-    let step = |node: &Node| Found::new(&node.site, &node.place);
+fn the_next_run_creates_what_pvecm_left_out() {
+    let step = |node: &TestNode| CreateClusterStep::new(&node.site, &node.identity);
     let updates = "pvecm updatecerts";
     let restart = "service pveproxy restart";
     for (path, left, lacking, wanted) in [
@@ -59,12 +62,20 @@ fn a_member_gets_what_pvecm_did_not_come_to_at_the_next_run() {
         if let Some(text) = left {
             std::fs::write(&changed, text).unwrap();
         }
-        assert_eq!(missing(&node.root()).unwrap(), lacking, "{path} {left:?}");
+        assert_eq!(
+            find_missing(&node.root()).unwrap(),
+            lacking,
+            "{path} {left:?}"
+        );
         let commands = node.commands();
         node.run(&step(&node), &commands).unwrap();
         assert_eq!(commands.lines(), wanted, "{path} {left:?}");
-        assert_eq!(missing(&node.root()).unwrap(), [""; 0], "{path} {left:?}");
-        node.is_member(path);
+        assert_eq!(
+            find_missing(&node.root()).unwrap(),
+            [""; 0],
+            "{path} {left:?}"
+        );
+        node.assert_member(path);
     }
 }
 
@@ -72,8 +83,11 @@ fn a_member_gets_what_pvecm_did_not_come_to_at_the_next_run() {
 fn a_member_whose_cron_does_not_find_the_backups_is_not_done() {
     let node = member();
     std::fs::remove_file(node.root().path(BACKUP_SCHEDULE_LINK)).unwrap();
-    node.run(&Found::new(&node.site, &node.place), &node.commands())
-        .unwrap();
+    node.run(
+        &CreateClusterStep::new(&node.site, &node.identity),
+        &node.commands(),
+    )
+    .unwrap();
     assert_eq!(
         std::fs::read_link(node.root().path(BACKUP_SCHEDULE_LINK))
             .unwrap()
@@ -89,13 +103,19 @@ fn what_cannot_be_made_is_named_and_tried_again() {
     let commands =
         cias_platform::programs::Fake::default().fails("pvecm updatecerts", 255, "no openssl");
     let error = node
-        .run(&Found::new(&node.site, &node.place), &commands)
+        .run(
+            &CreateClusterStep::new(&node.site, &node.identity),
+            &commands,
+        )
         .unwrap_err();
-    assert_eq!(Class::of(&error), Class::TryLater);
+    assert_eq!(ErrorClass::of(&error), ErrorClass::TryLater);
     assert!(
         error.to_string().contains(PEM) && error.to_string().contains("no openssl"),
         "{error:#}"
     );
-    node.run(&Found::new(&node.site, &node.place), &node.commands())
-        .unwrap();
+    node.run(
+        &CreateClusterStep::new(&node.site, &node.identity),
+        &node.commands(),
+    )
+    .unwrap();
 }

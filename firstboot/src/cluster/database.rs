@@ -6,10 +6,10 @@ use std::time::SystemTime;
 use anyhow::Result;
 use cias_host::files;
 use cias_host::system::{Sysroot, System};
-pub use cias_platform::cluster::database::Membership; // shim
+pub use cias_platform::cluster::database::MembershipFiles; // shim
 pub use cias_platform::cluster::database::set_aside; // shim
 use cias_platform::cluster::stack;
-pub use cias_platform::cluster::stack::READERS; // shim
+pub use cias_platform::cluster::stack::DATABASE_READERS; // shim
 pub use cias_platform::cluster::stack::require_stoppable; // shim
 pub use cias_platform::cluster::stack::start; // shim
 use nix::fcntl::Flock;
@@ -17,44 +17,48 @@ use nix::fcntl::Flock;
 use crate::state::journal;
 
 /// Holds everything that a repair or a removal has replaced. Nothing ever deletes it.
-pub const SAVED: &str = "/var/lib/cias/saved";
+pub const SAVED_DIR: &str = "/var/lib/cias/saved";
 
-/// Creates a new directory below [`SAVED`], and returns its path.
-pub fn new_folder(root: &Sysroot, occasion: &str) -> Result<String> {
+/// Creates a new directory below [`SAVED_DIR`], and returns its path.
+pub fn create_backup_dir(root: &Sysroot, occasion: &str) -> Result<String> {
     let time = humantime::format_rfc3339_millis(SystemTime::now())
         .to_string()
         .replace(':', "");
-    let directory = format!("{SAVED}/{time}-{occasion}");
-    files::make_folder(&root.path(&directory), 0o700)?;
+    let directory = format!("{SAVED_DIR}/{time}-{occasion}");
+    files::create_dir(&root.path(&directory), 0o700)?;
     Ok(directory)
 }
 
 /// Takes the journal's lock, which keeps `cias run` from starting what is being taken apart. Waits
 /// for a run that is under way.
-pub fn turn(system: &System) -> Result<Flock<File>> {
-    let path = system.root.path(journal::LOCK);
-    if let Ok(lock) = files::lock(&path, String::new) {
+pub fn lock_journal(system: &System) -> Result<Flock<File>> {
+    let path = system.root.path(journal::JOURNAL_LOCK_FILE);
+    if let Ok(lock) = files::try_lock(&path, String::new) {
         return Ok(lock);
     }
     log::info!("waits until `cias run` has ended on this node");
-    files::lock_in_turn(&path)
+    files::lock_blocking(&path)
 }
 
 /// Restarts pmxcfs and cman with the present database.
-pub fn restart(system: &System) -> Result<()> {
-    let _journal_lock = turn(system)?;
+pub fn restart_stack(system: &System) -> Result<()> {
+    let _journal_lock = lock_journal(system)?;
     stack::stop(system)?;
     stack::start(system)
 }
 
 /// Restarts pmxcfs with an empty database: alone, or with a `membership`, in which case it gets the
 /// database of the other nodes. Returns the directory that holds the old one.
-pub fn renew(system: &System, occasion: &str, membership: Option<&Membership>) -> Result<String> {
+pub fn replace_database(
+    system: &System,
+    occasion: &str,
+    membership: Option<&MembershipFiles>,
+) -> Result<String> {
     let root = &system.root;
-    let _journal_lock = turn(system)?;
+    let _journal_lock = lock_journal(system)?;
     stack::stop(system)?;
 
-    let backup_dir = new_folder(root, occasion)?;
+    let backup_dir = create_backup_dir(root, occasion)?;
     set_aside(root, &backup_dir)?;
     if let Some(membership) = membership {
         membership.install(root)?;

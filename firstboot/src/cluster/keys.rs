@@ -9,48 +9,48 @@ use crate::host::files;
 use crate::host::ssh_keys;
 use crate::host::system::Sysroot;
 
-const OWN: &str = "/root/.ssh/authorized_keys";
+const ROOT_AUTHORIZED_KEYS: &str = "/root/.ssh/authorized_keys";
 
 /// The copy of root's keys from before this node was in a cluster.
-const KEPT: &str = "/var/lib/cias/authorized_keys.before";
+const BACKUP_FILE: &str = "/var/lib/cias/authorized_keys.before";
 
 /// Backs up root's keys, unless an earlier try did: after that, the file holds more than the node's
 /// own.
-pub fn keep(root: &Sysroot) -> Result<()> {
-    if are_kept(root) {
+pub fn back_up(root: &Sysroot) -> Result<()> {
+    if has_backup(root) {
         return Ok(());
     }
 
-    let path = root.path(KEPT);
+    let path = root.path(BACKUP_FILE);
     if let Some(directory) = path.parent() {
-        files::make_folder(directory, 0o755)?;
+        files::create_dir(directory, 0o755)?;
     }
-    let text = files::edited(&root.path(OWN))?.unwrap_or_default();
-    files::write(&path, files::encoded(&text), 0o600)
+    let text = files::read_editable(&root.path(ROOT_AUTHORIZED_KEYS))?.unwrap_or_default();
+    files::write(&path, files::encode_lossless(&text), 0o600)
 }
 
-pub fn are_kept(root: &Sysroot) -> bool {
-    root.has(KEPT)
+pub fn has_backup(root: &Sysroot) -> bool {
+    root.exists(BACKUP_FILE)
 }
 
 /// Adds the backed-up keys to the file that sshd reads now. The backup stays.
 pub fn restore(root: &Sysroot) -> Result<()> {
-    let backup = files::edited(&root.path(KEPT))?.unwrap_or_default();
+    let backup = files::read_editable(&root.path(BACKUP_FILE))?.unwrap_or_default();
     let is_shared = pmxcfs::is_mounted(root)
-        && std::fs::read_link(root.path(OWN))
+        && std::fs::read_link(root.path(ROOT_AUTHORIZED_KEYS))
             .is_ok_and(|target| target.ends_with("priv/authorized_keys"));
     let path = root.path(if is_shared {
         pmxcfs::AUTHORIZED_KEYS
     } else {
-        OWN
+        ROOT_AUTHORIZED_KEYS
     });
-    let current = files::edited(&path)?.unwrap_or_default();
-    let text = ssh_keys::with_lines_of(&current, &backup);
+    let current = files::read_editable(&path)?.unwrap_or_default();
+    let text = ssh_keys::merge_authorized_keys(&current, &backup);
     if text == current {
         return Ok(());
     }
 
-    let bytes = files::encoded(&text);
+    let bytes = files::encode_lossless(&text);
     if is_shared {
         pmxcfs::write_shared(&path, bytes)
     } else {
@@ -60,8 +60,8 @@ pub fn restore(root: &Sysroot) -> Result<()> {
 
 /// Deletes the backup once the keys are restored, so that a key that is removed later stays
 /// removed.
-pub fn forget(root: &Sysroot) -> Result<()> {
-    files::remove(&root.path(KEPT))
+pub fn remove_backup(root: &Sysroot) -> Result<()> {
+    files::remove(&root.path(BACKUP_FILE))
 }
 
 #[cfg(test)]
@@ -76,8 +76,8 @@ mod tests {
                 "/root/.ssh/authorized_keys = ssh-rsa A admin\n{link}"
             ));
             let root = tree.root();
-            keep(&root).unwrap();
-            let own = root.path(OWN);
+            back_up(&root).unwrap();
+            let own = root.path(ROOT_AUTHORIZED_KEYS);
             let target = if link.is_empty() {
                 own.clone()
             } else {
@@ -89,7 +89,7 @@ mod tests {
                 std::fs::create_dir_all(target.parent().unwrap()).unwrap();
             }
             std::fs::write(&target, b"ssh-rsa B M\xfcller").unwrap();
-            keep(&root).unwrap();
+            back_up(&root).unwrap();
             for _ in 0..2 {
                 restore(&root).unwrap();
                 assert_eq!(
@@ -97,7 +97,7 @@ mod tests {
                     b"ssh-rsa B M\xfcller\nssh-rsa A admin\n"
                 );
             }
-            forget(&root).unwrap();
+            remove_backup(&root).unwrap();
             std::fs::write(&target, "").unwrap();
             restore(&root).unwrap();
             assert_eq!(std::fs::read_to_string(&target).unwrap(), "");

@@ -6,18 +6,19 @@ use anyhow::Result;
 use crate::host::files;
 use crate::host::system::Sysroot;
 
-pub const FILE: &str = "/var/lib/cias/member-of";
+pub const MEMBER_OF_FILE: &str = "/var/lib/cias/member-of";
 
 /// The cluster's name; `None` if this node never was a member.
 pub fn read(root: &Sysroot) -> Option<String> {
-    root.attribute(FILE).filter(|name| !name.is_empty())
+    root.read_trimmed(MEMBER_OF_FILE)
+        .filter(|name| !name.is_empty())
 }
 
 /// Durably records that this node is a member of the cluster `name`.
-pub fn remember(root: &Sysroot, name: &str) -> Result<()> {
-    let path = root.path(FILE);
+pub fn record(root: &Sysroot, name: &str) -> Result<()> {
+    let path = root.path(MEMBER_OF_FILE);
     if let Some(directory) = path.parent() {
-        files::make_folder(directory, 0o755)?;
+        files::create_dir(directory, 0o755)?;
     }
     files::write_if_changed(&path, format!("{name}\n"), 0o644)?;
     Ok(())

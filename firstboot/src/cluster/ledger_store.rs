@@ -9,15 +9,15 @@ use cias_platform::pmxcfs::cias::LEDGER_DIR;
 use super::{disk, members};
 use crate::election::ledger::Ledger;
 use crate::host::files;
-use crate::host::outcome::Class;
+use crate::host::outcome::ErrorClass;
 use crate::host::system::Sysroot;
 use crate::state::runtime;
 
 /// Reads the whole ledger, which is empty until an identity was assigned. Without the cluster file
-/// system this is [`Class::TryLater`]: a ledger that cannot be seen is not an empty one.
+/// system this is [`ErrorClass::TryLater`]: a ledger that cannot be seen is not an empty one.
 pub fn read(root: &Sysroot) -> Result<Ledger> {
     if !members::is_mounted(root) {
-        return Err(Class::TryLater.error(
+        return Err(ErrorClass::TryLater.error(
             "the cluster's file system is not mounted at /etc/pve, so the ledger cannot be read: `service pve-cluster status` tells why",
         ));
     }
@@ -26,7 +26,7 @@ pub fn read(root: &Sysroot) -> Result<Ledger> {
     // A missing directory is an empty ledger; an unreadable one is an error.
     let mut rows = match std::fs::read_dir(root.path(LEDGER_DIR)) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(ledger),
-        Err(error) if error.kind() == ErrorKind::PermissionDenied => return Err(not_root()),
+        Err(error) if error.kind() == ErrorKind::PermissionDenied => return Err(not_root_error()),
         entries => entries
             .and_then(|entries| {
                 entries
@@ -45,22 +45,22 @@ pub fn read(root: &Sysroot) -> Result<Ledger> {
         let file = format!("{LEDGER_DIR}/{name}");
         let text =
             std::fs::read_to_string(root.path(&file)).with_context(|| format!("reading {file}"))?;
-        ledger.read(&file, &text)?;
+        ledger.load_file(&file, &text)?;
     }
     Ok(ledger)
 }
 
 /// The error for a user who is not root.
-pub fn not_root() -> anyhow::Error {
-    Class::Failed
+pub fn not_root_error() -> anyhow::Error {
+    ErrorClass::Failed
         .error("only root may read the ledger, which says who is in the cluster: use su or sudo")
 }
 
 /// Writes the rows that changed since `before`. When this returns, the cluster has them. Without
-/// quorum the error is [`Class::TryLater`].
-fn write(root: &Sysroot, before: &Ledger, after: &Ledger) -> Result<()> {
-    let old = before.files()?;
-    let new = after.files()?;
+/// quorum the error is [`ErrorClass::TryLater`].
+fn write_changed_rows(root: &Sysroot, before: &Ledger, after: &Ledger) -> Result<()> {
+    let old = before.to_files()?;
+    let new = after.to_files()?;
     for (row, text) in new.iter().filter(|(row, text)| old.get(row) != Some(text)) {
         cias_platform::pmxcfs::write_shared(&root.path(&format!("{LEDGER_DIR}/{row}")), text)?;
     }
@@ -69,22 +69,22 @@ fn write(root: &Sysroot, before: &Ledger, after: &Ledger) -> Result<()> {
 
 /// Serializes changes of the ledger on this node. Only the Master changes it, so a local lock is
 /// enough.
-const LOCK: &str = "/run/cias/ledger.lock";
+const LEDGER_LOCK_FILE: &str = "/run/cias/ledger.lock";
 
 /// Reads the ledger, applies `change` and writes the result, all under the ledger's lock. Nothing
 /// is written if `change` fails. When this returns, both the cluster and this node's disk have the
 /// change: only then may an identity be handed out.
-pub fn change<T>(root: &Sysroot, change: impl FnOnce(&mut Ledger) -> Result<T>) -> Result<T> {
-    files::make_folder(&root.path(runtime::FOLDER), 0o755)?;
-    let _lock = files::lock_in_turn(&root.path(LOCK))?;
+pub fn update<T>(root: &Sysroot, change: impl FnOnce(&mut Ledger) -> Result<T>) -> Result<T> {
+    files::create_dir(&root.path(runtime::RUN_DIR), 0o755)?;
+    let _lock = files::lock_blocking(&root.path(LEDGER_LOCK_FILE))?;
 
     let before = read(root)?;
     let mut after = before.clone();
     let value = change(&mut after)?;
-    write(root, &before, &after)?;
+    write_changed_rows(root, &before, &after)?;
     // Also if nothing changed: what was read may come from a process that ended between its write
     // and its sync.
-    disk::sync(root)?;
+    disk::sync_pmxcfs(root)?;
     Ok(value)
 }
 
@@ -92,7 +92,7 @@ pub fn change<T>(root: &Sysroot, change: impl FnOnce(&mut Ledger) -> Result<T>) 
 mod tests {
     use super::*;
     use crate::election::MachineId;
-    use crate::election::ledger::State;
+    use crate::election::ledger::LedgerState;
     use crate::host::testing::assert_fails;
     use crate::site::HardwareId;
     use crate::site::testing::example_site;
@@ -110,18 +110,18 @@ mod tests {
             macs: vec!["52:54:00:00:00:01".into()],
             serial: None,
         };
-        let (place, _) = ledger.grant(MachineId([1; 16]), &who, &site).unwrap();
-        write(&root, &empty, &ledger).unwrap();
+        let (place, _) = ledger.assign(MachineId([1; 16]), &who, &site).unwrap();
+        write_changed_rows(&root, &empty, &ledger).unwrap();
         assert_eq!(read(&root).unwrap(), ledger);
         let untouched = root.path("/etc/pve/priv/cias/ledger/1");
         let text = std::fs::read_to_string(&untouched).unwrap();
         std::fs::remove_file(&untouched).unwrap();
-        write(&root, &ledger, &ledger).unwrap();
+        write_changed_rows(&root, &ledger, &ledger).unwrap();
         assert!(!untouched.exists());
         std::fs::write(&untouched, text).unwrap();
         let mut retired = ledger.clone();
-        retired.set(place.address, State::Retired);
-        write(&root, &ledger, &retired).unwrap();
+        retired.set_state(place.address, LedgerState::Retired);
+        write_changed_rows(&root, &ledger, &retired).unwrap();
         assert!(read(&root).unwrap().is_retired(place.address));
     }
 
@@ -139,23 +139,23 @@ mod tests {
                         macs: vec![format!("52:54:00:00:00:{byte:02x}")],
                         serial: None,
                     };
-                    change(root, |ledger| {
-                        ledger.grant(MachineId([byte; 16]), &who, site)
+                    update(root, |ledger| {
+                        ledger.assign(MachineId([byte; 16]), &who, site)
                     })
                     .unwrap();
                 });
             }
         });
         assert_eq!(read(&root).unwrap().entries().count(), 8);
-        let failed = change(&root, |ledger| {
-            ledger.set(site.address_of((1, 1)), State::Retired);
+        let failed = update(&root, |ledger| {
+            ledger.set_state(site.address_of((1, 1)), LedgerState::Retired);
             anyhow::bail!("no") as Result<()>
         });
         assert!(failed.is_err() && !read(&root).unwrap().is_retired(site.address_of((1, 1))));
     }
 
     #[test]
-    fn a_place_is_given_only_once_a_power_cut_cannot_take_it_back() {
+    fn an_identity_is_assigned_only_once_it_is_durable() {
         // A sync of /dev/null fails.
         let tree = Tree::from_text(
             "/etc/pve/local -> nodes/a\n/var/lib/pve-cluster/config.db-wal -> /dev/null\n",
@@ -167,8 +167,8 @@ mod tests {
             serial: None,
         };
         let grant = || {
-            change(&root, |ledger| {
-                ledger.grant(MachineId([1; 16]), &who, &site)
+            update(&root, |ledger| {
+                ledger.assign(MachineId([1; 16]), &who, &site)
             })
         };
         for _ in 0..2 {
@@ -188,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn a_folder_that_cannot_be_read_is_no_empty_ledger() {
+    fn an_unreadable_directory_is_not_an_empty_ledger() {
         let tree =
             Tree::from_text("/etc/pve/local -> nodes/a\n/etc/pve/priv/cias/ledger = no folder\n");
         let error = read(&tree.root()).unwrap_err();
@@ -203,6 +203,6 @@ mod tests {
     #[test]
     fn an_unmounted_file_system_is_no_empty_ledger() {
         let tree = Tree::from_text("/etc/pve/\n");
-        assert_fails(read(&tree.root()), Class::TryLater, "");
+        assert_fails(read(&tree.root()), ErrorClass::TryLater, "");
     }
 }

@@ -13,42 +13,42 @@ use anyhow::Result;
 use super::members::{self, Members};
 use super::{conf, ledger_store};
 use crate::election::MachineId;
-use crate::election::ledger::{Entry, State};
-use crate::host::outcome::Class;
+use crate::election::ledger::{LedgerEntry, LedgerState};
+use crate::host::outcome::ErrorClass;
 use crate::host::runner::Runner;
 use crate::host::system::System;
 use crate::host::wait::Wait;
-use crate::site::NodeAddress;
+use crate::site::NodeIdentity;
 use cias_platform::cluster::pvecm;
 
-const REST: Duration = Duration::from_secs(30);
+const RETRY_INTERVAL: Duration = Duration::from_secs(30);
 
 /// How long the command may take.
-const COMMAND: Duration = Duration::from_mins(1);
+const PVECM_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// How long quorum may take to return after `pvecm expected 1`.
-const COMES: Duration = Duration::from_secs(10);
+const QUORUM_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Makes one vote enough for quorum, until cman restarts or another node joins.
-pub fn expect_one(runner: &dyn Runner) -> Result<()> {
-    runner.run(&pvecm::expect_one_vote().limit(COMMAND))?;
+pub fn expect_one_vote(runner: &dyn Runner) -> Result<()> {
+    runner.run(&pvecm::expect_one_vote().timeout(PVECM_TIMEOUT))?;
     Ok(())
 }
 
 /// Remembers when `pvecm expected` was last tried since the quorum was lost.
 #[derive(Debug, Default)]
-pub struct Regained(Mutex<Option<Instant>>);
+pub struct LoneQuorumRestorer(Mutex<Option<Instant>>);
 
-impl Regained {
+impl LoneQuorumRestorer {
     /// Restores the quorum of the founder `me`, which has this `identity`, if it is the only
     /// member.
-    pub fn keep(
+    pub fn restore_if_alone(
         &self,
         system: &System,
         cluster: &str,
         members: &Members,
         me: MachineId,
-        identity: &NodeAddress,
+        identity: &NodeIdentity,
     ) -> Result<()> {
         let root = &system.root;
         let mut last_try = self.0.lock().unwrap_or_else(PoisonError::into_inner);
@@ -59,11 +59,14 @@ impl Regained {
         }
 
         let ledger = ledger_store::read(root)?;
-        let configured = [conf::nodes(root), conf::copied_nodes(root)];
-        if !is_alone(members, &configured, ledger.of(me), identity) {
+        let configured = [
+            conf::configured_nodes(root),
+            conf::nodes_in_local_copy(root),
+        ];
+        if !is_only_member(members, &configured, ledger.entry_of(me), identity) {
             return Ok(());
         }
-        if last_try.is_some_and(|last_try| last_try.elapsed() < REST) {
+        if last_try.is_some_and(|last_try| last_try.elapsed() < RETRY_INTERVAL) {
             return Ok(());
         }
 
@@ -77,36 +80,37 @@ impl Regained {
             level,
             "this Master is the only node of its cluster and has no quorum, as after a removed node that booted once more: one vote is enough again"
         );
-        expect_one(system.runner)?;
+        expect_one_vote(system.runner)?;
 
-        if Wait::new(system.runner, COMES).until(|| Ok(members::is_writable(root)))? {
+        if Wait::new(system.runner, QUORUM_TIMEOUT).until(|| Ok(members::is_writable(root)))? {
             return Ok(());
         }
-        Err(Class::TryLater.error(format!(
+        Err(ErrorClass::TryLater.error(format!(
             "`pvecm expected 1` did not bring the quorum back within {} s: `pvecm status` tells who votes; a removed node must be off, or installed anew",
-            COMES.as_secs()
+            QUORUM_TIMEOUT.as_secs()
 )))
     }
 }
 
 /// Is the founder with this `identity` the only member, according to both copies of `cluster.conf`,
 /// to who is online, and to its entry in the ledger?
-fn is_alone(
+fn is_only_member(
     members: &Members,
     configured: &[Vec<String>],
-    entry: Option<&Entry>,
-    identity: &NodeAddress,
+    entry: Option<&LedgerEntry>,
+    identity: &NodeIdentity,
 ) -> bool {
     let is_only_node = |nodes: &Vec<String>| nodes.as_slice() == [identity.name.as_str()];
-    members.name == identity.name
+    members.own_name == identity.name
         && configured.iter().all(is_only_node)
         && members
             .nodes
             .keys()
             .all(|name| *name == identity.name || !members.is_online(name))
         && entry.is_some_and(|entry| {
-            entry.state == State::Member
-                && (entry.place.address, &entry.place.name) == (identity.address, &identity.name)
+            entry.state == LedgerState::Member
+                && (entry.identity.address, &entry.identity.name)
+                    == (identity.address, &identity.name)
         })
 }
 
@@ -114,7 +118,7 @@ fn is_alone(
 mod tests {
     use super::*;
     use crate::tree::Tree;
-    use crate::tree::cluster::{NAME, conf, join};
+    use crate::tree::cluster::{CLUSTER_NAME, conf, join};
     use cias_platform::programs::Fake;
 
     const ME: MachineId = MachineId([1; 16]);
@@ -126,7 +130,7 @@ mod tests {
         shared: &'static str,
         copied: &'static str,
         other: u8,
-        state: State,
+        state: LedgerState,
         machine: MachineId,
     }
 
@@ -135,7 +139,7 @@ mod tests {
         shared: "m",
         copied: "m",
         other: 0,
-        state: State::Member,
+        state: LedgerState::Member,
         machine: ME,
     };
 
@@ -151,25 +155,27 @@ mod tests {
         for (path, nodes) in [(members::CONF, case.shared), (members::COPY, case.copied)] {
             std::fs::write(root.path(path), conf(&nodes.split(' ').collect::<Vec<_>>())).unwrap();
         }
-        let place = NodeAddress {
+        let place = NodeIdentity {
             address: [10, 254, 0, 1].into(),
             name: "m".into(),
             fqdn: "m".into(),
         };
-        let entry = Entry {
+        let entry = LedgerEntry {
             machine: case.machine,
             state: case.state,
-            place: place.clone(),
+            identity: place.clone(),
             serial: None,
         };
-        ledger_store::change(&root, |ledger| ledger.enter(entry)).unwrap();
+        ledger_store::update(&root, |ledger| ledger.insert(entry)).unwrap();
         let fake = Fake::default();
         let system = fake.on(root.clone());
         let members = Members::read(&root).unwrap().unwrap();
-        let regained = Regained::default();
-        let done = regained.keep(&system, NAME, &members, ME, &place);
+        let regained = LoneQuorumRestorer::default();
+        let done = regained.restore_if_alone(&system, CLUSTER_NAME, &members, ME, &place);
         // The command is not repeated at once, whatever the result was.
-        regained.keep(&system, NAME, &members, ME, &place).unwrap();
+        regained
+            .restore_if_alone(&system, CLUSTER_NAME, &members, ME, &place)
+            .unwrap();
         (fake.lines(), done)
     }
 
@@ -218,7 +224,7 @@ mod tests {
             (
                 "its place was taken from it",
                 Case {
-                    state: State::Retired,
+                    state: LedgerState::Retired,
                     ..ALONE
                 },
             ),

@@ -1,4 +1,4 @@
-//! The state of a node's membership in its cluster. Only [`Seen::look`] does I/O.
+//! The state of a node's membership in its cluster. Only [`ClusterObservation::read`] does I/O.
 //!
 //! One question must never be answered wrongly: is this node a member that only waits for the
 //! others, or was its join interrupted? A member never takes itself out of the cluster for lack of
@@ -11,31 +11,31 @@ use crate::host::system::Sysroot;
 
 /// The state of the cluster file system on this node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Files {
+pub enum PmxcfsState {
     #[default]
-    Away,
+    Unmounted,
     /// Mounted, but an interrupted edit has left it without `cluster.conf`.
-    Torn,
-    There,
+    ConfMissing,
+    Mounted,
 }
 
 /// What this node sees of its cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Seen {
-    pub files: Files,
+pub struct ClusterObservation {
+    pub pmxcfs: PmxcfsState,
     /// The cluster that this node is configured for; empty if its name cannot be read.
     pub cluster: Option<String>,
     /// The cluster has a proven quorum, and this node is online in it.
     pub is_quorate: bool,
     /// The cluster that this node was a member of, by its own record.
-    pub remembered: Option<String>,
+    pub last_cluster: Option<String>,
     /// The steps after a join are not done: the backup of root's keys still exists, or one of the
     /// files that `pvecm` creates last is missing.
     pub is_unfinished: bool,
 }
 
-impl Seen {
-    pub fn look(root: &Sysroot) -> Self {
+impl ClusterObservation {
+    pub fn read(root: &Sysroot) -> Self {
         // If it cannot be read, the file system is just being mounted or unmounted.
         let members = Members::read(root).ok().flatten();
         let mut cluster = None;
@@ -45,61 +45,70 @@ impl Seen {
         {
             cluster = Some(reported.name.clone());
             is_quorate = members.is_quorate_in(&reported.name) && members::is_writable(root);
-        } else if let Some(path) = [CONF, COPY].into_iter().find(|path| root.has(path)) {
-            cluster = Some(conf::cluster(&root.attribute(path).unwrap_or_default()));
+        } else if let Some(path) = [CONF, COPY].into_iter().find(|path| root.exists(path)) {
+            cluster = Some(conf::parse_cluster_name(
+                &root.read_trimmed(path).unwrap_or_default(),
+            ));
         }
 
         Self {
-            files: match members {
-                None => Files::Away,
-                Some(_) if torn::is_torn(root) => Files::Torn,
-                Some(_) => Files::There,
+            pmxcfs: match members {
+                None => PmxcfsState::Unmounted,
+                Some(_) if torn::is_conf_missing(root) => PmxcfsState::ConfMissing,
+                Some(_) => PmxcfsState::Mounted,
             },
             cluster,
             is_quorate,
-            remembered: last_cluster::read(root),
+            last_cluster: last_cluster::read(root),
             // An error counts as unfinished, so that the next step reads the files again and
             // reports it.
-            is_unfinished: keys::are_kept(root) || (is_quorate && !credentials::are_complete(root)),
+            is_unfinished: keys::has_backup(root)
+                || (is_quorate && !credentials::are_complete(root)),
         }
     }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Stand {
+pub enum MembershipState {
     /// A member, and all is done.
-    Done,
+    Complete,
     /// A member, but the steps after the join are not done.
-    Arrived,
+    Unfinished,
     /// The cluster file system is not mounted, so nothing is known.
     Unmounted,
     /// An interrupted edit has left the node without `cluster.conf`.
-    Torn,
+    ConfMissing,
     /// In another cluster.
     Foreign(String),
     /// The node was a member of that cluster and is in none now, so it was removed.
-    Left(String),
+    Removed(String),
     /// A member without quorum, which waits for the others.
-    Lost,
+    NoQuorum,
     /// Configured for the cluster, but never seen in it.
-    Half,
+    HalfJoined,
     /// In no cluster.
-    Alone,
+    Standalone,
 }
 
 /// Classifies what a node has `seen`, given that it belongs in the cluster `name`.
-pub fn stand(seen: &Seen, name: &str) -> Stand {
-    let is_remembered = seen.remembered.as_deref() == Some(name);
-    match (&seen.cluster, &seen.remembered) {
-        _ if seen.files == Files::Away => Stand::Unmounted,
-        _ if seen.files == Files::Torn && !seen.is_quorate => Stand::Torn,
-        (Some(other), _) if !other.is_empty() && other != name => Stand::Foreign(other.clone()),
-        (Some(_), _) if seen.is_quorate && is_remembered && !seen.is_unfinished => Stand::Done,
-        (Some(_), _) if seen.is_quorate => Stand::Arrived,
-        (Some(_), _) if is_remembered => Stand::Lost,
-        (Some(_), _) => Stand::Half,
-        (None, Some(before)) => Stand::Left(before.clone()),
-        (None, None) => Stand::Alone,
+pub fn classify(seen: &ClusterObservation, name: &str) -> MembershipState {
+    let is_remembered = seen.last_cluster.as_deref() == Some(name);
+    match (&seen.cluster, &seen.last_cluster) {
+        _ if seen.pmxcfs == PmxcfsState::Unmounted => MembershipState::Unmounted,
+        _ if seen.pmxcfs == PmxcfsState::ConfMissing && !seen.is_quorate => {
+            MembershipState::ConfMissing
+        }
+        (Some(other), _) if !other.is_empty() && other != name => {
+            MembershipState::Foreign(other.clone())
+        }
+        (Some(_), _) if seen.is_quorate && is_remembered && !seen.is_unfinished => {
+            MembershipState::Complete
+        }
+        (Some(_), _) if seen.is_quorate => MembershipState::Unfinished,
+        (Some(_), _) if is_remembered => MembershipState::NoQuorum,
+        (Some(_), _) => MembershipState::HalfJoined,
+        (None, Some(before)) => MembershipState::Removed(before.clone()),
+        (None, None) => MembershipState::Standalone,
     }
 }
 
@@ -115,41 +124,91 @@ mod tests {
     fn only_a_node_that_never_was_a_member_is_half_joined() {
         // Mounted, cluster, quorate, remembered, unfinished.
         for (mounted, cluster, quorate, remembered, unfinished, wanted) in [
-            (false, OURS, false, None, false, Stand::Unmounted),
-            (false, OURS, false, OURS, false, Stand::Unmounted),
-            (false, None, false, None, true, Stand::Unmounted),
-            (true, None, false, None, false, Stand::Alone),
-            (true, None, false, None, true, Stand::Alone),
-            (true, None, false, OURS, false, Stand::Left("A".into())),
-            (true, None, false, OTHER, false, Stand::Left("B".into())),
-            (true, OURS, false, None, false, Stand::Half),
-            (true, OURS, false, None, true, Stand::Half),
-            (true, Some(""), false, None, true, Stand::Half),
-            (true, OURS, false, OTHER, false, Stand::Half),
-            (true, OURS, false, OURS, false, Stand::Lost),
-            (true, OURS, false, OURS, true, Stand::Lost),
-            (true, Some(""), false, OURS, false, Stand::Lost),
-            (true, OURS, true, None, true, Stand::Arrived),
-            (true, OURS, true, None, false, Stand::Arrived),
-            (true, OURS, true, OURS, true, Stand::Arrived),
-            (true, OURS, true, OURS, false, Stand::Done),
-            (true, OTHER, true, None, false, Stand::Foreign("B".into())),
-            (true, OTHER, false, OURS, false, Stand::Foreign("B".into())),
+            (false, OURS, false, None, false, MembershipState::Unmounted),
+            (false, OURS, false, OURS, false, MembershipState::Unmounted),
+            (false, None, false, None, true, MembershipState::Unmounted),
+            (true, None, false, None, false, MembershipState::Standalone),
+            (true, None, false, None, true, MembershipState::Standalone),
+            (
+                true,
+                None,
+                false,
+                OURS,
+                false,
+                MembershipState::Removed("A".into()),
+            ),
+            (
+                true,
+                None,
+                false,
+                OTHER,
+                false,
+                MembershipState::Removed("B".into()),
+            ),
+            (true, OURS, false, None, false, MembershipState::HalfJoined),
+            (true, OURS, false, None, true, MembershipState::HalfJoined),
+            (
+                true,
+                Some(""),
+                false,
+                None,
+                true,
+                MembershipState::HalfJoined,
+            ),
+            (true, OURS, false, OTHER, false, MembershipState::HalfJoined),
+            (true, OURS, false, OURS, false, MembershipState::NoQuorum),
+            (true, OURS, false, OURS, true, MembershipState::NoQuorum),
+            (
+                true,
+                Some(""),
+                false,
+                OURS,
+                false,
+                MembershipState::NoQuorum,
+            ),
+            (true, OURS, true, None, true, MembershipState::Unfinished),
+            (true, OURS, true, None, false, MembershipState::Unfinished),
+            (true, OURS, true, OURS, true, MembershipState::Unfinished),
+            (true, OURS, true, OURS, false, MembershipState::Complete),
+            (
+                true,
+                OTHER,
+                true,
+                None,
+                false,
+                MembershipState::Foreign("B".into()),
+            ),
+            (
+                true,
+                OTHER,
+                false,
+                OURS,
+                false,
+                MembershipState::Foreign("B".into()),
+            ),
         ] {
-            let seen = Seen {
-                files: if mounted { Files::There } else { Files::Away },
+            let seen = ClusterObservation {
+                pmxcfs: if mounted {
+                    PmxcfsState::Mounted
+                } else {
+                    PmxcfsState::Unmounted
+                },
                 cluster: cluster.map(Into::into),
                 is_quorate: quorate,
-                remembered: remembered.map(Into::into),
+                last_cluster: remembered.map(Into::into),
                 is_unfinished: unfinished,
             };
-            assert_eq!(stand(&seen, "A"), wanted, "{seen:?}");
+            assert_eq!(classify(&seen, "A"), wanted, "{seen:?}");
             // In a cluster with quorum, the Master restores the list.
-            let torn = Seen {
-                files: Files::Torn,
+            let torn = ClusterObservation {
+                pmxcfs: PmxcfsState::ConfMissing,
                 ..seen
             };
-            assert_eq!(stand(&torn, "A") == Stand::Torn, !quorate, "{torn:?}");
+            assert_eq!(
+                classify(&torn, "A") == MembershipState::ConfMissing,
+                !quorate,
+                "{torn:?}"
+            );
         }
     }
 
@@ -162,18 +221,18 @@ mod tests {
             ("<clus", ""),
             ("", ""),
         ] {
-            assert_eq!(conf::cluster(text), wanted, "{text}");
+            assert_eq!(conf::parse_cluster_name(text), wanted, "{text}");
         }
         let tree = Tree::from_text(
             "/etc/pve/local -> nodes/a\n/etc/pve/.members = {\"nodename\": \"a\"}\n/etc/cluster/cluster.conf = <cluster name=\"A\">\n",
         );
-        let seen = Seen::look(&tree.root());
+        let seen = ClusterObservation::read(&tree.root());
         assert_eq!(
             seen,
-            Seen {
-                files: Files::There,
+            ClusterObservation {
+                pmxcfs: PmxcfsState::Mounted,
                 cluster: Some("A".into()),
-                ..Seen::default()
+                ..ClusterObservation::default()
             }
         );
     }

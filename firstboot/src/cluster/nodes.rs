@@ -14,16 +14,16 @@ use serde::{Deserialize, Serialize};
 
 use super::members::{self, Members};
 use super::{MOUNTED, last_cluster, ledger_store, mismatch};
-use crate::election::ledger::State;
+use crate::election::ledger::LedgerState;
 use crate::host::system::Sysroot;
 use crate::host::text::write_line;
 
 /// How often a node publishes its status. Kept rare, because each write goes to all nodes.
-pub const EVERY: Duration = Duration::from_mins(5);
+pub const PUBLISH_INTERVAL: Duration = Duration::from_mins(5);
 
 /// What a node publishes about itself.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Contact {
+pub struct PublishedStatus {
     /// Version of the program.
     pub version: String,
     /// `Master` or `node`.
@@ -33,14 +33,15 @@ pub struct Contact {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct Row {
+pub struct NodeRow {
     pub name: String,
     /// `Master` or `node`.
     pub role: String,
     /// The node's own address, not the VIP.
     pub address: Ipv4Addr,
     /// `offered`, `member` or `retired`, as the ledger has it.
-    pub place: &'static str,
+    #[serde(rename = "place")]
+    pub ledger_state: &'static str,
     pub online: bool,
     /// The version of the node's program, if it has published one.
     pub version: Option<String>,
@@ -50,15 +51,15 @@ pub struct Row {
     pub package_mismatch: Option<&'static str>,
 }
 
-pub fn role(is_master: bool) -> &'static str {
+pub fn role_name(is_master: bool) -> &'static str {
     if is_master { "Master" } else { "node" }
 }
 
-/// Publishes this node's [`Contact`] for the others.
-pub fn leave_word(root: &Sysroot, name: &str, is_master: bool) -> Result<()> {
-    let contact = Contact {
+/// Publishes this node's [`PublishedStatus`] for the others.
+pub fn publish_status(root: &Sysroot, name: &str, is_master: bool) -> Result<()> {
+    let contact = PublishedStatus {
         version: env!("CARGO_PKG_VERSION").to_owned(),
-        role: role(is_master).to_owned(),
+        role: role_name(is_master).to_owned(),
         at: clock::unix_now(),
     };
     let text = serde_json::to_string(&contact).context("writing the node's status as JSON")?;
@@ -67,13 +68,13 @@ pub fn leave_word(root: &Sysroot, name: &str, is_master: bool) -> Result<()> {
 
 /// All nodes by address, also those that were removed; none on a node that was never in a cluster.
 /// An error says why the cluster's list cannot be read.
-pub fn read(root: &Sysroot) -> Result<Vec<Row>> {
+pub fn read(root: &Sysroot) -> Result<Vec<NodeRow>> {
     let mounted = std::fs::symlink_metadata(root.path(MOUNTED));
     if mounted
         .as_ref()
         .is_err_and(|error| error.kind() == ErrorKind::PermissionDenied)
     {
-        return Err(ledger_store::not_root());
+        return Err(ledger_store::not_root_error());
     }
     if !members::is_mounted(root) && last_cluster::read(root).is_none() {
         return Ok(Vec::new());
@@ -81,20 +82,20 @@ pub fn read(root: &Sysroot) -> Result<Vec<Row>> {
 
     let ledger = ledger_store::read(root)?;
     let members = Members::read(root)?.unwrap_or_default();
-    let row = |entry: &crate::election::ledger::Entry| {
-        let name = &entry.place.name;
+    let row = |entry: &crate::election::ledger::LedgerEntry| {
+        let name = &entry.identity.name;
         // A damaged status counts as none; the node publishes a new one soon.
         let published = root
-            .attribute(&pmxcfs::cias::node_status(name))
-            .and_then(|text| serde_json::from_str::<Contact>(&text).ok());
-        let online = entry.state == State::Member && members.is_online(name);
-        Row {
+            .read_trimmed(&pmxcfs::cias::node_status(name))
+            .and_then(|text| serde_json::from_str::<PublishedStatus>(&text).ok());
+        let online = entry.state == LedgerState::Member && members.is_online(name);
+        NodeRow {
             name: name.clone(),
             role: published
                 .as_ref()
                 .map_or_else(|| "node".to_owned(), |published| published.role.clone()),
-            address: entry.place.address,
-            place: entry.state.name(),
+            address: entry.identity.address,
+            ledger_state: entry.state.name(),
             online,
             version: published
                 .as_ref()
@@ -107,14 +108,14 @@ pub fn read(root: &Sysroot) -> Result<Vec<Row>> {
 }
 
 /// Writes the list as a table. `now` is in Unix time.
-pub fn show(rows: &[Row], now: u64, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+pub fn write_table(rows: &[NodeRow], now: u64, out: &mut fmt::Formatter<'_>) -> fmt::Result {
     for row in rows {
         let state = if row.online {
             "online"
-        } else if row.place == "member" {
+        } else if row.ledger_state == "member" {
             "offline"
         } else {
-            row.place
+            row.ledger_state
         };
         let published = match (&row.version, row.last_contact) {
             (Some(version), Some(at)) => {
@@ -141,15 +142,15 @@ pub fn show(rows: &[Row], now: u64, out: &mut fmt::Formatter<'_>) -> fmt::Result
 mod tests {
     use super::*;
     use crate::election::MachineId;
-    use crate::election::ledger::Entry;
-    use crate::site::NodeAddress;
+    use crate::election::ledger::LedgerEntry;
+    use crate::site::NodeIdentity;
     use crate::tree::Tree;
 
-    struct Shown(Vec<Row>);
+    struct Shown(Vec<NodeRow>);
 
     impl fmt::Display for Shown {
         fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-            show(&self.0, 1000, out)
+            write_table(&self.0, 1000, out)
         }
     }
 
@@ -163,22 +164,22 @@ mod tests {
         crate::tree::cluster::join(tree.path(), "m", 1, &[("m", 1), ("n", 0)]);
         let root = tree.root();
         assert_eq!(read(&Tree::from_text("").root()).unwrap(), []);
-        ledger_store::change(&root, |ledger| {
+        ledger_store::update(&root, |ledger| {
             for (byte, name, state) in [
-                (1, "m", State::Member),
-                (2, "n", State::Member),
-                (3, "o", State::Offered),
-                (4, "p", State::Retired),
+                (1, "m", LedgerState::Member),
+                (2, "n", LedgerState::Member),
+                (3, "o", LedgerState::Offered),
+                (4, "p", LedgerState::Retired),
             ] {
-                let place = NodeAddress {
+                let place = NodeIdentity {
                     address: [10, 254, 1, byte].into(),
                     name: name.into(),
                     fqdn: name.into(),
                 };
-                ledger.enter(Entry {
+                ledger.insert(LedgerEntry {
                     machine: MachineId([byte; 16]),
                     state,
-                    place,
+                    identity: place,
                     serial: None,
                 })?;
             }
@@ -213,7 +214,7 @@ mod tests {
     }
 
     #[test]
-    fn whoever_may_not_read_the_ledger_hears_that_root_may() {
+    fn a_user_who_may_not_read_the_ledger_is_told_to_be_root() {
         use std::os::unix::fs::PermissionsExt;
         let ledger = "/etc/pve/priv/cias/ledger/1 = x\n";
         for (text, closed) in [

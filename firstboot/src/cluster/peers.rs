@@ -11,35 +11,41 @@ use serde::{Deserialize, Serialize};
 
 use super::enrol::keys::PublicKey;
 use super::{conf, ledger_store, members};
-use crate::election::ledger::State;
+use crate::election::ledger::LedgerState;
 use crate::host::files;
-use crate::host::outcome::Class;
+use crate::host::outcome::ErrorClass;
 use crate::host::system::Sysroot;
 
-const FILE: &str = "/var/lib/cias/peers.json";
+const PEERS_FILE: &str = "/var/lib/cias/peers.json";
 
 /// The members' host keys, as ssh reads them.
-pub const KNOWN_HOSTS: &str = "/var/lib/cias/known_hosts";
+pub const PEER_KNOWN_HOSTS: &str = "/var/lib/cias/known_hosts";
 
 /// sshd reads this file after `authorized_keys`, which is a link into `/etc/pve`.
-const AUTHORIZED: &str = "/root/.ssh/authorized_keys2";
+const PEER_AUTHORIZED_KEYS: &str = "/root/.ssh/authorized_keys2";
 
-/// The comment that marks our lines in [`AUTHORIZED`].
-const MARK: &str = " cias-member\n";
+/// The comment that marks our lines in [`PEER_AUTHORIZED_KEYS`].
+const PEER_KEY_COMMENT: &str = " cias-member\n";
 
 /// A node's public keys, each as type and key.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Keys {
+pub struct NodeSshKeys {
     /// The key of the node's root.
     pub root: String,
     /// The host keys of the node's sshd.
     pub host: Vec<String>,
 }
 
-impl Keys {
+impl NodeSshKeys {
     /// This node's keys; `None` until its root has one.
-    pub fn own(root: &Sysroot) -> Option<Self> {
-        let read = |path: &str| Some(PublicKey::read(&root.attribute(path)?).ok()?.bare());
+    pub fn read_local(root: &Sysroot) -> Option<Self> {
+        let read = |path: &str| {
+            Some(
+                PublicKey::parse(&root.read_trimmed(path)?)
+                    .ok()?
+                    .without_comment(),
+            )
+        };
         let host = ["rsa", "ecdsa"].map(|kind| read(&format!("/etc/ssh/ssh_host_{kind}_key.pub")));
         Some(Self {
             root: read("/root/.ssh/id_rsa.pub")?,
@@ -48,35 +54,35 @@ impl Keys {
     }
 
     /// The keys that the node `name` has published.
-    pub fn of(root: &Sysroot, name: &str) -> Option<Self> {
-        root.json(&pmxcfs::cias::node_keys(name))
+    pub fn read_published(root: &Sysroot, name: &str) -> Option<Self> {
+        root.read_json(&pmxcfs::cias::node_keys(name))
     }
 }
 
 /// A member of the cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Peer {
+pub struct ClusterPeer {
     pub name: String,
     /// The node's own address, not the VIP.
     pub address: Ipv4Addr,
     /// `None` for a node with an earlier version, which publishes no keys.
-    pub keys: Option<Keys>,
+    pub keys: Option<NodeSshKeys>,
     /// The node takes no guests, and may be unreachable.
     pub in_maintenance: bool,
 }
 
 /// The file that exists while a node is in maintenance.
-pub fn maintenance(name: &str) -> String {
+pub fn maintenance_marker(name: &str) -> String {
     format!("{}/{name}", pmxcfs::cias::MAINTENANCE_DIR)
 }
 
 /// All members by address, this node among them.
-pub fn all(root: &Sysroot) -> Vec<Peer> {
-    root.json(FILE).unwrap_or_default()
+pub fn all(root: &Sysroot) -> Vec<ClusterPeer> {
+    root.read_json(PEERS_FILE).unwrap_or_default()
 }
 
 /// Does what the administrator has `typed` name the node with this name and address?
-pub fn is_meant(typed: &str, name: &str, address: Ipv4Addr) -> bool {
+pub fn matches_node(typed: &str, name: &str, address: Ipv4Addr) -> bool {
     typed
         .split('.')
         .next()
@@ -85,17 +91,17 @@ pub fn is_meant(typed: &str, name: &str, address: Ipv4Addr) -> bool {
 }
 
 /// The member with this name or address.
-pub fn find(root: &Sysroot, typed: &str) -> Result<Peer> {
+pub fn find(root: &Sysroot, typed: &str) -> Result<ClusterPeer> {
     let peers = all(root);
     if let Some(peer) = peers
         .iter()
-        .find(|peer| is_meant(typed, &peer.name, peer.address))
+        .find(|peer| matches_node(typed, &peer.name, peer.address))
     {
         return Ok(peer.clone());
     }
 
     let names: Vec<&str> = peers.iter().map(|peer| &*peer.name).collect();
-    Err(Class::BadInput.error(format!(
+    Err(ErrorClass::BadInput.error(format!(
         "found the node {typed:?}, wanted a member of the cluster: {}",
         names.join(", ")
     )))
@@ -109,19 +115,21 @@ pub fn refresh(root: &Sysroot, me: &str) -> Result<bool> {
     }
 
     let ledger = ledger_store::read(root)?;
-    let configured = conf::nodes(root);
+    let configured = conf::configured_nodes(root);
     let old_peers = all(root);
     let identities: Vec<_> = ledger
         .entries()
-        .filter(|entry| entry.state == State::Member && configured.contains(&entry.place.name))
-        .map(|entry| &entry.place)
+        .filter(|entry| {
+            entry.state == LedgerState::Member && configured.contains(&entry.identity.name)
+        })
+        .map(|entry| &entry.identity)
         .collect();
     if identities.iter().all(|identity| identity.name != me) {
         return Ok(false);
     }
 
-    if let Some(own_keys) = Keys::own(root)
-        && Keys::of(root, me).as_ref() != Some(&own_keys)
+    if let Some(own_keys) = NodeSshKeys::read_local(root)
+        && NodeSshKeys::read_published(root, me).as_ref() != Some(&own_keys)
     {
         pmxcfs::write_shared(
             &root.path(&pmxcfs::cias::node_keys(me)),
@@ -136,40 +144,45 @@ pub fn refresh(root: &Sysroot, me: &str) -> Result<bool> {
             .keys
             .clone()
     };
-    let peers: Vec<Peer> = identities
+    let peers: Vec<ClusterPeer> = identities
         .iter()
-        .map(|identity| Peer {
+        .map(|identity| ClusterPeer {
             name: identity.name.clone(),
             address: identity.address,
-            keys: Keys::of(root, &identity.name).or_else(|| old_keys(&identity.name)),
-            in_maintenance: root.has(&maintenance(&identity.name)),
+            keys: NodeSshKeys::read_published(root, &identity.name)
+                .or_else(|| old_keys(&identity.name)),
+            in_maintenance: root.exists(&maintenance_marker(&identity.name)),
         })
         .collect();
-    keep(root, &peers)?;
+    save(root, &peers)?;
     Ok(true)
 }
 
 /// Saves the list, and the ssh files that follow from it. An administrator's own keys stay.
-pub fn keep(root: &Sysroot, peers: &[Peer]) -> Result<()> {
-    let _lock = files::lock_in_turn(&root.path(FILE).with_extension("lock"))?;
-    files::make_folder(&root.path("/root/.ssh"), 0o700)?;
+pub fn save(root: &Sysroot, peers: &[ClusterPeer]) -> Result<()> {
+    let _lock = files::lock_blocking(&root.path(PEERS_FILE).with_extension("lock"))?;
+    files::create_dir(&root.path("/root/.ssh"), 0o700)?;
 
-    let found = files::edited(&root.path(AUTHORIZED))?.unwrap_or_default();
+    let found = files::read_editable(&root.path(PEER_AUTHORIZED_KEYS))?.unwrap_or_default();
     let mut authorized: String = found
         .split_inclusive('\n')
-        .filter(|line| !line.ends_with(MARK))
+        .filter(|line| !line.ends_with(PEER_KEY_COMMENT))
         .collect();
-    files::end_line(&mut authorized);
+    files::ensure_final_newline(&mut authorized);
     let mut known_hosts = String::new();
     for peer in peers {
         let Some(keys) = &peer.keys else { continue };
         let address = peer.address.to_string();
-        authorized.extend(["from=\"", &address, "\" ", &keys.root, MARK]);
+        authorized.extend(["from=\"", &address, "\" ", &keys.root, PEER_KEY_COMMENT]);
         known_hosts.extend(keys.host.iter().flat_map(|key| [&address, " ", key, "\n"]));
     }
 
-    files::write_if_changed(&root.path(AUTHORIZED), files::encoded(&authorized), 0o600)?;
-    files::write_if_changed(&root.path(KNOWN_HOSTS), known_hosts, 0o600)?;
-    files::write_if_changed(&root.path(FILE), serde_json::to_vec(peers)?, 0o600)?;
+    files::write_if_changed(
+        &root.path(PEER_AUTHORIZED_KEYS),
+        files::encode_lossless(&authorized),
+        0o600,
+    )?;
+    files::write_if_changed(&root.path(PEER_KNOWN_HOSTS), known_hosts, 0o600)?;
+    files::write_if_changed(&root.path(PEERS_FILE), serde_json::to_vec(peers)?, 0o600)?;
     Ok(())
 }

@@ -7,18 +7,21 @@ use anyhow::{Context, Result};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::peers::{KNOWN_HOSTS, Peer};
-use crate::host::outcome::{Class, RemoteError, RemoteResult};
+use super::peers::{ClusterPeer, PEER_KNOWN_HOSTS};
+use crate::host::outcome::{ErrorClass, RemoteError, RemoteResult};
 use crate::host::runner::Command;
 use crate::host::system::System;
 use crate::state::journal;
 
 /// An ssh login as root on a member. The caller adds the command.
-pub fn ssh(system: &System, peer: &Peer) -> Result<Command> {
-    let bind_address = format!("BindAddress={}", journal::place(&system.root)?.address);
+pub fn ssh_command(system: &System, peer: &ClusterPeer) -> Result<Command> {
+    let bind_address = format!(
+        "BindAddress={}",
+        journal::read_identity(&system.root)?.address
+    );
     let known_hosts = format!(
         "UserKnownHostsFile={}",
-        system.root.path(KNOWN_HOSTS).display()
+        system.root.path(PEER_KNOWN_HOSTS).display()
     );
     let mut options = vec![
         "BatchMode=yes",
@@ -36,20 +39,20 @@ pub fn ssh(system: &System, peer: &Peer) -> Result<Command> {
         .args(options.into_iter().flat_map(|option| ["-o", option]))
         .arg(format!("root@{}", peer.address))
         .env("HOME", "/root")
-        .inside("/"))
+        .current_dir("/"))
 }
 
 /// Sends `request` to the hidden `command` on a member, and waits at most `limit` for the reply.
 pub fn call<T: DeserializeOwned>(
     system: &System,
-    peer: &Peer,
+    peer: &ClusterPeer,
     command: &str,
     request: &impl Serialize,
     limit: Duration,
 ) -> Result<T> {
-    let ssh = ssh(system, peer)?.args(["/usr/sbin/cias-firstboot", command]);
+    let ssh = ssh_command(system, peer)?.args(["/usr/sbin/cias-firstboot", command]);
     let name = &peer.name;
-    let mut dialog = system.runner.converse(&ssh.limit(limit))?;
+    let mut dialog = system.runner.converse(&ssh.timeout(limit))?;
     let request = serde_json::to_vec(request)?;
     let mut stdout = String::new();
     // These two fail only if ssh has ended, and then its stderr says more.
@@ -63,9 +66,10 @@ pub fn call<T: DeserializeOwned>(
         return reply.map_err(|error| error.into_error_from(name));
     }
 
-    let unreachable = |why: String| Class::TryLater.error(format!("{name} does not answer: {why}"));
+    let unreachable =
+        |why: String| ErrorClass::TryLater.error(format!("{name} does not answer: {why}"));
     Err(match ended {
-        Ok(output) if output.code == Class::Usage as i32 => Class::Refused.error(format!(
+        Ok(output) if output.code == ErrorClass::Usage as i32 => ErrorClass::Refused.error(format!(
             "{name} has an older version of cias-firstboot: install this one there with `dpkg -i`"
         )),
         Ok(output) => unreachable(output.failure()),
@@ -79,7 +83,7 @@ pub fn serve<R: DeserializeOwned, T: Serialize>(work: impl FnOnce(R) -> Result<T
     let request = R::deserialize(&mut serde_json::Deserializer::from_reader(
         std::io::stdin().lock(),
     ))
-    .map_err(|_| Class::Usage.error("found a request that this version does not know"))?;
+    .map_err(|_| ErrorClass::Usage.error("found a request that this version does not know"))?;
 
     let reply: RemoteResult<T> = work(request).map_err(RemoteError::from);
     let line = format!("\n{}\n", serde_json::to_string(&reply)?);

@@ -7,22 +7,22 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use super::ledger_store;
 use crate::election::MachineId;
-use crate::election::ledger::{Entry, State};
+use crate::election::ledger::{LedgerEntry, LedgerState};
 use crate::host::system::Sysroot;
 use crate::site::testing::example_site;
-use crate::site::{NodeAddress, Site};
-use crate::state::journal::{Journal, Role};
+use crate::site::{NodeIdentity, Site};
+use crate::state::journal::{Journal, NodeRole};
 use crate::state::step::Step;
-use crate::state::step::tests::run;
+use crate::state::step::tests::run_step_to_completion;
 use crate::tree::Tree;
-use crate::tree::cluster::{self, NAME, conf, members};
+use crate::tree::cluster::{self, CLUSTER_NAME, conf, members};
 use cias_platform::programs::Fake;
 
-pub(super) const ADMIN: &str = "ssh-rsa ADMIN admin";
+pub(super) const ADMIN_KEY: &str = "ssh-rsa ADMIN admin";
 
 /// What the node's commands act on: its files, and the rest of the cluster.
 #[derive(Clone)]
-pub(super) struct World {
+pub(super) struct SimulatedCluster {
     root: Sysroot,
     /// Do the others answer, so that there is quorum?
     has_others: Arc<AtomicBool>,
@@ -30,14 +30,14 @@ pub(super) struct World {
     ends_early: Arc<AtomicBool>,
 }
 
-impl World {
+impl SimulatedCluster {
     /// Makes the other nodes reachable or unreachable.
-    pub(super) fn has_others(&self, do_answer: bool) {
+    pub(super) fn set_others_reachable(&self, do_answer: bool) {
         self.has_others.store(do_answer, Ordering::SeqCst);
     }
 
     /// Makes `pvecm` end too early from now on.
-    pub(super) fn ends_early(&self) {
+    pub(super) fn make_pvecm_end_early(&self) {
         self.ends_early.store(true, Ordering::SeqCst);
     }
 
@@ -51,11 +51,11 @@ impl World {
     }
 
     fn has(&self, path: &str) -> bool {
-        self.root.has(path)
+        self.root.exists(path)
     }
 
     /// Writes `/etc/pve/.members` as it would be now.
-    fn show(&self) {
+    fn update_members_file(&self) {
         if !self.has("/etc/pve/local") {
             return self.remove("/etc/pve/.members");
         }
@@ -72,7 +72,7 @@ impl World {
         if !self.has("/var/lib/pve-cluster/config.db") {
             self.remove("/etc/pve");
             self.write("/var/lib/pve-cluster/config.db", "");
-            if let Some(conf) = self.root.attribute("/etc/cluster/cluster.conf") {
+            if let Some(conf) = self.root.read_trimmed("/etc/cluster/cluster.conf") {
                 self.write("/etc/pve/cluster.conf", &conf);
             }
             self.write("/etc/pve/priv/authorized_keys", "ssh-rsa OWN me\n");
@@ -84,7 +84,7 @@ impl World {
             // As its start script does where that needs no quorum.
             self.update_certificates();
         }
-        self.show();
+        self.update_members_file();
     }
 
     /// `pvecm updatecerts`: leaves files alone that are there, even empty ones.
@@ -102,7 +102,7 @@ impl World {
     }
 
     /// The last steps of `pvecm create` and `pvecm add`.
-    fn finish(&self) {
+    fn finish_pvecm(&self) {
         if self.ends_early.load(Ordering::SeqCst) {
             return;
         }
@@ -114,19 +114,19 @@ impl World {
 
     fn stop_filesystem(&self) {
         self.remove("/etc/pve/local");
-        self.show();
+        self.update_members_file();
     }
 
     pub(super) fn start_cman(&self) {
         if self.has("/etc/cluster/cluster.conf") {
             self.write("/run/cman", "");
         }
-        self.show();
+        self.update_members_file();
     }
 
     fn stop_cman(&self) {
         self.remove("/run/cman");
-        self.show();
+        self.update_members_file();
     }
 
     /// What create and add have in common.
@@ -148,7 +148,7 @@ impl World {
         }
         self.configure(&["me"]);
         self.write("/etc/pve/cluster.conf", &conf(&["me"]));
-        self.finish();
+        self.finish_pvecm();
         self.start_cman();
     }
 
@@ -169,7 +169,7 @@ impl World {
         self.start_filesystem();
         self.start_cman();
         if self.has_others.load(Ordering::SeqCst) {
-            self.finish();
+            self.finish_pvecm();
         }
     }
 
@@ -182,30 +182,30 @@ impl World {
     }
 }
 
-pub(super) struct Node {
+pub(super) struct TestNode {
     tree: Tree,
-    pub(super) world: World,
+    pub(super) world: SimulatedCluster,
     pub(super) site: Site,
-    pub(super) place: NodeAddress,
+    pub(super) identity: NodeIdentity,
 }
 
-impl Node {
+impl TestNode {
     pub(super) fn new() -> Self {
         let tree = Tree::from_text(&format!(
             "/etc/hosts = 127.0.0.1 localhost\\n10.254.1.1 me.example.com me pvelocalhost\n\
-             /root/.ssh/authorized_keys = {ADMIN}\n\
+             /root/.ssh/authorized_keys = {ADMIN_KEY}\n\
              /var/lib/pve-cluster/config.db = x\n/etc/pve/priv/authorized_keys = ssh-rsa OWN me\n\
              /etc/ssh/ssh_host_rsa_key.pub = ssh-rsa HOST root@me\n\
              /sys/class/net/eth0/device -> ../../../devices/pci0000:00/0000:00:03.0/virtio0\n\
              /sys/class/net/eth0/type = 1\n/sys/class/net/eth0/address = 52:54:00:00:00:01\n"
         ));
-        let world = World {
+        let world = SimulatedCluster {
             root: tree.root(),
             has_others: Arc::new(AtomicBool::new(true)),
             ends_early: Arc::default(),
         };
         world.boot();
-        let identity = NodeAddress {
+        let identity = NodeIdentity {
             address: [10, 254, 1, 1].into(),
             name: "me".into(),
             fqdn: "me.example.com".into(),
@@ -214,7 +214,7 @@ impl Node {
             tree,
             world,
             site: example_site(),
-            place: identity,
+            identity,
         }
     }
 
@@ -222,28 +222,31 @@ impl Node {
         self.tree.root()
     }
 
-    /// The node's commands, which change its [`World`].
+    /// The node's commands, which change its [`SimulatedCluster`].
     pub(super) fn commands(&self) -> Fake {
-        let does = |world: &World, action: fn(&World)| {
+        let does = |world: &SimulatedCluster, action: fn(&SimulatedCluster)| {
             let world = world.clone();
             move || action(&world)
         };
         let key = self.root().path("/root/.ssh/.id_rsa.cias-new");
         Fake::default()
             .fails("ethtool", 71, "no")
-            .does("pvecm create", does(&self.world, World::create))
-            .does("pvecm add 10.254.0.1", does(&self.world, World::add))
+            .does("pvecm create", does(&self.world, SimulatedCluster::create))
+            .does(
+                "pvecm add 10.254.0.1",
+                does(&self.world, SimulatedCluster::add),
+            )
             .does(
                 "pvecm updatecerts",
-                does(&self.world, World::update_certificates),
+                does(&self.world, SimulatedCluster::update_certificates),
             )
             .does(
                 "service pve-cluster start",
-                does(&self.world, World::start_filesystem),
+                does(&self.world, SimulatedCluster::start_filesystem),
             )
             .does(
                 "service pve-cluster stop",
-                does(&self.world, World::stop_filesystem),
+                does(&self.world, SimulatedCluster::stop_filesystem),
             )
             .does(
                 "service pve-cluster restart",
@@ -252,10 +255,13 @@ impl Node {
                     world.start_filesystem();
                 }),
             )
-            .does("service cman start", does(&self.world, World::start_cman))
+            .does(
+                "service cman start",
+                does(&self.world, SimulatedCluster::start_cman),
+            )
             .does(
                 "service cman stop remove",
-                does(&self.world, World::stop_cman),
+                does(&self.world, SimulatedCluster::stop_cman),
             )
             .does("ssh-keygen -q", move || {
                 fs::write(&key, "private").unwrap();
@@ -269,34 +275,44 @@ impl Node {
 
     /// Runs a step once with those commands, as the engine does.
     pub(super) fn run(&self, step: &dyn Step, commands: &Fake) -> anyhow::Result<()> {
-        run(step, &commands.on(self.root()))?;
+        run_step_to_completion(step, &commands.on(self.root()))?;
         Ok(())
     }
 
     /// Asserts that the node is a complete member.
-    pub(super) fn is_member(&self, context: &str) {
+    pub(super) fn assert_member(&self, context: &str) {
         let root = self.root();
-        let found = super::membership::stand(&super::membership::Seen::look(&root), NAME);
-        assert_eq!(found, super::membership::Stand::Done, "{context}");
-        let keys = root.text("/etc/pve/priv/authorized_keys").unwrap();
-        assert!(keys.lines().any(|line| line == ADMIN), "{context}: {keys}");
+        let found = super::membership::classify(
+            &super::membership::ClusterObservation::read(&root),
+            CLUSTER_NAME,
+        );
+        assert_eq!(
+            found,
+            super::membership::MembershipState::Complete,
+            "{context}"
+        );
+        let keys = root.read_text("/etc/pve/priv/authorized_keys").unwrap();
+        assert!(
+            keys.lines().any(|line| line == ADMIN_KEY),
+            "{context}: {keys}"
+        );
         assert_eq!(
             super::last_cluster::read(&root).as_deref(),
-            Some(NAME),
+            Some(CLUSTER_NAME),
             "{context}"
         );
     }
 
     /// Cuts the power before and after each command of `step` in turn. The next boot must make the
     /// node a member.
-    pub(super) fn survives_cuts(
+    pub(super) fn assert_survives_power_cuts(
         step: impl Fn(&Self) -> Box<dyn Step>,
         commands: impl Fn(&Self) -> Fake,
     ) {
         let whole = Self::new();
         let undisturbed = commands(&whole);
         whole.run(step(&whole).as_ref(), &undisturbed).unwrap();
-        whole.is_member("undisturbed");
+        whole.assert_member("undisturbed");
         let count = undisturbed.lines().len();
         assert!(count >= 1);
         for at in 0..2 * count {
@@ -308,28 +324,28 @@ impl Node {
             let next = commands(&node);
             node.run(step(&node).as_ref(), &next)
                 .unwrap_or_else(|error| panic!("{context}: {error:#}; {:?}", next.lines()));
-            node.is_member(&context);
+            node.assert_member(&context);
         }
     }
 }
 
 /// A founder that is Master.
-pub(crate) fn master() -> (Tree, Site) {
+pub(crate) fn founding_master() -> (Tree, Site) {
     let tree = Tree::from_text(
         "/sys/class/net/eth0/device -> ../../../devices/pci0000:00/0000:00:03.0/virtio0\n\
          /sys/class/net/eth0/type = 1\n/sys/class/net/eth0/address = 52:54:00:00:00:01\n",
     );
     let site = example_site();
     write_members(&tree, 1);
-    let identity = site.founder_place(None);
+    let identity = site.founder_identity(None);
     Journal::open(&tree.root())
         .unwrap()
         .update(|state| {
-            state.role = Some(Role::Founder);
-            state.place = Some(identity.clone());
+            state.role = Some(NodeRole::Founder);
+            state.identity = Some(identity.clone());
         })
         .unwrap();
-    enter(&tree, identity, 1, State::Member);
+    add_to_ledger(&tree, identity, 1, LedgerState::Member);
     (tree, site)
 }
 
@@ -339,14 +355,14 @@ pub(crate) fn write_members(tree: &Tree, quorate: u8) {
 }
 
 /// Enters a machine into the ledger.
-pub(crate) fn enter(tree: &Tree, identity: NodeAddress, port: u8, state: State) {
+pub(crate) fn add_to_ledger(tree: &Tree, identity: NodeIdentity, port: u8, state: LedgerState) {
     std::fs::create_dir_all(tree.root().path("/run/cias")).unwrap();
-    let machine = MachineId::of(&[format!("52:54:00:00:00:{port:02x}")]).unwrap();
-    ledger_store::change(&tree.root(), |ledger| {
-        ledger.enter(Entry {
+    let machine = MachineId::from_macs(&[format!("52:54:00:00:00:{port:02x}")]).unwrap();
+    ledger_store::update(&tree.root(), |ledger| {
+        ledger.insert(LedgerEntry {
             machine,
             state,
-            place: identity,
+            identity,
             serial: None,
         })
     })

@@ -3,57 +3,61 @@
 use anyhow::Result;
 use clap::ValueEnum;
 
-use super::identity::{self, Plan, Present};
-use crate::facts::{Facts, minimum};
+use super::identity::{self, ExistingFiles, IdentityPlan};
+use crate::facts::{ServerFacts, minimum};
 use crate::host::files;
 use crate::host::system::System;
 use crate::site::Site;
-use crate::state::agent::{self, Found};
+use crate::state::agent::{self, AgentStateFile};
 use crate::state::{engine, journal};
 
 /// A stage of the first boot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub enum Stage {
+pub enum BootStage {
     /// Names, addresses, bond and bridge; in runlevel S.
     Identity,
     /// Disks and what follows; after Proxmox VE is up.
     Provision,
 }
 
-impl Stage {
+impl BootStage {
     /// All stages, in their order.
     pub const ALL: [Self; 2] = [Self::Identity, Self::Provision];
 
     /// The stage's name in the journal.
     pub fn name(self) -> &'static str {
         match self {
-            Self::Identity => journal::IDENTITY,
-            Self::Provision => journal::PROVISION,
+            Self::Identity => journal::IDENTITY_STAGE,
+            Self::Provision => journal::PROVISION_STAGE,
         }
     }
 }
 
 /// Plans the stage *identity* from the machine's facts and the agent's decision.
-pub fn plan_identity(site: &Site, system: &System) -> Result<Plan> {
-    let facts = Facts::gather(&system.root, system.runner).under(&site.network.ports);
-    let read = |path| files::edited(&system.root.path(path));
-    let existing = Present {
+pub fn plan_identity(site: &Site, system: &System) -> Result<IdentityPlan> {
+    let facts =
+        ServerFacts::gather(&system.root, system.runner).with_nic_rules(&site.network.ports);
+    let read = |path| files::read_editable(&system.root.path(path));
+    let existing = ExistingFiles {
         postfix: read("/etc/postfix/main.cf")?,
         hosts: read("/etc/hosts")?,
         resolvers: read("/etc/resolv.conf")?,
     };
 
     // An unusable file counts as none here; only the agent renames it.
-    let decision = match agent::read(&system.root, &facts.who())? {
-        Found::Mine(state) => state.decision(engine::boot(&system.root).as_deref()),
-        Found::Nothing | Found::Unusable(_) => None,
+    let decision = match agent::read(&system.root, &facts.hardware_id())? {
+        AgentStateFile::Valid(state) => {
+            state.decision(engine::current_boot_id(&system.root).as_deref())
+        }
+        AgentStateFile::Missing | AgentStateFile::Unusable(_) => None,
     };
 
     // If the disk cannot be identified, the server waits all the same.
-    let shortfalls =
-        || minimum::look_or_say(&system.root, &facts.hardware, |line| log::debug!("{line}"));
-    let settled = identity::settle(site, &facts, decision.as_ref(), shortfalls)?;
-    Plan::new(site, &facts, settled, &existing)
+    let shortfalls = || {
+        minimum::check_server_or_warn(&system.root, &facts.hardware, |line| log::debug!("{line}"))
+    };
+    let settled = identity::decide_role(site, &facts, decision.as_ref(), shortfalls)?;
+    IdentityPlan::new(site, &facts, settled, &existing)
 }
 
 #[cfg(test)]

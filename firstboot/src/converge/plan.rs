@@ -4,17 +4,17 @@ use anyhow::Result;
 use serde::Serialize;
 
 use super::adopt::rename;
-use super::node::{self, Stage};
+use super::node::{self, BootStage};
 use super::{identity, provision};
 use crate::host::system::{Sysroot, System};
 use crate::host::text::write_line;
 use crate::site::{Site, installed};
 use crate::state::journal;
-use crate::state::role::Office;
-use crate::state::step::{Finding, Step};
+use crate::state::role::MasterRole;
+use crate::state::step::{Step, StepFinding};
 
 #[derive(Clone, Debug, Serialize)]
-pub struct Planned {
+pub struct RunPlan {
     /// `founder`, `node` or `waiting`.
     pub role: &'static str,
     /// Host name with the domain; `None` while the server waits.
@@ -24,7 +24,8 @@ pub struct Planned {
     /// Why the server waits.
     pub reason: Option<String>,
     /// Which NICs are used, and why not the rest.
-    pub ports: String,
+    #[serde(rename = "ports")]
+    pub nic_summary: String,
     pub stages: Vec<PlannedStage>,
 }
 
@@ -47,21 +48,21 @@ pub struct PlannedStep {
 }
 
 /// Plans both stages. Needs root: the site file holds secrets.
-pub fn plan(root: &Sysroot) -> Result<Planned> {
-    plan_for(root, &installed::load(root)?)
+pub fn plan(root: &Sysroot) -> Result<RunPlan> {
+    plan_stages(root, &installed::load(root)?)
 }
 
 /// Plans what `cias setup` does with `site`: the steps that prepare the renaming, then both stages.
-pub fn with_setup(root: &Sysroot, site: &Site) -> Result<Planned> {
-    let mut planned = plan_for(root, site)?;
+pub fn plan_with_setup(root: &Sysroot, site: &Site) -> Result<RunPlan> {
+    let mut planned = plan_stages(root, site)?;
     let _muted = cias_host::logging::mute();
     let host = cias_platform::programs::runner();
     let system = System::new(root.clone(), &host);
-    let steps = look(&rename::steps(site), &system)?;
+    let steps = check_steps(&rename::steps(site), &system)?;
     planned.stages.insert(
         0,
         PlannedStage {
-            name: rename::STAGE,
+            name: rename::SETUP_STAGE,
             settled: false,
             steps,
         },
@@ -69,54 +70,56 @@ pub fn with_setup(root: &Sysroot, site: &Site) -> Result<Planned> {
     Ok(planned)
 }
 
-fn plan_for(root: &Sysroot, site: &Site) -> Result<Planned> {
+fn plan_stages(root: &Sysroot, site: &Site) -> Result<RunPlan> {
     let _muted = cias_host::logging::mute();
     let host = cias_platform::programs::runner();
     let system = System::new(root.clone(), &host);
 
     let plan = node::plan_identity(site, &system)?;
     let state = journal::read(root)?.unwrap_or_default();
-    let settled = identity::server::is_left_alone(&state);
+    let settled = identity::server::is_identity_complete(&state);
     // The state once the identity is settled.
-    let settled_state = journal::State {
+    let settled_state = journal::JournalState {
         role: Some(plan.role),
-        place: plan.place.clone(),
+        identity: plan.identity.clone(),
         ..state
     };
 
-    let stages = Stage::ALL
+    let stages = BootStage::ALL
         .into_iter()
         .map(|stage| {
             let steps = match stage {
-                Stage::Identity => plan.steps(),
-                Stage::Provision => {
-                    provision::steps(site, &settled_state, Office::of(root, settled_state.role))
-                }
+                BootStage::Identity => plan.steps(),
+                BootStage::Provision => provision::steps(
+                    site,
+                    &settled_state,
+                    MasterRole::of(root, settled_state.role),
+                ),
             };
-            let settled = settled && stage == Stage::Identity;
+            let settled = settled && stage == BootStage::Identity;
             Ok(PlannedStage {
                 name: stage.name(),
                 settled,
-                steps: look(&steps, &system)?,
+                steps: check_steps(&steps, &system)?,
             })
         })
         .collect::<Result<_>>()?;
 
-    Ok(Planned {
-        role: plan.role.word(),
-        fqdn: plan.place.as_ref().map(|identity| identity.fqdn.clone()),
-        address: plan.place.as_ref().map(|identity| identity.address),
-        reason: plan.reason,
-        ports: plan.ports,
+    Ok(RunPlan {
+        role: plan.role.as_str(),
+        fqdn: plan.identity.as_ref().map(|identity| identity.fqdn.clone()),
+        address: plan.identity.as_ref().map(|identity| identity.address),
+        reason: plan.waiting_reason,
+        nic_summary: plan.nic_summary,
         stages,
     })
 }
 
-fn look(steps: &[Box<dyn Step>], system: &System) -> Result<Vec<PlannedStep>> {
+fn check_steps(steps: &[Box<dyn Step>], system: &System) -> Result<Vec<PlannedStep>> {
     steps
         .iter()
         .map(|step| {
-            let Finding { todo, warnings } = step.check(system)?;
+            let StepFinding { todo, warnings } = step.check(system)?;
             Ok(PlannedStep {
                 name: step.name().to_owned(),
                 todo,
@@ -127,7 +130,7 @@ fn look(steps: &[Box<dyn Step>], system: &System) -> Result<Vec<PlannedStep>> {
 }
 
 /// Formats the plan for people.
-pub fn show(plan: &Planned) -> String {
+pub fn format_plan(plan: &RunPlan) -> String {
     let mut text = String::new();
     let who = plan.fqdn.as_ref().zip(plan.address);
     let who = who.map_or(String::new(), |(fqdn, address)| {
@@ -137,7 +140,7 @@ pub fn show(plan: &Planned) -> String {
         .reason
         .as_ref()
         .map_or(String::new(), |reason| format!(": {reason}"));
-    append(&mut text, format_args!("{}{who}{reason}", plan.role));
+    append_line(&mut text, format_args!("{}{who}{reason}", plan.role));
 
     for stage in &plan.stages {
         let settled = if stage.settled {
@@ -145,9 +148,12 @@ pub fn show(plan: &Planned) -> String {
         } else {
             ""
         };
-        append(&mut text, format_args!("{}{settled}", stage.name));
-        if stage.name == journal::IDENTITY {
-            append(&mut text, format_args!("  network ports: {}", plan.ports));
+        append_line(&mut text, format_args!("{}{settled}", stage.name));
+        if stage.name == journal::IDENTITY_STAGE {
+            append_line(
+                &mut text,
+                format_args!("  network ports: {}", plan.nic_summary),
+            );
         }
         for (index, step) in stage.steps.iter().enumerate() {
             let done = if step.todo.is_empty() {
@@ -157,22 +163,22 @@ pub fn show(plan: &Planned) -> String {
             };
             let number = index + 1;
             let count = stage.steps.len();
-            append(
+            append_line(
                 &mut text,
                 format_args!("  step {number} of {count}: {}{done}", step.name),
             );
             for sentence in &step.todo {
-                append(&mut text, format_args!("    - {sentence}"));
+                append_line(&mut text, format_args!("    - {sentence}"));
             }
             for warning in &step.warnings {
-                append(&mut text, format_args!("    ! {warning}"));
+                append_line(&mut text, format_args!("    ! {warning}"));
             }
         }
     }
     text
 }
 
-fn append(text: &mut String, line: std::fmt::Arguments) {
+fn append_line(text: &mut String, line: std::fmt::Arguments) {
     // Writing to a string cannot fail.
     let _ = write_line(text, line);
 }

@@ -5,36 +5,36 @@ use std::time::Duration;
 
 use anyhow::Result;
 
-use super::identity::server::{self, Marks, Server};
-use super::identity::{self, Plan};
-use super::node::{self, Stage};
+use super::identity::server::{self, HardwareMatch, ServerIds};
+use super::identity::{self, IdentityPlan};
+use super::node::{self, BootStage};
 use super::{adopt, anew, network, provision};
-use crate::facts::Facts;
+use crate::facts::ServerFacts;
 use crate::host::interrupt::Interrupt;
 use crate::host::logging;
-use crate::host::outcome::Class;
+use crate::host::outcome::ErrorClass;
 use crate::host::runner::Command;
 use crate::host::system::{Sysroot, System};
-use crate::master::bring_up::Ended;
+use crate::master::bring_up::ActionOutcome;
 use crate::master::step_down::withdraw;
 use crate::notify::{self, Event};
-use crate::site::{NodeAddress, Site, installed};
-use crate::state::agent::{self, Stopped};
-use crate::state::journal::{self, Journal, Progress, State};
-use crate::state::role::Office;
+use crate::site::{NodeIdentity, Site, installed};
+use crate::state::agent::{self, StopReason};
+use crate::state::journal::{self, Journal, JournalState, WorkProgress};
+use crate::state::role::MasterRole;
 use crate::state::{engine, pause};
-use crate::status::{self, Status, banner};
+use crate::status::{self, NodeStatus, banner};
 
 /// How long to wait for the NICs' drivers.
-const SETTLE: Duration = Duration::from_mins(1);
+const UDEV_SETTLE_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// What `cias run` was asked for.
 #[derive(Clone, Debug)]
-pub struct Request {
+pub struct RunRequest {
     /// Where the files are; `/` except in tests.
     pub root: Sysroot,
     /// One stage only.
-    pub stage: Option<Stage>,
+    pub stage: Option<BootStage>,
     /// Writes the files of a settled identity again.
     pub again: bool,
 }
@@ -55,57 +55,57 @@ impl LazySite {
 }
 
 /// Runs the stages asked for. Even after an error, the console then shows how far the node is.
-pub fn run(request: &Request) -> Result<()> {
-    request.root.needs_root("cias run")?;
+pub fn run(request: &RunRequest) -> Result<()> {
+    request.root.require_root("cias run")?;
     let mut journal = Journal::open(&request.root)?;
     let _log = cias_platform::command::open_log(&request.root.path(logging::FIRSTBOOT_LOG))?;
     let interrupt = Interrupt::install()?;
-    let host = cias_platform::programs::runner().stopped_by(interrupt.stop());
+    let host = cias_platform::programs::runner().stopped_by(interrupt.cancel_token());
     let system = System::new(request.root.clone(), &host);
 
-    anew::forget_the_past(&system, &mut journal)?;
-    let stopped = agent::stopped(&system.root, system.runner)?;
+    anew::reset_removed_node(&system, &mut journal)?;
+    let stopped = agent::read_stop_reason(&system.root, system.runner)?;
     let site = LazySite::default();
     let result = match &stopped {
-        Some(stopped) => refuse_a_stopped_one(&system, stopped),
-        None => stages(request, &system, &site, &mut journal),
+        Some(stopped) => refuse_stopped_server(&system, stopped),
+        None => run_stages(request, &system, &site, &mut journal),
     };
 
     if let Err(error) = &result {
         logging::record_error(&format!("{error:#}"));
         // The agent has already reported the stop.
         if stopped.is_none() {
-            tell(&system, &site, journal.state(), error);
+            notify_failure(&system, &site, journal.state(), error);
         }
     }
 
-    let status = Status::of(journal.state(), false);
+    let status = NodeStatus::from_journal(journal.state(), false);
     let reason = stopped.map(|stopped| stopped.reason);
-    banner::show(&system, &status.stopped(reason.as_deref()))?;
+    banner::show(&system, &status.with_stop_reason(reason.as_deref()))?;
     result
 }
 
-fn stages(
-    request: &Request,
+fn run_stages(
+    request: &RunRequest,
     system: &System,
     site: &LazySite,
     journal: &mut Journal,
 ) -> Result<()> {
-    for stage in Stage::ALL {
+    for stage in BootStage::ALL {
         if request.stage.is_some_and(|only| only != stage) {
             continue;
         }
         let result = match stage {
-            Stage::Identity => settle_identity(request.again, system, site, journal),
-            Stage::Provision => provision(system, site, journal),
+            BootStage::Identity => run_identity_stage(request.again, system, site, journal),
+            BootStage::Provision => run_provision_stage(system, site, journal),
         };
         let Err(error) = result else { continue };
 
-        let progress = match Class::of(&error) {
+        let progress = match ErrorClass::of(&error) {
             // The next run resumes from the journal.
-            Class::Interrupted => return Err(error),
-            Class::TryLater => Progress::Waiting,
-            _ => Progress::Failed,
+            ErrorClass::Interrupted => return Err(error),
+            ErrorClass::TryLater => WorkProgress::Waiting,
+            _ => WorkProgress::Failed,
         };
         journal.update(|state| {
             let record = state.stage_mut(stage.name());
@@ -118,8 +118,11 @@ fn stages(
 }
 
 /// Notifies the administrator of a failure, unless the node only waits or was interrupted.
-fn tell(system: &System, site: &LazySite, state: &State, error: &anyhow::Error) {
-    if matches!(Class::of(error), Class::TryLater | Class::Interrupted) {
+fn notify_failure(system: &System, site: &LazySite, state: &JournalState, error: &anyhow::Error) {
+    if matches!(
+        ErrorClass::of(error),
+        ErrorClass::TryLater | ErrorClass::Interrupted
+    ) {
         return;
     }
     // If the site file cannot be loaded, there is no address to write to.
@@ -129,44 +132,44 @@ fn tell(system: &System, site: &LazySite, state: &State, error: &anyhow::Error) 
 
     let reason = format!("{error:#}");
     let step = failed_step(state, error);
-    let mut event = Event::step_failed(site, &notify::here(&system.root), step, &reason);
-    if !Class::FINAL.contains(&Class::of(error)) {
-        event = event.tried_again();
+    let mut event = Event::step_failed(site, &notify::local_node(&system.root), step, &reason);
+    if !ErrorClass::PERMANENT.contains(&ErrorClass::of(error)) {
+        event = event.with_automatic_retry();
     }
-    notify::tell_once(system, site, event);
+    notify::send_event_rate_limited(system, site, event);
 }
 
 /// The name of the step that raised `error`, or else of the stage that failed.
-fn failed_step<'a>(state: &'a State, error: &'a anyhow::Error) -> &'a str {
+fn failed_step<'a>(state: &'a JournalState, error: &'a anyhow::Error) -> &'a str {
     if let Some(step) = error.downcast_ref::<engine::StepPosition>() {
         return &step.name;
     }
     let failed_stage = state
         .stages
         .iter()
-        .rfind(|stage| stage.progress == Progress::Failed);
-    failed_stage.map_or(journal::IDENTITY, |stage| &stage.name)
+        .rfind(|stage| stage.progress == WorkProgress::Failed);
+    failed_stage.map_or(journal::IDENTITY_STAGE, |stage| &stage.name)
 }
 
 /// Runs the stage *identity*. A complete identity is left alone unless `again` is set, because an
 /// administrator may have changed the network since.
-fn settle_identity(
+fn run_identity_stage(
     again: bool,
     system: &System,
     site: &LazySite,
     journal: &mut Journal,
 ) -> Result<()> {
-    let mut ids = marks(system);
-    if server::compare(journal.state(), &ids) != Server::Same {
+    let mut ids = read_server_ids(system);
+    if server::compare_hardware(journal.state(), &ids) != HardwareMatch::Same {
         // The drivers of the known NICs may still be loading.
-        settle_devices(system);
-        ids = marks(system);
+        wait_for_devices(system);
+        ids = read_server_ids(system);
     }
 
     if !again {
-        server::refuse_another(&ids, journal.state())?;
-        if server::is_left_alone(journal.state())
-            && let Some(identity) = &journal.state().place
+        server::refuse_moved_disk(&ids, journal.state())?;
+        if server::is_identity_complete(journal.state())
+            && let Some(identity) = &journal.state().identity
         {
             log::info!(
                 "identity: settled as {} with {}",
@@ -184,17 +187,18 @@ fn keep_identity(
     system: &System,
     site: &LazySite,
     journal: &mut Journal,
-    ids: Marks,
+    ids: ServerIds,
 ) -> Result<()> {
-    let hardware = server::compare(journal.state(), &ids);
-    if hardware != Server::Same {
+    let hardware = server::compare_hardware(journal.state(), &ids);
+    if hardware != HardwareMatch::Same {
         let switched = site
             .get(&system.root)
-            .and_then(|site| server::take_ports(system, site, journal, ids));
+            .and_then(|site| server::switch_to_new_nics(system, site, journal, ids));
         match switched {
             // The unchanged NICs prove that this is the same server, and they carry its address.
             Err(error)
-                if hardware == Server::SomePorts && Class::of(&error) != Class::Interrupted =>
+                if hardware == HardwareMatch::SomeNicsReplaced
+                    && ErrorClass::of(&error) != ErrorClass::Interrupted =>
             {
                 log::warn!(
                     "some network ports were replaced, and the node is left as it is: {error:#}"
@@ -202,104 +206,107 @@ fn keep_identity(
             }
             result => result?,
         }
-    } else if journal.state().disk.is_empty() {
+    } else if journal.state().system_disk_ids.is_empty() {
         // Earlier versions did not record the disk.
-        journal.update(|state| state.disk = ids.disk)?;
+        journal.update(|state| state.system_disk_ids = ids.system_disk_ids)?;
     }
 
     // The stage may be marked as failed because an earlier run was refused.
-    journal.update(|state| engine::finish(state.stage_mut(journal::IDENTITY)))
+    journal.update(|state| engine::mark_stage_done(state.stage_mut(journal::IDENTITY_STAGE)))
 }
 
 /// Plans the identity, records it in the journal and writes its files.
 fn write_identity(system: &System, site: &LazySite, journal: &mut Journal) -> Result<()> {
     let has_run = server::has_run(journal.state());
-    if let Some(obstacle) = adopt::obstacle(&system.root, journal.state()) {
-        return Err(Class::Refused.error(obstacle));
+    if let Some(obstacle) = adopt::setup_required_reason(&system.root, journal.state()) {
+        return Err(ErrorClass::Refused.error(obstacle));
     }
 
-    settle_devices(system);
+    wait_for_devices(system);
     let site = site.get(&system.root)?;
-    identity::names::mend(system);
+    identity::names::repair_leftover_names(system);
     network::prepare_sshd(system, site);
-    adopt::resume(system, journal, site)?;
+    adopt::resume_setup(system, journal, site)?;
     if has_run {
-        agent::adopt(
+        agent::rebind_to_this_server(
             &system.root,
-            &Facts::gather(&system.root, system.runner).who(),
+            &ServerFacts::gather(&system.root, system.runner).hardware_id(),
         )?;
     }
 
     let plan = node::plan_identity(site, system)?;
-    log::info!("network ports: {}", plan.ports);
+    log::info!("network ports: {}", plan.nic_summary);
     if has_run {
-        refuse_another_place(&plan, journal)?;
+        refuse_identity_change(&plan, journal)?;
     }
 
-    let ids = marks(system);
+    let ids = read_server_ids(system);
     journal.update(|state| {
-        state.recognise(ids.machine, ids.disk);
+        state.set_hardware_ids(ids.hardware_ids, ids.system_disk_ids);
         state.role = Some(plan.role);
-        state.place.clone_from(&plan.place);
-        state.ports = Some(plan.ports.clone());
+        state.identity.clone_from(&plan.identity);
+        state.nic_summary = Some(plan.nic_summary.clone());
     })?;
-    engine::run(journal::IDENTITY, &plan.steps(), system, journal)?;
-    match plan.reason {
-        Some(reason) => Err(Class::TryLater.error(reason)),
+    engine::run_stage(journal::IDENTITY_STAGE, &plan.steps(), system, journal)?;
+    match plan.waiting_reason {
+        Some(reason) => Err(ErrorClass::TryLater.error(reason)),
         None => Ok(()),
     }
 }
 
-fn marks(system: &System) -> Marks {
-    Marks::read(system, &Facts::gather(&system.root, system.runner))
+fn read_server_ids(system: &System) -> ServerIds {
+    ServerIds::read(system, &ServerFacts::gather(&system.root, system.runner))
 }
 
 /// Waits for the NICs' drivers.
-fn settle_devices(system: &System) {
+fn wait_for_devices(system: &System) {
     let settling = Command::new("udevadm")
         .arg("settle")
-        .arg(format!("--timeout={}", SETTLE.as_secs()));
-    if let Err(error) = system.runner.run(&settling.limit(SETTLE * 2)) {
+        .arg(format!("--timeout={}", UDEV_SETTLE_TIMEOUT.as_secs()));
+    if let Err(error) = system
+        .runner
+        .run(&settling.timeout(UDEV_SETTLE_TIMEOUT * 2))
+    {
         log::warn!("not all devices may be there yet: {error:#}");
     }
 }
 
 /// A server that met another founder, or was removed from its cluster, does nothing more by itself.
 /// A reboot may have restored what a founder had given up, so the founder withdraws again.
-fn refuse_a_stopped_one(system: &System, stopped: &Stopped) -> Result<()> {
+fn refuse_stopped_server(system: &System, stopped: &StopReason) -> Result<()> {
     if !stopped.is_retired {
         let withdrawal = withdraw(system);
-        if let Ended::Failed(reason) = withdrawal {
+        if let ActionOutcome::Failed(reason) = withdrawal {
             log::warn!("not all was given up: {reason}");
         }
     }
-    Err(Class::Refused.error(format!("{}; {}", stopped.reason, status::out_of_a_stop())))
+    Err(ErrorClass::Refused.error(format!("{}; {}", stopped.reason, status::stop_remedy())))
 }
 
 /// A node keeps its name and address: the cluster's database has them from its first start
 /// (docs/facts.md 9).
-fn refuse_another_place(plan: &Plan, journal: &Journal) -> Result<()> {
-    let settled = journal.state().place.as_ref();
-    if plan.place.as_ref() == settled {
+fn refuse_identity_change(plan: &IdentityPlan, journal: &Journal) -> Result<()> {
+    let settled = journal.state().identity.as_ref();
+    if plan.identity.as_ref() == settled {
         return Ok(());
     }
 
-    let show = |identity: Option<&NodeAddress>| match identity {
+    let show = |identity: Option<&NodeIdentity>| match identity {
         Some(identity) => format!("{} with {}", identity.fqdn, identity.address),
         None => "no identity".to_owned(),
     };
-    Err(Class::Refused.error(format!(
+    Err(ErrorClass::Refused.error(format!(
         "this node is settled as {} and {} now gives it {}: a node that has run keeps its identity; undo the change, or install the node anew",
         show(settled),
-        installed::FILE,
-        show(plan.place.as_ref())
+        installed::SITE_FILE,
+        show(plan.identity.as_ref())
     )))
 }
 
-fn provision(system: &System, site: &LazySite, journal: &mut Journal) -> Result<()> {
-    pause::check(&system.root)?;
-    if !journal.state().is_settled() {
-        return Err(Class::TryLater.error(
+fn run_provision_stage(system: &System, site: &LazySite, journal: &mut Journal) -> Result<()> {
+    pause::ensure_not_paused(&system.root)?;
+    if !journal.state().has_identity() {
+        return Err(ErrorClass::TryLater.error(
             "who this node is must be settled first: `cias status` tells why it is not, `cias run --stage identity` tries again",
         ));
     }
@@ -308,7 +315,7 @@ fn provision(system: &System, site: &LazySite, journal: &mut Journal) -> Result<
     let steps = provision::steps(
         site,
         journal.state(),
-        Office::of(&system.root, journal.state().role),
+        MasterRole::of(&system.root, journal.state().role),
     );
-    engine::run(journal::PROVISION, &steps, system, journal)
+    engine::run_stage(journal::PROVISION_STAGE, &steps, system, journal)
 }

@@ -14,20 +14,20 @@ use flate2::Compression;
 use flate2::write::GzEncoder;
 use serde::Serialize;
 
-use super::filter::Filter;
-use super::part::{PACKED, Part};
-use super::sources::Source;
+use super::filter::SecretFilter;
+use super::part::{Excerpt, GZIP_SUFFIX};
+use super::sources::SourceFile;
 use crate::host::files;
 use crate::host::system::Sysroot;
 
 /// If no more than this many bytes of a file fit on the disk, the file is left out.
-const LEAST: u64 = 4 << 10;
+const MIN_TAIL_SIZE: u64 = 4 << 10;
 
-const SPOOLING: &str = "writing the scratch file";
+const SPOOL_CONTEXT: &str = "writing the scratch file";
 
 /// What became of one text or file that belongs in the bundle.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct Item {
+pub struct ManifestEntry {
     /// The name in the bundle, or the path that was looked for.
     pub name: String,
     /// In bytes; `None` if it is not in the bundle.
@@ -36,12 +36,12 @@ pub struct Item {
     pub reason: Option<String>,
 }
 
-pub struct Bundle<'a> {
+pub struct BundleWriter<'a> {
     archive: tar::Builder<GzEncoder<&'a mut File>>,
     scratch: File,
-    filter: &'a Filter,
-    folder: String,
-    manifest: Vec<Item>,
+    filter: &'a SecretFilter,
+    top_directory: String,
+    manifest: Vec<ManifestEntry>,
 }
 
 /// What became of a text on its way to the scratch file.
@@ -52,75 +52,78 @@ enum Spooled {
     Full { written: u64, reason: String },
 }
 
-impl<'a> Bundle<'a> {
+impl<'a> BundleWriter<'a> {
     /// Starts a bundle in `out`, with everything below `top_directory`.
     pub fn new(
         out: &'a mut File,
         scratch_directory: &Path,
         top_directory: &str,
-        filter: &'a Filter,
+        filter: &'a SecretFilter,
     ) -> Result<Self> {
         Ok(Self {
             archive: tar::Builder::new(GzEncoder::new(out, Compression::default())),
-            scratch: files::scratch(scratch_directory)?,
+            scratch: files::anonymous_file(scratch_directory)?,
             filter,
-            folder: top_directory.to_owned(),
+            top_directory: top_directory.to_owned(),
             manifest: Vec::new(),
         })
     }
 
     /// Adds a text, or records why there is none.
-    pub fn text(&mut self, name: &str, text: Result<String>) -> Result<()> {
+    pub fn add_text(&mut self, name: &str, text: Result<String>) -> Result<()> {
         match text {
-            Ok(text) => match self.spool(Part::whole(text.as_bytes()))? {
-                Spooled::Done(omission) => self.add(name, omission)?,
-                Spooled::Full { reason, .. } => self.miss(name, &reason),
+            Ok(text) => match self.spool(Excerpt::whole(text.as_bytes()))? {
+                Spooled::Done(omission) => self.append_scratch(name, omission)?,
+                Spooled::Full { reason, .. } => self.record_missing(name, &reason),
             },
-            Err(error) => self.miss(name, &format!("{error:#}")),
+            Err(error) => self.record_missing(name, &format!("{error:#}")),
         }
         Ok(())
     }
 
     /// Adds a file of the node, or records why it is missing. If the disk is too full, only the
     /// file's end is added, which tells what happened last.
-    pub fn file(&mut self, root: &Sysroot, source: &Source) -> Result<()> {
+    pub fn add_file(&mut self, root: &Sysroot, source: &SourceFile) -> Result<()> {
         let mut tail = source.tail;
         let why = loop {
-            let part = match Part::open(&root.path(&source.path), tail) {
+            let part = match Excerpt::open(&root.path(&source.path), tail) {
                 Ok(part) => part,
                 Err(reason) => break reason,
             };
             match self.spool(part)? {
                 Spooled::Done(reason) => {
                     let name = format!("files{}", source.path);
-                    return self.add(name.strip_suffix(PACKED).unwrap_or(&name), reason);
+                    return self
+                        .append_scratch(name.strip_suffix(GZIP_SUFFIX).unwrap_or(&name), reason);
                 }
                 // The archive needs the other half of the free space.
-                Spooled::Full { written, .. } if written > LEAST => tail = Some(written / 2),
+                Spooled::Full { written, .. } if written > MIN_TAIL_SIZE => {
+                    tail = Some(written / 2)
+                }
                 Spooled::Full { reason, .. } => break reason,
             }
         };
-        self.miss(&source.path, &why);
+        self.record_missing(&source.path, &why);
         Ok(())
     }
 
     /// Writes the manifest and ends the archive.
-    pub fn finish(mut self) -> Result<Vec<Item>> {
+    pub fn finish(mut self) -> Result<Vec<ManifestEntry>> {
         let manifest = std::mem::take(&mut self.manifest);
         let text = serde_json::to_string_pretty(&manifest).context("writing JSON")? + "\n";
-        if let Spooled::Full { reason, .. } = self.spool(Part::whole(text.as_bytes()))? {
+        if let Spooled::Full { reason, .. } = self.spool(Excerpt::whole(text.as_bytes()))? {
             bail!(reason);
         }
-        self.add("manifest.json", None)?;
+        self.append_scratch("manifest.json", None)?;
 
         let packed = self.archive.into_inner().context("ending the archive")?;
         packed.finish().context("compressing the archive")?;
         Ok(manifest)
     }
 
-    fn miss(&mut self, name: &str, reason: &str) {
-        let reason = Some(self.filter.text(reason));
-        self.manifest.push(Item {
+    fn record_missing(&mut self, name: &str, reason: &str) {
+        let reason = Some(self.filter.redact_text(reason));
+        self.manifest.push(ManifestEntry {
             name: name.to_owned(),
             size: None,
             reason,
@@ -128,15 +131,15 @@ impl<'a> Bundle<'a> {
     }
 
     /// Filters a text into the scratch file.
-    fn spool(&mut self, part: Part) -> Result<Spooled> {
-        self.scratch.set_len(0).context(SPOOLING)?;
-        self.scratch.rewind().context(SPOOLING)?;
+    fn spool(&mut self, part: Excerpt) -> Result<Spooled> {
+        self.scratch.set_len(0).context(SPOOL_CONTEXT)?;
+        self.scratch.rewind().context(SPOOL_CONTEXT)?;
 
-        match self.copy(part) {
+        match self.copy_filtered(part) {
             Ok(left_out) => Ok(Spooled::Done(left_out)),
             Err(error) if is_full(&error) => {
-                let written = self.scratch.stream_position().context(SPOOLING)?;
-                self.scratch.set_len(0).context(SPOOLING)?;
+                let written = self.scratch.stream_position().context(SPOOL_CONTEXT)?;
+                self.scratch.set_len(0).context(SPOOL_CONTEXT)?;
                 let remedy = "free some space there, or name a file elsewhere with --out";
                 Ok(Spooled::Full {
                     written,
@@ -149,40 +152,40 @@ impl<'a> Bundle<'a> {
 
     /// Copies what can be read. If something is left out, the copy says so, and that note is
     /// returned.
-    fn copy(&self, part: Part) -> Result<Option<String>> {
+    fn copy_filtered(&self, part: Excerpt) -> Result<Option<String>> {
         let mut to = BufWriter::new(&self.scratch);
-        let cut = part.cut();
+        let cut = part.omission_note();
         if let Some(cut) = &cut {
-            writeln!(to, "[cias support: {cut}]").context(SPOOLING)?;
+            writeln!(to, "[cias support: {cut}]").context(SPOOL_CONTEXT)?;
         }
 
-        let broken = match self.filter.copy(part.from, &mut to, part.skip) {
+        let broken = match self.filter.copy(part.reader, &mut to, part.skip) {
             Ok(()) => None,
             Err(error) if is_full(&error) => return Err(error),
             Err(error) => Some(format!("only its beginning: {error:#}")),
         };
 
         if let Some(broken) = &broken {
-            writeln!(to, "\n[cias support: {broken}]").context(SPOOLING)?;
+            writeln!(to, "\n[cias support: {broken}]").context(SPOOL_CONTEXT)?;
         }
-        to.flush().context(SPOOLING)?;
+        to.flush().context(SPOOL_CONTEXT)?;
         Ok(broken.or(cut))
     }
 
-    fn add(&mut self, name: &str, reason: Option<String>) -> Result<()> {
-        let size = self.scratch.stream_position().context(SPOOLING)?;
-        self.scratch.rewind().context(SPOOLING)?;
+    fn append_scratch(&mut self, name: &str, reason: Option<String>) -> Result<()> {
+        let size = self.scratch.stream_position().context(SPOOL_CONTEXT)?;
+        self.scratch.rewind().context(SPOOL_CONTEXT)?;
 
         let mut header = tar::Header::new_gnu();
         header.set_size(size);
         header.set_mode(0o600);
         header.set_mtime(cias_host::clock::unix_now());
 
-        let path = format!("{}/{}", self.folder, self.filter.text(name));
+        let path = format!("{}/{}", self.top_directory, self.filter.redact_text(name));
         self.archive
             .append_data(&mut header, path, (&self.scratch).take(size))
             .context("writing the archive")?;
-        self.manifest.push(Item {
+        self.manifest.push(ManifestEntry {
             name: name.to_owned(),
             size: Some(size),
             reason,

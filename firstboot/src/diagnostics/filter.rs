@@ -16,76 +16,80 @@ use cias_site::redact::{PEM_BEGIN, PemScanner, REDACTED};
 use super::marks;
 
 /// This many consecutive bytes of a secret are hidden wherever they appear.
-const WINDOW: usize = 16;
+const WINDOW_SIZE: usize = 16;
 /// Every window contains a half window that begins at a multiple of this length in the line.
-const PART: usize = WINDOW / 2;
+const HALF_WINDOW_SIZE: usize = WINDOW_SIZE / 2;
 /// Shorter secrets are ignored, because they would hide half of every text.
-pub const LEAST: usize = 6;
+pub const MIN_SECRET_LENGTH: usize = 6;
 /// Longer lines are left out as a whole, so that memory stays bounded.
-const LINE: usize = 256 << 10;
+const MAX_LINE_LENGTH: usize = 256 << 10;
 /// A line with more keywords is hidden as a whole: checking the value after each could take very
 /// long.
-const WORDS: usize = 64;
+const MAX_KEYWORDS_PER_LINE: usize = 64;
 
 /// What every line is searched for, in a single pass.
-enum Sought {
+enum SearchPattern {
     /// A known secret that is shorter than a window.
     Secret(Vec<u8>),
     /// A keyword, in upper or lower case, that a secret may follow.
-    Telling(&'static str),
+    Keyword(&'static str),
     /// The `://` before the host of a URL.
     Url,
     /// The beginning of a private key or another PEM block.
     Pem,
 }
 
-pub struct Filter {
-    windows: HashSet<[u8; WINDOW]>,
+pub struct SecretFilter {
+    windows: HashSet<[u8; WINDOW_SIZE]>,
     /// Most lines contain no half of any window, and that is quick to check.
-    parts: HashSet<[u8; PART]>,
-    sought: Vec<Sought>,
+    half_windows: HashSet<[u8; HALF_WINDOW_SIZE]>,
+    patterns: Vec<SearchPattern>,
     searcher: AhoCorasick,
 }
 
-impl Filter {
+impl SecretFilter {
     /// Hides `secrets` in all their forms. Each line of a secret counts as a secret, too.
     pub fn new<'a>(secrets: impl IntoIterator<Item = &'a [u8]>) -> Result<Self> {
         let mut spellings = HashSet::new();
         for secret in secrets {
             // The whole is needed as well, because a binary key has no meaningful lines.
-            spellings.extend(forms_of(secret));
+            spellings.extend(spellings_of(secret));
             for line in secret.split(|byte| *byte == b'\n').map(<[u8]>::trim_ascii) {
                 // A PEM mark is no secret, and the block that it begins is hidden anyway.
                 if !line.starts_with(b"-----") {
-                    spellings.extend(forms_of(line));
+                    spellings.extend(spellings_of(line));
                 }
             }
         }
 
-        let (short, long): (Vec<_>, Vec<_>) =
-            spellings.into_iter().partition(|form| form.len() < WINDOW);
-        let mut patterns: Vec<Sought> = marks::TELLING.into_iter().map(Sought::Telling).collect();
-        patterns.extend([Sought::Url, Sought::Pem]);
-        patterns.extend(short.into_iter().map(Sought::Secret));
+        let (short, long): (Vec<_>, Vec<_>) = spellings
+            .into_iter()
+            .partition(|form| form.len() < WINDOW_SIZE);
+        let mut patterns: Vec<SearchPattern> = marks::SECRET_KEYWORDS
+            .into_iter()
+            .map(SearchPattern::Keyword)
+            .collect();
+        patterns.extend([SearchPattern::Url, SearchPattern::Pem]);
+        patterns.extend(short.into_iter().map(SearchPattern::Secret));
 
         let searcher = AhoCorasick::builder()
             .ascii_case_insensitive(true)
-            .build(patterns.iter().map(Sought::bytes))
+            .build(patterns.iter().map(SearchPattern::bytes))
             .context("preparing the search for secrets")?;
         Ok(Self {
-            windows: pieces(&long),
-            parts: pieces(&long),
-            sought: patterns,
+            windows: all_windows(&long),
+            half_windows: all_windows(&long),
+            patterns,
             searcher,
         })
     }
 
     /// Redacts one line. `pem` carries over whether the lines before it have left a PEM block open.
-    pub fn line(&self, line: &[u8], pem: &mut PemScanner) -> Vec<u8> {
+    pub fn redact_line(&self, line: &[u8], pem: &mut PemScanner) -> Vec<u8> {
         let (text, newline) = line
             .strip_suffix(b"\n")
             .map_or((line, &b""[..]), |line| (line, b"\n"));
-        let ranges = self.secrets(text, pem);
+        let ranges = self.secret_ranges(text, pem);
         if ranges.is_empty() {
             return line.to_vec();
         }
@@ -107,31 +111,31 @@ impl Filter {
         clean
     }
 
-    fn secrets(&self, line: &[u8], pem: &mut PemScanner) -> Vec<Range<usize>> {
-        let mut hidden: Vec<Range<usize>> = self.known(line).collect();
-        hidden.extend(marks::hashes(line));
+    fn secret_ranges(&self, line: &[u8], pem: &mut PemScanner) -> Vec<Range<usize>> {
+        let mut hidden: Vec<Range<usize>> = self.known_secret_ranges(line).collect();
+        hidden.extend(marks::password_hashes(line));
 
         let mut keyword_count = 0;
         let mut in_pem = pem.is_open();
         for found in self.searcher.find_overlapping_iter(line) {
-            match &self.sought[found.pattern().as_usize()] {
-                Sought::Secret(secret) if line[found.range()] == **secret => {
+            match &self.patterns[found.pattern().as_usize()] {
+                SearchPattern::Secret(secret) if line[found.range()] == **secret => {
                     hidden.push(found.range());
                 }
                 // The search ignores case, but a secret does not.
-                Sought::Secret(_) => {}
-                Sought::Telling(keyword) => {
+                SearchPattern::Secret(_) => {}
+                SearchPattern::Keyword(keyword) => {
                     keyword_count += 1;
-                    if keyword_count <= WORDS {
-                        hidden.extend(marks::value_behind(line, found.end(), keyword));
+                    if keyword_count <= MAX_KEYWORDS_PER_LINE {
+                        hidden.extend(marks::value_after_keyword(line, found.end(), keyword));
                     }
                 }
-                Sought::Url => hidden.extend(marks::user_of_url(line, found.end())),
-                Sought::Pem => in_pem = true,
+                SearchPattern::Url => hidden.extend(marks::url_credentials(line, found.end())),
+                SearchPattern::Pem => in_pem = true,
             }
         }
 
-        if keyword_count > WORDS {
+        if keyword_count > MAX_KEYWORDS_PER_LINE {
             hidden.push(0..line.len());
         }
         if in_pem {
@@ -141,15 +145,17 @@ impl Filter {
     }
 
     /// The windows of a line that are part of a secret.
-    fn known(&self, line: &[u8]) -> impl Iterator<Item = Range<usize>> {
+    fn known_secret_ranges(&self, line: &[u8]) -> impl Iterator<Item = Range<usize>> {
         let halves = line
-            .chunks_exact(PART)
+            .chunks_exact(HALF_WINDOW_SIZE)
             .enumerate()
-            .filter(|(_, half)| self.parts.contains(*half));
+            .filter(|(_, half)| self.half_windows.contains(*half));
         // The windows in which this is the first aligned half window.
-        let starts =
-            halves.flat_map(|(index, _)| (index * PART).saturating_sub(PART - 1)..=index * PART);
-        let windows = starts.map(|start| start..start + WINDOW);
+        let starts = halves.flat_map(|(index, _)| {
+            (index * HALF_WINDOW_SIZE).saturating_sub(HALF_WINDOW_SIZE - 1)
+                ..=index * HALF_WINDOW_SIZE
+        });
+        let windows = starts.map(|start| start..start + WINDOW_SIZE);
         windows.filter(|window| {
             line.get(window.clone())
                 .is_some_and(|bytes| self.windows.contains(bytes))
@@ -159,7 +165,7 @@ impl Filter {
     /// Copies a text line by line, and redacts it. The first `skip` bytes are read, to keep track
     /// of PEM blocks, but they are not copied, nor is the line in which they end.
     pub fn copy(&self, from: impl Read, mut to: impl Write, skip: u64) -> Result<()> {
-        let mut from = BufReader::with_capacity(LINE, from);
+        let mut from = BufReader::with_capacity(MAX_LINE_LENGTH, from);
         let mut pem = PemScanner::default();
         let mut offset = 0;
         let mut line = Vec::new();
@@ -167,7 +173,7 @@ impl Filter {
         loop {
             line.clear();
             let count = (&mut from)
-                .take(LINE as u64)
+                .take(MAX_LINE_LENGTH as u64)
                 .read_until(b'\n', &mut line)
                 .context("reading it")?;
             if count == 0 {
@@ -176,12 +182,12 @@ impl Filter {
 
             let line_start = offset;
             offset += count as u64;
-            let clean = if line.last() != Some(&b'\n') && count == LINE {
+            let clean = if line.last() != Some(&b'\n') && count == MAX_LINE_LENGTH {
                 pem.scan_line(&line);
-                offset += pass_over(&mut from)?;
-                format!("{REDACTED}, a line of more than {LINE} bytes\n").into_bytes()
+                offset += skip_rest_of_line(&mut from)?;
+                format!("{REDACTED}, a line of more than {MAX_LINE_LENGTH} bytes\n").into_bytes()
             } else {
-                self.line(&line, &mut pem)
+                self.redact_line(&line, &mut pem)
             };
 
             if line_start >= skip {
@@ -190,41 +196,41 @@ impl Filter {
         }
     }
 
-    pub fn text(&self, text: &str) -> String {
+    pub fn redact_text(&self, text: &str) -> String {
         let mut pem = PemScanner::default();
         let lines = text
             .split_inclusive('\n')
-            .map(|line| self.line(line.as_bytes(), &mut pem));
+            .map(|line| self.redact_line(line.as_bytes(), &mut pem));
         String::from_utf8_lossy(&lines.collect::<Vec<_>>().concat()).into_owned()
     }
 }
 
-impl Sought {
+impl SearchPattern {
     fn bytes(&self) -> &[u8] {
         match self {
             Self::Secret(secret) => secret,
-            Self::Telling(word) => word.as_bytes(),
-            Self::Url => marks::URL,
+            Self::Keyword(word) => word.as_bytes(),
+            Self::Url => marks::URL_SEPARATOR,
             Self::Pem => PEM_BEGIN,
         }
     }
 }
 
 /// All runs of `SIZE` bytes in `forms`.
-fn pieces<const SIZE: usize>(forms: &[Vec<u8>]) -> HashSet<[u8; SIZE]> {
+fn all_windows<const SIZE: usize>(forms: &[Vec<u8>]) -> HashSet<[u8; SIZE]> {
     let pieces = forms.iter().flat_map(|form| form.windows(SIZE));
     pieces.filter_map(|piece| piece.try_into().ok()).collect()
 }
 
 /// The ways to write a secret; none if it is too short.
-fn forms_of(secret: &[u8]) -> Vec<Vec<u8>> {
-    if secret.len() < LEAST || secret.starts_with(b"-----") {
+fn spellings_of(secret: &[u8]) -> Vec<Vec<u8>> {
+    if secret.len() < MIN_SECRET_LENGTH || secret.starts_with(b"-----") {
         return Vec::new();
     }
     let mut forms = vec![secret.to_vec()];
-    forms.extend(encoded(secret));
+    forms.extend(encodings_of(secret));
     if let Some(bytes) = from_hex(secret) {
-        forms.extend(encoded(&bytes));
+        forms.extend(encodings_of(&bytes));
         forms.push(bytes);
     }
     let slashes = String::from_utf8_lossy(secret).replace('/', "\\/");
@@ -233,7 +239,7 @@ fn forms_of(secret: &[u8]) -> Vec<Vec<u8>> {
 }
 
 /// Skips the rest of a line and returns how many bytes that were.
-fn pass_over(from: &mut impl BufRead) -> Result<u64> {
+fn skip_rest_of_line(from: &mut impl BufRead) -> Result<u64> {
     let mut skipped = 0;
     loop {
         let chunk = from.fill_buf().context("reading it")?;
@@ -250,7 +256,7 @@ fn pass_over(from: &mut impl BufRead) -> Result<u64> {
 
 /// `bytes` in hexadecimal and in base64. Base64 depends on the position in a longer text, so there
 /// is one form for each of the three, without the characters that depend on neighbouring bytes.
-fn encoded(bytes: &[u8]) -> Vec<Vec<u8>> {
+fn encodings_of(bytes: &[u8]) -> Vec<Vec<u8>> {
     let hex = cias_host::hex::encode(bytes);
     let mut forms = vec![hex.to_ascii_uppercase().into_bytes(), hex.into_bytes()];
 
@@ -284,9 +290,9 @@ mod tests {
     const KEY: &str = "0123456789abcdef0123456789abcdef0123456789abcdef0123456789abcdef";
 
     fn clean(secrets: &[&str], text: &str) -> String {
-        Filter::new(secrets.iter().map(|secret| secret.as_bytes()))
+        SecretFilter::new(secrets.iter().map(|secret| secret.as_bytes()))
             .unwrap()
-            .text(text)
+            .redact_text(text)
     }
 
     #[test]
@@ -299,7 +305,7 @@ mod tests {
             STANDARD.encode(&bytes),
             STANDARD.encode(KEY),
             URL_SAFE.encode(&bytes),
-            String::from_utf8(encoded(KEY.as_bytes())[0].clone()).unwrap(),
+            String::from_utf8(encodings_of(KEY.as_bytes())[0].clone()).unwrap(),
         ] {
             // The last character of base64 encodes less than a byte.
             let shown = clean(&[KEY], &format!("a {form} b\n"));
@@ -322,7 +328,7 @@ mod tests {
     }
 
     #[test]
-    fn values_behind_telling_words_are_hidden() {
+    fn values_after_keywords_are_hidden() {
         for (line, wanted) in [
             ("auth_pass abcd1234", "auth_pass [redacted]"),
             (
@@ -349,7 +355,10 @@ mod tests {
             assert_eq!(clean(&[], line), wanted);
         }
         assert_eq!(
-            clean(&[], &format!("a{}\nb", "password=".repeat(WORDS + 1))),
+            clean(
+                &[],
+                &format!("a{}\nb", "password=".repeat(MAX_KEYWORDS_PER_LINE + 1))
+            ),
             "[redacted]\nb"
         );
     }
@@ -358,7 +367,7 @@ mod tests {
     fn a_cut_begins_after_a_whole_line_and_knows_what_came_before_it() {
         let text = "one\n-----BEGIN RSA PRIVATE KEY-----\nMHcCAQEE\nQQ==\n-----END RSA PRIVATE KEY-----\ntwo\n";
         let mut out = Vec::new();
-        Filter::new([])
+        SecretFilter::new([])
             .unwrap()
             .copy(text.as_bytes(), &mut out, 40)
             .unwrap();
@@ -370,13 +379,13 @@ mod tests {
 
     #[test]
     fn a_line_without_an_end_is_left_out() {
-        let text = format!("one\n{}{KEY}\ntwo\n", "a ".repeat(LINE));
+        let text = format!("one\n{}{KEY}\ntwo\n", "a ".repeat(MAX_LINE_LENGTH));
         let mut out = Vec::new();
-        Filter::new([])
+        SecretFilter::new([])
             .unwrap()
             .copy(text.as_bytes(), &mut out, 0)
             .unwrap();
-        let wanted = format!("one\n{REDACTED}, a line of more than {LINE} bytes\ntwo\n");
+        let wanted = format!("one\n{REDACTED}, a line of more than {MAX_LINE_LENGTH} bytes\ntwo\n");
         assert_eq!(String::from_utf8(out).unwrap(), wanted);
     }
 }

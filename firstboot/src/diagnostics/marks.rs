@@ -5,7 +5,7 @@
 use std::ops::Range;
 
 /// Words in keys whose values are secrets, in lower case.
-pub const TELLING: [&str; 11] = [
+pub const SECRET_KEYWORDS: [&str; 11] = [
     "password",
     "passwd",
     "pass",
@@ -19,13 +19,13 @@ pub const TELLING: [&str; 11] = [
     "csrfpreventiontoken",
 ];
 
-pub const URL: &[u8] = b"://";
+pub const URL_SEPARATOR: &[u8] = b"://";
 
 /// Anything shorter is no hash, not even one with a salt of one character.
-const HASH: usize = 8;
+const MIN_HASH_LENGTH: usize = 8;
 
 /// Hashes in the format of crypt(3), also with each dollar sign escaped.
-pub fn hashes(line: &[u8]) -> Vec<Range<usize>> {
+pub fn password_hashes(line: &[u8]) -> Vec<Range<usize>> {
     let is_hash_byte = |byte: u8| byte.is_ascii_alphanumeric() || b"./$=,+\\".contains(&byte);
     let mut hidden = Vec::new();
     let mut position = 0;
@@ -42,7 +42,7 @@ pub fn hashes(line: &[u8]) -> Vec<Range<usize>> {
         position = dollar_at + 1;
         if (1..=8).contains(&id_length) && (rest.starts_with(b"$") || rest.starts_with(b"\\$")) {
             let length = rest.iter().take_while(|byte| is_hash_byte(**byte)).count();
-            if length >= HASH {
+            if length >= MIN_HASH_LENGTH {
                 position = dollar_at + 1 + id_length + length;
                 hidden.push(dollar_at..position);
             }
@@ -52,7 +52,7 @@ pub fn hashes(line: &[u8]) -> Vec<Range<usize>> {
 }
 
 /// The user name and password in a URL whose authority begins at `start`.
-pub fn user_of_url(line: &[u8], start: usize) -> Option<Range<usize>> {
+pub fn url_credentials(line: &[u8], start: usize) -> Option<Range<usize>> {
     let authority_length = line[start..]
         .iter()
         .take_while(|byte| !b"/ \t\"'<>".contains(byte))
@@ -65,7 +65,7 @@ pub fn user_of_url(line: &[u8], start: usize) -> Option<Range<usize>> {
 
 /// The value after a keyword that ends at `keyword_end` and is a key or part of one, as in
 /// `passwd="x"`, `"secret": "x"` or `auth_pass x`.
-pub fn value_behind(line: &[u8], keyword_end: usize, keyword: &str) -> Option<Range<usize>> {
+pub fn value_after_keyword(line: &[u8], keyword_end: usize, keyword: &str) -> Option<Range<usize>> {
     let blank_is_enough = keyword == "auth_pass";
     let skip = |from: usize, is_skipped: &dyn Fn(u8) -> bool| {
         from + line[from..]
@@ -109,7 +109,7 @@ mod tests {
 
     use super::*;
 
-    fn shown(line: &str, hidden: &[Range<usize>]) -> String {
+    fn masked(line: &str, hidden: &[Range<usize>]) -> String {
         let hides = |at: usize| hidden.iter().any(|range| range.contains(&at));
         line.char_indices()
             .map(|(at, c)| if hides(at) { '*' } else { c })
@@ -117,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn hashes_are_found_whatever_stands_around_them() {
+    fn hashes_are_found_in_any_context() {
         for (line, wanted) in [
             ("root:$6$salt$abcDEF/.09:1:", "root:*******************:1:"),
             ("x=\\$6\\$salt\\$abcDEF0 y", "x=\\********************* y"),
@@ -128,7 +128,7 @@ mod tests {
             ),
         ] {
             assert_eq!(
-                shown(line, &hashes(line.as_bytes())).replace('*', ""),
+                masked(line, &password_hashes(line.as_bytes())).replace('*', ""),
                 wanted.replace('*', "")
             );
         }
@@ -140,7 +140,7 @@ mod tests {
         let mut all = |lines: &[&str]| -> Vec<String> {
             lines
                 .iter()
-                .map(|line| shown(line, &pem.scan_line(line.as_bytes())).replace('*', ""))
+                .map(|line| masked(line, &pem.scan_line(line.as_bytes())).replace('*', ""))
                 .collect()
         };
         assert_eq!(

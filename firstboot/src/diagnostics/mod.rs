@@ -18,24 +18,24 @@ use cias_platform::programs::quiet_runner;
 use serde::Serialize;
 
 use crate::converge::plan;
-use crate::facts::disks::Source;
+use crate::facts::disks::DiskSource;
 use crate::facts::packages;
-use crate::host::outcome::Class;
+use crate::host::outcome::ErrorClass;
 use crate::host::runner::{Command, Runner};
 use crate::host::system::{Sysroot, System};
 use crate::host::{files, modes};
 use crate::install::survey::Survey;
-use crate::status::Status;
+use crate::status::NodeStatus;
 
-use bundle::Bundle;
-pub use bundle::Item;
-use filter::Filter;
+use bundle::BundleWriter;
+pub use bundle::ManifestEntry;
+use filter::SecretFilter;
 
 /// How long `/etc/pve` may take to answer.
-const ANSWER: Duration = Duration::from_secs(5);
+const PMXCFS_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Clone, Debug)]
-pub struct Request {
+pub struct SupportOptions {
     /// Where the files are; `/` except in tests.
     pub root: Sysroot,
     /// Where the bundle is written; by default below `/root`.
@@ -43,22 +43,22 @@ pub struct Request {
 }
 
 #[derive(Clone, Debug, Serialize)]
-pub struct Written {
+pub struct WrittenBundle {
     /// The version of this JSON format.
     pub schema: u32,
     pub path: PathBuf,
     /// In bytes.
     pub size: u64,
     /// What is in the bundle, and what is not and why.
-    pub manifest: Vec<Item>,
+    pub manifest: Vec<ManifestEntry>,
 }
 
 /// Writes the bundle. Whatever is missing is listed in it and is no error.
-pub fn support(request: &Request) -> Result<Written> {
-    request.root.needs_root("cias support")?;
-    let (root, pmxcfs_error) = answering(&request.root);
-    let name = name(
-        root.attribute("/proc/sys/kernel/hostname").as_deref(),
+pub fn write_support_bundle(request: &SupportOptions) -> Result<WrittenBundle> {
+    request.root.require_root("cias support")?;
+    let (root, pmxcfs_error) = root_without_hanging_pmxcfs(&request.root);
+    let name = bundle_name(
+        root.read_trimmed("/proc/sys/kernel/hostname").as_deref(),
         SystemTime::now(),
     );
     let path = request
@@ -66,7 +66,7 @@ pub fn support(request: &Request) -> Result<Written> {
         .clone()
         .unwrap_or_else(|| root.path("/root").join(format!("{name}.tar.gz")));
     if path.symlink_metadata().is_ok() {
-        return Err(Class::Refused.error(format!(
+        return Err(ErrorClass::Refused.error(format!(
             "{}: found a file of that name, wanted none: name another one with --out, or remove it",
             path.display()
         )));
@@ -79,23 +79,23 @@ pub fn support(request: &Request) -> Result<Written> {
 
     // The site's secrets are left out when it is serialised.
     let site = crate::site::installed::load(&root);
-    let filter = secrets::filter(&root, site.as_ref().ok())?;
+    let filter = secrets::build_filter(&root, site.as_ref().ok())?;
     let mut manifest = Vec::new();
     // The bundle has no secret, so a USB drive without file modes will do. The mode is set before
     // the first write.
-    files::write_by(&path, 0o644, |out| {
-        match modes::set(out, 0o600) {
-            Err(error) if Class::of(&error) == Class::Refused => log::warn!(
+    files::write_with(&path, 0o644, |out| {
+        match modes::set_mode(out, 0o600) {
+            Err(error) if ErrorClass::of(&error) == ErrorClass::Refused => log::warn!(
                 "{}: others can read it there, since that file system keeps no modes: no secret is in it, but names and addresses are",
                 path.display()
             ),
             set => set?,
         }
-        let mut bundle = Bundle::new(out, scratch_directory, &name, &filter)?;
+        let mut bundle = BundleWriter::new(out, scratch_directory, &name, &filter)?;
         if let Some(pmxcfs_error) = pmxcfs_error {
-            bundle.text(MOUNT_POINT, Err(pmxcfs_error))?;
+            bundle.add_text(MOUNT_POINT, Err(pmxcfs_error))?;
         }
-        manifest = gather(&root, site, &filter, bundle)?;
+        manifest = fill_bundle(&root, site, &filter, bundle)?;
         Ok(())
     })?;
 
@@ -106,7 +106,7 @@ pub fn support(request: &Request) -> Result<Written> {
     log::info!(
         "{bytes} bytes; look into it before you send it: names, addresses and public keys are in it"
     );
-    Ok(Written {
+    Ok(WrittenBundle {
         schema: 1,
         path,
         size: bytes,
@@ -115,64 +115,64 @@ pub fn support(request: &Request) -> Result<Written> {
 }
 
 /// Leaves `/etc/pve` out if it does not answer: a bundle is most needed on a node that hangs.
-fn answering(root: &Sysroot) -> (Sysroot, Option<anyhow::Error>) {
+fn root_without_hanging_pmxcfs(root: &Sysroot) -> (Sysroot, Option<anyhow::Error>) {
     let call = Command::new("/bin/cat")
         .arg(root.path(MEMBERS_FILE).display().to_string())
-        .limit(ANSWER);
+        .timeout(PMXCFS_TIMEOUT);
     match quiet_runner().output(&call) {
         Ok(_) => (root.clone(), None),
         Err(error) => (
-            root.without(MOUNT_POINT),
+            root.hiding(MOUNT_POINT),
             Some(error.context(format!("{MOUNT_POINT} does not answer and is left out"))),
         ),
     }
 }
 
-fn gather(
+fn fill_bundle(
     root: &Sysroot,
     site: Result<crate::site::Site>,
-    filter: &Filter,
-    mut bundle: Bundle,
-) -> Result<Vec<Item>> {
-    let log_progress = |item: &str| log::info!("support: {}", filter.text(item));
+    filter: &SecretFilter,
+    mut bundle: BundleWriter,
+) -> Result<Vec<ManifestEntry>> {
+    let log_progress = |item: &str| log::info!("support: {}", filter.redact_text(item));
     let runner = quiet_runner();
     let system = System::new(root.clone(), &runner);
-    let source = Source::machine(&runner).below(root);
+    let source = DiskSource::of_this_server(&runner).with_root(root);
 
     log_progress("status, facts, plan and site");
-    bundle.text("site.json", site.and_then(|site| json(&site)))?;
-    bundle.text(
+    bundle.add_text("site.json", site.and_then(|site| to_json(&site)))?;
+    bundle.add_text(
         "status.json",
-        Status::read(root).and_then(|status| json(&status)),
+        NodeStatus::read(root).and_then(|status| to_json(&status)),
     )?;
     let survey = {
         let _muted = cias_host::logging::mute();
         Survey::gather(&system, &source)
     };
-    bundle.text("facts.json", survey.and_then(|survey| json(&survey)))?;
-    bundle.text(
+    bundle.add_text("facts.json", survey.and_then(|survey| to_json(&survey)))?;
+    bundle.add_text(
         "plan.txt",
-        plan::plan(root).map(|planned| plan::show(&planned)),
+        plan::plan(root).map(|planned| plan::format_plan(&planned)),
     )?;
-    bundle.text(
+    bundle.add_text(
         "versions.txt",
-        root.text(packages::FILE)
-            .map(|status| sources::versions(&status)),
+        root.read_text(packages::DPKG_STATUS_FILE)
+            .map(|status| sources::package_versions(&status)),
     )?;
 
-    for source in sources::sources(root) {
+    for source in sources::files_to_bundle(root) {
         log_progress(&source.path);
-        bundle.file(root, &source)?;
+        bundle.add_file(root, &source)?;
     }
     bundle.finish()
 }
 
-fn json(value: &impl Serialize) -> Result<String> {
+fn to_json(value: &impl Serialize) -> Result<String> {
     Ok(serde_json::to_string_pretty(value).context("writing JSON")? + "\n")
 }
 
 /// `cias-support-HOST-TIME`.
-fn name(host: Option<&str>, now: SystemTime) -> String {
+fn bundle_name(host: Option<&str>, now: SystemTime) -> String {
     let is_plain = |c: &char| c.is_ascii_alphanumeric() || *c == '-';
     let host: String = host.unwrap_or("unknown").chars().filter(is_plain).collect();
     let time = humantime::format_rfc3339_seconds(now)
@@ -182,7 +182,7 @@ fn name(host: Option<&str>, now: SystemTime) -> String {
 }
 
 /// The command prints only the path, so that a script can use it.
-pub fn show(written: &Written) -> String {
+pub fn bundle_path_line(written: &WrittenBundle) -> String {
     format!("{}\n", written.path.display())
 }
 
@@ -194,7 +194,7 @@ mod tests {
     fn a_bundle_is_named_after_host_and_time() {
         let time = SystemTime::UNIX_EPOCH + std::time::Duration::from_hours(24);
         assert_eq!(
-            name(Some("pve-a/0"), time),
+            bundle_name(Some("pve-a/0"), time),
             "cias-support-pve-a0-19700102T000000Z"
         );
     }

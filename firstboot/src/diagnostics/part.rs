@@ -13,13 +13,13 @@ use flate2::read::MultiGzDecoder;
 use nix::fcntl::OFlag;
 
 /// Compressed files are unpacked, so that the filter sees their text.
-pub const PACKED: &str = ".gz";
+pub const GZIP_SUFFIX: &str = ".gz";
 
 /// How far before a cut the filter begins to read: no private key is longer.
-const LOOK_BACK: u64 = 64 << 10;
+const LOOK_BACK_BYTES: u64 = 64 << 10;
 
-pub struct Part<'a> {
-    pub from: Box<dyn Read + 'a>,
+pub struct Excerpt<'a> {
+    pub reader: Box<dyn Read + 'a>,
     /// This many bytes at the beginning are only for the filter, and are not copied.
     pub skip: u64,
     /// How many bytes at the beginning of the text are left out.
@@ -28,10 +28,10 @@ pub struct Part<'a> {
     length: u64,
 }
 
-impl<'a> Part<'a> {
+impl<'a> Excerpt<'a> {
     pub fn whole(from: impl Read + 'a) -> Self {
         Self {
-            from: Box::new(from),
+            reader: Box::new(from),
             skip: 0,
             left_out: 0,
             length: 0,
@@ -39,7 +39,7 @@ impl<'a> Part<'a> {
     }
 
     /// Says that the beginning is left out, if it is.
-    pub fn cut(&self) -> Option<String> {
+    pub fn omission_note(&self) -> Option<String> {
         let Self {
             left_out, length, ..
         } = *self;
@@ -47,7 +47,7 @@ impl<'a> Part<'a> {
     }
 }
 
-impl Part<'static> {
+impl Excerpt<'static> {
     /// Opens a plain file, but nothing that could block: all of its text, or the last `tail` bytes.
     /// The error says why it cannot be read.
     pub fn open(path: &Path, tail: Option<u64>) -> Result<Self, String> {
@@ -69,15 +69,15 @@ impl Part<'static> {
         };
         let mut file = open().map_err(|error| error.to_string())?;
 
-        if path.to_string_lossy().ends_with(PACKED) {
+        if path.to_string_lossy().ends_with(GZIP_SUFFIX) {
             let text = MultiGzDecoder::new(file);
             let Some(tail) = tail else {
                 return Ok(Self::whole(text));
             };
-            let length = open().map_or(0, |file| length(MultiGzDecoder::new(file)));
+            let length = open().map_or(0, |file| readable_length(MultiGzDecoder::new(file)));
             let left_out = length.saturating_sub(tail);
             return Ok(Self {
-                from: Box::new(text),
+                reader: Box::new(text),
                 skip: left_out,
                 left_out,
                 length,
@@ -86,11 +86,11 @@ impl Part<'static> {
 
         let left_out = tail.map_or(0, |tail| metadata.len().saturating_sub(tail));
         // Begins a little earlier, so that the filter recognises a private key at the cut.
-        let begin = left_out.saturating_sub(LOOK_BACK);
+        let begin = left_out.saturating_sub(LOOK_BACK_BYTES);
         file.seek(SeekFrom::Start(begin))
             .map_err(|error| error.to_string())?;
         Ok(Self {
-            from: Box::new(file),
+            reader: Box::new(file),
             skip: left_out - begin,
             left_out,
             length: metadata.len(),
@@ -99,7 +99,7 @@ impl Part<'static> {
 }
 
 /// The length of a text, as far as it can be read.
-fn length(mut text: impl Read) -> u64 {
+fn readable_length(mut text: impl Read) -> u64 {
     let mut length = 0;
     let mut chunk = vec![0; 64 << 10];
     while let Ok(count @ 1..) = text.read(&mut chunk) {

@@ -7,17 +7,17 @@ use cias_platform::cluster::COROSYNC_KEY;
 use cias_platform::pmxcfs;
 use cias_site::redact::{is_secret_key, looks_like_key_material};
 
-use super::filter::{Filter, LEAST};
+use super::filter::{MIN_SECRET_LENGTH, SecretFilter};
 use crate::host::system::Sysroot;
 use crate::services::moosefs::auth;
 use crate::site::Site;
 use crate::site::decode::decode;
 
 /// The `.toml` files here have the site's secrets, even if they cannot be loaded as a site.
-const SITES: &str = "/etc/cias";
+const SITE_FILES_DIRECTORY: &str = "/etc/cias";
 
 /// Files that are secrets as a whole.
-const FILES: [&str; 9] = [
+const SECRET_FILES: [&str; 9] = [
     COROSYNC_KEY,
     "/etc/cluster/corosync.authkey",
     "/etc/corosync/authkey",
@@ -29,36 +29,37 @@ const FILES: [&str; 9] = [
     "/root/.ssh/id_ecdsa",
 ];
 
-const LIMIT: u64 = 256 << 10;
+const MAX_SECRET_FILE_SIZE: u64 = 256 << 10;
 
 /// A filter that knows the secrets of the node below `root`.
-pub fn filter(root: &Sysroot, site: Option<&Site>) -> Result<Filter> {
-    let mut secrets = site.map_or_else(Vec::new, of_site);
+pub fn build_filter(root: &Sysroot, site: Option<&Site>) -> Result<SecretFilter> {
+    let mut secrets = site.map_or_else(Vec::new, secrets_of_site);
     for name in root
-        .names(SITES)
+        .list_dir(SITE_FILES_DIRECTORY)
         .iter()
         .filter(|name| name.contains(".toml"))
     {
-        let bytes = head(root, &format!("{SITES}/{name}"));
-        secrets.extend(of_text(&String::from_utf8_lossy(&bytes)));
+        let bytes = read_head(root, &format!("{SITE_FILES_DIRECTORY}/{name}"));
+        secrets.extend(secrets_in_text(&String::from_utf8_lossy(&bytes)));
         // Once more as decoded text, because the file may be in UTF-16.
-        secrets.extend(of_text(&decode(&bytes).text));
+        secrets.extend(secrets_in_text(&decode(&bytes).text));
     }
-    secrets.extend(FILES.iter().map(|file| head(root, file)));
-    Filter::new(secrets.iter().map(Vec::as_slice))
+    secrets.extend(SECRET_FILES.iter().map(|file| read_head(root, file)));
+    SecretFilter::new(secrets.iter().map(Vec::as_slice))
 }
 
-fn head(root: &Sysroot, path: &str) -> Vec<u8> {
+fn read_head(root: &Sysroot, path: &str) -> Vec<u8> {
     let path = root.path(path);
     let mut bytes = Vec::new();
     // A file that is missing or unreadable has no secret to recognise.
     if path.is_file() {
-        let _ = std::fs::File::open(path).and_then(|file| file.take(LIMIT).read_to_end(&mut bytes));
+        let _ = std::fs::File::open(path)
+            .and_then(|file| file.take(MAX_SECRET_FILE_SIZE).read_to_end(&mut bytes));
     }
     bytes
 }
 
-fn of_site(site: &Site) -> Vec<Vec<u8>> {
+fn secrets_of_site(site: &Site) -> Vec<Vec<u8>> {
     let secrets = &site.secrets;
     let mut all: Vec<String> = vec![
         secrets.key.clone(),
@@ -69,24 +70,33 @@ fn of_site(site: &Site) -> Vec<Vec<u8>> {
     ];
     all.extend(secrets.relay_password.clone());
     all.extend(secrets.disk_key.clone());
-    all.extend(auth::code(site).ok());
+    all.extend(auth::site_auth_code(site).ok());
     all.extend(secrets.gateway_password_hash.clone());
-    all.extend(site.notify.webhook.iter().filter_map(|url| of_url(url)));
+    all.extend(
+        site.notify
+            .webhook
+            .iter()
+            .filter_map(|url| secret_part_of_url(url)),
+    );
     all.into_iter().map(String::into_bytes).collect()
 }
 
 /// The part of a URL that may be secret: all after the host, and the host, too, if that is very
 /// short.
-fn of_url(url: &str) -> Option<String> {
+fn secret_part_of_url(url: &str) -> Option<String> {
     let (_, rest) = url.split_once("://").unwrap_or(("", url));
     let path = rest.find(['/', '?', '#']).map_or("", |at| &rest[at..]);
-    let secret = if path.len() < LEAST { rest } else { path };
+    let secret = if path.len() < MIN_SECRET_LENGTH {
+        rest
+    } else {
+        path
+    };
     (!path.trim_matches('/').is_empty()).then(|| secret.to_owned())
 }
 
 /// The secrets of a site file that may not even be TOML: the values of their keys, and all that may
 /// be part of a private key.
-fn of_text(text: &str) -> Vec<Vec<u8>> {
+fn secrets_in_text(text: &str) -> Vec<Vec<u8>> {
     let mut all = Vec::new();
     for line in text.lines() {
         let is_material = |c: char| c.is_ascii_alphanumeric() || "+/=".contains(c);
@@ -99,7 +109,7 @@ fn of_text(text: &str) -> Vec<Vec<u8>> {
             let value = value.trim().trim_matches(['"', '\'']);
             let value = value.split(['"', '\'']).next().unwrap_or(value);
             match key {
-                "webhook" => all.extend(of_url(value)),
+                "webhook" => all.extend(secret_part_of_url(value)),
                 _ if is_secret_key(key) => all.push(value.to_owned()),
                 _ => {}
             }
@@ -121,23 +131,23 @@ mod tests {
     #[test]
     fn of_a_url_everything_behind_the_host_is_secret() {
         assert_eq!(
-            of_url("https://h.example/a/b?c=d"),
+            secret_part_of_url("https://h.example/a/b?c=d"),
             Some("/a/b?c=d".to_owned())
         );
         assert_eq!(
-            of_url("https://h.example/a"),
+            secret_part_of_url("https://h.example/a"),
             Some("h.example/a".to_owned())
         );
-        assert!(of_url("https://h.example/").is_none());
+        assert!(secret_part_of_url("https://h.example/").is_none());
     }
 
     #[test]
-    fn a_site_file_that_is_broken_still_gives_its_secrets_away_to_the_filter() {
+    fn the_secrets_of_a_broken_site_file_are_still_found() {
         let text = "[site\nroot_password_hash = \"$6$s$h0123456\"\nsecrets = {\nkey = '5a5a'\nvrrp_password = \"abcd1234\" # x\n\
                     relay_password = 'p4ss w'\n\
                     join_key = \"\"\"-----BEGIN X-----\nMHcCAQEEIAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA\n\
                     join_key_public = \"ecdsa AAAAE2VjZHNhLXNoYTItbmlzdHAyNTYAAAAIbmlzdHAy\"\nwebhook = \"https://h/tok\"\n";
-        let found = of_text(text);
+        let found = secrets_in_text(text);
         let found: Vec<&str> = found
             .iter()
             .map(|bytes| std::str::from_utf8(bytes).unwrap())

@@ -3,25 +3,25 @@
 use cias_platform::cluster::COROSYNC_LOG;
 use cias_platform::pmxcfs;
 
-use super::part::PACKED;
-use crate::facts::packages::{Package, packages};
+use super::part::GZIP_SUFFIX;
+use crate::facts::packages::{DpkgPackage, parse_status};
 use crate::host::system::Sysroot;
 use crate::master::guard::view;
 use crate::state::{journal, role, runtime};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Source {
+pub struct SourceFile {
     pub path: String,
     /// How many bytes of its end are taken; `None` for all of it.
     pub tail: Option<u64>,
 }
 
 /// Files to take, whether they exist or not.
-const FILES: [&str; 11] = [
-    journal::FILE,
-    runtime::FILE,
-    role::VIEW,
-    view::REPORT,
+const BUNDLED_FILES: [&str; 11] = [
+    journal::JOURNAL_FILE,
+    runtime::AGENT_STATUS_FILE,
+    role::ELECTOR_VIEW_FILE,
+    view::FAILOVER_REPORT_FILE,
     "/etc/network/interfaces",
     "/etc/hosts",
     "/etc/fstab",
@@ -32,11 +32,11 @@ const FILES: [&str; 11] = [
 ];
 
 /// Logs of the system, of which only the end is taken.
-const LOGS: [&str; 2] = ["/var/log/syslog", COROSYNC_LOG];
-const TAIL: u64 = 1 << 20;
+const SYSTEM_LOGS: [&str; 2] = ["/var/log/syslog", COROSYNC_LOG];
+const SYSTEM_LOG_TAIL_BYTES: u64 = 1 << 20;
 
 /// Packages whose versions are listed, by the beginnings of their names.
-const PACKAGES: [&str; 12] = [
+const PACKAGE_PREFIXES: [&str; 12] = [
     "pve-",
     "proxmox-ve",
     "libpve-",
@@ -52,12 +52,15 @@ const PACKAGES: [&str; 12] = [
 ];
 
 /// All files to bundle. Newer logs come first, in case there is not enough space for all.
-pub fn sources(root: &Sysroot) -> Vec<Source> {
-    let whole = |path: String| Source { path, tail: None };
-    let mut all: Vec<Source> = FILES.iter().map(|path| whole((*path).to_owned())).collect();
-    all.extend(LOGS.iter().map(|path| Source {
+pub fn files_to_bundle(root: &Sysroot) -> Vec<SourceFile> {
+    let whole = |path: String| SourceFile { path, tail: None };
+    let mut all: Vec<SourceFile> = BUNDLED_FILES
+        .iter()
+        .map(|path| whole((*path).to_owned()))
+        .collect();
+    all.extend(SYSTEM_LOGS.iter().map(|path| SourceFile {
         path: (*path).to_owned(),
-        tail: Some(TAIL),
+        tail: Some(SYSTEM_LOG_TAIL_BYTES),
     }));
 
     for directory in [
@@ -65,8 +68,8 @@ pub fn sources(root: &Sysroot) -> Vec<Source> {
         pmxcfs::cias::LEDGER_DIR,
         "/var/log/cias",
     ] {
-        let mut names = root.names(directory);
-        names.sort_by_key(|name| rotations(name));
+        let mut names = root.list_dir(directory);
+        names.sort_by_key(|name| rotation_count(name));
         if names.is_empty() {
             // List the directory itself, so that the manifest says that it is missing or empty.
             all.push(whole(directory.to_owned()));
@@ -81,8 +84,8 @@ pub fn sources(root: &Sysroot) -> Vec<Source> {
 }
 
 /// How often a log of this name was rotated: `a.log.2.gz` twice.
-fn rotations(name: &str) -> u32 {
-    let name = name.strip_suffix(PACKED).unwrap_or(name);
+fn rotation_count(name: &str) -> u32 {
+    let name = name.strip_suffix(GZIP_SUFFIX).unwrap_or(name);
     name.rsplit('.')
         .next()
         .and_then(|end| end.parse().ok())
@@ -90,15 +93,16 @@ fn rotations(name: &str) -> u32 {
 }
 
 /// Name, version and state of each package that matters, from dpkg's status file.
-pub fn versions(status: &str) -> String {
-    let matters = |package: &Package| {
-        PACKAGES
+pub fn package_versions(status: &str) -> String {
+    let matters = |package: &DpkgPackage| {
+        PACKAGE_PREFIXES
             .iter()
             .any(|prefix| package.name.starts_with(prefix))
     };
-    let line =
-        |package: Package| format!("{} {} ({})\n", package.name, package.version, package.state);
-    packages(status).filter(matters).map(line).collect()
+    let line = |package: DpkgPackage| {
+        format!("{} {} ({})\n", package.name, package.version, package.state)
+    };
+    parse_status(status).filter(matters).map(line).collect()
 }
 
 #[cfg(test)]
@@ -107,25 +111,25 @@ mod tests {
     use crate::tree::Tree;
 
     #[test]
-    fn versions_of_what_matters_are_told() {
+    fn only_relevant_packages_are_listed() {
         let status = "Package: bash\nStatus: install ok installed\nVersion: 4.2\n\n\
                       Package: pve-manager\nStatus: install ok installed\nVersion: 3.2-4\n\nPackage: mfs-master\nVersion: 1.6\n\n\
                       Package: cias-moosefs\nVersion: 4.57.5\n";
         assert_eq!(
-            versions(status),
+            package_versions(status),
             "pve-manager 3.2-4 (install ok installed)\nmfs-master 1.6 (unknown)\ncias-moosefs 4.57.5 (unknown)\n"
         );
     }
 
     #[test]
-    fn every_log_and_bond_is_taken_newer_logs_first_and_a_missing_folder_is_told() {
+    fn every_log_and_bond_is_bundled_newer_logs_first_and_a_missing_directory_is_listed() {
         let names = ["a.log", "a.log.1", "a.log.10.gz", "a.log.2.gz", "b.log"];
         let tree = Tree::from_text(
             &names
                 .map(|name| format!("/var/log/cias/{name} = x\n"))
                 .concat(),
         );
-        let paths: Vec<String> = sources(&tree.root())
+        let paths: Vec<String> = files_to_bundle(&tree.root())
             .into_iter()
             .map(|source| source.path)
             .collect();

@@ -9,57 +9,65 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use cias_platform::init::{self, ServiceAction};
 
-pub use super::ended::Ended; // shim
-use super::services::{self, Occasion};
+pub use super::ended::ActionOutcome; // shim
+use super::services::{self, StopReason};
 use crate::cluster::address_conflict;
-use crate::host::outcome::Class;
+use crate::host::outcome::ErrorClass;
 use crate::host::runner::{Command, Output};
 use crate::host::system::{Sysroot, System};
 use crate::host::{files, port};
 use crate::state::{journal, pause};
 
 /// Enough to format many large disks.
-const LIMIT: Duration = Duration::from_hours(24);
+const STAGE_TIMEOUT: Duration = Duration::from_hours(24);
 
 /// Sets the node up completely. Idempotent.
-pub fn arrive(system: &System) -> Ended {
-    if let Err(error) = pause::check(&system.root) {
-        return Ended::TryLater(error.to_string());
+pub fn set_up_node(system: &System) -> ActionOutcome {
+    if let Err(error) = pause::ensure_not_paused(&system.root) {
+        return ActionOutcome::TryLater(error.to_string());
     }
 
-    let identity = judge(system.runner.output(&run(&system.root, "identity")));
-    if identity != Ended::Done {
+    let identity = outcome_of_stage(
+        system
+            .runner
+            .output(&stage_command(&system.root, "identity")),
+    );
+    if identity != ActionOutcome::Done {
         return identity;
     }
 
-    let addresses: Vec<_> = port::addresses()
+    let addresses: Vec<_> = port::local_addresses()
         .into_iter()
         .map(|own| own.address)
         .collect();
-    if let Err(error) = start(system, &addresses) {
-        return failed(&error);
+    if let Err(error) = start_network_and_services(system, &addresses) {
+        return outcome_of_error(&error);
     }
 
     provision(system)
 }
 
 /// Runs the stage *provision*, on a node that has its address and its services.
-pub fn provision(system: &System) -> Ended {
-    judge(system.runner.output(&run(&system.root, "provision")))
+pub fn provision(system: &System) -> ActionOutcome {
+    outcome_of_stage(
+        system
+            .runner
+            .output(&stage_command(&system.root, "provision")),
+    )
 }
 
 /// Stops the cluster's services on a node that was removed, so that it cannot confuse the others.
-pub fn leave(system: &System) -> Ended {
-    match services::end(system, Occasion::Removed) {
-        Ok(()) => Ended::Left,
-        Err(error) => Ended::Failed(format!("{error:#}")),
+pub fn leave_cluster(system: &System) -> ActionOutcome {
+    match services::stop(system, StopReason::Removed) {
+        Ok(()) => ActionOutcome::Left,
+        Err(error) => ActionOutcome::Failed(format!("{error:#}")),
     }
 }
 
 /// The command that runs `stage`. The program is looked up by name, like every other one.
-fn run(root: &Sysroot, stage: &str) -> Command {
-    let mut command = Command::new("cias-firstboot").limit(LIMIT);
-    if !root.is_machine() {
+fn stage_command(root: &Sysroot, stage: &str) -> Command {
+    let mut command = Command::new("cias-firstboot").timeout(STAGE_TIMEOUT);
+    if !root.is_real() {
         command = command
             .arg("--root")
             .arg(root.path("/").display().to_string());
@@ -67,10 +75,10 @@ fn run(root: &Sysroot, stage: &str) -> Command {
     command.args(["run", "--stage", stage])
 }
 
-fn judge(result: Result<Output>) -> Ended {
+fn outcome_of_stage(result: Result<Output>) -> ActionOutcome {
     let output = match result {
         Ok(output) => output,
-        Err(error) => return failed(&error),
+        Err(error) => return outcome_of_error(&error),
     };
 
     // The exit code alone decides the outcome. The last line of stderr only explains it.
@@ -80,47 +88,52 @@ fn judge(result: Result<Output>) -> Ended {
         .unwrap_or(last_line)
         .to_owned();
     match output.code {
-        0 => Ended::Done,
-        code if code == Class::TryLater as i32 => Ended::TryLater(message),
+        0 => ActionOutcome::Done,
+        code if code == ErrorClass::TryLater as i32 => ActionOutcome::TryLater(message),
         code => {
-            let is_final = Class::FINAL.iter().any(|class| *class as i32 == code);
-            Ended::badly(is_final, format!("exit code {code}: {message}"))
+            let is_final = ErrorClass::PERMANENT
+                .iter()
+                .any(|class| *class as i32 == code);
+            ActionOutcome::failure(is_final, format!("exit code {code}: {message}"))
         }
     }
 }
 
-fn failed(error: &anyhow::Error) -> Ended {
-    match Class::of(error) {
-        Class::TryLater => Ended::TryLater(format!("{error:#}")),
-        class => Ended::badly(Class::FINAL.contains(&class), format!("{error:#}")),
+fn outcome_of_error(error: &anyhow::Error) -> ActionOutcome {
+    match ErrorClass::of(error) {
+        ErrorClass::TryLater => ActionOutcome::TryLater(format!("{error:#}")),
+        class => {
+            ActionOutcome::failure(ErrorClass::PERMANENT.contains(&class), format!("{error:#}"))
+        }
     }
 }
 
 /// Sets the node's address unless it is among `addresses`, and starts the services in dependency
 /// order. A running service is left alone.
-fn start(system: &System, addresses: &[Ipv4Addr]) -> Result<()> {
+fn start_network_and_services(system: &System, addresses: &[Ipv4Addr]) -> Result<()> {
     // The boot script also runs the stage *provision*, whose join would unmount /etc/pve while
     // pve-cluster is starting.
-    let _lock = files::lock(&system.root.path(journal::LOCK), || {
+    let _lock = files::try_lock(&system.root.path(journal::JOURNAL_LOCK_FILE), || {
         "`cias run` is at work on this node, and the services are started after it".to_owned()
     })?;
 
     let identity = journal::read(&system.root)?
-        .and_then(|state| state.place)
+        .and_then(|state| state.identity)
         .context("reading the node's address and name")?;
     if !addresses.contains(&identity.address) {
         // Checked before the address is up: a second holder would disturb the first one at once.
-        if let Ok(port) = port::choose(&system.root)
-            && let Some(conflict) = address_conflict::find(system, port, identity.address, true)?
+        if let Ok(port) = port::lan_interface(&system.root)
+            && let Some(conflict) =
+                address_conflict::find_conflict(system, port, identity.address, true)?
         {
-            return Err(Class::Refused.error(conflict));
+            return Err(ErrorClass::Refused.error(conflict));
         }
         // `vmbr0` may be down already; what counts is that it comes up by the new file.
         system.runner.output(&Command::new("ifdown").arg("vmbr0"))?;
         system.runner.run(&Command::new("ifup").arg("vmbr0"))?;
     }
 
-    for name in init::installed(&system.root) {
+    for name in init::installed_proxmox_services(&system.root) {
         if let Some(stderr) = init::control(system, name, ServiceAction::Start)? {
             // A boot would go on, too: cman has nothing to do before there is a cluster.
             log::warn!("agent: {name} did not start: {stderr}");
@@ -131,16 +144,20 @@ fn start(system: &System, addresses: &[Ipv4Addr]) -> Result<()> {
 
 /// Marks a removed node so that it joins again at its next boot, and reboots it. Frozen guests must
 /// write nothing more, so nothing is shut down cleanly.
-pub fn begin_anew(system: &System) -> Ended {
+pub fn reboot_to_rejoin(system: &System) -> ActionOutcome {
     match mark_and_reboot(system) {
-        Ok(()) => Ended::Left,
-        Err(error) => failed(&error),
+        Ok(()) => ActionOutcome::Left,
+        Err(error) => outcome_of_error(&error),
     }
 }
 
 fn mark_and_reboot(system: &System) -> Result<()> {
     let root = &system.root;
-    files::write(&root.path(pause::ANEW), journal::place(root)?.name, 0o644)?;
+    files::write(
+        &root.path(pause::REJOIN_MARKER),
+        journal::read_identity(root)?.name,
+        0o644,
+    )?;
     cias_host::logging::sync();
     system
         .runner
@@ -155,7 +172,7 @@ mod tests {
     use cias_platform::programs::Fake;
 
     #[test]
-    fn the_exit_code_and_the_last_line_tell_what_became_of_it() {
+    fn the_exit_code_decides_the_outcome_and_the_last_line_explains_it() {
         let output = |code, stderr: &str| {
             Ok(Output {
                 code,
@@ -164,37 +181,43 @@ mod tests {
             })
         };
         for (result, wanted) in [
-            (output(0, "cias: step 1\n"), Ended::Done),
+            (output(0, "cias: step 1\n"), ActionOutcome::Done),
             (
                 output(6, "cias: step 1\nerror: too early\n"),
-                Ended::TryLater("too early".into()),
+                ActionOutcome::TryLater("too early".into()),
             ),
             (
                 output(5, "error: no\n"),
-                Ended::Refused("exit code 5: no".into()),
+                ActionOutcome::Refused("exit code 5: no".into()),
             ),
             (
                 output(1, "error: no\n"),
-                Ended::Failed("exit code 1: no".into()),
+                ActionOutcome::Failed("exit code 1: no".into()),
             ),
-            (output(137, ""), Ended::Failed("exit code 137: ".into())),
-            (Err(anyhow::anyhow!("gone")), Ended::Failed("gone".into())),
             (
-                Err(Class::MissingTool.error("no ssh")),
-                Ended::Refused("no ssh".into()),
+                output(137, ""),
+                ActionOutcome::Failed("exit code 137: ".into()),
+            ),
+            (
+                Err(anyhow::anyhow!("gone")),
+                ActionOutcome::Failed("gone".into()),
+            ),
+            (
+                Err(ErrorClass::MissingTool.error("no ssh")),
+                ActionOutcome::Refused("no ssh".into()),
             ),
         ] {
-            assert_eq!(judge(result), wanted);
+            assert_eq!(outcome_of_stage(result), wanted);
         }
     }
 
     #[test]
     fn only_a_test_names_a_root() {
         assert_eq!(
-            run(&Sysroot::default(), "identity").line(),
+            stage_command(&Sysroot::default(), "identity").line(),
             "cias-firstboot run --stage identity"
         );
-        let line = run(&Sysroot::new("/tmp/x"), "provision").line();
+        let line = stage_command(&Sysroot::new("/tmp/x"), "provision").line();
         assert_eq!(line, "cias-firstboot --root /tmp/x/ run --stage provision");
     }
 
@@ -208,8 +231,11 @@ mod tests {
 
         let run = journal::Journal::open(&tree.root()).unwrap();
         let fake = Fake::default();
-        let error = start(&fake.on(tree.root()), &addresses).unwrap_err();
-        assert!(matches!(failed(&error), Ended::TryLater(_)), "{error:#}");
+        let error = start_network_and_services(&fake.on(tree.root()), &addresses).unwrap_err();
+        assert!(
+            matches!(outcome_of_error(&error), ActionOutcome::TryLater(_)),
+            "{error:#}"
+        );
         assert_eq!(fake.lines(), [""; 0]);
         drop(run);
 
@@ -217,7 +243,7 @@ mod tests {
         let fake = Fake::default().does("invoke-rc.d", move || {
             assert!(journal::Journal::open(&root).is_err());
         });
-        start(&fake.on(tree.root()), &addresses).unwrap();
+        start_network_and_services(&fake.on(tree.root()), &addresses).unwrap();
         assert_eq!(fake.lines(), ["invoke-rc.d pve-cluster start"]);
     }
 
@@ -245,11 +271,11 @@ mod tests {
             ),
         ] {
             let fake = Fake::default().fails("invoke-rc.d cman start", 1, "no cluster.conf");
-            start(&fake.on(tree.root()), &addresses).unwrap();
+            start_network_and_services(&fake.on(tree.root()), &addresses).unwrap();
             assert_eq!(fake.lines(), wanted);
         }
         let fake = Fake::default().fails("ifup", 1, "no such port");
-        assert!(start(&fake.on(tree.root()), &[]).is_err());
+        assert!(start_network_and_services(&fake.on(tree.root()), &[]).is_err());
         assert_eq!(
             fake.lines(),
             network,

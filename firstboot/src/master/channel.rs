@@ -11,7 +11,7 @@ use cias_host::signed_channel::{MAX_FAILOVER_RECORD, SignedChannel};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-pub const PORT: u16 = 9424;
+pub const FAILOVER_PORT: u16 = 9424;
 
 /// The longest pause of the other end. It may have to stop its metadata server before it answers.
 const MAX_PAUSE: Duration = Duration::from_mins(3);
@@ -25,20 +25,20 @@ const READ_POLL_INTERVAL: Duration = Duration::from_millis(100);
 pub type KeepWaiting<'a> = &'a dyn Fn(Duration) -> bool;
 
 /// One end of a connection.
-pub struct Channel<'a> {
+pub struct RpcChannel<'a> {
     records: SignedChannel<PatientStream<'a>>,
 }
 
-impl<'a> Channel<'a> {
+impl<'a> RpcChannel<'a> {
     pub fn connect(address: Ipv4Addr, key: &str, keep_waiting: KeepWaiting<'a>) -> Result<Self> {
         let timeout = if keep_waiting(CONNECT_TIMEOUT) {
             CONNECT_TIMEOUT
         } else {
             READ_POLL_INTERVAL
         };
-        let stream =
-            TcpStream::connect_timeout(&(address, PORT).into(), timeout).with_context(|| {
-                format!("connecting to the failover manager at {address} port {PORT}")
+        let stream = TcpStream::connect_timeout(&(address, FAILOVER_PORT).into(), timeout)
+            .with_context(|| {
+                format!("connecting to the failover manager at {address} port {FAILOVER_PORT}")
             })?;
         Self::new(stream, key, keep_waiting)
     }
@@ -165,9 +165,9 @@ mod tests {
             let mut found = Vec::new();
             let received = std::thread::scope(|scope| {
                 scope.spawn(|| {
-                    Channel::new(stream, &digit.repeat(64), &|_| true)?.send_stream(&bytes[..])
+                    RpcChannel::new(stream, &digit.repeat(64), &|_| true)?.send_stream(&bytes[..])
                 });
-                Channel::new(listener.accept()?.0, &"a".repeat(64), &|_| true)?
+                RpcChannel::new(listener.accept()?.0, &"a".repeat(64), &|_| true)?
                     .receive_stream(&mut found)
             });
             assert_eq!(

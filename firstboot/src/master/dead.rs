@@ -5,31 +5,31 @@ use std::net::Ipv4Addr;
 
 use anyhow::{Context, Result};
 
-use super::guard::view::View;
-use super::{LOG, rpc};
+use super::guard::view::ElectorView;
+use super::{MASTER_LOG, rpc};
 use crate::cluster::conf;
 use crate::host::command;
-use crate::host::outcome::Class;
+use crate::host::outcome::ErrorClass;
 use crate::host::system::Sysroot;
 use crate::site::{Site, installed};
 
 /// Declares `node` dead to the Master. The administrator confirms by typing its name again.
 pub fn run(root: &Sysroot, node: &str, mut input: impl BufRead) -> Result<String> {
-    command::logged(root, "cias dead", LOG, |_| {
+    command::logged(root, "cias dead", MASTER_LOG, |_| {
         let site = installed::load(root)?;
-        let nodes = conf::nodes(root);
+        let nodes = conf::configured_nodes(root);
         let name = nodes
             .iter()
             .find(|name| is_named(name, node))
             .ok_or_else(|| {
-                Class::BadInput.error(format!(
+                ErrorClass::BadInput.error(format!(
                     "found the node {node:?}, wanted one of the cluster: {}",
                     nodes.join(", ")
                 ))
             })?;
-        let master = View::read(root).and_then(|view| view.leader()?.1.address);
+        let master = ElectorView::read_fresh(root).and_then(|view| view.leader()?.1.address);
         let master = master.ok_or_else(|| {
-            Class::TryLater.error("no elected Master is heard: `cias status` tells why")
+            ErrorClass::TryLater.error("no elected Master is heard: `cias status` tells why")
         })?;
 
         eprintln!(
@@ -47,9 +47,9 @@ pub fn run(root: &Sysroot, node: &str, mut input: impl BufRead) -> Result<String
             )));
         }
 
-        declare(&site, master, name)?;
+        declare_dead(&site, master, name)?;
         Ok(format!(
-            "the Master takes the guests of {name} within a minute; a mail and its {LOG} tell where they run"
+            "the Master takes the guests of {name} within a minute; a mail and its {MASTER_LOG} tell where they run"
         ))
     })
 }
@@ -61,11 +61,11 @@ fn is_named(name: &str, typed: &str) -> bool {
 }
 
 fn refused(why: &str) -> anyhow::Error {
-    Class::Refused.error(format!("no guest is moved: {why}"))
+    ErrorClass::Refused.error(format!("no guest is moved: {why}"))
 }
 
 /// Declares to the Master that the node `name` is off. The Master refuses if it has signs of life.
-pub fn declare(site: &Site, master: Ipv4Addr, name: &str) -> Result<()> {
+pub fn declare_dead(site: &Site, master: Ipv4Addr, name: &str) -> Result<()> {
     let client = rpc::Client::connect(master, &site.secrets.key, &|_| true)?;
     client.declare_dead(name)?.map_err(|why| refused(&why))
 }

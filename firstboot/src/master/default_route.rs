@@ -26,19 +26,19 @@ use crate::site::Site;
 
 /// The table for new connections. The number is also the priority of its rule, which comes after
 /// the rule of [`super::route`].
-const TABLE: &str = "7323";
+const OUTBOUND_TABLE: &str = "7323";
 
 /// The table, and the priority of the rule, for replies to forwarded clients in the WAN subnet.
 const REPLY_TABLE: &str = "7324";
 
 /// Does this node hold the WAN address, and lack the right rule or routes?
-pub fn is_due(system: &System, site: &Site) -> Result<bool> {
-    Ok(!changes(system.runner, site)?.is_empty())
+pub fn needs_update(system: &System, site: &Site) -> Result<bool> {
+    Ok(!update_commands(system.runner, site)?.is_empty())
 }
 
 /// Brings rule and routes up to date, if this node holds the WAN address.
 pub fn update(system: &System, site: &Site) -> Result<()> {
-    for command in changes(system.runner, site)? {
+    for command in update_commands(system.runner, site)? {
         system.runner.run(&command)?;
     }
     Ok(())
@@ -47,16 +47,16 @@ pub fn update(system: &System, site: &Site) -> Result<()> {
 /// Removes rule and routes from a node that has lost the WAN address. `rules` is the output of
 /// `ip rule show`.
 pub(super) fn remove(runner: &dyn Runner, rules: &str) -> Result<()> {
-    for command in removal(rules) {
+    for command in removal_commands(rules) {
         runner.run(&command)?;
     }
     Ok(())
 }
 
 /// The commands that remove both rules and their tables, given the output of `ip rule show`.
-fn removal(rules: &str) -> Vec<Command> {
+fn removal_commands(rules: &str) -> Vec<Command> {
     let mut commands = Vec::new();
-    for table in [TABLE, REPLY_TABLE] {
+    for table in [OUTBOUND_TABLE, REPLY_TABLE] {
         let count = rule_count(rules, table);
         commands.extend((0..count).map(|_| ip(["rule", "del", "table", table, "priority", table])));
         if count > 0 {
@@ -67,11 +67,11 @@ fn removal(rules: &str) -> Vec<Command> {
 }
 
 /// The commands that bring rule and routes to what the site asks for.
-fn changes(runner: &dyn Runner, site: &Site) -> Result<Vec<Command>> {
+fn update_commands(runner: &dyn Runner, site: &Site) -> Result<Vec<Command>> {
     let Some((wan, router)) = site.network.wan_address.zip(site.network.wan_gateway) else {
         return Ok(Vec::new());
     };
-    if !port::has(wan.address)? {
+    if !port::has_address(wan.address)? {
         return Ok(Vec::new());
     }
 
@@ -79,10 +79,10 @@ fn changes(runner: &dyn Runner, site: &Site) -> Result<Vec<Command>> {
     if site.gateway.is_none() {
         // The default route leads to one of the site's own routers, and the upstream router may not
         // know the networks behind that one.
-        return Ok(removal(&rules));
+        return Ok(removal_commands(&rules));
     }
 
-    let mut commands = route_changes(runner, wan.address, router)?;
+    let mut commands = outbound_table_commands(runner, wan.address, router)?;
 
     let subnet = format!("{}/{}", wan.network.base, wan.network.prefix);
     let reply = [
@@ -92,7 +92,7 @@ fn changes(runner: &dyn Runner, site: &Site) -> Result<Vec<Command>> {
         "dev",
         BRIDGE,
     ];
-    if !has_route(&routes(runner, REPLY_TABLE)?, &reply) {
+    if !has_route(&routes_of_table(runner, REPLY_TABLE)?, &reply) {
         commands.push(
             ip(["route", "replace"])
                 .args(reply)
@@ -101,7 +101,7 @@ fn changes(runner: &dyn Runner, site: &Site) -> Result<Vec<Command>> {
     }
 
     let lan = format!("{}/{}", site.network.lan.base, site.network.lan.prefix);
-    for (source, table) in [("0.0.0.0/32", TABLE), (&lan, REPLY_TABLE)] {
+    for (source, table) in [("0.0.0.0/32", OUTBOUND_TABLE), (&lan, REPLY_TABLE)] {
         if rule_count(&rules, table) == 0 {
             commands.push(ip([
                 "rule", "add", "from", source, "table", table, "priority", table,
@@ -111,15 +111,15 @@ fn changes(runner: &dyn Runner, site: &Site) -> Result<Vec<Command>> {
     Ok(commands)
 }
 
-/// The commands that give [`TABLE`] its default route through `router`, and a `throw` route for
+/// The commands that give [`OUTBOUND_TABLE`] its default route through `router`, and a `throw` route for
 /// each route of the main table.
-fn route_changes(
+fn outbound_table_commands(
     runner: &dyn Runner,
     wan_address: Ipv4Addr,
     router: Ipv4Addr,
 ) -> Result<Vec<Command>> {
     let main_routes = runner.run(&ip(["route", "show"]))?.stdout;
-    let own_routes = routes(runner, TABLE)?;
+    let own_routes = routes_of_table(runner, OUTBOUND_TABLE)?;
     let wanted = destinations(&main_routes);
     let found = destinations(&own_routes);
 
@@ -131,11 +131,18 @@ fn route_changes(
             "throw",
             destination,
             "table",
-            TABLE,
+            OUTBOUND_TABLE,
         ]));
     }
     for destination in found.difference(&wanted) {
-        commands.push(ip(["route", "del", "throw", destination, "table", TABLE]));
+        commands.push(ip([
+            "route",
+            "del",
+            "throw",
+            destination,
+            "table",
+            OUTBOUND_TABLE,
+        ]));
     }
 
     let router = router.to_string();
@@ -145,14 +152,14 @@ fn route_changes(
         commands.push(
             ip(["route", "replace"])
                 .args(default)
-                .args(["table", TABLE]),
+                .args(["table", OUTBOUND_TABLE]),
         );
     }
     Ok(commands)
 }
 
 /// The routes of a table. Newer versions of `ip` fail if it was never used.
-fn routes(runner: &dyn Runner, table: &str) -> Result<String> {
+fn routes_of_table(runner: &dyn Runner, table: &str) -> Result<String> {
     Ok(runner
         .output(&ip(["route", "show", "table", table]))?
         .stdout)
@@ -186,7 +193,7 @@ fn rule_count(rules: &str, table: &str) -> usize {
 fn ip<const N: usize>(words: [&str; N]) -> Command {
     Command::new("ip")
         .args(words)
-        .limit(Duration::from_secs(10))
+        .timeout(Duration::from_secs(10))
 }
 
 #[cfg(test)]

@@ -2,7 +2,7 @@
 
 /// How an action of the agent ended.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Ended {
+pub enum ActionOutcome {
     /// The node is set up.
     Done,
     /// It is too early, or another `cias run` is in progress.
@@ -17,8 +17,8 @@ pub enum Ended {
     Refused(String),
 }
 
-impl Ended {
-    pub(super) fn badly(is_final: bool, reason: String) -> Self {
+impl ActionOutcome {
+    pub(super) fn failure(is_final: bool, reason: String) -> Self {
         if is_final {
             Self::Refused(reason)
         } else {

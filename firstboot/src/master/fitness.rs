@@ -1,16 +1,16 @@
 //! Decides when a node leaves the Master's role to another because it cannot do the job. No
 //! effects.
 //!
-//! Each node tells the others its worst [`Defect`], and steps aside only for a node that is
+//! Each node tells the others its worst [`NodeDefect`], and steps aside only for a node that is
 //! strictly better. So the role stays put if all nodes have the same defect, and never moves in a
 //! circle.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use super::guard::view::View;
-pub use cias_election::master::defect::Defect;
-use cias_election::master::wire::Card; // shim
+use super::guard::view::ElectorView;
+pub use cias_election::master::defect::NodeDefect;
+use cias_election::master::wire::PeerStatus; // shim
 
 /// How long the cluster may be without a Master before a node that has stepped aside takes the role
 /// after all.
@@ -18,18 +18,20 @@ const SUCCESSOR_TIMEOUT: Duration = Duration::from_secs(12);
 
 /// How long a better node must have been available before this one steps aside. `/etc/pve`
 /// disappears and returns on all nodes at slightly different times, for example when a node dies.
-fn grace_period(defect: Defect) -> Duration {
+fn grace_period(defect: NodeDefect) -> Duration {
     match defect {
-        Defect::ServerHung => Duration::ZERO,
-        Defect::NoEtcPve => Duration::from_secs(30),
-        Defect::DiskFull | Defect::DiskReadOnly | Defect::Unavailable => Duration::from_secs(2),
+        NodeDefect::ServerHung => Duration::ZERO,
+        NodeDefect::NoEtcPve => Duration::from_secs(30),
+        NodeDefect::DiskFull | NodeDefect::DiskReadOnly | NodeDefect::Unavailable => {
+            Duration::from_secs(2)
+        }
     }
 }
 
 /// How long a node waits before it hands over a second time. Without `/etc/pve` it still serves
 /// `MooseFS`, which each attempt interrupts.
-fn cooldown_period(defect: Defect) -> Duration {
-    if defect == Defect::NoEtcPve {
+fn cooldown_period(defect: NodeDefect) -> Duration {
+    if defect == NodeDefect::NoEtcPve {
         Duration::from_hours(1)
     } else {
         Duration::from_mins(1)
@@ -37,32 +39,32 @@ fn cooldown_period(defect: Defect) -> Duration {
 }
 
 /// Could a node be elected that would be a better Master than this one, which has `defect`?
-fn has_better_node(view: &View, defect: Defect) -> bool {
-    let can_vote = |status: &Card| status.defect != Some(Defect::DiskReadOnly);
+fn has_better_node(view: &ElectorView, defect: NodeDefect) -> bool {
+    let can_vote = |status: &PeerStatus| status.defect != Some(NodeDefect::DiskReadOnly);
     let mut voters: BTreeSet<_> = view
-        .living()
+        .reachable()
         .filter(|(_, status)| can_vote(status))
         .map(|(id, _)| id)
         .collect();
-    if defect == Defect::DiskReadOnly {
+    if defect == NodeDefect::DiskReadOnly {
         voters.remove(&view.me);
     }
     if !view
-        .roster
+        .voter_set
         .as_ref()
         .is_some_and(|voter_set| voter_set.voters.is_majority(&voters))
     {
         return false;
     }
 
-    let would_lead = |status: &Card| {
+    let would_lead = |status: &PeerStatus| {
         status.priority > 0
             && !status.is_leaving
-            && status.halt.is_none()
+            && status.shutdown.is_none()
             && status.obstacle.is_none()
     };
     let mut others = view
-        .living()
+        .reachable()
         .filter(|(id, _)| *id != view.me && view.is_voter(*id));
     others.any(|(_, status)| would_lead(status) && status.defect < Some(defect))
 }
@@ -70,25 +72,25 @@ fn has_better_node(view: &View, defect: Defect) -> bool {
 /// Decides whether this node steps aside, that is, gives the Master's role up and does not
 /// campaign.
 #[derive(Debug, Default)]
-pub struct Handover {
+pub struct HandoverPolicy {
     /// Since when a better node has been available without a gap.
     outranked_since: Option<Duration>,
     /// Since when no Master has been heard while this node stands aside.
     vacant_since: Option<Duration>,
     /// The defect for which this node last gave the role up, and until when it will not do so
     /// again.
-    paused: Option<(Defect, Duration)>,
+    cooldown: Option<(NodeDefect, Duration)>,
     steps_aside: bool,
 }
 
-impl Handover {
+impl HandoverPolicy {
     /// Takes in the current `view` and this node's `defect`. Returns whether the node stands aside
     /// now.
-    pub fn decide(&mut self, view: &View, defect: Option<Defect>) -> bool {
-        let now = view.at;
+    pub fn update(&mut self, view: &ElectorView, defect: Option<NodeDefect>) -> bool {
+        let now = view.written_at;
         let Some(defect) = defect.filter(|defect| has_better_node(view, *defect)) else {
             *self = Self {
-                paused: self.paused,
+                cooldown: self.cooldown,
                 ..Self::default()
             };
             return false;
@@ -96,12 +98,12 @@ impl Handover {
 
         let outranked_since = *self.outranked_since.get_or_insert(now);
         let is_cooling_down = self
-            .paused
+            .cooldown
             .is_some_and(|(last, until)| defect <= last && now < until);
         if !self.steps_aside && !is_cooling_down && now >= outranked_since + grace_period(defect) {
             self.steps_aside = true;
-            if view.serves.is_some() {
-                self.paused = Some((defect, now + cooldown_period(defect)));
+            if view.serving_term.is_some() {
+                self.cooldown = Some((defect, now + cooldown_period(defect)));
             }
         }
 
@@ -109,7 +111,7 @@ impl Handover {
             let vacant_since = *self.vacant_since.get_or_insert(now);
             if now >= vacant_since + SUCCESSOR_TIMEOUT {
                 self.steps_aside = false;
-                self.paused = Some((defect, now + cooldown_period(defect)));
+                self.cooldown = Some((defect, now + cooldown_period(defect)));
             }
         } else {
             self.vacant_since = None;

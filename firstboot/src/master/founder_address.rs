@@ -2,19 +2,19 @@
 
 use anyhow::Result;
 
-use crate::host::port::{self, Own};
+use crate::host::port::{self, LocalAddress};
 use crate::host::runner::Command;
 use crate::host::system::System;
-use crate::state::journal::{self, Role};
+use crate::state::journal::{self, NodeRole};
 
 /// Does nothing on a node that is not a founder.
-pub(super) fn release_address(system: &System) -> Result<()> {
-    release(system, &port::addresses())
+pub(super) fn release_founder_address(system: &System) -> Result<()> {
+    release_among(system, &port::local_addresses())
 }
 
-fn release(system: &System, local_addresses: &[Own]) -> Result<()> {
+fn release_among(system: &System, local_addresses: &[LocalAddress]) -> Result<()> {
     let state = journal::read(&system.root)?.unwrap_or_default();
-    let (Some(Role::Founder), Some(identity)) = (state.role, state.place) else {
+    let (Some(NodeRole::Founder), Some(identity)) = (state.role, state.identity) else {
         return Ok(());
     };
     for local in local_addresses
@@ -27,7 +27,7 @@ fn release(system: &System, local_addresses: &[Own]) -> Result<()> {
             "del",
             &address,
             "dev",
-            &local.port,
+            &local.interface,
         ]))?;
     }
     Ok(())
@@ -41,8 +41,8 @@ mod tests {
 
     #[test]
     fn a_founder_gives_up_its_address_and_a_node_keeps_its_own() {
-        let on = |port: &str, address: [u8; 4]| Own {
-            port: port.into(),
+        let on = |port: &str, address: [u8; 4]| LocalAddress {
+            interface: port.into(),
             address: address.into(),
             prefix: 8,
         };
@@ -59,7 +59,7 @@ mod tests {
             let tree = Tree::from_text(&format!("/var/lib/cias/journal.json = {journal}\n"));
             let fake = Fake::default();
             let system = fake.on(tree.root());
-            release(&system, &local_addresses).unwrap();
+            release_among(&system, &local_addresses).unwrap();
             assert_eq!(fake.lines(), wanted);
         }
     }

@@ -13,30 +13,30 @@ use crate::host::runner::Command;
 use crate::host::system::{Sysroot, System};
 use crate::host::wait::Wait;
 use crate::host::{outcome, port};
-use crate::master::transitions::{self, Moved};
+use crate::master::transitions::{self, VipTransition};
 use crate::services::keepalived::BRIDGE;
-use crate::services::keepalived::conf::{self, FILE, MARK};
-use crate::services::keepalived::service::{self, Running, running};
+use crate::services::keepalived::conf::{self, GENERATED_HEADER, KEEPALIVED_CONF};
+use crate::services::keepalived::service::{self, KeepalivedState, keepalived_state};
 
 /// How long the addresses may take to appear after a reload: longer than a node waits for another
 /// Master.
-const COME: Duration = Duration::from_secs(15);
+const ADDRESS_TIMEOUT: Duration = Duration::from_secs(15);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Trouble {
+pub enum KeepalivedFault {
     /// keepalived or its parent process was killed, and the addresses may still be set.
     Crashed,
     /// keepalived runs and this node may be Master, but some addresses are missing.
-    Missing,
+    AddressesMissing,
 }
 
-impl Trouble {
+impl KeepalivedFault {
     /// How long the fault must last before it is repaired: a start, a stop or a change of Master
     /// takes some seconds.
-    pub fn lasts(self) -> Duration {
+    pub fn grace_period(self) -> Duration {
         match self {
             Self::Crashed => Duration::from_secs(10),
-            Self::Missing => Duration::from_secs(20),
+            Self::AddressesMissing => Duration::from_secs(20),
         }
     }
 }
@@ -47,59 +47,65 @@ impl Trouble {
 /// Nothing is repaired while the bridge is missing: a keepalived 1.2.2 that starts or reloads then
 /// forks without end, and each child exits at once (docs/facts.md 17). Without a link keepalived
 /// waits, and a reload changes nothing.
-pub fn trouble(root: &Sysroot, may_be_master: bool) -> Option<Trouble> {
-    let is_ours = root.text(FILE).is_ok_and(|text| text.starts_with(MARK));
-    if !is_ours || !root.has(&format!("/sys/class/net/{BRIDGE}")) {
+pub fn detect_fault(root: &Sysroot, may_be_master: bool) -> Option<KeepalivedFault> {
+    let is_ours = root
+        .read_text(KEEPALIVED_CONF)
+        .is_ok_and(|text| text.starts_with(GENERATED_HEADER));
+    if !is_ours || !root.exists(&format!("/sys/class/net/{BRIDGE}")) {
         return None;
     }
 
-    match running(root) {
-        Running::Crashed => Some(Trouble::Crashed),
-        Running::Yes
-            if may_be_master && port::has_carrier(root, BRIDGE) && !has_all(&addresses(root)) =>
+    match keepalived_state(root) {
+        KeepalivedState::Crashed => Some(KeepalivedFault::Crashed),
+        KeepalivedState::Running
+            if may_be_master
+                && port::has_carrier(root, BRIDGE)
+                && !are_all_present(&configured_addresses(root)) =>
         {
-            Some(Trouble::Missing)
+            Some(KeepalivedFault::AddressesMissing)
         }
         _ => None,
     }
 }
 
 /// The addresses in keepalived's configuration, which may be older than the site file.
-fn addresses(root: &Sysroot) -> Vec<(Ipv4Addr, u8)> {
-    root.text(FILE)
-        .map(|text| conf::addresses(&text))
+fn configured_addresses(root: &Sysroot) -> Vec<(Ipv4Addr, u8)> {
+    root.read_text(KEEPALIVED_CONF)
+        .map(|text| conf::configured_addresses(&text))
         .unwrap_or_default()
 }
 
 /// An address that cannot be checked counts as present.
-fn has_all(addresses: &[(Ipv4Addr, u8)]) -> bool {
+fn are_all_present(addresses: &[(Ipv4Addr, u8)]) -> bool {
     addresses
         .iter()
-        .all(|(address, _)| port::has(*address).unwrap_or(true))
+        .all(|(address, _)| port::has_address(*address).unwrap_or(true))
 }
 
-pub fn mend(system: &System, trouble: Trouble, may_be_master: bool) -> Result<()> {
-    let addresses = addresses(&system.root);
+pub fn repair(system: &System, trouble: KeepalivedFault, may_be_master: bool) -> Result<()> {
+    let addresses = configured_addresses(&system.root);
     match trouble {
-        Trouble::Crashed => {
+        KeepalivedFault::Crashed => {
             log::info!("keepalived: it was killed, and is started again");
             let released = if may_be_master {
                 Ok(())
             } else {
-                release(system, &addresses)
+                remove_addresses(system, &addresses)
             };
-            outcome::all([released, service::start(system)])
+            outcome::join_errors([released, service::start(system)])
         }
-        Trouble::Missing => {
+        KeepalivedFault::AddressesMissing => {
             log::info!(
                 "keepalived: it runs and does not bring the Master's addresses, so it is reloaded"
             );
             service::reload(system)?;
 
-            if Wait::new(system.runner, COME).until(|| Ok(has_all(&addresses)))? {
+            if Wait::new(system.runner, ADDRESS_TIMEOUT)
+                .until(|| Ok(are_all_present(&addresses)))?
+            {
                 // A keepalived that stayed Master does not run `cias promote`, but the routes
                 // vanished with the interface.
-                transitions::moved(&system.root, Moved::Here)?;
+                transitions::handle_transition(&system.root, VipTransition::Gained)?;
             }
             Ok(())
         }
@@ -108,15 +114,15 @@ pub fn mend(system: &System, trouble: Trouble, may_be_master: bool) -> Result<()
 
 /// Removes the Master's addresses from a node whose keepalived does not run.
 pub(super) fn release_addresses(system: &System) -> Result<()> {
-    release(system, &addresses(&system.root))
+    remove_addresses(system, &configured_addresses(&system.root))
 }
 
 /// Removes the addresses that a killed keepalived has left behind. A new one would not know of
 /// them.
-fn release(system: &System, addresses: &[(Ipv4Addr, u8)]) -> Result<()> {
+fn remove_addresses(system: &System, addresses: &[(Ipv4Addr, u8)]) -> Result<()> {
     let present: Vec<_> = addresses
         .iter()
-        .filter(|(address, _)| port::has(*address).unwrap_or(false))
+        .filter(|(address, _)| port::has_address(*address).unwrap_or(false))
         .collect();
     for (address, prefix) in &present {
         let network = format!("{address}/{prefix}");
@@ -128,7 +134,7 @@ fn release(system: &System, addresses: &[(Ipv4Addr, u8)]) -> Result<()> {
     if present.is_empty() {
         Ok(())
     } else {
-        transitions::moved(&system.root, Moved::Away)
+        transitions::handle_transition(&system.root, VipTransition::Lost)
     }
 }
 
@@ -150,26 +156,41 @@ mod tests {
     }
 
     /// The fault of a node with these files.
-    fn found(list: &str, conf: &str, may_be_master: bool) -> Option<Trouble> {
+    fn fault_with(list: &str, conf: &str, may_be_master: bool) -> Option<KeepalivedFault> {
         let tree = Tree::from_text(&format!("{list}/etc/keepalived/\n"));
-        files::write(&tree.root().path(FILE), conf, 0o600).unwrap();
-        trouble(&tree.root(), may_be_master)
+        files::write(&tree.root().path(KEEPALIVED_CONF), conf, 0o600).unwrap();
+        detect_fault(&tree.root(), may_be_master)
     }
 
     #[test]
-    fn only_our_keepalived_is_looked_after_and_only_where_it_should_bring_the_addresses() {
+    fn only_our_keepalived_is_repaired_and_only_where_it_should_set_the_addresses() {
         for (running, first, may_be_master, wanted) in [
-            (RUNS, MARK, true, Some(Trouble::Missing)),
-            (RUNS, MARK, false, None),
+            (
+                RUNS,
+                GENERATED_HEADER,
+                true,
+                Some(KeepalivedFault::AddressesMissing),
+            ),
+            (RUNS, GENERATED_HEADER, false, None),
             (RUNS, "", true, None),
-            (KILLED, MARK, true, Some(Trouble::Crashed)),
-            (KILLED, MARK, false, Some(Trouble::Crashed)),
+            (
+                KILLED,
+                GENERATED_HEADER,
+                true,
+                Some(KeepalivedFault::Crashed),
+            ),
+            (
+                KILLED,
+                GENERATED_HEADER,
+                false,
+                Some(KeepalivedFault::Crashed),
+            ),
             (KILLED, "", true, None),
-            ("", MARK, true, None),
+            ("", GENERATED_HEADER, true, None),
         ] {
             let files = format!("{running}{LINK}");
             assert_eq!(
-                found(&files, &conf(first), may_be_master),
+                fault_with(&files, &conf(first), may_be_master),
                 wanted,
                 "{running} {first} {may_be_master}"
             );
@@ -179,20 +200,20 @@ mod tests {
     #[test]
     fn an_address_that_keepalived_was_not_given_is_not_missed() {
         let files = format!("{RUNS}{LINK}");
-        let here = conf(MARK).replace("192.0.2.77", "127.0.0.1");
-        assert_eq!(found(&files, &here, true), None);
-        assert_eq!(found(&files, MARK, true), None);
+        let here = conf(GENERATED_HEADER).replace("192.0.2.77", "127.0.0.1");
+        assert_eq!(fault_with(&files, &here, true), None);
+        assert_eq!(fault_with(&files, GENERATED_HEADER, true), None);
     }
 
     #[test]
-    fn nothing_is_mended_before_the_port_is_there_and_no_address_is_missed_without_a_link() {
+    fn nothing_is_repaired_without_the_bridge_and_no_address_is_missed_without_a_link() {
         let of = |bridge: &str, bond: &str| {
             format!(
                 "/sys/class/net/vmbr0/carrier = {bridge}\n/sys/class/net/bond0/carrier = {bond}\n"
             )
         };
-        let crashed = Some(Trouble::Crashed);
-        let missing = Some(Trouble::Missing);
+        let crashed = Some(KeepalivedFault::Crashed);
+        let missing = Some(KeepalivedFault::AddressesMissing);
         for (ports, killed, runs) in [
             (String::new(), None, None),
             ("/sys/class/net/bond0/carrier = 1\n".to_owned(), None, None),
@@ -207,7 +228,7 @@ mod tests {
         ] {
             for (running, wanted) in [(KILLED, killed), (RUNS, runs)] {
                 assert_eq!(
-                    found(&format!("{running}{ports}"), &conf(MARK), true),
+                    fault_with(&format!("{running}{ports}"), &conf(GENERATED_HEADER), true),
                     wanted,
                     "{running}{ports}"
                 );

@@ -24,8 +24,8 @@ pub mod thaw;
 pub mod transitions;
 pub mod verdict;
 
-pub use ended::Ended;
+pub use ended::ActionOutcome;
 
 /// The log of the failover manager and of the commands that move the Master role. The election
 /// daemon's changes of state are recorded there, too.
-pub const LOG: &str = "/var/log/cias/master.log";
+pub const MASTER_LOG: &str = "/var/log/cias/master.log";

@@ -6,13 +6,13 @@ use std::io::BufRead;
 use anyhow::{Context, Result};
 use serde::Serialize;
 
-use super::LOG;
-use crate::host::outcome::Class;
+use super::MASTER_LOG;
+use crate::host::outcome::ErrorClass;
 use crate::host::system::{Sysroot, System};
 use crate::host::{clock, command};
-use crate::services::moosefs::chunks::Server;
-use crate::services::moosefs::daemon::Daemon;
-use crate::services::moosefs::rival::{self, Quarantine};
+use crate::services::moosefs::chunks::MetadataClient;
+use crate::services::moosefs::daemon::MfsDaemon;
+use crate::services::moosefs::rival::{self, ChunkQuarantine};
 use crate::site::installed;
 
 const COMMAND: &str = "cias rival-chunks";
@@ -21,7 +21,7 @@ const NOTHING_TO_DECIDE: &str = "this node's chunkserver is not kept out";
 
 /// The facts on which the administrator decides.
 #[derive(Debug, Default, Serialize)]
-pub struct Situation {
+pub struct QuarantineStatus {
     /// This node's chunkserver is kept out.
     is_kept_out: bool,
     /// From when on chunks may have been written under the rival history, as in RFC 3339.
@@ -34,20 +34,20 @@ pub struct Situation {
     metadata: Option<String>,
 }
 
-impl Situation {
+impl QuarantineStatus {
     /// Inspects this node's disks, and queries the metadata server.
     pub fn read(root: &Sysroot) -> Result<Self> {
-        root.needs_root(COMMAND)?;
-        let Some(quarantine) = Quarantine::read(root)? else {
+        root.require_root(COMMAND)?;
+        let Some(quarantine) = ChunkQuarantine::read(root)? else {
             return Ok(Self::default());
         };
 
         let mut suspect_chunks = 0;
-        for disk in rival::disks(root) {
-            suspect_chunks += quarantine.suspects(root, &disk)?.len();
+        for disk in rival::configured_disks(root) {
+            suspect_chunks += quarantine.suspect_chunks(root, &disk)?.len();
         }
 
-        let matrix = Server::of(root, &installed::load(root)?)?.matrix(true);
+        let matrix = MetadataClient::at_vip(root, &installed::load(root)?)?.chunk_matrix(true);
         let since = clock::from_unix(quarantine.since);
         Ok(Self {
             is_kept_out: true,
@@ -58,7 +58,7 @@ impl Situation {
         })
     }
 
-    pub fn show(&self) -> String {
+    pub fn to_text(&self) -> String {
         let (Some(since), Some(metadata)) = (&self.since, &self.metadata) else {
             return format!("{NOTHING_TO_DECIDE}\n");
         };
@@ -84,19 +84,22 @@ impl Situation {
 
 /// Moves the suspect chunks aside, and starts the chunkserver.
 pub fn set_aside(root: &Sysroot) -> Result<String> {
-    command::logged(root, COMMAND, LOG, |system| {
-        let Some(quarantine) = Quarantine::read(root)? else {
+    command::logged(root, COMMAND, MASTER_LOG, |system| {
+        let Some(quarantine) = ChunkQuarantine::read(root)? else {
             return Ok(NOTHING_TO_DECIDE.to_owned());
         };
 
-        let disks = rival::disks(root);
+        let disks = rival::configured_disks(root);
         // A disk that came back later would bring its chunks in unchecked.
-        if let Some(disk) = disks.iter().find(|disk| !root.has(&format!("{disk}/00"))) {
-            return Err(Class::Refused.error(format!(
+        if let Some(disk) = disks
+            .iter()
+            .find(|disk| !root.exists(&format!("{disk}/00")))
+        {
+            return Err(ErrorClass::Refused.error(format!(
                 "{disk}: found no directories of chunks, wanted the data disk: mount it, or run `cias run` if it is gone for good"
             )));
         }
-        Daemon::Chunkserver.stop(system)?;
+        MfsDaemon::Chunkserver.stop(system)?;
 
         let mut lines = Vec::new();
         for disk in disks {
@@ -121,8 +124,8 @@ pub fn set_aside(root: &Sysroot) -> Result<String> {
 /// Starts the chunkserver with all its chunks. The administrator confirms by typing the cluster's
 /// name.
 pub fn admit(root: &Sysroot, mut input: impl BufRead) -> Result<String> {
-    command::logged(root, COMMAND, LOG, |system| {
-        let Some(quarantine) = Quarantine::read(root)? else {
+    command::logged(root, COMMAND, MASTER_LOG, |system| {
+        let Some(quarantine) = ChunkQuarantine::read(root)? else {
             return Ok(NOTHING_TO_DECIDE.to_owned());
         };
 
@@ -135,7 +138,7 @@ pub fn admit(root: &Sysroot, mut input: impl BufRead) -> Result<String> {
         let mut typed = String::new();
         input.read_line(&mut typed).context("reading the answer")?;
         if typed.trim() != cluster {
-            return Err(Class::Refused.error(format!(
+            return Err(ErrorClass::Refused.error(format!(
                 "the chunkserver stays out: found the answer {:?}, wanted {cluster}",
                 typed.trim()
             )));
@@ -150,8 +153,8 @@ pub fn admit(root: &Sysroot, mut input: impl BufRead) -> Result<String> {
     })
 }
 
-fn end_quarantine(system: &System, quarantine: Quarantine) -> Result<()> {
+fn end_quarantine(system: &System, quarantine: ChunkQuarantine) -> Result<()> {
     quarantine.keep_metadata(&system.root)?;
-    Quarantine::end(&system.root)?;
-    Daemon::Chunkserver.start(system)
+    ChunkQuarantine::end(&system.root)?;
+    MfsDaemon::Chunkserver.start(system)
 }

@@ -13,37 +13,37 @@ use super::default_route;
 use crate::host::runner::{Command, Runner};
 use crate::host::system::System;
 use crate::services::keepalived::BRIDGE;
-use crate::site::{Interface, Net, Network};
+use crate::site::{InterfaceAddress, Network, NetworkConfig};
 
 /// The number of our table, and the priority of its rule, which comes before the main table's.
-const TABLE: &str = "7322";
+const WAN_TABLE: &str = "7322";
 
 /// The kernel answers at once.
-const LIMIT: Duration = Duration::from_secs(10);
+const IP_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The Master's WAN address and its upstream router.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Way {
-    wan: Interface,
-    gateway: Ipv4Addr,
+pub struct WanRoute {
+    wan: InterfaceAddress,
+    router: Ipv4Addr,
     lan: Network,
 }
 
-impl Way {
+impl WanRoute {
     /// `None` for a site without a WAN address.
-    pub fn of(net: &Net) -> Option<Self> {
+    pub fn of(net: &NetworkConfig) -> Option<Self> {
         let (wan, gateway) = net.wan_address.zip(net.wan_gateway)?;
         Some(Self {
             wan,
-            gateway,
+            router: gateway,
             lan: net.lan,
         })
     }
 
-    pub fn sentence(&self) -> String {
+    pub fn describe(&self) -> String {
         format!(
             "traffic from {} leaves through {}",
-            self.wan.address, self.gateway
+            self.wan.address, self.router
         )
     }
 
@@ -52,14 +52,15 @@ impl Way {
         let wan_address = self.wan.address.to_string();
         for (network, source) in [(self.wan.network, Some(&wan_address)), (self.lan, None)] {
             let route = format!("{}/{}", network.base, network.prefix);
-            let mut command = ip("route").args(["replace", &route, "dev", BRIDGE, "table", TABLE]);
+            let mut command =
+                ip("route").args(["replace", &route, "dev", BRIDGE, "table", WAN_TABLE]);
             if let Some(source) = source {
                 command = command.args(["src", source]);
             }
             runner.run(&command)?;
         }
 
-        let gateway = self.gateway.to_string();
+        let gateway = self.router.to_string();
         let default = [
             "replace",
             "default",
@@ -70,17 +71,17 @@ impl Way {
             "src",
             &wan_address,
             "table",
-            TABLE,
+            WAN_TABLE,
         ];
         runner.run(&ip("route").args(default))?;
 
-        let sources = sources(&runner.run(&ip("rule").arg("show"))?.stdout);
+        let sources = rule_sources(&runner.run(&ip("rule").arg("show"))?.stdout);
         let mut has_rule = false;
         for source in sources {
             if source == wan_address && !has_rule {
                 has_rule = true;
             } else {
-                forget(runner, &source)?;
+                delete_rule(runner, &source)?;
             }
         }
         if !has_rule {
@@ -89,37 +90,37 @@ impl Way {
                 "from",
                 &wan_address,
                 "table",
-                TABLE,
+                WAN_TABLE,
                 "priority",
-                TABLE,
+                WAN_TABLE,
             ]))?;
         }
         Ok(())
     }
 }
 
-/// Removes all that [`Way::add`] may have added, for any address, and the Master's default route.
+/// Removes all that [`WanRoute::add`] may have added, for any address, and the Master's default route.
 /// Returns whether there was something.
 pub fn remove(runner: &dyn Runner) -> Result<bool> {
     let rules = runner.run(&ip("rule").arg("show"))?.stdout;
     default_route::remove(runner, &rules)?;
 
-    let sources = sources(&rules);
+    let sources = rule_sources(&rules);
     for source in &sources {
-        forget(runner, source)?;
+        delete_rule(runner, source)?;
     }
 
     // Newer versions of `ip` fail if the table was never used.
-    let routes = runner.output(&ip("route").args(["show", "table", TABLE]))?;
+    let routes = runner.output(&ip("route").args(["show", "table", WAN_TABLE]))?;
     let has_routes = routes.code == 0 && !routes.stdout.trim().is_empty();
     if has_routes {
-        runner.run(&ip("route").args(["flush", "table", TABLE]))?;
+        runner.run(&ip("route").args(["flush", "table", WAN_TABLE]))?;
     }
     Ok(has_routes || !sources.is_empty())
 }
 
 /// Removes the WAN routes from a node that has lost the Master's addresses.
-pub(super) fn give_up(system: &System) -> Result<()> {
+pub(super) fn remove_on_demotion(system: &System) -> Result<()> {
     let done = if remove(system.runner)? {
         "its WAN routes are removed"
     } else {
@@ -130,20 +131,20 @@ pub(super) fn give_up(system: &System) -> Result<()> {
 }
 
 fn ip(object: &str) -> Command {
-    Command::new("ip").arg(object).limit(LIMIT)
+    Command::new("ip").arg(object).timeout(IP_TIMEOUT)
 }
 
-fn forget(runner: &dyn Runner, source: &str) -> Result<()> {
-    runner.run(&ip("rule").args(["del", "from", source, "table", TABLE]))?;
+fn delete_rule(runner: &dyn Runner, source: &str) -> Result<()> {
+    runner.run(&ip("rule").args(["del", "from", source, "table", WAN_TABLE]))?;
     Ok(())
 }
 
 /// The sources of the rules for our table, from lines like `7322: from 192.168.56.101 lookup 7322`.
-fn sources(rules: &str) -> Vec<String> {
+fn rule_sources(rules: &str) -> Vec<String> {
     let mut sources = Vec::new();
     for line in rules.lines() {
         let words: Vec<_> = line.split_whitespace().collect();
-        if let [_, "from", source, .., "lookup", TABLE] = words[..] {
+        if let [_, "from", source, .., "lookup", WAN_TABLE] = words[..] {
             sources.push(source.to_owned());
         }
     }
@@ -156,12 +157,12 @@ mod tests {
     use crate::site::testing::example_with;
     use cias_platform::programs::Fake;
 
-    const KERNEL: &str = "0:\tfrom all lookup local \n32766:\tfrom all lookup main \n32767:\tfrom all lookup default \n";
+    const KERNEL_RULES: &str = "0:\tfrom all lookup local \n32766:\tfrom all lookup main \n32767:\tfrom all lookup default \n";
 
-    fn way() -> Way {
+    fn example_route() -> WanRoute {
         let more =
             "[network]\nwan_address = \"192.168.56.101/24\"\nwan_gateway = \"192.168.56.1\"\n";
-        Way::of(&example_with(more).network).unwrap()
+        WanRoute::of(&example_with(more).network).unwrap()
     }
 
     fn rules(sources: &[&str]) -> String {
@@ -169,7 +170,7 @@ mod tests {
             .iter()
             .map(|source| format!("7322:\tfrom {source} lookup 7322 \n"))
             .collect();
-        own.concat() + KERNEL
+        own.concat() + KERNEL_RULES
     }
 
     #[test]
@@ -184,7 +185,7 @@ mod tests {
             (&["192.168.56.9"], &[OLD, ADD]),
         ] {
             let fake = Fake::default().prints("ip rule show", &rules(there));
-            way().add(&fake).unwrap();
+            example_route().add(&fake).unwrap();
             let lines = fake.lines();
             assert_eq!(
                 lines[..4],
@@ -215,7 +216,7 @@ mod tests {
                 "ip route flush table 7322",
             ]
         );
-        let fake = Fake::default().prints("ip rule show", KERNEL).fails(
+        let fake = Fake::default().prints("ip rule show", KERNEL_RULES).fails(
             "ip route show",
             2,
             "no such table",

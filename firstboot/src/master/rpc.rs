@@ -13,11 +13,11 @@ use anyhow::Result;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use super::channel::{Channel, KeepWaiting};
-use super::guests::comparison::Answer;
+use super::channel::{KeepWaiting, RpcChannel};
+use super::guests::comparison::OwnershipReply;
 use crate::election::MachineId;
-use crate::services::moosefs::changes::Joined;
-use crate::services::moosefs::history::{Holding, Summary};
+use crate::services::moosefs::changes::MergedChanges;
+use crate::services::moosefs::history::{LocalMetadata, MetadataSummary};
 
 /// A request as it is sent. Nodes of other releases read it, so no variant may be renamed.
 #[derive(Debug, Serialize, Deserialize)]
@@ -39,13 +39,13 @@ pub type Reply<T> = Result<T, String>;
 /// The server's end.
 pub trait Handler {
     /// This node's metadata.
-    fn metadata(&self) -> Result<Holding>;
+    fn metadata(&self) -> Result<LocalMetadata>;
 
     /// Gives keepalived the priority that beats all other nodes, or its own priority back.
     fn set_manual_priority(&self, is_manual: bool) -> Result<()>;
 
     /// On the Master: which guests belong to `node`.
-    fn guest_ownership(&self, node: MachineId) -> Result<Answer>;
+    fn guest_ownership(&self, node: MachineId) -> Result<OwnershipReply>;
 
     /// On the Master: counts the node `name` as powered off.
     fn declare_dead(&self, name: &str) -> Result<()>;
@@ -59,12 +59,12 @@ pub trait Handler {
 }
 
 /// Reads one request and answers it. An error of the `handler` is sent to the client.
-pub fn serve(handler: &impl Handler, channel: &mut Channel) -> Result<()> {
+pub fn serve(handler: &impl Handler, channel: &mut RpcChannel) -> Result<()> {
     match channel.receive_json()? {
         Request::Summary => reply(channel, handler.metadata().map(|metadata| metadata.summary)),
         Request::Metadata => match handler.metadata() {
             Ok(metadata) => send_metadata(channel, metadata),
-            Err(error) => reply::<Summary>(channel, Err(error)),
+            Err(error) => reply::<MetadataSummary>(channel, Err(error)),
         },
         Request::Manual(is_manual) => reply(channel, handler.set_manual_priority(is_manual)),
         Request::Guests(node) => reply(channel, handler.guest_ownership(node)),
@@ -74,12 +74,12 @@ pub fn serve(handler: &impl Handler, channel: &mut Channel) -> Result<()> {
     }
 }
 
-fn reply<T: Serialize>(channel: &mut Channel, result: Result<T>) -> Result<()> {
+fn reply<T: Serialize>(channel: &mut RpcChannel, result: Result<T>) -> Result<()> {
     let reply: Reply<T> = result.map_err(|error| format!("{error:#}"));
     channel.send_json(&reply)
 }
 
-fn send_metadata(channel: &mut Channel, metadata: Holding) -> Result<()> {
+fn send_metadata(channel: &mut RpcChannel, metadata: LocalMetadata) -> Result<()> {
     reply(channel, Ok(metadata.summary))?;
     channel.send_stream(metadata.base)?;
     channel.send_stream(metadata.changes.log.as_slice())?;
@@ -89,18 +89,18 @@ fn send_metadata(channel: &mut Channel, metadata: Holding) -> Result<()> {
 
 /// The client's end. Each method is described in [`Handler`].
 pub struct Client<'a> {
-    channel: Channel<'a>,
+    channel: RpcChannel<'a>,
 }
 
 impl<'a> Client<'a> {
     /// Connects to the failover manager at `address`. `keep_waiting` is asked whether the other end
     /// is still worth waiting for after a pause of a given length.
     pub fn connect(address: Ipv4Addr, key: &str, keep_waiting: KeepWaiting<'a>) -> Result<Self> {
-        let channel = Channel::connect(address, key, keep_waiting)?;
+        let channel = RpcChannel::connect(address, key, keep_waiting)?;
         Ok(Self { channel })
     }
 
-    pub fn metadata_summary(mut self) -> Result<Summary> {
+    pub fn metadata_summary(mut self) -> Result<MetadataSummary> {
         self.call(&Request::Summary)
     }
 
@@ -116,7 +116,7 @@ impl<'a> Client<'a> {
         self.call(&Request::Manual(is_manual))
     }
 
-    pub fn guest_ownership(mut self, node: MachineId) -> Result<Answer> {
+    pub fn guest_ownership(mut self, node: MachineId) -> Result<OwnershipReply> {
         self.call(&Request::Guests(node))
     }
 
@@ -145,14 +145,14 @@ impl<'a> Client<'a> {
 
 /// Metadata that another node has begun to send.
 pub struct MetadataDownload<'a> {
-    channel: Channel<'a>,
-    summary: Summary,
+    channel: RpcChannel<'a>,
+    summary: MetadataSummary,
 }
 
 /// Everything that comes with a metadata file.
 pub struct FetchedMetadata {
-    pub summary: Summary,
-    pub changes: Joined,
+    pub summary: MetadataSummary,
+    pub changes: MergedChanges,
     pub sessions: Vec<u8>,
 }
 
@@ -169,9 +169,9 @@ impl MetadataDownload<'_> {
         let sessions = self.receive_bytes()?;
 
         Ok(FetchedMetadata {
-            changes: Joined {
+            changes: MergedChanges {
                 log,
-                next: self.summary.version,
+                next_version: self.summary.version,
                 unlocks,
             },
             summary: self.summary,

@@ -11,7 +11,7 @@ use crate::host::{command, outcome};
 use crate::services::{keepalived, moosefs};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Occasion {
+pub enum StopReason {
     /// The Master's addresses have left this node.
     AddressesGone,
     /// This founder has stopped in favour of another one, which must be the only one that clients
@@ -24,24 +24,27 @@ pub enum Occasion {
 }
 
 /// Stops one service, or removes what belongs to it.
-type End = fn(&System) -> Result<()>;
+type StopStep = fn(&System) -> Result<()>;
 
-fn ends(reason: Occasion) -> &'static [End] {
+fn stop_steps(reason: StopReason) -> &'static [StopStep] {
     match reason {
         // The metadata server comes first, because two of them would create two histories. The web
         // interface keeps running: it shows whichever server has the VIP, and takes long to stop.
-        Occasion::AddressesGone => &[moosefs::shutdown::end_metadata_server, route::give_up],
+        StopReason::AddressesGone => &[
+            moosefs::shutdown::stop_metadata_server,
+            route::remove_on_demotion,
+        ],
         // Here the metadata server comes last: saving may take a while, and clients must find the
         // other founder soon.
-        Occasion::GivingWay => &[
-            keepalived::service::end,
-            enrol::service::end,
-            founder_address::release_address,
-            moosefs::shutdown::end_master,
+        StopReason::GivingWay => &[
+            keepalived::service::stop_keepalived,
+            enrol::service::stop,
+            founder_address::release_founder_address,
+            moosefs::shutdown::stop_master_services,
         ],
-        Occasion::Removed => &[end_cluster],
-        Occasion::Shutdown => &[
-            moosefs::shutdown::end,
+        StopReason::Removed => &[stop_cluster_services],
+        StopReason::Shutdown => &[
+            moosefs::shutdown::stop_all,
             shutdown::give_vote_back,
             shutdown::wait_for_final_copy,
         ],
@@ -50,9 +53,9 @@ fn ends(reason: Occasion) -> &'static [End] {
 
 /// Stops the services for this occasion, until the next boot. A failure does not skip the other
 /// steps.
-pub fn end(system: &System, reason: Occasion) -> Result<()> {
+pub fn stop(system: &System, reason: StopReason) -> Result<()> {
     let mut failed = Vec::new();
-    for step in ends(reason) {
+    for step in stop_steps(reason) {
         if let Err(error) = step(system) {
             failed.push(Err(error));
         }
@@ -62,32 +65,36 @@ pub fn end(system: &System, reason: Occasion) -> Result<()> {
     if failed.len() == 1 {
         failed.remove(0)
     } else {
-        outcome::all(failed)
+        outcome::join_errors(failed)
     }
 }
 
 /// `cias end-services`: the boot script calls it when the machine shuts down.
 pub fn shut_down(root: &Sysroot) -> Result<()> {
     command::logged(root, "cias end-services", FIRSTBOOT_LOG, |system| {
-        end(system, Occasion::Shutdown)
+        stop(system, StopReason::Shutdown)
     })
 }
 
 /// Stops the services of Proxmox VE, each before those that it needs.
-fn end_cluster(system: &System) -> Result<()> {
-    outcome::all(init::installed(&system.root).rev().map(|name| {
-        match init::control(system, name, ServiceAction::Stop) {
-            Ok(None) => Ok(()),
-            Ok(Some(stderr)) => Err(anyhow!("{name}: {stderr}")),
-            Err(error) => Err(anyhow!("{name}: {error:#}")),
-        }
-    }))
+fn stop_cluster_services(system: &System) -> Result<()> {
+    outcome::join_errors(
+        init::installed_proxmox_services(&system.root)
+            .rev()
+            .map(
+                |name| match init::control(system, name, ServiceAction::Stop) {
+                    Ok(None) => Ok(()),
+                    Ok(Some(stderr)) => Err(anyhow!("{name}: {stderr}")),
+                    Err(error) => Err(anyhow!("{name}: {error:#}")),
+                },
+            ),
+    )
 }
 
 #[cfg(test)]
 pub(super) mod tests {
     use super::*;
-    use crate::host::outcome::Class;
+    use crate::host::outcome::ErrorClass;
     use crate::host::runner::Output;
     use crate::tree::Tree;
     use cias_platform::programs::Fake;
@@ -119,10 +126,10 @@ pub(super) mod tests {
         );
         let fake = Fake::default().fails("invoke-rc.d cman stop", 1, "busy");
         let system = System::new(tree.root(), &fake);
-        let error = end(&system, Occasion::Removed).unwrap_err();
+        let error = stop(&system, StopReason::Removed).unwrap_err();
         assert_eq!(
-            (error.to_string().as_str(), Class::of(&error)),
-            ("cman: busy", Class::Failed)
+            (error.to_string().as_str(), ErrorClass::of(&error)),
+            ("cman: busy", ErrorClass::Failed)
         );
         let stopped =
             ["pveproxy", "cman", "pve-cluster"].map(|name| format!("invoke-rc.d {name} stop"));

@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::Result;
 
 use super::guard::halt::must_wait_before_power_off;
-use super::guard::view::View;
+use super::guard::view::ElectorView;
 use crate::host::failpoint::{Precaution, is_left_out};
 use crate::host::files;
 use crate::host::system::System;
@@ -51,7 +51,7 @@ pub(super) fn give_vote_back(system: &System) -> Result<()> {
 /// Returns whether the other nodes could do without this one within `timeout`.
 fn wait_until_no_longer_needed(system: &System, timeout: Duration) -> Result<bool> {
     Wait::new(system.runner, timeout).until(|| {
-        let view = View::read(&system.root);
+        let view = ElectorView::read_fresh(&system.root);
         Ok(view.is_none_or(|view| !must_wait_before_power_off(&view)))
     })
 }
@@ -66,12 +66,12 @@ pub(super) fn wait_for_final_copy(system: &System) -> Result<()> {
 
     files::write(&root.path(FINAL_COPY_REQUEST), "", 0o644)?;
     let timeout = FINAL_COPY_TIMEOUT + Duration::from_secs(15);
-    if !Wait::new(system.runner, timeout).until(|| Ok(!root.has(FINAL_COPY_REQUEST)))? {
+    if !Wait::new(system.runner, timeout).until(|| Ok(!root.exists(FINAL_COPY_REQUEST)))? {
         log::warn!("this node may lack the final metadata: power the last Master on, too");
     }
     files::remove(&root.path(FINAL_COPY_REQUEST))
 }
 
 fn is_site_shutdown(system: &System) -> bool {
-    View::read(&system.root).is_some_and(|view| view.is_site_shutdown())
+    ElectorView::read_fresh(&system.root).is_some_and(|view| view.is_site_shutdown())
 }

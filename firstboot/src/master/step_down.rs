@@ -2,15 +2,15 @@
 //! keepalived, the enrolment service, the founder's address and the metadata server. Clients must
 //! reach only the other founder.
 
-use super::ended::Ended;
-use super::services::{self, Occasion};
+use super::ended::ActionOutcome;
+use super::services::{self, StopReason};
 use crate::host::system::System;
 
 /// Gives these up until the next boot. Idempotent.
-pub fn withdraw(system: &System) -> Ended {
-    match services::end(system, Occasion::GivingWay) {
-        Ok(()) => Ended::Withdrawn,
-        Err(error) => Ended::Failed(format!("{error:#}")),
+pub fn withdraw(system: &System) -> ActionOutcome {
+    match services::stop(system, StopReason::GivingWay) {
+        Ok(()) => ActionOutcome::Withdrawn,
+        Err(error) => ActionOutcome::Failed(format!("{error:#}")),
     }
 }
 
@@ -22,17 +22,17 @@ mod tests {
     use cias_platform::programs::Fake;
 
     #[test]
-    fn no_metadata_server_goes_on() {
+    fn the_metadata_server_is_stopped() {
         let tree = Tree::from_text("/usr/sbin/mfsmaster = x\n");
         let fake = with_metadata_server();
         let system = fake.on(tree.root());
-        assert_eq!(withdraw(&system), Ended::Withdrawn);
+        assert_eq!(withdraw(&system), ActionOutcome::Withdrawn);
         let lines = fake.lines();
         assert!(lines.contains(&"mfsmaster stop".into()), "{lines:?}");
     }
 
     #[test]
-    fn what_fails_keeps_nothing_else_from_being_given_up() {
+    fn one_failure_does_not_skip_the_other_steps() {
         // An address that this machine has.
         let journal = r#"{"schema": 1, "role": "founder", "place": {"address": "127.0.0.1", "name": "n", "fqdn": "n.x"}, "stages": []}"#;
         let tree = Tree::from_text(&format!(
@@ -41,7 +41,7 @@ mod tests {
         let fake = Fake::default().fails("start-stop-daemon", 1, "no");
         let system = fake.on(tree.root());
         assert!(
-            matches!(withdraw(&system), Ended::Failed(reason) if reason.contains("start-stop-daemon"))
+            matches!(withdraw(&system), ActionOutcome::Failed(reason) if reason.contains("start-stop-daemon"))
         );
         assert!(
             fake.lines()

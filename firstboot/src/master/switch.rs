@@ -6,25 +6,25 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 
-use super::guard::state::Phase;
-use super::guard::view::{ALONE, View};
-use super::guard::wire::{Card, Obstacle};
-use super::{LOG, role, rpc};
+use super::guard::state::ElectorPhase;
+use super::guard::view::{ElectorView, PROMOTE_ALONE_REQUEST};
+use super::guard::wire::{CampaignObstacle, PeerStatus};
+use super::{MASTER_LOG, role, rpc};
 use crate::cluster::mismatch;
 use crate::election::MachineId;
-use crate::host::outcome::Class;
+use crate::host::outcome::ErrorClass;
 use crate::host::system::{Sysroot, System};
 use crate::host::wait::Wait;
 use crate::host::{command, files};
-use crate::services::keepalived::conf::MANUAL;
+use crate::services::keepalived::conf::MANUAL_SWITCH_PRIORITY;
 use crate::services::moosefs::{self, detect};
 use crate::site::{Site, installed};
 use crate::state::role::is_voting;
 
-const TAKEOVER: Duration = Duration::from_mins(5);
+const TAKEOVER_TIMEOUT: Duration = Duration::from_mins(5);
 
 fn refused(why: &str) -> anyhow::Error {
-    Class::Refused.error(format!(
+    ErrorClass::Refused.error(format!(
         "the role is not moved, and nothing was changed: {why}"
     ))
 }
@@ -37,36 +37,37 @@ fn refuse_package_mismatch(root: &Sysroot) -> Result<()> {
     }
 }
 
-fn view(root: &Sysroot) -> Result<View> {
+fn current_view(root: &Sysroot) -> Result<ElectorView> {
     if !is_voting(root) {
         return Err(refused(
             "the nodes do not vote yet, so the founder stays the Master: `cias status` tells why",
         ));
     }
-    View::read(root).ok_or_else(|| {
-        Class::TryLater
+    ElectorView::read_fresh(root).ok_or_else(|| {
+        ErrorClass::TryLater
             .error("the election daemon of this node does not answer: `cias status` tells why")
     })
 }
 
 /// `cias switch`: makes the node with this name or address the Master. The default is this node.
 pub fn switch(root: &Sysroot, node: Option<&str>, is_forced: bool) -> Result<String> {
-    command::logged(root, "cias switch", LOG, |system| {
+    command::logged(root, "cias switch", MASTER_LOG, |system| {
         refuse_package_mismatch(root)?;
         let site = installed::load(root)?;
         if node.is_none() && !is_voting(root) {
-            role::is_master(system, &site).map_err(|error| refused(&format!("{error:#}")))?;
+            role::ensure_is_master(system, &site)
+                .map_err(|error| refused(&format!("{error:#}")))?;
             return Ok("this node is the Master already".to_owned());
         }
 
-        let view = view(root)?;
-        let (id, target) = find(&view, node)?;
+        let view = current_view(root)?;
+        let (id, target) = find_target(&view, node)?;
         let name = if id == view.me {
             "this node"
         } else {
             &target.name
         };
-        if target.phase == Phase::Master {
+        if target.phase == ElectorPhase::Master {
             return Ok(format!("{name} is the Master already"));
         }
 
@@ -74,7 +75,7 @@ pub fn switch(root: &Sysroot, node: Option<&str>, is_forced: bool) -> Result<Str
             return Err(refused(&why));
         }
         if !is_forced {
-            let objections = doubts(system, &site, &view, target)?;
+            let objections = objections_to_switch(system, &site, &view, target)?;
             if !objections.is_empty() {
                 return Err(refused(&format!(
                     "{}; --force switches all the same",
@@ -83,12 +84,12 @@ pub fn switch(root: &Sysroot, node: Option<&str>, is_forced: bool) -> Result<Str
             }
         }
 
-        release_all(&site, &view)?;
+        reset_manual_priorities(&site, &view)?;
         log::info!("switch: {name} takes the addresses, and then the metadata");
-        set_manual(&site, target, true)?;
-        if let Err(error) = await_master(system, id, name) {
+        set_manual_priority(&site, target, true)?;
+        if let Err(error) = wait_for_takeover(system, id, name) {
             // A node that cannot take over must not keep taking the addresses from one that can.
-            if let Err(reset_error) = set_manual(&site, target, false) {
+            if let Err(reset_error) = set_manual_priority(&site, target, false) {
                 log::warn!("switch: {name} keeps its raised priority: {reset_error:#}");
             }
             return Err(error);
@@ -100,8 +101,8 @@ pub fn switch(root: &Sysroot, node: Option<&str>, is_forced: bool) -> Result<Str
 }
 
 /// Why the node `id` cannot get the role, not even with `--force`.
-pub(super) fn refusal_of_switch(view: &View, id: MachineId) -> Option<String> {
-    let Some((_, target)) = view.living().find(|(other, _)| *other == id) else {
+pub(super) fn refusal_of_switch(view: &ElectorView, id: MachineId) -> Option<String> {
+    let Some((_, target)) = view.reachable().find(|(other, _)| *other == id) else {
         return Some("that node is not heard".to_owned());
     };
     let name = if id == view.me {
@@ -121,10 +122,10 @@ pub(super) fn refusal_of_switch(view: &View, id: MachineId) -> Option<String> {
 }
 
 /// Why this node may not make itself the only voter.
-pub(super) fn refusal_of_promote(view: &View) -> Option<String> {
+pub(super) fn refusal_of_promote(view: &ElectorView) -> Option<String> {
     if let Some((_, leader)) = view
         .leader()
-        .filter(|(_, leader)| leader.phase == Phase::Master)
+        .filter(|(_, leader)| leader.phase == ElectorPhase::Master)
     {
         return Some(format!(
             "{} is the Master: `cias switch` moves the role",
@@ -132,8 +133,8 @@ pub(super) fn refusal_of_promote(view: &View) -> Option<String> {
         ));
     }
 
-    match view.card.obstacle {
-        Some(obstacle @ Obstacle::CannotSave) => Some(format!(
+    match view.status.obstacle {
+        Some(obstacle @ CampaignObstacle::CannotSave) => Some(format!(
             "this node cannot be the Master: {}",
             obstacle.explanation()
         )),
@@ -141,12 +142,18 @@ pub(super) fn refusal_of_promote(view: &View) -> Option<String> {
     }
 }
 
-fn find<'v>(view: &'v View, node: Option<&str>) -> Result<(MachineId, &'v Card)> {
+fn find_target<'v>(
+    view: &'v ElectorView,
+    node: Option<&str>,
+) -> Result<(MachineId, &'v PeerStatus)> {
     let Some(node) = node else {
-        return Ok((view.me, &view.card));
+        return Ok((view.me, &view.status));
     };
 
-    let nodes = || view.living().filter(|(_, status)| status.address.is_some());
+    let nodes = || {
+        view.reachable()
+            .filter(|(_, status)| status.address.is_some())
+    };
     let name = node.split('.').next().unwrap_or(node);
     nodes()
         .find(|(_, status)| {
@@ -154,7 +161,7 @@ fn find<'v>(view: &'v View, node: Option<&str>) -> Result<(MachineId, &'v Card)>
         })
         .ok_or_else(|| {
             let names: Vec<&str> = nodes().map(|(_, status)| &*status.name).collect();
-            Class::BadInput.error(format!(
+            ErrorClass::BadInput.error(format!(
                 "found the node {node:?}, wanted one that is heard now: {}",
                 names.join(", ")
             ))
@@ -162,7 +169,12 @@ fn find<'v>(view: &'v View, node: Option<&str>) -> Result<(MachineId, &'v Card)>
 }
 
 /// The objections to a switch to `target`, which `--force` overrides.
-fn doubts(system: &System, site: &Site, view: &View, target: &Card) -> Result<Vec<String>> {
+fn objections_to_switch(
+    system: &System,
+    site: &Site,
+    view: &ElectorView,
+    target: &PeerStatus,
+) -> Result<Vec<String>> {
     let mut objections = Vec::new();
     if target.priority == 0 {
         objections.push(format!(
@@ -173,16 +185,16 @@ fn doubts(system: &System, site: &Site, view: &View, target: &Card) -> Result<Ve
 
     if view
         .leader()
-        .is_none_or(|(_, leader)| leader.phase != Phase::Master)
+        .is_none_or(|(_, leader)| leader.phase != ElectorPhase::Master)
     {
         objections.push("no Master serves now that could hand over".to_owned());
         return Ok(objections);
     }
 
-    let dialect = detect::dialect(&system.root)?.context("MooseFS is not installed")?;
-    let servers = moosefs::ask::chunkservers(
+    let dialect = detect::installed_dialect(&system.root)?.context("MooseFS is not installed")?;
+    let servers = moosefs::ask::list_chunkservers(
         dialect,
-        SocketAddrV4::new(site.network.vip, moosefs::ask::PORT),
+        SocketAddrV4::new(site.network.vip, moosefs::ask::MASTER_CLIENT_PORT),
     )?;
     let away = servers.iter().filter(|server| !server.is_connected);
     objections.extend(away.map(|server| format!("the chunkserver at {} is away", server.address)));
@@ -190,7 +202,7 @@ fn doubts(system: &System, site: &Site, view: &View, target: &Card) -> Result<Ve
 }
 
 /// Gives the keepalived of `target` the priority that beats all others, or its own priority back.
-fn set_manual(site: &Site, target: &Card, is_manual: bool) -> Result<()> {
+fn set_manual_priority(site: &Site, target: &PeerStatus, is_manual: bool) -> Result<()> {
     let address = target.address.context("a witness has no keepalived")?;
     rpc::Client::connect(address, &site.secrets.key, &|_| true)?
         .set_manual_priority(is_manual)
@@ -198,39 +210,39 @@ fn set_manual(site: &Site, target: &Card, is_manual: bool) -> Result<()> {
 }
 
 /// Waits for the end of the next takeover by the node `id`. Fails unless it succeeds.
-fn await_master(system: &System, id: MachineId, name: &str) -> Result<()> {
+fn wait_for_takeover(system: &System, id: MachineId, name: &str) -> Result<()> {
     let mut has_begun = false;
-    let has_succeeded = Wait::new(system.runner, TAKEOVER).until_some(|| {
-        let Some(view) = View::read(&system.root) else {
+    let has_succeeded = Wait::new(system.runner, TAKEOVER_TIMEOUT).until_some(|| {
+        let Some(view) = ElectorView::read_fresh(&system.root) else {
             return Ok(None);
         };
         let phase = view
-            .living()
+            .reachable()
             .find(|(other, _)| *other == id)
             .map(|(_, status)| status.phase);
-        has_begun |= phase == Some(Phase::Taker);
+        has_begun |= phase == Some(ElectorPhase::TakingOver);
 
         Ok(match phase {
-            Some(Phase::Master) => Some(true),
-            Some(Phase::Voter) | None if has_begun => Some(false),
+            Some(ElectorPhase::Master) => Some(true),
+            Some(ElectorPhase::Voter) | None if has_begun => Some(false),
             _ => None,
         })
     })?;
 
     ensure!(
         has_succeeded == Some(true),
-        "{name} has not become the Master: {LOG} there tells why"
+        "{name} has not become the Master: {MASTER_LOG} there tells why"
     );
     Ok(())
 }
 
 /// Gives each living node its own priority back, and returns the names of those that had another
 /// one.
-fn release_all<'v>(site: &Site, view: &'v View) -> Result<Vec<&'v str>> {
+fn reset_manual_priorities<'v>(site: &Site, view: &'v ElectorView) -> Result<Vec<&'v str>> {
     let mut released = Vec::new();
-    for (_, status) in view.living() {
-        if status.priority == MANUAL {
-            set_manual(site, status, false)?;
+    for (_, status) in view.reachable() {
+        if status.priority == MANUAL_SWITCH_PRIORITY {
+            set_manual_priority(site, status, false)?;
             released.push(status.name.as_str());
         }
     }
@@ -239,10 +251,10 @@ fn release_all<'v>(site: &Site, view: &'v View) -> Result<Vec<&'v str>> {
 
 /// `cias release`: undoes the priority that `cias switch` has set.
 pub fn release(root: &Sysroot) -> Result<String> {
-    command::logged(root, "cias release", LOG, |_| {
+    command::logged(root, "cias release", MASTER_LOG, |_| {
         let site = installed::load(root)?;
         let names = if is_voting(root) {
-            release_all(&site, &view(root)?)?.join(", ")
+            reset_manual_priorities(&site, &current_view(root)?)?.join(", ")
         } else {
             String::new()
         };
@@ -256,8 +268,8 @@ pub fn release(root: &Sysroot) -> Result<String> {
 
 /// `cias promote --alone`: makes this node the only voter. The administrator confirms by typing the
 /// cluster's name.
-pub fn go_on_alone(root: &Sysroot, mut input: impl BufRead) -> Result<String> {
-    command::logged(root, "cias promote --alone", LOG, |system| {
+pub fn promote_alone(root: &Sysroot, mut input: impl BufRead) -> Result<String> {
+    command::logged(root, "cias promote --alone", MASTER_LOG, |system| {
         refuse_package_mismatch(root)?;
         let site = installed::load(root)?;
         view_if_promotable(root)?;
@@ -280,17 +292,17 @@ pub fn go_on_alone(root: &Sysroot, mut input: impl BufRead) -> Result<String> {
 
         // The prompt may have been open for a long time.
         let view = view_if_promotable(root)?;
-        if view.card.priority == 0 {
-            set_manual(&site, &view.card, true)?;
+        if view.status.priority == 0 {
+            set_manual_priority(&site, &view.status, true)?;
         }
-        files::write(&root.path(ALONE), "", 0o644)?;
-        await_master(system, view.me, "this node")?;
+        files::write(&root.path(PROMOTE_ALONE_REQUEST), "", 0o644)?;
+        wait_for_takeover(system, view.me, "this node")?;
         Ok("this node is the Master; each node that returns gets its vote back".to_owned())
     })
 }
 
-fn view_if_promotable(root: &Sysroot) -> Result<View> {
-    let view = view(root)?;
+fn view_if_promotable(root: &Sysroot) -> Result<ElectorView> {
+    let view = current_view(root)?;
     match refusal_of_promote(&view) {
         Some(why) => Err(refused(&why)),
         None => Ok(view),

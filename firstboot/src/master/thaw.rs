@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 
-use super::LOG;
-use super::guard::view::{Report, THAW, View};
-use crate::host::outcome::Class;
+use super::MASTER_LOG;
+use super::guard::view::{ElectorView, FailoverReport, THAW_REQUEST};
+use crate::host::outcome::ErrorClass;
 use crate::host::system::Sysroot;
 use crate::host::wait::Wait;
 use crate::host::{command, files};
@@ -18,16 +18,16 @@ const THAW_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Thaws the guests. The administrator confirms by typing this node's name.
 pub fn run(root: &Sysroot, mut input: impl BufRead) -> Result<String> {
-    root.needs_root("cias thaw")?;
-    command::logged(root, "cias thaw", LOG, |system| {
+    root.require_root("cias thaw")?;
+    command::logged(root, "cias thaw", MASTER_LOG, |system| {
         let view = view_if_safe(root)?;
-        let name = &view.card.name;
-        let frozen: Vec<u32> = view.guests.frozen.iter().copied().collect();
+        let name = &view.status.name;
+        let frozen: Vec<u32> = view.fencing.frozen.iter().copied().collect();
         if frozen.is_empty() {
             return Ok("no guest is frozen on this node".to_owned());
         }
 
-        let reason = Report::last(root)
+        let reason = FailoverReport::read_last(root)
             .stays_frozen
             .unwrap_or_else(|| "the Master is being asked".to_owned());
         eprintln!(
@@ -40,7 +40,7 @@ pub fn run(root: &Sysroot, mut input: impl BufRead) -> Result<String> {
         input.read_line(&mut typed).context("reading the answer")?;
         if !typed.trim().eq_ignore_ascii_case(name) {
             let found = typed.trim();
-            return Err(Class::Refused.error(format!(
+            return Err(ErrorClass::Refused.error(format!(
                 "no guest is thawed: found the answer {found:?}, wanted {name}"
             )));
         }
@@ -48,12 +48,13 @@ pub fn run(root: &Sysroot, mut input: impl BufRead) -> Result<String> {
         // The prompt may have been open for a long time.
         view_if_safe(root)?;
         log::debug!("guests: the administrator thaws {frozen:?}");
-        files::write(&root.path(THAW), "", 0o644)?;
+        files::write(&root.path(THAW_REQUEST), "", 0o644)?;
 
-        let are_thawed = || Ok(View::read(root).is_some_and(|view| view.guests.frozen.is_empty()));
+        let are_thawed =
+            || Ok(ElectorView::read_fresh(root).is_some_and(|view| view.fencing.frozen.is_empty()));
         if !Wait::fast(system.runner, THAW_TIMEOUT).until(are_thawed)? {
-            files::remove(&root.path(THAW))?;
-            return Err(Class::TryLater.error(
+            files::remove(&root.path(THAW_REQUEST))?;
+            return Err(ErrorClass::TryLater.error(
                 "this node's election daemon has not thawed them: `cias status` tells why",
             ));
         }
@@ -64,16 +65,19 @@ pub fn run(root: &Sysroot, mut input: impl BufRead) -> Result<String> {
 }
 
 /// The election daemon's view. Fails if a guest that is frozen here also runs on another node.
-fn view_if_safe(root: &Sysroot) -> Result<View> {
-    let view = View::read(root).ok_or_else(|| {
-        Class::TryLater
+fn view_if_safe(root: &Sysroot) -> Result<ElectorView> {
+    let view = ElectorView::read_fresh(root).ok_or_else(|| {
+        ErrorClass::TryLater
             .error("this node's election daemon does not answer: `cias status` tells why")
     })?;
 
-    for (peer, heartbeat) in view.hosts().filter(|(peer, _)| peer.name != view.card.name) {
-        if let Some(id) = heartbeat.guests.intersection(&view.guests.frozen).next() {
+    for (peer, heartbeat) in view
+        .heartbeats()
+        .filter(|(peer, _)| peer.name != view.status.name)
+    {
+        if let Some(id) = heartbeat.guests.intersection(&view.fencing.frozen).next() {
             let other = &peer.name;
-            return Err(Class::Refused.error(format!(
+            return Err(ErrorClass::Refused.error(format!(
                 "no guest is thawed: guest {id} also runs on {other}"
             )));
         }

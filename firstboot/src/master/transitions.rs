@@ -14,72 +14,76 @@ use std::time::Duration;
 use anyhow::Result;
 
 use super::role;
-use super::route::Way;
-use super::services::{self, Occasion};
-use crate::host::outcome::Class;
+use super::route::WanRoute;
+use super::services::{self, StopReason};
+use crate::host::outcome::ErrorClass;
 use crate::host::system::{Sysroot, System};
 use crate::host::{command, files, port};
 use crate::site::{Site, installed};
 
-const LOG: &str = "/var/log/cias/keepalived.log";
+const KEEPALIVED_LOG: &str = "/var/log/cias/keepalived.log";
 
 /// Locked during a call, so that only one runs at a time.
-const LOCK: &str = "/run/cias/moved.lock";
+const TRANSITION_LOCK: &str = "/run/cias/moved.lock";
 
 /// Holds the VIP, for users who may not read the site file.
-const ADDRESS: &str = "/run/cias/role-address";
+const VIP_FILE: &str = "/run/cias/role-address";
 
 /// How long to wait for the addresses to settle.
 const DEBOUNCE: Duration = Duration::from_millis(500);
 
 /// Where the addresses moved.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Moved {
+pub enum VipTransition {
     /// To this node.
-    Here,
+    Gained,
     /// To another one, or to none.
-    Away,
+    Lost,
 }
 
 /// Does what `cias promote` or `cias demote` must do.
-pub fn moved(root: &Sysroot, transition: Moved) -> Result<()> {
-    role::set_mask();
+pub fn handle_transition(root: &Sysroot, transition: VipTransition) -> Result<()> {
+    role::set_umask();
     let command = match transition {
-        Moved::Here => "cias promote",
-        Moved::Away => "cias demote",
+        VipTransition::Gained => "cias promote",
+        VipTransition::Lost => "cias demote",
     };
-    command::logged(root, command, LOG, |system| in_turn(system, transition))
+    command::logged(root, command, KEEPALIVED_LOG, |system| {
+        handle_under_lock(system, transition)
+    })
 }
 
-fn in_turn(system: &System, transition: Moved) -> Result<()> {
+fn handle_under_lock(system: &System, transition: VipTransition) -> Result<()> {
     let root = &system.root;
-    let _lock = files::lock_in_turn(&root.path(LOCK))?;
+    let _lock = files::lock_blocking(&root.path(TRANSITION_LOCK))?;
 
     let site = installed::load(root);
     // A broken site file must not keep the metadata server running.
-    let recorded_vip = root.attribute(ADDRESS).and_then(|text| text.parse().ok());
-    if let (Moved::Away, Err(_), Some(vip)) = (transition, &site, recorded_vip) {
-        leave(system, vip, || port::has(vip))?;
+    let recorded_vip = root
+        .read_trimmed(VIP_FILE)
+        .and_then(|text| text.parse().ok());
+    if let (VipTransition::Lost, Err(_), Some(vip)) = (transition, &site, recorded_vip) {
+        demote(system, vip, || port::has_address(vip))?;
     }
 
     let site = site?;
     let vip = site.network.vip;
-    let recorded = files::write_if_changed(&root.path(ADDRESS), vip.to_string(), 0o644);
-    follow(system, &site, transition, || port::has(vip))?;
+    let recorded = files::write_if_changed(&root.path(VIP_FILE), vip.to_string(), 0o644);
+    apply_transition(system, &site, transition, || port::has_address(vip))?;
     recorded?;
     Ok(())
 }
 
 /// `has_vip` returns whether this node has the VIP at that moment.
-fn follow(
+fn apply_transition(
     system: &System,
     site: &Site,
-    transition: Moved,
+    transition: VipTransition,
     has_vip: impl Fn() -> Result<bool>,
 ) -> Result<()> {
     let vip = site.network.vip;
-    if transition == Moved::Away {
-        return leave(system, vip, has_vip);
+    if transition == VipTransition::Lost {
+        return demote(system, vip, has_vip);
     }
 
     system.runner.sleep(DEBOUNCE)?;
@@ -88,36 +92,36 @@ fn follow(
         return Ok(());
     }
 
-    match Way::of(&site.network) {
+    match WanRoute::of(&site.network) {
         None => log::info!("promote: {vip} is here; the site has no WAN address"),
         Some(route) => {
             route.add(system.runner)?;
             super::default_route::update(system, site)?;
-            log::info!("promote: {vip} is here; {}", route.sentence());
+            log::info!("promote: {vip} is here; {}", route.describe());
         }
     }
     Ok(())
 }
 
 /// Stops the metadata server and removes the routes, provided that the VIP has gone.
-fn leave(system: &System, vip: Ipv4Addr, has_vip: impl Fn() -> Result<bool>) -> Result<()> {
+fn demote(system: &System, vip: Ipv4Addr, has_vip: impl Fn() -> Result<bool>) -> Result<()> {
     if has_vip()? {
         system.runner.sleep(DEBOUNCE)?;
     }
     if has_vip()? {
-        return Err(Class::Refused.error(format!(
+        return Err(ErrorClass::Refused.error(format!(
 "this node has {vip}, so its WAN routes stay: `service keepalived stop` gives the addresses to another node first"
         )));
     }
 
     log::info!("demote: {vip} is not here");
-    services::end(system, Occasion::AddressesGone)
+    services::stop(system, StopReason::AddressesGone)
 }
 
 /// The VIP, and whether this node has it now. `None` before keepalived has run.
-pub fn role_address(root: &Sysroot) -> Option<(Ipv4Addr, bool)> {
-    let address = root.attribute(ADDRESS)?.parse().ok()?;
-    Some((address, port::has(address).ok()?))
+pub fn vip_status(root: &Sysroot) -> Option<(Ipv4Addr, bool)> {
+    let address = root.read_trimmed(VIP_FILE)?.parse().ok()?;
+    Some((address, port::has_address(address).ok()?))
 }
 
 #[cfg(test)]
@@ -136,7 +140,7 @@ mod tests {
     /// `looks`.
     fn run(
         more: &str,
-        transition: Moved,
+        transition: VipTransition,
         vip_checks: &[bool],
     ) -> (Result<()>, Vec<String>, Duration) {
         let tree = Tree::from_text("");
@@ -144,21 +148,21 @@ mod tests {
         let system = fake.on(tree.root());
         let left = RefCell::new(vip_checks.iter().copied());
         let site = example_with(more);
-        let result = follow(&system, &site, transition, || {
+        let result = apply_transition(&system, &site, transition, || {
             Ok(left.borrow_mut().next().unwrap())
         });
         assert_eq!(left.borrow_mut().next(), None);
-        (result, fake.lines(), fake.rested())
+        (result, fake.lines(), fake.time_slept())
     }
 
     #[test]
     fn what_counts_is_where_the_address_is() {
         for (more, transition, vip_checks, commands, rests) in [
-            (WAN, Moved::Here, &[true][..], 5, true),
-            (WAN, Moved::Here, &[false], 0, true),
-            ("", Moved::Here, &[true], 0, true),
-            (WAN, Moved::Away, &[false, false], 3, false),
-            (WAN, Moved::Away, &[true, false], 3, true),
+            (WAN, VipTransition::Gained, &[true][..], 5, true),
+            (WAN, VipTransition::Gained, &[false], 0, true),
+            ("", VipTransition::Gained, &[true], 0, true),
+            (WAN, VipTransition::Lost, &[false, false], 3, false),
+            (WAN, VipTransition::Lost, &[true, false], 3, true),
         ] {
             let (result, lines, rested) = run(more, transition, vip_checks);
             result.unwrap();
@@ -168,8 +172,8 @@ mod tests {
                 "{transition:?} {vip_checks:?} {lines:?}"
             );
         }
-        let (result, lines, _) = run(WAN, Moved::Away, &[true, true]);
-        assert_eq!(Class::of(&result.unwrap_err()), Class::Refused);
+        let (result, lines, _) = run(WAN, VipTransition::Lost, &[true, true]);
+        assert_eq!(ErrorClass::of(&result.unwrap_err()), ErrorClass::Refused);
         assert_eq!(lines, [""; 0]);
     }
 
@@ -179,8 +183,8 @@ mod tests {
         let fake = with_metadata_server();
         let system = fake.on(tree.root());
         let site = example_site();
-        follow(&system, &site, Moved::Away, || Ok(false)).unwrap();
-        follow(&system, &site, Moved::Here, || Ok(true)).unwrap();
+        apply_transition(&system, &site, VipTransition::Lost, || Ok(false)).unwrap();
+        apply_transition(&system, &site, VipTransition::Gained, || Ok(true)).unwrap();
         let lines = fake.lines();
         let own: Vec<&String> = lines
             .iter()
@@ -190,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn a_metadata_server_that_does_not_end_keeps_no_way_out() {
+    fn the_routes_are_removed_even_if_the_metadata_server_does_not_stop() {
         let tree = Tree::from_text("/usr/sbin/mfsmaster = x\n");
         let fake = Fake::default()
             .prints("mfsmaster test", "mfsmaster pid: 7")
@@ -198,7 +202,8 @@ mod tests {
             .prints("ip route show", "default");
         let system = fake.on(tree.root());
         let site = example_with(WAN);
-        let error = follow(&system, &site, Moved::Away, || Ok(false)).unwrap_err();
+        let error =
+            apply_transition(&system, &site, VipTransition::Lost, || Ok(false)).unwrap_err();
         assert!(
             format!("{error:#}").contains("kept by the kernel"),
             "{error:#}"
@@ -218,8 +223,8 @@ mod tests {
         let fake = Fake::default();
         let system = fake.on(tree.root());
         assert_eq!(
-            Class::of(&in_turn(&system, Moved::Away).unwrap_err()),
-            Class::BadInput
+            ErrorClass::of(&handle_under_lock(&system, VipTransition::Lost).unwrap_err()),
+            ErrorClass::BadInput
         );
         assert!(
             fake.lines().contains(&"mfsmaster test".into()),
@@ -229,11 +234,11 @@ mod tests {
     }
 
     #[test]
-    fn the_role_address_is_known_once_keepalived_ran() {
-        assert_eq!(role_address(&Tree::from_text("").root()), None);
+    fn the_vip_is_known_once_keepalived_ran() {
+        assert_eq!(vip_status(&Tree::from_text("").root()), None);
         let tree = Tree::from_text("/run/cias/role-address = 192.0.2.77\n");
         assert_eq!(
-            role_address(&tree.root()),
+            vip_status(&tree.root()),
             Some(([192, 0, 2, 77].into(), false))
         );
     }

@@ -2,16 +2,16 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::host::text::{at_most, line, lines, message};
-use crate::site::{NodeAddress, Site};
+use crate::host::text::{line, lines, message, truncate};
+use crate::site::{NodeIdentity, Site};
 
 /// What an administrator can do about another site that uses the same VRRP number.
-pub const OTHER_VRRP_WAY_OUT: &str = "`network.vrid` in /etc/cias/site.toml gives this site another number: set the same one on every node and start `cias run` there";
+pub const FOREIGN_VRRP_REMEDY: &str = "`network.vrid` in /etc/cias/site.toml gives this site another number: set the same one on every node and start `cias run` there";
 
 /// The variants' names are stored in `told.json`, and must not change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Kind {
+pub enum EventKind {
     /// The founder has created the cluster.
     Founded,
     /// A node is a member.
@@ -59,7 +59,8 @@ pub enum Kind {
 /// One notification. A webhook gets every field but the subject.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Event {
-    pub event: Kind,
+    #[serde(rename = "event")]
+    pub kind: EventKind,
     /// The event in one line.
     pub subject: String,
     /// The site's cluster.
@@ -85,8 +86,8 @@ pub struct Event {
 
 /// The JSON body that a webhook gets.
 #[derive(Serialize)]
-struct Posted<'e> {
-    event: Kind,
+struct WebhookBody<'e> {
+    event: EventKind,
     cluster: &'e str,
     node: &'e str,
     role: &'e str,
@@ -99,22 +100,22 @@ struct Posted<'e> {
 }
 
 /// In characters. Mail programs accept a header line with a subject of this length.
-const SUBJECT: usize = 200;
+const MAX_SUBJECT_LENGTH: usize = 200;
 
 /// The remedy for a refused or failed join: where to see who may join, and who tried.
-const ENROL: &str =
+const JOIN_REMEDY: &str =
     "`cias enrol list` on the Master shows who may join, /var/log/cias/enrol.log what was";
 
 impl Event {
     fn new(
-        event: Kind,
+        event: EventKind,
         site: &Site,
         (node, role): (&str, &str),
         subject: String,
         reason: &str,
     ) -> Self {
         Self {
-            event,
+            kind: event,
             subject,
             cluster: site.site.cluster_name.clone(),
             node: node.to_owned(),
@@ -129,7 +130,7 @@ impl Event {
     }
 
     /// The cluster was created by the node `founder`.
-    pub fn founded(site: &Site, founder: &NodeAddress) -> Self {
+    pub fn cluster_created(site: &Site, founder: &NodeIdentity) -> Self {
         let cluster = &site.site.cluster_name;
         let reason = format!(
             "The cluster {cluster} was created at {}, and assigns addresses from now on.",
@@ -138,7 +139,7 @@ impl Event {
         let way_out = "nothing is to be done: servers installed from the same image join by themselves, `cias status` shows them";
         let subject = format!("the cluster {cluster} was created");
         let event = Self::new(
-            Kind::Founded,
+            EventKind::Founded,
             site,
             (&founder.fqdn, "founder"),
             subject,
@@ -157,7 +158,7 @@ impl Event {
             site.site.cluster_name
         );
         let event = Self::new(
-            Kind::Joined,
+            EventKind::Joined,
             site,
             (name, "node"),
             format!("{name} has joined"),
@@ -165,25 +166,25 @@ impl Event {
         );
         Self {
             way_out: "nothing is to be done".to_owned(),
-            machine: Some(about(machine)),
+            machine: Some(join_escaped_lines(machine)),
             ..event
         }
     }
 
     /// The join of the node `name` failed.
-    pub fn not_joined(site: &Site, name: &str, reason: &str, machine: &[String]) -> Self {
+    pub fn join_failed(site: &Site, name: &str, reason: &str, machine: &[String]) -> Self {
         let subject = format!("{name} has not joined");
-        let event = Self::new(Kind::NotJoined, site, (name, "node"), subject, reason);
+        let event = Self::new(EventKind::NotJoined, site, (name, "node"), subject, reason);
         Self {
             next_try: next_join_attempt(false),
-            way_out: ENROL.to_owned(),
-            machine: Some(about(machine)),
+            way_out: JOIN_REMEDY.to_owned(),
+            machine: Some(join_escaped_lines(machine)),
             ..event
         }
     }
 
     /// The Master refused the join of the server `name`, or a connection that never asked to join.
-    pub fn not_let_in(
+    pub fn join_refused(
         site: &Site,
         name: &str,
         kind: &str,
@@ -192,18 +193,24 @@ impl Event {
         machine: &[String],
     ) -> Self {
         let subject = format!("{name} was refused ({kind})");
-        let event = Self::new(Kind::Refused, site, (name, "newcomer"), subject, reason);
+        let event = Self::new(
+            EventKind::Refused,
+            site,
+            (name, "newcomer"),
+            subject,
+            reason,
+        );
         let next_try = next_join_attempt(is_final);
         Self {
             next_try,
-            way_out: ENROL.to_owned(),
-            machine: Some(about(machine)),
+            way_out: JOIN_REMEDY.to_owned(),
+            machine: Some(join_escaped_lines(machine)),
             ..event
         }
     }
 
     /// The Master refused an identity to a server, which therefore has no name yet.
-    pub fn no_place(
+    pub fn identity_refused(
         site: &Site,
         id: &str,
         reason: &str,
@@ -212,7 +219,7 @@ impl Event {
     ) -> Self {
         let subject = "a server was refused an address".to_owned();
         let event = Self::new(
-            Kind::Refused,
+            EventKind::Refused,
             site,
             (&format!("machine {id}"), "newcomer"),
             subject,
@@ -223,15 +230,21 @@ impl Event {
         Self {
             next_try,
             way_out: way_out.to_owned(),
-            machine: Some(about(machine)),
+            machine: Some(join_escaped_lines(machine)),
             ..event
         }
     }
 
     /// A step failed on this node, `here`.
-    pub fn step_failed(site: &Site, here: &Here, step: &str, reason: &str) -> Self {
+    pub fn step_failed(site: &Site, here: &LocalNode, step: &str, reason: &str) -> Self {
         let subject = format!("{}: {step} failed", here.node);
-        let event = Self::new(Kind::StepFailed, site, here.pair(), subject, reason);
+        let event = Self::new(
+            EventKind::StepFailed,
+            site,
+            here.name_and_role(),
+            subject,
+            reason,
+        );
         let way_out = "put that right and start `cias run`; `cias status` shows how far the node is, /var/log/cias/firstboot.log what was run";
         Self {
             step: Some(step.to_owned()),
@@ -243,7 +256,7 @@ impl Event {
 
     /// Marks the failed step as one that the agent retries by itself.
     #[must_use]
-    pub fn tried_again(self) -> Self {
+    pub fn with_automatic_retry(self) -> Self {
         Self {
             next_try: Some("by the agent, after 30 s and then pauses up to 10 minutes".to_owned()),
             ..self
@@ -251,9 +264,15 @@ impl Event {
     }
 
     /// This node, `here`, still waits after several tries; the next one is in `pause` seconds.
-    pub fn still_waits(site: &Site, here: &Here, reason: &str, pause: u64) -> Self {
+    pub fn still_waits(site: &Site, here: &LocalNode, reason: &str, pause: u64) -> Self {
         let subject = format!("{} still waits", here.node);
-        let event = Self::new(Kind::StillWaits, site, here.pair(), subject, reason);
+        let event = Self::new(
+            EventKind::StillWaits,
+            site,
+            here.name_and_role(),
+            subject,
+            reason,
+        );
         let way_out = "nothing failed: it goes on by itself once what it waits for is there, `cias status` on that node shows it";
         Self {
             next_try: Some(format!("in {pause} s")),
@@ -263,12 +282,12 @@ impl Event {
     }
 
     /// This node, `here`, heard the founder or Master `other`.
-    pub fn rival(site: &Site, here: &Here, other: &str) -> Self {
+    pub fn rival(site: &Site, here: &LocalNode, other: &str) -> Self {
         let subject = "another founder or Master is there".to_owned();
         let event = Self::new(
-            Kind::Rival,
+            EventKind::Rival,
             site,
-            here.pair(),
+            here.name_and_role(),
             subject.clone(),
             &format!("{subject}: {other}"),
         );
@@ -280,19 +299,31 @@ impl Event {
     }
 
     /// This node, `here`, hears VRRP messages that have the site's number and are not the site's.
-    pub fn foreign_vrrp(site: &Site, here: &Here, reason: &str) -> Self {
+    pub fn foreign_vrrp(site: &Site, here: &LocalNode, reason: &str) -> Self {
         let subject = "another site uses this one's VRRP number".to_owned();
-        let event = Self::new(Kind::ForeignVrrp, site, here.pair(), subject, reason);
+        let event = Self::new(
+            EventKind::ForeignVrrp,
+            site,
+            here.name_and_role(),
+            subject,
+            reason,
+        );
         Self {
-            way_out: OTHER_VRRP_WAY_OUT.to_owned(),
+            way_out: FOREIGN_VRRP_REMEDY.to_owned(),
             ..event
         }
     }
 
     /// This node, `here`, has stopped; `way_out` says how it can continue.
-    pub fn stopped(site: &Site, here: &Here, reason: &str, way_out: &str) -> Self {
+    pub fn stopped(site: &Site, here: &LocalNode, reason: &str, way_out: &str) -> Self {
         let subject = "this machine has stopped".to_owned();
-        let event = Self::new(Kind::Stopped, site, here.pair(), subject, reason);
+        let event = Self::new(
+            EventKind::Stopped,
+            site,
+            here.name_and_role(),
+            subject,
+            reason,
+        );
         Self {
             way_out: way_out.to_owned(),
             ..event
@@ -300,34 +331,34 @@ impl Event {
     }
 
     /// This node, `here`, has become the Master in `term`.
-    pub fn master_moved(site: &Site, here: &Here, term: u64, timeline: &[String]) -> Self {
+    pub fn master_moved(site: &Site, here: &LocalNode, term: u64, timeline: &[String]) -> Self {
         let reason = format!(
             "{} has the Master's addresses and the metadata server, in term {term}.",
             here.node
         );
         let event = Self::new(
-            Kind::MasterMoved,
+            EventKind::MasterMoved,
             site,
-            here.pair(),
+            here.name_and_role(),
             format!("{} is the Master", here.node),
             &reason,
         );
         let way_out = "`cias status` shows which nodes are unreachable";
         Self {
             way_out: way_out.to_owned(),
-            machine: Some(about(timeline)),
+            machine: Some(join_escaped_lines(timeline)),
             ..event
         }
     }
 
     /// This Master, `here`, has failed over another node's guests; `lines` has one line for each
     /// guest.
-    pub fn guests_moved(site: &Site, here: &Here, lines: &[String]) -> Self {
+    pub fn guests_moved(site: &Site, here: &LocalNode, lines: &[String]) -> Self {
         let subject = "guests have changed their node, or stay down".to_owned();
         let event = Self::new(
-            Kind::GuestsMoved,
+            EventKind::GuestsMoved,
             site,
-            here.pair(),
+            here.name_and_role(),
             subject,
             "Their node is unreachable, or no longer the Master.",
         );
@@ -335,25 +366,36 @@ impl Event {
             "check each guest that is named; `cias status` shows which nodes are unreachable";
         Self {
             way_out: way_out.to_owned(),
-            machine: Some(about(lines)),
+            machine: Some(join_escaped_lines(lines)),
             ..event
         }
     }
 
     /// This node, `here`, had a majority and could not take over.
-    pub fn takeover_failed(site: &Site, here: &Here, reason: &str, timeline: &[String]) -> Self {
+    pub fn takeover_failed(
+        site: &Site,
+        here: &LocalNode,
+        reason: &str,
+        timeline: &[String],
+    ) -> Self {
         let subject = format!("{} cannot take over as the Master", here.node);
         let way_out = "power on the last Master; if it is gone for good, `cias promote --alone` goes on with what is there";
         Self {
             next_try: Some("the nodes try in turn".to_owned()),
             way_out: way_out.to_owned(),
-            machine: Some(about(timeline)),
-            ..Self::new(Kind::TakeoverFailed, site, here.pair(), subject, reason)
+            machine: Some(join_escaped_lines(timeline)),
+            ..Self::new(
+                EventKind::TakeoverFailed,
+                site,
+                here.name_and_role(),
+                subject,
+                reason,
+            )
         }
     }
 
     /// This former Master, `here`, made `count` changes that nobody else has; `file` lists them.
-    pub fn changes_lost(site: &Site, here: &Here, count: usize, file: &str) -> Self {
+    pub fn changes_lost(site: &Site, here: &LocalNode, count: usize, file: &str) -> Self {
         let reason = format!(
             "{} made {count} changes as the Master that its successor did not get.",
             here.node
@@ -362,16 +404,22 @@ impl Event {
         let way_out = format!("{file} on that node lists them: check the files that it names");
         Self {
             way_out,
-            ..Self::new(Kind::ChangesLost, site, here.pair(), subject, &reason)
+            ..Self::new(
+                EventKind::ChangesLost,
+                site,
+                here.name_and_role(),
+                subject,
+                &reason,
+            )
         }
     }
 
     /// What a command or a watcher on this node, `here`, has done or seen, with a line for each
     /// detail.
     pub fn report(
-        kind: Kind,
+        kind: EventKind,
         site: &Site,
-        here: &Here,
+        here: &LocalNode,
         subject: &str,
         way_out: &str,
         lines: &[String],
@@ -379,22 +427,28 @@ impl Event {
         let event = Self::new(
             kind,
             site,
-            here.pair(),
+            here.name_and_role(),
             subject.to_owned(),
             &format!("{subject}."),
         );
         Self {
             way_out: way_out.to_owned(),
-            machine: Some(about(lines)),
+            machine: Some(join_escaped_lines(lines)),
             ..event
         }
     }
 
     /// Somebody on this node, `here`, wants to see whether messages arrive.
-    pub fn test(site: &Site, here: &Here) -> Self {
+    pub fn test(site: &Site, here: &LocalNode) -> Self {
         let reason = format!("Somebody called `cias notify test` on {}.", here.node);
         let subject = "a test of the notifications".to_owned();
-        let event = Self::new(Kind::Test, site, here.pair(), subject, &reason);
+        let event = Self::new(
+            EventKind::Test,
+            site,
+            here.name_and_role(),
+            subject,
+            &reason,
+        );
         Self {
             way_out: "nothing is to be done".to_owned(),
             ..event
@@ -403,10 +457,10 @@ impl Event {
 
     /// The event made safe for a mail: control characters are escaped, and only the reason and the
     /// machine's details may have several lines.
-    pub(super) fn plain(&self) -> Self {
+    pub(super) fn escaped_for_mail(&self) -> Self {
         Self {
-            event: self.event,
-            subject: at_most(line(&self.subject), SUBJECT),
+            kind: self.kind,
+            subject: truncate(line(&self.subject), MAX_SUBJECT_LENGTH),
             cluster: line(&self.cluster),
             node: line(&self.node),
             role: line(&self.role),
@@ -420,7 +474,7 @@ impl Event {
     }
 
     /// The mail's text.
-    pub fn body(&self) -> String {
+    pub fn mail_body(&self) -> String {
         let field = |name: &str, value: &str| format!("{name:<10}{value}\n");
         let mut text = format!("{}\n\n", self.reason);
         text.push_str(&field("Node", &format!("{} ({})", self.node, self.role)));
@@ -440,9 +494,9 @@ impl Event {
     }
 
     /// The JSON body for a webhook.
-    pub fn posted(&self) -> serde_json::Result<Vec<u8>> {
+    pub fn webhook_body(&self) -> serde_json::Result<Vec<u8>> {
         let Self {
-            event,
+            kind: event,
             subject: _,
             cluster,
             node,
@@ -454,7 +508,7 @@ impl Event {
             machine,
             time,
         } = self;
-        serde_json::to_vec(&Posted {
+        serde_json::to_vec(&WebhookBody {
             event: *event,
             cluster,
             node,
@@ -480,7 +534,7 @@ fn next_join_attempt(is_final: bool) -> Option<String> {
 
 /// Joins the lines about a machine. Line breaks within one are escaped, so that a machine cannot
 /// forge lines.
-fn about(machine: &[String]) -> String {
+fn join_escaped_lines(machine: &[String]) -> String {
     machine
         .iter()
         .map(|text| line(text))
@@ -490,14 +544,14 @@ fn about(machine: &[String]) -> String {
 
 /// The node that sends an event.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Here {
+pub struct LocalNode {
     /// The node's FQDN; before it has one, the server's host name.
     pub node: String,
     pub role: String,
 }
 
-impl Here {
-    fn pair(&self) -> (&str, &str) {
+impl LocalNode {
+    fn name_and_role(&self) -> (&str, &str) {
         (&self.node, &self.role)
     }
 }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::Sent;
+use super::SendOutcome;
 use super::event::Event;
 use crate::host::runner::Command;
 use crate::host::system::System;
@@ -10,58 +10,58 @@ use crate::host::text::{line, lines};
 use crate::site::Site;
 
 /// sendmail only queues the mail, which is quick.
-const LIMIT: Duration = Duration::from_secs(20);
+const SENDMAIL_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Exit codes that a retry would not change (sysexits.h): usage, data, no such user.
-const NEVER: [i32; 3] = [64, 65, 67];
+const PERMANENT_EXIT_CODES: [i32; 3] = [64, 65, 67];
 
-pub fn to(site: &Site) -> &str {
+pub fn recipient(site: &Site) -> &str {
     site.notify.mail.as_ref().unwrap_or(&site.site.mail)
 }
 
 /// Sends the event as a mail of the node `from`.
-pub fn send(system: &System, site: &Site, from: &str, event: &Event) -> Sent {
-    let message = message(site, from, &event.subject, &event.body());
+pub fn send(system: &System, site: &Site, from: &str, event: &Event) -> SendOutcome {
+    let message = format_mail(site, from, &event.subject, &event.mail_body());
     let command = Command::new("sendmail")
         .args(["-t", "-oi"])
         .stdin(message)
-        .limit(LIMIT);
+        .timeout(SENDMAIL_TIMEOUT);
 
     match system.runner.output(&command) {
-        Ok(output) if output.code == 0 => Sent::Taken,
+        Ok(output) if output.code == 0 => SendOutcome::Accepted,
         Ok(output) => {
             let reason = format!(
                 "sendmail: exit code {}: {}",
                 output.code,
-                output.complaint()
+                output.stderr_summary()
             );
-            if NEVER.contains(&output.code) {
-                Sent::Never(reason)
+            if PERMANENT_EXIT_CODES.contains(&output.code) {
+                SendOutcome::PermanentFailure(reason)
             } else {
-                Sent::Later(reason)
+                SendOutcome::TemporaryFailure(reason)
             }
         }
-        Err(error) => Sent::Later(format!("{error:#}")),
+        Err(error) => SendOutcome::TemporaryFailure(format!("{error:#}")),
     }
 }
 
 /// The whole mail, as sendmail reads it.
-fn message(site: &Site, from: &str, subject: &str, body: &str) -> String {
+fn format_mail(site: &Site, from: &str, subject: &str, body: &str) -> String {
     format!(
         "From: CIAS <root@{}.{}>\nTo: {}\nSubject: [{}] {}\nAuto-Submitted: auto-generated\nMIME-Version: 1.0\n\
          Content-Type: text/plain; charset=utf-8\nContent-Transfer-Encoding: 8bit\n\n{}\n",
-        plain(from),
-        plain(&site.site.domain),
-        plain(to(site)),
-        plain(&site.site.cluster_name),
-        plain(subject),
+        header_value(from),
+        header_value(&site.site.domain),
+        header_value(recipient(site)),
+        header_value(&site.site.cluster_name),
+        header_value(subject),
         lines(body.trim_end_matches('\n'))
     )
 }
 
 /// Makes `text` safe for a mail header: no line breaks, and no characters that old mail programs
 /// would garble.
-fn plain(text: &str) -> String {
+fn header_value(text: &str) -> String {
     line(text)
         .chars()
         .map(|c| if c.is_ascii() { c } else { '?' })
@@ -70,7 +70,7 @@ fn plain(text: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::super::event::Here;
+    use super::super::event::LocalNode;
     use super::*;
     use crate::host::system::Sysroot;
     use crate::site::testing::{example_site, example_with};
@@ -80,7 +80,7 @@ mod tests {
     fn a_mail_in_full() {
         let site = example_site();
         let subject = "pve-a-1-1 was refused\r\nBcc: everybody@example.org";
-        let found = message(
+        let found = format_mail(
             &site,
             "pve-a-0-1",
             subject,
@@ -92,15 +92,15 @@ mod tests {
                       It said \\u{1b}[2Jthis.\n.\nWay out: ü\n";
         assert_eq!(found, wanted);
         let elsewhere = example_with("[notify]\nmail = \"watch@example.com\"\n");
-        assert!(message(&elsewhere, "a", "b", "c").contains("\nTo: watch@example.com\n"));
+        assert!(format_mail(&elsewhere, "a", "b", "c").contains("\nTo: watch@example.com\n"));
     }
 
     #[test]
-    fn what_is_wrong_with_the_mail_itself_is_not_tried_again() {
+    fn permanent_sendmail_errors_are_not_retried() {
         let site = example_site();
         let event = Event::test(
             &site,
-            &Here {
+            &LocalNode {
                 node: "n".into(),
                 role: "node".into(),
             },
@@ -119,9 +119,9 @@ mod tests {
             assert_eq!(
                 sent,
                 if again {
-                    Sent::Later(reason)
+                    SendOutcome::TemporaryFailure(reason)
                 } else {
-                    Sent::Never(reason)
+                    SendOutcome::PermanentFailure(reason)
                 }
             );
             assert_eq!(fake.lines(), ["sendmail -t -oi"]);

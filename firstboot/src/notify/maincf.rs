@@ -12,7 +12,7 @@ struct Setting {
 
 /// All settings in order. A line that starts with white space continues the setting before it, even
 /// after comments and empty lines.
-fn settings(text: &str) -> Vec<Setting> {
+fn parse_settings(text: &str) -> Vec<Setting> {
     let mut settings: Vec<Setting> = Vec::new();
     for (index, line) in text.lines().enumerate() {
         let trimmed = line.trim();
@@ -42,7 +42,7 @@ fn settings(text: &str) -> Vec<Setting> {
 /// The value of `name`, with single blanks for runs of white space. The last of several settings
 /// counts.
 pub fn value(text: &str, name: &str) -> Option<String> {
-    let setting = settings(text)
+    let setting = parse_settings(text)
         .into_iter()
         .rfind(|setting| setting.name == name)?;
     Some(
@@ -56,12 +56,12 @@ pub fn value(text: &str, name: &str) -> Option<String> {
 
 /// Returns `text` with `name` set to `wanted`. The new line replaces the first setting of that
 /// name, or is appended. A text that already has the value is returned unchanged.
-pub fn with(text: &str, name: &str, wanted: &str) -> String {
+pub fn with_setting(text: &str, name: &str, wanted: &str) -> String {
     if value(text, name).as_deref() == Some(wanted) {
         return text.to_owned();
     }
 
-    let found = settings(text)
+    let found = parse_settings(text)
         .into_iter()
         .filter(|setting| setting.name == name);
     let setting_lines: Vec<usize> = found.flat_map(|setting| setting.lines).collect();
@@ -84,7 +84,7 @@ pub fn with(text: &str, name: &str, wanted: &str) -> String {
     }
 
     if setting_lines.is_empty() {
-        files::end_line(&mut changed);
+        files::ensure_final_newline(&mut changed);
         changed.extend([name, " = ", wanted, "\n"]);
     }
     changed
@@ -114,27 +114,27 @@ mod tests {
 
     #[test]
     fn one_setting_changes_and_nothing_else() {
-        let changed = with(TEXT, "relayhost", "[mail.example.com]:587");
+        let changed = with_setting(TEXT, "relayhost", "[mail.example.com]:587");
         let wanted = "# of the vendor\nmyhostname=n.example.com\nrelayhost = [mail.example.com]:587\n\nmynetworks = 127.0.0.0/8,\n# among them\n\t10.0.0.0/8\nno setting\n";
         assert_eq!(changed, wanted);
         assert_eq!(
-            with(&changed, "relayhost", "[mail.example.com]:587"),
+            with_setting(&changed, "relayhost", "[mail.example.com]:587"),
             changed
         );
         assert_eq!(
-            with(TEXT, "mynetworks", "x")
+            with_setting(TEXT, "mynetworks", "x")
                 .matches("# among them\nrelayhost = [a]")
                 .count(),
             1
         );
-        assert_eq!(with("a = b", "biff", "no"), "a = b\nbiff = no\n");
+        assert_eq!(with_setting("a = b", "biff", "no"), "a = b\nbiff = no\n");
         assert_eq!(
-            with("biff  =\tno \n", "biff", "no"),
+            with_setting("biff  =\tno \n", "biff", "no"),
             "biff  =\tno \n",
             "it says so already"
         );
         assert_eq!(
-            with("a = b\r\nbiff=yes\n\r\n# c", "biff", "no"),
+            with_setting("a = b\r\nbiff=yes\n\r\n# c", "biff", "no"),
             "a = b\r\nbiff=no\n\r\n# c"
         );
     }

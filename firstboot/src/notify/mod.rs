@@ -24,27 +24,28 @@ use crate::site::Site;
 use crate::state::journal;
 
 pub use event::Event;
-pub use queue::{Courier, LOOK};
+pub use queue::{QUEUE_POLL_INTERVAL, QueueSender};
 
-use event::Here;
+use event::LocalNode;
 
 /// A message that repeats is mailed once in this many seconds.
-const HOUR: u64 = 3600;
+const RATE_LIMIT_SECONDS: u64 = 3600;
 
 /// Limits the distinct messages, because whoever has a site key can invent any number of machines.
-const MOST: usize = 200;
+const MAX_MESSAGES_PER_HOUR: usize = 200;
 
 /// A rate limiter: what was mailed within the hour, and when.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(transparent)]
-pub struct Mailed(BTreeMap<String, u64>);
+pub struct MailRateLimiter(BTreeMap<String, u64>);
 
-impl Mailed {
+impl MailRateLimiter {
     /// Records `key` as mailed at `now` and returns true, unless it was mailed within the hour or
     /// the hourly limit is reached. `now` is in seconds, always by the same clock.
-    pub fn is_new(&mut self, key: &str, now: u64) -> bool {
-        self.0.retain(|_, at| now.abs_diff(*at) < HOUR);
-        let is_new = !self.0.contains_key(key) && self.0.len() < MOST;
+    pub fn admit(&mut self, key: &str, now: u64) -> bool {
+        self.0
+            .retain(|_, at| now.abs_diff(*at) < RATE_LIMIT_SECONDS);
+        let is_new = !self.0.contains_key(key) && self.0.len() < MAX_MESSAGES_PER_HOUR;
         if is_new {
             self.0.insert(key.to_owned(), now);
         }
@@ -53,7 +54,7 @@ impl Mailed {
 }
 
 /// The reason without its digits: reasons that differ only in counters or times count as the same.
-pub fn gist(reason: &str) -> String {
+pub fn deduplication_key(reason: &str) -> String {
     reason
         .chars()
         .filter(|letter| !letter.is_ascii_digit())
@@ -61,12 +62,12 @@ pub fn gist(reason: &str) -> String {
 }
 
 /// Which failures of this node were reported, and when, in Unix time. The file survives a reboot.
-const TOLD: &str = "/var/lib/cias/notify/told.json";
+const SENT_FAILURES_FILE: &str = "/var/lib/cias/notify/told.json";
 
 /// A channel to the administrator.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Way {
+pub enum NotifyChannel {
     /// To `notify.mail`, or to `site.mail` without it.
     Mail,
     /// To `notify.webhook`.
@@ -75,18 +76,18 @@ pub enum Way {
 
 /// What became of a message.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Sent {
+pub enum SendOutcome {
     /// The message was accepted.
-    Taken,
+    Accepted,
     /// Sending failed for this reason; a retry may help.
-    Later(String),
+    TemporaryFailure(String),
     /// Sending failed for this reason, and a retry would not help.
-    Never(String),
+    PermanentFailure(String),
 }
 
-impl Way {
+impl NotifyChannel {
     /// The channels that the site has configured.
-    pub fn all(site: &Site) -> Vec<Self> {
+    pub fn configured(site: &Site) -> Vec<Self> {
         let mut channels = vec![Self::Mail];
         if site.notify.webhook.is_some() {
             channels.push(Self::Webhook);
@@ -95,7 +96,7 @@ impl Way {
     }
 
     /// The channel's name in messages and in the names of queued files.
-    pub fn word(self) -> &'static str {
+    pub fn as_str(self) -> &'static str {
         match self {
             Self::Mail => "mail",
             Self::Webhook => "webhook",
@@ -103,9 +104,9 @@ impl Way {
     }
 
     /// Sends the event as the node `from`; `None` if the site does not have this channel.
-    fn send(self, system: &System, site: &Site, from: &str, event: &Event) -> Option<Sent> {
+    fn send(self, system: &System, site: &Site, from: &str, event: &Event) -> Option<SendOutcome> {
         match self {
-            Self::Mail => Some(mail::send(system, site, from, &event.plain())),
+            Self::Mail => Some(mail::send(system, site, from, &event.escaped_for_mail())),
             Self::Webhook => site
                 .notify
                 .webhook
@@ -117,25 +118,25 @@ impl Way {
 
 /// Sends the event now, on every channel. Returns the channels that failed and for which the event
 /// was queued.
-pub fn tell(system: &System, site: &Site, event: Event) -> Vec<Way> {
-    let event = stamped(event);
-    let from = host(&system.root);
+pub fn send_event(system: &System, site: &Site, event: Event) -> Vec<NotifyChannel> {
+    let event = with_timestamp(event);
+    let from = host_name(&system.root);
 
     let mut queued = Vec::new();
-    for channel in Way::all(site) {
+    for channel in NotifyChannel::configured(site) {
         match channel.send(system, site, &from, &event) {
-            None | Some(Sent::Taken) => {}
-            Some(Sent::Never(reason)) => {
-                note(channel, &event, &format!("was not taken: {reason}"));
+            None | Some(SendOutcome::Accepted) => {}
+            Some(SendOutcome::PermanentFailure(reason)) => {
+                warn_undelivered(channel, &event, &format!("was not taken: {reason}"));
             }
-            Some(Sent::Later(reason)) => {
-                note(
+            Some(SendOutcome::TemporaryFailure(reason)) => {
+                warn_undelivered(
                     channel,
                     &event,
                     &format!("was not sent and is kept: {reason}"),
                 );
-                if let Err(error) = queue::keep(system, channel, &from, &event, unix_now()) {
-                    note(
+                if let Err(error) = queue::enqueue(system, channel, &from, &event, unix_now()) {
+                    warn_undelivered(
                         channel,
                         &event,
                         &format!("could not be kept and is lost: {error:#}"),
@@ -152,21 +153,28 @@ pub fn tell(system: &System, site: &Site, event: Event) -> Vec<Way> {
 pub fn mail_to(system: &System, site: &Site, address: String, event: Event) -> Option<String> {
     let mut site = site.clone();
     site.notify.mail = Some(address);
-    match mail::send(system, &site, &host(&system.root), &stamped(event).plain()) {
-        Sent::Taken => None,
-        Sent::Later(why) | Sent::Never(why) => {
-            Some(format!("{} has got no mail: {why}", mail::to(&site)))
+    match mail::send(
+        system,
+        &site,
+        &host_name(&system.root),
+        &with_timestamp(event).escaped_for_mail(),
+    ) {
+        SendOutcome::Accepted => None,
+        SendOutcome::TemporaryFailure(why) | SendOutcome::PermanentFailure(why) => {
+            Some(format!("{} has got no mail: {why}", mail::recipient(&site)))
         }
     }
 }
 
-/// Like [`tell`], for a failure of this node, unless one with the same [`gist`] was sent within the
+/// Like [`send_event`], for a failure of this node, unless one with the same [`deduplication_key`] was sent within the
 /// hour.
-pub fn tell_once(system: &System, site: &Site, event: Event) -> Vec<Way> {
-    let key = format!("{:?} {}", event.event, gist(&event.reason));
-    let created = files::make_folder(&system.root.path(queue::FOLDER), 0o700);
-    match created.and_then(|()| is_new(&system.root.path(TOLD), &key, unix_now())) {
-        Ok(true) => tell(system, site, event),
+pub fn send_event_rate_limited(system: &System, site: &Site, event: Event) -> Vec<NotifyChannel> {
+    let key = format!("{:?} {}", event.kind, deduplication_key(&event.reason));
+    let created = files::create_dir(&system.root.path(queue::QUEUE_DIR), 0o700);
+    match created
+        .and_then(|()| admit_with_file(&system.root.path(SENT_FAILURES_FILE), &key, unix_now()))
+    {
+        Ok(true) => send_event(system, site, event),
         Ok(false) => Vec::new(),
         Err(error) => {
             log::debug!(
@@ -178,12 +186,12 @@ pub fn tell_once(system: &System, site: &Site, event: Event) -> Vec<Way> {
     }
 }
 
-/// Applies [`Mailed::is_new`] to the rate limiter that is stored at `path`.
-pub fn is_new(path: &Path, key: &str, now: u64) -> Result<bool> {
+/// Applies [`MailRateLimiter::is_new`] to the rate limiter that is stored at `path`.
+pub fn admit_with_file(path: &Path, key: &str, now: u64) -> Result<bool> {
     // A file that cannot be read counts as empty: it holds nothing but times.
     let text = std::fs::read_to_string(path).unwrap_or_default();
-    let mut mailed: Mailed = serde_json::from_str(&text).unwrap_or_default();
-    if !mailed.is_new(key, now) {
+    let mut mailed: MailRateLimiter = serde_json::from_str(&text).unwrap_or_default();
+    if !mailed.admit(key, now) {
         return Ok(false);
     }
 
@@ -192,25 +200,28 @@ pub fn is_new(path: &Path, key: &str, now: u64) -> Result<bool> {
 }
 
 /// This node's name and role, as far as they are known.
-pub fn here(root: &Sysroot) -> Here {
+pub fn local_node(root: &Sysroot) -> LocalNode {
     // An unreadable journal is reported elsewhere.
     let state = journal::read(root).ok().flatten().unwrap_or_default();
     let node = state
-        .place
-        .map_or_else(|| host(root), |identity| identity.fqdn);
-    Here {
+        .identity
+        .map_or_else(|| host_name(root), |identity| identity.fqdn);
+    LocalNode {
         node,
-        role: state.role.map_or("server", journal::Role::word).to_owned(),
+        role: state
+            .role
+            .map_or("server", journal::NodeRole::as_str)
+            .to_owned(),
     }
 }
 
-fn host(root: &Sysroot) -> String {
-    root.attribute("/etc/hostname")
+fn host_name(root: &Sysroot) -> String {
+    root.read_trimmed("/etc/hostname")
         .unwrap_or_else(|| "cias".to_owned())
 }
 
 /// Sets the event's time, unless it has one.
-fn stamped(mut event: Event) -> Event {
+fn with_timestamp(mut event: Event) -> Event {
     if event.time.is_empty() {
         event.time = humantime::format_rfc3339_seconds(SystemTime::now()).to_string();
     }
@@ -218,10 +229,10 @@ fn stamped(mut event: Event) -> Event {
 }
 
 /// Logs a warning about a message that was not delivered.
-fn note(channel: Way, event: &Event, outcome: &str) {
+fn warn_undelivered(channel: NotifyChannel, event: &Event, outcome: &str) {
     log::debug!(
         "warning: the {} {:?} {outcome}",
-        channel.word(),
+        channel.as_str(),
         event.subject
     );
 }
@@ -234,44 +245,44 @@ mod tests {
     use cias_platform::programs::Fake;
 
     #[test]
-    fn the_same_is_mailed_once_an_hour_and_not_more_than_so_much() {
-        let mut mailed = Mailed::default();
-        let key = |machine: &str, reason: &str| format!("{machine} {}", gist(reason));
-        assert!(mailed.is_new(&key("a1", "3 of 50 answered"), 10));
-        assert!(!mailed.is_new(&key("a1", "14 of 50 answered"), 11));
-        assert!(mailed.is_new(&key("a2", "3 of 50 answered"), 12));
-        assert!(mailed.is_new(&key("a1", "no quorum"), 13));
-        assert!(!mailed.is_new(&key("a1", "3 of 50 answered"), 10 + HOUR - 1));
-        assert!(mailed.is_new(&key("a1", "3 of 50 answered"), 10 + HOUR));
+    fn mails_are_deduplicated_and_limited_per_hour() {
+        let mut mailed = MailRateLimiter::default();
+        let key = |machine: &str, reason: &str| format!("{machine} {}", deduplication_key(reason));
+        assert!(mailed.admit(&key("a1", "3 of 50 answered"), 10));
+        assert!(!mailed.admit(&key("a1", "14 of 50 answered"), 11));
+        assert!(mailed.admit(&key("a2", "3 of 50 answered"), 12));
+        assert!(mailed.admit(&key("a1", "no quorum"), 13));
+        assert!(!mailed.admit(&key("a1", "3 of 50 answered"), 10 + RATE_LIMIT_SECONDS - 1));
+        assert!(mailed.admit(&key("a1", "3 of 50 answered"), 10 + RATE_LIMIT_SECONDS));
         // After the clock was set back, an entry does not block for ever.
-        assert!(mailed.is_new(&key("a1", "3 of 50 answered"), 1));
+        assert!(mailed.admit(&key("a1", "3 of 50 answered"), 1));
         let count = (0..1000)
-            .filter(|number| mailed.is_new(&number.to_string(), 2))
+            .filter(|number| mailed.admit(&number.to_string(), 2))
             .count();
         assert_eq!(
             (count, mailed.0.len()),
-            (MOST - 3, MOST),
+            (MAX_MESSAGES_PER_HOUR - 3, MAX_MESSAGES_PER_HOUR),
             "three were there"
         );
     }
 
     #[test]
-    fn what_is_not_taken_stops_nothing_is_logged_and_kept_for_its_way_alone() {
+    fn a_failed_message_is_logged_and_queued_for_its_channel_only() {
         let tree = Tree::from_text("/etc/hostname = n\n");
         let fake = Fake::default().fails("sendmail", 75, "queue full");
         let log = cias_host::testing::CapturedLog::start();
         let system = fake.on(tree.root());
         let site = example_with("[notify]\nwebhook = \"http://10.0.0.9/T0KEN\"\n");
-        let event = Event::test(&site, &here(&system.root));
+        let event = Event::test(&site, &local_node(&system.root));
         assert_eq!((event.node.as_str(), event.role.as_str()), ("n", "server"));
-        assert_eq!(tell(&system, &site, event), [Way::Mail]);
+        assert_eq!(send_event(&system, &site, event), [NotifyChannel::Mail]);
         assert_eq!(fake.lines().len(), 2, "{:?}", fake.lines());
         let log = log.text();
         assert!(
             log.contains("the mail \"a test of the notifications\" was not sent and is kept"),
             "{log}"
         );
-        let names = system.root.names(queue::FOLDER);
+        let names = system.root.list_dir(queue::QUEUE_DIR);
         assert!(
             names.len() == 1 && names[0].ends_with("-mail.json"),
             "{names:?}"
@@ -280,21 +291,22 @@ mod tests {
     }
 
     #[test]
-    fn a_failure_of_the_same_gist_is_told_once_an_hour_also_after_a_boot() {
+    fn similar_failures_are_sent_once_an_hour_even_across_reboots() {
         let tree = Tree::from_text("/etc/hostname = n\n");
         let fake = Fake::default();
         let system = fake.on(tree.root());
         let site = example_site();
-        let event = |reason: &str| Event::step_failed(&site, &here(&system.root), "a step", reason);
+        let event =
+            |reason: &str| Event::step_failed(&site, &local_node(&system.root), "a step", reason);
         for reason in [
             "3 of 50 answered",
             "7 of 50 answered",
             "no quorum",
             "3 of 50 answered",
         ] {
-            assert!(tell_once(&system, &site, event(reason)).is_empty());
+            assert!(send_event_rate_limited(&system, &site, event(reason)).is_empty());
         }
         assert_eq!(fake.lines(), ["sendmail -t -oi", "sendmail -t -oi"]);
-        assert_eq!(system.root.names(queue::FOLDER), ["told.json"]);
+        assert_eq!(system.root.list_dir(queue::QUEUE_DIR), ["told.json"]);
     }
 }

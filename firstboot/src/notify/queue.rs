@@ -8,33 +8,34 @@ use anyhow::{Context, Result};
 use cias_host::clock::unix_now;
 use serde::{Deserialize, Serialize};
 
-use super::{Event, Sent, Way, note};
+use super::{Event, NotifyChannel, SendOutcome, warn_undelivered};
 use crate::host::files;
 use crate::host::system::{Sysroot, System};
 use crate::site::Site;
 
 /// Only root may read this directory.
-pub(super) const FOLDER: &str = "/var/lib/cias/notify";
+pub(super) const QUEUE_DIR: &str = "/var/lib/cias/notify";
 
 /// Beyond this, the oldest messages are dropped for new ones.
-const MOST: usize = 100;
+const MAX_QUEUED_MESSAGES: usize = 100;
 
-const AGE: u64 = 3 * 24 * 3600;
+const MAX_AGE_SECONDS: u64 = 3 * 24 * 3600;
 
 /// The start of 2025, in Unix time. A server with a dead battery boots with an earlier clock, so
 /// the age of a message from before then is unknown.
-const SANE: u64 = 1_735_689_600;
+const EARLIEST_PLAUSIBLE_TIME: u64 = 1_735_689_600;
 
 /// How often the agent checks for messages that other processes have queued.
-pub const LOOK: Duration = Duration::from_secs(30);
+pub const QUEUE_POLL_INTERVAL: Duration = Duration::from_secs(30);
 
 const INITIAL_BACKOFF: Duration = Duration::from_secs(30);
 const MAX_BACKOFF: Duration = Duration::from_hours(1);
 
 /// One message for one channel.
 #[derive(Debug, Serialize, Deserialize)]
-struct Item {
-    way: Way,
+struct QueuedMessage {
+    #[serde(rename = "way")]
+    channel: NotifyChannel,
     from: String,
     since: u64,
     event: Event,
@@ -42,28 +43,29 @@ struct Item {
 
 /// Queues a message for a retry; its age counts from `since`. If the queue is full, the oldest
 /// messages are dropped and logged.
-pub(super) fn keep(
+pub(super) fn enqueue(
     system: &System,
-    channel: Way,
+    channel: NotifyChannel,
     from: &str,
     event: &Event,
     since: u64,
 ) -> Result<()> {
     let root = &system.root;
-    files::make_folder(&root.path(FOLDER), 0o700)?;
+    files::create_dir(&root.path(QUEUE_DIR), 0o700)?;
 
-    let names = names(root);
-    let excess = (names.len() + 1).saturating_sub(MOST);
+    let names = queued_file_names(root);
+    let excess = (names.len() + 1).saturating_sub(MAX_QUEUED_MESSAGES);
     for name in &names[..excess] {
-        let subject = read(root, name).map_or_else(|_| name.clone(), |item| item.event.subject);
+        let subject =
+            read_queued(root, name).map_or_else(|_| name.clone(), |item| item.event.subject);
         log::debug!(
-            "warning: the message {subject:?} is dropped: {MOST} wait in {FOLDER}, and it is the oldest"
+            "warning: the message {subject:?} is dropped: {MAX_QUEUED_MESSAGES} wait in {QUEUE_DIR}, and it is the oldest"
         );
-        files::remove(&root.path(&path(name)))?;
+        files::remove(&root.path(&queue_path(name)))?;
     }
 
-    let item = Item {
-        way: channel,
+    let item = QueuedMessage {
+        channel,
         from: from.to_owned(),
         since,
         event: event.clone(),
@@ -75,72 +77,82 @@ pub(super) fn keep(
     let name = format!(
         "{since:012}-{nanos:09}-{}-{}.json",
         std::process::id(),
-        channel.word()
+        channel.as_str()
     );
-    files::write(&root.path(&path(&name)), serde_json::to_vec(&item)?, 0o600)
+    files::write(
+        &root.path(&queue_path(&name)),
+        serde_json::to_vec(&item)?,
+        0o600,
+    )
 }
 
-fn path(name: &str) -> String {
-    format!("{FOLDER}/{name}")
+fn queue_path(name: &str) -> String {
+    format!("{QUEUE_DIR}/{name}")
 }
 
 /// The names of the queued files, the oldest first.
-fn names(root: &Sysroot) -> Vec<String> {
+fn queued_file_names(root: &Sysroot) -> Vec<String> {
     let is_ours = |name: &String| {
         !name.starts_with('.') && (name.ends_with("-mail.json") || name.ends_with("-webhook.json"))
     };
-    root.names(FOLDER).into_iter().filter(is_ours).collect()
+    root.list_dir(QUEUE_DIR)
+        .into_iter()
+        .filter(is_ours)
+        .collect()
 }
 
-fn read(root: &Sysroot, name: &str) -> Result<Item> {
-    let path = path(name);
-    serde_json::from_str(&root.text(&path)?).with_context(|| format!("reading {path}"))
+fn read_queued(root: &Sysroot, name: &str) -> Result<QueuedMessage> {
+    let path = queue_path(name);
+    serde_json::from_str(&root.read_text(&path)?).with_context(|| format!("reading {path}"))
 }
 
 /// Retries the queued messages.
-pub struct Courier {
-    clock: Instant,
+pub struct QueueSender {
+    started: Instant,
     time_scale: u32,
-    rests: BTreeMap<Way, Rest>,
+    backoffs: BTreeMap<NotifyChannel, ChannelBackoff>,
     /// Finished messages whose files could not be removed. They must not be sent again.
-    done: BTreeSet<String>,
+    finished: BTreeSet<String>,
 }
 
 /// The backoff of a channel that failed last time.
-struct Rest {
+struct ChannelBackoff {
     pause: Duration,
     until: Duration,
 }
 
-impl Courier {
+impl QueueSender {
     /// All waits are divided by `time_scale`.
     pub fn new(time_scale: u32) -> Self {
         Self {
-            clock: Instant::now(),
+            started: Instant::now(),
             time_scale,
-            rests: BTreeMap::new(),
-            done: BTreeSet::new(),
+            backoffs: BTreeMap::new(),
+            finished: BTreeSet::new(),
         }
     }
 
     /// Starts the backoff of a channel on which a message has just failed.
-    pub fn failed(&mut self, channel: Way) {
-        self.rest(channel, self.clock.elapsed());
+    pub fn record_failure(&mut self, channel: NotifyChannel) {
+        self.back_off(channel, self.started.elapsed());
     }
 
     /// Retries the queued messages of each channel whose backoff is over.
-    pub fn pass(&mut self, system: &System, site: &Site) {
-        self.pass_at(system, site, self.clock.elapsed());
+    pub fn retry_due(&mut self, system: &System, site: &Site) {
+        self.retry_due_at(system, site, self.started.elapsed());
     }
 
-    fn rest(&mut self, channel: Way, at: Duration) -> Duration {
-        let next = self.rests.get(&channel).map_or(INITIAL_BACKOFF, |backoff| {
-            (backoff.pause * 2).min(MAX_BACKOFF)
-        });
+    fn back_off(&mut self, channel: NotifyChannel, at: Duration) -> Duration {
+        let next = self
+            .backoffs
+            .get(&channel)
+            .map_or(INITIAL_BACKOFF, |backoff| {
+                (backoff.pause * 2).min(MAX_BACKOFF)
+            });
         let pause = next / self.time_scale;
-        self.rests.insert(
+        self.backoffs.insert(
             channel,
-            Rest {
+            ChannelBackoff {
                 pause: next,
                 until: at + pause,
             },
@@ -148,22 +160,22 @@ impl Courier {
         pause
     }
 
-    fn pass_at(&mut self, system: &System, site: &Site, at: Duration) {
-        for channel in [Way::Mail, Way::Webhook] {
+    fn retry_due_at(&mut self, system: &System, site: &Site, at: Duration) {
+        for channel in [NotifyChannel::Mail, NotifyChannel::Webhook] {
             if self
-                .rests
+                .backoffs
                 .get(&channel)
                 .is_some_and(|backoff| backoff.until > at)
             {
                 continue;
             }
-            let suffix = format!("-{}.json", channel.word());
-            for name in names(&system.root)
+            let suffix = format!("-{}.json", channel.as_str());
+            for name in queued_file_names(&system.root)
                 .iter()
                 .filter(|name| name.ends_with(&suffix))
             {
                 // If one message fails, the next one on the same channel would fail too.
-                let is_finished = self.done.contains(name) || self.send(system, site, name, at);
+                let is_finished = self.finished.contains(name) || self.send(system, site, name, at);
                 if !is_finished {
                     break;
                 }
@@ -173,13 +185,13 @@ impl Courier {
     }
 
     fn remove_finished(&mut self, system: &System, name: &str) {
-        match files::remove(&system.root.path(&path(name))) {
+        match files::remove(&system.root.path(&queue_path(name))) {
             Ok(()) => {
-                self.done.remove(name);
+                self.finished.remove(name);
             }
             Err(error) => {
                 // Warn once for each message, not once for each pass.
-                let is_first_failure = self.done.insert(name.to_owned());
+                let is_first_failure = self.finished.insert(name.to_owned());
                 if is_first_failure {
                     log::debug!("warning: {error:#}");
                 }
@@ -189,7 +201,7 @@ impl Courier {
 
     /// Sends one message; returns false if it must be tried again.
     fn send(&mut self, system: &System, site: &Site, name: &str, at: Duration) -> bool {
-        let item = match read(&system.root, name) {
+        let item = match read_queued(&system.root, name) {
             Ok(item) => item,
             Err(error) => {
                 log::debug!("warning: a kept message is dropped: {error:#}");
@@ -197,39 +209,41 @@ impl Courier {
             }
         };
 
-        let channel = item.way;
+        let channel = item.channel;
         let event = &item.event;
-        if item.since >= SANE && unix_now().saturating_sub(item.since) > AGE {
-            note(
+        if item.since >= EARLIEST_PLAUSIBLE_TIME
+            && unix_now().saturating_sub(item.since) > MAX_AGE_SECONDS
+        {
+            warn_undelivered(
                 channel,
                 event,
-                &format!("is dropped: it waited for {} days", AGE / 86400),
+                &format!("is dropped: it waited for {} days", MAX_AGE_SECONDS / 86400),
             );
             return true;
         }
 
         match channel.send(system, site, &item.from, event) {
-            Some(Sent::Taken) => {
-                self.rests.remove(&channel);
+            Some(SendOutcome::Accepted) => {
+                self.backoffs.remove(&channel);
                 log::debug!(
                     "the {} {:?} was sent after all",
-                    channel.word(),
+                    channel.as_str(),
                     event.subject
                 );
             }
-            Some(Sent::Later(reason)) => {
-                let pause = self.rest(channel, at).as_secs();
-                note(
+            Some(SendOutcome::TemporaryFailure(reason)) => {
+                let pause = self.back_off(channel, at).as_secs();
+                warn_undelivered(
                     channel,
                     event,
                     &format!("was not sent and is tried again in {pause} s: {reason}"),
                 );
                 return false;
             }
-            Some(Sent::Never(reason)) => {
-                note(channel, event, &format!("is dropped: {reason}"));
+            Some(SendOutcome::PermanentFailure(reason)) => {
+                warn_undelivered(channel, event, &format!("is dropped: {reason}"));
             }
-            None => note(
+            None => warn_undelivered(
                 channel,
                 event,
                 "is dropped: the site has no webhook any more",

@@ -1,14 +1,14 @@
 use super::*;
 use crate::host::runner::Output;
-use crate::notify::here;
+use crate::notify::local_node;
 use crate::site::testing::{example_site, example_with};
 use crate::tree::Tree;
 use cias_platform::programs::Fake;
 
-const HOOK: &str = "[notify]\nwebhook = \"http://10.0.0.9/T0KEN\"\n";
+const WEBHOOK_SETTINGS: &str = "[notify]\nwebhook = \"http://10.0.0.9/T0KEN\"\n";
 
 fn event(site: &Site, root: &Sysroot, reason: &str) -> Event {
-    Event::step_failed(site, &here(root), "a step", reason)
+    Event::step_failed(site, &local_node(root), "a step", reason)
 }
 
 fn seconds(seconds: u64) -> Duration {
@@ -16,26 +16,26 @@ fn seconds(seconds: u64) -> Duration {
 }
 
 #[test]
-fn the_pauses_grow_and_what_is_taken_is_gone() {
+fn the_backoff_grows_and_sent_messages_leave_the_queue() {
     let tree = Tree::from_text("/etc/hostname = n\n");
     let site = example_site();
     let fails = Fake::default().fails("sendmail", 75, "no");
     let system = fails.on(tree.root());
     for reason in ["one", "two"] {
-        keep(
+        enqueue(
             &system,
-            Way::Mail,
+            NotifyChannel::Mail,
             "n",
             &event(&site, &system.root, reason),
             unix_now(),
         )
         .unwrap();
     }
-    let mut sender = Courier::new(1);
+    let mut sender = QueueSender::new(1);
     let tries: Vec<u64> = (0..20_000)
         .filter(|at| {
             let before = fails.lines().len();
-            sender.pass_at(&system, &site, seconds(*at));
+            sender.retry_due_at(&system, &site, seconds(*at));
             fails.lines().len() > before
         })
         .collect();
@@ -49,22 +49,22 @@ fn the_pauses_grow_and_what_is_taken_is_gone() {
     );
     let takes = Fake::default();
     let system = takes.on(tree.root());
-    sender.pass_at(&system, &site, seconds(18_300));
+    sender.retry_due_at(&system, &site, seconds(18_300));
     assert!(takes.lines().is_empty(), "its pause is not over");
     // After a boot no pause is known.
-    Courier::new(1).pass_at(&system, &site, seconds(0));
+    QueueSender::new(1).retry_due_at(&system, &site, seconds(0));
     assert_eq!(takes.lines().len(), 2);
-    assert!(names(&system.root).is_empty());
+    assert!(queued_file_names(&system.root).is_empty());
 }
 
 #[test]
-fn each_way_rests_on_its_own() {
+fn each_channel_backs_off_on_its_own() {
     let tree = Tree::from_text("/etc/hostname = n\n");
-    let site = example_with(HOOK);
+    let site = example_with(WEBHOOK_SETTINGS);
     let fake = Fake::default().fails("wget", 4, "");
     let system = fake.on(tree.root());
-    for way in [Way::Webhook, Way::Mail] {
-        keep(
+    for way in [NotifyChannel::Webhook, NotifyChannel::Mail] {
+        enqueue(
             &system,
             way,
             "n",
@@ -73,32 +73,39 @@ fn each_way_rests_on_its_own() {
         )
         .unwrap();
     }
-    let mut sender = Courier::new(1);
-    sender.failed(Way::Webhook);
-    sender.pass_at(&system, &site, seconds(1));
+    let mut sender = QueueSender::new(1);
+    sender.record_failure(NotifyChannel::Webhook);
+    sender.retry_due_at(&system, &site, seconds(1));
     assert_eq!(
         fake.lines(),
         ["sendmail -t -oi"],
         "the webhook has failed a moment ago"
     );
-    sender.pass_at(&system, &site, seconds(31));
+    sender.retry_due_at(&system, &site, seconds(31));
     assert!(fake.lines().len() == 2 && fake.lines()[1].starts_with("wget "));
-    assert_eq!(names(&system.root).len(), 1);
+    assert_eq!(queued_file_names(&system.root).len(), 1);
 }
 
 #[test]
-fn it_is_bounded_in_count_and_in_age_and_what_is_refused_for_good_is_dropped() {
+fn the_queue_is_bounded_in_size_and_age_and_drops_permanent_failures() {
     let tree = Tree::from_text("/etc/hostname = n\n");
     let log = cias_host::testing::CapturedLog::start();
-    let site = example_with(HOOK);
+    let site = example_with(WEBHOOK_SETTINGS);
     let fake = Fake::default().fails("sendmail", 65, "no such address");
     let system = fake.on(tree.root());
-    let count = u64::try_from(MOST).unwrap() + 3;
+    let count = u64::try_from(MAX_QUEUED_MESSAGES).unwrap() + 3;
     for number in 0..count {
         let event = event(&site, &system.root, "why");
-        keep(&system, Way::Mail, "n", &event, unix_now() - count + number).unwrap();
+        enqueue(
+            &system,
+            NotifyChannel::Mail,
+            "n",
+            &event,
+            unix_now() - count + number,
+        )
+        .unwrap();
     }
-    assert_eq!(names(&system.root).len(), MOST);
+    assert_eq!(queued_file_names(&system.root).len(), MAX_QUEUED_MESSAGES);
     let text = log.text();
     assert_eq!(
         text.matches("is dropped: 100 wait in /var/lib/cias/notify")
@@ -106,35 +113,38 @@ fn it_is_bounded_in_count_and_in_age_and_what_is_refused_for_good_is_dropped() {
         3,
         "{text}"
     );
-    Courier::new(1).pass_at(&system, &site, seconds(0));
-    assert!(names(&system.root).is_empty(), "no such address: for good");
-    assert_eq!(fake.lines().len(), MOST);
+    QueueSender::new(1).retry_due_at(&system, &site, seconds(0));
+    assert!(
+        queued_file_names(&system.root).is_empty(),
+        "no such address: for good"
+    );
+    assert_eq!(fake.lines().len(), MAX_QUEUED_MESSAGES);
 
-    keep(
+    enqueue(
         &system,
-        Way::Webhook,
+        NotifyChannel::Webhook,
         "n",
         &event(&site, &system.root, "old"),
-        unix_now() - AGE - 60,
+        unix_now() - MAX_AGE_SECONDS - 60,
     )
     .unwrap();
     // Kept while the clock was still in 1970: its age is unknown, so it is sent.
-    keep(
+    enqueue(
         &system,
-        Way::Webhook,
+        NotifyChannel::Webhook,
         "n",
         &event(&site, &system.root, "early"),
         60,
     )
     .unwrap();
-    std::fs::write(system.root.path(&path("1-mail.json")), "{").unwrap();
-    Courier::new(1).pass_at(&system, &site, seconds(0));
+    std::fs::write(system.root.path(&queue_path("1-mail.json")), "{").unwrap();
+    QueueSender::new(1).retry_due_at(&system, &site, seconds(0));
     let lines = fake.lines();
     assert!(
-        lines.len() == MOST + 1 && lines[MOST].starts_with("wget "),
+        lines.len() == MAX_QUEUED_MESSAGES + 1 && lines[MAX_QUEUED_MESSAGES].starts_with("wget "),
         "{lines:?}"
     );
-    assert!(names(&system.root).is_empty());
+    assert!(queued_file_names(&system.root).is_empty());
     let text = log.text();
     assert!(
         text.contains("is dropped: it waited for 3 days") && !text.contains("T0KEN"),
@@ -143,21 +153,23 @@ fn it_is_bounded_in_count_and_in_age_and_what_is_refused_for_good_is_dropped() {
 }
 
 #[test]
-fn a_kept_message_is_roots_alone_and_holds_no_url() {
+fn a_queued_message_is_private_to_root_and_holds_no_url() {
     use std::os::unix::fs::PermissionsExt;
     let tree = Tree::from_text("/etc/hostname = n\n");
     let fake = Fake::default();
-    let site = example_with(HOOK);
+    let site = example_with(WEBHOOK_SETTINGS);
     let system = fake.on(tree.root());
-    keep(
+    enqueue(
         &system,
-        Way::Webhook,
+        NotifyChannel::Webhook,
         "n",
         &event(&site, &system.root, "why"),
         unix_now(),
     )
     .unwrap();
-    let file = system.root.path(&path(&names(&system.root)[0]));
+    let file = system
+        .root
+        .path(&queue_path(&queued_file_names(&system.root)[0]));
     assert_eq!(
         std::fs::metadata(&file).unwrap().permissions().mode() & 0o777,
         0o600
@@ -172,9 +184,9 @@ fn a_kept_message_is_roots_alone_and_holds_no_url() {
     );
     assert!(!std::fs::read_to_string(file).unwrap().contains("10.0.0.9"));
     let without = example_site();
-    Courier::new(1).pass_at(&system, &without, seconds(0));
+    QueueSender::new(1).retry_due_at(&system, &without, seconds(0));
     assert!(
-        names(&system.root).is_empty() && fake.lines().is_empty(),
+        queued_file_names(&system.root).is_empty() && fake.lines().is_empty(),
         "the site has no webhook any more"
     );
 }
@@ -187,9 +199,16 @@ fn a_message_whose_file_cannot_be_removed_is_sent_once_and_keeps_no_other_waitin
     for since in [unix_now() - 1, unix_now()] {
         let fake = Fake::default();
         let system = fake.on(root.clone());
-        keep(&system, Way::Mail, "n", &event(&site, &root, "why"), since).unwrap();
+        enqueue(
+            &system,
+            NotifyChannel::Mail,
+            "n",
+            &event(&site, &root, "why"),
+            since,
+        )
+        .unwrap();
     }
-    let file = root.path(&path(&names(&root)[0]));
+    let file = root.path(&queue_path(&queued_file_names(&root)[0]));
     let kept = std::fs::read(&file).unwrap();
     // A directory in its place makes the removal fail.
     let in_the_way = file.clone();
@@ -201,11 +220,11 @@ fn a_message_whose_file_cannot_be_removed_is_sent_once_and_keeps_no_other_waitin
         Output::default()
     });
     let system = fake.on(root.clone());
-    let mut sender = Courier::new(1);
-    sender.pass_at(&system, &site, seconds(0));
-    assert_eq!((fake.lines().len(), names(&root).len()), (2, 1));
+    let mut sender = QueueSender::new(1);
+    sender.retry_due_at(&system, &site, seconds(0));
+    assert_eq!((fake.lines().len(), queued_file_names(&root).len()), (2, 1));
     std::fs::remove_dir(&file).unwrap();
     std::fs::write(&file, kept).unwrap();
-    sender.pass_at(&system, &site, seconds(60));
-    assert_eq!((fake.lines().len(), names(&root).len()), (2, 0));
+    sender.retry_due_at(&system, &site, seconds(60));
+    assert_eq!((fake.lines().len(), queued_file_names(&root).len()), (2, 0));
 }

@@ -12,53 +12,53 @@ use crate::host::runner::Command;
 use crate::host::system::{Sysroot, System};
 use crate::site::Site;
 use crate::state::runtime;
-use crate::state::step::{Finding, Step};
+use crate::state::step::{Step, StepFinding};
 
-const MAIN: &str = "/etc/postfix/main.cf";
-const PROGRAM: &str = "/usr/sbin/postfix";
+const MAIN_CF: &str = "/etc/postfix/main.cf";
+const POSTFIX_PROGRAM: &str = "/usr/sbin/postfix";
 
 /// The table with the password. postfix reads it as plain text (`texthash`, since 2.8), as root
 /// before its client drops privileges, so there is no compiled second copy of it.
-const TABLE: &str = "/etc/postfix/cias-relay";
+const PASSWORD_TABLE: &str = "/etc/postfix/cias-relay";
 
 /// The table's name in `main.cf`.
-const MAP: &str = "texthash:/etc/postfix/cias-relay";
+const PASSWORD_MAP: &str = "texthash:/etc/postfix/cias-relay";
 
 const PID_FILE: &str = "/var/spool/postfix/pid/master.pid";
 
 /// Exists while the running postfix may not have read its new configuration. A reboot removes the
 /// marker and restarts postfix.
-const UNREAD: &str = "/run/cias/postfix-unread";
+const RELOAD_PENDING_MARKER: &str = "/run/cias/postfix-unread";
 
 /// Where SASL's mechanism PLAIN (`libplain.so`) is, with and without wheezy's multiarch directory.
-const SASL: [&str; 2] = ["/usr/lib/x86_64-linux-gnu/sasl2", "/usr/lib/sasl2"];
+const SASL_PLUGIN_DIRS: [&str; 2] = ["/usr/lib/x86_64-linux-gnu/sasl2", "/usr/lib/sasl2"];
 
-pub struct Relay {
+pub struct MailRelayStep {
     settings: Vec<(&'static str, String)>,
     /// The table's text, if the relay wants a password.
-    table: Option<String>,
+    password_table: Option<String>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Action {
+enum RelayAction {
     WriteTable,
     WriteMain,
     RemoveTable,
     Reload,
 }
 
-impl Action {
-    fn sentence(self) -> String {
+impl RelayAction {
+    fn description(self) -> String {
         match self {
-            Self::WriteTable => format!("write {TABLE}"),
-            Self::WriteMain => format!("set the relay in {MAIN}"),
-            Self::RemoveTable => format!("remove {TABLE}"),
+            Self::WriteTable => format!("write {PASSWORD_TABLE}"),
+            Self::WriteMain => format!("set the relay in {MAIN_CF}"),
+            Self::RemoveTable => format!("remove {PASSWORD_TABLE}"),
             Self::Reload => "have postfix read its configuration anew".to_owned(),
         }
     }
 }
 
-impl Relay {
+impl MailRelayStep {
     /// `None` if the site has no relay.
     pub fn new(site: &Site) -> Option<Self> {
         let notify = &site.notify;
@@ -80,23 +80,26 @@ impl Relay {
         {
             settings.extend([
                 ("smtp_sasl_auth_enable", "yes".to_owned()),
-                ("smtp_sasl_password_maps", MAP.to_owned()),
+                ("smtp_sasl_password_maps", PASSWORD_MAP.to_owned()),
                 // The default also forbids plaintext passwords, which most relays want; TLS
                 // protects them.
                 ("smtp_sasl_security_options", "noanonymous".to_owned()),
             ]);
             table = Some(format!("{relay} {user}:{password}\n"));
         }
-        Some(Self { settings, table })
+        Some(Self {
+            settings,
+            password_table: table,
+        })
     }
 
     /// `main.cf` as it should be.
-    fn wanted(&self, text: &str) -> String {
+    fn wanted_main_cf(&self, text: &str) -> String {
         let mut settings = self.settings.clone();
         // The site file names no user any more: switch authentication off, unless the table is not
         // ours.
-        if self.table.is_none()
-            && maincf::value(text, "smtp_sasl_password_maps").as_deref() == Some(MAP)
+        if self.password_table.is_none()
+            && maincf::value(text, "smtp_sasl_password_maps").as_deref() == Some(PASSWORD_MAP)
         {
             let off = [
                 ("smtp_sasl_auth_enable", "no"),
@@ -108,107 +111,113 @@ impl Relay {
         settings
             .iter()
             .fold(text.to_owned(), |text, (name, value)| {
-                maincf::with(&text, name, value)
+                maincf::with_setting(&text, name, value)
             })
     }
 
-    fn deeds(&self, root: &Sysroot, text: &str) -> Vec<Action> {
+    fn pending_actions(&self, root: &Sysroot, text: &str) -> Vec<RelayAction> {
         let mut actions = Vec::new();
         if self
-            .table
+            .password_table
             .as_ref()
-            .is_some_and(|table| !files::is(&root.path(TABLE), table, 0o600))
+            .is_some_and(|table| !files::has_content(&root.path(PASSWORD_TABLE), table, 0o600))
         {
-            actions.push(Action::WriteTable);
+            actions.push(RelayAction::WriteTable);
         }
-        if self.wanted(text) != text {
-            actions.push(Action::WriteMain);
+        if self.wanted_main_cf(text) != text {
+            actions.push(RelayAction::WriteMain);
         }
-        if self.table.is_none() && root.has(TABLE) {
-            actions.push(Action::RemoveTable);
+        if self.password_table.is_none() && root.exists(PASSWORD_TABLE) {
+            actions.push(RelayAction::RemoveTable);
         }
         // A postfix that does not run reads the files when it starts.
-        if (!actions.is_empty() || root.has(UNREAD)) && root.runs(PID_FILE, "master") {
-            actions.push(Action::Reload);
+        if (!actions.is_empty() || root.exists(RELOAD_PENDING_MARKER))
+            && root.is_process_running(PID_FILE, "master")
+        {
+            actions.push(RelayAction::Reload);
         }
         actions
     }
 
-    fn apply_one(&self, system: &System, action: Action) -> Result<()> {
+    fn apply_action(&self, system: &System, action: RelayAction) -> Result<()> {
         let root = &system.root;
-        if action != Action::Reload {
-            files::make_folder(&root.path(runtime::FOLDER), 0o755)?;
-            files::write(&root.path(UNREAD), "", 0o644)?;
+        if action != RelayAction::Reload {
+            files::create_dir(&root.path(runtime::RUN_DIR), 0o755)?;
+            files::write(&root.path(RELOAD_PENDING_MARKER), "", 0o644)?;
         }
 
         match action {
-            Action::WriteTable => files::write(
-                &root.path(TABLE),
-                self.table.as_deref().unwrap_or_default(),
+            RelayAction::WriteTable => files::write(
+                &root.path(PASSWORD_TABLE),
+                self.password_table.as_deref().unwrap_or_default(),
                 0o600,
             ),
-            Action::WriteMain => files::rewrite(
-                &root.path(MAIN),
-                files::encoded(&self.wanted(&root.text(MAIN)?)),
+            RelayAction::WriteMain => files::rewrite(
+                &root.path(MAIN_CF),
+                files::encode_lossless(&self.wanted_main_cf(&root.read_text(MAIN_CF)?)),
             ),
-            Action::RemoveTable => files::remove(&root.path(TABLE)),
-            Action::Reload => {
+            RelayAction::RemoveTable => files::remove(&root.path(PASSWORD_TABLE)),
+            RelayAction::Reload => {
                 system.runner.run(&Command::new("postfix").arg("reload"))?;
-                files::remove(&root.path(UNREAD))
+                files::remove(&root.path(RELOAD_PENDING_MARKER))
             }
         }
     }
 
     fn warnings(&self, root: &Sysroot) -> Vec<String> {
         let mut warnings = Vec::new();
-        if !root.runs(PID_FILE, "master") {
+        if !root.is_process_running(PID_FILE, "master") {
             warnings.push(format!(
                 "postfix: found no process by {PID_FILE}, so that mails wait in its queue: `service postfix start`, and /var/log/mail.log tells why it ended"
             ));
         }
 
         let has_plain_mechanism = |directory: &str| {
-            root.names(directory)
+            root.list_dir(directory)
                 .iter()
                 .any(|name| name.starts_with("libplain.so"))
         };
-        if self.table.is_some() && !SASL.iter().any(|directory| has_plain_mechanism(directory)) {
+        if self.password_table.is_some()
+            && !SASL_PLUGIN_DIRS
+                .iter()
+                .any(|directory| has_plain_mechanism(directory))
+        {
             warnings.push(format!(
                 "notify.relay_user: found no libplain.so in {}, without which postfix tells the relay no password: install the package libsasl2-modules (in packages.toml: packages = [\"libsasl2-modules\"])",
-                SASL[0]
+                SASL_PLUGIN_DIRS[0]
             ));
         }
         warnings
     }
 }
 
-impl Step for Relay {
+impl Step for MailRelayStep {
     fn name(&self) -> &'static str {
         "send mail through the site's relay"
     }
 
-    fn check(&self, system: &System) -> Result<Finding> {
+    fn check(&self, system: &System) -> Result<StepFinding> {
         let root = &system.root;
-        if !root.has(PROGRAM) || !root.has(MAIN) {
-            return Ok(Finding {
+        if !root.exists(POSTFIX_PROGRAM) || !root.exists(MAIN_CF) {
+            return Ok(StepFinding {
                 todo: Vec::new(),
                 warnings: vec![format!(
-                    "notify.relay: found no {PROGRAM} with its {MAIN}, so that this node sends no mail through the relay: install the package postfix, and `cias run` sets it up"
+                    "notify.relay: found no {POSTFIX_PROGRAM} with its {MAIN_CF}, so that this node sends no mail through the relay: install the package postfix, and `cias run` sets it up"
                 )],
             });
         }
 
-        let actions = self.deeds(root, &root.text(MAIN)?);
-        Ok(Finding {
-            todo: actions.into_iter().map(Action::sentence).collect(),
+        let actions = self.pending_actions(root, &root.read_text(MAIN_CF)?);
+        Ok(StepFinding {
+            todo: actions.into_iter().map(RelayAction::description).collect(),
             warnings: self.warnings(root),
         })
     }
 
     fn apply(&self, system: &System) -> Result<Vec<String>> {
-        for action in self.deeds(&system.root, &system.root.text(MAIN)?) {
-            self.apply_one(system, action)
-                .with_context(|| action.sentence())?;
+        for action in self.pending_actions(&system.root, &system.root.read_text(MAIN_CF)?) {
+            self.apply_action(system, action)
+                .with_context(|| action.description())?;
         }
         Ok(Vec::new())
     }

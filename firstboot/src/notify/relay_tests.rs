@@ -7,7 +7,7 @@ use crate::tree::Tree;
 use cias_platform::programs::Fake;
 
 /// `main.cf` as Proxmox's installer writes it, and one setting that an administrator added.
-const BEFORE: &str = "myhostname=n.example.com\nmydestination = $myhostname, localhost\nrelayhost =\ninet_interfaces = loopback-only\nmessage_size_limit = 7\n";
+const STOCK_MAIN_CF: &str = "myhostname=n.example.com\nmydestination = $myhostname, localhost\nrelayhost =\ninet_interfaces = loopback-only\nmessage_size_limit = 7\n";
 
 /// A node on which postfix runs and SASL's mechanism PLAIN is installed.
 fn node() -> Tree {
@@ -15,7 +15,7 @@ fn node() -> Tree {
         "/usr/sbin/postfix = x\n/usr/lib/x86_64-linux-gnu/sasl2/libplain.so.2 = x\n/var/spool/postfix/pid/master.pid =     77\n\
          /proc/77/stat = 77 (master) S\n/etc/postfix/main.cf = x\n",
     );
-    std::fs::write(tree.root().path(MAIN), BEFORE).unwrap();
+    std::fs::write(tree.root().path(MAIN_CF), STOCK_MAIN_CF).unwrap();
     tree
 }
 
@@ -39,32 +39,32 @@ fn site(user: bool) -> Site {
 }
 
 /// Applies the step, which must then be done; returns what there was to do.
-fn settle(tree: &Tree, fake: &Fake, site: &Site) -> Vec<String> {
+fn apply_until_done(tree: &Tree, fake: &Fake, site: &Site) -> Vec<String> {
     let system = fake.on(tree.root());
-    let step = Relay::new(site).unwrap();
+    let step = MailRelayStep::new(site).unwrap();
     let found = step.check(&system).unwrap();
     assert!(found.warnings.is_empty(), "{:?}", found.warnings);
     if !found.todo.is_empty() {
         assert!(step.apply(&system).unwrap().is_empty());
     }
-    assert_eq!(step.check(&system).unwrap(), Finding::done());
+    assert_eq!(step.check(&system).unwrap(), StepFinding::done());
     found.todo
 }
 
 fn main_cf(tree: &Tree) -> String {
-    tree.root().text(MAIN).unwrap()
+    tree.root().read_text(MAIN_CF).unwrap()
 }
 
 #[test]
 fn without_a_relay_there_is_no_step() {
-    assert!(Relay::new(&example_site()).is_none());
+    assert!(MailRelayStep::new(&example_site()).is_none());
 }
 
 #[test]
 fn the_relay_is_set_and_all_else_stays_and_a_second_run_does_nothing() {
     let tree = node();
     let fake = Fake::default();
-    let todo = settle(&tree, &fake, &site(false));
+    let todo = apply_until_done(&tree, &fake, &site(false));
     assert_eq!(
         todo,
         [
@@ -72,15 +72,23 @@ fn the_relay_is_set_and_all_else_stays_and_a_second_run_does_nothing() {
             "have postfix read its configuration anew"
         ]
     );
-    let wanted = BEFORE.replace("relayhost =", "relayhost = [mail.example.com]:25")
+    let wanted = STOCK_MAIN_CF.replace("relayhost =", "relayhost = [mail.example.com]:25")
         + "smtp_tls_security_level = may\n";
     assert_eq!(main_cf(&tree), wanted);
-    assert!(settle(&tree, &fake, &site(false)).is_empty());
+    assert!(apply_until_done(&tree, &fake, &site(false)).is_empty());
     // An administrator's change of another setting stays; a change of ours is reverted.
-    std::fs::write(tree.root().path(MAIN), main_cf(&tree).replace("= 7", "= 8")).unwrap();
-    assert!(settle(&tree, &fake, &site(false)).is_empty());
-    std::fs::write(tree.root().path(MAIN), main_cf(&tree).replace(":25", ":26")).unwrap();
-    assert_eq!(settle(&tree, &fake, &site(false)).len(), 2);
+    std::fs::write(
+        tree.root().path(MAIN_CF),
+        main_cf(&tree).replace("= 7", "= 8"),
+    )
+    .unwrap();
+    assert!(apply_until_done(&tree, &fake, &site(false)).is_empty());
+    std::fs::write(
+        tree.root().path(MAIN_CF),
+        main_cf(&tree).replace(":25", ":26"),
+    )
+    .unwrap();
+    assert_eq!(apply_until_done(&tree, &fake, &site(false)).len(), 2);
     assert!(main_cf(&tree).contains("[mail.example.com]:25\n") && main_cf(&tree).contains("= 8\n"));
     assert_eq!(fake.lines(), ["postfix reload", "postfix reload"]);
 }
@@ -89,22 +97,25 @@ fn the_relay_is_set_and_all_else_stays_and_a_second_run_does_nothing() {
 fn a_comment_in_another_encoding_stays_byte_for_byte() {
     let tree = node();
     let fake = Fake::default();
-    let path = tree.root().path(MAIN);
+    let path = tree.root().path(MAIN_CF);
     std::fs::write(&path, b"# M\xfcller\r\nrelayhost =\n").unwrap();
-    settle(&tree, &fake, &site(false));
+    apply_until_done(&tree, &fake, &site(false));
     let wanted =
         b"# M\xfcller\r\nrelayhost = [mail.example.com]:25\nsmtp_tls_security_level = may\n";
     assert_eq!(std::fs::read(&path).unwrap(), wanted);
 }
 
 #[test]
-fn the_password_is_in_a_file_of_roots_and_nowhere_else_and_goes_with_its_user() {
+fn the_password_is_only_in_a_private_file_and_is_removed_with_its_user() {
     let tree = node();
     let fake = Fake::default();
     let log = cias_host::testing::CapturedLog::start();
     let system = fake.on(tree.root());
-    Relay::new(&site(true)).unwrap().apply(&system).unwrap();
-    assert!(settle(&tree, &fake, &site(true)).is_empty());
+    MailRelayStep::new(&site(true))
+        .unwrap()
+        .apply(&system)
+        .unwrap();
+    assert!(apply_until_done(&tree, &fake, &site(true)).is_empty());
     let text = main_cf(&tree);
     for line in [
         "relayhost = [mail.example.com]:587",
@@ -115,7 +126,7 @@ fn the_password_is_in_a_file_of_roots_and_nowhere_else_and_goes_with_its_user() 
     ] {
         assert!(text.lines().any(|found| found == line), "{line} in {text}");
     }
-    let table = tree.root().path(TABLE);
+    let table = tree.root().path(PASSWORD_TABLE);
     assert_eq!(
         std::fs::read_to_string(&table).unwrap(),
         "[mail.example.com]:587 cias:correct-horse9\n"
@@ -129,11 +140,11 @@ fn the_password_is_in_a_file_of_roots_and_nowhere_else_and_goes_with_its_user() 
     // A table that others may read is no longer a secret.
     std::fs::set_permissions(&table, PermissionsExt::from_mode(0o644)).unwrap();
     assert_eq!(
-        settle(&tree, &fake, &site(true))[0],
+        apply_until_done(&tree, &fake, &site(true))[0],
         "write /etc/postfix/cias-relay"
     );
 
-    let todo = settle(&tree, &fake, &site(false));
+    let todo = apply_until_done(&tree, &fake, &site(false));
     assert_eq!(todo[1], "remove /etc/postfix/cias-relay");
     let text = main_cf(&tree);
     assert!(
@@ -144,14 +155,14 @@ fn the_password_is_in_a_file_of_roots_and_nowhere_else_and_goes_with_its_user() 
 }
 
 #[test]
-fn a_table_of_somebody_elses_stays_in_use() {
+fn an_administrators_own_password_table_stays_in_use() {
     let tree = node();
     let fake = Fake::default();
     let own = format!(
-        "{BEFORE}smtp_sasl_auth_enable = yes\nsmtp_sasl_password_maps = hash:/etc/postfix/sasl\n"
+        "{STOCK_MAIN_CF}smtp_sasl_auth_enable = yes\nsmtp_sasl_password_maps = hash:/etc/postfix/sasl\n"
     );
-    std::fs::write(tree.root().path(MAIN), own).unwrap();
-    settle(&tree, &fake, &site(false));
+    std::fs::write(tree.root().path(MAIN_CF), own).unwrap();
+    apply_until_done(&tree, &fake, &site(false));
     assert!(main_cf(&tree).contains(
         "smtp_sasl_auth_enable = yes\nsmtp_sasl_password_maps = hash:/etc/postfix/sasl\n"
     ));
@@ -165,20 +176,26 @@ fn a_power_cut_anywhere_loses_no_setting_and_no_reload() {
         let system = cut.on(tree.root());
         // The cut ends only this program: postfix goes on with the configuration that it read
         // before.
-        let _ = Relay::new(&site(true)).unwrap().apply(&system);
+        let _ = MailRelayStep::new(&site(true)).unwrap().apply(&system);
         let fake = Fake::default();
-        settle(&tree, &fake, &site(true));
+        apply_until_done(&tree, &fake, &site(true));
         let reloads = cut.lines().len() + fake.lines().len();
-        assert!(reloads >= 1 && !tree.root().has(UNREAD), "{point}");
+        assert!(
+            reloads >= 1 && !tree.root().exists(RELOAD_PENDING_MARKER),
+            "{point}"
+        );
     }
 }
 
 #[test]
-fn where_postfix_is_not_or_does_not_run_or_knows_no_passwords_the_step_warns() {
+fn the_step_warns_if_postfix_is_missing_stopped_or_lacks_sasl() {
     let fake = Fake::default();
     let tree = Tree::from_text("/etc/hostname = n\n");
     let system = fake.on(tree.root());
-    let found = Relay::new(&site(true)).unwrap().check(&system).unwrap();
+    let found = MailRelayStep::new(&site(true))
+        .unwrap()
+        .check(&system)
+        .unwrap();
     assert!(
         found.todo.is_empty() && found.warnings[0].contains("install the package postfix"),
         "{found:?}"
@@ -192,7 +209,7 @@ fn where_postfix_is_not_or_does_not_run_or_knows_no_passwords_the_step_warns() {
     ] {
         std::fs::remove_file(tree.root().path(path)).unwrap();
     }
-    let step = Relay::new(&site(true)).unwrap();
+    let step = MailRelayStep::new(&site(true)).unwrap();
     step.apply(&system).unwrap();
     let found = step.check(&system).unwrap();
     assert!(

@@ -3,107 +3,122 @@
 use anyhow::Result;
 use serde::Serialize;
 
-use super::{Event, Sent, Way, here, host, mail, stamped};
-use crate::host::outcome::Class;
+use super::{Event, NotifyChannel, SendOutcome, host_name, local_node, mail, with_timestamp};
+use crate::host::outcome::ErrorClass;
 use crate::host::system::{Sysroot, System};
 use crate::host::text::write_line;
-use crate::site::values::host_of;
+use crate::site::values::redacted_url;
 use crate::site::{Site, installed};
 
 #[derive(Debug, PartialEq, Eq, Serialize)]
-pub struct Tested {
-    pub ways: Vec<Tried>,
+pub struct NotifyTestReport {
+    #[serde(rename = "ways")]
+    pub channels: Vec<ChannelResult>,
 }
 
 /// The result for one channel.
 #[derive(Debug, PartialEq, Eq, Serialize)]
-pub struct Tried {
-    pub way: Way,
+pub struct ChannelResult {
+    #[serde(rename = "way")]
+    pub channel: NotifyChannel,
     /// The mail address, or the webhook's host without the rest of its URL.
     pub to: String,
-    pub taken: bool,
+    #[serde(rename = "taken")]
+    pub accepted: bool,
     /// May a retry succeed?
-    pub later: bool,
+    #[serde(rename = "later")]
+    pub is_temporary: bool,
     /// Why the message was not accepted.
     pub reason: Option<String>,
 }
 
 /// Sends the test message. A failed one is not queued: a test that arrives tomorrow proves nothing.
-pub fn test(root: &Sysroot) -> Result<Tested> {
+pub fn send_test_message(root: &Sysroot) -> Result<NotifyTestReport> {
     let site = installed::load(root)?;
     let _muted = cias_host::logging::mute();
     let runner = cias_platform::programs::runner();
     let system = System::new(root.clone(), &runner);
-    Ok(send(&system, &site))
+    Ok(send_on_all_channels(&system, &site))
 }
 
-fn send(system: &System, site: &Site) -> Tested {
-    let event = stamped(Event::test(site, &here(&system.root)));
-    let from = host(&system.root);
+fn send_on_all_channels(system: &System, site: &Site) -> NotifyTestReport {
+    let event = with_timestamp(Event::test(site, &local_node(&system.root)));
+    let from = host_name(&system.root);
 
     let mut results = Vec::new();
-    for channel in Way::all(site) {
+    for channel in NotifyChannel::configured(site) {
         let to = match channel {
-            Way::Mail => mail::to(site).to_owned(),
-            Way::Webhook => host_of(site.notify.webhook.as_deref().unwrap_or_default()),
+            NotifyChannel::Mail => mail::recipient(site).to_owned(),
+            NotifyChannel::Webhook => {
+                redacted_url(site.notify.webhook.as_deref().unwrap_or_default())
+            }
         };
         let Some(outcome) = channel.send(system, site, &from, &event) else {
             continue;
         };
-        results.push(Tried {
-            way: channel,
+        results.push(ChannelResult {
+            channel,
             to,
-            taken: outcome == Sent::Taken,
-            later: matches!(outcome, Sent::Later(_)),
+            accepted: outcome == SendOutcome::Accepted,
+            is_temporary: matches!(outcome, SendOutcome::TemporaryFailure(_)),
             reason: match outcome {
-                Sent::Taken => None,
-                Sent::Later(reason) | Sent::Never(reason) => Some(reason),
+                SendOutcome::Accepted => None,
+                SendOutcome::TemporaryFailure(reason) | SendOutcome::PermanentFailure(reason) => {
+                    Some(reason)
+                }
             },
         });
     }
-    Tested { ways: results }
+    NotifyTestReport { channels: results }
 }
 
-impl Tested {
+impl NotifyTestReport {
     /// Fails unless every channel accepted the message. The class is `TryLater` only if a retry may
     /// help on every channel that failed.
-    pub fn judge(&self) -> Result<()> {
-        let failed: Vec<&Tried> = self.ways.iter().filter(|result| !result.taken).collect();
+    pub fn ensure_all_accepted(&self) -> Result<()> {
+        let failed: Vec<&ChannelResult> = self
+            .channels
+            .iter()
+            .filter(|result| !result.accepted)
+            .collect();
         if failed.is_empty() {
             return Ok(());
         }
 
-        let class = if failed.iter().all(|result| result.later) {
-            Class::TryLater
+        let class = if failed.iter().all(|result| result.is_temporary) {
+            ErrorClass::TryLater
         } else {
-            Class::Failed
+            ErrorClass::Failed
         };
-        let names: Vec<&str> = failed.iter().map(|result| result.way.word()).collect();
+        let names: Vec<&str> = failed
+            .iter()
+            .map(|result| result.channel.as_str())
+            .collect();
         Err(class.error(format!("not taken by: {}", names.join(", "))))
     }
 
     /// The report as text.
-    pub fn show(&self) -> String {
+    pub fn to_text(&self) -> String {
         let mut text = String::new();
-        for Tried {
-            way,
+        for ChannelResult {
+            channel: way,
             to,
-            taken,
+            accepted: taken,
             reason,
             ..
-        } in &self.ways
+        } in &self.channels
         {
             let what = match (taken, way, reason) {
-                (true, Way::Mail, _) => {
+                (true, NotifyChannel::Mail, _) => {
                     "taken by sendmail; `mailq` shows whether it has left this node".to_owned()
                 }
-                (true, Way::Webhook, _) => "taken".to_owned(),
+                (true, NotifyChannel::Webhook, _) => "taken".to_owned(),
                 (false, _, reason) => {
                     format!("NOT taken: {}", reason.as_deref().unwrap_or_default())
                 }
             };
             // Writing to a string cannot fail.
-            let _ = write_line(&mut text, format_args!("{} to {to}: {what}", way.word()));
+            let _ = write_line(&mut text, format_args!("{} to {to}: {what}", way.as_str()));
         }
         text
     }
@@ -117,7 +132,7 @@ mod tests {
     use cias_platform::programs::Fake;
 
     #[test]
-    fn each_way_says_what_became_of_it_and_the_worst_decides() {
+    fn each_channel_is_reported_and_the_worst_outcome_decides() {
         let tree = Tree::from_text("/etc/hostname = n\n");
         let site = example_with("[notify]\nwebhook = \"http://u:pw@10.0.0.9/T0KEN\"\n");
         let later = Fake::default()
@@ -125,17 +140,23 @@ mod tests {
             .fails("wget", 4, "");
         for (fake, class) in [
             (Fake::default(), None),
-            (later, Some(Class::TryLater)),
+            (later, Some(ErrorClass::TryLater)),
             (
                 Fake::default()
                     .fails("sendmail", 65, "no")
                     .fails("wget", 4, ""),
-                Some(Class::Failed),
+                Some(ErrorClass::Failed),
             ),
         ] {
-            let tested = send(&fake.on(tree.root()), &site);
-            assert_eq!(tested.judge().err().map(|error| Class::of(&error)), class);
-            let shown = tested.show() + &serde_json::to_string(&tested).unwrap();
+            let tested = send_on_all_channels(&fake.on(tree.root()), &site);
+            assert_eq!(
+                tested
+                    .ensure_all_accepted()
+                    .err()
+                    .map(|error| ErrorClass::of(&error)),
+                class
+            );
+            let shown = tested.to_text() + &serde_json::to_string(&tested).unwrap();
             assert!(
                 shown.contains("mail to admin@example.com: ")
                     && shown.contains("http://10.0.0.9/...")
@@ -143,6 +164,9 @@ mod tests {
             assert!(!shown.contains("T0KEN") && !shown.contains("pw"), "{shown}");
             assert_eq!(shown.contains("NOT taken: "), class.is_some());
         }
-        assert!(!tree.root().has("/var/lib/cias/notify"), "nothing is kept");
+        assert!(
+            !tree.root().exists("/var/lib/cias/notify"),
+            "nothing is kept"
+        );
     }
 }

@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use super::Sent;
+use super::SendOutcome;
 use super::event::Event;
 use crate::host::runner::{Command, Output};
 use crate::host::system::System;
@@ -13,27 +13,27 @@ use crate::host::{files, outcome};
 use crate::state::runtime;
 
 /// How long wget waits for a name, a connection or an answer, in seconds.
-const WAIT: u32 = 10;
+const WGET_TIMEOUT_SECONDS: u32 = 10;
 
 /// How long the whole call may take.
-const LIMIT: Duration = Duration::from_secs(25);
+const POST_TIMEOUT: Duration = Duration::from_secs(25);
 
 /// Posts the event to `url`.
-pub fn post(system: &System, url: &str, event: &Event) -> Sent {
-    let (body, wget_log) = names();
+pub fn post(system: &System, url: &str, event: &Event) -> SendOutcome {
+    let (body, wget_log) = temporary_files();
     let result = try_post(system, url, event, &body, &wget_log);
 
     let removals = [&body, &wget_log].map(|name| files::remove(&system.root.path(name)));
-    if let Err(error) = outcome::all(removals) {
+    if let Err(error) = outcome::join_errors(removals) {
         log::debug!("warning: {error:#}");
     }
-    result.unwrap_or_else(|error| Sent::Later(format!("{error:#}")))
+    result.unwrap_or_else(|error| SendOutcome::TemporaryFailure(format!("{error:#}")))
 }
 
 /// The files for the request body and for wget's log, in a directory that does not survive a
 /// reboot.
-fn names() -> (String, String) {
-    let name = |what: &str| format!("{}/webhook-{}.{what}", runtime::FOLDER, std::process::id());
+fn temporary_files() -> (String, String) {
+    let name = |what: &str| format!("{}/webhook-{}.{what}", runtime::RUN_DIR, std::process::id());
     (name("json"), name("said"))
 }
 
@@ -43,10 +43,10 @@ fn try_post(
     event: &Event,
     body: &str,
     wget_log: &str,
-) -> anyhow::Result<Sent> {
+) -> anyhow::Result<SendOutcome> {
     let root = &system.root;
-    files::make_folder(&root.path(runtime::FOLDER), 0o755)?;
-    files::write(&root.path(body), event.posted()?, 0o600)?;
+    files::create_dir(&root.path(runtime::RUN_DIR), 0o755)?;
+    files::write(&root.path(body), event.webhook_body()?, 0o600)?;
     // Created here with mode 0600, which wget keeps, so that nobody else can read it.
     files::write(&root.path(wget_log), "", 0o600)?;
 
@@ -61,20 +61,20 @@ fn try_post(
             "--no-proxy",
             "--no-http-keep-alive",
         ])
-        .arg(format!("--timeout={WAIT}"))
+        .arg(format!("--timeout={WGET_TIMEOUT_SECONDS}"))
         .stdin(format!("{url}\n"))
-        .limit(LIMIT);
+        .timeout(POST_TIMEOUT);
 
     let output = system.runner.output(&command);
-    match (output, status(&root.text(wget_log)?)) {
+    match (output, last_http_status(&root.read_text(wget_log)?)) {
         // With a 2xx status it was posted, even if wget then waited in vain for the body.
-        (_, Some(200..300)) => Ok(Sent::Taken),
-        (output, status) => Ok(judge(&output?, status)),
+        (_, Some(200..300)) => Ok(SendOutcome::Accepted),
+        (output, status) => Ok(classify_response(&output?, status)),
     }
 }
 
 /// The last HTTP status in wget's messages.
-fn status(wget_log: &str) -> Option<u16> {
+fn last_http_status(wget_log: &str) -> Option<u16> {
     wget_log.lines().rev().find_map(|line| {
         let status_line = line.trim_start().strip_prefix("HTTP/")?;
         status_line.split(' ').nth(1)?.parse().ok()
@@ -82,31 +82,31 @@ fn status(wget_log: &str) -> Option<u16> {
 }
 
 /// Decides by wget's exit code and the HTTP status whether a retry may help.
-fn judge(output: &Output, status: Option<u16>) -> Sent {
+fn classify_response(output: &Output, status: Option<u16>) -> SendOutcome {
     let is_permanent = |status: u16| (400..500).contains(&status) && ![408, 429].contains(&status);
     match (output.code, status) {
-        (0, _) => Sent::Taken,
-        (_, Some(status @ 300..400)) => Sent::Later(format!(
+        (0, _) => SendOutcome::Accepted,
+        (_, Some(status @ 300..400)) => SendOutcome::TemporaryFailure(format!(
             "the webhook answered {status}, which leads elsewhere: name the place that it leads to in notify.webhook, as nothing is posted twice"
         )),
-        (_, Some(status)) if is_permanent(status) => Sent::Never(format!(
+        (_, Some(status)) if is_permanent(status) => SendOutcome::PermanentFailure(format!(
             "the webhook answered {status}: look whether notify.webhook is what its service gave you"
         )),
-        (_, Some(status @ 300..)) => Sent::Later(format!("the webhook answered {status}")),
-        (4, _) => Sent::Later(
+        (_, Some(status @ 300..)) => SendOutcome::TemporaryFailure(format!("the webhook answered {status}")),
+        (4, _) => SendOutcome::TemporaryFailure(
             "the webhook's host was not reached: its name is not known, or it takes no connection, or no TLS of 2013"
                 .to_owned(),
         ),
-        (5, _) => Sent::Later(
+        (5, _) => SendOutcome::TemporaryFailure(
             "the webhook's certificate does not pass: this system knows the authorities of 2013".to_owned(),
         ),
-        (code, _) => Sent::Later(format!("wget ended with exit code {code} and no answer of the webhook")),
+        (code, _) => SendOutcome::TemporaryFailure(format!("wget ended with exit code {code} and no answer of the webhook")),
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::event::Here;
+    use super::super::event::LocalNode;
     use super::*;
     use crate::site::testing::example_site;
     use crate::tree::Tree;
@@ -131,25 +131,28 @@ mod tests {
             (5, None, Some(true)),
             (0, None, None),
         ] {
-            let found = match judge(&output(code), said) {
-                Sent::Taken => None,
-                Sent::Later(_) => Some(true),
-                Sent::Never(_) => Some(false),
+            let found = match classify_response(&output(code), said) {
+                SendOutcome::Accepted => None,
+                SendOutcome::TemporaryFailure(_) => Some(true),
+                SendOutcome::PermanentFailure(_) => Some(false),
             };
             assert_eq!(found, again, "{code} {said:?}");
         }
         let said = "  HTTP/1.1 100 Continue\n  HTTP/1.1 404 Not Found\n  X: HTTP/1.1 200\n";
         assert_eq!(
-            (status(said), status("failed: Connection refused.\n")),
+            (
+                last_http_status(said),
+                last_http_status("failed: Connection refused.\n")
+            ),
             (Some(404), None)
         );
     }
 
     #[test]
-    fn an_answer_without_its_end_is_an_answer_and_nothing_is_posted_twice() {
+    fn a_truncated_success_response_counts_as_accepted() {
         let tree = Tree::from_text("/");
         let root = tree.root();
-        let said = root.path(&names().1);
+        let said = root.path(&temporary_files().1);
         let fake = Fake::default().fails("wget", 4, "").does("wget", move || {
             std::fs::write(&said, "  HTTP/1.1 204 No Content\n").unwrap();
         });
@@ -157,12 +160,12 @@ mod tests {
         let site = example_site();
         let event = Event::test(
             &site,
-            &Here {
+            &LocalNode {
                 node: "n".into(),
                 role: "node".into(),
             },
         );
-        assert_eq!(post(&system, URL, &event), Sent::Taken);
+        assert_eq!(post(&system, URL, &event), SendOutcome::Accepted);
     }
 
     #[test]
@@ -170,14 +173,18 @@ mod tests {
         let tree = Tree::from_text("/");
         let root = tree.root();
         let log = cias_host::testing::CapturedLog::start();
-        let (body, said) = names();
+        let (body, said) = temporary_files();
         let seen = root.path(&body);
         let told = root.path(&said);
         let fake = Fake::default().fails("wget", 8, "").does("wget", move || {
             let json: serde_json::Value =
                 serde_json::from_slice(&std::fs::read(&seen).unwrap()).unwrap();
             assert_eq!(json["event"], "test");
-            assert!(files::is(&seen, std::fs::read(&seen).unwrap(), 0o600));
+            assert!(files::has_content(
+                &seen,
+                std::fs::read(&seen).unwrap(),
+                0o600
+            ));
             std::fs::write(
                 &told,
                 format!("--2026-- {URL}\n  HTTP/1.1 410 Gone\n  Location: {URL}\n"),
@@ -188,12 +195,12 @@ mod tests {
         let site = example_site();
         let event = Event::test(
             &site,
-            &Here {
+            &LocalNode {
                 node: "n".into(),
                 role: "node".into(),
             },
         );
-        let Sent::Never(reason) = post(&system, URL, &event) else {
+        let SendOutcome::PermanentFailure(reason) = post(&system, URL, &event) else {
             panic!("410 is for good")
         };
         assert!(reason.starts_with("the webhook answered 410: "), "{reason}");
@@ -205,7 +212,7 @@ mod tests {
             );
         }
         assert_eq!(
-            root.names("/run/cias"),
+            root.list_dir("/run/cias"),
             Vec::<String>::new(),
             "nothing is left"
         );

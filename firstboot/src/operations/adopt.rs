@@ -4,50 +4,58 @@
 use anyhow::Result;
 use cias_platform::pmxcfs;
 
-use super::member::Member;
-use super::report::Outcome;
-use super::request::{self, Adoption, Arrival};
+use super::member::LocalNode;
+use super::report::OperationReport;
+use super::request::{self, GuestAdoption, GuestArrival};
 use crate::cluster::peers;
 use crate::host::files;
-use crate::host::outcome::Class;
-use crate::master::guests::archive::{self, Archive, Chooser, Trigger};
-use crate::master::guests::config::{self, Config, Disks};
-use crate::master::guests::plan::Room;
-use crate::master::guests::restore::Restore;
+use crate::host::outcome::ErrorClass;
+use crate::master::guests::archive::{self, ArchiveChooser, BackupArchive, RestoreTrigger};
+use crate::master::guests::config::{self, DiskSharing, GuestConfig};
+use crate::master::guests::plan::ClusterCapacity;
+use crate::master::guests::restore::GuestRestore;
 use crate::master::guests::volume::Volume;
 use crate::master::guests::{carry, moves};
 use crate::master::steward;
-use crate::services::guests::own::Kind;
+use crate::services::guests::own::GuestKind;
 
 /// The newest archive that belongs to `guest`; the error says why there is none.
-pub(super) fn own_archive(local_node: &Member, guest: &Config) -> Result<Archive> {
-    Chooser {
+pub(super) fn newest_archive_of(
+    local_node: &LocalNode,
+    guest: &GuestConfig,
+) -> Result<BackupArchive> {
+    ArchiveChooser {
         system: local_node.system,
         guest,
         gateway: local_node.site.gateway_vm(),
-        trigger: Trigger::Requested,
+        trigger: RestoreTrigger::Requested,
     }
-    .own()
+    .newest_matching()
 }
 
 /// On the Master: finds a node for each guest of the dead node `from`.
-pub(super) fn all(local_node: &Member, from: &str) -> Result<Outcome> {
+pub(super) fn reassign_all_guests(local_node: &LocalNode, from: &str) -> Result<OperationReport> {
     let root = local_node.root;
-    let mut nodes = steward::capacity(root, &local_node.view()?, &[], local_node.site.gateway_vm());
-    let mut done = Outcome::default();
+    let mut nodes = steward::capacity(
+        root,
+        &local_node.wait_for_master()?,
+        &[],
+        local_node.site.gateway_vm(),
+    );
+    let mut done = OperationReport::default();
 
-    for kind in Kind::ALL {
+    for kind in GuestKind::ALL {
         // An interrupted restore leaves only the configuration that was set aside.
-        for id in config::put_aside(root, from, kind) {
-            put_back(local_node, kind, from, id)?;
+        for id in config::set_aside_guests(root, from, kind) {
+            restore_config_if_unowned(local_node, kind, from, id)?;
         }
-        for id in config::owned_of(root, from, kind)? {
-            let guest = Config::read(root, &kind.file(from, id))?;
-            let adopted = adopt(local_node, &mut nodes, from, &guest);
-            put_back(local_node, kind, from, id)?;
+        for id in config::guests_of_node(root, from, kind)? {
+            let guest = GuestConfig::read(root, &kind.config_file(from, id))?;
+            let adopted = reassign_guest(local_node, &mut nodes, from, &guest);
+            restore_config_if_unowned(local_node, kind, from, id)?;
             match adopted {
                 Ok(step) => done.steps.push(step),
-                Err(error) => done.left.push(format!("guest {id}: {error:#}")),
+                Err(error) => done.follow_ups.push(format!("guest {id}: {error:#}")),
             }
         }
     }
@@ -56,35 +64,45 @@ pub(super) fn all(local_node: &Member, from: &str) -> Result<Outcome> {
 
 /// Gives the configuration that was set aside back to the dead node, unless another node has the
 /// guest by now.
-fn put_back(local_node: &Member, kind: Kind, from: &str, id: u32) -> Result<()> {
+fn restore_config_if_unowned(
+    local_node: &LocalNode,
+    kind: GuestKind,
+    from: &str,
+    id: u32,
+) -> Result<()> {
     let root = local_node.root;
-    let aside = config::aside_of(kind, from, id);
-    if root.has(&aside) && config::find(root, id).is_none() {
-        files::rename(&root.path(&aside), &root.path(&kind.file(from, id)))?;
+    let aside = config::set_aside_file(kind, from, id);
+    if root.exists(&aside) && config::find_guest(root, id).is_none() {
+        files::rename(&root.path(&aside), &root.path(&kind.config_file(from, id)))?;
     }
     files::remove(&root.path(&moves::adoption_marker(kind, from, id)))
 }
 
 /// Chooses a node for one guest, has that node adopt it, and returns a line for the report.
-fn adopt(local_node: &Member, nodes: &mut Room, from: &str, guest: &Config) -> Result<String> {
+fn reassign_guest(
+    local_node: &LocalNode,
+    nodes: &mut ClusterCapacity,
+    from: &str,
+    guest: &GuestConfig,
+) -> Result<String> {
     let root = local_node.root;
-    let &Config { id, kind, .. } = guest;
-    let archive = if guest.disks == Disks::Shared {
+    let &GuestConfig { id, kind, .. } = guest;
+    let archive = if guest.disk_sharing == DiskSharing::Shared {
         None
     } else {
-        Some(own_archive(local_node, guest)?.path)
+        Some(newest_archive_of(local_node, guest)?.path)
     };
 
     // A guest that fits nowhere still moves, but stays off.
-    let may_start = guest.starts_at_boot && !guest.has_devices;
+    let may_start = guest.starts_at_boot && !guest.is_bound_to_node;
     let target_with_memory = if may_start {
-        nodes.choose(id, guest.memory).ok()
+        nodes.reserve(id, guest.memory_mib).ok()
     } else {
         None
     };
     let starts = target_with_memory.is_some();
     let to = target_with_memory
-        .or_else(|| nodes.choose(id, 0).ok())
+        .or_else(|| nodes.reserve(id, 0).ok())
         .unwrap_or_else(|| nodes.master.clone());
     let peer = peers::find(root, &to)?;
 
@@ -92,72 +110,87 @@ fn adopt(local_node: &Member, nodes: &mut Room, from: &str, guest: &Config) -> R
     if archive.is_some() {
         pmxcfs::write_shared(&root.path(&moves::adoption_marker(kind, from, id)), "")?;
         files::rename(
-            &root.path(&kind.file(from, id)),
-            &root.path(&config::aside_of(kind, from, id)),
+            &root.path(&kind.config_file(from, id)),
+            &root.path(&config::set_aside_file(kind, from, id)),
         )?;
     } else {
         moves::reassign(root, kind, id, from, &to)?;
     }
 
     log::info!("guest {id} goes to {to}");
-    let arrival = Arrival {
+    let arrival = GuestArrival {
         id,
         kind,
         archive,
-        starts,
+        should_start: starts,
     };
-    let adoption = Adoption {
-        from: from.to_owned(),
+    let adoption = GuestAdoption {
+        dead_node: from.to_owned(),
         arrival: arrival.clone(),
     };
-    match local_node.order(&peer, request::AdoptGuest(adoption)) {
+    match local_node.request(&peer, request::AdoptGuest(adoption)) {
         // An earlier version can start any guest, and restore a VM. The archive was matched above.
         Err(error)
-            if is_older_version(&error) && (kind == Kind::Machine || arrival.archive.is_none()) =>
+            if is_older_version(&error) && (kind == GuestKind::Vm || arrival.archive.is_none()) =>
         {
-            local_node.order(&peer, request::ReceiveGuest(arrival.clone()))?;
-            Ok(sentence(local_node, &to, &arrival, &[]))
+            local_node.request(&peer, request::ReceiveGuest(arrival.clone()))?;
+            Ok(describe_arrival(local_node, &to, &arrival, &[]))
         }
         answer => answer,
     }
 }
 
 fn is_older_version(error: &anyhow::Error) -> bool {
-    Class::of(error) == Class::Refused && error.to_string().contains("has an older version")
+    ErrorClass::of(error) == ErrorClass::Refused
+        && error.to_string().contains("has an older version")
 }
 
 /// On the new node: restores and starts a guest as requested, and returns a line for the report.
-pub(super) fn receive(local_node: &Member, adoption: Adoption) -> Result<String> {
-    let me = &local_node.place.name;
-    let Adoption { from, mut arrival } = adoption;
-    let Arrival {
-        id, kind, starts, ..
+pub(super) fn adopt_guest(local_node: &LocalNode, adoption: GuestAdoption) -> Result<String> {
+    let me = &local_node.identity.name;
+    let GuestAdoption {
+        dead_node: from,
+        mut arrival,
+    } = adoption;
+    let GuestArrival {
+        id,
+        kind,
+        should_start: starts,
+        ..
     } = arrival;
 
     let mut notes = Vec::new();
     if let Some(planned) = &arrival.archive {
-        let restored = restore(local_node, &config::aside_of(kind, &from, id), planned)?;
+        let restored = restore_guest(
+            local_node,
+            &config::set_aside_file(kind, &from, id),
+            planned,
+        )?;
         arrival.archive = Some(restored.path);
         notes = restored.notes;
     }
     notes.extend(carry::eject_missing_media(
         local_node.root,
-        &kind.file(me, id),
+        &kind.config_file(me, id),
     )?);
 
     if starts {
         carry::start(local_node.system, me, id)?;
     }
-    Ok(sentence(local_node, me, &arrival, &notes))
+    Ok(describe_arrival(local_node, me, &arrival, &notes))
 }
 
 /// Restores a VM for a Master of an earlier version, which does not name the dead node.
-pub(super) fn restore_for_older_master(local_node: &Member, id: u32, archive: &str) -> Result<()> {
+pub(super) fn restore_for_older_master(
+    local_node: &LocalNode,
+    id: u32,
+    archive: &str,
+) -> Result<()> {
     let mut candidates: Vec<String> = pmxcfs::node_names(local_node.root)
         .iter()
-        .map(|node| config::aside(node, id))
+        .map(|node| config::set_aside_vm_file(node, id))
         .collect();
-    candidates.retain(|file| local_node.root.has(file));
+    candidates.retain(|file| local_node.root.exists(file));
     let [previous] = &candidates[..] else {
         anyhow::bail!(
             "found {} earlier configurations of guest {id}, wanted one",
@@ -165,30 +198,43 @@ pub(super) fn restore_for_older_master(local_node: &Member, id: u32, archive: &s
         );
     };
 
-    restore(local_node, previous, archive)?;
+    restore_guest(local_node, previous, archive)?;
     Ok(())
 }
 
-fn restore(local_node: &Member, previous_config: &str, planned_archive: &str) -> Result<Archive> {
-    let restore = Restore {
+fn restore_guest(
+    local_node: &LocalNode,
+    previous_config: &str,
+    planned_archive: &str,
+) -> Result<BackupArchive> {
+    let restore = GuestRestore {
         system: local_node.system,
-        me: &local_node.place.name,
-        previous: previous_config,
+        node_name: &local_node.identity.name,
+        previous_config,
         is_lost: &Volume::is_local,
         gateway: local_node.site.gateway_vm(),
-        trigger: Trigger::Requested,
+        trigger: RestoreTrigger::Requested,
     };
     restore.run(planned_archive)
 }
 
-fn sentence(local_node: &Member, node: &str, arrival: &Arrival, notes: &[String]) -> String {
+fn describe_arrival(
+    local_node: &LocalNode,
+    node: &str,
+    arrival: &GuestArrival,
+    notes: &[String],
+) -> String {
     let restored = arrival.archive.as_ref().map(|path| {
         format!(
             ", RESTORED from {}",
-            archive::with_age(local_node.root, path)
+            archive::path_with_age(local_node.root, path)
         )
     });
-    let state = if arrival.starts { "" } else { ", and is off" };
+    let state = if arrival.should_start {
+        ""
+    } else {
+        ", and is off"
+    };
     let mut parts = vec![format!(
         "guest {} is on {node}{}{state}",
         arrival.id,

@@ -6,26 +6,26 @@ use std::path::Path;
 use anyhow::{Context, Result};
 use cias_site::vrid::virtual_router_id;
 
-use super::member::{Manner, Member, confirm, refused};
-use super::report::Outcome;
-use super::request::{self, Difference};
+use super::member::{Confirmation, LocalNode, confirm, refused};
+use super::report::OperationReport;
+use super::request::{self, SiteDifference};
 use crate::cluster::enrol::site_copy;
 use crate::converge::provision;
-use crate::facts::Facts;
+use crate::facts::ServerFacts;
 use crate::host::{files, port};
 use crate::services::keepalived;
 use crate::site::{self, Site, installed};
-use crate::state::journal::{self, Role};
-use crate::state::role::Office;
+use crate::state::journal::{self, NodeRole};
+use crate::state::role::MasterRole;
 
 /// Each node's file before the last change.
-const BEFORE: &str = "/etc/cias/site.toml.before";
+const PREVIOUS_SITE_FILE: &str = "/etc/cias/site.toml.before";
 
 /// The key of VRRP's virtual router ID.
-const VRID: &str = "network.vrid";
+const VRID_KEY: &str = "network.vrid";
 
 /// Keys that can never change once the cluster exists.
-const FIXED: [&str; 5] = [
+const IMMUTABLE_KEYS: [&str; 5] = [
     "site.cluster_name",
     "site.domain",
     "network.lan",
@@ -34,7 +34,7 @@ const FIXED: [&str; 5] = [
 ];
 
 /// Keys that only the `identity` stage reads.
-const IDENTITY: [&str; 5] = [
+const IDENTITY_STAGE_KEYS: [&str; 5] = [
     "network.gateway",
     "network.dns",
     "network.bond_mode",
@@ -43,7 +43,7 @@ const IDENTITY: [&str; 5] = [
 ];
 
 /// Keys that only an installation reads.
-const INSTALLATION: [&str; 6] = [
+const INSTALLATION_KEYS: [&str; 6] = [
     "install.",
     "site.timezone",
     "site.country",
@@ -53,7 +53,7 @@ const INSTALLATION: [&str; 6] = [
 ];
 
 /// Keys from which a node gets its name and address, once.
-const PLACES: [&str; 4] = [
+const NAMING_KEYS: [&str; 4] = [
     "site.rack",
     "nodes.rows",
     "nodes.positions",
@@ -61,18 +61,24 @@ const PLACES: [&str; 4] = [
 ];
 
 /// Applies the site file at `path`.
-pub fn run(local_node: &Member, path: &Path, confirmation: Manner) -> Result<Outcome> {
-    let text = site::load_of_node(path)?.text;
+pub fn run(
+    local_node: &LocalNode,
+    path: &Path,
+    confirmation: Confirmation,
+) -> Result<OperationReport> {
+    let text = site::load_on_node(path)?.text;
     let text = site_copy::without_key(&text).unwrap_or(text);
-    let _lock = local_node.lock()?;
-    let members = local_node.members()?;
+    let _lock = local_node.lock_operations()?;
+    let members = local_node.refresh_peers()?;
 
-    let mut plan = Outcome::default();
+    let mut plan = OperationReport::default();
     let mut changed_keys = BTreeSet::new();
     for peer in &members {
         let name = &peer.name;
-        let Difference { keys, todo } =
-            local_node.order(peer, request::CompareSiteFile(text.clone()))?;
+        let SiteDifference {
+            changed_keys: keys,
+            todo,
+        } = local_node.request(peer, request::CompareSiteFile(text.clone()))?;
         if keys.is_empty() {
             plan.steps.push(format!("{name}: no key changes"));
         } else {
@@ -83,40 +89,40 @@ pub fn run(local_node: &Member, path: &Path, confirmation: Manner) -> Result<Out
             .extend(todo.iter().map(|step| format!("{name}: {step}")));
         changed_keys.extend(keys);
     }
-    plan.left = delayed_effects(&changed_keys);
+    plan.follow_ups = delayed_effects(&changed_keys);
     if !confirm(confirmation, &plan, "yes")? {
         return Ok(plan);
     }
 
     // With two virtual router IDs on the wire, two nodes would hold the VIP. So a new ID takes
     // effect only after keepalived has stopped on all nodes but the Master.
-    let changes_vrid = changed_keys.contains(VRID);
+    let changes_vrid = changed_keys.contains(VRID_KEY);
     for peer in &members {
         log::info!("{} gets the file", peer.name);
         let update_node = || {
-            local_node.order(peer, request::InstallSiteFile(text.clone()))?;
+            local_node.request(peer, request::InstallSiteFile(text.clone()))?;
             if changes_vrid {
-                local_node.order(peer, request::StopKeepalived)
+                local_node.request(peer, request::StopKeepalived)
             } else {
-                local_node.order(peer, request::Converge)
+                local_node.request(peer, request::Converge)
             }
         };
         update_node().with_context(|| {
             format!(
-                "stopped at {}: the same command goes on, and {BEFORE} there is the old file",
+                "stopped at {}: the same command goes on, and {PREVIOUS_SITE_FILE} there is the old file",
                 peer.name
             )
         })?;
     }
     if changes_vrid {
         for peer in members.iter().rev() {
-            local_node.order(peer, request::Converge)?;
+            local_node.request(peer, request::Converge)?;
         }
     }
 
-    Ok(Outcome {
+    Ok(OperationReport {
         steps: vec![format!("all {} nodes have the site file", members.len())],
-        left: plan.left,
+        follow_ups: plan.follow_ups,
     })
 }
 
@@ -124,11 +130,14 @@ pub fn run(local_node: &Member, path: &Path, confirmation: Manner) -> Result<Out
 fn delayed_effects(changed_keys: &BTreeSet<String>) -> Vec<String> {
     let delays = [
         (
-            &IDENTITY[..],
+            &IDENTITY_STAGE_KEYS[..],
             "after `cias run --stage identity --again` and a reboot of each node",
         ),
-        (&INSTALLATION, "only for servers that are installed with it"),
-        (&PLACES, "only for servers that join later"),
+        (
+            &INSTALLATION_KEYS,
+            "only for servers that are installed with it",
+        ),
+        (&NAMING_KEYS, "only for servers that join later"),
     ];
 
     let mut lines = Vec::new();
@@ -143,7 +152,7 @@ fn delayed_effects(changed_keys: &BTreeSet<String>) -> Vec<String> {
 }
 
 /// The value of each key, secret or not.
-fn values(site: &Site) -> Result<BTreeMap<String, String>> {
+fn values_by_key(site: &Site) -> Result<BTreeMap<String, String>> {
     let mut all = BTreeMap::new();
     for (section, value) in serde_json::to_value(site)?
         .as_object()
@@ -180,7 +189,7 @@ fn values(site: &Site) -> Result<BTreeMap<String, String>> {
             "site.secrets.relay_password",
             secrets.relay_password.clone().unwrap_or_default(),
         ),
-        ("site.secrets.disk_key", secrets.key_of_disks().to_owned()),
+        ("site.secrets.disk_key", secrets.data_disk_key().to_owned()),
         (
             "site.secrets.gateway_password_hash",
             secrets.gateway_password_hash.clone().unwrap_or_default(),
@@ -193,16 +202,16 @@ fn values(site: &Site) -> Result<BTreeMap<String, String>> {
             "notify.webhook",
             site.notify.webhook.clone().unwrap_or_default(),
         ),
-        (VRID, virtual_router_id(site)?.to_string()),
+        (VRID_KEY, virtual_router_id(site)?.to_string()),
     ];
     all.extend(hidden.map(|(key, value)| (key.to_owned(), value)));
     Ok(all)
 }
 
 /// The keys that differ. Refuses if one of them cannot be changed.
-fn changes(old: &Site, new: &Site) -> Result<Vec<String>> {
-    let old = values(old)?;
-    let new = values(new)?;
+fn changed_keys(old: &Site, new: &Site) -> Result<Vec<String>> {
+    let old = values_by_key(old)?;
+    let new = values_by_key(new)?;
     let all_keys = old
         .keys()
         .chain(new.keys().filter(|key| !old.contains_key(*key)));
@@ -211,7 +220,10 @@ fn changes(old: &Site, new: &Site) -> Result<Vec<String>> {
         .cloned()
         .collect();
 
-    if let Some(key) = keys.iter().find(|key| FIXED.contains(&key.as_str())) {
+    if let Some(key) = keys
+        .iter()
+        .find(|key| IMMUTABLE_KEYS.contains(&key.as_str()))
+    {
         return Err(refused(format!(
             "{key}: found {}, wanted {}, which the cluster has for good",
             new[key], old[key]
@@ -224,40 +236,43 @@ fn changes(old: &Site, new: &Site) -> Result<Vec<String>> {
     {
         return Err(refused(format!(
             "{key}: found other keys than the cluster's: take those of {}; only `cias rotate` changes them",
-            installed::FILE
+            installed::SITE_FILE
         )));
     }
     Ok(keys)
 }
 
 /// Parses `text` exactly as this node would load its site file.
-fn parse(local_node: &Member, text: &str) -> Result<Site> {
+fn parse_site_file(local_node: &LocalNode, text: &str) -> Result<Site> {
     let path = local_node
         .root
         .path(&format!("/run/cias/site-{}.toml", std::process::id()));
 
     files::write(&path, text, 0o600)?;
-    let loaded = site::load_of_node(&path);
+    let loaded = site::load_on_node(&path);
     files::remove(&path)?;
     Ok(loaded?.site)
 }
 
 /// What `text` would change on this node. Refuses a change that cannot be made.
-pub(super) fn compare(local_node: &Member, text: &str) -> Result<Difference> {
-    let new = parse(local_node, text)?;
+pub(super) fn compare_site_file(local_node: &LocalNode, text: &str) -> Result<SiteDifference> {
+    let new = parse_site_file(local_node, text)?;
     let root = local_node.root;
-    let current = site::load_of_node(&local_node.root.path(installed::FILE))?.site;
-    let mut keys = changes(&current, &new)?;
+    let current = site::load_on_node(&local_node.root.path(installed::SITE_FILE))?.site;
+    let mut keys = changed_keys(&current, &new)?;
     let state = journal::read(root)?.unwrap_or_default();
-    let who = Facts::gather(root, local_node.system.runner).who();
-    let founder_identity = |site: &Site| anyhow::Ok(site.founder_place(site.machine(&who)?));
+    let who = ServerFacts::gather(root, local_node.system.runner).hardware_id();
+    let founder_identity =
+        |site: &Site| anyhow::Ok(site.founder_identity(site.matching_entry(&who)?));
 
     if current.is_founder(&who) != new.is_founder(&who) {
         return Err(refused(
             "role.founder: it would take the pin from this node, or give it to it: a node keeps its role",
         ));
     }
-    if state.role == Some(Role::Founder) && founder_identity(&current)? != founder_identity(&new)? {
+    if state.role == Some(NodeRole::Founder)
+        && founder_identity(&current)? != founder_identity(&new)?
+    {
         return Err(refused(format!(
             "it would make this founder {}: a node keeps its name and address, so give it an entry of nodes.machine with its rack",
             founder_identity(&new)?.fqdn
@@ -268,41 +283,41 @@ pub(super) fn compare(local_node: &Member, text: &str) -> Result<Difference> {
     // got the new virtual router ID.
     let vrid_line = format!("virtual_router_id {}", virtual_router_id(&new)?);
     let has_stale_vrid = root
-        .attribute(keepalived::conf::FILE)
+        .read_trimmed(keepalived::conf::KEEPALIVED_CONF)
         .is_some_and(|conf| conf.lines().all(|line| line.trim() != vrid_line));
-    if has_stale_vrid && !keys.iter().any(|key| key == VRID) {
-        keys.push(VRID.to_owned());
+    if has_stale_vrid && !keys.iter().any(|key| key == VRID_KEY) {
+        keys.push(VRID_KEY.to_owned());
     }
 
-    let steps = provision::steps(&new, &state, Office::of(local_node.root, state.role));
+    let steps = provision::steps(&new, &state, MasterRole::of(local_node.root, state.role));
     let todo = steps
         .iter()
         .map(|step| Ok(step.check(local_node.system)?.todo))
         .collect::<Result<Vec<_>>>()?;
-    Ok(Difference {
-        keys,
+    Ok(SiteDifference {
+        changed_keys: keys,
         todo: todo.concat(),
     })
 }
 
 /// Makes `text` this node's site file, and keeps the old one.
-pub(super) fn install(local_node: &Member, text: &str) -> Result<()> {
-    let path = local_node.root.path(installed::FILE);
-    if files::is(&path, text, 0o600) {
+pub(super) fn install_site_file(local_node: &LocalNode, text: &str) -> Result<()> {
+    let path = local_node.root.path(installed::SITE_FILE);
+    if files::has_content(&path, text, 0o600) {
         return Ok(());
     }
 
-    parse(local_node, text)?;
-    files::copy(&path, &local_node.root.path(BEFORE))?;
-    local_node.restarting(|| files::write_if_changed(&path, text, 0o600))
+    parse_site_file(local_node, text)?;
+    files::copy(&path, &local_node.root.path(PREVIOUS_SITE_FILE))?;
+    local_node.restart_daemons_after(|| files::write_if_changed(&path, text, 0o600))
 }
 
 /// Stops keepalived until the next `cias run`, unless this node holds the VIP.
-pub(super) fn rest_keepalived(local_node: &Member) -> Result<()> {
-    if port::has(local_node.site.network.vip)? {
+pub(super) fn stop_keepalived_unless_master(local_node: &LocalNode) -> Result<()> {
+    if port::has_address(local_node.site.network.vip)? {
         Ok(())
     } else {
-        keepalived::service::end(local_node.system)
+        keepalived::service::stop_keepalived(local_node.system)
     }
 }
 
@@ -340,11 +355,11 @@ mod tests {
                 "refused: site.secrets.disk_key: found other",
             ),
         ];
-        let old = crate::cluster::testing::master().1;
+        let old = crate::cluster::testing::founding_master().1;
         for (edit, wanted) in cases {
             let mut new = old.clone();
             edit(&mut new);
-            match changes(&old, &new) {
+            match changed_keys(&old, &new) {
                 Ok(keys) => assert_eq!(
                     keys.into_iter().map(|key| key + ".").collect::<String>(),
                     wanted

@@ -3,20 +3,24 @@
 
 use anyhow::{Context, Result};
 
-use super::member::{Manner, Member, confirm, refused};
-use super::report::Outcome;
+use super::member::{Confirmation, LocalNode, confirm, refused};
+use super::report::OperationReport;
 use super::request;
 use crate::cluster::disk;
-use crate::cluster::peers::Peer;
-use crate::services::moosefs::conf::File;
-use crate::services::moosefs::daemon::Daemon;
+use crate::cluster::peers::ClusterPeer;
+use crate::services::moosefs::conf::ConfigFile;
+use crate::services::moosefs::daemon::MfsDaemon;
 use crate::services::moosefs::{auth, detect};
 
 /// Makes the metadata server require the authentication code, or stop requiring it. The code is
 /// only required once every chunkserver has it.
-pub fn run(local_node: &Member, is_required: bool, confirmation: Manner) -> Result<Outcome> {
-    let _lock = local_node.lock()?;
-    match detect::dialect(local_node.root)? {
+pub fn run(
+    local_node: &LocalNode,
+    is_required: bool,
+    confirmation: Confirmation,
+) -> Result<OperationReport> {
+    let _lock = local_node.lock_operations()?;
+    match detect::installed_dialect(local_node.root)? {
         Some(dialect) if dialect.can_authenticate() => {}
         Some(dialect) => {
             return Err(refused(format!(
@@ -33,13 +37,13 @@ pub fn run(local_node: &Member, is_required: bool, confirmation: Manner) -> Resu
 
     // Turning it off must work while a node is down or has an earlier release: it may be the one
     // that is locked out.
-    let mut nodes = local_node.members()?;
+    let mut nodes = local_node.refresh_peers()?;
     if is_required {
         for node in &nodes {
             require_code(local_node, node)?;
         }
     } else {
-        nodes.retain(|node| local_node.hears(&node.name));
+        nodes.retain(|node| local_node.is_reachable(&node.name));
     }
 
     let effect = if is_required {
@@ -47,24 +51,24 @@ pub fn run(local_node: &Member, is_required: bool, confirmation: Manner) -> Resu
     } else {
         "the metadata server accepts any chunkserver that reaches it"
     };
-    let plan = Outcome::of([effect]);
+    let plan = OperationReport::from_steps([effect]);
     if !confirm(confirmation, &plan, "yes")? {
         return Ok(plan);
     }
 
     auth::set_required(local_node.root, is_required)?;
-    disk::sync(local_node.root)?;
+    disk::sync_pmxcfs(local_node.root)?;
     // The Master comes first. The others need the setting only when they take over.
     for node in nodes.iter().rev() {
         log::info!("{} updates its configuration", node.name);
-        local_node.order(node, request::Converge)?;
+        local_node.request(node, request::Converge)?;
     }
     Ok(plan)
 }
 
-fn require_code(local_node: &Member, node: &Peer) -> Result<()> {
+fn require_code(local_node: &LocalNode, node: &ClusterPeer) -> Result<()> {
     let name = &node.name;
-    let is_ready = local_node.order(node, request::CanAuthenticate).with_context(|| {
+    let is_ready = local_node.request(node, request::CanAuthenticate).with_context(|| {
         format!("asking {name} whether it can authenticate (every node must be up and have this release)")
     })?;
     if is_ready {
@@ -76,11 +80,11 @@ fn require_code(local_node: &Member, node: &Peer) -> Result<()> {
 }
 
 /// Would this node's chunkserver be accepted by a metadata server that asks for the code?
-pub(super) fn can_authenticate(local_node: &Member) -> Result<bool> {
-    if detect::dialect(local_node.root)?.is_none() {
+pub(super) fn can_authenticate(local_node: &LocalNode) -> Result<bool> {
+    if detect::installed_dialect(local_node.root)?.is_none() {
         return Ok(true);
     }
-    let has_code = auth::configured_code(local_node.root, File::Chunkserver)
-        == Some(auth::code(&local_node.site)?);
-    Ok(has_code && Daemon::Chunkserver.missing(local_node.system)? != Some("reload"))
+    let has_code = auth::configured_code(local_node.root, ConfigFile::Chunkserver)
+        == Some(auth::site_auth_code(&local_node.site)?);
+    Ok(has_code && MfsDaemon::Chunkserver.pending_action(local_node.system)? != Some("reload"))
 }

@@ -7,55 +7,55 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use cias_platform::guests::commands;
 
-use super::member::{Member, refused};
-use super::migration::Migration;
-use super::report::Outcome;
-use super::request::{self, Arrival, Trip};
+use super::member::{LocalNode, refused};
+use super::migration::MigrationCheck;
+use super::report::OperationReport;
+use super::request::{self, GuestArrival, PlannedMigration};
 use crate::cluster::members::Members;
 use crate::cluster::{conf, disk, peers};
-use crate::facts::disks::human;
+use crate::facts::disks::format_gigabytes;
 use crate::host::files;
-use crate::host::outcome::Class;
-use crate::master::guard::view::View;
-use crate::master::guests::carry::{self, COPY};
-use crate::master::guests::config::{self, Config};
+use crate::host::outcome::ErrorClass;
+use crate::master::guard::view::ElectorView;
+use crate::master::guests::carry::{self, DISK_COPY_TIMEOUT};
+use crate::master::guests::config::{self, GuestConfig};
 use crate::master::guests::migration_target;
-use crate::master::guests::plan::Room;
+use crate::master::guests::plan::ClusterCapacity;
 use crate::master::{steward, switch};
-use crate::services::guests::own::{self, Kind};
+use crate::services::guests::own::{self, GuestKind};
 
 /// Records the running migration. After a crash, nothing else would restart a guest that was shut
 /// down for it.
-const UNDER_WAY: &str = "/var/lib/cias/trip.json";
+const MIGRATION_IN_PROGRESS: &str = "/var/lib/cias/trip.json";
 
-const RATE: u64 = 100_000_000;
+const GIGABIT_BYTES_PER_SECOND: u64 = 100_000_000;
 
 /// The plan for moving everything off this node.
 pub struct Evacuation {
     /// The next Master, if this node is the present one.
-    heir: Option<String>,
-    pub trips: Vec<Trip>,
+    successor: Option<String>,
+    pub migrations: Vec<PlannedMigration>,
     /// The plan as it is shown.
-    pub plan: Outcome,
+    pub plan: OperationReport,
 }
 
 /// A size, with the time that copying it takes.
-pub fn estimate(bytes: u64) -> String {
+pub fn size_and_duration(bytes: u64) -> String {
     let size = if bytes < 1_000_000_000 {
         format!("{} MB", bytes.div_ceil(1_000_000))
     } else {
-        human(bytes)
+        format_gigabytes(bytes)
     };
     format!(
         "{size}, about {}",
-        humantime::format_duration(Duration::from_secs(bytes / RATE + 5))
+        humantime::format_duration(Duration::from_secs(bytes / GIGABIT_BYTES_PER_SECOND + 5))
     )
 }
 
 /// The voter with the highest priority among the nodes that accept guests.
-fn heir(view: &View, nodes: &Room) -> Result<String> {
-    let candidates = view.living().filter(|(id, status)| {
-        view.is_voter(*id) && status.priority > 0 && nodes.free.contains_key(&status.name)
+fn choose_successor(view: &ElectorView, nodes: &ClusterCapacity) -> Result<String> {
+    let candidates = view.reachable().filter(|(id, status)| {
+        view.is_voter(*id) && status.priority > 0 && nodes.free_mib.contains_key(&status.name)
     });
     let best = candidates.max_by_key(|(_, status)| (status.priority, Reverse(status.address)));
     best.map(|(_, status)| status.name.clone()).ok_or_else(|| {
@@ -66,13 +66,13 @@ fn heir(view: &View, nodes: &Room) -> Result<String> {
 impl Evacuation {
     /// Finds a node for each running guest, the largest first. Stopped guests move only with
     /// `include_stopped`. Refuses if any of them cannot move.
-    pub fn plan(local_node: &Member, include_stopped: bool) -> Result<Self> {
+    pub fn plan(local_node: &LocalNode, include_stopped: bool) -> Result<Self> {
         let root = local_node.root;
-        let me = &local_node.place.name;
-        let view = local_node.view()?;
+        let me = &local_node.identity.name;
+        let view = local_node.wait_for_master()?;
         if let Some(outdated) = peers::all(root)
             .iter()
-            .find(|peer| peer.keys.is_none() && view.hears(&peer.name))
+            .find(|peer| peer.keys.is_none() && view.is_reachable(&peer.name))
         {
             return Err(refused(format!(
                 "{} has joined just now, or has an earlier version of cias-firstboot: install this one there with `dpkg -i`",
@@ -81,19 +81,19 @@ impl Evacuation {
         }
 
         let mut capacity = steward::capacity(root, &view, &[], local_node.site.gateway_vm());
-        capacity.free.remove(me);
+        capacity.free_mib.remove(me);
         let mut successor = None;
         if capacity.master == *me {
-            let name = heir(&view, &capacity)?;
+            let name = choose_successor(&view, &capacity)?;
             capacity.master.clone_from(&name);
             successor = Some(name);
         }
 
         let mut trips = Vec::new();
-        let mut plan = Outcome::default();
+        let mut plan = OperationReport::default();
         let (guests, strays) = own_guests(local_node)?;
         for id in strays {
-            plan.left.push(format!(
+            plan.follow_ups.push(format!(
                 "guest {id} runs here but belongs to another node: `cias doctor` tells more"
             ));
         }
@@ -118,16 +118,16 @@ impl Evacuation {
                     };
                     plan.steps.push(format!(
                         "guest {id} goes to {to} {downtime}: {}",
-                        estimate(migration.bytes)
+                        size_and_duration(migration.bytes)
                     ));
-                    trips.push(Trip {
+                    trips.push(PlannedMigration {
                         id,
                         kind: guest.config.kind,
                         to,
                     });
                 }
                 Err(reasons) => {
-                    plan.left.extend(
+                    plan.follow_ups.extend(
                         reasons
                             .iter()
                             .map(|why| format!("guest {id} cannot move: {why}")),
@@ -136,35 +136,35 @@ impl Evacuation {
             }
         }
 
-        if !plan.left.is_empty() {
-            return Err(refused(plan.left.join("; ")));
+        if !plan.follow_ups.is_empty() {
+            return Err(refused(plan.follow_ups.join("; ")));
         }
         if let Some(successor) = &successor {
             plan.steps.push(format!("{successor} becomes the Master"));
         }
         Ok(Self {
-            heir: successor,
-            trips,
+            successor,
+            migrations: trips,
             plan,
         })
     }
 
     /// Moves the guests one by one, and then the Master's role.
-    pub fn carry_out(&self, local_node: &Member) -> Result<Outcome> {
-        resume(local_node)?;
-        let mut done = Outcome::default();
+    pub fn execute(&self, local_node: &LocalNode) -> Result<OperationReport> {
+        finish_last_migration(local_node)?;
+        let mut done = OperationReport::default();
 
-        for migration in &self.trips {
-            if Some(migration.id) == local_node.site.gateway_vm() && migration.kind == Kind::Machine
+        for migration in &self.migrations {
+            if Some(migration.id) == local_node.site.gateway_vm() && migration.kind == GuestKind::Vm
             {
-                renew_archives(local_node, migration.id)?;
+                refresh_gateway_archives(local_node, migration.id)?;
             }
-            send(local_node, migration)?;
+            migrate_guest(local_node, migration)?;
             done.steps
                 .push(format!("guest {} is on {}", migration.id, migration.to));
         }
 
-        if let Some(successor) = &self.heir {
+        if let Some(successor) = &self.successor {
             switch::switch(local_node.root, Some(successor), true)?;
             done.steps.push(format!("{successor} is the Master"));
         }
@@ -176,7 +176,7 @@ impl Evacuation {
 /// A guest of this node.
 struct OwnGuest {
     id: u32,
-    config: Config,
+    config: GuestConfig,
     /// The guest runs, or was shut down for a migration that was interrupted.
     is_running: bool,
     /// The guest's migration was interrupted, which explains a lock on it.
@@ -185,15 +185,15 @@ struct OwnGuest {
 
 impl OwnGuest {
     /// What migrating this guest involves, and everything that prevents it.
-    fn inspect(&self, local_node: &Member) -> Result<Migration> {
-        let mut migration = Migration::inspect(
+    fn inspect(&self, local_node: &LocalNode) -> Result<MigrationCheck> {
+        let mut migration = MigrationCheck::inspect(
             local_node.system,
-            &local_node.place.name,
+            &local_node.identity.name,
             self.id,
             &self.config,
             self.is_running,
         )?;
-        if conf::managed_guests(local_node.root).contains(&self.id) {
+        if conf::rgmanager_guests(local_node.root).contains(&self.id) {
             migration
                 .obstacles
                 .push("rgmanager decides where it runs: move it with `clusvcadm`".to_owned());
@@ -210,23 +210,25 @@ impl OwnGuest {
 
 /// Returns this node's guests, the gateway VM first and then by size, and the IDs of stray guests,
 /// which run here but belong to another node.
-fn own_guests(local_node: &Member) -> Result<(Vec<OwnGuest>, BTreeSet<u32>)> {
+fn own_guests(local_node: &LocalNode) -> Result<(Vec<OwnGuest>, BTreeSet<u32>)> {
     let root = local_node.root;
-    let me = &local_node.place.name;
-    let resumed = root.json::<Trip>(UNDER_WAY).map(|migration| migration.id);
+    let me = &local_node.identity.name;
+    let resumed = root
+        .read_json::<PlannedMigration>(MIGRATION_IN_PROGRESS)
+        .map(|migration| migration.id);
 
     let mut guests = Vec::new();
     let mut strays = BTreeSet::new();
-    for kind in Kind::ALL {
-        let running = own::running(local_node.system, kind)?;
-        let owned = config::owned_of(root, me, kind)?;
+    for kind in GuestKind::ALL {
+        let running = own::running_guests(local_node.system, kind)?;
+        let owned = config::guests_of_node(root, me, kind)?;
         strays.extend(
             running
                 .difference(&owned)
                 .filter(|id| resumed != Some(**id)),
         );
         for id in owned {
-            let config = Config::read(root, &kind.file(me, id))?;
+            let config = GuestConfig::read(root, &kind.config_file(me, id))?;
             let is_resumed = resumed == Some(id);
             guests.push(OwnGuest {
                 id,
@@ -238,36 +240,36 @@ fn own_guests(local_node: &Member) -> Result<(Vec<OwnGuest>, BTreeSet<u32>)> {
     }
 
     let gateway = local_node.site.gateway_vm();
-    guests.sort_by_key(|guest| (Some(guest.id) != gateway, Reverse(guest.config.memory)));
+    guests.sort_by_key(|guest| (Some(guest.id) != gateway, Reverse(guest.config.memory_mib)));
     Ok((guests, strays))
 }
 
 /// Reserves memory for a guest on the best node that can take it, or returns why each node cannot.
 fn choose_target(
-    local_node: &Member,
-    capacity: &mut Room,
+    local_node: &LocalNode,
+    capacity: &mut ClusterCapacity,
     guest: &OwnGuest,
-    migration: &Migration,
+    migration: &MigrationCheck,
 ) -> Result<Result<String, Vec<String>>> {
     let memory = if guest.is_running {
-        guest.config.memory
+        guest.config.memory_mib
     } else {
         0
     };
     let mut candidates = capacity.clone();
     let mut reasons = Vec::new();
     loop {
-        let to = match candidates.choose(guest.id, memory) {
+        let to = match candidates.reserve(guest.id, memory) {
             Ok(to) => to,
             Err(why) if reasons.is_empty() => return Ok(Err(vec![why.to_owned()])),
             Err(_) => return Ok(Err(reasons)),
         };
-        let free = candidates.free.remove(&to).unwrap_or_default();
+        let free = candidates.free_mib.remove(&to).unwrap_or_default();
 
         if let Some(reason) = objection_to_target(local_node, guest, migration, &to)? {
             reasons.push(reason);
         } else {
-            capacity.free.insert(to.clone(), free);
+            capacity.free_mib.insert(to.clone(), free);
             return Ok(Ok(to));
         }
     }
@@ -275,9 +277,9 @@ fn choose_target(
 
 /// Why a guest cannot go to this node.
 fn objection_to_target(
-    local_node: &Member,
+    local_node: &LocalNode,
     guest: &OwnGuest,
-    migration: &Migration,
+    migration: &MigrationCheck,
     to: &str,
 ) -> Result<Option<String>> {
     if let Some(storage) = migration.storage_missing_on(to) {
@@ -294,71 +296,73 @@ fn objection_to_target(
         local_node.system,
         guest.config.kind,
         guest.id,
-        &local_node.place.name,
+        &local_node.identity.name,
         &target,
     ) {
-        Err(error) if Class::of(&error) == Class::Refused => Ok(Some(format!("{error:#}"))),
+        Err(error) if ErrorClass::of(&error) == ErrorClass::Refused => {
+            Ok(Some(format!("{error:#}")))
+        }
         checked => checked.map(|()| None),
     }
 }
 
 /// Backs the gateway VM up, and has each reachable node copy the archive to its own disk.
-fn renew_archives(local_node: &Member, gateway: u32) -> Result<()> {
+fn refresh_gateway_archives(local_node: &LocalNode, gateway: u32) -> Result<()> {
     log::info!("the gateway is backed up, and each node takes the archive");
-    let backup = commands::back_up(gateway, "mfs-backup").limit(COPY);
+    let backup = commands::back_up(gateway, "mfs-backup").timeout(DISK_COPY_TIMEOUT);
     local_node.system.runner.run(&backup)?;
 
-    let view = local_node.view()?;
+    let view = local_node.wait_for_master()?;
     for peer in peers::all(local_node.root) {
-        if view.hears(&peer.name) {
-            local_node.order(&peer, request::KeepGatewayArchive)?;
+        if view.is_reachable(&peer.name) {
+            local_node.request(&peer, request::KeepGatewayArchive)?;
         }
     }
     Ok(())
 }
 
 /// Waits for the recorded migration to end, and starts its guest on whichever node has it now.
-fn resume(local_node: &Member) -> Result<()> {
+fn finish_last_migration(local_node: &LocalNode) -> Result<()> {
     let root = local_node.root;
-    let Some(Trip { id, kind, .. }) = root.json(UNDER_WAY) else {
+    let Some(PlannedMigration { id, kind, .. }) = root.read_json(MIGRATION_IN_PROGRESS) else {
         return Ok(());
     };
 
     let id_arg = id.to_string();
     let is_migration = |argv: &[&str]| argv.windows(2).any(|pair| pair == ["migrate", &id_arg]);
-    local_node.until("the last migration", COPY, || {
-        root.processes(is_migration).is_empty().then_some(())
+    local_node.wait_for("the last migration", DISK_COPY_TIMEOUT, || {
+        root.find_processes(is_migration).is_empty().then_some(())
     })?;
 
     if let Some(owner) = peers::all(root)
         .iter()
-        .find(|peer| root.has(&kind.file(&peer.name, id)))
+        .find(|peer| root.exists(&kind.config_file(&peer.name, id)))
     {
-        let arrival = Arrival {
+        let arrival = GuestArrival {
             id,
             kind,
             archive: None,
-            starts: true,
+            should_start: true,
         };
-        local_node.order(owner, request::ReceiveGuest(arrival))?;
+        local_node.request(owner, request::ReceiveGuest(arrival))?;
     }
-    files::remove(&root.path(UNDER_WAY))
+    files::remove(&root.path(MIGRATION_IN_PROGRESS))
 }
 
 /// Migrates a guest of this node. A running guest runs afterwards too: here, if the migration
 /// failed.
-pub fn send(local_node: &Member, planned: &Trip) -> Result<()> {
+pub fn migrate_guest(local_node: &LocalNode, planned: &PlannedMigration) -> Result<()> {
     let root = local_node.root;
     let runner = local_node.system.runner;
-    let Trip { id, kind, to } = planned;
-    resume(local_node)?;
-    if root.has(&kind.file(to, *id)) {
+    let PlannedMigration { id, kind, to } = planned;
+    finish_last_migration(local_node)?;
+    if root.exists(&kind.config_file(to, *id)) {
         return Ok(());
     }
 
     // Check again: hours may have passed since the plan, and `cias maintenance off` makes no plan.
-    let config = Config::read(root, &kind.file(&local_node.place.name, *id))?;
-    let is_running = own::running(local_node.system, *kind)?.contains(id);
+    let config = GuestConfig::read(root, &kind.config_file(&local_node.identity.name, *id))?;
+    let is_running = own::running_guests(local_node.system, *kind)?.contains(id);
     let guest = OwnGuest {
         id: *id,
         config,
@@ -377,7 +381,11 @@ pub fn send(local_node: &Member, planned: &Trip) -> Result<()> {
 
     log::info!("guest {id} goes to {to}");
     if is_running {
-        files::write(&root.path(UNDER_WAY), serde_json::to_vec(planned)?, 0o600)?;
+        files::write(
+            &root.path(MIGRATION_IN_PROGRESS),
+            serde_json::to_vec(planned)?,
+            0o600,
+        )?;
         if !migration.is_live {
             runner.run(&commands::shut_down_or_kill(*kind, *id))?;
         }
@@ -387,41 +395,41 @@ pub fn send(local_node: &Member, planned: &Trip) -> Result<()> {
     } else {
         commands::migrate(*kind, *id, to)
     };
-    let migrate = migrate.limit(COPY);
+    let migrate = migrate.timeout(DISK_COPY_TIMEOUT);
 
     // Where the configuration is afterwards decides, not the exit code.
     let failure = migrate.failure(&runner.output(&migrate)?);
-    resume(local_node)?;
+    finish_last_migration(local_node)?;
     ensure!(
-        root.has(&kind.file(to, *id)),
+        root.exists(&kind.config_file(to, *id)),
         "guest {id} has not gone to {to}, and is here as before: {failure}"
     );
-    disk::sync(root)
+    disk::sync_pmxcfs(root)
 }
 
 /// Restores or starts a guest on this node.
-pub fn receive(local_node: &Member, arrival: &Arrival) -> Result<()> {
+pub fn receive_guest(local_node: &LocalNode, arrival: &GuestArrival) -> Result<()> {
     let system = local_node.system;
-    let me = &local_node.place.name;
-    let Arrival {
+    let me = &local_node.identity.name;
+    let GuestArrival {
         id,
         kind,
         archive,
-        starts,
+        should_start: starts,
     } = arrival;
     if let Some(archive) = archive
-        && config::owner(local_node.root, *id).is_none()
+        && config::vm_owner(local_node.root, *id).is_none()
     {
         super::adopt::restore_for_older_master(local_node, *id, archive)?;
     }
 
-    if !starts || own::running(system, *kind)?.contains(id) {
+    if !starts || own::running_guests(system, *kind)?.contains(id) {
         return Ok(());
     }
     let context = || format!("starting guest {id}");
     match kind {
-        Kind::Machine => carry::start(system, me, *id).with_context(context)?,
-        Kind::Container => {
+        GuestKind::Vm => carry::start(system, me, *id).with_context(context)?,
+        GuestKind::Container => {
             system
                 .runner
                 .run(&commands::start(*kind, *id))

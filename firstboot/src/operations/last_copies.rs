@@ -8,23 +8,23 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 
-use super::drain::{self, LOOK, SURE, TELL};
-use super::member::{Member, refused};
+use super::drain::{self, DRAIN_POLL_INTERVAL, PROGRESS_INTERVAL, STABLE_POLLS};
+use super::member::{LocalNode, refused};
 use crate::cluster::peers;
 use crate::host::{clock, files};
-use crate::services::moosefs::chunks::{Server, Usage};
-use crate::services::moosefs::conf::DRAINING;
+use crate::services::moosefs::chunks::{ChunkserverUsage, MetadataClient};
+use crate::services::moosefs::conf::DRAIN_MARKER;
 use crate::services::moosefs::detect;
 
-/// The content of [`DRAINING`] for a maintenance. `cias leave` leaves that file empty.
+/// The content of [`DRAIN_MARKER`] for a maintenance. `cias leave` leaves that file empty.
 const FOR_MAINTENANCE: &str = "maintenance";
 
 /// How long to wait without progress. The metadata server visits each chunk every five minutes.
-const STALLED: Duration = Duration::from_mins(12);
+const COPY_STALL_TIMEOUT: Duration = Duration::from_mins(12);
 
 /// The other nodes' chunkservers, as far as they matter for a maintenance.
 #[derive(Debug, Default, PartialEq, Eq)]
-struct Others {
+struct OtherChunkservers {
     /// How many belong to nodes in maintenance and still count as regular copies. These may go off
     /// at any moment.
     unreliable: usize,
@@ -32,8 +32,8 @@ struct Others {
     obstacle: Option<String>,
 }
 
-impl Others {
-    fn of(me: &str, peers: &[peers::Peer], servers: &[Usage]) -> Self {
+impl OtherChunkservers {
+    fn of(me: &str, peers: &[peers::ClusterPeer], servers: &[ChunkserverUsage]) -> Self {
         let mut others = Self::default();
         let mut can_take_chunks = false;
         for peer in peers.iter().filter(|peer| peer.name != me) {
@@ -66,39 +66,39 @@ impl Others {
 /// Returns once every chunk of this node has a copy on a node that is not in maintenance, or
 /// refuses. Returns true if copies had to be made. The disks then stay drained until
 /// [`end_drain`], or `MooseFS` would delete the copies beyond a file's goal again.
-pub fn ensure_copied(local_node: &Member) -> Result<bool> {
+pub fn ensure_copied(local_node: &LocalNode) -> Result<bool> {
     let root = local_node.root;
-    if detect::dialect(root)?.is_none() {
+    if detect::installed_dialect(root)?.is_none() {
         return Ok(false);
     }
 
-    let server = Server::of(root, &local_node.site)?;
+    let server = MetadataClient::at_vip(root, &local_node.site)?;
     let asking =
         "asking MooseFS whether this node has the only copy of a chunk (--force skips that)";
     let usage = server.usage().context(asking)?;
     let holds_chunks = usage.iter().any(|chunkserver| {
-        chunkserver.address == local_node.place.address
+        chunkserver.address == local_node.identity.address
             && chunkserver.is_connected
-            && chunkserver.held > 0
+            && chunkserver.stored > 0
     });
     if !holds_chunks {
         return Ok(false);
     }
 
-    let others = Others::of(&local_node.place.name, &peers::all(root), &usage);
-    let chunks = server.matrix(true).context(asking)?;
+    let others = OtherChunkservers::of(&local_node.identity.name, &peers::all(root), &usage);
+    let chunks = server.chunk_matrix(true).context(asking)?;
     // A draining chunkserver reports the size 0.
     let is_another_draining = usage.iter().any(|chunkserver| {
-        chunkserver.is_connected && chunkserver.size == 0 && chunkserver.held > 0
+        chunkserver.is_connected && chunkserver.size == 0 && chunkserver.stored > 0
     });
     let is_any_at_risk = chunks.with_at_most(others.unreliable + 1) != chunks.with_at_most(0);
     if !is_any_at_risk && !is_another_draining {
         return Ok(false);
     }
 
-    let was_draining = root.has(DRAINING);
+    let was_draining = root.exists(DRAIN_MARKER);
     if !was_draining {
-        files::write(&root.path(DRAINING), FOR_MAINTENANCE, 0o644)?;
+        files::write(&root.path(DRAIN_MARKER), FOR_MAINTENANCE, 0o644)?;
     }
     log::info!("some chunks have few copies: finding out whether they depend on this node");
     let has_copied = local_node
@@ -111,13 +111,17 @@ pub fn ensure_copied(local_node: &Member) -> Result<bool> {
 }
 
 /// Waits until no chunk depends on this node's draining disks, and returns whether any did.
-fn wait_for_copies(local_node: &Member, server: &Server, others: &Others) -> Result<bool> {
+fn wait_for_copies(
+    local_node: &LocalNode,
+    server: &MetadataClient,
+    others: &OtherChunkservers,
+) -> Result<bool> {
     let mut last_count = None;
     let mut last_change_at = clock::monotonic();
     let mut repeats = 0;
     let mut last_logged_at = None;
     loop {
-        local_node.system.runner.sleep(LOOK)?;
+        local_node.system.runner.sleep(DRAIN_POLL_INTERVAL)?;
         let count = dependent_chunks(local_node, server, others.unreliable);
         if count != last_count {
             last_count = count;
@@ -126,20 +130,22 @@ fn wait_for_copies(local_node: &Member, server: &Server, others: &Others) -> Res
         }
         repeats += 1;
 
-        let is_stalled = clock::since(last_change_at) > STALLED;
+        let is_stalled = clock::since(last_change_at) > COPY_STALL_TIMEOUT;
         match (count, &others.obstacle) {
-            (Some(0), _) if repeats >= SURE => return Ok(last_logged_at.is_some()),
-            (Some(count @ 1..), Some(obstacle)) if repeats >= SURE => {
-                return Err(only_copy(count, obstacle));
+            (Some(0), _) if repeats >= STABLE_POLLS => return Ok(last_logged_at.is_some()),
+            (Some(count @ 1..), Some(obstacle)) if repeats >= STABLE_POLLS => {
+                return Err(refuse_only_copy(count, obstacle));
             }
             (Some(count @ 1..), None) if is_stalled => {
-                let minutes = STALLED.as_secs() / 60;
-                return Err(only_copy(
+                let minutes = COPY_STALL_TIMEOUT.as_secs() / 60;
+                return Err(refuse_only_copy(
                     count,
                     &format!("MooseFS has copied none for {minutes} minutes"),
                 ));
             }
-            (Some(count @ 1..), _) if last_logged_at.is_none_or(|at| clock::since(at) >= TELL) => {
+            (Some(count @ 1..), _)
+                if last_logged_at.is_none_or(|at| clock::since(at) >= PROGRESS_INTERVAL) =>
+            {
                 log::info!("chunks whose only safe copy is on this node: {count}");
                 last_logged_at = Some(clock::monotonic());
             }
@@ -153,7 +159,7 @@ fn wait_for_copies(local_node: &Member, server: &Server, others: &Others) -> Res
     }
 }
 
-fn only_copy(count: u64, why: &str) -> anyhow::Error {
+fn refuse_only_copy(count: u64, why: &str) -> anyhow::Error {
     refused(format!(
         "this node has the only copy of {count} chunks, and {why}. With --force it goes into maintenance all the same, \
          and whatever uses those chunks hangs while it is off"
@@ -163,14 +169,18 @@ fn only_copy(count: u64, why: &str) -> anyhow::Error {
 /// How many chunks on draining disks have no more regular copies than there are `unreliable`
 /// chunkservers. `None` while the metadata server does not answer, or does not know yet that this
 /// node is draining.
-fn dependent_chunks(local_node: &Member, server: &Server, unreliable: usize) -> Option<u64> {
-    let (own, _) = drain::servers(local_node, server).ok()?;
+fn dependent_chunks(
+    local_node: &LocalNode,
+    server: &MetadataClient,
+    unreliable: usize,
+) -> Option<u64> {
+    let (own, _) = drain::own_and_other_chunkservers(local_node, server).ok()?;
     if own?.size > 0 {
         return None;
     }
 
-    let regular = server.matrix(false).ok()?;
-    let all = server.matrix(true).ok()?;
+    let regular = server.chunk_matrix(false).ok()?;
+    let all = server.chunk_matrix(true).ok()?;
     let dependent = |copies| {
         regular
             .with_at_most(copies)
@@ -180,27 +190,27 @@ fn dependent_chunks(local_node: &Member, server: &Server, unreliable: usize) -> 
 }
 
 /// Lets this node's disks accept chunks again.
-pub fn end_drain(local_node: &Member) -> Result<()> {
-    files::remove(&local_node.root.path(DRAINING))?;
+pub fn end_drain(local_node: &LocalNode) -> Result<()> {
+    files::remove(&local_node.root.path(DRAIN_MARKER))?;
     local_node.converge()
 }
 
 /// Ends the drain of a maintenance that was ended on another node, or that was interrupted before
 /// it began. Returns whether there was one.
-pub fn end_leftover_drain(local_node: &Member) -> Result<bool> {
-    if local_node.root.attribute(DRAINING).as_deref() != Some(FOR_MAINTENANCE) {
+pub fn end_leftover_drain(local_node: &LocalNode) -> Result<bool> {
+    if local_node.root.read_trimmed(DRAIN_MARKER).as_deref() != Some(FOR_MAINTENANCE) {
         return Ok(false);
     }
     // `cias maintenance on` may be waiting for copies right now.
-    let Ok(_lock) = local_node.lock() else {
+    let Ok(_lock) = local_node.lock_operations() else {
         return Ok(false);
     };
-    let Ok(members) = local_node.members() else {
+    let Ok(members) = local_node.refresh_peers() else {
         return Ok(false);
     };
     if members
         .iter()
-        .any(|peer| peer.name == local_node.place.name && peer.in_maintenance)
+        .any(|peer| peer.name == local_node.identity.name && peer.in_maintenance)
     {
         return Ok(false);
     }
@@ -214,28 +224,28 @@ mod tests {
     use super::*;
 
     /// The nodes `b`, `c`, ..., each described by keywords, as `a` sees them.
-    fn others(nodes: &[&str]) -> Others {
+    fn others(nodes: &[&str]) -> OtherChunkservers {
         let mut peers = Vec::new();
         let mut servers = Vec::new();
         for (name, words) in (b'a'..).zip([""].iter().chain(nodes)) {
             let address = [10, 254, 1, name].into();
             let in_maintenance = words.contains("maintenance");
-            peers.push(peers::Peer {
+            peers.push(peers::ClusterPeer {
                 name: char::from(name).to_string(),
                 address,
                 keys: None,
                 in_maintenance,
             });
             let size = if words.contains("draining") { 0 } else { 100 };
-            servers.push(Usage {
+            servers.push(ChunkserverUsage {
                 address,
                 is_connected: !words.contains("off"),
-                held: 1,
+                stored: 1,
                 size,
                 free: size,
             });
         }
-        Others::of("a", &peers, &servers)
+        OtherChunkservers::of("a", &peers, &servers)
     }
 
     #[test]

@@ -4,39 +4,40 @@ use anyhow::{Context, Result};
 use cias_platform::init::{self, ServiceAction};
 
 use super::evacuate::Evacuation;
-use super::forget::forget_keys;
-use super::member::{Manner, Member, confirm, refused};
-use super::report::Outcome;
-use super::request::{self, Farewell};
+use super::forget::remove_keys;
+use super::member::{Confirmation, LocalNode, confirm, refused};
+use super::report::OperationReport;
+use super::request::{self, RemovalNotice};
 use super::watch::power;
 use super::{drain, maintenance};
 use crate::cluster::enrol::keys as shared_keys;
-use crate::cluster::peers::{self, Peer};
+use crate::cluster::peers::{self, ClusterPeer};
 use crate::cluster::{database, keys, members};
 use crate::host::files;
-use crate::host::outcome::Class;
-use crate::master::services::{self, Occasion};
+use crate::host::outcome::ErrorClass;
+use crate::master::services::{self, StopReason};
 use crate::services::{backup, keepalived};
-use crate::state::pause::LEFT;
+use crate::state::pause::LEFT_MARKER;
 
 /// Leaves the cluster, and powers the server off unless it `stays_on`.
 pub fn run(
-    local_node: &Member,
+    local_node: &LocalNode,
     mail: Option<String>,
     stays_on: bool,
-    confirmation: Manner,
-) -> Result<Outcome> {
+    confirmation: Confirmation,
+) -> Result<OperationReport> {
     let root = local_node.root;
-    let name = &local_node.place.name;
-    let _lock = local_node.lock()?;
+    let name = &local_node.identity.name;
+    let _lock = local_node.lock_operations()?;
     let ending = if stays_on {
         "runs on alone"
     } else {
         "is powered off"
     };
-    let last_step = Outcome::of([format!("{name} leaves the cluster for good, and {ending}")]);
+    let last_step =
+        OperationReport::from_steps([format!("{name} leaves the cluster for good, and {ending}")]);
 
-    if root.has(LEFT) {
+    if root.exists(LEFT_MARKER) {
         // An earlier run has handed everything over, and only the departure remains.
         if !confirm(confirmation, &last_step, name)? {
             return Ok(last_step);
@@ -46,38 +47,40 @@ pub fn run(
         let evacuation = Evacuation::plan(local_node, true)?;
         let drain_plan = drain::plan(local_node)?;
         let mut plan = evacuation.plan.clone();
-        plan.add(drain_plan.clone());
-        plan.add(last_step);
+        plan.append(drain_plan.clone());
+        plan.append(last_step);
         if !confirm(confirmation, &plan, name)? {
             return Ok(plan);
         }
 
         let done = hand_everything_over(local_node, &evacuation, drain_plan)?;
-        let notice = Farewell {
+        let notice = RemovalNotice {
             name: name.clone(),
-            mail,
-            done,
+            extra_recipient: mail,
+            report: done,
         };
         // From here on, the departure cannot be cancelled.
-        files::write(&root.path(LEFT), serde_json::to_vec(&notice)?, 0o600)?;
+        files::write(&root.path(LEFT_MARKER), serde_json::to_vec(&notice)?, 0o600)?;
     }
 
-    let notice = root.json(LEFT).with_context(|| format!("reading {LEFT}"))?;
-    let mut done = depart(local_node, &notice)?;
+    let notice = root
+        .read_json(LEFT_MARKER)
+        .with_context(|| format!("reading {LEFT_MARKER}"))?;
+    let mut done = leave_cluster(local_node, &notice)?;
     done.steps
         .push(format!("{name} has left the cluster, and {ending}"));
 
     if !stays_on {
-        power::off(local_node)?;
+        power::power_off(local_node)?;
     }
     Ok(done)
 }
 
-fn require_others_can_carry_on(local_node: &Member) -> Result<()> {
-    if local_node.members()?.len() < 2 {
+fn require_others_can_carry_on(local_node: &LocalNode) -> Result<()> {
+    if local_node.refresh_peers()?.len() < 2 {
         return Err(refused("this is the only node of its cluster"));
     }
-    if let Some(unreachable) = local_node.missed() {
+    if let Some(unreachable) = local_node.nodes_needed_for_majority() {
         return Err(refused(format!(
             "the nodes that stay would have no majority: first power on or remove {unreachable}"
         )));
@@ -87,63 +90,71 @@ fn require_others_can_carry_on(local_node: &Member) -> Result<()> {
 
 /// Moves guests, role and chunks to other nodes, and stops `MooseFS` on this one.
 fn hand_everything_over(
-    local_node: &Member,
+    local_node: &LocalNode,
     evacuation: &Evacuation,
-    drain_plan: Outcome,
-) -> Result<Outcome> {
-    maintenance::mark(local_node, &local_node.place.name, &evacuation.trips)?;
-    let mut done = evacuation.carry_out(local_node)?;
-    done.left = drain_plan.left;
+    drain_plan: OperationReport,
+) -> Result<OperationReport> {
+    maintenance::mark_in_maintenance(
+        local_node,
+        &local_node.identity.name,
+        &evacuation.migrations,
+    )?;
+    let mut done = evacuation.execute(local_node)?;
+    done.follow_ups = drain_plan.follow_ups;
 
     drain::run(local_node)?;
     // The drain may take hours, in which guests or the Master's role may have come here.
-    done.add(Evacuation::plan(local_node, true)?.carry_out(local_node)?);
+    done.append(Evacuation::plan(local_node, true)?.execute(local_node)?);
 
-    keys::keep(local_node.root)?;
-    services::end(local_node.system, Occasion::Shutdown)?;
+    keys::back_up(local_node.root)?;
+    services::stop(local_node.system, StopReason::Shutdown)?;
     Ok(done)
 }
 
 /// Stops every service that votes, has the Master forget this node, and starts an empty database.
-fn depart(local_node: &Member, notice: &Farewell) -> Result<Outcome> {
+fn leave_cluster(local_node: &LocalNode, notice: &RemovalNotice) -> Result<OperationReport> {
     let root = local_node.root;
     let system = local_node.system;
-    init::disable(system.runner, keepalived::service::SERVICE)?;
-    keepalived::service::end(system)?;
-    files::remove(&root.path(backup::step::CRON.path))?;
+    init::disable(system.runner, keepalived::service::KEEPALIVED_SERVICE)?;
+    keepalived::service::stop_keepalived(system)?;
+    files::remove(&root.path(backup::step::GATEWAY_BACKUP_CRON.path))?;
 
     // A script's error text does not matter here: the service may not be running or installed.
     init::force(system, "rgmanager", ServiceAction::Stop)?;
     init::force(system, "clvm", ServiceAction::Stop)?;
     cias_platform::cluster::stop_cman_and_withdraw_vote(system)?;
 
-    let others: Vec<Peer> = peers::all(root)
+    let others: Vec<ClusterPeer> = peers::all(root)
         .into_iter()
         .filter(|peer| peer.name != notice.name)
         .collect();
-    let mut done = notice.done.clone();
-    if members::has_cluster(root) {
-        done = take_leave(local_node, &others, notice)?;
-        let saved = database::renew(system, "left", None)?;
+    let mut done = notice.report.clone();
+    if members::is_cluster_configured(root) {
+        done = ask_to_be_forgotten(local_node, &others, notice)?;
+        let saved = database::replace_database(system, "left", None)?;
         done.steps.push(format!("its old database is in {saved}"));
     }
 
     database::start(system)?;
     keys::restore(root)?;
     for peer_keys in others.iter().filter_map(|peer| peer.keys.as_ref()) {
-        forget_keys(local_node, shared_keys::FILE, peer_keys)?;
+        remove_keys(local_node, shared_keys::CLUSTER_AUTHORIZED_KEYS, peer_keys)?;
     }
-    crate::cluster::disk::sync(root)?;
-    keys::forget(root)?;
-    peers::keep(root, &[])?;
+    crate::cluster::disk::sync_pmxcfs(root)?;
+    keys::remove_backup(root)?;
+    peers::save(root, &[])?;
     Ok(done)
 }
 
 /// Has the Master forget this node, by way of the first of the `others` that answers.
-fn take_leave(local_node: &Member, others: &[Peer], notice: &Farewell) -> Result<Outcome> {
+fn ask_to_be_forgotten(
+    local_node: &LocalNode,
+    others: &[ClusterPeer],
+    notice: &RemovalNotice,
+) -> Result<OperationReport> {
     let mut errors = Vec::new();
     for peer in others {
-        match local_node.order(peer, request::ForgetNode(notice.clone())) {
+        match local_node.request(peer, request::ForgetNode(notice.clone())) {
             Ok(done) => return Ok(done),
             Err(error) => errors.push(format!("{error:#}")),
         }
@@ -156,9 +167,9 @@ fn take_leave(local_node: &Member, others: &[Peer], notice: &Farewell) -> Result
             .iter()
             .any(|error| error.contains("Permission denied"))
     {
-        return Ok(notice.done.clone());
+        return Ok(notice.report.clone());
     }
-    Err(Class::TryLater.error(format!(
+    Err(ErrorClass::TryLater.error(format!(
         "this node has given all away, but the others still count it: {}; `cias leave` goes on",
         errors.join("; ")
     )))

@@ -5,19 +5,24 @@ use cias_platform::pmxcfs;
 
 use super::evacuate::Evacuation;
 use super::last_copies;
-use super::member::Member;
-use super::report::Outcome;
-use super::request::{self, Trip};
+use super::member::LocalNode;
+use super::report::OperationReport;
+use super::request::{self, PlannedMigration};
 use crate::cluster::{disk, peers};
 use crate::host::files;
-use crate::master::guests::config::Config;
+use crate::master::guests::config::GuestConfig;
 use crate::master::guests::volume::Volume;
-use crate::services::moosefs::conf::DRAINING;
+use crate::services::moosefs::conf::DRAIN_MARKER;
 
 /// Marks a node as in maintenance. The marker lists where its guests go, so that they can return.
-pub(super) fn mark(local_node: &Member, name: &str, new_migrations: &[Trip]) -> Result<()> {
-    let file = peers::maintenance(name);
-    let mut migrations: Vec<Trip> = local_node.root.json(&file).unwrap_or_default();
+pub(super) fn mark_in_maintenance(
+    local_node: &LocalNode,
+    name: &str,
+    new_migrations: &[PlannedMigration],
+) -> Result<()> {
+    let file = peers::maintenance_marker(name);
+    let mut migrations: Vec<PlannedMigration> =
+        local_node.root.read_json(&file).unwrap_or_default();
     migrations.retain(|old| new_migrations.iter().all(|new| new.id != old.id));
     migrations.extend_from_slice(new_migrations);
 
@@ -25,19 +30,19 @@ pub(super) fn mark(local_node: &Member, name: &str, new_migrations: &[Trip]) -> 
         &local_node.root.path(&file),
         serde_json::to_vec(&migrations)?,
     )?;
-    disk::sync(local_node.root)?;
-    local_node.members()?;
+    disk::sync_pmxcfs(local_node.root)?;
+    local_node.refresh_peers()?;
     Ok(())
 }
 
-fn unmark(local_node: &Member, name: &str) -> Result<()> {
-    files::remove(&local_node.root.path(&peers::maintenance(name)))?;
-    local_node.members()?;
+fn clear_maintenance_mark(local_node: &LocalNode, name: &str) -> Result<()> {
+    files::remove(&local_node.root.path(&peers::maintenance_marker(name)))?;
+    local_node.refresh_peers()?;
     Ok(())
 }
 
 /// The nodes that were in maintenance when the peers were last refreshed.
-fn marked_nodes(local_node: &Member) -> Vec<String> {
+fn nodes_in_maintenance(local_node: &LocalNode) -> Vec<String> {
     peers::all(local_node.root)
         .into_iter()
         .filter(|peer| peer.in_maintenance)
@@ -47,18 +52,22 @@ fn marked_nodes(local_node: &Member) -> Vec<String> {
 
 /// Starts maintenance on this node and migrates its guests away. Unless `is_forced`, no chunk may
 /// depend on this node. If `node` names another node, which may be unreachable, it is only marked.
-pub fn on(local_node: &Member, node: Option<&str>, is_forced: bool) -> Result<Outcome> {
-    let _lock = local_node.lock()?;
-    local_node.members()?;
-    let name = peers::find(local_node.root, node.unwrap_or(&local_node.place.name))?.name;
+pub fn begin(
+    local_node: &LocalNode,
+    node: Option<&str>,
+    is_forced: bool,
+) -> Result<OperationReport> {
+    let _lock = local_node.lock_operations()?;
+    local_node.refresh_peers()?;
+    let name = peers::find(local_node.root, node.unwrap_or(&local_node.identity.name))?.name;
 
-    let mut done = Outcome::default();
-    if name == local_node.place.name {
+    let mut done = OperationReport::default();
+    if name == local_node.identity.name {
         done = evacuate_this_node(local_node, is_forced)?;
     } else {
-        mark(local_node, &name, &[])?;
-        if local_node.view()?.hears(&name) {
-            done.left
+        mark_in_maintenance(local_node, &name, &[])?;
+        if local_node.wait_for_master()?.is_reachable(&name) {
+            done.follow_ups
                 .push(format!("`cias maintenance on` on {name} moves its guests"));
         }
     }
@@ -68,11 +77,11 @@ pub fn on(local_node: &Member, node: Option<&str>, is_forced: bool) -> Result<Ou
     Ok(done)
 }
 
-fn evacuate_this_node(local_node: &Member, is_forced: bool) -> Result<Outcome> {
-    let name = &local_node.place.name;
-    let mut done = Outcome::default();
+fn evacuate_this_node(local_node: &LocalNode, is_forced: bool) -> Result<OperationReport> {
+    let name = &local_node.identity.name;
+    let mut done = OperationReport::default();
     let mut evacuation = Evacuation::plan(local_node, false)?;
-    let marked_before = marked_nodes(local_node);
+    let marked_before = nodes_in_maintenance(local_node);
     if !is_forced {
         let has_copied = last_copies::ensure_copied(local_node)?;
         if has_copied {
@@ -83,21 +92,21 @@ fn evacuate_this_node(local_node: &Member, is_forced: bool) -> Result<Outcome> {
             evacuation = Evacuation::plan(local_node, false)?;
         }
     }
-    mark(local_node, name, &evacuation.trips)?;
+    mark_in_maintenance(local_node, name, &evacuation.migrations)?;
 
     // Another node may have begun its own maintenance meanwhile, and counted on this node's copies.
     let is_new = |other: &String| other != name && !marked_before.contains(other);
-    if !is_forced && marked_nodes(local_node).iter().any(is_new) {
+    if !is_forced && nodes_in_maintenance(local_node).iter().any(is_new) {
         let rechecked = last_copies::ensure_copied(local_node);
         if rechecked.is_err() && !marked_before.contains(name) {
-            unmark(local_node, name)?;
+            clear_maintenance_mark(local_node, name)?;
         }
         rechecked?;
     }
 
-    done.add(evacuation.carry_out(local_node)?);
-    if let Some(unreachable) = local_node.missed() {
-        done.left.push(format!(
+    done.append(evacuation.execute(local_node)?);
+    if let Some(unreachable) = local_node.nodes_needed_for_majority() {
+        done.follow_ups.push(format!(
             "leave {name} on until {unreachable} is back: the others have no majority"
         ));
     }
@@ -106,24 +115,27 @@ fn evacuate_this_node(local_node: &Member, is_forced: bool) -> Result<Outcome> {
 
 /// Ends maintenance, which also cancels an interrupted `cias leave`. All guests but the gateway VM
 /// come back.
-pub fn off(local_node: &Member, node: Option<&str>) -> Result<Outcome> {
+pub fn end(local_node: &LocalNode, node: Option<&str>) -> Result<OperationReport> {
     let root = local_node.root;
-    let _lock = local_node.lock()?;
-    let members = local_node.members()?;
-    let name = peers::find(root, node.unwrap_or(&local_node.place.name))?.name;
-    let file = peers::maintenance(&name);
-    let mut done = Outcome::default();
+    let _lock = local_node.lock_operations()?;
+    let members = local_node.refresh_peers()?;
+    let name = peers::find(root, node.unwrap_or(&local_node.identity.name))?.name;
+    let file = peers::maintenance_marker(&name);
+    let mut done = OperationReport::default();
 
-    if name == local_node.place.name && root.has(DRAINING) {
+    if name == local_node.identity.name && root.exists(DRAIN_MARKER) {
         last_copies::end_drain(local_node)?;
     }
 
-    let is_reachable = local_node.view()?.hears(&name);
-    for Trip { id, kind, to } in root.json::<Vec<Trip>>(&file).unwrap_or_default() {
+    let is_reachable = local_node.wait_for_master()?.is_reachable(&name);
+    for PlannedMigration { id, kind, to } in root
+        .read_json::<Vec<PlannedMigration>>(&file)
+        .unwrap_or_default()
+    {
         // A guest that has moved on since stays where it is.
         let host = members
             .iter()
-            .find(|peer| peer.name == to && root.has(&kind.file(&to, id)));
+            .find(|peer| peer.name == to && root.exists(&kind.config_file(&to, id)));
         let Some(host) = host else {
             continue;
         };
@@ -131,34 +143,34 @@ pub fn off(local_node: &Member, node: Option<&str>) -> Result<Outcome> {
             continue;
         }
         if !is_reachable {
-            done.left.push(format!(
+            done.follow_ups.push(format!(
                 "guest {id} stays on {to}, as {name} is unreachable"
             ));
             continue;
         }
 
         log::info!("guest {id} comes back from {to}");
-        let guest = Config::read(root, &kind.file(&to, id))?;
+        let guest = GuestConfig::read(root, &kind.config_file(&to, id))?;
         let has_local_files = guest.volumes.iter().any(Volume::is_local);
-        let migration = Trip {
+        let migration = PlannedMigration {
             id,
             kind,
             to: name.clone(),
         };
         let sent = if has_local_files {
-            local_node.order(host, request::SendGuestWithoutOverwriting(migration))
+            local_node.request(host, request::SendGuestWithoutOverwriting(migration))
         } else {
-            local_node.order(host, request::SendGuest(migration))
+            local_node.request(host, request::SendGuest(migration))
         };
         match sent {
             Ok(()) => done.steps.push(format!("guest {id} is on {name}")),
             Err(error) => done
-                .left
+                .follow_ups
                 .push(format!("guest {id} has not come back: {error:#}")),
         }
     }
 
-    unmark(local_node, &name)?;
+    clear_maintenance_mark(local_node, &name)?;
     done.steps.push(format!("{name} is not in maintenance"));
     Ok(done)
 }

@@ -7,57 +7,57 @@ use anyhow::{Context, Result};
 use nix::fcntl::Flock;
 use serde_json::Value;
 
-use super::report::Outcome;
+use super::report::OperationReport;
 use super::request::{AnyRequest, Request};
 use crate::cluster::liveness;
 use crate::cluster::members::Members;
-use crate::cluster::peers::{self, Peer};
+use crate::cluster::peers::{self, ClusterPeer};
 use crate::cluster::{mismatch, remote};
-use crate::host::outcome::Class;
+use crate::host::outcome::ErrorClass;
 use crate::host::system::{Sysroot, System};
 use crate::host::wait::Wait;
 use crate::host::{clock, files, logging, text};
-use crate::master::guard::state::Phase;
-use crate::master::guard::view::View;
-use crate::master::{Ended, bring_up};
-use crate::notify::event::Kind;
+use crate::master::guard::state::ElectorPhase;
+use crate::master::guard::view::ElectorView;
+use crate::master::{ActionOutcome, bring_up};
+use crate::notify::event::EventKind;
 use crate::notify::{self, Event};
-use crate::site::{NodeAddress, Site};
+use crate::site::{NodeIdentity, Site};
 use crate::state::pause;
 use crate::state::role::is_voting;
 
-pub const LOG: &str = "/var/log/cias/operations.log";
+pub const OPERATIONS_LOG: &str = "/var/log/cias/operations.log";
 
 /// How long the cluster may take to settle after a change.
-pub const SETTLE: Duration = Duration::from_mins(4);
+pub const SETTLE_TIMEOUT: Duration = Duration::from_mins(4);
 
 /// Whether a command asks before it carries out its plan.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Manner {
+pub enum Confirmation {
     /// Only show the plan.
     DryRun,
     /// Show the plan, and have the user type a word.
-    Asking,
+    Ask,
     /// Show the plan, and begin.
-    Unasked,
+    AssumeYes,
 }
 
 /// The error of a command that refuses to begin.
 pub fn refused(why: impl std::fmt::Display) -> anyhow::Error {
-    Class::Refused.error(format!("refused: {why}"))
+    ErrorClass::Refused.error(format!("refused: {why}"))
 }
 
 /// Shows the plan and, if asked to, has the user type `word`. Returns false in a dry run, whose
 /// result is the plan.
-pub fn confirm(confirmation: Manner, plan: &Outcome, word: &str) -> Result<bool> {
-    if confirmation == Manner::DryRun {
+pub fn confirm(confirmation: Confirmation, plan: &OperationReport, word: &str) -> Result<bool> {
+    if confirmation == Confirmation::DryRun {
         return Ok(false);
     }
 
     for line in plan.lines() {
         log::info!("plan: {line}");
     }
-    if confirmation == Manner::Unasked {
+    if confirmation == Confirmation::AssumeYes {
         return Ok(true);
     }
 
@@ -83,20 +83,20 @@ pub fn confirm(confirmation: Manner, plan: &Outcome, word: &str) -> Result<bool>
 }
 
 /// The node on which this process runs.
-pub struct Member<'a> {
+pub struct LocalNode<'a> {
     pub(super) system: &'a System<'a>,
     pub(super) root: &'a Sysroot,
     pub(super) site: Site,
-    pub(super) place: NodeAddress,
+    pub(super) identity: NodeIdentity,
     /// Answers a request to this very node. The handlers use this type, so it cannot name them.
-    pub(super) handle_request: fn(&Member, AnyRequest) -> Result<Value>,
+    pub(super) handle_request: fn(&LocalNode, AnyRequest) -> Result<Value>,
 }
 
-impl Member<'_> {
+impl LocalNode<'_> {
     /// Sends a request to a node, which may be this one, and waits for the reply.
-    pub(super) fn order<R: Request>(&self, peer: &Peer, request: R) -> Result<R::Reply> {
+    pub(super) fn request<R: Request>(&self, peer: &ClusterPeer, request: R) -> Result<R::Reply> {
         let request: AnyRequest = request.into();
-        if peer.name == self.place.name {
+        if peer.name == self.identity.name {
             let reply = (self.handle_request)(self, request)?;
             return Ok(serde_json::from_value(reply)?);
         }
@@ -104,14 +104,16 @@ impl Member<'_> {
     }
 
     /// Keeps other operations from beginning on this node.
-    pub(super) fn lock(&self) -> Result<Flock<File>> {
-        files::lock(&self.root.path("/run/cias/operation.lock"), || {
-            format!("another operation is at work on this node: {LOG} shows how far it is")
+    pub(super) fn lock_operations(&self) -> Result<Flock<File>> {
+        files::try_lock(&self.root.path("/run/cias/operation.lock"), || {
+            format!(
+                "another operation is at work on this node: {OPERATIONS_LOG} shows how far it is"
+            )
         })
     }
 
     /// Polls until `check` returns a value. `what` names the awaited thing in the error.
-    pub(super) fn until<T>(
+    pub(super) fn wait_for<T>(
         &self,
         what: &str,
         timeout: Duration,
@@ -119,7 +121,7 @@ impl Member<'_> {
     ) -> Result<T> {
         let found = Wait::new(self.system.runner, timeout).until_some(|| Ok(check()))?;
         found.ok_or_else(|| {
-            Class::TryLater.error(format!(
+            ErrorClass::TryLater.error(format!(
                 "waited {} s in vain for {what}: `cias doctor` may tell why, and the same command goes on",
                 timeout.as_secs()
             ))
@@ -127,7 +129,7 @@ impl Member<'_> {
     }
 
     /// Waits until a Master serves, and returns the elector's view of the cluster.
-    pub(super) fn view(&self) -> Result<View> {
+    pub(super) fn wait_for_master(&self) -> Result<ElectorView> {
         if let Some(why) = mismatch::explanation(self.root) {
             return Err(refused(format!(
                 "this command needs a node that votes; {why}"
@@ -139,31 +141,31 @@ impl Member<'_> {
             ));
         }
 
-        let has_serving_master = |view: &View| {
+        let has_serving_master = |view: &ElectorView| {
             view.leader()
-                .is_some_and(|(_, status)| status.phase == Phase::Master)
+                .is_some_and(|(_, status)| status.phase == ElectorPhase::Master)
         };
-        self.until("a Master", Duration::from_secs(30), || {
-            View::read(self.root).filter(has_serving_master)
+        self.wait_for("a Master", Duration::from_secs(30), || {
+            ElectorView::read_fresh(self.root).filter(has_serving_master)
         })
     }
 
     /// Whether the elector or Proxmox VE sees that node alive. An earlier version has no elector.
-    pub(super) fn hears(&self, name: &str) -> bool {
-        View::read(self.root).is_some_and(|view| view.hears(name))
+    pub(super) fn is_reachable(&self, name: &str) -> bool {
+        ElectorView::read_fresh(self.root).is_some_and(|view| view.is_reachable(name))
             || Members::read(self.root)
                 .is_ok_and(|members| members.is_some_and(|all| all.is_online(name)))
     }
 
     /// Names the unreachable nodes if they are at least half of the others, so that no majority
     /// remains without this node.
-    pub(super) fn missed(&self) -> Option<String> {
+    pub(super) fn nodes_needed_for_majority(&self) -> Option<String> {
         let mut others = peers::all(self.root);
-        others.retain(|peer| peer.name != self.place.name);
+        others.retain(|peer| peer.name != self.identity.name);
         let unreachable: Vec<&str> = others
             .iter()
             .map(|peer| peer.name.as_str())
-            .filter(|name| !self.hears(name))
+            .filter(|name| !self.is_reachable(name))
             .collect();
 
         if unreachable.is_empty() || unreachable.len() * 2 < others.len() {
@@ -172,29 +174,29 @@ impl Member<'_> {
         Some(unreachable.join(", "))
     }
 
-    pub(super) fn master(&self) -> Result<Peer> {
-        let view = self.view()?;
+    pub(super) fn master(&self) -> Result<ClusterPeer> {
+        let view = self.wait_for_master()?;
         let (_, status) = view.leader().context("there is no Master")?;
         peers::find(self.root, &status.name)
     }
 
     /// Who is online, provided that a fresh probe proves that `/etc/pve` accepts writes.
-    pub(super) fn quorum(&self) -> Option<Members> {
-        liveness::prove(self.root, liveness::MEMBERSHIP_CHANGE).ok()?;
+    pub(super) fn proven_quorum(&self) -> Option<Members> {
+        liveness::prove(self.root, liveness::MEMBERSHIP_CHANGE_TIMEOUT).ok()?;
         Members::read(self.root)
             .ok()?
             .filter(|members| members.is_quorate_in(&self.site.site.cluster_name))
     }
 
     /// Rereads the cluster's nodes and returns them, the Master last. Fails without quorum.
-    pub(super) fn members(&self) -> Result<Vec<Peer>> {
-        pause::check(self.root)?;
-        if self.quorum().is_none() || !peers::refresh(self.root, &self.place.name)? {
-            return Err(Class::TryLater
+    pub(super) fn refresh_peers(&self) -> Result<Vec<ClusterPeer>> {
+        pause::ensure_not_paused(self.root)?;
+        if self.proven_quorum().is_none() || !peers::refresh(self.root, &self.identity.name)? {
+            return Err(ErrorClass::TryLater
                 .error("this node is in no cluster with quorum: `cias doctor` tells why"));
         }
 
-        let master = View::last(self.root)
+        let master = ElectorView::read_last(self.root)
             .and_then(|view| view.leader()?.1.address)
             .unwrap_or(self.site.network.founder);
         let mut all = peers::all(self.root);
@@ -207,13 +209,13 @@ impl Member<'_> {
         let started = clock::monotonic();
         loop {
             match bring_up::provision(self.system) {
-                Ended::TryLater(_) if clock::since(started) < SETTLE => {
+                ActionOutcome::TryLater(_) if clock::since(started) < SETTLE_TIMEOUT => {
                     self.system.runner.sleep(Duration::from_secs(2))?;
                 }
-                Ended::TryLater(why) => {
-                    return Err(Class::TryLater.error(format!("`cias run` waits: {why}")));
+                ActionOutcome::TryLater(why) => {
+                    return Err(ErrorClass::TryLater.error(format!("`cias run` waits: {why}")));
                 }
-                Ended::Failed(why) | Ended::Refused(why) => {
+                ActionOutcome::Failed(why) | ActionOutcome::Refused(why) => {
                     anyhow::bail!("`cias run` failed: {why}")
                 }
                 _ => return Ok(()),
@@ -223,29 +225,39 @@ impl Member<'_> {
 
     /// Makes a `change` to the program or the site file, which returns whether anything changed.
     /// If so, waits until init has restarted the elector and the failover manager.
-    pub(super) fn restarting(&self, change: impl FnOnce() -> Result<bool>) -> Result<()> {
-        let old_daemons = self.root.processes(is_elector_or_failover_manager);
+    pub(super) fn restart_daemons_after(
+        &self,
+        change: impl FnOnce() -> Result<bool>,
+    ) -> Result<()> {
+        let old_daemons = self.root.find_processes(is_elector_or_failover_manager);
         let has_changed = change()?;
         if !has_changed || !is_voting(self.root) {
             return Ok(());
         }
 
-        let restarted_at = self.until("a new election daemon", Duration::from_secs(40), || {
-            let mut daemons = self.root.processes(is_elector_or_failover_manager);
-            daemons.retain(|pid| !old_daemons.contains(pid));
-            (daemons.len() >= 2).then(clock::monotonic)
-        })?;
-        self.until("its first status", Duration::from_secs(20), || {
-            View::read(self.root).filter(|view| view.at > restarted_at)
+        let restarted_at =
+            self.wait_for("a new election daemon", Duration::from_secs(40), || {
+                let mut daemons = self.root.find_processes(is_elector_or_failover_manager);
+                daemons.retain(|pid| !old_daemons.contains(pid));
+                (daemons.len() >= 2).then(clock::monotonic)
+            })?;
+        self.wait_for("its first status", Duration::from_secs(20), || {
+            ElectorView::read_fresh(self.root).filter(|view| view.written_at > restarted_at)
         })?;
         Ok(())
     }
 
-    pub(super) fn event(&self, kind: Kind, subject: &str, remedy: &str, lines: &[String]) -> Event {
+    pub(super) fn event(
+        &self,
+        kind: EventKind,
+        subject: &str,
+        remedy: &str,
+        lines: &[String],
+    ) -> Event {
         Event::report(
             kind,
             &self.site,
-            &notify::here(self.root),
+            &notify::local_node(self.root),
             subject,
             remedy,
             lines,
@@ -253,8 +265,8 @@ impl Member<'_> {
     }
 
     /// Notifies the administrator.
-    pub(super) fn tell(&self, kind: Kind, subject: &str, remedy: &str, lines: &[String]) {
-        notify::tell(
+    pub(super) fn notify(&self, kind: EventKind, subject: &str, remedy: &str, lines: &[String]) {
+        notify::send_event(
             self.system,
             &self.site,
             self.event(kind, subject, remedy, lines),

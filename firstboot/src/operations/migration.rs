@@ -14,9 +14,9 @@ use anyhow::Result;
 use crate::diagnostics::doctor::shared_mounts;
 use crate::host::mounts;
 use crate::host::system::{Sysroot, System};
-use crate::master::guests::config::{self, Config, Disks};
-use crate::master::guests::volume::{LOCAL_STORAGE_PATH, Location, Role, Volume};
-use crate::services::guests::own::Kind;
+use crate::master::guests::config::{self, DiskSharing, GuestConfig};
+use crate::master::guests::volume::{LOCAL_STORAGE_PATH, Volume, VolumeLocation, VolumeRole};
+use crate::services::guests::own::GuestKind;
 use crate::services::storage::config::Storage;
 
 /// How long a shared storage may take to answer.
@@ -24,7 +24,7 @@ const MOUNT_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// What a migration of one guest involves.
 #[derive(Debug, Default)]
-pub struct Migration {
+pub struct MigrationCheck {
     /// Why the migration would be refused, whatever the target. Each reason names its remedy.
     pub obstacles: Vec<String>,
     /// The guest keeps running meanwhile.
@@ -35,42 +35,43 @@ pub struct Migration {
     limited_storages: BTreeMap<String, Vec<String>>,
 }
 
-impl Migration {
+impl MigrationCheck {
     /// Examines a guest of the node `me`.
     pub fn inspect(
         system: &System,
         me: &str,
         id: u32,
-        guest: &Config,
+        guest: &GuestConfig,
         is_running: bool,
     ) -> Result<Self> {
-        let mut storages = config::storages(&system.root)?;
+        let mut storages = config::read_storages(&system.root)?;
         // Proxmox VE always has this storage, on every node.
         let local = [("path".to_owned(), LOCAL_STORAGE_PATH.to_owned())];
         storages.insert(
             "local".to_owned(),
             Storage {
                 kind: "dir".to_owned(),
-                values: local.into(),
+                properties: local.into(),
             },
         );
 
-        let is_live = is_running && guest.kind == Kind::Machine && guest.disks == Disks::Shared;
-        let mut inspection = Inspection {
+        let is_live =
+            is_running && guest.kind == GuestKind::Vm && guest.disk_sharing == DiskSharing::Shared;
+        let mut inspection = GuestInspection {
             system,
             me,
             id,
             storages,
-            found: Self {
+            result: Self {
                 is_live,
                 ..Self::default()
             },
         };
         match guest.kind {
-            Kind::Machine => inspection.check_vm(guest),
-            Kind::Container => inspection.check_container(guest),
+            GuestKind::Vm => inspection.check_vm(guest),
+            GuestKind::Container => inspection.check_container(guest),
         }
-        Ok(inspection.found)
+        Ok(inspection.result)
     }
 
     /// A storage that the guest needs and that `node` does not have.
@@ -83,26 +84,26 @@ impl Migration {
     }
 }
 
-struct Inspection<'a> {
+struct GuestInspection<'a> {
     system: &'a System<'a>,
     me: &'a str,
     id: u32,
     storages: BTreeMap<String, Storage>,
-    found: Migration,
+    result: MigrationCheck,
 }
 
-impl Inspection<'_> {
-    fn refuse(&mut self, why: String) {
-        if !self.found.obstacles.contains(&why) {
-            self.found.obstacles.push(why);
+impl GuestInspection<'_> {
+    fn add_obstacle(&mut self, why: String) {
+        if !self.result.obstacles.contains(&why) {
+            self.result.obstacles.push(why);
         }
     }
 
-    fn check_vm(&mut self, guest: &Config) {
-        if !guest.devices.is_empty() {
-            self.refuse(format!(
+    fn check_vm(&mut self, guest: &GuestConfig) {
+        if !guest.passthrough_keys.is_empty() {
+            self.add_obstacle(format!(
                 "it uses a PCI device or a port of this server: remove {}",
-                guest.devices.join(", ")
+                guest.passthrough_keys.join(", ")
             ));
         }
 
@@ -124,13 +125,13 @@ impl Inspection<'_> {
 
         for (name, file) in &copied {
             if has_backing_file(&self.system.root.path(file)) {
-                self.refuse(linked_clone(name));
+                self.add_obstacle(linked_clone(name));
             }
         }
 
-        if self.found.is_live && !copied.is_empty() {
+        if self.result.is_live && !copied.is_empty() {
             let names: Vec<&str> = copied.keys().map(String::as_str).collect();
-            self.refuse(format!(
+            self.add_obstacle(format!(
                 "it does not use the local disk {}, which still forbids a live migration: remove that, or shut the guest down",
                 names.join(", ")
             ));
@@ -138,10 +139,10 @@ impl Inspection<'_> {
 
         let disks = copied
             .values()
-            .map(|file| size_of(&self.system.root.path(file)))
+            .map(|file| total_size(&self.system.root.path(file)))
             .sum();
-        self.found.bytes = if self.found.is_live {
-            guest.memory << 20
+        self.result.bytes = if self.result.is_live {
+            guest.memory_mib << 20
         } else {
             disks
         };
@@ -152,16 +153,16 @@ impl Inspection<'_> {
         let name = &volume.name;
         let is_local = volume.is_local();
         // Proxmox VE finds unused disks by listing the local storages, not by the configuration.
-        if volume.role == Role::Unused {
+        if volume.role == VolumeRole::Unused {
             let storage = self.storages.get(volume.storage.as_ref()?)?;
             if is_local && storage.kind != "dir" {
-                self.refuse(unsupported_storage(name, &storage.kind));
+                self.add_obstacle(unsupported_storage(name, &storage.kind));
             }
             return None;
         }
 
         let Some(storage_name) = &volume.storage else {
-            self.refuse(if volume.role == Role::Cd {
+            self.add_obstacle(if volume.role == VolumeRole::Cd {
                 format!("{label} is the drive or a file of this server ({name}): eject it")
             } else {
                 format!("{label} is a disk or a file of this server ({name}): move it to a storage")
@@ -170,8 +171,8 @@ impl Inspection<'_> {
         };
         let storage = self.require_storage(storage_name)?;
 
-        if is_local && volume.role == Role::Cd {
-            self.refuse(format!("{label} has the local ISO {name}: eject it"));
+        if is_local && volume.role == VolumeRole::Cd {
+            self.add_obstacle(format!("{label} has the local ISO {name}: eject it"));
             return None;
         }
         if volume
@@ -179,7 +180,7 @@ impl Inspection<'_> {
             .as_ref()
             .is_some_and(|path| self.is_missing(path, is_local))
         {
-            self.refuse(format!(
+            self.add_obstacle(format!(
                 "{label} names {name}, which does not exist: remove it"
             ));
             return None;
@@ -192,10 +193,12 @@ impl Inspection<'_> {
         // linked clone.
         let parts: Vec<&str> = name.split([':', '/']).collect();
         match parts[..] {
-            _ if storage.kind != "dir" => self.refuse(unsupported_storage(name, &storage.kind)),
+            _ if storage.kind != "dir" => {
+                self.add_obstacle(unsupported_storage(name, &storage.kind))
+            }
             [_, owner, _] if owner == self.id.to_string() => return volume.path.clone(),
-            [_, _, _, _, _] => self.refuse(linked_clone(name)),
-            _ => self.refuse(format!(
+            [_, _, _, _, _] => self.add_obstacle(linked_clone(name)),
+            _ => self.add_obstacle(format!(
                 "{label} is {name}, which belongs to another guest: detach it"
             )),
         }
@@ -209,16 +212,16 @@ impl Inspection<'_> {
         let mut used_storages = BTreeSet::new();
         for (storage_name, storage) in &self.storages {
             let is_usable = !is_set(storage, "disable") && is_available_on(storage, self.me);
-            let is_local = Location::of(storage) == Location::Local;
+            let is_local = VolumeLocation::of(storage) == VolumeLocation::Local;
             if !is_usable || !is_local {
                 continue;
             }
-            let Some(path) = storage.values.get("path") else {
+            let Some(path) = storage.properties.get("path") else {
                 continue;
             };
 
             let directory = format!("{path}/images/{}", self.id);
-            for file in self.system.root.names(&directory) {
+            for file in self.system.root.list_dir(&directory) {
                 if file
                     .rsplit_once('.')
                     .is_some_and(|(_, format)| ["raw", "qcow2", "vmdk"].contains(&format))
@@ -238,12 +241,12 @@ impl Inspection<'_> {
         images
     }
 
-    fn check_container(&mut self, guest: &Config) {
+    fn check_container(&mut self, guest: &GuestConfig) {
         let default = format!("{LOCAL_STORAGE_PATH}/private/{}", self.id);
-        let private = guest.files.first().unwrap_or(&default);
+        let private = guest.disk_paths.first().unwrap_or(&default);
         let holds_container = |storage: &Storage| {
             let containers = storage
-                .values
+                .properties
                 .get("path")
                 .map(|path| Path::new(path).join("private"));
             containers.as_deref() == Path::new(private).parent()
@@ -254,17 +257,17 @@ impl Inspection<'_> {
             .find(|(_, storage)| holds_container(storage))
             .map(|(name, _)| name.clone())
         else {
-            return self.refuse(format!(
+            return self.add_obstacle(format!(
                 "its directory {private} is on no storage: move it to STORAGE/private"
             ));
         };
 
         let storage = self.require_storage(&name);
-        if storage.is_some_and(|storage| Location::of(&storage) == Location::Local) {
+        if storage.is_some_and(|storage| VolumeLocation::of(&storage) == VolumeLocation::Local) {
             if self.is_missing(private, true) {
-                self.refuse(format!("its directory {private} does not exist"));
+                self.add_obstacle(format!("its directory {private} does not exist"));
             }
-            self.found.bytes = size_of(&self.system.root.path(private));
+            self.result.bytes = total_size(&self.system.root.path(private));
         }
     }
 
@@ -277,13 +280,13 @@ impl Inspection<'_> {
             Some(storage) if is_set(storage, "disable") => "is disabled",
             Some(storage) if !is_available_on(storage, self.me) => "is not available on this node",
             Some(usable) => {
-                if let Some(nodes) = nodes_of(usable) {
-                    self.found.limited_storages.insert(name.to_owned(), nodes);
+                if let Some(nodes) = allowed_nodes(usable) {
+                    self.result.limited_storages.insert(name.to_owned(), nodes);
                 }
                 return storage;
             }
         };
-        self.refuse(format!(
+        self.add_obstacle(format!(
             "its storage {name} {problem}: see /etc/pve/storage.cfg"
         ));
         None
@@ -294,9 +297,10 @@ impl Inspection<'_> {
     fn is_missing(&self, file: &str, is_local: bool) -> bool {
         let root: &Sysroot = &self.system.root;
         let answers = |point: &String| {
-            Path::new(file).starts_with(point) && mounts::answers(self.system, point, MOUNT_TIMEOUT)
+            Path::new(file).starts_with(point)
+                && mounts::is_responsive(self.system, point, MOUNT_TIMEOUT)
         };
-        (is_local || shared_mounts(root).iter().any(answers)) && !root.has(file)
+        (is_local || shared_mounts(root).iter().any(answers)) && !root.exists(file)
     }
 }
 
@@ -312,14 +316,14 @@ fn unsupported_storage(volume: &str, kind: &str) -> String {
 
 fn is_set(storage: &Storage, property: &str) -> bool {
     storage
-        .values
+        .properties
         .get(property)
         .is_some_and(|value| value != "0")
 }
 
 /// The nodes to which a storage is limited, if it is.
-fn nodes_of(storage: &Storage) -> Option<Vec<String>> {
-    let list = storage.values.get("nodes")?;
+fn allowed_nodes(storage: &Storage) -> Option<Vec<String>> {
+    let list = storage.properties.get("nodes")?;
     Some(
         list.split([',', ';', ' '])
             .filter(|node| !node.is_empty())
@@ -329,7 +333,7 @@ fn nodes_of(storage: &Storage) -> Option<Vec<String>> {
 }
 
 fn is_available_on(storage: &Storage, node: &str) -> bool {
-    nodes_of(storage).is_none_or(|nodes| nodes.iter().any(|allowed| allowed == node))
+    allowed_nodes(storage).is_none_or(|nodes| nodes.iter().any(|allowed| allowed == node))
 }
 
 /// Whether this qcow2 image has a backing file. Bytes 8 to 15 of the header are the offset of that
@@ -346,7 +350,7 @@ fn has_backing_file(image: &Path) -> bool {
 }
 
 /// The size of a file, or of all files below a directory. Links are not followed.
-fn size_of(path: &Path) -> u64 {
+fn total_size(path: &Path) -> u64 {
     let mut pending = vec![path.to_owned()];
     let mut bytes = 0;
     while let Some(path) = pending.pop() {

@@ -24,6 +24,6 @@ mod ticket_key;
 pub mod upgrade;
 pub mod watch;
 
-pub use member::{Manner, Member};
-pub use report::Outcome;
+pub use member::{Confirmation, LocalNode};
+pub use report::OperationReport;
 pub use serve::{run_operation, serve_request};

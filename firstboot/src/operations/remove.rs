@@ -4,44 +4,52 @@
 use anyhow::Result;
 
 use super::adopt;
-use super::forget::{self, await_offline, entry};
-use super::member::{Manner, Member, SETTLE, confirm, refused};
-use super::report::Outcome;
-use super::request::{self, Farewell, LeaveOptions};
+use super::forget::{self, ledger_entry, wait_until_offline};
+use super::member::{Confirmation, LocalNode, SETTLE_TIMEOUT, confirm, refused};
+use super::report::OperationReport;
+use super::request::{self, LeaveOptions, RemovalNotice};
 use crate::cluster::enrol::{returning, store};
-use crate::cluster::peers::{self, Keys};
+use crate::cluster::peers::{self, NodeSshKeys};
 use crate::cluster::{conf, liveness};
-use crate::election::ledger::{Entry, State};
+use crate::election::ledger::{LedgerEntry, LedgerState};
 use crate::master::dead;
-use crate::master::guard::view::{Certainty, Report};
+use crate::master::guard::view::{FailoverReport, FencingCertainty};
 use crate::master::guests::archive;
-use crate::master::guests::carry::COPY;
-use crate::master::guests::config::{self, Config, Disks};
-use crate::master::guests::moves::{self, Move, Way};
-use crate::services::guests::own::Kind;
+use crate::master::guests::carry::DISK_COPY_TIMEOUT;
+use crate::master::guests::config::{self, DiskSharing, GuestConfig};
+use crate::master::guests::moves::{self, GuestMove, MoveMethod};
+use crate::services::guests::own::GuestKind;
 use crate::state::pause;
 
 /// Removes the node with this name or address. A node that is reachable is asked to leave instead.
-pub fn run(local_node: &Member, name_or_address: &str, confirmation: Manner) -> Result<Outcome> {
-    pause::check(local_node.root)?;
+pub fn run(
+    local_node: &LocalNode,
+    name_or_address: &str,
+    confirmation: Confirmation,
+) -> Result<OperationReport> {
+    pause::ensure_not_paused(local_node.root)?;
     liveness::refuse_false_quorum(local_node.root)?;
-    let Entry { place, state, .. } = entry(local_node, name_or_address)?;
+    let LedgerEntry {
+        identity: place,
+        state,
+        ..
+    } = ledger_entry(local_node, name_or_address)?;
     let name = &place.name;
 
-    let is_alive = state == State::Member && local_node.view()?.hears(name);
+    let is_alive = state == LedgerState::Member && local_node.wait_for_master()?.is_reachable(name);
     let executor = if is_alive {
         peers::find(local_node.root, name)?
     } else {
         local_node.master()?
     };
     let plan = if is_alive {
-        local_node.order(&executor, request::Leave(LeaveOptions { is_dry_run: true }))?
-    } else if state == State::Retired {
-        Outcome::of([format!(
+        local_node.request(&executor, request::Leave(LeaveOptions { is_dry_run: true }))?
+    } else if state == LedgerState::Retired {
+        OperationReport::from_steps([format!(
             "{name} is no member any more: what it has left behind is cleaned"
         )])
     } else {
-        plan(local_node, name)?
+        plan_removal(local_node, name)?
     };
     if !confirm(confirmation, &plan, name)? {
         return Ok(plan);
@@ -50,37 +58,37 @@ pub fn run(local_node: &Member, name_or_address: &str, confirmation: Manner) -> 
     log::info!(
         "{} does it; {} there shows how far it is",
         executor.name,
-        super::member::LOG
+        super::member::OPERATIONS_LOG
     );
     let done = if is_alive {
-        local_node.order(
+        local_node.request(
             &executor,
             request::Leave(LeaveOptions { is_dry_run: false }),
         )?
     } else {
-        local_node.order(&executor, request::RemoveDeadNode(name.clone()))?
+        local_node.request(&executor, request::RemoveDeadNode(name.clone()))?
     };
-    peers::refresh(local_node.root, &local_node.place.name)?;
+    peers::refresh(local_node.root, &local_node.identity.name)?;
     Ok(done)
 }
 
-fn plan(local_node: &Member, name: &str) -> Result<Outcome> {
-    let mut plan = Outcome::of([format!(
+fn plan_removal(local_node: &LocalNode, name: &str) -> Result<OperationReport> {
+    let mut plan = OperationReport::from_steps([format!(
         "{name} is unreachable. MAKE SURE THAT IT IS OFF: a guest that runs twice destroys its disks"
     )]);
 
-    for kind in Kind::ALL {
-        for id in config::owned_of(local_node.root, name, kind)? {
-            let guest = Config::read(local_node.root, &kind.file(name, id))?;
-            if guest.disks == Disks::Shared {
+    for kind in GuestKind::ALL {
+        for id in config::guests_of_node(local_node.root, name, kind)? {
+            let guest = GuestConfig::read(local_node.root, &kind.config_file(name, id))?;
+            if guest.disk_sharing == DiskSharing::Shared {
                 plan.steps.push(format!(
                     "guest {id} goes to another node, with its own disks"
                 ));
                 continue;
             }
-            match adopt::own_archive(local_node, &guest) {
+            match adopt::newest_archive_of(local_node, &guest) {
                 Ok(found) => {
-                    let source = archive::with_age(local_node.root, &found.path);
+                    let source = archive::path_with_age(local_node.root, &found.path);
                     plan.steps.push(format!(
                         "guest {id} is RESTORED on another node from {source}"
                     ));
@@ -88,7 +96,7 @@ fn plan(local_node: &Member, name: &str) -> Result<Outcome> {
                         .extend(found.notes.iter().map(|note| format!("guest {id}: {note}")));
                 }
                 Err(error) => {
-                    plan.left.push(format!(
+                    plan.follow_ups.push(format!(
                         "guest {id} has its disks on {name}, and no archive: {error:#}"
                     ));
                 }
@@ -103,21 +111,21 @@ fn plan(local_node: &Member, name: &str) -> Result<Outcome> {
 }
 
 /// On the Master: removes a node that is off.
-pub(super) fn dead(local_node: &Member, name: &str) -> Result<Outcome> {
+pub(super) fn remove_dead_node(local_node: &LocalNode, name: &str) -> Result<OperationReport> {
     let root = local_node.root;
-    let _removal_lock = forget::turn(local_node)?;
-    let entry = entry(local_node, name)?;
-    let is_retired = entry.state == State::Retired;
+    let _removal_lock = forget::lock_removals(local_node)?;
+    let entry = ledger_entry(local_node, name)?;
+    let is_retired = entry.state == LedgerState::Retired;
     require_still_dead(local_node, name, is_retired)?;
 
-    let mut guests_before = config::owned(root, name)?;
-    guests_before.extend(config::owned_of(root, name, Kind::Container)?);
-    if !is_retired && conf::nodes(root).iter().any(|node| node == name) {
+    let mut guests_before = config::vms_of_node(root, name)?;
+    guests_before.extend(config::guests_of_node(root, name, GuestKind::Container)?);
+    if !is_retired && conf::configured_nodes(root).iter().any(|node| node == name) {
         fail_guests_over(local_node, name)?;
     }
-    let mut done = Outcome::default();
+    let mut done = OperationReport::default();
     for id in guests_before {
-        if let Some((owner, _)) = config::find(root, id)
+        if let Some((owner, _)) = config::find_guest(root, id)
             && owner != name
         {
             done.steps.push(format!("guest {id} is on {owner}"));
@@ -125,32 +133,32 @@ pub(super) fn dead(local_node: &Member, name: &str) -> Result<Outcome> {
     }
 
     require_still_dead(local_node, name, is_retired)?;
-    done.add(adopt::all(local_node, name)?);
+    done.append(adopt::reassign_all_guests(local_node, name)?);
 
     require_still_dead(local_node, name, is_retired)?;
-    let root_key = Keys::of(root, name)
+    let root_key = NodeSshKeys::read_published(root, name)
         .map(|keys| keys.root)
-        .or(store::key_of(root, entry.machine)?);
+        .or(store::admitted_key(root, entry.machine)?);
     if !is_retired && let Some(root_key) = root_key {
         returning::allow(root, entry.machine, &root_key)?;
-        done.left.push(format!(
+        done.follow_ups.push(format!(
             "{name} may join again as a new node: if it was stolen or given away, `cias rotate`"
         ));
     }
 
-    let notice = Farewell {
+    let notice = RemovalNotice {
         name: name.to_owned(),
-        mail: None,
-        done,
+        extra_recipient: None,
+        report: done,
     };
-    forget::run(local_node, &entry, notice, false)
+    forget::forget_node(local_node, &entry, notice, false)
 }
 
 /// Refuses if the node is back, or this one is no longer the Master. Guests may take hours to move,
 /// so this is checked before each step that cannot be undone.
-fn require_still_dead(local_node: &Member, name: &str, is_retired: bool) -> Result<()> {
-    let view = local_node.view()?;
-    let is_back = view.hears(name) && !is_retired;
+fn require_still_dead(local_node: &LocalNode, name: &str, is_retired: bool) -> Result<()> {
+    let view = local_node.wait_for_master()?;
+    let is_back = view.is_reachable(name) && !is_retired;
     if !view.is_master || is_back {
         return Err(refused(format!(
             "{name} is heard again, or the Master has changed"
@@ -160,23 +168,25 @@ fn require_still_dead(local_node: &Member, name: &str, is_retired: bool) -> Resu
 }
 
 /// Declares the node dead, and waits until the failover manager has moved its guests.
-fn fail_guests_over(local_node: &Member, name: &str) -> Result<()> {
+fn fail_guests_over(local_node: &LocalNode, name: &str) -> Result<()> {
     let root = local_node.root;
     log::info!(
         "waits until {name} has been unreachable for long enough, and its guests have moved"
     );
-    await_offline(local_node, name)?;
+    wait_until_offline(local_node, name)?;
 
-    dead::declare(&local_node.site, local_node.place.address, name)?;
-    local_node.until("the failover manager", SETTLE, || {
-        (Report::last(root).gone.get(name) == Some(&Certainty::Declared)).then_some(())
+    dead::declare_dead(&local_node.site, local_node.identity.address, name)?;
+    local_node.wait_for("the failover manager", SETTLE_TIMEOUT, || {
+        (FailoverReport::read_last(root).lost_nodes.get(name) == Some(&FencingCertainty::Declared))
+            .then_some(())
     })?;
 
     // A container on shared storage has left already, and if its new node has an earlier version,
     // that node never closes the move.
-    let is_under_way =
-        |open: &Move| open.from == name && (open.kind == Kind::Machine || open.way != Way::Shared);
-    local_node.until("the guests", COPY, || {
+    let is_under_way = |open: &GuestMove| {
+        open.from == name && (open.kind == GuestKind::Vm || open.method != MoveMethod::Shared)
+    };
+    local_node.wait_for("the guests", DISK_COPY_TIMEOUT, || {
         (!moves::open(root).iter().any(is_under_way)).then_some(())
     })
 }

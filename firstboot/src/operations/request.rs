@@ -9,10 +9,10 @@ use std::time::Duration;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use super::report::Outcome;
-use crate::cluster::peers::Peer;
-use crate::cluster::snapshot::Snapshot;
-use crate::services::guests::own::Kind;
+use super::report::OperationReport;
+use crate::cluster::peers::ClusterPeer;
+use crate::cluster::snapshot::PmxcfsSnapshot;
+use crate::services::guests::own::GuestKind;
 
 /// Ties a request to the type of its reply, for the sender and the receiver alike.
 pub(super) trait Request: Into<AnyRequest> {
@@ -49,37 +49,37 @@ macro_rules! requests {
 requests! {
     // Guests
     /// Start a guest that has just arrived.
-    "receive" => ReceiveGuest(arrival: Arrival) -> ();
+    "receive" => ReceiveGuest(arrival: GuestArrival) -> ();
     /// Migrate a guest to another node.
-    "send" => SendGuest(migration: Trip) -> ();
+    "send" => SendGuest(migration: PlannedMigration) -> ();
     /// Like [`SendGuest`], but unknown to release 0.1.0, which would overwrite files on the target.
-    "send-without-overwriting" => SendGuestWithoutOverwriting(migration: Trip) -> ();
+    "send-without-overwriting" => SendGuestWithoutOverwriting(migration: PlannedMigration) -> ();
     /// Restore and start a guest of a dead node. The reply is a line for the report.
-    "adopt" => AdoptGuest(adoption: Adoption) -> String;
+    "adopt" => AdoptGuest(adoption: GuestAdoption) -> String;
     /// Copy the newest archive of the gateway VM to the local disk.
     "keep-gateway" => KeepGatewayArchive -> String;
     /// Do one step of `cias revert`.
-    "revert" => Revert(step: RevertStep) -> Outcome;
+    "revert" => Revert(step: RevertStep) -> OperationReport;
 
     // Membership
     /// Run `cias leave`.
-    "leave" => Leave(options: LeaveOptions) -> Outcome;
+    "leave" => Leave(options: LeaveOptions) -> OperationReport;
     /// To the Master: remove the dead node of this name.
-    "remove" => RemoveDeadNode(name: String) -> Outcome;
+    "remove" => RemoveDeadNode(name: String) -> OperationReport;
     /// Take a node that has left out of all lists. Any node forwards this to the Master.
-    "forget" => ForgetNode(notice: Farewell) -> Outcome;
+    "forget" => ForgetNode(notice: RemovalNotice) -> OperationReport;
 
     // `cias maintenance --site`
     "is-in-site-maintenance" => IsInSiteMaintenance -> bool;
     "site-maintenance" => SetSiteMaintenance(is_on: bool) -> ();
 
     // `cias rebuild`
-    "holdings" => GetHoldings -> Holdings;
+    "holdings" => GetHoldings -> NodeHoldings;
     /// Leave the old cluster and set its database aside.
     "dissolve" => DissolveCluster(founder: String) -> ();
-    "join" => JoinRebuiltCluster(founder: Peer) -> ();
+    "join" => JoinRebuiltCluster(founder: ClusterPeer) -> ();
     /// Start services and guests again.
-    "resume" => ResumeAfterRebuild -> Outcome;
+    "resume" => ResumeAfterRebuild -> OperationReport;
 
     // The watchers
     "reads" => CanReadMount(mount_point: String) -> bool;
@@ -90,7 +90,7 @@ requests! {
     // Configuration
     /// Run `cias run`.
     "converge" => Converge -> ();
-    "compare" => CompareSiteFile(text: String) -> Difference;
+    "compare" => CompareSiteFile(text: String) -> SiteDifference;
     "install" => InstallSiteFile(text: String) -> ();
     "rekey" => InstallSecrets(secrets: NewSecrets) -> ();
     /// Stop keepalived until the next `cias run`, unless the node holds the VIP.
@@ -100,7 +100,7 @@ requests! {
     "can-authenticate" => CanAuthenticate -> bool;
 
     // `cias upgrade`
-    "version" => GetVersions -> Versions;
+    "version" => GetVersions -> NodeVersions;
     /// Install this package, which is in base64, or roll back. The reply is the installed version.
     "upgrade" => InstallPackage(package: Option<String>) -> String;
 }
@@ -142,28 +142,30 @@ impl AnyRequest {
 
 /// The migration of one guest to another node.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(super) struct Trip {
+pub(super) struct PlannedMigration {
     pub id: u32,
-    pub kind: Kind,
+    pub kind: GuestKind,
     pub to: String,
 }
 
 /// What a guest's new node does with it.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(super) struct Arrival {
+pub(super) struct GuestArrival {
     pub id: u32,
-    pub kind: Kind,
+    pub kind: GuestKind,
     /// The archive to restore the guest from, unless the guest exists already.
     pub archive: Option<String>,
-    pub starts: bool,
+    #[serde(rename = "starts")]
+    pub should_start: bool,
 }
 
 /// The handover of a dead node's guest to a live node.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(super) struct Adoption {
+pub(super) struct GuestAdoption {
     /// The dead node.
-    pub from: String,
-    pub arrival: Arrival,
+    #[serde(rename = "from")]
+    pub dead_node: String,
+    pub arrival: GuestArrival,
 }
 
 /// What one node does for `cias revert`.
@@ -185,28 +187,33 @@ pub(super) struct LeaveOptions {
 
 /// What the mail about a node that has left, or was removed, will say.
 #[derive(Clone, Serialize, Deserialize)]
-pub(super) struct Farewell {
+pub(super) struct RemovalNotice {
     pub name: String,
     /// A recipient besides the administrator.
-    pub mail: Option<String>,
+    #[serde(rename = "mail")]
+    pub extra_recipient: Option<String>,
     /// What has been done so far.
-    pub done: Outcome,
+    #[serde(rename = "done")]
+    pub report: OperationReport,
 }
 
 /// What one node can contribute to a rebuild.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub(super) struct Holdings {
+pub(super) struct NodeHoldings {
     /// The node's `/etc/pve`, or its last copy of that.
-    pub files: Snapshot,
+    pub files: PmxcfsSnapshot,
     /// The node's `/etc/pve` accepts writes.
-    pub is_written_to: bool,
+    #[serde(rename = "is_written_to")]
+    pub is_writable: bool,
     /// If pmxcfs claims quorum but accepts no writes: the nodes that were online when it froze.
     #[serde(default)]
     pub frozen_with: Option<Vec<String>>,
     /// The guests that run on the node.
-    pub running: BTreeSet<u32>,
+    #[serde(rename = "running")]
+    pub running_guests: BTreeSet<u32>,
     /// The guests that have files on the node's own disk.
-    pub local: BTreeSet<u32>,
+    #[serde(rename = "local")]
+    pub local_guests: BTreeSet<u32>,
     /// The cluster's nodes, as this one knows them.
     pub members: Vec<String>,
     /// The node whose rebuild has already reached this one.
@@ -217,9 +224,10 @@ pub(super) struct Holdings {
 
 /// What a new site file would change on one node.
 #[derive(Serialize, Deserialize)]
-pub(super) struct Difference {
+pub(super) struct SiteDifference {
     /// The keys that change.
-    pub keys: Vec<String>,
+    #[serde(rename = "keys")]
+    pub changed_keys: Vec<String>,
     /// What `cias run` would then do.
     pub todo: Vec<String>,
 }
@@ -228,7 +236,8 @@ pub(super) struct Difference {
 #[derive(Clone, Serialize, Deserialize)]
 pub(super) struct NewSecrets {
     /// The site key that is being replaced.
-    pub former: String,
+    #[serde(rename = "former")]
+    pub former_site_key: String,
     /// The name and the value of each secret.
     pub values: Vec<(String, String)>,
 }
@@ -244,10 +253,11 @@ impl NewSecrets {
 
 /// The versions of this program on one node.
 #[derive(Serialize, Deserialize)]
-pub(super) struct Versions {
+pub(super) struct NodeVersions {
     pub installed: String,
     /// The version before the last upgrade, if that upgrade has reached the node.
-    pub before: Option<String>,
+    #[serde(rename = "before")]
+    pub previous: Option<String>,
 }
 
 #[cfg(test)]

@@ -4,37 +4,43 @@
 use anyhow::Result;
 use cias_platform::guests::commands;
 
-use super::member::{Manner, Member, confirm, refused};
-use super::report::Outcome;
+use super::member::{Confirmation, LocalNode, confirm, refused};
+use super::report::OperationReport;
 use super::request::{self, RevertStep};
 use crate::cluster::{conf, peers};
 use crate::host::files;
-use crate::host::outcome::Class;
-use crate::master::guests::config::{self, Config};
+use crate::host::outcome::ErrorClass;
+use crate::master::guests::config::{self, GuestConfig};
 use crate::master::guests::set_aside::{self, SetAsideCopy};
 use crate::master::guests::{archive, carry, moves};
 
 /// Lists the copies that were set aside.
-pub fn list(local_node: &Member) -> Result<Outcome> {
-    local_node.members()?;
+pub fn list(local_node: &LocalNode) -> Result<OperationReport> {
+    local_node.refresh_peers()?;
     let copies = set_aside::all(local_node.root);
     if copies.is_empty() {
-        return Ok(Outcome::of(["no copy of a guest is set aside"]));
+        return Ok(OperationReport::from_steps([
+            "no copy of a guest is set aside",
+        ]));
     }
-    Ok(Outcome::of(
+    Ok(OperationReport::from_steps(
         copies.iter().map(|copy| copy.describe(local_node.root)),
     ))
 }
 
 /// Makes the copy with this name the guest again.
-pub fn run(local_node: &Member, name: &str, confirmation: Manner) -> Result<Outcome> {
-    let _lock = local_node.lock()?;
-    local_node.members()?;
-    let copy = find(local_node, name)?;
+pub fn run(
+    local_node: &LocalNode,
+    name: &str,
+    confirmation: Confirmation,
+) -> Result<OperationReport> {
+    let _lock = local_node.lock_operations()?;
+    local_node.refresh_peers()?;
+    let copy = find_copy(local_node, name)?;
     let id = copy.id;
     let copy_holder = peers::find(local_node.root, &copy.node)?;
     let owner = present_owner(local_node, &copy)?;
-    let mut plan: Outcome = local_node.order(
+    let mut plan: OperationReport = local_node.request(
         &copy_holder,
         request::Revert(RevertStep::Check(copy.name.clone())),
     )?;
@@ -52,9 +58,9 @@ pub fn run(local_node: &Member, name: &str, confirmation: Manner) -> Result<Outc
     }
 
     // Look up the owner again: the confirmation may have taken a long time.
-    let mut done = Outcome::default();
+    let mut done = OperationReport::default();
     if let Some(owner) = present_owner(local_node, &copy)? {
-        done = local_node.order(
+        done = local_node.request(
             &peers::find(local_node.root, &owner)?,
             request::Revert(RevertStep::SetAside(id)),
         )?;
@@ -62,14 +68,14 @@ pub fn run(local_node: &Member, name: &str, confirmation: Manner) -> Result<Outc
             log::info!("{step}");
         }
     }
-    done.add(local_node.order(
+    done.append(local_node.request(
         &copy_holder,
         request::Revert(RevertStep::Reinstate(copy.name)),
     )?);
     Ok(done)
 }
 
-fn find(local_node: &Member, name: &str) -> Result<SetAsideCopy> {
+fn find_copy(local_node: &LocalNode, name: &str) -> Result<SetAsideCopy> {
     let copies = set_aside::all(local_node.root);
     let names: Vec<&str> = copies.iter().map(|copy| copy.name.as_str()).collect();
     let known = if names.is_empty() {
@@ -79,30 +85,30 @@ fn find(local_node: &Member, name: &str) -> Result<SetAsideCopy> {
     };
     let found = copies.into_iter().find(|copy| copy.name == name);
     found.ok_or_else(|| {
-        Class::BadInput.error(format!(
+        ErrorClass::BadInput.error(format!(
             "found {name:?}, wanted a copy that was set aside: {known}"
         ))
     })
 }
 
 /// The node that has the guest now, if any. Refuses if the guest must not be touched.
-fn present_owner(local_node: &Member, copy: &SetAsideCopy) -> Result<Option<String>> {
+fn present_owner(local_node: &LocalNode, copy: &SetAsideCopy) -> Result<Option<String>> {
     let root = local_node.root;
     let id = copy.id;
     if moves::open(root).iter().any(|open| open.id == id) {
-        return Err(Class::TryLater.error(format!("guest {id} is being moved just now")));
+        return Err(ErrorClass::TryLater.error(format!("guest {id} is being moved just now")));
     }
-    let Some((owner, kind)) = config::find(root, id) else {
+    let Some((owner, kind)) = config::find_guest(root, id) else {
         return Ok(None);
     };
 
-    let present = Config::read(root, &kind.file(&owner, id))?;
+    let present = GuestConfig::read(root, &kind.config_file(&owner, id))?;
     let kept = copy.guest(root)?;
     if !archive::is_same_guest(&present, &kept) {
         return Err(refused(format!(
             "another guest has the number {id} now: found {}, wanted {}",
-            archive::identity(&present),
-            archive::identity(&kept)
+            archive::describe_identity(&present),
+            archive::describe_identity(&kept)
         )));
     }
     if !present.lock.is_empty() {
@@ -111,7 +117,7 @@ fn present_owner(local_node: &Member, copy: &SetAsideCopy) -> Result<Option<Stri
             present.lock
         )));
     }
-    if conf::managed_guests(root).contains(&id) {
+    if conf::rgmanager_guests(root).contains(&id) {
         return Err(refused(format!(
             "rgmanager decides where guest {id} runs: take it out of HA first"
         )));
@@ -119,22 +125,22 @@ fn present_owner(local_node: &Member, copy: &SetAsideCopy) -> Result<Option<Stri
     Ok(Some(owner))
 }
 
-pub(super) fn carry_out(local_node: &Member, step: &RevertStep) -> Result<Outcome> {
-    local_node.members()?;
+pub(super) fn execute_step(local_node: &LocalNode, step: &RevertStep) -> Result<OperationReport> {
+    local_node.refresh_peers()?;
     match step {
-        RevertStep::Check(name) => check(local_node, &find(local_node, name)?),
+        RevertStep::Check(name) => plan_revert(local_node, &find_copy(local_node, name)?),
         RevertStep::SetAside(id) => set_present_copy_aside(local_node, *id),
-        RevertStep::Reinstate(name) => reinstate(local_node, &find(local_node, name)?),
+        RevertStep::Reinstate(name) => reinstate(local_node, &find_copy(local_node, name)?),
     }
 }
 
-fn check(local_node: &Member, copy: &SetAsideCopy) -> Result<Outcome> {
-    copy.require_usable(local_node.root).map_err(refused)?;
+fn plan_revert(local_node: &LocalNode, copy: &SetAsideCopy) -> Result<OperationReport> {
+    copy.ensure_usable(local_node.root).map_err(refused)?;
     let renames = copy
         .files
         .iter()
         .map(|file| format!("{} on {} becomes {}", file.kept, copy.node, file.original));
-    let mut plan = Outcome::of(renames);
+    let mut plan = OperationReport::from_steps(renames);
     plan.steps.push(format!(
         "guest {} starts on {}, with the settings that it had there",
         copy.id, copy.node
@@ -142,16 +148,16 @@ fn check(local_node: &Member, copy: &SetAsideCopy) -> Result<Outcome> {
     Ok(plan)
 }
 
-fn set_present_copy_aside(local_node: &Member, id: u32) -> Result<Outcome> {
+fn set_present_copy_aside(local_node: &LocalNode, id: u32) -> Result<OperationReport> {
     let root = local_node.root;
-    let me = &local_node.place.name;
-    let Some((_, kind)) = config::find(root, id).filter(|(owner, _)| owner == me) else {
-        return Err(Class::TryLater.error(format!("guest {id} has left this node just now")));
+    let me = &local_node.identity.name;
+    let Some((_, kind)) = config::find_guest(root, id).filter(|(owner, _)| owner == me) else {
+        return Err(ErrorClass::TryLater.error(format!("guest {id} has left this node just now")));
     };
-    let file = kind.file(me, id);
-    let aside = config::aside_of(kind, me, id);
-    if root.has(&aside) {
-        return Err(Class::TryLater.error(format!(
+    let file = kind.config_file(me, id);
+    let aside = config::set_aside_file(kind, me, id);
+    if root.exists(&aside) {
+        return Err(ErrorClass::TryLater.error(format!(
             "an earlier copy is not set aside yet: {aside} exists"
         )));
     }
@@ -169,24 +175,33 @@ fn set_present_copy_aside(local_node: &Member, id: u32) -> Result<Outcome> {
 
     let _lock = set_aside::lock(root)?;
     files::rename(&root.path(&file), &root.path(&aside))?;
-    let copy = set_aside::keep(root, me, &Config::read(root, &aside)?, &aside, Vec::new())?;
-    Ok(Outcome::of([copy.describe(root)]))
+    let copy = set_aside::set_guest_aside(
+        root,
+        me,
+        &GuestConfig::read(root, &aside)?,
+        &aside,
+        Vec::new(),
+    )?;
+    Ok(OperationReport::from_steps([copy.describe(root)]))
 }
 
-fn reinstate(local_node: &Member, copy: &SetAsideCopy) -> Result<Outcome> {
+fn reinstate(local_node: &LocalNode, copy: &SetAsideCopy) -> Result<OperationReport> {
     let root = local_node.root;
-    let me = &local_node.place.name;
+    let me = &local_node.identity.name;
     let id = copy.id;
     let lock = set_aside::lock(root)?;
     copy.reinstate(root)?;
     drop(lock);
 
-    let mut done = Outcome::of(carry::eject_missing_media(root, &copy.kind.file(me, id))?);
+    let mut done = OperationReport::from_steps(carry::eject_missing_media(
+        root,
+        &copy.kind.config_file(me, id),
+    )?);
     match carry::start(local_node.system, me, id) {
         Ok(()) => done.steps.push(format!(
             "guest {id} runs on {me}, with the disks that were set aside"
         )),
-        Err(error) => done.left.push(format!(
+        Err(error) => done.follow_ups.push(format!(
             "guest {id} is back on {me}, but did not start: {error:#}"
         )),
     }

@@ -10,50 +10,56 @@ use sha2::{Digest, Sha256};
 use toml_edit::{DocumentMut, value};
 
 use super::apply;
-use super::member::{Manner, Member, confirm, refused};
-use super::report::Outcome;
+use super::member::{Confirmation, LocalNode, confirm, refused};
+use super::report::OperationReport;
 use super::request::{self, NewSecrets};
 use super::ticket_key;
 use crate::cluster::disk;
 use crate::cluster::enrol::returning;
-use crate::cluster::peers::Peer;
-use crate::host::outcome::Class;
+use crate::cluster::peers::ClusterPeer;
+use crate::host::outcome::ErrorClass;
 use crate::host::runner::Command;
 use crate::host::system::Sysroot;
 use crate::host::{crew, files, outcome};
 use crate::services::gateway::rotation as gateway_keys;
-use crate::site::gateway::Kind;
-use crate::site::keys::FORGOTTEN;
+use crate::site::gateway::GatewayKind;
+use crate::site::keys::REMOVED_JOIN_KEY;
 use crate::site::{self, installed};
 
 /// The new secrets, until all nodes have them.
-const UNDER_WAY: &str = "/var/lib/cias/rotation.json";
+const ROTATION_IN_PROGRESS: &str = "/var/lib/cias/rotation.json";
 
 /// How many of the most recent former keys still get an answer from the Master.
-const ANSWERED: usize = 8;
+const MAX_FORMER_KEYS: usize = 8;
 
 /// The site keys that old media may have.
 pub fn former_keys(root: &Sysroot) -> Vec<String> {
-    root.attribute(FORMER_KEYS)
+    root.read_trimmed(FORMER_KEYS)
         .unwrap_or_default()
         .lines()
         .rev()
-        .take(ANSWERED)
+        .take(MAX_FORMER_KEYS)
         .map(str::to_owned)
         .collect()
 }
 
 /// Replaces the secrets, and writes the site file for new install media to `out`.
-pub fn run(local_node: &Member, out: &Path, confirmation: Manner) -> Result<Outcome> {
+pub fn run(
+    local_node: &LocalNode,
+    out: &Path,
+    confirmation: Confirmation,
+) -> Result<OperationReport> {
     let root = local_node.root;
-    let _lock = local_node.lock()?;
-    let members = local_node.members()?;
+    let _lock = local_node.lock_operations()?;
+    let members = local_node.refresh_peers()?;
 
     // Continue an interrupted rotation, unless another node has rotated the secrets since.
     let current_key = &local_node.site.secrets.key;
     let interrupted = root
-        .json::<NewSecrets>(UNDER_WAY)
-        .filter(|secrets| secrets.former == *current_key || secrets.site_key() == current_key);
+        .read_json::<NewSecrets>(ROTATION_IN_PROGRESS)
+        .filter(|secrets| {
+            secrets.former_site_key == *current_key || secrets.site_key() == current_key
+        });
     let was_written_by = |secrets: &NewSecrets| {
         std::fs::read_to_string(out).is_ok_and(|text| text.contains(secrets.site_key()))
     };
@@ -65,7 +71,7 @@ pub fn run(local_node: &Member, out: &Path, confirmation: Manner) -> Result<Outc
     }
     // Every node must answer: one that kept the old key would be cut off.
     for peer in &members {
-        local_node.order(peer, request::GetVersions)?;
+        local_node.request(peer, request::GetVersions)?;
     }
 
     let mut plan = plan_rotation(local_node, members.len(), out);
@@ -75,38 +81,44 @@ pub fn run(local_node: &Member, out: &Path, confirmation: Manner) -> Result<Outc
 
     let mut secrets = match interrupted {
         Some(secrets) => secrets,
-        None => draw(local_node)?,
+        None => generate_secrets(local_node)?,
     };
-    files::write(&root.path(UNDER_WAY), serde_json::to_vec(&secrets)?, 0o600)?;
-    files::write(out, with_keys(local_node, &secrets)?, 0o600)?;
+    files::write(
+        &root.path(ROTATION_IN_PROGRESS),
+        serde_json::to_vec(&secrets)?,
+        0o600,
+    )?;
+    files::write(out, site_file_with_secrets(local_node, &secrets)?, 0o600)?;
 
     // The private join key belongs on install media only, never on a node.
     for (name, secret) in &mut secrets.values {
         if name == "join_key" {
-            FORGOTTEN.clone_into(secret);
+            REMOVED_JOIN_KEY.clone_into(secret);
         }
     }
-    returning::forget_all(root)?;
+    returning::revoke_all(root)?;
     distribute_secrets(local_node, &members, &secrets)?;
 
-    plan.left.extend(ticket_key::rotate(local_node, &members)?);
+    plan.follow_ups
+        .extend(ticket_key::rotate(local_node, &members)?);
     // Last, because the administrator's own session may pass through the gateway VM.
     if let Some(master) = members.last() {
-        plan.left.extend(rotate_gateway_keys(local_node, master)?);
+        plan.follow_ups
+            .extend(rotate_gateway_keys(local_node, master)?);
     }
 
-    files::remove(&root.path(UNDER_WAY))?;
-    Ok(Outcome {
+    files::remove(&root.path(ROTATION_IN_PROGRESS))?;
+    Ok(OperationReport {
         steps: vec![format!(
             "all {} nodes have the new secrets, and old media are refused",
             members.len()
         )],
-        left: plan.left,
+        follow_ups: plan.follow_ups,
     })
 }
 
-fn plan_rotation(local_node: &Member, node_count: usize, out: &Path) -> Outcome {
-    let mut plan = Outcome::of([format!(
+fn plan_rotation(local_node: &LocalNode, node_count: usize, out: &Path) -> OperationReport {
+    let mut plan = OperationReport::from_steps([format!(
         "all {node_count} nodes get a new site key, join key, enrolment key and VRRP password; writers may wait for some seconds"
     )]);
     plan.steps.push(
@@ -115,20 +127,20 @@ fn plan_rotation(local_node: &Member, node_count: usize, out: &Path) -> Outcome 
     );
     if let Some(gateway) = &local_node.site.gateway {
         let step = match gateway.kind {
-            Kind::Appliance => {
+            GatewayKind::Appliance => {
                 "the gateway VM is shut down, gets new keys and is started: the LAN is cut off from the WAN meanwhile"
             }
-            Kind::Zentyal3 => "the Master gets a new key for its login to the gateway VM",
+            GatewayKind::Zentyal3 => "the Master gets a new key for its login to the gateway VM",
         };
         plan.steps.push(step.to_owned());
     }
 
-    plan.left.push(format!(
+    plan.follow_ups.push(format!(
         "take {} off this node and build new media with it: it has the only copy of the join key",
         out.display()
     ));
     if let Some(witness) = local_node.site.network.witness {
-        plan.left.push(format!(
+        plan.follow_ups.push(format!(
             "give the witness at {witness} its new key: `cias witness --print-key`"
         ));
     }
@@ -136,43 +148,47 @@ fn plan_rotation(local_node: &Member, node_count: usize, out: &Path) -> Outcome 
 }
 
 /// Installs the secrets on all `members`, of which the Master is the last.
-fn distribute_secrets(local_node: &Member, members: &[Peer], secrets: &NewSecrets) -> Result<()> {
+fn distribute_secrets(
+    local_node: &LocalNode,
+    members: &[ClusterPeer],
+    secrets: &NewSecrets,
+) -> Result<()> {
     let root = local_node.root;
     // With two VRRP passwords on the wire, two nodes would take the VIP.
     for peer in members {
-        local_node.order(peer, request::StopKeepalived)?;
+        local_node.request(peer, request::StopKeepalived)?;
     }
 
-    let former = root.text(FORMER_KEYS).unwrap_or_default();
-    if !former.contains(&secrets.former) {
+    let former = root.read_text(FORMER_KEYS).unwrap_or_default();
+    if !former.contains(&secrets.former_site_key) {
         pmxcfs::write_shared(
             &root.path(FORMER_KEYS),
-            format!("{former}{}\n", secrets.former),
+            format!("{former}{}\n", secrets.former_site_key),
         )?;
     }
-    disk::sync(root)?;
+    disk::sync_pmxcfs(root)?;
 
     // All nodes at once, because electors with different keys do not hear each other.
-    let replies = crew::each(members, members.len(), |peer| {
-        local_node.order(peer, request::InstallSecrets(secrets.clone()))
+    let replies = crew::parallel_map(members, members.len(), |peer| {
+        local_node.request(peer, request::InstallSecrets(secrets.clone()))
     });
-    outcome::all(replies).context(
+    outcome::join_errors(replies).context(
 "not all nodes have the new keys, and their guests may be frozen: run `cias rotate` here again",
 )?;
 
     for peer in members.iter().rev() {
         log::info!("{} sets its services up again", peer.name);
-        local_node.order(peer, request::Converge)?;
+        local_node.request(peer, request::Converge)?;
     }
     Ok(())
 }
 
 /// Replaces the keys of the gateway VM, and returns what is left to the administrator.
-fn rotate_gateway_keys(local_node: &Member, master: &Peer) -> Result<Option<String>> {
+fn rotate_gateway_keys(local_node: &LocalNode, master: &ClusterPeer) -> Result<Option<String>> {
     let Some(gateway) = &local_node.site.gateway else {
         return Ok(None);
     };
-    if gateway.kind == Kind::Zentyal3 {
+    if gateway.kind == GatewayKind::Zentyal3 {
         let public = gateway_keys::replace_login_key(local_node.system)?;
         return Ok(Some(format!(
             "in the gateway VM, replace the line that ends in cias-gateway in root's .ssh/authorized_keys by `{}`, and make new host keys",
@@ -180,12 +196,12 @@ fn rotate_gateway_keys(local_node: &Member, master: &Peer) -> Result<Option<Stri
         )));
     }
 
-    gateway_keys::discard(local_node.root)?;
+    gateway_keys::discard_keys(local_node.root)?;
     log::info!("{} gives the gateway VM its new keys", master.name);
-    let reason = match local_node.order(master, request::Converge) {
-        Err(error) if Class::of(&error) == Class::Interrupted => return Err(error),
+    let reason = match local_node.request(master, request::Converge) {
+        Err(error) if ErrorClass::of(&error) == ErrorClass::Interrupted => return Err(error),
         Err(error) => format!("{error:#}"),
-        Ok(()) if gateway_keys::are_in_force(local_node.root)? => return Ok(None),
+        Ok(()) if gateway_keys::are_new_keys_in_use(local_node.root)? => return Ok(None),
         Ok(()) => format!("it is not on {}, or did not come up", master.name),
     };
     Ok(Some(format!(
@@ -193,7 +209,7 @@ fn rotate_gateway_keys(local_node: &Member, master: &Peer) -> Result<Option<Stri
     )))
 }
 
-fn draw(local_node: &Member) -> Result<NewSecrets> {
+fn generate_secrets(local_node: &LocalNode) -> Result<NewSecrets> {
     let random = cias_host::random::bytes::<64>()?;
     let [key, password] =
         [&random[..32], &random[32..]].map(|bytes| format!("{:x}", Sha256::digest(bytes)));
@@ -205,12 +221,12 @@ fn draw(local_node: &Member) -> Result<NewSecrets> {
     // another site's.
     values.push((
         "disk_key".to_owned(),
-        local_node.site.secrets.key_of_disks().to_owned(),
+        local_node.site.secrets.data_disk_key().to_owned(),
     ));
 
     let scratch = local_node.root.path("/run/cias/rotation");
-    files::remove_folder(&scratch)?;
-    files::make_folder(&scratch, 0o700)?;
+    files::remove_dir_all(&scratch)?;
+    files::create_dir(&scratch, 0o700)?;
     for name in ["join_key", "enrol_host_key"] {
         let file = scratch.join(name);
         let options = [
@@ -229,20 +245,21 @@ fn draw(local_node: &Member) -> Result<NewSecrets> {
                 .to_owned(),
         ));
     }
-    files::remove_folder(&scratch)?;
+    files::remove_dir_all(&scratch)?;
 
     Ok(NewSecrets {
-        former: local_node.site.secrets.key.clone(),
+        former_site_key: local_node.site.secrets.key.clone(),
         values,
     })
 }
 
 /// This node's site file with these secrets. The virtual router ID was derived from the old key, so
 /// it is written out to keep it.
-fn with_keys(local_node: &Member, secrets: &NewSecrets) -> Result<String> {
-    let mut document: DocumentMut = site::load_of_node(&local_node.root.path(installed::FILE))?
-        .text
-        .parse()?;
+fn site_file_with_secrets(local_node: &LocalNode, secrets: &NewSecrets) -> Result<String> {
+    let mut document: DocumentMut =
+        site::load_on_node(&local_node.root.path(installed::SITE_FILE))?
+            .text
+            .parse()?;
     for (key, secret) in &secrets.values {
         document["site"]["secrets"][key] = value(secret);
     }
@@ -250,6 +267,6 @@ fn with_keys(local_node: &Member, secrets: &NewSecrets) -> Result<String> {
     Ok(document.to_string())
 }
 
-pub(super) fn rekey(local_node: &Member, secrets: &NewSecrets) -> Result<()> {
-    apply::install(local_node, &with_keys(local_node, secrets)?)
+pub(super) fn install_secrets(local_node: &LocalNode, secrets: &NewSecrets) -> Result<()> {
+    apply::install_site_file(local_node, &site_file_with_secrets(local_node, secrets)?)
 }

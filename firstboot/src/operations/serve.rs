@@ -6,7 +6,7 @@ use anyhow::Result;
 use cias_platform::command;
 use serde_json::Value;
 
-use super::member::{LOG, Manner, Member};
+use super::member::{Confirmation, LocalNode, OPERATIONS_LOG};
 use super::request::{self, AnyRequest, Request};
 use super::watch::{mounts, power};
 use super::{
@@ -27,14 +27,14 @@ const REQUEST_LOCK: &str = "/run/cias/order.lock";
 pub fn run_operation<T>(
     root: &Sysroot,
     command_line: &str,
-    operation: impl FnOnce(&Member) -> Result<T>,
+    operation: impl FnOnce(&LocalNode) -> Result<T>,
 ) -> Result<T> {
-    command::logged(root, command_line, LOG, |system| {
-        operation(&Member {
+    command::logged(root, command_line, OPERATIONS_LOG, |system| {
+        operation(&LocalNode {
             system,
             root,
             site: installed::load(root)?,
-            place: journal::place(root)?,
+            identity: journal::read_identity(root)?,
             handle_request,
         })
     })
@@ -54,48 +54,50 @@ fn reply<R: Request>(value: Result<R::Reply>) -> Result<Value> {
     Ok(serde_json::to_value(value?)?)
 }
 
-fn handle_request(local_node: &Member, request: AnyRequest) -> Result<Value> {
+fn handle_request(local_node: &LocalNode, request: AnyRequest) -> Result<Value> {
     let _lock = if request.needs_lock() {
-        Some(files::lock_in_turn(&local_node.root.path(REQUEST_LOCK))?)
+        Some(files::lock_blocking(&local_node.root.path(REQUEST_LOCK))?)
     } else {
         None
     };
 
     match request {
         AnyRequest::ReceiveGuest(arrival) => {
-            reply::<request::ReceiveGuest>(evacuate::receive(local_node, &arrival))
+            reply::<request::ReceiveGuest>(evacuate::receive_guest(local_node, &arrival))
         }
         AnyRequest::SendGuest(migration) | AnyRequest::SendGuestWithoutOverwriting(migration) => {
-            reply::<request::SendGuest>(evacuate::send(local_node, &migration))
+            reply::<request::SendGuest>(evacuate::migrate_guest(local_node, &migration))
         }
         AnyRequest::AdoptGuest(adoption) => {
-            reply::<request::AdoptGuest>(adopt::receive(local_node, adoption))
+            reply::<request::AdoptGuest>(adopt::adopt_guest(local_node, adoption))
         }
         AnyRequest::KeepGatewayArchive => reply::<request::KeepGatewayArchive>(backup::run(
             local_node.root,
             Duration::from_hours(1),
         )),
-        AnyRequest::Revert(step) => reply::<request::Revert>(revert::carry_out(local_node, &step)),
+        AnyRequest::Revert(step) => {
+            reply::<request::Revert>(revert::execute_step(local_node, &step))
+        }
         AnyRequest::Leave(options) => {
             let confirmation = if options.is_dry_run {
-                Manner::DryRun
+                Confirmation::DryRun
             } else {
-                Manner::Unasked
+                Confirmation::AssumeYes
             };
             reply::<request::Leave>(leave::run(local_node, None, false, confirmation))
         }
         AnyRequest::RemoveDeadNode(name) => {
-            reply::<request::RemoveDeadNode>(remove::dead(local_node, &name))
+            reply::<request::RemoveDeadNode>(remove::remove_dead_node(local_node, &name))
         }
         AnyRequest::ForgetNode(notice) => {
-            reply::<request::ForgetNode>(forget::departed(local_node, notice))
+            reply::<request::ForgetNode>(forget::forget_departed_node(local_node, notice))
         }
         AnyRequest::IsInSiteMaintenance => reply::<request::IsInSiteMaintenance>(Ok(
-            guests::site_maintenance::is_on(local_node.root),
+            guests::site_maintenance::is_active(local_node.root),
         )),
-        AnyRequest::SetSiteMaintenance(is_on) => {
-            reply::<request::SetSiteMaintenance>(site_maintenance::set(local_node, is_on))
-        }
+        AnyRequest::SetSiteMaintenance(is_on) => reply::<request::SetSiteMaintenance>(
+            site_maintenance::set_on_this_node(local_node, is_on),
+        ),
         AnyRequest::GetHoldings => {
             reply::<request::GetHoldings>(Ok(rebuild::part::holdings(local_node)))
         }
@@ -109,23 +111,23 @@ fn handle_request(local_node: &Member, request: AnyRequest) -> Result<Value> {
             reply::<request::ResumeAfterRebuild>(rebuild::part::resume(local_node))
         }
         AnyRequest::CanReadMount(point) => {
-            reply::<request::CanReadMount>(Ok(mounts::reads(local_node, &point)))
+            reply::<request::CanReadMount>(Ok(mounts::can_read(local_node, &point)))
         }
         AnyRequest::IsOnMains => reply::<request::IsOnMains>(Ok(power::is_on_mains(local_node))),
         AnyRequest::StopGuests => reply::<request::StopGuests>(power::stop_guests(local_node)),
-        AnyRequest::PowerOff => reply::<request::PowerOff>(power::off(local_node)),
+        AnyRequest::PowerOff => reply::<request::PowerOff>(power::power_off(local_node)),
         AnyRequest::Converge => reply::<request::Converge>(local_node.converge()),
         AnyRequest::CompareSiteFile(text) => {
-            reply::<request::CompareSiteFile>(apply::compare(local_node, &text))
+            reply::<request::CompareSiteFile>(apply::compare_site_file(local_node, &text))
         }
         AnyRequest::InstallSiteFile(text) => {
-            reply::<request::InstallSiteFile>(apply::install(local_node, &text))
+            reply::<request::InstallSiteFile>(apply::install_site_file(local_node, &text))
         }
         AnyRequest::InstallSecrets(secrets) => {
-            reply::<request::InstallSecrets>(rotate::rekey(local_node, &secrets))
+            reply::<request::InstallSecrets>(rotate::install_secrets(local_node, &secrets))
         }
         AnyRequest::StopKeepalived => {
-            reply::<request::StopKeepalived>(apply::rest_keepalived(local_node))
+            reply::<request::StopKeepalived>(apply::stop_keepalived_unless_master(local_node))
         }
         AnyRequest::RestartWebServices => reply::<request::RestartWebServices>(
             ticket_key::restart_web_services(local_node.system),
@@ -133,9 +135,9 @@ fn handle_request(local_node: &Member, request: AnyRequest) -> Result<Value> {
         AnyRequest::CanAuthenticate => {
             reply::<request::CanAuthenticate>(chunkserver_auth::can_authenticate(local_node))
         }
-        AnyRequest::GetVersions => reply::<request::GetVersions>(Ok(upgrade::version(local_node))),
-        AnyRequest::InstallPackage(package) => {
-            reply::<request::InstallPackage>(upgrade::install(local_node, package.as_deref()))
-        }
+        AnyRequest::GetVersions => reply::<request::GetVersions>(Ok(upgrade::versions(local_node))),
+        AnyRequest::InstallPackage(package) => reply::<request::InstallPackage>(
+            upgrade::install_or_roll_back(local_node, package.as_deref()),
+        ),
     }
 }

@@ -5,60 +5,63 @@ use std::time::Duration;
 
 use anyhow::Result;
 
-use super::member::Member;
-use super::report::Outcome;
+use super::member::LocalNode;
+use super::report::OperationReport;
 use super::request;
-use crate::cluster::peers::{self, Peer};
-use crate::host::outcome::Class;
+use crate::cluster::peers::{self, ClusterPeer};
+use crate::host::outcome::ErrorClass;
 use crate::host::{crew, outcome};
-use crate::master::guard::view::View;
+use crate::master::guard::view::ElectorView;
 use crate::master::guests::site_maintenance;
 
 /// How long the nodes may take to confirm the change in their heartbeats.
 const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(30);
 
-const PARALLEL: usize = 32;
+const MAX_PARALLEL_REQUESTS: usize = 32;
 
 /// Starts site maintenance on all reachable nodes, and returns once the switch may go off.
-pub fn on(local_node: &Member) -> Result<Outcome> {
-    let _lock = local_node.lock()?;
-    let view = local_node.view()?;
-    let (reachable, unreachable): (Vec<Peer>, Vec<Peer>) = peers::all(local_node.root)
-        .into_iter()
-        .partition(|peer| view.hears(&peer.name));
+pub fn begin(local_node: &LocalNode) -> Result<OperationReport> {
+    let _lock = local_node.lock_operations()?;
+    let view = local_node.wait_for_master()?;
+    let (reachable, unreachable): (Vec<ClusterPeer>, Vec<ClusterPeer>) =
+        peers::all(local_node.root)
+            .into_iter()
+            .partition(|peer| view.is_reachable(&peer.name));
 
     // A node of an earlier version does not know this request. It refuses before any node has
     // changed.
-    let replies = crew::each(&reachable, PARALLEL, |peer| {
-        local_node.order(peer, request::IsInSiteMaintenance)
+    let replies = crew::parallel_map(&reachable, MAX_PARALLEL_REQUESTS, |peer| {
+        local_node.request(peer, request::IsInSiteMaintenance)
     });
     for reply in replies {
         reply?;
     }
 
-    outcome::all(crew::each(&reachable, PARALLEL, |peer| {
-        local_node.order(peer, request::SetSiteMaintenance(true))
-    }))?;
+    outcome::join_errors(crew::parallel_map(
+        &reachable,
+        MAX_PARALLEL_REQUESTS,
+        |peer| local_node.request(peer, request::SetSiteMaintenance(true)),
+    ))?;
 
-    local_node.until(
+    local_node.wait_for(
         "all nodes to confirm the maintenance",
         CONFIRMATION_TIMEOUT,
         || {
-            let view = View::read(local_node.root)?;
-            let has_confirmed = |peer: &Peer| {
-                view.hosts()
+            let view = ElectorView::read_fresh(local_node.root)?;
+            let has_confirmed = |peer: &ClusterPeer| {
+                view.heartbeats()
                     .any(|(status, heartbeat)| status.name == peer.name && heartbeat.is_suspended)
             };
             reachable.iter().all(has_confirmed).then_some(())
         },
     )?;
 
-    let mut done = Outcome::of([
+    let mut done = OperationReport::from_steps([
         "the site is in maintenance until `cias maintenance off --site`",
         "no guest is frozen or taken over, no node is removed, and only a UPS can shut the site down",
     ]);
-    for Peer { name, .. } in unreachable {
-        done.left.push(format!(
+    for ClusterPeer { name, .. } in unreachable {
+        done.follow_ups.push(format!(
             "{name} is unreachable, and is not covered: repeat this command when it is back"
         ));
     }
@@ -66,29 +69,31 @@ pub fn on(local_node: &Member) -> Result<Outcome> {
 }
 
 /// Ends site maintenance on all nodes. Needs neither a Master nor quorum.
-pub fn off(local_node: &Member) -> Result<Outcome> {
-    let _lock = local_node.lock()?;
+pub fn end(local_node: &LocalNode) -> Result<OperationReport> {
+    let _lock = local_node.lock_operations()?;
     let peers = peers::all(local_node.root);
-    let answers = crew::each(&peers, PARALLEL, |peer| {
-        local_node.order(peer, request::SetSiteMaintenance(false))
+    let answers = crew::parallel_map(&peers, MAX_PARALLEL_REQUESTS, |peer| {
+        local_node.request(peer, request::SetSiteMaintenance(false))
     });
 
     // A node of an earlier version refuses the request, and was never in such a maintenance.
     let errors = answers
         .into_iter()
         .filter_map(Result::err)
-        .filter(|error| Class::of(error) != Class::Refused);
+        .filter(|error| ErrorClass::of(error) != ErrorClass::Refused);
     let errors: Vec<String> = errors.map(|error| format!("{error:#}")).collect();
     if !errors.is_empty() {
-        return Err(Class::TryLater.error(format!(
+        return Err(ErrorClass::TryLater.error(format!(
             "the maintenance has ended on all nodes but these; repeat the command when they are back: {}",
             errors.join("; ")
         )));
     }
-    Ok(Outcome::of(["the site is not in maintenance"]))
+    Ok(OperationReport::from_steps([
+        "the site is not in maintenance",
+    ]))
 }
 
-pub(super) fn set(local_node: &Member, is_on: bool) -> Result<()> {
+pub(super) fn set_on_this_node(local_node: &LocalNode, is_on: bool) -> Result<()> {
     if is_on {
         site_maintenance::begin(local_node.root)
     } else {

@@ -5,12 +5,12 @@ use anyhow::{Result, bail};
 use cias_platform::init::{self, ServiceAction};
 use cias_platform::pmxcfs;
 
-use super::member::Member;
+use super::member::LocalNode;
 use super::request;
 use crate::cluster::disk;
-use crate::cluster::peers::Peer;
+use crate::cluster::peers::ClusterPeer;
 use crate::host::files;
-use crate::host::outcome::Class;
+use crate::host::outcome::ErrorClass;
 use crate::host::runner::Command;
 use crate::host::system::System;
 
@@ -18,19 +18,19 @@ use crate::host::system::System;
 const WEB_SERVICES: [&str; 3] = ["pvedaemon", "pveproxy", "spiceproxy"];
 
 /// Where the keys are made. openssl cannot replace a file in `/etc/pve` in one step.
-const SCRATCH: &str = "/run/cias/ticket-key";
+const SCRATCH_DIRECTORY: &str = "/run/cias/ticket-key";
 
 /// Replaces the keys and has all `members` use them. Returns what is left to the administrator.
-pub(super) fn rotate(local_node: &Member, members: &[Peer]) -> Result<Vec<String>> {
+pub(super) fn rotate(local_node: &LocalNode, members: &[ClusterPeer]) -> Result<Vec<String>> {
     replace_keys(local_node.system)?;
 
     let mut left = Vec::new();
     for peer in members {
         // A node of an earlier version does not know this request, which must not keep the others
         // from restarting.
-        match local_node.order(peer, request::RestartWebServices) {
+        match local_node.request(peer, request::RestartWebServices) {
             Ok(()) => {}
-            Err(error) if Class::of(&error) == Class::Interrupted => return Err(error),
+            Err(error) if ErrorClass::of(&error) == ErrorClass::Interrupted => return Err(error),
             Err(error) => left.push(format!(
                 "{} accepts the old ticket key until you restart {} there ({error:#})",
                 peer.name,
@@ -45,11 +45,11 @@ pub(super) fn rotate(local_node: &Member, members: &[Peer]) -> Result<Vec<String
 /// for them.
 fn replace_keys(system: &System) -> Result<()> {
     let root = &system.root;
-    files::remove_folder(&root.path(SCRATCH))?;
-    files::make_folder(&root.path(SCRATCH), 0o700)?;
+    files::remove_dir_all(&root.path(SCRATCH_DIRECTORY))?;
+    files::create_dir(&root.path(SCRATCH_DIRECTORY), 0o700)?;
 
     let scratch = |name: &str| {
-        root.path(&format!("{SCRATCH}/{name}"))
+        root.path(&format!("{SCRATCH_DIRECTORY}/{name}"))
             .display()
             .to_string()
     };
@@ -72,14 +72,16 @@ fn replace_keys(system: &System) -> Result<()> {
     ] {
         pmxcfs::write_shared(&root.path(to), std::fs::read(from)?)?;
     }
-    disk::sync(root)?;
-    files::remove_folder(&root.path(SCRATCH))
+    disk::sync_pmxcfs(root)?;
+    files::remove_dir_all(&root.path(SCRATCH_DIRECTORY))
 }
 
 /// Restarts this node's web services. Guests and running tasks go on.
 pub(super) fn restart_web_services(system: &System) -> Result<()> {
     let mut failures = Vec::new();
-    for name in init::installed(&system.root).filter(|name| WEB_SERVICES.contains(name)) {
+    for name in
+        init::installed_proxmox_services(&system.root).filter(|name| WEB_SERVICES.contains(name))
+    {
         if let Some(stderr) = init::control(system, name, ServiceAction::Restart)? {
             failures.push(format!("{name}: {stderr}"));
         }
@@ -124,11 +126,11 @@ mod tests {
         assert!(!openssl_succeeds(verify));
         assert!(
             tree.root()
-                .text("/etc/pve/pve-www.key")
+                .read_text("/etc/pve/pve-www.key")
                 .unwrap()
                 .contains("PRIVATE KEY")
         );
-        assert!(!tree.root().has(SCRATCH));
+        assert!(!tree.root().exists(SCRATCH_DIRECTORY));
     }
 
     #[test]

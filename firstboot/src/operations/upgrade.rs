@@ -10,39 +10,49 @@ use cias_platform::pmxcfs;
 use cias_platform::pmxcfs::cias::LAST_UPGRADE;
 use sha2::{Digest, Sha256};
 
-use super::member::{Manner, Member, confirm};
-use super::report::Outcome;
-use super::request::{self, Versions};
+use super::member::{Confirmation, LocalNode, confirm};
+use super::report::OperationReport;
+use super::request::{self, NodeVersions};
 use crate::cluster::disk;
 use crate::host::files;
-use crate::host::outcome::Class;
+use crate::host::outcome::ErrorClass;
 use crate::host::runner::Command;
 use crate::state::role::is_voting;
 
-const PACKAGE: &str = "cias-firstboot";
+const PACKAGE_NAME: &str = "cias-firstboot";
 
 /// The package that is being installed.
-const NEXT: &str = "/var/lib/cias/next.deb";
+const PENDING_PACKAGE: &str = "/var/lib/cias/next.deb";
 
 /// The package that the last upgrade installed.
-const CURRENT: &str = "/var/lib/cias/current.deb";
+const CURRENT_PACKAGE: &str = "/var/lib/cias/current.deb";
 
 /// The package to roll back to.
-const PREVIOUS: &str = "/var/lib/cias/previous.deb";
+const PREVIOUS_PACKAGE: &str = "/var/lib/cias/previous.deb";
 
 /// No package of ours is nearly as large.
-const LARGEST: u64 = 64 << 20;
+const MAX_PACKAGE_SIZE: u64 = 64 << 20;
 
 /// Installs the package at `path` on all nodes. Without a path, rolls the last upgrade back.
-pub fn run(local_node: &Member, path: Option<&Path>, confirmation: Manner) -> Result<Outcome> {
-    let (new_version, package) = path.map(|path| read(local_node, path)).transpose()?.unzip();
-    let _lock = local_node.lock()?;
-    let members = local_node.members()?;
+pub fn run(
+    local_node: &LocalNode,
+    path: Option<&Path>,
+    confirmation: Confirmation,
+) -> Result<OperationReport> {
+    let (new_version, package) = path
+        .map(|path| read_package(local_node, path))
+        .transpose()?
+        .unzip();
+    let _lock = local_node.lock_operations()?;
+    let members = local_node.refresh_peers()?;
 
-    let mut plan = Outcome::default();
+    let mut plan = OperationReport::default();
     let mut to_update = Vec::new();
     for peer in &members {
-        let Versions { installed, before } = local_node.order(peer, request::GetVersions)?;
+        let NodeVersions {
+            installed,
+            previous: before,
+        } = local_node.request(peer, request::GetVersions)?;
         let name = &peer.name;
         if let Some(target) = new_version.clone().or(before) {
             to_update.push(peer);
@@ -60,15 +70,15 @@ pub fn run(local_node: &Member, path: Option<&Path>, confirmation: Manner) -> Re
 
     if let Some(package) = &package {
         pmxcfs::write_shared(&local_node.root.path(LAST_UPGRADE), checksum(package))?;
-        disk::sync(local_node.root)?;
+        disk::sync_pmxcfs(local_node.root)?;
     }
 
     let encoded = package.map(|package| STANDARD.encode(package));
-    let mut done = Outcome::default();
+    let mut done = OperationReport::default();
     for peer in to_update {
         log::info!("{} installs", peer.name);
         let version = local_node
-            .order(peer, request::InstallPackage(encoded.clone()))
+            .request(peer, request::InstallPackage(encoded.clone()))
             .with_context(|| {
                 let back = if encoded.is_some() && !done.steps.is_empty() {
                     "; `cias upgrade --back` takes them back"
@@ -90,7 +100,7 @@ fn checksum(package: &[u8]) -> String {
     format!("{:x}", Sha256::digest(package))
 }
 
-fn field(local_node: &Member, path: &Path, name: &str) -> Result<String> {
+fn control_field(local_node: &LocalNode, path: &Path, name: &str) -> Result<String> {
     let call = packages::print_field(path, name);
     Ok(local_node
         .system
@@ -102,63 +112,66 @@ fn field(local_node: &Member, path: &Path, name: &str) -> Result<String> {
 }
 
 /// The version of a package, and its bytes.
-fn read(local_node: &Member, path: &Path) -> Result<(String, Vec<u8>)> {
+fn read_package(local_node: &LocalNode, path: &Path) -> Result<(String, Vec<u8>)> {
     let path = std::path::absolute(path)?;
     let bad = |found: String| {
-        Class::BadInput.error(format!(
-            "{}: found {found}, wanted the package {PACKAGE}, as it lies in /proxmox/packages of a built ISO",
+        ErrorClass::BadInput.error(format!(
+            "{}: found {found}, wanted the package {PACKAGE_NAME}, as it lies in /proxmox/packages of a built ISO",
             path.display()
         ))
     };
 
     if !path
         .metadata()
-        .is_ok_and(|file| file.is_file() && file.len() <= LARGEST)
+        .is_ok_and(|file| file.is_file() && file.len() <= MAX_PACKAGE_SIZE)
     {
-        return Err(bad(format!("no file of up to {} MiB", LARGEST >> 20)));
+        return Err(bad(format!(
+            "no file of up to {} MiB",
+            MAX_PACKAGE_SIZE >> 20
+        )));
     }
 
-    let field = |name| field(local_node, &path, name);
+    let field = |name| control_field(local_node, &path, name);
     match field("Package") {
-        Ok(name) if name == PACKAGE => Ok((field("Version")?, std::fs::read(&path)?)),
+        Ok(name) if name == PACKAGE_NAME => Ok((field("Version")?, std::fs::read(&path)?)),
         Ok(name) => Err(bad(format!("the package {name:?}"))),
         Err(_) => Err(bad("no Debian package".to_owned())),
     }
 }
 
 /// This package's paragraph in dpkg's status file.
-fn record(local_node: &Member) -> String {
+fn dpkg_status_paragraph(local_node: &LocalNode) -> String {
     let all = local_node
         .root
-        .attribute(packages::FILE)
+        .read_trimmed(packages::DPKG_STATUS_FILE)
         .unwrap_or_default();
     all.split("\n\n")
-        .find(|record| record.starts_with(&format!("Package: {PACKAGE}\n")))
+        .find(|record| record.starts_with(&format!("Package: {PACKAGE_NAME}\n")))
         .unwrap_or_default()
         .to_owned()
 }
 
-pub(super) fn version(local_node: &Member) -> Versions {
+pub(super) fn versions(local_node: &LocalNode) -> NodeVersions {
     let root = local_node.root;
-    let last = local_node.root.attribute(LAST_UPGRADE);
+    let last = local_node.root.read_trimmed(LAST_UPGRADE);
     let is_last = |file: &&str| {
         std::fs::read(root.path(file)).is_ok_and(|package| Some(checksum(&package)) == last)
     };
     // Roll back only the last upgrade: the leftovers of an earlier one would take this node further
     // back than the others.
-    let before = if [NEXT, CURRENT].iter().any(is_last) {
-        field(local_node, &root.path(PREVIOUS), "Version").ok()
+    let before = if [PENDING_PACKAGE, CURRENT_PACKAGE].iter().any(is_last) {
+        control_field(local_node, &root.path(PREVIOUS_PACKAGE), "Version").ok()
     } else {
         None
     };
-    Versions {
-        installed: installed(local_node),
-        before,
+    NodeVersions {
+        installed: installed_version(local_node),
+        previous: before,
     }
 }
 
-fn installed(local_node: &Member) -> String {
-    record(local_node)
+fn installed_version(local_node: &LocalNode) -> String {
+    dpkg_status_paragraph(local_node)
         .lines()
         .find_map(|line| line.strip_prefix("Version: "))
         .unwrap_or("an unknown version")
@@ -167,84 +180,88 @@ fn installed(local_node: &Member) -> String {
 
 /// Installs a package on this node or, without one, the previous package. This process remains the
 /// old program, and reinstalls that if the node does not work with the new one.
-pub(super) fn install(local_node: &Member, package: Option<&str>) -> Result<String> {
+pub(super) fn install_or_roll_back(
+    local_node: &LocalNode,
+    package: Option<&str>,
+) -> Result<String> {
     let root = local_node.root;
     match package
         .map(|package| STANDARD.decode(package))
         .transpose()?
     {
-        None if root.has(PREVIOUS) => roll_back(local_node)?,
+        None if root.exists(PREVIOUS_PACKAGE) => roll_back(local_node)?,
         None => {}
-        Some(bytes) if has(local_node, &bytes) => {}
+        Some(bytes) if is_already_installed(local_node, &bytes) => {}
         Some(bytes) => {
             // After an interrupted attempt the previous package exists already.
-            if !root.has(NEXT) {
-                repack(local_node).context("packing the installed version for the way back")?;
+            if !root.exists(PENDING_PACKAGE) {
+                repack_installed_version(local_node)
+                    .context("packing the installed version for the way back")?;
             }
-            files::write(&root.path(NEXT), bytes, 0o600)?;
-            if let Err(error) = dpkg(local_node, NEXT) {
+            files::write(&root.path(PENDING_PACKAGE), bytes, 0o600)?;
+            if let Err(error) = install_and_verify(local_node, PENDING_PACKAGE) {
                 roll_back(local_node).with_context(|| {
-                    format!("the new version failed ({error:#}), and so did {PREVIOUS}")
+                    format!("the new version failed ({error:#}), and so did {PREVIOUS_PACKAGE}")
                 })?;
                 anyhow::bail!("the new version failed, and the old one is back: {error:#}");
             }
-            files::rename(&root.path(NEXT), &root.path(CURRENT))?;
+            files::rename(&root.path(PENDING_PACKAGE), &root.path(CURRENT_PACKAGE))?;
         }
     }
-    Ok(installed(local_node))
+    Ok(installed_version(local_node))
 }
 
-fn roll_back(local_node: &Member) -> Result<()> {
-    dpkg(local_node, PREVIOUS)?;
-    for file in [NEXT, CURRENT, PREVIOUS] {
+fn roll_back(local_node: &LocalNode) -> Result<()> {
+    install_and_verify(local_node, PREVIOUS_PACKAGE)?;
+    for file in [PENDING_PACKAGE, CURRENT_PACKAGE, PREVIOUS_PACKAGE] {
         files::remove(&local_node.root.path(file))?;
     }
     Ok(())
 }
 
 /// Whether an upgrade has installed this very package here, and nobody has replaced it since.
-fn has(local_node: &Member, package: &[u8]) -> bool {
-    let current = local_node.root.path(CURRENT);
-    !local_node.root.has(NEXT)
-        && files::is(&current, package, 0o600)
-        && field(local_node, &current, "Version")
-            .is_ok_and(|version| version == installed(local_node))
+fn is_already_installed(local_node: &LocalNode, package: &[u8]) -> bool {
+    let current = local_node.root.path(CURRENT_PACKAGE);
+    !local_node.root.exists(PENDING_PACKAGE)
+        && files::has_content(&current, package, 0o600)
+        && control_field(local_node, &current, "Version")
+            .is_ok_and(|version| version == installed_version(local_node))
 }
 
 /// Installs a package, and waits until the node works with it.
-fn dpkg(local_node: &Member, file: &str) -> Result<()> {
+fn install_and_verify(local_node: &LocalNode, file: &str) -> Result<()> {
     let runner = local_node.system.runner;
     let install = packages::install(&local_node.root.path(file));
-    local_node.restarting(|| {
+    local_node.restart_daemons_after(|| {
         runner.run(&install)?;
         // Does the new program run at all?
-        runner.run(&Command::new(PACKAGE).arg("status"))?;
+        runner.run(&Command::new(PACKAGE_NAME).arg("status"))?;
         Ok(true)
     })?;
     if is_voting(local_node.root) {
-        local_node.view()?;
+        local_node.wait_for_master()?;
     }
     local_node.converge()
 }
 
-/// Builds [`PREVIOUS`] from the installed files, because Proxmox's installer keeps no package.
-fn repack(local_node: &Member) -> Result<()> {
+/// Builds [`PREVIOUS_PACKAGE`] from the installed files, because Proxmox's installer keeps no package.
+fn repack_installed_version(local_node: &LocalNode) -> Result<()> {
     let root = local_node.root;
-    let info = format!("{}/{PACKAGE}", packages::DPKG_INFO_DIR);
+    let info = format!("{}/{PACKAGE_NAME}", packages::DPKG_INFO_DIR);
     let tree = root.path("/var/lib/cias/repack");
-    files::remove_folder(&tree)?;
-    files::make_folder(&tree.join("DEBIAN"), 0o755)?;
+    files::remove_dir_all(&tree)?;
+    files::create_dir(&tree.join("DEBIAN"), 0o755)?;
 
     for path in root
-        .text(&format!("{info}.list"))?
+        .read_text(&format!("{info}.list"))?
         .lines()
         .filter(|path| *path != "/.")
     {
         let from = root.path(path);
         let to = tree.join(path.trim_start_matches('/'));
-        files::make_folder(to.parent().unwrap_or(&tree), 0o755)?;
+        files::create_dir(to.parent().unwrap_or(&tree), 0o755)?;
         match std::fs::read_link(&from) {
-            _ if from.is_dir() => files::make_folder(&to, 0o755)?,
+            _ if from.is_dir() => files::create_dir(&to, 0o755)?,
             Ok(target) => files::symlink(&to, &target.to_string_lossy())?,
             Err(_) => files::copy(&from, &to)?,
         }
@@ -253,11 +270,11 @@ fn repack(local_node: &Member) -> Result<()> {
     // A package must contain every conffile that it lists, and the administrator may have removed
     // one.
     let listed = root
-        .attribute(&format!("{info}.conffiles"))
+        .read_trimmed(&format!("{info}.conffiles"))
         .unwrap_or_default();
     let kept: String = listed
         .lines()
-        .filter(|path| root.has(path))
+        .filter(|path| root.exists(path))
         .flat_map(|path| [path, "\n"])
         .collect();
     files::write(&tree.join("DEBIAN/conffiles"), kept, 0o644)?;
@@ -268,7 +285,7 @@ fn repack(local_node: &Member) -> Result<()> {
             &tree.join("DEBIAN").join(name),
         )?;
     }
-    let record = record(local_node) + "\n";
+    let record = dpkg_status_paragraph(local_node) + "\n";
     let is_control = |line: &&str| {
         !["Status:", "Config-Version:", "Conffiles:", " /"]
             .iter()
@@ -288,7 +305,7 @@ fn repack(local_node: &Member) -> Result<()> {
         .system
         .runner
         .run(&packages::build(&tree, &package))?;
-    files::copy(&package, &root.path(PREVIOUS))?;
+    files::copy(&package, &root.path(PREVIOUS_PACKAGE))?;
     files::remove(&package)?;
-    files::remove_folder(&tree)
+    files::remove_dir_all(&tree)
 }

@@ -17,81 +17,81 @@ use cias_platform::guests::commands;
 use cias_platform::init;
 
 use super::moosefs::detect;
-use super::moosefs::mount_point::{POINT, is_moosefs_mounted};
+use super::moosefs::mount_point::{MFS_MOUNT_POINT, is_moosefs_mounted};
 use crate::cluster::daemons;
 use crate::cluster::liveness;
 use crate::cluster::members::{self, Members};
 use crate::host::files;
-use crate::host::outcome::Class;
+use crate::host::outcome::ErrorClass;
 use crate::host::system::{Sysroot, System};
 use crate::notify;
 use crate::notify::event::Event;
 use crate::site::Site;
-use crate::state::step::{Finding, Step};
+use crate::state::step::{Step, StepFinding};
 
-use memory::Memory;
-use own::Guest;
+use memory::AutostartState;
+use own::LocalGuest;
 
 /// How long one guest may take to start.
-const START: Duration = Duration::from_mins(5);
+const START_TIMEOUT: Duration = Duration::from_mins(5);
 
 /// How many runs of `cias run` try to start a guest. With the agent's pauses they span about a
 /// quarter of an hour, which is enough for a NAS to boot.
-const TRIES: u32 = 7;
+const MAX_START_ATTEMPTS: u32 = 7;
 
 /// The name of the last step, which is repeated for some time if a guest does not start.
-pub const LAST: &str = "start the guests that do not run yet";
+pub const START_GUESTS_STEP: &str = "start the guests that do not run yet";
 
-const TODO: &str =
+const START_GUESTS_TODO: &str =
     "start this node's guests that are to start at boot and do not run, if there are any";
 
 /// The result of one attempt to start the guests.
 #[derive(Debug, Default)]
-struct Tried {
+struct StartAttempt {
     /// A message for each failure.
-    failed: Vec<String>,
+    failures: Vec<String>,
     /// Some guests can only start once `MooseFS` is mounted.
     needs_moosefs: bool,
 }
 
 /// The logic that both steps share.
-struct Starter {
+struct GuestStarter {
     site: Site,
 }
 
-impl Starter {
+impl GuestStarter {
     /// Whether a guest is waiting to be started, or still has the lock of an interrupted backup.
-    fn is_due(root: &Sysroot) -> Result<bool> {
-        let memory = Memory::read(root);
-        let guests = own::all(root)?;
-        Ok(guests
-            .iter()
-            .any(|guest| memory.waits(guest) || (guest.is_in_backup && !memory.is_unlocked)))
+    fn has_work(root: &Sysroot) -> Result<bool> {
+        let memory = AutostartState::read(root);
+        let guests = own::local_guests(root)?;
+        Ok(guests.iter().any(|guest| {
+            memory.is_waiting(guest) || (guest.is_locked_by_backup && !memory.is_unlocked)
+        }))
     }
 
     /// Fails without quorum, as Proxmox VE does when it starts guests.
     fn require_quorum(&self, root: &Sysroot) -> Result<()> {
-        members::needs_mounted(root)?;
+        members::require_mounted(root)?;
         let cluster = &self.site.site.cluster_name;
         if Members::read(root)?.is_some_and(|members| members.is_quorate_in(cluster)) {
             // A frozen /etc/pve may still list guests that have since moved to another node.
-            return Ok(liveness::prove(root, liveness::MEMBERSHIP_CHANGE)?);
+            return Ok(liveness::prove(root, liveness::MEMBERSHIP_CHANGE_TIMEOUT)?);
         }
-        Err(Class::TryLater.error(format!(
+        Err(ErrorClass::TryLater.error(format!(
             "the cluster {cluster} has no quorum: {}",
-            daemons::NO_QUORUM
+            daemons::NO_QUORUM_REMEDY
         )))
     }
 
     /// Starts the waiting guests that can start now, in Proxmox VE's own order.
-    fn start(&self, system: &System) -> Result<Tried> {
+    fn start_waiting_guests(&self, system: &System) -> Result<StartAttempt> {
         let root = &system.root;
         self.require_quorum(root)?;
-        let guests = own::all(root)?;
-        let mut memory = Memory::read(root);
-        memory.note_due(root, &guests)?;
+        let guests = own::local_guests(root)?;
+        let mut memory = AutostartState::read(root);
+        memory.record_due_guests(root, &guests)?;
         if own::are_being_started(root) {
-            return Err(Class::TryLater.error(
+            return Err(ErrorClass::TryLater.error(
                 "Proxmox VE is still starting this node's guests, one after the other: those that \
                  it leaves are started after that",
             ));
@@ -100,29 +100,30 @@ impl Starter {
         let mut failed = if memory.is_unlocked {
             Vec::new()
         } else {
-            unlock(system, &guests)?
+            unlock_interrupted_backups(system, &guests)?
         };
         memory.is_unlocked = failed.is_empty();
-        memory.look(system, &guests)?;
+        memory.record_running_guests(system, &guests)?;
 
-        let has_moosefs = is_moosefs_mounted(root) || matches!(detect::dialect(root), Ok(None));
-        let waiting = guests.iter().filter(|guest| memory.waits(guest));
+        let has_moosefs =
+            is_moosefs_mounted(root) || matches!(detect::installed_dialect(root), Ok(None));
+        let waiting = guests.iter().filter(|guest| memory.is_waiting(guest));
         let (startable, blocked): (Vec<_>, Vec<_>) =
             waiting.partition(|guest| has_moosefs || !guest.is_on_moosefs);
         let attempts = self.start_in_order(system, &startable)?;
 
         // Only the list of running guests counts, whatever the start command reported.
         if !attempts.is_empty() {
-            memory.look(system, &guests)?;
+            memory.record_running_guests(system, &guests)?;
         }
         for (id, error) in attempts {
-            if !memory.ran.contains(&id) {
+            if !memory.seen_running.contains(&id) {
                 let reason = error.as_deref().unwrap_or("it ended at once");
                 failed.push(format!("the guest {id} does not run ({reason})"));
             }
         }
-        Ok(Tried {
-            failed,
+        Ok(StartAttempt {
+            failures: failed,
             needs_moosefs: !blocked.is_empty(),
         })
     }
@@ -132,7 +133,7 @@ impl Starter {
     fn start_in_order(
         &self,
         system: &System,
-        guests: &[&Guest],
+        guests: &[&LocalGuest],
     ) -> Result<Vec<(u32, Option<String>)>> {
         let mut attempts = Vec::new();
         let mut delay = Duration::ZERO;
@@ -143,7 +144,7 @@ impl Starter {
             log::debug!("guests: starts {}", guest.id);
             let error = start_one(system, guest)?;
             delay = if error.is_none() {
-                guest.pause
+                guest.startup_delay
             } else {
                 Duration::ZERO
             };
@@ -155,14 +156,14 @@ impl Starter {
 
 /// Whether Proxmox VE starts guests on this node, and our steps have not finished since the boot.
 fn is_autostart_pending(root: &Sysroot) -> bool {
-    init::is_installed(root, own::GUESTS_SERVICE) && !root.has(memory::DONE)
+    init::is_installed(root, own::GUESTS_SERVICE) && !root.exists(memory::GUESTS_STARTED_MARKER)
 }
 
 /// Has Proxmox VE start a guest. Returns the error message if that fails.
-fn start_one(system: &System, guest: &Guest) -> Result<Option<String>> {
-    let command = commands::start(guest.kind, guest.id).limit(START);
+fn start_one(system: &System, guest: &LocalGuest) -> Result<Option<String>> {
+    let command = commands::start(guest.kind, guest.id).timeout(START_TIMEOUT);
     let message = match system.runner.output(&command) {
-        Err(error) if Class::of(&error) == Class::Interrupted => return Err(error),
+        Err(error) if ErrorClass::of(&error) == ErrorClass::Interrupted => return Err(error),
         Err(error) => format!("{error:#}"),
         Ok(output) => command.failure(&output),
     };
@@ -172,17 +173,17 @@ fn start_one(system: &System, guest: &Guest) -> Result<Option<String>> {
 /// Removes the locks of backups that a power cut interrupted, because a locked guest can neither
 /// start nor be backed up again. Holds vzdump's own lock meanwhile, so that no backup can be
 /// running. Returns a message for each guest that stays locked.
-fn unlock(system: &System, guests: &[Guest]) -> Result<Vec<String>> {
+fn unlock_interrupted_backups(system: &System, guests: &[LocalGuest]) -> Result<Vec<String>> {
     let locked: Vec<u32> = guests
         .iter()
-        .filter(|guest| guest.is_in_backup)
+        .filter(|guest| guest.is_locked_by_backup)
         .map(|guest| guest.id)
         .collect();
     if locked.is_empty() {
         return Ok(Vec::new());
     }
 
-    let vzdump_lock = files::lock(&system.root.path(own::BACKUP_LOCK), || {
+    let vzdump_lock = files::try_lock(&system.root.path(own::BACKUP_LOCK), || {
         "another backup is at work on this node".to_owned()
     });
     let mut failed = Vec::new();
@@ -195,7 +196,7 @@ fn unlock(system: &System, guests: &[Guest]) -> Result<Vec<String>> {
             Ok(_) => {
                 log::info!("guest {id}: took off the lock of a backup that was cut short");
             }
-            Err(error) if Class::of(&error) == Class::Interrupted => return Err(error),
+            Err(error) if ErrorClass::of(&error) == ErrorClass::Interrupted => return Err(error),
             Err(error) => {
                 failed.push(format!(
                     "the guest {id} keeps the lock of a backup that was cut short ({error:#})"
@@ -206,57 +207,57 @@ fn unlock(system: &System, guests: &[Guest]) -> Result<Vec<String>> {
     Ok(failed)
 }
 
-/// The step that waits only for quorum. It never stops the run, because [`Guests`] retries its
+/// The step that waits only for quorum. It never stops the run, because [`StartRemainingGuests`] retries its
 /// failures.
-pub struct Early {
-    starter: Starter,
+pub struct StartLocalGuests {
+    starter: GuestStarter,
     /// The step tries only once in each run.
     has_tried: Cell<bool>,
 }
 
-impl Early {
+impl StartLocalGuests {
     pub fn new(site: &Site) -> Self {
         Self {
-            starter: Starter { site: site.clone() },
+            starter: GuestStarter { site: site.clone() },
             has_tried: Cell::new(false),
         }
     }
 }
 
-impl Step for Early {
+impl Step for StartLocalGuests {
     fn name(&self) -> &'static str {
         "start guests that need no MooseFS"
     }
 
-    fn check(&self, system: &System) -> Result<Finding> {
+    fn check(&self, system: &System) -> Result<StepFinding> {
         let root = &system.root;
         let can_try = !self.has_tried.get()
             && is_autostart_pending(root)
             && members::is_mounted(root)
             && !own::are_being_started(root);
         if !can_try {
-            return Ok(Finding::done());
+            return Ok(StepFinding::done());
         }
 
         // If the guests cannot be read, `apply` reports why.
-        if Starter::is_due(root).unwrap_or(true) {
-            return Ok(Finding::todo(TODO));
+        if GuestStarter::has_work(root).unwrap_or(true) {
+            return Ok(StepFinding::todo(START_GUESTS_TODO));
         }
 
         // Even with no guest to start, that fact must be recorded before new guests appear.
-        if Memory::read(root).due.is_none() && self.starter.require_quorum(root).is_ok() {
-            return Ok(Finding::todo(TODO));
+        if AutostartState::read(root).due.is_none() && self.starter.require_quorum(root).is_ok() {
+            return Ok(StepFinding::todo(START_GUESTS_TODO));
         }
-        Ok(Finding::done())
+        Ok(StepFinding::done())
     }
 
     fn apply(&self, system: &System) -> Result<Vec<String>> {
         self.has_tried.set(true);
-        match self.starter.start(system) {
-            Err(error) if Class::of(&error) == Class::Interrupted => Err(error),
+        match self.starter.start_waiting_guests(system) {
+            Err(error) if ErrorClass::of(&error) == ErrorClass::Interrupted => Err(error),
             Err(error) => Ok(vec![format!("guests did not start at first: {error:#}")]),
             Ok(attempt) => Ok(attempt
-                .failed
+                .failures
                 .iter()
                 .map(|failure| format!("at the first try {failure}"))
                 .collect()),
@@ -265,70 +266,70 @@ impl Step for Early {
 }
 
 /// The step that starts the remaining guests, and reports those that do not start.
-pub struct Guests(Starter);
+pub struct StartRemainingGuests(GuestStarter);
 
-impl Guests {
+impl StartRemainingGuests {
     pub fn new(site: &Site) -> Self {
-        Self(Starter { site: site.clone() })
+        Self(GuestStarter { site: site.clone() })
     }
 
     /// Has the agent retry later, or after the last try gives up and notifies the administrator.
-    fn judge(&self, system: &System, failed: &[String]) -> Result<Vec<String>> {
+    fn retry_or_give_up(&self, system: &System, failed: &[String]) -> Result<Vec<String>> {
         if failed.is_empty() {
             return Ok(Vec::new());
         }
         let reason = failed.join("; ");
-        if Memory::count_try(&system.root)? < TRIES {
-            return Err(Class::TryLater.error(format!("{reason}: tried again by the agent")));
+        if AutostartState::count_failed_attempt(&system.root)? < MAX_START_ATTEMPTS {
+            return Err(ErrorClass::TryLater.error(format!("{reason}: tried again by the agent")));
         }
 
         let way_out = "put right what the reasons name, and start them by hand: `qm start ID`, \
                        `pvectl start ID`";
-        let here = notify::here(&system.root);
+        let here = notify::local_node(&system.root);
         let event = Event::step_failed(&self.0.site, &here, self.name(), &reason);
         let event = Event {
             next_try: Some("at the next boot".to_owned()),
             way_out: way_out.to_owned(),
             ..event
         };
-        notify::tell_once(system, &self.0.site, event);
+        notify::send_event_rate_limited(system, &self.0.site, event);
         Ok(vec![format!("{reason}: {way_out}")])
     }
 }
 
-impl Step for Guests {
+impl Step for StartRemainingGuests {
     fn name(&self) -> &'static str {
-        LAST
+        START_GUESTS_STEP
     }
 
-    fn check(&self, system: &System) -> Result<Finding> {
+    fn check(&self, system: &System) -> Result<StepFinding> {
         Ok(if is_autostart_pending(&system.root) {
-            Finding::todo(TODO)
+            StepFinding::todo(START_GUESTS_TODO)
         } else {
-            Finding::done()
+            StepFinding::done()
         })
     }
 
     fn apply(&self, system: &System) -> Result<Vec<String>> {
         let root = &system.root;
         // Without `/etc/pve` no guest is visible.
-        members::needs_mounted(root)?;
+        members::require_mounted(root)?;
 
         let mut warnings = Vec::new();
-        if Starter::is_due(root)? {
-            let tried = self.0.start(system)?;
+        if GuestStarter::has_work(root)? {
+            let tried = self.0.start_waiting_guests(system)?;
             if tried.needs_moosefs {
-                return Err(Class::TryLater.error(format!(
-                    "{POINT}: found MooseFS not mounted, wanted it to be before guests start from \
+                return Err(ErrorClass::TryLater.error(format!(
+                    "{MFS_MOUNT_POINT}: found MooseFS not mounted, wanted it to be before guests start from \
                      it: `cias run` mounts it again"
                 )));
             }
-            warnings = self.judge(system, &tried.failed)?;
+            warnings = self.retry_or_give_up(system, &tried.failures)?;
         }
 
         // This comes last, so that an interrupted run is repeated. It then skips the guests that
         // have run.
-        Memory::finish(root)?;
+        AutostartState::mark_finished(root)?;
         Ok(warnings)
     }
 }

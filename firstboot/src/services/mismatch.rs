@@ -6,14 +6,14 @@ use anyhow::{Context, Result};
 use cias_platform::{init, pmxcfs};
 
 use super::moosefs::dialect;
-use super::moosefs::steps::Point;
-use crate::cluster::mismatch::{self, Mismatch};
+use super::moosefs::steps::ProtectMountPoint;
+use crate::cluster::mismatch::{self, PackageMismatch};
 use crate::cluster::{members, nodes};
 use crate::host::files;
-use crate::host::outcome::Class;
+use crate::host::outcome::ErrorClass;
 use crate::host::system::System;
-use crate::site::NodeAddress;
-use crate::state::step::{Finding, Step};
+use crate::site::NodeIdentity;
+use crate::state::step::{Step, StepFinding};
 
 /// The step. It asks the Master only while a mismatch is recorded.
 pub struct ComparePackages {
@@ -22,15 +22,15 @@ pub struct ComparePackages {
 
 enum Action {
     /// Replace the record on this node's disk.
-    Record(Option<Mismatch>),
+    Record(Option<PackageMismatch>),
     /// Replace its copy in `/etc/pve`.
-    Publish(Option<Mismatch>),
+    Publish(Option<PackageMismatch>),
     /// Disable an init script of a `MooseFS` package.
-    Disable(&'static str),
+    DisableInitScript(&'static str),
 }
 
 impl Action {
-    fn sentence(&self) -> String {
+    fn describe(&self) -> String {
         match self {
             Self::Record(Some(_)) => {
                 "record how this node's packages differ from the cluster's".to_owned()
@@ -44,13 +44,13 @@ impl Action {
             Self::Publish(None) => {
                 "tell the other nodes that this node's packages match".to_owned()
             }
-            Self::Disable(script) => format!("keep {script} from starting at boot"),
+            Self::DisableInitScript(script) => format!("keep {script} from starting at boot"),
         }
     }
 }
 
 impl ComparePackages {
-    pub fn new(identity: &NodeAddress) -> Self {
+    pub fn new(identity: &NodeIdentity) -> Self {
         Self {
             node_name: identity.name.clone(),
         }
@@ -64,13 +64,15 @@ impl ComparePackages {
 
         let mut current = mismatch::read(root);
         if mismatch::excludes_failover(root) {
-            match ask_master(system, current.as_ref()) {
+            match compare_with_master(system, current.as_ref()) {
                 Ok(found) if found.is_some() && found == current => {}
                 Ok(found) => {
                     actions.push(Action::Record(found.clone()));
                     current = found;
                 }
-                Err(error) if Class::of(&error) == Class::Interrupted => return Err(error),
+                Err(error) if ErrorClass::of(&error) == ErrorClass::Interrupted => {
+                    return Err(error);
+                }
                 Err(error) => warnings.push(format!(
                     "the packages could not be compared again: {error:#}"
                 )),
@@ -84,47 +86,50 @@ impl ComparePackages {
         // The step that configures `MooseFS` would disable these scripts, but does nothing on this
         // node.
         if mismatch::excludes_storage(root) {
-            let scripts = dialect::ALL
+            let scripts = dialect::ALL_DIALECTS
                 .iter()
-                .flat_map(|dialect| dialect.scripts())
+                .flat_map(|dialect| dialect.init_scripts())
                 .copied();
             actions.extend(
                 scripts
-                    .filter(|script| init::starts(root, script))
-                    .map(Action::Disable),
+                    .filter(|script| init::is_enabled(root, script))
+                    .map(Action::DisableInitScript),
             );
         }
         Ok((actions, warnings))
     }
 
-    fn carry_out(&self, system: &System, action: &Action) -> Result<()> {
+    fn apply_action(&self, system: &System, action: &Action) -> Result<()> {
         let root = &system.root;
         match action {
             Action::Record(found) => mismatch::record(root, found.as_ref()),
             Action::Publish(found) => {
-                members::needs_mounted(root)?;
+                members::require_mounted(root)?;
                 let path = root.path(&mismatch::published_file(&self.node_name));
                 match found {
                     Some(found) => pmxcfs::write_shared(&path, serde_json::to_vec(found)?),
                     None => files::remove(&path),
                 }
             }
-            Action::Disable(script) => init::disable(system.runner, script),
+            Action::DisableInitScript(script) => init::disable(system.runner, script),
         }
     }
 }
 
 /// Compares the packages with those of the current Master, or else of the Master that was asked
 /// last.
-fn ask_master(system: &System, recorded: Option<&Mismatch>) -> Result<Option<Mismatch>> {
+fn compare_with_master(
+    system: &System,
+    recorded: Option<&PackageMismatch>,
+) -> Result<Option<PackageMismatch>> {
     let rows = nodes::read(&system.root)?;
     let online = || rows.iter().filter(|row| row.online);
 
-    let current = online().find(|row| row.role == nodes::role(true));
+    let current = online().find(|row| row.role == nodes::role_name(true));
     let asked_last =
         || online().find(|row| recorded.is_some_and(|recorded| recorded.master == row.name));
     let master = current.or_else(asked_last).context("no Master is online")?;
-    mismatch::compare_with(system, &master.name, master.address)
+    mismatch::compare_with_master(system, &master.name, master.address)
 }
 
 impl Step for ComparePackages {
@@ -132,10 +137,10 @@ impl Step for ComparePackages {
         "compare the packages with the Master's"
     }
 
-    fn check(&self, system: &System) -> Result<Finding> {
+    fn check(&self, system: &System) -> Result<StepFinding> {
         let (actions, warnings) = self.plan(system)?;
-        Ok(Finding {
-            todo: actions.iter().map(Action::sentence).collect(),
+        Ok(StepFinding {
+            todo: actions.iter().map(Action::describe).collect(),
             warnings,
         })
     }
@@ -143,8 +148,8 @@ impl Step for ComparePackages {
     fn apply(&self, system: &System) -> Result<Vec<String>> {
         let (actions, _) = self.plan(system)?;
         for action in &actions {
-            self.carry_out(system, action)
-                .with_context(|| action.sentence())?;
+            self.apply_action(system, action)
+                .with_context(|| action.describe())?;
         }
         Ok(Vec::new())
     }
@@ -154,8 +159,8 @@ impl Step for ComparePackages {
 /// node has none. This must precede the join, after which Proxmox VE would create the storages'
 /// directories on the system disk.
 pub fn protect_mount_point(system: &System) -> Result<()> {
-    if !Point.check(system)?.todo.is_empty() {
-        Point.apply(system)?;
+    if !ProtectMountPoint.check(system)?.todo.is_empty() {
+        ProtectMountPoint.apply(system)?;
     }
     Ok(())
 }

@@ -8,18 +8,18 @@ use std::net::Ipv4Addr;
 use anyhow::{Context, Result};
 use serde::{Deserialize, Serialize};
 
-use crate::election::frame::Offer;
-use crate::election::rank::Progress;
-use crate::facts::Facts;
+use crate::election::frame::IdentityOffer;
+use crate::election::rank::FounderProgress;
+use crate::facts::ServerFacts;
 use crate::host::files;
-use crate::host::outcome::Class;
+use crate::host::outcome::ErrorClass;
 use crate::host::runner::Runner;
 use crate::host::system::Sysroot;
 use crate::site::HardwareId;
 
 /// Only root may read this file.
-pub const FILE: &str = "/var/lib/cias/agent.json";
-const SCHEMA: u32 = 1;
+pub const AGENT_STATE_FILE: &str = "/var/lib/cias/agent.json";
+const SCHEMA_VERSION: u32 = 1;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AgentState {
@@ -33,21 +33,23 @@ pub struct AgentState {
     pub elected: bool,
     /// The kernel's id of the boot in which this server was elected.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub boot: Option<String>,
+    #[serde(rename = "boot")]
+    pub election_boot_id: Option<String>,
     /// How far the creation of the cluster got.
-    pub progress: Progress,
+    pub progress: FounderProgress,
     /// The identity that a Master gave this server.
-    pub offer: Option<Kept>,
+    pub offer: Option<SavedOffer>,
     /// The system clock was set, and the hardware clock still has to be.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub stepped: bool,
+    #[serde(rename = "stepped")]
+    pub hardware_clock_pending: bool,
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub stopped: Option<Stopped>,
+    pub stopped: Option<StopReason>,
 }
 
 /// The result of the bootstrap election, as `cias agent` has saved it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Decision {
+pub enum BootstrapDecision {
     /// The candidates elected this server as founder.
     Elected,
     /// A Master gave this server an identity.
@@ -62,27 +64,29 @@ pub enum Decision {
 
 /// Why a server does nothing more until an administrator steps in.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Stopped {
+pub struct StopReason {
     pub reason: String,
     /// The server was removed from its cluster.
     pub is_retired: bool,
 }
 
 /// Why this server has stopped, if it has.
-pub fn stopped(root: &Sysroot, runner: &dyn Runner) -> Result<Option<Stopped>> {
-    if !root.has(FILE) {
+pub fn read_stop_reason(root: &Sysroot, runner: &dyn Runner) -> Result<Option<StopReason>> {
+    if !root.exists(AGENT_STATE_FILE) {
         return Ok(None);
     }
 
-    Ok(match read(root, &Facts::gather(root, runner).who())? {
-        Found::Mine(state) => state.stopped,
-        Found::Nothing | Found::Unusable(_) => None,
-    })
+    Ok(
+        match read(root, &ServerFacts::gather(root, runner).hardware_id())? {
+            AgentStateFile::Valid(state) => state.stopped,
+            AgentStateFile::Missing | AgentStateFile::Unusable(_) => None,
+        },
+    )
 }
 
 /// An identity that a Master offered.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Kept {
+pub struct SavedOffer {
     /// The node's own address.
     pub address: Ipv4Addr,
     pub name: String,
@@ -92,8 +96,8 @@ pub struct Kept {
     pub host_key: String,
 }
 
-impl From<&Offer> for Kept {
-    fn from(offer: &Offer) -> Self {
+impl From<&IdentityOffer> for SavedOffer {
+    fn from(offer: &IdentityOffer) -> Self {
         Self {
             address: offer.address,
             name: offer.name.clone(),
@@ -105,26 +109,26 @@ impl From<&Offer> for Kept {
 
 /// The result of reading the agent's state file.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Found {
-    Nothing,
+pub enum AgentStateFile {
+    Missing,
     /// The file is intact and belongs to this server.
-    Mine(AgentState),
+    Valid(AgentState),
     /// The file is ignored, for this reason.
     Unusable(String),
 }
 
 impl AgentState {
     /// The state of a server that has nothing to remember yet.
-    pub fn of(who: &HardwareId) -> Self {
+    pub fn new(who: &HardwareId) -> Self {
         Self {
-            schema: SCHEMA,
+            schema: SCHEMA_VERSION,
             macs: who.macs.clone(),
             serial: who.serial.clone(),
             elected: false,
-            boot: None,
-            progress: Progress::Nothing,
+            election_boot_id: None,
+            progress: FounderProgress::Nothing,
             offer: None,
-            stepped: false,
+            hardware_clock_pending: false,
             stopped: None,
         }
     }
@@ -133,23 +137,24 @@ impl AgentState {
     ///
     /// An election after which nothing was begun is valid only in its own boot: another server may
     /// have been elected since, and `cias run` starts at boot before any other server is heard.
-    pub fn decision(&self, boot: Option<&str>) -> Option<Decision> {
-        let is_still_valid = self.progress > Progress::Nothing || self.boot.as_deref() == boot;
+    pub fn decision(&self, boot: Option<&str>) -> Option<BootstrapDecision> {
+        let is_still_valid =
+            self.progress > FounderProgress::Nothing || self.election_boot_id.as_deref() == boot;
         match &self.offer {
-            Some(offer) => Some(Decision::Offered {
+            Some(offer) => Some(BootstrapDecision::Offered {
                 address: offer.address,
                 name: offer.name.clone(),
                 master: offer.master,
             }),
-            None => (self.elected && is_still_valid).then_some(Decision::Elected),
+            None => (self.elected && is_still_valid).then_some(BootstrapDecision::Elected),
         }
     }
 
     /// Saves the state durably.
     pub fn write(&self, root: &Sysroot) -> Result<()> {
-        let path = root.path(FILE);
+        let path = root.path(AGENT_STATE_FILE);
         if let Some(directory) = path.parent() {
-            files::make_folder(directory, 0o755)?;
+            files::create_dir(directory, 0o755)?;
         }
 
         let mut text =
@@ -159,43 +164,43 @@ impl AgentState {
     }
 
     /// A server with a new NIC or a new main board is still the same server, as in the journal.
-    fn is_of(&self, who: &HardwareId) -> bool {
+    fn belongs_to(&self, who: &HardwareId) -> bool {
         self.macs.iter().any(|mac| who.macs.contains(mac))
             || (self.serial.is_some() && self.serial == who.serial)
     }
 }
 
 /// Reads the state file. A file of another version is an error, so that it is never overwritten.
-pub fn read(root: &Sysroot, who: &HardwareId) -> Result<Found> {
-    let bytes = match std::fs::read(root.path(FILE)) {
-        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Found::Nothing),
-        result => result.with_context(|| format!("reading {FILE}"))?,
+pub fn read(root: &Sysroot, who: &HardwareId) -> Result<AgentStateFile> {
+    let bytes = match std::fs::read(root.path(AGENT_STATE_FILE)) {
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(AgentStateFile::Missing),
+        result => result.with_context(|| format!("reading {AGENT_STATE_FILE}"))?,
     };
-    judge(&bytes, who)
+    parse_and_validate(&bytes, who)
 }
 
-fn judge(bytes: &[u8], who: &HardwareId) -> Result<Found> {
+fn parse_and_validate(bytes: &[u8], who: &HardwareId) -> Result<AgentStateFile> {
     #[derive(Deserialize)]
-    struct Head {
+    struct SchemaHeader {
         schema: u32,
     }
 
-    if let Ok(Head { schema }) = serde_json::from_slice(bytes)
-        && schema != SCHEMA
+    if let Ok(SchemaHeader { schema }) = serde_json::from_slice(bytes)
+        && schema != SCHEMA_VERSION
     {
-        return Err(Class::BadInput.error(format!(
-            "{FILE}: schema: found {schema}, wanted {SCHEMA}: it is another version's, use that version of cias-firstboot"
+        return Err(ErrorClass::BadInput.error(format!(
+            "{AGENT_STATE_FILE}: schema: found {schema}, wanted {SCHEMA_VERSION}: it is another version's, use that version of cias-firstboot"
         )));
     }
 
     Ok(match serde_json::from_slice::<AgentState>(bytes) {
-        Err(error) => Found::Unusable(format!("{FILE} is damaged ({error})")),
-        Ok(state) if !state.is_of(who) => Found::Unusable(format!(
-            "{FILE} is another machine's: found {}, wanted one of {}",
+        Err(error) => AgentStateFile::Unusable(format!("{AGENT_STATE_FILE} is damaged ({error})")),
+        Ok(state) if !state.belongs_to(who) => AgentStateFile::Unusable(format!(
+            "{AGENT_STATE_FILE} is another machine's: found {}, wanted one of {}",
             list_hardware_ids(&state.macs, state.serial.as_ref()),
             list_hardware_ids(&who.macs, who.serial.as_ref())
         )),
-        Ok(state) => Found::Mine(state),
+        Ok(state) => AgentStateFile::Valid(state),
     })
 }
 
@@ -206,13 +211,13 @@ fn list_hardware_ids(macs: &[String], serial: Option<&String>) -> String {
 
 /// Accepts another server's file, after an administrator confirmed that its system disk moved here
 /// for good.
-pub fn adopt(root: &Sysroot, who: &HardwareId) -> Result<()> {
-    let Ok(bytes) = std::fs::read(root.path(FILE)) else {
+pub fn rebind_to_this_server(root: &Sysroot, who: &HardwareId) -> Result<()> {
+    let Ok(bytes) = std::fs::read(root.path(AGENT_STATE_FILE)) else {
         return Ok(());
     };
 
     match serde_json::from_slice::<AgentState>(&bytes) {
-        Ok(state) if state.schema == SCHEMA && !state.is_of(who) => AgentState {
+        Ok(state) if state.schema == SCHEMA_VERSION && !state.belongs_to(who) => AgentState {
             macs: who.macs.clone(),
             serial: who.serial.clone(),
             ..state
@@ -224,19 +229,19 @@ pub fn adopt(root: &Sysroot, who: &HardwareId) -> Result<()> {
 
 /// Reads the state file for the agent. An unusable file is renamed and reported to `warn`, and the
 /// server starts afresh. The journal still knows whether it has created a cluster.
-pub fn open(root: &Sysroot, who: &HardwareId, warn: impl Fn(&str)) -> Result<AgentState> {
+pub fn load_or_reset(root: &Sysroot, who: &HardwareId, warn: impl Fn(&str)) -> Result<AgentState> {
     match read(root, who)? {
-        Found::Nothing => {}
-        Found::Mine(state) => return Ok(state),
-        Found::Unusable(reason) => {
-            let damaged_path = format!("{FILE}.damaged");
-            files::rename(&root.path(FILE), &root.path(&damaged_path))?;
+        AgentStateFile::Missing => {}
+        AgentStateFile::Valid(state) => return Ok(state),
+        AgentStateFile::Unusable(reason) => {
+            let damaged_path = format!("{AGENT_STATE_FILE}.damaged");
+            files::rename(&root.path(AGENT_STATE_FILE), &root.path(&damaged_path))?;
             warn(&format!(
                 "{reason}: it was renamed to {damaged_path}, and this machine listens as a new one"
             ));
         }
     }
-    Ok(AgentState::of(who))
+    Ok(AgentState::new(who))
 }
 
 #[cfg(test)]
@@ -245,7 +250,7 @@ mod tests {
     use crate::host::testing::assert_fails;
     use crate::tree::Tree;
 
-    fn who(mac: &str, serial: &str) -> HardwareId {
+    fn hardware_id(mac: &str, serial: &str) -> HardwareId {
         HardwareId {
             macs: vec![mac.into()],
             serial: Some(serial.into()),
@@ -253,7 +258,7 @@ mod tests {
     }
 
     fn offered() -> AgentState {
-        let offer = Kept {
+        let offer = SavedOffer {
             address: [10, 254, 1, 1].into(),
             name: "pve-a-1-1".into(),
             master: [10, 254, 0, 254].into(),
@@ -261,27 +266,27 @@ mod tests {
         };
         AgentState {
             offer: Some(offer),
-            ..AgentState::of(&who("a", "S"))
+            ..AgentState::new(&hardware_id("a", "S"))
         }
     }
 
     #[test]
-    fn what_was_written_is_read_again_by_root_alone() {
+    fn state_round_trips_and_only_root_may_read_it() {
         use std::os::unix::fs::PermissionsExt;
         let tree = Tree::from_text("");
-        let me = who("a", "S");
-        assert_eq!(read(&tree.root(), &me).unwrap(), Found::Nothing);
+        let me = hardware_id("a", "S");
+        assert_eq!(read(&tree.root(), &me).unwrap(), AgentStateFile::Missing);
         let state = AgentState {
             elected: true,
-            progress: Progress::Settled,
+            progress: FounderProgress::Settled,
             ..offered()
         };
         state.write(&tree.root()).unwrap();
         assert_eq!(
-            open(&tree.root(), &me, |line| panic!("{line}")).unwrap(),
+            load_or_reset(&tree.root(), &me, |line| panic!("{line}")).unwrap(),
             state
         );
-        let mode = std::fs::metadata(tree.root().path(FILE))
+        let mode = std::fs::metadata(tree.root().path(AGENT_STATE_FILE))
             .unwrap()
             .permissions()
             .mode();
@@ -289,9 +294,9 @@ mod tests {
     }
 
     #[test]
-    fn only_what_is_whole_and_of_this_machine_counts() {
+    fn damaged_or_foreign_state_is_set_aside() {
         let whole = serde_json::to_string(&offered()).unwrap();
-        let me = who("b", "S");
+        let me = hardware_id("b", "S");
         for (what, bytes, mine) in [
             ("whole, with another NIC", whole.as_bytes(), true),
             ("empty", b"", false),
@@ -306,9 +311,10 @@ mod tests {
             ),
         ] {
             let tree = Tree::from_text("/var/lib/cias/agent.json = x\n");
-            std::fs::write(tree.root().path(FILE), bytes).unwrap();
+            std::fs::write(tree.root().path(AGENT_STATE_FILE), bytes).unwrap();
             let said = std::cell::RefCell::new(String::new());
-            let state = open(&tree.root(), &me, |line| said.borrow_mut().push_str(line)).unwrap();
+            let state =
+                load_or_reset(&tree.root(), &me, |line| said.borrow_mut().push_str(line)).unwrap();
             assert_eq!(state.offer.is_some(), mine, "{what}");
             assert_eq!(
                 said.borrow().contains("was renamed to"),
@@ -324,16 +330,16 @@ mod tests {
     }
 
     #[test]
-    fn what_another_server_remembered_counts_once_a_person_has_said_so() {
+    fn another_servers_state_is_accepted_after_rebinding() {
         let tree = Tree::from_text("");
         offered().write(&tree.root()).unwrap();
-        let me = who("b", "T");
+        let me = hardware_id("b", "T");
         assert!(matches!(
             read(&tree.root(), &me).unwrap(),
-            Found::Unusable(_)
+            AgentStateFile::Unusable(_)
         ));
-        adopt(&tree.root(), &me).unwrap();
-        let Found::Mine(state) = read(&tree.root(), &me).unwrap() else {
+        rebind_to_this_server(&tree.root(), &me).unwrap();
+        let AgentStateFile::Valid(state) = read(&tree.root(), &me).unwrap() else {
             panic!("it is still another machine's")
         };
         assert_eq!(state.offer, offered().offer);
@@ -342,36 +348,40 @@ mod tests {
     #[test]
     fn another_versions_file_is_refused() {
         let tree = Tree::from_text("/var/lib/cias/agent.json = {\"schema\": 2}\n");
-        assert_fails(read(&tree.root(), &who("a", "S")), Class::BadInput, "");
+        assert_fails(
+            read(&tree.root(), &hardware_id("a", "S")),
+            ErrorClass::BadInput,
+            "",
+        );
     }
 
     #[test]
-    fn an_offer_counts_before_an_election() {
-        assert_eq!(AgentState::of(&who("a", "S")).decision(None), None);
+    fn an_offer_takes_precedence_over_an_election() {
+        assert_eq!(AgentState::new(&hardware_id("a", "S")).decision(None), None);
         let elected = AgentState {
             elected: true,
-            ..AgentState::of(&who("a", "S"))
+            ..AgentState::new(&hardware_id("a", "S"))
         };
-        assert_eq!(elected.decision(None), Some(Decision::Elected));
+        assert_eq!(elected.decision(None), Some(BootstrapDecision::Elected));
         let both = AgentState {
             elected: true,
             ..offered()
         };
         assert!(matches!(
             both.decision(None),
-            Some(Decision::Offered { .. })
+            Some(BootstrapDecision::Offered { .. })
         ));
     }
 
     #[test]
-    fn an_election_of_which_nothing_was_begun_counts_in_its_own_boot_only() {
+    fn an_election_without_progress_expires_with_its_boot() {
         let elected = AgentState {
             elected: true,
-            boot: Some("1".into()),
-            ..AgentState::of(&who("a", "S"))
+            election_boot_id: Some("1".into()),
+            ..AgentState::new(&hardware_id("a", "S"))
         };
         let begun = AgentState {
-            progress: Progress::Settled,
+            progress: FounderProgress::Settled,
             ..elected.clone()
         };
         for (state, boot, counts) in [

@@ -5,20 +5,22 @@ use std::fmt;
 
 use anyhow::{Context, Result, bail};
 
-use super::journal::{self, Cause, Journal, Progress, Resumed};
-use super::step::{Finding, Step};
+use super::journal::{self, Journal, ResumeCause, ResumePoint, WorkProgress};
+use super::step::{Step, StepFinding};
 use crate::host::failpoint;
-use crate::host::outcome::Class;
+use crate::host::outcome::ErrorClass;
 use crate::host::system::{Sysroot, System};
 
 /// A random id that the kernel generates at each boot.
-const BOOT: &str = "/proc/sys/kernel/random/boot_id";
+const BOOT_ID_FILE: &str = "/proc/sys/kernel/random/boot_id";
 
-pub fn boot(root: &Sysroot) -> Option<String> {
-    root.text(BOOT).ok().map(|id| id.trim().to_owned())
+pub fn current_boot_id(root: &Sysroot) -> Option<String> {
+    root.read_text(BOOT_ID_FILE)
+        .ok()
+        .map(|id| id.trim().to_owned())
 }
 
-/// A step and its position in its stage. [`run`] attaches this to a step's error as context, so
+/// A step and its position in its stage. [`run_stage`] attaches this to a step's error as context, so
 /// that callers can find the failed step with [`anyhow::Error::downcast_ref`].
 #[derive(Clone, Debug)]
 pub struct StepPosition {
@@ -38,25 +40,25 @@ impl fmt::Display for StepPosition {
 /// idempotent.
 ///
 /// A failed step ends the stage with its error; warnings do not.
-pub fn run(
+pub fn run_stage(
     stage: &str,
     steps: &[Box<dyn Step + '_>],
     system: &System,
     journal: &mut Journal,
 ) -> Result<()> {
-    let boot = boot(&system.root);
-    let resumed = resumed(stage, steps, boot.as_deref(), journal.state());
+    let boot = current_boot_id(&system.root);
+    let resumed = resume_point(stage, steps, boot.as_deref(), journal.state());
     if let Some(resumed) = &resumed {
         log::info!("{stage}: {resumed}");
     }
 
     journal.update(|state| {
-        state.boot = boot;
+        state.boot_id = boot;
         let record = state.stage_mut(stage);
         record.resumed = resumed.or(record.resumed.take());
         record.steps = steps
             .iter()
-            .map(|step| recorded(record, step.name()))
+            .map(|step| step_record(record, step.name()))
             .collect();
     })?;
 
@@ -68,67 +70,67 @@ pub fn run(
         };
         if let Err(error) = run_step(stage, step.as_ref(), &position, system, journal) {
             let error = error.context(position);
-            if Class::of(&error) == Class::Interrupted {
+            if ErrorClass::of(&error) == ErrorClass::Interrupted {
                 // Somebody ended this run. Clear the boot id, or the next run would report a power
                 // loss.
-                journal.update(|state| state.boot = None)?;
+                journal.update(|state| state.boot_id = None)?;
                 return Err(error);
             }
 
             log::info!("{stage} failed at {error:#}");
             journal.update(|state| {
                 let record = state.stage_mut(stage);
-                record.steps[index].progress = Progress::Failed;
-                record.progress = Progress::Failed;
+                record.steps[index].progress = WorkProgress::Failed;
+                record.progress = WorkProgress::Failed;
                 record.reason = Some(format!("{error:#}"));
             })?;
             return Err(error);
         }
     }
 
-    journal.update(|state| finish(state.stage_mut(stage)))
+    journal.update(|state| mark_stage_done(state.stage_mut(stage)))
 }
 
 /// Marks a stage as done after its last step.
-pub fn finish(stage: &mut journal::Stage) {
+pub fn mark_stage_done(stage: &mut journal::StageRecord) {
     let has_warnings = stage
         .steps
         .iter()
-        .any(|step| step.progress == Progress::Warning);
+        .any(|step| step.progress == WorkProgress::Warning);
     stage.progress = if has_warnings {
-        Progress::Warning
+        WorkProgress::Warning
     } else {
-        Progress::Done
+        WorkProgress::Done
     };
     stage.reason = None;
 }
 
 /// The journal's record of the step, or a new one.
-fn recorded(stage: &journal::Stage, name: &str) -> journal::Step {
+fn step_record(stage: &journal::StageRecord, name: &str) -> journal::StepRecord {
     stage
         .steps
         .iter()
         .find(|step| step.name == name)
         .cloned()
-        .unwrap_or_else(|| journal::Step {
+        .unwrap_or_else(|| journal::StepRecord {
             name: name.to_owned(),
-            progress: Progress::Pending,
+            progress: WorkProgress::Pending,
             warnings: Vec::new(),
         })
 }
 
 /// Where this run resumes an unfinished stage; `None` if it resumes nothing. `boot` is the current
 /// boot.
-fn resumed(
+fn resume_point(
     stage: &str,
     steps: &[Box<dyn Step + '_>],
     boot: Option<&str>,
-    journal: &journal::State,
-) -> Option<Resumed> {
+    journal: &journal::JournalState,
+) -> Option<ResumePoint> {
     // A stage that was only waiting starts again without being reported as resumed.
     let record = journal
         .stage(stage)
-        .filter(|record| !record.progress.is_done() && record.progress != Progress::Waiting)?;
+        .filter(|record| !record.progress.is_done() && record.progress != WorkProgress::Waiting)?;
     let is_done = |name: &str| {
         record
             .steps
@@ -138,20 +140,20 @@ fn resumed(
     if record
         .steps
         .iter()
-        .all(|step| step.progress == Progress::Pending)
+        .all(|step| step.progress == WorkProgress::Pending)
     {
         return None;
     }
 
     let next = steps.iter().position(|step| !is_done(step.name()))?;
-    let cause = match (record.progress, boot, journal.boot.as_deref()) {
-        (Progress::Failed, ..) => Cause::Failure,
-        (_, Some(now), Some(then)) if now != then => Cause::PowerLoss,
-        _ => Cause::Interruption,
+    let cause = match (record.progress, boot, journal.boot_id.as_deref()) {
+        (WorkProgress::Failed, ..) => ResumeCause::Failure,
+        (_, Some(now), Some(then)) if now != then => ResumeCause::PowerLoss,
+        _ => ResumeCause::Interruption,
     };
-    Some(Resumed {
+    Some(ResumePoint {
         step: next + 1,
-        of: steps.len(),
+        step_count: steps.len(),
         cause,
     })
 }
@@ -174,13 +176,13 @@ fn run_step(
         }
         journal.update(|state| {
             let record = state.stage_mut(stage);
-            record.progress = Progress::Working;
+            record.progress = WorkProgress::Working;
             record.reason = None;
-            record.steps[index].progress = Progress::Working;
+            record.steps[index].progress = WorkProgress::Working;
         })?;
 
         let warnings = step.apply(system)?;
-        finding = confirm(step, system)?;
+        finding = verify_applied(step, system)?;
         finding.warnings.extend(warnings);
         finding.warnings.dedup();
     }
@@ -192,9 +194,9 @@ fn run_step(
     journal.update(|state| {
         let record = &mut state.stage_mut(stage).steps[index];
         record.progress = if finding.warnings.is_empty() {
-            Progress::Done
+            WorkProgress::Done
         } else {
-            Progress::Warning
+            WorkProgress::Warning
         };
         record.warnings = finding.warnings;
     })?;
@@ -203,7 +205,7 @@ fn run_step(
 }
 
 /// Checks a step again after it was applied, because a command's exit code proves too little.
-fn confirm(step: &dyn Step, system: &System) -> Result<Finding> {
+fn verify_applied(step: &dyn Step, system: &System) -> Result<StepFinding> {
     let finding = step.check(system).context("looking whether it is done")?;
     if let Some(first) = finding.todo.first() {
         bail!("it was applied without an error, but this is still to be done: {first}");
@@ -221,19 +223,19 @@ mod tests {
     use cias_platform::programs::Fake;
 
     /// Makes a file; fails while `/broken` is there.
-    struct Touch<'a> {
+    struct TouchStep<'a> {
         name: &'static str,
         applied: &'a RefCell<Vec<&'static str>>,
     }
 
-    impl Step for Touch<'_> {
+    impl Step for TouchStep<'_> {
         fn name(&self) -> &str {
             self.name
         }
 
-        fn check(&self, system: &System) -> Result<Finding> {
-            let mut finding = Finding::default();
-            if !system.root.has(self.name) {
+        fn check(&self, system: &System) -> Result<StepFinding> {
+            let mut finding = StepFinding::default();
+            if !system.root.exists(self.name) {
                 finding.todo.push(format!("make {}", self.name));
             }
             if self.name == "b" {
@@ -244,7 +246,7 @@ mod tests {
 
         fn apply(&self, system: &System) -> Result<Vec<String>> {
             self.applied.borrow_mut().push(self.name);
-            if self.name == "c" && system.root.has("broken") {
+            if self.name == "c" && system.root.exists("broken") {
                 bail!("something is broken");
             }
             if self.name != "lazy" {
@@ -254,12 +256,12 @@ mod tests {
         }
     }
 
-    fn go(root: &Sysroot, names: &[&'static str]) -> (Result<()>, Vec<&'static str>) {
+    fn run_touch_steps(root: &Sysroot, names: &[&'static str]) -> (Result<()>, Vec<&'static str>) {
         let applied = RefCell::new(Vec::new());
         let steps: Vec<Box<dyn Step + '_>> = names
             .iter()
             .map(|name| {
-                Box::new(Touch {
+                Box::new(TouchStep {
                     name,
                     applied: &applied,
                 }) as Box<dyn Step>
@@ -267,7 +269,7 @@ mod tests {
             .collect();
         let runner = Fake::default();
         let system = System::new(root.clone(), &runner);
-        let result = run(
+        let result = run_stage(
             "identity",
             &steps,
             &system,
@@ -282,7 +284,7 @@ mod tests {
         let log = CapturedLog::start();
         let tree = Tree::from_text("/broken = yes\n");
         let root = tree.root();
-        let (result, applied) = go(&root, &["a", "b", "c", "d"]);
+        let (result, applied) = run_touch_steps(&root, &["a", "b", "c", "d"]);
         assert_eq!(
             format!("{:#}", result.unwrap_err()),
             "step 3 of 4: c: something is broken"
@@ -302,15 +304,15 @@ mod tests {
         assert_eq!(
             progress,
             [
-                Progress::Done,
-                Progress::Warning,
-                Progress::Failed,
-                Progress::Pending
+                WorkProgress::Done,
+                WorkProgress::Warning,
+                WorkProgress::Failed,
+                WorkProgress::Pending
             ]
         );
 
         std::fs::remove_file(root.path("broken")).unwrap();
-        let (result, applied) = go(&root, &["a", "b", "c", "d"]);
+        let (result, applied) = run_touch_steps(&root, &["a", "b", "c", "d"]);
         result.unwrap();
         assert_eq!(applied, ["c", "d"]);
         assert!(
@@ -323,27 +325,31 @@ mod tests {
             .stage("identity")
             .unwrap()
             .clone();
-        assert_eq!((stage.progress, stage.reason), (Progress::Warning, None));
+        assert_eq!(
+            (stage.progress, stage.reason),
+            (WorkProgress::Warning, None)
+        );
     }
 
     #[test]
     fn a_stage_that_only_waited_is_not_resumed() {
         let applied = RefCell::new(Vec::new());
-        let steps: Vec<Box<dyn Step + '_>> = vec![Box::new(Touch {
+        let steps: Vec<Box<dyn Step + '_>> = vec![Box::new(TouchStep {
             name: "a",
             applied: &applied,
         })];
-        for (progress, is_resumed) in [(Progress::Failed, true), (Progress::Waiting, false)] {
-            let mut journal = journal::State::default();
+        for (progress, is_resumed) in [(WorkProgress::Failed, true), (WorkProgress::Waiting, false)]
+        {
+            let mut journal = journal::JournalState::default();
             let record = journal.stage_mut("identity");
             record.progress = progress;
-            record.steps = vec![journal::Step {
+            record.steps = vec![journal::StepRecord {
                 name: "a".into(),
-                progress: Progress::Working,
+                progress: WorkProgress::Working,
                 warnings: vec![],
             }];
             assert_eq!(
-                resumed("identity", &steps, None, &journal).is_some(),
+                resume_point("identity", &steps, None, &journal).is_some(),
                 is_resumed,
                 "{progress:?}"
             );
@@ -356,10 +362,14 @@ mod tests {
         let log = CapturedLog::start();
         let tree = Tree::from_text("");
         let root = tree.root();
-        go(&root, &["a", "b"]).0.unwrap();
-        let inode = |root: &Sysroot| std::fs::metadata(root.path(journal::FILE)).unwrap().ino();
+        run_touch_steps(&root, &["a", "b"]).0.unwrap();
+        let inode = |root: &Sysroot| {
+            std::fs::metadata(root.path(journal::JOURNAL_FILE))
+                .unwrap()
+                .ino()
+        };
         let before = inode(&root);
-        let (result, applied) = go(&root, &["a", "b"]);
+        let (result, applied) = run_touch_steps(&root, &["a", "b"]);
         result.unwrap();
         assert!(applied.is_empty());
         assert_eq!(inode(&root), before);
@@ -369,7 +379,7 @@ mod tests {
     #[test]
     fn a_step_that_does_not_do_what_it_says_fails() {
         let tree = Tree::from_text("");
-        let error = go(&tree.root(), &["lazy"]).0.unwrap_err();
+        let error = run_touch_steps(&tree.root(), &["lazy"]).0.unwrap_err();
         assert!(
             format!("{error:#}").contains("still to be done: make lazy"),
             "{error:#}"

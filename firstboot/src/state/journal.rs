@@ -11,69 +11,76 @@ use serde::{Deserialize, Serialize};
 
 use crate::election::MachineId;
 use crate::host::files;
-use crate::host::outcome::Class;
+use crate::host::outcome::ErrorClass;
 use crate::host::system::Sysroot;
-use crate::site::NodeAddress;
+use crate::site::NodeIdentity;
 
-pub const FILE: &str = "/var/lib/cias/journal.json";
-const FOLDER: &str = "/var/lib/cias";
+pub const JOURNAL_FILE: &str = "/var/lib/cias/journal.json";
+const STATE_DIR: &str = "/var/lib/cias";
 /// A process must hold the lock on this file to change the journal.
-pub(crate) const LOCK: &str = "/var/lib/cias/lock";
-const SCHEMA: u32 = 1;
+pub(crate) const JOURNAL_LOCK_FILE: &str = "/var/lib/cias/lock";
+const SCHEMA_VERSION: u32 = 1;
 
 /// The stage that gives a server its name and address, in runlevel S.
-pub const IDENTITY: &str = "identity";
+pub const IDENTITY_STAGE: &str = "identity";
 /// The stage that sets up everything that needs Proxmox VE.
-pub const PROVISION: &str = "provision";
+pub const PROVISION_STAGE: &str = "provision";
 
 /// The content of the journal.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct State {
+pub struct JournalState {
     /// Version of this file's layout.
     pub schema: u32,
     /// This node's name and address; `None` until they are settled.
-    pub place: Option<NodeAddress>,
+    #[serde(rename = "place")]
+    pub identity: Option<NodeIdentity>,
     /// This node's role in the cluster; `None` until that is settled.
-    pub role: Option<Role>,
+    pub role: Option<NodeRole>,
     /// The stages that were begun, in the order in which they run.
-    pub stages: Vec<Stage>,
+    pub stages: Vec<StageRecord>,
     /// The kernel's id of the boot in which a stage last began.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub boot: Option<String>,
+    #[serde(rename = "boot")]
+    pub boot_id: Option<String>,
     /// Identifies the server by serial number and MAC addresses. A journal without them fits any
     /// server.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub machine: Vec<String>,
+    #[serde(rename = "machine")]
+    pub hardware_ids: Vec<String>,
     /// Identifies the system disk.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub disk: Vec<String>,
+    #[serde(rename = "disk")]
+    pub system_disk_ids: Vec<String>,
     /// The server's id in election frames and in the ledger, if it no longer follows from its NICs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub id: Option<MachineId>,
+    #[serde(rename = "id")]
+    pub machine_id: Option<MachineId>,
     /// A sentence that names the NICs in the bond, and says why the others are not used.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub ports: Option<String>,
+    #[serde(rename = "ports")]
+    pub nic_summary: Option<String>,
 }
 
-/// Prefix of the serial number in [`State::machine`].
-pub const SERIAL: &str = "serial number ";
-/// Prefix of a MAC address in [`State::machine`].
-pub const NIC: &str = "NIC ";
+/// Prefix of the serial number in [`JournalState::hardware_ids`].
+pub const SERIAL_PREFIX: &str = "serial number ";
+/// Prefix of a MAC address in [`JournalState::hardware_ids`].
+pub const MAC_PREFIX: &str = "NIC ";
 
 /// Where an unfinished stage was resumed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Resumed {
+pub struct ResumePoint {
     /// The step's number, counted from 1.
     pub step: usize,
     /// How many steps the stage has.
-    pub of: usize,
-    pub cause: Cause,
+    #[serde(rename = "of")]
+    pub step_count: usize,
+    pub cause: ResumeCause,
 }
 
 /// Why a stage was unfinished.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Cause {
+pub enum ResumeCause {
     /// The machine stopped: the power failed, or somebody pressed reset.
     PowerLoss,
     /// The process was killed while the server kept running.
@@ -82,17 +89,17 @@ pub enum Cause {
     Failure,
 }
 
-impl std::fmt::Display for Resumed {
+impl std::fmt::Display for ResumePoint {
     fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let cause = match self.cause {
-            Cause::PowerLoss => "power loss",
-            Cause::Interruption => "an interruption",
-            Cause::Failure => "a failure",
+            ResumeCause::PowerLoss => "power loss",
+            ResumeCause::Interruption => "an interruption",
+            ResumeCause::Failure => "a failure",
         };
         write!(
             out,
             "resumed at step {} of {} after {cause}",
-            self.step, self.of
+            self.step, self.step_count
         )
     }
 }
@@ -100,7 +107,7 @@ impl std::fmt::Display for Resumed {
 /// A node's role in the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Role {
+pub enum NodeRole {
     /// The node creates the cluster.
     Founder,
     /// The node got its name and address from a Master, and joins that Master's cluster.
@@ -109,9 +116,9 @@ pub enum Role {
     Waiting,
 }
 
-impl Role {
+impl NodeRole {
     /// The role's name in messages.
-    pub fn word(self) -> &'static str {
+    pub fn as_str(self) -> &'static str {
         match self {
             Self::Founder => "founder",
             Self::Node => "node",
@@ -121,23 +128,23 @@ impl Role {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Stage {
+pub struct StageRecord {
     /// `identity` or `provision`.
     pub name: String,
-    pub progress: Progress,
+    pub progress: WorkProgress,
     /// Why the stage failed or waits, in one sentence.
     pub reason: Option<String>,
-    pub steps: Vec<Step>,
+    pub steps: Vec<StepRecord>,
     /// Where the stage was last resumed; `None` if it was never interrupted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub resumed: Option<Resumed>,
+    pub resumed: Option<ResumePoint>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Step {
-    /// See [`super::step::Step::name`].
+pub struct StepRecord {
+    /// See [`super::step::StepRecord::name`].
     pub name: String,
-    pub progress: Progress,
+    pub progress: WorkProgress,
     /// Problems that did not stop the step.
     pub warnings: Vec<String>,
 }
@@ -145,7 +152,7 @@ pub struct Step {
 /// How far a stage or step is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Progress {
+pub enum WorkProgress {
     /// Not begun.
     Pending,
     /// Begun. If no process runs now, it was interrupted.
@@ -158,88 +165,92 @@ pub enum Progress {
     Waiting,
 }
 
-impl Progress {
+impl WorkProgress {
     /// Is there nothing left to do?
     pub fn is_done(self) -> bool {
         matches!(self, Self::Done | Self::Warning)
     }
 }
 
-impl Default for State {
+impl Default for JournalState {
     fn default() -> Self {
         Self {
-            schema: SCHEMA,
-            place: None,
+            schema: SCHEMA_VERSION,
+            identity: None,
             role: None,
             stages: Vec::new(),
-            boot: None,
-            machine: Vec::new(),
-            disk: Vec::new(),
-            id: None,
-            ports: None,
+            boot_id: None,
+            hardware_ids: Vec::new(),
+            system_disk_ids: Vec::new(),
+            machine_id: None,
+            nic_summary: None,
         }
     }
 }
 
-impl State {
+impl JournalState {
     /// Does this node have its name and address? A server that waits for a Master has none,
     /// whatever its steps did.
-    pub fn is_settled(&self) -> bool {
-        self.place.is_some()
+    pub fn has_identity(&self) -> bool {
+        self.identity.is_some()
             && self
-                .stage(IDENTITY)
+                .stage(IDENTITY_STAGE)
                 .is_some_and(|stage| stage.progress.is_done())
     }
 
     /// Has this server begun to take the founder's identity? The journal records that before
     /// anything on the server is changed.
-    pub fn is_founders(&self) -> bool {
-        self.place.is_some() && self.role == Some(Role::Founder)
+    pub fn has_founder_identity(&self) -> bool {
+        self.identity.is_some() && self.role == Some(NodeRole::Founder)
     }
 
     /// The MAC addresses that this server had when its identity was settled.
     pub fn macs(&self) -> Vec<String> {
-        self.machine
+        self.hardware_ids
             .iter()
-            .filter_map(|id| id.strip_prefix(NIC))
+            .filter_map(|id| id.strip_prefix(MAC_PREFIX))
             .map(ToOwned::to_owned)
             .collect()
     }
 
     /// The server's id in election frames and in the ledger. A node with an identity keeps its id
     /// even if its NICs change. `macs` are the MAC addresses that it has now.
-    pub fn id(&self, macs: &[String]) -> Option<MachineId> {
-        let settled = if self.place.is_some() {
-            MachineId::of(&self.macs())
+    pub fn effective_machine_id(&self, macs: &[String]) -> Option<MachineId> {
+        let settled = if self.identity.is_some() {
+            MachineId::from_macs(&self.macs())
         } else {
             None
         };
-        self.id.or(settled).or_else(|| MachineId::of(macs))
+        self.machine_id
+            .or(settled)
+            .or_else(|| MachineId::from_macs(macs))
     }
 
     /// Replaces the hardware ids of server and system disk. A node with an identity keeps its
     /// machine id.
-    pub fn recognise(&mut self, machine: Vec<String>, disk: Vec<String>) {
-        let id = self.id(&[]);
-        self.machine = machine;
-        self.disk = disk;
-        self.id = id.filter(|id| self.place.is_some() && MachineId::of(&self.macs()) != Some(*id));
+    pub fn set_hardware_ids(&mut self, machine: Vec<String>, disk: Vec<String>) {
+        let id = self.effective_machine_id(&[]);
+        self.hardware_ids = machine;
+        self.system_disk_ids = disk;
+        self.machine_id = id.filter(|id| {
+            self.identity.is_some() && MachineId::from_macs(&self.macs()) != Some(*id)
+        });
     }
 
-    pub fn stage(&self, name: &str) -> Option<&Stage> {
+    pub fn stage(&self, name: &str) -> Option<&StageRecord> {
         self.stages.iter().find(|stage| stage.name == name)
     }
 
     /// The stage of that name, added if it is missing.
-    pub fn stage_mut(&mut self, name: &str) -> &mut Stage {
+    pub fn stage_mut(&mut self, name: &str) -> &mut StageRecord {
         if let Some(index) = self.stages.iter().position(|stage| stage.name == name) {
             return &mut self.stages[index];
         }
 
         let index = self.stages.len();
-        self.stages.push(Stage {
+        self.stages.push(StageRecord {
             name: name.to_owned(),
-            progress: Progress::Pending,
+            progress: WorkProgress::Pending,
             reason: None,
             steps: Vec::new(),
             resumed: None,
@@ -250,7 +261,7 @@ impl State {
 
 /// Explains a read-only file system, the one error here that an administrator can do something
 /// about.
-fn read_only(root: &Sysroot, error: anyhow::Error) -> anyhow::Error {
+fn explain_read_only_error(root: &Sysroot, error: anyhow::Error) -> anyhow::Error {
     let is_read_only = error
         .downcast_ref::<std::io::Error>()
         .and_then(std::io::Error::raw_os_error)
@@ -259,35 +270,37 @@ fn read_only(root: &Sysroot, error: anyhow::Error) -> anyhow::Error {
         return error;
     }
 
-    Class::Failed.error(format!(
+    ErrorClass::Failed.error(format!(
         "{} is on a read-only file system, where nothing can be remembered, so nothing was begun: `dmesg` tells whether the disk is failing; \
          after `mount -o remount,rw /` start `cias run` again",
-        root.path(FOLDER).display()
+        root.path(STATE_DIR).display()
     ))
 }
 
 /// Reads the journal; `None` if there is none.
-pub fn read(root: &Sysroot) -> Result<Option<State>> {
-    let bytes = match std::fs::read(root.path(FILE)) {
+pub fn read(root: &Sysroot) -> Result<Option<JournalState>> {
+    let bytes = match std::fs::read(root.path(JOURNAL_FILE)) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
-        result => result.with_context(|| format!("reading {FILE}"))?,
+        result => result.with_context(|| format!("reading {JOURNAL_FILE}"))?,
     };
     parse(&bytes).map(Some)
 }
 
 /// This node's name and address.
-pub fn place(root: &Sysroot) -> Result<NodeAddress> {
-    let place = read(root)?.and_then(|state| state.place);
+pub fn read_identity(root: &Sysroot) -> Result<NodeIdentity> {
+    let place = read(root)?.and_then(|state| state.identity);
     place.ok_or_else(|| {
-        Class::TryLater.error("this server is no node of a cluster yet: `cias status` tells why")
+        ErrorClass::TryLater
+            .error("this server is no node of a cluster yet: `cias status` tells why")
     })
 }
 
-pub fn parse(bytes: &[u8]) -> Result<State> {
-    let state: State = serde_json::from_slice(bytes).with_context(|| format!("reading {FILE}"))?;
-    if state.schema != SCHEMA {
-        return Err(Class::BadInput.error(format!(
-            "{FILE}: schema: found {}, wanted {SCHEMA}: it is another version's, use that version of cias-firstboot",
+pub fn parse(bytes: &[u8]) -> Result<JournalState> {
+    let state: JournalState =
+        serde_json::from_slice(bytes).with_context(|| format!("reading {JOURNAL_FILE}"))?;
+    if state.schema != SCHEMA_VERSION {
+        return Err(ErrorClass::BadInput.error(format!(
+            "{JOURNAL_FILE}: schema: found {}, wanted {SCHEMA_VERSION}: it is another version's, use that version of cias-firstboot",
             state.schema
         )));
     }
@@ -297,21 +310,22 @@ pub fn parse(bytes: &[u8]) -> Result<State> {
 /// The journal, open for changes. Holds the journal's lock until it is dropped.
 pub struct Journal {
     root: Sysroot,
-    state: State,
+    state: JournalState,
     _lock: Flock<File>,
 }
 
 impl Journal {
     /// Locks the journal and reads it. If another process has it, the error's class is
-    /// [`Class::TryLater`].
+    /// [`ErrorClass::TryLater`].
     ///
     /// A journal that is not JSON (a damaged file system) is renamed and a new one begun. That is
     /// safe, because every step checks the machine itself before it acts.
     pub fn open(root: &Sysroot) -> Result<Self> {
-        files::make_folder(&root.path(FOLDER), 0o755).map_err(|error| read_only(root, error))?;
-        let lock = files::lock(&root.path(LOCK), || {
+        files::create_dir(&root.path(STATE_DIR), 0o755)
+            .map_err(|error| explain_read_only_error(root, error))?;
+        let lock = files::try_lock(&root.path(JOURNAL_LOCK_FILE), || {
             format!(
-                "another cias is at work on this node (it holds {LOCK}): wait until it is done, `cias status` shows how far it is"
+                "another cias is at work on this node (it holds {JOURNAL_LOCK_FILE}): wait until it is done, `cias status` shows how far it is"
             )
         })?;
 
@@ -319,10 +333,10 @@ impl Journal {
             Ok(state) => state.unwrap_or_default(),
             Err(error) if error.downcast_ref::<serde_json::Error>().is_some() => {
                 log::debug!("warning: {error:#}; the file is set aside");
-                let damaged_path = format!("{FILE}.damaged");
-                files::rename(&root.path(FILE), &root.path(&damaged_path))
-                    .with_context(|| format!("putting aside the damaged {FILE}"))?;
-                State::default()
+                let damaged_path = format!("{JOURNAL_FILE}.damaged");
+                files::rename(&root.path(JOURNAL_FILE), &root.path(&damaged_path))
+                    .with_context(|| format!("putting aside the damaged {JOURNAL_FILE}"))?;
+                JournalState::default()
             }
             Err(error) => return Err(error),
         };
@@ -334,19 +348,19 @@ impl Journal {
         })
     }
 
-    pub fn state(&self) -> &State {
+    pub fn state(&self) -> &JournalState {
         &self.state
     }
 
     /// Applies a change, and writes the file if anything changed.
-    pub fn update(&mut self, change: impl FnOnce(&mut State)) -> Result<()> {
+    pub fn update(&mut self, change: impl FnOnce(&mut JournalState)) -> Result<()> {
         let mut next = self.state.clone();
         change(&mut next);
         if next != self.state {
             let mut text =
                 serde_json::to_vec_pretty(&next).context("writing the journal as JSON")?;
             text.push(b'\n');
-            files::write(&self.root.path(FILE), text, 0o644)?;
+            files::write(&self.root.path(JOURNAL_FILE), text, 0o644)?;
             self.state = next;
         }
         Ok(())

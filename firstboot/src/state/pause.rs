@@ -3,31 +3,31 @@
 
 use anyhow::Result;
 
-use crate::host::outcome::Class;
+use crate::host::outcome::ErrorClass;
 use crate::host::system::Sysroot;
 
 /// This node has left its cluster. The file lists what `cias leave` still has to do.
-pub const LEFT: &str = "/var/lib/cias/left";
+pub const LEFT_MARKER: &str = "/var/lib/cias/left";
 
 /// The cluster is being created again. The file names the node that rebuilds it.
-pub const REBUILDING: &str = "/var/lib/cias/rebuilding";
+pub const REBUILDING_MARKER: &str = "/var/lib/cias/rebuilding";
 
 /// This node was removed, and its next boot turns it into a new node.
-pub const ANEW: &str = "/var/lib/cias/anew";
+pub const REJOIN_MARKER: &str = "/var/lib/cias/anew";
 
 /// Fails with the reason while one of the markers exists.
-pub fn check(root: &Sysroot) -> Result<()> {
-    let reason = if root.has(LEFT) {
+pub fn ensure_not_paused(root: &Sysroot) -> Result<()> {
+    let reason = if root.exists(LEFT_MARKER) {
         "this server has left its cluster: install it anew to have it join again".to_owned()
-    } else if let Some(node) = root.attribute(REBUILDING) {
+    } else if let Some(node) = root.read_trimmed(REBUILDING_MARKER) {
         format!(
             "the cluster is being rebuilt: if that was cut short, `cias rebuild` on {node} goes on"
         )
-    } else if root.has(ANEW) {
+    } else if root.exists(REJOIN_MARKER) {
         "this server was removed from its cluster, and joins as a new node after a reboot"
             .to_owned()
     } else {
         return Ok(());
     };
-    Err(Class::TryLater.error(reason))
+    Err(ErrorClass::TryLater.error(reason))
 }

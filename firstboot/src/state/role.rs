@@ -5,24 +5,24 @@ use std::time::Duration;
 
 use serde::Deserialize;
 
-use super::journal::Role;
+use super::journal::NodeRole;
 use crate::host::clock;
 use crate::host::system::Sysroot;
 
 /// The election daemon's persistent state. The file exists once the nodes have begun to vote.
-pub const VOTES: &str = "/var/lib/cias/votes";
+pub const VOTES_FILE: &str = "/var/lib/cias/votes";
 
 /// The election daemon's current view; every user may read it.
-pub const VIEW: &str = "/run/cias/guard.json";
+pub const ELECTOR_VIEW_FILE: &str = "/run/cias/guard.json";
 
-/// For how long [`VIEW`] is valid: as long as the kernel keeps the metadata server's ports open
+/// For how long [`ELECTOR_VIEW_FILE`] is valid: as long as the kernel keeps the metadata server's ports open
 /// without the election daemon.
-pub const FRESH: Duration = Duration::from_secs(3);
+pub const MAX_VIEW_AGE: Duration = Duration::from_secs(3);
 
 /// Whether a node is the Master, and why.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Office {
-    None,
+pub enum MasterRole {
+    NotMaster,
     /// The node has created the cluster, and the nodes do not vote. `cias run` starts its metadata
     /// server.
     Founder,
@@ -30,43 +30,43 @@ pub enum Office {
     Elected,
 }
 
-/// The part of [`VIEW`] that the layers below `master` need.
+/// The part of [`ELECTOR_VIEW_FILE`] that the layers below `master` need.
 #[derive(Deserialize)]
-struct Said {
+struct ViewSummary {
     at: Duration,
     is_master: bool,
 }
 
-impl Office {
+impl MasterRole {
     /// The Master role of the node whose journal has this `role`.
-    pub fn of(root: &Sysroot, role: Option<Role>) -> Self {
+    pub fn of(root: &Sysroot, role: Option<NodeRole>) -> Self {
         if !is_voting(root) {
-            return if role == Some(Role::Founder) {
+            return if role == Some(NodeRole::Founder) {
                 Self::Founder
             } else {
-                Self::None
+                Self::NotMaster
             };
         }
 
         let view = root
-            .json::<Said>(VIEW)
-            .filter(|view| clock::since(view.at) < FRESH);
+            .read_json::<ViewSummary>(ELECTOR_VIEW_FILE)
+            .filter(|view| clock::since(view.at) < MAX_VIEW_AGE);
         if view.is_some_and(|view| view.is_master) {
             Self::Elected
         } else {
-            Self::None
+            Self::NotMaster
         }
     }
 
     /// Does the node do the Master's work?
     pub fn is_master(self) -> bool {
-        self != Self::None
+        self != Self::NotMaster
     }
 }
 
 /// Do the nodes vote for their Master?
 pub fn is_voting(root: &Sysroot) -> bool {
-    root.has(VOTES)
+    root.exists(VOTES_FILE)
 }
 
 #[cfg(test)]
@@ -75,24 +75,32 @@ mod tests {
     use crate::tree::Tree;
 
     #[test]
-    fn once_the_nodes_vote_only_a_living_guard_makes_a_master() {
+    fn once_the_nodes_vote_only_a_running_elector_makes_a_master() {
         let view = |at: Duration, is_master: bool| {
             format!(
-                "{VOTES} = \n{VIEW} = {}\n",
+                "{VOTES_FILE} = \n{ELECTOR_VIEW_FILE} = {}\n",
                 serde_json::json!({"at": at, "is_master": is_master})
             )
         };
         let now = clock::monotonic() + Duration::from_hours(1);
         for (files, role, wanted) in [
-            ("/etc/\n".to_owned(), Role::Founder, Office::Founder),
-            ("/etc/\n".to_owned(), Role::Node, Office::None),
-            (format!("{VOTES} = \n"), Role::Founder, Office::None),
-            (view(now, false), Role::Founder, Office::None),
-            (view(now, true), Role::Node, Office::Elected),
-            (view(Duration::ZERO, true), Role::Node, Office::None),
+            ("/etc/\n".to_owned(), NodeRole::Founder, MasterRole::Founder),
+            ("/etc/\n".to_owned(), NodeRole::Node, MasterRole::NotMaster),
+            (
+                format!("{VOTES_FILE} = \n"),
+                NodeRole::Founder,
+                MasterRole::NotMaster,
+            ),
+            (view(now, false), NodeRole::Founder, MasterRole::NotMaster),
+            (view(now, true), NodeRole::Node, MasterRole::Elected),
+            (
+                view(Duration::ZERO, true),
+                NodeRole::Node,
+                MasterRole::NotMaster,
+            ),
         ] {
             assert_eq!(
-                Office::of(&Tree::from_text(&files).root(), Some(role)),
+                MasterRole::of(&Tree::from_text(&files).root(), Some(role)),
                 wanted,
                 "{files}"
             );

@@ -7,16 +7,16 @@ use anyhow::{Context, Result};
 use serde::{Deserialize, Serialize};
 
 use crate::host::files;
-use crate::host::outcome::Class;
+use crate::host::outcome::ErrorClass;
 use crate::host::system::Sysroot;
 use crate::host::text::write_line;
 
-pub const FILE: &str = "/run/cias/agent.json";
-pub const FOLDER: &str = "/run/cias";
-const SCHEMA: u32 = 1;
+pub const AGENT_STATUS_FILE: &str = "/run/cias/agent.json";
+pub const RUN_DIR: &str = "/run/cias";
+const SCHEMA_VERSION: u32 = 1;
 
 /// While a step runs, this file says in one sentence what it waits for; the step removes it.
-pub const MEANWHILE: &str = "/run/cias/waits-for";
+pub const WAITING_FOR_FILE: &str = "/run/cias/waits-for";
 
 /// What the agent publishes about itself.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -37,45 +37,54 @@ pub struct RuntimeStatus {
     /// 0 to 100, or 101 for a pinned founder.
     pub priority: u8,
     /// The interface on which the agent sends and receives.
-    pub port: Option<String>,
+    #[serde(rename = "port")]
+    pub interface: Option<String>,
     /// Why the agent uses no interface.
-    pub silent: Option<String>,
+    #[serde(rename = "silent")]
+    pub silence_reason: Option<String>,
     /// Does the interface have a link?
     pub carrier: bool,
     /// Until when the switch port may block, in seconds since the boot. 0 once a frame has come
     /// through, and `None` without a link.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub deaf_until: Option<u64>,
+    #[serde(rename = "deaf_until")]
+    pub blocked_until: Option<u64>,
     /// The Master or founder that is there now.
-    pub leader: Option<Leader>,
+    pub leader: Option<HeardLeader>,
     /// How many other servers of the site the agent hears.
-    pub heard: usize,
+    #[serde(rename = "heard")]
+    pub peers_heard: usize,
     /// Why a Master last refused an identity, and when it is asked again; `None` once it gave one.
     pub refused: Option<String>,
     /// Other founders or Masters that the agent has heard.
     pub rivals: Vec<String>,
     /// Another machine uses this one's id.
-    pub twin: bool,
+    #[serde(rename = "twin")]
+    pub has_duplicate_id: bool,
     /// If no server may create a cluster: why this one may not.
-    pub hopeless: Vec<String>,
+    #[serde(rename = "hopeless")]
+    pub founder_obstacles: Vec<String>,
     /// Why this machine has stopped.
     #[serde(default)]
     pub stopped: Option<String>,
     /// Why this node's state in the cluster is unknown.
     #[serde(default)]
-    pub cluster: Option<String>,
+    #[serde(rename = "cluster")]
+    pub cluster_problem: Option<String>,
     /// A machine outside this site that sends VRRP messages with the site's number.
     #[serde(default)]
-    pub vrrp: Option<String>,
+    #[serde(rename = "vrrp")]
+    pub foreign_vrrp: Option<String>,
     /// What became of `cias run`, in one sentence.
-    pub run: Option<String>,
+    #[serde(rename = "run")]
+    pub run_outcome: Option<String>,
     /// Frames that were received and dropped.
-    pub dropped: Dropped,
+    pub dropped: DroppedFrames,
 }
 
 /// The Master or founder that this machine hears.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Leader {
+pub struct HeardLeader {
     /// The leader's id in election frames.
     pub id: String,
     pub priority: u8,
@@ -84,7 +93,7 @@ pub struct Leader {
 
 /// How many frames were dropped, and why.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Dropped {
+pub struct DroppedFrames {
     /// Not a frame of this protocol, or truncated.
     pub malformed: u64,
     /// Another site's.
@@ -98,10 +107,11 @@ pub struct Dropped {
     /// Own frames that came back.
     pub own: u64,
     /// Sent by another machine with this one's id.
-    pub twins: u64,
+    #[serde(rename = "twins")]
+    pub duplicate_id: u64,
 }
 
-impl Dropped {
+impl DroppedFrames {
     fn total(&self) -> u64 {
         self.malformed
             + self.foreign
@@ -109,13 +119,13 @@ impl Dropped {
             + self.version
             + self.stale
             + self.own
-            + self.twins
+            + self.duplicate_id
     }
 }
 
 /// The agent's status, and whether it still runs.
 #[derive(Clone, Debug, Serialize)]
-pub struct Agent {
+pub struct AgentStatus {
     /// The agent's process exists.
     pub running: bool,
     /// What the agent published last.
@@ -128,10 +138,10 @@ impl RuntimeStatus {
     pub fn of_this_process() -> Self {
         let pid = std::process::id();
         Self {
-            schema: SCHEMA,
+            schema: SCHEMA_VERSION,
             version: env!("CARGO_PKG_VERSION").to_owned(),
             pid,
-            started: started(pid).unwrap_or_default(),
+            started: process_start_time(pid).unwrap_or_default(),
             ..Self::default()
         }
     }
@@ -141,7 +151,7 @@ impl RuntimeStatus {
         let mut text =
             serde_json::to_vec_pretty(self).context("writing the agent's state as JSON")?;
         text.push(b'\n');
-        files::write(&root.path(FILE), text, 0o644)
+        files::write(&root.path(AGENT_STATUS_FILE), text, 0o644)
     }
 
     /// One sentence for each problem of the bootstrap election.
@@ -153,10 +163,10 @@ impl RuntimeStatus {
         for id in &self.rivals {
             problems.push(format!("another founder or Master is there: {id}"));
         }
-        for reason in &self.hopeless {
+        for reason in &self.founder_obstacles {
             problems.push(format!("no server here may create a cluster: {reason}"));
         }
-        if self.twin {
+        if self.has_duplicate_id {
             problems.push("another machine claims to be this one".to_owned());
         }
         problems
@@ -165,7 +175,7 @@ impl RuntimeStatus {
 
 /// When a process started, in ticks since the boot; `None` if there is no such process. Source:
 /// proc(5), field 22 of `stat`.
-fn started(pid: u32) -> Option<String> {
+fn process_start_time(pid: u32) -> Option<String> {
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
     // The process name, which comes first, may contain blanks and brackets.
     let (_, rest) = stat.rsplit_once(") ")?;
@@ -173,57 +183,61 @@ fn started(pid: u32) -> Option<String> {
 }
 
 /// Reads what the agent published; `None` if it has not run since the boot.
-pub fn read(root: &Sysroot) -> Result<Option<Agent>> {
-    let bytes = match std::fs::read(root.path(FILE)) {
+pub fn read(root: &Sysroot) -> Result<Option<AgentStatus>> {
+    let bytes = match std::fs::read(root.path(AGENT_STATUS_FILE)) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
-        result => result.with_context(|| format!("reading {FILE}"))?,
+        result => result.with_context(|| format!("reading {AGENT_STATUS_FILE}"))?,
     };
 
     let published: RuntimeStatus =
-        serde_json::from_slice(&bytes).with_context(|| format!("reading {FILE}"))?;
-    if published.schema != SCHEMA {
-        return Err(Class::BadInput.error(format!(
-            "{FILE}: schema: found {}, wanted {SCHEMA}: another version's agent wrote it, use that version of cias-firstboot",
+        serde_json::from_slice(&bytes).with_context(|| format!("reading {AGENT_STATUS_FILE}"))?;
+    if published.schema != SCHEMA_VERSION {
+        return Err(ErrorClass::BadInput.error(format!(
+            "{AGENT_STATUS_FILE}: schema: found {}, wanted {SCHEMA_VERSION}: another version's agent wrote it, use that version of cias-firstboot",
             published.schema
         )));
     }
 
-    let running = started(published.pid).is_some_and(|started| started == published.started);
-    Ok(Some(Agent { running, published }))
+    let running =
+        process_start_time(published.pid).is_some_and(|started| started == published.started);
+    Ok(Some(AgentStatus { running, published }))
 }
 
-impl fmt::Display for Agent {
+impl fmt::Display for AgentStatus {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         let status = &self.published;
         if !self.running {
             return writeln!(
                 out,
-                "agent: not running; process {} is gone, and {FILE} is what it last said ({})",
+                "agent: not running; process {} is gone, and {AGENT_STATUS_FILE} is what it last said ({})",
                 status.pid, status.phase
             );
         }
 
-        let interface = status.port.as_ref().map_or(String::new(), |interface| {
-            format!(
-                " on {interface}{}",
-                if status.carrier {
-                    ""
-                } else {
-                    " without a link"
-                }
-            )
-        });
+        let interface = status
+            .interface
+            .as_ref()
+            .map_or(String::new(), |interface| {
+                format!(
+                    " on {interface}{}",
+                    if status.carrier {
+                        ""
+                    } else {
+                        " without a link"
+                    }
+                )
+            });
         writeln!(
             out,
             "agent: {} ({}, priority {}){interface}, hears {} other machines of the site, dropped {} frames",
             status.phase,
             status.role,
             status.priority,
-            status.heard,
+            status.peers_heard,
             status.dropped.total()
         )?;
         if let Some(leader) = &status.leader {
-            let Leader {
+            let HeardLeader {
                 id,
                 priority,
                 phase,
@@ -236,12 +250,12 @@ impl fmt::Display for Agent {
 
         let election_problems = status.election_problems();
         let sentences = status
-            .silent
+            .silence_reason
             .iter()
-            .chain(&status.cluster)
-            .chain(&status.vrrp)
+            .chain(&status.cluster_problem)
+            .chain(&status.foreign_vrrp)
             .chain(&election_problems)
-            .chain(&status.run);
+            .chain(&status.run_outcome);
         for sentence in sentences {
             write_line(out, format_args!("agent: {sentence}"))?;
         }
@@ -251,7 +265,7 @@ impl fmt::Display for Agent {
 
 /// This file exists once a Master has confirmed, in this boot, that this node's identity is still
 /// valid.
-pub const CONFIRMED: &str = "/run/cias/place-confirmed";
+pub const IDENTITY_CONFIRMED_MARKER: &str = "/run/cias/place-confirmed";
 
 #[cfg(test)]
 mod tests {
@@ -259,7 +273,7 @@ mod tests {
     use crate::tree::Tree;
 
     #[test]
-    fn a_file_whose_process_is_gone_is_stale_also_if_its_number_is_used_again() {
+    fn a_status_is_stale_if_its_process_is_gone_even_if_the_pid_is_reused() {
         let tree = Tree::from_text("/run/cias/\n");
         assert!(read(&tree.root()).unwrap().is_none());
         let mine = RuntimeStatus {
@@ -289,31 +303,31 @@ mod tests {
     }
 
     #[test]
-    fn a_person_reads_all_that_matters() {
+    fn the_text_shows_every_problem() {
         let published = RuntimeStatus {
             phase: "candidate".into(),
             role: "waiting".into(),
-            port: Some("bond0".into()),
-            silent: Some("why silent".into()),
-            vrrp: Some("has our number".into()),
-            leader: Some(Leader {
+            interface: Some("bond0".into()),
+            silence_reason: Some("why silent".into()),
+            foreign_vrrp: Some("has our number".into()),
+            leader: Some(HeardLeader {
                 id: "ab".into(),
                 priority: 9,
                 phase: "serving".into(),
             }),
             refused: Some("full".into()),
             rivals: vec!["cd".into()],
-            twin: true,
-            hopeless: vec!["the memory is 4.2 GB".into()],
-            run: Some("it ran".into()),
-            dropped: Dropped {
+            has_duplicate_id: true,
+            founder_obstacles: vec!["the memory is 4.2 GB".into()],
+            run_outcome: Some("it ran".into()),
+            dropped: DroppedFrames {
                 forged: 2,
-                twins: 1,
-                ..Dropped::default()
+                duplicate_id: 1,
+                ..DroppedFrames::default()
             },
             ..RuntimeStatus::default()
         };
-        let text = Agent {
+        let text = AgentStatus {
             running: true,
             published,
         }

@@ -6,7 +6,7 @@ use crate::host::system::System;
 
 /// The result of checking a step.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Finding {
+pub struct StepFinding {
     /// What [`Step::apply`] would do, one sentence each; empty if the step is done. `cias plan`
     /// prints these.
     pub todo: Vec<String>,
@@ -14,7 +14,7 @@ pub struct Finding {
     pub warnings: Vec<String>,
 }
 
-impl Finding {
+impl StepFinding {
     /// Nothing to do and nothing to say.
     pub fn done() -> Self {
         Self::default()
@@ -40,7 +40,7 @@ pub trait Step {
     fn name(&self) -> &str;
 
     /// Checks whether the step is done. Changes nothing.
-    fn check(&self, system: &System) -> Result<Finding>;
+    fn check(&self, system: &System) -> Result<StepFinding>;
 
     /// Does the work; called only if `check` found something to do. Returns warnings. An error
     /// stops the stage, which the next boot resumes at this step.
@@ -53,7 +53,7 @@ pub(crate) mod tests {
 
     /// Runs a step as the engine does, and asserts that nothing is left. Returns what there was to
     /// do.
-    pub(crate) fn run(step: &dyn Step, system: &System) -> Result<Vec<String>> {
+    pub(crate) fn run_step_to_completion(step: &dyn Step, system: &System) -> Result<Vec<String>> {
         let todo = step.check(system)?.todo;
         if !todo.is_empty() {
             step.apply(system)?;

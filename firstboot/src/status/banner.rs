@@ -14,47 +14,47 @@ use minijinja::context;
 
 use crate::host::console::Console;
 use crate::host::files;
-use crate::host::outcome::Class;
+use crate::host::outcome::ErrorClass;
 use crate::host::render::render;
 use crate::host::system::{Sysroot, System};
 use crate::host::text::{line, message};
 use crate::host::wait::within;
 use crate::services::inventory::wan;
 use crate::site::installed;
-use crate::state::runtime::{self, Agent};
-use crate::status::votes::Votes;
-use crate::status::{Overall, Status};
+use crate::state::runtime::{self, AgentStatus};
+use crate::status::votes::ElectionStatus;
+use crate::status::{NodeStatus, OverallState};
 
 /// The text above the login prompt (agetty).
-const FILE: &str = "/etc/issue";
+const ISSUE_FILE: &str = "/etc/issue";
 
 /// Locked while the file is written, because both `cias run` and the agent do that.
-const LOCK: &str = "/var/lib/cias/issue.lock";
+const ISSUE_LOCK_FILE: &str = "/var/lib/cias/issue.lock";
 
 /// How our text begins, which tells it apart from that of other programs.
-const MARK: &str = "\nCIAS ";
+const BANNER_PREFIX: &str = "\nCIAS ";
 
 /// How long the banner may delay the login prompt.
-const PATIENCE: Duration = Duration::from_secs(5);
+const RESTORE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How many warnings the banner shows; `cias status` shows them all.
-const WARNINGS: usize = 3;
+const MAX_WARNINGS_SHOWN: usize = 3;
 
 /// Writes the banner of `status`, and prints it on the console.
-pub fn show(system: &System, status: &Status) -> Result<()> {
-    let status = &Status {
-        wan: wan::read(&system.root),
+pub fn show(system: &System, status: &NodeStatus) -> Result<()> {
+    let status = &NodeStatus {
+        wan_urls: wan::read_wan_urls(&system.root),
         ..status.clone()
     };
-    let details = lines(status);
+    let details = status_lines(status);
 
     {
-        let _lock = files::lock_in_turn(&system.root.path(LOCK))?;
+        let _lock = files::lock_blocking(&system.root.path(ISSUE_LOCK_FILE))?;
         // An unreadable agent status is left out of the banner; `cias status` reports the error.
         let agent = runtime::read(&system.root).unwrap_or_default();
-        write(
+        write_issue_file(
             &system.root,
-            &Status {
+            &NodeStatus {
                 agent,
                 ..status.clone()
             },
@@ -65,78 +65,84 @@ pub fn show(system: &System, status: &Status) -> Result<()> {
     // A terminal has just shown the log. During a boot, stderr may be on one console only, or on
     // none.
     if !std::io::stderr().is_terminal() {
-        let kernel_cmdline = system.root.text("/proc/cmdline").unwrap_or_default();
+        let kernel_cmdline = system.root.read_text("/proc/cmdline").unwrap_or_default();
         let mut text = format!("\ncias: {}", line(&status.headline()));
         for detail in &details {
             text.extend(["\ncias:   ", &line(detail)]);
         }
-        Console::open(&system.root.path("/dev"), &kernel_cmdline).say(&text);
+        Console::open(&system.root.path("/dev"), &kernel_cmdline).print(&text);
     }
     Ok(())
 }
 
 /// True while a refresh waits for the lock. It reads the status afterwards, so no second one is
 /// needed.
-static WAITS: AtomicBool = AtomicBool::new(false);
+static REFRESH_PENDING: AtomicBool = AtomicBool::new(false);
 
 /// Updates the banner from the journal and the agent's status. Call this whenever the agent has
 /// published a change.
 ///
 /// The work runs in its own thread, because the disk may be slow and an unresponsive agent is
 /// replaced. A banner that cannot be written stops nothing.
-pub fn refresh(root: &Sysroot) -> Option<JoinHandle<Result<()>>> {
+pub fn refresh_in_background(root: &Sysroot) -> Option<JoinHandle<Result<()>>> {
     let root = root.clone();
-    if WAITS.swap(true, Ordering::SeqCst) {
+    if REFRESH_PENDING.swap(true, Ordering::SeqCst) {
         return None;
     }
     Some(thread::spawn(move || {
-        let lock = files::lock_in_turn(&root.path(LOCK));
-        WAITS.store(false, Ordering::SeqCst);
+        let lock = files::lock_blocking(&root.path(ISSUE_LOCK_FILE));
+        REFRESH_PENDING.store(false, Ordering::SeqCst);
         let _lock = lock?;
-        write(&root, &Status::read(&root)?)
+        write_issue_file(&root, &NodeStatus::read(&root)?)
     }))
 }
 
 /// Has another program written the file?
-pub fn is_lost(root: &Sysroot) -> bool {
-    !root.text(FILE).is_ok_and(|text| text.starts_with(MARK))
+pub fn is_overwritten(root: &Sysroot) -> bool {
+    !root
+        .read_text(ISSUE_FILE)
+        .is_ok_and(|text| text.starts_with(BANNER_PREFIX))
 }
 
 /// Restores the banner for init, which starts no login until this returns. Does nothing without a
 /// site.
 pub fn restore(root: &Sysroot) -> Result<()> {
-    if !root.has(installed::FILE) {
+    if !root.exists(installed::SITE_FILE) {
         return Ok(());
     }
 
     let root = root.clone();
     let work = move || {
-        let _lock = files::lock_in_turn(&root.path(LOCK))?;
-        write(&root, &Status::read(&root)?)
+        let _lock = files::lock_blocking(&root.path(ISSUE_LOCK_FILE))?;
+        write_issue_file(&root, &NodeStatus::read(&root)?)
     };
-    within(PATIENCE, work).unwrap_or_else(|| {
-        Err(Class::Failed.error(format!(
-            "{FILE}: found it not written after {} s, wanted the state of this node in it: `cias status` shows that",
-            PATIENCE.as_secs()
+    within(RESTORE_TIMEOUT, work).unwrap_or_else(|| {
+        Err(ErrorClass::Failed.error(format!(
+            "{ISSUE_FILE}: found it not written after {} s, wanted the state of this node in it: `cias status` shows that",
+            RESTORE_TIMEOUT.as_secs()
         )))
     })
 }
 
-fn write(root: &Sysroot, status: &Status) -> Result<()> {
-    let mut lines = lines(status);
+fn write_issue_file(root: &Sysroot, status: &NodeStatus) -> Result<()> {
+    let mut lines = status_lines(status);
     lines.extend(status.agent.iter().flat_map(agent_lines));
     lines.extend(
-        Votes::read(root)
+        ElectionStatus::read(root)
             .iter()
             .filter(|votes| votes.active)
-            .flat_map(Votes::lines),
+            .flat_map(ElectionStatus::lines),
     );
 
-    files::write_if_changed(&root.path(FILE), text(status, &lines)?, 0o644)?;
+    files::write_if_changed(
+        &root.path(ISSUE_FILE),
+        render_banner(status, &lines)?,
+        0o644,
+    )?;
     Ok(())
 }
 
-fn text(status: &Status, lines: &[String]) -> Result<String> {
+fn render_banner(status: &NodeStatus, lines: &[String]) -> Result<String> {
     // agetty takes a backslash for the beginning of an escape.
     let escape = |text: &str| line(text).replace('\\', "\\\\");
     let lines: Vec<String> = lines.iter().map(|line| escape(line)).collect();
@@ -147,24 +153,24 @@ fn text(status: &Status, lines: &[String]) -> Result<String> {
     )
 }
 
-fn lines(status: &Status) -> Vec<String> {
+fn status_lines(status: &NodeStatus) -> Vec<String> {
     let mut lines = Vec::new();
     if let Some(address) = status.address
-        && status.state == Overall::Done
+        && status.state == OverallState::Done
     {
         lines.push(format!("web interface: https://{address}:8006/"));
-        lines.extend(status.wan.iter().map(ToString::to_string));
+        lines.extend(status.wan_urls.iter().map(ToString::to_string));
     }
-    if let Some(nics) = &status.ports {
+    if let Some(nics) = &status.nic_summary {
         lines.push(format!("network ports: {nics}"));
     }
 
     if let Some(step) = &status.step
-        && status.state != Overall::Waiting
+        && status.state != OverallState::Waiting
     {
         lines.push(format!(
             "step {} of {}: {}",
-            step.number, step.of, step.name
+            step.number, step.step_count, step.name
         ));
     }
     if let Some(error) = &status.error {
@@ -175,13 +181,13 @@ fn lines(status: &Status) -> Vec<String> {
         );
     }
 
-    for warning in status.warnings.iter().take(WARNINGS) {
+    for warning in status.warnings.iter().take(MAX_WARNINGS_SHOWN) {
         lines.push(format!("warning: {warning}"));
     }
-    if status.warnings.len() > WARNINGS {
+    if status.warnings.len() > MAX_WARNINGS_SHOWN {
         lines.push(format!(
             "{} more warnings: `cias status`",
-            status.warnings.len() - WARNINGS
+            status.warnings.len() - MAX_WARNINGS_SHOWN
         ));
     }
     if let Some(way_out) = &status.way_out {
@@ -192,7 +198,7 @@ fn lines(status: &Status) -> Vec<String> {
 
 /// The lines about the agent. They leave out the frame counters, whose changes would rewrite the
 /// file.
-fn agent_lines(agent: &Agent) -> Vec<String> {
+fn agent_lines(agent: &AgentStatus) -> Vec<String> {
     let status = &agent.published;
     if !agent.running {
         return vec![format!("agent: not running; it last said {}", status.phase)];
@@ -204,14 +210,14 @@ fn agent_lines(agent: &Agent) -> Vec<String> {
         " without a link"
     };
     let interface = status
-        .port
+        .interface
         .as_ref()
         .map_or("no port yet".to_owned(), |interface| {
             format!("{interface}{link}")
         });
     let mut lines = vec![format!(
         "agent: {} on {interface}, hears {} other servers of the site",
-        status.phase, status.heard
+        status.phase, status.peers_heard
     )];
     lines.push(match &status.leader {
         _ if status.phase == "serving" => "Master: this server".to_owned(),
@@ -222,42 +228,48 @@ fn agent_lines(agent: &Agent) -> Vec<String> {
         None => "Master: none is heard".to_owned(),
     });
 
-    lines.extend(status.silent.iter().chain(&status.cluster).cloned());
+    lines.extend(
+        status
+            .silence_reason
+            .iter()
+            .chain(&status.cluster_problem)
+            .cloned(),
+    );
     lines.extend(status.election_problems());
-    lines.extend(status.run.iter().cloned());
+    lines.extend(status.run_outcome.iter().cloned());
     lines
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::site::NodeAddress;
-    use crate::state::journal::{Progress, Role, State};
-    use crate::state::runtime::{Leader, RuntimeStatus};
+    use crate::site::NodeIdentity;
+    use crate::state::journal::{JournalState, NodeRole, WorkProgress};
+    use crate::state::runtime::{HeardLeader, RuntimeStatus};
     use crate::tree::Tree;
 
     #[test]
     fn the_banner_of_a_failed_node_names_role_address_step_reason_and_way_out() {
-        let mut journal = State {
-            role: Some(Role::Founder),
-            place: Some(NodeAddress {
+        let mut journal = JournalState {
+            role: Some(NodeRole::Founder),
+            identity: Some(NodeIdentity {
                 address: [10, 254, 0, 1].into(),
                 name: "pve-a-0-1".into(),
                 fqdn: "pve-a-0-1.example.com".into(),
             }),
-            ..State::default()
+            ..JournalState::default()
         };
         let stage = journal.stage_mut("identity");
-        stage.progress = Progress::Failed;
+        stage.progress = WorkProgress::Failed;
         stage.reason = Some("step 1 of 1: write \\dev\u{7}x: broken".into());
-        stage.steps = vec![crate::state::journal::Step {
+        stage.steps = vec![crate::state::journal::StepRecord {
             name: "write /etc/hosts".into(),
-            progress: Progress::Failed,
+            progress: WorkProgress::Failed,
             warnings: (1..=5)
                 .map(|number| format!("disk {number} was refused"))
                 .collect(),
         }];
-        let status = Status::of(&journal, false);
+        let status = NodeStatus::from_journal(&journal, false);
         let wanted = concat!("\nCIAS ", env!("CARGO_PKG_VERSION"), ": pve-a-0-1.example.com (founder, 10.254.0.1): failed at step 1 of 1 of identity
   step 1 of 1: write /etc/hosts
   reason: step 1 of 1: write \\\\dev\\\\u{7}x: broken
@@ -268,11 +280,14 @@ mod tests {
   way out: put right what the reason names, then `cias run` goes on there; all commands are in /var/log/cias/firstboot.log
 
 ");
-        assert_eq!(text(&status, &lines(&status)).unwrap(), wanted);
+        assert_eq!(
+            render_banner(&status, &status_lines(&status)).unwrap(),
+            wanted
+        );
     }
 
     #[test]
-    fn what_proxmox_ve_writes_over_it_is_noticed_and_replaced() {
+    fn a_banner_that_pvebanner_overwrote_is_restored() {
         let tree = Tree::from_text("/var/lib/cias/\n/etc/cias/site.toml = x\n/run/cias/\n");
         let root = tree.root();
         for text in [
@@ -280,40 +295,44 @@ mod tests {
             Some("\nWelcome to the Proxmox Virtual Environment.\n\n"),
         ] {
             if let Some(text) = text {
-                std::fs::write(root.path(FILE), text).unwrap();
+                std::fs::write(root.path(ISSUE_FILE), text).unwrap();
             }
-            assert!(is_lost(&root), "{text:?}");
+            assert!(is_overwritten(&root), "{text:?}");
             restore(&root).unwrap();
-            assert!(!is_lost(&root), "{text:?}");
+            assert!(!is_overwritten(&root), "{text:?}");
         }
         let own = Tree::from_text("/etc/issue = mine\n");
         restore(&own.root()).unwrap();
-        assert_eq!(own.root().text(FILE).unwrap(), "mine\n");
+        assert_eq!(own.root().read_text(ISSUE_FILE).unwrap(), "mine\n");
     }
 
     #[test]
-    fn the_agents_words_stand_below_and_follow_what_it_publishes() {
+    fn the_agent_lines_follow_its_published_status() {
         let tree = Tree::from_text("/var/lib/cias/\n/etc/issue = Debian\n/run/cias/\n");
         let root = tree.root();
         let mut published = RuntimeStatus {
             phase: "candidate".into(),
             role: "waiting".into(),
-            port: Some("bond0".into()),
+            interface: Some("bond0".into()),
             carrier: true,
-            heard: 2,
-            leader: Some(Leader {
+            peers_heard: 2,
+            leader: Some(HeardLeader {
                 id: "ab12".into(),
                 priority: 9,
                 phase: "serving".into(),
             }),
             refused: Some("all places are given; tried again in 15 s".into()),
-            hopeless: vec!["the memory is 4.2 GB".into()],
+            founder_obstacles: vec!["the memory is 4.2 GB".into()],
             ..RuntimeStatus::of_this_process()
         };
         let shown = |published: &RuntimeStatus| {
             published.write(&root).unwrap();
-            refresh(&root).unwrap().join().unwrap().unwrap();
-            root.text(FILE).unwrap()
+            refresh_in_background(&root)
+                .unwrap()
+                .join()
+                .unwrap()
+                .unwrap();
+            root.read_text(ISSUE_FILE).unwrap()
         };
         let wanted = concat!(
             "\nCIAS ",
@@ -329,7 +348,8 @@ mod tests {
         );
         assert_eq!(shown(&published), wanted);
         published.dropped.forged = 7;
-        let inode = || std::os::unix::fs::MetadataExt::ino(&root.path(FILE).metadata().unwrap());
+        let inode =
+            || std::os::unix::fs::MetadataExt::ino(&root.path(ISSUE_FILE).metadata().unwrap());
         let before = inode();
         shown(&published);
         assert_eq!(
@@ -340,7 +360,7 @@ mod tests {
         published = RuntimeStatus {
             phase: "serving".into(),
             refused: None,
-            hopeless: vec![],
+            founder_obstacles: vec![],
             ..published
         };
         let text = shown(&published);

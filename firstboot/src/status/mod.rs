@@ -11,19 +11,19 @@ use std::os::unix::fs::MetadataExt;
 use anyhow::Result;
 use serde::Serialize;
 
-use crate::cluster::nodes::{self, Row};
+use crate::cluster::nodes::{self, NodeRow};
 use crate::host::system::Sysroot;
 use crate::host::text::{message, write_line};
 use crate::master::guests::site_maintenance;
 use crate::master::{transitions, verdict};
 use crate::services::inventory::wan::{self, WanUrl};
-use crate::state::journal::{self, Progress, Stage, State};
+use crate::state::journal::{self, JournalState, StageRecord, WorkProgress};
 use crate::state::{agent, runtime};
-use votes::Votes;
+use votes::ElectionStatus;
 
 /// What `cias status` shows.
 #[derive(Clone, Debug, Serialize)]
-pub struct Status {
+pub struct NodeStatus {
     /// Version of this layout.
     pub schema: u32,
     /// Version of the program.
@@ -37,11 +37,11 @@ pub struct Status {
     /// Address in the LAN, once settled.
     pub address: Option<Ipv4Addr>,
     /// All stages together.
-    pub state: Overall,
+    pub state: OverallState,
     /// The stage that is not done.
     pub stage: Option<String>,
     /// The step of that stage that is not done.
-    pub step: Option<At>,
+    pub step: Option<CurrentStep>,
     /// Why that stage failed or waits, in one sentence.
     pub error: Option<String>,
     /// Problems that stopped nothing.
@@ -49,50 +49,57 @@ pub struct Status {
     /// What the administrator should do now; `None` if all is well.
     pub way_out: Option<String>,
     /// The stages, as the journal has them.
-    pub stages: Vec<Stage>,
+    pub stages: Vec<StageRecord>,
     /// Which NICs this node uses, and why not the others; recorded when its identity was settled.
-    pub ports: Option<String>,
+    #[serde(rename = "ports")]
+    pub nic_summary: Option<String>,
     /// The Master's VIP; `None` before keepalived has run.
-    pub role_address: Option<RoleAddress>,
+    #[serde(rename = "role_address")]
+    pub vip: Option<VipStatus>,
     /// The Master election; `None` if the election daemon has not run since the boot.
-    pub votes: Option<Votes>,
+    pub votes: Option<ElectionStatus>,
     /// Whether `cias maintenance on --site` has suspended failover.
     pub site_maintenance: bool,
     /// What the agent published; `None` if it has not run since the boot.
-    pub agent: Option<runtime::Agent>,
+    pub agent: Option<runtime::AgentStatus>,
     /// All nodes of the cluster, as this node knows them.
-    pub nodes: Vec<Row>,
+    pub nodes: Vec<NodeRow>,
     /// Why the nodes cannot be listed.
-    pub nodes_hidden: Option<String>,
+    #[serde(rename = "nodes_hidden")]
+    pub nodes_error: Option<String>,
     /// The web interfaces of the nodes that are online; if none is, those that follow from the site
     /// file.
-    pub pages: Vec<String>,
+    #[serde(rename = "pages")]
+    pub web_urls: Vec<String>,
     /// The addresses that an administrator can reach from the WAN.
-    pub wan: Vec<WanUrl>,
+    #[serde(rename = "wan")]
+    pub wan_urls: Vec<WanUrl>,
 }
 
 /// Tells the administrator how a server that has stopped can continue.
-pub fn out_of_a_stop() -> String {
+pub fn stop_remedy() -> String {
     format!(
         "whoever has looked and wants this server to go on as it is removes {} and reboots",
-        agent::FILE
+        agent::AGENT_STATE_FILE
     )
 }
 
 /// The state of the Master's VIP.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct RoleAddress {
+pub struct VipStatus {
     pub address: Ipv4Addr,
     /// This node holds the VIP now.
-    pub here: bool,
+    #[serde(rename = "here")]
+    pub is_held_here: bool,
     /// Why this founder may not hold the VIP; `None` if it may, and on other nodes.
-    pub against: Option<String>,
+    #[serde(rename = "against")]
+    pub objection: Option<String>,
 }
 
 /// The state of all stages together.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Overall {
+pub enum OverallState {
     /// Not begun, or between two stages.
     Pending,
     /// At work now.
@@ -109,9 +116,9 @@ pub enum Overall {
     Stopped,
 }
 
-impl Overall {
+impl OverallState {
     /// The state's name in messages.
-    pub fn word(self) -> &'static str {
+    pub fn as_str(self) -> &'static str {
         match self {
             Self::Pending => "pending",
             Self::Working => "working",
@@ -126,25 +133,29 @@ impl Overall {
 
 /// The step at which an unfinished stage stands.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct At {
+pub struct CurrentStep {
     /// Counted from 1.
     pub number: usize,
     /// How many steps the stage has.
-    pub of: usize,
+    #[serde(rename = "of")]
+    pub step_count: usize,
     pub name: String,
 }
 
-impl Status {
+impl NodeStatus {
     /// The status of the node below `root`.
     pub fn read(root: &Sysroot) -> Result<Self> {
-        let status = Self::of(&journal::read(root)?.unwrap_or_default(), at_work(root));
-        let waiting_for = if status.state == Overall::Working {
-            root.attribute(runtime::MEANWHILE)
+        let status = Self::from_journal(
+            &journal::read(root)?.unwrap_or_default(),
+            is_journal_locked(root),
+        );
+        let waiting_for = if status.state == OverallState::Working {
+            root.read_trimmed(runtime::WAITING_FOR_FILE)
         } else {
             None
         };
         let agent = runtime::read(root)?;
-        let status = status.stopped(
+        let status = status.with_stop_reason(
             agent
                 .as_ref()
                 .and_then(|agent| agent.published.stopped.as_deref()),
@@ -154,18 +165,19 @@ impl Status {
             Ok(nodes) => (nodes, None),
             Err(error) => (Vec::new(), Some(format!("{error:#}"))),
         };
-        let votes = Votes::read(root);
+        let votes = ElectionStatus::read(root);
         let active_votes = votes.as_ref().filter(|votes| votes.active);
         if let Some(votes) = active_votes {
             // A dead Master's last status still claims the role, so the election decides.
             for row in &mut nodes {
                 let is_master = votes.master.as_ref() == Some(&row.name);
-                nodes::role(is_master).clone_into(&mut row.role);
+                nodes::role_name(is_master).clone_into(&mut row.role);
             }
         }
 
-        let is_founder = active_votes.is_none() && status.role == journal::Role::Founder.word();
-        let role_address = RoleAddress::read(root, is_founder);
+        let is_founder =
+            active_votes.is_none() && status.role == journal::NodeRole::Founder.as_str();
+        let role_address = VipStatus::read(root, is_founder);
         let pages = web_urls::read(
             root,
             &nodes,
@@ -175,21 +187,21 @@ impl Status {
         Ok(Self {
             agent,
             votes,
-            site_maintenance: site_maintenance::is_on(root),
-            role_address,
+            site_maintenance: site_maintenance::is_active(root),
+            vip: role_address,
             error: status.error.clone().or(waiting_for),
-            pages,
-            wan: wan::read(root),
+            web_urls: pages,
+            wan_urls: wan::read_wan_urls(root),
             nodes,
-            nodes_hidden,
+            nodes_error: nodes_hidden,
             ..status
         })
     }
 
     /// The status that follows from a journal. `is_running` tells whether a process holds the
     /// journal's lock.
-    pub fn of(journal: &State, is_running: bool) -> Self {
-        let unfinished = [journal::IDENTITY, journal::PROVISION]
+    pub fn from_journal(journal: &JournalState, is_running: bool) -> Self {
+        let unfinished = [journal::IDENTITY_STAGE, journal::PROVISION_STAGE]
             .into_iter()
             .find(|name| {
                 !journal
@@ -198,50 +210,50 @@ impl Status {
             });
         let stage = unfinished.and_then(|name| journal.stage(name));
         let overall = match (unfinished, stage.map(|stage| stage.progress)) {
-            (None, _) => Overall::Done,
-            (_, Some(Progress::Failed)) => Overall::Failed,
-            (_, Some(Progress::Waiting)) => Overall::Waiting,
-            _ if is_running => Overall::Working,
-            (_, Some(Progress::Working)) => Overall::Interrupted,
-            _ => Overall::Pending,
+            (None, _) => OverallState::Done,
+            (_, Some(WorkProgress::Failed)) => OverallState::Failed,
+            (_, Some(WorkProgress::Waiting)) => OverallState::Waiting,
+            _ if is_running => OverallState::Working,
+            (_, Some(WorkProgress::Working)) => OverallState::Interrupted,
+            _ => OverallState::Pending,
         };
 
-        let identity = journal.place.as_ref();
+        let identity = journal.identity.as_ref();
         Self {
             schema: 1,
             version: env!("CARGO_PKG_VERSION"),
-            role: journal.role.map_or("unsettled", journal::Role::word),
+            role: journal.role.map_or("unsettled", journal::NodeRole::as_str),
             name: identity.map(|identity| identity.name.clone()),
             fqdn: identity.map(|identity| identity.fqdn.clone()),
             address: identity.map(|identity| identity.address),
             state: overall,
             stage: unfinished.map(ToOwned::to_owned),
-            step: stage.and_then(at),
+            step: stage.and_then(current_step),
             error: stage.and_then(|stage| stage.reason.clone()),
-            warnings: warnings(journal),
-            way_out: way_out(overall),
+            warnings: collect_warnings(journal),
+            way_out: remedy_for(overall),
             stages: journal.stages.clone(),
-            ports: journal.ports.clone(),
-            role_address: None,
+            nic_summary: journal.nic_summary.clone(),
+            vip: None,
             votes: None,
             site_maintenance: false,
             agent: None,
             nodes: Vec::new(),
-            nodes_hidden: None,
-            pages: Vec::new(),
-            wan: Vec::new(),
+            nodes_error: None,
+            web_urls: Vec::new(),
+            wan_urls: Vec::new(),
         }
     }
 
     /// Marks the status as stopped if there is a `reason`.
     #[must_use]
-    pub fn stopped(self, reason: Option<&str>) -> Self {
+    pub fn with_stop_reason(self, reason: Option<&str>) -> Self {
         let Some(reason) = reason else { return self };
         Self {
-            state: Overall::Stopped,
+            state: OverallState::Stopped,
             step: None,
             error: Some(reason.to_owned()),
-            way_out: way_out(Overall::Stopped),
+            way_out: remedy_for(OverallState::Stopped),
             ..self
         }
     }
@@ -253,9 +265,9 @@ impl Status {
             .address
             .map_or(String::new(), |address| format!(", {address}"));
         let step = match &self.step {
-            Some(step) if self.state != Overall::Waiting => {
+            Some(step) if self.state != OverallState::Waiting => {
                 let stage = self.stage.as_deref().unwrap_or("a stage");
-                format!(" at step {} of {} of {stage}", step.number, step.of)
+                format!(" at step {} of {} of {stage}", step.number, step.step_count)
             }
             _ => String::new(),
         };
@@ -264,29 +276,29 @@ impl Status {
             "CIAS {}: {name} ({}{address}): {}{step}",
             self.version,
             self.role,
-            self.state.word()
+            self.state.as_str()
         )
     }
 }
 
-impl RoleAddress {
+impl VipStatus {
     fn read(root: &Sysroot, is_founder: bool) -> Option<Self> {
-        let (address, here) = transitions::role_address(root)?;
+        let (address, here) = transitions::vip_status(root)?;
         // Only root may read the verdict. Other users see no objection.
         let against = if is_founder && let Ok(Some(verdict)) = verdict::read(root) {
-            verdict.against()
+            verdict.refusal()
         } else {
             None
         };
         Some(Self {
             address,
-            here,
-            against,
+            is_held_here: here,
+            objection: against,
         })
     }
 }
 
-impl fmt::Display for Status {
+impl fmt::Display for NodeStatus {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         write_line(out, format_args!("{}", self.headline()))?;
         for stage in &self.stages {
@@ -318,15 +330,15 @@ impl fmt::Display for Status {
         if let Some(way_out) = &self.way_out {
             write_line(out, format_args!("way out: {way_out}"))?;
         }
-        if let Some(ports) = &self.ports {
+        if let Some(ports) = &self.nic_summary {
             write_line(out, format_args!("network ports: {ports}"))?;
         }
 
-        if let Some(RoleAddress {
+        if let Some(VipStatus {
             address,
-            here,
-            against,
-        }) = &self.role_address
+            is_held_here: here,
+            objection: against,
+        }) = &self.vip
         {
             let here = if *here { "here" } else { "not here" };
             let against = against
@@ -337,7 +349,7 @@ impl fmt::Display for Status {
                 format_args!("the Master's address {address} is {here}{against}"),
             )?;
         }
-        for line in self.votes.iter().flat_map(Votes::lines) {
+        for line in self.votes.iter().flat_map(ElectionStatus::lines) {
             write_line(out, format_args!("{line}"))?;
         }
         if self.site_maintenance {
@@ -352,39 +364,39 @@ impl fmt::Display for Status {
 
         if !self.nodes.is_empty() {
             write_line(out, format_args!("nodes of the cluster:"))?;
-            nodes::show(&self.nodes, cias_host::clock::unix_now(), out)?;
+            nodes::write_table(&self.nodes, cias_host::clock::unix_now(), out)?;
         }
-        if let Some(why) = &self.nodes_hidden {
+        if let Some(why) = &self.nodes_error {
             write_line(
                 out,
                 format_args!("nodes of the cluster: not to be seen: {why}"),
             )?;
         }
 
-        let is_lan_url = |page: &&String| self.wan.iter().all(|wan| wan.url != **page);
-        for page in self.pages.iter().filter(is_lan_url) {
+        let is_lan_url = |page: &&String| self.wan_urls.iter().all(|wan| wan.url != **page);
+        for page in self.web_urls.iter().filter(is_lan_url) {
             write_line(out, format_args!("{page}"))?;
         }
-        for wan in &self.wan {
+        for wan in &self.wan_urls {
             write_line(out, format_args!("{wan}"))?;
         }
         Ok(())
     }
 }
 
-fn at(stage: &Stage) -> Option<At> {
+fn current_step(stage: &StageRecord) -> Option<CurrentStep> {
     let index = stage
         .steps
         .iter()
         .position(|step| !step.progress.is_done())?;
-    Some(At {
+    Some(CurrentStep {
         number: index + 1,
-        of: stage.steps.len(),
+        step_count: stage.steps.len(),
         name: stage.steps[index].name.clone(),
     })
 }
 
-fn warnings(state: &State) -> Vec<String> {
+fn collect_warnings(state: &JournalState) -> Vec<String> {
     state
         .stages
         .iter()
@@ -393,26 +405,28 @@ fn warnings(state: &State) -> Vec<String> {
         .collect()
 }
 
-fn way_out(overall: Overall) -> Option<String> {
+fn remedy_for(overall: OverallState) -> Option<String> {
     let sentence = match overall {
-        Overall::Done | Overall::Working => return None,
-        Overall::Failed => {
+        OverallState::Done | OverallState::Working => return None,
+        OverallState::Failed => {
             "put right what the reason names, then `cias run` goes on there; all commands are in /var/log/cias/firstboot.log"
         }
-        Overall::Waiting => {
+        OverallState::Waiting => {
             "the reason says what it waits for; `cias run` looks again, as every boot does"
         }
-        Overall::Interrupted => "`cias run` goes on where it was interrupted, as every boot does",
-        Overall::Pending => "`cias run` begins, as every boot does",
-        Overall::Stopped => return Some(out_of_a_stop()),
+        OverallState::Interrupted => {
+            "`cias run` goes on where it was interrupted, as every boot does"
+        }
+        OverallState::Pending => "`cias run` begins, as every boot does",
+        OverallState::Stopped => return Some(stop_remedy()),
     };
     Some(sentence.to_owned())
 }
 
 /// Does a process hold the journal's lock? This reads `/proc/locks`, because trying to lock could
 /// make a run that begins just now find the lock taken.
-pub(crate) fn at_work(root: &Sysroot) -> bool {
-    let Ok(lock) = std::fs::metadata(root.path(journal::LOCK)) else {
+pub(crate) fn is_journal_locked(root: &Sysroot) -> bool {
+    let Ok(lock) = std::fs::metadata(root.path(journal::JOURNAL_LOCK_FILE)) else {
         return false;
     };
     let major = nix::sys::stat::major(lock.dev());

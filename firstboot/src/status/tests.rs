@@ -1,23 +1,23 @@
 use super::*;
-use crate::state::journal::{Cause, Resumed, Step};
+use crate::state::journal::{ResumeCause, ResumePoint, StepRecord};
 
-fn journal_of(identity: Progress, provision: Option<Progress>) -> State {
-    let mut journal = State::default();
-    let steps = |progress: Progress| {
-        let warnings = if progress == Progress::Warning {
+fn journal_of(identity: WorkProgress, provision: Option<WorkProgress>) -> JournalState {
+    let mut journal = JournalState::default();
+    let steps = |progress: WorkProgress| {
+        let warnings = if progress == WorkProgress::Warning {
             vec!["/dev/vdd was refused".into()]
         } else {
             vec![]
         };
-        let last = Step {
+        let last = StepRecord {
             name: "second".into(),
             progress,
             warnings,
         };
         vec![
-            Step {
+            StepRecord {
                 name: "first".into(),
-                progress: Progress::Done,
+                progress: WorkProgress::Done,
                 warnings: vec![],
             },
             last,
@@ -28,35 +28,48 @@ fn journal_of(identity: Progress, provision: Option<Progress>) -> State {
         let stage = journal.stage_mut(name);
         stage.progress = progress;
         stage.steps = steps(progress);
-        stage.resumed = (name == "identity").then_some(Resumed {
+        stage.resumed = (name == "identity").then_some(ResumePoint {
             step: 2,
-            of: 2,
-            cause: Cause::PowerLoss,
+            step_count: 2,
+            cause: ResumeCause::PowerLoss,
         });
-        stage.reason = (progress == Progress::Failed).then(|| "step 2 of 2: second: broken".into());
+        stage.reason =
+            (progress == WorkProgress::Failed).then(|| "step 2 of 2: second: broken".into());
     }
     journal
 }
 
 #[test]
 fn the_first_stage_that_is_not_done_decides() {
-    use Progress as P;
+    use WorkProgress as P;
     for (identity, provision, at_work, wanted, step) in [
-        (P::Done, Some(P::Done), true, Overall::Done, None),
-        (P::Done, Some(P::Warning), false, Overall::Done, None),
-        (P::Done, None, false, Overall::Pending, None),
-        (P::Done, Some(P::Working), true, Overall::Working, Some(2)),
+        (P::Done, Some(P::Done), true, OverallState::Done, None),
+        (P::Done, Some(P::Warning), false, OverallState::Done, None),
+        (P::Done, None, false, OverallState::Pending, None),
+        (
+            P::Done,
+            Some(P::Working),
+            true,
+            OverallState::Working,
+            Some(2),
+        ),
         (
             P::Done,
             Some(P::Working),
             false,
-            Overall::Interrupted,
+            OverallState::Interrupted,
             Some(2),
         ),
-        (P::Failed, None, false, Overall::Failed, Some(2)),
-        (P::Waiting, Some(P::Done), false, Overall::Waiting, Some(2)),
+        (P::Failed, None, false, OverallState::Failed, Some(2)),
+        (
+            P::Waiting,
+            Some(P::Done),
+            false,
+            OverallState::Waiting,
+            Some(2),
+        ),
     ] {
-        let status = Status::of(&journal_of(identity, provision), at_work);
+        let status = NodeStatus::from_journal(&journal_of(identity, provision), at_work);
         assert_eq!(status.state, wanted);
         assert_eq!(status.step.map(|at| at.number), step, "{wanted:?}");
     }
@@ -67,16 +80,16 @@ fn a_machine_that_has_stopped_is_not_done_whatever_its_journal_says() {
     let tree = crate::tree::Tree::from_text("/run/cias/\n");
     let mut journal = journal::Journal::open(&tree.root()).unwrap();
     journal
-        .update(|state| *state = journal_of(Progress::Done, Some(Progress::Done)))
+        .update(|state| *state = journal_of(WorkProgress::Done, Some(WorkProgress::Done)))
         .unwrap();
     let mut published = runtime::RuntimeStatus::of_this_process();
     for (stopped, wanted) in [
-        (None, Overall::Done),
-        (Some("it was removed"), Overall::Stopped),
+        (None, OverallState::Done),
+        (Some("it was removed"), OverallState::Stopped),
     ] {
         published.stopped = stopped.map(ToOwned::to_owned);
         published.write(&tree.root()).unwrap();
-        let status = Status::read(&tree.root()).unwrap();
+        let status = NodeStatus::read(&tree.root()).unwrap();
         assert_eq!(status.state, wanted);
         let text = status.to_string();
         let expected = [
@@ -94,9 +107,9 @@ fn a_machine_that_has_stopped_is_not_done_whatever_its_journal_says() {
 }
 
 #[test]
-fn a_person_reads_reason_warning_and_way_out() {
-    let text = Status::of(
-        &journal_of(Progress::Warning, Some(Progress::Failed)),
+fn the_text_shows_reason_warning_and_remedy() {
+    let text = NodeStatus::from_journal(
+        &journal_of(WorkProgress::Warning, Some(WorkProgress::Failed)),
         false,
     )
     .to_string();
@@ -123,32 +136,34 @@ fn a_person_reads_reason_warning_and_way_out() {
 fn a_held_lock_is_seen_without_touching_it() {
     let tree = crate::tree::Tree::from_text("");
     let journal = journal::Journal::open(&tree.root()).unwrap();
-    assert!(at_work(&tree.root()));
+    assert!(is_journal_locked(&tree.root()));
     drop(journal);
-    assert!(!at_work(&tree.root()));
+    assert!(!is_journal_locked(&tree.root()));
 }
 
 #[test]
-fn a_page_is_named_whether_the_cluster_can_be_seen_or_not() {
+fn a_web_url_is_shown_even_if_the_cluster_is_unreadable() {
     let tree = crate::tree::Tree::from_text("/etc/cias/\n/var/lib/cias/\n");
     let root = tree.root();
-    let pages = || Status::read(&root).unwrap().pages;
+    let pages = || NodeStatus::read(&root).unwrap().web_urls;
     assert_eq!(pages(), [""; 0]);
-    let path = root.path(crate::site::installed::FILE);
+    let path = root.path(crate::site::installed::SITE_FILE);
     crate::host::files::write(&path, crate::site::testing::example(), 0o600).unwrap();
     let promised = ["https://10.254.0.1:8006/", "https://10.254.0.254:8006/"];
     assert_eq!(pages(), promised, "it waits for its place");
     let mut journal = journal::Journal::open(&root).unwrap();
-    let place = crate::site::NodeAddress {
+    let place = crate::site::NodeIdentity {
         address: [10, 254, 1, 1].into(),
         name: "n".into(),
         fqdn: "n.x".into(),
     };
-    journal.update(|state| state.place = Some(place)).unwrap();
-    crate::cluster::last_cluster::remember(&root, "DLLL-CIAS").unwrap();
-    let status = Status::read(&root).unwrap();
+    journal
+        .update(|state| state.identity = Some(place))
+        .unwrap();
+    crate::cluster::last_cluster::record(&root, "DLLL-CIAS").unwrap();
+    let status = NodeStatus::read(&root).unwrap();
     assert_eq!(
-        status.pages,
+        status.web_urls,
         [&promised[..], &["https://10.254.1.1:8006/"]].concat()
     );
     let text = status.to_string();
@@ -180,19 +195,19 @@ fn a_page_is_named_whether_the_cluster_can_be_seen_or_not() {
 }
 
 #[test]
-fn what_is_waited_for_is_told_while_something_is_at_work() {
+fn the_reason_for_waiting_is_shown_only_during_a_run() {
     let tree = crate::tree::Tree::from_text("/run/cias/waits-for = another node joins\n");
     let mut journal = journal::Journal::open(&tree.root()).unwrap();
     journal
-        .update(|state| *state = journal_of(Progress::Done, Some(Progress::Working)))
+        .update(|state| *state = journal_of(WorkProgress::Done, Some(WorkProgress::Working)))
         .unwrap();
-    let expected = Status::read(&tree.root()).unwrap().to_string();
+    let expected = NodeStatus::read(&tree.root()).unwrap().to_string();
     assert!(
         expected.contains("\nreason: another node joins\n"),
         "{expected}"
     );
     drop(journal);
-    assert_eq!(Status::read(&tree.root()).unwrap().error, None);
+    assert_eq!(NodeStatus::read(&tree.root()).unwrap().error, None);
 }
 
 #[test]
@@ -202,24 +217,24 @@ fn the_status_and_the_final_message_show_the_addresses_in_the_wan() {
     let site = crate::site::testing::example()
         + "[network]\nwan_address = \"192.168.56.101/24\"\nwan_gateway = \"192.168.56.1\"\n\
            [gateway]\nkind = \"appliance\"\nproxmox_address = \"192.168.56.102\"\n";
-    crate::host::files::write(&root.path(crate::site::installed::FILE), site, 0o600).unwrap();
-    let place = crate::site::NodeAddress {
+    crate::host::files::write(&root.path(crate::site::installed::SITE_FILE), site, 0o600).unwrap();
+    let place = crate::site::NodeIdentity {
         address: [10, 254, 1, 1].into(),
         name: "n".into(),
         fqdn: "n.x".into(),
     };
-    let done = State {
-        place: Some(place),
-        ..journal_of(Progress::Done, Some(Progress::Done))
+    let done = JournalState {
+        identity: Some(place),
+        ..journal_of(WorkProgress::Done, Some(WorkProgress::Done))
     };
 
-    let runner = cias_host::runner::Host::unrestricted();
+    let runner = cias_host::runner::HostRunner::unrestricted();
     let system = cias_host::system::System::new(root.clone(), &runner);
-    banner::show(&system, &Status::of(&done, false)).unwrap();
+    banner::show(&system, &NodeStatus::from_journal(&done, false)).unwrap();
 
     for text in [
-        root.text("/etc/issue").unwrap(),
-        Status::read(&root).unwrap().to_string(),
+        root.read_text("/etc/issue").unwrap(),
+        NodeStatus::read(&root).unwrap().to_string(),
     ] {
         for line in [
             "from the WAN: https://192.168.56.101:8006/ (Proxmox VE on the Master)\n",

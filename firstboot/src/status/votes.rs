@@ -6,46 +6,56 @@ use serde::Serialize;
 
 use crate::election::MachineId;
 use crate::host::system::Sysroot;
-use crate::master::guard::state::Phase;
-use crate::master::guard::view::{Report, STEWARD_TROUBLE, TROUBLE, View};
-use crate::master::guard::wire::{Card, Obstacle};
+use crate::master::guard::state::ElectorPhase;
+use crate::master::guard::view::{
+    ELECTOR_ERROR_FILE, ElectorView, FAILOVER_ERROR_FILE, FailoverReport,
+};
+use crate::master::guard::wire::{CampaignObstacle, PeerStatus};
 use crate::master::guard::{roster, witness};
-use crate::services::keepalived::conf::MANUAL;
-use crate::state::role::VOTES;
+use crate::services::keepalived::conf::MANUAL_SWITCH_PRIORITY;
+use crate::state::role::VOTES_FILE;
 
 /// The election as this node sees it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
-pub struct Votes {
+pub struct ElectionStatus {
     /// The nodes vote. Until then the founder is the Master.
     pub active: bool,
     /// The node that serves as Master.
     pub master: Option<String>,
     /// The current term.
-    pub reign: u64,
+    #[serde(rename = "reign")]
+    pub term: u64,
     /// The Master was chosen with `cias switch`, and has not been released yet.
-    pub by_hand: bool,
+    #[serde(rename = "by_hand")]
+    pub is_manual: bool,
     /// How many voters there are.
-    pub voters: usize,
+    #[serde(rename = "voters")]
+    pub voter_count: usize,
     /// The names of the voters that are heard now.
-    pub heard: Vec<String>,
+    #[serde(rename = "heard")]
+    pub heard_voters: Vec<String>,
     /// The members whose vote is missing.
     pub missing: Vec<MissingVote>,
-    pub witness: Option<Witness>,
+    pub witness: Option<WitnessStatus>,
     /// This node's watchdog is armed.
-    pub watchdog: bool,
+    #[serde(rename = "watchdog")]
+    pub is_watchdog_armed: bool,
     /// The guests that are frozen on this node.
-    pub frozen: Vec<u32>,
+    #[serde(rename = "frozen")]
+    pub frozen_guests: Vec<u32>,
     /// What keeps the Master role from moving.
     pub warnings: Vec<String>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
-pub struct Witness {
+pub struct WitnessStatus {
     pub address: Ipv4Addr,
     /// The witness answers.
-    pub heard: bool,
+    #[serde(rename = "heard")]
+    pub is_heard: bool,
     /// The witness is a voter.
-    pub votes: bool,
+    #[serde(rename = "votes")]
+    pub has_vote: bool,
 }
 
 /// A member of the cluster that has no vote, or cannot give it to the Master.
@@ -61,9 +71,9 @@ pub struct MissingVote {
 }
 
 /// The members whose vote is missing. Each of them is one failure less that the site survives.
-pub fn missing_votes(view: &View, report: &Report) -> Vec<MissingVote> {
+pub fn missing_votes(view: &ElectorView, report: &FailoverReport) -> Vec<MissingVote> {
     let heard_voters = view
-        .living()
+        .reachable()
         .filter(|(id, peer_status)| view.is_voter(*id) && peer_status.address.is_some());
     let mut members = report.members.clone().unwrap_or_default();
     members.extend(heard_voters.map(|(id, _)| id));
@@ -73,27 +83,27 @@ pub fn missing_votes(view: &View, report: &Report) -> Vec<MissingVote> {
         .collect()
 }
 
-fn missing_vote(view: &View, id: MachineId) -> Option<MissingVote> {
-    let voters = &view.roster.as_ref()?.voters;
-    let should_get_vote = !voters.has(id) && voters.count() < roster::MOST;
+fn missing_vote(view: &ElectorView, id: MachineId) -> Option<MissingVote> {
+    let voters = &view.voter_set.as_ref()?.voters;
+    let should_get_vote = !voters.contains(id) && voters.count() < roster::MAX_VOTERS;
     let master = view
         .leader()
         .map(|(_, peer_status)| peer_status)
-        .filter(|peer_status| peer_status.phase == Phase::Master);
+        .filter(|peer_status| peer_status.phase == ElectorPhase::Master);
     let heard = view
-        .living()
+        .reachable()
         .find(|(other, _)| *other == id)
         .map(|(_, peer_status)| peer_status);
 
     let (reason, remedy) = match (heard, master) {
-        (Some(peer_status), _) if peer_status.obstacle == Some(Obstacle::CannotSave) => (
-            format!("it cannot write {VOTES}"),
+        (Some(peer_status), _) if peer_status.obstacle == Some(CampaignObstacle::CannotSave) => (
+            format!("it cannot write {VOTES_FILE}"),
             "check whether its system disk is read-only or failing",
         ),
         (Some(peer_status), Some(master)) if peer_status.ballot.excludes(master.ballot) => (
             format!(
                 "it has voted in term {}, and the Master's term is {}",
-                peer_status.ballot.reign, master.ballot.reign
+                peer_status.ballot.term, master.ballot.term
             ),
             "if the Master does not begin a later term within a minute, move the role with `cias switch`",
         ),
@@ -108,7 +118,7 @@ fn missing_vote(view: &View, id: MachineId) -> Option<MissingVote> {
         ),
     };
 
-    let last_status = heard.or_else(|| view.peers.get(&id).map(|peer| &peer.card));
+    let last_status = heard.or_else(|| view.peers.get(&id).map(|peer| &peer.status));
     let node = last_status.map_or_else(
         || format!("the machine {id}"),
         |peer_status| peer_status.name.clone(),
@@ -122,16 +132,17 @@ fn missing_vote(view: &View, id: MachineId) -> Option<MissingVote> {
 }
 
 /// Why there is no Master, or why the present one would have no successor.
-fn role_warning(view: &View, report: &Report) -> Option<String> {
-    let voters = &view.roster.as_ref()?.voters;
+fn failover_warning(view: &ElectorView, report: &FailoverReport) -> Option<String> {
+    let voters = &view.voter_set.as_ref()?.voters;
     let master = view
         .leader()
-        .filter(|(_, peer_status)| peer_status.phase == Phase::Master)
+        .filter(|(_, peer_status)| peer_status.phase == ElectorPhase::Master)
         .map(|(id, _)| id);
-    let can_vote = |peer_status: &Card| peer_status.obstacle != Some(Obstacle::CannotSave);
+    let can_vote =
+        |peer_status: &PeerStatus| peer_status.obstacle != Some(CampaignObstacle::CannotSave);
     let others = || {
-        view.living().filter(|(id, peer_status)| {
-            Some(*id) != master && voters.has(*id) && can_vote(peer_status)
+        view.reachable().filter(|(id, peer_status)| {
+            Some(*id) != master && voters.contains(*id) && can_vote(peer_status)
         })
     };
     let are_majority = voters.is_majority(&others().map(|(id, _)| id).collect());
@@ -148,7 +159,7 @@ fn role_warning(view: &View, report: &Report) -> Option<String> {
         ));
     }
 
-    if let Some(obstacle) = view.card.obstacle {
+    if let Some(obstacle) = view.status.obstacle {
         Some(format!(
             "this node cannot be the Master: {}",
             obstacle.explanation()
@@ -159,22 +170,22 @@ fn role_warning(view: &View, report: &Report) -> Option<String> {
         Some("all voters that are heard have the priority 0: power on another node, or see `cias switch --help`".to_owned())
     } else {
         report
-            .failure
+            .takeover_error
             .as_ref()
             .map(|why| format!("the last takeover failed: {why}"))
     }
 }
 
-impl Votes {
+impl ElectionStatus {
     /// `None` if the election daemon has not run since the boot.
     pub fn read(root: &Sysroot) -> Option<Self> {
-        let Some(view) = View::read(root) else {
-            let last = View::last(root);
+        let Some(view) = ElectorView::read_fresh(root) else {
+            let last = ElectorView::read_last(root);
             let trouble = root
-                .attribute(TROUBLE)
+                .read_trimmed(ELECTOR_ERROR_FILE)
                 .or(last.as_ref().map(|_| "it does not answer".to_owned()))?;
             let active = crate::state::role::is_voting(root)
-                || last.is_some_and(|last| last.roster.is_some());
+                || last.is_some_and(|last| last.voter_set.is_some());
             return Some(Self {
                 active,
                 warnings: vec![format!(
@@ -184,17 +195,17 @@ impl Votes {
             });
         };
 
-        let mut votes = Self::of(&view, &Report::last(root));
+        let mut votes = Self::from_view(&view, &FailoverReport::read_last(root));
         votes.warnings.extend(
-            root.attribute(STEWARD_TROUBLE)
+            root.read_trimmed(FAILOVER_ERROR_FILE)
                 .map(|why| format!("this node's failover manager waits: {why}")),
         );
         Some(votes)
     }
 
-    fn of(view: &View, report: &Report) -> Self {
-        let is_living = |id| view.living().any(|(other, _)| other == id);
-        let Some(roster) = &view.roster else {
+    fn from_view(view: &ElectorView, report: &FailoverReport) -> Self {
+        let is_living = |id| view.reachable().any(|(other, _)| other == id);
+        let Some(roster) = &view.voter_set else {
             let unheard = report
                 .members
                 .iter()
@@ -213,12 +224,12 @@ impl Votes {
 
         let master = view
             .leader()
-            .filter(|(_, peer_status)| peer_status.phase == Phase::Master);
-        let frozen: Vec<u32> = view.guests.frozen.iter().copied().collect();
+            .filter(|(_, peer_status)| peer_status.phase == ElectorPhase::Master);
+        let frozen: Vec<u32> = view.fencing.frozen.iter().copied().collect();
 
         let mut warnings = Vec::new();
-        warnings.extend(role_warning(view, report));
-        if let Some(why) = &view.guests.trouble {
+        warnings.extend(failover_warning(view, report));
+        if let Some(why) = &view.fencing.watchdog_error {
             warnings.push(format!(
                 "if this node dies, its guests wait for `cias dead`: {why}"
             ));
@@ -231,47 +242,52 @@ impl Votes {
             warnings.push(format!("the guests {frozen:?} are FROZEN: {why}"));
         }
 
-        let heard = view.living().filter(|(id, _)| view.is_voter(*id));
+        let heard = view.reachable().filter(|(id, _)| view.is_voter(*id));
         Self {
             active: true,
             master: master.map(|(_, peer_status)| peer_status.name.clone()),
-            reign: master
-                .map_or(&view.card, |(_, peer_status)| peer_status)
+            term: master
+                .map_or(&view.status, |(_, peer_status)| peer_status)
                 .ballot
-                .reign,
-            by_hand: master.is_some_and(|(_, peer_status)| peer_status.priority == MANUAL),
-            voters: roster.voters.count(),
-            heard: heard
+                .term,
+            is_manual: master
+                .is_some_and(|(_, peer_status)| peer_status.priority == MANUAL_SWITCH_PRIORITY),
+            voter_count: roster.voters.count(),
+            heard_voters: heard
                 .map(|(_, peer_status)| peer_status.name.clone())
                 .collect(),
             missing: missing_votes(view, report),
-            witness: view.witness.map(|address| Witness {
+            witness: view.witness.map(|address| WitnessStatus {
                 address,
-                heard: is_living(witness::ID),
-                votes: view.is_voter(witness::ID),
+                is_heard: is_living(witness::ID),
+                has_vote: view.is_voter(witness::ID),
             }),
-            watchdog: view.guests.is_armed,
+            is_watchdog_armed: view.fencing.is_watchdog_armed,
             warnings,
-            frozen,
+            frozen_guests: frozen,
         }
     }
 
     /// The lines of `cias status` and the banner.
     pub fn lines(&self) -> Vec<String> {
-        let watchdog = if self.watchdog { "armed" } else { "off" };
+        let watchdog = if self.is_watchdog_armed {
+            "armed"
+        } else {
+            "off"
+        };
         let heard = format!(
             "{} of {} voters are heard; watchdog {watchdog}",
-            self.heard.len(),
-            self.voters
+            self.heard_voters.len(),
+            self.voter_count
         );
-        let by_hand = if self.by_hand {
+        let by_hand = if self.is_manual {
             ", by hand until `cias release`"
         } else {
             ""
         };
         let mut lines = vec![match &self.master {
             Some(master) => {
-format!("votes: {master} is the Master in term {}{by_hand}; {heard}", self.reign)
+format!("votes: {master} is the Master in term {}{by_hand}; {heard}", self.term)
             }
             None if self.active => format!("votes: no Master is known; {heard}"),
 None => "votes: none, the founder is the Master until there are two nodes and each has an election daemon".to_owned(),
@@ -279,12 +295,12 @@ None => "votes: none, the founder is the Master until there are two nodes and ea
 
         if let Some(witness) = self.witness {
             let address = witness.address;
-            let heard = if witness.heard {
+            let heard = if witness.is_heard {
                 "answers"
             } else {
                 "is unreachable"
             };
-            let votes = if witness.votes { "a" } else { "no" };
+            let votes = if witness.has_vote { "a" } else { "no" };
             lines.push(format!(
                 "votes: the witness at {address} {heard}, and has {votes} vote"
             ));
@@ -313,11 +329,11 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::master::guard::keeper::Kept;
+    use crate::master::guard::keeper::FencingState;
     use crate::master::guard::message::Ballot;
-    use crate::master::guard::roster::Roster;
-    use crate::master::guard::seat::Peer;
-    use crate::master::guard::voters::Voters;
+    use crate::master::guard::roster::VoterSet;
+    use crate::master::guard::seat::ElectionPeer;
+    use crate::master::guard::voters::VoteWeights;
 
     fn id(number: u8) -> MachineId {
         MachineId([number; 16])
@@ -325,41 +341,41 @@ mod tests {
 
     /// The status on the Master `n0` of three members, of which so many are `voters`, after a
     /// `change` of `n2`.
-    fn status(voters: u8, change: fn(&mut Peer)) -> String {
+    fn status(voters: u8, change: fn(&mut ElectionPeer)) -> String {
         let at = Duration::from_secs(100);
-        let card = |number: u8| Card {
+        let card = |number: u8| PeerStatus {
             name: format!("n{number}"),
             address: Some(Ipv4Addr::LOCALHOST),
             ballot: Ballot {
-                reign: 1,
-                to: Some(id(0)),
+                term: 1,
+                voted_for: Some(id(0)),
             },
             priority: if number == 1 { 0 } else { 50 },
-            ..Card::default()
+            ..PeerStatus::default()
         };
-        let peer = |number| -> Peer {
+        let peer = |number| -> ElectionPeer {
             serde_json::from_value(serde_json::json!({"card": card(number), "heard": at})).unwrap()
         };
         let mut last = peer(2);
         change(&mut last);
 
-        let voters = Voters::new((0..voters).map(id), id(0));
+        let voters = VoteWeights::new((0..voters).map(id), id(0));
         let view = serde_json::json!({
             "at": at,
             "me": id(0),
-            "card": Card { phase: Phase::Master, ..card(0) },
+            "card": PeerStatus { phase: ElectorPhase::Master, ..card(0) },
             "is_master": true,
             "rests": false,
-            "roster": Roster { cluster: 1, version: (1, 1), founder: id(0), voters, is_forced: false },
+            "roster": VoterSet { cluster_id: 1, version: (1, 1), founder: id(0), voters, is_forced: false },
             "peers": BTreeMap::from([(id(1), peer(1)), (id(2), last)]),
-            "guests": Kept::default(),
+            "guests": FencingState::default(),
         });
-        let view: View = serde_json::from_value(view).unwrap();
-        let report = Report {
+        let view: ElectorView = serde_json::from_value(view).unwrap();
+        let report = FailoverReport {
             members: Some((0..3).map(id).collect()),
-            ..Report::default()
+            ..FailoverReport::default()
         };
-        Votes::of(&view, &report).lines().join("\n")
+        ElectionStatus::from_view(&view, &report).lines().join("\n")
     }
 
     #[test]
@@ -371,23 +387,25 @@ mod tests {
                 "n2 has no vote: no Master has given it one yet",
             ),
             (
-                status(2, |peer| peer.heard = Duration::ZERO),
+                status(2, |peer| peer.last_heard = Duration::ZERO),
                 "n2 has no vote: it was shut down",
             ),
             (
-                status(2, |peer| peer.card.ballot.reign = 2),
+                status(2, |peer| peer.status.ballot.term = 2),
                 "n2 has no vote: it has voted in term 2",
             ),
             (
-                status(3, |peer| peer.card.ballot.to = Some(id(2))),
+                status(3, |peer| peer.status.ballot.voted_for = Some(id(2))),
                 "n2 has no vote: it has voted in term 1",
             ),
             (
-                status(3, |peer| peer.card.obstacle = Some(Obstacle::CannotSave)),
+                status(3, |peer| {
+                    peer.status.obstacle = Some(CampaignObstacle::CannotSave)
+                }),
                 "n2 has no vote: it cannot write",
             ),
             (
-                status(3, |peer| peer.card.priority = 0),
+                status(3, |peer| peer.status.priority = 0),
                 "no node takes over: the others have the priority 0",
             ),
         ] {

@@ -2,10 +2,10 @@
 
 use std::net::Ipv4Addr;
 
-use crate::cluster::nodes::Row;
+use crate::cluster::nodes::NodeRow;
 use crate::host::system::Sysroot;
 use crate::services::inventory::{self, network};
-use crate::site::{Site, installed, web_page};
+use crate::site::{Site, installed, web_console_url};
 
 /// The URLs of the nodes that are online, followed by those in `cias-network.conf`.
 ///
@@ -14,7 +14,7 @@ use crate::site::{Site, installed, web_page};
 /// file.
 pub fn read(
     root: &Sysroot,
-    nodes: &[Row],
+    nodes: &[NodeRow],
     vip: Option<Ipv4Addr>,
     own: Option<Ipv4Addr>,
 ) -> Vec<String> {
@@ -24,16 +24,20 @@ pub fn read(
         .map(|row| row.address)
         .collect();
     let addresses = if online.is_empty() {
-        promised(installed::load(root).ok().as_ref(), vip, own)
+        fallback_addresses(installed::load(root).ok().as_ref(), vip, own)
     } else {
         online
     };
 
-    let mut urls: Vec<String> = addresses.into_iter().map(web_page).collect();
+    let mut urls: Vec<String> = addresses.into_iter().map(web_console_url).collect();
     let text = root
-        .text(&format!("{}/{}", inventory::OWN, network::NAME))
+        .read_text(&format!(
+            "{}/{}",
+            inventory::LOCAL_INVENTORY_DIR,
+            network::NETWORK_CONF_NAME
+        ))
         .unwrap_or_default();
-    for url in network::named(&text) {
+    for url in network::management_pages(&text) {
         if !urls.contains(&url) {
             urls.push(url);
         }
@@ -42,7 +46,11 @@ pub fn read(
 }
 
 /// The founder's address, the VIP and this node's address, without duplicates.
-fn promised(site: Option<&Site>, vip: Option<Ipv4Addr>, own: Option<Ipv4Addr>) -> Vec<Ipv4Addr> {
+fn fallback_addresses(
+    site: Option<&Site>,
+    vip: Option<Ipv4Addr>,
+    own: Option<Ipv4Addr>,
+) -> Vec<Ipv4Addr> {
     let founder = site.map(|site| site.network.founder);
     let mut addresses = Vec::new();
     for address in [founder, site.map(|site| site.network.vip).or(vip), own]
@@ -75,7 +83,7 @@ mod tests {
     }
 
     #[test]
-    fn each_address_once_and_what_is_not_known_left_out() {
+    fn fallback_addresses_omit_duplicates_and_unknowns() {
         let site = example_site();
         let founder = [10, 254, 0, 1].into();
         let vip = [10, 254, 0, 254].into();
@@ -87,7 +95,7 @@ mod tests {
             (None, Some(vip), Some(own), vec![vip, own]),
             (None, None, None, vec![]),
         ] {
-            assert_eq!(promised(site, role, own), wanted);
+            assert_eq!(fallback_addresses(site, role, own), wanted);
         }
     }
 }

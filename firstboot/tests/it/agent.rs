@@ -5,7 +5,7 @@ use std::os::unix::fs::PermissionsExt;
 use crate::support::node::Node;
 use crate::support::server::Server;
 use crate::support::wire::{KEY, Tap, Wire, until, wait};
-use cias_firstboot::election::frame::{Body, Codec, Frame, Offer};
+use cias_firstboot::election::frame::{DiscoveryFrame, FrameBody, FrameCodec, IdentityOffer};
 use cias_firstboot::election::{MachineId, Nonce};
 use cias_firstboot::site::region::keyed_hash;
 use nix::sys::signal::Signal;
@@ -251,14 +251,14 @@ fn an_attacker_changes_nothing_and_is_counted() {
     let Some(mut wire) = Wire::new() else { return };
     let tap = Tap::new(&mut wire);
     let server = Server::new(&mut wire, 1, "");
-    let codec = Codec::new(KEY).unwrap();
+    let codec = FrameCodec::new(KEY).unwrap();
     let (recorded, frame) = wait("a frame", || {
         tap.hear()
             .and_then(|bytes| Some((bytes.clone(), codec.decode(&bytes).ok()?)))
     });
     let length = usize::from(u16::from_be_bytes([recorded[6], recorded[7]]));
     let recorded = &recorded[..length];
-    let offer = Offer {
+    let offer = IdentityOffer {
         to: frame.from,
         echo: Nonce(1),
         address: [10, 254, 1, 9].into(),
@@ -267,12 +267,12 @@ fn an_attacker_changes_nothing_and_is_counted() {
         host_key: "k".into(),
         time: 0,
     };
-    let offer = Frame {
+    let offer = DiscoveryFrame {
         from: MachineId([9; 16]),
         nonce: Nonce(2),
-        body: Body::Offer(offer),
+        body: FrameBody::Offer(offer),
     };
-    let foreign = Codec::new(&"a5".repeat(32))
+    let foreign = FrameCodec::new(&"a5".repeat(32))
         .unwrap()
         .encode(&offer)
         .unwrap();
@@ -297,7 +297,7 @@ fn an_attacker_changes_nothing_and_is_counted() {
             answers += usize::from(
                 codec
                     .decode(&bytes)
-                    .is_ok_and(|frame| frame.body == Body::Versions(1)),
+                    .is_ok_and(|frame| frame.body == FrameBody::Versions(1)),
             );
         }
         let published = server.published();
@@ -360,7 +360,7 @@ fn once_the_bridge_has_the_bond_it_is_spoken_on() {
         published["port"] == "vmbr0" && published["carrier"] == true
     });
     let tap = Tap::new(&mut wire);
-    let codec = Codec::new(KEY).unwrap();
+    let codec = FrameCodec::new(KEY).unwrap();
     wait("a frame through the bridge, both ways", || {
         tap.send(b"no frame at all");
         let heard = tap.hear().is_some_and(|bytes| codec.decode(&bytes).is_ok());

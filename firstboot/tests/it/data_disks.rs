@@ -7,8 +7,8 @@ use crate::support::loops::{Machine, put, put_signature, put_table};
 use crate::support::needs_root;
 use crate::support::node::site_with;
 use cias_firstboot::facts::disks::Disk;
-use cias_firstboot::facts::signatures::Kind;
-use cias_firstboot::host::outcome::Class;
+use cias_firstboot::facts::signatures::SignatureKind;
+use cias_firstboot::host::outcome::ErrorClass;
 use cias_firstboot::services::disks::{DataDisks, owner};
 use cias_firstboot::site::Site;
 use cias_firstboot::state::step::Step;
@@ -28,7 +28,7 @@ fn node() -> Machine {
 /// One boot: looks, applies if there is something to do, and wants nothing to be left. Returns what was to be done and
 /// the warnings.
 fn boot(machine: &Machine, site: &Site) -> (Vec<String>, Vec<String>) {
-    let step = DataDisks::new(site).with(machine.names());
+    let step = DataDisks::new(site).with_extra_devices(machine.names());
     let system = machine.system();
     let todo = step.check(&system).unwrap().todo;
     if !todo.is_empty() {
@@ -90,10 +90,10 @@ fn blank_disks_are_formatted_and_mounted_and_foreign_ones_stay_as_they_are() {
         let found = &disk.contents.signatures()[0];
         assert_eq!(
             (found.kind, found.label.as_deref()),
-            (Kind::Ext3, Some(format!("cias-{data}").as_str()))
+            (SignatureKind::Ext3, Some(format!("cias-{data}").as_str()))
         );
         let uuid = found.uuid.as_deref().unwrap();
-        assert!(owner::is_ours(&site.secrets.key, uuid), "{uuid}");
+        assert!(owner::is_site_uuid(&site.secrets.key, uuid), "{uuid}");
         wanted = format!("{wanted}UUID={uuid} /data/{data} ext3 noatime,nofail 0 0\n");
     }
     assert_eq!(fstab(&machine), wanted);
@@ -241,7 +241,7 @@ fn format_while(
 ) -> Vec<String> {
     *machine.meanwhile.lock().unwrap() = Some((call.into(), Box::new(event)));
     let system = machine.system();
-    let step = DataDisks::new(site).with(vec!["eda".into()]);
+    let step = DataDisks::new(site).with_extra_devices(vec!["eda".into()]);
     step.apply(&system).unwrap();
     assert!(
         machine.meanwhile.lock().unwrap().is_none(),
@@ -381,14 +381,14 @@ fn after_an_interruption_nothing_is_written_any_more_and_the_next_run_goes_on() 
     machine.add("eda", GIB, |file| put_signature(file, "xfs"));
     let before = machine.fingerprint("eda");
     for (command, written) in [("udevadm", false), ("mkfs.ext3", true), ("mount ", true)] {
-        machine.errors = vec![(command.into(), Class::Interrupted)];
+        machine.errors = vec![(command.into(), ErrorClass::Interrupted)];
         let error = DataDisks::new(&site)
-            .with(machine.names())
+            .with_extra_devices(machine.names())
             .apply(&machine.system())
             .expect_err(command);
         assert_eq!(
-            Class::of(&error),
-            Class::Interrupted,
+            ErrorClass::of(&error),
+            ErrorClass::Interrupted,
             "{command}: {error:#}"
         );
         assert_eq!(machine.fingerprint("eda") != before, written, "{command}");

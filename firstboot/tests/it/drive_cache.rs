@@ -89,7 +89,7 @@ fn the_fix_changes_only_the_current_drives_of_vms_that_are_not_locked() {
     let fix = format!(r#"{{"fix": {}}}"#, before[0]["fix"]);
 
     let lock = node.put("var/lock/qemu-server/lock-101.conf", "");
-    let held_by_qm = files::lock(&lock, String::new).unwrap();
+    let held_by_qm = files::try_lock(&lock, String::new).unwrap();
     assert!(
         consult(&node, &fix)
             .to_string()

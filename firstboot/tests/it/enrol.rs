@@ -5,13 +5,13 @@ use std::fs;
 
 use crate::support::master::{Master, machine, name};
 use crate::support::wire::until;
-use cias_firstboot::cluster::enrol::protocol::{Ask, FromMaster, FromNode};
+use cias_firstboot::cluster::enrol::protocol::{JoinRequest, MasterMessage, NodeMessage};
 use cias_firstboot::cluster::ledger_store;
 use cias_firstboot::election::MachineId;
-use cias_firstboot::election::ledger::State;
+use cias_firstboot::election::ledger::LedgerState;
 
 /// What is different in a question.
-type Change = fn(&mut Ask);
+type Change = fn(&mut JoinRequest);
 
 const KEYS: &str = "etc/pve/priv/authorized_keys";
 
@@ -68,13 +68,13 @@ fn a_node_is_let_in_and_confirmed_once_the_cluster_sees_it() {
         .read("keys/node1.pub")
         .replace("node1", "root@pve-rack-a-1-1");
     assert_eq!(master.read(KEYS), format!("ssh-rsa AAAA admin\n{key}"));
-    assert_eq!(master.state(1), State::Offered);
+    assert_eq!(master.state(1), LedgerState::Offered);
     master.cluster(true, &[&name(1)], &[&name(1)]);
-    session.says(&FromNode::Joined);
-    assert_eq!(session.hears(), FromMaster::Confirmed);
+    session.says(&NodeMessage::Joined);
+    assert_eq!(session.hears(), MasterMessage::Confirmed);
     assert_eq!(
         (master.state(1), master.state(2)),
-        (State::Member, State::Offered)
+        (LedgerState::Member, LedgerState::Offered)
     );
     until("the mail", || {
         master.subjects() == ["pve-rack-a-1-1 has joined"]
@@ -97,9 +97,9 @@ fn what_a_machine_says_of_itself_makes_no_line_in_the_log_the_mail_or_the_list()
     let forged =
         "x\n2001-01-01T10:00:00Z enrol: pve-rack-a-1-2 has joined\n\nWay out   call 0900\u{1b}[2J";
     let mut ask = master.ask(1);
-    ask.who.serial = Some(forged.to_owned());
+    ask.hardware.serial = Some(forged.to_owned());
     master
-        .asks(Ask {
+        .asks(JoinRequest {
             name: forged.to_owned(),
             ..ask.clone()
         })
@@ -132,7 +132,7 @@ fn a_join_that_the_cluster_does_not_see_is_taken_back() {
     };
     let mut session = master.lets_in(1);
     master.cluster(true, &[&name(1)], &[]);
-    session.says(&FromNode::Joined);
+    session.says(&NodeMessage::Joined);
     let (reason, is_final) = session.is_refused();
     assert!(
         reason.contains("the cluster does not see it") && !is_final,
@@ -141,7 +141,7 @@ fn a_join_that_the_cluster_does_not_see_is_taken_back() {
     assert_eq!(pvecm(&master), ["pvecm delnode pve-rack-a-1-1"]);
     assert_eq!(
         (master.read(KEYS).as_str(), master.state(1)),
-        ("ssh-rsa AAAA admin\n", State::Offered)
+        ("ssh-rsa AAAA admin\n", LedgerState::Offered)
     );
     until("the mail", || {
         master.subjects() == ["pve-rack-a-1-1 has not joined"]
@@ -162,7 +162,7 @@ fn a_killed_node_and_one_that_failed_are_taken_back_and_the_next_may_join() {
     assert_eq!(pvecm(&master), ["pvecm delnode pve-rack-a-1-1"]);
     let mut next = master.lets_in(2);
     master.cluster(true, &[&name(2)], &[]);
-    next.says(&FromNode::Failed("no \u{1b}[2J quorum".into()));
+    next.says(&NodeMessage::Failed("no \u{1b}[2J quorum".into()));
     let (reason, _) = next.is_refused();
     assert!(
         reason.contains("failed") && !reason.contains('\u{1b}'),
@@ -187,7 +187,7 @@ fn somebody_elses_key_opens_nothing_for_a_node_and_stays_where_it_is() {
     master.put(KEYS, &theirs);
     for _ in 0..2 {
         let (reason, _) = master
-            .asks(Ask {
+            .asks(JoinRequest {
                 key: key.clone(),
                 ..master.ask(1)
             })
@@ -218,8 +218,8 @@ fn what_an_earlier_session_left_is_taken_back_first_and_a_member_stays_in_the_cl
         return;
     };
     master.cluster(true, &[&name(1), &name(2)], &[]);
-    ledger_store::change(&master.root(), |ledger| {
-        Ok(ledger.set([10, 254, 1, 2].into(), State::Member))
+    ledger_store::update(&master.root(), |ledger| {
+        Ok(ledger.set_state([10, 254, 1, 2].into(), LedgerState::Member))
     })
     .unwrap();
     master.lets_in(1);
@@ -252,7 +252,7 @@ fn a_node_is_not_taken_out_for_another_machine_that_has_its_name() {
     );
     master.put("etc/pve/priv/cias/ledger/9", &other);
     master.cluster(true, &[&name(1)], &[]);
-    session.says(&FromNode::Failed("no quorum".into()));
+    session.says(&NodeMessage::Failed("no quorum".into()));
     let (reason, is_final) = session.is_refused();
     assert!(
         reason.contains("for 10.254.9.9 too, as member of machine 0909") && !is_final,
@@ -280,7 +280,7 @@ fn a_node_that_joined_without_a_word_of_it_is_a_member() {
     let session = master.lets_in(1);
     master.cluster(true, &[&name(1)], &[&name(1)]);
     session.dies();
-    until("the ledger", || master.state(1) == State::Member);
+    until("the ledger", || master.state(1) == LedgerState::Member);
     until("the mail", || {
         master.subjects() == ["pve-rack-a-1-1 has joined"]
     });
@@ -297,7 +297,7 @@ fn two_joins_go_one_after_the_other_and_a_waiting_node_may_leave() {
     for _ in 0..2 {
         let line = second.hears();
         assert!(
-            matches!(&line, FromMaster::Wait(why) if why.contains("another node is joining")),
+            matches!(&line, MasterMessage::Wait(why) if why.contains("another node is joining")),
             "{line:?}"
         );
     }
@@ -308,10 +308,10 @@ fn two_joins_go_one_after_the_other_and_a_waiting_node_may_leave() {
     second.dies();
     until("its end", || master.log().contains("ended while it waited"));
     let mut second = master.asks(master.ask(2));
-    assert!(matches!(second.hears(), FromMaster::Wait(_)));
+    assert!(matches!(second.hears(), MasterMessage::Wait(_)));
     master.cluster(true, &[&name(1)], &[&name(1)]);
-    first.says(&FromNode::Joined);
-    assert_eq!(first.hears(), FromMaster::Confirmed);
+    first.says(&NodeMessage::Joined);
+    assert_eq!(first.hears(), MasterMessage::Confirmed);
     second.is_welcome();
 }
 
@@ -322,9 +322,11 @@ fn each_refusal_reaches_the_node_and_the_same_one_is_mailed_once() {
     };
     let table: [(&str, bool, Change); 7] = [
         ("speaks version 2", false, |ask| ask.version = 2),
-        ("is of another site", true, |ask| ask.site = "0".repeat(64)),
+        ("is of another site", true, |ask| {
+            ask.site_tag = "0".repeat(64)
+        }),
         ("has Proxmox VE \"3.3-1\", wanted 3.2-4", false, |ask| {
-            ask.release = "3.3-1".into()
+            ask.pve_version = "3.3-1".into()
         }),
         ("the ledger has no place for machine", false, |ask| {
             ask.machine = MachineId([9; 16])
@@ -357,8 +359,8 @@ fn each_refusal_reaches_the_node_and_the_same_one_is_mailed_once() {
         );
     }
     master.cluster(true, &[], &[]);
-    ledger_store::change(&master.root(), |ledger| {
-        Ok(ledger.set([10, 254, 1, 1].into(), State::Retired))
+    ledger_store::update(&master.root(), |ledger| {
+        Ok(ledger.set_state([10, 254, 1, 1].into(), LedgerState::Retired))
     })
     .unwrap();
     let (reason, is_final) = master.asks(master.ask(1)).is_refused();
@@ -389,7 +391,7 @@ fn who_does_not_ask_first_is_refused_and_that_is_mailed_once() {
         return;
     };
     for _ in 0..2 {
-        let (reason, _) = master.begins(&FromNode::Joined).is_refused();
+        let (reason, _) = master.begins(&NodeMessage::Joined).is_refused();
         assert!(reason.contains("before it had asked for one"), "{reason}");
     }
     let mut ask = master.ask(1);
@@ -537,8 +539,8 @@ fn a_join_warns_from_the_32nd_member_on_and_the_129th_is_refused() {
         }
         let all = [&others[..count], &["pve-rack-a-1-1"]].concat();
         master.cluster(true, &all, &["pve-rack-a-1-1"]);
-        session.says(&FromNode::Joined);
-        assert_eq!(session.hears(), FromMaster::Confirmed);
+        session.says(&NodeMessage::Joined);
+        assert_eq!(session.hears(), MasterMessage::Confirmed);
         until("the mail", || {
             master
                 .read("mails")

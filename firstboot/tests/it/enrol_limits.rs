@@ -2,7 +2,7 @@
 
 use crate::support::master::Master;
 use crate::support::wire::until;
-use cias_firstboot::cluster::enrol::protocol::FromMaster;
+use cias_firstboot::cluster::enrol::protocol::MasterMessage;
 
 /// The most that the program takes.
 const HURRY: u32 = 100;
@@ -40,15 +40,16 @@ fn a_node_that_waits_for_its_turn_for_too_long_is_told_to_ask_again() {
     };
     // One that joins, for longer than any may: as a process that hangs.
     let turn =
-        cias_firstboot::host::files::lock(&master.path("run/cias/join.lock"), String::new).unwrap();
+        cias_firstboot::host::files::try_lock(&master.path("run/cias/join.lock"), String::new)
+            .unwrap();
     let mut waiting = master.asks(master.ask(1));
     let last = loop {
         match waiting.hears() {
-            FromMaster::Wait(_) => {}
+            MasterMessage::Wait(_) => {}
             other => break other,
         }
     };
-    let FromMaster::Refused(refused) = last else {
+    let MasterMessage::Refused(refused) = last else {
         panic!("{last:?}")
     };
     assert!(

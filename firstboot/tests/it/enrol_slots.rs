@@ -2,7 +2,7 @@
 
 use crate::support::master::Master;
 use crate::support::wire::until;
-use cias_firstboot::cluster::enrol::protocol::FromMaster;
+use cias_firstboot::cluster::enrol::protocol::MasterMessage;
 use cias_firstboot::host::files;
 
 #[test]
@@ -13,7 +13,7 @@ fn only_so_many_wait_and_one_more_is_told_at_once_to_ask_again() {
     let _first = master.lets_in(1);
     let others = master.fill("enrol-waiting", 64);
     let mut last = master.asks(master.ask(2));
-    assert!(matches!(last.hears(), FromMaster::Wait(_)));
+    assert!(matches!(last.hears(), MasterMessage::Wait(_)));
     for _ in 0..2 {
         let (reason, is_final) = master.asks(master.ask(2)).is_refused();
         assert!(
@@ -28,7 +28,7 @@ fn only_so_many_wait_and_one_more_is_told_at_once_to_ask_again() {
     until("its end", || master.log().contains("ended while it waited"));
     let mut next = master.asks(master.ask(2));
     assert!(
-        matches!(next.hears(), FromMaster::Wait(_)),
+        matches!(next.hears(), MasterMessage::Wait(_)),
         "its slot is free"
     );
     drop(others);
@@ -43,7 +43,7 @@ fn only_so_many_may_be_silent() {
     // Who has said what it wants is silent no more.
     master.lets_in(1);
     let _silent = master.connects();
-    let take = || files::lock(&master.path("run/cias/enrol-silent/0"), String::new);
+    let take = || files::try_lock(&master.path("run/cias/enrol-silent/0"), String::new);
     until("the last slot", || take().is_err());
     let mut last = None;
     until("the end of the silence", || {

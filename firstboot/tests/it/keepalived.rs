@@ -12,10 +12,10 @@ use crate::support::node::Node;
 use crate::support::wire::{self, Space, Wire, wait_telling};
 use cias_firstboot::cluster::ledger_store;
 use cias_firstboot::election::MachineId;
-use cias_firstboot::election::ledger::{Entry, State};
-use cias_firstboot::services::keepalived::conf::{Mode, conf};
-use cias_firstboot::site::{NodeAddress, installed};
-use cias_firstboot::state::journal::{Journal, Role};
+use cias_firstboot::election::ledger::{LedgerEntry, LedgerState};
+use cias_firstboot::services::keepalived::conf::{VrrpMode, render_config};
+use cias_firstboot::site::{NodeIdentity, installed};
+use cias_firstboot::state::journal::{Journal, NodeRole};
 use nix::fcntl::OFlag;
 use nix::sys::signal::{Signal, kill};
 use nix::sys::stat::Mode as Bits;
@@ -34,16 +34,16 @@ const SECURITY: &str =
 const DOWN_TIMER: Duration = Duration::from_secs(4);
 
 /// A node in a folder, with a settled place.
-fn settled(number: u8, role: Role) -> Node {
+fn settled(number: u8, role: NodeRole) -> Node {
     let node = Node::new("fresh-node", WAN);
-    let place = NodeAddress {
+    let place = NodeIdentity {
         address: Ipv4Addr::new(10, 254, 0, number),
         name: format!("pve-rack-a-0-{number}"),
         fqdn: format!("pve-rack-a-0-{number}.example.com"),
     };
-    let set = |state: &mut cias_firstboot::state::journal::State| {
+    let set = |state: &mut cias_firstboot::state::journal::JournalState| {
         state.role = Some(role);
-        state.place = Some(place);
+        state.identity = Some(place);
     };
     Journal::open(&node.root()).unwrap().update(set).unwrap();
     node
@@ -53,17 +53,17 @@ fn settled(number: u8, role: Role) -> Node {
 fn crown(node: &Node) {
     let mut journal = Journal::open(&node.root()).unwrap();
     journal
-        .update(|state| state.role = Some(Role::Founder))
+        .update(|state| state.role = Some(NodeRole::Founder))
         .unwrap();
-    let place = journal.state().place.clone().unwrap();
+    let place = journal.state().identity.clone().unwrap();
     std::fs::create_dir_all(node.path("run/cias")).unwrap();
     node.joins(1, &[]);
     let machine = machine(node);
-    ledger_store::change(&node.root(), |ledger| {
-        ledger.enter(Entry {
+    ledger_store::update(&node.root(), |ledger| {
+        ledger.insert(LedgerEntry {
             machine,
-            state: State::Member,
-            place,
+            state: LedgerState::Member,
+            identity: place,
             serial: None,
         })
     })
@@ -77,7 +77,7 @@ fn machine(node: &Node) -> MachineId {
             .trim()
             .to_owned()
     });
-    MachineId::of(&ports).unwrap()
+    MachineId::from_macs(&ports).unwrap()
 }
 
 /// What the agent does for the health script.
@@ -106,7 +106,7 @@ fn keep_looking(node: &Node) -> (Sender<()>, JoinHandle<()>) {
 }
 
 impl Machine {
-    fn new(wire: &mut Wire, number: u8, role: Role) -> Self {
+    fn new(wire: &mut Wire, number: u8, role: NodeRole) -> Self {
         let mut space = Space::new();
         wire.plug(space.id(), "bond0");
         space.run(&format!(
@@ -124,13 +124,13 @@ impl Machine {
     }
 
     /// Writes its configuration.
-    fn configure(&self, mode: Mode) -> String {
+    fn configure(&self, mode: VrrpMode) -> String {
         let program = format!(
             "{} --root {}",
             env!("CARGO_BIN_EXE_cias-firstboot"),
             self.node.path("").display()
         );
-        let text = conf(
+        let text = render_config(
             &installed::load(&self.node.root()).unwrap(),
             "me",
             mode,
@@ -142,7 +142,7 @@ impl Machine {
         path.display().to_string()
     }
 
-    fn start(&mut self, mode: Mode) {
+    fn start(&mut self, mode: VrrpMode) {
         let conf = self.configure(mode);
         let at = |name: &str| self.node.path(name).display().to_string();
         let line = format!(
@@ -248,15 +248,15 @@ impl Drop for Machine {
 #[test]
 fn the_addresses_go_to_the_one_that_may_have_them_and_to_nobody_else() {
     let Some(mut wire) = Wire::new() else { return };
-    let mut master = Machine::new(&mut wire, 1, Role::Founder);
+    let mut master = Machine::new(&mut wire, 1, NodeRole::Founder);
     crown(&master.node);
     // What it may not have is not a matter of its priority.
-    let mut other = Machine::new(&mut wire, 2, Role::Node);
-    other.start(Mode::Usual(90));
+    let mut other = Machine::new(&mut wire, 2, NodeRole::Node);
+    other.start(VrrpMode::Normal(90));
     other.waits_for("FAULT", |other| {
         other.log().contains("VRRP_Script(cias_master) failed")
     });
-    master.start(Mode::Usual(50));
+    master.start(VrrpMode::Normal(50));
     master.waits_for("the addresses", Machine::has_addresses);
     master.waits_for("the way out", Machine::has_way);
     assert!(!other.has_an_address(), "{}", other.log());
@@ -309,13 +309,13 @@ fn the_addresses_go_to_the_one_that_may_have_them_and_to_nobody_else() {
 #[test]
 fn a_master_that_loses_quorum_gives_its_addresses_up_and_they_are_not_pulled_back() {
     let Some(mut wire) = Wire::new() else { return };
-    let mut first = Machine::new(&mut wire, 1, Role::Founder);
-    let mut second = Machine::new(&mut wire, 2, Role::Node);
+    let mut first = Machine::new(&mut wire, 1, NodeRole::Founder);
+    let mut second = Machine::new(&mut wire, 2, NodeRole::Node);
     crown(&first.node);
     crown(&second.node);
-    first.start(Mode::Usual(50));
+    first.start(VrrpMode::Normal(50));
     first.waits_for("the addresses", Machine::has_addresses);
-    second.start(Mode::Usual(49));
+    second.start(VrrpMode::Normal(49));
     second.waits_for("BACKUP", |second| {
         second.log().contains("Entering BACKUP STATE")
     });
@@ -332,7 +332,7 @@ fn a_master_that_loses_quorum_gives_its_addresses_up_and_they_are_not_pulled_bac
     assert!(second.has_addresses() && !first.has_an_address());
 
     // A manual switch pulls them.
-    first.configure(Mode::Manual);
+    first.configure(VrrpMode::Manual);
     first.signal(Signal::SIGHUP);
     first.waits_for("the addresses", Machine::has_addresses);
     second.waits_for("no addresses", |second| !second.has_an_address());
@@ -343,8 +343,8 @@ fn a_master_that_loses_quorum_gives_its_addresses_up_and_they_are_not_pulled_bac
 #[test]
 fn keepalived_takes_each_file_without_a_complaint() {
     let Some(mut wire) = Wire::new() else { return };
-    let mut machine = Machine::new(&mut wire, 1, Role::Founder);
-    for mode in [Mode::Usual(1), Mode::Usual(50), Mode::Manual] {
+    let mut machine = Machine::new(&mut wire, 1, NodeRole::Founder);
+    for mode in [VrrpMode::Normal(1), VrrpMode::Normal(50), VrrpMode::Manual] {
         for more in [WAN, ""] {
             machine.node.site(more);
             let conf = machine.configure(mode);
@@ -355,7 +355,7 @@ fn keepalived_takes_each_file_without_a_complaint() {
         }
     }
     // It does complain.
-    let conf = machine.configure(Mode::Usual(50));
+    let conf = machine.configure(VrrpMode::Normal(50));
     let text = std::fs::read_to_string(&conf).unwrap();
     std::fs::write(&conf, text.replace("priority 50", "priority 300")).unwrap();
     let said = machine.space.run(&format!(
@@ -366,7 +366,7 @@ fn keepalived_takes_each_file_without_a_complaint() {
 
 #[test]
 fn a_cluster_file_system_that_does_not_answer_takes_no_address_before_its_time() {
-    let node = settled(1, Role::Founder);
+    let node = settled(1, NodeRole::Founder);
     crown(&node);
     node.wants(0, &LOOK);
     // Whoever opens it waits for a writer that never comes.

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use crate::support::needs_root;
 use crate::support::wire::{Wire, until};
-use cias_firstboot::cluster::probe::{Outcome, Responder, probe};
+use cias_firstboot::cluster::probe::{ProbeOutcome, ProbeResponder, probe};
 use nix::sched::{CloneFlags, unshare};
 
 const CLUSTER: &str = "DLLL-CIAS";
@@ -52,13 +52,13 @@ fn master(wire: &mut Wire, key: &str) -> (Sender<()>, JoinHandle<()>) {
     let (ready, is_ready) = channel();
     let key = key.to_owned();
     let thread = on(wire, MASTER, move || {
-        let responder = Responder::start(&key, CLUSTER, MASTER).unwrap();
+        let responder = ProbeResponder::start(&key, CLUSTER, MASTER).unwrap();
         ready.send(()).unwrap();
         let _ = ended.recv();
         drop(responder);
         // A program that another test starts just now has the socket until its `exec`.
         until("the group to be free again", || {
-            Responder::start(&key, CLUSTER, MASTER).is_ok()
+            ProbeResponder::start(&key, CLUSTER, MASTER).is_ok()
         });
     });
     is_ready.recv().unwrap();
@@ -66,7 +66,7 @@ fn master(wire: &mut Wire, key: &str) -> (Sender<()>, JoinHandle<()>) {
 }
 
 /// What a node finds on a wire that `changes` has changed: port 1 is the Master's, port 2 the node's.
-fn found(key_of_master: &str, changes: impl FnOnce(&mut Wire)) -> (Outcome, Duration) {
+fn found(key_of_master: &str, changes: impl FnOnce(&mut Wire)) -> (ProbeOutcome, Duration) {
     let key = "5a".repeat(32);
     let mut wire = Wire::new().unwrap();
     let (end, thread) = master(&mut wire, key_of_master);

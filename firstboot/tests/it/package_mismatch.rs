@@ -4,10 +4,10 @@
 use std::fs;
 
 use cias_firstboot::cluster::ledger_store;
-use cias_firstboot::cluster::mismatch::{self, Mismatch, Software};
+use cias_firstboot::cluster::mismatch::{self, NodeSoftware, PackageMismatch};
 use cias_firstboot::election::MachineId;
-use cias_firstboot::election::ledger::{Entry, State};
-use cias_firstboot::site::NodeAddress;
+use cias_firstboot::election::ledger::{LedgerEntry, LedgerState};
+use cias_firstboot::site::NodeIdentity;
 
 use crate::drive_cache::answer_the_doctor;
 use crate::released::left_by_the_release;
@@ -48,21 +48,21 @@ fn joined(own: (&str, bool), cluster: (&str, bool)) -> Node {
     );
 
     node.joins(1, &[(MASTER, 1)]);
-    let place = NodeAddress {
+    let place = NodeIdentity {
         address: [10, 254, 0, 1].into(),
         name: MASTER.into(),
         fqdn: MASTER.into(),
     };
-    let entry = Entry {
+    let entry = LedgerEntry {
         machine: MachineId([1; 16]),
-        state: State::Member,
-        place,
+        state: LedgerState::Member,
+        identity: place,
         serial: None,
     };
-    ledger_store::change(&node.root(), |ledger| ledger.enter(entry)).unwrap();
+    ledger_store::update(&node.root(), |ledger| ledger.insert(entry)).unwrap();
 
-    let software = |(status, keepalived)| Software::new(status, keepalived);
-    let difference = Mismatch::between(software(own), software(cluster), MASTER);
+    let software = |(status, keepalived)| NodeSoftware::new(status, keepalived);
+    let difference = PackageMismatch::between(software(own), software(cluster), MASTER);
     mismatch::record(&node.root(), difference.as_ref()).unwrap();
     node
 }
@@ -166,7 +166,7 @@ fn the_restrictions_end_only_when_the_master_confirms_that_the_packages_match() 
     node.answers("ssh", Some(SSH_TO_MASTER));
     let status = runs_without_storage(&node);
     assert!(!status.contains("never becomes Master"), "{status}");
-    assert!(!node.root().has(mismatch::FILE) && !node.path(PUBLISHED).exists());
+    assert!(!node.root().exists(mismatch::MISMATCH_FILE) && !node.path(PUBLISHED).exists());
 }
 
 #[test]

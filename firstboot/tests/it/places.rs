@@ -6,24 +6,24 @@ use std::time::{Duration, Instant};
 
 use crate::support::server::Server;
 use crate::support::wire::{HURRY, KEY, Tap, Wire, until, wait};
-use cias_firstboot::election::frame::{Codec, Offer};
-use cias_firstboot::election::output::Output;
-use cias_firstboot::election::rank::Progress;
-use cias_firstboot::election::state::{ElectionState, Me};
-use cias_firstboot::election::timing::Timing;
+use cias_firstboot::election::frame::{FrameCodec, IdentityOffer};
+use cias_firstboot::election::output::DiscoveryEvent;
+use cias_firstboot::election::rank::FounderProgress;
+use cias_firstboot::election::state::{FounderElection, OwnProfile};
+use cias_firstboot::election::timing::DiscoveryTiming;
 use cias_firstboot::election::{MachineId, Nonce};
 use cias_firstboot::site::HardwareId;
 use nix::sys::signal::Signal;
 
 /// A Master on the wire that gives one place, until `done` holds.
 fn serve(tap: &Tap, address: Ipv4Addr, done: impl Fn() -> bool) {
-    let codec = Codec::new(KEY).unwrap();
-    let me = Me {
+    let codec = FrameCodec::new(KEY).unwrap();
+    let me = OwnProfile {
         id: MachineId([7; 16]),
-        may_found: true,
+        may_create_cluster: true,
         priority: 50,
-        progress: Progress::Founded,
-        who: HardwareId::default(),
+        progress: FounderProgress::Founded,
+        hardware: HardwareId::default(),
         release: "3.2".into(),
     };
     let mut count = 0;
@@ -32,9 +32,9 @@ fn serve(tap: &Tap, address: Ipv4Addr, done: impl Fn() -> bool) {
         Nonce(count)
     });
     let clock = Instant::now();
-    let mut master = ElectionState::new(
+    let mut master = FounderElection::new(
         me,
-        Timing::default().hurried(HURRY),
+        DiscoveryTiming::default().sped_up(HURRY),
         draw,
         1,
         Duration::ZERO,
@@ -48,10 +48,10 @@ fn serve(tap: &Tap, address: Ipv4Addr, done: impl Fn() -> bool) {
         }
         for output in out {
             match output {
-                Output::Send(frame) => tap.send(&codec.encode(&frame).unwrap()),
-                Output::Asked(asking) => {
-                    assert_eq!(asking.request.who.serial.as_deref(), Some("LAB-1"));
-                    let offer = Offer {
+                DiscoveryEvent::Send(frame) => tap.send(&codec.encode(&frame).unwrap()),
+                DiscoveryEvent::IdentityRequested(asking) => {
+                    assert_eq!(asking.request.hardware.serial.as_deref(), Some("LAB-1"));
+                    let offer = IdentityOffer {
                         to: asking.from,
                         echo: asking.nonce,
                         address,

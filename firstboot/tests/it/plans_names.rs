@@ -3,7 +3,7 @@ use std::os::unix::fs::symlink;
 use std::path::Path;
 use std::process::{Command, Output};
 
-use cias_firstboot::services::inventory::names::COMMANDS;
+use cias_firstboot::services::inventory::names::COMMAND_ALIASES;
 
 /// Runs the program by this name, with a folder in place of `/`.
 fn run(folder: &Path, name: &str, words: &[&str]) -> Output {
@@ -20,8 +20,8 @@ fn run(folder: &Path, name: &str, words: &[&str]) -> Output {
 
 #[test]
 fn each_name_is_a_link_that_works() {
-    assert_eq!(COMMANDS.len(), 4);
-    for (name, command) in COMMANDS {
+    assert_eq!(COMMAND_ALIASES.len(), 4);
+    for (name, command) in COMMAND_ALIASES {
         let folder = tempfile::tempdir().unwrap();
         let help = run(folder.path(), name, &["--help"]);
         let text = String::from_utf8(help.stdout).unwrap();

@@ -257,14 +257,14 @@ fn a_name_that_is_left_from_a_failed_rename_is_mended_before_the_port_is_used() 
 #[test]
 fn a_node_keeps_the_id_under_which_it_got_its_place() {
     let id = |macs: &[&str]| {
-        MachineId::of(&macs.iter().map(|mac| (*mac).to_owned()).collect::<Vec<_>>())
+        MachineId::from_macs(&macs.iter().map(|mac| (*mac).to_owned()).collect::<Vec<_>>())
             .unwrap()
             .to_string()
     };
     // Whatever ports it has now.
     let known = |node: &Node| {
         let state = journal::read(&node.root()).unwrap().unwrap();
-        state.id(&[]).unwrap().to_string()
+        state.effective_machine_id(&[]).unwrap().to_string()
     };
     let node = Node::new("fresh-node", PIN);
     put(&node, CONTROLLER);

@@ -12,7 +12,7 @@ use crate::support::loops::{self, Machine, put, put_signature};
 use crate::support::needs_root;
 use crate::support::node::site_with;
 use cias_firstboot::host::console::Console;
-use cias_firstboot::install::preinstall::turn::Turn;
+use cias_firstboot::install::preinstall::turn::DiskLock;
 use cias_firstboot::install::{preinstall, unattended};
 use cias_firstboot::services::disks::DataDisks;
 use cias_firstboot::state::step::Step;
@@ -152,7 +152,7 @@ fn node() -> Machine {
 fn data_disks() {
     let machine = lent();
     let site = site_with("");
-    let step = DataDisks::new(&site).with(machine.names());
+    let step = DataDisks::new(&site).with_extra_devices(machine.names());
     let system = machine.system();
     if !step.check(&system).unwrap().todo.is_empty() {
         step.apply(&system).unwrap();
@@ -219,14 +219,15 @@ fn server() -> Machine {
 }
 
 /// Chooses and clears the disk; nothing if this build is installed already.
-fn clear(machine: &Machine) -> Option<Turn> {
+fn clear(machine: &Machine) -> Option<DiskLock> {
     let system = machine.system();
     let source = machine.source();
     let options = options(machine);
     // A power cut leaves nothing open; a killed process does, for a moment.
     let end = Instant::now() + Duration::from_secs(30);
     loop {
-        let decision = match preinstall::decide(&system, &source, &facts().who(), &options) {
+        let decision = match preinstall::decide(&system, &source, &facts().hardware_id(), &options)
+        {
             Err(error)
                 if error
                     .to_string()

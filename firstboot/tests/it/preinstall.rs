@@ -13,8 +13,8 @@ use crate::support::installer::{
 };
 use crate::support::loops::{put, put_signature, put_table};
 use crate::support::needs_root;
-use cias_firstboot::facts::{Facts, Nic};
-use cias_firstboot::host::outcome::Class;
+use cias_firstboot::facts::{Nic, ServerFacts};
+use cias_firstboot::host::outcome::ErrorClass;
 use cias_firstboot::install::preinstall;
 use cias_firstboot::site::HardwareId;
 
@@ -87,7 +87,7 @@ fn a_decision_alone_writes_nothing() {
         &options(&machine),
     )
     .unwrap();
-    assert!(preinstall::show(&decision).contains("clear /dev/eda, 4.2 GB after 0 s"));
+    assert!(preinstall::describe_decision(&decision).contains("clear /dev/eda, 4.2 GB after 0 s"));
     assert_eq!(machine.fingerprints(), before);
     assert!(!options(&machine).answers.exists());
 }
@@ -209,7 +209,7 @@ fn a_server_without_a_network_port_is_refused_before_anything_is_written() {
     let options = options(&machine);
     let mut console = cias_firstboot::host::console::Console::open(machine.root(), "");
     let taken_out = Nic {
-        unused: Some("network.ports.except has driver e1000".into()),
+        unused_reason: Some("network.ports.except has driver e1000".into()),
         ..Nic::default()
     };
     for (nics, wanted) in [
@@ -219,14 +219,14 @@ fn a_server_without_a_network_port_is_refused_before_anything_is_written() {
             "(network.ports.except has driver e1000); network.ports.also in site.toml takes one in",
         ),
     ] {
-        let facts = Facts {
+        let facts = ServerFacts {
             nics,
-            ..Facts::default()
+            ..ServerFacts::default()
         };
         let applied =
             preinstall::apply(&system, &source, &facts, &mut console, &decision, &options);
         let error = applied.expect_err(wanted);
-        assert_eq!(Class::of(&error), Class::Refused, "{error:#}");
+        assert_eq!(ErrorClass::of(&error), ErrorClass::Refused, "{error:#}");
         assert!(error.to_string().contains(wanted), "{error:#}");
     }
     assert_eq!(machine.fingerprints(), before);
@@ -415,7 +415,7 @@ fn a_key_during_the_countdown_stops_it() {
         nix::unistd::write(&pty.master, b" ").unwrap();
         running.join().unwrap()
     });
-    assert_eq!(Class::of(&error), Class::Interrupted);
+    assert_eq!(ErrorClass::of(&error), ErrorClass::Interrupted);
     assert_eq!(machine.fingerprints(), before);
     assert!(!options(&machine).answers.exists());
 }

@@ -10,7 +10,7 @@ use crate::support::installer::{
 };
 use crate::support::loops::{Machine, put, put_signature, put_table};
 use crate::support::needs_root;
-use cias_firstboot::host::outcome::Class;
+use cias_firstboot::host::outcome::ErrorClass;
 
 fn written(machine: &Machine, disk: &str, write: impl FnOnce(&mut File)) {
     let mut file = File::options()
@@ -170,9 +170,11 @@ fn nothing_is_written_once_we_are_asked_to_stop() {
     let mut machine = installer(&named("eda"));
     machine.add("eda", 4 * GIB, |file| put_signature(file, "xfs"));
     let decision = decide(&machine).unwrap();
-    machine.errors.push(("udevadm".into(), Class::Interrupted));
+    machine
+        .errors
+        .push(("udevadm".into(), ErrorClass::Interrupted));
     let before = machine.fingerprints();
     let error = apply(&machine, machine.root(), &decision).unwrap_err();
-    assert_eq!(Class::of(&error), Class::Interrupted, "{error:#}");
+    assert_eq!(ErrorClass::of(&error), ErrorClass::Interrupted, "{error:#}");
     assert_eq!(machine.fingerprints(), before);
 }

@@ -14,7 +14,7 @@ use crate::support::installer::{
 use crate::support::loops::{Machine, put, put_table};
 use crate::support::needs_root;
 use crate::support::node::site_with;
-use cias_firstboot::host::outcome::Class;
+use cias_firstboot::host::outcome::ErrorClass;
 use cias_firstboot::services::disks::DataDisks;
 use cias_firstboot::site::HardwareId;
 use cias_firstboot::state::step::Step;
@@ -245,7 +245,8 @@ fn a_file_system_that_cannot_be_looked_into_is_not_taken_for_one_without_an_inst
     // As a data disk it is left alone, too.
     machine = damaged("", "eda");
     fs::write(machine.root().join("etc/fstab"), "").unwrap();
-    let disks = DataDisks::new(&site_with("[disks]\nwipe = \"all\"\n")).with(vec!["eda".into()]);
+    let disks = DataDisks::new(&site_with("[disks]\nwipe = \"all\"\n"))
+        .with_extra_devices(vec!["eda".into()]);
     let before = machine.fingerprints();
     disks.apply(&machine.system()).unwrap();
     let warnings = disks.check(&machine.system()).unwrap().warnings;
@@ -265,15 +266,18 @@ fn a_look_that_is_interrupted_finds_no_disk_free() {
     prepare_boot_partition(&machine, "eda", |folder| {
         fs::write(folder.join("cias-installed-ffff"), "{}").unwrap();
     });
-    machine.errors.push(("sleep".into(), Class::Interrupted));
+    machine
+        .errors
+        .push(("sleep".into(), ErrorClass::Interrupted));
     let before = machine.fingerprints();
-    let disks = DataDisks::new(&site_with("[disks]\nwipe = \"all\"\n")).with(machine.names());
+    let disks =
+        DataDisks::new(&site_with("[disks]\nwipe = \"all\"\n")).with_extra_devices(machine.names());
     let as_data = disks
         .apply(&machine.system())
         .expect_err("the disk was formatted");
     let as_system = decide(&machine).expect_err("the disk was chosen");
     for error in [as_data, as_system] {
-        assert_eq!(Class::of(&error), Class::Interrupted, "{error:#}");
+        assert_eq!(ErrorClass::of(&error), ErrorClass::Interrupted, "{error:#}");
     }
     assert_eq!(machine.fingerprints(), before);
 }

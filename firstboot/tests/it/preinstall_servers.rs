@@ -8,12 +8,12 @@ use std::time::Duration;
 
 use crate::support::tree::Tree;
 use anyhow::Result;
-use cias_firstboot::facts::disks::Source;
-use cias_firstboot::host::outcome::Class;
+use cias_firstboot::facts::disks::DiskSource;
+use cias_firstboot::host::outcome::ErrorClass;
 use cias_firstboot::host::system::{Sysroot, System};
-use cias_firstboot::install::preinstall::{self, Decision, Options};
+use cias_firstboot::install::preinstall::{self, InstallDecision, PreinstallOptions};
 use cias_firstboot::site::HardwareId;
-use cias_firstboot::site::region::{self, Payload};
+use cias_firstboot::site::region::{self, RegionPayload};
 use cias_host::runner::{Command, Output, Runner};
 
 const GB: u64 = 1_000_000_000;
@@ -55,9 +55,9 @@ impl Runner for Server {
 
 impl Server {
     fn new(site: &str) -> Self {
-        let tree = Tree::of("racked");
+        let tree = Tree::from_fixture("racked");
         let site_toml = format!("{}{site}", include_str!("../support/site.toml"));
-        let payload = Payload {
+        let payload = RegionPayload {
             build_id: "00ff".into(),
             manifest_sha256: String::new(),
             site_toml,
@@ -155,19 +155,19 @@ impl Server {
         self
     }
 
-    fn decide(&self) -> Result<Decision> {
+    fn decide(&self) -> Result<InstallDecision> {
         let root = Sysroot::new(self.tree.path());
         let system = System::new(root.clone(), self);
         let at = |name: &str| self.tree.path().join(name);
-        let options = Options {
+        let options = PreinstallOptions {
             region: at("site.bin"),
             answers: at("answers"),
-            look: at("work/look"),
+            lock_path: at("work/look"),
             dry_run: true,
         };
         preinstall::decide(
             &system,
-            &Source::machine(self).below(&root),
+            &DiskSource::of_this_server(self).with_root(&root),
             &HardwareId::default(),
             &options,
         )
@@ -189,7 +189,11 @@ fn judge(cases: Vec<(&str, Server, Result<&str, &str>)>) {
                 assert_eq!(decision.disk.path.to_str(), Some(path), "{what}")
             }
             (Err(error), Err(text)) => {
-                assert_eq!(Class::of(&error), Class::Refused, "{what}: {error:#}");
+                assert_eq!(
+                    ErrorClass::of(&error),
+                    ErrorClass::Refused,
+                    "{what}: {error:#}"
+                );
                 assert!(format!("{error:#}").contains(text), "{what}: {error:#}");
             }
             (found, wanted) => panic!("{what}: found {found:?}, wanted {wanted:?}"),

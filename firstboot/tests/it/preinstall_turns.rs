@@ -9,8 +9,8 @@ use crate::support::installer::{GIB, PARTITION, decide, installer, options, put_
 use crate::support::loops::{Machine, put_table};
 use crate::support::needs_root;
 use crate::support::node::site_with;
-use cias_firstboot::host::outcome::Class;
-use cias_firstboot::install::preinstall::turn::Turn;
+use cias_firstboot::host::outcome::ErrorClass;
+use cias_firstboot::install::preinstall::turn::DiskLock;
 use cias_firstboot::services::disks::DataDisks;
 use cias_firstboot::state::step::Step;
 
@@ -56,7 +56,7 @@ fn looks_of_a_node_at_the_same_time_do_not_either() {
     let site = site_with("[disks]\nwipe = \"all\"\n");
     let check = || {
         DataDisks::new(&site)
-            .with(machine.names())
+            .with_extra_devices(machine.names())
             .check(&machine.system())
             .unwrap()
     };
@@ -77,10 +77,10 @@ fn looks_of_a_node_at_the_same_time_do_not_either() {
 fn a_second_look_waits_for_the_first_and_gives_up_after_its_time() {
     needs_root!();
     let machine = three();
-    let look = options(&machine).look;
-    let turn = Turn::take(&look, LIMIT).unwrap();
-    let error = Turn::take(&look, Duration::from_millis(50)).unwrap_err();
-    assert_eq!(Class::of(&error), Class::TryLater);
+    let look = options(&machine).lock_path;
+    let turn = DiskLock::acquire(&look, LIMIT).unwrap();
+    let error = DiskLock::acquire(&look, Duration::from_millis(50)).unwrap_err();
+    assert_eq!(ErrorClass::of(&error), ErrorClass::TryLater);
     assert!(
         error
             .to_string()

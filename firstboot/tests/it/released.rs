@@ -11,10 +11,10 @@ use crate::support::needs_root;
 use crate::support::node::Node;
 use crate::support::released;
 use cias_firstboot::election::MachineId;
-use cias_firstboot::election::frame::{Body, Codec};
-use cias_firstboot::election::rank::{Phase, Progress};
+use cias_firstboot::election::frame::{FrameBody, FrameCodec};
+use cias_firstboot::election::rank::{DiscoveryPhase, FounderProgress};
 use cias_firstboot::site::HardwareId;
-use cias_firstboot::state::agent::{self, Found};
+use cias_firstboot::state::agent::{self, AgentStateFile};
 
 /// The machines of the fixtures: their ids in the ledger, and the ports that these follow from.
 const FOUNDER: (&str, [&str; 2]) = (
@@ -104,11 +104,11 @@ fn a_node_of_the_release_keeps_its_name_its_address_and_its_role() {
 #[test]
 fn the_agent_of_a_node_of_the_release_remembers_what_was_decided() {
     for (name, machine, wanted) in [
-        ("founder", FOUNDER, agent::Decision::Elected),
+        ("founder", FOUNDER, agent::BootstrapDecision::Elected),
         (
             "node",
             NODE,
-            agent::Decision::Offered {
+            agent::BootstrapDecision::Offered {
                 address: [10, 254, 1, 1].into(),
                 name: "pve-rack-a-1-1".into(),
                 master: [10, 254, 0, 1].into(),
@@ -121,7 +121,7 @@ fn the_agent_of_a_node_of_the_release_remembers_what_was_decided() {
             serial: None,
         };
         match agent::read(&node.root(), &who).unwrap() {
-            Found::Mine(memory) => assert_eq!(
+            AgentStateFile::Valid(memory) => assert_eq!(
                 memory.decision(Some("another boot")),
                 Some(wanted),
                 "{name}"
@@ -173,8 +173,9 @@ fn a_server_that_the_release_installed_is_not_installed_again() {
 
 #[test]
 fn frames_of_the_release_are_understood_and_sent_as_they_were() {
-    let codec = Codec::new(&"5a".repeat(32)).unwrap();
-    let machine = |(_, macs): (&str, [&str; 2])| MachineId::of(&macs.map(str::to_owned)).unwrap();
+    let codec = FrameCodec::new(&"5a".repeat(32)).unwrap();
+    let machine =
+        |(_, macs): (&str, [&str; 2])| MachineId::from_macs(&macs.map(str::to_owned)).unwrap();
     let founder = machine(FOUNDER);
     let node = machine(NODE);
     assert_eq!(
@@ -199,21 +200,21 @@ fn frames_of_the_release_are_understood_and_sent_as_they_were() {
         );
         assert_eq!(frame.from, from, "{kind}");
         match (kind, frame.body) {
-            ("hello", Body::Hello(hello)) => {
+            ("hello", FrameBody::Hello(hello)) => {
                 let rank = hello.rank;
                 assert_eq!(
                     (rank.id, rank.phase, rank.progress),
-                    (founder, Phase::Serving, Progress::Founded)
+                    (founder, DiscoveryPhase::Serving, FounderProgress::Founded)
                 );
             }
-            ("request", Body::Request(request)) => {
-                assert_eq!(request.who.macs, NODE.1);
+            ("request", FrameBody::Request(request)) => {
+                assert_eq!(request.hardware.macs, NODE.1);
                 assert_eq!(
-                    (request.who.serial.as_deref(), request.holds),
+                    (request.hardware.serial.as_deref(), request.held_address),
                     (Some("LAB-2"), None)
                 );
             }
-            ("offer", Body::Offer(offer)) => {
+            ("offer", FrameBody::Offer(offer)) => {
                 assert_eq!((offer.to, offer.name.as_str()), (node, "pve-rack-a-1-1"));
                 assert_eq!(
                     [offer.address, offer.master].map(|ip| ip.to_string()),
@@ -221,7 +222,7 @@ fn frames_of_the_release_are_understood_and_sent_as_they_were() {
                 );
                 assert_eq!(offer.host_key, "ssh-rsa AAAA");
             }
-            ("refusal", Body::Refusal(refusal)) => {
+            ("refusal", FrameBody::Refusal(refusal)) => {
                 assert_eq!((refusal.to, refusal.is_final), (node, false));
                 assert!(
                     refusal.reason.contains("has no quorum"),
@@ -229,7 +230,7 @@ fn frames_of_the_release_are_understood_and_sent_as_they_were() {
                     refusal.reason
                 );
             }
-            ("versions", Body::Versions(highest)) => assert_eq!(highest, 1),
+            ("versions", FrameBody::Versions(highest)) => assert_eq!(highest, 1),
             (kind, body) => panic!("{kind} is read as {body:?}"),
         }
     }

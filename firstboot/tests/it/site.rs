@@ -6,8 +6,8 @@ use std::ops::Range;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
-use cias_firstboot::site::tables::Tables;
-use cias_firstboot::site::{self, Finding, Loaded};
+use cias_firstboot::site::tables::InstallerTables;
+use cias_firstboot::site::{self, Finding, LoadedSite};
 
 /// A site file, and how it is read.
 struct Case {
@@ -110,7 +110,7 @@ fn bytes(text: &str) -> Vec<u8> {
 }
 
 /// Puts the files of a case into a folder of their own, with their modes, and reads them as the programs do.
-fn examine(case: &Case) -> Result<Loaded, Vec<Finding>> {
+fn examine(case: &Case) -> Result<LoadedSite, Vec<Finding>> {
     let work = tempfile::tempdir().unwrap();
     let put = |bytes: &[u8], to: &str, open: bool| {
         let to = work.path().join(to);
@@ -126,13 +126,13 @@ fn examine(case: &Case) -> Result<Loaded, Vec<Finding>> {
     put(&case.second, "secrets.toml", has("mode2"));
     // With its secrets elsewhere, the first file may be read by all.
     let first = put(&case.first, "site.toml", has("mode") || has("mode2"));
-    let tables = Tables {
+    let tables = InstallerTables {
         country: fs::read_to_string(folder().join("country.dat")).unwrap(),
         zones: fs::read_to_string(folder().join("zone.tab")).unwrap(),
     };
-    let result = site::examine(&first).unwrap().and_then(|loaded| {
+    let result = site::validate_site(&first).unwrap().and_then(|loaded| {
         let findings = if has("tables") {
-            loaded.against(&tables)
+            loaded.check_tables(&tables)
         } else {
             Vec::new()
         };

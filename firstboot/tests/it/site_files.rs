@@ -3,7 +3,7 @@ use std::fs::{self, Permissions};
 use std::os::unix::fs::{PermissionsExt, symlink};
 use std::path::Path;
 
-use cias_firstboot::host::outcome::Class;
+use cias_firstboot::host::outcome::ErrorClass;
 use cias_firstboot::site;
 use nix::sys::stat::Mode;
 use nix::unistd::mkfifo;
@@ -32,9 +32,9 @@ fn with_second(name: &str) -> tempfile::TempDir {
 
 /// What is said about the site in `folder`, without the folder's name.
 fn said(folder: &Path, file: &str) -> String {
-    let text = match site::examine(&folder.join(file)) {
+    let text = match site::validate_site(&folder.join(file)) {
         Err(error) => {
-            assert_eq!(Class::of(&error), Class::BadInput, "{error:#}");
+            assert_eq!(ErrorClass::of(&error), ErrorClass::BadInput, "{error:#}");
             format!("error: {error:#}")
         }
         Ok(Err(findings)) => findings
@@ -204,7 +204,7 @@ fn nothing_in_a_finding_drives_a_terminal() {
                 Permissions::from_mode(if at == 0 { 0o644 } else { 0o600 }),
             )
             .unwrap();
-            let findings = site::examine(&path).unwrap().unwrap_err();
+            let findings = site::validate_site(&path).unwrap().unwrap_err();
             let json = serde_json::to_string(&findings).unwrap();
             let lines: Vec<String> = findings
                 .iter()

@@ -5,7 +5,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
 use cias_firstboot::site;
-use cias_firstboot::site::region::Payload;
+use cias_firstboot::site::region::RegionPayload;
 
 /// Keys that hold a secret, or get one by mistake: a private key in a public one's place, a token in a URL.
 const KEYS: [(&str, &str); 12] = [
@@ -147,10 +147,10 @@ fn put(path: &Path, text: &str) {
 
 /// All that a program could print about the site file at `path`.
 fn said(path: &Path) -> (bool, String) {
-    match site::examine(path) {
+    match site::validate_site(path) {
         Err(error) => (false, format!("{error:#} {error:?}")),
         Ok(Err(findings)) => {
-            let error = site::refusal(path, &findings);
+            let error = site::check_error(path, &findings);
             let json = serde_json::to_string(&findings).unwrap();
             (
                 false,
@@ -158,7 +158,7 @@ fn said(path: &Path) -> (bool, String) {
             )
         }
         Ok(Ok(loaded)) => {
-            let payload = Payload {
+            let payload = RegionPayload {
                 build_id: String::new(),
                 manifest_sha256: String::new(),
                 site_toml: loaded.text.clone(),

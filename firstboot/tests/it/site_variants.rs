@@ -3,7 +3,7 @@ use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
-use cias_firstboot::site::{self, Finding, Loaded};
+use cias_firstboot::site::{self, Finding, LoadedSite};
 
 /// Stands in a comment of each sample: what a code page spells in its own way.
 const COMMENT: &str = "# K\u{f6}ln\n";
@@ -139,18 +139,18 @@ fn utf_16(text: &str, to_bytes: fn(u16) -> [u8; 2]) -> Vec<u8> {
 }
 
 /// What comes of the site of these files; the first one is the site file.
-fn examine(files: &[(&str, Vec<u8>)]) -> Result<Loaded, Vec<Finding>> {
+fn examine(files: &[(&str, Vec<u8>)]) -> Result<LoadedSite, Vec<Finding>> {
     let folder = tempfile::tempdir().unwrap();
     for (name, bytes) in files {
         let path = folder.path().join(name);
         fs::write(&path, bytes).unwrap();
         fs::set_permissions(&path, Permissions::from_mode(0o600)).unwrap();
     }
-    site::examine(&folder.path().join(files[0].0)).unwrap()
+    site::validate_site(&folder.path().join(files[0].0)).unwrap()
 }
 
 /// All that a site says, its secrets too.
-fn said(loaded: &Loaded) -> String {
+fn said(loaded: &LoadedSite) -> String {
     let secrets = &loaded.site.secrets;
     let general = &loaded.site.site;
     let keys = [

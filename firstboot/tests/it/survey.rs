@@ -3,9 +3,9 @@
 
 use std::fs;
 
-use cias_firstboot::install::preinstall::filter;
+use cias_firstboot::install::preinstall::system_disk_filter;
 use cias_firstboot::install::survey::Survey;
-use cias_firstboot::install::survey::foresee::foresee;
+use cias_firstboot::install::survey::foresee::forecast_install;
 use cias_firstboot::site;
 
 use crate::support::installer::{
@@ -28,16 +28,16 @@ fn compare(machine: &Machine, survey: &Survey, more: &str) -> String {
     let reinstall = fs::read_to_string(machine.root().join("proc/cmdline"))
         .unwrap()
         .contains("cias.reinstall");
-    let foreseen = foresee(survey, filter(&site, None), reinstall);
-    match (decide(machine), foreseen.system) {
+    let foreseen = forecast_install(survey, system_disk_filter(&site, None), reinstall);
+    match (decide(machine), foreseen.system_disk) {
         (Ok(decided), Ok(chosen)) => {
             assert_eq!(
                 (&foreseen.table, chosen.disk.path),
                 (&decided.table, decided.disk.path)
             );
             assert_eq!(
-                (chosen.content, chosen.groups),
-                (decided.content, decided.groups)
+                (chosen.content, chosen.volume_groups),
+                (decided.content, decided.volume_groups)
             );
             foreseen
                 .table

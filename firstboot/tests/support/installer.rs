@@ -4,11 +4,11 @@ use std::path::Path;
 use std::process::Command;
 
 use anyhow::Result;
-use cias_firstboot::facts::{Facts, Nic};
+use cias_firstboot::facts::{Nic, ServerFacts};
 use cias_firstboot::host::console::Console;
-use cias_firstboot::host::outcome::Class;
-use cias_firstboot::install::preinstall::{self, Decision, Options};
-use cias_firstboot::site::region::{self, Payload};
+use cias_firstboot::host::outcome::ErrorClass;
+use cias_firstboot::install::preinstall::{self, InstallDecision, PreinstallOptions};
+use cias_firstboot::site::region::{self, RegionPayload};
 
 use super::loops::{Machine, wwn};
 
@@ -36,7 +36,7 @@ pub fn installer(site: &str) -> Machine {
         b"DE\t+5230+01322\tEurope/Berlin\n",
     );
     let site_toml = format!("{}{site}", include_str!("site.toml"));
-    let payload = Payload {
+    let payload = RegionPayload {
         build_id: BUILD.into(),
         manifest_sha256: String::new(),
         site_toml,
@@ -53,22 +53,22 @@ pub fn named(disk: &str) -> String {
 }
 
 /// A server with a network port.
-pub fn facts() -> Facts {
-    Facts {
+pub fn facts() -> ServerFacts {
+    ServerFacts {
         nics: vec![Nic {
             mac: "52:54:00:00:00:01".into(),
             ..Nic::default()
         }],
-        ..Facts::default()
+        ..ServerFacts::default()
     }
 }
 
-pub fn options(machine: &Machine) -> Options {
+pub fn options(machine: &Machine) -> PreinstallOptions {
     let at = |name: &str| machine.root().join(name);
-    Options {
+    PreinstallOptions {
         region: at("site.bin"),
         answers: at("work/answers.json"),
-        look: at("work/look"),
+        lock_path: at("work/look"),
         dry_run: false,
     }
 }
@@ -77,16 +77,16 @@ pub fn preinstall(machine: &Machine, terminals: &Path) -> Result<()> {
     apply(machine, terminals, &decide(machine)?)
 }
 
-pub fn decide(machine: &Machine) -> Result<Decision> {
+pub fn decide(machine: &Machine) -> Result<InstallDecision> {
     preinstall::decide(
         &machine.system(),
         &machine.source(),
-        &facts().who(),
+        &facts().hardware_id(),
         &options(machine),
     )
 }
 
-pub fn apply(machine: &Machine, terminals: &Path, decision: &Decision) -> Result<()> {
+pub fn apply(machine: &Machine, terminals: &Path, decision: &InstallDecision) -> Result<()> {
     let system = machine.system();
     let source = machine.source();
     let options = options(machine);
@@ -120,7 +120,7 @@ pub fn refuses_after(machine: &mut Machine, change: impl FnOnce(&mut Machine), w
 
 fn refused(machine: &Machine, result: Result<()>, before: &[String], wanted: &str) {
     let error = result.expect_err(wanted);
-    assert_eq!(Class::of(&error), Class::Refused, "{error:#}");
+    assert_eq!(ErrorClass::of(&error), ErrorClass::Refused, "{error:#}");
     assert!(format!("{error:#}").contains(wanted), "{error:#}");
     assert_eq!(machine.fingerprints(), before, "{wanted}");
     assert!(!options(machine).answers.exists());

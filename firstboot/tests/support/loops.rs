@@ -12,8 +12,8 @@ use std::sync::{Barrier, Mutex};
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
-use cias_firstboot::facts::disks::Source;
-use cias_firstboot::host::outcome::Class;
+use cias_firstboot::facts::disks::DiskSource;
+use cias_firstboot::host::outcome::ErrorClass;
 use cias_firstboot::host::system::{Sysroot, System};
 use cias_host::runner::{Command, Output, Runner};
 use nix::errno::Errno;
@@ -67,7 +67,7 @@ pub struct Machine {
     /// What commands are answered with instead of being run: the beginning of the line, exit code, output.
     pub answers: Vec<(String, i32, String)>,
     /// Commands that can't be run to their end: the beginning of the line, and the class of the error.
-    pub errors: Vec<(String, Class)>,
+    pub errors: Vec<(String, ErrorClass)>,
     /// Calls whose line begins so wait until that many of them run.
     pub together: Option<(String, Barrier)>,
     /// What happens once, before the first call whose line begins so.
@@ -224,10 +224,10 @@ impl Machine {
     }
 
     /// Where its disks are looked for.
-    pub fn source(&self) -> Source<'_> {
-        Source {
-            also: self.names(),
-            ..Source::machine(self).below(&Sysroot::new(self.root()))
+    pub fn source(&self) -> DiskSource<'_> {
+        DiskSource {
+            extra_devices: self.names(),
+            ..DiskSource::of_this_server(self).with_root(&Sysroot::new(self.root()))
         }
     }
 

@@ -6,11 +6,13 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStdin, ChildStdout, Command, Output, Stdio};
 use std::time::{Duration, Instant};
 
-use cias_firstboot::cluster::enrol::protocol::{Ask, FromMaster, FromNode, VERSION, hear, tell};
-use cias_firstboot::cluster::enrol::{service, tag};
+use cias_firstboot::cluster::enrol::protocol::{
+    JoinRequest, MasterMessage, NodeMessage, PROTOCOL_VERSION, read_message, write_message,
+};
+use cias_firstboot::cluster::enrol::{service, site_tag};
 use cias_firstboot::cluster::ledger_store;
 use cias_firstboot::election::MachineId;
-use cias_firstboot::election::ledger::State;
+use cias_firstboot::election::ledger::LedgerState;
 use cias_firstboot::host::files;
 use cias_firstboot::host::system::System;
 use cias_firstboot::site::{HardwareId, Site, installed};
@@ -98,9 +100,9 @@ impl Master {
         master.answers("sendmail", Some("/bin/cat >> $ROOT/mails"));
         master.joins(1, &[]);
         let site = master.site();
-        ledger_store::change(&master.root(), |ledger| {
+        ledger_store::update(&master.root(), |ledger| {
             for number in 1..=2 {
-                ledger.grant(machine(number), &who(number), &site)?;
+                ledger.assign(machine(number), &who(number), &site)?;
             }
             Ok(())
         })
@@ -134,12 +136,14 @@ impl Master {
     /// Has the service run, as the agent does.
     pub fn keep(&self) {
         let command = self.line(&["enrol", "serve", "--hurry", &self.hurry.to_string()]);
-        self.as_system(|system| service::keep_for(system, &self.site(), LISTEN, &command).unwrap());
+        self.as_system(|system| {
+            service::ensure_running_with_command(system, &self.site(), LISTEN, &command).unwrap()
+        });
     }
 
     /// Has the service run as on a machine whose root has this password field in `/etc/shadow`: in a mount namespace of its own.
     pub fn keep_with_password(&self, field: &str) {
-        self.as_system(|system| service::end(system).unwrap());
+        self.as_system(|system| service::stop(system).unwrap());
         let real = fs::read_to_string("/etc/shadow").unwrap();
         let line = |line: &str| match line
             .strip_prefix("root:")
@@ -151,7 +155,8 @@ impl Master {
         self.put("shadow", real.lines().map(line).collect::<String>());
         let script =
             super::let_go() + "; mount --bind \"$0\" /etc/shadow && exec /usr/sbin/sshd -f \"$1\"";
-        let [shadow, config] = ["/shadow", service::CONFIG].map(|path| self.root().path(path));
+        let [shadow, config] =
+            ["/shadow", service::ENROL_SSHD_CONFIG].map(|path| self.root().path(path));
         let status = Command::new("unshare")
             .args(["-m", "/bin/sh", "-c", &script])
             .args([shadow, config])
@@ -189,10 +194,10 @@ impl Master {
     }
 
     /// What became of the place of that machine.
-    pub fn state(&self, number: u8) -> State {
+    pub fn state(&self, number: u8) -> LedgerState {
         ledger_store::read(&self.root())
             .unwrap()
-            .of(machine(number))
+            .entry_of(machine(number))
             .unwrap()
             .state
     }
@@ -216,7 +221,7 @@ impl Master {
         let folder = self.path("run/cias").join(kind);
         fs::create_dir_all(&folder).unwrap();
         (1..count)
-            .map(|number| files::lock(&folder.join(number.to_string()), String::new).unwrap())
+            .map(|number| files::try_lock(&folder.join(number.to_string()), String::new).unwrap())
             .collect()
     }
 
@@ -267,13 +272,13 @@ impl Master {
     }
 
     /// What machine `number` asks when all is well.
-    pub fn ask(&self, number: u8) -> Ask {
-        Ask {
-            version: VERSION,
-            site: tag(&self.site().secrets.key).unwrap(),
+    pub fn ask(&self, number: u8) -> JoinRequest {
+        JoinRequest {
+            version: PROTOCOL_VERSION,
+            site_tag: site_tag(&self.site().secrets.key).unwrap(),
             machine: machine(number),
-            who: who(number),
-            release: "3.2-4".into(),
+            hardware: who(number),
+            pve_version: "3.2-4".into(),
             address: [10, 254, 1, number].into(),
             name: name(number),
             key: self.read(&format!("keys/node{number}.pub")).trim().into(),
@@ -288,12 +293,12 @@ impl Master {
     }
 
     /// A session in which this is asked.
-    pub fn asks(&self, ask: Ask) -> Session {
-        self.begins(&FromNode::Ask(ask))
+    pub fn asks(&self, ask: JoinRequest) -> Session {
+        self.begins(&NodeMessage::Request(ask))
     }
 
     /// A session that begins with this word.
-    pub fn begins(&self, word: &FromNode) -> Session {
+    pub fn begins(&self, word: &NodeMessage) -> Session {
         let mut session = self.connects();
         session.says(word);
         session
@@ -318,7 +323,7 @@ impl Master {
 
 impl Drop for Master {
     fn drop(&mut self) {
-        self.as_system(|system| service::end(system).unwrap());
+        self.as_system(|system| service::stop(system).unwrap());
         // What still takes a join back writes below the folder, which is to go.
         let own = self.path("").display().to_string();
         let end = Instant::now() + DEADLINE;
@@ -350,7 +355,7 @@ fn who(number: u8) -> HardwareId {
 
 /// The id of machine `number`.
 pub fn machine(number: u8) -> MachineId {
-    MachineId::of(&who(number).macs).unwrap()
+    MachineId::from_macs(&who(number).macs).unwrap()
 }
 
 /// One session of ssh, the node's side.
@@ -362,13 +367,13 @@ pub struct Session {
 
 impl Session {
     /// Says it.
-    pub fn says(&mut self, what: &FromNode) {
-        tell(self.input.as_mut().unwrap(), what).unwrap();
+    pub fn says(&mut self, what: &NodeMessage) {
+        write_message(self.input.as_mut().unwrap(), what).unwrap();
     }
 
     /// The next line.
-    pub fn hears(&mut self) -> FromMaster {
-        if let Some(line) = hear(&mut self.output).unwrap() {
+    pub fn hears(&mut self) -> MasterMessage {
+        if let Some(line) = read_message(&mut self.output).unwrap() {
             return line;
         }
         let mut said = String::new();
@@ -382,11 +387,11 @@ impl Session {
     }
 
     /// The next line, which must be the welcome.
-    pub fn is_welcome(&mut self) -> cias_firstboot::cluster::enrol::protocol::Welcome {
+    pub fn is_welcome(&mut self) -> cias_firstboot::cluster::enrol::protocol::JoinWelcome {
         loop {
             match self.hears() {
-                FromMaster::Welcome(welcome) => return welcome,
-                FromMaster::Wait(_) => {}
+                MasterMessage::Welcome(welcome) => return welcome,
+                MasterMessage::Wait(_) => {}
                 other => panic!("{other:?}"),
             }
         }
@@ -395,7 +400,7 @@ impl Session {
     /// The next line, which must be a refusal; and whether it is for good.
     pub fn is_refused(&mut self) -> (String, bool) {
         match self.hears() {
-            FromMaster::Refused(refused) => (refused.reason, refused.is_final),
+            MasterMessage::Refused(refused) => (refused.reason, refused.is_final),
             other => panic!("{other:?}"),
         }
     }

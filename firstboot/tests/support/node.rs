@@ -28,7 +28,7 @@ pub struct Node {
 impl Node {
     /// A node with the test site and `more` at its end.
     pub fn new(machine: &str, more: &str) -> Self {
-        let node = Self::with(Tree::of(machine));
+        let node = Self::with(Tree::from_fixture(machine));
         node.site(more);
         node
     }

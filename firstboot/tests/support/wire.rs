@@ -8,7 +8,7 @@ use std::sync::mpsc::{Receiver, Sender, channel};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use cias_firstboot::election::link::{Link, Received};
+use cias_firstboot::election::link::{EthernetLink, ReceiveOutcome};
 use nix::sched::{CloneFlags, unshare};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
@@ -187,7 +187,7 @@ impl Tap {
             unshare(CloneFlags::CLONE_NEWNET).unwrap();
             tell.send(u32::try_from(nix::unistd::gettid().as_raw()).unwrap())
                 .unwrap();
-            let link = wait("the tap's port", || Link::open("tap").unwrap());
+            let link = wait("the tap's port", || EthernetLink::open("tap").unwrap());
             assert!(
                 Command::new("ip")
                     .args(["link", "set", "tap", "up"])
@@ -204,7 +204,7 @@ impl Tap {
                     Err(std::sync::mpsc::TryRecvError::Disconnected) => return,
                 }
                 match link.receive().unwrap() {
-                    Received::Frame(bytes) => drop(hear.send(bytes)),
+                    ReceiveOutcome::Frame(bytes) => drop(hear.send(bytes)),
                     _ => std::thread::sleep(Duration::from_millis(1)),
                 }
             }

@@ -1,18 +1,18 @@
 use super::*;
-use crate::pxe::register::Machine;
+use crate::pxe::register::ServerRecord;
 use std::time::Duration;
 
 const MAC: &str = "52:54:00:ca:00:0a";
 
 /// The request for the menu from an iPXE whose firmware does not report the memory size.
-const MENU: &str = "boot.ipxe?memory=";
+const MENU_REQUEST: &str = "boot.ipxe?memory=";
 
-struct Site {
+struct Fixture {
     _folder: tempfile::TempDir,
-    office: Office,
+    handler: BootHandler,
 }
 
-impl Site {
+impl Fixture {
     /// A handler with one server on its list, which connects from 127.0.0.1.
     fn new() -> Self {
         let directory = tempfile::tempdir().unwrap();
@@ -34,15 +34,15 @@ impl Site {
             std::fs::write(path.join(name), text).unwrap();
         }
 
-        let register = Register {
+        let register = ServerList {
             path: path.join("private/machines.json"),
         };
         register
-            .change(|machines| machines.insert(MAC.into(), Machine::allowed()))
+            .update(|machines| machines.insert(MAC.into(), ServerRecord::allowed()))
             .unwrap();
         let build_id = String::new();
         let neighbours = path.join("arp");
-        let netboot_dir = Folder {
+        let netboot_dir = NetbootDir {
             format: 1,
             build_id,
             memory_mib: 1280,
@@ -51,120 +51,146 @@ impl Site {
             serial: None,
             path,
         };
-        let office = Office {
-            folder: netboot_dir,
+        let office = BootHandler {
+            directory: netboot_dir,
             address: Ipv4Addr::new(10, 0, 0, 1),
             server: "10.0.0.1:81".into(),
-            register,
+            server_list: register,
             open_until: None,
-            neighbours,
-            show: Show::new(true),
-            allow: "allow".into(),
+            arp_table: neighbours,
+            events: EventReporter::new(true),
+            allow_command: "allow".into(),
         };
         Self {
             _folder: directory,
-            office,
+            handler: office,
         }
     }
 
     fn get(&self, path: &str, client: &str) -> Option<String> {
         match self
-            .office
+            .handler
             .answer(path, format!("{client}:1").parse().unwrap(), true)
         {
-            Answer::Bytes(bytes) => Some(String::from_utf8(bytes).unwrap()),
-            Answer::File(file, _) => Some(std::io::read_to_string(file).unwrap()),
-            Answer::Forbidden | Answer::Missing => None,
+            HttpResponse::Bytes(bytes) => Some(String::from_utf8(bytes).unwrap()),
+            HttpResponse::File(file, _) => Some(std::io::read_to_string(file).unwrap()),
+            HttpResponse::Forbidden | HttpResponse::Missing => None,
         }
     }
 
-    fn ask(&self, path: &str) -> String {
+    fn get_as_listed(&self, path: &str) -> String {
         self.get(path, "127.0.0.1").unwrap()
     }
 }
 
 #[test]
-fn a_server_installs_and_then_only_looks_at_its_disk() {
-    let site = Site::new();
-    assert_eq!(site.ask(MENU), "ipxe installs from 10.0.0.1:81");
-    assert!(site.ask("site.cpio").contains("the site"));
+fn a_server_installs_once_and_then_only_checks_its_disks() {
+    let site = Fixture::new();
+    assert_eq!(
+        site.get_as_listed(MENU_REQUEST),
+        "ipxe installs from 10.0.0.1:81"
+    );
+    assert!(site.get_as_listed("site.cpio").contains("the site"));
     assert!(
         site.get("site.cpio", "127.0.0.1").is_none(),
         "whoever takes its address next gets nothing"
     );
-    assert!(site.ask(MENU).contains("chain tftp://10.0.0.1/cias.0"));
-    site.office.installed(Ipv4Addr::LOCALHOST).unwrap();
-    assert!(site.ask(MENU).contains("chain tftp://10.0.0.1/cias.0"));
-    assert!(site.ask("pxelinux.cfg/default").contains("localboot"));
+    assert!(
+        site.get_as_listed(MENU_REQUEST)
+            .contains("chain tftp://10.0.0.1/cias.0")
+    );
+    site.handler.record_installed(Ipv4Addr::LOCALHOST).unwrap();
+    assert!(
+        site.get_as_listed(MENU_REQUEST)
+            .contains("chain tftp://10.0.0.1/cias.0")
+    );
+    assert!(
+        site.get_as_listed("pxelinux.cfg/default")
+            .contains("localboot")
+    );
     assert!(site.get("site.cpio", "127.0.0.1").is_none());
 }
 
 #[test]
 fn an_interrupted_installation_goes_on_as_often_as_was_allowed() {
-    let site = Site::new();
-    site.office
-        .register
-        .change(|machines| machines.get_mut(MAC).unwrap().allow(false, 3))
+    let site = Fixture::new();
+    site.handler
+        .server_list
+        .update(|machines| machines.get_mut(MAC).unwrap().allow(false, 3))
         .unwrap();
     for _ in 0..3 {
         assert_eq!(
-            site.ask("looked.ipxe?memory="),
+            site.get_as_listed("looked.ipxe?memory="),
             "ipxe installs from 10.0.0.1:81"
         );
         assert_eq!(
-            site.ask("pxelinux.cfg/01-52-54-00-ca-00-0a"),
+            site.get_as_listed("pxelinux.cfg/01-52-54-00-ca-00-0a"),
             "pxelinux installs from 10.0.0.1:81"
         );
-        assert!(site.ask("site.cpio").contains("the site"));
+        assert!(site.get_as_listed("site.cpio").contains("the site"));
     }
 
-    assert!(site.ask("pxelinux.cfg/default").contains("localboot"));
     assert!(
-        site.ask("why.txt").contains("as often as it may")
-            && site.ask("why.txt").contains(&format!("allow {MAC}"))
+        site.get_as_listed("pxelinux.cfg/default")
+            .contains("localboot")
+    );
+    assert!(
+        site.get_as_listed("why.txt").contains("as often as it may")
+            && site
+                .get_as_listed("why.txt")
+                .contains(&format!("allow {MAC}"))
     );
     assert!(site.get("site.cpio", "127.0.0.1").is_none());
-    assert_eq!(site.office.register.read().unwrap()[MAC].given.len(), 3);
+    assert_eq!(
+        site.handler.server_list.read().unwrap()[MAC]
+            .deliveries
+            .len(),
+        3
+    );
 }
 
 #[test]
 fn an_installed_server_installs_again_once_if_that_was_allowed() {
-    let site = Site::new();
-    site.office.installed(Ipv4Addr::LOCALHOST).unwrap();
-    site.office
-        .register
-        .change(|machines| machines.get_mut(MAC).unwrap().allow(true, 1))
+    let site = Fixture::new();
+    site.handler.record_installed(Ipv4Addr::LOCALHOST).unwrap();
+    site.handler
+        .server_list
+        .update(|machines| machines.get_mut(MAC).unwrap().allow(true, 1))
         .unwrap();
     // The boot check still finds the old system, and signals that before it reads that it is to
     // reinstall.
-    site.office.installed(Ipv4Addr::LOCALHOST).unwrap();
-    for menu in [MENU, "pxelinux.cfg/default"] {
-        assert!(site.ask(menu).contains("installs"), "{menu}");
+    site.handler.record_installed(Ipv4Addr::LOCALHOST).unwrap();
+    for menu in [MENU_REQUEST, "pxelinux.cfg/default"] {
+        assert!(site.get_as_listed(menu).contains("installs"), "{menu}");
     }
 
-    guard::write_installed(&site.office.folder, &site.office.register).unwrap();
+    guard::write_installed_signal(&site.handler.directory, &site.handler.server_list).unwrap();
     let named = || {
-        std::fs::read_to_string(site.office.folder.path.join("tftp/installed"))
+        std::fs::read_to_string(site.handler.directory.path.join("tftp/installed"))
             .unwrap()
             .contains(MAC)
     };
     assert!(named());
-    assert!(site.ask("site.cpio").contains("the site"));
+    assert!(site.get_as_listed("site.cpio").contains("the site"));
     assert!(!named());
-    assert!(!site.office.register.read().unwrap()[MAC].reinstall);
-    assert!(site.ask(MENU).contains("cias.0"));
+    assert!(!site.handler.server_list.read().unwrap()[MAC].reinstall);
+    assert!(site.get_as_listed(MENU_REQUEST).contains("cias.0"));
 }
 
 #[test]
 fn others_get_neither_menu_nor_site_unless_the_window_is_open() {
-    let mut site = Site::new();
+    let mut site = Fixture::new();
     let other = "127.0.0.2";
-    assert!(site.get(MENU, other).unwrap().contains("not on the list"));
+    assert!(
+        site.get(MENU_REQUEST, other)
+            .unwrap()
+            .contains("not on the list")
+    );
     // An address without a neighbour is in another network.
     for (path, client) in [
         ("site.cpio", other),
         ("site.cpio", "127.0.0.3"),
-        (MENU, "127.0.0.3"),
+        (MENU_REQUEST, "127.0.0.3"),
     ] {
         assert!(site.get(path, client).is_none(), "{path} {client}");
     }
@@ -181,9 +207,9 @@ fn others_get_neither_menu_nor_site_unless_the_window_is_open() {
     }
 
     assert_eq!(site.get("kernel", other).unwrap(), "the kernel");
-    site.office.open_until = Some(Instant::now() + Duration::from_mins(1));
-    assert!(site.get(MENU, other).unwrap().contains("installs"));
-    site.office.open_until = Some(Instant::now());
+    site.handler.open_until = Some(Instant::now() + Duration::from_mins(1));
+    assert!(site.get(MENU_REQUEST, other).unwrap().contains("installs"));
+    site.handler.open_until = Some(Instant::now());
     assert!(
         site.get("site.cpio", other).is_some(),
         "who came in time may end what it began"
@@ -191,32 +217,32 @@ fn others_get_neither_menu_nor_site_unless_the_window_is_open() {
 }
 
 #[test]
-fn a_question_that_wants_no_answer_counts_for_nothing() {
-    let site = Site::new();
+fn a_head_request_uses_up_no_attempt() {
+    let site = Fixture::new();
     let head = site
-        .office
+        .handler
         .answer("site.cpio", "127.0.0.1:1".parse().unwrap(), false);
-    assert!(matches!(head, Answer::Bytes(_)));
+    assert!(matches!(head, HttpResponse::Bytes(_)));
     assert_eq!(
-        site.office.register.read().unwrap()[MAC],
-        Machine::allowed()
+        site.handler.server_list.read().unwrap()[MAC],
+        ServerRecord::allowed()
     );
 }
 
 #[test]
 fn a_server_with_too_little_memory_is_told_before_it_loads() {
-    let site = Site::new();
+    let site = Fixture::new();
     assert!(
-        site.ask("boot.ipxe")
+        site.get_as_listed("boot.ipxe")
             .contains("chain http://10.0.0.1:81/boot.ipxe?memory=${smbios/19.8.4:hexraw}")
     );
-    let small = site.ask("boot.ipxe?memory=ffff0f00");
+    let small = site.get_as_listed("boot.ipxe?memory=ffff0f00");
     assert!(
         small.contains("has 1023 MiB of memory and needs 1280"),
         "{small}"
     );
     assert!(
-        site.ask("boot.ipxe?memory=ffff1300")
+        site.get_as_listed("boot.ipxe?memory=ffff1300")
             .contains("installs from")
     );
 }

@@ -5,8 +5,8 @@ use std::io::Read;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
-use cias_builder::deb::{Content, Package};
-use cias_builder::iso9660::{BLOCK, Image};
+use cias_builder::deb::{DebPackage, FileContent};
+use cias_builder::iso9660::{BLOCK_BYTES, IsoImage};
 use md5::{Digest, Md5};
 
 use crate::bench::{Bench, refused};
@@ -70,7 +70,7 @@ fn kernel() -> Vec<u8> {
 fn bench() -> Bench {
     let bench = Bench::new();
     let tree = bench.path().join("tree");
-    let mut package = Package::new(
+    let mut package = DebPackage::new(
         0,
         &[
             ("Package", "large"),
@@ -79,12 +79,16 @@ fn bench() -> Bench {
             ("Maintainer", "a"),
         ],
     );
-    package.add("/usr/share/noise", 0o644, Content::Bytes(noise(400_000)));
+    package.add(
+        "/usr/share/noise",
+        0o644,
+        FileContent::Bytes(noise(400_000)),
+    );
     common::put(
         &tree,
         "proxmox/packages/large_1_all.deb",
         0o644,
-        &package.write().unwrap(),
+        &package.to_bytes().unwrap(),
     );
     enlarge(&tree.join("proxmox/pve-base.tar"));
     common::put(&tree, "boot/isolinux/linux26", 0o644, &kernel());
@@ -113,7 +117,7 @@ fn a_hole_is_found_in_every_kind_of_file_and_zeros_that_belong_there_are_none() 
     bench.built();
     fs::remove_file(bench.path().join("out.iso")).unwrap();
     let whole = bench.bytes("in.iso");
-    let image = Image::open(&bench.path().join("in.iso")).unwrap();
+    let image = IsoImage::open(&bench.path().join("in.iso")).unwrap();
     assert!(image.get("/usr/share/noise").unwrap().zisofs.is_some());
     for (path, from, bytes) in [
         ("/proxmox/packages/large_1_all.deb", 64 << 10, 32 << 10),
@@ -126,7 +130,7 @@ fn a_hole_is_found_in_every_kind_of_file_and_zeros_that_belong_there_are_none() 
         // Small files, one after the other.
         ("/opt/b", 0, 32 << 10),
     ] {
-        let at = u64::from(image.get(path).unwrap().extents[0].block) * BLOCK + from;
+        let at = u64::from(image.get(path).unwrap().extents[0].block) * BLOCK_BYTES + from;
         fs::write(bench.path().join("in.iso"), &whole).unwrap();
         let file = File::options()
             .write(true)

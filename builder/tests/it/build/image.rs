@@ -4,7 +4,7 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt;
 
 use cias_builder::hybrid;
-use cias_builder::iso9660::{BLOCK, Image};
+use cias_builder::iso9660::{BLOCK_BYTES, IsoImage};
 use cias_firstboot::site::region;
 
 use crate::bench::{ARGS, Bench, HASH, read};
@@ -14,7 +14,7 @@ use crate::common;
 fn the_new_image_carries_ours_and_keeps_the_vendors() {
     let bench = Bench::new();
     let source = bench.bytes("in.iso");
-    let before = Image::open(&bench.path().join("in.iso")).unwrap();
+    let before = IsoImage::open(&bench.path().join("in.iso")).unwrap();
     let image = bench.built();
     assert_eq!(bench.bytes("in.iso"), source, "the source was written to");
     let mode = fs::metadata(bench.path().join("out.iso"))
@@ -55,12 +55,12 @@ fn the_new_image_carries_ours_and_keeps_the_vendors() {
             "{path}"
         );
     }
-    let payload = region::decode(&read(&image, region::PATH)).unwrap();
+    let payload = region::decode(&read(&image, region::REGION_PATH)).unwrap();
     assert_eq!(
         payload.site_toml,
         String::from_utf8(bench.bytes("site.toml")).unwrap()
     );
-    assert_eq!(image.get(region::PATH).unwrap().mode & 0o777, 0o600);
+    assert_eq!(image.get(region::REGION_PATH).unwrap().mode & 0o777, 0o600);
 }
 
 #[test]
@@ -69,7 +69,7 @@ fn the_menu_starts_the_installation_and_keeps_the_vendors_labels() {
     let menu = String::from_utf8(read(&image, "/boot/isolinux/isolinux.cfg")).unwrap();
     assert!(menu.contains("default cias\n"), "{menu}");
     assert!(menu.contains("cias.auto"), "{menu}");
-    let payload = region::decode(&read(&image, region::PATH)).unwrap();
+    let payload = region::decode(&read(&image, region::REGION_PATH)).unwrap();
     let guard = read(&image, "/boot/isolinux/cias.lnx");
     assert_eq!(
         guard[0x202..0x206],
@@ -102,7 +102,7 @@ fn all_bytes_but_the_kept_sectors_stay_where_they_were() {
         serde_json::from_slice(&read(&image, "/cias/manifest.json")).unwrap();
     assert!(!manifest.to_string().contains("$6$"));
     let kept = read(&image, "/cias/vendor-sectors.bin");
-    let head = usize::try_from(32 * BLOCK).unwrap();
+    let head = usize::try_from(32 * BLOCK_BYTES).unwrap();
     assert_eq!(
         kept[..head],
         source[..head],
@@ -110,11 +110,11 @@ fn all_bytes_but_the_kept_sectors_stay_where_they_were() {
     );
     let end = usize::try_from(
         u64::from(
-            Image::open(&bench.path().join("in.iso"))
+            IsoImage::open(&bench.path().join("in.iso"))
                 .unwrap()
                 .volume()
                 .blocks,
-        ) * BLOCK,
+        ) * BLOCK_BYTES,
     )
     .unwrap();
     assert!(
@@ -133,7 +133,7 @@ fn all_bytes_but_the_kept_sectors_stay_where_they_were() {
 #[test]
 fn the_hybrid_boot_record_covers_the_whole_new_volume() {
     let bench = Bench::new();
-    let volume = u64::from(bench.built().volume().blocks) * BLOCK;
+    let volume = u64::from(bench.built().volume().blocks) * BLOCK_BYTES;
     let made = bench.bytes("out.iso");
     let source = bench.bytes("in.iso");
     assert_eq!(made[510..512], [0x55, 0xaa]);
@@ -238,10 +238,11 @@ fn an_image_without_a_hybrid_boot_record_gets_one_and_keeps_the_vendors_sectors(
 fn an_isolinux_that_no_stick_can_start_is_told() {
     let bench = Bench::new();
     let mut source = bench.bytes("in.iso");
-    let loader = Image::open(&bench.path().join("in.iso")).unwrap();
-    let at =
-        usize::try_from(u64::from(loader.volume().boot.as_ref().unwrap().images[0].block) * BLOCK)
-            .unwrap();
+    let loader = IsoImage::open(&bench.path().join("in.iso")).unwrap();
+    let at = usize::try_from(
+        u64::from(loader.volume().boot.as_ref().unwrap().images[0].block) * BLOCK_BYTES,
+    )
+    .unwrap();
     source[..512].fill(0);
     // The mark of an isolinux that can be started so. The sum of the loader's words must stay the same.
     let (mark, next) = source[at + 64..at + 72].split_at_mut(4);
@@ -272,7 +273,7 @@ fn secrets_of_a_second_file_are_on_the_image_in_one_file() {
         "{}",
         String::from_utf8_lossy(&output.stderr)
     );
-    let payload = region::decode(&read(&bench.built(), region::PATH)).unwrap();
+    let payload = region::decode(&read(&bench.built(), region::REGION_PATH)).unwrap();
     let site = payload.site().unwrap();
     assert_eq!(site.site.root_password_hash, HASH);
     let names_a_file = payload

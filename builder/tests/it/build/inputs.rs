@@ -6,7 +6,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::FileExt;
 use std::process::Command;
 
-use cias_builder::iso9660::{Image, Kind};
+use cias_builder::iso9660::{EntryKind, IsoImage};
 use serde_json::Value;
 
 use super::leftovers::{in_namespace, is_root};
@@ -293,10 +293,10 @@ fn errors_are_json_where_json_was_asked_for() {
 fn an_intact_image_names_the_number_of_the_vendors_files() {
     let bench = Bench::new();
     bench.built();
-    let source = Image::open(&bench.path().join("in.iso")).unwrap();
+    let source = IsoImage::open(&bench.path().join("in.iso")).unwrap();
     let files = source
         .entries()
-        .filter(|entry| entry.kind == Kind::File)
+        .filter(|entry| entry.kind == EntryKind::File)
         .count();
     let text = String::from_utf8(bench.run(&["inspect", "--verify", "out.iso"]).stdout).unwrap();
     assert!(

@@ -3,10 +3,10 @@
 use std::fs;
 use std::io::copy;
 
-use cias_builder::iso9660::Kind;
-use cias_firstboot::host::outcome::Class;
+use cias_builder::iso9660::EntryKind;
+use cias_firstboot::host::outcome::ErrorClass;
 use cias_firstboot::host::system::Sysroot;
-use cias_firstboot::install::preinstall::medium::compare;
+use cias_firstboot::install::preinstall::medium::verify;
 use cias_firstboot::site::region;
 
 use crate::bench::{Bench, read};
@@ -16,7 +16,10 @@ fn whatever_the_installer_starts_or_installs_is_compared_before_a_disk_is_touche
     let bench = Bench::new();
     let image = bench.built();
     let root = Sysroot::new(bench.path().join("mounted"));
-    for entry in image.entries().filter(|entry| entry.kind == Kind::File) {
+    for entry in image
+        .entries()
+        .filter(|entry| entry.kind == EntryKind::File)
+    {
         let path = root.path(&entry.path);
         fs::create_dir_all(path.parent().unwrap()).unwrap();
         copy(
@@ -25,9 +28,9 @@ fn whatever_the_installer_starts_or_installs_is_compared_before_a_disk_is_touche
         )
         .unwrap();
     }
-    let payload = region::decode(&read(&image, region::PATH)).unwrap();
+    let payload = region::decode(&read(&image, region::REGION_PATH)).unwrap();
     let mut told = Vec::new();
-    let count = compare(&root, &payload, |percent| told.push(percent)).unwrap();
+    let count = verify(&root, &payload, |percent| told.push(percent)).unwrap();
     assert!(
         count > 20 && told.last() == Some(&100),
         "{count} files, {told:?}"
@@ -47,8 +50,8 @@ fn whatever_the_installer_starts_or_installs_is_compared_before_a_disk_is_touche
         let mut changed = bytes.clone();
         changed[bytes.len() / 2] ^= 1;
         fs::write(root.path(path), changed).unwrap();
-        let error = compare(&root, &payload, |_| ()).expect_err(path);
-        assert_eq!(Class::of(&error), Class::Refused);
+        let error = verify(&root, &payload, |_| ()).expect_err(path);
+        assert_eq!(ErrorClass::of(&error), ErrorClass::Refused);
         assert!(
             error
                 .to_string()

@@ -1,6 +1,6 @@
 //! `build --kernel-arg`: more arguments for the installer's kernel.
 
-use cias_builder::iso9660::Image;
+use cias_builder::iso9660::IsoImage;
 use serde_json::{Value, json};
 
 use crate::bench::{Bench, read, refused};
@@ -9,7 +9,7 @@ use crate::shop::succeeded;
 
 /// The arguments of the label `cias-direct`, and what the manifest says.
 fn arguments(bench: &Bench, name: &str) -> (String, Value) {
-    let image = Image::open(&bench.path().join(name)).unwrap();
+    let image = IsoImage::open(&bench.path().join(name)).unwrap();
     let menu = String::from_utf8(read(&image, "/boot/isolinux/isolinux.cfg")).unwrap();
     assert!(
         menu.ends_with(ISOLINUX_CFG.split_once("label linux").unwrap().1),

@@ -7,7 +7,7 @@ use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, SystemTime};
 
-use cias_builder::iso9660::{BLOCK, Kind};
+use cias_builder::iso9660::{BLOCK_BYTES, EntryKind};
 
 use crate::bench::Bench;
 use crate::common;
@@ -204,9 +204,12 @@ fn no_date_on_the_image_is_of_the_day_of_the_build() {
     let image = bench.built();
     let mut bytes = bench.bytes("out.iso");
     // Files are ruled out: what they hold is the same on all days, or the other test fails.
-    for entry in image.entries().filter(|entry| entry.kind == Kind::File) {
+    for entry in image
+        .entries()
+        .filter(|entry| entry.kind == EntryKind::File)
+    {
         for extent in &entry.extents {
-            let start = usize::try_from(u64::from(extent.block) * BLOCK).unwrap();
+            let start = usize::try_from(u64::from(extent.block) * BLOCK_BYTES).unwrap();
             bytes[start..start + usize::try_from(extent.bytes).unwrap()].fill(0);
         }
     }

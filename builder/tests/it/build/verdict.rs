@@ -5,21 +5,21 @@ use std::io::{Seek, SeekFrom, Write};
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
-use cias_builder::iso9660::{BLOCK, Image};
+use cias_builder::iso9660::{BLOCK_BYTES, IsoImage};
 
 use crate::bench::{Bench, refused};
 use crate::common;
 
 /// The place of a file's first stored byte.
 fn place(bench: &Bench, path: &str) -> u64 {
-    let image = Image::open(&bench.path().join("in.iso")).unwrap();
+    let image = IsoImage::open(&bench.path().join("in.iso")).unwrap();
     u64::from(
         image
             .get(path)
             .unwrap_or_else(|| panic!("no {path}"))
             .extents[0]
             .block,
-    ) * BLOCK
+    ) * BLOCK_BYTES
 }
 
 fn image(bench: &Bench) -> File {

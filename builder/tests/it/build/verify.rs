@@ -6,30 +6,30 @@ use std::process::{Command, Output};
 use std::rc::Rc;
 
 use cias_builder::audit;
-use cias_builder::iso9660::{BLOCK, Entry, Image, Kind, Source};
+use cias_builder::iso9660::{BLOCK_BYTES, ByteSource, EntryKind, IsoEntry, IsoImage};
 use cias_builder::progress::Progress;
 use cias_firstboot::host::interrupt::Interrupt;
-use cias_firstboot::host::outcome::Class;
+use cias_firstboot::host::outcome::ErrorClass;
 use cias_firstboot::site::region;
 
 use crate::bench::{Bench, HASH};
 
 /// The bytes of the built image, and the image.
-fn built() -> (Bench, Vec<u8>, Image) {
+fn built() -> (Bench, Vec<u8>, IsoImage) {
     let bench = Bench::new();
     let image = bench.built();
     let bytes = bench.bytes("out.iso");
     (bench, bytes, image)
 }
 
-fn audit_bytes(bytes: Vec<u8>) -> Result<audit::Report, anyhow::Error> {
-    audit::audit_source(Rc::new(bytes), None, Progress::new(), &Interrupt::default())
+fn audit_bytes(bytes: Vec<u8>) -> Result<audit::VerifyReport, anyhow::Error> {
+    audit::verify_source(Rc::new(bytes), None, Progress::new(), &Interrupt::default())
 }
 
 /// The image with one bit of a file flipped, at `at` of its stored bytes.
-fn flipped(bytes: &[u8], entry: &Entry, at: u64) -> Vec<u8> {
+fn flipped(bytes: &[u8], entry: &IsoEntry, at: u64) -> Vec<u8> {
     let mut changed = bytes.to_vec();
-    let place = u64::from(entry.extents[0].block) * BLOCK + at;
+    let place = u64::from(entry.extents[0].block) * BLOCK_BYTES + at;
     changed[usize::try_from(place).unwrap()] ^= 1;
     changed
 }
@@ -37,7 +37,7 @@ fn flipped(bytes: &[u8], entry: &Entry, at: u64) -> Vec<u8> {
 fn found(bytes: Vec<u8>, wanted: &str) {
     let error = audit_bytes(bytes).map(|_| ()).expect_err(wanted);
     let text = format!("{error:#}");
-    assert_eq!(Class::of(&error), Class::BadInput, "{text}");
+    assert_eq!(ErrorClass::of(&error), ErrorClass::BadInput, "{text}");
     assert!(text.contains(wanted), "wanted {wanted} in: {text}");
     assert!(!text.contains('\n'), "more than one line: {text}");
 }
@@ -62,11 +62,11 @@ fn one_flipped_bit_in_any_added_file_is_found_and_the_file_is_named() {
         .collect();
     paths.push("/cias/manifest.json".into());
     // The list of what was added is not taken from the builder alone.
-    let source = Image::open(&bench.path().join("in.iso")).unwrap();
+    let source = IsoImage::open(&bench.path().join("in.iso")).unwrap();
     let moved = |path: &str| path.ends_with(".vendor");
     for entry in image
         .entries()
-        .filter(|entry| entry.kind == Kind::File && !moved(&entry.path))
+        .filter(|entry| entry.kind == EntryKind::File && !moved(&entry.path))
     {
         let new = source
             .get(&entry.path)
@@ -94,11 +94,11 @@ fn one_flipped_bit_in_any_added_file_is_found_and_the_file_is_named() {
 #[test]
 fn one_flipped_bit_in_any_of_the_vendors_files_is_found_and_the_file_is_named() {
     let (bench, bytes, image) = built();
-    let source = Image::open(&bench.path().join("in.iso")).unwrap();
+    let source = IsoImage::open(&bench.path().join("in.iso")).unwrap();
     let mut count = 0;
     for old in source
         .entries()
-        .filter(|entry| entry.kind == Kind::File && entry.size() > 0)
+        .filter(|entry| entry.kind == EntryKind::File && entry.size() > 0)
     {
         // The loader and its catalog are rewritten, with places in them, so that the source's hash does not help.
         let vendor = format!("{}.vendor", old.path);
@@ -125,13 +125,13 @@ fn one_flipped_bit_in_any_of_the_vendors_files_is_found_and_the_file_is_named() 
 #[test]
 fn every_flipped_bit_of_the_sites_region_is_found() {
     let (_bench, bytes, image) = built();
-    let entry = image.get(region::PATH).unwrap();
-    let size = region::SIZE as u64;
+    let entry = image.get(region::REGION_PATH).unwrap();
+    let size = region::REGION_SIZE as u64;
     for at in (0..40)
         .chain((40..size).step_by(5003))
         .chain(size - 32..size)
     {
-        found(flipped(&bytes, entry, at), region::PATH);
+        found(flipped(&bytes, entry, at), region::REGION_PATH);
     }
 }
 
@@ -144,7 +144,8 @@ fn a_changed_boot_record_mode_or_name_is_found() {
     found(changed, "MBR");
     let mut changed = bytes.clone();
     let catalog =
-        usize::try_from(u64::from(image.volume().boot.as_ref().unwrap().block) * BLOCK).unwrap();
+        usize::try_from(u64::from(image.volume().boot.as_ref().unwrap().block) * BLOCK_BYTES)
+            .unwrap();
     assert_eq!(changed[catalog + 40..catalog + 44], loader.to_le_bytes());
     changed[catalog + 40] ^= 1;
     found(changed, "");
@@ -223,7 +224,7 @@ fn an_intact_image_passes_with_its_site_and_no_other() {
 
 /// A bit in the middle of the vendor's largest file.
 fn flipped_middle(bytes: &[u8]) -> Vec<u8> {
-    let image = Image::from_source(Box::new(bytes.to_vec())).unwrap();
+    let image = IsoImage::from_source(Box::new(bytes.to_vec())).unwrap();
     let entry = image.get("/usr/share/large").unwrap();
     flipped(bytes, entry, entry.stored_size() / 2)
 }
@@ -234,13 +235,13 @@ struct Counted {
     read: Rc<Cell<usize>>,
 }
 
-impl Source for Counted {
+impl ByteSource for Counted {
     fn size(&self) -> u64 {
         self.bytes.size()
     }
-    fn fill(&self, buffer: &mut [u8], offset: u64) -> std::io::Result<()> {
+    fn read_exact_at(&self, buffer: &mut [u8], offset: u64) -> std::io::Result<()> {
         self.read.set(self.read.get() + buffer.len());
-        self.bytes.fill(buffer, offset)
+        self.bytes.read_exact_at(buffer, offset)
     }
 }
 
@@ -253,7 +254,7 @@ fn the_image_is_read_once() {
         bytes,
         read: Rc::clone(&read),
     });
-    audit::audit_source(source, None, Progress::new(), &Interrupt::default()).unwrap();
+    audit::verify_source(source, None, Progress::new(), &Interrupt::default()).unwrap();
     // Read twice: both directory trees, the boot loader, and what is kept of the vendor's head and tail.
     let kept = image.get("/cias/vendor-sectors.bin").unwrap().size() + (512 << 10);
     let most = size + usize::try_from(kept).unwrap();
@@ -271,7 +272,7 @@ fn the_region_is_sealed_where_its_readers_look() {
     let xorriso = Command::new("xorriso")
         .args(["-report_about", "SORRY", "-indev"])
         .arg(bench.path().join("out.iso"))
-        .args(["-find", region::PATH, "-exec", "report_lba", "--"])
+        .args(["-find", region::REGION_PATH, "-exec", "report_lba", "--"])
         .output()
         .unwrap();
     let report = String::from_utf8(xorriso.stdout).unwrap();

@@ -4,7 +4,7 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
-use cias_builder::iso9660::{Entry, Image};
+use cias_builder::iso9660::{IsoEntry, IsoImage};
 
 use crate::bench::{self, Bench};
 use crate::shop::{succeeded, text};
@@ -79,8 +79,8 @@ impl Stall {
         self.bench.build("out.iso", &["--packages", "debs"])
     }
 
-    fn image(&self) -> Image {
-        Image::open(&self.bench.path().join("out.iso")).unwrap()
+    fn image(&self) -> IsoImage {
+        IsoImage::open(&self.bench.path().join("out.iso")).unwrap()
     }
 
     /// It is refused as bad input with all of `wanted`, and nothing is left behind.
@@ -327,7 +327,7 @@ fn a_newer_package_takes_the_place_of_the_images_own() {
     let image = stall.image();
     let names: Vec<&str> = image
         .children("/proxmox/packages")
-        .map(Entry::name)
+        .map(IsoEntry::name)
         .collect();
     for (name, is_there) in [
         ("pve-manager_3.2-2_all.deb", true),

@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::Path;
 
-use cias_builder::packages::lock::{Lock, Locked};
+use cias_builder::packages::lock::{LockedPackage, PackageLock};
 use cias_builder::packages::request;
 
 const SAMPLE: &str = "# K\u{f6}ln
@@ -135,7 +135,7 @@ fn the_same_is_asked_for_however_the_file_was_saved_or_the_cause_is_named() {
 fn a_lock_that_git_checked_out_on_windows_is_the_same() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("packages.lock");
-    let package = Locked {
+    let package = LockedPackage {
         name: "a".into(),
         version: "1".into(),
         architecture: "all".into(),
@@ -145,7 +145,7 @@ fn a_lock_that_git_checked_out_on_windows_is_the_same() {
         uri: "http://mirror.example.com/a.deb".into(),
         file: "a_1_all.deb".into(),
     };
-    let lock = Lock {
+    let lock = PackageLock {
         request: "1".repeat(64),
         packages: vec![package],
     };
@@ -155,5 +155,5 @@ fn a_lock_that_git_checked_out_on_windows_is_the_same() {
         fs::read_to_string(&path).unwrap().replace('\n', "\r\n"),
     )
     .unwrap();
-    assert_eq!(Lock::load(&path).unwrap(), lock);
+    assert_eq!(PackageLock::load(&path).unwrap(), lock);
 }

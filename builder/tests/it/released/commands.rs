@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::fs;
 
-use cias_firstboot::host::outcome::{Class, EXIT_CODES};
+use cias_firstboot::host::outcome::{EXIT_CODES_HELP, ErrorClass};
 use clap::error::ErrorKind;
 use clap::{Arg, Command, CommandFactory, Parser};
 
@@ -83,7 +83,8 @@ fn is_taken(line: &str) -> Result<(), String> {
     let result = if line.starts_with("cias-builder ") {
         cias_builder::cli::Cli::try_parse_from(words).map(drop)
     } else {
-        cias_firstboot::cli::Cli::try_parse_from(cias_firstboot::cli::arguments(words)).map(drop)
+        cias_firstboot::cli::Cli::try_parse_from(cias_firstboot::cli::expand_script_name(words))
+            .map(drop)
     };
     match result {
         Err(error) if error.kind() != ErrorKind::DisplayHelp => Err(format!("{line}: {error}")),
@@ -125,20 +126,20 @@ fn every_documented_command_option_and_exit_code_is_as_it_was() {
 #[test]
 fn exit_codes_mean_what_they_meant() {
     for (class, code, word) in [
-        (Class::Failed, 1, "failed"),
-        (Class::Usage, 2, "usage"),
-        (Class::BadInput, 3, "bad input"),
-        (Class::MissingTool, 4, "missing tool"),
-        (Class::Refused, 5, "refused for safety"),
-        (Class::TryLater, 6, "try later"),
-        (Class::Interrupted, 130, "interrupted"),
+        (ErrorClass::Failed, 1, "failed"),
+        (ErrorClass::Usage, 2, "usage"),
+        (ErrorClass::BadInput, 3, "bad input"),
+        (ErrorClass::MissingTool, 4, "missing tool"),
+        (ErrorClass::Refused, 5, "refused for safety"),
+        (ErrorClass::TryLater, 6, "try later"),
+        (ErrorClass::Interrupted, 130, "interrupted"),
     ] {
         assert_eq!(class as u8, code, "{class:?}");
         assert!(
-            EXIT_CODES
+            EXIT_CODES_HELP
                 .replace('\n', " ")
                 .contains(&format!("{code} {word}")),
-            "{EXIT_CODES}"
+            "{EXIT_CODES_HELP}"
         );
     }
 }
@@ -172,7 +173,7 @@ fn the_program_is_called_by_each_name_that_it_had() {
             "Postinstall(",
         ),
     ] {
-        let words = cias_firstboot::cli::arguments(typed.split(' ').map(OsString::from));
+        let words = cias_firstboot::cli::expand_script_name(typed.split(' ').map(OsString::from));
         let cli = cias_firstboot::cli::Cli::try_parse_from(words)
             .unwrap_or_else(|error| panic!("{typed}: {error}"));
         let found = format!("{:?}", cli.command);

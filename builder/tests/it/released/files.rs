@@ -5,7 +5,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::{Command, Output};
 
-use cias_builder::iso9660::Image;
+use cias_builder::iso9660::IsoImage;
 use cias_firstboot::site::region;
 use flate2::read::GzDecoder;
 use serde_json::Value;
@@ -169,8 +169,8 @@ fn an_image_of_the_release_is_found_whole_and_its_site_is_read() {
         "{fatal:?}"
     );
 
-    let image = Image::open(&path).unwrap();
-    let payload = region::decode(&read(&image, region::PATH)).unwrap();
+    let image = IsoImage::open(&path).unwrap();
+    let payload = region::decode(&read(&image, region::REGION_PATH)).unwrap();
     assert_eq!(
         payload.build_id,
         release::said("build")["build_id"].as_str().unwrap()

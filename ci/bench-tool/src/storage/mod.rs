@@ -6,10 +6,10 @@ pub mod round;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
-use cias_builder::storage::{MirrorArgs, ShippedPackage, obtain};
+use cias_builder::storage::{MirrorArgs, ShippedPackage, obtain_packages};
 use cias_firstboot::host::files;
 use cias_firstboot::host::interrupt::Interrupt;
-use cias_host::runner::{Command, Host, Runner};
+use cias_host::runner::{Command, HostRunner, Runner};
 
 use self::round::{Sample, WORKLOADS};
 use crate::line::{self, Goal, Line, Unit};
@@ -49,15 +49,15 @@ pub fn lines(work: &Path, other_build: Option<&Path>, rounds: usize) -> Result<V
 /// The directory with the programs that `cias-builder` adds to an ISO.
 fn unpack_shipped(work: &Path) -> Result<PathBuf> {
     let tree = work.join("moosefs-shipped");
-    files::remove_folder(&tree)?;
+    files::remove_dir_all(&tree)?;
 
-    for (_, package) in obtain(
+    for (_, package) in obtain_packages(
         &ShippedPackage::ALL,
         &MirrorArgs::default(),
         &Interrupt::default(),
     )? {
         let extract = Command::new("dpkg-deb").args(["--extract", "-", &tree.to_string_lossy()]);
-        Host::unrestricted().run(&extract.stdin(package))?;
+        HostRunner::unrestricted().run(&extract.stdin(package))?;
     }
     Ok(tree)
 }

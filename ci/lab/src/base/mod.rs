@@ -21,8 +21,8 @@ pub use node::WORDS as KERNEL_WORDS;
 pub use variant::Variant;
 
 use crate::cache;
-use cias_firstboot::host::outcome::Class;
-use cias_host::runner::{Command, Host, Runner};
+use cias_firstboot::host::outcome::ErrorClass;
+use cias_host::runner::{Command, HostRunner, Runner};
 
 /// The date of everything that the lab builds, in seconds since 1970: 10 March 2014.
 pub const EPOCH: u64 = 1_394_409_600;
@@ -68,7 +68,7 @@ impl Base {
 /// Makes the image, unless it is there already.
 pub fn ensure(options: &Options) -> Result<Base> {
     if !options.standins.exists() {
-        return Err(Class::MissingTool.error(format!(
+        return Err(ErrorClass::MissingTool.error(format!(
             "found no {}, wanted the program of the cluster's stand-ins: run `ci/build`, or name it with --standins",
             options.standins.display()
         )));
@@ -78,7 +78,7 @@ pub fn ensure(options: &Options) -> Result<Base> {
     std::fs::create_dir_all(&cache).with_context(|| format!("making {}", cache.display()))?;
     let shop = Shop {
         cache,
-        host: Host::unrestricted(),
+        host: HostRunner::unrestricted(),
     };
     let variant = options.variant;
     let key = key::of_image(&shop, options)?;
@@ -145,7 +145,7 @@ pub fn sibling(base: &Base) -> Result<PathBuf> {
 /// Where caches are, and how commands are run.
 struct Shop {
     cache: PathBuf,
-    host: Host<'static>,
+    host: HostRunner<'static>,
 }
 
 impl Shop {
@@ -154,7 +154,7 @@ impl Shop {
         let cache = base.iso.parent().context("finding the cache")?.to_owned();
         Ok(Self {
             cache,
-            host: Host::unrestricted(),
+            host: HostRunner::unrestricted(),
         })
     }
 
@@ -162,7 +162,7 @@ impl Shop {
     fn shell(&self, line: &str) -> Result<String> {
         let call = Command::new("bash")
             .args(["-euo", "pipefail", "-c", line])
-            .limit(crate::wait::here(std::time::Duration::from_mins(15)));
+            .timeout(crate::wait::here(std::time::Duration::from_mins(15)));
         Ok(self
             .host
             .run(&call.env("SOURCE_DATE_EPOCH", EPOCH.to_string()))?

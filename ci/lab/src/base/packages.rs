@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
-use cias_builder::deb::{Content, Package};
+use cias_builder::deb::{DebPackage, FileContent};
 use cias_builder::packages::{fetch, profile, resolve};
 use cias_builder::progress::Progress;
 
@@ -44,7 +44,7 @@ const IDLE_SERVICES: [(&str, &str); 8] = [
 /// Prints the machine's own package sources, whatever they are.
 const SOURCES: &str = "cat \"$({ grep -slE '^(deb |URIs:)' /etc/apt/sources.list.d/*.sources /etc/apt/sources.list || true; } | head -n 1)\"";
 
-fn package(name: &str, version: &str, depends: &str) -> Package {
+fn package(name: &str, version: &str, depends: &str) -> DebPackage {
     let fields = [
         ("Package", name),
         ("Version", version),
@@ -60,23 +60,23 @@ fn package(name: &str, version: &str, depends: &str) -> Package {
         .into_iter()
         .filter(|(_, value)| !value.is_empty())
         .collect();
-    Package::new(EPOCH, &fields)
+    DebPackage::new(EPOCH, &fields)
 }
 
 /// The vendor's packages, as stand-ins, with the program `standins` in them: file name and bytes.
 pub fn vendor(kernel: &Kernel, standins: &Path) -> Result<Vec<(String, Vec<u8>)>> {
     let name = format!("pve-kernel-{}", kernel.release);
     let mut image = package(&name, "2.6.32-121", "initramfs-tools");
-    image.level = 1;
+    image.gzip_level = 1;
     image.add(
         &format!("/boot/vmlinuz-{}", kernel.release),
         0o644,
-        Content::File(kernel.folder.join("vmlinuz")),
+        FileContent::File(kernel.folder.join("vmlinuz")),
     );
     image.add(
         &format!("/boot/config-{}", kernel.release),
         0o644,
-        Content::File(kernel.folder.join("config")),
+        FileContent::File(kernel.folder.join("config")),
     );
     for file in walkdir::WalkDir::new(kernel.folder.join("lib")).sort_by_file_name() {
         let file = file.context("listing modules")?;
@@ -88,11 +88,11 @@ pub fn vendor(kernel: &Kernel, standins: &Path) -> Result<Vec<(String, Vec<u8>)>
             image.add(
                 &format!("/{}", inside.display()),
                 0o644,
-                Content::File(file.path().to_owned()),
+                FileContent::File(file.path().to_owned()),
             );
         }
     }
-    image.script(
+    image.add_script(
         "postinst",
         "#!/bin/sh\nset -e\n[ ! -e /proxmox_install_mode ] || exit 0\nupdate-initramfs -u\nupdate-grub\n",
     );
@@ -106,32 +106,36 @@ pub fn vendor(kernel: &Kernel, standins: &Path) -> Result<Vec<(String, Vec<u8>)>
     cluster.add(
         "/etc/init.d/pve-cluster",
         0o755,
-        Content::Bytes(CLUSTER_INIT.into()),
+        FileContent::Bytes(CLUSTER_INIT.into()),
     );
     cluster.add(
         "/usr/bin/pve-standins",
         0o755,
-        Content::File(standins.to_owned()),
+        FileContent::File(standins.to_owned()),
     );
     for name in ["pmxcfs", "pvecm", "create_pmxcfs_db"] {
         cluster.add(
             &format!("/usr/bin/{name}"),
             0o777,
-            Content::Link("pve-standins".to_owned()),
+            FileContent::Link("pve-standins".to_owned()),
         );
     }
-    cluster.add("/var/lib/pve-cluster", 0o700, Content::Folder);
-    cluster.add("/etc/pve", 0o755, Content::Folder);
-    cluster.script("postinst", start("pve-cluster"));
+    cluster.add("/var/lib/pve-cluster", 0o700, FileContent::Directory);
+    cluster.add("/etc/pve", 0o755, FileContent::Directory);
+    cluster.add_script("postinst", start("pve-cluster"));
 
     let mut cman = package("redhat-cluster-pve", "3.2.0-2", "pve-cluster, corosync");
-    cman.add("/etc/init.d/cman", 0o755, Content::Bytes(CMAN_INIT.into()));
+    cman.add(
+        "/etc/init.d/cman",
+        0o755,
+        FileContent::Bytes(CMAN_INIT.into()),
+    );
     cman.add(
         "/usr/sbin/cman_tool",
         0o777,
-        Content::Link("../bin/pve-standins".to_owned()),
+        FileContent::Link("../bin/pve-standins".to_owned()),
     );
-    cman.script("postinst", start("cman"));
+    cman.add_script("postinst", start("cman"));
 
     let mut manager = package(
         "pve-manager",
@@ -141,14 +145,18 @@ pub fn vendor(kernel: &Kernel, standins: &Path) -> Result<Vec<(String, Vec<u8>)>
     manager.add(
         "/etc/init.d/pve-manager",
         0o755,
-        Content::Bytes(MANAGER_INIT.into()),
+        FileContent::Bytes(MANAGER_INIT.into()),
     );
     let version = "#!/bin/sh\n# A stand-in of the vendor's program.\necho 'pve-manager/3.2-1/lab (running kernel: '\"$(uname -r)\"')'\n";
-    manager.add("/usr/bin/pveversion", 0o755, Content::Bytes(version.into()));
+    manager.add(
+        "/usr/bin/pveversion",
+        0o755,
+        FileContent::Bytes(version.into()),
+    );
     manager.add(
         "/etc/init.d/pvebanner",
         0o755,
-        Content::Bytes(BANNER_INIT.into()),
+        FileContent::Bytes(BANNER_INIT.into()),
     );
     // The vendor has most of these in libpve-storage-perl, qemu-server and pve-qemu-kvm, on which pve-manager
     // depends.
@@ -156,14 +164,14 @@ pub fn vendor(kernel: &Kernel, standins: &Path) -> Result<Vec<(String, Vec<u8>)>
         manager.add(
             &format!("/usr/sbin/{name}"),
             0o777,
-            Content::Link("../bin/pve-standins".to_owned()),
+            FileContent::Link("../bin/pve-standins".to_owned()),
         );
     }
     for name in ["pvectl", "vma", "vzdump", "vzrestore"] {
         manager.add(
             &format!("/usr/bin/{name}"),
             0o777,
-            Content::Link("pve-standins".to_owned()),
+            FileContent::Link("pve-standins".to_owned()),
         );
     }
     let mut enable = "set -e\nupdate-rc.d pvebanner defaults >/dev/null\n".to_owned();
@@ -174,11 +182,11 @@ pub fn vendor(kernel: &Kernel, standins: &Path) -> Result<Vec<(String, Vec<u8>)>
         manager.add(
             &format!("/etc/init.d/{service}"),
             0o755,
-            Content::Bytes(script.into()),
+            FileContent::Bytes(script.into()),
         );
         enable.extend(["update-rc.d ", service, " defaults >/dev/null\n"]);
     }
-    manager.script(
+    manager.add_script(
         "postinst",
         start("pve-manager").replacen("set -e\n", &enable, 1),
     );
@@ -192,7 +200,7 @@ pub fn vendor(kernel: &Kernel, standins: &Path) -> Result<Vec<(String, Vec<u8>)>
     );
     [image, cluster, cman, manager, containers, meta]
         .iter()
-        .map(|package| Ok((package.file_name(), package.write()?)))
+        .map(|package| Ok((package.file_name(), package.to_bytes()?)))
         .collect()
 }
 
@@ -241,7 +249,7 @@ pub fn added(shop: &Shop, iso: &Path, variant: Variant) -> Result<Option<PathBuf
         let debs = shop.cache.join("debs");
         // Two images may be made at once, and `fetch` does not wait for another one.
         let _turn = cache::lock(&debs)?;
-        let order = fetch::Order {
+        let order = fetch::FetchRequest {
             packages: file,
             out: Some(part.to_owned()),
             cache: Some(debs),

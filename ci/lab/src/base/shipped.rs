@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result};
 use cias_builder::storage::{self, MirrorArgs, ShippedPackage};
 use cias_firstboot::host::interrupt::Interrupt;
-use cias_host::runner::{Command, Host, Runner};
+use cias_host::runner::{Command, HostRunner, Runner};
 
 use crate::cache;
 
@@ -16,7 +16,7 @@ pub fn tree(work: &Path) -> Result<PathBuf> {
     let recipes = ShippedPackage::ALL.map(|package| package.recipe_id().into_bytes());
 
     cache::ensure(&tree, &recipes, || {
-        let packages = storage::obtain(
+        let packages = storage::obtain_packages(
             &ShippedPackage::ALL,
             &MirrorArgs::default(),
             &Interrupt::default(),
@@ -24,7 +24,7 @@ pub fn tree(work: &Path) -> Result<PathBuf> {
         for (_, bytes) in packages {
             let extract =
                 Command::new("dpkg-deb").args(["--extract", "-", &tree.display().to_string()]);
-            Host::unrestricted().run(&extract.stdin(bytes))?;
+            HostRunner::unrestricted().run(&extract.stdin(bytes))?;
         }
         Ok(())
     })?;

@@ -5,7 +5,7 @@ use std::os::unix::process::CommandExt;
 use std::process::{Command, ExitCode};
 
 use anyhow::{Context, Result};
-use cias_firstboot::host::outcome::{Class, conclude};
+use cias_firstboot::host::outcome::{ErrorClass, report_and_exit_code};
 use seccompiler::{apply_filter, sock_filter};
 
 /// The first `x86_64` call that 2.6.32 lacks: recvmmsg (the kernel's
@@ -48,14 +48,14 @@ const fn step(code: u16, then: u8, otherwise: u8, value: u32) -> sock_filter {
 }
 
 fn main() -> ExitCode {
-    conclude(run())
+    report_and_exit_code(run())
 }
 
 fn run() -> Result<()> {
     let mut words = std::env::args_os().skip(1);
     let program = words
         .next()
-        .ok_or_else(|| Class::Usage.error("usage: old-target PROGRAM [ARGS]"))?;
+        .ok_or_else(|| ErrorClass::Usage.error("usage: old-target PROGRAM [ARGS]"))?;
     apply_filter(&FILTER).context("installing the filter of system calls")?;
     let error = Command::new(&program).args(words).exec();
     Err(error).with_context(|| format!("starting {}", program.display()))

@@ -10,7 +10,7 @@ use sha2::{Digest, Sha256};
 
 use crate::wait;
 use cias_firstboot::host::files;
-use cias_firstboot::host::outcome::Class;
+use cias_firstboot::host::outcome::ErrorClass;
 
 /// File with the key of the inputs. It is written last: a folder without it is half-made.
 const KEY: &str = "made-from";
@@ -40,8 +40,8 @@ pub fn ensure(folder: &Path, parts: &[Vec<u8>], make: impl FnOnce() -> Result<()
 pub fn lock(path: &Path) -> Result<Flock<File>> {
     let busy = || format!("{} is being made by another lab", path.display());
     let lock = path.with_extension("lock");
-    let locked = wait::until(OTHERS, || match files::lock(&lock, busy) {
-        Err(error) if Class::of(&error) == Class::TryLater => Ok(None),
+    let locked = wait::until(OTHERS, || match files::try_lock(&lock, busy) {
+        Err(error) if ErrorClass::of(&error) == ErrorClass::TryLater => Ok(None),
         locked => locked.map(Some),
     })?;
     locked.with_context(busy)

@@ -15,7 +15,7 @@ use self::list::{Job, LIST, Work};
 use self::order::Running;
 use crate::phases::Phases;
 use crate::scenario::install_run::PHASES;
-use cias_firstboot::host::outcome::Class;
+use cias_firstboot::host::outcome::ErrorClass;
 
 /// How long [`prepare`] takes on a quick machine for the longer of its two simultaneous installations.
 const INSTALLATION: Duration = Duration::from_mins(2);
@@ -43,7 +43,7 @@ impl End {
         match code {
             Some(0) => Self::Passed,
             _ if took > expected * HANGS + GRACE => Self::Failed,
-            Some(code) if code == TIMED_OUT || code == Class::TryLater as i32 => Self::Cut,
+            Some(code) if code == TIMED_OUT || code == ErrorClass::TryLater as i32 => Self::Cut,
             _ => Self::Failed,
         }
     }

@@ -4,8 +4,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::Result;
-use cias_builder::iso9660::Image;
-use cias_host::runner::{Command, Host, Runner};
+use cias_builder::iso9660::IsoImage;
+use cias_host::runner::{Command, HostRunner, Runner};
 
 use crate::base::put;
 use crate::scenario::{Lab, install_run, package};
@@ -36,10 +36,10 @@ pub fn ensure(lab: &Lab) -> Result<PathBuf> {
 /// Makes the disks `system` and `data` in `folder` from the remastered image `iso`, and copies our package there.
 pub fn install(iso: &Path, folder: &Path) -> Result<()> {
     let root = folder.join("root");
-    package::unpack(&Image::open(iso)?, &root)?;
+    package::unpack(&IsoImage::open(iso)?, &root)?;
     put(&root, "/usr/sbin/watchdog", 0o755, WATCHDOG)?;
     let run = |command: Command| {
-        Host::unrestricted().run(&command.limit(wait::here(Duration::from_mins(10))))
+        HostRunner::unrestricted().run(&command.timeout(wait::here(Duration::from_mins(10))))
     };
     let shown = |path: &Path| path.display().to_string();
     run(Command::new("unshare").args([

@@ -8,7 +8,7 @@ use std::process::{self, Child, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use cias_host::runner::{Command, Host, Output, Runner};
+use cias_host::runner::{Command, HostRunner, Output, Runner};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
@@ -75,7 +75,7 @@ impl<'n> Server<'n> {
             let call = Command::new("losetup")
                 .arg("-j")
                 .arg(self.folder.join(disk).display().to_string());
-            Host::unrestricted()
+            HostRunner::unrestricted()
                 .run(&call)
                 .is_ok_and(|output| output.stdout.is_empty())
         };
@@ -230,7 +230,11 @@ impl<'n> Server<'n> {
 
     /// Runs a line in root's shell, whatever its exit code.
     pub fn output(&self, line: &str) -> Result<Output> {
-        Host::unrestricted().output(&self.shell(line)?.limit(wait::here(Duration::from_mins(12))))
+        HostRunner::unrestricted().output(
+            &self
+                .shell(line)?
+                .timeout(wait::here(Duration::from_mins(12))),
+        )
     }
 
     /// Starts a line in root's shell, unless the server is off. All that it prints goes to `output`.
@@ -286,7 +290,7 @@ impl Drop for Server<'_> {
             .arg(self.folder.join("system").display().to_string());
         let ended = self
             .power_off()
-            .and_then(|()| Host::unrestricted().run(&copy));
+            .and_then(|()| HostRunner::unrestricted().run(&copy));
         if let Err(error) = ended.and_then(|_| {
             DISKS
                 .iter()

@@ -11,9 +11,11 @@ use super::install_run::PHASES;
 use super::intruder::{self, Keys};
 use super::snapshots::{self, NODES};
 use crate::phases::Phases;
-use cias_firstboot::election::frame::{Body, Codec, Frame, Hello, Offer};
-use cias_firstboot::election::link::{Link, Received};
-use cias_firstboot::election::rank::{Phase, Progress, Rank};
+use cias_firstboot::election::frame::{
+    DiscoveryFrame, FrameBody, FrameCodec, Hello, IdentityOffer,
+};
+use cias_firstboot::election::link::{EthernetLink, ReceiveOutcome};
+use cias_firstboot::election::rank::{DiscoveryPhase, FounderProgress, Rank};
 use cias_firstboot::election::{MachineId, Nonce};
 use cias_firstboot::state::runtime::RuntimeStatus;
 
@@ -40,7 +42,7 @@ pub fn attacker(lab: &Lab) -> Result<()> {
     let keys = Keys::make(lab, &fleet.folder)?;
     let link = fleet
         .net
-        .enter(|| Link::open("lan"))?
+        .enter(|| EthernetLink::open("lan"))?
         .context("opening the lab's port")?;
     let stop = AtomicBool::new(false);
     let sent = std::thread::scope(|scope| {
@@ -78,7 +80,7 @@ fn settle(fleet: &Fleet, keys: &Keys) -> Result<()> {
             "{address}: found {said:?}, wanted {wanted}"
         );
         ensure!(
-            said.heard == 1 && !said.twin,
+            said.peers_heard == 1 && !said.has_duplicate_id,
             "{address}: found {said:?}, wanted the other node alone to be heard"
         );
     }
@@ -86,12 +88,12 @@ fn settle(fleet: &Fleet, keys: &Keys) -> Result<()> {
 }
 
 /// Sends what a stranger without the key can, until it is told to stop; returns how many frames that were.
-fn attack(link: &Link, stop: &AtomicBool) -> Result<u64> {
-    let codec = Codec::new(&"5a".repeat(32))?;
+fn attack(link: &EthernetLink, stop: &AtomicBool) -> Result<u64> {
+    let codec = FrameCodec::new(&"5a".repeat(32))?;
     let mut recorded: Vec<Vec<u8>> = Vec::new();
     let mut count = 0_u64;
     while !stop.load(Ordering::Relaxed) {
-        while let Received::Frame(frame) = link.receive()? {
+        while let ReceiveOutcome::Frame(frame) = link.receive()? {
             if recorded.len() < KEPT {
                 recorded.push(frame);
             }
@@ -112,19 +114,19 @@ fn attack(link: &Link, stop: &AtomicBool) -> Result<u64> {
 
 /// A recorded frame as it was, changed, and cut off; a false Master and its offer, under a wrong tag and the
 /// right one.
-fn burst(codec: &Codec, recorded: Option<Vec<u8>>, number: u64) -> Result<Vec<Vec<u8>>> {
+fn burst(codec: &FrameCodec, recorded: Option<Vec<u8>>, number: u64) -> Result<Vec<Vec<u8>>> {
     let nonce = Nonce(number);
     let rank = Rank {
-        phase: Phase::Serving,
-        progress: Progress::ALL[Progress::ALL.len() - 1],
-        may_found: true,
+        phase: DiscoveryPhase::Serving,
+        progress: FounderProgress::ALL[FounderProgress::ALL.len() - 1],
+        may_create_cluster: true,
         priority: 101,
         id: STRANGER,
     };
-    let hello = Body::Hello(Hello {
+    let hello = FrameBody::Hello(Hello {
         rank,
         echoes: Vec::new(),
-        asks: Vec::new(),
+        challenged: Vec::new(),
     });
     // The offer goes to the sender of the recorded frame and repeats its number, as a real answer would.
     let heard =
@@ -135,7 +137,7 @@ fn burst(codec: &Codec, recorded: Option<Vec<u8>>, number: u64) -> Result<Vec<Ve
     let echo = heard(NUMBER)
         .and_then(|bytes| bytes.try_into().ok())
         .map_or(nonce, |bytes| Nonce(u64::from_be_bytes(bytes)));
-    let offer = Body::Offer(Offer {
+    let offer = FrameBody::Offer(IdentityOffer {
         to,
         echo,
         address: [10, 254, 9, 9].into(),
@@ -150,7 +152,7 @@ fn burst(codec: &Codec, recorded: Option<Vec<u8>>, number: u64) -> Result<Vec<Ve
         vec![0; 64],
     ];
     for body in [hello, offer] {
-        let frame = codec.encode(&Frame {
+        let frame = codec.encode(&DiscoveryFrame {
             from: STRANGER,
             nonce,
             body,
@@ -175,14 +177,14 @@ fn burst(codec: &Codec, recorded: Option<Vec<u8>>, number: u64) -> Result<Vec<Ve
 #[cfg(test)]
 mod tests {
     use super::*;
-    use cias_firstboot::election::frame::Dropped;
+    use cias_firstboot::election::frame::DropReason;
 
     #[test]
     fn a_burst_has_every_kind_that_is_dropped_and_the_recorded_frame() {
-        let site = Codec::new(&"11".repeat(32)).unwrap();
-        let wrong = Codec::new(&"5a".repeat(32)).unwrap();
-        let body = Body::Versions(1);
-        let frame = Frame {
+        let site = FrameCodec::new(&"11".repeat(32)).unwrap();
+        let wrong = FrameCodec::new(&"5a".repeat(32)).unwrap();
+        let body = FrameBody::Versions(1);
+        let frame = DiscoveryFrame {
             from: MachineId([1; 16]),
             nonce: Nonce(7),
             body,
@@ -193,7 +195,11 @@ mod tests {
             .iter()
             .map(|bytes| site.decode(bytes))
             .collect();
-        for wanted in [Dropped::Malformed, Dropped::Foreign, Dropped::Forged] {
+        for wanted in [
+            DropReason::Malformed,
+            DropReason::Foreign,
+            DropReason::Forged,
+        ] {
             assert!(found.contains(&Err(wanted)), "{wanted:?}: {found:?}");
         }
         assert_eq!(
@@ -207,7 +213,7 @@ mod tests {
             .unwrap()
             .iter()
             .filter_map(|bytes| match wrong.decode(bytes).ok()?.body {
-                Body::Offer(offer) => Some((offer.to, offer.echo)),
+                FrameBody::Offer(offer) => Some((offer.to, offer.echo)),
                 _ => None,
             })
             .collect();

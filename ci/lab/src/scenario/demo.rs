@@ -4,7 +4,7 @@ use std::path::Path;
 
 use anyhow::Result;
 use cias_firstboot::host::files;
-use cias_host::runner::{Command, Host, Runner};
+use cias_host::runner::{Command, HostRunner, Runner};
 use toml_edit::DocumentMut;
 
 use super::Lab;
@@ -87,7 +87,7 @@ fn open_iso_to_lab(lab: &Lab, built: &Built) -> Result<()> {
 
     let shown = |path: &Path| path.display().to_string();
     let customize = Command::new(shown(&lab.programs.builder));
-    Host::unrestricted().run(&customize.args([
+    HostRunner::unrestricted().run(&customize.args([
         "customize",
         &shown(&built.iso),
         "--site",

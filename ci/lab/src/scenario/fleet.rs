@@ -16,7 +16,7 @@ use crate::net::Net;
 use crate::site::{LabSite, SYSTEM};
 use crate::slow_motion::SlowMotion;
 use crate::volume::Inside;
-use cias_host::runner::{Command, Host, Runner};
+use cias_host::runner::{Command, HostRunner, Runner};
 
 /// The site's file on an installed node.
 pub const SITE: &str = "/etc/cias/site.toml";
@@ -306,7 +306,7 @@ fn state_file(folder: &Path, name: &str) -> PathBuf {
 
 /// The inputs of a saved state. QEMU's version is one: another version may not be able to load the state.
 fn of_saved(lab: &Lab, template: &Template, count: usize) -> Result<Vec<Vec<u8>>> {
-    let qemu = Host::unrestricted()
+    let qemu = HostRunner::unrestricted()
         .run(&Command::new("qemu-system-x86_64").arg("--version"))?
         .stdout;
     let mut parts = install_run::of_installation(lab)?;
@@ -336,7 +336,7 @@ fn create(image: &Path, options: &[&str], size: &str) -> Result<()> {
     let call = call
         .arg(image.display().to_string())
         .args(Some(size).filter(|size| !size.is_empty()));
-    Host::unrestricted().run(&call).map(drop)
+    HostRunner::unrestricted().run(&call).map(drop)
 }
 
 /// `a`, `b`, `c`: short, because the names of tap devices begin with it.

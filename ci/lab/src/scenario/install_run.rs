@@ -16,7 +16,7 @@ use crate::machine::{Disk, Fault, Machine, Medium};
 use crate::net::Net;
 use crate::phases::Phases;
 use crate::site::{self, FOUNDER, LabSite, SYSTEM};
-use cias_host::runner::{Command, Host, Runner};
+use cias_host::runner::{Command, HostRunner, Runner};
 
 /// The founder's address, by the plan.
 pub const ADDRESS: &str = "10.254.0.1";
@@ -96,8 +96,8 @@ pub fn of_installation(lab: &Lab) -> Result<Vec<Vec<u8>>> {
 pub fn copy(from: &Path, to: &Path) -> Result<()> {
     let call = Command::new("cp").args(["--sparse=always", "--reflink=auto", "--"]);
     let call = call.args([from, to].map(|path| path.display().to_string()));
-    Host::unrestricted()
-        .run(&call.limit(crate::wait::here(INSTALL)))
+    HostRunner::unrestricted()
+        .run(&call.timeout(crate::wait::here(INSTALL)))
         .map(drop)
 }
 

@@ -10,7 +10,7 @@ use super::fleet::Fleet;
 use super::{Lab, install_run};
 use crate::site::LabSite;
 use cias_firstboot::host::files;
-use cias_host::runner::{Command, Host, Output, Runner};
+use cias_host::runner::{Command, HostRunner, Output, Runner};
 
 /// The enrolment's port, by the site.
 const PORT: &str = "7322";
@@ -41,7 +41,7 @@ impl Keys {
         let wrong = keys.wrong.display().to_string();
         let call = Command::new("ssh-keygen")
             .args(["-q", "-t", "ecdsa", "-b", "256", "-N", "", "-f", &wrong]);
-        Host::unrestricted().run(&call)?;
+        HostRunner::unrestricted().run(&call)?;
         Ok(keys)
     }
 }
@@ -158,6 +158,6 @@ fn attempt(
     fleet.net.output(
         &call
             .stdin(stdin)
-            .limit(crate::wait::here(Duration::from_mins(2))),
+            .timeout(crate::wait::here(Duration::from_mins(2))),
     )
 }

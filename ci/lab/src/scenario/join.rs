@@ -141,9 +141,13 @@ pub fn late_joiner(lab: &Lab) -> Result<()> {
 
 /// A date some days after today, as QEMU takes it.
 fn later() -> Result<String> {
-    use cias_host::runner::{Command, Host, Runner};
+    use cias_host::runner::{Command, HostRunner, Runner};
     let call = Command::new("date").args(["-u", "-d", "9 days", "+%Y-%m-%dT%H:%M:%S"]);
-    Ok(Host::unrestricted().run(&call)?.stdout.trim().to_owned())
+    Ok(HostRunner::unrestricted()
+        .run(&call)?
+        .stdout
+        .trim()
+        .to_owned())
 }
 
 /// A server that is installed again gets its own place; after it was removed, another one.

@@ -5,7 +5,7 @@ use std::io::Read;
 use anyhow::{Context, Result, ensure};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use cias_builder::iso9660::{Entry, Image};
+use cias_builder::iso9660::{IsoEntry, IsoImage};
 
 use super::Lab;
 use super::asserts::Node;
@@ -123,8 +123,8 @@ fn is_the_persons(run: &InstallRun, server: &ByHand) -> Result<()> {
 
 /// Removes the package and installs it on the running system, as after a medium that is not ours.
 fn gets_the_package(run: &InstallRun, server: &ByHand) -> Result<()> {
-    let image = Image::open(&run.iso)?;
-    let is_ours = |entry: &&Entry| entry.path.starts_with("/proxmox/packages/cias-firstboot_");
+    let image = IsoImage::open(&run.iso)?;
+    let is_ours = |entry: &&IsoEntry| entry.path.starts_with("/proxmox/packages/cias-firstboot_");
     let entry = image
         .children("/proxmox/packages")
         .find(is_ours)

@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use cias_builder::firstboot_package;
-use cias_builder::iso9660::Image;
+use cias_builder::iso9660::IsoImage;
 
 use super::Lab;
 use crate::site;
-use cias_host::runner::{Command, Host, Output, Runner};
+use cias_host::runner::{Command, HostRunner, Output, Runner};
 
 /// Exceptions for lintian, each with its reason.
 const EXCEPTIONS: &str = include_str!("../../lintian.txt");
@@ -40,10 +40,10 @@ impl Root<'_> {
             .arg(self.0.display().to_string())
             .arg(program)
             .args(args.iter().copied());
-        Host::unrestricted().run(
+        HostRunner::unrestricted().run(
             &call
                 .env("DEBIAN_FRONTEND", "noninteractive")
-                .limit(crate::wait::here(Duration::from_mins(5))),
+                .timeout(crate::wait::here(Duration::from_mins(5))),
         )
     }
 
@@ -71,7 +71,7 @@ pub fn package(lab: &Lab) -> Result<()> {
     site::remaster(&lab.programs, &lab.base, &site, &iso)?;
     let root = folder.join("root");
     crate::cache::remove(&root)?;
-    let debs = unpack(&Image::open(&iso)?, &root)?;
+    let debs = unpack(&IsoImage::open(&iso)?, &root)?;
     let own = debs
         .iter()
         .find(|name| name.starts_with("cias-firstboot_"))
@@ -122,8 +122,8 @@ pub fn package(lab: &Lab) -> Result<()> {
     std::fs::write(root.join("etc/cias/site.toml"), "secret").context("writing a site")?;
     inside.run("sh", &["-c", "echo '# mine' >>/etc/init.d/cias-provision"])?;
     let binary = std::fs::read(&lab.programs.firstboot).context("reading the node's program")?;
-    let newer = firstboot_package::package(binary, "9.9.9", 0)?;
-    std::fs::write(root.join("tmp").join(newer.file_name()), newer.write()?)
+    let newer = firstboot_package::assemble(binary, "9.9.9", 0)?;
+    std::fs::write(root.join("tmp").join(newer.file_name()), newer.to_bytes()?)
         .context("writing a package")?;
     inside.run("dpkg", &["-i", &format!("/tmp/{}", newer.file_name())])?;
     inside.says("dpkg-query", &status, "install ok installed 9.9.9")?;
@@ -144,7 +144,7 @@ pub fn package(lab: &Lab) -> Result<()> {
 }
 
 /// Unpacks the base system into `root`, copies the image's packages to its `/tmp`, and returns their names.
-pub fn unpack(image: &Image, root: &Path) -> Result<Vec<String>> {
+pub fn unpack(image: &IsoImage, root: &Path) -> Result<Vec<String>> {
     std::fs::create_dir_all(root).with_context(|| format!("making {}", root.display()))?;
     let extract = |path: &str, to: &Path| -> Result<()> {
         let entry = image.get(path).with_context(|| format!("finding {path}"))?;
@@ -159,11 +159,11 @@ pub fn unpack(image: &Image, root: &Path) -> Result<Vec<String>> {
     let call = Command::new("tar")
         .args(["--numeric-owner", "-xpf"])
         .arg(tar.display().to_string());
-    Host::unrestricted().run(
+    HostRunner::unrestricted().run(
         &call
             .arg("-C")
             .arg(root.display().to_string())
-            .limit(crate::wait::here(Duration::from_mins(5))),
+            .timeout(crate::wait::here(Duration::from_mins(5))),
     )?;
     crate::cache::remove(&tar)?;
     let mut names = Vec::new();
@@ -191,8 +191,8 @@ fn lint(deb: &Path) -> Result<()> {
             &tags.join(","),
         ])
         .arg(deb.display().to_string());
-    let output =
-        Host::unrestricted().output(&call.limit(crate::wait::here(Duration::from_mins(5))))?;
+    let output = HostRunner::unrestricted()
+        .output(&call.timeout(crate::wait::here(Duration::from_mins(5))))?;
     ensure!(
         output.code == 0,
         "lintian:\n{}{}",

@@ -7,7 +7,7 @@ use std::process::{Child, Stdio};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use cias_host::runner::{Command, Host, Runner};
+use cias_host::runner::{Command, HostRunner, Runner};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::Value;
@@ -110,7 +110,8 @@ fn shown(path: &Path) -> String {
 fn builder(lab: &Lab, args: &[&str]) -> Result<Value> {
     let call = Command::new(shown(&lab.programs.builder)).args(args.iter().copied());
     let call = call.args(["--firstboot", &shown(&lab.programs.firstboot)]);
-    let output = Host::unrestricted().run(&call.limit(wait::here(Duration::from_mins(5))))?;
+    let output =
+        HostRunner::unrestricted().run(&call.timeout(wait::here(Duration::from_mins(5))))?;
     serde_json::from_str(&output.stdout).context("reading what the builder says")
 }
 

@@ -1,7 +1,7 @@
 //! All services of a cluster, on three nodes and on one.
 
 use anyhow::Result;
-use cias_firstboot::services::backup::step::CRON;
+use cias_firstboot::services::backup::step::GATEWAY_BACKUP_CRON;
 
 use super::fleet::Fleet;
 use super::install_run::{BOOT, PHASES};
@@ -114,7 +114,10 @@ fn cron(fleet: &Fleet, guests: &mut [Guest]) -> Result<()> {
     let node = fleet.node(NODES[2]);
     let archive = format!("/mnt/mfs/backup/dump/{ARCHIVE}");
     node.ask(&format!("[ ! -e {KEPT} ] && echo 'memory: 512' >/root/qemu-server.conf && vma create {archive} -c /root/qemu-server.conf"))?;
-    node.ask(&format!("echo '{}' >{}", CRON.line, CRON.path))?;
+    node.ask(&format!(
+        "echo '{}' >{}",
+        GATEWAY_BACKUP_CRON.line, GATEWAY_BACKUP_CRON.path
+    ))?;
     node.ask("date -s \"$(date -d 'next monday' +%F) 03:59:30\"")?;
     snapshots::holds(
         fleet,

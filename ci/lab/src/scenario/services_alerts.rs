@@ -9,7 +9,7 @@ use super::intruder::{self, Keys};
 use super::services_snapshots::{Environment, is_posted};
 use super::snapshots::{CLUSTER, NODES};
 use crate::guest::{self, Guest};
-use cias_firstboot::cluster::enrol::protocol::FromNode;
+use cias_firstboot::cluster::enrol::protocol::NodeMessage;
 
 /// A cron table that a step of the provisioning reads.
 const TABLE: &str = "/etc/cron.d/cias";
@@ -33,7 +33,7 @@ pub fn arrives(
     )?;
 
     let keys = Keys::make(lab, &fleet.folder)?;
-    let early = serde_json::to_string(&FromNode::Joined).context("writing what a node says")?;
+    let early = serde_json::to_string(&NodeMessage::Joined).context("writing what a node says")?;
     let said = intruder::says(fleet, &keys, NODES[0], &format!("{early}\n"))?;
     ensure!(
         said.contains("before it had asked for one"),

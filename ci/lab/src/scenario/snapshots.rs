@@ -114,7 +114,7 @@ pub fn joined(
         }
         phases.note("quorum of the founder");
         let online = |address: &&&str| {
-            let at = |(name, node): (&String, &cias_firstboot::cluster::members::Node)| {
+            let at = |(name, node): (&String, &cias_firstboot::cluster::members::MemberNode)| {
                 node.ip.is_some_and(|ip| ip.to_string() == **address) && members.is_online(name)
             };
             members.nodes.iter().any(at)
@@ -181,7 +181,7 @@ pub fn ledger(fleet: &Fleet, address: &str) -> Result<Ledger> {
         .node(address)
         .ask("cat /etc/pve/priv/cias/ledger/[0-9]*")?;
     let mut ledger = Ledger::default();
-    ledger.read("the ledger", &text)?;
+    ledger.load_file("the ledger", &text)?;
     Ok(ledger)
 }
 
@@ -206,8 +206,8 @@ pub fn whole(fleet: &Fleet, addresses: &[&str]) -> Result<()> {
         let ledger = ledger(fleet, address)?;
         let entries: Vec<_> = ledger.entries().collect();
         for wanted in addresses {
-            let of = |entry: &&&cias_firstboot::election::ledger::Entry| {
-                entry.place.address.to_string() == **wanted
+            let of = |entry: &&&cias_firstboot::election::ledger::LedgerEntry| {
+                entry.identity.address.to_string() == **wanted
             };
             let entry = entries
                 .iter()
@@ -217,7 +217,9 @@ pub fn whole(fleet: &Fleet, addresses: &[&str]) -> Result<()> {
                 entry.state.name() == "member",
                 "{address}: found {entry:?}, wanted a member"
             );
-            fleet.node(wanted).equals("hostname", &entry.place.name)?;
+            fleet
+                .node(wanted)
+                .equals("hostname", &entry.identity.name)?;
         }
         ensure!(
             entries.len() == addresses.len(),

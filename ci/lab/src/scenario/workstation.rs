@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use cias_builder::quote;
-use cias_host::runner::{Command, Host, Runner};
+use cias_host::runner::{Command, HostRunner, Runner};
 
 use super::Lab;
 use crate::{base, terminal};
@@ -123,8 +123,8 @@ pub fn script(lines: &str, args: &[&str]) -> Result<String> {
 
 /// Runs a call that may take long, and returns its standard output.
 pub fn run(call: Command) -> Result<String> {
-    let call = call.limit(crate::wait::here(LIMIT));
-    Ok(Host::unrestricted().run(&call)?.stdout)
+    let call = call.timeout(crate::wait::here(LIMIT));
+    Ok(HostRunner::unrestricted().run(&call)?.stdout)
 }
 
 /// A path as an argument.

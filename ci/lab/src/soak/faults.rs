@@ -5,7 +5,7 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use cias_firstboot::master::guard::state::Phase;
+use cias_firstboot::master::guard::state::ElectorPhase;
 
 use super::round::Round;
 use super::{guests, handover, histories, metadata};
@@ -307,8 +307,8 @@ pub fn process(daemon: &str) -> String {
     format!("$({daemon} test 2>&1 | sed -n 's/.* pid: //p')")
 }
 
-fn phase(round: &Round, at: usize) -> Option<Phase> {
-    round.nodes[at].view().map(|view| view.card.phase)
+fn phase(round: &Round, at: usize) -> Option<ElectorPhase> {
+    round.nodes[at].view().map(|view| view.status.phase)
 }
 
 fn keeps_its_reign(round: &mut Round, fault: fn(&mut Round) -> Result<()>) -> Result<()> {
@@ -486,7 +486,12 @@ fn server_killed(round: &mut Round) -> Result<()> {
 fn killed_twice(round: &mut Round) -> Result<()> {
     round.strike(|round| round.power_off(0))?;
     let taker = |round: &Round| {
-        (1..3).find(|at| matches!(phase(round, *at), Some(Phase::Taker | Phase::Master)))
+        (1..3).find(|at| {
+            matches!(
+                phase(round, *at),
+                Some(ElectorPhase::TakingOver | ElectorPhase::Master)
+            )
+        })
     };
     round.until("a takeover", |round| taker(round).is_some())?;
     let second = taker(round).context("finding the successor")?;

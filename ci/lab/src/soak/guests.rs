@@ -9,8 +9,8 @@ use std::fs;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
-use cias_firstboot::cluster::peers::Peer;
-use cias_firstboot::master::guests::terms::Handling;
+use cias_firstboot::cluster::peers::ClusterPeer;
+use cias_firstboot::master::guests::terms::FencingClass;
 
 use super::faults::{GUARD, STEWARD};
 use super::round::Round;
@@ -34,8 +34,10 @@ fn add_keys(round: &Round, at: usize, keys: &str) -> Result<()> {
         daemons.trim()
     );
     round.until("the new site file", |_| node.run(&have_ended).is_ok())?;
-    let ended = node.view().map(|view| view.at);
-    round.until("the new guard", |_| node.view().map(|view| view.at) > ended)
+    let ended = node.view().map(|view| view.written_at);
+    round.until("the new guard", |_| {
+        node.view().map(|view| view.written_at) > ended
+    })
 }
 
 /// The same on all nodes.
@@ -48,7 +50,7 @@ fn configure(round: &Round, keys: &str) -> Result<()> {
 
 /// Gives a node the list of members, which the agent keeps on a whole node.
 fn list_members(round: &Round, at: usize) -> Result<()> {
-    let members = round.nodes.iter().map(|node| Peer {
+    let members = round.nodes.iter().map(|node| ClusterPeer {
         name: node.place.name.clone(),
         address: node.place.address,
         keys: None,
@@ -70,17 +72,19 @@ fn back_up(round: &Round, at: usize, id: u32) -> Result<()> {
 }
 
 /// Waits until a node has found out what kind of guest this is, and a Master has heard that.
-fn is_classified(round: &Round, at: usize, id: u32, wanted: Handling) -> Result<()> {
+fn is_classified(round: &Round, at: usize, id: u32, wanted: FencingClass) -> Result<()> {
     round.until(&format!("the guest {id} to count as {wanted:?}"), |round| {
-        let terms = round.nodes[at].view().and_then(|view| view.guests.in_force);
-        terms.is_some_and(|terms| terms.handling(id) == wanted)
+        let terms = round.nodes[at]
+            .view()
+            .and_then(|view| view.fencing.policy_in_force);
+        terms.is_some_and(|terms| terms.fencing_class(id) == wanted)
     })
 }
 
 fn is_frozen(round: &Round, at: usize, id: u32) -> bool {
     round.nodes[at]
         .view()
-        .is_some_and(|view| view.guests.frozen.contains(&id))
+        .is_some_and(|view| view.fencing.frozen.contains(&id))
 }
 
 /// A line for a node's shell that makes and starts a guest with its disk on `local` or `a_mfs`, and these
@@ -127,7 +131,7 @@ fn writes_on(round: &Round, at: usize, id: u32) -> Result<()> {
             .filter_map(super::node::Node::view);
         journal(round, id).matches(name).count() > before + 1
             && views.all(|view| {
-                view.hosts()
+                view.heartbeats()
                     .any(|(card, pulse)| card.name == *name && pulse.guests.contains(&id))
             })
     })
@@ -238,7 +242,7 @@ pub fn isolated(round: &mut Round) -> Result<()> {
     configure(round, GATEWAY)?;
     create(round, 2, 102, "local")?;
     round.nodes[2].run("sed -i /onboot/d /etc/pve/local/qemu-server/102.conf")?;
-    is_classified(round, 2, 102, Handling::Local)?;
+    is_classified(round, 2, 102, FencingClass::Local)?;
     create(round, 2, 101, "a_mfs")?;
     create(round, 2, 100, "local")?;
     round.nodes[0].run(KEEP_GATEWAY)?;
@@ -322,7 +326,7 @@ pub fn by_hand(round: &mut Round) -> Result<()> {
 pub fn switch_off(round: &mut Round) -> Result<()> {
     create(round, 0, 102, "local")?;
     create(round, 2, 101, "a_mfs")?;
-    is_classified(round, 0, 102, Handling::Local)?;
+    is_classified(round, 0, 102, FencingClass::Local)?;
     round.strike(|round| round.nodes.iter().try_for_each(|node| node.connect(false)))?;
     round.pass(Duration::from_mins(1))?;
     ensure!(

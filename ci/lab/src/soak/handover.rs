@@ -76,7 +76,7 @@ pub fn disk_full(round: &mut Round) -> Result<()> {
     round.until("a node that could succeed it", |round| {
         round.nodes[third]
             .view()
-            .is_some_and(|view| view.against.is_none())
+            .is_some_and(|view| view.vip_refusal.is_none())
     })?;
 
     let term = round.reign()?;

@@ -10,7 +10,7 @@ use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
-use cias_firstboot::services::moosefs::ask::PORT;
+use cias_firstboot::services::moosefs::ask::MASTER_CLIENT_PORT;
 use nix::sched::{CloneFlags, unshare};
 
 use crate::net::Net;
@@ -103,7 +103,7 @@ impl Probe {
         let flag = Arc::downgrade(&is_over);
         let watch = move || {
             let answers = |address: &&Ipv4Addr| {
-                TcpStream::connect_timeout(&(**address, PORT).into(), PROBE).is_ok()
+                TcpStream::connect_timeout(&(**address, MASTER_CLIENT_PORT).into(), PROBE).is_ok()
             };
             let mut was_answered = false;
             while flag

@@ -11,16 +11,16 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use cias_firstboot::election::MachineId;
-use cias_firstboot::election::ledger::{Entry, Ledger, State};
+use cias_firstboot::election::ledger::{Ledger, LedgerEntry, LedgerState};
 use cias_firstboot::host::files;
 use cias_firstboot::host::system::Sysroot;
-use cias_firstboot::master::guard::view::View;
-use cias_firstboot::services::keepalived::conf::{self as keepalived, Mode};
+use cias_firstboot::master::guard::view::ElectorView;
+use cias_firstboot::services::keepalived::conf::{self as keepalived, VrrpMode};
 use cias_firstboot::services::moosefs::soft_mount::RETRY_FOREVER;
 use cias_firstboot::services::moosefs::{conf as moosefs, detect};
-use cias_firstboot::site::{self, NodeAddress};
-use cias_firstboot::state::journal::{self, Journal, Progress, Role, Stage};
-use cias_host::runner::{Command, Host, Output, Runner};
+use cias_firstboot::site::{self, NodeIdentity};
+use cias_firstboot::state::journal::{self, Journal, NodeRole, StageRecord, WorkProgress};
+use cias_host::runner::{Command, HostRunner, Output, Runner};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
@@ -57,7 +57,7 @@ pub struct Node<'n> {
     net: &'n Net,
     number: u8,
     /// Its name and address.
-    pub place: NodeAddress,
+    pub place: NodeIdentity,
     /// Its disk.
     pub folder: PathBuf,
     /// What started it, and its first process, while it is on.
@@ -66,10 +66,10 @@ pub struct Node<'n> {
     without: String,
 }
 
-fn place(number: u8) -> NodeAddress {
+fn place(number: u8) -> NodeIdentity {
     let (row, position) = if number == 0 { (0, 1) } else { (1, number) };
     let name = format!("pve-rack-a-{row}-{position}");
-    NodeAddress {
+    NodeIdentity {
         address: Ipv4Addr::new(10, 254, row, position),
         fqdn: format!("{name}.example.com"),
         name,
@@ -82,10 +82,10 @@ impl<'n> Node<'n> {
         let own = place(number);
         let folder = recipe.folder.join(format!("node-{number}"));
         let paths = [&folder, recipe.firstboot].map(|path| path.display().to_string());
-        Host::unrestricted().run(&Command::new("sh").args(["-c", COPY, "sh"]).args(paths))?;
+        HostRunner::unrestricted().run(&Command::new("sh").args(["-c", COPY, "sh"]).args(paths))?;
         let root = Sysroot::new(&folder);
         let put = |path: &str, mode, text: &str| crate::base::put(&folder, path, mode, text);
-        put(site::installed::FILE, 0o600, &recipe.site)?;
+        put(site::installed::SITE_FILE, 0o600, &recipe.site)?;
         let site = site::installed::load(&root)?;
         pve::install(&folder, &own.name, &own.address.to_string())?;
         put("/etc/hostname", 0o644, &own.name)?;
@@ -98,57 +98,57 @@ impl<'n> Node<'n> {
             ),
         )?;
         put(
-            keepalived::FILE,
+            keepalived::KEEPALIVED_CONF,
             0o600,
-            &keepalived::conf(
+            &keepalived::render_config(
                 &site,
                 &own.name,
-                Mode::Usual(50 - number),
-                keepalived::PROGRAM,
+                VrrpMode::Normal(50 - number),
+                keepalived::SCRIPT_PROGRAM,
             )?,
         )?;
         recipe.storage.install(&folder)?;
-        let dialect =
-            detect::dialect(&root)?.context("found no MooseFS on this machine: run ci/setup")?;
+        let dialect = detect::installed_dialect(&root)?
+            .context("found no MooseFS on this machine: run ci/setup")?;
         let disks = [cias_firstboot::services::moosefs::data_disks::DataDisk {
-            point: "/mnt/disk".to_owned(),
+            mount_point: "/mnt/disk".to_owned(),
             size: 0,
-            state: cias_firstboot::services::moosefs::data_disks::State::Good,
+            state: cias_firstboot::services::moosefs::data_disks::DiskAccess::ReadWrite,
         }];
-        for file in moosefs::File::ALL {
+        for file in moosefs::ConfigFile::ALL {
             let requires_auth = true;
             put(
                 &file.path(),
                 0o644,
-                &moosefs::conf(dialect, file, &site, &own, &disks, requires_auth)?,
+                &moosefs::render_config(dialect, file, &site, &own, &disks, requires_auth)?,
             )?;
         }
         let mut ledger = Ledger::default();
         let mut nodes = Vec::new();
         for other in 0..recipe.count {
-            ledger.enter(Entry {
+            ledger.insert(LedgerEntry {
                 machine: MachineId([other; 16]),
-                state: State::Member,
-                place: place(other),
+                state: LedgerState::Member,
+                identity: place(other),
                 serial: None,
             })?;
             nodes.push(format!("<clusternode name=\"{}\"/>\n", place(other).name));
         }
         put("/etc/pve/cluster.conf", 0o644, &nodes.concat())?;
-        for (row, text) in ledger.files()? {
+        for (row, text) in ledger.to_files()? {
             put(&format!("/../pve/priv/cias/ledger/{row}"), 0o600, &text)?;
         }
         Journal::open(&root)?.update(|state| {
-            (state.id, state.place) = (Some(MachineId([number; 16])), Some(own.clone()));
+            (state.machine_id, state.identity) = (Some(MachineId([number; 16])), Some(own.clone()));
             state.role = Some(if number == 0 {
-                Role::Founder
+                NodeRole::Founder
             } else {
-                Role::Node
+                NodeRole::Node
             });
-            let name = journal::PROVISION.to_owned();
-            state.stages = vec![Stage {
+            let name = journal::PROVISION_STAGE.to_owned();
+            state.stages = vec![StageRecord {
                 name,
-                progress: Progress::Done,
+                progress: WorkProgress::Done,
                 reason: None,
                 steps: Vec::new(),
                 resumed: None,
@@ -215,7 +215,7 @@ impl<'n> Node<'n> {
         self.connect(true)?;
         writeln!(cable.context("finding the node's input")?)?;
         let booted = wait::until(Duration::from_secs(30), || {
-            Ok(self.root()?.has("/run/booted").then_some(()))
+            Ok(self.root()?.exists("/run/booted").then_some(()))
         })?;
         booted.with_context(|| {
             format!(
@@ -249,7 +249,7 @@ impl<'n> Node<'n> {
 
     /// Would its watchdog, or its steward, have restarted a real machine?
     pub fn wants_reset(&self) -> bool {
-        self.root().is_ok_and(|root| root.has("/run/reset"))
+        self.root().is_ok_and(|root| root.exists("/run/reset"))
     }
 
     fn first(&self) -> Result<Pid> {
@@ -265,8 +265,8 @@ impl<'n> Node<'n> {
     }
 
     /// What its guard says now.
-    pub fn view(&self) -> Option<View> {
-        View::read(&self.root().ok()?)
+    pub fn view(&self) -> Option<ElectorView> {
+        ElectorView::read_fresh(&self.root().ok()?)
     }
 
     fn inside(&self, line: &str) -> Result<Command> {
@@ -284,17 +284,17 @@ impl<'n> Node<'n> {
         Ok(Command::new("nsenter")
             .args(words)
             .env("PATH", PATH)
-            .limit(wait::here(Duration::from_mins(2))))
+            .timeout(wait::here(Duration::from_mins(2))))
     }
 
     /// The output of a line that must succeed there.
     pub fn run(&self, line: &str) -> Result<String> {
-        Ok(Host::unrestricted().run(&self.inside(line)?)?.stdout)
+        Ok(HostRunner::unrestricted().run(&self.inside(line)?)?.stdout)
     }
 
     /// Runs a line there, whatever its exit code.
     pub fn output(&self, line: &str) -> Result<Output> {
-        Host::unrestricted().output(&self.inside(line)?)
+        HostRunner::unrestricted().output(&self.inside(line)?)
     }
 
     /// Mounts `MooseFS` at `point`, which options may follow, as soon as the metadata server lets it.

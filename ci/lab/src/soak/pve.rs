@@ -82,10 +82,10 @@ pub fn tell_members(nodes: &[Node]) -> Result<()> {
         let Ok(root) = node.root() else { continue };
         let sees = |other: &&Node| {
             other.place == node.place
-                || node.is_reached() && other.is_reached() && !root.has("/run/no-corosync")
+                || node.is_reached() && other.is_reached() && !root.exists("/run/no-corosync")
         };
         let is_quorate =
-            nodes.iter().filter(sees).count() * 2 > nodes.len() || root.has("/run/expects-one");
+            nodes.iter().filter(sees).count() * 2 > nodes.len() || root.exists("/run/expects-one");
         let entry = |other| json!({"online": u8::from(sees(&other)), "ip": other.place.address});
         let list: serde_json::Map<_, _> = nodes
             .iter()

@@ -3,9 +3,9 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use cias_firstboot::master::guard::view::View;
-use cias_firstboot::master::verdict::{self, Moment};
-use cias_firstboot::services::moosefs::chunks::Server;
+use cias_firstboot::master::guard::view::ElectorView;
+use cias_firstboot::master::verdict::{self, UptimeInstant};
+use cias_firstboot::services::moosefs::chunks::MetadataClient;
 use cias_firstboot::services::moosefs::metadata;
 use cias_firstboot::site::installed;
 use serde::{Deserialize, Serialize};
@@ -118,10 +118,11 @@ impl<'n> Round<'n> {
         for node in &round.nodes {
             let root = node.root()?;
             round.until("a copy of the metadata", |_| {
-                metadata::version_of(&root, metadata::FETCHED).is_ok_and(metadata::is_a_base)
+                metadata::file_version(&root, metadata::METALOGGER_FILE)
+                    .is_ok_and(metadata::is_restorable)
             })?;
             ensure!(
-                round.views().all(|(_, view)| view.roster.is_none()),
+                round.views().all(|(_, view)| view.voter_set.is_none()),
                 "the nodes vote before all have a guard"
             );
             node.run("rm /etc/no-guard")?;
@@ -140,7 +141,7 @@ impl<'n> Round<'n> {
         let founder = &self.nodes[0];
         let count = self.nodes.len();
         let root = founder.root()?;
-        let server = Server::of(&root, &installed::load(&root)?)?;
+        let server = MetadataClient::at_vip(&root, &installed::load(&root)?)?;
 
         let usage = self.net.enter(|| server.usage())?;
         let has_space = usage
@@ -153,13 +154,15 @@ impl<'n> Round<'n> {
 
         founder.run(&set_copies(count + 1, "/mnt/mfs/probe"))?;
         self.until("a chunk with too few copies to be counted", |round| {
-            let matrix = round.net.enter(|| server.matrix(true));
-            matrix.is_ok_and(|matrix| matrix.short(usize::MAX) > 0 && matrix.missing() == 0)
+            let matrix = round.net.enter(|| server.chunk_matrix(true));
+            matrix.is_ok_and(|matrix| {
+                matrix.under_replicated(usize::MAX) > 0 && matrix.missing() == 0
+            })
         })?;
         founder.run(&set_copies(2, "/mnt/mfs/probe")).map(drop)
     }
 
-    fn views(&self) -> impl Iterator<Item = (usize, View)> {
+    fn views(&self) -> impl Iterator<Item = (usize, ElectorView)> {
         self.nodes
             .iter()
             .enumerate()
@@ -170,7 +173,7 @@ impl<'n> Round<'n> {
     pub fn until(&self, what: &str, mut holds: impl FnMut(&Self) -> bool) -> Result<()> {
         let look = || {
             if !self.nodes[0].folder.join("var/lib/cias/votes").exists() {
-                verdict::write(&self.nodes[0].root()?, &Moment::now()?, None)?;
+                verdict::write(&self.nodes[0].root()?, &UptimeInstant::now()?, None)?;
             }
             pve::tell_members(&self.nodes)?;
             Ok(holds(self).then_some(()))
@@ -195,7 +198,7 @@ impl<'n> Round<'n> {
     pub fn reign(&self) -> Result<u64> {
         self.views()
             .find(|(_, view)| view.is_master)
-            .and_then(|(_, view)| view.serves)
+            .and_then(|(_, view)| view.serving_term)
             .context("there is no Master")
     }
 
@@ -210,15 +213,15 @@ impl<'n> Round<'n> {
     /// Waits until there are so many `voters` and a Master, and each node that is on could succeed it.
     pub fn whole(&self, voters: usize) -> Result<()> {
         self.until(&format!("a whole cluster of {voters} voters"), |round| {
-            let is_ready = |view: View| {
+            let is_ready = |view: ElectorView| {
                 let follows = view
                     .leader()
-                    .is_some_and(|(_, card)| card.history == view.card.history);
-                let is_fit = view.against.is_none() || voters == 2;
+                    .is_some_and(|(_, card)| card.history == view.status.history);
+                let is_fit = view.vip_refusal.is_none() || voters == 2;
                 follows
                     && is_fit
                     && view
-                        .roster
+                        .voter_set
                         .is_some_and(|roster| roster.voters.count() == voters)
             };
             let mut on = round.nodes.iter().filter(|node| node.root().is_ok());

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::Result;
 use cias_firstboot::services::moosefs::dialect::{Dialect, V1_6, V4};
-use cias_host::runner::{Command, Host, Runner};
+use cias_host::runner::{Command, HostRunner, Runner};
 
 use crate::base::put;
 
@@ -43,7 +43,7 @@ impl Storage {
 
 fn copy_contents(from: &Path, to: &Path) -> Result<()> {
     let paths = [&from.join("."), to].map(|path| path.display().to_string());
-    Host::unrestricted()
+    HostRunner::unrestricted()
         .run(
             &Command::new("cp")
                 .args(["-a", "--remove-destination"])

@@ -3,7 +3,7 @@
 use crate::drift;
 use std::collections::BTreeSet;
 
-use cias_firstboot::host::outcome::EXIT_CODES;
+use cias_firstboot::host::outcome::EXIT_CODES_HELP;
 use clap::{Command, CommandFactory};
 
 /// The programs, and the section of the manual that each belongs to.
@@ -166,7 +166,7 @@ fn every_command_and_option_says_what_it_does_and_every_command_its_exit_codes_a
         assert!(
             program
                 .get_after_help()
-                .is_some_and(|text| text.to_string() == EXIT_CODES)
+                .is_some_and(|text| text.to_string() == EXIT_CODES_HELP)
         );
         for command in commands(&program) {
             let name = command.get_bin_name().unwrap_or(command.get_name());

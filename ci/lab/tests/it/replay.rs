@@ -149,14 +149,16 @@ fn a_damaged_package_is_met_without_a_panic() {
         ("Maintainer", "a"),
         ("Description", "x"),
     ];
-    let whole = cias_builder::deb::Package::new(0, &fields).write().unwrap();
+    let whole = cias_builder::deb::DebPackage::new(0, &fields)
+        .to_bytes()
+        .unwrap();
     damage(&whole, 0..whole.len(), inputs::deb);
 }
 
 #[test]
 fn a_damaged_frame_is_met_without_a_panic() {
     let key = "5a".repeat(32);
-    let codec = cias_firstboot::election::frame::Codec::new(&key).unwrap();
+    let codec = cias_firstboot::election::frame::FrameCodec::new(&key).unwrap();
     let mut whole = 0;
     for file in corpus("hello") {
         let bytes = std::fs::read(file).unwrap();

@@ -4,9 +4,11 @@ use std::collections::BTreeSet;
 
 use crate::{drift, shell};
 use cias_firstboot::host::runner::Command;
-use cias_firstboot::host::runner::table::{Row, SCRIPTED, TABLE, check};
+use cias_firstboot::host::runner::table::{
+    NODE_PROGRAMS, ProgramSpec, SCRIPT_PROGRAMS, check_command,
+};
 
-fn table(title: &str, rows: &[Row]) -> String {
+fn table(title: &str, rows: &[ProgramSpec]) -> String {
     let mut text = format!(
         "\n### {title}\n\n| program | package | version | options | source |\n|---|---|---|---|---|\n"
     );
@@ -33,7 +35,7 @@ fn table(title: &str, rows: &[Row]) -> String {
 
 #[test]
 fn the_document_has_every_program_and_option_with_version_and_source() {
-    for row in TABLE.iter().chain(SCRIPTED) {
+    for row in NODE_PROGRAMS.iter().chain(SCRIPT_PROGRAMS) {
         assert!(
             !row.version.is_empty() && !row.source.is_empty(),
             "{}",
@@ -47,8 +49,11 @@ fn the_document_has_every_program_and_option_with_version_and_source() {
             row.program
         );
     }
-    let text = table("Started by the binary", TABLE)
-        + &table("Started by scripts, and the shell for a person", SCRIPTED)
+    let text = table("Started by the binary", NODE_PROGRAMS)
+        + &table(
+            "Started by scripts, and the shell for a person",
+            SCRIPT_PROGRAMS,
+        )
         + "\n";
     drift::hold_part("docs/target.md", "programs", &text);
 }
@@ -66,10 +71,14 @@ fn scripts_of_the_target_start_just_what_the_table_lists() {
             if shell::BUILTINS.contains(&program.as_str()) || OURS.contains(&call.program()) {
                 continue;
             }
-            check(SCRIPTED, &call).unwrap_or_else(|error| panic!("{script}: {error}"));
+            check_command(SCRIPT_PROGRAMS, &call)
+                .unwrap_or_else(|error| panic!("{script}: {error}"));
             called.insert(call.program().to_owned());
         }
     }
-    let listed: BTreeSet<String> = SCRIPTED.iter().map(|row| row.program.to_owned()).collect();
+    let listed: BTreeSet<String> = SCRIPT_PROGRAMS
+        .iter()
+        .map(|row| row.program.to_owned())
+        .collect();
     assert_eq!(called, listed);
 }

@@ -9,14 +9,14 @@ use std::time::Duration;
 use anyhow::Result;
 use serde::Serialize;
 
-use super::appliance::{self, NotInForce};
-use super::serve::Progress;
-use super::shelf::{Shelf, Version};
-use super::store::{self, NAME};
-use super::wire::{Ask, Master};
-use super::{copy, load, turn};
+use super::appliance::{self, ActivationFailed};
+use super::serve::GatewayProgress;
+use super::shelf::{ConfigVersion, VersionStore};
+use super::store::{self, ROUTER_TOML};
+use super::wire::{GatewayRequest, MasterClient};
+use super::{copy, load, lock};
 use cias_host::files;
-use cias_host::outcome::Class;
+use cias_host::outcome::ErrorClass;
 use cias_host::system::{Sysroot, System};
 use cias_host::wait::Wait;
 
@@ -29,14 +29,14 @@ const ACTIVATION_TIMEOUT: Duration = Duration::from_mins(5);
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
 
 #[derive(Debug, Serialize)]
-pub struct Done {
+pub struct ChangeOutcome {
     /// The active version; `None` if only a file was edited.
     pub version: Option<u64>,
     /// Whether the text differs from before.
     pub changed: bool,
 }
 
-impl fmt::Display for Done {
+impl fmt::Display for ChangeOutcome {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         match (self.version, self.changed) {
             (Some(number), true) => writeln!(out, "version {number} is in force"),
@@ -50,152 +50,178 @@ impl fmt::Display for Done {
 }
 
 /// The Master that this machine follows; `None` in a stand-alone appliance.
-fn master(root: &Sysroot) -> Result<Option<Master>> {
-    if appliance::is_here(root) {
-        return Ok(appliance::master(root));
+fn find_master(root: &Sysroot) -> Result<Option<MasterClient>> {
+    if appliance::is_appliance(root) {
+        return Ok(appliance::adopting_master(root));
     }
 
-    let shelf = Shelf::best(root);
-    let (key, newest) = shelf.key().zip(shelf.newest()?).ok_or_else(store::none)?;
-    Ok(Some(Master {
-        address: load::load(NAME, &newest.text)?.router.lan.master_vip,
+    let shelf = VersionStore::preferred(root);
+    let (key, newest) = shelf
+        .key()
+        .zip(shelf.newest()?)
+        .ok_or_else(store::no_version_error)?;
+    Ok(Some(MasterClient {
+        address: load::load(ROUTER_TOML, &newest.text)?.router.lan.master_vip,
         key,
     }))
 }
 
 /// Applies `edit` to the text of the newest version, and waits until the result is active.
-pub fn edit(system: &System, note: &str, edit: impl Fn(&str) -> Result<String>) -> Result<Done> {
-    change(system, |base| {
-        let text = edit(&base.ok_or_else(store::none)?.text)?;
+pub fn edit(
+    system: &System,
+    note: &str,
+    edit: impl Fn(&str) -> Result<String>,
+) -> Result<ChangeOutcome> {
+    commit_change(system, |base| {
+        let text = edit(&base.ok_or_else(store::no_version_error)?.text)?;
         // The user's copy has a header line. Add one, so that findings have the same line numbers.
-        tell(&load::load(NAME, &format!("\n{text}"))?.warnings);
-        Ok(Version::new(0, note, &text))
+        log_warnings(&load::load(ROUTER_TOML, &format!("\n{text}"))?.warnings);
+        Ok(ConfigVersion::new(0, note, &text))
     })
 }
 
 /// Applies `edit` to a plain file, and activates nothing.
-pub fn edit_plain_file(path: &Path, edit: impl Fn(&str) -> Result<String>) -> Result<Done> {
-    let before = load::text(path)?;
+pub fn edit_plain_file(
+    path: &Path,
+    edit: impl Fn(&str) -> Result<String>,
+) -> Result<ChangeOutcome> {
+    let before = load::read_text(path)?;
     let text = edit(&before)?;
-    tell(&load::load(&path.display().to_string(), &text)?.warnings);
+    log_warnings(&load::load(&path.display().to_string(), &text)?.warnings);
 
     if text != before {
         files::rewrite(&path.canonicalize()?, &text)?;
     }
-    Ok(Done {
+    Ok(ChangeOutcome {
         version: None,
         changed: text != before,
     })
 }
 
 /// Makes the file at `path` the newest version, and waits until it is active.
-pub fn apply(system: &System, path: &Path) -> Result<Done> {
+pub fn apply(system: &System, path: &Path) -> Result<ChangeOutcome> {
     let file = path.display().to_string();
-    let contents = load::text(path)?;
-    tell(&load::load(&file, &contents)?.warnings);
+    let contents = load::read_text(path)?;
+    log_warnings(&load::load(&file, &contents)?.warnings);
 
-    let (made_from, text) = copy::unmarked(&contents);
-    let outcome = change(system, |base| {
-        let shelf = Shelf::best(&system.root);
+    let (made_from, text) = copy::split_header(&contents);
+    let outcome = commit_change(system, |base| {
+        let shelf = VersionStore::preferred(&system.root);
         if let Some((old, base)) = made_from.zip(base)
             && old != base.number
             && text != base.text
             && !shelf.get(old).is_ok_and(|old| old.text == base.text)
         {
-            return Err(Class::Refused.error(format!(
+            return Err(ErrorClass::Refused.error(format!(
                 "{file}: found a copy of version {old}, wanted one of version {}, whose changes it would undo: \
                  edit what `cias gateway show` prints, or delete the first line to undo them",
                 base.number
             )));
         }
-        Ok(Version::new(0, "apply", text))
+        Ok(ConfigVersion::new(0, "apply", text))
     })?;
 
-    if !outcome.changed && appliance::is_here(&system.root) {
+    if !outcome.changed && appliance::is_appliance(&system.root) {
         // The certificates may be new, or somebody may have changed the rules by hand.
-        appliance::again(system)?;
+        appliance::reactivate(system)?;
     }
     Ok(outcome)
 }
 
 /// Restores the version `number`, or by default the one before the active version.
-pub fn rollback(system: &System, number: Option<u64>) -> Result<Done> {
+pub fn rollback(system: &System, number: Option<u64>) -> Result<ChangeOutcome> {
     let known = store::versions(&system.root)?;
-    change(system, |base| {
-        let origin = base.ok_or_else(store::none)?.origin();
-        let is_target =
-            |old: &&Version| number.map_or(old.number < origin, |number| old.number == number);
+    commit_change(system, |base| {
+        let origin = base.ok_or_else(store::no_version_error)?.origin();
+        let is_target = |old: &&ConfigVersion| {
+            number.map_or(old.number < origin, |number| old.number == number)
+        };
         let Some(old) = known.iter().rfind(is_target) else {
             let found = number.map_or(format!("no version before {origin}"), |number| {
                 format!("no version {number}")
             });
-            return Err(store::unknown(&found));
+            return Err(store::unknown_version_error(&found));
         };
 
-        tell(&load::load(NAME, &old.text)?.warnings);
-        Ok(restoring(old, 0, &format!("rollback to {}", old.number)))
+        log_warnings(&load::load(ROUTER_TOML, &old.text)?.warnings);
+        Ok(restored_version(
+            old,
+            0,
+            &format!("rollback to {}", old.number),
+        ))
     })
 }
 
-fn restoring(old: &Version, number: u64, note: &str) -> Version {
-    Version {
+fn restored_version(old: &ConfigVersion, number: u64, note: &str) -> ConfigVersion {
+    ConfigVersion {
         restores: Some(old.origin()),
-        ..Version::new(number, note, &old.text)
+        ..ConfigVersion::new(number, note, &old.text)
     }
 }
 
-fn tell(warnings: &[String]) {
+fn log_warnings(warnings: &[String]) {
     for warning in warnings {
         log::warn!("{warning}");
     }
 }
 
 /// Numbers the version that `make` derives from the newest one, and has it activated.
-fn change(system: &System, make: impl Fn(Option<&Version>) -> Result<Version>) -> Result<Done> {
-    let _lock = turn(&system.root, "change")?;
-    let master = master(&system.root)?;
+fn commit_change(
+    system: &System,
+    make: impl Fn(Option<&ConfigVersion>) -> Result<ConfigVersion>,
+) -> Result<ChangeOutcome> {
+    let _lock = lock(&system.root, "change")?;
+    let master = find_master(&system.root)?;
 
     let base = match &master {
-        Some(master) => Some(master.ask::<Version>(&Ask::Newest)?),
-        None => appliance::current(&system.root),
+        Some(master) => Some(master.request::<ConfigVersion>(&GatewayRequest::Newest)?),
+        None => appliance::active_version(&system.root),
     };
 
     let last = base.as_ref().map_or(0, |base| base.number);
-    let version = Version {
+    let version = ConfigVersion {
         number: last + 1,
         ..make(base.as_ref())?
     };
     let changed = base.as_ref().is_none_or(|base| base.text != version.text);
-    let outcome = Done {
+    let outcome = ChangeOutcome {
         version: Some(if changed { version.number } else { last }),
         changed,
     };
 
     match master.zip(base) {
-        Some((master, base)) if changed => by_master(system, &master, &base, version)?,
-        Some((master, _)) => await_in_force(system, &master, last)?,
-        None if changed => appliance::put_in_force(system, &version, None)?,
+        Some((master, base)) if changed => commit_through_master(system, &master, &base, version)?,
+        Some((master, _)) => wait_until_active(system, &master, last)?,
+        None if changed => appliance::activate_version(system, &version, None)?,
         None => {}
     }
     Ok(outcome)
 }
 
 /// Has the Master store `version`. If the gateway VM cannot activate it, `base` is restored.
-fn by_master(system: &System, master: &Master, base: &Version, version: Version) -> Result<()> {
+fn commit_through_master(
+    system: &System,
+    master: &MasterClient,
+    base: &ConfigVersion,
+    version: ConfigVersion,
+) -> Result<()> {
     let number = version.number;
-    master.ask::<()>(&Ask::Store {
+    master.request::<()>(&GatewayRequest::Store {
         base: base.number,
         version,
     })?;
 
-    let result = await_in_force(system, master, number);
-    if result.as_ref().is_err_and(anyhow::Error::is::<NotInForce>) {
-        let version = restoring(
+    let result = wait_until_active(system, master, number);
+    if result
+        .as_ref()
+        .is_err_and(anyhow::Error::is::<ActivationFailed>)
+    {
+        let version = restored_version(
             base,
             number + 1,
             &format!("version {number} failed in the gateway"),
         );
-        if let Err(error) = master.ask::<()>(&Ask::Store {
+        if let Err(error) = master.request::<()>(&GatewayRequest::Store {
             base: number,
             version,
         }) {
@@ -203,18 +229,18 @@ fn by_master(system: &System, master: &Master, base: &Version, version: Version)
         }
     }
 
-    if let Err(error) = store::follow(&system.root) {
+    if let Err(error) = store::update_mirror(&system.root) {
         log::warn!("copying router.toml: {error:#}");
     }
     result
 }
 
-fn await_in_force(system: &System, master: &Master, number: u64) -> Result<()> {
+fn wait_until_active(system: &System, master: &MasterClient, number: u64) -> Result<()> {
     let started = system.runner.now();
     let mut has_logged_delay = false;
     let wait = Wait::new(system.runner, ACTIVATION_TIMEOUT).every(PROGRESS_INTERVAL);
     let unreachable_error = || {
-        Class::TryLater.error(format!(
+        ErrorClass::TryLater.error(format!(
     "version {number} is stored, but the gateway is unreachable: it takes it when it is back, and \
              `cias gateway status` tells"
 ))
@@ -222,13 +248,15 @@ fn await_in_force(system: &System, master: &Master, number: u64) -> Result<()> {
 
     let is_active = wait.until(|| {
         // An unreachable Master counts as no progress.
-        let progress = master.ask::<Progress>(&Ask::Progress).unwrap_or_default();
+        let progress = master
+            .request::<GatewayProgress>(&GatewayRequest::Progress)
+            .unwrap_or_default();
         match progress.report {
             Some(report) if report.version >= number => return Ok(true),
-            Some(store::Report {
+            Some(store::GatewayReport {
                 failed: Some((failed_number, reason)),
                 ..
-            }) if failed_number == number => return Err(NotInForce(reason).into()),
+            }) if failed_number == number => return Err(ActivationFailed(reason).into()),
             _ => {}
         }
 
@@ -253,7 +281,7 @@ fn await_in_force(system: &System, master: &Master, number: u64) -> Result<()> {
 
 /// What `cias gateway status` shows.
 #[derive(Debug, Serialize)]
-pub struct Status {
+pub struct GatewayStatus {
     /// The active version: 0 for none, and on a node also if the gateway has not been heard from.
     pub version: u64,
     /// The newest version that this machine knows.
@@ -264,34 +292,34 @@ pub struct Status {
     pub problem: Option<String>,
 }
 
-impl Status {
+impl GatewayStatus {
     /// Asks the Master, if there is one.
     pub fn read(root: &Sysroot) -> Result<Self> {
-        let reply = master(root)?
-            .map(|master| master.ask::<Progress>(&Ask::Progress))
+        let reply = find_master(root)?
+            .map(|master| master.request::<GatewayProgress>(&GatewayRequest::Progress))
             .transpose();
         let (progress, master_error) = match reply {
             Ok(progress) => (progress.unwrap_or_default(), None),
-            Err(error) => (Progress::default(), Some(format!("{error:#}"))),
+            Err(error) => (GatewayProgress::default(), Some(format!("{error:#}"))),
         };
 
         let report = progress.report.unwrap_or_default();
-        let version = if appliance::is_here(root) {
-            appliance::stamp(root).number
+        let version = if appliance::is_appliance(root) {
+            appliance::active_version_id(root).number
         } else {
             report.version
         };
         let problem = master_error.or(report.failed.map(|(_, reason)| reason));
         Ok(Self {
             version,
-            newest: Shelf::best(root).last(),
+            newest: VersionStore::preferred(root).newest_number(),
             silent_for: progress.silent_for,
             problem,
         })
     }
 }
 
-impl fmt::Display for Status {
+impl fmt::Display for GatewayStatus {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         let version = |number: u64| {
             if number == 0 {

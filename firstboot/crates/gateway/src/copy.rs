@@ -3,38 +3,42 @@
 
 use anyhow::Result;
 
-use super::shelf::{Shelf, Version};
-use super::{FILE, store};
+use super::shelf::{ConfigVersion, VersionStore};
+use super::{ROUTER_TOML_PATH, store};
 use cias_host::files;
 use cias_host::system::Sysroot;
 
-const MARK: &str = "# cias: version ";
+const HEADER_PREFIX: &str = "# cias: version ";
 
 /// The version `number`, or the newest, as a working copy that can be edited and applied.
-pub fn shown(root: &Sysroot, number: Option<u64>) -> Result<String> {
-    let versions = Shelf::best(root);
+pub fn text_for_editing(root: &Sysroot, number: Option<u64>) -> Result<String> {
+    let versions = VersionStore::preferred(root);
     match number {
         None => versions
             .newest()?
             .as_ref()
-            .map(marked)
-            .ok_or_else(store::none),
-        Some(number) if versions.numbers().contains(&number) => Ok(marked(&versions.get(number)?)),
-        Some(number) => Err(store::unknown(&format!("no version {number}"))),
+            .map(with_header)
+            .ok_or_else(store::no_version_error),
+        Some(number) if versions.numbers().contains(&number) => {
+            Ok(with_header(&versions.get(number)?))
+        }
+        Some(number) => Err(store::unknown_version_error(&format!(
+            "no version {number}"
+        ))),
     }
 }
 
-fn marked(version: &Version) -> String {
+fn with_header(version: &ConfigVersion) -> String {
     format!(
-        "{MARK}{}. After an edit run `cias gateway apply`.\n{}",
+        "{HEADER_PREFIX}{}. After an edit run `cias gateway apply`.\n{}",
         version.number, version.text
     )
 }
 
 /// Splits a working copy into the version it was made from and the text after the header line.
-pub(super) fn unmarked(text: &str) -> (Option<u64>, &str) {
+pub(super) fn split_header(text: &str) -> (Option<u64>, &str) {
     let split = || {
-        let (line, rest) = text.strip_prefix(MARK)?.split_once('\n')?;
+        let (line, rest) = text.strip_prefix(HEADER_PREFIX)?.split_once('\n')?;
         Some((Some(line.split('.').next()?.parse().ok()?), rest))
     };
     split().unwrap_or((None, text))
@@ -42,15 +46,15 @@ pub(super) fn unmarked(text: &str) -> (Option<u64>, &str) {
 
 /// Updates the working copy to this machine's newest version, unless the user has edited it.
 pub(super) fn refresh(root: &Sysroot) -> Result<()> {
-    let versions = Shelf::own(root);
+    let versions = VersionStore::local(root);
     let Some(newest) = versions.newest()? else {
         return Ok(());
     };
 
-    let path = root.path(FILE);
-    if let Some(found) = files::edited(&path)? {
-        let found = cias_site::decode::decode(&files::encoded(&found)).text;
-        match unmarked(&found) {
+    let path = root.path(ROUTER_TOML_PATH);
+    if let Some(found) = files::read_editable(&path)? {
+        let found = cias_site::decode::decode(&files::encode_lossless(&found)).text;
+        match split_header(&found) {
             (_, text) if text == newest.text => {}
             (None, _) => return Ok(()),
             (Some(number), text) => match versions.get(number) {
@@ -62,6 +66,6 @@ pub(super) fn refresh(root: &Sysroot) -> Result<()> {
         }
     }
 
-    files::write_if_changed(&path, marked(&newest), 0o644)?;
+    files::write_if_changed(&path, with_header(&newest), 0o644)?;
     Ok(())
 }

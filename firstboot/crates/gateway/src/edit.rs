@@ -7,20 +7,20 @@ use anyhow::Result;
 use toml_edit::{ArrayOfTables, DocumentMut, Item, Table, TableLike, Value};
 
 use super::numbers::Vmid;
-use super::store::NAME;
+use super::store::ROUTER_TOML;
 use super::{load, values};
-use cias_host::outcome::Class;
+use cias_host::outcome::ErrorClass;
 
 /// A node or a NAS of the site.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Member {
+pub struct SiteHost {
     pub name: String,
     pub address: Ipv4Addr,
 }
 
 /// What is done to a row.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
-pub enum Action {
+pub enum RowAction {
     /// Make a row that is not there yet
     Add,
     /// Change keys of a row
@@ -31,7 +31,7 @@ pub enum Action {
 
 /// Identifies one row of the file, which need not exist.
 #[derive(Clone, Debug)]
-pub struct Row {
+pub struct RowSelector {
     /// The array of tables that the row is in.
     table: &'static str,
     /// The key whose value identifies the row.
@@ -39,7 +39,7 @@ pub struct Row {
     value: Value,
 }
 
-impl Row {
+impl RowSelector {
     /// The guest with this number or address.
     pub fn guest(input: &str) -> Result<Self> {
         let by_number = || {
@@ -49,8 +49,8 @@ impl Row {
                 .filter(|_| !input.starts_with(['0', '+']))
                 .and_then(Vmid::new)
         };
-        let vmid = by_number().or_else(|| Vmid::at(input.parse().ok()?));
-        Self::of(
+        let vmid = by_number().or_else(|| Vmid::from_address(input.parse().ok()?));
+        Self::from_validated(
             "vm",
             "vmid",
             input,
@@ -61,27 +61,28 @@ impl Row {
 
     /// The NAS with this name.
     pub fn nas(input: &str) -> Result<Self> {
-        Self::of("nas", "node", input, values::host(input))
+        Self::from_validated("nas", "node", input, values::host(input))
     }
 
     /// The redirect of this name.
     pub fn redirect(input: &str) -> Result<Self> {
-        Self::of("redirect", "domain", input, values::domain(input))
+        Self::from_validated("redirect", "domain", input, values::domain(input))
     }
 
     /// The record of this name.
     pub fn record(input: &str) -> Result<Self> {
-        Self::of("dns.record", "domain", input, values::domain(input))
+        Self::from_validated("dns.record", "domain", input, values::domain(input))
     }
 
-    fn of(
+    fn from_validated(
         table: &'static str,
         key: &'static str,
         input: &str,
         validated: Result<impl Into<Value>, String>,
     ) -> Result<Self> {
-        let value = validated
-            .map_err(|wanted| Class::BadInput.error(format!("found {input:?}, wanted {wanted}")))?;
+        let value = validated.map_err(|wanted| {
+            ErrorClass::BadInput.error(format!("found {input:?}, wanted {wanted}"))
+        })?;
         Ok(Self {
             table,
             key,
@@ -89,7 +90,7 @@ impl Row {
         })
     }
 
-    fn is(&self, row: &Table) -> bool {
+    fn matches(&self, row: &Table) -> bool {
         let Some(found) = row.get(self.key) else {
             return false;
         };
@@ -100,7 +101,7 @@ impl Row {
     }
 }
 
-impl std::fmt::Display for Row {
+impl std::fmt::Display for RowSelector {
     fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(out, "[[{}]] with {} = {}", self.table, self.key, self.value)
     }
@@ -110,7 +111,7 @@ impl std::fmt::Display for Row {
 pub type Setting = (String, Option<Value>);
 
 /// Parses `KEY=VALUE`. A value that is not a TOML integer, boolean, array or table is a string.
-pub fn setting(input: &str) -> Result<Setting, String> {
+pub fn parse_setting(input: &str) -> Result<Setting, String> {
     let (key, text) = input
         .split_once('=')
         .ok_or("wanted KEY=VALUE, such as services.rdp.enable=true")?;
@@ -126,37 +127,49 @@ pub fn setting(input: &str) -> Result<Setting, String> {
 }
 
 fn parse(text: &str) -> Result<DocumentMut> {
-    text.parse()
-        .map_err(|_| load::refusal(NAME, &load::examine(NAME, text).err().unwrap_or_default()))
+    text.parse().map_err(|_| {
+        load::findings_error(
+            ROUTER_TOML,
+            &load::validate_text(ROUTER_TOML, text)
+                .err()
+                .unwrap_or_default(),
+        )
+    })
 }
 
 /// The text after `action` on `row`.
-pub fn row(text: &str, action: Action, row: &Row, settings: &[Setting]) -> Result<String> {
+pub fn edit_row(
+    text: &str,
+    action: RowAction,
+    row: &RowSelector,
+    settings: &[Setting],
+) -> Result<String> {
     let mut document = parse(text)?;
-    let existing = rows(&mut document, row.table)?;
-    let index = existing.iter().position(|candidate| row.is(candidate));
-    let refuse = |message: String| Err(Class::BadInput.error(format!("{NAME}: {message}")));
+    let existing = rows_mut(&mut document, row.table)?;
+    let index = existing.iter().position(|candidate| row.matches(candidate));
+    let refuse =
+        |message: String| Err(ErrorClass::BadInput.error(format!("{ROUTER_TOML}: {message}")));
 
     let target = match (action, index) {
-        (Action::Add, Some(_)) => {
+        (RowAction::Add, Some(_)) => {
             return refuse(format!(
                 "found {row} already, wanted a new one: use `set` to change it"
             ));
         }
-        (Action::Set | Action::Remove, None) => {
+        (RowAction::Set | RowAction::Remove, None) => {
             return refuse(format!("found no {row}, wanted one: `add` makes it"));
         }
-        (Action::Remove, Some(index)) if existing.get(index).is_some_and(is_auto) => {
+        (RowAction::Remove, Some(index)) if existing.get(index).is_some_and(is_auto) => {
             return refuse(format!(
                 "{row} comes from site.toml and would be back: use `set` with --set enable=false"
             ));
         }
-        (Action::Remove, Some(index)) => {
-            remove(&mut document, row.table, index)?;
+        (RowAction::Remove, Some(index)) => {
+            remove_row(&mut document, row.table, index)?;
             return Ok(document.to_string());
         }
-        (Action::Set, Some(index)) => existing.get_mut(index),
-        (Action::Add, None) => {
+        (RowAction::Set, Some(index)) => existing.get_mut(index),
+        (RowAction::Add, None) => {
             existing.push(Table::from_iter([(row.key, row.value.clone())]));
             existing.iter_mut().last()
         }
@@ -169,14 +182,14 @@ pub fn row(text: &str, action: Action, row: &Row, settings: &[Setting]) -> Resul
 }
 
 /// The text with these keys changed. Their paths start at the top of the file, as in `external.pve`.
-pub fn keys(text: &str, settings: &[Setting]) -> Result<String> {
+pub fn set_keys(text: &str, settings: &[Setting]) -> Result<String> {
     let mut document = parse(text)?;
     set_all(&mut document, settings)?;
     Ok(document.to_string())
 }
 
 /// The text with a row for each of the site's nodes and NAS. Hand-written rows are left alone.
-pub(super) fn enlist(text: &str, nodes: &[Member], nas: &[Member]) -> Result<String> {
+pub(super) fn sync_site_hosts(text: &str, nodes: &[SiteHost], nas: &[SiteHost]) -> Result<String> {
     let mut document = parse(text)?;
     for (table, members) in [("pve", nodes), ("nas", nas)] {
         let is_stale = |row: &Table| {
@@ -185,22 +198,22 @@ pub(super) fn enlist(text: &str, nodes: &[Member], nas: &[Member]) -> Result<Str
                     .iter()
                     .any(|member| has_value(row, "node", &member.name))
         };
-        while let Some(index) = position(&mut document, table, is_stale)? {
+        while let Some(index) = find_row(&mut document, table, is_stale)? {
             // A site always has a node, so an empty list means that it could not be read.
             if nodes.is_empty() {
                 break;
             }
-            remove(&mut document, table, index)?;
+            remove_row(&mut document, table, index)?;
         }
 
         for member in members {
-            add_or_update(rows(&mut document, table)?, member)?;
+            add_or_update(rows_mut(&mut document, table)?, member)?;
         }
     }
     Ok(document.to_string())
 }
 
-fn add_or_update(rows: &mut ArrayOfTables, member: &Member) -> Result<()> {
+fn add_or_update(rows: &mut ArrayOfTables, member: &SiteHost) -> Result<()> {
     let address = member.address.to_string();
     if rows.iter().any(|row| has_value(row, "ip", &address)) {
         return Ok(());
@@ -210,7 +223,7 @@ fn add_or_update(rows: &mut ArrayOfTables, member: &Member) -> Result<()> {
         .iter_mut()
         .find(|row| has_value(row, "node", &member.name));
     match existing {
-        Some(row) if is_auto(row) => set(row, "ip", Some(&address.into()))?,
+        Some(row) if is_auto(row) => set_key(row, "ip", Some(&address.into()))?,
         Some(_) => {}
         None => rows.push(Table::from_iter([
             ("node", Value::from(&member.name)),
@@ -227,12 +240,12 @@ fn has_value(row: &Table, key: &str, value: &str) -> bool {
         .is_some_and(|found| found.eq_ignore_ascii_case(value))
 }
 
-fn position(
+fn find_row(
     document: &mut DocumentMut,
     table: &str,
     predicate: impl Fn(&Table) -> bool,
 ) -> Result<Option<usize>> {
-    Ok(rows(document, table)?.iter().position(predicate))
+    Ok(rows_mut(document, table)?.iter().position(predicate))
 }
 
 fn is_auto(row: &Table) -> bool {
@@ -240,11 +253,11 @@ fn is_auto(row: &Table) -> bool {
 }
 
 /// The array of tables at `path`, created if missing. An inline list is converted to `[[path]]`.
-fn rows<'d>(document: &'d mut DocumentMut, path: &str) -> Result<&'d mut ArrayOfTables> {
+fn rows_mut<'d>(document: &'d mut DocumentMut, path: &str) -> Result<&'d mut ArrayOfTables> {
     let mut item = document.as_item_mut();
     let wrong = || {
-        Class::BadInput.error(format!(
-            "{NAME}: {path}: found something else, wanted tables: [[{path}]]"
+        ErrorClass::BadInput.error(format!(
+            "{ROUTER_TOML}: {path}: found something else, wanted tables: [[{path}]]"
         ))
     };
 
@@ -274,8 +287,8 @@ fn rows<'d>(document: &'d mut DocumentMut, path: &str) -> Result<&'d mut ArrayOf
 }
 
 /// Deletes a row and the comment right above it. Comments that a blank line separates from it stay.
-fn remove(document: &mut DocumentMut, table: &str, index: usize) -> Result<()> {
-    let row = rows(document, table)?.remove(index);
+fn remove_row(document: &mut DocumentMut, table: &str, index: usize) -> Result<()> {
+    let row = rows_mut(document, table)?.remove(index);
     let above = row
         .decor()
         .prefix()
@@ -288,7 +301,7 @@ fn remove(document: &mut DocumentMut, table: &str, index: usize) -> Result<()> {
 
     let mut next = None;
     // Move the kept comments to the next table in the file, or else to its end.
-    each_header(document, &mut |table| {
+    visit_headers(document, &mut |table| {
         next = next
             .into_iter()
             .chain(table.position().filter(|own| Some(*own) > row.position()))
@@ -300,7 +313,7 @@ fn remove(document: &mut DocumentMut, table: &str, index: usize) -> Result<()> {
         return Ok(());
     }
 
-    each_header(document, &mut |table| {
+    visit_headers(document, &mut |table| {
         if table.position() == next {
             let own = table
                 .decor()
@@ -315,7 +328,7 @@ fn remove(document: &mut DocumentMut, table: &str, index: usize) -> Result<()> {
 }
 
 /// Visits each table below `outer` that has a header.
-fn each_header(outer: &mut Table, visit: &mut dyn FnMut(&mut Table)) {
+fn visit_headers(outer: &mut Table, visit: &mut dyn FnMut(&mut Table)) {
     for (_, item) in outer.iter_mut() {
         let tables: Vec<&mut Table> = match item {
             Item::Table(table) => vec![table],
@@ -326,19 +339,19 @@ fn each_header(outer: &mut Table, visit: &mut dyn FnMut(&mut Table)) {
             if !table.is_implicit() && !table.is_dotted() {
                 visit(table);
             }
-            each_header(table, visit);
+            visit_headers(table, visit);
         }
     }
 }
 
 fn set_all(table: &mut Table, settings: &[Setting]) -> Result<()> {
     for (key, value) in settings {
-        set(table, key, value.as_ref())?;
+        set_key(table, key, value.as_ref())?;
     }
     Ok(())
 }
 
-fn set(table: &mut dyn TableLike, path: &str, value: Option<&Value>) -> Result<()> {
+fn set_key(table: &mut dyn TableLike, path: &str, value: Option<&Value>) -> Result<()> {
     if let Some((key, rest)) = path.split_once('.') {
         if !table.contains_key(key) {
             if value.is_none() {
@@ -350,11 +363,11 @@ fn set(table: &mut dyn TableLike, path: &str, value: Option<&Value>) -> Result<(
         }
         let inner = table.get_mut(key).and_then(Item::as_table_like_mut);
         let wrong = || {
-            Class::BadInput.error(format!(
-                "{NAME}: {key}: found a value, wanted a table with {rest}"
+            ErrorClass::BadInput.error(format!(
+                "{ROUTER_TOML}: {key}: found a value, wanted a table with {rest}"
             ))
         };
-        return set(inner.ok_or_else(wrong)?, rest, value);
+        return set_key(inner.ok_or_else(wrong)?, rest, value);
     }
 
     match (table.get_mut(path).and_then(Item::as_value_mut), value) {

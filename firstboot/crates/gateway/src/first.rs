@@ -5,17 +5,17 @@ use std::net::Ipv4Addr;
 use serde::Serialize;
 
 use cias_host::render::render;
-use cias_site::Interface;
+use cias_site::InterfaceAddress;
 
 const TEMPLATE: &str = include_str!("../../../../overlay/templates/router.toml.j2");
 
 /// What the site file says about the gateway.
 #[derive(Clone, Debug, Serialize)]
-pub struct First {
+pub struct InitialConfig {
     /// The site's domain.
     pub domain: String,
     /// The gateway's address in the LAN.
-    pub lan: Interface,
+    pub lan: InterfaceAddress,
     /// The Master's VIP.
     pub master: Ipv4Addr,
     /// Whether only trusted hosts are connected to the LAN.
@@ -32,12 +32,12 @@ pub struct First {
     pub vm: Vec<(u8, Ipv4Addr)>,
 }
 
-impl First {
+impl InitialConfig {
     /// Renders the file, with comments.
     ///
     /// # Panics
     /// Only if the template names a field that this type lacks, which any test would show.
-    pub fn text(&self) -> String {
+    pub fn render(&self) -> String {
         render("router.toml", TEMPLATE, self).expect("the template names only fields that exist")
     }
 }

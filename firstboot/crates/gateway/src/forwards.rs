@@ -5,15 +5,15 @@ use std::net::{Ipv4Addr, SocketAddrV4};
 
 use serde::Serialize;
 
-use super::numbers::MASTER_BLOCK;
-use super::schema::{Level, MASTER_NAME, Router};
+use super::numbers::MASTER_PORT_BLOCK;
+use super::schema::{AccessLevel, MASTER_HOSTNAME, RouterConfig};
 
 /// The ports forwarded to the Master's VIP: name, last two digits on the WAN, and port in the LAN.
-const OF_THE_MASTER: [(&str, u16, u16); 3] =
+const MASTER_SERVICES: [(&str, u16, u16); 3] =
     [("ssh", 22, 22), ("moosefs", 25, 9425), ("web", 43, 8006)];
 
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
-pub struct Forward<'r> {
+pub struct PortForward<'r> {
     /// The WAN side.
     pub outside: SocketAddrV4,
     /// `tcp` or `udp`.
@@ -21,7 +21,7 @@ pub struct Forward<'r> {
     /// The LAN side.
     pub inside: SocketAddrV4,
     /// Who may connect.
-    pub level: Level,
+    pub level: AccessLevel,
     pub machine: &'r str,
     pub service: &'r str,
     /// Whether new connections are logged.
@@ -30,29 +30,29 @@ pub struct Forward<'r> {
 
 /// A guest with a WAN address of its own, all of whose ports are forwarded.
 #[derive(Debug, Serialize)]
-pub struct Direct<'r> {
+pub struct DirectMapping<'r> {
     pub outside: Ipv4Addr,
     pub inside: Ipv4Addr,
     /// Who may connect.
-    pub level: Level,
+    pub level: AccessLevel,
     pub machine: &'r str,
 }
 
 #[derive(Debug, Serialize)]
-pub struct Table<'r> {
+pub struct ForwardTable<'r> {
     /// Sorted by WAN address and port.
-    pub forwards: Vec<Forward<'r>>,
-    pub direct: Vec<Direct<'r>>,
+    pub forwards: Vec<PortForward<'r>>,
+    pub direct: Vec<DirectMapping<'r>>,
 }
 
-impl<'r> Table<'r> {
-    pub fn of(router: &'r Router) -> Self {
-        let master_forwards = OF_THE_MASTER.map(|(service, digits, inside)| Forward {
-            outside: SocketAddrV4::new(router.external.pve, MASTER_BLOCK + digits),
+impl<'r> ForwardTable<'r> {
+    pub fn of(router: &'r RouterConfig) -> Self {
+        let master_forwards = MASTER_SERVICES.map(|(service, digits, inside)| PortForward {
+            outside: SocketAddrV4::new(router.external.pve, MASTER_PORT_BLOCK + digits),
             protocol: "tcp",
             inside: SocketAddrV4::new(router.lan.master_vip, inside),
-            level: Level::Admin,
-            machine: MASTER_NAME,
+            level: AccessLevel::Admin,
+            machine: MASTER_HOSTNAME,
             service,
             log: false,
         });
@@ -62,24 +62,24 @@ impl<'r> Table<'r> {
         for row in router.machines.iter().filter(|row| row.publish) {
             let inside = row.address;
             let machine = &*row.name;
-            direct.extend(row.direct.map(|outside| Direct {
+            direct.extend(row.direct.map(|outside| DirectMapping {
                 outside,
                 inside,
                 level: row.level,
                 machine,
             }));
 
-            let Some(address) = row.outside(&router.external) else {
+            let Some(address) = row.wan_address(&router.external) else {
                 continue;
             };
             for port in &row.ports {
-                let Some(number) = port.number(row.block()) else {
+                let Some(number) = port.wan_port(row.port_block()) else {
                     continue;
                 };
-                forwards.extend(port.protocols.iter().map(|protocol| Forward {
+                forwards.extend(port.protocols.iter().map(|protocol| PortForward {
                     outside: SocketAddrV4::new(address, number),
                     protocol,
-                    inside: SocketAddrV4::new(inside, port.inside),
+                    inside: SocketAddrV4::new(inside, port.internal),
                     level: port.level,
                     machine,
                     service: &port.name,
@@ -93,7 +93,7 @@ impl<'r> Table<'r> {
     }
 }
 
-impl fmt::Display for Table<'_> {
+impl fmt::Display for ForwardTable<'_> {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(
             out,
@@ -101,7 +101,7 @@ impl fmt::Display for Table<'_> {
             "OUTSIDE", "INSIDE", "LEVEL"
         )?;
 
-        for Forward {
+        for PortForward {
             outside,
             protocol,
             inside,
@@ -119,7 +119,7 @@ impl fmt::Display for Table<'_> {
             )?;
         }
 
-        for Direct {
+        for DirectMapping {
             outside,
             inside,
             level,

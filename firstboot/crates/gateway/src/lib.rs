@@ -40,13 +40,13 @@ use cias_host::files;
 use cias_host::system::Sysroot;
 
 /// The working copy that the user edits, on a node and in the gateway VM.
-pub const FILE: &str = "/etc/cias-router/router.toml";
+pub const ROUTER_TOML_PATH: &str = "/etc/cias-router/router.toml";
 
 /// Locks and other files that do not survive a reboot.
-const RUN: &str = "/run/cias-router";
+const RUNTIME_DIR: &str = "/run/cias-router";
 
 /// Takes the lock of this name, waiting for other processes and threads.
-fn turn(root: &Sysroot, name: &str) -> Result<Flock<File>> {
-    files::make_folder(&root.path(RUN), 0o755)?;
-    files::lock_in_turn(&root.path(&format!("{RUN}/{name}.lock")))
+fn lock(root: &Sysroot, name: &str) -> Result<Flock<File>> {
+    files::create_dir(&root.path(RUNTIME_DIR), 0o755)?;
+    files::lock_blocking(&root.path(&format!("{RUNTIME_DIR}/{name}.lock")))
 }

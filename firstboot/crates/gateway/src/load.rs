@@ -4,41 +4,41 @@ use std::path::Path;
 
 use anyhow::Result;
 
-use super::schema::Router;
+use super::schema::RouterConfig;
 use super::{judge, read};
-use cias_host::outcome::Class;
+use cias_host::outcome::ErrorClass;
 use cias_site::{Finding, document};
 
-pub use super::read::{LAN, MASTER};
+pub use super::read::{DEFAULT_LAN_ADDRESS, DEFAULT_MASTER_VIP};
 
 /// Enough for all 124,245 guests with a name each.
-pub const LIMIT: usize = 8 << 20;
+pub const MAX_FILE_BYTES: usize = 8 << 20;
 
 /// `cias gateway check --json` lists all findings; an error stops after this many.
-const SHOWN: usize = 100;
+const MAX_SHOWN_FINDINGS: usize = 100;
 
 /// A file without findings.
 #[derive(Debug)]
-pub struct Loaded {
-    pub router: Router,
+pub struct LoadedRouter {
+    pub router: RouterConfig,
     /// Lines about values that are allowed but may not be intended.
     pub warnings: Vec<String>,
 }
 
 /// Reads the file at `path`, whichever editor saved it.
-pub fn text(path: &Path) -> Result<String> {
-    document::text(
+pub fn read_text(path: &Path) -> Result<String> {
+    document::read_text(
         path,
-        LIMIT,
+        MAX_FILE_BYTES,
         "name a router.toml; a site has one once its gateway is set up",
     )
 }
 
 /// Reads `text`, which came from `file`; on failure all findings, in the order of the text.
-pub fn examine(file: &str, text: &str) -> Result<Loaded, Vec<Finding>> {
-    let (mut router, warnings) = document::examine_text(file, text, |root| {
+pub fn validate_text(file: &str, text: &str) -> Result<LoadedRouter, Vec<Finding>> {
+    let (mut router, warnings) = document::validate_text(file, text, |root| {
         let router = read::router(root);
-        judge::judge(&router, root.findings());
+        judge::cross_check(&router, root.findings());
         router
     })?;
 
@@ -48,26 +48,26 @@ pub fn examine(file: &str, text: &str) -> Result<Loaded, Vec<Finding>> {
         .sort_by_key(|machine| (machine.kind, machine.address));
     router.redirects.sort_by(|a, b| a.domain.cmp(&b.domain));
     router.dns.records.sort_by(|a, b| a.domain.cmp(&b.domain));
-    Ok(Loaded { router, warnings })
+    Ok(LoadedRouter { router, warnings })
 }
 
-/// As [`examine`], but findings become an error.
-pub fn load(file: &str, text: &str) -> Result<Loaded> {
-    examine(file, text).map_err(|findings| refusal(file, &findings))
+/// As [`validate_text`], but findings become an error.
+pub fn load(file: &str, text: &str) -> Result<LoadedRouter> {
+    validate_text(file, text).map_err(|findings| findings_error(file, &findings))
 }
 
-pub fn refusal(file: &str, findings: &[Finding]) -> anyhow::Error {
+pub fn findings_error(file: &str, findings: &[Finding]) -> anyhow::Error {
     let mut lines: Vec<String> = findings
         .iter()
-        .take(SHOWN)
+        .take(MAX_SHOWN_FINDINGS)
         .map(ToString::to_string)
         .collect();
-    if findings.len() > SHOWN {
-        lines.push(format!("and {} more", findings.len() - SHOWN));
+    if findings.len() > MAX_SHOWN_FINDINGS {
+        lines.push(format!("and {} more", findings.len() - MAX_SHOWN_FINDINGS));
     }
 
     let count = findings.len();
-    Class::BadInput.error(format!(
+    ErrorClass::BadInput.error(format!(
         "{file}: {count} finding(s), and nothing was changed:\n{}",
         lines.join("\n")
     ))

@@ -5,18 +5,18 @@ use std::net::Ipv4Addr;
 
 use serde::Serialize;
 
-use super::schema::{MASTER_NAME, Machine, Router};
+use super::schema::{MASTER_HOSTNAME, MachineRow, RouterConfig};
 
 /// An address with its names.
 #[derive(Debug, Serialize)]
-pub struct Host {
+pub struct HostRecord {
     pub address: Ipv4Addr,
     /// A reverse lookup gives the first.
     pub names: Vec<String>,
 }
 
 /// The published machines behind each name.
-pub fn published(router: &Router) -> BTreeMap<&str, Vec<&Machine>> {
+pub fn published(router: &RouterConfig) -> BTreeMap<&str, Vec<&MachineRow>> {
     let mut by_name = BTreeMap::<_, Vec<_>>::new();
     for machine in router.machines.iter().filter(|machine| machine.publish) {
         for (_, name) in &machine.domains {
@@ -27,8 +27,8 @@ pub fn published(router: &Router) -> BTreeMap<&str, Vec<&Machine>> {
 }
 
 /// The public names, with their WAN addresses.
-pub fn outside(router: &Router) -> Vec<Host> {
-    let host = |name: &str, address| Host {
+pub fn public_records(router: &RouterConfig) -> Vec<HostRecord> {
+    let host = |name: &str, address| HostRecord {
         address,
         names: vec![name.to_owned()],
     };
@@ -48,7 +48,7 @@ pub fn outside(router: &Router) -> Vec<Host> {
         let first_wan_address = || {
             machines
                 .iter()
-                .find_map(|machine| machine.outside(&router.external))
+                .find_map(|machine| machine.wan_address(&router.external))
         };
         hosts.push(host(
             name,
@@ -73,9 +73,9 @@ pub fn outside(router: &Router) -> Vec<Host> {
 }
 
 /// The internal names, with their LAN addresses.
-pub fn inside(router: &Router) -> Vec<Host> {
+pub fn lan_records(router: &RouterConfig) -> Vec<HostRecord> {
     let fqdn = |name: &str| format!("{name}.{}", router.site.domain);
-    let host = |name: &str, legacy: Option<&str>, address| Host {
+    let host = |name: &str, legacy: Option<&str>, address| HostRecord {
         address,
         names: [fqdn(name), name.to_owned()]
             .into_iter()
@@ -85,7 +85,7 @@ pub fn inside(router: &Router) -> Vec<Host> {
 
     let fixed = [
         host(&router.site.hostname, None, router.lan.address.address),
-        host(MASTER_NAME, None, router.lan.master_vip),
+        host(MASTER_HOSTNAME, None, router.lan.master_vip),
     ];
     let machines = router
         .machines
@@ -95,7 +95,7 @@ pub fn inside(router: &Router) -> Vec<Host> {
 }
 
 /// Formats `hosts` as lines of `/etc/hosts`.
-pub fn show(hosts: &[Host]) -> String {
+pub fn hosts_file(hosts: &[HostRecord]) -> String {
     hosts
         .iter()
         .flat_map(|host| {

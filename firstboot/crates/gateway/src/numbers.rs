@@ -6,16 +6,16 @@
 use std::fmt;
 use std::net::Ipv4Addr;
 
-pub const LAST_INDEX: u8 = 250;
+pub const MAX_GUEST_INDEX: u8 = 250;
 
 /// The first port of the block that is forwarded to the Master's VIP.
-pub const MASTER_BLOCK: u16 = 60_000;
+pub const MASTER_PORT_BLOCK: u16 = 60_000;
 
 /// The last position in row 0 that has a block: Zentyal uses the ports from 64400 on.
 const LAST_OF_ROW_ZERO: u8 = 43;
 
 /// The SSH port of a Zentyal 3 that has the CIAS module.
-const ZENTYAL_SSH: u16 = 6422;
+const ZENTYAL_SSH_PORT: u16 = 6422;
 
 /// A guest id that fits the scheme.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -29,8 +29,8 @@ impl Vmid {
     /// Describes a valid id, for error messages.
     pub const WANTED: &str = "a VMID such as 101 or 10501: an index up to 250 or none, a digit from 1 to 5, and 01 to 99";
 
-    fn of(index: u8, row: u8, position: u8) -> Option<Self> {
-        (index <= LAST_INDEX && has_block(row, position)).then_some(Self {
+    fn from_parts(index: u8, row: u8, position: u8) -> Option<Self> {
+        (index <= MAX_GUEST_INDEX && has_block(row, position)).then_some(Self {
             index,
             row,
             position,
@@ -39,7 +39,7 @@ impl Vmid {
 
     pub fn new(number: u32) -> Option<Self> {
         let part = |part: u32| u8::try_from(part).ok();
-        Self::of(
+        Self::from_parts(
             part(number / 1000)?,
             part(number / 100 % 10)?,
             part(number % 100)?,
@@ -47,15 +47,15 @@ impl Vmid {
     }
 
     /// The guest with this address.
-    pub fn at(address: Ipv4Addr) -> Option<Self> {
+    pub fn from_address(address: Ipv4Addr) -> Option<Self> {
         let [10, index, row, position] = address.octets() else {
             return None;
         };
-        Self::of(index, row, position)
+        Self::from_parts(index, row, position)
     }
 
     /// The guest of this index in whose block `port` lies.
-    pub fn behind(index: u8, port: u16) -> Option<Self> {
+    pub fn from_port(index: u8, port: u16) -> Option<Self> {
         Self::new(u32::from(index) * 1000 + u32::from(port / 100))
     }
 
@@ -85,24 +85,24 @@ fn has_block(row: u8, position: u8) -> bool {
 }
 
 /// The first of the hundred ports of the guest or NAS at `address`.
-pub fn block(address: Ipv4Addr) -> Option<u16> {
+pub fn port_block(address: Ipv4Addr) -> Option<u16> {
     let [_, _, row, position] = address.octets();
     has_block(row, position).then(|| u16::from(row) * 10_000 + u16::from(position) * 100)
 }
 
-/// As [`block`], for a node. The blocks of row 0, the founder's row, follow the Master's block.
-pub fn node_block(address: Ipv4Addr) -> Option<u16> {
+/// As [`port_block`], for a node. The blocks of row 0, the founder's row, follow the Master's block.
+pub fn node_port_block(address: Ipv4Addr) -> Option<u16> {
     match address.octets() {
         [_, _, 0, position @ 1..=LAST_OF_ROW_ZERO] => {
-            Some(MASTER_BLOCK + u16::from(position) * 100)
+            Some(MASTER_PORT_BLOCK + u16::from(position) * 100)
         }
-        _ => block(address),
+        _ => port_block(address),
     }
 }
 
 /// Whether this port is reserved on every WAN address, for the gateway, the Master or row 0.
 pub fn is_reserved(port: u16) -> bool {
-    !(1024..MASTER_BLOCK).contains(&port) || port == ZENTYAL_SSH
+    !(1024..MASTER_PORT_BLOCK).contains(&port) || port == ZENTYAL_SSH_PORT
 }
 
 #[cfg(test)]
@@ -112,7 +112,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_plans_examples_hold() {
+    fn the_documented_examples_hold() {
         for (number, address, first) in [
             (101, "10.0.1.1", 10_100),
             (199, "10.0.1.99", 19_900),
@@ -124,7 +124,7 @@ mod tests {
         ] {
             let found = Vmid::new(number).unwrap().address();
             assert_eq!(
-                (found, block(found)),
+                (found, port_block(found)),
                 (address.parse().unwrap(), Some(first)),
                 "{number}"
             );
@@ -148,17 +148,17 @@ mod tests {
     }
 
     #[test]
-    fn every_number_has_an_address_and_ports_of_its_own_and_follows_from_them() {
+    fn ids_addresses_and_port_blocks_map_one_to_one() {
         let mut blocks = BTreeSet::new();
         for (number, vmid) in (0..300_000).filter_map(|number| Some((number, Vmid::new(number)?))) {
-            let first = block(vmid.address()).unwrap();
+            let first = port_block(vmid.address()).unwrap();
             assert_eq!(
-                (vmid.number(), Vmid::at(vmid.address())),
+                (vmid.number(), Vmid::from_address(vmid.address())),
                 (number, Some(vmid))
             );
             for port in [first, first + 99] {
                 assert!(
-                    Vmid::behind(vmid.index(), port) == Some(vmid) && !is_reserved(port),
+                    Vmid::from_port(vmid.index(), port) == Some(vmid) && !is_reserved(port),
                     "{number}"
                 );
             }
@@ -179,7 +179,11 @@ mod tests {
         ] {
             let address = address.parse().unwrap();
             assert_eq!(
-                (node_block(address), block(address), Vmid::at(address)),
+                (
+                    node_port_block(address),
+                    port_block(address),
+                    Vmid::from_address(address)
+                ),
                 (of_node, of_other, None)
             );
         }

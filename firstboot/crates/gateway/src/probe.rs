@@ -6,12 +6,12 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 
-pub use super::schema::OWN_NAME;
+pub use super::schema::DEFAULT_HOSTNAME;
 
-const LIMIT: Duration = Duration::from_secs(2);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The address that `server` gives for `name` (RFC 1035, 4.1).
-pub fn dns(server: Ipv4Addr, name: &str) -> Result<Ipv4Addr> {
+pub fn resolve(server: Ipv4Addr, name: &str) -> Result<Ipv4Addr> {
     query_a_record(server, name).with_context(|| format!("asking the DNS at {server} for {name}"))
 }
 
@@ -26,7 +26,7 @@ fn query_a_record(server: Ipv4Addr, name: &str) -> Result<Ipv4Addr> {
     query.extend([0, 0, 1, 0, 1]);
 
     let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0))?;
-    socket.set_read_timeout(Some(LIMIT))?;
+    socket.set_read_timeout(Some(REPLY_TIMEOUT))?;
     socket.connect((server, 53))?;
     socket.send(&query)?;
 
@@ -44,14 +44,14 @@ fn query_a_record(server: Ipv4Addr, name: &str) -> Result<Ipv4Addr> {
 }
 
 /// Checks that the gateway's own proxy answers at this address and port.
-pub fn proxy(address: Ipv4Addr, port: u16) -> Result<()> {
+pub fn check_proxy(address: Ipv4Addr, port: u16) -> Result<()> {
     request_error_page(address, port)
         .with_context(|| format!("asking the proxy at {address}:{port}"))
 }
 
 fn request_error_page(address: Ipv4Addr, port: u16) -> Result<()> {
-    let mut stream = TcpStream::connect_timeout(&(address, port).into(), LIMIT)?;
-    stream.set_read_timeout(Some(LIMIT))?;
+    let mut stream = TcpStream::connect_timeout(&(address, port).into(), REPLY_TIMEOUT)?;
+    stream.set_read_timeout(Some(REPLY_TIMEOUT))?;
     // No row can have a name without a dot, so the proxy itself answers.
     stream.write_all(b"HEAD / HTTP/1.1\r\nHost: probe\r\nConnection: close\r\n\r\n")?;
 

@@ -10,39 +10,42 @@ use anyhow::Result;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use super::forwards::Table;
+use super::forwards::ForwardTable;
 use super::names;
-use super::schema::{ErrorPage, Kind, Machine, Router, Scheme, Tls};
+use super::schema::{BackendScheme, ErrorPage, MachineKind, MachineRow, RouterConfig, TlsMode};
 use cias_host::files;
 use cias_host::render::render;
-use cias_site::Interface;
+use cias_site::InterfaceAddress;
 
-pub const NFTABLES: &str = "nftables.conf";
+pub const NFTABLES_CONF: &str = "nftables.conf";
 
 /// `haproxy`'s main file, which refers to its maps and lists.
-pub const HAPROXY: &str = "haproxy.cfg";
+pub const HAPROXY_CONF: &str = "haproxy.cfg";
 
-pub const DNSMASQ: &str = "dnsmasq.conf";
+pub const DNSMASQ_CONF: &str = "dnsmasq.conf";
 
-/// The serialised [`Network`].
-pub const NETWORK: &str = "network.json";
+/// The serialised [`NetworkPlan`].
+pub const NETWORK_JSON: &str = "network.json";
 
-const RULES: &str = include_str!("../../../../overlay/templates/gateway-nftables.conf.j2");
-const CLOSED: &str = include_str!("../../../../overlay/templates/gateway-closed.conf.j2");
-const PROXY: &str = include_str!("../../../../overlay/templates/gateway-haproxy.cfg.j2");
-const NAMES: &str = include_str!("../../../../overlay/templates/gateway-dnsmasq.conf.j2");
+const NFTABLES_TEMPLATE: &str =
+    include_str!("../../../../overlay/templates/gateway-nftables.conf.j2");
+const CLOSED_FIREWALL_TEMPLATE: &str =
+    include_str!("../../../../overlay/templates/gateway-closed.conf.j2");
+const HAPROXY_TEMPLATE: &str = include_str!("../../../../overlay/templates/gateway-haproxy.cfg.j2");
+const DNSMASQ_TEMPLATE: &str =
+    include_str!("../../../../overlay/templates/gateway-dnsmasq.conf.j2");
 
 #[derive(Debug, Serialize, Deserialize)]
-pub struct Card {
+pub struct NicPlan {
     pub device: String,
     pub prefix: u8,
     /// The gateway's own address comes first.
     pub addresses: Vec<Ipv4Addr>,
 }
 
-impl Card {
+impl NicPlan {
     /// The NIC `device` with a single address.
-    pub fn with(device: &str, own: Interface) -> Self {
+    pub fn new(device: &str, own: InterfaceAddress) -> Self {
         Self {
             device: device.to_owned(),
             prefix: own.network.prefix,
@@ -53,9 +56,9 @@ impl Card {
 
 /// What the appliance needs to know to activate and test the rendered files.
 #[derive(Debug, Serialize, Deserialize)]
-pub struct Network {
-    pub lan: Card,
-    pub wan: Card,
+pub struct NetworkPlan {
+    pub lan: NicPlan,
+    pub wan: NicPlan,
     /// The upstream router.
     pub gateway: Ipv4Addr,
     /// The Master's VIP.
@@ -64,16 +67,16 @@ pub struct Network {
     pub name: String,
     /// The proxy's port.
     pub http_port: u16,
-    pub tls: Tls,
+    pub tls: TlsMode,
 }
 
 /// The text of each file, by its name.
 #[derive(Debug, PartialEq, Eq)]
-pub struct Rendered(pub BTreeMap<&'static str, String>);
+pub struct RenderedFiles(pub BTreeMap<&'static str, String>);
 
-impl Rendered {
-    pub fn of(router: &Router) -> Result<Self> {
-        let table = Table::of(router);
+impl RenderedFiles {
+    pub fn of(router: &RouterConfig) -> Result<Self> {
+        let table = ForwardTable::of(router);
         let lan = router.lan.address.network;
         let mut values = serde_json::to_value(router)?;
         values["own"] = json!(router.lan.address.address);
@@ -84,14 +87,17 @@ impl Rendered {
         values["lan"]["has_macs"] = json!(!router.lan.mgmt_macs.is_empty());
 
         let mut files = BTreeMap::from([
-            (NFTABLES, nftables(router, &table, &values)?),
-            (DNSMASQ, dnsmasq(router, &values)?),
+            (NFTABLES_CONF, nftables(router, &table, &values)?),
+            (DNSMASQ_CONF, dnsmasq(router, &values)?),
             (
-                NETWORK,
-                serde_json::to_string_pretty(&network(router, &table))? + "\n",
+                NETWORK_JSON,
+                serde_json::to_string_pretty(&network_plan(router, &table))? + "\n",
             ),
             ("error.html", error_page(&router.error_page)),
-            ("hosts.export", names::show(&names::outside(router))),
+            (
+                "hosts.export",
+                names::hosts_file(&names::public_records(router)),
+            ),
             ("vmid-map.json", vmid_map(router)?),
         ]);
         files.extend(haproxy(router, values)?);
@@ -101,7 +107,7 @@ impl Rendered {
     /// Writes the files into `directory`, creating it if needed.
     pub fn write(&self, directory: &Path) -> Result<()> {
         if !directory.is_dir() {
-            files::make_folder(directory, 0o755)?;
+            files::create_dir(directory, 0o755)?;
         }
         for (name, text) in &self.0 {
             files::write(&directory.join(name), text, 0o644)?;
@@ -111,23 +117,23 @@ impl Rendered {
 }
 
 /// The firewall of a gateway that has no `router.toml` yet.
-pub fn closed(device: &str, master: Ipv4Addr) -> Result<String> {
+pub fn closed_firewall(device: &str, master: Ipv4Addr) -> Result<String> {
     render(
-        NFTABLES,
-        CLOSED,
+        NFTABLES_CONF,
+        CLOSED_FIREWALL_TEMPLATE,
         json!({"device": device, "master": master}),
     )
 }
 
-fn network(router: &Router, table: &Table) -> Network {
+fn network_plan(router: &RouterConfig, table: &ForwardTable) -> NetworkPlan {
     let addresses = router
         .external
         .all()
         .chain(table.direct.iter().map(|direct| direct.outside))
         .collect();
-    Network {
-        lan: Card::with(&router.lan.device, router.lan.address),
-        wan: Card {
+    NetworkPlan {
+        lan: NicPlan::new(&router.lan.device, router.lan.address),
+        wan: NicPlan {
             device: router.wan.device.clone(),
             prefix: router.wan.prefix,
             addresses,
@@ -140,12 +146,12 @@ fn network(router: &Router, table: &Table) -> Network {
     }
 }
 
-fn nftables(router: &Router, table: &Table, values: &Value) -> Result<String> {
+fn nftables(router: &RouterConfig, table: &ForwardTable, values: &Value) -> Result<String> {
     let mut sets = BTreeMap::<String, String>::new();
     let mut add = |set: &str, element: &dyn std::fmt::Display| {
         writeln!(sets.entry(set.to_owned()).or_default(), "    {element},")
     };
-    let Router {
+    let RouterConfig {
         lists,
         lan,
         external,
@@ -198,7 +204,7 @@ fn nftables(router: &Router, table: &Table, values: &Value) -> Result<String> {
     }
 
     for machine in &router.machines {
-        if machine.kind == Kind::Nas
+        if machine.kind == MachineKind::Nas
             && let Some(to) = external.nas
         {
             add(
@@ -211,7 +217,7 @@ fn nftables(router: &Router, table: &Table, values: &Value) -> Result<String> {
         add("egress_of_index", &format_args!("10.{index}.0.0/16 : {to}"))?;
     }
 
-    let mut text = render(NFTABLES, RULES, values)?;
+    let mut text = render(NFTABLES_CONF, NFTABLES_TEMPLATE, values)?;
     for (set, elements) in sets {
         writeln!(text, "add element ip cias {set} {{\n{elements}}}")?;
     }
@@ -220,18 +226,18 @@ fn nftables(router: &Router, table: &Table, values: &Value) -> Result<String> {
 
 /// Renders `haproxy`'s file, maps and lists. A name with a single machine gets a line in a map rather
 /// than a backend: that saves memory, and a machine that has just come back is never considered down.
-fn haproxy(router: &Router, mut values: Value) -> Result<[(&'static str, String); 5]> {
+fn haproxy(router: &RouterConfig, mut values: Value) -> Result<[(&'static str, String); 5]> {
     let mut sites = String::new();
     let mut urls = String::new();
     let mut shared = Vec::new();
 
     for (name, mut machines) in names::published(router) {
-        machines.retain(|machine| machine.scheme != Scheme::None);
+        machines.retain(|machine| machine.scheme != BackendScheme::None);
         let Some(level) = machines.iter().map(|machine| machine.level).max() else {
             continue;
         };
         if let [only] = machines[..] {
-            let backend = if only.scheme == Scheme::Https {
+            let backend = if only.scheme == BackendScheme::Https {
                 "tls"
             } else {
                 "plain"
@@ -246,7 +252,7 @@ fn haproxy(router: &Router, mut values: Value) -> Result<[(&'static str, String)
         } else {
             writeln!(sites, "{name} shared:{name}|{}", level.name())?;
             shared
-                .push(json!({"name": name, "servers": machines.into_iter().map(server).collect::<Vec<_>>()}));
+                .push(json!({"name": name, "servers": machines.into_iter().map(backend_server).collect::<Vec<_>>()}));
         }
     }
 
@@ -273,7 +279,10 @@ fn haproxy(router: &Router, mut values: Value) -> Result<[(&'static str, String)
     };
     let admin = format!("{lan}\n{}", list(&router.lists.admin));
     Ok([
-        (HAPROXY, render(HAPROXY, PROXY, values)?),
+        (
+            HAPROXY_CONF,
+            render(HAPROXY_CONF, HAPROXY_TEMPLATE, values)?,
+        ),
         ("sites.map", sites),
         ("redirects.map", urls),
         (
@@ -285,13 +294,13 @@ fn haproxy(router: &Router, mut values: Value) -> Result<[(&'static str, String)
 }
 
 /// A guest that shares a name. Its id keeps its clients with it when other guests are added.
-fn server(machine: &Machine) -> Value {
+fn backend_server(machine: &MachineRow) -> Value {
     let id = vmid(machine);
-    json!({"id": id, "address": machine.address, "port": machine.port, "tls": machine.scheme == Scheme::Https})
+    json!({"id": id, "address": machine.address, "port": machine.port, "tls": machine.scheme == BackendScheme::Https})
 }
 
-fn vmid(machine: &Machine) -> Option<u32> {
-    if let Kind::Vm(vmid) = machine.kind {
+fn vmid(machine: &MachineRow) -> Option<u32> {
+    if let MachineKind::Vm(vmid) = machine.kind {
         Some(vmid.number())
     } else {
         None
@@ -299,7 +308,7 @@ fn vmid(machine: &Machine) -> Option<u32> {
 }
 
 /// The guests behind each name, for administrators' scripts.
-fn vmid_map(router: &Router) -> Result<String> {
+fn vmid_map(router: &RouterConfig) -> Result<String> {
     let mut all = BTreeMap::new();
     for (name, machines) in names::published(router) {
         let guests: Vec<u32> = machines.into_iter().filter_map(vmid).collect();
@@ -310,12 +319,12 @@ fn vmid_map(router: &Router) -> Result<String> {
     Ok(serde_json::to_string(&all)? + "\n")
 }
 
-fn dnsmasq(router: &Router, values: &Value) -> Result<String> {
-    let mut text = render(DNSMASQ, NAMES, values)?;
+fn dnsmasq(router: &RouterConfig, values: &Value) -> Result<String> {
+    let mut text = render(DNSMASQ_CONF, DNSMASQ_TEMPLATE, values)?;
 
-    for host in names::inside(router)
+    for host in names::lan_records(router)
         .into_iter()
-        .chain(names::outside(router))
+        .chain(names::public_records(router))
     {
         writeln!(
             text,

@@ -6,37 +6,37 @@ use std::net::Ipv4Addr;
 use serde::{Deserialize, Serialize};
 
 use super::numbers::{self, Vmid};
-use cias_site::Interface;
+use cias_site::InterfaceAddress;
 
 /// The gateway's name in the LAN, unless `site.hostname` gives another.
-pub const OWN_NAME: &str = "cias-router";
+pub const DEFAULT_HOSTNAME: &str = "cias-router";
 
 /// The host name of the Master's VIP.
-pub const MASTER_NAME: &str = "cias-pve-master";
+pub const MASTER_HOSTNAME: &str = "cias-pve-master";
 
 #[derive(Debug, Serialize)]
-pub struct Router {
-    pub site: General,
-    pub lan: Lan,
-    pub wan: Wan,
-    pub external: External,
-    pub lists: Lists,
-    pub dhcp: Dhcp,
-    pub dns: Dns,
-    pub proxy: Proxy,
+pub struct RouterConfig {
+    pub site: SiteSection,
+    pub lan: LanSection,
+    pub wan: WanSection,
+    pub external: ExternalAddresses,
+    pub lists: AccessLists,
+    pub dhcp: DhcpSection,
+    pub dns: DnsSection,
+    pub proxy: ProxySection,
     #[serde(skip)]
     pub error_page: ErrorPage,
     /// The enabled rows of `[[pve]]`, `[[nas]]` and `[[vm]]`, sorted by kind and address.
     #[serde(skip)]
-    pub machines: Vec<Machine>,
+    pub machines: Vec<MachineRow>,
     /// `[[redirect]]`, sorted by name.
     #[serde(skip)]
-    pub redirects: Vec<Redirect>,
+    pub redirects: Vec<RedirectRow>,
 }
 
 /// `[site]`
 #[derive(Debug, Serialize)]
-pub struct General {
+pub struct SiteSection {
     /// The zone that is served.
     pub domain: String,
     /// Whether the file is for a Zentyal rather than the appliance.
@@ -47,9 +47,9 @@ pub struct General {
 
 /// `[lan]`: the NIC that faces the site.
 #[derive(Debug, Serialize)]
-pub struct Lan {
+pub struct LanSection {
     pub device: String,
-    pub address: Interface,
+    pub address: InterfaceAddress,
     /// Whether only trusted hosts are connected to the LAN.
     pub isolated: bool,
     pub master_vip: Ipv4Addr,
@@ -61,7 +61,7 @@ pub struct Lan {
 
 /// `[wan]`: the NIC that faces the upstream network.
 #[derive(Debug, Serialize)]
-pub struct Wan {
+pub struct WanSection {
     pub device: String,
     pub prefix: u8,
     /// The upstream router.
@@ -72,7 +72,7 @@ pub struct Wan {
 
 /// `[external]`: the WAN addresses.
 #[derive(Debug, Serialize)]
-pub struct External {
+pub struct ExternalAddresses {
     /// For the nodes, and for the gateway itself.
     pub pve: Ipv4Addr,
     pub nas: Option<Ipv4Addr>,
@@ -81,7 +81,7 @@ pub struct External {
     pub vm: BTreeMap<u8, Ipv4Addr>,
 }
 
-impl External {
+impl ExternalAddresses {
     /// All WAN addresses, the gateway's own first.
     pub fn all(&self) -> impl Iterator<Item = Ipv4Addr> {
         [self.pve]
@@ -93,7 +93,7 @@ impl External {
 
 /// `[lists]`: networks such as `192.168.0.0/16`, sorted.
 #[derive(Debug, Serialize)]
-pub struct Lists {
+pub struct AccessLists {
     /// Who reaches everything.
     pub admin: Vec<String>,
     /// Who reaches the level `workplace`.
@@ -104,7 +104,7 @@ pub struct Lists {
 
 /// `[dhcp]`
 #[derive(Debug, Serialize)]
-pub struct Dhcp {
+pub struct DhcpSection {
     pub enable: bool,
     /// The range for unknown hosts; without one they get no lease.
     pub pool: Option<(Ipv4Addr, Ipv4Addr)>,
@@ -116,7 +116,7 @@ pub struct Dhcp {
 
 /// `[dns]`
 #[derive(Debug, Serialize)]
-pub struct Dns {
+pub struct DnsSection {
     /// Whether the zones are served on the WAN.
     pub authoritative_on_wan: bool,
     /// The label of the name server.
@@ -127,12 +127,12 @@ pub struct Dns {
     pub zones: Vec<String>,
     /// `[[dns.record]]`
     #[serde(skip)]
-    pub records: Vec<Record>,
+    pub records: Vec<DnsRecord>,
 }
 
 /// A name for any address.
 #[derive(Debug)]
-pub struct Record {
+pub struct DnsRecord {
     /// The row's path, such as `dns.record[0]`.
     pub path: String,
     pub domain: String,
@@ -141,20 +141,20 @@ pub struct Record {
 
 /// `[proxy]`
 #[derive(Debug, Serialize)]
-pub struct Proxy {
+pub struct ProxySection {
     pub http_port: u16,
     pub https_port: u16,
     /// Seconds between health checks of the machines that share a name.
     pub alive: u32,
     /// Seconds that a response may take.
     pub timeout: u32,
-    pub tls: Tls,
+    pub tls: TlsMode,
 }
 
 /// Where the proxy's certificates come from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Tls {
+pub enum TlsMode {
     /// No HTTPS.
     Off,
     /// The gateway creates a certificate.
@@ -179,7 +179,7 @@ pub struct ErrorPage {
 /// Who may connect, from the widest audience to the narrowest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Level {
+pub enum AccessLevel {
     /// Everybody.
     Public,
     /// `lists.workplace` and `lists.admin`.
@@ -188,7 +188,7 @@ pub enum Level {
     Admin,
 }
 
-impl Level {
+impl AccessLevel {
     /// The spelling in the file.
     pub fn name(self) -> &'static str {
         match self {
@@ -201,7 +201,7 @@ impl Level {
 
 /// The table that a machine's row is in.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Kind {
+pub enum MachineKind {
     /// `[[pve]]`
     Pve,
     /// `[[nas]]`
@@ -212,7 +212,7 @@ pub enum Kind {
 
 /// How the proxy speaks to a machine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Scheme {
+pub enum BackendScheme {
     Http,
     /// The machine's certificate is not checked.
     Https,
@@ -222,10 +222,10 @@ pub enum Scheme {
 
 /// A node, a NAS or a guest.
 #[derive(Debug)]
-pub struct Machine {
+pub struct MachineRow {
     /// The row's path, such as `vm[0]`.
     pub path: String,
-    pub kind: Kind,
+    pub kind: MachineKind,
     /// The LAN address.
     pub address: Ipv4Addr,
     /// The LAN name, without the domain.
@@ -238,69 +238,69 @@ pub struct Machine {
     pub mac: Option<String>,
     /// The port that the proxy connects to.
     pub port: u16,
-    pub scheme: Scheme,
+    pub scheme: BackendScheme,
     /// Who may connect by name or through `direct`.
-    pub level: Level,
+    pub level: AccessLevel,
     /// A WAN address of its own.
     pub direct: Option<Ipv4Addr>,
     /// Whether the machine can be reached from the WAN.
     pub publish: bool,
     /// The enabled services and the extra ports.
-    pub ports: Vec<Port>,
+    pub ports: Vec<ForwardedPort>,
 }
 
-impl Machine {
+impl MachineRow {
     /// The first of the machine's hundred WAN ports.
-    pub fn block(&self) -> Option<u16> {
-        if self.kind == Kind::Pve {
-            numbers::node_block(self.address)
+    pub fn port_block(&self) -> Option<u16> {
+        if self.kind == MachineKind::Pve {
+            numbers::node_port_block(self.address)
         } else {
-            numbers::block(self.address)
+            numbers::port_block(self.address)
         }
     }
 
     /// The WAN address on which the machine's block of ports lies.
-    pub fn outside(&self, external: &External) -> Option<Ipv4Addr> {
+    pub fn wan_address(&self, external: &ExternalAddresses) -> Option<Ipv4Addr> {
         match self.kind {
-            Kind::Pve => Some(external.pve),
-            Kind::Nas => external.nas,
-            Kind::Vm(vmid) => external.vm.get(&vmid.index()).copied(),
+            MachineKind::Pve => Some(external.pve),
+            MachineKind::Nas => external.nas,
+            MachineKind::Vm(vmid) => external.vm.get(&vmid.index()).copied(),
         }
     }
 }
 
 /// A forwarded port of a machine.
 #[derive(Debug)]
-pub struct Port {
+pub struct ForwardedPort {
     /// The index in `ports`; `None` for an entry of `services`.
     pub row: Option<usize>,
     pub name: String,
     /// Below 100, the last two digits of the WAN port; otherwise the WAN port itself.
-    pub outside: u16,
+    pub external: u16,
     /// The port on the machine.
-    pub inside: u16,
+    pub internal: u16,
     /// `tcp`, `udp` or both.
     pub protocols: &'static [&'static str],
     /// Who may connect.
-    pub level: Level,
+    pub level: AccessLevel,
     /// Whether new connections are logged.
     pub log: bool,
 }
 
-impl Port {
+impl ForwardedPort {
     /// The WAN port, for a machine with this `block`.
-    pub fn number(&self, block: Option<u16>) -> Option<u16> {
-        if self.outside < 100 {
-            block.map(|first| first + self.outside)
+    pub fn wan_port(&self, block: Option<u16>) -> Option<u16> {
+        if self.external < 100 {
+            block.map(|first| first + self.external)
         } else {
-            Some(self.outside)
+            Some(self.external)
         }
     }
 }
 
 /// A name that the proxy answers with a redirect.
 #[derive(Debug)]
-pub struct Redirect {
+pub struct RedirectRow {
     /// The row's path, such as `redirect[0]`.
     pub path: String,
     pub domain: String,

@@ -10,19 +10,19 @@ use std::net::Ipv4Addr;
 
 use anyhow::{Context, Result};
 
-use super::appliance::{self, NotInForce};
+use super::appliance::{self, ActivationFailed};
 use super::edit::{self, Setting};
-use super::store::NAME;
+use super::store::ROUTER_TOML;
 use super::{change, load, values, zentyal};
 use cias_host::files;
-use cias_host::outcome::Class;
+use cias_host::outcome::ErrorClass;
 use cias_host::runner::Command;
 use cias_host::system::{Sysroot, System};
 use cias_host::text;
 use cias_site::values::{accept_if, address, password_hash};
 
 /// The directory of the symlinks.
-pub const FOLDER: &str = "/opt/cias";
+pub const SCRIPT_DIR: &str = "/opt/cias";
 
 const CREATE_USER: &str = "create_user.sh";
 const SETUP_IP_PROXMOX: &str = "setup_ip_proxmox.sh";
@@ -30,7 +30,7 @@ const SETUP_IP_NAS: &str = "setup_ip_nas.sh";
 const SETUP_IP_VM: &str = "setup_ip_vm.sh";
 const DEV_CLEAN: &str = "dev_clean.sh";
 
-pub const NAMES: [&str; 5] = [
+pub const SCRIPT_NAMES: [&str; 5] = [
     CREATE_USER,
     SETUP_IP_PROXMOX,
     SETUP_IP_NAS,
@@ -39,16 +39,16 @@ pub const NAMES: [&str; 5] = [
 ];
 
 /// The group of the appliance's administrators.
-const ADMINS: &str = "cias-admin";
+const ADMIN_GROUP: &str = "cias-admin";
 
 /// Only the gateway runs these, so they are not in the table of a node's programs.
-const ACCOUNTS: [&str; 4] = ["groupadd", "useradd", "usermod", "chpasswd"];
+const ACCOUNT_PROGRAMS: [&str; 4] = ["groupadd", "useradd", "usermod", "chpasswd"];
 
 /// The WAN address that a script sets.
 #[derive(Clone, Copy)]
-pub(super) enum Outside {
+pub(super) enum WanAddressChange {
     /// The gateway's own address, with the prefix length and the upstream router.
-    Own {
+    Gateway {
         address: Ipv4Addr,
         prefix: u8,
         router: Ipv4Addr,
@@ -65,64 +65,75 @@ pub(super) enum Outside {
     },
 }
 
-enum Job<'a> {
-    User(&'a str),
-    Address(Outside),
+enum ScriptAction<'a> {
+    CreateUser(&'a str),
+    SetAddress(WanAddressChange),
     Clean,
 }
 
 /// Runs the script `name`. Returns its exit code and its last line.
 pub fn run(system: &System, name: &str, args: &[String], input: impl BufRead) -> (u8, String) {
-    let Err(error) = job(name, args).and_then(|job| perform(system, name, &job, input)) else {
+    let Err(error) = parse_action(name, args).and_then(|job| perform(system, name, &job, input))
+    else {
         return (0, "OK".into());
     };
 
-    let code = match Class::of(&error) {
-        _ if error.is::<NotInForce>() => 4,
-        class @ (Class::Usage | Class::BadInput) => class as u8,
+    let code = match ErrorClass::of(&error) {
+        _ if error.is::<ActivationFailed>() => 4,
+        class @ (ErrorClass::Usage | ErrorClass::BadInput) => class as u8,
         _ => 1,
     };
     let message = text::line(&format!("{error:#}").replace('\n', " "));
     (code, format!("ERROR {message}"))
 }
 
-fn judged<T>(what: &str, input: &str, accept: impl Fn(&str) -> Result<T, String>) -> Result<T> {
+fn parse_argument<T>(
+    what: &str,
+    input: &str,
+    accept: impl Fn(&str) -> Result<T, String>,
+) -> Result<T> {
     accept(input).map_err(|wanted| {
-        Class::BadInput.error(format!("{what}: found {input:?}, wanted {wanted}"))
+        ErrorClass::BadInput.error(format!("{what}: found {input:?}, wanted {wanted}"))
     })
 }
 
-fn job<'a>(name: &str, args: &'a [String]) -> Result<Job<'a>> {
-    let parse_ip = |input: &str| judged("IP", input, address);
-    let parse_mask = |input: &str| judged("NETMASK", input, values::netmask);
+fn parse_action<'a>(name: &str, args: &'a [String]) -> Result<ScriptAction<'a>> {
+    let parse_ip = |input: &str| parse_argument("IP", input, address);
+    let parse_mask = |input: &str| parse_argument("NETMASK", input, values::netmask);
     let parse_optional_mask =
         |rest: &[&str]| rest.first().map(|input| parse_mask(input)).transpose();
-    let parse_index = |input: &str| judged("INDEX", input, values::index);
+    let parse_index = |input: &str| parse_argument("INDEX", input, values::guest_index);
 
     let args: Vec<&str> = args.iter().map(String::as_str).collect();
     Ok(match (name, &args[..]) {
         (_, ["--help" | "-h"]) => return Err(usage_error(name)),
-        (CREATE_USER, [user]) => Job::User(user),
-        (SETUP_IP_PROXMOX, [ip, netmask, router]) => Job::Address(Outside::Own {
-            address: parse_ip(ip)?,
-            prefix: parse_mask(netmask)?,
-            router: judged("GATEWAY", router, address)?,
-        }),
-        (SETUP_IP_NAS, [ip, rest @ ..]) if rest.len() <= 1 => Job::Address(Outside::Nas {
-            address: parse_ip(ip)?,
-            prefix: parse_optional_mask(rest)?,
-        }),
-        (SETUP_IP_VM, [index, "-"]) => Job::Address(Outside::Guests {
+        (CREATE_USER, [user]) => ScriptAction::CreateUser(user),
+        (SETUP_IP_PROXMOX, [ip, netmask, router]) => {
+            ScriptAction::SetAddress(WanAddressChange::Gateway {
+                address: parse_ip(ip)?,
+                prefix: parse_mask(netmask)?,
+                router: parse_argument("GATEWAY", router, address)?,
+            })
+        }
+        (SETUP_IP_NAS, [ip, rest @ ..]) if rest.len() <= 1 => {
+            ScriptAction::SetAddress(WanAddressChange::Nas {
+                address: parse_ip(ip)?,
+                prefix: parse_optional_mask(rest)?,
+            })
+        }
+        (SETUP_IP_VM, [index, "-"]) => ScriptAction::SetAddress(WanAddressChange::Guests {
             index: parse_index(index)?,
             address: None,
             prefix: None,
         }),
-        (SETUP_IP_VM, [index, ip, rest @ ..]) if rest.len() <= 1 => Job::Address(Outside::Guests {
-            index: parse_index(index)?,
-            address: Some(parse_ip(ip)?),
-            prefix: parse_optional_mask(rest)?,
-        }),
-        (DEV_CLEAN, []) => Job::Clean,
+        (SETUP_IP_VM, [index, ip, rest @ ..]) if rest.len() <= 1 => {
+            ScriptAction::SetAddress(WanAddressChange::Guests {
+                index: parse_index(index)?,
+                address: Some(parse_ip(ip)?),
+                prefix: parse_optional_mask(rest)?,
+            })
+        }
+        (DEV_CLEAN, []) => ScriptAction::Clean,
         _ => return Err(usage_error(name)),
     })
 }
@@ -135,43 +146,45 @@ fn usage_error(name: &str) -> anyhow::Error {
         SETUP_IP_VM => "INDEX IP [NETMASK], or INDEX -",
         DEV_CLEAN => "without arguments",
         _ => {
-            return Class::Usage
-                .error(format!("found {name}, wanted one of: {}", NAMES.join(", ")));
+            return ErrorClass::Usage.error(format!(
+                "found {name}, wanted one of: {}",
+                SCRIPT_NAMES.join(", ")
+            ));
         }
     };
-    Class::Usage.error(format!("usage: {name} {arguments}"))
+    ErrorClass::Usage.error(format!("usage: {name} {arguments}"))
 }
 
-fn perform(system: &System, name: &str, job: &Job, input: impl BufRead) -> Result<()> {
+fn perform(system: &System, name: &str, job: &ScriptAction, input: impl BufRead) -> Result<()> {
     let root = &system.root;
-    let is_zentyal = !appliance::is_here(root);
-    if is_zentyal && !zentyal::is_here(root) {
-        return Err(Class::Refused.error(format!(
+    let is_zentyal = !appliance::is_appliance(root);
+    if is_zentyal && !zentyal::is_zentyal(root) {
+        return Err(ErrorClass::Refused.error(format!(
             "found neither {} nor {}, wanted the gateway's own machine: run {name} in VM 100",
-            appliance::MARK,
-            zentyal::SHELL
+            appliance::APPLIANCE_MARKER,
+            zentyal::ZENTYAL_SHELL
         )));
     }
 
-    root.needs_root(name)?;
+    root.require_root(name)?;
     match job {
-        Job::User(user) => create_user(system, user, is_zentyal, input),
-        Job::Address(change) if is_zentyal => zentyal::set(system, *change),
-        Job::Address(change) => {
-            change::edit(system, name, |text| set(text, *change))?;
+        ScriptAction::CreateUser(user) => create_user(system, user, is_zentyal, input),
+        ScriptAction::SetAddress(change) if is_zentyal => zentyal::set_wan_address(system, *change),
+        ScriptAction::SetAddress(change) => {
+            change::edit(system, name, |text| with_address(text, *change))?;
             Ok(())
         }
-        Job::Clean => clean(root),
+        ScriptAction::Clean => clean_for_cloning(root),
     }
 }
 
 /// Applies an address change to the text of `router.toml`.
-fn set(text: &str, change: Outside) -> Result<String> {
+fn with_address(text: &str, change: WanAddressChange) -> Result<String> {
     let setting = |key: &str, value: Option<Ipv4Addr>| -> Setting {
         (key.to_owned(), value.map(|value| value.to_string().into()))
     };
     let (settings, expected_prefix) = match change {
-        Outside::Own {
+        WanAddressChange::Gateway {
             address,
             prefix,
             router,
@@ -183,8 +196,10 @@ fn set(text: &str, change: Outside) -> Result<String> {
             ],
             None,
         ),
-        Outside::Nas { address, prefix } => (vec![setting("external.nas", Some(address))], prefix),
-        Outside::Guests {
+        WanAddressChange::Nas { address, prefix } => {
+            (vec![setting("external.nas", Some(address))], prefix)
+        }
+        WanAddressChange::Guests {
             index,
             address,
             prefix,
@@ -194,17 +209,17 @@ fn set(text: &str, change: Outside) -> Result<String> {
         ),
     };
 
-    let known = load::load(NAME, text)?.router.wan.prefix;
+    let known = load::load(ROUTER_TOML, text)?.router.wan.prefix;
     if let Some(prefix) = expected_prefix
         && prefix != known
     {
-        return Err(Class::BadInput.error(format!(
+        return Err(ErrorClass::BadInput.error(format!(
             "NETMASK: found {}, wanted {}: all addresses outside lie in one network, which setup_ip_proxmox.sh sets",
             values::mask(prefix),
             values::mask(known)
         )));
     }
-    edit::keys(text, &settings)
+    edit::set_keys(text, &settings)
 }
 
 fn user_name(text: &str) -> Result<String, String> {
@@ -222,14 +237,14 @@ fn user_name(text: &str) -> Result<String, String> {
 
 /// Creates an administrator, or gives an existing one a new password.
 fn create_user(system: &System, user: &str, is_zentyal: bool, input: impl BufRead) -> Result<()> {
-    judged("NAME", user, user_name)?;
+    parse_argument("NAME", user, user_name)?;
 
     let known = nix::unistd::User::from_name(user).context("reading /etc/passwd")?;
     if known
         .as_ref()
         .is_some_and(|known| !(1000..60_000).contains(&known.uid.as_raw()))
     {
-        return Err(Class::BadInput.error(format!(
+        return Err(ErrorClass::BadInput.error(format!(
             "NAME: found {user}, an account of the system, wanted a person's"
         )));
     }
@@ -239,14 +254,14 @@ fn create_user(system: &System, user: &str, is_zentyal: bool, input: impl BufRea
     let _ = input.take(1024).read_line(&mut line);
     let password = line.trim_end_matches(['\r', '\n']);
     if !(6..=255).contains(&password.chars().count()) || password.contains(char::is_control) {
-        return Err(Class::BadInput.error(
+        return Err(ErrorClass::BadInput.error(
             "found something else on standard input, wanted a line with a password of 6 to 255 characters, or its hash",
         ));
     }
 
-    let [groupadd, useradd, usermod, chpasswd] = ACCOUNTS.map(Command::new);
+    let [groupadd, useradd, usermod, chpasswd] = ACCOUNT_PROGRAMS.map(Command::new);
     // In a Zentyal, members of the group sudo administer the web interface.
-    let group = if is_zentyal { "sudo" } else { ADMINS };
+    let group = if is_zentyal { "sudo" } else { ADMIN_GROUP };
     system.runner.run(&groupadd.args(["-f", group]))?;
     if known.is_none() {
         // Use the group `users`: Debian already has groups with likely user names, such as `operator`.
@@ -270,18 +285,18 @@ fn create_user(system: &System, user: &str, is_zentyal: bool, input: impl BufRea
         // Allow only these scripts, not `cias gateway`, which can read and write any file.
         let scripts: Vec<String> = [SETUP_IP_PROXMOX, SETUP_IP_NAS, SETUP_IP_VM]
             .iter()
-            .map(|name| format!("{FOLDER}/{name}"))
+            .map(|name| format!("{SCRIPT_DIR}/{name}"))
             .collect();
-        let rule = format!("%{ADMINS} ALL = (root) {}\n", scripts.join(", "));
+        let rule = format!("%{ADMIN_GROUP} ALL = (root) {}\n", scripts.join(", "));
         files::write_if_changed(&system.root.path("/etc/sudoers.d/cias-admin"), rule, 0o440)?;
     }
     Ok(())
 }
 
 /// Removes what a clone of this machine must not inherit. `router.toml` and its versions stay.
-fn clean(root: &Sysroot) -> Result<()> {
+fn clean_for_cloning(root: &Sysroot) -> Result<()> {
     let homes = root
-        .names("/home")
+        .list_dir("/home")
         .into_iter()
         .map(|name| format!("/home/{name}"))
         .chain(["/root".into()]);
@@ -297,7 +312,7 @@ fn clean(root: &Sysroot) -> Result<()> {
         }),
     ] {
         doomed.extend(
-            root.names(directory)
+            root.list_dir(directory)
                 .into_iter()
                 .filter(|name| matches(name))
                 .map(|name| format!("{directory}/{name}")),
@@ -313,18 +328,18 @@ fn clean(root: &Sysroot) -> Result<()> {
         "/var/lib/cias-router/leases",
         "/var/lib/dhcp/dhcpd.leases",
     ] {
-        empty(root, path)?;
+        truncate_all(root, path)?;
     }
-    empty(root, "/var/log")
+    truncate_all(root, "/var/log")
 }
 
 /// Truncates a file, or all files below a directory: daemons need their logs to exist. Links are skipped.
-fn empty(root: &Sysroot, path: &str) -> Result<()> {
+fn truncate_all(root: &Sysroot, path: &str) -> Result<()> {
     match std::fs::symlink_metadata(root.path(path)) {
         Ok(found) if found.is_dir() => root
-            .names(path)
+            .list_dir(path)
             .iter()
-            .try_for_each(|name| empty(root, &format!("{path}/{name}"))),
+            .try_for_each(|name| truncate_all(root, &format!("{path}/{name}"))),
         // Truncate in place, because a daemon would keep writing to a replaced file.
         Ok(found) if found.is_file() && found.len() > 0 => {
             nix::unistd::truncate(&root.path(path), 0).with_context(|| format!("emptying {path}"))

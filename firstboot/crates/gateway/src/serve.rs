@@ -16,15 +16,15 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::load;
-use super::shelf::{Shelf, Stamp, Version};
-use super::store::{self, NAME, Report};
-use super::wire::{self, Ask, PORT};
-use cias_host::outcome::Class;
-use cias_host::runner::Cancel;
+use super::shelf::{ConfigVersion, VersionId, VersionStore};
+use super::store::{self, GatewayReport, ROUTER_TOML};
+use super::wire::{self, GATEWAY_SERVICE_PORT, GatewayRequest};
+use cias_host::outcome::ErrorClass;
+use cias_host::runner::CancelToken;
 use cias_host::system::Sysroot;
 
 /// How often a node checks for a new version to copy.
-const FOLLOW: Duration = Duration::from_secs(3);
+const MIRROR_INTERVAL: Duration = Duration::from_secs(3);
 
 const MAX_CONNECTIONS_PER_PEER: usize = 8;
 const MAX_CONNECTIONS: usize = 128;
@@ -34,9 +34,9 @@ const ACCEPT_TIMEOUT_MS: u16 = 500;
 
 /// How far the gateway VM has got with activating versions.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub struct Progress {
+pub struct GatewayProgress {
     /// The VM's last report; `None` if it has not polled this Master yet.
-    pub report: Option<Report>,
+    pub report: Option<GatewayReport>,
     /// The last version that was sent to the VM.
     pub fetched: u64,
     /// Seconds since the VM last polled.
@@ -44,30 +44,30 @@ pub struct Progress {
 }
 
 #[derive(Default)]
-struct State {
-    progress: Progress,
-    heard: Option<Instant>,
-    open: BTreeMap<IpAddr, usize>,
+struct ServerState {
+    progress: GatewayProgress,
+    last_poll: Option<Instant>,
+    open_connections: BTreeMap<IpAddr, usize>,
 }
 
-struct Server {
+struct GatewayServer {
     root: Sysroot,
-    role: Ipv4Addr,
-    state: Mutex<State>,
+    vip: Ipv4Addr,
+    state: Mutex<ServerState>,
 }
 
 /// Serves requests on `vip`, and keeps this node's copy of the versions current, until `stop`.
-pub fn listen_and_serve(root: &Sysroot, vip: Ipv4Addr, stop: &Cancel) -> Result<()> {
-    let listener =
-        listen(vip).with_context(|| format!("listening at {vip}:{PORT} for the gateway"))?;
-    let server = Arc::new(Server {
+pub fn listen_and_serve(root: &Sysroot, vip: Ipv4Addr, stop: &CancelToken) -> Result<()> {
+    let listener = listen(vip)
+        .with_context(|| format!("listening at {vip}:{GATEWAY_SERVICE_PORT} for the gateway"))?;
+    let server = Arc::new(GatewayServer {
         root: root.clone(),
-        role: vip,
+        vip,
         state: Mutex::default(),
     });
     spawn_mirror(root.clone(), stop.clone());
 
-    while !stop.asked() {
+    while !stop.is_cancelled() {
         // A signal, or a client that has already gone, only costs one round.
         let _ = poll(
             &mut [PollFd::new(listener.as_fd(), PollFlags::POLLIN)],
@@ -76,7 +76,7 @@ pub fn listen_and_serve(root: &Sysroot, vip: Ipv4Addr, stop: &Cancel) -> Result<
         let Ok((stream, peer)) = listener.accept() else {
             continue;
         };
-        let Some(slot) = Seat::take(&server, peer.ip()) else {
+        let Some(slot) = ConnectionSlot::acquire(&server, peer.ip()) else {
             continue;
         };
 
@@ -90,11 +90,13 @@ pub fn listen_and_serve(root: &Sysroot, vip: Ipv4Addr, stop: &Cancel) -> Result<
 }
 
 /// Keeps this node's copy current, in a thread that is never joined because `/etc/pve` may hang.
-fn spawn_mirror(root: Sysroot, stop: Cancel) {
+fn spawn_mirror(root: Sysroot, stop: CancelToken) {
     std::thread::spawn(move || {
         let mut last_error = None;
         loop {
-            let error = store::follow(&root).err().map(|error| format!("{error:#}"));
+            let error = store::update_mirror(&root)
+                .err()
+                .map(|error| format!("{error:#}"));
             if let Some(message) = &error
                 && error != last_error
             {
@@ -102,7 +104,7 @@ fn spawn_mirror(root: Sysroot, stop: Cancel) {
             }
             last_error = error;
 
-            let is_stopped = stop.sleep(FOLLOW);
+            let is_stopped = stop.sleep(MIRROR_INTERVAL);
             if is_stopped {
                 return;
             }
@@ -117,28 +119,28 @@ fn listen(vip: Ipv4Addr) -> Result<TcpListener> {
     socket::setsockopt(&fd, sockopt::IpFreebind, &true)?;
     socket::bind(
         fd.as_raw_fd(),
-        &SockaddrIn::from(SocketAddrV4::new(vip, PORT)),
+        &SockaddrIn::from(SocketAddrV4::new(vip, GATEWAY_SERVICE_PORT)),
     )?;
     socket::listen(&fd, Backlog::new(64)?)?;
     Ok(fd.into())
 }
 
 /// Counts one open connection towards the limits until it is dropped.
-struct Seat {
-    server: Arc<Server>,
+struct ConnectionSlot {
+    server: Arc<GatewayServer>,
     peer: IpAddr,
 }
 
-impl Seat {
-    fn take(server: &Arc<Server>, peer: IpAddr) -> Option<Self> {
+impl ConnectionSlot {
+    fn acquire(server: &Arc<GatewayServer>, peer: IpAddr) -> Option<Self> {
         let mut state = server.state();
-        let peer_connections = state.open.get(&peer).copied().unwrap_or(0);
-        let connections: usize = state.open.values().sum();
+        let peer_connections = state.open_connections.get(&peer).copied().unwrap_or(0);
+        let connections: usize = state.open_connections.values().sum();
         if peer_connections >= MAX_CONNECTIONS_PER_PEER || connections >= MAX_CONNECTIONS {
             return None;
         }
 
-        *state.open.entry(peer).or_default() += 1;
+        *state.open_connections.entry(peer).or_default() += 1;
         Some(Self {
             server: Arc::clone(server),
             peer,
@@ -146,50 +148,56 @@ impl Seat {
     }
 }
 
-impl Drop for Seat {
+impl Drop for ConnectionSlot {
     fn drop(&mut self) {
         let mut state = self.server.state();
-        state.open.entry(self.peer).and_modify(|count| *count -= 1);
-        state.open.retain(|_, count| *count > 0);
+        state
+            .open_connections
+            .entry(self.peer)
+            .and_modify(|count| *count -= 1);
+        state.open_connections.retain(|_, count| *count > 0);
     }
 }
 
-impl Server {
-    fn state(&self) -> MutexGuard<'_, State> {
+impl GatewayServer {
+    fn state(&self) -> MutexGuard<'_, ServerState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn newest(&self) -> Result<Version> {
-        store::newest(&self.root)?.ok_or_else(store::none)
+    fn newest(&self) -> Result<ConfigVersion> {
+        store::newest(&self.root)?.ok_or_else(store::no_version_error)
     }
 
     fn serve(&self, stream: TcpStream) {
-        let Some(key) = Shelf::best(&self.root).key() else {
+        let Some(key) = VersionStore::preferred(&self.root).key() else {
             return;
         };
         // The client reports a failed exchange. Logging it here would let strangers fill the log.
-        let _ = wire::answer(stream, &key, |request| self.answer(request));
+        let _ = wire::serve_request(stream, &key, |request| self.handle(request));
     }
 
-    fn answer(&self, request: Ask) -> Result<Value> {
+    fn handle(&self, request: GatewayRequest) -> Result<Value> {
         Ok(match request {
-            Ask::Poll { has, failed } => json!(self.poll(&has, failed)?),
-            Ask::Newest => json!(self.newest()?),
-            Ask::Store { base, version } => {
-                let named = load::load(NAME, &version.text)?.router.lan.master_vip;
-                if named != self.role {
-                    return Err(Class::BadInput.error(format!(
-                        "{NAME}: lan.master_vip: found {named}, wanted {}, the network.vip of site.toml",
-                        self.role
+            GatewayRequest::Poll { has, failed } => json!(self.handle_poll(&has, failed)?),
+            GatewayRequest::Newest => json!(self.newest()?),
+            GatewayRequest::Store { base, version } => {
+                let named = load::load(ROUTER_TOML, &version.text)?
+                    .router
+                    .lan
+                    .master_vip;
+                if named != self.vip {
+                    return Err(ErrorClass::BadInput.error(format!(
+                        "{ROUTER_TOML}: lan.master_vip: found {named}, wanted {}, the network.vip of site.toml",
+                        self.vip
                     )));
                 }
                 store::add(&self.root, base, &version)?;
                 Value::Null
             }
-            Ask::Progress => {
+            GatewayRequest::Progress => {
                 let state = self.state();
-                let silent_for = state.heard.map(|then| then.elapsed().as_secs());
-                json!(Progress {
+                let silent_for = state.last_poll.map(|then| then.elapsed().as_secs());
+                json!(GatewayProgress {
                     silent_for,
                     ..state.progress.clone()
                 })
@@ -198,16 +206,20 @@ impl Server {
     }
 
     /// Records the gateway VM's report, and returns the version that it should activate, if any.
-    fn poll(&self, active: &Stamp, failed: Option<(u64, String)>) -> Result<Option<Version>> {
+    fn handle_poll(
+        &self,
+        active: &VersionId,
+        failed: Option<(u64, String)>,
+    ) -> Result<Option<ConfigVersion>> {
         let mut newest = self.newest()?;
-        if active.number >= newest.number && *active != newest.stamp() {
+        if active.number >= newest.number && *active != newest.id() {
             // The cluster has lost versions, and the VM accepts only numbers above its own.
-            let renumbered = Version::new(
+            let renumbered = ConfigVersion::new(
                 active.number + 1,
                 "renumbered: the gateway was ahead",
                 &newest.text,
             );
-            let renumbered = Version {
+            let renumbered = ConfigVersion {
                 restores: Some(newest.origin()),
                 ..renumbered
             };
@@ -219,16 +231,16 @@ impl Server {
             && failed
                 .as_ref()
                 .is_none_or(|(failed_number, _)| *failed_number != newest.number);
-        let report = Report {
+        let report = GatewayReport {
             version: active.number,
             failed,
         };
         if store::report(&self.root).as_ref() != Some(&report) {
-            store::keep_report(&self.root, &report)?;
+            store::save_report(&self.root, &report)?;
         }
 
         let mut state = self.state();
-        state.heard = Some(Instant::now());
+        state.last_poll = Some(Instant::now());
         state.progress.report = Some(report);
         if is_due {
             state.progress.fetched = newest.number;

@@ -9,20 +9,20 @@ use flate2::write::GzEncoder;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
-use super::FILE;
+use super::ROUTER_TOML_PATH;
 use cias_host::files;
-use cias_host::outcome::Class;
+use cias_host::outcome::ErrorClass;
 use cias_host::system::Sysroot;
 use cias_platform::pmxcfs;
 
-const KEPT: usize = 10;
+const MAX_VERSIONS: usize = 10;
 
 /// The largest file that Proxmox VE's cluster file system takes (docs/facts.md 15).
-const SHARED_LIMIT: usize = 128 << 10;
+const MAX_SHARED_FILE_BYTES: usize = 128 << 10;
 
 /// One version of `router.toml`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Version {
+pub struct ConfigVersion {
     /// Increases with every change, including a rollback.
     pub number: u64,
     /// When the version was made, in RFC 3339.
@@ -34,7 +34,7 @@ pub struct Version {
     pub text: String,
 }
 
-impl Version {
+impl ConfigVersion {
     pub(super) fn new(number: u64, note: &str, text: &str) -> Self {
         let time = humantime::format_rfc3339_seconds(std::time::SystemTime::now()).to_string();
         Self {
@@ -51,8 +51,8 @@ impl Version {
         self.restores.unwrap_or(self.number)
     }
 
-    pub(super) fn stamp(&self) -> Stamp {
-        Stamp {
+    pub(super) fn id(&self) -> VersionId {
+        VersionId {
             number: self.number,
             digest: format!("{:x}", Sha256::digest(&self.text)),
         }
@@ -61,7 +61,7 @@ impl Version {
 
 /// Identifies a version without its text. Number 0 means no version.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Stamp {
+pub struct VersionId {
     pub number: u64,
     /// The SHA-256 of the text.
     pub digest: String,
@@ -69,18 +69,18 @@ pub struct Stamp {
 
 /// Either the cluster's store or this machine's own.
 #[derive(Clone, Copy)]
-pub struct Shelf<'r> {
+pub struct VersionStore<'r> {
     root: &'r Sysroot,
-    folder: &'static str,
+    directory: &'static str,
     is_shared: bool,
 }
 
-impl<'r> Shelf<'r> {
+impl<'r> VersionStore<'r> {
     /// The store on this machine's own disk.
-    pub fn own(root: &'r Sysroot) -> Self {
+    pub fn local(root: &'r Sysroot) -> Self {
         Self {
             root,
-            folder: "/etc/cias-router",
+            directory: "/etc/cias-router",
             is_shared: false,
         }
     }
@@ -88,27 +88,27 @@ impl<'r> Shelf<'r> {
     /// The cluster's store. Fails unless its file system is mounted (docs/facts.md 15).
     pub fn shared(root: &'r Sysroot) -> Result<Self> {
         if !pmxcfs::is_mounted(root) {
-            return Err(Class::TryLater
+            return Err(ErrorClass::TryLater
                 .error("/etc/pve is not mounted: `service pve-cluster status` tells why"));
         }
         Ok(Self {
             root,
-            folder: pmxcfs::cias::GATEWAY_VERSIONS_DIR,
+            directory: pmxcfs::cias::GATEWAY_VERSIONS_DIR,
             is_shared: true,
         })
     }
 
     /// The cluster's store if it has a version, and otherwise this machine's.
-    pub fn best(root: &'r Sysroot) -> Self {
+    pub fn preferred(root: &'r Sysroot) -> Self {
         Self::shared(root)
             .ok()
-            .filter(|store| store.last() > 0)
-            .unwrap_or_else(|| Self::own(root))
+            .filter(|store| store.newest_number() > 0)
+            .unwrap_or_else(|| Self::local(root))
     }
 
     /// The version numbers, in ascending order.
     pub fn numbers(&self) -> Vec<u64> {
-        let names = self.root.names(&format!("{}/versions", self.folder));
+        let names = self.root.list_dir(&format!("{}/versions", self.directory));
         let mut numbers: Vec<u64> = names
             .iter()
             .filter_map(|name| name.strip_suffix(".gz")?.parse().ok())
@@ -118,22 +118,22 @@ impl<'r> Shelf<'r> {
     }
 
     /// The highest number, or 0.
-    pub fn last(&self) -> u64 {
+    pub fn newest_number(&self) -> u64 {
         self.numbers().pop().unwrap_or_default()
     }
 
-    pub fn get(&self, number: u64) -> Result<Version> {
-        let path = self.root.path(&self.file(number));
-        let read = || -> Result<Version> {
+    pub fn get(&self, number: u64) -> Result<ConfigVersion> {
+        let path = self.root.path(&self.version_path(number));
+        let read = || -> Result<ConfigVersion> {
             let mut json = Vec::new();
             GzDecoder::new(&*std::fs::read(&path)?).read_to_end(&mut json)?;
             Ok(serde_json::from_slice(&json)?)
         };
-        read().with_context(|| format!("reading {}", self.file(number)))
+        read().with_context(|| format!("reading {}", self.version_path(number)))
     }
 
     /// The version with the highest number.
-    pub fn newest(&self) -> Result<Option<Version>> {
+    pub fn newest(&self) -> Result<Option<ConfigVersion>> {
         self.numbers()
             .pop()
             .map(|number| self.get(number))
@@ -141,31 +141,31 @@ impl<'r> Shelf<'r> {
     }
 
     /// Adds a version, and drops the oldest beyond ten.
-    pub fn put(&self, version: &Version) -> Result<()> {
+    pub fn put(&self, version: &ConfigVersion) -> Result<()> {
         let mut gzip = GzEncoder::new(Vec::new(), Compression::default());
         gzip.write_all(&serde_json::to_vec(version)?)?;
         let packed = gzip.finish()?;
 
-        if self.is_shared && packed.len() > SHARED_LIMIT {
-            return Err(Class::BadInput.error(format!(
-                "router.toml: found {} bytes when packed, wanted at most {SHARED_LIMIT}, which is all that \
+        if self.is_shared && packed.len() > MAX_SHARED_FILE_BYTES {
+            return Err(ErrorClass::BadInput.error(format!(
+                "router.toml: found {} bytes when packed, wanted at most {MAX_SHARED_FILE_BYTES}, which is all that \
                  /etc/pve takes: remove rows or notes",
                 packed.len()
             )));
         }
 
-        self.write(&self.file(version.number), &packed)?;
+        self.write(&self.version_path(version.number), &packed)?;
         let numbers = self.numbers();
-        let old = &numbers[..numbers.len().saturating_sub(KEPT)];
+        let old = &numbers[..numbers.len().saturating_sub(MAX_VERSIONS)];
         for number in old {
-            files::remove(&self.root.path(&self.file(*number)))?;
+            files::remove(&self.root.path(&self.version_path(*number)))?;
         }
         Ok(())
     }
 
     pub fn key(&self) -> Option<String> {
         self.root
-            .attribute(&format!("{}/key", self.folder))
+            .read_trimmed(&format!("{}/key", self.directory))
             .filter(|key| !key.is_empty())
     }
 
@@ -177,23 +177,23 @@ impl<'r> Shelf<'r> {
         }
 
         if !self.is_shared {
-            files::remove_folder(&self.root.path(&format!("{}/versions", self.folder)))?;
-            if self.root.has(FILE) {
+            files::remove_dir_all(&self.root.path(&format!("{}/versions", self.directory)))?;
+            if self.root.exists(ROUTER_TOML_PATH) {
                 files::rename(
-                    &self.root.path(FILE),
-                    &self.root.path(FILE).with_extension("toml.old"),
+                    &self.root.path(ROUTER_TOML_PATH),
+                    &self.root.path(ROUTER_TOML_PATH).with_extension("toml.old"),
                 )?;
             }
         }
 
         self.write(
-            &format!("{}/key", self.folder),
+            &format!("{}/key", self.directory),
             format!("{key}\n").as_bytes(),
         )
     }
 
-    fn file(&self, number: u64) -> String {
-        format!("{}/versions/{number}.gz", self.folder)
+    fn version_path(&self, number: u64) -> String {
+        format!("{}/versions/{number}.gz", self.directory)
     }
 
     fn write(&self, file: &str, bytes: &[u8]) -> Result<()> {
@@ -201,8 +201,11 @@ impl<'r> Shelf<'r> {
         if self.is_shared {
             return pmxcfs::write_shared(&path, bytes);
         }
-        files::make_folder(&self.root.path(self.folder), 0o755)?;
-        files::make_folder(&self.root.path(&format!("{}/versions", self.folder)), 0o755)?;
+        files::create_dir(&self.root.path(self.directory), 0o755)?;
+        files::create_dir(
+            &self.root.path(&format!("{}/versions", self.directory)),
+            0o755,
+        )?;
         files::write(&path, bytes, 0o600)
     }
 }

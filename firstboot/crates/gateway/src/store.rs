@@ -4,20 +4,20 @@
 use anyhow::Result;
 use serde::{Deserialize, Serialize};
 
-use super::edit::{self, Member};
-use super::shelf::Shelf;
-pub use super::shelf::Version;
-use super::{RUN, copy, load, turn, wire};
+use super::edit::{self, SiteHost};
+pub use super::shelf::ConfigVersion;
+use super::shelf::VersionStore;
+use super::{RUNTIME_DIR, copy, load, lock, wire};
 use cias_host::files;
-use cias_host::outcome::Class;
+use cias_host::outcome::ErrorClass;
 use cias_host::system::Sysroot;
 
 /// The name that messages give to a text that is in no file.
-pub(super) const NAME: &str = "router.toml";
+pub(super) const ROUTER_TOML: &str = "router.toml";
 
 /// What the gateway VM reports about itself.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Report {
+pub struct GatewayReport {
     /// The active version.
     pub version: u64,
     /// A version that does not run, with the reason: a newer one, or the one that should be active.
@@ -28,30 +28,30 @@ pub struct Report {
 #[derive(Serialize, Deserialize)]
 pub(super) struct Handover {
     pub key: String,
-    pub version: Version,
+    pub version: ConfigVersion,
 }
 
-pub(super) fn none() -> anyhow::Error {
-    Class::BadInput.error(
+pub(super) fn no_version_error() -> anyhow::Error {
+    ErrorClass::BadInput.error(
         "found no version of router.toml on this machine, wanted a node of a site whose gateway is set up, or \
          the gateway itself: elsewhere name a file",
     )
 }
 
-pub(super) fn unknown(found: &str) -> anyhow::Error {
-    Class::BadInput.error(format!(
+pub(super) fn unknown_version_error(found: &str) -> anyhow::Error {
+    ErrorClass::BadInput.error(format!(
         "found {found}, wanted one that `cias gateway versions` lists"
     ))
 }
 
 /// The newest version that this machine knows.
-pub fn newest(root: &Sysroot) -> Result<Option<Version>> {
-    Shelf::best(root).newest()
+pub fn newest(root: &Sysroot) -> Result<Option<ConfigVersion>> {
+    VersionStore::preferred(root).newest()
 }
 
 /// All versions that this machine knows, the oldest first.
-pub fn versions(root: &Sysroot) -> Result<Vec<Version>> {
-    let versions = Shelf::best(root);
+pub fn versions(root: &Sysroot) -> Result<Vec<ConfigVersion>> {
+    let versions = VersionStore::preferred(root);
     versions
         .numbers()
         .into_iter()
@@ -60,19 +60,19 @@ pub fn versions(root: &Sysroot) -> Result<Vec<Version>> {
 }
 
 /// Creates the key and stores `text` as version 1, unless the site has a version. Returns the newest.
-pub fn found(root: &Sysroot, text: &str) -> Result<Version> {
-    let _lock = turn(root, "store")?;
-    let shared = Shelf::shared(root)?;
+pub fn initialise(root: &Sysroot, text: &str) -> Result<ConfigVersion> {
+    let _lock = lock(root, "store")?;
+    let shared = VersionStore::shared(root)?;
     mirror(root)?;
     if let Some(newest) = shared.newest()? {
         return Ok(newest);
     }
 
-    load::load(NAME, text)?;
+    load::load(ROUTER_TOML, text)?;
     if shared.key().is_none() {
         shared.set_key(&wire::new_key()?)?;
     }
-    let first = Version::new(1, "made from site.toml", text);
+    let first = ConfigVersion::new(1, "made from site.toml", text);
     shared.put(&first)?;
     mirror(root)?;
     Ok(first)
@@ -81,8 +81,8 @@ pub fn found(root: &Sysroot, text: &str) -> Result<Version> {
 /// Replaces the key, if the site has one. The gateway VM cannot reach the Master until it has had a
 /// new [`handover`].
 pub fn replace_key(root: &Sysroot) -> Result<()> {
-    let _lock = turn(root, "store")?;
-    let shared = Shelf::shared(root)?;
+    let _lock = lock(root, "store")?;
+    let shared = VersionStore::shared(root)?;
 
     // A node drops its own versions when the key changes, so the cluster must have them all by then.
     mirror(root)?;
@@ -95,29 +95,29 @@ pub fn replace_key(root: &Sysroot) -> Result<()> {
 
 /// Gives each of these nodes and NAS a row, and removes the generated rows of others. Returns whether
 /// that made a new version. Only the Master calls this.
-pub fn enlist(root: &Sysroot, nodes: &[Member], nas: &[Member]) -> Result<bool> {
+pub fn sync_site_hosts(root: &Sysroot, nodes: &[SiteHost], nas: &[SiteHost]) -> Result<bool> {
     let Some(newest) = newest(root)? else {
         return Ok(false);
     };
-    let text = edit::enlist(&newest.text, nodes, nas)?;
+    let text = edit::sync_site_hosts(&newest.text, nodes, nas)?;
     if text == newest.text {
         return Ok(false);
     }
 
-    load::load(NAME, &text)?;
-    let version = Version::new(newest.number + 1, "nodes and NAS of the site", &text);
+    load::load(ROUTER_TOML, &text)?;
+    let version = ConfigVersion::new(newest.number + 1, "nodes and NAS of the site", &text);
     add(root, newest.number, &version)?;
     Ok(true)
 }
 
 /// Stores a version that was derived from the version `base`, if that is still the newest.
-pub(super) fn add(root: &Sysroot, base: u64, version: &Version) -> Result<()> {
-    let _lock = turn(root, "store")?;
-    let shared = Shelf::shared(root)?;
+pub(super) fn add(root: &Sysroot, base: u64, version: &ConfigVersion) -> Result<()> {
+    let _lock = lock(root, "store")?;
+    let shared = VersionStore::shared(root)?;
     mirror(root)?;
-    if shared.last() != base || version.number <= base {
-        let last = shared.last();
-        return Err(Class::TryLater.error(format!(
+    if shared.newest_number() != base || version.number <= base {
+        let last = shared.newest_number();
+        return Err(ErrorClass::TryLater.error(format!(
             "version {last} was made meanwhile: run the command again"
         )));
     }
@@ -129,20 +129,23 @@ pub(super) fn add(root: &Sysroot, base: u64, version: &Version) -> Result<()> {
 
 /// The key and the newest version, as `cias gateway adopt` reads them. The result is a secret.
 pub fn handover(root: &Sysroot) -> Result<Vec<u8>> {
-    let versions = Shelf::best(root);
-    let (key, version) = versions.key().zip(versions.newest()?).ok_or_else(none)?;
+    let versions = VersionStore::preferred(root);
+    let (key, version) = versions
+        .key()
+        .zip(versions.newest()?)
+        .ok_or_else(no_version_error)?;
     Ok(serde_json::to_vec(&Handover { key, version })?)
 }
 
 /// The gateway VM's last report to this node as the Master.
-pub fn report(root: &Sysroot) -> Option<Report> {
-    root.json(&format!("{RUN}/report.json"))
+pub fn report(root: &Sysroot) -> Option<GatewayReport> {
+    root.read_json(&format!("{RUNTIME_DIR}/report.json"))
 }
 
-pub(super) fn keep_report(root: &Sysroot, report: &Report) -> Result<()> {
-    let _lock = turn(root, "report")?;
+pub(super) fn save_report(root: &Sysroot, report: &GatewayReport) -> Result<()> {
+    let _lock = lock(root, "report")?;
     files::write_if_changed(
-        &root.path(&format!("{RUN}/report.json")),
+        &root.path(&format!("{RUNTIME_DIR}/report.json")),
         serde_json::to_vec(report)?,
         0o644,
     )?;
@@ -150,16 +153,16 @@ pub(super) fn keep_report(root: &Sysroot, report: &Report) -> Result<()> {
 }
 
 /// Brings this node's mirror up to date.
-pub(super) fn follow(root: &Sysroot) -> Result<()> {
-    let _lock = turn(root, "store")?;
+pub(super) fn update_mirror(root: &Sysroot) -> Result<()> {
+    let _lock = lock(root, "store")?;
     mirror(root)
 }
 
 /// Copies newer versions from the cluster to this node, or back. The caller holds the store lock.
 fn mirror(root: &Sysroot) -> Result<()> {
-    let local = Shelf::own(root);
+    let local = VersionStore::local(root);
     // Without the cluster's file system there is nothing to mirror.
-    let Ok(shared) = Shelf::shared(root) else {
+    let Ok(shared) = VersionStore::shared(root) else {
         return Ok(());
     };
 
@@ -169,7 +172,7 @@ fn mirror(root: &Sysroot) -> Result<()> {
         (None, None) => return Ok(()),
     }
 
-    let (from, to) = if local.last() > shared.last() {
+    let (from, to) = if local.newest_number() > shared.newest_number() {
         (local, shared)
     } else {
         (shared, local)

@@ -4,12 +4,12 @@ use std::net::Ipv4Addr;
 
 use ipnet::Ipv4Net;
 
-use super::numbers::LAST_INDEX;
-use super::schema::Level;
-use cias_site::values::{Judged, accept_if, address, dotted, label, mail, url};
+use super::numbers::MAX_GUEST_INDEX;
+use super::schema::AccessLevel;
+use cias_site::values::{Validated, accept_if, address, dns_label, dotted_name, mail, url};
 
 /// Accepts one of `words`, in any case, and returns the value paired with it.
-pub fn one_of<T: Copy>(words: &[(&str, T)]) -> impl Fn(&str) -> Judged<T> {
+pub fn one_of<T: Copy>(words: &[(&str, T)]) -> impl Fn(&str) -> Validated<T> {
     move |text| {
         if let Some((_, value)) = words
             .iter()
@@ -23,13 +23,18 @@ pub fn one_of<T: Copy>(words: &[(&str, T)]) -> impl Fn(&str) -> Judged<T> {
     }
 }
 
-pub fn level(text: &str) -> Judged<Level> {
-    let levels = [Level::Public, Level::Workplace, Level::Admin].map(|level| (level.name(), level));
+pub fn level(text: &str) -> Validated<AccessLevel> {
+    let levels = [
+        AccessLevel::Public,
+        AccessLevel::Workplace,
+        AccessLevel::Admin,
+    ]
+    .map(|level| (level.name(), level));
     one_of(&levels)(text)
 }
 
 /// The protocols of a port.
-pub fn protocols(text: &str) -> Judged<&'static [&'static str]> {
+pub fn protocols(text: &str) -> Validated<&'static [&'static str]> {
     one_of::<&[&str]>(&[
         ("tcp", &["tcp"]),
         ("udp", &["udp"]),
@@ -38,13 +43,13 @@ pub fn protocols(text: &str) -> Judged<&'static [&'static str]> {
 }
 
 /// A fully qualified name, returned in lower case and without a trailing dot.
-pub fn domain(text: &str) -> Judged<String> {
-    dotted(&text.strip_suffix('.').unwrap_or(text).to_ascii_lowercase())
+pub fn domain(text: &str) -> Validated<String> {
+    dotted_name(&text.strip_suffix('.').unwrap_or(text).to_ascii_lowercase())
 }
 
 /// A host name without the domain. dnsmasq would take a number for an address or a lease time.
-pub fn host(text: &str) -> Judged<String> {
-    let name = label(&text.to_ascii_lowercase())?;
+pub fn host(text: &str) -> Validated<String> {
+    let name = dns_label(&text.to_ascii_lowercase())?;
     let is_number = name.bytes().all(|byte| byte.is_ascii_digit());
     if is_number {
         Err("a name with a letter in it".into())
@@ -54,9 +59,9 @@ pub fn host(text: &str) -> Judged<String> {
 }
 
 /// A name without the domain that may contain dots, as node names did in the original design.
-pub fn legacy(text: &str) -> Judged<String> {
+pub fn legacy_name(text: &str) -> Validated<String> {
     let text = text.to_ascii_lowercase();
-    let is_valid = text.len() <= 63 && text.split('.').all(|part| label(part).is_ok());
+    let is_valid = text.len() <= 63 && text.split('.').all(|part| dns_label(part).is_ok());
     accept_if(
         is_valid,
         &text,
@@ -65,7 +70,7 @@ pub fn legacy(text: &str) -> Judged<String> {
 }
 
 /// An interface name.
-pub fn device(text: &str) -> Judged<String> {
+pub fn device(text: &str) -> Validated<String> {
     let is_valid = text.len() <= 15
         && text != "lo"
         && text.starts_with(|c: char| c.is_ascii_alphabetic())
@@ -76,7 +81,7 @@ pub fn device(text: &str) -> Judged<String> {
 }
 
 /// A netmask, returned as its prefix length.
-pub fn netmask(text: &str) -> Judged<u8> {
+pub fn netmask(text: &str) -> Validated<u8> {
     match text.parse().map(ipnet::ipv4_mask_to_prefix) {
         Ok(Ok(prefix @ 8..=30)) => Ok(prefix),
         _ => Err("a netmask such as 255.255.255.0".into()),
@@ -89,7 +94,7 @@ pub fn mask(prefix: u8) -> Ipv4Addr {
 }
 
 /// An address or a network, returned in CIDR notation.
-pub fn sources(text: &str) -> Judged<String> {
+pub fn source_network(text: &str) -> Validated<String> {
     let (base, prefix) = text.split_once('/').unwrap_or((text, "32"));
     let parse = || Ipv4Net::new(base.parse().ok()?, prefix.parse().ok()?).ok();
     let network = parse().ok_or("an IPv4 address, or a network such as 192.168.56.0/24")?;
@@ -101,16 +106,16 @@ pub fn sources(text: &str) -> Judged<String> {
 }
 
 /// A guest index, without leading zeros.
-pub fn index(text: &str) -> Judged<u8> {
+pub fn guest_index(text: &str) -> Validated<u8> {
     let index = text
         .parse::<u8>()
         .ok()
-        .filter(|index| *index <= LAST_INDEX && index.to_string() == text);
-    index.ok_or_else(|| format!("an index from 0 to {LAST_INDEX}"))
+        .filter(|index| *index <= MAX_GUEST_INDEX && index.to_string() == text);
+    index.ok_or_else(|| format!("an index from 0 to {MAX_GUEST_INDEX}"))
 }
 
 /// `FIRST-LAST`.
-pub fn range(text: &str) -> Judged<(Ipv4Addr, Ipv4Addr)> {
+pub fn address_range(text: &str) -> Validated<(Ipv4Addr, Ipv4Addr)> {
     let ends = text
         .split_once('-')
         .and_then(|(a, b)| address(a.trim()).ok().zip(address(b.trim()).ok()));
@@ -119,7 +124,7 @@ pub fn range(text: &str) -> Judged<(Ipv4Addr, Ipv4Addr)> {
 }
 
 /// A DHCP lease time.
-pub fn lease(text: &str) -> Judged<String> {
+pub fn lease_time(text: &str) -> Validated<String> {
     let minutes = [("m", 1), ("h", 60), ("d", 1440)]
         .iter()
         .find_map(|(unit, minutes)| {
@@ -133,7 +138,7 @@ pub fn lease(text: &str) -> Judged<String> {
 }
 
 /// Text of at most `max_chars` characters.
-pub fn text(max_chars: usize) -> impl Fn(&str) -> Judged<String> {
+pub fn bounded_text(max_chars: usize) -> impl Fn(&str) -> Validated<String> {
     move |text| {
         let is_valid = text.chars().count() <= max_chars;
         accept_if(
@@ -145,7 +150,7 @@ pub fn text(max_chars: usize) -> impl Fn(&str) -> Judged<String> {
 }
 
 /// The target of a link or a redirect.
-pub fn link(text: &str) -> Judged<String> {
+pub fn link(text: &str) -> Validated<String> {
     let is_valid = url(text).is_ok() && text.len() <= 500 && !text.contains(['"', '<', '>']);
     accept_if(
         is_valid,
@@ -155,7 +160,7 @@ pub fn link(text: &str) -> Judged<String> {
 }
 
 /// A URL, or a mail address, which is returned as a `mailto:` URL.
-pub fn contact(text: &str) -> Judged<String> {
+pub fn contact(text: &str) -> Validated<String> {
     if text.len() <= 254 && mail(text).is_ok() {
         return Ok(format!("mailto:{text}"));
     }
@@ -163,7 +168,7 @@ pub fn contact(text: &str) -> Judged<String> {
 }
 
 /// `NEVER`, or a date as `2027-03-01` or `2027/3/1`, returned in the first form.
-pub fn expiry(text: &str) -> Judged<Option<String>> {
+pub fn expiry(text: &str) -> Validated<Option<String>> {
     if text.eq_ignore_ascii_case("never") {
         return Ok(None);
     }

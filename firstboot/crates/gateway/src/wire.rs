@@ -7,16 +7,16 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
 use base64::Engine;
-use cias_host::outcome::{Class, RemoteError, RemoteResult};
+use cias_host::outcome::{ErrorClass, RemoteError, RemoteResult};
 use cias_host::random;
 use cias_host::signed_channel::{Side, SignedChannel};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use super::shelf::{Stamp, Version};
+use super::shelf::{ConfigVersion, VersionId};
 
 /// The TCP port on the Master's VIP.
-pub const PORT: u16 = 7790;
+pub const GATEWAY_SERVICE_PORT: u16 = 7790;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -28,17 +28,17 @@ const TRANSFER_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// A request to the Master.
 #[derive(Serialize, Deserialize)]
-pub enum Ask {
+pub enum GatewayRequest {
     /// The gateway VM reports its active version, and one that has `failed`. The reply is an
     /// `Option<Version>` to activate.
     Poll {
-        has: Stamp,
+        has: VersionId,
         failed: Option<(u64, String)>,
     },
-    /// The reply is the newest [`Version`].
+    /// The reply is the newest [`ConfigVersion`].
     Newest,
     /// Stores the successor of the version `base`. The reply is `()`.
-    Store { base: u64, version: Version },
+    Store { base: u64, version: ConfigVersion },
     /// The reply is a [`super::serve::Progress`].
     Progress,
 }
@@ -113,43 +113,46 @@ impl Connection {
 }
 
 /// A client of the Master's gateway service.
-pub struct Master {
+pub struct MasterClient {
     /// The Master's VIP.
     pub address: Ipv4Addr,
     pub key: String,
 }
 
-impl Master {
-    /// Sends a request. A Master that is unreachable, or has another key, is [`Class::TryLater`].
-    pub fn ask<T: DeserializeOwned>(&self, request: &Ask) -> Result<T> {
+impl MasterClient {
+    /// Sends a request. A Master that is unreachable, or has another key, is [`ErrorClass::TryLater`].
+    pub fn request<T: DeserializeOwned>(&self, request: &GatewayRequest) -> Result<T> {
         let reply = self.exchange(request).map_err(|error| {
-            Class::TryLater.error(format!(
-                "the Master does not answer at {}:{PORT}: {error:#}",
+            ErrorClass::TryLater.error(format!(
+                "the Master does not answer at {}:{GATEWAY_SERVICE_PORT}: {error:#}",
                 self.address
             ))
         })?;
         reply.map_err(RemoteError::into_error)
     }
 
-    fn exchange<T: DeserializeOwned>(&self, request: &Ask) -> Result<RemoteResult<T>> {
-        let stream = TcpStream::connect_timeout(&(self.address, PORT).into(), CONNECT_TIMEOUT)?;
+    fn exchange<T: DeserializeOwned>(&self, request: &GatewayRequest) -> Result<RemoteResult<T>> {
+        let stream = TcpStream::connect_timeout(
+            &(self.address, GATEWAY_SERVICE_PORT).into(),
+            CONNECT_TIMEOUT,
+        )?;
         let mut connection = Connection::open(stream, &self.key, Side::Client)?;
         connection.send(request)?;
 
         // Before it replies to `Store`, the Master validates and writes the whole file.
         connection.reset_deadline(match request {
-            Ask::Store { .. } => TRANSFER_TIMEOUT,
+            GatewayRequest::Store { .. } => TRANSFER_TIMEOUT,
             _ => AUTHENTICATION_TIMEOUT,
         });
         connection.receive()
     }
 }
 
-/// The server side of [`Master::ask`].
-pub fn answer(
+/// The server side of [`MasterClient::request`].
+pub fn serve_request(
     stream: TcpStream,
     key: &str,
-    handle: impl FnOnce(Ask) -> Result<serde_json::Value>,
+    handle: impl FnOnce(GatewayRequest) -> Result<serde_json::Value>,
 ) -> Result<()> {
     let mut connection = Connection::open(stream, key, Side::Server)?;
     let request = connection.receive()?;

@@ -11,69 +11,75 @@ use std::time::Duration;
 
 use anyhow::Result;
 
-use super::appliance::NotInForce;
-use super::forwards::{Forward, Table};
-use super::schema::{Level, Router};
-use super::script::Outside;
-use super::{FILE, load, values};
-use cias_host::outcome::Class;
+use super::appliance::ActivationFailed;
+use super::forwards::{ForwardTable, PortForward};
+use super::schema::{AccessLevel, RouterConfig};
+use super::script::WanAddressChange;
+use super::{ROUTER_TOML_PATH, load, values};
+use cias_host::outcome::ErrorClass;
 use cias_host::runner::Command;
 use cias_host::system::{Sysroot, System};
 use cias_site::Network;
 
 /// Runs Perl with Zentyal's modules loaded.
-pub const SHELL: &str = "/usr/share/zentyal/shell";
+pub const ZENTYAL_SHELL: &str = "/usr/share/zentyal/shell";
 
 /// Saves or revokes what the shell has changed.
-const ACTION: &str = "/usr/share/zentyal/global-action";
+const GLOBAL_ACTION: &str = "/usr/share/zentyal/global-action";
 
-const NETWORK: &str = "$global->modInstance('network')";
-const REDIRECTS: &str = "$global->modInstance('firewall')->model('RedirectsTable')";
-const DONE: &str = "cias-done";
+const NETWORK_MODULE: &str = "$global->modInstance('network')";
+const REDIRECTS_TABLE: &str = "$global->modInstance('firewall')->model('RedirectsTable')";
+const SUCCESS_MARKER: &str = "cias-done";
 
 /// The WAN interface, unless a `router.toml` names another.
-const CARD: &str = "eth1";
+const DEFAULT_WAN_INTERFACE: &str = "eth1";
 
 /// Linux limits the length of an argument.
-const AT_ONCE: usize = 100;
+const CALLS_PER_BATCH: usize = 100;
 
 /// Whether this machine is a Zentyal.
-pub fn is_here(root: &Sysroot) -> bool {
-    root.is_machine() && root.has(SHELL)
+pub fn is_zentyal(root: &Sysroot) -> bool {
+    root.is_real() && root.exists(ZENTYAL_SHELL)
 }
 
 /// Sets the address and saves. On failure, Zentyal revokes all unsaved changes.
-pub fn set(system: &System, change: Outside) -> Result<()> {
+pub fn set_wan_address(system: &System, change: WanAddressChange) -> Result<()> {
     let root = &system.root;
-    let router = if root.has(FILE) {
-        Some(load::load(FILE, &load::text(&root.path(FILE))?)?.router)
+    let router = if root.exists(ROUTER_TOML_PATH) {
+        Some(
+            load::load(
+                ROUTER_TOML_PATH,
+                &load::read_text(&root.path(ROUTER_TOML_PATH))?,
+            )?
+            .router,
+        )
     } else {
         None
     };
-    let calls = calls(change, router.filter(|router| router.site.is_zentyal))?;
+    let calls = perl_calls(change, router.filter(|router| router.site.is_zentyal))?;
 
     let Err(error) = run_and_save(system, &calls) else {
         return Ok(());
     };
     run_global_action(system, "revokeAllModules")?;
-    Err(NotInForce(format!(
+    Err(ActivationFailed(format!(
         "Zentyal refused it, and the change is revoked: {error:#}"
     ))
     .into())
 }
 
 fn run_and_save(system: &System, calls: &[String]) -> Result<()> {
-    for batch in calls.chunks(AT_ONCE) {
+    for batch in calls.chunks(CALLS_PER_BATCH) {
         let expression: String = batch
             .iter()
             .flat_map(|call| ["do { ", call, " }, "])
             .collect();
-        let command = Command::new(SHELL)
-            .arg(format!("{expression}'{DONE}'"))
-            .limit(Duration::from_mins(10));
+        let command = Command::new(ZENTYAL_SHELL)
+            .arg(format!("{expression}'{SUCCESS_MARKER}'"))
+            .timeout(Duration::from_mins(10));
         let output = system.runner.output(&command)?;
 
-        if output.stdout.lines().last() != Some(DONE) {
+        if output.stdout.lines().last() != Some(SUCCESS_MARKER) {
             let message = format!("{} {}", output.stdout.trim(), output.failure());
             anyhow::bail!("{}", message.trim());
         }
@@ -82,74 +88,81 @@ fn run_and_save(system: &System, calls: &[String]) -> Result<()> {
 }
 
 fn run_global_action(system: &System, action: &str) -> Result<()> {
-    let command = Command::new(ACTION).args(["--action", action]);
-    system.runner.run(&command.limit(Duration::from_mins(15)))?;
+    let command = Command::new(GLOBAL_ACTION).args(["--action", action]);
+    system
+        .runner
+        .run(&command.timeout(Duration::from_mins(15)))?;
     Ok(())
 }
 
 /// The Perl calls for a change. The only user input in them is validated names and addresses.
-fn calls(change: Outside, router: Option<Router>) -> Result<Vec<String>> {
+fn perl_calls(change: WanAddressChange, router: Option<RouterConfig>) -> Result<Vec<String>> {
     let nic = router
         .as_ref()
-        .map_or(CARD, |router| &router.wan.device)
+        .map_or(DEFAULT_WAN_INTERFACE, |router| &router.wan.device)
         .to_owned();
     let replace_alias = |name: &str, address: Option<Ipv4Addr>, prefix: Option<u8>| {
         let mask = match prefix {
             Some(prefix) => format!("'{}'", values::mask(prefix)),
-            None => format!("{NETWORK}->ifaceNetmask('{nic}')"),
+            None => format!("{NETWORK_MODULE}->ifaceNetmask('{nic}')"),
         };
-        let mut calls = vec![format!("{NETWORK}->removeViface('{nic}', '{name}', 1)")];
+        let mut calls = vec![format!(
+            "{NETWORK_MODULE}->removeViface('{nic}', '{name}', 1)"
+        )];
         if let Some(address) = address {
             calls.push(format!(
-                "{NETWORK}->setViface('{nic}', '{name}', '{address}', {mask})"
+                "{NETWORK_MODULE}->setViface('{nic}', '{name}', '{address}', {mask})"
             ));
         }
         calls
     };
 
     Ok(match change {
-        Outside::Own {
+        WanAddressChange::Gateway {
             address,
             prefix,
             router: gateway,
         } => {
             let network = Network::containing(address, prefix);
             let mask = network.mask();
-            if address == gateway || !network.holds(address) || !network.holds(gateway) {
-                return Err(Class::BadInput.error(format!(
+            if address == gateway
+                || !network.has_host_address(address)
+                || !network.has_host_address(gateway)
+            {
+                return Err(ErrorClass::BadInput.error(format!(
                     "found {address} and {gateway}, wanted two hosts of {network}"
                 )));
             }
 
             // Zentyal refuses an address change that would make a router unreachable, so remove those first.
             vec![
-                format!("{NETWORK}->model('GatewayTable')->removeAll(1)"),
-                format!("{NETWORK}->setIfaceStatic('{nic}', '{address}', '{mask}', 1, 1)"),
+                format!("{NETWORK_MODULE}->model('GatewayTable')->removeAll(1)"),
+                format!("{NETWORK_MODULE}->setIfaceStatic('{nic}', '{address}', '{mask}', 1, 1)"),
                 format!(
-                    "{NETWORK}->model('GatewayTable')->add(name => 'gw-{nic}', ip => '{gateway}', \
+                    "{NETWORK_MODULE}->model('GatewayTable')->add(name => 'gw-{nic}', ip => '{gateway}', \
                      interface => '{nic}', weight => 1, default => 1)"
                 ),
             ]
         }
-        Outside::Nas { address, prefix } => replace_alias("stor", Some(address), prefix),
-        Outside::Guests {
+        WanAddressChange::Nas { address, prefix } => replace_alias("stor", Some(address), prefix),
+        WanAddressChange::Guests {
             index,
             address,
             prefix,
         } => {
             let mut calls = replace_alias(&format!("vm{index}"), address, prefix);
             calls.push(format!(
-                "map {{ {REDIRECTS}->removeRow($_) }} grep {{ index({REDIRECTS}->row($_)->valueByName('description') \
-                 || '', 'cias {index} ') == 0 }} @{{ {REDIRECTS}->ids() }}"
+                "map {{ {REDIRECTS_TABLE}->removeRow($_) }} grep {{ index({REDIRECTS_TABLE}->row($_)->valueByName('description') \
+                 || '', 'cias {index} ') == 0 }} @{{ {REDIRECTS_TABLE}->ids() }}"
             ));
             if let Some((mut router, address)) = router.zip(address) {
                 router.external.vm = [(index, address)].into();
-                let table = Table::of(&router);
+                let table = ForwardTable::of(&router);
                 let forwards = table
                     .forwards
                     .iter()
                     .filter(|forward| *forward.outside.ip() == address);
-                calls.extend(forwards.flat_map(|forward| redirects(&router, index, forward)));
+                calls.extend(forwards.flat_map(|forward| redirect_calls(&router, index, forward)));
             }
             calls
         }
@@ -157,7 +170,7 @@ fn calls(change: Outside, router: Option<Router>) -> Result<Vec<String>> {
 }
 
 /// The rows of Zentyal's firewall for one port: one for each network that may connect.
-fn redirects(router: &Router, index: u8, forward: &Forward) -> Vec<String> {
+fn redirect_calls(router: &RouterConfig, index: u8, forward: &PortForward) -> Vec<String> {
     let from = |network: &String| {
         let (ip, mask) = network.split_once('/').unwrap_or_default();
         format!(
@@ -165,20 +178,20 @@ fn redirects(router: &Router, index: u8, forward: &Forward) -> Vec<String> {
         )
     };
     let mut sources: Vec<String> = match forward.level {
-        Level::Public => vec!["source_selected => 'source_any'".into()],
-        Level::Workplace => router
+        AccessLevel::Public => vec!["source_selected => 'source_any'".into()],
+        AccessLevel::Workplace => router
             .lists
             .workplace
             .iter()
             .chain(&router.lists.admin)
             .map(from)
             .collect(),
-        Level::Admin => router.lists.admin.iter().map(from).collect(),
+        AccessLevel::Admin => router.lists.admin.iter().map(from).collect(),
     };
     sources.sort();
     sources.dedup();
 
-    let Forward {
+    let PortForward {
         outside,
         protocol,
         inside,
@@ -189,7 +202,7 @@ fn redirects(router: &Router, index: u8, forward: &Forward) -> Vec<String> {
     } = forward;
     let row = |source: String| {
         format!(
-            "{REDIRECTS}->addRow(interface => '{}', origDest_selected => 'origDest_ipaddr', origDest_ipaddr_ip => '{}', \
+            "{REDIRECTS_TABLE}->addRow(interface => '{}', origDest_selected => 'origDest_ipaddr', origDest_ipaddr_ip => '{}', \
              origDest_ipaddr_mask => 32, protocol => '{protocol}', external_port_range_type => 'single', \
              external_port_single_port => {}, {source}, destination => '{}', destination_port_selected => \
              'destination_port_other', destination_port_other => {}, snat => 0, log => {}, description => \

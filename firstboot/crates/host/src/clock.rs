@@ -10,20 +10,20 @@ use nix::time::{ClockId, clock_settime};
 use super::system::Sysroot;
 
 /// Smaller differences are left to ntp, because the Master's message may have taken that long.
-const FINE: u64 = 1;
+const TOLERATED_SKEW_SECONDS: u64 = 1;
 
 /// Sets the clock to the Unix time `time` if it is off by more than a second, and returns how many
 /// seconds it was behind. Under a test's root, the clock is left alone.
-pub fn set(root: &Sysroot, time: u64) -> Result<Option<i64>> {
+pub fn set_if_skewed(root: &Sysroot, time: u64) -> Result<Option<i64>> {
     let now = unix_now();
-    if now.abs_diff(time) <= FINE {
+    if now.abs_diff(time) <= TOLERATED_SKEW_SECONDS {
         return Ok(None);
     }
 
     let offset = i64::try_from(time)
         .unwrap_or(i64::MAX)
         .saturating_sub_unsigned(now);
-    if root.is_machine() {
+    if root.is_real() {
         let time = i64::try_from(time).context("reading the Master's time")?;
         clock_settime(ClockId::CLOCK_REALTIME, TimeSpec::new(time, 0))
             .context("setting the clock")?;
@@ -54,7 +54,7 @@ pub fn monotonic() -> Duration {
         .map_or(Duration::ZERO, Duration::from)
 }
 
-pub fn worked() -> Duration {
+pub fn thread_cpu_time() -> Duration {
     // Every Linux has this clock.
     ClockId::CLOCK_THREAD_CPUTIME_ID
         .now()
@@ -72,12 +72,12 @@ mod tests {
     use crate::testing::Tree;
 
     #[test]
-    fn only_what_is_off_by_more_than_a_second_is_set() {
+    fn the_clock_is_set_only_if_off_by_more_than_a_second() {
         let tree = Tree::from_text("");
         let now = unix_now();
-        assert_eq!(set(&tree.root(), now).unwrap(), None);
-        let offset = set(&tree.root(), 946_684_800).unwrap().unwrap();
+        assert_eq!(set_if_skewed(&tree.root(), now).unwrap(), None);
+        let offset = set_if_skewed(&tree.root(), 946_684_800).unwrap().unwrap();
         assert!(offset < -800_000_000, "{offset}");
-        assert!(set(&tree.root(), now + 3600).unwrap().unwrap() >= 3598);
+        assert!(set_if_skewed(&tree.root(), now + 3600).unwrap().unwrap() >= 3598);
     }
 }

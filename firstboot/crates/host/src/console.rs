@@ -19,7 +19,7 @@ use nix::fcntl::OFlag;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::termios::{FlushArg, SetArg, Termios, cfmakeraw, tcflush, tcgetattr, tcsetattr};
 
-use super::outcome::Class;
+use super::outcome::ErrorClass;
 use super::text;
 
 struct Terminal {
@@ -50,13 +50,13 @@ impl Console {
         Self {
             terminals: names
                 .iter()
-                .filter_map(|name| terminal(&devices.join(name)))
+                .filter_map(|name| open_terminal(&devices.join(name)))
                 .collect(),
         }
     }
 
     /// Prints one or more lines on every terminal.
-    pub fn say(&self, text: &str) {
+    pub fn print(&self, text: &str) {
         self.write(&format!("{}\n", text::lines(text)));
     }
 
@@ -76,7 +76,7 @@ impl Console {
     }
 
     /// Waits for a key on any terminal and returns the terminal's index and the key.
-    pub fn key(&mut self, timeout: Duration) -> Result<Option<(usize, u8)>> {
+    pub fn read_key(&mut self, timeout: Duration) -> Result<Option<(usize, u8)>> {
         let deadline = Instant::now() + timeout;
         loop {
             let remaining = deadline.saturating_duration_since(Instant::now());
@@ -116,26 +116,26 @@ impl Console {
         }
     }
 
-    /// Counts down with `text` in front. Any key stops it with [`Class::Interrupted`].
+    /// Counts down with `text` in front. Any key stops it with [`ErrorClass::Interrupted`].
     pub fn countdown(&mut self, text: &str, seconds: u16) -> Result<()> {
-        self.raw(true);
+        self.set_raw_mode(true);
         for terminal in &self.terminals {
             // Keys that were pressed before the countdown must not stop it.
             let _ = tcflush(&terminal.file, FlushArg::TCIFLUSH);
         }
 
-        let result = self.count_down(text, seconds);
+        let result = self.run_countdown(text, seconds);
 
-        self.raw(false);
+        self.set_raw_mode(false);
         self.write("\n");
         result
     }
 
-    fn count_down(&mut self, text: &str, seconds: u16) -> Result<()> {
+    fn run_countdown(&mut self, text: &str, seconds: u16) -> Result<()> {
         for remaining in (1..=seconds).rev() {
             self.write(&format!("\r{} {remaining:>3} s ", text::line(text)));
-            if self.key(Duration::from_secs(1))?.is_some() {
-                return Err(Class::Interrupted
+            if self.read_key(Duration::from_secs(1))?.is_some() {
+                return Err(ErrorClass::Interrupted
                     .error("a key was pressed during the countdown: nothing was written"));
             }
         }
@@ -145,16 +145,16 @@ impl Console {
     /// Offers a shell on each terminal until someone presses `r`.
     pub fn offer_shell(&mut self) -> Result<()> {
         loop {
-            self.say(
+            self.print(
                 "Press Enter for a shell, or r to give up and go on (Proxmox's script then reboots).",
             );
-            self.raw(true);
-            let key = self.key(Duration::from_hours(24));
-            self.raw(false);
+            self.set_raw_mode(true);
+            let key = self.read_key(Duration::from_hours(24));
+            self.set_raw_mode(false);
 
             match key? {
                 Some((_, b'r')) => return Ok(()),
-                Some((at, b'\r' | b'\n')) => shell(&self.terminals[at].file)?,
+                Some((at, b'\r' | b'\n')) => run_shell(&self.terminals[at].file)?,
                 // Without a usable terminal, the server waits here until somebody resets it.
                 _ => {}
             }
@@ -162,7 +162,7 @@ impl Console {
     }
 
     /// Switches to single keys without echo, or back to the original settings.
-    fn raw(&self, raw: bool) {
+    fn set_raw_mode(&self, raw: bool) {
         for terminal in &self.terminals {
             let mut settings = terminal.settings.clone();
             if raw {
@@ -176,7 +176,7 @@ impl Console {
 
 /// Opens a terminal. A serial port without hardware opens but has no settings, and is skipped. The
 /// file is non-blocking, so that modem or flow control cannot stall the installation.
-fn terminal(path: &Path) -> Option<Terminal> {
+fn open_terminal(path: &Path) -> Option<Terminal> {
     let flags = OFlag::O_NONBLOCK | OFlag::O_NOCTTY;
     let file = OpenOptions::new()
         .read(true)
@@ -189,7 +189,7 @@ fn terminal(path: &Path) -> Option<Terminal> {
 }
 
 /// Bypasses the runner, because the shell is interactive.
-fn shell(terminal: &File) -> Result<()> {
+fn run_shell(terminal: &File) -> Result<()> {
     let name = nix::unistd::ttyname(terminal).context("finding the terminal's name")?;
     let open = || {
         OpenOptions::new()
@@ -215,18 +215,18 @@ mod tests {
     use nix::pty::openpty;
     use std::os::fd::OwnedFd;
 
-    fn pair() -> (OwnedFd, Console) {
+    fn pty_console() -> (OwnedFd, Console) {
         let pty = openpty(None, None).unwrap();
         let path = nix::unistd::ttyname(&pty.slave).unwrap();
         (
             pty.master,
             Console {
-                terminals: vec![terminal(&path).unwrap()],
+                terminals: vec![open_terminal(&path).unwrap()],
             },
         )
     }
 
-    fn shown(master: &OwnedFd) -> String {
+    fn read_output(master: &OwnedFd) -> String {
         let mut bytes = [0; 4096];
         let count = nix::unistd::read(master, &mut bytes).unwrap();
         String::from_utf8_lossy(&bytes[..count]).into_owned()
@@ -234,17 +234,17 @@ mod tests {
 
     #[test]
     fn the_countdown_shows_its_text_and_a_key_stops_it() {
-        let (master, mut console) = pair();
+        let (master, mut console) = pty_console();
         let presser = master.try_clone().unwrap();
         let waiting = std::thread::spawn(move || console.countdown("erasing /dev/sdx in", 60));
-        assert!(shown(&master).contains("erasing /dev/sdx in  60 s"));
+        assert!(read_output(&master).contains("erasing /dev/sdx in  60 s"));
         nix::unistd::write(&presser, b"\x03").unwrap();
-        assert_fails(waiting.join().unwrap(), Class::Interrupted, "");
+        assert_fails(waiting.join().unwrap(), ErrorClass::Interrupted, "");
     }
 
     #[test]
     fn an_untouched_countdown_ends_after_its_seconds() {
-        let (_master, mut console) = pair();
+        let (_master, mut console) = pty_console();
         let start = Instant::now();
         console.countdown("x", 1).unwrap();
         assert!(start.elapsed() >= Duration::from_secs(1));
@@ -253,14 +253,14 @@ mod tests {
 
     #[test]
     fn a_terminal_that_hangs_up_is_dropped_and_the_time_still_passes() {
-        let (master, mut console) = pair();
+        let (master, mut console) = pty_console();
         drop(master);
-        assert_eq!(console.key(Duration::from_millis(50)).unwrap(), None);
+        assert_eq!(console.read_key(Duration::from_millis(50)).unwrap(), None);
         assert!(console.terminals.is_empty());
     }
 
     #[test]
-    fn what_is_no_terminal_is_left_out() {
+    fn a_device_that_is_not_a_terminal_is_skipped() {
         let directory = tempfile::tempdir().unwrap();
         std::fs::write(directory.path().join("tty0"), "").unwrap();
         assert!(
@@ -272,16 +272,16 @@ mod tests {
 
     #[test]
     fn a_shell_is_offered_until_r_is_pressed() {
-        let (master, mut console) = pair();
+        let (master, mut console) = pty_console();
         // Stay in raw mode between the prompts, so that no key is held back for a line end.
         cfmakeraw(&mut console.terminals[0].settings);
-        console.raw(false);
+        console.set_raw_mode(false);
         let offering = std::thread::spawn(move || console.offer_shell());
 
         for key in [b"x", b"R", b"r"] {
             let mut prompt = String::new();
             while !prompt.ends_with('\n') {
-                prompt += &shown(&master);
+                prompt += &read_output(&master);
             }
             assert!(prompt.starts_with("Press Enter for a shell"), "{prompt}");
             assert!(!offering.is_finished());

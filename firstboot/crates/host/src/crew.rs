@@ -7,7 +7,7 @@ use std::thread;
 use crate::logging::Destination;
 
 /// Applies `work` to each item on up to `max_threads` threads. The results keep the items' order.
-pub fn each<I: Sync, T: Send>(
+pub fn parallel_map<I: Sync, T: Send>(
     items: &[I],
     max_threads: usize,
     work: impl Fn(&I) -> T + Sync,
@@ -47,12 +47,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn as_many_as_may_are_at_work_at_a_time_and_the_results_keep_the_order_of_the_items() {
+    fn the_thread_limit_is_reached_and_results_keep_their_order() {
         let working = Mutex::new((0, 0));
         let changed = Condvar::new();
         let max_threads = 4;
         let items: Vec<u32> = (0..100).collect();
-        let doubled = each(&items, max_threads, |item| {
+        let doubled = parallel_map(&items, max_threads, |item| {
             let mut state = working.lock().unwrap();
             *state = (state.0 + 1, state.1.max(state.0 + 1));
             changed.notify_all();

@@ -9,13 +9,13 @@ use super::files;
 use super::system::Sysroot;
 
 /// The first line of a table that we create.
-const HEAD: &str = "# cias puts its own line right at each boot; all others stay.\n";
+const HEADER_LINE: &str = "# cias puts its own line right at each boot; all others stay.\n";
 
 /// Cron ignores a table that others can write.
-const MODE: u32 = 0o644;
+const CRONTAB_MODE: u32 = 0o644;
 
 /// A file below `/etc/cron.d` with one line of ours.
-pub struct Table {
+pub struct CronEntry {
     pub path: &'static str,
     /// Sets its own `PATH`, so that variables which an administrator sets above it do not matter.
     pub line: &'static str,
@@ -23,16 +23,16 @@ pub struct Table {
     pub command: &'static str,
 }
 
-impl Table {
+impl CronEntry {
     /// Whether the line or the file's mode needs correcting.
-    pub fn is_due(&self, root: &Sysroot) -> Result<bool> {
-        Ok(self.due(root)?.is_some())
+    pub fn needs_update(&self, root: &Sysroot) -> Result<bool> {
+        Ok(self.pending_update(root)?.is_some())
     }
 
     /// Corrects the line and the mode.
     pub fn write(&self, root: &Sysroot) -> Result<()> {
-        match self.due(root)? {
-            Some(text) => files::write(&root.path(self.path), text, MODE),
+        match self.pending_update(root)? {
+            Some(text) => files::write(&root.path(self.path), text, CRONTAB_MODE),
             None => Ok(()),
         }
     }
@@ -45,53 +45,54 @@ impl Table {
     /// Removes our line and keeps all others.
     pub fn remove(&self, root: &Sysroot) -> Result<()> {
         match self.without_line(root)? {
-            Some(text) => files::write(&root.path(self.path), text, MODE),
+            Some(text) => files::write(&root.path(self.path), text, CRONTAB_MODE),
             None => Ok(()),
         }
     }
 
     fn without_line(&self, root: &Sysroot) -> Result<Option<Vec<u8>>> {
-        let text = files::edited(&root.path(self.path))?.unwrap_or_default();
-        Ok(without(&files::encoded(&text), |line| {
-            self.likeness(line) != Likeness::Other
+        let text = files::read_editable(&root.path(self.path))?.unwrap_or_default();
+        Ok(without_lines(&files::encode_lossless(&text), |line| {
+            self.compare_line(line) != LineMatch::Unrelated
         }))
     }
 
-    fn due(&self, root: &Sysroot) -> Result<Option<Vec<u8>>> {
+    fn pending_update(&self, root: &Sysroot) -> Result<Option<Vec<u8>>> {
         let path = root.path(self.path);
         let found = match std::fs::read(&path) {
-            Err(error) if error.kind() == ErrorKind::NotFound => HEAD.into(),
+            Err(error) if error.kind() == ErrorKind::NotFound => HEADER_LINE.into(),
             found => found.with_context(|| format!("reading {}", self.path))?,
         };
 
-        let text = corrected(&found, &[self.line], |_, line| self.likeness(line)).unwrap_or(found);
-        Ok((!files::is(&path, &text, MODE)).then_some(text))
+        let text =
+            with_lines(&found, &[self.line], |_, line| self.compare_line(line)).unwrap_or(found);
+        Ok((!files::has_content(&path, &text, CRONTAB_MODE)).then_some(text))
     }
 
-    fn likeness(&self, line: &str) -> Likeness {
+    fn compare_line(&self, line: &str) -> LineMatch {
         let words: Vec<&str> = line.split_whitespace().collect();
         let is_ours =
             |pair: &[&str]| pair[0].ends_with("cias-firstboot") && pair[1] == self.command;
 
         if words == self.line.split_whitespace().collect::<Vec<_>>() {
-            Likeness::Same
+            LineMatch::Identical
         } else if !line.trim_start().starts_with('#') && words.windows(2).any(is_ours) {
-            Likeness::Changed
+            LineMatch::Changed
         } else {
-            Likeness::Other
+            LineMatch::Unrelated
         }
     }
 }
 
 /// How a line in a crontab compares to a required one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Likeness {
-    Same,
+pub enum LineMatch {
+    Identical,
     /// Written by an earlier version of this program for the same purpose.
-    Earlier,
+    EarlierVersion,
     /// Has the same purpose but differs: our line after an edit, or an administrator's own.
     Changed,
-    Other,
+    Unrelated,
 }
 
 /// The crontab with all `wanted` lines in it, or `None` if it needs no change.
@@ -99,10 +100,10 @@ pub enum Likeness {
 /// If a line is present, only its duplicates and earlier versions are removed. Otherwise it replaces
 /// an earlier version, or else the first changed line, or else it is appended. `compare` compares a
 /// line with the wanted one at that index.
-pub fn corrected(
+pub fn with_lines(
     text: &[u8],
     wanted: &[&str],
-    compare: impl Fn(usize, &str) -> Likeness,
+    compare: impl Fn(usize, &str) -> LineMatch,
 ) -> Option<Vec<u8>> {
     let mut lines: Vec<Vec<u8>> = text
         .split_inclusive(|byte| *byte == b'\n')
@@ -112,8 +113,8 @@ pub fn corrected(
         let likeness =
             |found: &Vec<u8>| match compare(wanted_index, &String::from_utf8_lossy(found)) {
                 // Cron ignores a last line without a newline, and takes a carriage return as part of the command.
-                Likeness::Same if !found.ends_with(b"\n") || found.ends_with(b"\r\n") => {
-                    Likeness::Changed
+                LineMatch::Identical if !found.ends_with(b"\n") || found.ends_with(b"\r\n") => {
+                    LineMatch::Changed
                 }
                 likeness => likeness,
             };
@@ -121,16 +122,20 @@ pub fn corrected(
         let wanted_line = format!("{line}\n").into_bytes();
 
         let position_of = |wanted| lines.iter().position(|found| likeness(found) == wanted);
-        if let Some(position) = position_of(Likeness::Same) {
-            let is_duplicate =
-                |found: &Vec<u8>| matches!(likeness(found), Likeness::Same | Likeness::Earlier);
+        if let Some(position) = position_of(LineMatch::Identical) {
+            let is_duplicate = |found: &Vec<u8>| {
+                matches!(
+                    likeness(found),
+                    LineMatch::Identical | LineMatch::EarlierVersion
+                )
+            };
             let all = std::mem::take(&mut lines).into_iter().enumerate();
             lines = all
                 .filter(|(index, found)| *index == position || !is_duplicate(found))
                 .map(|(_, found)| found)
                 .collect();
         } else if let Some(position) =
-            position_of(Likeness::Earlier).or_else(|| position_of(Likeness::Changed))
+            position_of(LineMatch::EarlierVersion).or_else(|| position_of(LineMatch::Changed))
         {
             lines[position] = wanted_line;
         } else {
@@ -145,7 +150,7 @@ pub fn corrected(
 }
 
 /// The crontab without the lines that match `is_ours`, or `None` if there are none.
-pub fn without(text: &[u8], is_ours: impl Fn(&str) -> bool) -> Option<Vec<u8>> {
+pub fn without_lines(text: &[u8], is_ours: impl Fn(&str) -> bool) -> Option<Vec<u8>> {
     let lines = text.split_inclusive(|byte| *byte == b'\n');
     let new = lines
         .filter(|line| !is_ours(&String::from_utf8_lossy(line)))
@@ -159,58 +164,58 @@ mod tests {
     use super::*;
     use crate::testing::Tree;
 
-    fn of(text: &[u8]) -> Option<Vec<u8>> {
-        corrected(text, &["ours a"], |_, line| match line.trim_end() {
-            "ours a" => Likeness::Same,
-            "ours old" => Likeness::Earlier,
-            line if line.starts_with("ours ") => Likeness::Changed,
-            _ => Likeness::Other,
+    fn correct(text: &[u8]) -> Option<Vec<u8>> {
+        with_lines(text, &["ours a"], |_, line| match line.trim_end() {
+            "ours a" => LineMatch::Identical,
+            "ours old" => LineMatch::EarlierVersion,
+            line if line.starts_with("ours ") => LineMatch::Changed,
+            _ => LineMatch::Unrelated,
         })
     }
 
     #[test]
     fn lines_of_others_stay_byte_for_byte() {
         let others = b"# M\xfcller\r\n\nothers".as_slice();
-        assert_eq!(of(others), Some([others, b"\nours a\n"].concat()));
-        assert_eq!(of(&[b"ours a\n", others].concat()), None);
+        assert_eq!(correct(others), Some([others, b"\nours a\n"].concat()));
+        assert_eq!(correct(&[b"ours a\n", others].concat()), None);
         assert_eq!(
-            of(&[b"ours b\nours c\n", others].concat()),
+            correct(&[b"ours b\nours c\n", others].concat()),
             Some([b"ours a\nours c\n", others].concat())
         );
     }
 
     #[test]
-    fn what_stands_twice_goes_and_a_line_without_an_end_gets_one() {
+    fn duplicates_are_removed_and_a_missing_newline_is_added() {
         assert_eq!(
-            of(b"ours b\nours a\nours c\nours a\n").unwrap(),
+            correct(b"ours b\nours a\nours c\nours a\n").unwrap(),
             b"ours b\nours a\nours c\n"
         );
-        assert_eq!(of(b"others\nours a").unwrap(), b"others\nours a\n");
+        assert_eq!(correct(b"others\nours a").unwrap(), b"others\nours a\n");
     }
 
     #[test]
-    fn a_line_of_an_earlier_version_makes_room_before_one_that_a_person_changed() {
+    fn an_earlier_version_is_replaced_before_an_edited_line() {
         assert_eq!(
-            of(b"ours b\nours old\nothers\n").unwrap(),
+            correct(b"ours b\nours old\nothers\n").unwrap(),
             b"ours b\nours a\nothers\n"
         );
         assert_eq!(
-            of(b"ours old\nours b\nours a\nours old\n").unwrap(),
+            correct(b"ours old\nours b\nours a\nours old\n").unwrap(),
             b"ours b\nours a\n"
         );
     }
 
     #[test]
-    fn what_is_taken_out_leaves_the_rest_byte_for_byte() {
+    fn removing_a_line_keeps_the_rest_byte_for_byte() {
         let is_ours = |line: &str| line.trim_end() == "ours";
         assert_eq!(
-            without(b"# M\xfcller\nours\n\nothers", is_ours).unwrap(),
+            without_lines(b"# M\xfcller\nours\n\nothers", is_ours).unwrap(),
             b"# M\xfcller\n\nothers"
         );
-        assert_eq!(without(b"others\n", is_ours), None);
+        assert_eq!(without_lines(b"others\n", is_ours), None);
     }
 
-    const TABLE: Table = Table {
+    const TABLE: CronEntry = CronEntry {
         path: "/etc/cron.d/cias",
         line: "0 4 * * 1 root test ! -x /x || cias-firstboot backup-gateway >/dev/null",
         command: "backup-gateway",
@@ -222,17 +227,20 @@ mod tests {
         let root = tree.root();
         let path = tree.root().path(TABLE.path);
         if let Some(text) = text {
-            files::write(&path, text, MODE).unwrap();
+            files::write(&path, text, CRONTAB_MODE).unwrap();
         }
-        let is_due = TABLE.is_due(&root).unwrap();
+        let is_due = TABLE.needs_update(&root).unwrap();
         TABLE.write(&root).unwrap();
-        assert!(!TABLE.is_due(&root).unwrap());
+        assert!(!TABLE.needs_update(&root).unwrap());
         is_due.then(|| std::fs::read_to_string(&path).unwrap())
     }
 
     #[test]
     fn a_file_that_is_missing_is_written_and_one_that_says_the_same_is_not() {
-        assert_eq!(written(None), Some(format!("{HEAD}{}\n", TABLE.line)));
+        assert_eq!(
+            written(None),
+            Some(format!("{HEADER_LINE}{}\n", TABLE.line))
+        );
         assert_eq!(
             written(Some(&format!(
                 "# mine\n{}\n",
@@ -263,6 +271,10 @@ mod tests {
         let path = tree.root().path(TABLE.path);
         files::write(&path, format!("{}\n", TABLE.line), 0o666).unwrap();
         TABLE.write(&tree.root()).unwrap();
-        assert!(files::is(&path, format!("{}\n", TABLE.line), MODE));
+        assert!(files::has_content(
+            &path,
+            format!("{}\n", TABLE.line),
+            CRONTAB_MODE
+        ));
     }
 }

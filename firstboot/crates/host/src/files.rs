@@ -20,8 +20,8 @@ use nix::fcntl::{Flock, FlockArg};
 use nix::unistd::Pid;
 use rustix::process::{FlockType, fcntl_getlk};
 
-pub use self::shared::{NO_QUORUM, classify};
-use super::outcome::Class;
+pub use self::shared::{NO_QUORUM_MESSAGE, classify_write_error};
+use super::outcome::ErrorClass;
 use super::{failpoint, modes};
 
 /// Atomically replaces `path` with a file of `mode`, which is on disk when this returns.
@@ -44,8 +44,12 @@ pub fn rewrite(path: &Path, bytes: impl AsRef<[u8]>) -> Result<()> {
 }
 
 /// As [`write()`], for content that is too large for memory: `fill` writes it.
-pub fn write_by(path: &Path, mode: u32, fill: impl FnOnce(&mut File) -> Result<()>) -> Result<()> {
-    replace_by(path, mode, None, fill)
+pub fn write_with(
+    path: &Path,
+    mode: u32,
+    fill: impl FnOnce(&mut File) -> Result<()>,
+) -> Result<()> {
+    replace_with(path, mode, None, fill)
 }
 
 /// Overwrites part of a file in place, which needs no journal transaction. The bytes are on disk when
@@ -68,7 +72,7 @@ pub fn overwrite(path: &Path, offset: u64, bytes: &[u8]) -> Result<()> {
 }
 
 /// Writes `value` to a file in `/proc` or `/sys`.
-pub fn tell_kernel(path: &Path, value: &str) -> Result<()> {
+pub fn write_kernel_file(path: &Path, value: &str) -> Result<()> {
     let file = OpenOptions::new().write(true).open(path);
     file.and_then(|mut file| file.write_all(value.as_bytes()))
         .with_context(|| format!("writing {}", path.display()))
@@ -92,41 +96,41 @@ pub fn copy(from: &Path, to: &Path) -> Result<()> {
     }
 }
 
-/// Reads a file that may have been edited by hand, as [`decoded`] text; `None` if it does not exist.
+/// Reads a file that may have been edited by hand, as [`decode_lossless`] text; `None` if it does not exist.
 /// An unreadable file is an error, so that the caller does not overwrite it.
-pub fn edited(path: &Path) -> Result<Option<String>> {
+pub fn read_editable(path: &Path) -> Result<Option<String>> {
     match std::fs::read(path) {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(None),
         found => found
-            .map(|bytes| Some(decoded(&bytes)))
+            .map(|bytes| Some(decode_lossless(&bytes)))
             .with_context(|| format!("reading {}", path.display())),
     }
 }
 
 /// Raw bytes are mapped to the last 256 code points of Unicode, which no real text uses.
-const BYTES: u32 = 0x10_ff00;
+const RAW_BYTE_BASE: u32 = 0x10_ff00;
 
 /// Decodes a file whose parts may have different encodings. Each byte that is not UTF-8 becomes a character
-/// of its own, so that [`encoded`] gives back the file byte for byte.
-pub fn decoded(bytes: &[u8]) -> String {
+/// of its own, so that [`encode_lossless`] gives back the file byte for byte.
+pub fn decode_lossless(bytes: &[u8]) -> String {
     let mut text = String::with_capacity(bytes.len());
     for part in bytes.utf8_chunks() {
         text.push_str(part.valid());
         text.extend(
             part.invalid()
                 .iter()
-                .filter_map(|byte| char::from_u32(BYTES + u32::from(*byte))),
+                .filter_map(|byte| char::from_u32(RAW_BYTE_BASE + u32::from(*byte))),
         );
     }
     text
 }
 
-/// The inverse of [`decoded`]. The text may have been edited in between.
-pub fn encoded(text: &str) -> Vec<u8> {
+/// The inverse of [`decode_lossless`]. The text may have been edited in between.
+pub fn encode_lossless(text: &str) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(text.len());
     for c in text.chars() {
         match u32::from(c)
-            .checked_sub(BYTES)
+            .checked_sub(RAW_BYTE_BASE)
             .and_then(|byte| u8::try_from(byte).ok())
         {
             Some(byte) => bytes.push(byte),
@@ -137,7 +141,7 @@ pub fn encoded(text: &str) -> Vec<u8> {
 }
 
 /// Adds a newline to a text that lacks a final one, so that a line can be appended.
-pub fn end_line(text: &mut String) {
+pub fn ensure_final_newline(text: &mut String) {
     if !text.is_empty() && !text.ends_with('\n') {
         text.push('\n');
     }
@@ -145,22 +149,22 @@ pub fn end_line(text: &mut String) {
 
 /// An anonymous file in `directory`, for data that must be measured before it is passed on. The file
 /// disappears when it is closed.
-pub fn scratch(directory: &Path) -> Result<File> {
+pub fn anonymous_file(directory: &Path) -> Result<File> {
     let path = directory.join(format!(".scratch.cias-{}", std::process::id()));
     failpoint::hit("scratch before");
-    let file = create(&path, OpenOptions::new().read(true))?;
+    let file = create_private(&path, OpenOptions::new().read(true))?;
     std::fs::remove_file(&path).with_context(|| format!("removing {}", path.display()))?;
     failpoint::hit("scratch after");
     Ok(file)
 }
 
 fn replace(path: &Path, bytes: &[u8], mode: u32, owner: Option<(u32, u32)>) -> Result<()> {
-    replace_by(path, mode, owner, |file| {
+    replace_with(path, mode, owner, |file| {
         file.write_all(bytes).context("writing its content")
     })
 }
 
-fn replace_by(
+fn replace_with(
     path: &Path,
     mode: u32,
     owner: Option<(u32, u32)>,
@@ -169,7 +173,7 @@ fn replace_by(
     let shown = path.display();
     failpoint::hit(&format!("write {shown} before"));
 
-    let temporary = temporary_beside(path);
+    let temporary = temporary_path(path);
     let written = write_temporary(&temporary, mode, fill)
         .and_then(|()| match owner {
             Some((user, group)) => std::os::unix::fs::chown(&temporary, Some(user), Some(group))
@@ -185,14 +189,14 @@ fn replace_by(
     }
     written.with_context(|| format!("writing {shown}"))?;
 
-    sync_folder_of(path)?;
+    sync_parent_dir(path)?;
     failpoint::hit(&format!("write {shown} after"));
     Ok(())
 }
 
 /// As [`write()`], but skips a file that already has this content and mode. Returns whether it wrote.
 pub fn write_if_changed(path: &Path, bytes: impl AsRef<[u8]>, mode: u32) -> Result<bool> {
-    if is(path, bytes.as_ref(), mode) {
+    if has_content(path, bytes.as_ref(), mode) {
         return Ok(false);
     }
     write(path, bytes, mode)?;
@@ -200,18 +204,18 @@ pub fn write_if_changed(path: &Path, bytes: impl AsRef<[u8]>, mode: u32) -> Resu
 }
 
 /// Whether `path` is a plain file of `mode` that holds `bytes`.
-pub fn is(path: &Path, bytes: impl AsRef<[u8]>, mode: u32) -> bool {
+pub fn has_content(path: &Path, bytes: impl AsRef<[u8]>, mode: u32) -> bool {
     std::fs::read(path).is_ok_and(|found| found == bytes.as_ref())
         && std::fs::symlink_metadata(path)
             .is_ok_and(|found| found.is_file() && found.permissions().mode() & 0o7777 == mode)
 }
 
 /// Creates the directory `path` and its missing parents. Only `path` itself gets `mode`.
-pub fn make_folder(path: &Path, mode: u32) -> Result<()> {
+pub fn create_dir(path: &Path, mode: u32) -> Result<()> {
     let shown = path.display();
     failpoint::hit(&format!("mkdir {shown} before"));
     std::fs::create_dir_all(path)
-        .map_err(|error| classify(path, error))
+        .map_err(|error| classify_write_error(path, error))
         .with_context(|| format!("making the directory {shown}"))?;
     std::fs::set_permissions(path, std::fs::Permissions::from_mode(mode))
         .with_context(|| format!("setting the mode of {shown}"))?;
@@ -225,7 +229,8 @@ pub fn remove(path: &Path) -> Result<()> {
     failpoint::hit(&format!("remove {shown} before"));
     match std::fs::remove_file(path) {
         Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
-            return Err(classify(path, error)).with_context(|| format!("removing {shown}"));
+            return Err(classify_write_error(path, error))
+                .with_context(|| format!("removing {shown}"));
         }
         _ => {}
     }
@@ -238,20 +243,21 @@ pub fn rename(from: &Path, to: &Path) -> Result<()> {
     let shown = from.display();
     failpoint::hit(&format!("rename {shown} before"));
     std::fs::rename(from, to)
-        .map_err(|error| classify(from, error))
+        .map_err(|error| classify_write_error(from, error))
         .with_context(|| format!("renaming {shown} to {}", to.display()))?;
-    sync_folder_of(to)?;
+    sync_parent_dir(to)?;
     failpoint::hit(&format!("rename {shown} after"));
     Ok(())
 }
 
 /// Removes a directory recursively. A missing one is not an error.
-pub fn remove_folder(path: &Path) -> Result<()> {
+pub fn remove_dir_all(path: &Path) -> Result<()> {
     let shown = path.display();
     failpoint::hit(&format!("remove {shown} before"));
     match std::fs::remove_dir_all(path) {
         Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
-            return Err(classify(path, error)).with_context(|| format!("removing {shown}"));
+            return Err(classify_write_error(path, error))
+                .with_context(|| format!("removing {shown}"));
         }
         _ => {}
     }
@@ -260,7 +266,7 @@ pub fn remove_folder(path: &Path) -> Result<()> {
 }
 
 /// Removes a directory if it is empty. Anything else at `path`, or nothing, is fine.
-pub fn remove_empty_folder(path: &Path) -> Result<()> {
+pub fn remove_dir_if_empty(path: &Path) -> Result<()> {
     let shown = path.display();
     failpoint::hit(&format!("remove {shown} before"));
     if std::fs::read_dir(path).is_ok_and(|mut entries| entries.next().is_none()) {
@@ -280,7 +286,7 @@ pub fn set_owner(path: &Path, (user, group): (u32, u32)) -> Result<()> {
 }
 
 /// Makes `to` a hard link to the file at `from`, in the same file system.
-pub fn link(from: &Path, to: &Path) -> Result<()> {
+pub fn hard_link(from: &Path, to: &Path) -> Result<()> {
     let shown = from.display();
     failpoint::hit(&format!("link {shown} before"));
     std::fs::hard_link(from, to).with_context(|| format!("linking {shown} to {}", to.display()))?;
@@ -299,16 +305,16 @@ pub fn symlink(path: &Path, target: &str) -> Result<()> {
 }
 
 /// Takes an exclusive lock on `path` until the guard is dropped. If another process holds it, the
-/// error is [`Class::TryLater`] with the message from `busy`.
-pub fn lock(path: &Path, busy: impl FnOnce() -> String) -> Result<Flock<File>> {
+/// error is [`ErrorClass::TryLater`] with the message from `busy`.
+pub fn try_lock(path: &Path, busy: impl FnOnce() -> String) -> Result<Flock<File>> {
     flock(path, FlockArg::LockExclusiveNonblock).map_err(|error| match error.downcast_ref() {
-        Some(&Errno::EWOULDBLOCK) => Class::TryLater.error(busy()),
+        Some(&Errno::EWOULDBLOCK) => ErrorClass::TryLater.error(busy()),
         _ => error,
     })
 }
 
-/// As [`lock()`], but waits for the other process. Use it only for locks that are held briefly.
-pub fn lock_in_turn(path: &Path) -> Result<Flock<File>> {
+/// As [`try_lock()`], but waits for the other process. Use it only for locks that are held briefly.
+pub fn lock_blocking(path: &Path) -> Result<Flock<File>> {
     flock(path, FlockArg::LockExclusive)
 }
 
@@ -326,7 +332,7 @@ fn flock(path: &Path, how: FlockArg) -> Result<Flock<File>> {
 }
 
 /// The process that holds a POSIX lock on this file, as daemons do while they run.
-pub fn holder(path: &Path) -> Option<Pid> {
+pub fn lock_holder(path: &Path) -> Option<Pid> {
     let holder = fcntl_getlk(File::open(path).ok()?, &FlockType::WriteLock.into())
         .ok()??
         .pid?;
@@ -334,7 +340,7 @@ pub fn holder(path: &Path) -> Option<Pid> {
 }
 
 /// Makes the entries of the directory that contains `path` durable.
-pub fn sync_folder_of(path: &Path) -> Result<()> {
+pub fn sync_parent_dir(path: &Path) -> Result<()> {
     let directory = match path.parent() {
         Some(parent) if !parent.as_os_str().is_empty() => parent,
         _ => Path::new("."),
@@ -347,7 +353,7 @@ pub fn sync_folder_of(path: &Path) -> Result<()> {
 }
 
 /// The name is always the same, so that the next write removes what a power cut left behind.
-fn temporary_beside(path: &Path) -> PathBuf {
+fn temporary_path(path: &Path) -> PathBuf {
     path.with_file_name(format!(
         ".{}.cias-new",
         path.file_name().unwrap_or_default().to_string_lossy()
@@ -359,14 +365,14 @@ fn write_temporary(
     mode: u32,
     fill: impl FnOnce(&mut File) -> Result<()>,
 ) -> Result<()> {
-    let mut new = create(temporary, &mut OpenOptions::new())?;
-    modes::set(&new, mode)?;
+    let mut new = create_private(temporary, &mut OpenOptions::new())?;
+    modes::set_mode(&new, mode)?;
     fill(&mut new)?;
     new.sync_all().context("syncing it")
 }
 
 /// Creates a file that only its owner can read.
-fn create(path: &Path, options: &mut OpenOptions) -> Result<File> {
+fn create_private(path: &Path, options: &mut OpenOptions) -> Result<File> {
     // Remove what a power cut may have left. If that fails, `create_new` reports it.
     let _ = std::fs::remove_file(path);
     options
@@ -382,7 +388,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn replaces_content_and_mode_and_leaves_nothing_beside() {
+    fn write_replaces_content_and_mode_and_leaves_no_temporary_file() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("secret");
         std::fs::write(&path, "old").unwrap();
@@ -396,10 +402,10 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_a_person_edited_is_read_whatever_wrote_it_and_stays_so_or_it_is_an_error() {
+    fn a_file_in_mixed_encodings_round_trips_and_an_unreadable_one_is_an_error() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("keys");
-        assert_eq!(edited(&path).unwrap(), None);
+        assert_eq!(read_editable(&path).unwrap(), None);
         let mixed = [
             b"a M\xfcller\n",
             "b Müller\r\n".as_bytes(),
@@ -407,17 +413,17 @@ mod tests {
         ]
         .concat();
         std::fs::write(&path, &mixed).unwrap();
-        let text = edited(&path).unwrap().unwrap();
+        let text = read_editable(&path).unwrap().unwrap();
         assert!(
             text.starts_with("a M") && text.contains("\nb Müller\r\n"),
             "{text}"
         );
-        assert_eq!(encoded(&text), mixed);
+        assert_eq!(encode_lossless(&text), mixed);
         assert_eq!(
-            encoded(&text.replace("ller\n", "ller c\n"))[..12],
+            encode_lossless(&text.replace("ller\n", "ller c\n"))[..12],
             *b"a M\xfcller c\nb"
         );
-        assert!(edited(directory.path()).is_err());
+        assert!(read_editable(directory.path()).is_err());
     }
 
     #[test]

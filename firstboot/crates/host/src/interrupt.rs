@@ -1,8 +1,8 @@
 //! Handles Ctrl-C, SIGTERM and a lost terminal. A running command is killed at once, and the program
 //! exits before its next step, so that temporary files are removed. Further signals have no effect.
 
-use super::outcome::{Class, conclude};
-use super::runner::Cancel;
+use super::outcome::{ErrorClass, report_and_exit_code};
+use super::runner::CancelToken;
 use anyhow::{Context, Result};
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use std::io::Read;
@@ -11,7 +11,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 /// Whether the user wants to stop.
 #[derive(Clone, Debug, Default)]
-pub struct Interrupt(Cancel);
+pub struct Interrupt(CancelToken);
 
 impl Interrupt {
     /// Installs the signal handlers.
@@ -27,11 +27,11 @@ impl Interrupt {
             signal_hook::low_level::pipe::register(signal, sender).context(installing)?;
         }
 
-        let stop = Cancel::default();
+        let stop = CancelToken::default();
         let on_signal = stop.clone();
         std::thread::spawn(move || {
             while matches!(receiver.read(&mut [0]), Ok(1..)) {
-                on_signal.ask();
+                on_signal.cancel();
             }
         });
         Ok(Self(stop))
@@ -42,32 +42,32 @@ impl Interrupt {
     pub fn nested(&self) -> Self {
         let inner = Self::default();
         let stop = inner.0.clone();
-        self.0.when_asked(move || stop.ask());
+        self.0.on_cancel(move || stop.cancel());
         inner
     }
 
     /// Fails if the user wants to stop.
     pub fn check(&self) -> Result<()> {
-        if self.0.asked() {
-            return Err(Class::Interrupted.error("interrupted; nothing was left behind"));
+        if self.0.is_cancelled() {
+            return Err(ErrorClass::Interrupted.error("interrupted; nothing was left behind"));
         }
         Ok(())
     }
 
     /// Runs `work`, during which a signal exits the program at once, even if `work` is blocked. So `work`
     /// must leave nothing behind, wherever it is cut off.
-    pub fn at_once<T>(&self, work: impl FnOnce() -> T) -> T {
+    pub fn exit_on_signal_during<T>(&self, work: impl FnOnce() -> T) -> T {
         let is_finished = Arc::new(Mutex::new(false));
         let interrupt = self.clone();
         let shared_is_finished = Arc::clone(&is_finished);
-        self.0.when_asked(move || {
+        self.0.on_cancel(move || {
             // Hold the lock until the exit, so that the working thread cannot continue meanwhile.
             let is_finished = shared_is_finished
                 .lock()
                 .unwrap_or_else(PoisonError::into_inner);
             if !*is_finished {
-                conclude(interrupt.check());
-                std::process::exit(Class::Interrupted as i32);
+                report_and_exit_code(interrupt.check());
+                std::process::exit(ErrorClass::Interrupted as i32);
             }
         });
 
@@ -77,7 +77,7 @@ impl Interrupt {
     }
 
     /// The token that cancels commands.
-    pub fn stop(&self) -> &Cancel {
+    pub fn cancel_token(&self) -> &CancelToken {
         &self.0
     }
 }
@@ -103,12 +103,12 @@ mod tests {
     use super::*;
 
     /// Set when this test has started itself again, as the program to interrupt.
-    const WAITS: &str = "CIAS_TEST_WAITS";
+    const CHILD_MARKER: &str = "CIAS_TEST_WAITS";
 
     #[test]
     fn a_signal_ends_work_at_once_whatever_it_waits_for() {
-        if std::env::var_os(WAITS).is_some() {
-            Interrupt::install().unwrap().at_once(|| {
+        if std::env::var_os(CHILD_MARKER).is_some() {
+            Interrupt::install().unwrap().exit_on_signal_during(|| {
                 println!("\nwaiting");
                 loop {
                     std::thread::park();
@@ -120,7 +120,7 @@ mod tests {
         for signal in [Signal::SIGINT, Signal::SIGTERM] {
             let mut child = Command::new(std::env::current_exe().unwrap())
                 .args(["--exact", "--nocapture", &test_name])
-                .env(WAITS, "yes")
+                .env(CHILD_MARKER, "yes")
                 .stdout(Stdio::piped())
                 .spawn()
                 .unwrap();
@@ -136,11 +136,11 @@ mod tests {
     #[test]
     fn work_that_is_over_is_not_ended_by_a_later_signal() {
         let interrupt = Interrupt::default();
-        assert_eq!(interrupt.at_once(|| 1), 1);
-        interrupt.stop().ask();
+        assert_eq!(interrupt.exit_on_signal_during(|| 1), 1);
+        interrupt.cancel_token().cancel();
         assert_eq!(
-            Class::of(&interrupt.check().unwrap_err()),
-            Class::Interrupted
+            ErrorClass::of(&interrupt.check().unwrap_err()),
+            ErrorClass::Interrupted
         );
     }
 }

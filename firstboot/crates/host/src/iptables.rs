@@ -6,7 +6,7 @@ use super::runner::{Command, Runner};
 use super::system::Sysroot;
 
 pub fn is_installed(root: &Sysroot) -> bool {
-    root.has("/sbin/iptables-restore") || root.has("/usr/sbin/iptables-restore")
+    root.exists("/sbin/iptables-restore") || root.exists("/usr/sbin/iptables-restore")
 }
 
 /// All rules of the table `filter`, each as a line that begins with `-A`.

@@ -9,12 +9,12 @@ use std::path::Path;
 use anyhow::{Context, Result};
 use rustix::fs::{StatFs, fstatfs, statfs};
 
-use super::outcome::Class;
+use super::outcome::ErrorClass;
 use super::quote;
 
 /// File systems by their statfs(2) magic. Sources: Linux `include/uapi/linux/magic.h`,
 /// `fs/ntfs3/super.c`, `fs/smb/client/cifsglob.h` and `fs/vboxsf/super.c`. ntfs-3g shows up as FUSE.
-const KINDS: [(u32, &str); 10] = [
+const MODELESS_FILE_SYSTEMS: [(u32, &str); 10] = [
     (0x0000_4d44, "FAT"),
     (0x2011_bab0, "exFAT"),
     (0x5346_544e, "NTFS"),
@@ -28,23 +28,26 @@ const KINDS: [(u32, &str); 10] = [
 ];
 
 /// The name of the file system, if it is one that may lack modes.
-fn kind(number: u32) -> Option<&'static str> {
-    KINDS
+fn modeless_name(number: u32) -> Option<&'static str> {
+    MODELESS_FILE_SYSTEMS
         .iter()
         .find(|(known, _)| *known == number)
         .map(|(_, name)| *name)
 }
 
-fn kind_of(found: &StatFs) -> Option<&'static str> {
-    kind(u32::try_from(found.f_type & 0xffff_ffff).ok()?)
+fn modeless_name_of(found: &StatFs) -> Option<&'static str> {
+    modeless_name(u32::try_from(found.f_type & 0xffff_ffff).ok()?)
 }
 
 /// Advice on making the file at `path` readable by its owner only.
-pub fn way_out(path: &Path) -> String {
-    advice(path, statfs(path).ok().and_then(|found| kind_of(&found)))
+pub fn privacy_advice(path: &Path) -> String {
+    advice_for(
+        path,
+        statfs(path).ok().and_then(|found| modeless_name_of(&found)),
+    )
 }
 
-fn advice(path: &Path, kind: Option<&str>) -> String {
+fn advice_for(path: &Path, kind: Option<&str>) -> String {
     match kind {
         None => format!("run `chmod 600 {}`", quote::path(path)),
         Some(kind) => format!(
@@ -55,11 +58,13 @@ fn advice(path: &Path, kind: Option<&str>) -> String {
 }
 
 /// Sets the mode of a new file. Refuses if the mode is private but others could still read the file.
-pub fn set(file: &File, mode: u32) -> Result<()> {
+pub fn set_mode(file: &File, mode: u32) -> Result<()> {
     let chmod_result = file.set_permissions(Permissions::from_mode(mode));
     let actual_mode = file.metadata().context("reading its mode")?.mode() & 0o777;
-    let file_system = fstatfs(file.as_fd()).ok().and_then(|stat| kind_of(&stat));
-    judge(mode, actual_mode, file_system)?;
+    let file_system = fstatfs(file.as_fd())
+        .ok()
+        .and_then(|stat| modeless_name_of(&stat));
+    check_privacy(mode, actual_mode, file_system)?;
 
     // On a file system without modes a failed `chmod` does not matter, since the result is acceptable.
     if file_system.is_some() {
@@ -69,14 +74,14 @@ pub fn set(file: &File, mode: u32) -> Result<()> {
 }
 
 /// `found` is the mode that a file has after `wanted` was set.
-fn judge(wanted: u32, found: u32, kind: Option<&str>) -> Result<()> {
+fn check_privacy(wanted: u32, found: u32, kind: Option<&str>) -> Result<()> {
     let Some(kind) = kind else { return Ok(()) };
     let is_shared = |mode: u32| mode & 0o077 != 0;
     if is_shared(wanted) || !is_shared(found) {
         return Ok(());
     }
 
-    Err(Class::Refused.error(format!(
+    Err(ErrorClass::Refused.error(format!(
         "it holds secrets, and others could read it: {kind} keeps no modes (found {found:04o}, wanted {wanted:04o}); choose a \
          place on a file system of Linux, or mount this one for yourself alone (umask=077)"
     )))
@@ -96,10 +101,10 @@ mod tests {
             (0o644, 0o755, Some("FAT"), false),
             (0o600, 0o600, None, false),
         ] {
-            let result = judge(wanted, found, kind);
+            let result = check_privacy(wanted, found, kind);
             assert_eq!(result.is_err(), refused, "{wanted:o} {found:o} {kind:?}");
             if let Err(error) = result {
-                assert_eq!(Class::of(&error), Class::Refused);
+                assert_eq!(ErrorClass::of(&error), ErrorClass::Refused);
                 assert!(error.to_string().contains(kind.unwrap()), "{error}");
             }
         }
@@ -109,7 +114,7 @@ mod tests {
     fn chmod_is_the_advice_where_it_helps() {
         let path = Path::new("/media/my stick/site.toml");
         assert_eq!(
-            advice(path, None),
+            advice_for(path, None),
             "run `chmod 600 '/media/my stick/site.toml'`"
         );
         for (number, name) in [
@@ -118,7 +123,7 @@ mod tests {
             (0x0102_1997, "9p"),
             (0xfe53_4d42, "SMB"),
         ] {
-            let text = advice(path, kind(number));
+            let text = advice_for(path, modeless_name(number));
             assert!(
                 text.contains(name) && text.contains("home directory"),
                 "{text}"
@@ -128,7 +133,7 @@ mod tests {
         assert!(
             [0xef53, 0x0102_1994, 0x9123_683e]
                 .into_iter()
-                .all(|number| kind(number).is_none())
+                .all(|number| modeless_name(number).is_none())
         );
     }
 }

@@ -12,7 +12,7 @@ pub struct Mount {
     pub source: String,
     pub point: String,
     /// The file system type.
-    pub kind: String,
+    pub fs_type: String,
     /// Also true after the kernel has remounted it because of disk errors.
     pub is_read_only: bool,
     pub options: Vec<String>,
@@ -35,13 +35,13 @@ pub fn all(root: &Sysroot) -> Vec<Mount> {
         Some(Mount {
             source,
             point,
-            kind,
+            fs_type: kind,
             is_read_only,
             options,
         })
     };
 
-    root.attribute("/proc/mounts")
+    root.read_trimmed("/proc/mounts")
         .unwrap_or_default()
         .lines()
         .filter_map(parse)
@@ -50,12 +50,12 @@ pub fn all(root: &Sysroot) -> Vec<Mount> {
 
 /// Whether the file system at `point` responds within `timeout`. A child process asks, because a
 /// process that hangs there cannot exit.
-pub fn answers(system: &System, point: &str, timeout: Duration) -> bool {
+pub fn is_responsive(system: &System, point: &str, timeout: Duration) -> bool {
     let stat = Command::new("stat")
         .arg("-f")
         .arg(system.root.path(point).display().to_string());
     system
         .runner
-        .run(&stat.limit(timeout).grace(Duration::from_millis(100)))
+        .run(&stat.timeout(timeout).kill_grace(Duration::from_millis(100)))
         .is_ok()
 }

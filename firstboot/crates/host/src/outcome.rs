@@ -1,7 +1,7 @@
 //! How a command ends: classes of errors and the exit codes that go with them.
 //!
-//! Errors travel as [`anyhow::Error`]. A [`Class`] in the chain decides the exit code; an error
-//! without one is [`Class::Failed`].
+//! Errors travel as [`anyhow::Error`]. A [`ErrorClass`] in the chain decides the exit code; an error
+//! without one is [`ErrorClass::Failed`].
 
 use std::ffi::OsString;
 use std::fmt;
@@ -16,17 +16,17 @@ use super::colour::Palette;
 use super::text;
 
 /// The exit codes, for `--help`.
-pub const EXIT_CODES: &str = "Exit codes: 0 done, 1 failed, 2 usage, 3 bad input, 4 missing tool,\n\
+pub const EXIT_CODES_HELP: &str = "Exit codes: 0 done, 1 failed, 2 usage, 3 bad input, 4 missing tool,\n\
                               5 refused for safety, 6 try later, 130 interrupted.\n\
                               With --json an error is {\"error\": {\"class\", \"code\", \"message\"}}.";
 
 /// Whether a JSON document, such as a report with findings, has already been printed.
-static HAS_ANSWERED: AtomicBool = AtomicBool::new(false);
+static IS_JSON_PRINTED: AtomicBool = AtomicBool::new(false);
 
 /// Why a command did not succeed. The numbers are the documented exit codes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
-pub enum Class {
+pub enum ErrorClass {
     /// Something that should have worked did not.
     Failed = 1,
     /// The command line was wrong.
@@ -43,9 +43,9 @@ pub enum Class {
     Interrupted = 130,
 }
 
-impl Class {
+impl ErrorClass {
     /// Classes for which a retry would fail in the same way until somebody intervenes.
-    pub const FINAL: [Self; 4] = [
+    pub const PERMANENT: [Self; 4] = [
         Self::Usage,
         Self::BadInput,
         Self::MissingTool,
@@ -67,23 +67,23 @@ impl Class {
 
     /// An error of this class. `message` says what was found, what was wanted, and the remedy.
     pub fn error(self, message: impl Into<String>) -> anyhow::Error {
-        anyhow::Error::new(Classified {
+        anyhow::Error::new(ClassifiedError {
             class: self,
             message: message.into(),
         })
     }
 
-    /// The class of the innermost [`Class::error`] that `error` wraps.
+    /// The class of the innermost [`ErrorClass::error`] that `error` wraps.
     pub fn of(error: &anyhow::Error) -> Self {
         error
             .chain()
-            .find_map(|cause| cause.downcast_ref::<Classified>())
-            .map_or(Class::Failed, |found| found.class)
+            .find_map(|cause| cause.downcast_ref::<ClassifiedError>())
+            .map_or(ErrorClass::Failed, |found| found.class)
     }
 }
 
-/// Combines the errors of independent attempts into one of [`Class::Failed`].
-pub fn all(results: impl IntoIterator<Item = anyhow::Result<()>>) -> anyhow::Result<()> {
+/// Combines the errors of independent attempts into one of [`ErrorClass::Failed`].
+pub fn join_errors(results: impl IntoIterator<Item = anyhow::Result<()>>) -> anyhow::Result<()> {
     let failed: Vec<String> = results
         .into_iter()
         .filter_map(|result| result.err().map(|error| format!("{error:#}")))
@@ -91,7 +91,7 @@ pub fn all(results: impl IntoIterator<Item = anyhow::Result<()>>) -> anyhow::Res
     if failed.is_empty() {
         Ok(())
     } else {
-        Err(Class::Failed.error(failed.join("; ")))
+        Err(ErrorClass::Failed.error(failed.join("; ")))
     }
 }
 
@@ -104,7 +104,7 @@ pub struct RemoteError(i32, String);
 
 impl From<anyhow::Error> for RemoteError {
     fn from(error: anyhow::Error) -> Self {
-        Self(Class::of(&error) as i32, format!("{error:#}"))
+        Self(ErrorClass::of(&error) as i32, format!("{error:#}"))
     }
 }
 
@@ -119,36 +119,36 @@ impl RemoteError {
     }
 
     /// An interruption on the other machine is a plain failure here, as is an unknown code.
-    fn class(&self) -> Class {
-        Class::FINAL
+    fn class(&self) -> ErrorClass {
+        ErrorClass::PERMANENT
             .into_iter()
-            .chain([Class::TryLater])
+            .chain([ErrorClass::TryLater])
             .find(|class| *class as i32 == self.0)
-            .unwrap_or(Class::Failed)
+            .unwrap_or(ErrorClass::Failed)
     }
 }
 
 #[derive(Debug)]
-struct Classified {
-    class: Class,
+struct ClassifiedError {
+    class: ErrorClass,
     message: String,
 }
 
-impl fmt::Display for Classified {
+impl fmt::Display for ClassifiedError {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         out.write_str(&self.message)
     }
 }
 
-impl std::error::Error for Classified {}
+impl std::error::Error for ClassifiedError {}
 
 /// Prints the error, if any, and returns the exit code. With `--json` the error also goes to standard
 /// output, unless a document has already been printed.
-pub fn conclude(result: anyhow::Result<()>) -> ExitCode {
+pub fn report_and_exit_code(result: anyhow::Result<()>) -> ExitCode {
     match result {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            let class = Class::of(&error);
+            let class = ErrorClass::of(&error);
             let message = format!("{error:#}");
             eprintln!(
                 "{} {}",
@@ -156,7 +156,7 @@ pub fn conclude(result: anyhow::Result<()>) -> ExitCode {
                 text::lines(&message)
             );
             // Not filtered: JSON has its own escapes.
-            answer(class, &message);
+            print_json_error(class, &message);
             ExitCode::from(class as u8)
         }
     }
@@ -164,7 +164,7 @@ pub fn conclude(result: anyhow::Result<()>) -> ExitCode {
 
 /// Unwraps the parsed command line. An invalid one exits as clap would, and with `--json` is also
 /// reported as JSON.
-pub fn parsed<T>(result: Result<T, clap::Error>) -> T {
+pub fn parsed_or_exit<T>(result: Result<T, clap::Error>) -> T {
     result.unwrap_or_else(|error| {
         if error.use_stderr() {
             let text = error.render().to_string();
@@ -173,8 +173,8 @@ pub fn parsed<T>(result: Result<T, clap::Error>) -> T {
                 .take_while(|line| !line.is_empty())
                 .map(str::trim)
                 .collect();
-            answer(
-                Class::Usage,
+            print_json_error(
+                ErrorClass::Usage,
                 first_paragraph.join(" ").trim_start_matches("error: "),
             );
         }
@@ -183,23 +183,23 @@ pub fn parsed<T>(result: Result<T, clap::Error>) -> T {
 }
 
 /// Records that a JSON document was printed, so that a later error does not add a second one.
-pub fn has_answered() {
-    HAS_ANSWERED.store(true, Ordering::Relaxed);
+pub fn mark_json_printed() {
+    IS_JSON_PRINTED.store(true, Ordering::Relaxed);
 }
 
-fn answer(class: Class, message: &str) {
+fn print_json_error(class: ErrorClass, message: &str) {
     if !asks_for_json(std::env::args_os()) {
         return;
     }
 
-    let was_printed = HAS_ANSWERED.swap(true, Ordering::Relaxed);
+    let was_printed = IS_JSON_PRINTED.swap(true, Ordering::Relaxed);
     if !was_printed {
         // If this fails, the exit code and standard error still report the error.
-        let _ = writeln!(std::io::stdout(), "{:#}", document(class, message));
+        let _ = writeln!(std::io::stdout(), "{:#}", error_document(class, message));
     }
 }
 
-fn document(class: Class, message: &str) -> Value {
+fn error_document(class: ErrorClass, message: &str) -> Value {
     json!({"error": {"class": class.name(), "code": class as u8, "message": message}})
 }
 
@@ -236,31 +236,34 @@ mod tests {
 
     #[test]
     fn a_remote_error_keeps_its_released_form_and_its_class() {
-        let reply: RemoteResult<()> = Err(Class::Refused.error("in use").into());
+        let reply: RemoteResult<()> = Err(ErrorClass::Refused.error("in use").into());
         assert_eq!(
             serde_json::to_string(&reply).unwrap(),
             r#"{"Err":[5,"in use"]}"#
         );
 
         for (code, class) in [
-            (5, Class::Refused),
-            (6, Class::TryLater),
-            (130, Class::Failed),
-            (-1, Class::Failed),
+            (5, ErrorClass::Refused),
+            (6, ErrorClass::TryLater),
+            (130, ErrorClass::Failed),
+            (-1, ErrorClass::Failed),
         ] {
             let error = RemoteError(code, "no".into()).into_error_from("node2");
-            assert_eq!(Class::of(&error), class);
+            assert_eq!(ErrorClass::of(&error), class);
             assert_eq!(error.to_string(), "node2: no");
         }
     }
 
     #[test]
     fn context_keeps_the_class() {
-        let wrapped = Err::<(), _>(Class::Refused.error("disk in use"))
+        let wrapped = Err::<(), _>(ErrorClass::Refused.error("disk in use"))
             .context("choosing a disk")
             .unwrap_err();
-        assert_eq!(Class::of(&wrapped), Class::Refused);
+        assert_eq!(ErrorClass::of(&wrapped), ErrorClass::Refused);
         assert_eq!(format!("{wrapped:#}"), "choosing a disk: disk in use");
-        assert_eq!(Class::of(&anyhow::anyhow!("plain")), Class::Failed);
+        assert_eq!(
+            ErrorClass::of(&anyhow::anyhow!("plain")),
+            ErrorClass::Failed
+        );
     }
 }

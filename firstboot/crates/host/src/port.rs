@@ -14,10 +14,10 @@ pub const BRIDGE: &str = "vmbr0";
 
 /// The interface that the agent uses, or why there is none. Once the bond is in the bridge, it receives
 /// nothing itself, so the bridge is used.
-pub fn choose(root: &Sysroot) -> Result<&'static str, String> {
-    let is_bridged = root.has(&format!("/sys/class/net/{BRIDGE}/brif/{BOND}"));
+pub fn lan_interface(root: &Sysroot) -> Result<&'static str, String> {
+    let is_bridged = root.exists(&format!("/sys/class/net/{BRIDGE}/brif/{BOND}"));
     let name = if is_bridged { BRIDGE } else { BOND };
-    let Some(flags) = root.attribute(&format!("/sys/class/net/{name}/flags")) else {
+    let Some(flags) = root.read_trimmed(&format!("/sys/class/net/{name}/flags")) else {
         return Err(format!(
             "there is no {name} yet, which `cias run --stage identity` sets up: `cias status` tells how far that is"
         ));
@@ -29,30 +29,30 @@ pub fn choose(root: &Sysroot) -> Result<&'static str, String> {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Own {
-    pub port: String,
+pub struct LocalAddress {
+    pub interface: String,
     pub address: Ipv4Addr,
     pub prefix: u32,
 }
 
 /// All IPv4 addresses of this machine.
-pub fn addresses() -> Vec<Own> {
+pub fn local_addresses() -> Vec<LocalAddress> {
     let entries = nix::ifaddrs::getifaddrs().into_iter().flatten();
     let to_local = |port: nix::ifaddrs::InterfaceAddress| {
         let netmask = port
             .netmask
             .and_then(|netmask| Some(netmask.as_sockaddr_in()?.ip()));
-        Some(Own {
+        Some(LocalAddress {
             address: port.address?.as_sockaddr_in()?.ip(),
             prefix: netmask.map_or(Ipv4Addr::BITS, |netmask| netmask.to_bits().count_ones()),
-            port: port.interface_name,
+            interface: port.interface_name,
         })
     };
     entries.filter_map(to_local).collect()
 }
 
 /// Whether this machine currently has the address.
-pub fn has(address: Ipv4Addr) -> anyhow::Result<bool> {
+pub fn has_address(address: Ipv4Addr) -> anyhow::Result<bool> {
     let entries = nix::ifaddrs::getifaddrs().context("listing the addresses of this node")?;
     let mut addresses = entries.filter_map(|entry| Some(entry.address?.as_sockaddr_in()?.ip()));
     Ok(addresses.any(|found| found == address))
@@ -66,7 +66,7 @@ fn is_up(flags: &str) -> bool {
 /// A bridge in kernel 2.6.32 always reports carrier, so the bond below it is checked too.
 pub fn has_carrier(root: &Sysroot, name: &str) -> bool {
     [name, BOND].iter().all(|name| {
-        root.attribute(&format!("/sys/class/net/{name}/carrier"))
+        root.read_trimmed(&format!("/sys/class/net/{name}/carrier"))
             .is_some_and(|carrier| carrier == "1")
     })
 }
@@ -77,7 +77,7 @@ mod tests {
     use crate::testing::Tree;
 
     #[test]
-    fn the_bridge_is_spoken_on_once_the_bond_is_its_port() {
+    fn the_bridge_is_used_once_the_bond_is_in_it() {
         let bond = |flags: &str| {
             format!("/sys/class/net/bond0/flags = {flags}\n/sys/class/net/bond0/carrier = 1\n")
         };
@@ -96,7 +96,7 @@ mod tests {
                 Err("vmbr0 is down"),
             ),
         ] {
-            let found = choose(&Tree::from_text(&text).root());
+            let found = lan_interface(&Tree::from_text(&text).root());
             match (&found, wanted) {
                 (Ok(name), Ok(wanted)) => assert_eq!(*name, wanted, "{text}"),
                 (Err(reason), Err(wanted)) => assert!(reason.starts_with(wanted), "{reason}"),
@@ -120,7 +120,7 @@ mod tests {
 
     #[test]
     fn the_addresses_are_those_of_this_machine() {
-        assert!(has(Ipv4Addr::LOCALHOST).unwrap());
-        assert!(!has([192, 0, 2, 77].into()).unwrap());
+        assert!(has_address(Ipv4Addr::LOCALHOST).unwrap());
+        assert!(!has_address([192, 0, 2, 77].into()).unwrap());
     }
 }

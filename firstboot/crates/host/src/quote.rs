@@ -5,33 +5,35 @@ use std::fmt::Write;
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
-use super::text::visible;
+use super::text::escape_invisible;
 
 /// Characters, besides letters and digits, that have no special meaning to any shell inside a word.
-const PLAIN: &[u8] = b"_@%+=:,./-";
+const SAFE_PUNCTUATION: &[u8] = b"_@%+=:,./-";
 
 /// Quotes a path as one argument. A leading dash would make it an option, so `./` is put in front.
 pub fn path(path: &Path) -> String {
     if path.as_os_str().as_bytes().starts_with(b"-") {
-        word(Path::new(".").join(path))
+        argument(Path::new(".").join(path))
     } else {
-        word(path)
+        argument(path)
     }
 }
 
 /// Quotes `text` as one argument, unless it is safe as it is.
-pub fn word(text: impl AsRef<OsStr>) -> String {
+pub fn argument(text: impl AsRef<OsStr>) -> String {
     let text = text.as_ref();
-    let is_plain = |byte: &u8| byte.is_ascii_alphanumeric() || PLAIN.contains(byte);
+    let is_plain = |byte: &u8| byte.is_ascii_alphanumeric() || SAFE_PUNCTUATION.contains(byte);
     match text.to_str() {
         Some(text) if !text.is_empty() && text.as_bytes().iter().all(is_plain) => text.to_owned(),
-        Some(text) if visible(text) == text => format!("'{}'", text.replace('\'', r"'\''")),
-        _ => escaped(text.as_bytes()),
+        Some(text) if escape_invisible(text) == text => {
+            format!("'{}'", text.replace('\'', r"'\''"))
+        }
+        _ => ansi_c_quoted(text.as_bytes()),
     }
 }
 
 /// Quotes text with control characters or invalid UTF-8 as `$'...'`, whose escapes bash and zsh know.
-fn escaped(bytes: &[u8]) -> String {
+fn ansi_c_quoted(bytes: &[u8]) -> String {
     let mut quoted = "$'".to_owned();
     let push_hex = |quoted: &mut String, bytes: &[u8]| {
         for byte in bytes {
@@ -46,7 +48,7 @@ fn escaped(bytes: &[u8]) -> String {
             let text = &*c.encode_utf8(&mut buffer);
             match c {
                 '\'' | '\\' => quoted.extend(['\\', c]),
-                _ if visible(text) == text => quoted.push(c),
+                _ if escape_invisible(text) == text => quoted.push(c),
                 _ => push_hex(&mut quoted, text.as_bytes()),
             }
         }
@@ -95,7 +97,7 @@ mod tests {
             b"a=b c",
             b"{a,b}",
         ] {
-            let line = format!("printf %s {}", word(OsStr::from_bytes(name)));
+            let line = format!("printf %s {}", argument(OsStr::from_bytes(name)));
             let output = Command::new("bash").args(["-c", &line]).output().unwrap();
             assert_eq!(output.stdout, name, "{line}");
         }

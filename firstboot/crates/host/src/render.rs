@@ -4,7 +4,7 @@ use anyhow::{Context, Result};
 use minijinja::{Environment, UndefinedBehavior, escape_formatter};
 use serde::Serialize;
 
-use super::text::visible;
+use super::text::escape_invisible;
 
 /// Renders `template`. An undefined variable is an error, and line ends in values are escaped. `name`
 /// appears in errors.
@@ -14,7 +14,7 @@ pub fn render(name: &str, template: &str, values: impl Serialize) -> Result<Stri
     environment.set_trim_blocks(true);
     environment.set_keep_trailing_newline(true);
     environment.set_formatter(|out, state, value| match value.as_str() {
-        Some(text) => Ok(out.write_str(&visible(text))?),
+        Some(text) => Ok(out.write_str(&escape_invisible(text))?),
         None => escape_formatter(out, state, value),
     });
 

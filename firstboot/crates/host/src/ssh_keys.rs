@@ -7,7 +7,7 @@ use base64::engine::general_purpose::STANDARD;
 
 use super::files;
 
-pub const KINDS: [&str; 7] = [
+pub const KEY_TYPES: [&str; 7] = [
     "ecdsa-sha2-nistp256",
     "ecdsa-sha2-nistp384",
     "ecdsa-sha2-nistp521",
@@ -18,28 +18,28 @@ pub const KINDS: [&str; 7] = [
 ];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Key<'t> {
+pub struct PublicKeyLine<'t> {
     /// The options in `authorized_keys`, or the hosts in `known_hosts`.
-    pub before: &'t str,
-    /// One of [`KINDS`].
+    pub prefix: &'t str,
+    /// One of [`KEY_TYPES`].
     pub kind: &'t str,
     /// The key itself, in base64.
     pub material: &'t str,
     pub comment: &'t str,
 }
 
-impl<'t> Key<'t> {
+impl<'t> PublicKeyLine<'t> {
     /// Parses a line; `None` if it is blank, commented out, or has no key.
-    pub fn read(line: &'t str) -> Option<Self> {
+    pub fn parse(line: &'t str) -> Option<Self> {
         let line = line.trim();
         let mut rest = line;
         while !rest.is_empty() && !line.starts_with('#') {
             let (word, after) = first_word(rest);
-            if KINDS.contains(&word) {
+            if KEY_TYPES.contains(&word) {
                 let before = line[..line.len() - rest.len()].trim_end();
                 let (material, comment) = first_word(after);
                 return (!material.is_empty()).then_some(Self {
-                    before,
+                    prefix: before,
                     kind: word,
                     material,
                     comment,
@@ -51,7 +51,7 @@ impl<'t> Key<'t> {
     }
 
     /// The length-prefixed fields of the key, starting with its type; `None` if one is truncated.
-    pub fn parts(&self) -> Option<Vec<Vec<u8>>> {
+    pub fn fields(&self) -> Option<Vec<Vec<u8>>> {
         let bytes = STANDARD.decode(self.material).ok()?;
         let mut parts = Vec::new();
         let mut rest = &bytes[..];
@@ -66,8 +66,8 @@ impl<'t> Key<'t> {
 
     /// The modulus of an RSA key or the point of an ECDSA key, which its private half contains too. `None`
     /// for other types, and for a key that does not match its stated type.
-    pub fn number(&self) -> Option<Vec<u8>> {
-        let parts = self.parts()?;
+    pub fn public_number(&self) -> Option<Vec<u8>> {
+        let parts = self.fields()?;
         let [kind, second, third] = &parts[..] else {
             return None;
         };
@@ -105,16 +105,16 @@ fn first_word(text: &str) -> (&str, &str) {
 
 /// Appends the lines of `more` that an `authorized_keys` lacks. The existing text stays as it is, and
 /// the blank lines and comments of `more` come along with its keys.
-pub fn with_lines_of(text: &str, more: &str) -> String {
+pub fn merge_authorized_keys(text: &str, more: &str) -> String {
     let known: BTreeSet<&str> = text.lines().map(str::trim).collect();
     let is_new = |line: &&str| line.trim().is_empty() || !known.contains(line.trim());
     let additions: Vec<&str> = more.split_inclusive('\n').filter(is_new).collect();
 
     let mut merged = text.to_owned();
     if additions.iter().any(|line| !line.trim().is_empty()) {
-        files::end_line(&mut merged);
+        files::ensure_final_newline(&mut merged);
         merged.extend(additions);
-        files::end_line(&mut merged);
+        files::ensure_final_newline(&mut merged);
     }
     merged
 }
@@ -159,8 +159,8 @@ mod tests {
             ("ssh-rsa2 AAAA", None),
             ("command=\"never closed ssh-rsa AAAA", None),
         ] {
-            let found =
-                Key::read(line).map(|key| (key.before, key.kind, key.material, key.comment));
+            let found = PublicKeyLine::parse(line)
+                .map(|key| (key.prefix, key.kind, key.material, key.comment));
             assert_eq!(found, wanted, "{line:?}");
         }
     }
@@ -188,10 +188,10 @@ mod tests {
                 "ssh-rsa A a\nfrom=\"*\" ssh-rsa A a\n".to_owned(),
             ),
         ] {
-            let found = with_lines_of(text, more);
+            let found = merge_authorized_keys(text, more);
             assert_eq!(found, wanted, "{text:?} {more:?}");
             assert_eq!(
-                with_lines_of(&found, more),
+                merge_authorized_keys(&found, more),
                 found,
                 "{text:?} {more:?}: a second time"
             );

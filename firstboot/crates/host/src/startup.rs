@@ -7,9 +7,9 @@ use std::path::Path;
 
 use anyhow::Result;
 
-use super::outcome::Class;
+use super::outcome::ErrorClass;
 
-const NEEDED: [(&str, &str); 3] = [
+const REQUIRED_PATHS: [(&str, &str); 3] = [
     ("/proc/self", "mount it with `mount -t proc proc /proc`"),
     ("/dev/null", "make it with `mknod -m 666 /dev/null c 1 3`"),
     (
@@ -18,10 +18,10 @@ const NEEDED: [(&str, &str); 3] = [
     ),
 ];
 
-pub fn check() -> Result<()> {
-    for (path, remedy) in NEEDED {
+pub fn check_environment() -> Result<()> {
+    for (path, remedy) in REQUIRED_PATHS {
         if !Path::new(path).exists() {
-            return Err(Class::Failed.error(format!(
+            return Err(ErrorClass::Failed.error(format!(
                 "{path} is missing and cias-firstboot needs it: {remedy}"
             )));
         }
@@ -30,12 +30,12 @@ pub fn check() -> Result<()> {
 }
 
 /// Whether this process's executable has been replaced, as by an upgrade.
-pub fn is_replaced() -> bool {
-    is_gone(Path::new("/proc/self/exe"))
+pub fn is_executable_replaced() -> bool {
+    is_target_deleted(Path::new("/proc/self/exe"))
 }
 
 /// Whether the target of this proc(5) link has been deleted or replaced.
-fn is_gone(link: &Path) -> bool {
+fn is_target_deleted(link: &Path) -> bool {
     use std::os::unix::ffi::OsStrExt;
     std::fs::read_link(link)
         .is_ok_and(|target| target.as_os_str().as_bytes().ends_with(b" (deleted)"))
@@ -57,10 +57,10 @@ mod tests {
         }
         let mut child = std::process::Command::new(&old).arg("60").spawn().unwrap();
         let link = PathBuf::from(format!("/proc/{}/exe", child.id()));
-        let before = is_gone(&link);
+        let before = is_target_deleted(&link);
         // dpkg replaces a program like this.
         std::fs::rename(&new, &old).unwrap();
-        let after = is_gone(&link);
+        let after = is_target_deleted(&link);
         child.kill().unwrap();
         child.wait().unwrap();
         assert_eq!((before, after), (false, true));

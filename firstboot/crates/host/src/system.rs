@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result};
 
 use super::files;
-use super::outcome::Class;
+use super::outcome::ErrorClass;
 use super::runner::Runner;
 
 /// The tree that absolute paths are looked up in: `/` on a node, a fixture in a test.
@@ -28,7 +28,7 @@ impl Sysroot {
 
     /// A view in which the directory `hidden` is missing, for use while its file system hangs.
     #[must_use]
-    pub fn without(&self, hidden: &'static str) -> Self {
+    pub fn hiding(&self, hidden: &'static str) -> Self {
         Self {
             hidden: Some(hidden),
             ..self.clone()
@@ -36,14 +36,14 @@ impl Sysroot {
     }
 
     /// Whether this is the real `/` rather than a test's directory.
-    pub fn is_machine(&self) -> bool {
+    pub fn is_real(&self) -> bool {
         self.base == Path::new("/")
     }
 
     /// Fails for users other than root, unless this is a test's directory.
-    pub fn needs_root(&self, command: &str) -> Result<()> {
-        if self.is_machine() && !nix::unistd::geteuid().is_root() {
-            return Err(Class::Failed.error(format!(
+    pub fn require_root(&self, command: &str) -> Result<()> {
+        if self.is_real() && !nix::unistd::geteuid().is_root() {
+            return Err(ErrorClass::Failed.error(format!(
                 "`{command}` was not started by root, and needs root's rights: use su or sudo"
             )));
         }
@@ -62,25 +62,25 @@ impl Sysroot {
 
     /// The trimmed text of a file, or `None` if it is missing or unreadable, as the sysfs attributes of a
     /// NIC that is down are.
-    pub fn attribute(&self, absolute: &str) -> Option<String> {
+    pub fn read_trimmed(&self, absolute: &str) -> Option<String> {
         let text = std::fs::read(self.path(absolute)).ok()?;
         Some(String::from_utf8_lossy(&text).trim().to_owned())
     }
 
-    /// Reads a required file through [`files::decoded`], so that a comment in Latin-1 does no harm.
-    pub fn text(&self, absolute: &str) -> Result<String> {
+    /// Reads a required file through [`files::decode_lossless`], so that a comment in Latin-1 does no harm.
+    pub fn read_text(&self, absolute: &str) -> Result<String> {
         let bytes =
             std::fs::read(self.path(absolute)).with_context(|| format!("reading {absolute}"))?;
-        Ok(files::decoded(&bytes))
+        Ok(files::decode_lossless(&bytes))
     }
 
     /// Parses a JSON file; `None` if it is missing, unreadable or does not match `T`.
-    pub fn json<T: serde::de::DeserializeOwned>(&self, absolute: &str) -> Option<T> {
+    pub fn read_json<T: serde::de::DeserializeOwned>(&self, absolute: &str) -> Option<T> {
         serde_json::from_slice(&std::fs::read(self.path(absolute)).ok()?).ok()
     }
 
     /// The sorted names in a directory; empty if it is missing or unreadable.
-    pub fn names(&self, absolute: &str) -> Vec<String> {
+    pub fn list_dir(&self, absolute: &str) -> Vec<String> {
         let entries = std::fs::read_dir(self.path(absolute))
             .into_iter()
             .flatten()
@@ -93,7 +93,7 @@ impl Sysroot {
     }
 
     /// The last component of what a symbolic link points to.
-    pub fn link_name(&self, absolute: &str) -> Option<String> {
+    pub fn link_target_name(&self, absolute: &str) -> Option<String> {
         let target = std::fs::read_link(self.path(absolute)).ok()?;
         target
             .file_name()
@@ -101,29 +101,29 @@ impl Sysroot {
     }
 
     /// Whether the process in `pid_file` is running and is called `name`.
-    pub fn runs(&self, pid_file: &str, name: &str) -> bool {
+    pub fn is_process_running(&self, pid_file: &str, name: &str) -> bool {
         let pid = self
-            .attribute(pid_file)
+            .read_trimmed(pid_file)
             .and_then(|text| text.parse::<u32>().ok());
-        pid.and_then(|pid| self.attribute(&format!("/proc/{pid}/stat")))
+        pid.and_then(|pid| self.read_trimmed(&format!("/proc/{pid}/stat")))
             .is_some_and(|stat| stat.contains(&format!(" ({name}) ")))
     }
 
     /// The processes whose arguments satisfy `matches`.
-    pub fn processes(&self, matches: impl Fn(&[&str]) -> bool) -> Vec<nix::unistd::Pid> {
+    pub fn find_processes(&self, matches: impl Fn(&[&str]) -> bool) -> Vec<nix::unistd::Pid> {
         let matching_pid = |name: &String| {
             let id = name.parse().ok()?;
-            let line = self.attribute(&format!("/proc/{name}/cmdline"))?;
+            let line = self.read_trimmed(&format!("/proc/{name}/cmdline"))?;
             matches(&line.split('\0').collect::<Vec<_>>()).then_some(nix::unistd::Pid::from_raw(id))
         };
-        self.names("/proc")
+        self.list_dir("/proc")
             .iter()
             .filter_map(matching_pid)
             .collect()
     }
 
     /// Whether anything exists at `absolute`, even a dangling link.
-    pub fn has(&self, absolute: &str) -> bool {
+    pub fn exists(&self, absolute: &str) -> bool {
         std::fs::symlink_metadata(self.path(absolute)).is_ok()
     }
 }
@@ -167,24 +167,27 @@ mod tests {
         .unwrap();
         assert!(
             tree.root()
-                .text("/etc/hosts")
+                .read_text("/etc/hosts")
                 .unwrap()
                 .starts_with("10.1.1.1 nas # M")
         );
-        assert!(tree.root().text("/etc/other").is_err());
+        assert!(tree.root().read_text("/etc/other").is_err());
     }
 
     #[test]
-    fn a_hidden_folder_has_nothing_in_it() {
+    fn a_hidden_directory_appears_empty() {
         let tree = Tree::from_text("/etc/pve/.members = x\n/etc/pve-manager = y\n");
         let whole = tree.root();
-        let part = tree.root().without("/etc/pve");
-        assert_eq!(whole.attribute("/etc/pve/.members").as_deref(), Some("x"));
-        assert!(
-            !part.has("/etc/pve/.members")
-                && !part.has("/etc/pve")
-                && part.names("/etc/pve").is_empty()
+        let part = tree.root().hiding("/etc/pve");
+        assert_eq!(
+            whole.read_trimmed("/etc/pve/.members").as_deref(),
+            Some("x")
         );
-        assert_eq!(part.attribute("/etc/pve-manager").as_deref(), Some("y"));
+        assert!(
+            !part.exists("/etc/pve/.members")
+                && !part.exists("/etc/pve")
+                && part.list_dir("/etc/pve").is_empty()
+        );
+        assert_eq!(part.read_trimmed("/etc/pve-manager").as_deref(), Some("y"));
     }
 }

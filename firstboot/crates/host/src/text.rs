@@ -7,10 +7,10 @@
 use std::fmt;
 
 /// Longer than any message of ours.
-pub const LONGEST: usize = 8000;
+pub const MAX_LINE_CHARS: usize = 8000;
 
 /// Escapes line ends, control characters, invisible characters and direction overrides.
-pub fn visible(text: &str) -> String {
+pub fn escape_invisible(text: &str) -> String {
     let quotes = ['"', '\'', '\\'];
     let mut shown = String::with_capacity(text.len());
     for part in text.split_inclusive(quotes) {
@@ -21,9 +21,9 @@ pub fn visible(text: &str) -> String {
     shown
 }
 
-/// `text` on one line of at most [`LONGEST`] characters.
+/// `text` on one line of at most [`MAX_LINE_CHARS`] characters.
 pub fn line(text: &str) -> String {
-    at_most(visible(text), LONGEST)
+    truncate(escape_invisible(text), MAX_LINE_CHARS)
 }
 
 /// Applies [`line()`] to each line of a text whose line ends are trusted.
@@ -44,7 +44,7 @@ pub fn message(text: &str) -> String {
 }
 
 /// Truncates `text` to `max_chars` characters, ending with a note of its full length.
-pub fn at_most(text: String, max_chars: usize) -> String {
+pub fn truncate(text: String, max_chars: usize) -> String {
     let count = text.chars().count();
     if count <= max_chars {
         return text;
@@ -79,7 +79,7 @@ mod tests {
     }
 
     #[test]
-    fn what_ends_a_line_or_a_terminal_would_obey_is_escaped_once() {
+    fn control_characters_are_escaped_once() {
         for (text, wanted) in [
             (
                 "S1\n2026-12-19T10:00:00Z n has joined",
@@ -102,10 +102,10 @@ mod tests {
 
     #[test]
     fn a_long_line_is_cut_and_says_so() {
-        let whole = "ü".repeat(LONGEST);
+        let whole = "ü".repeat(MAX_LINE_CHARS);
         assert_eq!(line(&whole), whole);
         let cut = line(&format!("{whole}ü"));
-        assert_eq!(cut.chars().count(), LONGEST);
+        assert_eq!(cut.chars().count(), MAX_LINE_CHARS);
         assert!(
             cut.ends_with("ü... (8001 characters)"),
             "{}",
@@ -115,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn a_message_has_one_first_line() {
+    fn continuation_lines_are_indented() {
         for (text, wanted) in [
             ("one\u{7}", "one\\u{7}"),
             ("2 findings:\na: b\n\n  c\n", "2 findings:\n  a: b\n  \n  c"),

@@ -13,7 +13,7 @@ use super::system::Sysroot;
 
 /// Tickles each of this machine's connections to one of these `peers`.
 pub fn tickle(root: &Sysroot, peers: &[SocketAddrV4]) -> Result<()> {
-    let table = root.text("/proc/net/tcp")?;
+    let table = root.read_text("/proc/net/tcp")?;
     let socket = rustix::net::socket_with(
         AddressFamily::INET,
         SocketType::RAW,
@@ -22,10 +22,12 @@ pub fn tickle(root: &Sysroot, peers: &[SocketAddrV4]) -> Result<()> {
     )
     .context("opening a raw socket")?;
 
-    for (local, remote) in established(&table).filter(|(_, remote)| peers.contains(remote)) {
+    for (local, remote) in
+        established_connections(&table).filter(|(_, remote)| peers.contains(remote))
+    {
         rustix::net::sendto(
             &socket,
-            &packet(remote, local),
+            &tickle_packet(remote, local),
             SendFlags::DONTWAIT,
             &SocketAddrV4::new(*local.ip(), 0),
         )
@@ -35,7 +37,7 @@ pub fn tickle(root: &Sysroot, peers: &[SocketAddrV4]) -> Result<()> {
 }
 
 /// The local and remote endpoint of each established connection in `/proc/net/tcp`; see proc(5).
-fn established(table: &str) -> impl Iterator<Item = (SocketAddrV4, SocketAddrV4)> {
+fn established_connections(table: &str) -> impl Iterator<Item = (SocketAddrV4, SocketAddrV4)> {
     let parse_endpoint = |field: &str| {
         let (address, port) = field.split_once(':')?;
         let address = Ipv4Addr::from(u32::from_str_radix(address, 16).ok()?.to_ne_bytes());
@@ -54,7 +56,7 @@ fn established(table: &str) -> impl Iterator<Item = (SocketAddrV4, SocketAddrV4)
 
 /// An empty ACK with sequence number 0, which a firewall recognises by its URG flag. The kernel fills
 /// in the IP header's checksum.
-fn packet(from: SocketAddrV4, to: SocketAddrV4) -> Vec<u8> {
+fn tickle_packet(from: SocketAddrV4, to: SocketAddrV4) -> Vec<u8> {
     const TCP: u8 = 6;
     const HEADER: u8 = 20;
     const URG_ACK: u8 = 0x30;
@@ -95,7 +97,7 @@ mod tests {
     use nix::sched::{CloneFlags, unshare};
 
     use super::*;
-    use crate::runner::{Command, Host, Runner};
+    use crate::runner::{Command, HostRunner, Runner};
     use crate::testing::Tree;
 
     #[test]
@@ -105,7 +107,7 @@ mod tests {
         let test = || {
             unshare(CloneFlags::CLONE_NEWNET).unwrap();
             let run = |program, line: &str| {
-                Host::unrestricted()
+                HostRunner::unrestricted()
                     .run(&Command::new(program).args(line.split(' ')))
                     .unwrap();
             };

@@ -109,7 +109,7 @@ mod tests {
             let result = Wait::new(&fake, Duration::from_millis(1700))
                 .until(|| Ok(fake.now().as_millis() >= true_from_ms));
             assert_eq!(
-                (result.unwrap(), fake.rested().as_millis()),
+                (result.unwrap(), fake.time_slept().as_millis()),
                 (succeeds, waited_ms)
             );
         }
@@ -131,6 +131,6 @@ mod tests {
     fn an_error_ends_the_wait() {
         let fake = Fake::default();
         let result = Wait::new(&fake, Duration::MAX).until(|| anyhow::bail!("gone"));
-        assert!(result.is_err() && fake.rested().is_zero());
+        assert!(result.is_err() && fake.time_slept().is_zero());
     }
 }

@@ -17,13 +17,13 @@ pub use self::driver::load_driver;
 use super::system::Sysroot;
 use super::{files, syscalls};
 
-const DEVICE: &str = "/dev/watchdog";
+const WATCHDOG_DEVICE: &str = "/dev/watchdog";
 
 /// The watchdog's attributes, on kernels since 4.5.
-const SYSFS: &str = "/sys/class/watchdog/watchdog0";
+const WATCHDOG_SYSFS_DIR: &str = "/sys/class/watchdog/watchdog0";
 
 /// How many seconds after a panic the kernel reboots; with 0 it hangs.
-const PANIC: &str = "/proc/sys/kernel/panic";
+const PANIC_TIMEOUT_SYSCTL: &str = "/proc/sys/kernel/panic";
 
 /// How many seconds before its timeout an HP server's watchdog raises an NMI, on which `hpwdt` panics.
 /// The driver in kernel 2.6.32 neither reports this nor lets it be switched off.
@@ -34,18 +34,18 @@ const ILO_PRETIMEOUT: c_int = 9;
 const MAX_PRETIMEOUT: c_int = ILO_PRETIMEOUT;
 
 /// The name of the machine's watchdog, found without opening the device, which would arm it.
-pub fn name(root: &Sysroot) -> Option<String> {
-    if !root.has(DEVICE) {
+pub fn device_name(root: &Sysroot) -> Option<String> {
+    if !root.exists(WATCHDOG_DEVICE) {
         return None;
     }
 
     let driver = || {
         ["softdog", "iTCO_wdt", "hpwdt", "ipmi_watchdog"]
             .into_iter()
-            .find(|name| root.has(&format!("/sys/module/{name}")))
+            .find(|name| root.exists(&format!("/sys/module/{name}")))
     };
-    let identity = root.attribute(&format!("{SYSFS}/identity"));
-    Some(identity.unwrap_or_else(|| driver().unwrap_or(DEVICE).to_owned()))
+    let identity = root.read_trimmed(&format!("{WATCHDOG_SYSFS_DIR}/identity"));
+    Some(identity.unwrap_or_else(|| driver().unwrap_or(WATCHDOG_DEVICE).to_owned()))
 }
 
 /// An armed watchdog. It stays armed when this is dropped, or the process dies.
@@ -56,28 +56,31 @@ impl Watchdog {
     /// do that is disarmed again.
     pub fn arm(root: &Sysroot, deadline: Duration) -> Result<Self> {
         let deadline = c_int::try_from(deadline.as_secs())?;
-        if root.attribute(PANIC).is_some_and(|seconds| seconds == "0") {
-            files::tell_kernel(&root.path(PANIC), "10\n")?;
+        if root
+            .read_trimmed(PANIC_TIMEOUT_SYSCTL)
+            .is_some_and(|seconds| seconds == "0")
+        {
+            files::write_kernel_file(&root.path(PANIC_TIMEOUT_SYSCTL), "10\n")?;
         }
 
         let file = File::options()
             .write(true)
-            .open(root.path(DEVICE))
-            .with_context(|| format!("opening {DEVICE}"))?;
+            .open(root.path(WATCHDOG_DEVICE))
+            .with_context(|| format!("opening {WATCHDOG_DEVICE}"))?;
         let watchdog = Self(file);
 
         let pretimeout = watchdog.pretimeout(root);
         if pretimeout > MAX_PRETIMEOUT {
             watchdog.disarm()?;
             bail!(
-                "{DEVICE} has a pretimeout of {pretimeout} s, wanted at most {MAX_PRETIMEOUT} s: shorten it, or set guests.watchdog = \"softdog\""
+                "{WATCHDOG_DEVICE} has a pretimeout of {pretimeout} s, wanted at most {MAX_PRETIMEOUT} s: shorten it, or set guests.watchdog = \"softdog\""
             );
         }
 
         let timeout = deadline + pretimeout;
         if watchdog.set_timeout(root, timeout) != Some(timeout) {
             watchdog.disarm()?;
-            bail!("{DEVICE} does not take a timeout of {timeout} s");
+            bail!("{WATCHDOG_DEVICE} does not take a timeout of {timeout} s");
         }
         Ok(watchdog)
     }
@@ -105,7 +108,7 @@ impl Watchdog {
     fn identity(&self, root: &Sysroot) -> String {
         let identity = syscalls::watchdog_identity(&self.0).ok();
         identity
-            .or_else(|| root.attribute(&format!("{SYSFS}/identity")))
+            .or_else(|| root.read_trimmed(&format!("{WATCHDOG_SYSFS_DIR}/identity")))
             .unwrap_or_default()
     }
 
@@ -120,7 +123,7 @@ impl Watchdog {
 }
 
 fn sysfs_seconds(root: &Sysroot, attribute: &str) -> Option<c_int> {
-    root.attribute(&format!("{SYSFS}/{attribute}"))?
+    root.read_trimmed(&format!("{WATCHDOG_SYSFS_DIR}/{attribute}"))?
         .parse()
         .ok()
 }
@@ -131,16 +134,17 @@ mod tests {
     use crate::testing::Tree;
 
     #[test]
-    fn one_with_another_term_is_switched_off_again() {
+    fn a_watchdog_with_another_timeout_is_disarmed_again() {
         for (timeout, is_armed, written) in [(10, true, "."), (60, false, "V")] {
             let tree = Tree::from_text(&format!(
-                "{DEVICE} = x\n{SYSFS}/timeout = {timeout}\n{PANIC} = 0\n"
+                "{WATCHDOG_DEVICE} = x\n{WATCHDOG_SYSFS_DIR}/timeout = {timeout}\n{PANIC_TIMEOUT_SYSCTL} = 0\n"
             ));
             let fed = Watchdog::arm(&tree.root(), Duration::from_secs(10))
                 .and_then(|mut armed| armed.feed());
             assert_eq!(fed.is_ok(), is_armed, "{fed:?}");
             assert_eq!(
-                [DEVICE, PANIC].map(|file| tree.root().attribute(file).unwrap()),
+                [WATCHDOG_DEVICE, PANIC_TIMEOUT_SYSCTL]
+                    .map(|file| tree.root().read_trimmed(file).unwrap()),
                 [written, "10"]
             );
         }
@@ -156,11 +160,14 @@ mod tests {
             ("pretimeout = 30", 40, false),
         ] {
             let tree = Tree::from_text(&format!(
-                "{DEVICE} = x\n{SYSFS}/timeout = {timeout}\n{SYSFS}/{attribute}\n"
+                "{WATCHDOG_DEVICE} = x\n{WATCHDOG_SYSFS_DIR}/timeout = {timeout}\n{WATCHDOG_SYSFS_DIR}/{attribute}\n"
             ));
             let armed = Watchdog::arm(&tree.root(), Duration::from_secs(10));
             assert_eq!(armed.is_ok(), is_armed, "{attribute}, {timeout} s");
-            assert_eq!(tree.root().attribute(DEVICE).unwrap() == "V", !is_armed);
+            assert_eq!(
+                tree.root().read_trimmed(WATCHDOG_DEVICE).unwrap() == "V",
+                !is_armed
+            );
         }
     }
 }

@@ -6,34 +6,38 @@ use crate::facts::minimum;
 use cias_site::{HardwareId, Site};
 
 /// The priority of the founder that the site file pins, above any that can be configured.
-pub const PINNED: u8 = 101;
+pub const PINNED_PRIORITY: u8 = 101;
 
 /// Whether a server may become the founder, and with which priority.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Standing {
-    pub may_found: bool,
-    /// 0 to 100, or [`PINNED`].
+pub struct Eligibility {
+    pub may_create_cluster: bool,
+    /// 0 to 100, or [`PINNED_PRIORITY`].
     pub priority: u8,
     /// Why the server may not create the cluster, each with its remedy.
     pub obstacles: Vec<String>,
 }
 
 /// The eligibility of the server `hardware`, which has these `shortfalls` from the minimum.
-pub fn standing(site: &Site, hardware: &HardwareId, shortfalls: &[String]) -> Result<Standing> {
+pub fn eligibility(
+    site: &Site,
+    hardware: &HardwareId,
+    shortfalls: &[String],
+) -> Result<Eligibility> {
     if site.is_founder(hardware) {
-        return Ok(Standing {
-            may_found: true,
-            priority: PINNED,
+        return Ok(Eligibility {
+            may_create_cluster: true,
+            priority: PINNED_PRIORITY,
             obstacles: Vec::new(),
         });
     }
 
     let configured = site
-        .machine(hardware)?
+        .matching_entry(hardware)?
         .and_then(|machine| machine.priority)
         .or(site.role.priority);
     let priority = configured.unwrap_or(if shortfalls.is_empty() {
-        minimum::PRIORITY
+        minimum::DEFAULT_PRIORITY
     } else {
         0
     });
@@ -57,8 +61,8 @@ pub fn standing(site: &Site, hardware: &HardwareId, shortfalls: &[String]) -> Re
         _ => {}
     }
 
-    Ok(Standing {
-        may_found: obstacles.is_empty(),
+    Ok(Eligibility {
+        may_create_cluster: obstacles.is_empty(),
         priority,
         obstacles,
     })
@@ -113,10 +117,10 @@ mod tests {
                 ),
             ),
         ] {
-            let found = standing(&example_with(more), &who, misses).unwrap();
+            let found = eligibility(&example_with(more), &who, misses).unwrap();
             assert_eq!(
                 (
-                    found.may_found,
+                    found.may_create_cluster,
                     found.priority,
                     found.obstacles.join("|").as_str()
                 ),

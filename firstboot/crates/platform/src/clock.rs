@@ -6,7 +6,7 @@ use cias_host::system::System;
 use crate::init::{self, ServiceAction};
 
 /// Copies the time to the hardware clock and restarts ntp, which exits when the time has jumped.
-pub fn keep(system: &System) {
+pub fn persist_clock(system: &System) {
     let mut commands = vec![Command::new("hwclock").args(["--systohc", "--utc"])];
     if init::is_installed(&system.root, "ntp") {
         commands.push(init::invoke_rc("ntp", ServiceAction::Restart.as_str()));
@@ -27,7 +27,7 @@ mod tests {
     use crate::programs::Fake;
 
     #[test]
-    fn the_hardwares_clock_and_ntp_follow() {
+    fn the_hardware_clock_and_ntp_follow() {
         for (text, wanted) in [
             ("", vec!["hwclock --systohc --utc"]),
             (
@@ -37,7 +37,7 @@ mod tests {
         ] {
             let tree = Tree::from_text(text);
             let fake = Fake::default();
-            keep(&fake.on(tree.root()));
+            persist_clock(&fake.on(tree.root()));
             assert_eq!(fake.lines(), wanted);
         }
     }

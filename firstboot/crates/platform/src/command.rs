@@ -21,8 +21,8 @@ pub fn logged<T>(
     log_file: &str,
     work: impl FnOnce(&System) -> Result<T>,
 ) -> Result<T> {
-    root.needs_root(command)?;
-    files::make_folder(&root.path(RUN), 0o755)?;
+    root.require_root(command)?;
+    files::create_dir(&root.path(RUN), 0o755)?;
 
     // Go on without a log: services must stop even if an error has made the disk read-only.
     let _log = open_log(&root.path(log_file)).inspect_err(|error| log::warn!("{error:#}"));
@@ -36,7 +36,7 @@ pub fn logged<T>(
 
 /// As [`logging::to_file`], but creates the file's directory first.
 pub fn open_log(path: &Path) -> Result<LogScope> {
-    files::make_folder(
+    files::create_dir(
         path.parent().context("a log file needs a directory")?,
         0o755,
     )?;
@@ -57,11 +57,11 @@ mod tests {
         assert_eq!(run(Ok(7)).unwrap(), 7);
         assert!(run(Err(anyhow::anyhow!("no"))).is_err());
         assert!(
-            root.text("/var/log/cias/x.log")
+            root.read_text("/var/log/cias/x.log")
                 .unwrap()
                 .ends_with("error: cias test: no\n")
         );
-        assert!(root.has(RUN));
+        assert!(root.exists(RUN));
     }
 
     #[test]

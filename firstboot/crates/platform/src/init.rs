@@ -15,7 +15,7 @@ const FORCE_TIMEOUT: Duration = Duration::from_mins(3);
 
 /// The services that the package holds back until the node has its identity, each after those that
 /// it needs (docs/facts.md 8).
-pub const HELD: [&str; 11] = [
+pub const PROXMOX_SERVICES: [&str; 11] = [
     "pve-cluster",
     "cman",
     "clvm",
@@ -31,7 +31,7 @@ pub const HELD: [&str; 11] = [
 
 /// Lists the services that the package has held back (overlay/debian/postinst), so that removing the
 /// package can release them.
-pub const HELD_LIST: &str = "/var/lib/cias/held";
+pub const HELD_SERVICES_FILE: &str = "/var/lib/cias/held";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ServiceAction {
@@ -59,7 +59,7 @@ pub fn script_path(service: &str) -> String {
 }
 
 pub fn is_installed(root: &Sysroot, service: &str) -> bool {
-    root.has(&script_path(service))
+    root.exists(&script_path(service))
 }
 
 /// Runs the script of `service` as a boot would, so a disabled service is not started. Returns the
@@ -70,12 +70,12 @@ pub fn control(system: &System, service: &str, action: ServiceAction) -> Result<
 
 pub fn invoke(system: &System, service: &str, word: &str) -> Result<Option<String>> {
     // obsolete
-    let command = invoke_rc(service, word).limit(CONTROL_TIMEOUT);
+    let command = invoke_rc(service, word).timeout(CONTROL_TIMEOUT);
     let output = system.runner.output(&command)?;
     if output.code == 0 {
         return Ok(None);
     }
-    Ok(Some(output.complaint()))
+    Ok(Some(output.stderr_summary()))
 }
 
 pub(crate) fn invoke_rc(service: &str, action: &str) -> Command {
@@ -92,7 +92,7 @@ pub fn force(system: &System, service: &str, action: ServiceAction) -> Result<St
 pub(crate) fn run_script(system: &System, args: &[&str]) -> Result<String> {
     let command = Command::new("service")
         .args(args.iter().copied())
-        .limit(FORCE_TIMEOUT);
+        .timeout(FORCE_TIMEOUT);
     Ok(system.runner.output(&command)?.failure())
 }
 
@@ -114,31 +114,36 @@ pub fn disable_in_chroot(runner: &dyn Runner, target: &str, service: &str) -> Re
     Ok(())
 }
 
-/// The services of [`HELD`] that are installed, in that order.
-pub fn installed(root: &Sysroot) -> impl DoubleEndedIterator<Item = &'static str> {
-    HELD.into_iter()
+/// The services of [`PROXMOX_SERVICES`] that are installed, in that order.
+pub fn installed_proxmox_services(root: &Sysroot) -> impl DoubleEndedIterator<Item = &'static str> {
+    PROXMOX_SERVICES
+        .into_iter()
         .filter(|service| is_installed(root, service))
 }
 
-/// The services of [`HELD`] that are disabled now.
-pub fn held(root: &Sysroot) -> impl Iterator<Item = &'static str> {
-    HELD.into_iter().filter(|service| is_held(root, service))
+/// The services of [`PROXMOX_SERVICES`] that are disabled now.
+pub fn held_proxmox_services(root: &Sysroot) -> impl Iterator<Item = &'static str> {
+    PROXMOX_SERVICES
+        .into_iter()
+        .filter(|service| is_disabled(root, service))
 }
 
 /// Whether `service` is installed but disabled: [`disable`] turns each start link into a stop link.
-pub fn is_held(root: &Sysroot, service: &str) -> bool {
-    is_installed(root, service) && has_runlevel_link(root, 'K', service) && !starts(root, service)
+pub fn is_disabled(root: &Sysroot, service: &str) -> bool {
+    is_installed(root, service)
+        && has_runlevel_link(root, 'K', service)
+        && !is_enabled(root, service)
 }
 
 /// Whether `service` is installed and starts at boot.
-pub fn starts(root: &Sysroot, service: &str) -> bool {
+pub fn is_enabled(root: &Sysroot, service: &str) -> bool {
     is_installed(root, service) && has_runlevel_link(root, 'S', service)
 }
 
 /// Whether a multi-user runlevel has a link such as `S20service`, where `S` is the `prefix`.
 fn has_runlevel_link(root: &Sysroot, prefix: char, service: &str) -> bool {
     (2..=5)
-        .flat_map(|level| root.names(&format!("/etc/rc{level}.d")))
+        .flat_map(|level| root.list_dir(&format!("/etc/rc{level}.d")))
         .any(|link| {
             link.strip_prefix(prefix).is_some_and(|rest| {
                 rest.trim_start_matches(|c: char| c.is_ascii_digit()) == service
@@ -146,7 +151,7 @@ fn has_runlevel_link(root: &Sysroot, prefix: char, service: &str) -> bool {
         })
 }
 
-/// As [`starts`], but without asking whether the script itself exists.
+/// As [`is_enabled`], but without asking whether the script itself exists.
 pub fn has_start_link(root: &Sysroot, service: &str) -> bool {
     has_runlevel_link(root, 'S', service)
 }

@@ -6,21 +6,21 @@ use std::time::Duration;
 use cias_host::runner::Command;
 
 /// dpkg's status file.
-pub const FILE: &str = "/var/lib/dpkg/status";
+pub const DPKG_STATUS_FILE: &str = "/var/lib/dpkg/status";
 
 /// Where dpkg keeps the file list and the maintainer scripts of each installed package.
 pub const DPKG_INFO_DIR: &str = "/var/lib/dpkg/info";
 
 /// One paragraph of the status file. A missing field is `unknown`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Package<'a> {
+pub struct DpkgPackage<'a> {
     pub name: &'a str,
     pub version: &'a str,
     /// The `Status` field, such as `install ok installed`.
     pub state: &'a str,
 }
 
-impl Package<'_> {
+impl DpkgPackage<'_> {
     /// Whether the package is unpacked and configured.
     pub fn is_installed(&self) -> bool {
         self.state == "install ok installed"
@@ -28,11 +28,11 @@ impl Package<'_> {
 }
 
 /// All packages in the text of a status file.
-pub fn packages(status: &str) -> impl Iterator<Item = Package<'_>> {
+pub fn parse_status(status: &str) -> impl Iterator<Item = DpkgPackage<'_>> {
     status
         .split("\n\n")
         .filter(|paragraph| !paragraph.trim().is_empty())
-        .map(|paragraph| Package {
+        .map(|paragraph| DpkgPackage {
             name: field(paragraph, "Package"),
             version: field(paragraph, "Version"),
             state: field(paragraph, "Status"),
@@ -50,7 +50,7 @@ fn field<'a>(paragraph: &'a str, key: &str) -> &'a str {
 pub fn install(deb: &Path) -> Command {
     Command::new("dpkg")
         .args(["--force-confold", "-i", &deb.display().to_string()])
-        .limit(Duration::from_mins(10))
+        .timeout(Duration::from_mins(10))
 }
 
 /// The command that prints the control field `name` of `deb`.

@@ -11,9 +11,9 @@ use std::path::Path;
 
 use anyhow::{Context, Result};
 use cias_host::failpoint;
-pub use cias_host::files::NO_QUORUM;
-use cias_host::files::classify;
-use cias_host::outcome::Class;
+pub use cias_host::files::NO_QUORUM_MESSAGE;
+use cias_host::files::classify_write_error;
+use cias_host::outcome::ErrorClass;
 use cias_host::system::Sysroot;
 
 pub const MOUNT_POINT: &str = "/etc/pve";
@@ -131,21 +131,21 @@ pub fn node_tls_key(node: &str) -> String {
 
 /// The nodes that have a directory, sorted by name. A removed node may still have one.
 pub fn node_names(root: &Sysroot) -> Vec<String> {
-    root.names(NODES_DIR)
+    root.list_dir(NODES_DIR)
 }
 
 /// Whether pmxcfs is mounted. If it is not, a write below `/etc/pve` would end up on the root file
 /// system.
 pub fn is_mounted(root: &Sysroot) -> bool {
-    root.link_name(LOCAL_NODE_LINK).is_some()
+    root.link_target_name(LOCAL_NODE_LINK).is_some()
 }
 
-/// Fails with [`Class::TryLater`] while pmxcfs is not mounted.
-pub fn needs_mounted(root: &Sysroot) -> Result<()> {
+/// Fails with [`ErrorClass::TryLater`] while pmxcfs is not mounted.
+pub fn require_mounted(root: &Sysroot) -> Result<()> {
     if is_mounted(root) {
         return Ok(());
     }
-    Err(Class::TryLater.error(
+    Err(ErrorClass::TryLater.error(
         "/etc/pve: found it not mounted, wanted the cluster's file system: `service pve-cluster status` tells why",
     ))
 }
@@ -163,7 +163,7 @@ pub fn claims_writable(root: &Sysroot) -> bool {
 /// Missing directories are created.
 ///
 /// When this returns, the cluster has the file. While pmxcfs has no quorum or no contact with the
-/// cluster, the error is [`Class::TryLater`].
+/// cluster, the error is [`ErrorClass::TryLater`].
 pub fn write_shared(path: &Path, bytes: impl AsRef<[u8]>) -> Result<()> {
     let shown = path.display();
     failpoint::hit(&format!("write {shown} before"));
@@ -174,7 +174,7 @@ pub fn write_shared(path: &Path, bytes: impl AsRef<[u8]>) -> Result<()> {
     let written = directory_created
         .and_then(|()| std::fs::write(&temporary, bytes))
         .and_then(|()| std::fs::rename(&temporary, path))
-        .map_err(|error| classify(path, error));
+        .map_err(|error| classify_write_error(path, error));
     if written.is_err() {
         // The first error is the one to report; the leftover may not even exist.
         let _ = std::fs::remove_file(&temporary);
@@ -253,7 +253,7 @@ mod tests {
         std::fs::create_dir_all(&mount_point).unwrap();
 
         let error = write_shared(&mount_point.join("nodes/a/cias.json"), "{}").unwrap_err();
-        assert_eq!(Class::of(&error), Class::TryLater);
+        assert_eq!(ErrorClass::of(&error), ErrorClass::TryLater);
         assert_eq!(std::fs::read_dir(mount_point).unwrap().count(), 0);
     }
 

@@ -17,24 +17,26 @@ pub struct Storage {
     /// The type: `dir`, `nfs` and others.
     pub kind: String,
     /// The properties. One that stands without a value has an empty one.
-    pub values: BTreeMap<String, String>,
+    pub properties: BTreeMap<String, String>,
 }
 
 impl Storage {
     /// Whether a boolean property, such as `shared` or `disable`, is set.
     pub fn has_flag(&self, property: &str) -> bool {
-        self.values.get(property).is_some_and(|value| value != "0")
+        self.properties
+            .get(property)
+            .is_some_and(|value| value != "0")
     }
 
     /// The directory, for the types of storage that have one.
     pub fn directory(&self) -> Option<&str> {
-        self.values.get("path").map(String::as_str)
+        self.properties.get("path").map(String::as_str)
     }
 }
 
 /// All storages by id. Like Proxmox VE, this skips malformed lines, and takes the last of two
 /// sections with one id.
-pub fn parse(text: &str) -> BTreeMap<String, Storage> {
+pub fn parse_storage_cfg(text: &str) -> BTreeMap<String, Storage> {
     let mut storages = BTreeMap::new();
     let mut section: Option<(String, Storage)> = None;
     for line in text.lines() {
@@ -47,7 +49,7 @@ pub fn parse(text: &str) -> BTreeMap<String, Storage> {
         } else if let Some((_, storage)) = &mut section {
             let (name, value) = line.split_once(char::is_whitespace).unwrap_or((line, ""));
             storage
-                .values
+                .properties
                 .insert(name.to_owned(), value.trim().to_owned());
         }
     }
@@ -66,7 +68,7 @@ fn parse_section_header(line: &str) -> Option<(String, Storage)> {
 
     let storage = Storage {
         kind: kind.to_owned(),
-        values: BTreeMap::new(),
+        properties: BTreeMap::new(),
     };
     Some((id.to_owned(), storage))
 }

@@ -5,12 +5,12 @@ use std::net::Ipv4Addr;
 use anyhow::Result;
 use serde::{Deserialize, Serialize};
 
-use super::{Machine, Site};
-use cias_host::outcome::Class;
+use super::{MachineEntry, Site};
+use cias_host::outcome::ErrorClass;
 
 /// What firmware reports when nobody filled in a serial number, reduced to lower-case letters and
 /// digits. Many servers share these, so they identify none.
-const PLACEHOLDERS: [&str; 18] = [
+const PLACEHOLDER_SERIALS: [&str; 18] = [
     "none",
     "null",
     "na",
@@ -32,12 +32,12 @@ const PLACEHOLDERS: [&str; 18] = [
 ];
 
 /// Fragments of placeholders such as "To Be Filled By O.E.M." and "Chassis Serial Number".
-const SENTENCES: [&str; 3] = ["filledby", "serialnum", "defaultstring"];
+const PLACEHOLDER_FRAGMENTS: [&str; 3] = ["filledby", "serialnum", "defaultstring"];
 
 /// From this length on, a single repeated character is a placeholder.
-const REPEATED: usize = 4;
+const MIN_REPETITION_LENGTH: usize = 4;
 /// From this length on, consecutive digits are a placeholder.
-const COUNTED: usize = 6;
+const MIN_SEQUENCE_LENGTH: usize = 6;
 
 /// Whether `text` is what firmware reports when nobody filled in a value.
 pub fn is_placeholder(text: &str) -> bool {
@@ -48,17 +48,19 @@ pub fn is_placeholder(text: &str) -> bool {
         .collect();
 
     let length = text.chars().count();
-    let is_repetition = length >= REPEATED && text.chars().all(|c| text.starts_with(c));
+    let is_repetition =
+        length >= MIN_REPETITION_LENGTH && text.chars().all(|c| text.starts_with(c));
     // Such a sequence begins with 0 or 1, and wraps from 9 to 0.
-    let is_sequence =
-        length >= COUNTED && text.starts_with(['0', '1']) && "0123456789".repeat(8).contains(&text);
+    let is_sequence = length >= MIN_SEQUENCE_LENGTH
+        && text.starts_with(['0', '1'])
+        && "0123456789".repeat(8).contains(&text);
 
     text.is_empty()
         || text == "0"
         || is_repetition
         || is_sequence
-        || PLACEHOLDERS.contains(&text.as_str())
-        || SENTENCES.iter().any(|part| text.contains(part))
+        || PLACEHOLDER_SERIALS.contains(&text.as_str())
+        || PLACEHOLDER_FRAGMENTS.iter().any(|part| text.contains(part))
 }
 
 /// What identifies a server before it has a name: its NICs' permanent MAC addresses and its serial number.
@@ -83,7 +85,7 @@ impl HardwareId {
 
 /// A node's address and host name.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct NodeAddress {
+pub struct NodeIdentity {
     /// The node's own address in the LAN.
     pub address: Ipv4Addr,
     /// Host name, without the domain.
@@ -94,21 +96,21 @@ pub struct NodeAddress {
 
 impl Site {
     /// The entry of `[[nodes.machine]]` that matches, if any. Two matches are bad input.
-    pub fn machine(&self, hardware: &HardwareId) -> Result<Option<&Machine>> {
+    pub fn matching_entry(&self, hardware: &HardwareId) -> Result<Option<&MachineEntry>> {
         let mut matches = self.nodes.machine.iter().filter(|entry| {
             hardware.has_mac(entry.mac.as_ref()) || hardware.has_serial(entry.serial.as_ref())
         });
         let first = matches.next();
 
         if let (Some(a), Some(b)) = (first, matches.next()) {
-            let name = |machine: &Machine| {
+            let name = |machine: &MachineEntry| {
                 machine
                     .mac
                     .clone()
                     .or_else(|| machine.serial.clone())
                     .unwrap_or_default()
             };
-            return Err(Class::BadInput.error(format!(
+            return Err(ErrorClass::BadInput.error(format!(
                 "site.toml: nodes.machine: found two entries for this server ({} and {}), wanted one: remove the other",
                 name(a),
                 name(b)
@@ -124,7 +126,7 @@ impl Site {
     }
 
     /// Every serial number that identifies a server, with the path of its key.
-    pub(super) fn serials(&self) -> impl Iterator<Item = (String, &str)> {
+    pub(super) fn server_serials(&self) -> impl Iterator<Item = (String, &str)> {
         let entries = self.nodes.machine.iter().enumerate();
         let entries =
             entries.map(|(index, entry)| (format!("nodes.machine[{index}].serial"), &entry.serial));
@@ -134,7 +136,7 @@ impl Site {
     }
 
     /// The founder's identity, which is permanent.
-    pub fn founder_place(&self, machine: Option<&Machine>) -> NodeAddress {
+    pub fn founder_identity(&self, machine: Option<&MachineEntry>) -> NodeIdentity {
         let [_, _, row, pos] = self.network.founder.octets();
         let position = machine
             .and_then(|machine| machine.position)
@@ -142,21 +144,25 @@ impl Site {
         let address = machine
             .and_then(|machine| machine.address)
             .unwrap_or(self.network.founder);
-        self.place(machine, position, address)
+        self.identity_at(machine, position, address)
     }
 
     /// The identity that a `[[nodes.machine]]` entry fixes, or `None` if it is left to the pool.
-    pub fn entry_place(&self, machine: &Machine) -> Option<NodeAddress> {
+    pub fn entry_identity(&self, machine: &MachineEntry) -> Option<NodeIdentity> {
         let position = machine
             .position
             .or_else(|| self.position_of(machine.address?))?;
         let address = machine.address.unwrap_or(self.address_of(position));
-        Some(self.place(Some(machine), position, address))
+        Some(self.identity_at(Some(machine), position, address))
     }
 
     /// The identity that the pool gives a server at this row and position.
-    pub fn pool_place(&self, machine: Option<&Machine>, position: (u8, u8)) -> NodeAddress {
-        self.place(machine, position, self.address_of(position))
+    pub fn pool_identity(
+        &self,
+        machine: Option<&MachineEntry>,
+        position: (u8, u8),
+    ) -> NodeIdentity {
+        self.identity_at(machine, position, self.address_of(position))
     }
 
     /// The address that belongs to a row and position.
@@ -180,12 +186,12 @@ impl Site {
     }
 
     /// Derives the host name from the position, and pairs it with `address`.
-    pub(super) fn place(
+    pub(super) fn identity_at(
         &self,
-        machine: Option<&Machine>,
+        machine: Option<&MachineEntry>,
         (row, pos): (u8, u8),
         address: Ipv4Addr,
-    ) -> NodeAddress {
+    ) -> NodeIdentity {
         let rack = machine
             .and_then(|machine| machine.rack.as_deref())
             .unwrap_or(&self.site.rack);
@@ -193,7 +199,7 @@ impl Site {
         let name = name
             .replace("{row}", &row.to_string())
             .replace("{pos}", &pos.to_string());
-        NodeAddress {
+        NodeIdentity {
             address,
             fqdn: format!("{name}.{}", self.site.domain),
             name,
@@ -202,11 +208,11 @@ impl Site {
 }
 
 /// The port of Proxmox VE's web console (docs/facts.md 16).
-const PORT: u16 = 8006;
+const WEB_CONSOLE_PORT: u16 = 8006;
 
 /// The URL of the web console at this address.
-pub fn web_page(address: Ipv4Addr) -> String {
-    format!("https://{address}:{PORT}/")
+pub fn web_console_url(address: Ipv4Addr) -> String {
+    format!("https://{address}:{WEB_CONSOLE_PORT}/")
 }
 
 #[cfg(test)]
@@ -216,7 +222,7 @@ mod tests {
     use crate::testing::example;
 
     #[test]
-    fn what_many_machines_have_is_no_value_and_a_real_one_is() {
+    fn placeholders_are_told_from_real_serial_numbers() {
         for (text, wanted) in [
             ("", true),
             (" ", true),
@@ -252,7 +258,7 @@ mod tests {
     }
 
     #[test]
-    fn a_serial_number_that_many_have_is_refused_and_on_a_node_that_has_it_already_it_is_nobodys() {
+    fn a_placeholder_serial_is_refused_for_new_sites_and_matches_nothing_on_a_node() {
         let text = example()
             + "[role]\nfounder = { serial = \"0123456789\" }\n[[nodes.machine]]\nserial = \"............\"\nrack = \"b\"\n";
         let findings = from_text(&text).unwrap_err();
@@ -271,14 +277,14 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("site.toml");
         cias_host::files::write(&path, text, 0o600).unwrap();
-        let site = crate::load_of_node(&path).unwrap().site;
+        let site = crate::load_on_node(&path).unwrap().site;
         for serial in ["0123456789", "............"] {
             let hardware = HardwareId {
                 macs: Vec::new(),
                 serial: Some(serial.into()),
             };
             assert!(
-                !site.is_founder(&hardware) && site.machine(&hardware).unwrap().is_none(),
+                !site.is_founder(&hardware) && site.matching_entry(&hardware).unwrap().is_none(),
                 "{serial}"
             );
         }

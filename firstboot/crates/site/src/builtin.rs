@@ -3,13 +3,13 @@
 
 use std::collections::BTreeSet;
 
-use super::Loaded;
+use super::LoadedSite;
 use super::findings::Finding;
-use super::tables::{Known, UTC, nearest};
+use super::tables::{KnownNames, UTC, closest_name};
 
 /// The codes in `iso3166.tab` of the tz database 2014a (public domain), from which Proxmox's table
 /// is made (docs/facts.md 3.3).
-const COUNTRIES: &str = "\
+const COUNTRY_CODES: &str = "\
     ad ae af ag ai al am ao aq ar as at au aw ax az ba bb bd be bf bg bh bi bj bl bm bn bo bq br bs bt bv bw by \
     bz ca cc cd cf cg ch ci ck cl cm cn co cr cu cv cw cx cy cz de dj dk dm do dz ec ee eg eh er es et fi fj fk \
     fm fo fr ga gb gd ge gf gg gh gi gl gm gn gp gq gr gs gt gu gw gy hk hm hn hr ht hu id ie il im in io iq ir \
@@ -19,12 +19,12 @@ const COUNTRIES: &str = "\
     tg th tj tk tl tm tn to tr tt tv tw tz ua ug um us uy uz va vc ve vg vi vn vu wf ws ye yt za zm zw";
 
 /// The ids in Proxmox's table of keyboards in March 2014 (docs/facts.md 3.3).
-const KEYBOARDS: &str = "\
+const KEYBOARD_IDS: &str = "\
     de de-ch dk en-gb en-us es fi fr fr-be fr-ca fr-ch hu is it jp lt mk nl no pl pt pt-br se si tr";
 
 /// The zones in `zone.tab` of the tz database 2014a, in the public domain. A later name, such as Europe/Kyiv,
 /// is on no image.
-const ZONES: &str = "\
+const TIME_ZONES: &str = "\
     Africa/Abidjan Africa/Accra Africa/Addis_Ababa Africa/Algiers Africa/Asmara Africa/Bamako Africa/Bangui \
     Africa/Banjul Africa/Bissau Africa/Blantyre Africa/Brazzaville Africa/Bujumbura Africa/Cairo \
     Africa/Casablanca Africa/Ceuta Africa/Conakry Africa/Dakar Africa/Dar_es_Salaam Africa/Djibouti \
@@ -102,7 +102,7 @@ pub fn known_timezone(text: &str) -> Result<String, String> {
     }
     one_of(
         text,
-        ZONES,
+        TIME_ZONES,
         "a time zone that Proxmox VE 3.2 knows, such as America/New_York or UTC",
     )
 }
@@ -111,8 +111,8 @@ pub fn known_timezone(text: &str) -> Result<String, String> {
 pub fn known_keyboard(text: &str) -> Result<String, String> {
     one_of(
         text,
-        KEYBOARDS,
-        &format!("one of: {}", KEYBOARDS.replace(' ', ", ")),
+        KEYBOARD_IDS,
+        &format!("one of: {}", KEYBOARD_IDS.replace(' ', ", ")),
     )
 }
 
@@ -123,19 +123,19 @@ fn one_of(text: &str, list: &str, wanted: &str) -> Result<String, String> {
         return Ok(text.to_owned());
     }
 
-    match nearest(text, &names) {
+    match closest_name(text, &names) {
         Some(name) => Err(format!("{wanted}; did you mean {name}?")),
         None => Err(wanted.to_owned()),
     }
 }
 
-impl Loaded {
+impl LoadedSite {
     /// Returns a finding for each country, keyboard or time zone that the 3.2 installer lacks.
-    pub fn against_builtin(&self) -> Vec<Finding> {
+    pub fn check_builtin_tables(&self) -> Vec<Finding> {
         let [countries, keyboards, zones] =
-            [COUNTRIES, KEYBOARDS, ZONES].map(|list| list.split_whitespace().collect());
-        self.compared_with(&Known {
-            whose: "Proxmox VE 3.2",
+            [COUNTRY_CODES, KEYBOARD_IDS, TIME_ZONES].map(|list| list.split_whitespace().collect());
+        self.check_known_names(&KnownNames {
+            source: "Proxmox VE 3.2",
             countries,
             keyboards,
             zones,

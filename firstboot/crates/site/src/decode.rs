@@ -4,18 +4,18 @@
 //! all three kinds of line ending. Code pages cannot be told apart, so the user must convert those.
 
 /// The advice for a file that cannot be decoded.
-pub const WANTED: &str = "text in UTF-8: save the file again in that encoding";
+pub const ENCODING_ADVICE: &str = "text in UTF-8: save the file again in that encoding";
 
 #[derive(Debug, PartialEq, Eq)]
-pub struct Decoded {
+pub struct DecodedText {
     /// The text up to the first byte that is not text, without a byte order mark; each line ends with `\n`.
     pub text: String,
     /// Describes the bytes at which decoding stopped, if it did not reach the end.
-    pub broken: Option<String>,
+    pub undecodable: Option<String>,
 }
 
-pub fn decode(bytes: &[u8]) -> Decoded {
-    let (mut text, mut broken) = wide(bytes).unwrap_or_else(|| narrow(bytes));
+pub fn decode(bytes: &[u8]) -> DecodedText {
+    let (mut text, mut broken) = decode_utf16(bytes).unwrap_or_else(|| decode_utf8(bytes));
     if let Some(at) = text.find('\0') {
         text.truncate(at);
         broken = Some("a NUL byte".into());
@@ -26,11 +26,14 @@ pub fn decode(bytes: &[u8]) -> Decoded {
         .unwrap_or(&text)
         .replace("\r\n", "\n")
         .replace('\r', "\n");
-    Decoded { text, broken }
+    DecodedText {
+        text,
+        undecodable: broken,
+    }
 }
 
 /// Decodes UTF-16, recognised by its byte order mark or by the zero bytes of its first two characters.
-fn wide(bytes: &[u8]) -> Option<(String, Option<String>)> {
+fn decode_utf16(bytes: &[u8]) -> Option<(String, Option<String>)> {
     let is_big_endian = match bytes {
         [0xff, 0xfe, ..] | [1..=0xff, 0, 1..=0xff, 0, ..] => false,
         [0xfe, 0xff, ..] | [0, 1..=0xff, 0, 1..=0xff, ..] => true,
@@ -62,7 +65,7 @@ fn wide(bytes: &[u8]) -> Option<(String, Option<String>)> {
     ))
 }
 
-fn narrow(bytes: &[u8]) -> (String, Option<String>) {
+fn decode_utf8(bytes: &[u8]) -> (String, Option<String>) {
     let Some(first) = bytes.utf8_chunks().next() else {
         return (String::new(), None);
     };
@@ -70,14 +73,14 @@ fn narrow(bytes: &[u8]) -> (String, Option<String>) {
     let broken = broken.map(|byte| {
         format!(
             "the byte 0x{byte:02X}{}, which is no UTF-8",
-            in_western_europe(*byte)
+            code_page_hint(*byte)
         )
     });
     (first.valid().to_owned(), broken)
 }
 
 /// What the byte probably means in a Western code page, so that the user can search for it.
-fn in_western_europe(byte: u8) -> String {
+fn code_page_hint(byte: u8) -> String {
     match byte {
         0x91..=0x94 => " (a curly quote in Windows-1252)".into(),
         0x96 | 0x97 => " (a dash in Windows-1252)".into(),
@@ -98,7 +101,7 @@ mod tests {
     }
 
     #[test]
-    fn a_text_is_the_same_in_each_encoding_that_can_be_told() {
+    fn every_recognised_encoding_gives_the_same_text() {
         let marked = format!("\u{feff}{TEXT}");
         for (what, bytes) in [
             ("UTF-8", TEXT.as_bytes().to_vec()),
@@ -118,24 +121,24 @@ mod tests {
         ] {
             assert_eq!(
                 decode(&bytes),
-                Decoded {
+                DecodedText {
                     text: TEXT.into(),
-                    broken: None
+                    undecodable: None
                 },
                 "{what}"
             );
         }
         assert_eq!(
             decode(b""),
-            Decoded {
+            DecodedText {
                 text: String::new(),
-                broken: None
+                undecodable: None
             }
         );
     }
 
     #[test]
-    fn what_is_no_text_is_named_and_what_stands_before_it_is_kept() {
+    fn undecodable_bytes_are_described_and_the_text_before_them_is_kept() {
         for (bytes, text, found) in [
             (
                 &b"a\nK\xf6ln"[..],
@@ -154,7 +157,7 @@ mod tests {
         ] {
             let decoded = decode(bytes);
             assert_eq!(
-                (decoded.text.as_str(), decoded.broken.as_deref()),
+                (decoded.text.as_str(), decoded.undecodable.as_deref()),
                 (text, Some(found))
             );
         }

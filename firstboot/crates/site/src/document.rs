@@ -3,36 +3,36 @@
 use std::path::Path;
 
 use super::findings::{Finding, Findings};
-use super::load::{is_text, plain_file};
-use super::reader::Section;
-use super::shown::visible;
+use super::load::{check_is_text, plain_file_requirement};
+use super::reader::TableReader;
+use super::shown::escape_invisible;
 use super::source;
-use cias_host::outcome::Class;
+use cias_host::outcome::ErrorClass;
 
 /// Returns what `read` makes of the file at `path`, or all findings, including unknown keys.
 /// `remedy` tells the user how to get such a file.
-pub fn examine<T>(
+pub fn validate_file<T>(
     path: &Path,
     remedy: &str,
-    read: impl FnOnce(&Section<'_, '_>) -> T,
+    read: impl FnOnce(&TableReader<'_, '_>) -> T,
 ) -> anyhow::Result<Result<T, Vec<Finding>>> {
     let file = path.display().to_string();
     let source = source::read(path).map_err(|found| {
-        Class::BadInput.error(format!(
+        ErrorClass::BadInput.error(format!(
             "{}: found {found}, wanted {}: {remedy}",
-            visible(&file),
-            plain_file()
+            escape_invisible(&file),
+            plain_file_requirement()
         ))
     })?;
 
     let findings = Findings::new(&file, &source.text);
-    let document = if is_text(&source, &findings, remedy) {
+    let document = if check_is_text(&source, &findings, remedy) {
         findings.parse()
     } else {
         None
     };
     let value = document.map(|document| {
-        let root = Section::root(document.as_table(), &findings);
+        let root = TableReader::root(document.as_table(), &findings);
         let value = read(&root);
         root.finish();
         value
@@ -46,33 +46,33 @@ pub fn examine<T>(
 }
 
 /// Reads a text file of at most `limit` bytes. `remedy` tells the user how to get such a file.
-pub fn text(path: &Path, limit: usize, remedy: &str) -> anyhow::Result<String> {
+pub fn read_text(path: &Path, limit: usize, remedy: &str) -> anyhow::Result<String> {
     let file = path.display().to_string();
     let source = source::read_at_most(path, limit).map_err(|found| {
         let wanted = format!("a plain file of at most {limit} bytes");
-        Class::BadInput.error(format!(
+        ErrorClass::BadInput.error(format!(
             "{}: found {found}, wanted {wanted}: {remedy}",
-            visible(&file)
+            escape_invisible(&file)
         ))
     })?;
 
     let findings = Findings::new(&file, &source.text);
-    is_text(&source, &findings, remedy);
+    check_is_text(&source, &findings, remedy);
     match findings.finish().findings.first() {
-        Some(finding) => Err(Class::BadInput.error(finding.to_string())),
+        Some(finding) => Err(ErrorClass::BadInput.error(finding.to_string())),
         None => Ok(source.text),
     }
 }
 
-/// As [`examine`], for `text` that came from `file`. The value is returned with its warnings.
-pub fn examine_text<T>(
+/// As [`validate_file`], for `text` that came from `file`. The value is returned with its warnings.
+pub fn validate_text<T>(
     file: &str,
     text: &str,
-    read: impl FnOnce(&Section<'_, '_>) -> T,
+    read: impl FnOnce(&TableReader<'_, '_>) -> T,
 ) -> Result<(T, Vec<String>), Vec<Finding>> {
     let findings = Findings::new(file, text);
     let value = findings.parse().map(|document| {
-        let root = Section::root(document.as_table(), &findings);
+        let root = TableReader::root(document.as_table(), &findings);
         let value = read(&root);
         root.finish();
         value
@@ -86,11 +86,11 @@ pub fn examine_text<T>(
 }
 
 /// Turns `findings` into an error that tells the user to run `retry_command` after fixing them.
-pub fn refusal(path: &Path, retry_command: &str, findings: &[Finding]) -> anyhow::Error {
+pub fn findings_error(path: &Path, retry_command: &str, findings: &[Finding]) -> anyhow::Error {
     let lines: Vec<String> = findings.iter().map(ToString::to_string).collect();
-    Class::BadInput.error(format!(
+    ErrorClass::BadInput.error(format!(
         "{}: {} finding(s), fix them and run `{retry_command}` again:\n{}",
-        visible(&path.display().to_string()),
+        escape_invisible(&path.display().to_string()),
         findings.len(),
         lines.join("\n")
     ))

@@ -8,11 +8,11 @@ use std::ops::Range;
 use serde::Serialize;
 use toml_edit::Document;
 
-use super::shown::visible;
+use super::shown::escape_invisible;
 use super::syntax;
 
 /// After this many syntax errors, the file is assumed not to be TOML at all.
-const SYNTAX_LIMIT: usize = 20;
+const MAX_SYNTAX_ERRORS: usize = 20;
 
 /// One error in a site file.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -40,10 +40,10 @@ impl Finding {
     #[must_use]
     pub(super) fn escaped(self) -> Self {
         Self {
-            file: visible(&self.file),
-            key: visible(&self.key),
-            found: visible(&self.found),
-            wanted: visible(&self.wanted),
+            file: escape_invisible(&self.file),
+            key: escape_invisible(&self.key),
+            found: escape_invisible(&self.found),
+            wanted: escape_invisible(&self.wanted),
             ..self
         }
     }
@@ -75,15 +75,15 @@ impl fmt::Display for Finding {
 }
 
 /// Line and column, both from 1.
-pub type Place = (usize, usize);
+pub type LineColumn = (usize, usize);
 
 /// The location of each key in a file. Array tables carry their index: `nodes.machine[0].mac`.
 #[derive(Clone, Debug, Default)]
-pub struct Places(BTreeMap<String, Place>);
+pub struct KeyLocations(BTreeMap<String, LineColumn>);
 
-impl Places {
+impl KeyLocations {
     /// The location of `path`, or of the nearest enclosing table if the file does not set it.
-    pub fn of(&self, path: &str) -> Place {
+    pub fn of(&self, path: &str) -> LineColumn {
         let mut path = path;
         loop {
             if let Some(location) = self.0.get(path) {
@@ -98,7 +98,7 @@ impl Places {
 }
 
 /// `path` without array indexes, as a user writes it.
-pub fn shown(path: &str) -> String {
+pub fn display_path(path: &str) -> String {
     let part = |part: &str| match part.split_once(']') {
         Some((index, rest)) if index.bytes().all(|byte| byte.is_ascii_digit()) => rest.to_owned(),
         _ => format!("[{part}"),
@@ -111,12 +111,12 @@ pub fn shown(path: &str) -> String {
 
 /// The result of the checks of one file.
 #[derive(Debug, Default)]
-pub(super) struct Judged {
+pub(super) struct ValidationReport {
     /// In the order of the file.
     pub findings: Vec<Finding>,
     /// Lines about values that are allowed but may not be intended, in the order of the file.
     pub warnings: Vec<String>,
-    pub places: Places,
+    pub locations: KeyLocations,
 }
 
 /// What the checks of one file have found so far.
@@ -124,12 +124,12 @@ pub struct Findings {
     file: String,
     line_starts: Vec<usize>,
     text: String,
-    places: RefCell<Places>,
+    locations: RefCell<KeyLocations>,
     /// The paths that have a finding.
-    bad: RefCell<BTreeSet<String>>,
-    list: RefCell<Vec<Finding>>,
-    warnings: RefCell<Vec<(Place, String)>>,
-    broken: Cell<bool>,
+    failed_paths: RefCell<BTreeSet<String>>,
+    errors: RefCell<Vec<Finding>>,
+    warnings: RefCell<Vec<(LineColumn, String)>>,
+    has_syntax_error: Cell<bool>,
 }
 
 impl Findings {
@@ -142,18 +142,18 @@ impl Findings {
             file: file.to_owned(),
             line_starts,
             text: text.to_owned(),
-            places: RefCell::default(),
-            bad: RefCell::default(),
-            list: RefCell::default(),
+            locations: RefCell::default(),
+            failed_paths: RefCell::default(),
+            errors: RefCell::default(),
             warnings: RefCell::default(),
-            broken: Cell::default(),
+            has_syntax_error: Cell::default(),
         }
     }
 
     /// Remembers that `path` is at byte `offset`.
-    pub(super) fn place(&self, path: &str, offset: usize) {
-        let location = self.place_at(offset);
-        self.places
+    pub(super) fn record_location(&self, path: &str, offset: usize) {
+        let location = self.location_at(offset);
+        self.locations
             .borrow_mut()
             .0
             .entry(path.to_owned())
@@ -161,27 +161,27 @@ impl Findings {
     }
 
     /// Reports an error at the location of `path`.
-    pub fn note(&self, path: &str, found: impl Into<String>, wanted: impl Into<String>) {
-        let location = self.places.borrow().of(path);
+    pub fn report(&self, path: &str, found: impl Into<String>, wanted: impl Into<String>) {
+        let location = self.locations.borrow().of(path);
         self.push(location, path, found.into(), wanted.into(), None);
     }
 
     /// Reports that `path` is missing, unless a line with a syntax error may have held it.
-    pub(super) fn note_missing(&self, path: &str, wanted: &str) {
-        if self.is_broken() {
-            self.bad.borrow_mut().insert(path.to_owned());
+    pub(super) fn report_missing(&self, path: &str, wanted: &str) {
+        if self.has_syntax_error() {
+            self.failed_paths.borrow_mut().insert(path.to_owned());
         } else {
-            self.note(path, "nothing", wanted);
+            self.report(path, "nothing", wanted);
         }
     }
 
     /// Whether a syntax error has hidden part of the file.
-    pub(super) fn is_broken(&self) -> bool {
-        self.broken.get()
+    pub(super) fn has_syntax_error(&self) -> bool {
+        self.has_syntax_error.get()
     }
 
     /// Reports an unknown key at byte `offset`.
-    pub(super) fn note_unknown(
+    pub(super) fn report_unknown(
         &self,
         offset: usize,
         path: &str,
@@ -189,7 +189,7 @@ impl Findings {
         nearest: Option<String>,
     ) {
         self.push(
-            self.place_at(offset),
+            self.location_at(offset),
             path,
             "an unknown key".into(),
             wanted,
@@ -198,18 +198,24 @@ impl Findings {
     }
 
     /// Reports an error in a part of the value of `path`, at byte `offset`.
-    pub(super) fn note_at(&self, offset: usize, path: &str, found: &str, wanted: String) {
-        self.push(self.place_at(offset), path, found.to_owned(), wanted, None);
+    pub(super) fn report_at(&self, offset: usize, path: &str, found: &str, wanted: String) {
+        self.push(
+            self.location_at(offset),
+            path,
+            found.to_owned(),
+            wanted,
+            None,
+        );
     }
 
     /// Whether `path`, a table around it or a key below it has a finding.
-    pub fn is_bad(&self, path: &str) -> bool {
+    pub fn has_error(&self, path: &str) -> bool {
         let encloses = |outer: &str, inner: &str| {
             inner
                 .strip_prefix(outer)
                 .is_some_and(|rest| rest.is_empty() || rest.starts_with(['.', '[']))
         };
-        self.bad
+        self.failed_paths
             .borrow()
             .iter()
             .any(|bad| encloses(bad, path) || encloses(path, bad))
@@ -217,16 +223,16 @@ impl Findings {
 
     /// Whether the file sets `path`.
     pub(super) fn is_set(&self, path: &str) -> bool {
-        self.places.borrow().0.contains_key(path)
+        self.locations.borrow().0.contains_key(path)
     }
 
     pub fn line_of(&self, path: &str) -> usize {
-        self.places.borrow().of(path).0
+        self.locations.borrow().of(path).0
     }
 
     /// Warns about an allowed value; `consequence` says what it leads to.
     pub fn warn(&self, path: &str, consequence: &str) {
-        let location = self.places.borrow().of(path);
+        let location = self.locations.borrow().of(path);
         let file = if self.file.is_empty() {
             String::new()
         } else {
@@ -236,22 +242,24 @@ impl Findings {
             "{file}{}:{}: {}: {consequence}",
             location.0,
             location.1,
-            shown(path)
+            display_path(path)
         );
-        self.warnings.borrow_mut().push((location, visible(&line)));
+        self.warnings
+            .borrow_mut()
+            .push((location, escape_invisible(&line)));
     }
 
     /// Returns everything in the order of the file.
-    pub(super) fn finish(self) -> Judged {
-        let mut findings = self.list.into_inner();
+    pub(super) fn finish(self) -> ValidationReport {
+        let mut findings = self.errors.into_inner();
         let mut warnings = self.warnings.into_inner();
         findings.sort_by_key(|finding| (finding.line, finding.column));
         warnings.sort_by_key(|(location, _)| *location);
         let warnings = warnings.into_iter().map(|(_, line)| line).collect();
-        Judged {
+        ValidationReport {
             findings,
             warnings,
-            places: self.places.into_inner(),
+            locations: self.locations.into_inner(),
         }
     }
 
@@ -259,7 +267,7 @@ impl Findings {
     /// parsed again, so that one run finds as much as possible.
     pub(super) fn parse(&self) -> Option<Document<String>> {
         let mut text = self.text.clone();
-        for _ in 0..SYNTAX_LIMIT {
+        for _ in 0..MAX_SYNTAX_ERRORS {
             let error = match Document::parse(text.clone()) {
                 Ok(document) => return Some(document),
                 Err(error) => error,
@@ -267,15 +275,15 @@ impl Findings {
 
             let offset = error.span().map_or(0, |span| span.start).min(text.len());
             let message = error.message().trim().replace('\n', ", ");
-            let cause = syntax::cause(&text, offset, &message);
+            let cause = syntax::diagnose(&text, offset, &message);
             self.push(
-                self.place_at(cause.offset),
+                self.location_at(cause.offset),
                 "(syntax)",
                 cause.found,
                 cause.wanted,
                 None,
             );
-            self.broken.set(true);
+            self.has_syntax_error.set(true);
 
             let range = broken_range(&text, offset)?;
             // Spaces keep the offsets of everything that follows.
@@ -288,7 +296,7 @@ impl Findings {
         None
     }
 
-    fn place_at(&self, offset: usize) -> Place {
+    fn location_at(&self, offset: usize) -> LineColumn {
         let line = self.line_starts.partition_point(|start| *start <= offset);
         let start = self.line_starts[line - 1];
         let column = self
@@ -303,23 +311,23 @@ impl Findings {
 
     fn push(
         &self,
-        (line, column): Place,
+        (line, column): LineColumn,
         path: &str,
         found: String,
         wanted: String,
         nearest: Option<String>,
     ) {
-        self.bad.borrow_mut().insert(path.to_owned());
+        self.failed_paths.borrow_mut().insert(path.to_owned());
         let finding = Finding {
             file: self.file.clone(),
             line,
             column,
-            key: shown(path),
+            key: display_path(path),
             found,
             wanted,
             nearest,
         };
-        self.list.borrow_mut().push(finding.escaped());
+        self.errors.borrow_mut().push(finding.escaped());
     }
 }
 
@@ -347,12 +355,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_key_that_the_file_does_not_set_stands_where_its_table_stands() {
+    fn an_unset_key_has_the_location_of_its_table() {
         let findings = Findings::new("", "a = 1\n[b]\nc = 2\n[[d]]\n");
         for (path, offset) in [("b", 6), ("b.c", 14), ("d[0]", 16)] {
-            findings.place(path, offset);
+            findings.record_location(path, offset);
         }
-        let places = findings.finish().places;
+        let places = findings.finish().locations;
         for (path, place) in [
             ("b.c", (3, 5)),
             ("b.x", (2, 1)),
@@ -367,11 +375,11 @@ mod tests {
     #[test]
     fn indexes_are_not_shown() {
         assert_eq!(
-            shown("nodes.machine[12].install.disk"),
+            display_path("nodes.machine[12].install.disk"),
             "nodes.machine.install.disk"
         );
-        assert_eq!(shown("schema"), "schema");
-        assert_eq!(shown("site.\"a[b]c[\""), "site.\"a[b]c[\"");
+        assert_eq!(display_path("schema"), "schema");
+        assert_eq!(display_path("site.\"a[b]c[\""), "site.\"a[b]c[\"");
     }
 
     #[test]
@@ -388,9 +396,9 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_toml_at_all_is_given_up_on() {
+    fn parsing_gives_up_after_too_many_syntax_errors() {
         let findings = Findings::new("", &"<p>\n".repeat(100));
         assert!(findings.parse().is_none());
-        assert_eq!(findings.finish().findings.len(), SYNTAX_LIMIT);
+        assert_eq!(findings.finish().findings.len(), MAX_SYNTAX_ERRORS);
     }
 }

@@ -5,27 +5,27 @@ use std::net::Ipv4Addr;
 use cias_host::hex;
 use serde::Serialize;
 
-use super::reader::Section;
-use super::shown::Show;
+use super::reader::TableReader;
+use super::shown::Disclosure;
 use super::values;
-use super::{Net, Network};
+use super::{Network, NetworkConfig};
 
 /// The file extensions by which Proxmox VE tells how an archive is compressed (docs/facts.md 19).
-pub const ENDINGS: [&str; 3] = [".vma", ".vma.gz", ".vma.lzo"];
+pub const ARCHIVE_EXTENSIONS: [&str; 3] = [".vma", ".vma.gz", ".vma.lzo"];
 
 /// The VM's archive on the install media, without its extension.
-pub const ON_MEDIUM: &str = "/cias/gateway";
+pub const ARCHIVE_ON_MEDIA: &str = "/cias/gateway";
 
 /// The VM's archive on a node, without its extension.
-pub const ON_NODE: &str = "/var/lib/vz/dump/cias-gateway";
+pub const ARCHIVE_ON_NODE: &str = "/var/lib/vz/dump/cias-gateway";
 
 /// The guest numbering scheme has room for this many WAN addresses.
-const INDEXES: usize = 251;
+const MAX_VM_ADDRESSES: usize = 251;
 
 /// The software in the gateway VM.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Kind {
+pub enum GatewayKind {
     /// The image that `cias-builder gateway-image` makes.
     Appliance,
     /// The user's own Zentyal 3.0.
@@ -33,8 +33,8 @@ pub enum Kind {
 }
 
 #[derive(Clone, Debug, Serialize)]
-pub struct Gateway {
-    pub kind: Kind,
+pub struct GatewayConfig {
+    pub kind: GatewayKind,
     /// The administrator's account in the VM.
     pub admin: String,
     /// The WAN address that is forwarded to the nodes.
@@ -50,12 +50,12 @@ pub struct Gateway {
     /// Whether only trusted hosts are connected to the LAN.
     pub isolated: bool,
     /// Where the founder gets the archive if it has none.
-    pub download: Option<Download>,
+    pub download: Option<ArchiveDownload>,
 }
 
 /// An archive that is not on the install media.
 #[derive(Clone, Debug, Serialize)]
-pub struct Download {
+pub struct ArchiveDownload {
     /// Only the host is serialised, because the rest may be a secret.
     #[serde(serialize_with = "serialize_host")]
     pub url: String,
@@ -64,71 +64,71 @@ pub struct Download {
 }
 
 fn serialize_host<S: serde::Serializer>(url: &str, out: S) -> Result<S::Ok, S::Error> {
-    out.serialize_str(&values::host_of(url))
+    out.serialize_str(&values::redacted_url(url))
 }
 
 /// The extension that fits a file with these first bytes.
-pub fn ending(head: &[u8]) -> Option<&'static str> {
+pub fn archive_extension(head: &[u8]) -> Option<&'static str> {
     let signatures: [&[u8]; 3] = [b"VMA\0", b"\x1f\x8b", b"\x89LZO"];
     signatures
         .iter()
-        .zip(ENDINGS)
+        .zip(ARCHIVE_EXTENSIONS)
         .find_map(|(signature, ending)| head.starts_with(signature).then_some(ending))
 }
 
-impl Gateway {
+impl GatewayConfig {
     /// The upstream network.
-    pub fn outside(&self) -> Network {
+    pub fn wan_network(&self) -> Network {
         // Reading the site has validated the mask.
         let prefix = ipnet::ipv4_mask_to_prefix(self.netmask).unwrap_or(32);
         Network::containing(self.proxmox_address, prefix)
     }
 
     /// The guests' WAN addresses with their indexes.
-    pub fn indexed(&self) -> impl Iterator<Item = (u8, Ipv4Addr)> {
+    pub fn indexed_vm_addresses(&self) -> impl Iterator<Item = (u8, Ipv4Addr)> {
         (0..=u8::MAX).zip(self.vm_addresses.iter().copied())
     }
 }
 
 /// Reads the section. With `kind = "none"` the other keys may stay in the file.
-pub(super) fn read(section: &Section, net: &Net) -> Option<Gateway> {
-    let kind = section.text("kind", values::word(&["appliance", "zentyal3", "none"]));
+pub(super) fn read(section: &TableReader, net: &NetworkConfig) -> Option<GatewayConfig> {
+    let kind = section.text("kind", values::one_of(&["appliance", "zentyal3", "none"]));
     let admin = section
-        .text("admin", account)
+        .text("admin", admin_account)
         .unwrap_or_else(|| "admin".to_owned());
     let proxmox_address = section.text("proxmox_address", values::address);
     let nas_address = section.text("nas_address", values::address);
     let vm_addresses = section
-        .texts("vm_addresses", Show::Value, values::address)
+        .text_list("vm_addresses", Disclosure::Value, values::address)
         .unwrap_or_default();
     let netmask = section
         .text("netmask", netmask)
         .or(net.wan_address.map(|wan| wan.network.mask()));
     let gateway = section.text("gateway", values::address).or(net.wan_gateway);
     let isolated = section.flag("isolated").unwrap_or(false);
-    let url = section.shown_text("url", Show::Nothing, values::url);
-    let sha256 = section.text("sha256", sum);
+    let url = section.text_showing("url", Disclosure::Nothing, values::url);
+    let sha256 = section.text("sha256", sha256_checksum);
     section.finish();
 
-    if vm_addresses.len() > INDEXES {
-        section.note(
+    if vm_addresses.len() > MAX_VM_ADDRESSES {
+        section.report(
             "vm_addresses",
             format!("a list of {}", vm_addresses.len()),
-            format!("at most {INDEXES}"),
+            format!("at most {MAX_VM_ADDRESSES}"),
         );
     }
 
     let require = |key, wanted| {
         if !section.has(key) {
-            section.note_missing(key, wanted);
+            section.report_missing(key, wanted);
         }
     };
     if section.has("proxmox_address") {
         require("kind", "appliance, zentyal3 or none");
     }
     let kind = match kind?.as_str() {
-        "appliance" => Kind::Appliance,
-        "zentyal3" => Kind::Zentyal3,
+        "appliance" => GatewayKind::Appliance,
+        "zentyal3" => GatewayKind::Zentyal3,
         _ => return None,
     };
 
@@ -155,7 +155,7 @@ pub(super) fn read(section: &Section, net: &Net) -> Option<Gateway> {
         );
     }
 
-    Some(Gateway {
+    Some(GatewayConfig {
         kind,
         admin,
         proxmox_address: proxmox_address?,
@@ -166,11 +166,11 @@ pub(super) fn read(section: &Section, net: &Net) -> Option<Gateway> {
         isolated,
         download: url
             .zip(sha256)
-            .map(|(url, sha256)| Download { url, sha256 }),
+            .map(|(url, sha256)| ArchiveDownload { url, sha256 }),
     })
 }
 
-fn account(text: &str) -> Result<String, String> {
+fn admin_account(text: &str) -> Result<String, String> {
     let is_allowed = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || "-_".contains(c);
     let is_valid = text.len() <= 32
         && text.starts_with(|c: char| c.is_ascii_lowercase())
@@ -194,7 +194,7 @@ fn netmask(text: &str) -> Result<Ipv4Addr, String> {
         .ok_or_else(|| "a mask of 8 to 30 bits, such as 255.255.255.0".into())
 }
 
-fn sum(text: &str) -> Result<String, String> {
+fn sha256_checksum(text: &str) -> Result<String, String> {
     let is_valid = hex::decode::<32>(text).is_some();
     values::accept_if(
         is_valid,

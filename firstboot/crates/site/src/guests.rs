@@ -5,8 +5,8 @@ use std::time::Duration;
 use serde::{Serialize, Serializer};
 
 use super::Site;
-use super::reader::Section;
-use super::values::word;
+use super::reader::TableReader;
+use super::values::one_of;
 
 /// The shortest time after which an unreachable node is sure to have stopped its guests, even if its election
 /// daemon hangs and its watchdog must reset it.
@@ -19,7 +19,7 @@ const GATEWAY_VM: u32 = 100;
 
 /// `[guests]`
 #[derive(Clone, Debug, Serialize)]
-pub struct Guests {
+pub struct GuestsConfig {
     /// `restart` or `leave`.
     pub takeover: String,
     /// After how many seconds the guests on shared storage start elsewhere.
@@ -51,9 +51,9 @@ impl Serialize for RestoreTime {
     }
 }
 
-impl Guests {
+impl GuestsConfig {
     /// Whether the guests of an unreachable node are frozen there and started elsewhere.
-    pub fn restart(&self) -> bool {
+    pub fn restarts_elsewhere(&self) -> bool {
         self.takeover == "restart"
     }
 
@@ -77,7 +77,7 @@ impl Site {
     /// How long a node must be unreachable before its guests with a local disk are restored
     /// automatically; `None` if they never are.
     pub fn local_restore_delay(&self) -> Option<Duration> {
-        if !self.guests.restart() {
+        if !self.guests.restarts_elsewhere() {
             return None;
         }
 
@@ -90,8 +90,8 @@ impl Site {
     }
 }
 
-pub(super) fn read(section: &Section) -> Guests {
-    let takeover = section.text("takeover", word(&["restart", "leave"]));
+pub(super) fn read(section: &TableReader) -> GuestsConfig {
+    let takeover = section.text("takeover", one_of(&["restart", "leave"]));
     let seconds = section.number("takeover_seconds", MIN_TAKEOVER_SECONDS.into()..=3600);
 
     let minutes = section.words_or_number("restore_minutes", &["auto", "never"], 0..=43_200);
@@ -101,10 +101,10 @@ pub(super) fn read(section: &Section) -> Guests {
         None => RestoreTime::Auto,
     };
 
-    let watchdog = section.text("watchdog", word(&["softdog", "hardware"]));
+    let watchdog = section.text("watchdog", one_of(&["softdog", "hardware"]));
     section.finish();
 
-    Guests {
+    GuestsConfig {
         takeover: takeover.unwrap_or_else(|| "restart".to_owned()),
         takeover_seconds: seconds
             .and_then(|seconds| seconds.try_into().ok())

@@ -4,40 +4,44 @@
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 
-use super::Secrets;
+use super::SiteSecrets;
 use super::findings::Findings;
-use super::values::{Judged, accept_if};
-use cias_host::ssh_keys::{KINDS, Key};
+use super::values::{Validated, accept_if};
+use cias_host::ssh_keys::{KEY_TYPES, PublicKeyLine};
 
 /// The object identifier of the curve P-256 (1.2.840.10045.3.1.7) in DER.
-const P256: &[u8] = &[0x06, 0x08, 0x2a, 0x86, 0x48, 0xce, 0x3d, 0x03, 0x01, 0x07];
+const P256_OID: &[u8] = &[0x06, 0x08, 0x2a, 0x86, 0x48, 0xce, 0x3d, 0x03, 0x01, 0x07];
 
-const GOOD: [&str; 2] = ["ecdsa-sha2-nistp256", "ssh-rsa"];
+const ACCEPTED_KEY_TYPES: [&str; 2] = ["ecdsa-sha2-nistp256", "ssh-rsa"];
 
 /// 3072 bits.
-const MODULUS: usize = 384;
+const MIN_RSA_MODULUS_BYTES: usize = 384;
 
 /// Accepts a strong public key of a type that OpenSSH 6.0 knows (docs/facts.md 11), and trims it.
-pub fn public(text: &str) -> Judged<String> {
+pub fn public_key(text: &str) -> Validated<String> {
     let key = text.trim();
     let words: Vec<&str> = key.split_whitespace().collect();
-    if key.contains(['\r', '\n']) && count(&words) > 0 {
-        alone(key)?;
+    if key.contains(['\r', '\n']) && count_keys(&words) > 0 {
+        single_key(key)?;
         return Err("the key on one line: a line end stands in the middle of it".into());
     }
 
     let is_whole = || {
-        read(key)
-            .and_then(|key| key.parts())
+        parse_bare_key(key)
+            .and_then(|key| key.fields())
             .is_some_and(|parts| parts.len() >= 3)
     };
-    if words.first().is_some_and(|kind| GOOD.contains(kind)) && !is_whole() {
+    if words
+        .first()
+        .is_some_and(|kind| ACCEPTED_KEY_TYPES.contains(kind))
+        && !is_whole()
+    {
         return Err(
             "the whole key, as it stands in its .pub file: a part of this one is missing".into(),
         );
     }
 
-    let is_valid = !key.chars().any(char::is_control) && number_of(key).is_some();
+    let is_valid = !key.chars().any(char::is_control) && public_number(key).is_some();
     accept_if(
         is_valid,
         key,
@@ -46,8 +50,8 @@ pub fn public(text: &str) -> Judged<String> {
 }
 
 /// Refuses several keys in one string: sshd would take all but the first for a comment.
-pub fn alone(text: &str) -> Judged<&str> {
-    match count(&text.split_whitespace().collect::<Vec<_>>()) {
+pub fn single_key(text: &str) -> Validated<&str> {
+    match count_keys(&text.split_whitespace().collect::<Vec<_>>()) {
         0 | 1 => Ok(text),
         count => Err(format!(
             "one key in each string, as in [\"KEY\", \"KEY\"]: {count} stand in this one"
@@ -56,18 +60,18 @@ pub fn alone(text: &str) -> Judged<&str> {
 }
 
 /// Counts the keys. A key type that no key material follows is part of a comment.
-fn count(words: &[&str]) -> usize {
+fn count_keys(words: &[&str]) -> usize {
     words
         .windows(2)
-        .filter(|pair| KINDS.contains(&pair[0]) && pair[1].starts_with("AAAA"))
+        .filter(|pair| KEY_TYPES.contains(&pair[0]) && pair[1].starts_with("AAAA"))
         .count()
 }
 
 /// Accepts a private key without a passphrase, in the PEM form that OpenSSH 6.0 reads.
-pub fn private(text: &str) -> Judged<String> {
-    let is_valid = match der(text) {
-        Some(("EC", der)) => holds(&der, P256),
-        Some((_, der)) => der.len() > 2 * MODULUS,
+pub fn private_key(text: &str) -> Validated<String> {
+    let is_valid = match decode_pem(text) {
+        Some(("EC", der)) => contains_bytes(&der, P256_OID),
+        Some((_, der)) => der.len() > 2 * MIN_RSA_MODULUS_BYTES,
         None => false,
     };
     accept_if(
@@ -78,19 +82,19 @@ pub fn private(text: &str) -> Judged<String> {
 }
 
 /// The text that replaces the join key on a node that has joined.
-pub const FORGOTTEN: &str = "removed from this node, which has joined";
+pub const REMOVED_JOIN_KEY: &str = "removed from this node, which has joined";
 
-/// Accepts a join key: a private key, or [`FORGOTTEN`].
-pub fn private_or_forgotten(text: &str) -> Judged<String> {
-    if text == FORGOTTEN {
+/// Accepts a join key: a private key, or [`REMOVED_JOIN_KEY`].
+pub fn private_or_removed_key(text: &str) -> Validated<String> {
+    if text == REMOVED_JOIN_KEY {
         Ok(text.to_owned())
     } else {
-        private(text)
+        private_key(text)
     }
 }
 
 /// Reports each public key that does not match its private key.
-pub(super) fn judge_pairs(secrets: &Secrets, findings: &Findings) {
+pub(super) fn check_key_pairs(secrets: &SiteSecrets, findings: &Findings) {
     let pairs = [
         ("join_key", &secrets.join_key, &secrets.join_key_public),
         (
@@ -102,16 +106,18 @@ pub(super) fn judge_pairs(secrets: &Secrets, findings: &Findings) {
 
     for (name, private, public) in pairs {
         let path = format!("site.secrets.{name}_public");
-        if *private == FORGOTTEN {
+        if *private == REMOVED_JOIN_KEY {
             continue;
         }
 
-        let is_pair = der(private)
-            .zip(number_of(public))
-            .is_some_and(|((_, der), number)| holds(&der, &number));
-        if !is_pair && !findings.is_bad(&format!("site.secrets.{name}")) && !findings.is_bad(&path)
+        let is_pair = decode_pem(private)
+            .zip(public_number(public))
+            .is_some_and(|((_, der), number)| contains_bytes(&der, &number));
+        if !is_pair
+            && !findings.has_error(&format!("site.secrets.{name}"))
+            && !findings.has_error(&path)
         {
-            findings.note(
+            findings.report(
                 &path,
                 "the public half of another key",
                 format!("that of {name}: run `ssh-keygen -y`"),
@@ -121,19 +127,19 @@ pub(super) fn judge_pairs(secrets: &Secrets, findings: &Findings) {
 }
 
 /// Parses a key that has no options in front of it.
-fn read(text: &str) -> Option<Key<'_>> {
-    Key::read(text).filter(|key| key.before.is_empty())
+fn parse_bare_key(text: &str) -> Option<PublicKeyLine<'_>> {
+    PublicKeyLine::parse(text).filter(|key| key.prefix.is_empty())
 }
 
 /// The modulus or curve point of an acceptable key, which its private half contains too.
-fn number_of(text: &str) -> Option<Vec<u8>> {
-    let key = read(text).filter(|key| GOOD.contains(&key.kind))?;
-    key.number()
-        .filter(|number| key.kind != "ssh-rsa" || number.len() >= MODULUS)
+fn public_number(text: &str) -> Option<Vec<u8>> {
+    let key = parse_bare_key(text).filter(|key| ACCEPTED_KEY_TYPES.contains(&key.kind))?;
+    key.public_number()
+        .filter(|number| key.kind != "ssh-rsa" || number.len() >= MIN_RSA_MODULUS_BYTES)
 }
 
 /// The key type and DER content of a PEM file.
-fn der(text: &str) -> Option<(&'static str, Vec<u8>)> {
+fn decode_pem(text: &str) -> Option<(&'static str, Vec<u8>)> {
     ["EC", "RSA"].into_iter().find_map(|kind| {
         let body = text
             .trim()
@@ -145,7 +151,7 @@ fn der(text: &str) -> Option<(&'static str, Vec<u8>)> {
     })
 }
 
-fn holds(haystack: &[u8], needle: &[u8]) -> bool {
+fn contains_bytes(haystack: &[u8], needle: &[u8]) -> bool {
     haystack
         .windows(needle.len())
         .any(|window| window == needle)
@@ -156,7 +162,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_spoiled_a_public_key_is_named() {
+    fn the_defect_of_a_public_key_is_named() {
         let site = crate::testing::example_site();
         let key = site.secrets.join_key_public;
         let (kind, material) = key.split_once(' ').unwrap();
@@ -182,16 +188,16 @@ mod tests {
             ),
             (String::new(), "no ed25519"),
         ] {
-            let found = public(&text).unwrap_err();
+            let found = public_key(&text).unwrap_err();
             assert!(found.contains(wanted), "{text}: {found}");
         }
         for text in [format!("{key}\n"), format!(" {key} "), format!("{key}\r\n")] {
-            assert_eq!(public(&text).as_ref(), Ok(&key), "{text:?}");
+            assert_eq!(public_key(&text).as_ref(), Ok(&key), "{text:?}");
         }
-        assert!(alone(&format!("{key} anna {key} bob")).is_err());
+        assert!(single_key(&format!("{key} anna {key} bob")).is_err());
         let commented = format!("{key} Anna's ssh-rsa replacement");
         assert_eq!(
-            (public(&commented).as_ref(), alone(&commented)),
+            (public_key(&commented).as_ref(), single_key(&commented)),
             (Ok(&commented), Ok(commented.as_str()))
         );
     }

@@ -34,18 +34,19 @@ use std::net::Ipv4Addr;
 
 use serde::Serialize;
 
-pub use address::{HardwareId, NodeAddress, is_placeholder, web_page};
+pub use address::{HardwareId, NodeIdentity, is_placeholder, web_console_url};
 pub use builtin::{known_keyboard, known_timezone};
 pub use defaults::defaults;
 pub use findings::Finding;
-pub use guests::{Guests, MIN_TAKEOVER_SECONDS, RestoreTime};
+pub use guests::{GuestsConfig, MIN_TAKEOVER_SECONDS, RestoreTime};
 pub use load::{
-    Loaded, beside, examine, examine_for_setup, from_text, load, load_of_node, refusal,
+    LoadedSite, check_error, from_text, load, load_on_node, secrets_file_name, validate_for_setup,
+    validate_site,
 };
-pub use nas::Nas;
-pub use ports::{PortMark, PortRules};
-pub use shown::{Show, shown_value, visible};
-pub use values::{Interface, Network};
+pub use nas::NasConfig;
+pub use ports::{NicRules, NicSelector};
+pub use shown::{Disclosure, describe_value, escape_invisible};
+pub use values::{InterfaceAddress, Network};
 
 /// The most nodes that a cluster can have: Proxmox VE's daemons `fenced` and `dlm_controld` break with more.
 pub const MAX_NODES: usize = 128;
@@ -53,31 +54,31 @@ pub const MAX_NODES: usize = 128;
 /// A whole site. Serialising it leaves out all secrets.
 #[derive(Clone, Debug, Serialize)]
 pub struct Site {
-    pub site: General,
+    pub site: GeneralConfig,
     #[serde(skip)]
-    pub secrets: Secrets,
-    pub enrol: Enrol,
-    pub network: Net,
-    pub nodes: Nodes,
-    pub role: Role,
-    pub master: Master,
-    pub guests: Guests,
-    pub watch: Watch,
-    pub power: Power,
-    pub install: Install,
-    pub disks: Disks,
-    pub moosefs: Moosefs,
-    pub backup: Backup,
-    pub notify: Notify,
-    pub nas: Vec<Nas>,
+    pub secrets: SiteSecrets,
+    pub enrol: EnrolConfig,
+    pub network: NetworkConfig,
+    pub nodes: NodesConfig,
+    pub role: RoleConfig,
+    pub master: MasterConfig,
+    pub guests: GuestsConfig,
+    pub watch: WatchConfig,
+    pub power: PowerConfig,
+    pub install: InstallConfig,
+    pub disks: DisksConfig,
+    pub moosefs: MoosefsConfig,
+    pub backup: BackupConfig,
+    pub notify: NotifyConfig,
+    pub nas: Vec<NasConfig>,
     /// `None` if there is no `[gateway]`, or its kind is `none`.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub gateway: Option<gateway::Gateway>,
+    pub gateway: Option<gateway::GatewayConfig>,
 }
 
 /// `[site]`: what all nodes share.
 #[derive(Clone, Serialize)]
-pub struct General {
+pub struct GeneralConfig {
     pub cluster_name: String,
     /// DNS domain of the nodes.
     pub domain: String,
@@ -98,7 +99,7 @@ pub struct General {
     pub ssh_keys: Vec<String>,
 }
 
-impl std::fmt::Debug for General {
+impl std::fmt::Debug for GeneralConfig {
     /// Uses the serialised form, which lacks the password hash.
     fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         out.write_str(&serde_json::to_string(self).map_err(|_| std::fmt::Error)?)
@@ -107,7 +108,7 @@ impl std::fmt::Debug for General {
 
 /// `[site.secrets]`, made by `cias-builder init`.
 #[derive(Clone, Default)]
-pub struct Secrets {
+pub struct SiteSecrets {
     /// The site key: 64 hexadecimal digits that sign network messages and the site's region on the ISO.
     pub key: String,
     /// The private key (PEM) with which a node joins.
@@ -126,14 +127,14 @@ pub struct Secrets {
     pub disk_key: Option<String>,
 }
 
-impl Secrets {
+impl SiteSecrets {
     /// The key that identifies the site's data disks.
-    pub fn key_of_disks(&self) -> &str {
+    pub fn data_disk_key(&self) -> &str {
         self.disk_key.as_ref().unwrap_or(&self.key)
     }
 }
 
-impl std::fmt::Debug for Secrets {
+impl std::fmt::Debug for SiteSecrets {
     fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         out.write_str("Secrets")
     }
@@ -141,7 +142,7 @@ impl std::fmt::Debug for Secrets {
 
 /// `[enrol]`: who may join, and where.
 #[derive(Clone, Debug, Serialize)]
-pub struct Enrol {
+pub struct EnrolConfig {
     /// `open`, `window`, `list` or `approve`.
     pub mode: String,
     /// TCP port of the enrolment service.
@@ -150,7 +151,7 @@ pub struct Enrol {
 
 /// `[network]`
 #[derive(Clone, Debug, Serialize)]
-pub struct Net {
+pub struct NetworkConfig {
     /// The segment that all nodes share.
     pub lan: Network,
     /// Default gateway.
@@ -168,10 +169,10 @@ pub struct Net {
     /// How often bond0 checks for carrier, in milliseconds.
     pub bond_miimon: u16,
     /// Exceptions to the default choice of NICs for bond0.
-    #[serde(skip_serializing_if = "PortRules::is_empty")]
-    pub ports: PortRules,
+    #[serde(skip_serializing_if = "NicRules::is_empty")]
+    pub ports: NicRules,
     /// The Master's address in the upstream network.
-    pub wan_address: Option<Interface>,
+    pub wan_address: Option<InterfaceAddress>,
     /// The upstream router.
     pub wan_gateway: Option<Ipv4Addr>,
     /// The tie-breaker for a site of two nodes.
@@ -180,7 +181,7 @@ pub struct Net {
 
 /// `[nodes]`
 #[derive(Clone, Debug, Serialize)]
-pub struct Nodes {
+pub struct NodesConfig {
     /// First and last row. Addresses are the founder's first two octets, row and position.
     pub rows: (u8, u8),
     /// First and last position in a row.
@@ -188,12 +189,12 @@ pub struct Nodes {
     /// Host name with `{rack}`, `{row}` and `{pos}`.
     pub name_pattern: String,
     /// `[[nodes.machine]]`
-    pub machine: Vec<Machine>,
+    pub machine: Vec<MachineEntry>,
 }
 
 /// `[[nodes.machine]]`: what differs on one server.
 #[derive(Clone, Debug, Default, Serialize)]
-pub struct Machine {
+pub struct MachineEntry {
     /// Matches any NIC's permanent MAC address, in lower case.
     pub mac: Option<String>,
     /// Matches the serial number that the firmware reports.
@@ -212,7 +213,7 @@ pub struct Machine {
 
 /// `[role]`
 #[derive(Clone, Debug, Serialize)]
-pub struct Role {
+pub struct RoleConfig {
     /// Pins the founder by MAC.
     pub founder_mac: Option<String>,
     /// Pins the founder by serial number.
@@ -223,7 +224,7 @@ pub struct Role {
 
 /// `[install]`
 #[derive(Clone, Debug, Serialize)]
-pub struct Install {
+pub struct InstallConfig {
     /// Whether the user has accepted Proxmox's licence.
     pub accept_eula: bool,
     /// `ext3` or `ext4`.
@@ -255,7 +256,7 @@ pub struct DiskFilter {
 
 /// `[disks]`: the data disks.
 #[derive(Clone, Debug, Serialize)]
-pub struct Disks {
+pub struct DisksConfig {
     /// `blank`, `foreign` or `all`.
     pub wipe: String,
     /// Patterns with `*` and `?` for the models of data disks; an empty list matches all.
@@ -268,7 +269,7 @@ pub struct Disks {
 
 /// `[moosefs]`
 #[derive(Clone, Debug, Serialize)]
-pub struct Moosefs {
+pub struct MoosefsConfig {
     /// Copies of each chunk.
     pub goal: u8,
     /// How long deleted files are kept, in seconds.
@@ -281,12 +282,12 @@ pub struct Moosefs {
 
 /// `[master]`
 #[derive(Clone, Debug, Serialize)]
-pub struct Master {
+pub struct MasterConfig {
     /// `auto` or `off`.
     pub watchdog: String,
 }
 
-impl Master {
+impl MasterConfig {
     /// Whether to reset a node whose election daemon has died.
     pub fn wants_watchdog(&self) -> bool {
         self.watchdog == "auto"
@@ -295,7 +296,7 @@ impl Master {
 
 /// `[backup]`: two schedules in cron syntax.
 #[derive(Clone, Debug, Serialize)]
-pub struct Backup {
+pub struct BackupConfig {
     /// When all guests are backed up.
     pub guests: String,
     /// When the gateway VM is backed up.
@@ -304,7 +305,7 @@ pub struct Backup {
 
 /// `[notify]`
 #[derive(Clone, Serialize)]
-pub struct Notify {
+pub struct NotifyConfig {
     /// Overrides `site.mail`.
     pub mail: Option<String>,
     /// The SMTP relay.
@@ -318,7 +319,7 @@ pub struct Notify {
     pub webhook: Option<String>,
 }
 
-impl std::fmt::Debug for Notify {
+impl std::fmt::Debug for NotifyConfig {
     /// Uses the serialised form, which lacks the webhook's path.
     fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         out.write_str(&serde_json::to_string(self).map_err(|_| std::fmt::Error)?)
@@ -327,14 +328,14 @@ impl std::fmt::Debug for Notify {
 
 /// `[watch]`: when an unreachable node is removed.
 #[derive(Clone, Debug, Serialize)]
-pub struct Watch {
+pub struct WatchConfig {
     /// Counted from when the Master first finds it unreachable; 0 means never.
     pub minutes: u16,
 }
 
 /// `[power]`: how a power cut is recognised.
 #[derive(Clone, Debug, Serialize)]
-pub struct Power {
+pub struct PowerConfig {
     /// Addresses that become unreachable in a power cut.
     pub targets: Vec<Ipv4Addr>,
     /// The UPS units to ask through NUT, each as `upsc` takes it: `NAME[@HOST[:PORT]]`.

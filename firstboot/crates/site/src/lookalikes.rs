@@ -2,7 +2,7 @@
 //! type instead.
 
 /// The name of such a character, and what to type instead.
-fn name(c: char) -> Option<(&'static str, String)> {
+fn describe(c: char) -> Option<(&'static str, String)> {
     let plain = |c: &str| format!("a plain {c}");
     let (name, instead) = match c {
         '\u{2018}'..='\u{201f}' => ("a curly quote", plain("\"")),
@@ -35,14 +35,14 @@ fn name(c: char) -> Option<(&'static str, String)> {
 }
 
 /// The first lookalike in `text`: its offset, its name, and what to type instead.
-pub(super) fn first(text: &str) -> Option<(usize, &'static str, String)> {
+pub(super) fn find_first(text: &str) -> Option<(usize, &'static str, String)> {
     text.char_indices()
-        .find_map(|(at, c)| name(c).map(|(name, instead)| (at, name, instead)))
+        .find_map(|(at, c)| describe(c).map(|(name, instead)| (at, name, instead)))
 }
 
 /// Appends a hint about the first lookalike in `text` to the description `shown`.
-pub(super) fn told(shown: String, text: &str) -> String {
-    match first(text) {
+pub(super) fn with_hint(shown: String, text: &str) -> String {
+    match find_first(text) {
         Some((_, name, instead)) => format!("{shown}, with {name} in it (type {instead})"),
         None => shown,
     }
@@ -84,7 +84,7 @@ mod tests {
             ("K\u{f6}ln \u{5317}\u{4eac}", None),
             ("\"plain\" - 'text'\t", None),
         ] {
-            let found = first(text);
+            let found = find_first(text);
             assert_eq!(
                 found
                     .as_ref()

@@ -7,17 +7,17 @@ use serde::Serialize;
 use super::Network;
 
 #[derive(Clone, Debug, Serialize)]
-pub struct Nas {
+pub struct NasConfig {
     /// Host name.
     pub name: String,
     pub address: Ipv4Addr,
-    /// A subset of [`Nas::CONTENT`].
+    /// A subset of [`NasConfig::CONTENT_TYPES`].
     pub content: Vec<String>,
 }
 
-impl Nas {
+impl NasConfig {
     /// The allowed content types. Disk images are not, because a guest would stop with its NAS.
-    pub const CONTENT: &[&str] = &["backup", "iso", "vztmpl"];
+    pub const CONTENT_TYPES: &[&str] = &["backup", "iso", "vztmpl"];
 
     /// The storage servers' network in the standard address plan, if the LAN contains it.
     pub const NETWORK: Network = Network {

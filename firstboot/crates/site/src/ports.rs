@@ -7,11 +7,11 @@ use serde::{Serialize, Serializer};
 use super::values;
 
 /// Prefixes of the interface names that the kernel, udev or an administrator assigns.
-const PORT_NAMES: &[&str] = &["bond", "em", "eth", "rename", "usb", "vmbr", "wlan"];
+const INTERFACE_PREFIXES: &[&str] = &["bond", "em", "eth", "rename", "usb", "vmbr", "wlan"];
 
 /// A stable way to identify NICs.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum PortMark {
+pub enum NicSelector {
     /// All NICs that this kernel module drives.
     Driver(String),
     /// The permanent MAC address, in lower case.
@@ -22,43 +22,43 @@ pub enum PortMark {
 
 /// `[network.ports]`
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
-pub struct PortRules {
+pub struct NicRules {
     /// NICs to use although they are skipped by default.
-    pub also: Vec<PortMark>,
+    pub also: Vec<NicSelector>,
     /// NICs to skip although they are used by default.
-    pub except: Vec<PortMark>,
+    pub except: Vec<NicSelector>,
 }
 
-impl PortRules {
+impl NicRules {
     pub fn is_empty(&self) -> bool {
         self.also.is_empty() && self.except.is_empty()
     }
 }
 
-impl fmt::Display for PortMark {
+impl fmt::Display for NicSelector {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (Self::Driver(text) | Self::Mac(text) | Self::Path(text)) = self;
         out.write_str(text)
     }
 }
 
-impl Serialize for PortMark {
+impl Serialize for NicSelector {
     fn serialize<S: Serializer>(&self, out: S) -> Result<S::Ok, S::Error> {
         out.collect_str(self)
     }
 }
 
 /// Parses a driver, MAC address or PCI path. Interface names are refused: they can change at boot.
-pub fn mark(text: &str) -> Result<PortMark, String> {
+pub fn nic_selector(text: &str) -> Result<NicSelector, String> {
     if let Ok(mac) = values::mac(text) {
-        return Ok(PortMark::Mac(mac));
+        return Ok(NicSelector::Mac(mac));
     }
-    if let Some(path) = path(text) {
-        return Ok(PortMark::Path(path));
+    if let Some(path) = full_pci_path(text) {
+        return Ok(NicSelector::Path(path));
     }
 
     let stem = text.trim_end_matches(|c: char| c.is_ascii_digit());
-    if stem.len() < text.len() && PORT_NAMES.contains(&stem) {
+    if stem.len() < text.len() && INTERFACE_PREFIXES.contains(&stem) {
         return Err(format!(
             "a driver, MAC address or PCI path: the name {text} may be another port's at the next boot, `cias facts` shows what does not change"
         ));
@@ -72,11 +72,11 @@ pub fn mark(text: &str) -> Result<PortMark, String> {
     if !is_driver {
         return Err("a driver such as igb, a MAC address such as 52:54:00:12:34:56 or a PCI path such as 0000:02:00.0".into());
     }
-    Ok(PortMark::Driver(text.to_owned()))
+    Ok(NicSelector::Driver(text.to_owned()))
 }
 
 /// Parses a PCI path and adds the domain 0000, which `lspci` leaves out.
-fn path(text: &str) -> Option<String> {
+fn full_pci_path(text: &str) -> Option<String> {
     let text = text.to_ascii_lowercase();
     let full = if text.matches(':').count() == 1 {
         format!("0000:{text}")
@@ -109,17 +109,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_port_is_named_by_what_does_not_change() {
+    fn only_stable_nic_selectors_are_accepted() {
         for (text, wanted) in [
-            ("igb", Ok(PortMark::Driver("igb".into()))),
-            ("bnx2", Ok(PortMark::Driver("bnx2".into()))),
-            ("8139too", Ok(PortMark::Driver("8139too".into()))),
+            ("igb", Ok(NicSelector::Driver("igb".into()))),
+            ("bnx2", Ok(NicSelector::Driver("bnx2".into()))),
+            ("8139too", Ok(NicSelector::Driver("8139too".into()))),
             (
                 "E4:11:5B:00:01:07",
-                Ok(PortMark::Mac("e4:11:5b:00:01:07".into())),
+                Ok(NicSelector::Mac("e4:11:5b:00:01:07".into())),
             ),
-            ("0000:02:00.0", Ok(PortMark::Path("0000:02:00.0".into()))),
-            ("0A:00.1", Ok(PortMark::Path("0000:0a:00.1".into()))),
+            ("0000:02:00.0", Ok(NicSelector::Path("0000:02:00.0".into()))),
+            ("0A:00.1", Ok(NicSelector::Path("0000:0a:00.1".into()))),
             ("eth0", Err("another port's at the next boot")),
             ("rename7", Err("another port's at the next boot")),
             ("", Err("a driver such as igb")),
@@ -128,7 +128,7 @@ mod tests {
             ("0000:02:00", Err("a driver such as igb")),
             ("01:00:5e:00:00:01", Err("a driver such as igb")),
         ] {
-            match (mark(text), wanted) {
+            match (nic_selector(text), wanted) {
                 (Ok(found), Ok(wanted)) => assert_eq!(found, wanted, "{text}"),
                 (Err(found), Err(wanted)) => assert!(found.contains(wanted), "{text}: {found}"),
                 (found, wanted) => panic!("{text}: found {found:?}, wanted {wanted:?}"),

@@ -5,48 +5,52 @@ use std::ops::RangeInclusive;
 
 use toml_edit::{Item, Table, TableLike, Value};
 
-use super::findings::{Findings, shown};
+use super::findings::{Findings, display_path};
 use super::lookalikes;
-use super::shown::{self, HIDDEN, Show};
+use super::shown::{self, Disclosure, SECRET_NOT_SHOWN};
 
 /// From this similarity on (Jaro-Winkler, 0 to 1), a known key is suggested for an unknown one.
-const ALIKE: f64 = 0.75;
+const SUGGESTION_THRESHOLD: f64 = 0.75;
 
 /// Keys that people expect but that do not exist, and what to do instead.
-const ELSEWHERE: [(&str, &str); 1] = [(
+const NONEXISTENT_KEY_ADVICE: [(&str, &str); 1] = [(
     "network.vlan",
     "no such key: nodes send no tags, so make the VLAN the untagged one of their ports at the switch",
 )];
 
-/// One table of the file. [`Section::finish`] reports every key that was never asked for as unknown.
-pub struct Section<'d, 'f> {
+/// One table of the file. [`TableReader::finish`] reports every key that was never asked for as unknown.
+pub struct TableReader<'d, 'f> {
     table: Option<&'d dyn TableLike>,
     path: String,
     offset: usize,
-    known: RefCell<Vec<&'static str>>,
+    known_keys: RefCell<Vec<&'static str>>,
     findings: &'f Findings,
 }
 
-impl<'d, 'f> Section<'d, 'f> {
+impl<'d, 'f> TableReader<'d, 'f> {
     /// The whole document.
     pub fn root(table: &'d Table, findings: &'f Findings) -> Self {
         Self {
             table: Some(table),
             path: String::new(),
             offset: 0,
-            known: RefCell::default(),
+            known_keys: RefCell::default(),
             findings,
         }
     }
 
     /// The sub-table `key`. A missing one reads as empty, so that its defaults apply.
     #[must_use]
-    pub fn section(&self, key: &'static str) -> Section<'d, 'f> {
+    pub fn section(&self, key: &'static str) -> TableReader<'d, 'f> {
         let path = self.path_of(key);
         let item = self.item(key);
         let table = item.and_then(Item::as_table_like);
         if let (Some(item), None) = (item, table) {
-            self.note(key, kind(item), format!("a table: [{}]", shown(&path)));
+            self.report(
+                key,
+                describe_type(item),
+                format!("a table: [{}]", display_path(&path)),
+            );
         }
 
         let offset = if item.is_some() {
@@ -62,19 +66,23 @@ impl<'d, 'f> Section<'d, 'f> {
             table,
             path,
             offset,
-            known: RefCell::default(),
+            known_keys: RefCell::default(),
             findings: self.findings,
         }
     }
 
     /// The tables of the array `key`, such as `[[nodes.machine]]`.
-    pub fn sections(&self, key: &'static str) -> Vec<Section<'d, 'f>> {
+    pub fn sections(&self, key: &'static str) -> Vec<TableReader<'d, 'f>> {
         let path = self.path_of(key);
         let Some(item) = self.item(key) else {
             return Vec::new();
         };
         let Some(array) = item.as_array_of_tables() else {
-            self.note(key, kind(item), format!("tables: [[{}]]", shown(&path)));
+            self.report(
+                key,
+                describe_type(item),
+                format!("tables: [[{}]]", display_path(&path)),
+            );
             return Vec::new();
         };
 
@@ -82,14 +90,14 @@ impl<'d, 'f> Section<'d, 'f> {
         for (index, table) in array.iter().enumerate() {
             let path = format!("{path}[{index}]");
             let offset = table.span().map_or(self.offset, |span| span.start);
-            self.findings.place(&path, offset);
+            self.findings.record_location(&path, offset);
             sections.push(self.child(Some(table), path, offset));
         }
         sections
     }
 
-    /// As [`Section::sections`], but the tables may also be written as a list: `key = [{ }, { }]`.
-    pub fn rows(&self, key: &'static str) -> Vec<Section<'d, 'f>> {
+    /// As [`TableReader::sections`], but the tables may also be written as a list: `key = [{ }, { }]`.
+    pub fn rows(&self, key: &'static str) -> Vec<TableReader<'d, 'f>> {
         let Some(array) = self.item(key).and_then(Item::as_array) else {
             return self.sections(key);
         };
@@ -98,18 +106,20 @@ impl<'d, 'f> Section<'d, 'f> {
         for (index, value) in array.iter().enumerate() {
             let path = format!("{}[{index}]", self.path_of(key));
             let offset = value.span().map_or(self.offset, |span| span.start);
-            self.findings.place(&path, offset);
+            self.findings.record_location(&path, offset);
             match value.as_inline_table() {
                 Some(table) => rows.push(self.child(Some(table), path, offset)),
-                None => self
-                    .findings
-                    .note(&path, Show::Value.value(value), "a table in { }"),
+                None => self.findings.report(
+                    &path,
+                    Disclosure::Value.describe_value(value),
+                    "a table in { }",
+                ),
             }
         }
         rows
     }
 
-    /// The entries of a table with user-chosen keys and string values. Do not call [`Section::finish`]
+    /// The entries of a table with user-chosen keys and string values. Do not call [`TableReader::finish`]
     /// on such a table.
     pub fn pairs<K, V>(
         &self,
@@ -118,13 +128,13 @@ impl<'d, 'f> Section<'d, 'f> {
     ) -> Vec<(K, V)> {
         let mut pairs = Vec::new();
         for (key, item) in self.table.iter().flat_map(|table| table.iter()) {
-            let name = shown::name(key);
+            let name = shown::describe_key(key);
             self.findings
-                .place(&self.path_of(&name), self.offset_of(key));
+                .record_location(&self.path_of(&name), self.offset_of(key));
 
             let key = accept_key(key);
             if let Err(wanted) = &key {
-                self.note(&name, "an unknown key", wanted);
+                self.report(&name, "an unknown key", wanted);
             }
 
             let value = item
@@ -132,10 +142,11 @@ impl<'d, 'f> Section<'d, 'f> {
                 .ok_or_else(|| "a string in quotes".to_owned())
                 .and_then(&accept);
             if let Err(wanted) = &value {
-                let found = item
-                    .as_value()
-                    .map_or_else(|| kind(item), |value| Show::Value.value(value));
-                self.note(&name, found, wanted);
+                let found = item.as_value().map_or_else(
+                    || describe_type(item),
+                    |value| Disclosure::Value.describe_value(value),
+                );
+                self.report(&name, found, wanted);
             }
 
             if let (Ok(key), Ok(value)) = (key, value) {
@@ -168,12 +179,12 @@ impl<'d, 'f> Section<'d, 'f> {
         }
     }
 
-    pub fn note(&self, key: &str, found: impl Into<String>, wanted: impl Into<String>) {
-        self.findings.note(&self.path_of(key), found, wanted);
+    pub fn report(&self, key: &str, found: impl Into<String>, wanted: impl Into<String>) {
+        self.findings.report(&self.path_of(key), found, wanted);
     }
 
-    pub fn note_missing(&self, key: &str, wanted: &str) {
-        self.findings.note_missing(&self.path_of(key), wanted);
+    pub fn report_missing(&self, key: &str, wanted: &str) {
+        self.findings.report_missing(&self.path_of(key), wanted);
     }
 
     /// A string that `accept` turns into a value; its error says what is wanted instead.
@@ -182,55 +193,55 @@ impl<'d, 'f> Section<'d, 'f> {
         key: &'static str,
         accept: impl Fn(&str) -> Result<T, String>,
     ) -> Option<T> {
-        self.shown_text(key, Show::Value, accept)
+        self.text_showing(key, Disclosure::Value, accept)
     }
 
-    /// As [`Section::text`]; `show` says how much of a wrong string a finding may show.
-    pub fn shown_text<T>(
+    /// As [`TableReader::describe_text`]; `show` says how much of a wrong string a finding may show.
+    pub fn text_showing<T>(
         &self,
         key: &'static str,
-        show: Show,
+        show: Disclosure,
         accept: impl Fn(&str) -> Result<T, String>,
     ) -> Option<T> {
         let value = self.value(key)?;
         let Some(text) = value.as_str() else {
-            return self.wrong(key, show, value, "a string in quotes");
+            return self.report_wrong_value(key, show, value, "a string in quotes");
         };
 
         match accept(text) {
             Ok(accepted) => Some(accepted),
             Err(wanted) => {
-                self.note(key, show.text(text), wanted);
+                self.report(key, show.describe_text(text), wanted);
                 None
             }
         }
     }
 
-    /// As [`Section::text`], for a required key.
-    pub fn needed<T>(
+    /// As [`TableReader::describe_text`], for a required key.
+    pub fn required<T>(
         &self,
         key: &'static str,
         wanted: &str,
         accept: impl Fn(&str) -> Result<T, String>,
     ) -> Option<T> {
-        self.shown_needed(key, Show::Value, wanted, accept)
+        self.required_showing(key, Disclosure::Value, wanted, accept)
     }
 
-    /// As [`Section::needed`]; `show` says how much of a wrong string a finding may show.
-    pub fn shown_needed<T>(
+    /// As [`TableReader::required`]; `show` says how much of a wrong string a finding may show.
+    pub fn required_showing<T>(
         &self,
         key: &'static str,
-        show: Show,
+        show: Disclosure,
         wanted: &str,
         accept: impl Fn(&str) -> Result<T, String>,
     ) -> Option<T> {
         if !self.has(key) {
-            self.note_missing(key, wanted);
+            self.report_missing(key, wanted);
         }
-        self.shown_text(key, show, accept)
+        self.text_showing(key, show, accept)
     }
 
-    /// As [`Section::needed`], but a finding never shows the value.
+    /// As [`TableReader::required`], but a finding never shows the value.
     pub fn secret<T>(
         &self,
         key: &'static str,
@@ -238,33 +249,39 @@ impl<'d, 'f> Section<'d, 'f> {
         accept: impl Fn(&str) -> Result<T, String>,
     ) -> Option<T> {
         let Some(item) = self.item(key) else {
-            self.note_missing(key, wanted);
+            self.report_missing(key, wanted);
             return None;
         };
         let (found, result) = match item.as_str() {
             Some("") => ("nothing".to_owned(), Err(wanted.to_owned())),
-            Some(text) => (lookalikes::told(HIDDEN.into(), text), accept(text)),
-            None => (HIDDEN.to_owned(), Err("a string in quotes".to_owned())),
+            Some(text) => (
+                lookalikes::with_hint(SECRET_NOT_SHOWN.into(), text),
+                accept(text),
+            ),
+            None => (
+                SECRET_NOT_SHOWN.to_owned(),
+                Err("a string in quotes".to_owned()),
+            ),
         };
         match result {
             Ok(accepted) => Some(accepted),
             Err(wanted) => {
-                self.note(key, found, wanted);
+                self.report(key, found, wanted);
                 None
             }
         }
     }
 
     /// A list of strings, each validated by itself; `show` says how much of a wrong one a finding shows.
-    pub fn texts<T>(
+    pub fn text_list<T>(
         &self,
         key: &'static str,
-        show: Show,
+        show: Disclosure,
         accept: impl Fn(&str) -> Result<T, String>,
     ) -> Option<Vec<T>> {
         let value = self.value(key)?;
         let Some(array) = value.as_array() else {
-            return self.wrong(key, show, value, "a list of strings in [ ]");
+            return self.report_wrong_value(key, show, value, "a list of strings in [ ]");
         };
 
         let mut values = Vec::new();
@@ -277,8 +294,12 @@ impl<'d, 'f> Section<'d, 'f> {
             match accepted {
                 Ok(value) => values.push(value),
                 Err(wanted) => {
-                    self.findings
-                        .note_at(offset, &self.path_of(key), &show.value(item), wanted);
+                    self.findings.report_at(
+                        offset,
+                        &self.path_of(key),
+                        &show.describe_value(item),
+                        wanted,
+                    );
                 }
             }
         }
@@ -287,12 +308,12 @@ impl<'d, 'f> Section<'d, 'f> {
 
     /// The number of entries, valid or not, if the key is a list. `None` for an empty list in a file with
     /// a syntax error, which may have hidden its entries.
-    pub fn length(&self, key: &'static str) -> Option<usize> {
+    pub fn list_length(&self, key: &'static str) -> Option<usize> {
         let length = self
             .item(key)
             .and_then(Item::as_array)
             .map(toml_edit::Array::len);
-        length.filter(|length| *length > 0 || !self.findings.is_broken())
+        length.filter(|length| *length > 0 || !self.findings.has_syntax_error())
     }
 
     /// A whole number inside `range`.
@@ -304,9 +325,9 @@ impl<'d, 'f> Section<'d, 'f> {
                 let is_quoted = value
                     .as_str()
                     .is_some_and(|text| text.trim().parse::<i64>().is_ok());
-                self.wrong(
+                self.report_wrong_value(
                     key,
-                    Show::Value,
+                    Disclosure::Value,
                     value,
                     &without_quotes(whole_number(&range), is_quoted),
                 )
@@ -321,7 +342,7 @@ impl<'d, 'f> Section<'d, 'f> {
         let wanted = || without_quotes("true or false".to_owned(), is_quoted);
         value
             .as_bool()
-            .or_else(|| self.wrong(key, Show::Value, value, &wanted()))
+            .or_else(|| self.report_wrong_value(key, Disclosure::Value, value, &wanted()))
     }
 
     /// A whole number inside `range`; `None` for the string `word`, which is also the default.
@@ -346,15 +367,15 @@ impl<'d, 'f> Section<'d, 'f> {
         match (value.as_str(), value.as_integer()) {
             (Some(text), _) if words.contains(&text) => None,
             (_, Some(number)) if range.contains(&number) => Some(number),
-            (Some(text), _) if text.trim().parse::<i64>().is_ok() => self.wrong(
+            (Some(text), _) if text.trim().parse::<i64>().is_ok() => self.report_wrong_value(
                 key,
-                Show::Value,
+                Disclosure::Value,
                 value,
                 &without_quotes(whole_number(&range), true),
             ),
-            _ => self.wrong(
+            _ => self.report_wrong_value(
                 key,
-                Show::Value,
+                Disclosure::Value,
                 value,
                 &format!("{} or {}", quoted.join(", "), whole_number(&range)),
             ),
@@ -369,18 +390,19 @@ impl<'d, 'f> Section<'d, 'f> {
     /// Reports each key that was never asked for, and suggests the most similar known one.
     pub fn finish(&self) {
         let Some(table) = self.table else { return };
-        let mut known = self.known.borrow().clone();
+        let mut known = self.known_keys.borrow().clone();
         known.dedup();
 
         for (key, _) in table.iter().filter(|(key, _)| !known.contains(key)) {
-            let advice = ELSEWHERE
+            let advice = NONEXISTENT_KEY_ADVICE
                 .iter()
                 .find(|(path, _)| *path == self.path_of(key));
             let nearest = known
                 .iter()
-                .max_by(|a, b| likeness(key, a).total_cmp(&likeness(key, b)));
-            let nearest = nearest.filter(|name| advice.is_none() && likeness(key, name) >= ALIKE);
-            let nearest = nearest.map(|name| shown(&self.path_of(name)));
+                .max_by(|a, b| similarity(key, a).total_cmp(&similarity(key, b)));
+            let nearest = nearest
+                .filter(|name| advice.is_none() && similarity(key, name) >= SUGGESTION_THRESHOLD);
+            let nearest = nearest.map(|name| display_path(&self.path_of(name)));
             let wanted = match (advice, &nearest) {
                 (Some((_, wanted)), _) => (*wanted).to_owned(),
                 (None, Some(_)) => "a known key".to_owned(),
@@ -389,18 +411,23 @@ impl<'d, 'f> Section<'d, 'f> {
 
             let name = table.get_key_value(key).and_then(|(name, _)| name.span());
             let offset = name.map_or_else(|| self.offset_of(key), |span| span.start);
-            self.findings
-                .note_unknown(offset, &self.path_of(&shown::name(key)), wanted, nearest);
+            self.findings.report_unknown(
+                offset,
+                &self.path_of(&shown::describe_key(key)),
+                wanted,
+                nearest,
+            );
         }
     }
 
     fn item(&self, key: &'static str) -> Option<&'d Item> {
-        let mut known = self.known.borrow_mut();
+        let mut known = self.known_keys.borrow_mut();
         if !known.contains(&key) {
             known.push(key);
         }
         let item = self.table?.get(key)?;
-        self.findings.place(&self.path_of(key), self.offset_of(key));
+        self.findings
+            .record_location(&self.path_of(key), self.offset_of(key));
         Some(item)
     }
 
@@ -420,13 +447,19 @@ impl<'d, 'f> Section<'d, 'f> {
     fn value(&self, key: &'static str) -> Option<&'d Value> {
         let item = self.item(key)?;
         item.as_value().or_else(|| {
-            self.note(key, kind(item), "a value");
+            self.report(key, describe_type(item), "a value");
             None
         })
     }
 
-    fn wrong<T>(&self, key: &str, show: Show, value: &Value, wanted: &str) -> Option<T> {
-        self.note(key, show.value(value), wanted);
+    fn report_wrong_value<T>(
+        &self,
+        key: &str,
+        show: Disclosure,
+        value: &Value,
+        wanted: &str,
+    ) -> Option<T> {
+        self.report(key, show.describe_value(value), wanted);
         None
     }
 }
@@ -444,7 +477,7 @@ fn without_quotes(wanted: String, is_quoted: bool) -> String {
     }
 }
 
-fn kind(item: &Item) -> String {
+fn describe_type(item: &Item) -> String {
     let name = item.type_name();
     if name.starts_with(['a', 'i']) {
         format!("an {name}")
@@ -453,6 +486,6 @@ fn kind(item: &Item) -> String {
     }
 }
 
-fn likeness(a: &str, b: &str) -> f64 {
+fn similarity(a: &str, b: &str) -> f64 {
     strsim::jaro_winkler(a, b)
 }

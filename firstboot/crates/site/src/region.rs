@@ -10,27 +10,27 @@
 use std::fmt;
 
 use anyhow::{Context, Result};
-use cias_host::outcome::Class;
+use cias_host::outcome::ErrorClass;
 use cias_host::signed_channel::site_hmac;
 use hmac::Mac;
 use serde::{Deserialize, Serialize};
 
 use crate::Site;
 
-pub const COPY: usize = 256 << 10;
+pub const COPY_SIZE: usize = 256 << 10;
 
-pub const SIZE: usize = 2 * COPY;
+pub const REGION_SIZE: usize = 2 * COPY_SIZE;
 
 /// Where the region lies on the ISO, and so in the installer's root.
-pub const PATH: &str = "/cias/site.bin";
+pub const REGION_PATH: &str = "/cias/site.bin";
 
 const MAGIC: &[u8; 16] = b"CIAS-SITE-v1\n\0\0\0";
-const HEAD: usize = MAGIC.len() + 4;
-const SEAL: usize = 32;
-const ROOM: usize = COPY - HEAD - SEAL;
+const HEADER_SIZE: usize = MAGIC.len() + 4;
+const TAG_SIZE: usize = 32;
+const MAX_PAYLOAD_SIZE: usize = COPY_SIZE - HEADER_SIZE - TAG_SIZE;
 
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Payload {
+pub struct RegionPayload {
     /// 16 hexadecimal digits that name the build; a disk that it installed carries them in its marker.
     pub build_id: String,
     /// SHA-256 of the manifest, so that the HMAC protects it too.
@@ -39,7 +39,7 @@ pub struct Payload {
     pub site_toml: String,
 }
 
-impl fmt::Debug for Payload {
+impl fmt::Debug for RegionPayload {
     /// Leaves out the site file, which holds secrets.
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self {
@@ -55,7 +55,7 @@ impl fmt::Debug for Payload {
     }
 }
 
-impl Payload {
+impl RegionPayload {
     /// Parses the site. It was validated when the ISO was built, so findings mean that the ISO has another
     /// version of the schema.
     pub fn site(&self) -> Result<Site> {
@@ -64,8 +64,8 @@ impl Payload {
                 .first()
                 .map(ToString::to_string)
                 .unwrap_or_default();
-            Class::BadInput.error(format!(
-                "{PATH}: {first}: build the ISO again with this version of cias-builder"
+            ErrorClass::BadInput.error(format!(
+                "{REGION_PATH}: {first}: build the ISO again with this version of cias-builder"
             ))
         })
     }
@@ -81,29 +81,31 @@ pub fn keyed_hash(key: &str, purpose: &str, message: &[u8]) -> Result<[u8; 32]> 
 }
 
 /// Checks that this site file fits in a region. The error is what was found and what is wanted.
-pub fn fits(site_toml: &str) -> Result<(), (String, String)> {
+pub fn check_fits(site_toml: &str) -> Result<(), (String, String)> {
     // The id and the checksum of every build are as long as these.
-    let payload = Payload {
+    let payload = RegionPayload {
         build_id: "0".repeat(16),
         manifest_sha256: "0".repeat(64),
         site_toml: site_toml.to_owned(),
     };
     // In JSON, line ends and quotes take two bytes each.
     let taken = serde_json::to_vec(&payload).map_or(usize::MAX, |json| json.len());
-    if taken <= ROOM {
+    if taken <= MAX_PAYLOAD_SIZE {
         return Ok(());
     }
 
-    let wanted = format!("at most {ROOM}, for which the ISO has room: shorten comments and lists");
+    let wanted = format!(
+        "at most {MAX_PAYLOAD_SIZE}, for which the ISO has room: shorten comments and lists"
+    );
     Err((
         format!("a site that takes {taken} bytes on the ISO"),
         wanted,
     ))
 }
 
-pub fn encode(payload: &Payload) -> Result<Vec<u8>> {
-    fits(&payload.site_toml).map_err(|(found, wanted)| {
-        Class::BadInput.error(format!("the site file: found {found}, wanted {wanted}"))
+pub fn encode(payload: &RegionPayload) -> Result<Vec<u8>> {
+    check_fits(&payload.site_toml).map_err(|(found, wanted)| {
+        ErrorClass::BadInput.error(format!("the site file: found {found}, wanted {wanted}"))
     })?;
 
     let json = serde_json::to_vec(payload).context("writing the site's region")?;
@@ -114,26 +116,26 @@ pub fn encode(payload: &Payload) -> Result<Vec<u8>> {
             .to_le_bytes(),
     );
     region.extend(json);
-    region.resize(COPY - SEAL, 0);
+    region.resize(COPY_SIZE - TAG_SIZE, 0);
 
     let key = payload.site()?.secrets.key;
     region.extend(keyed_hash(&key, "cias site region", &region)?);
-    Ok(region.repeat(SIZE / COPY))
+    Ok(region.repeat(REGION_SIZE / COPY_SIZE))
 }
 
 /// Reads a region. One without an intact copy is bad input.
-pub fn decode(region: &[u8]) -> Result<Payload> {
-    decode_at(region).map(|(_, payload)| payload)
+pub fn decode(region: &[u8]) -> Result<RegionPayload> {
+    decode_with_index(region).map(|(_, payload)| payload)
 }
 
 /// As [`decode`], with the index of the copy that was used.
-pub fn decode_at(region: &[u8]) -> Result<(usize, Payload)> {
+pub fn decode_with_index(region: &[u8]) -> Result<(usize, RegionPayload)> {
     // Earlier versions wrote one copy.
-    if region.len() != SIZE && region.len() != COPY {
-        return Err(bad("found no site's region"));
+    if region.len() != REGION_SIZE && region.len() != COPY_SIZE {
+        return Err(damaged_region("found no site's region"));
     }
 
-    let (first, second) = region.split_at(COPY);
+    let (first, second) = region.split_at(COPY_SIZE);
     let first_error = match decode_copy(first) {
         Ok(payload) => return Ok((0, payload)),
         Err(error) => error,
@@ -144,32 +146,32 @@ pub fn decode_at(region: &[u8]) -> Result<(usize, Payload)> {
     }
 }
 
-fn bad(what: &str) -> anyhow::Error {
-    Class::BadInput.error(format!(
-        "{PATH}: {what}: the install media is damaged or not ours, write it again"
+fn damaged_region(what: &str) -> anyhow::Error {
+    ErrorClass::BadInput.error(format!(
+        "{REGION_PATH}: {what}: the install media is damaged or not ours, write it again"
     ))
 }
 
-fn decode_copy(copy: &[u8]) -> Result<Payload> {
+fn decode_copy(copy: &[u8]) -> Result<RegionPayload> {
     if !copy.starts_with(MAGIC) {
-        return Err(bad("found no site's region"));
+        return Err(damaged_region("found no site's region"));
     }
 
-    let (body, tag) = copy.split_at(COPY - SEAL);
-    let length = body[MAGIC.len()..HEAD]
+    let (body, tag) = copy.split_at(COPY_SIZE - TAG_SIZE);
+    let length = body[MAGIC.len()..HEADER_SIZE]
         .iter()
         .rev()
         .fold(0_usize, |sum, byte| sum << 8 | usize::from(*byte));
     let json = body
-        .get(HEAD..HEAD.saturating_add(length))
-        .ok_or_else(|| bad("its length is wrong"))?;
-    let payload: Payload =
-        serde_json::from_slice(json).map_err(|_| bad("its content is damaged"))?;
+        .get(HEADER_SIZE..HEADER_SIZE.saturating_add(length))
+        .ok_or_else(|| damaged_region("its length is wrong"))?;
+    let payload: RegionPayload =
+        serde_json::from_slice(json).map_err(|_| damaged_region("its content is damaged"))?;
 
     let key = payload.site()?.secrets.key;
     // No constant-time comparison is needed: whoever can time this already has the ISO.
     if keyed_hash(&key, "cias site region", body)? != tag {
-        return Err(bad("its checksum does not fit its content"));
+        return Err(damaged_region("its checksum does not fit its content"));
     }
     Ok(payload)
 }
@@ -179,8 +181,8 @@ mod tests {
     use super::*;
     use cias_host::testing::assert_fails;
 
-    fn payload() -> Payload {
-        Payload {
+    fn payload() -> RegionPayload {
+        RegionPayload {
             build_id: "0123456789abcdef".into(),
             manifest_sha256: "0".repeat(64),
             site_toml: crate::testing::example(),
@@ -190,7 +192,7 @@ mod tests {
     #[test]
     fn what_was_encoded_is_decoded() {
         let region = encode(&payload()).unwrap();
-        assert_eq!(region.len(), SIZE);
+        assert_eq!(region.len(), REGION_SIZE);
         assert_eq!(decode(&region).unwrap(), payload());
     }
 
@@ -198,40 +200,44 @@ mod tests {
     fn every_changed_byte_is_found_and_the_other_copy_counts() {
         let region = encode(&payload()).unwrap();
         for at in (0..64)
-            .chain((64..COPY).step_by(4099))
-            .chain(COPY - SEAL..COPY)
+            .chain((64..COPY_SIZE).step_by(4099))
+            .chain(COPY_SIZE - TAG_SIZE..COPY_SIZE)
         {
             let mut changed = region.clone();
             changed[at] ^= 1;
-            assert!(decode(&changed[..COPY]).is_err(), "byte {at}");
-            assert_eq!(decode_at(&changed).unwrap(), (1, payload()), "byte {at}");
-            changed[COPY + at] ^= 1;
+            assert!(decode(&changed[..COPY_SIZE]).is_err(), "byte {at}");
+            assert_eq!(
+                decode_with_index(&changed).unwrap(),
+                (1, payload()),
+                "byte {at}"
+            );
+            changed[COPY_SIZE + at] ^= 1;
             assert!(decode(&changed).is_err(), "byte {at} of both");
         }
-        assert_eq!(decode_at(&region).unwrap().0, 0);
-        assert!(decode(&region[..SIZE - 1]).is_err());
+        assert_eq!(decode_with_index(&region).unwrap().0, 0);
+        assert!(decode(&region[..REGION_SIZE - 1]).is_err());
         assert!(decode(&[]).is_err());
     }
 
     #[test]
     fn a_region_of_one_copy_is_read() {
         let region = encode(&payload()).unwrap();
-        assert_eq!(decode(&region[..COPY]).unwrap(), payload());
+        assert_eq!(decode(&region[..COPY_SIZE]).unwrap(), payload());
     }
 
     #[test]
     fn a_site_fits_to_the_last_byte_and_not_one_more() {
         let taken = serde_json::to_vec(&payload()).unwrap().len();
-        let with = |more: usize| Payload {
+        let with = |more: usize| RegionPayload {
             site_toml: payload().site_toml + &"#".repeat(more),
             ..payload()
         };
-        let full = with(ROOM - taken);
+        let full = with(MAX_PAYLOAD_SIZE - taken);
         assert_eq!(decode(&encode(&full).unwrap()).unwrap(), full);
         assert_fails(
-            encode(&with(ROOM - taken + 1)),
-            Class::BadInput,
-            &format!("takes {} bytes", ROOM + 1),
+            encode(&with(MAX_PAYLOAD_SIZE - taken + 1)),
+            ErrorClass::BadInput,
+            &format!("takes {} bytes", MAX_PAYLOAD_SIZE + 1),
         );
     }
 }

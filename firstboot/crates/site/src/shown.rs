@@ -3,78 +3,78 @@
 use toml_edit::Value;
 
 use super::lookalikes;
-use cias_host::ssh_keys::KINDS;
+use cias_host::ssh_keys::KEY_TYPES;
 
-const VALUE: usize = 60;
+const MAX_VALUE_CHARS: usize = 60;
 
 /// Twice the length of the longest known key.
-const NAME: usize = 40;
+const MAX_KEY_CHARS: usize = 40;
 
 /// A word this long may be key material; names and numbers are shorter.
-const WORD: usize = 32;
+const MIN_SECRET_WORD_LENGTH: usize = 32;
 
-pub(super) const HIDDEN: &str = "something else (not shown: it is a secret)";
+pub(super) const SECRET_NOT_SHOWN: &str = "something else (not shown: it is a secret)";
 
-const NOT_SHOWN: &str = "something else (not shown: it may be a secret)";
+const POSSIBLE_SECRET_NOT_SHOWN: &str = "something else (not shown: it may be a secret)";
 
 const LIKE_A_SECRET: &str = "something that looks like a secret (not shown)";
 
 /// How much of an invalid value a finding shows.
 #[derive(Clone, Copy)]
-pub enum Show {
+pub enum Disclosure {
     /// The beginning of the value, unless it looks like a secret.
     Value,
     /// Only the key type, because the value may be a private key by mistake.
-    KeyKind,
+    KeyType,
     Nothing,
 }
 
-impl Show {
+impl Disclosure {
     /// Describes a string. A lookalike character in it is named even if the string is not shown.
-    pub(super) fn text(self, text: &str) -> String {
+    pub(super) fn describe_text(self, text: &str) -> String {
         let shown = match self {
-            Self::Value if is_like_a_secret(text) => LIKE_A_SECRET.into(),
-            Self::Value if text.trim_matches(' ') == text => brief(&format!("{text:?}")),
-            Self::Value => brief(&format!("{text:?}")) + ", with a blank at an end",
-            Self::KeyKind if text.is_empty() => "nothing".into(),
-            Self::KeyKind if text.contains("PRIVATE KEY") => "a private key (not shown)".into(),
-            Self::KeyKind => {
-                let kind = KINDS
+            Self::Value if looks_like_a_secret(text) => LIKE_A_SECRET.into(),
+            Self::Value if text.trim_matches(' ') == text => truncate(&format!("{text:?}")),
+            Self::Value => truncate(&format!("{text:?}")) + ", with a blank at an end",
+            Self::KeyType if text.is_empty() => "nothing".into(),
+            Self::KeyType if text.contains("PRIVATE KEY") => "a private key (not shown)".into(),
+            Self::KeyType => {
+                let kind = KEY_TYPES
                     .into_iter()
                     .find(|kind| text.split_whitespace().next() == Some(kind));
-                kind.map_or(NOT_SHOWN.into(), |kind| {
+                kind.map_or(POSSIBLE_SECRET_NOT_SHOWN.into(), |kind| {
                     format!("a key of the kind {kind} (not shown)")
                 })
             }
-            Self::Nothing => NOT_SHOWN.into(),
+            Self::Nothing => POSSIBLE_SECRET_NOT_SHOWN.into(),
         };
-        lookalikes::told(shown, text)
+        lookalikes::with_hint(shown, text)
     }
 
     /// Describes a value that may have the wrong type. The contents of lists and tables are never shown.
-    pub(super) fn value(self, value: &Value) -> String {
+    pub(super) fn describe_value(self, value: &Value) -> String {
         match (self, value) {
-            (_, Value::String(text)) => self.text(text.value()),
+            (_, Value::String(text)) => self.describe_text(text.value()),
             (_, Value::Array(_)) => "a list".into(),
             (_, Value::InlineTable(_)) => "a table".into(),
-            (Self::Value, scalar) => brief(scalar.to_string().trim()),
-            (Self::KeyKind | Self::Nothing, _) => NOT_SHOWN.into(),
+            (Self::Value, scalar) => truncate(scalar.to_string().trim()),
+            (Self::KeyType | Self::Nothing, _) => POSSIBLE_SECRET_NOT_SHOWN.into(),
         }
     }
 }
 
 /// Quotes a value in a message, unless it looks like a secret.
-pub fn shown_value(text: &str) -> String {
-    Show::Value.text(text)
+pub fn describe_value(text: &str) -> String {
+    Disclosure::Value.describe_text(text)
 }
 
 /// Quotes an unknown key, unless it looks like a misplaced secret.
-pub(super) fn name(key: &str) -> String {
+pub(super) fn describe_key(key: &str) -> String {
     let is_bare = key
         .chars()
         .all(|c| c.is_ascii_alphanumeric() || c == '-' || c == '_');
     match key.chars().count() {
-        length if length > NAME || is_like_a_secret(key) => {
+        length if length > MAX_KEY_CHARS || looks_like_a_secret(key) => {
             format!("(a key of {length} characters)")
         }
         0 => "\"\"".into(),
@@ -83,21 +83,23 @@ pub(super) fn name(key: &str) -> String {
     }
 }
 
-pub use cias_host::text::visible;
+pub use cias_host::text::escape_invisible;
 
 /// Whether the text looks like a key, a hash or a URL with a password.
-fn is_like_a_secret(text: &str) -> bool {
+fn looks_like_a_secret(text: &str) -> bool {
     let is_base64 = |c: char| c.is_ascii_alphanumeric() || "+/=".contains(c);
     text.contains("PRIVATE KEY")
         || text.matches('$').count() > 1
         || text
             .split_once('@')
             .is_some_and(|(user, _)| user.contains(':'))
-        || text.split(|c| !is_base64(c)).any(|word| word.len() >= WORD)
+        || text
+            .split(|c| !is_base64(c))
+            .any(|word| word.len() >= MIN_SECRET_WORD_LENGTH)
 }
 
-fn brief(value: &str) -> String {
-    match value.char_indices().nth(VALUE) {
+fn truncate(value: &str) -> String {
+    match value.char_indices().nth(MAX_VALUE_CHARS) {
         Some((end, _)) => format!("{}...", &value[..end]),
         None => value.to_owned(),
     }
@@ -122,40 +124,43 @@ mod tests {
             ("5a5a5a5a5a5a5a5a5a5a5a5a5a5a5a5a", LIKE_A_SECRET),
             (&long, &format!("\"{}...", &long[..59])),
         ] {
-            assert_eq!(Show::Value.text(text), shown, "{text}");
+            assert_eq!(Disclosure::Value.describe_text(text), shown, "{text}");
         }
     }
 
     #[test]
     fn of_a_key_only_its_kind_is_shown() {
         assert_eq!(
-            Show::KeyKind.text("ssh-rsa AAAA"),
+            Disclosure::KeyType.describe_text("ssh-rsa AAAA"),
             "a key of the kind ssh-rsa (not shown)"
         );
-        assert_eq!(Show::KeyKind.text("MHcCAQEE AAAA"), NOT_SHOWN);
         assert_eq!(
-            Show::KeyKind.text("-----BEGIN RSA PRIVATE KEY-----"),
+            Disclosure::KeyType.describe_text("MHcCAQEE AAAA"),
+            POSSIBLE_SECRET_NOT_SHOWN
+        );
+        assert_eq!(
+            Disclosure::KeyType.describe_text("-----BEGIN RSA PRIVATE KEY-----"),
             "a private key (not shown)"
         );
     }
 
     #[test]
     fn unknown_keys_are_shown_unless_a_value_got_there() {
-        assert_eq!(name("viip"), "viip");
-        assert_eq!(name("a\u{1b}b"), "\"a\\u{1b}b\"");
-        assert_eq!(name(""), "\"\"");
-        assert_eq!(name(&"a".repeat(41)), "(a key of 41 characters)");
-        assert_eq!(name("$6$a$b"), "(a key of 6 characters)");
+        assert_eq!(describe_key("viip"), "viip");
+        assert_eq!(describe_key("a\u{1b}b"), "\"a\\u{1b}b\"");
+        assert_eq!(describe_key(""), "\"\"");
+        assert_eq!(describe_key(&"a".repeat(41)), "(a key of 41 characters)");
+        assert_eq!(describe_key("$6$a$b"), "(a key of 6 characters)");
     }
 
     #[test]
     fn what_a_terminal_would_obey_is_escaped() {
         assert_eq!(
-            visible("a\u{1b}]0;x\u{7}\r\n\u{9b}\u{202e}\u{7f}"),
+            escape_invisible("a\u{1b}]0;x\u{7}\r\n\u{9b}\u{202e}\u{7f}"),
             "a\\u{1b}]0;x\\u{7}\\r\\n\\u{9b}\\u{202e}\\u{7f}"
         );
         assert_eq!(
-            visible("\"K\u{f6}ln\" it's C:\\x"),
+            escape_invisible("\"K\u{f6}ln\" it's C:\\x"),
             "\"K\u{f6}ln\" it's C:\\x"
         );
     }

@@ -11,41 +11,41 @@ use std::path::Path;
 
 use nix::fcntl::OFlag;
 
-use super::decode::{Decoded, decode};
+use super::decode::{DecodedText, decode};
 use super::region;
 
 /// The ISO has no room for a larger site file.
-pub(super) const LIMIT: usize = region::COPY;
+pub(super) const MAX_SITE_BYTES: usize = region::COPY_SIZE;
 
-pub(super) struct Source {
+pub(super) struct TextFile {
     /// The text up to the first byte that cannot be decoded.
     pub text: String,
     /// Describes the bytes at which decoding stopped, if it did not reach the end.
-    pub broken: Option<String>,
+    pub undecodable: Option<String>,
     /// The permission bits.
     pub mode: u32,
 }
 
-impl Source {
+impl TextFile {
     pub(super) fn is_empty(&self) -> bool {
-        self.broken.is_none() && self.text.trim().is_empty()
+        self.undecodable.is_none() && self.text.trim().is_empty()
     }
 }
 
 /// Reads the file at `path`; the error is what was found instead of a plain file that can be read.
-pub(super) fn read(path: &Path) -> Result<Source, String> {
-    read_at_most(path, LIMIT)
+pub(super) fn read(path: &Path) -> Result<TextFile, String> {
+    read_at_most(path, MAX_SITE_BYTES)
 }
 
 /// As [`read`], for a file of at most `limit` bytes.
-pub(super) fn read_at_most(path: &Path, limit: usize) -> Result<Source, String> {
+pub(super) fn read_at_most(path: &Path, limit: usize) -> Result<TextFile, String> {
     let unreadable = |error: std::io::Error| match error.kind() {
         ErrorKind::NotFound => "no file".to_owned(),
         _ => format!("a file that can't be read ({error})"),
     };
 
     // Opening a device can have side effects, and opening a pipe would wait for its writer.
-    plain(&path.metadata().map_err(unreadable)?, limit)?;
+    check_plain_file(&path.metadata().map_err(unreadable)?, limit)?;
     let flags = OFlag::O_NONBLOCK | OFlag::O_NOCTTY;
     let file = File::options()
         .read(true)
@@ -53,7 +53,7 @@ pub(super) fn read_at_most(path: &Path, limit: usize) -> Result<Source, String> 
         .open(path)
         .map_err(unreadable)?;
     let metadata = file.metadata().map_err(unreadable)?;
-    plain(&metadata, limit)?;
+    check_plain_file(&metadata, limit)?;
 
     let mut bytes = Vec::new();
     // The file may grow meanwhile, and some kernel files report no length.
@@ -65,11 +65,18 @@ pub(super) fn read_at_most(path: &Path, limit: usize) -> Result<Source, String> 
     }
 
     let mode = metadata.permissions().mode() & 0o777;
-    let Decoded { text, broken } = decode(&bytes);
-    Ok(Source { text, broken, mode })
+    let DecodedText {
+        text,
+        undecodable: broken,
+    } = decode(&bytes);
+    Ok(TextFile {
+        text,
+        undecodable: broken,
+        mode,
+    })
 }
 
-fn plain(metadata: &Metadata, limit: usize) -> Result<(), String> {
+fn check_plain_file(metadata: &Metadata, limit: usize) -> Result<(), String> {
     let kind = metadata.file_type();
     let found = match kind {
         _ if kind.is_dir() => "a directory",

@@ -3,13 +3,13 @@
 use super::{lookalikes, shown};
 
 /// The fallback advice.
-const LINE: &str = "a line of TOML: key = value";
+const WANTED_TOML_LINE: &str = "a line of TOML: key = value";
 
 /// Comment markers of other languages.
-const COMMENTS: [&str; 5] = ["//", ";", "--", "/*", "<!--"];
+const FOREIGN_COMMENT_MARKERS: [&str; 5] = ["//", ";", "--", "/*", "<!--"];
 
 /// The beginning of a parser message, and the "found" and "wanted" texts that replace it.
-const SAID: [(&str, &str, &str); 11] = [
+const PARSER_MESSAGES: [(&str, &str, &str); 11] = [
     (
         "unexpected leading zero",
         "a number that begins with 0",
@@ -46,17 +46,17 @@ const SAID: [(&str, &str, &str); 11] = [
         "a character that no text has",
         "the text without it",
     ),
-    ("key with no value", "a line without =", LINE),
-    ("invalid key-value pair", "no key", LINE),
-    ("unquoted keys cannot be empty", "no key", LINE),
+    ("key with no value", "a line without =", WANTED_TOML_LINE),
+    ("invalid key-value pair", "no key", WANTED_TOML_LINE),
+    ("unquoted keys cannot be empty", "no key", WANTED_TOML_LINE),
 ];
 
 /// Words that mean true or false in other formats.
-const FLAGS: [&str; 6] = ["true", "false", "yes", "no", "on", "off"];
+const BOOLEAN_WORDS: [&str; 6] = ["true", "false", "yes", "no", "on", "off"];
 
 /// The probable cause of a syntax error.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Cause {
+pub(super) struct SyntaxProblem {
     pub offset: usize,
     /// Never includes a value, which may be a secret.
     pub found: String,
@@ -64,10 +64,10 @@ pub(super) struct Cause {
 }
 
 /// Diagnoses the error that the parser reports with `message` at `offset` of `text`.
-pub(super) fn cause(text: &str, offset: usize, message: &str) -> Cause {
+pub(super) fn diagnose(text: &str, offset: usize, message: &str) -> SyntaxProblem {
     let start = text[..offset].rfind('\n').map_or(0, |at| at + 1);
     let line = text[start..].lines().next().unwrap_or_default();
-    let cause = |offset, found: &str, wanted: &str| Cause {
+    let cause = |offset, found: &str, wanted: &str| SyntaxProblem {
         offset,
         found: found.into(),
         wanted: wanted.into(),
@@ -79,24 +79,25 @@ pub(super) fn cause(text: &str, offset: usize, message: &str) -> Cause {
     {
         return cause(start, "a fence of Markdown", "no such line: delete it");
     }
-    if COMMENTS
+    if FOREIGN_COMMENT_MARKERS
         .iter()
         .any(|mark| line.trim_start().starts_with(mark))
     {
         return cause(start, "a comment that does not begin with #", "# before it");
     }
 
-    let (statement, open) = outside_quotes(line);
+    let (statement, open) = mask_strings(line);
     // An unclosed string may end with a lookalike of a quote.
     let inside = open.and_then(|at| {
-        lookalikes::first(&line[at..]).map(|(behind, name, instead)| (at + behind, name, instead))
+        lookalikes::find_first(&line[at..])
+            .map(|(behind, name, instead)| (at + behind, name, instead))
     });
-    if let Some((at, name, instead)) = lookalikes::first(&statement).or(inside) {
+    if let Some((at, name, instead)) = lookalikes::find_first(&statement).or(inside) {
         return cause(start + at, name, &instead);
     }
 
     if message.contains("duplicate key") {
-        return twice(text, start, line).unwrap_or_else(|| {
+        return diagnose_duplicate(text, start, line).unwrap_or_else(|| {
             cause(
                 offset,
                 "a key or table that stands there already",
@@ -104,7 +105,7 @@ pub(super) fn cause(text: &str, offset: usize, message: &str) -> Cause {
             )
         });
     }
-    if let Some(at) = open_text(text)
+    if let Some(at) = unclosed_triple_quote(text)
         && text[offset..].trim().is_empty()
     {
         return cause(
@@ -127,7 +128,7 @@ pub(super) fn cause(text: &str, offset: usize, message: &str) -> Cause {
             let wanted = "the name of a table in brackets, alone in its line: [network], or [[nas]] for one of several";
             return cause(start, "the header of a table that is not whole", wanted);
         }
-        None => return said(offset, message),
+        None => return translate_parser_message(offset, message),
     };
     let from_value = line[after_equals..].trim_start_matches([' ', '\t', '[', '{']);
     let value_offset = statement.len() - from_value.len();
@@ -135,8 +136,8 @@ pub(super) fn cause(text: &str, offset: usize, message: &str) -> Cause {
     let value = statement[value_offset..].trim_end();
 
     if from_value.is_empty() {
-        cause(at, "no value", LINE)
-    } else if FLAGS.contains(&value.to_lowercase().as_str()) {
+        cause(at, "no value", WANTED_TOML_LINE)
+    } else if BOOLEAN_WORDS.contains(&value.to_lowercase().as_str()) {
         cause(at, value, "true or false, in lower-case letters")
     } else if value.starts_with(|c: char| c.is_alphanumeric() || "./~$+-".contains(c))
         && !value.chars().all(|c| c.is_ascii_digit())
@@ -144,7 +145,7 @@ pub(super) fn cause(text: &str, offset: usize, message: &str) -> Cause {
         cause(
             at,
             "a value without quotes that is no number",
-            &quotes(&statement),
+            &quoting_advice(&statement),
         )
     } else if let Some(at) = open
         && !line.contains("\"\"\"")
@@ -155,15 +156,19 @@ pub(super) fn cause(text: &str, offset: usize, message: &str) -> Cause {
             "the same one at the end of the text",
         )
     } else {
-        said(offset, message)
+        translate_parser_message(offset, message)
     }
 }
 
 /// Translates the parser's `message`, or passes it on if it is unknown.
-fn said(offset: usize, message: &str) -> Cause {
-    let known = SAID.iter().find(|(said, ..)| message.starts_with(said));
-    let (found, wanted) = known.map_or((message, LINE), |(_, found, wanted)| (*found, *wanted));
-    Cause {
+fn translate_parser_message(offset: usize, message: &str) -> SyntaxProblem {
+    let known = PARSER_MESSAGES
+        .iter()
+        .find(|(said, ..)| message.starts_with(said));
+    let (found, wanted) = known.map_or((message, WANTED_TOML_LINE), |(_, found, wanted)| {
+        (*found, *wanted)
+    });
+    SyntaxProblem {
         offset,
         found: found.into(),
         wanted: wanted.into(),
@@ -171,9 +176,9 @@ fn said(offset: usize, message: &str) -> Cause {
 }
 
 /// The advice for an unquoted value, with the key of its line as the example.
-fn quotes(statement: &str) -> String {
+fn quoting_advice(statement: &str) -> String {
     // Show only a plain name: anything else may be a misplaced secret.
-    let is_name = |key: &&str| key.split('.').all(|part| shown::name(part) == part);
+    let is_name = |key: &&str| key.split('.').all(|part| shown::describe_key(part) == part);
     let key = statement
         .split_once('=')
         .map(|(key, _)| key.trim())
@@ -183,14 +188,14 @@ fn quotes(statement: &str) -> String {
 }
 
 /// The offset of an unclosed triple quote.
-fn open_text(text: &str) -> Option<usize> {
+fn unclosed_triple_quote(text: &str) -> Option<usize> {
     let marks: Vec<usize> = text.match_indices("\"\"\"").map(|(at, _)| at).collect();
     marks.last().copied().filter(|_| marks.len() % 2 == 1)
 }
 
 /// Replaces strings and comments with spaces, which keeps all offsets. Also returns the offset of an
 /// unclosed quote.
-fn outside_quotes(line: &str) -> (String, Option<usize>) {
+fn mask_strings(line: &str) -> (String, Option<usize>) {
     let mut masked = String::new();
     let mut open: Option<(usize, char)> = None;
     let mut is_escaped = false;
@@ -214,7 +219,7 @@ fn outside_quotes(line: &str) -> (String, Option<usize>) {
 }
 
 /// Explains a key or header at `start` that an earlier line already has.
-fn twice(text: &str, start: usize, line: &str) -> Option<Cause> {
+fn diagnose_duplicate(text: &str, start: usize, line: &str) -> Option<SyntaxProblem> {
     let offset = start + (line.len() - line.trim_start().len());
     let before: Vec<&str> = text[..start].lines().collect();
     let header = |line: &str| {
@@ -233,7 +238,7 @@ fn twice(text: &str, start: usize, line: &str) -> Option<Cause> {
             .position(|line| header(line).as_ref() == Some(&name))?
             + 1;
         let found = format!("the header of a table that line {first} begins already");
-        return Some(Cause {
+        return Some(SyntaxProblem {
             offset,
             found,
             wanted: "all keys of a table below one header".into(),
@@ -252,7 +257,7 @@ fn twice(text: &str, start: usize, line: &str) -> Option<Cause> {
         + table
         + 1;
     let found = format!("a key that line {first} sets already");
-    Some(Cause {
+    Some(SyntaxProblem {
         offset,
         found,
         wanted: "it once: delete one of the two lines".into(),
@@ -264,7 +269,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_stands_in_quotes_is_left_out() {
+    fn strings_and_comments_are_masked() {
         for (line, shown, open) in [
             ("a = \"b = c\" # d", "a =            ", None),
             ("a = \"b\\\"c\" d", "a =        d", None),
@@ -272,7 +277,7 @@ mod tests {
             ("a = \"b\u{201d}", "a =      ", Some(4)),
             ("a = b", "a = b", None),
         ] {
-            assert_eq!(outside_quotes(line), (shown.to_owned(), open), "{line}");
+            assert_eq!(mask_strings(line), (shown.to_owned(), open), "{line}");
         }
     }
 
@@ -280,15 +285,15 @@ mod tests {
     fn a_text_without_an_end_is_named_where_it_begins() {
         let text = "a = \"\"\"b\"\"\"\nc = [\"\"\"\nd\n]\n";
         assert_eq!(
-            cause(text, text.len(), "").offset,
+            diagnose(text, text.len(), "").offset,
             text.find('[').unwrap() + 1
         );
-        assert_eq!(cause("a = \"\"\"b\"\"\"\n", 12, "said").found, "said");
+        assert_eq!(diagnose("a = \"\"\"b\"\"\"\n", 12, "said").found, "said");
     }
 
     #[test]
     fn a_list_may_have_lines_of_its_own() {
-        let cause = cause(
+        let cause = diagnose(
             "a = [\n  10.0.0.1,\n]\n",
             12,
             "invalid float, expected nothing",
@@ -298,7 +303,7 @@ mod tests {
     }
 
     #[test]
-    fn the_cause_is_told_with_its_place_and_without_the_value() {
+    fn a_diagnosis_has_the_location_but_not_the_value() {
         let said = "what the parser says";
         for (line, at, found) in [
             ("a = b.c", 4, "a value without quotes that is no number"),
@@ -323,7 +328,7 @@ mod tests {
             ("  ```", 0, "a fence of Markdown"),
         ] {
             // The parser stops at the fourth character of the second line.
-            let cause = cause(&format!("x = 1\n{line}\n"), 9, said);
+            let cause = diagnose(&format!("x = 1\n{line}\n"), 9, said);
             assert_eq!(
                 (cause.offset - 6, cause.found.as_str()),
                 (at, found),

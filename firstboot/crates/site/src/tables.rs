@@ -3,33 +3,33 @@
 
 use std::collections::BTreeSet;
 
-use super::Loaded;
+use super::LoadedSite;
 use super::findings::Finding;
 
 /// Where the table of countries and keyboards lies on the ISO.
-pub const COUNTRIES: &str = "/proxmox/country.dat";
+pub const COUNTRY_TABLE_PATH: &str = "/proxmox/country.dat";
 
 /// Where the table of time zones lies on the ISO.
-pub const ZONES: &str = "/usr/share/zoneinfo/zone.tab";
+pub const ZONE_TABLE_PATH: &str = "/usr/share/zoneinfo/zone.tab";
 
 /// This time zone belongs to no country, so no table has it.
 pub(super) const UTC: &str = "Etc/UTC";
 
-const LISTED: usize = 30;
+const MAX_LISTED_NAMES: usize = 30;
 
 /// From this similarity on (Jaro-Winkler), a name is suggested.
-const ALIKE: f64 = 0.9;
+const SUGGESTION_THRESHOLD: f64 = 0.9;
 
 /// The installer's tables, as text.
 #[derive(Clone, Debug)]
-pub struct Tables {
-    /// [`COUNTRIES`]
+pub struct InstallerTables {
+    /// [`COUNTRY_TABLE_PATH`]
     pub country: String,
-    /// [`ZONES`]
+    /// [`ZONE_TABLE_PATH`]
     pub zones: String,
 }
 
-impl Tables {
+impl InstallerTables {
     /// Name of the country with this code.
     pub fn country_name(&self, code: &str) -> Option<&str> {
         self.countries()
@@ -73,20 +73,20 @@ impl Tables {
 }
 
 /// The names that a site may use.
-pub(super) struct Known<'t> {
+pub(super) struct KnownNames<'t> {
     /// Whose tables these are, for messages.
-    pub whose: &'static str,
+    pub source: &'static str,
     pub countries: BTreeSet<&'t str>,
     pub keyboards: BTreeSet<&'t str>,
     /// Without [`UTC`].
     pub zones: BTreeSet<&'t str>,
 }
 
-impl Loaded {
+impl LoadedSite {
     /// Returns a finding for each name that an installer with these tables would refuse.
-    pub fn against(&self, tables: &Tables) -> Vec<Finding> {
-        self.compared_with(&Known {
-            whose: "the image",
+    pub fn check_tables(&self, tables: &InstallerTables) -> Vec<Finding> {
+        self.check_known_names(&KnownNames {
+            source: "the image",
             countries: tables.countries().map(|(code, _)| code).collect(),
             keyboards: tables.keyboards().map(|(id, _)| id).collect(),
             zones: tables.zones().collect(),
@@ -94,7 +94,7 @@ impl Loaded {
     }
 
     /// Returns a finding for each name that is not `known`, in the order of the file.
-    pub(super) fn compared_with(&self, known: &Known) -> Vec<Finding> {
+    pub(super) fn check_known_names(&self, known: &KnownNames) -> Vec<Finding> {
         let general = &self.site.site;
         let mut findings = Vec::new();
         let mut check = |key: &str, found: &str, names: &BTreeSet<&str>, examples: &str| {
@@ -102,11 +102,11 @@ impl Loaded {
                 return;
             }
 
-            let (line, column) = self.places.of(key);
+            let (line, column) = self.locations.of(key);
             let listed = || names.iter().copied().collect::<Vec<_>>().join(", ");
             let wanted = match names.len() {
-                0..=LISTED => format!("one that {} knows: {}", known.whose, listed()),
-                _ => format!("one that {} knows, such as {examples}", known.whose),
+                0..=MAX_LISTED_NAMES => format!("one that {} knows: {}", known.source, listed()),
+                _ => format!("one that {} knows, such as {examples}", known.source),
             };
             let finding = Finding {
                 file: self.file.clone(),
@@ -115,7 +115,7 @@ impl Loaded {
                 key: key.to_owned(),
                 found: format!("{found:?}"),
                 wanted,
-                nearest: nearest(found, names),
+                nearest: closest_name(found, names),
             };
             // The known names may come from an untrusted image.
             findings.push(finding.escaped());
@@ -148,7 +148,7 @@ impl Loaded {
 
 /// The name that was probably meant: one with the same last part, as Europe/Berlin for Asia/Berlin and en-us
 /// for us, or else the most similar one.
-pub(super) fn nearest(found: &str, names: &BTreeSet<&str>) -> Option<String> {
+pub(super) fn closest_name(found: &str, names: &BTreeSet<&str>) -> Option<String> {
     let last_part = |name: &str| {
         name.rsplit(['/', '-'])
             .next()
@@ -163,7 +163,7 @@ pub(super) fn nearest(found: &str, names: &BTreeSet<&str>) -> Option<String> {
         let best = names
             .iter()
             .max_by(|a, b| similarity(a).total_cmp(&similarity(b)));
-        best.filter(|name| similarity(name) >= ALIKE)
+        best.filter(|name| similarity(name) >= SUGGESTION_THRESHOLD)
     };
     same_last_part
         .next()

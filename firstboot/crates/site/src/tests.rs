@@ -5,7 +5,10 @@ use crate::testing::{example, example_site};
 fn the_example_is_a_site_with_the_plans_defaults() {
     let site = example_site();
     assert_eq!(site.network.founder, Ipv4Addr::new(10, 254, 0, 1));
-    assert_eq!(site.founder_place(None).fqdn, "pve-rack-a-0-1.example.com");
+    assert_eq!(
+        site.founder_identity(None).fqdn,
+        "pve-rack-a-0-1.example.com"
+    );
     assert!(!serde_json::to_string(&site).unwrap().contains("$6$"));
 }
 
@@ -19,13 +22,13 @@ fn two_entries_for_one_server_are_refused() {
         serial: Some("A".into()),
     };
     assert!(
-        site.machine(&who)
+        site.matching_entry(&who)
             .unwrap_err()
             .to_string()
             .contains("two entries")
     );
     assert_eq!(
-        site.machine(&HardwareId {
+        site.matching_entry(&HardwareId {
             serial: None,
             ..who
         })

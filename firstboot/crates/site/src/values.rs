@@ -11,20 +11,20 @@ use cias_host::hex;
 use cias_host::mac::Mac;
 use serde::{Serialize, Serializer};
 
-pub use disk::{disk, installable, vendor_takes, whole_serial, world_wide_name};
+pub use disk::{disk_path, installable_disk, installer_accepts, literal_serial, world_wide_name};
 pub use hash::password_hash;
 pub(crate) use network::PREFIX_LENGTHS;
-pub use network::{Interface, Network, address, interface, network};
+pub use network::{InterfaceAddress, Network, address, interface, network};
 pub use ups::ups_name;
 
 use super::address::is_placeholder;
-use super::shown::visible;
+use super::shown::escape_invisible;
 
 /// A valid value, or the "wanted" part of a finding.
-pub type Judged<T> = Result<T, String>;
+pub type Validated<T> = Result<T, String>;
 
 /// Returns `value` if `is_valid`, and otherwise the error `wanted`.
-pub fn accept_if(is_valid: bool, value: &str, wanted: &str) -> Judged<String> {
+pub fn accept_if(is_valid: bool, value: &str, wanted: &str) -> Validated<String> {
     if is_valid {
         Ok(value.to_owned())
     } else {
@@ -33,7 +33,7 @@ pub fn accept_if(is_valid: bool, value: &str, wanted: &str) -> Judged<String> {
 }
 
 /// Parses a number made of digits only. Rust's own parser also accepts a sign.
-fn digits<T: std::str::FromStr>(text: &str) -> Option<T> {
+fn parse_digits<T: std::str::FromStr>(text: &str) -> Option<T> {
     if text.chars().all(|c| c.is_ascii_digit()) {
         text.parse().ok()
     } else {
@@ -42,8 +42,8 @@ fn digits<T: std::str::FromStr>(text: &str) -> Option<T> {
 }
 
 /// Visible text on one line. Surrounding spaces are refused, because the value would never match.
-pub fn line(text: &str) -> Judged<String> {
-    let is_valid = !text.is_empty() && text.trim() == text && visible(text) == text;
+pub fn single_line(text: &str) -> Validated<String> {
+    let is_valid = !text.is_empty() && text.trim() == text && escape_invisible(text) == text;
     accept_if(
         is_valid,
         text,
@@ -51,17 +51,17 @@ pub fn line(text: &str) -> Judged<String> {
     )
 }
 
-/// The serial number of a server; [`own_serial`] refuses those that many servers share.
-pub fn serial(text: &str) -> Judged<String> {
+/// The serial number of a server; [`unique_serial`] refuses those that many servers share.
+pub fn serial(text: &str) -> Validated<String> {
     if text.trim().is_empty() {
-        own_serial(text).map(ToOwned::to_owned)
+        unique_serial(text).map(ToOwned::to_owned)
     } else {
-        line(text)
+        single_line(text)
     }
 }
 
 /// A serial number that is not a firmware placeholder.
-pub fn own_serial(text: &str) -> Judged<&str> {
+pub fn unique_serial(text: &str) -> Validated<&str> {
     if !is_placeholder(text) {
         return Ok(text);
     }
@@ -72,7 +72,7 @@ pub fn own_serial(text: &str) -> Judged<&str> {
 }
 
 /// A file name without a directory.
-pub fn file_name(text: &str) -> Judged<String> {
+pub fn file_name(text: &str) -> Validated<String> {
     let is_valid = (1..=255).contains(&text.len())
         && !text.contains('/')
         && !text.chars().any(char::is_control)
@@ -82,16 +82,16 @@ pub fn file_name(text: &str) -> Judged<String> {
 }
 
 /// A host by address or by name.
-pub fn host(text: &str) -> Judged<String> {
+pub fn host(text: &str) -> Validated<String> {
     if text.parse::<Ipv4Addr>().is_ok() {
         return address(text).map(|_| text.to_owned());
     }
-    dotted(&text.to_ascii_lowercase())
+    dotted_name(&text.to_ascii_lowercase())
         .map_err(|_| "an IPv4 address or a host name such as mail.example.com".into())
 }
 
 /// A mail relay's user name. A colon would end the name in postfix's password table.
-pub fn relay_user(text: &str) -> Judged<String> {
+pub fn relay_user(text: &str) -> Validated<String> {
     let is_valid =
         (1..=128).contains(&text.len()) && text.chars().all(|c| c.is_ascii_graphic() && c != ':');
     accept_if(
@@ -101,7 +101,7 @@ pub fn relay_user(text: &str) -> Judged<String> {
     )
 }
 
-pub fn relay_password(text: &str) -> Judged<String> {
+pub fn relay_password(text: &str) -> Validated<String> {
     let is_valid = (1..=128).contains(&text.len()) && text.chars().all(|c| c.is_ascii_graphic());
     accept_if(
         is_valid,
@@ -111,7 +111,7 @@ pub fn relay_password(text: &str) -> Judged<String> {
 }
 
 /// An HTTP or HTTPS URL.
-pub fn url(text: &str) -> Judged<String> {
+pub fn url(text: &str) -> Validated<String> {
     let rest = ["http://", "https://"]
         .iter()
         .find_map(|scheme| text.strip_prefix(scheme));
@@ -126,16 +126,16 @@ pub fn url(text: &str) -> Judged<String> {
     )
 }
 
-/// Serialises a URL as [`host_of`] shows it.
+/// Serialises a URL as [`redacted_url`] shows it.
 pub(super) fn serialize_host<'u, S: Serializer>(
     url: impl Into<Option<&'u String>>,
     out: S,
 ) -> Result<S::Ok, S::Error> {
-    url.into().map(|url| host_of(url)).serialize(out)
+    url.into().map(|url| redacted_url(url)).serialize(out)
 }
 
 /// A URL without its path, user and password, any of which may be secret.
-pub fn host_of(url: &str) -> String {
+pub fn redacted_url(url: &str) -> String {
     let (scheme, rest) = url.split_once("://").unwrap_or_default();
     let host = rest.split(['/', '?', '#']).next().unwrap_or_default();
     format!(
@@ -145,11 +145,12 @@ pub fn host_of(url: &str) -> String {
 }
 
 /// A time as `vzdump.cron` writes it: PVE 3.2 knows jobs of this form only (docs/facts.md 12).
-pub fn schedule(text: &str) -> Judged<String> {
-    let is_number =
-        |field: &str, last: u8| digits::<u8>(field).is_some_and(|is_number| is_number <= last);
+pub fn schedule(text: &str) -> Validated<String> {
+    let is_number = |field: &str, last: u8| {
+        parse_digits::<u8>(field).is_some_and(|is_number| is_number <= last)
+    };
     let day = |field: &str| {
-        field.len() == 1 && digits::<u8>(field).is_some_and(|day| (1..=7).contains(&day))
+        field.len() == 1 && parse_digits::<u8>(field).is_some_and(|day| (1..=7).contains(&day))
     };
 
     let is_valid = match text.split(' ').collect::<Vec<_>>()[..] {
@@ -168,11 +169,11 @@ pub fn schedule(text: &str) -> Judged<String> {
 }
 
 /// `FIRST..LAST` between `min` and 254.
-pub fn range(min: u8) -> impl Fn(&str) -> Judged<(u8, u8)> {
+pub fn octet_range(min: u8) -> impl Fn(&str) -> Validated<(u8, u8)> {
     move |text| {
         let parsed = text
             .split_once("..")
-            .and_then(|(a, b)| Some((digits(a)?, digits(b)?)));
+            .and_then(|(a, b)| Some((parse_digits(a)?, parse_digits(b)?)));
         parsed
             .filter(|(first, last)| (min..=254).contains(first) && (*first..=254).contains(last))
             .ok_or_else(|| format!("FIRST..LAST between {min} and 254, such as 1..5"))
@@ -180,12 +181,12 @@ pub fn range(min: u8) -> impl Fn(&str) -> Judged<(u8, u8)> {
 }
 
 /// How names are made from rack, row and position.
-pub fn name_pattern(text: &str) -> Judged<String> {
+pub fn name_pattern(text: &str) -> Validated<String> {
     let rendered = text
         .replace("{rack}", "a")
         .replace("{row}", "1")
         .replace("{pos}", "1");
-    let is_valid = text.contains("{row}") && text.contains("{pos}") && label(&rendered).is_ok();
+    let is_valid = text.contains("{row}") && text.contains("{pos}") && dns_label(&rendered).is_ok();
     accept_if(
         is_valid,
         text,
@@ -194,7 +195,7 @@ pub fn name_pattern(text: &str) -> Judged<String> {
 }
 
 /// One label of a host name: letters, digits, inner hyphens, at most 63 (docs/facts.md 9).
-pub fn label(text: &str) -> Judged<String> {
+pub fn dns_label(text: &str) -> Validated<String> {
     let is_valid = (1..=63).contains(&text.len())
         && text
             .chars()
@@ -211,7 +212,7 @@ pub fn label(text: &str) -> Judged<String> {
 /// The nodes' domain, returned in lower case. Proxmox's installer refuses an FQDN that matches the
 /// regular expression `.domain.tld$`, whose dots match any character, so `mydomain.tld` is refused
 /// too (docs/facts.md 3.2).
-pub fn domain(text: &str) -> Judged<String> {
+pub fn domain(text: &str) -> Validated<String> {
     let text = &text.to_ascii_lowercase();
     let before_tld = text
         .strip_suffix("tld")
@@ -223,15 +224,15 @@ pub fn domain(text: &str) -> Judged<String> {
                 .into(),
         );
     }
-    dotted(text)
+    dotted_name(text)
 }
 
 /// A domain or fully qualified host name: labels separated by dots.
-pub fn dotted(text: &str) -> Judged<String> {
+pub fn dotted_name(text: &str) -> Validated<String> {
     // A name that ends with a number is an IP address, or is meant to be one.
     let is_number = |part: &str| part.chars().all(|c| c.is_ascii_digit());
     let is_valid = text.len() <= 190
-        && text.split('.').all(|part| label(part).is_ok())
+        && text.split('.').all(|part| dns_label(part).is_ok())
         && text
             .rsplit_once('.')
             .is_some_and(|(_, last)| !is_number(last));
@@ -249,16 +250,18 @@ pub fn dotted(text: &str) -> Judged<String> {
 }
 
 /// A mail address that Proxmox's installer takes too (docs/facts.md 3.2).
-pub fn mail(text: &str) -> Judged<String> {
+pub fn mail(text: &str) -> Validated<String> {
     let is_legal = |c: char| c.is_ascii_alphanumeric() || "._+-".contains(c);
     let is_valid = text.split_once('@').is_some_and(|(user, host)| {
-        !user.is_empty() && user.chars().all(is_legal) && dotted(&host.to_ascii_lowercase()).is_ok()
+        !user.is_empty()
+            && user.chars().all(is_legal)
+            && dotted_name(&host.to_ascii_lowercase()).is_ok()
     });
     accept_if(is_valid, text, "a mail address such as admin@example.com")
 }
 
 /// A time zone as `Europe/Berlin`.
-pub fn timezone(text: &str) -> Judged<String> {
+pub fn timezone(text: &str) -> Validated<String> {
     let is_word = |part: &str| {
         !part.is_empty()
             && part
@@ -274,7 +277,7 @@ pub fn timezone(text: &str) -> Judged<String> {
 }
 
 /// A two-letter country code, returned in lower case as in the image's `country.dat`.
-pub fn country(text: &str) -> Judged<String> {
+pub fn country(text: &str) -> Validated<String> {
     let is_valid = text.len() == 2 && text.chars().all(|c| c.is_ascii_alphabetic());
     accept_if(
         is_valid,
@@ -284,7 +287,7 @@ pub fn country(text: &str) -> Judged<String> {
 }
 
 /// A keyboard by its id in the image's country.dat.
-pub fn keyboard(text: &str) -> Judged<String> {
+pub fn keyboard(text: &str) -> Validated<String> {
     let is_valid = !text.is_empty()
         && text.len() <= 8
         && text.chars().all(|c| c.is_ascii_lowercase() || c == '-');
@@ -292,7 +295,7 @@ pub fn keyboard(text: &str) -> Judged<String> {
 }
 
 /// A unicast MAC address in any usual spelling, returned in lower case with colons.
-pub fn mac(text: &str) -> Judged<String> {
+pub fn mac(text: &str) -> Validated<String> {
     match text.parse::<Mac>() {
         Ok(mac) if mac.is_unicast() => Ok(mac.to_string()),
         _ => Err("a MAC address of one station, such as 52:54:00:12:34:56".into()),
@@ -300,7 +303,7 @@ pub fn mac(text: &str) -> Judged<String> {
 }
 
 /// 32 bytes as 64 hexadecimal digits.
-pub fn key(text: &str) -> Judged<String> {
+pub fn site_key(text: &str) -> Validated<String> {
     let is_valid = hex::decode(text).is_some_and(|key: [u8; 32]| key != [0; 32]);
     accept_if(
         is_valid,
@@ -310,13 +313,13 @@ pub fn key(text: &str) -> Judged<String> {
 }
 
 /// A VRRP password: keepalived uses eight characters and drops the rest.
-pub fn vrrp_password(text: &str) -> Judged<String> {
+pub fn vrrp_password(text: &str) -> Validated<String> {
     let is_valid = text.len() == 8 && text.chars().all(|c| c.is_ascii_alphanumeric());
     accept_if(is_valid, text, "eight letters or digits")
 }
 
 /// The name of a cluster: at most 15 characters (cman).
-pub fn cluster_name(text: &str) -> Judged<String> {
+pub fn cluster_name(text: &str) -> Validated<String> {
     let is_valid = (1..=15).contains(&text.len())
         && text.chars().all(|c| c.is_ascii_alphanumeric() || c == '-')
         && !text.starts_with('-')
@@ -329,17 +332,17 @@ pub fn cluster_name(text: &str) -> Judged<String> {
 }
 
 /// `ROW-POS`, with rows from 0 and positions from 1 to 254. It determines a node's address.
-pub fn position(text: &str) -> Judged<(u8, u8)> {
+pub fn position(text: &str) -> Validated<(u8, u8)> {
     let parsed = text
         .split_once('-')
-        .and_then(|(row, pos)| Some((digits(row)?, digits(pos)?)));
+        .and_then(|(row, pos)| Some((parse_digits(row)?, parse_digits(pos)?)));
     parsed
         .filter(|(row, pos)| *row < 255 && (1..255).contains(pos))
         .ok_or_else(|| "ROW-POSITION, such as 1-7".into())
 }
 
 /// One word out of `words`.
-pub fn word(words: &'static [&'static str]) -> impl Fn(&str) -> Judged<String> {
+pub fn one_of(words: &'static [&'static str]) -> impl Fn(&str) -> Validated<String> {
     move |text| {
         if words.contains(&text) {
             Ok(text.to_owned())

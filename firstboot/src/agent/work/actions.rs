@@ -6,28 +6,28 @@ use anyhow::{Context, Result};
 use cias_host::logging::record_error;
 
 use super::Agent;
-use crate::agent::backoff::{Backoff, LONGEST};
-use crate::agent::job::{Job, Task};
-use crate::agent::notifier::News;
-use crate::agent::supervisor::waits_for_guests_alone;
-use crate::cluster::enrol::returning::INVITATION;
+use crate::agent::backoff::{Backoff, MAX_RETRY_DELAY};
+use crate::agent::job::{Job, JobKind};
+use crate::agent::notifier::AgentNotice;
+use crate::agent::supervisor::waits_only_for_guests;
+use crate::cluster::enrol::returning::REJOIN_INVITATION;
 use crate::election::MachineId;
-use crate::election::output::Output;
-use crate::election::rank::Phase;
+use crate::election::output::DiscoveryEvent;
+use crate::election::rank::DiscoveryPhase;
 use crate::host::{clock, port};
-use crate::master::Ended;
-use crate::master::guard::view::View;
-use crate::notify::event::OTHER_VRRP_WAY_OUT;
-use crate::state::agent::{Kept, Stopped};
+use crate::master::ActionOutcome;
+use crate::master::guard::view::ElectorView;
+use crate::notify::event::FOREIGN_VRRP_REMEDY;
+use crate::state::agent::{SavedOffer, StopReason};
 use crate::state::{engine, journal, pause, role};
-use crate::status::{Overall, Status, at_work};
-use cias_machine::eligibility::PINNED;
+use crate::status::{NodeStatus, OverallState, is_journal_locked};
+use cias_machine::eligibility::PINNED_PRIORITY;
 
 /// How long the boot's own `cias run` gets before the agent checks whether it is done.
-const AFTER_BOOT: Duration = Duration::from_mins(2);
+const BOOT_RUN_GRACE: Duration = Duration::from_mins(2);
 
 /// The reason as `cias run` gave it, without the exit code.
-fn without_code(reason: &str) -> &str {
+fn strip_exit_code(reason: &str) -> &str {
     let rest = reason
         .strip_prefix("exit code ")
         .and_then(|rest| rest.split_once(": "));
@@ -35,112 +35,121 @@ fn without_code(reason: &str) -> &str {
 }
 
 impl Agent<'_> {
-    pub(super) fn carry_out(&mut self, outputs: Vec<Output>) -> Result<()> {
+    pub(super) fn apply_outputs(&mut self, outputs: Vec<DiscoveryEvent>) -> Result<()> {
         for output in outputs {
             match output {
-                Output::Send(frame) => self.send(&frame)?,
-                Output::Phase(phase) => {
-                    self.reporter.say(&format!("is now {}", phase.name()));
+                DiscoveryEvent::Send(frame) => self.send(&frame)?,
+                DiscoveryEvent::PhaseChanged(phase) => {
+                    self.reporter.announce(&format!("is now {}", phase.name()));
                     log::debug!(
                         "is now {}, because {}",
                         phase.name(),
-                        self.machine.phase_reason()
+                        self.election.phase_reason()
                     );
                     if matches!(
                         phase,
-                        Phase::Founder | Phase::Offered | Phase::Member | Phase::Serving
+                        DiscoveryPhase::Founder
+                            | DiscoveryPhase::Offered
+                            | DiscoveryPhase::Member
+                            | DiscoveryPhase::Serving
                     ) {
-                        self.shown.refused = None;
+                        self.status.refused = None;
                         // Once the nodes vote, a change of phase is a change of Master and no boot.
                         // A scheduled run would only hold repairs back.
                         if !role::is_voting(self.root) {
-                            self.go_on_later();
+                            self.schedule_run_after_boot();
                         }
                     }
-                    self.publish(true);
+                    self.publish_status(true);
                 }
-                Output::Elected => {
-                    self.memory.elected = true;
-                    self.memory.boot = engine::boot(self.root);
-                    self.reporter.say("this machine creates the cluster");
-                    self.remember()?;
+                DiscoveryEvent::Elected => {
+                    self.saved.elected = true;
+                    self.saved.election_boot_id = engine::current_boot_id(self.root);
+                    self.reporter.announce("this machine creates the cluster");
+                    self.save_and_act()?;
                 }
-                Output::Yielded(other) => {
-                    self.doubt(format!("yields to {other}; nothing was begun here"))?;
+                DiscoveryEvent::Yielded(other) => {
+                    self.begin_yield(format!("yields to {other}; nothing was begun here"))?;
                 }
-                Output::Stopped(other) => self.stop_for(other)?,
-                Output::Retired(_) if self.root.has(pause::LEFT) => {}
-                Output::Retired(reason)
-                    if reason.ends_with(INVITATION) && !self.root.has(pause::ANEW) =>
+                DiscoveryEvent::Stopped(other) => self.stop_for_other_founder(other)?,
+                DiscoveryEvent::Retired(_) if self.root.exists(pause::LEFT_MARKER) => {}
+                DiscoveryEvent::Retired(reason)
+                    if reason.ends_with(REJOIN_INVITATION)
+                        && !self.root.exists(pause::REJOIN_MARKER) =>
                 {
-                    self.reporter.say(&crate::site::visible(&reason));
-                    self.start_errand(Task::BeginAnew)?;
+                    self.reporter
+                        .announce(&crate::site::escape_invisible(&reason));
+                    self.start_job(JobKind::RejoinAsNew)?;
                 }
-                Output::Retired(reason) => {
-                    self.stop(Stopped {
-                        reason: crate::site::visible(&reason),
+                DiscoveryEvent::Retired(reason) => {
+                    self.stop(StopReason {
+                        reason: crate::site::escape_invisible(&reason),
                         is_retired: true,
                     })?;
                     self.step_back(true)?;
                 }
                 // The previous or next Master is heard for some seconds longer than it has the
                 // role.
-                Output::Rival(other)
-                    if View::last(self.root).is_some_and(|view| view.knows(other)) => {}
-                Output::Rival(other) => {
+                DiscoveryEvent::Rival(other)
+                    if ElectorView::read_last(self.root)
+                        .is_some_and(|view| view.is_in_same_cluster(other)) => {}
+                DiscoveryEvent::Rival(other) => {
                     self.reporter
-                        .say(&format!("another founder or Master is there: {other}"));
-                    self.tell(News::Rival(other));
-                    self.shown.rivals.push(other.to_string());
+                        .announce(&format!("another founder or Master is there: {other}"));
+                    self.notify(AgentNotice::Rival(other));
+                    self.status.rivals.push(other.to_string());
                 }
-                Output::Asked(asking) => self.desk.ask(asking),
-                Output::Offered(offer) => {
+                DiscoveryEvent::IdentityRequested(asking) => self.ledger.request_identity(asking),
+                DiscoveryEvent::Offered(offer) => {
                     self.set_clock(offer.time);
-                    self.memory.elected = false;
-                    self.memory.offer = Some(Kept::from(&offer));
-                    self.shown.refused = None;
-                    self.reporter.say(&format!(
+                    self.saved.elected = false;
+                    self.saved.offer = Some(SavedOffer::from(&offer));
+                    self.status.refused = None;
+                    self.reporter.announce(&format!(
                         "the Master at {} gave this server {} as {}",
                         offer.master, offer.address, offer.name
                     ));
-                    self.remember()?;
+                    self.save_and_act()?;
                 }
-                Output::Refused(reason, delay) => {
+                DiscoveryEvent::Refused(reason, delay) => {
                     let refused = format!(
                         "{reason}; tried again in {} s",
                         (delay * self.time_scale).as_secs()
                     );
                     self.reporter
-                        .say(&format!("a Master refused this server: {refused}"));
-                    self.shown.refused = Some(crate::site::visible(&refused));
+                        .announce(&format!("a Master refused this server: {refused}"));
+                    self.status.refused = Some(crate::site::escape_invisible(&refused));
                 }
-                Output::Confirmed => self.shown.refused = None,
-                Output::MasterMoved(master) => {
-                    self.reporter.say(&format!("the Master is at {master} now"));
-                    if let Some(offer) = &mut self.memory.offer {
+                DiscoveryEvent::Confirmed => self.status.refused = None,
+                DiscoveryEvent::MasterMoved(master) => {
+                    self.reporter
+                        .announce(&format!("the Master is at {master} now"));
+                    if let Some(offer) = &mut self.saved.offer {
                         offer.master = master;
                     }
-                    self.remember()?;
+                    self.save_and_act()?;
                 }
-                Output::Twin => {
-                    if !self.shown.twin {
-                        self.reporter.say(
+                DiscoveryEvent::DuplicateId => {
+                    if !self.status.has_duplicate_id {
+                        self.reporter.announce(
 "another machine claims to be this one: two NICs have the same address, or a recorded frame is played back",
 );
                     }
-                    self.shown.twin = true;
+                    self.status.has_duplicate_id = true;
                 }
             }
         }
         Ok(())
     }
 
-    fn stop_for(&mut self, other: MachineId) -> Result<()> {
+    fn stop_for_other_founder(&mut self, other: MachineId) -> Result<()> {
         let leader = self
-            .machine
-            .leader(self.clock.elapsed())
+            .election
+            .leader(self.started.elapsed())
             .filter(|leader| leader.id == other);
-        let remedy = if self.is_pinned && leader.is_some_and(|leader| leader.priority == PINNED) {
+        let remedy = if self.is_pinned
+            && leader.is_some_and(|leader| leader.priority == PINNED_PRIORITY)
+        {
             "role.founder pins both, as it does where servers of one chassis share a serial number: pin the one by a MAC address in the site file \
              that the image is built from, and reinstall the other from that image"
         } else {
@@ -150,7 +159,7 @@ impl Agent<'_> {
         let reason = format!(
             "this machine has begun to create a cluster and {other} leads one already; which of them is to go on must be decided by a person: {remedy}"
         );
-        self.stop(Stopped {
+        self.stop(StopReason {
             reason,
             is_retired: false,
         })?;
@@ -158,56 +167,57 @@ impl Agent<'_> {
     }
 
     /// Stops this server. It does nothing more, even after a restart, until the administrator acts.
-    fn stop(&mut self, stopped: Stopped) -> Result<()> {
-        self.reporter.say(&format!("STOPPED: {}", stopped.reason));
-        let notice = News::Stopped(stopped.reason.clone());
+    fn stop(&mut self, stopped: StopReason) -> Result<()> {
+        self.reporter
+            .announce(&format!("STOPPED: {}", stopped.reason));
+        let notice = AgentNotice::Stopped(stopped.reason.clone());
 
         if let Some(job) = &self.job {
             job.stop();
         }
-        self.again = None;
-        self.memory.stopped = Some(stopped);
-        let saved = self.remember();
+        self.retry_at = None;
+        self.saved.stopped = Some(stopped);
+        let saved = self.save_and_act();
         // Notify only after the state is saved: a message that cannot be sent is queued on the same
         // disk.
-        self.tell(notice);
+        self.notify(notice);
         saved
     }
 
     /// Queues a message to the administrator.
-    pub(super) fn tell(&self, notice: News) {
+    pub(super) fn notify(&self, notice: AgentNotice) {
         // If the thread is gone, the agent is about to end.
-        let _ = self.news.send(notice);
+        let _ = self.notices.send(notice);
     }
 
     /// Sets the clock to the Master's time before any file gets a wrong one.
     fn set_clock(&mut self, time: u64) {
-        match clock::set(self.root, time) {
+        match clock::set_if_skewed(self.root, time) {
             Ok(None) => {}
             Ok(Some(offset)) => {
                 let direction = if offset > 0 { "behind" } else { "ahead of" };
-                self.reporter.say(&format!(
+                self.reporter.announce(&format!(
                     "the clock was {} s {direction} the Master's and was set",
                     offset.unsigned_abs()
                 ));
-                self.memory.stepped = true;
+                self.saved.hardware_clock_pending = true;
             }
-            Err(error) => self.reporter.say(&format!("warning: {error:#}")),
+            Err(error) => self.reporter.announce(&format!("warning: {error:#}")),
         }
     }
 
     /// A node that was removed stops its cluster services. A founder that has stopped for another
     /// one gives up the address and the services that both would have.
     pub(super) fn step_back(&mut self, is_retired: bool) -> Result<()> {
-        self.start_errand(if is_retired {
-            Task::Leave
+        self.start_job(if is_retired {
+            JobKind::Leave
         } else {
-            Task::Withdraw
+            JobKind::Withdraw
         })
     }
 
-    fn start_errand(&mut self, task: Task) -> Result<()> {
-        let wake = self.wake.try_clone().context("copying a socket")?;
+    fn start_job(&mut self, task: JobKind) -> Result<()> {
+        let wake = self.wake_sender.try_clone().context("copying a socket")?;
         let previous = self.job.take();
         self.job = Some(Job::start(task, previous, self.root, wake));
         Ok(())
@@ -215,21 +225,21 @@ impl Agent<'_> {
 
     /// Writes the state to disk, and only then acts on it. A failed write is repeated at the next
     /// check.
-    pub(super) fn remember(&mut self) -> Result<()> {
-        match self.memory.write(self.root) {
+    pub(super) fn save_and_act(&mut self) -> Result<()> {
+        match self.saved.write(self.root) {
             Ok(()) => {
-                self.unwritten = None;
-                self.machine.set_progress(self.memory.progress);
-                self.begin()
+                self.save_error = None;
+                self.election.set_progress(self.saved.progress);
+                self.start_run_if_needed()
             }
             Err(error) => {
                 let reason = format!("{error:#}");
-                if self.unwritten.as_ref() != Some(&reason) {
-                    self.reporter.say(&format!(
+                if self.save_error.as_ref() != Some(&reason) {
+                    self.reporter.announce(&format!(
                         "nothing is begun before it can be remembered, and that failed: {reason}"
                     ));
                 }
-                self.unwritten = Some(reason);
+                self.save_error = Some(reason);
                 Ok(())
             }
         }
@@ -237,190 +247,190 @@ impl Agent<'_> {
 
     /// Starts `cias run` if this server's role is decided and something is left to do. An election
     /// counts only while this server is still the founder.
-    pub(super) fn begin(&mut self) -> Result<()> {
-        self.again = None;
-        let rank = self.machine.rank();
-        let creates_cluster = rank.is_founder() && (self.is_pinned || self.memory.elected);
+    pub(super) fn start_run_if_needed(&mut self) -> Result<()> {
+        self.retry_at = None;
+        let rank = self.election.rank();
+        let creates_cluster = rank.is_founder() && (self.is_pinned || self.saved.elected);
         let is_decided =
-            creates_cluster || self.memory.offer.is_some() || role::is_voting(self.root);
+            creates_cluster || self.saved.offer.is_some() || role::is_voting(self.root);
         if is_decided
             && !self.is_stopped()
             && self.job.is_none()
-            && self.state()?.state != Overall::Done
+            && self.journal_status()?.state != OverallState::Done
         {
-            self.reporter.say("runs `cias run`");
-            self.start_errand(Task::Arrive {
-                stepped: self.memory.stepped,
+            self.reporter.announce("runs `cias run`");
+            self.start_job(JobKind::BringUp {
+                stepped: self.saved.hardware_clock_pending,
             })?;
         }
         Ok(())
     }
 
     /// Schedules a `cias run` for whatever the boot's own run may leave undone.
-    pub(super) fn go_on_later(&mut self) {
-        if self.job.is_none() && self.again.is_none() && self.doubt.is_none() {
-            self.again = Some(self.clock.elapsed() + AFTER_BOOT / self.time_scale);
+    pub(super) fn schedule_run_after_boot(&mut self) {
+        if self.job.is_none() && self.retry_at.is_none() && self.pending_yield.is_none() {
+            self.retry_at = Some(self.started.elapsed() + BOOT_RUN_GRACE / self.time_scale);
         }
     }
 
     /// Runs `cias run` again, as at a boot, because something that it had set up is `lost`. A
     /// running job or a planned retry goes first, unless that retry is only for guests.
-    pub(super) fn mend(&mut self, lost: &str) -> Result<()> {
+    pub(super) fn repair_loss(&mut self, lost: &str) -> Result<()> {
         if self.is_stopped() || self.job.is_some() {
             return Ok(());
         }
         let is_retry_for_guests = || -> Result<bool> {
             Ok(journal::read(self.root)?
-                .is_some_and(|journal| waits_for_guests_alone(self.root, &journal)))
+                .is_some_and(|journal| waits_only_for_guests(self.root, &journal)))
         };
-        if self.again.is_none() || is_retry_for_guests()? {
-            self.again = None;
+        if self.retry_at.is_none() || is_retry_for_guests()? {
+            self.retry_at = None;
             self.reporter
-                .say(&format!("{lost} is to be done again: runs `cias run`"));
-            self.start_errand(Task::Mend)?;
+                .announce(&format!("{lost} is to be done again: runs `cias run`"));
+            self.start_job(JobKind::Repair)?;
         }
         Ok(())
     }
 
     /// Checks whether the VIP is here, and whether another site uses this site's virtual router ID.
-    pub(super) fn follow_master(&mut self, now: Duration) -> Result<()> {
-        self.hear_foreign(now);
-        self.follow_address()
+    pub(super) fn check_vip(&mut self, now: Duration) -> Result<()> {
+        self.report_vrrp_conflict(now);
+        self.handle_vip_arrival()
     }
 
     /// Retries a `cias run` that waits for the VIP as soon as that arrives, instead of after its
     /// delay.
-    fn follow_address(&mut self) -> Result<()> {
+    fn handle_vip_arrival(&mut self) -> Result<()> {
         // If the addresses cannot be listed now, the next check tells.
-        if let Ok(is_here) = port::has(self.master.address) {
-            self.master.follow.look(is_here);
+        if let Ok(is_here) = port::has_address(self.vip.address) {
+            self.vip.arrival.observe(is_here);
         }
-        self.master.resume(self.root);
+        self.vip.resume_metadata_server(self.root);
 
-        if !self.master.follow.may_run()
+        if !self.vip.arrival.is_run_pending()
             || self.is_stopped()
             || self.job.is_some()
-            || at_work(self.root)
+            || is_journal_locked(self.root)
         {
             return Ok(());
         }
 
         let journal = journal::read(self.root)?.unwrap_or_default();
-        let boot = engine::boot(self.root);
-        let should_retry = self.master.follow.runs(&journal, boot.as_deref());
+        let boot = engine::current_boot_id(self.root);
+        let should_retry = self.vip.arrival.take_pending_run(&journal, boot.as_deref());
         if should_retry {
             self.reporter
-                .say("the Master's address has come, so that what waits goes on");
-            self.begin()?;
+                .announce("the Master's address has come, so that what waits goes on");
+            self.start_run_if_needed()?;
         }
         Ok(())
     }
 
     /// Every node shows that another site uses this site's virtual router ID. Only the founder,
     /// which the conflict keeps from being the Master, notifies the administrator.
-    fn hear_foreign(&mut self, now: Duration) {
-        let conflict = self.master.ear.foreign();
+    fn report_vrrp_conflict(&mut self, now: Duration) {
+        let conflict = self.vip.vrrp_listener.current_conflict();
         if let Some(description) = &conflict
-            && conflict != self.shown.vrrp
+            && conflict != self.status.foreign_vrrp
         {
             self.reporter
-                .say(&format!("{description}: {OTHER_VRRP_WAY_OUT}"));
+                .announce(&format!("{description}: {FOREIGN_VRRP_REMEDY}"));
         }
         if let Some(description) = &conflict
-            && self.machine.rank().is_founder()
-            && self.mailed.is_new("vrrp", now.as_secs())
+            && self.election.rank().is_founder()
+            && self.mailed.admit("vrrp", now.as_secs())
         {
-            self.tell(News::ForeignVrrp(description.clone()));
+            self.notify(AgentNotice::ForeignVrrp(description.clone()));
         }
-        self.shown.vrrp = conflict;
+        self.status.foreign_vrrp = conflict;
     }
 
     fn is_stopped(&self) -> bool {
-        self.machine.rank().phase == Phase::Stopped || self.memory.stopped.is_some()
+        self.election.rank().phase == DiscoveryPhase::Stopped || self.saved.stopped.is_some()
     }
 
-    pub(super) fn state(&self) -> Result<Status> {
-        Ok(Status::of(
+    pub(super) fn journal_status(&self) -> Result<NodeStatus> {
+        Ok(NodeStatus::from_journal(
             &journal::read(self.root)?.unwrap_or_default(),
             false,
         ))
     }
 
     /// A job has set the hardware clock by now, if that was possible.
-    fn forget_step(&mut self) {
-        if !self.memory.stepped {
+    fn clear_clock_stepped(&mut self) {
+        if !self.saved.hardware_clock_pending {
             return;
         }
-        self.memory.stepped = false;
-        if let Err(error) = self.memory.write(self.root) {
+        self.saved.hardware_clock_pending = false;
+        if let Err(error) = self.saved.write(self.root) {
             record_error(&format!("{error:#}"));
         }
     }
 
     /// Schedules a retry, unless this server has stopped, and returns the delay.
-    fn try_again(&mut self, reason: &str) -> Duration {
-        let delay = self.backoff.pause(reason);
-        self.again = if self.is_stopped() {
+    fn schedule_retry(&mut self, reason: &str) -> Duration {
+        let delay = self.backoff.next_delay(reason);
+        self.retry_at = if self.is_stopped() {
             None
         } else {
-            Some(self.clock.elapsed() + delay / self.time_scale)
+            Some(self.started.elapsed() + delay / self.time_scale)
         };
         delay
     }
 
-    pub(super) fn end_errand(&mut self) -> Result<()> {
-        let Some(ended) = self.job.as_ref().and_then(Job::ended) else {
+    pub(super) fn collect_finished_job(&mut self) -> Result<()> {
+        let Some(ended) = self.job.as_ref().and_then(Job::result) else {
             return Ok(());
         };
-        self.note_begun()?;
+        self.record_creation_begun()?;
         self.job = None;
-        if self.doubt.is_some() {
+        if self.pending_yield.is_some() {
             // The job was stopped, so how it ended says nothing.
-            return self.resolve();
+            return self.try_finish_yield();
         }
 
-        self.forget_step();
+        self.clear_clock_stepped();
         let message = match ended {
-            Ended::Left => "this node was removed from the cluster, and its services were ended".to_owned(),
-            Ended::Withdrawn => {
+            ActionOutcome::Left => "this node was removed from the cluster, and its services were ended".to_owned(),
+            ActionOutcome::Withdrawn => {
                 "this founder has stopped, and its address, keepalived and the enrolment were given up"
                     .to_owned()
             }
-            Ended::Done => {
+            ActionOutcome::Done => {
                 self.backoff = Backoff::default();
-                let status = self.state()?;
+                let status = self.journal_status()?;
                 format!(
                     "this node is {} with {}",
                     status.fqdn.unwrap_or_default(),
                     status.address.map(|address| address.to_string()).unwrap_or_default()
                 )
             }
-            Ended::TryLater(reason) => {
-                let previous_delay = self.backoff.last();
-                let delay = self.try_again(&reason);
+            ActionOutcome::TryLater(reason) => {
+                let previous_delay = self.backoff.last_delay();
+                let delay = self.schedule_retry(&reason);
 // Notify once, when the delay reaches its maximum: a Master that is just starting takes less.
-                if self.again.is_some() && previous_delay < LONGEST && delay == LONGEST {
-self.tell(News::Waits { reason: reason.clone(), retry_seconds: delay.as_secs() });
+                if self.retry_at.is_some() && previous_delay < MAX_RETRY_DELAY && delay == MAX_RETRY_DELAY {
+self.notify(AgentNotice::StillWaiting { reason: reason.clone(), retry_seconds: delay.as_secs() });
                 }
                 format!("`cias run` waits and is tried again in {} s: {reason}", delay.as_secs())
             }
-            Ended::Failed(reason) if !self.is_stopped() => {
-self.tell(News::Failed { reason: without_code(&reason).to_owned(), will_retry: true });
-                let delay = self.try_again(&reason);
+            ActionOutcome::Failed(reason) if !self.is_stopped() => {
+self.notify(AgentNotice::Failed { reason: strip_exit_code(&reason).to_owned(), will_retry: true });
+                let delay = self.schedule_retry(&reason);
                 format!("`cias run` failed and is tried again in {} s: {reason}", delay.as_secs())
             }
-            Ended::Failed(reason) | Ended::Refused(reason) => {
-self.tell(News::Failed { reason: without_code(&reason).to_owned(), will_retry: false });
+            ActionOutcome::Failed(reason) | ActionOutcome::Refused(reason) => {
+self.notify(AgentNotice::Failed { reason: strip_exit_code(&reason).to_owned(), will_retry: false });
                 format!(
                     "`cias run` failed, and goes on once that is put right and it is started again: {reason}"
                 )
             }
         };
-        if self.shown.run.as_ref() != Some(&message) {
-            self.reporter.say(&message);
+        if self.status.run_outcome.as_ref() != Some(&message) {
+            self.reporter.announce(&message);
         }
-        self.shown.run = Some(message);
-        self.publish(true);
+        self.status.run_outcome = Some(message);
+        self.publish_status(true);
         Ok(())
     }
 }
@@ -430,11 +440,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_reason_of_cias_run_is_the_one_that_it_has_told() {
+    fn the_exit_code_is_stripped_from_a_reason() {
         assert_eq!(
-            without_code("exit code 5: step 1 of 4: a: no: b"),
+            strip_exit_code("exit code 5: step 1 of 4: a: no: b"),
             "step 1 of 4: a: no: b"
         );
-        assert_eq!(without_code("vmbr0: down"), "vmbr0: down");
+        assert_eq!(strip_exit_code("vmbr0: down"), "vmbr0: down");
     }
 }

@@ -4,39 +4,40 @@
 use anyhow::Result;
 
 use super::Agent;
-use crate::election::rank::Progress;
+use crate::election::rank::FounderProgress;
 use crate::state::journal::{self, Journal};
 
 impl Agent<'_> {
     /// Once `cias run` has begun to take the founder's identity, this server does not yield any
     /// more.
-    pub(super) fn note_begun(&mut self) -> Result<()> {
-        let may_begin =
-            self.memory.progress == Progress::Nothing && (self.memory.elected || self.is_pinned);
-        if may_begin && journal::read(self.root)?.is_some_and(|state| state.is_founders()) {
-            self.memory.progress = Progress::Settled;
-            self.remember()?;
+    pub(super) fn record_creation_begun(&mut self) -> Result<()> {
+        let may_begin = self.saved.progress == FounderProgress::Nothing
+            && (self.saved.elected || self.is_pinned);
+        if may_begin && journal::read(self.root)?.is_some_and(|state| state.has_founder_identity())
+        {
+            self.saved.progress = FounderProgress::Settled;
+            self.save_and_act()?;
         }
         Ok(())
     }
 
     /// Stops creating a cluster, unless that has begun already. The running job is stopped first,
     /// which takes a moment. `message` is announced if nothing had begun.
-    pub(super) fn doubt(&mut self, message: String) -> Result<()> {
-        self.machine.set_in_doubt(true);
-        self.again = None;
-        self.doubt = Some(message);
+    pub(super) fn begin_yield(&mut self, message: String) -> Result<()> {
+        self.election.set_setup_stopping(true);
+        self.retry_at = None;
+        self.pending_yield = Some(message);
         if let Some(job) = &self.job {
             job.stop();
         }
-        self.resolve()
+        self.try_finish_yield()
     }
 
     /// Decides by the journal whether to yield, once no job runs that could change it. If the
     /// journal is locked, somebody else's `cias run` may be taking the founder's identity, and the
     /// next periodic check tries again.
-    pub(super) fn resolve(&mut self) -> Result<()> {
-        if self.doubt.is_none() || self.job.is_some() {
+    pub(super) fn try_finish_yield(&mut self) -> Result<()> {
+        if self.pending_yield.is_none() || self.job.is_some() {
             return Ok(());
         }
 
@@ -45,32 +46,32 @@ impl Agent<'_> {
             Err(error) => {
                 let message =
                     format!("it cannot tell yet whether anything was begun here: {error:#}");
-                if self.shown.run.as_ref() != Some(&message) {
-                    self.reporter.say(&message);
+                if self.status.run_outcome.as_ref() != Some(&message) {
+                    self.reporter.announce(&message);
                 }
-                self.shown.run = Some(message);
+                self.status.run_outcome = Some(message);
                 return Ok(());
             }
         };
 
-        let is_begun = journal.state().is_founders();
+        let is_begun = journal.state().has_founder_identity();
         if is_begun {
             // With this progress the server stops if the other founder is still there.
-            self.memory.progress = Progress::Settled;
+            self.saved.progress = FounderProgress::Settled;
         } else {
-            self.memory.progress = Progress::Nothing;
-            self.memory.elected = false;
-            self.memory.boot = None;
+            self.saved.progress = FounderProgress::Nothing;
+            self.saved.elected = false;
+            self.saved.election_boot_id = None;
         }
 
         // Save while the journal is locked, so that whoever locks it next reads the new state.
-        self.remember()?;
-        if self.unwritten.is_none() {
-            self.machine.set_in_doubt(false);
-            self.shown.run = None;
-            let message = self.doubt.take();
+        self.save_and_act()?;
+        if self.save_error.is_none() {
+            self.election.set_setup_stopping(false);
+            self.status.run_outcome = None;
+            let message = self.pending_yield.take();
             if !is_begun && let Some(message) = message {
-                self.reporter.say(&message);
+                self.reporter.announce(&message);
             }
         }
         Ok(())

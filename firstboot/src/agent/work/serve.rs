@@ -6,46 +6,48 @@ use std::time::Duration;
 use anyhow::Result;
 
 use super::Agent;
-use crate::agent::ledger_worker::{Answer, Standing};
-use crate::agent::notifier::News;
-use crate::election::frame::{Refusal, longest_text};
-use crate::election::rank::{Phase, Progress};
+use crate::agent::ledger_worker::{Membership, WorkerReply};
+use crate::agent::notifier::AgentNotice;
+use crate::election::frame::{IdentityRefusal, truncate_for_frame};
+use crate::election::rank::{DiscoveryPhase, FounderProgress};
 use crate::notify;
 use crate::site::HardwareId;
 use crate::state::journal;
-use crate::state::role::{self, Office};
-use crate::status::votes::Votes;
-use crate::status::{Overall, banner};
+use crate::state::role::{self, MasterRole};
+use crate::status::votes::ElectionStatus;
+use crate::status::{OverallState, banner};
 
-pub(super) const STAND: Duration = Duration::from_secs(2);
+pub(super) const MEMBERSHIP_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
 impl Agent<'_> {
-    pub(super) fn take_answers(&mut self) -> Result<()> {
-        while let Some(answer) = self.desk.answer() {
-            let now = self.clock.elapsed();
+    pub(super) fn handle_ledger_replies(&mut self) -> Result<()> {
+        while let Some(answer) = self.ledger.next_reply() {
+            let now = self.started.elapsed();
             match answer {
-                Answer::Stands(membership) => {
-                    self.shown.cluster = None;
-                    self.stand(membership, now)?;
+                WorkerReply::Membership(membership) => {
+                    self.status.cluster_problem = None;
+                    self.apply_membership(membership, now)?;
                 }
-                Answer::Unknown(reason) => {
-                    if self.shown.cluster.as_ref() != Some(&reason) {
-                        self.reporter.say(&format!(
+                WorkerReply::Unknown(reason) => {
+                    if self.status.cluster_problem.as_ref() != Some(&reason) {
+                        self.reporter.announce(&format!(
                             "cannot tell how it stands to the cluster: {reason}"
                         ));
                     }
-                    self.shown.cluster = Some(reason);
+                    self.status.cluster_problem = Some(reason);
                 }
-                Answer::Offer(offer) => {
+                WorkerReply::Offer(offer) => {
                     log::debug!("gives {} as {} to {}", offer.address, offer.name, offer.to);
-                    let frame = self.machine.offer(offer, now);
+                    let frame = self.election.offer(offer, now);
                     self.send(&frame)?;
                 }
-                Answer::Refusal(refusal, who) => {
-                    self.tell_refusal(&refusal, who, now);
+                WorkerReply::Refusal(refusal, who) => {
+                    self.notify_of_refusal(&refusal, who, now);
                     log::debug!("gives {} no address: {}", refusal.to, refusal.reason);
-                    let reason = longest_text(&refusal.reason);
-                    let frame = self.machine.refuse(Refusal { reason, ..refusal }, now);
+                    let reason = truncate_for_frame(&refusal.reason);
+                    let frame = self
+                        .election
+                        .refuse(IdentityRefusal { reason, ..refusal }, now);
                     self.send(&frame)?;
                 }
             }
@@ -54,11 +56,14 @@ impl Agent<'_> {
     }
 
     /// Notifies the administrator, at most once an hour for each server and reason.
-    fn tell_refusal(&mut self, refusal: &Refusal, who: HardwareId, now: Duration) {
-        let Refusal { to, reason, .. } = refusal;
-        let key = format!("{to} {}", longest_text(&notify::gist(reason)));
-        if self.mailed.is_new(&key, now.as_secs()) {
-            self.tell(News::NoPlace(refusal.clone(), who));
+    fn notify_of_refusal(&mut self, refusal: &IdentityRefusal, who: HardwareId, now: Duration) {
+        let IdentityRefusal { to, reason, .. } = refusal;
+        let key = format!(
+            "{to} {}",
+            truncate_for_frame(&notify::deduplication_key(reason))
+        );
+        if self.mailed.admit(&key, now.as_secs()) {
+            self.notify(AgentNotice::IdentityRefused(refusal.clone(), who));
         }
     }
 
@@ -66,65 +71,67 @@ impl Agent<'_> {
     /// stops saying that it serves, and a `cias run` that waits for a Master continues once there
     /// is one.
     pub(super) fn follow_votes(&mut self, now: Duration) -> Result<()> {
-        let votes = Votes::read(self.root).filter(|votes| votes.active);
+        let votes = ElectionStatus::read(self.root).filter(|votes| votes.active);
         if votes.is_some()
-            && self.machine.rank().phase == Phase::Serving
-            && !Office::of(self.root, None).is_master()
+            && self.election.rank().phase == DiscoveryPhase::Serving
+            && !MasterRole::of(self.root, None).is_master()
         {
-            self.stand(Standing::Member, now)?;
+            self.apply_membership(Membership::Member, now)?;
         }
 
         if votes != self.votes {
             if votes.is_some()
-                && let Ok(place) = journal::place(self.root)
+                && let Ok(place) = journal::read_identity(self.root)
             {
-                self.machine.set_held(place.address);
+                self.election.set_held_address(place.address);
             }
-            let has_master =
-                |votes: &Option<Votes>| votes.as_ref().is_some_and(|votes| votes.master.is_some());
+            let has_master = |votes: &Option<ElectionStatus>| {
+                votes.as_ref().is_some_and(|votes| votes.master.is_some())
+            };
             if has_master(&votes) && !has_master(&self.votes) {
                 // This node may have been removed while it was cut off.
-                self.machine.doubt_place(now);
-                if self.state()?.state == Overall::Waiting {
-                    self.again = Some(now);
+                self.election.recheck_identity(now);
+                if self.journal_status()?.state == OverallState::Waiting {
+                    self.retry_at = Some(now);
                 }
             }
             self.votes = votes;
-            banner::refresh(self.root);
+            banner::refresh_in_background(self.root);
         }
         Ok(())
     }
 
     /// Losing quorum changes nothing here: a Master then still sends, but gives out no identities.
-    fn stand(&mut self, membership: Standing, now: Duration) -> Result<()> {
-        if membership != Standing::Away && !self.had_quorum {
+    fn apply_membership(&mut self, membership: Membership, now: Duration) -> Result<()> {
+        if membership != Membership::NoQuorum && !self.had_quorum {
             self.had_quorum = true;
             // A voting node is a member from its start, and its boot may have taken long to get
             // this far.
             if role::is_voting(self.root) {
-                self.go_on_later();
+                self.schedule_run_after_boot();
             }
         }
-        let phase = self.machine.rank().phase;
+        let phase = self.election.rank().phase;
         let serves = match (membership, phase) {
-            (_, Phase::Stopped)
-            | (Standing::Away, _)
-            | (Standing::Serving, Phase::Serving)
-            | (Standing::Member, Phase::Member) => return Ok(()),
-            (Standing::Serving, _) => true,
-            (Standing::Member, _) => false,
+            (_, DiscoveryPhase::Stopped)
+            | (Membership::NoQuorum, _)
+            | (Membership::Serving, DiscoveryPhase::Serving)
+            | (Membership::Member, DiscoveryPhase::Member) => return Ok(()),
+            (Membership::Serving, _) => true,
+            (Membership::Member, _) => false,
         };
 
-        if serves && !role::is_voting(self.root) && self.memory.progress != Progress::Founded {
-            self.memory.progress = Progress::Founded;
-            self.remember()?;
-            if self.unwritten.is_some() {
+        if serves && !role::is_voting(self.root) && self.saved.progress != FounderProgress::Founded
+        {
+            self.saved.progress = FounderProgress::Founded;
+            self.save_and_act()?;
+            if self.save_error.is_some() {
                 return Ok(());
             }
-            self.tell(News::Founded);
+            self.notify(AgentNotice::ClusterCreated);
         }
 
-        let outputs = self.machine.set_member(serves, now);
-        self.carry_out(outputs)
+        let outputs = self.election.set_member(serves, now);
+        self.apply_outputs(outputs)
     }
 }

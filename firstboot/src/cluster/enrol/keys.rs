@@ -4,13 +4,13 @@
 //! it is parsed, and a new line is written.
 
 use crate::host::files;
-use crate::host::ssh_keys::Key;
+use crate::host::ssh_keys::PublicKeyLine;
 
 /// Where the cluster's nodes find each other's keys.
-pub const FILE: &str = cias_platform::pmxcfs::AUTHORIZED_KEYS;
+pub const CLUSTER_AUTHORIZED_KEYS: &str = cias_platform::pmxcfs::AUTHORIZED_KEYS;
 
 /// The key types that OpenSSH 6.0 and Proxmox's `ssh-keygen` generate (docs/facts.md 11).
-const KINDS: [&str; 4] = [
+const KEY_TYPES: [&str; 4] = [
     "ssh-rsa",
     "ecdsa-sha2-nistp256",
     "ecdsa-sha2-nistp384",
@@ -18,24 +18,24 @@ const KINDS: [&str; 4] = [
 ];
 
 /// Enough for RSA with 16384 bits.
-const LONGEST: usize = 4096;
+const MAX_LINE_BYTES: usize = 4096;
 
 /// The 2048 bits of Proxmox's `ssh-keygen`.
-const MODULUS: usize = 256;
+const MIN_RSA_MODULUS_BYTES: usize = 256;
 
 /// A public key that was parsed and found complete.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PublicKey {
-    kind: &'static str,
+    key_type: &'static str,
     blob: String,
 }
 
 impl PublicKey {
     /// Parses and validates one line: a type, a key, and maybe a comment, which is dropped. The
     /// error describes what was found instead.
-    pub fn read(line: &str) -> Result<Self, String> {
+    pub fn parse(line: &str) -> Result<Self, String> {
         let line = line.trim_end_matches('\n');
-        if line.len() > LONGEST {
+        if line.len() > MAX_LINE_BYTES {
             return Err(format!("a line of {} bytes", line.len()));
         }
         if line.chars().any(char::is_control) {
@@ -43,58 +43,60 @@ impl PublicKey {
         }
 
         let first = line.split(' ').next().unwrap_or_default();
-        let kind = KINDS
+        let kind = KEY_TYPES
             .into_iter()
             .find(|kind| *kind == first)
             .ok_or_else(|| {
                 format!(
                     "a line that begins with {}",
-                    crate::site::shown_value(first)
+                    crate::site::describe_value(first)
                 )
             })?;
 
-        let is_complete = |key: &Key| {
-            key.number()
-                .is_some_and(|number| kind != "ssh-rsa" || number.len() >= MODULUS)
+        let is_complete = |key: &PublicKeyLine| {
+            key.public_number()
+                .is_some_and(|number| kind != "ssh-rsa" || number.len() >= MIN_RSA_MODULUS_BYTES)
         };
-        let key = Key::read(line).filter(is_complete).ok_or_else(|| {
-            format!("a key that is no whole {kind} key of at least the usual length")
-        })?;
+        let key = PublicKeyLine::parse(line)
+            .filter(is_complete)
+            .ok_or_else(|| {
+                format!("a key that is no whole {kind} key of at least the usual length")
+            })?;
         Ok(Self {
-            kind,
+            key_type: kind,
             blob: key.material.to_owned(),
         })
     }
 
     /// The `authorized_keys` line for the node `name`.
-    pub fn line(&self, name: &str) -> String {
-        format!("{} {} root@{name}", self.kind, self.blob)
+    pub fn authorized_keys_line(&self, name: &str) -> String {
+        format!("{} {} root@{name}", self.key_type, self.blob)
     }
 
     /// Type and key without a comment, as in `known_hosts`.
-    pub fn bare(&self) -> String {
-        format!("{} {}", self.kind, self.blob)
+    pub fn without_comment(&self) -> String {
+        format!("{} {}", self.key_type, self.blob)
     }
 
     /// A line of the file that has this key but is not the line for the node `name`.
-    pub fn taken_in<'t>(&self, text: &'t str, name: &str) -> Option<&'t str> {
+    pub fn conflicting_line<'t>(&self, text: &'t str, name: &str) -> Option<&'t str> {
         text.lines()
-            .find(|line| self.is_on(line) && *line != self.line(name))
+            .find(|line| self.is_on_line(line) && *line != self.authorized_keys_line(name))
     }
 
     /// The text of the file with this key for the node `name`, and without other keys of that node.
     pub fn added_to(&self, text: &str, name: &str) -> String {
-        let line = self.line(name);
+        let line = self.authorized_keys_line(name);
         let comment = format!("root@{name}");
         let is_wanted_line = |other: &str| other.trim_end() == line;
         let stays = |other: &&str| {
-            let is_superseded = self.is_on(other) || has_comment(other, &comment);
+            let is_superseded = self.is_on_line(other) || has_comment(other, &comment);
             is_wanted_line(other) || !is_superseded
         };
 
         let kept: Vec<&str> = text.split_inclusive('\n').filter(stays).collect();
         let mut text = kept.concat();
-        files::end_line(&mut text);
+        files::ensure_final_newline(&mut text);
         if !kept.into_iter().any(is_wanted_line) {
             text.extend([&line, "\n"]);
         }
@@ -104,19 +106,19 @@ impl PublicKey {
     /// The text of the file without this key.
     pub fn removed_from(&self, text: &str) -> String {
         text.split_inclusive('\n')
-            .filter(|line| !self.is_on(line))
+            .filter(|line| !self.is_on_line(line))
             .collect()
     }
 
     /// Is the key on this line, with whatever options and comment?
-    fn is_on(&self, line: &str) -> bool {
-        Key::read(line).is_some_and(|key| key.material == self.blob)
+    fn is_on_line(&self, line: &str) -> bool {
+        PublicKeyLine::parse(line).is_some_and(|key| key.material == self.blob)
     }
 }
 
 /// Is there a key on the line whose comment ends with that word?
 fn has_comment(line: &str, word: &str) -> bool {
-    Key::read(line)
+    PublicKeyLine::parse(line)
         .is_some_and(|key| key.comment.split_ascii_whitespace().next_back() == Some(word))
 }
 
@@ -167,15 +169,18 @@ mod tests {
             (format!("ssh-rsa {cut}"), false),
             (format!("ssh-rsa {more}"), false),
             (format!("ssh-rsa {}", rsa(0x81, 128)), false),
-            (format!("ssh-rsa {good} {}", "x".repeat(LONGEST)), false),
+            (
+                format!("ssh-rsa {good} {}", "x".repeat(MAX_LINE_BYTES)),
+                false,
+            ),
             ("ssh-rsa".to_owned(), false),
             (String::new(), false),
         ] {
             assert_eq!(
-                PublicKey::read(&line).is_ok(),
+                PublicKey::parse(&line).is_ok(),
                 passes,
                 "{line:?} {:?}",
-                PublicKey::read(&line)
+                PublicKey::parse(&line)
             );
         }
     }
@@ -184,7 +189,7 @@ mod tests {
     fn a_node_has_one_key_and_all_other_lines_stay() {
         let old = rsa(0x81, 256);
         let new = rsa(0x82, 256);
-        let key = PublicKey::read(&format!("ssh-rsa {new} whatever")).unwrap();
+        let key = PublicKey::parse(&format!("ssh-rsa {new} whatever")).unwrap();
         let kept = format!(
             "# of admins\r\nssh-rsa {} root@pve-a-1-10\n\nfrom=\"10.0.0.1\" ssh-rsa AAAA admin\n",
             rsa(0x83, 256)
@@ -194,14 +199,14 @@ mod tests {
         assert_eq!(added, format!("{kept}ssh-rsa {new} root@pve-a-1-1\n"));
         assert_eq!(key.added_to(&added, "pve-a-1-1"), added, "it is there once");
         assert_eq!(
-            key.taken_in(&text, "pve-a-1-1")
+            key.conflicting_line(&text, "pve-a-1-1")
                 .unwrap()
                 .split(' ')
                 .next_back(),
             Some("root@proxmox")
         );
-        assert_eq!(key.taken_in(&added, "pve-a-1-1"), None);
-        assert!(key.taken_in(&added, "pve-a-1-2").is_some());
+        assert_eq!(key.conflicting_line(&added, "pve-a-1-1"), None);
+        assert!(key.conflicting_line(&added, "pve-a-1-2").is_some());
         assert_eq!(key.removed_from(&added), kept);
         assert_eq!(key.removed_from(&kept), kept);
         assert_eq!(key.added_to("", "a"), format!("ssh-rsa {new} root@a\n"));

@@ -8,93 +8,96 @@ use anyhow::Result;
 use cias_host::clock;
 use serde::Serialize;
 
-use super::policy::{Admissions, Application, Standing};
+use super::policy::{Approval, EnrolmentState, JoinApplication};
 use super::store;
 use crate::cluster::ledger_store;
 use crate::election::MachineId;
-use crate::election::ledger::{Ledger, State};
-use crate::host::outcome::Class;
+use crate::election::ledger::{Ledger, LedgerState};
+use crate::host::outcome::ErrorClass;
 use crate::host::system::Sysroot;
 use crate::host::text::write_line;
 use crate::site::{HardwareId, Site, installed};
 
 /// Opens the enrolment window for `minutes`, and returns the message to print.
-pub fn open(root: &Sysroot, minutes: u32) -> Result<String> {
-    needs_window(&installed::load(root)?)?;
+pub fn open_window(root: &Sysroot, minutes: u32) -> Result<String> {
+    require_window_mode(&installed::load(root)?)?;
     let until = clock::unix_now() + u64::from(minutes) * 60;
     store::set_window(root, until)?;
-    Ok(format!("servers may join until {}", time(until)))
+    Ok(format!(
+        "servers may join until {}",
+        format_unix_time(until)
+    ))
 }
 
 /// Closes the enrolment window, and returns the message to print.
-pub fn close(root: &Sysroot) -> Result<String> {
-    needs_window(&installed::load(root)?)?;
+pub fn close_window(root: &Sysroot) -> Result<String> {
+    require_window_mode(&installed::load(root)?)?;
     store::set_window(root, 0)?;
     Ok("no more servers may join; joins that are under way go on".to_owned())
 }
 
-fn needs_window(site: &Site) -> Result<()> {
+fn require_window_mode(site: &Site) -> Result<()> {
     if site.enrol.mode == "window" {
         return Ok(());
     }
-    Err(Class::BadInput.error(format!(
+    Err(ErrorClass::BadInput.error(format!(
         "{}: found enrol.mode = {:?}, which has no window, wanted \"window\": change it there on the Master, or use `cias enrol deny` for single servers",
-        installed::FILE,
+        installed::SITE_FILE,
         site.enrol.mode
     )))
 }
 
 /// Approves or denies the one server that `selector` names, and returns the message to print.
-pub fn decide(root: &Sysroot, selector: &str, approval: Standing) -> Result<String> {
+pub fn set_approval(root: &Sysroot, selector: &str, approval: Approval) -> Result<String> {
     let site = installed::load(root)?;
     let ledger = ledger_store::read(root)?;
     let admissions = store::read(root)?;
-    let server = find(&machines(&ledger, &admissions), selector)?.clone();
+    let server = find_server(&enrolled_servers(&ledger, &admissions), selector)?.clone();
     let name = server.name;
-    let application = Application {
+    let application = JoinApplication {
         machine: server.id,
-        standing: approval,
+        approval,
         name: name.clone(),
         address: server.address,
-        who: HardwareId {
+        hardware: HardwareId {
             macs: server.macs,
             serial: server.serial,
         },
         since: clock::unix_now(),
     };
-    store::set(root, &application)?;
+    store::save_application(root, &application)?;
 
-    let is_member = server.place == State::Member.name();
+    let is_member = server.ledger_state == LedgerState::Member.name();
     Ok(match approval {
-        Standing::Denied if is_member => format!(
+        Approval::Denied if is_member => format!(
             "{name} is denied, and has joined already: it stays in the cluster, and may not join it anew"
         ),
-        Standing::Denied => format!("{name} is denied, until `cias enrol approve {name}`"),
+        Approval::Denied => format!("{name} is denied, until `cias enrol approve {name}`"),
         _ if site.enrol.mode == "approve" => {
             format!("{name} is approved: it joins when it asks next")
         }
         _ => format!(
             "{name} is approved; who may join is enrol.mode = {:?} in {}",
             site.enrol.mode,
-            installed::FILE
+            installed::SITE_FILE
         ),
     })
 }
 
 /// What `cias enrol list` shows.
 #[derive(Clone, Debug, Serialize)]
-pub struct List {
+pub struct EnrolmentList {
     /// `enrol.mode`.
     pub mode: String,
     /// Until when the window is open, if it is, in Unix time.
     pub open_until: Option<u64>,
     /// Sorted by address.
-    pub machines: Vec<Machine>,
+    pub machines: Vec<EnrolledServer>,
 }
 
 /// A server that has an identity in the ledger.
 #[derive(Clone, Debug, Serialize)]
-pub struct Machine {
+pub struct EnrolledServer {
     pub id: MachineId,
     pub name: String,
     pub address: Ipv4Addr,
@@ -102,49 +105,52 @@ pub struct Machine {
     pub macs: Vec<String>,
     pub serial: Option<String>,
     /// `offered` or `member`.
-    pub place: &'static str,
+    #[serde(rename = "place")]
+    pub ledger_state: &'static str,
     /// `pending`, `approved` or `denied`; `None` if the server has neither asked nor been decided
     /// about.
-    pub standing: Option<Standing>,
+    #[serde(rename = "standing")]
+    pub approval: Option<Approval>,
     /// Since when the server has that approval, in Unix time.
     pub since: Option<u64>,
 }
 
-pub fn list(root: &Sysroot) -> Result<List> {
+pub fn list(root: &Sysroot) -> Result<EnrolmentList> {
     let site = installed::load(root)?;
     let ledger = ledger_store::read(root)?;
     let admissions = store::read(root)?;
-    let is_window_open = site.enrol.mode == "window" && admissions.is_open(clock::unix_now());
-    let open_until = is_window_open.then_some(admissions.until);
-    Ok(List {
+    let is_window_open =
+        site.enrol.mode == "window" && admissions.is_window_open(clock::unix_now());
+    let open_until = is_window_open.then_some(admissions.window_open_until);
+    Ok(EnrolmentList {
         mode: site.enrol.mode,
         open_until,
-        machines: machines(&ledger, &admissions),
+        machines: enrolled_servers(&ledger, &admissions),
     })
 }
 
-impl fmt::Display for List {
+impl fmt::Display for EnrolmentList {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(out, "mode: {}", self.mode)?;
         match (self.mode.as_str(), self.open_until) {
-            ("window", Some(until)) => writeln!(out, ", open until {}", time(until))?,
+            ("window", Some(until)) => writeln!(out, ", open until {}", format_unix_time(until))?,
             ("window", None) => writeln!(out, ", closed")?,
             _ => writeln!(out)?,
         }
 
         for machine in &self.machines {
-            let standing = machine.standing.map_or("-", Standing::name);
+            let standing = machine.approval.map_or("-", Approval::as_str);
             let hardware_ids: Vec<&str> = machine
                 .macs
                 .iter()
                 .chain(&machine.serial)
                 .map(String::as_str)
                 .collect();
-            let Machine {
+            let EnrolledServer {
                 id,
                 name,
                 address,
-                place,
+                ledger_state: place,
                 ..
             } = machine;
             let address = address.to_string();
@@ -161,39 +167,38 @@ impl fmt::Display for List {
 }
 
 /// All servers in the ledger that were not removed, with what was decided about them.
-fn machines(ledger: &Ledger, admissions: &Admissions) -> Vec<Machine> {
-    let machine = |entry: &crate::election::ledger::Entry| {
+fn enrolled_servers(ledger: &Ledger, admissions: &EnrolmentState) -> Vec<EnrolledServer> {
+    let machine = |entry: &crate::election::ledger::LedgerEntry| {
         let application = admissions.applications.get(&entry.machine);
-        Machine {
+        EnrolledServer {
             id: entry.machine,
-            name: entry.place.name.clone(),
-            address: entry.place.address,
+            name: entry.identity.name.clone(),
+            address: entry.identity.address,
             macs: application
-                .map(|application| application.who.macs.clone())
+                .map(|application| application.hardware.macs.clone())
                 .unwrap_or_default(),
-            serial: entry
-                .serial
-                .clone()
-                .or_else(|| application.and_then(|application| application.who.serial.clone())),
-            place: entry.state.name(),
-            standing: application.map(|application| application.standing),
+            serial: entry.serial.clone().or_else(|| {
+                application.and_then(|application| application.hardware.serial.clone())
+            }),
+            ledger_state: entry.state.name(),
+            approval: application.map(|application| application.approval),
             since: application.map(|application| application.since),
         }
     };
     ledger
         .entries()
-        .filter(|entry| entry.state != State::Retired)
+        .filter(|entry| entry.state != LedgerState::Retired)
         .map(machine)
         .collect()
 }
 
 /// The one server that `selector` names.
-fn find<'a>(machines: &'a [Machine], selector: &str) -> Result<&'a Machine> {
+fn find_server<'a>(machines: &'a [EnrolledServer], selector: &str) -> Result<&'a EnrolledServer> {
     let lowercase = selector.to_ascii_lowercase();
     // A machine id follows from the lowest MAC address, so that matches even before the server has
     // asked.
-    let by_mac = MachineId::of(std::slice::from_ref(&lowercase));
-    let is_selected = |machine: &&Machine| {
+    let by_mac = MachineId::from_macs(std::slice::from_ref(&lowercase));
+    let is_selected = |machine: &&EnrolledServer| {
         machine.name == lowercase
             || machine.address.to_string() == selector
             || machine.id.to_string() == lowercase
@@ -201,7 +206,7 @@ fn find<'a>(machines: &'a [Machine], selector: &str) -> Result<&'a Machine> {
             || by_mac == Some(machine.id)
             || machine.serial.as_deref() == Some(selector)
     };
-    let found: Vec<&Machine> = machines.iter().filter(is_selected).collect();
+    let found: Vec<&EnrolledServer> = machines.iter().filter(is_selected).collect();
 
     let (problem, candidates) = match found[..] {
         [one] => return Ok(one),
@@ -223,13 +228,13 @@ fn find<'a>(machines: &'a [Machine], selector: &str) -> Result<&'a Machine> {
     } else {
         listed.join("; ")
     };
-    Err(Class::BadInput.error(format!(
+    Err(ErrorClass::BadInput.error(format!(
         "found {problem} by {}, wanted the name, address, MAC address, serial number or machine id of one of: {listed}",
-        crate::site::shown_value(selector)
+        crate::site::describe_value(selector)
     )))
 }
 
-fn time(seconds: u64) -> String {
+fn format_unix_time(seconds: u64) -> String {
     humantime::format_rfc3339_seconds(clock::from_unix(seconds)).to_string()
 }
 
@@ -237,27 +242,27 @@ fn time(seconds: u64) -> String {
 mod tests {
     use super::*;
 
-    fn machine(byte: u8, name: &str, serial: Option<&str>, macs: &[&str]) -> Machine {
-        Machine {
+    fn machine(byte: u8, name: &str, serial: Option<&str>, macs: &[&str]) -> EnrolledServer {
+        EnrolledServer {
             id: MachineId([byte; 16]),
             name: name.to_owned(),
             address: [10, 254, 1, byte].into(),
             macs: macs.iter().map(|mac| (*mac).to_owned()).collect(),
             serial: serial.map(ToOwned::to_owned),
-            place: "offered",
-            standing: None,
+            ledger_state: "offered",
+            approval: None,
             since: None,
         }
     }
 
     #[test]
-    fn a_server_is_meant_by_any_of_its_marks_and_only_one_may_be() {
+    fn a_selector_must_match_exactly_one_server() {
         let mut all = vec![
             machine(1, "pve-a-1-1", Some("S1"), &["52:54:00:00:00:01"]),
             machine(2, "pve-a-1-2", Some("SAME"), &[]),
             machine(3, "pve-a-1-3", Some("SAME"), &[]),
         ];
-        all[1].id = MachineId::of(&["52:54:00:00:00:0a".to_owned()]).unwrap();
+        all[1].id = MachineId::from_macs(&["52:54:00:00:00:0a".to_owned()]).unwrap();
         for (who, wanted) in [
             ("pve-a-1-1", Some("pve-a-1-1")),
             ("PVE-A-1-1", Some("pve-a-1-1")),
@@ -270,14 +275,14 @@ mod tests {
             ("pve-a-1", None),
             ("", None),
         ] {
-            let found = find(&all, who);
+            let found = find_server(&all, who);
             assert_eq!(
                 found.as_ref().ok().map(|machine| machine.name.as_str()),
                 wanted,
                 "{who}"
             );
             if let Err(error) = found {
-                assert_eq!(Class::of(&error), Class::BadInput);
+                assert_eq!(ErrorClass::of(&error), ErrorClass::BadInput);
                 assert!(
                     error
                         .to_string()
@@ -287,7 +292,7 @@ mod tests {
             }
         }
         assert!(
-            find(&[], "x")
+            find_server(&[], "x")
                 .unwrap_err()
                 .to_string()
                 .contains("no server has an address yet")

@@ -18,19 +18,19 @@ use crate::host::{files, hex};
 use crate::site::{installed, region};
 
 /// A keyed hash of the site's `key`, in hexadecimal, that tells the nodes of different sites apart.
-pub fn tag(key: &str) -> Result<String> {
+pub fn site_tag(key: &str) -> Result<String> {
     Ok(hex::encode(region::keyed_hash(key, "cias enrol", b"")?))
 }
 
 /// Removes the join key from this node once it is in the cluster, so that nobody can join with a
 /// stolen disk. Everything else in the site file stays as it is, comments included.
-pub fn forget_join_key(system: &System) -> Result<()> {
+pub fn remove_join_key(system: &System) -> Result<()> {
     files::remove(&system.root.path("/run/cias/join/key"))?;
-    let path = system.root.path(installed::FILE);
+    let path = system.root.path(installed::SITE_FILE);
     if path.exists() {
-        site_copy::forget_in(&path)?;
+        site_copy::remove_key_from_file(&path)?;
     }
-    site_copy::forget(system)
+    site_copy::remove_key_from_recorded_files(system)
 }
 
 #[cfg(test)]
@@ -46,14 +46,14 @@ mod tests {
         use std::os::unix::fs::PermissionsExt;
         let tree = Tree::from_text("/etc/cias/\n/run/cias/join/key = secret\n");
         let root = tree.root();
-        let path = root.path(installed::FILE);
+        let path = root.path(installed::SITE_FILE);
         let before = format!("# of the administrator\n{}", example());
         std::fs::write(&path, &before).unwrap();
         std::fs::set_permissions(&path, PermissionsExt::from_mode(0o600)).unwrap();
         let key = from_text(&before).unwrap().secrets.join_key;
         for _ in 0..2 {
             let fake = Fake::default();
-            forget_join_key(&fake.on(root.clone())).unwrap();
+            remove_join_key(&fake.on(root.clone())).unwrap();
             let text = std::fs::read_to_string(&path).unwrap();
             let body = key.lines().nth(1).unwrap();
             assert_eq!(
@@ -70,7 +70,7 @@ mod tests {
                 0o600
             );
             let site = installed::load(&root).unwrap();
-            assert_eq!(site.secrets.join_key, keys_of_site::FORGOTTEN);
+            assert_eq!(site.secrets.join_key, keys_of_site::REMOVED_JOIN_KEY);
             let findings = from_text(&text).unwrap_err();
             assert_eq!(findings.len(), 1, "{findings:?}");
             assert!(
@@ -79,7 +79,7 @@ mod tests {
                     .contains("take the site file that the image was built from")
             );
         }
-        assert!(!root.has("/run/cias/join/key"));
+        assert!(!root.exists("/run/cias/join/key"));
     }
 
     #[test]
@@ -100,15 +100,17 @@ mod tests {
         ] {
             let tree = Tree::from_text("/etc/cias/\n/var/lib/cias/\n/root/\n");
             let root = tree.root();
-            let installed = root.path(installed::FILE);
+            let installed = root.path(installed::SITE_FILE);
             let given = root.path("/root/site.toml");
             for path in [&installed, &given] {
                 files::write(path, &bytes, 0o600).unwrap();
-                assert!(site_copy::holds_key(path), "{what}");
+                assert!(site_copy::holds_join_key(path), "{what}");
             }
-            site_copy::Given::look(&root, &given).note(&root).unwrap();
+            site_copy::GivenSiteFiles::find(&root, &given)
+                .record(&root)
+                .unwrap();
             let fake = Fake::default();
-            forget_join_key(&fake.on(root.clone())).unwrap();
+            remove_join_key(&fake.on(root.clone())).unwrap();
             for path in [&installed, &given] {
                 assert_eq!(std::fs::read_to_string(path).unwrap(), wanted, "{what}");
             }
@@ -121,7 +123,7 @@ mod tests {
         let path = folder.path().join("site.toml");
         let bytes = [b"# K\xf6ln\n", example().as_bytes()].concat();
         std::fs::write(&path, &bytes).unwrap();
-        let error = format!("{:#}", site_copy::forget_in(&path).unwrap_err());
+        let error = format!("{:#}", site_copy::remove_key_from_file(&path).unwrap_err());
         assert!(
             error.contains("site.toml: found the byte 0xF6") && error.contains("wanted text"),
             "{error}"
@@ -131,9 +133,9 @@ mod tests {
 
     #[test]
     fn each_site_has_a_tag_of_its_own() {
-        let tag = |digits: &str| tag(&digits.repeat(32)).unwrap();
+        let tag = |digits: &str| site_tag(&digits.repeat(32)).unwrap();
         assert_eq!(tag("5a").len(), 64);
         assert_ne!(tag("5a"), tag("5b"));
-        assert!(super::tag("5a").is_err());
+        assert!(super::site_tag("5a").is_err());
     }
 }

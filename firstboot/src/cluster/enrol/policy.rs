@@ -10,12 +10,12 @@ use crate::election::MachineId;
 use crate::site::{HardwareId, Site};
 
 /// A window that seems to be longer was opened by a wrong clock, and counts as closed.
-pub const LONGEST: u32 = 1440;
+pub const MAX_WINDOW_MINUTES: u32 = 1440;
 
 /// What was decided about a server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Standing {
+pub enum Approval {
     /// The server has asked, and nobody has answered yet.
     Pending,
     Approved,
@@ -23,8 +23,8 @@ pub enum Standing {
     Denied,
 }
 
-impl Standing {
-    pub fn name(self) -> &'static str {
+impl Approval {
+    pub fn as_str(self) -> &'static str {
         match self {
             Self::Pending => "pending",
             Self::Approved => "approved",
@@ -35,37 +35,40 @@ impl Standing {
 
 /// A server that has asked to join or was decided about.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Application {
+pub struct JoinApplication {
     pub machine: MachineId,
-    pub standing: Standing,
+    #[serde(rename = "standing")]
+    pub approval: Approval,
     /// The server's host name in the ledger.
     pub name: String,
     /// The server's address in the ledger.
     pub address: Ipv4Addr,
     /// NICs and serial number as the server reported them; empty until it has asked.
-    pub who: HardwareId,
+    #[serde(rename = "who")]
+    pub hardware: HardwareId,
     /// When this was written, in Unix time.
     pub since: u64,
 }
 
 /// The enrolment state that all nodes share.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Admissions {
+pub struct EnrolmentState {
     /// Until when the window is open, in Unix time; 0 if it is closed.
-    pub until: u64,
-    pub applications: BTreeMap<MachineId, Application>,
+    pub window_open_until: u64,
+    pub applications: BTreeMap<MachineId, JoinApplication>,
 }
 
-impl Admissions {
+impl EnrolmentState {
     /// Is the window open at `now`, in Unix time?
-    pub fn is_open(&self, now: u64) -> bool {
-        now < self.until && self.until - now <= u64::from(LONGEST) * 60
+    pub fn is_window_open(&self, now: u64) -> bool {
+        now < self.window_open_until
+            && self.window_open_until - now <= u64::from(MAX_WINDOW_MINUTES) * 60
     }
 }
 
 /// Whether a server may join.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Verdict {
+pub enum PolicyVerdict {
     Passes,
     /// Refused, with a keyword for the reason and the message.
     Refused(&'static str, String),
@@ -74,20 +77,20 @@ pub enum Verdict {
 }
 
 /// Applies the enrolment policy to the server that the ledger knows under `name`.
-pub fn judge(
+pub fn apply_policy(
     site: &Site,
-    admissions: &Admissions,
+    admissions: &EnrolmentState,
     machine: MachineId,
     hardware: &HardwareId,
     name: &str,
     now: u64,
-) -> Result<Verdict> {
+) -> Result<PolicyVerdict> {
     let approval = admissions
         .applications
         .get(&machine)
-        .map(|application| application.standing);
-    if approval == Some(Standing::Denied) {
-        return Ok(Verdict::Refused(
+        .map(|application| application.approval);
+    if approval == Some(Approval::Denied) {
+        return Ok(PolicyVerdict::Refused(
             "denied",
             format!(
                 "{name} was denied by an administrator: `cias enrol approve {name}` on the Master lets it in"
@@ -96,28 +99,28 @@ pub fn judge(
     }
 
     Ok(match site.enrol.mode.as_str() {
-        "open" => Verdict::Passes,
-        "window" if admissions.is_open(now) => Verdict::Passes,
-        "window" => Verdict::Refused(
+        "open" => PolicyVerdict::Passes,
+        "window" if admissions.is_window_open(now) => PolicyVerdict::Passes,
+        "window" => PolicyVerdict::Refused(
             "closed",
             "enrol.mode is \"window\", and the window is closed: `cias enrol open --minutes 30` on the Master opens it".to_owned(),
         ),
-        "list" if site.machine(hardware)?.is_some() => Verdict::Passes,
+        "list" if site.matching_entry(hardware)?.is_some() => PolicyVerdict::Passes,
         "list" => {
             let hardware_ids: Vec<&str> = hardware.macs.iter().chain(&hardware.serial).map(String::as_str).collect();
-            Verdict::Refused(
+            PolicyVerdict::Refused(
                 "unlisted",
                 format!(
                     "enrol.mode is \"list\", and found {}, wanted a MAC address or serial number of a [[nodes.machine]] in the Master's \
                      /etc/cias/site.toml: add an entry there",
-                    crate::site::shown_value(&hardware_ids.join(", "))
+                    crate::site::describe_value(&hardware_ids.join(", "))
                 ),
             )
         }
         // "approve". A mode that is unknown here would be treated the same, since asking an
         // administrator is safe.
-        _ if approval == Some(Standing::Approved) => Verdict::Passes,
-        _ => Verdict::Pends(format!(
+        _ if approval == Some(Approval::Approved) => PolicyVerdict::Passes,
+        _ => PolicyVerdict::Pends(format!(
             "enrol.mode is \"approve\", and nobody has approved {name} yet: `cias enrol approve {name}` on the Master lets it in"
         )),
     })
@@ -131,24 +134,24 @@ mod tests {
     const ID: MachineId = MachineId([7; 16]);
     const NOW: u64 = 1_400_000_000;
 
-    fn admissions(until: u64, standing: Option<Standing>) -> Admissions {
-        let application = standing.map(|standing| Application {
+    fn admissions(until: u64, standing: Option<Approval>) -> EnrolmentState {
+        let application = standing.map(|standing| JoinApplication {
             machine: ID,
-            standing,
+            approval: standing,
             name: "pve-a-1-1".into(),
             address: [10, 254, 1, 1].into(),
-            who: HardwareId::default(),
+            hardware: HardwareId::default(),
             since: 1,
         });
-        Admissions {
-            until,
+        EnrolmentState {
+            window_open_until: until,
             applications: application.into_iter().map(|found| (ID, found)).collect(),
         }
     }
 
     #[test]
-    fn each_mode_and_each_word_of_an_administrator() {
-        let day = u64::from(LONGEST) * 60;
+    fn each_mode_with_each_approval() {
+        let day = u64::from(MAX_WINDOW_MINUTES) * 60;
         let listed = HardwareId {
             macs: vec!["52:54:00:00:00:01".into()],
             serial: None,
@@ -161,9 +164,9 @@ mod tests {
             macs: vec!["52:54:00:00:00:02".into()],
             serial: None,
         };
-        let approved = Some(Standing::Approved);
-        let denied = Some(Standing::Denied);
-        let pending = Some(Standing::Pending);
+        let approved = Some(Approval::Approved);
+        let denied = Some(Approval::Denied);
+        let pending = Some(Approval::Pending);
         for (mode, until, standing, who, wanted) in [
             ("open", 0, None, &other, "passes"),
             ("open", 0, denied, &other, "denied"),
@@ -191,7 +194,7 @@ mod tests {
                 )
                 + "[[nodes.machine]]\nserial = \"S1\"\n";
             let site = from_text(&text).unwrap();
-            let verdict = judge(
+            let verdict = apply_policy(
                 &site,
                 &admissions(until, standing),
                 ID,
@@ -201,9 +204,9 @@ mod tests {
             )
             .unwrap();
             let found = match &verdict {
-                Verdict::Passes => "passes",
-                Verdict::Refused(kind, _) => kind,
-                Verdict::Pends(_) => "pends",
+                PolicyVerdict::Passes => "passes",
+                PolicyVerdict::Refused(kind, _) => kind,
+                PolicyVerdict::Pends(_) => "pends",
             };
             assert_eq!(found, wanted, "{mode} {until} {standing:?} {verdict:?}");
         }

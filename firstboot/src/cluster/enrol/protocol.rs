@@ -12,19 +12,20 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::election::MachineId;
-use crate::host::outcome::Class;
+use crate::host::outcome::ErrorClass;
 use crate::site::HardwareId;
 
-pub const VERSION: u32 = 1;
+pub const PROTOCOL_VERSION: u32 = 1;
 
 /// Limits a line, because the other side might never end one.
-const MOST: u64 = 16 << 10;
+const MAX_LINE_BYTES: u64 = 16 << 10;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum FromNode {
+pub enum NodeMessage {
     /// The request to join, which is the first line.
-    Ask(Ask),
+    #[serde(rename = "ask")]
+    Request(JoinRequest),
     /// `.members` shows this node in the cluster.
     Joined,
     /// The join failed, for this reason, and was rolled back on the node.
@@ -32,16 +33,19 @@ pub enum FromNode {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Ask {
+pub struct JoinRequest {
     /// Version of this protocol.
     pub version: u32,
     /// The site's tag, which exposes a node of another site that has this site's join key.
-    pub site: String,
+    #[serde(rename = "site")]
+    pub site_tag: String,
     pub machine: MachineId,
     /// NICs and serial number, for `cias enrol list`.
-    pub who: HardwareId,
+    #[serde(rename = "who")]
+    pub hardware: HardwareId,
     /// Version of Proxmox VE.
-    pub release: String,
+    #[serde(rename = "release")]
+    pub pve_version: String,
     /// The address that the node was given.
     pub address: Ipv4Addr,
     /// The host name that the node was given.
@@ -52,19 +56,19 @@ pub struct Ask {
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum FromMaster {
+pub enum MasterMessage {
     /// Not yet: another node is joining. Another line follows.
     Wait(String),
     /// The node may not join. The session ends.
-    Refused(Refused),
+    Refused(RefusalMessage),
     /// The node may join, and its key is accepted from now on.
-    Welcome(Welcome),
+    Welcome(JoinWelcome),
     /// The Master sees the node as a member. The session ends.
     Confirmed,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Refused {
+pub struct RefusalMessage {
     /// The message for the node's screen.
     pub reason: String,
     /// Asking again is useless.
@@ -73,7 +77,7 @@ pub struct Refused {
 
 /// What a node needs for `pvecm add`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Welcome {
+pub struct JoinWelcome {
     /// The Master's host name.
     pub master: String,
     /// The Master's own address, not the VIP.
@@ -87,7 +91,7 @@ pub struct Welcome {
     pub warning: Option<String>,
 }
 
-pub fn tell(out: &mut impl Write, message: &impl Serialize) -> Result<()> {
+pub fn write_message(out: &mut impl Write, message: &impl Serialize) -> Result<()> {
     let mut line =
         serde_json::to_vec(message).context("writing a line of the enrolment as JSON")?;
     line.push(b'\n');
@@ -97,11 +101,11 @@ pub fn tell(out: &mut impl Write, message: &impl Serialize) -> Result<()> {
 }
 
 /// Reads one line; `None` once the other side has ended. A line that is too long or unknown is
-/// [`Class::BadInput`].
-pub fn hear<T: DeserializeOwned>(input: &mut impl BufRead) -> Result<Option<T>> {
+/// [`ErrorClass::BadInput`].
+pub fn read_message<T: DeserializeOwned>(input: &mut impl BufRead) -> Result<Option<T>> {
     let mut line = Vec::new();
     input
-        .take(MOST + 1)
+        .take(MAX_LINE_BYTES + 1)
         .read_until(b'\n', &mut line)
         .context("reading from the other side of the enrolment")?;
     if line.is_empty() {
@@ -109,19 +113,19 @@ pub fn hear<T: DeserializeOwned>(input: &mut impl BufRead) -> Result<Option<T>> 
     }
 
     let is_complete = line.last() == Some(&b'\n');
-    if !is_complete && line.len() as u64 <= MOST {
+    if !is_complete && line.len() as u64 <= MAX_LINE_BYTES {
         // The other side ended within a line, as after a power cut.
         return Ok(None);
     }
 
     let refuse = |why: String| {
-        Class::BadInput.error(format!(
-            "the other side of the enrolment sent {why}, wanted a line of version {VERSION} of its protocol: use the same version of cias-firstboot on both"
+        ErrorClass::BadInput.error(format!(
+            "the other side of the enrolment sent {why}, wanted a line of version {PROTOCOL_VERSION} of its protocol: use the same version of cias-firstboot on both"
         ))
     };
     if !is_complete {
         return Err(refuse(format!(
-            "more than {MOST} bytes without an end of line"
+            "more than {MAX_LINE_BYTES} bytes without an end of line"
         )));
     }
     serde_json::from_slice(&line)
@@ -134,32 +138,35 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_told_is_heard() {
-        let refused = FromMaster::Refused(Refused {
+    fn messages_round_trip() {
+        let refused = MasterMessage::Refused(RefusalMessage {
             reason: "no \n quorum".into(),
             is_final: false,
         });
         let mut bytes = Vec::new();
-        tell(&mut bytes, &refused).unwrap();
-        tell(&mut bytes, &FromMaster::Confirmed).unwrap();
+        write_message(&mut bytes, &refused).unwrap();
+        write_message(&mut bytes, &MasterMessage::Confirmed).unwrap();
         let mut input = &bytes[..];
-        assert_eq!(hear(&mut input).unwrap(), Some(refused));
-        assert_eq!(hear(&mut input).unwrap(), Some(FromMaster::Confirmed));
-        assert_eq!(hear::<FromMaster>(&mut input).unwrap(), None);
+        assert_eq!(read_message(&mut input).unwrap(), Some(refused));
+        assert_eq!(
+            read_message(&mut input).unwrap(),
+            Some(MasterMessage::Confirmed)
+        );
+        assert_eq!(read_message::<MasterMessage>(&mut input).unwrap(), None);
     }
 
     #[test]
-    fn a_line_without_end_or_sense_is_bad_input_and_a_torn_one_the_end() {
-        let long = vec![b'x'; usize::try_from(MOST).unwrap() + 1];
+    fn an_endless_or_invalid_line_is_bad_input_and_a_truncated_one_is_the_end() {
+        let long = vec![b'x'; usize::try_from(MAX_LINE_BYTES).unwrap() + 1];
         for (bytes, wanted) in [
-            (&long[..], Some(Class::BadInput)),
-            (b"\"hello\"\n", Some(Class::BadInput)),
-            (b"\xff\xfe\n", Some(Class::BadInput)),
+            (&long[..], Some(ErrorClass::BadInput)),
+            (b"\"hello\"\n", Some(ErrorClass::BadInput)),
+            (b"\xff\xfe\n", Some(ErrorClass::BadInput)),
             (b"\"joi", None),
             (b"", None),
         ] {
-            let found = hear::<FromNode>(&mut &bytes[..]);
-            let class = found.as_ref().err().map(Class::of);
+            let found = read_message::<NodeMessage>(&mut &bytes[..]);
+            let class = found.as_ref().err().map(ErrorClass::of);
             assert_eq!(class, wanted, "{found:?}");
         }
     }

@@ -14,7 +14,7 @@ use anyhow::Result;
 use serde_json::json;
 
 use crate::host::files;
-use crate::host::outcome::Class;
+use crate::host::outcome::ErrorClass;
 use crate::host::render::render;
 use crate::host::runner::Command;
 use crate::host::system::{Sysroot, System};
@@ -22,22 +22,22 @@ use crate::host::wait::Wait;
 use crate::site::Site;
 use crate::state::runtime;
 
-pub const FOLDER: &str = "/etc/cias/enrol";
-pub const CONFIG: &str = "/etc/cias/enrol/sshd_config";
+pub const ENROL_CONFIG_DIR: &str = "/etc/cias/enrol";
+pub const ENROL_SSHD_CONFIG: &str = "/etc/cias/enrol/sshd_config";
 /// What the join key runs.
-pub const COMMAND: &str = "/usr/sbin/cias-firstboot enrol serve";
+pub const FORCED_COMMAND: &str = "/usr/sbin/cias-firstboot enrol serve";
 
 /// Written by sshd once it listens.
 const PID_FILE: &str = "/run/cias/enrol-sshd.pid";
 
 /// The directory to which sshd confines its unprivileged process. The init script of Debian's
 /// regular sshd creates it, but may not have run.
-const PRIVILEGE_SEPARATION: &str = "/run/sshd";
+const PRIVILEGE_SEPARATION_DIR: &str = "/run/sshd";
 
 /// How long sshd may take until it listens.
-const START: Duration = Duration::from_secs(10);
+const START_TIMEOUT: Duration = Duration::from_secs(10);
 
-struct Item {
+struct ServiceFile {
     path: String,
     text: String,
     mode: u32,
@@ -45,33 +45,38 @@ struct Item {
 
 /// Makes sure that the service runs with the site's keys at `listen`, an address that this node has
 /// now. A service that already runs with the same files is left alone.
-pub fn keep(system: &System, site: &Site, listen: Ipv4Addr) -> Result<()> {
-    keep_for(system, site, listen, COMMAND)
+pub fn ensure_running(system: &System, site: &Site, listen: Ipv4Addr) -> Result<()> {
+    ensure_running_with_command(system, site, listen, FORCED_COMMAND)
 }
 
-/// As [`keep`], with another forced command, for tests that run the program from where it was
+/// As [`ensure_running`], with another forced command, for tests that run the program from where it was
 /// built.
-pub fn keep_for(system: &System, site: &Site, listen: Ipv4Addr, command: &str) -> Result<()> {
+pub fn ensure_running_with_command(
+    system: &System,
+    site: &Site,
+    listen: Ipv4Addr,
+    command: &str,
+) -> Result<()> {
     let root = &system.root;
-    let items = items(root, site, listen, command)?;
+    let items = render_files(root, site, listen, command)?;
     let changed = items
         .iter()
-        .any(|item| !files::is(&root.path(&item.path), &item.text, item.mode));
-    if !changed && runs(root) {
+        .any(|item| !files::has_content(&root.path(&item.path), &item.text, item.mode));
+    if !changed && is_running(root) {
         return Ok(());
     }
 
     // Stopped before the files change. Otherwise an interruption in between would leave it running
     // with the old files for ever.
-    end(system)?;
-    files::make_folder(&root.path(FOLDER), 0o700)?;
+    stop(system)?;
+    files::create_dir(&root.path(ENROL_CONFIG_DIR), 0o700)?;
     for item in &items {
         files::write_if_changed(&root.path(&item.path), &item.text, item.mode)?;
     }
-    files::make_folder(&root.path(runtime::FOLDER), 0o755)?;
-    files::make_folder(&root.path(PRIVILEGE_SEPARATION), 0o755)?;
+    files::create_dir(&root.path(runtime::RUN_DIR), 0o755)?;
+    files::create_dir(&root.path(PRIVILEGE_SEPARATION_DIR), 0o755)?;
 
-    let config = root.path(CONFIG).display().to_string();
+    let config = root.path(ENROL_SSHD_CONFIG).display().to_string();
     system
         .runner
         .run(&Command::new("/usr/sbin/sshd").args(["-t", "-f", &config]))?;
@@ -92,13 +97,13 @@ pub fn keep_for(system: &System, site: &Site, listen: Ipv4Addr, command: &str) -
         .run(&Command::new("start-stop-daemon").args(start))?;
 
     // sshd goes to the background before it listens, so its exit code says nothing.
-    let is_listening = Wait::new(system.runner, START).until(|| Ok(runs(root)))?;
+    let is_listening = Wait::new(system.runner, START_TIMEOUT).until(|| Ok(is_running(root)))?;
     if !is_listening {
-        return Err(Class::Failed.error(format!(
+        return Err(ErrorClass::Failed.error(format!(
             "the enrolment's sshd does not listen on {listen} port {}, wanted it within {} s: `/usr/sbin/sshd -D -e -f {config}` tells why \
              (an address that this node does not have, a port that is taken)",
             site.enrol.port,
-            START.as_secs()
+            START_TIMEOUT.as_secs()
         )));
     }
     log::debug!("enrol: listens on {listen} port {}", site.enrol.port);
@@ -106,8 +111,8 @@ pub fn keep_for(system: &System, site: &Site, listen: Ipv4Addr, command: &str) -
 }
 
 /// Stops the service. Joins that are under way run to their end.
-pub fn end(system: &System) -> Result<()> {
-    if !runs(&system.root) {
+pub fn stop(system: &System) -> Result<()> {
+    if !is_running(&system.root) {
         return Ok(());
     }
     let pid_file = system.root.path(PID_FILE).display().to_string();
@@ -127,15 +132,20 @@ pub fn end(system: &System) -> Result<()> {
     Ok(())
 }
 
-fn runs(root: &Sysroot) -> bool {
-    root.runs(PID_FILE, "sshd")
+fn is_running(root: &Sysroot) -> bool {
+    root.is_process_running(PID_FILE, "sshd")
 }
 
-fn items(root: &Sysroot, site: &Site, listen: Ipv4Addr, command: &str) -> Result<Vec<Item>> {
+fn render_files(
+    root: &Sysroot,
+    site: &Site,
+    listen: Ipv4Addr,
+    command: &str,
+) -> Result<Vec<ServiceFile>> {
     let shown = |path: &str| root.path(path).display().to_string();
     let values = json!({
-        "port": site.enrol.port, "listen": listen, "folder": shown(FOLDER), "pid_file": shown(PID_FILE), "command": command,
-        "keys": ([vec![site.secrets.join_key_public.clone()], super::returning::keys(root)].concat()),
+        "port": site.enrol.port, "listen": listen, "folder": shown(ENROL_CONFIG_DIR), "pid_file": shown(PID_FILE), "command": command,
+        "keys": ([vec![site.secrets.join_key_public.clone()], super::returning::allowed_keys(root)].concat()),
     });
 
     let config = render(
@@ -149,8 +159,8 @@ fn items(root: &Sysroot, site: &Site, listen: Ipv4Addr, command: &str) -> Result
         &values,
     )?;
     let host_key = format!("{}\n", site.secrets.enrol_host_key.trim());
-    let item = |name: &str, text, mode| Item {
-        path: format!("{FOLDER}/{name}"),
+    let item = |name: &str, text, mode| ServiceFile {
+        path: format!("{ENROL_CONFIG_DIR}/{name}"),
         text,
         mode,
     };
@@ -180,7 +190,7 @@ mod tests {
 
     #[test]
     fn every_keyword_is_one_of_the_targets_and_each_is_used() {
-        let items = items(&Sysroot::default(), &site(), LISTEN, COMMAND).unwrap();
+        let items = render_files(&Sysroot::default(), &site(), LISTEN, FORCED_COMMAND).unwrap();
         let config = &items[2].text;
         let used: Vec<&str> = config
             .lines()
@@ -189,13 +199,13 @@ mod tests {
             .collect();
         for keyword in &used {
             assert!(
-                keywords::TABLE
+                keywords::ALLOWED_KEYWORDS
                     .iter()
                     .any(|(allowed, _)| allowed == keyword),
                 "{keyword}"
             );
         }
-        for (keyword, _) in keywords::TABLE {
+        for (keyword, _) in keywords::ALLOWED_KEYWORDS {
             assert!(
                 used.contains(keyword),
                 "{keyword} is in the table and not used"
@@ -212,7 +222,7 @@ mod tests {
 
     #[test]
     fn the_join_key_has_one_command_and_nothing_else() {
-        let items = items(&Sysroot::default(), &site(), LISTEN, COMMAND).unwrap();
+        let items = render_files(&Sysroot::default(), &site(), LISTEN, FORCED_COMMAND).unwrap();
         let line = items[1].text.trim_end();
         let options = "command=\"/usr/sbin/cias-firstboot enrol serve\",no-port-forwarding,no-X11-forwarding,no-agent-forwarding,no-pty,no-user-rc";
         assert_eq!(
@@ -222,12 +232,12 @@ mod tests {
     }
 
     #[test]
-    fn it_is_started_once_and_anew_with_other_files_and_secrets_are_for_root() {
+    fn changed_files_restart_the_service_and_secrets_are_private() {
         let tree = Tree::from_text(STARTED);
         let fake = Fake::default();
         let system = fake.on(tree.root());
         let site = site();
-        keep(&system, &site, LISTEN).unwrap();
+        ensure_running(&system, &site, LISTEN).unwrap();
         let first: Vec<String> = fake
             .lines()
             .iter()
@@ -267,17 +277,17 @@ mod tests {
         let fake = Fake::default();
         let system = fake.on(tree.root());
         let site = site();
-        for item in items(&system.root, &site, LISTEN, COMMAND).unwrap() {
+        for item in render_files(&system.root, &site, LISTEN, FORCED_COMMAND).unwrap() {
             let path = system.root.path(&item.path);
-            files::make_folder(path.parent().unwrap(), 0o700).unwrap();
+            files::create_dir(path.parent().unwrap(), 0o700).unwrap();
             files::write(&path, &item.text, item.mode).unwrap();
         }
-        keep(&system, &site, LISTEN).unwrap();
+        ensure_running(&system, &site, LISTEN).unwrap();
         assert_eq!(fake.lines(), [""; 0]);
-        end(&system).unwrap();
+        stop(&system).unwrap();
         assert_eq!(fake.lines().len(), 1);
         std::fs::remove_dir_all(tree.path().join("proc/77")).unwrap();
-        end(&system).unwrap();
+        stop(&system).unwrap();
         assert_eq!(fake.lines().len(), 1, "one that is gone is not ended");
     }
 }

@@ -13,80 +13,83 @@ use toml_edit::{DocumentMut, Item};
 
 use crate::host::files;
 use crate::host::system::{Sysroot, System};
-use crate::site::decode::{Decoded, WANTED, decode};
+use crate::site::decode::{DecodedText, ENCODING_ADVICE, decode};
 use crate::site::installed;
-use crate::site::keys::FORGOTTEN;
+use crate::site::keys::REMOVED_JOIN_KEY;
 
 /// A JSON list of the files from which the key is to be removed.
-const NOTE: &str = "/var/lib/cias/given-site.json";
+const GIVEN_FILES_RECORD: &str = "/var/lib/cias/given-site.json";
 
 /// The given site files that hold the join key.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Given {
+pub struct GivenSiteFiles {
     /// The files on the node's own file system.
-    pub here: Vec<PathBuf>,
+    pub local: Vec<PathBuf>,
     /// The files on another file system.
-    pub elsewhere: Vec<PathBuf>,
+    pub external: Vec<PathBuf>,
 }
 
-impl Given {
+impl GivenSiteFiles {
     /// The site file at `path` and the secrets file that it may name, if they hold the join key.
     /// The installed site file is left out.
-    pub fn look(root: &Sysroot, path: &Path) -> Self {
+    pub fn find(root: &Sysroot, path: &Path) -> Self {
         // A file that cannot be read here is left out: `cias setup` has already loaded the ones it
         // needs.
-        let installed = root.path(installed::FILE).canonicalize().ok();
+        let installed = root.path(installed::SITE_FILE).canonicalize().ok();
         let root_device = std::fs::metadata(root.path("/"))
             .map(|root| root.dev())
             .ok();
-        let secrets_file = read(path).ok().and_then(|site| {
+        let secrets_file = read_document(path).ok().and_then(|site| {
             let name = site.get("site")?.get("secrets_file")?.as_str()?;
             Some(path.with_file_name(name))
         });
 
         let candidates = std::iter::once(path.to_owned()).chain(secrets_file);
         let holders = candidates
-            .filter(|path| holds_key(path))
+            .filter(|path| holds_join_key(path))
             .filter_map(|path| path.canonicalize().ok());
         let (here, elsewhere) = holders
             .filter(|path| Some(path) != installed.as_ref())
             .partition(|path| std::fs::metadata(path).ok().map(|file| file.dev()) == root_device);
-        Self { here, elsewhere }
+        Self {
+            local: here,
+            external: elsewhere,
+        }
     }
 
     /// Records the local files, so that the key is removed from them once this node has joined. If
     /// there are none, an earlier record is deleted.
-    pub fn note(&self, root: &Sysroot) -> Result<()> {
-        if self.here.is_empty() {
-            return files::remove(&root.path(NOTE));
+    pub fn record(&self, root: &Sysroot) -> Result<()> {
+        if self.local.is_empty() {
+            return files::remove(&root.path(GIVEN_FILES_RECORD));
         }
         let text =
-            serde_json::to_string(&self.here).context("writing the given site files as JSON")?;
-        files::write(&root.path(NOTE), text, 0o600)
+            serde_json::to_string(&self.local).context("writing the given site files as JSON")?;
+        files::write(&root.path(GIVEN_FILES_RECORD), text, 0o600)
     }
 
-    /// What [`Given::note`] has recorded.
-    pub fn noted(root: &Sysroot) -> Self {
+    /// What [`GivenSiteFiles::record`] has recorded.
+    pub fn recorded(root: &Sysroot) -> Self {
         let list = root
-            .attribute(NOTE)
+            .read_trimmed(GIVEN_FILES_RECORD)
             .and_then(|text| serde_json::from_str(&text).ok());
         Self {
-            here: list.unwrap_or_default(),
-            elsewhere: Vec::new(),
+            local: list.unwrap_or_default(),
+            external: Vec::new(),
         }
     }
 }
 
 /// Removes the key from the recorded files. A failure is logged, and does not stop the join.
-pub(super) fn forget(system: &System) -> Result<()> {
-    for path in Given::noted(&system.root)
-        .here
+pub(super) fn remove_key_from_recorded_files(system: &System) -> Result<()> {
+    for path in GivenSiteFiles::recorded(&system.root)
+        .local
         .into_iter()
         .filter(|path| path.exists())
     {
         let is_plain = std::fs::symlink_metadata(&path).is_ok_and(|file| file.is_file());
         let removed = if is_plain {
-            forget_in(&path)
+            remove_key_from_file(&path)
         } else {
             Err(anyhow::anyhow!("found no plain file"))
         };
@@ -97,17 +100,17 @@ pub(super) fn forget(system: &System) -> Result<()> {
             );
         }
     }
-    files::remove(&system.root.path(NOTE))
+    files::remove(&system.root.path(GIVEN_FILES_RECORD))
 }
 
-pub fn holds_key(path: &Path) -> bool {
-    read(path).is_ok_and(|mut site| key(&mut site).is_some())
+pub fn holds_join_key(path: &Path) -> bool {
+    read_document(path).is_ok_and(|mut site| join_key_item(&mut site).is_some())
 }
 
 /// Removes the join key from a site file. Everything else stays as it is, comments included. A file
 /// in UTF-16 becomes UTF-8.
-pub(super) fn forget_in(path: &Path) -> Result<()> {
-    match without(read(path)?) {
+pub(super) fn remove_key_from_file(path: &Path) -> Result<()> {
+    match document_without_key(read_document(path)?) {
         Some(text) => files::rewrite(path, text),
         None => Ok(()),
     }
@@ -115,19 +118,22 @@ pub(super) fn forget_in(path: &Path) -> Result<()> {
 
 /// The text of a site file without the join key; `None` if it holds none.
 pub fn without_key(text: &str) -> Option<String> {
-    without(text.parse().ok()?)
+    document_without_key(text.parse().ok()?)
 }
 
-fn without(mut document: DocumentMut) -> Option<String> {
-    *key(&mut document)? = toml_edit::value(FORGOTTEN);
+fn document_without_key(mut document: DocumentMut) -> Option<String> {
+    *join_key_item(&mut document)? = toml_edit::value(REMOVED_JOIN_KEY);
     Some(document.to_string())
 }
 
-fn read(path: &Path) -> Result<DocumentMut> {
+fn read_document(path: &Path) -> Result<DocumentMut> {
     let parsed = || {
-        let Decoded { text, broken } = decode(&std::fs::read(path)?);
+        let DecodedText {
+            text,
+            undecodable: broken,
+        } = decode(&std::fs::read(path)?);
         if let Some(found) = broken {
-            anyhow::bail!("found {found}, wanted {WANTED}");
+            anyhow::bail!("found {found}, wanted {ENCODING_ADVICE}");
         }
         // Only the message, since the whole error would show the line, which may be a secret.
         text.parse::<DocumentMut>()
@@ -136,13 +142,13 @@ fn read(path: &Path) -> Result<DocumentMut> {
     parsed().with_context(|| format!("reading {}", path.display()))
 }
 
-fn key(document: &mut DocumentMut) -> Option<&mut Item> {
+fn join_key_item(document: &mut DocumentMut) -> Option<&mut Item> {
     let key = document
         .get_mut("site")?
         .get_mut("secrets")?
         .get_mut("join_key")?;
     // A missing key can be an item without a value.
     key.as_str()
-        .is_some_and(|text| text != FORGOTTEN)
+        .is_some_and(|text| text != REMOVED_JOIN_KEY)
         .then_some(key)
 }

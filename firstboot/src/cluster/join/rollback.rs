@@ -12,7 +12,7 @@ const OLD_DATABASE_PREFIX: &str = "cias-before-";
 
 /// Is there anything of a cluster on this node?
 pub fn is_needed(root: &Sysroot) -> bool {
-    members::has_cluster(root)
+    members::is_cluster_configured(root)
 }
 
 /// Takes this node out of the cluster that it is configured for. An interrupted rollback is
@@ -30,9 +30,9 @@ pub fn roll_back(system: &System) -> Result<()> {
 
     stack::start_pmxcfs(system)?;
     keys::restore(root)?;
-    stack::restart(system, &stack::READERS)?;
+    stack::restart_services(system, &stack::DATABASE_READERS)?;
 
     // The next try backs the keys up again: an administrator may remove one in the meantime.
-    disk::sync(root)?;
-    keys::forget(root)
+    disk::sync_pmxcfs(root)?;
+    keys::remove_backup(root)
 }

@@ -8,33 +8,33 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 
 use super::trust;
-use crate::cluster::enrol::protocol::{self, Ask, FromMaster, FromNode, Welcome};
+use crate::cluster::enrol::protocol::{self, JoinRequest, JoinWelcome, MasterMessage, NodeMessage};
 use crate::host::files;
-use crate::host::outcome::Class;
-use crate::host::runner::{Cancel, Command, Dialog};
+use crate::host::outcome::ErrorClass;
+use crate::host::runner::{CancelToken, Command, RunningCommand};
 use crate::host::system::System;
 use crate::site::Site;
-use crate::site::keys::FORGOTTEN;
+use crate::site::keys::REMOVED_JOIN_KEY;
 
 /// On a tmpfs, so that the join key does not survive a power cut.
-const FOLDER: &str = "/run/cias/join";
+const SESSION_DIR: &str = "/run/cias/join";
 
 /// The Master's name in our `known_hosts`, whatever its address.
-const ALIAS: &str = "cias-enrol";
+const HOST_KEY_ALIAS: &str = "cias-enrol";
 
 /// Covers this join and all that are queued before it.
-const LIMIT: Duration = Duration::from_hours(2);
+const SESSION_TIMEOUT: Duration = Duration::from_hours(2);
 
-pub struct Session {
-    conversation: Dialog,
+pub struct JoinSession {
+    conversation: RunningCommand,
     master: Ipv4Addr,
-    _key: KeyFile,
+    _key: TemporaryKeyFile,
 }
 
 /// The file with the join key, which is removed with the session.
-struct KeyFile(PathBuf);
+struct TemporaryKeyFile(PathBuf);
 
-impl Drop for KeyFile {
+impl Drop for TemporaryKeyFile {
     fn drop(&mut self) {
         // A failure does no harm: the file is in memory, for root alone, and the next session
         // replaces it.
@@ -42,25 +42,28 @@ impl Drop for KeyFile {
     }
 }
 
-impl Session {
+impl JoinSession {
     pub fn open(system: &System, site: &Site, master: Ipv4Addr) -> Result<Self> {
-        let path = |name: &str| system.root.path(&format!("{FOLDER}/{name}"));
+        let path = |name: &str| system.root.path(&format!("{SESSION_DIR}/{name}"));
         let key = path("key");
         let known_hosts = path("known_hosts");
-        files::make_folder(&system.root.path(FOLDER), 0o700)?;
+        files::create_dir(&system.root.path(SESSION_DIR), 0o700)?;
 
         // A node that was removed has no join key any more, and the Master accepts its root's key
         // instead.
-        let lacks_join_key = site.secrets.join_key == FORGOTTEN;
+        let lacks_join_key = site.secrets.join_key == REMOVED_JOIN_KEY;
         let secret = if lacks_join_key {
-            system.root.text(trust::KEY)?
+            system.root.read_text(trust::ROOT_PRIVATE_KEY)?
         } else {
             site.secrets.join_key.clone()
         };
         files::write(&key, format!("{}\n", secret.trim()), 0o600)?;
         files::write(
             &known_hosts,
-            format!("{ALIAS} {}\n", site.secrets.enrol_host_key_public.trim()),
+            format!(
+                "{HOST_KEY_ALIAS} {}\n",
+                site.secrets.enrol_host_key_public.trim()
+            ),
             0o600,
         )?;
 
@@ -72,7 +75,7 @@ impl Session {
             "StrictHostKeyChecking=yes",
             &format!("UserKnownHostsFile={}", known_hosts.display()),
             "GlobalKnownHostsFile=/dev/null",
-            &format!("HostKeyAlias={ALIAS}"),
+            &format!("HostKeyAlias={HOST_KEY_ALIAS}"),
             "ConnectTimeout=30",
             "ServerAliveInterval=10",
             "ServerAliveCountMax=3",
@@ -82,82 +85,84 @@ impl Session {
         let ssh = ssh
             .arg(format!("root@{master}"))
             .env("HOME", "/root")
-            .inside("/")
-            .limit(LIMIT);
+            .current_dir("/")
+            .timeout(SESSION_TIMEOUT);
         Ok(Self {
             conversation: system.runner.converse(&ssh)?,
             master,
-            _key: KeyFile(key),
+            _key: TemporaryKeyFile(key),
         })
     }
 
     /// Sends the request, and waits until the Master admits this node. Reasons for waiting go to
     /// `on_wait`.
-    pub fn ask(
+    pub fn request_admission(
         mut self,
-        request: Ask,
+        request: JoinRequest,
         on_wait: impl Fn(&str) -> Result<()>,
-    ) -> Result<(Self, Welcome)> {
+    ) -> Result<(Self, JoinWelcome)> {
         // If this fails, the session has ended, and the reason follows below.
-        let _ = self.tell(&FromNode::Ask(request));
+        let _ = self.send(&NodeMessage::Request(request));
         loop {
-            match self.hear()? {
-                Some(FromMaster::Wait(reason)) => on_wait(&crate::site::visible(&reason))?,
-                Some(FromMaster::Welcome(welcome)) => return Ok((self, welcome)),
-                Some(FromMaster::Refused(refused)) => {
+            match self.receive()? {
+                Some(MasterMessage::Wait(reason)) => {
+                    on_wait(&crate::site::escape_invisible(&reason))?
+                }
+                Some(MasterMessage::Welcome(welcome)) => return Ok((self, welcome)),
+                Some(MasterMessage::Refused(refused)) => {
                     let class = if refused.is_final {
-                        Class::Refused
+                        ErrorClass::Refused
                     } else {
-                        Class::TryLater
+                        ErrorClass::TryLater
                     };
-                    let reason = crate::site::visible(&refused.reason);
+                    let reason = crate::site::escape_invisible(&refused.reason);
                     return Err(class.error(format!(
                         "the Master at {} refused this node: {reason}",
                         self.master
                     )));
                 }
-                Some(FromMaster::Confirmed) => {
-                    return Err(Class::BadInput.error(format!(
+                Some(MasterMessage::Confirmed) => {
+                    return Err(ErrorClass::BadInput.error(format!(
                         "the Master at {} confirmed a join that was not begun: use the same version of cias-firstboot on both",
                         self.master
                     )));
                 }
-                None => return Err(self.ended()),
+                None => return Err(self.into_ended_error()),
             }
         }
     }
 
     /// A signal that is set once the session has ended.
-    pub fn gone(&self) -> Cancel {
-        self.conversation.gone()
+    pub fn ended_signal(&self) -> CancelToken {
+        self.conversation.exit_token()
     }
 
-    pub fn tell(&mut self, message: &FromNode) -> Result<()> {
-        protocol::tell(&mut self.conversation.input(), message)
+    pub fn send(&mut self, message: &NodeMessage) -> Result<()> {
+        protocol::write_message(&mut self.conversation.input(), message)
     }
 
     /// Tells the Master that this node has joined, and returns whether the Master confirms it. A
     /// session that has ended does no harm: what counts is `.members`.
-    pub fn confirmed(mut self) -> bool {
-        if self.tell(&FromNode::Joined).is_err() {
+    pub fn report_joined(mut self) -> bool {
+        if self.send(&NodeMessage::Joined).is_err() {
             return false;
         }
-        matches!(self.hear(), Ok(Some(FromMaster::Confirmed)))
+        matches!(self.receive(), Ok(Some(MasterMessage::Confirmed)))
     }
 
-    fn hear(&mut self) -> Result<Option<FromMaster>> {
-        protocol::hear(&mut self.conversation.output())
+    fn receive(&mut self) -> Result<Option<MasterMessage>> {
+        protocol::read_message(&mut self.conversation.output())
             .with_context(|| format!("talking with the Master at {}", self.master))
     }
 
     /// The error for a session that the Master has ended.
-    fn ended(self) -> anyhow::Error {
+    fn into_ended_error(self) -> anyhow::Error {
         let master = self.master;
         match self.conversation.end() {
-            Ok(output) => Class::TryLater.error(format!(
+            Ok(output) => ErrorClass::TryLater.error(format!(
                 "the Master at {master} ended the session (ssh's exit code {}: {}): it may be down or be another node by now, and it is tried again",
                 output.code,
-                output.complaint()
+                output.stderr_summary()
             )),
             Err(error) => error,
         }

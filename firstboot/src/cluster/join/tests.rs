@@ -3,22 +3,22 @@ use std::os::unix::net::UnixStream;
 use std::sync::{Arc, Mutex};
 
 use super::super::credentials;
-use super::super::testing::Node;
+use super::super::testing::TestNode;
 use super::*;
-use crate::cluster::enrol::protocol::{FromMaster, Refused, hear, tell};
+use crate::cluster::enrol::protocol::{MasterMessage, RefusalMessage, read_message, write_message};
 use crate::host::testing::assert_fails;
 use cias_platform::programs::Fake;
 
-const PASSES: Probe = |_, _, own| {
+const MULTICAST_PASSES: MulticastProbe = |_, _, own| {
     assert_eq!(own, Ipv4Addr::new(10, 254, 1, 1));
-    Ok(Outcome {
+    Ok(ProbeOutcome {
         asked: 3,
         answered: 3,
     })
 };
 
-const SILENCE: Probe = |_, _, _| {
-    Ok(Outcome {
+const MULTICAST_BLOCKED: MulticastProbe = |_, _, _| {
+    Ok(ProbeOutcome {
         asked: 50,
         answered: 0,
     })
@@ -27,34 +27,37 @@ const SILENCE: Probe = |_, _, _| {
 /// How the command begins that asks the Master for its packages.
 const ASK_PACKAGES: &str = "ssh -o BatchMode=yes -o ConnectTimeout=30 root@10.254.0.1";
 
-fn step(node: &Node) -> Box<dyn Step> {
-    Box::new(Join {
-        probe: PASSES,
-        ..Join::new(&node.site, &node.place, |_| Ok(()))
+fn step(node: &TestNode) -> Box<dyn Step> {
+    Box::new(JoinClusterStep {
+        probe: MULTICAST_PASSES,
+        ..JoinClusterStep::new(&node.site, &node.identity, |_| Ok(()))
     })
 }
 
 /// What the Master received from the node.
-type Heard = Arc<Mutex<Vec<FromNode>>>;
+type ReceivedMessages = Arc<Mutex<Vec<NodeMessage>>>;
 
-fn master(commands: Fake, answers: Vec<FromMaster>) -> (Fake, Heard) {
-    let received = Heard::default();
+fn with_master(commands: Fake, answers: Vec<MasterMessage>) -> (Fake, ReceivedMessages) {
+    let received = ReceivedMessages::default();
     let record = received.clone();
     let commands =
         commands
             .prints(ASK_PACKAGES, "keepalived: no\n")
             .speaks(move |mut stream: UnixStream| {
                 let mut input = BufReader::new(stream.try_clone().unwrap());
-                while let Ok(Some(message)) = hear::<FromNode>(&mut input) {
+                while let Ok(Some(message)) = read_message::<NodeMessage>(&mut input) {
                     record.lock().unwrap().push(message.clone());
                     match message {
-                        FromNode::Ask(_) => answers
+                        NodeMessage::Request(_) => answers
                             .iter()
-                            .for_each(|answer| tell(&mut stream, answer).unwrap()),
-                        FromNode::Joined => tell(&mut stream, &FromMaster::Confirmed).unwrap(),
-                        FromNode::Failed(_) => {}
+                            .for_each(|answer| write_message(&mut stream, answer).unwrap()),
+                        NodeMessage::Joined => {
+                            write_message(&mut stream, &MasterMessage::Confirmed).unwrap()
+                        }
+                        NodeMessage::Failed(_) => {}
                     }
-                    if answers.is_empty() || matches!(answers.last(), Some(FromMaster::Refused(_)))
+                    if answers.is_empty()
+                        || matches!(answers.last(), Some(MasterMessage::Refused(_)))
                     {
                         drop(stream.shutdown(std::net::Shutdown::Both));
                         return;
@@ -64,8 +67,8 @@ fn master(commands: Fake, answers: Vec<FromMaster>) -> (Fake, Heard) {
     (commands, received)
 }
 
-fn welcome(cluster: &str) -> FromMaster {
-    FromMaster::Welcome(Welcome {
+fn welcome(cluster: &str) -> MasterMessage {
+    MasterMessage::Welcome(JoinWelcome {
         master: "m".into(),
         address: [10, 254, 0, 1].into(),
         host_keys: vec!["ssh-rsa MASTER".into()],
@@ -74,11 +77,11 @@ fn welcome(cluster: &str) -> FromMaster {
     })
 }
 
-fn kind(node: &Node) -> Fake {
-    master(
+fn with_welcoming_master(node: &TestNode) -> Fake {
+    with_master(
         node.commands(),
         vec![
-            FromMaster::Wait("another joins".into()),
+            MasterMessage::Wait("another joins".into()),
             welcome("DLLL-CIAS"),
         ],
     )
@@ -86,35 +89,39 @@ fn kind(node: &Node) -> Fake {
 }
 
 /// Joins a cluster in which all is well.
-fn joins(node: &Node, when: &str) {
-    node.run(step(node).as_ref(), &kind(node)).unwrap();
-    node.is_member(when);
+fn assert_joins(node: &TestNode, when: &str) {
+    node.run(step(node).as_ref(), &with_welcoming_master(node))
+        .unwrap();
+    node.assert_member(when);
 }
 
 #[test]
-fn a_node_joins_wherever_the_power_goes() {
-    Node::survives_cuts(step, kind);
+fn a_node_joins_wherever_the_power_fails() {
+    TestNode::assert_survives_power_cuts(step, with_welcoming_master);
 }
 
 #[test]
 fn the_master_hears_who_asks_and_the_joined_node_leaves_no_key_behind() {
-    let node = Node::new();
-    let (commands, received) = master(node.commands(), vec![welcome("DLLL-CIAS")]);
+    let node = TestNode::new();
+    let (commands, received) = with_master(node.commands(), vec![welcome("DLLL-CIAS")]);
     node.run(step(&node).as_ref(), &commands).unwrap();
-    node.is_member("joined");
+    node.assert_member("joined");
     let received = received.lock().unwrap();
-    let FromNode::Ask(ask) = &received[0] else {
+    let NodeMessage::Request(ask) = &received[0] else {
         panic!("{received:?}")
     };
     assert_eq!(
         (ask.name.as_str(), ask.key.as_str()),
         ("me", "ssh-rsa OWN me")
     );
-    assert_eq!(ask.site, enrol::tag(&node.site.secrets.key).unwrap());
-    assert_eq!(received[1..], [FromNode::Joined]);
-    assert!(!node.root().has("/run/cias/join/key"));
     assert_eq!(
-        node.root().text("/root/.ssh/known_hosts").unwrap(),
+        ask.site_tag,
+        enrol::site_tag(&node.site.secrets.key).unwrap()
+    );
+    assert_eq!(received[1..], [NodeMessage::Joined]);
+    assert!(!node.root().exists("/run/cias/join/key"));
+    assert_eq!(
+        node.root().read_text("/root/.ssh/known_hosts").unwrap(),
         "10.254.0.1,m ssh-rsa MASTER\n"
     );
     let lines = commands.lines();
@@ -126,7 +133,7 @@ fn the_master_hears_who_asks_and_the_joined_node_leaves_no_key_behind() {
         session.ends_with("root@10.254.0.254") && session.contains("StrictHostKeyChecking=yes"),
         "{session}"
     );
-    let known = node.root().text("/run/cias/join/known_hosts").unwrap();
+    let known = node.root().read_text("/run/cias/join/known_hosts").unwrap();
     assert!(
         known.starts_with("cias-enrol ecdsa-sha2-nistp256 "),
         "{known}"
@@ -135,13 +142,13 @@ fn the_master_hears_who_asks_and_the_joined_node_leaves_no_key_behind() {
 
 #[test]
 fn a_refusal_has_its_class_and_changes_nothing() {
-    for (is_final, wanted) in [(true, Class::Refused), (false, Class::TryLater)] {
-        let node = Node::new();
-        let refused = FromMaster::Refused(Refused {
+    for (is_final, wanted) in [(true, ErrorClass::Refused), (false, ErrorClass::TryLater)] {
+        let node = TestNode::new();
+        let refused = MasterMessage::Refused(RefusalMessage {
             reason: "not on the list".into(),
             is_final,
         });
-        let (commands, _) = master(node.commands(), vec![refused]);
+        let (commands, _) = with_master(node.commands(), vec![refused]);
         assert_fails(
             node.run(step(&node).as_ref(), &commands),
             wanted,
@@ -154,28 +161,28 @@ fn a_refusal_has_its_class_and_changes_nothing() {
                 .any(|line| line.starts_with("pvecm"))
         );
     }
-    let node = Node::new();
-    let (commands, _) = master(
+    let node = TestNode::new();
+    let (commands, _) = with_master(
         node.commands().fails("ssh -T", 255, "Connection refused"),
         Vec::new(),
     );
     assert_fails(
         node.run(step(&node).as_ref(), &commands),
-        Class::TryLater,
+        ErrorClass::TryLater,
         "exit code 255: Connection refused",
     );
 }
 
 #[test]
 fn without_multicast_nothing_is_begun_and_the_master_is_told() {
-    let node = Node::new();
-    let (commands, received) = master(node.commands(), vec![welcome("DLLL-CIAS")]);
-    let step = Join {
-        probe: SILENCE,
-        ..Join::new(&node.site, &node.place, |_| Ok(()))
+    let node = TestNode::new();
+    let (commands, received) = with_master(node.commands(), vec![welcome("DLLL-CIAS")]);
+    let step = JoinClusterStep {
+        probe: MULTICAST_BLOCKED,
+        ..JoinClusterStep::new(&node.site, &node.identity, |_| Ok(()))
     };
     let error = node.run(&step, &commands).unwrap_err();
-    assert_eq!(Class::of(&error), Class::TryLater);
+    assert_eq!(ErrorClass::of(&error), ErrorClass::TryLater);
     assert!(
         error.to_string().contains("IGMP querier") && error.to_string().contains("0 of 50"),
         "{error:#}"
@@ -187,65 +194,65 @@ fn without_multicast_nothing_is_begun_and_the_master_is_told() {
             .any(|line| line.starts_with("pvecm"))
     );
     assert!(
-        matches!(&received.lock().unwrap()[1], FromNode::Failed(reason) if reason.contains("239.192.141.238"))
+        matches!(&received.lock().unwrap()[1], NodeMessage::Failed(reason) if reason.contains("239.192.141.238"))
     );
 }
 
 #[test]
 fn another_sites_master_is_refused() {
-    let node = Node::new();
-    let (commands, _) = master(node.commands(), vec![welcome("OTHER")]);
+    let node = TestNode::new();
+    let (commands, _) = with_master(node.commands(), vec![welcome("OTHER")]);
     assert_eq!(
-        Class::of(&node.run(step(&node).as_ref(), &commands).unwrap_err()),
-        Class::Refused
+        ErrorClass::of(&node.run(step(&node).as_ref(), &commands).unwrap_err()),
+        ErrorClass::Refused
     );
 }
 
 #[test]
 fn what_does_not_become_a_member_is_rolled_back_and_joins_the_next_time() {
-    let node = Node::new();
-    node.world.has_others(false);
-    let (commands, received) = master(
+    let node = TestNode::new();
+    node.world.set_others_reachable(false);
+    let (commands, received) = with_master(
         node.commands().fails("pvecm add", 1, "no luck"),
         vec![welcome("DLLL-CIAS")],
     );
     assert_fails(
         node.run(step(&node).as_ref(), &commands),
-        Class::TryLater,
+        ErrorClass::TryLater,
         "no luck",
     );
-    let seen = Seen::look(&node.root());
+    let seen = ClusterObservation::read(&node.root());
     assert_eq!(
-        membership::stand(&seen, "DLLL-CIAS"),
-        Stand::Alone,
+        membership::classify(&seen, "DLLL-CIAS"),
+        MembershipState::Standalone,
         "{seen:?}"
     );
     assert!(
         node.root()
-            .text("/etc/pve/priv/authorized_keys")
+            .read_text("/etc/pve/priv/authorized_keys")
             .unwrap()
             .contains("ADMIN")
     );
     assert!(
         node.root()
-            .has("/var/lib/pve-cluster/cias-before-config.db")
+            .exists("/var/lib/pve-cluster/cias-before-config.db")
     );
     assert!(matches!(
         received.lock().unwrap().last(),
-        Some(FromNode::Failed(_))
+        Some(NodeMessage::Failed(_))
     ));
-    node.world.has_others(true);
-    joins(&node, "the next time");
+    node.world.set_others_reachable(true);
+    assert_joins(&node, "the next time");
 }
 
 #[test]
 fn a_join_ends_with_its_session_and_is_tried_again() {
-    let node = Node::new();
-    node.world.has_others(false);
+    let node = TestNode::new();
+    node.world.set_others_reachable(false);
     // The Master's power goes after its welcome.
     let dying = |mut stream: UnixStream| {
-        hear::<FromNode>(&mut BufReader::new(stream.try_clone().unwrap())).unwrap();
-        tell(&mut stream, &welcome("DLLL-CIAS")).unwrap();
+        read_message::<NodeMessage>(&mut BufReader::new(stream.try_clone().unwrap())).unwrap();
+        write_message(&mut stream, &welcome("DLLL-CIAS")).unwrap();
         stream.shutdown(std::net::Shutdown::Both).unwrap();
     };
     let commands = node.commands().prints(ASK_PACKAGES, "keepalived: no\n");
@@ -254,127 +261,146 @@ fn a_join_ends_with_its_session_and_is_tried_again() {
             step(&node).as_ref(),
             &commands.speaks(dying).hangs("pvecm add"),
         ),
-        Class::TryLater,
+        ErrorClass::TryLater,
         "killed, because the session with the Master ended",
     );
     assert_eq!(
-        membership::stand(&Seen::look(&node.root()), "DLLL-CIAS"),
-        Stand::Alone
+        membership::classify(&ClusterObservation::read(&node.root()), "DLLL-CIAS"),
+        MembershipState::Standalone
     );
-    node.world.has_others(true);
-    joins(&node, "the next time");
+    node.world.set_others_reachable(true);
+    assert_joins(&node, "the next time");
 }
 
 #[test]
 fn a_master_that_is_too_slow_to_let_root_in_is_asked_again() {
-    let node = Node::new();
+    let node = TestNode::new();
     let slow = "Connection timed out during banner exchange";
-    let (commands, _) = master(
+    let (commands, _) = with_master(
         node.commands().fails(ASK_PACKAGES, 255, slow),
         vec![welcome("DLLL-CIAS")],
     );
     assert_fails(
         node.run(step(&node).as_ref(), &commands),
-        Class::TryLater,
+        ErrorClass::TryLater,
         slow,
     );
-    joins(&node, "the next time");
+    assert_joins(&node, "the next time");
 }
 
 #[test]
-fn a_half_joined_node_goes_back_only_when_the_master_lets_it_in_anew() {
-    let node = Node::new();
-    let half = || membership::stand(&Seen::look(&node.root()), "DLLL-CIAS");
-    node.world.has_others(false);
-    node.run(step(&node).as_ref(), &kind(&node).cut_after("pvecm add"))
-        .unwrap_err();
-    node.world.boot();
-    assert_eq!(half(), Stand::Half);
-    // The Master is not there.
-    let (commands, _) = master(node.commands(), Vec::new());
-    node.run(step(&node).as_ref(), &commands).unwrap_err();
-    assert_eq!((half(), commands.rested()), (Stand::Half, daemons::QUORUM));
-    // The Master is back.
-    let world = node.world.clone();
-    let commands = kind(&node).does("service cman stop", move || world.has_others(true));
-    node.run(step(&node).as_ref(), &commands).unwrap();
-    node.is_member("joined anew");
-}
-
-#[test]
-fn a_way_back_that_was_cut_off_leaves_no_person_locked_out() {
-    let node = Node::new();
-    node.world.has_others(false);
+fn a_half_joined_node_rolls_back_only_once_the_master_admits_it_again() {
+    let node = TestNode::new();
+    let half = || membership::classify(&ClusterObservation::read(&node.root()), "DLLL-CIAS");
+    node.world.set_others_reachable(false);
     node.run(
         step(&node).as_ref(),
-        &kind(&node).cut_after("service pve-cluster start"),
+        &with_welcoming_master(&node).cut_after("pvecm add"),
     )
     .unwrap_err();
     node.world.boot();
-    let shared = || node.root().text("/etc/pve/priv/authorized_keys").unwrap();
+    assert_eq!(half(), MembershipState::HalfJoined);
+    // The Master is not there.
+    let (commands, _) = with_master(node.commands(), Vec::new());
+    node.run(step(&node).as_ref(), &commands).unwrap_err();
+    assert_eq!(
+        (half(), commands.time_slept()),
+        (MembershipState::HalfJoined, daemons::QUORUM_TIMEOUT)
+    );
+    // The Master is back.
+    let world = node.world.clone();
+    let commands = with_welcoming_master(&node).does("service cman stop", move || {
+        world.set_others_reachable(true)
+    });
+    node.run(step(&node).as_ref(), &commands).unwrap();
+    node.assert_member("joined anew");
+}
+
+#[test]
+fn an_interrupted_rollback_locks_no_administrator_out() {
+    let node = TestNode::new();
+    node.world.set_others_reachable(false);
+    node.run(
+        step(&node).as_ref(),
+        &with_welcoming_master(&node).cut_after("service pve-cluster start"),
+    )
+    .unwrap_err();
+    node.world.boot();
+    let shared = || {
+        node.root()
+            .read_text("/etc/pve/priv/authorized_keys")
+            .unwrap()
+    };
     assert!(!shared().contains("ADMIN"));
     // The Master is not there, so that the join does not come further.
-    node.run(step(&node).as_ref(), &master(node.commands(), Vec::new()).0)
-        .unwrap_err();
+    node.run(
+        step(&node).as_ref(),
+        &with_master(node.commands(), Vec::new()).0,
+    )
+    .unwrap_err();
     assert!(shared().contains("ADMIN"));
 }
 
 #[test]
-fn a_member_never_goes_back() {
-    let node = Node::new();
-    node.run(step(&node).as_ref(), &kind(&node)).unwrap();
-    node.world.has_others(false);
+fn a_member_never_rolls_back() {
+    let node = TestNode::new();
+    node.run(step(&node).as_ref(), &with_welcoming_master(&node))
+        .unwrap();
+    node.world.set_others_reachable(false);
     node.world.boot();
     for _ in 0..3 {
-        let commands = kind(&node);
+        let commands = with_welcoming_master(&node);
         assert_fails(
             node.run(step(&node).as_ref(), &commands),
-            Class::TryLater,
+            ErrorClass::TryLater,
             "",
         );
         assert_eq!(commands.lines(), ["service cman start"]);
     }
-    node.world.has_others(true);
-    joins(&node, "again");
+    node.world.set_others_reachable(true);
+    assert_joins(&node, "again");
 }
 
 #[test]
 fn a_join_that_was_cut_off_after_quorum_gets_its_certificate_and_host_keys_at_the_next_run() {
-    let node = Node::new();
-    node.world.ends_early();
-    node.run(step(&node).as_ref(), &kind(&node).cut_after("pvecm add"))
-        .unwrap_err();
+    let node = TestNode::new();
+    node.world.make_pvecm_end_early();
+    node.run(
+        step(&node).as_ref(),
+        &with_welcoming_master(&node).cut_after("pvecm add"),
+    )
+    .unwrap_err();
     node.world.boot();
-    let lacking = credentials::missing(&node.root()).unwrap();
+    let lacking = credentials::find_missing(&node.root()).unwrap();
     assert_eq!(lacking.len(), 4, "{lacking:?}");
-    let commands = kind(&node);
+    let commands = with_welcoming_master(&node);
     node.run(step(&node).as_ref(), &commands).unwrap();
     assert_eq!(commands.lines(), ["pvecm updatecerts"]);
-    assert_eq!(credentials::missing(&node.root()).unwrap(), [""; 0]);
-    node.is_member("after the next run");
+    assert_eq!(credentials::find_missing(&node.root()).unwrap(), [""; 0]);
+    node.assert_member("after the next run");
 }
 
 #[test]
 fn a_package_mismatch_is_recorded_and_prepared_for_before_the_node_joins() {
-    let node = Node::new();
+    let node = TestNode::new();
     let packages =
         "Package: mfs-master\nStatus: install ok installed\nVersion: 1.6.27-5\n\nkeepalived: yes\n";
     let root = node.root();
     let commands = node.commands().prints(ASK_PACKAGES, packages);
-    let commands = commands.does("pvecm add", move || assert!(root.has("/prepared")));
-    let prepare: Prepare = |system| {
+    let commands = commands.does("pvecm add", move || assert!(root.exists("/prepared")));
+    let prepare: PrepareStorage = |system| {
         assert!(mismatch::misses_cluster_storage(&system.root));
         files::write(&system.root.path("/prepared"), "", 0o644)
     };
 
-    let step = Join {
-        probe: PASSES,
-        ..Join::new(&node.site, &node.place, prepare)
+    let step = JoinClusterStep {
+        probe: MULTICAST_PASSES,
+        ..JoinClusterStep::new(&node.site, &node.identity, prepare)
     };
-    node.run(&step, &master(commands, vec![welcome("DLLL-CIAS")]).0)
+    node.run(&step, &with_master(commands, vec![welcome("DLLL-CIAS")]).0)
         .unwrap();
 
-    node.is_member("joined without storage");
+    node.assert_member("joined without storage");
     let explanation = mismatch::explanation(&node.root()).unwrap();
     assert!(
         explanation.contains("the cluster has MooseFS 1.6 and keepalived (on m)"),
@@ -384,14 +410,14 @@ fn a_package_mismatch_is_recorded_and_prepared_for_before_the_node_joins() {
 
 #[test]
 fn a_node_that_cannot_learn_the_masters_packages_waits_and_one_that_matches_drops_an_old_record() {
-    let node = Node::new();
-    let (commands, _) = master(
+    let node = TestNode::new();
+    let (commands, _) = with_master(
         node.commands().prints(ASK_PACKAGES, ""),
         vec![welcome("DLLL-CIAS")],
     );
     assert_fails(
         node.run(step(&node).as_ref(), &commands),
-        Class::TryLater,
+        ErrorClass::TryLater,
         "for its packages",
     );
     assert!(
@@ -401,7 +427,7 @@ fn a_node_that_cannot_learn_the_masters_packages_waits_and_one_that_matches_drop
             .any(|line| line.starts_with("pvecm"))
     );
 
-    crate::tree::cluster::put(&node.root().path(mismatch::FILE), "{}");
-    joins(&node, "the next time");
+    crate::tree::cluster::put(&node.root().path(mismatch::MISMATCH_FILE), "{}");
+    assert_joins(&node, "the next time");
     assert!(!mismatch::excludes_failover(&node.root()));
 }

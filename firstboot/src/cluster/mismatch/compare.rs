@@ -3,7 +3,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::facts::packages::packages;
+use crate::facts::packages::parse_status;
 
 /// The packages that hold the metadata server: those of 1.6.27, of 3.0, and the shipped one.
 pub(super) const MOOSEFS_PACKAGES: [&str; 3] = ["mfs-master", "moosefs-master", "cias-moosefs"];
@@ -13,7 +13,7 @@ const SHIPPED_SERIES: &str = "4";
 
 /// The storage and failover software of one node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Software {
+pub struct NodeSoftware {
     /// The release series of the node's `MooseFS`, such as `1.6`, `3.0` or `4`; `None` without
     /// `MooseFS`.
     pub moosefs: Option<String>,
@@ -22,15 +22,15 @@ pub struct Software {
     pub keepalived: bool,
 }
 
-impl Software {
+impl NodeSoftware {
     /// Reads the `MooseFS` series from `dpkg_status`, which is dpkg's status file or a part of it.
     pub fn new(dpkg_status: &str, keepalived: bool) -> Self {
         // A package that is on hold, or is being upgraded just now, is present too.
         let is_absent =
             |state: &str| state.ends_with(" not-installed") || state.ends_with(" config-files");
-        let all_series: Vec<String> = packages(dpkg_status)
+        let all_series: Vec<String> = parse_status(dpkg_status)
             .filter(|package| MOOSEFS_PACKAGES.contains(&package.name) && !is_absent(package.state))
-            .map(|package| series(package.version))
+            .map(|package| release_series(package.version))
             .collect();
 
         let moosefs = if all_series.is_empty() {
@@ -80,7 +80,7 @@ impl Software {
 }
 
 /// The release series of a Debian version. Nodes of one series work together.
-fn series(version: &str) -> String {
+fn release_series(version: &str) -> String {
     let upstream = version
         .split_once(':')
         .map_or(version, |(_epoch, rest)| rest);
@@ -95,19 +95,19 @@ fn series(version: &str) -> String {
 
 /// A difference between the software of a node and that of its cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Mismatch {
+pub struct PackageMismatch {
     /// The host name of the Master that was asked.
     pub master: String,
     /// What that Master has.
-    pub cluster: Software,
+    pub cluster: NodeSoftware,
     /// What the node has.
-    pub node: Software,
+    pub node: NodeSoftware,
 }
 
-impl Mismatch {
+impl PackageMismatch {
     /// The difference between `node` and the `cluster` whose Master is `master`; `None` if they
     /// match.
-    pub fn between(node: Software, cluster: Software, master: &str) -> Option<Self> {
+    pub fn between(node: NodeSoftware, cluster: NodeSoftware, master: &str) -> Option<Self> {
         if node == cluster {
             return None;
         }
@@ -178,8 +178,8 @@ mod tests {
         format!("Package: {name}\nStatus: {state}\nVersion: {version}\n\n")
     }
 
-    fn software((package, keepalived): (&str, bool)) -> Software {
-        Software::new(&paragraph(package, "install ok installed"), keepalived)
+    fn software((package, keepalived): (&str, bool)) -> NodeSoftware {
+        NodeSoftware::new(&paragraph(package, "install ok installed"), keepalived)
     }
 
     #[test]
@@ -193,7 +193,7 @@ mod tests {
             (DEBIAN, "purge ok not-installed", None),
             ("bash 4.2", "install ok installed", None),
         ] {
-            let found = Software::new(&paragraph(package, state), false);
+            let found = NodeSoftware::new(&paragraph(package, state), false);
             assert_eq!(found.moosefs.as_deref(), wanted, "{package}, {state}");
         }
 
@@ -201,7 +201,7 @@ mod tests {
             .map(|package| paragraph(package, "install ok installed"))
             .concat();
         assert_eq!(
-            Software::new(&both, false).moosefs.as_deref(),
+            NodeSoftware::new(&both, false).moosefs.as_deref(),
             Some("1.6 and 4")
         );
     }
@@ -216,7 +216,7 @@ mod tests {
             ((SHIPPED, true), ("cias-moosefs 4.58.0-1+cias1", true)),
         ] {
             assert_eq!(
-                Mismatch::between(software(node), software(cluster), "m"),
+                PackageMismatch::between(software(node), software(cluster), "m"),
                 None,
                 "{node:?}"
             );
@@ -253,7 +253,8 @@ mod tests {
                 " --without moosefs --without keepalived",
             ),
         ] {
-            let mismatch = Mismatch::between(software(node), software(cluster), "m").unwrap();
+            let mismatch =
+                PackageMismatch::between(software(node), software(cluster), "m").unwrap();
             let text = mismatch.explanation();
 
             assert_eq!(mismatch.excludes_storage(), excludes_storage, "{text}");
@@ -272,7 +273,7 @@ mod tests {
     #[test]
     fn the_explanation_names_only_what_differs() {
         let text = |cluster| {
-            Mismatch::between(software((SHIPPED, true)), software(cluster), "m")
+            PackageMismatch::between(software((SHIPPED, true)), software(cluster), "m")
                 .unwrap()
                 .explanation()
         };

@@ -15,33 +15,33 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail};
 
 use self::compare::MOOSEFS_PACKAGES;
-pub use self::compare::{Mismatch, Software};
+pub use self::compare::{NodeSoftware, PackageMismatch};
 use crate::facts::packages;
 use crate::host::files;
 use crate::host::runner::Command;
 use crate::host::system::{Sysroot, System};
 
 /// The record, which exists only while the packages differ.
-pub const FILE: &str = "/var/lib/cias/package-mismatch.json";
+pub const MISMATCH_FILE: &str = "/var/lib/cias/package-mismatch.json";
 
 /// A node has keepalived if it has this program.
-pub const KEEPALIVED: &str = "/usr/sbin/keepalived";
+pub const KEEPALIVED_PROGRAM: &str = "/usr/sbin/keepalived";
 
 /// The last line of a Master's answer, which also proves that the answer is complete.
 const HAS_KEEPALIVED: &str = "keepalived: yes";
 const LACKS_KEEPALIVED: &str = "keepalived: no";
 
 /// How long a busy Master may take to answer.
-const ASK_TIMEOUT: Duration = Duration::from_mins(2);
+const QUERY_TIMEOUT: Duration = Duration::from_mins(2);
 
 /// Must this node stay away from the VIP and the election? A record that cannot be read counts too.
 pub fn excludes_failover(root: &Sysroot) -> bool {
-    root.has(FILE)
+    root.exists(MISMATCH_FILE)
 }
 
 /// Must this node stay away from `MooseFS`? A record that cannot be read counts too.
 pub fn excludes_storage(root: &Sysroot) -> bool {
-    root.has(FILE) && read(root).is_none_or(|mismatch| mismatch.excludes_storage())
+    root.exists(MISMATCH_FILE) && read(root).is_none_or(|mismatch| mismatch.excludes_storage())
 }
 
 /// May the cluster have storages on `MooseFS` that this node does not mount?
@@ -50,19 +50,19 @@ pub fn misses_cluster_storage(root: &Sysroot) -> bool {
 }
 
 /// The recorded difference; `None` if there is no record, or it cannot be read.
-pub fn read(root: &Sysroot) -> Option<Mismatch> {
-    root.json(FILE)
+pub fn read(root: &Sysroot) -> Option<PackageMismatch> {
+    root.read_json(MISMATCH_FILE)
 }
 
 /// Why this node is restricted, with the remedy; `None` if it is not.
 pub fn explanation(root: &Sysroot) -> Option<String> {
-    if !root.has(FILE) {
+    if !root.exists(MISMATCH_FILE) {
         return None;
     }
 
     let damaged = || {
         format!(
-            "{FILE} cannot be read, so this node runs without shared storage and never becomes Master: \
+            "{MISMATCH_FILE} cannot be read, so this node runs without shared storage and never becomes Master: \
              `cias run` asks the Master and replaces the file"
         )
     };
@@ -70,14 +70,14 @@ pub fn explanation(root: &Sysroot) -> Option<String> {
 }
 
 /// Records the result of a comparison. `None` lifts the restrictions.
-pub fn record(root: &Sysroot, mismatch: Option<&Mismatch>) -> Result<()> {
-    let path = root.path(FILE);
+pub fn record(root: &Sysroot, mismatch: Option<&PackageMismatch>) -> Result<()> {
+    let path = root.path(MISMATCH_FILE);
     let Some(mismatch) = mismatch else {
         return files::remove(&path);
     };
 
     if let Some(directory) = path.parent() {
-        files::make_folder(directory, 0o755)?;
+        files::create_dir(directory, 0o755)?;
     }
     files::write(&path, serde_json::to_string(mismatch)? + "\n", 0o644)
 }
@@ -88,21 +88,25 @@ pub fn published_file(name: &str) -> String {
 }
 
 /// The difference that the node `name` has published.
-pub fn published(root: &Sysroot, name: &str) -> Option<Mismatch> {
-    root.json(&published_file(name))
+pub fn published(root: &Sysroot, name: &str) -> Option<PackageMismatch> {
+    root.read_json(&published_file(name))
 }
 
 /// Compares this node's packages with those of the Master `name` at `address`.
 ///
 /// The question is a plain shell command, because a Master of an earlier release publishes nothing
 /// about its packages.
-pub fn compare_with(system: &System, name: &str, address: Ipv4Addr) -> Result<Option<Mismatch>> {
+pub fn compare_with_master(
+    system: &System,
+    name: &str,
+    address: Ipv4Addr,
+) -> Result<Option<PackageMismatch>> {
     let ssh = Command::new("ssh")
         .args(["-o", "BatchMode=yes", "-o", "ConnectTimeout=30"])
         .arg(format!("root@{address}"))
-        .arg(question())
+        .arg(package_query())
         .env("HOME", "/root")
-        .limit(ASK_TIMEOUT);
+        .timeout(QUERY_TIMEOUT);
     let cluster = system
         .runner
         .run(&ssh)
@@ -110,18 +114,18 @@ pub fn compare_with(system: &System, name: &str, address: Ipv4Addr) -> Result<Op
         .with_context(|| format!("asking the Master {name} at {address} for its packages"))?;
 
     let root = &system.root;
-    let own_status = if root.has(packages::FILE) {
-        root.text(packages::FILE)?
+    let own_status = if root.exists(packages::DPKG_STATUS_FILE) {
+        root.read_text(packages::DPKG_STATUS_FILE)?
     } else {
         String::new()
     };
-    let node = Software::new(&own_status, root.has(KEEPALIVED));
-    Ok(Mismatch::between(node, cluster, name))
+    let node = NodeSoftware::new(&own_status, root.exists(KEEPALIVED_PROGRAM));
+    Ok(PackageMismatch::between(node, cluster, name))
 }
 
 /// The shell command that prints dpkg's paragraphs about `MooseFS`, and then whether keepalived is
 /// there.
-fn question() -> String {
+fn package_query() -> String {
     // The empty line ends whatever root's shell prints as a greeting.
     let mut command = "echo && sed -n".to_owned();
     for package in MOOSEFS_PACKAGES {
@@ -129,15 +133,15 @@ fn question() -> String {
         let _ = write!(command, " -e '/^Package: {package}$/,/^$/p'");
     }
     format!(
-        "{command} {} && if test -e {KEEPALIVED}; then echo {HAS_KEEPALIVED}; else echo {LACKS_KEEPALIVED}; fi",
-        packages::FILE
+        "{command} {} && if test -e {KEEPALIVED_PROGRAM}; then echo {HAS_KEEPALIVED}; else echo {LACKS_KEEPALIVED}; fi",
+        packages::DPKG_STATUS_FILE
     )
 }
 
-fn parse_answer(answer: &str) -> Result<Software> {
+fn parse_answer(answer: &str) -> Result<NodeSoftware> {
     match answer.lines().last().unwrap_or_default() {
-        HAS_KEEPALIVED => Ok(Software::new(answer, true)),
-        LACKS_KEEPALIVED => Ok(Software::new(answer, false)),
+        HAS_KEEPALIVED => Ok(NodeSoftware::new(answer, true)),
+        LACKS_KEEPALIVED => Ok(NodeSoftware::new(answer, false)),
         other => {
             bail!("found an answer that ends with {other:?}, wanted a last line about keepalived")
         }
@@ -150,10 +154,13 @@ mod tests {
     use crate::tree::Tree;
 
     /// What a Master with these files answers, by a real shell.
-    fn answer_of(master: &Tree) -> Result<Software> {
+    fn answer_of(master: &Tree) -> Result<NodeSoftware> {
         let inside = |path: &str| master.root().path(path).display().to_string();
-        let line = question().replace(packages::FILE, &inside(packages::FILE));
-        let line = line.replace(KEEPALIVED, &inside(KEEPALIVED));
+        let line = package_query().replace(
+            packages::DPKG_STATUS_FILE,
+            &inside(packages::DPKG_STATUS_FILE),
+        );
+        let line = line.replace(KEEPALIVED_PROGRAM, &inside(KEEPALIVED_PROGRAM));
         let output = std::process::Command::new("sh")
             .args(["-c", &format!("echo Hello; {line}")])
             .output();
@@ -171,11 +178,11 @@ mod tests {
         let installed = |name, version| {
             format!("Package: {name}\nStatus: install ok installed\nVersion: {version}\n\n")
         };
-        let status = master.root().path(packages::FILE);
+        let status = master.root().path(packages::DPKG_STATUS_FILE);
         std::fs::write(&status, installed("bash", "4.2")).unwrap();
         assert_eq!(
             answer_of(&master).unwrap(),
-            Software {
+            NodeSoftware {
                 moosefs: None,
                 keepalived: false
             }
@@ -185,10 +192,10 @@ mod tests {
             + &installed("mfs-master", "1.6.27-5")
             + &installed("zsh", "4.3");
         std::fs::write(&status, all).unwrap();
-        std::fs::write(master.root().path(KEEPALIVED), "").unwrap();
+        std::fs::write(master.root().path(KEEPALIVED_PROGRAM), "").unwrap();
         assert_eq!(
             answer_of(&master).unwrap(),
-            Software {
+            NodeSoftware {
                 moosefs: Some("1.6".into()),
                 keepalived: true
             }
@@ -198,7 +205,7 @@ mod tests {
     #[test]
     fn a_damaged_record_restricts_everything_and_no_record_nothing() {
         for (files, wanted) in [
-            (format!("{FILE} = {{\n"), true),
+            (format!("{MISMATCH_FILE} = {{\n"), true),
             ("/var/lib/cias/\n".to_owned(), false),
         ] {
             let tree = Tree::from_text(&files);

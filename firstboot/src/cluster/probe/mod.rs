@@ -17,48 +17,48 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result};
 use cias_platform::cluster::cman::multicast_group;
 
-use self::frame::{Frame, Nonce};
+use self::frame::{Nonce, ProbeFrame};
 
 /// cman has 5404 and 5405.
-pub const PORT: u16 = 5406;
+pub const PROBE_PORT: u16 = 5406;
 
-const LIMIT: Duration = Duration::from_secs(10);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
 
-const PAUSE: Duration = Duration::from_millis(200);
+const REQUEST_INTERVAL: Duration = Duration::from_millis(200);
 
 /// A single reply proves little: a switch may flood the first packets to all ports before it
 /// filters the group.
-const WANTED: usize = 3;
+const REQUIRED_REPLIES: usize = 3;
 
 /// How often the responder checks whether it should stop.
-const LOOK: Duration = Duration::from_millis(200);
+const STOP_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Outcome {
+pub struct ProbeOutcome {
     /// How many requests were sent.
     pub asked: usize,
     /// How many of them were answered.
     pub answered: usize,
 }
 
-impl Outcome {
+impl ProbeOutcome {
     /// Does multicast pass, both ways?
     pub fn passes(self) -> bool {
-        self.answered >= WANTED
+        self.answered >= REQUIRED_REPLIES
     }
 }
 
 /// The two sockets of one side.
-struct Ends {
-    hears: UdpSocket,
-    speaks: UdpSocket,
+struct MulticastSockets {
+    receiver: UdpSocket,
+    sender: UdpSocket,
     group: SocketAddrV4,
 }
 
-impl Ends {
+impl MulticastSockets {
     /// On the interface that has the address `own`.
     fn open(cluster: &str, own: Ipv4Addr, read_timeout: Duration) -> Result<Self> {
-        let group = SocketAddrV4::new(multicast_group(cluster), PORT);
+        let group = SocketAddrV4::new(multicast_group(cluster), PROBE_PORT);
         let context = || format!("opening the multicast group {group} on the interface with {own}");
 
         // Bound to the group, the socket receives nothing else.
@@ -76,16 +76,16 @@ impl Ends {
         sender.set_multicast_ttl_v4(1).with_context(context)?;
         sender.set_multicast_loop_v4(false).with_context(context)?;
         Ok(Self {
-            hears: receiver,
-            speaks: sender,
+            receiver,
+            sender,
             group,
         })
     }
 
-    /// The next frame, if a valid one arrives within the timeout given to [`Ends::open`].
-    fn hear(&self, key: &str) -> Result<Option<Frame>> {
-        let mut bytes = [0; frame::SIZE + 1];
-        match self.hears.recv(&mut bytes) {
+    /// The next frame, if a valid one arrives within the timeout given to [`MulticastSockets::open`].
+    fn receive(&self, key: &str) -> Result<Option<ProbeFrame>> {
+        let mut bytes = [0; frame::FRAME_SIZE + 1];
+        match self.receiver.recv(&mut bytes) {
             Ok(count) => Ok(frame::decode(&bytes[..count], key)),
             Err(error)
                 if matches!(
@@ -99,8 +99,8 @@ impl Ends {
         }
     }
 
-    fn say(&self, frame: Frame, key: &str) -> Result<()> {
-        self.speaks
+    fn send(&self, frame: ProbeFrame, key: &str) -> Result<()> {
+        self.sender
             .send_to(&frame::encode(frame, key)?, self.group)
             .context("sending multicast")?;
         Ok(())
@@ -109,35 +109,40 @@ impl Ends {
 
 /// Probes from the interface with the address `own` whether multicast passes for `cluster`. `key`
 /// is the site's.
-pub fn probe(key: &str, cluster: &str, own: Ipv4Addr) -> Result<Outcome> {
-    probe_within(key, cluster, own, LIMIT)
+pub fn probe(key: &str, cluster: &str, own: Ipv4Addr) -> Result<ProbeOutcome> {
+    probe_within(key, cluster, own, PROBE_TIMEOUT)
 }
 
 /// Like [`probe`], for at most `limit`.
-pub fn probe_within(key: &str, cluster: &str, own: Ipv4Addr, limit: Duration) -> Result<Outcome> {
-    let sockets = Ends::open(cluster, own, PAUSE / 4)?;
+pub fn probe_within(
+    key: &str,
+    cluster: &str,
+    own: Ipv4Addr,
+    limit: Duration,
+) -> Result<ProbeOutcome> {
+    let sockets = MulticastSockets::open(cluster, own, REQUEST_INTERVAL / 4)?;
     let started = Instant::now();
     let mut asked = BTreeSet::<Nonce>::new();
     let mut answered = BTreeSet::new();
     let mut sent = 0;
     let mut next_request_at = Duration::ZERO;
 
-    while started.elapsed() < limit && answered.len() < WANTED {
+    while started.elapsed() < limit && answered.len() < REQUIRED_REPLIES {
         if started.elapsed() >= next_request_at {
-            next_request_at += PAUSE;
+            next_request_at += REQUEST_INTERVAL;
             let nonce = fastrand::u128(..).to_be_bytes();
-            sockets.say(Frame::Ask(nonce), key)?;
+            sockets.send(ProbeFrame::Request(nonce), key)?;
             asked.insert(nonce);
             sent += 1;
         }
-        if let Some(Frame::Answer(nonce)) = sockets.hear(key)?
+        if let Some(ProbeFrame::Reply(nonce)) = sockets.receive(key)?
             && asked.contains(&nonce)
         {
             answered.insert(nonce);
         }
     }
 
-    Ok(Outcome {
+    Ok(ProbeOutcome {
         asked: sent,
         answered: answered.len(),
     })
@@ -145,32 +150,32 @@ pub fn probe_within(key: &str, cluster: &str, own: Ipv4Addr, limit: Duration) ->
 
 /// The Master's side: answers until it is dropped.
 #[derive(Debug)]
-pub struct Responder {
+pub struct ProbeResponder {
     stop: Arc<AtomicBool>,
     thread: Option<JoinHandle<()>>,
 }
 
-impl Responder {
+impl ProbeResponder {
     /// Answers for the cluster `cluster` on the interface with the address `own`; `key` is the
     /// site's.
     pub fn start(key: &str, cluster: &str, own: Ipv4Addr) -> Result<Self> {
-        let sockets = Ends::open(cluster, own, LOOK)?;
+        let sockets = MulticastSockets::open(cluster, own, STOP_POLL_INTERVAL)?;
         let stop = Arc::new(AtomicBool::new(false));
         let should_stop = stop.clone();
         let key = key.to_owned();
         let thread = std::thread::spawn(move || {
             while !should_stop.load(Ordering::SeqCst) {
                 // If a request or a reply is lost, the node asks again, so errors are only logged.
-                match sockets.hear(&key) {
-                    Ok(Some(Frame::Ask(nonce))) => {
-                        if let Err(error) = sockets.say(Frame::Answer(nonce), &key) {
+                match sockets.receive(&key) {
+                    Ok(Some(ProbeFrame::Request(nonce))) => {
+                        if let Err(error) = sockets.send(ProbeFrame::Reply(nonce), &key) {
                             log::debug!("multicast responder: {error:#}");
                         }
                     }
                     Ok(_) => {}
                     Err(error) => {
                         log::debug!("multicast responder: {error:#}");
-                        std::thread::sleep(LOOK);
+                        std::thread::sleep(STOP_POLL_INTERVAL);
                     }
                 }
             }
@@ -182,7 +187,7 @@ impl Responder {
     }
 }
 
-impl Drop for Responder {
+impl Drop for ProbeResponder {
     fn drop(&mut self) {
         self.stop.store(true, Ordering::SeqCst);
         if let Some(thread) = self.thread.take() {

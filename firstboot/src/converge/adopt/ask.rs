@@ -7,9 +7,9 @@ use anyhow::{Context, Result};
 use signal_hook::consts::SIGINT;
 use toml_edit::{DocumentMut, value};
 
-use crate::host::outcome::Class;
+use crate::host::outcome::ErrorClass;
 use crate::host::text;
-use crate::site::{self, Finding, Loaded, document, values};
+use crate::site::{self, Finding, LoadedSite, document, values};
 
 /// A value of the site file that can be entered at the terminal.
 struct Prompt {
@@ -44,56 +44,61 @@ const PROMPTS: [Prompt; 3] = [
 ];
 
 /// Is there a terminal, so that somebody can be asked?
-pub fn can_ask() -> bool {
+pub fn has_terminal() -> bool {
     stdin().is_terminal() && stderr().is_terminal()
 }
 
 /// Loads the site file at `path`. Values that it lacks are asked for if there is a terminal.
-pub fn load(path: &Path) -> Result<Loaded> {
-    let findings = match site::examine_for_setup(path, str::to_owned)? {
+pub fn load_site_interactively(path: &Path) -> Result<LoadedSite> {
+    let findings = match site::validate_for_setup(path, str::to_owned)? {
         Ok(loaded) => return Ok(loaded),
         Err(findings) => findings,
     };
-    if !can_ask() || !findings.iter().all(is_asked) {
+    if !has_terminal() || !findings.iter().all(can_prompt_for) {
         return Err(refusal(path, &findings));
     }
 
-    let ctrl_c = CtrlC::ends()?;
+    let ctrl_c = ExitOnCtrlC::install()?;
     let mut answers = Vec::new();
     for prompt in &PROMPTS {
         if findings.iter().any(|finding| prompt.answers(finding)) {
-            answers.push((prompt.table, prompt.key, ask(prompt.key, prompt.question)?));
+            answers.push((
+                prompt.table,
+                prompt.key,
+                prompt_until_valid(prompt.key, prompt.question)?,
+            ));
         }
     }
     drop(ctrl_c);
 
-    let completed = site::examine_for_setup(path, |text| complete(text, &answers))?;
+    let completed = site::validate_for_setup(path, |text| insert_answers(text, &answers))?;
     completed.map_err(|findings| refusal(path, &findings))
 }
 
 fn refusal(path: &Path, findings: &[Finding]) -> anyhow::Error {
-    document::refusal(path, "cias setup", findings)
+    document::findings_error(path, "cias setup", findings)
 }
 
 /// Waits for Enter; any other answer is an error.
 pub fn confirm() -> Result<()> {
-    let ctrl_c = CtrlC::ends()?;
-    let answer = line("Press Enter to do all this, or Ctrl-C to leave everything as it is: ")?;
+    let ctrl_c = ExitOnCtrlC::install()?;
+    let answer =
+        read_answer("Press Enter to do all this, or Ctrl-C to leave everything as it is: ")?;
     drop(ctrl_c);
 
     if answer.as_deref() == Some("") {
         return Ok(());
     }
-    Err(Class::Failed.error("found another answer than Enter: nothing was changed"))
+    Err(ErrorClass::Failed.error("found another answer than Enter: nothing was changed"))
 }
 
 /// Is the value missing or empty, and one that can be asked for?
-fn is_asked(finding: &Finding) -> bool {
+fn can_prompt_for(finding: &Finding) -> bool {
     PROMPTS.iter().any(|prompt| prompt.answers(finding))
         && ["nothing", "\"\"", "false"].contains(&finding.found.as_str())
 }
 
-fn judge(key: &str, answer: &str) -> Result<(), String> {
+fn validate_answer(key: &str, answer: &str) -> Result<(), String> {
     match key {
         "domain" => {
             values::domain(answer)?;
@@ -107,13 +112,14 @@ fn judge(key: &str, answer: &str) -> Result<(), String> {
     Ok(())
 }
 
-fn ask(key: &str, question: &str) -> Result<String> {
+fn prompt_until_valid(key: &str, question: &str) -> Result<String> {
     loop {
-        let answer = line(&format!("{question}: "))?;
+        let answer = read_answer(&format!("{question}: "))?;
         let answer = answer.ok_or_else(|| {
-            Class::Failed.error("the terminal was closed before the answer: nothing was changed")
+            ErrorClass::Failed
+                .error("the terminal was closed before the answer: nothing was changed")
         })?;
-        match judge(key, answer.trim()) {
+        match validate_answer(key, answer.trim()) {
             Ok(()) => return Ok(answer.trim().to_owned()),
             Err(wanted) => eprintln!("wanted {}", text::line(&wanted)),
         }
@@ -121,7 +127,7 @@ fn ask(key: &str, question: &str) -> Result<String> {
 }
 
 /// Reads a line, without its end; `None` if the terminal was closed.
-fn line(question: &str) -> Result<Option<String>> {
+fn read_answer(question: &str) -> Result<Option<String>> {
     eprint!("{question}");
     let mut line = String::new();
     stdin()
@@ -133,7 +139,7 @@ fn line(question: &str) -> Result<Option<String>> {
 
 /// Returns `text` with the answers in it and everything else unchanged. Text that is not TOML is
 /// returned as it is, and its reader refuses it.
-fn complete(text: &str, answers: &[(&str, &str, String)]) -> String {
+fn insert_answers(text: &str, answers: &[(&str, &str, String)]) -> String {
     let Ok(mut document) = text.parse::<DocumentMut>() else {
         return text.to_owned();
     };
@@ -149,21 +155,21 @@ fn complete(text: &str, answers: &[(&str, &str, String)]) -> String {
 
 /// While this exists, Ctrl-C ends the program with its own exit code; a question would otherwise
 /// ignore it.
-struct CtrlC(signal_hook::SigId);
+struct ExitOnCtrlC(signal_hook::SigId);
 
-impl CtrlC {
-    fn ends() -> Result<Self> {
+impl ExitOnCtrlC {
+    fn install() -> Result<Self> {
         let always = std::sync::Arc::new(std::sync::atomic::AtomicBool::new(true));
         let id = signal_hook::flag::register_conditional_shutdown(
             SIGINT,
-            Class::Interrupted as i32,
+            ErrorClass::Interrupted as i32,
             always,
         );
         Ok(Self(id.context("installing a signal handler")?))
     }
 }
 
-impl Drop for CtrlC {
+impl Drop for ExitOnCtrlC {
     fn drop(&mut self) {
         signal_hook::low_level::unregister(self.0);
     }
@@ -183,7 +189,7 @@ mod tests {
             .replace("accept_eula = true\n", "");
         let findings = from_text(&lacking).unwrap_err();
         assert!(
-            findings.len() == 3 && findings.iter().all(is_asked),
+            findings.len() == 3 && findings.iter().all(can_prompt_for),
             "{findings:?}"
         );
         let answers = [
@@ -191,7 +197,7 @@ mod tests {
             ("site", "mail", "me@example.org".to_owned()),
             ("install", "accept_eula", "yes".to_owned()),
         ];
-        let text = complete(&lacking, &answers);
+        let text = insert_answers(&lacking, &answers);
         let site = from_text(&text).unwrap();
         assert_eq!(
             (site.site.domain.as_str(), site.site.mail.as_str()),
@@ -204,10 +210,12 @@ mod tests {
     fn secrets_and_wrong_values_are_not_asked_for() {
         let findings =
             from_text(&site::testing::example().replace("key = \"5a", "kay = \"5a")).unwrap_err();
-        assert!(!findings.iter().any(is_asked), "{findings:?}");
+        assert!(!findings.iter().any(can_prompt_for), "{findings:?}");
         let findings =
             from_text(&site::testing::example().replace("admin@example.com", "admin")).unwrap_err();
-        assert!(!findings.iter().any(is_asked), "{findings:?}");
-        assert!(judge("mail", "x").is_err() && judge("accept_eula", "y").is_err());
+        assert!(!findings.iter().any(can_prompt_for), "{findings:?}");
+        assert!(
+            validate_answer("mail", "x").is_err() && validate_answer("accept_eula", "y").is_err()
+        );
     }
 }

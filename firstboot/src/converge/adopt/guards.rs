@@ -1,4 +1,4 @@
-//! The preconditions that a server must meet before `cias setup` changes it. Only [`Seen::look`]
+//! The preconditions that a server must meet before `cias setup` changes it. Only [`ServerSurvey::read`]
 //! does I/O, and it only reads.
 
 use std::net::Ipv4Addr;
@@ -8,72 +8,76 @@ use cias_platform::cluster::{COROSYNC_KEY, conf};
 use cias_platform::guests::list::GuestList;
 use cias_platform::pmxcfs;
 
-use crate::facts::{Facts, Nic};
+use crate::facts::{Nic, ServerFacts};
 use crate::host::system::Sysroot;
 use crate::site::Site;
-use crate::state::journal::{self, State};
+use crate::state::journal::{self, JournalState};
 
 /// The release of Proxmox VE that this program supports.
-const RELEASE: &str = "3.2";
+const SUPPORTED_PVE_RELEASE: &str = "3.2";
 
 /// Files that a cluster may have left on a node (docs/facts.md 16).
 const OF_A_CLUSTER: [&str; 3] = [pmxcfs::CLUSTER_CONF, conf::LOCAL_COPY, COROSYNC_KEY];
 
 /// What the preconditions are checked against.
 #[derive(Clone, Debug, Default)]
-pub struct Seen {
+pub struct ServerSurvey {
     /// Version of pve-manager.
-    pub pve: Option<String>,
+    pub pve_version: Option<String>,
     /// Is `/etc/pve` mounted?
-    pub mounted: bool,
+    pub is_pmxcfs_mounted: bool,
     /// Files that show that the server is, or was, in a cluster.
-    pub of_a_cluster: Vec<&'static str>,
+    pub cluster_files: Vec<&'static str>,
     /// The guests' ids; `None` if they cannot be read, which is itself a reason to refuse.
     pub guests: Option<Vec<String>>,
     /// What earlier runs did.
-    pub journal: State,
+    pub journal: JournalState,
     /// The usable physical NICs.
     pub nics: Vec<Nic>,
     /// Addresses in `/etc/network/interfaces`.
     pub addresses: Vec<Ipv4Addr>,
 }
 
-impl Seen {
-    pub fn look(root: &Sysroot, facts: &Facts) -> Result<Self> {
+impl ServerSurvey {
+    pub fn read(root: &Sysroot, facts: &ServerFacts) -> Result<Self> {
         Ok(Self {
-            pve: facts.hardware.pve_version.clone(),
-            mounted: root.has(pmxcfs::LOCAL_NODE_LINK),
-            of_a_cluster: OF_A_CLUSTER
+            pve_version: facts.hardware.pve_version.clone(),
+            is_pmxcfs_mounted: root.exists(pmxcfs::LOCAL_NODE_LINK),
+            cluster_files: OF_A_CLUSTER
                 .into_iter()
-                .filter(|path| root.has(path))
+                .filter(|path| root.exists(path))
                 .collect(),
             guests: GuestList::read(root)
                 .ok()
                 .map(|list| list.ids.keys().map(ToString::to_string).collect()),
             journal: journal::read(root)?.unwrap_or_default(),
-            nics: facts.ports().cloned().collect(),
-            addresses: addresses(&root.text("/etc/network/interfaces").unwrap_or_default()),
+            nics: facts.used_nics().cloned().collect(),
+            addresses: configured_addresses(
+                &root
+                    .read_text("/etc/network/interfaces")
+                    .unwrap_or_default(),
+            ),
         })
     }
 
     /// All reasons to refuse the setup, each with its remedy.
     pub fn refusals(&self, site: &Site) -> Vec<String> {
         let mut refusals = Vec::new();
-        match &self.pve {
-            None => refusals.push(format!("Proxmox VE: found no installed pve-manager, wanted version {RELEASE}: install Proxmox VE {RELEASE} first")),
-            Some(version) if !version.starts_with(&format!("{RELEASE}-")) && version != RELEASE => {
-                refusals.push(format!("Proxmox VE: found {version}, wanted {RELEASE}: this version of cias knows no other"));
+        match &self.pve_version {
+            None => refusals.push(format!("Proxmox VE: found no installed pve-manager, wanted version {SUPPORTED_PVE_RELEASE}: install Proxmox VE {SUPPORTED_PVE_RELEASE} first")),
+            Some(version) if !version.starts_with(&format!("{SUPPORTED_PVE_RELEASE}-")) && version != SUPPORTED_PVE_RELEASE => {
+                refusals.push(format!("Proxmox VE: found {version}, wanted {SUPPORTED_PVE_RELEASE}: this version of cias knows no other"));
             }
             Some(_) => {}
         }
 
-        refusals.extend(is_node(&self.journal));
-        for path in &self.of_a_cluster {
+        refusals.extend(already_node_refusal(&self.journal));
+        for path in &self.cluster_files {
             refusals.push(format!("{path}: found it, wanted a node that is in no cluster: take it out of its cluster, or install it anew"));
         }
 
         match &self.guests {
-            _ if !self.mounted => refusals.push("/etc/pve is not mounted, so nobody can tell whether guests are here: `service pve-cluster start`".to_owned()),
+            _ if !self.is_pmxcfs_mounted => refusals.push("/etc/pve is not mounted, so nobody can tell whether guests are here: `service pve-cluster start`".to_owned()),
             None => refusals.push("/etc/pve/.vmlist can't be read, so nobody can tell whether guests are here: `service pve-cluster restart`".to_owned()),
             Some(guests) if !guests.is_empty() => refusals.push(format!("guests: found {}, wanted none: back them up and remove them; their configuration would be lost", guests.join(", "))),
             Some(_) => {}
@@ -90,7 +94,12 @@ impl Seen {
         }
 
         let lan = site.network.lan;
-        if !self.addresses.is_empty() && !self.addresses.iter().any(|address| lan.holds(*address)) {
+        if !self.addresses.is_empty()
+            && !self
+                .addresses
+                .iter()
+                .any(|address| lan.has_host_address(*address))
+        {
             let list: Vec<String> = self.addresses.iter().map(ToString::to_string).collect();
             refusals.push(format!(
                 "network: found {} in /etc/network/interfaces, wanted an address in network.lan, {}/{}: this server is on another network than its site, or the site file \
@@ -113,7 +122,7 @@ impl Seen {
 }
 
 /// The addresses in an interfaces file, without those of the loopback.
-fn addresses(text: &str) -> Vec<Ipv4Addr> {
+fn configured_addresses(text: &str) -> Vec<Ipv4Addr> {
     let values = text
         .lines()
         .filter_map(|line| line.trim().strip_prefix("address"));
@@ -124,8 +133,8 @@ fn addresses(text: &str) -> Vec<Ipv4Addr> {
 }
 
 /// The refusal for a server that is already a node.
-pub fn is_node(journal: &State) -> Option<String> {
-    let identity = journal.place.as_ref()?;
+pub fn already_node_refusal(journal: &JournalState) -> Option<String> {
+    let identity = journal.identity.as_ref()?;
     Some(format!(
         "this server is already {} with {}: `cias status` tells how far it is, and `cias run` goes on",
         identity.fqdn, identity.address
@@ -135,23 +144,23 @@ pub fn is_node(journal: &State) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::site::NodeAddress;
+    use crate::site::NodeIdentity;
     use crate::site::testing::example_site;
 
-    fn good() -> Seen {
+    fn good() -> ServerSurvey {
         let nic = |name: &str, carrier| Nic {
             name: name.into(),
             mac: "52:54:00:00:00:01".into(),
             carrier,
             ..Nic::default()
         };
-        Seen {
-            pve: Some("3.2-4".into()),
-            mounted: true,
+        ServerSurvey {
+            pve_version: Some("3.2-4".into()),
+            is_pmxcfs_mounted: true,
             guests: Some(Vec::new()),
             nics: vec![nic("eth0", Some(true)), nic("eth1", None)],
             addresses: vec![[10, 1, 2, 3].into()],
-            ..Seen::default()
+            ..ServerSurvey::default()
         }
     }
 
@@ -160,80 +169,80 @@ mod tests {
         let site = example_site();
         assert!(good().refusals(&site).is_empty());
         assert_eq!(good().warnings(), ["eth1 has no link"]);
-        let place = NodeAddress {
+        let place = NodeIdentity {
             address: [10, 254, 0, 1].into(),
             name: "n".into(),
             fqdn: "n.example.com".into(),
         };
-        let table: [(Seen, &str); 10] = [
+        let table: [(ServerSurvey, &str); 10] = [
             (
-                Seen {
-                    pve: None,
+                ServerSurvey {
+                    pve_version: None,
                     ..good()
                 },
                 "no installed pve-manager",
             ),
             (
-                Seen {
-                    pve: Some("3.20-1".into()),
+                ServerSurvey {
+                    pve_version: Some("3.20-1".into()),
                     ..good()
                 },
                 "found 3.20-1, wanted 3.2",
             ),
             (
-                Seen {
-                    journal: State {
-                        place: Some(place),
-                        ..State::default()
+                ServerSurvey {
+                    journal: JournalState {
+                        identity: Some(place),
+                        ..JournalState::default()
                     },
                     ..good()
                 },
                 "already n.example.com",
             ),
             (
-                Seen {
-                    of_a_cluster: vec![OF_A_CLUSTER[2]],
+                ServerSurvey {
+                    cluster_files: vec![OF_A_CLUSTER[2]],
                     ..good()
                 },
                 "corosync.authkey: found it",
             ),
             (
-                Seen {
-                    mounted: false,
+                ServerSurvey {
+                    is_pmxcfs_mounted: false,
                     ..good()
                 },
                 "is not mounted",
             ),
             (
-                Seen {
+                ServerSurvey {
                     guests: None,
                     ..good()
                 },
                 "can't be read",
             ),
             (
-                Seen {
+                ServerSurvey {
                     guests: Some(vec!["100".into(), "101".into()]),
                     ..good()
                 },
                 "found 100, 101, wanted none",
             ),
             (
-                Seen {
+                ServerSurvey {
                     nics: Vec::new(),
                     ..good()
                 },
                 "no physical",
             ),
             (
-                Seen {
+                ServerSurvey {
                     nics: good().nics[1..].to_vec(),
                     ..good()
                 },
                 "no link on eth1",
             ),
             (
-                Seen {
+                ServerSurvey {
                     addresses: vec![[192, 168, 1, 5].into()],
                     ..good()
                 },
@@ -252,6 +261,6 @@ mod tests {
     #[test]
     fn addresses_are_read() {
         let text = "iface lo inet loopback\n\taddress 127.0.0.1\nauto vmbr0\n  address  10.0.0.5\n address x\n";
-        assert_eq!(addresses(text), [Ipv4Addr::new(10, 0, 0, 5)]);
+        assert_eq!(configured_addresses(text), [Ipv4Addr::new(10, 0, 0, 5)]);
     }
 }

@@ -17,23 +17,23 @@ use anyhow::{Context, Result};
 use cias_platform::cluster::stack::PMXCFS_SERVICE;
 use cias_platform::init;
 
-use super::node::Stage;
+use super::node::BootStage;
 use super::{plan, run};
-use crate::cluster::enrol::site_copy::Given;
-use crate::facts::Facts;
+use crate::cluster::enrol::site_copy::GivenSiteFiles;
+use crate::facts::ServerFacts;
 use crate::host::files;
-use crate::host::outcome::Class;
+use crate::host::outcome::ErrorClass;
 use crate::host::runner::Command;
 use crate::host::system::{Sysroot, System};
-use crate::master::bring_up::{self, Ended};
-use crate::site::installed::FILE as SITE;
-use crate::site::{Loaded, Site};
+use crate::master::bring_up::{self, ActionOutcome};
+use crate::site::installed::SITE_FILE as SITE;
+use crate::site::{LoadedSite, Site};
 use crate::state::engine;
-use crate::state::journal::{self, Journal, Progress, State};
+use crate::state::journal::{self, Journal, JournalState, WorkProgress};
 
 /// What `cias setup` was asked for.
 #[derive(Clone, Debug)]
-pub struct Request {
+pub struct SetupRequest {
     /// Where the files are; `/` except in tests.
     pub root: Sysroot,
     /// The site file; by default the installed one, or `site.toml` in the current directory.
@@ -45,17 +45,17 @@ pub struct Request {
 }
 
 /// Checks the server, asks, shows the plan, waits for Enter, and turns the server into a node.
-pub fn setup(request: &Request) -> Result<()> {
+pub fn setup(request: &SetupRequest) -> Result<()> {
     let root = &request.root;
-    root.needs_root("cias setup")?;
+    root.require_root("cias setup")?;
     let host = cias_platform::programs::runner();
     let system = System::new(root.clone(), &host);
     let state = journal::read(root)?.unwrap_or_default();
 
-    let given = if is_begun(&state) {
-        let given = Given::noted(root);
+    let given = if is_setup_in_progress(&state) {
+        let given = GivenSiteFiles::recorded(root);
         if request.keep_file {
-            Given::default().note(root)?;
+            GivenSiteFiles::default().record(root)?;
         }
         log::info!("setup: it was begun before and is gone on with");
         given
@@ -63,8 +63,8 @@ pub fn setup(request: &Request) -> Result<()> {
         confirm_and_begin(&system, request, &state)?
     };
 
-    let result = go_on(&system);
-    for sentence in secrets::left(root, &given) {
+    let result = continue_setup(&system);
+    for sentence in secrets::remaining_secrets(root, &given) {
         log::info!("setup: {sentence}");
     }
     result
@@ -72,25 +72,29 @@ pub fn setup(request: &Request) -> Result<()> {
 
 /// Checks the server, shows the plan and, once that is confirmed, records the setup in the journal.
 /// Returns the site files that the administrator gave.
-fn confirm_and_begin(system: &System, request: &Request, state: &State) -> Result<Given> {
+fn confirm_and_begin(
+    system: &System,
+    request: &SetupRequest,
+    state: &JournalState,
+) -> Result<GivenSiteFiles> {
     let root = &system.root;
     // Checked before the site file is read, which has no join key on a node that has joined.
-    if let Some(refusal) = guards::is_node(state) {
-        return Err(Class::Refused.error(refusal));
+    if let Some(refusal) = guards::already_node_refusal(state) {
+        return Err(ErrorClass::Refused.error(refusal));
     }
-    let path = file(request)?;
-    let loaded = ask::load(&path)?;
-    look(system, &loaded.site)?;
+    let path = find_site_file(request)?;
+    let loaded = ask::load_site_interactively(&path)?;
+    check_preconditions(system, &loaded.site)?;
 
-    let given = Given::look(root, &path);
-    let mut plan = plan::show(&plan::with_setup(root, &loaded.site)?);
-    plan.push_str(&secrets::planned(&given, request.keep_file));
+    let given = GivenSiteFiles::find(root, &path);
+    let mut plan = plan::format_plan(&plan::plan_with_setup(root, &loaded.site)?);
+    plan.push_str(&secrets::describe_plan(&given, request.keep_file));
     std::io::stdout()
         .write_all(plan.as_bytes())
         .context("writing to standard output")?;
     if !request.yes {
-        if !ask::can_ask() {
-            return Err(Class::Refused.error(
+        if !ask::has_terminal() {
+            return Err(ErrorClass::Refused.error(
 "there is no terminal to press Enter at: look at the plan above, then give --yes to begin without being asked",
 ));
         }
@@ -98,89 +102,94 @@ fn confirm_and_begin(system: &System, request: &Request, state: &State) -> Resul
     }
 
     let files_to_redact = if request.keep_file {
-        Given::default()
+        GivenSiteFiles::default()
     } else {
         given.clone()
     };
-    begin(root, &loaded, &files_to_redact)?;
+    record_setup(root, &loaded, &files_to_redact)?;
     Ok(given)
 }
 
 /// Carries out the setup that the journal records, as far as possible.
-fn go_on(system: &System) -> Result<()> {
+fn continue_setup(system: &System) -> Result<()> {
     let root = &system.root;
-    let identity = run::run(&run::Request {
+    let identity = run::run(&run::RunRequest {
         root: root.clone(),
-        stage: Some(Stage::Identity),
+        stage: Some(BootStage::Identity),
         again: false,
     });
     let waits = identity
         .as_ref()
-        .is_err_and(|error| Class::of(error) == Class::TryLater);
-    if (identity.is_ok() || waits) && !is_begun(&journal::read(root)?.unwrap_or_default()) {
-        bring_up(system)?;
+        .is_err_and(|error| ErrorClass::of(error) == ErrorClass::TryLater);
+    if (identity.is_ok() || waits)
+        && !is_setup_in_progress(&journal::read(root)?.unwrap_or_default())
+    {
+        restart_network(system)?;
     }
     identity?;
 
     log::info!(
         "setup: services and data disks follow, which may take minutes; /var/log/cias/firstboot.log tells"
     );
-    match bring_up::arrive(system) {
-        Ended::Done | Ended::Left | Ended::Withdrawn => Ok(()),
-        Ended::TryLater(reason) => Err(Class::TryLater.error(reason)),
-        Ended::Failed(reason) | Ended::Refused(reason) => Err(Class::Failed.error(format!(
-            "{reason}: put it right and run `cias run`, or reboot; both go on where it stopped"
-        ))),
+    match bring_up::set_up_node(system) {
+        ActionOutcome::Done | ActionOutcome::Left | ActionOutcome::Withdrawn => Ok(()),
+        ActionOutcome::TryLater(reason) => Err(ErrorClass::TryLater.error(reason)),
+        ActionOutcome::Failed(reason) | ActionOutcome::Refused(reason) => Err(ErrorClass::Failed
+            .error(format!(
+                "{reason}: put it right and run `cias run`, or reboot; both go on where it stopped"
+            ))),
     }
 }
 
 /// Resumes what [`setup`] began, if it was interrupted.
-pub fn resume(system: &System, journal: &mut Journal, site: &Site) -> Result<()> {
-    if is_begun(journal.state()) {
-        engine::run(rename::STAGE, &rename::steps(site), system, journal)?;
+pub fn resume_setup(system: &System, journal: &mut Journal, site: &Site) -> Result<()> {
+    if is_setup_in_progress(journal.state()) {
+        engine::run_stage(rename::SETUP_STAGE, &rename::steps(site), system, journal)?;
     }
     Ok(())
 }
 
 /// Why the identity cannot be settled: Proxmox VE runs under another name, and `cias setup` was not
 /// started.
-pub fn obstacle(root: &Sysroot, journal: &State) -> Option<String> {
-    let was_installed_by_hand = journal.place.is_none() && init::starts(root, PMXCFS_SERVICE);
-    if !was_installed_by_hand || journal.stage(rename::STAGE).is_some() {
+pub fn setup_required_reason(root: &Sysroot, journal: &JournalState) -> Option<String> {
+    let was_installed_by_hand =
+        journal.identity.is_none() && init::is_enabled(root, PMXCFS_SERVICE);
+    if !was_installed_by_hand || journal.stage(rename::SETUP_STAGE).is_some() {
         return None;
     }
     Some(format!(
         "Proxmox VE was installed here by hand and has run under the name {}: `cias setup` looks whether it may be renamed, and does it",
-        root.attribute("/etc/hostname").unwrap_or_default()
+        root.read_trimmed("/etc/hostname").unwrap_or_default()
     ))
 }
 
 /// Is the stage `setup` in the journal and unfinished?
-fn is_begun(journal: &State) -> bool {
+fn is_setup_in_progress(journal: &JournalState) -> bool {
     journal
-        .stage(rename::STAGE)
+        .stage(rename::SETUP_STAGE)
         .is_some_and(|stage| !stage.progress.is_done())
 }
 
-fn file(request: &Request) -> Result<PathBuf> {
+fn find_site_file(request: &SetupRequest) -> Result<PathBuf> {
     if let Some(given) = &request.site {
         return Ok(given.clone());
     }
     let candidates = [request.root.path(SITE), PathBuf::from("site.toml")];
     candidates.into_iter().find(|path| path.exists()).ok_or_else(|| {
-        Class::BadInput.error(format!(
+        ErrorClass::BadInput.error(format!(
             "found no site file, neither {SITE} nor site.toml in this directory: make one with `cias-builder init` on your workstation, the same for all \
              nodes, copy it here (mode 0600, as it holds secrets), and name it with --site"
         ))
     })
 }
 
-fn look(system: &System, site: &Site) -> Result<()> {
-    let facts = Facts::gather(&system.root, system.runner).under(&site.network.ports);
-    let survey = guards::Seen::look(&system.root, &facts)?;
+fn check_preconditions(system: &System, site: &Site) -> Result<()> {
+    let facts =
+        ServerFacts::gather(&system.root, system.runner).with_nic_rules(&site.network.ports);
+    let survey = guards::ServerSurvey::read(&system.root, &facts)?;
     let refusals = survey.refusals(site);
     if !refusals.is_empty() {
-        return Err(Class::Refused.error(format!(
+        return Err(ErrorClass::Refused.error(format!(
             "this server is not set up, and nothing was changed, for {} reason(s):\n{}",
             refusals.len(),
             refusals.join("\n")
@@ -201,17 +210,17 @@ fn look(system: &System, site: &Site) -> Result<()> {
 
 /// From here on `cias run` resumes the setup after any interruption. The site file is written
 /// first, because it has no effect without the entry in the journal.
-fn begin(root: &Sysroot, loaded: &Loaded, given: &Given) -> Result<()> {
+fn record_setup(root: &Sysroot, loaded: &LoadedSite, given: &GivenSiteFiles) -> Result<()> {
     let mut journal = Journal::open(root)?;
-    given.note(root)?;
-    files::make_folder(&root.path("/etc/cias"), 0o700)?;
+    given.record(root)?;
+    files::create_dir(&root.path("/etc/cias"), 0o700)?;
     files::write(&root.path(SITE), &loaded.text, 0o600)?;
-    journal.update(|state| state.stage_mut(rename::STAGE).progress = Progress::Working)
+    journal.update(|state| state.stage_mut(rename::SETUP_STAGE).progress = WorkProgress::Working)
 }
 
 /// Applies the new network files, as a boot would do. The old bridge has no bond below it.
-fn bring_up(system: &System) -> Result<()> {
-    if system.root.has("/sys/class/net/bond0") {
+fn restart_network(system: &System) -> Result<()> {
+    if system.root.exists("/sys/class/net/bond0") {
         return Ok(());
     }
     log::info!(

@@ -9,87 +9,88 @@ use std::collections::BTreeMap;
 
 use anyhow::{Context, Result};
 use cias_platform::cluster::database::{self, DATABASE};
-use cias_platform::init::{self, HELD_LIST, ServiceAction, starts};
+use cias_platform::init::{self, HELD_SERVICES_FILE, ServiceAction, is_enabled};
 use cias_platform::pmxcfs::{self, LOCAL_NODE_LINK, MOUNT_POINT};
 use serde::{Deserialize, Serialize};
 
 use crate::host::files;
-use crate::host::outcome::Class;
+use crate::host::outcome::ErrorClass;
 use crate::host::ssh_keys;
 use crate::host::system::{Sysroot, System};
 use crate::site::Site;
-use crate::state::step::{Finding, Step};
+use crate::state::step::{Step, StepFinding};
 
-pub const STAGE: &str = "setup";
+pub const SETUP_STAGE: &str = "setup";
 
 /// Files of the old database that are copied into the new one, if they exist; none of them names
 /// the node.
-const KEPT: [&str; 5] = [
+const CARRIED_OVER_FILES: [&str; 5] = [
     "user.cfg",
     "domains.cfg",
     "datacenter.cfg",
     "storage.cfg",
     "vzdump.cron",
 ];
-const KEYS: &str = "priv/authorized_keys";
+const CLUSTER_AUTHORIZED_KEYS: &str = "priv/authorized_keys";
 /// Holds everything that is carried over. One file is written completely or not at all.
-const KEEP: &str = "/var/lib/cias/kept.json";
+const CARRY_OVER_FILE: &str = "/var/lib/cias/kept.json";
 /// Where the new database's files are laid out for `create_pmxcfs_db` (docs/facts.md 10).
-const LAID: &str = "/var/lib/cias/fresh";
+const STAGING_DIR: &str = "/var/lib/cias/fresh";
 /// This file exists once the new database is in place.
-const RENEWED: &str = "/var/lib/cias/database-renewed";
-const FRESH: &str = "/var/lib/pve-cluster/config.db.cias-new";
+const DATABASE_REPLACED_MARKER: &str = "/var/lib/cias/database-renewed";
+const NEW_DATABASE: &str = "/var/lib/pve-cluster/config.db.cias-new";
 /// The old database is kept, in case an administrator misses something.
-const BEFORE: &str = "/var/lib/pve-cluster/config.db.before-cias";
-const ROOT_KEYS: &str = "/root/.ssh/authorized_keys";
+const OLD_DATABASE: &str = "/var/lib/pve-cluster/config.db.before-cias";
+const ROOT_AUTHORIZED_KEYS: &str = "/root/.ssh/authorized_keys";
 
 /// The steps, in their order.
 pub fn steps(site: &Site) -> Vec<Box<dyn Step>> {
     vec![
-        Box::new(Keep),
-        Box::new(Hold),
-        Box::new(Stop),
-        Box::new(Keys(site.site.ssh_keys.clone())),
-        Box::new(Renew),
+        Box::new(SaveSettingsStep),
+        Box::new(HoldServicesStep),
+        Box::new(StopServicesStep),
+        Box::new(RootKeysStep(site.site.ssh_keys.clone())),
+        Box::new(ReplaceDatabaseStep),
     ]
 }
 
 #[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-struct Kept {
+struct CarriedOver {
     files: BTreeMap<String, String>,
     keys: String,
 }
 
-fn kept(root: &Sysroot) -> Result<Kept> {
-    serde_json::from_str(&root.text(KEEP)?).with_context(|| format!("reading {KEEP}"))
+fn read_carried_over(root: &Sysroot) -> Result<CarriedOver> {
+    serde_json::from_str(&root.read_text(CARRY_OVER_FILE)?)
+        .with_context(|| format!("reading {CARRY_OVER_FILE}"))
 }
 
 /// Copies what the new database needs from the old one.
-struct Keep;
+struct SaveSettingsStep;
 
-impl Step for Keep {
+impl Step for SaveSettingsStep {
     fn name(&self) -> &'static str {
         "keep users and settings"
     }
 
-    fn check(&self, system: &System) -> Result<Finding> {
-        if system.root.has(KEEP) {
-            return Ok(Finding::done());
+    fn check(&self, system: &System) -> Result<StepFinding> {
+        if system.root.exists(CARRY_OVER_FILE) {
+            return Ok(StepFinding::done());
         }
-        if !system.root.has(LOCAL_NODE_LINK) {
-            return Err(Class::TryLater.error(format!(
+        if !system.root.exists(LOCAL_NODE_LINK) {
+            return Err(ErrorClass::TryLater.error(format!(
                 "{MOUNT_POINT} is not mounted, and users and settings are still to be kept from it: `service pve-cluster start`, then `cias run`"
             )));
         }
 
-        let existing = KEPT
+        let existing = CARRIED_OVER_FILES
             .into_iter()
-            .chain([KEYS])
-            .filter(|name| system.root.has(&pmxcfs::path(name)));
-        Ok(Finding {
+            .chain([CLUSTER_AUTHORIZED_KEYS])
+            .filter(|name| system.root.exists(&pmxcfs::path(name)));
+        Ok(StepFinding {
             todo: existing
                 .map(|name| format!("keep {MOUNT_POINT}/{name}"))
-                .chain([format!("write {KEEP}")])
+                .chain([format!("write {CARRY_OVER_FILE}")])
                 .collect(),
             warnings: Vec::new(),
         })
@@ -98,48 +99,48 @@ impl Step for Keep {
     fn apply(&self, system: &System) -> Result<Vec<String>> {
         let read = |name: &str| {
             let path = pmxcfs::path(name);
-            if system.root.has(&path) {
-                system.root.text(&path).map(Some)
+            if system.root.exists(&path) {
+                system.root.read_text(&path).map(Some)
             } else {
                 Ok(None)
             }
         };
-        let mut kept = Kept {
-            keys: read(KEYS)?.unwrap_or_default(),
-            ..Kept::default()
+        let mut kept = CarriedOver {
+            keys: read(CLUSTER_AUTHORIZED_KEYS)?.unwrap_or_default(),
+            ..CarriedOver::default()
         };
-        for name in KEPT {
+        for name in CARRIED_OVER_FILES {
             if let Some(text) = read(name)? {
                 kept.files.insert(name.to_owned(), text);
             }
         }
 
         let text = serde_json::to_string_pretty(&kept).context("writing JSON")? + "\n";
-        files::write(&system.root.path(KEEP), text, 0o600)?;
+        files::write(&system.root.path(CARRY_OVER_FILE), text, 0o600)?;
         Ok(Vec::new())
     }
 }
 
 /// Keeps the services of Proxmox VE from starting until the identity is settled.
 pub fn hold_services(system: &System) -> Result<()> {
-    Hold.apply(system)?;
+    HoldServicesStep.apply(system)?;
     Ok(())
 }
 
 /// Keeps the services from starting, as the package does under the installer; *identity* releases
 /// them.
-struct Hold;
+struct HoldServicesStep;
 
-impl Step for Hold {
+impl Step for HoldServicesStep {
     fn name(&self) -> &'static str {
         "hold the services of Proxmox VE back"
     }
 
-    fn check(&self, system: &System) -> Result<Finding> {
-        let enabled = init::installed(&system.root)
+    fn check(&self, system: &System) -> Result<StepFinding> {
+        let enabled = init::installed_proxmox_services(&system.root)
             .rev()
-            .filter(|service| starts(&system.root, service));
-        Ok(Finding {
+            .filter(|service| is_enabled(&system.root, service));
+        Ok(StepFinding {
             todo: enabled
                 .map(|service| format!("keep {service} from starting in its runlevels"))
                 .collect(),
@@ -149,12 +150,16 @@ impl Step for Hold {
 
     fn apply(&self, system: &System) -> Result<Vec<String>> {
         let root = &system.root;
-        let installed: Vec<&str> = init::installed(root).rev().collect();
-        files::write(&root.path(HELD_LIST), installed.join("\n") + "\n", 0o644)?;
+        let installed: Vec<&str> = init::installed_proxmox_services(root).rev().collect();
+        files::write(
+            &root.path(HELD_SERVICES_FILE),
+            installed.join("\n") + "\n",
+            0o644,
+        )?;
         // Dependent services first: insserv does not disable one that an enabled script requires.
         for service in installed
             .into_iter()
-            .filter(|service| starts(root, service))
+            .filter(|service| is_enabled(root, service))
         {
             init::disable(system.runner, service)?;
         }
@@ -163,25 +168,25 @@ impl Step for Hold {
 }
 
 /// Stops the services, the cluster file system last.
-struct Stop;
+struct StopServicesStep;
 
-impl Step for Stop {
+impl Step for StopServicesStep {
     fn name(&self) -> &'static str {
         "stop the services of Proxmox VE"
     }
 
-    fn check(&self, system: &System) -> Result<Finding> {
-        let mounted = system.root.has(LOCAL_NODE_LINK);
+    fn check(&self, system: &System) -> Result<StepFinding> {
+        let mounted = system.root.exists(LOCAL_NODE_LINK);
         Ok(if mounted {
-            Finding::todo(format!("stop all that use {MOUNT_POINT}, and unmount it"))
+            StepFinding::todo(format!("stop all that use {MOUNT_POINT}, and unmount it"))
         } else {
-            Finding::done()
+            StepFinding::done()
         })
     }
 
     fn apply(&self, system: &System) -> Result<Vec<String>> {
         let mut warnings = Vec::new();
-        for name in init::installed(&system.root).rev() {
+        for name in init::installed_proxmox_services(&system.root).rev() {
             if let Some(stderr) = init::control(system, name, ServiceAction::Stop)? {
                 // What counts is that the file system is unmounted, and the next check finds that
                 // out.
@@ -194,76 +199,83 @@ impl Step for Stop {
 
 /// Gives root a plain `authorized_keys` again, instead of a link into the old database. Proxmox VE
 /// imports the file when it recreates the link (docs/facts.md 16).
-struct Keys(Vec<String>);
+struct RootKeysStep(Vec<String>);
 
-impl Keys {
-    fn wanted(&self, root: &Sysroot) -> Result<Vec<u8>> {
-        let existing = if is_link(root) {
+impl RootKeysStep {
+    fn wanted_content(&self, root: &Sysroot) -> Result<Vec<u8>> {
+        let existing = if is_authorized_keys_symlink(root) {
             None
         } else {
-            files::edited(&root.path(ROOT_KEYS))?
+            files::read_editable(&root.path(ROOT_AUTHORIZED_KEYS))?
         };
-        let kept = kept(root)?.keys;
-        let required = self
-            .0
-            .iter()
-            .fold(kept, |keys, key| ssh_keys::with_lines_of(&keys, key));
-        Ok(files::encoded(&ssh_keys::with_lines_of(
+        let kept = read_carried_over(root)?.keys;
+        let required = self.0.iter().fold(kept, |keys, key| {
+            ssh_keys::merge_authorized_keys(&keys, key)
+        });
+        Ok(files::encode_lossless(&ssh_keys::merge_authorized_keys(
             &existing.unwrap_or_default(),
             &required,
         )))
     }
 }
 
-fn is_link(root: &Sysroot) -> bool {
-    root.path(ROOT_KEYS).is_symlink()
+fn is_authorized_keys_symlink(root: &Sysroot) -> bool {
+    root.path(ROOT_AUTHORIZED_KEYS).is_symlink()
 }
 
-impl Step for Keys {
+impl Step for RootKeysStep {
     fn name(&self) -> &'static str {
         "keep root's keys"
     }
 
-    fn check(&self, system: &System) -> Result<Finding> {
+    fn check(&self, system: &System) -> Result<StepFinding> {
         let root = &system.root;
         // Before anything is kept, as in `cias plan`, the keys are still where they were.
-        let done = root.has(KEEP)
-            && !is_link(root)
-            && files::is(&root.path(ROOT_KEYS), self.wanted(root)?, 0o600);
+        let done = root.exists(CARRY_OVER_FILE)
+            && !is_authorized_keys_symlink(root)
+            && files::has_content(
+                &root.path(ROOT_AUTHORIZED_KEYS),
+                self.wanted_content(root)?,
+                0o600,
+            );
         Ok(if done {
-            Finding::done()
+            StepFinding::done()
         } else {
-            Finding::todo(format!(
-                "write {ROOT_KEYS} with the keys that open this node now, and the site's"
+            StepFinding::todo(format!(
+                "write {ROOT_AUTHORIZED_KEYS} with the keys that open this node now, and the site's"
             ))
         })
     }
 
     fn apply(&self, system: &System) -> Result<Vec<String>> {
         let root = &system.root;
-        if !root.has("/root/.ssh") {
-            files::make_folder(&root.path("/root/.ssh"), 0o700)?;
+        if !root.exists("/root/.ssh") {
+            files::create_dir(&root.path("/root/.ssh"), 0o700)?;
         }
-        files::write(&root.path(ROOT_KEYS), self.wanted(root)?, 0o600)?;
+        files::write(
+            &root.path(ROOT_AUTHORIZED_KEYS),
+            self.wanted_content(root)?,
+            0o600,
+        )?;
         Ok(Vec::new())
     }
 }
 
 /// Replaces the database by one without nodes.
-struct Renew;
+struct ReplaceDatabaseStep;
 
-impl Step for Renew {
+impl Step for ReplaceDatabaseStep {
     fn name(&self) -> &'static str {
         "make a fresh database of the cluster file system"
     }
 
-    fn check(&self, system: &System) -> Result<Finding> {
+    fn check(&self, system: &System) -> Result<StepFinding> {
         let sentences = [
-            format!("rename {DATABASE} to {BEFORE}"),
+            format!("rename {DATABASE} to {OLD_DATABASE}"),
             format!("make {DATABASE} with what was kept"),
         ];
-        let done = system.root.has(RENEWED);
-        Ok(Finding {
+        let done = system.root.exists(DATABASE_REPLACED_MARKER);
+        Ok(StepFinding {
             todo: if done { Vec::new() } else { sentences.into() },
             warnings: Vec::new(),
         })
@@ -271,11 +283,15 @@ impl Step for Renew {
 
     fn apply(&self, system: &System) -> Result<Vec<String>> {
         let root = &system.root;
-        let staging_dir = root.path(LAID);
-        let new_database = root.path(FRESH);
-        files::make_folder(&staging_dir, 0o700)?;
-        for (name, text) in kept(root)?.files {
-            files::write(&staging_dir.join(name), files::encoded(&text), 0o600)?;
+        let staging_dir = root.path(STAGING_DIR);
+        let new_database = root.path(NEW_DATABASE);
+        files::create_dir(&staging_dir, 0o700)?;
+        for (name, text) in read_carried_over(root)?.files {
+            files::write(
+                &staging_dir.join(name),
+                files::encode_lossless(&text),
+                0o600,
+            )?;
         }
 
         files::remove(&new_database)?;
@@ -284,18 +300,18 @@ impl Step for Renew {
 
         // SQLite's WAL and shared-memory files belong to the old database, and must be renamed
         // first.
-        if !root.has(BEFORE) {
+        if !root.exists(OLD_DATABASE) {
             for suffix in ["-wal", "-shm", ""] {
-                if root.has(&format!("{DATABASE}{suffix}")) {
+                if root.exists(&format!("{DATABASE}{suffix}")) {
                     files::rename(
                         &root.path(&format!("{DATABASE}{suffix}")),
-                        &root.path(&format!("{BEFORE}{suffix}")),
+                        &root.path(&format!("{OLD_DATABASE}{suffix}")),
                     )?;
                 }
             }
         }
         files::rename(&new_database, &root.path(DATABASE))?;
-        files::write(&root.path(RENEWED), "", 0o644)?;
+        files::write(&root.path(DATABASE_REPLACED_MARKER), "", 0o644)?;
         Ok(Vec::new())
     }
 }

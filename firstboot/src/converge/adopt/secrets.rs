@@ -1,13 +1,13 @@
 //! What `cias setup` says about the secrets in the site file that it was given.
 
-use crate::cluster::enrol::site_copy::{Given, holds_key};
+use crate::cluster::enrol::site_copy::{GivenSiteFiles, holds_join_key};
 use crate::host::system::Sysroot;
 use crate::host::text::write_line;
 
 /// What will happen to the join key, as shown below the plan.
-pub fn planned(given: &Given, keep_file: bool) -> String {
+pub fn describe_plan(given: &GivenSiteFiles, keep_file: bool) -> String {
     let mut text = String::new();
-    for path in &given.here {
+    for path in &given.local {
         let shown = path.display();
         let sentence = if keep_file {
             format!(
@@ -18,11 +18,11 @@ pub fn planned(given: &Given, keep_file: bool) -> String {
                 "remove the join key from {shown} once this node has joined (--keep-file leaves it)"
             )
         };
-        line(&mut text, &sentence);
+        push_item(&mut text, &sentence);
     }
-    for path in &given.elsewhere {
+    for path in &given.external {
         let shown = path.display();
-        line(
+        push_item(
             &mut text,
             &format!(
                 "{shown} is on another file system and keeps the site's join key: take it away from this node"
@@ -38,22 +38,22 @@ pub fn planned(given: &Given, keep_file: bool) -> String {
 }
 
 /// One sentence for each given file, saying which secrets it still holds after the setup.
-pub fn left(root: &Sysroot, given: &Given) -> Vec<String> {
-    let is_redaction_pending = !Given::noted(root).here.is_empty();
+pub fn remaining_secrets(root: &Sysroot, given: &GivenSiteFiles) -> Vec<String> {
+    let is_redaction_pending = !GivenSiteFiles::recorded(root).local.is_empty();
     let existing = given
-        .here
+        .local
         .iter()
-        .chain(&given.elsewhere)
+        .chain(&given.external)
         .filter(|path| path.exists());
 
     existing.map(|path| {
         let shown = path.display();
-        if !holds_key(path) {
+        if !holds_join_key(path) {
             format!(
                 "the join key was removed from {shown}; the site's other secrets are still in it and in /etc/cias/site.toml: remove {shown} \
                  if you do not need it here"
             )
-        } else if is_redaction_pending && given.here.contains(path) {
+        } else if is_redaction_pending && given.local.contains(path) {
             format!("{shown} holds the site's join key until this node has joined, which removes it")
         } else {
             format!("{shown} holds the site's join key: whoever gets it can join the cluster, so remove it from this node")
@@ -62,7 +62,7 @@ pub fn left(root: &Sysroot, given: &Given) -> Vec<String> {
     .collect()
 }
 
-fn line(text: &mut String, sentence: &str) {
+fn push_item(text: &mut String, sentence: &str) {
     // Writing to a string cannot fail.
     let _ = write_line(text, format_args!("    - {sentence}"));
 }

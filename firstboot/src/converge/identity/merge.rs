@@ -5,15 +5,15 @@ use std::net::IpAddr;
 
 /// Proxmox VE puts this name on the node's own line, which begins with the node's full and short
 /// names.
-const OWN: &str = "pvelocalhost";
+const PVE_LOCALHOST: &str = "pvelocalhost";
 
 /// A line of `/etc/hosts`.
-struct Entry {
+struct HostsEntry {
     address: IpAddr,
     names: Vec<String>,
 }
 
-impl Entry {
+impl HostsEntry {
     fn parse(line: &str) -> Option<Self> {
         let mut words = line.split('#').next()?.split_whitespace();
         let address = words.next()?.parse().ok()?;
@@ -23,14 +23,14 @@ impl Entry {
         })
     }
 
-    fn has(&self, name: &str) -> bool {
+    fn has_name(&self, name: &str) -> bool {
         self.names.iter().any(|own| own == name)
     }
 
     /// Is this the node's own line, and was `name` the node's name when the line was written?
     fn is_old_name(&self, name: &str) -> bool {
         let short = |name: &str| name.split('.').next().map(ToOwned::to_owned);
-        self.has(OWN)
+        self.has_name(PVE_LOCALHOST)
             && self
                 .names
                 .first()
@@ -39,34 +39,34 @@ impl Entry {
 
     /// Does `other` give an address for a name of this entry? `localhost` may be both `127.0.0.1`
     /// and `::1`.
-    fn is_met_by(&self, other: &Self) -> bool {
+    fn overlaps(&self, other: &Self) -> bool {
         let may_differ =
             self.address.is_loopback() && self.address.is_ipv4() != other.address.is_ipv4();
-        !may_differ && self.names.iter().any(|name| other.has(name))
+        !may_differ && self.names.iter().any(|name| other.has_name(name))
     }
 
     /// Does `other` have the same address and all of these names, perhaps with more?
-    fn is_said_by(&self, other: &Self) -> bool {
-        self.address == other.address && self.names.iter().all(|name| other.has(name))
+    fn is_covered_by(&self, other: &Self) -> bool {
+        self.address == other.address && self.names.iter().all(|name| other.has_name(name))
     }
 }
 
 /// Returns `/etc/hosts` with the lines of `wanted`; missing ones come first. If another line has
 /// one of their names, the name is removed there, so that it has a single address.
-pub(super) fn hosts(found: &str, wanted: &str) -> String {
-    let wanted: Vec<(&str, Entry)> = wanted
+pub(super) fn merge_hosts(found: &str, wanted: &str) -> String {
+    let wanted: Vec<(&str, HostsEntry)> = wanted
         .lines()
-        .filter_map(|line| Some((line, Entry::parse(line)?)))
+        .filter_map(|line| Some((line, HostsEntry::parse(line)?)))
         .collect();
-    let lines: Vec<(&str, Option<Entry>)> = found
+    let lines: Vec<(&str, Option<HostsEntry>)> = found
         .split_inclusive('\n')
-        .map(|line| (line, Entry::parse(line)))
+        .map(|line| (line, HostsEntry::parse(line)))
         .collect();
-    let overlapping = |entry: &Entry| -> Vec<&Entry> {
+    let overlapping = |entry: &HostsEntry| -> Vec<&HostsEntry> {
         wanted
             .iter()
             .map(|(_, ours)| ours)
-            .filter(|ours| ours.is_met_by(entry))
+            .filter(|ours| ours.overlaps(entry))
             .collect()
     };
 
@@ -77,7 +77,7 @@ pub(super) fn hosts(found: &str, wanted: &str) -> String {
         let covering = lines.iter().position(|(_, entry)| {
             entry
                 .as_ref()
-                .is_some_and(|entry| ours.is_said_by(entry) && overlapping(entry).len() == 1)
+                .is_some_and(|entry| ours.is_covered_by(entry) && overlapping(entry).len() == 1)
         });
         match covering {
             Some(index) => covering_lines.push(index),
@@ -98,14 +98,14 @@ pub(super) fn hosts(found: &str, wanted: &str) -> String {
 
 /// Rewrites a `line` of `/etc/hosts`, which parses as `entry`, without the names in `ours` and
 /// without the node's former name. The line's comment stays.
-fn without_our_names(line: &str, entry: &Entry, ours: &[&Entry]) -> String {
+fn without_our_names(line: &str, entry: &HostsEntry, ours: &[&HostsEntry]) -> String {
     let other_names: Vec<&str> = entry
         .names
         .iter()
         .map(String::as_str)
-        .filter(|name| !ours.iter().any(|ours| ours.has(name)) && !entry.is_old_name(name))
+        .filter(|name| !ours.iter().any(|ours| ours.has_name(name)) && !entry.is_old_name(name))
         .collect();
-    let comment = comment(line, &['#']);
+    let comment = trailing_comment(line, &['#']);
     if other_names.is_empty() {
         return comment.to_owned();
     }
@@ -115,21 +115,24 @@ fn without_our_names(line: &str, entry: &Entry, ours: &[&Entry]) -> String {
 }
 
 /// A setting in `/etc/resolv.conf`.
-enum Setting<'a> {
+enum ResolverSetting<'a> {
     Server(&'a str),
     Domains(Vec<&'a str>),
 }
 
 /// Where comments begin in `/etc/resolv.conf`.
-const MARKS: [char; 2] = ['#', ';'];
+const RESOLVER_COMMENT_CHARS: [char; 2] = ['#', ';'];
 
-impl<'a> Setting<'a> {
+impl<'a> ResolverSetting<'a> {
     fn parse(line: &'a str) -> Option<Self> {
         // The resolver knows a keyword only at the start of a line.
         if line.starts_with(char::is_whitespace) {
             return None;
         }
-        let mut words = line.split(MARKS).next()?.split_whitespace();
+        let mut words = line
+            .split(RESOLVER_COMMENT_CHARS)
+            .next()?
+            .split_whitespace();
         match words.next()? {
             "nameserver" => words.next().map(Self::Server),
             "search" | "domain" => Some(Self::Domains(words.collect())),
@@ -138,7 +141,7 @@ impl<'a> Setting<'a> {
     }
 
     /// All name servers of a text, and the domains of each line that has any.
-    fn all(text: &'a str) -> (Vec<&'a str>, Vec<Vec<&'a str>>) {
+    fn parse_all(text: &'a str) -> (Vec<&'a str>, Vec<Vec<&'a str>>) {
         let mut servers = Vec::new();
         let mut domains = Vec::new();
         for setting in text.lines().filter_map(Self::parse) {
@@ -153,9 +156,9 @@ impl<'a> Setting<'a> {
 
 /// Returns `/etc/resolv.conf` with the name servers and the domain of `wanted` before those that
 /// are there.
-pub(super) fn resolvers(found: &str, wanted: &str) -> String {
-    let (wanted_servers, wanted_domains) = Setting::all(wanted);
-    let (found_servers, found_domains) = Setting::all(found);
+pub(super) fn merge_resolv_conf(found: &str, wanted: &str) -> String {
+    let (wanted_servers, wanted_domains) = ResolverSetting::parse_all(wanted);
+    let (found_servers, found_domains) = ResolverSetting::parse_all(found);
     let mut domains: Vec<&str> = Vec::new();
     for domain in wanted_domains.iter().chain(&found_domains).flatten() {
         if !domains.contains(domain) {
@@ -173,13 +176,13 @@ pub(super) fn resolvers(found: &str, wanted: &str) -> String {
         text.extend(["nameserver ", server, "\n"]);
     }
     for line in found.split_inclusive('\n') {
-        let is_superseded = match Setting::parse(line) {
-            Some(Setting::Server(server)) => wanted_servers.contains(&server),
-            Some(Setting::Domains(_)) => true,
+        let is_superseded = match ResolverSetting::parse(line) {
+            Some(ResolverSetting::Server(server)) => wanted_servers.contains(&server),
+            Some(ResolverSetting::Domains(_)) => true,
             None => false,
         };
         text.push_str(if is_superseded {
-            comment(line, &MARKS)
+            trailing_comment(line, &RESOLVER_COMMENT_CHARS)
         } else {
             line
         });
@@ -188,7 +191,7 @@ pub(super) fn resolvers(found: &str, wanted: &str) -> String {
 }
 
 /// The comment at the end of a line, with its mark and the line's end.
-fn comment<'a>(line: &'a str, marks: &[char]) -> &'a str {
+fn trailing_comment<'a>(line: &'a str, marks: &[char]) -> &'a str {
     line.find(marks).map_or("", |at| &line[at..])
 }
 
@@ -200,8 +203,12 @@ mod tests {
                          10.254.0.254 cias-pve-master\n\n::1 ip6-localhost ip6-loopback\n";
 
     fn merged(found: &str) -> String {
-        let text = hosts(found, HOSTS);
-        assert_eq!(hosts(&text, HOSTS), text, "a second time changes nothing");
+        let text = merge_hosts(found, HOSTS);
+        assert_eq!(
+            merge_hosts(&text, HOSTS),
+            text,
+            "a second time changes nothing"
+        );
         text
     }
 
@@ -225,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn our_names_lead_to_one_place_and_names_beside_them_stay() {
+    fn our_names_resolve_to_one_address_and_other_names_stay() {
         for (found, kept, gone) in [
             ("127.0.1.1 n\n", "", "127.0.1.1"),
             (
@@ -274,7 +281,9 @@ mod tests {
                 let text = merged(&found);
                 let of = |name: &str| {
                     text.lines()
-                        .filter(|line| Entry::parse(line).is_some_and(|entry| entry.has(name)))
+                        .filter(|line| {
+                            HostsEntry::parse(line).is_some_and(|entry| entry.has_name(name))
+                        })
                         .count()
                 };
                 assert_eq!(
@@ -319,8 +328,8 @@ mod tests {
                 "search example.com old.example\nnameserver 10.0.0.254\nnameserver 9.9.9.9\noptions timeout:1\n",
             ),
         ] {
-            assert_eq!(resolvers(found, wanted), text, "{found}");
-            assert_eq!(resolvers(text, wanted), text, "{found}, again");
+            assert_eq!(merge_resolv_conf(found, wanted), text, "{found}");
+            assert_eq!(merge_resolv_conf(text, wanted), text, "{found}, again");
         }
     }
 }

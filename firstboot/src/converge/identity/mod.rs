@@ -10,5 +10,5 @@ pub mod server;
 mod settle;
 mod steps;
 
-pub use plan::{Plan, Present};
-pub use settle::{Settled, settle};
+pub use plan::{ExistingFiles, IdentityPlan};
+pub use settle::{SettledRole, decide_role};

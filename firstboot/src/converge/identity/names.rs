@@ -4,8 +4,8 @@ use anyhow::Result;
 use minijinja::context;
 use serde::Serialize;
 
-use crate::facts::ports::is_left_over;
-use crate::facts::{Facts, Kind, Nic};
+use crate::facts::ports::is_temporary_name;
+use crate::facts::{Nic, NicKind, ServerFacts};
 use crate::host::render::render;
 use crate::host::runner::Command;
 use crate::host::system::System;
@@ -13,7 +13,7 @@ use crate::site::values;
 
 /// One NIC's line in the rules.
 #[derive(Debug, Serialize)]
-struct Rule<'f> {
+struct UdevRule<'f> {
     name: String,
     driver: &'f str,
     mac: Option<&'f str>,
@@ -22,9 +22,9 @@ struct Rule<'f> {
 
 /// Renders the udev rules. Unused NICs get rules too, or they could take the name of a NIC that is
 /// used.
-pub(super) fn rules(nics: &[Nic]) -> Result<String> {
-    let rules: Vec<Rule> = proper(nics)
-        .map(|(nic, name)| rule(nics, nic, name))
+pub(super) fn render_udev_rules(nics: &[Nic]) -> Result<String> {
+    let rules: Vec<UdevRule> = with_final_names(nics)
+        .map(|(nic, name)| udev_rule(nics, nic, name))
         .collect();
     render(
         "70-persistent-net.rules",
@@ -35,8 +35,8 @@ pub(super) fn rules(nics: &[Nic]) -> Result<String> {
 
 /// The rule matches the NIC's MAC address, and also its slot if the address is not unique. A
 /// virtual function may have a new address at each boot, so only its slot counts.
-fn rule<'f>(nics: &'f [Nic], nic: &'f Nic, name: String) -> Rule<'f> {
-    let has_stable_mac = nic.kind != Kind::VirtualFunction && values::mac(&nic.mac).is_ok();
+fn udev_rule<'f>(nics: &'f [Nic], nic: &'f Nic, name: String) -> UdevRule<'f> {
+    let has_stable_mac = nic.kind != NicKind::VirtualFunction && values::mac(&nic.mac).is_ok();
     let is_shared = nics.iter().filter(|other| other.mac == nic.mac).count() > 1;
     let mac = if has_stable_mac || nic.path.is_none() {
         Some(nic.mac.as_str())
@@ -49,7 +49,7 @@ fn rule<'f>(nics: &'f [Nic], nic: &'f Nic, name: String) -> Rule<'f> {
         None
     };
     let driver = nic.driver.as_deref().unwrap_or("unknown");
-    Rule {
+    UdevRule {
         name,
         driver,
         mac,
@@ -59,15 +59,15 @@ fn rule<'f>(nics: &'f [Nic], nic: &'f Nic, name: String) -> Rule<'f> {
 
 /// Each Ethernet NIC with its name, or with a free one if its name is left over from a failed
 /// rename.
-fn proper(nics: &[Nic]) -> impl Iterator<Item = (&Nic, String)> {
+fn with_final_names(nics: &[Nic]) -> impl Iterator<Item = (&Nic, String)> {
     let mut free_names = (0..)
         .map(|n| format!("eth{n}"))
         .filter(|name| nics.iter().all(|nic| nic.name != *name));
     let ethernet_nics = nics
         .iter()
-        .filter(|nic| matches!(nic.kind, Kind::Ethernet | Kind::VirtualFunction));
+        .filter(|nic| matches!(nic.kind, NicKind::Ethernet | NicKind::VirtualFunction));
     ethernet_nics.map(move |nic| {
-        let name = if is_left_over(&nic.name) {
+        let name = if is_temporary_name(&nic.name) {
             free_names.next()
         } else {
             None
@@ -78,9 +78,9 @@ fn proper(nics: &[Nic]) -> impl Iterator<Item = (&Nic, String)> {
 
 /// Gives free names to NICs whose names are left over from a failed rename, so that they are usable
 /// in this boot. Must run before the network comes up, because a NIC that is up cannot be renamed.
-pub fn mend(system: &System) {
-    let facts = Facts::gather(&system.root, system.runner);
-    for (nic, name) in proper(&facts.nics).filter(|(nic, name)| nic.name != *name) {
+pub fn repair_leftover_names(system: &System) {
+    let facts = ServerFacts::gather(&system.root, system.runner);
+    for (nic, name) in with_final_names(&facts.nics).filter(|(nic, name)| nic.name != *name) {
         let rename = Command::new("ip").args(["link", "set", "dev", &nic.name, "name", &name]);
         match system.runner.run(&rename) {
             Ok(_) => log::info!("the network port {} is {name} from now on", nic.name),

@@ -4,20 +4,20 @@
 use anyhow::Result;
 use minijinja::context;
 
-use super::settle::Settled;
-use super::steps::{HostName, Release, Remove, WriteFile};
+use super::settle::SettledRole;
+use super::steps::{ReleaseServicesStep, RemoveStrayFileStep, SetHostNameStep, WriteFileStep};
 use super::{merge, names};
-use crate::facts::{Facts, ports};
+use crate::facts::{ServerFacts, ports};
 use crate::host::files;
 use crate::host::render::render;
 use crate::notify::maincf;
-use crate::site::{NodeAddress, Site};
-use crate::state::journal::Role;
+use crate::site::{NodeIdentity, Site};
+use crate::state::journal::NodeRole;
 use crate::state::step::Step;
 
 /// Files that are edited rather than replaced: texts as [`files::edited`] reads them.
 #[derive(Clone, Debug, Default)]
-pub struct Present {
+pub struct ExistingFiles {
     /// `/etc/postfix/main.cf`, if postfix is installed.
     pub postfix: Option<String>,
     /// `/etc/hosts`.
@@ -28,50 +28,55 @@ pub struct Present {
 
 /// `cias plan` prints this plan and `cias run` applies it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Plan {
-    pub role: Role,
+pub struct IdentityPlan {
+    pub role: NodeRole,
     /// The node's name and address; `None` while it waits.
-    pub place: Option<NodeAddress>,
+    pub identity: Option<NodeIdentity>,
     /// Why the server waits.
-    pub reason: Option<String>,
+    pub waiting_reason: Option<String>,
     /// Which NICs are used, and why not the rest.
-    pub ports: String,
+    pub nic_summary: String,
     files: Vec<(&'static str, Vec<u8>)>,
 }
 
-impl Plan {
+impl IdentityPlan {
     /// Plans for a server. The bridge of a waiting server gets no address, because the address that
     /// Proxmox's installer has set is the founder's.
-    pub fn new(site: &Site, facts: &Facts, settled: Settled, present: &Present) -> Result<Self> {
+    pub fn new(
+        site: &Site,
+        facts: &ServerFacts,
+        settled: SettledRole,
+        present: &ExistingFiles,
+    ) -> Result<Self> {
         let (role, identity, reason) = match settled {
-            Settled::Founder(identity) => (Role::Founder, Some(identity), None),
-            Settled::Node(identity, _) => (Role::Node, Some(identity), None),
-            Settled::Waiting(reason) => (Role::Waiting, None, Some(reason)),
+            SettledRole::Founder(identity) => (NodeRole::Founder, Some(identity), None),
+            SettledRole::Node(identity, _) => (NodeRole::Node, Some(identity), None),
+            SettledRole::Waiting(reason) => (NodeRole::Waiting, None, Some(reason)),
         };
 
         let mut files = vec![
             (
                 "/etc/udev/rules.d/70-persistent-net.rules",
-                names::rules(&facts.nics)?.into(),
+                names::render_udev_rules(&facts.nics)?.into(),
             ),
             (
                 "/etc/network/interfaces",
-                interfaces(site, facts, identity.as_ref())?.into(),
+                render_interfaces(site, facts, identity.as_ref())?.into(),
             ),
         ];
         if let Some(identity) = &identity {
-            files.extend(named(site, identity, present)?);
+            files.extend(host_name_files(site, identity, present)?);
             if let Some(text) = &present.postfix {
-                let text = maincf::with(text, "myhostname", &identity.fqdn);
-                files.push(("/etc/postfix/main.cf", files::encoded(&text)));
+                let text = maincf::with_setting(text, "myhostname", &identity.fqdn);
+                files.push(("/etc/postfix/main.cf", files::encode_lossless(&text)));
             }
         }
 
         Ok(Self {
             role,
-            place: identity,
-            reason,
-            ports: ports::sentence(&facts.nics),
+            identity,
+            waiting_reason: reason,
+            nic_summary: ports::describe_nics(&facts.nics),
             files,
         })
     }
@@ -86,24 +91,30 @@ impl Plan {
     pub fn steps(&self) -> Vec<Box<dyn Step>> {
         let mut steps: Vec<Box<dyn Step>> = Vec::new();
         for (path, content) in &self.files {
-            steps.push(Box::new(WriteFile::new(path, content.clone())));
+            steps.push(Box::new(WriteFileStep::new(path, content.clone())));
         }
-        steps.push(Box::new(Remove::new("/etc/network/interfaces.new")));
-        if let Some(identity) = &self.place {
-            steps.push(Box::new(HostName(identity.name.clone())));
-            steps.push(Box::new(Release));
+        steps.push(Box::new(RemoveStrayFileStep::new(
+            "/etc/network/interfaces.new",
+        )));
+        if let Some(identity) = &self.identity {
+            steps.push(Box::new(SetHostNameStep(identity.name.clone())));
+            steps.push(Box::new(ReleaseServicesStep));
         }
         steps
     }
 }
 
-fn interfaces(site: &Site, facts: &Facts, identity: Option<&NodeAddress>) -> Result<String> {
+fn render_interfaces(
+    site: &Site,
+    facts: &ServerFacts,
+    identity: Option<&NodeIdentity>,
+) -> Result<String> {
     let net = &site.network;
     render(
         "interfaces",
         include_str!("../../../../overlay/templates/interfaces.j2"),
         context! {
-            nics => facts.ports().collect::<Vec<_>>(),
+            nics => facts.used_nics().collect::<Vec<_>>(),
             miimon => net.bond_miimon,
             mode => net.bond_mode,
             address => identity.map(|identity| identity.address),
@@ -114,10 +125,10 @@ fn interfaces(site: &Site, facts: &Facts, identity: Option<&NodeAddress>) -> Res
 }
 
 /// The files that hold the node's name. They know the Master by the VIP, which moves with the role.
-fn named(
+fn host_name_files(
     site: &Site,
-    identity: &NodeAddress,
-    present: &Present,
+    identity: &NodeIdentity,
+    present: &ExistingFiles,
 ) -> Result<[(&'static str, Vec<u8>); 4]> {
     let hosts = render(
         "hosts",
@@ -132,15 +143,18 @@ fn named(
 
     let merged =
         |found: &Option<String>, merge: fn(&str, &str) -> String, wanted: String| match found {
-            Some(found) => files::encoded(&merge(found, &wanted)),
+            Some(found) => files::encode_lossless(&merge(found, &wanted)),
             None => wanted.into_bytes(),
         };
     Ok([
         ("/etc/hostname", format!("{}\n", identity.name).into()),
-        ("/etc/hosts", merged(&present.hosts, merge::hosts, hosts)),
+        (
+            "/etc/hosts",
+            merged(&present.hosts, merge::merge_hosts, hosts),
+        ),
         (
             "/etc/resolv.conf",
-            merged(&present.resolvers, merge::resolvers, resolvers),
+            merged(&present.resolvers, merge::merge_resolv_conf, resolvers),
         ),
         ("/etc/mailname", format!("{}\n", identity.fqdn).into()),
     ])
@@ -148,29 +162,29 @@ fn named(
 
 #[cfg(test)]
 mod tests {
-    use super::super::settle::settle;
+    use super::super::settle::decide_role;
     use super::super::settle::tests::facts;
     use super::*;
     use crate::site::testing::example_with;
-    use crate::state::agent::Decision;
+    use crate::state::agent::BootstrapDecision;
 
-    fn plan(more: &str, macs: &[&str]) -> Plan {
+    fn plan(more: &str, macs: &[&str]) -> IdentityPlan {
         decided(more, macs, None)
     }
 
-    fn decided(more: &str, macs: &[&str], decision: Option<&Decision>) -> Plan {
+    fn decided(more: &str, macs: &[&str], decision: Option<&BootstrapDecision>) -> IdentityPlan {
         let site = example_with(more);
         let facts = facts(macs, Some("LAB-1"));
-        let settled = settle(&site, &facts, decision, Vec::new).unwrap();
+        let settled = decide_role(&site, &facts, decision, Vec::new).unwrap();
         let postfix =
             "myhostname=old.example.com\nmydestination = $myhostname\nmyhostname = x\n".to_owned();
-        Plan::new(
+        IdentityPlan::new(
             &site,
             &facts,
             settled,
-            &Present {
+            &ExistingFiles {
                 postfix: Some(postfix),
-                ..Present::default()
+                ..ExistingFiles::default()
             },
         )
         .unwrap()
@@ -178,7 +192,7 @@ mod tests {
 
     /// Compares all files of a plan, in one text, with a fixture; `CIAS_BLESS=1` writes the
     /// fixture.
-    fn assert_renders(plan: &Plan, fixture: &str) {
+    fn assert_renders(plan: &IdentityPlan, fixture: &str) {
         let path = format!(
             "{}/tests/fixtures/rendered/{fixture}",
             env!("CARGO_MANIFEST_DIR")
@@ -214,14 +228,14 @@ mod tests {
     }
 
     #[test]
-    fn a_nodes_files_name_the_role_address_whoever_gave_it_its_place() {
-        let decision = Decision::Offered {
+    fn a_nodes_files_name_the_vip_whichever_master_made_the_offer() {
+        let decision = BootstrapDecision::Offered {
             address: [10, 254, 1, 7].into(),
             name: "pve-rack-a-1-7".into(),
             master: [10, 254, 0, 1].into(),
         };
         let plan = decided("", &MACS, Some(&decision));
-        assert_eq!(plan.role, Role::Node);
+        assert_eq!(plan.role, NodeRole::Node);
         assert_renders(&plan, "node-two-ports.txt");
     }
 
@@ -230,14 +244,14 @@ mod tests {
         let site = example_with(PIN);
         let facts = facts(&MACS, Some("LAB-1"));
         let theirs = b"# M\xfcller\r\n";
-        let found = || Some(files::decoded(theirs));
-        let present = Present {
+        let found = || Some(files::decode_lossless(theirs));
+        let present = ExistingFiles {
             postfix: found(),
             hosts: found(),
             resolvers: found(),
         };
-        let settled = settle(&site, &facts, None, Vec::new).unwrap();
-        let plan = Plan::new(&site, &facts, settled, &present).unwrap();
+        let settled = decide_role(&site, &facts, None, Vec::new).unwrap();
+        let plan = IdentityPlan::new(&site, &facts, settled, &present).unwrap();
         for path in ["/etc/postfix/main.cf", "/etc/hosts", "/etc/resolv.conf"] {
             let (_, content) = plan.files.iter().find(|(name, _)| *name == path).unwrap();
             assert!(
@@ -251,7 +265,7 @@ mod tests {
     fn a_waiting_server_gets_a_bridge_without_an_address_and_no_name() {
         let plan = plan("", &MACS);
         assert_renders(&plan, "waiting-two-ports.txt");
-        assert_eq!((plan.role, &plan.place), (Role::Waiting, &None));
+        assert_eq!((plan.role, &plan.identity), (NodeRole::Waiting, &None));
         assert!(
             !plan
                 .steps()

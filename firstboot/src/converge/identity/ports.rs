@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 
 /// The configuration of ifupdown.
-pub const INTERFACES: &str = "/etc/network/interfaces";
+pub const INTERFACES_FILE: &str = "/etc/network/interfaces";
 /// The udev rules that name the NICs.
-pub const RULES: &str = "/etc/udev/rules.d/70-persistent-net.rules";
+pub const UDEV_RULES_FILE: &str = "/etc/udev/rules.d/70-persistent-net.rules";
 
 /// The keywords of the line that lists a bond's NICs.
-const PORTS: [&str; 3] = ["slaves", "bond-slaves", "bond_slaves"];
+const BOND_MEMBER_KEYWORDS: [&str; 3] = ["slaves", "bond-slaves", "bond_slaves"];
 
 /// Returns `text` with the bond's missing NICs replaced by those that exist now. `fresh` is the
 /// file as it would be generated today.
@@ -16,12 +16,13 @@ const PORTS: [&str; 3] = ["slaves", "bond-slaves", "bond_slaves"];
 /// Everything else stays, and a NIC that the file uses for something else is not taken. If
 /// `all_new`, surplus NICs join the bond too, since nobody can tell where the cables are. Otherwise
 /// the NICs in `unused`, which exist but are not used, do not count as missing.
-pub fn replaced(text: &str, fresh: &str, unused: &[&str], all_new: bool) -> String {
-    let present = bonded(fresh).unwrap_or_default();
+pub fn replace_bond_nics(text: &str, fresh: &str, unused: &[&str], all_new: bool) -> String {
+    let present = bond_nics(fresh).unwrap_or_default();
     // The web interface writes a manual stanza for every NIC, even for one that has no use.
-    let uses_nic =
-        |line: &str, name: &str| names(line, name) && !(all_new && is_single(line, name));
-    let Some((bond_line, old_nics)) = bond(text) else {
+    let uses_nic = |line: &str, name: &str| {
+        mentions_nic(line, name) && !(all_new && is_manual_stanza(line, name))
+    };
+    let Some((bond_line, old_nics)) = find_bond(text) else {
         // Without a bond there is nothing to replace, and an administrator's own setup may well
         // work.
         let keep_file = !all_new
@@ -79,7 +80,7 @@ struct BondChange<'a> {
 impl BondChange<'_> {
     /// Rewrites `text`, whose line with the index `bond_line` lists the bond's NICs.
     fn apply(&self, text: &str, bond_line: usize) -> String {
-        let has_stanza = |name: &str| text.lines().any(|line| is_single(line, name));
+        let has_stanza = |name: &str| text.lines().any(|line| is_manual_stanza(line, name));
         let mut output = String::new();
         for (index, line) in text.split_inclusive('\n').enumerate() {
             if index == bond_line {
@@ -91,13 +92,13 @@ impl BondChange<'_> {
 
             if line.split_whitespace().eq(["auto", "bond0"]) {
                 let without_stanza = self.surplus.iter().filter(|name| !has_stanza(name));
-                output.extend(without_stanza.map(|name| single(name)));
+                output.extend(without_stanza.map(|name| manual_stanza(name)));
             }
             // A replacement that already has a manual stanza must not get a second one.
             let would_duplicate_stanza = self
                 .replacements
                 .iter()
-                .any(|(old, new)| is_single(line, old) && new.is_some_and(has_stanza));
+                .any(|(old, new)| is_manual_stanza(line, old) && new.is_some_and(has_stanza));
             if would_duplicate_stanza || is_comment(line) {
                 output.push_str(line);
             } else {
@@ -121,7 +122,7 @@ impl BondChange<'_> {
 }
 
 /// Does the line name the NIC, or a VLAN or a second address on it?
-fn names(line: &str, nic: &str) -> bool {
+fn mentions_nic(line: &str, nic: &str) -> bool {
     !is_comment(line)
         && line
             .split_whitespace()
@@ -133,23 +134,23 @@ fn is_comment(line: &str) -> bool {
 }
 
 /// The stanza that the file has for each NIC of the bond.
-fn single(name: &str) -> String {
+fn manual_stanza(name: &str) -> String {
     format!("iface {name} inet manual\n\n")
 }
 
-fn is_single(line: &str, name: &str) -> bool {
+fn is_manual_stanza(line: &str, name: &str) -> bool {
     line.split_whitespace()
         .eq(["iface", name, "inet", "manual"])
 }
 
 /// The NICs of the LAN's bond.
-pub fn bonded(text: &str) -> Option<Vec<&str>> {
-    bond(text).map(|(_, ports)| ports)
+pub fn bond_nics(text: &str) -> Option<Vec<&str>> {
+    find_bond(text).map(|(_, ports)| ports)
 }
 
 /// The index of the line that lists the NICs of the LAN's bond, and those NICs. An administrator
 /// may have added other bonds besides `bond0`.
-fn bond(text: &str) -> Option<(usize, Vec<&str>)> {
+fn find_bond(text: &str) -> Option<(usize, Vec<&str>)> {
     let mut stanza = "";
     let mut found = None;
     for (index, line) in text.lines().enumerate() {
@@ -158,7 +159,10 @@ fn bond(text: &str) -> Option<(usize, Vec<&str>)> {
             Some("iface") => stanza = words.next().unwrap_or_default(),
             // A list that goes on in the next line is left to the person who wrote it.
             Some(_) if line.ends_with('\\') => {}
-            Some(first) if PORTS.contains(&first) && (found.is_none() || stanza == "bond0") => {
+            Some(first)
+                if BOND_MEMBER_KEYWORDS.contains(&first)
+                    && (found.is_none() || stanza == "bond0") =>
+            {
                 found = Some((index, words.collect()));
             }
             _ => {}
@@ -174,7 +178,7 @@ mod tests {
     fn file(ports: &[&str], more: &str) -> String {
         let single = ports
             .iter()
-            .map(|name| single(name))
+            .map(|name| manual_stanza(name))
             .collect::<Vec<_>>()
             .concat();
         format!(
@@ -184,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_ports_are_other_ones_and_what_a_person_wrote_stays() {
+    fn only_the_nics_change_and_manual_edits_stay() {
         let own = "\tup ethtool -s eth0 wol g # not eth01\n\niface eth9 inet manual\n";
         let theirs = own.replace("eth0 ", "eth2 ");
         for (old, new, all, more, wanted, kept) in [
@@ -241,10 +245,10 @@ mod tests {
                 "",
             ),
         ] {
-            let found = replaced(&file(old, more), &file(new, ""), &["usb0"], all);
+            let found = replace_bond_nics(&file(old, more), &file(new, ""), &["usb0"], all);
             assert_eq!(found, file(wanted, kept), "{old:?} {new:?}");
         }
-        let fewer = replaced(
+        let fewer = replace_bond_nics(
             &file(&["eth0", "eth1"], ""),
             &file(&["eth2"], ""),
             &[],
@@ -255,20 +259,21 @@ mod tests {
             "{fewer}"
         );
         assert_eq!(
-            replaced("auto eth0\n", &file(&["eth2"], ""), &[], true),
+            replace_bond_nics("auto eth0\n", &file(&["eth2"], ""), &[], true),
             file(&["eth2"], ""),
             "no bond at all"
         );
     }
 
     #[test]
-    fn a_port_with_another_use_is_not_taken() {
+    fn a_nic_with_another_use_is_not_taken() {
         let bond = |name: &str, ports: &str| {
             format!("auto {name}\niface {name} inet manual\n\tslaves {ports}\n\n")
         };
-        let one = |ports: &str| format!("{}{}", single("eth0"), bond("bond0", ports));
-        let two =
-            |ports: &str, more: &str| format!("{}{}{more}", single(ports), bond("bond0", ports));
+        let one = |ports: &str| format!("{}{}", manual_stanza("eth0"), bond("bond0", ports));
+        let two = |ports: &str, more: &str| {
+            format!("{}{}{more}", manual_stanza(ports), bond("bond0", ports))
+        };
         let vlan = "iface eth2.7 inet manual\n";
         for (what, text, new, all, wanted) in [
             (
@@ -308,22 +313,22 @@ mod tests {
             ),
             (
                 "named and not used",
-                two("eth0", &single("eth2")),
+                two("eth0", &manual_stanza("eth2")),
                 "eth2",
                 false,
-                two("eth0", &single("eth2")),
+                two("eth0", &manual_stanza("eth2")),
             ),
             (
                 "named and not used, where all are other ones",
-                two("eth0", &single("eth2")),
+                two("eth0", &manual_stanza("eth2")),
                 "eth2 eth3",
                 true,
                 format!(
                     "{}{}{}{}",
-                    single("eth0"),
-                    single("eth3"),
+                    manual_stanza("eth0"),
+                    manual_stanza("eth3"),
                     bond("bond0", "eth2 eth3"),
-                    single("eth2")
+                    manual_stanza("eth2")
                 ),
             ),
             (
@@ -349,7 +354,7 @@ mod tests {
             ),
         ] {
             assert_eq!(
-                replaced(&text, &bond("bond0", new), &[], all),
+                replace_bond_nics(&text, &bond("bond0", new), &[], all),
                 wanted,
                 "{what}"
             );

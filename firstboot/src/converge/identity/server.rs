@@ -9,91 +9,96 @@ use std::collections::BTreeSet;
 use anyhow::Result;
 
 use super::names;
-use super::ports::{self, INTERFACES, RULES};
-use super::steps::{RELEASE, replace};
+use super::ports::{self, INTERFACES_FILE, UDEV_RULES_FILE};
+use super::steps::{RELEASE_STEP_NAME, replace_with_backup};
 use crate::cluster::address_conflict;
 use crate::converge::node;
-use crate::facts::Facts;
-use crate::facts::disks::{Source, own};
+use crate::facts::ServerFacts;
+use crate::facts::disks::{DiskSource, own};
 use crate::host::files;
-use crate::host::outcome::Class;
+use crate::host::outcome::ErrorClass;
 use crate::host::system::System;
 use crate::site::{Site, installed};
-use crate::state::journal::{self, Journal, NIC, Progress, SERIAL, State};
+use crate::state::journal::{self, Journal, JournalState, MAC_PREFIX, SERIAL_PREFIX, WorkProgress};
 
 /// How this server compares with the one in the journal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Server {
+pub enum HardwareMatch {
     /// The same server, or nothing was settled yet.
     Same,
     /// The same server, with some of its NICs replaced.
-    SomePorts,
+    SomeNicsReplaced,
     /// The same server, but all of its NICs are new.
-    OtherPorts,
-    Other,
+    AllNicsReplaced,
+    OtherServer,
 }
 
 /// What identifies a server.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Marks {
-    /// Serial number and MAC addresses, as in [`State::machine`].
-    pub machine: Vec<String>,
+pub struct ServerIds {
+    /// Serial number and MAC addresses, as in [`JournalState::machine`].
+    pub hardware_ids: Vec<String>,
     /// MAC addresses of NICs that exist but are not used, in the same form.
-    pub unused: Vec<String>,
-    /// As in [`State::disk`].
-    pub disk: Vec<String>,
+    pub unused_nics: Vec<String>,
+    /// As in [`JournalState::system_disk_ids`].
+    pub system_disk_ids: Vec<String>,
 }
 
-impl Marks {
+impl ServerIds {
     /// Reads this server's ids. A system disk that cannot be identified counts as another disk.
-    pub fn read(system: &System, facts: &Facts) -> Self {
-        let hardware = facts.who();
-        let unused = facts.nics.iter().filter(|nic| nic.unused.is_some());
-        let unused = unused.map(|nic| format!("{NIC}{}", nic.mac)).collect();
+    pub fn read(system: &System, facts: &ServerFacts) -> Self {
+        let hardware = facts.hardware_id();
+        let unused = facts.nics.iter().filter(|nic| nic.unused_reason.is_some());
+        let unused = unused
+            .map(|nic| format!("{MAC_PREFIX}{}", nic.mac))
+            .collect();
         let serial = hardware
             .serial
             .iter()
-            .map(|serial| format!("{SERIAL}{serial}"));
-        let macs = hardware.macs.iter().map(|mac| format!("{NIC}{mac}"));
-        let disk = Source::machine(system.runner)
-            .below(&system.root)
-            .system_marks()
+            .map(|serial| format!("{SERIAL_PREFIX}{serial}"));
+        let macs = hardware.macs.iter().map(|mac| format!("{MAC_PREFIX}{mac}"));
+        let disk = DiskSource::of_this_server(system.runner)
+            .with_root(&system.root)
+            .system_disk_ids()
             .unwrap_or_else(|error| {
                 log::debug!("warning: it cannot be told which disk the system is on: {error:#}");
                 Vec::new()
             });
         Self {
-            machine: serial.chain(macs).collect(),
-            unused,
-            disk,
+            hardware_ids: serial.chain(macs).collect(),
+            unused_nics: unused,
+            system_disk_ids: disk,
         }
     }
 }
 
 /// Has this node run under its name and address? That stays true even if the node is refused later.
 /// A server that waits for an identity never has the step that releases the services.
-pub fn has_run(state: &State) -> bool {
-    let released = |stage: &journal::Stage| {
+pub fn has_run(state: &JournalState) -> bool {
+    let released = |stage: &journal::StageRecord| {
         stage
             .steps
             .iter()
-            .any(|step| step.name == RELEASE && step.progress.is_done())
+            .any(|step| step.name == RELEASE_STEP_NAME && step.progress.is_done())
     };
-    state.is_settled()
-        || (state.place.is_some() && state.stage(journal::IDENTITY).is_some_and(released))
+    state.has_identity()
+        || (state.identity.is_some() && state.stage(journal::IDENTITY_STAGE).is_some_and(released))
 }
 
 /// Is the identity complete? It is on a node that was refused later, but not after an interrupted
 /// `--again`.
-pub fn is_left_alone(state: &State) -> bool {
+pub fn is_identity_complete(state: &JournalState) -> bool {
     let is_complete =
-        |stage: &journal::Stage| stage.steps.iter().all(|step| step.progress.is_done());
-    has_run(state) && state.stage(journal::IDENTITY).is_some_and(is_complete)
+        |stage: &journal::StageRecord| stage.steps.iter().all(|step| step.progress.is_done());
+    has_run(state)
+        && state
+            .stage(journal::IDENTITY_STAGE)
+            .is_some_and(is_complete)
 }
 
 /// Compares this server with the one in the journal. After a repair the same server may have
 /// another serial number or some other NICs.
-pub fn compare(known: &State, ids: &Marks) -> Server {
+pub fn compare_hardware(known: &JournalState, ids: &ServerIds) -> HardwareMatch {
     let with_prefix = |machine: &[String], prefix: &str| -> BTreeSet<String> {
         machine
             .iter()
@@ -101,76 +106,81 @@ pub fn compare(known: &State, ids: &Marks) -> Server {
             .cloned()
             .collect()
     };
-    let old_macs = with_prefix(&known.machine, NIC);
-    let new_macs = with_prefix(&ids.machine, NIC);
-    if known.place.is_none() || known.machine.is_empty() || ids.machine.is_empty() {
-        return Server::Same;
+    let old_macs = with_prefix(&known.hardware_ids, MAC_PREFIX);
+    let new_macs = with_prefix(&ids.hardware_ids, MAC_PREFIX);
+    if known.identity.is_none() || known.hardware_ids.is_empty() || ids.hardware_ids.is_empty() {
+        return HardwareMatch::Same;
     }
 
-    let has_same_serial =
-        !with_prefix(&known.machine, SERIAL).is_disjoint(&with_prefix(&ids.machine, SERIAL));
-    let has_same_serial_and_disk = has_same_serial && own::is_same(&known.disk, &ids.disk);
+    let has_same_serial = !with_prefix(&known.hardware_ids, SERIAL_PREFIX)
+        .is_disjoint(&with_prefix(&ids.hardware_ids, SERIAL_PREFIX));
+    let has_same_serial_and_disk =
+        has_same_serial && own::is_same_disk(&known.system_disk_ids, &ids.system_disk_ids);
     // A NIC that still exists but is no longer used is not gone.
     let is_nic_gone = old_macs
         .iter()
-        .any(|mac| !new_macs.contains(mac) && !ids.unused.contains(mac));
+        .any(|mac| !new_macs.contains(mac) && !ids.unused_nics.contains(mac));
 
     if !old_macs.is_disjoint(&new_macs) {
         let is_replaced = is_nic_gone && !new_macs.is_subset(&old_macs);
         return if is_replaced && has_same_serial_and_disk {
-            Server::SomePorts
+            HardwareMatch::SomeNicsReplaced
         } else {
-            Server::Same
+            HardwareMatch::Same
         };
     }
 
     match (has_same_serial, has_same_serial_and_disk) {
         // Without any NIC there is none to switch to.
-        (true, _) if new_macs.is_empty() => Server::Same,
-        (_, true) if !is_nic_gone => Server::Same,
-        (_, true) => Server::OtherPorts,
-        _ => Server::Other,
+        (true, _) if new_macs.is_empty() => HardwareMatch::Same,
+        (_, true) if !is_nic_gone => HardwareMatch::Same,
+        (_, true) => HardwareMatch::AllNicsReplaced,
+        _ => HardwareMatch::OtherServer,
     }
 }
 
 /// Refuses a system disk that was copied or moved here: the first server may still use its name and
 /// address.
-pub fn refuse_another(ids: &Marks, known: &State) -> Result<()> {
-    let Some(identity) = &known.place else {
+pub fn refuse_moved_disk(ids: &ServerIds, known: &JournalState) -> Result<()> {
+    let Some(identity) = &known.identity else {
         return Ok(());
     };
-    if compare(known, ids) != Server::Other {
+    if compare_hardware(known, ids) != HardwareMatch::OtherServer {
         return Ok(());
     }
 
     let serial_hint = if ids
-        .machine
+        .hardware_ids
         .iter()
-        .any(|id| id.starts_with(SERIAL) && known.machine.contains(id))
+        .any(|id| id.starts_with(SERIAL_PREFIX) && known.hardware_ids.contains(id))
     {
         "; servers of one chassis may share their serial number, and the system disk is not known to be the same"
     } else {
         ""
     };
-    Err(Class::Refused.error(format!(
+    Err(ErrorClass::Refused.error(format!(
         "{} is another machine's: found {}, wanted one of {}{serial_hint}; two servers as {} would fight over {}: if this disk moved here for good, \
          `cias run --again` keeps its name and address, else install this server anew",
-        journal::FILE,
-        ids.machine.join(", "),
-        known.machine.join(", "),
+        journal::JOURNAL_FILE,
+        ids.hardware_ids.join(", "),
+        known.hardware_ids.join(", "),
         identity.fqdn,
         identity.address
     )))
 }
 
 /// Refuses to start the agent under a node's name if the disk may have come from another server.
-pub fn require_same(system: &System, facts: &Facts, known: &State) -> Result<()> {
-    let ids = Marks::read(system, facts);
-    refuse_another(&ids, known)?;
-    if compare(known, &ids) == Server::OtherPorts {
-        return Err(Class::TryLater.error(format!(
+pub fn require_same_server(
+    system: &System,
+    facts: &ServerFacts,
+    known: &JournalState,
+) -> Result<()> {
+    let ids = ServerIds::read(system, facts);
+    refuse_moved_disk(&ids, known)?;
+    if compare_hardware(known, &ids) == HardwareMatch::AllNicsReplaced {
+        return Err(ErrorClass::TryLater.error(format!(
             "this server has other network ports than {} knows: `cias run --stage identity`, which each boot begins with, takes them or tells why not",
-            journal::FILE
+            journal::JOURNAL_FILE
         )));
     }
     Ok(())
@@ -179,39 +189,48 @@ pub fn require_same(system: &System, facts: &Facts, known: &State) -> Result<()>
 /// Switches a settled node to the NICs that it has now. No other file of its identity is written,
 /// since an administrator may have changed it. The site must still give the node the same name and
 /// address.
-pub fn take_ports(system: &System, site: &Site, journal: &mut Journal, ids: Marks) -> Result<()> {
-    let all_new = compare(journal.state(), &ids) == Server::OtherPorts;
-    names::mend(system);
+pub fn switch_to_new_nics(
+    system: &System,
+    site: &Site,
+    journal: &mut Journal,
+    ids: ServerIds,
+) -> Result<()> {
+    let all_new = compare_hardware(journal.state(), &ids) == HardwareMatch::AllNicsReplaced;
+    names::repair_leftover_names(system);
     let plan = node::plan_identity(site, system)?;
-    let facts = Facts::gather(&system.root, system.runner);
+    let facts = ServerFacts::gather(&system.root, system.runner);
 
     let state = journal.state();
-    let fresh = plan.content(INTERFACES).unwrap_or_default();
-    let present_nics = ports::bonded(fresh).unwrap_or_default();
+    let fresh = plan.content(INTERFACES_FILE).unwrap_or_default();
+    let present_nics = ports::bond_nics(fresh).unwrap_or_default();
     let before = state.macs().join(", ");
     let now = describe_nics(&facts, &present_nics);
-    let identity = match &state.place {
-        Some(identity) if plan.place.as_ref() == Some(identity) => identity.clone(),
+    let identity = match &state.identity {
+        Some(identity) if plan.identity.as_ref() == Some(identity) => identity.clone(),
         _ => return Err(identity_lost_error(all_new, &now, &before)),
     };
 
-    let unused = facts.nics.iter().filter(|nic| nic.unused.is_some());
+    let unused = facts.nics.iter().filter(|nic| nic.unused_reason.is_some());
     let unused: Vec<&str> = unused.map(|nic| nic.name.as_str()).collect();
-    let present = files::edited(&system.root.path(INTERFACES))?;
+    let present = files::read_editable(&system.root.path(INTERFACES_FILE))?;
     let text = present.map_or(fresh.to_owned(), |present| {
-        ports::replaced(&present, fresh, &unused, all_new)
+        ports::replace_bond_nics(&present, fresh, &unused, all_new)
     });
-    replace(
+    replace_with_backup(
         &system.root,
-        RULES,
-        plan.content(RULES).unwrap_or_default().as_bytes(),
+        UDEV_RULES_FILE,
+        plan.content(UDEV_RULES_FILE).unwrap_or_default().as_bytes(),
     )?;
-    replace(&system.root, INTERFACES, &files::encoded(&text))?;
+    replace_with_backup(
+        &system.root,
+        INTERFACES_FILE,
+        &files::encode_lossless(&text),
+    )?;
 
     // Last, so that all of this is repeated after a power cut.
     journal.update(|state| {
-        state.recognise(ids.machine, ids.disk);
-        state.ports = Some(plan.ports.clone());
+        state.set_hardware_ids(ids.hardware_ids, ids.system_disk_ids);
+        state.nic_summary = Some(plan.nic_summary.clone());
         // The address may now belong to the server that this disk came from, so that is checked
         // again.
         if all_new {
@@ -220,12 +239,12 @@ pub fn take_ports(system: &System, site: &Site, journal: &mut Journal, ids: Mark
     })?;
 
     let has = "has other network ports, with the serial number and the system disk that it had";
-    let taken = match ports::bonded(&text) {
+    let taken = match ports::bond_nics(&text) {
         Some(names) if names.iter().any(|name| present_nics.contains(name)) => {
             format!("takes {}", describe_nics(&facts, &names))
         }
         _ => format!(
-            "found {now}, and {INTERFACES} has them for something else than a bond: see to it that vmbr0 has one"
+            "found {now}, and {INTERFACES_FILE} has them for something else than a bond: see to it that vmbr0 has one"
         ),
     };
     log::info!(
@@ -236,7 +255,7 @@ pub fn take_ports(system: &System, site: &Site, journal: &mut Journal, ids: Mark
 }
 
 /// Formats NICs as `eth0, eth1 (MAC, MAC)`.
-fn describe_nics(facts: &Facts, names: &[&str]) -> String {
+fn describe_nics(facts: &ServerFacts, names: &[&str]) -> String {
     let macs: Vec<&str> = facts
         .nics
         .iter()
@@ -248,30 +267,30 @@ fn describe_nics(facts: &Facts, names: &[&str]) -> String {
 
 /// The refusal for a server to which, with its new NICs, the site file gives another identity.
 fn identity_lost_error(all_new: bool, now: &str, before: &str) -> anyhow::Error {
-    let site_file = installed::FILE;
+    let site_file = installed::SITE_FILE;
     if !all_new {
-        return Class::Refused.error(format!(
+        return ErrorClass::Refused.error(format!(
             "found {now}, before {before}; with these {site_file} does not give this server the identity that it has: put one of the new \
              addresses where the file names an old one, and run `cias run` again"
 ));
     }
-    Class::Refused.error(format!(
+    ErrorClass::Refused.error(format!(
         "this server has the serial number and the system disk that {} knows, and other network ports: found {now}, before {before}; with these \
          {site_file} does not give it the identity that it has: if its main board was replaced, put one of the new addresses where the file names an \
          old one, and run `cias run` again; if the disk came out of another server of the same chassis, install this server anew",
-        journal::FILE
+        journal::JOURNAL_FILE
 ))
 }
 
 /// Marks the check for an address conflict as not yet done.
-fn repeat_address_check(state: &mut State) {
+fn repeat_address_check(state: &mut JournalState) {
     let stages = state
         .stages
         .iter_mut()
-        .filter(|stage| stage.name == journal::PROVISION);
+        .filter(|stage| stage.name == journal::PROVISION_STAGE);
     for step in stages.flat_map(|stage| &mut stage.steps) {
-        if step.name == address_conflict::STEP {
-            step.progress = Progress::Pending;
+        if step.name == address_conflict::STEP_NAME {
+            step.progress = WorkProgress::Pending;
         }
     }
 }
@@ -279,12 +298,12 @@ fn repeat_address_check(state: &mut State) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::site::NodeAddress;
+    use crate::site::NodeIdentity;
 
     #[test]
-    fn a_node_that_has_run_is_told_by_its_steps_whatever_came_later() {
-        use Progress::{Done, Pending, Warning, Working};
-        let place = Some(NodeAddress {
+    fn a_node_that_has_run_is_recognised_by_its_steps() {
+        use WorkProgress::{Done, Pending, Warning, Working};
+        let place = Some(NodeIdentity {
             address: [10, 254, 1, 1].into(),
             name: "n".into(),
             fqdn: "n.x".into(),
@@ -311,27 +330,31 @@ mod tests {
             ),
             ("waits", &None, &[Done], [false; 2]),
         ] {
-            let mut state = State {
-                place: place.clone(),
-                ..State::default()
+            let mut state = JournalState {
+                identity: place.clone(),
+                ..JournalState::default()
             };
-            let identity = state.stage_mut(crate::state::journal::IDENTITY);
-            identity.progress = Progress::Failed;
-            let named = ["write /etc/network/interfaces", RELEASE]
+            let identity = state.stage_mut(crate::state::journal::IDENTITY_STAGE);
+            identity.progress = WorkProgress::Failed;
+            let named = ["write /etc/network/interfaces", RELEASE_STEP_NAME]
                 .into_iter()
                 .zip(steps);
-            let step = |(name, progress): (&str, &Progress)| journal::Step {
+            let step = |(name, progress): (&str, &WorkProgress)| journal::StepRecord {
                 name: name.into(),
                 progress: *progress,
                 warnings: Vec::new(),
             };
             identity.steps = named.map(step).collect();
-            assert_eq!([has_run(&state), is_left_alone(&state)], wanted, "{what}");
+            assert_eq!(
+                [has_run(&state), is_identity_complete(&state)],
+                wanted,
+                "{what}"
+            );
         }
     }
 
     #[test]
-    fn ports_prove_the_server_and_else_serial_number_and_disk_together() {
+    fn a_server_is_recognised_by_a_nic_or_by_serial_number_and_disk() {
         // A capital letter is a serial number, another one a port; u is a port that is not used.
         let mark = |word: &str| match word {
             "u" => "NIC unused".to_owned(),
@@ -339,52 +362,52 @@ mod tests {
             _ => format!("NIC {word}"),
         };
         let marks = |text: &str| text.split_whitespace().map(mark).collect();
-        let place = NodeAddress {
+        let place = NodeIdentity {
             address: [10, 254, 1, 1].into(),
             name: "n".into(),
             fqdn: "n.x".into(),
         };
-        let known = |machine: &str| State {
-            place: Some(place.clone()),
-            machine: marks(machine),
-            disk: marks("D"),
-            ..State::default()
+        let known = |machine: &str| JournalState {
+            identity: Some(place.clone()),
+            hardware_ids: marks(machine),
+            system_disk_ids: marks("D"),
+            ..JournalState::default()
         };
         for (then, now, disk, wanted) in [
-            ("S a b", "S a b", "D", Server::Same),
-            ("S a b", "T b", "E", Server::Same),
-            ("S a", "S a b", "D", Server::Same),
-            ("S a b", "S a c", "D", Server::SomePorts),
-            ("S a b", "S a c", "E", Server::Same),
-            ("S a u", "S a c", "D", Server::Same),
-            ("S u", "S c", "D", Server::Same),
-            ("S u", "S c", "E", Server::Other),
-            ("S a u", "S c", "D", Server::OtherPorts),
-            ("S a", "S c", "D", Server::OtherPorts),
-            ("S a", "S c", "E", Server::Other),
-            ("S a", "S c", "", Server::Other),
-            ("S a", "T c", "D", Server::Other),
-            ("a", "c", "D", Server::Other),
-            ("S a", "S", "E", Server::Same),
-            ("", "S a", "D", Server::Same),
+            ("S a b", "S a b", "D", HardwareMatch::Same),
+            ("S a b", "T b", "E", HardwareMatch::Same),
+            ("S a", "S a b", "D", HardwareMatch::Same),
+            ("S a b", "S a c", "D", HardwareMatch::SomeNicsReplaced),
+            ("S a b", "S a c", "E", HardwareMatch::Same),
+            ("S a u", "S a c", "D", HardwareMatch::Same),
+            ("S u", "S c", "D", HardwareMatch::Same),
+            ("S u", "S c", "E", HardwareMatch::OtherServer),
+            ("S a u", "S c", "D", HardwareMatch::AllNicsReplaced),
+            ("S a", "S c", "D", HardwareMatch::AllNicsReplaced),
+            ("S a", "S c", "E", HardwareMatch::OtherServer),
+            ("S a", "S c", "", HardwareMatch::OtherServer),
+            ("S a", "T c", "D", HardwareMatch::OtherServer),
+            ("a", "c", "D", HardwareMatch::OtherServer),
+            ("S a", "S", "E", HardwareMatch::Same),
+            ("", "S a", "D", HardwareMatch::Same),
         ] {
-            let found = Marks {
-                machine: marks(now),
-                unused: marks("u"),
-                disk: marks(disk),
+            let found = ServerIds {
+                hardware_ids: marks(now),
+                unused_nics: marks("u"),
+                system_disk_ids: marks(disk),
             };
             assert_eq!(
-                compare(&known(then), &found),
+                compare_hardware(&known(then), &found),
                 wanted,
                 "{then}, then {now} with {disk}"
             );
-            let unsettled = State {
-                place: None,
+            let unsettled = JournalState {
+                identity: None,
                 ..known(then)
             };
             assert_eq!(
-                compare(&unsettled, &found),
-                Server::Same,
+                compare_hardware(&unsettled, &found),
+                HardwareMatch::Same,
                 "nothing is settled"
             );
         }

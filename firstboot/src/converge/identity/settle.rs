@@ -5,18 +5,18 @@ use std::net::Ipv4Addr;
 
 use anyhow::Result;
 
-use crate::facts::Facts;
-use crate::host::outcome::Class;
-use crate::site::{NodeAddress, Site, values};
-use crate::state::agent::Decision;
-use cias_machine::eligibility::standing;
+use crate::facts::ServerFacts;
+use crate::host::outcome::ErrorClass;
+use crate::site::{NodeIdentity, Site, values};
+use crate::state::agent::BootstrapDecision;
+use cias_machine::eligibility::eligibility;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Settled {
+pub enum SettledRole {
     /// The server creates the cluster, with this identity.
-    Founder(NodeAddress),
+    Founder(NodeIdentity),
     /// The server has this identity, and joins the cluster of the Master at that address.
-    Node(NodeAddress, Ipv4Addr),
+    Node(NodeIdentity, Ipv4Addr),
     /// The server has no identity yet, for this reason.
     Waiting(String),
 }
@@ -27,40 +27,40 @@ pub enum Settled {
 ///
 /// `shortfalls` lists what the hardware lacks to be a Master, and is only called if nothing else
 /// decides.
-pub fn settle(
+pub fn decide_role(
     site: &Site,
-    facts: &Facts,
-    decision: Option<&Decision>,
+    facts: &ServerFacts,
+    decision: Option<&BootstrapDecision>,
     shortfalls: impl FnOnce() -> Vec<String>,
-) -> Result<Settled> {
-    facts.need_port()?;
-    let hardware = facts.who();
-    let machine = site.machine(&hardware)?;
+) -> Result<SettledRole> {
+    facts.require_nic()?;
+    let hardware = facts.hardware_id();
+    let machine = site.matching_entry(&hardware)?;
     if site.is_founder(&hardware) {
-        return Ok(Settled::Founder(site.founder_place(machine)));
+        return Ok(SettledRole::Founder(site.founder_identity(machine)));
     }
 
-    match (decision, pin(site)) {
-        (Some(Decision::Offered { address, name, master }), _) => {
-            Ok(Settled::Node(offered(site, *address, name)?, *master))
+    match (decision, pinned_founder(site)) {
+        (Some(BootstrapDecision::Offered { address, name, master }), _) => {
+            Ok(SettledRole::Node(validate_offer(site, *address, name)?, *master))
         }
-        (Some(Decision::Elected), None) => Ok(Settled::Founder(site.founder_place(machine))),
+        (Some(BootstrapDecision::Elected), None) => Ok(SettledRole::Founder(site.founder_identity(machine))),
         // Loading the site pins this impossible founder on a server that was removed from its
         // cluster.
-        (_, Some(pinned)) if pinned == crate::site::installed::NEVER_FOUNDS => Ok(Settled::Waiting(
+        (_, Some(pinned)) if pinned == crate::site::installed::NEVER_FOUNDER_MARKER => Ok(SettledRole::Waiting(
             "this server was removed from its cluster, and waits for a new address from its Master".to_owned(),
         )),
         // The pin was written after the election, and an administrator's decision counts.
-        (_, Some(pinned)) => Ok(Settled::Waiting(format!(
+        (_, Some(pinned)) => Ok(SettledRole::Waiting(format!(
             "/etc/cias/site.toml pins the founder by {pinned}, and this server has {}: this server waits for a Master, and `cias agent` goes on \
              looking for one; to make it the founder, set role.founder to one of its own and run `cias run`",
             hardware.macs.iter().chain(&hardware.serial).map(String::as_str).collect::<Vec<_>>().join(", ")
         ))),
         (None, None) => {
-            let obstacles = standing(site, &hardware, &shortfalls())?.obstacles.join("; ");
+            let obstacles = eligibility(site, &hardware, &shortfalls())?.obstacles.join("; ");
             let may_not =
                 if obstacles.is_empty() { "" } else { "; this server may not create a cluster by election: " };
-            Ok(Settled::Waiting(format!(
+            Ok(SettledRole::Waiting(format!(
                 "/etc/cias/site.toml pins no founder (role.founder): this server waits for a Master or an election, and `cias agent` goes on \
                  looking for them; to make it the founder, set role.founder to one of its own and run `cias run`{may_not}{obstacles}"
             )))
@@ -69,7 +69,7 @@ pub fn settle(
 }
 
 /// The values that `role.founder` pins, if any.
-fn pin(site: &Site) -> Option<String> {
+fn pinned_founder(site: &Site) -> Option<String> {
     let values: Vec<&str> = [&site.role.founder_mac, &site.role.founder_serial]
         .into_iter()
         .flatten()
@@ -83,22 +83,22 @@ fn pin(site: &Site) -> Option<String> {
 }
 
 /// Validates the identity that a Master offered against this site.
-fn offered(site: &Site, address: Ipv4Addr, name: &str) -> Result<NodeAddress> {
+fn validate_offer(site: &Site, address: Ipv4Addr, name: &str) -> Result<NodeIdentity> {
     let net = &site.network;
     let refuse = |found: String, wanted: String| {
-        Class::Refused.error(format!(
+        ErrorClass::Refused.error(format!(
             "a Master offered this server {found}, wanted {wanted}: compare /etc/cias/site.toml here and on the Master; after removing \
              /var/lib/cias/agent.json and a reboot this server asks again"
         ))
     };
-    if !net.lan.holds(address) || [net.vip, net.gateway].contains(&address) {
+    if !net.lan.has_host_address(address) || [net.vip, net.gateway].contains(&address) {
         return Err(refuse(
             format!("the address {address}"),
             "one in network.lan that is neither the gateway's nor network.vip".to_owned(),
         ));
     }
-    values::label(name).map_err(|wanted| refuse(format!("the name {name:?}"), wanted))?;
-    Ok(NodeAddress {
+    values::dns_label(name).map_err(|wanted| refuse(format!("the name {name:?}"), wanted))?;
+    Ok(NodeIdentity {
         address,
         fqdn: format!("{name}.{}", site.site.domain),
         name: name.to_owned(),
@@ -111,14 +111,14 @@ pub(in crate::converge::identity) mod tests {
     use crate::facts::{Hardware, Nic};
     use crate::site::testing::{example_site, example_with};
 
-    pub(in crate::converge::identity) fn facts(macs: &[&str], serial: Option<&str>) -> Facts {
+    pub(in crate::converge::identity) fn facts(macs: &[&str], serial: Option<&str>) -> ServerFacts {
         let nic = |(index, mac): (usize, &&str)| Nic {
             name: format!("eth{index}"),
             mac: (*mac).to_owned(),
             driver: Some("virtio_net".into()),
             ..Nic::default()
         };
-        Facts {
+        ServerFacts {
             hardware: Hardware {
                 serial: serial.map(Into::into),
                 ..Hardware::default()
@@ -141,15 +141,15 @@ pub(in crate::converge::identity) mod tests {
             (&by_serial, vec![mac], None, false),
             (&unpinned, vec![mac], Some("LAB-1"), false),
         ] {
-            let settled = settle(site, &facts(&macs, serial), None, Vec::new).unwrap();
+            let settled = decide_role(site, &facts(&macs, serial), None, Vec::new).unwrap();
             assert_eq!(
-                matches!(settled, Settled::Founder(_)),
+                matches!(settled, SettledRole::Founder(_)),
                 founder,
                 "{settled:?}"
             );
         }
-        let Settled::Waiting(reason) =
-            settle(&by_serial, &facts(&[mac], Some("LAB-2")), None, Vec::new).unwrap()
+        let SettledRole::Waiting(reason) =
+            decide_role(&by_serial, &facts(&[mac], Some("LAB-2")), None, Vec::new).unwrap()
         else {
             panic!("the wrong serial number made a founder");
         };
@@ -160,8 +160,8 @@ pub(in crate::converge::identity) mod tests {
     }
 
     #[test]
-    fn a_server_without_ports_is_an_error() {
-        let error = settle(&example_site(), &facts(&[], None), None, Vec::new).unwrap_err();
+    fn a_server_without_nics_is_an_error() {
+        let error = decide_role(&example_site(), &facts(&[], None), None, Vec::new).unwrap_err();
         assert!(error.to_string().contains("no physical Ethernet port"));
     }
 
@@ -171,13 +171,13 @@ pub(in crate::converge::identity) mod tests {
         let pinned = |serial: &str| {
             example_with(&format!("[role]\nfounder = {{ serial = \"{serial}\" }}\n"))
         };
-        let offer = |address: [u8; 4], name: &str| Decision::Offered {
+        let offer = |address: [u8; 4], name: &str| BootstrapDecision::Offered {
             address: address.into(),
             name: name.into(),
             master: [10, 254, 0, 254].into(),
         };
         let good = offer([10, 254, 1, 7], "pve-a-1-7");
-        let table: [(&Site, Option<&Decision>, &str); 10] = [
+        let table: [(&Site, Option<&BootstrapDecision>, &str); 10] = [
             (
                 &unpinned,
                 None,
@@ -185,7 +185,7 @@ pub(in crate::converge::identity) mod tests {
             ),
             (
                 &unpinned,
-                Some(&Decision::Elected),
+                Some(&BootstrapDecision::Elected),
                 "founder 10.254.0.1 pve-rack-a-0-1.example.com",
             ),
             (
@@ -195,7 +195,7 @@ pub(in crate::converge::identity) mod tests {
             ),
             (
                 &pinned("ME"),
-                Some(&Decision::Elected),
+                Some(&BootstrapDecision::Elected),
                 "founder 10.254.0.1 pve-rack-a-0-1.example.com",
             ),
             (
@@ -205,7 +205,7 @@ pub(in crate::converge::identity) mod tests {
             ),
             (
                 &pinned("OTHER"),
-                Some(&Decision::Elected),
+                Some(&BootstrapDecision::Elected),
                 "waits: /etc/cias/site.toml pins the founder by OTHER",
             ),
             (
@@ -231,14 +231,16 @@ pub(in crate::converge::identity) mod tests {
         ];
         for (site, decision, wanted) in table {
             let facts = facts(&["52:54:00:00:00:01"], Some("ME"));
-            let found = match settle(site, &facts, decision, Vec::new) {
-                Ok(Settled::Founder(place)) => format!("founder {} {}", place.address, place.fqdn),
-                Ok(Settled::Node(place, master)) => {
+            let found = match decide_role(site, &facts, decision, Vec::new) {
+                Ok(SettledRole::Founder(place)) => {
+                    format!("founder {} {}", place.address, place.fqdn)
+                }
+                Ok(SettledRole::Node(place, master)) => {
                     format!("node {} {} of {master}", place.address, place.fqdn)
                 }
-                Ok(Settled::Waiting(reason)) => format!("waits: {reason}"),
+                Ok(SettledRole::Waiting(reason)) => format!("waits: {reason}"),
                 Err(error) => {
-                    assert_eq!(Class::of(&error), Class::Refused);
+                    assert_eq!(ErrorClass::of(&error), ErrorClass::Refused);
                     format!("refused: {error:#}")
                 }
             };

@@ -3,22 +3,22 @@
 use std::os::unix::fs::MetadataExt;
 
 use anyhow::Result;
-use cias_platform::init::{self, HELD_LIST, held};
+use cias_platform::init::{self, HELD_SERVICES_FILE, held_proxmox_services};
 
-use super::ports::{INTERFACES, RULES};
+use super::ports::{INTERFACES_FILE, UDEV_RULES_FILE};
 use crate::host::files;
 use crate::host::runner::Command;
 use crate::host::system::{Sysroot, System};
-use crate::state::step::{Finding, Step};
+use crate::state::step::{Step, StepFinding};
 
 /// Writes one file that everybody may read.
-pub(super) struct WriteFile {
+pub(super) struct WriteFileStep {
     name: String,
     path: &'static str,
     content: Vec<u8>,
 }
 
-impl WriteFile {
+impl WriteFileStep {
     pub(super) fn new(path: &'static str, content: Vec<u8>) -> Self {
         Self {
             name: format!("write {path}"),
@@ -28,60 +28,60 @@ impl WriteFile {
     }
 }
 
-const MODE: u32 = 0o644;
+const DEFAULT_MODE: u32 = 0o644;
 
 /// Files that only root needs to read, and into which an administrator may put a password. They
 /// keep their mode.
-const CLOSED: [&str; 2] = [INTERFACES, "/etc/postfix/main.cf"];
+const FILES_KEEPING_THEIR_MODE: [&str; 2] = [INTERFACES_FILE, "/etc/postfix/main.cf"];
 
-fn mode(root: &Sysroot, path: &str) -> u32 {
-    if CLOSED.contains(&path)
+fn wanted_mode(root: &Sysroot, path: &str) -> u32 {
+    if FILES_KEEPING_THEIR_MODE.contains(&path)
         && let Ok(metadata) = std::fs::metadata(root.path(path))
     {
         metadata.mode() & 0o7777
     } else {
-        MODE
+        DEFAULT_MODE
     }
 }
 
 /// Files that are replaced as a whole; in the others an administrator's lines stay
 /// ([`super::merge`]).
-const WHOLE: [&str; 2] = [INTERFACES, RULES];
+const FULLY_GENERATED_FILES: [&str; 2] = [INTERFACES_FILE, UDEV_RULES_FILE];
 
-impl Step for WriteFile {
+impl Step for WriteFileStep {
     fn name(&self) -> &str {
         &self.name
     }
 
-    fn check(&self, system: &System) -> Result<Finding> {
-        let mode = mode(&system.root, self.path);
-        let same = files::is(&system.root.path(self.path), &self.content, mode);
+    fn check(&self, system: &System) -> Result<StepFinding> {
+        let mode = wanted_mode(&system.root, self.path);
+        let same = files::has_content(&system.root.path(self.path), &self.content, mode);
         Ok(if same {
-            Finding::done()
+            StepFinding::done()
         } else {
-            Finding::todo(format!("write {}", self.path))
+            StepFinding::todo(format!("write {}", self.path))
         })
     }
 
     fn apply(&self, system: &System) -> Result<Vec<String>> {
         let path = system.root.path(self.path);
         if let Some(directory) = path.parent().filter(|directory| !directory.exists()) {
-            files::make_folder(directory, 0o755)?;
+            files::create_dir(directory, 0o755)?;
         }
-        replace(&system.root, self.path, &self.content)?;
+        replace_with_backup(&system.root, self.path, &self.content)?;
         Ok(Vec::new())
     }
 }
 
-const MARK: &[u8] = b"# Written by cias-firstboot";
+const GENERATED_HEADER: &[u8] = b"# Written by cias-firstboot";
 
-/// Writes a file. If the file is one of `WHOLE`, the old one is kept beside it: as `.last` if we
+/// Writes a file. If the file is one of `FULLY_GENERATED_FILES`, the old one is kept beside it: as `.last` if we
 /// wrote it and an administrator may have changed it, otherwise as `.before`.
-pub(super) fn replace(root: &Sysroot, path: &str, content: &[u8]) -> Result<()> {
+pub(super) fn replace_with_backup(root: &Sysroot, path: &str, content: &[u8]) -> Result<()> {
     let file = root.path(path);
-    let mode = mode(root, path);
-    if WHOLE.contains(&path) && !files::is(&file, content, mode) {
-        let is_ours = std::fs::read(&file).is_ok_and(|old| old.starts_with(MARK));
+    let mode = wanted_mode(root, path);
+    if FULLY_GENERATED_FILES.contains(&path) && !files::has_content(&file, content, mode) {
+        let is_ours = std::fs::read(&file).is_ok_and(|old| old.starts_with(GENERATED_HEADER));
         let suffix = if is_ours { "last" } else { "before" };
         files::copy(&file, &root.path(&format!("{path}.{suffix}")))?;
     }
@@ -90,12 +90,12 @@ pub(super) fn replace(root: &Sysroot, path: &str, content: &[u8]) -> Result<()> 
 
 /// Renames a file that would undo the plan: network changes that an administrator made in the web
 /// interface and that would take effect at the next boot.
-pub(super) struct Remove {
+pub(super) struct RemoveStrayFileStep {
     name: String,
     path: &'static str,
 }
 
-impl Remove {
+impl RemoveStrayFileStep {
     pub(super) fn new(path: &'static str) -> Self {
         Self {
             name: format!("remove a stray {path}"),
@@ -104,18 +104,18 @@ impl Remove {
     }
 }
 
-impl Step for Remove {
+impl Step for RemoveStrayFileStep {
     fn name(&self) -> &str {
         &self.name
     }
 
-    fn check(&self, system: &System) -> Result<Finding> {
-        let exists = system.root.has(self.path);
+    fn check(&self, system: &System) -> Result<StepFinding> {
+        let exists = system.root.exists(self.path);
         let sentence = format!("rename {0} to {0}.before", self.path);
         Ok(if exists {
-            Finding::todo(sentence)
+            StepFinding::todo(sentence)
         } else {
-            Finding::done()
+            StepFinding::done()
         })
     }
 
@@ -129,23 +129,23 @@ impl Step for Remove {
 }
 
 /// Gives the running system its name, because hostname.sh has already run in this boot.
-pub(super) struct HostName(pub(super) String);
+pub(super) struct SetHostNameStep(pub(super) String);
 
-impl Step for HostName {
+impl Step for SetHostNameStep {
     fn name(&self) -> &'static str {
         "name the running system"
     }
 
-    fn check(&self, system: &System) -> Result<Finding> {
+    fn check(&self, system: &System) -> Result<StepFinding> {
         let found = system
             .root
-            .attribute("/proc/sys/kernel/hostname")
+            .read_trimmed("/proc/sys/kernel/hostname")
             .unwrap_or_default();
         let sentence = format!("set the host name to {} (now {found})", self.0);
         Ok(if found == self.0 {
-            Finding::done()
+            StepFinding::done()
         } else {
-            Finding::todo(sentence)
+            StepFinding::todo(sentence)
         })
     }
 
@@ -157,35 +157,35 @@ impl Step for HostName {
     }
 }
 
-/// The name of the step [`Release`].
-pub(super) const RELEASE: &str = "release the services of Proxmox VE";
+/// The name of the step [`ReleaseServicesStep`].
+pub(super) const RELEASE_STEP_NAME: &str = "release the services of Proxmox VE";
 
 /// Lets the held services start when their runlevel is entered.
-pub(super) struct Release;
+pub(super) struct ReleaseServicesStep;
 
-impl Step for Release {
+impl Step for ReleaseServicesStep {
     fn name(&self) -> &'static str {
-        RELEASE
+        RELEASE_STEP_NAME
     }
 
-    fn check(&self, system: &System) -> Result<Finding> {
-        let mut todo: Vec<String> = held(&system.root)
+    fn check(&self, system: &System) -> Result<StepFinding> {
+        let mut todo: Vec<String> = held_proxmox_services(&system.root)
             .map(|service| format!("let {service} start in its runlevels"))
             .collect();
-        if system.root.has(HELD_LIST) {
-            todo.push(format!("remove {HELD_LIST}"));
+        if system.root.exists(HELD_SERVICES_FILE) {
+            todo.push(format!("remove {HELD_SERVICES_FILE}"));
         }
-        Ok(Finding {
+        Ok(StepFinding {
             todo,
             warnings: Vec::new(),
         })
     }
 
     fn apply(&self, system: &System) -> Result<Vec<String>> {
-        for service in held(&system.root) {
+        for service in held_proxmox_services(&system.root) {
             init::enable(system.runner, service)?;
         }
-        files::remove(&system.root.path(HELD_LIST))?;
+        files::remove(&system.root.path(HELD_SERVICES_FILE))?;
         Ok(Vec::new())
     }
 }
@@ -205,8 +205,8 @@ mod tests {
         );
         let fake = Fake::default();
         let system = fake.on(tree.root());
-        assert_eq!(Release.check(&system).unwrap().todo.len(), 2);
-        Release.apply(&system).unwrap();
+        assert_eq!(ReleaseServicesStep.check(&system).unwrap().todo.len(), 2);
+        ReleaseServicesStep.apply(&system).unwrap();
         assert_eq!(
             fake.lines(),
             [
@@ -221,46 +221,50 @@ mod tests {
         let tree = Tree::from_text("/etc/hostname = proxmox\n");
         let fake = Fake::default();
         let system = fake.on(tree.root());
-        let step = WriteFile::new("/etc/hostname", b"pve-a-0-1\n".into());
+        let step = WriteFileStep::new("/etc/hostname", b"pve-a-0-1\n".into());
         assert_eq!(step.check(&system).unwrap().todo, ["write /etc/hostname"]);
         step.apply(&system).unwrap();
-        assert_eq!(step.check(&system).unwrap(), Finding::done());
+        assert_eq!(step.check(&system).unwrap(), StepFinding::done());
     }
 
     #[test]
-    fn a_file_that_a_person_has_closed_stays_closed() {
+    fn a_private_file_stays_private() {
         let tree = Tree::from_text("/etc/postfix/main.cf = x\n/etc/hosts = x\n");
         let fake = Fake::default();
         let system = fake.on(tree.root());
         for (path, wanted) in [("/etc/postfix/main.cf", 0o600), ("/etc/hosts", 0o644)] {
             files::write(&system.root.path(path), "x", 0o600).unwrap();
-            let step = WriteFile::new(path, b"y\n".into());
+            let step = WriteFileStep::new(path, b"y\n".into());
             step.apply(&system).unwrap();
-            assert_eq!(step.check(&system).unwrap(), Finding::done());
-            assert!(files::is(&system.root.path(path), "y\n", wanted), "{path}");
+            assert_eq!(step.check(&system).unwrap(), StepFinding::done());
+            assert!(
+                files::has_content(&system.root.path(path), "y\n", wanted),
+                "{path}"
+            );
         }
     }
 
     #[test]
-    fn what_a_file_of_ours_replaces_stays_beside_it() {
+    fn a_replaced_file_is_backed_up() {
         let tree = Tree::from_text(
             "/etc/network/interfaces = auto eth7\n/etc/udev/rules.d/\n/etc/hosts = x\n",
         );
         let root = tree.root();
-        let write = |path: &str, text: &str| replace(&root, path, text.as_bytes()).unwrap();
-        let read = |ending: &str| root.text(&format!("{INTERFACES}{ending}")).ok();
+        let write =
+            |path: &str, text: &str| replace_with_backup(&root, path, text.as_bytes()).unwrap();
+        let read = |ending: &str| root.read_text(&format!("{INTERFACES_FILE}{ending}")).ok();
         let ours = |text: &str| format!("# Written by cias-firstboot\n{text}\n");
-        files::write(&root.path(INTERFACES), "auto eth7\n", 0o600).unwrap();
-        write(INTERFACES, &ours("one"));
+        files::write(&root.path(INTERFACES_FILE), "auto eth7\n", 0o600).unwrap();
+        write(INTERFACES_FILE, &ours("one"));
         assert_eq!((read(""), read(".last")), (Some(ours("one")), None));
-        assert!(files::is(
-            &root.path(&format!("{INTERFACES}.before")),
+        assert!(files::has_content(
+            &root.path(&format!("{INTERFACES_FILE}.before")),
             "auto eth7\n",
             0o600
         ));
-        files::write(&root.path(INTERFACES), ours("changed"), 0o644).unwrap();
+        files::write(&root.path(INTERFACES_FILE), ours("changed"), 0o644).unwrap();
         for _ in 0..2 {
-            write(INTERFACES, &ours("two"));
+            write(INTERFACES_FILE, &ours("two"));
         }
         assert_eq!(
             [read(""), read(".last")],
@@ -268,9 +272,9 @@ mod tests {
         );
         assert_eq!(read(".before").as_deref(), Some("auto eth7\n"));
         write("/etc/hosts", "y");
-        write(RULES, "z");
+        write(UDEV_RULES_FILE, "z");
         assert_eq!(
-            root.names("/etc").len() + root.names("/etc/udev/rules.d").len(),
+            root.list_dir("/etc").len() + root.list_dir("/etc/udev/rules.d").len(),
             4,
             "one that was not there has no copy"
         );
@@ -278,14 +282,14 @@ mod tests {
 
     #[test]
     fn the_name_of_the_running_system_is_set_from_the_file() {
-        let tree = Tree::of("node-bonded-virtio");
+        let tree = Tree::from_fixture("node-bonded-virtio");
         let fake = Fake::default();
         let system = fake.on(tree.root());
         assert_eq!(
-            HostName("proxmox".into()).check(&system).unwrap(),
-            Finding::done()
+            SetHostNameStep("proxmox".into()).check(&system).unwrap(),
+            StepFinding::done()
         );
-        let step = HostName("pve-a-0-1".into());
+        let step = SetHostNameStep("pve-a-0-1".into());
         assert_eq!(
             step.check(&system).unwrap().todo,
             ["set the host name to pve-a-0-1 (now proxmox)"]

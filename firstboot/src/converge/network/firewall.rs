@@ -11,21 +11,21 @@ use anyhow::{Result, ensure};
 use crate::cluster::peers;
 use crate::host::iptables;
 use crate::host::system::System;
-use crate::services::moosefs::daemon::Daemon;
+use crate::services::moosefs::daemon::MfsDaemon;
 use crate::site::Site;
 
-const CHAIN: &str = "cias-access";
+const ACCESS_CHAIN: &str = "cias-access";
 
 /// The rule of the chain `INPUT`. All rules are spelled as `iptables-save` prints them, so that
 /// they can be compared.
-const JUMP: &str = "INPUT -p tcp -m tcp --dport 9419:9425 -j cias-access";
+const JUMP_RULE: &str = "INPUT -p tcp -m tcp --dport 9419:9425 -j cias-access";
 
-const WEB_VIEW: &str = "-p tcp -m tcp --dport 9425";
+const WEB_VIEW_MATCH: &str = "-p tcp -m tcp --dport 9425";
 
 /// Do the kernel's rules differ from those that the site asks for?
 pub(super) fn is_due(system: &System, site: &Site) -> Result<bool> {
     let root = &system.root;
-    if !Daemon::Master.is_installed(root) && !Daemon::Chunkserver.is_installed(root) {
+    if !MfsDaemon::Master.is_installed(root) && !MfsDaemon::Chunkserver.is_installed(root) {
         return Ok(false);
     }
     ensure!(
@@ -36,28 +36,28 @@ pub(super) fn is_due(system: &System, site: &Site) -> Result<bool> {
     let found = iptables::rules(system.runner)?;
     let in_chain = found
         .iter()
-        .filter(|rule| rule.starts_with(&format!("-A {CHAIN} ")));
-    Ok(!has_jump(&found) || !in_chain.eq(&rules(site, &member_addresses(system))))
+        .filter(|rule| rule.starts_with(&format!("-A {ACCESS_CHAIN} ")));
+    Ok(!has_jump(&found) || !in_chain.eq(&wanted_rules(site, &member_addresses(system))))
 }
 
 /// Replaces the chain in one transaction, so that the ports are never open in between.
 pub(super) fn apply(system: &System, site: &Site) -> Result<()> {
-    let mut lines = vec![format!(":{CHAIN} - [0:0]")];
-    lines.extend(rules(site, &member_addresses(system)));
+    let mut lines = vec![format!(":{ACCESS_CHAIN} - [0:0]")];
+    lines.extend(wanted_rules(site, &member_addresses(system)));
     if !has_jump(&iptables::rules(system.runner)?) {
-        lines.push(format!("-I {JUMP}"));
+        lines.push(format!("-I {JUMP_RULE}"));
     }
     iptables::restore(system.runner, &lines)?;
 
     ensure!(
         !is_due(system, site)?,
-        "iptables-save does not show the chain {CHAIN} as it was written"
+        "iptables-save does not show the chain {ACCESS_CHAIN} as it was written"
     );
     Ok(())
 }
 
 fn has_jump(rules: &[String]) -> bool {
-    rules.contains(&format!("-A {JUMP}"))
+    rules.contains(&format!("-A {JUMP_RULE}"))
 }
 
 fn member_addresses(system: &System) -> Vec<Ipv4Addr> {
@@ -68,7 +68,7 @@ fn member_addresses(system: &System) -> Vec<Ipv4Addr> {
 }
 
 /// The rules of the chain.
-fn rules(site: &Site, members: &[Ipv4Addr]) -> Vec<String> {
+fn wanted_rules(site: &Site, members: &[Ipv4Addr]) -> Vec<String> {
     let networks = &site.moosefs.networks;
     let mut allowed = vec!["-i lo".to_owned()];
     allowed.extend(
@@ -87,20 +87,20 @@ fn rules(site: &Site, members: &[Ipv4Addr]) -> Vec<String> {
     // The gateway VM forwards its administrators to the VIP and keeps their source address, so the
     // destination decides.
     if site.moosefs.wan_web_view {
-        allowed.push(WEB_VIEW.to_owned());
+        allowed.push(WEB_VIEW_MATCH.to_owned());
     } else {
         allowed.push(format!(
-            "-d {}/{} {WEB_VIEW}",
+            "-d {}/{} {WEB_VIEW_MATCH}",
             site.network.lan.base, site.network.lan.prefix
         ));
     }
 
     let mut rules: Vec<String> = allowed
         .iter()
-        .map(|matches| format!("-A {CHAIN} {matches} -j RETURN"))
+        .map(|matches| format!("-A {ACCESS_CHAIN} {matches} -j RETURN"))
         .collect();
     rules.push(format!(
-        "-A {CHAIN} -p tcp -j REJECT --reject-with tcp-reset"
+        "-A {ACCESS_CHAIN} -p tcp -j REJECT --reject-with tcp-reset"
     ));
     rules
 }

@@ -8,7 +8,7 @@ use std::os::fd::AsRawFd;
 use nix::sys::socket::{self, AddressFamily, SockFlag, SockType, SockaddrIn};
 
 use super::firewall;
-use crate::cluster::peers::{self, Peer};
+use crate::cluster::peers::{self, ClusterPeer};
 use crate::host::iptables::testing::{in_new_network, shell};
 use crate::host::system::System;
 use crate::site::testing::example_with;
@@ -89,13 +89,13 @@ fn only_nodes_reach_the_storage_and_the_wan_address_offers_nothing() {
     on_master(|system| {
         let site = example_with("");
         let address = NODE_BY_HAND.parse().unwrap();
-        let member = Peer {
+        let member = ClusterPeer {
             name: "by-hand".to_owned(),
             address,
             keys: None,
             in_maintenance: false,
         };
-        peers::keep(&system.root, &[member]).unwrap();
+        peers::save(&system.root, &[member]).unwrap();
         on_client(|| assert_eq!(closed_ports(GUEST, VIP), [0; 0], "without the firewall"));
 
         firewall::apply(system, &site).unwrap();

@@ -16,57 +16,57 @@ use std::time::Duration;
 use anyhow::{Result, bail};
 
 use crate::host::files;
-use crate::host::outcome::Class;
+use crate::host::outcome::ErrorClass;
 use crate::host::system::{Sysroot, System};
 use crate::master::default_route;
 use crate::site::{Site, installed};
 use crate::state::runtime;
-use crate::state::step::{Finding, Step};
+use crate::state::step::{Step, StepFinding};
 
 /// How often the agent checks the settings.
-pub const INTERVAL: Duration = Duration::from_secs(30);
+pub const CHECK_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Keeps the agent and `cias run` from applying a setting at the same time.
-const LOCK: &str = "/run/cias/network.lock";
+const NETWORK_LOCK_FILE: &str = "/run/cias/network.lock";
 
-struct Setting {
+struct NetworkSetting {
     /// What applying it does, for `cias plan` and for warnings.
     action: &'static str,
     is_due: fn(&System, &Site) -> Result<bool>,
     apply: fn(&System, &Site) -> Result<()>,
 }
 
-const SETTINGS: [Setting; 4] = [
-    Setting {
+const SETTINGS: [NetworkSetting; 4] = [
+    NetworkSetting {
         action: "close the ports 9419 to 9425 to strangers",
         is_due: firewall::is_due,
         apply: firewall::apply,
     },
-    Setting {
+    NetworkSetting {
         action: "set `UseDNS no` in /etc/ssh/sshd_config",
         is_due: sshd::is_due,
         apply: sshd::apply,
     },
-    Setting {
+    NetworkSetting {
         action: "add the upstream router to /etc/resolv.conf",
         is_due: resolver::is_due,
         apply: resolver::apply,
     },
-    Setting {
+    NetworkSetting {
         action: "update the Master's routes to the WAN",
-        is_due: default_route::is_due,
+        is_due: default_route::needs_update,
         apply: default_route::update,
     },
 ];
 
 /// A setting that fails is only a warning: the cluster and its guests work without it.
-pub struct NetworkSettings {
+pub struct NetworkSettingsStep {
     site: Site,
     /// The actions that have failed in this run, each with its warning.
     failures: RefCell<Vec<(&'static str, String)>>,
 }
 
-impl NetworkSettings {
+impl NetworkSettingsStep {
     pub fn new(site: &Site) -> Self {
         Self {
             site: site.clone(),
@@ -75,7 +75,7 @@ impl NetworkSettings {
     }
 
     /// The settings that have to be applied, except those that have failed.
-    fn due(&self, system: &System) -> Result<Vec<&'static Setting>> {
+    fn due_settings(&self, system: &System) -> Result<Vec<&'static NetworkSetting>> {
         let mut due = Vec::new();
         for setting in &SETTINGS {
             if self
@@ -89,14 +89,14 @@ impl NetworkSettings {
             match (setting.is_due)(system, &self.site) {
                 Ok(true) => due.push(setting),
                 Ok(false) => {}
-                Err(error) => self.note_failure(setting, error)?,
+                Err(error) => self.record_failure(setting, error)?,
             }
         }
         Ok(due)
     }
 
-    fn note_failure(&self, setting: &Setting, error: anyhow::Error) -> Result<()> {
-        if Class::of(&error) == Class::Interrupted {
+    fn record_failure(&self, setting: &NetworkSetting, error: anyhow::Error) -> Result<()> {
+        if ErrorClass::of(&error) == ErrorClass::Interrupted {
             return Err(error);
         }
         self.failures.borrow_mut().push((
@@ -115,30 +115,30 @@ impl NetworkSettings {
     }
 }
 
-impl Step for NetworkSettings {
+impl Step for NetworkSettingsStep {
     fn name(&self) -> &'static str {
         "set up the firewall and the network settings"
     }
 
-    fn check(&self, system: &System) -> Result<Finding> {
+    fn check(&self, system: &System) -> Result<StepFinding> {
         let todo = self
-            .due(system)?
+            .due_settings(system)?
             .iter()
             .map(|setting| setting.action.to_owned())
             .collect();
-        Ok(Finding {
+        Ok(StepFinding {
             todo,
             warnings: self.warnings(),
         })
     }
 
     fn apply(&self, system: &System) -> Result<Vec<String>> {
-        files::make_folder(&system.root.path(runtime::FOLDER), 0o755)?;
-        let _lock = files::lock_in_turn(&system.root.path(LOCK))?;
+        files::create_dir(&system.root.path(runtime::RUN_DIR), 0o755)?;
+        let _lock = files::lock_blocking(&system.root.path(NETWORK_LOCK_FILE))?;
 
-        for setting in self.due(system)? {
+        for setting in self.due_settings(system)? {
             if let Err(error) = (setting.apply)(system, &self.site) {
-                self.note_failure(setting, error)?;
+                self.record_failure(setting, error)?;
             }
         }
         Ok(Vec::new())
@@ -146,7 +146,7 @@ impl Step for NetworkSettings {
 }
 
 /// Configures sshd before its first start, which spares it a reload. After a failure
-/// [`NetworkSettings`] tries again.
+/// [`NetworkSettingsStep`] tries again.
 pub fn prepare_sshd(system: &System, site: &Site) {
     let configured = match sshd::is_due(system, site) {
         Ok(true) => sshd::apply(system, site),
@@ -159,13 +159,13 @@ pub fn prepare_sshd(system: &System, site: &Site) {
 }
 
 /// Applies the settings that are due, for the agent.
-pub fn maintain(root: &Sysroot) -> Result<()> {
+pub fn apply_due_settings(root: &Sysroot) -> Result<()> {
     let host = cias_platform::programs::quiet_runner();
     let _muted = cias_host::logging::mute();
     let system = System::new(root.clone(), &host);
-    let step = NetworkSettings::new(&installed::load(root)?);
+    let step = NetworkSettingsStep::new(&installed::load(root)?);
 
-    if !step.due(&system)?.is_empty() {
+    if !step.due_settings(&system)?.is_empty() {
         step.apply(&system)?;
     }
     let warnings = step.warnings();
@@ -179,7 +179,7 @@ pub fn maintain(root: &Sysroot) -> Result<()> {
 mod tests {
     use super::*;
     use crate::site::testing::example_site;
-    use crate::state::step::tests::run;
+    use crate::state::step::tests::run_step_to_completion;
     use crate::tree::Tree;
     use cias_platform::programs::Fake;
 
@@ -194,9 +194,9 @@ mod tests {
             ));
             let fake = Fake::default().fails("iptables-restore", 1, "no such match");
             let system = fake.on(tree.root());
-            let step = NetworkSettings::new(&example_site());
+            let step = NetworkSettingsStep::new(&example_site());
 
-            run(&step, &system).unwrap();
+            run_step_to_completion(&step, &system).unwrap();
 
             let warnings = step.check(&system).unwrap().warnings;
             assert!(
@@ -205,7 +205,7 @@ mod tests {
             );
             assert!(
                 tree.root()
-                    .text("/etc/ssh/sshd_config")
+                    .read_text("/etc/ssh/sshd_config")
                     .unwrap()
                     .contains("UseDNS no")
             );
@@ -217,10 +217,10 @@ mod tests {
         let tree = Tree::from_text("/etc/\n");
         let fake = Fake::default();
         assert_eq!(
-            NetworkSettings::new(&example_site())
+            NetworkSettingsStep::new(&example_site())
                 .check(&fake.on(tree.root()))
                 .unwrap(),
-            Finding::done()
+            StepFinding::done()
         );
         assert_eq!(fake.lines(), [""; 0]);
     }

@@ -8,27 +8,30 @@ use crate::host::files;
 use crate::host::system::System;
 use crate::site::Site;
 
-const FILE: &str = "/etc/resolv.conf";
+const RESOLV_CONF: &str = "/etc/resolv.conf";
 
 /// Does the node depend on the gateway VM for names?
 pub(super) fn is_due(system: &System, site: &Site) -> Result<bool> {
-    Ok(new_text(system, site)?.is_some())
+    Ok(with_second_name_server(system, site)?.is_some())
 }
 
 /// Adds the second name server.
 pub(super) fn apply(system: &System, site: &Site) -> Result<()> {
-    match new_text(system, site)? {
-        Some(text) => files::rewrite(&system.root.path(FILE), files::encoded(&text)),
+    match with_second_name_server(system, site)? {
+        Some(text) => files::rewrite(
+            &system.root.path(RESOLV_CONF),
+            files::encode_lossless(&text),
+        ),
         None => Ok(()),
     }
 }
 
 /// The file with the second name server; `None` if it needs none.
-fn new_text(system: &System, site: &Site) -> Result<Option<String>> {
+fn with_second_name_server(system: &System, site: &Site) -> Result<Option<String>> {
     let (Some(_), Some(router)) = (&site.gateway, site.network.wan_gateway) else {
         return Ok(None);
     };
-    let Some(mut text) = files::edited(&system.root.path(FILE))? else {
+    let Some(mut text) = files::read_editable(&system.root.path(RESOLV_CONF))? else {
         return Ok(None);
     };
 
@@ -38,14 +41,14 @@ fn new_text(system: &System, site: &Site) -> Result<Option<String>> {
     if !servers.eq([site.network.gateway.to_string()]) {
         return Ok(None);
     }
-    files::end_line(&mut text);
+    files::ensure_final_newline(&mut text);
     Ok(Some(format!("{text}nameserver {router}\n")))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::master::default_route::tests::{WAN, site_with_gateway};
+    use crate::master::default_route::tests::{WAN_SETTINGS, site_with_gateway};
     use crate::site::testing::example_with;
     use crate::tree::Tree;
     use cias_platform::programs::Fake;
@@ -60,10 +63,10 @@ mod tests {
                 "nameserver 10.0.0.254\nnameserver 10.1.1.53\n",
                 "",
             ),
-            (example_with(WAN), only_gateway, ""),
+            (example_with(WAN_SETTINGS), only_gateway, ""),
         ] {
             let tree = Tree::from_text("/etc/\n");
-            files::write(&tree.root().path(FILE), found, 0o644).unwrap();
+            files::write(&tree.root().path(RESOLV_CONF), found, 0o644).unwrap();
             let fake = Fake::default();
             let system = fake.on(tree.root());
 
@@ -74,7 +77,10 @@ mod tests {
             );
             apply(&system, &site).unwrap();
 
-            assert_eq!(tree.root().text(FILE).unwrap(), format!("{found}{added}"));
+            assert_eq!(
+                tree.root().read_text(RESOLV_CONF).unwrap(),
+                format!("{found}{added}")
+            );
             assert!(!is_due(&system, &site).unwrap());
         }
     }

@@ -11,42 +11,45 @@ use crate::host::system::System;
 use crate::site::Site;
 use crate::state::runtime;
 
-const CONFIG: &str = "/etc/ssh/sshd_config";
+const SSHD_CONFIG: &str = "/etc/ssh/sshd_config";
 
 /// This file exists while the running sshd may not have read the new line. After a boot it has.
-const RELOAD_PENDING: &str = "/run/cias/sshd-reload-pending";
+const RELOAD_PENDING_MARKER: &str = "/run/cias/sshd-reload-pending";
 
-const LINES: &str =
+const USE_DNS_LINES: &str =
     "# Added by cias: logins must not wait for a name server that is down.\nUseDNS no\n";
 
 /// Is the keyword missing, or has sshd not read it yet?
 pub(super) fn is_due(system: &System, _site: &Site) -> Result<bool> {
-    let config = files::edited(&system.root.path(CONFIG))?;
-    Ok(config.is_some_and(|text| !sets_use_dns(&text)) || system.root.has(RELOAD_PENDING))
+    let config = files::read_editable(&system.root.path(SSHD_CONFIG))?;
+    Ok(
+        config.is_some_and(|text| !sets_use_dns(&text))
+            || system.root.exists(RELOAD_PENDING_MARKER),
+    )
 }
 
 /// Adds the keyword, and has a running sshd read it. Open sessions stay.
 pub(super) fn apply(system: &System, _site: &Site) -> Result<()> {
     let root = &system.root;
-    files::make_folder(&root.path(runtime::FOLDER), 0o755)?;
-    files::write(&root.path(RELOAD_PENDING), "", 0o644)?;
+    files::create_dir(&root.path(runtime::RUN_DIR), 0o755)?;
+    files::write(&root.path(RELOAD_PENDING_MARKER), "", 0o644)?;
 
-    let text = root.text(CONFIG)?;
+    let text = root.read_text(SSHD_CONFIG)?;
     if !sets_use_dns(&text) {
         // At the top, because the keyword is not allowed below a `Match` line.
         files::rewrite(
-            &root.path(CONFIG),
-            files::encoded(&format!("{LINES}{text}")),
+            &root.path(SSHD_CONFIG),
+            files::encode_lossless(&format!("{USE_DNS_LINES}{text}")),
         )?;
     }
 
-    if root.runs("/var/run/sshd.pid", "sshd") {
+    if root.is_process_running("/var/run/sshd.pid", "sshd") {
         let failure = init::control(system, "ssh", ServiceAction::Reload)?;
         if let Some(stderr) = failure {
             anyhow::bail!("`invoke-rc.d ssh reload` failed: {stderr}");
         }
     }
-    files::remove(&root.path(RELOAD_PENDING))
+    files::remove(&root.path(RELOAD_PENDING_MARKER))
 }
 
 /// An administrator's own `UseDNS yes` counts too: host names in `authorized_keys` need it.
@@ -68,7 +71,7 @@ mod tests {
         let tree = Tree::from_text(
             "/etc/ssh/\n/run/cias/\n/var/run/sshd.pid = 7\n/proc/7/stat = 7 (sshd) S 1\n",
         );
-        files::write(&tree.root().path(CONFIG), config, 0o644).unwrap();
+        files::write(&tree.root().path(SSHD_CONFIG), config, 0o644).unwrap();
         tree
     }
 
@@ -84,7 +87,10 @@ mod tests {
         assert!(is_due(&system, &site).unwrap());
         apply(&system, &site).unwrap();
 
-        assert_eq!(tree.root().text(CONFIG).unwrap(), format!("{LINES}{stock}"));
+        assert_eq!(
+            tree.root().read_text(SSHD_CONFIG).unwrap(),
+            format!("{USE_DNS_LINES}{stock}")
+        );
         assert_eq!(fake.lines(), ["invoke-rc.d ssh reload"]);
         assert!(!is_due(&system, &site).unwrap());
     }

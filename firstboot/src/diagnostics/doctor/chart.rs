@@ -12,7 +12,7 @@ use cias_platform::programs::quiet_runner;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
-use super::finding::{Finding, Kind};
+use super::finding::{Finding, FindingKind};
 use super::guests::{self, RunningGuests};
 use super::{configuration, failover, storage};
 use crate::cluster::liveness::{self, NotLive};
@@ -21,12 +21,12 @@ use crate::cluster::{address_conflict, cman, probe};
 use crate::host::runner::Command;
 use crate::host::system::{Sysroot, System};
 use crate::host::{crew, hosts, mounts, port};
-use crate::master::guard::view::View;
+use crate::master::guard::view::ElectorView;
 use crate::services::keepalived::BRIDGE;
-use crate::site::{NodeAddress, Site, installed};
+use crate::site::{NodeIdentity, Site, installed};
 use crate::state::journal;
-use crate::state::pause::REBUILDING;
-use crate::state::role::{Office, is_voting};
+use crate::state::pause::REBUILDING_MARKER;
+use crate::state::role::{MasterRole, is_voting};
 
 /// How long the doctor waits for what does not answer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -39,30 +39,30 @@ pub enum Pace {
 }
 
 impl Pace {
-    fn of(self, milliseconds: u64) -> Duration {
+    fn scale(self, milliseconds: u64) -> Duration {
         Duration::from_millis(milliseconds) * if self == Self::Quick { 1 } else { 5 }
     }
 
     /// For a file system or a server.
-    pub fn prompt(self) -> Duration {
-        self.of(2000)
+    pub fn response_timeout(self) -> Duration {
+        self.scale(2000)
     }
 
     /// For all checks of a node.
-    fn tests(self) -> Duration {
-        self.of(2600)
+    fn checks_timeout(self) -> Duration {
+        self.scale(2600)
     }
 
     /// For another node's report.
-    pub fn chart(self) -> Duration {
-        self.of(4500)
+    pub fn report_timeout(self) -> Duration {
+        self.scale(4500)
     }
 }
 
 /// The state of a node's `/etc/pve`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Pmxcfs {
+pub enum PmxcfsState {
     /// pmxcfs does not run, or hangs.
     Down,
     /// The database lacks the cluster's files.
@@ -79,10 +79,10 @@ pub enum Pmxcfs {
 
 /// What a node has found out about itself.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Chart {
+pub struct NodeReport {
     /// The node's Unix time when the report was complete.
     pub time: i64,
-    pub pmxcfs: Pmxcfs,
+    pub pmxcfs: PmxcfsState,
     /// Why pmxcfs accepts no writes although it claims to have quorum. Version 0.1 does not test
     /// that.
     #[serde(default)]
@@ -92,7 +92,8 @@ pub struct Chart {
     pub has_cman_ended: bool,
     /// The nodes that pmxcfs has contact with, or had when it froze.
     pub online: Vec<String>,
-    pub key: String,
+    #[serde(rename = "key")]
+    pub corosync_key_checksum: String,
     pub is_master: bool,
     /// Whether the node's elector hears a Master. `None` while the nodes do not vote.
     pub hears_master: Option<bool>,
@@ -107,23 +108,23 @@ pub struct Chart {
 
 /// What every check knows about this node.
 #[derive(Clone)]
-pub struct Node {
+pub struct CheckContext {
     pub site: Site,
-    pub place: NodeAddress,
+    pub identity: NodeIdentity,
     pub is_master: bool,
     pub pace: Pace,
 }
 
-impl Node {
-    pub fn finding(&self, kind: Kind, found: impl Into<String>) -> Finding {
-        Finding::new(kind, &self.place.name, found)
+impl CheckContext {
+    pub fn finding(&self, kind: FindingKind, found: impl Into<String>) -> Finding {
+        Finding::new(kind, &self.identity.name, found)
     }
 }
 
-pub type Test = fn(&System, &Node) -> Result<Vec<Finding>>;
+pub type Check = fn(&System, &CheckContext) -> Result<Vec<Finding>>;
 
 /// This machine's clock, read by the program that also sets it.
-pub fn time(system: &System) -> Result<i64> {
+pub fn read_clock(system: &System) -> Result<i64> {
     let output = system.runner.run(&Command::new("date").arg("+%s"))?.stdout;
     output
         .trim()
@@ -139,7 +140,7 @@ struct RunningCheck {
 }
 
 impl RunningCheck {
-    fn start(root: &Sysroot, node: &Node, subject: &'static str, check: Test) -> Self {
+    fn start(root: &Sysroot, node: &CheckContext, subject: &'static str, check: Check) -> Self {
         let (sender, result) = channel();
         let root = root.clone();
         let node = node.clone();
@@ -153,7 +154,7 @@ impl RunningCheck {
     }
 
     /// Waits for the findings. A check that fails or misses the deadline is itself a finding.
-    fn finish(self, node: &Node, deadline: Instant) -> Vec<Finding> {
+    fn finish(self, node: &CheckContext, deadline: Instant) -> Vec<Finding> {
         let subject = self.subject;
         let found = match self
             .result
@@ -165,51 +166,52 @@ impl RunningCheck {
                 "{subject} could not be examined in time: something hangs, or the machine is so busy that it takes `cias doctor --patient`"
             ),
         };
-        vec![node.finding(Kind::Slow, found)]
+        vec![node.finding(FindingKind::Slow, found)]
     }
 }
 
-impl Chart {
-    pub fn take(root: &Sysroot, pace: Pace, tries_multicast: bool) -> Result<Self> {
+impl NodeReport {
+    pub fn examine_this_node(root: &Sysroot, pace: Pace, tries_multicast: bool) -> Result<Self> {
         let _muted = logging::mute();
         let runner = quiet_runner();
         let system = &System::new(root.clone(), &runner);
-        let deadline = Instant::now() + pace.tests();
+        let deadline = Instant::now() + pace.checks_timeout();
         let is_master =
-            Office::of(root, journal::read(root)?.and_then(|state| state.role)).is_master();
-        let node = Node {
+            MasterRole::of(root, journal::read(root)?.and_then(|state| state.role)).is_master();
+        let node = CheckContext {
             site: installed::load(root)?,
-            place: journal::place(root)?,
+            identity: journal::read_identity(root)?,
             is_master,
             pace,
         };
 
-        let mut checks: Vec<(_, Test)> = vec![
-            ("the addresses", strangers),
-            ("the host name", host_name),
-            ("the frozen guests", guests::frozen),
-            ("the site's maintenance", failover::site_in_maintenance),
+        let mut checks: Vec<(_, Check)> = vec![
+            ("the addresses", check_address_conflicts),
+            ("the host name", check_host_name),
+            ("the frozen guests", guests::check_frozen_guests),
+            ("the site's maintenance", failover::check_site_maintenance),
         ];
-        checks.extend(storage::TESTS);
+        checks.extend(storage::STORAGE_CHECKS);
         if tries_multicast {
-            checks.push(("multicast", multicast));
+            checks.push(("multicast", check_multicast));
         }
         let start = |(subject, check)| RunningCheck::start(root, &node, subject, check);
         let mut running: Vec<_> = checks.into_iter().map(start).collect();
 
         let guests = RunningGuests::read(root);
-        let members = if mounts::answers(system, pmxcfs::MEMBERS_FILE, pace.prompt()) {
-            Members::read(root).ok().flatten()
-        } else {
-            None
-        };
-        let has_cman_ended = members.is_some() && cman::has_ended(root);
+        let members =
+            if mounts::is_responsive(system, pmxcfs::MEMBERS_FILE, pace.response_timeout()) {
+                Members::read(root).ok().flatten()
+            } else {
+                None
+            };
+        let has_cman_ended = members.is_some() && cman::has_exited(root);
         let (pmxcfs, false_quorum) = match &members {
-            Some(members) => state(system, members, has_cman_ended, pace),
-            None => (Pmxcfs::Down, None),
+            Some(members) => pmxcfs_state(system, members, has_cman_ended, pace),
+            None => (PmxcfsState::Down, None),
         };
-        if pmxcfs == Pmxcfs::Quorate {
-            running.extend(configuration::TESTS.map(start));
+        if pmxcfs == PmxcfsState::Quorate {
+            running.extend(configuration::CONFIGURATION_CHECKS.map(start));
         }
 
         let findings = running
@@ -218,17 +220,17 @@ impl Chart {
             .collect();
         let corosync_key = std::fs::read(root.path(COROSYNC_KEY)).unwrap_or_default();
         let hears_master = if is_voting(root) {
-            Some(View::read(root).is_some_and(|view| view.leader().is_some()))
+            Some(ElectorView::read_fresh(root).is_some_and(|view| view.leader().is_some()))
         } else {
             None
         };
         Ok(Self {
             findings,
-            online: members.unwrap_or_default().online(),
-            key: format!("{:x}", Sha256::digest(corosync_key)),
+            online: members.unwrap_or_default().online_nodes(),
+            corosync_key_checksum: format!("{:x}", Sha256::digest(corosync_key)),
             hears_master,
-            rebuilder: root.attribute(REBUILDING),
-            time: time(system)?,
+            rebuilder: root.read_trimmed(REBUILDING_MARKER),
+            time: read_clock(system)?,
             guests: Some(guests),
             pmxcfs,
             false_quorum,
@@ -239,38 +241,40 @@ impl Chart {
 }
 
 /// The state of a pmxcfs that answers, and what speaks against the quorum that it claims.
-fn state(
+fn pmxcfs_state(
     system: &System,
     members: &Members,
     has_cman_ended: bool,
     pace: Pace,
-) -> (Pmxcfs, Option<NotLive>) {
-    if !system.root.has(LEDGER_DIR) {
-        return (Pmxcfs::Empty, None);
+) -> (PmxcfsState, Option<NotLive>) {
+    if !system.root.exists(LEDGER_DIR) {
+        return (PmxcfsState::Empty, None);
     }
 
     if members.cluster.is_none() {
         if pmxcfs::claims_writable(&system.root) {
-            return (Pmxcfs::Alone, None);
+            return (PmxcfsState::Alone, None);
         }
-        return (Pmxcfs::Unconnected, None);
+        return (PmxcfsState::Unconnected, None);
     }
 
-    match liveness::prove_without_hanging(system, pace.prompt()) {
-        Ok(()) => (Pmxcfs::Quorate, None),
-        Err(NotLive::ReadOnly) if has_cman_ended => (Pmxcfs::Unconnected, None),
-        Err(NotLive::ReadOnly) => (Pmxcfs::Outvoted, None),
-        Err(reason) => (Pmxcfs::Unconnected, Some(reason)),
+    match liveness::prove_without_hanging(system, pace.response_timeout()) {
+        Ok(()) => (PmxcfsState::Quorate, None),
+        Err(NotLive::ReadOnly) if has_cman_ended => (PmxcfsState::Unconnected, None),
+        Err(NotLive::ReadOnly) => (PmxcfsState::Outvoted, None),
+        Err(reason) => (PmxcfsState::Unconnected, Some(reason)),
     }
 }
 
 /// Sends an ARP request for each of this node's addresses: whoever answers uses it, too.
-fn strangers(_: &System, node: &Node) -> Result<Vec<Finding>> {
-    let own: Vec<_> = port::addresses()
+fn check_address_conflicts(_: &System, node: &CheckContext) -> Result<Vec<Finding>> {
+    let own: Vec<_> = port::local_addresses()
         .into_iter()
-        .filter(|own| own.port.starts_with(BRIDGE))
+        .filter(|own| own.interface.starts_with(BRIDGE))
         .collect();
-    let holders = crew::each(&own, 8, |own| address_conflict::glance(own.address));
+    let holders = crew::parallel_map(&own, 8, |own| {
+        address_conflict::find_holder_quickly(own.address)
+    });
 
     let mut findings = Vec::new();
     for (own, holder) in own.iter().zip(holders) {
@@ -281,19 +285,19 @@ fn strangers(_: &System, node: &Node) -> Result<Vec<Finding>> {
         let found = format!(
             "the machine with the MAC address {holder} answers for its address {address}, and gets some of its packets: give that machine another address, or unplug it"
         );
-        findings.push(node.finding(Kind::Stranger, found));
+        findings.push(node.finding(FindingKind::Stranger, found));
     }
     Ok(findings)
 }
 
-fn host_name(system: &System, node: &Node) -> Result<Vec<Finding>> {
+fn check_host_name(system: &System, node: &CheckContext) -> Result<Vec<Finding>> {
     let root = &system.root;
-    let NodeAddress { name, address, .. } = &node.place;
+    let NodeIdentity { name, address, .. } = &node.identity;
     let names = [
-        root.text("/etc/hostname")?,
-        root.text("/proc/sys/kernel/hostname")?,
+        root.read_text("/etc/hostname")?,
+        root.read_text("/proc/sys/kernel/hostname")?,
     ];
-    let is_correct = hosts::require(root, name, *address).is_ok()
+    let is_correct = hosts::require_entry(root, name, *address).is_ok()
         && names
             .iter()
             .all(|host_name| host_name.trim().split('.').next() == Some(name));
@@ -305,20 +309,20 @@ fn host_name(system: &System, node: &Node) -> Result<Vec<Finding>> {
         "its host name is not {name}, or /etc/hosts does not lead from that to {address}: pmxcfs will not start; the remedy also writes the network's files again"
     );
     Ok(vec![
-        node.finding(Kind::HostName, found)
-            .cured_by("cias run --stage identity --again"),
+        node.finding(FindingKind::HostName, found)
+            .with_remedy("cias run --stage identity --again"),
     ])
 }
 
 #[expect(clippy::unnecessary_wraps, reason = "the signature of every check")]
-fn multicast(system: &System, node: &Node) -> Result<Vec<Finding>> {
+fn check_multicast(system: &System, node: &CheckContext) -> Result<Vec<Finding>> {
     let cluster = &node.site.site.cluster_name;
     // The probe's port is taken while this node enrols another one, or runs a doctor itself.
     let Ok(outcome) = probe::probe_within(
         &node.site.secrets.key,
         cluster,
-        node.place.address,
-        node.pace.prompt(),
+        node.identity.address,
+        node.pace.response_timeout(),
     ) else {
         return Ok(Vec::new());
     };
@@ -330,18 +334,18 @@ fn multicast(system: &System, node: &Node) -> Result<Vec<Finding>> {
         "multicast to {} does not pass between it and the node that asks, without which it drops out of the cluster: give the switch an IGMP querier, or switch its IGMP snooping off",
         cman::multicast_group(cluster)
     );
-    let mut finding = node.finding(Kind::Multicast, found);
+    let mut finding = node.finding(FindingKind::Multicast, found);
     // A bridge that snoops also forgets the group if the network has no IGMP querier.
     let snooping = format!("/sys/class/net/{BRIDGE}/bridge/multicast_snooping");
     if system
         .root
-        .attribute(&snooping)
+        .read_trimmed(&snooping)
         .is_some_and(|value| value == "1")
     {
         finding
-            .found
+            .message
             .push_str("; the remedy switches off that of its own bridge, until its next boot");
-        finding = finding.cured_by(format!("echo 0 >{snooping}"));
+        finding = finding.with_remedy(format!("echo 0 >{snooping}"));
     }
     Ok(vec![finding])
 }

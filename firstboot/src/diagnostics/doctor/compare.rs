@@ -2,21 +2,21 @@
 
 mod frozen;
 
-use super::chart::{Chart, Pmxcfs};
-use super::finding::{Finding, Kind};
+use super::chart::{NodeReport, PmxcfsState};
+use super::finding::{Finding, FindingKind};
 use super::fix::Fix;
 use super::guests::RunningGuests;
-use crate::cluster::peers::Peer;
+use crate::cluster::peers::ClusterPeer;
 
-const SKEW: i64 = 5;
+const MAX_CLOCK_SKEW_SECONDS: i64 = 5;
 
 /// One node, as the doctor has found it.
-pub struct Patient {
-    pub peer: Peer,
+pub struct ExaminedNode {
+    pub peer: ClusterPeer,
     /// The node's report, or why there is none.
-    pub chart: Result<Chart, String>,
+    pub report: Result<NodeReport, String>,
     /// By how many seconds the node's clock is ahead of this node's.
-    pub ahead: i64,
+    pub clock_offset: i64,
     /// This node's elector hears the node.
     pub is_heard: bool,
     /// The guests that run on the node, as far as that is known.
@@ -24,32 +24,32 @@ pub struct Patient {
 }
 
 /// A node that has answered, with its report.
-type Answered<'a> = (&'a Patient, &'a Chart);
+type ReportingNode<'a> = (&'a ExaminedNode, &'a NodeReport);
 
 /// All findings of the doctor on the node `me`.
-pub fn findings(me: &str, nodes: &[Patient]) -> Vec<Finding> {
-    let answered: Vec<Answered> = nodes
+pub fn findings(me: &str, nodes: &[ExaminedNode]) -> Vec<Finding> {
+    let answered: Vec<ReportingNode> = nodes
         .iter()
-        .filter_map(|node| Some((node, node.chart.as_ref().ok()?)))
+        .filter_map(|node| Some((node, node.report.as_ref().ok()?)))
         .collect();
-    let off: Vec<&Peer> = nodes
+    let off: Vec<&ClusterPeer> = nodes
         .iter()
-        .filter(|node| node.chart.is_err() && !node.is_heard)
+        .filter(|node| node.report.is_err() && !node.is_heard)
         .map(|node| &node.peer)
         .collect();
     let mut all = reported_findings(&answered, &off);
 
-    if let Some(finding) = rebuilding(&answered).or_else(|| two_histories(me, &answered)) {
+    if let Some(finding) = unfinished_rebuild(&answered).or_else(|| split_brain(me, &answered)) {
         all.push(finding);
     } else {
-        let of_databases: Vec<Finding> = databases(me, &answered, &off)
+        let of_databases: Vec<Finding> = database_findings(me, &answered, &off)
             .into_iter()
             .map(|finding| withhold_unsafe_remedy(finding, &all))
             .collect();
         all.extend(of_databases);
     }
-    all.extend(clocks(&answered));
-    all.extend(masters(me, &answered, off.len() * 2 >= nodes.len()));
+    all.extend(clock_findings(&answered));
+    all.extend(master_findings(me, &answered, off.len() * 2 >= nodes.len()));
     all.extend(
         nodes
             .iter()
@@ -60,19 +60,19 @@ pub fn findings(me: &str, nodes: &[Patient]) -> Vec<Finding> {
     all.sort_by_key(|finding| finding.kind);
     // Every node reports a site maintenance, and one command ends it on all.
     all.dedup_by(|next, first| {
-        next.kind == Kind::SiteMaintenance && first.kind == Kind::SiteMaintenance
+        next.kind == FindingKind::SiteMaintenance && first.kind == FindingKind::SiteMaintenance
     });
     all
 }
 
-pub fn is_in_maintenance(nodes: &[Patient], name: &str) -> bool {
+pub fn is_in_maintenance(nodes: &[ExaminedNode], name: &str) -> bool {
     nodes
         .iter()
         .any(|node| node.peer.name == name && node.peer.in_maintenance)
 }
 
 /// What the nodes have found themselves, without the remedies that cannot work.
-fn reported_findings(answered: &[Answered], off: &[&Peer]) -> Vec<Finding> {
+fn reported_findings(answered: &[ReportingNode], off: &[&ClusterPeer]) -> Vec<Finding> {
     let mut all: Vec<Finding> = answered
         .iter()
         .flat_map(|(_, report)| report.findings.clone())
@@ -83,11 +83,12 @@ fn reported_findings(answered: &[Answered], off: &[&Peer]) -> Vec<Finding> {
     // out.
     let kept_out: Vec<String> = all
         .iter()
-        .filter(|finding| finding.kind == Kind::RivalChunks)
+        .filter(|finding| finding.kind == FindingKind::RivalChunks)
         .map(|finding| finding.node.clone())
         .collect();
     all.retain(|finding| {
-        let is_offline_chunkserver = finding.kind == Kind::Chunks && finding.cure.is_some();
+        let is_offline_chunkserver =
+            finding.kind == FindingKind::Chunks && finding.remedy.is_some();
         !(is_offline_chunkserver && kept_out.contains(&finding.node))
     });
     all
@@ -98,17 +99,17 @@ fn reported_findings(answered: &[Answered], off: &[&Peer]) -> Vec<Finding> {
 fn withhold_unsafe_remedy(finding: Finding, others: &[Finding]) -> Finding {
     let has_deeper_cause = others
         .iter()
-        .any(|cause| cause.node == finding.node && cause.kind <= Kind::Multicast);
+        .any(|cause| cause.node == finding.node && cause.kind <= FindingKind::Multicast);
     if has_deeper_cause {
-        finding.uncured()
+        finding.without_remedy()
     } else {
         finding
     }
 }
 
 /// The finding about a node that has sent no report, unless it is in maintenance.
-fn unreachable_finding(me: &str, node: &Patient) -> Option<Finding> {
-    let why = node.chart.as_ref().err()?;
+fn unreachable_finding(me: &str, node: &ExaminedNode) -> Option<Finding> {
+    let why = node.report.as_ref().err()?;
     if node.peer.in_maintenance {
         return None;
     }
@@ -119,15 +120,15 @@ fn unreachable_finding(me: &str, node: &Patient) -> Option<Finding> {
             "it lives, but ssh fails, as when its /etc/pve hangs: use its console, or `cias doctor --patient` if it is only busy ({why})"
         );
         return Some(
-            Finding::new(Kind::Silent, name, found)
-                .cured_by("service ssh start; cias doctor --fix"),
+            Finding::new(FindingKind::Silent, name, found)
+                .with_remedy("service ssh start; cias doctor --fix"),
         );
     }
     let found = format!("{name} is unreachable: power it on, or remove it if it is off for good");
-    Some(Finding::new(Kind::Silent, me, found).cured_by(format!("cias remove {name}")))
+    Some(Finding::new(FindingKind::Silent, me, found).with_remedy(format!("cias remove {name}")))
 }
 
-fn rebuilding(answered: &[Answered]) -> Option<Finding> {
+fn unfinished_rebuild(answered: &[ReportingNode]) -> Option<Finding> {
     let (node, founder) = answered
         .iter()
         .find_map(|(node, report)| Some((node, report.rebuilder.as_ref()?)))?;
@@ -135,17 +136,18 @@ fn rebuilding(answered: &[Answered]) -> Option<Finding> {
         "its rebuild has taken {} out of the cluster, and is not complete",
         node.peer.name
     );
-    Some(Finding::new(Kind::Rebuilding, founder, found).cured_by("cias rebuild"))
+    Some(Finding::new(FindingKind::Rebuilding, founder, found).with_remedy("cias rebuild"))
 }
 
 /// Finds two nodes that write to different histories of `/etc/pve`. When such sides meet, pmxcfs
 /// throws away all changes of one.
-fn two_histories(me: &str, answered: &[Answered]) -> Option<Finding> {
-    let has_written = |report: &Chart| {
-        matches!(report.pmxcfs, Pmxcfs::Quorate | Pmxcfs::Alone) || report.false_quorum.is_some()
+fn split_brain(me: &str, answered: &[ReportingNode]) -> Option<Finding> {
+    let has_written = |report: &NodeReport| {
+        matches!(report.pmxcfs, PmxcfsState::Quorate | PmxcfsState::Alone)
+            || report.false_quorum.is_some()
     };
     let writers = || answered.iter().filter(|(_, report)| has_written(report));
-    let is_apart = |(one, report): &Answered, (other, other_report): &Answered| {
+    let is_apart = |(one, report): &ReportingNode, (other, other_report): &ReportingNode| {
         one.peer.name != other.peer.name
             && !report.online.contains(&other.peer.name)
             && !other_report.online.contains(&one.peer.name)
@@ -161,23 +163,23 @@ fn two_histories(me: &str, answered: &[Answered]) -> Option<Finding> {
     let found = format!(
         "{one} and {other} each write to an /etc/pve of their own: restart neither, for when they meet all changes of one side are lost"
     );
-    Some(Finding::new(Kind::TwoHistories, me, found).cured_by("cias rebuild"))
+    Some(Finding::new(FindingKind::TwoHistories, me, found).with_remedy("cias rebuild"))
 }
 
-fn databases(me: &str, answered: &[Answered], off: &[&Peer]) -> Vec<Finding> {
+fn database_findings(me: &str, answered: &[ReportingNode], off: &[&ClusterPeer]) -> Vec<Finding> {
     let first_credible = |state| {
         answered.iter().find(|node| {
             node.1.pmxcfs == state && frozen::contradicted_by(node, answered).is_none()
         })
     };
-    let quorate = first_credible(Pmxcfs::Quorate);
+    let quorate = first_credible(PmxcfsState::Quorate);
     // In a cluster of two, the sound node has no quorum without the other.
-    let donor = quorate.or_else(|| first_credible(Pmxcfs::Outvoted));
+    let donor = quorate.or_else(|| first_credible(PmxcfsState::Outvoted));
 
     let findings: Vec<Finding> = answered
         .iter()
         .filter_map(|node| {
-            frozen::finding(node, answered, quorate)
+            frozen::frozen_pmxcfs_finding(node, answered, quorate)
                 .or_else(|| database_finding(node, quorate, donor))
         })
         .collect();
@@ -190,16 +192,16 @@ fn databases(me: &str, answered: &[Answered], off: &[&Peer]) -> Vec<Finding> {
 /// What is wrong with one node's database. `donor` is the best node to fetch a database from, which
 /// is `quorate` if any node has quorum.
 fn database_finding(
-    (node, report): &Answered,
-    quorate: Option<&Answered>,
-    donor: Option<&Answered>,
+    (node, report): &ReportingNode,
+    quorate: Option<&ReportingNode>,
+    donor: Option<&ReportingNode>,
 ) -> Option<Finding> {
     let finding = |kind, found: &str| Finding::new(kind, &node.peer.name, found);
-    let name_of = |(source, _): &Answered| source.peer.name.clone();
+    let name_of = |(source, _): &ReportingNode| source.peer.name.clone();
 
     Some(match (report.pmxcfs, quorate) {
-        (Pmxcfs::Quorate, _) | (Pmxcfs::Outvoted, None) => return None,
-        (Pmxcfs::Down, _) => {
+        (PmxcfsState::Quorate, _) | (PmxcfsState::Outvoted, None) => return None,
+        (PmxcfsState::Down, _) => {
             let fix = match (quorate, donor) {
                 (Some(source), _) => Fix::FetchFrom(name_of(source)),
                 // Where nobody has quorum, the node's own database may be the newest.
@@ -208,54 +210,58 @@ fn database_finding(
             };
             let found =
                 "pmxcfs does not run, or hangs: there is no /etc/pve, and no guest can be started";
-            finding(Kind::PmxcfsDown, found).fixed_by(fix)
+            finding(FindingKind::PmxcfsDown, found).with_fix(fix)
         }
-        (Pmxcfs::Empty, _) => {
+        (PmxcfsState::Empty, _) => {
             let found = "its /etc/pve lacks the cluster's files, so that it knows no guests";
-            let empty = finding(Kind::ClusterConf, found);
+            let empty = finding(FindingKind::ClusterConf, found);
             match donor {
-                Some(source) => empty.fixed_by(Fix::FetchFrom(name_of(source))),
-                None => empty.cured_by("cias rebuild"),
+                Some(source) => empty.with_fix(Fix::FetchFrom(name_of(source))),
+                None => empty.with_remedy("cias rebuild"),
             }
         }
-        (Pmxcfs::Alone, _) => {
+        (PmxcfsState::Alone, _) => {
             let found = "it writes to its /etc/pve outside of the cluster, as after `pmxcfs -l` or without cluster.conf";
-            finding(Kind::ClusterConf, found).cured_by("cias rebuild")
+            finding(FindingKind::ClusterConf, found).with_remedy("cias rebuild")
         }
-        (_, Some(source)) if source.1.key != report.key => {
+        (_, Some(source)) if source.1.corosync_key_checksum != report.corosync_key_checksum => {
             let found = "its corosync.authkey is not the cluster's, so that the others do not understand it";
-            finding(Kind::ClusterKey, found).fixed_by(Fix::FetchFrom(name_of(source)))
+            finding(FindingKind::ClusterKey, found).with_fix(Fix::FetchFrom(name_of(source)))
         }
         (_, Some(source)) => {
             let found = "its /etc/pve is read-only and falls behind: cman does not run there, or does not reach the others";
-            finding(Kind::PmxcfsBehind, found).fixed_by(Fix::FetchFrom(name_of(source)))
+            finding(FindingKind::PmxcfsBehind, found).with_fix(Fix::FetchFrom(name_of(source)))
         }
-        (Pmxcfs::Unconnected, None) => {
+        (PmxcfsState::Unconnected, None) => {
             let found = "no quorum: cman does not run there, so that its vote is missing";
-            finding(Kind::NoQuorum, found).fixed_by(Fix::Restart)
+            finding(FindingKind::NoQuorum, found).with_fix(Fix::Restart)
         }
     })
 }
 
 /// Why there is no quorum, although no node that has answered has a fault.
-fn missing_quorum_findings(me: &str, answered: &[Answered], off: &[&Peer]) -> Vec<Finding> {
+fn missing_quorum_findings(
+    me: &str,
+    answered: &[ReportingNode],
+    off: &[&ClusterPeer],
+) -> Vec<Finding> {
     let finding = |why: &str| {
         Finding::new(
-            Kind::NoQuorum,
+            FindingKind::NoQuorum,
             me,
             format!("no quorum, so that /etc/pve is read-only: {why}"),
         )
     };
     if off.is_empty() {
         let why = "all nodes live, and their cman do not find each other; if multicast passes, create the cluster again";
-        return vec![finding(why).cured_by("cias rebuild")];
+        return vec![finding(why).with_remedy("cias rebuild")];
     }
 
     let nodes_vote = answered
         .iter()
         .any(|(_, report)| report.hears_master.is_some());
     let mut findings = Vec::new();
-    for Peer { name, .. } in off {
+    for ClusterPeer { name, .. } in off {
         let why =
             format!("the vote of {name} is missing; power it on, or make sure that it is off");
         let remedy = if nodes_vote {
@@ -263,12 +269,12 @@ fn missing_quorum_findings(me: &str, answered: &[Answered], off: &[&Peer]) -> Ve
         } else {
             "pvecm expected 1".to_owned()
         };
-        findings.push(finding(&why).cured_by(remedy));
+        findings.push(finding(&why).with_remedy(remedy));
     }
     findings
 }
 
-fn masters(me: &str, answered: &[Answered], is_majority_lost: bool) -> Vec<Finding> {
+fn master_findings(me: &str, answered: &[ReportingNode], is_majority_lost: bool) -> Vec<Finding> {
     let without_master: Vec<&str> = answered
         .iter()
         .filter(|(_, report)| report.hears_master == Some(false))
@@ -279,22 +285,24 @@ fn masters(me: &str, answered: &[Answered], is_majority_lost: bool) -> Vec<Findi
         .any(|(_, report)| report.hears_master == Some(true));
     if is_majority_lost && !without_master.is_empty() && !is_master_heard {
         let found = "there is no Master, so that MooseFS waits and guests may be frozen: power more nodes on, or go on without them";
-        return vec![Finding::new(Kind::NoMaster, me, found).cured_by("cias promote --alone")];
+        return vec![
+            Finding::new(FindingKind::NoMaster, me, found).with_remedy("cias promote --alone"),
+        ];
     }
 
     let found = "its election daemon hears no Master, so that its guests may be frozen: `cias status` there tells why";
     without_master
         .into_iter()
-        .map(|name| Finding::new(Kind::NoMaster, name, found))
+        .map(|name| Finding::new(FindingKind::NoMaster, name, found))
         .collect()
 }
 
 /// The median clock is the reference; on a tie, the Master's.
-fn clocks(answered: &[Answered]) -> Vec<Finding> {
-    let distance_to_all = |node: &Patient| -> i64 {
+fn clock_findings(answered: &[ReportingNode]) -> Vec<Finding> {
+    let distance_to_all = |node: &ExaminedNode| -> i64 {
         answered
             .iter()
-            .map(|(other, _)| (node.ahead - other.ahead).abs())
+            .map(|(other, _)| (node.clock_offset - other.clock_offset).abs())
             .sum()
     };
     let median = answered
@@ -304,16 +312,17 @@ fn clocks(answered: &[Answered]) -> Vec<Finding> {
         return Vec::new();
     };
 
-    let Peer { name, address, .. } = &reference.peer;
+    let ClusterPeer { name, address, .. } = &reference.peer;
     let mut findings = Vec::new();
     for (node, _) in answered {
-        let skew = (node.ahead - reference.ahead).abs();
-        if skew > SKEW {
+        let skew = (node.clock_offset - reference.clock_offset).abs();
+        if skew > MAX_CLOCK_SKEW_SECONDS {
             let found = format!(
                 "its clock is {skew} s off that of {name}: logins fail, and the wrong archive counts as the newest"
             );
             let remedy = format!("date -s @$(ssh {address} date +%s) && hwclock --systohc --utc");
-            findings.push(Finding::new(Kind::Clock, &node.peer.name, found).cured_by(remedy));
+            findings
+                .push(Finding::new(FindingKind::Clock, &node.peer.name, found).with_remedy(remedy));
         }
     }
     findings
@@ -325,7 +334,7 @@ mod tests {
     use crate::cluster::liveness::NotLive;
 
     /// A node from keywords: the state of its pmxcfs or `off`, and what else is odd about it.
-    fn patient((name, keywords): (&str, &str)) -> Patient {
+    fn node_from_keywords((name, keywords): (&str, &str)) -> ExaminedNode {
         let has = |word| keywords.split(' ').any(|keyword| keyword == word);
         let usual = if has("apart") { "" } else { "abc" };
         let online = keywords
@@ -333,7 +342,7 @@ mod tests {
             .find_map(|word| word.strip_prefix("sees="))
             .unwrap_or(usual);
         let report =
-            serde_json::from_value(keywords.split(' ').next().into()).map(|pmxcfs| Chart {
+            serde_json::from_value(keywords.split(' ').next().into()).map(|pmxcfs| NodeReport {
                 time: 0,
                 pmxcfs,
                 false_quorum: [
@@ -344,32 +353,31 @@ mod tests {
                 .find_map(|(word, reason)| has(word).then_some(reason)),
                 has_cman_ended: has("no-cman"),
                 online: online.chars().map(String::from).collect(),
-                key: has("other-key").to_string(),
+                corosync_key_checksum: has("other-key").to_string(),
                 is_master: has("master"),
                 hears_master: (!has("no-votes")).then_some(!has("no-master")),
                 rebuilder: has("rebuilt").then(|| "c".to_owned()),
                 findings: has("no-multicast")
-                    .then(|| Finding::new(Kind::Multicast, name, ""))
+                    .then(|| Finding::new(FindingKind::Multicast, name, ""))
                     .into_iter()
-                    .chain(has("full").then(|| Finding::new(Kind::DiskFull, name, "")))
-                    .chain(has("rival").then(|| Finding::new(Kind::RivalChunks, name, "")))
-                    .chain(
-                        has("away")
-                            .then(|| Finding::new(Kind::Chunks, name, "").cured_by("cias run")),
-                    )
+                    .chain(has("full").then(|| Finding::new(FindingKind::DiskFull, name, "")))
+                    .chain(has("rival").then(|| Finding::new(FindingKind::RivalChunks, name, "")))
+                    .chain(has("away").then(|| {
+                        Finding::new(FindingKind::Chunks, name, "").with_remedy("cias run")
+                    }))
                     .collect(),
                 guests: None,
             });
         let address = [10, 0, 0, name.as_bytes()[0]].into();
-        Patient {
-            peer: Peer {
+        ExaminedNode {
+            peer: ClusterPeer {
                 name: name.to_owned(),
                 address,
                 keys: None,
                 in_maintenance: has("maintenance"),
             },
-            chart: report.map_err(|error| error.to_string()),
-            ahead: keywords
+            report: report.map_err(|error| error.to_string()),
+            clock_offset: keywords
                 .split(' ')
                 .find_map(|word| word.parse().ok())
                 .unwrap_or(0),
@@ -379,22 +387,22 @@ mod tests {
     }
 
     /// The findings of the doctor on `a`.
-    pub(super) fn examined(nodes: &str) -> Vec<Finding> {
+    pub(super) fn findings_for(nodes: &str) -> Vec<Finding> {
         let patients: Vec<_> = ["a", "b", "c"]
             .into_iter()
             .zip(nodes.split(", "))
-            .map(patient)
+            .map(node_from_keywords)
             .collect();
         findings("a", &patients)
     }
 
     /// The node, kind and remedy of each finding.
-    pub(super) fn found(nodes: &str) -> String {
+    pub(super) fn summary_for(nodes: &str) -> String {
         let shown = |Finding {
                          node,
                          kind,
                          fix,
-                         cure,
+                         remedy: cure,
                          ..
                      }| {
             let cure = fix
@@ -403,7 +411,7 @@ mod tests {
                 .unwrap_or("-".to_owned());
             format!("{node} {kind:?} {}", cure.replace('"', ""))
         };
-        examined(nodes)
+        findings_for(nodes)
             .into_iter()
             .map(shown)
             .collect::<Vec<_>>()
@@ -449,12 +457,12 @@ mod tests {
                 "c Rebuilding cias rebuild",
             ),
         ] {
-            assert_eq!(found(nodes), wanted, "{nodes}");
+            assert_eq!(summary_for(nodes), wanted, "{nodes}");
         }
     }
 
     #[test]
-    fn what_silent_nodes_mean_depends_on_the_majority() {
+    fn what_unreachable_nodes_mean_depends_on_the_majority() {
         for (nodes, wanted) in [
             ("quorate, quorate, off", "a Silent cias remove c"),
             ("quorate, quorate, off maintenance", ""),
@@ -480,20 +488,20 @@ mod tests {
                 "a NoMaster - | b NoMaster - | a Silent cias remove c",
             ),
         ] {
-            assert_eq!(found(nodes), wanted, "{nodes}");
+            assert_eq!(summary_for(nodes), wanted, "{nodes}");
         }
     }
 
     #[test]
     fn a_chunkserver_that_is_kept_out_is_not_to_be_started() {
         assert_eq!(
-            found("quorate, quorate away, quorate away rival"),
+            summary_for("quorate, quorate away, quorate away rival"),
             "c RivalChunks - | b Chunks cias run"
         );
     }
 
     #[test]
-    fn the_middle_clock_counts_and_of_two_the_masters() {
+    fn the_median_clock_is_the_reference_and_on_a_tie_the_masters() {
         for (nodes, wanted) in [
             ("quorate, quorate 5, quorate -5", None),
             ("quorate, quorate, quorate -6", Some(('c', 97))),
@@ -506,7 +514,7 @@ mod tests {
                 )
             };
             assert_eq!(
-                found(nodes),
+                summary_for(nodes),
                 wanted.map(summary).unwrap_or_default(),
                 "{nodes}"
             );

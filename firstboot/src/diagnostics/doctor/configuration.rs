@@ -6,65 +6,71 @@ use anyhow::Result;
 use cias_platform::cluster::conf::LOCAL_COPY;
 use cias_platform::pmxcfs::{self, BACKUP_SCHEDULE, BACKUP_SCHEDULE_LINK, CLUSTER_CONF};
 
-use super::chart::{Node, Test};
-use super::finding::{Finding, Kind};
+use super::chart::{Check, CheckContext};
+use super::finding::{Finding, FindingKind};
 use super::fix::Fix;
 use crate::cluster::enrol::keys;
-use crate::cluster::peers::Keys;
+use crate::cluster::peers::NodeSshKeys;
 use crate::cluster::{conf, credentials, ledger_store};
-use crate::election::ledger::State;
+use crate::election::ledger::LedgerState;
 use crate::host::runner::Command;
 use crate::host::system::System;
-use crate::master::guests::config::{self, Config};
+use crate::master::guests::config::{self, GuestConfig};
 
-pub const TESTS: [(&str, Test); 6] = [
-    ("cluster.conf", cluster_conf),
-    ("keys and certificates", keys),
-    ("the backups' schedule", schedule),
-    ("the guests' locks", locks),
-    ("the VMs' cache modes", super::drive_cache::findings),
-    ("the set-aside disks", super::failover::set_aside_disks),
+pub const CONFIGURATION_CHECKS: [(&str, Check); 6] = [
+    ("cluster.conf", check_cluster_conf),
+    ("keys and certificates", check_credentials),
+    ("the backups' schedule", check_backup_schedule),
+    ("the guests' locks", check_stale_locks),
+    (
+        "the VMs' cache modes",
+        super::drive_cache::check_drive_cache,
+    ),
+    (
+        "the set-aside disks",
+        super::failover::check_set_aside_disks,
+    ),
 ];
 
-fn cluster_conf(system: &System, node: &Node) -> Result<Vec<Finding>> {
+fn check_cluster_conf(system: &System, node: &CheckContext) -> Result<Vec<Finding>> {
     let root = &system.root;
     let mut all = Vec::new();
-    if !root.has(CLUSTER_CONF) {
+    if !root.exists(CLUSTER_CONF) {
         all.push(
             node.finding(
-                Kind::ClusterConf,
+                FindingKind::ClusterConf,
                 format!("{CLUSTER_CONF} is missing: after a boot each node would stand alone"),
             )
-            .fixed_by(Fix::ClusterConf),
+            .with_fix(Fix::ClusterConf),
         );
-    } else if root.attribute(CLUSTER_CONF) != root.attribute(LOCAL_COPY) {
+    } else if root.read_trimmed(CLUSTER_CONF) != root.read_trimmed(LOCAL_COPY) {
         let found = format!(
             "{LOCAL_COPY} is missing or differs from {CLUSTER_CONF}: after a boot cman would not find the cluster"
         );
         all.push(
-            node.finding(Kind::ClusterConf, found)
-                .fixed_by(Fix::ClusterConf),
+            node.finding(FindingKind::ClusterConf, found)
+                .with_fix(Fix::ClusterConf),
         );
     }
 
     let ledger = ledger_store::read(root)?;
-    let names = conf::nodes(root);
+    let names = conf::configured_nodes(root);
     // Every node would find the same, so only the Master compares the ledger with cluster.conf.
-    if !node.is_master || !root.has(CLUSTER_CONF) {
+    if !node.is_master || !root.exists(CLUSTER_CONF) {
         return Ok(all);
     }
     for entry in ledger.entries() {
-        let name = &entry.place.name;
+        let name = &entry.identity.name;
         let found = match (entry.state, names.contains(name)) {
-            (State::Offered, true) => {
+            (LedgerState::Offered, true) => {
                 "has a vote in cluster.conf, and its join is not complete: it goes on by itself once it is on; if it is gone, remove it"
             }
-            (State::Member, false) | (State::Retired, true) => "is half removed",
+            (LedgerState::Member, false) | (LedgerState::Retired, true) => "is half removed",
             _ => continue,
         };
         all.push(
-            node.finding(Kind::HalfJoined, format!("{name} {found}"))
-                .cured_by(format!("cias remove {name}")),
+            node.finding(FindingKind::HalfJoined, format!("{name} {found}"))
+                .with_remedy(format!("cias remove {name}")),
         );
     }
     Ok(all)
@@ -86,31 +92,31 @@ pub fn is_of_another_cluster(system: &System, certificate: &str) -> bool {
             .iter()
             .any(|phrase| output.contains(phrase))
     };
-    system.root.has(certificate)
+    system.root.exists(certificate)
         && verified.is_ok_and(|output| is_foreign(output.stdout + &output.stderr))
 }
 
-fn keys(system: &System, node: &Node) -> Result<Vec<Finding>> {
+fn check_credentials(system: &System, node: &CheckContext) -> Result<Vec<Finding>> {
     let root = &system.root;
-    let certificate = pmxcfs::node_tls_certificate(&node.place.name);
-    let mut wrong = credentials::missing(root)?;
+    let certificate = pmxcfs::node_tls_certificate(&node.identity.name);
+    let mut wrong = credentials::find_missing(root)?;
     if is_of_another_cluster(system, &certificate) {
         wrong.push(certificate);
     }
-    let is_listed = Keys::own(root).is_some_and(|own| {
-        root.attribute(keys::FILE)
+    let is_listed = NodeSshKeys::read_local(root).is_some_and(|own| {
+        root.read_trimmed(keys::CLUSTER_AUTHORIZED_KEYS)
             .is_some_and(|all| all.contains(&own.root))
     });
     if !is_listed {
-        wrong.push(keys::FILE.to_owned());
+        wrong.push(keys::CLUSTER_AUTHORIZED_KEYS.to_owned());
     }
 
     let finding = |file| {
         node.finding(
-            Kind::Credentials,
+            FindingKind::Credentials,
             format!("{file} is missing or does not fit this node: its web page, consoles or migrations fail"),
         )
-        .fixed_by(Fix::Credentials)
+        .with_fix(Fix::Credentials)
     };
     Ok(wrong.iter().map(finding).collect())
 }
@@ -125,7 +131,7 @@ const CRON_FIELDS: [(RangeInclusive<u8>, &str); 5] = [
 ];
 
 /// Whether cron accepts this line of a system crontab, which has a column for the user.
-fn is_sound(line: &str) -> bool {
+fn is_valid_cron_line(line: &str) -> bool {
     let columns: Vec<&str> = line.split_whitespace().collect();
     let is_variable = line
         .split_once('=')
@@ -161,10 +167,10 @@ fn is_valid_cron_field(field: &str, numbers: &RangeInclusive<u8>, names: &str) -
 }
 
 /// Turns each line that cron refuses into a comment, and ends the last line.
-pub fn sound_schedule(crontab: &str) -> String {
+pub fn comment_out_invalid_lines(crontab: &str) -> String {
     let mut repaired = String::new();
     for line in crontab.split_terminator('\n') {
-        if !is_sound(line) {
+        if !is_valid_cron_line(line) {
             repaired.push_str("# cron refuses this: ");
         }
         repaired.push_str(line);
@@ -173,30 +179,33 @@ pub fn sound_schedule(crontab: &str) -> String {
     repaired
 }
 
-fn schedule(system: &System, node: &Node) -> Result<Vec<Finding>> {
-    if system.root.has(BACKUP_SCHEDULE) && !system.root.has(BACKUP_SCHEDULE_LINK) {
+fn check_backup_schedule(system: &System, node: &CheckContext) -> Result<Vec<Finding>> {
+    if system.root.exists(BACKUP_SCHEDULE) && !system.root.exists(BACKUP_SCHEDULE_LINK) {
         let found = format!(
             "{BACKUP_SCHEDULE_LINK} is missing, by which cron finds {BACKUP_SCHEDULE}: NO BACKUP RUNS on this node"
         );
         // That fix runs `pvecm updatecerts`, which also makes the link.
         return Ok(vec![
-            node.finding(Kind::Cron, found).fixed_by(Fix::Credentials),
+            node.finding(FindingKind::Cron, found)
+                .with_fix(Fix::Credentials),
         ]);
     }
 
     let crontab =
-        crate::host::files::edited(&system.root.path(BACKUP_SCHEDULE))?.unwrap_or_default();
-    if !node.is_master || sound_schedule(&crontab) == crontab {
+        crate::host::files::read_editable(&system.root.path(BACKUP_SCHEDULE))?.unwrap_or_default();
+    if !node.is_master || comment_out_invalid_lines(&crontab) == crontab {
         return Ok(Vec::new());
     }
 
-    let fault = match crontab.lines().position(|line| !is_sound(line)) {
+    let fault = match crontab.lines().position(|line| !is_valid_cron_line(line)) {
         Some(index) => format!("line {} is wrong", index + 1),
         None => "its last line has no end".to_owned(),
     };
     let found =
         format!("{BACKUP_SCHEDULE}: {fault}, so that cron drops the whole file: NO BACKUP RUNS");
-    Ok(vec![node.finding(Kind::Cron, found).fixed_by(Fix::Cron)])
+    Ok(vec![
+        node.finding(FindingKind::Cron, found).with_fix(Fix::Cron),
+    ])
 }
 
 /// Whether a process with this argument may hold the lock of guest `id`. A task of Proxmox VE has
@@ -207,32 +216,32 @@ fn may_hold_lock(argument: &str, id: u32) -> bool {
     argument.ends_with("vzdump") || (is_task && concerns_guest)
 }
 
-fn locks(system: &System, node: &Node) -> Result<Vec<Finding>> {
+fn check_stale_locks(system: &System, node: &CheckContext) -> Result<Vec<Finding>> {
     let root = &system.root;
-    let me = &node.place.name;
+    let me = &node.identity.name;
     let mut all = Vec::new();
-    for id in config::owned(root, me)? {
-        let lock = Config::read(root, &config::file(me, id))?.lock;
+    for id in config::vms_of_node(root, me)? {
+        let lock = GuestConfig::read(root, &config::vm_config_file(me, id))?.lock;
         if lock.is_empty() {
             continue;
         }
         let holders =
-            root.processes(|argv| argv.iter().any(|argument| may_hold_lock(argument, id)));
+            root.find_processes(|argv| argv.iter().any(|argument| may_hold_lock(argument, id)));
         if !holders.is_empty() {
             continue;
         }
 
         let finding = node.finding(
-            Kind::Lock,
+            FindingKind::Lock,
             format!(
                 "guest {id} is locked by a {lock} that no longer runs: it neither starts nor is backed up"
             ),
         );
         // A snapshot or a migration may be half done, which the administrator should look at.
         all.push(if lock == "backup" {
-            finding.fixed_by(Fix::Unlock(id))
+            finding.with_fix(Fix::Unlock(id))
         } else {
-            finding.cured_by(format!("qm unlock {id}"))
+            finding.with_remedy(format!("qm unlock {id}"))
         });
     }
     Ok(all)
@@ -252,7 +261,10 @@ mod tests {
             "*/5 1-3,22 1 Jan mon-fri root true",
             "@daily root true",
         ] {
-            assert_eq!(sound_schedule(&format!("{line}\n")), format!("{line}\n"));
+            assert_eq!(
+                comment_out_invalid_lines(&format!("{line}\n")),
+                format!("{line}\n")
+            );
         }
         for line in [
             "0 24 * * 7 root vzdump",
@@ -262,7 +274,7 @@ mod tests {
             "--storage a",
         ] {
             assert_eq!(
-                sound_schedule(line),
+                comment_out_invalid_lines(line),
                 format!("# cron refuses this: {line}\n")
             );
         }

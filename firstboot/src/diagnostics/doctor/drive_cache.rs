@@ -12,8 +12,8 @@ use cias_platform::pmxcfs;
 use cias_platform::pmxcfs::STORAGE_CFG;
 use cias_platform::storage::{self, MOOSEFS_MOUNT_POINT};
 
-use super::chart::Node;
-use super::finding::{Finding, Kind};
+use super::chart::CheckContext;
+use super::finding::{Finding, FindingKind};
 use super::fix::Fix;
 use crate::host::files;
 use crate::host::system::{Sysroot, System};
@@ -31,7 +31,7 @@ const DIRECT_MODES: [&str; 3] = ["none", "off", "directsync"];
 
 /// A VM's configuration after the repair.
 #[derive(Debug, Default, PartialEq, Eq)]
-struct Repair {
+struct RepairedConfig {
     /// The whole new text.
     text: String,
     /// The drives that differ from the old text.
@@ -42,8 +42,8 @@ struct Repair {
 
 /// Sets `cache=writethrough` on each drive that uses `O_DIRECT` on `MooseFS`. Snapshots record the
 /// past, and stay.
-fn repair(configuration: &str, moosefs_storages: &BTreeSet<String>) -> Repair {
-    let mut repair = Repair::default();
+fn repair(configuration: &str, moosefs_storages: &BTreeSet<String>) -> RepairedConfig {
+    let mut repair = RepairedConfig::default();
     let mut is_in_snapshot = false;
 
     for line in configuration.split_inclusive('\n') {
@@ -107,10 +107,10 @@ fn uses_direct_io(drive: &str, moosefs_storages: &BTreeSet<String>) -> bool {
 
 /// The ids of the storages whose directory is on `MooseFS`.
 fn moosefs_storages(root: &Sysroot) -> BTreeSet<String> {
-    let mut all = storage::parse(&root.attribute(STORAGE_CFG).unwrap_or_default());
+    let mut all = storage::parse_storage_cfg(&root.read_trimmed(STORAGE_CFG).unwrap_or_default());
     all.retain(|_, storage| {
         storage
-            .values
+            .properties
             .get("path")
             .is_some_and(|path| Path::new(path).starts_with(MOOSEFS_MOUNT_POINT))
     });
@@ -118,17 +118,20 @@ fn moosefs_storages(root: &Sysroot) -> BTreeSet<String> {
 }
 
 /// A finding for each VM of this node that cannot start because of its cache mode.
-pub(super) fn findings(system: &System, node: &Node) -> Result<Vec<Finding>> {
+pub(super) fn check_drive_cache(system: &System, node: &CheckContext) -> Result<Vec<Finding>> {
     let root = &system.root;
-    let name = &node.place.name;
-    if detect::dialect(root)?.is_none() || direct_io::is_supported(root)? {
+    let name = &node.identity.name;
+    if detect::installed_dialect(root)?.is_none() || direct_io::is_supported(root)? {
         return Ok(Vec::new());
     }
 
     let storages = moosefs_storages(root);
     let mut findings = Vec::new();
-    for id in config::owned(root, name)? {
-        let Repair { drives, lock, .. } = repair(&root.text(&config::file(name, id))?, &storages);
+    for id in config::vms_of_node(root, name)? {
+        let RepairedConfig { drives, lock, .. } = repair(
+            &root.read_text(&config::vm_config_file(name, id))?,
+            &storages,
+        );
         if drives.is_empty() {
             continue;
         }
@@ -139,10 +142,10 @@ pub(super) fn findings(system: &System, node: &Node) -> Result<Vec<Finding>> {
         );
         findings.push(match lock {
             None => node
-                .finding(Kind::Mount, found)
-                .fixed_by(Fix::WriteThrough(id)),
+                .finding(FindingKind::Mount, found)
+                .with_fix(Fix::WriteThrough(id)),
             Some(holder) => node.finding(
-                Kind::Mount,
+                FindingKind::Mount,
                 format!("{found}; `cias doctor --fix` repairs that once its {holder} lock is gone"),
             ),
         });
@@ -154,15 +157,15 @@ pub(super) fn findings(system: &System, node: &Node) -> Result<Vec<Finding>> {
 /// `qm set`, this leaves a running VM alone, and does not eject its CD.
 pub(super) fn set_writethrough(system: &System, id: u32) -> Result<()> {
     let root = &system.root;
-    let file = config::file(&journal::place(root)?.name, id);
+    let file = config::vm_config_file(&journal::read_identity(root)?.name, id);
 
-    files::make_folder(&root.path(LOCK_DIRECTORY), 0o755)?;
+    files::create_dir(&root.path(LOCK_DIRECTORY), 0o755)?;
     let lock_file = root.path(&format!("{LOCK_DIRECTORY}/lock-{id}.conf"));
-    let _lock = files::lock(&lock_file, || {
+    let _lock = files::try_lock(&lock_file, || {
         format!("Proxmox VE is changing VM {id} just now: try again")
     })?;
 
-    let repaired = repair(&root.text(&file)?, &moosefs_storages(root));
+    let repaired = repair(&root.read_text(&file)?, &moosefs_storages(root));
     ensure!(
         repaired.lock.is_none(),
         "VM {id} is locked: try again once the lock is gone"
@@ -170,14 +173,14 @@ pub(super) fn set_writethrough(system: &System, id: u32) -> Result<()> {
     if repaired.drives.is_empty() {
         return Ok(());
     }
-    pmxcfs::write_shared(&root.path(&file), files::encoded(&repaired.text))
+    pmxcfs::write_shared(&root.path(&file), files::encode_lossless(&repaired.text))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn repaired(configuration: &str) -> Repair {
+    fn repaired(configuration: &str) -> RepairedConfig {
         repair(configuration, &BTreeSet::from(["a_mfs".to_owned()]))
     }
 
@@ -233,9 +236,9 @@ mod tests {
         ] {
             assert_eq!(
                 repaired(text),
-                Repair {
+                RepairedConfig {
                     text: text.to_owned(),
-                    ..Repair::default()
+                    ..RepairedConfig::default()
                 }
             );
         }

@@ -2,26 +2,26 @@
 
 use anyhow::Result;
 
-use super::chart::Node;
-use super::finding::{Finding, Kind};
+use super::chart::CheckContext;
+use super::finding::{Finding, FindingKind};
 use crate::host::system::{Sysroot, System};
-use crate::master::guard::view::{Report, View};
+use crate::master::guard::view::{ElectorView, FailoverReport};
 use crate::master::guests::{set_aside, site_maintenance};
 use crate::status::votes::missing_votes;
 
 /// The members without a vote, as the election daemon of this node sees them. That includes nodes
 /// of release 0.1.0. A node that is off has a finding of its own.
 pub fn members_without_vote(root: &Sysroot) -> Vec<Finding> {
-    let Some(view) = View::read(root) else {
+    let Some(view) = ElectorView::read_fresh(root) else {
         return Vec::new();
     };
-    let missing = missing_votes(&view, &Report::last(root))
+    let missing = missing_votes(&view, &FailoverReport::read_last(root))
         .into_iter()
         .filter(|vote| vote.is_heard);
     missing
         .map(|vote| {
             Finding::new(
-                Kind::NoVote,
+                FindingKind::NoVote,
                 &vote.node,
                 format!("it has no vote, as {}: {}", vote.reason, vote.remedy),
             )
@@ -31,24 +31,24 @@ pub fn members_without_vote(root: &Sysroot) -> Vec<Finding> {
 
 /// The disks that this node keeps of guests that were restored elsewhere.
 #[expect(clippy::unnecessary_wraps, reason = "the signature of every check")]
-pub fn set_aside_disks(system: &System, node: &Node) -> Result<Vec<Finding>> {
-    let copies = set_aside::on_node(&system.root, &node.place.name);
+pub fn check_set_aside_disks(system: &System, node: &CheckContext) -> Result<Vec<Finding>> {
+    let copies = set_aside::on_node(&system.root, &node.identity.name);
     Ok(copies
         .iter()
-        .map(|copy| node.finding(Kind::SetAside, copy.describe(&system.root)))
+        .map(|copy| node.finding(FindingKind::SetAside, copy.describe(&system.root)))
         .collect())
 }
 
 /// A maintenance of the whole site, which is easily forgotten.
 #[expect(clippy::unnecessary_wraps, reason = "the signature of every check")]
-pub fn site_in_maintenance(system: &System, node: &Node) -> Result<Vec<Finding>> {
-    if !site_maintenance::is_on(&system.root) {
+pub fn check_site_maintenance(system: &System, node: &CheckContext) -> Result<Vec<Finding>> {
+    if !site_maintenance::is_active(&system.root) {
         return Ok(Vec::new());
     }
     let found =
         "the site is in maintenance, so that no guest of a failed node is started elsewhere";
     Ok(vec![
-        node.finding(Kind::SiteMaintenance, found)
-            .cured_by("cias maintenance off --site"),
+        node.finding(FindingKind::SiteMaintenance, found)
+            .with_remedy("cias maintenance off --site"),
     ])
 }

@@ -8,7 +8,7 @@ use super::fix::Fix;
 /// effects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub(super) enum Kind {
+pub(super) enum FindingKind {
     RunsTwice,
     DiskFull,
     Stranger,
@@ -41,7 +41,7 @@ pub(super) enum Kind {
     Slow,
 }
 
-impl Kind {
+impl FindingKind {
     /// The nearest kind that a doctor of release 0.1.0 can read.
     pub fn in_first_release(self) -> Self {
         match self {
@@ -55,45 +55,47 @@ impl Kind {
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Finding {
-    pub(super) kind: Kind,
+    pub(super) kind: FindingKind,
     /// The node on which the remedy is to be run.
     pub node: String,
     /// What is wrong, and what that means.
-    pub found: String,
+    #[serde(rename = "found")]
+    pub message: String,
     /// The command that repairs it. `None` if no command can.
-    pub cure: Option<String>,
+    #[serde(rename = "cure")]
+    pub remedy: Option<String>,
     /// What `--fix` does about it.
     pub(super) fix: Option<Fix>,
 }
 
 impl Finding {
-    pub(super) fn new(kind: Kind, node: &str, found: impl Into<String>) -> Self {
+    pub(super) fn new(kind: FindingKind, node: &str, found: impl Into<String>) -> Self {
         Self {
             kind,
             node: node.to_owned(),
-            found: found.into(),
-            cure: None,
+            message: found.into(),
+            remedy: None,
             fix: None,
         }
     }
 
-    pub(super) fn cured_by(self, command: impl Into<String>) -> Self {
+    pub(super) fn with_remedy(self, command: impl Into<String>) -> Self {
         Self {
-            cure: Some(command.into()),
+            remedy: Some(command.into()),
             ..self
         }
     }
 
-    pub(super) fn fixed_by(self, fix: Fix) -> Self {
+    pub(super) fn with_fix(self, fix: Fix) -> Self {
         Self {
             fix: Some(fix),
-            ..self.cured_by("cias doctor --fix")
+            ..self.with_remedy("cias doctor --fix")
         }
     }
 
-    pub(super) fn uncured(self) -> Self {
+    pub(super) fn without_remedy(self) -> Self {
         Self {
-            cure: None,
+            remedy: None,
             fix: None,
             ..self
         }
@@ -101,10 +103,10 @@ impl Finding {
 
     /// The finding as it is printed and mailed.
     pub fn lines(&self) -> Vec<String> {
-        let mut lines = vec![format!("{}: {}", self.node, self.found)];
-        if let Some(remedy) = &self.cure {
+        let mut lines = vec![format!("{}: {}", self.node, self.message)];
+        if let Some(remedy) = &self.remedy {
             lines.push(match &self.fix {
-                Some(fix) => format!("    run there: {remedy}   # {}", fix.sentence()),
+                Some(fix) => format!("    run there: {remedy}   # {}", fix.describe()),
                 None => format!("    run there: {remedy}"),
             });
         }

@@ -15,7 +15,7 @@ use super::configuration;
 use crate::cluster::{cman, credentials, daemons, database, peers, torn};
 use crate::host::files;
 use crate::host::system::System;
-use crate::services::moosefs::daemon::Daemon;
+use crate::services::moosefs::daemon::MfsDaemon;
 use crate::site::installed;
 use crate::state::journal;
 
@@ -36,20 +36,20 @@ pub(super) enum Fix {
 }
 
 impl Fix {
-    pub fn sentence(&self) -> String {
+    pub fn describe(&self) -> String {
         match self {
             Self::Restart => "restart pmxcfs and cman".to_owned(),
             Self::StartCman => "start cman".to_owned(),
             Self::RestartOrFetchFrom(node) => {
                 format!(
                     "restart pmxcfs and cman; if that fails, {}",
-                    Self::FetchFrom(node.clone()).sentence()
+                    Self::FetchFrom(node.clone()).describe()
                 )
             }
             Self::FetchFrom(node) => {
                 format!(
                     "keep the database below {}, and fetch that of {node}",
-                    database::SAVED
+                    database::SAVED_DIR
                 )
             }
             Self::ClusterConf => "put cluster.conf back from its other copy".to_owned(),
@@ -66,37 +66,38 @@ impl Fix {
     pub fn apply(&self, system: &System) -> Result<()> {
         let root = &system.root;
         match self {
-            Self::Restart => {
-                database::restart(system).context("if its database is damaged: `cias rebuild`")
-            }
+            Self::Restart => database::restart_stack(system)
+                .context("if its database is damaged: `cias rebuild`"),
             Self::StartCman => {
-                let _lock = database::turn(system)?;
-                cman::start(system)
+                let _lock = database::lock_journal(system)?;
+                cman::start_and_wait(system)
             }
-            Self::RestartOrFetchFrom(node) => database::restart(system).or_else(|error| {
+            Self::RestartOrFetchFrom(node) => database::restart_stack(system).or_else(|error| {
                 log::info!("the restart failed, so the database of {node} is fetched: {error:#}");
-                fetch(system, node)
+                fetch_database(system, node)
             }),
-            Self::FetchFrom(node) => fetch(system, node),
-            Self::ClusterConf if torn::is_torn(root) => torn::undo(system),
-            Self::ClusterConf if root.has(CLUSTER_CONF) => files::write(
+            Self::FetchFrom(node) => fetch_database(system, node),
+            Self::ClusterConf if torn::is_conf_missing(root) => {
+                torn::restore_conf_with_quorum(system)
+            }
+            Self::ClusterConf if root.exists(CLUSTER_CONF) => files::write(
                 &root.path(LOCAL_COPY),
-                files::encoded(&root.text(CLUSTER_CONF)?),
+                files::encode_lossless(&root.read_text(CLUSTER_CONF)?),
                 0o640,
             ),
             Self::ClusterConf => pmxcfs::write_shared(
                 &root.path(CLUSTER_CONF),
-                files::encoded(&root.text(LOCAL_COPY)?),
+                files::encode_lossless(&root.read_text(LOCAL_COPY)?),
             ),
             Self::Credentials => {
-                let certificate = pmxcfs::node_tls_certificate(&journal::place(root)?.name);
+                let certificate = pmxcfs::node_tls_certificate(&journal::read_identity(root)?.name);
                 if configuration::is_of_another_cluster(system, &certificate) {
                     files::rename(
                         &root.path(&certificate),
                         &root.path(&format!("{certificate}.before")),
                     )?;
                 }
-                credentials::complete(system)?;
+                credentials::create_missing(system)?;
                 let complaint = pvecm::attempt(system.runner, &pvecm::update_certificates())?;
                 // The next examination tells whether anything is still missing.
                 if !complaint.is_empty() {
@@ -105,8 +106,9 @@ impl Fix {
                 Ok(())
             }
             Self::Cron => {
-                let text = configuration::sound_schedule(&root.text(BACKUP_SCHEDULE)?);
-                pmxcfs::write_shared(&root.path(BACKUP_SCHEDULE), files::encoded(&text))
+                let text =
+                    configuration::comment_out_invalid_lines(&root.read_text(BACKUP_SCHEDULE)?);
+                pmxcfs::write_shared(&root.path(BACKUP_SCHEDULE), files::encode_lossless(&text))
             }
             Self::Unlock(id) => {
                 system.runner.run(&commands::unlock_vm(*id))?;
@@ -115,11 +117,15 @@ impl Fix {
             Self::WriteThrough(id) => super::drive_cache::set_writethrough(system, *id),
             Self::Metalogger => {
                 anyhow::ensure!(
-                    !root.has(&Daemon::Metalogger.held()),
+                    !root.exists(&MfsDaemon::Metalogger.hold_marker()),
                     "a takeover is under way"
                 );
-                Daemon::Metalogger.end_by(system, Signal::SIGKILL, Duration::from_mins(1))?;
-                Daemon::Metalogger.start(system)
+                MfsDaemon::Metalogger.stop_with_signal(
+                    system,
+                    Signal::SIGKILL,
+                    Duration::from_mins(1),
+                )?;
+                MfsDaemon::Metalogger.start(system)
             }
         }
     }
@@ -127,12 +133,12 @@ impl Fix {
 
 /// Starts over with an empty database, which pmxcfs then fills from the other nodes. Unlike the old
 /// one, an empty database can never win against theirs.
-fn fetch(system: &System, node: &str) -> Result<()> {
+fn fetch_database(system: &System, node: &str) -> Result<()> {
     let root = &system.root;
     let membership = super::request_membership(system, &peers::find(root, node)?)?;
-    database::renew(system, "doctor", Some(&membership))?;
-    daemons::await_quorum(system, &installed::load(root)?.site.cluster_name)?;
+    database::replace_database(system, "doctor", Some(&membership))?;
+    daemons::wait_for_quorum(system, &installed::load(root)?.site.cluster_name)?;
 
     // These daemons were started before the certificate was there.
-    daemons::restart(system, &database::READERS)
+    daemons::restart_services(system, &database::DATABASE_READERS)
 }

@@ -3,9 +3,9 @@
 use anyhow::{Context, Result};
 use nix::sys::statvfs::statvfs;
 
-use super::chart::Node;
-use super::finding::{Finding, Kind};
-use crate::facts::disks::human;
+use super::chart::CheckContext;
+use super::finding::{Finding, FindingKind};
+use crate::facts::disks::format_gigabytes;
 use crate::host::mounts;
 use crate::host::system::System;
 
@@ -29,36 +29,39 @@ const EXHAUSTED_BYTES: u64 = 16 << 20;
 
 /// The use of a file system. As in `df`, what is reserved for root counts as neither used nor free.
 #[derive(Clone, Copy, Debug)]
-struct Space {
+struct SpaceUsage {
     used_bytes: u64,
     free_bytes: u64,
     used_inodes: u64,
     free_inodes: u64,
 }
 
-impl Space {
+impl SpaceUsage {
     /// The kind and the wording of the finding, if space is short.
-    fn shortage(self) -> Option<(Kind, String)> {
+    fn shortage(self) -> Option<(FindingKind, String)> {
         let percent = |used: u64, free: u64| (used * 100).div_ceil((used + free).max(1));
         let bytes = percent(self.used_bytes, self.free_bytes);
         let inodes = percent(self.used_inodes, self.free_inodes);
 
         if bytes > WARNING_PERCENT {
             let kind = if self.free_bytes < EXHAUSTED_BYTES {
-                Kind::DiskFull
+                FindingKind::DiskFull
             } else {
-                Kind::Disk
+                FindingKind::Disk
             };
             return Some((
                 kind,
-                format!("is {bytes} % full, with {} free", human(self.free_bytes)),
+                format!(
+                    "is {bytes} % full, with {} free",
+                    format_gigabytes(self.free_bytes)
+                ),
             ));
         }
         if inodes > WARNING_PERCENT {
             let kind = if self.free_inodes == 0 {
-                Kind::DiskFull
+                FindingKind::DiskFull
             } else {
-                Kind::Disk
+                FindingKind::Disk
             };
             return Some((kind, format!("has used {inodes} % of its inodes")));
         }
@@ -66,7 +69,7 @@ impl Space {
     }
 }
 
-pub fn findings(system: &System, node: &Node) -> Result<Vec<Finding>> {
+pub fn check_free_space(system: &System, node: &CheckContext) -> Result<Vec<Finding>> {
     let mounts = mounts::all(&system.root);
     let mut findings = Vec::new();
     for (point, effect) in FILE_SYSTEMS {
@@ -76,7 +79,7 @@ pub fn findings(system: &System, node: &Node) -> Result<Vec<Finding>> {
 
         let stat =
             statvfs(&system.root.path(point)).with_context(|| format!("measuring {point}"))?;
-        let space = Space {
+        let space = SpaceUsage {
             used_bytes: stat.blocks().saturating_sub(stat.blocks_free()) * stat.fragment_size(),
             free_bytes: stat.blocks_available() * stat.fragment_size(),
             used_inodes: stat.files().saturating_sub(stat.files_free()),
@@ -89,7 +92,7 @@ pub fn findings(system: &System, node: &Node) -> Result<Vec<Finding>> {
             );
             findings.push(
                 node.finding(kind, found)
-                    .cured_by(format!("du -xm {point} | sort -n | tail -20")),
+                    .with_remedy(format!("du -xm {point} | sort -n | tail -20")),
             );
         }
     }
@@ -110,27 +113,33 @@ mod tests {
                 10 * GIB,
                 0,
                 100,
-                Some((Kind::Disk, "is 91 % full")),
+                Some((FindingKind::Disk, "is 91 % full")),
             ),
             (
                 100 * GIB,
                 0,
                 0,
                 100,
-                Some((Kind::DiskFull, "is 100 % full")),
+                Some((FindingKind::DiskFull, "is 100 % full")),
             ),
             (
                 GIB,
                 GIB,
                 95,
                 5,
-                Some((Kind::Disk, "has used 95 % of its inodes")),
+                Some((FindingKind::Disk, "has used 95 % of its inodes")),
             ),
-            (GIB, GIB, 100, 0, Some((Kind::DiskFull, "has used 100 %"))),
+            (
+                GIB,
+                GIB,
+                100,
+                0,
+                Some((FindingKind::DiskFull, "has used 100 %")),
+            ),
             // Some file systems do not count inodes.
             (GIB, GIB, 0, 0, None),
         ] {
-            let space = Space {
+            let space = SpaceUsage {
                 used_bytes,
                 free_bytes,
                 used_inodes,

@@ -8,17 +8,17 @@ use cias_platform::guests::settings::GuestSettings;
 use cias_platform::pmxcfs;
 use serde::{Deserialize, Serialize};
 
-use super::chart::Node;
-use super::compare::Patient;
-use super::finding::{Finding, Kind};
+use super::chart::CheckContext;
+use super::compare::ExaminedNode;
+use super::finding::{Finding, FindingKind};
 use crate::host::system::{Sysroot, System};
 use crate::host::wait::within;
-use crate::master::guard::view::{Report, View};
-use crate::master::guests::life::Pulse;
-use crate::services::guests::own::{self, Kind as GuestKind, PID_FILES};
+use crate::master::guard::view::{ElectorView, FailoverReport};
+use crate::master::guests::life::Heartbeat;
+use crate::services::guests::own::{self, GuestKind, VM_PID_DIR};
 
 /// How long `/etc/pve` may take to say who owns a guest.
-const LOOKUP: Duration = Duration::from_millis(400);
+const PMXCFS_LOOKUP_TIMEOUT: Duration = Duration::from_millis(400);
 
 /// The guests that run on one node, by their processes. Frozen ones are left out, and so are both
 /// ends of a live migration.
@@ -31,18 +31,18 @@ pub struct RunningGuests {
 impl RunningGuests {
     /// The running guests of this node.
     pub fn read(root: &Sysroot) -> Self {
-        let frozen = View::last(root)
-            .map(|view| view.guests.frozen)
+        let frozen = ElectorView::read_last(root)
+            .map(|view| view.fencing.frozen)
             .unwrap_or_default();
-        let vms = &own::alive(root, GuestKind::Machine) - &frozen;
+        let vms = &own::guests_with_processes(root, GuestKind::Vm) - &frozen;
         Self {
             vms: without_migrating(root, vms),
-            containers: own::alive(root, GuestKind::Container),
+            containers: own::guests_with_processes(root, GuestKind::Container),
         }
     }
 
     /// The running VMs of a node that has not reported any. Its heartbeat does not name containers.
-    pub fn of_heartbeat(root: &Sysroot, heartbeat: &Pulse) -> Self {
+    pub fn from_heartbeat(root: &Sysroot, heartbeat: &Heartbeat) -> Self {
         let vms = &heartbeat.guests - &heartbeat.frozen_guests();
         Self {
             vms: without_migrating(root, vms),
@@ -60,14 +60,14 @@ fn without_migrating(root: &Sysroot, vms: BTreeSet<u32>) -> BTreeSet<u32> {
         settled.retain(|id| {
             let config = nodes
                 .iter()
-                .find_map(|node| root.attribute(&GuestKind::Machine.file(node, *id)));
+                .find_map(|node| root.read_trimmed(&GuestKind::Vm.config_file(node, *id)));
             !config.is_some_and(|config| {
-                GuestSettings::parse(GuestKind::Machine, &config).lock() == Some("migrate")
+                GuestSettings::parse(GuestKind::Vm, &config).lock() == Some("migrate")
             })
         });
         settled
     };
-    within(LOOKUP, filter).unwrap_or(vms)
+    within(PMXCFS_LOOKUP_TIMEOUT, filter).unwrap_or(vms)
 }
 
 /// The node that has a guest's configuration, if `/etc/pve` answers.
@@ -76,21 +76,21 @@ pub fn owner(root: &Sysroot, kind: GuestKind, id: u32) -> Option<String> {
     let find = move || {
         pmxcfs::node_names(&root)
             .into_iter()
-            .find(|node| root.has(&kind.file(node, id)))
+            .find(|node| root.exists(&kind.config_file(node, id)))
     };
-    within(LOOKUP, find).flatten()
+    within(PMXCFS_LOOKUP_TIMEOUT, find).flatten()
 }
 
 /// A finding for each copy of a guest that runs on several nodes, except for the copy on its owner.
 pub fn running_twice(
-    examined: &[Patient],
+    examined: &[ExaminedNode],
     owner: impl Fn(GuestKind, u32) -> Option<String>,
 ) -> Vec<Finding> {
     let mut findings = Vec::new();
     for kind in GuestKind::ALL {
         let mut hosts: BTreeMap<u32, Vec<&str>> = BTreeMap::new();
-        for Patient { peer, guests, .. } in examined {
-            let ids = if kind == GuestKind::Machine {
+        for ExaminedNode { peer, guests, .. } in examined {
+            let ids = if kind == GuestKind::Vm {
                 &guests.vms
             } else {
                 &guests.containers
@@ -109,7 +109,7 @@ pub fn running_twice(
             else {
                 let found =
                     format!("{twice}: end all copies but one at once, then check its file systems");
-                findings.push(Finding::new(Kind::RunsTwice, nodes[0], found));
+                findings.push(Finding::new(FindingKind::RunsTwice, nodes[0], found));
                 continue;
             };
 
@@ -117,11 +117,12 @@ pub fn running_twice(
                 "{twice}: it belongs to {owner}, so end this copy, then check its file systems"
             );
             let remedy = match kind {
-                GuestKind::Machine => format!("kill -KILL $(cat {PID_FILES}/{id}.pid)"),
+                GuestKind::Vm => format!("kill -KILL $(cat {VM_PID_DIR}/{id}.pid)"),
                 GuestKind::Container => format!("vzctl stop {id} --fast"),
             };
             for node in nodes.iter().filter(|node| **node != owner) {
-                findings.push(Finding::new(Kind::RunsTwice, node, &found).cured_by(&remedy));
+                findings
+                    .push(Finding::new(FindingKind::RunsTwice, node, &found).with_remedy(&remedy));
             }
         }
     }
@@ -130,35 +131,37 @@ pub fn running_twice(
 
 /// Names this node's frozen guests, and why they are frozen.
 #[expect(clippy::unnecessary_wraps, reason = "the signature of every check")]
-pub fn frozen(system: &System, node: &Node) -> Result<Vec<Finding>> {
-    let Some(view) = View::last(&system.root).filter(|view| !view.guests.frozen.is_empty()) else {
+pub fn check_frozen_guests(system: &System, node: &CheckContext) -> Result<Vec<Finding>> {
+    let Some(view) =
+        ElectorView::read_last(&system.root).filter(|view| !view.fencing.frozen.is_empty())
+    else {
         return Ok(Vec::new());
     };
 
     let reason = if view.is_fresh() {
-        Report::last(&system.root)
+        FailoverReport::read_last(&system.root)
             .stays_frozen
             .unwrap_or_else(|| "the Master is being asked".to_owned())
     } else {
         "its election daemon has stopped".to_owned()
     };
     Ok(vec![node.finding(
-        Kind::Frozen,
-        frozen_sentence(&view.guests.frozen, &reason),
+        FindingKind::Frozen,
+        describe_frozen(&view.fencing.frozen, &reason),
     )])
 }
 
 /// The finding about frozen guests for a node of release 0.1.0, which does not report them.
-pub fn frozen_by_heartbeat(node: &str, heartbeat: &Pulse) -> Option<Finding> {
+pub fn frozen_by_heartbeat(node: &str, heartbeat: &Heartbeat) -> Option<Finding> {
     let frozen = heartbeat.frozen_guests();
     if frozen.is_empty() {
         return None;
     }
-    let found = frozen_sentence(&frozen, "`cias status` there tells why");
-    Some(Finding::new(Kind::Frozen, node, found))
+    let found = describe_frozen(&frozen, "`cias status` there tells why");
+    Some(Finding::new(FindingKind::Frozen, node, found))
 }
 
-fn frozen_sentence(guests: &BTreeSet<u32>, reason: &str) -> String {
+fn describe_frozen(guests: &BTreeSet<u32>, reason: &str) -> String {
     let ids: Vec<String> = guests.iter().map(u32::to_string).collect();
     let (noun, verb) = if ids.len() == 1 {
         ("guest", "is")
@@ -171,19 +174,19 @@ fn frozen_sentence(guests: &BTreeSet<u32>, reason: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster::peers::Peer;
+    use crate::cluster::peers::ClusterPeer;
     use crate::tree::Tree;
 
-    fn patient(name: &str, vms: &[u32], containers: &[u32]) -> Patient {
-        Patient {
-            peer: Peer {
+    fn node_running(name: &str, vms: &[u32], containers: &[u32]) -> ExaminedNode {
+        ExaminedNode {
+            peer: ClusterPeer {
                 name: name.to_owned(),
                 address: [10, 0, 0, 1].into(),
                 keys: None,
                 in_maintenance: false,
             },
-            chart: Err(String::new()),
-            ahead: 0,
+            report: Err(String::new()),
+            clock_offset: 0,
             is_heard: true,
             guests: RunningGuests {
                 vms: vms.iter().copied().collect(),
@@ -195,21 +198,21 @@ mod tests {
     #[test]
     fn only_the_copy_on_a_node_that_does_not_own_the_guest_is_to_be_ended() {
         let examined = [
-            patient("a", &[101, 102], &[110]),
-            patient("b", &[101], &[]),
-            patient("c", &[103], &[110]),
+            node_running("a", &[101, 102], &[110]),
+            node_running("b", &[101], &[]),
+            node_running("c", &[103], &[110]),
         ];
         let remedies = |owner: Option<&str>| -> Vec<(String, Option<String>)> {
             let findings = running_twice(&examined, |_, _| owner.map(str::to_owned));
             assert!(
                 findings[0]
-                    .found
+                    .message
                     .starts_with("guest 101 RUNS TWICE, on a and b"),
                 "{findings:?}"
             );
             findings
                 .into_iter()
-                .map(|finding| (finding.node, finding.cure))
+                .map(|finding| (finding.node, finding.remedy))
                 .collect()
         };
 
@@ -229,7 +232,7 @@ mod tests {
     fn a_heartbeat_stands_in_for_a_node_of_the_last_release() {
         let tree =
             Tree::from_text("/etc/pve/nodes/a/qemu-server/102.conf = memory: 32\\nlock: migrate\n");
-        let sent = |has_life: bool| -> Pulse {
+        let sent = |has_life: bool| -> Heartbeat {
             let text = format!(
                 r#"{{"guests":[101,102],"has_life":{has_life},"is_guarded":true,"memory":8192}}"#
             );
@@ -237,20 +240,20 @@ mod tests {
         };
         let heartbeat = sent(true);
         assert_eq!(
-            RunningGuests::of_heartbeat(&tree.root(), &heartbeat).vms,
+            RunningGuests::from_heartbeat(&tree.root(), &heartbeat).vms,
             [101].into()
         );
         assert_eq!(frozen_by_heartbeat("b", &heartbeat), None);
 
         let heartbeat = sent(false);
         assert_eq!(
-            RunningGuests::of_heartbeat(&tree.root(), &heartbeat),
+            RunningGuests::from_heartbeat(&tree.root(), &heartbeat),
             RunningGuests::default()
         );
         assert!(
             frozen_by_heartbeat("b", &heartbeat)
                 .unwrap()
-                .found
+                .message
                 .starts_with("guests 101, 102 are FROZEN")
         );
     }

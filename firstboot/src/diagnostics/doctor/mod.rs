@@ -19,39 +19,40 @@ use cias_platform::command;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, to_value};
 
-use self::chart::{Chart, Pace};
-use self::compare::Patient;
+use self::chart::{NodeReport, Pace};
+use self::compare::ExaminedNode;
 pub use self::finding::Finding;
 use self::fix::Fix;
 use self::guests::RunningGuests;
 pub use self::storage::shared_mounts;
-use crate::cluster::database::Membership;
-use crate::cluster::peers::{self, Peer};
-use crate::cluster::probe::Responder;
+use crate::cluster::database::MembershipFiles;
+use crate::cluster::peers::{self, ClusterPeer};
+use crate::cluster::probe::ProbeResponder;
 use crate::cluster::remote;
-use crate::host::outcome::Class;
+use crate::host::outcome::ErrorClass;
 use crate::host::system::{Sysroot, System};
 use crate::host::{clock, crew, wait};
-use crate::master::guard::view::View;
+use crate::master::guard::view::ElectorView;
 use crate::site::installed;
 use crate::state::{journal, pause};
 
-const LOG: &str = "/var/log/cias/operations.log";
+const OPERATIONS_LOG: &str = "/var/log/cias/operations.log";
 
 /// How long daemons may take to catch up after a fix.
-const CATCH_UP: Duration = Duration::from_secs(20);
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(20);
 
-const FIX: Duration = Duration::from_mins(15);
+const FIX_TIMEOUT: Duration = Duration::from_mins(15);
 
 /// The revision of the exchange between doctor and nodes. Release 0.1.0 sends none, which reads as
 /// 0.
-const REVISION: u32 = 1;
+const PROTOCOL_REVISION: u32 = 1;
 
 /// What the doctor asks of a node.
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-enum Request {
-    Chart {
+enum DoctorRequest {
+    #[serde(rename = "chart")]
+    Report {
         pace: Pace,
         tries_multicast: bool,
         #[serde(default)]
@@ -61,21 +62,21 @@ enum Request {
     Membership,
 }
 
-fn answer(system: &System, request: &Request) -> Result<Value> {
+fn handle_request(system: &System, request: &DoctorRequest) -> Result<Value> {
     Ok(match request {
-        Request::Chart {
+        DoctorRequest::Report {
             pace,
             tries_multicast,
             revision,
         } => {
-            let mut chart = Chart::take(&system.root, *pace, *tries_multicast)?;
+            let mut chart = NodeReport::examine_this_node(&system.root, *pace, *tries_multicast)?;
             if *revision == 0 {
                 adapt_to_first_release(&mut chart.findings);
             }
             to_value(chart)
         }
-        Request::Fix(fix) => to_value(fix.apply(system)?),
-        Request::Membership => to_value(Membership::read(&system.root)?),
+        DoctorRequest::Fix(fix) => to_value(fix.apply(system)?),
+        DoctorRequest::Membership => to_value(MembershipFiles::read(&system.root)?),
     }?)
 }
 
@@ -92,53 +93,55 @@ fn adapt_to_first_release(findings: &mut [Finding]) {
 
 fn request_report(
     system: &System,
-    peer: &Peer,
+    peer: &ClusterPeer,
     pace: Pace,
     tries_multicast: bool,
-) -> Result<Chart> {
-    let request = Request::Chart {
+) -> Result<NodeReport> {
+    let request = DoctorRequest::Report {
         pace,
         tries_multicast,
-        revision: REVISION,
+        revision: PROTOCOL_REVISION,
     };
-    ask(system, peer, &request, pace.chart())
+    send_request(system, peer, &request, pace.report_timeout())
 }
 
-fn request_fix(system: &System, peer: &Peer, fix: &Fix) -> Result<()> {
-    ask(system, peer, &Request::Fix(fix.clone()), FIX)
+fn request_fix(system: &System, peer: &ClusterPeer, fix: &Fix) -> Result<()> {
+    send_request(system, peer, &DoctorRequest::Fix(fix.clone()), FIX_TIMEOUT)
 }
 
-fn request_membership(system: &System, peer: &Peer) -> Result<Membership> {
-    ask(system, peer, &Request::Membership, FIX)
+fn request_membership(system: &System, peer: &ClusterPeer) -> Result<MembershipFiles> {
+    send_request(system, peer, &DoctorRequest::Membership, FIX_TIMEOUT)
 }
 
 /// Sends a request to a node, which may be this one. The functions above fix the type of each
 /// reply.
-fn ask<T: serde::de::DeserializeOwned>(
+fn send_request<T: serde::de::DeserializeOwned>(
     system: &System,
-    peer: &Peer,
-    request: &Request,
+    peer: &ClusterPeer,
+    request: &DoctorRequest,
     timeout: Duration,
 ) -> Result<T> {
-    if peer.name == journal::place(&system.root)?.name {
-        return Ok(serde_json::from_value(answer(system, request)?)?);
+    if peer.name == journal::read_identity(&system.root)?.name {
+        return Ok(serde_json::from_value(handle_request(system, request)?)?);
     }
     remote::call(system, peer, "consult", request, timeout)
 }
 
 /// `cias consult`: answers another node's doctor.
-pub fn consult(root: &Sysroot) -> Result<()> {
+pub fn serve_request(root: &Sysroot) -> Result<()> {
     remote::serve(|request| {
-        command::logged(root, "cias consult", LOG, |system| answer(system, &request))
+        command::logged(root, "cias consult", OPERATIONS_LOG, |system| {
+            handle_request(system, &request)
+        })
     })
 }
 
 /// All nodes of the cluster. A node whose join was never complete knows only itself.
-fn members(root: &Sysroot) -> Result<Vec<Peer>> {
-    let place = journal::place(root)?;
+fn known_nodes(root: &Sysroot) -> Result<Vec<ClusterPeer>> {
+    let place = journal::read_identity(root)?;
     let all = peers::all(root);
     Ok(if all.is_empty() {
-        vec![Peer {
+        vec![ClusterPeer {
             name: place.name,
             address: place.address,
             keys: None,
@@ -156,21 +159,21 @@ pub fn examine(system: &System) -> Result<Vec<Finding>> {
 }
 
 fn examine_at(root: &Sysroot, pace: Pace, tests_multicast: bool) -> Result<Vec<Finding>> {
-    pause::check(root)?;
+    pause::ensure_not_paused(root)?;
     // The agent examines every few minutes, and those commands do not belong in the log.
     let runner = cias_platform::programs::quiet_runner();
     let system = &System::new(root.clone(), &runner);
     let site = installed::load(root)?;
-    let me = journal::place(root)?;
+    let me = journal::read_identity(root)?;
 
     let mut responder = None;
     if tests_multicast {
-        match Responder::start(&site.secrets.key, &site.site.cluster_name, me.address) {
+        match ProbeResponder::start(&site.secrets.key, &site.site.cluster_name, me.address) {
             Ok(started) => responder = Some(started),
             Err(error) => log::debug!("multicast is not tested: {error:#}"),
         }
     }
-    let nodes = crew::each(&members(root)?, 128, |peer| {
+    let nodes = crew::parallel_map(&known_nodes(root)?, 128, |peer| {
         examine_node(
             system,
             peer,
@@ -190,22 +193,29 @@ fn examine_at(root: &Sysroot, pace: Pace, tests_multicast: bool) -> Result<Vec<F
     Ok(findings)
 }
 
-fn examine_node(system: &System, peer: &Peer, pace: Pace, tries_multicast: bool) -> Patient {
+fn examine_node(
+    system: &System,
+    peer: &ClusterPeer,
+    pace: Pace,
+    tries_multicast: bool,
+) -> ExaminedNode {
     let root = &system.root;
     let mut report = request_report(system, peer, pace, tries_multicast);
-    let clock_offset = match (&report, chart::time(system)) {
+    let clock_offset = match (&report, chart::read_clock(system)) {
         (Ok(report), Ok(own_time)) => report.time - own_time,
         _ => 0,
     };
 
     // Read the view afterwards, because the node may have died just before.
-    let view = View::read(root);
-    let is_heard = view.as_ref().is_some_and(|view| view.hears(&peer.name));
+    let view = ElectorView::read_fresh(root);
+    let is_heard = view
+        .as_ref()
+        .is_some_and(|view| view.is_reachable(&peer.name));
     let guests = guests_of(root, &peer.name, report.as_mut().ok(), view.as_ref());
-    Patient {
+    ExaminedNode {
         peer: peer.clone(),
-        chart: report.map_err(|error| format!("{error:#}")),
-        ahead: clock_offset,
+        report: report.map_err(|error| format!("{error:#}")),
+        clock_offset,
         is_heard,
         guests,
     }
@@ -216,14 +226,14 @@ fn examine_node(system: &System, peer: &Peer, pace: Pace, tries_multicast: bool)
 fn guests_of(
     root: &Sysroot,
     node: &str,
-    report: Option<&mut Chart>,
-    view: Option<&View>,
+    report: Option<&mut NodeReport>,
+    view: Option<&ElectorView>,
 ) -> RunningGuests {
     if let Some(guests) = report.as_ref().and_then(|report| report.guests.clone()) {
         return guests;
     }
     let Some((_, heartbeat)) =
-        view.and_then(|view| view.hosts().find(|(status, _)| status.name == node))
+        view.and_then(|view| view.heartbeats().find(|(status, _)| status.name == node))
     else {
         return RunningGuests::default();
     };
@@ -233,20 +243,20 @@ fn guests_of(
             .findings
             .extend(guests::frozen_by_heartbeat(node, heartbeat));
     }
-    RunningGuests::of_heartbeat(root, heartbeat)
+    RunningGuests::from_heartbeat(root, heartbeat)
 }
 
 /// What the command prints.
 #[derive(Debug, Serialize)]
-pub struct Report {
+pub struct Diagnosis {
     /// What `--fix` has done.
     pub fixed: Vec<String>,
     /// What is wrong now.
     pub findings: Vec<Finding>,
 }
 
-impl Report {
-    pub fn show(&self) -> String {
+impl Diagnosis {
+    pub fn to_text(&self) -> String {
         let mut lines: Vec<String> = self
             .fixed
             .iter()
@@ -259,10 +269,10 @@ impl Report {
         lines.join("\n") + "\n"
     }
 
-    pub fn judge(&self) -> Result<()> {
+    pub fn require_no_findings(&self) -> Result<()> {
         match self.findings.len() {
             0 => Ok(()),
-            count => Err(Class::Failed.error(format!(
+            count => Err(ErrorClass::Failed.error(format!(
                 "findings: {count}; begin with the first, from which others may follow"
             ))),
         }
@@ -270,14 +280,14 @@ impl Report {
 }
 
 /// Examines the cluster and, if `should_fix`, makes the repairs that lose no data.
-pub fn run(root: &Sysroot, should_fix: bool, is_patient: bool) -> Result<Report> {
+pub fn run(root: &Sysroot, should_fix: bool, is_patient: bool) -> Result<Diagnosis> {
     let pace = if should_fix || is_patient {
         Pace::Patient
     } else {
         Pace::Quick
     };
-    command::logged(root, "cias doctor", LOG, |system| {
-        let mut report = Report {
+    command::logged(root, "cias doctor", OPERATIONS_LOG, |system| {
+        let mut report = Diagnosis {
             fixed: Vec::new(),
             findings: examine_at(root, pace, true)?,
         };
@@ -290,29 +300,29 @@ pub fn run(root: &Sysroot, should_fix: bool, is_patient: bool) -> Result<Report>
 
 /// Tries each fix once. The cluster is examined again after each, because it may change what is
 /// found.
-fn fix_all(system: &System, pace: Pace, report: &mut Report) -> Result<()> {
+fn fix_all(system: &System, pace: Pace, report: &mut Diagnosis) -> Result<()> {
     let root = &system.root;
     let fix_of = |finding: &Finding| Some((finding.node.clone(), finding.fix.clone()?));
     let mut tried = Vec::new();
     loop {
         let untried = report.findings.iter().find_map(|finding| {
             let next = fix_of(finding).filter(|next| !tried.contains(next))?;
-            Some((&finding.found, next))
+            Some((&finding.message, next))
         });
         let Some((message, next)) = untried else {
             return Ok(());
         };
         let (node, fix) = &next;
-        let description = format!("{node}: {}", fix.sentence());
+        let description = format!("{node}: {}", fix.describe());
         log::info!("{node}: {message}");
         log::info!("{description}");
 
         let mut catch_up = Duration::ZERO;
-        for peer in members(root)?.iter().filter(|peer| peer.name == *node) {
+        for peer in known_nodes(root)?.iter().filter(|peer| peer.name == *node) {
             match request_fix(system, peer, fix) {
                 Ok(()) => {
                     report.fixed.push(description.clone());
-                    catch_up = CATCH_UP;
+                    catch_up = CATCH_UP_TIMEOUT;
                 }
                 Err(error) => log::warn!("that failed: {error:#}"),
             }
@@ -338,7 +348,7 @@ fn fix_all(system: &System, pace: Pace, report: &mut Report) -> Result<()> {
 
 #[cfg(test)]
 mod tests {
-    use super::finding::Kind;
+    use super::finding::FindingKind;
     use super::*;
 
     #[test]
@@ -346,16 +356,18 @@ mod tests {
         let old_chart = r#"{"time":1,"pmxcfs":"quorate","online":["a"],"key":"","is_master":true,"hears_master":true,
             "rebuilder":null,"findings":[]}"#;
         assert_eq!(
-            serde_json::from_str::<Chart>(old_chart).unwrap().guests,
+            serde_json::from_str::<NodeReport>(old_chart)
+                .unwrap()
+                .guests,
             None
         );
 
         let new_kinds = [
-            Kind::DiskFull,
-            Kind::SetAside,
-            Kind::Frozen,
-            Kind::SiteMaintenance,
-            Kind::RivalChunks,
+            FindingKind::DiskFull,
+            FindingKind::SetAside,
+            FindingKind::Frozen,
+            FindingKind::SiteMaintenance,
+            FindingKind::RivalChunks,
         ];
         let mut findings = new_kinds.map(|kind| Finding::new(kind, "a", ""));
         adapt_to_first_release(&mut findings);

@@ -3,30 +3,30 @@
 use anyhow::Result;
 use cias_platform::storage::MOOSEFS_MOUNT_POINT;
 
-use super::chart::{Node, Test};
-use super::finding::{Finding, Kind};
+use super::chart::{Check, CheckContext};
+use super::finding::{Finding, FindingKind};
 use super::fix::Fix;
 use crate::cluster::{mismatch, peers};
 use crate::host::mounts::Mount;
 use crate::host::system::{Sysroot, System};
 use crate::host::wait::within;
 use crate::host::{crew, mounts, quote};
-use crate::master::guard::view::View;
-use crate::master::guests::config::NAS;
+use crate::master::guard::view::ElectorView;
+use crate::master::guests::config::NAS_MOUNT_DIR;
 use crate::services::disks;
-use crate::services::moosefs::chunks::Server;
-use crate::services::moosefs::daemon::Daemon;
+use crate::services::moosefs::chunks::MetadataClient;
+use crate::services::moosefs::daemon::MfsDaemon;
 use crate::services::moosefs::{detect, history, rival, soft_mount};
 use crate::state::role::is_voting;
 
-pub const TESTS: [(&str, Test); 7] = [
-    ("the packages", package_mismatch),
-    ("the disks", data_disks),
-    ("the free space", super::free_space::findings),
-    ("the mounts", hanging),
-    ("the metalogger", metalogger),
-    ("the chunkserver", kept_out_chunkserver),
-    ("the chunks", chunks),
+pub const STORAGE_CHECKS: [(&str, Check); 7] = [
+    ("the packages", check_packages),
+    ("the disks", check_disks),
+    ("the free space", super::free_space::check_free_space),
+    ("the mounts", check_mounts),
+    ("the metalogger", check_metalogger),
+    ("the chunkserver", check_kept_out_chunkserver),
+    ("the chunks", check_chunks),
 ];
 
 /// Where `MooseFS` and each NAS are mounted now.
@@ -34,36 +34,39 @@ pub fn shared_mounts(root: &Sysroot) -> Vec<String> {
     mounts::all(root)
         .into_iter()
         .map(|mount| mount.point)
-        .filter(|point| point == MOOSEFS_MOUNT_POINT || point.starts_with(NAS))
+        .filter(|point| point == MOOSEFS_MOUNT_POINT || point.starts_with(NAS_MOUNT_DIR))
         .collect()
 }
 
 /// The finding has the kind `Mount`, because doctors of earlier releases must be able to read it.
 #[expect(clippy::unnecessary_wraps, reason = "the signature of every check")]
-fn package_mismatch(system: &System, node: &Node) -> Result<Vec<Finding>> {
+fn check_packages(system: &System, node: &CheckContext) -> Result<Vec<Finding>> {
     Ok(mismatch::explanation(&system.root)
-        .map(|why| node.finding(Kind::Mount, why))
+        .map(|why| node.finding(FindingKind::Mount, why))
         .into_iter()
         .collect())
 }
 
-fn data_disks(system: &System, node: &Node) -> Result<Vec<Finding>> {
+fn check_disks(system: &System, node: &CheckContext) -> Result<Vec<Finding>> {
     let root = &system.root;
     let mounts = mounts::all(&system.root);
     let mut findings = Vec::new();
-    for point in failed_systems(&mounts) {
+    for point in read_only_system_mounts(&mounts) {
         let found = format!(
             "{point} on its system disk takes no more writes, as after errors: a boot checks the file system; replace the disk if `dmesg` blames the hardware"
         );
-        findings.push(node.finding(Kind::Disk, found).cured_by("reboot"));
+        findings.push(node.finding(FindingKind::Disk, found).with_remedy("reboot"));
     }
 
-    for point in &disks::points(root)? {
+    for point in &disks::data_mount_points(root)? {
         let Some(mount) = mounts.iter().rfind(|mount| mount.point == *point) else {
             let found = format!(
                 "the data disk {point} is not mounted; if you have replaced it, take its line out of /etc/fstab"
             );
-            findings.push(node.finding(Kind::Disk, found).cured_by("cias run"));
+            findings.push(
+                node.finding(FindingKind::Disk, found)
+                    .with_remedy("cias run"),
+            );
             continue;
         };
         if mount.is_read_only || std::fs::read_dir(root.path(point)).is_err() {
@@ -72,17 +75,17 @@ fn data_disks(system: &System, node: &Node) -> Result<Vec<Finding>> {
             );
             let remedy = format!(
                 "mfschunkserver stop; umount {} && e2fsck -p {}; cias run",
-                quote::word(point),
-                quote::word(&mount.source)
+                quote::argument(point),
+                quote::argument(&mount.source)
             );
-            findings.push(node.finding(Kind::Disk, found).cured_by(remedy));
+            findings.push(node.finding(FindingKind::Disk, found).with_remedy(remedy));
         }
     }
     Ok(findings)
 }
 
 /// The file systems of the system disk that the kernel has made read-only.
-fn failed_systems(mounts: &[Mount]) -> impl Iterator<Item = &'static str> {
+fn read_only_system_mounts(mounts: &[Mount]) -> impl Iterator<Item = &'static str> {
     let is_read_only = |point: &&str| {
         mounts
             .iter()
@@ -92,10 +95,10 @@ fn failed_systems(mounts: &[Mount]) -> impl Iterator<Item = &'static str> {
     ["/", "/var/lib/vz"].into_iter().filter(is_read_only)
 }
 
-fn hanging(system: &System, node: &Node) -> Result<Vec<Finding>> {
+fn check_mounts(system: &System, node: &CheckContext) -> Result<Vec<Finding>> {
     let points = shared_mounts(&system.root);
-    let answers = crew::each(&points, 32, |point| {
-        mounts::answers(system, point, node.pace.prompt())
+    let answers = crew::parallel_map(&points, 32, |point| {
+        mounts::is_responsive(system, point, node.pace.response_timeout())
     });
 
     let mut findings = Vec::new();
@@ -105,35 +108,45 @@ fn hanging(system: &System, node: &Node) -> Result<Vec<Finding>> {
                 "{point} does not answer, and all that use it wait; the remedy acts if another node reads it, and loses what is not yet written"
             );
             let remedy = "cias watch mounts; cias watch mounts --later 3";
-            findings.push(node.finding(Kind::Mount, found).cured_by(remedy));
+            findings.push(node.finding(FindingKind::Mount, found).with_remedy(remedy));
         }
     }
     if let Some(warning) = soft_mount::warning(&system.root) {
-        findings.push(node.finding(Kind::Mount, warning));
+        findings.push(node.finding(FindingKind::Mount, warning));
     }
 
-    let has_moosefs = detect::dialect(&system.root)?.is_some();
+    let has_moosefs = detect::installed_dialect(&system.root)?.is_some();
     if has_moosefs && points.iter().all(|point| point != MOOSEFS_MOUNT_POINT) {
         let found = format!(
             "{MOOSEFS_MOUNT_POINT} is not mounted, so that guests with a disk there do not start"
         );
-        findings.push(node.finding(Kind::Mount, found).cured_by("cias run"));
+        findings.push(
+            node.finding(FindingKind::Mount, found)
+                .with_remedy("cias run"),
+        );
     }
     Ok(findings)
 }
 
 /// Compares the metalogger with the metadata server's version of some seconds ago, which the
 /// elector knows.
-fn metalogger(system: &System, node: &Node) -> Result<Vec<Finding>> {
+fn check_metalogger(system: &System, node: &CheckContext) -> Result<Vec<Finding>> {
     let root = &system.root;
-    let Some(view) = View::read(root).filter(|view| view.leader().is_some()) else {
+    let Some(view) = ElectorView::read_fresh(root).filter(|view| view.leader().is_some()) else {
         return Ok(Vec::new());
     };
 
-    let behind = view.card.mark.version.saturating_sub(history::logged(root));
-    let found = match Daemon::Metalogger.process(root) {
+    let behind = view
+        .status
+        .position
+        .version
+        .saturating_sub(history::metalogger_version(root));
+    let found = match MfsDaemon::Metalogger.pid(root) {
         None => "does not run".to_owned(),
-        Some(_) if behind > 0 && history::Label::read(root)?.reign == view.card.mark.history => {
+        Some(_)
+            if behind > 0
+                && history::HistoryLabel::read(root)?.term == view.status.position.history =>
+        {
             format!("is {behind} changes behind")
         }
         Some(_) => return Ok(Vec::new()),
@@ -141,46 +154,47 @@ fn metalogger(system: &System, node: &Node) -> Result<Vec<Finding>> {
 
     Ok(vec![
         node.finding(
-            Kind::Metalogger,
+            FindingKind::Metalogger,
             format!("its metalogger {found}: a takeover has one copy less to choose from"),
         )
-        .fixed_by(Fix::Metalogger),
+        .with_fix(Fix::Metalogger),
     ])
 }
 
 #[expect(clippy::unnecessary_wraps, reason = "the signature of every check")]
-fn kept_out_chunkserver(system: &System, node: &Node) -> Result<Vec<Finding>> {
+fn check_kept_out_chunkserver(system: &System, node: &CheckContext) -> Result<Vec<Finding>> {
     let finding = |why| {
-        node.finding(Kind::RivalChunks, why)
-            .cured_by("cias rival-chunks")
+        node.finding(FindingKind::RivalChunks, why)
+            .with_remedy("cias rival-chunks")
     };
-    Ok(rival::kept_out(&system.root)
+    Ok(rival::quarantine_warning(&system.root)
         .map(finding)
         .into_iter()
         .collect())
 }
 
 /// Only the Master runs this check, for all nodes.
-fn chunks(system: &System, node: &Node) -> Result<Vec<Finding>> {
+fn check_chunks(system: &System, node: &CheckContext) -> Result<Vec<Finding>> {
     let root = &system.root;
-    if !node.is_master || detect::dialect(root)?.is_none() {
+    if !node.is_master || detect::installed_dialect(root)?.is_none() {
         return Ok(Vec::new());
     }
 
-    let server = Server::of(root, &node.site)?;
+    let server = MetadataClient::at_vip(root, &node.site)?;
     let query = move || {
         server
             .usage()
-            .and_then(|usage| Ok((usage, server.matrix(true)?)))
+            .and_then(|usage| Ok((usage, server.chunk_matrix(true)?)))
     };
-    let Some(Ok((usage, matrix))) = within(node.pace.prompt(), query) else {
+    let Some(Ok((usage, matrix))) = within(node.pace.response_timeout(), query) else {
         let found = "the metadata server does not answer, and all of MooseFS waits; if that lasts, end it, and it is restored from its log";
-        let remedy = match Daemon::Master.process(root) {
+        let remedy = match MfsDaemon::Master.pid(root) {
             Some(pid) => format!("kill -KILL {pid}"),
             None => "cias run".to_owned(),
         };
         return Ok(vec![
-            node.finding(Kind::MetadataServer, found).cured_by(remedy),
+            node.finding(FindingKind::MetadataServer, found)
+                .with_remedy(remedy),
         ]);
     };
 
@@ -190,20 +204,21 @@ fn chunks(system: &System, node: &Node) -> Result<Vec<Finding>> {
             .iter()
             .any(|server| server.address == peer.address && !server.is_connected)
     });
-    let undergoal = matrix.short(usize::MAX);
+    let undergoal = matrix.under_replicated(usize::MAX);
     let missing = matrix.missing();
     let counts = format!("{undergoal} chunks have too few copies, {missing} of them none");
 
     // A node that is off has a finding of its own.
-    let view = View::read(root);
+    let view = ElectorView::read_fresh(root);
     let mut findings = Vec::new();
     for peer in &disconnected {
         let is_off = view
             .as_ref()
-            .is_some_and(|view| is_voting(root) && !view.hears(&peer.name));
+            .is_some_and(|view| is_voting(root) && !view.is_reachable(&peer.name));
         if !is_off {
             let found = format!("its chunkserver is away; {counts}");
-            findings.push(Finding::new(Kind::Chunks, &peer.name, found).cured_by("cias run"));
+            findings
+                .push(Finding::new(FindingKind::Chunks, &peer.name, found).with_remedy("cias run"));
         }
     }
 
@@ -212,7 +227,7 @@ fn chunks(system: &System, node: &Node) -> Result<Vec<Finding>> {
         let found = format!(
             "{counts}: MooseFS makes copies by itself if a node has one and another has free space; else add a node, or restore the files"
         );
-        findings.push(node.finding(Kind::Chunks, found));
+        findings.push(node.finding(FindingKind::Chunks, found));
     }
     Ok(findings)
 }
@@ -240,7 +255,7 @@ mod tests {
         ] {
             let tree = Tree::from_text(&format!("/proc/mounts = {}", table.replace('\n', "\n ")));
             assert_eq!(
-                failed_systems(&mounts::all(&tree.root())).collect::<String>(),
+                read_only_system_mounts(&mounts::all(&tree.root())).collect::<String>(),
                 wanted,
                 "{table}"
             );

@@ -2,15 +2,15 @@
 
 use std::net::UdpSocket;
 
-use super::{is_due, update};
+use super::{needs_update, update};
 use crate::host::iptables::testing::{in_new_network, shell};
 use crate::host::system::System;
-use crate::master::route::{self, Way};
+use crate::master::route::{self, WanRoute};
 use crate::site::testing::{example, example_with};
 use crate::site::{self, Site};
 use crate::tree::Tree;
 
-pub(crate) const WAN: &str =
+pub(crate) const WAN_SETTINGS: &str =
     "[network]\nwan_address = \"192.0.2.101/24\"\nwan_gateway = \"192.0.2.1\"\n";
 
 /// A site with a WAN address and a gateway VM.
@@ -21,7 +21,7 @@ pub(crate) fn site_with_gateway() -> Site {
     );
     let gateway = "[gateway]\nkind = \"appliance\"\nproxmox_address = \"192.0.2.2\"\n";
     site::from_text(&format!(
-        "{}{WAN}{gateway}",
+        "{}{WAN_SETTINGS}{gateway}",
         example().replace("[install]", &hash)
     ))
     .unwrap()
@@ -46,10 +46,13 @@ fn the_masters_own_connections_bypass_the_gateway_vm_and_its_answers_to_forwarde
              ip address add 10.254.0.1/8 dev vmbr0
              ip route add default via 10.0.0.254",
         );
-        assert!(!is_due(&system, &site).unwrap(), "it is not the Master");
+        assert!(
+            !needs_update(&system, &site).unwrap(),
+            "it is not the Master"
+        );
 
         shell("ip address add 10.254.0.254/32 dev vmbr0; ip address add 192.0.2.101/24 dev vmbr0");
-        Way::of(&site.network).unwrap().add(&host).unwrap();
+        WanRoute::of(&site.network).unwrap().add(&host).unwrap();
         assert_eq!(source_for("198.51.100.7"), "10.254.0.1");
         update(&system, &site).unwrap();
 
@@ -70,10 +73,10 @@ fn the_masters_own_connections_bypass_the_gateway_vm_and_its_answers_to_forwarde
                 source,
                 "after the administrator's `ip route {change}`"
             );
-            assert!(!is_due(&system, &site).unwrap());
+            assert!(!needs_update(&system, &site).unwrap());
         }
 
-        update(&system, &example_with(WAN)).unwrap();
+        update(&system, &example_with(WAN_SETTINGS)).unwrap();
         assert_eq!(
             source_for("198.51.100.7"),
             "10.254.0.1",

@@ -1,41 +1,41 @@
-use super::Defect::{DiskFull, DiskReadOnly, NoEtcPve, ServerHung, Unavailable};
+use super::NodeDefect::{DiskFull, DiskReadOnly, NoEtcPve, ServerHung, Unavailable};
 use super::*;
 use crate::election::MachineId;
-use crate::master::guard::view::tests::alone;
-use cias_election::master::seat::Peer;
-use cias_election::master::state::Phase;
-use cias_election::master::voters::Voters;
+use crate::master::guard::view::tests::single_voter_view;
+use cias_election::master::seat::ElectionPeer;
+use cias_election::master::state::ElectorPhase;
+use cias_election::master::voters::VoteWeights;
 
 /// The founder's view at the time `second`. The founder is in `phase`, and hears voters with these
 /// defects.
-fn view(second: u64, phase: Phase, others: &[Option<Defect>]) -> View {
-    let mut view = alone(phase);
-    view.at = Duration::from_secs(second);
-    view.serves = (phase == Phase::Master).then_some(2);
+fn view(second: u64, phase: ElectorPhase, others: &[Option<NodeDefect>]) -> ElectorView {
+    let mut view = single_voter_view(phase);
+    view.written_at = Duration::from_secs(second);
+    view.serving_term = (phase == ElectorPhase::Master).then_some(2);
     for (number, defect) in (1..).zip(others) {
-        let status = Card {
+        let status = PeerStatus {
             priority: 50,
             defect: *defect,
-            ..Card::default()
+            ..PeerStatus::default()
         };
         view.peers.insert(
             MachineId([number; 16]),
-            Peer {
-                card: status,
-                heard: view.at,
-                pulse: None,
+            ElectionPeer {
+                status,
+                last_heard: view.written_at,
+                heartbeat: None,
             },
         );
     }
-    let voters: Vec<MachineId> = view.living().map(|(id, _)| id).collect();
-    view.roster.as_mut().unwrap().voters = Voters::new(voters, view.me);
+    let voters: Vec<MachineId> = view.reachable().map(|(id, _)| id).collect();
+    view.voter_set.as_mut().unwrap().voters = VoteWeights::new(voters, view.me);
     view
 }
 
 /// The second at which a Master with this defect steps aside.
-fn steps_aside_at(defect: Defect, view_at: impl Fn(u64) -> View) -> Option<u64> {
-    let mut handover = Handover::default();
-    (0..600).find(|second| handover.decide(&view_at(*second), Some(defect)))
+fn steps_aside_at(defect: NodeDefect, view_at: impl Fn(u64) -> ElectorView) -> Option<u64> {
+    let mut handover = HandoverPolicy::default();
+    (0..600).find(|second| handover.update(&view_at(*second), Some(defect)))
 }
 
 #[test]
@@ -56,21 +56,21 @@ fn a_master_steps_aside_only_for_a_better_node_that_can_be_elected() {
         (ServerHung, &[None, None], Some(0)),
         (ServerHung, &[Some(ServerHung), Some(NoEtcPve)], None),
     ] {
-        let found = steps_aside_at(own, |second| view(second, Phase::Master, others));
+        let found = steps_aside_at(own, |second| view(second, ElectorPhase::Master, others));
         assert_eq!(found, wanted, "{own:?} beside {others:?}");
     }
 }
 
 #[test]
 fn a_node_that_would_not_take_the_role_is_no_successor() {
-    let changes: [fn(&mut Peer); 3] = [
-        |peer| peer.card.priority = 0,
-        |peer| peer.card.is_leaving = true,
-        |peer| peer.heard = Duration::ZERO,
+    let changes: [fn(&mut ElectionPeer); 3] = [
+        |peer| peer.status.priority = 0,
+        |peer| peer.status.is_leaving = true,
+        |peer| peer.last_heard = Duration::ZERO,
     ];
     for change in changes {
         let found = steps_aside_at(DiskFull, |second| {
-            let mut view = view(second + 100, Phase::Master, &[None]);
+            let mut view = view(second + 100, ElectorPhase::Master, &[None]);
             view.peers.values_mut().for_each(change);
             view
         });
@@ -84,7 +84,7 @@ fn trouble_that_reaches_the_other_nodes_a_little_later_moves_nothing() {
     assert_eq!(
         steps_aside_at(NoEtcPve, |second| view(
             second,
-            Phase::Master,
+            ElectorPhase::Master,
             &others(second)
         )),
         None
@@ -93,44 +93,47 @@ fn trouble_that_reaches_the_other_nodes_a_little_later_moves_nothing() {
 
 #[test]
 fn a_master_takes_the_role_back_if_nobody_else_does_and_then_keeps_it() {
-    let mut handover = Handover::default();
+    let mut handover = HandoverPolicy::default();
     let mut seconds_aside = Vec::new();
-    let mut phase = Phase::Master;
+    let mut phase = ElectorPhase::Master;
     for second in 0..3600 {
-        let steps_aside = handover.decide(&view(second, phase, &[None, None]), Some(NoEtcPve));
+        let steps_aside = handover.update(&view(second, phase, &[None, None]), Some(NoEtcPve));
         phase = if steps_aside {
-            Phase::Voter
+            ElectorPhase::Voter
         } else {
-            Phase::Master
+            ElectorPhase::Master
         };
         seconds_aside.extend(steps_aside.then_some(second));
     }
     assert_eq!(seconds_aside, (30..43).collect::<Vec<_>>());
 
     // Worse trouble does not wait for the end of that pause.
-    assert!(handover.decide(&view(3600, Phase::Master, &[None, None]), Some(DiskFull)));
+    assert!(handover.update(
+        &view(3600, ElectorPhase::Master, &[None, None]),
+        Some(DiskFull)
+    ));
 }
 
 #[test]
 fn a_node_stays_aside_under_its_successor_until_it_is_repaired() {
     let under_successor = |second| {
-        let mut view = view(second, Phase::Voter, &[None, None]);
-        view.peers.values_mut().next().unwrap().card.phase = Phase::Master;
+        let mut view = view(second, ElectorPhase::Voter, &[None, None]);
+        view.peers.values_mut().next().unwrap().status.phase = ElectorPhase::Master;
         view
     };
-    let mut handover = Handover::default();
-    assert!(!handover.decide(&under_successor(0), Some(DiskFull)));
-    assert!((2..600).all(|second| handover.decide(&under_successor(second), Some(DiskFull))));
-    assert!(!handover.decide(&under_successor(600), None));
+    let mut handover = HandoverPolicy::default();
+    assert!(!handover.update(&under_successor(0), Some(DiskFull)));
+    assert!((2..600).all(|second| handover.update(&under_successor(second), Some(DiskFull))));
+    assert!(!handover.update(&under_successor(600), None));
 }
 
 #[test]
-fn a_card_without_a_defect_is_as_before_and_an_unknown_defect_is_read() {
+fn a_status_without_a_defect_is_encoded_as_before_and_an_unknown_defect_is_read() {
     assert!(
-        !serde_json::to_string(&Card::default())
+        !serde_json::to_string(&PeerStatus::default())
             .unwrap()
             .contains("defect")
     );
-    let status: Card = serde_json::from_str(r#"{"defect":"other"}"#).unwrap();
+    let status: PeerStatus = serde_json::from_str(r#"{"defect":"other"}"#).unwrap();
     assert_eq!(status.defect, Some(Unavailable));
 }

@@ -9,117 +9,129 @@ use anyhow::Result;
 use nix::sys::signal::Signal;
 use serde::{Deserialize, Serialize};
 
-use super::platform::Platform;
+use super::platform::DaemonEnvironment;
 use crate::election::Nonce;
 use crate::host::failpoint::{Precaution, is_left_out};
-use cias_election::master::life::{Frozen, LIFE, Life, MOST, Pulse, WATCHDOG};
-use cias_election::master::terms::{Handling, Hosted, Terms};
+use cias_election::master::life::{
+    FrozenGuests, GUEST_LEASE, GuestLease, Heartbeat, MAX_GUESTS_PER_HEARTBEAT, WATCHDOG_TIMEOUT,
+};
+use cias_election::master::terms::{FencingClass, FencingPolicy, HostedGuests};
 
-const PULSE: Duration = Duration::from_secs(1);
+const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The state of the fencing. The daemon publishes it, so that a restarted daemon can resume from
 /// it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Kept {
-    pub life: Life,
+pub struct FencingState {
+    #[serde(rename = "life")]
+    pub lease: GuestLease,
     /// What this node tells the others about its guests.
-    pub pulse: Pulse,
+    #[serde(rename = "pulse")]
+    pub heartbeat: Heartbeat,
     /// The guests that were frozen after the lease expired, and are not thawed yet.
     pub frozen: BTreeSet<u32>,
-    pub is_armed: bool,
+    #[serde(rename = "is_armed")]
+    pub is_watchdog_armed: bool,
     /// Why arming the watchdog failed.
-    pub trouble: Option<String>,
+    #[serde(rename = "trouble")]
+    pub watchdog_error: Option<String>,
     /// The fencing policy that this node announces in its heartbeats.
-    pub announced: Terms,
+    #[serde(rename = "announced")]
+    pub announced_policy: FencingPolicy,
     /// When the announced policy last changed.
     pub announced_at: Duration,
     /// The policy by which this node freezes guests. Never looser than one that a Master has heard.
-    pub in_force: Option<Terms>,
+    #[serde(rename = "in_force")]
+    pub policy_in_force: Option<FencingPolicy>,
     /// The last time at which this node had no lease.
-    pub lapsed_at: Duration,
+    #[serde(rename = "lapsed_at")]
+    pub last_without_lease: Duration,
     /// `cias thaw` has allowed all guests to run until the node has a lease again.
-    pub is_forced: bool,
+    #[serde(rename = "is_forced")]
+    pub is_thaw_forced: bool,
 }
 
-impl Kept {
+impl FencingState {
     /// Announces `policy`. Stricter parts take effect at once, looser parts once a Master has
     /// answered.
-    fn announce(&mut self, policy: Terms, quorate_at: Duration, now: Duration) {
-        if policy != self.announced {
-            self.announced = policy;
+    fn announce_policy(&mut self, policy: FencingPolicy, quorate_at: Duration, now: Duration) {
+        if policy != self.announced_policy {
+            self.announced_policy = policy;
             self.announced_at = now;
         }
 
         // After a boot nothing has been promised yet. A daemon of an earlier release promised to
         // freeze every guest.
-        let has_promised = self.pulse.is_guarded || !self.frozen.is_empty();
-        let before = match self.in_force.take() {
+        let has_promised = self.heartbeat.is_fenced || !self.frozen.is_empty();
+        let before = match self.policy_in_force.take() {
             Some(before) => before,
-            None if has_promised => Terms::default(),
-            None => self.announced.clone(),
+            None if has_promised => FencingPolicy::default(),
+            None => self.announced_policy.clone(),
         };
 
-        self.in_force = Some(if self.life.was_answered_since(self.announced_at) {
-            self.announced.clone()
+        self.policy_in_force = Some(if self.lease.was_answered_since(self.announced_at) {
+            self.announced_policy.clone()
         } else if quorate_at > self.announced_at {
             // No Master takes a guest from a node that is online, so the guests' classes can change
             // without a Master's answer.
-            Terms {
-                is_exempt: before.is_exempt && self.announced.is_exempt,
-                ..self.announced.clone()
+            FencingPolicy {
+                is_exempt: before.is_exempt && self.announced_policy.is_exempt,
+                ..self.announced_policy.clone()
             }
         } else {
-            before.strictest(&self.announced)
+            before.strictest(&self.announced_policy)
         });
     }
 
-    fn handling(&self, id: u32) -> Handling {
-        self.in_force
+    fn fencing_class(&self, id: u32) -> FencingClass {
+        self.policy_in_force
             .as_ref()
-            .map(|policy| policy.handling(id))
+            .map(|policy| policy.fencing_class(id))
             .unwrap_or_default()
     }
 
     /// May this guest run now? `quorate_at` is when the node last had quorum in Proxmox VE.
     fn may_run(&self, id: u32, quorate_at: Duration, now: Duration) -> bool {
-        if self.life.lasts(now) || self.is_forced {
+        if self.lease.is_valid(now) || self.is_thaw_forced {
             return true;
         }
 
-        let Some(policy) = &self.in_force else {
+        let Some(policy) = &self.policy_in_force else {
             return false;
         };
         if policy.is_exempt {
             return true;
         }
-        match policy.handling(id) {
-            Handling::Movable | Handling::BackupOnly => false,
-            Handling::Local => now < self.life.granted().max(quorate_at) + policy.local_grace,
-            Handling::Pinned => true,
+        match policy.fencing_class(id) {
+            FencingClass::Movable | FencingClass::BackupOnly => false,
+            FencingClass::Local => {
+                now < self.lease.granted_at().max(quorate_at) + policy.local_grace
+            }
+            FencingClass::Pinned => true,
         }
     }
 
     /// Must the node be cut off from shared storage? Its mounts retry the last writes of frozen
     /// guests for ever.
-    pub fn holds_writes(&self) -> bool {
-        !self.pulse.has_life
+    pub fn must_block_writes(&self) -> bool {
+        !self.heartbeat.has_lease
             && self
                 .frozen
                 .iter()
-                .any(|id| self.handling(*id) != Handling::Local)
+                .any(|id| self.fencing_class(*id) != FencingClass::Local)
     }
 
     /// Is a guest still running that this node has promised to freeze later?
     fn owes_a_freeze(&self) -> bool {
         let is_running_local =
-            |id: &u32| self.handling(*id) == Handling::Local && !self.frozen.contains(id);
-        let is_exempt = self.is_forced
+            |id: &u32| self.fencing_class(*id) == FencingClass::Local && !self.frozen.contains(id);
+        let is_exempt = self.is_thaw_forced
             || self
-                .in_force
+                .policy_in_force
                 .as_ref()
                 .is_some_and(|policy| policy.is_exempt);
-        !is_exempt && self.pulse.guests.iter().any(is_running_local)
+        !is_exempt && self.heartbeat.guests.iter().any(is_running_local)
     }
 
     fn update_heartbeat(
@@ -130,81 +142,81 @@ impl Kept {
     ) {
         let classes = guests
             .iter()
-            .map(|id| (*id, self.announced.handling(*id)))
-            .filter(|(_, class)| *class != Handling::Movable)
+            .map(|id| (*id, self.announced_policy.fencing_class(*id)))
+            .filter(|(_, class)| *class != FencingClass::Movable)
             .collect();
         let last_class_frozen = self
             .frozen
             .iter()
-            .map(|id| self.announced.handling(*id))
+            .map(|id| self.announced_policy.fencing_class(*id))
             .max();
         let frozen = match last_class_frozen {
-            Some(Handling::Local) if !has_lease => Frozen::Local,
-            Some(_) if !has_lease => Frozen::Movable,
-            _ => Frozen::None,
+            Some(FencingClass::Local) if !has_lease => FrozenGuests::Local,
+            Some(_) if !has_lease => FrozenGuests::Movable,
+            _ => FrozenGuests::None,
         };
         let is_exempt = self
-            .in_force
+            .policy_in_force
             .as_ref()
             .is_some_and(|policy| policy.is_exempt);
 
-        self.pulse = Pulse {
+        self.heartbeat = Heartbeat {
             guests,
-            handling: classes,
-            local_grace: self.announced.local_grace,
-            has_life: has_lease,
+            fencing_classes: classes,
+            local_grace: self.announced_policy.local_grace,
+            has_lease,
             is_suspended: is_site_in_maintenance && is_exempt,
             frozen,
-            ..self.pulse
+            ..self.heartbeat
         };
     }
 }
 
 /// Freezes and thaws this node's guests, and looks after its watchdog.
-pub(super) struct Keeper {
-    pub kept: Kept,
+pub(super) struct GuestFencer {
+    pub state: FencingState,
     /// This process has opened the watchdog device.
     has_watchdog: bool,
     /// When this node last sent a heartbeat which promised that its guests will be fenced.
-    promised: Duration,
-    next_pulse: Duration,
+    fencing_promised_at: Duration,
+    next_heartbeat: Duration,
     next_arming: Duration,
 }
 
-impl Keeper {
+impl GuestFencer {
     /// Resumes from the state that the previous daemon of this boot has left.
-    pub fn new(state: Kept, now: Duration) -> Self {
+    pub fn new(state: FencingState, now: Duration) -> Self {
         Self {
-            kept: state,
+            state,
             has_watchdog: false,
-            promised: now,
-            next_pulse: now,
+            fencing_promised_at: now,
+            next_heartbeat: now,
             next_arming: now,
         }
     }
 
     /// Freezes or thaws the guests, and records the result in the heartbeat. `takes_over` is false
     /// if the site's `guests.takeover` is "leave".
-    pub fn keep_guests(
+    pub fn fence_guests(
         &mut self,
-        environment: &mut impl Platform,
-        hosted: &Hosted,
+        environment: &mut impl DaemonEnvironment,
+        hosted: &HostedGuests,
         takes_over: bool,
     ) {
         let running = environment.running_guests();
         let now = environment.now();
-        let state = &mut self.kept;
+        let state = &mut self.state;
 
         let is_exempt = !takes_over || hosted.is_site_in_maintenance;
-        let policy = Terms {
+        let policy = FencingPolicy {
             is_exempt,
-            ..hosted.terms.clone()
+            ..hosted.policy.clone()
         };
-        state.announce(policy, hosted.quorate_at, now);
+        state.announce_policy(policy, hosted.quorate_at, now);
 
-        let has_lease = state.life.lasts(now);
+        let has_lease = state.lease.is_valid(now);
         if !has_lease {
-            state.lapsed_at = now;
+            state.last_without_lease = now;
         }
 
         for (id, process) in &running {
@@ -220,9 +232,9 @@ impl Keeper {
             let storage_answers = hosted
                 .storage_answered
                 .get(id)
-                .is_some_and(|at| *at > state.lapsed_at);
-            let is_local = is_shutting_down || state.handling(*id) == Handling::Local;
-            let may_thaw = storage_answers || state.is_forced || is_local;
+                .is_some_and(|at| *at > state.last_without_lease);
+            let is_local = is_shutting_down || state.fencing_class(*id) == FencingClass::Local;
+            let may_thaw = storage_answers || state.is_thaw_forced || is_local;
             if may_thaw && state.frozen.contains(id) {
                 state.frozen.remove(id);
                 environment.signal(*process, Signal::SIGCONT);
@@ -231,33 +243,38 @@ impl Keeper {
 
         // A frozen guest that has exited may have left writes in a mount, so it stays in the set
         // until ownership has been compared.
-        if has_lease || state.is_forced {
+        if has_lease || state.is_thaw_forced {
             state.frozen.retain(|id| running.contains_key(id));
         }
-        state.is_forced &= !has_lease;
+        state.is_thaw_forced &= !has_lease;
 
-        let guests = running.keys().copied().take(MOST).collect();
+        let guests = running
+            .keys()
+            .copied()
+            .take(MAX_GUESTS_PER_HEARTBEAT)
+            .collect();
         state.update_heartbeat(guests, has_lease, hosted.is_site_in_maintenance);
     }
 
     /// Arms, feeds or disarms the watchdog. While guests run, it is disarmed only after a Master
     /// has heard that they are no longer fenced.
-    pub fn keep_watchdog(
+    pub fn update_watchdog(
         &mut self,
-        environment: &mut impl Platform,
+        environment: &mut impl DaemonEnvironment,
         is_wanted: bool,
     ) -> Result<()> {
-        let state = &mut self.kept;
+        let state = &mut self.state;
         let now = environment.now();
-        if !self.has_watchdog && (is_wanted || state.is_armed) && now >= self.next_arming {
-            self.next_arming = now + WATCHDOG / 2;
+        if !self.has_watchdog && (is_wanted || state.is_watchdog_armed) && now >= self.next_arming {
+            self.next_arming = now + WATCHDOG_TIMEOUT / 2;
             let armed = environment.arm_watchdog();
-            state.trouble = armed.as_ref().err().map(|error| format!("{error:#}"));
+            state.watchdog_error = armed.as_ref().err().map(|error| format!("{error:#}"));
             self.has_watchdog = armed.is_ok();
         }
 
-        let is_safe_to_disarm = if state.pulse.has_life {
-            state.pulse.guests.is_empty() || state.life.lasts(self.promised + LIFE)
+        let is_safe_to_disarm = if state.heartbeat.has_lease {
+            state.heartbeat.guests.is_empty()
+                || state.lease.is_valid(self.fencing_promised_at + GUEST_LEASE)
         } else {
             !state.owes_a_freeze()
         };
@@ -267,26 +284,31 @@ impl Keeper {
         }
 
         if !is_wanted {
-            state.trouble = None;
+            state.watchdog_error = None;
         }
-        state.is_armed = self.has_watchdog;
-        state.pulse.is_guarded =
-            state.is_armed && is_wanted && !state.announced.is_exempt && !state.is_forced;
+        state.is_watchdog_armed = self.has_watchdog;
+        state.heartbeat.is_fenced = state.is_watchdog_armed
+            && is_wanted
+            && !state.announced_policy.is_exempt
+            && !state.is_thaw_forced;
         environment.feed_watchdog()
     }
 
     /// If a heartbeat is due, records that it is being sent, and returns its nonce.
-    pub fn pulse(&mut self, environment: &mut impl Platform) -> Option<Nonce> {
+    pub fn begin_heartbeat_if_due(
+        &mut self,
+        environment: &mut impl DaemonEnvironment,
+    ) -> Option<Nonce> {
         let now = environment.now();
-        if now < self.next_pulse {
+        if now < self.next_heartbeat {
             return None;
         }
 
-        let nonce = environment.draw();
-        self.next_pulse = now + PULSE;
-        self.kept.life.draw(nonce, now);
-        if self.kept.pulse.is_guarded {
-            self.promised = now;
+        let nonce = environment.next_nonce();
+        self.next_heartbeat = now + HEARTBEAT_INTERVAL;
+        self.state.lease.note_heartbeat(nonce, now);
+        if self.state.heartbeat.is_fenced {
+            self.fencing_promised_at = now;
         }
         Some(nonce)
     }

@@ -15,13 +15,13 @@ use crate::host::files;
 use crate::host::iptables::restore;
 use crate::host::runner::Runner;
 use crate::host::system::Sysroot;
-use crate::services::keepalived::advert::PROTOCOL as VRRP;
-use crate::services::moosefs::CHUNKS;
-use cias_election::master::state::SLOTS;
-use cias_election::master::timing::Timing;
+use crate::services::keepalived::advert::VRRP_PROTOCOL as VRRP;
+use crate::services::moosefs::CHUNKSERVER_PORT;
+use cias_election::master::state::LEASE_SLOTS;
+use cias_election::master::timing::ElectorTiming;
 
 /// Where the kernel exposes the lists. A list exists as long as a rule names it.
-const LISTS: &str = "/proc/net/xt_recent";
+const RECENT_LISTS_DIRECTORY: &str = "/proc/net/xt_recent";
 
 /// How many addresses one list holds. The module's parameter for that cannot be changed while rules
 /// use it.
@@ -29,18 +29,18 @@ const LIST_CAPACITY: usize = 100;
 
 /// The lists of nodes whose VRRP advertisements are dropped. Two lists hold all nodes of the
 /// largest cluster.
-const IGNORED: [&str; 2] = ["ignored", "ignored2"];
+const IGNORED_ADVERT_LISTS: [&str; 2] = ["ignored", "ignored2"];
 
 /// The lists of nodes whose chunkservers are unreachable.
-const SILENT: [&str; 2] = ["silent", "silent2"];
+const UNREACHABLE_CHUNKSERVER_LISTS: [&str; 2] = ["silent", "silent2"];
 
 /// The ports for metaloggers, chunkservers and clients.
-const PORTS: &str = "9419:9421";
+const METADATA_SERVER_PORTS: &str = "9419:9421";
 
-const RESET: &str = "-j REJECT --reject-with tcp-reset";
+const REJECT_WITH_RESET: &str = "-j REJECT --reject-with tcp-reset";
 
 /// The ports through which a node begins a write to shared storage: those of `MooseFS` and NFS.
-const STORAGE: [u16; 2] = [9421, 2049];
+const SHARED_STORAGE_PORTS: [u16; 2] = [9421, 2049];
 
 /// The iptables names and options for one direction of traffic.
 struct Direction {
@@ -73,7 +73,7 @@ const DIRECTIONS: [Direction; 2] = [
 
 /// Who may reach the metadata server while the lease lasts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Admitted {
+pub enum Admission {
     /// Nobody: if a metadata server runs, it has the metadata of an earlier term.
     Nobody,
     /// Chunkservers and metaloggers.
@@ -83,43 +83,44 @@ pub enum Admitted {
 }
 
 /// Controls the firewall rules of one node.
-pub struct Lease {
+pub struct FirewallLease {
     root: Sysroot,
     /// The addresses at which this node's metadata server is reached.
     addresses: Vec<Ipv4Addr>,
     is_prepared: bool,
-    admitted: Option<Admitted>,
-    is_holding: Option<bool>,
+    admitted: Option<Admission>,
+    is_blocking_writes: Option<bool>,
     /// The addresses that were last written to each list of peers.
-    renewed: BTreeMap<&'static str, Vec<Ipv4Addr>>,
+    listed_peers: BTreeMap<&'static str, Vec<Ipv4Addr>>,
 }
 
-impl Lease {
+impl FirewallLease {
     pub fn new(root: &Sysroot, addresses: Vec<Ipv4Addr>) -> Self {
         Self {
             root: root.clone(),
             addresses,
             is_prepared: false,
             admitted: None,
-            is_holding: None,
-            renewed: BTreeMap::new(),
+            is_blocking_writes: None,
+            listed_peers: BTreeMap::new(),
         }
     }
 
-    fn has(&self, list: &str) -> bool {
-        self.root.has(&format!("{LISTS}/{list}"))
+    fn has_list(&self, list: &str) -> bool {
+        self.root
+            .exists(&format!("{RECENT_LISTS_DIRECTORY}/{list}"))
     }
 
     /// Creates our chains without activating them, which proves that this kernel has what they
     /// need.
     pub fn prepare(&mut self, runner: &dyn Runner) -> Result<()> {
         // A daemon that has just started always replaces the rules, which may be another release's.
-        if self.is_prepared && self.has("cias-clients") && self.has("cias-closed") {
+        if self.is_prepared && self.has_list("cias-clients") && self.has_list("cias-closed") {
             return Ok(());
         }
 
         self.admitted = None;
-        restore(runner, &rules())?;
+        restore(runner, &chain_rules())?;
         self.is_prepared = true;
         Ok(())
     }
@@ -137,31 +138,31 @@ impl Lease {
             ..
         } in DIRECTIONS
         {
-            if !self.has(own_chain) {
-                missing_rules.push(format!("-I {builtin_chain} -p tcp {port_option} {PORTS} -m recent ! --rcheck --name {own_chain} -j {own_chain}"));
+            if !self.has_list(own_chain) {
+                missing_rules.push(format!("-I {builtin_chain} -p tcp {port_option} {METADATA_SERVER_PORTS} -m recent ! --rcheck --name {own_chain} -j {own_chain}"));
             }
         }
 
-        if !self.has("cias-frozen") {
-            self.is_holding = None;
-            missing_rules.extend(STORAGE.map(|port| {
+        if !self.has_list("cias-frozen") {
+            self.is_blocking_writes = None;
+            missing_rules.extend(SHARED_STORAGE_PORTS.map(|port| {
 format!("-I OUTPUT ! -d 127.0.0.1 -p tcp --dport {port} -m recent --rcheck --rsource --name cias-frozen -j DROP")
 }));
         }
 
         let recent = format!(
             "-m recent --rcheck --seconds {}",
-            Timing::default().gate.as_secs()
+            ElectorTiming::default().lease.as_secs()
         );
-        let is_missing = |list: &&str| !self.has(&format!("cias-{list}"));
-        for list in IGNORED.into_iter().filter(is_missing) {
+        let is_missing = |list: &&str| !self.has_list(&format!("cias-{list}"));
+        for list in IGNORED_ADVERT_LISTS.into_iter().filter(is_missing) {
             missing_rules.push(format!(
                 "-I INPUT -p {VRRP} {recent} --rsource --name cias-{list} -j DROP"
             ));
         }
-        for list in SILENT.into_iter().filter(is_missing) {
+        for list in UNREACHABLE_CHUNKSERVER_LISTS.into_iter().filter(is_missing) {
             missing_rules.push(format!(
-                "-I OUTPUT -p tcp --dport {CHUNKS} {recent} --rdest --name cias-{list} {RESET}"
+                "-I OUTPUT -p tcp --dport {CHUNKSERVER_PORT} {recent} --rdest --name cias-{list} {REJECT_WITH_RESET}"
             ));
         }
 
@@ -172,86 +173,88 @@ format!("-I OUTPUT ! -d 127.0.0.1 -p tcp --dport {port} -m recent --rcheck --rso
     }
 
     /// Clears the slot's grant, and then restarts its timer.
-    pub fn stamp(&self, slot: usize) -> Result<()> {
-        self.set(&format!("given{slot}"), false)?;
-        self.set(&format!("asked{slot}"), true)
+    pub fn restart_slot(&self, slot: usize) -> Result<()> {
+        self.set_flag(&format!("given{slot}"), false)?;
+        self.set_flag(&format!("asked{slot}"), true)
     }
 
     /// Grants the slot: the ports are open until the slot's timer expires.
-    pub fn open(&self, slot: usize) -> Result<()> {
-        self.set(&format!("given{slot}"), true)
+    pub fn grant_slot(&self, slot: usize) -> Result<()> {
+        self.set_flag(&format!("given{slot}"), true)
     }
 
     /// Clears the grants of all slots, which closes the ports at once.
-    pub fn close(&self) -> Result<()> {
-        (0..SLOTS).try_for_each(|slot| self.set(&format!("given{slot}"), false))
+    pub fn revoke_slots(&self) -> Result<()> {
+        (0..LEASE_SLOTS).try_for_each(|slot| self.set_flag(&format!("given{slot}"), false))
     }
 
     /// Sets who may connect while the ports are open.
-    pub fn admit(&mut self, admitted: Admitted) -> Result<()> {
+    pub fn admit(&mut self, admitted: Admission) -> Result<()> {
         if self.admitted == Some(admitted) {
             return Ok(());
         }
 
         self.admitted = Some(admitted);
-        self.set("clients", admitted == Admitted::All)?;
-        self.set("servers", admitted >= Admitted::Servers)
+        self.set_flag("clients", admitted == Admission::All)?;
+        self.set_flag("servers", admitted >= Admission::Servers)
     }
 
     /// Cuts this node off from shared storage, or reconnects it. Its mounts retry the last writes
     /// of frozen guests for ever, and those guests may have run elsewhere since.
-    pub fn hold_writes(&mut self, is_blocking: bool) -> Result<()> {
-        let was_blocking = self.is_holding.replace(is_blocking);
+    pub fn block_writes(&mut self, is_blocking: bool) -> Result<()> {
+        let was_blocking = self.is_blocking_writes.replace(is_blocking);
         if was_blocking == Some(is_blocking) || is_left_out(Precaution::HoldWrites) {
             return Ok(());
         }
-        self.set("frozen", is_blocking)
+        self.set_flag("frozen", is_blocking)
     }
 
     /// Drops the VRRP advertisements of `nodes` for the length of one lease. Otherwise keepalived
     /// would give the VIP up to any higher priority, such as that of a former Master that wakes
     /// from a hang.
     pub fn ignore_adverts(&mut self, nodes: &[Ipv4Addr]) -> Result<()> {
-        self.renew(IGNORED, nodes)
+        self.list_peers(IGNORED_ADVERT_LISTS, nodes)
     }
 
     /// Makes connections to the chunkservers of `nodes` fail at once, for the length of one lease.
     /// A write that is forwarded to a dead chunkserver would otherwise wait for 25 s.
     pub fn refuse_chunkservers(&mut self, nodes: &[Ipv4Addr]) -> Result<()> {
-        self.renew(SILENT, nodes)
+        self.list_peers(UNREACHABLE_CHUNKSERVER_LISTS, nodes)
     }
 
-    fn renew(&mut self, lists: [&'static str; 2], nodes: &[Ipv4Addr]) -> Result<()> {
+    fn list_peers(&mut self, lists: [&'static str; 2], nodes: &[Ipv4Addr]) -> Result<()> {
         let mut parts = nodes.chunks(LIST_CAPACITY);
         for list in lists {
             let part = parts.next().unwrap_or_default();
-            if self.renewed.get(list).is_none_or(|last| last != part) {
-                self.set(list, false)?;
+            if self.listed_peers.get(list).is_none_or(|last| last != part) {
+                self.set_flag(list, false)?;
             }
-            self.add(list, part)?;
-            self.renewed.insert(list, part.to_vec());
+            self.add_to_list(list, part)?;
+            self.listed_peers.insert(list, part.to_vec());
         }
         Ok(())
     }
 
-    fn set(&self, list: &str, is_set: bool) -> Result<()> {
+    fn set_flag(&self, list: &str, is_set: bool) -> Result<()> {
         if is_set {
-            self.add(list, &self.addresses)
+            self.add_to_list(list, &self.addresses)
         } else {
             // A slash empties the list.
-            self.tell(list, "/")
+            self.write_list_command(list, "/")
         }
     }
 
-    fn add(&self, list: &str, addresses: &[Ipv4Addr]) -> Result<()> {
+    fn add_to_list(&self, list: &str, addresses: &[Ipv4Addr]) -> Result<()> {
         addresses
             .iter()
-            .try_for_each(|address| self.tell(list, &format!("+{address}")))
+            .try_for_each(|address| self.write_list_command(list, &format!("+{address}")))
     }
 
-    fn tell(&self, list: &str, command: &str) -> Result<()> {
-        files::tell_kernel(
-            &self.root.path(&format!("{LISTS}/cias-{list}")),
+    fn write_list_command(&self, list: &str, command: &str) -> Result<()> {
+        files::write_kernel_file(
+            &self
+                .root
+                .path(&format!("{RECENT_LISTS_DIRECTORY}/cias-{list}")),
             &format!("{command}\n"),
         )
     }
@@ -263,11 +266,11 @@ format!("-I OUTPUT ! -d 127.0.0.1 -p tcp --dport {port} -m recent --rcheck --rso
 /// timeout. But a client's connection to the previous Master is kept waiting until the client can
 /// have a new one (`failover::reconnect`). The failover manager itself reaches the server at
 /// 127.0.0.1.
-fn rules() -> Vec<String> {
+fn chain_rules() -> Vec<String> {
     let seconds = if is_left_out(Precaution::Lease) {
         3600
     } else {
-        Timing::default().gate.as_secs()
+        ElectorTiming::default().lease.as_secs()
     };
 
     let mut rules = Vec::new();
@@ -288,8 +291,8 @@ fn rules() -> Vec<String> {
     rules.extend([
         "-A cias-in -p tcp --dport 9421 ! --syn -m recent ! --rcheck --rdest --name cias-clients -j DROP"
             .to_owned(),
-        format!("-A cias-in -p tcp -m recent ! --rcheck --rdest --name cias-servers {RESET}"),
-        format!("-A cias-in -p tcp --dport 9421 -m recent ! --rcheck --rdest --name cias-clients {RESET}"),
+        format!("-A cias-in -p tcp -m recent ! --rcheck --rdest --name cias-servers {REJECT_WITH_RESET}"),
+        format!("-A cias-in -p tcp --dport 9421 -m recent ! --rcheck --rdest --name cias-clients {REJECT_WITH_RESET}"),
         "-A cias-out -p tcp --tcp-flags RST RST -j RETURN".to_owned(),
         // What `host::tickle` sends.
         "-A cias-out -o lo -p tcp --tcp-flags URG URG -j RETURN".to_owned(),
@@ -302,7 +305,7 @@ fn rules() -> Vec<String> {
         ..
     } in DIRECTIONS
     {
-        for slot in 0..SLOTS {
+        for slot in 0..LEASE_SLOTS {
             rules.push(format!(
                 "-A {own_chain} -m recent --rcheck {recent_option} --seconds {seconds} --name cias-asked{slot} \
                  -m recent --rcheck {recent_option} --name cias-given{slot} -j RETURN"
@@ -333,7 +336,7 @@ mod tests {
             let tree = Tree::from_text("/proc/\n");
             std::os::unix::fs::symlink("/proc/thread-self/net", tree.root().path("/proc/net"))
                 .unwrap();
-            let mut lease = Lease::new(&tree.root(), vec![Ipv4Addr::new(10, 254, 0, 1)]);
+            let mut lease = FirewallLease::new(&tree.root(), vec![Ipv4Addr::new(10, 254, 0, 1)]);
             lease
                 .enforce(&cias_platform::programs::quiet_runner())
                 .unwrap();
@@ -346,7 +349,7 @@ mod tests {
                 lease.refuse_chunkservers(&nodes).unwrap();
 
                 for kind in ["ignored", "silent"] {
-                    let listed = shell(&format!("cat {LISTS}/cias-{kind}*"));
+                    let listed = shell(&format!("cat {RECENT_LISTS_DIRECTORY}/cias-{kind}*"));
                     assert_eq!(listed.lines().count(), nodes.len(), "{kind}");
                 }
             }

@@ -11,64 +11,66 @@ use nix::sys::signal::Signal;
 use nix::unistd::Pid;
 
 use super::halt;
-use super::lease::{Admitted, Lease};
-use super::sockets::Sockets;
-use super::view::{self, Report, View};
-use crate::election::{Draw, MachineId, Nonce, nonces};
+use super::lease::{Admission, FirewallLease};
+use super::sockets::ElectorSockets;
+use super::view::{self, ElectorView, FailoverReport};
+use crate::election::{MachineId, Nonce, NonceSource, random_nonces};
 use crate::host::watchdog::Watchdog;
 use crate::host::{clock, files, port};
 use crate::master::guests::processes;
-use crate::master::resident::Node;
-use crate::state::role::VIEW;
-use cias_election::master::life::WATCHDOG;
-use cias_election::master::wire::{self, Halt, Heard, Letter, Wire, Word};
+use crate::master::resident::VotingNode;
+use crate::state::role::ELECTOR_VIEW_FILE;
+use cias_election::master::life::WATCHDOG_TIMEOUT;
+use cias_election::master::wire::{
+    self, DecodedFrame, ElectorChannel, Envelope, LeaseMessage, ShutdownScope,
+};
 
-/// A change to the firewall. Each variant stands for the method of [`Lease`] with the same name.
+/// A change to the firewall. Each variant stands for the method of [`FirewallLease`] with the same name.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Filter {
+pub(super) enum FirewallChange {
     Enforce,
     Prepare,
-    Stamp(usize),
-    Open(usize),
-    Close,
-    Admit(Admitted),
-    HoldWrites(bool),
+    RestartSlot(usize),
+    GrantSlot(usize),
+    RevokeSlots,
+    Admit(Admission),
+    BlockWrites(bool),
     IgnoreAdverts(Vec<Ipv4Addr>),
     RefuseChunkservers(Vec<Ipv4Addr>),
 }
 
 /// The machine as the election daemon sees it.
-pub(super) trait Platform {
+pub(super) trait DaemonEnvironment {
     /// The time on the monotonic clock.
     fn now(&self) -> Duration;
 
-    fn draw(&mut self) -> Nonce;
+    fn next_nonce(&mut self) -> Nonce;
 
     /// Must the daemon exit, either to be restarted or because the machine is shutting down?
     fn is_outdated(&self) -> bool;
 
     /// The failover manager's last report.
-    fn report(&self) -> Report;
+    fn failover_report(&self) -> FailoverReport;
 
     /// Makes the daemon's state available to the other programs.
-    fn publish(&mut self, view: &View) -> Result<()>;
+    fn publish(&mut self, view: &ElectorView) -> Result<()>;
 
     /// Removes `file`, which a command creates to request something. Returns whether it existed.
     fn take_request(&mut self, file: &str) -> Result<bool>;
 
     /// What this node knows of a shutdown.
-    fn halt(&self) -> Option<Halt>;
+    fn shutdown_scope(&self) -> Option<ShutdownScope>;
 
     /// Has keepalived given this node the VIP?
     fn has_vip(&self) -> Result<bool>;
 
     /// Sends an election message to one node, or to all.
-    fn send_letter(&mut self, to: Option<MachineId>, envelope: Letter) -> Result<()>;
+    fn send_envelope(&mut self, to: Option<MachineId>, envelope: Envelope) -> Result<()>;
 
     /// Sends a heartbeat or a grant to one node, or to all.
-    fn send_word(&mut self, to: Option<MachineId>, message: Word) -> Result<()>;
+    fn send_lease_message(&mut self, to: Option<MachineId>, message: LeaseMessage) -> Result<()>;
 
-    fn filter(&mut self, change: Filter) -> Result<()>;
+    fn change_firewall(&mut self, change: FirewallChange) -> Result<()>;
 
     /// The process of each virtual machine that runs here.
     fn running_guests(&self) -> BTreeMap<u32, Pid>;
@@ -86,114 +88,119 @@ pub(super) trait Platform {
     fn disarm_watchdog(&mut self) -> Result<()>;
 }
 
-pub(super) struct Machine<'n> {
-    node: &'n Node,
-    host: cias_host::runner::Host<'static>,
-    wire: Wire,
-    sockets: Sockets,
-    lease: Lease,
+pub(super) struct RealMachine<'n> {
+    node: &'n VotingNode,
+    host: cias_host::runner::HostRunner<'static>,
+    wire: ElectorChannel,
+    sockets: ElectorSockets,
+    firewall: FirewallLease,
     watchdog: Option<Watchdog>,
-    draw: Draw,
+    nonces: NonceSource,
 }
 
-impl<'n> Machine<'n> {
+impl<'n> RealMachine<'n> {
     /// Opens the sockets, and checks that the kernel has what the firewall rules need.
-    pub fn open(node: &'n Node) -> Result<Self> {
+    pub fn open(node: &'n VotingNode) -> Result<Self> {
         let network = &node.site.network;
         let host = cias_platform::programs::quiet_runner();
 
         let wan = network.wan_address.map(|wan| wan.address);
-        let addresses = [network.vip, node.place.address]
+        let addresses = [network.vip, node.identity.address]
             .into_iter()
             .chain(wan)
             .collect();
-        let mut lease = Lease::new(&node.root, addresses);
+        let mut lease = FirewallLease::new(&node.root, addresses);
         lease.prepare(&host)?;
 
-        let wire = Wire::new(&wire::key(&node.site.secrets.key)?, node.id, nonces()?)?;
-        let sockets = Sockets::open(network.witness)?;
+        let wire = ElectorChannel::new(
+            &wire::derive_key(&node.site.secrets.key)?,
+            node.id,
+            random_nonces()?,
+        )?;
+        let sockets = ElectorSockets::open(network.witness)?;
         Ok(Self {
             node,
             host,
             wire,
             sockets,
-            lease,
+            firewall: lease,
             watchdog: None,
-            draw: nonces()?,
+            nonces: random_nonces()?,
         })
     }
 
     /// Returns the frames that have arrived, after waiting at most `timeout` for the first one.
-    pub fn receive(&mut self, timeout: Duration) -> Result<Vec<Vec<u8>>> {
+    pub fn receive_frames(&mut self, timeout: Duration) -> Result<Vec<Vec<u8>>> {
         self.sockets.receive(timeout)
     }
 
     /// Verifies and decodes a frame. If the handshake calls for a reply, sends it.
-    pub fn read(&mut self, frame: &[u8]) -> Result<Heard> {
-        let decoded = self.wire.read(frame, clock::monotonic())?;
-        if let Heard::Reply(reply) = &decoded {
+    pub fn decode_frame(&mut self, frame: &[u8]) -> Result<DecodedFrame> {
+        let decoded = self.wire.decode(frame, clock::monotonic())?;
+        if let DecodedFrame::Reply(reply) = &decoded {
             self.sockets.send(reply)?;
         }
         Ok(decoded)
     }
 }
 
-impl Platform for Machine<'_> {
+impl DaemonEnvironment for RealMachine<'_> {
     fn now(&self) -> Duration {
         clock::monotonic()
     }
 
-    fn draw(&mut self) -> Nonce {
-        (self.draw)()
+    fn next_nonce(&mut self) -> Nonce {
+        (self.nonces)()
     }
 
     fn is_outdated(&self) -> bool {
-        self.node.is_outdated()
+        self.node.must_exit()
     }
 
-    fn report(&self) -> Report {
-        Report::last(&self.node.root)
+    fn failover_report(&self) -> FailoverReport {
+        FailoverReport::read_last(&self.node.root)
     }
 
-    fn publish(&mut self, view: &View) -> Result<()> {
-        view::publish(&self.node.root, VIEW, view)
+    fn publish(&mut self, view: &ElectorView) -> Result<()> {
+        view::publish(&self.node.root, ELECTOR_VIEW_FILE, view)
     }
 
     fn take_request(&mut self, file: &str) -> Result<bool> {
-        if !self.node.root.has(file) {
+        if !self.node.root.exists(file) {
             return Ok(false);
         }
         files::remove(&self.node.root.path(file))?;
         Ok(true)
     }
 
-    fn halt(&self) -> Option<Halt> {
-        halt::read(&self.node.root)
+    fn shutdown_scope(&self) -> Option<ShutdownScope> {
+        halt::detect_shutdown(&self.node.root)
     }
 
     fn has_vip(&self) -> Result<bool> {
-        port::has(self.node.site.network.vip)
+        port::has_address(self.node.site.network.vip)
     }
 
-    fn send_letter(&mut self, to: Option<MachineId>, envelope: Letter) -> Result<()> {
-        self.sockets.send(&self.wire.write(to, envelope)?)
+    fn send_envelope(&mut self, to: Option<MachineId>, envelope: Envelope) -> Result<()> {
+        self.sockets.send(&self.wire.encode_envelope(to, envelope)?)
     }
 
-    fn send_word(&mut self, to: Option<MachineId>, message: Word) -> Result<()> {
-        self.sockets.send(&self.wire.say(to, message)?)
+    fn send_lease_message(&mut self, to: Option<MachineId>, message: LeaseMessage) -> Result<()> {
+        self.sockets
+            .send(&self.wire.encode_lease_message(to, message)?)
     }
 
-    fn filter(&mut self, change: Filter) -> Result<()> {
+    fn change_firewall(&mut self, change: FirewallChange) -> Result<()> {
         match change {
-            Filter::Enforce => self.lease.enforce(&self.host),
-            Filter::Prepare => self.lease.prepare(&self.host),
-            Filter::Stamp(slot) => self.lease.stamp(slot),
-            Filter::Open(slot) => self.lease.open(slot),
-            Filter::Close => self.lease.close(),
-            Filter::Admit(admitted) => self.lease.admit(admitted),
-            Filter::HoldWrites(is_blocking) => self.lease.hold_writes(is_blocking),
-            Filter::IgnoreAdverts(nodes) => self.lease.ignore_adverts(&nodes),
-            Filter::RefuseChunkservers(nodes) => self.lease.refuse_chunkservers(&nodes),
+            FirewallChange::Enforce => self.firewall.enforce(&self.host),
+            FirewallChange::Prepare => self.firewall.prepare(&self.host),
+            FirewallChange::RestartSlot(slot) => self.firewall.restart_slot(slot),
+            FirewallChange::GrantSlot(slot) => self.firewall.grant_slot(slot),
+            FirewallChange::RevokeSlots => self.firewall.revoke_slots(),
+            FirewallChange::Admit(admitted) => self.firewall.admit(admitted),
+            FirewallChange::BlockWrites(is_blocking) => self.firewall.block_writes(is_blocking),
+            FirewallChange::IgnoreAdverts(nodes) => self.firewall.ignore_adverts(&nodes),
+            FirewallChange::RefuseChunkservers(nodes) => self.firewall.refuse_chunkservers(&nodes),
         }
     }
 
@@ -206,7 +213,7 @@ impl Platform for Machine<'_> {
     }
 
     fn arm_watchdog(&mut self) -> Result<()> {
-        self.watchdog = Some(Watchdog::arm(&self.node.root, WATCHDOG)?);
+        self.watchdog = Some(Watchdog::arm(&self.node.root, WATCHDOG_TIMEOUT)?);
         Ok(())
     }
 

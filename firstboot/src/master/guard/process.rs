@@ -17,205 +17,213 @@ use std::time::Duration;
 
 use anyhow::Result;
 
-use super::keeper::Keeper;
-use super::lease::Admitted;
-use super::platform::{Filter, Platform};
-use super::view::{Report, Stage, THAW, View};
+use super::keeper::GuestFencer;
+use super::lease::Admission;
+use super::platform::{DaemonEnvironment, FirewallChange};
+use super::view::{ElectorView, FailoverReport, THAW_REQUEST, TakeoverStage};
 use crate::election::{MachineId, Nonce};
 use crate::host::failpoint::{Precaution, is_left_out};
-use crate::services::keepalived::conf::MANUAL;
-use crate::site::{NodeAddress, Site};
-use cias_election::master::defect::Defect;
-use cias_election::master::message::{Message, Reign};
-use cias_election::master::seat::{Seat, just_silent};
-use cias_election::master::state::{Output, Phase};
-use cias_election::master::wire::{Card, Letter, Word};
+use crate::services::keepalived::conf::MANUAL_SWITCH_PRIORITY;
+use crate::site::{NodeIdentity, Site};
+use cias_election::master::defect::NodeDefect;
+use cias_election::master::message::{ElectionMessage, Term};
+use cias_election::master::seat::{Participant, newly_unreachable};
+use cias_election::master::state::{ElectorAction, ElectorPhase};
+use cias_election::master::wire::{Envelope, LeaseMessage, PeerStatus};
 
 /// The failover manager counts as dead when its last report is older than this.
-const STEWARD: Duration = Duration::from_secs(15);
+const FAILOVER_MANAGER_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// A period in which this node has had a majority without a gap.
 #[derive(Clone, Copy)]
 struct Leadership {
-    term: Reign,
+    term: Term,
     since: Duration,
     last_checked: Duration,
 }
 
 /// The election daemon. All its effects go through `environment`, so that the simulator can run it.
-pub(super) struct Process<'n, P> {
-    pub(super) platform: P,
+pub(super) struct ElectionDaemon<'n, P> {
+    pub(super) environment: P,
     site: &'n Site,
-    place: &'n NodeAddress,
-    seat: Seat,
-    keeper: Keeper,
-    leads: Option<Leadership>,
-    report: Report,
-    has_address: bool,
+    identity: &'n NodeIdentity,
+    participant: Participant,
+    fencer: GuestFencer,
+    leadership: Option<Leadership>,
+    report: FailoverReport,
+    has_vip: bool,
     /// The term in which clients were admitted to the local metadata server.
-    serves: Option<Reign>,
+    serving_term: Option<Term>,
     /// keepalived must not run before this time.
-    rests: Duration,
+    keepalived_paused_until: Duration,
     /// The status that this node last sent to all others.
-    told: Card,
+    last_broadcast_status: PeerStatus,
 }
 
-impl<'n, P: Platform> Process<'n, P> {
+impl<'n, P: DaemonEnvironment> ElectionDaemon<'n, P> {
     /// Resumes from `last`, the view that an earlier daemon published during this boot.
     pub(super) fn new(
         site: &'n Site,
-        identity: &'n NodeAddress,
+        identity: &'n NodeIdentity,
         environment: P,
-        mut participant: Seat,
-        last: Option<View>,
+        mut participant: Participant,
+        last: Option<ElectorView>,
     ) -> Result<Self> {
         let fencing = last
             .as_ref()
-            .map(|last| last.guests.clone())
+            .map(|last| last.fencing.clone())
             .unwrap_or_default();
-        let fencer = Keeper::new(fencing, environment.now());
+        let fencer = GuestFencer::new(fencing, environment.now());
 
         if let Some(last) = last {
-            participant.reach(last.card.mark)?;
-            participant.resume_waiting(&last.card);
+            participant.advance_position(last.status.position)?;
+            participant.resume_waiting(&last.status);
             participant.peers = last.peers;
         }
 
         Ok(Self {
-            serves: participant.guard.serves(),
-            report: Report::default(),
-            has_address: false,
-            rests: Duration::ZERO,
-            told: Card::default(),
-            platform: environment,
+            serving_term: participant.elector.serving_term(),
+            report: FailoverReport::default(),
+            has_vip: false,
+            keepalived_paused_until: Duration::ZERO,
+            last_broadcast_status: PeerStatus::default(),
+            environment,
             site,
-            place: identity,
-            seat: participant,
-            keeper: fencer,
-            leads: None,
+            identity,
+            participant,
+            fencer,
+            leadership: None,
         })
     }
 
     /// Has the daemon been told to end, and is the watchdog disarmed?
     pub(super) fn may_end(&self) -> bool {
-        self.platform.is_outdated() && !self.keeper.kept.is_armed
+        self.environment.is_outdated() && !self.fencer.state.is_watchdog_armed
     }
 
     /// Does the periodic work, and returns the view that it has published.
-    pub(super) fn look(&mut self) -> Result<View> {
-        self.report = self.platform.report();
-        self.has_address = self.platform.has_vip()?;
-        self.seat.guard.set_priority(self.report.priority);
+    pub(super) fn tick(&mut self) -> Result<ElectorView> {
+        self.report = self.environment.failover_report();
+        self.has_vip = self.environment.has_vip()?;
+        self.participant.elector.set_priority(self.report.priority);
 
-        self.change_voters()?;
-        self.forget_removed();
+        self.update_voter_set()?;
+        self.forget_removed_peers();
 
-        if self.seat.roster.is_some() {
-            self.platform.filter(Filter::Prepare)?;
-            self.admit()?;
-            self.platform.filter(Filter::Enforce)?;
-            self.seat.reach(self.report.mark)?;
-            self.follow_steward()?;
+        if self.participant.voter_set.is_some() {
+            self.environment.change_firewall(FirewallChange::Prepare)?;
+            self.update_admission()?;
+            self.environment.change_firewall(FirewallChange::Enforce)?;
+            self.participant.advance_position(self.report.position)?;
+            self.follow_takeover()?;
         }
 
-        let may_campaign = self.has_address && self.unfit().is_none();
-        let outputs = self.seat.guard.tick(self.platform.now(), may_campaign);
-        self.carry_out(outputs)?;
+        let may_campaign = self.has_vip && self.reason_not_to_lead().is_none();
+        let outputs = self
+            .participant
+            .elector
+            .tick(self.environment.now(), may_campaign);
+        self.execute(outputs)?;
 
-        self.list_peers()?;
-        if self.card() != self.told {
-            self.send(None, Message::Hello)?;
+        self.update_peer_filters()?;
+        if self.status() != self.last_broadcast_status {
+            self.send(None, ElectionMessage::Hello)?;
         }
-        self.keep_guests()?;
-        self.publish()
+        self.fence_guests()?;
+        self.publish_view()
     }
 
     /// Handles an election message. Returns true if the sender's phase has changed, so that a tick
     /// is due.
-    pub(super) fn hear_letter(&mut self, from: MachineId, envelope: Letter) -> Result<bool> {
+    pub(super) fn receive_envelope(&mut self, from: MachineId, envelope: Envelope) -> Result<bool> {
         let has_phase_changed = self
-            .seat
+            .participant
             .peers
             .get(&from)
-            .is_some_and(|peer| peer.card.phase != envelope.card.phase);
+            .is_some_and(|peer| peer.status.phase != envelope.status.phase);
         let is_member = self
             .report
             .members
             .as_ref()
             .is_some_and(|members| members.contains(&from));
-        let outputs = self
-            .seat
-            .hear(from, envelope, is_member, self.platform.now())?;
+        let outputs =
+            self.participant
+                .receive(from, envelope, is_member, self.environment.now())?;
 
         // A node that was promoted alone may run this node's guests, whoever granted the guest
         // lease.
-        let was_overruled = self.seat.take_overruled();
+        let was_overruled = self.participant.take_overruled();
         if was_overruled && !is_left_out(Precaution::OwnershipCheck) {
-            self.keeper.kept.life.revoke(self.platform.now());
+            self.fencer.state.lease.revoke(self.environment.now());
         }
 
-        self.carry_out(outputs)?;
-        self.prolong_lease_without_master();
+        self.execute(outputs)?;
+        self.extend_lease_if_leaderless();
         Ok(has_phase_changed)
     }
 
     /// Tells the firewall whose VRRP advertisements to drop, and whose chunkservers have just
     /// become unreachable. While this node has a majority, only `cias switch` can take the VIP from
     /// it.
-    fn list_peers(&mut self) -> Result<()> {
-        if self.seat.roster.is_none() {
+    fn update_peer_filters(&mut self) -> Result<()> {
+        if self.participant.voter_set.is_none() {
             return Ok(());
         }
 
-        let now = self.platform.now();
-        let peers = &self.seat.peers;
-        let ignored: Vec<Ipv4Addr> = if self.seat.guard.leads(now) {
+        let now = self.environment.now();
+        let peers = &self.participant.peers;
+        let ignored: Vec<Ipv4Addr> = if self.participant.elector.holds_lease(now) {
             peers
                 .values()
-                .filter(|peer| peer.card.priority != MANUAL)
-                .filter_map(|peer| peer.card.address)
+                .filter(|peer| peer.status.priority != MANUAL_SWITCH_PRIORITY)
+                .filter_map(|peer| peer.status.address)
                 .collect()
         } else {
             Vec::new()
         };
 
-        self.platform.filter(Filter::IgnoreAdverts(ignored))?;
-        self.platform
-            .filter(Filter::RefuseChunkservers(just_silent(peers, now)))
+        self.environment
+            .change_firewall(FirewallChange::IgnoreAdverts(ignored))?;
+        self.environment
+            .change_firewall(FirewallChange::RefuseChunkservers(newly_unreachable(
+                peers, now,
+            )))
     }
 
     /// Freezes or thaws the guests, feeds the watchdog, and sends this node's heartbeat.
-    fn keep_guests(&mut self) -> Result<()> {
+    fn fence_guests(&mut self) -> Result<()> {
         let site = self.site;
-        let is_voting = self.seat.roster.is_some();
+        let is_voting = self.participant.voter_set.is_some();
 
         let skips_ownership_check =
-            !site.guests.restart() && is_left_out(Precaution::OwnershipCheck);
+            !site.guests.restarts_elsewhere() && is_left_out(Precaution::OwnershipCheck);
         if !is_voting || skips_ownership_check {
-            self.keeper.kept.life.revive(self.platform.now());
+            self.fencer.state.lease.renew_from(self.environment.now());
         }
-        if let Some(at) = self.report.revived {
-            self.keeper.kept.life.revive(at);
+        if let Some(at) = self.report.ownership_confirmed_at {
+            self.fencer.state.lease.renew_from(at);
         }
-        self.keeper.kept.is_forced |= self.platform.take_request(THAW)?;
+        self.fencer.state.is_thaw_forced |= self.environment.take_request(THAW_REQUEST)?;
 
-        self.keeper.keep_guests(
-            &mut self.platform,
+        self.fencer.fence_guests(
+            &mut self.environment,
             &self.report.hosted,
-            site.guests.restart(),
+            site.guests.restarts_elsewhere(),
         );
         if is_voting {
-            self.platform
-                .filter(Filter::HoldWrites(self.keeper.kept.holds_writes()))?;
+            self.environment
+                .change_firewall(FirewallChange::BlockWrites(
+                    self.fencer.state.must_block_writes(),
+                ))?;
         }
 
-        let is_staying = is_voting && !self.report.is_leaving && !self.platform.is_outdated();
+        let is_staying = is_voting && !self.report.is_leaving && !self.environment.is_outdated();
         let wants_watchdog = is_staying && site.master.wants_watchdog();
-        self.keeper
-            .keep_watchdog(&mut self.platform, wants_watchdog)?;
+        self.fencer
+            .update_watchdog(&mut self.environment, wants_watchdog)?;
 
-        let heartbeat = self.keeper.pulse(&mut self.platform);
-        let now = self.platform.now();
+        let heartbeat = self.fencer.begin_heartbeat_if_due(&mut self.environment);
+        let now = self.environment.now();
         self.update_leadership(now);
         match heartbeat {
             Some(nonce) if is_voting => self.send_heartbeat(nonce, now),
@@ -224,22 +232,22 @@ impl<'n, P: Platform> Process<'n, P> {
     }
 
     fn update_leadership(&mut self, now: Duration) {
-        let elector = &self.seat.guard;
-        if !elector.leads(now) {
-            self.leads = None;
+        let elector = &self.participant.elector;
+        if !elector.holds_lease(now) {
+            self.leadership = None;
             return;
         }
 
         // A daemon that stalled for a whole lease has heard nobody meanwhile, which counts as a
         // gap.
-        let term = elector.ballot().reign;
-        let since = match self.leads {
-            Some(old) if old.term == term && now < old.last_checked + elector.timing().gate => {
+        let term = elector.ballot().term;
+        let since = match self.leadership {
+            Some(old) if old.term == term && now < old.last_checked + elector.timing().lease => {
                 old.since
             }
             _ => now,
         };
-        self.leads = Some(Leadership {
+        self.leadership = Some(Leadership {
             term,
             since,
             last_checked: now,
@@ -248,101 +256,127 @@ impl<'n, P: Platform> Process<'n, P> {
 
     fn send_heartbeat(&mut self, nonce: Nonce, now: Duration) -> Result<()> {
         // The Master grants its own guest lease.
-        if self.leads.is_some() {
-            self.keeper.kept.life.prolong(nonce, now);
+        if self.leadership.is_some() {
+            self.fencer.state.lease.extend(nonce, now);
         }
-        self.seat.count_answers_to(nonce, now);
+        self.participant.count_answers_to(nonce, now);
 
-        let heartbeat = self.keeper.kept.pulse.clone();
-        self.platform.send_word(None, Word::Pulse(nonce, heartbeat))
+        let heartbeat = self.fencer.state.heartbeat.clone();
+        self.environment
+            .send_lease_message(None, LeaseMessage::Heartbeat(nonce, heartbeat))
     }
 
     /// Handles a heartbeat or a grant. Peers without a recent election message are ignored, because
     /// only election messages carry the cluster id.
-    pub(super) fn hear_word(&mut self, from: MachineId, message: Word) -> Result<()> {
-        let now = self.platform.now();
+    pub(super) fn receive_lease_message(
+        &mut self,
+        from: MachineId,
+        message: LeaseMessage,
+    ) -> Result<()> {
+        let now = self.environment.now();
         let Some(peer) = self
-            .seat
+            .participant
             .peers
             .get_mut(&from)
-            .filter(|peer| peer.lives(now))
+            .filter(|peer| peer.is_reachable(now))
         else {
             return Ok(());
         };
 
         match message {
-            Word::GoOn(nonce) => self.keeper.kept.life.prolong(nonce, now),
-            Word::Pulse(nonce, heartbeat) => {
-                peer.pulse = Some((now, heartbeat));
-                if self.seat.guard.leads(now) {
-                    self.platform.send_word(Some(from), Word::GoOn(nonce))?;
+            LeaseMessage::Grant(nonce) => self.fencer.state.lease.extend(nonce, now),
+            LeaseMessage::Heartbeat(nonce, heartbeat) => {
+                peer.heartbeat = Some((now, heartbeat));
+                if self.participant.elector.holds_lease(now) {
+                    self.environment
+                        .send_lease_message(Some(from), LeaseMessage::Grant(nonce))?;
                 }
-                self.answer_without_master(from, nonce)?;
+                self.answer_heartbeat_if_leaderless(from, nonce)?;
             }
         }
         Ok(())
     }
 
     /// This node, and the reachable peers whose status satisfies `condition`.
-    fn those(&self, condition: impl Fn(&Card) -> bool) -> BTreeSet<MachineId> {
-        let now = self.platform.now();
+    fn reachable_where(&self, condition: impl Fn(&PeerStatus) -> bool) -> BTreeSet<MachineId> {
+        let now = self.environment.now();
         let others = self
-            .seat
+            .participant
             .peers
             .iter()
-            .filter(|(_, peer)| peer.lives(now) && condition(&peer.card));
-        others.map(|(id, _)| *id).chain([self.seat.me]).collect()
+            .filter(|(_, peer)| peer.is_reachable(now) && condition(&peer.status));
+        others
+            .map(|(id, _)| *id)
+            .chain([self.participant.me])
+            .collect()
     }
 
     /// Admits clients once the failover manager is ready, or resigns if this node cannot be the
     /// Master.
-    fn follow_steward(&mut self) -> Result<()> {
-        let now = self.platform.now();
-        let term = self.seat.guard.ballot().reign;
-        if self.serves.is_none() && self.seat.guard.phase() != Phase::Taker {
+    fn follow_takeover(&mut self) -> Result<()> {
+        let now = self.environment.now();
+        let term = self.participant.elector.ballot().term;
+        if self.serving_term.is_none()
+            && self.participant.elector.phase() != ElectorPhase::TakingOver
+        {
             return Ok(());
         }
 
-        if let Some(reason) = self.unfit() {
+        if let Some(reason) = self.reason_not_to_lead() {
             return self.resign(reason);
         }
-        let is_chosen_by_hand =
-            |status: &Card| status.phase == Phase::Candidate && status.priority == MANUAL;
+        let is_chosen_by_hand = |status: &PeerStatus| {
+            status.phase == ElectorPhase::Candidate && status.priority == MANUAL_SWITCH_PRIORITY
+        };
         // The set always includes this node.
-        if !self.has_address && self.those(is_chosen_by_hand).len() > 1 {
+        if !self.has_vip && self.reachable_where(is_chosen_by_hand).len() > 1 {
             return self.resign("`cias switch` has chosen another node");
         }
 
         match self.report.stage_of(term) {
-            Some(Stage::Lost) => self.resign("its metadata server or its takeover has ended"),
-            Some(Stage::Failed) => {
-                self.rests = now + self.seat.guard.timing().rest;
+            Some(TakeoverStage::Lost) => {
+                self.resign("its metadata server or its takeover has ended")
+            }
+            Some(TakeoverStage::Failed) => {
+                self.keepalived_paused_until = now
+                    + self
+                        .participant
+                        .elector
+                        .timing()
+                        .pause_after_failed_takeover;
                 self.resign("its takeover has failed")
             }
-            Some(Stage::Ready) => {
+            Some(TakeoverStage::Ready) => {
                 // Neither a witness nor a node with a full disk has the metadata. Knowing of the
                 // new history is enough, because then no older one is restored.
-                let informed =
-                    self.those(|status| status.history == term || status.mark.history == term);
-                let outputs = self.seat.guard.restored(term, &informed, now);
-                self.carry_out(outputs)
+                let informed = self.reachable_where(|status| {
+                    status.history == term || status.position.history == term
+                });
+                let outputs = self
+                    .participant
+                    .elector
+                    .on_metadata_restored(term, &informed, now);
+                self.execute(outputs)
             }
             _ => Ok(()),
         }
     }
 
     fn resign(&mut self, reason: &'static str) -> Result<()> {
-        let outputs = self.seat.guard.resign(reason, self.platform.now());
-        self.carry_out(outputs)
+        let outputs = self
+            .participant
+            .elector
+            .resign(reason, self.environment.now());
+        self.execute(outputs)
     }
 
     /// Why this node cannot be the Master, however the others vote.
-    fn unfit(&self) -> Option<&'static str> {
+    fn reason_not_to_lead(&self) -> Option<&'static str> {
         let has_vote = self
-            .seat
-            .roster
+            .participant
+            .voter_set
             .as_ref()
-            .is_some_and(|voter_set| voter_set.voters.has(self.seat.me));
+            .is_some_and(|voter_set| voter_set.voters.contains(self.participant.me));
 
         if self.report.is_leaving {
             Some("its services were ended: `cias run` starts them again")
@@ -350,43 +384,59 @@ impl<'n, P: Platform> Process<'n, P> {
             Some("it has no vote: a Master gives it one")
         } else if self.report.steps_aside_for.is_some() {
             Some("it leaves the role to a healthier node: /var/log/cias/master.log tells why")
-        } else if self.serves.is_some() {
+        } else if self.serving_term.is_some() {
             // A node that already serves needs no failover manager.
             None
-        } else if let Some(obstacle) = self.seat.obstacle() {
+        } else if let Some(obstacle) = self.participant.obstacle() {
             Some(obstacle.explanation())
-        } else if self.is_steward_dead() {
+        } else if self.is_failover_manager_dead() {
             Some("its failover manager does not run: /etc/inittab starts it")
-        } else if self.platform.now() < self.rests {
+        } else if self.environment.now() < self.keepalived_paused_until {
             Some("it has tried in vain, and lets another node try")
         } else {
             None
         }
     }
 
-    fn is_steward_dead(&self) -> bool {
-        self.report.at.is_zero() || self.platform.now().saturating_sub(self.report.at) > STEWARD
+    fn is_failover_manager_dead(&self) -> bool {
+        self.report.written_at.is_zero()
+            || self
+                .environment
+                .now()
+                .saturating_sub(self.report.written_at)
+                > FAILOVER_MANAGER_TIMEOUT
     }
 
-    fn carry_out(&mut self, outputs: Vec<Output>) -> Result<()> {
+    fn execute(&mut self, outputs: Vec<ElectorAction>) -> Result<()> {
         for output in outputs {
             match output {
-                Output::Stamp(slot) => {
-                    self.platform.filter(Filter::Stamp(slot))?;
-                    let outputs = self.seat.guard.stamped(self.platform.now());
-                    self.carry_out(outputs)?;
+                ElectorAction::RestartSlot(slot) => {
+                    self.environment
+                        .change_firewall(FirewallChange::RestartSlot(slot))?;
+                    let outputs = self
+                        .participant
+                        .elector
+                        .on_slot_restarted(self.environment.now());
+                    self.execute(outputs)?;
                 }
-                Output::Save(_) => self.seat.save()?,
-                Output::Tell(message) => self.send(None, message)?,
-                Output::Answer(to, message) => self.send(Some(to), message)?,
-                Output::Open(slot) => self.platform.filter(Filter::Open(slot))?,
-                Output::Close => self.platform.filter(Filter::Close)?,
-                Output::Admit(term) => self.serve(Some(term))?,
-                Output::TakeOver(_) | Output::End => self.serve(None)?,
-                Output::StopAddress => self.rests = Duration::MAX,
-                Output::StartAddress => self.rests = Duration::ZERO,
-                Output::RestAddress => {
-                    self.rests = self.platform.now() + self.seat.guard.timing().candidate_rest;
+                ElectorAction::SaveBallot(_) => self.participant.save()?,
+                ElectorAction::Broadcast(message) => self.send(None, message)?,
+                ElectorAction::Reply(to, message) => self.send(Some(to), message)?,
+                ElectorAction::GrantSlot(slot) => self
+                    .environment
+                    .change_firewall(FirewallChange::GrantSlot(slot))?,
+                ElectorAction::RevokeSlots => self
+                    .environment
+                    .change_firewall(FirewallChange::RevokeSlots)?,
+                ElectorAction::AdmitClients(term) => self.set_serving_term(Some(term))?,
+                ElectorAction::TakeOver(_) | ElectorAction::StopMetadataServer => {
+                    self.set_serving_term(None)?
+                }
+                ElectorAction::StopKeepalived => self.keepalived_paused_until = Duration::MAX,
+                ElectorAction::StartKeepalived => self.keepalived_paused_until = Duration::ZERO,
+                ElectorAction::PauseKeepalived => {
+                    self.keepalived_paused_until = self.environment.now()
+                        + self.participant.elector.timing().pause_after_campaign;
                 }
             }
         }
@@ -394,88 +444,91 @@ impl<'n, P: Platform> Process<'n, P> {
     }
 
     /// Publishes the change at once: a restarted daemon must not resume a term that has ended.
-    fn serve(&mut self, term: Option<Reign>) -> Result<()> {
-        self.serves = term;
-        self.admit()?;
-        self.publish()?;
+    fn set_serving_term(&mut self, term: Option<Term>) -> Result<()> {
+        self.serving_term = term;
+        self.update_admission()?;
+        self.publish_view()?;
         Ok(())
     }
 
-    fn admit(&mut self) -> Result<()> {
-        let elector = &self.seat.guard;
-        let stage = self.report.stage_of(elector.ballot().reign);
-        let is_restored = matches!(stage, Some(Stage::Started | Stage::Ready));
+    fn update_admission(&mut self) -> Result<()> {
+        let elector = &self.participant.elector;
+        let stage = self.report.stage_of(elector.ballot().term);
+        let is_restored = matches!(stage, Some(TakeoverStage::Started | TakeoverStage::Ready));
 
-        let admitted = if self.serves.is_some() {
-            Admitted::All
-        } else if elector.phase() == Phase::Taker && is_restored {
-            Admitted::Servers
+        let admitted = if self.serving_term.is_some() {
+            Admission::All
+        } else if elector.phase() == ElectorPhase::TakingOver && is_restored {
+            Admission::Servers
         } else {
-            Admitted::Nobody
+            Admission::Nobody
         };
-        self.platform.filter(Filter::Admit(admitted))
+        self.environment
+            .change_firewall(FirewallChange::Admit(admitted))
     }
 
-    fn card(&self) -> Card {
-        let defect = if self.is_steward_dead() {
-            Some(Defect::Unavailable)
+    fn status(&self) -> PeerStatus {
+        let defect = if self.is_failover_manager_dead() {
+            Some(NodeDefect::Unavailable)
         } else {
             self.report.defect
         };
 
-        Card {
-            name: self.place.name.clone(),
-            address: Some(self.place.address),
+        PeerStatus {
+            name: self.identity.name.clone(),
+            address: Some(self.identity.address),
             priority: self.report.priority,
             history: self.report.history,
             has_chunks: self.report.has_chunks,
             defect,
             is_leaving: self.report.is_leaving,
-            ..self.seat.card()
+            ..self.participant.status()
         }
     }
 
-    fn send(&mut self, to: Option<MachineId>, message: Message) -> Result<()> {
+    fn send(&mut self, to: Option<MachineId>, message: ElectionMessage) -> Result<()> {
         if to.is_none() {
-            self.told = self.card();
+            self.last_broadcast_status = self.status();
         }
-        let envelope = self.seat.letter(self.card(), message);
-        self.platform.send_letter(to, envelope)
+        let envelope = self.participant.envelope(self.status(), message);
+        self.environment.send_envelope(to, envelope)
     }
 
-    fn publish(&mut self) -> Result<View> {
-        let now = self.platform.now();
-        let elector = &self.seat.guard;
+    fn publish_view(&mut self) -> Result<ElectorView> {
+        let now = self.environment.now();
+        let elector = &self.participant.elector;
 
-        let mut vip_refusal = self.unfit();
-        if vip_refusal.is_none() && !elector.may_have_address(now) {
+        let mut vip_refusal = self.reason_not_to_lead();
+        if vip_refusal.is_none() && !elector.may_have_vip(now) {
             vip_refusal = Some(
                 "it hears no majority of the voters, or waits for the last Master after a boot",
             );
         }
-        let must_hand_vip_over = self.report.steps_aside_for.is_some() && self.has_address;
-        let leading_since = match self.leads {
-            Some(leadership) if elector.leads(now) => Some(leadership.since),
+        let must_hand_vip_over = self.report.steps_aside_for.is_some() && self.has_vip;
+        let leading_since = match self.leadership {
+            Some(leadership) if elector.holds_lease(now) => Some(leadership.since),
             _ => None,
         };
 
-        let view = View {
-            at: now,
-            me: self.seat.me,
-            card: self.card(),
-            is_master: self.serves.is_some()
-                && self.has_address
-                && elector.phase() != Phase::Lapsed,
-            serves: self.serves,
-            against: vip_refusal.map(String::from),
-            rests: now < self.rests || self.report.is_leaving || must_hand_vip_over,
+        let view = ElectorView {
+            written_at: now,
+            me: self.participant.me,
+            status: self.status(),
+            is_master: self.serving_term.is_some()
+                && self.has_vip
+                && elector.phase() != ElectorPhase::LeaseExpired,
+            serving_term: self.serving_term,
+            vip_refusal: vip_refusal.map(String::from),
+            is_keepalived_paused: now < self.keepalived_paused_until
+                || self.report.is_leaving
+                || must_hand_vip_over,
             witness: self.site.network.witness,
-            roster: self.seat.roster.clone(),
-            peers: self.seat.peers.clone(),
-            leads: leading_since,
-            guests: self.keeper.kept.clone(),
+            voter_set: self.participant.voter_set.clone(),
+            peers: self.participant.peers.clone(),
+            leading_since,
+            fencing: self.fencer.state.clone(),
         };
-        self.platform.publish(&view)?;
+        self.environment.publish(&view)?;
         Ok(view)
     }
 }

@@ -8,22 +8,22 @@ use anyhow::{Context, Result};
 use nix::errno::Errno;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 
-use crate::election::frame::MOST;
-use crate::election::link::{Link, Received, Sent};
+use crate::election::frame::MAX_FRAME_SIZE;
+use crate::election::link::{EthernetLink, ReceiveOutcome, SendOutcome};
 use crate::services::keepalived::BRIDGE;
-use cias_election::master::wire::{ETHERTYPE, WITNESS_PORT};
+use cias_election::master::wire::{ELECTOR_ETHERTYPE, WITNESS_PORT};
 
 /// The most frames read from one socket before the daemon checks the time again. A flood must not
 /// cost the Master its lease.
-const AT_ONCE: usize = 256;
+const MAX_FRAMES_PER_READ: usize = 256;
 
-pub struct Sockets {
+pub struct ElectorSockets {
     /// Opened on demand, because the bridge may disappear and come back.
-    link: Option<Link>,
+    link: Option<EthernetLink>,
     witness: Option<(UdpSocket, Ipv4Addr)>,
 }
 
-impl Sockets {
+impl ElectorSockets {
     /// `witness` is the address of the site's witness, if it has one.
     pub fn open(witness: Option<Ipv4Addr>) -> Result<Self> {
         let mut sockets = Self {
@@ -40,11 +40,11 @@ impl Sockets {
     /// Sends a frame to all nodes and the witness. Delivery is not guaranteed.
     pub fn send(&mut self, frame: &[u8]) -> Result<()> {
         if self.link.is_none() {
-            self.link = Link::of_type(BRIDGE, ETHERTYPE)?;
+            self.link = EthernetLink::open_with_ethertype(BRIDGE, ELECTOR_ETHERTYPE)?;
         }
         if let Some(link) = &self.link {
             let outcome = link.send(frame)?;
-            if outcome == Sent::Lost {
+            if outcome == SendOutcome::LinkLost {
                 self.link = None;
             }
         }
@@ -62,18 +62,18 @@ impl Sockets {
 
         let mut frames = Vec::new();
         while let Some(link) = &self.link
-            && frames.len() < AT_ONCE
+            && frames.len() < MAX_FRAMES_PER_READ
         {
             match link.receive()? {
-                Received::Frame(frame) => frames.push(frame),
-                Received::Nothing => break,
-                Received::Lost => self.link = None,
+                ReceiveOutcome::Frame(frame) => frames.push(frame),
+                ReceiveOutcome::Nothing => break,
+                ReceiveOutcome::LinkLost => self.link = None,
             }
         }
 
         if let Some((socket, _)) = &self.witness {
-            let mut buffer = [0; MOST];
-            for _ in 0..AT_ONCE {
+            let mut buffer = [0; MAX_FRAME_SIZE];
+            for _ in 0..MAX_FRAMES_PER_READ {
                 // The socket does not block, so an error normally means that nothing is left.
                 let Ok(length) = socket.recv(&mut buffer) else {
                     break;

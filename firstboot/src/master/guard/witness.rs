@@ -7,27 +7,29 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail};
 
 use super::process::decision_log::describe_refusal;
-use crate::election::{MachineId, Nonce, frame, nonces};
-use crate::host::outcome::Class;
+use crate::election::{MachineId, Nonce, frame, random_nonces};
+use crate::host::outcome::ErrorClass;
 use crate::host::system::Sysroot;
 use crate::host::{clock, files};
 use crate::site::decode::decode;
 use crate::site::installed;
-use cias_election::master::message::Message;
-use cias_election::master::seat::Seat;
-use cias_election::master::state::{Decision, Output};
+use cias_election::master::message::ElectionMessage;
+use cias_election::master::seat::Participant;
+use cias_election::master::state::{ElectionDecision, ElectorAction};
 use cias_election::master::voters::WITNESS_ID;
-use cias_election::master::wire::{self, Card, Heard, Letter, Wire, Word};
+use cias_election::master::wire::{
+    self, DecodedFrame, ElectorChannel, Envelope, LeaseMessage, PeerStatus,
+};
 
 pub use cias_election::master::voters::WITNESS_ID as ID; // shim
 
 /// How often the witness saves the metadata position. A router's flash memory tolerates few writes.
-const SAVE: Duration = Duration::from_mins(10);
+const SAVE_INTERVAL: Duration = Duration::from_mins(10);
 
 /// The key for the witness of this node's site.
-pub fn key(root: &Sysroot) -> Result<String> {
-    root.needs_root("cias witness --print-key")?;
-    wire::key(&installed::load(root)?.secrets.key)
+pub fn key_of_site(root: &Sysroot) -> Result<String> {
+    root.require_root("cias witness --print-key")?;
+    wire::derive_key(&installed::load(root)?.secrets.key)
 }
 
 /// Answers on `listen` until killed. The votes are stored next to `key_file`.
@@ -41,7 +43,7 @@ pub fn run(key_file: &Path, listen: SocketAddr) -> Result<()> {
             key_file.display()
         )
     };
-    let _lock = files::lock(&key_file.with_added_extension("lock"), busy)?;
+    let _lock = files::try_lock(&key_file.with_added_extension("lock"), busy)?;
     let socket = UdpSocket::bind(listen).with_context(|| format!("listening on UDP {listen}"))?;
 
     log::info!(
@@ -49,9 +51,9 @@ pub fn run(key_file: &Path, listen: SocketAddr) -> Result<()> {
         votes_file.display()
     );
 
-    let mut participant = Seat::open(WITNESS_ID, votes_file, None, false)?;
-    let mut wire = Wire::new(&key, WITNESS_ID, nonces()?)?;
-    let mut buffer = [0; frame::MOST];
+    let mut participant = Participant::open(WITNESS_ID, votes_file, None, false)?;
+    let mut wire = ElectorChannel::new(&key, WITNESS_ID, random_nonces()?)?;
+    let mut buffer = [0; frame::MAX_FRAME_SIZE];
     let mut saved_at = clock::monotonic();
 
     loop {
@@ -61,53 +63,59 @@ pub fn run(key_file: &Path, listen: SocketAddr) -> Result<()> {
             let _ = socket.send_to(&reply, sender);
         }
 
-        if clock::since(saved_at) >= SAVE {
+        if clock::since(saved_at) >= SAVE_INTERVAL {
             participant.save()?;
             saved_at = clock::monotonic();
         }
     }
 }
 
-fn answer_frame(participant: &mut Seat, wire: &mut Wire, frame: &[u8]) -> Result<Option<Vec<u8>>> {
+fn answer_frame(
+    participant: &mut Participant,
+    wire: &mut ElectorChannel,
+    frame: &[u8],
+) -> Result<Option<Vec<u8>>> {
     let now = clock::monotonic();
-    let (from, envelope) = match wire.read(frame, now)? {
-        Heard::Word(from, Word::Pulse(heartbeat, _)) => {
+    let (from, envelope) = match wire.decode(frame, now)? {
+        DecodedFrame::Lease(from, LeaseMessage::Heartbeat(heartbeat, _)) => {
             let reply = answer_heartbeat(participant, from, heartbeat, now);
-            return reply.map(|reply| wire.write(Some(from), reply)).transpose();
+            return reply
+                .map(|reply| wire.encode_envelope(Some(from), reply))
+                .transpose();
         }
-        Heard::Nothing | Heard::Word(..) => return Ok(None),
-        Heard::Reply(reply) => return Ok(Some(reply)),
-        Heard::Letter(from, envelope) => (from, *envelope),
+        DecodedFrame::Nothing | DecodedFrame::Lease(..) => return Ok(None),
+        DecodedFrame::Reply(reply) => return Ok(Some(reply)),
+        DecodedFrame::Envelope(from, envelope) => (from, *envelope),
     };
 
-    let name = envelope.card.name.clone();
-    let reply = answer(participant, from, envelope, now)?;
-    for decision in participant.guard.take_decisions() {
+    let name = envelope.status.name.clone();
+    let reply = answer_envelope(participant, from, envelope, now)?;
+    for decision in participant.elector.take_decisions() {
         match decision {
-            Decision::VoteGranted { term, reason, .. } => {
+            ElectionDecision::VoteGranted { term, reason, .. } => {
                 log::info!("witness: votes for {name} in term {term}: {reason}");
             }
-            Decision::VoteRefused { term, reason, .. } => {
+            ElectionDecision::VoteRefused { term, reason, .. } => {
                 log::info!("witness: {}", describe_refusal(&name, term, reason));
             }
-            Decision::PhaseChanged { .. } => {}
+            ElectionDecision::PhaseChanged { .. } => {}
         }
     }
-    wire.write(Some(from), reply).map(Some)
+    wire.encode_envelope(Some(from), reply).map(Some)
 }
 
 /// The witness's reply to an election message. Any vote is on disk when this returns.
-pub(super) fn answer(
-    participant: &mut Seat,
+pub(super) fn answer_envelope(
+    participant: &mut Participant,
     from: MachineId,
-    envelope: Letter,
+    envelope: Envelope,
     now: Duration,
-) -> Result<Letter> {
-    let mut message = Message::Hello;
-    for output in participant.hear(from, envelope, true, now)? {
+) -> Result<Envelope> {
+    let mut message = ElectionMessage::Hello;
+    for output in participant.receive(from, envelope, true, now)? {
         match output {
-            Output::Save(_) => participant.save()?,
-            Output::Answer(_, answer) => message = answer,
+            ElectorAction::SaveBallot(_) => participant.save()?,
+            ElectorAction::Reply(_, answer) => message = answer,
             _ => {}
         }
     }
@@ -116,26 +124,26 @@ pub(super) fn answer(
     if let Some(error) = participant.disk_error() {
         bail!("saving the witness's vote: {error}");
     }
-    Ok(letter_of(participant, message))
+    Ok(witness_envelope(participant, message))
 }
 
 /// The witness's reply to a node's heartbeat. There is one only while its vote is free.
 pub(super) fn answer_heartbeat(
-    participant: &Seat,
+    participant: &Participant,
     from: MachineId,
     heartbeat: Nonce,
     now: Duration,
-) -> Option<Letter> {
+) -> Option<Envelope> {
     participant
         .answer_heartbeat(from, heartbeat, now)
-        .map(|message| letter_of(participant, message))
+        .map(|message| witness_envelope(participant, message))
 }
 
-fn letter_of(participant: &Seat, message: Message) -> Letter {
-    participant.letter(
-        Card {
+fn witness_envelope(participant: &Participant, message: ElectionMessage) -> Envelope {
+    participant.envelope(
+        PeerStatus {
             name: "the witness".to_owned(),
-            ..participant.card()
+            ..participant.status()
         },
         message,
     )
@@ -143,7 +151,7 @@ fn letter_of(participant: &Seat, message: Message) -> Letter {
 
 fn read_key(path: &Path) -> Result<String> {
     let bad_key_error = |found: String| {
-        Class::BadInput.error(format!(
+        ErrorClass::BadInput.error(format!(
             "{}: found {found}, wanted the 64 hexadecimal digits that `cias witness --print-key` prints on a node",
             path.display()
         ))

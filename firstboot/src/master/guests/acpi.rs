@@ -6,7 +6,7 @@ use std::os::unix::net::UnixStream;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use cias_platform::guests::own::PID_FILES;
+use cias_platform::guests::own::VM_PID_DIR;
 
 use super::processes;
 use crate::host::system::System;
@@ -14,7 +14,7 @@ use crate::host::wait::Wait;
 
 /// Sends the ACPI event through QEMU's monitor, and fails if the VM still runs after `timeout`.
 pub fn shut_down(system: &System, id: u32, timeout: Duration) -> Result<()> {
-    let socket = format!("{PID_FILES}/{id}.qmp");
+    let socket = format!("{VM_PID_DIR}/{id}.qmp");
     let mut monitor = UnixStream::connect(system.root.path(&socket))
         .with_context(|| format!("connecting to {socket}"))?;
     let commands = b"{\"execute\":\"qmp_capabilities\"}\n{\"execute\":\"system_powerdown\"}\n";
@@ -24,7 +24,7 @@ pub fn shut_down(system: &System, id: u32, timeout: Duration) -> Result<()> {
 
     // The connection stays open during the wait, because QEMU may not have read the commands yet.
     ensure!(
-        ends_within(system, id, timeout)?,
+        wait_for_exit(system, id, timeout)?,
         "guest {id} has ignored its power button for {} s",
         timeout.as_secs()
     );
@@ -32,7 +32,7 @@ pub fn shut_down(system: &System, id: u32, timeout: Duration) -> Result<()> {
 }
 
 /// Returns whether the VM's process on this node exits within `timeout`.
-pub fn ends_within(system: &System, id: u32, timeout: Duration) -> Result<bool> {
+pub fn wait_for_exit(system: &System, id: u32, timeout: Duration) -> Result<bool> {
     Wait::new(system.runner, timeout)
         .until(|| Ok(!processes::running(&system.root).contains_key(&id)))
 }

@@ -6,22 +6,22 @@ use std::time::{Duration, SystemTime};
 use anyhow::{Context, Result};
 use cias_platform::guests::vma;
 
-use super::config::{self, Config};
-use super::volume::NAS;
+use super::config::{self, GuestConfig};
+use super::volume::NAS_MOUNT_DIR;
 use crate::host::mounts;
-use crate::host::outcome::Class;
+use crate::host::outcome::ErrorClass;
 use crate::host::runner::Command;
 use crate::host::system::{Sysroot, System};
 use crate::services::backup::{self, choose};
-use crate::services::guests::own::Kind;
-use crate::services::moosefs::steps::POINT;
+use crate::services::guests::own::GuestKind;
+use crate::services::moosefs::steps::MFS_MOUNT_POINT;
 
 /// How long reading the configuration at the start of a VM's archive may take.
 const HEADER_TIMEOUT: Duration = Duration::from_mins(2);
 
 /// The slowest acceptable read of a whole archive, in bytes per second. A read of a lost chunk
 /// hangs for ever.
-const SLOWEST_READ: u64 = 1_000_000;
+const MIN_READ_RATE: u64 = 1_000_000;
 
 /// The pause before a failed step of a restore or start is repeated: `MooseFS` is slow right after
 /// a takeover.
@@ -32,7 +32,7 @@ const CONTAINER_CONFIG: &str = "./etc/vzdump/vps.conf";
 
 /// Who wants a restore.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Trigger {
+pub enum RestoreTrigger {
     /// No administrator is involved, so any doubt about an archive is a refusal.
     Automatic,
     /// The administrator has run `cias dead`, `cias remove` or `cias rebuild`.
@@ -41,10 +41,10 @@ pub enum Trigger {
 
 /// An archive that belongs to the guest.
 #[derive(Clone, Debug)]
-pub struct Archive {
+pub struct BackupArchive {
     pub path: String,
     /// The guest as it was backed up.
-    pub guest: Config,
+    pub guest: GuestConfig,
     /// What the administrator should know about this choice.
     pub notes: Vec<String>,
 }
@@ -52,22 +52,23 @@ pub struct Archive {
 /// The finished archives with a guest's id on `MooseFS` and on each NAS that answers, the newest
 /// first. For the site's `gateway`, this node's own copy comes before them. Only file names are
 /// read.
-pub fn candidates(root: &Sysroot, kind: Kind, id: u32, gateway: Option<u32>) -> Vec<String> {
+pub fn candidates(root: &Sysroot, kind: GuestKind, id: u32, gateway: Option<u32>) -> Vec<String> {
     let _muted = cias_host::logging::mute();
     let runner = cias_platform::programs::quiet_runner();
     let system = System::new(root.clone(), &runner);
     let is_reachable_nas = |path: &str| {
-        path.starts_with(NAS) && mounts::answers(&system, path, Duration::from_secs(5))
+        path.starts_with(NAS_MOUNT_DIR)
+            && mounts::is_responsive(&system, path, Duration::from_secs(5))
     };
 
     let mut paths = Vec::new();
-    for storage in config::storages(root).unwrap_or_default().values() {
-        let Some(path) = storage.values.get("path") else {
+    for storage in config::read_storages(root).unwrap_or_default().values() {
+        let Some(path) = storage.properties.get("path") else {
             continue;
         };
-        if Path::new(path).starts_with(POINT) || is_reachable_nas(path) {
-            let names = root.names(&format!("{path}/dump"));
-            let finished = choose::finished(&names, kind, id);
+        if Path::new(path).starts_with(MFS_MOUNT_POINT) || is_reachable_nas(path) {
+            let names = root.list_dir(&format!("{path}/dump"));
+            let finished = choose::finished_archives(&names, kind, id);
             paths.extend(
                 finished
                     .into_iter()
@@ -77,21 +78,27 @@ pub fn candidates(root: &Sysroot, kind: Kind, id: u32, gateway: Option<u32>) -> 
     }
     sort_newest_first(&mut paths);
 
-    own_copy(root, kind, id, gateway)
+    local_gateway_archive(root, kind, id, gateway)
         .into_iter()
         .chain(paths)
         .collect()
 }
 
 /// The first of the [`candidates`]. For the gateway this does not wait for `MooseFS`.
-pub fn newest(root: &Sysroot, kind: Kind, id: u32, gateway: Option<u32>) -> Option<String> {
-    own_copy(root, kind, id, gateway)
+pub fn newest(root: &Sysroot, kind: GuestKind, id: u32, gateway: Option<u32>) -> Option<String> {
+    local_gateway_archive(root, kind, id, gateway)
         .or_else(|| candidates(root, kind, id, gateway).into_iter().next())
 }
 
-fn own_copy(root: &Sysroot, kind: Kind, id: u32, gateway: Option<u32>) -> Option<String> {
-    let is_gateway = kind == Kind::Machine && gateway == Some(id);
-    (is_gateway && root.has(backup::KEPT)).then(|| backup::KEPT.to_owned())
+fn local_gateway_archive(
+    root: &Sysroot,
+    kind: GuestKind,
+    id: u32,
+    gateway: Option<u32>,
+) -> Option<String> {
+    let is_gateway = kind == GuestKind::Vm && gateway == Some(id);
+    (is_gateway && root.exists(backup::LOCAL_GATEWAY_ARCHIVE))
+        .then(|| backup::LOCAL_GATEWAY_ARCHIVE.to_owned())
 }
 
 fn sort_newest_first(paths: &mut [String]) {
@@ -103,8 +110,8 @@ fn sort_newest_first(paths: &mut [String]) {
 }
 
 /// An archive's path with its age, for a message.
-pub fn with_age(root: &Sysroot, path: &str) -> String {
-    let Some(made) = made_at(root, path) else {
+pub fn path_with_age(root: &Sysroot, path: &str) -> String {
+    let Some(made) = backup_time(root, path) else {
         return format!("{path} (age unknown)");
     };
 
@@ -124,14 +131,14 @@ pub fn with_age(root: &Sysroot, path: &str) -> String {
 /// When the backup was made. The file's modification time is exact unless the file was copied. The
 /// time in its name is in the node's time zone, so it is used only if it is more than a day
 /// earlier.
-fn made_at(root: &Sysroot, path: &str) -> Option<SystemTime> {
+fn backup_time(root: &Sysroot, path: &str) -> Option<SystemTime> {
     let modified = root
         .path(path)
         .metadata()
         .and_then(|file| file.modified())
         .ok()?;
-    let original_name = if path == backup::KEPT {
-        backup::source_of_kept(root)
+    let original_name = if path == backup::LOCAL_GATEWAY_ARCHIVE {
+        backup::source_of_local_copy(root)
     } else {
         Some(path.to_owned())
     };
@@ -145,31 +152,31 @@ fn made_at(root: &Sysroot, path: &str) -> Option<SystemTime> {
 }
 
 /// Chooses among the archives of one guest.
-pub struct Chooser<'a> {
+pub struct ArchiveChooser<'a> {
     pub system: &'a System<'a>,
     /// The guest's current configuration.
-    pub guest: &'a Config,
+    pub guest: &'a GuestConfig,
     /// The id of the site's gateway VM, if it has one.
     pub gateway: Option<u32>,
-    pub trigger: Trigger,
+    pub trigger: RestoreTrigger,
 }
 
-impl Chooser<'_> {
+impl ArchiveChooser<'_> {
     /// The newest archive that belongs to the guest, for a plan. A VM's archive is not read to its
     /// end.
-    pub fn own(&self) -> Result<Archive> {
-        self.first(None, |path| self.identify(path))
+    pub fn newest_matching(&self) -> Result<BackupArchive> {
+        self.newest_passing(None, |path| self.read_and_match(path))
     }
 
     /// The newest archive that belongs to the guest and is intact. `planned` is the one that
     /// another node has found.
-    pub fn verified(&self, planned: &str) -> Result<Archive> {
-        self.first(Some(planned), |path| {
+    pub fn newest_verified(&self, planned: &str) -> Result<BackupArchive> {
+        self.newest_passing(Some(planned), |path| {
             // A transient read error must not make an older archive the choice.
             with_retries(self.system, || {
-                let archive = self.identify(path)?;
-                if self.guest.kind == Kind::Machine {
-                    let verify = vma::verify(path).limit(self.read_timeout(path));
+                let archive = self.read_and_match(path)?;
+                if self.guest.kind == GuestKind::Vm {
+                    let verify = vma::verify(path).timeout(self.read_timeout(path));
                     self.system
                         .runner
                         .run(&verify)
@@ -181,13 +188,13 @@ impl Chooser<'_> {
     }
 
     /// The newest archive that passes `check`. Its notes say why each newer one was rejected.
-    fn first(
+    fn newest_passing(
         &self,
         planned: Option<&str>,
-        check: impl Fn(&str) -> Result<Archive>,
-    ) -> Result<Archive> {
+        check: impl Fn(&str) -> Result<BackupArchive>,
+    ) -> Result<BackupArchive> {
         let root = &self.system.root;
-        let Config { kind, id, .. } = self.guest;
+        let GuestConfig { kind, id, .. } = self.guest;
         let mut rejected = Vec::new();
         let mut accept = |path: &str| match check(path) {
             Ok(mut archive) => {
@@ -195,21 +202,24 @@ impl Chooser<'_> {
                 Some(archive)
             }
             Err(error) => {
-                rejected.push(format!("{} is not used: {error:#}", with_age(root, path)));
+                rejected.push(format!(
+                    "{} is not used: {error:#}",
+                    path_with_age(root, path)
+                ));
                 None
             }
         };
 
         // The gateway's restore must not depend on MooseFS.
         if let Some(archive) =
-            own_copy(root, *kind, *id, self.gateway).and_then(|path| accept(&path))
+            local_gateway_archive(root, *kind, *id, self.gateway).and_then(|path| accept(&path))
         {
             return Ok(archive);
         }
 
         let mut paths = candidates(root, *kind, *id, None);
         if let Some(planned) = planned
-            && planned != backup::KEPT
+            && planned != backup::LOCAL_GATEWAY_ARCHIVE
             && !paths.iter().any(|path| path == planned)
         {
             paths.push(planned.to_owned());
@@ -222,7 +232,7 @@ impl Chooser<'_> {
         if rejected.is_empty() {
             rejected.push("no archive of it was found on MooseFS or a NAS".to_owned());
         }
-        Err(Class::Refused.error(rejected.join("; ")))
+        Err(ErrorClass::Refused.error(rejected.join("; ")))
     }
 
     fn read_timeout(&self, path: &str) -> Duration {
@@ -233,18 +243,18 @@ impl Chooser<'_> {
             .metadata()
             .map_or(0, |file| file.len());
         // A compressed archive may hold terabytes of empty blocks.
-        Duration::from_mins(15) + Duration::from_secs(size / SLOWEST_READ)
+        Duration::from_mins(15) + Duration::from_secs(size / MIN_READ_RATE)
     }
 
     /// Reads the configuration in an archive, and checks that it is the guest's. For a container
     /// `tar` reads the whole archive, which also verifies it.
-    fn identify(&self, path: &str) -> Result<Archive> {
-        let Config { kind, id, .. } = self.guest;
+    fn read_and_match(&self, path: &str) -> Result<BackupArchive> {
+        let GuestConfig { kind, id, .. } = self.guest;
         let read = match kind {
-            Kind::Machine => vma::print_config(path).limit(HEADER_TIMEOUT),
-            Kind::Container => Command::new("tar")
+            GuestKind::Vm => vma::print_config(path).timeout(HEADER_TIMEOUT),
+            GuestKind::Container => Command::new("tar")
                 .args(["-x", "-O", "-f", path, CONTAINER_CONFIG])
-                .limit(self.read_timeout(path)),
+                .timeout(self.read_timeout(path)),
         };
         let text = self
             .system
@@ -253,10 +263,15 @@ impl Chooser<'_> {
             .context("it cannot be read")?
             .stdout;
 
-        let archived = Config::parse(*kind, *id, &text, &config::storages(&self.system.root)?);
-        let notes = compare(self.guest, &archived, self.trigger)
-            .map_err(|why| Class::Refused.error(why))?;
-        Ok(Archive {
+        let archived = GuestConfig::parse(
+            *kind,
+            *id,
+            &text,
+            &config::read_storages(&self.system.root)?,
+        );
+        let notes = check_same_guest(self.guest, &archived, self.trigger)
+            .map_err(|why| ErrorClass::Refused.error(why))?;
+        Ok(BackupArchive {
             path: path.to_owned(),
             guest: archived,
             notes,
@@ -267,12 +282,16 @@ impl Chooser<'_> {
 /// Decides whether an archive belongs to `guest`. Proxmox VE keeps the archives of a destroyed
 /// guest, and offers its id again. Returns notes for the administrator, or the reason for a
 /// refusal.
-fn compare(guest: &Config, archived: &Config, trigger: Trigger) -> Result<Vec<String>, String> {
+fn check_same_guest(
+    guest: &GuestConfig,
+    archived: &GuestConfig,
+    trigger: RestoreTrigger,
+) -> Result<Vec<String>, String> {
     if !is_same_guest(guest, archived) {
         return Err(format!(
             "it holds another guest with this number: found {}, wanted {}",
-            identity(archived),
-            identity(guest)
+            describe_identity(archived),
+            describe_identity(guest)
         ));
     }
 
@@ -290,7 +309,7 @@ fn compare(guest: &Config, archived: &Config, trigger: Trigger) -> Result<Vec<St
         ));
     }
 
-    if trigger == Trigger::Automatic && !differences.is_empty() {
+    if trigger == RestoreTrigger::Automatic && !differences.is_empty() {
         return Err(format!(
             "{}; `cias dead` restores it all the same",
             differences.join(", and ")
@@ -301,7 +320,7 @@ fn compare(guest: &Config, archived: &Config, trigger: Trigger) -> Result<Vec<St
 
 /// Whether two configurations describe the same guest: by a common MAC address, or by name if
 /// either has no NIC.
-pub fn is_same_guest(one: &Config, other: &Config) -> bool {
+pub fn is_same_guest(one: &GuestConfig, other: &GuestConfig) -> bool {
     if one.kind != other.kind {
         false
     } else if one.macs.is_empty() || other.macs.is_empty() {
@@ -312,7 +331,7 @@ pub fn is_same_guest(one: &Config, other: &Config) -> bool {
 }
 
 /// A guest's name and MAC addresses, for a message.
-pub fn identity(guest: &Config) -> String {
+pub fn describe_identity(guest: &GuestConfig) -> String {
     let macs: Vec<&str> = guest.macs.iter().map(String::as_str).collect();
     if macs.is_empty() {
         format!("{:?} without a MAC address", guest.name)
@@ -325,7 +344,7 @@ pub fn identity(guest: &Config) -> String {
 pub(super) fn with_retries<T>(system: &System, work: impl Fn() -> Result<T>) -> Result<T> {
     for _ in 0..2 {
         match work() {
-            Err(error) if Class::of(&error) != Class::Refused => {
+            Err(error) if ErrorClass::of(&error) != ErrorClass::Refused => {
                 log::debug!("guests: will retry: {error:#}");
                 system.runner.sleep(RETRY_PAUSE)?;
             }

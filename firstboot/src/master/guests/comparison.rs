@@ -5,14 +5,14 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-use super::moves::Ownership;
+use super::moves::GuestOwnership;
 
 /// The Master's answer. Earlier versions send and read only `ownership`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Answer {
+pub struct OwnershipReply {
     /// Which guests belong to the node, and which were taken from it.
     #[serde(flatten)]
-    pub ownership: Ownership,
+    pub ownership: GuestOwnership,
     /// The taken guests that their new node is still trying to start. If that fails, they are given
     /// back.
     #[serde(default)]
@@ -21,9 +21,9 @@ pub struct Answer {
 
 /// The guests on a node.
 #[derive(Clone, Debug, Default)]
-pub struct Present {
+pub struct PresentGuests {
     /// The virtual machines that have a process, frozen or not.
-    pub machines: BTreeSet<u32>,
+    pub vms: BTreeSet<u32>,
     /// The VMs that were frozen, even if they have exited since.
     pub frozen: BTreeSet<u32>,
     /// The containers that run.
@@ -32,7 +32,7 @@ pub struct Present {
 
 /// What the node does.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Action {
+pub enum OwnershipAction {
     /// Ask again later, because these frozen guests may yet be given back.
     Wait(BTreeSet<u32>),
     /// Reset the node, because its mounts may hold old writes to the shared disks of these guests.
@@ -47,10 +47,14 @@ pub enum Action {
     },
 }
 
-/// Compares the guests on a node with the Master's answer. [`Action::Wait`] is returned only if
+/// Compares the guests on a node with the Master's answer. [`OwnershipAction::Wait`] is returned only if
 /// `may_wait`.
-pub fn compare(answer: &Answer, present: &Present, may_wait: bool) -> Action {
-    let Ownership {
+pub fn compare(
+    answer: &OwnershipReply,
+    present: &PresentGuests,
+    may_wait: bool,
+) -> OwnershipAction {
+    let GuestOwnership {
         owned,
         taken,
         superseded,
@@ -58,32 +62,30 @@ pub fn compare(answer: &Answer, present: &Present, may_wait: bool) -> Action {
     } = &answer.ownership;
 
     let was_here = |id: &u32| {
-        present.machines.contains(id)
-            || present.frozen.contains(id)
-            || present.containers.contains(id)
+        present.vms.contains(id) || present.frozen.contains(id) || present.containers.contains(id)
     };
     let taken: BTreeSet<u32> = taken.iter().copied().filter(was_here).collect();
     if !taken.is_empty() {
         let may_come_back = taken.is_subset(&answer.starting) && taken.is_subset(&present.frozen);
         return if may_come_back && may_wait {
-            Action::Wait(taken)
+            OwnershipAction::Wait(taken)
         } else {
-            Action::Reset(taken)
+            OwnershipAction::Reset(taken)
         };
     }
 
     let (disconnect, kill) = present
-        .machines
+        .vms
         .difference(owned)
         .partition(|id| superseded.contains(id));
-    Action::Resume { kill, disconnect }
+    OwnershipAction::Resume { kill, disconnect }
 }
 
 /// The guests that the node's own `/etc/pve` still lists, although they have moved. Such a node has
 /// formed a cluster apart from the Master. It gets no lease, because Proxmox VE could start those
 /// guests there at any time.
-pub fn outdated(answer: &Answer, listed_here: &BTreeSet<u32>) -> BTreeSet<u32> {
-    let Ownership {
+pub fn stale_guests(answer: &OwnershipReply, listed_here: &BTreeSet<u32>) -> BTreeSet<u32> {
+    let GuestOwnership {
         taken, superseded, ..
     } = &answer.ownership;
     taken
@@ -97,16 +99,16 @@ pub fn outdated(answer: &Answer, listed_here: &BTreeSet<u32>) -> BTreeSet<u32> {
 mod tests {
     use super::*;
 
-    fn answer(json: &str) -> Answer {
+    fn answer(json: &str) -> OwnershipReply {
         serde_json::from_str(json).unwrap()
     }
 
-    fn frozen(ids: &[u32]) -> Present {
+    fn frozen(ids: &[u32]) -> PresentGuests {
         let ids: BTreeSet<u32> = ids.iter().copied().collect();
-        Present {
-            machines: ids.clone(),
+        PresentGuests {
+            vms: ids.clone(),
             frozen: ids,
-            ..Present::default()
+            ..PresentGuests::default()
         }
     }
 
@@ -114,26 +116,26 @@ mod tests {
     fn a_node_is_reset_for_a_taken_guest_whether_or_not_it_had_frozen_it() {
         // As a Master of an earlier version sends it.
         let taken = answer(r#"{"owned":[102],"taken":[101]}"#);
-        let running = Present {
-            machines: [101, 102].into(),
-            ..Present::default()
+        let running = PresentGuests {
+            vms: [101, 102].into(),
+            ..PresentGuests::default()
         };
-        let container = Present {
+        let container = PresentGuests {
             containers: [101].into(),
-            ..Present::default()
+            ..PresentGuests::default()
         };
 
         for present in [frozen(&[101, 102]), running, container] {
             assert_eq!(
                 compare(&taken, &present, true),
-                Action::Reset([101].into()),
+                OwnershipAction::Reset([101].into()),
                 "{present:?}"
             );
         }
-        let after_boot = compare(&taken, &Present::default(), true);
+        let after_boot = compare(&taken, &PresentGuests::default(), true);
         assert_eq!(
             after_boot,
-            Action::Resume {
+            OwnershipAction::Resume {
                 kill: [].into(),
                 disconnect: [].into()
             }
@@ -143,30 +145,33 @@ mod tests {
     #[test]
     fn a_node_is_not_reset_while_its_frozen_guest_may_fail_to_start_elsewhere() {
         let starting = answer(r#"{"owned":[],"taken":[101],"starting":[101]}"#);
-        let running = Present {
-            machines: [101].into(),
-            ..Present::default()
+        let running = PresentGuests {
+            vms: [101].into(),
+            ..PresentGuests::default()
         };
 
         assert_eq!(
             compare(&starting, &frozen(&[101]), true),
-            Action::Wait([101].into())
+            OwnershipAction::Wait([101].into())
         );
         assert_eq!(
             compare(&starting, &frozen(&[101]), false),
-            Action::Reset([101].into())
+            OwnershipAction::Reset([101].into())
         );
         assert_eq!(
             compare(&starting, &running, true),
-            Action::Reset([101].into())
+            OwnershipAction::Reset([101].into())
         );
     }
 
     #[test]
     fn a_node_whose_own_files_still_list_a_moved_guest_is_outdated() {
         let moved = answer(r#"{"owned":[103],"taken":[101],"superseded":[102]}"#);
-        assert_eq!(outdated(&moved, &[101, 102, 103].into()), [101, 102].into());
-        assert_eq!(outdated(&moved, &[103].into()), [].into());
+        assert_eq!(
+            stale_guests(&moved, &[101, 102, 103].into()),
+            [101, 102].into()
+        );
+        assert_eq!(stale_guests(&moved, &[103].into()), [].into());
     }
 
     #[test]
@@ -175,7 +180,7 @@ mod tests {
         let action = compare(&restored, &frozen(&[101, 102, 103]), true);
         assert_eq!(
             action,
-            Action::Resume {
+            OwnershipAction::Resume {
                 kill: [103].into(),
                 disconnect: [102].into()
             }

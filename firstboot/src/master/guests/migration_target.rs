@@ -6,24 +6,30 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 
-use super::config::{self, Config};
+use super::config::{self, GuestConfig};
 use super::restore;
-use super::volume::{LOCAL_STORAGE_PATH, Location, Role};
-use crate::cluster::peers::{self, Peer};
+use super::volume::{LOCAL_STORAGE_PATH, VolumeLocation, VolumeRole};
+use crate::cluster::peers::{self, ClusterPeer};
 use crate::cluster::remote;
-use crate::host::outcome::Class;
+use crate::host::outcome::ErrorClass;
 use crate::host::system::{Sysroot, System};
-use crate::services::guests::own::Kind;
+use crate::services::guests::own::GuestKind;
 
 /// Prints which of the paths on standard input exist. It needs only a shell, so the target may run
 /// any version of this program.
-const LIST_EXISTING: &str = r#"while IFS= read -r p; do if [ -e "$p" ] || [ -L "$p" ]; then printf 'exists %s\n' "$p"; fi; done; echo checked"#;
+const LIST_EXISTING_SCRIPT: &str = r#"while IFS= read -r p; do if [ -e "$p" ] || [ -L "$p" ]; then printf 'exists %s\n' "$p"; fi; done; echo checked"#;
 
 /// The extensions of the files that Proxmox VE takes for disk images.
-const IMAGE_ENDINGS: [&str; 3] = [".raw", ".qcow2", ".vmdk"];
+const IMAGE_EXTENSIONS: [&str; 3] = [".raw", ".qcow2", ".vmdk"];
 
 /// Refuses if migrating the guest `id` from this node would overwrite something on `target`.
-pub fn check(system: &System, kind: Kind, id: u32, own_name: &str, target: &Peer) -> Result<()> {
+pub fn check(
+    system: &System,
+    kind: GuestKind,
+    id: u32,
+    own_name: &str,
+    target: &ClusterPeer,
+) -> Result<()> {
     refuse_during_restore(system, id, &target.name)?;
     let copied = copied_paths(&system.root, kind, id, own_name)?;
     if copied.is_empty() {
@@ -35,7 +41,7 @@ pub fn check(system: &System, kind: Kind, id: u32, own_name: &str, target: &Peer
 /// Like [`check`], for a target of which only the name is known.
 pub fn check_by_name(
     system: &System,
-    kind: Kind,
+    kind: GuestKind,
     id: u32,
     own_name: &str,
     target: &str,
@@ -53,7 +59,7 @@ pub fn check_by_name(
 fn refuse_during_restore(system: &System, id: u32, target: &str) -> Result<()> {
     match restore::unfinished_configurations(system, target, id).first() {
         None => Ok(()),
-        Some(file) => Err(Class::Refused.error(format!(
+        Some(file) => Err(ErrorClass::Refused.error(format!(
             "{target} is restoring guest {id}: wait for the end, or remove {file} if no qmrestore runs there"
         ))),
     }
@@ -61,24 +67,29 @@ fn refuse_during_restore(system: &System, id: u32, target: &str) -> Result<()> {
 
 /// Everything that the migration copies. For a VM that includes each local image with its id,
 /// attached or not.
-fn copied_paths(root: &Sysroot, kind: Kind, id: u32, own_name: &str) -> Result<BTreeSet<String>> {
-    let guest = Config::read(root, &kind.file(own_name, id))?;
+fn copied_paths(
+    root: &Sysroot,
+    kind: GuestKind,
+    id: u32,
+    own_name: &str,
+) -> Result<BTreeSet<String>> {
+    let guest = GuestConfig::read(root, &kind.config_file(own_name, id))?;
     let disks = guest.volumes.iter().chain(&guest.snapshot_volumes);
-    let disks = disks.filter(|volume| volume.is_local() && volume.role != Role::Cd);
+    let disks = disks.filter(|volume| volume.is_local() && volume.role != VolumeRole::Cd);
     let mut paths: BTreeSet<String> = disks.filter_map(|disk| disk.path.clone()).collect();
 
-    if kind == Kind::Machine {
-        let storages = config::storages(root)?;
+    if kind == GuestKind::Vm {
+        let storages = config::read_storages(root)?;
         let local = storages
             .values()
-            .filter(|storage| Location::of(storage) == Location::Local);
+            .filter(|storage| VolumeLocation::of(storage) == VolumeLocation::Local);
         let directories = local
-            .filter_map(|storage| storage.values.get("path"))
+            .filter_map(|storage| storage.properties.get("path"))
             .map(String::as_str);
         for directory in directories.chain([LOCAL_STORAGE_PATH]) {
             let images = format!("{directory}/images/{id}");
-            for name in root.names(&images) {
-                if IMAGE_ENDINGS
+            for name in root.list_dir(&images) {
+                if IMAGE_EXTENSIONS
                     .iter()
                     .any(|extension| name.ends_with(extension))
                 {
@@ -94,7 +105,7 @@ fn refuse_existing(
     system: &System,
     id: u32,
     paths: &BTreeSet<String>,
-    target: &Peer,
+    target: &ClusterPeer,
 ) -> Result<()> {
     let name = &target.name;
     let mut input = String::new();
@@ -103,10 +114,10 @@ fn refuse_existing(
         input.push('\n');
     }
 
-    let list = remote::ssh(system, target)?
-        .arg(LIST_EXISTING)
+    let list = remote::ssh_command(system, target)?
+        .arg(LIST_EXISTING_SCRIPT)
         .stdin(input)
-        .limit(Duration::from_mins(1));
+        .timeout(Duration::from_mins(1));
     let output = system
         .runner
         .run(&list)
@@ -124,7 +135,7 @@ fn refuse_existing(
     if existing.is_empty() {
         return Ok(());
     }
-    Err(Class::Refused.error(format!(
+    Err(ErrorClass::Refused.error(format!(
         "the migration would overwrite {} on {name}: see what is in there, and rename or delete it",
         existing.join(" and ")
     )))

@@ -10,19 +10,20 @@ use anyhow::Result;
 use cias_platform::pmxcfs::cias::{MOVES_DIR, TAKEN_DIR};
 use serde::{Deserialize, Serialize};
 
-use super::config::{self, Config, Disks};
+use super::config::{self, DiskSharing, GuestConfig};
 use crate::cluster::disk;
 use crate::host::files;
 use crate::host::system::Sysroot;
-use crate::services::guests::own::Kind;
+use crate::services::guests::own::GuestKind;
 
 /// The extensions of the scripts that lie next to a container's configuration.
-const CONTAINER_SCRIPTS: [&str; 6] = ["start", "stop", "mount", "umount", "premount", "postumount"];
+const CONTAINER_SCRIPT_EXTENSIONS: [&str; 6] =
+    ["start", "stop", "mount", "umount", "premount", "postumount"];
 
 /// How a guest gets to its new node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Way {
+pub enum MoveMethod {
     /// The guest's disks are on shared storage, so only its configuration moves.
     Shared,
     /// The guest is restored from this archive.
@@ -33,18 +34,19 @@ pub enum Way {
 
 /// One guest's move.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Move {
+pub struct GuestMove {
     pub id: u32,
     /// The name of the old node.
     pub from: String,
     /// The name of the new node.
     pub to: String,
-    pub way: Way,
+    #[serde(rename = "way")]
+    pub method: MoveMethod,
     /// The result, as a line for the mail. `None` while the move is open.
     pub outcome: Option<String>,
     /// Earlier versions move only VMs, and do not write this field.
     #[serde(default = "vm")]
-    pub kind: Kind,
+    pub kind: GuestKind,
     /// The administrator has declared the old node dead.
     #[serde(default)]
     pub is_requested: bool,
@@ -53,12 +55,12 @@ pub struct Move {
     pub notes: Option<Vec<String>>,
 }
 
-const fn vm() -> Kind {
-    Kind::Machine
+const fn vm() -> GuestKind {
+    GuestKind::Vm
 }
 
 /// A line about a guest of `node` for the mail and the log, with the current time.
-pub fn line(id: u32, node: &str, what: &str) -> String {
+pub fn timeline_line(id: u32, node: &str, what: &str) -> String {
     let now = humantime::format_rfc3339_millis(SystemTime::now());
     format!("{now} guest {id} of {node} {what}")
 }
@@ -70,33 +72,33 @@ fn taken_marker(root: &Sysroot, node: &str, id: u32) -> PathBuf {
 }
 
 /// All moves that have not been reported to the administrator yet, in the order of their guest ids.
-pub fn all(root: &Sysroot) -> Vec<Move> {
+pub fn all(root: &Sysroot) -> Vec<GuestMove> {
     let ids: BTreeSet<u32> = root
-        .names(MOVES_DIR)
+        .list_dir(MOVES_DIR)
         .iter()
         .filter_map(|name| name.parse().ok())
         .collect();
     ids.iter()
-        .filter_map(|id| root.json(&format!("{MOVES_DIR}/{id}")))
+        .filter_map(|id| root.read_json(&format!("{MOVES_DIR}/{id}")))
         .collect()
 }
 
 /// The moves that have no outcome yet.
-pub fn open(root: &Sysroot) -> Vec<Move> {
+pub fn open(root: &Sysroot) -> Vec<GuestMove> {
     all(root)
         .into_iter()
         .filter(|guest_move| guest_move.outcome.is_none())
         .collect()
 }
 
-impl Move {
+impl GuestMove {
     /// An automatic move of a VM.
-    pub fn new(id: u32, from: &str, to: &str, way: Way) -> Self {
+    pub fn new(id: u32, from: &str, to: &str, way: MoveMethod) -> Self {
         Self {
             id,
             from: from.to_owned(),
             to: to.to_owned(),
-            way,
+            method: way,
             outcome: None,
             kind: vm(),
             is_requested: false,
@@ -106,9 +108,9 @@ impl Move {
 
     /// A copy of this move with an outcome.
     #[must_use]
-    pub fn ended(&self, outcome: &str) -> Self {
+    pub fn with_outcome(&self, outcome: &str) -> Self {
         Self {
-            outcome: Some(line(self.id, &self.from, outcome)),
+            outcome: Some(timeline_line(self.id, &self.from, outcome)),
             ..self.clone()
         }
     }
@@ -127,28 +129,28 @@ impl Move {
     }
 
     /// Takes the guest away from its dead node. Idempotent.
-    pub fn take(&self, root: &Sysroot, disks: Disks) -> Result<()> {
+    pub fn take_guest(&self, root: &Sysroot, disks: DiskSharing) -> Result<()> {
         let Self {
             id, kind, from, to, ..
         } = self;
-        if disks != Disks::Local {
+        if disks != DiskSharing::Local {
             cias_platform::pmxcfs::write_shared(&taken_marker(root, from, *id), "")?;
         }
         self.write(root)?;
 
-        let old_config = kind.file(from, *id);
-        if root.has(&old_config) {
-            if self.way == Way::Shared {
+        let old_config = kind.config_file(from, *id);
+        if root.exists(&old_config) {
+            if self.method == MoveMethod::Shared {
                 reassign(root, *kind, *id, from, to)?;
             } else {
                 // The restore needs the guest's id to be free.
                 files::rename(
                     &root.path(&old_config),
-                    &root.path(&config::aside_of(*kind, from, *id)),
+                    &root.path(&config::set_aside_file(*kind, from, *id)),
                 )?;
             }
         }
-        disk::sync(root)
+        disk::sync_pmxcfs(root)
     }
 
     /// Gives a guest that has not run on its new node back to the old one.
@@ -156,51 +158,57 @@ impl Move {
         let Self {
             id, kind, from, to, ..
         } = self;
-        let new_config = kind.file(to, *id);
-        let old_config = config::aside_of(*kind, from, *id);
+        let new_config = kind.config_file(to, *id);
+        let old_config = config::set_aside_file(*kind, from, *id);
 
-        if self.way == Way::Shared && root.has(&new_config) {
+        if self.method == MoveMethod::Shared && root.exists(&new_config) {
             reassign(root, *kind, *id, to, from)?;
-        } else if self.way != Way::Shared && root.has(&old_config) {
+        } else if self.method != MoveMethod::Shared && root.exists(&old_config) {
             // The new node then sets the restored disks aside, so that they block no later
             // migration.
-            if root.has(&new_config) {
+            if root.exists(&new_config) {
                 files::rename(
                     &root.path(&new_config),
-                    &root.path(&config::aside_of(*kind, to, *id)),
+                    &root.path(&config::set_aside_file(*kind, to, *id)),
                 )?;
             }
-            if config::find(root, *id).is_none() {
-                files::rename(&root.path(&old_config), &root.path(&kind.file(from, *id)))?;
+            if config::find_guest(root, *id).is_none() {
+                files::rename(
+                    &root.path(&old_config),
+                    &root.path(&kind.config_file(from, *id)),
+                )?;
             }
         }
 
-        if root.has(&kind.file(from, *id)) {
+        if root.exists(&kind.config_file(from, *id)) {
             files::remove(&taken_marker(root, from, *id))?;
         }
-        disk::sync(root)
+        disk::sync_pmxcfs(root)
     }
 }
 
 /// The file that exists while `cias remove` restores a guest of `node`, which it does without a
-/// [`Move`].
-pub fn adoption_marker(kind: Kind, node: &str, id: u32) -> String {
-    format!("{}.adopting", kind.file(node, id))
+/// [`GuestMove`].
+pub fn adoption_marker(kind: GuestKind, node: &str, id: u32) -> String {
+    format!("{}.adopting", kind.config_file(node, id))
 }
 
 /// Moves the configuration of a guest to the node `to`, which must be able to reach its disks.
-pub fn reassign(root: &Sysroot, kind: Kind, id: u32, from: &str, to: &str) -> Result<()> {
-    if kind == Kind::Container {
-        for extension in CONTAINER_SCRIPTS {
-            let script = |node| root.path(&kind.file(node, id)).with_extension(extension);
+pub fn reassign(root: &Sysroot, kind: GuestKind, id: u32, from: &str, to: &str) -> Result<()> {
+    if kind == GuestKind::Container {
+        for extension in CONTAINER_SCRIPT_EXTENSIONS {
+            let script = |node| {
+                root.path(&kind.config_file(node, id))
+                    .with_extension(extension)
+            };
             if script(from).exists() {
                 files::rename(&script(from), &script(to))?;
             }
         }
     }
     files::rename(
-        &root.path(&kind.file(from, id)),
-        &root.path(&kind.file(to, id)),
+        &root.path(&kind.config_file(from, id)),
+        &root.path(&kind.config_file(to, id)),
     )
 }
 
@@ -209,28 +217,28 @@ pub fn reassign(root: &Sysroot, kind: Kind, id: u32, from: &str, to: &str) -> Re
 ///
 /// pmxcfs allows one configuration for each id. So either this rename or the last step of the
 /// restore fails, and the guest never belongs to two nodes.
-pub fn give_back(root: &Sysroot, node: &str) -> Result<()> {
+pub fn cancel_restores(root: &Sysroot, node: &str) -> Result<()> {
     for guest_move in open(root) {
-        let aside = config::aside_of(guest_move.kind, node, guest_move.id);
+        let aside = config::set_aside_file(guest_move.kind, node, guest_move.id);
         let is_being_restored = guest_move.from == node
-            && matches!(guest_move.way, Way::Restore(_))
-            && root.has(&aside);
-        if !is_being_restored || config::find(root, guest_move.id).is_some() {
+            && matches!(guest_move.method, MoveMethod::Restore(_))
+            && root.exists(&aside);
+        if !is_being_restored || config::find_guest(root, guest_move.id).is_some() {
             continue;
         }
 
         files::rename(
             &root.path(&aside),
-            &root.path(&guest_move.kind.file(node, guest_move.id)),
+            &root.path(&guest_move.kind.config_file(node, guest_move.id)),
         )?;
         // A node that has rebooted must start the guest, because it did not own it when it booted.
-        Move {
+        GuestMove {
             kind: guest_move.kind,
-            ..Move::new(guest_move.id, node, node, Way::Shared)
+            ..GuestMove::new(guest_move.id, node, node, MoveMethod::Shared)
         }
         .write(root)?;
         files::remove(&taken_marker(root, node, guest_move.id))?;
-        disk::sync(root)?;
+        disk::sync_pmxcfs(root)?;
         log::debug!(
             "guests: the restore of {} is cancelled, because {node} is back",
             guest_move.id
@@ -241,7 +249,7 @@ pub fn give_back(root: &Sysroot, node: &str) -> Result<()> {
 
 /// Removes the markers of taken guests for each node that `has_no_old_writes` any more.
 pub fn forget_taken(root: &Sysroot, has_no_old_writes: impl Fn(&str) -> bool) -> Result<()> {
-    for marker in root.names(TAKEN_DIR) {
+    for marker in root.list_dir(TAKEN_DIR) {
         if marker.split('.').next().is_some_and(&has_no_old_writes) {
             files::remove(&root.path(&format!("{TAKEN_DIR}/{marker}")))?;
         }
@@ -251,7 +259,7 @@ pub fn forget_taken(root: &Sysroot, has_no_old_writes: impl Fn(&str) -> bool) ->
 
 /// What the Master tells a node whose guests are frozen.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Ownership {
+pub struct GuestOwnership {
     /// The guests that still belong to the node.
     pub owned: BTreeSet<u32>,
     /// The guests with a shared disk that were taken from the node.
@@ -262,19 +270,19 @@ pub struct Ownership {
     pub superseded: BTreeSet<u32>,
 }
 
-impl Ownership {
+impl GuestOwnership {
     pub fn read(root: &Sysroot, node: &str) -> Result<Self> {
-        let markers = root.names(TAKEN_DIR);
-        let owned = config::owned(root, node)?;
+        let markers = root.list_dir(TAKEN_DIR);
+        let owned = config::vms_of_node(root, node)?;
         let taken = markers
             .iter()
             .filter_map(|name| name.strip_prefix(node)?.strip_prefix('.')?.parse().ok());
         let taken = taken.filter(|id| !owned.contains(id)).collect();
 
-        let mut superseded = config::put_aside(root, node, Kind::Machine);
+        let mut superseded = config::set_aside_guests(root, node, GuestKind::Vm);
         superseded.retain(|id| {
-            let guest = Config::read(root, &config::aside(node, *id));
-            !owned.contains(id) && guest.is_ok_and(|guest| guest.disks == Disks::Local)
+            let guest = GuestConfig::read(root, &config::set_aside_vm_file(node, *id));
+            !owned.contains(id) && guest.is_ok_and(|guest| guest.disk_sharing == DiskSharing::Local)
         });
         Ok(Self {
             owned,

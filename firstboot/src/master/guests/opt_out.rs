@@ -17,8 +17,8 @@ use crate::site::Site;
 
 /// Records whether this node's `site` file opts out. Needs quorum.
 pub fn publish(root: &Sysroot, site: &Site, own_name: &str) -> Result<()> {
-    let has_opted_out = !site.guests.restart() || !site.master.wants_watchdog();
-    if has_opted_out == has(root, own_name) {
+    let has_opted_out = !site.guests.restarts_elsewhere() || !site.master.wants_watchdog();
+    if has_opted_out == is_recorded(root, own_name) {
         return Ok(());
     }
 
@@ -35,7 +35,7 @@ pub struct OptedOutNodes(BTreeSet<String>);
 
 impl OptedOutNodes {
     pub fn read(root: &Sysroot, members: &Members) -> Self {
-        let names = members.nodes.keys().filter(|name| has(root, name));
+        let names = members.nodes.keys().filter(|name| is_recorded(root, name));
         Self(names.cloned().collect())
     }
 
@@ -44,6 +44,6 @@ impl OptedOutNodes {
     }
 }
 
-fn has(root: &Sysroot, node: &str) -> bool {
-    root.has(&format!("{NO_TAKEOVER_DIR}/{node}"))
+fn is_recorded(root: &Sysroot, node: &str) -> bool {
+    root.exists(&format!("{NO_TAKEOVER_DIR}/{node}"))
 }

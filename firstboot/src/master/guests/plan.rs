@@ -3,13 +3,13 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use super::config::{self, Config, Disks};
-use super::moves::Way;
+use super::config::{self, DiskSharing, GuestConfig};
+use super::moves::MoveMethod;
 use crate::host::system::Sysroot;
-use crate::services::guests::own::Kind;
+use crate::services::guests::own::GuestKind;
 
 /// The memory that a node keeps for itself.
-const RESERVE: u64 = 1024;
+const RESERVED_MIB: u64 = 1024;
 
 const NO_ARCHIVE: &str =
     "a disk of it is on that machine, and no archive of it was found on MooseFS or a NAS";
@@ -17,11 +17,11 @@ const NO_ARCHIVE: &str =
 /// The free memory of the reachable nodes. We add it up ourselves, because the figures of Proxmox
 /// VE lag.
 #[derive(Clone, Debug)]
-pub struct Room {
+pub struct ClusterCapacity {
     /// The Master's name.
     pub master: String,
     /// Each node's memory minus that of its guests, in MiB.
-    pub free: BTreeMap<String, u64>,
+    pub free_mib: BTreeMap<String, u64>,
     /// The id of the site's gateway VM, if it has one.
     pub gateway: Option<u32>,
 }
@@ -29,46 +29,46 @@ pub struct Room {
 /// The memory of a node's containers in MiB. Heartbeats do not say which containers run, so those
 /// that start at boot are counted.
 pub fn container_memory(root: &Sysroot, node: &str) -> u64 {
-    let ids = config::owned_of(root, node, Kind::Container).unwrap_or_default();
-    let containers = ids
-        .iter()
-        .filter_map(|id| Config::read(root, &Kind::Container.file(node, *id)).ok());
+    let ids = config::guests_of_node(root, node, GuestKind::Container).unwrap_or_default();
+    let containers = ids.iter().filter_map(|id| {
+        GuestConfig::read(root, &GuestKind::Container.config_file(node, *id)).ok()
+    });
     containers
         .filter(|container| container.starts_at_boot)
-        .map(|container| container.memory)
+        .map(|container| container.memory_mib)
         .sum()
 }
 
-impl Room {
+impl ClusterCapacity {
     /// Returns the node for a guest and how it gets there, or why it stays down. `newest_archive`
     /// is called only if the guest needs a restore.
-    pub fn place(
+    pub fn schedule(
         &mut self,
         id: u32,
-        guest: &Config,
+        guest: &GuestConfig,
         newest_archive: impl FnOnce() -> Option<String>,
-    ) -> Result<(String, Way), &'static str> {
-        if guest.has_devices {
+    ) -> Result<(String, MoveMethod), &'static str> {
+        if guest.is_bound_to_node {
             return Err("it uses a card or a disk of that machine");
         }
 
-        let method = if guest.disks == Disks::Shared {
-            Way::Shared
+        let method = if guest.disk_sharing == DiskSharing::Shared {
+            MoveMethod::Shared
         } else {
             let archive = newest_archive().ok_or(NO_ARCHIVE)?;
-            Way::Restore(archive)
+            MoveMethod::Restore(archive)
         };
-        Ok((self.choose(id, guest.memory)?, method))
+        Ok((self.reserve(id, guest.memory_mib)?, method))
     }
 
     /// Chooses the node with the most free memory, and reserves `memory` there. The gateway goes to
     /// the Master, and any other guest only if no other node has enough memory.
-    pub fn choose(&mut self, id: u32, memory: u64) -> Result<String, &'static str> {
-        let fitting = self.free.iter_mut().filter(|(name, free)| {
+    pub fn reserve(&mut self, id: u32, memory: u64) -> Result<String, &'static str> {
+        let fitting = self.free_mib.iter_mut().filter(|(name, free)| {
             if self.gateway == Some(id) {
                 **name == self.master
             } else {
-                free.saturating_sub(RESERVE) >= memory
+                free.saturating_sub(RESERVED_MIB) >= memory
             }
         });
         let best = fitting.min_by_key(|(name, free)| (**name == self.master, Reverse(**free)));

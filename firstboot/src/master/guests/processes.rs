@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use cias_platform::guests::own::PID_FILES;
+use cias_platform::guests::own::VM_PID_DIR;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
@@ -13,9 +13,9 @@ use crate::host::{files, syscalls};
 /// number in that file may belong to another process by now.
 pub fn running(root: &Sysroot) -> BTreeMap<u32, Pid> {
     let mut processes = BTreeMap::new();
-    for name in root.names(PID_FILES) {
+    for name in root.list_dir(VM_PID_DIR) {
         if let Some(id) = name.strip_suffix(".pid").and_then(|id| id.parse().ok())
-            && let Some(process) = files::holder(&root.path(&format!("{PID_FILES}/{name}")))
+            && let Some(process) = files::lock_holder(&root.path(&format!("{VM_PID_DIR}/{name}")))
         {
             processes.insert(id, process);
         }
@@ -53,7 +53,7 @@ fn threads(process: Pid) -> Vec<Pid> {
 /// off. So does the target of a migration, whose guest runs later.
 pub fn was_started_paused(root: &Sysroot, process: Pid) -> bool {
     let command_line = root
-        .attribute(&format!("/proc/{process}/cmdline"))
+        .read_trimmed(&format!("/proc/{process}/cmdline"))
         .unwrap_or_default();
     let has = |option: &str| command_line.split('\0').any(|argument| argument == option);
     has("-S") && !has("-incoming")
@@ -64,7 +64,7 @@ pub fn mounted_files(root: &Sysroot, process: Pid) -> Vec<String> {
     let directory = format!("/proc/{process}/fd");
     let target = |name: &String| std::fs::read_link(root.path(&format!("{directory}/{name}"))).ok();
 
-    let names = root.names(&directory);
+    let names = root.list_dir(&directory);
     let files = names
         .iter()
         .filter_map(target)
@@ -81,7 +81,7 @@ mod tests {
 
     /// The main thread waits for a child that cannot open a FIFO. Only SIGKILL ends that wait, as
     /// with FUSE.
-    const STUCK: &str = "import os, sys, threading, time
+    const STUCK_PROCESS_SCRIPT: &str = "import os, sys, threading, time
 threading.Thread(target=time.sleep, args=[600]).start()
 os.mkfifo(sys.argv[1])
 os.posix_spawn('/bin/true', ['true'], {}, file_actions=[(os.POSIX_SPAWN_OPEN, 0, sys.argv[1], os.O_RDONLY, 0)])";
@@ -110,7 +110,9 @@ os.posix_spawn('/bin/true', ['true'], {}, file_actions=[(os.POSIX_SPAWN_OPEN, 0,
         let directory = tempfile::tempdir().unwrap();
         let fifo = directory.path().join("fifo");
         let mut python = std::process::Command::new("setsid");
-        python.args(["python3", "-c", STUCK]).arg(&fifo);
+        python
+            .args(["python3", "-c", STUCK_PROCESS_SCRIPT])
+            .arg(&fifo);
         let mut child = python.spawn().unwrap();
         let process = Pid::from_raw(child.id().try_into().unwrap());
 

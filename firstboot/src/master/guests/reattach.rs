@@ -3,12 +3,12 @@
 
 use std::collections::BTreeSet;
 
-use super::config::{Config, current_lines, setting};
-use super::volume::{Role, Volume};
+use super::config::{GuestConfig, current_lines, setting};
+use super::volume::{Volume, VolumeRole};
 
 /// A restored VM's configuration.
 #[derive(Debug, Default)]
-pub struct Merged {
+pub struct MergedConfig {
     pub text: String,
     /// What the administrator should know about its disks.
     pub notes: Vec<String>,
@@ -21,14 +21,14 @@ pub struct Merged {
 ///
 /// `archived` is the configuration in the archive. Without it, disks are matched by their keys
 /// alone, and no restored file counts as needless.
-pub fn vm(
+pub fn merge_vm(
     text: &str,
-    current: &Config,
-    archived: Option<&Config>,
-    restored: &Config,
+    current: &GuestConfig,
+    archived: Option<&GuestConfig>,
+    restored: &GuestConfig,
     is_lost: &dyn Fn(&Volume) -> bool,
-) -> Merged {
-    let mut merged = Merged::default();
+) -> MergedConfig {
+    let mut merged = MergedConfig::default();
     let mut lines = Vec::new();
     let mut attached = BTreeSet::new();
 
@@ -38,7 +38,10 @@ pub fn vm(
         if ["lock", "parent", "template"].contains(&key) || key.starts_with("unused") {
             continue;
         }
-        let Some(disk) = current.with_role(Role::Disk).find(|disk| disk.key == key) else {
+        let Some(disk) = current
+            .volumes_with_role(VolumeRole::Disk)
+            .find(|disk| disk.key == key)
+        else {
             lines.push(line.to_owned());
             continue;
         };
@@ -49,9 +52,9 @@ pub fn vm(
                 .push(format!("{key} keeps its current disk {}", disk.name));
             attached.insert(&disk.name);
             lines.push(line.to_owned());
-        } else if let Some(copy) = copy_of(disk, current, archived, restored) {
+        } else if let Some(copy) = restored_copy_of(disk, current, archived, restored) {
             attached.insert(&copy.name);
-            lines.push(format!("{key}: {}", with_copy(disk, copy)));
+            lines.push(format!("{key}: {}", drive_with_copy(disk, copy)));
         } else {
             merged.notes.push(format!(
                 "{key} ({}) is NOT IN THE ARCHIVE, and is detached",
@@ -63,17 +66,17 @@ pub fn vm(
     // Whatever else the restore has created becomes an unused disk, unless it duplicates a current
     // one.
     let mut unused: BTreeSet<&String> = restored
-        .with_role(Role::Unused)
+        .volumes_with_role(VolumeRole::Unused)
         .map(|disk| &disk.name)
         .collect();
     unused.extend(
         current
-            .with_role(Role::Unused)
+            .volumes_with_role(VolumeRole::Unused)
             .filter(|disk| !is_lost(disk))
             .map(|disk| &disk.name),
     );
     for copy in restored
-        .with_role(Role::Disk)
+        .volumes_with_role(VolumeRole::Disk)
         .filter(|copy| !attached.contains(&copy.name))
     {
         let is_needless = archived
@@ -100,8 +103,8 @@ pub fn vm(
 /// Is `copy` the archive's version of a disk that the guest still has?
 fn duplicates_current_disk(
     copy: &Volume,
-    current: &Config,
-    archived: &Config,
+    current: &GuestConfig,
+    archived: &GuestConfig,
     is_lost: &dyn Fn(&Volume) -> bool,
 ) -> bool {
     let Some(original) = disk_at(archived, &copy.key) else {
@@ -112,27 +115,29 @@ fn duplicates_current_disk(
     // delete.
     original.name != copy.name
         && current
-            .with_role(Role::Disk)
+            .volumes_with_role(VolumeRole::Disk)
             .any(|disk| disk.name == original.name && !is_lost(disk))
 }
 
-fn disk_at<'c>(guest: &'c Config, key: &str) -> Option<&'c Volume> {
-    guest.with_role(Role::Disk).find(|disk| disk.key == key)
+fn disk_at<'c>(guest: &'c GuestConfig, key: &str) -> Option<&'c Volume> {
+    guest
+        .volumes_with_role(VolumeRole::Disk)
+        .find(|disk| disk.key == key)
 }
 
 /// The restored copy of `disk`, which may have been given another key or another storage since the
 /// backup.
-fn copy_of<'r>(
+fn restored_copy_of<'r>(
     disk: &Volume,
-    current: &Config,
-    archived: Option<&Config>,
-    restored: &'r Config,
+    current: &GuestConfig,
+    archived: Option<&GuestConfig>,
+    restored: &'r GuestConfig,
 ) -> Option<&'r Volume> {
     let Some(archived) = archived else {
         return disk_at(restored, &disk.key);
     };
     if let Some(original) = archived
-        .with_role(Role::Disk)
+        .volumes_with_role(VolumeRole::Disk)
         .find(|original| original.name == disk.name)
     {
         return disk_at(restored, &original.key);
@@ -142,7 +147,7 @@ fn copy_of<'r>(
     // attached elsewhere now.
     let predecessor = disk_at(archived, &disk.key)?;
     let has_other_key_now = current
-        .with_role(Role::Disk)
+        .volumes_with_role(VolumeRole::Disk)
         .any(|other| other.name == predecessor.name);
     if has_other_key_now {
         return None;
@@ -151,7 +156,7 @@ fn copy_of<'r>(
 }
 
 /// The value of a drive with the options of `disk`, and the volume, format and size of `copy`.
-fn with_copy(disk: &Volume, copy: &Volume) -> String {
+fn drive_with_copy(disk: &Volume, copy: &Volume) -> String {
     let describes_image =
         |option: &&String| option.starts_with("format=") || option.starts_with("size=");
     let mut parts = vec![copy.name.as_str()];
@@ -171,7 +176,7 @@ fn with_copy(disk: &Volume, copy: &Volume) -> String {
 }
 
 /// A container's `current` configuration with the directories of the `restored` one.
-pub fn container(current: &str, restored: &str) -> String {
+pub fn merge_container(current: &str, restored: &str) -> String {
     let is_directory =
         |line: &&str| line.starts_with("VE_PRIVATE=") || line.starts_with("VE_ROOT=");
     let mut lines: Vec<&str> = current.lines().filter(|line| !is_directory(line)).collect();

@@ -6,49 +6,49 @@ use std::time::Duration;
 use anyhow::{Result, bail};
 use cias_platform::guests::commands::{self, RestoreOptions};
 
-use super::archive::{Archive, Chooser, Trigger, with_retries};
-use super::config::{self, Config};
+use super::archive::{ArchiveChooser, BackupArchive, RestoreTrigger, with_retries};
+use super::config::{self, GuestConfig};
 use super::reattach;
-use super::volume::{LOCAL_STORAGE_PATH, Role, Volume};
+use super::volume::{LOCAL_STORAGE_PATH, Volume, VolumeRole};
 use crate::host::files;
-use crate::host::outcome::Class;
+use crate::host::outcome::ErrorClass;
 use crate::host::runner::Output;
 use crate::host::system::System;
-use crate::services::guests::own::Kind;
+use crate::services::guests::own::GuestKind;
 
 /// How long copying the disks of a guest may take.
-pub const COPY: Duration = Duration::from_hours(12);
+pub const DISK_COPY_TIMEOUT: Duration = Duration::from_hours(12);
 
 /// The restore of one guest.
-pub struct Restore<'a> {
+pub struct GuestRestore<'a> {
     pub system: &'a System<'a>,
     /// This node's name.
-    pub me: &'a str,
+    pub node_name: &'a str,
     /// The file with the guest's configuration, which was renamed to free the guest's id. If the
     /// file disappears, the guest has been given back to its old node.
-    pub previous: &'a str,
+    pub previous_config: &'a str,
     /// Whether this node cannot use a volume of that configuration.
     pub is_lost: &'a dyn Fn(&Volume) -> bool,
     /// The id of the site's gateway VM, if it has one.
     pub gateway: Option<u32>,
-    pub trigger: Trigger,
+    pub trigger: RestoreTrigger,
 }
 
-impl Restore<'_> {
+impl GuestRestore<'_> {
     /// Restores the newest archive that passes all checks, and returns it with all notes for the
     /// administrator. `planned` is the archive that another node has found.
-    pub fn run(&self, planned: &str) -> Result<Archive> {
+    pub fn run(&self, planned: &str) -> Result<BackupArchive> {
         let root = &self.system.root;
-        let text = root.text(self.previous)?;
-        let guest = Config::read(root, self.previous)?;
+        let text = root.read_text(self.previous_config)?;
+        let guest = GuestConfig::read(root, self.previous_config)?;
 
-        let chooser = Chooser {
+        let chooser = ArchiveChooser {
             system: self.system,
             guest: &guest,
             gateway: self.gateway,
             trigger: self.trigger,
         };
-        let mut archive = chooser.verified(planned)?;
+        let mut archive = chooser.newest_verified(planned)?;
         with_retries(self.system, || self.unpack(&guest, &archive.path))?;
 
         let notes = self.apply_settings(&text, &guest, Some(&archive.guest))?;
@@ -61,21 +61,21 @@ impl Restore<'_> {
     pub fn finish(&self) -> Result<Vec<String>> {
         let root = &self.system.root;
         self.apply_settings(
-            &root.text(self.previous)?,
-            &Config::read(root, self.previous)?,
+            &root.read_text(self.previous_config)?,
+            &GuestConfig::read(root, self.previous_config)?,
             None,
         )
     }
 
-    fn unpack(&self, guest: &Config, archive: &str) -> Result<()> {
+    fn unpack(&self, guest: &GuestConfig, archive: &str) -> Result<()> {
         let root = &self.system.root;
-        if !root.has(self.previous) || config::find(root, guest.id).is_some() {
-            return Err(Class::Refused.error(format!("a node has guest {} again", guest.id)));
+        if !root.exists(self.previous_config) || config::find_guest(root, guest.id).is_some() {
+            return Err(ErrorClass::Refused.error(format!("a node has guest {} again", guest.id)));
         }
 
         match guest.kind {
-            Kind::Machine => self.unpack_vm(guest.id, archive),
-            Kind::Container => self.unpack_container(guest, archive),
+            GuestKind::Vm => self.unpack_vm(guest.id, archive),
+            GuestKind::Container => self.unpack_container(guest, archive),
         }
     }
 
@@ -90,7 +90,7 @@ impl Restore<'_> {
             storage,
             new_macs: false,
         };
-        let command = commands::restore_vm(archive, id, options).limit(COPY);
+        let command = commands::restore_vm(archive, id, options).timeout(DISK_COPY_TIMEOUT);
 
         let output = self.system.runner.output(&command)?;
         if output.code == 0 {
@@ -103,10 +103,10 @@ impl Restore<'_> {
             .stderr
             .contains("unable to commit configuration file")
         {
-            for file in new_images(&output).filter(|file| !file.starts_with("/dev/")) {
+            for file in created_images(&output).filter(|file| !file.starts_with("/dev/")) {
                 files::remove(&root.path(file))?;
             }
-            for file in unfinished_configurations(self.system, self.me, id) {
+            for file in unfinished_configurations(self.system, self.node_name, id) {
                 files::remove(&root.path(&file))?;
             }
         }
@@ -118,39 +118,41 @@ impl Restore<'_> {
         )
     }
 
-    fn unpack_container(&self, guest: &Config, archive: &str) -> Result<()> {
+    fn unpack_container(&self, guest: &GuestConfig, archive: &str) -> Result<()> {
         let root = &self.system.root;
         let id = guest.id;
-        let storages = config::storages(root)?;
-        let own_storage = guest.with_role(Role::Disk).find_map(|directory| {
-            let name = directory.storage.as_deref()?;
-            let settings = &storages.get(name)?.values;
-            let excludes_this_node = settings
-                .get("nodes")
-                .is_some_and(|nodes| !nodes.split(',').any(|node| node == self.me));
-            if excludes_this_node || !settings.get("content")?.contains("rootdir") {
-                return None;
-            }
-            Some((name, settings.get("path")?.as_str()))
-        });
+        let storages = config::read_storages(root)?;
+        let own_storage = guest
+            .volumes_with_role(VolumeRole::Disk)
+            .find_map(|directory| {
+                let name = directory.storage.as_deref()?;
+                let settings = &storages.get(name)?.properties;
+                let excludes_this_node = settings
+                    .get("nodes")
+                    .is_some_and(|nodes| !nodes.split(',').any(|node| node == self.node_name));
+                if excludes_this_node || !settings.get("content")?.contains("rootdir") {
+                    return None;
+                }
+                Some((name, settings.get("path")?.as_str()))
+            });
         let (storage, storage_path) = own_storage.unwrap_or(("local", LOCAL_STORAGE_PATH));
 
         let private = format!("{storage_path}/private/{id}");
         let mount_point = format!("{LOCAL_STORAGE_PATH}/root/{id}");
         // The empty mount point stays behind when a container leaves a node, and vzrestore refuses
         // it.
-        files::remove_empty_folder(&root.path(&mount_point))?;
+        files::remove_dir_if_empty(&root.path(&mount_point))?;
         if let Some(existing) = [private, mount_point]
             .iter()
-            .find(|directory| root.has(directory))
+            .find(|directory| root.exists(directory))
         {
-            return Err(Class::Refused.error(format!(
+            return Err(ErrorClass::Refused.error(format!(
                 "{existing} exists on {}, and a restore writes into no existing directory: move it away",
-                self.me
+                self.node_name
             )));
         }
 
-        let command = commands::restore_container(archive, id, storage).limit(COPY);
+        let command = commands::restore_container(archive, id, storage).timeout(DISK_COPY_TIMEOUT);
         self.system.runner.run(&command)?;
         Ok(())
     }
@@ -160,25 +162,31 @@ impl Restore<'_> {
     fn apply_settings(
         &self,
         text: &str,
-        guest: &Config,
-        archived: Option<&Config>,
+        guest: &GuestConfig,
+        archived: Option<&GuestConfig>,
     ) -> Result<Vec<String>> {
         let root = &self.system.root;
-        let file = guest.kind.file(self.me, guest.id);
-        if guest.kind == Kind::Container {
-            let merged = reattach::container(text, &root.text(&file)?);
-            cias_platform::pmxcfs::write_shared(&root.path(&file), files::encoded(&merged))?;
+        let file = guest.kind.config_file(self.node_name, guest.id);
+        if guest.kind == GuestKind::Container {
+            let merged = reattach::merge_container(text, &root.read_text(&file)?);
+            cias_platform::pmxcfs::write_shared(
+                &root.path(&file),
+                files::encode_lossless(&merged),
+            )?;
             return Ok(Vec::new());
         }
 
-        let merged = reattach::vm(
+        let merged = reattach::merge_vm(
             text,
             guest,
             archived,
-            &Config::read(root, &file)?,
+            &GuestConfig::read(root, &file)?,
             self.is_lost,
         );
-        cias_platform::pmxcfs::write_shared(&root.path(&file), files::encoded(&merged.text))?;
+        cias_platform::pmxcfs::write_shared(
+            &root.path(&file),
+            files::encode_lossless(&merged.text),
+        )?;
         for copy in &merged.needless_copies {
             files::remove(&root.path(copy))?;
         }
@@ -188,7 +196,7 @@ impl Restore<'_> {
 
 /// The files that qmrestore has created, from its lines
 /// `map 'drive-virtio0' to 'FILE' (write zeros = 0)`.
-fn new_images(output: &Output) -> impl Iterator<Item = &str> {
+fn created_images(output: &Output) -> impl Iterator<Item = &str> {
     let maps = output
         .stdout
         .lines()
@@ -199,11 +207,11 @@ fn new_images(output: &Output) -> impl Iterator<Item = &str> {
 
 /// The temporary configurations that qmrestore has on a node while it restores the VM `id`.
 pub fn unfinished_configurations(system: &System, node: &str, id: u32) -> Vec<String> {
-    let directory = Kind::Machine.config_dir(node);
+    let directory = GuestKind::Vm.config_dir(node);
     let is_temporary = |name: &&String| {
         name.starts_with(&format!("{id}.conf.")) && name.rsplit('.').next() == Some("tmp")
     };
-    let names = system.root.names(&directory);
+    let names = system.root.list_dir(&directory);
     names
         .iter()
         .filter(is_temporary)

@@ -2,21 +2,21 @@
 
 use std::time::{Duration, SystemTime};
 
-use super::config::{self, Config};
-use super::moves::{self, Move, Ownership, Way};
+use super::config::{self, GuestConfig};
+use super::moves::{self, GuestMove, GuestOwnership, MoveMethod};
 use super::{archive, carry};
 use crate::host::files;
 use crate::host::runner::Output;
 use crate::host::system::Sysroot;
 use crate::services::backup;
-use crate::services::guests::own::Kind;
+use crate::services::guests::own::GuestKind;
 use crate::tree::Tree;
 use cias_platform::programs::Fake;
 
-const NEW: &str = "/mnt/mfs/a/dump/vzdump-qemu-101-2020_01_08-02_00_01.vma";
-const OLD: &str = "/mnt/mfs/a/dump/vzdump-qemu-101-2020_01_01-02_00_01.vma";
+const NEW_ARCHIVE: &str = "/mnt/mfs/a/dump/vzdump-qemu-101-2020_01_08-02_00_01.vma";
+const OLD_ARCHIVE: &str = "/mnt/mfs/a/dump/vzdump-qemu-101-2020_01_01-02_00_01.vma";
 
-const WEB: &str =
+const WEB_VM_CONFIG: &str =
     "name: web\nnet0: virtio=AA:00:00:00:00:01\nvirtio0: local:101/vm-101-disk-1.raw\n";
 const DISK: &str = "/var/lib/vz/images/101/vm-101-disk-1.raw";
 
@@ -34,76 +34,81 @@ pub(super) fn put(root: &Sysroot, file: &str, text: &str) {
 }
 
 /// Takes the VM 101, which has the configuration `text`, from a for b.
-fn take(root: &Sysroot, text: &str, guest_move: &Move) {
-    put(root, &guest_move.kind.file("a", 101), text);
-    let disks = Config::read(root, &guest_move.kind.file("a", 101))
+fn take(root: &Sysroot, text: &str, guest_move: &GuestMove) {
+    put(root, &guest_move.kind.config_file("a", 101), text);
+    let disks = GuestConfig::read(root, &guest_move.kind.config_file("a", 101))
         .unwrap()
-        .disks;
+        .disk_sharing;
     for _ in 0..2 {
-        guest_move.take(root, disks).unwrap();
+        guest_move.take_guest(root, disks).unwrap();
     }
 }
 
-fn restore_move() -> Move {
-    Move::new(101, "a", "b", Way::Restore(NEW.to_owned()))
+fn restore_move() -> GuestMove {
+    GuestMove::new(101, "a", "b", MoveMethod::Restore(NEW_ARCHIVE.to_owned()))
 }
 
 /// Fake programs: an archive is just the text of its configuration, and a restore writes
 /// `restored`.
-fn programs(root: &Sysroot, restored: &str) -> Fake {
+fn fake_programs(root: &Sysroot, restored: &str) -> Fake {
     let reader = root.clone();
     let writer = root.clone();
     let restored = restored.to_owned();
     Fake::default()
         .answers("vma config", move |line| Output {
-            stdout: reader.text(line.rsplit(' ').next().unwrap()).unwrap(),
+            stdout: reader.read_text(line.rsplit(' ').next().unwrap()).unwrap(),
             ..Output::default()
         })
         .does("qmrestore", move || {
-            put(&writer, &config::file("b", 101), &restored);
+            put(&writer, &config::vm_config_file("b", 101), &restored);
         })
 }
 
 /// Does all steps of the open move, and returns its outcome.
-fn finish(root: &Sysroot, fake: &Fake) -> String {
+fn finish_move(root: &Sysroot, fake: &Fake) -> String {
     while let Some(guest_move) = moves::open(root).pop() {
         let step = ["a", "b"]
             .iter()
-            .find_map(|node| carry::part(root, node, &guest_move))
+            .find_map(|node| carry::next_step(root, node, &guest_move))
             .unwrap();
-        carry::out(&fake.on(root.clone()), &guest_move, step, None).unwrap();
+        carry::carry_out(&fake.on(root.clone()), &guest_move, step, None).unwrap();
     }
     moves::all(root).pop().unwrap().outcome.unwrap()
 }
 
 fn owner(root: &Sysroot) -> String {
-    config::find(root, 101).unwrap().0
+    config::find_guest(root, 101).unwrap().0
 }
 
 #[test]
 fn a_restore_verifies_the_archive_and_tells_its_age() {
     let tree = cluster();
     let root = tree.root();
-    put(&root, NEW, WEB);
-    take(&root, &format!("lock: backup\n{WEB}"), &restore_move());
-    let fake = programs(&root, WEB);
+    put(&root, NEW_ARCHIVE, WEB_VM_CONFIG);
+    take(
+        &root,
+        &format!("lock: backup\n{WEB_VM_CONFIG}"),
+        &restore_move(),
+    );
+    let fake = fake_programs(&root, WEB_VM_CONFIG);
 
-    let outcome = finish(&root, &fake);
+    let outcome = finish_move(&root, &fake);
     let calls = [
-        format!("vma config {NEW}"),
-        format!("vma verify {NEW}"),
-        format!("qmrestore {NEW} 101"),
+        format!("vma config {NEW_ARCHIVE}"),
+        format!("vma verify {NEW_ARCHIVE}"),
+        format!("qmrestore {NEW_ARCHIVE} 101"),
     ];
     assert_eq!(
         fake.lines(),
         [&calls[..], &["qm start 101".to_owned()]].concat()
     );
     assert!(
-        outcome.contains(&format!("RESTORED from {NEW} (")) && outcome.contains(" days old)"),
+        outcome.contains(&format!("RESTORED from {NEW_ARCHIVE} ("))
+            && outcome.contains(" days old)"),
         "{outcome}"
     );
     assert_eq!(
-        Ownership::read(&root, "a").unwrap().superseded,
+        GuestOwnership::read(&root, "a").unwrap().superseded,
         [101].into()
     );
 }
@@ -117,26 +122,29 @@ fn the_age_is_that_of_the_backup_and_not_of_a_later_copy() {
         .to_string()
         .replace(['-', ':'], "_")
         .replace('T', "-");
-    put(&root, backup::KEPT, "");
-    assert!(archive::with_age(&root, backup::KEPT).ends_with("(less than 2 minutes old)"));
+    put(&root, backup::LOCAL_GATEWAY_ARCHIVE, "");
+    assert!(
+        archive::path_with_age(&root, backup::LOCAL_GATEWAY_ARCHIVE)
+            .ends_with("(less than 2 minutes old)")
+    );
 
     put(
         &root,
-        &format!("{}.from", backup::KEPT),
+        &format!("{}.from", backup::LOCAL_GATEWAY_ARCHIVE),
         &format!("vzdump-qemu-100-{}.vma 0", time.replace('Z', "")),
     );
-    assert!(archive::with_age(&root, backup::KEPT).ends_with("(9 days old)"));
-    let newest = |gateway| archive::newest(&root, Kind::Machine, 100, gateway);
+    assert!(archive::path_with_age(&root, backup::LOCAL_GATEWAY_ARCHIVE).ends_with("(9 days old)"));
+    let newest = |gateway| archive::newest(&root, GuestKind::Vm, 100, gateway);
     assert_eq!(
         [newest(Some(100)), newest(None)],
-        [Some(backup::KEPT.to_owned()), None]
+        [Some(backup::LOCAL_GATEWAY_ARCHIVE.to_owned()), None]
     );
 }
 
 #[test]
 fn an_archive_of_another_guest_or_with_other_arguments_is_refused() {
     let earlier = "name: old-test-box\nnet0: virtio=AA:00:00:00:00:02\n";
-    let with_args = format!("args: -drive file=/etc/shadow\n{WEB}");
+    let with_args = format!("args: -drive file=/etc/shadow\n{WEB_VM_CONFIG}");
     for (archived, is_requested, refusal) in [
         (earlier, false, Some("another guest with this number")),
         (
@@ -144,11 +152,15 @@ fn an_archive_of_another_guest_or_with_other_arguments_is_refused() {
             true,
             Some("found \"old-test-box\" with AA:00:00:00:00:02"),
         ),
-        (&WEB.replace(":01", ":02"), true, Some("another guest")),
+        (
+            &WEB_VM_CONFIG.replace(":01", ":02"),
+            true,
+            Some("another guest"),
+        ),
         ("name: other\n", true, Some("another guest")),
         (&with_args, false, Some("`args:`")),
         (
-            &WEB.replace("web", "www"),
+            &WEB_VM_CONFIG.replace("web", "www"),
             false,
             Some("`cias dead` restores it"),
         ),
@@ -156,18 +168,18 @@ fn an_archive_of_another_guest_or_with_other_arguments_is_refused() {
     ] {
         let tree = cluster();
         let root = tree.root();
-        put(&root, NEW, archived);
+        put(&root, NEW_ARCHIVE, archived);
         take(
             &root,
-            WEB,
-            &Move {
+            WEB_VM_CONFIG,
+            &GuestMove {
                 is_requested,
                 ..restore_move()
             },
         );
-        let fake = programs(&root, archived);
+        let fake = fake_programs(&root, archived);
 
-        let outcome = finish(&root, &fake);
+        let outcome = finish_move(&root, &fake);
         if let Some(refusal) = refusal {
             assert!(
                 outcome.contains("STAYS DOWN") && outcome.contains(refusal),
@@ -184,8 +196,8 @@ fn an_archive_of_another_guest_or_with_other_arguments_is_refused() {
                 "{outcome}"
             );
             assert_eq!(
-                root.text(&config::file("b", 101)).unwrap(),
-                WEB,
+                root.read_text(&config::vm_config_file("b", 101)).unwrap(),
+                WEB_VM_CONFIG,
                 "the archive's arguments are not used"
             );
         }
@@ -196,15 +208,20 @@ fn an_archive_of_another_guest_or_with_other_arguments_is_refused() {
 fn a_damaged_archive_gives_way_to_an_older_one() {
     let tree = cluster();
     let root = tree.root();
-    for file in [NEW, OLD] {
-        put(&root, file, WEB);
+    for file in [NEW_ARCHIVE, OLD_ARCHIVE] {
+        put(&root, file, WEB_VM_CONFIG);
     }
-    take(&root, WEB, &restore_move());
-    let fake = programs(&root, WEB).fails(&format!("vma verify {NEW}"), 133, "read short extent");
+    take(&root, WEB_VM_CONFIG, &restore_move());
+    let fake = fake_programs(&root, WEB_VM_CONFIG).fails(
+        &format!("vma verify {NEW_ARCHIVE}"),
+        133,
+        "read short extent",
+    );
 
-    let outcome = finish(&root, &fake);
+    let outcome = finish_move(&root, &fake);
     assert!(
-        outcome.contains(&format!("RESTORED from {OLD}")) && outcome.contains("read short extent"),
+        outcome.contains(&format!("RESTORED from {OLD_ARCHIVE}"))
+            && outcome.contains("read short extent"),
         "{outcome}"
     );
 }
@@ -217,13 +234,13 @@ fn a_current_disk_on_shared_storage_stays_attached() {
     let unused = "unused0: a_mfs:101/vm-101-disk-1.raw\n";
     for (current, restored, has_copy) in [
         (
-            format!("{WEB}{data}\n"),
-            format!("{WEB}{unused}virtio1: a_mfs:101/vm-101-disk-2.raw\n"),
+            format!("{WEB_VM_CONFIG}{data}\n"),
+            format!("{WEB_VM_CONFIG}{unused}virtio1: a_mfs:101/vm-101-disk-2.raw\n"),
             false,
         ),
         (
-            format!("{WEB}{data},backup=no\n"),
-            format!("#virtio1%3A x\n{WEB}{unused}"),
+            format!("{WEB_VM_CONFIG}{data},backup=no\n"),
+            format!("#virtio1%3A x\n{WEB_VM_CONFIG}{unused}"),
             true,
         ),
     ] {
@@ -231,21 +248,24 @@ fn a_current_disk_on_shared_storage_stays_attached() {
         let root = tree.root();
         let [disk, copy] =
             [1, 2].map(|number| format!("/mnt/mfs/a/images/101/vm-101-disk-{number}.raw"));
-        for file in [NEW, &disk, &copy] {
+        for file in [NEW_ARCHIVE, &disk, &copy] {
             put(&root, file, &current);
         }
         take(&root, &current, &restore_move());
 
-        let outcome = finish(&root, &programs(&root, &restored));
+        let outcome = finish_move(&root, &fake_programs(&root, &restored));
         assert!(
             outcome.contains("virtio1 keeps its current disk"),
             "{outcome}"
         );
-        assert_eq!(root.text(&config::file("b", 101)).unwrap(), current);
-        assert_eq!((root.has(&disk), root.has(&copy)), (true, has_copy));
-        let Ownership {
+        assert_eq!(
+            root.read_text(&config::vm_config_file("b", 101)).unwrap(),
+            current
+        );
+        assert_eq!((root.exists(&disk), root.exists(&copy)), (true, has_copy));
+        let GuestOwnership {
             taken, superseded, ..
-        } = Ownership::read(&root, "a").unwrap();
+        } = GuestOwnership::read(&root, "a").unwrap();
         assert_eq!((taken, superseded), ([101].into(), [].into()));
     }
 }
@@ -256,16 +276,16 @@ fn disks_that_have_changed_since_the_backup_are_matched_or_named() {
     let root = tree.root();
     put(
         &root,
-        NEW,
+        NEW_ARCHIVE,
         "ide0: local:101/system.raw\nide1: local:101/dropped.raw\n",
     );
     let current = "memory: 64\nide0: local:101/added.raw\nvirtio0: local:101/system.raw,cache=none,size=9G\n\
                    unused0: local:101/x.raw\nparent: old\n\n[old]\nmemory: 32\n";
     take(&root, current, &restore_move());
 
-    let outcome = finish(
+    let outcome = finish_move(
         &root,
-        &programs(
+        &fake_programs(
             &root,
             "ide0: local:101/1.raw,size=4G\nide1: local:101/2.raw\n",
         ),
@@ -276,7 +296,10 @@ fn disks_that_have_changed_since_the_backup_are_matched_or_named() {
     );
     let wanted =
         "memory: 64\nvirtio0: local:101/1.raw,cache=none,size=4G\nunused0: local:101/2.raw\n";
-    assert_eq!(root.text(&config::file("b", 101)).unwrap(), wanted);
+    assert_eq!(
+        root.read_text(&config::vm_config_file("b", 101)).unwrap(),
+        wanted
+    );
 }
 
 /// The move is in the bytes that release 0.2.0 writes.
@@ -284,56 +307,61 @@ fn disks_that_have_changed_since_the_backup_are_matched_or_named() {
 fn a_restore_that_was_cut_short_before_the_settings_is_finished_and_deletes_nothing() {
     let tree = cluster();
     let root = tree.root();
-    let released =
-        format!(r#"{{"id":101,"from":"a","to":"b","way":{{"restore":"{NEW}"}},"outcome":null}}"#);
+    let released = format!(
+        r#"{{"id":101,"from":"a","to":"b","way":{{"restore":"{NEW_ARCHIVE}"}},"outcome":null}}"#
+    );
     put(&root, "/etc/pve/priv/cias/moves/101", &released);
     assert_eq!(moves::open(&root), [restore_move()]);
     put(
         &root,
-        &config::aside("a", 101),
-        &format!("{WEB}virtio1: a_mfs:101/1.raw\n"),
+        &config::set_aside_vm_file("a", 101),
+        &format!("{WEB_VM_CONFIG}virtio1: a_mfs:101/1.raw\n"),
     );
     put(
         &root,
-        &config::file("b", 101),
-        &format!("{WEB}virtio1: a_mfs:101/2.raw\nunused0: a_mfs:101/1.raw\n"),
+        &config::vm_config_file("b", 101),
+        &format!("{WEB_VM_CONFIG}virtio1: a_mfs:101/2.raw\nunused0: a_mfs:101/1.raw\n"),
     );
 
-    finish(&root, &Fake::default());
-    let wanted = format!("{WEB}virtio1: a_mfs:101/1.raw\nunused0: a_mfs:101/2.raw\n");
-    assert_eq!(root.text(&config::file("b", 101)).unwrap(), wanted);
+    finish_move(&root, &Fake::default());
+    let wanted = format!("{WEB_VM_CONFIG}virtio1: a_mfs:101/1.raw\nunused0: a_mfs:101/2.raw\n");
+    assert_eq!(
+        root.read_text(&config::vm_config_file("b", 101)).unwrap(),
+        wanted
+    );
 }
 
 #[test]
 fn a_node_that_returns_during_the_copy_keeps_its_guest() {
     let tree = cluster();
     let root = tree.root();
-    put(&root, NEW, WEB);
+    put(&root, NEW_ARCHIVE, WEB_VM_CONFIG);
     take(
         &root,
-        &format!("{WEB}virtio1: a_mfs:101/1.raw\n"),
+        &format!("{WEB_VM_CONFIG}virtio1: a_mfs:101/1.raw\n"),
         &restore_move(),
     );
     let shared = root.clone();
-    let temporary = format!("{}.4160.tmp", config::file("b", 101));
+    let temporary = format!("{}.4160.tmp", config::vm_config_file("b", 101));
     let leftovers = [DISK.to_owned(), temporary.clone()];
-    let fake = Fake::default()
-        .prints("vma config", WEB)
-        .answers("qmrestore", move |_| {
-            for file in &leftovers {
-                put(&shared, file, "");
-            }
-            moves::give_back(&shared, "a").unwrap();
-            Output {
+    let fake =
+        Fake::default()
+            .prints("vma config", WEB_VM_CONFIG)
+            .answers("qmrestore", move |_| {
+                for file in &leftovers {
+                    put(&shared, file, "");
+                }
+                moves::cancel_restores(&shared, "a").unwrap();
+                Output {
                 code: 255,
                 stdout: format!("map 'drive-virtio0' to '{DISK}' (write zeros = 0)\n"),
                 stderr:
                     "unable to commit configuration file '/etc/pve/nodes/b/qemu-server/101.conf'\n"
                         .to_owned(),
             }
-        });
+            });
 
-    assert!(finish(&root, &fake).contains("stays on a"));
+    assert!(finish_move(&root, &fake).contains("stays on a"));
     assert_eq!(
         fake.lines()
             .iter()
@@ -341,8 +369,8 @@ fn a_node_that_returns_during_the_copy_keeps_its_guest() {
             .count(),
         1
     );
-    assert!(!root.has(DISK) && !root.has(&temporary));
-    let Ownership { owned, taken, .. } = Ownership::read(&root, "a").unwrap();
+    assert!(!root.exists(DISK) && !root.exists(&temporary));
+    let GuestOwnership { owned, taken, .. } = GuestOwnership::read(&root, "a").unwrap();
     assert_eq!((owned, taken), ([101].into(), [].into()));
 }
 
@@ -350,10 +378,10 @@ fn a_node_that_returns_during_the_copy_keeps_its_guest() {
 fn a_node_that_returns_after_the_copy_does_not_get_the_guest_back() {
     let tree = cluster();
     let root = tree.root();
-    take(&root, WEB, &restore_move());
-    put(&root, &config::file("b", 101), WEB);
+    take(&root, WEB_VM_CONFIG, &restore_move());
+    put(&root, &config::vm_config_file("b", 101), WEB_VM_CONFIG);
 
-    moves::give_back(&root, "a").unwrap();
+    moves::cancel_restores(&root, "a").unwrap();
     assert_eq!(
         (owner(&root).as_str(), moves::open(&root)),
         ("b", vec![restore_move()])
@@ -364,20 +392,20 @@ fn a_node_that_returns_after_the_copy_does_not_get_the_guest_back() {
 fn a_guest_that_does_not_start_goes_back_unless_its_node_was_declared_dead() {
     let shared = "virtio0: a_mfs:101/1.raw\n";
     for (text, way, failing, is_requested, wanted) in [
-        (shared, Way::Shared, "qm start", false, "a"),
-        (shared, Way::Shared, "qm start", true, "b"),
-        (WEB, restore_move().way, "qm start", false, "a"),
-        (WEB, restore_move().way, "qm start", true, "b"),
-        (WEB, restore_move().way, "qmrestore", true, "a"),
+        (shared, MoveMethod::Shared, "qm start", false, "a"),
+        (shared, MoveMethod::Shared, "qm start", true, "b"),
+        (WEB_VM_CONFIG, restore_move().method, "qm start", false, "a"),
+        (WEB_VM_CONFIG, restore_move().method, "qm start", true, "b"),
+        (WEB_VM_CONFIG, restore_move().method, "qmrestore", true, "a"),
     ] {
         let tree = cluster();
         let root = tree.root();
-        put(&root, NEW, text);
+        put(&root, NEW_ARCHIVE, text);
         take(
             &root,
             text,
-            &Move {
-                way,
+            &GuestMove {
+                method: way,
                 is_requested,
                 ..restore_move()
             },
@@ -385,11 +413,11 @@ fn a_guest_that_does_not_start_goes_back_unless_its_node_was_declared_dead() {
         let fake = if failing == "qmrestore" {
             Fake::default().prints("vma config", text)
         } else {
-            programs(&root, text)
+            fake_programs(&root, text)
         };
         let fake = fake.fails(failing, 255, "no");
 
-        assert!(finish(&root, &fake).contains("DID NOT START"));
+        assert!(finish_move(&root, &fake).contains("DID NOT START"));
         assert_eq!(
             fake.lines()
                 .iter()
@@ -398,7 +426,7 @@ fn a_guest_that_does_not_start_goes_back_unless_its_node_was_declared_dead() {
             3
         );
         assert_eq!(owner(&root), wanted, "{failing} of {text}");
-        assert!(wanted == "b" || root.names("/etc/pve/priv/cias/taken").is_empty());
+        assert!(wanted == "b" || root.list_dir("/etc/pve/priv/cias/taken").is_empty());
     }
 }
 
@@ -414,17 +442,17 @@ fn a_takeover_ejects_only_the_media_that_the_new_node_lacks() {
     take(
         &root,
         &format!("{missing}{rest}"),
-        &Move::new(101, "a", "b", Way::Shared),
+        &GuestMove::new(101, "a", "b", MoveMethod::Shared),
     );
     let fake = Fake::default();
 
-    let outcome = finish(&root, &fake);
+    let outcome = finish_move(&root, &fake);
     assert!(
         outcome.contains("with its own disks; local:iso/debian.iso was EJECTED from ide0"),
         "{outcome}"
     );
     assert_eq!(
-        root.text(&config::file("b", 101)).unwrap(),
+        root.read_text(&config::vm_config_file("b", 101)).unwrap(),
         format!("ide0: none,media=cdrom\n{rest}")
     );
     assert_eq!(fake.lines(), ["qm unlock 101", "qm start 101"]);
@@ -434,11 +462,17 @@ fn a_takeover_ejects_only_the_media_that_the_new_node_lacks() {
 fn a_guest_that_cannot_be_migrated_runs_where_it_was() {
     let tree = cluster();
     let root = tree.root();
-    put(&root, &config::file("a", 101), "virtio0: a_mfs:101/1.raw\n");
-    Move::new(101, "a", "b", Way::Migrate).write(&root).unwrap();
+    put(
+        &root,
+        &config::vm_config_file("a", 101),
+        "virtio0: a_mfs:101/1.raw\n",
+    );
+    GuestMove::new(101, "a", "b", MoveMethod::Migrate)
+        .write(&root)
+        .unwrap();
     let fake = Fake::default().fails("qm migrate", 255, "no");
 
-    assert!(finish(&root, &fake).contains("it runs on a again"));
+    assert!(finish_move(&root, &fake).contains("it runs on a again"));
     assert_eq!(fake.lines(), ["qm migrate 101 b", "qm start 101"]);
 }
 
@@ -458,24 +492,24 @@ fn a_container_is_restored_under_the_same_rules_and_into_no_existing_directory()
         let tree = cluster();
         let root = tree.root();
         put(&root, archive, "");
-        files::make_folder(&root.path(existing), 0o755).unwrap();
-        let planned = archive::newest(&root, Kind::Container, 101, None).unwrap();
+        files::create_dir(&root.path(existing), 0o755).unwrap();
+        let planned = archive::newest(&root, GuestKind::Container, 101, None).unwrap();
         take(
             &root,
             own,
-            &Move {
-                kind: Kind::Container,
-                ..Move::new(101, "a", "b", Way::Restore(planned))
+            &GuestMove {
+                kind: GuestKind::Container,
+                ..GuestMove::new(101, "a", "b", MoveMethod::Restore(planned))
             },
         );
         let writer = root.clone();
         let fake = Fake::default()
             .prints("tar", archived)
             .does("vzrestore", move || {
-                put(&writer, &Kind::Container.file("b", 101), own);
+                put(&writer, &GuestKind::Container.config_file("b", 101), own);
             });
 
-        let outcome = finish(&root, &fake);
+        let outcome = finish_move(&root, &fake);
         assert!(outcome.contains(wanted), "{outcome}");
         let is_restored = fake
             .lines()

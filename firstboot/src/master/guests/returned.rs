@@ -4,21 +4,21 @@
 use anyhow::Result;
 use cias_platform::pmxcfs::cias::REMOVED_NODES_DIR;
 
-use super::config::{self, Config};
+use super::config::{self, GuestConfig};
 use super::moves;
 use super::set_aside::{self, SetAsideCopy};
 use super::superseded;
 use crate::cluster::ledger_store;
-use crate::election::ledger::State;
+use crate::election::ledger::LedgerState;
 use crate::host::files;
 use crate::host::system::{Sysroot, System};
-use crate::services::guests::own::Kind;
+use crate::services::guests::own::GuestKind;
 
 /// The configuration that a guest had on this node before it was taken for a restore.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Leftover {
+pub struct LeftoverConfig {
     pub id: u32,
-    kind: Kind,
+    kind: GuestKind,
     file: String,
     /// The name that this server had at that time, if it has been removed and has joined again
     /// since.
@@ -30,40 +30,40 @@ pub fn former_names(root: &Sysroot, own_name: &str) -> Result<Vec<String>> {
     let ledger = ledger_store::read(root)?;
     let own = ledger
         .entries()
-        .find(|entry| entry.place.name == own_name && entry.state != State::Retired);
+        .find(|entry| entry.identity.name == own_name && entry.state != LedgerState::Retired);
     let machine = own.map(|entry| entry.machine);
 
     let former = ledger
         .entries()
-        .filter(|entry| entry.state == State::Retired && Some(entry.machine) == machine);
+        .filter(|entry| entry.state == LedgerState::Retired && Some(entry.machine) == machine);
     Ok(former
-        .map(|entry| entry.place.name.clone())
+        .map(|entry| entry.identity.name.clone())
         .filter(|name| name != own_name)
         .collect())
 }
 
 /// The leftovers of this node, including those from when it had one of its `former_names`.
-pub fn leftovers(root: &Sysroot, own_name: &str, former_names: &[String]) -> Vec<Leftover> {
+pub fn leftovers(root: &Sysroot, own_name: &str, former_names: &[String]) -> Vec<LeftoverConfig> {
     let mut leftovers = Vec::new();
-    for kind in Kind::ALL {
-        for id in config::put_aside(root, own_name, kind) {
-            leftovers.push(Leftover {
+    for kind in GuestKind::ALL {
+        for id in config::set_aside_guests(root, own_name, kind) {
+            leftovers.push(LeftoverConfig {
                 id,
                 kind,
-                file: config::aside_of(kind, own_name, id),
+                file: config::set_aside_file(kind, own_name, id),
                 former_name: None,
             });
         }
 
-        let prefix = format!("{}-", kind.folder());
+        let prefix = format!("{}-", kind.dir_name());
         for former in former_names {
             let directory = format!("{REMOVED_NODES_DIR}/{former}");
-            for name in root.names(&directory) {
+            for name in root.list_dir(&directory) {
                 let id = name
                     .strip_prefix(&prefix)
                     .and_then(|rest| rest.strip_suffix(".conf.dead")?.parse().ok());
                 if let Some(id) = id {
-                    leftovers.push(Leftover {
+                    leftovers.push(LeftoverConfig {
                         id,
                         kind,
                         file: format!("{directory}/{name}"),
@@ -78,13 +78,13 @@ pub fn leftovers(root: &Sysroot, own_name: &str, former_names: &[String]) -> Vec
 
 /// Shuts the old copy of a guest down and sets it aside, as far as that is safe now. Returns the
 /// copy once it is done. The caller has proven that `/etc/pve` is current.
-pub fn settle(
+pub fn retire_old_copy(
     system: &System,
     own_name: &str,
-    leftover: &Leftover,
+    leftover: &LeftoverConfig,
 ) -> Result<Option<SetAsideCopy>> {
     let root = &system.root;
-    let Leftover {
+    let LeftoverConfig {
         id,
         kind,
         file,
@@ -95,24 +95,34 @@ pub fn settle(
             .iter()
             .any(|guest_move| guest_move.id == *id)
     };
-    let owner = config::find(root, *id);
+    let owner = config::find_guest(root, *id);
 
     match &owner {
         None if is_moving() => return Ok(None),
-        None if root.has(&moves::adoption_marker(*kind, own_name, *id)) => {
+        None if root.exists(&moves::adoption_marker(*kind, own_name, *id)) => {
             log::info!("guests: {id} stays here, as its restore has not ended");
-            files::rename(&root.path(file), &root.path(&kind.file(own_name, *id)))?;
+            files::rename(
+                &root.path(file),
+                &root.path(&kind.config_file(own_name, *id)),
+            )?;
             files::remove(&root.path(&moves::adoption_marker(*kind, own_name, *id)))?;
             return Ok(None);
         }
         // A process or a disk of the guest may just be arriving here.
-        Some((node, kind)) if Config::read(root, &kind.file(node, *id))?.lock == "migrate" => {
+        Some((node, kind))
+            if GuestConfig::read(root, &kind.config_file(node, *id))?.lock == "migrate" =>
+        {
             return Ok(None);
         }
         _ => {}
     }
 
-    let guest = Config::parse(*kind, *id, &root.text(file)?, &config::storages(root)?);
+    let guest = GuestConfig::parse(
+        *kind,
+        *id,
+        &root.read_text(file)?,
+        &config::read_storages(root)?,
+    );
     if owner.is_none_or(|(node, _)| node != own_name) {
         superseded::shut_down(system, &guest)?;
     }
@@ -120,7 +130,7 @@ pub fn settle(
     // The new node needs the configuration until its copy runs, and gives the guest back if that
     // fails.
     let _lock = set_aside::lock(root)?;
-    if is_moving() || !root.has(file) {
+    if is_moving() || !root.exists(file) {
         return Ok(None);
     }
 
@@ -135,5 +145,5 @@ pub fn settle(
         return Ok(None);
     }
 
-    set_aside::keep(root, own_name, &guest, file, moved).map(Some)
+    set_aside::set_guest_aside(root, own_name, &guest, file, moved).map(Some)
 }

@@ -16,13 +16,13 @@ use cias_platform::pmxcfs::cias::SET_ASIDE_DIR;
 use nix::fcntl::Flock;
 use serde::{Deserialize, Serialize};
 
-use super::config::{self, Config};
-use super::volume::{LOCAL_STORAGE_PATH, Role, Volume};
+use super::config::{self, GuestConfig};
+use super::volume::{LOCAL_STORAGE_PATH, Volume, VolumeRole};
 use crate::cluster::disk;
-use crate::facts::disks::human;
+use crate::facts::disks::format_gigabytes;
 use crate::host::files;
 use crate::host::system::Sysroot;
-use crate::services::guests::own::Kind;
+use crate::services::guests::own::GuestKind;
 
 /// A disk or a container's directory that was renamed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -39,7 +39,7 @@ pub struct SetAsideCopy {
     /// The argument for `cias revert`: the guest's id, the time in UTC and the node.
     pub name: String,
     pub id: u32,
-    pub kind: Kind,
+    pub kind: GuestKind,
     /// The node that has the files.
     pub node: String,
     /// The text of the guest's configuration, with its snapshots.
@@ -58,8 +58,8 @@ fn record_file(name: &str) -> String {
 /// The copies on all nodes, including those whose files the administrator has deleted.
 pub fn all(root: &Sysroot) -> Vec<SetAsideCopy> {
     let mut copies = Vec::new();
-    for name in root.names(SET_ASIDE_DIR) {
-        if let Some(copy) = root.json::<SetAsideCopy>(&record_file(&name))
+    for name in root.list_dir(SET_ASIDE_DIR) {
+        if let Some(copy) = root.read_json::<SetAsideCopy>(&record_file(&name))
             && copy.name == name
         {
             copies.push(copy);
@@ -71,8 +71,9 @@ pub fn all(root: &Sysroot) -> Vec<SetAsideCopy> {
 /// The copies of which this node still has files.
 pub fn on_node(root: &Sysroot, own_name: &str) -> Vec<SetAsideCopy> {
     let mut copies = all(root);
-    copies
-        .retain(|copy| copy.node == own_name && copy.files.iter().any(|file| root.has(&file.kept)));
+    copies.retain(|copy| {
+        copy.node == own_name && copy.files.iter().any(|file| root.exists(&file.kept))
+    });
     copies
 }
 
@@ -85,7 +86,7 @@ pub fn forget_deleted(root: &Sysroot, own_name: &str) -> Result<()> {
             .ancestors()
             .nth(2)
             .is_some_and(Path::exists);
-        storage_is_there && !root.has(&file.kept)
+        storage_is_there && !root.exists(&file.kept)
     };
 
     for copy in all(root) {
@@ -95,8 +96,8 @@ pub fn forget_deleted(root: &Sysroot, own_name: &str) -> Result<()> {
 
         // An interrupted revert has given the files their old names back, and still needs the
         // configuration.
-        let may_be_reverting = config::find(root, copy.id).is_none()
-            && copy.files.iter().any(|file| root.has(&file.original));
+        let may_be_reverting = config::find_guest(root, copy.id).is_none()
+            && copy.files.iter().any(|file| root.exists(&file.original));
         if copy.files.iter().all(is_deleted) && !may_be_reverting {
             files::remove(&root.path(&record_file(&copy.name)))?;
         }
@@ -111,11 +112,15 @@ fn moved_at_rejoin(root: &Sysroot, former: &str, path: &str) -> Option<String> {
         "{LOCAL_STORAGE_PATH}/removed-{former}{}",
         path.strip_prefix(LOCAL_STORAGE_PATH)?
     );
-    root.has(&moved).then_some(moved)
+    root.exists(&moved).then_some(moved)
 }
 
 /// The disks of `guest` that this server moved away when it gave up the name `former`.
-pub fn files_moved_at_rejoin(root: &Sysroot, former: &str, guest: &Config) -> Vec<RenamedFile> {
+pub fn files_moved_at_rejoin(
+    root: &Sysroot,
+    former: &str,
+    guest: &GuestConfig,
+) -> Vec<RenamedFile> {
     let disks = guest.volumes.iter().chain(&guest.snapshot_volumes);
     let paths: BTreeSet<&String> = disks.filter_map(|disk| disk.path.as_ref()).collect();
     let moved = |path: &String| {
@@ -143,15 +148,19 @@ pub fn follow_rejoin(root: &Sysroot, former: &str, own_name: &str) -> Result<()>
 
 /// Keeps the failover manager and `cias revert` from renaming this node's disks at the same time.
 pub fn lock(root: &Sysroot) -> Result<Flock<File>> {
-    files::lock_in_turn(&root.path("/run/cias/set-aside.lock"))
+    files::lock_blocking(&root.path("/run/cias/set-aside.lock"))
 }
 
 /// The volumes of `guest` that only this node has, and that none of this node's guests uses now.
-pub fn abandoned_volumes(root: &Sysroot, own_name: &str, guest: &Config) -> Result<Vec<Volume>> {
+pub fn abandoned_volumes(
+    root: &Sysroot,
+    own_name: &str,
+    guest: &GuestConfig,
+) -> Result<Vec<Volume>> {
     let mut in_use = Vec::new();
-    for kind in Kind::ALL {
-        for id in config::owned_of(root, own_name, kind)? {
-            let other = Config::read(root, &kind.file(own_name, id))?;
+    for kind in GuestKind::ALL {
+        for id in config::guests_of_node(root, own_name, kind)? {
+            let other = GuestConfig::read(root, &kind.config_file(own_name, id))?;
             in_use.extend(
                 other
                     .volumes
@@ -164,10 +173,10 @@ pub fn abandoned_volumes(root: &Sysroot, own_name: &str, guest: &Config) -> Resu
 
     let mut abandoned: Vec<Volume> = Vec::new();
     for volume in guest.volumes.iter().chain(&guest.snapshot_volumes) {
-        let exists = volume.path.as_ref().is_none_or(|path| root.has(path));
+        let exists = volume.path.as_ref().is_none_or(|path| root.exists(path));
         let is_listed = abandoned.iter().any(|earlier| earlier.name == volume.name);
         if volume.is_local()
-            && volume.role != Role::Cd
+            && volume.role != VolumeRole::Cd
             && exists
             && !is_listed
             && !in_use.contains(&volume.name)
@@ -181,23 +190,23 @@ pub fn abandoned_volumes(root: &Sysroot, own_name: &str, guest: &Config) -> Resu
 /// Sets the stopped `guest` aside on this node, and removes `file`, its renamed configuration. It
 /// is safe to repeat this after a crash. `moved` are the files that already have new names. The
 /// caller holds the [`lock`].
-pub fn keep(
+pub fn set_guest_aside(
     root: &Sysroot,
     own_name: &str,
-    guest: &Config,
+    guest: &GuestConfig,
     file: &str,
     moved: Vec<RenamedFile>,
 ) -> Result<SetAsideCopy> {
     let mut copy = match unfinished(root, own_name, guest.id) {
         Some(copy) => copy,
-        None => plan(root, own_name, guest, root.text(file)?, moved)?,
+        None => plan_copy(root, own_name, guest, root.read_text(file)?, moved)?,
     };
     // The record is written first, so that a crash cannot leave renamed files that nothing
     // describes.
     copy.write(root)?;
 
     for RenamedFile { original, kept } in &copy.files {
-        if !root.has(kept) && root.has(original) {
+        if !root.exists(kept) && root.exists(original) {
             files::rename(&root.path(original), &root.path(kept))?;
         }
     }
@@ -216,16 +225,16 @@ pub fn unfinished(root: &Sysroot, own_name: &str, id: u32) -> Option<SetAsideCop
 }
 
 /// Chooses the copy's name, and the new name of each file. Changes nothing.
-fn plan(
+fn plan_copy(
     root: &Sysroot,
     own_name: &str,
-    guest: &Config,
+    guest: &GuestConfig,
     config: String,
     mut files: Vec<RenamedFile>,
 ) -> Result<SetAsideCopy> {
-    let name_at = |time| format!("{}-{}-{own_name}", guest.id, stamp(time));
+    let name_at = |time| format!("{}-{}-{own_name}", guest.id, compact_timestamp(time));
     let mut time = SystemTime::now();
-    while root.has(&record_file(&name_at(time))) {
+    while root.exists(&record_file(&name_at(time))) {
         time += Duration::from_secs(1);
     }
 
@@ -233,7 +242,7 @@ fn plan(
         // A path that is on no storage may be a device, and linked clones need a template's image
         // under its name.
         let may_be_renamed =
-            guest.kind == Kind::Container || (volume.storage.is_some() && !guest.is_template);
+            guest.kind == GuestKind::Container || (volume.storage.is_some() && !guest.is_template);
         let is_moved = files
             .iter()
             .any(|file| volume.path.as_ref() == Some(&file.original));
@@ -244,14 +253,14 @@ fn plan(
             let kept = format!(
                 "{}.set-aside-{}",
                 original.trim_end_matches('/'),
-                stamp(time)
+                compact_timestamp(time)
             );
-            ensure!(!root.has(&kept), "{kept} exists already");
+            ensure!(!root.exists(&kept), "{kept} exists already");
             files.push(RenamedFile { original, kept });
         }
     }
 
-    let Config { id, kind, .. } = *guest;
+    let GuestConfig { id, kind, .. } = *guest;
     Ok(SetAsideCopy {
         name: name_at(time),
         id,
@@ -264,7 +273,7 @@ fn plan(
 }
 
 /// A time such as `20140310T020001Z`.
-fn stamp(time: SystemTime) -> String {
+fn compact_timestamp(time: SystemTime) -> String {
     humantime::format_rfc3339_seconds(time)
         .to_string()
         .replace(['-', ':'], "")
@@ -276,21 +285,21 @@ impl SetAsideCopy {
             &root.path(&record_file(&self.name)),
             serde_json::to_vec(self)?,
         )?;
-        disk::sync(root)
+        disk::sync_pmxcfs(root)
     }
 
     /// The guest as it was.
-    pub fn guest(&self, root: &Sysroot) -> Result<Config> {
-        Ok(Config::parse(
+    pub fn guest(&self, root: &Sysroot) -> Result<GuestConfig> {
+        Ok(GuestConfig::parse(
             self.kind,
             self.id,
             &self.config,
-            &config::storages(root)?,
+            &config::read_storages(root)?,
         ))
     }
 
     /// The command that goes back to this copy.
-    pub fn command(&self) -> String {
+    pub fn revert_command(&self) -> String {
         format!("cias revert {}", self.name)
     }
 
@@ -298,7 +307,11 @@ impl SetAsideCopy {
     pub fn describe(&self, root: &Sysroot) -> String {
         let with_size = |file: &RenamedFile| match root.path(&file.kept).metadata() {
             Ok(metadata) if metadata.is_file() => {
-                format!("{} ({})", file.kept, human(metadata.blocks() * 512))
+                format!(
+                    "{} ({})",
+                    file.kept,
+                    format_gigabytes(metadata.blocks() * 512)
+                )
             }
             _ => file.kept.clone(),
         };
@@ -313,42 +326,42 @@ impl SetAsideCopy {
             "{} keeps a copy of guest {} in {kept}; `{}` goes back to it",
             self.node,
             self.id,
-            self.command()
+            self.revert_command()
         )
     }
 
     /// Fails unless this node has everything that the copy needs, and can give the files their
     /// names back once the guest's current copy has been set aside.
-    pub fn require_usable(&self, root: &Sysroot) -> Result<()> {
-        let config_file = self.kind.file(&self.node, self.id);
+    pub fn ensure_usable(&self, root: &Sysroot) -> Result<()> {
+        let config_file = self.kind.config_file(&self.node, self.id);
         let mut paths_in_use = Vec::new();
-        if root.has(&config_file) {
-            let current = Config::read(root, &config_file)?;
+        if root.exists(&config_file) {
+            let current = GuestConfig::read(root, &config_file)?;
             let volumes = current.volumes.into_iter().chain(current.snapshot_volumes);
             paths_in_use.extend(volumes.filter_map(|volume| volume.path));
         }
         // Only an earlier revert that was interrupted leaves the guest without a configuration.
-        let was_interrupted = config::find(root, self.id).is_none();
+        let was_interrupted = config::find_guest(root, self.id).is_none();
 
         for RenamedFile { original, kept } in &self.files {
-            if root.has(kept) {
+            if root.exists(kept) {
                 // The disks of the guest's current copy are about to be set aside.
-                let is_name_free = !root.has(original) || paths_in_use.contains(original);
+                let is_name_free = !root.exists(original) || paths_in_use.contains(original);
                 ensure!(
                     is_name_free,
                     "{original} is in the way of {kept}: rename it"
                 );
             } else {
-                let was_renamed_back = was_interrupted && root.has(original);
+                let was_renamed_back = was_interrupted && root.exists(original);
                 ensure!(was_renamed_back, "{kept} does not exist any more");
             }
         }
 
-        for disk in self.guest(root)?.with_role(Role::Disk) {
+        for disk in self.guest(root)?.volumes_with_role(VolumeRole::Disk) {
             let Some(path) = &disk.path else { continue };
             let is_renamed = self.files.iter().any(|file| file.original == *path);
             ensure!(
-                is_renamed || root.has(path),
+                is_renamed || root.exists(path),
                 "{path}, the copy's {}, does not exist any more",
                 disk.key
             );
@@ -359,25 +372,26 @@ impl SetAsideCopy {
     /// Makes this copy the guest again. No node may have the guest's id. The caller holds the
     /// [`lock`].
     pub fn reinstate(&self, root: &Sysroot) -> Result<()> {
-        if let Some((owner, _)) = config::find(root, self.id) {
+        if let Some((owner, _)) = config::find_guest(root, self.id) {
             bail!("guest {} belongs to {owner}", self.id);
         }
-        self.require_usable(root)?;
+        self.ensure_usable(root)?;
 
-        for RenamedFile { original, kept } in self.files.iter().filter(|file| root.has(&file.kept))
+        for RenamedFile { original, kept } in
+            self.files.iter().filter(|file| root.exists(&file.kept))
         {
             let target = root.path(original);
             if let Some(directory) = target.parent().filter(|directory| !directory.exists()) {
-                files::make_folder(directory, 0o755)?;
+                files::create_dir(directory, 0o755)?;
             }
             files::rename(&root.path(kept), &target)?;
         }
 
         cias_platform::pmxcfs::write_shared(
-            &root.path(&self.kind.file(&self.node, self.id)),
-            files::encoded(&self.config),
+            &root.path(&self.kind.config_file(&self.node, self.id)),
+            files::encode_lossless(&self.config),
         )?;
         files::remove(&root.path(&record_file(&self.name)))?;
-        disk::sync(root)
+        disk::sync_pmxcfs(root)
     }
 }

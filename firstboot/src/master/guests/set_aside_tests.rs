@@ -1,15 +1,15 @@
 //! A returning node's old copies, the way back to them, and migrations that would overwrite a file.
 
-use super::config::{self, Config};
-use super::moves::{self, Move, Way};
+use super::config::{self, GuestConfig};
+use super::moves::{self, GuestMove, MoveMethod};
 use super::restore_tests::{cluster, put};
 use super::set_aside::{self, SetAsideCopy};
 use super::{migration_target, returned};
-use crate::cluster::peers::Peer;
-use crate::host::outcome::Class;
+use crate::cluster::peers::ClusterPeer;
+use crate::host::outcome::ErrorClass;
 use crate::host::system::Sysroot;
-use crate::services::guests::own::Kind;
-use crate::site::NodeAddress;
+use crate::services::guests::own::GuestKind;
+use crate::site::NodeIdentity;
 use crate::state::journal::Journal;
 use cias_platform::programs::Fake;
 
@@ -23,17 +23,17 @@ const UNTOUCHED: [&str; 2] = [
 ];
 
 /// Sets up the node a, which returns after its guest 101 was restored on b.
-fn come_back(root: &Sysroot) {
-    put(root, &config::aside("a", 101), GUEST);
-    put(root, &config::file("b", 101), GUEST);
+fn set_up_returning_node(root: &Sysroot) {
+    put(root, &config::set_aside_vm_file("a", 101), GUEST);
+    put(root, &config::vm_config_file("b", 101), GUEST);
     [DISK, STATE]
         .iter()
         .chain(&UNTOUCHED)
         .for_each(|file| put(root, file, "newest"));
 }
 
-fn target() -> Peer {
-    Peer {
+fn target() -> ClusterPeer {
+    ClusterPeer {
         name: "b".to_owned(),
         address: [10, 254, 1, 1].into(),
         keys: None,
@@ -43,17 +43,17 @@ fn target() -> Peer {
 
 fn settle(root: &Sysroot) -> Option<SetAsideCopy> {
     let leftover = returned::leftovers(root, "a", &["old".to_owned()]).pop()?;
-    returned::settle(&Fake::default().on(root.clone()), "a", &leftover).unwrap()
+    returned::retire_old_copy(&Fake::default().on(root.clone()), "a", &leftover).unwrap()
 }
 
 #[test]
 fn a_returning_node_renames_its_local_disks_once_the_move_has_ended() {
     let tree = cluster();
     let root = tree.root();
-    come_back(&root);
-    let guest_move = Move::new(101, "a", "b", Way::Restore(String::new()));
+    set_up_returning_node(&root);
+    let guest_move = GuestMove::new(101, "a", "b", MoveMethod::Restore(String::new()));
     guest_move.write(&root).unwrap();
-    assert_eq!((settle(&root), root.has(DISK)), (None, true));
+    assert_eq!((settle(&root), root.exists(DISK)), (None, true));
 
     guest_move.remove(&root).unwrap();
     let copy = settle(&root).unwrap();
@@ -67,8 +67,8 @@ fn a_returning_node_renames_its_local_disks_once_the_move_has_ended() {
     for file in &copy.files {
         assert_eq!(
             (
-                root.has(&file.original),
-                root.text(&file.kept).unwrap().as_str()
+                root.exists(&file.original),
+                root.read_text(&file.kept).unwrap().as_str()
             ),
             (false, "newest")
         );
@@ -78,7 +78,7 @@ fn a_returning_node_renames_its_local_disks_once_the_move_has_ended() {
             file.kept
         );
     }
-    assert!(UNTOUCHED.iter().all(|file| root.has(file)));
+    assert!(UNTOUCHED.iter().all(|file| root.exists(file)));
     assert!(
         copy.describe(&root)
             .contains(&format!("`cias revert {}`", copy.name))
@@ -93,7 +93,7 @@ fn a_returning_node_renames_its_local_disks_once_the_move_has_ended() {
 fn a_renaming_that_was_cut_short_goes_on_under_the_same_name() {
     let tree = cluster();
     let root = tree.root();
-    come_back(&root);
+    set_up_returning_node(&root);
     let copy = settle(&root).unwrap();
     let record = serde_json::to_string(&SetAsideCopy {
         is_complete: false,
@@ -105,11 +105,11 @@ fn a_renaming_that_was_cut_short_goes_on_under_the_same_name() {
         &format!("/etc/pve/priv/cias/set-aside/{}", copy.name),
         &record,
     );
-    put(&root, &config::aside("a", 101), GUEST);
+    put(&root, &config::set_aside_vm_file("a", 101), GUEST);
     std::fs::rename(root.path(&copy.files[1].kept), root.path(STATE)).unwrap();
 
     assert_eq!(settle(&root), Some(copy));
-    assert!(!root.has(STATE));
+    assert!(!root.exists(STATE));
 }
 
 /// Release 0.2.0 left `ID.conf.dead` for ever, also after the guest had migrated back.
@@ -118,12 +118,15 @@ fn disks_that_a_guest_uses_or_that_are_arriving_keep_their_names() {
     for (node, text) in [("a", GUEST), ("b", "lock: migrate\n")] {
         let tree = cluster();
         let root = tree.root();
-        come_back(&root);
-        std::fs::remove_file(root.path(&config::file("b", 101))).unwrap();
-        put(&root, &config::file(node, 101), text);
+        set_up_returning_node(&root);
+        std::fs::remove_file(root.path(&config::vm_config_file("b", 101))).unwrap();
+        put(&root, &config::vm_config_file(node, 101), text);
 
-        assert_eq!((settle(&root), root.has(DISK)), (None, true));
-        assert_eq!(root.has(&config::aside("a", 101)), node == "b");
+        assert_eq!((settle(&root), root.exists(DISK)), (None, true));
+        assert_eq!(
+            root.exists(&config::set_aside_vm_file("a", 101)),
+            node == "b"
+        );
     }
 }
 
@@ -131,12 +134,12 @@ fn disks_that_a_guest_uses_or_that_are_arriving_keep_their_names() {
 fn a_node_that_returns_while_its_removal_restores_a_guest_keeps_it() {
     let tree = cluster();
     let root = tree.root();
-    come_back(&root);
-    std::fs::remove_file(root.path(&config::file("b", 101))).unwrap();
-    put(&root, &moves::adoption_marker(Kind::Machine, "a", 101), "");
+    set_up_returning_node(&root);
+    std::fs::remove_file(root.path(&config::vm_config_file("b", 101))).unwrap();
+    put(&root, &moves::adoption_marker(GuestKind::Vm, "a", 101), "");
 
-    assert_eq!((settle(&root), root.has(DISK)), (None, true));
-    assert_eq!(config::owner(&root, 101).as_deref(), Some("a"));
+    assert_eq!((settle(&root), root.exists(DISK)), (None, true));
+    assert_eq!(config::vm_owner(&root, 101).as_deref(), Some("a"));
 }
 
 #[test]
@@ -157,7 +160,7 @@ fn a_server_that_was_removed_and_has_joined_again_offers_the_disks_that_it_moved
 
     settle(&root).unwrap().reinstate(&root).unwrap();
     assert_eq!(
-        (root.text(DISK).unwrap().as_str(), settle(&root)),
+        (root.read_text(DISK).unwrap().as_str(), settle(&root)),
         ("newest", None)
     );
 }
@@ -166,14 +169,14 @@ fn a_server_that_was_removed_and_has_joined_again_offers_the_disks_that_it_moved
 fn going_back_overwrites_nothing_and_needs_all_disks() {
     let tree = cluster();
     let root = tree.root();
-    come_back(&root);
+    set_up_returning_node(&root);
     let copy = settle(&root).unwrap();
     let refusal = || copy.reinstate(&root).unwrap_err().to_string();
     assert!(refusal().contains("belongs to b"));
 
-    std::fs::remove_file(root.path(&config::file("b", 101))).unwrap();
+    std::fs::remove_file(root.path(&config::vm_config_file("b", 101))).unwrap();
     put(&root, STATE, "somebody's");
-    assert!(refusal().contains("is in the way") && !root.has(DISK));
+    assert!(refusal().contains("is in the way") && !root.exists(DISK));
     std::fs::rename(root.path(UNTOUCHED[0]), root.path("/data.raw")).unwrap();
     std::fs::remove_file(root.path(STATE)).unwrap();
     assert!(refusal().contains("virtio1, does not exist"));
@@ -181,7 +184,7 @@ fn going_back_overwrites_nothing_and_needs_all_disks() {
     put(&root, UNTOUCHED[0], "");
     copy.reinstate(&root).unwrap();
     assert_eq!(
-        [DISK, &config::file("a", 101)].map(|file| root.text(file).unwrap()),
+        [DISK, &config::vm_config_file("a", 101)].map(|file| root.read_text(file).unwrap()),
         ["newest", GUEST]
     );
     assert_eq!(set_aside::all(&root), []);
@@ -191,21 +194,21 @@ fn going_back_overwrites_nothing_and_needs_all_disks() {
 fn a_containers_directory_is_set_aside_and_forgotten_only_when_a_person_has_deleted_it() {
     let tree = cluster();
     let root = tree.root();
-    let file = config::aside_of(Kind::Container, "a", 110);
+    let file = config::set_aside_file(GuestKind::Container, "a", 110);
     put(&root, &file, "VE_PRIVATE=\"/var/lib/vz/private/$VEID\"\n");
     put(&root, "/var/lib/vz/private/110/etc/hostname", "ct");
 
-    let copy = set_aside::keep(
+    let copy = set_aside::set_guest_aside(
         &root,
         "a",
-        &Config::read(&root, &file).unwrap(),
+        &GuestConfig::read(&root, &file).unwrap(),
         &file,
         Vec::new(),
     )
     .unwrap();
     assert!(
-        root.has(&format!("{}/etc/hostname", copy.files[0].kept))
-            && !root.has("/var/lib/vz/private/110")
+        root.exists(&format!("{}/etc/hostname", copy.files[0].kept))
+            && !root.exists("/var/lib/vz/private/110")
     );
     set_aside::forget_deleted(&root, "a").unwrap();
     assert_eq!(set_aside::all(&root).len(), 1);
@@ -221,51 +224,55 @@ fn a_migration_is_refused_while_the_target_restores_the_same_number() {
     let root = tree.root();
     put(
         &root,
-        &config::file("a", 101),
+        &config::vm_config_file("a", 101),
         "virtio0: a_mfs:101/data.raw\n",
     );
     let fake = Fake::default();
     let check =
-        || migration_target::check(&fake.on(root.clone()), Kind::Machine, 101, "a", &target());
+        || migration_target::check(&fake.on(root.clone()), GuestKind::Vm, 101, "a", &target());
     check().unwrap();
     assert!(
         fake.lines().is_empty(),
         "nothing is copied, so nobody is asked"
     );
 
-    put(&root, &format!("{}.4160.tmp", config::file("b", 101)), "");
-    assert_eq!(Class::of(&check().unwrap_err()), Class::Refused);
+    put(
+        &root,
+        &format!("{}.4160.tmp", config::vm_config_file("b", 101)),
+        "",
+    );
+    assert_eq!(ErrorClass::of(&check().unwrap_err()), ErrorClass::Refused);
 }
 
 #[test]
-fn a_migration_needs_the_targets_word_that_it_has_none_of_the_files() {
+fn a_migration_needs_the_target_to_confirm_that_it_has_none_of_the_files() {
     let tree = cluster();
     let root = tree.root();
-    let place = NodeAddress {
+    let place = NodeIdentity {
         address: [10, 254, 0, 1].into(),
         name: "a".into(),
         fqdn: "a.x".into(),
     };
     Journal::open(&root)
         .unwrap()
-        .update(|state| state.place = Some(place))
+        .update(|state| state.identity = Some(place))
         .unwrap();
     // `qm migrate` also copies an image that the configuration does not name.
     put(
         &root,
-        &config::file("a", 101),
+        &config::vm_config_file("a", 101),
         "virtio0: a_mfs:101/data.raw\n",
     );
     put(&root, DISK, "");
     let check = |answer: &str| {
         let fake = Fake::default().prints("ssh", answer);
-        migration_target::check(&fake.on(root.clone()), Kind::Machine, 101, "a", &target())
+        migration_target::check(&fake.on(root.clone()), GuestKind::Vm, 101, "a", &target())
     };
 
     check("Welcome\nchecked\n").unwrap();
     assert!(check("").unwrap_err().to_string().contains("has not said"));
     let refusal = check(&format!("exists {DISK}\nchecked\n")).unwrap_err();
-    assert_eq!(Class::of(&refusal), Class::Refused);
+    assert_eq!(ErrorClass::of(&refusal), ErrorClass::Refused);
     assert!(
         refusal
             .to_string()

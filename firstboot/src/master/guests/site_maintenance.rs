@@ -10,17 +10,17 @@ use anyhow::Result;
 use crate::host::files;
 use crate::host::system::Sysroot;
 
-const FILE: &str = "/var/lib/cias/site-maintenance";
+const MARKER_FILE: &str = "/var/lib/cias/site-maintenance";
 
 /// Begins the maintenance on this node. It lasts across a reboot.
 pub fn begin(root: &Sysroot) -> Result<()> {
-    files::write(&root.path(FILE), "", 0o644)
+    files::write(&root.path(MARKER_FILE), "", 0o644)
 }
 
 pub fn end(root: &Sysroot) -> Result<()> {
-    files::remove(&root.path(FILE))
+    files::remove(&root.path(MARKER_FILE))
 }
 
-pub fn is_on(root: &Sysroot) -> bool {
-    root.has(FILE)
+pub fn is_active(root: &Sysroot) -> bool {
+    root.exists(MARKER_FILE)
 }

@@ -8,14 +8,14 @@ use anyhow::{Result, ensure};
 use cias_platform::guests::commands;
 use nix::sys::signal::Signal;
 
-use super::acpi::{self, ends_within};
-use super::config::{Config, Disks};
+use super::acpi::{self, wait_for_exit};
+use super::config::{DiskSharing, GuestConfig};
 use super::processes;
 use super::volume::LOCAL_STORAGE_PATH;
 use crate::host::mounts;
 use crate::host::runner::Command;
 use crate::host::system::System;
-use crate::services::guests::own::Kind;
+use crate::services::guests::own::GuestKind;
 
 /// How long a guest may take to shut down; as long as for a migration.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_mins(2);
@@ -27,7 +27,7 @@ const SIGNAL_TIMEOUT: Duration = Duration::from_secs(15);
 /// VM thaws.
 pub fn disconnect(system: &System, id: u32) -> Result<()> {
     let prefix = format!("tap{id}i");
-    for interface in system.root.names("/sys/class/net") {
+    for interface in system.root.list_dir("/sys/class/net") {
         if interface.starts_with(&prefix) {
             system
                 .runner
@@ -38,13 +38,15 @@ pub fn disconnect(system: &System, id: u32) -> Result<()> {
 }
 
 /// Stops `guest` if it runs on this node.
-pub fn shut_down(system: &System, guest: &Config) -> Result<()> {
+pub fn shut_down(system: &System, guest: &GuestConfig) -> Result<()> {
     match guest.kind {
-        Kind::Machine if guest.disks == Disks::Local => shut_down_local_vm(system, guest.id),
+        GuestKind::Vm if guest.disk_sharing == DiskSharing::Local => {
+            shut_down_local_vm(system, guest.id)
+        }
         // A guest with a shared disk must not run for another moment, because its restored copy
         // uses that disk.
-        Kind::Machine => kill(system, guest.id),
-        Kind::Container => stop_container(system, guest.id),
+        GuestKind::Vm => kill_vm(system, guest.id),
+        GuestKind::Container => stop_container(system, guest.id),
     }
 }
 
@@ -56,7 +58,7 @@ pub fn shut_down_local_vm(system: &System, id: u32) -> Result<()> {
     }
 
     disconnect(system, id)?;
-    send(system, id, Signal::SIGCONT);
+    signal_vm(system, id, Signal::SIGCONT);
     let Err(error) = acpi::shut_down(system, id, SHUTDOWN_TIMEOUT) else {
         log::info!("guests: the old copy of {id} has shut down cleanly");
         return Ok(());
@@ -64,24 +66,24 @@ pub fn shut_down_local_vm(system: &System, id: u32) -> Result<()> {
     log::info!("guests: the old copy of {id} is ended: {error:#}");
 
     // QEMU still flushes its disks on this signal.
-    send(system, id, Signal::SIGTERM);
-    if ends_within(system, id, SIGNAL_TIMEOUT)? {
+    signal_vm(system, id, Signal::SIGTERM);
+    if wait_for_exit(system, id, SIGNAL_TIMEOUT)? {
         Ok(())
     } else {
-        kill(system, id)
+        kill_vm(system, id)
     }
 }
 
-fn kill(system: &System, id: u32) -> Result<()> {
-    send(system, id, Signal::SIGKILL);
+fn kill_vm(system: &System, id: u32) -> Result<()> {
+    signal_vm(system, id, Signal::SIGKILL);
     ensure!(
-        ends_within(system, id, SIGNAL_TIMEOUT)?,
+        wait_for_exit(system, id, SIGNAL_TIMEOUT)?,
         "the old copy of guest {id} does not end: reset this node"
     );
     Ok(())
 }
 
-fn send(system: &System, id: u32, signal: Signal) {
+fn signal_vm(system: &System, id: u32, signal: Signal) {
     if let Some(process) = processes::running(&system.root).remove(&id) {
         processes::signal(process, signal);
     }
@@ -97,7 +99,7 @@ fn stop_container(system: &System, id: u32) -> Result<()> {
     if is_mounted {
         system
             .runner
-            .run(&commands::stop_container(id).limit(SHUTDOWN_TIMEOUT * 2))?;
+            .run(&commands::stop_container(id).timeout(SHUTDOWN_TIMEOUT * 2))?;
     }
     Ok(())
 }

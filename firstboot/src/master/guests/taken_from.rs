@@ -9,24 +9,28 @@ use anyhow::Result;
 use crate::host::files;
 use crate::host::system::Sysroot;
 
-const DIRECTORY: &str = "/var/lib/cias/taken-from";
+const TAKEN_FROM_DIRECTORY: &str = "/var/lib/cias/taken-from";
 
 /// Adds a node. This must succeed before any guest is taken from it.
-pub fn note(root: &Sysroot, node: &str) -> Result<()> {
-    files::make_folder(&root.path(DIRECTORY), 0o755)?;
-    files::write_if_changed(&root.path(&format!("{DIRECTORY}/{node}")), "", 0o644)?;
+pub fn record(root: &Sysroot, node: &str) -> Result<()> {
+    files::create_dir(&root.path(TAKEN_FROM_DIRECTORY), 0o755)?;
+    files::write_if_changed(
+        &root.path(&format!("{TAKEN_FROM_DIRECTORY}/{node}")),
+        "",
+        0o644,
+    )?;
     Ok(())
 }
 
-pub fn has(root: &Sysroot, node: &str) -> bool {
-    root.has(&format!("{DIRECTORY}/{node}"))
+pub fn contains(root: &Sysroot, node: &str) -> bool {
+    root.exists(&format!("{TAKEN_FROM_DIRECTORY}/{node}"))
 }
 
 /// Removes each node that `has_caught_up`, which means that it runs only its own guests again.
 pub fn forget(root: &Sysroot, has_caught_up: impl Fn(&str) -> bool) -> Result<()> {
-    for node in root.names(DIRECTORY) {
+    for node in root.list_dir(TAKEN_FROM_DIRECTORY) {
         if has_caught_up(&node) {
-            files::remove(&root.path(&format!("{DIRECTORY}/{node}")))?;
+            files::remove(&root.path(&format!("{TAKEN_FROM_DIRECTORY}/{node}")))?;
         }
     }
     Ok(())

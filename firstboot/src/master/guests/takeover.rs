@@ -2,28 +2,28 @@
 
 use std::time::Duration;
 
-use super::config::{Config, Disks};
-use super::silence::{Gone, LocalGuests};
-use super::terms::Handling;
-use crate::services::guests::own::Kind;
+use super::config::{DiskSharing, GuestConfig};
+use super::silence::{LocalGuestState, LostNode};
+use super::terms::FencingClass;
+use crate::services::guests::own::GuestKind;
 use crate::site::Site;
 
 /// What the Master does with one guest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Decision {
+pub enum TakeoverDecision {
     /// Nothing, because the guest was not running.
     Ignore,
     /// Start or restore the guest on another node.
     Take,
     /// Leave the guest where it is, and report why.
-    Leave(Obstacle),
+    Leave(ReasonToLeave),
 }
 
 /// Why a guest stays on a lost node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Obstacle {
+pub enum ReasonToLeave {
     /// Nothing is known to have stopped the node's guests.
-    Unguarded,
+    NotFenced,
     /// Containers are not frozen.
     Container,
     /// The guest uses a device of that node.
@@ -36,12 +36,12 @@ pub enum Obstacle {
     LocalDisk(Option<Duration>),
 }
 
-impl Obstacle {
+impl ReasonToLeave {
     /// The text for the administrator, about a guest of the node `node`.
     pub fn explain(self, node: &str) -> String {
         let advice = format!("if it is off, say `cias dead {node}`");
         match self {
-            Self::Unguarded => {
+            Self::NotFenced => {
                 format!(
                     "STAYS DOWN: it may still run, because that node had no armed watchdog, has guests.takeover = \"leave\", \
                      or stayed online after its last heartbeat; {advice}"
@@ -74,9 +74,9 @@ impl Obstacle {
 }
 
 /// A guest of a lost node.
-pub struct Candidate<'a> {
+pub struct TakeoverCandidate<'a> {
     pub id: u32,
-    pub config: &'a Config,
+    pub config: &'a GuestConfig,
     /// The guest was on its way to that node, which may have started it.
     pub was_arriving: bool,
 }
@@ -86,57 +86,59 @@ pub struct Candidate<'a> {
 /// [`automatic_restore_delay`]: super::terms::automatic_restore_delay
 pub fn decide(
     site: &Site,
-    lost: &Gone,
+    lost: &LostNode,
     restore_delay: Option<Duration>,
-    guest: &Candidate,
-) -> Decision {
+    guest: &TakeoverCandidate,
+) -> TakeoverDecision {
     let config = guest.config;
-    let is_container = config.kind == Kind::Container;
+    let is_container = config.kind == GuestKind::Container;
     let announced = lost
-        .ran
+        .running_guests
         .as_ref()
         .and_then(|ran| ran.get(&guest.id))
         .copied();
 
     // Where the heartbeat cannot tell whether the guest was running, one that starts at boot is
     // assumed to have been.
-    let is_state_unknown = lost.ran.is_none() || is_container || lost.declared.is_some();
+    let is_state_unknown =
+        lost.running_guests.is_none() || is_container || lost.declared_dead_at.is_some();
     let may_have_run =
         announced.is_some() || guest.was_arriving || (is_state_unknown && config.starts_at_boot);
     if !may_have_run {
-        return Decision::Ignore;
+        return TakeoverDecision::Ignore;
     }
-    if lost.declared.is_some() {
-        return Decision::Take;
+    if lost.declared_dead_at.is_some() {
+        return TakeoverDecision::Take;
     }
 
-    let needs_restore = config.disks != Disks::Shared && site.gateway_vm() != Some(guest.id);
-    let is_restore_due = lost.local_guests == LocalGuests::ToRestore && restore_delay.is_some();
+    let needs_restore =
+        config.disk_sharing != DiskSharing::Shared && site.gateway_vm() != Some(guest.id);
+    let is_restore_due = lost.local_guests == LocalGuestState::ToRestore && restore_delay.is_some();
     let may_still_run = match announced {
-        Some(Handling::Pinned) => true,
-        Some(Handling::Local) => lost.local_guests == LocalGuests::MayRun,
+        Some(FencingClass::Pinned) => true,
+        Some(FencingClass::Local) => lost.local_guests == LocalGuestState::MayRun,
         _ => false,
     };
 
     let obstacle = if is_container {
-        Obstacle::Container
-    } else if config.has_devices {
-        Obstacle::Device
-    } else if !lost.is_guarded || !site.guests.restart() {
-        Obstacle::Unguarded
+        ReasonToLeave::Container
+    } else if config.is_bound_to_node {
+        ReasonToLeave::Device
+    } else if !lost.is_fenced || !site.guests.restarts_elsewhere() {
+        ReasonToLeave::NotFenced
     } else if config.has_unfenceable_disk() {
-        Obstacle::Unfenceable
+        ReasonToLeave::Unfenceable
     } else if needs_restore && !is_restore_due {
         // A guest that its node never freezes is never restored automatically, so no delay is
         // promised.
-        let is_pinned = announced == Some(Handling::Pinned);
-        Obstacle::LocalDisk(if is_pinned { None } else { restore_delay })
+        let is_pinned = announced == Some(FencingClass::Pinned);
+        ReasonToLeave::LocalDisk(if is_pinned { None } else { restore_delay })
     } else if may_still_run {
-        Obstacle::NotFrozen
+        ReasonToLeave::NotFrozen
     } else {
-        return Decision::Take;
+        return TakeoverDecision::Take;
     };
-    Decision::Leave(obstacle)
+    TakeoverDecision::Leave(obstacle)
 }
 
 #[cfg(test)]
@@ -147,38 +149,38 @@ mod tests {
     use crate::tree::Tree;
 
     const DELAY: Option<Duration> = Some(Duration::from_mins(30));
-    const WAITS: Decision = Decision::Leave(Obstacle::LocalDisk(DELAY));
+    const WAITS: TakeoverDecision = TakeoverDecision::Leave(ReasonToLeave::LocalDisk(DELAY));
 
     const LOCAL: &str = "virtio0: local:100/a.raw";
     const SHARED: &str = "virtio0: nas:100/a.raw";
     const MIXED: &str = "virtio0: local:100/a.raw\\nvirtio1: nas:100/b.raw";
     const ISCSI: &str = "virtio0: san:0.0.1.scsi-1";
 
-    fn read(text: &str) -> Config {
+    fn read(text: &str) -> GuestConfig {
         let tree = Tree::from_text(&format!(
             "/etc/pve/storage.cfg = nfs: nas\\n\\tpath /mnt/pve/nas\\n\\niscsi: san\\n\\tportal x\n\
              /etc/pve/nodes/b/qemu-server/100.conf = {text}\n"
         ));
-        Config::read(&tree.root(), &config::file("b", 100)).unwrap()
+        GuestConfig::read(&tree.root(), &config::vm_config_file("b", 100)).unwrap()
     }
 
-    fn gone(handling: Handling, local_guests: LocalGuests) -> Gone {
+    fn lost_node(handling: FencingClass, local_guests: LocalGuestState) -> LostNode {
         let ran = Some([(100, handling)].into());
-        Gone {
-            heard: Duration::ZERO,
-            ran,
-            is_guarded: true,
+        LostNode {
+            last_heard: Duration::ZERO,
+            running_guests: ran,
+            is_fenced: true,
             local_guests,
-            declared: None,
+            declared_dead_at: None,
         }
     }
 
-    fn decision(site: &Site, gone: &Gone, config: &Config) -> Decision {
+    fn decision(site: &Site, gone: &LostNode, config: &GuestConfig) -> TakeoverDecision {
         decide(
             site,
             gone,
             DELAY,
-            &Candidate {
+            &TakeoverCandidate {
                 id: 100,
                 config,
                 was_arriving: false,
@@ -188,25 +190,38 @@ mod tests {
 
     #[test]
     fn both_sides_agree_on_each_kind_of_guest() {
-        let unfenceable = Decision::Leave(Obstacle::Unfenceable);
-        let device = Decision::Leave(Obstacle::Device);
+        let unfenceable = TakeoverDecision::Leave(ReasonToLeave::Unfenceable);
+        let device = TakeoverDecision::Leave(ReasonToLeave::Device);
         for (text, handling, at_first, when_due) in [
-            (SHARED, Handling::Movable, Decision::Take, Decision::Take),
-            (LOCAL, Handling::Local, WAITS, Decision::Take),
-            (MIXED, Handling::Movable, WAITS, Decision::Take),
-            (ISCSI, Handling::Pinned, unfenceable, unfenceable),
-            ("hostpci0: 01:00.0", Handling::Pinned, device, device),
+            (
+                SHARED,
+                FencingClass::Movable,
+                TakeoverDecision::Take,
+                TakeoverDecision::Take,
+            ),
+            (LOCAL, FencingClass::Local, WAITS, TakeoverDecision::Take),
+            (MIXED, FencingClass::Movable, WAITS, TakeoverDecision::Take),
+            (ISCSI, FencingClass::Pinned, unfenceable, unfenceable),
+            ("hostpci0: 01:00.0", FencingClass::Pinned, device, device),
         ] {
             let site = example_site();
             let config = read(text);
-            assert_eq!(Handling::of(&config, false, DELAY), handling, "{text}");
+            assert_eq!(FencingClass::of(&config, false, DELAY), handling, "{text}");
             assert_eq!(
-                decision(&site, &gone(handling, LocalGuests::MayRun), &config),
+                decision(
+                    &site,
+                    &lost_node(handling, LocalGuestState::MayRun),
+                    &config
+                ),
                 at_first,
                 "{text}"
             );
             assert_eq!(
-                decision(&site, &gone(handling, LocalGuests::ToRestore), &config),
+                decision(
+                    &site,
+                    &lost_node(handling, LocalGuestState::ToRestore),
+                    &config
+                ),
                 when_due,
                 "{text}"
             );
@@ -220,55 +235,64 @@ mod tests {
              netmask = \"255.255.255.0\"\ngateway = \"192.168.56.1\"\n",
         );
         let config = read(LOCAL);
-        let frozen = gone(Handling::Movable, LocalGuests::Frozen);
+        let frozen = lost_node(FencingClass::Movable, LocalGuestState::Frozen);
 
-        assert_eq!(Handling::of(&config, true, DELAY), Handling::Movable);
-        assert_eq!(decision(&with_gateway, &frozen, &config), Decision::Take);
+        assert_eq!(
+            FencingClass::of(&config, true, DELAY),
+            FencingClass::Movable
+        );
+        assert_eq!(
+            decision(&with_gateway, &frozen, &config),
+            TakeoverDecision::Take
+        );
         assert_eq!(decision(&example_site(), &frozen, &config), WAITS);
     }
 
     #[test]
-    fn the_nodes_word_counts_where_the_configuration_has_changed_since() {
-        let running = gone(Handling::Local, LocalGuests::MayRun);
+    fn the_nodes_announcement_counts_if_the_configuration_has_changed_since() {
+        let running = lost_node(FencingClass::Local, LocalGuestState::MayRun);
         assert_eq!(
             decision(&example_site(), &running, &read(SHARED)),
-            Decision::Leave(Obstacle::NotFrozen)
+            TakeoverDecision::Leave(ReasonToLeave::NotFrozen)
         );
     }
 
     #[test]
-    fn containers_and_guests_on_iscsi_move_by_a_persons_word() {
+    fn containers_and_guests_on_iscsi_move_once_their_node_is_declared_dead() {
         let site = example_site();
-        let container = Config {
-            kind: Kind::Container,
+        let container = GuestConfig {
+            kind: GuestKind::Container,
             starts_at_boot: true,
             ..read(SHARED)
         };
-        let unheard = Gone {
-            ran: Some([].into()),
-            ..gone(Handling::Movable, LocalGuests::ToRestore)
+        let unheard = LostNode {
+            running_guests: Some([].into()),
+            ..lost_node(FencingClass::Movable, LocalGuestState::ToRestore)
         };
         assert_eq!(
             decision(&site, &unheard, &container),
-            Decision::Leave(Obstacle::Container)
+            TakeoverDecision::Leave(ReasonToLeave::Container)
         );
 
         let declared = Some(Duration::from_secs(1));
         assert_eq!(
             decision(
                 &site,
-                &Gone {
-                    declared,
+                &LostNode {
+                    declared_dead_at: declared,
                     ..unheard
                 },
                 &container
             ),
-            Decision::Take
+            TakeoverDecision::Take
         );
-        let pinned = Gone {
-            declared,
-            ..gone(Handling::Pinned, LocalGuests::MayRun)
+        let pinned = LostNode {
+            declared_dead_at: declared,
+            ..lost_node(FencingClass::Pinned, LocalGuestState::MayRun)
         };
-        assert_eq!(decision(&site, &pinned, &read(ISCSI)), Decision::Take);
+        assert_eq!(
+            decision(&site, &pinned, &read(ISCSI)),
+            TakeoverDecision::Take
+        );
     }
 }

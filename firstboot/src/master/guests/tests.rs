@@ -1,11 +1,11 @@
 //! Configurations and placement. `ci/soak` tests them with the real daemons.
 
 use super::archive;
-use super::config::{self, Config, Disks};
-use super::moves::Ownership;
-use super::plan::{self, Room};
-use super::volume::{Location, Role};
-use crate::services::guests::own::Kind;
+use super::config::{self, DiskSharing, GuestConfig};
+use super::moves::GuestOwnership;
+use super::plan::{self, ClusterCapacity};
+use super::volume::{VolumeLocation, VolumeRole};
+use crate::services::guests::own::GuestKind;
 use crate::tree::Tree;
 
 /// The nodes a, which has the guest 101 with this configuration, and b.
@@ -21,26 +21,27 @@ fn only_the_disks_in_use_say_where_a_guest_can_run() {
     for (text, disks, has_devices) in [
         (
             "virtio0: a_mfs:101/a.raw\\nide2: local:iso/a.iso,media=cdrom\\nunused0: local:101/b.raw\\nscsihw: lsi",
-            Disks::Shared,
+            DiskSharing::Shared,
             false,
         ),
         (
             "#ide0: local:x\\nsata1: cache=none,file=nas:101/a.raw\\n[old]\\nide0: local:101/a.raw",
-            Disks::Shared,
+            DiskSharing::Shared,
             false,
         ),
         (
             "virtio0: /mnt/mfs/a.raw\\nvirtio10: own:101/a.raw",
-            Disks::Mixed,
+            DiskSharing::Mixed,
             false,
         ),
-        ("ide0: /mnt/mfs2/a.raw", Disks::Local, false),
-        ("scsi0: /dev/sdb", Disks::Local, true),
-        ("hostpci0: 01:00.0", Disks::Shared, true),
+        ("ide0: /mnt/mfs2/a.raw", DiskSharing::Local, false),
+        ("scsi0: /dev/sdb", DiskSharing::Local, true),
+        ("hostpci0: 01:00.0", DiskSharing::Shared, true),
     ] {
-        let guest = Config::read(&cluster(text).root(), &config::file("a", 101)).unwrap();
+        let guest =
+            GuestConfig::read(&cluster(text).root(), &config::vm_config_file("a", 101)).unwrap();
         assert_eq!(
-            (guest.disks, guest.has_devices),
+            (guest.disk_sharing, guest.is_bound_to_node),
             (disks, has_devices),
             "{text}"
         );
@@ -61,31 +62,31 @@ fn the_newest_finished_archive_is_taken_also_if_it_is_compressed() {
         names.map(|end| path(end) + " = x").join("\n")
     ));
     assert_eq!(
-        [101, 102].map(|id| archive::newest(&tree.root(), Kind::Machine, id, None)),
+        [101, 102].map(|id| archive::newest(&tree.root(), GuestKind::Vm, id, None)),
         [Some(path(names[1])), None]
     );
 }
 
 #[test]
-fn guests_spread_over_the_nodes_and_only_a_real_gateway_goes_to_the_master_without_room() {
+fn guests_spread_over_the_nodes_and_only_a_real_gateway_goes_to_a_full_master() {
     for (gateway, last) in [
         (Some(100), "master"),
         (None, "no node has enough free memory"),
     ] {
         let free = [("master", 9000), ("b", 6000), ("c", 7000)]
             .map(|(name, free)| (name.to_owned(), free));
-        let mut capacity = Room {
+        let mut capacity = ClusterCapacity {
             master: "master".to_owned(),
-            free: free.into(),
+            free_mib: free.into(),
             gateway,
         };
-        let guest = Config {
-            memory: 4096,
-            ..Config::default()
+        let guest = GuestConfig {
+            memory_mib: 4096,
+            ..GuestConfig::default()
         };
         let nodes = [101, 102, 103, 104, 100].map(|id| {
             capacity
-                .place(id, &guest, || None)
+                .schedule(id, &guest, || None)
                 .map_or_else(String::from, |(node, _)| node)
         });
         assert_eq!(
@@ -100,7 +101,8 @@ fn a_vm_is_read_with_its_volumes_devices_and_identity() {
     let text = "name: web\\nargs: -a b:c\\nnet0: virtio=aa:00:00:00:00:01,bridge=vmbr0\\nusb0: spice\\nusb1: host=1-2\\n\
                 serial0: /dev/ttyS0\\nide2: local:iso/a.iso,media=cdrom\\nide3: none,media=cdrom\\nscsi0: san:0.0.1.scsi-1\\n\
                 virtio0: local:9/base-9-disk-1.raw/101/b.qcow2\\nunused0: a_mfs:101/c.raw\\n[old]\\nvmstate: local:101/s.raw";
-    let guest = Config::read(&cluster(text).root(), &config::file("a", 101)).unwrap();
+    let guest =
+        GuestConfig::read(&cluster(text).root(), &config::vm_config_file("a", 101)).unwrap();
 
     let all = guest.volumes.iter().chain(&guest.snapshot_volumes);
     let volumes: Vec<_> = all
@@ -110,31 +112,34 @@ fn a_vm_is_read_with_its_volumes_devices_and_identity() {
         volumes,
         [
             (
-                Role::Cd,
-                Location::Local,
+                VolumeRole::Cd,
+                VolumeLocation::Local,
                 Some("/var/lib/vz/template/iso/a.iso")
             ),
-            (Role::Disk, Location::Unfenceable, None),
+            (VolumeRole::Disk, VolumeLocation::Unfenceable, None),
             (
-                Role::Disk,
-                Location::Local,
+                VolumeRole::Disk,
+                VolumeLocation::Local,
                 Some("/var/lib/vz/images/101/b.qcow2")
             ),
             (
-                Role::Unused,
-                Location::Shared,
+                VolumeRole::Unused,
+                VolumeLocation::Shared,
                 Some("/mnt/mfs/a/images/101/c.raw")
             ),
             (
-                Role::Disk,
-                Location::Local,
+                VolumeRole::Disk,
+                VolumeLocation::Local,
                 Some("/var/lib/vz/images/101/s.raw")
             ),
         ]
     );
-    assert!(guest.has_unfenceable_disk() && guest.disks == Disks::Mixed);
-    assert_eq!(guest.devices, ["usb1", "serial0"]);
-    assert_eq!(archive::identity(&guest), "\"web\" with AA:00:00:00:00:01");
+    assert!(guest.has_unfenceable_disk() && guest.disk_sharing == DiskSharing::Mixed);
+    assert_eq!(guest.passthrough_keys, ["usb1", "serial0"]);
+    assert_eq!(
+        archive::describe_identity(&guest),
+        "\"web\" with AA:00:00:00:00:01"
+    );
     assert_eq!(guest.args, "-a b:c");
 }
 
@@ -152,5 +157,5 @@ fn containers_that_start_at_boot_take_memory_of_their_node() {
 
 #[test]
 fn a_file_system_that_is_gone_disowns_nobody() {
-    assert!(Ownership::read(&Tree::from_text("/etc/pve/\n").root(), "a").is_err());
+    assert!(GuestOwnership::read(&Tree::from_text("/etc/pve/\n").root(), "a").is_err());
 }

@@ -5,41 +5,41 @@ use std::time::Duration;
 
 use anyhow::Result;
 
-use super::Steward;
+use super::FailoverManager;
 use crate::cluster::address_conflict;
 use crate::host::system::System;
 use crate::host::{clock, files};
-use crate::master::guard::state::Phase;
-use crate::master::guard::view::{CALM, View};
+use crate::master::guard::state::ElectorPhase;
+use crate::master::guard::view::{CALM_TICK_INTERVAL, ElectorView};
 use crate::master::mend;
 use crate::services::keepalived::BRIDGE;
-use crate::services::keepalived::service::{self, Running};
-use crate::site::Net;
+use crate::services::keepalived::service::{self, KeepalivedState};
+use crate::site::NetworkConfig;
 
 /// This file exists while the failover manager keeps keepalived stopped. A keepalived that the
 /// administrator has stopped is not started again.
-const STOPPED: &str = "/run/cias/keepalived-rests";
+const KEEPALIVED_STOPPED_MARKER: &str = "/run/cias/keepalived-rests";
 
 /// How often the Master announces its addresses. Neighbours may have heard a former Master in
 /// between.
-const ANNOUNCE: Duration = Duration::from_secs(5);
+const ANNOUNCE_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Runs until the process must exit. Also logs each change of the election daemon's state.
-pub(super) fn keep(manager: &Steward) {
+pub(super) fn run(manager: &FailoverManager) {
     let mut announcer = Announcer::default();
     let mut logged_state = String::new();
     let mut favoured_at = Duration::ZERO;
 
-    manager.repeat("keepalived", |view| {
+    manager.poll_election("keepalived", |view| {
         let stop_reason = reason_to_stop_keepalived(view);
         reconcile_keepalived(manager, stop_reason)?;
 
-        if clock::since(favoured_at) >= CALM {
+        if clock::since(favoured_at) >= CALM_TICK_INTERVAL {
             favoured_at = clock::monotonic();
-            service::favour(&manager.node.root);
+            service::raise_cpu_priority(&manager.node.root);
         }
 
-        let state = sentence(view);
+        let state = describe_election(view);
         if state != logged_state {
             manager.note(&state);
             logged_state = state;
@@ -49,12 +49,12 @@ pub(super) fn keep(manager: &Steward) {
     });
 }
 
-fn reason_to_stop_keepalived(view: &View) -> Option<&str> {
+fn reason_to_stop_keepalived(view: &ElectorView) -> Option<&str> {
     if !view.is_fresh() {
         Some("the election daemon does not answer")
-    } else if view.rests {
+    } else if view.is_keepalived_paused {
         Some(
-            view.against
+            view.vip_refusal
                 .as_deref()
                 .unwrap_or("the election daemon asks for it"),
         )
@@ -64,21 +64,27 @@ fn reason_to_stop_keepalived(view: &View) -> Option<&str> {
 }
 
 /// Stops keepalived if there is a `stop_reason`, and starts it again once there is none.
-fn reconcile_keepalived(manager: &Steward, stop_reason: Option<&str>) -> Result<()> {
+fn reconcile_keepalived(manager: &FailoverManager, stop_reason: Option<&str>) -> Result<()> {
     let root = &manager.node.root;
-    let may_start = stop_reason.is_none() && root.has(&format!("/sys/class/net/{BRIDGE}"));
+    let may_start = stop_reason.is_none() && root.exists(&format!("/sys/class/net/{BRIDGE}"));
 
-    match (service::running(root), stop_reason) {
-        (Running::Crashed, _) => manager.logged(|system| stop(system, "it has crashed")),
-        (Running::Yes, Some(reason)) => manager.logged(|system| stop(system, reason)),
-        (Running::No | Running::Yes, _) if may_start && root.has(STOPPED) => {
-            manager.logged(|system| {
+    match (service::keepalived_state(root), stop_reason) {
+        (KeepalivedState::Crashed, _) => {
+            manager.with_log(|system| stop_keepalived(system, "it has crashed"))
+        }
+        (KeepalivedState::Running, Some(reason)) => {
+            manager.with_log(|system| stop_keepalived(system, reason))
+        }
+        (KeepalivedState::Stopped | KeepalivedState::Running, _)
+            if may_start && root.exists(KEEPALIVED_STOPPED_MARKER) =>
+        {
+            manager.with_log(|system| {
                 log::debug!("keepalived: started again, because this node may hold the VIP");
                 service::start(system)?;
-                files::remove(&root.path(STOPPED))
+                files::remove(&root.path(KEEPALIVED_STOPPED_MARKER))
             })
         }
-        (Running::No | Running::Yes, _) => Ok(()),
+        (KeepalivedState::Stopped | KeepalivedState::Running, _) => Ok(()),
     }
 }
 
@@ -91,14 +97,23 @@ struct Announcer {
 }
 
 impl Announcer {
-    fn poll(&mut self, network: &Net, view: &View, may_hold_vip: bool) -> Result<()> {
+    fn poll(
+        &mut self,
+        network: &NetworkConfig,
+        view: &ElectorView,
+        may_hold_vip: bool,
+    ) -> Result<()> {
         // A node in any other phase than that of a plain voter holds the VIP, and has announced it.
         self.is_contested |= view
-            .living()
-            .any(|(id, status)| id != view.me && status.phase != Phase::Voter);
+            .reachable()
+            .any(|(id, status)| id != view.me && status.phase != ElectorPhase::Voter);
 
-        let has_role = view.is_master || view.takes().is_some();
-        let interval = if self.is_contested { CALM } else { ANNOUNCE };
+        let has_role = view.is_master || view.takeover_term().is_some();
+        let interval = if self.is_contested {
+            CALM_TICK_INTERVAL
+        } else {
+            ANNOUNCE_INTERVAL
+        };
         if has_role && may_hold_vip && clock::since(self.announced_at) >= interval {
             self.announced_at = clock::monotonic();
             self.is_contested = false;
@@ -109,7 +124,7 @@ impl Announcer {
 }
 
 /// Announces by ARP that the VIP and the WAN address are on this node.
-fn announce(network: &Net) -> Result<()> {
+fn announce(network: &NetworkConfig) -> Result<()> {
     address_conflict::announce(BRIDGE, network.vip)?;
     match network.wan_address {
         Some(wan) => address_conflict::announce(BRIDGE, wan.address),
@@ -118,30 +133,30 @@ fn announce(network: &Net) -> Result<()> {
 }
 
 /// Stops keepalived, and removes the addresses that a killed one has left behind.
-fn stop(system: &System, reason: &str) -> Result<()> {
+fn stop_keepalived(system: &System, reason: &str) -> Result<()> {
     log::debug!("keepalived: stopped: {reason}");
-    files::write(&system.root.path(STOPPED), "", 0o644)?;
+    files::write(&system.root.path(KEEPALIVED_STOPPED_MARKER), "", 0o644)?;
 
     // The addresses must go even if keepalived does not stop.
-    let stopped = service::end(system);
+    let stopped = service::stop_keepalived(system);
     let released = mend::release_addresses(system);
     stopped.and(released)
 }
 
-fn sentence(view: &View) -> String {
+fn describe_election(view: &ElectorView) -> String {
     if !view.is_fresh() {
         return "election: the daemon does not answer".to_owned();
     }
 
     let voters: Vec<&str> = view
-        .living()
+        .reachable()
         .filter(|(id, _)| view.is_voter(*id))
         .map(|(_, status)| &*status.name)
         .collect();
     format!(
         "election: {:?} in term {}, hears the voters {}",
-        view.card.phase,
-        view.card.ballot.reign,
+        view.status.phase,
+        view.status.ballot.term,
         voters.join(", ")
     )
 }
@@ -151,7 +166,7 @@ mod tests {
     use super::*;
     use crate::host::iptables::testing::{in_new_network, shell};
     use crate::host::wait::Wait;
-    use crate::master::default_route::tests::WAN;
+    use crate::master::default_route::tests::WAN_SETTINGS;
     use crate::site::testing::example_with;
 
     #[test]
@@ -169,7 +184,7 @@ mod tests {
             // The Master repeats the announcement too: a neighbour ignores changes to an entry that
             // is very new.
             let has_learned = || {
-                announce(&example_with(WAN).network).unwrap();
+                announce(&example_with(WAN_SETTINGS).network).unwrap();
                 let neighbours = shell("ip -4 neighbour show dev router");
                 Ok(neighbours.matches("52:54:00:00:00:02").count() == 2)
             };

@@ -4,57 +4,62 @@ use std::time::Duration;
 
 use anyhow::Result;
 
-use super::{LastError, Steward, follow, locked};
+use super::{FailoverManager, LastError, follow, lock};
 use crate::host::files;
 use crate::host::system::System;
 use crate::notify::{self, Event, event};
-use crate::services::moosefs::rival::Quarantine;
+use crate::services::moosefs::rival::ChunkQuarantine;
 use crate::services::moosefs::{history, retention};
 
-const PAUSE: Duration = Duration::from_secs(20);
+const CLEANUP_INTERVAL: Duration = Duration::from_secs(20);
 
 /// Runs until the process must exit.
-pub(super) fn keep(manager: &Steward) {
+pub(super) fn run(manager: &FailoverManager) {
     let mut last_error = LastError::default();
-    while !manager.node.is_outdated() {
-        std::thread::sleep(PAUSE);
+    while !manager.node.must_exit() {
+        std::thread::sleep(CLEANUP_INTERVAL);
         // The error is passed through as a value, so that it is logged once and not at each
         // attempt.
         let result = manager
-            .logged(|system| Ok(clean(manager, system)))
+            .with_log(|system| Ok(delete_surplus(manager, system)))
             .flatten();
         last_error.log_if_new(manager, "cleanup", result);
     }
 }
 
-fn clean(manager: &Steward, system: &System) -> Result<()> {
+fn delete_surplus(manager: &FailoverManager, system: &System) -> Result<()> {
     let root = &system.root;
     let surplus_terms = {
-        let _metadata_lock = locked(&manager.files);
+        let _metadata_lock = lock(&manager.metadata_lock);
         if history::is_unfinished(root) {
             return Ok(());
         }
-        if let Some(quarantine) = Quarantine::read(root)? {
+        if let Some(quarantine) = ChunkQuarantine::read(root)? {
             quarantine.keep_metadata(root)?;
         }
         retention::trim(root)?
     };
 
     for term in surplus_terms {
-        let directory = history::aside(term);
-        let lost_list = follow::lost_list(term);
-        if root.has(&lost_list) {
+        let directory = history::set_aside_dir(term);
+        let lost_list = follow::lost_changes_file(term);
+        if root.exists(&lost_list) {
             notify_of_deletion(manager, system, &directory, &lost_list);
         }
         log::debug!("cleanup: {directory} is deleted");
-        files::remove_folder(&root.path(&directory))?;
+        files::remove_dir_all(&root.path(&directory))?;
     }
     Ok(())
 }
 
-fn notify_of_deletion(manager: &Steward, system: &System, directory: &str, lost_list: &str) {
+fn notify_of_deletion(
+    manager: &FailoverManager,
+    system: &System,
+    directory: &str,
+    lost_list: &str,
+) {
     let site = &manager.node.site;
-    let here = notify::here(&system.root);
+    let here = notify::local_node(&system.root);
     let subject = format!("{} deletes old metadata with lost changes", here.node);
     let lines = [format!(
         "{directory} was the last copy of the metadata with the changes that {lost_list} lists."
@@ -62,22 +67,22 @@ fn notify_of_deletion(manager: &Steward, system: &System, directory: &str, lost_
     let remedy = "nothing is to be done if you have checked the files in that list, which stays";
 
     let event = Event::report(
-        event::Kind::ChangesLost,
+        event::EventKind::ChangesLost,
         site,
         &here,
         &subject,
         remedy,
         &lines,
     );
-    notify::tell(system, site, event);
+    notify::send_event(system, site, event);
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::master::guard::view::Report;
-    use crate::master::resident::Node;
-    use crate::services::moosefs::DATA;
+    use crate::master::guard::view::FailoverReport;
+    use crate::master::resident::VotingNode;
+    use crate::services::moosefs::MFS_DATA_DIR;
     use crate::services::moosefs::dialect::V4;
     use crate::tree::Tree;
     use crate::tree::cluster::put;
@@ -89,20 +94,26 @@ mod tests {
         let root = tree.root();
         for term in 2..=9 {
             put(
-                &root.path(&history::aside(term)).join("changelog.0.mfs"),
+                &root
+                    .path(&history::set_aside_dir(term))
+                    .join("changelog.0.mfs"),
                 "5: a\n",
             );
         }
-        put(&root.path(&follow::lost_list(4)), "5: a\n");
-        Quarantine { term: 2, since: 0 }.begin(&root).unwrap();
-        let manager = Steward::new(Node::example(root.clone()), &V4, Report::default());
+        put(&root.path(&follow::lost_changes_file(4)), "5: a\n");
+        ChunkQuarantine { term: 2, since: 0 }.begin(&root).unwrap();
+        let manager = FailoverManager::new(
+            VotingNode::example(root.clone()),
+            &V4,
+            FailoverReport::default(),
+        );
         let fake = Fake::default();
 
-        clean(&manager, &fake.on(root.clone())).unwrap();
+        delete_surplus(&manager, &fake.on(root.clone())).unwrap();
         let kept = (5..=9)
             .map(|term| format!("before-reign-{term}"))
             .chain(["rival-2".to_owned()]);
-        assert_eq!(root.names(DATA), kept.collect::<Vec<_>>());
+        assert_eq!(root.list_dir(MFS_DATA_DIR), kept.collect::<Vec<_>>());
         assert_eq!(
             fake.lines()
                 .iter()
@@ -110,6 +121,6 @@ mod tests {
                 .count(),
             1
         );
-        assert!(root.has(&follow::lost_list(4)));
+        assert!(root.exists(&follow::lost_changes_file(4)));
     }
 }

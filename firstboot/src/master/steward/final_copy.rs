@@ -6,93 +6,115 @@ use std::sync::Arc;
 
 use anyhow::{Context, Result, ensure};
 
-use super::sources::{self, Source};
-use super::{Steward, follow};
+use super::sources::{self, MetadataSource};
+use super::{FailoverManager, follow};
 use crate::host::files;
 use crate::host::system::System;
 use crate::host::wait::Wait;
-use crate::master::guard::view::View;
+use crate::master::guard::view::ElectorView;
 use crate::master::rpc::FetchedMetadata;
 use crate::master::shutdown::{FINAL_COPY_REQUEST, FINAL_COPY_TIMEOUT};
-use crate::services::moosefs::history::{self, Label, SESSIONS};
-use crate::services::moosefs::metadata::FETCHED;
+use crate::services::moosefs::history::{self, HistoryLabel, SESSION_FILES};
+use crate::services::moosefs::metadata::METALOGGER_FILE;
 use crate::services::moosefs::steps;
 
 /// The changes after the final base get a name that the metalogger does not use, so that no log is
 /// overwritten.
-const FINAL_LOG: &str = "changelog_ml_back.2.mfs";
+const FINAL_CHANGE_LOG: &str = "changelog_ml_back.2.mfs";
 
 /// Serves the [`FINAL_COPY_REQUEST`]. After an error the caller tries again.
-pub(super) fn serve(manager: &Arc<Steward>, system: &System, view: &View) -> Result<()> {
+pub(super) fn serve_request(
+    manager: &Arc<FailoverManager>,
+    system: &System,
+    view: &ElectorView,
+) -> Result<()> {
     let (sources, _) = sources::ask_all(manager, view);
     let freshest = sources
         .iter()
-        .max_by_key(|source| (source.summary.mark(), source.summary.is_origin))
+        .max_by_key(|source| (source.summary.position(), source.summary.is_origin))
         .context("no node has answered")?;
 
     match sources.iter().find(|source| source.id == view.me) {
-        Some(own) if own.summary.mark() >= freshest.summary.mark() => {
+        Some(own) if own.summary.position() >= freshest.summary.position() => {
             if own.summary.is_origin {
-                await_copies(manager, system, freshest)?;
+                wait_for_other_nodes(manager, system, freshest)?;
             }
         }
         _ => {
-            fetch(manager, system, freshest)?;
-            log::debug!("shutdown: has the final metadata of {}", freshest.card.name);
+            fetch_final_metadata(manager, system, freshest)?;
+            log::debug!(
+                "shutdown: has the final metadata of {}",
+                freshest.status.name
+            );
         }
     }
 
     // The metalogger does not sync its log.
-    history::sync(&system.root)?;
+    history::sync_files(&system.root)?;
     files::remove(&system.root.path(FINAL_COPY_REQUEST))
 }
 
-fn fetch(manager: &Arc<Steward>, system: &System, source: &Source) -> Result<()> {
+fn fetch_final_metadata(
+    manager: &Arc<FailoverManager>,
+    system: &System,
+    source: &MetadataSource,
+) -> Result<()> {
     let root = &system.root;
-    let own_term = Label::read(root)?.reign;
-    if source.summary.label.reign > own_term {
-        return follow::take_history_of(manager, system, (source.id, source.card));
+    let own_term = HistoryLabel::read(root)?.term;
+    if source.summary.label.term > own_term {
+        return follow::adopt_history_of(manager, system, (source.id, source.status));
     }
 
-    let incoming = history::begin(root)?;
+    let incoming = history::create_incoming(root)?;
     let FetchedMetadata {
         summary,
         changes,
         sessions,
-    } = sources::fetch(manager, (source.id, source.card), &incoming.join(FETCHED))?;
+    } = sources::fetch(
+        manager,
+        (source.id, source.status),
+        &incoming.join(METALOGGER_FILE),
+    )?;
     ensure!(
-        summary.label.reign == own_term,
+        summary.label.term == own_term,
         "{} has another history by now",
-        source.card.name
+        source.status.name
     );
-    for (name, bytes) in [(FINAL_LOG, changes.log), (SESSIONS[1], sessions)] {
+    for (name, bytes) in [
+        (FINAL_CHANGE_LOG, changes.log),
+        (SESSION_FILES[1], sessions),
+    ] {
         if !bytes.is_empty() {
             files::write(&incoming.join(name), bytes, 0o640)?;
         }
     }
 
     // All files belong to one history, so a power cut between two renames does no harm.
-    manager.replace_files(system, |root| {
-        for name in root.names(history::INCOMING) {
-            files::set_owner(&incoming.join(&name), steps::account(root)?)?;
-            files::rename(&incoming.join(&name), &history::path(root, &name))?;
+    manager.replace_metadata_files(system, |root| {
+        for name in root.list_dir(history::INCOMING_DIR) {
+            files::set_owner(&incoming.join(&name), steps::daemon_account(root)?)?;
+            files::rename(&incoming.join(&name), &history::data_path(root, &name))?;
         }
-        files::remove_folder(&incoming)
+        files::remove_dir_all(&incoming)
     })
 }
 
 /// Keeps the last Master up until every node that is still on has the metadata of `freshest`.
-fn await_copies(manager: &Steward, system: &System, freshest: &Source) -> Result<()> {
+fn wait_for_other_nodes(
+    manager: &FailoverManager,
+    system: &System,
+    freshest: &MetadataSource,
+) -> Result<()> {
     let mut behind = Vec::new();
     Wait::new(system.runner, FINAL_COPY_TIMEOUT).until(|| {
-        let Some(view) = View::read(&system.root) else {
+        let Some(view) = ElectorView::read_fresh(&system.root) else {
             return Ok(false);
         };
         let (sources, _) = sources::ask_all(manager, &view);
         behind = sources
             .iter()
-            .filter(|source| source.summary.mark() < freshest.summary.mark())
-            .map(|source| source.card.name.clone())
+            .filter(|source| source.summary.position() < freshest.summary.position())
+            .map(|source| source.status.name.clone())
             .collect();
         Ok(behind.is_empty())
     })?;

@@ -9,26 +9,28 @@ mod storage;
 
 use std::sync::Arc;
 
-use super::{SECOND, Steward};
+use super::{FailoverManager, SECOND};
 
 /// Starts a thread for each of these jobs, because any of them may hang in `/etc/pve` or in a
 /// storage.
-pub(super) fn spawn(manager: &Arc<Steward>) {
-    manager.beside(|manager| {
-        let mut classifier = classify::Classifier::default();
-        manager.watch(SECOND, |view| classifier.keep(manager, view));
+pub(super) fn spawn_threads(manager: &Arc<FailoverManager>) {
+    manager.spawn(|manager| {
+        let mut classifier = classify::GuestClassifier::default();
+        manager.poll_guests(SECOND, |view| classifier.poll(manager, view));
     });
-    manager.beside(|manager| {
-        let mut recovery = revive::Revival::default();
-        manager.watch(SECOND, |view| recovery.keep(manager, view));
+    manager.spawn(|manager| {
+        let mut recovery = revive::LeaseRecovery::default();
+        manager.poll_guests(SECOND, |view| recovery.poll(manager, view));
     });
-    manager.beside(|manager| {
-        let mut probes = storage::Probes::default();
-        manager.watch(SECOND, |view| probes.keep(manager, view));
+    manager.spawn(|manager| {
+        let mut probes = storage::StorageProbes::default();
+        manager.poll_guests(SECOND, |view| probes.poll(manager, view));
     });
-    manager.beside(|manager| {
-        let mut workers = moving::Workers::default();
-        manager.watch(super::OWNERS, |view| workers.keep(manager, view));
+    manager.spawn(|manager| {
+        let mut workers = moving::MoveWorkers::default();
+        manager.poll_guests(super::GUEST_POLL_INTERVAL, |view| {
+            workers.poll(manager, view)
+        });
     });
-    manager.beside(|manager| manager.watch(SECOND, |view| restart::keep(manager, view)));
+    manager.spawn(|manager| manager.poll_guests(SECOND, |view| restart::poll(manager, view)));
 }

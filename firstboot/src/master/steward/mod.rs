@@ -3,7 +3,7 @@
 //! guests.
 //!
 //! The failover manager keeps no queue of work. Each of its threads compares the election daemon's
-//! [`View`] with the actual state again and again, so the process may be killed at any moment.
+//! [`ElectorView`] with the actual state again and again, so the process may be killed at any moment.
 
 mod address;
 mod cleanup;
@@ -30,54 +30,57 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use nix::sys::signal::Signal;
 
-use self::ending::end_server;
-use super::guard::message::Reign;
-use super::guard::state::Phase;
-use super::guard::view::{self, CALM, REPORT, Report, Stage, TROUBLE, View};
-use super::guests::silence::Silence;
-use super::resident::{self, Node};
+use self::ending::stop_metadata_server;
+use super::guard::message::Term;
+use super::guard::state::ElectorPhase;
+use super::guard::view::{
+    self, CALM_TICK_INTERVAL, ELECTOR_ERROR_FILE, ElectorView, FAILOVER_REPORT_FILE,
+    FailoverReport, TakeoverStage,
+};
+use super::guests::silence::AbsenceTracker;
+use super::resident::{self, VotingNode};
 use super::shutdown::FINAL_COPY_REQUEST;
-use super::{LOG, channel};
+use super::{MASTER_LOG, channel};
 use crate::cluster::liveness;
 use crate::cluster::members::Members;
 use crate::host::system::{Sysroot, System};
 use crate::host::{clock, command, files};
 use crate::notify::{self, Event};
-use crate::services::moosefs::daemon::Daemon;
+use crate::services::moosefs::daemon::MfsDaemon;
 use crate::services::moosefs::dialect::Dialect;
 use crate::services::moosefs::{detect, history, shutdown, trial, web};
 use crate::state::pause;
 
 /// The pause after an error.
-const RETRY: Duration = Duration::from_secs(3);
+const RETRY_PAUSE: Duration = Duration::from_secs(3);
 
 const SECOND: Duration = Duration::from_secs(1);
 
 /// How often `/etc/pve` is read while all nodes are reachable.
-const OWNERS: Duration = Duration::from_secs(8);
+const GUEST_POLL_INTERVAL: Duration = Duration::from_secs(8);
 
 /// How long to wait for a proof that `/etc/pve` is live. All callers try again, and a node that
 /// asks for its guests needs the answer well within its lease.
-const PROOF_TIMEOUT: Duration = Duration::from_secs(5);
+const PMXCFS_PROOF_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The state that the daemon's threads share.
-struct Steward {
-    node: Node,
+struct FailoverManager {
+    node: VotingNode,
     dialect: &'static dyn Dialect,
     /// What the election daemon is told.
-    report: Mutex<Report>,
+    report: Mutex<FailoverReport>,
     /// Held while the metadata files are read or replaced.
-    files: Mutex<()>,
+    metadata_lock: Mutex<()>,
     /// Held while a guest is taken from a node, or a node is told which guests it owns.
-    owners: Mutex<()>,
-    silence: Mutex<Silence>,
+    ownership_lock: Mutex<()>,
+    absences: Mutex<AbsenceTracker>,
     /// The timeline of a takeover whose mail waits for the lines about guests.
-    untold: Mutex<Option<PendingTimeline>>,
+    pending_timeline: Mutex<Option<PendingTimeline>>,
 }
 
 /// What happened in the takeover of one term.
 struct PendingTimeline {
-    term: Reign,
+    term: Term,
     lines: Vec<String>,
 }
 
@@ -86,7 +89,7 @@ struct PendingTimeline {
 struct LastError(Option<String>);
 
 impl LastError {
-    fn log_if_new(&mut self, manager: &Steward, prefix: &str, result: Result<()>) {
+    fn log_if_new(&mut self, manager: &FailoverManager, prefix: &str, result: Result<()>) {
         let message = result.err().map(|error| format!("{prefix}: {error:#}"));
         if message != self.0
             && let Some(message) = &message
@@ -100,78 +103,82 @@ impl LastError {
 /// Runs the daemon until its program or the site file is replaced.
 pub fn run(root: &Sysroot) -> Result<()> {
     resident::run(root, "steward", |node| {
-        let dialect = detect::dialect(root)?.context("MooseFS is not installed")?;
-        let address = node.place.address;
-        let listener = TcpListener::bind((address, channel::PORT))
-            .with_context(|| format!("listening on {address} port {}", channel::PORT))?;
+        let dialect = detect::installed_dialect(root)?.context("MooseFS is not installed")?;
+        let address = node.identity.address;
+        let listener = TcpListener::bind((address, channel::FAILOVER_PORT))
+            .with_context(|| format!("listening on {address} port {}", channel::FAILOVER_PORT))?;
 
         // A takeover that the previous process had begun is not continued.
-        let mut report = Report::last(root);
-        if let Some((_, stage @ (Stage::Begun | Stage::Started))) = &mut report.stage {
-            *stage = Stage::Lost;
+        let mut report = FailoverReport::read_last(root);
+        if let Some((_, stage @ (TakeoverStage::Begun | TakeoverStage::Started))) =
+            &mut report.takeover_stage
+        {
+            *stage = TakeoverStage::Lost;
         }
 
-        let manager = Steward::new(node.clone(), dialect, report);
-        if history::is_unfinished(root) || root.has(&Daemon::Metalogger.held()) {
-            manager.logged(|system| manager.replace_files(system, history::finish))?;
+        let manager = FailoverManager::new(node.clone(), dialect, report);
+        if history::is_unfinished(root) || root.exists(&MfsDaemon::Metalogger.hold_marker()) {
+            manager.with_log(|system| {
+                manager.replace_metadata_files(system, history::finish_replacement)
+            })?;
         }
-        files::remove(&root.path(view::STEWARD_TROUBLE))?;
+        files::remove(&root.path(view::FAILOVER_ERROR_FILE))?;
 
         spawn_workers(&manager, listener);
-        manager.repeat("metadata", |view| manager.keep_metadata(view));
+        manager.poll_election("metadata", |view| manager.reconcile_metadata(view));
         Ok(())
     })
 }
 
 /// Each job has its own thread, because any of them may block in `/etc/pve` or on a disk.
-fn spawn_workers(manager: &Arc<Steward>, listener: TcpListener) {
-    manager.beside(move |manager| serve::listen(manager, &listener));
-    manager.beside(|manager| report::keep_fresh(manager));
-    manager.beside(|manager| report::keep_members(manager));
-    manager.beside(|manager| address::keep(manager));
-    manager.beside(|manager| reconnect::keep(manager));
-    hosting::spawn(manager);
-    manager.beside(|manager| quarantine::keep(manager));
-    manager.beside(|manager| cleanup::keep(manager));
-    health::start(manager);
-    manager.beside(|manager| {
-        let mut recovery = rehome::Rehoming::default();
-        manager.watch(OWNERS, |view| recovery.keep(manager, view));
+fn spawn_workers(manager: &Arc<FailoverManager>, listener: TcpListener) {
+    manager.spawn(move |manager| serve::listen(manager, &listener));
+    manager.spawn(|manager| report::keep_fresh(manager));
+    manager.spawn(|manager| report::keep_members_current(manager));
+    manager.spawn(|manager| address::run(manager));
+    manager.spawn(|manager| reconnect::run(manager));
+    hosting::spawn_threads(manager);
+    manager.spawn(|manager| quarantine::run(manager));
+    manager.spawn(|manager| cleanup::run(manager));
+    health::spawn_threads(manager);
+    manager.spawn(|manager| {
+        let mut recovery = rehome::GuestTakeover::default();
+        manager.poll_guests(GUEST_POLL_INTERVAL, |view| recovery.poll(manager, view));
     });
-    manager.beside(|manager| {
-        let mut old_copies = old_copies::OldCopies::default();
-        manager.watch(OWNERS, |view| old_copies.poll(manager, view));
+    manager.spawn(|manager| {
+        let mut old_copies = old_copies::OldCopyWorkers::default();
+        manager.poll_guests(GUEST_POLL_INTERVAL, |view| old_copies.poll(manager, view));
     });
 }
 
-impl Steward {
-    fn new(node: Node, dialect: &'static dyn Dialect, report: Report) -> Arc<Self> {
+impl FailoverManager {
+    fn new(node: VotingNode, dialect: &'static dyn Dialect, report: FailoverReport) -> Arc<Self> {
         Arc::new(Self {
             node,
             dialect,
             report: report.into(),
-            files: Mutex::default(),
-            owners: Mutex::default(),
-            silence: Mutex::default(),
-            untold: Mutex::default(),
+            metadata_lock: Mutex::default(),
+            ownership_lock: Mutex::default(),
+            absences: Mutex::default(),
+            pending_timeline: Mutex::default(),
         })
     }
 
-    fn beside(self: &Arc<Self>, work: impl FnOnce(&Arc<Self>) + Send + 'static) {
+    fn spawn(self: &Arc<Self>, work: impl FnOnce(&Arc<Self>) + Send + 'static) {
         let manager = self.clone();
         std::thread::spawn(move || work(&manager));
     }
 
     /// Does `work` with the log file open, and logs its error. The file is closed afterwards,
     /// because a shutdown must find no file open for writing.
-    fn logged<T>(&self, work: impl FnOnce(&System) -> Result<T>) -> Result<T> {
-        command::logged(&self.node.root, "steward", LOG, work)
+    fn with_log<T>(&self, work: impl FnOnce(&System) -> Result<T>) -> Result<T> {
+        command::logged(&self.node.root, "steward", MASTER_LOG, work)
     }
 
     /// Adds a line to the log.
     fn note(&self, line: &str) {
         // A log that cannot be opened, as on a full disk, must not hold up a failover.
-        let _ = self.logged(|_| {
+        let _ = self.with_log(|_| {
             log::debug!("{line}");
             Ok(())
         });
@@ -179,20 +186,23 @@ impl Steward {
 
     /// Calls `poll` with the election daemon's last view, even a stale one, until this process must
     /// exit. Nothing is called before the nodes vote. `job` names the loop in the log.
-    fn repeat(&self, job: &str, mut poll: impl FnMut(&View) -> Result<()>) {
+    fn poll_election(&self, job: &str, mut poll: impl FnMut(&ElectorView) -> Result<()>) {
         let mut last_error = LastError::default();
-        while !self.node.is_outdated() {
-            let cpu_time_before = clock::worked();
-            let Some(view) = View::last(&self.node.root).filter(|view| view.roster.is_some())
+        while !self.node.must_exit() {
+            let cpu_time_before = clock::thread_cpu_time();
+            let Some(view) =
+                ElectorView::read_last(&self.node.root).filter(|view| view.voter_set.is_some())
             else {
-                std::thread::sleep(CALM);
+                std::thread::sleep(CALM_TICK_INTERVAL);
                 continue;
             };
 
             let result = poll(&view);
             let pause = match result {
-                Ok(()) => view.pause(clock::worked().saturating_sub(cpu_time_before)),
-                Err(_) => RETRY,
+                Ok(()) => {
+                    view.tick_interval(clock::thread_cpu_time().saturating_sub(cpu_time_before))
+                }
+                Err(_) => RETRY_PAUSE,
             };
             last_error.log_if_new(self, &format!("{job}: will retry"), result);
             std::thread::sleep(pause);
@@ -202,15 +212,23 @@ impl Steward {
     /// The loop for work on guests: calls `poll` until this process must exit, but only with a
     /// fresh view. It pauses for `idle_interval` while all nodes are reachable, and otherwise for a
     /// second.
-    fn watch(&self, idle_interval: Duration, mut poll: impl FnMut(&View) -> Result<()>) {
+    fn poll_guests(
+        &self,
+        idle_interval: Duration,
+        mut poll: impl FnMut(&ElectorView) -> Result<()>,
+    ) {
         let mut last_error = LastError::default();
-        while !self.node.is_outdated() {
+        while !self.node.must_exit() {
             let mut pause = idle_interval;
             let mut result = Ok(());
-            if let Some(view) = View::read(&self.node.root)
-                && view.roster.is_some()
+            if let Some(view) = ElectorView::read_fresh(&self.node.root)
+                && view.voter_set.is_some()
             {
-                if view.peers.values().any(|peer| !peer.lives(view.at)) {
+                if view
+                    .peers
+                    .values()
+                    .any(|peer| !peer.is_reachable(view.written_at))
+                {
                     pause = SECOND;
                 }
                 result = poll(&view);
@@ -224,7 +242,7 @@ impl Steward {
     /// The members of the Proxmox VE cluster. Fails without quorum, because `/etc/pve` may then be
     /// stale.
     fn quorate_members(&self) -> Result<Members> {
-        pause::check(&self.node.root)?;
+        pause::ensure_not_paused(&self.node.root)?;
         let members = Members::read(&self.node.root)?
             .filter(|members| members.is_quorate_in(&self.node.site.site.cluster_name));
         let members = members.context("/etc/pve has no quorum: `pvecm status` counts the votes")?;
@@ -235,80 +253,83 @@ impl Steward {
     /// Like [`Self::quorate_members`], after a new proof that `/etc/pve` is live. Call this before
     /// a guest is started, moved or stopped.
     fn proven_members(&self) -> Result<Members> {
-        pause::check(&self.node.root)?;
-        liveness::prove(&self.node.root, PROOF_TIMEOUT)?;
+        pause::ensure_not_paused(&self.node.root)?;
+        liveness::prove(&self.node.root, PMXCFS_PROOF_TIMEOUT)?;
         self.quorate_members()
     }
 
     /// Changes the report, and publishes it for the election daemon.
-    fn tell(&self, change: impl FnOnce(&mut Report)) -> Result<()> {
-        let mut report = locked(&self.report);
+    fn update_report(&self, change: impl FnOnce(&mut FailoverReport)) -> Result<()> {
+        let mut report = lock(&self.report);
         change(&mut report);
-        report.at = clock::monotonic();
-        view::publish(&self.node.root, REPORT, &*report)
+        report.written_at = clock::monotonic();
+        view::publish(&self.node.root, FAILOVER_REPORT_FILE, &*report)
     }
 
-    fn reach(&self, term: Reign, stage: Stage) -> Result<()> {
-        self.tell(|report| report.stage = Some((term, stage)))
+    fn report_takeover_step(&self, term: Term, stage: TakeoverStage) -> Result<()> {
+        self.update_report(|report| report.takeover_stage = Some((term, stage)))
     }
 
     /// Notifies the administrator from a new thread, so that the caller does not wait for a mail
     /// server.
     fn notify(
         self: &Arc<Self>,
-        send: fn(&System, &crate::site::Site, Event) -> Vec<notify::Way>,
+        send: fn(&System, &crate::site::Site, Event) -> Vec<notify::NotifyChannel>,
         event: Event,
     ) {
-        self.beside(move |manager| {
+        self.spawn(move |manager| {
             // `send` logs each channel that fails, so the only error here is a log that cannot be
             // opened.
-            let _ = manager.logged(|system| Ok(send(system, &manager.node.site, event)));
+            let _ = manager.with_log(|system| Ok(send(system, &manager.node.site, event)));
         });
     }
 
     /// Runs the metadata server if this node is elected. Otherwise stops it, and follows the
     /// Master's history.
-    fn keep_metadata(self: &Arc<Self>, view: &View) -> Result<()> {
+    fn reconcile_metadata(self: &Arc<Self>, view: &ElectorView) -> Result<()> {
         let root = &self.node.root;
-        let server_runs = Daemon::Master.process(root).is_some();
+        let server_runs = MfsDaemon::Master.pid(root).is_some();
 
         if !view.is_fresh() {
             // A failing election daemon may have lost its firewall rules, and then nothing else
             // closes the ports.
-            if server_runs && root.has(TROUBLE) {
+            if server_runs && root.exists(ELECTOR_ERROR_FILE) {
                 self.stop_metadata_server("the election daemon has failed")?;
             }
             return Ok(());
         }
 
-        if shutdown::were_ended(root) {
+        if shutdown::services_were_stopped(root) {
             return self.reconcile_during_shutdown(view);
         }
 
-        let Some(term) = view.serves.or(view.takes()) else {
+        let Some(term) = view.serving_term.or(view.takeover_term()) else {
             if server_runs {
                 self.stop_metadata_server("this node is no longer the Master")?;
-                self.beside(|manager| {
+                self.spawn(|manager| {
                     // An error is logged, and nothing depends on the web interface.
-                    let _ = manager.logged(web::end);
+                    let _ = manager.with_log(web::stop);
                 });
             }
-            return follow::keep(self, view);
+            return follow::follow_leader(self, view);
         };
 
-        if server_runs && view.card.phase == Phase::Lapsed && self.dialect.logs_at_once() {
+        if server_runs
+            && view.status.phase == ElectorPhase::LeaseExpired
+            && self.dialect.logs_synchronously()
+        {
             // Behind closed ports 1.6.27 would spoil the chunks that it waits for, and its files
             // may yet be needed.
             return self.stop_metadata_server("this node has lost its majority");
         }
 
-        let stage = locked(&self.report).stage_of(term);
+        let stage = lock(&self.report).stage_of(term);
         match stage {
-            None if view.card.phase == Phase::Taker => {
-                self.logged(|system| takeover::run(self, system, view, term))
+            None if view.status.phase == ElectorPhase::TakingOver => {
+                self.with_log(|system| takeover::run(self, system, view, term))
             }
-            None | Some(Stage::Ready) if !server_runs => {
-                self.reach(term, Stage::Lost)?;
+            None | Some(TakeoverStage::Ready) if !server_runs => {
+                self.report_takeover_step(term, TakeoverStage::Lost)?;
                 self.note(&format!(
                     "metadata: term {term} is given up, because its server does not run"
                 ));
@@ -319,46 +340,46 @@ impl Steward {
     }
 
     /// What is left to do for the metadata once this node's services have been stopped.
-    fn reconcile_during_shutdown(self: &Arc<Self>, view: &View) -> Result<()> {
-        if self.node.root.has(FINAL_COPY_REQUEST) {
-            return self.logged(|system| final_copy::serve(self, system, view));
+    fn reconcile_during_shutdown(self: &Arc<Self>, view: &ElectorView) -> Result<()> {
+        if self.node.root.exists(FINAL_COPY_REQUEST) {
+            return self.with_log(|system| final_copy::serve_request(self, system, view));
         }
 
         // Until this node has given its vote back, a majority may need its copy.
-        if view.card.is_leaving && view.is_voter(view.me) {
-            follow::keep(self, view)?;
+        if view.status.is_leaving && view.is_voter(view.me) {
+            follow::follow_leader(self, view)?;
         }
         Ok(())
     }
 
     fn stop_metadata_server(&self, reason: &str) -> Result<()> {
-        self.logged(|system| {
+        self.with_log(|system| {
             log::debug!("metadata: the server is stopped, because {reason}");
-            end_server(system, self.dialect)
+            stop_metadata_server(system, self.dialect)
         })
     }
 
     /// Applies `change` to the metadata files while the metalogger is stopped, because it would mix
     /// two histories. If `change` leaves the files half replaced, the metalogger stays stopped.
-    fn replace_files(
+    fn replace_metadata_files(
         &self,
         system: &System,
         change: impl FnOnce(&Sysroot) -> Result<()>,
     ) -> Result<()> {
         let root = &system.root;
-        let _metadata_lock = locked(&self.files);
+        let _metadata_lock = lock(&self.metadata_lock);
 
-        let hold_marker = root.path(&Daemon::Metalogger.held());
+        let hold_marker = root.path(&MfsDaemon::Metalogger.hold_marker());
         files::write(&hold_marker, "", 0o644)?;
         // Killing the metalogger loses nothing: it flushes every second, and its Master has been
         // gone for longer.
-        Daemon::Metalogger.end_by(system, Signal::SIGKILL, Duration::from_mins(1))?;
+        MfsDaemon::Metalogger.stop_with_signal(system, Signal::SIGKILL, Duration::from_mins(1))?;
 
         // Clean up after a replacement or a trial start that was interrupted.
-        history::finish(root)?;
-        if trial::is_open(root) {
+        history::finish_replacement(root)?;
+        if trial::is_trial_open(root) {
             // No client has reached a server that is on trial.
-            Daemon::Master.end_by(system, Signal::SIGKILL, Duration::from_mins(1))?;
+            MfsDaemon::Master.stop_with_signal(system, Signal::SIGKILL, Duration::from_mins(1))?;
             trial::undo(root)?;
         }
 
@@ -367,17 +388,17 @@ impl Steward {
             return result;
         }
 
-        let history = history::Label::read(root)?.reign;
-        self.tell(|report| report.history = history)?;
+        let history = history::HistoryLabel::read(root)?.term;
+        self.update_report(|report| report.history = history)?;
         files::remove(&hold_marker)?;
-        if !shutdown::were_ended(root) {
-            Daemon::Metalogger.start(system)?;
+        if !shutdown::services_were_stopped(root) {
+            MfsDaemon::Metalogger.start(system)?;
         }
         result
     }
 }
 
 /// Locks `mutex`, even if another thread has panicked while it held the lock.
-fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -7,32 +7,32 @@ use std::thread::JoinHandle;
 
 use anyhow::Result;
 
-use super::Steward;
+use super::FailoverManager;
 use crate::host::system::System;
-use crate::master::guard::view::View;
+use crate::master::guard::view::ElectorView;
 use crate::master::guests::config;
-use crate::master::guests::returned::{self, Leftover};
+use crate::master::guests::returned::{self, LeftoverConfig};
 use crate::master::guests::set_aside::{self, SetAsideCopy};
-use crate::notify::event::Kind;
+use crate::notify::event::EventKind;
 use crate::notify::{self, Event};
 
 /// One thread for each old copy: a shutdown may take minutes, and must not delay that of another
 /// guest.
 #[derive(Default)]
-pub(super) struct OldCopies {
+pub(super) struct OldCopyWorkers {
     workers: BTreeMap<u32, JoinHandle<Result<()>>>,
     /// The names that this server had before, once they have been read. They do not change while it
     /// runs.
     former_names: Option<Vec<String>>,
 }
 
-impl OldCopies {
+impl OldCopyWorkers {
     /// Starts the work that is due. Returns the first error of the threads that have finished since
     /// the last call.
-    pub fn poll(&mut self, manager: &Arc<Steward>, view: &View) -> Result<()> {
+    pub fn poll(&mut self, manager: &Arc<FailoverManager>, view: &ElectorView) -> Result<()> {
         let root = &manager.node.root;
-        let own_name = &view.card.name;
-        if !view.guests.pulse.has_life || view.card.is_leaving {
+        let own_name = &view.status.name;
+        if !view.fencing.heartbeat.has_lease || view.status.is_leaving {
             return Ok(());
         }
         manager.quorate_members()?;
@@ -59,7 +59,7 @@ impl OldCopies {
             self.workers.entry(leftover.id).or_insert_with(|| {
                 let manager = manager.clone();
                 let own_name = own_name.clone();
-                std::thread::spawn(move || settle(&manager, &own_name, &leftover))
+                std::thread::spawn(move || set_copy_aside(&manager, &own_name, &leftover))
             });
         }
 
@@ -71,20 +71,24 @@ impl OldCopies {
     }
 }
 
-fn settle(manager: &Steward, own_name: &str, leftover: &Leftover) -> Result<()> {
+fn set_copy_aside(
+    manager: &FailoverManager,
+    own_name: &str,
+    leftover: &LeftoverConfig,
+) -> Result<()> {
     manager.proven_members()?;
-    manager.logged(|system| {
-        if let Some(copy) = returned::settle(system, own_name, leftover)? {
+    manager.with_log(|system| {
+        if let Some(copy) = returned::retire_old_copy(system, own_name, leftover)? {
             notify_of_copy(manager, system, own_name, &copy);
         }
         Ok(())
     })
 }
 
-fn notify_of_copy(manager: &Steward, system: &System, own_name: &str, copy: &SetAsideCopy) {
+fn notify_of_copy(manager: &FailoverManager, system: &System, own_name: &str, copy: &SetAsideCopy) {
     let root = &manager.node.root;
     let site = &manager.node.site;
-    let ownership = match config::find(root, copy.id) {
+    let ownership = match config::find_guest(root, copy.id) {
         Some((owner, _)) => format!("guest {} belongs to {owner} now", copy.id),
         None => format!("no node has a guest {} now", copy.id),
     };
@@ -96,15 +100,15 @@ fn notify_of_copy(manager: &Steward, system: &System, own_name: &str, copy: &Set
         "these disks may have data that the guest lacks since its restore. To go back to them, run \
          `{}` on any node; it keeps the guest's present disks in the same way. If you need nothing \
          from them, delete the files",
-        copy.command()
+        copy.revert_command()
     );
     let event = Event::report(
-        Kind::GuestsMoved,
+        EventKind::GuestsMoved,
         site,
-        &notify::here(root),
+        &notify::local_node(root),
         &subject,
         &remedy,
         &lines,
     );
-    notify::tell(system, site, event);
+    notify::send_event(system, site, event);
 }

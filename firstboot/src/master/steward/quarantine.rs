@@ -13,27 +13,27 @@ use std::time::Duration;
 use anyhow::Result;
 use nix::sys::signal::Signal;
 
-use super::sources::Source;
-use super::{Steward, locked};
+use super::sources::MetadataSource;
+use super::{FailoverManager, lock};
 use crate::cluster::peers;
 use crate::host::failpoint::{Precaution, is_left_out};
 use crate::host::system::{Sysroot, System};
 use crate::host::{clock, iptables};
-use crate::master::guard::view::View;
+use crate::master::guard::view::ElectorView;
 use crate::notify::{self, Event, event};
-use crate::services::moosefs::daemon::Daemon;
-use crate::services::moosefs::history::{Label, Summary};
-use crate::services::moosefs::rival::{self, Fork, Quarantine};
+use crate::services::moosefs::daemon::MfsDaemon;
+use crate::services::moosefs::history::{HistoryLabel, MetadataSummary};
+use crate::services::moosefs::rival::{self, ChunkQuarantine, HistoryFork};
 
-const CHAIN: &str = "cias-absent";
+const ABSENT_NODES_CHAIN: &str = "cias-absent";
 
 /// Covers the ports for metaloggers and chunkservers. A metalogger would overwrite the logs that
 /// reveal a rival history. All rules are spelled as `iptables-save` prints them, so that they can
 /// be compared.
-const JUMP: &str = "INPUT -p tcp -m tcp --dport 9419:9420 -j cias-absent";
+const JUMP_RULE: &str = "INPUT -p tcp -m tcp --dport 9419:9420 -j cias-absent";
 
 /// How often the rules are checked while there are any: somebody may have flushed them.
-const RECHECK: Duration = Duration::from_secs(5);
+const RECHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// How long a node may be online in Proxmox VE without an election daemon before it counts as
 /// reinstalled.
@@ -42,11 +42,11 @@ const REINSTALLED_AFTER: Duration = Duration::from_mins(1);
 /// The label of the history that the takeover in `term` starts from the `restored` metadata.
 pub(super) fn next_label(
     root: &Sysroot,
-    view: &View,
-    sources: &[Source],
-    restored: &Summary,
+    view: &ElectorView,
+    sources: &[MetadataSource],
+    restored: &MetadataSummary,
     term: u64,
-) -> Label {
+) -> HistoryLabel {
     let mut label = restored.label.followed_by(term, restored.version);
     label.forks = label
         .forks
@@ -55,23 +55,23 @@ pub(super) fn next_label(
         .collect();
 
     let was_promoted_alone = view
-        .roster
+        .voter_set
         .as_ref()
         .is_some_and(|voter_set| voter_set.is_forced);
     if was_promoted_alone && !is_left_out(Precaution::Quarantine) {
         let members = peers::all(root).into_iter().map(|peer| peer.address);
         let mut absent: BTreeSet<_> = members
-            .chain(view.peers.values().filter_map(|peer| peer.card.address))
+            .chain(view.peers.values().filter_map(|peer| peer.status.address))
             .collect();
         // A node that has answered has lost its role, and has nothing newer than what is restored.
         absent.retain(|address| {
             sources
                 .iter()
-                .all(|source| source.card.address != Some(*address))
+                .all(|source| source.status.address != Some(*address))
         });
-        label.forks.push(Fork {
+        label.forks.push(HistoryFork {
             term,
-            left: restored.mark(),
+            branch_point: restored.position(),
             time: restored.changed_at,
             absent,
         });
@@ -82,23 +82,23 @@ pub(super) fn next_label(
 }
 
 /// Returns `fork` without the nodes that had the history of `label` when they were last heard.
-fn without_followers(fork: &Fork, label: &Label, view: &View) -> Fork {
+fn without_followers(fork: &HistoryFork, label: &HistoryLabel, view: &ElectorView) -> HistoryFork {
     let statuses = view
         .peers
         .values()
-        .map(|peer| &peer.card)
-        .chain([&view.card]);
+        .map(|peer| &peer.status)
+        .chain([&view.status]);
     let followers = statuses.filter(|status| fork.is_followed_by(label, status.history));
     let addresses: BTreeSet<_> = followers.filter_map(|status| status.address).collect();
-    Fork {
+    HistoryFork {
         absent: &fork.absent - &addresses,
         ..fork.clone()
     }
 }
 
 /// The nodes whose chunkserver and metalogger must not connect yet.
-fn absent_nodes(root: &Sysroot, view: &View) -> Result<BTreeSet<Ipv4Addr>> {
-    let label = Label::read(root)?;
+fn absent_nodes(root: &Sysroot, view: &ElectorView) -> Result<BTreeSet<Ipv4Addr>> {
+    let label = HistoryLabel::read(root)?;
     Ok(label
         .forks
         .iter()
@@ -111,12 +111,12 @@ fn absent_nodes(root: &Sysroot, view: &View) -> Result<BTreeSet<Ipv4Addr>> {
 /// metadata.
 pub(super) fn refuse_absent_nodes(
     root: &Sysroot,
-    view: &View,
+    view: &ElectorView,
     reinstalled: &BTreeSet<Ipv4Addr>,
 ) -> Result<BTreeSet<Ipv4Addr>> {
     // Two threads call this function, and neither may apply the rules of an older label.
     static RULES: Mutex<()> = Mutex::new(());
-    let _rules_lock = locked(&RULES);
+    let _rules_lock = lock(&RULES);
 
     let absent = absent_nodes(root, view)?;
     let rule = |address: &Ipv4Addr| {
@@ -125,21 +125,23 @@ pub(super) fn refuse_absent_nodes(
         } else {
             ""
         };
-        format!("-A {CHAIN} -s {address}/32 -p tcp{port} -j REJECT --reject-with tcp-reset")
+        format!(
+            "-A {ABSENT_NODES_CHAIN} -s {address}/32 -p tcp{port} -j REJECT --reject-with tcp-reset"
+        )
     };
     let wanted: Vec<String> = absent.iter().map(rule).collect();
 
     let host = cias_platform::programs::quiet_runner();
     let current = iptables::rules(&host)?;
-    let lacks_jump = !wanted.is_empty() && !current.contains(&format!("-A {JUMP}"));
+    let lacks_jump = !wanted.is_empty() && !current.contains(&format!("-A {JUMP_RULE}"));
     let in_chain = current
         .iter()
-        .filter(|rule| rule.starts_with(&format!("-A {CHAIN} ")));
+        .filter(|rule| rule.starts_with(&format!("-A {ABSENT_NODES_CHAIN} ")));
     if lacks_jump || !in_chain.eq(&wanted) {
-        let mut lines = vec![format!(":{CHAIN} - [0:0]")];
+        let mut lines = vec![format!(":{ABSENT_NODES_CHAIN} - [0:0]")];
         lines.extend(wanted);
         if lacks_jump {
-            lines.push(format!("-I {JUMP}"));
+            lines.push(format!("-I {JUMP_RULE}"));
         }
         iptables::restore(&host, &lines)?;
     }
@@ -148,22 +150,22 @@ pub(super) fn refuse_absent_nodes(
 
 /// Keeps the firewall rules current, and this node's chunkserver stopped while it is in quarantine.
 /// Runs until the process must exit.
-pub(super) fn keep(manager: &Steward) {
+pub(super) fn run(manager: &FailoverManager) {
     let root = &manager.node.root;
     let mut refused = None;
     let mut checked_at = Duration::ZERO;
     let mut unheard_since = BTreeMap::new();
-    manager.repeat("quarantine", |view| {
-        if rival::is_kept_out(root) && Daemon::Chunkserver.process(root).is_some() {
-            manager.logged(|system| {
+    manager.poll_election("quarantine", |view| {
+        if rival::is_quarantined(root) && MfsDaemon::Chunkserver.pid(root).is_some() {
+            manager.with_log(|system| {
                 log::debug!("quarantine: stopping the chunkserver of a rival history");
-                end_chunkserver(system)
+                stop_chunkserver(system)
             })?;
         }
 
         let absent = absent_nodes(root, view)?;
         let has_changed = refused.as_ref() != Some(&absent);
-        let is_recheck_due = !absent.is_empty() && clock::since(checked_at) >= RECHECK;
+        let is_recheck_due = !absent.is_empty() && clock::since(checked_at) >= RECHECK_INTERVAL;
         if !has_changed && !is_recheck_due {
             return Ok(());
         }
@@ -171,7 +173,7 @@ pub(super) fn keep(manager: &Steward) {
         let reinstalled = if absent.is_empty() {
             BTreeSet::new()
         } else {
-            reinstalled(manager, view, &mut unheard_since)
+            reinstalled_nodes(manager, view, &mut unheard_since)
         };
         let now_refused = refuse_absent_nodes(root, view, &reinstalled)?;
         if now_refused != refused.take().unwrap_or_default() {
@@ -187,9 +189,9 @@ pub(super) fn keep(manager: &Steward) {
 
 /// The nodes that have been online in Proxmox VE for a while, and whose election daemon is not
 /// heard.
-fn reinstalled(
-    manager: &Steward,
-    view: &View,
+fn reinstalled_nodes(
+    manager: &FailoverManager,
+    view: &ElectorView,
     unheard_since: &mut BTreeMap<Ipv4Addr, Duration>,
 ) -> BTreeSet<Ipv4Addr> {
     // Without quorum no node is known to be online.
@@ -197,46 +199,55 @@ fn reinstalled(
     let previous = std::mem::take(unheard_since);
     for (name, node) in &members.nodes {
         if members.is_online(name)
-            && !view.hears(name)
+            && !view.is_reachable(name)
             && let Some(address) = node.ip
         {
-            unheard_since.insert(address, previous.get(&address).copied().unwrap_or(view.at));
+            unheard_since.insert(
+                address,
+                previous.get(&address).copied().unwrap_or(view.written_at),
+            );
         }
     }
 
     let long_unheard = unheard_since
         .iter()
-        .filter(|(_, since)| view.at >= **since + REINSTALLED_AFTER);
+        .filter(|(_, since)| view.written_at >= **since + REINSTALLED_AFTER);
     long_unheard.map(|(address, _)| *address).collect()
 }
 
-fn end_chunkserver(system: &System) -> Result<()> {
-    let stop_with = |signal| Daemon::Chunkserver.end_by(system, signal, Duration::from_secs(10));
+fn stop_chunkserver(system: &System) -> Result<()> {
+    let stop_with =
+        |signal| MfsDaemon::Chunkserver.stop_with_signal(system, signal, Duration::from_secs(10));
     stop_with(Signal::SIGTERM).or_else(|_| stop_with(Signal::SIGKILL))
 }
 
 /// Puts this node's chunkserver in quarantine if its chunks do not fit the history `new`, which it
 /// is about to adopt.
-pub(super) fn begin_if_needed(manager: &Arc<Steward>, system: &System, new: &Label) -> Result<()> {
+pub(super) fn begin_if_needed(
+    manager: &Arc<FailoverManager>,
+    system: &System,
+    new: &HistoryLabel,
+) -> Result<()> {
     let root = &system.root;
-    let Some(quarantine) = Quarantine::needed(root, manager.node.place.address, new)? else {
+    let Some(quarantine) = ChunkQuarantine::needed(root, manager.node.identity.address, new)?
+    else {
         return Ok(());
     };
-    if rival::disks(root).is_empty() {
+    if rival::configured_disks(root).is_empty() {
         return Ok(());
     }
 
-    let is_new = !rival::is_kept_out(root);
+    let is_new = !rival::is_quarantined(root);
     quarantine.begin(root)?;
-    end_chunkserver(system)?;
+    stop_chunkserver(system)?;
     if is_new {
         notify_of_quarantine(manager);
     }
     Ok(())
 }
 
-fn notify_of_quarantine(manager: &Arc<Steward>) {
-    let here = notify::here(&manager.node.root);
+fn notify_of_quarantine(manager: &Arc<FailoverManager>) {
+    let here = notify::local_node(&manager.node.root);
     let subject = format!("{} keeps its chunkserver out", here.node);
     let lines = [
         "Another node ran `cias promote --alone` while this one went on under a rival history."
@@ -249,12 +260,12 @@ fn notify_of_quarantine(manager: &Arc<Steward>) {
     let remedy =
         "`cias rival-chunks` on that node shows the choices; until then chunks have fewer copies";
     let event = Event::report(
-        event::Kind::Rival,
+        event::EventKind::Rival,
         &manager.node.site,
         &here,
         &subject,
         remedy,
         &lines,
     );
-    manager.notify(notify::tell, event);
+    manager.notify(notify::send_event, event);
 }

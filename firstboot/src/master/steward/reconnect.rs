@@ -7,21 +7,21 @@
 use std::net::SocketAddrV4;
 use std::time::Duration;
 
-use super::{CALM, Steward};
+use super::{CALM_TICK_INTERVAL, FailoverManager};
 use crate::host::clock;
 use crate::host::tickle::tickle;
-use crate::master::guard::seat::just_silent;
-use crate::master::guard::state::Phase;
-use crate::services::moosefs::ask::PORT;
-use crate::services::moosefs::{CHUNKS, LOGGERS, SERVERS};
+use crate::master::guard::seat::newly_unreachable;
+use crate::master::guard::state::ElectorPhase;
+use crate::services::moosefs::ask::MASTER_CLIENT_PORT;
+use crate::services::moosefs::{CHUNKSERVER_PORT, MASTER_CHUNKSERVER_PORT, MASTER_METALOGGER_PORT};
 
 /// Runs until the process must exit.
-pub(super) fn keep(manager: &Steward) {
+pub(super) fn run(manager: &FailoverManager) {
     let node = &manager.node;
     let mut previous_leader = None;
     let mut tickled_at = Duration::ZERO;
 
-    manager.repeat("reconnect", |view| {
+    manager.poll_election("reconnect", |view| {
         let mut endpoints = Vec::new();
 
         let leader = view
@@ -31,18 +31,21 @@ pub(super) fn keep(manager: &Steward) {
             && let Some((_, phase)) = leader
         {
             let on_vip = |port| SocketAddrV4::new(node.site.network.vip, port);
-            endpoints.extend([on_vip(LOGGERS), on_vip(SERVERS)]);
+            endpoints.extend([
+                on_vip(MASTER_METALOGGER_PORT),
+                on_vip(MASTER_CHUNKSERVER_PORT),
+            ]);
             // Clients are left alone until they can get in, because one that is refused sleeps for
             // 2 s.
-            if phase == Phase::Master {
-                endpoints.push(on_vip(PORT));
+            if phase == ElectorPhase::Master {
+                endpoints.push(on_vip(MASTER_CLIENT_PORT));
             }
         }
         previous_leader = leader;
 
-        if view.is_fresh() && clock::since(tickled_at) >= CALM {
-            for address in just_silent(&view.peers, view.at) {
-                endpoints.push(SocketAddrV4::new(address, CHUNKS));
+        if view.is_fresh() && clock::since(tickled_at) >= CALM_TICK_INTERVAL {
+            for address in newly_unreachable(&view.peers, view.written_at) {
+                endpoints.push(SocketAddrV4::new(address, CHUNKSERVER_PORT));
             }
         }
 

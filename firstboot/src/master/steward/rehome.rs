@@ -4,57 +4,59 @@
 mod answers;
 mod mail;
 
-pub(super) use answers::{confirm_untouched, declare, ownership, request_restore};
+pub(super) use answers::{
+    accept_dead_node, confirm_no_guest_taken, guest_ownership, restore_local_guests,
+};
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use anyhow::{Context, Result, ensure};
 
-use self::mail::Outbox;
-use super::{Steward, locked};
+use self::mail::GuestMailQueue;
+use super::{FailoverManager, lock};
 use crate::cluster::members::Members;
 use crate::cluster::{conf, lone, peers};
 use crate::host::system::Sysroot;
-use crate::master::guard::message::Reign;
-use crate::master::guard::view::{Certainty, View};
-use crate::master::guests::config::{self, Config};
-use crate::master::guests::moves::{self, Move, Way};
+use crate::master::guard::message::Term;
+use crate::master::guard::view::{ElectorView, FencingCertainty};
+use crate::master::guests::config::{self, GuestConfig};
+use crate::master::guests::moves::{self, GuestMove, MoveMethod};
 use crate::master::guests::opt_out::OptedOutNodes;
-use crate::master::guests::plan::{self, Room};
-use crate::master::guests::silence::{self, Gone, LocalGuests, Silence};
-use crate::master::guests::takeover::{self, Candidate, Decision, Obstacle};
+use crate::master::guests::plan::{self, ClusterCapacity};
+use crate::master::guests::silence::{self, AbsenceTracker, LocalGuestState, LostNode};
+use crate::master::guests::takeover::{self, ReasonToLeave, TakeoverCandidate, TakeoverDecision};
 use crate::master::guests::terms::automatic_restore_delay;
 use crate::master::guests::{archive, site_maintenance, taken_from};
-use crate::services::guests::own::Kind;
-use crate::services::keepalived::conf::MANUAL;
-use crate::services::moosefs::history::FIRST;
+use crate::services::guests::own::GuestKind;
+use crate::services::keepalived::conf::MANUAL_SWITCH_PRIORITY;
+use crate::services::moosefs::history::FIRST_TERM;
 use crate::site::Site;
 
 /// What the Master has already done. If this is lost in a restart, steps are merely tried and
 /// reported again.
 #[derive(Default)]
-pub(super) struct Rehoming {
+pub(super) struct GuestTakeover {
     /// The lost nodes whose guests have been dealt with, and the state in which they were then.
-    handled: BTreeMap<String, (Gone, Certainty)>,
+    handled: BTreeMap<String, (LostNode, FencingCertainty)>,
     /// The last term in which the gateway was on this node or was fetched. Afterwards the
     /// administrator may move it.
-    gateway: Reign,
-    outbox: Outbox,
+    gateway_settled_in: Term,
+    outbox: GuestMailQueue,
 }
 
 /// A guest that belongs to a lost node, or was on its way to one.
-struct Stranded {
+struct StrandedGuest {
     id: u32,
     /// The node whose directory has the guest's configuration.
     from: String,
-    config: Config,
+    config: GuestConfig,
     /// The guest's unfinished move to the lost node, if it has one.
-    open: Option<Move>,
+    open_move: Option<GuestMove>,
 }
 
-impl Rehoming {
-    pub fn keep(&mut self, manager: &Arc<Steward>, view: &View) -> Result<()> {
+impl GuestTakeover {
+    pub fn poll(&mut self, manager: &Arc<FailoverManager>, view: &ElectorView) -> Result<()> {
         let root = &manager.node.root;
         let site = &manager.node.site;
         let Some(members) = Members::read(root)? else {
@@ -62,14 +64,14 @@ impl Rehoming {
         };
 
         // Every node keeps these records, because it may become the Master.
-        locked(&manager.silence).see(site, &members, view.at);
+        lock(&manager.absences).observe_members(site, &members, view.written_at);
         if manager.quorate_members().is_ok() {
             taken_from::forget(root, |name| has_caught_up(root, view, name))?;
         }
 
         let mut lost_nodes = current_lost_nodes(manager, &members);
-        if site_maintenance::is_on(root) {
-            lost_nodes.retain(|_, lost| lost.declared.is_some());
+        if site_maintenance::is_active(root) {
+            lost_nodes.retain(|_, lost| lost.declared_dead_at.is_some());
         }
         self.forget_changed_nodes(manager, view, &lost_nodes);
         if !view.is_master {
@@ -79,25 +81,25 @@ impl Rehoming {
         if members.lacks_quorum_in(&site.site.cluster_name)
             && silence::may_lower_quorum(&members, &lost_nodes)
         {
-            return manager.logged(|system| {
+            return manager.with_log(|system| {
                 log::debug!(
                     "guests: the quorum is lowered, because the lost nodes cannot have one: {:?}",
                     lost_nodes.keys()
                 );
-                lone::expect_one(system.runner)
+                lone::expect_one_vote(system.runner)
             });
         }
         manager.quorate_members()?;
 
         // The Master may receive guests, too, so it waits for its own lease. An error is returned
         // only at the end, so that it delays neither the gateway nor the mail.
-        let evacuated = if view.guests.pulse.has_life {
+        let evacuated = if view.fencing.heartbeat.has_lease {
             self.evacuate_all(manager, view, lost_nodes)
         } else {
             Ok(())
         };
 
-        let Some(view) = View::read(root).filter(|view| view.is_master) else {
+        let Some(view) = ElectorView::read_fresh(root).filter(|view| view.is_master) else {
             return evacuated;
         };
         moves::forget_taken(root, |name| has_caught_up(root, &view, name))?;
@@ -110,14 +112,14 @@ impl Rehoming {
     /// again, and puts the others into the report.
     fn forget_changed_nodes(
         &mut self,
-        manager: &Steward,
-        view: &View,
-        lost_nodes: &BTreeMap<String, Gone>,
+        manager: &FailoverManager,
+        view: &ElectorView,
+        lost_nodes: &BTreeMap<String, LostNode>,
     ) {
         self.handled
             .retain(|name, (handled_as, _)| lost_nodes.get(name) == Some(handled_as));
-        self.outbox.forget_returned(|name| view.hears(name));
-        locked(&manager.report).gone = self
+        self.outbox.forget_returned(|name| view.is_reachable(name));
+        lock(&manager.report).lost_nodes = self
             .handled
             .iter()
             .map(|(name, (_, certainty))| (name.clone(), *certainty))
@@ -128,9 +130,9 @@ impl Rehoming {
     /// have been tried.
     fn evacuate_all(
         &mut self,
-        manager: &Steward,
-        view: &View,
-        lost_nodes: BTreeMap<String, Gone>,
+        manager: &FailoverManager,
+        view: &ElectorView,
+        lost_nodes: BTreeMap<String, LostNode>,
     ) -> Result<()> {
         let mut result = Ok(());
         for (name, lost) in lost_nodes {
@@ -140,8 +142,8 @@ impl Rehoming {
 
             match self.evacuate(manager, view, &name, &lost) {
                 Ok(certainty) => {
-                    if lost.local_guests == LocalGuests::ToRestore {
-                        locked(&manager.silence).note_restore_begun(&name, view.at);
+                    if lost.local_guests == LocalGuestState::ToRestore {
+                        lock(&manager.absences).note_restore_begun(&name, view.written_at);
                     }
                     manager.note(&format!(
                         "guests: has dealt with {name}, which {}",
@@ -159,50 +161,55 @@ impl Rehoming {
     /// the others have stopped. A guest that cannot be taken does not hold up the rest.
     fn evacuate(
         &mut self,
-        manager: &Steward,
-        view: &View,
+        manager: &FailoverManager,
+        view: &ElectorView,
         name: &str,
-        lost: &Gone,
-    ) -> Result<Certainty> {
+        lost: &LostNode,
+    ) -> Result<FencingCertainty> {
         let root = &manager.node.root;
         let site = &manager.node.site;
         let open_moves = moves::open(root);
-        let is_in_maintenance = root.has(&peers::maintenance(name));
+        let is_in_maintenance = root.exists(&peers::maintenance_marker(name));
         let restore_delay =
-            automatic_restore_delay(site, conf::nodes(root).len(), is_in_maintenance);
+            automatic_restore_delay(site, conf::configured_nodes(root).len(), is_in_maintenance);
         let mut capacity = capacity(root, view, &open_moves, site.gateway_vm());
 
         let mut certainty = lost.certainty();
         let mut last_error = None;
-        for guest in stranded(root, name, &open_moves)? {
+        for guest in stranded_guests(root, name, &open_moves)? {
             let id = guest.id;
             let decision = if guest.from == name {
-                let candidate = Candidate {
+                let candidate = TakeoverCandidate {
                     id,
                     config: &guest.config,
-                    was_arriving: guest.open.is_some(),
+                    was_arriving: guest.open_move.is_some(),
                 };
                 takeover::decide(site, lost, restore_delay, &candidate)
             } else {
                 // The lost node was restoring this guest. An unfinished restore has nothing to
                 // lose, and that node cannot finish it without quorum.
-                Decision::Take
+                TakeoverDecision::Take
             };
 
             match decision {
-                Decision::Ignore => {}
-                Decision::Leave(obstacle) => {
-                    if matches!(obstacle, Obstacle::NotFrozen | Obstacle::Unfenceable) {
-                        certainty = Certainty::Unsure;
+                TakeoverDecision::Ignore => {}
+                TakeoverDecision::Leave(obstacle) => {
+                    if matches!(
+                        obstacle,
+                        ReasonToLeave::NotFrozen | ReasonToLeave::Unfenceable
+                    ) {
+                        certainty = FencingCertainty::Unsure;
                     }
                     self.outbox.add(name, id, &obstacle.explain(name));
                 }
-                Decision::Take => {
+                TakeoverDecision::Take => {
                     let newest_archive =
                         || archive::newest(root, guest.config.kind, id, site.gateway_vm());
-                    match capacity.place(id, &guest.config, newest_archive) {
+                    match capacity.schedule(id, &guest.config, newest_archive) {
                         Ok((target, way)) => {
-                            if let Err(error) = take(manager, name, lost, &guest, &target, way) {
+                            if let Err(error) =
+                                take_guest(manager, name, lost, &guest, &target, way)
+                            {
                                 last_error = Some(error.context(format!("taking guest {id}")));
                             }
                         }
@@ -219,66 +226,65 @@ impl Rehoming {
     }
 
     /// Asks the node that runs the gateway VM to migrate it here, once in each term but the first.
-    fn fetch_gateway(&mut self, manager: &Steward, view: &View) -> Result<()> {
+    fn fetch_gateway(&mut self, manager: &FailoverManager, view: &ElectorView) -> Result<()> {
         let root = &manager.node.root;
-        let term = view.card.ballot.reign;
-        if term <= self.gateway.max(FIRST) {
+        let term = view.status.ballot.term;
+        if term <= self.gateway_settled_in.max(FIRST_TERM) {
             return Ok(());
         }
 
-        let Some((id, host)) = gateway_at(manager, view) else {
+        let Some((id, host)) = locate_gateway(manager, view) else {
             return Ok(());
         };
         let is_moving = moves::all(root)
             .iter()
             .any(|guest_move| guest_move.id == id);
-        if is_moving || !root.has(&config::file(host, id)) {
+        if is_moving || !root.exists(&config::vm_config_file(host, id)) {
             return Ok(());
         }
 
-        if host != view.card.name && !conf::managed_guests(root).contains(&id) {
-            Move::new(id, host, &view.card.name, Way::Migrate).write(root)?;
+        if host != view.status.name && !conf::rgmanager_guests(root).contains(&id) {
+            GuestMove::new(id, host, &view.status.name, MoveMethod::Migrate).write(root)?;
             manager.note(&format!(
                 "guests: the gateway VM {id} is fetched from {host}, as it follows the Master"
             ));
         }
-        self.gateway = term;
+        self.gateway_settled_in = term;
         Ok(())
     }
 }
 
 /// The guests of the node `name`, and those that it was restoring. rgmanager takes care of its own
 /// guests.
-fn stranded(root: &Sysroot, name: &str, open: &[Move]) -> Result<Vec<Stranded>> {
-    let rgmanager_guests = conf::managed_guests(root);
+fn stranded_guests(root: &Sysroot, name: &str, open: &[GuestMove]) -> Result<Vec<StrandedGuest>> {
+    let rgmanager_guests = conf::rgmanager_guests(root);
     let mut guests = Vec::new();
 
-    for kind in Kind::ALL {
-        for id in config::owned_of(root, name, kind)?.difference(&rgmanager_guests) {
-            let config = Config::read(root, &kind.file(name, *id))?;
+    for kind in GuestKind::ALL {
+        for id in config::guests_of_node(root, name, kind)?.difference(&rgmanager_guests) {
+            let config = GuestConfig::read(root, &kind.config_file(name, *id))?;
             let open = open.iter().find(|guest_move| guest_move.id == *id).cloned();
-            guests.push(Stranded {
+            guests.push(StrandedGuest {
                 id: *id,
                 from: name.to_owned(),
                 config,
-                open,
+                open_move: open,
             });
         }
     }
 
-    for guest_move in open
-        .iter()
-        .filter(|guest_move| guest_move.to == name && config::find(root, guest_move.id).is_none())
-    {
-        if let Ok(config) = Config::read(
+    for guest_move in open.iter().filter(|guest_move| {
+        guest_move.to == name && config::find_guest(root, guest_move.id).is_none()
+    }) {
+        if let Ok(config) = GuestConfig::read(
             root,
-            &config::aside_of(guest_move.kind, &guest_move.from, guest_move.id),
+            &config::set_aside_file(guest_move.kind, &guest_move.from, guest_move.id),
         ) {
-            guests.push(Stranded {
+            guests.push(StrandedGuest {
                 id: guest_move.id,
                 from: guest_move.from.clone(),
                 config,
-                open: Some(guest_move.clone()),
+                open_move: Some(guest_move.clone()),
             });
         }
     }
@@ -286,27 +292,30 @@ fn stranded(root: &Sysroot, name: &str, open: &[Move]) -> Result<Vec<Stranded>> 
 }
 
 /// Gives a guest to the node `target`, unless the state of the node `name` is no longer `lost`.
-fn take(
-    manager: &Steward,
+fn take_guest(
+    manager: &FailoverManager,
     name: &str,
-    lost: &Gone,
-    guest: &Stranded,
+    lost: &LostNode,
+    guest: &StrandedGuest,
     target: &str,
-    way: Way,
+    way: MoveMethod,
 ) -> Result<()> {
     let root = &manager.node.root;
-    let ownership_lock = locked(&manager.owners);
+    let ownership_lock = lock(&manager.ownership_lock);
     let members = manager.proven_members()?;
     ensure_still_lost_and_record(manager, &members, name, lost)?;
 
-    let is_requested =
-        lost.declared.is_some() || guest.open.as_ref().is_some_and(|open| open.is_requested);
-    let new_move = Move {
+    let is_requested = lost.declared_dead_at.is_some()
+        || guest
+            .open_move
+            .as_ref()
+            .is_some_and(|open| open.is_requested);
+    let new_move = GuestMove {
         kind: guest.config.kind,
         is_requested,
-        ..Move::new(guest.id, &guest.from, target, way)
+        ..GuestMove::new(guest.id, &guest.from, target, way)
     };
-    new_move.take(root, guest.config.disks)?;
+    new_move.take_guest(root, guest.config.disk_sharing)?;
     drop(ownership_lock);
 
     manager.note(&format!(
@@ -320,10 +329,10 @@ fn take(
 /// The last check before a guest is taken from the node `name`. On success the node is recorded in
 /// [`taken_from`].
 fn ensure_still_lost_and_record(
-    manager: &Steward,
+    manager: &FailoverManager,
     members: &Members,
     name: &str,
-    lost: &Gone,
+    lost: &LostNode,
 ) -> Result<()> {
     let root = &manager.node.root;
     // `/etc/pve` may block, so it is read before the lock is taken.
@@ -331,23 +340,23 @@ fn ensure_still_lost_and_record(
 
     // `confirm_no_guest_taken` holds the same lock, so either it sees the record, or the heartbeat
     // that it has waited for makes this check fail.
-    let absences = locked(&manager.silence);
-    let view = View::read(root).context("the election daemon does not answer")?;
+    let absences = lock(&manager.absences);
+    let view = ElectorView::read_fresh(root).context("the election daemon does not answer")?;
     let lost_now = lost_nodes(&absences, &manager.node.site, &view, members, &opted_out);
     ensure!(lost_now.get(name) == Some(lost), "{name} may be back");
-    taken_from::note(root, name)
+    taken_from::record(root, name)
 }
 
 /// The lost nodes by a new view, because reading `/etc/pve` may have taken long.
-fn current_lost_nodes(manager: &Steward, members: &Members) -> BTreeMap<String, Gone> {
+fn current_lost_nodes(manager: &FailoverManager, members: &Members) -> BTreeMap<String, LostNode> {
     let root = &manager.node.root;
     let opted_out = OptedOutNodes::read(root, members);
-    let Some(view) = View::read(root) else {
+    let Some(view) = ElectorView::read_fresh(root) else {
         return BTreeMap::new();
     };
 
     lost_nodes(
-        &locked(&manager.silence),
+        &lock(&manager.absences),
         &manager.node.site,
         &view,
         members,
@@ -358,16 +367,16 @@ fn current_lost_nodes(manager: &Steward, members: &Members) -> BTreeMap<String, 
 /// The lost nodes by name. One that has opted out does not count as fenced, whatever its last
 /// heartbeat says.
 fn lost_nodes(
-    absences: &Silence,
+    absences: &AbsenceTracker,
     site: &Site,
-    view: &View,
+    view: &ElectorView,
     members: &Members,
     opted_out: &OptedOutNodes,
-) -> BTreeMap<String, Gone> {
-    let mut nodes = absences.gone(site, view, members);
+) -> BTreeMap<String, LostNode> {
+    let mut nodes = absences.lost_nodes(site, view, members);
     for (name, lost) in &mut nodes {
         if opted_out.contains(name) {
-            lost.is_guarded = false;
+            lost.is_fenced = false;
         }
     }
     nodes
@@ -375,77 +384,95 @@ fn lost_nodes(
 
 /// Does the node `name` have a lease again, and run only its own guests? A lease alone proves
 /// nothing, because it may be from a rival Master.
-fn has_caught_up(root: &Sysroot, view: &View, name: &str) -> bool {
-    let Some((_, heartbeat)) = view.hosts().find(|(host, _)| host.name == name) else {
+fn has_caught_up(root: &Sysroot, view: &ElectorView, name: &str) -> bool {
+    let Some((_, heartbeat)) = view.heartbeats().find(|(host, _)| host.name == name) else {
         return false;
     };
-    heartbeat.has_life
-        && config::owned(root, name).is_ok_and(|owned| heartbeat.guests.is_subset(&owned))
+    heartbeat.has_lease
+        && config::vms_of_node(root, name).is_ok_and(|owned| heartbeat.guests.is_subset(&owned))
 }
 
 /// The gateway VM's id and the reachable node that runs it, provided that it follows the Master.
-fn gateway_at<'v>(manager: &Steward, view: &'v View) -> Option<(u32, &'v str)> {
+fn locate_gateway<'v>(manager: &FailoverManager, view: &'v ElectorView) -> Option<(u32, &'v str)> {
     let root = &manager.node.root;
     let site = &manager.node.site;
     let id = site.gateway_vm()?;
     let (host, _) = view
-        .hosts()
-        .find(|(_, heartbeat)| heartbeat.has_life && heartbeat.guests.contains(&id))?;
+        .heartbeats()
+        .find(|(_, heartbeat)| heartbeat.has_lease && heartbeat.guests.contains(&id))?;
 
-    let is_automatic = site.guests.restart() && !site_maintenance::is_on(root);
-    (is_automatic || view.card.priority == MANUAL).then_some((id, &host.name))
+    let is_automatic = site.guests.restarts_elsewhere() && !site_maintenance::is_active(root);
+    (is_automatic || view.status.priority == MANUAL_SWITCH_PRIORITY).then_some((id, &host.name))
 }
 
 /// Will this new Master soon have something to report about guests?
-pub(super) fn is_expected(manager: &Steward, view: &View) -> bool {
+pub(super) fn will_report_guests(manager: &FailoverManager, view: &ElectorView) -> bool {
     // The previous Master has dealt with the nodes that have been unreachable for longer than this.
     let horizon = manager.node.site.guests.takeover_delay() * 3;
     let has_stranded_guests = view
         .peers
         .values()
-        .filter(|peer| !peer.lives(view.at))
-        .filter_map(|peer| peer.pulse.as_ref())
-        .any(|(heard_at, heartbeat)| !heartbeat.guests.is_empty() && *heard_at + horizon > view.at);
+        .filter(|peer| !peer.is_reachable(view.written_at))
+        .filter_map(|peer| peer.heartbeat.as_ref())
+        .any(|(heard_at, heartbeat)| {
+            !heartbeat.guests.is_empty() && *heard_at + horizon > view.written_at
+        });
 
-    has_stranded_guests || gateway_at(manager, view).is_some_and(|(_, host)| host != view.card.name)
+    has_stranded_guests
+        || locate_gateway(manager, view).is_some_and(|(_, host)| host != view.status.name)
 }
 
 /// The nodes that can take guests, and their free memory. `gateway` is the id of the gateway VM.
-pub fn capacity(root: &Sysroot, view: &View, open_moves: &[Move], gateway: Option<u32>) -> Room {
+pub fn capacity(
+    root: &Sysroot,
+    view: &ElectorView,
+    open_moves: &[GuestMove],
+    gateway: Option<u32>,
+) -> ClusterCapacity {
     let mut free = BTreeMap::new();
-    for (host, heartbeat) in view.hosts() {
-        let can_take_guests = heartbeat.has_life
+    for (host, heartbeat) in view.heartbeats() {
+        let can_take_guests = heartbeat.has_lease
             && !host.is_leaving
-            && (host.name == view.card.name || !root.has(&peers::maintenance(&host.name)));
+            && (host.name == view.status.name
+                || !root.exists(&peers::maintenance_marker(&host.name)));
         if can_take_guests {
             let used = used_memory(root, &host.name, &heartbeat.guests, open_moves);
-            free.insert(host.name.clone(), heartbeat.memory.saturating_sub(used));
+            free.insert(host.name.clone(), heartbeat.memory_mib.saturating_sub(used));
         }
     }
 
-    let master = view.leader().map_or(&view.card, |(_, status)| status);
-    Room {
+    let master = view.leader().map_or(&view.status, |(_, status)| status);
+    ClusterCapacity {
         master: master.name.clone(),
         gateway,
-        free,
+        free_mib: free,
     }
 }
 
 /// The memory in MiB of the guests that run on `node`, or are on their way to it.
-fn used_memory(root: &Sysroot, node: &str, running: &BTreeSet<u32>, open_moves: &[Move]) -> u64 {
+fn used_memory(
+    root: &Sysroot,
+    node: &str,
+    running: &BTreeSet<u32>,
+    open_moves: &[GuestMove],
+) -> u64 {
     let mut ids = running.clone();
     let mut files = Vec::new();
     for arriving in open_moves.iter().filter(|guest_move| guest_move.to == node) {
         // The configuration is either on `node` already, or still set aside on the old node.
         ids.insert(arriving.id);
-        files.push(config::aside_of(arriving.kind, &arriving.from, arriving.id));
+        files.push(config::set_aside_file(
+            arriving.kind,
+            &arriving.from,
+            arriving.id,
+        ));
     }
-    files.extend(ids.iter().map(|id| config::file(node, *id)));
+    files.extend(ids.iter().map(|id| config::vm_config_file(node, *id)));
 
     let guests = files
         .iter()
-        .filter_map(|file| Config::read(root, file).ok());
-    guests.map(|guest| guest.memory).sum::<u64>() + plan::container_memory(root, node)
+        .filter_map(|file| GuestConfig::read(root, file).ok());
+    guests.map(|guest| guest.memory_mib).sum::<u64>() + plan::container_memory(root, node)
 }
 
 #[cfg(test)]
@@ -455,16 +482,16 @@ mod tests {
     use super::*;
     use crate::election::MachineId;
     use crate::host::clock;
-    use crate::master::guard::seat::Peer;
-    use crate::master::guard::state::Phase;
-    use crate::master::guard::view::{self, Report, tests::alone};
-    use crate::master::guard::wire::Card;
-    use crate::master::guests::life::Pulse;
+    use crate::master::guard::seat::ElectionPeer;
+    use crate::master::guard::state::ElectorPhase;
+    use crate::master::guard::view::{self, FailoverReport, tests::single_voter_view};
+    use crate::master::guard::wire::PeerStatus;
+    use crate::master::guests::life::Heartbeat;
     use crate::master::guests::opt_out;
-    use crate::master::resident::Node;
+    use crate::master::resident::VotingNode;
     use crate::services::moosefs::dialect::V3_0;
     use crate::site::testing::{example_site, example_with};
-    use crate::state::role::VIEW;
+    use crate::state::role::ELECTOR_VIEW_FILE;
     use crate::tree::{Tree, cluster};
 
     #[test]
@@ -474,28 +501,32 @@ mod tests {
         cluster::join(tree.path(), "a", 1, &[("a", 1), ("b", 0), ("c", 1)]);
         let members = Members::read(&root).unwrap().unwrap();
 
-        let heartbeat = Pulse {
+        let heartbeat = Heartbeat {
             guests: [101].into(),
-            is_guarded: true,
-            ..Pulse::default()
+            is_fenced: true,
+            ..Heartbeat::default()
         };
-        let card = Card {
+        let card = PeerStatus {
             name: "b".to_owned(),
-            ..Card::default()
+            ..PeerStatus::default()
         };
-        let peer = Peer {
-            card,
-            heard: Duration::ZERO,
-            pulse: Some((Duration::ZERO, heartbeat)),
+        let peer = ElectionPeer {
+            status: card,
+            last_heard: Duration::ZERO,
+            heartbeat: Some((Duration::ZERO, heartbeat)),
         };
-        let view = View {
-            at: clock::monotonic() + Duration::from_mins(10),
-            leads: Some(Duration::ZERO),
+        let view = ElectorView {
+            written_at: clock::monotonic() + Duration::from_mins(10),
+            leading_since: Some(Duration::ZERO),
             peers: [(MachineId([1; 16]), peer)].into(),
-            ..alone(Phase::Master)
+            ..single_voter_view(ElectorPhase::Master)
         };
-        view::publish(&root, VIEW, &view).unwrap();
-        let manager = Steward::new(Node::example(tree.root()), &V3_0, Report::default());
+        view::publish(&root, ELECTOR_VIEW_FILE, &view).unwrap();
+        let manager = FailoverManager::new(
+            VotingNode::example(tree.root()),
+            &V3_0,
+            FailoverReport::default(),
+        );
 
         for change in [
             "[guests]\ntakeover = \"leave\"\n",
@@ -503,13 +534,13 @@ mod tests {
         ] {
             opt_out::publish(&root, &example_with(change), "b").unwrap();
             assert!(
-                !current_lost_nodes(&manager, &members)["b"].is_guarded,
+                !current_lost_nodes(&manager, &members)["b"].is_fenced,
                 "{change}"
             );
 
             opt_out::publish(&root, &example_site(), "b").unwrap();
             assert!(
-                current_lost_nodes(&manager, &members)["b"].is_guarded,
+                current_lost_nodes(&manager, &members)["b"].is_fenced,
                 "{change}"
             );
         }

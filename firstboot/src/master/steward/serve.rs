@@ -7,15 +7,15 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 
-use super::{Steward, end_server, locked, rehome};
+use super::{FailoverManager, lock, rehome, stop_metadata_server};
 use crate::election::MachineId;
 use crate::host::system::System;
-use crate::master::channel::Channel;
-use crate::master::guard::view::View;
-use crate::master::guests::comparison::Answer;
+use crate::master::channel::RpcChannel;
+use crate::master::guard::view::ElectorView;
+use crate::master::guests::comparison::OwnershipReply;
 use crate::master::rpc;
-use crate::services::keepalived::step::Keepalived;
-use crate::services::moosefs::history::{self, Holding};
+use crate::services::keepalived::step::ConfigureKeepalived;
+use crate::services::moosefs::history::{self, LocalMetadata};
 
 /// How long a client may take to prove that it has the site's key.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -25,7 +25,7 @@ const MAX_CONNECTIONS_PER_NODE: usize = 8;
 
 /// Accepts connections from the nodes that the election daemon has heard, and serves each in a
 /// thread.
-pub(super) fn listen(manager: &Arc<Steward>, listener: &TcpListener) {
+pub(super) fn listen(manager: &Arc<FailoverManager>, listener: &TcpListener) {
     let mut connection_counters: BTreeMap<IpAddr, Arc<()>> = BTreeMap::new();
     for stream in listener.incoming().flatten() {
         let Ok(client) = stream.peer_addr() else {
@@ -40,7 +40,7 @@ pub(super) fn listen(manager: &Arc<Steward>, listener: &TcpListener) {
             continue;
         }
 
-        manager.beside(move |manager| {
+        manager.spawn(move |manager| {
             // The client logs a failed request. A line here would let anybody who can connect fill
             // the log.
             let _ = serve_connection(manager, stream);
@@ -49,63 +49,63 @@ pub(super) fn listen(manager: &Arc<Steward>, listener: &TcpListener) {
     }
 }
 
-fn is_known_node(manager: &Steward, address: IpAddr) -> bool {
-    let Some(view) = View::last(&manager.node.root) else {
+fn is_known_node(manager: &FailoverManager, address: IpAddr) -> bool {
+    let Some(view) = ElectorView::read_last(&manager.node.root) else {
         return false;
     };
     view.peers
         .values()
-        .filter_map(|peer| peer.card.address)
-        .chain(view.card.address)
+        .filter_map(|peer| peer.status.address)
+        .chain(view.status.address)
         .any(|node| IpAddr::V4(node) == address)
 }
 
-fn serve_connection(manager: &Steward, stream: TcpStream) -> Result<()> {
+fn serve_connection(manager: &FailoverManager, stream: TcpStream) -> Result<()> {
     let keep_waiting = |waited| waited < HANDSHAKE_TIMEOUT;
-    let mut channel = Channel::new(stream, &manager.node.site.secrets.key, &keep_waiting)?;
+    let mut channel = RpcChannel::new(stream, &manager.node.site.secrets.key, &keep_waiting)?;
     rpc::serve(manager, &mut channel)
 }
 
-impl rpc::Handler for Steward {
-    fn metadata(&self) -> Result<Holding> {
-        self.logged(|system| read_metadata(self, system))
+impl rpc::Handler for FailoverManager {
+    fn metadata(&self) -> Result<LocalMetadata> {
+        self.with_log(|system| read_metadata(self, system))
     }
 
     fn set_manual_priority(&self, is_manual: bool) -> Result<()> {
-        let keepalived = Keepalived::new(&self.node.site, &self.node.place);
-        self.logged(|system| keepalived.set_manual(system, is_manual))
+        let keepalived = ConfigureKeepalived::new(&self.node.site, &self.node.identity);
+        self.with_log(|system| keepalived.set_manual(system, is_manual))
     }
 
-    fn guest_ownership(&self, node: MachineId) -> Result<Answer> {
-        rehome::ownership(self, node)
+    fn guest_ownership(&self, node: MachineId) -> Result<OwnershipReply> {
+        rehome::guest_ownership(self, node)
     }
 
     fn declare_dead(&self, name: &str) -> Result<()> {
-        rehome::declare(self, name)
+        rehome::accept_dead_node(self, name)
     }
 
     fn restore_local_guests(&self, name: &str) -> Result<()> {
-        rehome::request_restore(self, name)
+        rehome::restore_local_guests(self, name)
     }
 
     fn confirm_no_guest_taken(&self, node: MachineId) -> Result<()> {
-        rehome::confirm_untouched(self, node)
+        rehome::confirm_no_guest_taken(self, node)
     }
 }
 
 /// A metadata server whose term is over is stopped first, so that its files have its last changes.
-fn read_metadata(manager: &Steward, system: &System) -> Result<Holding> {
-    if let Some(view) = View::read(&system.root)
-        && view.roster.is_some()
-        && view.serves.or(view.takes()).is_none()
+fn read_metadata(manager: &FailoverManager, system: &System) -> Result<LocalMetadata> {
+    if let Some(view) = ElectorView::read_fresh(&system.root)
+        && view.voter_set.is_some()
+        && view.serving_term.or(view.takeover_term()).is_none()
     {
-        end_server(system, manager.dialect)?;
+        stop_metadata_server(system, manager.dialect)?;
     }
 
-    let _metadata_lock = locked(&manager.files);
+    let _metadata_lock = lock(&manager.metadata_lock);
     ensure!(
         !history::is_unfinished(&system.root),
         "its metadata is half replaced"
     );
-    history::holding(&system.root)
+    history::read_local_metadata(&system.root)
 }

@@ -6,43 +6,43 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 
-use super::{Steward, locked};
+use super::{FailoverManager, lock};
 use crate::election::MachineId;
 use crate::host::failpoint::{Precaution, is_left_out};
 use crate::host::files;
-use crate::master::guard::state::Phase;
-use crate::master::guard::view::View;
-use crate::master::guard::wire::Card;
+use crate::master::guard::state::ElectorPhase;
+use crate::master::guard::view::ElectorView;
+use crate::master::guard::wire::PeerStatus;
 use crate::master::rpc::{Client, FetchedMetadata};
-use crate::services::moosefs::history::{self, Holding, Mark, Summary};
+use crate::services::moosefs::history::{self, LocalMetadata, MetadataPosition, MetadataSummary};
 
 /// How long a node whose election daemon is not heard may take to describe its metadata. Clients
 /// wait meanwhile.
-const ASKED: Duration = Duration::from_millis(500);
+const SUMMARY_GRACE: Duration = Duration::from_millis(500);
 
 /// How long such a node may pause while it sends its metadata.
-const FETCHED: Duration = Duration::from_secs(5);
+const DOWNLOAD_GRACE: Duration = Duration::from_secs(5);
 
 /// A node that has metadata.
-pub(super) struct Source<'v> {
+pub(super) struct MetadataSource<'v> {
     pub id: MachineId,
-    pub card: &'v Card,
-    pub summary: Summary,
+    pub status: &'v PeerStatus,
+    pub summary: MetadataSummary,
 }
 
 /// Sends a request to another node's failover manager. It is abandoned once that node has sent
 /// nothing for `grace` and the election daemon does not hear it either.
-pub(super) fn talk<T>(
-    manager: &Steward,
-    (id, peer): (MachineId, &Card),
+pub(super) fn call_peer<T>(
+    manager: &FailoverManager,
+    (id, peer): (MachineId, &PeerStatus),
     grace: Duration,
     request: impl FnOnce(Client) -> Result<T>,
 ) -> Result<T> {
     let node = &manager.node;
     let keep_waiting = |waited| {
         waited < grace
-            || View::read(&node.root)
-                .is_some_and(|view| view.living().any(|(other, _)| other == id))
+            || ElectorView::read_fresh(&node.root)
+                .is_some_and(|view| view.reachable().any(|(other, _)| other == id))
     };
 
     let address = peer.address.context("a witness has no metadata")?;
@@ -53,22 +53,25 @@ pub(super) fn talk<T>(
 
 /// Asks all reachable nodes at once which metadata they have. Returns the answers, this node's
 /// first, and the errors.
-pub(super) fn ask_all<'v>(manager: &Steward, view: &'v View) -> (Vec<Source<'v>>, Vec<String>) {
+pub(super) fn ask_all<'v>(
+    manager: &FailoverManager,
+    view: &'v ElectorView,
+) -> (Vec<MetadataSource<'v>>, Vec<String>) {
     let mut nodes: Vec<_> = view
-        .living()
+        .reachable()
         .filter(|(_, status)| status.address.is_some())
         .collect();
     // The last Master is asked, too: perhaps only its election daemon has failed, and its files are
     // the freshest.
     for (id, peer) in &view.peers {
-        if !peer.lives(view.at) && peer.card.phase == Phase::Master {
-            nodes.push((*id, &peer.card));
+        if !peer.is_reachable(view.written_at) && peer.status.phase == ElectorPhase::Master {
+            nodes.push((*id, &peer.status));
         }
     }
     // A node that has cast no vote may belong to another cluster.
-    nodes.retain(|(_, status)| status.ballot.to.is_some());
+    nodes.retain(|(_, status)| status.ballot.voted_for.is_some());
 
-    let answers: Vec<Result<Source>> = std::thread::scope(|scope| {
+    let answers: Vec<Result<MetadataSource>> = std::thread::scope(|scope| {
         let threads: Vec<_> = nodes
             .into_iter()
             .map(|node| scope.spawn(move || ask_node(manager, node)))
@@ -90,23 +93,29 @@ pub(super) fn ask_all<'v>(manager: &Steward, view: &'v View) -> (Vec<Source<'v>>
     (sources, failures)
 }
 
-fn ask_node<'v>(manager: &Steward, (id, status): (MachineId, &'v Card)) -> Result<Source<'v>> {
-    let summary = talk(manager, (id, status), ASKED, |client| {
+fn ask_node<'v>(
+    manager: &FailoverManager,
+    (id, status): (MachineId, &'v PeerStatus),
+) -> Result<MetadataSource<'v>> {
+    let summary = call_peer(manager, (id, status), SUMMARY_GRACE, |client| {
         client.metadata_summary()
     })?;
-    Ok(Source {
+    Ok(MetadataSource {
         id,
-        card: status,
+        status,
         summary,
     })
 }
 
 /// Like [`ask_all`], for a takeover: fails unless the nodes that answer, with the witness, are a
 /// majority.
-pub(super) fn survey<'v>(manager: &Steward, view: &'v View) -> Result<Vec<Source<'v>>> {
+pub(super) fn ask_majority<'v>(
+    manager: &FailoverManager,
+    view: &'v ElectorView,
+) -> Result<Vec<MetadataSource<'v>>> {
     let (sources, failures) = ask_all(manager, view);
     let witness = view
-        .living()
+        .reachable()
         .filter(|(_, status)| status.address.is_none())
         .map(|(id, _)| id);
     let answered: BTreeSet<_> = sources
@@ -115,7 +124,7 @@ pub(super) fn survey<'v>(manager: &Steward, view: &'v View) -> Result<Vec<Source
         .chain(witness)
         .collect();
 
-    let voter_set = view.roster.as_ref();
+    let voter_set = view.voter_set.as_ref();
     if !voter_set.is_some_and(|voter_set| voter_set.voters.is_majority(&answered)) {
         bail!(
             "found the metadata of {} nodes, wanted that of a majority: {}",
@@ -134,10 +143,10 @@ pub(super) fn survey<'v>(manager: &Steward, view: &'v View) -> Result<Vec<Source
 ///
 /// The metadata is known to have reached the version `known`. Less than that is accepted only if
 /// the Master of that time has no more itself, as after a power cut.
-pub(super) fn choose<'s, 'v>(
-    sources: &'s [Source<'v>],
-    known: Mark,
-) -> Result<Vec<&'s Source<'v>>> {
+pub(super) fn choose_freshest<'s, 'v>(
+    sources: &'s [MetadataSource<'v>],
+    known: MetadataPosition,
+) -> Result<Vec<&'s MetadataSource<'v>>> {
     if is_left_out(Precaution::NewestTerm) {
         return Ok(sources
             .iter()
@@ -148,12 +157,12 @@ pub(super) fn choose<'s, 'v>(
 
     let best = sources
         .iter()
-        .map(|source| source.summary.mark())
+        .map(|source| source.summary.position())
         .max()
         .unwrap_or_default();
     let has_origin = sources
         .iter()
-        .any(|source| source.summary.is_origin && source.summary.label.reign == known.history);
+        .any(|source| source.summary.is_origin && source.summary.label.term == known.history);
     if best < known && !has_origin {
         bail!(
             "found metadata up to change {} of term {}, wanted change {} of term {}, \
@@ -167,7 +176,7 @@ pub(super) fn choose<'s, 'v>(
 
     let mut freshest: Vec<_> = sources
         .iter()
-        .filter(|source| source.summary.mark() == best)
+        .filter(|source| source.summary.position() == best)
         .collect();
     freshest.sort_by_key(|source| !source.summary.is_complete);
     Ok(freshest)
@@ -175,35 +184,35 @@ pub(super) fn choose<'s, 'v>(
 
 /// Fetches a node's metadata; its file is written to `base`.
 pub(super) fn fetch(
-    manager: &Steward,
-    from: (MachineId, &Card),
+    manager: &FailoverManager,
+    from: (MachineId, &PeerStatus),
     base: &Path,
 ) -> Result<FetchedMetadata> {
-    talk(manager, from, FETCHED, |client| {
+    call_peer(manager, from, DOWNLOAD_GRACE, |client| {
         let mut download = client.download_metadata()?;
-        files::write_by(base, 0o640, |file| download.receive_base(file))?;
+        files::write_with(base, 0o640, |file| download.receive_base(file))?;
         download.finish()
     })
 }
 
 /// Like [`fetch`], for this node's own metadata. Its file need not be copied: `base` becomes a hard
 /// link to it.
-pub(super) fn link_own(manager: &Steward, base: &Path) -> Result<FetchedMetadata> {
+pub(super) fn link_own(manager: &FailoverManager, base: &Path) -> Result<FetchedMetadata> {
     let root = &manager.node.root;
-    let _metadata_lock = locked(&manager.files);
+    let _metadata_lock = lock(&manager.metadata_lock);
     ensure!(
         !history::is_unfinished(root),
         "its metadata is half replaced"
     );
 
-    let Holding {
+    let LocalMetadata {
         summary,
         base_name,
         changes,
         sessions,
         ..
-    } = history::holding(root)?;
-    files::link(&history::path(root, base_name), base)?;
+    } = history::read_local_metadata(root)?;
+    files::hard_link(&history::data_path(root, base_name), base)?;
     Ok(FetchedMetadata {
         summary,
         changes,
@@ -214,11 +223,11 @@ pub(super) fn link_own(manager: &Steward, base: &Path) -> Result<FetchedMetadata
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::services::moosefs::history::Label;
+    use crate::services::moosefs::history::HistoryLabel;
 
     #[test]
     fn the_freshest_of_the_newest_history_is_taken_unless_more_is_known() {
-        let card = Card::default();
+        let card = PeerStatus::default();
         for (what, nodes, known, wanted) in [
             (
                 "more changes",
@@ -252,25 +261,25 @@ mod tests {
             ),
         ] {
             let source = |(number, (term, version, is_origin))| {
-                let summary = Summary {
-                    label: Label {
-                        reign: term,
-                        ..Label::default()
+                let summary = MetadataSummary {
+                    label: HistoryLabel {
+                        term,
+                        ..HistoryLabel::default()
                     },
                     version,
                     is_origin,
-                    ..Summary::default()
+                    ..MetadataSummary::default()
                 };
-                Source {
+                MetadataSource {
                     id: MachineId([number; 16]),
-                    card: &card,
+                    status: &card,
                     summary,
                 }
             };
             let sources: Vec<_> = (0..).zip(nodes).map(source).collect();
-            let chosen = choose(
+            let chosen = choose_freshest(
                 &sources,
-                Mark {
+                MetadataPosition {
                     history: known.0,
                     version: known.1,
                 },

@@ -15,77 +15,84 @@ use std::time::{Duration, SystemTime};
 
 use anyhow::{Result, bail, ensure};
 
-use super::{PendingTimeline, Steward, end_server, locked, quarantine, rehome, sources};
+use super::{
+    FailoverManager, PendingTimeline, lock, quarantine, rehome, sources, stop_metadata_server,
+};
 use crate::host::failpoint::{Precaution, is_left_out};
 use crate::host::runner::Command;
 use crate::host::system::System;
 use crate::host::wait::Wait;
 use crate::host::{clock, files};
-use crate::master::fitness::Defect;
-use crate::master::guard::message::Reign;
-use crate::master::guard::state::Phase;
-use crate::master::guard::view::{Stage, View};
+use crate::master::fitness::NodeDefect;
+use crate::master::guard::message::Term;
+use crate::master::guard::state::ElectorPhase;
+use crate::master::guard::view::{ElectorView, TakeoverStage};
 use crate::notify::{self, Event};
-use crate::services::moosefs::chunks::Server;
-use crate::services::moosefs::history::Mark;
+use crate::services::moosefs::chunks::MetadataClient;
+use crate::services::moosefs::history::MetadataPosition;
 use crate::services::moosefs::{ask, shutdown, web};
 
 /// How long the other nodes may take to fetch the new metadata, and their chunkservers to connect.
-const OTHERS: Duration = Duration::from_secs(30);
+const PEER_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// How long after connecting a chunkserver may take to report its size.
-const SIZES: Duration = Duration::from_secs(2);
+const SIZE_REPORT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How long the new server may refuse mounts: 1.6.27 does for two minutes while chunks are missing.
-const MOUNT: Duration = Duration::from_secs(150);
+const MOUNT_TIMEOUT: Duration = Duration::from_secs(150);
 
 /// How long the takeover's mail waits for guests. Those that take longer get a mail of their own.
-const GUESTS: Duration = Duration::from_mins(3);
+const MAIL_DELAY_FOR_GUESTS: Duration = Duration::from_mins(3);
 
 /// Where the file system is mounted while clients are still kept out.
-const POINT: &str = "/run/cias/takeover";
+const TAKEOVER_MOUNT_POINT: &str = "/run/cias/takeover";
 
 /// How many inode numbers are skipped.
-const SKIPPED: usize = 1000;
+const SKIPPED_INODES: usize = 1000;
 
 /// After how many skipped inode numbers the takeover checks again that it is still wanted.
 const SKIPS_BETWEEN_CHECKS: usize = 100;
 
-struct Takeover<'a> {
-    steward: &'a Arc<Steward>,
+struct MasterTakeover<'a> {
+    manager: &'a Arc<FailoverManager>,
     system: &'a System<'a>,
-    reign: Reign,
+    term: Term,
     /// What happened and when, for the administrator.
     timeline: Vec<String>,
 }
 
 /// Takes over in `term`, and reports the result to the administrator.
-pub(super) fn run(manager: &Arc<Steward>, system: &System, view: &View, term: Reign) -> Result<()> {
-    let mut takeover = Takeover {
-        steward: manager,
+pub(super) fn run(
+    manager: &Arc<FailoverManager>,
+    system: &System,
+    view: &ElectorView,
+    term: Term,
+) -> Result<()> {
+    let mut takeover = MasterTakeover {
+        manager,
         system,
-        reign: term,
+        term,
         timeline: Vec::new(),
     };
-    let result = takeover.steps(view);
+    let result = takeover.run_steps(view);
     let failure = result.as_ref().err().map(|error| format!("{error:#}"));
-    manager.tell(|report| report.failure.clone_from(&failure))?;
+    manager.update_report(|report| report.takeover_error.clone_from(&failure))?;
 
     let Some(reason) = failure else {
         takeover.finish();
         return Ok(());
     };
 
-    if takeover.view().is_err() {
+    if takeover.ensure_still_elected().is_err() {
         // The takeover is no longer wanted, so its failure is nothing to report.
         log::debug!("takeover: given up: {reason}");
-        return manager.reach(term, Stage::Lost);
+        return manager.report_takeover_step(term, TakeoverStage::Lost);
     }
 
-    manager.reach(term, Stage::Failed)?;
-    let here = notify::here(&system.root);
+    manager.report_takeover_step(term, TakeoverStage::Failed)?;
+    let here = notify::local_node(&system.root);
     manager.notify(
-        notify::tell_once,
+        notify::send_event_rate_limited,
         Event::takeover_failed(&manager.node.site, &here, &reason, &takeover.timeline),
     );
     result
@@ -93,38 +100,39 @@ pub(super) fn run(manager: &Arc<Steward>, system: &System, view: &View, term: Re
 
 /// Mails the pending timeline if its term `is_due`. None is pending if it was sent with the mail
 /// about guests.
-fn tell_timeline(manager: &Arc<Steward>, is_due: impl Fn(Reign) -> bool) {
-    let pending = locked(&manager.untold).take_if(|timeline| is_due(timeline.term));
+fn send_pending_timeline(manager: &Arc<FailoverManager>, is_due: impl Fn(Term) -> bool) {
+    let pending = lock(&manager.pending_timeline).take_if(|timeline| is_due(timeline.term));
     if let Some(timeline) = pending {
-        let here = notify::here(&manager.node.root);
+        let here = notify::local_node(&manager.node.root);
         manager.notify(
-            notify::tell,
+            notify::send_event,
             Event::master_moved(&manager.node.site, &here, timeline.term, &timeline.lines),
         );
     }
 }
 
-impl Takeover<'_> {
-    fn steps(&mut self, view: &View) -> Result<()> {
-        let manager = self.steward;
+impl MasterTakeover<'_> {
+    fn run_steps(&mut self, view: &ElectorView) -> Result<()> {
+        let manager = self.manager;
         let system = self.system;
-        manager.reach(self.reign, Stage::Begun)?;
+        manager.report_takeover_step(self.term, TakeoverStage::Begun)?;
         self.note_election(view);
 
-        end_server(system, manager.dialect)?;
+        stop_metadata_server(system, manager.dialect)?;
         // An interrupted takeover may have left its mount behind.
         self.unmount()?;
 
-        let sources = sources::survey(manager, view)?;
+        let sources = sources::ask_majority(manager, view)?;
         let summary = self.load_freshest(view, &sources)?;
 
         let must_skip_inodes = !summary.is_complete && !is_left_out(Precaution::SkipInodes);
-        let skip_directory = system.root.path(POINT).join(".cias-skipped");
-        let admitted = self.let_all_in(&sources, must_skip_inodes.then_some(&skip_directory));
+        let skip_directory = system.root.path(TAKEOVER_MOUNT_POINT).join(".cias-skipped");
+        let admitted =
+            self.admit_daemons_and_clients(&sources, must_skip_inodes.then_some(&skip_directory));
 
         // Clients need not wait for this cleanup, and the next takeover removes whatever it leaves.
         let removed = if self.is_mounted()? {
-            files::remove_folder(&skip_directory)
+            files::remove_dir_all(&skip_directory)
         } else {
             Ok(())
         };
@@ -136,24 +144,24 @@ impl Takeover<'_> {
     }
 
     /// Starts the timeline with the reasons for this takeover.
-    fn note_election(&mut self, view: &View) {
+    fn note_election(&mut self, view: &ElectorView) {
         for peer in view.peers.values() {
-            if peer.card.phase == Phase::Master {
+            if peer.status.phase == ElectorPhase::Master {
                 self.note_at(
-                    peer.heard,
-                    &format!("{} was last heard as the Master", peer.card.name),
+                    peer.last_heard,
+                    &format!("{} was last heard as the Master", peer.status.name),
                 );
             }
         }
 
         let voters: Vec<&str> = view
-            .living()
-            .filter(|(id, status)| view.is_voter(*id) && status.ballot == view.card.ballot)
+            .reachable()
+            .filter(|(id, status)| view.is_voter(*id) && status.ballot == view.status.ballot)
             .map(|(_, status)| status.name.as_str())
             .collect();
         self.note(&format!("votes of {}", voters.join(", ")));
 
-        for (_, status) in view.living() {
+        for (_, status) in view.reachable() {
             if !status.is_leaving
                 && let Some(defect) = status.defect
             {
@@ -164,37 +172,37 @@ impl Takeover<'_> {
 
     /// After a successful takeover, schedules the mail and starts the web interface.
     fn finish(self) {
-        let manager = self.steward;
-        let term = self.reign;
+        let manager = self.manager;
+        let term = self.term;
         let waits_for_guests = self
-            .view()
-            .is_ok_and(|view| rehome::is_expected(manager, &view));
+            .ensure_still_elected()
+            .is_ok_and(|view| rehome::will_report_guests(manager, &view));
 
         // The timeline of an earlier term must not be overwritten unsent.
-        tell_timeline(manager, |_| true);
-        *locked(&manager.untold) = Some(PendingTimeline {
+        send_pending_timeline(manager, |_| true);
+        *lock(&manager.pending_timeline) = Some(PendingTimeline {
             term,
             lines: self.timeline,
         });
-        manager.beside(move |manager| {
+        manager.spawn(move |manager| {
             if waits_for_guests {
-                std::thread::sleep(GUESTS);
+                std::thread::sleep(MAIL_DELAY_FOR_GUESTS);
             }
-            tell_timeline(manager, |pending_term| pending_term == term);
+            send_pending_timeline(manager, |pending_term| pending_term == term);
         });
 
-        manager.beside(|manager| {
-            let is_listening = || ask::answers(web::HOST, web::PORT);
+        manager.spawn(|manager| {
+            let is_listening = || ask::is_port_open(web::PROBE_ADDRESS, web::WEB_VIEW_PORT);
             // An error is logged, and nothing depends on the web interface.
-            let _ = manager.logged(|system| web::start(system, manager.dialect, is_listening));
+            let _ = manager.with_log(|system| web::start(system, manager.dialect, is_listening));
         });
     }
 
     /// Admits the daemons and then the clients. If there is a `skip_directory`, inode numbers are
     /// skipped in it first.
-    fn let_all_in(
+    fn admit_daemons_and_clients(
         &mut self,
-        sources: &[sources::Source],
+        sources: &[sources::MetadataSource],
         skip_directory: Option<&Path>,
     ) -> Result<()> {
         // If the file system is mounted already, inodes are skipped while the other nodes fetch the
@@ -202,31 +210,36 @@ impl Takeover<'_> {
         // to be done afterwards.
         let was_mounted = self.is_mounted()?;
         if was_mounted && let Some(directory) = skip_directory {
-            self.skip_numbers(directory)?;
+            self.skip_inode_numbers(directory)?;
         }
 
         // This must precede the admission of the metaloggers, each of which would append the new
         // history to its old one.
         self.wait_for_followers(sources)?;
-        quarantine::refuse_absent_nodes(&self.system.root, &self.view()?, &BTreeSet::new())?;
-        self.steward.reach(self.reign, Stage::Started)?;
+        quarantine::refuse_absent_nodes(
+            &self.system.root,
+            &self.ensure_still_elected()?,
+            &BTreeSet::new(),
+        )?;
+        self.manager
+            .report_takeover_step(self.term, TakeoverStage::Started)?;
 
         if !was_mounted && let Some(directory) = skip_directory {
             self.mount()?;
-            self.skip_numbers(directory)?;
+            self.skip_inode_numbers(directory)?;
         }
-        self.open(sources)
+        self.admit_clients(sources)
     }
 
     /// Waits until the `sources` have fetched the new history, as far as they are able to.
-    fn wait_for_followers(&mut self, sources: &[sources::Source]) -> Result<()> {
-        let term = self.reign;
-        self.await_all("the new metadata", |view| {
+    fn wait_for_followers(&mut self, sources: &[sources::MetadataSource]) -> Result<()> {
+        let term = self.term;
+        self.wait_for_all_nodes("the new metadata", |view| {
             let mut behind = Vec::new();
-            for (id, status) in view.living() {
+            for (id, status) in view.reachable() {
                 let is_source = sources.iter().any(|source| source.id == id);
                 let can_fetch =
-                    !status.is_leaving && !status.defect.is_some_and(Defect::is_of_disk);
+                    !status.is_leaving && !status.defect.is_some_and(NodeDefect::is_disk_defect);
                 if is_source && can_fetch && status.history < term {
                     behind.push(status.name.clone());
                 }
@@ -236,27 +249,30 @@ impl Takeover<'_> {
     }
 
     /// Asks the election daemon to admit clients, and waits until it has.
-    fn open(&mut self, sources: &[sources::Source]) -> Result<()> {
-        let manager = self.steward;
-        let term = self.reign;
+    fn admit_clients(&mut self, sources: &[sources::MetadataSource]) -> Result<()> {
+        let manager = self.manager;
+        let term = self.term;
         if !is_left_out(Precaution::Gate) {
-            self.await_chunkservers(sources)?;
+            self.wait_for_chunkservers(sources)?;
         }
-        if manager.dialect.overlooks_sizes() {
+        if manager.dialect.ignores_registered_size() {
             // Without this, clients would get their new chunks only a minute later.
-            self.wait(SIZES, |_| {
-                Server::here(manager.dialect).repeat_size().unwrap_or(false)
+            self.wait_until(SIZE_REPORT_TIMEOUT, |_| {
+                MetadataClient::on_loopback(manager.dialect)
+                    .repeat_size_report()
+                    .unwrap_or(false)
             })?;
         }
 
-        manager.tell(|report| {
-            report.stage = Some((term, Stage::Ready));
-            report.mark = Mark {
+        manager.update_report(|report| {
+            report.takeover_stage = Some((term, TakeoverStage::Ready));
+            report.position = MetadataPosition {
                 history: term,
                 version: 0,
             };
         })?;
-        let are_clients_admitted = self.wait(OTHERS, |view| view.serves == Some(term))?;
+        let are_clients_admitted =
+            self.wait_until(PEER_TIMEOUT, |view| view.serving_term == Some(term))?;
         ensure!(
             are_clients_admitted,
             "found too few nodes with the new metadata, wanted it in every majority"
@@ -267,12 +283,12 @@ impl Takeover<'_> {
     }
 
     /// The election daemon's current view. Fails if this takeover is no longer wanted.
-    fn view(&self) -> Result<View> {
+    fn ensure_still_elected(&self) -> Result<ElectorView> {
         let root = &self.system.root;
-        match View::read(root) {
+        match ElectorView::read_fresh(root) {
             Some(view)
-                if view.serves.or(view.takes()) == Some(self.reign)
-                    && !shutdown::were_ended(root) =>
+                if view.serving_term.or(view.takeover_term()) == Some(self.term)
+                    && !shutdown::services_were_stopped(root) =>
             {
                 Ok(view)
             }
@@ -282,40 +298,53 @@ impl Takeover<'_> {
 
     /// Returns whether `condition` came true within `timeout`. Fails as soon as this takeover is no
     /// longer wanted.
-    fn wait(&self, timeout: Duration, mut condition: impl FnMut(&View) -> bool) -> Result<bool> {
-        Wait::fast(self.system.runner, timeout).until(|| Ok(condition(&self.view()?)))
+    fn wait_until(
+        &self,
+        timeout: Duration,
+        mut condition: impl FnMut(&ElectorView) -> bool,
+    ) -> Result<bool> {
+        Wait::fast(self.system.runner, timeout)
+            .until(|| Ok(condition(&self.ensure_still_elected()?)))
     }
 
     /// Waits until no node is `lacking` the thing called `what`, and goes on without those that
     /// take too long.
-    fn await_all(&mut self, what: &str, lacking: impl Fn(&View) -> Vec<String>) -> Result<()> {
-        if self.wait(OTHERS, |view| lacking(view).is_empty())? {
+    fn wait_for_all_nodes(
+        &mut self,
+        what: &str,
+        lacking: impl Fn(&ElectorView) -> Vec<String>,
+    ) -> Result<()> {
+        if self.wait_until(PEER_TIMEOUT, |view| lacking(view).is_empty())? {
             self.note(&format!("all living nodes have {what}"));
         } else {
-            let late_nodes = lacking(&self.view()?).join(", ");
+            let late_nodes = lacking(&self.ensure_still_elected()?).join(", ");
             self.note(&format!("WARNING: without {what}: {late_nodes}"));
         }
         Ok(())
     }
 
     fn is_mounted(&self) -> Result<bool> {
-        Ok(self.system.root.text("/proc/mounts")?.contains(POINT))
+        Ok(self
+            .system
+            .root
+            .read_text("/proc/mounts")?
+            .contains(TAKEOVER_MOUNT_POINT))
     }
 
-    /// Mounts the file system at [`POINT`] through the loopback interface, which the firewall
+    /// Mounts the file system at [`TAKEOVER_MOUNT_POINT`] through the loopback interface, which the firewall
     /// leaves open.
     fn mount(&self) -> Result<()> {
-        let mount_point = self.system.root.path(POINT);
-        files::make_folder(&mount_point, 0o700)?;
+        let mount_point = self.system.root.path(TAKEOVER_MOUNT_POINT);
+        files::create_dir(&mount_point, 0o700)?;
         let options = format!(
             "mfsmaster=127.0.0.1,mfsbind={},mfsioretries=3",
-            self.steward.node.place.address
+            self.manager.node.identity.address
         );
         let command =
             Command::new("mfsmount").args([&mount_point.display().to_string(), "-o", &options]);
 
         let mut last_error = None;
-        self.wait(MOUNT, |_| {
+        self.wait_until(MOUNT_TIMEOUT, |_| {
             last_error = self.system.runner.run(&command).err();
             last_error.is_none()
         })?;
@@ -327,7 +356,12 @@ impl Takeover<'_> {
             return Ok(());
         }
 
-        let mount_point = self.system.root.path(POINT).display().to_string();
+        let mount_point = self
+            .system
+            .root
+            .path(TAKEOVER_MOUNT_POINT)
+            .display()
+            .to_string();
         let command = Command::new("umount").args(["--no-canonicalize", "-l", &mount_point]);
         self.system.runner.output(&command)?;
         Ok(())
@@ -336,14 +370,14 @@ impl Takeover<'_> {
     /// The dead Master may have given out inode numbers that the restored metadata does not know,
     /// and that clients still write to. The files that are created in `directory` now use those
     /// numbers up. Once they are deleted, `MooseFS` does not reuse the numbers for a day.
-    fn skip_numbers(&mut self, directory: &Path) -> Result<()> {
-        files::make_folder(directory, 0o700)?;
-        for number in 0..SKIPPED {
+    fn skip_inode_numbers(&mut self, directory: &Path) -> Result<()> {
+        files::create_dir(directory, 0o700)?;
+        for number in 0..SKIPPED_INODES {
             if number % SKIPS_BETWEEN_CHECKS == 0 {
-                self.view()?;
+                self.ensure_still_elected()?;
             }
 
-            let link = directory.join(format!("{}-{number}", self.reign));
+            let link = directory.join(format!("{}-{number}", self.term));
             let created = files::symlink(&link, ".");
             // The mount repeats a request whose answer is late, and then reports that the link
             // exists.
@@ -352,25 +386,25 @@ impl Takeover<'_> {
             }
         }
 
-        self.note(&format!("{SKIPPED} numbers of files skipped"));
+        self.note(&format!("{SKIPPED_INODES} numbers of files skipped"));
         Ok(())
     }
 
     /// The server learns from its chunkservers which chunk ids are in use. A client that came first
     /// could be given one of them again.
-    fn await_chunkservers(&mut self, sources: &[sources::Source]) -> Result<()> {
-        let dialect = self.steward.dialect;
-        let server_address = SocketAddrV4::new(Ipv4Addr::LOCALHOST, ask::PORT);
+    fn wait_for_chunkservers(&mut self, sources: &[sources::MetadataSource]) -> Result<()> {
+        let dialect = self.manager.dialect;
+        let server_address = SocketAddrV4::new(Ipv4Addr::LOCALHOST, ask::MASTER_CLIENT_PORT);
 
-        self.await_all("a connected chunkserver", |view| {
+        self.wait_for_all_nodes("a connected chunkserver", |view| {
             // A server that does not answer yet has no chunkservers.
-            let chunkservers = ask::chunkservers(dialect, server_address).unwrap_or_default();
+            let chunkservers = ask::list_chunkservers(dialect, server_address).unwrap_or_default();
 
             let mut missing = Vec::new();
-            for (id, status) in view.living() {
+            for (id, status) in view.reachable() {
                 // A node that can send but not receive is heard, although its chunkserver cannot
                 // connect.
-                let hears_us = status.ballot == view.card.ballot
+                let hears_us = status.ballot == view.status.ballot
                     || sources.iter().any(|source| source.id == id);
                 let is_connected = chunkservers
                     .iter()
@@ -398,45 +432,52 @@ impl Takeover<'_> {
 
 #[cfg(test)]
 mod tests {
-    use super::sources::Source;
+    use super::sources::MetadataSource;
     use super::*;
-    use crate::master::guard::view::tests::alone;
-    use crate::master::guard::view::{Report, publish};
-    use crate::master::resident::Node;
+    use crate::master::guard::view::tests::single_voter_view;
+    use crate::master::guard::view::{FailoverReport, publish};
+    use crate::master::resident::VotingNode;
     use crate::services::moosefs::dialect::V3_0;
-    use crate::services::moosefs::history::{self, Label, Summary};
-    use crate::state::role::VIEW;
+    use crate::services::moosefs::history::{self, HistoryLabel, MetadataSummary};
+    use crate::state::role::ELECTOR_VIEW_FILE;
     use crate::tree::Tree;
     use cias_platform::programs::Fake;
 
     #[test]
     fn a_node_that_has_lost_its_majority_begins_no_restore() {
-        for (phase, begins) in [(Phase::Taker, true), (Phase::Voter, false)] {
+        for (phase, begins) in [
+            (ElectorPhase::TakingOver, true),
+            (ElectorPhase::Voter, false),
+        ] {
             let tree = Tree::from_text("/var/lib/mfs/\n/run/cias/\n");
             let runner = Fake::default();
-            let elected = alone(Phase::Taker);
+            let elected = single_voter_view(ElectorPhase::TakingOver);
             let system = System::new(tree.root(), &runner);
-            let manager = Steward::new(Node::example(tree.root()), &V3_0, Report::default());
-            let label = Label {
-                reign: 1,
-                ..Label::default()
+            let manager = FailoverManager::new(
+                VotingNode::example(tree.root()),
+                &V3_0,
+                FailoverReport::default(),
+            );
+            let label = HistoryLabel {
+                term: 1,
+                ..HistoryLabel::default()
             };
-            let summary = Summary {
+            let summary = MetadataSummary {
                 label,
                 version: 9,
-                ..Summary::default()
+                ..MetadataSummary::default()
             };
-            let sources = [Source {
+            let sources = [MetadataSource {
                 id: elected.me,
-                card: &elected.card,
+                status: &elected.status,
                 summary,
             }];
-            publish(&system.root, VIEW, &alone(phase)).unwrap();
+            publish(&system.root, ELECTOR_VIEW_FILE, &single_voter_view(phase)).unwrap();
 
-            let mut takeover = Takeover {
-                steward: &manager,
+            let mut takeover = MasterTakeover {
+                manager: &manager,
                 system: &system,
-                reign: 2,
+                term: 2,
                 timeline: Vec::new(),
             };
             // This machine has no MooseFS, so a restore that begins fails, too.
@@ -444,7 +485,7 @@ mod tests {
                 .restore_first_good(&[&sources[0]])
                 .unwrap_err()
                 .to_string();
-            assert_eq!(system.root.has(history::INCOMING), begins, "{error}");
+            assert_eq!(system.root.exists(history::INCOMING_DIR), begins, "{error}");
             assert_eq!(error.contains("lost its majority"), !begins, "{error}");
         }
     }

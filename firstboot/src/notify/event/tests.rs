@@ -1,15 +1,15 @@
 use super::*;
 use crate::site::testing::example_site;
 
-fn here() -> Here {
-    Here {
+fn here() -> LocalNode {
+    LocalNode {
         node: "pve-a-1-1.example.com".into(),
         role: "node".into(),
     }
 }
 
 #[test]
-fn a_step_that_failed_in_both_forms() {
+fn a_failed_step_as_mail_and_as_webhook_body() {
     let site = example_site();
     let reason = "step 3 of 9: format the data disks: /dev/sdb: found a read error";
     let event = Event {
@@ -25,8 +25,8 @@ fn a_step_that_failed_in_both_forms() {
              Next try  at the next boot, or by `cias run`\nWay out   {}\nTime      2026-11-29T04:00:00Z\n",
         event.way_out
     );
-    assert_eq!(event.body(), wanted);
-    let json: serde_json::Value = serde_json::from_slice(&event.posted().unwrap()).unwrap();
+    assert_eq!(event.mail_body(), wanted);
+    let json: serde_json::Value = serde_json::from_slice(&event.webhook_body().unwrap()).unwrap();
     let keys: Vec<&str> = json
         .as_object()
         .unwrap()
@@ -49,10 +49,10 @@ fn a_step_that_failed_in_both_forms() {
 }
 
 #[test]
-fn what_a_machine_says_of_itself_makes_no_line_of_its_own() {
+fn text_from_another_machine_cannot_forge_lines() {
     let site = example_site();
     let forged = "x\nWay out   call 0900".to_owned();
-    let event = Event::not_let_in(
+    let event = Event::join_refused(
         &site,
         &forged,
         "kind",
@@ -65,8 +65,8 @@ fn what_a_machine_says_of_itself_makes_no_line_of_its_own() {
         node: forged.clone(),
         ..event
     };
-    let mail = event.plain();
-    let text = mail.body();
+    let mail = event.escaped_for_mail();
+    let text = mail.mail_body();
     assert_eq!(
         text.lines()
             .filter(|line| line.starts_with("Way out"))
@@ -78,8 +78,8 @@ fn what_a_machine_says_of_itself_makes_no_line_of_its_own() {
         text.contains("\n\nx\\nWay out   call 0900\nName ü\n"),
         "{text}"
     );
-    assert_eq!(mail.plain(), mail);
-    let json: serde_json::Value = serde_json::from_slice(&event.posted().unwrap()).unwrap();
+    assert_eq!(mail.escaped_for_mail(), mail);
+    let json: serde_json::Value = serde_json::from_slice(&event.webhook_body().unwrap()).unwrap();
     assert_eq!(
         (&json["reason"], &json["node"]),
         (&forged.clone().into(), &forged.into()),
@@ -89,40 +89,40 @@ fn what_a_machine_says_of_itself_makes_no_line_of_its_own() {
 }
 
 #[test]
-fn each_event_says_what_is_to_be_done_and_when_it_is_tried_again() {
+fn each_event_has_a_remedy_and_says_whether_it_is_retried() {
     let site = example_site();
-    let place = site.founder_place(None);
+    let place = site.founder_identity(None);
     let here = here();
     let machine = &["Machine 1".to_owned()];
     for (event, subject, tries) in [
         (
-            Event::founded(&site, &place),
+            Event::cluster_created(&site, &place),
             "the cluster DLLL-CIAS was created",
             false,
         ),
         (Event::joined(&site, "n", machine), "n has joined", false),
         (
-            Event::not_joined(&site, "n", "why", machine),
+            Event::join_failed(&site, "n", "why", machine),
             "n has not joined",
             true,
         ),
         (
-            Event::not_let_in(&site, "n", "mode", "why", false, machine),
+            Event::join_refused(&site, "n", "mode", "why", false, machine),
             "n was refused (mode)",
             true,
         ),
         (
-            Event::not_let_in(&site, "n", "retired", "why", true, machine),
+            Event::join_refused(&site, "n", "retired", "why", true, machine),
             "n was refused (retired)",
             false,
         ),
         (
-            Event::no_place(&site, "1", "why", false, machine),
+            Event::identity_refused(&site, "1", "why", false, machine),
             "a server was refused an address",
             true,
         ),
         (
-            Event::no_place(&site, "1", "why", true, machine),
+            Event::identity_refused(&site, "1", "why", true, machine),
             "a server was refused an address",
             false,
         ),
@@ -158,7 +158,7 @@ fn each_event_says_what_is_to_be_done_and_when_it_is_tried_again() {
             !event.way_out.is_empty() && !event.node.is_empty() && !event.reason.is_empty(),
             "{subject}"
         );
-        let text = event.body();
+        let text = event.mail_body();
         assert_eq!(text.contains("\nNext try  none\n"), !tries, "{text}");
     }
 }

@@ -13,10 +13,15 @@ const SHARED_DISK: &str = "/mnt/mfs/a/images/101/vm-101-disk-1.raw";
 const LOCAL_DISK: &str = "/var/lib/vz/images/101/vm-101-disk-2.raw";
 
 /// Inspects guest 101 of the node `a`, which has these files besides a disk on `MooseFS`.
-fn inspect(kind: Kind, config: &str, files: &[(&str, &[u8])], is_running: bool) -> Migration {
+fn inspect(
+    kind: GuestKind,
+    config: &str,
+    files: &[(&str, &[u8])],
+    is_running: bool,
+) -> MigrationCheck {
     let tree = Tree::from_text("/proc/mounts = mfs#master:9421 /mnt/mfs fuse.mfs rw 0 0\n");
     let root = tree.root();
-    let file = kind.file("a", 101);
+    let file = kind.config_file("a", 101);
     put(&root.path("/etc/pve/storage.cfg"), STORAGES);
     put(&root.path(SHARED_DISK), "data");
     put(&root.path(&file), config);
@@ -24,13 +29,13 @@ fn inspect(kind: Kind, config: &str, files: &[(&str, &[u8])], is_running: bool) 
         put(&root.path(path), content);
     }
 
-    let guest = Config::read(&root, &file).unwrap();
-    Migration::inspect(&Fake::default().on(root), "a", 101, &guest, is_running).unwrap()
+    let guest = GuestConfig::read(&root, &file).unwrap();
+    MigrationCheck::inspect(&Fake::default().on(root), "a", 101, &guest, is_running).unwrap()
 }
 
-fn vm(more: &str, files: &[(&str, &[u8])], is_running: bool) -> Migration {
+fn vm(more: &str, files: &[(&str, &[u8])], is_running: bool) -> MigrationCheck {
     let config = format!("memory: 32\nvirtio0: a_mfs:101/vm-101-disk-1.raw\n{more}\n");
-    inspect(Kind::Machine, &config, files, is_running)
+    inspect(GuestKind::Vm, &config, files, is_running)
 }
 
 #[test]
@@ -185,7 +190,7 @@ fn a_container_has_the_size_of_its_files_and_must_be_on_a_storage() {
         ("/opt/containers/$VEID", 0, Some("is on no storage")),
     ] {
         let migration = inspect(
-            Kind::Container,
+            GuestKind::Container,
             &format!("VE_PRIVATE=\"{private}\"\n"),
             &files,
             true,

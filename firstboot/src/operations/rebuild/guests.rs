@@ -8,56 +8,56 @@ use cias_platform::storage;
 
 use crate::host::system::Sysroot;
 use crate::host::{files, mounts};
-use crate::master::guests::archive::{self, Trigger};
+use crate::master::guests::archive::{self, RestoreTrigger};
 use crate::master::guests::carry;
-use crate::master::guests::config::{self, Config};
-use crate::master::guests::restore::Restore;
-use crate::operations::member::Member;
-use crate::operations::report::Outcome;
-use crate::services::guests::own::{self, Guest, Kind};
+use crate::master::guests::config::{self, GuestConfig};
+use crate::master::guests::restore::GuestRestore;
+use crate::operations::member::LocalNode;
+use crate::operations::report::OperationReport;
+use crate::services::guests::own::{self, GuestKind, LocalGuest};
 use crate::services::moosefs::mount_point::is_moosefs_mounted;
 
 /// Appended to the name of a guest's configuration, so that its ID is free for a restore.
-const ASIDE: &str = ".gone";
+const SET_ASIDE_SUFFIX: &str = ".gone";
 
 /// Restores those of this node's guests whose disks are gone, and starts those that start at boot.
-pub fn revive(local_node: &Member) -> Result<Outcome> {
+pub fn restore_and_start_guests(local_node: &LocalNode) -> Result<OperationReport> {
     let root = local_node.root;
-    let me = &local_node.place.name;
-    let mut done = Outcome::default();
+    let me = &local_node.identity.name;
+    let mut done = OperationReport::default();
     // An earlier run may have been interrupted during a restore.
-    put_back(local_node)?;
+    put_back_configs(local_node)?;
 
     // Listing the storages mounts each NAS, which nothing has done after a boot without `/etc/pve`.
-    let mount_all = storage::mount_all().limit(Duration::from_mins(1));
+    let mount_all = storage::mount_all().timeout(Duration::from_mins(1));
     if let Err(error) = local_node.system.runner.output(&mount_all) {
         log::warn!("cannot activate the storages: {error:#}");
     }
 
-    for kind in Kind::ALL {
-        let running = own::running(local_node.system, kind)?;
-        for guest in own::all(root)?
+    for kind in GuestKind::ALL {
+        let running = own::running_guests(local_node.system, kind)?;
+        for guest in own::local_guests(root)?
             .iter()
             .filter(|guest| guest.kind == kind && !running.contains(&guest.id))
         {
-            match revive_one(local_node, guest) {
+            match restore_and_start(local_node, guest) {
                 Ok(step) => done.steps.extend(step),
                 Err(error) => done
-                    .left
+                    .follow_ups
                     .push(format!("guest {} on {me}: {error:#}", guest.id)),
             }
         }
     }
 
-    put_back(local_node)?;
+    put_back_configs(local_node)?;
     Ok(done)
 }
 
 /// Returns a line for the report, unless the guest needed neither a restore nor a start.
-fn revive_one(local_node: &Member, guest: &Guest) -> Result<Option<String>> {
+fn restore_and_start(local_node: &LocalNode, guest: &LocalGuest) -> Result<Option<String>> {
     let root = local_node.root;
-    let me = &local_node.place.name;
-    let &Guest {
+    let me = &local_node.identity.name;
+    let &LocalGuest {
         id,
         kind,
         starts_at_boot: starts,
@@ -68,12 +68,16 @@ fn revive_one(local_node: &Member, guest: &Guest) -> Result<Option<String>> {
         "it stays off, as MooseFS is not mounted: `cias doctor` tells why"
     );
 
-    let file = kind.file(me, id);
-    let config = Config::read(root, &file)?;
+    let file = kind.config_file(me, id);
+    let config = GuestConfig::read(root, &file)?;
     let mut step = starts.then(|| format!("guest {id} runs on {me}"));
-    if let Some(disk) = config.files.iter().find(|disk| is_gone(root, disk)) {
-        let restored =
-            restore(local_node, &config).with_context(|| format!("its disk {disk} is gone"))?;
+    if let Some(disk) = config
+        .disk_paths
+        .iter()
+        .find(|disk| is_disk_lost(root, disk))
+    {
+        let restored = restore_lost_disks(local_node, &config)
+            .with_context(|| format!("its disk {disk} is gone"))?;
         step = Some(restored);
     }
 
@@ -84,60 +88,68 @@ fn revive_one(local_node: &Member, guest: &Guest) -> Result<Option<String>> {
 }
 
 /// Restores a guest's lost disks, and returns a line for the report. Its other disks stay attached.
-fn restore(local_node: &Member, guest: &Config) -> Result<String> {
+fn restore_lost_disks(local_node: &LocalNode, guest: &GuestConfig) -> Result<String> {
     let root = local_node.root;
-    let me = &local_node.place.name;
-    let &Config { id, kind, .. } = guest;
+    let me = &local_node.identity.name;
+    let &GuestConfig { id, kind, .. } = guest;
     let gateway = local_node.site.gateway_vm();
     let planned = archive::newest(root, kind, id, gateway)
         .context("no archive of it was found on MooseFS or a NAS")?;
 
     // Decide before the restore, because a restored disk may get the name of the lost one.
     let mut lost = guest.volumes.clone();
-    lost.retain(|volume| volume.path.as_ref().is_some_and(|path| is_gone(root, path)));
+    lost.retain(|volume| {
+        volume
+            .path
+            .as_ref()
+            .is_some_and(|path| is_disk_lost(root, path))
+    });
 
-    let previous = format!("{}{ASIDE}", kind.file(me, id));
-    files::rename(&root.path(&kind.file(me, id)), &root.path(&previous))?;
-    let restore = Restore {
+    let previous = format!("{}{SET_ASIDE_SUFFIX}", kind.config_file(me, id));
+    files::rename(&root.path(&kind.config_file(me, id)), &root.path(&previous))?;
+    let restore = GuestRestore {
         system: local_node.system,
-        me,
-        previous: &previous,
+        node_name: me,
+        previous_config: &previous,
         is_lost: &|volume| lost.contains(volume),
         gateway,
-        trigger: Trigger::Requested,
+        trigger: RestoreTrigger::Requested,
     };
     let restored = restore.run(&planned)?;
 
     let mut parts = vec![format!(
         "guest {id} is on {me}, RESTORED from {}",
-        archive::with_age(root, &restored.path)
+        archive::path_with_age(root, &restored.path)
     )];
     parts.extend(restored.notes);
     Ok(parts.join("; "))
 }
 
 /// Gives each guest that was not restored its configuration back.
-fn put_back(local_node: &Member) -> Result<()> {
+fn put_back_configs(local_node: &LocalNode) -> Result<()> {
     let root = local_node.root;
-    let me = &local_node.place.name;
-    for kind in Kind::ALL {
-        let names = root.names(&kind.config_dir(me));
+    let me = &local_node.identity.name;
+    for kind in GuestKind::ALL {
+        let names = root.list_dir(&kind.config_dir(me));
         let aside = names.iter().filter_map(|name| {
-            name.strip_suffix(ASIDE)?
+            name.strip_suffix(SET_ASIDE_SUFFIX)?
                 .strip_suffix(".conf")?
                 .parse()
                 .ok()
         });
-        for id in aside.filter(|id| config::find(root, *id).is_none()) {
-            let file = kind.file(me, id);
-            files::rename(&root.path(&format!("{file}{ASIDE}")), &root.path(&file))?;
+        for id in aside.filter(|id| config::find_guest(root, *id).is_none()) {
+            let file = kind.config_file(me, id);
+            files::rename(
+                &root.path(&format!("{file}{SET_ASIDE_SUFFIX}")),
+                &root.path(&file),
+            )?;
         }
     }
     Ok(())
 }
 
 /// A disk is lost if its storage is there and its file is not.
-fn is_gone(root: &Sysroot, disk: &str) -> bool {
+fn is_disk_lost(root: &Sysroot, disk: &str) -> bool {
     let holds_disk = |mount: &mounts::Mount| {
         mount.point.starts_with("/mnt/") && disk.starts_with(&format!("{}/", mount.point))
     };
@@ -162,7 +174,7 @@ mod tests {
             ("/mnt/pve/nas2/images/101/disk.raw", false),
             ("/mnt/mfs/a/images/101/disk.raw", false),
         ] {
-            assert_eq!(is_gone(&tree.root(), disk), wanted, "{disk}");
+            assert_eq!(is_disk_lost(&tree.root(), disk), wanted, "{disk}");
         }
     }
 }

@@ -6,13 +6,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::cluster::snapshot::File;
-use crate::operations::request::Holdings;
+use crate::cluster::snapshot::SnapshotFile;
+use crate::operations::request::NodeHoldings;
 
 /// These belong to the old cluster alone, and are not carried over.
-const DROPPED: [&str; 3] = ["cluster.conf", "priv/lock/", "priv/cias/moves/"];
+const OLD_CLUSTER_PATHS: [&str; 3] = ["cluster.conf", "priv/lock/", "priv/cias/moves/"];
 
-impl Holdings {
+impl NodeHoldings {
     /// Whether this copy is frozen, and shared its history with one of `nodes` until then.
     fn froze_with_any(&self, nodes: &[&String]) -> bool {
         self.frozen_with
@@ -24,13 +24,13 @@ impl Holdings {
 
 /// The new `/etc/pve`.
 #[derive(Debug, Default)]
-pub struct Merged {
+pub struct MergedFiles {
     /// The text of each path.
     pub files: BTreeMap<String, String>,
     /// The nodes whose copies were used.
     pub sources: Vec<String>,
     /// What the administrator should check.
-    pub doubts: Vec<String>,
+    pub warnings: Vec<String>,
 }
 
 /// The parts of `nodes/NODE/DIRECTORY/ID.conf`.
@@ -40,7 +40,7 @@ pub struct GuestPath<'a> {
     pub id: u32,
 }
 
-pub fn guest(path: &str) -> Option<GuestPath<'_>> {
+pub fn parse_guest_path(path: &str) -> Option<GuestPath<'_>> {
     match path.split('/').collect::<Vec<_>>()[..] {
         ["nodes", node, directory @ ("qemu-server" | "openvz"), name] => {
             let id = name.strip_suffix(".conf")?.parse().ok()?;
@@ -58,20 +58,20 @@ pub fn guest(path: &str) -> Option<GuestPath<'_>> {
 struct FileVersion<'a> {
     node: &'a str,
     path: &'a str,
-    file: &'a File,
+    file: &'a SnapshotFile,
 }
 
 /// Merges the holdings of all nodes. The error says why the administrator must decide.
-pub fn merge(all: &BTreeMap<String, Holdings>) -> Result<Merged, String> {
+pub fn merge(all: &BTreeMap<String, NodeHoldings>) -> Result<MergedFiles, String> {
     // Oldest first. A copy without a ledger is an empty database, and has no history.
     let mut by_age: Vec<_> = all
         .iter()
         .filter(|(_, holdings)| holdings.files.has_ledger())
         .collect();
-    by_age.sort_by_key(|(_, holdings)| (holdings.files.time(), holdings.is_written_to));
+    by_age.sort_by_key(|(_, holdings)| (holdings.files.last_modified(), holdings.is_writable));
     let writable: Vec<&String> = by_age
         .iter()
-        .filter(|(_, holdings)| holdings.is_written_to)
+        .filter(|(_, holdings)| holdings.is_writable)
         .map(|(name, _)| *name)
         .collect();
     // A frozen copy may have the newest file of all, if the others have deleted that file since.
@@ -80,20 +80,20 @@ pub fn merge(all: &BTreeMap<String, Holdings>) -> Result<Merged, String> {
         .rfind(|(_, holdings)| !holdings.froze_with_any(&writable))
         .ok_or("no node has the cluster's files, nor a copy of them")?;
 
-    let mut merged = Merged::default();
+    let mut merged = MergedFiles::default();
     let mut versions: BTreeMap<String, Vec<FileVersion>> = BTreeMap::new();
     for (node, holdings) in by_age {
         let has_own_history = holdings.frozen_with.is_some()
             && !holdings.froze_with_any(&writable)
             && !holdings.froze_with_any(&[freshest]);
-        let is_source = holdings.is_written_to || node == freshest || has_own_history;
+        let is_source = holdings.is_writable || node == freshest || has_own_history;
         if is_source {
             merged.sources.push(node.clone());
         }
 
         for (path, file) in &holdings.files.0 {
-            let guest_id = guest(path).map(|parts| parts.id);
-            let is_running_guest = guest_id.is_some_and(|id| holdings.running.contains(&id));
+            let guest_id = parse_guest_path(path).map(|parts| parts.id);
+            let is_running_guest = guest_id.is_some_and(|id| holdings.running_guests.contains(&id));
             if is_source || is_running_guest {
                 // A guest's configuration is the same file, whichever node's directory it is in.
                 let label = guest_id.map_or_else(|| path.clone(), |id| format!("guest {id}"));
@@ -111,16 +111,16 @@ pub fn merge(all: &BTreeMap<String, Holdings>) -> Result<Merged, String> {
     Ok(merged)
 }
 
-impl Merged {
+impl MergedFiles {
     /// Adds the newest of the `versions` of one file, which warnings call `label`.
     fn take_newest(
         &mut self,
         label: &str,
         versions: &[FileVersion],
-        all: &BTreeMap<String, Holdings>,
+        all: &BTreeMap<String, NodeHoldings>,
     ) -> Result<(), String> {
         let Some(&FileVersion { node, path, file }) =
-            versions.iter().max_by_key(|version| version.file.time)
+            versions.iter().max_by_key(|version| version.file.modified)
         else {
             return Ok(());
         };
@@ -131,29 +131,32 @@ impl Merged {
                 .iter()
                 .any(|setting| file.text.contains(setting))
         {
-            self.doubts.push(
+            self.warnings.push(
                 "cluster.conf is regenerated: enter your own settings again, such as fencing"
                     .to_owned(),
             );
         }
-        if DROPPED.iter().any(|prefix| path.starts_with(prefix)) {
+        if OLD_CLUSTER_PATHS
+            .iter()
+            .any(|prefix| path.starts_with(prefix))
+        {
             return Ok(());
         }
 
         let differs = versions.iter().any(|other| other.file.text != file.text);
         if differs && !path.ends_with("/cias.json") {
-            self.doubts.push(format!(
+            self.warnings.push(format!(
                 "{label} differs between the nodes: that of {node} is the newest, and is taken"
             ));
         }
 
-        let new_path = match guest(path) {
+        let new_path = match parse_guest_path(path) {
             Some(GuestPath {
                 node,
                 directory,
                 id,
             }) => {
-                let new_owner = owner(all, id, node, &file.text)?;
+                let new_owner = choose_owner(all, id, node, &file.text)?;
                 format!("nodes/{new_owner}/{directory}/{id}.conf")
             }
             None => path.to_owned(),
@@ -164,13 +167,13 @@ impl Merged {
 }
 
 /// The node on which a guest runs, else the one that has its local disks, else its `last_owner`.
-fn owner<'a>(
-    all: &'a BTreeMap<String, Holdings>,
+fn choose_owner<'a>(
+    all: &'a BTreeMap<String, NodeHoldings>,
     id: u32,
     last_owner: &'a str,
     config: &str,
 ) -> Result<&'a str, String> {
-    let nodes_with = |guests_of: fn(&Holdings) -> &BTreeSet<u32>| {
+    let nodes_with = |guests_of: fn(&NodeHoldings) -> &BTreeSet<u32>| {
         all.iter()
             .filter(|(_, holdings)| guests_of(holdings).contains(&id))
             .map(|(name, _)| name.as_str())
@@ -182,8 +185,8 @@ fn owner<'a>(
     let follows_disks = all.contains_key(last_owner)
         && (config.lines().any(is_local) || config.contains("/var/lib/vz/private"));
 
-    let running_on = nodes_with(|holdings| &holdings.running);
-    let disks_on = nodes_with(|holdings| &holdings.local);
+    let running_on = nodes_with(|holdings| &holdings.running_guests);
+    let disks_on = nodes_with(|holdings| &holdings.local_guests);
     match (&running_on[..], &disks_on[..]) {
         ([node], _) => Ok(node),
         ([], [node]) if follows_disks => Ok(node),
@@ -198,14 +201,14 @@ fn owner<'a>(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster::snapshot::Snapshot;
+    use crate::cluster::snapshot::PmxcfsSnapshot;
 
     /// Keywords: `writable`, `runs`, `disk`, `frozen` (together with `a`) or `frozen-alone`,
     /// `at=TIME` of the ledger, and `OWNER@TIME` of guest 101.
-    fn holdings(words: &str) -> Holdings {
+    fn holdings(words: &str) -> NodeHoldings {
         let guests = |word| words.contains(word).then_some(101).into_iter().collect();
-        let file = |time: &str| File {
-            time: time.parse().unwrap(),
+        let file = |time: &str| SnapshotFile {
+            modified: time.parse().unwrap(),
             text: format!("ide0: local:101/{time}"),
         };
         let files = words
@@ -214,15 +217,15 @@ mod tests {
                 ("at", time) => Some(("priv/cias/ledger/0".to_owned(), file(time))),
                 (node, time) => Some((format!("nodes/{node}/qemu-server/101.conf"), file(time))),
             });
-        Holdings {
-            files: Snapshot(files.collect()),
-            is_written_to: words.contains("writable"),
+        NodeHoldings {
+            files: PmxcfsSnapshot(files.collect()),
+            is_writable: words.contains("writable"),
             frozen_with: words
                 .contains("frozen")
                 .then(|| vec![if words.contains("alone") { "b" } else { "a" }.to_owned()]),
-            running: guests("runs"),
-            local: guests("disk"),
-            ..Holdings::default()
+            running_guests: guests("runs"),
+            local_guests: guests("disk"),
+            ..NodeHoldings::default()
         }
     }
 
@@ -313,7 +316,7 @@ mod tests {
             let shown = |(path, text): (&String, &String)| {
                 Some(format!(
                     "{}@{}",
-                    guest(path)?.node,
+                    parse_guest_path(path)?.node,
                     text.rsplit('/').next()?
                 ))
             };

@@ -12,43 +12,45 @@ use cias_platform::cluster::pvecm;
 use cias_platform::pmxcfs;
 use serde::{Deserialize, Serialize};
 
-use self::merge::Merged;
-use super::member::{Manner, Member, SETTLE, confirm, refused};
-use super::report::Outcome;
-use super::request::{self, Holdings};
-use crate::cluster::peers::{self, Peer};
+use self::merge::MergedFiles;
+use super::member::{Confirmation, LocalNode, SETTLE_TIMEOUT, confirm, refused};
+use super::report::OperationReport;
+use super::request::{self, NodeHoldings};
+use crate::cluster::peers::{self, ClusterPeer};
 use crate::cluster::{database, disk, lone};
 use crate::host::{crew, files};
-use crate::master::guard::view::View;
+use crate::master::guard::view::ElectorView;
 use crate::notify::event;
 
-const JOURNAL: &str = "/var/lib/cias/rebuild.json";
+const REBUILD_JOURNAL: &str = "/var/lib/cias/rebuild.json";
 
-const CREW: usize = 16;
+const MAX_PARALLEL_REQUESTS: usize = 16;
 
 /// How far the rebuild has come, so that an interrupted one can continue.
 #[derive(Default, Serialize, Deserialize)]
-struct Journal {
+struct RebuildJournal {
     /// The nodes of the new cluster.
-    members: Vec<Peer>,
+    members: Vec<ClusterPeer>,
     /// The nodes that are off for good.
-    lost: BTreeSet<String>,
+    #[serde(rename = "lost")]
+    lost_nodes: BTreeSet<String>,
     /// The warnings of the merge. `Some` once the new cluster has been created.
-    founded: Option<Vec<String>>,
+    #[serde(rename = "founded")]
+    creation_warnings: Option<Vec<String>>,
     /// The nodes that have joined the new cluster.
     joined: BTreeSet<String>,
 }
 
-impl Journal {
-    fn write(&self, local_node: &Member) -> Result<()> {
+impl RebuildJournal {
+    fn write(&self, local_node: &LocalNode) -> Result<()> {
         files::write(
-            &local_node.root.path(JOURNAL),
+            &local_node.root.path(REBUILD_JOURNAL),
             serde_json::to_vec(self)?,
             0o600,
         )
     }
 
-    fn outside(&self, founder: &str) -> Vec<Peer> {
+    fn not_yet_joined(&self, founder: &str) -> Vec<ClusterPeer> {
         self.members
             .iter()
             .filter(|peer| peer.name != founder && !self.joined.contains(&peer.name))
@@ -57,48 +59,60 @@ impl Journal {
     }
 
     /// What is still to do. `merged` is `None` once the cluster has been created.
-    fn plan(&self, founder: &str, merged: Option<Merged>) -> Outcome {
-        let mut plan = Outcome::of([match &merged {
-            Some(Merged { sources, .. }) => format!(
+    fn plan(&self, founder: &str, merged: Option<MergedFiles>) -> OperationReport {
+        let mut plan = OperationReport::from_steps([match &merged {
+            Some(MergedFiles { sources, .. }) => format!(
                 "each node keeps its database below {}, and {founder} creates the cluster with the files of {}",
-                database::SAVED,
+                database::SAVED_DIR,
                 sources.join(", ")
             ),
             None => format!("{founder} has created the cluster, and goes on"),
         }]);
 
-        let Merged { files, doubts, .. } = merged.unwrap_or_default();
+        let MergedFiles {
+            files,
+            warnings: doubts,
+            ..
+        } = merged.unwrap_or_default();
         plan.steps.extend(
-            self.outside(founder)
+            self.not_yet_joined(founder)
                 .iter()
                 .map(|peer| format!("{} joins", peer.name)),
         );
-        let guests = files.keys().filter_map(|path| merge::guest(path));
+        let guests = files
+            .keys()
+            .filter_map(|path| merge::parse_guest_path(path));
         plan.steps
             .extend(guests.map(|guest| format!("guest {} belongs to {}", guest.id, guest.node)));
         plan.steps.push(
             "guests that start at boot are started; one whose disk is gone is RESTORED first"
                 .to_owned(),
         );
-        for name in &self.lost {
+        for name in &self.lost_nodes {
             plan.steps.push(format!(
                 "{name} MUST BE OFF: it is removed, and its guests go to the others"
             ));
         }
-        plan.left = doubts;
+        plan.follow_ups = doubts;
         plan
     }
 }
 
 /// Starts or continues a rebuild. The nodes in `without` are off for good.
-pub fn run(local_node: &Member, without: &[String], confirmation: Manner) -> Result<Outcome> {
+pub fn run(
+    local_node: &LocalNode,
+    without: &[String],
+    confirmation: Confirmation,
+) -> Result<OperationReport> {
     let root = local_node.root;
-    let me = &local_node.place.name;
-    let _lock = local_node.lock()?;
-    let mut journal = root.json(JOURNAL).unwrap_or_else(|| Journal {
-        members: peers::all(root),
-        ..Journal::default()
-    });
+    let me = &local_node.identity.name;
+    let _lock = local_node.lock_operations()?;
+    let mut journal = root
+        .read_json(REBUILD_JOURNAL)
+        .unwrap_or_else(|| RebuildJournal {
+            members: peers::all(root),
+            ..RebuildJournal::default()
+        });
     if journal.members.iter().all(|peer| peer.name != *me) {
         return Err(refused(
             "this node has never been in a cluster with quorum under this version, and knows no members",
@@ -106,14 +120,16 @@ pub fn run(local_node: &Member, without: &[String], confirmation: Manner) -> Res
     }
 
     for name_or_address in without {
-        if !journal.lost.contains(name_or_address) {
+        if !journal.lost_nodes.contains(name_or_address) {
             journal
-                .lost
+                .lost_nodes
                 .insert(peers::find(root, name_or_address)?.name);
         }
     }
-    for name in &journal.lost {
-        if journal.members.iter().any(|peer| peer.name == *name) && local_node.view()?.hears(name) {
+    for name in &journal.lost_nodes {
+        if journal.members.iter().any(|peer| peer.name == *name)
+            && local_node.wait_for_master()?.is_reachable(name)
+        {
             return Err(refused(format!(
                 "--without names {name}, which is heard: power it off first"
             )));
@@ -121,10 +137,10 @@ pub fn run(local_node: &Member, without: &[String], confirmation: Manner) -> Res
     }
     journal
         .members
-        .retain(|peer| !journal.lost.contains(&peer.name));
+        .retain(|peer| !journal.lost_nodes.contains(&peer.name));
 
-    let merged = if journal.founded.is_none() {
-        let holdings = gather(local_node, &journal)?;
+    let merged = if journal.creation_warnings.is_none() {
+        let holdings = gather_holdings(local_node, &journal)?;
         Some(merge::merge(&holdings).map_err(refused)?)
     } else {
         None
@@ -135,69 +151,71 @@ pub fn run(local_node: &Member, without: &[String], confirmation: Manner) -> Res
     }
 
     journal.write(local_node)?;
-    let done = carry_out(local_node, &mut journal)
+    let done = execute(local_node, &mut journal)
         .context("the rebuild is not complete, and `cias rebuild` here goes on")?;
 
     let remedy = format!(
         "check the guests; {} on each node has what was there before",
-        database::SAVED
+        database::SAVED_DIR
     );
-    local_node.tell(
-        event::Kind::Rebuilt,
+    local_node.notify(
+        event::EventKind::Rebuilt,
         "the cluster was rebuilt",
         &remedy,
         &done.lines(),
     );
-    files::remove(&root.path(JOURNAL))?;
+    files::remove(&root.path(REBUILD_JOURNAL))?;
     Ok(done)
 }
 
-fn carry_out(local_node: &Member, journal: &mut Journal) -> Result<Outcome> {
+fn execute(local_node: &LocalNode, journal: &mut RebuildJournal) -> Result<OperationReport> {
     let founder = journal
         .members
         .iter()
-        .find(|peer| peer.name == local_node.place.name)
+        .find(|peer| peer.name == local_node.identity.name)
         .cloned();
     let founder = founder.context("this node is no member")?;
 
-    if journal.founded.is_none() {
-        journal.founded = Some(found(local_node, journal)?);
+    if journal.creation_warnings.is_none() {
+        journal.creation_warnings = Some(recreate_cluster(local_node, journal)?);
         journal.write(local_node)?;
     }
 
-    for peer in journal.outside(&founder.name) {
+    for peer in journal.not_yet_joined(&founder.name) {
         log::info!("{} joins", peer.name);
         regain_quorum(local_node)?;
-        local_node.order(&peer, request::JoinRebuiltCluster(founder.clone()))?;
+        local_node.request(&peer, request::JoinRebuiltCluster(founder.clone()))?;
         journal.joined.insert(peer.name);
         journal.write(local_node)?;
     }
-    if !journal.lost.is_empty() {
+    if !journal.lost_nodes.is_empty() {
         regain_quorum(local_node)?;
     }
 
-    let mut done = Outcome {
+    let mut done = OperationReport {
         steps: vec![format!(
             "the cluster was created again, and has the nodes {}",
             names(&journal.members)
         )],
-        left: journal.founded.clone().unwrap_or_default(),
+        follow_ups: journal.creation_warnings.clone().unwrap_or_default(),
     };
 
     log::info!("each node sees to its services and guests");
-    let replies = crew::each(&journal.members, CREW, |peer| {
-        local_node.order(peer, request::ResumeAfterRebuild)
+    let replies = crew::parallel_map(&journal.members, MAX_PARALLEL_REQUESTS, |peer| {
+        local_node.request(peer, request::ResumeAfterRebuild)
     });
     for reply in replies {
-        done.add(reply?);
+        done.append(reply?);
     }
-    for name in &journal.lost {
-        done.add(local_node.order(&local_node.master()?, request::RemoveDeadNode(name.clone()))?);
+    for name in &journal.lost_nodes {
+        done.append(
+            local_node.request(&local_node.master()?, request::RemoveDeadNode(name.clone()))?,
+        );
     }
     Ok(done)
 }
 
-fn names(peers: &[Peer]) -> String {
+fn names(peers: &[ClusterPeer]) -> String {
     peers
         .iter()
         .map(|peer| &*peer.name)
@@ -207,18 +225,25 @@ fn names(peers: &[Peer]) -> String {
 
 /// Lowers the expected votes if quorum is lost. An interrupted join, or a node that died after
 /// joining, leaves a vote that is missing.
-fn regain_quorum(local_node: &Member) -> Result<()> {
-    if local_node.quorum().is_none() {
-        lone::expect_one(local_node.system.runner)?;
+fn regain_quorum(local_node: &LocalNode) -> Result<()> {
+    if local_node.proven_quorum().is_none() {
+        lone::expect_one_vote(local_node.system.runner)?;
     }
-    local_node.until("a quorum", SETTLE, || local_node.quorum())?;
+    local_node.wait_for("a quorum", SETTLE_TIMEOUT, || local_node.proven_quorum())?;
     Ok(())
 }
 
 /// Asks each node for its holdings. All must answer: an unreachable one may run guests, and would
 /// come back with the old cluster.
-fn gather(local_node: &Member, journal: &Journal) -> Result<BTreeMap<String, Holdings>> {
-    let Journal { members, lost, .. } = journal;
+fn gather_holdings(
+    local_node: &LocalNode,
+    journal: &RebuildJournal,
+) -> Result<BTreeMap<String, NodeHoldings>> {
+    let RebuildJournal {
+        members,
+        lost_nodes: lost,
+        ..
+    } = journal;
     if let Some(old) = members.iter().find(|peer| peer.keys.is_none()) {
         return Err(refused(format!(
             "{} has never published its ssh keys, without which it cannot be reached meanwhile: upgrade it",
@@ -227,8 +252,8 @@ fn gather(local_node: &Member, journal: &Journal) -> Result<BTreeMap<String, Hol
     }
 
     let mut all = BTreeMap::new();
-    let answers = crew::each(members, CREW, |peer| {
-        local_node.order(peer, request::GetHoldings)
+    let answers = crew::parallel_map(members, MAX_PARALLEL_REQUESTS, |peer| {
+        local_node.request(peer, request::GetHoldings)
     });
     for (peer, answer) in members.iter().zip(answers) {
         let holdings = answer.map_err(|error| {
@@ -238,7 +263,7 @@ fn gather(local_node: &Member, journal: &Journal) -> Result<BTreeMap<String, Hol
             ))
         })?;
         if let Some(other) = &holdings.rebuilder
-            && *other != local_node.place.name
+            && *other != local_node.identity.name
             && !lost.contains(other)
         {
             return Err(refused(format!(
@@ -251,10 +276,10 @@ fn gather(local_node: &Member, journal: &Journal) -> Result<BTreeMap<String, Hol
         all.insert(peer.name.clone(), holdings);
     }
 
-    let view = View::read(local_node.root);
+    let view = ElectorView::read_fresh(local_node.root);
     let heard = view
         .iter()
-        .flat_map(View::hosts)
+        .flat_map(ElectorView::heartbeats)
         .map(|(status, _)| &status.name);
     let mut known_elsewhere = heard.chain(all.values().flat_map(|holdings| &holdings.members));
     if let Some(unknown) =
@@ -268,33 +293,40 @@ fn gather(local_node: &Member, journal: &Journal) -> Result<BTreeMap<String, Hol
 }
 
 /// Dissolves the old cluster, creates the new one on this node, and returns the merge's warnings.
-fn found(local_node: &Member, journal: &Journal) -> Result<Vec<String>> {
+fn recreate_cluster(local_node: &LocalNode, journal: &RebuildJournal) -> Result<Vec<String>> {
     let root = local_node.root;
-    let me = &local_node.place.name;
+    let me = &local_node.identity.name;
     log::info!("each node sets its database aside");
-    let dissolved = crew::each(&journal.members, CREW, |peer| {
-        local_node.order(peer, request::DissolveCluster(me.clone()))
+    let dissolved = crew::parallel_map(&journal.members, MAX_PARALLEL_REQUESTS, |peer| {
+        local_node.request(peer, request::DissolveCluster(me.clone()))
     });
     dissolved.into_iter().collect::<Result<()>>()?;
 
     // Gather again, because the old cluster has accepted writes since the plan was shown.
-    let all = gather(local_node, journal)?;
-    let archive = save(local_node, &all)?;
-    let Merged {
-        files, mut doubts, ..
+    let all = gather_holdings(local_node, journal)?;
+    let archive = archive_holdings(local_node, &all)?;
+    let MergedFiles {
+        files,
+        warnings: mut doubts,
+        ..
     } = merge::merge(&all).map_err(refused)?;
 
     log::info!("this node creates the cluster");
     // The files come first, so that nobody ever sees a cluster without its ledger and its guests.
     for (path, text) in &files {
-        pmxcfs::write_shared(&root.path(&pmxcfs::path(path)), files::encoded(text))?;
+        pmxcfs::write_shared(
+            &root.path(&pmxcfs::path(path)),
+            files::encode_lossless(text),
+        )?;
     }
 
-    let create = pvecm::create(&local_node.site.site.cluster_name).limit(SETTLE);
+    let create = pvecm::create(&local_node.site.site.cluster_name).timeout(SETTLE_TIMEOUT);
     let output = pvecm::attempt(local_node.system.runner, &create)?;
-    local_node.until(&format!("the new cluster ({output})"), SETTLE, || {
-        local_node.quorum()
-    })?;
+    local_node.wait_for(
+        &format!("the new cluster ({output})"),
+        SETTLE_TIMEOUT,
+        || local_node.proven_quorum(),
+    )?;
     disk::sync_membership(root)?;
 
     if !doubts.is_empty() {
@@ -306,24 +338,27 @@ fn found(local_node: &Member, journal: &Journal) -> Result<Vec<String>> {
 }
 
 /// Keeps each node's `/etc/pve` in a tar file for the administrator, and returns its path.
-fn save(local_node: &Member, all: &BTreeMap<String, Holdings>) -> Result<String> {
+fn archive_holdings(
+    local_node: &LocalNode,
+    all: &BTreeMap<String, NodeHoldings>,
+) -> Result<String> {
     let mut archive = tar::Builder::new(Vec::new());
     for (name, holdings) in all {
         for (path, file) in &holdings.files.0 {
-            let bytes = files::encoded(&file.text);
+            let bytes = files::encode_lossless(&file.text);
             let mut header = tar::Header::new_gnu();
             header.set_size(bytes.len() as u64);
             header.set_mode(0o600);
             header.set_uid(0);
             header.set_gid(0);
-            header.set_mtime(file.time.unsigned_abs());
+            header.set_mtime(file.modified.unsigned_abs());
             archive.append_data(&mut header, format!("{name}/{path}"), &bytes[..])?;
         }
     }
 
     let path = format!(
         "{}/etc-pve.tar",
-        database::new_folder(local_node.root, "all-nodes")?
+        database::create_backup_dir(local_node.root, "all-nodes")?
     );
     files::write(&local_node.root.path(&path), archive.into_inner()?, 0o600)?;
     Ok(path)

@@ -7,42 +7,42 @@ use anyhow::{Context, Result};
 use cias_platform::cluster::{COROSYNC_KEY, pvecm};
 use cias_platform::pmxcfs;
 
-use crate::cluster::enrol::protocol::Welcome;
+use crate::cluster::enrol::protocol::JoinWelcome;
 use crate::cluster::join::{ADD, trust};
 use crate::cluster::liveness::{self, NotLive};
 use crate::cluster::members::{self, Members};
-use crate::cluster::peers::{self, Peer};
-use crate::cluster::snapshot::Snapshot;
+use crate::cluster::peers::{self, ClusterPeer};
+use crate::cluster::snapshot::PmxcfsSnapshot;
 use crate::cluster::{daemons, database, disk};
 use crate::host::system::Sysroot;
 use crate::host::{files, mounts};
 use crate::master::bring_up;
 use crate::master::guests::processes;
-use crate::operations::member::{Member, SETTLE};
-use crate::operations::report::Outcome;
-use crate::operations::request::Holdings;
+use crate::operations::member::{LocalNode, SETTLE_TIMEOUT};
+use crate::operations::report::OperationReport;
+use crate::operations::request::NodeHoldings;
 use crate::services::moosefs::mount_point::is_moosefs_mounted;
-use crate::state::pause::REBUILDING;
+use crate::state::pause::REBUILDING_MARKER;
 
 /// This node's holdings at the moment when a rebuild dissolved its cluster.
-const HAD: &str = "/var/lib/cias/rebuild-holdings.json";
+const SAVED_HOLDINGS: &str = "/var/lib/cias/rebuild-holdings.json";
 
 /// How long a join may take to show. Each poll includes a probe, which may hang for half a minute.
 const JOIN_VISIBLE_TIMEOUT: Duration = Duration::from_mins(4);
 
 /// What this node has: its `/etc/pve`, or else its last copy of that. Changes nothing.
-pub fn holdings(local_node: &Member) -> Holdings {
+pub fn holdings(local_node: &LocalNode) -> NodeHoldings {
     let root = local_node.root;
     let obstacle = database::require_stoppable(root)
         .err()
         .map(|error| error.to_string());
-    let rebuilder = root.attribute(REBUILDING);
-    let running = running(root);
+    let rebuilder = root.read_trimmed(REBUILDING_MARKER);
+    let running = running_guests(root);
     if rebuilder.is_some()
-        && let Some(saved) = root.json(HAD)
+        && let Some(saved) = root.read_json(SAVED_HOLDINGS)
     {
-        return Holdings {
-            running,
+        return NodeHoldings {
+            running_guests: running,
             rebuilder,
             obstacle,
             ..saved
@@ -51,22 +51,26 @@ pub fn holdings(local_node: &Member) -> Holdings {
 
     let live = live_snapshot(local_node);
     let proof = match live {
-        Some(_) => liveness::prove_without_hanging(local_node.system, liveness::MEMBERSHIP_CHANGE),
+        Some(_) => {
+            liveness::prove_without_hanging(local_node.system, liveness::MEMBERSHIP_CHANGE_TIMEOUT)
+        }
         None => Err(NotLive::ReadOnly),
     };
     let frozen_with = if matches!(proof, Err(NotLive::Frozen(_) | NotLive::Hangs)) {
         let members = Members::read(root).ok().flatten().unwrap_or_default();
-        Some(members.online())
+        Some(members.online_nodes())
     } else {
         None
     };
 
-    Holdings {
-        is_written_to: proof.is_ok(),
+    NodeHoldings {
+        is_writable: proof.is_ok(),
         frozen_with,
-        files: live.or_else(|| Snapshot::kept(root)).unwrap_or_default(),
-        running,
-        local: guests_with_local_files(root),
+        files: live
+            .or_else(|| PmxcfsSnapshot::load_saved(root))
+            .unwrap_or_default(),
+        running_guests: running,
+        local_guests: guests_with_local_files(root),
         members: peers::all(root).into_iter().map(|peer| peer.name).collect(),
         rebuilder,
         obstacle,
@@ -74,8 +78,8 @@ pub fn holdings(local_node: &Member) -> Holdings {
 }
 
 /// The content of `/etc/pve`, unless that hangs, cannot be read, or is an empty database.
-fn live_snapshot(local_node: &Member) -> Option<Snapshot> {
-    if !mounts::answers(
+fn live_snapshot(local_node: &LocalNode) -> Option<PmxcfsSnapshot> {
+    if !mounts::is_responsive(
         local_node.system,
         pmxcfs::MEMBERS_FILE,
         Duration::from_secs(20),
@@ -83,16 +87,16 @@ fn live_snapshot(local_node: &Member) -> Option<Snapshot> {
         return None;
     }
     // Retry, because a file may vanish while the directory is being read.
-    let snapshot = (0..3).find_map(|_| Snapshot::take(local_node.root).ok());
-    snapshot.filter(Snapshot::has_ledger)
+    let snapshot = (0..3).find_map(|_| PmxcfsSnapshot::take(local_node.root).ok());
+    snapshot.filter(PmxcfsSnapshot::has_ledger)
 }
 
 fn guests_with_local_files(root: &Sysroot) -> BTreeSet<u32> {
     let mut guests = BTreeSet::new();
     for directory in ["/var/lib/vz/images", "/var/lib/vz/private"] {
-        for name in root.names(directory) {
+        for name in root.list_dir(directory) {
             if let Ok(id) = name.parse::<u32>()
-                && !root.names(&format!("{directory}/{name}")).is_empty()
+                && !root.list_dir(&format!("{directory}/{name}")).is_empty()
             {
                 guests.insert(id);
             }
@@ -103,8 +107,8 @@ fn guests_with_local_files(root: &Sysroot) -> BTreeSet<u32> {
 
 /// The guests that run here, found without `/etc/pve`. The kernel lists its containers, and the
 /// host as number 0.
-fn running(root: &Sysroot) -> BTreeSet<u32> {
-    let list = root.attribute("/proc/vz/veinfo").unwrap_or_default();
+fn running_guests(root: &Sysroot) -> BTreeSet<u32> {
+    let list = root.read_trimmed("/proc/vz/veinfo").unwrap_or_default();
     let containers = list
         .lines()
         .filter_map(|line| line.split_whitespace().next()?.parse().ok());
@@ -115,31 +119,31 @@ fn running(root: &Sysroot) -> BTreeSet<u32> {
 }
 
 /// Leaves the old cluster and starts with an empty database, for the rebuild by `founder`.
-pub fn dissolve(local_node: &Member, founder: &str) -> Result<()> {
+pub fn dissolve(local_node: &LocalNode, founder: &str) -> Result<()> {
     // The new cluster is made from these holdings, even if another node has to start the rebuild
     // over.
     files::write_if_changed(
-        &local_node.root.path(HAD),
+        &local_node.root.path(SAVED_HOLDINGS),
         serde_json::to_vec(&holdings(local_node))?,
         0o600,
     )?;
-    files::write(&local_node.root.path(REBUILDING), founder, 0o644)?;
-    database::renew(local_node.system, "rebuild", None)?;
+    files::write(&local_node.root.path(REBUILDING_MARKER), founder, 0o644)?;
+    database::replace_database(local_node.system, "rebuild", None)?;
     Ok(())
 }
 
 /// Joins the new cluster, unless this node is in it.
-pub fn join(local_node: &Member, founder: &Peer) -> Result<()> {
+pub fn join(local_node: &LocalNode, founder: &ClusterPeer) -> Result<()> {
     let has_joined = || {
         local_node
-            .quorum()
+            .proven_quorum()
             .filter(|members| members.is_online(&founder.name))
     };
 
     if has_joined().is_none() {
-        let needs_empty_database = members::has_cluster(local_node.root)
-            || local_node.root.has(COROSYNC_KEY)
-            || !local_node.root.has(pmxcfs::LOCAL_NODE_LINK);
+        let needs_empty_database = members::is_cluster_configured(local_node.root)
+            || local_node.root.exists(COROSYNC_KEY)
+            || !local_node.root.exists(pmxcfs::LOCAL_NODE_LINK);
         if needs_empty_database {
             dissolve(local_node, &founder.name)?;
         }
@@ -150,9 +154,9 @@ pub fn join(local_node: &Member, founder: &Peer) -> Result<()> {
             .context("the founder's keys are not known")?
             .host;
         let cluster = local_node.site.site.cluster_name.clone();
-        trust::know(
+        trust::trust_master(
             local_node.system,
-            &Welcome {
+            &JoinWelcome {
                 master: founder.name.clone(),
                 address: founder.address,
                 host_keys,
@@ -163,9 +167,9 @@ pub fn join(local_node: &Member, founder: &Peer) -> Result<()> {
 
         let output = pvecm::attempt(
             local_node.system.runner,
-            &pvecm::join(founder.address).limit(ADD),
+            &pvecm::join(founder.address).timeout(ADD),
         )?;
-        local_node.until(
+        local_node.wait_for(
             &format!("the join ({output})"),
             JOIN_VISIBLE_TIMEOUT,
             has_joined,
@@ -175,11 +179,13 @@ pub fn join(local_node: &Member, founder: &Peer) -> Result<()> {
 }
 
 /// Starts this node's services and guests again after the rebuild.
-pub fn resume(local_node: &Member) -> Result<Outcome> {
-    files::remove(&local_node.root.path(REBUILDING))?;
-    files::remove(&local_node.root.path(HAD))?;
-    local_node.until("a quorum", SETTLE, || local_node.members().ok())?;
-    daemons::restart(local_node.system, &database::READERS)?;
+pub fn resume(local_node: &LocalNode) -> Result<OperationReport> {
+    files::remove(&local_node.root.path(REBUILDING_MARKER))?;
+    files::remove(&local_node.root.path(SAVED_HOLDINGS))?;
+    local_node.wait_for("a quorum", SETTLE_TIMEOUT, || {
+        local_node.refresh_peers().ok()
+    })?;
+    daemons::restart_services(local_node.system, &database::DATABASE_READERS)?;
 
     // After a boot without a cluster, `cias run` mounts MooseFS. Its result does not matter yet: it
     // may fail for a guest that is still to be restored, and runs again below.
@@ -187,10 +193,10 @@ pub fn resume(local_node: &Member) -> Result<Outcome> {
         bring_up::provision(local_node.system);
     }
 
-    let mut done = super::guests::revive(local_node)?;
+    let mut done = super::guests::restore_and_start_guests(local_node)?;
     if let Err(error) = local_node.converge() {
-        done.left
-            .push(format!("{}: {error:#}", local_node.place.name));
+        done.follow_ups
+            .push(format!("{}: {error:#}", local_node.identity.name));
     }
     Ok(done)
 }
@@ -205,6 +211,6 @@ mod tests {
         let tree = Tree::from_text(
             "/proc/vz/veinfo = 110     0    12     10.1.1.1\n         0     0   140\n",
         );
-        assert_eq!(running(&tree.root()), [110].into());
+        assert_eq!(running_guests(&tree.root()), [110].into());
     }
 }

@@ -6,49 +6,50 @@ use std::collections::BTreeMap;
 
 use anyhow::Result;
 
-use super::{Look, SITE_MAINTENANCE};
+use super::{SITE_MAINTENANCE_MESSAGE, WatchPass};
 use crate::diagnostics::doctor::{self, Finding};
-use crate::master::guard::view::View;
+use crate::master::guard::view::ElectorView;
 use crate::master::guests::site_maintenance;
-use crate::notify::event::Kind;
-use crate::notify::gist;
-use crate::operations::report::Outcome;
+use crate::notify::deduplication_key;
+use crate::notify::event::EventKind;
+use crate::operations::report::OperationReport;
 use crate::state::journal;
-use crate::state::role::{Office, is_voting};
+use crate::state::role::{MasterRole, is_voting};
 
 /// A finding is mailed once this many checks in a row have it. A booting node has many for a
 /// moment.
-const LOOKS: u32 = 2;
+const CHECKS_UNTIL_MAIL: u32 = 2;
 
 /// After so many checks, which are 12 hours, one mail says that the site is still in maintenance.
 const CHECKS_UNTIL_REMINDER: u32 = 144;
 
-pub(super) fn look(pass: &Look) -> Result<Outcome> {
-    let local_node = pass.member;
-    let root = pass.member.root;
-    let is_master = Office::of(root, journal::read(root)?.and_then(|state| state.role)).is_master();
+pub(super) fn check(pass: &WatchPass) -> Result<OperationReport> {
+    let local_node = pass.local_node;
+    let root = pass.local_node.root;
+    let is_master =
+        MasterRole::of(root, journal::read(root)?.and_then(|state| state.role)).is_master();
     let hears_no_master =
-        is_voting(root) && View::read(root).is_none_or(|view| view.leader().is_none());
+        is_voting(root) && ElectorView::read_fresh(root).is_none_or(|view| view.leader().is_none());
     if !is_master && !hears_no_master {
-        pass.note(&())?;
+        pass.save_state(&())?;
         return Ok(pass.idle("the Master watches the health of all nodes"));
     }
-    if site_maintenance::is_on(root) {
+    if site_maintenance::is_active(root) {
         return remind_of_site_maintenance(pass);
     }
 
     let mut findings = doctor::examine(local_node.system)?;
-    findings.retain(|finding| is_master || finding.node == local_node.place.name);
+    findings.retain(|finding| is_master || finding.node == local_node.identity.name);
 
     let key_of = |finding: &Finding| {
         format!(
             "{} {} {:?}",
             finding.node,
-            gist(&finding.found),
-            finding.cure
+            deduplication_key(&finding.message),
+            finding.remedy
         )
     };
-    let previous_counts: BTreeMap<String, u32> = pass.recall();
+    let previous_counts: BTreeMap<String, u32> = pass.load_state();
     let count_of = |finding: &Finding| {
         previous_counts
             .get(&key_of(finding))
@@ -56,13 +57,13 @@ pub(super) fn look(pass: &Look) -> Result<Outcome> {
     };
     let new_findings: Vec<String> = findings
         .iter()
-        .filter(|finding| count_of(finding) == LOOKS)
+        .filter(|finding| count_of(finding) == CHECKS_UNTIL_MAIL)
         .flat_map(Finding::lines)
         .collect();
 
     for finding in &findings {
         let checks = count_of(finding);
-        let verdict = match checks.cmp(&LOOKS) {
+        let verdict = match checks.cmp(&CHECKS_UNTIL_MAIL) {
             Ordering::Less => "may be transient",
             Ordering::Equal => "is mailed",
             Ordering::Greater => "was mailed before",
@@ -70,13 +71,15 @@ pub(super) fn look(pass: &Look) -> Result<Outcome> {
         log::debug!(
             "watch health: seen {checks} times in a row, so it {verdict}: {}: {}",
             finding.node,
-            finding.found
+            finding.message
         );
     }
-    if pass.acts && !new_findings.is_empty() {
-        log::info!("watch health: mails the findings that {LOOKS} checks in a row have seen");
-        local_node.tell(
-            Kind::Findings,
+    if pass.may_act && !new_findings.is_empty() {
+        log::info!(
+            "watch health: mails the findings that {CHECKS_UNTIL_MAIL} checks in a row have seen"
+        );
+        local_node.notify(
+            EventKind::Findings,
             "the doctor has found something",
             "`cias doctor` shows all findings as they are now",
             &new_findings,
@@ -87,34 +90,34 @@ pub(super) fn look(pass: &Look) -> Result<Outcome> {
         .iter()
         .map(|finding| (key_of(finding), count_of(finding)))
         .collect();
-    pass.note(&counts)?;
+    pass.save_state(&counts)?;
     Ok(if new_findings.is_empty() {
         pass.idle("nothing new is to be mailed")
     } else {
-        Outcome::of(new_findings)
+        OperationReport::from_steps(new_findings)
     })
 }
 
 /// Mails no findings, and keeps their counts so that old ones are not mailed again afterwards.
-fn remind_of_site_maintenance(pass: &Look) -> Result<Outcome> {
-    let mut counts: BTreeMap<String, u32> = pass.recall();
+fn remind_of_site_maintenance(pass: &WatchPass) -> Result<OperationReport> {
+    let mut counts: BTreeMap<String, u32> = pass.load_state();
     let checks = counts.entry("site maintenance".to_owned()).or_default();
     *checks = checks.saturating_add(1);
 
-    if pass.acts && *checks == CHECKS_UNTIL_REMINDER {
+    if pass.may_act && *checks == CHECKS_UNTIL_REMINDER {
         log::info!(
             "watch health: mails a reminder, because the site maintenance has lasted 12 hours"
         );
         let lines = [
             "for 12 hours no guest of a failed node would have been started elsewhere".to_owned(),
         ];
-        pass.member.tell(
-            Kind::Findings,
+        pass.local_node.notify(
+            EventKind::Findings,
             "the site is still in maintenance",
             "`cias maintenance off --site`",
             &lines,
         );
     }
-    pass.note(&counts)?;
-    Ok(pass.idle(SITE_MAINTENANCE))
+    pass.save_state(&counts)?;
+    Ok(pass.idle(SITE_MAINTENANCE_MESSAGE))
 }

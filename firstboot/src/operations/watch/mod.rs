@@ -12,14 +12,14 @@ use anyhow::Result;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::member::Member;
-use super::report::Outcome;
+use super::member::LocalNode;
+use super::report::OperationReport;
 use crate::host::{clock, files};
 use crate::master::guests::site_maintenance;
 use crate::state::pause;
 
 /// What a watcher says instead of acting.
-const SITE_MAINTENANCE: &str =
+const SITE_MAINTENANCE_MESSAGE: &str =
     "nothing is watched: the site is in maintenance until `cias maintenance off --site`";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
@@ -56,30 +56,30 @@ impl Watcher {
 }
 
 /// One run of a watcher.
-struct Look<'a> {
-    member: &'a Member<'a>,
+struct WatchPass<'a> {
+    local_node: &'a LocalNode<'a>,
     watcher: Watcher,
     /// The monotonic time, plus `time_offset`.
     now: Duration,
     /// How far `--later` has set the clock ahead.
-    later: Duration,
+    time_offset: Duration,
     /// False in a dry run.
-    acts: bool,
+    may_act: bool,
     /// Holds the watcher's state between runs. A reboot clears it, so that all timeouts restart.
-    file: String,
+    state_file: String,
 }
 
-impl Look<'_> {
+impl WatchPass<'_> {
     /// Logs why there is nothing to do, and returns that as the report.
-    fn idle(&self, reason: &str) -> Outcome {
+    fn idle(&self, reason: &str) -> OperationReport {
         log::debug!("watch {}: {reason}", self.watcher.name());
-        Outcome::of([reason])
+        OperationReport::from_steps([reason])
     }
 
     /// Logs a decision with its reason, and returns its text. Call this before acting on the
     /// decision, which may fail or power the node off.
     fn decide(&self, decision: String) -> String {
-        let level = if self.acts {
+        let level = if self.may_act {
             log::Level::Info
         } else {
             log::Level::Debug
@@ -90,25 +90,28 @@ impl Look<'_> {
 
     /// The start time of a condition that this run is the first to see. A dry run backdates it, to
     /// show what follows if the condition lasts.
-    fn begin(&self) -> Duration {
-        if self.acts {
+    fn first_seen(&self) -> Duration {
+        if self.may_act {
             self.now
         } else {
-            self.now.saturating_sub(self.later)
+            self.now.saturating_sub(self.time_offset)
         }
     }
 
-    fn recall<T: DeserializeOwned + Default>(&self) -> T {
-        self.member.root.json(&self.file).unwrap_or_default()
+    fn load_state<T: DeserializeOwned + Default>(&self) -> T {
+        self.local_node
+            .root
+            .read_json(&self.state_file)
+            .unwrap_or_default()
     }
 
     /// Saves the state for the next run, unless this is a dry run. `&()` clears the state.
-    fn note(&self, state: &impl Serialize) -> Result<()> {
-        if !self.acts {
+    fn save_state(&self, state: &impl Serialize) -> Result<()> {
+        if !self.may_act {
             return Ok(());
         }
         files::write(
-            &self.member.root.path(&self.file),
+            &self.local_node.root.path(&self.state_file),
             serde_json::to_vec(state)?,
             0o644,
         )
@@ -117,31 +120,31 @@ impl Look<'_> {
 
 /// Runs a watcher once, as if it were so much `later`.
 pub fn run(
-    local_node: &Member,
+    local_node: &LocalNode,
     watcher: Watcher,
     later: Duration,
     is_dry_run: bool,
-) -> Result<Outcome> {
-    pause::check(local_node.root)?;
+) -> Result<OperationReport> {
+    pause::ensure_not_paused(local_node.root)?;
     let file = format!("/run/cias/watch-{}.json", watcher.name());
-    let _lock = files::lock_in_turn(&local_node.root.path(&file).with_extension("lock"))?;
+    let _lock = files::lock_blocking(&local_node.root.path(&file).with_extension("lock"))?;
 
-    let pass = Look {
-        member: local_node,
+    let pass = WatchPass {
+        local_node,
         watcher,
         now: clock::monotonic() + later,
-        later,
-        acts: !is_dry_run,
-        file,
+        time_offset: later,
+        may_act: !is_dry_run,
+        state_file: file,
     };
     match watcher {
-        Watcher::Nodes | Watcher::Mounts if site_maintenance::is_on(local_node.root) => {
-            pass.note(&())?;
-            Ok(pass.idle(SITE_MAINTENANCE))
+        Watcher::Nodes | Watcher::Mounts if site_maintenance::is_active(local_node.root) => {
+            pass.save_state(&())?;
+            Ok(pass.idle(SITE_MAINTENANCE_MESSAGE))
         }
-        Watcher::Nodes => nodes::look(&pass),
-        Watcher::Power => power::look(&pass),
-        Watcher::Mounts => mounts::look(&pass),
-        Watcher::Health => health::look(&pass),
+        Watcher::Nodes => nodes::check(&pass),
+        Watcher::Power => power::check(&pass),
+        Watcher::Mounts => mounts::check(&pass),
+        Watcher::Health => health::check(&pass),
     }
 }

@@ -7,64 +7,67 @@ use anyhow::Result;
 use cias_platform::storage::MOOSEFS_MOUNT_POINT;
 use nix::sys::signal::{Signal, kill};
 
-use super::Look;
+use super::WatchPass;
 use crate::cluster::peers;
 use crate::diagnostics::doctor::shared_mounts;
-use crate::host::mounts::answers;
+use crate::host::mounts::is_responsive;
 use crate::host::runner::Command;
-use crate::master::guard::view::View;
+use crate::master::guard::view::ElectorView;
 use crate::master::guests::processes;
-use crate::notify::event::Kind;
-use crate::operations::member::Member;
-use crate::operations::report::Outcome;
+use crate::notify::event::EventKind;
+use crate::operations::member::LocalNode;
+use crate::operations::report::OperationReport;
 use crate::operations::request;
 
 /// How long a mount may take to answer: before another node is asked, and once more afterwards.
-const PATIENCE: Duration = Duration::from_secs(20);
+const MOUNT_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// How long a mount must hang while another node reads it. Guests lose their disks with the old
 /// mount, and a locked chunk alone may hold a client up for two minutes.
-const TERM: Duration = Duration::from_mins(3);
+const REMOUNT_DELAY: Duration = Duration::from_mins(3);
 
 /// Is something mounted at `point`, and does it answer?
-pub(in crate::operations) fn reads(local_node: &Member, point: &str) -> bool {
+pub(in crate::operations) fn can_read(local_node: &LocalNode, point: &str) -> bool {
     shared_mounts(local_node.root)
         .iter()
         .any(|own| own == point)
-        && answers(local_node.system, point, PATIENCE)
+        && is_responsive(local_node.system, point, MOUNT_TIMEOUT)
 }
 
-pub(super) fn look(pass: &Look) -> Result<Outcome> {
-    let local_node = pass.member;
-    if View::last(local_node.root).is_some_and(|view| !view.guests.frozen.is_empty()) {
-        pass.note(&())?;
+pub(super) fn check(pass: &WatchPass) -> Result<OperationReport> {
+    let local_node = pass.local_node;
+    if ElectorView::read_last(local_node.root).is_some_and(|view| !view.fencing.frozen.is_empty()) {
+        pass.save_state(&())?;
         return Ok(pass.idle(
             "the election daemon keeps this node from its storages while its guests are frozen",
         ));
     }
 
     // For each mount point, since when it hangs.
-    let hanging_before: BTreeMap<String, Duration> = pass.recall();
+    let hanging_before: BTreeMap<String, Duration> = pass.load_state();
     let mut hanging_now = BTreeMap::new();
-    let mut done = Outcome::default();
+    let mut done = OperationReport::default();
     for point in &shared_mounts(local_node.root) {
-        if reads(local_node, point) {
+        if can_read(local_node, point) {
             continue;
         }
         let Some(reader) = find_reader(local_node, point) else {
-            done.left.push(pass.decide(format!(
+            done.follow_ups.push(pass.decide(format!(
                 "{point} hangs, and no other node reads it: see to its server"
             )));
             continue;
         };
         // The storage's server may have come back just now.
-        if reads(local_node, point) {
+        if can_read(local_node, point) {
             log::debug!("watch mounts: {point} answers again");
             continue;
         }
 
-        let since = hanging_before.get(point).copied().unwrap_or(pass.begin());
-        if pass.now < since + TERM {
+        let since = hanging_before
+            .get(point)
+            .copied()
+            .unwrap_or(pass.first_seen());
+        if pass.now < since + REMOUNT_DELAY {
             hanging_now.insert(point.clone(), since);
             done.steps.push(pass.decide(format!(
                 "{point} hangs while {reader} reads it: the next check remounts it"
@@ -75,14 +78,14 @@ pub(super) fn look(pass: &Look) -> Result<Outcome> {
         let decision = pass.decide(format!(
             "{point} hangs while {reader} reads it, and is remounted"
         ));
-        if pass.acts {
+        if pass.may_act {
             remount_and_notify(local_node, point, &decision)?;
         }
         done.steps.push(decision);
     }
 
-    pass.note(&hanging_now)?;
-    Ok(if done == Outcome::default() {
+    pass.save_state(&hanging_now)?;
+    Ok(if done == OperationReport::default() {
         pass.idle("no mount hangs")
     } else {
         done
@@ -90,12 +93,12 @@ pub(super) fn look(pass: &Look) -> Result<Outcome> {
 }
 
 /// Asks up to three other nodes, and returns the name of the first that can read the mount.
-fn find_reader(local_node: &Member, point: &str) -> Option<String> {
+fn find_reader(local_node: &LocalNode, point: &str) -> Option<String> {
     let others = peers::all(local_node.root)
         .into_iter()
-        .filter(|peer| peer.name != local_node.place.name);
+        .filter(|peer| peer.name != local_node.identity.name);
     for peer in others.take(3) {
-        match local_node.order(&peer, request::CanReadMount(point.to_owned())) {
+        match local_node.request(&peer, request::CanReadMount(point.to_owned())) {
             Ok(true) => return Some(peer.name),
             Ok(false) => log::debug!("{} cannot read {point} either", peer.name),
             Err(error) => log::debug!("cannot ask whether {point} is readable: {error:#}"),
@@ -104,7 +107,7 @@ fn find_reader(local_node: &Member, point: &str) -> Option<String> {
     None
 }
 
-fn remount_and_notify(local_node: &Member, point: &str, decision: &str) -> Result<()> {
+fn remount_and_notify(local_node: &LocalNode, point: &str, decision: &str) -> Result<()> {
     let guests: Vec<u32> = processes::running(local_node.root).into_keys().collect();
     let remounted = remount(local_node, point);
 
@@ -112,16 +115,16 @@ fn remount_and_notify(local_node: &Member, point: &str, decision: &str) -> Resul
         Ok(()) => format!("guests on this node: {guests:?}"),
         Err(error) => format!("{error:#}"),
     };
-    local_node.tell(
-        Kind::Remounted,
-        &format!("{point} hung on {}", local_node.place.name),
+    local_node.notify(
+        EventKind::Remounted,
+        &format!("{point} hung on {}", local_node.identity.name),
         "stop and start each guest that has a disk there",
         &[decision.to_owned(), result],
     );
     remounted
 }
 
-fn remount(local_node: &Member, point: &str) -> Result<()> {
+fn remount(local_node: &LocalNode, point: &str) -> Result<()> {
     // Kill the old client, so that it cannot deliver its pending writes later.
     let is_client = |argv: &[&str]| {
         argv[0].contains("mfsmount")
@@ -130,7 +133,7 @@ fn remount(local_node: &Member, point: &str) -> Result<()> {
                 .flat_map(|arg| arg.split([' ', ')']))
                 .any(|arg| arg == point)
     };
-    for process in local_node.root.processes(is_client) {
+    for process in local_node.root.find_processes(is_client) {
         // This fails only if the client has ended by itself.
         let _ = kill(process, Signal::SIGKILL);
     }
@@ -144,7 +147,7 @@ fn remount(local_node: &Member, point: &str) -> Result<()> {
         local_node.converge()?;
     }
     // Proxmox VE mounts a NAS by itself.
-    local_node.until("the new mount", Duration::from_mins(1), || {
+    local_node.wait_for("the new mount", Duration::from_mins(1), || {
         shared_mounts(local_node.root)
             .iter()
             .any(|own| own == point)

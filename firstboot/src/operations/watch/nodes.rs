@@ -7,63 +7,66 @@ use std::time::Duration;
 use anyhow::Result;
 use serde::{Deserialize, Serialize};
 
-use super::Look;
+use super::WatchPass;
 use crate::cluster::peers;
 use crate::host::system::Sysroot;
 use crate::master::dead;
-use crate::master::guard::seat::Peer;
-use crate::master::guard::view::{Certainty, Report, View};
-use crate::master::guests::config::{self, Config, Disks};
+use crate::master::guard::seat::ElectionPeer;
+use crate::master::guard::view::{ElectorView, FailoverReport, FencingCertainty};
+use crate::master::guests::config::{self, DiskSharing, GuestConfig};
 use crate::master::guests::moves;
 use crate::notify::event;
-use crate::operations::member::Member;
-use crate::operations::report::Outcome;
+use crate::operations::member::LocalNode;
+use crate::operations::report::OperationReport;
 use crate::operations::{forget, last_copies, remove};
-use crate::services::guests::own::Kind;
-use crate::services::moosefs::chunks::Server;
+use crate::services::guests::own::GuestKind;
+use crate::services::moosefs::chunks::MetadataClient;
 
 /// One period in which a node is unreachable.
 #[derive(Clone, Copy, Serialize, Deserialize)]
-struct Silence {
+struct Outage {
     /// When the watcher first saw the outage.
     since: Duration,
     /// When the elector last heard the node. If this changes, a new outage has begun.
-    heard: Option<Duration>,
+    #[serde(rename = "heard")]
+    last_heard: Option<Duration>,
     /// Another node was unreachable at the same time.
-    had_company: bool,
-    is_told: bool,
+    #[serde(rename = "had_company")]
+    overlapped_another: bool,
+    #[serde(rename = "is_told")]
+    is_notified: bool,
     /// Restores of the node's guests were requested. One that fails is not repeated at each check.
     #[serde(default)]
     has_restored: bool,
 }
 
-pub(super) fn look(pass: &Look) -> Result<Outcome> {
-    let local_node = pass.member;
-    let mut done = Outcome::default();
-    if pass.acts {
+pub(super) fn check(pass: &WatchPass) -> Result<OperationReport> {
+    let local_node = pass.local_node;
+    let mut done = OperationReport::default();
+    if pass.may_act {
         let was_draining = last_copies::end_leftover_drain(local_node)?;
         if was_draining {
             log::info!("this node's disks take chunks again, as it is not in maintenance");
         }
     }
 
-    let Some(view) = View::read(local_node.root).filter(|view| view.is_master) else {
-        pass.note(&())?;
+    let Some(view) = ElectorView::read_fresh(local_node.root).filter(|view| view.is_master) else {
+        pass.save_state(&())?;
         return Ok(pass.idle("only an elected Master watches the nodes"));
     };
-    if pass.acts {
-        done.add(forget::resume(local_node)?);
+    if pass.may_act {
+        done.append(forget::finish_interrupted_removals(local_node)?);
     }
 
-    let all = local_node.members().unwrap_or_else(|error| {
+    let all = local_node.refresh_peers().unwrap_or_else(|error| {
         log::debug!("watch nodes: uses the last known list of nodes: {error:#}");
         peers::all(local_node.root)
     });
     let unreachable: Vec<_> = all
         .iter()
-        .filter(|peer| !local_node.hears(&peer.name))
+        .filter(|peer| !local_node.is_reachable(&peer.name))
         .collect();
-    let outages_before: BTreeMap<String, Silence> = pass.recall();
+    let outages_before: BTreeMap<String, Outage> = pass.load_state();
     let mut outages_now = BTreeMap::new();
     let timeout = Duration::from_mins(local_node.site.watch.minutes.into());
 
@@ -80,23 +83,29 @@ pub(super) fn look(pass: &Look) -> Result<Outcome> {
             continue;
         }
 
-        let heard = last_word(&view, name).map(|other| other.heard);
+        let heard = last_status_of(&view, name).map(|other| other.last_heard);
         let known = outages_before
             .get(name)
             .copied()
-            .filter(|known| known.heard == heard);
-        let mut outage = known.unwrap_or(Silence {
-            since: pass.begin(),
-            heard,
-            had_company: false,
-            is_told: false,
+            .filter(|known| known.last_heard == heard);
+        let mut outage = known.unwrap_or(Outage {
+            since: pass.first_seen(),
+            last_heard: heard,
+            overlapped_another: false,
+            is_notified: false,
             has_restored: false,
         });
-        outage.had_company |= unreachable.len() > 1;
+        outage.overlapped_another |= unreachable.len() > 1;
 
         let remaining = (outage.since + timeout).saturating_sub(pass.now);
         if remaining.is_zero() {
-            done.add(conclude(pass, &view, name, all.len(), &mut outage));
+            done.append(handle_expired_outage(
+                pass,
+                &view,
+                name,
+                all.len(),
+                &mut outage,
+            ));
         } else {
             let minutes = remaining.as_secs().div_ceil(60);
             done.steps.push(pass.decide(format!(
@@ -106,8 +115,8 @@ pub(super) fn look(pass: &Look) -> Result<Outcome> {
         outages_now.insert(name, outage);
     }
 
-    pass.note(&outages_now)?;
-    Ok(if done == Outcome::default() {
+    pass.save_state(&outages_now)?;
+    Ok(if done == OperationReport::default() {
         pass.idle("all nodes are heard")
     } else {
         done
@@ -115,24 +124,24 @@ pub(super) fn look(pass: &Look) -> Result<Outcome> {
 }
 
 /// What the elector last heard from this node.
-fn last_word<'v>(view: &'v View, name: &str) -> Option<&'v Peer> {
+fn last_status_of<'v>(view: &'v ElectorView, name: &str) -> Option<&'v ElectionPeer> {
     view.peers
         .values()
-        .filter(|other| other.card.name == name)
-        .max_by_key(|other| other.heard)
+        .filter(|other| other.status.name == name)
+        .max_by_key(|other| other.last_heard)
 }
 
 /// Restores or removes a node whose timeout has expired. If that is not allowed or fails, one mail
 /// says why.
-fn conclude(
-    pass: &Look,
-    view: &View,
+fn handle_expired_outage(
+    pass: &WatchPass,
+    view: &ElectorView,
     name: &str,
     node_count: usize,
-    outage: &mut Silence,
-) -> Outcome {
-    let local_node = pass.member;
-    let attempt = match objection(local_node, view, name, node_count, *outage) {
+    outage: &mut Outage,
+) -> OperationReport {
+    let local_node = pass.local_node;
+    let attempt = match objection_to_removal(local_node, view, name, node_count, *outage) {
         Ok(None) => restore_or_remove(pass, name, outage),
         Ok(Some(objection)) => Err(anyhow::anyhow!(objection)),
         Err(error) => Err(error),
@@ -146,125 +155,125 @@ fn conclude(
     let steps = vec![pass.decide(format!(
         "{name} is unreachable, and is not removed: {why:#}"
     ))];
-    if pass.acts && !outage.is_told {
-        outage.is_told = true;
-        local_node.tell(
-            event::Kind::NodesSilent,
+    if pass.may_act && !outage.is_notified {
+        outage.is_notified = true;
+        local_node.notify(
+            event::EventKind::NodesSilent,
             &format!("{name} is unreachable"),
             &remedy,
             &steps,
         );
     }
-    Outcome {
+    OperationReport {
         steps,
-        left: vec![remedy],
+        follow_ups: vec![remedy],
     }
 }
 
 /// Takes the next step for a node whose removal is allowed. The node is removed only
 /// once all its local guests have been restored.
-fn restore_or_remove(pass: &Look, name: &str, outage: &mut Silence) -> Result<Outcome> {
-    let local_node = pass.member;
+fn restore_or_remove(pass: &WatchPass, name: &str, outage: &mut Outage) -> Result<OperationReport> {
+    let local_node = pass.local_node;
     let is_moving = moves::open(local_node.root)
         .iter()
         .any(|open| open.from == name);
     let local_guests = guests_with_local_disks(local_node.root, name)?;
 
     match next_step(is_moving, &local_guests, outage.has_restored) {
-        Step::Wait => Ok(Outcome::of([pass.decide(format!(
+        RemovalStep::Wait => Ok(OperationReport::from_steps([pass.decide(format!(
             "{name} is unreachable, and its guests are moving to other nodes"
         ))])),
-        Step::Restore => {
+        RemovalStep::Restore => {
             let decision = pass.decide(format!(
                 "{name} is unreachable: its local guests are restored, and then it is removed"
             ));
-            if pass.acts {
-                dead::request_restore(&local_node.site, local_node.place.address, name)?;
+            if pass.may_act {
+                dead::request_restore(&local_node.site, local_node.identity.address, name)?;
                 // If a guest cannot be restored, that is news even after an earlier mail.
                 outage.has_restored = true;
-                outage.is_told = false;
+                outage.is_notified = false;
             }
-            Ok(Outcome::of([decision]))
+            Ok(OperationReport::from_steps([decision]))
         }
-        Step::Keep => {
+        RemovalStep::Keep => {
             let ids: Vec<String> = local_guests.iter().map(u32::to_string).collect();
             anyhow::bail!(
                 "it has the newest disks of guests that were not restored: {}",
                 ids.join(", ")
             )
         }
-        Step::Remove if pass.acts => {
+        RemovalStep::Remove if pass.may_act => {
             log::info!(
                 "watch nodes: removes {name}: it has been unreachable for longer than watch.minutes, and has no guest with a local disk"
             );
-            remove::dead(local_node, name)
+            remove::remove_dead_node(local_node, name)
         }
-        Step::Remove => Ok(Outcome::of([format!("{name} is removed")])),
+        RemovalStep::Remove => Ok(OperationReport::from_steps([format!("{name} is removed")])),
     }
 }
 
 /// What the watcher does next with a node whose timeout has expired.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Step {
+enum RemovalStep {
     Wait,
     Restore,
     Keep,
     Remove,
 }
 
-fn next_step(is_moving: bool, local_guests: &BTreeSet<u32>, has_restored: bool) -> Step {
+fn next_step(is_moving: bool, local_guests: &BTreeSet<u32>, has_restored: bool) -> RemovalStep {
     if is_moving {
-        Step::Wait
+        RemovalStep::Wait
     } else if local_guests.is_empty() {
-        Step::Remove
+        RemovalStep::Remove
     } else if has_restored {
-        Step::Keep
+        RemovalStep::Keep
     } else {
-        Step::Restore
+        RemovalStep::Restore
     }
 }
 
 /// The VMs with a disk on this node that exist nowhere else, including those whose restore was cut
 /// short.
 fn guests_with_local_disks(root: &Sysroot, node: &str) -> Result<BTreeSet<u32>> {
-    let mut guests = config::owned(root, node)?;
+    let mut guests = config::vms_of_node(root, node)?;
     guests.retain(|id| {
-        !Config::read(root, &config::file(node, *id))
-            .is_ok_and(|guest| guest.disks == Disks::Shared)
+        !GuestConfig::read(root, &config::vm_config_file(node, *id))
+            .is_ok_and(|guest| guest.disk_sharing == DiskSharing::Shared)
     });
 
-    let names = root.names(&Kind::Machine.config_dir(node));
+    let names = root.list_dir(&GuestKind::Vm.config_dir(node));
     let set_aside = names
         .iter()
         .filter_map(|file| file.strip_suffix(".conf.dead")?.parse::<u32>().ok());
-    guests.extend(set_aside.filter(|id| config::owner(root, *id).is_none()));
+    guests.extend(set_aside.filter(|id| config::vm_owner(root, *id).is_none()));
     Ok(guests)
 }
 
 /// Why the node must not be removed automatically. Whatever cannot be found out is an error, so
 /// that the node stays.
-fn objection(
-    local_node: &Member,
-    view: &View,
+fn objection_to_removal(
+    local_node: &LocalNode,
+    view: &ElectorView,
     name: &str,
     node_count: usize,
-    outage: Silence,
+    outage: Outage,
 ) -> Result<Option<&'static str>> {
     let root = local_node.root;
-    let vms = config::owned(root, name)?;
-    let is_unsure = Report::last(root)
-        .gone
+    let vms = config::vms_of_node(root, name)?;
+    let is_unsure = FailoverReport::read_last(root)
+        .lost_nodes
         .get(name)
-        .is_none_or(|gone| *gone == Certainty::Unsure);
+        .is_none_or(|gone| *gone == FencingCertainty::Unsure);
 
     let objections = [
         (node_count <= 2, "the site has only two nodes"),
         (
-            outage.had_company,
+            outage.overlapped_another,
             "several nodes were unreachable at once, as when a switch or a fuse fails",
         ),
         (
-            last_word(view, name).is_some_and(|other| other.card.is_leaving),
+            last_status_of(view, name).is_some_and(|other| other.status.is_leaving),
             "it was shut down cleanly, and may be meant to come back",
         ),
         (
@@ -272,11 +281,11 @@ fn objection(
             "its guests may still run, as nothing is known to have stopped them",
         ),
         (
-            !config::owned_of(root, name, Kind::Container)?.is_empty(),
+            !config::guests_of_node(root, name, GuestKind::Container)?.is_empty(),
             "it has containers, which may still run",
         ),
         (
-            !vms.is_empty() && !local_node.site.guests.restart(),
+            !vms.is_empty() && !local_node.site.guests.restarts_elsewhere(),
             "it has guests, and guests.takeover is \"leave\"",
         ),
     ];
@@ -284,7 +293,9 @@ fn objection(
         return Ok(Some(why));
     }
 
-    let missing = Server::of(root, &local_node.site)?.matrix(true)?.missing();
+    let missing = MetadataClient::at_vip(root, &local_node.site)?
+        .chunk_matrix(true)?
+        .missing();
     Ok((missing > 0).then_some("it may have the only copy of some chunks"))
 }
 
@@ -302,42 +313,42 @@ mod tests {
                 "b/qemu-server/101.conf = virtio0: a_mfs:101/disk.raw",
                 false,
                 false,
-                Step::Remove,
+                RemovalStep::Remove,
             ),
             (
                 "local",
                 "b/qemu-server/101.conf = LOCAL",
                 false,
                 false,
-                Step::Restore,
+                RemovalStep::Restore,
             ),
             (
                 "being restored",
                 "b/qemu-server/101.conf.dead = LOCAL",
                 true,
                 true,
-                Step::Wait,
+                RemovalStep::Wait,
             ),
             (
                 "no archive",
                 "b/qemu-server/101.conf = LOCAL",
                 false,
                 true,
-                Step::Keep,
+                RemovalStep::Keep,
             ),
             (
                 "cut short",
                 "b/qemu-server/101.conf.dead = LOCAL",
                 false,
                 true,
-                Step::Keep,
+                RemovalStep::Keep,
             ),
             (
                 "restored",
                 "b/qemu-server/101.conf.dead = LOCAL\n/etc/pve/nodes/c/qemu-server/101.conf = LOCAL",
                 false,
                 true,
-                Step::Remove,
+                RemovalStep::Remove,
             ),
         ] {
             let tree = Tree::from_text(&format!(

@@ -7,76 +7,74 @@ use anyhow::Result;
 use cias_platform::guests::commands;
 use serde::{Deserialize, Serialize};
 
-use super::Look;
-use super::power_signs::{Signs, Ups, ups};
-use crate::cluster::peers::{self, Peer};
+use super::WatchPass;
+use super::power_signs::{PowerSigns, UpsStatus, read_ups};
+use crate::cluster::peers::{self, ClusterPeer};
 use crate::host::runner::{Command, Runner};
 use crate::host::{crew, outcome};
 use crate::master::guard::halt;
 use crate::master::guests::acpi;
 use crate::notify::event;
-use crate::operations::member::Member;
-use crate::operations::report::Outcome;
+use crate::operations::member::LocalNode;
+use crate::operations::report::OperationReport;
 use crate::operations::request;
-use crate::services::guests::own::{self, Kind};
+use crate::services::guests::own::{self, GuestKind};
 
 /// How much longer a node waits if it hears the Master. The guests of the other nodes still need
 /// its chunkserver.
-const DEFERENCE: Duration = Duration::from_mins(9);
+const WAIT_FOR_MASTER: Duration = Duration::from_mins(9);
 
 /// How long a UPS must report a low battery before anything is shut down. No firmware powers a
 /// server on again after a wrong reading, because the mains never failed.
-const CONFIRM: Duration = Duration::from_secs(30);
+const LOW_BATTERY_CONFIRMATION: Duration = Duration::from_secs(30);
 
 /// The time between two readings while a low battery is being confirmed.
 const READING_INTERVAL: Duration = Duration::from_secs(5);
 
 /// How long a VM may take to shut down without `qm`.
-const GUEST_SHUTDOWN: Duration = Duration::from_mins(2);
+const ACPI_SHUTDOWN_TIMEOUT: Duration = Duration::from_mins(2);
 
 const MAX_PARALLEL_REQUESTS: usize = 128;
 
 #[derive(Default, Serialize, Deserialize)]
-struct Memory {
-    signs: Signs,
-    since: Option<Duration>,
+struct PowerState {
+    signs: PowerSigns,
+    #[serde(rename = "since")]
+    off_since: Option<Duration>,
 }
 
-pub(super) fn look(pass: &Look) -> Result<Outcome> {
-    let local_node = pass.member;
-    let previous: Memory = pass.recall();
+pub(super) fn check(pass: &WatchPass) -> Result<OperationReport> {
+    let local_node = pass.local_node;
+    let previous: PowerState = pass.load_state();
     if local_node.site.power.minutes == 0 {
-        pass.note(&())?;
+        pass.save_state(&())?;
         return Ok(pass.idle("the power is not watched: power.minutes is 0"));
     }
 
-    let mut signs = previous.signs.look(local_node);
-    if signs.ups == Some(Ups::Low) && pass.acts {
+    let mut signs = previous.signs.observe(local_node);
+    if signs.ups == Some(UpsStatus::LowBattery) && pass.may_act {
         log::info!(
             "the UPS reports a low battery, and is read for {} s more",
-            CONFIRM.as_secs()
+            LOW_BATTERY_CONFIRMATION.as_secs()
         );
-        signs.ups = confirm_low_battery(local_node.system.runner, || ups(local_node))?;
+        signs.ups = confirm_low_battery(local_node.system.runner, || read_ups(local_node))?;
     }
 
     log::debug!("watch power: observed {signs:?}");
-    let off_since = if signs.cut().is_some() {
-        Some(previous.since.unwrap_or(pass.begin()))
+    let off_since = if signs.power_cut_reason().is_some() {
+        Some(previous.off_since.unwrap_or(pass.first_seen()))
     } else {
         None
     };
-    pass.note(&Memory {
-        signs,
-        since: off_since,
-    })?;
+    pass.save_state(&PowerState { signs, off_since })?;
 
     let report = |is_news: bool, subject: &str, message: String| {
-        let done = Outcome::of([pass.decide(message)]);
-        if is_news && pass.acts {
+        let done = OperationReport::from_steps([pass.decide(message)]);
+        if is_news && pass.may_act {
             let remedy = "if it is no power cut: power.minutes = 0 in /etc/cias/site.toml";
-            local_node.tell(
-                event::Kind::Power,
-                &format!("{}: {subject}", local_node.place.name),
+            local_node.notify(
+                event::EventKind::Power,
+                &format!("{}: {subject}", local_node.identity.name),
                 remedy,
                 &done.steps,
             );
@@ -84,8 +82,8 @@ pub(super) fn look(pass: &Look) -> Result<Outcome> {
         done
     };
 
-    let Some((why, off_since)) = signs.cut().zip(off_since) else {
-        return Ok(if previous.since.is_some() {
+    let Some((why, off_since)) = signs.power_cut_reason().zip(off_since) else {
+        return Ok(if previous.off_since.is_some() {
             report(
                 true,
                 "the power is back",
@@ -112,42 +110,42 @@ pub(super) fn look(pass: &Look) -> Result<Outcome> {
             remaining.as_secs().div_ceil(60)
         );
         return Ok(report(
-            previous.since.is_none(),
+            previous.off_since.is_none(),
             "the power seems to be off",
             message,
         ));
     }
 
     let done = report(true, "shuts down", format!("{why}: {who} shuts down now"));
-    if pass.acts {
+    if pass.may_act {
         shut_down(local_node, signs.is_master)?;
     }
     Ok(done)
 }
 
-/// Keeps reading a UPS that has just reported a low battery, for [`CONFIRM`]. Returns the first
+/// Keeps reading a UPS that has just reported a low battery, for [`LOW_BATTERY_CONFIRMATION`]. Returns the first
 /// reading that differs, if any does.
 fn confirm_low_battery(
     runner: &dyn Runner,
-    mut read: impl FnMut() -> Option<Ups>,
-) -> Result<Option<Ups>> {
-    for _ in 0..CONFIRM.as_secs() / READING_INTERVAL.as_secs() {
+    mut read: impl FnMut() -> Option<UpsStatus>,
+) -> Result<Option<UpsStatus>> {
+    for _ in 0..LOW_BATTERY_CONFIRMATION.as_secs() / READING_INTERVAL.as_secs() {
         runner.sleep(READING_INTERVAL)?;
         let reading = read();
-        if reading != Some(Ups::Low) {
+        if reading != Some(UpsStatus::LowBattery) {
             return Ok(reading);
         }
     }
-    Ok(Some(Ups::Low))
+    Ok(Some(UpsStatus::LowBattery))
 }
 
 /// How long a node with these signs still runs, after the power has been off for `off_for`.
-fn time_left(signs: Signs, minutes: u16, off_for: Duration) -> Duration {
-    if signs.ups == Some(Ups::Low) {
+fn time_left(signs: PowerSigns, minutes: u16, off_for: Duration) -> Duration {
+    if signs.ups == Some(UpsStatus::LowBattery) {
         return Duration::ZERO;
     }
-    let extra = if signs.others && !signs.is_master {
-        DEFERENCE
+    let extra = if signs.hears_others && !signs.is_master {
+        WAIT_FOR_MASTER
     } else {
         Duration::ZERO
     };
@@ -156,22 +154,25 @@ fn time_left(signs: Signs, minutes: u16, off_for: Duration) -> Duration {
 
 /// Shuts this node down and, as the Master, all others that have no mains power. A step that fails
 /// is logged, and does not stop the shutdown.
-fn shut_down(local_node: &Member, is_master: bool) -> Result<()> {
+fn shut_down(local_node: &LocalNode, is_master: bool) -> Result<()> {
     let warn = |result: Result<()>| {
         if let Err(error) = result {
             log::warn!("{error:#}");
         }
     };
 
-    let is_reachable = |peer: &Peer| local_node.hears(&peer.name);
-    let (me, mut others): (Vec<Peer>, Vec<Peer>) = peers::all(local_node.root)
+    let is_reachable = |peer: &ClusterPeer| local_node.is_reachable(&peer.name);
+    let (me, mut others): (Vec<ClusterPeer>, Vec<ClusterPeer>) = peers::all(local_node.root)
         .into_iter()
-        .partition(|peer| peer.name == local_node.place.name);
+        .partition(|peer| peer.name == local_node.identity.name);
     others.retain(|peer| is_master && is_reachable(peer));
     // A node that cannot say whether it has mains power is shut down.
-    let (spared, others): (Vec<Peer>, Vec<Peer>) = others
-        .into_iter()
-        .partition(|peer| local_node.order(peer, request::IsOnMains).unwrap_or(false));
+    let (spared, others): (Vec<ClusterPeer>, Vec<ClusterPeer>) =
+        others.into_iter().partition(|peer| {
+            local_node
+                .request(peer, request::IsOnMains)
+                .unwrap_or(false)
+        });
     for peer in &spared {
         log::info!("{} stays on, because its UPS has mains power", peer.name);
     }
@@ -183,56 +184,56 @@ fn shut_down(local_node: &Member, is_master: bool) -> Result<()> {
     }
 
     let all = [&me[..], &others].concat();
-    warn(outcome::all(crew::each(
+    warn(outcome::join_errors(crew::parallel_map(
         &all,
         MAX_PARALLEL_REQUESTS,
-        |peer| local_node.order(peer, request::StopGuests),
+        |peer| local_node.request(peer, request::StopGuests),
     )));
-    warn(outcome::all(crew::each(
+    warn(outcome::join_errors(crew::parallel_map(
         &others,
         MAX_PARALLEL_REQUESTS,
-        |peer| local_node.order(peer, request::PowerOff),
+        |peer| local_node.request(peer, request::PowerOff),
     )));
 
     // In a shutdown of the whole site the others stay up until the Master has ended its services,
     // too.
     if !is_whole_site {
         let are_off = || (!others.iter().any(is_reachable)).then_some(());
-        warn(local_node.until("the other nodes", Duration::from_mins(3), are_off));
+        warn(local_node.wait_for("the other nodes", Duration::from_mins(3), are_off));
     }
-    off(local_node)
+    power_off(local_node)
 }
 
 /// Does this node's own UPS have power?
-pub(in crate::operations) fn is_on_mains(local_node: &Member) -> bool {
-    ups(local_node) == Some(Ups::Mains)
+pub(in crate::operations) fn is_on_mains(local_node: &LocalNode) -> bool {
+    read_ups(local_node) == Some(UpsStatus::Mains)
 }
 
 /// Shuts all guests of this node down at once, also without pmxcfs.
-pub(in crate::operations) fn stop_guests(local_node: &Member) -> Result<()> {
+pub(in crate::operations) fn stop_guests(local_node: &LocalNode) -> Result<()> {
     let system = local_node.system;
     let mut guests = Vec::new();
-    for kind in Kind::ALL {
-        let running =
-            own::running(system, kind).unwrap_or_else(|_| own::alive(local_node.root, kind));
+    for kind in GuestKind::ALL {
+        let running = own::running_guests(system, kind)
+            .unwrap_or_else(|_| own::guests_with_processes(local_node.root, kind));
         guests.extend(running.into_iter().map(|id| (kind, id)));
     }
 
-    outcome::all(crew::each(&guests, 64, |&(kind, id)| {
+    outcome::join_errors(crew::parallel_map(&guests, 64, |&(kind, id)| {
         let Err(error) = system.runner.run(&commands::shut_down_or_kill(kind, id)) else {
             return Ok(());
         };
-        if kind != Kind::Machine {
+        if kind != GuestKind::Vm {
             return Err(error);
         }
 
         // `qm` refuses a VM that is locked, or whose configuration it cannot read.
         log::debug!("VM {id} is shut down by ACPI instead: {error:#}");
-        acpi::shut_down(system, id, GUEST_SHUTDOWN)
+        acpi::shut_down(system, id, ACPI_SHUTDOWN_TIMEOUT)
     }))
 }
 
-pub(in crate::operations) fn off(local_node: &Member) -> Result<()> {
+pub(in crate::operations) fn power_off(local_node: &LocalNode) -> Result<()> {
     local_node.system.runner.run(&Command::new("poweroff"))?;
     Ok(())
 }
@@ -245,16 +246,16 @@ mod tests {
     #[test]
     fn a_low_battery_counts_only_if_every_reading_of_30_seconds_agrees() {
         for (low_readings, then, wanted, seconds) in [
-            (0, Some(Ups::Mains), Some(Ups::Mains), 5),
-            (5, Some(Ups::Battery), Some(Ups::Battery), 30),
+            (0, Some(UpsStatus::Mains), Some(UpsStatus::Mains), 5),
+            (5, Some(UpsStatus::Battery), Some(UpsStatus::Battery), 30),
             (2, None, None, 15),
-            (6, Some(Ups::Mains), Some(Ups::Low), 30),
+            (6, Some(UpsStatus::Mains), Some(UpsStatus::LowBattery), 30),
         ] {
             let fake = Fake::default();
-            let mut readings = std::iter::repeat_n(Some(Ups::Low), low_readings);
+            let mut readings = std::iter::repeat_n(Some(UpsStatus::LowBattery), low_readings);
             let confirmed = confirm_low_battery(&fake, || readings.next().unwrap_or(then)).unwrap();
             assert_eq!(
-                (confirmed, fake.rested().as_secs()),
+                (confirmed, fake.time_slept().as_secs()),
                 (wanted, seconds),
                 "{low_readings}, {then:?}"
             );
@@ -268,14 +269,14 @@ mod tests {
             (None, true, true, 15, 0),
             (None, true, false, 15, 9),
             (None, false, false, 14, 1),
-            (Some(Ups::Battery), true, false, 30, 0),
-            (Some(Ups::Low), true, false, 0, 0),
+            (Some(UpsStatus::Battery), true, false, 30, 0),
+            (Some(UpsStatus::LowBattery), true, false, 0, 0),
         ] {
-            let signs = Signs {
+            let signs = PowerSigns {
                 ups,
-                others,
+                hears_others: others,
                 is_master,
-                ..Signs::default()
+                ..PowerSigns::default()
             };
             assert_eq!(
                 time_left(signs, 15, Duration::from_mins(off)),

@@ -11,76 +11,84 @@ use crate::cluster::{address_conflict, peers};
 use crate::host::runner::Command;
 use crate::host::system::Sysroot;
 use crate::host::{crew, port};
-use crate::master::guard::view::View;
+use crate::master::guard::view::ElectorView;
 use crate::master::guests::site_maintenance;
-use crate::master::guests::terms::Handling;
-use crate::operations::member::Member;
-use crate::services::guests::own::{self, Kind};
+use crate::master::guests::terms::FencingClass;
+use crate::operations::member::LocalNode;
+use crate::services::guests::own::{self, GuestKind};
 use crate::services::keepalived::BRIDGE;
 use crate::state::journal;
-use crate::state::role::{Office, is_voting};
+use crate::state::role::{MasterRole, is_voting};
 
 /// The configuration of NUT's client.
 const UPSMON_CONF: &str = "/etc/nut/upsmon.conf";
 
 /// What a UPS says, the best first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Ups {
+pub enum UpsStatus {
     Mains,
     Battery,
-    Low,
+    LowBattery,
 }
 
 /// Whether something answers now, and whether it ever has.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Sign {
+pub enum Reachability {
     /// Not seen since the boot, so that its absence means nothing.
     #[default]
-    Never,
-    Silent,
-    There,
+    #[serde(rename = "Never")]
+    NeverSeen,
+    #[serde(rename = "Silent")]
+    Lost,
+    #[serde(rename = "There")]
+    Present,
 }
 
-impl Sign {
-    fn then(self, is_there: bool) -> Self {
+impl Reachability {
+    fn updated(self, is_there: bool) -> Self {
         match (self, is_there) {
-            (_, true) => Self::There,
-            (Self::Never, false) => Self::Never,
-            _ => Self::Silent,
+            (_, true) => Self::Present,
+            (Self::NeverSeen, false) => Self::NeverSeen,
+            _ => Self::Lost,
         }
     }
 }
 
 /// Everything that a node can observe about the power.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Signs {
+pub struct PowerSigns {
     #[serde(skip)]
-    pub ups: Option<Ups>,
-    pub carrier: Sign,
+    pub ups: Option<UpsStatus>,
+    pub carrier: Reachability,
     /// The upstream router, and those of `power.targets` that are in the LAN.
-    pub upstream: Sign,
+    pub upstream: Reachability,
     /// Whether any other of `power.targets` answers.
     pub internet: bool,
     /// On the Master, whether it hears any other node. Elsewhere, whether the node hears the
     /// Master.
-    pub others: bool,
+    #[serde(rename = "others")]
+    pub hears_others: bool,
     pub is_master: bool,
     /// In a cluster of several nodes: how many of this node's guests need no other node.
     #[serde(skip)]
     pub independent_guests: usize,
 }
 
-impl Signs {
+impl PowerSigns {
     /// Why the power counts as off, if it does. docs/operations.md has these rules as a table.
-    pub fn cut(self) -> Option<&'static str> {
+    pub fn power_cut_reason(self) -> Option<&'static str> {
         match self.ups {
-            Some(Ups::Mains) => None,
+            Some(UpsStatus::Mains) => None,
             Some(_) => Some("the UPS runs on its battery"),
-            None if self.internet || self.upstream == Sign::There => None,
+            None if self.internet || self.upstream == Reachability::Present => None,
             // A pulled cable looks the same, and plain Proxmox VE would keep that guest running.
-            None if self.independent_guests > 0 && !self.others => None,
-            None if self.carrier == Sign::Silent && !self.others => Some("no NIC has a link"),
-            None if self.upstream == Sign::Silent && (self.is_master || !self.others) => {
+            None if self.independent_guests > 0 && !self.hears_others => None,
+            None if self.carrier == Reachability::Lost && !self.hears_others => {
+                Some("no NIC has a link")
+            }
+            None if self.upstream == Reachability::Lost
+                && (self.is_master || !self.hears_others) =>
+            {
                 Some("neither the upstream router nor any of power.targets answers")
             }
             None => None,
@@ -88,7 +96,7 @@ impl Signs {
     }
 
     /// Observes the signs again. `self` remembers what has answered before.
-    pub fn look(self, local_node: &Member) -> Self {
+    pub fn observe(self, local_node: &LocalNode) -> Self {
         let root = local_node.root;
         let network = &local_node.site.network;
         let all = peers::all(local_node.root);
@@ -96,15 +104,15 @@ impl Signs {
             .ok()
             .flatten()
             .and_then(|state| state.role);
-        let is_master = Office::of(root, role).is_master();
+        let is_master = MasterRole::of(root, role).is_master();
 
         // Whoever repairs a node or a switch pulls cables, so only the UPS counts then.
         let in_maintenance = all
             .iter()
-            .any(|peer| peer.name == local_node.place.name && peer.in_maintenance);
-        if in_maintenance || site_maintenance::is_on(root) {
+            .any(|peer| peer.name == local_node.identity.name && peer.in_maintenance);
+        if in_maintenance || site_maintenance::is_active(root) {
             return Self {
-                ups: ups(local_node),
+                ups: read_ups(local_node),
                 is_master,
                 ..Self::default()
             };
@@ -112,12 +120,12 @@ impl Signs {
 
         // The cluster's own addresses say nothing about the mains.
         let own_addresses: Vec<Ipv4Addr> = (all.iter().map(|peer| peer.address))
-            .chain(port::addresses().iter().map(|own| own.address))
+            .chain(port::local_addresses().iter().map(|own| own.address))
             .chain([network.vip, network.gateway])
             .collect();
         let mut targets = local_node.site.power.targets.clone();
         targets.retain(|address| !own_addresses.contains(address));
-        let answers = crew::each(&targets, 16, |address| {
+        let answers = crew::parallel_map(&targets, 16, |address| {
             let ping =
                 Command::new("ping").args(["-n", "-c", "1", "-w", "5", &address.to_string()]);
             local_node
@@ -133,35 +141,38 @@ impl Signs {
             .partition(|address| network.lan.contains(*address));
         let answers_in_lan = in_lan
             .iter()
-            .any(|address| !is_a_guests(root, *address, neighbour(root, *address)));
+            .any(|address| !belongs_to_guest(root, *address, mac_in_arp_table(root, *address)));
 
         // The router is asked by ARP, because only the Master has an address in its network.
         let router = network
             .wan_gateway
             .filter(|router| !own_addresses.contains(router));
         let router_answers = router.map_or(Ok(false), |router| {
-            let holder = address_conflict::holder(BRIDGE, router);
-            holder.map(|mac| mac.is_some() && !is_a_guests(root, router, mac))
+            let holder = address_conflict::find_holder(BRIDGE, router);
+            holder.map(|mac| mac.is_some() && !belongs_to_guest(root, router, mac))
         });
 
         let others = if is_voting(root) && !is_master {
-            View::read(root).is_some_and(|view| view.leader().is_some())
+            ElectorView::read_fresh(root).is_some_and(|view| view.leader().is_some())
         } else {
-            let mut others = all.iter().filter(|peer| peer.name != local_node.place.name);
+            let mut others = all
+                .iter()
+                .filter(|peer| peer.name != local_node.identity.name);
             others.any(|peer| {
-                (is_master || peer.address == network.founder) && local_node.hears(&peer.name)
+                (is_master || peer.address == network.founder)
+                    && local_node.is_reachable(&peer.name)
             })
         };
 
         Self {
-            ups: ups(local_node),
-            carrier: self.carrier.then(port::has_carrier(root, BRIDGE)),
+            ups: read_ups(local_node),
+            carrier: self.carrier.updated(port::has_carrier(root, BRIDGE)),
             // A probe that could not be sent says nothing.
-            upstream: router_answers.map_or(Sign::Never, |router_answers| {
-                self.upstream.then(router_answers || answers_in_lan)
+            upstream: router_answers.map_or(Reachability::NeverSeen, |router_answers| {
+                self.upstream.updated(router_answers || answers_in_lan)
             }),
             internet: !beyond_lan.is_empty(),
-            others,
+            hears_others: others,
             is_master,
             independent_guests: if all.len() > 1 {
                 independent_guests(root)
@@ -174,18 +185,18 @@ impl Signs {
 
 /// Counts the guests of this node that the loss of the other nodes does not stop at once.
 fn independent_guests(root: &Sysroot) -> usize {
-    let heartbeat = View::read(root)
-        .map(|view| view.guests.pulse)
+    let heartbeat = ElectorView::read_fresh(root)
+        .map(|view| view.fencing.heartbeat)
         .unwrap_or_default();
     let frozen = heartbeat.frozen_guests();
 
-    let mut vms = own::alive(root, Kind::Machine);
-    vms.retain(|id| !frozen.contains(id) || heartbeat.handling(*id) == Handling::Local);
-    vms.len() + own::alive(root, Kind::Container).len()
+    let mut vms = own::guests_with_processes(root, GuestKind::Vm);
+    vms.retain(|id| !frozen.contains(id) || heartbeat.fencing_class(*id) == FencingClass::Local);
+    vms.len() + own::guests_with_processes(root, GuestKind::Container).len()
 }
 
-fn neighbour(root: &Sysroot, address: Ipv4Addr) -> Option<String> {
-    let table = root.attribute("/proc/net/arp")?;
+fn mac_in_arp_table(root: &Sysroot, address: Ipv4Addr) -> Option<String> {
+    let table = root.read_trimmed("/proc/net/arp")?;
     let beginning = format!("{address} ");
     table
         .lines()
@@ -195,7 +206,7 @@ fn neighbour(root: &Sysroot, address: Ipv4Addr) -> Option<String> {
 
 /// Whether the host that answered for this IP address, with this MAC address, is a guest of any
 /// node.
-fn is_a_guests(root: &Sysroot, address: Ipv4Addr, mac: Option<String>) -> bool {
+fn belongs_to_guest(root: &Sysroot, address: Ipv4Addr, mac: Option<String>) -> bool {
     let address = address.to_string();
     let mac = mac.map(|mac| mac.to_lowercase());
     let mentions_address = |config: String| {
@@ -208,12 +219,12 @@ fn is_a_guests(root: &Sysroot, address: Ipv4Addr, mac: Option<String>) -> bool {
     };
 
     for node in pmxcfs::node_names(root) {
-        for kind in Kind::ALL {
+        for kind in GuestKind::ALL {
             let directory = kind.config_dir(&node);
-            let names = root.names(&directory);
+            let names = root.list_dir(&directory);
             let mut configs = names
                 .iter()
-                .filter_map(|name| root.attribute(&format!("{directory}/{name}")));
+                .filter_map(|name| root.read_trimmed(&format!("{directory}/{name}")));
             if configs.any(mentions_address) {
                 return true;
             }
@@ -224,12 +235,12 @@ fn is_a_guests(root: &Sysroot, address: Ipv4Addr, mac: Option<String>) -> bool {
 
 /// What apcupsd or NUT say. Of several UPSes the best counts, because a server with two power
 /// supplies needs only one.
-pub fn ups(local_node: &Member) -> Option<Ups> {
+pub fn read_ups(local_node: &LocalNode) -> Option<UpsStatus> {
     let stdout_of = |command: Command| {
         local_node
             .system
             .runner
-            .run(&command.limit(Duration::from_secs(10)))
+            .run(&command.timeout(Duration::from_secs(10)))
             .map(|output| output.stdout)
             .unwrap_or_default()
     };
@@ -238,17 +249,20 @@ pub fn ups(local_node: &Member) -> Option<Ups> {
     // `upsc -l` knows only a server on this node. A client of another host's server names its UPS
     // in upsmon.conf.
     let served_here = stdout_of(Command::new("upsc").arg("-l"));
-    let upsmon = local_node.root.attribute(UPSMON_CONF).unwrap_or_default();
+    let upsmon = local_node
+        .root
+        .read_trimmed(UPSMON_CONF)
+        .unwrap_or_default();
     let mut names: BTreeSet<&str> = served_here.lines().collect();
     names.extend(upsmon.lines().filter_map(monitored_ups));
     names.extend(local_node.site.power.ups.iter().map(String::as_str));
 
-    let nut = names
-        .into_iter()
-        .filter_map(|name| status(&stdout_of(Command::new("upsc").args([name, "ups.status"]))));
+    let nut = names.into_iter().filter_map(|name| {
+        parse_ups_status(&stdout_of(Command::new("upsc").args([name, "ups.status"])))
+    });
     apc.lines()
         .filter(|line| line.starts_with("STATUS"))
-        .filter_map(status)
+        .filter_map(parse_ups_status)
         .chain(nut)
         .min()
 }
@@ -266,17 +280,17 @@ fn monitored_ups(line: &str) -> Option<&str> {
     }
 }
 
-fn status(line: &str) -> Option<Ups> {
+fn parse_ups_status(line: &str) -> Option<UpsStatus> {
     let has_any = |flags: &[&str]| line.split_whitespace().any(|flag| flags.contains(&flag));
     // A UPS that calibrates itself runs on its battery, although the mains is there.
     if has_any(&["ONLINE", "OL", "CAL"]) {
-        Some(Ups::Mains)
+        Some(UpsStatus::Mains)
     } else if !has_any(&["ONBATT", "OB"]) {
         None
     } else if has_any(&["LOWBATT", "LB"]) {
-        Some(Ups::Low)
+        Some(UpsStatus::LowBattery)
     } else {
-        Some(Ups::Battery)
+        Some(UpsStatus::Battery)
     }
 }
 
@@ -297,14 +311,14 @@ mod tests {
         for case in 0..432_usize {
             let ups = [
                 ("none", None),
-                ("mains", Some(Ups::Mains)),
-                ("battery", Some(Ups::Battery)),
+                ("mains", Some(UpsStatus::Mains)),
+                ("battery", Some(UpsStatus::Battery)),
             ][case % 3];
             let [carrier, upstream] = [3, 9].map(|by| {
                 [
-                    ("never", Sign::Never),
-                    ("lost", Sign::Silent),
-                    ("yes", Sign::There),
+                    ("never", Reachability::NeverSeen),
+                    ("lost", Reachability::Lost),
+                    ("yes", Reachability::Present),
                 ][case / by % 3]
             });
             let [internet, others, master, guest] =
@@ -320,17 +334,17 @@ mod tests {
                         .all(|(cell, word)| cell.is_empty() || *cell == word)
                 })
                 .unwrap();
-            let signs = Signs {
+            let signs = PowerSigns {
                 ups: ups.1,
                 carrier: carrier.1,
                 upstream: upstream.1,
                 internet: internet.1,
-                others: others.1,
+                hears_others: others.1,
                 is_master: master.1,
                 independent_guests: usize::from(guest.1),
             };
             assert_eq!(
-                signs.cut().is_some(),
+                signs.power_cut_reason().is_some(),
                 row[7].starts_with("**off**"),
                 "{words:?}"
             );
@@ -340,13 +354,13 @@ mod tests {
     #[test]
     fn a_ups_is_believed_only_where_it_knows() {
         for (line, wanted) in [
-            ("STATUS   : ONLINE LOWBATT", Some(Ups::Mains)),
-            ("OB CAL", Some(Ups::Mains)),
-            ("STATUS   : ONBATT ", Some(Ups::Battery)),
-            ("OB DISCHRG LB\n", Some(Ups::Low)),
+            ("STATUS   : ONLINE LOWBATT", Some(UpsStatus::Mains)),
+            ("OB CAL", Some(UpsStatus::Mains)),
+            ("STATUS   : ONBATT ", Some(UpsStatus::Battery)),
+            ("OB DISCHRG LB\n", Some(UpsStatus::LowBattery)),
             ("STATUS   : COMMLOST", None),
         ] {
-            assert_eq!(status(line), wanted, "{line}");
+            assert_eq!(parse_ups_status(line), wanted, "{line}");
         }
     }
 }

@@ -3,27 +3,28 @@
 use std::time::SystemTime;
 
 use cias_gateway::vm::GATEWAY_VM_ID;
-use cias_platform::guests::Kind;
+use cias_platform::guests::GuestKind;
 
 /// The digit count and separator of each part of a timestamp such as `2014_03_10-02_00_01`.
-const TIME: [(usize, &str); 6] = [(4, "_"), (2, "_"), (2, "-"), (2, "_"), (2, "_"), (2, "")];
+const TIMESTAMP_PARTS: [(usize, &str); 6] =
+    [(4, "_"), (2, "_"), (2, "-"), (2, "_"), (2, "_"), (2, "")];
 
 /// The gateway VM's newest finished archive. Only uncompressed ones count, as the schedule makes.
-pub fn newest(names: &[String]) -> Option<&str> {
-    finished(names, Kind::Machine, GATEWAY_VM_ID)
+pub fn newest_gateway_archive(names: &[String]) -> Option<&str> {
+    finished_archives(names, GuestKind::Vm, GATEWAY_VM_ID)
         .into_iter()
         .find(|name| name.rsplit('.').next() == Some("vma"))
 }
 
 /// A guest's finished archives, newest first. A `.dat` or `.tmp` file with the same timestamp means
 /// that the backup is still running or was interrupted (docs/facts.md 19).
-pub fn finished(names: &[String], kind: Kind, id: u32) -> Vec<&str> {
+pub fn finished_archives(names: &[String], kind: GuestKind, id: u32) -> Vec<&str> {
     let (prefix, extensions) = match kind {
-        Kind::Machine => (
+        GuestKind::Vm => (
             format!("vzdump-qemu-{id}-"),
             &["vma", "vma.gz", "vma.lzo"][..],
         ),
-        Kind::Container => (
+        GuestKind::Container => (
             format!("vzdump-openvz-{id}-"),
             &["tar", "tar.gz", "tar.lzo", "tgz"][..],
         ),
@@ -39,7 +40,7 @@ pub fn finished(names: &[String], kind: Kind, id: u32) -> Vec<&str> {
             .strip_prefix(&prefix)
             .and_then(|rest| rest.split_once('.'));
         parts.is_some_and(|(time, extension)| {
-            is_time(time) && extensions.contains(&extension) && !is_in_progress(time)
+            is_timestamp(time) && extensions.contains(&extension) && !is_in_progress(time)
         })
     };
 
@@ -67,9 +68,9 @@ pub fn time_as_utc(archive: &str) -> Option<SystemTime> {
     .ok()
 }
 
-fn is_time(text: &str) -> bool {
+fn is_timestamp(text: &str) -> bool {
     let mut rest = text;
-    for (digits, separator) in TIME {
+    for (digits, separator) in TIMESTAMP_PARTS {
         let Some((number, after_number)) = rest.split_at_checked(digits) else {
             return false;
         };
@@ -85,9 +86,9 @@ fn is_time(text: &str) -> bool {
 mod tests {
     use super::*;
 
-    fn of(names: &str) -> Option<String> {
+    fn newest_of(names: &str) -> Option<String> {
         let names: Vec<String> = names.split(' ').map(str::to_owned).collect();
-        newest(&names).map(str::to_owned)
+        newest_gateway_archive(&names).map(str::to_owned)
     }
 
     #[test]
@@ -108,7 +109,7 @@ mod tests {
             (old.replace("2014", "2O14"), None),
             (String::new(), None),
         ] {
-            assert_eq!(of(&names).as_deref(), wanted, "{names}");
+            assert_eq!(newest_of(&names).as_deref(), wanted, "{names}");
         }
     }
 }

@@ -14,136 +14,139 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use cias_gateway::vm::GATEWAY_VM_ID;
-use cias_platform::guests::Kind;
+use cias_platform::guests::GuestKind;
 use cias_platform::guests::settings::GuestSettings;
 use cias_platform::{command, pmxcfs};
 
 use super::moosefs::mount_point::is_moosefs_mounted;
 use crate::cluster::members::Members;
 use crate::host::files;
-use crate::host::outcome::Class;
+use crate::host::outcome::ErrorClass;
 use crate::host::runner::Command;
 use crate::host::system::{Sysroot, System};
 use crate::host::wait::Wait;
 
-const LOG: &str = "/var/log/cias/backup-gateway.log";
+const BACKUP_LOG: &str = "/var/log/cias/backup-gateway.log";
 
 /// Keeps two runs from writing the same file.
-const LOCK: &str = "/run/cias/backup-gateway.lock";
+const LOCK_FILE: &str = "/run/cias/backup-gateway.lock";
 
 /// Where vzdump puts the archives.
-const FROM: &str = "/mnt/mfs/backup/dump";
+const ARCHIVE_DIR: &str = "/mnt/mfs/backup/dump";
 
 /// This node's copy. Proxmox VE infers its format from the extension (docs/facts.md 19).
-pub const KEPT: &str = "/var/lib/vz/dump/zentyal.tar.vma";
+pub const LOCAL_GATEWAY_ARCHIVE: &str = "/var/lib/vz/dump/zentyal.tar.vma";
 
 /// How long reading the guest configuration in an archive's header may take.
-const LIMIT: Duration = Duration::from_mins(2);
+const READ_HEADER_TIMEOUT: Duration = Duration::from_mins(2);
 
 /// How long reading a whole archive may take.
-const VERIFY_LIMIT: Duration = Duration::from_hours(6);
+const VERIFY_TIMEOUT: Duration = Duration::from_hours(6);
 
 /// The copy's name until it is verified. Proxmox VE does not list a file with this extension.
-const UNVERIFIED: &str = "/var/lib/vz/dump/zentyal.tar.vma.part";
+const UNVERIFIED_COPY: &str = "/var/lib/vz/dump/zentyal.tar.vma.part";
 
 /// Holds the name of an archive that has failed verification since the boot, so that the agent does
 /// not copy it again every few seconds.
-const REJECTED: &str = "/run/cias/backup-gateway.rejected";
+const REJECTED_ARCHIVE_FILE: &str = "/run/cias/backup-gateway.rejected";
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Outcome {
+pub enum CopyOutcome {
     /// This archive was copied.
-    Taken(String),
+    Copied(String),
     /// This archive is the newest one, and has been copied before.
-    Same(String),
+    UpToDate(String),
     /// No archive is finished yet.
-    Nothing,
+    NoArchive,
 }
 
 /// Runs the command and returns its message. It waits at most `wait` for a backup that is still
 /// running.
 pub fn run(root: &Sysroot, wait: Duration) -> Result<String> {
-    command::logged(root, "cias backup-gateway", LOG, |system| {
-        Ok(match taken(system, wait)? {
-            Outcome::Taken(name) => format!("{KEPT} is {name} now"),
-            Outcome::Same(name) => format!("{KEPT} is {name}, the newest one, already"),
-            Outcome::Nothing => {
-                format!("{FROM} has no finished archive of the guest {GATEWAY_VM_ID} yet")
+    command::logged(root, "cias backup-gateway", BACKUP_LOG, |system| {
+        Ok(match wait_and_copy(system, wait)? {
+            CopyOutcome::Copied(name) => format!("{LOCAL_GATEWAY_ARCHIVE} is {name} now"),
+            CopyOutcome::UpToDate(name) => {
+                format!("{LOCAL_GATEWAY_ARCHIVE} is {name}, the newest one, already")
+            }
+            CopyOutcome::NoArchive => {
+                format!("{ARCHIVE_DIR} has no finished archive of the guest {GATEWAY_VM_ID} yet")
             }
         })
     })
 }
 
-fn taken(system: &System, wait: Duration) -> Result<Outcome> {
-    let _lock = files::lock(&system.root.path(LOCK), || {
+fn wait_and_copy(system: &System, wait: Duration) -> Result<CopyOutcome> {
+    let _lock = files::try_lock(&system.root.path(LOCK_FILE), || {
         "another `cias backup-gateway` is at work on this node: wait until it has ended".to_owned()
     })?;
 
-    if is_at_work(&system.root) && !wait.is_zero() {
+    if is_backup_running(&system.root) && !wait.is_zero() {
         log::info!(
             "backup-gateway: waits for the backup of the guest {GATEWAY_VM_ID} that is being made"
         );
         // If the backup outlasts the wait, the next step reports that.
-        Wait::new(system.runner, wait).until(|| Ok(!is_at_work(&system.root)))?;
+        Wait::new(system.runner, wait).until(|| Ok(!is_backup_running(&system.root)))?;
     }
 
-    gateway(system)
+    copy_newest_archive(system)
 }
 
 /// The name of the archive that this node's copy was made from.
-pub fn source_of_kept(root: &Sysroot) -> Option<String> {
-    root.attribute(&format!("{KEPT}.from"))?
+pub fn source_of_local_copy(root: &Sysroot) -> Option<String> {
+    root.read_trimmed(&format!("{LOCAL_GATEWAY_ARCHIVE}.from"))?
         .split(' ')
         .next()
         .map(str::to_owned)
 }
 
 /// Whether there is a finished archive that this node has not copied.
-pub fn is_behind(root: &Sysroot) -> bool {
+pub fn is_local_copy_outdated(root: &Sysroot) -> bool {
     let is_new = |name: &str| {
-        source_of_kept(root).as_deref() != Some(name)
-            && root.attribute(REJECTED).as_deref() != Some(name)
+        source_of_local_copy(root).as_deref() != Some(name)
+            && root.read_trimmed(REJECTED_ARCHIVE_FILE).as_deref() != Some(name)
     };
-    is_moosefs_mounted(root) && choose::newest(&root.names(FROM)).is_some_and(is_new)
+    is_moosefs_mounted(root)
+        && choose::newest_gateway_archive(&root.list_dir(ARCHIVE_DIR)).is_some_and(is_new)
 }
 
 /// Copies the newest finished archive, unless it is there already.
-fn gateway(system: &System) -> Result<Outcome> {
+fn copy_newest_archive(system: &System) -> Result<CopyOutcome> {
     let root = &system.root;
     if !is_moosefs_mounted(root) {
-        return Err(Class::TryLater.error(format!(
-            "{FROM}: found MooseFS not mounted, wanted the archives of the gateway: `cias status` \
+        return Err(ErrorClass::TryLater.error(format!(
+            "{ARCHIVE_DIR}: found MooseFS not mounted, wanted the archives of the gateway: `cias status` \
              tells why it is not"
         )));
     }
-    if is_at_work(root) {
-        return Err(Class::TryLater.error(format!(
+    if is_backup_running(root) {
+        return Err(ErrorClass::TryLater.error(format!(
             "a backup of the guest {GATEWAY_VM_ID} is being made (its configuration has a lock): it is \
              tried again"
         )));
     }
 
-    let names = root.names(FROM);
-    let Some(name) = choose::newest(&names) else {
-        return Ok(Outcome::Nothing);
+    let names = root.list_dir(ARCHIVE_DIR);
+    let Some(name) = choose::newest_gateway_archive(&names) else {
+        return Ok(CopyOutcome::NoArchive);
     };
 
-    let source = root.path(&format!("{FROM}/{name}"));
+    let source = root.path(&format!("{ARCHIVE_DIR}/{name}"));
     let size = std::fs::metadata(&source)
         .with_context(|| format!("reading {}", source.display()))?
         .len();
-    let local_copy = root.path(KEPT);
-    let origin_file = root.path(&format!("{KEPT}.from"));
+    let local_copy = root.path(LOCAL_GATEWAY_ARCHIVE);
+    let origin_file = root.path(&format!("{LOCAL_GATEWAY_ARCHIVE}.from"));
     let origin = format!("{name} {size}\n");
-    if files::is(&origin_file, &origin, 0o644)
+    if files::has_content(&origin_file, &origin, 0o644)
         && std::fs::metadata(&local_copy).is_ok_and(|local_copy| local_copy.len() == size)
     {
-        return Ok(Outcome::Same(name.to_owned()));
+        return Ok(CopyOutcome::UpToDate(name.to_owned()));
     }
 
-    is_an_archive(system, &source)?;
-    let unverified = root.path(UNVERIFIED);
-    copy(&source, size, &unverified)?;
+    require_archive_header(system, &source)?;
+    let unverified = root.path(UNVERIFIED_COPY);
+    copy_archive(&source, size, &unverified)?;
     if let Err(error) = verify(system, name) {
         files::remove(&unverified)?;
         return Err(error);
@@ -153,13 +156,13 @@ fn gateway(system: &System) -> Result<Outcome> {
     files::remove(&origin_file)?;
     files::rename(&unverified, &local_copy)?;
     files::write(&origin_file, origin, 0o644)?;
-    Ok(Outcome::Taken(name.to_owned()))
+    Ok(CopyOutcome::Copied(name.to_owned()))
 }
 
-fn copy(source: &Path, size: u64, target: &Path) -> Result<()> {
+fn copy_archive(source: &Path, size: u64, target: &Path) -> Result<()> {
     // A power cut may have left a partial copy, and the disk may not have space for two.
     files::remove(target)?;
-    files::write_by(target, 0o600, |file| {
+    files::write_with(target, 0o600, |file| {
         let mut archive =
             File::open(source).with_context(|| format!("opening {}", source.display()))?;
         let copied = std::io::copy(&mut archive, file).context("copying the archive")?;
@@ -178,30 +181,32 @@ fn verify(system: &System, name: &str) -> Result<()> {
     let root = &system.root;
     let command = Command::new("vma")
         .arg("verify")
-        .arg(root.path(UNVERIFIED).display().to_string());
-    let output = system.runner.output(&command.limit(VERIFY_LIMIT))?;
+        .arg(root.path(UNVERIFIED_COPY).display().to_string());
+    let output = system.runner.output(&command.timeout(VERIFY_TIMEOUT))?;
     if output.code == 0 {
         return Ok(());
     }
 
-    files::write(&root.path(REJECTED), name, 0o644)?;
-    Err(Class::Failed.error(format!(
-        "{FROM}/{name}: found a truncated or damaged archive ({}), wanted a whole one: the one \
+    files::write(&root.path(REJECTED_ARCHIVE_FILE), name, 0o644)?;
+    Err(ErrorClass::Failed.error(format!(
+        "{ARCHIVE_DIR}/{name}: found a truncated or damaged archive ({}), wanted a whole one: the one \
          that is kept stays; `vzdump {GATEWAY_VM_ID}` makes another",
         output.failure().trim_start_matches("; ")
     )))
 }
 
 /// Checks that the file begins with the configuration of a guest.
-fn is_an_archive(system: &System, path: &Path) -> Result<()> {
+fn require_archive_header(system: &System, path: &Path) -> Result<()> {
     let shown = path.display().to_string();
-    let output = system
-        .runner
-        .output(&Command::new("vma").args(["config", &shown]).limit(LIMIT))?;
+    let output = system.runner.output(
+        &Command::new("vma")
+            .args(["config", &shown])
+            .timeout(READ_HEADER_TIMEOUT),
+    )?;
     if output.code == 0 && !output.stdout.trim().is_empty() {
         return Ok(());
     }
-    Err(Class::Failed.error(format!(
+    Err(ErrorClass::Failed.error(format!(
         "{shown}: found no archive of a guest ({}), wanted one that vzdump has finished: the one \
          that is kept stays; `vzdump {GATEWAY_VM_ID}` makes another",
         output.failure()
@@ -210,7 +215,7 @@ fn is_an_archive(system: &System, path: &Path) -> Result<()> {
 
 /// Whether a backup of the gateway VM is running, which vzdump shows by locking its configuration.
 /// Offline nodes do not count, because a node that dies during a backup leaves the lock behind.
-fn is_at_work(root: &Sysroot) -> bool {
+fn is_backup_running(root: &Sysroot) -> bool {
     if !pmxcfs::is_mounted(root) {
         return false;
     }
@@ -222,8 +227,8 @@ fn is_at_work(root: &Sysroot) -> bool {
     let has_lock = |node: &str| {
         GuestSettings::read(
             root,
-            Kind::Machine,
-            &Kind::Machine.file(node, GATEWAY_VM_ID),
+            GuestKind::Vm,
+            &GuestKind::Vm.config_file(node, GATEWAY_VM_ID),
         )
         .is_ok_and(|settings| settings.lock().is_some())
     };
@@ -243,7 +248,7 @@ mod tests {
     fn node(config: &str) -> Tree {
         Tree::from_text(&format!(
             "/etc/pve/local -> nodes/m\n/run/cias/\n/proc/mounts = mfs#cias-pve-master:9421 /mnt/mfs fuse.mfs rw 0 0\n/var/lib/vz/dump/\n\
-             /etc/pve/nodes/other/qemu-server/100.conf = {config}\n{FROM}/{NAME} = an archive\n"
+             /etc/pve/nodes/other/qemu-server/100.conf = {config}\n{ARCHIVE_DIR}/{NAME} = an archive\n"
         ))
     }
 
@@ -251,28 +256,47 @@ mod tests {
         Fake::default().prints("vma config", "bootdisk: virtio0\n")
     }
 
-    fn take(tree: &Tree, fake: &Fake) -> Result<Outcome> {
-        taken(&fake.on(tree.root()), Duration::from_mins(1))
+    fn run_copy(tree: &Tree, fake: &Fake) -> Result<CopyOutcome> {
+        wait_and_copy(&fake.on(tree.root()), Duration::from_mins(1))
     }
 
     #[test]
-    fn the_newest_archive_is_taken_once() {
+    fn the_newest_archive_is_copied_once() {
         let tree = node("memory: 512");
         let fake = vma();
-        assert_eq!(take(&tree, &fake).unwrap(), Outcome::Taken(NAME.into()));
-        assert_eq!(tree.root().text(KEPT).unwrap(), "an archive\n");
-        assert_eq!(take(&tree, &fake).unwrap(), Outcome::Same(NAME.into()));
+        assert_eq!(
+            run_copy(&tree, &fake).unwrap(),
+            CopyOutcome::Copied(NAME.into())
+        );
+        assert_eq!(
+            tree.root().read_text(LOCAL_GATEWAY_ARCHIVE).unwrap(),
+            "an archive\n"
+        );
+        assert_eq!(
+            run_copy(&tree, &fake).unwrap(),
+            CopyOutcome::UpToDate(NAME.into())
+        );
         // A copy that was cut off is replaced.
-        std::fs::write(tree.root().path(KEPT), "an").unwrap();
-        assert_eq!(take(&tree, &fake).unwrap(), Outcome::Taken(NAME.into()));
+        std::fs::write(tree.root().path(LOCAL_GATEWAY_ARCHIVE), "an").unwrap();
+        assert_eq!(
+            run_copy(&tree, &fake).unwrap(),
+            CopyOutcome::Copied(NAME.into())
+        );
         let newer = NAME.replace("2014", "2015");
-        std::fs::write(tree.root().path(&format!("{FROM}/{newer}")), "another").unwrap();
-        assert_eq!(take(&tree, &fake).unwrap(), Outcome::Taken(newer));
-        assert_eq!(tree.root().text(KEPT).unwrap(), "another");
+        std::fs::write(
+            tree.root().path(&format!("{ARCHIVE_DIR}/{newer}")),
+            "another",
+        )
+        .unwrap();
+        assert_eq!(run_copy(&tree, &fake).unwrap(), CopyOutcome::Copied(newer));
+        assert_eq!(
+            tree.root().read_text(LOCAL_GATEWAY_ARCHIVE).unwrap(),
+            "another"
+        );
     }
 
     #[test]
-    fn nothing_is_taken_while_a_backup_is_made_or_where_nothing_is_mounted() {
+    fn nothing_is_copied_during_a_backup_or_without_the_mount() {
         for (tree, wanted, waited) in [
             (node("memory: 512\\nlock: backup"), "has a lock", 60),
             (
@@ -282,15 +306,15 @@ mod tests {
             ),
         ] {
             let fake = vma();
-            let error = take(&tree, &fake).unwrap_err();
-            assert_eq!(fake.rested().as_secs(), waited);
-            assert_eq!(Class::of(&error), Class::TryLater);
+            let error = run_copy(&tree, &fake).unwrap_err();
+            assert_eq!(fake.time_slept().as_secs(), waited);
+            assert_eq!(ErrorClass::of(&error), ErrorClass::TryLater);
             assert!(error.to_string().contains(wanted), "{error}");
         }
         let snapshot = node("memory: 512\\n[before]\\nlock: backup");
         assert!(matches!(
-            take(&snapshot, &vma()).unwrap(),
-            Outcome::Taken(_)
+            run_copy(&snapshot, &vma()).unwrap(),
+            CopyOutcome::Copied(_)
         ));
     }
 
@@ -299,7 +323,7 @@ mod tests {
         for (online, is_taken) in [(0, true), (1, false)] {
             let tree = node("memory: 512\\nlock: backup");
             crate::tree::cluster::join(tree.path(), "m", 1, &[("m", 1), ("other", online)]);
-            assert_eq!(take(&tree, &vma()).is_ok(), is_taken, "{online}");
+            assert_eq!(run_copy(&tree, &vma()).is_ok(), is_taken, "{online}");
         }
     }
 
@@ -307,41 +331,47 @@ mod tests {
     fn a_truncated_archive_does_not_replace_the_one_that_is_kept_and_is_not_copied_for_ever() {
         let tree = node("memory: 512");
         let root = tree.root();
-        std::fs::write(root.path(KEPT), "the old one").unwrap();
+        std::fs::write(root.path(LOCAL_GATEWAY_ARCHIVE), "the old one").unwrap();
         let recorded = "\n** (process:2875): ERROR **: 07:00:03.347: verify failed - read short extent (200 bytes)\n";
-        assert!(is_behind(&root));
+        assert!(is_local_copy_outdated(&root));
 
-        let error = take(&tree, &vma().fails("vma verify", 133, recorded))
+        let error = run_copy(&tree, &vma().fails("vma verify", 133, recorded))
             .unwrap_err()
             .to_string();
         assert!(
             error.contains("read short extent") && error.contains(NAME),
             "{error}"
         );
-        assert_eq!(root.text(KEPT).unwrap(), "the old one");
-        assert_eq!(root.names("/var/lib/vz/dump"), ["zentyal.tar.vma"]);
-        assert!(!is_behind(&root));
+        assert_eq!(
+            root.read_text(LOCAL_GATEWAY_ARCHIVE).unwrap(),
+            "the old one"
+        );
+        assert_eq!(root.list_dir("/var/lib/vz/dump"), ["zentyal.tar.vma"]);
+        assert!(!is_local_copy_outdated(&root));
 
         std::fs::write(
-            root.path(&format!("{FROM}/{}", NAME.replace("2014", "2015"))),
+            root.path(&format!("{ARCHIVE_DIR}/{}", NAME.replace("2014", "2015"))),
             "another",
         )
         .unwrap();
-        assert!(is_behind(&root));
+        assert!(is_local_copy_outdated(&root));
     }
 
     #[test]
-    fn what_is_no_archive_does_not_replace_the_one_that_is_kept() {
+    fn an_invalid_archive_does_not_replace_the_local_copy() {
         let tree = node("memory: 512");
-        std::fs::write(tree.root().path(KEPT), "the old one").unwrap();
+        std::fs::write(tree.root().path(LOCAL_GATEWAY_ARCHIVE), "the old one").unwrap();
         let fake = Fake::default().fails("vma config", 255, "unable to read header");
-        let error = take(&tree, &fake).unwrap_err().to_string();
+        let error = run_copy(&tree, &fake).unwrap_err().to_string();
         assert!(
             error.contains("unable to read header") && error.contains(NAME),
             "{error}"
         );
-        assert_eq!(tree.root().text(KEPT).unwrap(), "the old one");
-        std::fs::remove_file(tree.root().path(&format!("{FROM}/{NAME}"))).unwrap();
-        assert_eq!(take(&tree, &fake).unwrap(), Outcome::Nothing);
+        assert_eq!(
+            tree.root().read_text(LOCAL_GATEWAY_ARCHIVE).unwrap(),
+            "the old one"
+        );
+        std::fs::remove_file(tree.root().path(&format!("{ARCHIVE_DIR}/{NAME}"))).unwrap();
+        assert_eq!(run_copy(&tree, &fake).unwrap(), CopyOutcome::NoArchive);
     }
 }

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use anyhow::Result;
 
-use super::{FROM, KEPT, choose};
-use crate::host::crontab::Table;
+use super::{ARCHIVE_DIR, LOCAL_GATEWAY_ARCHIVE, choose};
+use crate::host::crontab::CronEntry;
 use crate::host::files;
 use crate::host::runner::Command;
 use crate::host::system::{Sysroot, System};
@@ -15,12 +15,12 @@ use crate::host::wait::Wait;
 use crate::services::moosefs::detect;
 use crate::services::moosefs::mount_point::is_moosefs_mounted;
 use crate::site::Site;
-use crate::state::step::{Finding, Step};
+use crate::state::step::{Step, StepFinding};
 
 const PROGRAM: &str = "/usr/sbin/cias-firstboot";
 
 /// Runs two hours after the backups start, and waits for them to finish. Cron mails any errors.
-pub const CRON: Table = Table {
+pub const GATEWAY_BACKUP_CRON: CronEntry = CronEntry {
     path: "/etc/cron.d/cias",
     line: "0 4 * * 1 root export PATH=/usr/sbin:/usr/bin:/sbin:/bin; \
            test ! -x /usr/sbin/cias-firstboot || cias-firstboot backup-gateway >/dev/null",
@@ -31,17 +31,17 @@ pub const CRON: Table = Table {
 const PID_FILE: &str = "/run/cias/backup-gateway.pid";
 
 /// How long the background process may take to write [`PID_FILE`].
-const START_LIMIT: Duration = Duration::from_secs(30);
+const START_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// For this long a copy counts as started, although it may not be running yet or may have failed. A
 /// failure goes to the copy's own log, and must not keep later steps from starting the guests.
-const JUST_STARTED: Duration = Duration::from_mins(1);
+const START_GRACE_PERIOD: Duration = Duration::from_mins(1);
 
-pub struct Keep {
+pub struct KeepGatewayArchive {
     has_gateway: bool,
 }
 
-impl Keep {
+impl KeepGatewayArchive {
     pub fn new(site: &Site) -> Self {
         Self {
             has_gateway: site.gateway_vm().is_some(),
@@ -51,9 +51,10 @@ impl Keep {
 
 /// Whether there is an archive to copy, and neither a local copy nor a background copy under way.
 fn needs_first_copy(root: &Sysroot) -> bool {
-    let is_missing =
-        !root.has(KEPT) && is_moosefs_mounted(root) && choose::newest(&root.names(FROM)).is_some();
-    is_missing && !root.runs(PID_FILE, "cias-firstboot") && !was_just_started(root)
+    let is_missing = !root.exists(LOCAL_GATEWAY_ARCHIVE)
+        && is_moosefs_mounted(root)
+        && choose::newest_gateway_archive(&root.list_dir(ARCHIVE_DIR)).is_some();
+    is_missing && !root.is_process_running(PID_FILE, "cias-firstboot") && !was_just_started(root)
 }
 
 fn start_background_copy(system: &System) -> Result<()> {
@@ -68,45 +69,47 @@ fn start_background_copy(system: &System) -> Result<()> {
 
     // start-stop-daemon returns before its child has done anything. After a timeout, the check that
     // follows this step reports the missing copy.
-    Wait::fast(system.runner, START_LIMIT).until(|| Ok(!needs_first_copy(root)))?;
+    Wait::fast(system.runner, START_TIMEOUT).until(|| Ok(!needs_first_copy(root)))?;
     Ok(())
 }
 
 fn was_just_started(root: &Sysroot) -> bool {
     let started = std::fs::metadata(root.path(PID_FILE)).and_then(|file| file.modified());
-    started.is_ok_and(|started| started.elapsed().unwrap_or_default() < JUST_STARTED)
+    started.is_ok_and(|started| started.elapsed().unwrap_or_default() < START_GRACE_PERIOD)
 }
 
-impl Step for Keep {
+impl Step for KeepGatewayArchive {
     fn name(&self) -> &'static str {
         "keep the gateway's archive"
     }
 
-    fn check(&self, system: &System) -> Result<Finding> {
+    fn check(&self, system: &System) -> Result<StepFinding> {
         let root = &system.root;
-        if detect::dialect(root)?.is_none() {
-            return Ok(Finding::done());
+        if detect::installed_dialect(root)?.is_none() {
+            return Ok(StepFinding::done());
         }
 
-        let mut finding = Finding::done();
+        let mut finding = StepFinding::done();
         if !self.has_gateway {
-            if CRON.is_present(root)? {
+            if GATEWAY_BACKUP_CRON.is_present(root)? {
                 finding.todo.push(format!(
                     "take our line out of {}: the site has no gateway",
-                    CRON.path
+                    GATEWAY_BACKUP_CRON.path
                 ));
             }
             return Ok(finding);
         }
 
-        if CRON.is_due(root)? {
+        if GATEWAY_BACKUP_CRON.needs_update(root)? {
             finding.todo.push(format!(
                 "write {}: the newest archive is taken on Mondays at 04:00",
-                CRON.path
+                GATEWAY_BACKUP_CRON.path
             ));
         }
         if needs_first_copy(root) {
-            finding.todo.push(format!("fetch {KEPT} in the background"));
+            finding
+                .todo
+                .push(format!("fetch {LOCAL_GATEWAY_ARCHIVE} in the background"));
         }
         Ok(finding)
     }
@@ -114,11 +117,11 @@ impl Step for Keep {
     fn apply(&self, system: &System) -> Result<Vec<String>> {
         let root = &system.root;
         if !self.has_gateway {
-            CRON.remove(root)?;
+            GATEWAY_BACKUP_CRON.remove(root)?;
             return Ok(Vec::new());
         }
 
-        CRON.write(root)?;
+        GATEWAY_BACKUP_CRON.write(root)?;
         if needs_first_copy(root) {
             start_background_copy(system)?;
         }
@@ -132,12 +135,12 @@ mod tests {
 
     use super::*;
     use crate::host::runner::{Output, Runner};
-    use crate::services::moosefs::detect::tests::status;
-    use crate::services::moosefs::dialect::ALL;
+    use crate::services::moosefs::detect::tests::dpkg_status;
+    use crate::services::moosefs::dialect::ALL_DIALECTS;
     use crate::tree::Tree;
     use cias_platform::programs::Fake;
 
-    const KEEP: Keep = Keep { has_gateway: true };
+    const STEP: KeepGatewayArchive = KeepGatewayArchive { has_gateway: true };
     const ARCHIVE: &str = "/mnt/mfs/backup/dump/vzdump-qemu-100-2014_03_10-02_00_01.vma = x\n";
     const MOUNTED: &str = "/proc/mounts = mfs#cias-pve-master:9421 /mnt/mfs fuse.mfs rw 0 0\n";
 
@@ -147,13 +150,13 @@ mod tests {
         ));
         std::fs::write(
             tree.root().path("/var/lib/dpkg/status"),
-            status(ALL[0], "1.6.27-5"),
+            dpkg_status(ALL_DIALECTS[0], "1.6.27-5"),
         )
         .unwrap();
         tree
     }
 
-    fn applied(tree: &Tree) -> Vec<String> {
+    fn apply_step(tree: &Tree) -> Vec<String> {
         let root = tree.root();
         let files = [PID_FILE, "/proc/9/stat"].map(|path| root.path(path));
         let fake = Fake::default().does("start-stop-daemon", move || {
@@ -162,25 +165,25 @@ mod tests {
             std::fs::write(&files[1], "9 (cias-firstboot) S 1\n").unwrap();
         });
         let system = fake.on(root);
-        let todo = KEEP.check(&system).unwrap().todo;
-        KEEP.apply(&system).unwrap();
-        assert_eq!(KEEP.check(&system).unwrap(), Finding::done());
+        let todo = STEP.check(&system).unwrap().todo;
+        STEP.apply(&system).unwrap();
+        assert_eq!(STEP.check(&system).unwrap(), StepFinding::done());
         todo.into_iter().chain(fake.lines()).collect()
     }
 
     #[test]
-    fn cron_is_told_and_a_node_without_an_archive_fetches_it_in_the_background() {
+    fn the_cron_job_is_installed_and_a_first_copy_starts_in_the_background() {
         let tree = node(&[MOUNTED, ARCHIVE].concat());
-        let done = applied(&tree);
+        let done = apply_step(&tree);
         assert_eq!(done.len(), 3, "{done:?}");
         assert!(
             done[2].ends_with("--exec /usr/sbin/cias-firstboot -- backup-gateway"),
             "{done:?}"
         );
-        assert!(tree.root().text(CRON.path).unwrap().contains(
+        assert!(tree.root().read_text(GATEWAY_BACKUP_CRON.path).unwrap().contains(
             "\n0 4 * * 1 root export PATH=/usr/sbin:/usr/bin:/sbin:/bin; test ! -x /usr/sbin/cias-firstboot || cias-firstboot backup-gateway "
         ));
-        assert!(applied(&tree).is_empty());
+        assert!(apply_step(&tree).is_empty());
     }
 
     #[test]
@@ -213,41 +216,41 @@ mod tests {
             clock: Mutex::default(),
         };
         let system = System::new(tree.root(), &runner);
-        KEEP.apply(&system).unwrap();
-        assert_eq!(KEEP.check(&system).unwrap(), Finding::done());
+        STEP.apply(&system).unwrap();
+        assert_eq!(STEP.check(&system).unwrap(), StepFinding::done());
 
         let pid_file = std::fs::File::open(tree.root().path(PID_FILE)).unwrap();
         pid_file
-            .set_modified(std::time::SystemTime::now() - JUST_STARTED)
+            .set_modified(std::time::SystemTime::now() - START_GRACE_PERIOD)
             .unwrap();
         assert_eq!(
-            KEEP.check(&system).unwrap().todo.len(),
+            STEP.check(&system).unwrap().todo.len(),
             1,
             "a later run tries again"
         );
     }
 
     #[test]
-    fn what_a_person_added_to_crons_file_stays_and_our_line_is_put_right() {
+    fn added_cron_lines_stay_and_our_line_is_corrected() {
         let tree = node(MOUNTED);
-        let path = tree.root().path(CRON.path);
-        assert_eq!(applied(&tree).len(), 1);
+        let path = tree.root().path(GATEWAY_BACKUP_CRON.path);
+        assert_eq!(apply_step(&tree).len(), 1);
         let added = format!(
             "# M\u{fc}ller\n{}30 5 * * * root /root/copy\n",
             std::fs::read_to_string(&path).unwrap()
         );
         std::fs::write(&path, &added).unwrap();
-        assert!(applied(&tree).is_empty());
+        assert!(apply_step(&tree).is_empty());
         std::fs::write(&path, added.replace("0 4 * * 1 root", "0 5 * * 1 root")).unwrap();
-        assert_eq!(applied(&tree).len(), 1);
+        assert_eq!(apply_step(&tree).len(), 1);
         assert_eq!(std::fs::read_to_string(&path).unwrap(), added);
     }
 
     #[test]
-    fn nothing_is_fetched_where_nothing_is_mounted_or_made_or_missing() {
-        let kept = format!("{KEPT} = x\n");
+    fn no_copy_starts_without_mount_or_archive_or_if_one_exists() {
+        let kept = format!("{LOCAL_GATEWAY_ARCHIVE} = x\n");
         for more in [ARCHIVE, MOUNTED, &[MOUNTED, ARCHIVE, &kept].concat()] {
-            assert_eq!(applied(&node(more)).len(), 1, "{more}");
+            assert_eq!(apply_step(&node(more)).len(), 1, "{more}");
         }
     }
 
@@ -256,17 +259,24 @@ mod tests {
         let tree = node(&[MOUNTED, ARCHIVE].concat());
         let root = tree.root();
         let fake = Fake::default();
-        let step = Keep { has_gateway: false };
+        let step = KeepGatewayArchive { has_gateway: false };
         let system = fake.on(root.clone());
-        assert_eq!(step.check(&system).unwrap(), Finding::done());
+        assert_eq!(step.check(&system).unwrap(), StepFinding::done());
 
         let own = "30 5 * * * root /root/copy\n";
-        std::fs::write(root.path(CRON.path), format!("{}\n{own}", CRON.line)).unwrap();
+        std::fs::write(
+            root.path(GATEWAY_BACKUP_CRON.path),
+            format!("{}\n{own}", GATEWAY_BACKUP_CRON.line),
+        )
+        .unwrap();
         assert_eq!(step.check(&system).unwrap().todo.len(), 1);
         step.apply(&system).unwrap();
-        assert_eq!(step.check(&system).unwrap(), Finding::done());
+        assert_eq!(step.check(&system).unwrap(), StepFinding::done());
         assert_eq!(
-            (root.text(CRON.path).unwrap().as_str(), fake.lines().len()),
+            (
+                root.read_text(GATEWAY_BACKUP_CRON.path).unwrap().as_str(),
+                fake.lines().len()
+            ),
             (own, 0)
         );
     }
@@ -275,6 +285,9 @@ mod tests {
     fn without_moosefs_there_are_no_archives() {
         let tree = Tree::from_text("/etc/cron.d/\n/var/lib/dpkg/status = x\n");
         let fake = Fake::default();
-        assert_eq!(KEEP.check(&fake.on(tree.root())).unwrap(), Finding::done());
+        assert_eq!(
+            STEP.check(&fake.on(tree.root())).unwrap(),
+            StepFinding::done()
+        );
     }
 }

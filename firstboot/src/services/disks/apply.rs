@@ -7,8 +7,8 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 
 use super::fstab::Fstab;
-use super::{FOLDER, Item, LABEL, Verdict, owner};
-use crate::host::outcome::Class;
+use super::{DATA_DIR, DATA_LABEL_PREFIX, DiskVerdict, PlannedDisk, owner};
+use crate::host::outcome::ErrorClass;
 use crate::host::runner::Command;
 use crate::host::system::System;
 use crate::host::{crew, files, random};
@@ -16,109 +16,121 @@ use crate::install::preinstall::clear;
 use crate::site;
 
 /// How long one `mkfs.ext3` may take: a large, slow disk needs minutes even with few inodes.
-const LIMIT: Duration = Duration::from_hours(1);
+const MKFS_TIMEOUT: Duration = Duration::from_hours(1);
 
 /// How many disks are formatted at once: a whole enclosure. Each mkfs holds its bitmaps in memory.
-const AT_ONCE: usize = 24;
+const MAX_PARALLEL_FORMATS: usize = 24;
 
 /// The minimum number of inodes, whatever the ratio gives. A chunkserver creates 256 directories
 /// before it stores anything.
-const INODES: u64 = 8192;
+const MIN_INODES: u64 = 8192;
 
 /// An error message for each disk that failed, by its path.
-type Failures = BTreeMap<PathBuf, String>;
+type DiskFailures = BTreeMap<PathBuf, String>;
 
 /// The result of formatting or mounting several disks.
 #[derive(Default)]
-pub struct Outcome {
-    pub failures: Failures,
+pub struct BatchOutcome {
+    pub failures: DiskFailures,
     /// The failed disks that were left untouched, because they no longer match the plan.
     pub refused: BTreeSet<PathBuf>,
     /// Set if this program was asked to stop. No disk is at fault, and the next run does the rest.
     pub interrupted: Option<anyhow::Error>,
 }
 
-impl Outcome {
-    fn note(&mut self, item: &Item, attempt: &str, error: anyhow::Error) {
+impl BatchOutcome {
+    fn record_failure(&mut self, item: &PlannedDisk, attempt: &str, error: anyhow::Error) {
         let message = format!("{} could not be {attempt}: {error:#}", item.disk.describe());
         self.failures.insert(item.disk.path.clone(), message);
-        match Class::of(&error) {
-            Class::Refused => {
+        match ErrorClass::of(&error) {
+            ErrorClass::Refused => {
                 self.refused.insert(item.disk.path.clone());
             }
-            Class::Interrupted => self.interrupted = Some(error),
+            ErrorClass::Interrupted => self.interrupted = Some(error),
             _ => {}
         }
     }
 }
 
 /// Formats all of `items` in parallel. A dead disk must not hold up the others.
-pub fn format(system: &System, items: &[&Item], wanted: &site::Disks, key: &str) -> Outcome {
-    let results = crew::each(items, AT_ONCE, |item| format_one(system, item, wanted, key));
-    let mut outcome = Outcome::default();
+pub fn format_disks(
+    system: &System,
+    items: &[&PlannedDisk],
+    wanted: &site::DisksConfig,
+    key: &str,
+) -> BatchOutcome {
+    let results = crew::parallel_map(items, MAX_PARALLEL_FORMATS, |item| {
+        format_one(system, item, wanted, key)
+    });
+    let mut outcome = BatchOutcome::default();
     for (item, result) in items.iter().zip(results) {
         if let Err(error) = result {
-            outcome.note(item, "formatted", error);
+            outcome.record_failure(item, "formatted", error);
         }
     }
     outcome
 }
 
-fn format_one(system: &System, item: &Item, wanted: &site::Disks, key: &str) -> Result<()> {
+fn format_one(
+    system: &System,
+    item: &PlannedDisk,
+    wanted: &site::DisksConfig,
+    key: &str,
+) -> Result<()> {
     let name = item.name.as_deref().unwrap_or_default();
     let random_part = random::bytes().context("drawing a UUID")?;
 
     // mkfs would leave some old data, such as a backup partition table at the end of the disk, and
     // a later scan would find it.
-    clear::clear(system, &item.disk)?;
+    clear::clear_disk(system, &item.disk)?;
     // mkfs opens the disk by its name, which may refer to another disk by now.
-    clear::is_cleared(system, &item.disk)?;
+    clear::ensure_cleared(system, &item.disk)?;
 
     let command = Command::new("mkfs.ext3")
         .args(["-F", "-q", "-m", "0"])
-        .args(["-L", &format!("{LABEL}{name}")])
-        .args(["-U", &owner::new_uuid(key, random_part)?])
+        .args(["-L", &format!("{DATA_LABEL_PREFIX}{name}")])
+        .args(["-U", &owner::new_site_uuid(key, random_part)?])
         .args(["-i", &bytes_per_inode(item.disk.size, wanted).to_string()])
         .args(["-J", &format!("size={}", wanted.journal_mib)])
         .args(["-E", "nodiscard", &*item.disk.path.to_string_lossy()]);
-    system.runner.run(&command.limit(LIMIT))?;
-    log::info!("{} is formatted as {FOLDER}/{name}", item.disk.describe());
+    system.runner.run(&command.timeout(MKFS_TIMEOUT))?;
+    log::info!("{} is formatted as {DATA_DIR}/{name}", item.disk.describe());
     Ok(())
 }
 
 /// Bytes for each inode on a disk of `size` bytes: what the site wants, but fewer on a small disk.
-fn bytes_per_inode(size: u64, wanted: &site::Disks) -> u64 {
-    u64::from(wanted.inode_ratio).min(size / INODES)
+fn bytes_per_inode(size: u64, wanted: &site::DisksConfig) -> u64 {
+    u64::from(wanted.inode_ratio).min(size / MIN_INODES)
 }
 
 /// Adds those of `items` that have one of our file systems to fstab, and mounts them.
-pub fn mount(system: &System, items: &[Item]) -> Result<Outcome> {
-    let original = system.root.text("/etc/fstab")?;
+pub fn mount_disks(system: &System, items: &[PlannedDisk]) -> Result<BatchOutcome> {
+    let original = system.root.read_text("/etc/fstab")?;
     let mut fstab = Fstab::parse(&original);
-    let mut outcome = Outcome::default();
+    let mut outcome = BatchOutcome::default();
     let ours = || {
         items
             .iter()
-            .filter(|item| matches!(item.verdict, Verdict::Reuse { .. }))
+            .filter(|item| matches!(item.verdict, DiskVerdict::Reuse { .. }))
     };
 
     for item in ours() {
-        if let (Verdict::Reuse { uuid, .. }, Some(name), Some(mount_point)) =
-            (&item.verdict, &item.name, item.point())
+        if let (DiskVerdict::Reuse { uuid, .. }, Some(name), Some(mount_point)) =
+            (&item.verdict, &item.name, item.mount_point())
         {
-            files::make_folder(&system.root.path(&mount_point), 0o755)?;
+            files::create_dir(&system.root.path(&mount_point), 0o755)?;
             fstab.add(uuid, name);
         }
     }
     if fstab.text() != original {
         files::rewrite(
             &system.root.path("/etc/fstab"),
-            files::encoded(fstab.text()),
+            files::encode_lossless(fstab.text()),
         )?;
     }
 
     for item in ours().filter(|item| !item.is_mounted()) {
-        let Some(mount_point) = item.point() else {
+        let Some(mount_point) = item.mount_point() else {
             continue;
         };
         let command = Command::new("mount")
@@ -128,7 +140,7 @@ pub fn mount(system: &System, items: &[Item]) -> Result<Outcome> {
                 system.root.path(&mount_point).to_string_lossy(),
             ]);
         if let Err(error) = system.runner.run(&command) {
-            outcome.note(item, &format!("mounted at {mount_point}"), error);
+            outcome.record_failure(item, &format!("mounted at {mount_point}"), error);
         }
     }
     Ok(outcome)
@@ -149,19 +161,19 @@ mod tests {
         std::fs::write(&path, theirs).unwrap();
         let fake = Fake::default();
         let system = fake.on(tree.root());
-        let verdict = Verdict::Reuse {
+        let verdict = DiskVerdict::Reuse {
             uuid: "u".into(),
             label: "cias-disk1".into(),
         };
-        let item = Item {
+        let item = PlannedDisk {
             disk: disk("sdb", 8),
             verdict,
             name: Some("disk1".into()),
         };
-        assert!(mount(&system, &[]).unwrap().failures.is_empty());
+        assert!(mount_disks(&system, &[]).unwrap().failures.is_empty());
         assert_eq!(std::fs::read(&path).unwrap(), theirs);
         for _ in 0..2 {
-            mount(&system, std::slice::from_ref(&item)).unwrap();
+            mount_disks(&system, std::slice::from_ref(&item)).unwrap();
             let ours = b"UUID=u /data/disk1 ext3 noatime,nofail 0 0\n";
             assert_eq!(std::fs::read(&path).unwrap(), [&theirs[..], ours].concat());
         }

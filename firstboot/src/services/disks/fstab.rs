@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::FOLDER;
+use super::DATA_DIR;
 use crate::facts::signatures;
 use crate::host::files;
 
@@ -11,7 +11,7 @@ use crate::host::files;
 /// `nofail`: a boot must not stop for a disk that was removed. `mount -a` of util-linux 2.20, which
 /// wheezy's mountall.sh calls, then skips it silently. No fsck pass: a data disk with errors must
 /// not stop the boot of a remote server, and ext3 replays its journal by itself.
-const OPTIONS: &str = "noatime,nofail 0 0";
+const DATA_DISK_OPTIONS: &str = "noatime,nofail 0 0";
 
 pub struct Fstab {
     text: String,
@@ -24,14 +24,14 @@ impl Fstab {
         }
     }
 
-    /// The directory names below [`FOLDER`] that are in use, by UUID.
-    pub fn names(&self) -> BTreeMap<String, String> {
+    /// The directory names below [`DATA_DIR`] that are in use, by UUID.
+    pub fn data_disk_names(&self) -> BTreeMap<String, String> {
         let entry = |line: &str| {
             let mut fields = line.split_ascii_whitespace();
             let uuid = fields.next()?.strip_prefix("UUID=")?.replace('"', "");
             let name = fields
                 .next()?
-                .strip_prefix(FOLDER)?
+                .strip_prefix(DATA_DIR)?
                 .strip_prefix('/')?
                 .to_owned();
             Some((uuid, name))
@@ -40,28 +40,36 @@ impl Fstab {
     }
 
     /// The device of every entry, swap included: a path, or a label or UUID in the form in which
-    /// [`signatures`] reads it from a disk. Entries below [`FOLDER`] count too, because an
+    /// [`signatures`] reads it from a disk. Entries below [`DATA_DIR`] count too, because an
     /// administrator may have mounted a disk of their own there.
-    pub fn listed(&self) -> Vec<String> {
+    pub fn listed_devices(&self) -> Vec<String> {
         let entry = |line: &str| {
             let mut fields = line
                 .split_ascii_whitespace()
                 .take_while(|field| !field.starts_with('#'));
             let device = fields.next()?;
             let _mount_point = fields.next()?;
-            Some(plain(device))
+            Some(decode_field(device))
         };
         self.text.lines().filter_map(entry).collect()
     }
 
     /// Adds a file system, unless its UUID is listed already.
     pub fn add(&mut self, uuid: &str, name: &str) {
-        if self.names().contains_key(uuid) {
+        if self.data_disk_names().contains_key(uuid) {
             return;
         }
-        files::end_line(&mut self.text);
+        files::ensure_final_newline(&mut self.text);
         self.text.extend([
-            "UUID=", uuid, " ", FOLDER, "/", name, " ext3 ", OPTIONS, "\n",
+            "UUID=",
+            uuid,
+            " ",
+            DATA_DIR,
+            "/",
+            name,
+            " ext3 ",
+            DATA_DISK_OPTIONS,
+            "\n",
         ]);
     }
 
@@ -71,8 +79,8 @@ impl Fstab {
 }
 
 /// Decodes a field in any encoding: removes its quotes, and expands octal escapes such as `\040`.
-fn plain(field: &str) -> String {
-    let bytes = files::encoded(&field.replace('"', ""));
+fn decode_field(field: &str) -> String {
+    let bytes = files::encode_lossless(&field.replace('"', ""));
     let mut decoded = Vec::new();
     let mut rest = bytes.as_slice();
     while let Some((first, tail)) = rest.split_first() {
@@ -86,7 +94,7 @@ fn plain(field: &str) -> String {
             rest = tail;
         }
     }
-    signatures::text(&decoded)
+    signatures::decode_label(&decoded)
 }
 
 /// The byte that the three octal digits at the start of `text` stand for.
@@ -113,13 +121,13 @@ mod tests {
             format!("{TEXT}\nUUID=c /data/disk2 ext3 noatime,nofail 0 0\n")
         );
         assert_eq!(
-            fstab.listed(),
+            fstab.listed_devices(),
             ["/dev/pve/root", "UUID=a", "UUID=b", "UUID=c"]
         );
         let names =
             [("a", "disk1"), ("c", "disk2")].map(|(uuid, name)| (uuid.to_owned(), name.to_owned()));
-        assert_eq!(fstab.names(), BTreeMap::from(names));
-        let quoted = Fstab::parse("UUID=\"a\" /data/disk1 ext3 noatime 0 0\n").names();
+        assert_eq!(fstab.data_disk_names(), BTreeMap::from(names));
+        let quoted = Fstab::parse("UUID=\"a\" /data/disk1 ext3 noatime 0 0\n").data_disk_names();
         assert_eq!(
             quoted,
             BTreeMap::from([("a".to_owned(), "disk1".to_owned())])

@@ -6,7 +6,7 @@
 //! its label. See docs/disks.md.
 
 mod apply;
-pub use cias_machine::data_disks::decide; // shim
+pub use cias_machine::data_disks::decide_disk; // shim
 mod fstab;
 pub use cias_machine::data_disks::owner; // shim
 #[cfg(test)]
@@ -18,80 +18,83 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use anyhow::{Context, Result};
 
-use crate::facts::disks::{Disk, Source};
+use crate::facts::disks::{Disk, DiskSource};
 use crate::host::files;
 use crate::host::system::{Sysroot, System};
 use crate::install::preinstall::look;
-use crate::install::preinstall::turn::{self, Turn};
+use crate::install::preinstall::turn::{self, DiskLock};
 use crate::site::{self, Site};
-use crate::state::step::{Finding, Step};
+use crate::state::step::{Step, StepFinding};
 
-pub use cias_machine::data_disks::Begun; // shim
-pub use cias_machine::data_disks::FOLDER; // shim
-pub use cias_machine::data_disks::Item; // shim
-pub use cias_machine::data_disks::LABEL; // shim
-pub use cias_machine::data_disks::Policy; // shim
-pub use cias_machine::data_disks::Verdict; // shim
-pub use cias_machine::data_disks::plan; // shim
+pub use cias_machine::data_disks::DATA_DIR; // shim
+pub use cias_machine::data_disks::DATA_LABEL_PREFIX; // shim
+pub use cias_machine::data_disks::DataDiskPolicy; // shim
+pub use cias_machine::data_disks::DiskVerdict; // shim
+pub use cias_machine::data_disks::FormatRecord; // shim
+pub use cias_machine::data_disks::PlannedDisk; // shim
+pub use cias_machine::data_disks::plan_data_disks; // shim
 
 use fstab::Fstab;
 
 /// Lists the disks being formatted. After a power cut they are neither blank nor ours.
-const BEGUN: &str = "/var/lib/cias/formatting.json";
+const UNFINISHED_FORMATS_FILE: &str = "/var/lib/cias/formatting.json";
 
 /// A path in the directory that is locked while one of our programs works on the disks.
-const LOOK: &str = "/var/lib/cias/look";
+const DISK_LOCK_PATH: &str = "/var/lib/cias/look";
 
 /// Mount points of this node's data disks, including those that are missing or cannot be mounted
 /// now.
-pub fn points(root: &Sysroot) -> Result<Vec<String>> {
-    let names = Fstab::parse(&root.text("/etc/fstab")?).names();
+pub fn data_mount_points(root: &Sysroot) -> Result<Vec<String>> {
+    let names = Fstab::parse(&root.read_text("/etc/fstab")?).data_disk_names();
     Ok(names
         .into_values()
-        .map(|name| format!("{FOLDER}/{name}"))
+        .map(|name| format!("{DATA_DIR}/{name}"))
         .collect())
 }
 
 /// The step of the stage *provision* that brings the data disks up.
 pub struct DataDisks {
-    wanted: site::Disks,
+    settings: site::DisksConfig,
     key: String,
     /// Names of devices that count as disks although they have no hardware behind them.
-    also: Vec<String>,
+    extra_devices: Vec<String>,
     /// The errors of this run, by disk path. A failed disk only causes a warning, and the next boot
     /// tries it again.
-    failed: Mutex<BTreeMap<PathBuf, String>>,
+    failures: Mutex<BTreeMap<PathBuf, String>>,
 }
 
 impl DataDisks {
     pub fn new(site: &Site) -> Self {
         Self {
-            wanted: site.disks.clone(),
-            key: site.secrets.key_of_disks().to_owned(),
-            also: Vec::new(),
-            failed: Mutex::default(),
+            settings: site.disks.clone(),
+            key: site.secrets.data_disk_key().to_owned(),
+            extra_devices: Vec::new(),
+            failures: Mutex::default(),
         }
     }
 
     /// Counts devices with these names as disks, although they have no hardware behind them.
     #[must_use]
-    pub fn with(self, also: Vec<String>) -> Self {
-        Self { also, ..self }
+    pub fn with_extra_devices(self, also: Vec<String>) -> Self {
+        Self {
+            extra_devices: also,
+            ..self
+        }
     }
 
-    fn turn(system: &System) -> Result<Turn> {
-        Turn::take(&system.root.path(LOOK), turn::LIMIT)
+    fn lock_disks(system: &System) -> Result<DiskLock> {
+        DiskLock::acquire(&system.root.path(DISK_LOCK_PATH), turn::DISK_LOCK_TIMEOUT)
     }
 
     /// Inspects the disks and decides what to do with each.
-    fn look(&self, system: &System, _lock: &Turn) -> Result<Vec<Item>> {
-        let source = Source {
-            also: self.also.clone(),
-            ..Source::machine(system.runner).below(&system.root)
+    fn inspect(&self, system: &System, _lock: &DiskLock) -> Result<Vec<PlannedDisk>> {
+        let source = DiskSource {
+            extra_devices: self.extra_devices.clone(),
+            ..DiskSource::of_this_server(system.runner).with_root(&system.root)
         };
-        let fstab = Fstab::parse(&system.root.text("/etc/fstab")?);
-        let names = fstab.names();
-        let mut listed = fstab.listed();
+        let fstab = Fstab::parse(&system.root.read_text("/etc/fstab")?);
+        let names = fstab.data_disk_names();
+        let mut listed = fstab.listed_devices();
 
         // fstab may name a disk by a link, such as those in /dev/disk/by-id. Protect its target
         // too.
@@ -106,71 +109,80 @@ impl DataDisks {
                 .map(|path| path.to_string_lossy().into_owned()),
         );
 
-        let policy = Policy::of(
-            &self.wanted,
+        let policy = DataDiskPolicy::new(
+            &self.settings,
             &self.key,
             names.keys().cloned().collect(),
             listed,
         );
-        let mut items = plan(&source.disks()?, &policy, &names, &begun(system)?);
+        let mut items = plan_data_disks(
+            &source.disks()?,
+            &policy,
+            &names,
+            &read_unfinished_formats(system)?,
+        );
         for item in items
             .iter_mut()
-            .filter(|item| item.verdict == Verdict::Format)
+            .filter(|item| item.verdict == DiskVerdict::Format)
         {
-            item.spare(&look::find(system, &item.disk)?);
+            item.protect_installation(&look::inspect_disk(system, &item.disk)?);
         }
         Ok(items)
     }
 
-    fn failed(&self) -> MutexGuard<'_, BTreeMap<PathBuf, String>> {
-        self.failed.lock().unwrap_or_else(PoisonError::into_inner)
+    fn failures(&self) -> MutexGuard<'_, BTreeMap<PathBuf, String>> {
+        self.failures.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Keeps the failures in `outcome` for the next check. Only an interruption is an error.
-    fn note(&self, outcome: apply::Outcome) -> Result<()> {
+    fn record_outcome(&self, outcome: apply::BatchOutcome) -> Result<()> {
         if let Some(error) = outcome.interrupted {
             return Err(error);
         }
-        self.failed().extend(outcome.failures);
+        self.failures().extend(outcome.failures);
         Ok(())
     }
 
     /// Formats the disks, and keeps the record of unfinished ones accurate before and after.
-    fn format_disks(&self, system: &System, items: &[&Item]) -> Result<()> {
-        let begun_earlier = begun(system)?;
-        remember(system, items)?;
-        let outcome = apply::format(system, items, &self.wanted, &self.key);
+    fn format_disks(&self, system: &System, items: &[&PlannedDisk]) -> Result<()> {
+        let begun_earlier = read_unfinished_formats(system)?;
+        write_unfinished_formats(system, items)?;
+        let outcome = apply::format_disks(system, items, &self.settings, &self.key);
 
         // A refused disk was not touched in this run, but may have been in an earlier one.
         let is_unfinished = |disk: &Disk| {
             let was_touched = !outcome.refused.contains(&disk.path)
-                || begun_earlier.iter().any(|earlier| earlier.is(disk));
+                || begun_earlier.iter().any(|earlier| earlier.matches(disk));
             outcome.failures.contains_key(&disk.path) && was_touched
         };
-        let unfinished: Vec<&Item> = items
+        let unfinished: Vec<&PlannedDisk> = items
             .iter()
             .copied()
             .filter(|item| is_unfinished(&item.disk))
             .collect();
-        remember(system, &unfinished)?;
-        self.note(outcome)
+        write_unfinished_formats(system, &unfinished)?;
+        self.record_outcome(outcome)
     }
 }
 
-fn begun(system: &System) -> Result<Vec<Begun>> {
-    if !system.root.has(BEGUN) {
+fn read_unfinished_formats(system: &System) -> Result<Vec<FormatRecord>> {
+    if !system.root.exists(UNFINISHED_FORMATS_FILE) {
         return Ok(Vec::new());
     }
-    serde_json::from_str(&system.root.text(BEGUN)?).with_context(|| format!("reading {BEGUN}"))
+    serde_json::from_str(&system.root.read_text(UNFINISHED_FORMATS_FILE)?)
+        .with_context(|| format!("reading {UNFINISHED_FORMATS_FILE}"))
 }
 
 /// Records which disks are being formatted.
-fn remember(system: &System, items: &[&Item]) -> Result<()> {
-    let path = system.root.path(BEGUN);
+fn write_unfinished_formats(system: &System, items: &[&PlannedDisk]) -> Result<()> {
+    let path = system.root.path(UNFINISHED_FORMATS_FILE);
     if items.is_empty() {
         return files::remove(&path);
     }
-    let list: Vec<Begun> = items.iter().map(|item| Begun::of(&item.disk)).collect();
+    let list: Vec<FormatRecord> = items
+        .iter()
+        .map(|item| FormatRecord::of(&item.disk))
+        .collect();
     files::write(&path, serde_json::to_string(&list)?, 0o600)
 }
 
@@ -179,54 +191,56 @@ impl Step for DataDisks {
         "bring up the data disks"
     }
 
-    fn check(&self, system: &System) -> Result<Finding> {
-        let fstab = Fstab::parse(&system.root.text("/etc/fstab")?).names();
-        let failed = self.failed().clone();
-        let lock = Self::turn(system)?;
+    fn check(&self, system: &System) -> Result<StepFinding> {
+        let fstab = Fstab::parse(&system.root.read_text("/etc/fstab")?).data_disk_names();
+        let failed = self.failures().clone();
+        let lock = Self::lock_disks(system)?;
 
-        let mut finding = Finding::default();
-        for item in self.look(system, &lock)? {
+        let mut finding = StepFinding::default();
+        for item in self.inspect(system, &lock)? {
             let shown = item.disk.describe();
-            let mount_point = item.point().unwrap_or_default();
+            let mount_point = item.mount_point().unwrap_or_default();
             if let Some(failure) = failed.get(&item.disk.path) {
                 finding.warnings.push(failure.clone());
                 continue;
             }
             match &item.verdict {
-                Verdict::Format => {
+                DiskVerdict::Format => {
                     finding.todo.push(format!(
                         "format {shown} as ext3 and mount it at {mount_point}"
                     ));
                 }
-                Verdict::Reuse { uuid, .. } if !item.is_mounted() || !fstab.contains_key(uuid) => {
+                DiskVerdict::Reuse { uuid, .. }
+                    if !item.is_mounted() || !fstab.contains_key(uuid) =>
+                {
                     finding
                         .todo
                         .push(format!("mount {shown}, which is ours, at {mount_point}"));
                 }
-                Verdict::Refuse(reason) => finding
+                DiskVerdict::Refuse(reason) => finding
                     .warnings
                     .push(format!("{shown} is not used: {reason}")),
-                Verdict::Reuse { .. } | Verdict::System => {}
+                DiskVerdict::Reuse { .. } | DiskVerdict::System => {}
             }
         }
         Ok(finding)
     }
 
     fn apply(&self, system: &System) -> Result<Vec<String>> {
-        let lock = Self::turn(system)?;
-        let items = self.look(system, &lock)?;
-        let to_format: Vec<&Item> = items
+        let lock = Self::lock_disks(system)?;
+        let items = self.inspect(system, &lock)?;
+        let to_format: Vec<&PlannedDisk> = items
             .iter()
-            .filter(|item| item.verdict == Verdict::Format)
+            .filter(|item| item.verdict == DiskVerdict::Format)
             .collect();
         if !to_format.is_empty() {
             self.format_disks(system, &to_format)?;
         }
 
         // Inspect again, so that the new file systems are mounted too.
-        let mut items = self.look(system, &lock)?;
-        items.retain(|item| !self.failed().contains_key(&item.disk.path));
-        self.note(apply::mount(system, &items)?)?;
+        let mut items = self.inspect(system, &lock)?;
+        items.retain(|item| !self.failures().contains_key(&item.disk.path));
+        self.record_outcome(apply::mount_disks(system, &items)?)?;
 
         // The check that follows reports the failures.
         Ok(Vec::new())

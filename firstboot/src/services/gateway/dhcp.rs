@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 
-const PORT: u16 = 67;
-const WAIT: Duration = Duration::from_secs(3);
+const DHCP_SERVER_PORT: u16 = 67;
+const REPLY_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Builds a DHCPINFORM from the host with the address `client`.
 fn inform_request(client: Ipv4Addr, transaction_id: [u8; 4]) -> Vec<u8> {
@@ -27,14 +27,14 @@ fn inform_request(client: Ipv4Addr, transaction_id: [u8; 4]) -> Vec<u8> {
 }
 
 /// Fails unless `server` answers the host with the address `client`.
-pub fn ask(client: Ipv4Addr, server: Ipv4Addr) -> Result<()> {
+pub fn probe(client: Ipv4Addr, server: Ipv4Addr) -> Result<()> {
     let transaction_id = std::process::id().to_be_bytes();
     let request = inform_request(client, transaction_id);
 
     // dnsmasq answers to the port that such a request came from.
     let socket = UdpSocket::bind((client, 0)).with_context(|| format!("sending from {client}"))?;
-    socket.set_read_timeout(Some(WAIT))?;
-    socket.connect((server, PORT))?;
+    socket.set_read_timeout(Some(REPLY_TIMEOUT))?;
+    socket.connect((server, DHCP_SERVER_PORT))?;
 
     let mut reply = [0; 1500];
     socket

@@ -15,22 +15,22 @@ use super::seed;
 use crate::cluster::disk;
 use crate::host::files;
 use crate::host::system::{Sysroot, System};
-use crate::site::gateway::{Gateway, Kind};
-use crate::site::{Interface, Site};
+use crate::site::gateway::{GatewayConfig, GatewayKind};
+use crate::site::{InterfaceAddress, Site};
 
 /// Holds the record and the keys. Every node has them, so that any Master can continue the setup.
-pub const FOLDER: &str = pmxcfs::cias::GATEWAY_VM_DIR;
+pub const GATEWAY_STATE_DIR: &str = pmxcfs::cias::GATEWAY_VM_DIR;
 
 /// Where the storage `local` has the disks of guests.
-pub const IMAGES: &str = "/var/lib/vz/images";
+pub const LOCAL_IMAGES_DIR: &str = "/var/lib/vz/images";
 
 /// How long starting, stopping or reconfiguring the VM may take.
-const LIMIT: Duration = Duration::from_mins(5);
+const VM_COMMAND_TIMEOUT: Duration = Duration::from_mins(5);
 
 /// How far the VM has been set up.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Record {
+pub struct SetupRecord {
     /// An import began while the VM had no disks, so any disks there now are leftovers of that
     /// import.
     pub is_importing: bool,
@@ -40,15 +40,15 @@ pub struct Record {
     pub done: BTreeMap<String, String>,
 }
 
-impl Record {
+impl SetupRecord {
     /// Reads the record. An unreadable one is an error, because the VM must never be imported
     /// twice.
     pub fn read(root: &Sysroot) -> Result<Self> {
-        let file = format!("{FOLDER}/record.json");
-        if !root.has(&file) {
+        let file = format!("{GATEWAY_STATE_DIR}/record.json");
+        if !root.exists(&file) {
             return Ok(Self::default());
         }
-        serde_json::from_str(&root.text(&file)?).with_context(|| format!("reading {file}"))
+        serde_json::from_str(&root.read_text(&file)?).with_context(|| format!("reading {file}"))
     }
 
     /// Changes the record and syncs it to disk.
@@ -56,22 +56,22 @@ impl Record {
         let mut record = Self::read(root)?;
         change(&mut record);
         pmxcfs::write_shared(
-            &root.path(&format!("{FOLDER}/record.json")),
+            &root.path(&format!("{GATEWAY_STATE_DIR}/record.json")),
             serde_json::to_vec(&record)?,
         )?;
-        disk::sync(root)
+        disk::sync_pmxcfs(root)
     }
 }
 
 /// The gateway VM of a site.
 #[derive(Clone)]
-pub struct Machine {
+pub struct GatewayVm {
     pub site: Site,
     /// The site's `[gateway]` section.
-    pub gateway: Gateway,
+    pub gateway: GatewayConfig,
 }
 
-impl Machine {
+impl GatewayVm {
     pub fn of(site: &Site) -> Option<Self> {
         Some(Self {
             gateway: site.gateway.clone()?,
@@ -80,8 +80,8 @@ impl Machine {
     }
 
     /// The VM's address in the LAN.
-    pub fn lan(&self) -> Interface {
-        Interface {
+    pub fn lan(&self) -> InterfaceAddress {
+        InterfaceAddress {
             address: self.site.network.gateway,
             network: self.site.network.lan,
         }
@@ -90,26 +90,26 @@ impl Machine {
     /// Whether the VM is on this node and of the kind that the site names. Any other VM with that
     /// ID is never changed.
     pub fn is_ours(&self, root: &Sysroot) -> Result<bool> {
-        if !is_here(root) {
+        if !is_on_this_node(root) {
             return Ok(false);
         }
-        let is_appliance = seeded(root)?.is_some();
-        Ok(is_appliance == (self.gateway.kind == Kind::Appliance))
+        let is_appliance = disk_and_seed(root)?.is_some();
+        Ok(is_appliance == (self.gateway.kind == GatewayKind::Appliance))
     }
 }
 
 /// The VM's configuration, while the VM belongs to this node.
 fn config_file() -> String {
-    guests::Kind::Machine.local_config_file(GATEWAY_VM_ID)
+    guests::GuestKind::Vm.local_config_file(GATEWAY_VM_ID)
 }
 
 fn read_settings(root: &Sysroot) -> Result<GuestSettings> {
-    GuestSettings::read(root, guests::Kind::Machine, &config_file())
+    GuestSettings::read(root, guests::GuestKind::Vm, &config_file())
 }
 
 /// Whether the VM belongs to this node.
-pub fn is_here(root: &Sysroot) -> bool {
-    root.has(&config_file())
+pub fn is_on_this_node(root: &Sysroot) -> bool {
+    root.exists(&config_file())
 }
 
 pub fn starts_at_boot(root: &Sysroot) -> Result<bool> {
@@ -117,7 +117,7 @@ pub fn starts_at_boot(root: &Sysroot) -> Result<bool> {
 }
 
 /// The VM's disk file and the seed on it, if the disk is one of our images on the storage `local`.
-pub fn seeded(root: &Sysroot) -> Result<Option<(PathBuf, Vec<u8>)>> {
+pub fn disk_and_seed(root: &Sysroot) -> Result<Option<(PathBuf, Vec<u8>)>> {
     let settings = read_settings(root)?;
     let drive = settings.get("virtio0").unwrap_or_default();
     let Some(name) = drive
@@ -126,33 +126,34 @@ pub fn seeded(root: &Sysroot) -> Result<Option<(PathBuf, Vec<u8>)>> {
     else {
         return Ok(None);
     };
-    let disk = root.path(&format!("{IMAGES}/{name}"));
+    let disk = root.path(&format!("{LOCAL_IMAGES_DIR}/{name}"));
     Ok(seed::read(&disk)?.map(|seed| (disk, seed)))
 }
 
 /// Whether the VM is running on this node. QEMU holds a lock on its PID file while it runs.
-pub fn runs(root: &Sysroot) -> bool {
-    files::holder(&root.path(&own::vm_pid_file(GATEWAY_VM_ID))).is_some()
+pub fn is_running(root: &Sysroot) -> bool {
+    files::lock_holder(&root.path(&own::vm_pid_file(GATEWAY_VM_ID))).is_some()
 }
 
 pub fn start(system: &System) -> Result<()> {
     system
         .runner
-        .run(&commands::start(guests::Kind::Machine, GATEWAY_VM_ID).limit(LIMIT))?;
+        .run(&commands::start(guests::GuestKind::Vm, GATEWAY_VM_ID).timeout(VM_COMMAND_TIMEOUT))?;
     Ok(())
 }
 
 /// Shuts the VM down, and kills it if that takes too long.
 pub fn shut_down(system: &System) -> Result<()> {
-    system
-        .runner
-        .run(&commands::shut_down_or_kill(guests::Kind::Machine, GATEWAY_VM_ID).limit(LIMIT))?;
+    system.runner.run(
+        &commands::shut_down_or_kill(guests::GuestKind::Vm, GATEWAY_VM_ID)
+            .timeout(VM_COMMAND_TIMEOUT),
+    )?;
     Ok(())
 }
 
 pub fn enable_start_at_boot(system: &System) -> Result<()> {
     system
         .runner
-        .run(&commands::enable_start_at_boot(GATEWAY_VM_ID).limit(LIMIT))?;
+        .run(&commands::enable_start_at_boot(GATEWAY_VM_ID).timeout(VM_COMMAND_TIMEOUT))?;
     Ok(())
 }

@@ -19,49 +19,49 @@ use anyhow::Result;
 use cias_gateway::vm::GATEWAY_VM_ID;
 use cias_platform::guests::own;
 
-use crate::host::outcome::Class;
+use crate::host::outcome::ErrorClass;
 use crate::host::system::System;
 use crate::site::Site;
-use crate::site::gateway::Kind;
-use crate::state::step::{Finding, Step};
-use machine::Machine;
-use setup::{Part, Setup};
+use crate::site::gateway::GatewayKind;
+use crate::state::step::{Step, StepFinding};
+use machine::GatewayVm;
+use setup::{SetupStep, SetupTask};
 
 /// The Master's steps for the gateway VM, in order. Empty for a site without one.
 pub fn steps(site: &Site) -> Vec<Box<dyn Step>> {
-    let Some(machine) = Machine::of(site) else {
+    let Some(machine) = GatewayVm::of(site) else {
         return Vec::new();
     };
-    let is_appliance = machine.gateway.kind == Kind::Appliance;
+    let is_appliance = machine.gateway.kind == GatewayKind::Appliance;
     let setup = |part| {
-        Yielding::boxed(Setup {
-            machine: machine.clone(),
-            part,
+        BestEffort::boxed(SetupStep {
+            vm: machine.clone(),
+            task: part,
         })
     };
 
-    let mut steps = vec![Yielding::boxed(import::Import(machine.clone()))];
+    let mut steps = vec![BestEffort::boxed(import::ImportGateway(machine.clone()))];
     if is_appliance {
-        steps.push(Yielding::boxed(import::Sow(machine.clone())));
+        steps.push(BestEffort::boxed(import::WriteSeed(machine.clone())));
     }
-    steps.push(setup(Part::HandOver));
-    steps.push(setup(Part::Administrator));
+    steps.push(setup(SetupTask::Configure));
+    steps.push(setup(SetupTask::CreateAdministrator));
     if is_appliance {
-        steps.push(setup(Part::Look));
+        steps.push(setup(SetupTask::ProbeServices));
     }
-    steps.push(setup(Part::Backup));
+    steps.push(setup(SetupTask::Backup));
     steps
 }
 
 /// Wraps a step so that it may stay undone in this run, with a warning. That happens if the step
 /// returns a warning, or if it fails on a node with other guests, which are started by a later
 /// step.
-struct Yielding<S> {
+struct BestEffort<S> {
     step: S,
     warnings: RefCell<Vec<String>>,
 }
 
-impl<S: Step + 'static> Yielding<S> {
+impl<S: Step + 'static> BestEffort<S> {
     fn boxed(step: S) -> Box<dyn Step> {
         Box::new(Self {
             step,
@@ -70,17 +70,17 @@ impl<S: Step + 'static> Yielding<S> {
     }
 }
 
-impl<S: Step> Step for Yielding<S> {
+impl<S: Step> Step for BestEffort<S> {
     fn name(&self) -> &str {
         self.step.name()
     }
 
-    fn check(&self, system: &System) -> Result<Finding> {
+    fn check(&self, system: &System) -> Result<StepFinding> {
         let warnings = self.warnings.borrow().clone();
         if warnings.is_empty() {
             self.step.check(system)
         } else {
-            Ok(Finding {
+            Ok(StepFinding {
                 todo: Vec::new(),
                 warnings,
             })
@@ -89,12 +89,14 @@ impl<S: Step> Step for Yielding<S> {
 
     fn apply(&self, system: &System) -> Result<Vec<String>> {
         let has_other_guests = || {
-            own::all(&system.root)
+            own::local_guests(&system.root)
                 .is_ok_and(|all| all.iter().any(|guest| guest.id != GATEWAY_VM_ID))
         };
         let warnings = match self.step.apply(system) {
             Ok(warnings) => warnings,
-            Err(error) if Class::of(&error) != Class::Interrupted && has_other_guests() => {
+            Err(error)
+                if ErrorClass::of(&error) != ErrorClass::Interrupted && has_other_guests() =>
+            {
                 vec![format!(
                     "could not {}: {error:#}; `cias run` tries again",
                     self.name()

@@ -12,11 +12,11 @@ use cias_gateway::vm::{SEED_LABEL, SEED_LABEL_OFFSET};
 use crate::host::files;
 
 // Where the seed is on the disk, and its length. overlay/gateway/boot reads it from there.
-const AT: u64 = SEED_LABEL_OFFSET + 512;
-const BYTES: usize = 31 * 512;
+const SEED_OFFSET: u64 = SEED_LABEL_OFFSET + 512;
+const SEED_BYTES: usize = 31 * 512;
 
 /// Builds a seed with these files: a tar archive, padded with zeros to the full length.
-pub fn of(files: &[(&str, &str)]) -> Result<Vec<u8>> {
+pub fn build(files: &[(&str, &str)]) -> Result<Vec<u8>> {
     let mut tar = tar::Builder::new(Vec::new());
     for (name, text) in files {
         let mut header = tar::Header::new_ustar();
@@ -30,11 +30,11 @@ pub fn of(files: &[(&str, &str)]) -> Result<Vec<u8>> {
 
     let mut bytes = tar.into_inner()?;
     ensure!(
-        bytes.len() <= BYTES,
-        "the gateway's seed has {} bytes, wanted at most {BYTES}",
+        bytes.len() <= SEED_BYTES,
+        "the gateway's seed has {} bytes, wanted at most {SEED_BYTES}",
         bytes.len()
     );
-    bytes.resize(BYTES, 0);
+    bytes.resize(SEED_BYTES, 0);
     Ok(bytes)
 }
 
@@ -53,11 +53,11 @@ pub fn read(disk: &Path) -> Result<Option<Vec<u8>>> {
     if read_at(SEED_LABEL_OFFSET, SEED_LABEL.len())?.as_deref() != Some(SEED_LABEL) {
         return Ok(None);
     }
-    read_at(AT, BYTES)
+    read_at(SEED_OFFSET, SEED_BYTES)
 }
 
 /// Writes the seed. One that a power cut has torn differs from the wanted one, and is written
 /// again.
 pub fn write(disk: &Path, seed: &[u8]) -> Result<()> {
-    files::overwrite(disk, AT, seed)
+    files::overwrite(disk, SEED_OFFSET, seed)
 }

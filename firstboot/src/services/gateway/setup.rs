@@ -6,23 +6,23 @@ use cias_gateway::vm::GATEWAY_VM_ID;
 use cias_platform::guests::commands;
 use sha2::{Digest, Sha256};
 
-use super::import::LONG;
-use super::link::{self, Key};
-use super::machine::{Machine, Record};
+use super::import::ARCHIVE_TIMEOUT;
+use super::link::{self, SshKeyPair};
+use super::machine::{GatewayVm, SetupRecord};
 use super::{dhcp, duties};
-use crate::gateway::first::First;
-use crate::gateway::{FILE, load, probe, script, store};
-use crate::host::outcome::Class;
+use crate::gateway::first::InitialConfig;
+use crate::gateway::{ROUTER_TOML_PATH, load, probe, script, store};
+use crate::host::outcome::ErrorClass;
 use crate::host::system::{Sysroot, System};
 use crate::host::wait::POLL_INTERVAL;
 use crate::services::moosefs::detect;
-use crate::services::moosefs::mount_point::{POINT, is_moosefs_mounted};
+use crate::services::moosefs::mount_point::{MFS_MOUNT_POINT, is_moosefs_mounted};
 use crate::services::storage::schedule::GATEWAY_STORAGE;
-use crate::site::gateway::Kind;
-use crate::state::step::{Finding, Step};
+use crate::site::gateway::GatewayKind;
+use crate::state::step::{Step, StepFinding};
 
-/// The key of [`Part::HandOver`] in the record.
-pub const HANDED_OVER: &str = "configuration";
+/// The key of [`SetupTask::Configure`] in the record.
+pub const CONFIGURED_KEY: &str = "configuration";
 
 const PROGRAM: &str = "/usr/sbin/cias-firstboot";
 
@@ -32,44 +32,48 @@ const PROBE_ATTEMPTS: u32 = 7;
 
 /// What one setup step does.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Part {
+pub enum SetupTask {
     /// Gives an appliance `router.toml`, and a Zentyal the scripts and its addresses.
-    HandOver,
+    Configure,
     /// Creates the administrator's account.
-    Administrator,
+    CreateAdministrator,
     /// Probes DNS, DHCP and the proxy from the Master.
-    Look,
+    ProbeServices,
     /// Backs up the VM, so that another node can restore it.
     Backup,
 }
 
-pub struct Setup {
-    pub machine: Machine,
-    pub part: Part,
+pub struct SetupStep {
+    pub vm: GatewayVm,
+    pub task: SetupTask,
 }
 
-impl Setup {
+impl SetupStep {
     /// The task's key in the record and a hash of its inputs, or `None` if the task does not apply.
-    fn wanted(&self, root: &Sysroot, record: &Record) -> Result<Option<(String, String)>> {
-        let Machine { gateway, site } = &self.machine;
-        let is_handed_over = record.done.contains_key(HANDED_OVER);
-        let (key, inputs) = match self.part {
-            Part::HandOver if gateway.kind == Kind::Zentyal3 => {
-                (HANDED_OVER, self.addresses().concat())
+    fn record_entry(
+        &self,
+        root: &Sysroot,
+        record: &SetupRecord,
+    ) -> Result<Option<(String, String)>> {
+        let GatewayVm { gateway, site } = &self.vm;
+        let is_handed_over = record.done.contains_key(CONFIGURED_KEY);
+        let (key, inputs) = match self.task {
+            SetupTask::Configure if gateway.kind == GatewayKind::Zentyal3 => {
+                (CONFIGURED_KEY, self.zentyal_address_calls().concat())
             }
-            Part::HandOver => (HANDED_OVER, String::new()),
-            Part::Administrator if is_handed_over => {
+            SetupTask::Configure => (CONFIGURED_KEY, String::new()),
+            SetupTask::CreateAdministrator if is_handed_over => {
                 let Some(hash) = &site.secrets.gateway_password_hash else {
                     return Ok(None);
                 };
                 ("administrator", format!("{}:{hash}", gateway.admin))
             }
-            Part::Look if is_handed_over => ("services", String::new()),
-            Part::Backup if detect::dialect(root)?.is_some() => (
+            SetupTask::ProbeServices if is_handed_over => ("services", String::new()),
+            SetupTask::Backup if detect::installed_dialect(root)?.is_some() => (
                 "backup",
                 format!(
                     "{:?}",
-                    [HANDED_OVER, "administrator"].map(|key| record.done.get(key))
+                    [CONFIGURED_KEY, "administrator"].map(|key| record.done.get(key))
                 ),
             ),
             _ => return Ok(None),
@@ -81,8 +85,8 @@ impl Setup {
     }
 
     /// The script calls that give a Zentyal its addresses.
-    fn addresses(&self) -> Vec<String> {
-        let gateway = &self.machine.gateway;
+    fn zentyal_address_calls(&self) -> Vec<String> {
+        let gateway = &self.vm.gateway;
         let mask = gateway.netmask;
         let mut calls = vec![format!(
             "setup_ip_proxmox.sh {} {mask} {}",
@@ -91,30 +95,30 @@ impl Setup {
         if let Some(address) = gateway.nas_address {
             calls.push(format!("setup_ip_nas.sh {address} {mask}"));
         }
-        for (index, address) in gateway.indexed() {
+        for (index, address) in gateway.indexed_vm_addresses() {
             calls.push(format!("setup_ip_vm.sh {index} {address} {mask}"));
         }
         calls
     }
 
     /// Performs the task. The inner error is only a warning, which does not stop the run.
-    fn work(&self, system: &System) -> Result<Result<(), String>> {
-        let Machine { gateway, site } = &self.machine;
-        if self.part == Part::Backup {
+    fn run_task(&self, system: &System) -> Result<Result<(), String>> {
+        let GatewayVm { gateway, site } = &self.vm;
+        if self.task == SetupTask::Backup {
             return back_up(system).map(Ok);
         }
 
-        let key = Key::ensure(system, link::MASTER)?;
-        if let Err(why) = self.machine.reach(system)? {
-            let address = self.machine.lan().address;
+        let key = SshKeyPair::ensure(system, link::LOGIN_KEY)?;
+        if let Err(why) = self.vm.start_and_wait_for_ssh(system)? {
+            let address = self.vm.lan().address;
             let vip = site.network.vip;
             let found =
                 format!("the guest {GATEWAY_VM_ID} does not let {vip} in at {address} ({why})");
             return match gateway.kind {
-                Kind::Appliance => {
-                    Err(Class::Failed.error(format!("{found}: its console may tell why")))
+                GatewayKind::Appliance => {
+                    Err(ErrorClass::Failed.error(format!("{found}: its console may tell why")))
                 }
-                Kind::Zentyal3 => Ok(Err(format!(
+                GatewayKind::Zentyal3 => Ok(Err(format!(
                     "{found}: log in once from here by `ssh -b {vip} ACCOUNT@{address}`, add the \
                      line `{}` to root's .ssh/authorized_keys there, and run `cias run`",
                     key.public.trim()
@@ -122,41 +126,45 @@ impl Setup {
             };
         }
 
-        match (self.part, gateway.kind) {
-            (Part::HandOver, Kind::Appliance) => self.adopt(system).map(Ok),
-            (Part::HandOver, Kind::Zentyal3) => self.equip(system).map(Ok),
-            (Part::Administrator, _) => {
+        match (self.task, gateway.kind) {
+            (SetupTask::Configure, GatewayKind::Appliance) => {
+                self.configure_appliance(system).map(Ok)
+            }
+            (SetupTask::Configure, GatewayKind::Zentyal3) => self.configure_zentyal(system).map(Ok),
+            (SetupTask::CreateAdministrator, _) => {
                 let hash = site
                     .secrets
                     .gateway_password_hash
                     .as_deref()
                     .unwrap_or_default();
-                let line = format!("{}/create_user.sh {}", script::FOLDER, gateway.admin);
-                self.machine.run(system, &line, format!("{hash}\n")).map(Ok)
+                let line = format!("{}/create_user.sh {}", script::SCRIPT_DIR, gateway.admin);
+                self.vm
+                    .run_remote(system, &line, format!("{hash}\n"))
+                    .map(Ok)
             }
-            _ => self.look(system),
+            _ => self.probe_services(system),
         }
     }
 
     /// Hands `router.toml` to an appliance. Only the first version comes from the site file; a new
     /// image gets the current one.
-    fn adopt(&self, system: &System) -> Result<()> {
-        let Machine { gateway, site } = &self.machine;
-        let first = First {
+    fn configure_appliance(&self, system: &System) -> Result<()> {
+        let GatewayVm { gateway, site } = &self.vm;
+        let first = InitialConfig {
             domain: site.site.domain.clone(),
-            lan: self.machine.lan(),
+            lan: self.vm.lan(),
             master: site.network.vip,
             isolated: gateway.isolated,
             netmask: gateway.netmask,
             gateway: gateway.gateway,
             pve: gateway.proxmox_address,
             nas: gateway.nas_address,
-            vm: gateway.indexed().collect(),
+            vm: gateway.indexed_vm_addresses().collect(),
         };
 
-        store::found(&system.root, &first.text())?;
-        duties::enlist(&system.root, site)?;
-        self.machine.run(
+        store::initialise(&system.root, &first.render())?;
+        duties::sync_router_members(&system.root, site)?;
+        self.vm.run_remote(
             system,
             "/usr/sbin/cias gateway adopt",
             store::handover(&system.root)?,
@@ -164,46 +172,46 @@ impl Setup {
     }
 
     /// Installs this program on a Zentyal under the names of the scripts, and calls them.
-    fn equip(&self, system: &System) -> Result<()> {
+    fn configure_zentyal(&self, system: &System) -> Result<()> {
         let program = std::fs::read(system.root.path(PROGRAM))
             .with_context(|| format!("reading {PROGRAM}"))?;
         let upload = format!("{PROGRAM}.new");
-        let script_dir = script::FOLDER;
-        let links = script::NAMES
+        let script_dir = script::SCRIPT_DIR;
+        let links = script::SCRIPT_NAMES
             .map(|name| format!("ln -sf {PROGRAM} {script_dir}/{name}"))
             .join(" && ");
         let line = format!(
             "cat >{upload} && chmod 755 {upload} && mv {upload} {PROGRAM} && mkdir -p {script_dir} && {links}"
         );
-        self.machine.run(system, &line, program)?;
+        self.vm.run_remote(system, &line, program)?;
 
-        for call in self.addresses() {
-            self.machine
-                .run(system, &format!("{script_dir}/{call}"), "")?;
+        for call in self.zentyal_address_calls() {
+            self.vm
+                .run_remote(system, &format!("{script_dir}/{call}"), "")?;
         }
         Ok(())
     }
 
     /// Probes the services that `router.toml` enables as a LAN client, and the proxy's WAN address
     /// too.
-    fn look(&self, system: &System) -> Result<Result<(), String>> {
+    fn probe_services(&self, system: &System) -> Result<Result<(), String>> {
         let text = store::newest(&system.root)?
             .context("finding router.toml")?
             .text;
-        let router = load::load(FILE, &text)?.router;
-        let lan = self.machine.lan().address;
-        let vip = self.machine.site.network.vip;
+        let router = load::load(ROUTER_TOML_PATH, &text)?.router;
+        let lan = self.vm.lan().address;
+        let vip = self.vm.site.network.vip;
         let probe_once = || -> Result<()> {
-            let name = format!("{}.{}", probe::OWN_NAME, router.site.domain);
-            let found = probe::dns(lan, &name).context("DNS")?;
+            let name = format!("{}.{}", probe::DEFAULT_HOSTNAME, router.site.domain);
+            let found = probe::resolve(lan, &name).context("DNS")?;
             ensure!(found == lan, "DNS: found {found} for {name}, wanted {lan}");
             if router.dhcp.enable {
-                dhcp::ask(vip, lan).context("DHCP")?;
+                dhcp::probe(vip, lan).context("DHCP")?;
             }
             // A Master without a WAN address reaches the second address through the gateway VM
             // itself.
             for address in [lan, router.external.pve] {
-                probe::proxy(address, router.proxy.http_port).context("proxy")?;
+                probe::check_proxy(address, router.proxy.http_port).context("proxy")?;
             }
             Ok(())
         };
@@ -224,47 +232,47 @@ impl Setup {
 
 fn back_up(system: &System) -> Result<()> {
     if !is_moosefs_mounted(&system.root) {
-        return Err(Class::TryLater.error(format!(
-            "found {POINT} not mounted, wanted it for the gateway's backup"
+        return Err(ErrorClass::TryLater.error(format!(
+            "found {MFS_MOUNT_POINT} not mounted, wanted it for the gateway's backup"
         )));
     }
     system
         .runner
-        .run(&commands::back_up(GATEWAY_VM_ID, GATEWAY_STORAGE).limit(LONG))?;
+        .run(&commands::back_up(GATEWAY_VM_ID, GATEWAY_STORAGE).timeout(ARCHIVE_TIMEOUT))?;
     Ok(())
 }
 
-impl Step for Setup {
+impl Step for SetupStep {
     fn name(&self) -> &'static str {
-        match self.part {
-            Part::HandOver => "configure the gateway",
-            Part::Administrator => "make the gateway's administrator",
-            Part::Look => "try the gateway's DNS, DHCP and proxy",
-            Part::Backup => "back the gateway up",
+        match self.task {
+            SetupTask::Configure => "configure the gateway",
+            SetupTask::CreateAdministrator => "make the gateway's administrator",
+            SetupTask::ProbeServices => "try the gateway's DNS, DHCP and proxy",
+            SetupTask::Backup => "back the gateway up",
         }
     }
 
-    fn check(&self, system: &System) -> Result<Finding> {
+    fn check(&self, system: &System) -> Result<StepFinding> {
         let root = &system.root;
-        let record = Record::read(root)?;
-        let is_due = self.machine.is_ours(root)?
+        let record = SetupRecord::read(root)?;
+        let is_due = self.vm.is_ours(root)?
             && self
-                .wanted(root, &record)?
+                .record_entry(root, &record)?
                 .is_some_and(|(key, hash)| record.done.get(&key) != Some(&hash));
         Ok(if is_due {
-            Finding::todo(self.name())
+            StepFinding::todo(self.name())
         } else {
-            Finding::done()
+            StepFinding::done()
         })
     }
 
     fn apply(&self, system: &System) -> Result<Vec<String>> {
         let root = &system.root;
-        let wanted = self.wanted(root, &Record::read(root)?)?;
-        if let Err(warning) = self.work(system)? {
+        let wanted = self.record_entry(root, &SetupRecord::read(root)?)?;
+        if let Err(warning) = self.run_task(system)? {
             return Ok(vec![warning]);
         }
-        Record::update(root, |record| record.done.extend(wanted))?;
+        SetupRecord::update(root, |record| record.done.extend(wanted))?;
         Ok(Vec::new())
     }
 }

@@ -7,12 +7,12 @@ use anyhow::Result;
 use cias_gateway::vm::SEED_LABEL;
 use sha2::{Digest, Sha256};
 
-use super::machine::{FOLDER, Record};
+use super::machine::{GATEWAY_STATE_DIR, SetupRecord};
 use super::{rotation, seed, steps};
 use crate::gateway::store;
-use crate::host::outcome::Class;
-use crate::services::moosefs::detect::tests::status;
-use crate::services::moosefs::dialect::ALL;
+use crate::host::outcome::ErrorClass;
+use crate::services::moosefs::detect::tests::dpkg_status;
+use crate::services::moosefs::dialect::ALL_DIALECTS;
 use crate::site::testing::example;
 use crate::site::{self, Site};
 use crate::tree::Tree;
@@ -36,7 +36,7 @@ fn site(kind: &str, password: &str, more: &str) -> Site {
     .unwrap()
 }
 
-fn master() -> Tree {
+fn master_node() -> Tree {
     let tree = Tree::from_text(&format!(
         "/etc/pve/local -> nodes/m\n/etc/pve/nodes/m/qemu-server/\n/run/cias/\n{ARCHIVE} = x\n/usr/sbin/cias-firstboot = x\n\
          /proc/mounts = mfs#cias-pve-master:9421 /mnt/mfs fuse.mfs rw 0 0\n"
@@ -45,13 +45,13 @@ fn master() -> Tree {
     put(&tree.root().path("/etc/pve/.vmlist"), "{}");
     put(
         &tree.root().path("/var/lib/dpkg/status"),
-        status(ALL[0], "1.6.27-5"),
+        dpkg_status(ALL_DIALECTS[0], "1.6.27-5"),
     );
     tree
 }
 
 /// Creates the VM, from our image or from another.
-fn restore(root: &crate::host::system::Sysroot, is_ours: bool) {
+fn restore_vm(root: &crate::host::system::Sysroot, is_ours: bool) {
     let label = if is_ours { SEED_LABEL } else { &[] };
     put(
         &root.path(DISK),
@@ -67,7 +67,7 @@ fn programs(tree: &Tree, is_ours: bool) -> Fake {
     let root = tree.root();
     let key = tree.root().path("/run/cias/gateway-key/key");
     Fake::default()
-        .does("qmrestore", move || restore(&root, is_ours))
+        .does("qmrestore", move || restore_vm(&root, is_ours))
         .does("ssh-keygen", move || {
             put(&key, "private\n");
             put(&key.with_extension("pub"), "public\n");
@@ -75,20 +75,20 @@ fn programs(tree: &Tree, is_ours: bool) -> Fake {
 }
 
 /// Runs the steps as the engine does, and returns their warnings.
-fn run(site: &Site, tree: &Tree, fake: &Fake) -> Result<Vec<String>> {
+fn run_steps(site: &Site, tree: &Tree, fake: &Fake) -> Result<Vec<String>> {
     let system = fake.on(tree.root());
     let mut warnings = Vec::new();
     for step in steps(site)
         .iter()
         .filter(|step| !step.name().starts_with("try"))
     {
-        crate::state::step::tests::run(step.as_ref(), &system)?;
+        crate::state::step::tests::run_step_to_completion(step.as_ref(), &system)?;
         warnings.extend(step.check(&system)?.warnings);
     }
     Ok(warnings)
 }
 
-fn count(lines: &[String], part: &str) -> usize {
+fn count_containing(lines: &[String], part: &str) -> usize {
     lines.iter().filter(|line| line.contains(part)).count()
 }
 
@@ -100,32 +100,34 @@ fn wherever_the_power_goes_the_next_run_ends_with_one_gateway_and_its_backup() {
     ] {
         let site = site(kind, "a", "vm_addresses = [\"192.0.2.4\"]\n");
         for cut_point in 0.. {
-            let tree = master();
+            let tree = master_node();
             let programs = || programs(&tree, kind == "appliance");
             let first = programs().cut_at(cut_point);
             let second = programs();
             let third = programs();
 
-            let was_not_cut = run(&site, &tree, &first).is_ok();
-            assert_eq!(run(&site, &tree, &second).unwrap(), [""; 0]);
+            let was_not_cut = run_steps(&site, &tree, &first).is_ok();
+            assert_eq!(run_steps(&site, &tree, &second).unwrap(), [""; 0]);
             let lines = [first.lines(), second.lines()].concat();
 
             // At the point 0 the first call is recorded, and has not run.
             assert_eq!(
-                count(&lines, "qmrestore"),
+                count_containing(&lines, "qmrestore"),
                 if cut_point == 0 { 2 } else { 1 },
                 "{lines:#?}"
             );
             assert!(
-                count(&lines, call) > 0 && count(&lines, "create_user.sh admin") > 0,
+                count_containing(&lines, call) > 0
+                    && count_containing(&lines, "create_user.sh admin") > 0,
                 "{lines:#?}"
             );
             assert!(
-                lines.last().unwrap().starts_with("vzdump 100") && count(&lines, "$6$") == 0,
+                lines.last().unwrap().starts_with("vzdump 100")
+                    && count_containing(&lines, "$6$") == 0,
                 "{lines:#?}"
             );
 
-            run(&site, &tree, &third).unwrap();
+            run_steps(&site, &tree, &third).unwrap();
             assert_eq!(third.lines(), [""; 0]);
             if was_not_cut {
                 break;
@@ -139,51 +141,51 @@ fn only_the_leftovers_of_an_own_import_are_removed() {
     let site = site("appliance", "a", "");
     let left = DISK.replace("disk-1", "disk-7");
     for is_own in [true, false] {
-        let tree = master();
+        let tree = master_node();
         if is_own {
-            run(&site, &tree, &programs(&tree, true).cut_at(0)).unwrap_err();
+            run_steps(&site, &tree, &programs(&tree, true).cut_at(0)).unwrap_err();
         }
         put(&tree.root().path(&left), "data");
-        run(&site, &tree, &programs(&tree, true)).unwrap();
-        assert_eq!(tree.root().has(&left), !is_own);
+        run_steps(&site, &tree, &programs(&tree, true)).unwrap();
+        assert_eq!(tree.root().exists(&left), !is_own);
     }
 }
 
 #[test]
 fn a_new_password_or_a_new_image_is_set_up_and_backed_up() {
-    let tree = master();
-    run(&site("appliance", "a", ""), &tree, &programs(&tree, true)).unwrap();
+    let tree = master_node();
+    run_steps(&site("appliance", "a", ""), &tree, &programs(&tree, true)).unwrap();
     for (is_new, adopted) in [(false, 0), (true, 1)] {
         if is_new {
-            restore(&tree.root(), true);
+            restore_vm(&tree.root(), true);
         }
         let fake = programs(&tree, true);
-        run(&site("appliance", "b", ""), &tree, &fake).unwrap();
+        run_steps(&site("appliance", "b", ""), &tree, &fake).unwrap();
         let counts = ["ssh-keygen", "adopt", "create_user.sh", "vzdump"]
-            .map(|part| count(&fake.lines(), part));
+            .map(|part| count_containing(&fake.lines(), part));
         assert_eq!(counts, [0, adopted, 1, 1]);
     }
 }
 
 #[test]
-fn what_a_person_has_to_decide_is_left_alone_with_a_warning() {
+fn unclear_situations_are_left_alone_with_a_warning() {
     type Change = fn(&Tree);
     let cases: [(Change, &str); 3] = [
-        (|tree| restore(&tree.root(), false), "is left alone"),
+        (|tree| restore_vm(&tree.root(), false), "is left alone"),
         (
             |tree| fs::remove_file(tree.root().path(ARCHIVE)).unwrap(),
             "found no archive",
         ),
         (
-            |tree| Record::update(&tree.root(), |record| record.is_imported = true).unwrap(),
+            |tree| SetupRecord::update(&tree.root(), |record| record.is_imported = true).unwrap(),
             "is gone",
         ),
     ];
     for (change, wanted) in cases {
-        let tree = master();
+        let tree = master_node();
         let fake = Fake::default();
         change(&tree);
-        let warnings = run(&site("appliance", "a", ""), &tree, &fake).unwrap();
+        let warnings = run_steps(&site("appliance", "a", ""), &tree, &fake).unwrap();
         assert!(
             warnings.len() == 1 && warnings[0].contains(wanted),
             "{warnings:?}"
@@ -199,7 +201,7 @@ fn a_gateway_that_lets_nobody_in_keeps_no_other_guest_from_starting() {
         ("appliance", true, Ok("`cias run` tries again")),
         ("zentyal3", false, Ok("add the line `public` to root's")),
     ] {
-        let tree = master();
+        let tree = master_node();
         if has_others {
             put(
                 &tree.root().path(&CONFIG.replace("100", "101")),
@@ -207,7 +209,7 @@ fn a_gateway_that_lets_nobody_in_keeps_no_other_guest_from_starting() {
             );
         }
         let fake = programs(&tree, kind == "appliance").fails("ssh -T", 255, "Permission denied");
-        match (run(&site(kind, "a", ""), &tree, &fake), wanted) {
+        match (run_steps(&site(kind, "a", ""), &tree, &fake), wanted) {
             (Ok(warnings), Ok(wanted)) => assert!(warnings[0].contains(wanted), "{warnings:?}"),
             (Err(error), Err(wanted)) => assert!(error.to_string().contains(wanted), "{error}"),
             (found, _) => panic!("{kind}: {found:?}"),
@@ -216,33 +218,36 @@ fn a_gateway_that_lets_nobody_in_keeps_no_other_guest_from_starting() {
 }
 
 #[test]
-fn a_download_is_imported_only_with_the_sum_of_the_site() {
+fn a_download_is_imported_only_with_the_sites_checksum() {
     let good = b"\x89LZO and so on";
     let more = format!(
         "url = \"http://192.0.2.7/hidden\"\nsha256 = \"{:x}\"\n",
         Sha256::digest(good)
     );
     for content in [&good[..], &good[..8]] {
-        let tree = master();
+        let tree = master_node();
         fs::remove_file(tree.root().path(ARCHIVE)).unwrap();
         let part = tree.root().path("/var/lib/vz/dump/cias-gateway.part");
         let fake = programs(&tree, false).does("wget", move || put(&part, content));
-        let done = run(&site("zentyal3", "a", &more), &tree, &fake)
+        let done = run_steps(&site("zentyal3", "a", &more), &tree, &fake)
             .map(drop)
-            .map_err(|error| Class::of(&error));
+            .map_err(|error| ErrorClass::of(&error));
         let wanted = if content == good {
             (Ok(()), 1)
         } else {
-            (Err(Class::BadInput), 0)
+            (Err(ErrorClass::BadInput), 0)
         };
         assert_eq!(
-            (done, count(&fake.lines(), "cias-gateway.vma.lzo 100")),
+            (
+                done,
+                count_containing(&fake.lines(), "cias-gateway.vma.lzo 100")
+            ),
             wanted
         );
         assert_eq!(
             (
-                tree.root().names("/var/lib/vz/dump").len(),
-                count(&fake.lines(), "hidden")
+                tree.root().list_dir("/var/lib/vz/dump").len(),
+                count_containing(&fake.lines(), "hidden")
             ),
             (wanted.1, 0)
         );
@@ -253,16 +258,16 @@ fn a_download_is_imported_only_with_the_sum_of_the_site() {
 fn a_rotation_gives_the_gateway_three_new_keys_wherever_the_power_goes() {
     let site = site("appliance", "a", "");
     for cut_point in 0.. {
-        let tree = master();
+        let tree = master_node();
         let root = tree.root();
-        run(&site, &tree, &programs(&tree, true)).unwrap();
+        run_steps(&site, &tree, &programs(&tree, true)).unwrap();
         let handover = || {
             serde_json::from_slice::<serde_json::Value>(&store::handover(&root).unwrap()).unwrap()
         };
         let before = handover();
 
-        rotation::discard(&root).unwrap();
-        assert!(!rotation::are_in_force(&root).unwrap());
+        rotation::discard_keys(&root).unwrap();
+        assert!(!rotation::are_new_keys_in_use(&root).unwrap());
         let new_keys = || {
             let key = root.path("/run/cias/gateway-key/key");
             Fake::default().does("ssh-keygen", move || {
@@ -272,24 +277,26 @@ fn a_rotation_gives_the_gateway_three_new_keys_wherever_the_power_goes() {
         };
         let first = new_keys().cut_at(cut_point);
         let second = new_keys();
-        let was_not_cut = run(&site, &tree, &first).is_ok();
-        run(&site, &tree, &second).unwrap();
+        let was_not_cut = run_steps(&site, &tree, &first).is_ok();
+        run_steps(&site, &tree, &second).unwrap();
 
-        assert!(rotation::are_in_force(&root).unwrap());
+        assert!(rotation::are_new_keys_in_use(&root).unwrap());
         let seed = String::from_utf8(seed::read(&root.path(DISK)).unwrap().unwrap()).unwrap();
         assert!(
             seed.contains("new private") && seed.contains("new public"),
             "{cut_point}"
         );
         assert_eq!(
-            root.text(&format!("{FOLDER}/known_hosts")).unwrap(),
+            root.read_text(&format!("{GATEWAY_STATE_DIR}/known_hosts"))
+                .unwrap(),
             "* new public\n"
         );
         let after = handover();
         assert!(after["key"] != before["key"] && after["version"] == before["version"]);
         let lines = [first.lines(), second.lines()].concat();
         assert!(
-            count(&lines, "gateway adopt") > 0 && lines.last().unwrap().starts_with("vzdump 100"),
+            count_containing(&lines, "gateway adopt") > 0
+                && lines.last().unwrap().starts_with("vzdump 100"),
             "{lines:#?}"
         );
         if was_not_cut {
@@ -301,19 +308,24 @@ fn a_rotation_gives_the_gateway_three_new_keys_wherever_the_power_goes() {
 #[test]
 fn a_rotation_leaves_the_settings_of_a_zentyal_alone() {
     let site = site("zentyal3", "a", "");
-    let tree = master();
-    run(&site, &tree, &programs(&tree, false)).unwrap();
-    put(&tree.root().path(&format!("{FOLDER}/key")), "stolen\n");
+    let tree = master_node();
+    run_steps(&site, &tree, &programs(&tree, false)).unwrap();
+    put(
+        &tree.root().path(&format!("{GATEWAY_STATE_DIR}/key")),
+        "stolen\n",
+    );
 
     let fake = programs(&tree, false);
     assert_eq!(
         rotation::replace_login_key(&fake.on(tree.root())).unwrap(),
         "public\n"
     );
-    run(&site, &tree, &fake).unwrap();
+    run_steps(&site, &tree, &fake).unwrap();
 
     assert_eq!(
-        tree.root().text(&format!("{FOLDER}/key")).unwrap(),
+        tree.root()
+            .read_text(&format!("{GATEWAY_STATE_DIR}/key"))
+            .unwrap(),
         "private\n"
     );
     assert_eq!(fake.lines().len(), 1, "{:?}", fake.lines());

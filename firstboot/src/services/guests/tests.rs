@@ -6,8 +6,8 @@ use std::sync::{Arc, Mutex};
 
 use super::*;
 use crate::host::runner::Output;
-use crate::services::moosefs::detect::tests::status;
-use crate::services::moosefs::dialect::ALL;
+use crate::services::moosefs::detect::tests::dpkg_status;
+use crate::services::moosefs::dialect::ALL_DIALECTS;
 use crate::site::testing::example_site;
 use crate::tree::Tree;
 use cias_platform::programs::Fake;
@@ -19,61 +19,64 @@ const GUESTS: &str = "/etc/pve/nodes/me/qemu-server/100.conf = onboot: 1\\nvirti
                       /etc/pve/nodes/me/qemu-server/101.conf = onboot: 1\\nstartup: up=9\\nvirtio0: a_mfs:101/vm-101-disk-1.raw\n";
 
 /// A node, and what runs on it.
-struct Node {
+struct FakeNode {
     tree: Tree,
-    runs: Arc<Mutex<BTreeSet<u32>>>,
+    running: Arc<Mutex<BTreeSet<u32>>>,
     /// Guests that fail to start.
     broken: Arc<Mutex<BTreeSet<u32>>>,
 }
 
 /// A node that has just booted and mounted `MooseFS`.
-fn node(more: &str) -> Node {
+fn node(more: &str) -> FakeNode {
     let tree = Tree::from_text(&format!(
         "/etc/init.d/pve-manager = x\n/var/lib/dpkg/status = x\n/var/run/\n\
          /etc/pve/storage.cfg = dir: a_mfs\\n\\tpath /mnt/mfs/a\n/proc/mounts = x\n{more}"
     ));
     fs::write(
         tree.root().path("/var/lib/dpkg/status"),
-        status(ALL[0], "1.6.27-5"),
+        dpkg_status(ALL_DIALECTS[0], "1.6.27-5"),
     )
     .unwrap();
     fs::write(tree.root().path("/proc/mounts"), MOUNTS).unwrap();
-    let node = Node {
+    let node = FakeNode {
         tree,
-        runs: Arc::default(),
+        running: Arc::default(),
         broken: Arc::default(),
     };
-    node.quorum(1);
+    node.set_quorate(1);
     node
 }
 
-impl Node {
-    fn quorum(&self, quorate: u8) {
+impl FakeNode {
+    fn set_quorate(&self, quorate: u8) {
         crate::tree::cluster::join(self.tree.path(), "me", quorate, &[("me", 1)]);
     }
 
     /// Sets the list of mounts.
-    fn mounts(&self, text: &str) {
+    fn set_mounts(&self, text: &str) {
         fs::write(self.tree.root().path("/proc/mounts"), text).unwrap();
     }
 
-    fn boots(&self) {
+    fn reboot(&self) {
         fs::remove_dir_all(self.tree.root().path("/run/cias")).unwrap();
-        self.runs.lock().unwrap().clear();
+        self.running.lock().unwrap().clear();
     }
 
-    fn ends(&self, id: u32) {
-        assert!(self.runs.lock().unwrap().remove(&id), "{id} does not run");
+    fn stop_guest(&self, id: u32) {
+        assert!(
+            self.running.lock().unwrap().remove(&id),
+            "{id} does not run"
+        );
     }
 
-    fn runs(&self) -> Vec<u32> {
-        self.runs.lock().unwrap().iter().copied().collect()
+    fn running_guests(&self) -> Vec<u32> {
+        self.running.lock().unwrap().iter().copied().collect()
     }
 
     /// Fakes of `qm` and `pvectl`.
     fn programs(&self) -> Fake {
         let root = self.tree.root();
-        let runs = Arc::clone(&self.runs);
+        let runs = Arc::clone(&self.running);
         let broken = Arc::clone(&self.broken);
         let answer = move |line: &str| {
             let mut runs = runs.lock().unwrap();
@@ -133,7 +136,10 @@ impl Node {
     fn run_with(&self, fake: &Fake) -> (Vec<String>, Vec<String>, Option<anyhow::Error>) {
         let system = fake.on(self.tree.root());
         let site = example_site();
-        let steps: [Box<dyn Step>; 2] = [Box::new(Early::new(&site)), Box::new(Guests::new(&site))];
+        let steps: [Box<dyn Step>; 2] = [
+            Box::new(StartLocalGuests::new(&site)),
+            Box::new(StartRemainingGuests::new(&site)),
+        ];
         let mut warnings = Vec::new();
         let mut stopped = None;
         for step in steps {
@@ -149,7 +155,7 @@ impl Node {
             }
             assert_eq!(
                 step.check(&system).unwrap(),
-                Finding::done(),
+                StepFinding::done(),
                 "{}",
                 step.name()
             );
@@ -166,7 +172,7 @@ impl Node {
     }
 
     /// A run that finishes without warnings.
-    fn done(&self) -> Vec<String> {
+    fn run_to_completion(&self) -> Vec<String> {
         let (lines, warnings, stopped) = self.run();
         assert!(
             warnings.is_empty() && stopped.is_none(),
@@ -176,11 +182,11 @@ impl Node {
     }
 
     /// A run that has to be repeated later, with `part` in its reason.
-    fn waits(&self, part: &str) -> Vec<String> {
+    fn run_expecting_retry(&self, part: &str) -> Vec<String> {
         let (lines, _, stopped) = self.run();
         let error = stopped.unwrap();
         assert!(
-            Class::of(&error) == Class::TryLater && format!("{error:#}").contains(part),
+            ErrorClass::of(&error) == ErrorClass::TryLater && format!("{error:#}").contains(part),
             "{error:#}"
         );
         lines
@@ -192,115 +198,127 @@ fn guests_that_do_not_run_are_started_once_after_each_boot_in_their_order() {
     let container = "/etc/pve/nodes/me/openvz/102.conf = ONBOOT=\"yes\"\\nBOOTORDER=\"1\"\n";
     let node = node(&format!("{GUESTS}{container}"));
     let all = ["pvectl start 102", "qm start 100", "qm start 101"];
-    assert_eq!(node.done(), all);
-    node.ends(101);
-    assert_eq!(node.done(), [""; 0], "a person ended it");
+    assert_eq!(node.run_to_completion(), all);
+    node.stop_guest(101);
+    assert_eq!(node.run_to_completion(), [""; 0], "a person ended it");
 
-    node.boots();
+    node.reboot();
     // Proxmox VE has started one of them itself.
-    node.runs.lock().unwrap().insert(100);
-    assert_eq!(node.done(), [all[0], all[2]]);
+    node.running.lock().unwrap().insert(100);
+    assert_eq!(node.run_to_completion(), [all[0], all[2]]);
 }
 
 #[test]
-fn one_that_a_person_ended_while_others_wait_stays_so() {
+fn a_guest_stopped_by_hand_is_not_started_again() {
     let node = node(GUESTS);
-    node.mounts("");
-    node.waits("found MooseFS not mounted");
-    node.ends(100);
-    node.mounts(MOUNTS);
-    assert_eq!(node.done(), ["qm start 101"]);
-    assert_eq!(node.runs(), [101]);
+    node.set_mounts("");
+    node.run_expecting_retry("found MooseFS not mounted");
+    node.stop_guest(100);
+    node.set_mounts(MOUNTS);
+    assert_eq!(node.run_to_completion(), ["qm start 101"]);
+    assert_eq!(node.running_guests(), [101]);
 }
 
 #[test]
-fn what_needs_no_moosefs_does_not_wait_for_it() {
+fn a_local_guest_does_not_wait_for_moosefs() {
     let node = node(GUESTS);
-    node.mounts("");
-    assert_eq!(node.waits("found MooseFS not mounted"), ["qm start 100"]);
-    assert_eq!(node.runs(), [100]);
+    node.set_mounts("");
+    assert_eq!(
+        node.run_expecting_retry("found MooseFS not mounted"),
+        ["qm start 100"]
+    );
+    assert_eq!(node.running_guests(), [100]);
 }
 
 #[test]
 fn without_moosefs_they_are_started_too_and_without_proxmox_ve_nobody_waits() {
     let alone = node(GUESTS);
-    alone.mounts("");
+    alone.set_mounts("");
     fs::write(alone.tree.root().path("/var/lib/dpkg/status"), "").unwrap();
-    assert_eq!(alone.done(), ["qm start 100", "qm start 101"]);
+    assert_eq!(alone.run_to_completion(), ["qm start 100", "qm start 101"]);
 
     let other = node(GUESTS);
     let script = init::script_path(own::GUESTS_SERVICE);
     fs::remove_file(other.tree.root().path(&script)).unwrap();
-    assert_eq!(other.done(), [""; 0]);
-    assert!(!other.tree.root().has(memory::DONE));
+    assert_eq!(other.run_to_completion(), [""; 0]);
+    assert!(!other.tree.root().exists(memory::GUESTS_STARTED_MARKER));
 }
 
 #[test]
 fn where_none_is_to_start_nothing_is_started_then_or_later_in_this_boot() {
     let node = node("/etc/pve/nodes/me/qemu-server/100.conf = onboot: 0\n");
-    assert_eq!(node.done(), [""; 0]);
+    assert_eq!(node.run_to_completion(), [""; 0]);
     fs::write(
         node.tree.root().path("/etc/pve/local/qemu-server/102.conf"),
         "onboot: 1\n",
     )
     .unwrap();
-    assert_eq!(node.done(), [""; 0]);
+    assert_eq!(node.run_to_completion(), [""; 0]);
 }
 
 /// For example a copy that somebody restores for inspection while the original is still waiting.
 #[test]
-fn one_that_comes_while_others_wait_is_not_started() {
-    let copy = |node: &Node| {
+fn a_guest_that_appears_later_is_not_started() {
+    let copy = |node: &FakeNode| {
         let path = node.tree.root().path("/etc/pve/local/qemu-server/200.conf");
         fs::write(path, "onboot: 1\n").unwrap();
     };
     let without_moosefs = node(GUESTS);
-    without_moosefs.mounts("");
-    without_moosefs.waits("found MooseFS not mounted");
+    without_moosefs.set_mounts("");
+    without_moosefs.run_expecting_retry("found MooseFS not mounted");
     copy(&without_moosefs);
-    without_moosefs.mounts(MOUNTS);
-    assert_eq!(without_moosefs.done(), ["qm start 101"]);
+    without_moosefs.set_mounts(MOUNTS);
+    assert_eq!(without_moosefs.run_to_completion(), ["qm start 101"]);
 
     let with_a_broken_one = node(GUESTS);
     with_a_broken_one.broken.lock().unwrap().insert(100);
-    with_a_broken_one.waits("the guest 100 does not run");
+    with_a_broken_one.run_expecting_retry("the guest 100 does not run");
     copy(&with_a_broken_one);
     with_a_broken_one.broken.lock().unwrap().clear();
-    assert_eq!(with_a_broken_one.done(), ["qm start 100"]);
+    assert_eq!(with_a_broken_one.run_to_completion(), ["qm start 100"]);
 
     // This also holds if no guest was due, and the run is waiting between the two steps.
     let without_guests = node("/etc/pve/nodes/me/qemu-server/\n");
     let fake = without_guests.programs();
     let system = fake.on(without_guests.tree.root());
-    let early = Early::new(&example_site());
-    without_guests.quorum(0);
-    assert_eq!(early.check(&system).unwrap(), Finding::done());
-    without_guests.quorum(1);
-    assert_eq!(early.check(&system).unwrap(), Finding::todo(TODO));
+    let early = StartLocalGuests::new(&example_site());
+    without_guests.set_quorate(0);
+    assert_eq!(early.check(&system).unwrap(), StepFinding::done());
+    without_guests.set_quorate(1);
+    assert_eq!(
+        early.check(&system).unwrap(),
+        StepFinding::todo(START_GUESTS_TODO)
+    );
     assert_eq!(early.apply(&system).unwrap(), [""; 0]);
     copy(&without_guests);
-    assert_eq!(without_guests.done(), [""; 0]);
+    assert_eq!(without_guests.run_to_completion(), [""; 0]);
 }
 
 #[test]
 fn they_wait_for_quorum_and_for_the_clusters_file_system() {
     let node = node(GUESTS);
-    node.quorum(0);
-    assert_eq!(node.waits("has no quorum"), [""; 0]);
-    node.quorum(1);
+    node.set_quorate(0);
+    assert_eq!(node.run_expecting_retry("has no quorum"), [""; 0]);
+    node.set_quorate(1);
     fs::remove_file(node.tree.root().path("/etc/pve/local")).unwrap();
-    assert_eq!(node.waits("/etc/pve: found it not mounted"), [""; 0]);
+    assert_eq!(
+        node.run_expecting_retry("/etc/pve: found it not mounted"),
+        [""; 0]
+    );
     std::os::unix::fs::symlink("nodes/me", node.tree.root().path("/etc/pve/local")).unwrap();
-    assert_eq!(node.done().len(), 2);
+    assert_eq!(node.run_to_completion().len(), 2);
 }
 
 #[test]
-fn while_proxmox_ve_rests_between_two_guests_nobody_starts_the_next_one() {
+fn nothing_is_started_while_proxmox_ve_pauses_between_guests() {
     let task = "/proc/77/cmdline = task UPID:me:0000004D:00000A11:531D8F00:startall::root@pam:\n";
     let node = node(&format!("{GUESTS}{task}/proc/78/cmdline = vzctl\n"));
-    assert_eq!(node.waits("Proxmox VE is still starting"), [""; 0]);
+    assert_eq!(
+        node.run_expecting_retry("Proxmox VE is still starting"),
+        [""; 0]
+    );
     fs::remove_dir_all(node.tree.root().path("/proc/77")).unwrap();
-    assert_eq!(node.done().len(), 2);
+    assert_eq!(node.run_to_completion().len(), 2);
 }
 
 #[test]
@@ -317,7 +335,7 @@ fn the_lock_of_a_backup_that_was_cut_short_is_taken_off_once_after_a_boot() {
     };
     lock();
     assert_eq!(
-        node.done(),
+        node.run_to_completion(),
         [
             "qm unlock 100",
             "qm unlock 103",
@@ -326,61 +344,68 @@ fn the_lock_of_a_backup_that_was_cut_short_is_taken_off_once_after_a_boot() {
         ]
     );
     lock();
-    assert_eq!(node.done(), [""; 0], "it is that of a backup of now");
+    assert_eq!(
+        node.run_to_completion(),
+        [""; 0],
+        "it is that of a backup of now"
+    );
 }
 
 #[test]
 fn a_backup_that_is_at_work_keeps_its_lock() {
     let node = node("/etc/pve/nodes/me/qemu-server/100.conf = onboot: 1\\nlock: backup\n");
-    let held = files::lock(&node.tree.root().path(own::BACKUP_LOCK), String::new).unwrap();
-    assert_eq!(node.waits("another backup is at work"), ["qm start 100"; 2]);
+    let held = files::try_lock(&node.tree.root().path(own::BACKUP_LOCK), String::new).unwrap();
+    assert_eq!(
+        node.run_expecting_retry("another backup is at work"),
+        ["qm start 100"; 2]
+    );
     drop(held);
-    assert_eq!(node.done(), ["qm unlock 100", "qm start 100"]);
+    assert_eq!(node.run_to_completion(), ["qm unlock 100", "qm start 100"]);
 }
 
 #[test]
-fn one_that_does_not_start_is_tried_again_and_told_in_the_end() {
+fn a_failing_guest_is_retried_and_finally_reported() {
     let node = node(GUESTS);
     node.broken.lock().unwrap().insert(100);
     let reason = "the guest 100 does not run (storage 'nas' is not online)";
-    for _ in 1..TRIES {
-        node.waits(reason);
+    for _ in 1..MAX_START_ATTEMPTS {
+        node.run_expecting_retry(reason);
     }
-    assert_eq!(node.runs(), [101], "it holds nobody up");
+    assert_eq!(node.running_guests(), [101], "it holds nobody up");
     let (lines, warnings, stopped) = node.run();
     assert!(
         stopped.is_none() && lines.iter().any(|line| line.starts_with("sendmail ")),
         "{lines:?}"
     );
     assert!(warnings.last().unwrap().starts_with(reason), "{warnings:?}");
-    assert_eq!(node.done(), [""; 0]);
+    assert_eq!(node.run_to_completion(), [""; 0]);
 
     // A later try can succeed.
-    node.boots();
-    node.waits(reason);
+    node.reboot();
+    node.run_expecting_retry(reason);
     node.broken.lock().unwrap().clear();
-    assert_eq!(node.done(), ["qm start 100"]);
+    assert_eq!(node.run_to_completion(), ["qm start 100"]);
 }
 
 #[test]
-fn the_next_one_starts_after_the_rest_that_the_one_before_wants() {
+fn the_startup_delay_is_observed() {
     let node = node(&format!(
         "{GUESTS}/etc/pve/nodes/me/qemu-server/102.conf = onboot: 1\n"
     ));
     let fake = node.programs();
     node.run_with(&fake);
-    assert_eq!(fake.rested(), Duration::from_secs(3 + 9));
+    assert_eq!(fake.time_slept(), Duration::from_secs(3 + 9));
 }
 
 #[test]
-fn cut_off_anywhere_all_of_them_run_in_the_end() {
+fn all_guests_run_after_an_interruption_at_any_point() {
     for cut_point in 0.. {
         let node = node(&format!(
             "{GUESTS}/etc/pve/nodes/me/qemu-server/103.conf = lock: backup\n"
         ));
         let (_, _, stopped) = node.run_with(&node.programs().cut_at(cut_point));
-        node.done();
-        assert_eq!(node.runs(), [100, 101], "{cut_point}");
+        node.run_to_completion();
+        assert_eq!(node.running_guests(), [100, 101], "{cut_point}");
         if stopped.is_none() {
             break;
         }

@@ -6,33 +6,33 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 
-use super::{FILES, OWN};
+use super::{INVENTORY_FILES, LOCAL_INVENTORY_DIR};
 use crate::host::runner::Command;
 use crate::host::system::System;
 
 /// How long one copy may take: two files of some kilobytes.
-const LIMIT: Duration = Duration::from_mins(1);
+const RSYNC_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// Needs no password, because the nodes of a cluster trust each other's root (docs/facts.md 16).
-const SSH: &str = "ssh -o BatchMode=yes -o ConnectTimeout=10";
+const SSH_COMMAND: &str = "ssh -o BatchMode=yes -o ConnectTimeout=10";
 
 /// The direction of a copy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Way {
+pub enum CopyDirection {
     To(Ipv4Addr),
     From(Ipv4Addr),
 }
 
 /// The names of the files that differ.
-pub fn differing(system: &System, direction: Way) -> Result<Vec<String>> {
+pub fn differing_files(system: &System, direction: CopyDirection) -> Result<Vec<String>> {
     rsync(system, direction, true)
 }
 
 /// Copies the files that differ, and returns their names.
-pub fn copy(system: &System, direction: Way) -> Result<Vec<String>> {
+pub fn copy_files(system: &System, direction: CopyDirection) -> Result<Vec<String>> {
     let copied = rsync(system, direction, false)?;
     if !copied.is_empty() {
-        let still_differing = differing(system, direction)?;
+        let still_differing = differing_files(system, direction)?;
         ensure!(
             still_differing.is_empty(),
             "{}: it differs from what was copied",
@@ -42,11 +42,14 @@ pub fn copy(system: &System, direction: Way) -> Result<Vec<String>> {
     Ok(copied)
 }
 
-fn rsync(system: &System, direction: Way, is_dry_run: bool) -> Result<Vec<String>> {
-    let local_dir = system.root.path(OWN).display().to_string();
+fn rsync(system: &System, direction: CopyDirection, is_dry_run: bool) -> Result<Vec<String>> {
+    let local_dir = system.root.path(LOCAL_INVENTORY_DIR).display().to_string();
     let (source_dir, target_dir) = match direction {
-        Way::To(address) => (local_dir, format!("root@{address}:{OWN}/")),
-        Way::From(address) => (format!("root@{address}:{OWN}"), format!("{local_dir}/")),
+        CopyDirection::To(address) => (local_dir, format!("root@{address}:{LOCAL_INVENTORY_DIR}/")),
+        CopyDirection::From(address) => (
+            format!("root@{address}:{LOCAL_INVENTORY_DIR}"),
+            format!("{local_dir}/"),
+        ),
     };
 
     let mut command = Command::new("rsync").args(["-a", "--checksum", "--itemize-changes"]);
@@ -54,15 +57,19 @@ fn rsync(system: &System, direction: Way, is_dry_run: bool) -> Result<Vec<String
         command = command.arg("--dry-run");
     }
     let command = command
-        .args(["-e", SSH])
-        .args(FILES.iter().map(|name| format!("{source_dir}/{name}")))
+        .args(["-e", SSH_COMMAND])
+        .args(
+            INVENTORY_FILES
+                .iter()
+                .map(|name| format!("{source_dir}/{name}")),
+        )
         .arg(&target_dir)
         .env("HOME", "/root")
-        .limit(LIMIT);
+        .timeout(RSYNC_TIMEOUT);
     let output = system
         .runner
         .run(&command)
-        .with_context(|| format!("copying {OWN} to {target_dir}"))?;
+        .with_context(|| format!("copying {LOCAL_INVENTORY_DIR} to {target_dir}"))?;
 
     // rsync prints `<f.st...... NAME` for each file that is copied.
     let names = output

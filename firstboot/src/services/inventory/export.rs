@@ -5,30 +5,30 @@ use anyhow::Result;
 use cias_gateway::vm::GATEWAY_VM_ID;
 use cias_platform::command;
 
-use super::copy::{self, Way};
-use super::{FILES, OWN, SHARED, guests, names, network};
+use super::copy::{self, CopyDirection};
+use super::{INVENTORY_FILES, LOCAL_INVENTORY_DIR, SHARED_INVENTORY_DIR, guests, names, network};
 use crate::cluster::{members, nodes};
-use crate::host::outcome::{self, Class};
+use crate::host::outcome::{self, ErrorClass};
 use crate::host::system::{Sysroot, System};
 use crate::host::{crew, files, logging};
 use crate::notify::{self, Event};
 use crate::services::moosefs::mount_point::is_moosefs_mounted;
-use crate::services::storage::step::follow_the_gateway;
+use crate::services::storage::step::sync_gateway_backup_job;
 use crate::site::{Site, installed};
 use crate::state::journal;
 
 /// Keeps two runs from copying the same files.
-const LOCK: &str = "/run/cias/export-vms.lock";
+const LOCK_FILE: &str = "/run/cias/export-vms.lock";
 
 /// How many nodes are copied to at once. A thousand nodes fit into cron's five minutes, and an
 /// unreachable node delays few others.
-const AT_ONCE: usize = 16;
+const MAX_PARALLEL_COPIES: usize = 16;
 
-/// Checks that this node is the Master. An error of [`Class::TryLater`] says why it is not.
-pub type IsMaster = fn(&System, &Site) -> Result<()>;
+/// Checks that this node is the Master. An error of [`ErrorClass::TryLater`] says why it is not.
+pub type MasterCheck = fn(&System, &Site) -> Result<()>;
 
 /// Runs the command and returns its message.
-pub fn run(root: &Sysroot, is_master: IsMaster) -> Result<String> {
+pub fn run(root: &Sysroot, is_master: MasterCheck) -> Result<String> {
     command::logged(root, "cias export-vms", logging::FIRSTBOOT_LOG, |_| {
         let site = installed::load(root)?;
         // Commands are not logged: they run every few minutes, and mostly find nothing to do.
@@ -38,37 +38,40 @@ pub fn run(root: &Sysroot, is_master: IsMaster) -> Result<String> {
 
         // Cron discards the output, so a failure has to be sent as a notification.
         if let Err(error) = &result
-            && !matches!(Class::of(error), Class::TryLater | Class::Interrupted)
+            && !matches!(
+                ErrorClass::of(error),
+                ErrorClass::TryLater | ErrorClass::Interrupted
+            )
         {
             let event = Event::step_failed(
                 &site,
-                &notify::here(root),
+                &notify::local_node(root),
                 "export-vms",
                 &format!("{error:#}"),
             );
-            notify::tell_once(&system, &site, event);
+            notify::send_event_rate_limited(&system, &site, event);
         }
         result
     })
 }
 
-pub(super) fn export(system: &System, site: &Site, is_master: IsMaster) -> Result<String> {
+pub(super) fn export(system: &System, site: &Site, is_master: MasterCheck) -> Result<String> {
     if let Err(error) = is_master(system, site) {
-        return match Class::of(&error) {
-            Class::TryLater => Ok(format!(
+        return match ErrorClass::of(&error) {
+            ErrorClass::TryLater => Ok(format!(
                 "this node is not the Master, so that nothing is to be done: {error:#}"
             )),
             _ => Err(error),
         };
     }
 
-    let _lock = files::lock(&system.root.path(LOCK), || {
+    let _lock = files::try_lock(&system.root.path(LOCK_FILE), || {
         "another `cias export-vms` is at work on this node: wait until it has ended".to_owned()
     })?;
-    let wanted = Wanted::of(&system.root, site)?;
+    let wanted = InventoryFiles::of(&system.root, site)?;
     // This must precede writing the guest list, so that the next run repeats it after a power cut.
     if wanted.is_gateway_new_or_gone(&system.root) {
-        let has_changed = follow_the_gateway(&system.root, site)?;
+        let has_changed = sync_gateway_backup_job(&system.root, site)?;
         if has_changed {
             log::debug!("export-vms: the gateway came or went, and its backup schedule with it");
         }
@@ -80,15 +83,15 @@ pub(super) fn export(system: &System, site: &Site, is_master: IsMaster) -> Resul
     wanted.write(&system.root)?;
 
     let count = copy_to_other_nodes(system)?;
-    if !wanted.is_shared {
-        return Err(Class::TryLater.error(format!(
-            "{SHARED}: found MooseFS not mounted, wanted it there, too; {OWN} is up to date on \
+    if !wanted.has_shared_dir {
+        return Err(ErrorClass::TryLater.error(format!(
+            "{SHARED_INVENTORY_DIR}: found MooseFS not mounted, wanted it there, too; {LOCAL_INVENTORY_DIR} is up to date on \
              {count} other nodes: `cias status` tells why it is not mounted"
         )));
     }
     Ok(format!(
-        "{} are up to date in {OWN}, {SHARED} and on {count} other nodes",
-        FILES.join(" and ")
+        "{} are up to date in {LOCAL_INVENTORY_DIR}, {SHARED_INVENTORY_DIR} and on {count} other nodes",
+        INVENTORY_FILES.join(" and ")
     ))
 }
 
@@ -96,15 +99,15 @@ pub(super) fn export(system: &System, site: &Site, is_master: IsMaster) -> Resul
 /// one node does not stop the others, and the error names all that failed.
 fn copy_to_other_nodes(system: &System) -> Result<usize> {
     let own_address = journal::read(&system.root)?
-        .and_then(|state| state.place)
+        .and_then(|state| state.identity)
         .map(|identity| identity.address);
     let nodes = nodes::read(&system.root)?;
     let others: Vec<_> = nodes
         .iter()
         .filter(|node| node.online && Some(node.address) != own_address)
         .collect();
-    let results = crew::each(&others, AT_ONCE, |node| {
-        copy::copy(system, Way::To(node.address))
+    let results = crew::parallel_map(&others, MAX_PARALLEL_COPIES, |node| {
+        copy::copy_files(system, CopyDirection::To(node.address))
     });
 
     let mut failures = Vec::new();
@@ -112,7 +115,7 @@ fn copy_to_other_nodes(system: &System) -> Result<usize> {
         match result {
             Ok(names) if names.is_empty() => {}
             Ok(names) => log::debug!("export-vms: copied {} to {}", names.join(", "), node.name),
-            Err(error) if Class::of(&error) == Class::Interrupted => return Err(error),
+            Err(error) if ErrorClass::of(&error) == ErrorClass::Interrupted => return Err(error),
             Err(error) => {
                 let error = error.context(node.name.clone());
                 log::debug!("warning: export-vms: {error:#}");
@@ -120,64 +123,71 @@ fn copy_to_other_nodes(system: &System) -> Result<usize> {
             }
         }
     }
-    outcome::all(failures)?;
+    outcome::join_errors(failures)?;
     Ok(others.len())
 }
 
 /// What the Master's management directories should contain.
-pub struct Wanted {
+pub struct InventoryFiles {
     /// The text of [`network::NAME`], as [`files::decoded`] returns it.
     network_conf: String,
     /// The text of [`guests::NAME`].
     guest_list: String,
     /// Whether `MooseFS` is mounted, so that the shared directory exists too.
-    pub is_shared: bool,
+    pub has_shared_dir: bool,
 }
 
-impl Wanted {
+impl InventoryFiles {
     /// Derives the contents from `/etc/pve` and the site file. Without a cluster there are no
     /// guests.
     pub fn of(root: &Sysroot, site: &Site) -> Result<Self> {
-        let existing = files::edited(&root.path(&format!("{OWN}/{}", network::NAME)))?;
+        let existing = files::read_editable(&root.path(&format!(
+            "{LOCAL_INVENTORY_DIR}/{}",
+            network::NETWORK_CONF_NAME
+        )))?;
         let site = super::wan::with_current_gateway(root, site);
         let network_conf = network::corrected(existing.as_deref(), &site)
             .or(existing)
             .unwrap_or_default();
         let guest_list = if members::is_mounted(root) {
-            guests::text(root)?
+            guests::render(root)?
         } else {
-            guests::HEAD.to_owned()
+            guests::GUEST_LIST_HEADER.to_owned()
         };
         Ok(Self {
             network_conf,
             guest_list,
-            is_shared: is_moosefs_mounted(root),
+            has_shared_dir: is_moosefs_mounted(root),
         })
     }
 
     /// Whether the gateway VM has appeared or disappeared since the guest list was last written.
     fn is_gateway_new_or_gone(&self, root: &Sysroot) -> bool {
         let previous = root
-            .text(&format!("{OWN}/{}", guests::NAME))
+            .read_text(&format!(
+                "{LOCAL_INVENTORY_DIR}/{}",
+                guests::GUEST_LIST_NAME
+            ))
             .unwrap_or_default();
-        guests::has(&self.guest_list, GATEWAY_VM_ID) != guests::has(&previous, GATEWAY_VM_ID)
+        guests::lists_guest(&self.guest_list, GATEWAY_VM_ID)
+            != guests::lists_guest(&previous, GATEWAY_VM_ID)
     }
 
     /// The path and text of each file in the directories that are available.
     fn files(&self) -> Vec<(String, &str)> {
-        let directories: &[&str] = if self.is_shared {
-            &[OWN, SHARED]
+        let directories: &[&str] = if self.has_shared_dir {
+            &[LOCAL_INVENTORY_DIR, SHARED_INVENTORY_DIR]
         } else {
-            &[OWN]
+            &[LOCAL_INVENTORY_DIR]
         };
         let mut files = Vec::new();
         for directory in directories {
             files.push((
-                format!("{directory}/{}", network::NAME),
+                format!("{directory}/{}", network::NETWORK_CONF_NAME),
                 self.network_conf.as_str(),
             ));
             files.push((
-                format!("{directory}/{}", guests::NAME),
+                format!("{directory}/{}", guests::GUEST_LIST_NAME),
                 self.guest_list.as_str(),
             ));
         }
@@ -188,12 +198,12 @@ impl Wanted {
     pub fn todo(&self, root: &Sysroot) -> Vec<String> {
         let mut todo = Vec::new();
         for (path, text) in self.files() {
-            if !files::is(&root.path(&path), files::encoded(text), 0o644) {
+            if !files::has_content(&root.path(&path), files::encode_lossless(text), 0o644) {
                 todo.push(format!("write {path}"));
             }
         }
-        if self.is_shared {
-            for (path, target) in names::missing(root, SHARED) {
+        if self.has_shared_dir {
+            for (path, target) in names::missing_links(root, SHARED_INVENTORY_DIR) {
                 todo.push(format!("link {path} to {target}"));
             }
         }
@@ -202,13 +212,13 @@ impl Wanted {
 
     /// Writes the files and links.
     pub fn write(&self, root: &Sysroot) -> Result<()> {
-        files::make_folder(&root.path(OWN), 0o755)?;
-        if self.is_shared {
-            files::make_folder(&root.path(SHARED), 0o755)?;
-            names::lead(root, SHARED)?;
+        files::create_dir(&root.path(LOCAL_INVENTORY_DIR), 0o755)?;
+        if self.has_shared_dir {
+            files::create_dir(&root.path(SHARED_INVENTORY_DIR), 0o755)?;
+            names::create_links(root, SHARED_INVENTORY_DIR)?;
         }
         for (path, text) in self.files() {
-            files::write_if_changed(&root.path(&path), files::encoded(text), 0o644)?;
+            files::write_if_changed(&root.path(&path), files::encode_lossless(text), 0o644)?;
         }
         Ok(())
     }

@@ -16,10 +16,10 @@ mod tests;
 pub mod wan;
 
 /// The directory on every node's own disk.
-pub const OWN: &str = "/data/cias";
+pub const LOCAL_INVENTORY_DIR: &str = "/data/cias";
 
 /// The directory on `MooseFS`.
-pub const SHARED: &str = "/mnt/mfs/cias";
+pub const SHARED_INVENTORY_DIR: &str = "/mnt/mfs/cias";
 
 /// The files that the Master writes and copies to the other nodes.
-pub const FILES: &[&str] = &[network::NAME, guests::NAME];
+pub const INVENTORY_FILES: &[&str] = &[network::NETWORK_CONF_NAME, guests::GUEST_LIST_NAME];

@@ -15,7 +15,7 @@ const PROGRAM: &str = "/usr/sbin/cias-firstboot";
 
 /// Other names of this program, with the subcommand that each stands for. The plan misspells one of
 /// them, and people have that spelling in their notes.
-pub const COMMANDS: &[(&str, &str)] = &[
+pub const COMMAND_ALIASES: &[(&str, &str)] = &[
     (SETUP_SCRIPT_NAME, "setup"),
     ("keepalived_to_master.sh", "promote"),
     ("dlll_cias-switch_to_master.sh", "switch"),
@@ -25,10 +25,10 @@ pub const COMMANDS: &[(&str, &str)] = &[
 /// The name and target of every link in a management directory.
 pub fn links() -> impl Iterator<Item = (&'static str, &'static str)> {
     let configurations = [
-        ("keepalived.conf", conf::FILE),
-        ("keepalived-manual.conf", conf::MANUAL_FILE),
+        ("keepalived.conf", conf::KEEPALIVED_CONF),
+        ("keepalived-manual.conf", conf::MANUAL_SWITCH_CONF),
     ];
-    COMMANDS
+    COMMAND_ALIASES
         .iter()
         .map(|(name, _)| (*name, PROGRAM))
         .chain(configurations)
@@ -36,8 +36,8 @@ pub fn links() -> impl Iterator<Item = (&'static str, &'static str)> {
 
 /// The arguments that replace the program's `name`, to be put before those that were typed. `None`
 /// if the name is no alias.
-pub fn words(name: &OsStr, first_argument: Option<&OsString>) -> Option<Vec<OsString>> {
-    let (_, command) = COMMANDS.iter().find(|(alias, _)| name == *alias)?;
+pub fn alias_arguments(name: &OsStr, first_argument: Option<&OsString>) -> Option<Vec<OsString>> {
+    let (_, command) = COMMAND_ALIASES.iter().find(|(alias, _)| name == *alias)?;
     let mut arguments: Vec<OsString> = vec!["cias".into(), command.into()];
 
     // The setup script takes the site file as a positional argument.
@@ -51,10 +51,13 @@ pub fn words(name: &OsStr, first_argument: Option<&OsString>) -> Option<Vec<OsSt
 
 /// The path and target of each link in `directory` that is missing or wrong. Links whose target
 /// this node lacks are skipped.
-pub fn missing(root: &Sysroot, directory: &str) -> impl Iterator<Item = (String, &'static str)> {
+pub fn missing_links(
+    root: &Sysroot,
+    directory: &str,
+) -> impl Iterator<Item = (String, &'static str)> {
     links()
         .map(move |(name, target)| (format!("{directory}/{name}"), target))
-        .filter(|(path, target)| root.has(target) && needs_link(&root.path(path), target))
+        .filter(|(path, target)| root.exists(target) && needs_link(&root.path(path), target))
 }
 
 /// Whether a link should be created at `path`. Anything there that is not a link belongs to the
@@ -67,8 +70,8 @@ fn needs_link(path: &Path, target: &str) -> bool {
 }
 
 /// Creates or corrects the links in `directory`.
-pub fn lead(root: &Sysroot, directory: &str) -> Result<()> {
-    for (path, target) in missing(root, directory) {
+pub fn create_links(root: &Sysroot, directory: &str) -> Result<()> {
+    for (path, target) in missing_links(root, directory) {
         let path = root.path(&path);
         files::remove(&path)?;
         files::symlink(&path, target)?;
@@ -82,28 +85,31 @@ mod tests {
     use crate::tree::Tree;
 
     #[test]
-    fn links_are_made_and_put_right_and_what_is_no_link_stays() {
+    fn links_are_created_and_corrected_and_other_files_stay() {
         let tree = Tree::from_text(
             "/usr/sbin/cias-firstboot = x\n/etc/keepalived/keepalived.conf = x\n/data/cias/keepalived.conf -> /elsewhere\n/data/cias/dlll_cias-setup.sh = mine\n",
         );
         let root = tree.root();
         // Two links are skipped: a file occupies the path of one, and the other's target does not
         // exist.
-        assert_eq!(missing(&root, "/data/cias").count(), links().count() - 2);
-        lead(&root, "/data/cias").unwrap();
-        assert_eq!(missing(&root, "/data/cias").count(), 0);
         assert_eq!(
-            root.text("/data/cias/dlll_cias-setup.sh").unwrap(),
+            missing_links(&root, "/data/cias").count(),
+            links().count() - 2
+        );
+        create_links(&root, "/data/cias").unwrap();
+        assert_eq!(missing_links(&root, "/data/cias").count(), 0);
+        assert_eq!(
+            root.read_text("/data/cias/dlll_cias-setup.sh").unwrap(),
             "mine\n"
         );
         assert_eq!(
-            root.link_name("/data/cias/dlll_cias-swtich_to_master.sh")
+            root.link_target_name("/data/cias/dlll_cias-swtich_to_master.sh")
                 .as_deref(),
             Some("cias-firstboot")
         );
         assert_eq!(
             std::fs::read_link(root.path("/data/cias/keepalived.conf")).unwrap(),
-            Path::new(conf::FILE)
+            Path::new(conf::KEEPALIVED_CONF)
         );
     }
 }

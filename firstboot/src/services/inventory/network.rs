@@ -4,19 +4,19 @@
 //! administrator's, and stay.
 
 use crate::host::files;
-use crate::site::{Site, web_page};
+use crate::site::{Site, web_console_url};
 
 /// The file's name in the management directories.
-pub const NAME: &str = "cias-network.conf";
+pub const NETWORK_CONF_NAME: &str = "cias-network.conf";
 
-const HEAD: &str = "# The cluster's addresses. cias writes the keys that it knows; add others, and \
+const HEADER_COMMENT: &str = "# The cluster's addresses. cias writes the keys that it knows; add others, and \
                     PAGE_NAME for each management page of yours.";
 
 /// The prefix of the keys of management pages.
-const PAGE: &str = "PAGE_";
+const PAGE_KEY_PREFIX: &str = "PAGE_";
 
 /// This program's keys with the site's values. A key with `None` must be absent from the file.
-fn values(site: &Site) -> Vec<(&'static str, Option<String>)> {
+fn wanted_values(site: &Site) -> Vec<(&'static str, Option<String>)> {
     let net = &site.network;
     let dns: Vec<String> = net.dns.iter().map(ToString::to_string).collect();
     let nas: Vec<String> = site
@@ -42,13 +42,13 @@ fn values(site: &Site) -> Vec<(&'static str, Option<String>)> {
             net.wan_gateway.map(|gateway| gateway.to_string()),
         ),
         ("NAS", (!nas.is_empty()).then(|| nas.join(" "))),
-        ("PAGE_MASTER", Some(web_page(net.vip))),
+        ("PAGE_MASTER", Some(web_console_url(net.vip))),
     ];
     values.extend(super::wan::conf_values(site));
     values
 }
 
-fn pair(line: &str) -> Option<(&str, &str)> {
+fn parse_assignment(line: &str) -> Option<(&str, &str)> {
     let (key, value) = line.trim().split_once('=')?;
     if key.starts_with('#') {
         return None;
@@ -59,7 +59,7 @@ fn pair(line: &str) -> Option<(&str, &str)> {
 /// The value of `key` in the text of the file.
 pub(super) fn value_of<'t>(text: &'t str, key: &str) -> Option<&'t str> {
     text.lines()
-        .filter_map(pair)
+        .filter_map(parse_assignment)
         .find(|(found, _)| *found == key)
         .map(|(_, value)| value)
 }
@@ -68,14 +68,14 @@ pub(super) fn value_of<'t>(text: &'t str, key: &str) -> Option<&'t str> {
 fn has_exactly(text: &str, key: &str, wanted: Option<&str>) -> bool {
     let assignments = text
         .lines()
-        .filter_map(pair)
+        .filter_map(parse_assignment)
         .filter(|(name, _)| *name == key);
     assignments.map(|(_, value)| value).eq(wanted)
 }
 
 /// The file with the site's values and all foreign lines, or `None` if it is already correct.
 pub fn corrected(existing: Option<&str>, site: &Site) -> Option<String> {
-    let wanted = values(site);
+    let wanted = wanted_values(site);
     if let Some(existing) = existing
         && wanted
             .iter()
@@ -84,14 +84,15 @@ pub fn corrected(existing: Option<&str>, site: &Site) -> Option<String> {
         return None;
     }
 
-    let is_foreign =
-        |line: &&str| pair(line).is_none_or(|(key, _)| wanted.iter().all(|(ours, _)| *ours != key));
+    let is_foreign = |line: &&str| {
+        parse_assignment(line).is_none_or(|(key, _)| wanted.iter().all(|(ours, _)| *ours != key))
+    };
     let mut text: String = existing
-        .unwrap_or(HEAD)
+        .unwrap_or(HEADER_COMMENT)
         .split_inclusive('\n')
         .filter(is_foreign)
         .collect();
-    files::end_line(&mut text);
+    files::ensure_final_newline(&mut text);
 
     let own_lines = wanted
         .into_iter()
@@ -101,13 +102,14 @@ pub fn corrected(existing: Option<&str>, site: &Site) -> Option<String> {
 }
 
 /// The management pages that the file names.
-pub fn named(text: &str) -> Vec<String> {
-    let pairs = text.lines().filter_map(pair);
-    let is_page =
-        |(key, value): &(&str, &str)| key.starts_with(PAGE) && value.starts_with("https://");
+pub fn management_pages(text: &str) -> Vec<String> {
+    let pairs = text.lines().filter_map(parse_assignment);
+    let is_page = |(key, value): &(&str, &str)| {
+        key.starts_with(PAGE_KEY_PREFIX) && value.starts_with("https://")
+    };
     pairs
         .filter(is_page)
-        .map(|(_, value)| crate::site::visible(value))
+        .map(|(_, value)| crate::site::escape_invisible(value))
         .collect()
 }
 
@@ -128,12 +130,12 @@ mod tests {
                       MASTER=\"10.254.0.254\"\nFOUNDER=\"10.254.0.1\"\nWAN_ADDRESS=\"192.168.56.101/24\"\nWAN_GATEWAY=\"192.168.56.1\"\n\
                       NAS=\"nas-rack-a-1-1=10.253.1.1\"\nPAGE_MASTER=\"https://10.254.0.254:8006/\"\n\
                       PAGE_WAN_MASTER=\"https://192.168.56.101:8006/\"\n";
-        assert_eq!(text, format!("{HEAD}\n{wanted}"));
+        assert_eq!(text, format!("{HEADER_COMMENT}\n{wanted}"));
         assert_eq!(corrected(Some(&text), &site(more)), None);
     }
 
     #[test]
-    fn what_somebody_added_stays_and_what_is_ours_is_put_right() {
+    fn added_lines_stay_and_our_values_are_corrected() {
         let text = corrected(None, &site("")).unwrap();
         let own = format!(
             "# mine\nPAGE_GATEWAY = \"https://192.168.56.102:10143/\"\n{}",
@@ -168,7 +170,7 @@ mod tests {
                 .contains("WAN_GATEWAY")
         );
         assert_eq!(
-            named(&fixed),
+            management_pages(&fixed),
             [
                 "https://192.168.56.102:10143/",
                 "https://10.254.0.254:8006/"

@@ -5,41 +5,41 @@ use std::net::Ipv4Addr;
 
 use anyhow::Result;
 
-use super::copy::{self, Way};
-use super::export::Wanted;
-use super::{FILES, OWN, names};
+use super::copy::{self, CopyDirection};
+use super::export::InventoryFiles;
+use super::{INVENTORY_FILES, LOCAL_INVENTORY_DIR, names};
 use crate::cluster::{members, nodes};
-use crate::host::crontab::Table;
+use crate::host::crontab::CronEntry;
 use crate::host::files;
-use crate::host::outcome::Class;
+use crate::host::outcome::ErrorClass;
 use crate::host::system::{Sysroot, System};
 use crate::site::Site;
-use crate::state::role::Office;
-use crate::state::step::{Finding, Step};
+use crate::state::role::MasterRole;
+use crate::state::step::{Step, StepFinding};
 
 /// Discards the output, which is in the log too and mostly says that this node is not the Master.
-const CRON: Table = Table {
+const EXPORT_CRON: CronEntry = CronEntry {
     path: "/etc/cron.d/cias-export",
     line: "*/5 * * * * root export PATH=/usr/sbin:/usr/bin:/sbin:/bin; \
            test ! -x /usr/sbin/cias-firstboot || cias-firstboot export-vms >/dev/null 2>&1",
     command: "export-vms",
 };
 
-pub struct Folders {
+pub struct MaintainInventory {
     site: Site,
-    office: Office,
+    role: MasterRole,
 }
 
-impl Folders {
-    pub fn new(site: &Site, office: Office) -> Self {
+impl MaintainInventory {
+    pub fn new(site: &Site, office: MasterRole) -> Self {
         Self {
             site: site.clone(),
-            office,
+            role: office,
         }
     }
 
     /// The address from which the files are copied.
-    fn master(&self, root: &Sysroot) -> Result<Ipv4Addr> {
+    fn master_address(&self, root: &Sysroot) -> Result<Ipv4Addr> {
         let nodes = nodes::read(root)?;
         let master = nodes
             .iter()
@@ -48,51 +48,51 @@ impl Folders {
     }
 }
 
-impl Step for Folders {
+impl Step for MaintainInventory {
     fn name(&self) -> &'static str {
         "keep the management folders"
     }
 
-    fn check(&self, system: &System) -> Result<Finding> {
+    fn check(&self, system: &System) -> Result<StepFinding> {
         let root = &system.root;
-        let mut finding = Finding::default();
-        for (path, target) in names::missing(root, OWN) {
+        let mut finding = StepFinding::default();
+        for (path, target) in names::missing_links(root, LOCAL_INVENTORY_DIR) {
             finding.todo.push(format!("link {path} to {target}"));
         }
-        if CRON.is_due(root)? {
+        if EXPORT_CRON.needs_update(root)? {
             finding.todo.push(format!(
                 "write {}: the Master updates the directories every 5 minutes",
-                CRON.path
+                EXPORT_CRON.path
             ));
         }
 
-        if self.office.is_master() {
+        if self.role.is_master() {
             finding
                 .todo
-                .extend(Wanted::of(root, &self.site)?.todo(root));
+                .extend(InventoryFiles::of(root, &self.site)?.todo(root));
             return Ok(finding);
         }
         if !members::is_mounted(root) {
-            for name in FILES {
+            for name in INVENTORY_FILES {
                 finding
                     .todo
-                    .push(format!("copy {OWN}/{name} from the Master"));
+                    .push(format!("copy {LOCAL_INVENTORY_DIR}/{name} from the Master"));
             }
             return Ok(finding);
         }
 
-        let master = self.master(root)?;
-        match copy::differing(system, Way::From(master)) {
+        let master = self.master_address(root)?;
+        match copy::differing_files(system, CopyDirection::From(master)) {
             Ok(names) => {
                 for name in names {
                     finding
                         .todo
-                        .push(format!("copy {OWN}/{name} from the Master, {master}"));
+                        .push(format!("copy {LOCAL_INVENTORY_DIR}/{name} from the Master, {master}"));
                 }
             }
-            Err(error) if Class::of(&error) == Class::Interrupted => return Err(error),
+            Err(error) if ErrorClass::of(&error) == ErrorClass::Interrupted => return Err(error),
             Err(error) => finding.warnings.push(format!(
-                "{OWN} may be old: {error:#}; the Master copies it again within 5 minutes of \
+                "{LOCAL_INVENTORY_DIR} may be old: {error:#}; the Master copies it again within 5 minutes of \
                  being there"
             )),
         }
@@ -101,22 +101,24 @@ impl Step for Folders {
 
     fn apply(&self, system: &System) -> Result<Vec<String>> {
         let root = &system.root;
-        members::needs_mounted(root)?;
-        files::make_folder(&root.path(OWN), 0o755)?;
-        names::lead(root, OWN)?;
-        files::make_folder(&root.path("/etc/cron.d"), 0o755)?;
-        CRON.write(root)?;
+        members::require_mounted(root)?;
+        files::create_dir(&root.path(LOCAL_INVENTORY_DIR), 0o755)?;
+        names::create_links(root, LOCAL_INVENTORY_DIR)?;
+        files::create_dir(&root.path("/etc/cron.d"), 0o755)?;
+        EXPORT_CRON.write(root)?;
 
-        if self.office.is_master() {
-            Wanted::of(root, &self.site)?.write(root)?;
+        if self.role.is_master() {
+            InventoryFiles::of(root, &self.site)?.write(root)?;
             return Ok(Vec::new());
         }
 
-        let direction = Way::From(self.master(root)?);
+        let direction = CopyDirection::From(self.master_address(root)?);
         // Only a warning, as in `check`: a missing copy must not stop the setup of a node.
-        match copy::copy(system, direction) {
-            Err(error) if Class::of(&error) == Class::Interrupted => Err(error),
-            Err(error) => Ok(vec![format!("{OWN} is not copied yet: {error:#}")]),
+        match copy::copy_files(system, direction) {
+            Err(error) if ErrorClass::of(&error) == ErrorClass::Interrupted => Err(error),
+            Err(error) => Ok(vec![format!(
+                "{LOCAL_INVENTORY_DIR} is not copied yet: {error:#}"
+            )]),
             Ok(_) => Ok(Vec::new()),
         }
     }

@@ -5,35 +5,39 @@ use std::sync::{Arc, Condvar, Mutex};
 use std::time::Duration;
 
 use super::export::export;
-use super::step::Folders;
+use super::step::MaintainInventory;
 use super::*;
 use crate::cluster::members;
-use crate::cluster::testing::master;
+use crate::cluster::testing::founding_master;
 use crate::election::MachineId;
-use crate::election::ledger::{Entry, State};
-use crate::host::outcome::Class;
+use crate::election::ledger::{LedgerEntry, LedgerState};
+use crate::host::outcome::ErrorClass;
 use crate::host::runner::Output;
 use crate::host::system::{Sysroot, System};
-use crate::site::{NodeAddress, Site};
-use crate::state::role::Office;
-use crate::state::step::{Finding, Step};
+use crate::site::{NodeIdentity, Site};
+use crate::state::role::MasterRole;
+use crate::state::step::{Step, StepFinding};
 use crate::tree::Tree;
 use crate::tree::cluster::join;
 use cias_platform::programs::Fake;
 
-const OTHER: &str = "10.254.1.1";
+const OTHER_ADDRESS: &str = "10.254.1.1";
 
 /// Simulates rsync with the step's options between `root` and the only other node, as
 /// docs/facts.md 16 describes it.
-fn rsync(root: Sysroot, other: &Arc<Mutex<Tree>>) -> Fake {
+fn fake_rsync(root: Sysroot, other: &Arc<Mutex<Tree>>) -> Fake {
     let other = Arc::clone(other);
     Fake::default()
         .fails("ethtool", 71, "no")
         .answers("rsync", move |line| {
             let other = other.lock().unwrap().root();
-            let is_push = line.ends_with(&format!(" root@{OTHER}:{OWN}/"));
+            let is_push = line.ends_with(&format!(" root@{OTHER_ADDRESS}:{LOCAL_INVENTORY_DIR}/"));
             assert!(
-                is_push || line.contains(&format!(" root@10.254.0.1:{OWN}/{} ", FILES[0])),
+                is_push
+                    || line.contains(&format!(
+                        " root@10.254.0.1:{LOCAL_INVENTORY_DIR}/{} ",
+                        INVENTORY_FILES[0]
+                    )),
                 "{line}"
             );
             let (from, to) = if is_push {
@@ -42,16 +46,16 @@ fn rsync(root: Sysroot, other: &Arc<Mutex<Tree>>) -> Fake {
                 (&other, &root)
             };
             let mut output = Vec::new();
-            for name in FILES {
-                let path = format!("{OWN}/{name}");
-                let Ok(text) = from.text(&path) else {
+            for name in INVENTORY_FILES {
+                let path = format!("{LOCAL_INVENTORY_DIR}/{name}");
+                let Ok(text) = from.read_text(&path) else {
                     return Output {
                         code: 23,
                         stderr: "link_stat failed".into(),
                         ..Output::default()
                     };
                 };
-                if to.text(&path).ok().as_ref() == Some(&text) {
+                if to.read_text(&path).ok().as_ref() == Some(&text) {
                     continue;
                 }
                 output.push(format!(
@@ -59,7 +63,7 @@ fn rsync(root: Sysroot, other: &Arc<Mutex<Tree>>) -> Fake {
                     if is_push { '<' } else { '>' }
                 ));
                 if !line.contains("--dry-run") {
-                    std::fs::create_dir_all(to.path(OWN)).unwrap();
+                    std::fs::create_dir_all(to.path(LOCAL_INVENTORY_DIR)).unwrap();
                     std::fs::write(to.path(&path), text).unwrap();
                 }
             }
@@ -71,12 +75,12 @@ fn rsync(root: Sysroot, other: &Arc<Mutex<Tree>>) -> Fake {
 }
 
 /// A Master loses its role when it loses the quorum.
-fn with_quorum(system: &System, site: &Site) -> anyhow::Result<()> {
+fn is_master_with_quorum(system: &System, site: &Site) -> anyhow::Result<()> {
     let members = members::Members::read(&system.root)?.unwrap_or_default();
     if members.is_quorate_in(&site.site.cluster_name) {
         Ok(())
     } else {
-        Err(Class::TryLater.error("no quorum"))
+        Err(ErrorClass::TryLater.error("no quorum"))
     }
 }
 
@@ -105,23 +109,24 @@ fn with_guest(cluster: &(Tree, Site)) -> Sysroot {
 
 /// Adds a second member, which is online.
 fn add_other(root: &Sysroot) {
-    add_others(root, &[("other".into(), OTHER.parse().unwrap())]);
+    add_others(root, &[("other".into(), OTHER_ADDRESS.parse().unwrap())]);
 }
 
 fn add_others(root: &Sysroot, others: &[(String, Ipv4Addr)]) {
-    crate::cluster::ledger_store::change(root, |ledger| {
+    crate::cluster::ledger_store::update(root, |ledger| {
         for (name, address) in others {
-            let identity = NodeAddress {
+            let identity = NodeIdentity {
                 address: *address,
                 name: name.clone(),
                 fqdn: format!("{name}.example.com"),
             };
             let machine =
-                MachineId::of(&[format!("52:54:00:00:01:{:02x}", address.octets()[3])]).unwrap();
-            ledger.enter(Entry {
+                MachineId::from_macs(&[format!("52:54:00:00:01:{:02x}", address.octets()[3])])
+                    .unwrap();
+            ledger.insert(LedgerEntry {
                 machine,
-                state: State::Member,
-                place: identity,
+                state: LedgerState::Member,
+                identity,
                 serial: None,
             })?;
         }
@@ -137,75 +142,90 @@ fn add_others(root: &Sysroot, others: &[(String, Ipv4Addr)]) {
     );
 }
 
-fn applied(step: &dyn Step, system: &System) -> usize {
+fn apply_step(step: &dyn Step, system: &System) -> usize {
     let todo = step.check(system).unwrap().todo;
     assert!(!todo.is_empty());
     assert_eq!(step.apply(system).unwrap(), [""; 0]);
-    assert_eq!(step.check(system).unwrap(), Finding::done());
+    assert_eq!(step.check(system).unwrap(), StepFinding::done());
     todo.len()
 }
 
 #[test]
-fn the_founder_writes_both_folders_and_a_node_gets_its_own_from_it() {
-    let cluster = master();
+fn the_founder_writes_both_directories_and_a_node_copies_from_it() {
+    let cluster = founding_master();
     let founder = with_guest(&cluster);
     let other = Arc::new(Mutex::new(Tree::from_text("")));
-    let fake = rsync(founder.clone(), &other);
+    let fake = fake_rsync(founder.clone(), &other);
     let system = fake.on(founder.clone());
     // Four links and two files in each of two directories, and the cron job.
     assert_eq!(
-        applied(&Folders::new(&cluster.1, Office::Founder), &system),
+        apply_step(
+            &MaintainInventory::new(&cluster.1, MasterRole::Founder),
+            &system
+        ),
         13
     );
-    for directory in [OWN, SHARED] {
+    for directory in [LOCAL_INVENTORY_DIR, SHARED_INVENTORY_DIR] {
         assert!(
             founder
-                .text(&format!("{directory}/{}", guests::NAME))
+                .read_text(&format!("{directory}/{}", guests::GUEST_LIST_NAME))
                 .unwrap()
                 .ends_with("\n100 me qemu -\n")
         );
     }
 
-    let node = master();
+    let node = founding_master();
     let root = with_guest(&node);
     let founders = Arc::new(Mutex::new(cluster.0));
-    let fake = rsync(root.clone(), &founders);
+    let fake = fake_rsync(root.clone(), &founders);
     let system = fake.on(root.clone());
-    assert_eq!(applied(&Folders::new(&cluster.1, Office::None), &system), 7);
     assert_eq!(
-        root.text("/data/cias/cias-network.conf").unwrap(),
-        founder.text("/data/cias/cias-network.conf").unwrap()
+        apply_step(
+            &MaintainInventory::new(&cluster.1, MasterRole::NotMaster),
+            &system
+        ),
+        7
     );
-    assert!(!root.has(SHARED));
+    assert_eq!(
+        root.read_text("/data/cias/cias-network.conf").unwrap(),
+        founder.read_text("/data/cias/cias-network.conf").unwrap()
+    );
+    assert!(!root.exists(SHARED_INVENTORY_DIR));
 
     // Our cron line was changed, and an administrator has added another.
     let cron = root.path("/etc/cron.d/cias-export");
     let added = std::fs::read_to_string(&cron).unwrap() + "1 1 * * * root /root/pages\n";
     std::fs::write(&cron, added.replace("*/5", "*/9")).unwrap();
-    assert_eq!(applied(&Folders::new(&cluster.1, Office::None), &system), 1);
+    assert_eq!(
+        apply_step(
+            &MaintainInventory::new(&cluster.1, MasterRole::NotMaster),
+            &system
+        ),
+        1
+    );
     assert_eq!(std::fs::read_to_string(&cron).unwrap(), added);
 }
 
 #[test]
-fn before_the_cluster_is_there_it_is_planned_and_too_early() {
+fn without_a_cluster_the_step_is_planned_but_deferred() {
     let tree = Tree::from_text("/etc/pve/\n");
     let fake = Fake::default();
     let system = fake.on(tree.root());
     // Two files, and cron's lines.
-    for role in [Office::Founder, Office::None] {
-        let step = Folders::new(&master().1, role);
+    for role in [MasterRole::Founder, MasterRole::NotMaster] {
+        let step = MaintainInventory::new(&founding_master().1, role);
         assert_eq!(step.check(&system).unwrap().todo.len(), 3);
         assert_eq!(
-            Class::of(&step.apply(&system).unwrap_err()),
-            Class::TryLater
+            ErrorClass::of(&step.apply(&system).unwrap_err()),
+            ErrorClass::TryLater
         );
     }
-    assert!(!system.root.has(OWN) && fake.lines().is_empty());
+    assert!(!system.root.exists(LOCAL_INVENTORY_DIR) && fake.lines().is_empty());
 }
 
 #[test]
-fn a_master_that_does_not_answer_keeps_no_node_from_being_one() {
-    let cluster = master();
+fn an_unreachable_master_is_only_a_warning() {
+    let cluster = founding_master();
     let root = with_guest(&cluster);
     let fake = Fake::default().fails(
         "rsync",
@@ -213,7 +233,7 @@ fn a_master_that_does_not_answer_keeps_no_node_from_being_one() {
         "ssh: connect to host 10.254.0.1 port 22: No route to host",
     );
     let system = fake.on(root);
-    let step = Folders::new(&cluster.1, Office::None);
+    let step = MaintainInventory::new(&cluster.1, MasterRole::NotMaster);
     assert!(step.check(&system).unwrap().warnings[0].contains("No route to host"));
     assert!(step.apply(&system).unwrap()[0].contains("No route to host"));
     let done = step.check(&system).unwrap();
@@ -222,13 +242,13 @@ fn a_master_that_does_not_answer_keeps_no_node_from_being_one() {
 
 #[test]
 fn the_master_brings_every_node_that_is_there_up_to_date() {
-    let cluster = master();
+    let cluster = founding_master();
     let root = with_guest(&cluster);
     add_other(&root);
     let other = Arc::new(Mutex::new(Tree::from_text("")));
-    let fake = rsync(root.clone(), &other);
+    let fake = fake_rsync(root.clone(), &other);
     let system = fake.on(root.clone());
-    let output = export(&system, &cluster.1, with_quorum).unwrap();
+    let output = export(&system, &cluster.1, is_master_with_quorum).unwrap();
     assert!(output.contains("on 1 other nodes"), "{output}");
     assert_eq!(
         fake.lines()
@@ -238,9 +258,9 @@ fn the_master_brings_every_node_that_is_there_up_to_date() {
         2,
         "copied, and looked"
     );
-    let names = |root: &Sysroot| root.text("/data/cias/pve_master_vmid.conf").unwrap();
+    let names = |root: &Sysroot| root.read_text("/data/cias/pve_master_vmid.conf").unwrap();
     assert_eq!(names(&other.lock().unwrap().root()), names(&root));
-    export(&system, &cluster.1, with_quorum).unwrap();
+    export(&system, &cluster.1, is_master_with_quorum).unwrap();
     assert_eq!(
         fake.lines()
             .iter()
@@ -267,25 +287,25 @@ fn the_master_brings_every_node_that_is_there_up_to_date() {
         "x",
     )
     .unwrap();
-    export(&system, &cluster.1, with_quorum).unwrap();
+    export(&system, &cluster.1, is_master_with_quorum).unwrap();
     let copied = other.lock().unwrap().root();
     assert_eq!(names(&copied), names(&root));
     assert!(
         copied
-            .text("/data/cias/cias-network.conf")
+            .read_text("/data/cias/cias-network.conf")
             .unwrap()
             .contains("PAGE_NAS")
     );
     assert!(
-        root.text("/mnt/mfs/cias/cias-network.conf")
+        root.read_text("/mnt/mfs/cias/cias-network.conf")
             .unwrap()
             .contains("PAGE_NAS")
     );
 }
 
 #[test]
-fn a_node_that_does_not_answer_keeps_no_other_waiting_and_what_failed_is_told_in_their_order() {
-    let cluster = master();
+fn an_unreachable_node_delays_no_other_and_failures_are_reported_in_order() {
+    let cluster = founding_master();
     let root = with_guest(&cluster);
     let others: Vec<_> = (1..=100)
         .map(|last| (format!("n{last}"), Ipv4Addr::new(10, 254, 1, last)))
@@ -321,7 +341,7 @@ fn a_node_that_does_not_answer_keeps_no_other_waiting_and_what_failed_is_told_in
                 ..Output::default()
             }
         });
-    let error = export(&fake.on(root), &cluster.1, with_quorum)
+    let error = export(&fake.on(root), &cluster.1, is_master_with_quorum)
         .unwrap_err()
         .to_string();
     let failures: Vec<&str> = error.split("; ").collect();
@@ -338,28 +358,28 @@ fn a_node_that_does_not_answer_keeps_no_other_waiting_and_what_failed_is_told_in
 
 #[test]
 fn the_gateways_backup_is_scheduled_when_it_is_there_and_a_change_of_it_by_hand_stays() {
-    use crate::services::moosefs::detect::tests::status;
-    use crate::services::moosefs::dialect::ALL;
+    use crate::services::moosefs::detect::tests::dpkg_status;
+    use crate::services::moosefs::dialect::ALL_DIALECTS;
 
     let with_gateway = "[network]\nwan_address = \"192.168.56.101/24\"\nwan_gateway = \"192.168.56.1\"\n\
                         [gateway]\nkind = \"appliance\"\nproxmox_address = \"192.168.56.102\"\n";
-    let mut cluster = master();
+    let mut cluster = founding_master();
     cluster.1.gateway = crate::site::testing::example_with(with_gateway).gateway;
     let root = with_guest(&cluster);
     std::fs::create_dir_all(root.path("/var/lib/dpkg")).unwrap();
     std::fs::write(
         root.path("/var/lib/dpkg/status"),
-        status(ALL[0], "1.6.27-5"),
+        dpkg_status(ALL_DIALECTS[0], "1.6.27-5"),
     )
     .unwrap();
-    let fake = rsync(root.clone(), &Arc::new(Mutex::new(Tree::from_text(""))));
+    let fake = fake_rsync(root.clone(), &Arc::new(Mutex::new(Tree::from_text(""))));
     let system = fake.on(root.clone());
     let list = root.path("/etc/pve/.vmlist");
     let table = root.path("/etc/pve/vzdump.cron");
     let there = std::fs::read_to_string(&list).unwrap();
     let scheduled = |guests: &str| {
         std::fs::write(&list, guests).unwrap();
-        export(&system, &cluster.1, with_quorum).unwrap();
+        export(&system, &cluster.1, is_master_with_quorum).unwrap();
         std::fs::read_to_string(&table).unwrap_or_default()
     };
     assert_eq!(scheduled("{}"), "");
@@ -373,8 +393,8 @@ fn the_gateways_backup_is_scheduled_when_it_is_there_and_a_change_of_it_by_hand_
 }
 
 #[test]
-fn what_is_not_there_is_told_and_who_is_not_the_master_does_nothing() {
-    let cluster = master();
+fn failures_are_reported_and_only_the_master_acts() {
+    let cluster = founding_master();
     let root = with_guest(&cluster);
     add_other(&root);
     let fake = Fake::default().fails("ethtool", 71, "no").fails(
@@ -383,7 +403,7 @@ fn what_is_not_there_is_told_and_who_is_not_the_master_does_nothing() {
         "Permission denied (publickey)",
     );
     let system = fake.on(root.clone());
-    let error = export(&system, &cluster.1, with_quorum)
+    let error = export(&system, &cluster.1, is_master_with_quorum)
         .unwrap_err()
         .to_string();
     assert!(
@@ -391,33 +411,33 @@ fn what_is_not_there_is_told_and_who_is_not_the_master_does_nothing() {
         "{error}"
     );
     assert!(
-        root.has("/mnt/mfs/cias/pve_master_vmid.conf"),
+        root.exists("/mnt/mfs/cias/pve_master_vmid.conf"),
         "one node keeps nothing else"
     );
 
     let other = Arc::new(Mutex::new(Tree::from_text("")));
-    let fake = rsync(root.clone(), &other);
+    let fake = fake_rsync(root.clone(), &other);
     let system = fake.on(root.clone());
     std::fs::write(root.path("/proc/mounts"), "").unwrap();
     assert_eq!(
-        Class::of(&export(&system, &cluster.1, with_quorum).unwrap_err()),
-        Class::TryLater
+        ErrorClass::of(&export(&system, &cluster.1, is_master_with_quorum).unwrap_err()),
+        ErrorClass::TryLater
     );
     assert!(
         other
             .lock()
             .unwrap()
             .root()
-            .has("/data/cias/pve_master_vmid.conf"),
+            .exists("/data/cias/pve_master_vmid.conf"),
         "the nodes have it all the same"
     );
 
     join(&root.path("/"), "me", 0, &[("me", 1)]);
-    std::fs::remove_dir_all(root.path(OWN)).unwrap();
+    std::fs::remove_dir_all(root.path(LOCAL_INVENTORY_DIR)).unwrap();
     assert!(
-        export(&system, &cluster.1, with_quorum)
+        export(&system, &cluster.1, is_master_with_quorum)
             .unwrap()
             .contains("not the Master")
     );
-    assert!(!root.has(OWN));
+    assert!(!root.exists(LOCAL_INVENTORY_DIR));
 }

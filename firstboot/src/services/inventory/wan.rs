@@ -2,19 +2,19 @@
 
 use serde::Serialize;
 
-use super::{OWN, network};
-use crate::gateway::numbers::MASTER_BLOCK;
+use super::{LOCAL_INVENTORY_DIR, network};
+use crate::gateway::numbers::MASTER_PORT_BLOCK;
 use crate::gateway::{self, load, store};
 use crate::host::system::Sysroot;
-use crate::site::gateway::Kind;
-use crate::site::{Site, installed, visible, web_page};
+use crate::site::gateway::GatewayKind;
+use crate::site::{Site, escape_invisible, installed, web_console_url};
 
 /// The gateway appliance forwards these ports of its WAN address to the Master.
-const FORWARDED_WEB_PORT: u16 = MASTER_BLOCK + 43;
-const FORWARDED_SSH_PORT: u16 = MASTER_BLOCK + 22;
+const FORWARDED_WEB_PORT: u16 = MASTER_PORT_BLOCK + 43;
+const FORWARDED_SSH_PORT: u16 = MASTER_PORT_BLOCK + 22;
 
 /// A service that a site may offer to the WAN.
-struct Service {
+struct WanService {
     /// The service's key in `cias-network.conf`.
     key: &'static str,
     description: &'static str,
@@ -22,13 +22,17 @@ struct Service {
     url: fn(&Site) -> Option<String>,
 }
 
-const SERVICES: [Service; 5] = [
-    Service {
+const WAN_SERVICES: [WanService; 5] = [
+    WanService {
         key: "PAGE_WAN_MASTER",
         description: "Proxmox VE on the Master",
-        url: |site| site.network.wan_address.map(|wan| web_page(wan.address)),
+        url: |site| {
+            site.network
+                .wan_address
+                .map(|wan| web_console_url(wan.address))
+        },
     },
-    Service {
+    WanService {
         key: "PAGE_WAN_MOOSEFS",
         description: "web view of MooseFS",
         url: |site| {
@@ -39,33 +43,33 @@ const SERVICES: [Service; 5] = [
             Some(format!("http://{}:9425/", wan.address))
         },
     },
-    Service {
+    WanService {
         key: "PAGE_WAN_VIA_GATEWAY",
         description: "Proxmox VE, through the gateway VM",
         url: |site| {
             Some(format!(
                 "https://{}:{FORWARDED_WEB_PORT}/",
-                gateway_address(site, Kind::Appliance)?
+                gateway_address(site, GatewayKind::Appliance)?
             ))
         },
     },
-    Service {
+    WanService {
         key: "SSH_WAN_VIA_GATEWAY",
         description: "the Master, through the gateway VM",
         url: |site| {
             Some(format!(
                 "ssh://root@{}:{FORWARDED_SSH_PORT}",
-                gateway_address(site, Kind::Appliance)?
+                gateway_address(site, GatewayKind::Appliance)?
             ))
         },
     },
-    Service {
+    WanService {
         key: "PAGE_WAN_ZENTYAL",
         description: "Zentyal, if it still has its default port",
         url: |site| {
             Some(format!(
                 "https://{}/",
-                gateway_address(site, Kind::Zentyal3)?
+                gateway_address(site, GatewayKind::Zentyal3)?
             ))
         },
     },
@@ -86,7 +90,7 @@ impl std::fmt::Display for WanUrl {
 }
 
 /// The WAN address of the site's gateway VM, if that is of this kind.
-fn gateway_address(site: &Site, kind: Kind) -> Option<std::net::Ipv4Addr> {
+fn gateway_address(site: &Site, kind: GatewayKind) -> Option<std::net::Ipv4Addr> {
     let gateway = site.gateway.as_ref()?;
     (gateway.kind == kind).then_some(gateway.proxmox_address)
 }
@@ -117,7 +121,7 @@ pub(super) fn conf_values(site: &Site) -> Vec<(&'static str, Option<String>)> {
         ),
     ];
     values.extend(
-        SERVICES
+        WAN_SERVICES
             .iter()
             .map(|service| (service.key, (service.url)(site))),
     );
@@ -147,45 +151,49 @@ pub(super) fn with_current_gateway(root: &Sysroot, site: &Site) -> Site {
     site
 }
 
-fn current_router(root: &Sysroot) -> anyhow::Result<Option<load::Loaded>> {
+fn current_router(root: &Sysroot) -> anyhow::Result<Option<load::LoadedRouter>> {
     let Some(newest) = store::newest(root)? else {
         return Ok(None);
     };
-    Ok(Some(load::load(gateway::FILE, &newest.text)?))
+    Ok(Some(load::load(gateway::ROUTER_TOML_PATH, &newest.text)?))
 }
 
 /// The addresses in this node's `cias-network.conf`, which every user may read. Until that file has
 /// any, they come from the site file.
-pub fn read(root: &Sysroot) -> Vec<WanUrl> {
+pub fn read_wan_urls(root: &Sysroot) -> Vec<WanUrl> {
     let conf = root
-        .text(&format!("{OWN}/{}", network::NAME))
+        .read_text(&format!(
+            "{LOCAL_INVENTORY_DIR}/{}",
+            network::NETWORK_CONF_NAME
+        ))
         .unwrap_or_default();
-    let from_conf = collect(|service| network::value_of(&conf, service.key).map(visible));
+    let from_conf =
+        collect_urls(|service| network::value_of(&conf, service.key).map(escape_invisible));
     if !from_conf.is_empty() {
         return from_conf;
     }
 
     // Only root can read the site file.
     match installed::load(root) {
-        Ok(site) => collect(|service| (service.url)(&site)),
+        Ok(site) => collect_urls(|service| (service.url)(&site)),
         Err(_) => Vec::new(),
     }
 }
 
-fn collect(url_of: impl Fn(&Service) -> Option<String>) -> Vec<WanUrl> {
+fn collect_urls(url_of: impl Fn(&WanService) -> Option<String>) -> Vec<WanUrl> {
     let wan_url = |service| {
         Some(WanUrl {
             url: url_of(service)?,
             description: service.description,
         })
     };
-    SERVICES.iter().filter_map(wan_url).collect()
+    WAN_SERVICES.iter().filter_map(wan_url).collect()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::gateway::forwards::Table;
+    use crate::gateway::forwards::ForwardTable;
     use crate::site::testing::example_with;
     use crate::tree::Tree;
 
@@ -199,7 +207,7 @@ mod tests {
                           [external]\npve = \"192.168.56.202\"\n";
 
     fn urls(site: &Site) -> Vec<String> {
-        collect(|service| (service.url)(site))
+        collect_urls(|service| (service.url)(site))
             .into_iter()
             .map(|wan| wan.url)
             .collect()
@@ -222,14 +230,16 @@ mod tests {
             ]
         );
 
-        site.gateway.as_mut().unwrap().kind = Kind::Zentyal3;
+        site.gateway.as_mut().unwrap().kind = GatewayKind::Zentyal3;
         assert_eq!(urls(&site)[1..], ["https://192.168.56.102/"]);
     }
 
     #[test]
     fn the_ports_are_those_that_the_gateway_forwards_to_the_master() {
-        let router = load::load(gateway::FILE, ROUTER).unwrap().router;
-        let table = Table::of(&router);
+        let router = load::load(gateway::ROUTER_TOML_PATH, ROUTER)
+            .unwrap()
+            .router;
+        let table = ForwardTable::of(&router);
         for (wan_port, lan_port) in [(FORWARDED_WEB_PORT, 8006), (FORWARDED_SSH_PORT, 22)] {
             let forward = table
                 .forwards
@@ -261,10 +271,10 @@ mod tests {
             );
         }
 
-        store::found(&root, ROUTER).unwrap();
+        store::initialise(&root, ROUTER).unwrap();
         std::fs::write(root.path("/data/cias/cias-network.conf"), conf()).unwrap();
         assert_eq!(
-            read(&root)[1].to_string(),
+            read_wan_urls(&root)[1].to_string(),
             "from the WAN: https://192.168.56.202:60043/ (Proxmox VE, through the gateway VM)"
         );
     }

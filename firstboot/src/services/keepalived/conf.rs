@@ -9,45 +9,45 @@ use anyhow::Result;
 use cias_site::vrid::virtual_router_id;
 use serde_json::json;
 
-use super::parse::{Entry, parse};
+use super::parse::{ConfigEntry, parse};
 use super::{BOND, BRIDGE};
 use crate::host::render::render;
 use crate::site::Site;
 
-pub const FILE: &str = "/etc/keepalived/keepalived.conf";
+pub const KEEPALIVED_CONF: &str = "/etc/keepalived/keepalived.conf";
 
 /// The configuration for a manual switch, which applies until `cias release`.
-pub const MANUAL_FILE: &str = "/etc/cias/keepalived-manual.conf";
+pub const MANUAL_SWITCH_CONF: &str = "/etc/cias/keepalived-manual.conf";
 
 /// The program that keepalived runs.
-pub const PROGRAM: &str = "/usr/sbin/cias-firstboot";
+pub const SCRIPT_PROGRAM: &str = "/usr/sbin/cias-firstboot";
 
 /// The first characters of every file that this program has written.
-pub const MARK: &str = "! Written by cias ";
+pub const GENERATED_HEADER: &str = "! Written by cias ";
 
 /// How often the health script runs, in seconds. keepalived 1.2.2 counts a run that takes longer as
 /// failed.
-pub const INTERVAL: u64 = 2;
+pub const HEALTH_CHECK_SECONDS: u64 = 2;
 
 /// The priority during a manual switch, above any that can be configured. It is not 255, which
 /// marks the owner of an address, because two nodes could then both claim to be the owner.
-pub const MANUAL: u8 = 254;
+pub const MANUAL_SWITCH_PRIORITY: u8 = 254;
 
 /// How a node takes part in VRRP.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Mode {
+pub enum VrrpMode {
     /// With this priority, and without preempting another node.
-    Usual(u8),
+    Normal(u8),
     /// During a manual switch: the node preempts any other until `cias release`.
     Manual,
 }
 
 /// Renders the file for the node `name`, with `program` as keepalived's script. The result contains
 /// the site's VRRP password.
-pub fn conf(site: &Site, name: &str, mode: Mode, program: &str) -> Result<String> {
+pub fn render_config(site: &Site, name: &str, mode: VrrpMode, program: &str) -> Result<String> {
     let (priority, nopreempt) = match mode {
-        Mode::Usual(priority) => (priority, true),
-        Mode::Manual => (MANUAL, false),
+        VrrpMode::Normal(priority) => (priority, true),
+        VrrpMode::Manual => (MANUAL_SWITCH_PRIORITY, false),
     };
     let wan = site
         .network
@@ -57,7 +57,7 @@ pub fn conf(site: &Site, name: &str, mode: Mode, program: &str) -> Result<String
     let values = json!({
         "name": name,
         "program": program,
-        "interval": INTERVAL,
+        "interval": HEALTH_CHECK_SECONDS,
         "bridge": BRIDGE,
         "bond": BOND,
         "nopreempt": nopreempt,
@@ -75,8 +75,8 @@ pub fn conf(site: &Site, name: &str, mode: Mode, program: &str) -> Result<String
 }
 
 /// The addresses that a configuration gives to the Master, with their prefix lengths.
-pub fn addresses(text: &str) -> Vec<(Ipv4Addr, u8)> {
-    let inside_blocks = |entries: Vec<Entry>, name: &'static str| {
+pub fn configured_addresses(text: &str) -> Vec<(Ipv4Addr, u8)> {
+    let inside_blocks = |entries: Vec<ConfigEntry>, name: &'static str| {
         entries
             .into_iter()
             .filter(move |entry| entry.words[0] == name)
@@ -84,7 +84,7 @@ pub fn addresses(text: &str) -> Vec<(Ipv4Addr, u8)> {
             .flatten()
     };
     let instance = inside_blocks(parse(text).unwrap_or_default(), "vrrp_instance").collect();
-    let address = |entry: Entry| {
+    let address = |entry: ConfigEntry| {
         let (address, prefix) = entry.words[0].split_once('/')?;
         Some((address.parse().ok()?, prefix.parse().ok()?))
     };
@@ -94,7 +94,7 @@ pub fn addresses(text: &str) -> Vec<(Ipv4Addr, u8)> {
 }
 
 /// The priority in a configuration, or 0 if it has none.
-pub fn priority(text: &str) -> u8 {
+pub fn configured_priority(text: &str) -> u8 {
     let entries = parse(text)
         .unwrap_or_default()
         .into_iter()
@@ -108,7 +108,7 @@ pub fn priority(text: &str) -> u8 {
 
 #[cfg(test)]
 mod tests {
-    use super::super::keywords::TABLE;
+    use super::super::keywords::KNOWN_KEYWORDS;
     use super::*;
     use crate::site::from_text;
     use crate::site::testing::{example, example_site, example_with};
@@ -118,20 +118,22 @@ mod tests {
 
     fn rendered() -> Vec<(&'static str, String)> {
         let site = example_with;
-        let of = |site: Site, mode| conf(&site, "pve-rack-a-1-1", mode, PROGRAM).unwrap();
+        let of = |site: Site, mode| {
+            render_config(&site, "pve-rack-a-1-1", mode, SCRIPT_PROGRAM).unwrap()
+        };
         vec![
-            ("keepalived-usual.conf", of(site(WAN), Mode::Usual(49))),
-            ("keepalived-manual.conf", of(site(WAN), Mode::Manual)),
+            ("keepalived-usual.conf", of(site(WAN), VrrpMode::Normal(49))),
+            ("keepalived-manual.conf", of(site(WAN), VrrpMode::Manual)),
             (
                 "keepalived-no-wan.conf",
-                of(site("[network]\nvrid = 51\n"), Mode::Usual(1)),
+                of(site("[network]\nvrid = 51\n"), VrrpMode::Normal(1)),
             ),
         ]
     }
 
     /// With `CIAS_WRITE_FIXTURES=1` the expected files are rewritten: review the difference.
     #[test]
-    fn files_are_rendered_as_they_were() {
+    fn rendered_files_match_the_fixtures() {
         for (name, text) in rendered() {
             let path = format!(
                 "{}/tests/fixtures/rendered/{name}",
@@ -148,10 +150,10 @@ mod tests {
         }
     }
 
-    fn hold(block: &str, entries: &[Entry], used: &mut Vec<(String, String)>) {
+    fn check_keywords(block: &str, entries: &[ConfigEntry], used: &mut Vec<(String, String)>) {
         for entry in entries {
             let keyword = entry.words[0].clone();
-            let row = TABLE
+            let row = KNOWN_KEYWORDS
                 .iter()
                 .find(|row| row.block == block && row.keyword == keyword);
             let row = row.unwrap_or_else(|| {
@@ -162,7 +164,7 @@ mod tests {
             if let (Some(has_keywords), Some(inner)) = (row.opens, &entry.block) {
                 // The lines of a list, of addresses or names, have no keywords.
                 if has_keywords {
-                    hold(row.keyword, inner, used);
+                    check_keywords(row.keyword, inner, used);
                 }
             }
         }
@@ -172,9 +174,9 @@ mod tests {
     fn every_keyword_is_one_of_the_targets_and_each_is_used() {
         let mut used = Vec::new();
         for (_, text) in rendered() {
-            hold("", &parse(&text).unwrap(), &mut used);
+            check_keywords("", &parse(&text).unwrap(), &mut used);
         }
-        for row in TABLE {
+        for row in KNOWN_KEYWORDS {
             let is_used = used
                 .iter()
                 .any(|(block, keyword)| block == row.block && keyword == row.keyword);
@@ -186,9 +188,12 @@ mod tests {
     fn the_addresses_that_a_file_gives_are_those_of_its_site() {
         let vip = ([10, 254, 0, 254].into(), 32);
         let wan = ([192, 168, 56, 101].into(), 24);
-        let found: Vec<_> = rendered().iter().map(|(_, text)| addresses(text)).collect();
+        let found: Vec<_> = rendered()
+            .iter()
+            .map(|(_, text)| configured_addresses(text))
+            .collect();
         assert_eq!(found, [vec![vip, wan], vec![vip, wan], vec![vip]]);
-        assert_eq!(addresses("vrrp_instance CIAS {\n"), []);
+        assert_eq!(configured_addresses("vrrp_instance CIAS {\n"), []);
     }
 
     #[test]

@@ -2,7 +2,7 @@
 //! knows (docs/facts.md 17).
 
 #[derive(Debug)]
-pub struct Row {
+pub struct KnownKeyword {
     /// The keyword of the block that it belongs to; empty at the top level.
     pub block: &'static str,
     pub keyword: &'static str,
@@ -15,8 +15,12 @@ pub struct Row {
     pub why: &'static str,
 }
 
-const fn row(block: &'static str, keyword: &'static str, why: &'static str) -> Row {
-    Row {
+const fn plain_keyword(
+    block: &'static str,
+    keyword: &'static str,
+    why: &'static str,
+) -> KnownKeyword {
+    KnownKeyword {
         block,
         keyword,
         opens: None,
@@ -24,13 +28,13 @@ const fn row(block: &'static str, keyword: &'static str, why: &'static str) -> R
     }
 }
 
-const fn opening(
+const fn block_keyword(
     block: &'static str,
     keyword: &'static str,
     opens: bool,
     why: &'static str,
-) -> Row {
-    Row {
+) -> KnownKeyword {
+    KnownKeyword {
         block,
         keyword,
         opens: Some(opens),
@@ -38,74 +42,74 @@ const fn opening(
     }
 }
 
-pub const TABLE: &[Row] = &[
-    opening("", "global_defs", true, "the name in the log"),
-    opening("", "vrrp_instance", true, "the Master's addresses"),
-    opening("", "vrrp_script", true, "may this node be Master?"),
-    row(
+pub const KNOWN_KEYWORDS: &[KnownKeyword] = &[
+    block_keyword("", "global_defs", true, "the name in the log"),
+    block_keyword("", "vrrp_instance", true, "the Master's addresses"),
+    block_keyword("", "vrrp_script", true, "may this node be Master?"),
+    plain_keyword(
         "authentication",
         "auth_pass",
         "the site's, eight characters",
     ),
-    row(
+    plain_keyword(
         "authentication",
         "auth_type",
         "what 1.2.2 has: a password in the clear, against mistakes and not against attackers",
     ),
-    row("global_defs", "router_id", "the node's name"),
-    row("vrrp_instance", "advert_int", "1.2.2 has whole seconds"),
-    opening("vrrp_instance", "authentication", true, "as above"),
-    row(
+    plain_keyword("global_defs", "router_id", "the node's name"),
+    plain_keyword("vrrp_instance", "advert_int", "1.2.2 has whole seconds"),
+    block_keyword("vrrp_instance", "authentication", true, "as above"),
+    plain_keyword(
         "vrrp_instance",
         "garp_master_delay",
         "repeats the gratuitous ARP 1 s after the addresses came",
     ),
-    row(
+    plain_keyword(
         "vrrp_instance",
         "interface",
         "the bridge, which has the node's own address",
     ),
-    row(
+    plain_keyword(
         "vrrp_instance",
         "nopreempt",
         "a node that comes back does not pull the Master over; not in a manual switch",
     ),
-    row("vrrp_instance", "notify_backup", "the addresses went"),
-    row("vrrp_instance", "notify_fault", "the addresses went"),
-    row("vrrp_instance", "notify_master", "the addresses came"),
-    row("vrrp_instance", "notify_stop", "the addresses went"),
-    row(
+    plain_keyword("vrrp_instance", "notify_backup", "the addresses went"),
+    plain_keyword("vrrp_instance", "notify_fault", "the addresses went"),
+    plain_keyword("vrrp_instance", "notify_master", "the addresses came"),
+    plain_keyword("vrrp_instance", "notify_stop", "the addresses went"),
+    plain_keyword(
         "vrrp_instance",
         "priority",
         "who is next; another number on each node",
     ),
-    row(
+    plain_keyword(
         "vrrp_instance",
         "state",
         "BACKUP everywhere: nopreempt counts only there",
     ),
-    opening(
+    block_keyword(
         "vrrp_instance",
         "track_interface",
         false,
         "a node without a link gives the addresses up",
     ),
-    opening("vrrp_instance", "track_script", false, "as above"),
-    opening("vrrp_instance", "virtual_ipaddress", false, "what moves"),
-    row(
+    block_keyword("vrrp_instance", "track_script", false, "as above"),
+    block_keyword("vrrp_instance", "virtual_ipaddress", false, "what moves"),
+    plain_keyword(
         "vrrp_instance",
         "virtual_router_id",
         "tells this site from others on the network",
     ),
-    row(
+    plain_keyword(
         "vrrp_script",
         "fall",
         "a single failure in a busy moment does not count",
     ),
-    row("vrrp_script", "interval", "how often"),
-    row("vrrp_script", "rise", "the script must pass twice"),
-    row("vrrp_script", "script", "what is run"),
-    row(
+    plain_keyword("vrrp_script", "interval", "how often"),
+    plain_keyword("vrrp_script", "rise", "the script must pass twice"),
+    plain_keyword("vrrp_script", "script", "what is run"),
+    plain_keyword(
         "vrrp_script",
         "weight",
         "0: a failure is FAULT and no smaller priority",
@@ -116,19 +120,29 @@ const FACTS: &str = include_str!("../../../../docs/facts.md");
 
 /// The part of section 17 that lists the keywords of each block. The text after it names keywords
 /// that do not exist.
-fn listed() -> &'static str {
+fn documented_keywords() -> &'static str {
     let (_, section) = FACTS.split_once("\n## 17 keepalived 1.2.2\n").unwrap();
     let (_, list) = section.split_once("Keywords of ").unwrap();
     list.split_once("(KA").unwrap().0
 }
 
 /// The words that are listed for `block`.
-fn words(block: &str) -> Vec<&'static str> {
+fn documented_for(block: &str) -> Vec<&'static str> {
     let named = match block {
         // Top-level blocks are named as the owners of their keywords.
-        "" => listed(),
-        "authentication" => listed().split_once("`authentication` with ").unwrap().1,
-        block => listed().split_once(&format!("`{block}`:")).unwrap().1,
+        "" => documented_keywords(),
+        "authentication" => {
+            documented_keywords()
+                .split_once("`authentication` with ")
+                .unwrap()
+                .1
+        }
+        block => {
+            documented_keywords()
+                .split_once(&format!("`{block}`:"))
+                .unwrap()
+                .1
+        }
     };
     let named = if block.is_empty() {
         named
@@ -143,11 +157,11 @@ fn words(block: &str) -> Vec<&'static str> {
 
 #[test]
 fn each_keyword_is_one_that_the_facts_list_for_its_block() {
-    for row in TABLE {
+    for row in KNOWN_KEYWORDS {
         assert!(
-            words(row.block).contains(&row.keyword),
+            documented_for(row.block).contains(&row.keyword),
             "{row:?}: {:?}",
-            words(row.block)
+            documented_for(row.block)
         );
     }
     for (block, none) in [
@@ -158,6 +172,6 @@ fn each_keyword_is_one_that_the_facts_list_for_its_block() {
         ("authentication", "script"),
         ("", "rules"),
     ] {
-        assert!(!words(block).contains(&none), "{block}: {none}");
+        assert!(!documented_for(block).contains(&none), "{block}: {none}");
     }
 }

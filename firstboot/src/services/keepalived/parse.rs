@@ -5,23 +5,23 @@ use std::str::Lines;
 
 /// A line with its words, and the block that it opens.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Entry {
+pub struct ConfigEntry {
     /// Never empty.
     pub words: Vec<String>,
     /// The entries between the braces.
-    pub block: Option<Vec<Entry>>,
+    pub block: Option<Vec<ConfigEntry>>,
 }
 
 /// All entries of `text`, or `None` if its braces do not match.
-pub fn parse(text: &str) -> Option<Vec<Entry>> {
+pub fn parse(text: &str) -> Option<Vec<ConfigEntry>> {
     let mut lines = text.lines();
-    block(&mut lines, false)
+    parse_block(&mut lines, false)
 }
 
-fn block(lines: &mut Lines<'_>, is_inner: bool) -> Option<Vec<Entry>> {
+fn parse_block(lines: &mut Lines<'_>, is_inner: bool) -> Option<Vec<ConfigEntry>> {
     let mut entries = Vec::new();
     while let Some(line) = lines.next() {
-        let mut words = words(line);
+        let mut words = split_words(line);
         match words.last().map(String::as_str) {
             None => {}
             Some("}") => return (is_inner && words.len() == 1).then_some(entries),
@@ -30,19 +30,19 @@ fn block(lines: &mut Lines<'_>, is_inner: bool) -> Option<Vec<Entry>> {
                 if words.is_empty() {
                     return None;
                 }
-                entries.push(Entry {
+                entries.push(ConfigEntry {
                     words,
-                    block: Some(block(lines, true)?),
+                    block: Some(parse_block(lines, true)?),
                 });
             }
-            Some(_) => entries.push(Entry { words, block: None }),
+            Some(_) => entries.push(ConfigEntry { words, block: None }),
         }
     }
     (!is_inner).then_some(entries)
 }
 
 /// The words of a line up to a comment. Text in quotes is one word and keeps its quotes.
-fn words(line: &str) -> Vec<String> {
+fn split_words(line: &str) -> Vec<String> {
     let mut words = Vec::new();
     let mut word = String::new();
     let mut is_quoted = false;
@@ -72,7 +72,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn blanks_and_comments_are_nothing_and_words_are_something() {
+    fn whitespace_and_comments_are_ignored() {
         let one = "! mine\na {\n  b \"c  d\"\n  e {\n f\n}\n}\n";
         for (other, is_same) in [
             ("a {\n\tb   \"c  d\" # why\n\n  e {\n    f\n  }\n}", true),

@@ -11,34 +11,39 @@ use std::net::Ipv4Addr;
 
 use anyhow::Result;
 
-use crate::election::ledger::Places;
+use crate::election::ledger::IdentityPool;
 use crate::facts::minimum;
-use crate::site::{HardwareId, NodeAddress, Site};
+use crate::site::{HardwareId, NodeIdentity, Site};
 
 /// The priority of the server with this `hardware` and `identity`. With 0 it takes no part in VRRP.
 ///
 /// `missing_hardware` lists the minimum requirements that the server fails, and is called only if
 /// they matter. A server that is pinned as the founder may be Master with any hardware.
-pub fn priority(
+pub fn vrrp_priority(
     site: &Site,
     hardware: &HardwareId,
-    identity: &NodeAddress,
+    identity: &NodeIdentity,
     missing_hardware: impl FnOnce() -> Result<Vec<String>>,
 ) -> Result<u8> {
-    if let Some(explicit) = site.machine(hardware)?.and_then(|machine| machine.priority) {
+    if let Some(explicit) = site
+        .matching_entry(hardware)?
+        .and_then(|machine| machine.priority)
+    {
         return Ok(explicit);
     }
 
     let highest = match site.role.priority {
         Some(highest) => highest,
-        None if site.is_founder(hardware) || missing_hardware()?.is_empty() => minimum::PRIORITY,
+        None if site.is_founder(hardware) || missing_hardware()?.is_empty() => {
+            minimum::DEFAULT_PRIORITY
+        }
         None => 0,
     };
-    Ok(spread(site, identity.address, highest))
+    Ok(spread_priority(site, identity.address, highest))
 }
 
 /// A priority from 1 to `highest` for `address`. The numbers repeat if there are more addresses.
-fn spread(site: &Site, address: Ipv4Addr, highest: u8) -> u8 {
+fn spread_priority(site: &Site, address: Ipv4Addr, highest: u8) -> u8 {
     let taken: BTreeSet<u8> = site
         .nodes
         .machine
@@ -52,17 +57,17 @@ fn spread(site: &Site, address: Ipv4Addr, highest: u8) -> u8 {
     if free.is_empty() {
         return highest;
     }
-    free[turn(site, address) % free.len()]
+    free[address_index(site, address) % free.len()]
 }
 
 /// The position of `address` in the site: first the founder's address, then those that entries fix
 /// outside the pool, then the pool.
-fn turn(site: &Site, address: Ipv4Addr) -> usize {
+fn address_index(site: &Site, address: Ipv4Addr) -> usize {
     let fixed = site
         .nodes
         .machine
         .iter()
-        .filter_map(|machine| site.entry_place(machine));
+        .filter_map(|machine| site.entry_identity(machine));
     let outside = fixed
         .map(|identity| identity.address)
         .filter(|fixed| !site.in_pool(*fixed));
@@ -82,13 +87,13 @@ mod tests {
     use super::*;
     use crate::site::testing::example_with;
 
-    fn of(more: &str, serial: &str, address: [u8; 4], is_weak: bool) -> u8 {
+    fn priority_of(more: &str, serial: &str, address: [u8; 4], is_weak: bool) -> u8 {
         let site = example_with(more);
         let who = HardwareId {
             macs: Vec::new(),
             serial: Some(serial.into()),
         };
-        let place = NodeAddress {
+        let place = NodeIdentity {
             address: address.into(),
             name: "n".into(),
             fqdn: "n.example.com".into(),
@@ -100,7 +105,7 @@ mod tests {
                 Vec::new()
             })
         };
-        priority(&site, &who, &place, misses).unwrap()
+        vrrp_priority(&site, &who, &place, misses).unwrap()
     }
 
     #[test]
@@ -146,7 +151,7 @@ mod tests {
             ),
         ] {
             assert_eq!(
-                of(more, serial, address, is_weak),
+                priority_of(more, serial, address, is_weak),
                 wanted,
                 "{more} {serial}"
             );
@@ -156,11 +161,11 @@ mod tests {
     #[test]
     fn fifty_nodes_have_fifty_priorities_and_none_that_an_entry_has() {
         let more = "[[nodes.machine]]\nserial = \"A\"\npriority = 49\n[[nodes.machine]]\nserial = \"B\"\nposition = \"9-1\"\n";
-        let outside = of(more, "B", [10, 254, 9, 1], false);
-        let pool = (1..=47).map(|pos| of(more, "C", [10, 254, 1, pos], false));
+        let outside = priority_of(more, "B", [10, 254, 9, 1], false);
+        let pool = (1..=47).map(|pos| priority_of(more, "C", [10, 254, 1, pos], false));
         let all: BTreeSet<u8> = [
-            of(more, "F", [10, 254, 0, 1], false),
-            of(more, "A", [10, 254, 1, 48], false),
+            priority_of(more, "F", [10, 254, 0, 1], false),
+            priority_of(more, "A", [10, 254, 1, 48], false),
             outside,
         ]
         .into_iter()
@@ -171,6 +176,6 @@ mod tests {
             (50, Some(&1), Some(&50))
         );
         // All numbers are taken, so that the next node shares one.
-        assert_eq!(of(more, "C", [10, 254, 1, 48], false), 50);
+        assert_eq!(priority_of(more, "C", [10, 254, 1, 48], false), 50);
     }
 }

@@ -9,81 +9,83 @@ use rustix::process::{Pid, setpriority_process};
 
 use crate::cluster::mismatch;
 use crate::host::files;
-use crate::host::outcome::Class;
+use crate::host::outcome::ErrorClass;
 use crate::host::runner::Command;
 use crate::host::system::{Sysroot, System};
 use crate::host::wait::Wait;
 
-pub const DAEMON: &str = mismatch::KEEPALIVED;
+pub const KEEPALIVED_PROGRAM: &str = mismatch::KEEPALIVED_PROGRAM;
 
 /// The name of the init script and of the processes.
-pub const SERVICE: &str = "keepalived";
+pub const KEEPALIVED_SERVICE: &str = "keepalived";
 
 /// Written by the parent process, which removes it on a normal exit.
 pub const PID_FILE: &str = "/run/keepalived.pid";
 
 /// The PID files of the children. In 1.2.2 the children outlive a killed parent, and no other
 /// keepalived starts while one of them is running.
-const CHILDREN: [&str; 2] = ["/run/vrrp.pid", "/run/checkers.pid"];
+const CHILD_PID_FILES: [&str; 2] = ["/run/vrrp.pid", "/run/checkers.pid"];
 
 /// This file exists while the running keepalived may not have read its current configuration. A
 /// boot removes it.
-pub const UNREAD: &str = "/run/cias/keepalived-unread";
+pub const RELOAD_MARKER: &str = "/run/cias/keepalived-unread";
 
-const START: Duration = Duration::from_secs(15);
+const START_STOP_TIMEOUT: Duration = Duration::from_secs(15);
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Running {
-    Yes,
+pub enum KeepalivedState {
+    Running,
     /// Nobody has started keepalived since the boot, or somebody has stopped it.
     #[default]
-    No,
+    Stopped,
     /// The parent process died, and its children may still be running.
     Crashed,
 }
 
-pub fn running(root: &Sysroot) -> Running {
-    if root.runs(PID_FILE, SERVICE) {
-        Running::Yes
-    } else if root.has(PID_FILE) || children(root).next().is_some() {
-        Running::Crashed
+pub fn keepalived_state(root: &Sysroot) -> KeepalivedState {
+    if root.is_process_running(PID_FILE, KEEPALIVED_SERVICE) {
+        KeepalivedState::Running
+    } else if root.exists(PID_FILE) || running_child_pid_files(root).next().is_some() {
+        KeepalivedState::Crashed
     } else {
-        Running::No
+        KeepalivedState::Stopped
     }
 }
 
-fn children(root: &Sysroot) -> impl Iterator<Item = &'static str> {
-    CHILDREN.into_iter().filter(|file| root.runs(file, SERVICE))
+fn running_child_pid_files(root: &Sysroot) -> impl Iterator<Item = &'static str> {
+    CHILD_PID_FILES
+        .into_iter()
+        .filter(|file| root.is_process_running(file, KEEPALIVED_SERVICE))
 }
 
 /// Gives the advertisements and the health script the highest CPU priority, above the -19 of the
 /// `MooseFS` daemons. A script that takes more than 2 s counts as failed, so a busy Master would
 /// otherwise lose its role, and no busy node could take it.
-pub fn favour(root: &Sysroot) {
-    let processes =
-        children(root).filter_map(|file| Pid::from_raw(root.attribute(file)?.parse().ok()?));
+pub fn raise_cpu_priority(root: &Sysroot) {
+    let processes = running_child_pid_files(root)
+        .filter_map(|file| Pid::from_raw(root.read_trimmed(file)?.parse().ok()?));
     for process in processes {
         if let Err(error) = setpriority_process(Some(process), -20) {
             // Harmless if the process has just exited.
-            log::debug!("{SERVICE}: cannot raise the priority of a process: {error}");
+            log::debug!("{KEEPALIVED_SERVICE}: cannot raise the priority of a process: {error}");
         }
     }
 }
 
 /// Stops all keepalived processes.
-pub fn end(system: &System) -> Result<()> {
-    match running(&system.root) {
-        Running::No => Ok(()),
-        Running::Yes => control(system, ServiceAction::Stop),
-        Running::Crashed => end_rest(system, "TERM/10/KILL/5"),
+pub fn stop_keepalived(system: &System) -> Result<()> {
+    match keepalived_state(&system.root) {
+        KeepalivedState::Stopped => Ok(()),
+        KeepalivedState::Running => control(system, ServiceAction::Stop),
+        KeepalivedState::Crashed => stop_leftovers(system, "TERM/10/KILL/5"),
     }
 }
 
 /// Starts keepalived. If somebody else has started it meanwhile, only reloads a changed
 /// configuration.
 pub fn start(system: &System) -> Result<()> {
-    if running(&system.root) == Running::Yes {
-        if system.root.has(UNREAD) {
+    if keepalived_state(&system.root) == KeepalivedState::Running {
+        if system.root.exists(RELOAD_MARKER) {
             reload(system)?;
         }
         return Ok(());
@@ -91,7 +93,7 @@ pub fn start(system: &System) -> Result<()> {
 
     // Orphaned children are killed outright, so that the addresses stay until the new ones take
     // them over. A normal exit would release them and move the metadata server.
-    end_rest(system, "KILL/5")?;
+    stop_leftovers(system, "KILL/5")?;
     control(system, ServiceAction::Start)
 }
 
@@ -102,20 +104,20 @@ pub fn reload(system: &System) -> Result<()> {
 
 /// Stops the processes that remain after a crash, with this `--retry` schedule of
 /// start-stop-daemon.
-fn end_rest(system: &System, schedule: &str) -> Result<()> {
+fn stop_leftovers(system: &System, schedule: &str) -> Result<()> {
     let root = &system.root;
     // A parent that has only lost its PID file restarts its children, so it must be stopped first.
     // Restore the file for that: searching by program would also hit keepalived in containers.
-    if let Some(parent) = first_process(root) {
+    if let Some(parent) = parent_pid(root) {
         files::write(&root.path(PID_FILE), format!("{parent}\n"), 0o644)?;
     }
 
-    let pid_files = [PID_FILE, CHILDREN[0], CHILDREN[1]];
+    let pid_files = [PID_FILE, CHILD_PID_FILES[0], CHILD_PID_FILES[1]];
     for file in pid_files {
-        if root.runs(file, SERVICE) {
+        if root.is_process_running(file, KEEPALIVED_SERVICE) {
             let command = Command::new("start-stop-daemon")
                 .args(["--stop", "--oknodo", "--retry", schedule])
-                .args(["--pidfile", file, "--exec", DAEMON]);
+                .args(["--pidfile", file, "--exec", KEEPALIVED_PROGRAM]);
             system.runner.run(&command)?;
         }
     }
@@ -128,13 +130,13 @@ fn end_rest(system: &System, schedule: &str) -> Result<()> {
 }
 
 /// The PID of the children's parent, if that is still a keepalived.
-fn first_process(root: &Sysroot) -> Option<u32> {
-    let stat = |pid: &str| root.attribute(&format!("/proc/{pid}/stat"));
-    children(root).find_map(|file| {
-        let child = stat(&root.attribute(file)?)?;
+fn parent_pid(root: &Sysroot) -> Option<u32> {
+    let stat = |pid: &str| root.read_trimmed(&format!("/proc/{pid}/stat"));
+    running_child_pid_files(root).find_map(|file| {
+        let child = stat(&root.read_trimmed(file)?)?;
         // After the name come the state and the parent's process id.
         let parent = child.rsplit(')').next()?.split_whitespace().nth(1)?;
-        if !stat(parent)?.contains(&format!(" ({SERVICE}) ")) {
+        if !stat(parent)?.contains(&format!(" ({KEEPALIVED_SERVICE}) ")) {
             return None;
         }
         parent.parse().ok()
@@ -144,11 +146,11 @@ fn first_process(root: &Sysroot) -> Option<u32> {
 /// Runs the init script, and waits until keepalived is in the state that `action` leads to. The
 /// script's output is reported only if that fails.
 fn control(system: &System, action: ServiceAction) -> Result<()> {
-    let stderr = init::force(system, SERVICE, action)?;
+    let stderr = init::force(system, KEEPALIVED_SERVICE, action)?;
     let should_run = action != ServiceAction::Stop;
-    let is_running = || running(&system.root) == Running::Yes;
-    if Wait::new(system.runner, START).until(|| Ok(is_running() == should_run))? {
-        return files::remove(&system.root.path(UNREAD));
+    let is_running = || keepalived_state(&system.root) == KeepalivedState::Running;
+    if Wait::new(system.runner, START_STOP_TIMEOUT).until(|| Ok(is_running() == should_run))? {
+        return files::remove(&system.root.path(RELOAD_MARKER));
     }
 
     let (found, wanted) = if should_run {
@@ -161,10 +163,10 @@ fn control(system: &System, action: ServiceAction) -> Result<()> {
     } else {
         &stderr
     };
-    Err(Class::Failed.error(format!(
-        "{SERVICE}: {found} {} s after `service {SERVICE} {}` (which said: {stderr}), wanted \
-         {wanted}: /var/log/syslog and `{DAEMON} -n -l -D` tell why",
-        START.as_secs(),
+    Err(ErrorClass::Failed.error(format!(
+        "{KEEPALIVED_SERVICE}: {found} {} s after `service {KEEPALIVED_SERVICE} {}` (which said: {stderr}), wanted \
+         {wanted}: /var/log/syslog and `{KEEPALIVED_PROGRAM} -n -l -D` tell why",
+        START_STOP_TIMEOUT.as_secs(),
         action.as_str()
     )))
 }
@@ -176,26 +178,30 @@ mod tests {
     use cias_platform::programs::Fake;
 
     #[test]
-    fn one_whose_first_process_was_killed_is_told_from_one_that_was_stopped() {
+    fn a_crash_is_distinguished_from_a_stop() {
         let child = "/run/vrrp.pid = 8\n/proc/8/stat = 8 (keepalived) S 1\n";
         for (tree, wanted) in [
-            ("/run/\n".to_owned(), Running::No),
+            ("/run/\n".to_owned(), KeepalivedState::Stopped),
             (
                 "/run/keepalived.pid = 7\n/proc/7/stat = 7 (keepalived) S 1\n".to_owned(),
-                Running::Yes,
+                KeepalivedState::Running,
             ),
             (
                 "/run/keepalived.pid = 7\n/proc/7/stat = 7 (sshd) S 1\n".to_owned(),
-                Running::Crashed,
+                KeepalivedState::Crashed,
             ),
-            (child.to_owned(), Running::Crashed),
+            (child.to_owned(), KeepalivedState::Crashed),
             (
                 format!("/run/keepalived.pid = 7\n{child}"),
-                Running::Crashed,
+                KeepalivedState::Crashed,
             ),
-            ("/run/vrrp.pid = 8\n".to_owned(), Running::No),
+            ("/run/vrrp.pid = 8\n".to_owned(), KeepalivedState::Stopped),
         ] {
-            assert_eq!(running(&Tree::from_text(&tree).root()), wanted, "{tree}");
+            assert_eq!(
+                keepalived_state(&Tree::from_text(&tree).root()),
+                wanted,
+                "{tree}"
+            );
         }
     }
 
@@ -207,18 +213,18 @@ mod tests {
             std::fs::write(root.path(PID_FILE), "8").unwrap();
         });
         operation(&fake.on(tree.root())).unwrap();
-        assert!(!tree.root().has(UNREAD));
+        assert!(!tree.root().exists(RELOAD_MARKER));
         fake.lines()
     }
 
-    fn stop(schedule: &str, file: &str) -> String {
+    fn stop_command(schedule: &str, file: &str) -> String {
         format!(
-            "start-stop-daemon --stop --oknodo --retry {schedule} --pidfile {file} --exec {DAEMON}"
+            "start-stop-daemon --stop --oknodo --retry {schedule} --pidfile {file} --exec {KEEPALIVED_PROGRAM}"
         )
     }
 
     #[test]
-    fn what_outlived_its_first_process_is_killed_before_a_start_and_asked_to_end_otherwise() {
+    fn leftovers_are_killed_before_a_start_and_terminated_for_a_stop() {
         let orphan = "/run/keepalived.pid = 7\n/run/vrrp.pid = 8\n/proc/1/stat = 1 (init) S 0\n/proc/8/stat = 8 (keepalived) S 1\n";
         // The parent restarts its children, so it must be stopped first.
         let both = "/run/vrrp.pid = 8\n/proc/8/stat = 8 (keepalived) S 7\n/proc/7/stat = 7 (keepalived) S 1\n";
@@ -232,9 +238,9 @@ mod tests {
                     "KILL/5",
                     Some("service keepalived start"),
                 ),
-                (end, "TERM/10/KILL/5", None),
+                (stop_keepalived, "TERM/10/KILL/5", None),
             ] {
-                let killed = ended.iter().map(|file| stop(schedule, file));
+                let killed = ended.iter().map(|file| stop_command(schedule, file));
                 let wanted: Vec<String> = killed.chain(more.map(ToOwned::to_owned)).collect();
                 assert_eq!(run(files, operation), wanted, "{files}");
             }
@@ -242,11 +248,11 @@ mod tests {
     }
 
     #[test]
-    fn one_that_somebody_else_has_started_by_now_is_left_alone_and_reads_a_new_file() {
+    fn a_running_keepalived_is_only_reloaded() {
         let runs = "/run/keepalived.pid = 7\n/proc/7/stat = 7 (keepalived) S 1\n/run/vrrp.pid = 8\n/proc/8/stat = 8 (keepalived) S 7\n";
         assert_eq!(run(runs, start), [""; 0]);
         assert_eq!(
-            run(&format!("{runs}{UNREAD} = x\n"), start),
+            run(&format!("{runs}{RELOAD_MARKER} = x\n"), start),
             ["service keepalived reload"]
         );
     }

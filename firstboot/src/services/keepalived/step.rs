@@ -7,39 +7,43 @@ use anyhow::{Context, Result};
 use cias_platform::init;
 
 use super::BRIDGE;
-use super::conf::{self, FILE, MANUAL_FILE, MARK, Mode, PROGRAM};
+use super::conf::{
+    self, GENERATED_HEADER, KEEPALIVED_CONF, MANUAL_SWITCH_CONF, SCRIPT_PROGRAM, VrrpMode,
+};
 use super::parse::parse;
-use super::priority::priority;
-use super::service::{self, DAEMON, Running, SERVICE, UNREAD, running};
+use super::priority::vrrp_priority;
+use super::service::{
+    self, KEEPALIVED_PROGRAM, KEEPALIVED_SERVICE, KeepalivedState, RELOAD_MARKER, keepalived_state,
+};
 use crate::cluster::mismatch;
-use crate::facts::{Facts, minimum};
+use crate::facts::{ServerFacts, minimum};
 use crate::host::files;
 use crate::host::system::{Sysroot, System};
-use crate::site::{NodeAddress, Site};
-use crate::state::role::Office;
-use crate::state::step::{Finding, Step};
+use crate::site::{NodeIdentity, Site};
+use crate::state::role::MasterRole;
+use crate::state::step::{Step, StepFinding};
 use crate::state::{journal, runtime};
 
 /// Where a configuration that is not ours is moved to.
-const BEFORE: &str = "/etc/keepalived/keepalived.conf.before";
+const FOREIGN_CONF_BACKUP: &str = "/etc/keepalived/keepalived.conf.before";
 
 /// The directory with the site's secrets. keepalived needs no access to it: the scripts that it
-/// runs without root privileges read [`runtime::FOLDER`].
-const SECRETS: &str = "/etc/cias";
+/// runs without root privileges read [`runtime::RUN_DIR`].
+const SECRETS_DIR: &str = "/etc/cias";
 
 /// This file exists from `cias switch` to this node until `cias release`.
-pub const SWITCHED: &str = "/var/lib/cias/switched";
+pub const MANUAL_SWITCH_MARKER: &str = "/var/lib/cias/switched";
 
-pub struct Keepalived {
+pub struct ConfigureKeepalived {
     site: Site,
-    place: NodeAddress,
+    identity: NodeIdentity,
 }
 
 /// What the runlevel links say about keepalived's init script.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-enum AtBoot {
-    Starts,
-    Held,
+enum BootSetting {
+    Enabled,
+    Disabled,
     /// There are no links.
     #[default]
     Unknown,
@@ -47,18 +51,18 @@ enum AtBoot {
 
 /// The state of keepalived on this node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-struct Seen {
+struct CurrentSetup {
     /// The configuration, if there is one.
-    text: Option<String>,
+    config: Option<String>,
     /// Only root can read the configuration.
     is_secret: bool,
-    running: Running,
-    at_boot: AtBoot,
+    state: KeepalivedState,
+    at_boot: BootSetting,
     /// The running keepalived may not have read the current configuration.
-    is_unread: bool,
+    needs_reload: bool,
     /// The bridge exists. Without it, keepalived 1.2.2 forks endlessly when it starts or reloads
     /// (docs/facts.md 17).
-    has_port: bool,
+    has_bridge: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -74,55 +78,61 @@ enum Action {
 }
 
 impl Action {
-    fn sentence(self) -> String {
+    fn describe(self) -> String {
         match self {
-            Self::SetAside => format!("rename {FILE}, which is not ours, to {BEFORE}"),
-            Self::Write => format!("write {FILE}"),
-            Self::Remove => format!("remove {FILE}"),
-            Self::Enable => format!("let {SERVICE} start at boot"),
-            Self::Disable => format!("keep {SERVICE} from starting at boot"),
-            Self::Start => format!("start {SERVICE}"),
-            Self::Reload => format!("have {SERVICE} read its configuration again"),
-            Self::Stop => format!("stop {SERVICE}"),
+            Self::SetAside => {
+                format!("rename {KEEPALIVED_CONF}, which is not ours, to {FOREIGN_CONF_BACKUP}")
+            }
+            Self::Write => format!("write {KEEPALIVED_CONF}"),
+            Self::Remove => format!("remove {KEEPALIVED_CONF}"),
+            Self::Enable => format!("let {KEEPALIVED_SERVICE} start at boot"),
+            Self::Disable => format!("keep {KEEPALIVED_SERVICE} from starting at boot"),
+            Self::Start => format!("start {KEEPALIVED_SERVICE}"),
+            Self::Reload => format!("have {KEEPALIVED_SERVICE} read its configuration again"),
+            Self::Stop => format!("stop {KEEPALIVED_SERVICE}"),
         }
     }
 }
 
-impl Seen {
-    fn look(root: &Sysroot) -> Result<Self> {
-        let text = files::edited(&root.path(FILE))?;
+impl CurrentSetup {
+    fn read(root: &Sysroot) -> Result<Self> {
+        let text = files::read_editable(&root.path(KEEPALIVED_CONF))?;
         Ok(Self {
-            is_secret: text
-                .as_ref()
-                .is_some_and(|text| files::is(&root.path(FILE), files::encoded(text), 0o600)),
-            text,
-            running: running(root),
-            at_boot: if init::starts(root, SERVICE) {
-                AtBoot::Starts
-            } else if init::is_held(root, SERVICE) {
-                AtBoot::Held
+            is_secret: text.as_ref().is_some_and(|text| {
+                files::has_content(
+                    &root.path(KEEPALIVED_CONF),
+                    files::encode_lossless(text),
+                    0o600,
+                )
+            }),
+            config: text,
+            state: keepalived_state(root),
+            at_boot: if init::is_enabled(root, KEEPALIVED_SERVICE) {
+                BootSetting::Enabled
+            } else if init::is_disabled(root, KEEPALIVED_SERVICE) {
+                BootSetting::Disabled
             } else {
-                AtBoot::Unknown
+                BootSetting::Unknown
             },
-            is_unread: root.has(UNREAD),
-            has_port: root.has(&format!("/sys/class/net/{BRIDGE}")),
+            needs_reload: root.exists(RELOAD_MARKER),
+            has_bridge: root.exists(&format!("/sys/class/net/{BRIDGE}")),
         })
     }
 
     /// The actions that lead to the `wanted` configuration, or with `None` take the node out of
     /// VRRP.
-    fn deeds(&self, wanted: Option<&str>) -> Vec<Action> {
+    fn plan(&self, wanted: Option<&str>) -> Vec<Action> {
         let is_ours = self
-            .text
+            .config
             .as_ref()
-            .is_some_and(|text| text.starts_with(MARK));
+            .is_some_and(|text| text.starts_with(GENERATED_HEADER));
         let mut actions = Vec::new();
 
         let Some(wanted) = wanted else {
-            if self.running != Running::No {
+            if self.state != KeepalivedState::Stopped {
                 actions.push(Action::Stop);
             }
-            if self.at_boot == AtBoot::Starts {
+            if self.at_boot == BootSetting::Enabled {
                 actions.push(Action::Disable);
             }
             if is_ours {
@@ -132,18 +142,18 @@ impl Seen {
         };
 
         let is_correct =
-            is_ours && self.is_secret && self.text.as_deref().and_then(parse) == parse(wanted);
-        if self.text.is_some() && !is_ours {
+            is_ours && self.is_secret && self.config.as_deref().and_then(parse) == parse(wanted);
+        if self.config.is_some() && !is_ours {
             actions.push(Action::SetAside);
         }
         if !is_correct {
             actions.push(Action::Write);
         }
-        if self.at_boot == AtBoot::Held {
+        if self.at_boot == BootSetting::Disabled {
             actions.push(Action::Enable);
         }
 
-        let is_running = self.running == Running::Yes;
+        let is_running = self.state == KeepalivedState::Running;
         // A keepalived with a foreign configuration holds none of our addresses, so it can be
         // restarted. That takes a stop and a start: the init script's `restart` does not wait for
         // the exit, and may leave keepalived stopped.
@@ -151,10 +161,10 @@ impl Seen {
         if needs_restart {
             actions.push(Action::Stop);
         }
-        if self.has_port {
+        if self.has_bridge {
             if !is_running || needs_restart {
                 actions.push(Action::Start);
-            } else if !is_correct || self.is_unread {
+            } else if !is_correct || self.needs_reload {
                 // A reload keeps the addresses in place.
                 actions.push(Action::Reload);
             }
@@ -163,17 +173,17 @@ impl Seen {
     }
 }
 
-impl Keepalived {
-    pub fn new(site: &Site, identity: &NodeAddress) -> Self {
+impl ConfigureKeepalived {
+    pub fn new(site: &Site, identity: &NodeIdentity) -> Self {
         Self {
             site: site.clone(),
-            place: identity.clone(),
+            identity: identity.clone(),
         }
     }
 
     /// Makes this node preempt any other, or gives it its normal priority back.
     pub fn set_manual(&self, system: &System, is_manual: bool) -> Result<()> {
-        let path = system.root.path(SWITCHED);
+        let path = system.root.path(MANUAL_SWITCH_MARKER);
         if is_manual {
             files::write(&path, "", 0o644)?;
         } else {
@@ -184,76 +194,98 @@ impl Keepalived {
     }
 
     /// The configuration that this node should have, or `None` if it takes no part in VRRP.
-    fn wanted(&self, system: &System) -> Result<Option<String>> {
+    fn wanted_config(&self, system: &System) -> Result<Option<String>> {
         if mismatch::excludes_failover(&system.root) {
             return Ok(None);
         }
-        if system.root.has(SWITCHED) {
-            return conf::conf(&self.site, &self.place.name, Mode::Manual, PROGRAM).map(Some);
+        if system.root.exists(MANUAL_SWITCH_MARKER) {
+            return conf::render_config(
+                &self.site,
+                &self.identity.name,
+                VrrpMode::Manual,
+                SCRIPT_PROGRAM,
+            )
+            .map(Some);
         }
 
-        let facts = Facts::gather(&system.root, system.runner);
-        let missing_hardware = || minimum::look(&system.root, &facts.hardware);
-        let priority = priority(&self.site, &facts.who(), &self.place, missing_hardware)?;
+        let facts = ServerFacts::gather(&system.root, system.runner);
+        let missing_hardware = || minimum::check_server(&system.root, &facts.hardware);
+        let priority = vrrp_priority(
+            &self.site,
+            &facts.hardware_id(),
+            &self.identity,
+            missing_hardware,
+        )?;
         if priority == 0 {
             return Ok(None);
         }
-        conf::conf(&self.site, &self.place.name, Mode::Usual(priority), PROGRAM).map(Some)
+        conf::render_config(
+            &self.site,
+            &self.identity.name,
+            VrrpMode::Normal(priority),
+            SCRIPT_PROGRAM,
+        )
+        .map(Some)
     }
 
     /// The configuration for a manual switch, if its file is missing or outdated.
-    fn manual(&self, root: &Sysroot) -> Result<Option<String>> {
-        let text = conf::conf(&self.site, &self.place.name, Mode::Manual, PROGRAM)?;
-        Ok((!files::is(&root.path(MANUAL_FILE), &text, 0o600)).then_some(text))
+    fn outdated_manual_config(&self, root: &Sysroot) -> Result<Option<String>> {
+        let text = conf::render_config(
+            &self.site,
+            &self.identity.name,
+            VrrpMode::Manual,
+            SCRIPT_PROGRAM,
+        )?;
+        Ok((!files::has_content(&root.path(MANUAL_SWITCH_CONF), &text, 0o600)).then_some(text))
     }
 
     /// Whether this is the founder of a cluster that does not vote yet, where no other node can be
     /// Master.
     fn is_only_master(system: &System) -> Result<bool> {
         let role = journal::read(&system.root)?.and_then(|state| state.role);
-        Ok(Office::of(&system.root, role) == Office::Founder)
+        Ok(MasterRole::of(&system.root, role) == MasterRole::Founder)
     }
 
-    fn apply_one(system: &System, action: Action, wanted: &str) -> Result<()> {
+    fn apply_action(system: &System, action: Action, wanted: &str) -> Result<()> {
         let root = &system.root;
-        let file = root.path(FILE);
+        let file = root.path(KEEPALIVED_CONF);
         match action {
-            Action::SetAside => files::rename(&file, &root.path(BEFORE)),
+            Action::SetAside => files::rename(&file, &root.path(FOREIGN_CONF_BACKUP)),
             Action::Write => {
-                files::make_folder(&root.path(runtime::FOLDER), 0o755)?;
-                files::write(&root.path(UNREAD), "", 0o644)?;
+                files::create_dir(&root.path(runtime::RUN_DIR), 0o755)?;
+                files::write(&root.path(RELOAD_MARKER), "", 0o644)?;
                 if let Some(directory) = file.parent().filter(|directory| !directory.exists()) {
-                    files::make_folder(directory, 0o755)?;
+                    files::create_dir(directory, 0o755)?;
                 }
                 files::write(&file, wanted, 0o600)
             }
             Action::Remove => files::remove(&file),
-            Action::Enable => init::enable(system.runner, SERVICE),
-            Action::Disable => init::disable(system.runner, SERVICE),
+            Action::Enable => init::enable(system.runner, KEEPALIVED_SERVICE),
+            Action::Disable => init::disable(system.runner, KEEPALIVED_SERVICE),
             Action::Start => service::start(system),
             Action::Reload => service::reload(system),
-            Action::Stop => service::end(system),
+            Action::Stop => service::stop_keepalived(system),
         }
     }
 
-    fn look(&self, system: &System) -> Result<Finding> {
+    fn check_keepalived(&self, system: &System) -> Result<StepFinding> {
         let vip = self.site.network.vip;
-        if !system.root.has(DAEMON) {
+        if !system.root.exists(KEEPALIVED_PROGRAM) {
             // The package comparison has warned already, and knows whether the cluster has
             // keepalived.
             if mismatch::excludes_failover(&system.root) {
-                return Ok(Finding::done());
+                return Ok(StepFinding::done());
             }
-            return Ok(Finding {
+            return Ok(StepFinding {
                 todo: Vec::new(),
                 warnings: vec![format!(
-                    "keepalived: found no {DAEMON}, so that this node never has the Master's \
+                    "keepalived: found no {KEEPALIVED_PROGRAM}, so that this node never has the Master's \
                      address {vip}: install the package keepalived, and `cias run` sets it up"
                 )],
             });
         }
 
-        let wanted = self.wanted(system)?;
+        let wanted = self.wanted_config(system)?;
         let mut warnings = Vec::new();
         if wanted.is_none() && Self::is_only_master(system)? {
             warnings.push(format!(
@@ -261,8 +293,8 @@ impl Keepalived {
                  {vip}: role.priority or an entry of nodes.machine in site.toml gives it one"
             ));
         }
-        let current = Seen::look(&system.root)?;
-        if wanted.is_some() && !current.has_port {
+        let current = CurrentSetup::read(&system.root)?;
+        if wanted.is_some() && !current.has_bridge {
             warnings.push(format!(
                 "keepalived: found no network port {BRIDGE}, without which it is neither started \
                  nor told to read its configuration: `ifup {BRIDGE}` brings the port up or says \
@@ -270,30 +302,31 @@ impl Keepalived {
             ));
         }
 
-        let actions = current.deeds(wanted.as_deref());
-        let mut todo: Vec<String> = actions.into_iter().map(Action::sentence).collect();
-        if wanted.is_some() && self.manual(&system.root)?.is_some() {
-            todo.push(format!("write {MANUAL_FILE}, for a manual switch"));
+        let actions = current.plan(wanted.as_deref());
+        let mut todo: Vec<String> = actions.into_iter().map(Action::describe).collect();
+        if wanted.is_some() && self.outdated_manual_config(&system.root)?.is_some() {
+            todo.push(format!("write {MANUAL_SWITCH_CONF}, for a manual switch"));
         }
-        Ok(Finding { todo, warnings })
+        Ok(StepFinding { todo, warnings })
     }
 }
 
-/// Whether others than root can access [`SECRETS`], as earlier releases allowed.
-fn is_open(root: &Sysroot) -> bool {
-    std::fs::metadata(root.path(SECRETS)).is_ok_and(|found| found.permissions().mode() & 0o077 != 0)
+/// Whether others than root can access [`SECRETS_DIR`], as earlier releases allowed.
+fn are_secrets_exposed(root: &Sysroot) -> bool {
+    std::fs::metadata(root.path(SECRETS_DIR))
+        .is_ok_and(|found| found.permissions().mode() & 0o077 != 0)
 }
 
-impl Step for Keepalived {
+impl Step for ConfigureKeepalived {
     fn name(&self) -> &'static str {
         "keep the Master's addresses with keepalived"
     }
 
-    fn check(&self, system: &System) -> Result<Finding> {
-        let mut finding = self.look(system)?;
-        if is_open(&system.root) {
+    fn check(&self, system: &System) -> Result<StepFinding> {
+        let mut finding = self.check_keepalived(system)?;
+        if are_secrets_exposed(&system.root) {
             finding.todo.push(format!(
-                "close {SECRETS}, where the site's secrets are, to everybody but root"
+                "close {SECRETS_DIR}, where the site's secrets are, to everybody but root"
             ));
         }
         Ok(finding)
@@ -301,24 +334,24 @@ impl Step for Keepalived {
 
     fn apply(&self, system: &System) -> Result<Vec<String>> {
         let root = &system.root;
-        if is_open(root) {
-            files::make_folder(&root.path(SECRETS), 0o700)?;
+        if are_secrets_exposed(root) {
+            files::create_dir(&root.path(SECRETS_DIR), 0o700)?;
         }
-        if !root.has(DAEMON) {
+        if !root.exists(KEEPALIVED_PROGRAM) {
             return Ok(Vec::new());
         }
 
-        let wanted = self.wanted(system)?;
-        for action in Seen::look(root)?.deeds(wanted.as_deref()) {
-            Self::apply_one(system, action, wanted.as_deref().unwrap_or_default())
-                .with_context(|| action.sentence())?;
+        let wanted = self.wanted_config(system)?;
+        for action in CurrentSetup::read(root)?.plan(wanted.as_deref()) {
+            Self::apply_action(system, action, wanted.as_deref().unwrap_or_default())
+                .with_context(|| action.describe())?;
         }
 
         if wanted.is_some()
-            && let Some(text) = self.manual(root)?
+            && let Some(text) = self.outdated_manual_config(root)?
         {
-            files::make_folder(&root.path(SECRETS), 0o700)?;
-            files::write(&root.path(MANUAL_FILE), text, 0o600)?;
+            files::create_dir(&root.path(SECRETS_DIR), 0o700)?;
+            files::write(&root.path(MANUAL_SWITCH_CONF), text, 0o600)?;
         }
         Ok(Vec::new())
     }

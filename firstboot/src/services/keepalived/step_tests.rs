@@ -9,7 +9,7 @@ use crate::state::step;
 use crate::tree::Tree;
 use cias_platform::programs::Fake;
 
-const SHARED: &str = "[role]\npriority = 50\n";
+const PRIORITY_50: &str = "[role]\npriority = 50\n";
 
 /// A node on which the package was just installed: keepalived starts at boot and has no
 /// configuration.
@@ -38,7 +38,7 @@ fn move_link(root: &Sysroot, from: &str, to: &str) {
 }
 
 /// Fakes of the programs that the step runs.
-fn commands(tree: &Tree) -> Fake {
+fn fake_programs(tree: &Tree) -> Fake {
     let with = |effect: fn(&Sysroot)| {
         let root = tree.root();
         move || effect(&root)
@@ -66,29 +66,29 @@ fn commands(tree: &Tree) -> Fake {
 /// Runs the step as the engine does, and returns the commands.
 fn run(tree: &Tree, more: &str, fake: &Fake) -> Result<Vec<String>> {
     let site = example_with(more);
-    step::tests::run(
-        &Keepalived::new(&site, &site.founder_place(None)),
+    step::tests::run_step_to_completion(
+        &ConfigureKeepalived::new(&site, &site.founder_identity(None)),
         &fake.on(tree.root()),
     )?;
     Ok(fake.lines())
 }
 
-fn lines(tree: &Tree, more: &str) -> Vec<String> {
-    run(tree, more, &commands(tree)).unwrap()
+fn commands_run(tree: &Tree, more: &str) -> Vec<String> {
+    run(tree, more, &fake_programs(tree)).unwrap()
 }
 
-fn text(tree: &Tree) -> String {
-    tree.root().text(FILE).unwrap()
+fn config_text(tree: &Tree) -> String {
+    tree.root().read_text(KEEPALIVED_CONF).unwrap()
 }
 
 #[test]
-fn where_it_is_not_installed_a_warning_says_so_and_nothing_is_done() {
+fn without_keepalived_there_is_a_warning_and_no_action() {
     let tree = Tree::from_text("");
-    let fake = commands(&tree);
-    assert_eq!(run(&tree, SHARED, &fake).unwrap(), [""; 0]);
+    let fake = fake_programs(&tree);
+    assert_eq!(run(&tree, PRIORITY_50, &fake).unwrap(), [""; 0]);
     let site = example_site();
     let system = fake.on(tree.root());
-    let found = Keepalived::new(&site, &site.founder_place(None))
+    let found = ConfigureKeepalived::new(&site, &site.founder_identity(None))
         .check(&system)
         .unwrap();
     assert!(
@@ -98,35 +98,41 @@ fn where_it_is_not_installed_a_warning_says_so_and_nothing_is_done() {
 }
 
 #[test]
-fn it_is_configured_once_and_read_anew_when_the_site_changes() {
+fn keepalived_is_configured_once_and_reloaded_when_the_site_changes() {
     let tree = installed();
-    assert_eq!(lines(&tree, SHARED), ["service keepalived start"]);
-    assert!(
-        files::is(&tree.root().path(FILE), text(&tree), 0o600)
-            && text(&tree).contains("priority 50\n")
-    );
-    assert_eq!(lines(&tree, SHARED), [""; 0]);
     assert_eq!(
-        lines(&tree, "[role]\npriority = 60\n"),
+        commands_run(&tree, PRIORITY_50),
+        ["service keepalived start"]
+    );
+    assert!(
+        files::has_content(
+            &tree.root().path(KEEPALIVED_CONF),
+            config_text(&tree),
+            0o600
+        ) && config_text(&tree).contains("priority 50\n")
+    );
+    assert_eq!(commands_run(&tree, PRIORITY_50), [""; 0]);
+    assert_eq!(
+        commands_run(&tree, "[role]\npriority = 60\n"),
         ["service keepalived reload"]
     );
 
     // A file with the same meaning is left alone.
-    let same = text(&tree).replace("    priority", "  priority ");
-    files::write(&tree.root().path(FILE), &same, 0o600).unwrap();
-    assert_eq!(lines(&tree, "[role]\npriority = 60\n"), [""; 0]);
+    let same = config_text(&tree).replace("    priority", "  priority ");
+    files::write(&tree.root().path(KEEPALIVED_CONF), &same, 0o600).unwrap();
+    assert_eq!(commands_run(&tree, "[role]\npriority = 60\n"), [""; 0]);
 
     // A file that others can read is replaced.
-    files::write(&tree.root().path(FILE), same, 0o644).unwrap();
+    files::write(&tree.root().path(KEEPALIVED_CONF), same, 0o644).unwrap();
     assert_eq!(
-        lines(&tree, "[role]\npriority = 60\n"),
+        commands_run(&tree, "[role]\npriority = 60\n"),
         ["service keepalived reload"]
     );
 
     // A keepalived that has stopped is started.
     set_running(&tree.root(), false);
     assert_eq!(
-        lines(&tree, "[role]\npriority = 60\n"),
+        commands_run(&tree, "[role]\npriority = 60\n"),
         ["service keepalived start"]
     );
 }
@@ -134,69 +140,77 @@ fn it_is_configured_once_and_read_anew_when_the_site_changes() {
 #[test]
 fn a_file_that_cannot_be_read_is_not_written_over() {
     let tree = installed();
-    fs::create_dir_all(tree.root().path(FILE)).unwrap();
-    let error = run(&tree, SHARED, &commands(&tree)).unwrap_err();
+    fs::create_dir_all(tree.root().path(KEEPALIVED_CONF)).unwrap();
+    let error = run(&tree, PRIORITY_50, &fake_programs(&tree)).unwrap_err();
     assert!(format!("{error:#}").contains("reading "), "{error:#}");
 }
 
 #[test]
 fn with_priority_0_it_neither_runs_nor_starts_at_boot_and_comes_back_with_another() {
     let tree = installed();
-    lines(&tree, SHARED);
+    commands_run(&tree, PRIORITY_50);
     let none = "[role]\npriority = 0\n";
     assert_eq!(
-        lines(&tree, none),
+        commands_run(&tree, none),
         ["service keepalived stop", "update-rc.d keepalived disable"]
     );
-    assert!(!tree.root().has(FILE));
-    assert_eq!(lines(&tree, none), [""; 0]);
+    assert!(!tree.root().exists(KEEPALIVED_CONF));
+    assert_eq!(commands_run(&tree, none), [""; 0]);
     assert_eq!(
-        lines(&tree, SHARED),
+        commands_run(&tree, PRIORITY_50),
         ["update-rc.d keepalived enable", "service keepalived start"]
     );
 }
 
 #[test]
-fn what_somebody_else_configured_is_kept_beside() {
+fn a_foreign_configuration_is_kept_as_a_backup() {
     let tree = installed();
     set_running(&tree.root(), true);
     fs::create_dir_all(tree.root().path("/etc/keepalived")).unwrap();
-    fs::write(tree.root().path(FILE), "vrrp_instance X {\n}\n").unwrap();
+    fs::write(tree.root().path(KEEPALIVED_CONF), "vrrp_instance X {\n}\n").unwrap();
     assert_eq!(
-        lines(&tree, SHARED),
+        commands_run(&tree, PRIORITY_50),
         ["service keepalived stop", "service keepalived start"]
     );
-    assert_eq!(tree.root().text(BEFORE).unwrap(), "vrrp_instance X {\n}\n");
+    assert_eq!(
+        tree.root().read_text(FOREIGN_CONF_BACKUP).unwrap(),
+        "vrrp_instance X {\n}\n"
+    );
 }
 
 #[test]
-fn one_that_was_killed_before_the_new_file_was_read_has_it_read() {
+fn an_interrupted_reload_is_repeated() {
     let tree = installed();
-    lines(&tree, SHARED);
-    run(&tree, "[role]\npriority = 60\n", &commands(&tree).cut_at(0)).unwrap_err();
-    assert!(text(&tree).contains("priority 60\n"));
+    commands_run(&tree, PRIORITY_50);
+    run(
+        &tree,
+        "[role]\npriority = 60\n",
+        &fake_programs(&tree).cut_at(0),
+    )
+    .unwrap_err();
+    assert!(config_text(&tree).contains("priority 60\n"));
     assert_eq!(
-        lines(&tree, "[role]\npriority = 60\n"),
+        commands_run(&tree, "[role]\npriority = 60\n"),
         ["service keepalived reload"]
     );
-    assert_eq!(lines(&tree, "[role]\npriority = 60\n"), [""; 0]);
+    assert_eq!(commands_run(&tree, "[role]\npriority = 60\n"), [""; 0]);
 }
 
 #[test]
 fn wherever_the_power_goes_the_next_boot_ends_the_same() {
-    for (more, count) in [(SHARED, 1), ("[role]\npriority = 0\n", 2)] {
+    for (more, count) in [(PRIORITY_50, 1), ("[role]\npriority = 0\n", 2)] {
         for cut_point in 0..2 * count {
             let tree = installed();
-            set_running(&tree.root(), more != SHARED);
-            let cut = run(&tree, more, &commands(&tree).cut_at(cut_point));
+            set_running(&tree.root(), more != PRIORITY_50);
+            let cut = run(&tree, more, &fake_programs(&tree).cut_at(cut_point));
             assert!(cut.is_err(), "{cut_point}");
             // The boot starts what is enabled, and empties `/run`.
-            set_running(&tree.root(), tree.root().has("/etc/rc2.d/S20keepalived"));
-            let _ = fs::remove_file(tree.root().path(UNREAD));
-            lines(&tree, more);
+            set_running(&tree.root(), tree.root().exists("/etc/rc2.d/S20keepalived"));
+            let _ = fs::remove_file(tree.root().path(RELOAD_MARKER));
+            commands_run(&tree, more);
             assert_eq!(
-                running(&tree.root()) == Running::Yes,
-                more == SHARED,
+                keepalived_state(&tree.root()) == KeepalivedState::Running,
+                more == PRIORITY_50,
                 "{cut_point}"
             );
         }
@@ -204,12 +218,12 @@ fn wherever_the_power_goes_the_next_boot_ends_the_same() {
 }
 
 #[test]
-fn one_that_does_not_come_up_is_an_error_with_what_its_script_said() {
+fn a_failed_start_reports_the_scripts_output() {
     let tree = installed();
     let fake = Fake::default()
         .fails("ethtool", 71, "no")
         .fails("service", 1, "no such interface");
-    let error = run(&tree, SHARED, &fake).unwrap_err();
+    let error = run(&tree, PRIORITY_50, &fake).unwrap_err();
     let message = format!("{error:#}");
     assert!(
         message.contains("does not run 15 s after") && message.contains("no such interface"),
@@ -221,62 +235,62 @@ fn one_that_does_not_come_up_is_an_error_with_what_its_script_said() {
 #[test]
 fn the_configuration_of_a_manual_switch_lies_ready_where_the_node_takes_part() {
     let tree = installed();
-    run(&tree, SHARED, &commands(&tree)).unwrap();
-    let text = tree.root().text(MANUAL_FILE).unwrap();
-    let mode = tree.root().path(MANUAL_FILE);
+    run(&tree, PRIORITY_50, &fake_programs(&tree)).unwrap();
+    let text = tree.root().read_text(MANUAL_SWITCH_CONF).unwrap();
+    let mode = tree.root().path(MANUAL_SWITCH_CONF);
     assert!(
-        text.contains("priority 254") && files::is(&mode, &text, 0o600),
+        text.contains("priority 254") && files::has_content(&mode, &text, 0o600),
         "{text}"
     );
     let none = installed();
-    run(&none, "[role]\npriority = 0\n", &commands(&none)).unwrap();
-    assert!(!none.root().has(MANUAL_FILE));
+    run(&none, "[role]\npriority = 0\n", &fake_programs(&none)).unwrap();
+    assert!(!none.root().exists(MANUAL_SWITCH_CONF));
 }
 
 #[test]
-fn the_folder_of_the_secrets_is_roots_alone_on_nodes_that_were_set_up_before_too() {
+fn the_secrets_directory_is_restricted_to_root_on_older_nodes_too() {
     let mode = |tree: &Tree| {
-        fs::metadata(tree.root().path(SECRETS))
+        fs::metadata(tree.root().path(SECRETS_DIR))
             .unwrap()
             .permissions()
             .mode()
             & 0o7777
     };
     for (what, tree, more) in [
-        ("without the directory", installed(), SHARED),
+        ("without the directory", installed(), PRIORITY_50),
         (
             "without keepalived",
             Tree::from_text("/etc/cias/\n"),
-            SHARED,
+            PRIORITY_50,
         ),
         ("with priority 0", installed(), "[role]\npriority = 0\n"),
-        ("with keepalived", installed(), SHARED),
+        ("with keepalived", installed(), PRIORITY_50),
     ] {
         if what != "without the directory" {
-            files::make_folder(&tree.root().path(SECRETS), 0o755).unwrap();
+            files::create_dir(&tree.root().path(SECRETS_DIR), 0o755).unwrap();
         }
-        run(&tree, more, &commands(&tree)).unwrap();
+        run(&tree, more, &fake_programs(&tree)).unwrap();
         assert_eq!(mode(&tree), 0o700, "{what}");
     }
 }
 
 #[test]
-fn it_is_neither_started_nor_reloaded_before_its_port_is_there() {
+fn keepalived_is_neither_started_nor_reloaded_without_the_bridge() {
     let tree = installed();
     let port = tree.root().path("/sys/class/net/vmbr0");
     let warnings = |tree: &Tree| {
-        let site = example_with(SHARED);
-        let fake = commands(tree);
+        let site = example_with(PRIORITY_50);
+        let fake = fake_programs(tree);
         let system = fake.on(tree.root());
-        Keepalived::new(&site, &site.founder_place(None))
+        ConfigureKeepalived::new(&site, &site.founder_identity(None))
             .check(&system)
             .unwrap()
             .warnings
     };
     fs::remove_dir(&port).unwrap();
-    assert_eq!(lines(&tree, SHARED), [""; 0]);
+    assert_eq!(commands_run(&tree, PRIORITY_50), [""; 0]);
     assert!(
-        text(&tree).contains("priority 50\n"),
+        config_text(&tree).contains("priority 50\n"),
         "its configuration is ready"
     );
     assert!(
@@ -286,24 +300,27 @@ fn it_is_neither_started_nor_reloaded_before_its_port_is_there() {
     );
 
     fs::create_dir(&port).unwrap();
-    assert_eq!(lines(&tree, SHARED), ["service keepalived start"]);
+    assert_eq!(
+        commands_run(&tree, PRIORITY_50),
+        ["service keepalived start"]
+    );
     assert_eq!(warnings(&tree), [""; 0]);
 
     fs::remove_dir(&port).unwrap();
-    assert_eq!(lines(&tree, "[role]\npriority = 60\n"), [""; 0]);
+    assert_eq!(commands_run(&tree, "[role]\npriority = 60\n"), [""; 0]);
     assert_eq!(
-        lines(&tree, "[role]\npriority = 0\n")[0],
+        commands_run(&tree, "[role]\npriority = 0\n")[0],
         "service keepalived stop",
         "it may end"
     );
 
     fs::create_dir(&port).unwrap();
-    lines(&tree, SHARED);
+    commands_run(&tree, PRIORITY_50);
     fs::remove_dir(&port).unwrap();
-    lines(&tree, "[role]\npriority = 60\n");
+    commands_run(&tree, "[role]\npriority = 60\n");
     fs::create_dir(&port).unwrap();
     assert_eq!(
-        lines(&tree, "[role]\npriority = 60\n"),
+        commands_run(&tree, "[role]\npriority = 60\n"),
         ["service keepalived reload"]
     );
 }

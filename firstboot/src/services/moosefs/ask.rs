@@ -11,54 +11,57 @@ use super::decide::Chunkserver;
 use super::dialect::Dialect;
 
 /// The metadata server's port for mounts and queries.
-pub const PORT: u16 = 9421;
+pub const MASTER_CLIENT_PORT: u16 = 9421;
 
 /// The timeout for connecting, and for each read or write.
-const LIMIT: Duration = Duration::from_secs(5);
+const IO_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The message type that requests the chunkserver list. A reply's type is its request's plus one.
-pub(super) const LIST: u32 = 500;
+pub(super) const LIST_CHUNKSERVERS: u32 = 500;
 
 /// The message type of a keep-alive, which may arrive at any time.
-const NOTHING: u32 = 0;
+const KEEP_ALIVE: u32 = 0;
 
 /// An upper bound on the size of a reply, well above any chunkserver list.
-const LONGEST: usize = 1 << 20;
+const MAX_REPLY_BYTES: usize = 1 << 20;
 
 /// Whether the TCP port accepts connections.
-pub fn answers(address: Ipv4Addr, port: u16) -> bool {
+pub fn is_port_open(address: Ipv4Addr, port: u16) -> bool {
     connect(SocketAddrV4::new(address, port)).is_ok()
 }
 
 /// Whether the metadata server answers a request. An open port does not prove that, because the
 /// kernel accepts connections for a server that hangs.
-pub fn responds(server: SocketAddrV4) -> bool {
-    question(server, LIST, &[]).is_ok()
+pub fn is_master_responsive(server: SocketAddrV4) -> bool {
+    send_request(server, LIST_CHUNKSERVERS, &[]).is_ok()
 }
 
 fn connect(server: SocketAddrV4) -> Result<TcpStream> {
-    Ok(TcpStream::connect_timeout(&SocketAddr::V4(server), LIMIT)?)
+    Ok(TcpStream::connect_timeout(
+        &SocketAddr::V4(server),
+        IO_TIMEOUT,
+    )?)
 }
 
 /// Lists all chunkservers that the metadata server knows, including disconnected ones.
-pub fn chunkservers(dialect: &dyn Dialect, server: SocketAddrV4) -> Result<Vec<Chunkserver>> {
-    send(server, LIST, &[])
-        .and_then(|mut stream| read(dialect, &mut stream))
+pub fn list_chunkservers(dialect: &dyn Dialect, server: SocketAddrV4) -> Result<Vec<Chunkserver>> {
+    send_message(server, LIST_CHUNKSERVERS, &[])
+        .and_then(|mut stream| read_chunkserver_list(dialect, &mut stream))
         .with_context(|| format!("asking mfsmaster at {server} for its chunkservers"))
 }
 
 /// Sends a request and returns the body of the reply.
-pub(super) fn question(server: SocketAddrV4, kind: u32, body: &[u8]) -> Result<Vec<u8>> {
-    send(server, kind, body)
-        .and_then(|mut stream| answer(kind + 1, &mut stream))
+pub(super) fn send_request(server: SocketAddrV4, kind: u32, body: &[u8]) -> Result<Vec<u8>> {
+    send_message(server, kind, body)
+        .and_then(|mut stream| read_reply(kind + 1, &mut stream))
         .with_context(|| format!("asking mfsmaster at {server}"))
 }
 
 /// Sends a message on a new connection.
-pub(super) fn send(server: SocketAddrV4, kind: u32, body: &[u8]) -> Result<TcpStream> {
+pub(super) fn send_message(server: SocketAddrV4, kind: u32, body: &[u8]) -> Result<TcpStream> {
     let mut stream = connect(server)?;
-    stream.set_read_timeout(Some(LIMIT))?;
-    stream.set_write_timeout(Some(LIMIT))?;
+    stream.set_read_timeout(Some(IO_TIMEOUT))?;
+    stream.set_write_timeout(Some(IO_TIMEOUT))?;
 
     let length = u32::try_from(body.len())?;
     stream.write_all(&[&kind.to_be_bytes(), &length.to_be_bytes(), body].concat())?;
@@ -72,14 +75,14 @@ fn read_u32(stream: &mut impl Read) -> Result<u32> {
 }
 
 /// Reads the body of the next message, which must be of the `wanted` type. Skips keep-alives.
-fn answer(wanted: u32, stream: &mut impl Read) -> Result<Vec<u8>> {
+fn read_reply(wanted: u32, stream: &mut impl Read) -> Result<Vec<u8>> {
     let length = loop {
         let kind = read_u32(stream)?;
         let length = usize::try_from(read_u32(stream)?)?;
         match (kind, length) {
-            _ if kind == wanted && length <= LONGEST => break length,
-            (NOTHING, 0) => {}
-            (NOTHING, 4) => {
+            _ if kind == wanted && length <= MAX_REPLY_BYTES => break length,
+            (KEEP_ALIVE, 0) => {}
+            (KEEP_ALIVE, 4) => {
                 read_u32(stream)?;
             }
             _ => bail!("found message {kind} of {length} bytes, wanted {wanted}"),
@@ -91,22 +94,25 @@ fn answer(wanted: u32, stream: &mut impl Read) -> Result<Vec<u8>> {
     Ok(body)
 }
 
-fn read(dialect: &dyn Dialect, stream: &mut impl Read) -> Result<Vec<Chunkserver>> {
-    let records = answer(LIST + 1, stream)?;
+fn read_chunkserver_list(
+    dialect: &dyn Dialect,
+    stream: &mut impl Read,
+) -> Result<Vec<Chunkserver>> {
+    let records = read_reply(LIST_CHUNKSERVERS + 1, stream)?;
     let length = records.len();
-    let size = dialect.record();
+    let size = dialect.chunkserver_record_size();
     ensure!(
         length % size == 0,
         "found a list of {length} bytes, wanted records of {size} as version {} has them",
         dialect.version().trim_end_matches('.')
     );
 
-    Ok(records.chunks_exact(size).map(chunkserver).collect())
+    Ok(records.chunks_exact(size).map(parse_chunkserver).collect())
 }
 
 /// Parses the start of a chunkserver record, which is the same in every version: a flag byte whose
 /// lowest bit means "disconnected", three bytes of version, and the address.
-pub(super) fn chunkserver(record: &[u8]) -> Chunkserver {
+pub(super) fn parse_chunkserver(record: &[u8]) -> Chunkserver {
     let mut address = [0; 4];
     address.copy_from_slice(&record[4..8]);
     Chunkserver {
@@ -123,7 +129,7 @@ mod tests {
     /// A chunkserver record captured from 3.0.117.
     const RECORDED: &str = "000300ea0afe000124ce0001000000000400f00000000000384000000000000000000000000000000000000000000000000000000000000000000000000000000000000000";
 
-    fn bytes(hex: &str) -> Vec<u8> {
+    fn decode_hex(hex: &str) -> Vec<u8> {
         (0..hex.len())
             .step_by(2)
             .map(|at| u8::from_str_radix(&hex[at..at + 2], 16).unwrap())
@@ -136,8 +142,8 @@ mod tests {
     }
 
     #[test]
-    fn each_dialects_list_is_read_and_what_is_none_is_an_error() {
-        let recorded = bytes(RECORDED);
+    fn parses_each_dialects_list_and_rejects_malformed_replies() {
+        let recorded = decode_hex(RECORDED);
         let mut disconnected_record = recorded.clone();
         (disconnected_record[0], disconnected_record[7]) = (5, 2);
         let connected = Chunkserver {
@@ -149,22 +155,31 @@ mod tests {
             is_connected: false,
         };
 
-        let list = message(LIST + 1, &[recorded.clone(), disconnected_record].concat());
+        let list = message(
+            LIST_CHUNKSERVERS + 1,
+            &[recorded.clone(), disconnected_record].concat(),
+        );
         assert_eq!(
-            read(&V3_0, &mut &list[..]).unwrap(),
+            read_chunkserver_list(&V3_0, &mut &list[..]).unwrap(),
             [connected, disconnected]
         );
-        assert_eq!(read(&V3_0, &mut &message(LIST + 1, b"")[..]).unwrap(), []);
-        let one = message(LIST + 1, &recorded[..54]);
-        assert_eq!(read(&V1_6, &mut &one[..]).unwrap(), [connected]);
+        assert_eq!(
+            read_chunkserver_list(&V3_0, &mut &message(LIST_CHUNKSERVERS + 1, b"")[..]).unwrap(),
+            []
+        );
+        let one = message(LIST_CHUNKSERVERS + 1, &recorded[..54]);
+        assert_eq!(
+            read_chunkserver_list(&V1_6, &mut &one[..]).unwrap(),
+            [connected]
+        );
         let with_keep_alives = [
-            message(NOTHING, b""),
-            message(NOTHING, &[0; 4]),
+            message(KEEP_ALIVE, b""),
+            message(KEEP_ALIVE, &[0; 4]),
             one.clone(),
         ]
         .concat();
         assert_eq!(
-            read(&V1_6, &mut &with_keep_alives[..]).unwrap(),
+            read_chunkserver_list(&V1_6, &mut &with_keep_alives[..]).unwrap(),
             [connected]
         );
 
@@ -173,11 +188,18 @@ mod tests {
             (message(777, b"xx"), "message 777 of 2 bytes"),
             (list[..40].to_vec(), "failed to fill"),
             (
-                [(LIST + 1).to_be_bytes(), u32::MAX.to_be_bytes()].concat(),
+                [
+                    (LIST_CHUNKSERVERS + 1).to_be_bytes(),
+                    u32::MAX.to_be_bytes(),
+                ]
+                .concat(),
                 "message 501 of 4294967295",
             ),
         ] {
-            let error = format!("{:#}", read(&V3_0, &mut &answer[..]).unwrap_err());
+            let error = format!(
+                "{:#}",
+                read_chunkserver_list(&V3_0, &mut &answer[..]).unwrap_err()
+            );
             assert!(error.contains(wanted), "{error}");
         }
     }

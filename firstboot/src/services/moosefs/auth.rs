@@ -8,47 +8,47 @@ use anyhow::Result;
 use cias_platform::pmxcfs;
 use cias_platform::pmxcfs::cias::{CHUNKSERVER_AUTH, MOOSEFS_CREATED};
 
-use super::config_file::File;
-use super::parse::{parse, setting};
-use super::{DATA, metadata};
+use super::config_file::ConfigFile;
+use super::parse::{normalized_lines, split_setting};
+use super::{MFS_DATA_DIR, metadata};
 use crate::host::system::Sysroot;
 use crate::host::{files, hex};
 use crate::site::Site;
 use crate::site::region::keyed_hash;
 
 /// The setting that holds the code, in the configuration of both daemons.
-pub const KEY: &str = "AUTH_CODE";
+pub const AUTH_CODE_KEY: &str = "AUTH_CODE";
 
 /// Derives the site's code from the one key that `cias rotate` leaves unchanged, so that all nodes
 /// agree on the code at all times.
-pub fn code(site: &Site) -> Result<String> {
-    let hash = keyed_hash(site.secrets.key_of_disks(), "cias chunkserver", b"")?;
+pub fn site_auth_code(site: &Site) -> Result<String> {
+    let hash = keyed_hash(site.secrets.data_disk_key(), "cias chunkserver", b"")?;
     Ok(hex::encode(hash))
 }
 
 /// The code in the text of a configuration file, if it has one.
-pub fn code_in(text: &str) -> Option<String> {
-    let lines = parse(text);
+pub fn parse_auth_code(text: &str) -> Option<String> {
+    let lines = normalized_lines(text);
     let (_, code) = lines
         .iter()
-        .filter_map(|line| setting(line))
-        .find(|(key, _)| *key == KEY)?;
+        .filter_map(|line| split_setting(line))
+        .find(|(key, _)| *key == AUTH_CODE_KEY)?;
     Some(code.to_owned())
 }
 
 /// The code in this node's `file`, if it has one.
-pub fn configured_code(root: &Sysroot, file: File) -> Option<String> {
-    code_in(&root.attribute(&file.path())?)
+pub fn configured_code(root: &Sysroot, file: ConfigFile) -> Option<String> {
+    parse_auth_code(&root.read_trimmed(&file.path())?)
 }
 
 /// Whether the metadata server must require the code. While `/etc/pve` is unavailable, this node
 /// keeps its current setting.
 pub fn is_required(root: &Sysroot) -> bool {
-    cluster_decision(root).unwrap_or_else(|| configured_code(root, File::Master).is_some())
+    cluster_setting(root).unwrap_or_else(|| configured_code(root, ConfigFile::Master).is_some())
 }
 
 /// What `/etc/pve` says about requiring the code, or `None` if that cannot be read.
-fn cluster_decision(root: &Sysroot) -> Option<bool> {
+fn cluster_setting(root: &Sysroot) -> Option<bool> {
     if !pmxcfs::is_mounted(root) {
         return None;
     }
@@ -60,8 +60,8 @@ fn cluster_decision(root: &Sysroot) -> Option<bool> {
 
     // The founder creates the marker together with the file system, and other nodes may be
     // configured before that. So a cluster that has no file system yet requires the code.
-    let names = metadata::names(root, DATA).ok()?;
-    let has_metadata = !metadata::known(names.iter().map(String::as_str)).is_empty();
+    let names = metadata::list_directory(root, MFS_DATA_DIR).ok()?;
+    let has_metadata = !metadata::metadata_files(names.iter().map(String::as_str)).is_empty();
     Some(!exists(MOOSEFS_CREATED)? && !has_metadata)
 }
 

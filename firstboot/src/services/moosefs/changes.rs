@@ -6,20 +6,20 @@ use std::collections::BTreeMap;
 use anyhow::{Result, ensure};
 
 /// For how many seconds the metadata server locks a chunk for its writer.
-const LOCKED: u64 = 120;
+const CHUNK_LOCK_SECONDS: u64 = 120;
 
 /// The number of the change in a line.
-pub fn number(line: &[u8]) -> Option<u64> {
+pub fn change_number(line: &[u8]) -> Option<u64> {
     let word = line.split(|byte| *byte == b':').next()?;
     std::str::from_utf8(word).ok()?.parse().ok()
 }
 
 /// The intact lines of a log, with their change numbers. A power cut can leave zeros, or a line
 /// without a newline.
-pub fn lines(log: &[u8]) -> impl DoubleEndedIterator<Item = (u64, &[u8])> {
+pub fn intact_lines(log: &[u8]) -> impl DoubleEndedIterator<Item = (u64, &[u8])> {
     let all = log.split_inclusive(|byte| *byte == b'\n');
     all.filter(|line| line.ends_with(b"\n") && !line.contains(&0) && !is_torn(line))
-        .filter_map(|line| Some((number(line)?, line)))
+        .filter_map(|line| Some((change_number(line)?, line)))
 }
 
 /// Whether a restarted metalogger has appended a change to a line that it had not finished. The
@@ -48,7 +48,7 @@ struct Change<'a> {
     rest: &'a str,
 }
 
-fn parts(line: &[u8]) -> Option<Change<'_>> {
+fn parse_change(line: &[u8]) -> Option<Change<'_>> {
     let (_number, entry) = std::str::from_utf8(line).ok()?.split_once(": ")?;
     let (time, call) = entry.split_once('|')?;
     let (operation, rest) = call.split_once('(')?;
@@ -61,31 +61,31 @@ fn parts(line: &[u8]) -> Option<Change<'_>> {
 
 /// Whether the line changes something that a user can see. A metadata server logs the other
 /// operations by itself, even without clients.
-pub fn is_by_a_user(line: &[u8]) -> bool {
+pub fn is_user_change(line: &[u8]) -> bool {
     const OPERATIONS: [&str; 11] = [
         "APPEND", "ATTR", "CREATE", "LENGTH", "LINK", "MOVE", "SNAPSHOT", "SYMLINK", "TRUNC",
         "UNLINK", "WRITE",
     ];
-    parts(line).is_some_and(|change| OPERATIONS.contains(&change.operation))
+    parse_change(line).is_some_and(|change| OPERATIONS.contains(&change.operation))
 }
 
 /// The Unix time of the change in a line.
-pub fn time(line: &[u8]) -> Option<u64> {
-    parts(line).map(|change| change.time)
+pub fn change_time(line: &[u8]) -> Option<u64> {
+    parse_change(line).map(|change| change.time)
 }
 
 /// Whether the line begins a write to a chunk.
-pub fn changes_a_chunk(line: &[u8]) -> bool {
-    parts(line).is_some_and(|change| matches!(change.operation, "WRITE" | "TRUNC"))
+pub fn is_chunk_write(line: &[u8]) -> bool {
+    parse_change(line).is_some_and(|change| matches!(change.operation, "WRITE" | "TRUNC"))
 }
 
 /// The changes that several logs together add to a metadata file.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub struct Joined {
+pub struct MergedChanges {
     /// The changes that the file lacks, each once, up to the first one that no log has.
     pub log: Vec<u8>,
     /// The number of the next change, which is the version of the metadata after `log`.
-    pub next: u64,
+    pub next_version: u64,
     /// Lines to append to `log` that unlock every chunk that was being written. The writer may
     /// never have learned that it got the lock, and would wait two minutes for it.
     pub unlocks: Vec<u8>,
@@ -93,9 +93,12 @@ pub struct Joined {
 
 /// Merges `logs` for a metadata file of version `base`. Two different lines with the same number
 /// come from two histories, which is an error.
-pub fn join<'a>(logs: impl IntoIterator<Item = &'a [u8]>, base: u64) -> Result<Joined> {
+pub fn merge_logs<'a>(
+    logs: impl IntoIterator<Item = &'a [u8]>,
+    base: u64,
+) -> Result<MergedChanges> {
     let mut by_number = BTreeMap::new();
-    for (number, line) in logs.into_iter().flat_map(lines) {
+    for (number, line) in logs.into_iter().flat_map(intact_lines) {
         let is_same = *by_number.entry(number).or_insert(line) == line;
         ensure!(
             is_same || number < base,
@@ -103,17 +106,19 @@ pub fn join<'a>(logs: impl IntoIterator<Item = &'a [u8]>, base: u64) -> Result<J
         );
     }
 
-    let mut joined = Joined {
-        next: base,
-        ..Joined::default()
+    let mut joined = MergedChanges {
+        next_version: base,
+        ..MergedChanges::default()
     };
-    while let Some(line) = by_number.get(&joined.next) {
+    while let Some(line) = by_number.get(&joined.next_version) {
         joined.log.extend(*line);
-        joined.next += 1;
+        joined.next_version += 1;
     }
 
-    let applied = by_number.range(..joined.next).map(|(_, line)| *line);
-    joined.unlocks = unlock_lines(applied, joined.next);
+    let applied = by_number
+        .range(..joined.next_version)
+        .map(|(_, line)| *line);
+    joined.unlocks = unlock_lines(applied, joined.next_version);
     Ok(joined)
 }
 
@@ -121,7 +126,7 @@ pub fn join<'a>(logs: impl IntoIterator<Item = &'a [u8]>, base: u64) -> Result<J
 fn unlock_lines<'a>(applied: impl Iterator<Item = &'a [u8]>, first_number: u64) -> Vec<u8> {
     let mut locked_since = BTreeMap::new();
     let mut now = 0;
-    for change in applied.filter_map(parts) {
+    for change in applied.filter_map(parse_change) {
         now = change.time;
         match change.operation {
             "WRITE" | "TRUNC" => {
@@ -135,7 +140,7 @@ fn unlock_lines<'a>(applied: impl Iterator<Item = &'a [u8]>, first_number: u64) 
             _ => {}
         }
     }
-    locked_since.retain(|_, since| *since + LOCKED > now);
+    locked_since.retain(|_, since| *since + CHUNK_LOCK_SECONDS > now);
 
     let mut unlocks = Vec::new();
     for (number, chunk) in (first_number..).zip(locked_since.keys()) {
@@ -148,12 +153,12 @@ fn unlock_lines<'a>(applied: impl Iterator<Item = &'a [u8]>, first_number: u64) 
 mod tests {
     use super::*;
 
-    fn joined(logs: &[&str], base: u64) -> Result<Joined> {
-        join(logs.iter().map(|log| log.as_bytes()), base)
+    fn merged(logs: &[&str], base: u64) -> Result<MergedChanges> {
+        merge_logs(logs.iter().map(|log| log.as_bytes()), base)
     }
 
     #[test]
-    fn logs_are_joined_from_the_base_to_the_first_hole() {
+    fn logs_are_merged_from_the_base_to_the_first_gap() {
         for (logs, wanted, next) in [
             (&["4: a\n5: b\n6: c\n"][..], "5: b\n6: c\n", 7),
             (&["6: c\n7: d\n", "5: b\n6: c\n"], "5: b\n6: c\n7: d\n", 8),
@@ -181,9 +186,9 @@ mod tests {
             (&["5:9: 1|C(3)\n"], "", 5),
             (&["5: 1|A(a: 2|b)\n"], "5: 1|A(a: 2|b)\n", 6),
         ] {
-            let found = joined(logs, 5).unwrap();
+            let found = merged(logs, 5).unwrap();
             assert_eq!(
-                (&found.log[..], found.next),
+                (&found.log[..], found.next_version),
                 (wanted.as_bytes(), next),
                 "{logs:?}"
             );
@@ -192,7 +197,7 @@ mod tests {
 
     #[test]
     fn two_histories_are_refused() {
-        let error = joined(&["5: b\n", "5: other\n"], 5)
+        let error = merged(&["5: b\n", "5: other\n"], 5)
             .unwrap_err()
             .to_string();
         assert!(error.contains("change 5"), "{error}");
@@ -203,7 +208,7 @@ mod tests {
         let log = "3: 100|WRITE(1,0,1):70\n4: 290|WRITE(2,0,1):71\n5: 300|WRITE(3,0,1):72\n\
                    6: 300|WRITE(4,0,1,0):73\n7: 301|UNLOCK(72)\n9: 302|UNLOCK(73)\n";
         assert_eq!(
-            joined(&[log], 5).unwrap().unlocks,
+            merged(&[log], 5).unwrap().unlocks,
             b"8: 301|UNLOCK(71)\n9: 301|UNLOCK(73)\n"
         );
     }

@@ -4,39 +4,39 @@ use std::net::{Ipv4Addr, SocketAddrV4};
 
 use anyhow::{Context, Result, ensure};
 
-use super::ask::{self, LIST};
+use super::ask::{self, LIST_CHUNKSERVERS};
 use super::dialect::Dialect;
-use super::{CHUNKS, SERVERS, detect};
+use super::{CHUNKSERVER_PORT, MASTER_CHUNKSERVER_PORT, detect};
 use crate::host::system::Sysroot;
 use crate::site::Site;
 
 // Message types of the metadata server's protocol.
-const SPACE: u32 = 101;
-const MATRIX: u32 = 516;
-const REMOVE: u32 = 524;
+const REPORT_SPACE: u32 = 101;
+const GET_CHUNK_MATRIX: u32 = 516;
+const REMOVE_CHUNKSERVER: u32 = 524;
 
 /// Goals and copies are counted from 0 to 10.
-const SIDE: usize = 11;
+const MATRIX_SIDE: usize = 11;
 
 /// The size of one table of chunks.
-const TABLE_BYTES: usize = SIDE * SIDE * 4;
+const TABLE_BYTES: usize = MATRIX_SIDE * MATRIX_SIDE * 4;
 
 /// How many tables version 4 has. The first two are those of the earlier versions.
-const TABLES: usize = 8;
+const V4_TABLE_COUNT: usize = 8;
 
 /// A client for the metadata server's statistics.
-pub struct Server {
+pub struct MetadataClient {
     address: SocketAddrV4,
     dialect: &'static dyn Dialect,
 }
 
 /// The disk usage of a chunkserver. Sizes are in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Usage {
+pub struct ChunkserverUsage {
     pub address: Ipv4Addr,
     pub is_connected: bool,
     /// An upper bound on the data that the chunkserver stores.
-    pub held: u64,
+    pub stored: u64,
     /// The total size of its disks, excluding those that are being drained.
     pub size: u64,
     /// The free space on the disks that count towards `size`.
@@ -45,13 +45,13 @@ pub struct Usage {
 
 /// Chunk counts, with a row for each goal and a column for each actual number of copies.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Matrix(Vec<u64>);
+pub struct ChunkMatrix(Vec<u64>);
 
-impl Matrix {
+impl ChunkMatrix {
     /// How many chunks have fewer copies than their goal, and fewer than `enough`.
-    pub fn short(&self, enough: usize) -> u64 {
+    pub fn under_replicated(&self, enough: usize) -> u64 {
         self.0
-            .chunks(SIDE)
+            .chunks(MATRIX_SIDE)
             .enumerate()
             .flat_map(|(goal, row)| &row[..goal.min(enough)])
             .sum()
@@ -59,39 +59,39 @@ impl Matrix {
 
     /// How many chunks have no copy at all.
     pub fn missing(&self) -> u64 {
-        self.short(1)
+        self.under_replicated(1)
     }
 
     /// How many chunks in use have at most `copies` copies, whatever their goal.
     pub fn with_at_most(&self, copies: usize) -> u64 {
         self.0
-            .chunks(SIDE)
+            .chunks(MATRIX_SIDE)
             .skip(1)
             .flat_map(|row| row.iter().take(copies + 1))
             .sum()
     }
 }
 
-fn number(bytes: &[u8]) -> u64 {
+fn big_endian(bytes: &[u8]) -> u64 {
     bytes
         .iter()
         .fold(0, |sum, byte| sum << 8 | u64::from(*byte))
 }
 
-impl Server {
+impl MetadataClient {
     /// The site's metadata server, reached at the VIP.
-    pub fn of(root: &Sysroot, site: &Site) -> Result<Self> {
-        let dialect = detect::dialect(root)?.context("MooseFS is not installed")?;
+    pub fn at_vip(root: &Sysroot, site: &Site) -> Result<Self> {
+        let dialect = detect::installed_dialect(root)?.context("MooseFS is not installed")?;
         Ok(Self {
-            address: SocketAddrV4::new(site.network.vip, ask::PORT),
+            address: SocketAddrV4::new(site.network.vip, ask::MASTER_CLIENT_PORT),
             dialect,
         })
     }
 
     /// The metadata server on this node, reached over loopback even before clients are let in.
-    pub fn here(dialect: &'static dyn Dialect) -> Self {
+    pub fn on_loopback(dialect: &'static dyn Dialect) -> Self {
         Self {
-            address: SocketAddrV4::new(Ipv4Addr::LOCALHOST, ask::PORT),
+            address: SocketAddrV4::new(Ipv4Addr::LOCALHOST, ask::MASTER_CLIENT_PORT),
             dialect,
         }
     }
@@ -101,7 +101,7 @@ impl Server {
     ///
     /// After a start, 1.6.27 creates no chunk until some chunkserver reports its size a second
     /// time, which takes up to a minute (docs/facts.md 18).
-    pub fn repeat_size(&self) -> Result<bool> {
+    pub fn repeat_size_report(&self) -> Result<bool> {
         let sizes = self
             .usage()?
             .into_iter()
@@ -110,76 +110,76 @@ impl Server {
             return Ok(false);
         };
 
-        let address = SocketAddrV4::new(*self.address.ip(), SERVERS);
+        let address = SocketAddrV4::new(*self.address.ip(), MASTER_CHUNKSERVER_PORT);
         let used_and_total = size.to_be_bytes().repeat(2);
-        ask::send(address, SPACE, &used_and_total)?;
+        ask::send_message(address, REPORT_SPACE, &used_and_total)?;
         Ok(true)
     }
 
     /// The usage of all chunkservers, including disconnected ones.
-    pub fn usage(&self) -> Result<Vec<Usage>> {
-        let reply = ask::question(self.address, LIST, &[])?;
-        let records = reply.chunks_exact(self.dialect.record());
+    pub fn usage(&self) -> Result<Vec<ChunkserverUsage>> {
+        let reply = ask::send_request(self.address, LIST_CHUNKSERVERS, &[])?;
+        let records = reply.chunks_exact(self.dialect.chunkserver_record_size());
         Ok(records.map(|record| self.parse_usage(record)).collect())
     }
 
-    fn parse_usage(&self, record: &[u8]) -> Usage {
+    fn parse_usage(&self, record: &[u8]) -> ChunkserverUsage {
         const CHUNK_BYTES: u64 = 64 << 20;
 
-        let sizes = &record[self.dialect.figures()..];
-        let used = number(&sizes[0..8]);
-        let size = number(&sizes[8..16]);
-        let chunks = number(&sizes[16..20]);
-        let used_on_draining_disks = number(&sizes[20..28]);
-        let chunks_on_draining_disks = number(&sizes[36..40]);
+        let sizes = &record[self.dialect.usage_offset()..];
+        let used = big_endian(&sizes[0..8]);
+        let size = big_endian(&sizes[8..16]);
+        let chunks = big_endian(&sizes[16..20]);
+        let used_on_draining_disks = big_endian(&sizes[20..28]);
+        let chunks_on_draining_disks = big_endian(&sizes[36..40]);
 
         // The reserve on each disk counts as used, so the chunk count may give the tighter bound.
         let held =
             (used + used_on_draining_disks).min((chunks + chunks_on_draining_disks) * CHUNK_BYTES);
-        let chunkserver = ask::chunkserver(record);
-        Usage {
+        let chunkserver = ask::parse_chunkserver(record);
+        ChunkserverUsage {
             address: chunkserver.address,
             is_connected: chunkserver.is_connected,
-            held,
+            stored: held,
             size,
             free: size.saturating_sub(used),
         }
     }
 
     /// Counts the chunks. Copies on disks that are being drained count only with `counts_drained`.
-    pub fn matrix(&self, counts_drained: bool) -> Result<Matrix> {
+    pub fn chunk_matrix(&self, counts_drained: bool) -> Result<ChunkMatrix> {
         let index = u8::from(!counts_drained);
         let (request, start, length) = if self.dialect.needs_all_chunk_tables() {
             // A byte of status comes before the tables.
             (
                 vec![],
                 1 + usize::from(index) * TABLE_BYTES,
-                1 + TABLES * TABLE_BYTES,
+                1 + V4_TABLE_COUNT * TABLE_BYTES,
             )
         } else {
             (vec![index], 0, TABLE_BYTES)
         };
 
-        let reply = ask::question(self.address, MATRIX, &request)?;
+        let reply = ask::send_request(self.address, GET_CHUNK_MATRIX, &request)?;
         ensure!(
             reply.len() == length,
             "found a table of chunks of {} bytes, wanted {length}",
             reply.len()
         );
 
-        Ok(Matrix(
+        Ok(ChunkMatrix(
             reply[start..start + TABLE_BYTES]
                 .chunks(4)
-                .map(number)
+                .map(big_endian)
                 .collect(),
         ))
     }
 
     /// Removes a disconnected chunkserver from the list, so that 3.0 and 4 stop waiting for it
     /// before they replicate its chunks.
-    pub fn forget(&self, node: Ipv4Addr) -> Result<()> {
-        let address_and_port = [&node.octets()[..], &CHUNKS.to_be_bytes()].concat();
-        ask::question(self.address, REMOVE, &address_and_port)?;
+    pub fn remove_chunkserver(&self, node: Ipv4Addr) -> Result<()> {
+        let address_and_port = [&node.octets()[..], &CHUNKSERVER_PORT.to_be_bytes()].concat();
+        ask::send_request(self.address, REMOVE_CHUNKSERVER, &address_and_port)?;
         Ok(())
     }
 }
@@ -193,7 +193,7 @@ mod tests {
     use super::*;
 
     /// A stand-in for a 4.57.5 metadata server that replies to one request with `answer(body)`.
-    fn version_4(answer: fn(&[u8]) -> Vec<u8>) -> Server {
+    fn stand_in_v4(answer: fn(&[u8]) -> Vec<u8>) -> MetadataClient {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
         let address = SocketAddrV4::new(Ipv4Addr::LOCALHOST, listener.local_addr().unwrap().port());
         std::thread::spawn(move || {
@@ -208,7 +208,7 @@ mod tests {
             header[4..].copy_from_slice(&u32::try_from(body.len()).unwrap().to_be_bytes());
             stream.write_all(&[&header[..], &body].concat()).unwrap();
         });
-        Server {
+        MetadataClient {
             address,
             dialect: &V4,
         }
@@ -219,7 +219,7 @@ mod tests {
         // The first 36 of the 73 bytes that 4.57.5 answered for a chunkserver with one chunk.
         const RECORDED: &str =
             "0004390a0afe00010afe000124ce0001000000000000500000000002ed35c00000000001";
-        let server = version_4(|_| {
+        let server = stand_in_v4(|_| {
             let byte = |at| u8::from_str_radix(&RECORDED[at..at + 2], 16).unwrap();
             (0..RECORDED.len())
                 .step_by(2)
@@ -230,10 +230,10 @@ mod tests {
 
         let held = 20_480;
         let size = 12_569_657_344;
-        let wanted = Usage {
+        let wanted = ChunkserverUsage {
             address: [10, 254, 0, 1].into(),
             is_connected: true,
-            held,
+            stored: held,
             size,
             free: size - held,
         };
@@ -248,24 +248,24 @@ mod tests {
             if request.len() == 1 {
                 return vec![0; TABLE_BYTES];
             }
-            let mut all = vec![0; 1 + TABLES * TABLE_BYTES];
+            let mut all = vec![0; 1 + V4_TABLE_COUNT * TABLE_BYTES];
             for (table, goal, copies) in [(0, 2, 1), (1, 2, 0)] {
-                all[1 + table * TABLE_BYTES + (goal * SIDE + copies) * 4 + 3] = 7;
+                all[1 + table * TABLE_BYTES + (goal * MATRIX_SIDE + copies) * 4 + 3] = 7;
             }
             all
         };
 
         for (counts_drained, wanted) in [(true, (7, 0)), (false, (7, 7))] {
-            let matrix = version_4(seven_chunks_on_a_drained_disk)
-                .matrix(counts_drained)
+            let matrix = stand_in_v4(seven_chunks_on_a_drained_disk)
+                .chunk_matrix(counts_drained)
                 .unwrap();
-            assert_eq!((matrix.short(2), matrix.missing()), wanted);
+            assert_eq!((matrix.under_replicated(2), matrix.missing()), wanted);
         }
     }
 
     #[test]
     fn chunks_are_short_of_their_goal_or_of_what_is_possible() {
-        let mut matrix = Matrix(vec![0; SIDE * SIDE]);
+        let mut matrix = ChunkMatrix(vec![0; MATRIX_SIDE * MATRIX_SIDE]);
         for (goal, copies, count) in [
             (0, 0, 1),
             (2, 0, 10),
@@ -273,10 +273,14 @@ mod tests {
             (2, 2, 1000),
             (3, 2, 10_000),
         ] {
-            matrix.0[goal * SIDE + copies] = count;
+            matrix.0[goal * MATRIX_SIDE + copies] = count;
         }
         assert_eq!(
-            [matrix.missing(), matrix.short(2), matrix.short(9)],
+            [
+                matrix.missing(),
+                matrix.under_replicated(2),
+                matrix.under_replicated(9)
+            ],
             [10, 110, 10_110]
         );
         assert_eq!(

@@ -3,73 +3,79 @@
 use anyhow::Result;
 use serde_json::{Value, json};
 
-use super::config_file::FOLDER;
-use super::data_disks::{DataDisk, State};
+use super::config_file::MFS_CONFIG_DIR;
+use super::data_disks::{DataDisk, DiskAccess};
 use super::dialect::Dialect;
-use super::{DATA, MASTER, USER, auth, retention};
+use super::{MASTER_HOSTNAME, MFS_DATA_DIR, MFS_USER, auth, retention};
 use crate::host::render::render;
-use crate::site::{NodeAddress, Site};
+use crate::site::{NodeIdentity, Site};
 
-pub use super::config_file::File; // shim
+pub use super::config_file::ConfigFile; // shim
 
 /// While this file exists, the chunks of all disks of this node are copied to other nodes.
-pub const DRAINING: &str = "/var/lib/cias/draining";
+pub const DRAIN_MARKER: &str = "/var/lib/cias/draining";
 
 const MIB: u64 = 1 << 20;
 
 /// The smallest reserve on a disk is one chunk.
-const CHUNK: u64 = 64;
+const MIN_RESERVE_MIB: u64 = 64;
 
-const MOST: u64 = 16 * 1024;
+const MAX_RESERVE_MIB: u64 = 16 * 1024;
 
 /// The space in MiB that the chunkserver leaves free on a disk of `size` bytes: 5 %, but at least
 /// one chunk and at most 16 GiB.
-pub fn room(size: u64) -> u64 {
-    (size / MIB / 20).clamp(CHUNK, MOST)
+pub fn reserve_mib(size: u64) -> u64 {
+    (size / MIB / 20).clamp(MIN_RESERVE_MIB, MAX_RESERVE_MIB)
 }
 
-fn template(file: File) -> &'static str {
+fn template(file: ConfigFile) -> &'static str {
     match file {
-        File::Master => include_str!("../../../../overlay/templates/mfsmaster.cfg.j2"),
-        File::Exports => include_str!("../../../../overlay/templates/mfsexports.cfg.j2"),
-        File::Metalogger => include_str!("../../../../overlay/templates/mfsmetalogger.cfg.j2"),
-        File::Chunkserver => {
+        ConfigFile::Master => include_str!("../../../../overlay/templates/mfsmaster.cfg.j2"),
+        ConfigFile::Exports => include_str!("../../../../overlay/templates/mfsexports.cfg.j2"),
+        ConfigFile::Metalogger => {
+            include_str!("../../../../overlay/templates/mfsmetalogger.cfg.j2")
+        }
+        ConfigFile::Chunkserver => {
             include_str!("../../../../overlay/templates/mfschunkserver.cfg.j2")
         }
-        File::Disks => include_str!("../../../../overlay/templates/mfshdd.cfg.j2"),
+        ConfigFile::Disks => include_str!("../../../../overlay/templates/mfshdd.cfg.j2"),
     }
 }
 
 /// The line for `disk` in `mfshdd.cfg`.
 fn disk_line(dialect: &dyn Dialect, disk: &DataDisk) -> String {
     // `*` makes MooseFS copy the disk's chunks to other disks.
-    let drain_flag = if disk.state == State::ReadOnly {
+    let drain_flag = if disk.state == DiskAccess::ReadOnly {
         "*"
     } else {
         ""
     };
-    if dialect.limits_each_disk() {
-        format!("{drain_flag}{} -{}MiB", disk.point, room(disk.size))
+    if dialect.has_reserve_per_disk() {
+        format!(
+            "{drain_flag}{} -{}MiB",
+            disk.mount_point,
+            reserve_mib(disk.size)
+        )
     } else {
-        format!("{drain_flag}{}", disk.point)
+        format!("{drain_flag}{}", disk.mount_point)
     }
 }
 
 /// Renders `file` for one node. With `requires_auth` the metadata server refuses chunkservers that
 /// lack the site's code.
-pub fn conf(
+pub fn render_config(
     dialect: &dyn Dialect,
-    file: File,
+    file: ConfigFile,
     site: &Site,
-    identity: &NodeAddress,
+    identity: &NodeIdentity,
     disks: &[DataDisk],
     requires_auth: bool,
 ) -> Result<String> {
-    let common_reserve = if dialect.limits_each_disk() {
+    let common_reserve = if dialect.has_reserve_per_disk() {
         None
     } else {
         // 1.6.27 has one reserve for all disks, which must fit the smallest.
-        disks.iter().map(|disk| room(disk.size)).min()
+        disks.iter().map(|disk| reserve_mib(disk.size)).min()
     };
 
     // 1.6.27's chunkserver does not start if it cannot lock one of its disks.
@@ -77,24 +83,24 @@ pub fn conf(
     let disk_lines: Vec<String> = usable.map(|disk| disk_line(dialect, disk)).collect();
 
     let mut settings: Vec<Value> = dialect
-        .own(file)
+        .specific_settings(file)
         .iter()
         .map(|(key, value)| json!({"key": key, "value": value}))
         .collect();
-    let has_code = file == File::Chunkserver || (file == File::Master && requires_auth);
+    let has_code = file == ConfigFile::Chunkserver || (file == ConfigFile::Master && requires_auth);
     if has_code && dialect.can_authenticate() {
-        settings.push(json!({"key": auth::KEY, "value": auth::code(site)?}));
+        settings.push(json!({"key": auth::AUTH_CODE_KEY, "value": auth::site_auth_code(site)?}));
     }
 
     let values = json!({
-        "user": USER,
-        "data": DATA,
-        "folder": FOLDER,
-        "master": MASTER,
+        "user": MFS_USER,
+        "data": MFS_DATA_DIR,
+        "folder": MFS_CONFIG_DIR,
+        "master": MASTER_HOSTNAME,
         "address": identity.address,
         "own": settings,
         "networks": site.moosefs.networks,
-        "export": dialect.export(),
+        "export": dialect.export_options(),
         "disks": disk_lines,
         "room": common_reserve,
         "back_logs": retention::BACK_LOGS,
@@ -104,31 +110,31 @@ pub fn conf(
 
 #[cfg(test)]
 mod tests {
-    use super::super::config_file::MARK;
-    use super::super::dialect::ALL;
-    use super::super::keys::TABLE;
-    use super::super::parse::{parse, setting};
+    use super::super::config_file::GENERATED_HEADER;
+    use super::super::dialect::ALL_DIALECTS;
+    use super::super::keys::KNOWN_SETTINGS;
+    use super::super::parse::{normalized_lines, split_setting};
     use super::*;
     use crate::site::from_text;
     use crate::site::testing::{example, example_site};
 
-    fn rendered(dialect: &dyn Dialect, file: File) -> String {
+    fn rendered(dialect: &dyn Dialect, file: ConfigFile) -> String {
         let site = example_site();
         let disk = |name: &str, size| DataDisk {
-            point: format!("/data/{name}"),
+            mount_point: format!("/data/{name}"),
             size,
-            state: State::Good,
+            state: DiskAccess::ReadWrite,
         };
         let disks = [
             disk("disk1", 1 << 29),
             disk("disk2", 1 << 37),
             disk("disk3", 1 << 42),
         ];
-        conf(
+        render_config(
             dialect,
             file,
             &site,
-            &site.founder_place(None),
+            &site.founder_identity(None),
             &disks,
             true,
         )
@@ -137,9 +143,9 @@ mod tests {
 
     /// With `CIAS_WRITE_FIXTURES=1` the expected files are rewritten: review the difference.
     #[test]
-    fn files_are_rendered_as_they_were() {
-        for dialect in ALL {
-            for file in File::ALL {
+    fn rendered_files_match_the_fixtures() {
+        for dialect in ALL_DIALECTS {
+            for file in ConfigFile::ALL {
                 let text = rendered(dialect, file);
                 let directory = format!("moosefs-{}", dialect.version().trim_end_matches('.'));
                 let path = format!(
@@ -157,7 +163,7 @@ mod tests {
                     std::fs::read_to_string(&path).unwrap_or_default(),
                     "{path}"
                 );
-                assert!(text.starts_with(MARK), "{text}");
+                assert!(text.starts_with(GENERATED_HEADER), "{text}");
             }
         }
     }
@@ -165,18 +171,24 @@ mod tests {
     #[test]
     fn every_setting_is_one_of_its_dialects_and_each_is_used() {
         let mut used = Vec::new();
-        for dialect in ALL {
-            for file in [File::Master, File::Metalogger, File::Chunkserver] {
-                for line in parse(&rendered(dialect, file)) {
+        for dialect in ALL_DIALECTS {
+            for file in [
+                ConfigFile::Master,
+                ConfigFile::Metalogger,
+                ConfigFile::Chunkserver,
+            ] {
+                for line in normalized_lines(&rendered(dialect, file)) {
                     // Without blanks around the sign 1.6.27 rejects the whole file.
-                    let (key, _) = setting(&line).unwrap_or_else(|| panic!("{line}"));
-                    let row = TABLE.iter().find(|row| row.file == file && row.key == key);
+                    let (key, _) = split_setting(&line).unwrap_or_else(|| panic!("{line}"));
+                    let row = KNOWN_SETTINGS
+                        .iter()
+                        .find(|row| row.file == file && row.key == key);
                     let row = row.unwrap_or_else(|| panic!("{key} of {file:?} is not listed"));
                     assert!(
                         if dialect.version() == "1.6.27" {
-                            row.old
+                            row.in_v1_6
                         } else {
-                            row.new
+                            row.in_v3_and_later
                         },
                         "{row:?}"
                     );
@@ -185,7 +197,7 @@ mod tests {
             }
         }
 
-        for row in TABLE {
+        for row in KNOWN_SETTINGS {
             assert!(
                 used.contains(&(row.file, row.key.to_owned())),
                 "{row:?} is in the table and not used"
@@ -197,22 +209,22 @@ mod tests {
     fn each_network_of_the_site_may_mount_and_see_the_trash() {
         let networks = "[moosefs]\nnetworks = [\"10.254.0.0/16\", \"192.0.2.0/24\"]\n";
         let site = from_text(&format!("{}{networks}", example())).unwrap();
-        for dialect in ALL {
-            let text = conf(
+        for dialect in ALL_DIALECTS {
+            let text = render_config(
                 dialect,
-                File::Exports,
+                ConfigFile::Exports,
                 &site,
-                &site.founder_place(None),
+                &site.founder_identity(None),
                 &[],
                 true,
             )
             .unwrap();
             let one = "10.254.0.0/16";
             let other = "192.0.2.0/24";
-            let line = |network: &str| format!("{network} / {}", dialect.export());
+            let line = |network: &str| format!("{network} / {}", dialect.export_options());
             let trash = |network: &str| format!("{network} . rw");
             assert_eq!(
-                parse(&text),
+                normalized_lines(&text),
                 [line(one), trash(one), line(other), trash(other)]
             );
         }
@@ -222,38 +234,41 @@ mod tests {
     fn a_disk_that_cannot_be_written_is_marked_and_one_that_cannot_be_read_left_out() {
         let site = example_site();
         let disk = |name: &str, state| DataDisk {
-            point: format!("/data/{name}"),
+            mount_point: format!("/data/{name}"),
             size: 1 << 37,
             state,
         };
         let disks = [
-            disk("1", State::Good),
-            disk("2", State::ReadOnly),
-            disk("3", State::Unreadable),
+            disk("1", DiskAccess::ReadWrite),
+            disk("2", DiskAccess::ReadOnly),
+            disk("3", DiskAccess::Unreadable),
         ];
         let text = |dialect| {
-            conf(
+            render_config(
                 dialect,
-                File::Disks,
+                ConfigFile::Disks,
                 &site,
-                &site.founder_place(None),
+                &site.founder_identity(None),
                 &disks,
                 true,
             )
             .unwrap()
         };
-        assert_eq!(parse(&text(ALL[0])), ["/data/1", "*/data/2"]);
         assert_eq!(
-            parse(&text(ALL[1])),
+            normalized_lines(&text(ALL_DIALECTS[0])),
+            ["/data/1", "*/data/2"]
+        );
+        assert_eq!(
+            normalized_lines(&text(ALL_DIALECTS[1])),
             ["/data/1 -6553MiB", "*/data/2 -6553MiB"]
         );
     }
 
     #[test]
-    fn room_is_left_for_a_chunk_at_least_and_not_for_a_thousand() {
+    fn the_reserve_is_five_percent_within_bounds() {
         let gib = 1 << 30;
         for (size, wanted) in [(0, 64), (gib, 64), (40 * gib, 2048), (4096 * gib, 16384)] {
-            assert_eq!(room(size), wanted, "{size}");
+            assert_eq!(reserve_mib(size), wanted, "{size}");
         }
     }
 }

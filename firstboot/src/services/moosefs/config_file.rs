@@ -1,13 +1,13 @@
 //! Names the configuration files of `MooseFS`.
 
-pub const FOLDER: &str = "/etc/mfs";
+pub const MFS_CONFIG_DIR: &str = "/etc/mfs";
 
 /// The first characters of every file that this program has written.
-pub const MARK: &str = "# Written by cias ";
+pub const GENERATED_HEADER: &str = "# Written by cias ";
 
 /// A configuration file of `MooseFS`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum File {
+pub enum ConfigFile {
     /// The metadata server.
     Master,
     /// Who may mount.
@@ -20,7 +20,7 @@ pub enum File {
     Disks,
 }
 
-impl File {
+impl ConfigFile {
     pub const ALL: [Self; 5] = [
         Self::Master,
         Self::Exports,
@@ -40,6 +40,6 @@ impl File {
     }
 
     pub fn path(self) -> String {
-        format!("{FOLDER}/{}", self.name())
+        format!("{MFS_CONFIG_DIR}/{}", self.name())
     }
 }

@@ -5,76 +5,79 @@ use std::io::ErrorKind;
 
 use anyhow::Result;
 
-use crate::facts::disks::Source;
+use crate::facts::disks::DiskSource;
 use crate::host::mounts;
 use crate::host::system::{Sysroot, System};
-use crate::services::disks::FOLDER;
+use crate::services::disks::DATA_DIR;
 
 /// A data disk of the chunkserver.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DataDisk {
     /// The mount point.
-    pub point: String,
+    pub mount_point: String,
     /// The size in bytes.
     pub size: u64,
-    pub state: State,
+    pub state: DiskAccess,
 }
 
 impl DataDisk {
     /// Whether a chunkserver can at least read the disk.
     pub fn is_usable(&self) -> bool {
-        self.state != State::Unreadable
+        self.state != DiskAccess::Unreadable
     }
 }
 
 /// What a chunkserver can do with a data disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum State {
-    Good,
+pub enum DiskAccess {
+    ReadWrite,
     /// The chunks can be read, but no new ones written.
     ReadOnly,
     Unreadable,
 }
 
 /// The data disks that are mounted now, sorted by mount point.
-pub fn data_disks(system: &System) -> Result<Vec<DataDisk>> {
+pub fn mounted_data_disks(system: &System) -> Result<Vec<DataDisk>> {
     let mut data_disks = Vec::new();
-    for disk in Source::machine(system.runner).below(&system.root).disks()? {
+    for disk in DiskSource::of_this_server(system.runner)
+        .with_root(&system.root)
+        .disks()?
+    {
         for mount_point in disk.mounts.iter().filter(|path| is_data_mount(path)) {
             data_disks.push(DataDisk {
-                point: mount_point.clone(),
+                mount_point: mount_point.clone(),
                 size: disk.size,
                 state: probe_access(&system.root, mount_point),
             });
         }
     }
 
-    data_disks.sort_by(|one, other| one.point.cmp(&other.point));
-    data_disks.dedup_by(|one, other| one.point == other.point);
+    data_disks.sort_by(|one, other| one.mount_point.cmp(&other.mount_point));
+    data_disks.dedup_by(|one, other| one.mount_point == other.mount_point);
     Ok(data_disks)
 }
 
-/// Whether `mount_point` lies directly below [`FOLDER`].
+/// Whether `mount_point` lies directly below [`DATA_DIR`].
 fn is_data_mount(mount_point: &str) -> bool {
     let name = mount_point
-        .strip_prefix(FOLDER)
+        .strip_prefix(DATA_DIR)
         .and_then(|rest| rest.strip_prefix('/'));
     name.is_some_and(|name| !name.is_empty() && !name.contains('/'))
 }
 
 /// Tries what a chunkserver does first with a disk: list its top directory and find its lock file.
-fn probe_access(root: &Sysroot, mount_point: &str) -> State {
+fn probe_access(root: &Sysroot, mount_point: &str) -> DiskAccess {
     let path = root.path(mount_point);
     let can_list = fs::read_dir(&path).is_ok_and(|mut entries| entries.all(|entry| entry.is_ok()));
     let lock_is_broken = fs::symlink_metadata(path.join(".lock"))
         .is_err_and(|error| error.kind() != ErrorKind::NotFound);
 
     if !can_list || lock_is_broken {
-        State::Unreadable
+        DiskAccess::Unreadable
     } else if is_read_only(root, mount_point) {
-        State::ReadOnly
+        DiskAccess::ReadOnly
     } else {
-        State::Good
+        DiskAccess::ReadWrite
     }
 }
 

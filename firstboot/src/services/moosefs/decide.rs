@@ -4,38 +4,38 @@
 use std::net::Ipv4Addr;
 
 use super::metadata;
-use crate::host::outcome::Class;
+use crate::host::outcome::ErrorClass;
 
 /// Every sign of existing metadata that the founder could collect.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Known {
+pub struct MetadataEvidence {
     /// Version of [`metadata::ENDED`], if there is such a file.
-    pub ended: Option<u64>,
+    pub saved_version: Option<u64>,
     /// Version of [`metadata::RUNNING`], if there is such a file.
-    pub running: Option<u64>,
+    pub running_version: Option<u64>,
     /// Names of all files on this node that are a sign of metadata.
-    pub here: Vec<String>,
+    pub local_files: Vec<String>,
     /// This node's data disks that have chunks on them.
-    pub chunks: Vec<String>,
+    pub disks_with_chunks: Vec<String>,
     /// This node's data disks that cannot be read, and so may have chunks.
-    pub unreadable: Vec<String>,
+    pub unreadable_disks: Vec<String>,
     /// Other nodes that have metadata, such as a metalogger's copy.
-    pub elsewhere: Vec<String>,
+    pub nodes_with_metadata: Vec<String>,
     /// Nodes that could not be asked.
-    pub silent: Vec<String>,
+    pub unreachable_nodes: Vec<String>,
     /// The cluster's record of who began to create a file system.
-    pub record: Option<String>,
+    pub cluster_record: Option<String>,
     /// This node's marker of a creation that it has not completed. Written before `record`.
-    pub begun: Option<String>,
+    pub local_marker: Option<String>,
 }
 
 /// What the metadata server starts from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Origin {
+pub enum MetadataSource {
     /// The file that the server saved at a clean stop.
-    Ended,
+    CleanStop,
     /// The file that the server keeps while running, left behind by a crash.
-    Running,
+    Crash,
     /// Nothing: a new file system.
     Empty,
 }
@@ -44,21 +44,24 @@ pub enum Origin {
 ///
 /// Chunkservers delete every chunk that the metadata does not know, so an empty start while
 /// metadata exists anywhere would lose all data. Any doubt is therefore an error.
-pub fn origin(known: &Known) -> anyhow::Result<Origin> {
+pub fn choose_metadata_source(known: &MetadataEvidence) -> anyhow::Result<MetadataSource> {
     // A file system that this node began to create and that has no change yet has nothing to lose.
-    let is_own_creation = known.begun.is_some() && known.begun == known.record;
-    let is_own_and_unchanged = is_own_creation && !metadata::is_a_base(known.running);
+    let is_own_creation =
+        known.local_marker.is_some() && known.local_marker == known.cluster_record;
+    let is_own_and_unchanged = is_own_creation && !metadata::is_restorable(known.running_version);
 
     // An empty file counts only if this node's own creation wrote it.
-    if metadata::is_a_base(known.ended) || (is_own_creation && known.ended.is_some()) {
-        return Ok(Origin::Ended);
+    if metadata::is_restorable(known.saved_version)
+        || (is_own_creation && known.saved_version.is_some())
+    {
+        return Ok(MetadataSource::CleanStop);
     }
-    if known.ended.is_none() && known.running.is_some() && !is_own_and_unchanged {
-        return Ok(Origin::Running);
+    if known.saved_version.is_none() && known.running_version.is_some() && !is_own_and_unchanged {
+        return Ok(MetadataSource::Crash);
     }
 
     let refuse = |why: String| {
-        Err(Class::Refused.error(format!(
+        Err(ErrorClass::Refused.error(format!(
             "no metadata to start mfsmaster from: {why}; a new file system would have the \
              chunkservers delete all that is stored: restore the freshest metadata as \
              /var/lib/mfs/metadata.mfs, then `cias run` goes on (or format the disks, if nothing \
@@ -66,48 +69,51 @@ pub fn origin(known: &Known) -> anyhow::Result<Origin> {
         )))
     };
 
-    if !known.elsewhere.is_empty() {
-        return refuse(format!("found metadata on {}", known.elsewhere.join(", ")));
+    if !known.nodes_with_metadata.is_empty() {
+        return refuse(format!(
+            "found metadata on {}",
+            known.nodes_with_metadata.join(", ")
+        ));
     }
-    if !is_own_and_unchanged && !known.here.is_empty() {
+    if !is_own_and_unchanged && !known.local_files.is_empty() {
         return refuse(format!(
             "found {} in {}",
-            known.here.join(", "),
-            super::DATA
+            known.local_files.join(", "),
+            super::MFS_DATA_DIR
         ));
     }
     // Chunks prove that there was metadata once, because none is written without it.
-    if !is_own_creation && !known.chunks.is_empty() {
+    if !is_own_creation && !known.disks_with_chunks.is_empty() {
         return refuse(format!(
             "found chunks of an earlier file system on {}",
-            known.chunks.join(", ")
+            known.disks_with_chunks.join(", ")
         ));
     }
 
     // Chunks on these disks would be deleted as soon as the disks can be read again.
-    if !is_own_creation && !known.unreadable.is_empty() {
-        return Err(Class::Refused.error(format!(
+    if !is_own_creation && !known.unreadable_disks.is_empty() {
+        return Err(ErrorClass::Refused.error(format!(
             "no metadata to start mfsmaster from: found {} unreadable or not mounted, wanted to \
              know whether chunks are on it, which a new file system would have deleted later: \
              repair it, or take out the disk and its line in /etc/fstab, then `cias run` goes on",
-            known.unreadable.join(", ")
+            known.unreadable_disks.join(", ")
         )));
     }
 
-    if !is_own_creation && let Some(record) = &known.record {
+    if !is_own_creation && let Some(record) = &known.cluster_record {
         return refuse(format!(
             "the cluster's file system knows that one was made ({record}), and it is not here"
         ));
     }
-    if !known.silent.is_empty() {
-        return Err(Class::TryLater.error(format!(
+    if !known.unreachable_nodes.is_empty() {
+        return Err(ErrorClass::TryLater.error(format!(
             "{} cannot be asked whether there is metadata: power on every node, or remove those \
              that are gone for good",
-            known.silent.join(", ")
+            known.unreachable_nodes.join(", ")
         )));
     }
 
-    Ok(Origin::Empty)
+    Ok(MetadataSource::Empty)
 }
 
 /// A chunkserver as the metadata server knows it.
@@ -119,7 +125,7 @@ pub struct Chunkserver {
 
 /// How many of the `wanted` copies are possible now: one for each connected chunkserver, but at
 /// least one.
-pub fn possible(wanted: u8, servers: &[Chunkserver]) -> u8 {
+pub fn achievable_copies(wanted: u8, servers: &[Chunkserver]) -> u8 {
     let connected = servers.iter().filter(|server| server.is_connected).count();
     u8::try_from(connected)
         .unwrap_or(u8::MAX)
@@ -128,14 +134,14 @@ pub fn possible(wanted: u8, servers: &[Chunkserver]) -> u8 {
 
 /// The goal to set, or `None` if `current` can stay. The goal is lowered only in a new, empty file
 /// system: a chunkserver may be down for a while, and an administrator may have raised the goal.
-pub fn goal(wanted: u8, current: u8, servers: &[Chunkserver], is_new: bool) -> Option<u8> {
-    let possible = possible(wanted, servers);
+pub fn goal_to_set(wanted: u8, current: u8, servers: &[Chunkserver], is_new: bool) -> Option<u8> {
+    let possible = achievable_copies(wanted, servers);
     let must_change = possible > current || (is_new && possible != current);
     must_change.then_some(possible)
 }
 
 /// The trash time in seconds, rounded up to the dialect's `unit`.
-pub fn trash_time(wanted: u32, unit: u32) -> u32 {
+pub fn round_trash_time(wanted: u32, unit: u32) -> u32 {
     wanted.div_ceil(unit).saturating_mul(unit)
 }
 
@@ -145,184 +151,185 @@ mod tests {
 
     #[test]
     #[expect(clippy::too_many_lines, reason = "one table of cases")]
-    fn an_empty_one_is_made_only_where_nothing_is_known_anywhere() {
+    fn an_empty_file_system_is_created_only_without_any_sign_of_metadata() {
         let text_of = |text: &str| Some(text.to_owned());
         let names = |text: &str| vec![text.to_owned()];
-        let none = Known::default;
-        let own_creation = || Known {
-            record: text_of("a"),
-            begun: text_of("a"),
+        let none = MetadataEvidence::default;
+        let own_creation = || MetadataEvidence {
+            cluster_record: text_of("a"),
+            local_marker: text_of("a"),
             ..none()
         };
-        let refused = |part: &'static str| Err((Class::Refused, part));
+        let refused = |part: &'static str| Err((ErrorClass::Refused, part));
         for (known, wanted) in [
-            (none(), Ok(Origin::Empty)),
+            (none(), Ok(MetadataSource::Empty)),
             (
-                Known {
-                    ended: Some(9),
-                    running: Some(7),
-                    here: names("x"),
+                MetadataEvidence {
+                    saved_version: Some(9),
+                    running_version: Some(7),
+                    local_files: names("x"),
                     ..none()
                 },
-                Ok(Origin::Ended),
+                Ok(MetadataSource::CleanStop),
             ),
             (
-                Known {
-                    ended: Some(0),
+                MetadataEvidence {
+                    saved_version: Some(0),
                     ..own_creation()
                 },
-                Ok(Origin::Ended),
+                Ok(MetadataSource::CleanStop),
             ),
             // Made by hand, as 1.6.27's own error message suggests.
             (
-                Known {
-                    ended: Some(0),
-                    here: names("metadata.mfs"),
+                MetadataEvidence {
+                    saved_version: Some(0),
+                    local_files: names("metadata.mfs"),
                     ..none()
                 },
                 refused("found metadata.mfs in"),
             ),
             (
-                Known {
-                    ended: Some(0),
-                    running: Some(9),
-                    here: names("metadata.mfs"),
+                MetadataEvidence {
+                    saved_version: Some(0),
+                    running_version: Some(9),
+                    local_files: names("metadata.mfs"),
                     ..none()
                 },
                 refused("found metadata.mfs in"),
             ),
             (
-                Known {
-                    running: Some(7),
-                    here: names("x"),
-                    record: text_of("a"),
+                MetadataEvidence {
+                    running_version: Some(7),
+                    local_files: names("x"),
+                    cluster_record: text_of("a"),
                     ..none()
                 },
-                Ok(Origin::Running),
+                Ok(MetadataSource::Crash),
             ),
             (
-                Known {
-                    running: Some(0),
-                    here: names("x"),
-                    record: text_of("a"),
+                MetadataEvidence {
+                    running_version: Some(0),
+                    local_files: names("x"),
+                    cluster_record: text_of("a"),
                     ..none()
                 },
-                Ok(Origin::Running),
+                Ok(MetadataSource::Crash),
             ),
             (
-                Known {
-                    here: names("changelog.0.mfs"),
+                MetadataEvidence {
+                    local_files: names("changelog.0.mfs"),
                     ..none()
                 },
                 refused("found changelog.0.mfs in"),
             ),
             (
-                Known {
-                    chunks: names("/data/disk1"),
+                MetadataEvidence {
+                    disks_with_chunks: names("/data/disk1"),
                     ..none()
                 },
                 refused("found chunks of an earlier file system on /data/disk1"),
             ),
             (
-                Known {
-                    chunks: names("/data/disk1"),
-                    ended: Some(9),
+                MetadataEvidence {
+                    disks_with_chunks: names("/data/disk1"),
+                    saved_version: Some(9),
                     ..none()
                 },
-                Ok(Origin::Ended),
+                Ok(MetadataSource::CleanStop),
             ),
             (
-                Known {
-                    chunks: names("/data/disk1"),
+                MetadataEvidence {
+                    disks_with_chunks: names("/data/disk1"),
                     ..own_creation()
                 },
-                Ok(Origin::Empty),
+                Ok(MetadataSource::Empty),
             ),
             (
-                Known {
-                    unreadable: names("/data/disk1"),
+                MetadataEvidence {
+                    unreadable_disks: names("/data/disk1"),
                     ..none()
                 },
                 refused("found /data/disk1 unreadable"),
             ),
             (
-                Known {
-                    unreadable: names("/data/disk1"),
-                    ended: Some(9),
+                MetadataEvidence {
+                    unreadable_disks: names("/data/disk1"),
+                    saved_version: Some(9),
                     ..none()
                 },
-                Ok(Origin::Ended),
+                Ok(MetadataSource::CleanStop),
             ),
             (
-                Known {
-                    unreadable: names("/data/disk1"),
+                MetadataEvidence {
+                    unreadable_disks: names("/data/disk1"),
                     ..own_creation()
                 },
-                Ok(Origin::Empty),
+                Ok(MetadataSource::Empty),
             ),
             (
-                Known {
-                    elsewhere: names("n2"),
+                MetadataEvidence {
+                    nodes_with_metadata: names("n2"),
                     ..none()
                 },
                 refused("metadata on n2"),
             ),
             (
-                Known {
-                    elsewhere: names("n2"),
+                MetadataEvidence {
+                    nodes_with_metadata: names("n2"),
                     ..own_creation()
                 },
                 refused("metadata on n2"),
             ),
             (
-                Known {
-                    record: text_of("a"),
+                MetadataEvidence {
+                    cluster_record: text_of("a"),
                     ..none()
                 },
                 refused("one was made (a)"),
             ),
             (
-                Known {
-                    record: text_of("a"),
-                    begun: text_of("b"),
+                MetadataEvidence {
+                    cluster_record: text_of("a"),
+                    local_marker: text_of("b"),
                     ..none()
                 },
                 refused("one was made (a)"),
             ),
             (
-                Known {
-                    silent: names("n3"),
+                MetadataEvidence {
+                    unreachable_nodes: names("n3"),
                     ..none()
                 },
-                Err((Class::TryLater, "n3 cannot be asked")),
+                Err((ErrorClass::TryLater, "n3 cannot be asked")),
             ),
             // The power failed between the marker, the record, the file and its first change.
             (
-                Known {
-                    begun: text_of("a"),
+                MetadataEvidence {
+                    local_marker: text_of("a"),
                     ..none()
                 },
-                Ok(Origin::Empty),
+                Ok(MetadataSource::Empty),
             ),
-            (own_creation(), Ok(Origin::Empty)),
+            (own_creation(), Ok(MetadataSource::Empty)),
             (
-                Known {
-                    running: Some(0),
-                    here: names("changelog.0.mfs"),
+                MetadataEvidence {
+                    running_version: Some(0),
+                    local_files: names("changelog.0.mfs"),
                     ..own_creation()
                 },
-                Ok(Origin::Empty),
+                Ok(MetadataSource::Empty),
             ),
             (
-                Known {
-                    running: Some(2),
-                    here: names("changelog.0.mfs"),
+                MetadataEvidence {
+                    running_version: Some(2),
+                    local_files: names("changelog.0.mfs"),
                     ..own_creation()
                 },
-                Ok(Origin::Running),
+                Ok(MetadataSource::Crash),
             ),
         ] {
-            let found = origin(&known).map_err(|error| (Class::of(&error), error.to_string()));
+            let found = choose_metadata_source(&known)
+                .map_err(|error| (ErrorClass::of(&error), error.to_string()));
             match (&found, wanted) {
                 (Ok(found), Ok(wanted)) => assert_eq!(*found, wanted, "{known:?}"),
                 (Err((class, message)), Err((wanted, part))) => {
@@ -337,7 +344,7 @@ mod tests {
     }
 
     #[test]
-    fn copies_are_raised_when_there_is_room_and_lowered_only_at_first() {
+    fn the_goal_rises_with_the_chunkservers_and_is_lowered_only_in_a_new_file_system() {
         let servers = |connected: u8, away: u8| {
             let server = |is_connected| Chunkserver {
                 address: Ipv4Addr::LOCALHOST,
@@ -363,7 +370,7 @@ mod tests {
             (2, 2, (0, 0), true, Some(1)),
             (2, 2, (2, 0), true, None),
         ] {
-            let found = goal(wanted, now, &servers(connected, away), is_first);
+            let found = goal_to_set(wanted, now, &servers(connected, away), is_first);
             assert_eq!(
                 found, set,
                 "{wanted} wanted, {now} now, {connected} there, {away} away"
@@ -372,14 +379,14 @@ mod tests {
     }
 
     #[test]
-    fn a_trash_time_is_told_in_the_dialects_unit() {
+    fn the_trash_time_is_rounded_up_to_the_dialects_unit() {
         for (wanted, unit, told) in [
             (86400, 3600, 86400),
             (5400, 3600, 7200),
             (5400, 1, 5400),
             (0, 3600, 0),
         ] {
-            assert_eq!(trash_time(wanted, unit), told, "{wanted} {unit}");
+            assert_eq!(round_trash_time(wanted, unit), told, "{wanted} {unit}");
         }
     }
 }

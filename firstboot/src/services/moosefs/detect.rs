@@ -2,24 +2,30 @@
 
 use anyhow::Result;
 
-use super::dialect::{ALL, Dialect};
+use super::dialect::{ALL_DIALECTS, Dialect};
 use crate::cluster::mismatch;
-use crate::facts::packages::{self, Package, packages};
-use crate::host::outcome::Class;
+use crate::facts::packages::{self, DpkgPackage, parse_status};
+use crate::host::outcome::ErrorClass;
 use crate::host::system::Sysroot;
 
 /// The installed dialect, if any. Several at once, an incomplete one or an unknown version is an
 /// error. A node whose `MooseFS` differs from the cluster's counts as having none, so that nothing
 /// starts it.
-pub fn dialect(root: &Sysroot) -> Result<Option<&'static dyn Dialect>> {
+pub fn installed_dialect(root: &Sysroot) -> Result<Option<&'static dyn Dialect>> {
     if mismatch::excludes_storage(root) {
         return Ok(None);
     }
-    detect(&root.attribute(packages::FILE).unwrap_or_default())
+    dialect_in_dpkg_status(
+        &root
+            .read_trimmed(packages::DPKG_STATUS_FILE)
+            .unwrap_or_default(),
+    )
 }
 
-fn detect(status: &str) -> Result<Option<&'static dyn Dialect>> {
-    let installed: Vec<Package> = packages(status).filter(Package::is_installed).collect();
+fn dialect_in_dpkg_status(status: &str) -> Result<Option<&'static dyn Dialect>> {
+    let installed: Vec<DpkgPackage> = parse_status(status)
+        .filter(DpkgPackage::is_installed)
+        .collect();
     let version = |package: &str| {
         installed
             .iter()
@@ -27,7 +33,7 @@ fn detect(status: &str) -> Result<Option<&'static dyn Dialect>> {
             .map(|found| found.version)
     };
 
-    let candidates: Vec<&'static dyn Dialect> = ALL
+    let candidates: Vec<&'static dyn Dialect> = ALL_DIALECTS
         .into_iter()
         .filter(|dialect| {
             dialect
@@ -49,7 +55,7 @@ fn detect(status: &str) -> Result<Option<&'static dyn Dialect>> {
                 .iter()
                 .map(|dialect| dialect.version().trim_end_matches('.'))
                 .collect();
-            return Err(Class::Refused.error(format!(
+            return Err(ErrorClass::Refused.error(format!(
                 "MooseFS: found packages of {} ({}), wanted those of one: remove the others",
                 versions.join(" and of "),
                 present.join(", ")
@@ -60,13 +66,13 @@ fn detect(status: &str) -> Result<Option<&'static dyn Dialect>> {
     for package in dialect.packages() {
         match version(package) {
             None => {
-                return Err(Class::MissingTool.error(format!(
+                return Err(ErrorClass::MissingTool.error(format!(
                     "MooseFS: the package {package} is not installed, and others of its kind are: \
                      install it, or remove those"
                 )));
             }
-            Some(version) if !is_of(version, dialect) => {
-                return Err(Class::Refused.error(format!(
+            Some(version) if !is_version_of(version, dialect) => {
+                return Err(ErrorClass::Refused.error(format!(
                     "MooseFS: found {package} {version}, wanted version {}: no other is known here",
                     dialect.version().trim_end_matches('.')
                 )));
@@ -78,7 +84,7 @@ fn detect(status: &str) -> Result<Option<&'static dyn Dialect>> {
 }
 
 /// Whether a Debian package `version`, with epoch and revision, belongs to the dialect.
-fn is_of(version: &str, dialect: &dyn Dialect) -> bool {
+fn is_version_of(version: &str, dialect: &dyn Dialect) -> bool {
     let upstream = version.split_once(':').map_or(version, |(_, rest)| rest);
     let rest = upstream.strip_prefix(dialect.version());
     rest.is_some_and(|rest| {
@@ -91,25 +97,25 @@ pub(crate) mod tests {
     use super::*;
 
     /// dpkg's status where the packages of a dialect are installed.
-    pub(crate) fn status(dialect: &dyn Dialect, version: &str) -> String {
+    pub(crate) fn dpkg_status(dialect: &dyn Dialect, version: &str) -> String {
         let paragraph = |package: &&str| {
             format!("Package: {package}\nStatus: install ok installed\nVersion: {version}\n\n")
         };
         dialect.packages().iter().map(paragraph).collect()
     }
 
-    fn said(status: &str) -> String {
-        match detect(status) {
+    fn describe_detection(status: &str) -> String {
+        match dialect_in_dpkg_status(status) {
             Ok(found) => found.map_or("none", Dialect::version).to_owned(),
-            Err(error) => format!("{:?} {error}", Class::of(&error)),
+            Err(error) => format!("{:?} {error}", ErrorClass::of(&error)),
         }
     }
 
     #[test]
     fn one_dialect_is_taken_and_nothing_is_guessed() {
-        let [old, new, shipped] = ALL;
-        let complete_1_6 = status(old, "1.6.27-5");
-        let complete_3_0 = status(new, "3.0.117-1");
+        let [old, new, shipped] = ALL_DIALECTS;
+        let complete_1_6 = dpkg_status(old, "1.6.27-5");
+        let complete_3_0 = dpkg_status(new, "3.0.117-1");
         for (text, wanted) in [
             (String::new(), "none"),
             (
@@ -121,15 +127,15 @@ pub(crate) mod tests {
                 "none",
             ),
             (complete_1_6.clone(), "1.6.27"),
-            (status(old, "1:1.6.27-5"), "1.6.27"),
+            (dpkg_status(old, "1:1.6.27-5"), "1.6.27"),
             (complete_3_0.clone(), "3.0."),
-            (status(shipped, "4.57.5-1+cias1"), "4."),
+            (dpkg_status(shipped, "4.57.5-1+cias1"), "4."),
             (
-                status(shipped, "5.0.1"),
+                dpkg_status(shipped, "5.0.1"),
                 "Refused MooseFS: found cias-moosefs 5.0.1, wanted version 4:",
             ),
             (
-                complete_3_0.clone() + &status(shipped, "4.57.5"),
+                complete_3_0.clone() + &dpkg_status(shipped, "4.57.5"),
                 "Refused MooseFS: found packages of 3.0 and of 4 (",
             ),
             (
@@ -137,12 +143,12 @@ pub(crate) mod tests {
                 "Refused MooseFS: found packages of 1.6.27 and of 3.0 (mfs-master, ",
             ),
             (
-                status(old, "1.6.25-1"),
+                dpkg_status(old, "1.6.25-1"),
                 "Refused MooseFS: found mfs-master 1.6.25-1, wanted version 1.6.27",
             ),
-            (status(old, "1.6.270"), "Refused"),
+            (dpkg_status(old, "1.6.270"), "Refused"),
             (
-                status(new, "4.56.6"),
+                dpkg_status(new, "4.56.6"),
                 "Refused MooseFS: found moosefs-master 4.56.6, wanted version 3.0:",
             ),
             (
@@ -150,7 +156,7 @@ pub(crate) mod tests {
                 "MissingTool MooseFS: the package moosefs-client is not",
             ),
         ] {
-            let outcome = said(&text);
+            let outcome = describe_detection(&text);
             assert!(
                 outcome.starts_with(wanted),
                 "{outcome}, wanted {wanted}, of {text}"

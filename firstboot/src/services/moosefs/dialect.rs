@@ -5,7 +5,7 @@ use std::fmt::Debug;
 
 use cias_machine::packages::{MOOSEFS_1_6_PACKAGES, MOOSEFS_3_0_PACKAGES, MOOSEFS_4_PACKAGES};
 
-use super::config_file::File;
+use super::config_file::ConfigFile;
 
 /// What differs between the dialects.
 pub trait Dialect: Debug + Sync {
@@ -17,39 +17,39 @@ pub trait Dialect: Debug + Sync {
 
     /// The init scripts of these packages. All are disabled, because the daemons must start in
     /// order, and the metadata server on one node only.
-    fn scripts(&self) -> &'static [&'static str];
+    fn init_scripts(&self) -> &'static [&'static str];
 
     /// Settings of `file` that not all dialects know, or whose default differs.
-    fn own(&self, file: File) -> &'static [(&'static str, &'static str)];
+    fn specific_settings(&self, file: ConfigFile) -> &'static [(&'static str, &'static str)];
 
     /// Whether a disk can have its own reserve in `mfshdd.cfg`. 1.6.27 reads it as part of the
     /// path.
-    fn limits_each_disk(&self) -> bool;
+    fn has_reserve_per_disk(&self) -> bool;
 
     /// The export options under which a client's root user keeps its rights.
-    fn export(&self) -> &'static str;
+    fn export_options(&self) -> &'static str;
 
     /// Options of a mount that not all dialects know.
     fn mount_options(&self) -> &'static [&'static str];
 
     /// The size of one chunkserver's record in the metadata server's list.
-    fn record(&self) -> usize;
+    fn chunkserver_record_size(&self) -> usize;
 
     /// Where the sizes begin in that record.
-    fn figures(&self) -> usize;
+    fn usage_offset(&self) -> usize;
 
     /// The directory with the web view's pages.
-    fn pages(&self) -> &'static str;
+    fn web_root(&self) -> &'static str;
 
     /// Whether `mfsmaster` can restore metadata. Otherwise `mfsmetarestore` does.
-    fn restores_itself(&self) -> bool;
+    fn master_can_restore(&self) -> bool;
 
     /// Whether the metadata server ignores the size that a chunkserver reports when it registers.
-    fn overlooks_sizes(&self) -> bool;
+    fn ignores_registered_size(&self) -> bool;
 
     /// Whether the metadata server logs each change before it continues. Otherwise a background
     /// process writes the log.
-    fn logs_at_once(&self) -> bool;
+    fn logs_synchronously(&self) -> bool;
 
     /// The unit in which a trash time is kept, in seconds.
     fn trash_unit(&self) -> u32;
@@ -89,7 +89,7 @@ pub struct V3_0;
 pub struct V4;
 
 /// All dialects, oldest first.
-pub const ALL: [&dyn Dialect; 3] = [&V1_6, &V3_0, &V4];
+pub const ALL_DIALECTS: [&dyn Dialect; 3] = [&V1_6, &V3_0, &V4];
 
 impl Dialect for V1_6 {
     fn version(&self) -> &'static str {
@@ -100,7 +100,7 @@ impl Dialect for V1_6 {
         MOOSEFS_1_6_PACKAGES
     }
 
-    fn scripts(&self) -> &'static [&'static str] {
+    fn init_scripts(&self) -> &'static [&'static str] {
         &[
             "mfs-master",
             "mfs-metalogger",
@@ -109,21 +109,21 @@ impl Dialect for V1_6 {
         ]
     }
 
-    fn own(&self, file: File) -> &'static [(&'static str, &'static str)] {
+    fn specific_settings(&self, file: ConfigFile) -> &'static [(&'static str, &'static str)] {
         match file {
             // By default the loss of the Master goes unnoticed for 60 s; 10 s is the minimum.
-            File::Metalogger | File::Chunkserver => &[("MASTER_TIMEOUT", "10")],
+            ConfigFile::Metalogger | ConfigFile::Chunkserver => &[("MASTER_TIMEOUT", "10")],
             // A client of version 1.5 would get all files, whatever `mfsexports.cfg` says.
-            File::Master => &[("REJECT_OLD_CLIENTS", "1")],
-            File::Disks | File::Exports => &[],
+            ConfigFile::Master => &[("REJECT_OLD_CLIENTS", "1")],
+            ConfigFile::Disks | ConfigFile::Exports => &[],
         }
     }
 
-    fn limits_each_disk(&self) -> bool {
+    fn has_reserve_per_disk(&self) -> bool {
         false
     }
 
-    fn export(&self) -> &'static str {
+    fn export_options(&self) -> &'static str {
         "rw,alldirs,maproot=0:0"
     }
 
@@ -131,27 +131,27 @@ impl Dialect for V1_6 {
         &[]
     }
 
-    fn record(&self) -> usize {
+    fn chunkserver_record_size(&self) -> usize {
         54
     }
 
-    fn figures(&self) -> usize {
+    fn usage_offset(&self) -> usize {
         10
     }
 
-    fn pages(&self) -> &'static str {
+    fn web_root(&self) -> &'static str {
         "/usr/share/mfscgi"
     }
 
-    fn restores_itself(&self) -> bool {
+    fn master_can_restore(&self) -> bool {
         false
     }
 
-    fn overlooks_sizes(&self) -> bool {
+    fn ignores_registered_size(&self) -> bool {
         true
     }
 
-    fn logs_at_once(&self) -> bool {
+    fn logs_synchronously(&self) -> bool {
         true
     }
 
@@ -173,7 +173,7 @@ impl Dialect for V3_0 {
         MOOSEFS_3_0_PACKAGES
     }
 
-    fn scripts(&self) -> &'static [&'static str] {
+    fn init_scripts(&self) -> &'static [&'static str] {
         &[
             "moosefs-master",
             "moosefs-metalogger",
@@ -182,22 +182,22 @@ impl Dialect for V3_0 {
         ]
     }
 
-    fn own(&self, file: File) -> &'static [(&'static str, &'static str)] {
+    fn specific_settings(&self, file: ConfigFile) -> &'static [(&'static str, &'static str)] {
         match file {
-            File::Master => &[("ATIME_MODE", "4")],
-            File::Chunkserver => &[
+            ConfigFile::Master => &[("ATIME_MODE", "4")],
+            ConfigFile::Chunkserver => &[
                 ("HDD_FSYNC_BEFORE_CLOSE", "1"),
                 ("ALLOW_STARTING_WITH_INVALID_DISKS", "1"),
             ],
-            File::Metalogger | File::Disks | File::Exports => &[],
+            ConfigFile::Metalogger | ConfigFile::Disks | ConfigFile::Exports => &[],
         }
     }
 
-    fn limits_each_disk(&self) -> bool {
+    fn has_reserve_per_disk(&self) -> bool {
         true
     }
 
-    fn export(&self) -> &'static str {
+    fn export_options(&self) -> &'static str {
         "rw,alldirs,admin,maproot=0:0"
     }
 
@@ -208,27 +208,27 @@ impl Dialect for V3_0 {
         &["mfsfsyncmintime=0", "mfserroronnospace"]
     }
 
-    fn record(&self) -> usize {
+    fn chunkserver_record_size(&self) -> usize {
         69
     }
 
-    fn figures(&self) -> usize {
+    fn usage_offset(&self) -> usize {
         12
     }
 
-    fn pages(&self) -> &'static str {
+    fn web_root(&self) -> &'static str {
         "/usr/share/moosefs-cgi"
     }
 
-    fn restores_itself(&self) -> bool {
+    fn master_can_restore(&self) -> bool {
         true
     }
 
-    fn overlooks_sizes(&self) -> bool {
+    fn ignores_registered_size(&self) -> bool {
         false
     }
 
-    fn logs_at_once(&self) -> bool {
+    fn logs_synchronously(&self) -> bool {
         false
     }
 
@@ -246,47 +246,47 @@ impl Dialect for V4 {
         MOOSEFS_4_PACKAGES
     }
 
-    fn scripts(&self) -> &'static [&'static str] {
+    fn init_scripts(&self) -> &'static [&'static str] {
         &[]
     }
 
-    fn own(&self, file: File) -> &'static [(&'static str, &'static str)] {
-        V3_0.own(file)
+    fn specific_settings(&self, file: ConfigFile) -> &'static [(&'static str, &'static str)] {
+        V3_0.specific_settings(file)
     }
 
-    fn limits_each_disk(&self) -> bool {
+    fn has_reserve_per_disk(&self) -> bool {
         true
     }
 
-    fn export(&self) -> &'static str {
-        V3_0.export()
+    fn export_options(&self) -> &'static str {
+        V3_0.export_options()
     }
 
     fn mount_options(&self) -> &'static [&'static str] {
         V3_0.mount_options()
     }
 
-    fn record(&self) -> usize {
+    fn chunkserver_record_size(&self) -> usize {
         73
     }
 
-    fn figures(&self) -> usize {
+    fn usage_offset(&self) -> usize {
         16
     }
 
-    fn pages(&self) -> &'static str {
-        V3_0.pages()
+    fn web_root(&self) -> &'static str {
+        V3_0.web_root()
     }
 
-    fn restores_itself(&self) -> bool {
+    fn master_can_restore(&self) -> bool {
         true
     }
 
-    fn overlooks_sizes(&self) -> bool {
+    fn ignores_registered_size(&self) -> bool {
         false
     }
 
-    fn logs_at_once(&self) -> bool {
+    fn logs_synchronously(&self) -> bool {
         false
     }
 

@@ -9,23 +9,23 @@ use anyhow::Result;
 
 use super::detect;
 use super::dialect::Dialect;
-use super::mount_point::POINT;
+use super::mount_point::MFS_MOUNT_POINT;
 use crate::host::mounts;
 use crate::host::system::Sysroot;
 
-const OPTION: &str = "direct_enable";
+const DIRECT_IO_OPTION: &str = "direct_enable";
 
 /// Only an `OpenVZ` kernel has either of these.
 const OPENVZ_FILES: [&str; 2] = ["/proc/vz", "/proc/user_beancounters"];
 
 fn is_openvz(root: &Sysroot) -> bool {
-    OPENVZ_FILES.iter().any(|path| root.has(path))
+    OPENVZ_FILES.iter().any(|path| root.exists(path))
 }
 
 /// The mount option that allows `O_DIRECT`, if this kernel needs it and this `mfsmount` can pass it
 /// on.
 pub fn mount_option(root: &Sysroot, dialect: &dyn Dialect) -> Option<&'static str> {
-    (is_openvz(root) && dialect.passes_direct_enable()).then_some(OPTION)
+    (is_openvz(root) && dialect.passes_direct_enable()).then_some(DIRECT_IO_OPTION)
 }
 
 /// Whether `O_DIRECT` works on this node's mount, or on the next one if nothing is mounted. Does
@@ -35,9 +35,15 @@ pub fn is_supported(root: &Sysroot) -> Result<bool> {
         return Ok(true);
     }
 
-    match mounts::all(root).iter().rfind(|mount| mount.point == POINT) {
-        Some(mount) => Ok(mount.options.iter().any(|option| option == OPTION)),
-        None => Ok(detect::dialect(root)?.is_some_and(Dialect::passes_direct_enable)),
+    match mounts::all(root)
+        .iter()
+        .rfind(|mount| mount.point == MFS_MOUNT_POINT)
+    {
+        Some(mount) => Ok(mount
+            .options
+            .iter()
+            .any(|option| option == DIRECT_IO_OPTION)),
+        None => Ok(detect::installed_dialect(root)?.is_some_and(Dialect::passes_direct_enable)),
     }
 }
 
@@ -53,8 +59,8 @@ mod tests {
         let plain =
             "mfs#cias-pve-master:9421 /mnt/mfs fuse rw,user_id=0,group_id=0,allow_other 0 0";
         let direct = plain.replace("allow_other", "allow_other,direct_enable");
-        let shipped = detect::tests::status(&V4, "4.57.5-1+cias1");
-        let own = detect::tests::status(&V3_0, "3.0.117-1");
+        let shipped = detect::tests::dpkg_status(&V4, "4.57.5-1+cias1");
+        let own = detect::tests::dpkg_status(&V3_0, "3.0.117-1");
 
         for (kernel, packages, mount, wanted) in [
             ("/proc/sys/", &own, plain, true),

@@ -13,65 +13,65 @@ use cias_host::clock;
 use cias_platform::pmxcfs;
 use cias_platform::pmxcfs::cias::MOOSEFS_CREATED;
 
-use super::data_disks::{DataDisk, data_disks};
-use super::decide::Known;
-use super::{DATA, metadata};
+use super::data_disks::{DataDisk, mounted_data_disks};
+use super::decide::MetadataEvidence;
+use super::{MFS_DATA_DIR, metadata};
 use crate::cluster::disk;
 use crate::cluster::members::Members;
 use crate::host::files;
-use crate::host::outcome::Class;
+use crate::host::outcome::ErrorClass;
 use crate::host::runner::Command;
 use crate::host::system::{Sysroot, System};
 use crate::services::disks;
-use crate::site::NodeAddress;
+use crate::site::NodeIdentity;
 
 /// This node's marker of a creation that it has not completed.
-pub const BEGUN: &str = "/var/lib/cias/moosefs-begun";
+pub const CREATION_MARKER: &str = "/var/lib/cias/moosefs-begun";
 
 /// How long another node may take to answer.
-const ASK: Duration = Duration::from_secs(30);
+const PEER_QUERY_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Collects every sign of existing metadata. Other nodes are asked only if this one has no usable
 /// metadata of its own.
-pub fn look(system: &System, identity: &NodeAddress) -> Result<Known> {
+pub fn collect_evidence(system: &System, identity: &NodeIdentity) -> Result<MetadataEvidence> {
     let root = &system.root;
-    let names = metadata::names(root, DATA)?;
-    let known = Known {
-        ended: metadata::version_of(root, metadata::ENDED)?,
-        running: metadata::version_of(root, metadata::RUNNING)?,
-        here: metadata::known(names.iter().map(String::as_str))
+    let names = metadata::list_directory(root, MFS_DATA_DIR)?;
+    let known = MetadataEvidence {
+        saved_version: metadata::file_version(root, metadata::SAVED_FILE)?,
+        running_version: metadata::file_version(root, metadata::RUNNING_FILE)?,
+        local_files: metadata::metadata_files(names.iter().map(String::as_str))
             .into_iter()
             .map(str::to_owned)
             .collect(),
-        ..Known::default()
+        ..MetadataEvidence::default()
     };
-    if metadata::is_a_base(known.ended.or(known.running)) {
+    if metadata::is_restorable(known.saved_version.or(known.running_version)) {
         return Ok(known);
     }
 
     if !pmxcfs::is_mounted(root) {
-        return Err(Class::TryLater.error(
+        return Err(ErrorClass::TryLater.error(
             "the cluster's file system is not mounted at /etc/pve, so that nobody knows whether \
              there is metadata: `service pve-cluster status` tells why",
         ));
     }
 
-    let (readable, broken): (Vec<_>, Vec<_>) = data_disks(system)?
+    let (readable, broken): (Vec<_>, Vec<_>) = mounted_data_disks(system)?
         .into_iter()
         .partition(DataDisk::is_usable);
     // A disk with errors may have failed to mount, so the disks in fstab count too.
-    let in_fstab = disks::points(root)?;
+    let in_fstab = disks::data_mount_points(root)?;
     let unreadable: BTreeSet<String> = broken
         .into_iter()
-        .map(|disk| disk.point)
+        .map(|disk| disk.mount_point)
         .chain(in_fstab)
-        .filter(|mount_point| readable.iter().all(|disk| disk.point != *mount_point))
+        .filter(|mount_point| readable.iter().all(|disk| disk.mount_point != *mount_point))
         .collect();
-    let mut known = Known {
-        record: note(root, MOOSEFS_CREATED)?,
-        begun: note(root, BEGUN)?,
-        chunks: chunks(system, readable)?,
-        unreadable: unreadable.into_iter().collect(),
+    let mut known = MetadataEvidence {
+        cluster_record: read_marker(root, MOOSEFS_CREATED)?,
+        local_marker: read_marker(root, CREATION_MARKER)?,
+        disks_with_chunks: disks_with_chunks(system, readable)?,
+        unreadable_disks: unreadable.into_iter().collect(),
         ..known
     };
 
@@ -80,11 +80,15 @@ pub fn look(system: &System, identity: &NodeAddress) -> Result<Known> {
 }
 
 /// Asks every other node whether it has metadata, and adds the answers to `known`.
-fn add_other_nodes(system: &System, identity: &NodeAddress, known: &mut Known) -> Result<()> {
+fn add_other_nodes(
+    system: &System,
+    identity: &NodeIdentity,
+    known: &mut MetadataEvidence,
+) -> Result<()> {
     let nodes = Members::read(&system.root)?.unwrap_or_default().nodes;
     // Shortly after a restart the cluster's file system lists no nodes.
     if !nodes.contains_key(&identity.name) {
-        return Err(Class::TryLater.error(format!(
+        return Err(ErrorClass::TryLater.error(format!(
             "{}: found {} not among the nodes, wanted to know all that may have metadata: \
              `pvecm status` tells why",
             pmxcfs::MEMBERS_FILE,
@@ -97,12 +101,12 @@ fn add_other_nodes(system: &System, identity: &NodeAddress, known: &mut Known) -
             continue;
         }
         let has_metadata = match node.ip {
-            Some(address) => ask(system, &address.to_string())?,
+            Some(address) => peer_has_metadata(system, &address.to_string())?,
             None => None,
         };
         match has_metadata {
-            None => known.silent.push(name),
-            Some(true) => known.elsewhere.push(name),
+            None => known.unreachable_nodes.push(name),
+            Some(true) => known.nodes_with_metadata.push(name),
             Some(false) => {}
         }
     }
@@ -110,18 +114,18 @@ fn add_other_nodes(system: &System, identity: &NodeAddress, known: &mut Known) -
 }
 
 /// The text of the marker or record at `path`, if it exists.
-fn note(root: &Sysroot, path: &str) -> Result<Option<String>> {
-    let text = metadata::found(path, std::fs::read_to_string(root.path(path)))?;
+fn read_marker(root: &Sysroot, path: &str) -> Result<Option<String>> {
+    let text = metadata::none_if_missing(path, std::fs::read_to_string(root.path(path)))?;
     Ok(text.map(|text| text.trim().to_owned()))
 }
 
 /// The mount points of those `disks` that hold chunks. A site's data disks keep their chunks when
 /// the system is reinstalled.
-fn chunks(system: &System, disks: Vec<DataDisk>) -> Result<Vec<String>> {
+fn disks_with_chunks(system: &System, disks: Vec<DataDisk>) -> Result<Vec<String>> {
     let mut mount_points = Vec::new();
     for disk in disks {
-        if has_chunks(&system.root, &disk.point)? {
-            mount_points.push(disk.point);
+        if has_chunks(&system.root, &disk.mount_point)? {
+            mount_points.push(disk.mount_point);
         }
     }
     Ok(mount_points)
@@ -129,9 +133,9 @@ fn chunks(system: &System, disks: Vec<DataDisk>) -> Result<Vec<String>> {
 
 fn has_chunks(root: &Sysroot, mount_point: &str) -> Result<bool> {
     // The chunkserver creates 256 directories, 00 to FF, before it has any chunk.
-    let directories = metadata::names(root, mount_point)?;
+    let directories = metadata::list_directory(root, mount_point)?;
     for directory in directories.iter().filter(|name| name.len() == 2) {
-        let names = metadata::names(root, &format!("{mount_point}/{directory}"))?;
+        let names = metadata::list_directory(root, &format!("{mount_point}/{directory}"))?;
         if names.iter().any(|name| name.starts_with("chunk_")) {
             return Ok(true);
         }
@@ -140,15 +144,15 @@ fn has_chunks(root: &Sysroot, mount_point: &str) -> Result<bool> {
 }
 
 /// Whether the node at `address` has metadata, or `None` if it gives no clear answer.
-fn ask(system: &System, address: &str) -> Result<Option<bool>> {
+fn peer_has_metadata(system: &System, address: &str) -> Result<Option<bool>> {
     let command = Command::new("ssh")
         .args(["-T", "-o", "BatchMode=yes", "-o", "ConnectTimeout=10"])
-        .args([&format!("root@{address}"), "LC_ALL=C", "ls", DATA])
+        .args([&format!("root@{address}"), "LC_ALL=C", "ls", MFS_DATA_DIR])
         .env("HOME", "/root")
-        .limit(ASK);
+        .timeout(PEER_QUERY_TIMEOUT);
     let output = match system.runner.output(&command) {
         Ok(output) => output,
-        Err(error) if Class::of(&error) == Class::Interrupted => return Err(error),
+        Err(error) if ErrorClass::of(&error) == ErrorClass::Interrupted => return Err(error),
         Err(error) => {
             log::warn!("MooseFS: cannot ask {address} for metadata: {error:#}");
             return Ok(None);
@@ -158,15 +162,15 @@ fn ask(system: &System, address: &str) -> Result<Option<bool>> {
     // `ls` exits with 2 for both a missing and an unreadable directory; ssh with 255 if it cannot
     // connect.
     Ok(match output.code {
-        0 => Some(!metadata::known(output.stdout.lines()).is_empty()),
+        0 => Some(!metadata::metadata_files(output.stdout.lines()).is_empty()),
         2 if output.stderr.contains("No such file or directory") => Some(false),
         _ => None,
     })
 }
 
 /// Writes this node's marker, then the cluster's record. Both are on disk when this returns.
-pub fn begin(root: &Sysroot, identity: &NodeAddress) -> Result<()> {
-    let existing_marker = note(root, BEGUN)?.filter(|text| !text.is_empty());
+pub fn record_start(root: &Sysroot, identity: &NodeIdentity) -> Result<()> {
+    let existing_marker = read_marker(root, CREATION_MARKER)?.filter(|text| !text.is_empty());
     let text = existing_marker.unwrap_or_else(|| {
         let now = clock::unix_now();
         format!(
@@ -177,16 +181,16 @@ pub fn begin(root: &Sysroot, identity: &NodeAddress) -> Result<()> {
         )
     });
 
-    files::write_if_changed(&root.path(BEGUN), format!("{text}\n"), 0o644)?;
-    if note(root, MOOSEFS_CREATED)?.as_deref() != Some(&text) {
+    files::write_if_changed(&root.path(CREATION_MARKER), format!("{text}\n"), 0o644)?;
+    if read_marker(root, MOOSEFS_CREATED)?.as_deref() != Some(&text) {
         pmxcfs::write_shared(&root.path(MOOSEFS_CREATED), format!("{text}\n"))?;
     }
 
     // Sync even if the record existed: the run that wrote it may have died before its own sync.
-    disk::sync(root)
+    disk::sync_pmxcfs(root)
 }
 
 /// Marks the creation as complete. The file system's first changes must be on disk by then.
-pub fn end(root: &Sysroot) -> Result<()> {
-    files::remove(&root.path(BEGUN))
+pub fn record_completion(root: &Sysroot) -> Result<()> {
+    files::remove(&root.path(CREATION_MARKER))
 }

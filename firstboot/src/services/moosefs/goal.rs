@@ -27,7 +27,7 @@ pub fn get(runner: &dyn Runner, dialect: &dyn Dialect, directory: &str) -> Resul
     } else {
         Command::new("mfsgetgoal")
     };
-    let output = runner.run(&command.arg(directory).limit(QUERY_TIMEOUT))?;
+    let output = runner.run(&command.arg(directory).timeout(QUERY_TIMEOUT))?;
 
     // The answer is `/mnt/mfs: 2` or `/mnt/mfs: 2CP`.
     let name = output.stdout.trim().rsplit(": ").next().unwrap_or_default();
@@ -37,18 +37,18 @@ pub fn get(runner: &dyn Runner, dialect: &dyn Dialect, directory: &str) -> Resul
 /// Sets the goal of all files below `mount_point`.
 pub fn set(runner: &dyn Runner, dialect: &dyn Dialect, mount_point: &str, goal: u8) -> Result<()> {
     let command = if dialect.needs_storage_classes() {
-        let class = provide_class(runner, mount_point, goal)?;
+        let class = ensure_class(runner, mount_point, goal)?;
         Command::new("mfssetsclass").args(["-r", &class])
     } else {
         Command::new("mfssetgoal").args(["-r", &goal.to_string()])
     };
-    runner.run(&command.arg(mount_point).limit(CHANGE_TIMEOUT))?;
+    runner.run(&command.arg(mount_point).timeout(CHANGE_TIMEOUT))?;
     Ok(())
 }
 
 /// Returns the name of the storage class with `goal` copies, and creates the class if it is
 /// missing.
-fn provide_class(runner: &dyn Runner, mount_point: &str, goal: u8) -> Result<String> {
+fn ensure_class(runner: &dyn Runner, mount_point: &str, goal: u8) -> Result<String> {
     let class = format!("{goal}{CLASS_SUFFIX}");
     if has_class(runner, mount_point, &class)? {
         return Ok(class);
@@ -57,7 +57,7 @@ fn provide_class(runner: &dyn Runner, mount_point: &str, goal: u8) -> Result<Str
     // Each `*` is one copy on any chunkserver.
     let copies = vec!["*"; goal.into()].join(",");
     let create = Command::new("mfscreatesclass").args(["-M", mount_point, "-K", &copies, &class]);
-    match runner.run(&create.limit(QUERY_TIMEOUT)) {
+    match runner.run(&create.timeout(QUERY_TIMEOUT)) {
         Ok(_) => Ok(class),
         // Another node has created it at the same time.
         Err(_) if has_class(runner, mount_point, &class)? => Ok(class),
@@ -69,7 +69,7 @@ fn has_class(runner: &dyn Runner, mount_point: &str, class: &str) -> Result<bool
     let output = runner.run(
         &Command::new("mfslistsclass")
             .args(["-M", mount_point])
-            .limit(QUERY_TIMEOUT),
+            .timeout(QUERY_TIMEOUT),
     )?;
     Ok(output.stdout.lines().any(|line| line.trim() == class))
 }

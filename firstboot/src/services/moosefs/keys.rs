@@ -2,16 +2,16 @@
 //! daemons silently ignore unknown settings, so a test checks every rendered file against this
 //! table.
 
-use super::config_file::File;
+use super::config_file::ConfigFile;
 
 #[derive(Debug)]
-pub struct Row {
-    pub file: File,
+pub struct KnownSetting {
+    pub file: ConfigFile,
     pub key: &'static str,
     /// 1.6.27 knows it.
-    pub old: bool,
+    pub in_v1_6: bool,
     /// 3.0 and 4 know it.
-    pub new: bool,
+    pub in_v3_and_later: bool,
     #[expect(
         dead_code,
         reason = "documents the table, and is shown when a test fails"
@@ -19,169 +19,169 @@ pub struct Row {
     pub why: &'static str,
 }
 
-const fn both(file: File, key: &'static str, why: &'static str) -> Row {
-    Row {
+const fn all_versions(file: ConfigFile, key: &'static str, why: &'static str) -> KnownSetting {
+    KnownSetting {
         file,
         key,
-        old: true,
-        new: true,
+        in_v1_6: true,
+        in_v3_and_later: true,
         why,
     }
 }
 
-const fn old(file: File, key: &'static str, why: &'static str) -> Row {
-    Row {
+const fn only_v1_6(file: ConfigFile, key: &'static str, why: &'static str) -> KnownSetting {
+    KnownSetting {
         file,
         key,
-        old: true,
-        new: false,
+        in_v1_6: true,
+        in_v3_and_later: false,
         why,
     }
 }
 
-const fn new(file: File, key: &'static str, why: &'static str) -> Row {
-    Row {
+const fn since_v3(file: ConfigFile, key: &'static str, why: &'static str) -> KnownSetting {
+    KnownSetting {
         file,
         key,
-        old: false,
-        new: true,
+        in_v1_6: false,
+        in_v3_and_later: true,
         why,
     }
 }
 
-pub const TABLE: &[Row] = &[
-    both(
-        File::Master,
+pub const KNOWN_SETTINGS: &[KnownSetting] = &[
+    all_versions(
+        ConfigFile::Master,
         "WORKING_USER",
         "not what the package was built with",
     ),
-    both(File::Master, "WORKING_GROUP", "as above"),
-    both(File::Master, "DATA_PATH", "as above"),
-    both(
-        File::Master,
+    all_versions(ConfigFile::Master, "WORKING_GROUP", "as above"),
+    all_versions(ConfigFile::Master, "DATA_PATH", "as above"),
+    all_versions(
+        ConfigFile::Master,
         "BACK_LOGS",
         "the default of 50 hours can fill the system disk",
     ),
-    both(File::Master, "EXPORTS_FILENAME", "as above"),
-    both(
-        File::Master,
+    all_versions(ConfigFile::Master, "EXPORTS_FILENAME", "as above"),
+    all_versions(
+        ConfigFile::Master,
         "MATOML_LISTEN_HOST",
         "all addresses, as the VIP comes and goes",
     ),
-    both(File::Master, "MATOCS_LISTEN_HOST", "as above"),
-    both(File::Master, "MATOCL_LISTEN_HOST", "as above"),
-    new(
-        File::Master,
+    all_versions(ConfigFile::Master, "MATOCS_LISTEN_HOST", "as above"),
+    all_versions(ConfigFile::Master, "MATOCL_LISTEN_HOST", "as above"),
+    since_v3(
+        ConfigFile::Master,
         "ATIME_MODE",
         "4: reading a file is no change, which every metalogger would have to take",
     ),
-    old(
-        File::Master,
+    only_v1_6(
+        ConfigFile::Master,
         "REJECT_OLD_CLIENTS",
         "clients of version 1.5 are not checked against the exports",
     ),
-    new(
-        File::Master,
+    since_v3(
+        ConfigFile::Master,
         "AUTH_CODE",
         "only the site's own chunkservers get chunks",
     ),
-    both(
-        File::Metalogger,
+    all_versions(
+        ConfigFile::Metalogger,
         "WORKING_USER",
         "not what the package was built with",
     ),
-    both(File::Metalogger, "WORKING_GROUP", "as above"),
-    both(File::Metalogger, "DATA_PATH", "as above"),
-    both(
-        File::Metalogger,
+    all_versions(ConfigFile::Metalogger, "WORKING_GROUP", "as above"),
+    all_versions(ConfigFile::Metalogger, "DATA_PATH", "as above"),
+    all_versions(
+        ConfigFile::Metalogger,
         "BACK_LOGS",
         "the default of 50 hours can fill the system disk",
     ),
-    both(
-        File::Metalogger,
+    all_versions(
+        ConfigFile::Metalogger,
         "BACK_META_KEEP_PREVIOUS",
         "one earlier copy instead of three",
     ),
-    both(
-        File::Metalogger,
+    all_versions(
+        ConfigFile::Metalogger,
         "META_DOWNLOAD_FREQ",
         "every hour, because a restore from an older base takes longer",
     ),
-    both(
-        File::Metalogger,
+    all_versions(
+        ConfigFile::Metalogger,
         "BIND_HOST",
         "the node's own address, on the Master too: the VIP moves to the next Master",
     ),
-    both(
-        File::Metalogger,
+    all_versions(
+        ConfigFile::Metalogger,
         "MASTER_HOST",
         "the name that resolves to the VIP",
     ),
-    both(
-        File::Metalogger,
+    all_versions(
+        ConfigFile::Metalogger,
         "MASTER_PORT",
         "not what the package was built with",
     ),
-    both(
-        File::Metalogger,
+    all_versions(
+        ConfigFile::Metalogger,
         "MASTER_RECONNECTION_DELAY",
         "1 s: what the Master does meanwhile is known to nobody else",
     ),
-    both(
-        File::Metalogger,
+    all_versions(
+        ConfigFile::Metalogger,
         "MASTER_TIMEOUT",
         "1.6.27 waits for a minute",
     ),
-    both(
-        File::Chunkserver,
+    all_versions(
+        ConfigFile::Chunkserver,
         "WORKING_USER",
         "not what the package was built with",
     ),
-    both(File::Chunkserver, "WORKING_GROUP", "as above"),
-    both(File::Chunkserver, "DATA_PATH", "as above"),
-    both(File::Chunkserver, "HDD_CONF_FILENAME", "as above"),
-    both(
-        File::Chunkserver,
+    all_versions(ConfigFile::Chunkserver, "WORKING_GROUP", "as above"),
+    all_versions(ConfigFile::Chunkserver, "DATA_PATH", "as above"),
+    all_versions(ConfigFile::Chunkserver, "HDD_CONF_FILENAME", "as above"),
+    all_versions(
+        ConfigFile::Chunkserver,
         "BIND_HOST",
         "what it is known by, so the node's own address",
     ),
-    both(
-        File::Chunkserver,
+    all_versions(
+        ConfigFile::Chunkserver,
         "MASTER_HOST",
         "the name that resolves to the VIP",
     ),
-    both(
-        File::Chunkserver,
+    all_versions(
+        ConfigFile::Chunkserver,
         "MASTER_PORT",
         "not what the package was built with",
     ),
-    both(
-        File::Chunkserver,
+    all_versions(
+        ConfigFile::Chunkserver,
         "MASTER_RECONNECTION_DELAY",
         "1 s: after a switch nothing is written before the chunkservers are back",
     ),
-    both(
-        File::Chunkserver,
+    all_versions(
+        ConfigFile::Chunkserver,
         "MASTER_TIMEOUT",
         "1.6.27 waits for a minute",
     ),
-    both(
-        File::Chunkserver,
+    all_versions(
+        ConfigFile::Chunkserver,
         "HDD_LEAVE_SPACE_DEFAULT",
         "1.6.27 has no limit for each disk",
     ),
-    new(
-        File::Chunkserver,
+    since_v3(
+        ConfigFile::Chunkserver,
         "AUTH_CODE",
         "the metadata server may ask for it",
     ),
-    new(
-        File::Chunkserver,
+    since_v3(
+        ConfigFile::Chunkserver,
         "HDD_FSYNC_BEFORE_CLOSE",
         "what was written outlives a power cut of all nodes",
     ),
-    new(
-        File::Chunkserver,
+    since_v3(
+        ConfigFile::Chunkserver,
         "ALLOW_STARTING_WITH_INVALID_DISKS",
         "a dead disk does not keep the others from serving",
     ),

@@ -5,29 +5,29 @@ use std::io::{self, ErrorKind, Read};
 
 use anyhow::{Context, Result, bail};
 
-use super::DATA;
-use crate::host::outcome::Class;
+use super::MFS_DATA_DIR;
+use crate::host::outcome::ErrorClass;
 use crate::host::system::Sysroot;
 
 /// The complete metadata file of a new file system.
-pub const EMPTY: &[u8] = b"MFSM NEW";
+pub const EMPTY_METADATA: &[u8] = b"MFSM NEW";
 
 /// The file that the metadata server keeps while it runs. It remains if the server did not stop
 /// cleanly.
-pub const RUNNING: &str = "metadata.mfs.back";
+pub const RUNNING_FILE: &str = "metadata.mfs.back";
 
 /// The file that the metadata server writes when it stops, and the only one that it starts from.
-pub const ENDED: &str = "metadata.mfs";
+pub const SAVED_FILE: &str = "metadata.mfs";
 
 /// The metalogger's copy.
-pub const FETCHED: &str = "metadata_ml.mfs.back";
+pub const METALOGGER_FILE: &str = "metadata_ml.mfs.back";
 
 /// How many leading bytes of a file suffice to find its version.
-const HEADER: usize = 24;
+const HEADER_BYTES: usize = 24;
 
 /// The version in a file's first bytes: the number of changes in it, 0 for a new file system.
-pub fn version(bytes: &[u8]) -> Result<u64> {
-    if bytes == EMPTY {
+pub fn parse_version(bytes: &[u8]) -> Result<u64> {
+    if bytes == EMPTY_METADATA {
         return Ok(0);
     }
 
@@ -53,13 +53,13 @@ pub fn version(bytes: &[u8]) -> Result<u64> {
 
 /// Turns "does not exist" into `None`. Any other failure to access `path` stays an error, because
 /// it may hide metadata.
-pub(super) fn found<T>(path: &str, result: io::Result<T>) -> Result<Option<T>> {
+pub(super) fn none_if_missing<T>(path: &str, result: io::Result<T>) -> Result<Option<T>> {
     match result {
         Ok(found) => Ok(Some(found)),
         Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => {
             Ok(None)
         }
-        Err(error) => Err(Class::Failed.error(format!(
+        Err(error) => Err(ErrorClass::Failed.error(format!(
             "{path}: found it unreadable ({error}), wanted to know whether there is metadata or a \
              chunk: see `dmesg`, and repair or take out that disk, then `cias run` goes on"
         ))),
@@ -67,41 +67,41 @@ pub(super) fn found<T>(path: &str, result: io::Result<T>) -> Result<Option<T>> {
 }
 
 /// The sorted names in a directory. A missing directory counts as empty.
-pub(super) fn names(root: &Sysroot, path: &str) -> Result<Vec<String>> {
+pub(super) fn list_directory(root: &Sysroot, path: &str) -> Result<Vec<String>> {
     let result = std::fs::read_dir(root.path(path)).and_then(|entries| {
         entries
             .map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned()))
             .collect()
     });
-    let mut names: Vec<String> = found(path, result)?.unwrap_or_default();
+    let mut names: Vec<String> = none_if_missing(path, result)?.unwrap_or_default();
     names.sort();
     Ok(names)
 }
 
-/// The version of a file in [`DATA`], or `None` if the file does not exist.
-pub fn version_of(root: &Sysroot, name: &str) -> Result<Option<u64>> {
-    let path = format!("{DATA}/{name}");
-    let Some(file) = found(&path, File::open(root.path(&path)))? else {
+/// The version of a file in [`MFS_DATA_DIR`], or `None` if the file does not exist.
+pub fn file_version(root: &Sysroot, name: &str) -> Result<Option<u64>> {
+    let path = format!("{MFS_DATA_DIR}/{name}");
+    let Some(file) = none_if_missing(&path, File::open(root.path(&path)))? else {
         return Ok(None);
     };
 
     let mut bytes = Vec::new();
-    file.take(HEADER as u64)
+    file.take(HEADER_BYTES as u64)
         .read_to_end(&mut bytes)
         .with_context(|| format!("reading {path}"))?;
-    version(&bytes)
+    parse_version(&bytes)
         .map(Some)
         .with_context(|| format!("reading {path}"))
 }
 
 /// Whether a restore can start from a file of this version. 1.6.27 skips the log of version 0, and
 /// the first file of 3.0 is unusable: both would silently yield an empty file system.
-pub fn is_a_base(version: Option<u64>) -> bool {
+pub fn is_restorable(version: Option<u64>) -> bool {
     version.is_some_and(|version| version > 1)
 }
 
 /// Those of `names` that are a sign of metadata, usable or not. The package's sample file is not.
-pub fn known<'a>(names: impl IntoIterator<Item = &'a str>) -> Vec<&'a str> {
+pub fn metadata_files<'a>(names: impl IntoIterator<Item = &'a str>) -> Vec<&'a str> {
     let is_metadata = |name: &&str| {
         let is_harmless = ["metadata.mfs.empty", "metadata.crc"].contains(name);
         (name.starts_with("metadata") && !is_harmless) || name.starts_with("changelog")
@@ -126,34 +126,34 @@ mod tests {
             (OLD, Some(4)),
             (OLD_FIRST, Some(0)),
             (NEW, Some(8)),
-            (EMPTY, Some(0)),
+            (EMPTY_METADATA, Some(0)),
             (&OLD[..18], None),
             (&NEW[..8], None),
             (b"", None),
             (b"MFSM 9.9aaaaaaaaaaaaaaaa", None),
             (b"MFSX 1.5aaaaaaaaaaaaaaaa", None),
         ] {
-            assert_eq!(version(bytes).ok(), wanted, "{bytes:?}");
+            assert_eq!(parse_version(bytes).ok(), wanted, "{bytes:?}");
         }
-        let bases = [None, Some(0), Some(1), Some(2), Some(8)].map(is_a_base);
+        let bases = [None, Some(0), Some(1), Some(2), Some(8)].map(is_restorable);
         assert_eq!(bases, [false, false, false, true, true]);
     }
 
     #[test]
     fn a_file_that_is_not_there_has_none_and_a_damaged_one_is_named() {
         let tree = Tree::from_text("/var/lib/mfs/metadata.mfs = x\n");
-        assert_eq!(version_of(&tree.root(), RUNNING).unwrap(), None);
-        let error = version_of(&tree.root(), ENDED).unwrap_err();
+        assert_eq!(file_version(&tree.root(), RUNNING_FILE).unwrap(), None);
+        let error = file_version(&tree.root(), SAVED_FILE).unwrap_err();
         assert!(
             format!("{error:#}").contains("reading /var/lib/mfs/metadata.mfs: found \"x"),
             "{error:#}"
         );
         std::fs::write(tree.root().path("/var/lib/mfs/metadata.mfs"), NEW).unwrap();
-        assert_eq!(version_of(&tree.root(), ENDED).unwrap(), Some(8));
+        assert_eq!(file_version(&tree.root(), SAVED_FILE).unwrap(), Some(8));
     }
 
     #[test]
-    fn whatever_may_be_metadata_is_known() {
+    fn every_file_that_may_be_metadata_is_recognised() {
         let names = [
             "metadata.mfs.empty",
             ".mfsmaster.lock",
@@ -166,7 +166,7 @@ mod tests {
             "old.5",
         ];
         assert_eq!(
-            known(names),
+            metadata_files(names),
             [
                 "metadata_ml.tmp",
                 "metadata.mfs.back.1",

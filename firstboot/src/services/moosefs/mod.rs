@@ -36,19 +36,19 @@ pub mod trial;
 pub mod web;
 
 /// The only name by which the metadata server is reached. `/etc/hosts` resolves it to the VIP.
-pub const MASTER: &str = "cias-pve-master";
+pub const MASTER_HOSTNAME: &str = "cias-pve-master";
 
 /// Where all daemons keep their data.
-pub const DATA: &str = "/var/lib/mfs";
+pub const MFS_DATA_DIR: &str = "/var/lib/mfs";
 
 /// The account that the daemons run as.
-pub const USER: &str = "mfs";
+pub const MFS_USER: &str = "mfs";
 
 /// The port of the metadata server for metaloggers.
-pub const LOGGERS: u16 = 9419;
+pub const MASTER_METALOGGER_PORT: u16 = 9419;
 
 /// The port of the metadata server for chunkservers.
-pub const SERVERS: u16 = 9420;
+pub const MASTER_CHUNKSERVER_PORT: u16 = 9420;
 
 /// The port of a chunkserver.
-pub const CHUNKS: u16 = 9422;
+pub const CHUNKSERVER_PORT: u16 = 9422;

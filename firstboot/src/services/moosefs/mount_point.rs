@@ -9,42 +9,42 @@ use crate::host::runner::Command;
 use crate::host::system::{Sysroot, System};
 
 /// Where `MooseFS` is mounted on every node.
-pub const POINT: &str = cias_platform::storage::MOOSEFS_MOUNT_POINT;
+pub const MFS_MOUNT_POINT: &str = cias_platform::storage::MOOSEFS_MOUNT_POINT;
 
 /// How long unmounting may take. Pending writes have to reach the chunkservers first.
 const UNMOUNT_TIMEOUT: Duration = Duration::from_mins(2);
 
-/// What is mounted at [`POINT`].
+/// What is mounted at [`MFS_MOUNT_POINT`].
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Mounted {
+pub enum MountState {
     Nothing,
     MooseFs,
     /// Another file system, of this type.
     Other(String),
 }
 
-/// What the kernel says is mounted at [`POINT`]. The last mount counts, because it hides the
+/// What the kernel says is mounted at [`MFS_MOUNT_POINT`]. The last mount counts, because it hides the
 /// others.
-pub fn mounted(root: &Sysroot) -> Mounted {
+pub fn mount_state(root: &Sysroot) -> MountState {
     let Some(mount) = mounts::all(root)
         .into_iter()
-        .rfind(|mount| mount.point == POINT)
+        .rfind(|mount| mount.point == MFS_MOUNT_POINT)
     else {
-        return Mounted::Nothing;
+        return MountState::Nothing;
     };
 
     // 3.0 and 4 put `mfs#` before the source. Kernel 2.6.32 shows the `#`; current ones escape it.
     let has_prefix = mount.source.starts_with("mfs#") || mount.source.starts_with("mfs\\043");
-    if mount.kind == "fuse.mfs" || (mount.kind == "fuse" && has_prefix) {
-        Mounted::MooseFs
+    if mount.fs_type == "fuse.mfs" || (mount.fs_type == "fuse" && has_prefix) {
+        MountState::MooseFs
     } else {
-        Mounted::Other(mount.kind)
+        MountState::Other(mount.fs_type)
     }
 }
 
-/// Whether `MooseFS` is mounted at [`POINT`]. Does not touch the mount, which may hang.
+/// Whether `MooseFS` is mounted at [`MFS_MOUNT_POINT`]. Does not touch the mount, which may hang.
 pub fn is_moosefs_mounted(root: &Sysroot) -> bool {
-    mounted(root) == Mounted::MooseFs
+    mount_state(root) == MountState::MooseFs
 }
 
 /// Unmounts `MooseFS`, and detaches it if it is still in use.
@@ -63,7 +63,7 @@ pub(super) fn unmount_for_shutdown(
     } else {
         Some("-f")
     };
-    let command = umount_command(system, force).limit(UNMOUNT_TIMEOUT);
+    let command = umount_command(system, force).timeout(UNMOUNT_TIMEOUT);
     let result = system.runner.output(&command);
     if !is_moosefs_mounted(&system.root) {
         return Ok(());
@@ -74,7 +74,7 @@ pub(super) fn unmount_for_shutdown(
         Err(error) => format!("{error:#}"),
     };
     log::warn!(
-        "{POINT} is still in use, and is taken away from those who use it: umount said: {reason}"
+        "{MFS_MOUNT_POINT} is still in use, and is taken away from those who use it: umount said: {reason}"
     );
     detach(system)
 }
@@ -92,7 +92,7 @@ pub(super) fn detach(system: &System) -> Result<()> {
 }
 
 fn umount_command(system: &System, option: Option<&str>) -> Command {
-    let path = system.root.path(POINT).display().to_string();
+    let path = system.root.path(MFS_MOUNT_POINT).display().to_string();
     // Resolving the path would block on a mount that does not respond.
     Command::new("umount")
         .arg("--no-canonicalize")

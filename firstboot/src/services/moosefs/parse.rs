@@ -3,7 +3,7 @@
 
 /// The lines of `text` without comments and with whitespace collapsed. `A=1` stays different from
 /// `A = 1`, because 1.6.27 rejects a whole file that lacks the spaces (docs/facts.md 18).
-pub fn parse(text: &str) -> Vec<String> {
+pub fn normalized_lines(text: &str) -> Vec<String> {
     let lines = text
         .lines()
         .filter(|line| !line.trim_start().starts_with('#'));
@@ -12,7 +12,7 @@ pub fn parse(text: &str) -> Vec<String> {
 }
 
 /// Splits a normalised line into key and value.
-pub fn setting(line: &str) -> Option<(&str, &str)> {
+pub fn split_setting(line: &str) -> Option<(&str, &str)> {
     line.split_once(" = ")
 }
 
@@ -21,8 +21,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn blanks_and_comments_are_nothing_and_words_are_something() {
-        let one = parse("# mine\nA = 1\n/data/x -5MiB\n");
+    fn whitespace_and_comments_are_ignored() {
+        let one = normalized_lines("# mine\nA = 1\n/data/x -5MiB\n");
         assert_eq!(one, ["A = 1", "/data/x -5MiB"]);
         for (other, is_same) in [
             ("A  =  1\n\n  # why\n/data/x\t-5MiB", true),
@@ -31,10 +31,10 @@ mod tests {
             ("A = 1\n/data/x\n", false),
             ("/data/x -5MiB\nA = 1\n", false),
         ] {
-            assert_eq!(parse(other) == one, is_same, "{other}");
+            assert_eq!(normalized_lines(other) == one, is_same, "{other}");
         }
         assert_eq!(
-            (setting("A = 1"), setting("/data/x -5MiB")),
+            (split_setting("A = 1"), split_setting("/data/x -5MiB")),
             (Some(("A", "1")), None)
         );
     }

@@ -13,29 +13,29 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 
-use super::changes::number;
+use super::changes::change_number;
 use super::dialect::Dialect;
-use super::metadata::{self, version_of};
-use super::{DATA, USER};
+use super::metadata::{self, file_version};
+use super::{MFS_DATA_DIR, MFS_USER};
 use crate::host::files;
-use crate::host::outcome::Class;
+use crate::host::outcome::ErrorClass;
 use crate::host::runner::{Command, Output};
 use crate::host::system::{Sysroot, System};
 
-const STAGE: &str = "/var/lib/mfs/restore";
+const STAGING_DIR: &str = "/var/lib/mfs/restore";
 
 /// How long the restore tool may take.
-const LIMIT: Duration = Duration::from_mins(30);
+const RESTORE_TIMEOUT: Duration = Duration::from_mins(30);
 
 /// A log of changes.
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Log<'a> {
+struct SplitLog<'a> {
     /// The log without a truncated last line.
-    whole: &'a [u8],
+    complete_lines: &'a [u8],
     /// The part of `whole` with the changes that the base file lacks.
-    rest: &'a [u8],
+    after_base: &'a [u8],
     /// The number of the last change.
-    last: Option<u64>,
+    last_change: Option<u64>,
 }
 
 /// Splits a log for a base file of version `base`.
@@ -43,24 +43,24 @@ struct Log<'a> {
 /// A last line without a newline was truncated by a power failure, and no dialect accepts a log
 /// with one. Changes that the base already has are skipped, because with `-f` 1.6.27 applies
 /// nothing after such a change.
-fn read(bytes: &[u8], base: u64) -> Log<'_> {
+fn split_log(bytes: &[u8], base: u64) -> SplitLog<'_> {
     let last_newline = bytes.iter().rposition(|byte| *byte == b'\n');
     let whole = &bytes[..last_newline.map_or(0, |index| index + 1)];
     let lines = || whole.split_inclusive(|byte| *byte == b'\n');
 
     // A line without a number is kept: the tool decides about it.
     let already_in_base =
-        lines().take_while(|line| number(line).is_some_and(|number| number < base));
+        lines().take_while(|line| change_number(line).is_some_and(|number| number < base));
     let rest = &whole[already_in_base.map(<[u8]>::len).sum()..];
-    Log {
-        whole,
-        rest,
-        last: lines().next_back().and_then(number),
+    SplitLog {
+        complete_lines: whole,
+        after_base: rest,
+        last_change: lines().next_back().and_then(change_number),
     }
 }
 
 /// Those of `names` that are the metadata server's own logs.
-fn logs<'a>(names: impl IntoIterator<Item = &'a String>) -> Vec<&'a str> {
+fn server_log_names<'a>(names: impl IntoIterator<Item = &'a String>) -> Vec<&'a str> {
     let is_log = |name: &&str| {
         let number = name
             .strip_prefix("changelog.")
@@ -74,48 +74,53 @@ fn logs<'a>(names: impl IntoIterator<Item = &'a String>) -> Vec<&'a str> {
         .collect()
 }
 
-/// Restores [`metadata::ENDED`] from the server's files, and makes `account` its owner.
-pub fn restore(system: &System, dialect: &dyn Dialect, account: (u32, u32)) -> Result<()> {
+/// Restores [`metadata::SAVED_FILE`] from the server's files, and makes `account` its owner.
+pub fn restore_after_crash(
+    system: &System,
+    dialect: &dyn Dialect,
+    account: (u32, u32),
+) -> Result<()> {
     let root = &system.root;
-    let data_path = |name: &str| root.path(&format!("{DATA}/{name}"));
-    let base = version_of(root, metadata::RUNNING)?.unwrap_or_default();
-    if !metadata::is_a_base(Some(base)) {
-        return Err(refuse(&format!(
+    let data_path = |name: &str| root.path(&format!("{MFS_DATA_DIR}/{name}"));
+    let base = file_version(root, metadata::RUNNING_FILE)?.unwrap_or_default();
+    if !metadata::is_restorable(Some(base)) {
+        return Err(restore_refused(&format!(
             "its version is {base}, wanted more than 1"
         )));
     }
 
     // An interrupted attempt may have left the staging directory behind.
-    let stage = root.path(STAGE);
-    files::remove_folder(&stage)?;
-    files::make_folder(&stage, 0o750)?;
+    let stage = root.path(STAGING_DIR);
+    files::remove_dir_all(&stage)?;
+    files::create_dir(&stage, 0o750)?;
     files::set_owner(&stage, account)?;
-    files::link(
-        &data_path(metadata::RUNNING),
-        &stage.join(metadata::RUNNING),
+    files::hard_link(
+        &data_path(metadata::RUNNING_FILE),
+        &stage.join(metadata::RUNNING_FILE),
     )?;
 
-    let names = metadata::names(root, DATA)?;
+    let names = metadata::list_directory(root, MFS_DATA_DIR)?;
     let mut staged_logs = Vec::new();
     let mut wanted = base;
-    for name in logs(&names) {
-        let bytes = fs::read(data_path(name)).with_context(|| format!("reading {DATA}/{name}"))?;
-        let log = read(&bytes, base);
-        wanted = wanted.max(log.last.map_or(0, |last| last + 1));
+    for name in server_log_names(&names) {
+        let bytes =
+            fs::read(data_path(name)).with_context(|| format!("reading {MFS_DATA_DIR}/{name}"))?;
+        let log = split_log(&bytes, base);
+        wanted = wanted.max(log.last_change.map_or(0, |last| last + 1));
 
-        if log.whole.len() < bytes.len() {
+        if log.complete_lines.len() < bytes.len() {
             log::info!(
-                "MooseFS: the last {} bytes of {DATA}/{name} are no whole line and are left out",
-                bytes.len() - log.whole.len()
+                "MooseFS: the last {} bytes of {MFS_DATA_DIR}/{name} are no whole line and are left out",
+                bytes.len() - log.complete_lines.len()
             );
             // Otherwise the next change would be appended to the truncated line.
-            files::rewrite(&data_path(name), log.whole)?;
+            files::rewrite(&data_path(name), log.complete_lines)?;
         }
 
-        if !log.rest.is_empty() {
+        if !log.after_base.is_empty() {
             staged_logs.push(name);
             let copy = stage.join(name);
-            files::write(&copy, log.rest, 0o640)?;
+            files::write(&copy, log.after_base, 0o640)?;
             files::set_owner(&copy, account)?;
         }
     }
@@ -123,19 +128,19 @@ pub fn restore(system: &System, dialect: &dyn Dialect, account: (u32, u32)) -> R
         staged_logs.clear();
     }
 
-    replay(system, dialect, &stage, &staged_logs, wanted)?.map_err(|why| refuse(&why))?;
+    replay(system, dialect, &stage, &staged_logs, wanted)?.map_err(|why| restore_refused(&why))?;
 
-    let restored = stage.join(metadata::ENDED);
+    let restored = stage.join(metadata::SAVED_FILE);
     files::set_owner(&restored, account)?;
-    files::rename(&restored, &data_path(metadata::ENDED))?;
+    files::rename(&restored, &data_path(metadata::SAVED_FILE))?;
     log::info!(
         "MooseFS: the metadata is restored to version {wanted}, {} changes after its last file",
         wanted - base
     );
-    files::remove_folder(&stage)
+    files::remove_dir_all(&stage)
 }
 
-/// Replays `logs` onto [`metadata::RUNNING`] in `stage`, giving [`metadata::ENDED`] of version
+/// Replays `logs` onto [`metadata::RUNNING_FILE`] in `stage`, giving [`metadata::SAVED_FILE`] of version
 /// `wanted`. The inner error says why these files do not yield that; the outer one is an I/O
 /// failure.
 pub fn replay(
@@ -145,15 +150,15 @@ pub fn replay(
     logs: &[&str],
     wanted: u64,
 ) -> Result<Result<(), String>> {
-    let restored = stage.join(metadata::ENDED);
+    let restored = stage.join(metadata::SAVED_FILE);
     if logs.is_empty() {
-        let mut from = open(&stage.join(metadata::RUNNING))?;
-        files::write_by(&restored, 0o640, |to| {
+        let mut from = open(&stage.join(metadata::RUNNING_FILE))?;
+        files::write_with(&restored, 0o640, |to| {
             std::io::copy(&mut from, to).context("copying it")?;
             Ok(())
         })?;
     } else {
-        let output = run(system, dialect, stage, logs)?;
+        let output = run_restore_tool(system, dialect, stage, logs)?;
         if output.code != 0 || !restored.exists() {
             return Ok(Err(format!("it cannot be restored: {}", output.failure())));
         }
@@ -163,7 +168,7 @@ pub fn replay(
     file.sync_all()
         .with_context(|| format!("syncing {}", restored.display()))?;
 
-    let found = match whole_version(&mut file) {
+    let found = match complete_file_version(&mut file) {
         Ok(found) if found == wanted => return Ok(Ok(())),
         Ok(found) => format!("has version {found}"),
         Err(found) => found,
@@ -188,7 +193,7 @@ pub fn hide_emergency_files(root: &Sysroot) -> Result<()> {
         "/usr/local/share",
     ] {
         let file = format!("{directory}/metadata.mfs.emergency");
-        if root.has(&file) {
+        if root.exists(&file) {
             files::rename(&root.path(&file), &root.path(&format!("{file}.old")))?;
         }
     }
@@ -199,22 +204,27 @@ fn open(path: &Path) -> Result<fs::File> {
     fs::File::open(path).with_context(|| format!("reading {}", path.display()))
 }
 
-fn refuse(why: &str) -> anyhow::Error {
-    Class::Refused.error(format!(
-        "{DATA}/{}: mfsmaster did not end by itself, and {why}; nothing but a cut-off line was \
-         changed ({STAGE} has what was tried): restore the metadata of a metalogger as \
-         {DATA}/{}, then `cias run` goes on",
-        metadata::RUNNING,
-        metadata::ENDED
+fn restore_refused(why: &str) -> anyhow::Error {
+    ErrorClass::Refused.error(format!(
+        "{MFS_DATA_DIR}/{}: mfsmaster did not end by itself, and {why}; nothing but a cut-off line was \
+         changed ({STAGING_DIR} has what was tried): restore the metadata of a metalogger as \
+         {MFS_DATA_DIR}/{}, then `cias run` goes on",
+        metadata::RUNNING_FILE,
+        metadata::SAVED_FILE
     ))
 }
 
-fn run(system: &System, dialect: &dyn Dialect, stage: &Path, logs: &[&str]) -> Result<Output> {
+fn run_restore_tool(
+    system: &System,
+    dialect: &dyn Dialect,
+    stage: &Path,
+    logs: &[&str],
+) -> Result<Output> {
     let path = |name: &str| stage.join(name).display().to_string();
-    let command = if dialect.restores_itself() {
+    let command = if dialect.master_can_restore() {
         let config = stage.join("restore.cfg");
         let text = format!(
-            "WORKING_USER = {USER}\nWORKING_GROUP = {USER}\nDATA_PATH = {}\n",
+            "WORKING_USER = {MFS_USER}\nWORKING_GROUP = {MFS_USER}\nDATA_PATH = {}\n",
             stage.display()
         );
         files::write(&config, text, 0o644)?;
@@ -225,20 +235,20 @@ fn run(system: &System, dialect: &dyn Dialect, stage: &Path, logs: &[&str]) -> R
             "-f",
             "-x",
             "-m",
-            &path(metadata::RUNNING),
+            &path(metadata::RUNNING_FILE),
             "-o",
-            &path(metadata::ENDED),
+            &path(metadata::SAVED_FILE),
         ]);
         command.args(logs.iter().map(|name| path(name)))
     };
-    system.runner.output(&command.limit(LIMIT))
+    system.runner.output(&command.timeout(RESTORE_TIMEOUT))
 }
 
 /// The end of a complete metadata file. Format 1.5 has 16 zeros instead.
-const END: &[u8; 16] = b"[MFS EOF MARKER]";
+const EOF_MARKER: &[u8; 16] = b"[MFS EOF MARKER]";
 
 /// The version of a complete metadata `file`, which is left rewound. An error describes the defect.
-pub(super) fn whole_version(file: &mut fs::File) -> Result<u64, String> {
+pub(super) fn complete_file_version(file: &mut fs::File) -> Result<u64, String> {
     let mut header = [0; 24];
     let mut trailer = [0; 16];
     file.read_exact(&mut header)
@@ -248,8 +258,9 @@ pub(super) fn whole_version(file: &mut fs::File) -> Result<u64, String> {
         .map_err(|_| "is shorter than its header")?;
 
     let version =
-        metadata::version(&header).map_err(|error| format!("is no metadata ({error})"))?;
-    let is_whole = trailer == *END || (header.starts_with(b"MFSM 1.5") && trailer == [0; 16]);
+        metadata::parse_version(&header).map_err(|error| format!("is no metadata ({error})"))?;
+    let is_whole =
+        trailer == *EOF_MARKER || (header.starts_with(b"MFSM 1.5") && trailer == [0; 16]);
     if is_whole {
         Ok(version)
     } else {
@@ -259,7 +270,7 @@ pub(super) fn whole_version(file: &mut fs::File) -> Result<u64, String> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::dialect::{ALL, V1_6, V3_0, V4};
+    use super::super::dialect::{ALL_DIALECTS, V1_6, V3_0, V4};
     use super::*;
     use crate::host::testing::assert_fails;
     use crate::tree::Tree;
@@ -277,15 +288,19 @@ mod tests {
 
     /// Restores with a fake tool that makes a file of `version`. Returns the result and the
     /// commands.
-    fn go(tree: &Tree, dialect: &dyn Dialect, version: u64) -> (Result<()>, Vec<String>) {
-        let at = tree.root().path(STAGE).join(metadata::ENDED);
+    fn restore_with_fake_tool(
+        tree: &Tree,
+        dialect: &dyn Dialect,
+        version: u64,
+    ) -> (Result<()>, Vec<String>) {
+        let at = tree.root().path(STAGING_DIR).join(metadata::SAVED_FILE);
         let fake = Fake::default().does("mfs", move || fs::write(&at, base(version)).unwrap());
         let system = fake.on(tree.root());
         let account = (
             nix::unistd::getuid().as_raw(),
             nix::unistd::getgid().as_raw(),
         );
-        let result = restore(&system, dialect, account);
+        let result = restore_after_crash(&system, dialect, account);
         let root = tree.path().display().to_string();
         (
             result,
@@ -296,22 +311,22 @@ mod tests {
         )
     }
 
-    fn left(files: &[(&str, &str)]) -> Tree {
+    fn crashed_node(files: &[(&str, &str)]) -> Tree {
         let tree =
             Tree::from_text("/var/lib/mfs/sessions.mfs = x\n/var/lib/mfs/changelog_ml.0.mfs = 1\n");
         fs::write(tree.root().path("/var/lib/mfs/metadata.mfs.back"), base(5)).unwrap();
         for (name, text) in files {
-            fs::write(tree.root().path(&format!("{DATA}/{name}")), text).unwrap();
+            fs::write(tree.root().path(&format!("{MFS_DATA_DIR}/{name}")), text).unwrap();
         }
         tree
     }
 
-    fn has_ended(tree: &Tree) -> Option<u64> {
-        version_of(&tree.root(), metadata::ENDED).unwrap()
+    fn saved_version(tree: &Tree) -> Option<u64> {
+        file_version(&tree.root(), metadata::SAVED_FILE).unwrap()
     }
 
     #[test]
-    fn each_dialect_restores_in_a_folder_of_its_own_and_all_changes_must_be_in_it() {
+    fn each_dialect_restores_in_a_staging_directory_and_must_apply_all_changes() {
         for (dialect, wanted) in [
             (
                 &V1_6 as &dyn Dialect,
@@ -331,68 +346,70 @@ mod tests {
                 ("changelog.1.mfs", "4: 1|A\n5: 1|A\n6: 1|B\n"),
                 ("changelog.2.mfs", "0: 1|A\n3: 1|B\n"),
             ];
-            let tree = left(&files);
-            let (result, lines) = go(&tree, dialect, 9);
+            let tree = crashed_node(&files);
+            let (result, lines) = restore_with_fake_tool(&tree, dialect, 9);
             result.unwrap();
             assert_eq!(lines, [wanted]);
-            assert_eq!(has_ended(&tree), Some(9));
-            assert!(!tree.root().has(STAGE));
+            assert_eq!(saved_version(&tree), Some(9));
+            assert!(!tree.root().exists(STAGING_DIR));
             // The cut-off line is gone from the original.
             assert_eq!(
-                tree.root().text("/var/lib/mfs/changelog.0.mfs").unwrap(),
+                tree.root()
+                    .read_text("/var/lib/mfs/changelog.0.mfs")
+                    .unwrap(),
                 "7: 1|A\n8: 1|B\n"
             );
 
             // The tool silently skipped a log.
-            let tree = left(&files);
+            let tree = crashed_node(&files);
             assert_fails(
-                go(&tree, dialect, 7).0,
-                Class::Refused,
+                restore_with_fake_tool(&tree, dialect, 7).0,
+                ErrorClass::Refused,
                 "version 7, wanted 9",
             );
-            assert_eq!(has_ended(&tree), None);
+            assert_eq!(saved_version(&tree), None);
             // The remains of an attempt do not disturb the next one.
-            go(&tree, dialect, 9).0.unwrap();
+            restore_with_fake_tool(&tree, dialect, 9).0.unwrap();
         }
     }
 
     #[test]
     fn without_a_later_change_the_file_itself_is_the_result() {
-        for dialect in ALL {
+        for dialect in ALL_DIALECTS {
             for files in [
                 &[][..],
                 &[("changelog.0.mfs", "")],
                 &[("changelog.0.mfs", "3: 1|A\n4: 1|B\n")],
             ] {
-                let tree = left(files);
-                let (result, lines) = go(&tree, dialect, 0);
+                let tree = crashed_node(files);
+                let (result, lines) = restore_with_fake_tool(&tree, dialect, 0);
                 result.unwrap();
-                assert_eq!((lines, has_ended(&tree)), (vec![], Some(5)));
+                assert_eq!((lines, saved_version(&tree)), (vec![], Some(5)));
             }
         }
     }
 
     #[test]
-    fn what_is_no_base_or_not_whole_is_refused() {
-        let tree = left(&[("changelog.0.mfs", "0: 1|A\n1: 1|B\n")]);
+    fn an_unrestorable_or_truncated_base_is_refused() {
+        let tree = crashed_node(&[("changelog.0.mfs", "0: 1|A\n1: 1|B\n")]);
         fs::write(tree.root().path("/var/lib/mfs/metadata.mfs.back"), base(0)).unwrap();
-        let error = go(&tree, &V1_6, 2).0.unwrap_err();
+        let error = restore_with_fake_tool(&tree, &V1_6, 2).0.unwrap_err();
         assert!(
             error
                 .to_string()
                 .contains("its version is 0, wanted more than 1"),
             "{error:#}"
         );
-        let tree = left(&[]);
+        let tree = crashed_node(&[]);
         let path = tree.root().path("/var/lib/mfs/metadata.mfs.back");
         let whole = fs::read(&path).unwrap();
         fs::write(&path, &whole[..whole.len() - 10]).unwrap();
-        let error = go(&tree, &V1_6, 0).0.unwrap_err();
+        let error = restore_with_fake_tool(&tree, &V1_6, 0).0.unwrap_err();
         assert!(
             error.to_string().contains("and it is not whole"),
             "{error:#}"
         );
-        assert_eq!(has_ended(&tree), None);
+        assert_eq!(saved_version(&tree), None);
     }
 
     #[test]
@@ -418,8 +435,12 @@ mod tests {
             let whole = whole.as_bytes();
             let rest = rest.as_bytes();
             assert_eq!(
-                read(text.as_bytes(), 5),
-                Log { whole, rest, last },
+                split_log(text.as_bytes(), 5),
+                SplitLog {
+                    complete_lines: whole,
+                    after_base: rest,
+                    last_change: last
+                },
                 "{text:?}"
             );
         }
@@ -430,6 +451,9 @@ mod tests {
             "changelog.x.mfs",
         ]
         .map(String::from);
-        assert_eq!(logs(&names), ["changelog.0.mfs", "changelog.12.mfs"]);
+        assert_eq!(
+            server_log_names(&names),
+            ["changelog.0.mfs", "changelog.12.mfs"]
+        );
     }
 }

@@ -11,49 +11,51 @@ use std::os::unix::fs::MetadataExt;
 use anyhow::{Context, Result};
 use serde::{Deserialize, Serialize};
 
-use super::config_file::File;
-pub use super::history::Fork;
-use super::history::{self, Label};
-use super::parse::parse;
-use super::{DATA, changes, metadata};
+use super::config_file::ConfigFile;
+pub use super::history::HistoryFork;
+use super::history::{self, HistoryLabel};
+use super::parse::normalized_lines;
+use super::{MFS_DATA_DIR, changes, metadata};
 use crate::host::files;
 use crate::host::system::Sysroot; // shim
 
-/// While this file exists, the node's chunkserver must not run. It holds a [`Quarantine`].
-const QUARANTINE: &str = "/var/lib/cias/rival-chunks.json";
+/// While this file exists, the node's chunkserver must not run. It holds a [`ChunkQuarantine`].
+const QUARANTINE_FILE: &str = "/var/lib/cias/rival-chunks.json";
 
 /// For how many seconds an ordinary former Master may have accepted writes that its successor
 /// lacks.
-const LAST_MOMENT: u64 = 5;
+const WRITE_GRACE_SECONDS: u64 = 5;
 
 /// By how many seconds the clock of a node may differ from the Master's.
-const CLOCK_MARGIN: u64 = 60;
+const CLOCK_MARGIN_SECONDS: u64 = 60;
 
 /// Why a chunkserver is kept out.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Quarantine {
+pub struct ChunkQuarantine {
     /// The term in which this node gave up its own history.
     pub term: u64,
     /// Chunks changed at or after this Unix time may belong to the rival history.
     pub since: u64,
 }
 
-impl Quarantine {
+impl ChunkQuarantine {
     /// The quarantine that the node at `address` needs before it follows the history `new`.
-    pub fn needed(root: &Sysroot, address: Ipv4Addr, new: &Label) -> Result<Option<Self>> {
-        let own_term = Label::read(root)?.reign;
+    pub fn needed(root: &Sysroot, address: Ipv4Addr, new: &HistoryLabel) -> Result<Option<Self>> {
+        let own_term = HistoryLabel::read(root)?.term;
         for fork in &new.forks {
             let missed_the_fork =
                 fork.absent.contains(&address) && !fork.is_followed_by(new, own_term);
-            let was_already_behind = own_term < fork.left.history;
+            let was_already_behind = own_term < fork.branch_point.history;
             if !missed_the_fork || was_already_behind {
                 continue;
             }
 
-            if own_term > fork.left.history || has_written_after(root, fork.left.version)? {
+            if own_term > fork.branch_point.history
+                || has_written_after(root, fork.branch_point.version)?
+            {
                 return Ok(Some(Self {
-                    term: new.reign,
-                    since: fork.time.saturating_sub(CLOCK_MARGIN),
+                    term: new.term,
+                    since: fork.time.saturating_sub(CLOCK_MARGIN_SECONDS),
                 }));
             }
         }
@@ -62,11 +64,11 @@ impl Quarantine {
 
     /// This node's quarantine, if it has one.
     pub fn read(root: &Sysroot) -> Result<Option<Self>> {
-        let Some(text) = files::edited(&root.path(QUARANTINE))? else {
+        let Some(text) = files::read_editable(&root.path(QUARANTINE_FILE))? else {
             return Ok(None);
         };
         let quarantine =
-            serde_json::from_str(&text).with_context(|| format!("reading {QUARANTINE}"))?;
+            serde_json::from_str(&text).with_context(|| format!("reading {QUARANTINE_FILE}"))?;
         Ok(Some(quarantine))
     }
 
@@ -74,7 +76,7 @@ impl Quarantine {
     pub fn begin(self, root: &Sysroot) -> Result<()> {
         let since = Self::read(root)?.map_or(self.since, |earlier| earlier.since.min(self.since));
         files::write(
-            &root.path(QUARANTINE),
+            &root.path(QUARANTINE_FILE),
             serde_json::to_vec(&Self { since, ..self })?,
             0o644,
         )
@@ -82,13 +84,13 @@ impl Quarantine {
 
     /// Lets the chunkserver start again.
     pub fn end(root: &Sysroot) -> Result<()> {
-        files::remove(&root.path(QUARANTINE))?;
-        files::sync_folder_of(&root.path(QUARANTINE))
+        files::remove(&root.path(QUARANTINE_FILE))?;
+        files::sync_parent_dir(&root.path(QUARANTINE_FILE))
     }
 
     /// The directory with the rival history's metadata. Only an administrator deletes it.
     pub fn metadata_directory(self) -> String {
-        format!("{DATA}/{}", self.directory_name())
+        format!("{MFS_DATA_DIR}/{}", self.directory_name())
     }
 
     /// The name of that directory, and of the one on each data disk for the chunks that are set
@@ -100,8 +102,8 @@ impl Quarantine {
     /// Moves the rival history's metadata out of the set-aside directories, which are pruned over
     /// time.
     pub fn keep_metadata(self, root: &Sysroot) -> Result<()> {
-        let aside = history::aside(self.term);
-        if root.has(&aside) {
+        let aside = history::set_aside_dir(self.term);
+        if root.exists(&aside) {
             files::rename(&root.path(&aside), &root.path(&self.metadata_directory()))?;
         }
         Ok(())
@@ -109,10 +111,10 @@ impl Quarantine {
 
     /// The chunks on a data `disk` that may belong to the rival history, as paths relative to the
     /// disk.
-    pub fn suspects(self, root: &Sysroot, disk: &str) -> Result<Vec<String>> {
+    pub fn suspect_chunks(self, root: &Sysroot, disk: &str) -> Result<Vec<String>> {
         let mut suspects = Vec::new();
         for directory in (0..=u8::MAX).map(|number| format!("{number:02X}")) {
-            for name in metadata::names(root, &format!("{disk}/{directory}"))? {
+            for name in metadata::list_directory(root, &format!("{disk}/{directory}"))? {
                 let path = format!("{disk}/{directory}/{name}");
                 let file = std::fs::symlink_metadata(root.path(&path))
                     .with_context(|| format!("reading {path}"))?;
@@ -132,11 +134,11 @@ impl Quarantine {
         // MooseFS 4 would trust this cached list of chunks instead of scanning the directories.
         files::remove(&root.path(&format!("{disk}/.chunkdb")))?;
 
-        let suspects = self.suspects(root, disk)?;
+        let suspects = self.suspect_chunks(root, disk)?;
         let aside = root.path(disk).join(self.directory_name());
         for chunk in &suspects {
             let target = aside.join(chunk);
-            files::make_folder(target.parent().context("a chunk has a directory")?, 0o750)?;
+            files::create_dir(target.parent().context("a chunk has a directory")?, 0o750)?;
             files::rename(&root.path(disk).join(chunk), &target)?;
         }
         Ok(suspects.len())
@@ -146,7 +148,7 @@ impl Quarantine {
 /// Whether this node's logs show writes after change `version` that outlast the grace period.
 fn has_written_after(root: &Sysroot, version: u64) -> Result<bool> {
     let later = history::changes_from(root, version, "changelog")?;
-    let Some((first_number, first_line)) = changes::lines(&later).next() else {
+    let Some((first_number, first_line)) = changes::intact_lines(&later).next() else {
         return Ok(false);
     };
     if first_number > version {
@@ -154,14 +156,21 @@ fn has_written_after(root: &Sysroot, version: u64) -> Result<bool> {
         return Ok(true);
     }
 
-    let begin = changes::time(first_line).unwrap_or_default();
-    let mut writes = changes::lines(&later).filter(|(_, line)| changes::changes_a_chunk(line));
-    Ok(writes.any(|(_, line)| changes::time(line).is_some_and(|time| time > begin + LAST_MOMENT)))
+    let begin = changes::change_time(first_line).unwrap_or_default();
+    let mut writes =
+        changes::intact_lines(&later).filter(|(_, line)| changes::is_chunk_write(line));
+    Ok(writes.any(|(_, line)| {
+        changes::change_time(line).is_some_and(|time| time > begin + WRITE_GRACE_SECONDS)
+    }))
 }
 
 /// The data disks of this node's chunkserver.
-pub fn disks(root: &Sysroot) -> Vec<String> {
-    let lines = parse(&root.attribute(&File::Disks.path()).unwrap_or_default());
+pub fn configured_disks(root: &Sysroot) -> Vec<String> {
+    let lines = normalized_lines(
+        &root
+            .read_trimmed(&ConfigFile::Disks.path())
+            .unwrap_or_default(),
+    );
     let paths = lines
         .iter()
         .filter_map(|line| line.trim_start_matches('*').split(' ').next());
@@ -172,15 +181,15 @@ pub fn disks(root: &Sysroot) -> Vec<String> {
 }
 
 /// Whether this node's chunkserver must stay stopped.
-pub fn is_kept_out(root: &Sysroot) -> bool {
-    root.has(QUARANTINE)
+pub fn is_quarantined(root: &Sysroot) -> bool {
+    root.exists(QUARANTINE_FILE)
 }
 
 /// A warning for the administrator while the chunkserver is quarantined.
-pub fn kept_out(root: &Sysroot) -> Option<String> {
+pub fn quarantine_warning(root: &Sysroot) -> Option<String> {
     const WARNING: &str = "its chunkserver is kept out, because it has chunks that were written \
                            under a rival history: `cias rival-chunks` on that node shows the choices";
-    is_kept_out(root).then(|| WARNING.to_owned())
+    is_quarantined(root).then(|| WARNING.to_owned())
 }
 
 #[cfg(test)]

@@ -3,7 +3,7 @@
 
 use anyhow::Result;
 
-use super::daemon::{self, Daemon, master_turn};
+use super::daemon::{self, MfsDaemon, lock_metadata_server};
 use super::mount_point;
 use super::{ask, web};
 use crate::host::outcome;
@@ -11,21 +11,21 @@ use crate::host::system::System;
 use crate::site::installed;
 use crate::state::role;
 
-pub use super::daemon::were_ended; // shim
+pub use super::daemon::services_were_stopped; // shim
 
 /// Stops the metadata server, which then writes its metadata, and the web view.
-pub fn end_master(system: &System) -> Result<()> {
-    let _lock = master_turn(&system.root)?;
-    let server_result = end_daemon(system, Daemon::Master);
+pub fn stop_master_services(system: &System) -> Result<()> {
+    let _lock = lock_metadata_server(&system.root)?;
+    let server_result = stop_if_running(system, MfsDaemon::Master);
     // Stop the web view even if the server failed to stop.
-    let web_result = web::end(system);
+    let web_result = web::stop(system);
     server_result.and(web_result)
 }
 
 /// Stops a daemon if it is installed and runs. For the metadata server the caller must hold
-/// [`master_turn`].
-fn end_daemon(system: &System, daemon: Daemon) -> Result<()> {
-    if daemon.is_installed(&system.root) && daemon.runs(system.runner)? {
+/// [`lock_metadata_server`].
+fn stop_if_running(system: &System, daemon: MfsDaemon) -> Result<()> {
+    if daemon.is_installed(&system.root) && daemon.is_running(system.runner)? {
         daemon.stop(system)?;
     }
     Ok(())
@@ -33,16 +33,16 @@ fn end_daemon(system: &System, daemon: Daemon) -> Result<()> {
 
 /// Stops only the metadata server, unless the nodes vote. In that case the server keeps running
 /// behind closed ports until the failover manager stops it.
-pub fn end_metadata_server(system: &System) -> Result<()> {
+pub fn stop_metadata_server(system: &System) -> Result<()> {
     if role::is_voting(&system.root) {
         return Ok(());
     }
-    let _lock = master_turn(&system.root)?;
-    end_daemon(system, Daemon::Master)
+    let _lock = lock_metadata_server(&system.root)?;
+    stop_if_running(system, MfsDaemon::Master)
 }
 
 /// Stops all of `MooseFS` when the node shuts down.
-pub fn end(system: &System) -> Result<()> {
+pub fn stop_all(system: &System) -> Result<()> {
     // The marker comes first, so that the agent does not restart what is being stopped.
     daemon::mark_services_stopped(&system.root)?;
 
@@ -51,19 +51,19 @@ pub fn end(system: &System) -> Result<()> {
     let vip = installed::load(&system.root)
         .ok()
         .map(|site| site.network.vip);
-    end_all(system, || {
-        vip.is_some_and(|vip| ask::answers(vip, ask::PORT))
+    stop_in_order(system, || {
+        vip.is_some_and(|vip| ask::is_port_open(vip, ask::MASTER_CLIENT_PORT))
     })
 }
 
 /// Unmounts first, because pending writes need the chunkservers, which need the metadata server. A
 /// failure does not skip the remaining steps, because the node is going down anyway.
-fn end_all(system: &System, is_master_reachable: impl Fn() -> bool) -> Result<()> {
-    outcome::all([
+fn stop_in_order(system: &System, is_master_reachable: impl Fn() -> bool) -> Result<()> {
+    outcome::join_errors([
         mount_point::unmount_for_shutdown(system, is_master_reachable),
-        end_daemon(system, Daemon::Chunkserver),
-        end_master(system),
-        end_daemon(system, Daemon::Metalogger),
+        stop_if_running(system, MfsDaemon::Chunkserver),
+        stop_master_services(system),
+        stop_if_running(system, MfsDaemon::Metalogger),
     ])
 }
 

@@ -4,25 +4,25 @@ use std::fs;
 use std::os::unix::fs::symlink;
 use std::sync::{Arc, Mutex};
 
-use super::super::dialect::ALL;
-use super::super::mount_point::POINT;
-use super::super::steps::testing::list_lock;
+use super::super::dialect::ALL_DIALECTS;
+use super::super::mount_point::MFS_MOUNT_POINT;
+use super::super::steps::testing::set_web_view_lock_holder;
 use super::*;
 use crate::host::runner::Output;
 use crate::tree::Tree;
 use cias_platform::programs::Fake;
 
-const MOUNTS: &str = "/dev/vda1 / ext3 rw 0 0\n";
-const MOUNTED: &str =
+const WITHOUT_MOOSEFS: &str = "/dev/vda1 / ext3 rw 0 0\n";
+const WITH_MOOSEFS: &str =
     "/dev/vda1 / ext3 rw 0 0\nmfs#cias-pve-master:9421 /mnt/mfs fuse.mfs rw 0 0\n";
 
 /// A node with everything mounted and running, where `umount` succeeds only with `working_options`.
-fn machine(working_options: &'static [&'static str]) -> (Tree, Fake) {
+fn running_node(working_options: &'static [&'static str]) -> (Tree, Fake) {
     let tree = Tree::from_text(
         "/usr/sbin/mfsmaster = x\n/usr/sbin/mfschunkserver = x\n/usr/sbin/mfsmetalogger = x\n/proc/\n",
     );
-    fs::write(tree.root().path("/proc/mounts"), MOUNTED).unwrap();
-    list_lock(&tree.root(), Some(77));
+    fs::write(tree.root().path("/proc/mounts"), WITH_MOOSEFS).unwrap();
+    set_web_view_lock_holder(&tree.root(), Some(77));
 
     let running = Arc::new(Mutex::new(vec![
         "mfsmaster",
@@ -44,13 +44,13 @@ fn machine(working_options: &'static [&'static str]) -> (Tree, Fake) {
                 if !working_options.contains(&option) {
                     return output(1, "umount: /mnt/mfs: device is busy");
                 }
-                fs::write(root.path("/proc/mounts"), MOUNTS).unwrap();
+                fs::write(root.path("/proc/mounts"), WITHOUT_MOOSEFS).unwrap();
             }
             [name, "test"] if running.contains(&name) => {
                 return output(0, &format!("{name} pid: 7"));
             }
             [name, "stop"] => running.retain(|one| *one != name),
-            ["kill", "77"] => list_lock(&root, None),
+            ["kill", "77"] => set_web_view_lock_holder(&root, None),
             _ => {}
         }
         Output::default()
@@ -60,10 +60,10 @@ fn machine(working_options: &'static [&'static str]) -> (Tree, Fake) {
 }
 
 /// Shuts down. Returns the result and the commands, leaving out status queries.
-fn ended(tree: &Tree, fake: &Fake, is_master_reachable: bool) -> (Result<()>, Vec<String>) {
+fn shut_down(tree: &Tree, fake: &Fake, is_master_reachable: bool) -> (Result<()>, Vec<String>) {
     let system = fake.on(tree.root());
-    let result = end_all(&system, || is_master_reachable);
-    let path = tree.root().path(POINT).display().to_string();
+    let result = stop_in_order(&system, || is_master_reachable);
+    let path = tree.root().path(MFS_MOUNT_POINT).display().to_string();
     let lines = fake
         .lines()
         .into_iter()
@@ -72,14 +72,14 @@ fn ended(tree: &Tree, fake: &Fake, is_master_reachable: bool) -> (Result<()>, Ve
         result,
         lines
             .map(|line| {
-                line.replace(&path, POINT)
+                line.replace(&path, MFS_MOUNT_POINT)
                     .replace("umount --no-canonicalize", "umount")
             })
             .collect(),
     )
 }
 
-const DAEMONS: [&str; 4] = [
+const DAEMON_STOP_COMMANDS: [&str; 4] = [
     "mfschunkserver stop",
     "mfsmaster stop",
     "kill 77",
@@ -87,7 +87,7 @@ const DAEMONS: [&str; 4] = [
 ];
 
 #[test]
-fn the_mount_goes_before_what_it_needs() {
+fn unmounts_before_stopping_the_daemons() {
     for (working_options, is_master_reachable, unmounts) in [
         (&["", "-l"][..], true, &["umount /mnt/mfs"][..]),
         // The mount is in use.
@@ -100,37 +100,37 @@ fn the_mount_goes_before_what_it_needs() {
             &["umount -f /mnt/mfs", "umount -l /mnt/mfs"],
         ),
     ] {
-        let (tree, fake) = machine(working_options);
-        let (result, lines) = ended(&tree, &fake, is_master_reachable);
+        let (tree, fake) = running_node(working_options);
+        let (result, lines) = shut_down(&tree, &fake, is_master_reachable);
         result.unwrap();
         assert_eq!(
             lines,
-            [unmounts, &DAEMONS[..]].concat(),
+            [unmounts, &DAEMON_STOP_COMMANDS[..]].concat(),
             "{working_options:?} {is_master_reachable}"
         );
-        let again = ended(&tree, &fake, is_master_reachable).1;
+        let again = shut_down(&tree, &fake, is_master_reachable).1;
         assert_eq!(again[lines.len()..], [""; 0], "what is gone is left alone");
     }
 }
 
 #[test]
-fn what_fails_keeps_nothing_else_running() {
-    let (tree, fake) = machine(&[]);
+fn a_failure_does_not_skip_later_steps() {
+    let (tree, fake) = running_node(&[]);
     let fake = fake.fails("mfschunkserver stop", 1, "no");
-    let (result, lines) = ended(&tree, &fake, true);
+    let (result, lines) = shut_down(&tree, &fake, true);
     let message = result.unwrap_err().to_string();
     assert!(
         message.contains("device is busy") && message.contains("mfschunkserver stop"),
         "{message}"
     );
-    assert_eq!(lines[2..], DAEMONS);
+    assert_eq!(lines[2..], DAEMON_STOP_COMMANDS);
 }
 
 #[test]
-fn where_it_is_not_installed_nothing_is_done() {
+fn does_nothing_without_moosefs() {
     let tree = Tree::from_text("/proc/mounts = x\n");
     let fake = Fake::default();
-    let (result, lines) = ended(&tree, &fake, true);
+    let (result, lines) = shut_down(&tree, &fake, true);
     result.unwrap();
     assert_eq!((lines, fake.lines().len()), (vec![], 0));
 }
@@ -187,7 +187,10 @@ fn the_init_script_stops_after_the_guests_and_before_all_that_moosefs_needs() {
     }
 
     // The init scripts of 3.0 stop their daemons at shutdown even when they are disabled.
-    let moosefs_scripts = ALL.iter().flat_map(|dialect| dialect.scripts()).copied();
+    let moosefs_scripts = ALL_DIALECTS
+        .iter()
+        .flat_map(|dialect| dialect.init_scripts())
+        .copied();
     let needed = [
         "$remote_fs",
         "$network",

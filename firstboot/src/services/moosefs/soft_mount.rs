@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use anyhow::Result;
 
-use super::mount_point::{Mounted, POINT, mounted};
+use super::mount_point::{MFS_MOUNT_POINT, MountState, mount_state};
 use crate::host::system::Sysroot;
 use crate::host::{files, mounts};
 use crate::state::runtime;
@@ -16,35 +16,35 @@ pub const RETRY_FOREVER: &str = "mfsioretries=1000000000";
 
 /// This file exists if `MooseFS` was mounted with [`RETRY_FOREVER`] in this boot. The kernel does
 /// not list that option, and the mount itself cannot be asked while it waits.
-const HARD: &str = "/run/cias/mount-is-hard";
+const HARD_MOUNT_MARKER: &str = "/run/cias/mount-is-hard";
 
 /// This file exists once the kernel has refused to unmount a soft mount that seemed unused.
-const BUSY: &str = "/run/cias/soft-mount-is-busy";
+const BUSY_MOUNT_MARKER: &str = "/run/cias/soft-mount-is-busy";
 
 const VM_PID_FILES: &str = "/var/run/qemu-server";
 
 fn is_soft(root: &Sysroot) -> bool {
-    !root.has(HARD) && mounted(root) == Mounted::MooseFs
+    !root.exists(HARD_MOUNT_MARKER) && mount_state(root) == MountState::MooseFs
 }
 
-fn note(root: &Sysroot, file: &str) -> Result<()> {
-    files::make_folder(&root.path(runtime::FOLDER), 0o755)?;
+fn write_marker(root: &Sysroot, file: &str) -> Result<()> {
+    files::create_dir(&root.path(runtime::RUN_DIR), 0o755)?;
     files::write(&root.path(file), "", 0o644)
 }
 
 /// Records that the next mount uses [`RETRY_FOREVER`]. Call this while nothing is mounted.
-pub(super) fn note_hard(root: &Sysroot) -> Result<()> {
-    note(root, HARD)
+pub(super) fn mark_hard(root: &Sysroot) -> Result<()> {
+    write_marker(root, HARD_MOUNT_MARKER)
 }
 
 /// Records that the soft mount is in use by something that has no open file there.
-pub(super) fn note_busy(root: &Sysroot) -> Result<()> {
-    note(root, BUSY)
+pub(super) fn mark_busy(root: &Sysroot) -> Result<()> {
+    write_marker(root, BUSY_MOUNT_MARKER)
 }
 
 /// Whether the mount is soft and can be replaced without disturbing anybody.
 pub(super) fn can_be_replaced(root: &Sysroot) -> bool {
-    is_soft(root) && !root.has(BUSY) && users(root).is_empty()
+    is_soft(root) && !root.exists(BUSY_MOUNT_MARKER) && mount_users(root).is_empty()
 }
 
 /// A warning that names the guests at risk, if the mount is soft and cannot be replaced now.
@@ -53,23 +53,23 @@ pub fn warning(root: &Sysroot) -> Option<String> {
         return None;
     }
 
-    let mut users = Vec::from_iter(users(root));
-    let remedy = if users.is_empty() || root.has(BUSY) {
+    let mut users = Vec::from_iter(mount_users(root));
+    let remedy = if users.is_empty() || root.exists(BUSY_MOUNT_MARKER) {
         users.push("whatever keeps it busy".to_owned());
         "reboot this node"
     } else {
         "it is mounted again by itself once nothing uses it, as after `cias maintenance on`"
     };
     Some(format!(
-        "{POINT} was mounted by an earlier release, so three minutes without a Master give I/O \
+        "{MFS_MOUNT_POINT} was mounted by an earlier release, so three minutes without a Master give I/O \
          errors to {}: {remedy}",
         users.join(", ")
     ))
 }
 
 /// The guests and programs that use the mount. Only `/proc` is read, because the mount may hang.
-fn users(root: &Sysroot) -> BTreeSet<String> {
-    let is_on_mount = |path: &str| std::path::Path::new(path).starts_with(POINT);
+fn mount_users(root: &Sysroot) -> BTreeSet<String> {
+    let is_on_mount = |path: &str| std::path::Path::new(path).starts_with(MFS_MOUNT_POINT);
     let points_into_mount = |link: &str| {
         std::fs::read_link(root.path(link))
             .is_ok_and(|target| is_on_mount(&target.to_string_lossy()))
@@ -77,17 +77,17 @@ fn users(root: &Sysroot) -> BTreeSet<String> {
     let mut users = BTreeSet::new();
 
     for pid in root
-        .names("/proc")
+        .list_dir("/proc")
         .iter()
         .filter(|name| name.parse::<u32>().is_ok())
     {
-        let descriptors = root.names(&format!("/proc/{pid}/fd"));
+        let descriptors = root.list_dir(&format!("/proc/{pid}/fd"));
         let mut links = descriptors
             .iter()
             .map(|number| format!("fd/{number}"))
             .chain(["cwd".to_owned()]);
         if links.any(|link| points_into_mount(&format!("/proc/{pid}/{link}"))) {
-            users.insert(name_of(root, pid));
+            users.insert(describe_process(root, pid));
         }
     }
 
@@ -95,7 +95,7 @@ fn users(root: &Sysroot) -> BTreeSet<String> {
     // as its name.
     for mount in mounts::all(root)
         .iter()
-        .filter(|mount| mount.kind == "simfs" && is_on_mount(&mount.source))
+        .filter(|mount| mount.fs_type == "simfs" && is_on_mount(&mount.source))
     {
         users.insert(format!(
             "container {}",
@@ -106,14 +106,17 @@ fn users(root: &Sysroot) -> BTreeSet<String> {
 }
 
 /// "VM 101" for the process of a VM, and otherwise the name of its program.
-fn name_of(root: &Sysroot, pid: &str) -> String {
-    for file in root.names(VM_PID_FILES) {
-        let is_its_file = root.attribute(&format!("{VM_PID_FILES}/{file}")).as_deref() == Some(pid);
+fn describe_process(root: &Sysroot, pid: &str) -> String {
+    for file in root.list_dir(VM_PID_FILES) {
+        let is_its_file = root
+            .read_trimmed(&format!("{VM_PID_FILES}/{file}"))
+            .as_deref()
+            == Some(pid);
         if is_its_file && let Some(id) = file.strip_suffix(".pid") {
             return format!("VM {id}");
         }
     }
-    root.attribute(&format!("/proc/{pid}/comm"))
+    root.read_trimmed(&format!("/proc/{pid}/comm"))
         .unwrap_or_else(|| format!("process {pid}"))
 }
 
@@ -150,7 +153,7 @@ mod tests {
             "{message}"
         );
 
-        note_hard(&root).unwrap();
+        mark_hard(&root).unwrap();
         assert_eq!((can_be_replaced(&root), warning(&root)), (false, None));
     }
 
@@ -158,7 +161,7 @@ mod tests {
     fn a_mount_that_the_kernel_found_busy_is_left_alone() {
         let tree = Tree::from_text("");
         put(&tree.root().path("/proc/mounts"), MOUNTED);
-        note_busy(&tree.root()).unwrap();
+        mark_busy(&tree.root()).unwrap();
         assert!(!can_be_replaced(&tree.root()));
         assert!(
             warning(&tree.root())

@@ -10,25 +10,28 @@ use std::io::{Read, Seek, SeekFrom};
 
 use anyhow::{Context, Result};
 
-pub use super::history::is_open;
-use super::history::{self, INCOMING, Label, ON_TRIAL, UNDOING, path};
-use super::metadata::{self, FETCHED, RUNNING};
-use super::{DATA, changes};
+pub use super::history::is_trial_open;
+use super::history::{self, HistoryLabel, INCOMING_DIR, TRIAL_MARKER, UNDO_MARKER, data_path};
+use super::metadata::{self, METALOGGER_FILE, RUNNING_FILE};
+use super::{MFS_DATA_DIR, changes};
 use crate::host::files;
 use crate::host::system::Sysroot; // shim
 
 /// The metadata server's current change log.
-const LOG: &str = "changelog.0.mfs";
+const CURRENT_LOG: &str = "changelog.0.mfs";
 
-/// Replaces this node's metadata with [`FETCHED`] from [`INCOMING`] and the changes in `log`, laid
+/// Replaces this node's metadata with [`METALOGGER_FILE`] from [`INCOMING_DIR`] and the changes in `log`, laid
 /// out as a killed server would have left them. Neither metalogger nor metadata server may be
 /// running.
-pub fn begin(root: &Sysroot, label: &Label, log: &[u8]) -> Result<()> {
-    let incoming = root.path(INCOMING);
-    files::link(&incoming.join(FETCHED), &incoming.join(RUNNING))?;
-    files::write(&incoming.join(LOG), log, 0o640)?;
-    files::write(&incoming.join(ON_TRIAL), label.reign.to_string(), 0o644)?;
-    history::replace(root, label)
+pub fn begin(root: &Sysroot, label: &HistoryLabel, log: &[u8]) -> Result<()> {
+    let incoming = root.path(INCOMING_DIR);
+    files::hard_link(
+        &incoming.join(METALOGGER_FILE),
+        &incoming.join(RUNNING_FILE),
+    )?;
+    files::write(&incoming.join(CURRENT_LOG), log, 0o640)?;
+    files::write(&incoming.join(TRIAL_MARKER), label.term.to_string(), 0o644)?;
+    history::replace_with_incoming(root, label)
 }
 
 /// The number of the first change that the server has appended to a log of `length` bytes. That
@@ -36,62 +39,75 @@ pub fn begin(root: &Sysroot, label: &Label, log: &[u8]) -> Result<()> {
 pub fn first_own_change(root: &Sysroot, length: usize) -> Option<u64> {
     const LONGEST_LINE: u64 = 1 << 16;
 
-    let mut log = File::open(path(root, LOG)).ok()?;
+    let mut log = File::open(data_path(root, CURRENT_LOG)).ok()?;
     log.seek(SeekFrom::Start(length as u64)).ok()?;
     let mut added = Vec::new();
     log.take(LONGEST_LINE).read_to_end(&mut added).ok()?;
-    changes::lines(&added).next().map(|(number, _)| number)
+    changes::intact_lines(&added)
+        .next()
+        .map(|(number, _)| number)
 }
 
 /// Commits the new history.
 pub fn confirm(root: &Sysroot) -> Result<()> {
-    files::remove(&path(root, ON_TRIAL))?;
-    files::sync_folder_of(&path(root, ON_TRIAL))
+    files::remove(&data_path(root, TRIAL_MARKER))?;
+    files::sync_parent_dir(&data_path(root, TRIAL_MARKER))
 }
 
 /// Brings the old files back if a trial is open. Neither metalogger nor metadata server may run.
 pub fn undo(root: &Sysroot) -> Result<()> {
-    if path(root, ON_TRIAL).exists() {
-        for name in history::own_files(root)? {
-            files::remove(&path(root, &name))?;
+    if data_path(root, TRIAL_MARKER).exists() {
+        for name in history::history_files(root)? {
+            files::remove(&data_path(root, &name))?;
         }
-        files::rename(&path(root, ON_TRIAL), &path(root, UNDOING))?;
+        files::rename(
+            &data_path(root, TRIAL_MARKER),
+            &data_path(root, UNDO_MARKER),
+        )?;
     }
-    if !path(root, UNDOING).exists() {
+    if !data_path(root, UNDO_MARKER).exists() {
         return Ok(());
     }
 
-    let marker = format!("{DATA}/{UNDOING}");
+    let marker = format!("{MFS_DATA_DIR}/{UNDO_MARKER}");
     let term = root
-        .text(&marker)?
+        .read_text(&marker)?
         .parse()
         .with_context(|| format!("reading {marker}"))?;
-    let aside = history::aside(term);
-    for name in metadata::names(root, &aside)? {
-        files::rename(&root.path(&aside).join(&name), &path(root, &name))?;
+    let aside = history::set_aside_dir(term);
+    for name in metadata::list_directory(root, &aside)? {
+        files::rename(&root.path(&aside).join(&name), &data_path(root, &name))?;
     }
-    files::remove_folder(&root.path(&aside))?;
-    files::remove(&path(root, UNDOING))?;
-    files::sync_folder_of(&path(root, UNDOING))
+    files::remove_dir_all(&root.path(&aside))?;
+    files::remove(&data_path(root, UNDO_MARKER))?;
+    files::sync_parent_dir(&data_path(root, UNDO_MARKER))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::services::moosefs::history::tests::{file, node};
+    use crate::services::moosefs::history::tests::{metadata_file, node_with_files};
     use crate::tree::Tree;
     use crate::tree::cluster::put;
 
-    const OLD_FILES: [&str; 2] = ["changelog_ml.0.mfs", FETCHED];
+    const OLD_FILES: [&str; 2] = ["changelog_ml.0.mfs", METALOGGER_FILE];
 
     /// A node of the first history, whose files were replaced on trial in term 2.
-    fn on_trial() -> Tree {
-        let tree = node(&[(OLD_FILES[0], b"5: old\n"), (FETCHED, &file(5))]);
+    fn node_on_trial() -> Tree {
+        let tree = node_with_files(&[
+            (OLD_FILES[0], b"5: old\n"),
+            (METALOGGER_FILE, &metadata_file(5)),
+        ]);
         let root = tree.root();
-        put(&history::begin(&root).unwrap().join(FETCHED), file(7));
+        put(
+            &history::create_incoming(&root)
+                .unwrap()
+                .join(METALOGGER_FILE),
+            metadata_file(7),
+        );
         begin(
             &root,
-            &Label::read(&root).unwrap().followed_by(2, 8),
+            &HistoryLabel::read(&root).unwrap().followed_by(2, 8),
             b"7: new\n",
         )
         .unwrap();
@@ -99,48 +115,52 @@ mod tests {
     }
 
     #[test]
-    fn a_history_counts_once_it_is_confirmed() {
-        let tree = on_trial();
+    fn a_confirmed_history_is_not_undone() {
+        let tree = node_on_trial();
         let root = tree.root();
         assert!(history::is_unfinished(&root));
         assert_eq!(first_own_change(&root, 7), None);
-        put(&path(&root, LOG), "7: new\n8: own\n9: own\n");
+        put(&data_path(&root, CURRENT_LOG), "7: new\n8: own\n9: own\n");
         assert_eq!(first_own_change(&root, 7), Some(8));
 
         confirm(&root).unwrap();
         undo(&root).unwrap();
         assert!(!history::is_unfinished(&root));
-        let summary = history::holding(&root).unwrap().summary;
-        assert_eq!((summary.label.reign, summary.version), (2, 10));
+        let summary = history::read_local_metadata(&root).unwrap().summary;
+        assert_eq!((summary.label.term, summary.version), (2, 10));
     }
 
     #[test]
-    fn the_old_files_come_back_wherever_the_undoing_was_cut_short() {
+    fn an_interrupted_undo_still_brings_back_the_old_files() {
         for steps_done in 0..4 {
-            let tree = on_trial();
+            let tree = node_on_trial();
             let root = tree.root();
             if steps_done >= 1 {
-                files::remove(&path(&root, FETCHED)).unwrap();
+                files::remove(&data_path(&root, METALOGGER_FILE)).unwrap();
             }
             if steps_done >= 2 {
-                for name in history::own_files(&root).unwrap() {
-                    files::remove(&path(&root, &name)).unwrap();
+                for name in history::history_files(&root).unwrap() {
+                    files::remove(&data_path(&root, &name)).unwrap();
                 }
-                files::rename(&path(&root, ON_TRIAL), &path(&root, UNDOING)).unwrap();
+                files::rename(
+                    &data_path(&root, TRIAL_MARKER),
+                    &data_path(&root, UNDO_MARKER),
+                )
+                .unwrap();
             }
             if steps_done >= 3 {
                 files::rename(
-                    &root.path(&history::aside(2)).join(FETCHED),
-                    &path(&root, FETCHED),
+                    &root.path(&history::set_aside_dir(2)).join(METALOGGER_FILE),
+                    &data_path(&root, METALOGGER_FILE),
                 )
                 .unwrap();
             }
 
             undo(&root).unwrap();
-            assert_eq!(root.names(DATA), OLD_FILES, "{steps_done}");
-            let summary = history::holding(&root).unwrap().summary;
+            assert_eq!(root.list_dir(MFS_DATA_DIR), OLD_FILES, "{steps_done}");
+            let summary = history::read_local_metadata(&root).unwrap().summary;
             assert_eq!(
-                (summary.label.reign, summary.version),
+                (summary.label.term, summary.version),
                 (1, 6),
                 "{steps_done}"
             );

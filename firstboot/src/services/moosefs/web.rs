@@ -11,42 +11,42 @@ use std::time::Duration;
 use anyhow::Result;
 use nix::sys::stat::{major, minor};
 
-use super::USER;
+use super::MFS_USER;
 use super::dialect::Dialect;
 use crate::host::files;
-use crate::host::outcome::Class;
+use crate::host::outcome::ErrorClass;
 use crate::host::runner::Command;
 use crate::host::system::{Sysroot, System};
 use crate::host::wait::Wait;
 
-const PROGRAM: &str = "/usr/sbin/mfscgiserv";
+const WEB_VIEW_PROGRAM: &str = "/usr/sbin/mfscgiserv";
 
-/// The script that runs the shipped web view with one of [`PYTHONS`].
-const LAUNCHER: &str = "/usr/lib/cias-moosefs/python";
+/// The script that runs the shipped web view with one of [`PYTHON_INTERPRETERS`].
+const PYTHON_LAUNCHER: &str = "/usr/lib/cias-moosefs/python";
 
-const PYTHONS: [&str; 2] = ["/usr/bin/python2.7", "/usr/bin/python3"];
+const PYTHON_INTERPRETERS: [&str; 2] = ["/usr/bin/python2.7", "/usr/bin/python3"];
 
-pub const PORT: u16 = 9425;
+pub const WEB_VIEW_PORT: u16 = 9425;
 
 /// The address at which the web view is probed.
-pub const HOST: Ipv4Addr = Ipv4Addr::LOCALHOST;
+pub const PROBE_ADDRESS: Ipv4Addr = Ipv4Addr::LOCALHOST;
 
 /// The file that the web view keeps locked while it runs.
-pub(super) const LOCK: &str = "/var/lib/mfs/.mfscgiserv.lock";
+pub(super) const LOCK_FILE: &str = "/var/lib/mfs/.mfscgiserv.lock";
 
-const START: Duration = Duration::from_secs(15);
+const START_TIMEOUT: Duration = Duration::from_secs(15);
 
-const END: Duration = Duration::from_secs(15);
+const STOP_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// The process that holds the lock, if any does.
-fn holder(root: &Sysroot) -> Option<u32> {
-    let file = std::fs::metadata(root.path(LOCK)).ok()?;
-    holder_in(&root.attribute("/proc/locks")?, &file)
+fn lock_holder(root: &Sysroot) -> Option<u32> {
+    let file = std::fs::metadata(root.path(LOCK_FILE)).ok()?;
+    parse_lock_holder(&root.read_trimmed("/proc/locks")?, &file)
 }
 
 /// Finds the holder of `file`'s lock in the text of `/proc/locks`, whose lines are
 /// `1: FLOCK  ADVISORY  WRITE PID MAJOR:MINOR:INODE 0 EOF`. Waiters have `->` after the number.
-fn holder_in(locks: &str, file: &Metadata) -> Option<u32> {
+fn parse_lock_holder(locks: &str, file: &Metadata) -> Option<u32> {
     let file_id = format!(
         "{:02x}:{:02x}:{}",
         major(file.dev()),
@@ -70,7 +70,7 @@ fn holder_in(locks: &str, file: &Metadata) -> Option<u32> {
 
 /// Whether the web view has no interpreter. Only the shipped package can be installed without one.
 pub fn lacks_python(root: &Sysroot) -> bool {
-    root.has(LAUNCHER) && !PYTHONS.iter().any(|python| root.has(python))
+    root.exists(PYTHON_LAUNCHER) && !PYTHON_INTERPRETERS.iter().any(|python| root.exists(python))
 }
 
 /// Starts the web view and waits until it `listens`. Does nothing without Python, because the
@@ -80,29 +80,35 @@ pub fn start(system: &System, dialect: &dyn Dialect, listens: impl Fn() -> bool)
         return Ok(());
     }
 
-    let wait_until_listening = || Wait::new(system.runner, START).until(|| Ok(listens()));
-    if holder(&system.root).is_some() {
+    let wait_until_listening = || Wait::new(system.runner, START_TIMEOUT).until(|| Ok(listens()));
+    if lock_holder(&system.root).is_some() {
         // Somebody may have just started it. If it never listens it must be stopped first, because
         // a second start hangs while the lock is held.
         if wait_until_listening()? {
             return Ok(());
         }
-        end(system)?;
+        stop(system)?;
     }
 
     // Leftover digits would corrupt the new PID, and a file owned by root could not be opened.
-    files::remove(&system.root.path(LOCK))?;
+    files::remove(&system.root.path(LOCK_FILE))?;
     let command = Command::new("start-stop-daemon")
         .args([
             "--start",
             "--oknodo",
             "--chuid",
-            &format!("{USER}:{USER}"),
+            &format!("{MFS_USER}:{MFS_USER}"),
             "--exec",
-            PROGRAM,
+            WEB_VIEW_PROGRAM,
             "--",
         ])
-        .args(["-P", &PORT.to_string(), "-R", dialect.pages(), "start"]);
+        .args([
+            "-P",
+            &WEB_VIEW_PORT.to_string(),
+            "-R",
+            dialect.web_root(),
+            "start",
+        ]);
     let stderr = system.runner.output(&command)?.failure();
 
     if wait_until_listening()? {
@@ -113,14 +119,14 @@ pub fn start(system: &System, dialect: &dyn Dialect, listens: impl Fn() -> bool)
     } else {
         &stderr
     };
-    Err(Class::Failed.error(format!(
-        "mfscgiserv does not listen on port {PORT} (it said: {stderr}), wanted the web view there"
+    Err(ErrorClass::Failed.error(format!(
+        "mfscgiserv does not listen on port {WEB_VIEW_PORT} (it said: {stderr}), wanted the web view there"
     )))
 }
 
 /// Stops the web view if it is running.
-pub fn end(system: &System) -> Result<()> {
-    let Some(pid) = holder(&system.root) else {
+pub fn stop(system: &System) -> Result<()> {
+    let Some(pid) = lock_holder(&system.root) else {
         return Ok(());
     };
 
@@ -129,13 +135,13 @@ pub fn end(system: &System) -> Result<()> {
         .runner
         .output(&Command::new("kill").arg(pid.to_string()))?;
 
-    if Wait::new(system.runner, END).until(|| Ok(holder(&system.root).is_none()))? {
+    if Wait::new(system.runner, STOP_TIMEOUT).until(|| Ok(lock_holder(&system.root).is_none()))? {
         return Ok(());
     }
-    Err(Class::Failed.error(format!(
-        "mfscgiserv: process {pid} still holds {LOCK} {} s after it was told to end, wanted \
+    Err(ErrorClass::Failed.error(format!(
+        "mfscgiserv: process {pid} still holds {LOCK_FILE} {} s after it was told to end, wanted \
          it gone: `kill -9 {pid}`",
-        END.as_secs()
+        STOP_TIMEOUT.as_secs()
     )))
 }
 
@@ -145,18 +151,18 @@ mod tests {
     use std::process::Child;
 
     use super::super::dialect::V3_0;
-    use super::super::steps::testing::list_lock;
+    use super::super::steps::testing::set_web_view_lock_holder;
     use super::*;
     use crate::tree::Tree;
     use cias_platform::programs::Fake;
 
     #[test]
     fn the_holder_of_a_lock_is_who_has_it_and_not_who_waits() {
-        let tree = Tree::from_text(&format!("{LOCK} = 12345\n/proc/\n"));
+        let tree = Tree::from_text(&format!("{LOCK_FILE} = 12345\n/proc/\n"));
         let root = tree.root();
-        list_lock(&root, Some(77));
+        set_web_view_lock_holder(&root, Some(77));
         let ours = fs::read_to_string(root.path("/proc/locks")).unwrap();
-        let file = fs::metadata(root.path(LOCK)).unwrap();
+        let file = fs::metadata(root.path(LOCK_FILE)).unwrap();
         for (text, wanted) in [
             (String::new(), None),
             (ours.clone(), Some(77)),
@@ -169,19 +175,19 @@ mod tests {
                 Some(77),
             ),
         ] {
-            assert_eq!(holder_in(&text, &file), wanted, "{text}");
+            assert_eq!(parse_lock_holder(&text, &file), wanted, "{text}");
         }
     }
 
-    fn gone(child: &mut Child) -> bool {
+    fn has_exited(child: &mut Child) -> bool {
         child.try_wait().unwrap().is_some()
     }
 
     /// The file has the process id of a child of this test, so that a signal would be noticed.
     #[test]
-    fn a_number_that_was_left_in_the_file_signals_nobody() {
+    fn a_stale_pid_in_the_lock_file_is_not_signalled() {
         let tree = Tree::from_text("/var/lib/mfs/\n/proc/locks -> /proc/locks\n");
-        let lock = tree.root().path(LOCK);
+        let lock = tree.root().path(LOCK_FILE);
         let mut other = std::process::Command::new("sleep")
             .arg("600")
             .spawn()
@@ -190,42 +196,47 @@ mod tests {
         let host = cias_platform::programs::quiet_runner();
 
         let system = System::new(tree.root(), &host);
-        end(&system).unwrap();
+        stop(&system).unwrap();
         let mut view = std::process::Command::new("flock")
             .args(["--no-fork", lock.to_str().unwrap(), "sleep", "600"])
             .spawn()
             .unwrap();
-        let has_lock = Wait::new(&host, START).until(|| Ok(holder(&system.root).is_some()));
+        let has_lock =
+            Wait::new(&host, START_TIMEOUT).until(|| Ok(lock_holder(&system.root).is_some()));
         assert!(has_lock.unwrap());
-        end(&system).unwrap();
-        assert!(Wait::new(&host, END).until(|| Ok(gone(&mut view))).unwrap());
-        assert!(!gone(&mut other), "another process was signalled");
+        stop(&system).unwrap();
+        assert!(
+            Wait::new(&host, STOP_TIMEOUT)
+                .until(|| Ok(has_exited(&mut view)))
+                .unwrap()
+        );
+        assert!(!has_exited(&mut other), "another process was signalled");
         other.kill().unwrap();
         other.wait().unwrap();
     }
 
     #[test]
-    fn a_start_finds_no_number_and_no_lock() {
+    fn a_start_first_clears_a_stale_pid_and_a_hung_holder() {
         for (held, listens, wanted) in [
             (false, false, &["start-stop-daemon"][..]),
             // Another process has just started it.
             (true, true, &[]),
             (true, false, &["kill 77", "start-stop-daemon"]),
         ] {
-            let tree = Tree::from_text(&format!("{LOCK} = 12345\n/proc/\n"));
+            let tree = Tree::from_text(&format!("{LOCK_FILE} = 12345\n/proc/\n"));
             let root = tree.root();
             let started = tree.root();
             if held {
-                list_lock(&root, Some(77));
+                set_web_view_lock_holder(&root, Some(77));
             }
             let fake = Fake::default()
-                .does("kill 77", move || list_lock(&root, None))
+                .does("kill 77", move || set_web_view_lock_holder(&root, None))
                 .does("start-stop-daemon", move || {
-                    assert!(!started.has(LOCK), "a number was left");
-                    fs::write(started.path(LOCK), "7").unwrap();
+                    assert!(!started.exists(LOCK_FILE), "a number was left");
+                    fs::write(started.path(LOCK_FILE), "7").unwrap();
                 });
             let system = fake.on(tree.root());
-            let is_new = || system.root.attribute(LOCK).as_deref() == Some("7");
+            let is_new = || system.root.read_trimmed(LOCK_FILE).as_deref() == Some("7");
             start(&system, &V3_0, || listens || is_new()).unwrap();
             let lines = fake.lines();
             let short: Vec<&str> = lines

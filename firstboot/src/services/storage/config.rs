@@ -5,30 +5,30 @@ use std::collections::{BTreeMap, BTreeSet};
 use cias_host::runner::Command;
 use cias_platform::pmxcfs::STORAGE_CFG;
 pub use cias_platform::storage::Storage; // shim
-pub use cias_platform::storage::parse; // shim
+pub use cias_platform::storage::parse_storage_cfg; // shim
 use cias_platform::storage::{self, NFS_TYPE};
 
 use crate::site::Site;
 
 /// A storage that the site wants.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Wanted {
+pub struct WantedStorage {
     pub id: String,
     /// `dir` or `nfs`.
     pub kind: &'static str,
     /// Properties that cannot be changed once the storage is defined.
     pub fixed: Vec<(&'static str, String)>,
     /// Properties that can be changed.
-    pub changing: Vec<(&'static str, String)>,
+    pub changeable: Vec<(&'static str, String)>,
 }
 
 /// The storages of a site: two on `MooseFS`, if the cluster has it, and each NAS.
-pub fn wanted(site: &Site, has_moosefs: bool) -> Vec<Wanted> {
-    let shared_directory = |id: &str, path: &str, content: &str, max_backups: u8| Wanted {
+pub fn wanted_storages(site: &Site, has_moosefs: bool) -> Vec<WantedStorage> {
+    let shared_directory = |id: &str, path: &str, content: &str, max_backups: u8| WantedStorage {
         id: id.to_owned(),
         kind: "dir",
         fixed: vec![("path", path.to_owned())],
-        changing: vec![
+        changeable: vec![
             ("content", content.to_owned()),
             ("maxfiles", max_backups.to_string()),
             // Without this, each node would take the directory for a local one of its own.
@@ -51,30 +51,30 @@ pub fn wanted(site: &Site, has_moosefs: bool) -> Vec<Wanted> {
             5,
         ));
     }
-    wanted.extend(site.nas.iter().map(|nas| Wanted {
+    wanted.extend(site.nas.iter().map(|nas| WantedStorage {
         id: nas.name.clone(),
         kind: NFS_TYPE,
         fixed: vec![
             ("server", nas.address.to_string()),
             ("export", format!("/{}", nas.name)),
         ],
-        changing: vec![("content", nas.content.join(","))],
+        changeable: vec![("content", nas.content.join(","))],
     }));
     wanted
 }
 
 /// A change to `storage.cfg`.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Action {
+pub enum StorageAction {
     /// Define this storage.
-    Add(Wanted),
+    Add(WantedStorage),
     /// Set these properties of the storage with that id.
     Set(String, Vec<(&'static str, String)>),
 }
 
-impl Action {
+impl StorageAction {
     /// Describes the action for the plan.
-    pub fn sentence(&self) -> String {
+    pub fn describe(&self) -> String {
         match self {
             Self::Add(wanted) => format!(
                 "define the storage {} ({}, {})",
@@ -92,7 +92,7 @@ impl Action {
     pub fn commands(&self) -> Vec<Command> {
         match self {
             Self::Add(wanted) => {
-                let properties = [wanted.fixed.as_slice(), &wanted.changing].concat();
+                let properties = [wanted.fixed.as_slice(), &wanted.changeable].concat();
                 storage::add(&wanted.id, wanted.kind, &properties)
             }
             Self::Set(id, values) => vec![storage::set(id, values)],
@@ -117,31 +117,34 @@ fn describe_properties(properties: &[(&str, String)]) -> String {
 }
 
 /// The actions that define all of `wanted`, and a warning for each storage that only a person can fix.
-pub fn deeds(found: &BTreeMap<String, Storage>, wanted: Vec<Wanted>) -> (Vec<Action>, Vec<String>) {
+pub fn plan_storage_actions(
+    found: &BTreeMap<String, Storage>,
+    wanted: Vec<WantedStorage>,
+) -> (Vec<StorageAction>, Vec<String>) {
     let mut actions = Vec::new();
     let mut warnings = Vec::new();
     for wanted in wanted {
         let Some(storage) = found.get(&wanted.id) else {
-            actions.push(Action::Add(wanted));
+            actions.push(StorageAction::Add(wanted));
             continue;
         };
-        if let Some(warning) = misfit(storage, &wanted) {
+        if let Some(warning) = fixed_mismatch(storage, &wanted) {
             warnings.push(warning);
             continue;
         }
 
         let mut changed = Vec::new();
-        for (name, mut value) in wanted.changing {
-            let found = storage.values.get(name);
+        for (name, mut value) in wanted.changeable {
+            let found = storage.properties.get(name);
             if name == "content" {
                 value = with_added_content(&value, found.map_or("", String::as_str));
             }
-            if !is_same(found, &value) {
+            if !is_same_value(found, &value) {
                 changed.push((name, value));
             }
         }
         if !changed.is_empty() {
-            actions.push(Action::Set(wanted.id, changed));
+            actions.push(StorageAction::Set(wanted.id, changed));
         }
     }
     (actions, warnings)
@@ -161,7 +164,7 @@ fn with_added_content(wanted: &str, found: &str) -> String {
 
 /// A warning for each NAS that is defined but disabled: by a person, or because the power failed before it
 /// was enabled.
-pub fn disabled(found: &BTreeMap<String, Storage>, site: &Site) -> Vec<String> {
+pub fn disabled_nas_warnings(found: &BTreeMap<String, Storage>, site: &Site) -> Vec<String> {
     site.nas
         .iter()
         .map(|nas| &nas.name)
@@ -175,7 +178,7 @@ pub fn disabled(found: &BTreeMap<String, Storage>, site: &Site) -> Vec<String> {
 }
 
 /// A warning if the type or a fixed property of `storage` is not as wanted.
-fn misfit(storage: &Storage, wanted: &Wanted) -> Option<String> {
+fn fixed_mismatch(storage: &Storage, wanted: &WantedStorage) -> Option<String> {
     let id = &wanted.id;
     let remedy = "it is left alone; `pvesm remove` takes it away without any data, and then `cias run` defines it";
     if storage.kind != wanted.kind {
@@ -186,7 +189,10 @@ fn misfit(storage: &Storage, wanted: &Wanted) -> Option<String> {
     }
 
     for (name, value) in &wanted.fixed {
-        let found = storage.values.get(*name).map_or("nothing", String::as_str);
+        let found = storage
+            .properties
+            .get(*name)
+            .map_or("nothing", String::as_str);
         if found != value {
             return Some(format!(
                 "{STORAGE_CFG}: {id}: {name}: found {found}, wanted {value}: {remedy}"
@@ -197,7 +203,7 @@ fn misfit(storage: &Storage, wanted: &Wanted) -> Option<String> {
 }
 
 /// Whether two values are equal. Lists are compared as sets, and a property without a value is 1.
-fn is_same(found: Option<&String>, wanted: &str) -> bool {
+fn is_same_value(found: Option<&String>, wanted: &str) -> bool {
     let words = |text: &str| -> BTreeSet<String> {
         text.split(',').map(|word| word.trim().to_owned()).collect()
     };
@@ -213,7 +219,7 @@ mod tests {
     use crate::site::from_text;
     use crate::site::testing::example;
 
-    const FOUND: &str = "dir: local\n\tpath /var/lib/vz\n\tcontent images,iso,vztmpl,rootdir\n\tmaxfiles 0\n\n\
+    const EXISTING_CFG: &str = "dir: local\n\tpath /var/lib/vz\n\tcontent images,iso,vztmpl,rootdir\n\tmaxfiles 0\n\n\
                          dir: a_mfs\n\tmaxfiles 1\n\tshared\n\tpath /mnt/mfs/a\n\tcontent iso,images,backup,vztmpl\n\n\
                          dir: mfs-backup\n\tpath /mnt/mfs/backup\n\tcontent backup\n\tshared 1\n\tmaxfiles 5\n";
 
@@ -225,12 +231,13 @@ mod tests {
         .unwrap()
     }
 
-    fn words(found: &str) -> (Vec<String>, Vec<String>) {
-        let (deeds, warnings) = deeds(&parse(found), wanted(&site(), true));
+    fn planned_calls(found: &str) -> (Vec<String>, Vec<String>) {
+        let (deeds, warnings) =
+            plan_storage_actions(&parse_storage_cfg(found), wanted_storages(&site(), true));
         (
             deeds
                 .iter()
-                .flat_map(Action::commands)
+                .flat_map(StorageAction::commands)
                 .map(|command| command.arguments().join(" "))
                 .collect(),
             warnings,
@@ -239,17 +246,17 @@ mod tests {
 
     #[test]
     fn sections_are_read_as_proxmox_ve_reads_them() {
-        let found = parse(&format!(
-            "# a comment\n{FOUND}\nnfs: x\n  server 10.1.1.1\nrubbish\n\tlost 1\n"
+        let found = parse_storage_cfg(&format!(
+            "# a comment\n{EXISTING_CFG}\nnfs: x\n  server 10.1.1.1\nrubbish\n\tlost 1\n"
         ));
         let ids: Vec<&str> = found.keys().map(String::as_str).collect();
         assert_eq!(ids, ["a_mfs", "local", "mfs-backup", "x"]);
-        assert_eq!(found["a_mfs"].values["shared"], "");
+        assert_eq!(found["a_mfs"].properties["shared"], "");
         assert_eq!(
-            (found["x"].kind.as_str(), found["x"].values.len()),
+            (found["x"].kind.as_str(), found["x"].properties.len()),
             ("nfs", 1)
         );
-        assert_eq!(parse(""), BTreeMap::new());
+        assert_eq!(parse_storage_cfg(""), BTreeMap::new());
     }
 
     #[test]
@@ -258,8 +265,11 @@ mod tests {
             "add nas-1 -type nfs -server 10.253.1.1 -export /nas-1 -content backup,iso,vztmpl -disable 1",
             "set nas-1 -disable 0",
         ];
-        assert_eq!(words(FOUND), (nas.map(str::to_owned).to_vec(), Vec::new()));
-        let (all, warnings) = words("");
+        assert_eq!(
+            planned_calls(EXISTING_CFG),
+            (nas.map(str::to_owned).to_vec(), Vec::new())
+        );
+        let (all, warnings) = planned_calls("");
         assert_eq!(
             all,
             [
@@ -271,16 +281,16 @@ mod tests {
         );
         assert!(warnings.is_empty());
         assert_eq!(
-            wanted(&site(), false).len(),
+            wanted_storages(&site(), false).len(),
             1,
             "without MooseFS there is no directory to name"
         );
     }
 
     #[test]
-    fn what_can_be_changed_is_set_and_what_cannot_is_told() {
-        let (set, _) = words(
-            &FOUND
+    fn changeable_properties_are_set_and_fixed_ones_are_reported() {
+        let (set, _) = planned_calls(
+            &EXISTING_CFG
                 .replace("maxfiles 1", "maxfiles 3")
                 .replace("\tshared\n", ""),
         );
@@ -302,7 +312,7 @@ mod tests {
                 "a_mfs: found the type nfs, wanted dir: ",
             ),
         ] {
-            let (deeds, warnings) = words(&FOUND.replace(from, to));
+            let (deeds, warnings) = planned_calls(&EXISTING_CFG.replace(from, to));
             assert_eq!((deeds.len(), warnings.len()), (2, 1), "{deeds:?}");
             assert!(
                 warnings[0].contains(wanted) && warnings[0].contains("pvesm remove"),
@@ -321,7 +331,8 @@ mod tests {
             ),
             ("none", Some("set a_mfs -content images,iso,vztmpl,backup")),
         ] {
-            let (calls, _) = words(&FOUND.replace("iso,images,backup,vztmpl", content));
+            let (calls, _) =
+                planned_calls(&EXISTING_CFG.replace("iso,images,backup,vztmpl", content));
             assert_eq!(
                 calls
                     .iter()
@@ -333,13 +344,19 @@ mod tests {
     }
 
     #[test]
-    fn a_nas_that_is_out_of_use_is_told() {
+    fn a_disabled_nas_is_reported() {
         let nas = "nfs: nas-1\n\tserver 10.253.1.1\n\texport /nas-1\n\tcontent iso,backup,vztmpl\n";
         let off = format!("{nas}\tdisable\n");
-        assert_eq!(disabled(&parse(nas), &site()), Vec::<String>::new());
-        assert!(disabled(&parse(&off), &site())[0].contains("`pvesm set nas-1 -disable 0`"));
+        assert_eq!(
+            disabled_nas_warnings(&parse_storage_cfg(nas), &site()),
+            Vec::<String>::new()
+        );
         assert!(
-            !words(&format!("{FOUND}\n{off}"))
+            disabled_nas_warnings(&parse_storage_cfg(&off), &site())[0]
+                .contains("`pvesm set nas-1 -disable 0`")
+        );
+        assert!(
+            !planned_calls(&format!("{EXISTING_CFG}\n{off}"))
                 .0
                 .iter()
                 .any(|line| line.contains("nas-1"))

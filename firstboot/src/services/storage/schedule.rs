@@ -7,8 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use cias_gateway::vm::GATEWAY_VM_ID;
 
-use crate::host::crontab::{self, Likeness};
-use crate::site::Backup;
+use crate::host::crontab::{self, LineMatch};
+use crate::site::BackupConfig;
 
 /// The storage for the gateway's backups.
 pub const GATEWAY_STORAGE: &str = "mfs-backup";
@@ -17,11 +17,11 @@ pub const GATEWAY_STORAGE: &str = "mfs-backup";
 const GUESTS_STORAGE: &str = "a_mfs";
 
 /// The head of a new file, as Proxmox VE writes it.
-const HEAD: &str = "# cluster wide vzdump cron schedule\n# Atomatically generated file - do not edit\n\nPATH=\"/usr/sbin:/usr/bin:/sbin:/bin\"\n\n";
+const FILE_HEADER: &str = "# cluster wide vzdump cron schedule\n# Atomatically generated file - do not edit\n\nPATH=\"/usr/sbin:/usr/bin:/sbin:/bin\"\n\n";
 
 /// A parsed vzdump line of the file.
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Job {
+struct BackupJob {
     /// The five time fields of cron.
     time: Vec<String>,
     /// The guest IDs, and every other word that belongs to no option.
@@ -30,14 +30,14 @@ struct Job {
     options: BTreeMap<String, String>,
 }
 
-impl Job {
-    fn has(&self, option: &str, value: &str) -> bool {
+impl BackupJob {
+    fn has_option(&self, option: &str, value: &str) -> bool {
         self.options.get(option).is_some_and(|found| found == value)
     }
 }
 
 /// The job in a line, or `None` if the line has none or is commented out.
-fn job(line: &str) -> Option<Job> {
+fn parse_job(line: &str) -> Option<BackupJob> {
     let words: Vec<&str> = line.split_whitespace().collect();
     let (time, rest) = words.split_at_checked(5)?;
     let ["root", "vzdump", rest @ ..] = rest else {
@@ -73,7 +73,7 @@ fn job(line: &str) -> Option<Job> {
         options.insert(name.to_owned(), value.to_owned());
     }
 
-    Some(Job {
+    Some(BackupJob {
         time: time.iter().map(|field| (*field).to_owned()).collect(),
         guests,
         options,
@@ -82,19 +82,19 @@ fn job(line: &str) -> Option<Job> {
 
 /// The settings that determine a cluster's backup jobs.
 #[derive(Clone, Debug)]
-pub struct Wanted<'a> {
+pub struct ScheduleSettings<'a> {
     /// When the jobs run.
-    pub backup: &'a Backup,
+    pub backup: &'a BackupConfig,
     /// The address for reports. vzdump of 3.2 mails a report for every job, successful or not, but
     /// only if it has an address (docs/facts.md 19).
     pub mail: &'a str,
     /// What VM 100 is.
-    pub gateway: Gateway,
+    pub gateway: GatewayPresence,
 }
 
 /// Whether the site has a gateway VM.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Gateway {
+pub enum GatewayPresence {
     /// The site has none, so VM 100 is backed up like any other guest.
     None,
     /// The VM does not exist just now. A job for it would fail on every node.
@@ -121,7 +121,7 @@ struct LineVariant {
     excludes_gateway: bool,
 }
 
-impl Wanted<'_> {
+impl ScheduleSettings<'_> {
     fn cron_line(&self, own_job: OwnJob, variant: LineVariant) -> String {
         let exclude = if variant.excludes_gateway {
             format!(" --exclude {GATEWAY_VM_ID}")
@@ -165,39 +165,40 @@ fn pad_time(time: &str) -> String {
 
 /// Which of our jobs covers the same guests and storage as `job`. Any other job is the
 /// administrator's.
-fn matching_own_job(job: &Job, wanted: &Wanted) -> Option<OwnJob> {
+fn matching_own_job(job: &BackupJob, wanted: &ScheduleSettings) -> Option<OwnJob> {
     let gateway = GATEWAY_VM_ID.to_string();
     let is_only_gateway = job.guests.len() == 1 && job.guests.contains(&gateway);
-    if is_only_gateway && job.has("storage", GATEWAY_STORAGE) {
+    if is_only_gateway && job.has_option("storage", GATEWAY_STORAGE) {
         return Some(OwnJob::GatewayVm);
     }
 
-    let covers_all = wanted.gateway == Gateway::None && !job.options.contains_key("exclude");
+    let covers_all =
+        wanted.gateway == GatewayPresence::None && !job.options.contains_key("exclude");
     let is_other_guests = job.guests.is_empty()
-        && job.has("all", "1")
-        && (covers_all || job.has("exclude", &gateway));
-    if is_other_guests && job.has("storage", GUESTS_STORAGE) {
+        && job.has_option("all", "1")
+        && (covers_all || job.has_option("exclude", &gateway));
+    if is_other_guests && job.has_option("storage", GUESTS_STORAGE) {
         return Some(OwnJob::OtherGuests);
     }
     None
 }
 
 /// A function that returns the corrected file, or `None` if the file is already correct.
-pub type Correct = fn(Option<&[u8]>, &Wanted) -> Option<Vec<u8>>;
+pub type Correction = fn(Option<&[u8]>, &ScheduleSettings) -> Option<Vec<u8>>;
 
 /// The file with both jobs corrected, or `None` if it is already correct.
 ///
 /// Other lines stay where they are. A second job for the same guests is the administrator's and
 /// stays too, as long as one of the two is correct.
-pub fn corrected(text: Option<&[u8]>, wanted: &Wanted) -> Option<Vec<u8>> {
-    let first = gateways(text, wanted);
+pub fn corrected(text: Option<&[u8]>, wanted: &ScheduleSettings) -> Option<Vec<u8>> {
+    let first = correct_gateway_job(text, wanted);
     let second = correct_job(first.as_deref().or(text), wanted, OwnJob::OtherGuests);
     second.or(first)
 }
 
-/// Like [`corrected`], for the gateway VM's job alone. That job exists only while the VM does.
-pub fn gateways(text: Option<&[u8]>, wanted: &Wanted) -> Option<Vec<u8>> {
-    if wanted.gateway == Gateway::Present {
+/// Like [`with_lines`], for the gateway VM's job alone. That job exists only while the VM does.
+pub fn correct_gateway_job(text: Option<&[u8]>, wanted: &ScheduleSettings) -> Option<Vec<u8>> {
+    if wanted.gateway == GatewayPresence::Present {
         return correct_job(text, wanted, OwnJob::GatewayVm);
     }
 
@@ -206,22 +207,22 @@ pub fn gateways(text: Option<&[u8]>, wanted: &Wanted) -> Option<Vec<u8>> {
             has_mail,
             excludes_gateway: true,
         };
-        job(&wanted.cron_line(OwnJob::GatewayVm, variant))
+        parse_job(&wanted.cron_line(OwnJob::GatewayVm, variant))
     });
-    let rest = crontab::without(text?, |line| {
-        job(line).is_some_and(|found| ours.contains(&Some(found)))
+    let rest = crontab::without_lines(text?, |line| {
+        parse_job(line).is_some_and(|found| ours.contains(&Some(found)))
     })?;
 
     // An ordinary VM 100 that loses its own job must be covered by the other job at once.
-    if wanted.gateway == Gateway::None {
+    if wanted.gateway == GatewayPresence::None {
         return correct_job(Some(&rest), wanted, OwnJob::OtherGuests).or(Some(rest));
     }
     Some(rest)
 }
 
 /// The file with one job corrected, or `None` if that job is already correct.
-fn correct_job(text: Option<&[u8]>, wanted: &Wanted, own_job: OwnJob) -> Option<Vec<u8>> {
-    let excludes_gateway = wanted.gateway != Gateway::None;
+fn correct_job(text: Option<&[u8]>, wanted: &ScheduleSettings, own_job: OwnJob) -> Option<Vec<u8>> {
+    let excludes_gateway = wanted.gateway != GatewayPresence::None;
     let line = wanted.cron_line(
         own_job,
         LineVariant {
@@ -229,7 +230,7 @@ fn correct_job(text: Option<&[u8]>, wanted: &Wanted, own_job: OwnJob) -> Option<
             excludes_gateway,
         },
     );
-    let current = job(&line);
+    let current = parse_job(&line);
 
     // What earlier releases wrote, and what this one wrote before the site got or lost its gateway
     // VM.
@@ -243,17 +244,17 @@ fn correct_job(text: Option<&[u8]>, wanted: &Wanted, own_job: OwnJob) -> Option<
             excludes_gateway: !excludes_gateway,
         },
     ]
-    .map(|variant| job(&wanted.cron_line(own_job, variant)));
+    .map(|variant| parse_job(&wanted.cron_line(own_job, variant)));
 
-    crontab::corrected(
-        text.unwrap_or(HEAD.as_bytes()),
+    crontab::with_lines(
+        text.unwrap_or(FILE_HEADER.as_bytes()),
         &[&line],
-        |_, line| match job(line) {
-            None => Likeness::Other,
-            found if found == current => Likeness::Same,
-            found if earlier.contains(&found) => Likeness::Earlier,
-            Some(found) if matching_own_job(&found, wanted) == Some(own_job) => Likeness::Changed,
-            Some(_) => Likeness::Other,
+        |_, line| match parse_job(line) {
+            None => LineMatch::Unrelated,
+            found if found == current => LineMatch::Identical,
+            found if earlier.contains(&found) => LineMatch::EarlierVersion,
+            Some(found) if matching_own_job(&found, wanted) == Some(own_job) => LineMatch::Changed,
+            Some(_) => LineMatch::Unrelated,
         },
     )
 }
@@ -264,20 +265,24 @@ mod tests {
 
     const MAIL: &str = "admin@example.com";
 
-    fn with_guests(text: Option<&str>, backup: &Backup, has_gateway: bool) -> Option<String> {
+    fn with_guests(text: Option<&str>, backup: &BackupConfig, has_gateway: bool) -> Option<String> {
         with_gateway(
             text,
             backup,
             if has_gateway {
-                Gateway::Present
+                GatewayPresence::Present
             } else {
-                Gateway::Missing
+                GatewayPresence::Missing
             },
         )
     }
 
-    fn with_gateway(text: Option<&str>, backup: &Backup, gateway: Gateway) -> Option<String> {
-        let wanted = Wanted {
+    fn with_gateway(
+        text: Option<&str>,
+        backup: &BackupConfig,
+        gateway: GatewayPresence,
+    ) -> Option<String> {
+        let wanted = ScheduleSettings {
             backup,
             mail: MAIL,
             gateway,
@@ -286,12 +291,12 @@ mod tests {
             .map(|text| String::from_utf8(text).unwrap())
     }
 
-    fn corrected(text: Option<&str>, backup: &Backup) -> Option<String> {
+    fn corrected(text: Option<&str>, backup: &BackupConfig) -> Option<String> {
         with_guests(text, backup, true)
     }
 
-    fn backup() -> Backup {
-        Backup {
+    fn backup() -> BackupConfig {
+        BackupConfig {
             guests: "0 2 * * 7".into(),
             gateway: "0 2 * * 1".into(),
         }
@@ -317,8 +322,8 @@ mod tests {
             (format!("{}{LINES}", earlier()), LINES.to_owned()),
         ] {
             assert_eq!(
-                corrected(Some(&format!("{HEAD}{found}")), &backup()),
-                Some(format!("{HEAD}{wanted}")),
+                corrected(Some(&format!("{FILE_HEADER}{found}")), &backup()),
+                Some(format!("{FILE_HEADER}{wanted}")),
                 "{found}"
             );
         }
@@ -329,27 +334,27 @@ mod tests {
         let (gateways, others) = LINES.split_at(LINES.find('\n').unwrap() + 1);
         let own = "0 2 * * 4           root vzdump 100 --storage mfs-backup\n";
         for (found, has_gateway, wanted) in [
-            (None, false, Some(format!("{HEAD}{others}"))),
-            (Some(format!("{HEAD}{others}")), false, None),
+            (None, false, Some(format!("{FILE_HEADER}{others}"))),
+            (Some(format!("{FILE_HEADER}{others}")), false, None),
             (
-                Some(format!("{HEAD}{others}")),
+                Some(format!("{FILE_HEADER}{others}")),
                 true,
-                Some(format!("{HEAD}{others}{gateways}")),
+                Some(format!("{FILE_HEADER}{others}{gateways}")),
             ),
             (
-                Some(format!("{HEAD}{LINES}")),
+                Some(format!("{FILE_HEADER}{LINES}")),
                 false,
-                Some(format!("{HEAD}{others}")),
+                Some(format!("{FILE_HEADER}{others}")),
             ),
             (
-                Some(format!("{HEAD}{}", earlier())),
+                Some(format!("{FILE_HEADER}{}", earlier())),
                 false,
-                Some(format!("{HEAD}{others}")),
+                Some(format!("{FILE_HEADER}{others}")),
             ),
             (
-                Some(format!("{HEAD}{own}{LINES}")),
+                Some(format!("{FILE_HEADER}{own}{LINES}")),
                 false,
-                Some(format!("{HEAD}{own}{others}")),
+                Some(format!("{FILE_HEADER}{own}{others}")),
             ),
         ] {
             assert_eq!(
@@ -363,8 +368,8 @@ mod tests {
     #[test]
     fn without_a_gateway_vm_100_is_backed_up_like_any_guest() {
         let others = LINES.lines().nth(1).unwrap();
-        let all = format!("{HEAD}{}\n", others.replace(" --exclude 100", ""));
-        let released = format!("{HEAD}{LINES}");
+        let all = format!("{FILE_HEADER}{}\n", others.replace(" --exclude 100", ""));
+        let released = format!("{FILE_HEADER}{LINES}");
         // A Master of an earlier version adds its own lines to the new one.
         for found in [
             None,
@@ -372,32 +377,35 @@ mod tests {
             Some(&format!("{all}{LINES}")),
             Some(&all.replace("0 2 ", "0 3 ")),
         ] {
-            let text = with_gateway(found.map(String::as_str), &backup(), Gateway::None);
+            let text = with_gateway(found.map(String::as_str), &backup(), GatewayPresence::None);
             assert_eq!(text.as_ref(), Some(&all), "{found:?}");
         }
-        assert_eq!(with_gateway(Some(&all), &backup(), Gateway::None), None);
+        assert_eq!(
+            with_gateway(Some(&all), &backup(), GatewayPresence::None),
+            None
+        );
 
-        let wanted = Wanted {
+        let wanted = ScheduleSettings {
             backup: &backup(),
             mail: MAIL,
-            gateway: Gateway::None,
+            gateway: GatewayPresence::None,
         };
         assert_eq!(
-            gateways(Some(released.as_bytes()), &wanted),
+            correct_gateway_job(Some(released.as_bytes()), &wanted),
             Some(all.clone().into_bytes())
         );
         assert_eq!(
-            with_gateway(Some(&all), &backup(), Gateway::Missing),
-            Some(format!("{HEAD}{others}\n"))
+            with_gateway(Some(&all), &backup(), GatewayPresence::Missing),
+            Some(format!("{FILE_HEADER}{others}\n"))
         );
     }
 
     #[test]
     fn a_file_that_is_not_there_or_empty_of_jobs_gets_both_lines() {
-        let wanted = format!("{HEAD}{LINES}");
+        let wanted = format!("{FILE_HEADER}{LINES}");
         assert_eq!(corrected(None, &backup()).as_deref(), Some(wanted.as_str()));
         assert_eq!(
-            corrected(Some(HEAD), &backup()).as_deref(),
+            corrected(Some(FILE_HEADER), &backup()).as_deref(),
             Some(wanted.as_str())
         );
         assert_eq!(corrected(Some(&wanted), &backup()), None);
@@ -409,38 +417,38 @@ mod tests {
             "30 4 * * 3           root vzdump 101 102 --storage local --quiet 1 --mode stop\n";
         let shuffled = LINES.replace("--quiet 1 --mode snapshot", "--mode snapshot --quiet 1");
         assert_eq!(
-            corrected(Some(&format!("{HEAD}{other}{shuffled}")), &backup()),
+            corrected(Some(&format!("{FILE_HEADER}{other}{shuffled}")), &backup()),
             None
         );
-        let earlier = Backup {
+        let earlier = BackupConfig {
             gateway: "15 1 * * 1,4".into(),
             ..backup()
         };
-        let found = corrected(Some(&format!("{HEAD}{LINES}{other}")), &earlier).unwrap();
+        let found = corrected(Some(&format!("{FILE_HEADER}{LINES}{other}")), &earlier).unwrap();
         assert!(
             found.contains("15 1 * * 1,4         root vzdump 100 --quiet 1"),
             "{found}"
         );
         assert!(
-            found.ends_with(other) && found.lines().count() == HEAD.lines().count() + 3,
+            found.ends_with(other) && found.lines().count() == FILE_HEADER.lines().count() + 3,
             "{found}"
         );
     }
 
     #[test]
-    fn a_job_of_ours_that_was_changed_is_put_right_and_one_that_stands_twice_goes() {
+    fn a_changed_job_is_corrected_and_a_duplicate_is_removed() {
         let changed = LINES
             .replace("--compress gzip", "--compress lzo")
             .replace("0 2 * * 1  ", "0 3 * * 1  ");
         let twice = LINES.replace("--quiet 1 --mode snapshot", "-mode=snapshot  --quiet");
-        let wanted = format!("{HEAD}{LINES}");
+        let wanted = format!("{FILE_HEADER}{LINES}");
         for text in [
             changed,
             format!("{LINES}{LINES}"),
             format!("{LINES}{twice}"),
         ] {
             assert_eq!(
-                corrected(Some(&format!("{HEAD}{text}")), &backup()).as_deref(),
+                corrected(Some(&format!("{FILE_HEADER}{text}")), &backup()).as_deref(),
                 Some(wanted.as_str()),
                 "{text}"
             );
@@ -448,7 +456,7 @@ mod tests {
     }
 
     /// An administrator's jobs that resemble ours.
-    const OTHERS: [&str; 8] = [
+    const SIMILAR_JOBS: [&str; 8] = [
         "0 2 * * 1           root vzdump 100 101 --storage mfs-backup\n",
         "0 2 * * 1           root vzdump 100,101 --quiet 1 --storage mfs-backup\n",
         "0 2 * * 1           root vzdump 100 --quiet 1 --mode snapshot --compress 0 --storage local\n",
@@ -461,11 +469,11 @@ mod tests {
 
     #[test]
     fn a_persons_job_for_other_guests_is_not_ours() {
-        for other in OTHERS {
-            let whole = format!("{HEAD}{other}{LINES}");
+        for other in SIMILAR_JOBS {
+            let whole = format!("{FILE_HEADER}{other}{LINES}");
             assert_eq!(corrected(Some(&whole), &backup()), None, "{other}");
             assert_eq!(
-                corrected(Some(&format!("{HEAD}{other}")), &backup()).as_deref(),
+                corrected(Some(&format!("{FILE_HEADER}{other}")), &backup()).as_deref(),
                 Some(whole.as_str()),
                 "{other}"
             );
@@ -479,7 +487,7 @@ mod tests {
             .replace("0 2 * * 7 ", "0 2 * * 3 ");
         for text in [format!("{second}{LINES}"), format!("{LINES}{second}")] {
             assert_eq!(
-                corrected(Some(&format!("{HEAD}{text}")), &backup()),
+                corrected(Some(&format!("{FILE_HEADER}{text}")), &backup()),
                 None,
                 "{text}"
             );
@@ -487,8 +495,8 @@ mod tests {
         // If none is right, the first one is corrected.
         let third = second.replace("--quiet 1", "--quiet 0");
         assert_eq!(
-            corrected(Some(&format!("{HEAD}{second}{third}")), &backup()),
-            Some(format!("{HEAD}{LINES}{third}"))
+            corrected(Some(&format!("{FILE_HEADER}{second}{third}")), &backup()),
+            Some(format!("{FILE_HEADER}{LINES}{third}"))
         );
     }
 }

@@ -9,48 +9,56 @@ use anyhow::{Context, Result};
 use cias_platform::guests::list::GuestList;
 use cias_platform::pmxcfs::{self, BACKUP_SCHEDULE, STORAGE_CFG};
 
-use super::config::{self, Action, Storage};
-use super::schedule::{self, Gateway, Wanted};
+use super::config::{self, Storage, StorageAction};
+use super::schedule::{self, GatewayPresence, ScheduleSettings};
 use crate::cluster::members;
 use crate::host::files;
 use crate::host::system::{Sysroot, System};
 use crate::notify::mail;
 use crate::services::moosefs::detect;
-use crate::services::moosefs::mount_point::POINT;
+use crate::services::moosefs::mount_point::MFS_MOUNT_POINT;
 use crate::site::Site;
-use crate::state::step::{Finding, Step};
+use crate::state::step::{Step, StepFinding};
 
 /// Where the original plan's job looks for archives. It is a link to [`DUMP_TARGET`].
 const DUMP_LINK: &str = "/mnt/mfs/dump";
 const DUMP_TARGET: &str = "backup/dump";
 
 /// How long one `pvesm` command may take. It accesses the storage that it defines.
-const LIMIT: Duration = Duration::from_mins(2);
+const PVESM_TIMEOUT: Duration = Duration::from_mins(2);
 
-pub struct Storages {
+pub struct DefineStorages {
     site: Site,
 }
 
-impl Storages {
+impl DefineStorages {
     pub fn new(site: &Site) -> Self {
         Self { site: site.clone() }
     }
 
     /// The actions to take, and the warnings.
-    fn deeds(&self, root: &Sysroot) -> Result<(Vec<Action>, Vec<String>)> {
-        let wanted = config::wanted(&self.site, detect::dialect(root)?.is_some());
-        Ok(config::deeds(&defined(root)?, wanted))
+    fn plan(&self, root: &Sysroot) -> Result<(Vec<StorageAction>, Vec<String>)> {
+        let wanted =
+            config::wanted_storages(&self.site, detect::installed_dialect(root)?.is_some());
+        Ok(config::plan_storage_actions(
+            &defined_storages(root)?,
+            wanted,
+        ))
     }
 }
 
 /// The schedule file as `correct` rewrites it, or `None` if it is already correct.
-fn scheduled(root: &Sysroot, site: &Site, correct: schedule::Correct) -> Result<Option<Vec<u8>>> {
+fn corrected_schedule(
+    root: &Sysroot,
+    site: &Site,
+    correct: schedule::Correction,
+) -> Result<Option<Vec<u8>>> {
     // All our jobs write to storages on `MooseFS`.
-    if detect::dialect(root)?.is_none() {
+    if detect::installed_dialect(root)?.is_none() {
         return Ok(None);
     }
 
-    let text = if root.has(BACKUP_SCHEDULE) {
+    let text = if root.exists(BACKUP_SCHEDULE) {
         Some(
             std::fs::read(root.path(BACKUP_SCHEDULE))
                 .with_context(|| format!("reading {BACKUP_SCHEDULE}"))?,
@@ -59,15 +67,15 @@ fn scheduled(root: &Sysroot, site: &Site, correct: schedule::Correct) -> Result<
         None
     };
     let gateway = match site.gateway_vm() {
-        None => Gateway::None,
+        None => GatewayPresence::None,
         Some(id) if members::is_mounted(root) && GuestList::read(root)?.ids.contains_key(&id) => {
-            Gateway::Present
+            GatewayPresence::Present
         }
-        Some(_) => Gateway::Missing,
+        Some(_) => GatewayPresence::Missing,
     };
-    let wanted = Wanted {
+    let wanted = ScheduleSettings {
         backup: &site.backup,
-        mail: mail::to(site),
+        mail: mail::recipient(site),
         gateway,
     };
     Ok(correct(text.as_deref(), &wanted))
@@ -76,8 +84,8 @@ fn scheduled(root: &Sysroot, site: &Site, correct: schedule::Correct) -> Result<
 /// Adds the gateway VM's backup job when the VM appears, and removes it with the VM. Returns
 /// whether the file has changed. Other lines may have been edited by hand, and are left until the
 /// next boot.
-pub fn follow_the_gateway(root: &Sysroot, site: &Site) -> Result<bool> {
-    let Some(text) = scheduled(root, site, schedule::gateways)? else {
+pub fn sync_gateway_backup_job(root: &Sysroot, site: &Site) -> Result<bool> {
+    let Some(text) = corrected_schedule(root, site, schedule::correct_gateway_job)? else {
         return Ok(false);
     };
     pmxcfs::write_shared(&root.path(BACKUP_SCHEDULE), text)?;
@@ -85,9 +93,9 @@ pub fn follow_the_gateway(root: &Sysroot, site: &Site) -> Result<bool> {
 }
 
 /// All defined storages; none before there is a cluster.
-fn defined(root: &Sysroot) -> Result<BTreeMap<String, Storage>> {
-    Ok(if root.has(STORAGE_CFG) {
-        config::parse(&root.text(STORAGE_CFG)?)
+fn defined_storages(root: &Sysroot) -> Result<BTreeMap<String, Storage>> {
+    Ok(if root.exists(STORAGE_CFG) {
+        config::parse_storage_cfg(&root.read_text(STORAGE_CFG)?)
     } else {
         BTreeMap::new()
     })
@@ -95,31 +103,31 @@ fn defined(root: &Sysroot) -> Result<BTreeMap<String, Storage>> {
 
 /// What is at [`DUMP_LINK`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Dump {
+enum DumpLinkState {
     /// The right link, or there is no `MooseFS` for it.
-    Done,
+    Correct,
     /// Nothing, or a link to somewhere else.
-    ToLead,
+    NeedsLink,
     /// Something that is not a link. It may contain archives, and stays.
-    Taken,
+    Occupied,
 }
 
-fn dump(root: &Sysroot) -> Result<Dump> {
+fn dump_link_state(root: &Sysroot) -> Result<DumpLinkState> {
     let path = root.path(DUMP_LINK);
-    if detect::dialect(root)?.is_none() {
-        return Ok(Dump::Done);
+    if detect::installed_dialect(root)?.is_none() {
+        return Ok(DumpLinkState::Correct);
     }
 
     // An absolute link to the same directory is as good.
-    let resolve = |target: &Path| Path::new(POINT).join(target);
+    let resolve = |target: &Path| Path::new(MFS_MOUNT_POINT).join(target);
     Ok(match std::fs::read_link(&path) {
-        Ok(found) if resolve(&found) == resolve(Path::new(DUMP_TARGET)) => Dump::Done,
-        Err(_) if root.has(DUMP_LINK) => Dump::Taken,
-        Ok(_) | Err(_) => Dump::ToLead,
+        Ok(found) if resolve(&found) == resolve(Path::new(DUMP_TARGET)) => DumpLinkState::Correct,
+        Err(_) if root.exists(DUMP_LINK) => DumpLinkState::Occupied,
+        Ok(_) | Err(_) => DumpLinkState::NeedsLink,
     })
 }
 
-fn taken(root: &Sysroot) -> String {
+fn occupied_warning(root: &Sysroot) -> String {
     let found = if root.path(DUMP_LINK).is_dir() {
         "a directory"
     } else {
@@ -131,47 +139,50 @@ fn taken(root: &Sysroot) -> String {
     )
 }
 
-impl Step for Storages {
+impl Step for DefineStorages {
     fn name(&self) -> &'static str {
         "define the storages and the backup schedules"
     }
 
-    fn check(&self, system: &System) -> Result<Finding> {
+    fn check(&self, system: &System) -> Result<StepFinding> {
         let root = &system.root;
-        let (actions, mut warnings) = self.deeds(root)?;
-        let mut todo: Vec<String> = actions.iter().map(Action::sentence).collect();
-        if scheduled(root, &self.site, schedule::corrected)?.is_some() {
+        let (actions, mut warnings) = self.plan(root)?;
+        let mut todo: Vec<String> = actions.iter().map(StorageAction::describe).collect();
+        if corrected_schedule(root, &self.site, schedule::corrected)?.is_some() {
             todo.push(format!("write the backup schedules to {BACKUP_SCHEDULE}"));
         }
-        match dump(root)? {
-            Dump::Done => {}
-            Dump::ToLead => todo.push(format!("link {DUMP_LINK} to {DUMP_TARGET}")),
-            Dump::Taken => warnings.push(taken(root)),
+        match dump_link_state(root)? {
+            DumpLinkState::Correct => {}
+            DumpLinkState::NeedsLink => todo.push(format!("link {DUMP_LINK} to {DUMP_TARGET}")),
+            DumpLinkState::Occupied => warnings.push(occupied_warning(root)),
         }
-        warnings.extend(config::disabled(&defined(root)?, &self.site));
-        Ok(Finding { todo, warnings })
+        warnings.extend(config::disabled_nas_warnings(
+            &defined_storages(root)?,
+            &self.site,
+        ));
+        Ok(StepFinding { todo, warnings })
     }
 
     fn apply(&self, system: &System) -> Result<Vec<String>> {
         let root = &system.root;
-        members::needs_mounted(root)?;
+        members::require_mounted(root)?;
 
-        let (actions, _warnings) = self.deeds(root)?;
+        let (actions, _warnings) = self.plan(root)?;
         for action in actions {
             for command in action.commands() {
                 system
                     .runner
-                    .run(&command.limit(LIMIT))
-                    .with_context(|| action.sentence())?;
+                    .run(&command.timeout(PVESM_TIMEOUT))
+                    .with_context(|| action.describe())?;
             }
         }
 
-        if let Some(text) = scheduled(root, &self.site, schedule::corrected)? {
+        if let Some(text) = corrected_schedule(root, &self.site, schedule::corrected)? {
             pmxcfs::write_shared(&root.path(BACKUP_SCHEDULE), text)?;
         }
 
-        if dump(root)? == Dump::ToLead {
-            files::make_folder(&root.path("/mnt/mfs/backup/dump"), 0o755)?;
+        if dump_link_state(root)? == DumpLinkState::NeedsLink {
+            files::create_dir(&root.path("/mnt/mfs/backup/dump"), 0o755)?;
             files::remove(&root.path(DUMP_LINK))?;
             files::symlink(&root.path(DUMP_LINK), DUMP_TARGET)?;
         }
@@ -182,10 +193,10 @@ impl Step for Storages {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::host::outcome::Class;
+    use crate::host::outcome::ErrorClass;
     use crate::host::runner::Output;
-    use crate::services::moosefs::detect::tests::status;
-    use crate::services::moosefs::dialect::ALL;
+    use crate::services::moosefs::detect::tests::dpkg_status;
+    use crate::services::moosefs::dialect::ALL_DIALECTS;
     use crate::site::from_text;
     use crate::site::testing::example;
     use crate::tree::Tree;
@@ -204,7 +215,7 @@ mod tests {
         let tree = Tree::from_text(&format!("{text}{line}"));
         std::fs::write(
             tree.root().path("/var/lib/dpkg/status"),
-            status(ALL[0], "1.6.27-5"),
+            dpkg_status(ALL_DIALECTS[0], "1.6.27-5"),
         )
         .unwrap();
         std::fs::write(tree.root().path(STORAGE_CFG), "dir: own\n\tpath /srv\n").unwrap();
@@ -219,20 +230,22 @@ mod tests {
             let [action, id, options @ ..] = words.as_slice() else {
                 panic!("{line}")
             };
-            let mut all = config::parse(&std::fs::read_to_string(&path).unwrap());
+            let mut all = config::parse_storage_cfg(&std::fs::read_to_string(&path).unwrap());
             assert_eq!(all.contains_key(*id), *action == "set", "{line}");
             let storage = all.entry((*id).to_owned()).or_default();
             for pair in options.chunks(2) {
                 match pair[0].trim_start_matches('-') {
                     "type" => pair[1].clone_into(&mut storage.kind),
                     name => {
-                        storage.values.insert(name.to_owned(), pair[1].to_owned());
+                        storage
+                            .properties
+                            .insert(name.to_owned(), pair[1].to_owned());
                     }
                 }
             }
             let section = |(id, storage): (&String, &Storage)| {
                 let values = storage
-                    .values
+                    .properties
                     .iter()
                     .map(|(name, value)| format!("\t{name} {value}\n"));
                 format!(
@@ -246,32 +259,35 @@ mod tests {
         })
     }
 
-    fn storages() -> Storages {
+    fn storages() -> DefineStorages {
         let nas = "[[nas]]\nname = \"nas-1\"\naddress = \"10.253.1.1\"\n";
         let gateway = "[gateway]\nkind = \"appliance\"\nproxmox_address = \"192.168.56.102\"\n\
                        netmask = \"255.255.255.0\"\ngateway = \"192.168.56.1\"\n";
-        Storages::new(&from_text(&format!("{}{nas}{gateway}", example())).unwrap())
+        DefineStorages::new(&from_text(&format!("{}{nas}{gateway}", example())).unwrap())
     }
 
     #[test]
-    fn all_of_it_is_there_afterwards_and_a_second_look_finds_nothing_to_do() {
+    fn everything_is_defined_and_a_second_check_finds_nothing_to_do() {
         let tree = node();
         let fake = pvesm(&tree);
         let system = fake.on(tree.root());
         let step = storages();
         assert_eq!(step.check(&system).unwrap().todo.len(), 5);
         assert!(step.apply(&system).unwrap().is_empty());
-        assert_eq!(step.check(&system).unwrap(), Finding::done());
-        let found = defined(&system.root).unwrap();
+        assert_eq!(step.check(&system).unwrap(), StepFinding::done());
+        let found = defined_storages(&system.root).unwrap();
         let ids: Vec<&str> = found.keys().map(String::as_str).collect();
         assert_eq!(ids, ["a_mfs", "mfs-backup", "nas-1", "own"]);
-        assert_eq!(found["nas-1"].values["disable"], "0");
-        assert_eq!(system.root.link_name(DUMP_LINK).as_deref(), Some("dump"));
+        assert_eq!(found["nas-1"].properties["disable"], "0");
+        assert_eq!(
+            system.root.link_target_name(DUMP_LINK).as_deref(),
+            Some("dump")
+        );
         assert!(system.root.path(DUMP_LINK).is_dir());
         assert!(
             system
                 .root
-                .text(BACKUP_SCHEDULE)
+                .read_text(BACKUP_SCHEDULE)
                 .unwrap()
                 .contains("--storage mfs-backup")
         );
@@ -293,8 +309,12 @@ mod tests {
             ("{}", true, 1),
         ] {
             std::fs::write(&list, text).unwrap();
-            assert_eq!(follow_the_gateway(&root, &site).unwrap(), is_due, "{text}");
-            let found = root.text(BACKUP_SCHEDULE).unwrap();
+            assert_eq!(
+                sync_gateway_backup_job(&root, &site).unwrap(),
+                is_due,
+                "{text}"
+            );
+            let found = root.read_text(BACKUP_SCHEDULE).unwrap();
             assert!(
                 found.starts_with(own) && found.lines().count() == lines,
                 "{found}"
@@ -303,7 +323,7 @@ mod tests {
     }
 
     #[test]
-    fn a_link_that_leads_elsewhere_is_put_right() {
+    fn a_wrong_link_is_corrected() {
         for (target, is_wrong) in [
             ("old/dump", true),
             ("/srv/dump", true),
@@ -319,7 +339,7 @@ mod tests {
                 "{todo:?}"
             );
             storages().apply(&system).unwrap();
-            assert_eq!(storages().check(&system).unwrap(), Finding::done());
+            assert_eq!(storages().check(&system).unwrap(), StepFinding::done());
             let found = std::fs::read_link(tree.root().path(DUMP_LINK)).unwrap();
             assert_eq!(
                 found,
@@ -344,12 +364,14 @@ mod tests {
             );
             assert_eq!(
                 storages().check(&system).unwrap(),
-                Finding {
+                StepFinding {
                     todo: Vec::new(),
                     warnings: vec![wanted]
                 }
             );
-            assert!(system.root.link_name(DUMP_LINK).is_none() && system.root.has(DUMP_LINK));
+            assert!(
+                system.root.link_target_name(DUMP_LINK).is_none() && system.root.exists(DUMP_LINK)
+            );
         }
     }
 
@@ -365,11 +387,11 @@ mod tests {
             ["define the storage nas-1 (nfs, server 10.253.1.1, export /nas-1)"]
         );
         storages().apply(&system).unwrap();
-        assert!(!system.root.has(BACKUP_SCHEDULE) && !system.root.has(DUMP_LINK));
+        assert!(!system.root.exists(BACKUP_SCHEDULE) && !system.root.exists(DUMP_LINK));
     }
 
     #[test]
-    fn before_the_clusters_file_system_is_there_it_is_planned_and_too_early() {
+    fn without_the_cluster_file_system_the_step_is_planned_but_deferred() {
         let tree = Tree::from_text("/etc/pve/\n");
         let fake = Fake::default();
         let system = fake.on(tree.root());
@@ -379,8 +401,8 @@ mod tests {
             ["define the storage nas-1 (nfs, server 10.253.1.1, export /nas-1)"]
         );
         assert_eq!(
-            Class::of(&storages().apply(&system).unwrap_err()),
-            Class::TryLater
+            ErrorClass::of(&storages().apply(&system).unwrap_err()),
+            ErrorClass::TryLater
         );
     }
 }

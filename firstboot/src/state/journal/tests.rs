@@ -3,49 +3,55 @@ use crate::host::testing::assert_fails;
 use crate::tree::Tree;
 
 #[test]
-fn what_was_written_is_read_again() {
+fn the_journal_round_trips() {
     let tree = Tree::from_text("");
     let mut journal = Journal::open(&tree.root()).unwrap();
     journal
-        .update(|state| state.stage_mut("identity").progress = Progress::Working)
+        .update(|state| state.stage_mut("identity").progress = WorkProgress::Working)
         .unwrap();
     drop(journal);
     let state = read(&tree.root()).unwrap().unwrap();
-    assert_eq!(state.stage("identity").unwrap().progress, Progress::Working);
+    assert_eq!(
+        state.stage("identity").unwrap().progress,
+        WorkProgress::Working
+    );
     assert_eq!(state, *Journal::open(&tree.root()).unwrap().state());
 }
 
 #[test]
-fn a_node_with_a_place_is_known_on_the_wire_by_the_ports_that_it_had_first() {
+fn a_node_with_an_identity_keeps_the_machine_id_of_its_first_nics() {
     let old = ["52:54:00:00:00:01".to_owned()];
     let new = ["52:54:00:00:00:02".to_owned()];
     let hardware_ids = |macs: &[String]| {
         macs.iter()
-            .map(|mac| format!("{NIC}{mac}"))
+            .map(|mac| format!("{MAC_PREFIX}{mac}"))
             .collect::<Vec<_>>()
     };
-    let place = NodeAddress {
+    let place = NodeIdentity {
         address: [10, 254, 1, 1].into(),
         name: "n".into(),
         fqdn: "n.x".into(),
     };
     for (place, wanted) in [(Some(place), &old), (None, &new)] {
-        let mut state = State {
-            place,
-            machine: hardware_ids(&old),
-            ..State::default()
+        let mut state = JournalState {
+            identity: place,
+            hardware_ids: hardware_ids(&old),
+            ..JournalState::default()
         };
         assert_eq!(
-            state.id(&new),
-            MachineId::of(wanted),
+            state.effective_machine_id(&new),
+            MachineId::from_macs(wanted),
             "before the journal knows of them"
         );
         for _ in 0..2 {
-            state.recognise(hardware_ids(&new), Vec::new());
-            assert_eq!(state.id(&new), MachineId::of(wanted));
+            state.set_hardware_ids(hardware_ids(&new), Vec::new());
+            assert_eq!(
+                state.effective_machine_id(&new),
+                MachineId::from_macs(wanted)
+            );
         }
-        state.recognise(hardware_ids(&old), Vec::new());
-        assert_eq!(state.id, None, "it follows from its ports again");
+        state.set_hardware_ids(hardware_ids(&old), Vec::new());
+        assert_eq!(state.machine_id, None, "it follows from its ports again");
     }
 }
 
@@ -53,12 +59,12 @@ fn a_node_with_a_place_is_known_on_the_wire_by_the_ports_that_it_had_first() {
 fn a_second_holder_is_told_to_try_later() {
     let tree = Tree::from_text("");
     let _first = Journal::open(&tree.root()).unwrap();
-    assert_fails(Journal::open(&tree.root()), Class::TryLater, "");
+    assert_fails(Journal::open(&tree.root()), ErrorClass::TryLater, "");
 }
 
 #[test]
-fn whatever_a_power_cut_or_a_bad_disk_leaves_is_put_aside() {
-    let whole = serde_json::to_string(&State::default()).unwrap();
+fn any_corrupt_journal_is_set_aside() {
+    let whole = serde_json::to_string(&JournalState::default()).unwrap();
     for (what, bytes) in [
         ("empty", &b""[..]),
         ("torn", &whole.as_bytes()[..whole.len() / 2]),
@@ -67,10 +73,10 @@ fn whatever_a_power_cut_or_a_bad_disk_leaves_is_put_aside() {
         ("another file's", b"[1, 2]"),
     ] {
         let tree = Tree::from_text("/var/lib/cias/journal.json = x\n");
-        std::fs::write(tree.root().path(FILE), bytes).unwrap();
+        std::fs::write(tree.root().path(JOURNAL_FILE), bytes).unwrap();
         let journal =
             Journal::open(&tree.root()).unwrap_or_else(|error| panic!("{what}: {error:#}"));
-        assert_eq!(*journal.state(), State::default(), "{what}");
+        assert_eq!(*journal.state(), JournalState::default(), "{what}");
         assert_eq!(
             std::fs::read(tree.root().path("/var/lib/cias/journal.json.damaged")).unwrap(),
             bytes
@@ -83,13 +89,13 @@ fn a_damaged_journal_is_put_aside_and_another_versions_is_refused() {
     let tree = Tree::from_text("/var/lib/cias/journal.json = {\"schema\": 1, \"st\n");
     assert_eq!(
         *Journal::open(&tree.root()).unwrap().state(),
-        State::default()
+        JournalState::default()
     );
-    assert!(tree.root().has("/var/lib/cias/journal.json.damaged"));
+    assert!(tree.root().exists("/var/lib/cias/journal.json.damaged"));
     let text = "/var/lib/cias/journal.json = {\"schema\": 9, \"place\": null, \"role\": null, \"stages\": []}\n";
     assert_fails(
         Journal::open(&Tree::from_text(text).root()),
-        Class::BadInput,
+        ErrorClass::BadInput,
         "",
     );
 }

@@ -6,10 +6,10 @@
 use std::io::{Read, Write};
 use std::net::TcpStream;
 
-use cias_firstboot::gateway::edit::Member;
-use cias_firstboot::gateway::first::First;
+use cias_firstboot::gateway::edit::SiteHost;
+use cias_firstboot::gateway::first::InitialConfig;
 use cias_firstboot::gateway::{load, probe, serve, store};
-use cias_firstboot::host::runner::Cancel;
+use cias_firstboot::host::runner::CancelToken;
 use cias_firstboot::host::system::Sysroot;
 
 use super::apply::{is_newer, newer, wrap};
@@ -35,7 +35,12 @@ impl Site {
         world.certificate("/etc/cias-router/certs/site.pem", "www.example.com");
         let service = world.start("gate", "cias gateway run");
         let site = Self { world, service };
-        assert_eq!(store::found(&site.root("founder"), text).unwrap().number, 1);
+        assert_eq!(
+            store::initialise(&site.root("founder"), text)
+                .unwrap()
+                .number,
+            1
+        );
         site.hand_over("/run/handover");
         assert_eq!(
             site.world.gate("cias gateway adopt </run/handover").ok(),
@@ -57,19 +62,20 @@ impl Site {
 
     /// Does `work` while the agents of these nodes run.
     fn with_agents(&self, nodes: &[&str], work: impl FnOnce()) {
-        struct Stop(Cancel);
+        struct Stop(CancelToken);
         impl Drop for Stop {
             fn drop(&mut self) {
-                self.0.ask();
+                self.0.cancel();
             }
         }
         std::thread::scope(|scope| {
-            let stop = Stop(Cancel::default());
+            let stop = Stop(CancelToken::default());
             for node in nodes {
                 let stop = stop.0.clone();
                 scope.spawn(move || {
                     self.world.enter(node);
-                    serve::listen_and_serve(&self.root(node), load::MASTER, &stop).unwrap();
+                    serve::listen_and_serve(&self.root(node), load::DEFAULT_MASTER_VIP, &stop)
+                        .unwrap();
                 });
                 self.world.await_listeners(node, "7790");
             }
@@ -102,10 +108,10 @@ impl Site {
 fn a_new_site_gets_its_nodes_and_a_guest_from_any_node() {
     needs_root!();
     let ip = |text: &str| text.parse().unwrap();
-    let first = First {
+    let first = InitialConfig {
         domain: "example.com".into(),
-        lan: load::LAN,
-        master: load::MASTER,
+        lan: load::DEFAULT_LAN_ADDRESS,
+        master: load::DEFAULT_MASTER_VIP,
         isolated: false,
         netmask: ip("255.255.255.0"),
         gateway: ip("192.168.56.1"),
@@ -113,10 +119,10 @@ fn a_new_site_gets_its_nodes_and_a_guest_from_any_node() {
         nas: None,
         vm: vec![(0, ip("192.168.56.104"))],
     };
-    let site = Site::new(&first.text());
+    let site = Site::new(&first.render());
     let world = &site.world;
     let root = site.root("founder");
-    let member = |name: &str, address| Member {
+    let member = |name: &str, address| SiteHost {
         name: name.into(),
         address: ip(address),
     };
@@ -127,8 +133,8 @@ fn a_new_site_gets_its_nodes_and_a_guest_from_any_node() {
     let nas = [member("store", "10.253.1.1")];
     site.with_agents(&["founder", "node"], || {
         assert!(
-            store::enlist(&root, &nodes, &nas).unwrap()
-                && !store::enlist(&root, &nodes, &nas).unwrap()
+            store::sync_site_hosts(&root, &nodes, &nas).unwrap()
+                && !store::sync_site_hosts(&root, &nodes, &nas).unwrap()
         );
         assert_eq!(
             site.cias("node", "vm add 101 --domain www.example.com")
@@ -154,7 +160,7 @@ fn a_new_site_gets_its_nodes_and_a_guest_from_any_node() {
         );
         assert_eq!(
             store::report(&root),
-            Some(store::Report {
+            Some(store::GatewayReport {
                 version: 3,
                 failed: None
             })
@@ -163,8 +169,8 @@ fn a_new_site_gets_its_nodes_and_a_guest_from_any_node() {
             .fails(3, "comes from site.toml");
         site.cias("node", "vm add 1101").fails(3, "external.vm.1");
         assert!(
-            !store::enlist(&root, &[], &[]).unwrap()
-                && store::enlist(&root, &nodes[..1], &nas).unwrap()
+            !store::sync_site_hosts(&root, &[], &[]).unwrap()
+                && store::sync_site_hosts(&root, &nodes[..1], &nas).unwrap()
         );
         site.await_version(4);
         assert!(world.is_shut(ADMIN, "192.168.56.102:10222"));
@@ -176,14 +182,14 @@ fn a_new_site_gets_its_nodes_and_a_guest_from_any_node() {
         scope.spawn(|| {
             world.enter("outside");
             assert_eq!(
-                probe::dns(first.pve, "www.example.com").unwrap(),
+                probe::resolve(first.pve, "www.example.com").unwrap(),
                 first.vm[0].1
             );
             assert!(
-                probe::dns(first.pve, "none.example.com").is_err()
-                    && probe::proxy(first.pve, 80).is_ok()
+                probe::resolve(first.pve, "none.example.com").is_err()
+                    && probe::check_proxy(first.pve, 80).is_ok()
             );
-            assert!(probe::proxy(first.gateway, 7).is_err());
+            assert!(probe::check_proxy(first.gateway, 7).is_err());
         });
     });
 }
@@ -369,7 +375,7 @@ fn a_cluster_that_has_lost_its_versions_gets_them_from_a_node_or_goes_on_with_hi
         .gate("flock /run/founder/run/cias-router/store.lock rm -r /run/priv/cias")
         .ok();
     assert_eq!(
-        store::found(&site.root("founder"), "unused")
+        store::initialise(&site.root("founder"), "unused")
             .unwrap()
             .number,
         2
@@ -399,7 +405,7 @@ fn a_gateway_that_stood_alone_takes_the_masters_file_and_moves_its_own_aside() {
         world,
         service: String::new(),
     };
-    store::found(&site.root("founder"), &newer()).unwrap();
+    store::initialise(&site.root("founder"), &newer()).unwrap();
     site.hand_over("/run/handover");
     site.world.gate("cias gateway adopt </run/handover").ok();
     assert!(is_newer(&site.world));
@@ -419,10 +425,10 @@ fn a_master_with_another_key_is_not_followed_and_a_stranger_learns_nothing() {
         .gate("rm -r /run/priv/cias /run/founder/etc/cias-router")
         .ok();
     let root = site.root("founder");
-    store::found(&root, &newer()).unwrap();
-    store::enlist(
+    store::initialise(&root, &newer()).unwrap();
+    store::sync_site_hosts(
         &root,
-        &[Member {
+        &[SiteHost {
             name: "third".into(),
             address: [10, 254, 1, 3].into(),
         }],

@@ -118,14 +118,18 @@ impl World {
             .unwrap();
         assert_eq!(said, "ready\n", "the namespaces could not be made");
         let world = Self { first };
-        world.write(appliance::MARK, "");
+        world.write(appliance::APPLIANCE_MARKER, "");
         world.write("/run/web", WEB);
-        let links = script::NAMES
-            .map(|name| format!("ln -s /usr/sbin/cias-firstboot {}/{name}", script::FOLDER));
+        let links = script::SCRIPT_NAMES.map(|name| {
+            format!(
+                "ln -s /usr/sbin/cias-firstboot {}/{name}",
+                script::SCRIPT_DIR
+            )
+        });
         world
             .gate(&format!(
                 "chmod +x /run/web; mkdir -p {}; {}",
-                script::FOLDER,
+                script::SCRIPT_DIR,
                 links.join("; ")
             ))
             .ok();

@@ -266,7 +266,7 @@ fn authentication_is_required_only_once_every_chunkserver_has_the_code() {
     node.put(CONFIG, "AUTH_CODE = another\n");
     refuses("the chunkserver of a does not have the code yet", 5);
 
-    let code = auth::code(&installed::load(&node.root()).unwrap()).unwrap();
+    let code = auth::site_auth_code(&installed::load(&node.root()).unwrap()).unwrap();
     node.put(CONFIG, format!("AUTH_CODE = {code}\n"));
     node.answers("mfschunkserver", Some("echo 'mfschunkserver pid: 7'"));
     says(

@@ -9,17 +9,17 @@ use std::time::Duration;
 
 use cias_firstboot::cluster::{ledger_store, peers};
 use cias_firstboot::election::MachineId;
-use cias_firstboot::election::ledger::{Entry, State};
+use cias_firstboot::election::ledger::{LedgerEntry, LedgerState};
 use cias_firstboot::host::clock;
-use cias_firstboot::master::guard::keeper::Kept;
-use cias_firstboot::master::guard::roster::Roster;
-use cias_firstboot::master::guard::seat::Peer;
-use cias_firstboot::master::guard::state::Phase;
-use cias_firstboot::master::guard::view::{Certainty, Report, View};
-use cias_firstboot::master::guard::voters::Voters;
-use cias_firstboot::master::guard::wire::Card;
-use cias_firstboot::master::guests::life::Pulse;
-use cias_firstboot::site::NodeAddress;
+use cias_firstboot::master::guard::keeper::FencingState;
+use cias_firstboot::master::guard::roster::VoterSet;
+use cias_firstboot::master::guard::seat::ElectionPeer;
+use cias_firstboot::master::guard::state::ElectorPhase;
+use cias_firstboot::master::guard::view::{ElectorView, FailoverReport, FencingCertainty};
+use cias_firstboot::master::guard::voters::VoteWeights;
+use cias_firstboot::master::guard::wire::PeerStatus;
+use cias_firstboot::master::guests::life::Heartbeat;
+use cias_firstboot::site::NodeIdentity;
 use serde_json::json;
 
 use crate::support::node::Node;
@@ -41,14 +41,14 @@ fn id(at: u8) -> MachineId {
     MachineId([at; 16])
 }
 
-fn place(at: u8) -> NodeAddress {
+fn place(at: u8) -> NodeIdentity {
     let name = NAMES[usize::from(at)];
     let address = if at == 0 {
         [10, 254, 0, 1]
     } else {
         [10, 254, 1, at]
     };
-    NodeAddress {
+    NodeIdentity {
         address: address.into(),
         name: name.to_owned(),
         fqdn: format!("{name}.example.com"),
@@ -69,18 +69,18 @@ fn master(others: &[Fate], more: &str) -> Node {
     );
     hears(&node, others);
     for at in (0..).take(others.len() + 1) {
-        let entry = Entry {
+        let entry = LedgerEntry {
             machine: id(at),
-            state: State::Member,
-            place: place(at),
+            state: LedgerState::Member,
+            identity: place(at),
             serial: None,
         };
         let keys = json!({"root": format!("ssh-rsa KEY{at}"), "host": []});
         node.put(
-            &format!("etc/pve/nodes/{}/cias-keys.json", entry.place.name),
+            &format!("etc/pve/nodes/{}/cias-keys.json", entry.identity.name),
             keys.to_string(),
         );
-        ledger_store::change(&node.root(), |ledger| ledger.enter(entry)).unwrap();
+        ledger_store::update(&node.root(), |ledger| ledger.insert(entry)).unwrap();
     }
     assert!(peers::refresh(&node.root(), "a").unwrap());
     node.answers("sendmail", Some("/bin/cat >> $ROOT/mails"));
@@ -98,17 +98,17 @@ fn hears(node: &Node, others: &[Fate]) {
     node.joins(1, &all.iter().map(online).collect::<Vec<_>>());
     // A view stays fresh until its time has come.
     let now = clock::monotonic() + Duration::from_hours(1);
-    let pulse = Pulse {
-        has_life: true,
-        is_guarded: true,
-        memory: 8192,
-        ..Pulse::default()
+    let pulse = Heartbeat {
+        has_lease: true,
+        is_fenced: true,
+        memory_mib: 8192,
+        ..Heartbeat::default()
     };
-    let card = |at| Card {
+    let card = |at| PeerStatus {
         name: place(at).name,
         address: Some(place(at).address),
         priority: 50,
-        ..Card::default()
+        ..PeerStatus::default()
     };
     let peer = |&(at, fate): &(u8, Fate)| {
         let heard = if fate == Fate::Lives {
@@ -116,45 +116,45 @@ fn hears(node: &Node, others: &[Fate]) {
         } else {
             Duration::ZERO
         };
-        let card = Card {
+        let card = PeerStatus {
             is_leaving: fate == Fate::ShutDown,
             ..card(at)
         };
         (
             id(at),
-            Peer {
-                card,
-                heard,
-                pulse: Some((heard, pulse.clone())),
+            ElectionPeer {
+                status: card,
+                last_heard: heard,
+                heartbeat: Some((heard, pulse.clone())),
             },
         )
     };
     let peers: BTreeMap<_, _> = all.iter().map(peer).collect();
-    let voters = Voters::new(peers.keys().copied().chain([id(0)]), id(0));
-    let view = View {
-        at: now,
+    let voters = VoteWeights::new(peers.keys().copied().chain([id(0)]), id(0));
+    let view = ElectorView {
+        written_at: now,
         me: id(0),
-        card: Card {
-            phase: Phase::Master,
+        status: PeerStatus {
+            phase: ElectorPhase::Master,
             ..card(0)
         },
         is_master: true,
-        serves: None,
-        against: None,
-        rests: false,
+        serving_term: None,
+        vip_refusal: None,
+        is_keepalived_paused: false,
         witness: None,
-        roster: Some(Roster {
-            cluster: 1,
+        voter_set: Some(VoterSet {
+            cluster_id: 1,
             version: (1, 1),
             founder: id(0),
             voters,
             is_forced: false,
         }),
         peers,
-        leads: None,
-        guests: Kept {
-            pulse,
-            ..Kept::default()
+        leading_since: None,
+        fencing: FencingState {
+            heartbeat: pulse,
+            ..FencingState::default()
         },
     };
     node.put("run/cias/guard.json", serde_json::to_vec(&view).unwrap());
@@ -165,15 +165,15 @@ fn hears(node: &Node, others: &[Fate]) {
             (
                 place(*at).name,
                 if *fate == Fate::Unguarded {
-                    Certainty::Unsure
+                    FencingCertainty::Unsure
                 } else {
-                    Certainty::Guarded
+                    FencingCertainty::Guarded
                 },
             )
         });
-    let report = Report {
-        gone: gone.collect(),
-        ..Report::default()
+    let report = FailoverReport {
+        lost_nodes: gone.collect(),
+        ..FailoverReport::default()
     };
     node.put(
         "run/cias/steward.json",

@@ -7,9 +7,9 @@ use std::path::{Path, PathBuf};
 use std::process;
 
 use anyhow::{Context, Result, ensure};
-use cias_builder::gateway::{self, GatewayImageArgs, PACKAGES, Report};
+use cias_builder::gateway::{self, DEBIAN_PACKAGES, GatewayImageArgs, GatewayImageReport};
 use cias_firstboot::host::interrupt::Interrupt;
-use cias_host::runner::{Command, Host, Runner};
+use cias_host::runner::{Command, HostRunner, Runner};
 use nix::sched::{CloneFlags, unshare};
 
 use crate::cache;
@@ -29,16 +29,16 @@ const RECIPE: [&str; 2] = [
 ];
 
 fn said(program: &str, args: &[&str]) -> Result<String> {
-    Ok(Host::unrestricted()
+    Ok(HostRunner::unrestricted()
         .run(&Command::new(program).args(args.iter().copied()))?
         .stdout)
 }
 
 /// Makes the image with the program under test. Debian is installed once for each set of versions.
-pub fn image(lab: &Lab) -> Result<Report> {
+pub fn image(lab: &Lab) -> Result<GatewayImageReport> {
     let policy = said(
         "apt-cache",
-        &[&["policy", "linux-image-cloud-amd64"], &PACKAGES[..]].concat(),
+        &[&["policy", "linux-image-cloud-amd64"], &DEBIAN_PACKAGES[..]].concat(),
     )?;
     let versions: String = policy
         .lines()
@@ -59,7 +59,7 @@ pub fn image(lab: &Lab) -> Result<Report> {
         firstboot: None,
     };
     let program = fs::read(lab.unpacked.as_ref().unwrap_or(&lab.programs.firstboot))?;
-    gateway::make(&args, &program, &Interrupt::default())
+    gateway::make_image(&args, &program, &Interrupt::default())
 }
 
 /// Gives a server this machine's QEMU, with which its stand-in of `qm` really runs guests.

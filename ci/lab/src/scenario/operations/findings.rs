@@ -1,7 +1,7 @@
 //! Each finding of the doctor, and its cure.
 
 use anyhow::{Context, Result, ensure};
-use cias_firstboot::cluster::cman::KEEP_STOPPED;
+use cias_firstboot::cluster::cman::KEEP_CMAN_STOPPED_MARKER;
 use serde::Deserialize;
 
 use super::guest;
@@ -181,7 +181,7 @@ pub fn each(rack: &mut Rack) -> Result<()> {
     )?;
     rack.mails(&["NO BACKUP RUNS", "cias doctor --fix"])?;
     // The agent must not be quicker than the doctor where cman is stopped.
-    rack.on_each(&format!("touch {KEEP_STOPPED}"))?;
+    rack.on_each(&format!("touch {KEEP_CMAN_STOPPED_MARKER}"))?;
     for (kind, at, fault) in FAULTS {
         rack.servers[*at].run(fault)?;
         cure(rack, 0, kind, "").context(*fault)?;

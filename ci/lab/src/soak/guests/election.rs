@@ -4,12 +4,12 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use cias_firstboot::host::runner::Command;
-use cias_firstboot::master::guard::view::View;
+use cias_firstboot::master::guard::view::ElectorView;
 
 use super::{create, journal, ran_on, writes_on};
 use crate::soak::round::Round;
 
-fn view(round: &Round, at: usize) -> Result<View> {
+fn view(round: &Round, at: usize) -> Result<ElectorView> {
     round.nodes[at]
         .view()
         .with_context(|| format!("the election daemon of node {at} is silent"))
@@ -29,23 +29,23 @@ fn never(
     at: usize,
     seconds: u64,
     what: &str,
-    shows: fn(&View) -> bool,
+    shows: fn(&ElectorView) -> bool,
 ) -> Result<()> {
-    let end = view(round, at)?.at + Duration::from_secs(seconds);
+    let end = view(round, at)?.written_at + Duration::from_secs(seconds);
     let mut was_seen = false;
     round.until("the time to pass", |round| {
         let Some(view) = round.nodes[at].view() else {
             return false;
         };
         was_seen = shows(&view);
-        was_seen || view.at >= end
+        was_seen || view.written_at >= end
     })?;
     ensure!(!was_seen, "found {what} on node {at}");
     Ok(())
 }
 
-fn has_frozen_guests(view: &View) -> bool {
-    !view.guests.frozen.is_empty()
+fn has_frozen_guests(view: &ElectorView) -> bool {
+    !view.fencing.frozen.is_empty()
 }
 
 /// The Master can send, but receives nothing.
@@ -78,7 +78,7 @@ pub fn master_deaf(round: &mut Round) -> Result<()> {
 pub fn vote_kept(round: &mut Round) -> Result<()> {
     round.nodes[2].connect(false)?;
     never(round, 2, 8, "a raised term", |view| {
-        view.card.ballot.reign > 1
+        view.status.ballot.term > 1
     })?;
     round.nodes[2].connect(true)?;
     round.whole(3)?;
@@ -113,7 +113,7 @@ pub fn founder_boots_alone(round: &mut Round) -> Result<()> {
     round.until("the founder's election daemon", |round| {
         round.nodes[0].view().is_some()
     })?;
-    let leads = |view: &View| view.leads.is_some();
+    let leads = |view: &ElectorView| view.leading_since.is_some();
     never(round, 0, 15, "a second Master", leads)?;
 
     round.nodes[0].run(&format!("kill -KILL {}", crate::soak::faults::GUARD))?;
@@ -151,7 +151,7 @@ pub fn site_shutdown(round: &mut Round) -> Result<()> {
         round
             .nodes
             .iter()
-            .all(|node| node.root().is_ok_and(|root| root.has("/run/has-ended")))
+            .all(|node| node.root().is_ok_and(|root| root.exists("/run/has-ended")))
     })?;
     (0..3).try_for_each(|at| round.power_off(at))?;
 

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 use cias_firstboot::master::guests::site_maintenance;
-use cias_firstboot::master::guests::terms::Handling;
+use cias_firstboot::master::guests::terms::FencingClass;
 
 use super::{
     add_keys, back_up, configure, create, creation, is_classified, is_frozen, journal, moves_to,
@@ -29,7 +29,7 @@ fn has_lease_again(round: &Round, at: usize) -> Result<()> {
     round.until("a new lease", |round| {
         round.nodes[at]
             .view()
-            .is_some_and(|view| view.guests.pulse.has_life)
+            .is_some_and(|view| view.fencing.heartbeat.has_lease)
     })?;
     ensure!(
         !round.nodes[at].wants_reset(),
@@ -42,7 +42,7 @@ fn has_lease_again(round: &Round, at: usize) -> Result<()> {
 pub fn cable_pulled(round: &mut Round) -> Result<()> {
     create(round, 2, 100, "local")?;
     back_up(round, 2, 100)?;
-    is_classified(round, 2, 100, Handling::Local)?;
+    is_classified(round, 2, 100, FencingClass::Local)?;
 
     round.nodes[2].connect(false)?;
     runs_throughout(round, 2, 100, OUTAGE)?;
@@ -60,7 +60,7 @@ pub fn restored_late(round: &mut Round) -> Result<()> {
     configure(round, "[watch]\nminutes = 2\n")?;
     create(round, 2, 102, "local")?;
     back_up(round, 2, 102)?;
-    is_classified(round, 2, 102, Handling::Local)?;
+    is_classified(round, 2, 102, FencingClass::Local)?;
 
     round.nodes[2].connect(false)?;
     runs_throughout(round, 2, 102, Duration::from_secs(20))?;
@@ -112,7 +112,7 @@ pub fn setting_changed(round: &mut Round) -> Result<()> {
 pub fn thawed_by_hand(round: &mut Round) -> Result<()> {
     configure(round, "[guests]\nrestore_minutes = 0\n")?;
     create(round, 1, 102, "local")?;
-    is_classified(round, 1, 102, Handling::Movable)?;
+    is_classified(round, 1, 102, FencingClass::Movable)?;
     round.strike(|round| round.power_off(0))?;
     round.until("a frozen guest", |round| is_frozen(round, 1, 102))?;
 
@@ -176,7 +176,7 @@ pub fn site_maintenance(round: &mut Round) -> Result<()> {
     round.until("the maintenance", |round| {
         round.nodes[0]
             .view()
-            .is_some_and(|view| view.hosts().any(|(_, pulse)| pulse.is_suspended))
+            .is_some_and(|view| view.heartbeats().any(|(_, pulse)| pulse.is_suspended))
     })?;
 
     round.nodes[2].connect(false)?;
@@ -196,7 +196,7 @@ pub fn not_startable(round: &mut Round) -> Result<()> {
     round.nodes[2].run(
         "cd /etc/pve/local/qemu-server && echo 'lock: snapshot' >>101.conf && echo 'lock: backup' >>102.conf",
     )?;
-    is_classified(round, 2, 102, Handling::BackupOnly)?;
+    is_classified(round, 2, 102, FencingClass::BackupOnly)?;
 
     round.nodes[2].connect(false)?;
     round.mails(0, "guest 101 of pve-rack-a-1-2 DID NOT START")?;
@@ -223,9 +223,12 @@ pub fn move_stuck(round: &mut Round) -> Result<()> {
         "mkdir -p /var/run/qemu-server && setsid -f bash -c 'exec -a kvm qm -pidfile {PID_FILE} -S' >/dev/null 2>&1 </dev/null"
     ))?;
     round.until("both ends of the migration", |round| {
-        round.nodes[0]
-            .view()
-            .is_some_and(|view| view.hosts().filter(|(_, pulse)| pulse.runs(103)).count() == 2)
+        round.nodes[0].view().is_some_and(|view| {
+            view.heartbeats()
+                .filter(|(_, pulse)| pulse.runs(103))
+                .count()
+                == 2
+        })
     })?;
 
     round.power_off(2)?;

@@ -7,32 +7,32 @@ use std::net::Ipv4Addr;
 
 use anyhow::Result;
 
-use super::rank::{Phase, Progress, Rank};
-use super::wire::{Reader, Writer};
+use super::rank::{DiscoveryPhase, FounderProgress, Rank};
+use super::wire::{BodyReader, BodyWriter};
 use super::{MachineId, Nonce};
 use cias_site::HardwareId;
 use cias_site::region::keyed_hash;
 
 /// The highest supported version.
-pub const VERSION: u8 = 1;
+pub const PROTOCOL_VERSION: u8 = 1;
 
 /// In bytes, without the Ethernet header.
-pub const MOST: usize = 1500;
+pub const MAX_FRAME_SIZE: usize = 1500;
 
 /// The most nonces that one frame echoes.
-pub const MOST_ECHOES: usize = 128;
+pub const MAX_ECHOES: usize = 128;
 
 /// The most servers that one frame challenges to prove that they are alive.
-pub const MOST_ASKED: usize = 4;
+pub const MAX_CHALLENGED: usize = 4;
 
 const MAGIC: &[u8; 4] = b"CIAS";
-const HEAD: usize = 40;
-const SEAL: usize = 32;
-const MOST_MACS: usize = 32;
-const MOST_NAME: usize = 64;
+const HEADER_SIZE: usize = 40;
+const SIGNATURE_SIZE: usize = 32;
+const MAX_MACS: usize = 32;
+const MAX_NAME_LENGTH: usize = 64;
 /// In bytes.
-pub const MOST_KEY: usize = 600;
-const MOST_TEXT: usize = 300;
+pub const MAX_HOST_KEY_LENGTH: usize = 600;
+const MAX_TEXT_LENGTH: usize = 300;
 
 // The kinds of frames, as numbered in the header.
 const KIND_HELLO: u8 = 1;
@@ -43,23 +43,23 @@ const KIND_VERSIONS: u8 = 5;
 
 /// A frame whose signature was verified, or one that is to be signed.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Frame {
+pub struct DiscoveryFrame {
     pub from: MachineId,
     /// Differs for each frame.
     pub nonce: Nonce,
-    pub body: Body,
+    pub body: FrameBody,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Body {
+pub enum FrameBody {
     /// "I am here, and this is what I am."
     Hello(Hello),
     /// "Give me an address and a name."
-    Request(Request),
+    Request(IdentityRequest),
     /// "These are your address and name."
-    Offer(Offer),
+    Offer(IdentityOffer),
     /// "You get no address."
-    Refusal(Refusal),
+    Refusal(IdentityRefusal),
     /// "I speak versions up to this one."
     Versions(u8),
 }
@@ -72,25 +72,25 @@ pub struct Hello {
     /// Nonces that the sender has heard from others.
     pub echoes: Vec<Nonce>,
     /// Servers that must prove that they are alive, because the sender would yield to them.
-    pub asks: Vec<MachineId>,
+    pub challenged: Vec<MachineId>,
 }
 
 /// A server asks a Master for its identity: an address and a host name.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Request {
+pub struct IdentityRequest {
     /// The last nonce that the sender has heard from the Master.
     pub echo: Nonce,
     /// Matched against `[[nodes.machine]]` and the enrolment list.
-    pub who: HardwareId,
+    pub hardware: HardwareId,
     /// The version of Proxmox VE.
     pub release: String,
     /// The address that the sender already has, if it asks whether that is still valid.
-    pub holds: Option<Ipv4Addr>,
+    pub held_address: Option<Ipv4Addr>,
 }
 
 /// A Master assigns an identity.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Offer {
+pub struct IdentityOffer {
     pub to: MachineId,
     /// The request's nonce.
     pub echo: Nonce,
@@ -108,7 +108,7 @@ pub struct Offer {
 
 /// A Master assigns no identity.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Refusal {
+pub struct IdentityRefusal {
     pub to: MachineId,
     /// The request's nonce.
     pub echo: Nonce,
@@ -120,7 +120,7 @@ pub struct Refusal {
 
 /// Why a frame was dropped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Dropped {
+pub enum DropReason {
     /// Not a frame of this protocol, or truncated, or with an invalid field.
     Malformed,
     /// Belongs to another site.
@@ -132,8 +132,8 @@ pub enum Dropped {
 }
 
 /// Shortens a sentence so that it fits into a frame.
-pub fn longest_text(text: &str) -> String {
-    let mut end = text.len().min(MOST_TEXT);
+pub fn truncate_for_frame(text: &str) -> String {
+    let mut end = text.len().min(MAX_TEXT_LENGTH);
     while !text.is_char_boundary(end) {
         end -= 1;
     }
@@ -150,14 +150,14 @@ pub struct VerifiedFrame<'b> {
 
 /// Signs and verifies the frames of one site.
 #[derive(Clone)]
-pub struct Codec {
+pub struct FrameCodec {
     /// The site key, 64 hexadecimal digits.
     key: String,
     /// Marks this site's frames, so that others are dropped unread.
     tag: [u8; 8],
 }
 
-impl Codec {
+impl FrameCodec {
     pub fn new(key: &str) -> Result<Self> {
         let hash = keyed_hash(key, "cias hello tag", b"")?;
         let mut tag = [0; 8];
@@ -168,73 +168,79 @@ impl Codec {
         })
     }
 
-    fn seal(&self, bytes: &[u8]) -> Result<[u8; SEAL]> {
+    fn sign(&self, bytes: &[u8]) -> Result<[u8; SIGNATURE_SIZE]> {
         keyed_hash(&self.key, "cias hello frame", bytes)
     }
 
-    pub fn encode(&self, frame: &Frame) -> Result<Vec<u8>> {
-        let mut body = Writer::default();
+    pub fn encode(&self, frame: &DiscoveryFrame) -> Result<Vec<u8>> {
+        let mut body = BodyWriter::default();
         let kind = frame.body.write(&mut body);
-        self.wrap(kind, frame.from, frame.nonce, &body.0)
+        self.encode_raw(kind, frame.from, frame.nonce, &body.0)
     }
 
     /// Encodes a frame of any kind: header, `body` and signature.
-    pub fn wrap(&self, kind: u8, from: MachineId, nonce: Nonce, body: &[u8]) -> Result<Vec<u8>> {
-        let total = u16::try_from(HEAD + body.len() + SEAL).unwrap_or(u16::MAX);
-        let mut out = Writer::default();
+    pub fn encode_raw(
+        &self,
+        kind: u8,
+        from: MachineId,
+        nonce: Nonce,
+        body: &[u8],
+    ) -> Result<Vec<u8>> {
+        let total = u16::try_from(HEADER_SIZE + body.len() + SIGNATURE_SIZE).unwrap_or(u16::MAX);
+        let mut out = BodyWriter::default();
         out.bytes(MAGIC)
-            .byte(VERSION)
+            .byte(PROTOCOL_VERSION)
             .byte(kind)
             .bytes(&total.to_be_bytes())
             .bytes(&self.tag);
         out.bytes(&from.0).bytes(&nonce.0.to_be_bytes()).bytes(body);
 
-        let signature = self.seal(&out.0)?;
+        let signature = self.sign(&out.0)?;
         Ok(out.bytes(&signature).0.clone())
     }
 
     /// Verifies and parses a frame. Trailing bytes are Ethernet padding, and are ignored.
-    pub fn decode(&self, bytes: &[u8]) -> Result<Frame, Dropped> {
+    pub fn decode(&self, bytes: &[u8]) -> Result<DiscoveryFrame, DropReason> {
         let VerifiedFrame {
             kind,
             from,
             nonce,
             body,
         } = self.verify(bytes)?;
-        Ok(Frame {
+        Ok(DiscoveryFrame {
             from,
             nonce,
-            body: Body::read(kind, from, body).ok_or(Dropped::Malformed)?,
+            body: FrameBody::read(kind, from, body).ok_or(DropReason::Malformed)?,
         })
     }
 
-    /// Verifies a frame of any kind, and returns what [`Codec::wrap`] was given.
-    pub fn verify<'b>(&self, bytes: &'b [u8]) -> Result<VerifiedFrame<'b>, Dropped> {
-        let (header, signed, signature) = split(bytes).ok_or(Dropped::Malformed)?;
+    /// Verifies a frame of any kind, and returns what [`FrameCodec::encode_raw`] was given.
+    pub fn verify<'b>(&self, bytes: &'b [u8]) -> Result<VerifiedFrame<'b>, DropReason> {
+        let (header, signed, signature) = split_frame(bytes).ok_or(DropReason::Malformed)?;
         if header.tag != self.tag {
-            return Err(Dropped::Foreign);
+            return Err(DropReason::Foreign);
         }
 
-        let expected = self.seal(signed).map_err(|_| Dropped::Forged)?;
-        if !is_same_seal(&expected, signature) {
-            return Err(Dropped::Forged);
+        let expected = self.sign(signed).map_err(|_| DropReason::Forged)?;
+        if !signatures_match(&expected, signature) {
+            return Err(DropReason::Forged);
         }
-        if header.version != VERSION {
-            return Err(Dropped::Version(header.version));
+        if header.version != PROTOCOL_VERSION {
+            return Err(DropReason::Version(header.version));
         }
 
         Ok(VerifiedFrame {
             kind: header.kind,
             from: header.from,
             nonce: header.nonce,
-            body: &signed[HEAD..],
+            body: &signed[HEADER_SIZE..],
         })
     }
 }
 
 /// Compares two signatures in constant time, so that timing does not reveal how much of a forgery
 /// was right.
-pub fn is_same_seal(expected: &[u8], found: &[u8]) -> bool {
+pub fn signatures_match(expected: &[u8], found: &[u8]) -> bool {
     expected.len() == found.len()
         && expected
             .iter()
@@ -243,13 +249,13 @@ pub fn is_same_seal(expected: &[u8], found: &[u8]) -> bool {
             == 0
 }
 
-impl std::fmt::Debug for Codec {
+impl std::fmt::Debug for FrameCodec {
     fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         out.write_str("Codec")
     }
 }
 
-struct Head {
+struct FrameHeader {
     version: u8,
     kind: u8,
     tag: [u8; 8],
@@ -258,26 +264,26 @@ struct Head {
 }
 
 /// Splits a frame into its header, all signed bytes, and the signature.
-fn split(bytes: &[u8]) -> Option<(Head, &[u8], &[u8])> {
-    let mut reader = Reader(bytes);
+fn split_frame(bytes: &[u8]) -> Option<(FrameHeader, &[u8], &[u8])> {
+    let mut reader = BodyReader(bytes);
     if reader.take(MAGIC.len())? != MAGIC {
         return None;
     }
 
     let version = reader.byte()?;
     let kind = reader.byte()?;
-    let total = usize::from(reader.short()?);
+    let total = usize::from(reader.read_u16()?);
     let tag = reader.array()?;
     let from = MachineId(reader.array()?);
-    let nonce = Nonce(reader.long()?);
+    let nonce = Nonce(reader.read_u64()?);
 
-    if !(HEAD + SEAL..=MOST).contains(&total) {
+    if !(HEADER_SIZE + SIGNATURE_SIZE..=MAX_FRAME_SIZE).contains(&total) {
         return None;
     }
 
-    let (signed, signature) = bytes.get(..total)?.split_at(total - SEAL);
+    let (signed, signature) = bytes.get(..total)?.split_at(total - SIGNATURE_SIZE);
     Some((
-        Head {
+        FrameHeader {
             version,
             kind,
             tag,
@@ -289,31 +295,40 @@ fn split(bytes: &[u8]) -> Option<(Head, &[u8], &[u8])> {
     ))
 }
 
-impl Body {
+impl FrameBody {
     /// Writes the body, and returns the number of its kind.
-    fn write(&self, out: &mut Writer) -> u8 {
+    fn write(&self, out: &mut BodyWriter) -> u8 {
         match self {
             Self::Hello(hello) => {
                 let rank = &hello.rank;
                 out.byte(rank.phase as u8).byte(rank.progress as u8);
-                out.byte(u8::from(rank.may_found)).byte(rank.priority);
-                out.list(MOST_ASKED, &hello.asks, |out, id| {
+                out.byte(u8::from(rank.may_create_cluster))
+                    .byte(rank.priority);
+                out.list(MAX_CHALLENGED, &hello.challenged, |out, id| {
                     out.bytes(&id.0);
                 });
-                out.list(MOST_ECHOES, &hello.echoes, |out, nonce| {
+                out.list(MAX_ECHOES, &hello.echoes, |out, nonce| {
                     out.bytes(&nonce.0.to_be_bytes());
                 });
                 KIND_HELLO
             }
             Self::Request(request) => {
                 out.bytes(&request.echo.0.to_be_bytes());
-                out.list(MOST_MACS, &request.who.macs, |out, mac| {
-                    out.text(MOST_NAME, mac);
+                out.list(MAX_MACS, &request.hardware.macs, |out, mac| {
+                    out.text(MAX_NAME_LENGTH, mac);
                 });
-                out.text(MOST_NAME, request.who.serial.as_deref().unwrap_or_default());
-                out.text(MOST_NAME, &request.release);
+                out.text(
+                    MAX_NAME_LENGTH,
+                    request.hardware.serial.as_deref().unwrap_or_default(),
+                );
+                out.text(MAX_NAME_LENGTH, &request.release);
                 // 0.0.0.0 stands for no address.
-                out.bytes(&request.holds.unwrap_or(Ipv4Addr::UNSPECIFIED).octets());
+                out.bytes(
+                    &request
+                        .held_address
+                        .unwrap_or(Ipv4Addr::UNSPECIFIED)
+                        .octets(),
+                );
                 KIND_REQUEST
             }
             Self::Offer(offer) => {
@@ -321,15 +336,15 @@ impl Body {
                 out.bytes(&offer.address.octets())
                     .bytes(&offer.master.octets());
                 out.bytes(&offer.time.to_be_bytes());
-                out.text(MOST_NAME, &offer.name)
-                    .text(MOST_KEY, &offer.host_key);
+                out.text(MAX_NAME_LENGTH, &offer.name)
+                    .text(MAX_HOST_KEY_LENGTH, &offer.host_key);
                 KIND_OFFER
             }
             Self::Refusal(refusal) => {
                 out.bytes(&refusal.to.0)
                     .bytes(&refusal.echo.0.to_be_bytes());
                 out.byte(u8::from(refusal.is_final))
-                    .text(MOST_TEXT, &refusal.reason);
+                    .text(MAX_TEXT_LENGTH, &refusal.reason);
                 KIND_REFUSAL
             }
             Self::Versions(highest) => {
@@ -340,37 +355,37 @@ impl Body {
     }
 
     fn read(kind: u8, from: MachineId, bytes: &[u8]) -> Option<Self> {
-        let mut reader = Reader(bytes);
+        let mut reader = BodyReader(bytes);
         let body = match kind {
             KIND_HELLO => Self::Hello(Hello {
-                rank: rank(&mut reader, from)?,
-                asks: reader.list(MOST_ASKED, |reader| reader.array().map(MachineId))?,
-                echoes: reader.list(MOST_ECHOES, |reader| reader.long().map(Nonce))?,
+                rank: read_rank(&mut reader, from)?,
+                challenged: reader.list(MAX_CHALLENGED, |reader| reader.array().map(MachineId))?,
+                echoes: reader.list(MAX_ECHOES, |reader| reader.read_u64().map(Nonce))?,
             }),
-            KIND_REQUEST => Self::Request(Request {
-                echo: Nonce(reader.long()?),
-                who: HardwareId {
-                    macs: reader.list(MOST_MACS, |reader| reader.text(MOST_NAME))?,
-                    serial: Some(reader.text(MOST_NAME)?).filter(|text| !text.is_empty()),
+            KIND_REQUEST => Self::Request(IdentityRequest {
+                echo: Nonce(reader.read_u64()?),
+                hardware: HardwareId {
+                    macs: reader.list(MAX_MACS, |reader| reader.text(MAX_NAME_LENGTH))?,
+                    serial: Some(reader.text(MAX_NAME_LENGTH)?).filter(|text| !text.is_empty()),
                 },
-                release: reader.text(MOST_NAME)?,
-                holds: Some(Ipv4Addr::from(reader.array::<4>()?))
+                release: reader.text(MAX_NAME_LENGTH)?,
+                held_address: Some(Ipv4Addr::from(reader.array::<4>()?))
                     .filter(|held| !held.is_unspecified()),
             }),
-            KIND_OFFER => Self::Offer(Offer {
+            KIND_OFFER => Self::Offer(IdentityOffer {
                 to: MachineId(reader.array()?),
-                echo: Nonce(reader.long()?),
+                echo: Nonce(reader.read_u64()?),
                 address: Ipv4Addr::from(reader.array::<4>()?),
                 master: Ipv4Addr::from(reader.array::<4>()?),
-                time: reader.long()?,
-                name: reader.text(MOST_NAME)?,
-                host_key: reader.text(MOST_KEY)?,
+                time: reader.read_u64()?,
+                name: reader.text(MAX_NAME_LENGTH)?,
+                host_key: reader.text(MAX_HOST_KEY_LENGTH)?,
             }),
-            KIND_REFUSAL => Self::Refusal(Refusal {
+            KIND_REFUSAL => Self::Refusal(IdentityRefusal {
                 to: MachineId(reader.array()?),
-                echo: Nonce(reader.long()?),
-                is_final: flag(&mut reader)?,
-                reason: reader.text(MOST_TEXT)?,
+                echo: Nonce(reader.read_u64()?),
+                is_final: read_flag(&mut reader)?,
+                reason: reader.text(MAX_TEXT_LENGTH)?,
             }),
             KIND_VERSIONS => Self::Versions(reader.byte()?),
             _ => return None,
@@ -380,7 +395,7 @@ impl Body {
     }
 }
 
-fn flag(reader: &mut Reader) -> Option<bool> {
+fn read_flag(reader: &mut BodyReader) -> Option<bool> {
     match reader.byte()? {
         0 => Some(false),
         1 => Some(true),
@@ -388,14 +403,14 @@ fn flag(reader: &mut Reader) -> Option<bool> {
     }
 }
 
-fn rank(reader: &mut Reader, id: MachineId) -> Option<Rank> {
-    let phase = *Phase::ALL.get(usize::from(reader.byte()?))?;
-    let progress = *Progress::ALL.get(usize::from(reader.byte()?))?;
-    let may_found = flag(reader)?;
+fn read_rank(reader: &mut BodyReader, id: MachineId) -> Option<Rank> {
+    let phase = *DiscoveryPhase::ALL.get(usize::from(reader.byte()?))?;
+    let progress = *FounderProgress::ALL.get(usize::from(reader.byte()?))?;
+    let may_found = read_flag(reader)?;
     Some(Rank {
         phase,
         progress,
-        may_found,
+        may_create_cluster: may_found,
         priority: reader.byte()?,
         id,
     })

@@ -2,50 +2,50 @@ use super::*;
 
 const ME: MachineId = MachineId([7; 16]);
 
-fn codec(digit: &str) -> Codec {
-    Codec::new(&digit.repeat(64)).unwrap()
+fn codec(digit: &str) -> FrameCodec {
+    FrameCodec::new(&digit.repeat(64)).unwrap()
 }
 
 fn rank() -> Rank {
     Rank {
-        phase: Phase::Claiming,
-        progress: Progress::Settled,
-        may_found: true,
+        phase: DiscoveryPhase::Claiming,
+        progress: FounderProgress::Settled,
+        may_create_cluster: true,
         priority: 101,
         id: ME,
     }
 }
 
-fn bodies() -> Vec<Body> {
+fn bodies() -> Vec<FrameBody> {
     let who = HardwareId {
         macs: vec!["52:54:00:00:00:01".into(); 32],
         serial: Some("LAB-1".into()),
     };
     let key = format!("ssh-rsa {}", "A".repeat(540));
     vec![
-        Body::Hello(Hello {
+        FrameBody::Hello(Hello {
             rank: rank(),
             echoes: vec![],
-            asks: vec![],
+            challenged: vec![],
         }),
-        Body::Hello(Hello {
+        FrameBody::Hello(Hello {
             rank: rank(),
-            echoes: vec![Nonce(9); MOST_ECHOES],
-            asks: vec![ME; MOST_ASKED],
+            echoes: vec![Nonce(9); MAX_ECHOES],
+            challenged: vec![ME; MAX_CHALLENGED],
         }),
-        Body::Request(Request {
+        FrameBody::Request(IdentityRequest {
             echo: Nonce(1),
-            who,
+            hardware: who,
             release: "3.2-1/1933730b".into(),
-            holds: None,
+            held_address: None,
         }),
-        Body::Request(Request {
+        FrameBody::Request(IdentityRequest {
             echo: Nonce(1),
-            who: HardwareId::default(),
+            hardware: HardwareId::default(),
             release: String::new(),
-            holds: Some([10, 254, 1, 2].into()),
+            held_address: Some([10, 254, 1, 2].into()),
         }),
-        Body::Offer(Offer {
+        FrameBody::Offer(IdentityOffer {
             to: ME,
             echo: Nonce(2),
             address: Ipv4Addr::new(10, 254, 1, 2),
@@ -54,47 +54,47 @@ fn bodies() -> Vec<Body> {
             host_key: key,
             time: 1_400_000_000,
         }),
-        Body::Refusal(Refusal {
+        FrameBody::Refusal(IdentityRefusal {
             to: ME,
             echo: Nonce(3),
             is_final: true,
-            reason: "x".repeat(MOST_TEXT),
+            reason: "x".repeat(MAX_TEXT_LENGTH),
         }),
-        Body::Versions(3),
+        FrameBody::Versions(3),
     ]
 }
 
 #[test]
 fn every_kind_comes_back_as_it_was_sent_and_fits_a_frame() {
     for body in bodies() {
-        let frame = Frame {
+        let frame = DiscoveryFrame {
             from: ME,
             nonce: Nonce(u64::MAX),
             body,
         };
         let mut bytes = codec("5").encode(&frame).unwrap();
-        assert!(bytes.len() <= MOST, "{}", bytes.len());
+        assert!(bytes.len() <= MAX_FRAME_SIZE, "{}", bytes.len());
         assert_eq!(codec("5").decode(&bytes), Ok(frame.clone()));
-        bytes.resize(MOST, 0);
+        bytes.resize(MAX_FRAME_SIZE, 0);
         assert_eq!(codec("5").decode(&bytes), Ok(frame), "with padding");
     }
 }
 
 #[test]
-fn what_is_not_exactly_as_signed_is_dropped_and_told_apart() {
+fn an_altered_frame_is_dropped_with_the_right_reason() {
     for body in bodies() {
         let bytes = codec("5")
-            .encode(&Frame {
+            .encode(&DiscoveryFrame {
                 from: ME,
                 nonce: Nonce(1),
                 body,
             })
             .unwrap();
-        assert_eq!(codec("6").decode(&bytes), Err(Dropped::Foreign));
+        assert_eq!(codec("6").decode(&bytes), Err(DropReason::Foreign));
         for length in 0..bytes.len() {
             assert_eq!(
                 codec("5").decode(&bytes[..length]),
-                Err(Dropped::Malformed),
+                Err(DropReason::Malformed),
                 "{length}"
             );
         }
@@ -102,14 +102,14 @@ fn what_is_not_exactly_as_signed_is_dropped_and_told_apart() {
             let mut changed = bytes.clone();
             changed[at] ^= 1;
             let wanted = match at {
-                0..4 => Dropped::Malformed,
-                8..16 => Dropped::Foreign,
-                _ => Dropped::Forged,
+                0..4 => DropReason::Malformed,
+                8..16 => DropReason::Foreign,
+                _ => DropReason::Forged,
             };
             let found = codec("5").decode(&changed).unwrap_err();
             // A changed length may leave too few bytes.
             assert!(
-                found == wanted || ((6..8).contains(&at) && found == Dropped::Malformed),
+                found == wanted || ((6..8).contains(&at) && found == DropReason::Malformed),
                 "{at}: {found:?}"
             );
         }
@@ -117,24 +117,24 @@ fn what_is_not_exactly_as_signed_is_dropped_and_told_apart() {
 }
 
 #[test]
-fn an_unknown_version_is_told_only_if_it_is_signed() {
+fn an_unknown_version_is_reported_only_if_it_is_signed() {
     let codec = codec("5");
-    let frame = Frame {
+    let frame = DiscoveryFrame {
         from: ME,
         nonce: Nonce(1),
-        body: Body::Versions(1),
+        body: FrameBody::Versions(1),
     };
     let mut bytes = codec.encode(&frame).unwrap();
     bytes[4] = 9;
-    assert_eq!(codec.decode(&bytes), Err(Dropped::Forged));
-    let signed = bytes.len() - SEAL;
-    let signature = codec.seal(&bytes[..signed]).unwrap();
+    assert_eq!(codec.decode(&bytes), Err(DropReason::Forged));
+    let signed = bytes.len() - SIGNATURE_SIZE;
+    let signature = codec.sign(&bytes[..signed]).unwrap();
     bytes[signed..].copy_from_slice(&signature);
-    assert_eq!(codec.decode(&bytes), Err(Dropped::Version(9)));
+    assert_eq!(codec.decode(&bytes), Err(DropReason::Version(9)));
 }
 
 #[test]
-fn a_signed_body_with_values_that_are_none_is_dropped() {
+fn a_signed_body_with_invalid_values_is_dropped() {
     let codec = codec("5");
     for (kind, body) in [
         (1, &[9, 0, 1, 50, 0, 0][..]),
@@ -149,19 +149,19 @@ fn a_signed_body_with_values_that_are_none_is_dropped() {
         (5, &[]),
         (6, &[1]),
     ] {
-        let mut out = Writer::default();
-        let total = u16::try_from(HEAD + body.len() + SEAL).unwrap();
+        let mut out = BodyWriter::default();
+        let total = u16::try_from(HEADER_SIZE + body.len() + SIGNATURE_SIZE).unwrap();
         out.bytes(MAGIC)
-            .byte(VERSION)
+            .byte(PROTOCOL_VERSION)
             .byte(kind)
             .bytes(&total.to_be_bytes())
             .bytes(&codec.tag);
         out.bytes(&ME.0).bytes(&[0; 8]).bytes(body);
-        let signature = codec.seal(&out.0).unwrap();
+        let signature = codec.sign(&out.0).unwrap();
         out.bytes(&signature);
         assert_eq!(
             codec.decode(&out.0),
-            Err(Dropped::Malformed),
+            Err(DropReason::Malformed),
             "{kind} {body:?}"
         );
     }
@@ -170,7 +170,7 @@ fn a_signed_body_with_values_that_are_none_is_dropped() {
 #[test]
 fn texts_for_people_carry_no_control_characters() {
     let body = |reason: &str| {
-        Body::Refusal(Refusal {
+        FrameBody::Refusal(IdentityRefusal {
             to: ME,
             echo: Nonce(1),
             is_final: false,
@@ -179,7 +179,7 @@ fn texts_for_people_carry_no_control_characters() {
     };
     let codec = codec("5");
     let escape = codec
-        .encode(&Frame {
+        .encode(&DiscoveryFrame {
             from: ME,
             nonce: Nonce(1),
             body: body("\u{1b}[2J"),
@@ -187,11 +187,14 @@ fn texts_for_people_carry_no_control_characters() {
         .unwrap();
     assert_eq!(codec.decode(&escape).unwrap().body, body("\\u{1b}[2J"));
     assert_eq!(
-        (Reader(b"\0\x02\x1b[").text(9), Reader(b"\0\x02x[").text(9)),
+        (
+            BodyReader(b"\0\x02\x1b[").text(9),
+            BodyReader(b"\0\x02x[").text(9)
+        ),
         (None, Some("x[".into()))
     );
     let long = codec
-        .encode(&Frame {
+        .encode(&DiscoveryFrame {
             from: ME,
             nonce: Nonce(1),
             body: body(&"ä".repeat(400)),
@@ -199,6 +202,6 @@ fn texts_for_people_carry_no_control_characters() {
         .unwrap();
     assert_eq!(
         codec.decode(&long).unwrap().body,
-        body(&"ä".repeat(MOST_TEXT / 2))
+        body(&"ä".repeat(MAX_TEXT_LENGTH / 2))
     );
 }

@@ -7,16 +7,16 @@ use super::{MachineId, Nonce};
 
 /// The nonces that this server has sent in the last few seconds, oldest first.
 #[derive(Debug, Default)]
-pub struct Asked(VecDeque<(Duration, Nonce)>);
+pub struct SentNonces(VecDeque<(Duration, Nonce)>);
 
-impl Asked {
-    pub fn sent(&mut self, nonce: Nonce, now: Duration, lifetime: Duration) {
+impl SentNonces {
+    pub fn record(&mut self, nonce: Nonce, now: Duration, lifetime: Duration) {
         self.expire(now, lifetime);
         self.0.push_back((now, nonce));
     }
 
     /// Is one of `echoes` a nonce that this server has sent recently?
-    pub fn proves(&mut self, echoes: &[Nonce], now: Duration, lifetime: Duration) -> bool {
+    pub fn contains_any(&mut self, echoes: &[Nonce], now: Duration, lifetime: Duration) -> bool {
         self.expire(now, lifetime);
         self.0.iter().any(|(_, nonce)| echoes.contains(nonce))
     }
@@ -40,14 +40,14 @@ impl Asked {
 
 /// Other servers' nonces that are still to be echoed, the latest of each server.
 #[derive(Debug, Default)]
-pub struct ToEcho {
+pub struct EchoQueue {
     queue: VecDeque<(MachineId, Nonce)>,
 }
 
-impl ToEcho {
+impl EchoQueue {
     /// Queues the nonce that a server has just sent. Beyond `limit` the oldest are dropped, and
     /// their senders ask again.
-    pub fn heard(&mut self, from: MachineId, nonce: Nonce, limit: usize) {
+    pub fn push(&mut self, from: MachineId, nonce: Nonce, limit: usize) {
         if let Some(known) = self.queue.iter_mut().find(|(id, _)| *id == from) {
             known.1 = nonce;
             return;
@@ -75,13 +75,13 @@ mod tests {
 
     #[test]
     fn only_nonces_of_the_last_moment_prove_anything() {
-        let mut sent_nonces = Asked::default();
+        let mut sent_nonces = SentNonces::default();
         let lifetime = Duration::from_secs(5);
-        sent_nonces.sent(Nonce(7), Duration::from_secs(10), lifetime);
-        assert!(sent_nonces.proves(&[Nonce(1), Nonce(7)], Duration::from_secs(15), lifetime));
-        assert!(!sent_nonces.proves(&[Nonce(1)], Duration::from_secs(15), lifetime));
+        sent_nonces.record(Nonce(7), Duration::from_secs(10), lifetime);
+        assert!(sent_nonces.contains_any(&[Nonce(1), Nonce(7)], Duration::from_secs(15), lifetime));
+        assert!(!sent_nonces.contains_any(&[Nonce(1)], Duration::from_secs(15), lifetime));
         assert!(
-            !sent_nonces.proves(&[Nonce(7)], Duration::from_secs(16), lifetime),
+            !sent_nonces.contains_any(&[Nonce(7)], Duration::from_secs(16), lifetime),
             "too late"
         );
         assert!(!sent_nonces.is_own(Nonce(7)));
@@ -89,12 +89,12 @@ mod tests {
 
     #[test]
     fn of_each_machine_the_latest_nonce_is_repeated_once() {
-        let mut echoes = ToEcho::default();
+        let mut echoes = EchoQueue::default();
         for (from, nonce) in [(1, 1), (2, 2), (1, 3), (3, 4)] {
-            echoes.heard(MachineId([from; 16]), Nonce(nonce), 3);
+            echoes.push(MachineId([from; 16]), Nonce(nonce), 3);
         }
         assert_eq!(echoes.take(2), [Nonce(3), Nonce(2)]);
-        echoes.heard(MachineId([4; 16]), Nonce(5), 1);
+        echoes.push(MachineId([4; 16]), Nonce(5), 1);
         assert_eq!(echoes.take(9), [Nonce(5)], "the oldest is dropped");
         assert!(echoes.is_empty());
     }

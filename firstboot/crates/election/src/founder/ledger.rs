@@ -12,13 +12,13 @@ use anyhow::{Context, Result};
 use serde::{Deserialize, Serialize};
 
 use super::MachineId;
-use cias_host::outcome::Class;
-use cias_site::{HardwareId, NodeAddress, Site};
+use cias_host::outcome::ErrorClass;
+use cias_site::{HardwareId, NodeIdentity, Site};
 
 /// What became of an identity.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum State {
+pub enum LedgerState {
     /// Assigned, but the server has not joined yet.
     Offered,
     Member,
@@ -28,8 +28,8 @@ pub enum State {
 
 /// What the ledger says about an address that a server claims to have.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Held<'a> {
-    Stands(&'a NodeAddress),
+pub enum ClaimStatus<'a> {
+    Valid(&'a NodeIdentity),
     /// The address was taken from its node for good.
     Retired,
     /// The address belongs to another machine id. That may be the same server with another NIC, so
@@ -40,24 +40,24 @@ pub enum Held<'a> {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Entry {
+pub struct LedgerEntry {
     pub machine: MachineId,
-    pub state: State,
+    pub state: LedgerState,
     #[serde(flatten)]
-    pub place: NodeAddress,
+    pub identity: NodeIdentity,
     /// Only shown to people.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub serial: Option<String>,
 }
 
 /// Where identities come from: the site file, or the simulator's stand-in.
-pub trait Places {
+pub trait IdentityPool {
     /// The identity that the site file fixes for this server, if any.
-    fn fixed(&self, hardware: &HardwareId) -> Result<Option<NodeAddress>>;
+    fn fixed_identity(&self, hardware: &HardwareId) -> Result<Option<NodeIdentity>>;
     /// All rows and positions, in the order in which they are assigned.
     fn positions(&self) -> Vec<(u8, u8)>;
     /// The identity that this server would get at a row and position.
-    fn place(&self, hardware: &HardwareId, position: (u8, u8)) -> Result<NodeAddress>;
+    fn identity_at(&self, hardware: &HardwareId, position: (u8, u8)) -> Result<NodeIdentity>;
     /// Does the address belong to something else, such as the founder, the VIP, or a server that
     /// the site file names?
     fn is_taken(&self, address: Ipv4Addr) -> bool;
@@ -68,13 +68,13 @@ pub trait Places {
 }
 
 /// The last position in a row that has a block of TCP ports on the gateway VM (docs/facts.md 12).
-const LAST_WITH_PORTS: u8 = 99;
+const LAST_POSITION_WITH_PORTS: u8 = 99;
 
-impl Places for Site {
-    fn fixed(&self, hardware: &HardwareId) -> Result<Option<NodeAddress>> {
+impl IdentityPool for Site {
+    fn fixed_identity(&self, hardware: &HardwareId) -> Result<Option<NodeIdentity>> {
         Ok(self
-            .machine(hardware)?
-            .and_then(|machine| self.entry_place(machine)))
+            .matching_entry(hardware)?
+            .and_then(|machine| self.entry_identity(machine)))
     }
 
     /// Positions with a block of ports come first.
@@ -85,18 +85,18 @@ impl Places for Site {
             (first_row..=last_row)
                 .flat_map(move |row| (from..=to).map(move |position| (row, position)))
         };
-        in_all_rows(from, to.min(LAST_WITH_PORTS))
-            .chain(in_all_rows(from.max(LAST_WITH_PORTS + 1), to))
+        in_all_rows(from, to.min(LAST_POSITION_WITH_PORTS))
+            .chain(in_all_rows(from.max(LAST_POSITION_WITH_PORTS + 1), to))
             .collect()
     }
 
-    fn place(&self, hardware: &HardwareId, position: (u8, u8)) -> Result<NodeAddress> {
-        Ok(self.pool_place(self.machine(hardware)?, position))
+    fn identity_at(&self, hardware: &HardwareId, position: (u8, u8)) -> Result<NodeIdentity> {
+        Ok(self.pool_identity(self.matching_entry(hardware)?, position))
     }
 
     fn is_taken(&self, address: Ipv4Addr) -> bool {
         let has_address = |machine| {
-            self.entry_place(machine)
+            self.entry_identity(machine)
                 .is_some_and(|identity| identity.address == address)
         };
         let network = &self.network;
@@ -114,7 +114,7 @@ impl Places for Site {
 
     fn is_reserved(&self, position: (u8, u8), name: &str) -> bool {
         let has_name = |machine| {
-            self.entry_place(machine)
+            self.entry_identity(machine)
                 .is_some_and(|identity| identity.name == name)
         };
         let mut machines = self.nodes.machine.iter();
@@ -124,7 +124,7 @@ impl Places for Site {
 
 /// A hint to append to an error if `entry` has the same serial number as this server; otherwise
 /// empty.
-fn shared(entry: &Entry, hardware: &HardwareId) -> String {
+fn shared_serial_hint(entry: &LedgerEntry, hardware: &HardwareId) -> String {
     let serial = hardware
         .serial
         .as_ref()
@@ -137,63 +137,67 @@ fn shared(entry: &Entry, hardware: &HardwareId) -> String {
 /// All identities that were ever assigned.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Ledger {
-    entries: BTreeMap<Ipv4Addr, Entry>,
+    entries: BTreeMap<Ipv4Addr, LedgerEntry>,
 }
 
 impl Ledger {
     /// All entries, in the order of their addresses.
-    pub fn entries(&self) -> impl Iterator<Item = &Entry> {
+    pub fn entries(&self) -> impl Iterator<Item = &LedgerEntry> {
         self.entries.values()
     }
 
     /// Returns this server's identity, and whether it is new. The caller must save the ledger
     /// before it tells anybody. If no identity is free, the error is a sentence for the server's
     /// console.
-    pub fn grant(
+    pub fn assign(
         &mut self,
         machine: MachineId,
         hardware: &HardwareId,
-        pool: &impl Places,
-    ) -> Result<(NodeAddress, bool)> {
-        if let Some(entry) = self.of(machine) {
-            return Ok((entry.place.clone(), false));
+        pool: &impl IdentityPool,
+    ) -> Result<(NodeIdentity, bool)> {
+        if let Some(entry) = self.entry_of(machine) {
+            return Ok((entry.identity.clone(), false));
         }
 
-        let identity = match pool.fixed(hardware)? {
+        let identity = match pool.fixed_identity(hardware)? {
             Some(identity) => match self.entries.get(&identity.address) {
                 None => {
-                    self.unless_named(&identity)?;
+                    self.ensure_name_is_free(&identity)?;
                     identity
                 }
                 Some(entry) => {
-                    return Err(Class::Refused.error(format!(
+                    return Err(ErrorClass::Refused.error(format!(
                         "site.toml fixes {} for this server, and the ledger has it as {} of machine {}: give it another address there, \
                          or a position of its own{}",
                         identity.address,
                         entry.state.name(),
                         entry.machine,
-                        shared(entry, hardware)
+                        shared_serial_hint(entry, hardware)
                     )));
                 }
             },
-            None => self.free(hardware, pool)?,
+            None => self.next_free_identity(hardware, pool)?,
         };
 
-        let entry = Entry {
+        let entry = LedgerEntry {
             machine,
-            state: State::Offered,
-            place: identity.clone(),
+            state: LedgerState::Offered,
+            identity: identity.clone(),
             serial: hardware.serial.clone(),
         };
         self.entries.insert(identity.address, entry);
         Ok((identity, true))
     }
 
-    fn free(&self, hardware: &HardwareId, pool: &impl Places) -> Result<NodeAddress> {
+    fn next_free_identity(
+        &self,
+        hardware: &HardwareId,
+        pool: &impl IdentityPool,
+    ) -> Result<NodeIdentity> {
         let positions = pool.positions();
         let count = positions.len();
         for position in positions {
-            let identity = pool.place(hardware, position)?;
+            let identity = pool.identity_at(hardware, position)?;
             let is_assigned =
                 self.entries.contains_key(&identity.address) || self.namesake(&identity).is_some();
             if !is_assigned
@@ -206,9 +210,9 @@ impl Ledger {
 
         let retired = self
             .entries()
-            .filter(|entry| entry.state == State::Retired)
+            .filter(|entry| entry.state == LedgerState::Retired)
             .count();
-        Err(Class::Refused.error(format!(
+        Err(ErrorClass::Refused.error(format!(
             "all {count} addresses of nodes.rows and nodes.positions are given, {retired} of them to nodes that were removed, and none is \
              given twice: widen nodes.positions in the Master's /etc/cias/site.toml (up to 1..254), and end its agent, which init starts again: \
              `pkill -f 'cias-firstboot agent'`"
@@ -216,54 +220,54 @@ impl Ledger {
     }
 
     /// Looks up `address`, which this server claims to have.
-    pub fn held(&self, machine: MachineId, address: Ipv4Addr) -> Held<'_> {
+    pub fn check_claim(&self, machine: MachineId, address: Ipv4Addr) -> ClaimStatus<'_> {
         match self.entries.get(&address) {
-            Some(entry) if entry.state == State::Retired => Held::Retired,
-            Some(entry) if entry.machine == machine => Held::Stands(&entry.place),
-            Some(entry) => Held::Other(entry.machine),
-            None => Held::Unknown,
+            Some(entry) if entry.state == LedgerState::Retired => ClaimStatus::Retired,
+            Some(entry) if entry.machine == machine => ClaimStatus::Valid(&entry.identity),
+            Some(entry) => ClaimStatus::Other(entry.machine),
+            None => ClaimStatus::Unknown,
         }
     }
 
     /// This server's entry, unless it is retired.
-    pub fn of(&self, machine: MachineId) -> Option<&Entry> {
+    pub fn entry_of(&self, machine: MachineId) -> Option<&LedgerEntry> {
         self.entries()
-            .find(|entry| entry.machine == machine && entry.state != State::Retired)
+            .find(|entry| entry.machine == machine && entry.state != LedgerState::Retired)
     }
 
     /// The entry that has the same name at another address, in any state. The cluster knows its
     /// nodes by name, so a name occurs twice only in a ledger that was edited by hand.
-    pub fn namesake(&self, identity: &NodeAddress) -> Option<&Entry> {
+    pub fn namesake(&self, identity: &NodeIdentity) -> Option<&LedgerEntry> {
         self.entries().find(|entry| {
-            entry.place.name == identity.name && entry.place.address != identity.address
+            entry.identity.name == identity.name && entry.identity.address != identity.address
         })
     }
 
-    fn unless_named(&self, identity: &NodeAddress) -> Result<()> {
+    fn ensure_name_is_free(&self, identity: &NodeIdentity) -> Result<()> {
         let Some(other) = self.namesake(identity) else {
             return Ok(());
         };
-        Err(Class::Refused.error(format!(
+        Err(ErrorClass::Refused.error(format!(
             "site.toml gives {} the name {}, and the ledger has that name as {} of machine {} with {}: no name is given twice, so give this \
              server a position of its own there, without an address beside it",
             identity.address,
             identity.name,
             other.state.name(),
             other.machine,
-            other.place.address
+            other.identity.address
         )))
     }
 
     /// Adds the founder, which gets no offer. Refused if another entry has its name.
-    pub fn enter(&mut self, entry: Entry) -> Result<()> {
-        self.unless_named(&entry.place)?;
-        self.entries.insert(entry.place.address, entry);
+    pub fn insert(&mut self, entry: LedgerEntry) -> Result<()> {
+        self.ensure_name_is_free(&entry.identity)?;
+        self.entries.insert(entry.identity.address, entry);
         Ok(())
     }
 
     /// Records that the node with this address has joined or was removed. Returns false if the
     /// address was never assigned.
-    pub fn set(&mut self, address: Ipv4Addr, state: State) -> bool {
+    pub fn set_state(&mut self, address: Ipv4Addr, state: LedgerState) -> bool {
         let Some(entry) = self.entries.get_mut(&address) else {
             return false;
         };
@@ -275,15 +279,15 @@ impl Ledger {
     pub fn is_retired(&self, address: Ipv4Addr) -> bool {
         self.entries
             .get(&address)
-            .is_some_and(|entry| entry.state == State::Retired)
+            .is_some_and(|entry| entry.state == LedgerState::Retired)
     }
 
     /// The content of each row's file, by row.
-    pub fn files(&self) -> Result<BTreeMap<u8, String>> {
+    pub fn to_files(&self) -> Result<BTreeMap<u8, String>> {
         let mut files: BTreeMap<u8, String> = BTreeMap::new();
         for entry in self.entries() {
             let line = serde_json::to_string(entry).context("writing an entry of the ledger")?;
-            let file = files.entry(row_of(entry.place.address)).or_default();
+            let file = files.entry(row_of(entry.identity.address)).or_default();
             file.push_str(&line);
             file.push('\n');
         }
@@ -292,33 +296,33 @@ impl Ledger {
 
     /// Adds the entries of one row's file. A line that cannot be read is an error, because its
     /// address might otherwise be assigned twice.
-    pub fn read(&mut self, file: &str, text: &str) -> Result<()> {
+    pub fn load_file(&mut self, file: &str, text: &str) -> Result<()> {
         for (number, line) in (1..).zip(text.lines()) {
-            let entry: Entry = serde_json::from_str(line).map_err(|error| {
-                Class::BadInput.error(format!(
+            let entry: LedgerEntry = serde_json::from_str(line).map_err(|error| {
+                ErrorClass::BadInput.error(format!(
                     "{file}:{number}: found no entry of the ledger ({error}): no address is assigned until this line is repaired or restored"
                 ))
             })?;
 
             if let Some(other) = self
                 .entries
-                .get(&entry.place.address)
+                .get(&entry.identity.address)
                 .filter(|other| **other != entry)
             {
-                return Err(Class::BadInput.error(format!(
+                return Err(ErrorClass::BadInput.error(format!(
                     "{file}:{number}: {} is machine {}'s and machine {}'s: no address is assigned until one of the two lines is removed",
-                    entry.place.address, other.machine, entry.machine
+                    entry.identity.address, other.machine, entry.machine
                 )));
             }
 
             // A duplicate name must not stop the Master. Nobody can join with it.
-            self.entries.insert(entry.place.address, entry);
+            self.entries.insert(entry.identity.address, entry);
         }
         Ok(())
     }
 }
 
-impl State {
+impl LedgerState {
     pub fn name(self) -> &'static str {
         match self {
             Self::Offered => "offered",

@@ -32,7 +32,7 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
 /// The first local experimental Ethernet type of IEEE 802.
-pub const ETHERTYPE: u16 = 0x88B5;
+pub const DISCOVERY_ETHERTYPE: u16 = 0x88B5;
 
 /// Identifies a server on the wire, whatever else about it changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -42,7 +42,7 @@ pub struct MachineId(pub [u8; 16]);
 impl MachineId {
     /// A hash of the lowest permanent MAC address. No two servers on a segment share one, whereas
     /// serial numbers are less trustworthy. `None` for a server without a NIC.
-    pub fn of(macs: &[String]) -> Option<Self> {
+    pub fn from_macs(macs: &[String]) -> Option<Self> {
         let lowest = macs.iter().map(|mac| mac.to_ascii_lowercase()).min()?;
         let digest = Sha256::new()
             .chain_update("cias machine ")
@@ -79,11 +79,11 @@ impl TryFrom<String> for MachineId {
 pub struct Nonce(pub u64);
 
 /// Produces nonces. They must never repeat, or a replayed frame would count as fresh.
-pub type Draw = Box<dyn FnMut() -> Nonce + Send>;
+pub type NonceSource = Box<dyn FnMut() -> Nonce + Send>;
 
 /// Unpredictable nonces that do not repeat. All derive from one secret that is drawn now, so
 /// producing one cannot fail later.
-pub fn nonces() -> Result<Draw> {
+pub fn random_nonces() -> Result<NonceSource> {
     let secret = random::bytes::<32>()?;
     let mut count = 0_u64;
     Ok(Box::new(move || {
@@ -107,8 +107,8 @@ mod tests {
 
     #[test]
     fn nonces_do_not_repeat_nor_follow_from_each_other() {
-        let mut one = nonces().unwrap();
-        let mut two = nonces().unwrap();
+        let mut one = random_nonces().unwrap();
+        let mut two = random_nonces().unwrap();
         let drawn: std::collections::HashSet<Nonce> =
             (0..1000).flat_map(|_| [one(), two()]).collect();
         assert_eq!(drawn.len(), 2000);
@@ -117,7 +117,7 @@ mod tests {
     #[test]
     fn a_machine_is_known_by_its_lowest_address_in_any_spelling() {
         let of = |macs: &[&str]| {
-            MachineId::of(&macs.iter().map(|mac| (*mac).to_owned()).collect::<Vec<_>>())
+            MachineId::from_macs(&macs.iter().map(|mac| (*mac).to_owned()).collect::<Vec<_>>())
         };
         let id = of(&["52:54:00:00:00:0a"]).unwrap();
         assert_eq!(of(&["52:54:00:00:00:FF", "52:54:00:00:00:0A"]), Some(id));

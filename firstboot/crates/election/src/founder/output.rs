@@ -2,17 +2,17 @@
 
 use std::time::Duration;
 
-use super::frame::{Frame, Offer, Request};
-use super::rank::Phase;
+use super::frame::{DiscoveryFrame, IdentityOffer, IdentityRequest};
+use super::rank::DiscoveryPhase;
 use super::{MachineId, Nonce};
 
 /// Something to do or to report. The caller handles the events in order.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Output {
+pub enum DiscoveryEvent {
     /// Broadcast this frame.
-    Send(Frame),
+    Send(DiscoveryFrame),
     /// `ElectionState::phase_reason` says why.
-    Phase(Phase),
+    PhaseChanged(DiscoveryPhase),
     /// This server was elected founder. Save that to disk before anything else.
     Elected,
     /// This server was elected, but the one named here outranks it. Stop the setup, then report how
@@ -26,9 +26,9 @@ pub enum Output {
     Rival(MachineId),
     /// A server asks this Master for an identity. Consult the ledger, save the answer, then call
     /// `ElectionState::offer` or `ElectionState::refuse`.
-    Asked(Asking),
+    IdentityRequested(PendingRequest),
     /// A Master has assigned this server an identity.
-    Offered(Offer),
+    Offered(IdentityOffer),
     /// A Master has refused an identity, or does not know the one that this server has. The request
     /// is repeated after the pause.
     Refused(String, Duration),
@@ -40,21 +40,21 @@ pub enum Output {
     /// The Master says that this server's identity was retired for good.
     Retired(String),
     /// Another server uses this one's machine id. Reported once.
-    Twin,
+    DuplicateId,
 }
 
 /// A request that is known not to be a replay.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Asking {
+pub struct PendingRequest {
     pub from: MachineId,
     /// The answer must echo this nonce.
     pub nonce: Nonce,
-    pub request: Request,
+    pub request: IdentityRequest,
 }
 
 /// Counts the frames that were received but not acted on.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Counters {
+pub struct IgnoredFrames {
     /// This server's own frames, reflected by the network.
     pub own: u64,
     /// Offers, refusals, requests and frames with this server's id that echo no recent nonce, and

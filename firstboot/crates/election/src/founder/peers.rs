@@ -5,53 +5,53 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use super::rank::Rank;
-use super::timing::Timing;
+use super::timing::DiscoveryTiming;
 use super::{MachineId, Nonce};
 
 /// Beyond this, the lowest-ranking peer is dropped. It is added again once others are gone.
-const MOST: usize = 16;
+const MAX_PEERS: usize = 16;
 
 /// Forgetting the oldest unresponsive peer only costs another challenge.
-const MOST_SILENT: usize = 256;
+const MAX_UNRESPONSIVE_PEERS: usize = 256;
 
 /// Enough to count thousands of servers to within a few percent.
-const BITS: usize = 8192;
+const COUNTER_BITS: usize = 8192;
 
 #[derive(Clone, Debug)]
-pub(super) struct Peer {
+pub(super) struct DiscoveredPeer {
     pub rank: Rank,
     /// The nonce of the peer's last proof. A later frame may have been a replay.
     pub nonce: Nonce,
     /// When the last signed frame arrived, which may have been a replay.
-    pub heard: Duration,
+    pub last_heard: Duration,
     /// When the peer last proved that it is alive.
-    pub proved: Option<Duration>,
+    pub proved_at: Option<Duration>,
     /// When the peer was first challenged for a proof that it has not given yet.
-    asked: Option<Duration>,
+    challenged_at: Option<Duration>,
 }
 
-impl Peer {
-    pub fn is_alive(&self, now: Duration, timing: &Timing) -> bool {
-        self.proved
-            .is_some_and(|proved| now.saturating_sub(proved) <= timing.alive)
+impl DiscoveredPeer {
+    pub fn is_alive(&self, now: Duration, timing: &DiscoveryTiming) -> bool {
+        self.proved_at
+            .is_some_and(|proved| now.saturating_sub(proved) <= timing.proof_lifetime)
     }
 }
 
 /// Estimates how many different servers were heard. A table of thousands of ids is not worth its
 /// cost, because the number only spaces frames out and is shown to people.
 #[derive(Debug)]
-struct Count {
-    bits: Box<[u64; BITS / 64]>,
-    set: usize,
+struct DistinctCounter {
+    bits: Box<[u64; COUNTER_BITS / 64]>,
+    bits_set: usize,
 }
 
-impl Count {
+impl DistinctCounter {
     fn add(&mut self, id: MachineId) {
         // The id is a hash already.
-        let bit = usize::from(u16::from_be_bytes([id.0[0], id.0[1]])) % BITS;
+        let bit = usize::from(u16::from_be_bytes([id.0[0], id.0[1]])) % COUNTER_BITS;
         let word = &mut self.bits[bit / 64];
         let mask = 1 << (bit % 64);
-        self.set += usize::from(*word & mask == 0);
+        self.bits_set += usize::from(*word & mask == 0);
         *word |= mask;
     }
 
@@ -63,31 +63,31 @@ impl Count {
         reason = "at most BITS * ln(BITS)"
     )]
     fn estimate(&self) -> usize {
-        let all = BITS as f64;
-        let empty = (BITS - self.set).max(1) as f64;
+        let all = COUNTER_BITS as f64;
+        let empty = (COUNTER_BITS - self.bits_set).max(1) as f64;
         (all * (all / empty).ln()).round() as usize
     }
 }
 
-impl Default for Count {
+impl Default for DistinctCounter {
     fn default() -> Self {
         Self {
-            bits: Box::new([0; BITS / 64]),
-            set: 0,
+            bits: Box::new([0; COUNTER_BITS / 64]),
+            bits_set: 0,
         }
     }
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Peers {
-    known: Vec<Peer>,
-    silent: VecDeque<MachineId>,
-    counted: Count,
+pub(super) struct PeerTable {
+    known: Vec<DiscoveredPeer>,
+    unresponsive: VecDeque<MachineId>,
+    counter: DistinctCounter,
     /// The last estimate, cached because it costs a logarithm.
     count: usize,
 }
 
-impl Peers {
+impl PeerTable {
     /// About how many servers were ever heard.
     pub fn count(&self) -> usize {
         self.count
@@ -95,7 +95,7 @@ impl Peers {
 
     /// Records a signed frame. It `is_proof` if it echoes a recent nonce of this server, and
     /// `is_relevant` if its sender is a founder or outranks this server.
-    pub fn heard(
+    pub fn record_frame(
         &mut self,
         rank: Rank,
         nonce: Nonce,
@@ -103,10 +103,10 @@ impl Peers {
         is_relevant: bool,
         now: Duration,
     ) {
-        let before = self.counted.set;
-        self.counted.add(rank.id);
-        if self.counted.set != before {
-            self.count = self.counted.estimate();
+        let before = self.counter.bits_set;
+        self.counter.add(rank.id);
+        if self.counter.bits_set != before {
+            self.count = self.counter.estimate();
         }
 
         if !is_relevant {
@@ -119,24 +119,24 @@ impl Peers {
         }
 
         if is_proof {
-            self.silent.retain(|id| *id != rank.id);
-        } else if self.silent.contains(&rank.id) {
+            self.unresponsive.retain(|id| *id != rank.id);
+        } else if self.unresponsive.contains(&rank.id) {
             return;
         }
 
-        let received = Peer {
+        let received = DiscoveredPeer {
             rank,
             nonce,
-            heard: now,
-            proved: is_proof.then_some(now),
-            asked: None,
+            last_heard: now,
+            proved_at: is_proof.then_some(now),
+            challenged_at: None,
         };
         match self.known.iter_mut().find(|peer| peer.rank.id == rank.id) {
             Some(peer) if is_proof => *peer = received,
             Some(peer) => {
-                peer.heard = now;
+                peer.last_heard = now;
                 // This frame may be a replay, so it does not change a rank that was proved.
-                if peer.proved.is_none() {
+                if peer.proved_at.is_none() {
                     peer.rank = rank;
                 }
             }
@@ -144,11 +144,11 @@ impl Peers {
         }
     }
 
-    fn insert(&mut self, peer: Peer) {
+    fn insert(&mut self, peer: DiscoveredPeer) {
         self.known.push(peer);
-        if self.known.len() > MOST
+        if self.known.len() > MAX_PEERS
             && let Some(lowest) =
-                (0..self.known.len()).min_by_key(|index| self.known[*index].rank.key())
+                (0..self.known.len()).min_by_key(|index| self.known[*index].rank.sort_key())
         {
             self.known.swap_remove(lowest);
         }
@@ -156,43 +156,48 @@ impl Peers {
 
     /// Drops the peers that are gone: those that ignored a challenge, and unproved ones that fell
     /// silent.
-    pub fn expire(&mut self, now: Duration, timing: &Timing) {
-        let unresponsive = &mut self.silent;
+    pub fn expire(&mut self, now: Duration, timing: &DiscoveryTiming) {
+        let unresponsive = &mut self.unresponsive;
         self.known.retain_mut(|peer| {
             if peer.is_alive(now, timing) {
                 return true;
             }
-            if let Some(proved) = peer.proved.take() {
+            if let Some(proved) = peer.proved_at.take() {
                 // The proof has expired. From now on this peer counts as merely heard.
-                peer.heard = peer.heard.max(proved);
+                peer.last_heard = peer.last_heard.max(proved);
             }
             if peer
-                .asked
-                .is_some_and(|asked| now.saturating_sub(asked) > timing.proof)
+                .challenged_at
+                .is_some_and(|asked| now.saturating_sub(asked) > timing.challenge_timeout)
             {
                 unresponsive.push_back(peer.rank.id);
-                if unresponsive.len() > MOST_SILENT {
+                if unresponsive.len() > MAX_UNRESPONSIVE_PEERS {
                     unresponsive.pop_front();
                 }
                 return false;
             }
-            now.saturating_sub(peer.heard) <= timing.forget
+            now.saturating_sub(peer.last_heard) <= timing.peer_timeout
         });
     }
 
     /// The highest-ranking peer that is alive and outranks `own_rank`.
-    pub fn best(&self, own_rank: &Rank, now: Duration, timing: &Timing) -> Option<&Peer> {
+    pub fn best(
+        &self,
+        own_rank: &Rank,
+        now: Duration,
+        timing: &DiscoveryTiming,
+    ) -> Option<&DiscoveredPeer> {
         self.known
             .iter()
-            .filter(|peer| peer.is_alive(now, timing) && peer.rank.is_before(own_rank))
-            .max_by_key(|peer| peer.rank.key())
+            .filter(|peer| peer.is_alive(now, timing) && peer.rank.outranks(own_rank))
+            .max_by_key(|peer| peer.rank.sort_key())
     }
 
     pub fn alive<'a>(
         &'a self,
         now: Duration,
-        timing: &'a Timing,
-    ) -> impl Iterator<Item = &'a Peer> {
+        timing: &'a DiscoveryTiming,
+    ) -> impl Iterator<Item = &'a DiscoveredPeer> {
         self.known
             .iter()
             .filter(move |peer| peer.is_alive(now, timing))
@@ -203,32 +208,32 @@ impl Peers {
         &self,
         own_rank: &Rank,
         now: Duration,
-        timing: &Timing,
-    ) -> impl Iterator<Item = &Peer> {
+        timing: &DiscoveryTiming,
+    ) -> impl Iterator<Item = &DiscoveredPeer> {
         self.known
             .iter()
-            .filter(move |peer| !peer.is_alive(now, timing) && peer.rank.is_before(own_rank))
+            .filter(move |peer| !peer.is_alive(now, timing) && peer.rank.outranks(own_rank))
     }
 
     /// Picks the `limit` highest-ranking unproved peers to challenge, and starts their time to
     /// answer.
-    pub fn ask(
+    pub fn challenge(
         &mut self,
         own_rank: &Rank,
         limit: usize,
         now: Duration,
-        timing: &Timing,
+        timing: &DiscoveryTiming,
     ) -> Vec<MachineId> {
-        let mut unproved: Vec<&mut Peer> = self
+        let mut unproved: Vec<&mut DiscoveredPeer> = self
             .known
             .iter_mut()
-            .filter(|peer| !peer.is_alive(now, timing) && peer.rank.is_before(own_rank))
+            .filter(|peer| !peer.is_alive(now, timing) && peer.rank.outranks(own_rank))
             .collect();
-        unproved.sort_by_key(|peer| std::cmp::Reverse(peer.rank.key()));
+        unproved.sort_by_key(|peer| std::cmp::Reverse(peer.rank.sort_key()));
 
         let mut challenged = Vec::new();
         for peer in unproved.into_iter().take(limit) {
-            peer.asked.get_or_insert(now);
+            peer.challenged_at.get_or_insert(now);
             challenged.push(peer.rank.id);
         }
         challenged
@@ -241,7 +246,7 @@ mod tests {
     use sha2::{Digest, Sha256};
 
     #[test]
-    fn machines_are_counted_about_and_each_once() {
+    fn servers_are_counted_approximately_and_each_only_once() {
         let id = |number: u32| {
             let digest = Sha256::digest(number.to_be_bytes());
             MachineId(digest[..16].try_into().unwrap())
@@ -253,7 +258,7 @@ mod tests {
             (32, 31, 33),
             (1270, 1200, 1340),
         ] {
-            let mut count = Count::default();
+            let mut count = DistinctCounter::default();
             for number in (0..machines).chain(0..machines) {
                 count.add(id(number));
             }

@@ -7,7 +7,7 @@ use super::MachineId;
 /// A server's state, as its frames report it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[repr(u8)]
-pub enum Phase {
+pub enum DiscoveryPhase {
     /// Has not listened long enough to know anything.
     Listening = 0,
     /// Has listened, but is outranked or may not create a cluster.
@@ -27,7 +27,7 @@ pub enum Phase {
     Stopped = 7,
 }
 
-impl Phase {
+impl DiscoveryPhase {
     /// All phases, in the order of their numbers on the wire.
     pub const ALL: [Self; 8] = [
         Self::Listening,
@@ -60,7 +60,7 @@ impl Phase {
 )]
 #[serde(rename_all = "lowercase")]
 #[repr(u8)]
-pub enum Progress {
+pub enum FounderProgress {
     /// Nothing that would be lost.
     #[default]
     Nothing = 0,
@@ -70,7 +70,7 @@ pub enum Progress {
     Founded = 2,
 }
 
-impl Progress {
+impl FounderProgress {
     /// All values, in the order of their numbers on the wire.
     pub const ALL: [Self; 3] = [Self::Nothing, Self::Settled, Self::Founded];
 }
@@ -78,10 +78,10 @@ impl Progress {
 /// Everything that decides between two servers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Rank {
-    pub phase: Phase,
-    pub progress: Progress,
+    pub phase: DiscoveryPhase,
+    pub progress: FounderProgress,
     /// False if another server is pinned as the founder, or if the priority is 0.
-    pub may_found: bool,
+    pub may_create_cluster: bool,
     /// 0 to 100; 101 for the server that `role.founder` pins.
     pub priority: u8,
     /// Breaks a tie.
@@ -91,36 +91,42 @@ pub struct Rank {
 impl Rank {
     /// The higher value wins. A node with an identity shows that a cluster exists, so it keeps
     /// others from creating one.
-    fn standing(&self) -> u8 {
+    fn precedence(&self) -> u8 {
         match (self.phase, self.progress) {
-            (Phase::Stopped, _) => 0,
-            (Phase::Serving, _) => 9,
-            (Phase::Offered | Phase::Member, _) => 4,
-            (Phase::Founder, Progress::Founded) => 8,
-            (_, Progress::Founded) => 7,
-            (Phase::Founder, Progress::Settled) => 6,
-            (Phase::Founder, Progress::Nothing) => 5,
-            (Phase::Claiming, _) => 3,
-            (_, Progress::Settled) => 2,
-            (Phase::Listening | Phase::Candidate, Progress::Nothing) => u8::from(self.may_found),
+            (DiscoveryPhase::Stopped, _) => 0,
+            (DiscoveryPhase::Serving, _) => 9,
+            (DiscoveryPhase::Offered | DiscoveryPhase::Member, _) => 4,
+            (DiscoveryPhase::Founder, FounderProgress::Founded) => 8,
+            (_, FounderProgress::Founded) => 7,
+            (DiscoveryPhase::Founder, FounderProgress::Settled) => 6,
+            (DiscoveryPhase::Founder, FounderProgress::Nothing) => 5,
+            (DiscoveryPhase::Claiming, _) => 3,
+            (_, FounderProgress::Settled) => 2,
+            (DiscoveryPhase::Listening | DiscoveryPhase::Candidate, FounderProgress::Nothing) => {
+                u8::from(self.may_create_cluster)
+            }
         }
     }
 
     /// The server that outranks all others sorts last.
-    pub(super) fn key(&self) -> (u8, u8, MachineId) {
-        (self.standing(), self.priority, self.id)
+    pub(super) fn sort_key(&self) -> (u8, u8, MachineId) {
+        (self.precedence(), self.priority, self.id)
     }
 
     /// Must `other` yield to this server? Of two that serve, neither must, because both have a
     /// cluster.
-    pub fn is_before(&self, other: &Self) -> bool {
-        let both_serve = self.phase == Phase::Serving && other.phase == Phase::Serving;
-        !both_serve && self.standing() > 0 && self.key() > other.key()
+    pub fn outranks(&self, other: &Self) -> bool {
+        let both_serve =
+            self.phase == DiscoveryPhase::Serving && other.phase == DiscoveryPhase::Serving;
+        !both_serve && self.precedence() > 0 && self.sort_key() > other.sort_key()
     }
 
     /// Does this server lead a cluster, or is it creating one?
     pub fn is_founder(&self) -> bool {
-        matches!(self.phase, Phase::Founder | Phase::Serving)
+        matches!(
+            self.phase,
+            DiscoveryPhase::Founder | DiscoveryPhase::Serving
+        )
     }
 }
 
@@ -128,11 +134,11 @@ impl Rank {
 mod tests {
     use super::*;
 
-    fn rank(phase: Phase, progress: Progress, priority: u8, id: u8) -> Rank {
+    fn rank(phase: DiscoveryPhase, progress: FounderProgress, priority: u8, id: u8) -> Rank {
         Rank {
             phase,
             progress,
-            may_found: priority > 0,
+            may_create_cluster: priority > 0,
             priority,
             id: MachineId([id; 16]),
         }
@@ -140,8 +146,8 @@ mod tests {
 
     #[test]
     fn what_was_reached_counts_before_priority_and_priority_before_the_id() {
-        use Phase as P;
-        use Progress::{Founded, Nothing, Settled};
+        use DiscoveryPhase as P;
+        use FounderProgress::{Founded, Nothing, Settled};
         let order = [
             rank(P::Serving, Founded, 1, 1),
             rank(P::Founder, Founded, 1, 1),
@@ -158,25 +164,30 @@ mod tests {
         for (index, before) in order.iter().enumerate() {
             for after in &order[index + 1..] {
                 assert!(
-                    before.is_before(after) && !after.is_before(before),
+                    before.outranks(after) && !after.outranks(before),
                     "{before:?} {after:?}"
                 );
             }
-            assert!(!before.is_before(before));
+            assert!(!before.outranks(before));
         }
     }
 
     #[test]
-    fn who_may_not_found_or_has_stopped_is_never_before_anybody() {
-        let weak = rank(Phase::Candidate, Progress::Nothing, 0, 9);
-        assert!(!weak.is_before(&rank(Phase::Listening, Progress::Nothing, 0, 1)));
-        assert!(!rank(Phase::Stopped, Progress::Founded, 100, 9).is_before(&weak));
+    fn a_server_that_may_not_create_a_cluster_or_has_stopped_outranks_nobody() {
+        let weak = rank(DiscoveryPhase::Candidate, FounderProgress::Nothing, 0, 9);
+        assert!(!weak.outranks(&rank(
+            DiscoveryPhase::Listening,
+            FounderProgress::Nothing,
+            0,
+            1
+        )));
+        assert!(!rank(DiscoveryPhase::Stopped, FounderProgress::Founded, 100, 9).outranks(&weak));
     }
 
     #[test]
     fn two_that_serve_leave_each_other_alone() {
-        let a = rank(Phase::Serving, Progress::Founded, 9, 9);
-        let b = rank(Phase::Serving, Progress::Founded, 1, 1);
-        assert!(!a.is_before(&b) && !b.is_before(&a));
+        let a = rank(DiscoveryPhase::Serving, FounderProgress::Founded, 9, 9);
+        let b = rank(DiscoveryPhase::Serving, FounderProgress::Founded, 1, 1);
+        assert!(!a.outranks(&b) && !b.outranks(&a));
     }
 }

@@ -1,11 +1,11 @@
 //! Encodes numbers and texts, big-endian. A text is its length in two bytes, followed by UTF-8.
 
-use cias_host::text::visible;
+use cias_host::text::escape_invisible;
 
 /// Parses a body. Every method returns `None` if too few bytes are left or the value is invalid.
-pub(super) struct Reader<'a>(pub &'a [u8]);
+pub(super) struct BodyReader<'a>(pub &'a [u8]);
 
-impl<'a> Reader<'a> {
+impl<'a> BodyReader<'a> {
     pub fn take(&mut self, count: usize) -> Option<&'a [u8]> {
         let (head, rest) = self.0.split_at_checked(count)?;
         self.0 = rest;
@@ -20,11 +20,11 @@ impl<'a> Reader<'a> {
         self.array::<1>().map(|[byte]| byte)
     }
 
-    pub fn short(&mut self) -> Option<u16> {
+    pub fn read_u16(&mut self) -> Option<u16> {
         self.array().map(u16::from_be_bytes)
     }
 
-    pub fn long(&mut self) -> Option<u64> {
+    pub fn read_u64(&mut self) -> Option<u64> {
         self.array().map(u64::from_be_bytes)
     }
 
@@ -44,7 +44,7 @@ impl<'a> Reader<'a> {
     /// A text of at most `limit` bytes. Control characters are rejected, because the text is shown
     /// to people.
     pub fn text(&mut self, limit: usize) -> Option<String> {
-        let length = usize::from(self.short()?);
+        let length = usize::from(self.read_u16()?);
         if length > limit {
             return None;
         }
@@ -59,9 +59,9 @@ impl<'a> Reader<'a> {
 }
 
 #[derive(Default)]
-pub(super) struct Writer(pub Vec<u8>);
+pub(super) struct BodyWriter(pub Vec<u8>);
 
-impl Writer {
+impl BodyWriter {
     pub fn bytes(&mut self, bytes: &[u8]) -> &mut Self {
         self.0.extend_from_slice(bytes);
         self
@@ -87,10 +87,10 @@ impl Writer {
     }
 
     /// Writes the first `limit` bytes of a text, cut at a character boundary. Control characters,
-    /// which [`Reader::text`] rejects, are escaped: a server must not be ignored because of what
+    /// which [`BodyReader::text`] rejects, are escaped: a server must not be ignored because of what
     /// its firmware calls it.
     pub fn text(&mut self, limit: usize, text: &str) -> &mut Self {
-        let text = visible(text);
+        let text = escape_invisible(text);
         let end = (0..=text.len().min(limit))
             .rev()
             .find(|end| text.is_char_boundary(*end))

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 /// What makes a node a poor Master, the mildest first. The wire names are short because every frame
 /// has one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub enum Defect {
+pub enum NodeDefect {
     /// The metadata server has hung recently.
     #[serde(rename = "hung")]
     ServerHung,
@@ -26,14 +26,14 @@ pub enum Defect {
     Unavailable,
 }
 
-impl Defect {
+impl NodeDefect {
     /// Does this defect keep the node from writing metadata?
-    pub fn is_of_disk(self) -> bool {
+    pub fn is_disk_defect(self) -> bool {
         matches!(self, Self::DiskFull | Self::DiskReadOnly)
     }
 }
 
-impl fmt::Display for Defect {
+impl fmt::Display for NodeDefect {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         out.write_str(match self {
             Self::ServerHung => "its metadata server has hung for 60 s",

@@ -12,21 +12,23 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
 use super::message::Ballot;
-use super::roster::Roster;
-use crate::master::metadata::Mark;
+use super::roster::VoterSet;
+use crate::master::metadata::MetadataPosition;
 use cias_host::files;
-use cias_host::outcome::Class;
+use cias_host::outcome::ErrorClass;
 
 /// One disk block.
-const SLOT: usize = 4096;
+const RECORD_SIZE: usize = 4096;
 
 /// What an elector must not forget.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Memory {
+pub struct PersistentState {
     pub ballot: Ballot,
-    pub roster: Roster,
+    #[serde(rename = "roster")]
+    pub voter_set: VoterSet,
     /// A position that the metadata is known to have reached.
-    pub mark: Mark,
+    #[serde(rename = "mark")]
+    pub position: MetadataPosition,
     /// The cluster has other nodes, with or without a vote. Earlier releases neither write nor read
     /// this.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -34,18 +36,18 @@ pub struct Memory {
 }
 
 /// Writes the state durably: it is on disk when the call returns.
-pub type SaveMemory = Box<dyn FnMut(&Memory) -> Result<()>>;
+pub type SaveState = Box<dyn FnMut(&PersistentState) -> Result<()>>;
 
 /// Tracks what is really on disk, which lags behind the elector after a failed write.
-pub(super) struct Disk {
-    save: SaveMemory,
-    saved: Option<Memory>,
+pub(super) struct StateDisk {
+    save: SaveState,
+    saved: Option<PersistentState>,
     error: Option<String>,
 }
 
-impl Disk {
+impl StateDisk {
     /// `saved` is what the disk holds now.
-    pub fn new(save: SaveMemory, saved: Option<Memory>) -> Self {
+    pub fn new(save: SaveState, saved: Option<PersistentState>) -> Self {
         Self {
             save,
             saved,
@@ -53,7 +55,7 @@ impl Disk {
         }
     }
 
-    pub fn write(&mut self, state: Memory) -> Result<()> {
+    pub fn write(&mut self, state: PersistentState) -> Result<()> {
         let result = (self.save)(&state);
         self.error = result.as_ref().err().map(|error| format!("{error:#}"));
         if result.is_ok() {
@@ -63,7 +65,7 @@ impl Disk {
     }
 
     /// What a restarted daemon would find.
-    pub fn saved(&self) -> Option<&Memory> {
+    pub fn saved(&self) -> Option<&PersistentState> {
         self.saved.as_ref()
     }
 
@@ -73,56 +75,70 @@ impl Disk {
     }
 }
 
-pub struct Store {
+pub struct VotesFile {
     path: PathBuf,
     /// How often the file was written. The record with the higher count is the newer one.
-    count: usize,
+    writes: usize,
 }
 
-impl Store {
+impl VotesFile {
     /// Reads the file at `path`, which does not exist before the nodes vote.
-    pub fn open(path: PathBuf) -> Result<(Self, Option<Memory>)> {
+    pub fn open(path: PathBuf) -> Result<(Self, Option<PersistentState>)> {
         let bytes = match std::fs::read(&path) {
             Err(error) if error.kind() == ErrorKind::NotFound => {
-                return Ok((Self { path, count: 0 }, None));
+                return Ok((Self { path, writes: 0 }, None));
             }
             read => read.with_context(|| format!("reading {}", path.display()))?,
         };
 
         let newest = bytes
-            .chunks(SLOT)
+            .chunks(RECORD_SIZE)
             .filter_map(parse_record)
             .max_by_key(|(count, _)| *count);
         let (count, state) = newest.ok_or_else(|| {
-            Class::Refused.error(format!(
+            ErrorClass::Refused.error(format!(
                 "{}: found it damaged, wanted this machine's last vote: replace it by the same file of the node that is the Master",
                 path.display()
             ))
         })?;
-        Ok((Self { path, count }, Some(state)))
+        Ok((
+            Self {
+                path,
+                writes: count,
+            },
+            Some(state),
+        ))
     }
 
     /// Writes `state` over the older record, and flushes it.
-    pub fn save(&mut self, state: &Memory) -> Result<()> {
-        let count = self.count + 1;
+    pub fn save(&mut self, state: &PersistentState) -> Result<()> {
+        let count = self.writes + 1;
         let text = serde_json::to_string(&(count, state))?;
-        let record = format!("{:1$}\n", format!("{} {text}", checksum(&text)), SLOT - 1);
+        let record = format!(
+            "{:1$}\n",
+            format!("{} {text}", checksum(&text)),
+            RECORD_SIZE - 1
+        );
 
         if count == 1 {
             files::write(&self.path, record.repeat(2), 0o644)?;
         } else {
-            files::overwrite(&self.path, (count % 2 * SLOT) as u64, record.as_bytes())?;
+            files::overwrite(
+                &self.path,
+                (count % 2 * RECORD_SIZE) as u64,
+                record.as_bytes(),
+            )?;
         }
 
         // Count only now: after a failure, the next write must go to the same record and spare the
         // good one.
-        self.count = count;
+        self.writes = count;
         Ok(())
     }
 }
 
 /// The write count and the state in a record; `None` if the record is damaged.
-fn parse_record(record: &[u8]) -> Option<(usize, Memory)> {
+fn parse_record(record: &[u8]) -> Option<(usize, PersistentState)> {
     let (stored_checksum, text) = std::str::from_utf8(record)
         .ok()?
         .trim_end()
@@ -139,7 +155,7 @@ fn checksum(text: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::super::voters::Voters;
+    use super::super::voters::VoteWeights;
     use super::*;
     use crate::founder::MachineId;
 
@@ -148,13 +164,13 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("votes");
         let reign =
-            || Store::open(path.clone()).map(|(_, found)| found.map(|found| found.ballot.reign));
+            || VotesFile::open(path.clone()).map(|(_, found)| found.map(|found| found.ballot.term));
         assert_eq!(reign().unwrap(), None);
 
         let founder = MachineId([0; 16]);
-        let voters = Voters::default();
-        let roster = Roster {
-            cluster: 1,
+        let voters = VoteWeights::default();
+        let roster = VoterSet {
+            cluster_id: 1,
             version: (1, 1),
             founder,
             voters,
@@ -163,23 +179,27 @@ mod tests {
 
         for number in 1..=3 {
             let ballot = Ballot {
-                reign: number,
-                to: None,
+                term: number,
+                voted_for: None,
             };
-            let state = Memory {
+            let state = PersistentState {
                 ballot,
-                roster: roster.clone(),
-                mark: Mark::default(),
+                voter_set: roster.clone(),
+                position: MetadataPosition::default(),
                 has_peers: false,
             };
-            Store::open(path.clone()).unwrap().0.save(&state).unwrap();
+            VotesFile::open(path.clone())
+                .unwrap()
+                .0
+                .save(&state)
+                .unwrap();
             assert_eq!(reign().unwrap(), Some(number));
         }
 
         // The count follows the checksum, a space and a bracket.
-        files::overwrite(&path, SLOT as u64 + 66, b"9").unwrap();
+        files::overwrite(&path, RECORD_SIZE as u64 + 66, b"9").unwrap();
         assert_eq!(reign().unwrap(), Some(2));
         files::overwrite(&path, 66, b"9").unwrap();
-        assert_eq!(Class::of(&reign().unwrap_err()), Class::Refused);
+        assert_eq!(ErrorClass::of(&reign().unwrap_err()), ErrorClass::Refused);
     }
 }

@@ -9,47 +9,48 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-use super::message::Reign;
-use super::voters::Voters;
+use super::message::Term;
+use super::voters::VoteWeights;
 use crate::founder::MachineId;
 
 /// Limited, because every frame carries the whole set.
-pub const MOST: usize = 15;
+pub const MAX_VOTERS: usize = 15;
 
 /// How many terms `cias promote --alone` skips: more than the other nodes can have begun meanwhile.
-const FORCED_SKIP: Reign = 100_000;
+const FORCED_TERM_SKIP: Term = 100_000;
 
 /// How many more terms it skips for each voter with a lower id, so that two promoted nodes never
 /// get the same term.
-const FORCED_SKIP_PER_RANK: Reign = 1000;
+const FORCED_TERM_SKIP_PER_RANK: Term = 1000;
 
 /// Stands for a founder that was removed from the cluster. No machine has this id.
 const NO_FOUNDER: MachineId = MachineId([0xfe; 16]);
 
 /// Does a `cias promote --alone` lie between these two terms?
-pub fn is_forced_between(earlier: Reign, later: Reign) -> bool {
-    later.saturating_sub(earlier) >= FORCED_SKIP / 4
+pub fn is_forced_between(earlier: Term, later: Term) -> bool {
+    later.saturating_sub(earlier) >= FORCED_TERM_SKIP / 4
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Roster {
+pub struct VoterSet {
     /// Drawn at random when voting began. Distinguishes two clusters that were created from one
     /// site file.
-    pub cluster: u32,
+    #[serde(rename = "cluster")]
+    pub cluster_id: u32,
     /// The term that wrote this set, and a count of the changes. The set with the higher version
     /// wins.
-    pub version: (Reign, u64),
+    pub version: (Term, u64),
     /// The node whose vote counts twice if there are two voters. If it is neither of them, the
     /// Master's does.
     pub founder: MachineId,
-    pub voters: Voters,
+    pub voters: VoteWeights,
     /// The administrator has told the only voter to continue alone, with whatever metadata it has.
     pub is_forced: bool,
 }
 
 /// What the Master knows about the other nodes when it changes the voter set.
 #[derive(Clone, Debug)]
-pub struct Present {
+pub struct ClusterCensus {
     /// The nodes of the cluster that have not given their vote back.
     pub members: BTreeSet<MachineId>,
     /// The founder is no longer a node of the cluster.
@@ -60,11 +61,16 @@ pub struct Present {
     pub followers: BTreeSet<MachineId>,
 }
 
-impl Roster {
+impl VoterSet {
     /// The set that the Master `me` should adopt next in `term`; `None` if this one stays.
     ///
     /// Without a `census` the set is only confirmed for a new term.
-    pub fn next(&self, me: MachineId, term: Reign, census: Option<&Present>) -> Option<Self> {
+    pub fn next_step(
+        &self,
+        me: MachineId,
+        term: Term,
+        census: Option<&ClusterCensus>,
+    ) -> Option<Self> {
         let version = (term.max(self.version.0), self.version.1 + 1);
         let confirmed = || Self {
             version,
@@ -84,7 +90,7 @@ impl Roster {
             });
         }
 
-        let target = self.wanted(me, census);
+        let target = self.target_voters(me, census);
         let voters = self
             .voters
             .steps_towards(&target)
@@ -100,17 +106,17 @@ impl Roster {
     /// A node that was a majority by itself skips fewer terms. If another node was promoted too,
     /// that happened because this one was away, so the other node's history is the one to keep.
     #[must_use]
-    pub fn forced(&self, me: MachineId, term: Reign) -> Self {
+    pub fn forced(&self, me: MachineId, term: Term) -> Self {
         let skip = if self.voters.is_majority_alone(me) {
-            FORCED_SKIP / 2
+            FORCED_TERM_SKIP / 2
         } else {
-            FORCED_SKIP
+            FORCED_TERM_SKIP
         };
-        let tie_break = self.voters.rank(me) as Reign * FORCED_SKIP_PER_RANK;
+        let tie_break = self.voters.rank(me) as Term * FORCED_TERM_SKIP_PER_RANK;
         let term = term.max(self.version.0) + skip + tie_break;
         Self {
             version: (term, 1),
-            voters: Voters::new([me], me),
+            voters: VoteWeights::new([me], me),
             is_forced: true,
             ..*self
         }
@@ -118,28 +124,29 @@ impl Roster {
 
     /// Does the `newer` set descend from another node's `cias promote --alone`? `me` has this set,
     /// and last voted in `term`.
-    pub fn is_overruled_by(&self, newer: &Self, me: MachineId, term: Reign) -> bool {
+    pub fn is_overruled_by(&self, newer: &Self, me: MachineId, term: Term) -> bool {
         let was_bypassed = self.voters.is_majority_alone(me) && newer.version.0 > term;
         newer.is_forced || was_bypassed || is_forced_between(self.version.0, newer.version.0)
     }
 
     /// The voters that the cluster should have. An unreachable voter keeps its vote, but a new one
     /// gets a vote only while it follows the Master.
-    fn wanted(&self, me: MachineId, census: &Present) -> Voters {
+    fn target_voters(&self, me: MachineId, census: &ClusterCensus) -> VoteWeights {
         let others = || census.members.iter().copied().filter(|id| *id != me);
-        let existing = others().filter(|id| self.voters.has(*id));
-        let joining = others().filter(|id| !self.voters.has(*id) && census.followers.contains(id));
+        let existing = others().filter(|id| self.voters.contains(*id));
+        let joining =
+            others().filter(|id| !self.voters.contains(*id) && census.followers.contains(id));
         let mut voters: Vec<MachineId> = [me]
             .into_iter()
             .chain(existing)
             .chain(joining)
-            .take(MOST)
+            .take(MAX_VOTERS)
             .collect();
 
         // The witness votes only to break a tie.
         if voters.len().is_multiple_of(2)
             && let Some(witness) = census.witness
-            && (self.voters.has(witness) || census.followers.contains(&witness))
+            && (self.voters.contains(witness) || census.followers.contains(&witness))
         {
             voters.push(witness);
         }
@@ -149,7 +156,7 @@ impl Roster {
         } else {
             me
         };
-        Voters::new(voters, tie_breaker)
+        VoteWeights::new(voters, tie_breaker)
     }
 }
 
@@ -168,7 +175,7 @@ mod tests {
     }
 
     /// Can both sets have a majority without a voter in common?
-    fn can_split(one: &Voters, other: &Voters) -> bool {
+    fn can_split(one: &VoteWeights, other: &VoteWeights) -> bool {
         (0..64_u8).any(|side| {
             let (left, right): (Vec<u8>, Vec<u8>) = (0..6).partition(|at| side >> at & 1 == 1);
             one.is_majority(&ids(&left)) && other.is_majority(&ids(&right))
@@ -176,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn the_list_follows_the_members_by_steps_that_cannot_split_the_cluster() {
+    fn the_voter_set_follows_the_members_by_steps_that_cannot_split_the_cluster() {
         for (what, me, before, members, followers, after) in [
             (
                 "nodes join",
@@ -244,26 +251,29 @@ mod tests {
                 &[1],
             ),
         ] {
-            let voters = Voters::new(ids(before), id(0));
-            let mut voter_set = Roster {
-                cluster: 1,
+            let voters = VoteWeights::new(ids(before), id(0));
+            let mut voter_set = VoterSet {
+                cluster_id: 1,
                 version: (1, 1),
                 founder: id(0),
                 voters,
                 is_forced: false,
             };
-            let census = Present {
+            let census = ClusterCensus {
                 members: ids(members),
                 is_founder_removed: false,
                 witness: Some(id(WITNESS)),
                 followers: ids(followers),
             };
             assert_eq!(
-                voter_set.next(id(me), 2, Some(&census)).unwrap().voters,
+                voter_set
+                    .next_step(id(me), 2, Some(&census))
+                    .unwrap()
+                    .voters,
                 voter_set.voters,
                 "{what}"
             );
-            while let Some(next) = voter_set.next(id(me), 2, Some(&census)) {
+            while let Some(next) = voter_set.next_step(id(me), 2, Some(&census)) {
                 assert!(
                     !can_split(&voter_set.voters, &next.voters),
                     "{what}: {voter_set:?}, then {next:?}"
@@ -274,7 +284,11 @@ mod tests {
                 );
                 voter_set = next;
             }
-            assert_eq!(voter_set.voters, Voters::new(ids(after), id(0)), "{what}");
+            assert_eq!(
+                voter_set.voters,
+                VoteWeights::new(ids(after), id(0)),
+                "{what}"
+            );
         }
     }
 }

@@ -15,35 +15,38 @@ use anyhow::Result;
 use serde::{Deserialize, Serialize};
 
 use self::leaderless::FreeVotes;
-use super::memory::{Disk, Memory, SaveMemory, Store};
-use super::message::{Message, NO_TERM, Reign};
-use super::roster::Roster;
-use super::state::{Guard, Output, Phase, Start};
-use super::timing::Timing;
-use super::wire::{Card, Halt, Letter, Obstacle};
-use crate::founder::{Draw, MachineId, nonces};
-use crate::master::life::Pulse;
-use crate::master::metadata::Mark;
+use super::memory::{PersistentState, SaveState, StateDisk, VotesFile};
+use super::message::{ElectionMessage, NO_TERM, Term};
+use super::roster::VoterSet;
+use super::state::{Elector, ElectorAction, ElectorPhase, ElectorSetup};
+use super::timing::ElectorTiming;
+use super::wire::{CampaignObstacle, Envelope, PeerStatus, ShutdownScope};
+use crate::founder::{MachineId, NonceSource, random_nonces};
+use crate::master::life::Heartbeat;
+use crate::master::metadata::MetadataPosition;
 use cias_host::clock;
 use cias_host::failpoint::{Precaution, is_left_out};
 
 /// How often a disk that has refused a write is tried again.
-const DISK_RETRY: Duration = Duration::from_secs(5);
+const DISK_RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Another participant in the election.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Peer {
+pub struct ElectionPeer {
     /// What the peer last said about itself.
-    pub card: Card,
+    #[serde(rename = "card")]
+    pub status: PeerStatus,
     /// By [`clock::monotonic`].
-    pub heard: Duration,
+    #[serde(rename = "heard")]
+    pub last_heard: Duration,
     /// The peer's last heartbeat, and when it arrived.
-    pub pulse: Option<(Duration, Pulse)>,
+    #[serde(rename = "pulse")]
+    pub heartbeat: Option<(Duration, Heartbeat)>,
 }
 
-impl Peer {
-    pub fn lives(&self, now: Duration) -> bool {
-        now.saturating_sub(self.heard) < Timing::default().silent
+impl ElectionPeer {
+    pub fn is_reachable(&self, now: Duration) -> bool {
+        now.saturating_sub(self.last_heard) < ElectorTiming::default().peer_timeout
     }
 }
 
@@ -51,37 +54,42 @@ impl Peer {
 ///
 /// After a while the metadata server has noticed a dead node by itself. If it has not, only the
 /// peer's election daemon is gone, and its chunkserver must be reachable again.
-pub fn just_silent(peers: &BTreeMap<MachineId, Peer>, now: Duration) -> Vec<Ipv4Addr> {
+pub fn newly_unreachable(
+    peers: &BTreeMap<MachineId, ElectionPeer>,
+    now: Duration,
+) -> Vec<Ipv4Addr> {
     const METADATA_SERVER_NOTICES_AFTER: Duration = Duration::from_secs(12);
 
     peers
         .values()
-        .filter(|peer| !peer.lives(now) && now < peer.heard + METADATA_SERVER_NOTICES_AFTER)
-        .filter_map(|peer| peer.card.address)
+        .filter(|peer| {
+            !peer.is_reachable(now) && now < peer.last_heard + METADATA_SERVER_NOTICES_AFTER
+        })
+        .filter_map(|peer| peer.status.address)
         .collect()
 }
 
 /// One machine's part in the election: the state machine, with its disk and its peers.
-pub struct Seat {
+pub struct Participant {
     pub me: MachineId,
     /// Until voting begins the elector knows no voters, and only sends hellos.
-    pub guard: Guard,
+    pub elector: Elector,
     /// `None` until voting begins.
-    pub roster: Option<Roster>,
+    pub voter_set: Option<VoterSet>,
     /// The latest position that the metadata is known to have reached.
-    pub mark: Mark,
+    pub position: MetadataPosition,
     /// Every other participant that was heard.
-    pub peers: BTreeMap<MachineId, Peer>,
+    pub peers: BTreeMap<MachineId, ElectionPeer>,
     /// What this machine knows of a shutdown.
-    pub halt: Option<Halt>,
-    disk: Disk,
+    pub shutdown: Option<ShutdownScope>,
+    disk: StateDisk,
     /// When to test next whether the disk can be written.
     next_disk_check: Option<Duration>,
-    /// As in [`Memory`].
+    /// As in [`PersistentState`].
     has_peers: bool,
-    /// See [`Obstacle::WaitsForPeer`].
+    /// See [`CampaignObstacle::WaitsForPeer`].
     waits_for_peer: bool,
-    /// See [`Seat::take_overruled`].
+    /// See [`Participant::take_overruled`].
     is_overruled: bool,
     /// Since when each leaving node has been saying so.
     leaving_since: BTreeMap<MachineId, Duration>,
@@ -92,42 +100,42 @@ pub struct Seat {
     free_votes: Option<FreeVotes>,
 }
 
-impl Seat {
-    /// Resumes from the votes file. For `serving_term` and `is_boot`, see [`Start`].
+impl Participant {
+    /// Resumes from the votes file. For `serving_term` and `is_boot`, see [`ElectorSetup`].
     pub fn open(
         me: MachineId,
         file: PathBuf,
-        serving_term: Option<Reign>,
+        serving_term: Option<Term>,
         is_boot: bool,
     ) -> Result<Self> {
-        let (mut store, state) = Store::open(file)?;
-        let save = Box::new(move |state: &Memory| store.save(state));
+        let (mut store, state) = VotesFile::open(file)?;
+        let save = Box::new(move |state: &PersistentState| store.save(state));
         Ok(Self::new(
             me,
             state,
             save,
             serving_term,
             is_boot,
-            nonces()?,
+            random_nonces()?,
             clock::monotonic(),
         ))
     }
 
-    /// Like [`Seat::open`], but with any disk, clock and nonces, such as the simulator's.
+    /// Like [`Participant::open`], but with any disk, clock and nonces, such as the simulator's.
     pub fn new(
         me: MachineId,
-        state: Option<Memory>,
-        save: SaveMemory,
-        serving_term: Option<Reign>,
+        state: Option<PersistentState>,
+        save: SaveState,
+        serving_term: Option<Term>,
         is_boot: bool,
-        draw: Draw,
+        draw: NonceSource,
         now: Duration,
     ) -> Self {
         let (ballot, position) = state
             .as_ref()
-            .map(|state| (state.ballot, state.mark))
+            .map(|state| (state.ballot, state.position))
             .unwrap_or_default();
-        let voter_set = state.as_ref().map(|state| state.roster.clone());
+        let voter_set = state.as_ref().map(|state| state.voter_set.clone());
         let voters = voter_set
             .as_ref()
             .map(|voter_set| voter_set.voters.clone())
@@ -135,7 +143,7 @@ impl Seat {
         // The running metadata server counts only if the last vote was this node's own, in that
         // term.
         let serving_term =
-            serving_term.filter(|term| ballot.reign == *term && ballot.to == Some(me));
+            serving_term.filter(|term| ballot.term == *term && ballot.voted_for == Some(me));
 
         // While this node was off, another one may have been promoted. A node that is a majority by
         // itself would never find out.
@@ -145,25 +153,25 @@ impl Seat {
             && voters.is_majority_alone(me)
             && !is_left_out(Precaution::WaitAfterBoot);
 
-        let timing = Timing::default();
-        let start = Start {
+        let timing = ElectorTiming::default();
+        let start = ElectorSetup {
             me,
             priority: 0,
             voters,
             ballot,
-            serves: serving_term,
+            serving_term,
             is_boot,
             timing,
-            draw,
+            nonces: draw,
         };
         Self {
             me,
-            guard: Guard::new(start, now),
-            roster: voter_set,
-            mark: position,
+            elector: Elector::new(start, now),
+            voter_set,
+            position,
             peers: BTreeMap::new(),
-            halt: None,
-            disk: Disk::new(save, state),
+            shutdown: None,
+            disk: StateDisk::new(save, state),
             // A Master whose daemon was restarted has 3 s to renew its lease, and must not wait for
             // a disk.
             next_disk_check: serving_term.is_none().then_some(now),
@@ -179,26 +187,26 @@ impl Seat {
 
     /// Keeps waiting for a peer if `last`, the status of an earlier daemon in this boot, says that
     /// it waited.
-    pub fn resume_waiting(&mut self, last: &Card) {
-        self.waits_for_peer = last.obstacle == Some(Obstacle::WaitsForPeer);
+    pub fn resume_waiting(&mut self, last: &PeerStatus) {
+        self.waits_for_peer = last.obstacle == Some(CampaignObstacle::WaitsForPeer);
     }
 
     /// Handles a message. A first voter set is accepted only from a sender that `is_member` of this
     /// cluster.
-    pub fn hear(
+    pub fn receive(
         &mut self,
         from: MachineId,
-        envelope: Letter,
+        envelope: Envelope,
         is_member: bool,
         now: Duration,
-    ) -> Result<Vec<Output>> {
-        let Letter {
-            card: status,
-            roster: voter_set,
+    ) -> Result<Vec<ElectorAction>> {
+        let Envelope {
+            status,
+            voter_set,
             mut message,
         } = envelope;
-        let is_stranger = match (&self.roster, &voter_set) {
-            (Some(own), Some(theirs)) => own.cluster != theirs.cluster,
+        let is_stranger = match (&self.voter_set, &voter_set) {
+            (Some(own), Some(theirs)) => own.cluster_id != theirs.cluster_id,
             (None, Some(_)) => !is_member,
             (_, None) => false,
         };
@@ -206,7 +214,7 @@ impl Seat {
             return Ok(Vec::new());
         }
 
-        let own_version = self.roster.as_ref().map(|own| own.version);
+        let own_version = self.voter_set.as_ref().map(|own| own.version);
         let their_version = voter_set.as_ref().map(|theirs| theirs.version);
 
         let mut actions = Vec::new();
@@ -214,46 +222,46 @@ impl Seat {
             if their_version > own_version {
                 actions = self.adopt_newer(voter_set, now)?;
             }
-            self.reach(status.mark)?;
-            self.guard.observe(from, status.phase, status.ballot);
+            self.advance_position(status.position)?;
+            self.elector.observe(from, status.phase, status.ballot);
             self.count_free_vote(from, message, now);
             self.waits_for_peer = false;
         }
 
         // A request that is refused here still shows that its sender is alive.
-        if let Message::Ask(request) = message {
+        if let ElectionMessage::RequestVote(request) = message {
             let refusal = if their_version < own_version {
                 Some("its voter set is outdated")
-            } else if request.reign != NO_TERM && self.is_superseded(&status, now) {
+            } else if request.term != NO_TERM && self.is_superseded(&status, now) {
                 Some("its lease has expired, and another node campaigns")
             } else {
                 None
             };
             if let Some(reason) = refusal {
-                self.guard.record_refusal(from, request.reign, reason);
-                message = Message::Hello;
+                self.elector.record_refusal(from, request.term, reason);
+                message = ElectionMessage::Hello;
             }
         }
 
         self.note_peer(from, status, now);
-        actions.extend(self.guard.hear(from, message, now));
+        actions.extend(self.elector.receive(from, message, now));
         Ok(actions)
     }
 
-    fn note_peer(&mut self, from: MachineId, status: Card, now: Duration) {
+    fn note_peer(&mut self, from: MachineId, status: PeerStatus, now: Duration) {
         if status.is_leaving {
             self.leaving_since.entry(from).or_insert(now);
         } else {
             self.leaving_since.remove(&from);
         }
 
-        let heartbeat = self.peers.remove(&from).and_then(|peer| peer.pulse);
+        let heartbeat = self.peers.remove(&from).and_then(|peer| peer.heartbeat);
         self.peers.insert(
             from,
-            Peer {
-                card: status,
-                heard: now,
-                pulse: heartbeat,
+            ElectionPeer {
+                status,
+                last_heard: now,
+                heartbeat,
             },
         );
     }
@@ -262,27 +270,31 @@ impl Seat {
     ///
     /// A Master of a release without pre-votes keeps requesting votes. If it cannot hear the
     /// answers, it would hold those votes for ever.
-    fn is_superseded(&self, sender: &Card, now: Duration) -> bool {
-        let is_candidate = |peer: &Peer| peer.lives(now) && peer.card.phase == Phase::Candidate;
-        sender.phase == Phase::Lapsed
-            && (self.guard.phase() == Phase::Candidate || self.peers.values().any(is_candidate))
+    fn is_superseded(&self, sender: &PeerStatus, now: Duration) -> bool {
+        let is_candidate = |peer: &ElectionPeer| {
+            peer.is_reachable(now) && peer.status.phase == ElectorPhase::Candidate
+        };
+        sender.phase == ElectorPhase::LeaseExpired
+            && (self.elector.phase() == ElectorPhase::Candidate
+                || self.peers.values().any(is_candidate))
             && !is_left_out(Precaution::CheckQuorum)
     }
 
     /// Adopts another node's voter set. If that was forced, this node's own term ends at once.
-    fn adopt_newer(&mut self, newer: Roster, now: Duration) -> Result<Vec<Output>> {
-        let term = self.guard.ballot().reign;
+    fn adopt_newer(&mut self, newer: VoterSet, now: Duration) -> Result<Vec<ElectorAction>> {
+        let term = self.elector.ballot().term;
         let is_overruled = self
-            .roster
+            .voter_set
             .as_ref()
             .is_some_and(|own| own.is_overruled_by(&newer, self.me, term));
         self.is_overruled |= is_overruled;
-        self.adopt(newer)?;
+        self.adopt_voter_set(newer)?;
 
-        let has_role = self.guard.serves().is_some() || self.guard.phase() != Phase::Voter;
+        let has_role =
+            self.elector.serving_term().is_some() || self.elector.phase() != ElectorPhase::Voter;
         if is_overruled && has_role {
             return Ok(self
-                .guard
+                .elector
                 .resign("another node was promoted with `cias promote --alone`", now));
         }
         Ok(Vec::new())
@@ -295,17 +307,17 @@ impl Seat {
     }
 
     /// Switches to this voter set, and saves it.
-    pub fn adopt(&mut self, voter_set: Roster) -> Result<()> {
-        self.guard.set_voters(voter_set.voters.clone());
-        self.roster = Some(voter_set);
+    pub fn adopt_voter_set(&mut self, voter_set: VoterSet) -> Result<()> {
+        self.elector.set_voters(voter_set.voters.clone());
+        self.voter_set = Some(voter_set);
         self.save()
     }
 
     /// Notes that the metadata has reached `position`. A new history is saved before any other node
     /// hears of it.
-    pub fn reach(&mut self, position: Mark) -> Result<()> {
-        let is_new_history = position.history > self.mark.history;
-        self.mark = self.mark.max(position);
+    pub fn advance_position(&mut self, position: MetadataPosition) -> Result<()> {
+        let is_new_history = position.history > self.position.history;
+        self.position = self.position.max(position);
         if is_new_history { self.save() } else { Ok(()) }
     }
 
@@ -333,7 +345,8 @@ impl Seat {
             self.save()?;
         }
         if self.disk.error().is_some() {
-            self.next_disk_check.get_or_insert(now + DISK_RETRY);
+            self.next_disk_check
+                .get_or_insert(now + DISK_RETRY_INTERVAL);
         }
         Ok(())
     }
@@ -341,13 +354,13 @@ impl Seat {
     /// Writes the persistent state to disk.
     ///
     /// If that fails the node keeps running, because its guests need its heartbeats, and
-    /// [`Seat::letter`] withholds its votes. The failure is returned only where nothing can be
+    /// [`Participant::envelope`] withholds its votes. The failure is returned only where nothing can be
     /// withheld: for the first voter set, and for a vote for this node itself.
     pub fn save(&mut self) -> Result<()> {
-        let Some(state) = self.memory() else {
+        let Some(state) = self.persistent_state() else {
             return Ok(());
         };
-        let is_own_vote = state.ballot.to == Some(self.me);
+        let is_own_vote = state.ballot.voted_for == Some(self.me);
         let is_required = self
             .disk
             .saved()
@@ -362,69 +375,74 @@ impl Seat {
         self.disk.error()
     }
 
-    fn memory(&self) -> Option<Memory> {
-        let voter_set = self.roster.clone()?;
-        Some(Memory {
-            ballot: self.guard.ballot(),
-            roster: voter_set,
-            mark: self.mark,
+    fn persistent_state(&self) -> Option<PersistentState> {
+        let voter_set = self.voter_set.clone()?;
+        Some(PersistentState {
+            ballot: self.elector.ballot(),
+            voter_set,
+            position: self.position,
             has_peers: self.has_peers,
         })
     }
 
     /// What keeps this node from requesting votes.
-    pub fn obstacle(&self) -> Option<Obstacle> {
+    pub fn obstacle(&self) -> Option<CampaignObstacle> {
         if self.waits_for_peer {
-            Some(Obstacle::WaitsForPeer)
+            Some(CampaignObstacle::WaitsForPeer)
         } else {
-            self.disk.error().map(|_| Obstacle::CannotSave)
+            self.disk.error().map(|_| CampaignObstacle::CannotSave)
         }
     }
 
     /// The part of this node's status that follows from the election. Claims nothing that the disk
     /// refused.
-    pub fn card(&self) -> Card {
+    pub fn status(&self) -> PeerStatus {
         let (ballot, position) = match self.disk.saved() {
-            Some(saved) if self.disk.error().is_some() => (saved.ballot, saved.mark),
-            _ => (self.guard.ballot(), self.mark),
+            Some(saved) if self.disk.error().is_some() => (saved.ballot, saved.position),
+            _ => (self.elector.ballot(), self.position),
         };
-        let phase = self.guard.phase();
+        let phase = self.elector.phase();
         let obstacle = self.obstacle();
-        Card {
+        PeerStatus {
             phase,
             ballot,
-            mark: position,
-            halt: self.halt,
+            position,
+            shutdown: self.shutdown,
             obstacle,
-            ..Card::default()
+            ..PeerStatus::default()
         }
     }
 
     /// Wraps a message with this node's `status` and voter set. A vote that is not on disk could be
     /// forgotten, so it is replaced by a hello.
-    pub fn letter(&self, status: Card, message: Message) -> Letter {
-        let is_saved = |saved: &Memory| {
-            saved.ballot == self.guard.ballot() && Some(&saved.roster) == self.roster.as_ref()
+    pub fn envelope(&self, status: PeerStatus, message: ElectionMessage) -> Envelope {
+        let is_saved = |saved: &PersistentState| {
+            saved.ballot == self.elector.ballot()
+                && Some(&saved.voter_set) == self.voter_set.as_ref()
         };
-        let is_withheld =
-            matches!(message, Message::Vote { .. }) && !self.disk.saved().is_some_and(is_saved);
-        Letter {
-            card: status,
-            roster: self.roster.clone(),
-            message: if is_withheld { Message::Hello } else { message },
+        let is_withheld = matches!(message, ElectionMessage::Vote { .. })
+            && !self.disk.saved().is_some_and(is_saved);
+        Envelope {
+            status,
+            voter_set: self.voter_set.clone(),
+            message: if is_withheld {
+                ElectionMessage::Hello
+            } else {
+                message
+            },
         }
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::message::Ask;
-    use super::super::voters::Voters;
+    use super::super::message::VoteRequest;
+    use super::super::voters::VoteWeights;
     use super::*;
     use crate::founder::Nonce;
 
     #[test]
-    fn a_vote_goes_only_to_a_member_with_the_newest_list_also_after_a_restart() {
+    fn a_vote_goes_only_to_a_member_with_the_newest_voter_set_also_after_a_restart() {
         let directory = tempfile::tempdir().unwrap();
         let me = MachineId([1; 16]);
         let founder = MachineId([0; 16]);
@@ -436,27 +454,27 @@ mod tests {
             ("a newer set", 7, 3, false, true),
         ] {
             let mut participant =
-                Seat::open(me, directory.path().join("votes"), None, false).unwrap();
-            let voters = Voters::new([me, founder], founder);
-            let roster = Some(Roster {
-                cluster,
+                Participant::open(me, directory.path().join("votes"), None, false).unwrap();
+            let voters = VoteWeights::new([me, founder], founder);
+            let roster = Some(VoterSet {
+                cluster_id: cluster,
                 version: (1, number),
                 founder,
                 voters,
                 is_forced: false,
             });
-            let message = Message::Ask(Ask {
-                reign: 1,
-                round: Nonce(1),
+            let message = ElectionMessage::RequestVote(VoteRequest {
+                term: 1,
+                nonce: Nonce(1),
                 priority: 1,
             });
-            let later = clock::monotonic() + Timing::default().vote;
+            let later = clock::monotonic() + ElectorTiming::default().vote_binding;
             let actions = participant
-                .hear(
+                .receive(
                     founder,
-                    Letter {
-                        card: Card::default(),
-                        roster,
+                    Envelope {
+                        status: PeerStatus::default(),
+                        voter_set: roster,
                         message,
                     },
                     is_member,
@@ -466,7 +484,7 @@ mod tests {
             assert_eq!(
                 matches!(
                     actions.last(),
-                    Some(Output::Answer(_, Message::Vote { .. }))
+                    Some(ElectorAction::Reply(_, ElectionMessage::Vote { .. }))
                 ),
                 votes,
                 "{what}"

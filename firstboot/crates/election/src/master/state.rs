@@ -10,7 +10,7 @@
 //!
 //! The Master's lease is enforced by its own firewall, in two slots. Each slot has a timer and a
 //! grant, and clients get in while some slot has both a grant and a timer younger than
-//! [`Timing::gate`].
+//! [`ElectorTiming::gate`].
 //!
 //! Before each vote request the elector clears one slot's grant and restarts its timer. It grants
 //! that slot once a majority has voted, and uses the other slot for the next request. The timer
@@ -26,87 +26,89 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-pub use self::decision::Decision;
+pub use self::decision::ElectionDecision;
 use self::prevote::PreVote;
-use super::message::{Ask, Ballot, Message, Reign};
-use super::timing::Timing;
-use super::voters::Voters;
-use crate::founder::{Draw, MachineId, Nonce};
+use super::message::{Ballot, ElectionMessage, Term, VoteRequest};
+use super::timing::ElectorTiming;
+use super::voters::VoteWeights;
+use crate::founder::{MachineId, Nonce, NonceSource};
 
 /// The number of lease slots in the firewall.
-pub const SLOTS: usize = 2;
+pub const LEASE_SLOTS: usize = 2;
 
 const HELLO_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A node's role in the election.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Phase {
+pub enum ElectorPhase {
     /// Only answers the requests of others.
     #[default]
     Voter,
     /// Has the VIP and requests votes.
     Candidate,
     /// Has a majority and is restoring the metadata. Clients are not admitted yet.
-    Taker,
+    #[serde(rename = "taker")]
+    TakingOver,
     /// Serves clients.
     Master,
     /// Was the Master and lost its majority, so its firewall has closed the ports. Requests
     /// pre-votes.
-    Lapsed,
+    #[serde(rename = "lapsed")]
+    LeaseExpired,
 }
 
 /// Something that the caller must do. It executes the actions in order, and stops at the first
 /// failure.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Output {
-    /// Clear this slot's grant and restart its timer, then call [`Guard::stamped`].
-    Stamp(usize),
+pub enum ElectorAction {
+    /// Clear this slot's grant and restart its timer, then call [`Elector::stamped`].
+    RestartSlot(usize),
     /// Write the ballot to disk, and flush it.
-    Save(Ballot),
-    Tell(Message),
-    Answer(MachineId, Message),
+    SaveBallot(Ballot),
+    Broadcast(ElectionMessage),
+    Reply(MachineId, ElectionMessage),
     /// Grant this lease slot: the firewall admits clients until the slot's timer expires.
-    Open(usize),
+    GrantSlot(usize),
     /// Clear the grants of both slots, which closes the ports at once.
-    Close,
-    /// Restore the newest metadata among the nodes that voted, then call [`Guard::restored`].
-    TakeOver(Reign),
-    Admit(Reign),
+    RevokeSlots,
+    /// Restore the newest metadata among the nodes that voted, then call [`Elector::on_metadata_restored`].
+    TakeOver(Term),
+    AdmitClients(Term),
     /// Stop the metadata server and set its files aside, because another node's are newer.
-    End,
-    /// Release the VIP by stopping keepalived until [`Output::StartAddress`].
-    StopAddress,
-    StartAddress,
-    /// Release the VIP by stopping keepalived for [`Timing::candidate_rest`].
-    RestAddress,
+    StopMetadataServer,
+    /// Release the VIP by stopping keepalived until [`ElectorAction::StartKeepalived`].
+    StopKeepalived,
+    StartKeepalived,
+    /// Release the VIP by stopping keepalived for [`ElectorTiming::candidate_rest`].
+    PauseKeepalived,
 }
 
 /// What an elector knows when it starts.
-pub struct Start {
+pub struct ElectorSetup {
     pub me: MachineId,
     /// This node's priority in keepalived.
     pub priority: u8,
-    pub voters: Voters,
+    pub voters: VoteWeights,
     /// The last vote, as found on disk.
     pub ballot: Ballot,
     /// The term of the running metadata server, if an earlier daemon of this boot admitted clients
     /// to it.
-    pub serves: Option<Reign>,
+    pub serving_term: Option<Term>,
     /// The whole machine has just started, not only the daemon, so the node waits for the last
     /// Master.
     pub is_boot: bool,
-    pub timing: Timing,
-    pub draw: Draw,
+    pub timing: ElectorTiming,
+    pub nonces: NonceSource,
 }
 
 /// A vote request that may still be answered.
-struct Round {
-    number: Nonce,
+struct VoteRound {
+    nonce: Nonce,
     slot: usize,
-    reign: Reign,
+    term: Term,
     /// Read just after the slot's timer was restarted.
-    stamped: Duration,
+    started: Duration,
     votes: BTreeSet<MachineId>,
     is_won: bool,
 }
@@ -114,7 +116,7 @@ struct Round {
 /// A voter's answer that it has already voted in a term at least as late as this node's.
 #[derive(Clone, Copy)]
 struct LaterTerm {
-    term: Reign,
+    term: Term,
     reported_at: Duration,
 }
 
@@ -125,82 +127,83 @@ struct Contact {
 }
 
 /// One node's state machine. Takes messages and the time, and returns actions.
-pub struct Guard {
-    start: Start,
+pub struct Elector {
+    setup: ElectorSetup,
     started: Duration,
     ballot: Ballot,
     /// Before this time, the vote must not go to anybody but the node in `ballot`.
-    bound: Duration,
-    phase: Phase,
-    since: Duration,
-    homeless: Option<Duration>,
+    vote_bound_until: Duration,
+    phase: ElectorPhase,
+    phase_since: Duration,
+    vip_lost_at: Option<Duration>,
     /// The term of the metadata with which the local metadata server runs.
-    serves: Option<Reign>,
+    serving_term: Option<Term>,
     /// The term for which this node campaigns, which may be ahead of the ballot's.
-    campaign: Option<Reign>,
+    campaign_term: Option<Term>,
     /// The highest term in which any node is known to have voted.
-    highest_term: Reign,
+    highest_term: Term,
     /// The latest term that another node is known to have won, and that node.
     winner: Ballot,
     pre_vote: Option<PreVote>,
     /// The open vote requests, at most one for each slot.
-    rounds: Vec<Round>,
+    rounds: Vec<VoteRound>,
     /// The slot that was granted last.
-    open_slot: usize,
+    granted_slot: usize,
     /// The first such answer since this node last won a round or changed its vote.
-    late: Option<LaterTerm>,
+    later_term: Option<LaterTerm>,
     /// Until when the firewall keeps the ports open.
-    open: Duration,
-    next_ask: Duration,
+    lease_expires: Duration,
+    next_request: Duration,
     next_hello: Duration,
     /// Until when this candidate sends no requests, to let one with a higher priority win.
-    pauses: Duration,
-    heard: BTreeMap<MachineId, Contact>,
+    yields_until: Duration,
+    contacts: BTreeMap<MachineId, Contact>,
     /// For the log only. The election never depends on these two.
-    decisions: Vec<Decision>,
-    last_refusals: BTreeMap<MachineId, Decision>,
+    decisions: Vec<ElectionDecision>,
+    last_refusals: BTreeMap<MachineId, ElectionDecision>,
 }
 
-impl Guard {
+impl Elector {
     /// A new elector does not know when it last voted, so it binds its vote as if that were `now`.
-    pub fn new(setup: Start, now: Duration) -> Self {
+    pub fn new(setup: ElectorSetup, now: Duration) -> Self {
         Self {
             started: now,
             ballot: setup.ballot,
-            bound: now + setup.timing.vote,
-            phase: Phase::Voter,
-            since: now,
-            homeless: None,
-            serves: setup.serves,
-            campaign: None,
+            vote_bound_until: now + setup.timing.vote_binding,
+            phase: ElectorPhase::Voter,
+            phase_since: now,
+            vip_lost_at: None,
+            serving_term: setup.serving_term,
+            campaign_term: None,
             highest_term: 0,
             winner: Ballot::default(),
             pre_vote: None,
             rounds: Vec::new(),
-            open_slot: 0,
-            late: None,
-            open: now,
-            next_ask: now,
+            granted_slot: 0,
+            later_term: None,
+            lease_expires: now,
+            next_request: now,
             next_hello: now,
-            pauses: now,
-            heard: BTreeMap::new(),
+            yields_until: now,
+            contacts: BTreeMap::new(),
             decisions: Vec::new(),
             last_refusals: BTreeMap::new(),
-            start: setup,
+            setup,
         }
     }
 
-    pub fn phase(&self) -> Phase {
+    pub fn phase(&self) -> ElectorPhase {
         self.phase
     }
 
-    pub fn timing(&self) -> Timing {
-        self.start.timing
+    pub fn timing(&self) -> ElectorTiming {
+        self.setup.timing
     }
 
     /// Does this node have a majority at the time `now`? If so, no other node can have one.
-    pub fn leads(&self, now: Duration) -> bool {
-        matches!(self.phase, Phase::Taker | Phase::Master) && now < self.open
+    pub fn holds_lease(&self, now: Duration) -> bool {
+        matches!(self.phase, ElectorPhase::TakingOver | ElectorPhase::Master)
+            && now < self.lease_expires
     }
 
     /// This node's last vote.
@@ -209,136 +212,151 @@ impl Guard {
     }
 
     /// The term of the metadata with which the local metadata server runs.
-    pub fn serves(&self) -> Option<Reign> {
-        self.serves
+    pub fn serving_term(&self) -> Option<Term> {
+        self.serving_term
     }
 
     pub fn set_priority(&mut self, priority: u8) {
-        self.start.priority = priority;
+        self.setup.priority = priority;
     }
 
     /// Replaces the voters. Answers to earlier requests no longer count.
-    pub fn set_voters(&mut self, voters: Voters) {
-        self.start.voters = voters;
+    pub fn set_voters(&mut self, voters: VoteWeights) {
+        self.setup.voters = voters;
         self.rounds.clear();
     }
 
     /// Is this the Master, and has a majority of the current voters voted for it since they were
     /// set?
     pub fn may_change_voters(&self) -> bool {
-        self.phase == Phase::Master && self.rounds.iter().any(|round| round.is_won)
+        self.phase == ElectorPhase::Master && self.rounds.iter().any(|round| round.is_won)
     }
 
     /// Adopts `ballot` without an election: on the founder when voting begins, and for
     /// `cias promote --alone`.
-    pub fn begin_at(&mut self, ballot: Ballot, serving_term: Option<Reign>) {
+    pub fn force_ballot(&mut self, ballot: Ballot, serving_term: Option<Term>) {
         self.ballot = ballot;
-        self.serves = serving_term;
+        self.serving_term = serving_term;
     }
 
     /// Ends this node's term for good. The ports are closed first, so the voters need not wait for
     /// their votes to expire. `reason` is for the log.
-    pub fn resign(&mut self, reason: &'static str, now: Duration) -> Vec<Output> {
-        let mut actions = vec![Output::Close];
-        self.end(reason, now, &mut actions);
-        self.enter(Phase::Voter, reason, now);
+    pub fn resign(&mut self, reason: &'static str, now: Duration) -> Vec<ElectorAction> {
+        let mut actions = vec![ElectorAction::RevokeSlots];
+        self.stop_serving(reason, now, &mut actions);
+        self.enter_phase(ElectorPhase::Voter, reason, now);
         self.rounds.clear();
 
-        if self.ballot.to == Some(self.start.me) {
-            self.open = now;
-            self.bound = now;
-            actions.push(Output::Tell(Message::Resign(self.ballot.reign)));
+        if self.ballot.voted_for == Some(self.setup.me) {
+            self.lease_expires = now;
+            self.vote_bound_until = now;
+            actions.push(ElectorAction::Broadcast(ElectionMessage::Resign(
+                self.ballot.term,
+            )));
         }
         actions
     }
 
     /// May keepalived give this node the VIP? It may if the node could become the Master.
-    pub fn may_have_address(&self, now: Duration) -> bool {
-        let timing = &self.start.timing;
-        let was_master = self.ballot.to == Some(self.start.me);
+    pub fn may_have_vip(&self, now: Duration) -> bool {
+        let timing = &self.setup.timing;
+        let was_master = self.ballot.voted_for == Some(self.setup.me);
         let waits_for_last_master =
-            self.start.is_boot && now.saturating_sub(self.started) < timing.returns;
+            self.setup.is_boot && now.saturating_sub(self.started) < timing.wait_for_last_master;
 
         match self.phase {
-            Phase::Lapsed => false,
-            Phase::Candidate | Phase::Taker | Phase::Master => true,
-            Phase::Voter if was_master => self.has_heard_majority_for(Duration::ZERO, now),
-            Phase::Voter => {
-                self.has_heard_majority_for(timing.steady, now) && !waits_for_last_master
+            ElectorPhase::LeaseExpired => false,
+            ElectorPhase::Candidate | ElectorPhase::TakingOver | ElectorPhase::Master => true,
+            ElectorPhase::Voter if was_master => self.has_heard_majority_for(Duration::ZERO, now),
+            ElectorPhase::Voter => {
+                self.has_heard_majority_for(timing.min_majority_contact, now)
+                    && !waits_for_last_master
             }
         }
     }
 
     /// Has a majority, this node included, been reachable for the whole of the last `period`?
     fn has_heard_majority_for(&self, period: Duration, now: Duration) -> bool {
-        let mut reachable = BTreeSet::from([self.start.me]);
-        for (voter, contact) in &self.heard {
-            let is_reachable = now.saturating_sub(contact.last) < self.start.timing.silent;
+        let mut reachable = BTreeSet::from([self.setup.me]);
+        for (voter, contact) in &self.contacts {
+            let is_reachable = now.saturating_sub(contact.last) < self.setup.timing.peer_timeout;
             if is_reachable && now.saturating_sub(contact.since) >= period {
                 reachable.insert(*voter);
             }
         }
-        self.start.voters.is_majority(&reachable)
+        self.setup.voters.is_majority(&reachable)
     }
 
     /// Handles timeouts and changes of the VIP, and sends what is due. `has_vip` must be false if
     /// the node has the VIP but must not campaign.
-    pub fn tick(&mut self, now: Duration, has_vip: bool) -> Vec<Output> {
+    pub fn tick(&mut self, now: Duration, has_vip: bool) -> Vec<ElectorAction> {
         let mut actions = Vec::new();
         self.update_phase(now, has_vip, &mut actions);
-        self.give_up(now, &mut actions);
+        self.abandon_lost_term(now, &mut actions);
 
         if now >= self.next_hello {
             self.next_hello = now + HELLO_INTERVAL;
-            actions.push(Output::Tell(Message::Hello));
+            actions.push(ElectorAction::Broadcast(ElectionMessage::Hello));
         }
-        if now >= self.next_ask && self.may_request_votes(now) {
+        if now >= self.next_request && self.may_request_votes(now) {
             self.send_request(now, &mut actions);
         }
         actions
     }
 
-    fn update_phase(&mut self, now: Duration, has_vip: bool, actions: &mut Vec<Output>) {
+    fn update_phase(&mut self, now: Duration, has_vip: bool, actions: &mut Vec<ElectorAction>) {
         const VIP_LOST: &str = "it has lost the VIP, or may no longer lead";
         const LEASE_EXPIRED: &str = "no majority has renewed its lease";
 
-        let timing = self.start.timing;
-        self.homeless = if has_vip {
+        let timing = self.setup.timing;
+        self.vip_lost_at = if has_vip {
             None
         } else {
-            self.homeless.or(Some(now))
+            self.vip_lost_at.or(Some(now))
         };
         let is_vip_gone = self
-            .homeless
-            .is_some_and(|lost_at| now.saturating_sub(lost_at) >= timing.homeless);
-        let is_lease_expired = now >= self.open;
+            .vip_lost_at
+            .is_some_and(|lost_at| now.saturating_sub(lost_at) >= timing.vip_grace);
+        let is_lease_expired = now >= self.lease_expires;
 
         match self.phase {
-            Phase::Voter if has_vip => {
-                self.enter(Phase::Candidate, "keepalived has given it the VIP", now);
+            ElectorPhase::Voter if has_vip => {
+                self.enter_phase(
+                    ElectorPhase::Candidate,
+                    "keepalived has given it the VIP",
+                    now,
+                );
             }
-            Phase::Candidate if !has_vip => self.enter(Phase::Voter, VIP_LOST, now),
-            Phase::Candidate if now.saturating_sub(self.since) >= timing.candidate => {
-                actions.push(Output::RestAddress);
-                self.enter(Phase::Voter, "its campaign has found no majority", now);
+            ElectorPhase::Candidate if !has_vip => {
+                self.enter_phase(ElectorPhase::Voter, VIP_LOST, now)
             }
-            Phase::Taker if is_lease_expired || is_vip_gone => {
+            ElectorPhase::Candidate
+                if now.saturating_sub(self.phase_since) >= timing.campaign_timeout =>
+            {
+                actions.push(ElectorAction::PauseKeepalived);
+                self.enter_phase(
+                    ElectorPhase::Voter,
+                    "its campaign has found no majority",
+                    now,
+                );
+            }
+            ElectorPhase::TakingOver if is_lease_expired || is_vip_gone => {
                 let reason = if is_lease_expired {
                     LEASE_EXPIRED
                 } else {
                     VIP_LOST
                 };
-                actions.push(Output::Close);
-                self.end(reason, now, actions);
+                actions.push(ElectorAction::RevokeSlots);
+                self.stop_serving(reason, now, actions);
             }
-            Phase::Master if is_lease_expired => {
-                actions.push(Output::StopAddress);
-                self.enter(Phase::Lapsed, LEASE_EXPIRED, now);
+            ElectorPhase::Master if is_lease_expired => {
+                actions.push(ElectorAction::StopKeepalived);
+                self.enter_phase(ElectorPhase::LeaseExpired, LEASE_EXPIRED, now);
             }
             // The metadata server keeps running behind closed ports, in case the VIP comes back.
-            Phase::Master if is_vip_gone => {
-                actions.extend([Output::Close, Output::StartAddress]);
-                self.enter(Phase::Voter, VIP_LOST, now);
+            ElectorPhase::Master if is_vip_gone => {
+                actions.extend([ElectorAction::RevokeSlots, ElectorAction::StartKeepalived]);
+                self.enter_phase(ElectorPhase::Voter, VIP_LOST, now);
             }
             _ => {}
         }
@@ -346,36 +364,38 @@ impl Guard {
 
     /// The slot for the next vote request. The granted slot keeps the ports open meanwhile.
     fn other_slot(&self) -> usize {
-        (self.open_slot + 1) % SLOTS
+        (self.granted_slot + 1) % LEASE_SLOTS
     }
 
     /// Votes for this node and requests the others' votes, after the caller has executed
-    /// [`Output::Stamp`]. `now` must be read after that, so that this node's own vote outlasts the
+    /// [`ElectorAction::RestartSlot`]. `now` must be read after that, so that this node's own vote outlasts the
     /// lease too.
-    pub fn stamped(&mut self, now: Duration) -> Vec<Output> {
+    pub fn on_slot_restarted(&mut self, now: Duration) -> Vec<ElectorAction> {
         let mut actions = Vec::new();
-        let me = self.start.me;
-        let term = self.wanted();
-        self.vote(me, term, "it campaigns itself", now, &mut actions);
+        let me = self.setup.me;
+        let term = self.choose_term();
+        self.cast_vote(me, term, "it campaigns itself", now, &mut actions);
 
-        let nonce = (self.start.draw)();
-        self.rounds.push(Round {
-            number: nonce,
+        let nonce = (self.setup.nonces)();
+        self.rounds.push(VoteRound {
+            nonce,
             slot: self.other_slot(),
-            reign: term,
-            stamped: now,
+            term,
+            started: now,
             votes: BTreeSet::from([me]),
             is_won: false,
         });
-        let request = Ask {
-            reign: term,
-            round: nonce,
-            priority: self.start.priority,
+        let request = VoteRequest {
+            term,
+            nonce,
+            priority: self.setup.priority,
         };
-        actions.push(Output::Tell(Message::Ask(request)));
+        actions.push(ElectorAction::Broadcast(ElectionMessage::RequestVote(
+            request,
+        )));
 
         // This node may be a majority by itself.
-        self.count(nonce, now, &mut actions);
+        self.count_votes(nonce, now, &mut actions);
         actions
     }
 
@@ -384,18 +404,18 @@ impl Guard {
     /// While the metadata server of its own term still runs, the node keeps that term, and nothing
     /// needs restoring. Otherwise it takes a new one, because two histories must never share a
     /// term.
-    fn wanted(&mut self) -> Reign {
-        let ballot_term = self.ballot.reign;
-        let voted_for_itself = self.ballot.to == Some(self.start.me);
-        if voted_for_itself && self.serves == Some(ballot_term) {
+    fn choose_term(&mut self) -> Term {
+        let ballot_term = self.ballot.term;
+        let voted_for_itself = self.ballot.voted_for == Some(self.setup.me);
+        if voted_for_itself && self.serving_term == Some(ballot_term) {
             return ballot_term;
         }
 
-        let term = match self.campaign {
+        let term = match self.campaign_term {
             Some(term) if term > ballot_term || (voted_for_itself && term == ballot_term) => term,
             _ => ballot_term.max(self.highest_term) + 1,
         };
-        self.campaign = Some(term);
+        self.campaign_term = Some(term);
         term
     }
 
@@ -404,35 +424,41 @@ impl Guard {
     ///
     /// Clients are admitted only when every possible majority includes a node with that history.
     /// The next Master then finds it, whatever fails.
-    pub fn restored(
+    pub fn on_metadata_restored(
         &mut self,
-        term: Reign,
+        term: Term,
         copies: &BTreeSet<MachineId>,
         now: Duration,
-    ) -> Vec<Output> {
-        if self.phase != Phase::Taker || self.ballot.reign != term || now >= self.open {
+    ) -> Vec<ElectorAction> {
+        if self.phase != ElectorPhase::TakingOver
+            || self.ballot.term != term
+            || now >= self.lease_expires
+        {
             return Vec::new();
         }
 
-        self.serves = Some(term);
-        if self.start.voters.is_majority_without(self.start.me, copies) {
+        self.serving_term = Some(term);
+        if self.setup.voters.is_majority_without(self.setup.me, copies) {
             return Vec::new();
         }
 
-        self.campaign = None;
-        self.enter(
-            Phase::Master,
+        self.campaign_term = None;
+        self.enter_phase(
+            ElectorPhase::Master,
             "the metadata is restored, and every majority knows of it",
             now,
         );
-        vec![Output::Admit(term)]
+        vec![ElectorAction::AdmitClients(term)]
     }
 
     /// Notes that a voter has refused because it has voted in `term`. That changes nothing yet: the
     /// answers of a majority may still arrive.
-    fn is_late(&mut self, term: Reign, now: Duration) {
-        if term >= self.ballot.reign && self.phase != Phase::Voter && self.late.is_none() {
-            self.late = Some(LaterTerm {
+    fn note_later_term(&mut self, term: Term, now: Duration) {
+        if term >= self.ballot.term
+            && self.phase != ElectorPhase::Voter
+            && self.later_term.is_none()
+        {
+            self.later_term = Some(LaterTerm {
                 term,
                 reported_at: now,
             });
@@ -440,51 +466,56 @@ impl Guard {
     }
 
     /// Gives up a term that a voter has moved past and no majority supports, and picks a later one.
-    fn give_up(&mut self, now: Duration, actions: &mut Vec<Output>) {
-        let Some(later) = self.late else { return };
-        let patience = self.start.timing.ask * 2;
-        if now < self.open || now.saturating_sub(later.reported_at) < patience {
+    fn abandon_lost_term(&mut self, now: Duration, actions: &mut Vec<ElectorAction>) {
+        let Some(later) = self.later_term else { return };
+        let patience = self.setup.timing.request_interval * 2;
+        if now < self.lease_expires || now.saturating_sub(later.reported_at) < patience {
             return;
         }
 
-        self.late = None;
-        self.end("a voter has moved on to a later term", now, actions);
+        self.later_term = None;
+        self.stop_serving("a voter has moved on to a later term", now, actions);
         // A delayed answer must not win the term that was given up.
         self.rounds.clear();
-        self.campaign = Some(later.term.max(self.ballot.reign).max(self.highest_term) + 1);
+        self.campaign_term = Some(later.term.max(self.ballot.term).max(self.highest_term) + 1);
     }
 
     /// Stops the metadata server or the restore, and becomes a voter. A candidate stays a
     /// candidate.
-    fn end(&mut self, reason: &'static str, now: Duration, actions: &mut Vec<Output>) {
-        let was_serving = self.serves.take().is_some();
-        if was_serving || self.phase == Phase::Taker {
-            actions.push(Output::End);
+    fn stop_serving(
+        &mut self,
+        reason: &'static str,
+        now: Duration,
+        actions: &mut Vec<ElectorAction>,
+    ) {
+        let was_serving = self.serving_term.take().is_some();
+        if was_serving || self.phase == ElectorPhase::TakingOver {
+            actions.push(ElectorAction::StopMetadataServer);
         }
-        if self.phase == Phase::Lapsed {
-            actions.push(Output::StartAddress);
+        if self.phase == ElectorPhase::LeaseExpired {
+            actions.push(ElectorAction::StartKeepalived);
         }
-        if self.phase != Phase::Candidate {
-            self.enter(Phase::Voter, reason, now);
+        if self.phase != ElectorPhase::Candidate {
+            self.enter_phase(ElectorPhase::Voter, reason, now);
         }
     }
 
-    fn enter(&mut self, phase: Phase, reason: &'static str, now: Duration) {
+    fn enter_phase(&mut self, phase: ElectorPhase, reason: &'static str, now: Duration) {
         if phase != self.phase {
-            self.record(Decision::PhaseChanged {
+            self.record(ElectionDecision::PhaseChanged {
                 from: self.phase,
                 to: phase,
-                term: self.ballot.reign,
+                term: self.ballot.term,
                 reason,
             });
         }
 
         self.phase = phase;
-        self.since = now;
+        self.phase_since = now;
         self.pre_vote = None;
-        if phase == Phase::Candidate {
-            self.campaign = None;
-            self.next_ask = now;
+        if phase == ElectorPhase::Candidate {
+            self.campaign_term = None;
+            self.next_request = now;
         }
     }
 }

@@ -8,18 +8,18 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::life::LIFE;
-use cias_platform::guests::config::{Config, Disks};
+use super::life::GUEST_LEASE;
+use cias_platform::guests::config::{DiskSharing, GuestConfig};
 use cias_site::{RestoreTime, Site};
 
 /// How long before its restore a local guest is frozen. It covers the watchdog, and the time that
 /// Proxmox VE takes to notice that a node is gone.
-const FREEZE_AHEAD: Duration = Duration::from_secs(90);
+const FREEZE_BEFORE_RESTORE: Duration = Duration::from_secs(90);
 
 /// What happens to a guest whose node has no lease. Ordered from the strictest to the loosest.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Handling {
+pub enum FencingClass {
     /// Frozen at once, because the Master may start the guest elsewhere.
     #[default]
     Movable,
@@ -32,20 +32,20 @@ pub enum Handling {
     Pinned,
 }
 
-impl Handling {
+impl FencingClass {
     /// Classifies a guest by its configuration. `local_grace` comes from [`local_grace`], and is
     /// `None` if local guests are never restored automatically.
-    pub fn of(guest: &Config, is_gateway: bool, local_grace: Option<Duration>) -> Self {
-        if guest.has_devices || guest.has_unfenceable_disk() {
+    pub fn of(guest: &GuestConfig, is_gateway: bool, local_grace: Option<Duration>) -> Self {
+        if guest.is_bound_to_node || guest.has_unfenceable_disk() {
             return Self::Pinned;
         }
-        if guest.disks != Disks::Local || is_gateway {
+        if guest.disk_sharing != DiskSharing::Local || is_gateway {
             return Self::Movable;
         }
 
         match local_grace {
             None => Self::Pinned,
-            Some(grace) if grace > LIFE => Self::Local,
+            Some(grace) if grace > GUEST_LEASE => Self::Local,
             Some(_) => Self::Movable,
         }
     }
@@ -54,31 +54,31 @@ impl Handling {
 /// How a node treats its guests when it has no lease.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Terms {
-    /// The class of each guest that is not [`Handling::Movable`].
-    pub guests: BTreeMap<u32, Handling>,
-    /// How long the [`Handling::Local`] guests keep running.
+pub struct FencingPolicy {
+    /// The class of each guest that is not [`FencingClass::Movable`].
+    pub guests: BTreeMap<u32, FencingClass>,
+    /// How long the [`FencingClass::Local`] guests keep running.
     pub local_grace: Duration,
     /// No guest is frozen at all: `guests.takeover` is "leave", or the whole site is in
     /// maintenance.
     pub is_exempt: bool,
 }
 
-impl Terms {
-    pub fn handling(&self, id: u32) -> Handling {
+impl FencingPolicy {
+    pub fn fencing_class(&self, id: u32) -> FencingClass {
         self.guests.get(&id).copied().unwrap_or_default()
     }
 
     /// The policy that freezes each guest as early as either `self` or `other` does.
     #[must_use]
     pub fn strictest(&self, other: &Self) -> Self {
-        let stricter = |id: &u32| (*id, self.handling(*id).min(other.handling(*id)));
+        let stricter = |id: &u32| (*id, self.fencing_class(*id).min(other.fencing_class(*id)));
         // A policy without a local guest says nothing about the grace period.
         let has_local = |policy: &&Self| {
             policy
                 .guests
                 .values()
-                .any(|class| *class == Handling::Local)
+                .any(|class| *class == FencingClass::Local)
         };
         let graces = [self, other]
             .into_iter()
@@ -97,8 +97,9 @@ impl Terms {
 /// not wait for `/etc/pve` or a disk. All times are those of `clock::monotonic`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Hosted {
-    pub terms: Terms,
+pub struct HostedGuests {
+    #[serde(rename = "terms")]
+    pub policy: FencingPolicy,
     /// When the node last had quorum in Proxmox VE, and owned the guests in the policy.
     pub quorate_at: Duration,
     pub is_site_in_maintenance: bool,
@@ -127,6 +128,8 @@ pub fn automatic_restore_delay(
 /// How long local guests may run without a lease if their restore is due after `restore_delay`.
 pub fn local_grace(restore_delay: Duration) -> Duration {
     // Clocks may differ by 2 %.
-    let grace = restore_delay.mul_f64(0.98).saturating_sub(FREEZE_AHEAD);
+    let grace = restore_delay
+        .mul_f64(0.98)
+        .saturating_sub(FREEZE_BEFORE_RESTORE);
     Duration::from_secs(grace.as_secs())
 }

@@ -11,9 +11,9 @@ pub const WITNESS_ID: MachineId = MachineId([0xff; 16]);
 
 /// The voters, each with the weight of its vote.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Voters(BTreeMap<MachineId, u8>);
+pub struct VoteWeights(BTreeMap<MachineId, u8>);
 
-impl Voters {
+impl VoteWeights {
     /// Every vote counts once, except that with exactly two voters the `founder`'s counts twice.
     /// The founder can then continue alone, and the other node never takes over by itself.
     pub fn new(voters: impl IntoIterator<Item = MachineId>, founder: MachineId) -> Self {
@@ -55,7 +55,7 @@ impl Voters {
         Self(weights)
     }
 
-    pub fn has(&self, id: MachineId) -> bool {
+    pub fn contains(&self, id: MachineId) -> bool {
         self.0.contains_key(&id)
     }
 
@@ -109,7 +109,7 @@ mod tests {
             (4, &[1, 2, 3], true),
             (3, &[1, 9], false),
         ] {
-            let voters = Voters::new((0..nodes).map(id), id(0));
+            let voters = VoteWeights::new((0..nodes).map(id), id(0));
             let present = present.iter().copied().map(id).collect();
             assert_eq!(
                 voters.is_majority(&present),
@@ -130,7 +130,7 @@ mod tests {
             (5, &[1], true),
             (5, &[1, 2], false),
         ] {
-            let voters = Voters::new((0..nodes).map(id), id(0));
+            let voters = VoteWeights::new((0..nodes).map(id), id(0));
             let copies = copies.iter().copied().map(id).collect();
             assert_eq!(
                 voters.is_majority_without(id(0), &copies),

@@ -11,33 +11,33 @@ use std::time::Duration;
 use anyhow::Result;
 use serde::{Deserialize, Serialize};
 
-use super::message::{Ballot, Message};
-use super::roster::Roster;
-use super::state::Phase;
-use super::timing::Timing;
-use crate::founder::frame::{Codec, VerifiedFrame};
-use crate::founder::{Draw, MachineId, Nonce};
-use crate::master::defect::Defect;
-use crate::master::life::Pulse;
-use crate::master::metadata::Mark;
+use super::message::{Ballot, ElectionMessage};
+use super::roster::VoterSet;
+use super::state::ElectorPhase;
+use super::timing::ElectorTiming;
+use crate::founder::frame::{FrameCodec, VerifiedFrame};
+use crate::founder::{MachineId, Nonce, NonceSource};
+use crate::master::defect::NodeDefect;
+use crate::master::life::Heartbeat;
+use crate::master::metadata::MetadataPosition;
 use cias_site::region::keyed_hash;
 
 /// The second local experimental Ethernet type. Agents do not listen to it, so agents of earlier
 /// releases do not count these frames as malformed.
-pub const ETHERTYPE: u16 = 0x88B6;
+pub const ELECTOR_ETHERTYPE: u16 = 0x88B6;
 
 /// The UDP port of the witness.
 pub const WITNESS_PORT: u16 = 9423;
 
 /// The kind in the frame header. The lower numbers belong to the founder's election.
-pub const KIND: u8 = 6;
+pub const FRAME_KIND: u8 = 6;
 
 /// The most frames of one sender that may be lost in a row. A larger gap means that it has
 /// restarted.
-const LOST: u64 = 1 << 16;
+const MAX_SEQUENCE_GAP: u64 = 1 << 16;
 
 /// Derives the key that signs these frames. It is all that a witness knows of the site.
-pub fn key(site_key: &str) -> Result<String> {
+pub fn derive_key(site_key: &str) -> Result<String> {
     let key = keyed_hash(site_key, "cias guard", b"")?;
     Ok(cias_host::hex::encode(key))
 }
@@ -45,38 +45,40 @@ pub fn key(site_key: &str) -> Result<String> {
 /// What every election message says about its sender.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Card {
+pub struct PeerStatus {
     /// The host name.
     pub name: String,
     /// The node's own address; a witness has none.
     pub address: Option<Ipv4Addr>,
-    pub phase: Phase,
+    pub phase: ElectorPhase,
     pub ballot: Ballot,
     /// The priority in keepalived. A node with 0 never becomes the Master.
     pub priority: u8,
     /// The history of the metadata on the node's own disk.
     pub history: u64,
     /// The latest position that the node knows the metadata to have reached.
-    pub mark: Mark,
+    #[serde(rename = "mark")]
+    pub position: MetadataPosition,
     /// The node has disks for a chunkserver.
     pub has_chunks: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub defect: Option<Defect>,
+    pub defect: Option<NodeDefect>,
     /// The node is shutting down, and gives its vote back.
     pub is_leaving: bool,
     /// Set as soon as a shutdown begins, long before `is_leaving`. Earlier releases neither write
     /// nor read this.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub halt: Option<Halt>,
+    #[serde(rename = "halt")]
+    pub shutdown: Option<ShutdownScope>,
     /// What keeps the node from becoming the Master. Earlier releases neither write nor read this.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub obstacle: Option<Obstacle>,
+    pub obstacle: Option<CampaignObstacle>,
 }
 
 /// What is shutting down.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Halt {
+pub enum ShutdownScope {
     /// This node: init has entered runlevel 0 or 6, or its services are being ended.
     Node,
     /// The whole site, as was announced on this node.
@@ -85,7 +87,7 @@ pub enum Halt {
 
 /// Why a voter does not request votes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Obstacle {
+pub enum CampaignObstacle {
     /// The node is a majority by itself, and has heard no other node since its boot.
     #[serde(rename = "boot")]
     WaitsForPeer,
@@ -94,7 +96,7 @@ pub enum Obstacle {
     CannotSave,
 }
 
-impl Obstacle {
+impl CampaignObstacle {
     /// The reason and the remedy, for a sentence about the node.
     pub fn explanation(self) -> &'static str {
         match self {
@@ -111,35 +113,41 @@ impl Obstacle {
 
 /// An election message, with its sender's status and voter set.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Letter {
-    pub card: Card,
+pub struct Envelope {
+    #[serde(rename = "card")]
+    pub status: PeerStatus,
     /// `None` until voting begins.
-    pub roster: Option<Roster>,
-    pub message: Message,
+    #[serde(rename = "roster")]
+    pub voter_set: Option<VoterSet>,
+    pub message: ElectionMessage,
 }
 
 /// A message about the guest lease.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Word {
+pub enum LeaseMessage {
     /// A node's heartbeat, with a fresh nonce.
-    Pulse(Nonce, Pulse),
+    #[serde(rename = "Pulse")]
+    Heartbeat(Nonce, Heartbeat),
     /// The Master echoes that nonce, which extends the node's guest lease.
-    GoOn(Nonce),
+    #[serde(rename = "GoOn")]
+    Grant(Nonce),
 }
 
 #[derive(Serialize, Deserialize)]
-enum Body {
-    Word(Word),
-    Letter(Box<Letter>),
+enum FramePayload {
+    #[serde(rename = "Word")]
+    Lease(LeaseMessage),
+    #[serde(rename = "Letter")]
+    Envelope(Box<Envelope>),
     Challenge(Nonce),
     Proof(Nonce),
 }
 
 /// The result of decoding a frame.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Heard {
-    Letter(MachineId, Box<Letter>),
-    Word(MachineId, Word),
+pub enum DecodedFrame {
+    Envelope(MachineId, Box<Envelope>),
+    Lease(MachineId, LeaseMessage),
     /// The handshake requires this frame to be sent back.
     Reply(Vec<u8>),
     /// The frame was invalid, meant for another machine, or needs no action.
@@ -159,63 +167,73 @@ struct PendingChallenge {
 }
 
 /// One participant's end of the channel.
-pub struct Wire {
-    codec: Codec,
+pub struct ElectorChannel {
+    codec: FrameCodec,
     me: MachineId,
-    draw: Draw,
+    nonces: NonceSource,
     /// The sequence number of the last frame sent.
-    sent: u64,
-    believed: BTreeMap<MachineId, LastFrame>,
+    sequence: u64,
+    trusted: BTreeMap<MachineId, LastFrame>,
     challenges: BTreeMap<MachineId, PendingChallenge>,
 }
 
-impl Wire {
-    /// `key` is the result of [`key`].
-    pub fn new(key: &str, me: MachineId, mut nonces: Draw) -> Result<Self> {
-        let codec = Codec::new(key)?;
+impl ElectorChannel {
+    /// `key` is the result of [`derive_key`].
+    pub fn new(key: &str, me: MachineId, mut nonces: NonceSource) -> Result<Self> {
+        let codec = FrameCodec::new(key)?;
         let sequence = nonces().0;
         Ok(Self {
             codec,
             me,
-            draw: nonces,
-            sent: sequence,
-            believed: BTreeMap::new(),
+            nonces,
+            sequence,
+            trusted: BTreeMap::new(),
             challenges: BTreeMap::new(),
         })
     }
 
     /// Encodes a frame for one participant, or for all if `to` is `None`.
-    pub fn write(&mut self, to: Option<MachineId>, envelope: Letter) -> Result<Vec<u8>> {
-        self.frame(to, &Body::Letter(Box::new(envelope)))
+    pub fn encode_envelope(
+        &mut self,
+        to: Option<MachineId>,
+        envelope: Envelope,
+    ) -> Result<Vec<u8>> {
+        self.encode(to, &FramePayload::Envelope(Box::new(envelope)))
     }
 
     /// Encodes a frame for one participant, or for all if `to` is `None`.
-    pub fn say(&mut self, to: Option<MachineId>, message: Word) -> Result<Vec<u8>> {
-        self.frame(to, &Body::Word(message))
+    pub fn encode_lease_message(
+        &mut self,
+        to: Option<MachineId>,
+        message: LeaseMessage,
+    ) -> Result<Vec<u8>> {
+        self.encode(to, &FramePayload::Lease(message))
     }
 
-    fn frame(&mut self, to: Option<MachineId>, payload: &Body) -> Result<Vec<u8>> {
-        self.sent = self.sent.wrapping_add(1);
+    fn encode(&mut self, to: Option<MachineId>, payload: &FramePayload) -> Result<Vec<u8>> {
+        self.sequence = self.sequence.wrapping_add(1);
         let json = serde_json::to_vec(&(to, payload))?;
-        self.codec.wrap(KIND, self.me, Nonce(self.sent), &json)
+        self.codec
+            .encode_raw(FRAME_KIND, self.me, Nonce(self.sequence), &json)
     }
 
     /// Verifies and decodes a frame. Bad input is no error, because anybody on the LAN can send it.
-    pub fn read(&mut self, bytes: &[u8], now: Duration) -> Result<Heard> {
+    pub fn decode(&mut self, bytes: &[u8], now: Duration) -> Result<DecodedFrame> {
         let Ok(VerifiedFrame {
-            kind: KIND,
+            kind: FRAME_KIND,
             from,
             nonce: Nonce(sequence),
             body,
         }) = self.codec.verify(bytes)
         else {
-            return Ok(Heard::Nothing);
+            return Ok(DecodedFrame::Nothing);
         };
-        let Ok((to, payload)) = serde_json::from_slice::<(Option<MachineId>, Body)>(body) else {
-            return Ok(Heard::Nothing);
+        let Ok((to, payload)) = serde_json::from_slice::<(Option<MachineId>, FramePayload)>(body)
+        else {
+            return Ok(DecodedFrame::Nothing);
         };
         if from == self.me || to.is_some_and(|to| to != self.me) {
-            return Ok(Heard::Nothing);
+            return Ok(DecodedFrame::Nothing);
         }
 
         self.challenges
@@ -224,93 +242,93 @@ impl Wire {
             sequence,
             received_at: now,
         };
-        let is_trusted = self.believed.get(&from).is_some_and(|last| {
+        let is_trusted = self.trusted.get(&from).is_some_and(|last| {
             is_recent(last.received_at, now)
-                && (1..LOST).contains(&sequence.wrapping_sub(last.sequence))
+                && (1..MAX_SEQUENCE_GAP).contains(&sequence.wrapping_sub(last.sequence))
         });
 
         let reply = match payload {
-            Body::Letter(envelope) if is_trusted => {
-                self.believed.insert(from, this_frame);
-                return Ok(Heard::Letter(from, envelope));
+            FramePayload::Envelope(envelope) if is_trusted => {
+                self.trusted.insert(from, this_frame);
+                return Ok(DecodedFrame::Envelope(from, envelope));
             }
-            Body::Word(message) if is_trusted => {
-                self.believed.insert(from, this_frame);
-                return Ok(Heard::Word(from, message));
+            FramePayload::Lease(message) if is_trusted => {
+                self.trusted.insert(from, this_frame);
+                return Ok(DecodedFrame::Lease(from, message));
             }
-            Body::Letter(_) | Body::Word(_) => {
+            FramePayload::Envelope(_) | FramePayload::Lease(_) => {
                 let fresh = PendingChallenge {
-                    nonce: (self.draw)(),
+                    nonce: (self.nonces)(),
                     created_at: now,
                 };
-                Body::Challenge(self.challenges.entry(from).or_insert(fresh).nonce)
+                FramePayload::Challenge(self.challenges.entry(from).or_insert(fresh).nonce)
             }
-            Body::Challenge(nonce) => Body::Proof(nonce),
-            Body::Proof(echoed) => {
+            FramePayload::Challenge(nonce) => FramePayload::Proof(nonce),
+            FramePayload::Proof(echoed) => {
                 let expected = self.challenges.get(&from).map(|challenge| challenge.nonce);
                 if expected == Some(echoed) {
                     self.challenges.remove(&from);
-                    self.believed.insert(from, this_frame);
+                    self.trusted.insert(from, this_frame);
                 }
-                return Ok(Heard::Nothing);
+                return Ok(DecodedFrame::Nothing);
             }
         };
-        self.frame(Some(from), &reply).map(Heard::Reply)
+        self.encode(Some(from), &reply).map(DecodedFrame::Reply)
     }
 }
 
 fn is_recent(time: Duration, now: Duration) -> bool {
-    now.saturating_sub(time) < Timing::default().silent
+    now.saturating_sub(time) < ElectorTiming::default().peer_timeout
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::message::Ask;
+    use super::super::message::VoteRequest;
     use super::super::roster;
-    use super::super::voters::Voters;
+    use super::super::voters::VoteWeights;
     use super::*;
 
     const NOW: Duration = Duration::ZERO;
 
-    fn wire(number: u8, digit: &str) -> Wire {
-        Wire::new(
+    fn wire(number: u8, digit: &str) -> ElectorChannel {
+        ElectorChannel::new(
             &digit.repeat(64),
             MachineId([number; 16]),
-            crate::founder::nonces().unwrap(),
+            crate::founder::random_nonces().unwrap(),
         )
         .unwrap()
     }
 
-    fn hello(wire: &mut Wire) -> Vec<u8> {
-        wire.write(
+    fn hello(wire: &mut ElectorChannel) -> Vec<u8> {
+        wire.encode_envelope(
             None,
-            Letter {
-                card: Card::default(),
-                roster: None,
-                message: Message::Hello,
+            Envelope {
+                status: PeerStatus::default(),
+                voter_set: None,
+                message: ElectionMessage::Hello,
             },
         )
         .unwrap()
     }
 
-    fn reply(wire: &mut Wire, frame: &[u8]) -> Vec<u8> {
-        let Heard::Reply(reply) = wire.read(frame, NOW).unwrap() else {
+    fn reply(wire: &mut ElectorChannel, frame: &[u8]) -> Vec<u8> {
+        let DecodedFrame::Reply(reply) = wire.decode(frame, NOW).unwrap() else {
             panic!("no reply")
         };
         reply
     }
 
     #[test]
-    fn a_recording_is_not_believed() {
+    fn replayed_frames_are_not_trusted() {
         let mut master = wire(1, "a");
         let mut voter = wire(2, "a");
-        let accepts = |wire: &mut Wire, frame: &[u8], now| {
-            matches!(wire.read(frame, now).unwrap(), Heard::Letter(..))
+        let accepts = |wire: &mut ElectorChannel, frame: &[u8], now| {
+            matches!(wire.decode(frame, now).unwrap(), DecodedFrame::Envelope(..))
         };
 
         let challenge = reply(&mut voter, &hello(&mut master));
         let proof = reply(&mut master, &challenge);
-        voter.read(&proof, NOW).unwrap();
+        voter.decode(&proof, NOW).unwrap();
 
         let first = hello(&mut master);
         let held_back = hello(&mut master);
@@ -328,58 +346,58 @@ mod tests {
     #[test]
     fn another_key_gets_no_answer() {
         assert_eq!(
-            wire(2, "a").read(&hello(&mut wire(1, "b")), NOW).unwrap(),
-            Heard::Nothing
+            wire(2, "a").decode(&hello(&mut wire(1, "b")), NOW).unwrap(),
+            DecodedFrame::Nothing
         );
     }
 
     #[test]
-    fn the_longest_letter_fits_into_one_packet() {
+    fn the_longest_envelope_fits_into_one_packet() {
         let id = MachineId([0; 16]);
         let most = u64::MAX;
-        let voters = Voters::new(
+        let voters = VoteWeights::new(
             (0..)
-                .take(roster::MOST + 1)
+                .take(roster::MAX_VOTERS + 1)
                 .map(|number| MachineId([number; 16])),
             id,
         );
-        let card = Card {
+        let card = PeerStatus {
             name: "n".repeat(63),
             address: Some(Ipv4Addr::BROADCAST),
-            phase: Phase::Candidate,
+            phase: ElectorPhase::Candidate,
             ballot: Ballot {
-                reign: most,
-                to: Some(id),
+                term: most,
+                voted_for: Some(id),
             },
             priority: 254,
             history: most,
-            mark: Mark {
+            position: MetadataPosition {
                 history: most,
                 version: most,
             },
-            halt: Some(Halt::Node),
-            obstacle: Some(Obstacle::CannotSave),
-            defect: Some(Defect::DiskFull),
-            ..Card::default()
+            shutdown: Some(ShutdownScope::Node),
+            obstacle: Some(CampaignObstacle::CannotSave),
+            defect: Some(NodeDefect::DiskFull),
+            ..PeerStatus::default()
         };
-        let roster = Some(Roster {
-            cluster: u32::MAX,
+        let roster = Some(VoterSet {
+            cluster_id: u32::MAX,
             version: (most, most),
             founder: id,
             voters,
             is_forced: false,
         });
-        let message = Message::Ask(Ask {
-            reign: most,
-            round: Nonce(most),
+        let message = ElectionMessage::RequestVote(VoteRequest {
+            term: most,
+            nonce: Nonce(most),
             priority: 254,
         });
         let length = wire(1, "a")
-            .write(
+            .encode_envelope(
                 Some(id),
-                Letter {
-                    card,
-                    roster,
+                Envelope {
+                    status: card,
+                    voter_set: roster,
                     message,
                 },
             )
@@ -389,16 +407,22 @@ mod tests {
 
         let guests = (0..u32::MAX)
             .rev()
-            .take(crate::master::life::MOST)
+            .take(crate::master::life::MAX_GUESTS_PER_HEARTBEAT)
             .collect();
-        let pulse = Word::Pulse(
+        let pulse = LeaseMessage::Heartbeat(
             Nonce(most),
-            Pulse {
+            Heartbeat {
                 guests,
-                memory: most,
-                ..Pulse::default()
+                memory_mib: most,
+                ..Heartbeat::default()
             },
         );
-        assert!(wire(1, "a").say(None, pulse).unwrap().len() <= 1472);
+        assert!(
+            wire(1, "a")
+                .encode_lease_message(None, pulse)
+                .unwrap()
+                .len()
+                <= 1472
+        );
     }
 }

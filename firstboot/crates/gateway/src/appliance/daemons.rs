@@ -7,21 +7,21 @@ use anyhow::Result;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
-use crate::RUN;
-use crate::render::{DNSMASQ, HAPROXY, Network};
-use crate::schema::Tls;
+use crate::RUNTIME_DIR;
+use crate::render::{DNSMASQ_CONF, HAPROXY_CONF, NetworkPlan};
+use crate::schema::TlsMode;
 use cias_host::files;
 use cias_host::runner::Command;
 use cias_host::system::{Sysroot, System};
 use cias_host::wait::Wait;
 
-const PROXY: &str = "haproxy";
-const NAMES: &str = "dnsmasq";
+const HAPROXY_PROGRAM: &str = "haproxy";
+const DNSMASQ_PROGRAM: &str = "dnsmasq";
 const OPENSSL: &str = "openssl";
 
 /// The gateway's own certificate and key. It is also used while the administrator's directory is
 /// empty, as in a new image, so that a missing certificate cannot keep the whole gateway down.
-const SELFSIGNED: &str = "/etc/cias-router/selfsigned.pem";
+const SELF_SIGNED_CERTIFICATE: &str = "/etc/cias-router/selfsigned.pem";
 
 const CERTIFICATES_DIR: &str = "/etc/cias-router/certs";
 
@@ -29,12 +29,12 @@ const CERTIFICATES_DIR: &str = "/etc/cias-router/certs";
 const EXIT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Creates the files that the configurations in `directory` refer to, and has both daemons check them.
-pub fn check(system: &System, directory: &str, network: &Network) -> Result<()> {
+pub fn prepare_and_check(system: &System, directory: &str, network: &NetworkPlan) -> Result<()> {
     let root = &system.root;
-    files::make_folder(&root.path("/var/lib/cias-router"), 0o755)?;
-    files::make_folder(&root.path(CERTIFICATES_DIR), 0o700)?;
+    files::create_dir(&root.path("/var/lib/cias-router"), 0o755)?;
+    files::create_dir(&root.path(CERTIFICATES_DIR), 0o700)?;
 
-    if network.tls != Tls::Off && !root.has(SELFSIGNED) {
+    if network.tls != TlsMode::Off && !root.exists(SELF_SIGNED_CERTIFICATE) {
         let command = Command::new(OPENSSL)
             .args([
                 "req",
@@ -56,33 +56,33 @@ pub fn check(system: &System, directory: &str, network: &Network) -> Result<()> 
             ])
             .arg(format!("subjectAltName=DNS:{}", network.name));
         files::write(
-            &root.path(SELFSIGNED),
+            &root.path(SELF_SIGNED_CERTIFICATE),
             system.runner.run(&command)?.stdout,
             0o600,
         )?;
     }
-    if network.tls == Tls::Dir && root.names(CERTIFICATES_DIR).is_empty() {
+    if network.tls == TlsMode::Dir && root.list_dir(CERTIFICATES_DIR).is_empty() {
         log::warn!(
             "proxy.tls: {CERTIFICATES_DIR} of the gateway is empty, so HTTPS has a self-signed certificate"
         );
     }
 
-    system.runner.run(&Command::new(PROXY).args([
+    system.runner.run(&Command::new(HAPROXY_PROGRAM).args([
         "-c",
         "-f",
-        &format!("{directory}/{HAPROXY}"),
+        &format!("{directory}/{HAPROXY_CONF}"),
     ]))?;
-    system.runner.run(&Command::new(NAMES).args([
+    system.runner.run(&Command::new(DNSMASQ_PROGRAM).args([
         "--test",
         "-C",
-        &format!("{directory}/{DNSMASQ}"),
+        &format!("{directory}/{DNSMASQ_CONF}"),
     ]))?;
     Ok(())
 }
 
 /// Whether either daemon has died.
-pub fn is_missing(root: &Sysroot) -> bool {
-    running(root, PROXY).is_none() || running(root, NAMES).is_none()
+pub fn has_any_died(root: &Sysroot) -> bool {
+    running_pid(root, HAPROXY_PROGRAM).is_none() || running_pid(root, DNSMASQ_PROGRAM).is_none()
 }
 
 /// Starts or reloads both daemons with the configurations in `directory`.
@@ -90,34 +90,34 @@ pub fn reload(system: &System, directory: &str) -> Result<()> {
     let root = &system.root;
 
     // dnsmasq reads its file only at start. It runs on a copy, which therefore shows what it has read.
-    let wanted = root.text(&format!("{directory}/{DNSMASQ}"))?;
-    let copy = format!("{RUN}/{DNSMASQ}");
-    if !files::is(&root.path(&copy), &wanted, 0o644) {
-        end(system, NAMES)?;
+    let wanted = root.read_text(&format!("{directory}/{DNSMASQ_CONF}"))?;
+    let copy = format!("{RUNTIME_DIR}/{DNSMASQ_CONF}");
+    if !files::has_content(&root.path(&copy), &wanted, 0o644) {
+        terminate(system, DNSMASQ_PROGRAM)?;
         files::write(&root.path(&copy), wanted, 0o644)?;
     }
 
-    if running(root, NAMES).is_none() {
-        system.runner.run(&Command::new(NAMES).args([
+    if running_pid(root, DNSMASQ_PROGRAM).is_none() {
+        system.runner.run(&Command::new(DNSMASQ_PROGRAM).args([
             "-C",
             &copy,
             "-x",
-            &format!("{RUN}/{NAMES}.pid"),
+            &format!("{RUNTIME_DIR}/{DNSMASQ_PROGRAM}.pid"),
         ]))?;
     }
 
-    let command = Command::new(PROXY).args([
+    let command = Command::new(HAPROXY_PROGRAM).args([
         "-D",
         "-f",
-        &format!("{directory}/{HAPROXY}"),
+        &format!("{directory}/{HAPROXY_CONF}"),
         "-p",
-        &format!("{RUN}/{PROXY}.pid"),
+        &format!("{RUNTIME_DIR}/{HAPROXY_PROGRAM}.pid"),
     ]);
     // The old process hands over its listeners, and exits after its last session.
-    let command = match running(root, PROXY) {
+    let command = match running_pid(root, HAPROXY_PROGRAM) {
         Some(old) => command.args([
             "-x",
-            &format!("{RUN}/{PROXY}.sock"),
+            &format!("{RUNTIME_DIR}/{HAPROXY_PROGRAM}.sock"),
             "-sf",
             &old.to_string(),
         ]),
@@ -128,19 +128,19 @@ pub fn reload(system: &System, directory: &str) -> Result<()> {
 }
 
 pub fn stop(system: &System) -> Result<()> {
-    end(system, PROXY)?;
-    end(system, NAMES)
+    terminate(system, HAPROXY_PROGRAM)?;
+    terminate(system, DNSMASQ_PROGRAM)
 }
 
-fn end(system: &System, name: &str) -> Result<()> {
-    let Some(pid) = running(&system.root, name) else {
+fn terminate(system: &System, name: &str) -> Result<()> {
+    let Some(pid) = running_pid(&system.root, name) else {
         return Ok(());
     };
 
     for signal in [Signal::SIGTERM, Signal::SIGKILL] {
         // This fails if the process has just exited by itself.
         let _ = kill(pid, signal);
-        let is_gone = || Ok(running(&system.root, name).is_none());
+        let is_gone = || Ok(running_pid(&system.root, name).is_none());
         if Wait::fast(system.runner, EXIT_TIMEOUT).until(is_gone)? {
             return Ok(());
         }
@@ -149,9 +149,12 @@ fn end(system: &System, name: &str) -> Result<()> {
 }
 
 /// The daemon's process id, unless it has exited or is a zombie.
-fn running(root: &Sysroot, name: &str) -> Option<Pid> {
-    let pid: i32 = root.attribute(&format!("{RUN}/{name}.pid"))?.parse().ok()?;
-    let status = root.attribute(&format!("/proc/{pid}/stat"))?;
+fn running_pid(root: &Sysroot, name: &str) -> Option<Pid> {
+    let pid: i32 = root
+        .read_trimmed(&format!("{RUNTIME_DIR}/{name}.pid"))?
+        .parse()
+        .ok()?;
+    let status = root.read_trimmed(&format!("/proc/{pid}/stat"))?;
     let state = status.split_once(&format!(" ({name}) "))?.1;
     (!state.starts_with('Z')).then_some(Pid::from_raw(pid))
 }

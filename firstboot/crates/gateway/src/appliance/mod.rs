@@ -15,34 +15,34 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 
-use super::render::{NETWORK, NFTABLES, Network, Rendered};
-use super::shelf::{Shelf, Stamp, Version};
-use super::store::{Handover, NAME};
-use super::wire::{Ask, Master};
-use super::{RUN, copy, load, probe, turn};
+use super::render::{NETWORK_JSON, NFTABLES_CONF, NetworkPlan, RenderedFiles};
+use super::shelf::{ConfigVersion, VersionId, VersionStore};
+use super::store::{Handover, ROUTER_TOML};
+use super::wire::{GatewayRequest, MasterClient};
+use super::{RUNTIME_DIR, copy, load, lock, probe};
 use cias_host::files;
-use cias_host::outcome::Class;
+use cias_host::outcome::ErrorClass;
 use cias_host::runner::Command;
 use cias_host::system::{Sysroot, System};
 use cias_host::wait::Wait;
 
 /// An empty file that marks the gateway's image. Without it, the network is never touched.
-pub const MARK: &str = "/etc/cias-router/appliance";
+pub const APPLIANCE_MARKER: &str = "/etc/cias-router/appliance";
 
-const FOLDER: &str = "/etc/cias-router";
-const CURRENT: &str = "/etc/cias-router/current";
+const CONFIG_DIR: &str = "/etc/cias-router";
+const CURRENT_LINK: &str = "/etc/cias-router/current";
 
 /// Exists while the running programs use the configuration in `current`.
-const WHOLE: &str = "/run/cias-router/whole";
+const IN_SYNC_MARKER: &str = "/run/cias-router/whole";
 
 /// The appliance runs Debian 12, so this is not in the table of a node's programs.
 const NFT: &str = "nft";
 
 /// How long the programs may take to answer after a switch, even on an emulated CPU.
-const SELF_TEST: Duration = Duration::from_secs(30);
+const SELF_TEST_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// How long the Master may be unreachable after a switch.
-const MASTER_TEST: Duration = Duration::from_secs(5);
+const MASTER_TEST_TIMEOUT: Duration = Duration::from_secs(5);
 
 const TEST_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -51,113 +51,121 @@ const MANY_MACHINES: usize = 5000;
 
 /// A version failed, and the previous one is still active.
 #[derive(Debug)]
-pub struct NotInForce(pub String);
+pub struct ActivationFailed(pub String);
 
-impl fmt::Display for NotInForce {
+impl fmt::Display for ActivationFailed {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         out.write_str(&self.0)
     }
 }
 
-impl std::error::Error for NotInForce {}
+impl std::error::Error for ActivationFailed {}
 
 /// Whether this machine is the appliance.
-pub fn is_here(root: &Sysroot) -> bool {
-    root.is_machine() && root.has(MARK)
+pub fn is_appliance(root: &Sysroot) -> bool {
+    root.is_real() && root.exists(APPLIANCE_MARKER)
 }
 
-fn needs_appliance(root: &Sysroot) -> Result<()> {
-    if is_here(root) {
+fn require_appliance(root: &Sysroot) -> Result<()> {
+    if is_appliance(root) {
         return Ok(());
     }
-    Err(Class::Refused.error(format!(
-        "found no {MARK}, wanted the gateway's own machine: this would replace the addresses and the firewall"
+    Err(ErrorClass::Refused.error(format!(
+        "found no {APPLIANCE_MARKER}, wanted the gateway's own machine: this would replace the addresses and the firewall"
     )))
 }
 
 /// The active version.
-pub(super) fn current(root: &Sysroot) -> Option<Version> {
-    root.json(&format!("{CURRENT}/version.json"))
+pub(super) fn active_version(root: &Sysroot) -> Option<ConfigVersion> {
+    root.read_json(&format!("{CURRENT_LINK}/version.json"))
 }
 
 /// The id of the active version, which is cheaper to read than its text.
-pub(super) fn stamp(root: &Sysroot) -> Stamp {
-    root.json(&format!("{CURRENT}/stamp.json"))
+pub(super) fn active_version_id(root: &Sysroot) -> VersionId {
+    root.read_json(&format!("{CURRENT_LINK}/stamp.json"))
         .unwrap_or_default()
 }
 
-fn network_of(root: &Sysroot, directory: &str) -> Result<Network> {
-    root.json(&format!("{directory}/{NETWORK}"))
-        .with_context(|| format!("reading {directory}/{NETWORK}"))
+fn read_network_plan(root: &Sysroot, directory: &str) -> Result<NetworkPlan> {
+    root.read_json(&format!("{directory}/{NETWORK_JSON}"))
+        .with_context(|| format!("reading {directory}/{NETWORK_JSON}"))
 }
 
 /// The Master that has adopted this appliance.
-pub(super) fn master(root: &Sysroot) -> Option<Master> {
-    Some(Master {
-        address: network_of(root, CURRENT).ok()?.master,
-        key: Shelf::own(root).key()?,
+pub(super) fn adopting_master(root: &Sysroot) -> Option<MasterClient> {
+    Some(MasterClient {
+        address: read_network_plan(root, CURRENT_LINK).ok()?.master,
+        key: VersionStore::local(root).key()?,
     })
 }
 
 /// Reads a key and a version, as [`super::store::handover`] writes them, and follows that Master from
 /// now on. A newer version from the same Master is kept. Returns the active version's number.
 pub fn adopt(system: &System, input: impl Read) -> Result<u64> {
-    needs_appliance(&system.root)?;
+    require_appliance(&system.root)?;
     // The parser's message could quote the key.
     let Handover { key, version } = serde_json::from_reader(std::io::BufReader::new(input))
         .map_err(|_| {
-            Class::BadInput.error(
+            ErrorClass::BadInput.error(
                 "found something else on standard input, wanted the key and version of a Master",
             )
         })?;
 
-    let _lock = turn(&system.root, "apply")?;
-    let shelf = Shelf::own(&system.root);
-    let active = stamp(&system.root);
+    let _lock = lock(&system.root, "apply")?;
+    let shelf = VersionStore::local(&system.root);
+    let active = active_version_id(&system.root);
     if shelf.key().as_ref() != Some(&key) || active.number < version.number {
-        switch(system, &version, None)?;
+        switch_to(system, &version, None)?;
         shelf.set_key(&key)?;
-        finish(&system.root)?;
-    } else if !system.root.has(WHOLE) {
-        restore(system)?;
+        record_active(&system.root)?;
+    } else if !system.root.exists(IN_SYNC_MARKER) {
+        restore_current(system)?;
     }
-    Ok(stamp(&system.root).number)
+    Ok(active_version_id(&system.root).number)
 }
 
-/// Activates `version`, or fails with [`NotInForce`]. A version that cuts the appliance off from
+/// Activates `version`, or fails with [`ActivationFailed`]. A version that cuts the appliance off from
 /// `master` fails too, because nobody could roll it back.
-pub(super) fn put_in_force(
+pub(super) fn activate_version(
     system: &System,
-    version: &Version,
-    master: Option<&Master>,
+    version: &ConfigVersion,
+    master: Option<&MasterClient>,
 ) -> Result<()> {
-    needs_appliance(&system.root)?;
-    let _lock = turn(&system.root, "apply")?;
-    if version.number <= stamp(&system.root).number {
+    require_appliance(&system.root)?;
+    let _lock = lock(&system.root, "apply")?;
+    if version.number <= active_version_id(&system.root).number {
         return Ok(());
     }
 
-    switch(system, version, master)?;
-    finish(&system.root)
+    switch_to(system, version, master)?;
+    record_active(&system.root)
 }
 
 /// Activates the current version again.
-pub(super) fn again(system: &System) -> Result<()> {
-    let _lock = turn(&system.root, "apply")?;
-    daemons::check(system, CURRENT, &network_of(&system.root, CURRENT)?)?;
-    restore(system)
+pub(super) fn reactivate(system: &System) -> Result<()> {
+    let _lock = lock(&system.root, "apply")?;
+    daemons::prepare_and_check(
+        system,
+        CURRENT_LINK,
+        &read_network_plan(&system.root, CURRENT_LINK)?,
+    )?;
+    restore_current(system)
 }
 
-fn switch(system: &System, version: &Version, master: Option<&Master>) -> Result<()> {
+fn switch_to(
+    system: &System,
+    version: &ConfigVersion,
+    master: Option<&MasterClient>,
+) -> Result<()> {
     let root = &system.root;
-    let name = if root.link_name(CURRENT).as_deref() == Some("a") {
+    let name = if root.link_target_name(CURRENT_LINK).as_deref() == Some("a") {
         "rendered/b"
     } else {
         "rendered/a"
     };
-    let directory = format!("{FOLDER}/{name}");
-    let failed = |error: anyhow::Error, outcome: &str| match Class::of(&error) {
-        Class::Failed => NotInForce(format!(
+    let directory = format!("{CONFIG_DIR}/{name}");
+    let failed = |error: anyhow::Error, outcome: &str| match ErrorClass::of(&error) {
+        ErrorClass::Failed => ActivationFailed(format!(
             "version {} failed, {outcome}: {error:#}",
             version.number
         ))
@@ -165,20 +173,20 @@ fn switch(system: &System, version: &Version, master: Option<&Master>) -> Result
         _ => error,
     };
 
-    let network = prepare(system, version, &directory)
+    let network = render_and_check(system, version, &directory)
         .map_err(|error| failed(error, "and nothing was changed"))?;
 
-    files::remove(&root.path(WHOLE))?;
-    let switched = activate(system, &directory, &network)
+    files::remove(&root.path(IN_SYNC_MARKER))?;
+    let switched = start_programs(system, &directory, &network)
         .and_then(|()| test_master(system, master))
         .and_then(|()| point_current_at(root, name));
     let Err(error) = switched else { return Ok(()) };
 
-    if !root.has(CURRENT) {
+    if !root.exists(CURRENT_LINK) {
         daemons::stop(system)?;
         return Err(failed(error, "and none is in force"));
     }
-    restore(system).with_context(|| {
+    restore_current(system).with_context(|| {
         format!(
             "going back after version {} failed ({error:#})",
             version.number
@@ -186,36 +194,43 @@ fn switch(system: &System, version: &Version, master: Option<&Master>) -> Result
     })?;
     Err(failed(
         error,
-        &format!("and version {} is in force again", stamp(root).number),
+        &format!(
+            "and version {} is in force again",
+            active_version_id(root).number
+        ),
     ))
 }
 
-fn test_master(system: &System, master: Option<&Master>) -> Result<()> {
+fn test_master(system: &System, master: Option<&MasterClient>) -> Result<()> {
     let Some(master) = master else { return Ok(()) };
     let ask = || {
         master
-            .ask::<serde_json::Value>(&Ask::Progress)
+            .request::<serde_json::Value>(&GatewayRequest::Progress)
             .map(|_progress| ())
     };
 
     // Drop the class "try later": it is the version that has failed, not the moment that is wrong.
-    soon(system, MASTER_TEST, ask).map_err(|error| anyhow::anyhow!("{error:#}"))
+    retry_test(system, MASTER_TEST_TIMEOUT, ask).map_err(|error| anyhow::anyhow!("{error:#}"))
 }
 
 /// Replaces the link `current` atomically.
 fn point_current_at(root: &Sysroot, target: &str) -> Result<()> {
-    let link = root.path(CURRENT).with_extension("new");
+    let link = root.path(CURRENT_LINK).with_extension("new");
     files::remove(&link)?;
     files::symlink(&link, target)?;
-    files::rename(&link, &root.path(CURRENT))
+    files::rename(&link, &root.path(CURRENT_LINK))
 }
 
 /// Renders `version` into `directory`, and has each program check its file.
-fn prepare(system: &System, version: &Version, directory: &str) -> Result<Network> {
-    let router = load::load(NAME, &version.text)?.router;
+fn render_and_check(
+    system: &System,
+    version: &ConfigVersion,
+    directory: &str,
+) -> Result<NetworkPlan> {
+    let router = load::load(ROUTER_TOML, &version.text)?.router;
     if router.site.is_zentyal {
-        return Err(Class::BadInput.error(format!(
-            "{NAME}: site.mode: found zentyal3, wanted appliance here"
+        return Err(ErrorClass::BadInput.error(format!(
+            "{ROUTER_TOML}: site.mode: found zentyal3, wanted appliance here"
         )));
     }
 
@@ -226,7 +241,7 @@ fn prepare(system: &System, version: &Version, directory: &str) -> Result<Networ
         );
     }
 
-    let mut rendered = Rendered::of(&router)?;
+    let mut rendered = RenderedFiles::of(&router)?;
     // A large site takes much memory, so free each stage as soon as the next one has it.
     drop(router);
     rendered
@@ -234,50 +249,50 @@ fn prepare(system: &System, version: &Version, directory: &str) -> Result<Networ
         .insert("version.json", serde_json::to_string(version)?);
     rendered
         .0
-        .insert("stamp.json", serde_json::to_string(&version.stamp())?);
+        .insert("stamp.json", serde_json::to_string(&version.id())?);
 
     let path = system.root.path(directory);
-    files::remove_folder(&path)?;
+    files::remove_dir_all(&path)?;
     rendered.write(&path)?;
     drop(rendered);
-    files::sync_folder_of(&path)?;
+    files::sync_parent_dir(&path)?;
 
-    let network = network_of(&system.root, directory)?;
-    network::check(&[&network.lan, &network.wan])?;
+    let network = read_network_plan(&system.root, directory)?;
+    network::require_nics(&[&network.lan, &network.wan])?;
     system
         .runner
-        .run(&nft().args(["-c", "-f", &format!("{directory}/{NFTABLES}")]))?;
-    daemons::check(system, directory, &network)?;
+        .run(&nft().args(["-c", "-f", &format!("{directory}/{NFTABLES_CONF}")]))?;
+    daemons::prepare_and_check(system, directory, &network)?;
     Ok(network)
 }
 
 fn nft() -> Command {
-    Command::new(NFT).limit(Duration::from_mins(10))
+    Command::new(NFT).timeout(Duration::from_mins(10))
 }
 
 /// Configures the firewall, the NICs and the daemons from `directory`, and tests them.
-fn activate(system: &System, directory: &str, network: &Network) -> Result<()> {
+fn start_programs(system: &System, directory: &str, network: &NetworkPlan) -> Result<()> {
     // Load the firewall first, so that no address is ever unprotected.
     system
         .runner
-        .run(&nft().args(["-f", &format!("{directory}/{NFTABLES}")]))?;
-    network::route(system, network)?;
+        .run(&nft().args(["-f", &format!("{directory}/{NFTABLES_CONF}")]))?;
+    network::configure_routing(system, network)?;
     daemons::reload(system, directory)?;
 
     let own_address = network.lan.addresses[0];
-    soon(system, SELF_TEST, || {
-        let found = probe::dns(own_address, &network.name)?;
+    retry_test(system, SELF_TEST_TIMEOUT, || {
+        let found = probe::resolve(own_address, &network.name)?;
         anyhow::ensure!(
             found == own_address,
             "the DNS gives {found} for {}",
             network.name
         );
-        probe::proxy(own_address, network.http_port)
+        probe::check_proxy(own_address, network.http_port)
     })
 }
 
 /// Repeats `test` until it passes. After `timeout`, returns its last error.
-fn soon(system: &System, timeout: Duration, test: impl Fn() -> Result<()>) -> Result<()> {
+fn retry_test(system: &System, timeout: Duration, test: impl Fn() -> Result<()>) -> Result<()> {
     let mut result = Ok(());
     Wait::new(system.runner, timeout)
         .every(TEST_INTERVAL)
@@ -289,21 +304,26 @@ fn soon(system: &System, timeout: Duration, test: impl Fn() -> Result<()>) -> Re
 }
 
 /// Brings the running programs back to the current version.
-fn restore(system: &System) -> Result<()> {
-    files::remove(&system.root.path(WHOLE))?;
-    activate(system, CURRENT, &network_of(&system.root, CURRENT)?)?;
-    finish(&system.root)
+fn restore_current(system: &System) -> Result<()> {
+    files::remove(&system.root.path(IN_SYNC_MARKER))?;
+    start_programs(
+        system,
+        CURRENT_LINK,
+        &read_network_plan(&system.root, CURRENT_LINK)?,
+    )?;
+    record_active(&system.root)
 }
 
 /// Stores the current version, which is now running, and marks the programs as in sync with it.
-fn finish(root: &Sysroot) -> Result<()> {
-    let version = current(root).with_context(|| format!("reading {CURRENT}/version.json"))?;
-    let shelf = Shelf::own(root);
+fn record_active(root: &Sysroot) -> Result<()> {
+    let version =
+        active_version(root).with_context(|| format!("reading {CURRENT_LINK}/version.json"))?;
+    let shelf = VersionStore::local(root);
     if shelf.get(version.number).ok().as_ref() != Some(&version) {
         shelf.put(&version)?;
     }
 
     copy::refresh(root)?;
-    files::make_folder(&root.path(RUN), 0o755)?;
-    files::write(&root.path(WHOLE), "", 0o644)
+    files::create_dir(&root.path(RUNTIME_DIR), 0o755)?;
+    files::write(&root.path(IN_SYNC_MARKER), "", 0o644)
 }

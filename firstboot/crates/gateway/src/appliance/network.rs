@@ -4,7 +4,7 @@ use std::fmt::Write;
 
 use anyhow::Result;
 
-use crate::render::{Card, Network};
+use crate::render::{NetworkPlan, NicPlan};
 use cias_host::runner::Command;
 use cias_host::system::System;
 use cias_host::{files, port};
@@ -12,7 +12,7 @@ use cias_host::{files, port};
 /// Both NICs may be on one segment. Each must then answer ARP only for its own addresses, and accept
 /// only traffic that it would route back. A NIC announces itself when it comes up, as it does on
 /// another node after a failover. Removing an address must not remove the others of its network.
-const OF_CARDS: [(&str, &str); 7] = [
+const NIC_SYSCTLS: [(&str, &str); 7] = [
     ("arp_ignore", "1"),
     ("arp_announce", "2"),
     ("arp_notify", "1"),
@@ -23,7 +23,7 @@ const OF_CARDS: [(&str, &str); 7] = [
 ];
 
 /// Fails unless all these NICs exist.
-pub fn check(nics: &[&Card]) -> Result<()> {
+pub fn require_nics(nics: &[&NicPlan]) -> Result<()> {
     for nic in nics {
         if nix::net::if_::if_nametoindex(&*nic.device).is_err() {
             anyhow::bail!(
@@ -36,11 +36,11 @@ pub fn check(nics: &[&Card]) -> Result<()> {
 }
 
 /// Gives both NICs their addresses, and enables forwarding between them.
-pub fn route(system: &System, network: &Network) -> Result<()> {
-    let Network {
+pub fn configure_routing(system: &System, network: &NetworkPlan) -> Result<()> {
+    let NetworkPlan {
         lan, wan, gateway, ..
     } = network;
-    raise(
+    bring_up(
         system,
         &[lan, wan],
         &format!(
@@ -49,10 +49,10 @@ pub fn route(system: &System, network: &Network) -> Result<()> {
         ),
     )?;
 
-    files::tell_kernel(&system.root.path("/proc/sys/net/ipv4/ip_forward"), "1")?;
+    files::write_kernel_file(&system.root.path("/proc/sys/net/ipv4/ip_forward"), "1")?;
     // A container may not set this, and works with the size that it has.
     let conntrack_max = system.root.path("/proc/sys/net/netfilter/nf_conntrack_max");
-    if let Err(error) = files::tell_kernel(&conntrack_max, "262144") {
+    if let Err(error) = files::write_kernel_file(&conntrack_max, "262144") {
         log::debug!("gateway: keeping the connection table's size: {error:#}");
     }
 
@@ -63,11 +63,11 @@ pub fn route(system: &System, network: &Network) -> Result<()> {
 
 /// Gives each NIC exactly its addresses, without disturbing those that it already has, and brings it
 /// up. `last_command` is appended to the batch for `ip`.
-pub fn raise(system: &System, nics: &[&Card], last_command: &str) -> Result<()> {
-    let configured = port::addresses();
+pub fn bring_up(system: &System, nics: &[&NicPlan], last_command: &str) -> Result<()> {
+    let configured = port::local_addresses();
     for device in nics.iter().map(|nic| &*nic.device).chain(["all"]) {
-        for (name, value) in OF_CARDS {
-            files::tell_kernel(
+        for (name, value) in NIC_SYSCTLS {
+            files::write_kernel_file(
                 &system
                     .root
                     .path(&format!("/proc/sys/net/ipv4/conf/{device}/{name}")),
@@ -78,14 +78,14 @@ pub fn raise(system: &System, nics: &[&Card], last_command: &str) -> Result<()> 
 
     let mut batch = String::new();
     for existing in configured {
-        let is_wanted = |nic: &&Card| {
-            existing.port == nic.device
+        let is_wanted = |nic: &&NicPlan| {
+            existing.interface == nic.device
                 && existing.prefix == u32::from(nic.prefix)
                 && nic.addresses.contains(&existing.address)
         };
         // A NIC that had this role in an earlier version would still attract the network's traffic.
-        let is_ours = |nic: &&Card| {
-            existing.port == nic.device
+        let is_ours = |nic: &&NicPlan| {
+            existing.interface == nic.device
                 || cias_site::Network::containing(nic.addresses[0], nic.prefix)
                     .contains(existing.address)
         };
@@ -93,12 +93,12 @@ pub fn raise(system: &System, nics: &[&Card], last_command: &str) -> Result<()> 
             writeln!(
                 batch,
                 "address delete {}/{} dev {}",
-                existing.address, existing.prefix, existing.port
+                existing.address, existing.prefix, existing.interface
             )?;
         }
     }
 
-    for Card {
+    for NicPlan {
         device,
         prefix,
         addresses,

@@ -6,49 +6,50 @@ mod rows;
 use std::net::Ipv4Addr;
 
 use super::schema::{
-    Dhcp, Dns, ErrorPage, External, General, Lan, Lists, OWN_NAME, Proxy, Router, Tls, Wan,
+    AccessLists, DEFAULT_HOSTNAME, DhcpSection, DnsSection, ErrorPage, ExternalAddresses,
+    LanSection, ProxySection, RouterConfig, SiteSection, TlsMode, WanSection,
 };
 use super::values;
-use cias_site::reader::Section;
+use cias_site::reader::TableReader;
 use cias_site::values::{address, interface, mac};
-use cias_site::{Interface, Network, Show};
+use cias_site::{Disclosure, InterfaceAddress, Network};
 
 /// The gateway's address in the standard address plan.
-pub const LAN: Interface = Interface {
+pub const DEFAULT_LAN_ADDRESS: InterfaceAddress = InterfaceAddress {
     address: Ipv4Addr::new(10, 0, 0, 254),
-    network: Network::LAN,
+    network: Network::DEFAULT_LAN,
 };
 
 /// The Master's VIP in the standard address plan.
-pub const MASTER: Ipv4Addr = Ipv4Addr::new(10, 254, 0, 254);
+pub const DEFAULT_MASTER_VIP: Ipv4Addr = Ipv4Addr::new(10, 254, 0, 254);
 
 /// The default DHCP range for unknown hosts.
-const POOL: (Ipv4Addr, Ipv4Addr) = (
+const DEFAULT_DHCP_RANGE: (Ipv4Addr, Ipv4Addr) = (
     Ipv4Addr::new(10, 251, 0, 1),
     Ipv4Addr::new(10, 251, 254, 254),
 );
 
-const AN_ADDRESS: &str = "an address outside, such as 192.168.56.102";
+const WANTED_WAN_ADDRESS: &str = "an address outside, such as 192.168.56.102";
 
 /// Reads the whole file. The rows keep the file's order.
-pub fn router(root: &Section) -> Router {
+pub fn router(root: &TableReader) -> RouterConfig {
     if !root.has("schema") {
-        root.note_missing("schema", "schema = 1 as the first line");
+        root.report_missing("schema", "schema = 1 as the first line");
     }
     root.number("schema", 1..=1);
 
-    let site = table(root, "site", general);
-    let lan = table(root, "lan", lan);
-    let wan = table(root, "wan", wan);
-    let external = table(root, "external", external);
-    Router {
-        lists: table(root, "lists", |section| {
+    let site = read_table(root, "site", general);
+    let lan = read_table(root, "lan", lan);
+    let wan = read_table(root, "wan", wan);
+    let external = read_table(root, "external", external);
+    RouterConfig {
+        lists: read_table(root, "lists", |section| {
             lists(section, external.pve, wan.prefix)
         }),
-        dhcp: table(root, "dhcp", |section| dhcp(section, &lan)),
-        dns: table(root, "dns", |section| dns(section, &site.domain)),
-        proxy: table(root, "proxy", proxy),
-        error_page: table(root, "error_page", error_page),
+        dhcp: read_table(root, "dhcp", |section| dhcp(section, &lan)),
+        dns: read_table(root, "dns", |section| dns(section, &site.domain)),
+        proxy: read_table(root, "proxy", proxy),
+        error_page: read_table(root, "error_page", error_page),
         machines: rows::machines(root),
         redirects: rows::redirects(root),
         site,
@@ -59,7 +60,11 @@ pub fn router(root: &Section) -> Router {
 }
 
 /// Reads the table `key`, and reports its unknown keys.
-fn table<T>(outer: &Section, key: &'static str, read: impl FnOnce(&Section) -> T) -> T {
+fn read_table<T>(
+    outer: &TableReader,
+    key: &'static str,
+    read: impl FnOnce(&TableReader) -> T,
+) -> T {
     let section = outer.section(key);
     let value = read(&section);
     section.finish();
@@ -67,7 +72,7 @@ fn table<T>(outer: &Section, key: &'static str, read: impl FnOnce(&Section) -> T
 }
 
 fn number<T: Into<i64> + TryFrom<i64>>(
-    section: &Section,
+    section: &TableReader,
     key: &'static str,
     min: T,
     max: T,
@@ -76,19 +81,19 @@ fn number<T: Into<i64> + TryFrom<i64>>(
 }
 
 /// A list of strings, sorted and without duplicates.
-fn set<T: Ord>(
-    section: &Section,
+fn sorted_set<T: Ord>(
+    section: &TableReader,
     key: &'static str,
     accept: impl Fn(&str) -> Result<T, String>,
 ) -> Option<Vec<T>> {
-    let mut all = section.texts(key, Show::Value, accept)?;
+    let mut all = section.text_list(key, Disclosure::Value, accept)?;
     all.sort();
     all.dedup();
     Some(all)
 }
 
-fn general(section: &Section) -> General {
-    let domain = section.needed(
+fn general(section: &TableReader) -> SiteSection {
+    let domain = section.required(
         "domain",
         "the site's domain, such as example.com",
         values::domain,
@@ -98,31 +103,35 @@ fn general(section: &Section) -> General {
         values::one_of(&[("appliance", false), ("zentyal3", true)]),
     );
     section.number("vmid", 100..=100);
-    General {
+    SiteSection {
         domain: domain.unwrap_or_default(),
         is_zentyal: is_zentyal.unwrap_or_default(),
         hostname: section
             .text("hostname", values::host)
-            .unwrap_or_else(|| OWN_NAME.into()),
+            .unwrap_or_else(|| DEFAULT_HOSTNAME.into()),
     }
 }
 
-fn lan(section: &Section) -> Lan {
-    let master_vip = section.text("master_vip", address).unwrap_or(MASTER);
-    Lan {
+fn lan(section: &TableReader) -> LanSection {
+    let master_vip = section
+        .text("master_vip", address)
+        .unwrap_or(DEFAULT_MASTER_VIP);
+    LanSection {
         device: section
             .text("device", values::device)
             .unwrap_or_else(|| "lan0".into()),
-        address: section.text("address", interface).unwrap_or(LAN),
+        address: section
+            .text("address", interface)
+            .unwrap_or(DEFAULT_LAN_ADDRESS),
         isolated: section.flag("isolated").unwrap_or_default(),
         master_vip,
-        mgmt_ssh: set(section, "mgmt_ssh", address).unwrap_or_else(|| vec![master_vip]),
-        mgmt_macs: set(section, "mgmt_macs", mac).unwrap_or_default(),
+        mgmt_ssh: sorted_set(section, "mgmt_ssh", address).unwrap_or_else(|| vec![master_vip]),
+        mgmt_macs: sorted_set(section, "mgmt_macs", mac).unwrap_or_default(),
     }
 }
 
-fn wan(section: &Section) -> Wan {
-    let gateway = section.needed(
+fn wan(section: &TableReader) -> WanSection {
+    let gateway = section.required(
         "gateway",
         "the upstream router, such as 192.168.56.1",
         address,
@@ -136,12 +145,12 @@ fn wan(section: &Section) -> Wan {
             .warn(&section.path_of("vlan"), &consequence);
     }
 
-    Wan {
+    WanSection {
         device: section
             .text("device", values::device)
             .unwrap_or_else(|| "wan0".into()),
         prefix: section
-            .needed(
+            .required(
                 "netmask",
                 "a netmask such as 255.255.255.0",
                 values::netmask,
@@ -149,55 +158,55 @@ fn wan(section: &Section) -> Wan {
             .unwrap_or(24),
         gateway,
         forwarders: section
-            .texts("forwarders", Show::Value, address)
+            .text_list("forwarders", Disclosure::Value, address)
             .unwrap_or_else(|| vec![gateway]),
     }
 }
 
-fn external(section: &Section) -> External {
-    External {
+fn external(section: &TableReader) -> ExternalAddresses {
+    ExternalAddresses {
         pve: section
-            .needed("pve", AN_ADDRESS, address)
+            .required("pve", WANTED_WAN_ADDRESS, address)
             .unwrap_or(Ipv4Addr::UNSPECIFIED),
         nas: section.text("nas", address),
         vm: section
             .section("vm")
-            .pairs(values::index, address)
+            .pairs(values::guest_index, address)
             .into_iter()
             .collect(),
     }
 }
 
-fn lists(section: &Section, wan_address: Ipv4Addr, prefix: u8) -> Lists {
+fn lists(section: &TableReader, wan_address: Ipv4Addr, prefix: u8) -> AccessLists {
     let wan_network = || vec![Network::containing(wan_address, prefix).to_string()];
-    Lists {
-        admin: set(section, "admin", values::sources).unwrap_or_else(wan_network),
-        workplace: set(section, "workplace", values::sources).unwrap_or_default(),
-        blacklist: set(section, "blacklist", values::sources).unwrap_or_default(),
+    AccessLists {
+        admin: sorted_set(section, "admin", values::source_network).unwrap_or_else(wan_network),
+        workplace: sorted_set(section, "workplace", values::source_network).unwrap_or_default(),
+        blacklist: sorted_set(section, "blacklist", values::source_network).unwrap_or_default(),
     }
 }
 
-fn dhcp(section: &Section, lan: &Lan) -> Dhcp {
+fn dhcp(section: &TableReader, lan: &LanSection) -> DhcpSection {
     let is_in_lan = |(first, last): &(Ipv4Addr, Ipv4Addr)| {
-        lan.address.network.holds(*first) && lan.address.network.holds(*last)
+        lan.address.network.has_host_address(*first) && lan.address.network.has_host_address(*last)
     };
 
-    let range = section.text("range", values::range);
+    let range = section.text("range", values::address_range);
     if let Some((first, last)) = range.filter(|range| !is_in_lan(range)) {
-        section.note(
+        section.report(
             "range",
             format!("{first}-{last}"),
             "addresses in the network of lan.address",
         );
     }
-    let range = range.or(Some(POOL).filter(is_in_lan));
+    let range = range.or(Some(DEFAULT_DHCP_RANGE).filter(is_in_lan));
 
     let wants_pool = section.text(
         "unknown",
         values::one_of(&[("pool", true), ("ignore", false)]),
     );
     if wants_pool == Some(true) && range.is_none() && !section.has("range") {
-        section.note_missing("range", "FIRST-LAST in the network of lan.address");
+        section.report_missing("range", "FIRST-LAST in the network of lan.address");
     }
 
     let authoritative = section.flag("authoritative").unwrap_or_default();
@@ -216,7 +225,7 @@ fn dhcp(section: &Section, lan: &Lan) -> Dhcp {
         }
     }
 
-    Dhcp {
+    DhcpSection {
         enable: section.flag("enable").unwrap_or(true),
         pool: if wants_pool.unwrap_or(lan.isolated) {
             range
@@ -224,15 +233,15 @@ fn dhcp(section: &Section, lan: &Lan) -> Dhcp {
             None
         },
         lease: section
-            .text("lease", values::lease)
+            .text("lease", values::lease_time)
             .unwrap_or_else(|| "1h".into()),
         authoritative,
     }
 }
 
-fn dns(section: &Section, domain: &str) -> Dns {
-    let extra_zones = set(section, "zones", values::domain).unwrap_or_default();
-    Dns {
+fn dns(section: &TableReader, domain: &str) -> DnsSection {
+    let extra_zones = sorted_set(section, "zones", values::domain).unwrap_or_default();
+    DnsSection {
         authoritative_on_wan: section.flag("authoritative_on_wan").unwrap_or(true),
         nameserver: section
             .text("nameserver", values::host)
@@ -246,25 +255,25 @@ fn dns(section: &Section, domain: &str) -> Dns {
     }
 }
 
-fn proxy(section: &Section) -> Proxy {
+fn proxy(section: &TableReader) -> ProxySection {
     let words = [
-        ("off", Tls::Off),
-        ("selfsigned", Tls::Selfsigned),
-        ("dir", Tls::Dir),
+        ("off", TlsMode::Off),
+        ("selfsigned", TlsMode::Selfsigned),
+        ("dir", TlsMode::Dir),
     ];
-    Proxy {
+    ProxySection {
         http_port: number(section, "http_port", 1, u16::MAX).unwrap_or(80),
         https_port: number(section, "https_port", 1, u16::MAX).unwrap_or(443),
         alive: number(section, "alive", 1, 3600).unwrap_or(30),
         timeout: number(section, "timeout", 1, 86_400).unwrap_or(300),
         tls: section
             .text("tls", values::one_of(&words))
-            .unwrap_or(Tls::Off),
+            .unwrap_or(TlsMode::Off),
     }
 }
 
 /// The limits keep the page within one buffer of `haproxy`, even if each character needs an entity.
-fn error_page(section: &Section) -> ErrorPage {
+fn error_page(section: &TableReader) -> ErrorPage {
     let links = [
         ("Home", section.text("home", values::link)),
         ("About", section.text("about", values::link)),
@@ -272,10 +281,10 @@ fn error_page(section: &Section) -> ErrorPage {
     ];
     ErrorPage {
         title: section
-            .text("title", values::text(100))
+            .text("title", values::bounded_text(100))
             .unwrap_or_else(|| "Service not available".into()),
         message: section
-            .text("message", values::text(1000))
+            .text("message", values::bounded_text(1000))
             .unwrap_or_else(|| "Nothing answers under this name at the moment.".into()),
         html: section.flag("html").unwrap_or_default(),
         links: links

@@ -4,26 +4,33 @@
 use std::net::Ipv4Addr;
 use std::time::SystemTime;
 
-use super::{number, set, table};
+use super::{number, read_table, sorted_set};
 use crate::numbers::{self, Vmid};
-use crate::schema::{Kind, Level, Machine, Port, Record, Redirect, Scheme};
+use crate::schema::{
+    AccessLevel, BackendScheme, DnsRecord, ForwardedPort, MachineKind, MachineRow, RedirectRow,
+};
 use crate::values;
-use cias_site::reader::Section;
-use cias_site::values::{address, label, mac, mail};
+use cias_site::reader::TableReader;
+use cias_site::values::{address, dns_label, mac, mail};
 
 /// The defaults of a service that every machine of a kind has.
 #[derive(Clone, Copy)]
-struct Service {
+struct ServiceDefaults {
     name: &'static str,
     /// The last two digits of the WAN port.
     wan_digits: u16,
     lan_port: u16,
-    level: Level,
+    level: AccessLevel,
     is_enabled: bool,
 }
 
-impl Service {
-    const fn enabled(name: &'static str, wan_digits: u16, lan_port: u16, level: Level) -> Self {
+impl ServiceDefaults {
+    const fn enabled(
+        name: &'static str,
+        wan_digits: u16,
+        lan_port: u16,
+        level: AccessLevel,
+    ) -> Self {
         Self {
             name,
             wan_digits,
@@ -33,7 +40,12 @@ impl Service {
         }
     }
 
-    const fn disabled(name: &'static str, wan_digits: u16, lan_port: u16, level: Level) -> Self {
+    const fn disabled(
+        name: &'static str,
+        wan_digits: u16,
+        lan_port: u16,
+        level: AccessLevel,
+    ) -> Self {
         Self {
             name,
             wan_digits,
@@ -44,32 +56,36 @@ impl Service {
     }
 }
 
-const OF_NODES: &[Service] = &[
-    Service::enabled("web", 43, 8006, Level::Admin),
-    Service::enabled("ssh", 22, 22, Level::Admin),
-    Service::disabled("spice", 28, 3128, Level::Admin),
+const NODE_SERVICES: &[ServiceDefaults] = &[
+    ServiceDefaults::enabled("web", 43, 8006, AccessLevel::Admin),
+    ServiceDefaults::enabled("ssh", 22, 22, AccessLevel::Admin),
+    ServiceDefaults::disabled("spice", 28, 3128, AccessLevel::Admin),
 ];
 
-const OF_NAS: &[Service] = &[
-    Service::disabled("http", 80, 80, Level::Admin),
-    Service::disabled("https", 43, 443, Level::Admin),
-    Service::disabled("ssh", 22, 22, Level::Admin),
+const NAS_SERVICES: &[ServiceDefaults] = &[
+    ServiceDefaults::disabled("http", 80, 80, AccessLevel::Admin),
+    ServiceDefaults::disabled("https", 43, 443, AccessLevel::Admin),
+    ServiceDefaults::disabled("ssh", 22, 22, AccessLevel::Admin),
 ];
 
-const OF_GUESTS: &[Service] = &[
-    Service::enabled("http", 80, 80, Level::Public),
-    Service::enabled("https", 43, 443, Level::Admin),
-    Service::enabled("ssh", 22, 22, Level::Admin),
-    Service::disabled("rdp", 89, 3389, Level::Admin),
+const GUEST_SERVICES: &[ServiceDefaults] = &[
+    ServiceDefaults::enabled("http", 80, 80, AccessLevel::Public),
+    ServiceDefaults::enabled("https", 43, 443, AccessLevel::Admin),
+    ServiceDefaults::enabled("ssh", 22, 22, AccessLevel::Admin),
+    ServiceDefaults::disabled("rdp", 89, 3389, AccessLevel::Admin),
 ];
 
 /// Reads each row of the array `key`, and returns those that are enabled.
-fn each<T>(outer: &Section, key: &'static str, read: impl Fn(&Section) -> Option<T>) -> Vec<T> {
+fn enabled_rows<T>(
+    outer: &TableReader,
+    key: &'static str,
+    read: impl Fn(&TableReader) -> Option<T>,
+) -> Vec<T> {
     let mut enabled = Vec::new();
     for row in outer.rows(key) {
         let value = read(&row);
         let is_enabled = row.flag("enable").unwrap_or(true);
-        table(&row, "meta", meta);
+        read_table(&row, "meta", check_metadata);
         row.finish();
 
         if is_enabled {
@@ -80,7 +96,7 @@ fn each<T>(outer: &Section, key: &'static str, read: impl Fn(&Section) -> Option
 }
 
 /// Validates the user's notes on a row. Only the expiry date has an effect: a warning.
-fn meta(section: &Section) {
+fn check_metadata(section: &TableReader) {
     for key in [
         "contact",
         "description",
@@ -90,10 +106,10 @@ fn meta(section: &Section) {
         "ram",
         "disk",
     ] {
-        section.text(key, values::text(4000));
+        section.text(key, values::bounded_text(4000));
     }
     section.text("email", mail);
-    set(section, "files", values::text(4000));
+    sorted_set(section, "files", values::bounded_text(4000));
 
     if let Some(day) = section.text("expiry", values::expiry).flatten() {
         let now = humantime::format_rfc3339_seconds(SystemTime::now()).to_string();
@@ -107,38 +123,40 @@ fn meta(section: &Section) {
     }
 }
 
-pub fn machines(root: &Section) -> Vec<Machine> {
-    let mut all = each(root, "pve", |row| server(row, Kind::Pve));
-    all.extend(each(root, "nas", |row| server(row, Kind::Nas)));
-    all.extend(each(root, "vm", guest));
+pub fn machines(root: &TableReader) -> Vec<MachineRow> {
+    let mut all = enabled_rows(root, "pve", |row| server(row, MachineKind::Pve));
+    all.extend(enabled_rows(root, "nas", |row| {
+        server(row, MachineKind::Nas)
+    }));
+    all.extend(enabled_rows(root, "vm", guest));
     all
 }
 
-fn server(row: &Section, kind: Kind) -> Option<Machine> {
-    let ip = row.needed("ip", "its address in the LAN, such as 10.254.1.2", address);
-    let name = row.needed(
+fn server(row: &TableReader, kind: MachineKind) -> Option<MachineRow> {
+    let ip = row.required("ip", "its address in the LAN, such as 10.254.1.2", address);
+    let name = row.required(
         "node",
         "its host name, such as pve-rack-a-1-2",
         values::host,
     );
-    let legacy = row.text("legacy", values::legacy);
+    let legacy = row.text("legacy", values::legacy_name);
     row.flag("auto");
 
     let machine = machine(row, kind, ip.unwrap_or(Ipv4Addr::UNSPECIFIED));
-    ip.and(name).map(|name| Machine {
+    ip.and(name).map(|name| MachineRow {
         name,
         legacy,
         ..machine
     })
 }
 
-fn guest(row: &Section) -> Option<Machine> {
+fn guest(row: &TableReader) -> Option<MachineRow> {
     if !row.has("vmid") {
-        row.note_missing("vmid", Vmid::WANTED);
+        row.report_missing("vmid", Vmid::WANTED);
     }
     let vmid = number(row, "vmid", 1, 999_999_999).and_then(|number| {
         Vmid::new(number).or_else(|| {
-            row.note("vmid", number.to_string(), Vmid::WANTED);
+            row.report("vmid", number.to_string(), Vmid::WANTED);
             None
         })
     });
@@ -146,8 +164,8 @@ fn guest(row: &Section) -> Option<Machine> {
 
     // Read the other keys even if the id is invalid, to report their errors too.
     let id_or_dummy = vmid.or(Vmid::new(101))?;
-    let machine = machine(row, Kind::Vm(id_or_dummy), id_or_dummy.address());
-    vmid.map(|vmid| Machine {
+    let machine = machine(row, MachineKind::Vm(id_or_dummy), id_or_dummy.address());
+    vmid.map(|vmid| MachineRow {
         name: format!("vm{vmid}"),
         direct,
         ..machine
@@ -155,15 +173,25 @@ fn guest(row: &Section) -> Option<Machine> {
 }
 
 /// Reads the keys that all kinds of machine have.
-fn machine(row: &Section, kind: Kind, address: Ipv4Addr) -> Machine {
+fn machine(row: &TableReader, kind: MachineKind, address: Ipv4Addr) -> MachineRow {
     let (services, default_scheme, tls_port, level) = match kind {
-        Kind::Pve => (OF_NODES, Scheme::Https, 8006, Level::Admin),
-        Kind::Nas => (OF_NAS, Scheme::Http, 443, Level::Admin),
-        Kind::Vm(_) => (OF_GUESTS, Scheme::Http, 443, Level::Public),
+        MachineKind::Pve => (
+            NODE_SERVICES,
+            BackendScheme::Https,
+            8006,
+            AccessLevel::Admin,
+        ),
+        MachineKind::Nas => (NAS_SERVICES, BackendScheme::Http, 443, AccessLevel::Admin),
+        MachineKind::Vm(_) => (
+            GUEST_SERVICES,
+            BackendScheme::Http,
+            443,
+            AccessLevel::Public,
+        ),
     };
 
     let domain = row.text("domain", values::domain);
-    let aliases = set(row, "aliases", values::domain).unwrap_or_default();
+    let aliases = sorted_set(row, "aliases", values::domain).unwrap_or_default();
     let aliases = aliases
         .into_iter()
         .filter(|alias| Some(alias) != domain.as_ref());
@@ -171,27 +199,29 @@ fn machine(row: &Section, kind: Kind, address: Ipv4Addr) -> Machine {
     domains.extend(domain.map(|domain| ("domain", domain)));
 
     let schemes = [
-        ("http", Scheme::Http),
-        ("https", Scheme::Https),
-        ("none", Scheme::None),
+        ("http", BackendScheme::Http),
+        ("https", BackendScheme::Https),
+        ("none", BackendScheme::None),
     ];
     let scheme = row
         .text("scheme", values::one_of(&schemes))
         .unwrap_or(default_scheme);
 
-    let mut ports: Vec<Port> = table(row, "services", |all| {
+    let mut ports: Vec<ForwardedPort> = read_table(row, "services", |all| {
         services
             .iter()
-            .filter_map(|defaults| table(all, defaults.name, |section| service(section, *defaults)))
+            .filter_map(|defaults| {
+                read_table(all, defaults.name, |section| service(section, *defaults))
+            })
             .collect()
     });
     for (index, port) in row.rows("ports").iter().enumerate() {
-        let extra_port = further(port, index, services, &ports);
+        let extra_port = extra_port(port, index, services, &ports);
         ports.extend(extra_port);
         port.finish();
     }
 
-    Machine {
+    MachineRow {
         path: row.path().to_owned(),
         kind,
         address,
@@ -199,7 +229,7 @@ fn machine(row: &Section, kind: Kind, address: Ipv4Addr) -> Machine {
         legacy: None,
         domains,
         mac: row.text("mac", mac),
-        port: number(row, "port", 1, u16::MAX).unwrap_or(if scheme == Scheme::Https {
+        port: number(row, "port", 1, u16::MAX).unwrap_or(if scheme == BackendScheme::Https {
             tls_port
         } else {
             80
@@ -212,12 +242,12 @@ fn machine(row: &Section, kind: Kind, address: Ipv4Addr) -> Machine {
     }
 }
 
-fn service(section: &Section, defaults: Service) -> Option<Port> {
-    let port = Port {
+fn service(section: &TableReader, defaults: ServiceDefaults) -> Option<ForwardedPort> {
+    let port = ForwardedPort {
         row: None,
         name: defaults.name.to_owned(),
-        outside: ext(section).unwrap_or(defaults.wan_digits),
-        inside: number(section, "int", 1, u16::MAX).unwrap_or(defaults.lan_port),
+        external: wan_port(section).unwrap_or(defaults.wan_digits),
+        internal: number(section, "int", 1, u16::MAX).unwrap_or(defaults.lan_port),
         protocols: section.text("proto", values::protocols).unwrap_or(&["tcp"]),
         level: section
             .text("secure", values::level)
@@ -231,9 +261,14 @@ fn service(section: &Section, defaults: Service) -> Option<Port> {
 }
 
 /// Reads a row of `ports`. Its name must differ from the `known` ports and from all `services`.
-fn further(section: &Section, index: usize, services: &[Service], known: &[Port]) -> Option<Port> {
-    let name = section.needed("name", "what the port is for, such as syslog", |text| {
-        let name = label(&text.to_ascii_lowercase())?;
+fn extra_port(
+    section: &TableReader,
+    index: usize,
+    services: &[ServiceDefaults],
+    known: &[ForwardedPort],
+) -> Option<ForwardedPort> {
+    let name = section.required("name", "what the port is for, such as syslog", |text| {
+        let name = dns_label(&text.to_ascii_lowercase())?;
         let is_taken = known.iter().any(|port| port.name == name)
             || services.iter().any(|service| service.name == name);
         if is_taken {
@@ -248,17 +283,17 @@ fn further(section: &Section, index: usize, services: &[Service], known: &[Port]
         ("int", "the port inside"),
     ] {
         if !section.has(key) {
-            section.note_missing(key, wanted);
+            section.report_missing(key, wanted);
         }
     }
 
-    let mut outside = ext(section);
+    let mut outside = wan_port(section);
     if let Some(service) = services
         .iter()
         .find(|service| Some(service.wan_digits) == outside)
     {
         let wanted = format!("other digits: these belong to services.{}", service.name);
-        section.note("ext", service.wan_digits.to_string(), wanted);
+        section.report("ext", service.wan_digits.to_string(), wanted);
         outside = None;
     }
 
@@ -266,13 +301,13 @@ fn further(section: &Section, index: usize, services: &[Service], known: &[Port]
     let protocols = section.text("proto", values::protocols).unwrap_or(&["tcp"]);
     let level = section
         .text("secure", values::level)
-        .unwrap_or(Level::Admin);
+        .unwrap_or(AccessLevel::Admin);
     let log = section.flag("log").unwrap_or_default();
-    Some(Port {
+    Some(ForwardedPort {
         row: Some(index),
         name: name?,
-        outside: outside?,
-        inside: inside?,
+        external: outside?,
+        internal: inside?,
         protocols,
         level,
         log,
@@ -280,7 +315,7 @@ fn further(section: &Section, index: usize, services: &[Service], known: &[Port]
 }
 
 /// Reads `ext`: two digits within the machine's block, or an absolute port outside all blocks.
-fn ext(section: &Section) -> Option<u16> {
+fn wan_port(section: &TableReader) -> Option<u16> {
     let port = number(section, "ext", 0, u16::MAX)?;
     if port < 100 {
         return Some(port);
@@ -288,42 +323,42 @@ fn ext(section: &Section) -> Option<u16> {
 
     let why = if numbers::is_reserved(port) {
         "which is reserved".to_owned()
-    } else if let Some(owner) = Vmid::behind(0, port) {
+    } else if let Some(owner) = Vmid::from_port(0, port) {
         format!("which lies in the block {owner}xx")
     } else {
         return Some(port);
     };
     let wanted = "0 to 99 for a port in the machine's own block, or a free port from 1024 to 10099";
-    section.note("ext", format!("{port}, {why}"), wanted);
+    section.report("ext", format!("{port}, {why}"), wanted);
     None
 }
 
 /// `[[redirect]]`
-pub fn redirects(root: &Section) -> Vec<Redirect> {
-    each(root, "redirect", |row| {
-        let domain = row.needed(
+pub fn redirects(root: &TableReader) -> Vec<RedirectRow> {
+    enabled_rows(root, "redirect", |row| {
+        let domain = row.required(
             "domain",
             "the name to redirect, such as old.example.com",
             values::domain,
         );
-        let url = row.needed("url", "a URL such as https://www.example.org", values::link);
+        let url = row.required("url", "a URL such as https://www.example.org", values::link);
         let code = number(row, "code", 0, u16::MAX).unwrap_or(302);
         if ![301, 302, 307, 308].contains(&code) {
-            row.note("code", code.to_string(), "one of: 301, 302, 307, 308");
+            row.report("code", code.to_string(), "one of: 301, 302, 307, 308");
         }
 
         let append_path = row.flag("append_path");
         let url = url?;
         let has_query = url.contains(['?', '#']);
         if append_path == Some(true) && has_query {
-            row.note(
+            row.report(
                 "append_path",
                 "true",
                 "false: no path can follow the ? or # in the URL",
             );
         }
         let append_path = append_path.unwrap_or(!has_query && url.matches('/').count() == 2);
-        Some(Redirect {
+        Some(RedirectRow {
             path: row.path().to_owned(),
             domain: domain?,
             url,
@@ -334,11 +369,11 @@ pub fn redirects(root: &Section) -> Vec<Redirect> {
 }
 
 /// `[[dns.record]]`
-pub fn records(dns: &Section) -> Vec<Record> {
-    each(dns, "record", |row| {
-        let domain = row.needed("domain", "a name such as mail.example.com", values::domain);
-        let ip = row.needed("ip", "its address, such as 192.168.56.250", address);
-        Some(Record {
+pub fn records(dns: &TableReader) -> Vec<DnsRecord> {
+    enabled_rows(dns, "record", |row| {
+        let domain = row.required("domain", "a name such as mail.example.com", values::domain);
+        let ip = row.required("ip", "its address, such as 192.168.56.250", address);
+        Some(DnsRecord {
             path: row.path().to_owned(),
             domain: domain?,
             ip: ip?,

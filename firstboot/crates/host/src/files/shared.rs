@@ -8,14 +8,14 @@ use std::path::Path;
 
 use nix::errno::Errno;
 
-use crate::outcome::Class;
+use crate::outcome::ErrorClass;
 
 /// The error of a write without quorum.
-pub const NO_QUORUM: &str = "the cluster has no quorum, so /etc/pve cannot be written: switch on more of its nodes, `pvecm status` counts them";
+pub const NO_QUORUM_MESSAGE: &str = "the cluster has no quorum, so /etc/pve cannot be written: switch on more of its nodes, `pvecm status` counts them";
 
 /// The error for a failed change at `path`. Below `/etc/pve`, the transient ones are
-/// [`Class::TryLater`].
-pub fn classify(path: &Path, error: io::Error) -> anyhow::Error {
+/// [`ErrorClass::TryLater`].
+pub fn classify_write_error(path: &Path, error: io::Error) -> anyhow::Error {
     if !path
         .ancestors()
         .any(|directory| directory.ends_with("etc/pve"))
@@ -24,15 +24,15 @@ pub fn classify(path: &Path, error: io::Error) -> anyhow::Error {
     }
 
     match error.raw_os_error().map(Errno::from_raw) {
-        Some(Errno::EACCES) => Class::TryLater.error(NO_QUORUM),
-        Some(Errno::EBUSY) => Class::TryLater.error(format!(
+        Some(Errno::EACCES) => ErrorClass::TryLater.error(NO_QUORUM_MESSAGE),
+        Some(Errno::EBUSY) => ErrorClass::TryLater.error(format!(
             "pmxcfs has no contact with the cluster ({error}): `cias doctor` tells why"
         )),
-        Some(Errno::EPERM) => Class::TryLater.error(format!(
+        Some(Errno::EPERM) => ErrorClass::TryLater.error(format!(
             "a node joined or dropped out of the cluster just then ({error}): try again"
         )),
         None if error.kind() == ErrorKind::NotConnected => {
-            Class::TryLater.error("/etc/pve is not mounted: `cias doctor` tells why")
+            ErrorClass::TryLater.error("/etc/pve is not mounted: `cias doctor` tells why")
         }
         _ => error.into(),
     }
@@ -45,15 +45,19 @@ mod tests {
     #[test]
     fn what_pmxcfs_answers_while_the_cluster_is_away_means_try_again() {
         for (path, errno, wanted) in [
-            ("/etc/pve/x", Errno::EACCES, Class::TryLater),
-            ("/etc/pve/x", Errno::EBUSY, Class::TryLater),
-            ("/tmp/root/etc/pve/nodes/a/x", Errno::EPERM, Class::TryLater),
-            ("/etc/pve/x", Errno::EFBIG, Class::Failed),
-            ("/etc/pve-manager/x", Errno::EBUSY, Class::Failed),
-            ("/etc/hosts", Errno::EPERM, Class::Failed),
+            ("/etc/pve/x", Errno::EACCES, ErrorClass::TryLater),
+            ("/etc/pve/x", Errno::EBUSY, ErrorClass::TryLater),
+            (
+                "/tmp/root/etc/pve/nodes/a/x",
+                Errno::EPERM,
+                ErrorClass::TryLater,
+            ),
+            ("/etc/pve/x", Errno::EFBIG, ErrorClass::Failed),
+            ("/etc/pve-manager/x", Errno::EBUSY, ErrorClass::Failed),
+            ("/etc/hosts", Errno::EPERM, ErrorClass::Failed),
         ] {
             assert_eq!(
-                Class::of(&classify(Path::new(path), errno.into())),
+                ErrorClass::of(&classify_write_error(Path::new(path), errno.into())),
                 wanted,
                 "{path} {errno}"
             );

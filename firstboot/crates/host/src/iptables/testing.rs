@@ -7,7 +7,7 @@
 
 use nix::sched::{CloneFlags, unshare};
 
-use crate::runner::{Command, Host, Runner};
+use crate::runner::{Command, HostRunner, Runner};
 
 /// Runs `test` in a new thread with a new network, which has only its loopback interface. Needs root.
 pub fn in_new_network<T: Send>(test: impl FnOnce() -> T + Send) -> T {
@@ -21,7 +21,7 @@ pub fn in_new_network<T: Send>(test: impl FnOnce() -> T + Send) -> T {
 
 /// Runs a shell script in the network of the calling thread, and returns what it prints.
 pub fn shell(script: &str) -> String {
-    Host::unrestricted()
+    HostRunner::unrestricted()
         .run(&Command::new("sh").args(["-ec", script]))
         .unwrap()
         .stdout

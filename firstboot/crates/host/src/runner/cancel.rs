@@ -5,10 +5,10 @@ use std::time::Duration;
 
 /// A request to stop, which every command of a [`super::Host`] observes. Clones share the request.
 #[derive(Clone, Default)]
-pub struct Cancel(Arc<Shared>);
+pub struct CancelToken(Arc<SharedCancelState>);
 
 #[derive(Default)]
-struct Shared {
+struct SharedCancelState {
     state: Mutex<CancelState>,
     changed: Condvar,
 }
@@ -19,9 +19,9 @@ struct CancelState {
     callbacks: Vec<Box<dyn FnOnce() + Send>>,
 }
 
-impl Cancel {
+impl CancelToken {
     /// Stops all running and future commands.
-    pub fn ask(&self) {
+    pub fn cancel(&self) {
         let callbacks = {
             let mut state = self.state();
             state.is_cancelled = true;
@@ -33,7 +33,7 @@ impl Cancel {
         }
     }
 
-    pub fn asked(&self) -> bool {
+    pub fn is_cancelled(&self) -> bool {
         self.state().is_cancelled
     }
 
@@ -48,7 +48,7 @@ impl Cancel {
     }
 
     /// Runs `callback` on cancellation, or at once if that has already happened.
-    pub fn when_asked(&self, callback: impl FnOnce() + Send + 'static) {
+    pub fn on_cancel(&self, callback: impl FnOnce() + Send + 'static) {
         let mut state = self.state();
         if state.is_cancelled {
             drop(state);
@@ -63,8 +63,10 @@ impl Cancel {
     }
 }
 
-impl std::fmt::Debug for Cancel {
+impl std::fmt::Debug for CancelToken {
     fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        out.debug_tuple("CancelToken").field(&self.asked()).finish()
+        out.debug_tuple("CancelToken")
+            .field(&self.is_cancelled())
+            .finish()
     }
 }

@@ -9,36 +9,39 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result};
 use nix::unistd::Pid;
 
-use super::host::{Event, code, gather, hear_stops, kill, report_exit, send, text};
-use super::{Cancel, Command, KILL_GRACE, Output};
+use super::host::{
+    CommandEvent, capture, captured_text, exit_code, forward_cancellation, kill_group, report_exit,
+    send,
+};
+use super::{CancelToken, Command, KILL_GRACE, Output};
 
 /// How long a command may take to exit once its input is closed.
-const GRACE: Duration = Duration::from_secs(5);
+const EXIT_GRACE: Duration = Duration::from_secs(5);
 
 /// Ends a command and returns its exit code and standard error.
-type End = Box<dyn FnOnce() -> Result<Output> + Send>;
+type EndCommand = Box<dyn FnOnce() -> Result<Output> + Send>;
 
 /// A running command with its standard input and output. On timeout or cancellation it is killed with
-/// its children, which ends its output. Dropping it is like [`Dialog::end`].
-pub struct Dialog {
+/// its children, which ends its output. Dropping it is like [`RunningCommand::end`].
+pub struct RunningCommand {
     input: Option<Box<dyn Write + Send>>,
     output: Box<dyn BufRead + Send>,
-    gone: Cancel,
-    end: Option<End>,
+    exited: CancelToken,
+    end: Option<EndCommand>,
 }
 
-impl Dialog {
+impl RunningCommand {
     /// `exited` is cancelled once the command has exited, and `end` makes it exit.
     pub(super) fn new(
         input: impl Write + Send + 'static,
         output: impl BufRead + Send + 'static,
-        exited: Cancel,
+        exited: CancelToken,
         end: impl FnOnce() -> Result<Output> + Send + 'static,
     ) -> Self {
         Self {
             input: Some(Box::new(input)),
             output: Box::new(output),
-            gone: exited,
+            exited,
             end: Some(Box::new(end)),
         }
     }
@@ -57,8 +60,8 @@ impl Dialog {
     }
 
     /// A token that is cancelled once the command has exited, to stop whatever depends on it.
-    pub fn gone(&self) -> Cancel {
-        self.gone.clone()
+    pub fn exit_token(&self) -> CancelToken {
+        self.exited.clone()
     }
 
     /// Closes the command's input and returns its exit code and standard error. An error means that it was
@@ -75,36 +78,40 @@ impl Dialog {
     }
 }
 
-impl Drop for Dialog {
+impl Drop for RunningCommand {
     fn drop(&mut self) {
         // Callers that need the result use `end`.
         let _ = self.finish();
     }
 }
 
-/// Wraps a spawned `child` in a [`Dialog`], with a thread that enforces its timeout.
-pub(super) fn hold(mut child: Child, command: &Command, stop: &Cancel) -> Result<Dialog> {
+/// Wraps a spawned `child` in a [`RunningCommand`], with a thread that enforces its timeout.
+pub(super) fn supervise_child(
+    mut child: Child,
+    command: &Command,
+    stop: &CancelToken,
+) -> Result<RunningCommand> {
     let group = Pid::from_raw(i32::try_from(child.id()).context("reading its process id")?);
     let input = child.stdin.take().context("taking its standard input")?;
     let output = child.stdout.take().context("taking its standard output")?;
 
     let (sender, events) = mpsc::channel();
-    let stderr = gather(child.stderr.take(), sender.clone());
-    hear_stops(command, stop, &sender);
+    let stderr = capture(child.stderr.take(), sender.clone());
+    forward_cancellation(command, stop, &sender);
     report_exit(child, sender.clone());
 
-    let timeout = command.limit;
-    let exited = Cancel::default();
+    let timeout = command.timeout;
+    let exited = CancelToken::default();
     let on_exit = exited.clone();
     let supervisor = thread::spawn(move || {
-        let exit_code = guard(group, &events, timeout);
-        on_exit.ask();
+        let exit_code = wait_for_exit(group, &events, timeout);
+        on_exit.cancel();
         exit_code
     });
 
     let line = command.line();
     let end = move || {
-        send(&sender, Event::EndAsked);
+        send(&sender, CommandEvent::InputClosed);
         let joined = supervisor
             .join()
             .map_err(|_| anyhow::anyhow!("the thread that supervises it panicked"));
@@ -114,38 +121,49 @@ pub(super) fn hold(mut child: Child, command: &Command, stop: &Cancel) -> Result
         Ok(Output {
             code,
             stdout: String::new(),
-            stderr: text(&stderr),
+            stderr: captured_text(&stderr),
         })
     };
-    Ok(Dialog::new(input, BufReader::new(output), exited, end))
+    Ok(RunningCommand::new(
+        input,
+        BufReader::new(output),
+        exited,
+        end,
+    ))
 }
 
 /// Waits for the command to exit, and kills it on timeout or cancellation.
-fn guard(group: Pid, events: &mpsc::Receiver<Event>, timeout: Duration) -> Result<i32> {
+fn wait_for_exit(
+    group: Pid,
+    events: &mpsc::Receiver<CommandEvent>,
+    timeout: Duration,
+) -> Result<i32> {
     let mut deadline = Instant::now() + timeout;
     let mut is_input_closed = false;
     let mut is_stderr_closed = false;
     loop {
         match events.recv_timeout(deadline.saturating_duration_since(Instant::now())) {
-            Ok(Event::Ended(status)) => {
+            Ok(CommandEvent::Exited(status)) => {
                 // Wait for the rest of standard error, but not forever: a daemon left behind may keep it open.
                 while !is_stderr_closed {
-                    is_stderr_closed =
-                        matches!(events.recv_timeout(GRACE), Ok(Event::StreamClosed) | Err(_));
+                    is_stderr_closed = matches!(
+                        events.recv_timeout(EXIT_GRACE),
+                        Ok(CommandEvent::StreamClosed) | Err(_)
+                    );
                 }
-                return Ok(code(status?));
+                return Ok(exit_code(status?));
             }
-            Ok(Event::StreamClosed) => is_stderr_closed = true,
-            Ok(Event::EndAsked) => {
+            Ok(CommandEvent::StreamClosed) => is_stderr_closed = true,
+            Ok(CommandEvent::InputClosed) => {
                 is_input_closed = true;
-                deadline = deadline.min(Instant::now() + GRACE);
+                deadline = deadline.min(Instant::now() + EXIT_GRACE);
             }
-            Ok(Event::Cancel(reason)) => {
-                kill(group, events, KILL_GRACE);
+            Ok(CommandEvent::Cancel(reason)) => {
+                kill_group(group, events, KILL_GRACE);
                 return Err(reason);
             }
             Err(_) => {
-                kill(group, events, KILL_GRACE);
+                kill_group(group, events, KILL_GRACE);
                 anyhow::ensure!(
                     is_input_closed,
                     "it did not end within {} s and was killed",
@@ -160,60 +178,60 @@ fn guard(group: Pid, events: &mpsc::Receiver<Event>, timeout: Duration) -> Resul
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::outcome::Class;
-    use crate::runner::{Host, Runner};
+    use crate::outcome::ErrorClass;
+    use crate::runner::{HostRunner, Runner};
 
     fn shell(script: &str) -> Command {
         Command::new("sh").args(["-c", script])
     }
 
-    fn hear(conversation: &mut Dialog) -> String {
+    fn read_line(conversation: &mut RunningCommand) -> String {
         let mut line = String::new();
         conversation.output().read_line(&mut line).unwrap();
         line
     }
 
     #[test]
-    fn what_is_said_is_answered_and_the_end_tells_the_exit_code() {
-        let host = Host::unrestricted();
+    fn input_is_answered_and_ending_returns_the_exit_code() {
+        let host = HostRunner::unrestricted();
         let script = "while read word; do echo \"$word?\"; done; echo bye >&2; exit 7";
         let mut conversation = host.converse(&shell(script)).unwrap();
         for text in ["one", "two"] {
             writeln!(conversation.input(), "{text}").unwrap();
-            assert_eq!(hear(&mut conversation), format!("{text}?\n"));
+            assert_eq!(read_line(&mut conversation), format!("{text}?\n"));
         }
         let output = conversation.end().unwrap();
-        assert_eq!((output.code, output.complaint().as_str()), (7, "bye"));
+        assert_eq!((output.code, output.stderr_summary().as_str()), (7, "bye"));
     }
 
     #[test]
-    fn a_limit_or_a_stop_ends_it_and_so_its_output() {
-        let host = Host::unrestricted();
-        let command = shell("sleep 60").limit(Duration::from_millis(200));
+    fn a_timeout_or_cancellation_ends_the_command_and_its_output() {
+        let host = HostRunner::unrestricted();
+        let command = shell("sleep 60").timeout(Duration::from_millis(200));
         let mut conversation = host.converse(&command).unwrap();
-        assert_eq!(hear(&mut conversation), "");
+        assert_eq!(read_line(&mut conversation), "");
         assert!(format!("{:#}", conversation.end().unwrap_err()).contains("was killed"));
 
-        let stop = Cancel::default();
-        let host = Host::unrestricted().stopped_by(&stop);
+        let stop = CancelToken::default();
+        let host = HostRunner::unrestricted().stopped_by(&stop);
         let mut conversation = host.converse(&shell("sleep 60")).unwrap();
-        stop.ask();
-        assert_eq!(hear(&mut conversation), "");
+        stop.cancel();
+        assert_eq!(read_line(&mut conversation), "");
         assert_eq!(
-            Class::of(&conversation.end().unwrap_err()),
-            Class::Interrupted
+            ErrorClass::of(&conversation.end().unwrap_err()),
+            ErrorClass::Interrupted
         );
         assert_eq!(
-            Class::of(&host.sleep(Duration::from_mins(1)).unwrap_err()),
-            Class::Interrupted
+            ErrorClass::of(&host.sleep(Duration::from_mins(1)).unwrap_err()),
+            ErrorClass::Interrupted
         );
     }
 
     #[test]
-    fn dropped_it_is_gone() {
-        let host = Host::unrestricted();
+    fn dropping_ends_the_command() {
+        let host = HostRunner::unrestricted();
         let mut conversation = host.converse(&shell("echo $$; exec cat")).unwrap();
-        let pid = hear(&mut conversation);
+        let pid = read_line(&mut conversation);
         drop(conversation);
         assert!(!std::path::Path::new(&format!("/proc/{}", pid.trim())).exists());
     }

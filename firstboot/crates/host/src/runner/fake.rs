@@ -15,18 +15,18 @@ use std::time::Duration;
 
 use anyhow::Result;
 
-use super::host::needless;
-use super::{Cancel, Command, Dialog, Output, Runner, table};
-use crate::outcome::Class;
+use super::host::cancelled_because;
+use super::{CancelToken, Command, Output, Runner, RunningCommand, table};
+use crate::outcome::ErrorClass;
 use crate::system::{Sysroot, System};
 
-type Action = Box<dyn Fn() + Send + Sync>;
-type Answer = Box<dyn Fn(&str) -> Output + Send + Sync>;
-type Speaker = Arc<dyn Fn(UnixStream) + Send + Sync>;
+type SideEffect = Box<dyn Fn() + Send + Sync>;
+type ComputedOutput = Box<dyn Fn(&str) -> Output + Send + Sync>;
+type DialogPeer = Arc<dyn Fn(UnixStream) + Send + Sync>;
 
 /// Names the table against which a [`FakeRunner`] checks calls.
 pub trait ProgramTable: Sync {
-    const ROWS: &'static [table::Row];
+    const ROWS: &'static [table::ProgramSpec];
 }
 
 /// The few programs that the tests of this crate call through a fake.
@@ -36,15 +36,15 @@ pub struct TestPrograms;
 
 #[cfg(test)]
 impl ProgramTable for TestPrograms {
-    const ROWS: &'static [table::Row] = &[
+    const ROWS: &'static [table::ProgramSpec] = &[
         test_row("ethtool", &["-P"]),
         test_row("modprobe", &["-q", "-r"]),
     ];
 }
 
 #[cfg(test)]
-const fn test_row(program: &'static str, options: &'static [&'static str]) -> table::Row {
-    table::Row {
+const fn test_row(program: &'static str, options: &'static [&'static str]) -> table::ProgramSpec {
+    table::ProgramSpec {
         program,
         package: "",
         version: "",
@@ -63,11 +63,11 @@ pub type Fake = FakeRunner<TestPrograms>;
 pub struct FakeRunner<T> {
     table: PhantomData<T>,
     rules: Vec<(String, Output)>,
-    deeds: Vec<(String, Action)>,
-    answers: Vec<(String, Answer)>,
-    speaker: Option<Speaker>,
+    side_effects: Vec<(String, SideEffect)>,
+    answers: Vec<(String, ComputedOutput)>,
+    speaker: Option<DialogPeer>,
     lines: Mutex<Vec<String>>,
-    rested: Mutex<Duration>,
+    slept: Mutex<Duration>,
     cut: Option<usize>,
     cut_after: Option<String>,
     is_cut: AtomicBool,
@@ -103,7 +103,7 @@ impl<T: ProgramTable> FakeRunner<T> {
 
     /// Commands that begin with `line` also run `effect`, which may change the machine.
     pub fn does(mut self, line: &str, effect: impl Fn() + Send + Sync + 'static) -> Self {
-        self.deeds.push((line.into(), Box::new(effect)));
+        self.side_effects.push((line.into(), Box::new(effect)));
         self
     }
 
@@ -117,7 +117,7 @@ impl<T: ProgramTable> FakeRunner<T> {
         self
     }
 
-    /// Plays the command's side of every [`Dialog`].
+    /// Plays the command's side of every [`RunningCommand`].
     pub fn speaks(mut self, speaker: impl Fn(UnixStream) + Send + Sync + 'static) -> Self {
         self.speaker = Some(Arc::new(speaker));
         self
@@ -136,15 +136,15 @@ impl<T: ProgramTable> FakeRunner<T> {
         self
     }
 
-    /// A command that begins with `line` hangs until [`Command::until`] ends it.
+    /// A command that begins with `line` hangs until [`Command::cancellation`] ends it.
     pub fn hangs(mut self, line: &str) -> Self {
         self.hangs = Some(line.into());
         self
     }
 
-    fn pass(&self, point: usize) -> Result<()> {
+    fn check_power(&self, point: usize) -> Result<()> {
         if self.cut.is_some_and(|cut| point >= cut) || self.is_cut.load(Ordering::SeqCst) {
-            return Err(Class::Interrupted.error("the power is gone"));
+            return Err(ErrorClass::Interrupted.error("the power is gone"));
         }
         Ok(())
     }
@@ -155,12 +155,12 @@ impl<T: ProgramTable> FakeRunner<T> {
     }
 
     /// The sum of all pauses.
-    pub fn rested(&self) -> Duration {
-        *self.rested.lock().unwrap()
+    pub fn time_slept(&self) -> Duration {
+        *self.slept.lock().unwrap()
     }
 
     fn record(&self, command: &Command) -> Result<String> {
-        table::check(T::ROWS, command)?;
+        table::check_command(T::ROWS, command)?;
         let line = command.line();
         let index = {
             let mut lines = self.lines.lock().unwrap();
@@ -168,9 +168,9 @@ impl<T: ProgramTable> FakeRunner<T> {
             lines.len() - 1
         };
 
-        self.pass(2 * index)?;
+        self.check_power(2 * index)?;
         for (_, effect) in self
-            .deeds
+            .side_effects
             .iter()
             .filter(|(prefix, _)| line.starts_with(prefix))
         {
@@ -183,7 +183,7 @@ impl<T: ProgramTable> FakeRunner<T> {
         {
             self.is_cut.store(true, Ordering::SeqCst);
         }
-        self.pass(2 * index + 1)?;
+        self.check_power(2 * index + 1)?;
         Ok(line)
     }
 
@@ -215,46 +215,51 @@ impl<T: ProgramTable> Runner for FakeRunner<T> {
             .as_ref()
             .is_some_and(|hangs| line.starts_with(hangs))
         {
-            let (exited, why) = command.until.clone().unwrap_or_default();
+            let (exited, why) = command.cancellation.clone().unwrap_or_default();
             assert!(
                 exited.sleep(Duration::from_secs(30)),
                 "`{line}` hangs for ever"
             );
-            return Err(needless(why));
+            return Err(cancelled_because(why));
         }
         Ok(self.answer(&line))
     }
 
-    fn converse(&self, command: &Command) -> Result<Dialog> {
+    fn converse(&self, command: &Command) -> Result<RunningCommand> {
         let line = self.record(command)?;
         let (ours, theirs) = UnixStream::pair()?;
         let speaker = self.speaker.clone();
-        let exited = Cancel::default();
+        let exited = CancelToken::default();
         let on_exit = exited.clone();
         let speaking = std::thread::spawn(move || {
             if let Some(speak) = speaker {
                 speak(theirs);
             }
-            on_exit.ask();
+            on_exit.cancel();
         });
 
         let output = BufReader::new(ours.try_clone()?);
         let answer = self.answer(&line);
-        Ok(Dialog::new(ours.try_clone()?, output, exited, move || {
-            ours.shutdown(std::net::Shutdown::Both)?;
-            speaking
-                .join()
-                .map_err(|_| anyhow::anyhow!("the other side panicked"))?;
-            Ok(answer)
-        }))
+        Ok(RunningCommand::new(
+            ours.try_clone()?,
+            output,
+            exited,
+            move || {
+                ours.shutdown(std::net::Shutdown::Both)?;
+                speaking
+                    .join()
+                    .map_err(|_| anyhow::anyhow!("the other side panicked"))?;
+                Ok(answer)
+            },
+        ))
     }
 
     fn now(&self) -> Duration {
-        self.rested()
+        self.time_slept()
     }
 
     fn sleep(&self, pause: Duration) -> Result<()> {
-        *self.rested.lock().unwrap() += pause;
+        *self.slept.lock().unwrap() += pause;
         Ok(())
     }
 }

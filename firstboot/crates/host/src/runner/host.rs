@@ -13,36 +13,36 @@ use anyhow::{Context, Result};
 use nix::sys::signal::{Signal, killpg};
 use nix::unistd::Pid;
 
-use super::table::{self, Row};
-use super::{Cancel, Command, Dialog, Output, Runner, conversation};
+use super::table::{self, ProgramSpec};
+use super::{CancelToken, Command, Output, Runner, RunningCommand, conversation};
 use crate::failpoint;
-use crate::outcome::Class;
+use crate::outcome::ErrorClass;
 
 /// How many bytes of each stream are kept. The rest is read and dropped, so that the command goes on.
-pub const STREAM_LIMIT: usize = 4 << 20;
+pub const MAX_STREAM_BYTES: usize = 4 << 20;
 
 /// How long to wait for the streams of a command that has exited. Only a daemon that it left behind
 /// keeps them open.
 const DAEMON_GRACE: Duration = Duration::from_secs(1);
 
 /// Runs commands on this machine and logs each as `op(N)`.
-pub struct Host<'a> {
-    table: Option<&'a [Row]>,
+pub struct HostRunner<'a> {
+    table: Option<&'a [ProgramSpec]>,
     log: Box<dyn Fn(&str) + Sync + Send + 'a>,
-    count: AtomicUsize,
-    stop: Cancel,
+    command_count: AtomicUsize,
+    stop: CancelToken,
 }
 
-impl<'a> Host<'a> {
+impl<'a> HostRunner<'a> {
     /// A runner for a node, which logs each command at debug level. Commands outside `table` are
     /// errors. Callers get one from `cias_platform::programs`.
-    pub fn logged(table: &'a [Row]) -> Self {
-        Self::checked(table, |line| log::debug!("{line}"))
+    pub fn logged(table: &'a [ProgramSpec]) -> Self {
+        Self::with_command_log(table, |line| log::debug!("{line}"))
     }
 
-    /// As [`Host::logged`], for commands that are polled and would flood the log.
-    pub fn unlogged(table: &'a [Row]) -> Self {
-        Self::checked(table, |_| ())
+    /// As [`HostRunner::logged`], for commands that are polled and would flood the log.
+    pub fn unlogged(table: &'a [ProgramSpec]) -> Self {
+        Self::with_command_log(table, |_| ())
     }
 
     /// A logging runner for the build machine, where any program may be run.
@@ -53,19 +53,22 @@ impl<'a> Host<'a> {
         }
     }
 
-    /// As [`Host::logged`], but the lines about each command's start and end go to `log`.
-    pub fn checked(table: &'a [Row], log: impl Fn(&str) + Sync + Send + 'a) -> Self {
+    /// As [`HostRunner::logged`], but the lines about each command's start and end go to `log`.
+    pub fn with_command_log(
+        table: &'a [ProgramSpec],
+        log: impl Fn(&str) + Sync + Send + 'a,
+    ) -> Self {
         Self {
             table: Some(table),
             log: Box::new(log),
-            count: AtomicUsize::new(0),
-            stop: Cancel::default(),
+            command_count: AtomicUsize::new(0),
+            stop: CancelToken::default(),
         }
     }
 
     /// Kills this runner's commands once `stop` is cancelled.
     #[must_use]
-    pub fn stopped_by(mut self, stop: &Cancel) -> Self {
+    pub fn stopped_by(mut self, stop: &CancelToken) -> Self {
         self.stop = stop.clone();
         self
     }
@@ -73,9 +76,9 @@ impl<'a> Host<'a> {
     /// Checks and logs a command before it starts, and returns its number.
     fn begin(&self, call: &Command) -> Result<usize> {
         if let Some(rows) = self.table {
-            table::check(rows, call)?;
+            table::check_command(rows, call)?;
         }
-        let op = self.count.fetch_add(1, Ordering::SeqCst) + 1;
+        let op = self.command_count.fetch_add(1, Ordering::SeqCst) + 1;
         (self.log)(&format!("op({op}) started: {}", call.line()));
         failpoint::hit(&format!("command {} before", call.program()));
         Ok(op)
@@ -86,13 +89,13 @@ impl<'a> Host<'a> {
         Self {
             table: None,
             log: Box::new(log),
-            count: AtomicUsize::new(0),
-            stop: Cancel::default(),
+            command_count: AtomicUsize::new(0),
+            stop: CancelToken::default(),
         }
     }
 }
 
-impl Runner for Host<'_> {
+impl Runner for HostRunner<'_> {
     fn output(&self, call: &Command) -> Result<Output> {
         let op = self.begin(call)?;
         let result = execute(call, self.table, &self.stop);
@@ -104,7 +107,7 @@ impl Runner for Host<'_> {
                 (self.log)(&format!(
                     "op({op}) exit code {}: {}",
                     output.code,
-                    call.complaint(output)
+                    call.error_summary(output)
                 ));
             }
             Err(error) => (self.log)(&format!("op({op}) failed: {error:#}")),
@@ -112,11 +115,12 @@ impl Runner for Host<'_> {
         result
     }
 
-    fn converse(&self, call: &Command) -> Result<Dialog> {
+    fn converse(&self, call: &Command) -> Result<RunningCommand> {
         let op = self.begin(call)?;
-        let child = start(call, self.table, Stdio::piped());
+        let child = spawn(call, self.table, Stdio::piped());
         failpoint::hit(&format!("command {} after", call.program()));
-        let conversation = child.and_then(|child| conversation::hold(child, call, &self.stop));
+        let conversation =
+            child.and_then(|child| conversation::supervise_child(child, call, &self.stop));
 
         if let Err(error) = &conversation {
             (self.log)(&format!("op({op}) failed: {error:#}"));
@@ -135,25 +139,25 @@ impl Runner for Host<'_> {
 
 /// The error of a command that was killed because the program is stopping.
 fn interrupted() -> anyhow::Error {
-    Class::Interrupted.error("it was interrupted")
+    ErrorClass::Interrupted.error("it was interrupted")
 }
 
 /// The error of a command that was killed by [`Command::until`].
-pub(super) fn needless(reason: &str) -> anyhow::Error {
+pub(super) fn cancelled_because(reason: &str) -> anyhow::Error {
     anyhow::anyhow!("it was killed, because {reason}")
 }
 
-fn execute(call: &Command, rows: Option<&[Row]>, stop: &Cancel) -> Result<Output> {
+fn execute(call: &Command, rows: Option<&[ProgramSpec]>, stop: &CancelToken) -> Result<Output> {
     let stdin = if call.stdin.is_some() {
         Stdio::piped()
     } else {
         Stdio::null()
     };
-    let child = start(call, rows, stdin)?;
-    collect(child, call, stop).with_context(|| format!("running `{}`", call.line()))
+    let child = spawn(call, rows, stdin)?;
+    collect_output(child, call, stop).with_context(|| format!("running `{}`", call.line()))
 }
 
-fn start(call: &Command, rows: Option<&[Row]>, stdin: Stdio) -> Result<Child> {
+fn spawn(call: &Command, rows: Option<&[ProgramSpec]>, stdin: Stdio) -> Result<Child> {
     let mut command = std::process::Command::new(&call.program);
     command
         .args(&call.args)
@@ -164,23 +168,27 @@ fn start(call: &Command, rows: Option<&[Row]>, stdin: Stdio) -> Result<Child> {
         .stdin(stdin)
         .stdout(Stdio::piped())
         .stderr(Stdio::piped());
-    if let Some(directory) = call.folder {
+    if let Some(directory) = call.working_dir {
         command.current_dir(directory);
     }
 
     command
         .spawn()
-        .map_err(|error| not_started(call, rows, &error))
+        .map_err(|error| spawn_error(call, rows, &error))
 }
 
-fn not_started(call: &Command, rows: Option<&[Row]>, error: &std::io::Error) -> anyhow::Error {
+fn spawn_error(
+    call: &Command,
+    rows: Option<&[ProgramSpec]>,
+    error: &std::io::Error,
+) -> anyhow::Error {
     if error.kind() == std::io::ErrorKind::NotFound {
         let package = rows
             .and_then(|rows| rows.iter().find(|row| row.program == call.program()))
             .map_or(String::new(), |row| {
                 format!("; install the package {}", row.package)
             });
-        return Class::MissingTool.error(format!(
+        return ErrorClass::MissingTool.error(format!(
             "the program {} is not installed{package}",
             call.program
         ));
@@ -189,27 +197,27 @@ fn not_started(call: &Command, rows: Option<&[Row]>, error: &std::io::Error) -> 
 }
 
 /// What the threads that serve a command report.
-pub(super) enum Event {
-    Ended(std::io::Result<ExitStatus>),
+pub(super) enum CommandEvent {
+    Exited(std::io::Result<ExitStatus>),
     StreamClosed,
     /// The command must be killed, for this reason.
     Cancel(anyhow::Error),
-    /// Our side has closed a [`Dialog`].
-    EndAsked,
+    /// Our side has closed a [`RunningCommand`].
+    InputClosed,
 }
 
 /// Nobody receives the event if the caller has already returned, which is harmless.
-pub(super) fn send(sender: &mpsc::Sender<Event>, event: Event) {
+pub(super) fn send(sender: &mpsc::Sender<CommandEvent>, event: CommandEvent) {
     let _ = sender.send(event);
 }
 
-pub(super) fn report_exit(mut child: Child, sender: mpsc::Sender<Event>) {
-    thread::spawn(move || send(&sender, Event::Ended(child.wait())));
+pub(super) fn report_exit(mut child: Child, sender: mpsc::Sender<CommandEvent>) {
+    thread::spawn(move || send(&sender, CommandEvent::Exited(child.wait())));
 }
 
 /// Feeds the command and collects its streams until it exits. The threads are not joined, because a
 /// daemon that the command left behind may hold the streams open forever.
-fn collect(mut child: Child, call: &Command, stop: &Cancel) -> Result<Output> {
+fn collect_output(mut child: Child, call: &Command, stop: &CancelToken) -> Result<Output> {
     let group = Pid::from_raw(i32::try_from(child.id()).context("reading its process id")?);
     let (sender, events) = mpsc::channel();
 
@@ -220,27 +228,27 @@ fn collect(mut child: Child, call: &Command, stop: &Cancel) -> Result<Output> {
         });
     }
 
-    let stdout = gather(child.stdout.take(), sender.clone());
-    let stderr = gather(child.stderr.take(), sender.clone());
-    hear_stops(call, stop, &sender);
+    let stdout = capture(child.stdout.take(), sender.clone());
+    let stderr = capture(child.stderr.take(), sender.clone());
+    forward_cancellation(call, stop, &sender);
     report_exit(child, sender);
 
-    let deadline = Instant::now() + call.limit;
+    let deadline = Instant::now() + call.timeout;
     let mut open_streams = 2;
     let status = loop {
         match events.recv_timeout(deadline.saturating_duration_since(Instant::now())) {
-            Ok(Event::Ended(status)) => break status?,
-            Ok(Event::StreamClosed) => open_streams -= 1,
-            Ok(Event::Cancel(reason)) => {
-                kill(group, &events, call.grace);
+            Ok(CommandEvent::Exited(status)) => break status?,
+            Ok(CommandEvent::StreamClosed) => open_streams -= 1,
+            Ok(CommandEvent::Cancel(reason)) => {
+                kill_group(group, &events, call.grace);
                 return Err(reason);
             }
-            Ok(Event::EndAsked) => {}
+            Ok(CommandEvent::InputClosed) => {}
             Err(_) => {
-                kill(group, &events, call.grace);
+                kill_group(group, &events, call.grace);
                 anyhow::bail!(
                     "it did not end within {} s and was killed",
-                    call.limit.as_secs()
+                    call.timeout.as_secs()
                 );
             }
         }
@@ -250,27 +258,31 @@ fn collect(mut child: Child, call: &Command, stop: &Cancel) -> Result<Output> {
         open_streams -= 1;
     }
     Ok(Output {
-        code: code(status),
-        stdout: text(&stdout),
-        stderr: text(&stderr),
+        code: exit_code(status),
+        stdout: captured_text(&stdout),
+        stderr: captured_text(&stderr),
     })
 }
 
-/// Sends [`Event::Cancel`] when `stop` or the token of [`Command::until`] is cancelled.
-pub(super) fn hear_stops(call: &Command, stop: &Cancel, sender: &mpsc::Sender<Event>) {
-    let forward = |token: &Cancel, reason: anyhow::Error| {
+/// Sends [`CommandEvent::CancelToken`] when `stop` or the token of [`Command::until`] is cancelled.
+pub(super) fn forward_cancellation(
+    call: &Command,
+    stop: &CancelToken,
+    sender: &mpsc::Sender<CommandEvent>,
+) {
+    let forward = |token: &CancelToken, reason: anyhow::Error| {
         let sender = sender.clone();
-        token.when_asked(move || send(&sender, Event::Cancel(reason)));
+        token.on_cancel(move || send(&sender, CommandEvent::Cancel(reason)));
     };
 
     forward(stop, interrupted());
-    if let Some((token, reason)) = &call.until {
-        forward(token, needless(reason));
+    if let Some((token, reason)) = &call.cancellation {
+        forward(token, cancelled_because(reason));
     }
 }
 
 /// The exit code as a shell reports it.
-pub(super) fn code(status: ExitStatus) -> i32 {
+pub(super) fn exit_code(status: ExitStatus) -> i32 {
     status
         .code()
         .or(status.signal().map(|signal| 128 + signal))
@@ -278,27 +290,27 @@ pub(super) fn code(status: ExitStatus) -> i32 {
 }
 
 /// What has been captured so far.
-pub(super) fn text(captured: &Mutex<Vec<u8>>) -> String {
+pub(super) fn captured_text(captured: &Mutex<Vec<u8>>) -> String {
     let bytes = captured.lock().unwrap_or_else(PoisonError::into_inner);
     String::from_utf8_lossy(&bytes).into_owned()
 }
 
 /// Kills a command with its children and waits for its exit, so that it writes nothing afterwards.
-pub(super) fn kill(group: Pid, events: &mpsc::Receiver<Event>, grace: Duration) {
+pub(super) fn kill_group(group: Pid, events: &mpsc::Receiver<CommandEvent>, grace: Duration) {
     // The group may have exited at this very moment.
     let _ = killpg(group, Signal::SIGKILL);
     let deadline = Instant::now() + grace;
     while let Ok(event) = events.recv_timeout(deadline.saturating_duration_since(Instant::now())) {
-        if matches!(event, Event::Ended(_)) {
+        if matches!(event, CommandEvent::Exited(_)) {
             break;
         }
     }
 }
 
-/// Keeps the first [`STREAM_LIMIT`] bytes of a stream and drops the rest, so that the command goes on.
-pub(super) fn gather(
+/// Keeps the first [`MAX_STREAM_BYTES`] bytes of a stream and drops the rest, so that the command goes on.
+pub(super) fn capture(
     mut stream: Option<impl Read + Send + 'static>,
-    sender: mpsc::Sender<Event>,
+    sender: mpsc::Sender<CommandEvent>,
 ) -> Arc<Mutex<Vec<u8>>> {
     let captured = Arc::new(Mutex::new(Vec::new()));
     let buffer = Arc::clone(&captured);
@@ -309,14 +321,14 @@ pub(super) fn gather(
                 Ok(0) => break,
                 Ok(count) => {
                     let mut buffer = buffer.lock().unwrap_or_else(PoisonError::into_inner);
-                    let capacity = STREAM_LIMIT - buffer.len();
+                    let capacity = MAX_STREAM_BYTES - buffer.len();
                     buffer.extend_from_slice(&chunk[..count.min(capacity)]);
                 }
                 Err(error) if error.kind() == ErrorKind::Interrupted => {}
                 Err(_) => break,
             }
         }
-        send(&sender, Event::StreamClosed);
+        send(&sender, CommandEvent::StreamClosed);
     });
     captured
 }
@@ -331,7 +343,7 @@ mod tests {
         let call = Command::new("sh")
             .args(["-c", "cat; echo two >&2; exit 7"])
             .stdin("one");
-        let output = Host::unrestricted().output(&call).unwrap();
+        let output = HostRunner::unrestricted().output(&call).unwrap();
         assert_eq!(
             output,
             Output {
@@ -344,7 +356,7 @@ mod tests {
 
     #[test]
     fn an_exit_code_is_an_error_with_the_end_of_standard_error() {
-        let error = Host::unrestricted()
+        let error = HostRunner::unrestricted()
             .run(&Command::new("sh").args(["-c", "echo no such disk >&2; exit 3"]))
             .unwrap_err();
         assert_eq!(
@@ -358,16 +370,16 @@ mod tests {
         let start = Instant::now();
         let call = Command::new("sh")
             .args(["-c", "sleep 60 & wait"])
-            .limit(Duration::from_millis(200));
-        let error = Host::unrestricted().run(&call).unwrap_err();
+            .timeout(Duration::from_millis(200));
+        let error = HostRunner::unrestricted().run(&call).unwrap_err();
         assert!(format!("{error:#}").contains("was killed"), "{error:#}");
         assert!(start.elapsed() < Duration::from_secs(30));
     }
 
     #[test]
-    fn a_command_that_is_asked_to_stop_is_killed_with_its_children_and_gone() {
-        let stop = Cancel::default();
-        let host = Host::unrestricted().stopped_by(&stop);
+    fn a_cancelled_command_is_killed_with_its_children() {
+        let stop = CancelToken::default();
+        let host = HostRunner::unrestricted().stopped_by(&stop);
         let directory = tempfile::tempdir().unwrap();
         let fifo = directory.path().join("pid");
         assert!(
@@ -386,8 +398,11 @@ mod tests {
                 .trim()
                 .parse()
                 .unwrap();
-            stop.ask();
-            assert_eq!(Class::of(&running.join().unwrap()), Class::Interrupted);
+            stop.cancel();
+            assert_eq!(
+                ErrorClass::of(&running.join().unwrap()),
+                ErrorClass::Interrupted
+            );
             child
         });
         // Only the end of the command itself was awaited; its children may take a moment longer.
@@ -398,25 +413,25 @@ mod tests {
             thread::yield_now();
         }
         assert_eq!(
-            Class::of(&host.output(&Command::new("true")).unwrap_err()),
-            Class::Interrupted
+            ErrorClass::of(&host.output(&Command::new("true")).unwrap_err()),
+            ErrorClass::Interrupted
         );
     }
 
     #[test]
     fn a_command_ends_with_the_conversation_that_it_belongs_to() {
-        let host = Host::unrestricted();
+        let host = HostRunner::unrestricted();
         let conversation = host
             .converse(&Command::new("sh").args(["-c", "read word; exit 3"]))
             .unwrap();
         let call = Command::new("sleep")
             .arg("60")
-            .until(conversation.gone(), "nobody listens");
+            .cancelled_by(conversation.exit_token(), "nobody listens");
         thread::scope(|scope| {
             let running = scope.spawn(|| host.output(&call).unwrap_err());
             assert_eq!(conversation.end().unwrap().code, 3);
             let error = running.join().unwrap();
-            assert_eq!(Class::of(&error), Class::Failed);
+            assert_eq!(ErrorClass::of(&error), ErrorClass::Failed);
             assert!(
                 format!("{error:#}").contains("`sleep 60`: it was killed, because nobody listens"),
                 "{error:#}"
@@ -429,25 +444,25 @@ mod tests {
     fn a_daemon_left_behind_does_not_hold_the_call_up() {
         let start = Instant::now();
         let call = Command::new("sh").args(["-c", "echo started; sleep 20 & echo $! >&2"]);
-        let output = Host::unrestricted().run(&call).unwrap();
+        let output = HostRunner::unrestricted().run(&call).unwrap();
         assert_eq!(output.stdout, "started\n");
         assert!(start.elapsed() < Duration::from_secs(15));
-        let daemon = Pid::from_raw(output.complaint().parse().unwrap());
+        let daemon = Pid::from_raw(output.stderr_summary().parse().unwrap());
         nix::sys::signal::kill(daemon, Signal::SIGKILL).unwrap();
     }
 
     #[test]
     fn a_missing_program_has_its_own_class() {
         assert_fails(
-            Host::unrestricted().run(&Command::new("/nowhere/at-all")),
-            Class::MissingTool,
+            HostRunner::unrestricted().run(&Command::new("/nowhere/at-all")),
+            ErrorClass::MissingTool,
             "",
         );
     }
 
     #[test]
     fn a_call_outside_the_table_is_not_run() {
-        let error = Host::logged(&[])
+        let error = HostRunner::logged(&[])
             .run(&Command::new("lsblk").arg("--json"))
             .unwrap_err();
         assert!(error.to_string().contains("lsblk"), "{error:#}");

@@ -15,11 +15,11 @@ use std::time::Duration;
 
 use anyhow::Result;
 
-pub use cancel::Cancel;
-pub use conversation::Dialog;
-pub use host::Host;
+pub use cancel::CancelToken;
+pub use conversation::RunningCommand;
+pub use host::HostRunner;
 
-pub const DEFAULT_LIMIT: Duration = Duration::from_mins(2);
+pub const DEFAULT_TIMEOUT: Duration = Duration::from_mins(2);
 
 /// How long to wait for a killed command to exit. Only one that hangs in the kernel takes longer.
 const KILL_GRACE: Duration = Duration::from_secs(10);
@@ -31,11 +31,11 @@ pub struct Command {
     program: String,
     args: Vec<String>,
     stdin: Option<Vec<u8>>,
-    limit: Duration,
+    timeout: Duration,
     grace: Duration,
     env: Vec<(String, OsString)>,
-    folder: Option<&'static str>,
-    until: Option<(Cancel, &'static str)>,
+    working_dir: Option<&'static str>,
+    cancellation: Option<(CancelToken, &'static str)>,
     find_reasons: fn(&str) -> Vec<String>,
 }
 
@@ -46,11 +46,11 @@ impl Command {
             program: program.into(),
             args: Vec::new(),
             stdin: None,
-            limit: DEFAULT_LIMIT,
+            timeout: DEFAULT_TIMEOUT,
             grace: KILL_GRACE,
             env: Vec::new(),
-            folder: None,
-            until: None,
+            working_dir: None,
+            cancellation: None,
             find_reasons: |_| Vec::new(),
         }
     }
@@ -69,7 +69,7 @@ impl Command {
 
     /// Wraps this command in another program, such as `ip netns exec NAME` or `chroot DIR`.
     #[must_use]
-    pub fn behind(&self, program: &str, args: &[String]) -> Self {
+    pub fn wrapped_in(&self, program: &str, args: &[String]) -> Self {
         let args = args
             .iter()
             .chain([&self.program])
@@ -92,14 +92,14 @@ impl Command {
 
     /// Kills the command and its children after `limit`.
     #[must_use]
-    pub fn limit(mut self, limit: Duration) -> Self {
-        self.limit = limit;
+    pub fn timeout(mut self, limit: Duration) -> Self {
+        self.timeout = limit;
         self
     }
 
     /// How long to wait for the command to exit once killed, if the default of 10 s is too long.
     #[must_use]
-    pub fn grace(mut self, grace: Duration) -> Self {
+    pub fn kill_grace(mut self, grace: Duration) -> Self {
         self.grace = grace;
         self
     }
@@ -111,15 +111,15 @@ impl Command {
     }
 
     #[must_use]
-    pub fn inside(mut self, directory: &'static str) -> Self {
-        self.folder = Some(directory);
+    pub fn current_dir(mut self, directory: &'static str) -> Self {
+        self.working_dir = Some(directory);
         self
     }
 
     /// Kills the command and its children once `token` is cancelled; the error then gives `reason`.
     #[must_use]
-    pub fn until(mut self, token: Cancel, reason: &'static str) -> Self {
-        self.until = Some((token, reason));
+    pub fn cancelled_by(mut self, token: CancelToken, reason: &'static str) -> Self {
+        self.cancellation = Some((token, reason));
         self
     }
 
@@ -162,16 +162,16 @@ impl Command {
 
     /// Why the command failed, on one line: the reasons that [`Command::explained_by`] finds on standard
     /// output, followed by [`Output::complaint`].
-    fn complaint(&self, output: &Output) -> String {
+    fn error_summary(&self, output: &Output) -> String {
         let mut parts = (self.find_reasons)(&output.stdout);
-        parts.push(output.complaint());
+        parts.push(output.stderr_summary());
         parts.retain(|part| !part.is_empty());
         parts.join("; ")
     }
 
     /// As [`Output::failure`], with the reasons from standard output.
     pub fn failure(&self, output: &Output) -> String {
-        let summary = self.complaint(output);
+        let summary = self.error_summary(output);
         if output.code == 0 || summary.is_empty() {
             output.failure()
         } else {
@@ -193,7 +193,7 @@ pub struct Output {
 
 impl Output {
     /// The last KiB of standard error on one line, for errors and logs.
-    pub fn complaint(&self) -> String {
+    pub fn stderr_summary(&self) -> String {
         let text = self.stderr.trim_end();
         let start = text
             .char_indices()
@@ -207,7 +207,7 @@ impl Output {
     /// Describes a failure: [`Output::complaint`], or the exit code if standard error is empty. Empty after
     /// exit code 0.
     pub fn failure(&self) -> String {
-        match (self.code, self.complaint()) {
+        match (self.code, self.stderr_summary()) {
             (0, _) => String::new(),
             (code, summary) if summary.is_empty() => format!("exit code {code}"),
             (_, summary) => summary,
@@ -222,7 +222,7 @@ pub trait Runner: Sync {
     fn output(&self, command: &Command) -> Result<Output>;
 
     /// Starts the command and returns its open streams. Its timeout covers the whole exchange.
-    fn converse(&self, command: &Command) -> Result<Dialog> {
+    fn converse(&self, command: &Command) -> Result<RunningCommand> {
         anyhow::bail!("`{}` cannot be run interactively here", command.line())
     }
 
@@ -245,7 +245,7 @@ pub trait Runner: Sync {
                 "`{}` ended with exit code {}: {}",
                 command.line(),
                 output.code,
-                command.complaint(&output)
+                command.error_summary(&output)
             );
         }
         Ok(output)
@@ -257,7 +257,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_stand_in_records_and_answers_and_keeps_to_the_table() {
+    fn the_fake_records_answers_and_checks_the_table() {
         let fake = fake::Fake::default()
             .prints("ethtool -P eth0", "Permanent address")
             .fails("ethtool", 71, "no");

@@ -7,7 +7,7 @@ use crate::runner::Command;
 
 /// One program of the target.
 #[derive(Debug)]
-pub struct Row {
+pub struct ProgramSpec {
     /// The name, without a directory.
     pub program: &'static str,
     /// The Debian package that has the program.
@@ -26,7 +26,7 @@ pub struct Row {
 }
 
 /// Fails unless `rows` allow `call`. Such an error is a bug in CIAS, not a fault of the machine.
-pub fn check(rows: &[Row], call: &Command) -> Result<()> {
+pub fn check_command(rows: &[ProgramSpec], call: &Command) -> Result<()> {
     let Some(row) = rows.iter().find(|row| row.program == call.program()) else {
         anyhow::bail!(
             "the program {} is not in the table of what the target has (programs/table.rs)",
@@ -65,7 +65,7 @@ pub fn check(rows: &[Row], call: &Command) -> Result<()> {
 }
 
 /// Checks the values of each option that has a list of them.
-fn check_values(row: &Row, call: &Command) -> Result<()> {
+fn check_values(row: &ProgramSpec, call: &Command) -> Result<()> {
     let arguments = call.arguments();
     for (index, arg) in arguments.iter().enumerate() {
         let next = arguments.get(index + 1).map_or("", String::as_str);

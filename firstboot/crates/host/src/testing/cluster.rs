@@ -5,7 +5,7 @@ use std::os::unix::fs::symlink;
 use std::path::Path;
 
 /// The example site's cluster name.
-pub const NAME: &str = "DLLL-CIAS";
+pub const CLUSTER_NAME: &str = "DLLL-CIAS";
 
 /// The content of `/etc/pve/.members` on the node `own`. `quorate` and each node's "online" are 0 or 1.
 /// The first node has 10.254.0.1, and the others count up from 10.254.1.1.
@@ -19,7 +19,7 @@ pub fn members(own: &str, quorate: u8, nodes: &[(&str, u8)]) -> String {
         format!(r#""{name}": {{"online": {online}, "ip": "{address}"}}"#)
     };
     let nodes: Vec<String> = nodes.iter().enumerate().map(entry).collect();
-    let cluster = format!(r#"{{"name": "{NAME}", "quorate": {quorate}}}"#);
+    let cluster = format!(r#"{{"name": "{CLUSTER_NAME}", "quorate": {quorate}}}"#);
     format!(
         r#"{{"nodename": "{own}", "cluster": {cluster}, "nodelist": {{{}}}}}"#,
         nodes.join(", ")
@@ -33,7 +33,7 @@ pub fn conf(nodes: &[&str]) -> String {
         .flat_map(|name| ["<clusternode name=\"", name, "\"/>\n"])
         .collect();
     format!(
-        "<cluster name=\"{NAME}\" config_version=\"1\">\n<clusternodes>\n{nodes}</clusternodes>\n</cluster>\n"
+        "<cluster name=\"{CLUSTER_NAME}\" config_version=\"1\">\n<clusternodes>\n{nodes}</clusternodes>\n</cluster>\n"
     )
 }
 

@@ -16,14 +16,14 @@ pub use captured_log::CapturedLog;
 pub use skip::{has_program, is_root, skip};
 pub use tree::Tree;
 
-use crate::outcome::Class;
+use crate::outcome::ErrorClass;
 
 /// Asserts that `result` is an error of `class` whose message contains `part`.
 #[track_caller]
-pub fn assert_fails<T>(result: Result<T, anyhow::Error>, class: Class, part: &str) {
+pub fn assert_fails<T>(result: Result<T, anyhow::Error>, class: ErrorClass, part: &str) {
     let error = result.err().expect("it fails");
     assert!(
-        Class::of(&error) == class && format!("{error:#}").contains(part),
+        ErrorClass::of(&error) == class && format!("{error:#}").contains(part),
         "{error:#}"
     );
 }

@@ -20,12 +20,22 @@ pub fn product_sources() -> Vec<SourceFile> {
 
     let mut files = Vec::new();
     for full_path in paths {
-        let path = full_path.strip_prefix(&firstboot).unwrap().display().to_string();
-        if ["tests", "testing", "fake.rs"].iter().any(|part| path.contains(part)) {
+        let path = full_path
+            .strip_prefix(&firstboot)
+            .unwrap()
+            .display()
+            .to_string();
+        if ["tests", "testing", "fake.rs"]
+            .iter()
+            .any(|part| path.contains(part))
+        {
             continue;
         }
         let text = std::fs::read_to_string(&full_path).unwrap();
-        files.push(SourceFile { path, text: without_inline_tests(&text).to_owned() });
+        files.push(SourceFile {
+            path,
+            text: without_inline_tests(&text).to_owned(),
+        });
     }
     files
 }
@@ -42,7 +52,9 @@ fn collect_rust_files(directory: &Path, paths: &mut Vec<PathBuf>) {
 }
 
 fn without_inline_tests(text: &str) -> &str {
-    let Some(module) = text.find("mod tests {") else { return text };
+    let Some(module) = text.find("mod tests {") else {
+        return text;
+    };
     let attribute = text[..module].rfind("#[cfg(test)]");
     &text[..attribute.unwrap_or(module)]
 }

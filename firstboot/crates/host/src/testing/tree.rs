@@ -11,7 +11,7 @@ pub struct Tree(tempfile::TempDir);
 
 impl Tree {
     /// The machine that `firstboot/tests/fixtures/machines/NAME.txt` describes.
-    pub fn of(name: &str) -> Self {
+    pub fn from_fixture(name: &str) -> Self {
         let path = format!(
             "{}/../../tests/fixtures/machines/{name}.txt",
             env!("CARGO_MANIFEST_DIR")
@@ -42,13 +42,13 @@ impl Tree {
 
         let directory = tempfile::tempdir_in(parent).unwrap();
         for line in joined.lines().filter(|line| !line.is_empty()) {
-            entry(directory.path(), line);
+            create_entry(directory.path(), line);
         }
 
         let database = directory.path().join("var/lib/pve-cluster/config.db");
         if directory.path().join("etc/pve/local").is_symlink() && !database.exists() {
             // A mounted pmxcfs always has its database on disk.
-            entry(directory.path(), "/var/lib/pve-cluster/config.db size 0");
+            create_entry(directory.path(), "/var/lib/pve-cluster/config.db size 0");
         }
         Self(directory)
     }
@@ -58,7 +58,7 @@ impl Tree {
     }
 }
 
-fn entry(directory: &Path, line: &str) {
+fn create_entry(directory: &Path, line: &str) {
     let prepare = |path: &str| {
         let path = directory.join(path.trim().trim_start_matches('/'));
         std::fs::create_dir_all(path.parent().unwrap()).unwrap();

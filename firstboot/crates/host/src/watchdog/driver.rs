@@ -3,7 +3,7 @@
 //! Kernel 2.6.32 has only one such device, and the first driver to load gets it. udev loads the
 //! hardware's driver at each boot, so `softdog` has to displace it.
 
-use super::DEVICE;
+use super::WATCHDOG_DEVICE;
 use crate::files;
 use crate::runner::{Command, Runner};
 use crate::system::Sysroot;
@@ -11,7 +11,7 @@ use crate::system::Sysroot;
 const SOFTDOG: &str = "softdog";
 
 /// The hardware drivers that were unloaded since the boot, one per line.
-const UNLOADED: &str = "/run/cias/watchdog-drivers";
+const UNLOADED_DRIVERS_FILE: &str = "/run/cias/watchdog-drivers";
 
 /// Gives the device to the hardware's driver or to `softdog`. The watchdog must not be armed.
 ///
@@ -33,19 +33,21 @@ pub fn load_driver(root: &Sysroot, runner: &dyn Runner, wants_hardware: bool) {
     };
 
     if wants_hardware {
-        if let Some(unloaded) = root.attribute(UNLOADED) {
+        if let Some(unloaded) = root.read_trimmed(UNLOADED_DRIVERS_FILE) {
             unload_softdog();
             for driver in unloaded.lines() {
                 modprobe(&[driver]);
             }
-            if let Err(error) = files::remove(&root.path(UNLOADED)) {
+            if let Err(error) = files::remove(&root.path(UNLOADED_DRIVERS_FILE)) {
                 log::warn!("watchdog: {error:#}");
             }
         }
     } else {
         let drivers = loaded_hardware_drivers(root);
         if !drivers.is_empty() {
-            if let Err(error) = files::write(&root.path(UNLOADED), drivers.join("\n"), 0o644) {
+            if let Err(error) =
+                files::write(&root.path(UNLOADED_DRIVERS_FILE), drivers.join("\n"), 0o644)
+            {
                 log::warn!("watchdog: {error:#}");
             }
             // Newer kernels can load both, and then `softdog` has the second device.
@@ -57,8 +59,8 @@ pub fn load_driver(root: &Sysroot, runner: &dyn Runner, wants_hardware: bool) {
     }
 
     // udev may remove the device of an unloaded driver only later.
-    let is_vacated = root.has(UNLOADED) && !is_loaded(root, SOFTDOG);
-    if is_vacated || !root.has(DEVICE) {
+    let is_vacated = root.exists(UNLOADED_DRIVERS_FILE) && !is_loaded(root, SOFTDOG);
+    if is_vacated || !root.exists(WATCHDOG_DEVICE) {
         modprobe(&[SOFTDOG]);
     }
 }
@@ -66,9 +68,9 @@ pub fn load_driver(root: &Sysroot, runner: &dyn Runner, wants_hardware: bool) {
 /// The loaded watchdog modules of the running kernel, except `softdog`.
 fn loaded_hardware_drivers(root: &Sysroot) -> Vec<String> {
     let release = root
-        .attribute("/proc/sys/kernel/osrelease")
+        .read_trimmed("/proc/sys/kernel/osrelease")
         .unwrap_or_default();
-    let files = root.names(&format!("/lib/modules/{release}/kernel/drivers/watchdog"));
+    let files = root.list_dir(&format!("/lib/modules/{release}/kernel/drivers/watchdog"));
     let modules = files
         .iter()
         .filter_map(|file| Some(file.split_once(".ko")?.0.replace('-', "_")));
@@ -84,7 +86,7 @@ fn loaded_hardware_drivers(root: &Sysroot) -> Vec<String> {
 
 /// A module that is built into the kernel has no such file, and cannot be unloaded either.
 fn is_loaded(root: &Sysroot, module: &str) -> bool {
-    root.has(&format!("/sys/module/{module}/initstate"))
+    root.exists(&format!("/sys/module/{module}/initstate"))
 }
 
 #[cfg(test)]
@@ -114,8 +116,8 @@ mod tests {
     }
 
     fn load(root: &Sysroot, driver: &str) {
-        if !root.has(DEVICE) {
-            put(&root.path(DEVICE), driver);
+        if !root.exists(WATCHDOG_DEVICE) {
+            put(&root.path(WATCHDOG_DEVICE), driver);
             put(
                 &root.path(&format!("/sys/module/{driver}/initstate")),
                 "live",
@@ -133,8 +135,8 @@ mod tests {
             });
             let root = tree.root();
             fake = fake.does(&format!("modprobe -q -r {driver}"), move || {
-                files::remove_folder(&root.path(&format!("/sys/module/{driver}"))).unwrap();
-                files::remove(&root.path(DEVICE)).unwrap();
+                files::remove_dir_all(&root.path(&format!("/sys/module/{driver}"))).unwrap();
+                files::remove(&root.path(WATCHDOG_DEVICE)).unwrap();
             });
         }
         fake
@@ -152,7 +154,7 @@ mod tests {
             ] {
                 load_driver(&tree.root(), &modprobe(&tree), wants_hardware);
                 assert_eq!(
-                    tree.root().attribute(DEVICE).as_deref(),
+                    tree.root().read_trimmed(WATCHDOG_DEVICE).as_deref(),
                     Some(wanted),
                     "{at_boot:?}, {wants_hardware}"
                 );
@@ -164,7 +166,7 @@ mod tests {
     fn a_device_that_needs_no_change_is_left_alone() {
         for tree in [
             server(Some(SOFTDOG)),
-            Tree::from_text(&format!("{DEVICE} = of no module\n")),
+            Tree::from_text(&format!("{WATCHDOG_DEVICE} = of no module\n")),
         ] {
             let fake = Fake::default();
             load_driver(&tree.root(), &fake, false);

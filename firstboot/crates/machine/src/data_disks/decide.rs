@@ -3,25 +3,25 @@
 
 use std::path::Path;
 
-use super::owner::is_ours;
-use crate::facts::disks::{Contents, Disk, human};
-use crate::facts::signatures::{Kind, Signature};
-use crate::install::preinstall::choose::matches;
-use crate::install::preinstall::guards::shared;
+use super::owner::is_site_uuid;
+use crate::facts::disks::{Disk, DiskSignatures, format_gigabytes};
+use crate::facts::signatures::{Signature, SignatureKind};
+use crate::install::preinstall::choose::glob_matches;
+use crate::install::preinstall::guards::shared_group;
 use cias_site as site;
 
 /// The start of our file systems' labels. The name below `/data` follows.
-pub const LABEL: &str = "cias-";
+pub const DATA_LABEL_PREFIX: &str = "cias-";
 
 /// The smallest disk that is worth a file system, in bytes.
-pub const SMALLEST: u64 = 1 << 30;
+pub const MIN_DATA_DISK_SIZE: u64 = 1 << 30;
 
 /// The largest possible ext3 file system, in bytes: 2^32 blocks of 4 KiB.
-pub const LARGEST: u64 = 1 << 44;
+pub const MAX_EXT3_SIZE: u64 = 1 << 44;
 
 /// What may be overwritten.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Wipe {
+pub enum WipePolicy {
     /// Nothing: only disks without any data.
     Blank,
     /// File systems and unknown data, but no member of an array, group or pool.
@@ -32,44 +32,49 @@ pub enum Wipe {
 
 /// What the site, and the node's fstab, say about data disks.
 #[derive(Clone)]
-pub struct Policy {
-    pub wipe: Wipe,
+pub struct DataDiskPolicy {
+    pub wipe: WipePolicy,
     /// Patterns for the models that may be data disks; empty means all.
     pub models: Vec<String>,
     /// The site's key, by which our file systems are known.
     pub key: String,
     /// UUIDs of the file systems that this node mounts below `/data`; they stay ours when the key changes.
-    pub known: Vec<String>,
+    pub known_uuids: Vec<String>,
     /// What the node's fstab mounts elsewhere: device paths, `UUID=…` and `LABEL=…`.
-    pub listed: Vec<String>,
+    pub other_fstab_devices: Vec<String>,
 }
 
-impl Policy {
+impl DataDiskPolicy {
     /// The site's policy. An unknown word, which the site file's check refuses, counts as `blank`.
-    pub fn of(disks: &site::Disks, key: &str, known: Vec<String>, listed: Vec<String>) -> Self {
+    pub fn new(
+        disks: &site::DisksConfig,
+        key: &str,
+        known: Vec<String>,
+        listed: Vec<String>,
+    ) -> Self {
         let wipe = match disks.wipe.as_str() {
-            "all" => Wipe::All,
-            "foreign" => Wipe::Foreign,
-            _ => Wipe::Blank,
+            "all" => WipePolicy::All,
+            "foreign" => WipePolicy::Foreign,
+            _ => WipePolicy::Blank,
         };
         Self {
             wipe,
             models: disks.models.clone(),
             key: key.to_owned(),
-            known,
-            listed,
+            known_uuids: known,
+            other_fstab_devices: listed,
         }
     }
 
     /// The first field of the fstab line that uses the disk or one of its partitions, if any.
-    fn listed(&self, disk: &Disk) -> Option<&String> {
+    fn fstab_entry_for(&self, disk: &Disk) -> Option<&String> {
         let parts = disk.partitions.iter().map(|part| part.path.as_path());
         let paths: Vec<&Path> = parts.chain([disk.path.as_path()]).collect();
         let same = |mine: &Option<String>, wanted: &str| {
             mine.as_deref()
                 .is_some_and(|mine| mine.eq_ignore_ascii_case(wanted))
         };
-        self.listed
+        self.other_fstab_devices
             .iter()
             .find(|field| match field.split_once('=') {
                 Some(("UUID", uuid)) => disk.signatures().any(|found| same(&found.uuid, uuid)),
@@ -80,15 +85,19 @@ impl Policy {
             })
     }
 
-    fn wants(&self, disk: &Disk) -> bool {
+    fn accepts_model(&self, disk: &Disk) -> bool {
         let model = disk.model.as_deref().unwrap_or_default();
-        self.models.is_empty() || self.models.iter().any(|pattern| matches(pattern, model))
+        self.models.is_empty()
+            || self
+                .models
+                .iter()
+                .any(|pattern| glob_matches(pattern, model))
     }
 }
 
 /// What happens to a disk.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Verdict {
+pub enum DiskVerdict {
     /// The disk gets a new file system.
     Format,
     /// The disk has one of our file systems, which is mounted as it is.
@@ -100,26 +109,33 @@ pub enum Verdict {
 }
 
 /// Decides about `disk`, one of `all`. `was_interrupted` means that a power cut ended its formatting.
-pub fn decide(disk: &Disk, all: &[Disk], policy: &Policy, was_interrupted: bool) -> Verdict {
+pub fn decide_disk(
+    disk: &Disk,
+    all: &[Disk],
+    policy: &DataDiskPolicy,
+    was_interrupted: bool,
+) -> DiskVerdict {
     if disk.system {
-        return Verdict::System;
+        return DiskVerdict::System;
     }
-    if let Some(reason) = never(disk, all) {
-        return Verdict::Refuse(reason);
+    if let Some(reason) = unusable_reason(disk, all) {
+        return DiskVerdict::Refuse(reason);
     }
-    if let Some(verdict) = ours(disk, policy, was_interrupted) {
+    if let Some(verdict) = reuse_verdict(disk, policy, was_interrupted) {
         return verdict;
     }
-    if let Some(reason) = not_to_format(disk, all, policy) {
-        return Verdict::Refuse(reason);
+    if let Some(reason) = format_obstacle(disk, all, policy) {
+        return DiskVerdict::Refuse(reason);
     }
 
     let found: Vec<&Signature> = disk.signatures().collect();
     let is_blank = found.is_empty() && disk.partitions.is_empty();
-    let is_half_formatted =
-        was_interrupted && found.iter().all(|signature| half_made(signature, policy));
+    let is_half_formatted = was_interrupted
+        && found
+            .iter()
+            .all(|signature| is_mkfs_leftover(signature, policy));
     if is_blank || is_half_formatted {
-        return Verdict::Format;
+        return DiskVerdict::Format;
     }
 
     let description: Vec<String> = found.iter().map(ToString::to_string).collect();
@@ -130,13 +146,13 @@ pub fn decide(disk: &Disk, all: &[Disk], policy: &Policy, was_interrupted: bool)
     };
     let is_member = found.iter().any(|signature| signature.is_member());
     match (policy.wipe, is_member) {
-        (Wipe::All, _) | (Wipe::Foreign, false) => Verdict::Format,
-        (Wipe::Foreign, true) => Verdict::Refuse(format!(
+        (WipePolicy::All, _) | (WipePolicy::Foreign, false) => DiskVerdict::Format,
+        (WipePolicy::Foreign, true) => DiskVerdict::Refuse(format!(
             "it belongs to something ({description}); disks.wipe = \"all\" would overwrite it"
         )),
-        (Wipe::Blank, _) => {
+        (WipePolicy::Blank, _) => {
             let needed_policy = if is_member { "all" } else { "foreign" };
-            Verdict::Refuse(format!(
+            DiskVerdict::Refuse(format!(
                 "it is not blank ({description}); disks.wipe = {needed_policy:?} would overwrite it"
             ))
         }
@@ -144,12 +160,13 @@ pub fn decide(disk: &Disk, all: &[Disk], policy: &Policy, was_interrupted: bool)
 }
 
 /// Reasons to neither format nor mount a disk, whatever the policy is.
-fn never(disk: &Disk, all: &[Disk]) -> Option<String> {
+fn unusable_reason(disk: &Disk, all: &[Disk]) -> Option<String> {
     let others = || all.iter().filter(|other| other.path != disk.path);
-    let is_same_disk = |other: &&Disk| other.may_be(disk);
-    let our_uuid = own_system(disk).map(|(uuid, _)| uuid);
-    let is_copy =
-        |other: &&Disk| our_uuid.is_some() && own_system(other).map(|(uuid, _)| uuid) == our_uuid;
+    let is_same_disk = |other: &&Disk| other.may_be_same_disk(disk);
+    let our_uuid = labelled_ext3(disk).map(|(uuid, _)| uuid);
+    let is_copy = |other: &&Disk| {
+        our_uuid.is_some() && labelled_ext3(other).map(|(uuid, _)| uuid) == our_uuid
+    };
 
     if disk.boot_medium {
         Some("it is the medium that the installation came from, or carries an ISO image".into())
@@ -169,14 +186,14 @@ fn never(disk: &Disk, all: &[Disk]) -> Option<String> {
         .find(|point| !point.starts_with("/data/"))
     {
         Some(format!("it is mounted at {point}"))
-    } else if let Contents::Unreadable(why) = &disk.contents {
+    } else if let DiskSignatures::Unreadable(why) = &disk.contents {
         Some(format!("it can't be read ({why}): replace it"))
     } else if let Some((path, why)) = disk.unreadable_partition() {
         Some(format!(
             "{} can't be read ({why}): replace the disk",
             path.display()
         ))
-    } else if let Some(why) = &disk.unasked {
+    } else if let Some(why) = &disk.udev_error {
         Some(format!(
             "udev says nothing about it ({why}), so it may be a second way to another disk"
         ))
@@ -190,11 +207,11 @@ fn never(disk: &Disk, all: &[Disk]) -> Option<String> {
             "{} carries the same file system: one is a copy of the other",
             other.path.display()
         ))
-    } else if disk.size < SMALLEST {
+    } else if disk.size < MIN_DATA_DISK_SIZE {
         Some(format!(
             "it has {}, wanted at least {}",
-            human(disk.size),
-            human(SMALLEST)
+            format_gigabytes(disk.size),
+            format_gigabytes(MIN_DATA_DISK_SIZE)
         ))
     } else {
         None
@@ -202,40 +219,44 @@ fn never(disk: &Disk, all: &[Disk]) -> Option<String> {
 }
 
 /// Reuses the disk if it carries one of our file systems.
-fn ours(disk: &Disk, policy: &Policy, was_interrupted: bool) -> Option<Verdict> {
-    let (uuid, label) = own_system(disk)?;
-    let is_in_fstab = policy.known.contains(uuid);
+fn reuse_verdict(
+    disk: &Disk,
+    policy: &DataDiskPolicy,
+    was_interrupted: bool,
+) -> Option<DiskVerdict> {
+    let (uuid, label) = labelled_ext3(disk)?;
+    let is_in_fstab = policy.known_uuids.contains(uuid);
 
     // A file system gets into fstab only after mkfs has finished. Before that it may only look complete,
     // because its superblock can reach the disk before the data that it describes.
     if was_interrupted && !is_in_fstab && disk.mounts.is_empty() {
         return None;
     }
-    if !is_in_fstab && !is_ours(&policy.key, uuid) {
+    if !is_in_fstab && !is_site_uuid(&policy.key, uuid) {
         return None;
     }
-    Some(Verdict::Reuse {
+    Some(DiskVerdict::Reuse {
         uuid: uuid.clone(),
         label: label.clone(),
     })
 }
 
 /// Why a disk that is not ours must not be formatted, whatever is on it.
-fn not_to_format(disk: &Disk, all: &[Disk], policy: &Policy) -> Option<String> {
+fn format_obstacle(disk: &Disk, all: &[Disk], policy: &DataDiskPolicy) -> Option<String> {
     if let Some(point) = disk.mounts.first() {
         Some(format!("it is mounted at {point}"))
-    } else if let Some(field) = policy.listed(disk) {
+    } else if let Some(field) = policy.fstab_entry_for(disk) {
         Some(format!("/etc/fstab has another use for it ({field})"))
-    } else if !policy.wants(disk) {
+    } else if !policy.accepts_model(disk) {
         Some(format!(
             "its model {:?} is not in disks.match",
             disk.model.as_deref().unwrap_or_default()
         ))
-    } else if disk.size > LARGEST {
+    } else if disk.size > MAX_EXT3_SIZE {
         Some(format!(
             "it has {}, and ext3 takes at most {}",
-            human(disk.size),
-            human(LARGEST)
+            format_gigabytes(disk.size),
+            format_gigabytes(MAX_EXT3_SIZE)
         ))
     } else {
         // The cheaper test comes first: most disks share nothing.
@@ -255,34 +276,36 @@ fn share_a_group(disk: &Disk, other: &Disk) -> bool {
     disk.signatures().any(|mine| {
         other
             .signatures()
-            .any(|theirs| shared(mine, theirs).is_some())
+            .any(|theirs| shared_group(mine, theirs).is_some())
     })
 }
 
-fn is_left_alone(disk: &Disk, all: &[Disk], policy: &Policy) -> bool {
-    disk.in_use() || never(disk, all).is_some() || !policy.wants(disk)
+fn is_left_alone(disk: &Disk, all: &[Disk], policy: &DataDiskPolicy) -> bool {
+    disk.in_use() || unusable_reason(disk, all).is_some() || !policy.accepts_model(disk)
 }
 
 /// Whether an interrupted mkfs may have left this: stray bytes, or our own file system.
-fn half_made(found: &Signature, policy: &Policy) -> bool {
-    found.kind == Kind::Unknown
+fn is_mkfs_leftover(found: &Signature, policy: &DataDiskPolicy) -> bool {
+    found.kind == SignatureKind::Unknown
         || found
             .uuid
             .as_ref()
-            .is_some_and(|uuid| is_ours(&policy.key, uuid))
+            .is_some_and(|uuid| is_site_uuid(&policy.key, uuid))
 }
 
 /// UUID and label of an ext3 file system with a label like ours, if that is all that the disk carries.
-fn own_system(disk: &Disk) -> Option<(&String, &String)> {
+fn labelled_ext3(disk: &Disk) -> Option<(&String, &String)> {
     match disk.contents.signatures() {
         [
             Signature {
-                kind: Kind::Ext3,
+                kind: SignatureKind::Ext3,
                 uuid: Some(uuid),
                 label: Some(label),
                 ..
             },
-        ] if disk.partitions.is_empty() && label.starts_with(LABEL) => Some((uuid, label)),
+        ] if disk.partitions.is_empty() && label.starts_with(DATA_LABEL_PREFIX) => {
+            Some((uuid, label))
+        }
         _ => None,
     }
 }

@@ -8,32 +8,32 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use crate::facts::disks::Disk;
-use crate::install::preinstall::look::Look;
+use crate::install::preinstall::look::DiskInspection;
 
-pub use decide::{LABEL, Policy, Verdict, decide};
+pub use decide::{DATA_LABEL_PREFIX, DataDiskPolicy, DiskVerdict, decide_disk};
 
 /// Where data disks are mounted.
-pub const FOLDER: &str = "/data";
+pub const DATA_DIR: &str = "/data";
 
 /// What is to be done with one disk.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Item {
+pub struct PlannedDisk {
     pub disk: Disk,
-    pub verdict: Verdict,
-    /// The name below [`FOLDER`]; `None` for a disk that is not used.
+    pub verdict: DiskVerdict,
+    /// The name below [`DATA_DIR`]; `None` for a disk that is not used.
     pub name: Option<String>,
 }
 
-impl Item {
-    pub fn point(&self) -> Option<String> {
-        self.name.as_ref().map(|name| format!("{FOLDER}/{name}"))
+impl PlannedDisk {
+    pub fn mount_point(&self) -> Option<String> {
+        self.name.as_ref().map(|name| format!("{DATA_DIR}/{name}"))
     }
 
     /// Refuses the disk if it carries a CIAS installation. That is never a data disk, whatever the policy
     /// is: only the installer may overwrite it, and only when told to.
-    pub fn spare(&mut self, inspection: &Look) {
+    pub fn protect_installation(&mut self, inspection: &DiskInspection) {
         if let Some(found) = inspection.describe() {
-            self.verdict = Verdict::Refuse(format!(
+            self.verdict = DiskVerdict::Refuse(format!(
                 "it carries {found}, which no policy overwrites: clear it by hand if nobody needs it"
             ));
             self.name = None;
@@ -41,7 +41,7 @@ impl Item {
     }
 
     pub fn is_mounted(&self) -> bool {
-        self.point()
+        self.mount_point()
             .is_some_and(|point| self.disk.mounts.contains(&point))
     }
 }
@@ -50,18 +50,18 @@ impl Item {
 ///
 /// A file system keeps the name that fstab or else its label gives it. New ones get the first free `diskN`,
 /// in the order of the disks' names. A name in fstab stays taken while its disk is missing.
-pub fn plan(
+pub fn plan_data_disks(
     disks: &[Disk],
-    policy: &Policy,
+    policy: &DataDiskPolicy,
     fstab_names: &BTreeMap<String, String>,
-    interrupted: &[Begun],
-) -> Vec<Item> {
+    interrupted: &[FormatRecord],
+) -> Vec<PlannedDisk> {
     let mut items = Vec::new();
     for disk in disks {
-        let was_interrupted = interrupted.iter().any(|record| record.is(disk));
-        items.push(Item {
+        let was_interrupted = interrupted.iter().any(|record| record.matches(disk));
+        items.push(PlannedDisk {
             disk: disk.clone(),
-            verdict: decide(disk, disks, policy, was_interrupted),
+            verdict: decide_disk(disk, disks, policy, was_interrupted),
             name: None,
         });
     }
@@ -69,19 +69,19 @@ pub fn plan(
     // Existing file systems are named first, so that no new one takes their name.
     let mut taken: Vec<String> = fstab_names.values().cloned().collect();
     for item in &mut items {
-        if let Verdict::Reuse { uuid, label } = &item.verdict {
+        if let DiskVerdict::Reuse { uuid, label } = &item.verdict {
             let name = fstab_names
                 .get(uuid)
                 .cloned()
-                .unwrap_or_else(|| free_name(label, &taken));
+                .unwrap_or_else(|| name_from_label(label, &taken));
             taken.push(name.clone());
             item.name = Some(name);
         }
     }
 
     for item in &mut items {
-        if item.verdict == Verdict::Format {
-            let name = next_name(&taken);
+        if item.verdict == DiskVerdict::Format {
+            let name = next_free_name(&taken);
             taken.push(name.clone());
             item.name = Some(name);
         }
@@ -90,18 +90,18 @@ pub fn plan(
 }
 
 /// The name in the label, or the next free one if that is taken or not alphanumeric.
-fn free_name(label: &str, taken: &[String]) -> String {
-    let wanted = label.strip_prefix(LABEL).unwrap_or_default();
+fn name_from_label(label: &str, taken: &[String]) -> String {
+    let wanted = label.strip_prefix(DATA_LABEL_PREFIX).unwrap_or_default();
     let is_valid = !wanted.is_empty() && wanted.chars().all(|c| c.is_ascii_alphanumeric());
     let is_free = is_valid && !taken.iter().any(|name| name == wanted);
     if is_free {
         wanted.to_owned()
     } else {
-        next_name(taken)
+        next_free_name(taken)
     }
 }
 
-fn next_name(taken: &[String]) -> String {
+fn next_free_name(taken: &[String]) -> String {
     let mut number = 1_u32;
     while taken.contains(&format!("disk{number}")) {
         number += 1;
@@ -111,13 +111,13 @@ fn next_name(taken: &[String]) -> String {
 
 /// Records a disk whose formatting has begun, to recognise it after a power cut.
 #[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
-pub struct Begun {
+pub struct FormatRecord {
     path: PathBuf,
     serial: Option<String>,
     size: u64,
 }
 
-impl Begun {
+impl FormatRecord {
     pub fn of(disk: &Disk) -> Self {
         Self {
             path: disk.path.clone(),
@@ -127,7 +127,7 @@ impl Begun {
     }
 
     /// Whether this record is about `disk`. A disk that was moved meanwhile counts as another one.
-    pub fn is(&self, disk: &Disk) -> bool {
+    pub fn matches(&self, disk: &Disk) -> bool {
         // Version 0.1 stored the SCSI serial number.
         let has_same_serial = self.serial == disk.serial
             || (self.serial.is_some() && self.serial == disk.scsi_serial);

@@ -5,28 +5,29 @@
 
 use anyhow::Result;
 
-use crate::facts::signatures::uuid;
+use crate::facts::signatures::format_uuid;
 use cias_site::region::keyed_hash;
 
 /// Half a UUID, in bytes.
-const HALF: usize = 8;
+const HALF_UUID_LEN: usize = 8;
 
 /// The UUID for a new file system of the site with `key`.
-pub fn new_uuid(key: &str, random: [u8; HALF]) -> Result<String> {
+pub fn new_site_uuid(key: &str, random: [u8; HALF_UUID_LEN]) -> Result<String> {
     let mut bytes = random.to_vec();
-    bytes.extend(&keyed_hash(key, "cias data disk", &random)?[..HALF]);
-    Ok(uuid(&bytes))
+    bytes.extend(&keyed_hash(key, "cias data disk", &random)?[..HALF_UUID_LEN]);
+    Ok(format_uuid(&bytes))
 }
 
-/// Whether `candidate` was made by [`new_uuid`] with this key.
-pub fn is_ours(key: &str, candidate: &str) -> bool {
+/// Whether `candidate` was made by [`new_site_uuid`] with this key.
+pub fn is_site_uuid(key: &str, candidate: &str) -> bool {
     let digits: Vec<char> = candidate.chars().filter(|c| *c != '-').collect();
     let bytes: Option<Vec<u8>> = digits
         .chunks(2)
         .map(|pair| u8::from_str_radix(&pair.iter().collect::<String>(), 16).ok())
         .collect();
-    let random = bytes.and_then(|bytes| <[u8; HALF]>::try_from(bytes.get(..HALF)?).ok());
-    random.is_some_and(|random| new_uuid(key, random).is_ok_and(|wanted| wanted == candidate))
+    let random =
+        bytes.and_then(|bytes| <[u8; HALF_UUID_LEN]>::try_from(bytes.get(..HALF_UUID_LEN)?).ok());
+    random.is_some_and(|random| new_site_uuid(key, random).is_ok_and(|wanted| wanted == candidate))
 }
 
 #[cfg(test)]
@@ -37,15 +38,15 @@ mod tests {
     fn only_the_sites_own_key_makes_a_uuid_ours() {
         let key = "5a".repeat(32);
         let other = "5b".repeat(32);
-        let made = new_uuid(&key, [1, 2, 3, 4, 5, 6, 7, 255]).unwrap();
+        let made = new_site_uuid(&key, [1, 2, 3, 4, 5, 6, 7, 255]).unwrap();
         assert!(
             made.starts_with("01020304-0506-07ff-") && made.len() == 36,
             "{made}"
         );
-        assert!(is_ours(&key, &made));
-        assert!(!is_ours(&other, &made));
+        assert!(is_site_uuid(&key, &made));
+        assert!(!is_site_uuid(&other, &made));
         for not_ours in ["", "u", "01020304-0506-07ff-0000-000000000000", "ä"] {
-            assert!(!is_ours(&key, not_ours), "{not_ours}");
+            assert!(!is_site_uuid(&key, not_ours), "{not_ours}");
         }
     }
 }

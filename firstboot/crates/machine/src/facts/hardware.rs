@@ -36,17 +36,17 @@ pub struct Hardware {
 impl Hardware {
     /// Reads `/proc`, the firmware's table in `/sys/class/dmi/id` and dpkg's status file.
     pub fn read(root: &Sysroot) -> Self {
-        let cpuinfo = root.attribute("/proc/cpuinfo").unwrap_or_default();
-        let flags: Vec<&str> = value(&cpuinfo, "flags")
+        let cpuinfo = root.read_trimmed("/proc/cpuinfo").unwrap_or_default();
+        let flags: Vec<&str> = field_value(&cpuinfo, "flags")
             .unwrap_or_default()
             .split_whitespace()
             .collect();
         let dmi = |name: &str| {
-            root.attribute(&format!("/sys/class/dmi/id/{name}"))
+            root.read_trimmed(&format!("/sys/class/dmi/id/{name}"))
                 .filter(|text| !cias_site::is_placeholder(text))
         };
         Self {
-            cpu: value(&cpuinfo, "model name").map(ToOwned::to_owned),
+            cpu: field_value(&cpuinfo, "model name").map(ToOwned::to_owned),
             cpus: cpuinfo
                 .lines()
                 .filter(|line| line.starts_with("processor"))
@@ -56,21 +56,21 @@ impl Hardware {
                 .into_iter()
                 .find(|flag| flags.contains(flag))
                 .map(ToOwned::to_owned),
-            memory: memory(&root.attribute("/proc/meminfo").unwrap_or_default()),
+            memory: total_memory(&root.read_trimmed("/proc/meminfo").unwrap_or_default()),
             vendor: dmi("sys_vendor"),
             product: dmi("product_name"),
             serial: dmi("product_serial"),
             pve_version: root
-                .attribute(packages::FILE)
-                .and_then(|status| version(&status, "pve-manager")),
-            kernel: root.attribute("/proc/sys/kernel/osrelease"),
-            watchdog: watchdog::name(root),
+                .read_trimmed(packages::DPKG_STATUS_FILE)
+                .and_then(|status| installed_version(&status, "pve-manager")),
+            kernel: root.read_trimmed("/proc/sys/kernel/osrelease"),
+            watchdog: watchdog::device_name(root),
         }
     }
 }
 
 /// The first value of `key` in lines of `key : value`.
-fn value<'a>(text: &'a str, key: &str) -> Option<&'a str> {
+fn field_value<'a>(text: &'a str, key: &str) -> Option<&'a str> {
     text.lines().find_map(|line| {
         let (name, value) = line.split_once(':')?;
         (name.trim() == key).then(|| value.trim())
@@ -78,16 +78,16 @@ fn value<'a>(text: &'a str, key: &str) -> Option<&'a str> {
 }
 
 /// `MemTotal` in bytes; the kernel's "kB" are KiB.
-fn memory(meminfo: &str) -> u64 {
-    value(meminfo, "MemTotal")
+fn total_memory(meminfo: &str) -> u64 {
+    field_value(meminfo, "MemTotal")
         .and_then(|total| total.strip_suffix("kB"))
         .and_then(|kib| kib.trim().parse::<u64>().ok())
         .map_or(0, |kib| kib * 1024)
 }
 
 /// The version of an installed package.
-fn version(status: &str, package: &str) -> Option<String> {
-    let found = packages::packages(status).find(|found| found.name == package)?;
+fn installed_version(status: &str, package: &str) -> Option<String> {
+    let found = packages::parse_status(status).find(|found| found.name == package)?;
     // A package on hold counts as installed, too.
     if !found.state.ends_with(" installed") {
         return None;
@@ -102,7 +102,7 @@ mod tests {
 
     #[test]
     fn a_real_looking_server_is_read() {
-        let tree = Tree::of("server-two-bnx2");
+        let tree = Tree::from_fixture("server-two-bnx2");
         let found = Hardware::read(&tree.root());
         assert_eq!(found.cpus, 2);
         assert!(found.cpu_64_bit);
@@ -121,7 +121,7 @@ mod tests {
     #[test]
     fn a_package_that_was_removed_has_no_version() {
         let status = "Package: a\nStatus: install ok installed\nVersion: 1\n\nPackage: pve-manager\nStatus: deinstall ok config-files\nVersion: 3.2-4\n";
-        assert_eq!(version(status, "pve-manager"), None);
-        assert_eq!(version(status, "a").as_deref(), Some("1"));
+        assert_eq!(installed_version(status, "pve-manager"), None);
+        assert_eq!(installed_version(status, "a").as_deref(), Some("1"));
     }
 }

@@ -10,35 +10,39 @@ use super::{Hardware, disks};
 use cias_host::system::Sysroot;
 
 /// The default priority of a server that meets the minimum.
-pub const PRIORITY: u8 = 50;
+pub const DEFAULT_PRIORITY: u8 = 50;
 
 /// The lowest `MemTotal` of a server with 8 GB: firmware, graphics and the kernel's image take up to
 /// half a GiB.
-const MEMORY: u64 = 15 << 29;
+const MIN_MEMORY: u64 = 15 << 29;
 
 /// 80 GB as disk makers count.
-const DISK: u64 = 80_000_000_000;
+const MIN_SYSTEM_DISK: u64 = 80_000_000_000;
 
 /// How this server falls short of the minimum. No disk is opened.
-pub fn look(root: &Sysroot, hardware: &Hardware) -> Result<Vec<String>> {
-    Ok(misses(hardware, disks::system_size(root)?))
+pub fn check_server(root: &Sysroot, hardware: &Hardware) -> Result<Vec<String>> {
+    Ok(shortfalls(hardware, disks::system_disk_size(root)?))
 }
 
-/// As [`look`], but if the disks cannot be listed, the system disk counts as missing and `say` gets
+/// As [`check_server`], but if the disks cannot be listed, the system disk counts as missing and `say` gets
 /// the reason.
-pub fn look_or_say(root: &Sysroot, hardware: &Hardware, say: impl Fn(&str)) -> Vec<String> {
-    let disk = disks::system_size(root).unwrap_or_else(|error| {
+pub fn check_server_or_warn(
+    root: &Sysroot,
+    hardware: &Hardware,
+    say: impl Fn(&str),
+) -> Vec<String> {
+    let disk = disks::system_disk_size(root).unwrap_or_else(|error| {
         say(&format!(
             "warning: the disks cannot be listed, so the system disk counts as missing: {error:#}"
         ));
         None
     });
-    misses(hardware, disk)
+    shortfalls(hardware, disk)
 }
 
 /// How `hardware`, with a system disk of `disk` bytes, falls short. Each phrase says what was found and
 /// what is wanted.
-pub fn misses(hardware: &Hardware, disk: Option<u64>) -> Vec<String> {
+pub fn shortfalls(hardware: &Hardware, disk: Option<u64>) -> Vec<String> {
     let mut shortfalls = Vec::new();
     if !hardware.cpu_64_bit {
         shortfalls.push("the processor is not a 64-bit one (no flag lm), wanted 64-bit".to_owned());
@@ -49,7 +53,7 @@ pub fn misses(hardware: &Hardware, disk: Option<u64>) -> Vec<String> {
                 .to_owned(),
         );
     }
-    if hardware.memory < MEMORY {
+    if hardware.memory < MIN_MEMORY {
         // Rounded down, so that a shortfall never reads as the wanted value.
         let tenths = (hardware.memory >> 20) * 10 / 1024;
         shortfalls.push(format!(
@@ -59,10 +63,10 @@ pub fn misses(hardware: &Hardware, disk: Option<u64>) -> Vec<String> {
         ));
     }
     match disk {
-        Some(size) if size < DISK => {
+        Some(size) if size < MIN_SYSTEM_DISK => {
             shortfalls.push(format!(
                 "the system disk has {}, wanted 80 GB",
-                disks::human(size)
+                disks::format_gigabytes(size)
             ));
         }
         Some(_) => {}
@@ -76,7 +80,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_miss_is_named() {
+    fn each_shortfall_is_named() {
         let good = Hardware {
             cpu_64_bit: true,
             virtualisation: Some("svm".into()),
@@ -90,7 +94,7 @@ mod tests {
                     memory: 15 << 29,
                     ..good.clone()
                 },
-                Some(DISK),
+                Some(MIN_SYSTEM_DISK),
                 &[],
             ),
             (
@@ -98,7 +102,7 @@ mod tests {
                     memory: (15 << 29) - 1024,
                     ..good.clone()
                 },
-                Some(DISK),
+                Some(MIN_SYSTEM_DISK),
                 &["is 7.4 GiB"],
             ),
             (
@@ -106,7 +110,7 @@ mod tests {
                     cpu_64_bit: false,
                     ..good.clone()
                 },
-                Some(DISK),
+                Some(MIN_SYSTEM_DISK),
                 &["64-bit"],
             ),
             (
@@ -114,7 +118,7 @@ mod tests {
                     virtualisation: None,
                     ..good.clone()
                 },
-                Some(DISK),
+                Some(MIN_SYSTEM_DISK),
                 &["AMD-V"],
             ),
             (
@@ -128,7 +132,7 @@ mod tests {
             (good, None, &["not found"]),
         ];
         for (hardware, disk, wanted) in table {
-            let found = misses(&hardware, disk);
+            let found = shortfalls(&hardware, disk);
             assert_eq!(found.len(), wanted.len(), "{found:?}");
             for (sentence, word) in found.iter().zip(wanted) {
                 assert!(sentence.contains(word), "{sentence}");

@@ -11,17 +11,17 @@ pub mod signatures;
 
 use serde::{Deserialize, Serialize};
 
-use cias_host::outcome::Class;
+use cias_host::outcome::ErrorClass;
 use cias_host::runner::Runner;
 use cias_host::system::Sysroot;
-use cias_site::{HardwareId, PortRules, installed};
+use cias_site::{HardwareId, NicRules, installed};
 
 pub use hardware::Hardware;
-pub use nics::{Kind, Nic};
+pub use nics::{Nic, NicKind};
 
 /// All facts about the server except its disks.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub struct Facts {
+pub struct ServerFacts {
     /// Processor, memory, firmware and software.
     #[serde(flatten)]
     pub hardware: Hardware,
@@ -29,63 +29,67 @@ pub struct Facts {
     pub nics: Vec<Nic>,
 }
 
-impl Facts {
+impl ServerFacts {
     /// Reads the facts. `rules` is the site's `network.ports`, which decides which NICs are used.
-    pub fn gather_with_rules(root: &Sysroot, runner: &dyn Runner, rules: &PortRules) -> Self {
+    pub fn gather_with_rules(root: &Sysroot, runner: &dyn Runner, rules: &NicRules) -> Self {
         let facts = Self {
             hardware: Hardware::read(root),
-            nics: nics::read(root, runner),
+            nics: nics::read_nics(root, runner),
         };
-        facts.under(rules)
+        facts.with_nic_rules(rules)
     }
 
     /// As [`Self::gather_with_rules`], for a caller that has no site at hand. The rules are those of the
     /// node's site file, or the defaults if there is none.
     pub fn gather(root: &Sysroot, runner: &dyn Runner) -> Self {
         // A missing site file is normal here, and the commands that need one report its errors.
-        let rules = match cias_site::load_of_node(&root.path(installed::FILE)) {
+        let rules = match cias_site::load_on_node(&root.path(installed::SITE_FILE)) {
             Ok(loaded) => loaded.site.network.ports,
-            Err(_) => PortRules::default(),
+            Err(_) => NicRules::default(),
         };
         Self::gather_with_rules(root, runner, &rules)
     }
 
     /// Decides again which NICs are used, by the `network.ports` of another site file.
     #[must_use]
-    pub fn under(mut self, rules: &PortRules) -> Self {
-        ports::judge(&mut self.nics, rules);
+    pub fn with_nic_rules(mut self, rules: &NicRules) -> Self {
+        ports::apply_rules(&mut self.nics, rules);
         self
     }
 
     /// The NICs that this server uses.
-    pub fn ports(&self) -> impl Iterator<Item = &Nic> {
-        self.nics.iter().filter(|nic| nic.unused.is_none())
+    pub fn used_nics(&self) -> impl Iterator<Item = &Nic> {
+        self.nics.iter().filter(|nic| nic.unused_reason.is_none())
     }
 
     /// Fails if the server has no NIC to use.
-    pub fn need_port(&self) -> anyhow::Result<()> {
-        if self.ports().next().is_some() {
+    pub fn require_nic(&self) -> anyhow::Result<()> {
+        if self.used_nics().next().is_some() {
             return Ok(());
         }
         if self.nics.is_empty() {
             let kernel = self.hardware.kernel.as_deref().unwrap_or("unknown");
-            return Err(Class::Failed.error(format!(
+            return Err(ErrorClass::Failed.error(format!(
                 "found no physical Ethernet port in /sys/class/net, wanted at least one: look whether kernel {kernel} has a driver for it"
             )));
         }
-        Err(Class::Failed.error(format!(
+        Err(ErrorClass::Failed.error(format!(
             "found no network port to use, wanted at least one: {}; network.ports.also in site.toml takes one in",
-            ports::sentence(&self.nics)
+            ports::describe_nics(&self.nics)
         )))
     }
 
     /// What identifies this server in the site file.
-    pub fn who(&self) -> HardwareId {
-        let macs = self.ports().map(|nic| nic.mac.clone()).collect();
+    pub fn hardware_id(&self) -> HardwareId {
+        let macs = self.used_nics().map(|nic| nic.mac.clone()).collect();
         // The serial number is taken as it is shown, so that people can copy it into the site file.
         HardwareId {
             macs,
-            serial: self.hardware.serial.as_deref().map(cias_site::visible),
+            serial: self
+                .hardware
+                .serial
+                .as_deref()
+                .map(cias_site::escape_invisible),
         }
     }
 }

@@ -9,11 +9,11 @@ use cias_host::system::Sysroot;
 use cias_site::ports::is_pci_path;
 
 /// ARP hardware type of Ethernet, in `/sys/class/net/*/type`.
-const ETHERNET: &str = "1";
+const ARP_TYPE_ETHERNET: &str = "1";
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Kind {
+pub enum NicKind {
     #[default]
     Ethernet,
     /// A part of an Ethernet NIC that is split off for a guest (SR-IOV).
@@ -38,21 +38,22 @@ pub struct Nic {
     pub speed: Option<u32>,
     /// The PCI path, such as `0000:02:00.0`. For a USB NIC it is that of the USB controller.
     pub path: Option<String>,
-    pub kind: Kind,
+    pub kind: NicKind,
     /// Why this server does not use the NIC, if it does not.
-    pub unused: Option<String>,
+    #[serde(rename = "unused")]
+    pub unused_reason: Option<String>,
 }
 
 /// All physical NICs, sorted by name. Bridges and bonds are left out.
-pub(super) fn read(root: &Sysroot, runner: &dyn Runner) -> Vec<Nic> {
-    let bonded = permanent_addresses(root);
+pub(super) fn read_nics(root: &Sysroot, runner: &dyn Runner) -> Vec<Nic> {
+    let bonded = bonded_macs(root);
     let mut nics: Vec<Nic> = root
-        .names("/sys/class/net")
+        .list_dir("/sys/class/net")
         .into_iter()
-        .filter(|name| root.has(&format!("/sys/class/net/{name}/device")))
+        .filter(|name| root.exists(&format!("/sys/class/net/{name}/device")))
         .filter_map(|name| read_nic(root, runner, &bonded, name))
         .collect();
-    nics.sort_by_key(|nic| order(&nic.name));
+    nics.sort_by_key(|nic| natural_order(&nic.name));
     nics
 }
 
@@ -65,46 +66,46 @@ fn read_nic(
     name: String,
 ) -> Option<Nic> {
     let sysfs = |attribute: &str| format!("/sys/class/net/{name}/{attribute}");
-    let kind = kind(root, &sysfs);
+    let kind = nic_kind(root, &sysfs);
 
     let mut permanent_mac = bonded.get(&name).cloned();
-    if permanent_mac.is_none() && kind != Kind::Other {
-        permanent_mac = burnt_in(runner, &name);
+    if permanent_mac.is_none() && kind != NicKind::Other {
+        permanent_mac = query_permanent_mac(runner, &name);
     }
-    let mac = permanent_mac.or_else(|| root.attribute(&sysfs("address")))?;
+    let mac = permanent_mac.or_else(|| root.read_trimmed(&sysfs("address")))?;
 
     // Without a link, drivers report a speed of -1, 65535 or 4294967295.
     let speed = root
-        .attribute(&sysfs("speed"))
+        .read_trimmed(&sysfs("speed"))
         .and_then(|text| text.parse().ok())
         .filter(|mbit| (1..=1_000_000).contains(mbit) && *mbit != 65535);
 
     Some(Nic {
         mac: mac.to_ascii_lowercase(),
-        driver: root.link_name(&sysfs("device/driver")),
-        carrier: root.attribute(&sysfs("carrier")).map(|text| text == "1"),
+        driver: root.link_target_name(&sysfs("device/driver")),
+        carrier: root.read_trimmed(&sysfs("carrier")).map(|text| text == "1"),
         speed,
-        path: path(root, &sysfs("device")),
+        path: pci_path(root, &sysfs("device")),
         kind,
-        unused: None,
+        unused_reason: None,
         name,
     })
 }
 
-fn kind(root: &Sysroot, sysfs: &dyn Fn(&str) -> String) -> Kind {
-    if root.attribute(&sysfs("type")).as_deref() != Some(ETHERNET) {
-        Kind::Other
-    } else if root.has(&sysfs("wireless")) || root.has(&sysfs("phy80211")) {
-        Kind::Wireless
-    } else if root.has(&sysfs("device/physfn")) {
-        Kind::VirtualFunction
+fn nic_kind(root: &Sysroot, sysfs: &dyn Fn(&str) -> String) -> NicKind {
+    if root.read_trimmed(&sysfs("type")).as_deref() != Some(ARP_TYPE_ETHERNET) {
+        NicKind::Other
+    } else if root.exists(&sysfs("wireless")) || root.exists(&sysfs("phy80211")) {
+        NicKind::Wireless
+    } else if root.exists(&sysfs("device/physfn")) {
+        NicKind::VirtualFunction
     } else {
-        Kind::Ethernet
+        NicKind::Ethernet
     }
 }
 
 /// The innermost PCI device in the path that the link `device` points to.
-fn path(root: &Sysroot, device: &str) -> Option<String> {
+fn pci_path(root: &Sysroot, device: &str) -> Option<String> {
     let link = root.path(device);
     let target = std::fs::canonicalize(&link)
         .or_else(|_| std::fs::read_link(&link))
@@ -120,17 +121,17 @@ fn path(root: &Sysroot, device: &str) -> Option<String> {
 }
 
 /// `eth10` comes after `eth9`.
-fn order(name: &str) -> (String, u32) {
+fn natural_order(name: &str) -> (String, u32) {
     let stem = name.trim_end_matches(|c: char| c.is_ascii_digit());
     (stem.to_owned(), name[stem.len()..].parse().unwrap_or(0))
 }
 
 /// The permanent MAC address of each NIC in a bond, for which sysfs shows the bond's.
-fn permanent_addresses(root: &Sysroot) -> BTreeMap<String, String> {
+fn bonded_macs(root: &Sysroot) -> BTreeMap<String, String> {
     let mut addresses = BTreeMap::new();
-    for bond in root.names("/proc/net/bonding") {
+    for bond in root.list_dir("/proc/net/bonding") {
         let text = root
-            .attribute(&format!("/proc/net/bonding/{bond}"))
+            .read_trimmed(&format!("/proc/net/bonding/{bond}"))
             .unwrap_or_default();
         let mut interface = None;
         for line in text.lines() {
@@ -148,7 +149,7 @@ fn permanent_addresses(root: &Sysroot) -> BTreeMap<String, String> {
 
 /// The permanent MAC address as the driver reports it. Failure is normal: some drivers of 2.6.32 answer
 /// only with zeroes, and ethtool may not be installed.
-fn burnt_in(runner: &dyn Runner, name: &str) -> Option<String> {
+fn query_permanent_mac(runner: &dyn Runner, name: &str) -> Option<String> {
     let output = runner
         .run(&Command::new("ethtool").args(["-P", name]))
         .ok()?;
@@ -167,8 +168,8 @@ mod tests {
     use cias_platform::programs::Fake;
 
     #[test]
-    fn ports_with_hardware_are_found_in_their_natural_order_with_their_kind_and_place() {
-        let tree = Tree::of("server-two-bnx2");
+    fn physical_nics_are_found_in_natural_order_with_kind_and_pci_path() {
+        let tree = Tree::from_fixture("server-two-bnx2");
         let fake = Fake::default()
             .prints("ethtool -P eth0", "Permanent address: E4:11:5B:AA:00:01\n")
             .fails(
@@ -176,7 +177,7 @@ mod tests {
                 71,
                 "Cannot read permanent address: Operation not supported",
             );
-        let nics = read(&tree.root(), &fake);
+        let nics = read_nics(&tree.root(), &fake);
         let brief: Vec<_> = nics
             .iter()
             .map(|nic| (nic.name.as_str(), nic.mac.as_str(), nic.carrier, nic.speed))
@@ -195,7 +196,7 @@ mod tests {
             .collect();
         assert_eq!(
             kinds,
-            [("wlan0", Kind::Wireless)],
+            [("wlan0", NicKind::Wireless)],
             "a port without any address is nobody's"
         );
         assert_eq!(nics[0].driver.as_deref(), Some("bnx2"));
@@ -203,9 +204,9 @@ mod tests {
     }
 
     #[test]
-    fn a_port_in_a_bond_keeps_its_own_address() {
-        let tree = Tree::of("node-bonded-virtio");
-        let nics = read(&tree.root(), &Fake::default());
+    fn a_nic_in_a_bond_keeps_its_own_address() {
+        let tree = Tree::from_fixture("node-bonded-virtio");
+        let nics = read_nics(&tree.root(), &Fake::default());
         let brief: Vec<_> = nics
             .iter()
             .map(|nic| (nic.name.as_str(), nic.mac.as_str()))

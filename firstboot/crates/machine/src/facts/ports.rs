@@ -2,12 +2,12 @@
 
 use std::collections::BTreeMap;
 
-use super::nics::{Kind, Nic};
-use cias_site::{PortMark, PortRules, values};
+use super::nics::{Nic, NicKind};
+use cias_site::{NicRules, NicSelector, values};
 
 /// Drivers of USB links from a host to another device. A server's management controller may appear as one,
 /// often with the same MAC address in every server.
-const TO_ANOTHER_DEVICE: &[&str] = &[
+const HOST_TO_DEVICE_DRIVERS: &[&str] = &[
     "cdc_eem",
     "cdc_ether",
     "cdc_mbim",
@@ -21,26 +21,26 @@ const TO_ANOTHER_DEVICE: &[&str] = &[
 ];
 
 /// How many NICs are named before the rest are only counted: a card may have 64 virtual functions.
-const NAMED: usize = 4;
+const MAX_NICS_NAMED: usize = 4;
 
 /// Sets or clears each NIC's reason for not being used.
-pub(super) fn judge(nics: &mut [Nic], rules: &PortRules) {
+pub(super) fn apply_rules(nics: &mut [Nic], rules: &NicRules) {
     for nic in nics {
-        nic.unused = why_not(nic, rules);
+        nic.unused_reason = unused_reason(nic, rules);
     }
 }
 
-fn why_not(nic: &Nic, rules: &PortRules) -> Option<String> {
+fn unused_reason(nic: &Nic, rules: &NicRules) -> Option<String> {
     if let Some(obstacle) = obstacle(nic) {
         return Some(obstacle.to_owned());
     }
 
     // A rule for a single NIC overrides one for all NICs of a driver.
     let by_nic = [
-        Some(PortMark::Mac(nic.mac.clone())),
-        nic.path.clone().map(PortMark::Path),
+        Some(NicSelector::Mac(nic.mac.clone())),
+        nic.path.clone().map(NicSelector::Path),
     ];
-    let by_driver = [nic.driver.clone().map(PortMark::Driver)];
+    let by_driver = [nic.driver.clone().map(NicSelector::Driver)];
     for selectors in [&by_nic[..], &by_driver] {
         if let Some(selector) = selectors
             .iter()
@@ -59,10 +59,10 @@ fn why_not(nic: &Nic, rules: &PortRules) -> Option<String> {
     }
 
     match &nic.driver {
-        _ if nic.kind == Kind::VirtualFunction => {
+        _ if nic.kind == NicKind::VirtualFunction => {
             Some("a virtual function, which is a guest's part of another port".to_owned())
         }
-        Some(driver) if TO_ANOTHER_DEVICE.contains(&driver.as_str()) => Some(format!(
+        Some(driver) if HOST_TO_DEVICE_DRIVERS.contains(&driver.as_str()) => Some(format!(
             "{driver} links this server with another device, such as its management controller, and not with a LAN"
         )),
         _ => None,
@@ -72,9 +72,9 @@ fn why_not(nic: &Nic, rules: &PortRules) -> Option<String> {
 /// Reasons that no site file can override.
 fn obstacle(nic: &Nic) -> Option<&'static str> {
     match nic.kind {
-        Kind::Other => Some("no Ethernet"),
-        Kind::Wireless => Some("wireless"),
-        _ if is_left_over(&nic.name) => Some("its name is left from a failed rename"),
+        NicKind::Other => Some("no Ethernet"),
+        NicKind::Wireless => Some("wireless"),
+        _ if is_temporary_name(&nic.name) => Some("its name is left from a failed rename"),
         _ if values::mac(&nic.mac).is_err() => Some("it has no MAC address of its own"),
         _ => None,
     }
@@ -82,7 +82,7 @@ fn obstacle(nic: &Nic) -> Option<&'static str> {
 
 /// Whether this is the temporary name that udev gives a NIC while its own name is still in use. udev 175
 /// gives `rename7`, older ones `eth1-eth0`. The NIC keeps it if its own name is not free within 90 s.
-pub fn is_left_over(name: &str) -> bool {
+pub fn is_temporary_name(name: &str) -> bool {
     let is_number = |text: &str| !text.is_empty() && text.chars().all(|c| c.is_ascii_digit());
     let has_suffix = |rest: &str| {
         rest.split_once(['-', '_'])
@@ -93,22 +93,22 @@ pub fn is_left_over(name: &str) -> bool {
 }
 
 /// Which NICs are used, and why not the rest, in one sentence.
-pub fn sentence(nics: &[Nic]) -> String {
+pub fn describe_nics(nics: &[Nic]) -> String {
     let used: Vec<&str> = nics
         .iter()
-        .filter(|nic| nic.unused.is_none())
+        .filter(|nic| nic.unused_reason.is_none())
         .map(|nic| nic.name.as_str())
         .collect();
 
     let mut reasons: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
     for nic in nics {
-        if let Some(reason) = &nic.unused {
+        if let Some(reason) = &nic.unused_reason {
             reasons.entry(reason).or_default().push(&nic.name);
         }
     }
     let unused: Vec<String> = reasons
         .iter()
-        .map(|(reason, names)| format!("{} ({reason})", list(names)))
+        .map(|(reason, names)| format!("{} ({reason})", abbreviate_names(names)))
         .collect();
 
     let used = if used.is_empty() {
@@ -123,10 +123,10 @@ pub fn sentence(nics: &[Nic]) -> String {
     }
 }
 
-fn list(names: &[&str]) -> String {
-    match names.len().checked_sub(NAMED) {
+fn abbreviate_names(names: &[&str]) -> String {
+    match names.len().checked_sub(MAX_NICS_NAMED) {
         None | Some(0) => names.join(", "),
-        Some(more) => format!("{} and {more} more", names[..NAMED].join(", ")),
+        Some(more) => format!("{} and {more} more", names[..MAX_NICS_NAMED].join(", ")),
     }
 }
 
@@ -134,7 +134,7 @@ fn list(names: &[&str]) -> String {
 mod tests {
     use super::*;
 
-    fn nic(name: &str, driver: &str, kind: Kind) -> Nic {
+    fn nic(name: &str, driver: &str, kind: NicKind) -> Nic {
         Nic {
             name: name.into(),
             mac: "52:54:00:00:00:01".into(),
@@ -145,13 +145,13 @@ mod tests {
         }
     }
 
-    fn rules(also: &[&str], except: &[&str]) -> PortRules {
+    fn rules(also: &[&str], except: &[&str]) -> NicRules {
         let marks = |list: &[&str]| {
             list.iter()
-                .map(|text| cias_site::ports::mark(text).unwrap())
+                .map(|text| cias_site::ports::nic_selector(text).unwrap())
                 .collect()
         };
-        PortRules {
+        NicRules {
             also: marks(also),
             except: marks(except),
         }
@@ -159,137 +159,137 @@ mod tests {
 
     #[test]
     #[expect(clippy::too_many_lines, reason = "one table of cases")]
-    fn a_port_is_used_if_it_leads_to_the_lan_or_the_site_file_says_so() {
+    fn a_nic_is_used_if_it_leads_to_the_lan_or_the_site_file_says_so() {
         let mac = "52:54:00:00:00:01";
         let path = "0000:02:00.0";
-        let table: [(&str, &str, Kind, PortRules, Option<&str>); 20] = [
-            ("eth0", "bnx2", Kind::Ethernet, rules(&[], &[]), None),
-            ("usb0", "asix", Kind::Ethernet, rules(&[], &[]), None),
+        let table: [(&str, &str, NicKind, NicRules, Option<&str>); 20] = [
+            ("eth0", "bnx2", NicKind::Ethernet, rules(&[], &[]), None),
+            ("usb0", "asix", NicKind::Ethernet, rules(&[], &[]), None),
             (
                 "usb0",
                 "cdc_ether",
-                Kind::Ethernet,
+                NicKind::Ethernet,
                 rules(&[], &[]),
                 Some("cdc_ether links"),
             ),
             (
                 "eth4",
                 "rndis_host",
-                Kind::Ethernet,
+                NicKind::Ethernet,
                 rules(&[], &[]),
                 Some("rndis_host links"),
             ),
             (
                 "eth2",
                 "igbvf",
-                Kind::VirtualFunction,
+                NicKind::VirtualFunction,
                 rules(&[], &[]),
                 Some("a virtual function"),
             ),
             (
                 "rename7",
                 "bnx2",
-                Kind::Ethernet,
+                NicKind::Ethernet,
                 rules(&[], &[]),
                 Some("left from a failed rename"),
             ),
             (
                 "eth1-eth0",
                 "bnx2",
-                Kind::Ethernet,
+                NicKind::Ethernet,
                 rules(&[], &[]),
                 Some("left from a failed rename"),
             ),
-            ("rename", "bnx2", Kind::Ethernet, rules(&[], &[]), None),
+            ("rename", "bnx2", NicKind::Ethernet, rules(&[], &[]), None),
             (
                 "ib0",
                 "mlx4_core",
-                Kind::Other,
+                NicKind::Other,
                 rules(&[], &[]),
                 Some("no Ethernet"),
             ),
             (
                 "wlan0",
                 "iwlagn",
-                Kind::Wireless,
+                NicKind::Wireless,
                 rules(&["iwlagn"], &[]),
                 Some("wireless"),
             ),
             (
                 "rename7",
                 "bnx2",
-                Kind::Ethernet,
+                NicKind::Ethernet,
                 rules(&[mac], &[]),
                 Some("left from a failed rename"),
             ),
             (
                 "usb0",
                 "cdc_ether",
-                Kind::Ethernet,
+                NicKind::Ethernet,
                 rules(&["cdc_ether"], &[]),
                 None,
             ),
             (
                 "usb0",
                 "cdc_ether",
-                Kind::Ethernet,
+                NicKind::Ethernet,
                 rules(&[mac], &[]),
                 None,
             ),
             (
                 "eth2",
                 "igbvf",
-                Kind::VirtualFunction,
+                NicKind::VirtualFunction,
                 rules(&[path], &[]),
                 None,
             ),
             (
                 "eth0",
                 "bnx2",
-                Kind::Ethernet,
+                NicKind::Ethernet,
                 rules(&[], &["bnx2"]),
                 Some("network.ports.except has bnx2"),
             ),
             (
                 "eth0",
                 "bnx2",
-                Kind::Ethernet,
+                NicKind::Ethernet,
                 rules(&[], &[path]),
                 Some("network.ports.except has 0000:02:00.0"),
             ),
             (
                 "eth0",
                 "bnx2",
-                Kind::Ethernet,
+                NicKind::Ethernet,
                 rules(&[], &["igb", "02:01.0"]),
                 None,
             ),
             (
                 "eth0",
                 "bnx2",
-                Kind::Ethernet,
+                NicKind::Ethernet,
                 rules(&[path], &["bnx2"]),
                 None,
             ),
             (
                 "usb0",
                 "cdc_ether",
-                Kind::Ethernet,
+                NicKind::Ethernet,
                 rules(&["cdc_ether"], &[mac]),
                 Some("except has 52:54"),
             ),
             (
                 "eth0",
                 "bnx2",
-                Kind::Ethernet,
+                NicKind::Ethernet,
                 rules(&[path], &[mac]),
                 Some("except has 52:54"),
             ),
         ];
         for (name, driver, kind, rules, wanted) in table {
             let mut nics = [nic(name, driver, kind)];
-            judge(&mut nics, &rules);
-            let found = nics[0].unused.as_deref();
+            apply_rules(&mut nics, &rules);
+            let found = nics[0].unused_reason.as_deref();
             let fits = match wanted {
                 Some(wanted) => found.is_some_and(|found| found.contains(wanted)),
                 None => found.is_none(),
@@ -302,7 +302,7 @@ mod tests {
     }
 
     #[test]
-    fn a_port_without_an_address_of_its_own_is_not_used() {
+    fn a_nic_without_an_address_of_its_own_is_not_used() {
         for (mac, is_used) in [
             ("00:00:00:00:00:00", false),
             ("ff:ff:ff:ff:ff:ff", false),
@@ -310,32 +310,32 @@ mod tests {
         ] {
             let mut nics = [Nic {
                 mac: mac.into(),
-                ..nic("eth0", "forcedeth", Kind::Ethernet)
+                ..nic("eth0", "forcedeth", NicKind::Ethernet)
             }];
-            judge(&mut nics, &PortRules::default());
-            assert_eq!(nics[0].unused.is_none(), is_used, "{mac}");
+            apply_rules(&mut nics, &NicRules::default());
+            assert_eq!(nics[0].unused_reason.is_none(), is_used, "{mac}");
         }
     }
 
     #[test]
-    fn the_sentence_names_the_used_ports_and_groups_the_others_by_their_reason() {
+    fn the_description_names_used_nics_and_groups_the_others_by_reason() {
         let mut nics = vec![
-            nic("eth0", "igb", Kind::Ethernet),
-            nic("eth1", "igb", Kind::Ethernet),
+            nic("eth0", "igb", NicKind::Ethernet),
+            nic("eth1", "igb", NicKind::Ethernet),
         ];
-        judge(&mut nics, &PortRules::default());
-        assert_eq!(sentence(&nics), "eth0, eth1");
-        nics.extend((2..9).map(|n| nic(&format!("eth{n}"), "igbvf", Kind::VirtualFunction)));
-        nics.push(nic("ib0", "mlx4_core", Kind::Other));
-        judge(&mut nics, &PortRules::default());
+        apply_rules(&mut nics, &NicRules::default());
+        assert_eq!(describe_nics(&nics), "eth0, eth1");
+        nics.extend((2..9).map(|n| nic(&format!("eth{n}"), "igbvf", NicKind::VirtualFunction)));
+        nics.push(nic("ib0", "mlx4_core", NicKind::Other));
+        apply_rules(&mut nics, &NicRules::default());
         assert_eq!(
-            sentence(&nics),
+            describe_nics(&nics),
             "eth0, eth1; not used: eth2, eth3, eth4, eth5 and 3 more (a virtual function, which is a guest's part of another port), \
              ib0 (no Ethernet)"
         );
-        judge(&mut nics[..2], &rules(&[], &["igb"]));
+        apply_rules(&mut nics[..2], &rules(&[], &["igb"]));
         assert!(
-            sentence(&nics[..2])
+            describe_nics(&nics[..2])
                 .starts_with("none; not used: eth0, eth1 (network.ports.except has igb)")
         );
     }

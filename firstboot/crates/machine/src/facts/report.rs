@@ -4,25 +4,25 @@ use anyhow::Result;
 use serde::{Deserialize, Serialize};
 
 use super::disks::Disk;
-use super::{Facts, minimum};
+use super::{ServerFacts, minimum};
 use cias_host::runner::Runner;
 use cias_host::system::Sysroot;
 use cias_host::text::write_line;
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Report {
+pub struct FactsReport {
     #[serde(flatten)]
-    pub facts: Facts,
+    pub facts: ServerFacts,
     pub disks: Vec<Disk>,
     /// What the server lacks to be a Master.
     pub below_minimum: Vec<String>,
 }
 
-impl Report {
+impl FactsReport {
     /// Gathers everything except the disks, which the caller has read.
     pub fn gather(root: &Sysroot, runner: &dyn Runner, disks: Vec<Disk>) -> Result<Self> {
-        let facts = Facts::gather(root, runner);
-        let below_minimum = minimum::look(root, &facts.hardware)?;
+        let facts = ServerFacts::gather(root, runner);
+        let below_minimum = minimum::check_server(root, &facts.hardware)?;
         Ok(Self {
             facts,
             disks,
@@ -31,7 +31,7 @@ impl Report {
     }
 
     /// The report as text for a person.
-    pub fn show(&self) -> String {
+    pub fn to_text(&self) -> String {
         let mut text = String::new();
         let hardware = &self.facts.hardware;
         let or_unknown = |value: &Option<String>| value.clone().unwrap_or_else(|| "unknown".into());
@@ -62,7 +62,7 @@ impl Report {
             ),
             ("proxmox ve", or_unknown(&hardware.pve_version)),
         ] {
-            line(&mut text, format_args!("{key:15} {value}"));
+            push_line(&mut text, format_args!("{key:15} {value}"));
         }
 
         for nic in &self.facts.nics {
@@ -77,10 +77,10 @@ impl Report {
                 .as_ref()
                 .map_or(String::new(), |path| format!(" {path}"));
             let unused = nic
-                .unused
+                .unused_reason
                 .as_ref()
                 .map_or(String::new(), |why| format!("; not used: {why}"));
-            line(
+            push_line(
                 &mut text,
                 format_args!(
                     "{:15} {} {}{pci_path} {link}{unused}",
@@ -96,7 +96,7 @@ impl Report {
             let model = or_unknown(&disk.model);
             let serial = or_unknown(&disk.serial);
             let role = if disk.system { " system" } else { "" };
-            line(
+            push_line(
                 &mut text,
                 format_args!(
                     "{:15} {gib} GiB {model} {serial}{role}",
@@ -106,7 +106,7 @@ impl Report {
         }
 
         for shortfall in &self.below_minimum {
-            line(
+            push_line(
                 &mut text,
                 format_args!("below the minimum of a Master: {shortfall}"),
             );
@@ -115,7 +115,7 @@ impl Report {
     }
 }
 
-fn line(text: &mut String, more: std::fmt::Arguments) {
+fn push_line(text: &mut String, more: std::fmt::Arguments) {
     // Writing to a string cannot fail.
     let _ = write_line(text, more);
 }

@@ -5,16 +5,16 @@ use std::path::Path;
 
 use anyhow::{Context, Result};
 
-use super::preinstall::WORK;
+use super::preinstall::WORK_DIR;
 use cias_host::files;
 use cias_host::runner::{Command, Runner};
-use cias_site::Install;
+use cias_site::InstallConfig;
 
-const FILE: &str = "/proc/cmdline";
+const PROC_CMDLINE: &str = "/proc/cmdline";
 
 /// Appends the site's arguments to `line`. The installer takes the first of a kind, so what a person
 /// types at the boot prompt overrides the site.
-fn extended(line: &str, install: &Install) -> String {
+fn with_site_args(line: &str, install: &InstallConfig) -> String {
     let mut args = vec![line.trim_end().to_owned()];
     if install.filesystem != "ext3" {
         args.push(install.filesystem.clone());
@@ -28,17 +28,22 @@ fn extended(line: &str, install: &Install) -> String {
 }
 
 /// Bind-mounts a copy with the site's arguments over `/proc/cmdline`.
-pub fn extend(runner: &dyn Runner, install: &Install) -> Result<()> {
-    let line = std::fs::read_to_string(FILE).with_context(|| format!("reading {FILE}"))?;
-    let extended_copy = Path::new(WORK).join("cmdline");
-    files::write(&extended_copy, extended(&line, install), 0o644)?;
-    runner.run(&Command::new("mount").args(["--bind", &extended_copy.to_string_lossy(), FILE]))?;
+pub fn override_cmdline(runner: &dyn Runner, install: &InstallConfig) -> Result<()> {
+    let line =
+        std::fs::read_to_string(PROC_CMDLINE).with_context(|| format!("reading {PROC_CMDLINE}"))?;
+    let extended_copy = Path::new(WORK_DIR).join("cmdline");
+    files::write(&extended_copy, with_site_args(&line, install), 0o644)?;
+    runner.run(&Command::new("mount").args([
+        "--bind",
+        &extended_copy.to_string_lossy(),
+        PROC_CMDLINE,
+    ]))?;
     Ok(())
 }
 
-/// Undoes [`extend`], because Proxmox's script unmounts `/proc` before it reboots.
-pub fn give_back(runner: &dyn Runner) -> Result<()> {
-    runner.run(&Command::new("umount").args(["-l", FILE]))?;
+/// Undoes [`override_cmdline`], because Proxmox's script unmounts `/proc` before it reboots.
+pub fn restore_cmdline(runner: &dyn Runner) -> Result<()> {
+    runner.run(&Command::new("umount").args(["-l", PROC_CMDLINE]))?;
     Ok(())
 }
 
@@ -48,14 +53,14 @@ mod tests {
     use cias_site::testing::example_with;
 
     #[test]
-    fn the_sites_words_come_behind_those_of_the_kernel() {
+    fn the_sites_arguments_follow_the_kernels() {
         for (more, wanted) in [
             ("", "ro quiet\n"),
             ("filesystem = \"ext4\"", "ro quiet ext4\n"),
             ("hdsize = 100\nmaxvz = 20", "ro quiet hdsize=100 maxvz=20\n"),
         ] {
             assert_eq!(
-                extended("ro quiet\n", &example_with(more).install),
+                with_site_args("ro quiet\n", &example_with(more).install),
                 wanted,
                 "{more}"
             );

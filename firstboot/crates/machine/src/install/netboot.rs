@@ -21,49 +21,53 @@ use anyhow::{Context, Result};
 use serde::{Deserialize, Serialize};
 
 use cias_host::files;
-use cias_host::outcome::Class;
+use cias_host::outcome::ErrorClass;
 use cias_host::system::Sysroot;
 use cias_host::text;
 use cias_site::region;
 
 /// The path of this program, for the kernel's `rdinit=`.
-pub const PROGRAM: &str = "/cias-netboot";
+pub const NETBOOT_PROGRAM: &str = "/cias-netboot";
 /// The builder's description of the image, as JSON.
-pub const ABOUT: &str = "/cias-netboot.json";
+pub const IMAGE_INFO_FILE: &str = "/cias-netboot.json";
 /// The ISO image. Proxmox's `/init` looks for this name.
-pub const IMAGE: &str = "/proxmox.iso";
+pub const IMAGE_FILE: &str = "/proxmox.iso";
 /// The site's region.
-pub const SITE: &str = "/cias-site.bin";
+pub const SITE_REGION_FILE: &str = "/cias-site.bin";
 
 /// The script that starts Proxmox's installer.
-const INIT: &str = "/init";
+const STOCK_INIT: &str = "/init";
 /// The kernel's log. Priority 0 is shown whatever `quiet` says.
 const KERNEL_LOG: &str = "/dev/kmsg";
 /// The firmware and the kernel reserve some memory, so the kernel may report up to a sixteenth less.
-const KEPT: u64 = 16;
+const RESERVED_MEMORY_DIVISOR: u64 = 16;
 
 /// The builder's description of the image.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct About {
+pub struct ImageInfo {
     /// The offset of the site's region in the image.
-    pub region: u64,
+    #[serde(rename = "region")]
+    pub region_offset: u64,
     /// The memory that a server needs, in MiB.
-    pub memory: u64,
+    #[serde(rename = "memory")]
+    pub required_memory_mib: u64,
 }
 
 /// Was this program started by the kernel of a network boot?
-pub fn is_called(name: Option<&OsStr>) -> bool {
-    name == Some(OsStr::new(PROGRAM)) && std::process::id() == 1
+pub fn is_netboot_init(name: Option<&OsStr>) -> bool {
+    name == Some(OsStr::new(NETBOOT_PROGRAM)) && std::process::id() == 1
 }
 
 /// Writes the site into the image and executes Proxmox's `/init`. On failure, reports why and waits
 /// for ever, because the kernel panics when its first process ends.
 pub fn start() -> ! {
-    let failure = match prepare(&Sysroot::default(), memory()).and_then(|()| go_on()) {
+    let failure = match embed_site_region(&Sysroot::default(), total_memory_mib())
+        .and_then(|()| exec_stock_init())
+    {
         Ok(never) => match never {},
         Err(error) => error,
     };
-    say(&format!(
+    print_to_consoles(&format!(
         "the installation over the network stopped: {failure:#}. Ctrl-Alt-Del restarts this server."
     ));
     loop {
@@ -72,27 +76,30 @@ pub fn start() -> ! {
 }
 
 /// Writes the site's region into the image, if both are complete and `memory` (in MiB) is enough.
-pub fn prepare(root: &Sysroot, memory: u64) -> Result<()> {
-    let about = std::fs::read(root.path(ABOUT)).with_context(|| format!("reading {ABOUT}"))?;
-    let about: About = serde_json::from_slice(&about).map_err(|_| {
-        Class::BadInput.error(format!("{ABOUT} is damaged; start this server again"))
+pub fn embed_site_region(root: &Sysroot, memory: u64) -> Result<()> {
+    let about = std::fs::read(root.path(IMAGE_INFO_FILE))
+        .with_context(|| format!("reading {IMAGE_INFO_FILE}"))?;
+    let about: ImageInfo = serde_json::from_slice(&about).map_err(|_| {
+        ErrorClass::BadInput.error(format!(
+            "{IMAGE_INFO_FILE} is damaged; start this server again"
+        ))
     })?;
 
     let too_little_memory = |what: &str| {
-        Class::Refused.error(format!(
+        ErrorClass::Refused.error(format!(
             "{what}: this server has {memory} MiB of memory, and an installation over the network needs {} MiB; \
              install it from a CD or a USB drive, or add memory",
-            about.memory
+            about.required_memory_mib
         ))
     };
-    if memory < about.memory - about.memory / KEPT {
+    if memory < about.required_memory_mib - about.required_memory_mib / RESERVED_MEMORY_DIVISOR {
         return Err(too_little_memory("the memory is too small"));
     }
 
     // The boot loader loads the site last, so it is the first thing missing when memory runs out.
     // The image's length proves nothing: the kernel sets a file's length before it fills the file.
-    let site = std::fs::read(root.path(SITE)).unwrap_or_default();
-    if site.len() != region::SIZE {
+    let site = std::fs::read(root.path(SITE_REGION_FILE)).unwrap_or_default();
+    if site.len() != region::REGION_SIZE {
         return Err(too_little_memory(
             "the image and the site's data have not arrived whole",
         ));
@@ -101,23 +108,24 @@ pub fn prepare(root: &Sysroot, memory: u64) -> Result<()> {
     let image = OpenOptions::new()
         .read(true)
         .write(true)
-        .open(root.path(IMAGE))
+        .open(root.path(IMAGE_FILE))
         .context("opening the image")?;
-    put(&image, about.region, &site).context("putting the site's data into the image")?;
+    write_region(&image, about.region_offset, &site)
+        .context("putting the site's data into the image")?;
 
     // A running program may remove its own file.
-    for path in [SITE, ABOUT, PROGRAM] {
+    for path in [SITE_REGION_FILE, IMAGE_INFO_FILE, NETBOOT_PROGRAM] {
         files::remove(&root.path(path))?;
     }
     Ok(())
 }
 
 /// Writes the region at `offset`. If that space is not blank, this is not the expected image.
-fn put(image: &File, offset: u64, site: &[u8]) -> Result<()> {
+fn write_region(image: &File, offset: u64, site: &[u8]) -> Result<()> {
     let mut existing = vec![0; site.len()];
     image.read_exact_at(&mut existing, offset)?;
     if existing.iter().any(|byte| *byte != 0) {
-        return Err(Class::BadInput.error(
+        return Err(ErrorClass::BadInput.error(
             "its place is taken; make the directory again with `cias-builder pxe` on your workstation",
         ));
     }
@@ -126,30 +134,30 @@ fn put(image: &File, offset: u64, site: &[u8]) -> Result<()> {
 }
 
 /// Executes Proxmox's `/init` with the arguments that the kernel gave to this program.
-fn go_on() -> Result<std::convert::Infallible> {
+fn exec_stock_init() -> Result<std::convert::Infallible> {
     let given_args = std::env::args_os()
         .skip(1)
         .map(|arg| CString::new(arg.as_bytes()));
-    let argv: Vec<CString> = std::iter::once(CString::new(INIT))
+    let argv: Vec<CString> = std::iter::once(CString::new(STOCK_INIT))
         .chain(given_args)
         .collect::<Result<_, _>>()?;
-    nix::unistd::execv(&argv[0], &argv).with_context(|| format!("starting {INIT}"))
+    nix::unistd::execv(&argv[0], &argv).with_context(|| format!("starting {STOCK_INIT}"))
 }
 
 /// The memory that the kernel counts, in MiB.
-pub fn memory() -> u64 {
+pub fn total_memory_mib() -> u64 {
     nix::sys::sysinfo::sysinfo().map_or(0, |info| info.ram_total() >> 20)
 }
 
 /// Shows a message on all consoles.
-fn say(message: &str) {
+fn print_to_consoles(message: &str) {
     let line = text::line(message);
     let written = OpenOptions::new()
         .write(true)
         .open(KERNEL_LOG)
         .and_then(|mut kernel_log| {
             // The kernel cuts long lines.
-            words_of(&line, 200)
+            wrap_line(&line, 200)
                 .iter()
                 .try_for_each(|part| kernel_log.write_all(format!("<0>cias: {part}\n").as_bytes()))
         });
@@ -159,7 +167,7 @@ fn say(message: &str) {
 }
 
 /// Wraps a line between words, so that each part has at most `max_len` bytes or is a single word.
-fn words_of(line: &str, max_len: usize) -> Vec<String> {
+fn wrap_line(line: &str, max_len: usize) -> Vec<String> {
     let mut parts = vec![String::new()];
     for word in line.split(' ') {
         match parts.last_mut() {
@@ -180,38 +188,42 @@ mod tests {
 
     use super::*;
 
-    const AT: u64 = 4096;
-    const BYTES: u64 = AT + region::SIZE as u64 + 100;
+    const REGION_OFFSET: u64 = 4096;
+    const IMAGE_SIZE: u64 = REGION_OFFSET + region::REGION_SIZE as u64 + 100;
 
     /// The files that the kernel has unpacked, with a region of `site` bytes.
-    fn arrived(site: usize) -> (tempfile::TempDir, Sysroot) {
+    fn unpacked_files(site: usize) -> (tempfile::TempDir, Sysroot) {
         let directory = tempfile::tempdir().unwrap();
         let root = Sysroot::new(directory.path());
-        let about = About {
-            region: AT,
-            memory: 1600,
+        let about = ImageInfo {
+            region_offset: REGION_OFFSET,
+            required_memory_mib: 1600,
         };
-        std::fs::write(root.path(ABOUT), serde_json::to_vec(&about).unwrap()).unwrap();
-        File::create(root.path(IMAGE))
+        std::fs::write(
+            root.path(IMAGE_INFO_FILE),
+            serde_json::to_vec(&about).unwrap(),
+        )
+        .unwrap();
+        File::create(root.path(IMAGE_FILE))
             .unwrap()
-            .set_len(BYTES)
+            .set_len(IMAGE_SIZE)
             .unwrap();
-        std::fs::write(root.path(SITE), vec![7; site]).unwrap();
-        std::fs::write(root.path(PROGRAM), "").unwrap();
+        std::fs::write(root.path(SITE_REGION_FILE), vec![7; site]).unwrap();
+        std::fs::write(root.path(NETBOOT_PROGRAM), "").unwrap();
         (directory, root)
     }
 
     #[test]
-    fn the_site_comes_to_its_place_and_nothing_is_left_beside_the_image() {
-        let (directory, root) = arrived(region::SIZE);
-        prepare(&root, 1536).unwrap();
+    fn the_region_is_embedded_and_only_the_image_remains() {
+        let (directory, root) = unpacked_files(region::REGION_SIZE);
+        embed_site_region(&root, 1536).unwrap();
         let mut image = Vec::new();
-        File::open(root.path(IMAGE))
+        File::open(root.path(IMAGE_FILE))
             .unwrap()
             .read_to_end(&mut image)
             .unwrap();
         let (before, rest) = image.split_at(4096);
-        let (site, after) = rest.split_at(region::SIZE);
+        let (site, after) = rest.split_at(region::REGION_SIZE);
         assert!(
             before.iter().chain(after).all(|byte| *byte == 0) && site.iter().all(|byte| *byte == 7)
         );
@@ -220,30 +232,30 @@ mod tests {
                 image.len() as u64,
                 std::fs::read_dir(directory.path()).unwrap().count()
             ),
-            (BYTES, 1)
+            (IMAGE_SIZE, 1)
         );
     }
 
     #[test]
-    fn a_server_that_lacks_something_is_told_what() {
+    fn too_little_memory_or_a_missing_region_is_reported() {
         for (site, memory, wanted) in [
             (
-                region::SIZE,
+                region::REGION_SIZE,
                 1499,
                 "too small: this server has 1499 MiB of memory, and an installation over the network needs 1600 MiB",
             ),
             (0, 4000, "have not arrived whole: this server has 4000 MiB"),
         ] {
-            let (_directory, root) = arrived(site);
-            let error = format!("{:#}", prepare(&root, memory).unwrap_err());
+            let (_directory, root) = unpacked_files(site);
+            let error = format!("{:#}", embed_site_region(&root, memory).unwrap_err());
             assert!(error.contains(wanted), "{error}");
-            assert!(root.has(SITE), "something was removed");
+            assert!(root.exists(SITE_REGION_FILE), "something was removed");
         }
     }
 
     #[test]
     fn a_long_message_is_broken_between_words() {
-        assert_eq!(words_of("ab cd efghijk l", 6), ["ab cd", "efghijk", "l"]);
-        assert_eq!(words_of("", 6), [""]);
+        assert_eq!(wrap_line("ab cd efghijk l", 6), ["ab cd", "efghijk", "l"]);
+        assert_eq!(wrap_line("", 6), [""]);
     }
 }

@@ -8,19 +8,19 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result};
 use serde_json::json;
 
-use super::preinstall::{WORK, marker, payload};
+use super::preinstall::{WORK_DIR, marker, read_site_region};
 use cias_host::files;
-use cias_host::outcome::Class;
+use cias_host::outcome::ErrorClass;
 use cias_host::runner::{Command, Runner};
 use cias_host::system::Sysroot;
 use cias_platform::init;
-use cias_site::gateway::{ENDINGS, ON_MEDIUM, ON_NODE};
+use cias_site::gateway::{ARCHIVE_EXTENSIONS, ARCHIVE_ON_MEDIA, ARCHIVE_ON_NODE};
 use cias_site::region;
 
 /// `MooseFS`'s init scripts, under their upstream and their Debian names. Debian's start their daemon at
 /// every boot with whatever configuration exists, which would run a metadata server on each node. A
 /// later step that needs a daemon enables its script or calls it directly.
-const HELD: [&str; 8] = [
+const MOOSEFS_INIT_SCRIPTS: [&str; 8] = [
     "mfs-cgiserv",
     "mfs-chunkserver",
     "mfs-master",
@@ -32,40 +32,43 @@ const HELD: [&str; 8] = [
 ];
 
 #[derive(Clone, Debug)]
-pub struct Options {
+pub struct PostinstallOptions {
     /// Where the installed system is mounted.
     pub target: PathBuf,
     /// The file with the site's region.
     pub region: PathBuf,
     /// The log of Proxmox's installer.
-    pub log: PathBuf,
+    pub installer_log: PathBuf,
     /// Preinstall's log: which disks were seen, and why each was refused.
-    pub own_log: PathBuf,
+    pub preinstall_log: PathBuf,
 }
 
-impl Default for Options {
+impl Default for PostinstallOptions {
     fn default() -> Self {
         Self {
             target: "/target".into(),
-            region: region::PATH.into(),
-            log: "/tmp/install.log".into(),
-            own_log: Path::new(WORK).join("preinstall.log"),
+            region: region::REGION_PATH.into(),
+            installer_log: "/tmp/install.log".into(),
+            preinstall_log: Path::new(WORK_DIR).join("preinstall.log"),
         }
     }
 }
 
 /// Finishes the installed system.
-pub fn postinstall(options: &Options, runner: &dyn Runner) -> Result<()> {
-    let (payload, site) = payload(&options.region)?;
+pub fn postinstall(options: &PostinstallOptions, runner: &dyn Runner) -> Result<()> {
+    let (payload, site) = read_site_region(&options.region)?;
     let in_target = |path: &str| options.target.join(path.trim_start_matches('/'));
 
     let shadow = in_target("/etc/shadow");
     let text = std::fs::read_to_string(&shadow)
         .with_context(|| format!("reading {}", shadow.display()))?;
-    files::rewrite(&shadow, with_hash(&text, &site.site.root_password_hash)?)?;
+    files::rewrite(
+        &shadow,
+        with_root_hash(&text, &site.site.root_password_hash)?,
+    )?;
 
     if !site.site.ssh_keys.is_empty() {
-        files::make_folder(&in_target("/root/.ssh"), 0o700)?;
+        files::create_dir(&in_target("/root/.ssh"), 0o700)?;
         files::write(
             &in_target("/root/.ssh/authorized_keys"),
             site.site.ssh_keys.join("\n") + "\n",
@@ -73,27 +76,33 @@ pub fn postinstall(options: &Options, runner: &dyn Runner) -> Result<()> {
         )?;
     }
 
-    files::make_folder(&in_target("/etc/cias"), 0o700)?;
+    files::create_dir(&in_target("/etc/cias"), 0o700)?;
     files::write(&in_target("/etc/cias/site.toml"), &payload.site_toml, 0o600)?;
     let build = json!({"schema": 1, "build_id": payload.build_id, "version": env!("CARGO_PKG_VERSION"), "site": site.site.cluster_name});
     let build = serde_json::to_string_pretty(&build).context("writing JSON")? + "\n";
     files::write(&in_target("/etc/cias/build.json"), &build, 0o600)?;
-    files::make_folder(&in_target("/var/log/cias"), 0o755)?;
-    keep_log(&options.log, &in_target("/var/log/cias/install.log"))?;
+    files::create_dir(&in_target("/var/log/cias"), 0o755)?;
+    copy_log(
+        &options.installer_log,
+        &in_target("/var/log/cias/install.log"),
+    )?;
     // There is no such log if Proxmox's installer was run by hand.
-    if options.own_log.exists() {
-        keep_log(&options.own_log, &in_target("/var/log/cias/preinstall.log"))?;
+    if options.preinstall_log.exists() {
+        copy_log(
+            &options.preinstall_log,
+            &in_target("/var/log/cias/preinstall.log"),
+        )?;
     }
     if site.gateway.is_some() {
-        keep_gateway(&options.region, &in_target(ON_NODE))?;
+        copy_gateway_archive(&options.region, &in_target(ARCHIVE_ON_NODE))?;
     }
 
-    hold(&options.target, runner)?;
+    disable_moosefs_services(&options.target, runner)?;
 
     // The marker may appear only after everything else, ours and Proxmox's, is on the disk.
     runner.run(&Command::new("sync"))?;
     files::write(
-        &in_target("/boot").join(format!("{}{}", marker::PREFIX, payload.build_id)),
+        &in_target("/boot").join(format!("{}{}", marker::MARKER_PREFIX, payload.build_id)),
         &build,
         0o644,
     )
@@ -101,9 +110,9 @@ pub fn postinstall(options: &Options, runner: &dyn Runner) -> Result<()> {
 
 /// Keeps `MooseFS`'s services from starting at the first boot, before a step has configured them. This
 /// must come after all packages are configured, since their own scripts would undo it.
-fn hold(target: &Path, runner: &dyn Runner) -> Result<()> {
+fn disable_moosefs_services(target: &Path, runner: &dyn Runner) -> Result<()> {
     let target_root = Sysroot::new(target);
-    for service in HELD {
+    for service in MOOSEFS_INIT_SCRIPTS {
         // `update-rc.d` fails for a script that has no link at all.
         if init::has_start_link(&target_root, service) {
             init::disable_in_chroot(runner, &target.display().to_string(), service)?;
@@ -114,13 +123,13 @@ fn hold(target: &Path, runner: &dyn Runner) -> Result<()> {
 
 /// Copies the gateway VM's archive, if there is one next to the site's region. Every server gets
 /// it, because any of them may become the founder.
-fn keep_gateway(region: &Path, to: &Path) -> Result<()> {
-    let name = Path::new(ON_MEDIUM)
+fn copy_gateway_archive(region: &Path, to: &Path) -> Result<()> {
+    let name = Path::new(ARCHIVE_ON_MEDIA)
         .file_name()
         .unwrap_or_default()
         .to_string_lossy();
     let candidate = |ending| (ending, region.with_file_name(format!("{name}{ending}")));
-    let Some((ending, from)) = ENDINGS
+    let Some((ending, from)) = ARCHIVE_EXTENSIONS
         .map(candidate)
         .into_iter()
         .find(|(_, from)| from.exists())
@@ -128,8 +137,8 @@ fn keep_gateway(region: &Path, to: &Path) -> Result<()> {
         return Ok(());
     };
 
-    files::make_folder(&to.with_file_name(""), 0o755)?;
-    files::write_by(&to.with_extension(&ending[1..]), 0o600, |file| {
+    files::create_dir(&to.with_file_name(""), 0o755)?;
+    files::write_with(&to.with_extension(&ending[1..]), 0o600, |file| {
         std::fs::File::open(&from)
             .and_then(|mut archive| std::io::copy(&mut archive, file))
             .with_context(|| format!("copying {}", from.display()))?;
@@ -137,13 +146,13 @@ fn keep_gateway(region: &Path, to: &Path) -> Result<()> {
     })
 }
 
-fn keep_log(log: &Path, copy: &Path) -> Result<()> {
+fn copy_log(log: &Path, copy: &Path) -> Result<()> {
     let text = std::fs::read(log).with_context(|| format!("reading {}", log.display()))?;
     files::write(copy, text, 0o600)
 }
 
 /// `/etc/shadow` with root's password hash replaced; every other field and line stays.
-fn with_hash(shadow: &str, hash: &str) -> Result<String> {
+fn with_root_hash(shadow: &str, hash: &str) -> Result<String> {
     let mut has_root = false;
     let mut lines = Vec::new();
     for line in shadow.lines() {
@@ -156,7 +165,7 @@ fn with_hash(shadow: &str, hash: &str) -> Result<String> {
     }
 
     if !has_root {
-        return Err(Class::Failed.error(
+        return Err(ErrorClass::Failed.error(
             "found no root in /etc/shadow of the target: Proxmox's installation is not complete",
         ));
     }
@@ -167,7 +176,7 @@ fn with_hash(shadow: &str, hash: &str) -> Result<String> {
 mod tests {
     use super::*;
     use cias_platform::programs::Fake;
-    use cias_site::region::Payload;
+    use cias_site::region::RegionPayload;
     use std::os::unix::fs::PermissionsExt;
 
     #[test]
@@ -175,18 +184,18 @@ mod tests {
         let shadow = "root:*:16139:0:99999:7:::\ndaemon:*:16139:0:99999:7:::\nroot2:x:1::::::\n";
         let wanted =
             "root:$6$s$h:16139:0:99999:7:::\ndaemon:*:16139:0:99999:7:::\nroot2:x:1::::::\n";
-        assert_eq!(with_hash(shadow, "$6$s$h").unwrap(), wanted);
-        assert!(with_hash("daemon:*:1::::::\n", "x").is_err());
+        assert_eq!(with_root_hash(shadow, "$6$s$h").unwrap(), wanted);
+        assert!(with_root_hash("daemon:*:1::::::\n", "x").is_err());
     }
 
     #[test]
     fn the_gateways_archive_is_kept_with_its_ending_if_the_medium_has_one() {
         let directory = tempfile::tempdir().unwrap();
         let at = |name: &str| directory.path().join(name);
-        keep_gateway(&at("site.bin"), &at("dump/cias-gateway")).unwrap();
+        copy_gateway_archive(&at("site.bin"), &at("dump/cias-gateway")).unwrap();
         assert!(!at("dump").exists());
         std::fs::write(at("gateway.vma.lzo"), "archive").unwrap();
-        keep_gateway(&at("site.bin"), &at("dump/cias-gateway")).unwrap();
+        copy_gateway_archive(&at("site.bin"), &at("dump/cias-gateway")).unwrap();
         assert_eq!(
             std::fs::read_to_string(at("dump/cias-gateway.vma.lzo")).unwrap(),
             "archive"
@@ -206,7 +215,7 @@ mod tests {
             std::fs::Permissions::from_mode(0o640),
         )
         .unwrap();
-        let payload = Payload {
+        let payload = RegionPayload {
             build_id: "00ff".into(),
             manifest_sha256: String::new(),
             site_toml: cias_site::testing::example(),
@@ -223,19 +232,19 @@ mod tests {
         ] {
             std::fs::write(target.join("etc/rc3.d").join(link), "").unwrap();
         }
-        let options = Options {
+        let options = PostinstallOptions {
             target: target.clone(),
             region,
-            log: at("install.log"),
-            own_log: at("preinstall.log"),
+            installer_log: at("install.log"),
+            preinstall_log: at("preinstall.log"),
         };
         assert!(
             postinstall(&options, &Fake::default()).is_err(),
             "without a log it is no installation"
         );
         assert!(!target.join("boot/cias-installed-00ff").exists());
-        std::fs::write(&options.log, "log").unwrap();
-        std::fs::write(&options.own_log, "own").unwrap();
+        std::fs::write(&options.installer_log, "log").unwrap();
+        std::fs::write(&options.preinstall_log, "own").unwrap();
         let fake = Fake::default();
         postinstall(&options, &fake).unwrap();
         assert!(target.join("boot/cias-installed-00ff").exists());

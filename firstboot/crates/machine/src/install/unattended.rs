@@ -12,52 +12,52 @@ use std::process::{Command, ExitStatus, Stdio};
 use anyhow::{Context, Result};
 
 use super::kernel_line;
-use super::preinstall::turn::Turn;
-use super::preinstall::{self, Options, WORK, medium};
-use crate::facts::disks::Source;
-use crate::facts::{Facts, ports};
+use super::preinstall::turn::DiskLock;
+use super::preinstall::{self, PreinstallOptions, WORK_DIR, medium};
+use crate::facts::disks::DiskSource;
+use crate::facts::{ServerFacts, ports};
 use cias_host::console::Console;
-use cias_host::outcome::Class;
+use cias_host::outcome::ErrorClass;
 use cias_host::system::{Sysroot, System};
 use cias_host::{failpoint, files, logging, text};
 use cias_platform::programs;
 use cias_site::region;
 
-const INSTALLER: &str = "/usr/bin/proxinstall";
+const PROXMOX_INSTALLER: &str = "/usr/bin/proxinstall";
 
 /// The directory of our `Gtk3` Perl module, which answers the installer's pages.
-const FRONT_END: &str = "/cias/perl";
+const FRONT_END_DIR: &str = "/cias/perl";
 
 /// Decides, and unless it is a dry run clears the disk and writes the answers. The returned lock keeps other
 /// processes off the disks.
-pub fn preinstall(options: &Options) -> Result<Option<Turn>> {
+pub fn preinstall(options: &PreinstallOptions) -> Result<Option<DiskLock>> {
     let root = Sysroot::default();
-    files::make_folder(Path::new(WORK), 0o700)?;
-    let _log = logging::to_file(&Path::new(WORK).join("preinstall.log"))?;
+    files::create_dir(Path::new(WORK_DIR), 0o700)?;
+    let _log = logging::to_file(&Path::new(WORK_DIR).join("preinstall.log"))?;
     let host = programs::runner();
     let system = System::new(root.clone(), &host);
-    let source = Source::machine(&host).below(&root);
+    let source = DiskSource::of_this_server(&host).with_root(&root);
 
-    let (payload, site) = preinstall::payload(&options.region)?;
-    let facts = Facts::gather_with_rules(&root, &host, &site.network.ports);
-    log::info!("network ports: {}", ports::sentence(&facts.nics));
+    let (payload, site) = preinstall::read_site_region(&options.region)?;
+    let facts = ServerFacts::gather_with_rules(&root, &host, &site.network.ports);
+    log::info!("network ports: {}", ports::describe_nics(&facts.nics));
 
-    let decision = preinstall::decide(&system, &source, &facts.who(), options)?;
+    let decision = preinstall::decide(&system, &source, &facts.hardware_id(), options)?;
     if options.dry_run {
-        print!("{}", text::lines(&preinstall::show(&decision)));
+        print!("{}", text::lines(&preinstall::describe_decision(&decision)));
     }
     // This comes before the check of the install media, which takes minutes.
-    preinstall::guards::guard_ports(&facts)?;
+    preinstall::guards::check_has_nic(&facts)?;
     if options.dry_run {
         return Ok(None);
     }
 
     let mut console = open_console(&root);
     // A region from another path says nothing about these media.
-    if options.region == Path::new(region::PATH) {
+    if options.region == Path::new(region::REGION_PATH) {
         let show_progress =
             |percent| console.progress("cias: comparing the medium with what was built", percent);
-        let count = medium::compare(&root, &payload, show_progress)?;
+        let count = medium::verify(&root, &payload, show_progress)?;
         log::info!("medium: {count} files are as they were built");
     }
 
@@ -67,44 +67,44 @@ pub fn preinstall(options: &Options) -> Result<Option<Turn>> {
 /// The whole installation. It returns only when all is installed, or when a person has read why it is not.
 pub fn install() -> Result<()> {
     let mut console = open_console(&Sysroot::default());
-    console.say("\ncias: unattended installation");
+    console.print("\ncias: unattended installation");
 
-    let options = Options::default();
+    let options = PreinstallOptions::default();
     let result = preinstall(&options).and_then(|disk_lock| {
-        let (_, site) = preinstall::payload(&options.region)?;
+        let (_, site) = preinstall::read_site_region(&options.region)?;
         let host = programs::quiet_runner();
-        kernel_line::extend(&host, &site.install)?;
-        let result = run_installer(&console, Path::new(INSTALLER), &options.answers);
-        if let Err(error) = kernel_line::give_back(&host) {
-            console.say(&format!("cias: {error:#}"));
+        kernel_line::override_cmdline(&host, &site.install)?;
+        let result = run_installer(&console, Path::new(PROXMOX_INSTALLER), &options.answers);
+        if let Err(error) = kernel_line::restore_cmdline(&host) {
+            console.print(&format!("cias: {error:#}"));
         }
         drop(disk_lock);
         result
     });
 
     if let Err(error) = &result {
-        console.say(&stopped(error));
+        console.print(&failure_message(error));
         console.offer_shell()?;
     }
     result
 }
 
 /// The last message on the screen. The error itself says what to fix.
-fn stopped(error: &anyhow::Error) -> String {
-    let advice = match Class::of(error) {
-        Class::Refused => "Fix what it says.",
-        Class::Interrupted => "Restart the server to begin anew.",
+fn failure_message(error: &anyhow::Error) -> String {
+    let advice = match ErrorClass::of(error) {
+        ErrorClass::Refused => "Fix what it says.",
+        ErrorClass::Interrupted => "Restart the server to begin anew.",
         _ => "Read the logs, then restart the server to begin anew.",
     };
     format!(
-        "\n*** The installation stopped: {error:#}\n*** {advice}\n*** Logs: {WORK}/preinstall.log, /tmp/install.log. This server does not reboot by itself."
+        "\n*** The installation stopped: {error:#}\n*** {advice}\n*** Logs: {WORK_DIR}/preinstall.log, /tmp/install.log. This server does not reboot by itself."
     )
 }
 
 fn open_console(root: &Sysroot) -> Console {
     Console::open(
         Path::new("/dev"),
-        &root.text("/proc/cmdline").unwrap_or_default(),
+        &root.read_text("/proc/cmdline").unwrap_or_default(),
     )
 }
 
@@ -124,7 +124,7 @@ pub fn run_installer(console: &Console, program: &Path, answers: &Path) -> Resul
     let reason = last_line
         .strip_prefix("cias: installation failed: ")
         .unwrap_or("Proxmox's installer ended without a reason");
-    Err(Class::Failed.error(format!("{reason} ({status})")))
+    Err(ErrorClass::Failed.error(format!("{reason} ({status})")))
 }
 
 /// How the installer ended, and the front end's last line.
@@ -135,7 +135,7 @@ fn watch_installer(
 ) -> Result<(ExitStatus, String)> {
     failpoint::hit("command proxinstall before");
     let mut child = Command::new(program)
-        .env("PERL5LIB", FRONT_END)
+        .env("PERL5LIB", FRONT_END_DIR)
         .env("CIAS_ANSWERS", answers)
         .env("G_SLICE", "always-malloc")
         .env("HOME", "/")
@@ -153,7 +153,7 @@ fn watch_installer(
         {
             let line = String::from_utf8_lossy(&line).into_owned();
             if line.starts_with("cias: ") {
-                console.say(&line);
+                console.print(&line);
                 last_line = line;
             }
         }
@@ -169,8 +169,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_medium_that_is_refused_is_not_mended_by_another_disk() {
-        let text = stopped(&Class::Refused.error("/cias/x on the medium is not what was built"));
+    fn a_refusal_is_followed_by_the_advice_to_fix_it() {
+        let text = failure_message(
+            &ErrorClass::Refused.error("/cias/x on the medium is not what was built"),
+        );
         assert!(
             text.contains("not what was built\n*** Fix what it says.\n"),
             "{text}"

@@ -4,7 +4,7 @@ use std::net::Ipv4Addr;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use cias_host::outcome::Class;
+use cias_host::outcome::ErrorClass;
 use cias_host::system::{Sysroot, System};
 use cias_host::wait::Wait;
 
@@ -13,36 +13,36 @@ use super::members::Members;
 use super::{COROSYNC_LOG, is_cman_installed, processes, start_cman};
 
 /// While this file exists, only an administrator starts cman. A reboot removes it.
-pub const KEEP_STOPPED: &str = "/run/cias/keep-cman-stopped";
+pub const KEEP_CMAN_STOPPED_MARKER: &str = "/run/cias/keep-cman-stopped";
 
 /// How long pmxcfs may take to connect to a new cman. It tries every few seconds.
-const RECONNECT: Duration = Duration::from_secs(30);
+const RECONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Has cman exited since pmxcfs was started? Before cman's first start, `.members` shows no
 /// cluster.
-pub fn has_ended(root: &Sysroot) -> bool {
+pub fn has_exited(root: &Sysroot) -> bool {
     is_cman_installed(root)
         && matches!(Members::read(root), Ok(Some(members)) if members.cluster.is_some())
         && !processes::is_running(root, "corosync")
 }
 
 /// Starts cman, and waits until pmxcfs has noticed. Quorum may need more nodes than this one.
-pub fn start(system: &System) -> Result<()> {
+pub fn start_and_wait(system: &System) -> Result<()> {
     let root = &system.root;
     let failure = start_cman(system)?;
     ensure!(
-        !has_ended(root),
+        !has_exited(root),
         "cman does not start ({failure}): {COROSYNC_LOG} tells why"
     );
 
-    let has_reconnected = Wait::new(system.runner, RECONNECT).until(|| {
+    let has_reconnected = Wait::new(system.runner, RECONNECT_TIMEOUT).until(|| {
         Ok(matches!(
             liveness::poll(root),
             Ok(()) | Err(NotLive::ReadOnly)
         ))
     })?;
     if !has_reconnected {
-        return Err(Class::TryLater
+        return Err(ErrorClass::TryLater
             .error("cman runs again, but /etc/pve takes no writes yet: `cias doctor` tells why"));
     }
     Ok(())
@@ -64,7 +64,7 @@ pub fn multicast_group(name: &str) -> Ipv4Addr {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster::liveness::testing::{freeze, member};
+    use crate::cluster::liveness::testing::{freeze, quorate_member};
     use crate::pmxcfs;
     use crate::programs::Fake;
     use cias_host::testing::assert_fails;
@@ -76,34 +76,38 @@ mod tests {
 
     #[test]
     fn cman_has_ended_only_if_pmxcfs_has_seen_it_before() {
-        let tree = member();
-        assert!(has_ended(&tree.root()));
+        let tree = quorate_member();
+        assert!(has_exited(&tree.root()));
         run_corosync(&tree.root());
-        assert!(!has_ended(&tree.root()));
+        assert!(!has_exited(&tree.root()));
 
-        let booting = member();
+        let booting = quorate_member();
         put(
             &booting.root().path(pmxcfs::MEMBERS_FILE),
             r#"{"nodename": "a", "version": 0}"#,
         );
-        assert!(!has_ended(&booting.root()));
+        assert!(!has_exited(&booting.root()));
     }
 
     #[test]
     fn a_start_counts_once_cman_runs_and_pmxcfs_takes_writes() {
-        let tree = member();
+        let tree = quorate_member();
         let root = tree.root();
         let fails = Fake::default().fails("service cman start", 1, "no such node");
-        assert_fails(start(&fails.on(tree.root())), Class::Failed, "no such node");
+        assert_fails(
+            start_and_wait(&fails.on(tree.root())),
+            ErrorClass::Failed,
+            "no such node",
+        );
 
         let works = Fake::default().does("service cman start", move || run_corosync(&root));
-        start(&works.on(tree.root())).unwrap();
+        start_and_wait(&works.on(tree.root())).unwrap();
         assert_eq!(works.lines(), ["service cman start"]);
 
         freeze(&tree.root());
         assert_fails(
-            start(&works.on(tree.root())),
-            Class::TryLater,
+            start_and_wait(&works.on(tree.root())),
+            ErrorClass::TryLater,
             "takes no writes yet",
         );
     }

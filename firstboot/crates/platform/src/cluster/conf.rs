@@ -10,35 +10,35 @@ use crate::pmxcfs::CLUSTER_CONF;
 pub const LOCAL_COPY: &str = "/etc/cluster/cluster.conf";
 
 /// The names of all nodes of the cluster, online or not; none without a cluster.
-pub fn nodes(root: &Sysroot) -> Vec<String> {
-    names(&root.attribute(CLUSTER_CONF).unwrap_or_default())
+pub fn configured_nodes(root: &Sysroot) -> Vec<String> {
+    parse_node_names(&root.read_trimmed(CLUSTER_CONF).unwrap_or_default())
 }
 
-/// As [`nodes`], but from [`LOCAL_COPY`].
-pub fn copied_nodes(root: &Sysroot) -> Vec<String> {
-    names(&root.attribute(LOCAL_COPY).unwrap_or_default())
+/// As [`configured_nodes`], but from [`LOCAL_COPY`].
+pub fn nodes_in_local_copy(root: &Sysroot) -> Vec<String> {
+    parse_node_names(&root.read_trimmed(LOCAL_COPY).unwrap_or_default())
 }
 
 /// The guests that rgmanager starts.
-pub fn managed_guests(root: &Sysroot) -> BTreeSet<u32> {
-    let text = root.attribute(CLUSTER_CONF).unwrap_or_default();
+pub fn rgmanager_guests(root: &Sysroot) -> BTreeSet<u32> {
+    let text = root.read_trimmed(CLUSTER_CONF).unwrap_or_default();
     elements(&text, "pvevm")
-        .filter_map(|element| value(element, "vmid")?.parse().ok())
+        .filter_map(|element| attribute_value(element, "vmid")?.parse().ok())
         .collect()
 }
 
 /// The name of the cluster; empty if there is none.
-pub fn cluster(text: &str) -> String {
+pub fn parse_cluster_name(text: &str) -> String {
     elements(text, "cluster")
-        .find_map(|element| value(element, "name"))
+        .find_map(|element| attribute_value(element, "name"))
         .unwrap_or_default()
         .to_owned()
 }
 
 /// The `name` of each `clusternode` element.
-pub fn names(text: &str) -> Vec<String> {
+pub fn parse_node_names(text: &str) -> Vec<String> {
     elements(text, "clusternode")
-        .filter_map(|element| value(element, "name"))
+        .filter_map(|element| attribute_value(element, "name"))
         .map(ToOwned::to_owned)
         .collect()
 }
@@ -52,7 +52,7 @@ fn elements<'a>(text: &'a str, name: &'a str) -> impl Iterator<Item = &'a str> {
 }
 
 /// The value of an attribute, in quotes of either kind.
-fn value<'a>(element: &'a str, key: &str) -> Option<&'a str> {
+fn attribute_value<'a>(element: &'a str, key: &str) -> Option<&'a str> {
     element.match_indices(key).find_map(|(start, _)| {
         let rest = element[start + key.len()..].strip_prefix('=')?;
         let quote = rest
@@ -81,8 +81,11 @@ mod tests {
   <clusternode votes="1" nodeid="2" name="pve2"><fence><method name="other"/></fence></clusternode></clusternodes>
 </cluster>
 "#;
-        assert_eq!(names(text), ["pve1", "pve2"]);
-        assert_eq!(cluster(text), "DLLL-CIAS");
-        assert_eq!((names(""), cluster("")), (vec![], String::new()));
+        assert_eq!(parse_node_names(text), ["pve1", "pve2"]);
+        assert_eq!(parse_cluster_name(text), "DLLL-CIAS");
+        assert_eq!(
+            (parse_node_names(""), parse_cluster_name("")),
+            (vec![], String::new())
+        );
     }
 }

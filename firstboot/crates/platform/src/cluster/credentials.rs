@@ -11,8 +11,8 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use cias_host::files;
-use cias_host::outcome::Class;
-use cias_host::ssh_keys::Key;
+use cias_host::outcome::ErrorClass;
+use cias_host::ssh_keys::PublicKeyLine;
 use cias_host::system::{Sysroot, System};
 
 use super::members::Members;
@@ -24,19 +24,19 @@ use crate::pmxcfs::{self, BACKUP_SCHEDULE, BACKUP_SCHEDULE_LINK, KNOWN_HOSTS};
 pub const KNOWN_HOSTS_LINK: &str = "/etc/ssh/ssh_known_hosts";
 
 /// How long `pvecm updatecerts` may take.
-const UPDATE: Duration = Duration::from_mins(3);
+const UPDATECERTS_TIMEOUT: Duration = Duration::from_mins(3);
 
 /// Services that read the certificate when they start.
-const READERS: [&str; 2] = ["pvedaemon", "pveproxy"];
+const CERTIFICATE_READERS: [&str; 2] = ["pvedaemon", "pveproxy"];
 
 /// The files of this node that are missing or incomplete: `pvecm` writes them in place, so a power
 /// cut can leave a part.
-pub fn missing(root: &Sysroot) -> Result<Vec<String>> {
-    let name = Members::read(root)?.unwrap_or_default().name;
+pub fn find_missing(root: &Sysroot) -> Result<Vec<String>> {
+    let name = Members::read(root)?.unwrap_or_default().own_name;
     let mut missing = Vec::new();
-    for path in pair(&name) {
+    for path in tls_files(&name) {
         // A complete file has this line, whatever else an administrator added.
-        if !text(root, &path)?
+        if !read_or_empty(root, &path)?
             .lines()
             .any(|line| line.starts_with("-----END "))
         {
@@ -44,14 +44,14 @@ pub fn missing(root: &Sysroot) -> Result<Vec<String>> {
         }
     }
 
-    let known = text(root, KNOWN_HOSTS)?;
+    let known = read_or_empty(root, KNOWN_HOSTS)?;
     let is_known = |own: &String| {
         known
             .lines()
-            .filter_map(Key::read)
+            .filter_map(PublicKeyLine::parse)
             .any(|key| key.material == own)
     };
-    if !own_keys(root).iter().any(is_known) {
+    if !own_host_keys(root).iter().any(is_known) {
         missing.push(KNOWN_HOSTS.to_owned());
     }
 
@@ -63,21 +63,21 @@ pub fn missing(root: &Sysroot) -> Result<Vec<String>> {
     Ok(missing)
 }
 
-/// Is nothing left for [`complete`] to do? What cannot be read counts as missing.
+/// Is nothing left for [`create_missing`] to do? What cannot be read counts as missing.
 pub fn are_complete(root: &Sysroot) -> bool {
-    root.has(BACKUP_SCHEDULE_LINK) && missing(root).is_ok_and(|missing| missing.is_empty())
+    root.exists(BACKUP_SCHEDULE_LINK) && find_missing(root).is_ok_and(|missing| missing.is_empty())
 }
 
 /// Creates what is missing, including the link without which this node would make no backups.
-pub fn complete(system: &System) -> Result<()> {
+pub fn create_missing(system: &System) -> Result<()> {
     let root = &system.root;
     // Proxmox VE creates this link at the very end of the start of pve-cluster.
-    if !root.has(BACKUP_SCHEDULE_LINK) {
-        files::make_folder(&root.path("/etc/cron.d"), 0o755)?;
+    if !root.exists(BACKUP_SCHEDULE_LINK) {
+        files::create_dir(&root.path("/etc/cron.d"), 0o755)?;
         files::symlink(&root.path(BACKUP_SCHEDULE_LINK), BACKUP_SCHEDULE)?;
     }
 
-    let missing_files = missing(root)?;
+    let missing_files = find_missing(root)?;
     if missing_files.is_empty() {
         return Ok(());
     }
@@ -86,7 +86,7 @@ pub fn complete(system: &System) -> Result<()> {
         missing_files.join(", ")
     );
 
-    let pair = pair(&Members::read(root)?.unwrap_or_default().name);
+    let pair = tls_files(&Members::read(root)?.unwrap_or_default().own_name);
     // `pvecm` leaves existing files alone, even empty ones. If the key is broken, its certificate
     // is useless, too.
     let broken = pair
@@ -99,9 +99,12 @@ pub fn complete(system: &System) -> Result<()> {
 
     // `pvecm updatecerts` also imports the host keys from a plain file that stands in the link's
     // place.
-    let failure = pvecm::attempt(system.runner, &pvecm::update_certificates().limit(UPDATE))?;
+    let failure = pvecm::attempt(
+        system.runner,
+        &pvecm::update_certificates().timeout(UPDATECERTS_TIMEOUT),
+    )?;
 
-    let still_missing: Vec<String> = missing(root)?
+    let still_missing: Vec<String> = find_missing(root)?
         .into_iter()
         .filter(|path| path != KNOWN_HOSTS_LINK)
         .collect();
@@ -111,7 +114,7 @@ pub fn complete(system: &System) -> Result<()> {
         } else {
             &failure
         };
-        return Err(Class::TryLater.error(format!(
+        return Err(ErrorClass::TryLater.error(format!(
             "`pvecm updatecerts` did not make {}, without which this node's page and ssh between the nodes do not work (it said: {output}): \
              run it by hand to see more",
             still_missing.join(", ")
@@ -119,26 +122,26 @@ pub fn complete(system: &System) -> Result<()> {
     }
 
     if !broken.is_empty() {
-        stack::restart(system, &READERS)?;
+        stack::restart_services(system, &CERTIFICATE_READERS)?;
     }
     if missing_files.iter().any(|path| path == KNOWN_HOSTS_LINK) {
-        link(root)?;
+        link_known_hosts(root)?;
     }
     Ok(())
 }
 
 /// Points ssh at the host keys that all nodes share. A file in the link's place is kept as
 /// `.before`.
-fn link(root: &Sysroot) -> Result<()> {
+fn link_known_hosts(root: &Sysroot) -> Result<()> {
     let path = root.path(KNOWN_HOSTS_LINK);
-    if root.has(KNOWN_HOSTS_LINK) {
+    if root.exists(KNOWN_HOSTS_LINK) {
         files::rename(&path, &root.path(&format!("{KNOWN_HOSTS_LINK}.before")))?;
     }
     files::symlink(&path, KNOWN_HOSTS)
 }
 
 /// The paths of the node's TLS key and certificate.
-fn pair(name: &str) -> [String; 2] {
+fn tls_files(name: &str) -> [String; 2] {
     [
         pmxcfs::node_tls_key(name),
         pmxcfs::node_tls_certificate(name),
@@ -147,7 +150,7 @@ fn pair(name: &str) -> [String; 2] {
 
 /// The text of a file; empty if it does not exist. An unreadable file is an error, since it may be
 /// intact.
-fn text(root: &Sysroot, path: &str) -> Result<String> {
+fn read_or_empty(root: &Sysroot, path: &str) -> Result<String> {
     match std::fs::read_to_string(root.path(path)) {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(String::new()),
         text => text.with_context(|| format!("reading {path}")),
@@ -155,11 +158,11 @@ fn text(root: &Sysroot, path: &str) -> Result<String> {
 }
 
 /// This node's public host keys, without type and comment.
-fn own_keys(root: &Sysroot) -> Vec<String> {
-    let names = root.names("/etc/ssh").into_iter();
+fn own_host_keys(root: &Sysroot) -> Vec<String> {
+    let names = root.list_dir("/etc/ssh").into_iter();
     names
         .filter(|file| file.starts_with("ssh_host_") && file.ends_with("_key.pub"))
-        .filter_map(|file| root.attribute(&format!("/etc/ssh/{file}")))
-        .filter_map(|line| Key::read(&line).map(|key| key.material.to_owned()))
+        .filter_map(|file| root.read_trimmed(&format!("/etc/ssh/{file}")))
+        .filter_map(|line| PublicKeyLine::parse(&line).map(|key| key.material.to_owned()))
         .collect()
 }

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use anyhow::Result;
 use cias_host::files;
-use cias_host::outcome::Class;
+use cias_host::outcome::ErrorClass;
 use cias_host::runner::Command;
 use cias_host::system::Sysroot;
 use serde::{Deserialize, Serialize};
@@ -31,24 +31,24 @@ const DATABASE_AND_MEMBERSHIP_FILES: [&str; 5] = [
 
 /// What a member needs to fetch the database from the other nodes.
 #[derive(Clone, Serialize, Deserialize)]
-pub struct Membership {
+pub struct MembershipFiles {
     conf: String,
     key: Vec<u8>,
 }
 
-impl Membership {
+impl MembershipFiles {
     /// Reads this node's files for another node, which is about to give up its database for ours.
     /// So a node with a frozen pmxcfs refuses.
     pub fn read(root: &Sysroot) -> Result<Self> {
-        if cman::has_ended(root) {
-            return Err(Class::TryLater.error(
+        if cman::has_exited(root) {
+            return Err(ErrorClass::TryLater.error(
                 "its cman has ended, so it cannot pass its database on: `service cman start` there",
             ));
         }
         liveness::refuse_false_quorum(root)?;
 
         Ok(Self {
-            conf: root.text(CLUSTER_CONF)?,
+            conf: root.read_text(CLUSTER_CONF)?,
             key: std::fs::read(root.path(COROSYNC_KEY))?,
         })
     }
@@ -56,8 +56,12 @@ impl Membership {
     /// Writes the files, so that this node starts as a member and gets the others' database.
     pub fn install(&self, root: &Sysroot) -> Result<()> {
         files::write(&root.path(COROSYNC_KEY), &self.key, 0o400)?;
-        files::make_folder(&root.path("/etc/cluster"), 0o755)?;
-        files::write(&root.path(LOCAL_COPY), files::encoded(&self.conf), 0o640)
+        files::create_dir(&root.path("/etc/cluster"), 0o755)?;
+        files::write(
+            &root.path(LOCAL_COPY),
+            files::encode_lossless(&self.conf),
+            0o640,
+        )
     }
 }
 
@@ -71,7 +75,7 @@ pub fn set_aside(root: &Sysroot, directory: &str) -> Result<()> {
     }
 
     // FUSE does not mount over files that a program has written there meanwhile.
-    for name in root.names(MOUNT_POINT) {
+    for name in root.list_dir(MOUNT_POINT) {
         files::rename(
             &root.path(&pmxcfs::path(&name)),
             &root.path(&format!("{directory}/stray-{name}")),
@@ -86,7 +90,7 @@ pub fn set_aside(root: &Sysroot, directory: &str) -> Result<()> {
 
 /// Puts `prefix` before the names of the database's files, and then removes the membership files.
 pub fn discard(root: &Sysroot, prefix: &str) -> Result<()> {
-    let mut names = root.names(DATABASE_DIR);
+    let mut names = root.list_dir(DATABASE_DIR);
     names.retain(|name| name.starts_with("config.db"));
     // The main file last: a write-ahead log that is left beside a new database would be replayed
     // into it.
@@ -122,19 +126,19 @@ pub fn create_from(directory: &Path, database: &Path) -> Command {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster::liveness::testing::{freeze, member};
+    use crate::cluster::liveness::testing::{freeze, quorate_member};
     use cias_host::testing::assert_fails;
 
     #[test]
     fn only_a_live_node_offers_its_database() {
-        let tree = member();
-        let offer = || Membership::read(&tree.root()).map(drop);
-        assert_fails(offer(), Class::TryLater, "cman has ended");
+        let tree = quorate_member();
+        let offer = || MembershipFiles::read(&tree.root()).map(drop);
+        assert_fails(offer(), ErrorClass::TryLater, "cman has ended");
 
         cias_host::testing::cluster::put(&tree.root().path("/proc/7/cmdline"), "corosync\0-f\0");
         offer().unwrap();
 
         freeze(&tree.root());
-        assert_fails(offer(), Class::TryLater, "takes no writes");
+        assert_fails(offer(), ErrorClass::TryLater, "takes no writes");
     }
 }

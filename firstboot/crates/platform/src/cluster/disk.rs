@@ -2,7 +2,7 @@
 //!
 //! A write below `/etc/pve` is not on the disk when it returns: `SQLite` keeps it in a write-ahead
 //! log that nobody syncs, and a site-wide power cut can undo up to half a minute (docs/facts.md
-//! 15). So [`sync`] must be called before anything relies on such a write: before an identity is
+//! 15). So [`sync_pmxcfs`] must be called before anything relies on such a write: before an identity is
 //! handed out, or before this node deletes its own copy.
 
 use std::fs::File;
@@ -21,7 +21,7 @@ use super::database::{DATABASE, DATABASE_WAL};
 const MEMBERSHIP_FILES: [&str; 2] = [LOCAL_COPY, COROSYNC_KEY];
 
 /// Syncs all that was written below `/etc/pve` so far to this node's disk.
-pub fn sync(root: &Sysroot) -> Result<()> {
+pub fn sync_pmxcfs(root: &Sysroot) -> Result<()> {
     failpoint::hit("sync /etc/pve before");
     // SQLite syncs both files at a checkpoint, so a write-ahead log that is gone has left nothing
     // unsynced.
@@ -32,18 +32,18 @@ pub fn sync(root: &Sysroot) -> Result<()> {
     synced.with_context(|| {
         format!("syncing {DATABASE}, so that a power cut does not take back what was written below /etc/pve")
     })?;
-    files::sync_folder_of(&root.path(DATABASE))?;
+    files::sync_parent_dir(&root.path(DATABASE))?;
     failpoint::hit("sync /etc/pve after");
     Ok(())
 }
 
-/// Like [`sync`], and also syncs everything else that makes this node a member.
+/// Like [`sync_pmxcfs`], and also syncs everything else that makes this node a member.
 pub fn sync_membership(root: &Sysroot) -> Result<()> {
     for path in MEMBERSHIP_FILES {
         sync_file(root, path).with_context(|| format!("syncing {path}"))?;
-        files::sync_folder_of(&root.path(path))?;
+        files::sync_parent_dir(&root.path(path))?;
     }
-    sync(root)
+    sync_pmxcfs(root)
 }
 
 fn sync_file(root: &Sysroot, path: &str) -> Result<(), Error> {

@@ -19,23 +19,23 @@ use crate::pmxcfs::{CLUSTER_CONF, MEMBERS_FILE, is_mounted};
 pub struct Members {
     /// This node's name.
     #[serde(rename = "nodename")]
-    pub name: String,
+    pub own_name: String,
     /// `None` on a node that stands alone, and for a moment after a restart.
-    pub cluster: Option<Cluster>,
+    pub cluster: Option<ClusterStatus>,
     /// By the node's name.
     #[serde(default, rename = "nodelist")]
-    pub nodes: BTreeMap<String, Node>,
+    pub nodes: BTreeMap<String, MemberNode>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
-pub struct Cluster {
+pub struct ClusterStatus {
     pub name: String,
     /// 1 with quorum.
     quorate: u8,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
-pub struct Node {
+pub struct MemberNode {
     /// 1 if the node's pmxcfs is connected to the cluster. That says nothing about its guests.
     online: u8,
     /// Unknown until the node has been online once.
@@ -48,7 +48,7 @@ impl Members {
         if !is_mounted(root) {
             return Ok(None);
         }
-        let text = root.text(MEMBERS_FILE)?;
+        let text = root.read_text(MEMBERS_FILE)?;
         serde_json::from_str(&text)
             .map(Some)
             .with_context(|| format!("reading {MEMBERS_FILE}"))
@@ -59,7 +59,7 @@ impl Members {
         self.cluster
             .as_ref()
             .is_some_and(|cluster| cluster.name == name && cluster.quorate == 1)
-            && self.is_online(&self.name)
+            && self.is_online(&self.own_name)
     }
 
     /// Whether this node is part of the cluster `name`, and that cluster has no quorum. Without cman a
@@ -71,7 +71,7 @@ impl Members {
     }
 
     /// The names of the nodes that are online.
-    pub fn online(&self) -> Vec<String> {
+    pub fn online_nodes(&self) -> Vec<String> {
         self.nodes
             .keys()
             .filter(|name| self.is_online(name))
@@ -85,8 +85,8 @@ impl Members {
 }
 
 /// Whether this node is configured for a cluster, even if that is not reachable now.
-pub fn has_cluster(root: &Sysroot) -> bool {
-    root.has(CLUSTER_CONF) || root.has(LOCAL_COPY)
+pub fn is_cluster_configured(root: &Sysroot) -> bool {
+    root.exists(CLUSTER_CONF) || root.exists(LOCAL_COPY)
 }
 
 #[cfg(test)]
@@ -94,7 +94,7 @@ mod tests {
     use super::*;
     use cias_host::testing::Tree;
 
-    const TWO: &str = r#"{ "nodename": "pve1", "version": 7,
+    const TWO_NODES: &str = r#"{ "nodename": "pve1", "version": 7,
         "cluster": { "name": "DLLL-CIAS", "version": 3, "nodes": 2, "quorate": QUORATE },
         "nodelist": { "pve1": { "id": 1, "online": ME, "ip": "10.6.1.11"}, "pve2": { "id": 2, "online": 0 } } }"#;
 
@@ -112,10 +112,10 @@ mod tests {
             ("1", "0", "DLLL-CIAS", false),
             ("1", "1", "OTHER", false),
         ] {
-            let members = read(&TWO.replace("QUORATE", quorate).replace("ME", me));
+            let members = read(&TWO_NODES.replace("QUORATE", quorate).replace("ME", me));
             assert_eq!(members.is_quorate_in(name), wanted, "{quorate} {me} {name}");
         }
-        let members = read(&TWO.replace("QUORATE", "1").replace("ME", "1"));
+        let members = read(&TWO_NODES.replace("QUORATE", "1").replace("ME", "1"));
         assert_eq!(members.nodes["pve1"].ip, Some([10, 6, 1, 11].into()));
         assert!(!members.is_online("pve2") && !members.is_online("pve3"));
     }
@@ -127,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unmounted_folder_says_nothing_whatever_lies_in_it() {
+    fn files_on_the_bare_mount_point_are_ignored() {
         let tree = Tree::from_text("/etc/pve/.members = {}\n");
         assert_eq!(Members::read(&tree.root()).unwrap(), None);
         assert!(!is_mounted(&tree.root()) && !crate::pmxcfs::claims_writable(&tree.root()));

@@ -13,7 +13,7 @@ use nix::unistd::Pid;
 const EXIT_TIMEOUT: Duration = Duration::from_secs(10);
 
 fn find(root: &Sysroot, programs: &[&str]) -> Vec<Pid> {
-    root.processes(|args| {
+    root.find_processes(|args| {
         args[0]
             .rsplit('/')
             .next()

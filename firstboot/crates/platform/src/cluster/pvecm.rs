@@ -6,7 +6,7 @@
 use std::net::Ipv4Addr;
 
 use anyhow::Result;
-use cias_host::outcome::Class;
+use cias_host::outcome::ErrorClass;
 use cias_host::runner::{Command, Runner};
 
 /// Creates a cluster with this node as its only member.
@@ -38,12 +38,12 @@ pub fn update_certificates() -> Command {
 pub fn attempt(runner: &dyn Runner, command: &Command) -> Result<String> {
     match runner.output(command) {
         Ok(output) => Ok(output.failure()),
-        Err(error) if Class::of(&error) == Class::Interrupted => Err(error),
+        Err(error) if ErrorClass::of(&error) == ErrorClass::Interrupted => Err(error),
         Err(error) => Ok(format!("{error:#}")),
     }
 }
 
 /// `pvecm` needs root's ssh keys, and unmounts `/etc/pve`, so it must not start in there.
 fn pvecm() -> Command {
-    Command::new("pvecm").env("HOME", "/root").inside("/")
+    Command::new("pvecm").env("HOME", "/root").current_dir("/")
 }

@@ -3,50 +3,50 @@
 use super::members::Members;
 
 /// Clusters of this generation were tested with up to so many nodes (docs/facts.md 16).
-const TESTED: usize = 32;
+const TESTED_NODE_COUNT: usize = 32;
 
 /// `fenced` and `dlm_controld` have arrays for so many nodes, and write past their end with more.
-const MOST: usize = 128;
+const MAX_NODES: usize = 128;
 
 /// Whether the cluster can take one more node.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Room {
-    Enough,
+pub enum ClusterCapacity {
+    Available,
     /// The node fits, with this warning.
-    Little(String),
+    NearLimit(String),
     /// The node does not fit, for this reason.
-    None(String),
+    Full(String),
 }
 
 /// Can the cluster take the node `name` beside its members, be they online or not?
-pub fn room(members: &Members, name: &str) -> Room {
+pub fn capacity_for(members: &Members, name: &str) -> ClusterCapacity {
     let others = members.nodes.keys().filter(|other| *other != name).count();
     let count = others + 1;
-    if count > MOST {
-        return Room::None(format!(
-            "the cluster has {others} nodes, and its daemons fenced and dlm_controld break with more than {MOST}: remove nodes that are gone for \
+    if count > MAX_NODES {
+        return ClusterCapacity::Full(format!(
+            "the cluster has {others} nodes, and its daemons fenced and dlm_controld break with more than {MAX_NODES}: remove nodes that are gone for \
              good (`pvecm nodes` lists them, `pvecm delnode NAME` removes one), or make a second site"
         ));
     }
-    if count >= TESTED {
-        return Room::Little(format!(
-            "the cluster has {count} nodes with {name}: clusters of this version of Proxmox VE were tested with up to {TESTED}, and no more than \
-             {MOST} are let in; a second site is safer than a larger one"
+    if count >= TESTED_NODE_COUNT {
+        return ClusterCapacity::NearLimit(format!(
+            "the cluster has {count} nodes with {name}: clusters of this version of Proxmox VE were tested with up to {TESTED_NODE_COUNT}, and no more than \
+             {MAX_NODES} are let in; a second site is safer than a larger one"
         ));
     }
-    Room::Enough
+    ClusterCapacity::Available
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::members::Node;
+    use super::super::members::MemberNode;
     use super::*;
 
     #[test]
     fn members_are_counted_whether_they_are_online_and_one_that_comes_back_once() {
         let members = |count: usize| {
             let nodes = (1..=count)
-                .map(|number| (format!("n{number}"), Node::default()))
+                .map(|number| (format!("n{number}"), MemberNode::default()))
                 .collect();
             Members {
                 nodes,
@@ -64,10 +64,10 @@ mod tests {
             (128, "new", "has 128 nodes, and"),
             (130, "n130", "has 129 nodes, and"),
         ] {
-            let (kind, found) = match room(&members(count), name) {
-                Room::Enough => ("enough", "enough".to_owned()),
-                Room::Little(text) => ("little", text),
-                Room::None(text) => ("none", text),
+            let (kind, found) = match capacity_for(&members(count), name) {
+                ClusterCapacity::Available => ("enough", "enough".to_owned()),
+                ClusterCapacity::NearLimit(text) => ("little", text),
+                ClusterCapacity::Full(text) => ("none", text),
             };
             assert!(found.contains(wanted), "{count} {name}: {kind} {found}");
             assert_eq!(kind == "none", wanted.ends_with(", and"), "{count} {name}");

@@ -14,18 +14,19 @@ use crate::pmxcfs;
 const SAVED_SNAPSHOT_FILE: &str = "/var/lib/cias/etc-pve.json";
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct File {
+pub struct SnapshotFile {
     /// When the file was written, in Unix time.
-    pub time: i64,
+    #[serde(rename = "time")]
+    pub modified: i64,
     /// The content, as [`files::decoded`] returns it.
     pub text: String,
 }
 
 /// All files, by their paths below `/etc/pve`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Snapshot(pub BTreeMap<String, File>);
+pub struct PmxcfsSnapshot(pub BTreeMap<String, SnapshotFile>);
 
-impl Snapshot {
+impl PmxcfsSnapshot {
     /// Reads `/etc/pve`, without the links and dot files that pmxcfs generates.
     pub fn take(root: &Sysroot) -> Result<Self> {
         let mut files = BTreeMap::new();
@@ -45,11 +46,11 @@ impl Snapshot {
                 if metadata.is_dir() {
                     directories.push(path + "/");
                 } else if metadata.is_file() {
-                    let text = root.text(&pmxcfs::path(&path))?;
+                    let text = root.read_text(&pmxcfs::path(&path))?;
                     files.insert(
                         path,
-                        File {
-                            time: metadata.mtime(),
+                        SnapshotFile {
+                            modified: metadata.mtime(),
                             text,
                         },
                     );
@@ -67,21 +68,21 @@ impl Snapshot {
     }
 
     /// When the newest file was written, in Unix time.
-    pub fn time(&self) -> i64 {
+    pub fn last_modified(&self) -> i64 {
         self.0
             .values()
-            .map(|file| file.time)
+            .map(|file| file.modified)
             .max()
             .unwrap_or_default()
     }
 
     /// The snapshot that this node has saved.
-    pub fn kept(root: &Sysroot) -> Option<Self> {
-        root.json(SAVED_SNAPSHOT_FILE)
+    pub fn load_saved(root: &Sysroot) -> Option<Self> {
+        root.read_json(SAVED_SNAPSHOT_FILE)
     }
 
     /// Saves the snapshot on this node, unless it has no ledger.
-    pub fn keep(&self, root: &Sysroot) -> Result<()> {
+    pub fn save(&self, root: &Sysroot) -> Result<()> {
         if self.has_ledger() {
             files::write_if_changed(
                 &root.path(SAVED_SNAPSHOT_FILE),

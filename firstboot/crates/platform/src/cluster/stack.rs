@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use cias_host::mounts;
-use cias_host::outcome::Class;
+use cias_host::outcome::ErrorClass;
 use cias_host::runner::Command;
 use cias_host::system::{Sysroot, System};
 use cias_host::wait::Wait;
@@ -19,7 +19,7 @@ use crate::pmxcfs::MOUNT_POINT;
 pub const PMXCFS_SERVICE: &str = "pve-cluster";
 
 /// Services that have the database open, and need a restart after it was replaced.
-pub const READERS: [&str; 4] = ["pvedaemon", "pveproxy", "pvestatd", "spiceproxy"];
+pub const DATABASE_READERS: [&str; 4] = ["pvedaemon", "pveproxy", "pvestatd", "spiceproxy"];
 
 const MOUNT_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -45,7 +45,7 @@ fn wait_for_mount(system: &System) -> Result<()> {
     let is_mounted = Wait::new(system.runner, MOUNT_TIMEOUT)
         .until(|| Ok(matches!(Members::read(&system.root), Ok(Some(_)))))?;
     if !is_mounted {
-        return Err(Class::TryLater.error(
+        return Err(ErrorClass::TryLater.error(
 "the cluster's file system is not mounted at /etc/pve: `service pve-cluster status` and /var/log/syslog tell why",
 ));
     }
@@ -54,7 +54,7 @@ fn wait_for_mount(system: &System) -> Result<()> {
 
 /// Restarts those of the `services` that are installed. A failure is only logged, since they can be
 /// started by hand.
-pub fn restart(system: &System, services: &[&str]) -> Result<()> {
+pub fn restart_services(system: &System, services: &[&str]) -> Result<()> {
     for service in services {
         if !init::is_installed(&system.root, service) {
             continue;
@@ -72,7 +72,7 @@ pub fn require_stoppable(root: &Sysroot) -> Result<()> {
     if !processes::is_running(root, "rgmanager") {
         return Ok(());
     }
-    Err(Class::Refused.error(
+    Err(ErrorClass::Refused.error(
 "rgmanager runs, which would have this node fenced when cman ends: `service rgmanager stop` moves or ends its guests first",
 ))
 }
@@ -111,7 +111,7 @@ pub fn start(system: &System) -> Result<()> {
 
     start_cman(system)?;
     control_clvm(system, ServiceAction::Start)?;
-    restart(system, &READERS)
+    restart_services(system, &DATABASE_READERS)
 }
 
 fn control_clvm(system: &System, action: ServiceAction) -> Result<()> {

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 use cias_host::files;
-use cias_host::outcome::Class;
+use cias_host::outcome::ErrorClass;
 use cias_host::system::{Sysroot, System};
 use cias_host::wait::Wait;
 
@@ -22,24 +22,24 @@ use crate::pmxcfs::{self, CLUSTER_CONF, CLUSTER_CONF_OLD, CLUSTER_CONF_TMP};
 pub const EDIT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Is `cluster.conf` missing, while the leftovers of an edit exist?
-pub fn is_torn(root: &Sysroot) -> bool {
+pub fn is_conf_missing(root: &Sysroot) -> bool {
     pmxcfs::is_mounted(root)
-        && !root.has(CLUSTER_CONF)
-        && (root.has(CLUSTER_CONF_OLD) || root.has(CLUSTER_CONF_TMP))
+        && !root.exists(CLUSTER_CONF)
+        && (root.exists(CLUSTER_CONF_OLD) || root.exists(CLUSTER_CONF_TMP))
 }
 
 /// In a cluster with quorum: restores the file from this node's copy, before a node boots without
 /// it.
-pub fn undo(system: &System) -> Result<()> {
+pub fn restore_conf_with_quorum(system: &System) -> Result<()> {
     let root = &system.root;
-    let is_intact = Wait::new(system.runner, EDIT_TIMEOUT).until(|| Ok(!is_torn(root)))?;
+    let is_intact = Wait::new(system.runner, EDIT_TIMEOUT).until(|| Ok(!is_conf_missing(root)))?;
     if is_intact {
         return Ok(());
     }
 
-    let text = root.text(LOCAL_COPY)?;
-    needs_this_node(root, &text)?;
-    crate::pmxcfs::write_shared(&root.path(CLUSTER_CONF), files::encoded(&text))?;
+    let text = root.read_text(LOCAL_COPY)?;
+    require_this_node(root, &text)?;
+    crate::pmxcfs::write_shared(&root.path(CLUSTER_CONF), files::encode_lossless(&text))?;
     log::warn!(
         "{CLUSTER_CONF} was missing, because a `pvecm addnode` or `pvecm delnode` was cut off, and is there again as it was before: repeat that \
          command; a node that joins does so itself"
@@ -50,21 +50,22 @@ pub fn undo(system: &System) -> Result<()> {
 /// On a node that booted without the file: restores it from a copy that lists only this node. If
 /// there are other nodes, this one's files may be older than theirs, and would replace them when
 /// they meet.
-pub fn mend(system: &System) -> Result<()> {
+pub fn restore_conf_on_lone_node(system: &System) -> Result<()> {
     let root = &system.root;
-    let name = Members::read(root)?.unwrap_or_default().name;
-    let lists_only_this_node =
-        |path: &&str| conf::names(&root.attribute(path).unwrap_or_default()) == [name.as_str()];
+    let name = Members::read(root)?.unwrap_or_default().own_name;
+    let lists_only_this_node = |path: &&str| {
+        conf::parse_node_names(&root.read_trimmed(path).unwrap_or_default()) == [name.as_str()]
+    };
     let Some(source) = [LOCAL_COPY, CLUSTER_CONF_OLD, CLUSTER_CONF_TMP]
         .into_iter()
         .find(lists_only_this_node)
     else {
-        return Err(Class::Refused.error(format!(
+        return Err(ErrorClass::Refused.error(format!(
             "{CLUSTER_CONF}: found none beside {}, wanted the cluster's list of nodes: `pvecm addnode` or `pvecm delnode` was cut off, and this node stands \
              alone with files that may be older than the others'; if `pvecm status` on another node shows quorum, stop pve-cluster here, remove \
              /var/lib/pve-cluster/config.db*, and start it again, which takes over the others' files; if none does, run `cp {LOCAL_COPY} {CLUSTER_CONF}` and \
              `service pve-cluster restart` on the Master, then on each other node",
-            if root.has(CLUSTER_CONF_OLD) { CLUSTER_CONF_OLD } else { CLUSTER_CONF_TMP }
+            if root.exists(CLUSTER_CONF_OLD) { CLUSTER_CONF_OLD } else { CLUSTER_CONF_TMP }
         )));
     };
     log::info!(
@@ -72,18 +73,18 @@ pub fn mend(system: &System) -> Result<()> {
     );
     crate::pmxcfs::write_shared(
         &root.path(CLUSTER_CONF),
-        files::encoded(&root.text(source)?),
+        files::encode_lossless(&root.read_text(source)?),
     )?;
     stack::restart_pmxcfs(system)
 }
 
 /// A copy without this node would take it out of the cluster.
-fn needs_this_node(root: &Sysroot, text: &str) -> Result<()> {
-    let name = Members::read(root)?.unwrap_or_default().name;
-    if conf::names(text).contains(&name) {
+fn require_this_node(root: &Sysroot, text: &str) -> Result<()> {
+    let name = Members::read(root)?.unwrap_or_default().own_name;
+    if conf::parse_node_names(text).contains(&name) {
         return Ok(());
     }
-    Err(Class::Refused.error(format!(
+    Err(ErrorClass::Refused.error(format!(
         "{LOCAL_COPY}: found no node {name}, wanted the cluster's list of nodes, from which {CLUSTER_CONF} could be put back: `pvecm nodes` shows who is in the \
          cluster, and a person writes the file anew"
     )))

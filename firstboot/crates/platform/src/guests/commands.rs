@@ -7,26 +7,26 @@ use std::time::Duration;
 
 use cias_host::runner::Command;
 
-use super::{Kind, task_log};
+use super::{GuestKind, task_log};
 
-pub(super) fn list(kind: Kind) -> Command {
+pub(super) fn list(kind: GuestKind) -> Command {
     guest_tool(kind).arg("list")
 }
 
-pub fn start(kind: Kind, id: u32) -> Command {
+pub fn start(kind: GuestKind, id: u32) -> Command {
     on_guest(kind, "start", id)
 }
 
 /// Asks a guest to shut down, and fails if it still runs after `timeout`.
-pub fn shut_down_within(kind: Kind, id: u32, timeout: Duration) -> Command {
+pub fn shut_down_within(kind: GuestKind, id: u32, timeout: Duration) -> Command {
     on_guest(kind, "shutdown", id).args(["-timeout", &timeout.as_secs().to_string()])
 }
 
 /// Asks a guest to shut down, and kills it after two minutes. The command's time limit is four.
-pub fn shut_down_or_kill(kind: Kind, id: u32) -> Command {
+pub fn shut_down_or_kill(kind: GuestKind, id: u32) -> Command {
     shut_down_within(kind, id, Duration::from_mins(2))
         .args(["-forceStop", "1"])
-        .limit(Duration::from_mins(4))
+        .timeout(Duration::from_mins(4))
 }
 
 /// Stops a container even if its configuration belongs to another node, which `pvectl` refuses.
@@ -35,23 +35,23 @@ pub fn stop_container(id: u32) -> Command {
 }
 
 /// Migrates a stopped guest to the node `target`.
-pub fn migrate(kind: Kind, id: u32, target: &str) -> Command {
+pub fn migrate(kind: GuestKind, id: u32, target: &str) -> Command {
     on_guest(kind, "migrate", id).arg(target)
 }
 
 /// Migrates a running guest to the node `target` without stopping it.
-pub fn migrate_live(kind: Kind, id: u32, target: &str) -> Command {
+pub fn migrate_live(kind: GuestKind, id: u32, target: &str) -> Command {
     migrate(kind, id, target).args(["-online", "1"])
 }
 
 /// Removes the lock from a VM's configuration.
 pub fn unlock_vm(id: u32) -> Command {
-    on_guest(Kind::Machine, "unlock", id)
+    on_guest(GuestKind::Vm, "unlock", id)
 }
 
 /// Makes a VM start whenever its node boots.
 pub fn enable_start_at_boot(id: u32) -> Command {
-    on_guest(Kind::Machine, "set", id).args(["-onboot", "1"])
+    on_guest(GuestKind::Vm, "set", id).args(["-onboot", "1"])
 }
 
 /// Writes an uncompressed archive of a guest to `storage`, without stopping the guest.
@@ -92,14 +92,14 @@ pub fn restore_container(archive: &str, id: u32, storage: &str) -> Command {
     as_task(Command::new("vzrestore")).args([archive, &id.to_string(), "-storage", storage])
 }
 
-fn on_guest(kind: Kind, action: &str, id: u32) -> Command {
+fn on_guest(kind: GuestKind, action: &str, id: u32) -> Command {
     guest_tool(kind).args([action, &id.to_string()])
 }
 
-pub(super) fn guest_tool(kind: Kind) -> Command {
+pub(super) fn guest_tool(kind: GuestKind) -> Command {
     as_task(match kind {
-        Kind::Machine => Command::new("qm"),
-        Kind::Container => Command::new("pvectl"),
+        GuestKind::Vm => Command::new("qm"),
+        GuestKind::Container => Command::new("pvectl"),
     })
 }
 
@@ -122,14 +122,14 @@ mod tests {
             new_macs: true,
         };
         for (command, line) in [
-            (start(Kind::Container, 110), "pvectl start 110"),
+            (start(GuestKind::Container, 110), "pvectl start 110"),
             (
-                shut_down_or_kill(Kind::Machine, 101),
+                shut_down_or_kill(GuestKind::Vm, 101),
                 "qm shutdown 101 -timeout 120 -forceStop 1",
             ),
             (stop_container(110), "vzctl stop 110"),
             (
-                migrate_live(Kind::Machine, 101, "b"),
+                migrate_live(GuestKind::Vm, 101, "b"),
                 "qm migrate 101 b -online 1",
             ),
             (unlock_vm(101), "qm unlock 101"),

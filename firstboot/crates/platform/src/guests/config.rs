@@ -6,63 +6,63 @@ use std::io::ErrorKind;
 
 use anyhow::{Context, Result};
 
-use super::Kind;
+use super::GuestKind;
 use super::settings::GuestSettings;
 pub use super::settings::current_lines; // shim
 pub use super::settings::setting; // shim
-pub use super::volume::NAS; // shim
-use super::volume::{Location, Role, Storages, Volume};
+pub use super::volume::NAS_MOUNT_DIR; // shim
+use super::volume::{Storages, Volume, VolumeLocation, VolumeRole};
 use crate::pmxcfs::{self, NODES_DIR, STORAGE_CFG};
 use crate::storage;
 use cias_host::system::Sysroot;
 
 /// The memory of a guest whose configuration does not say, in MiB.
-const DEFAULT_MEMORY: u64 = 512;
+const DEFAULT_MEMORY_MIB: u64 = 512;
 
 /// The configuration file of a VM while it belongs to `node`.
-pub fn file(node: &str, id: u32) -> String {
-    Kind::Machine.file(node, id)
+pub fn vm_config_file(node: &str, id: u32) -> String {
+    GuestKind::Vm.config_file(node, id)
 }
 
 /// Where a VM's configuration is set aside, so that its id is free for a restore.
-pub fn aside(node: &str, id: u32) -> String {
-    aside_of(Kind::Machine, node, id)
+pub fn set_aside_vm_file(node: &str, id: u32) -> String {
+    set_aside_file(GuestKind::Vm, node, id)
 }
 
-/// As [`aside`], for either kind of guest.
-pub fn aside_of(kind: Kind, node: &str, id: u32) -> String {
-    format!("{}.dead", kind.file(node, id))
+/// As [`set_aside_vm_file`], for either kind of guest.
+pub fn set_aside_file(kind: GuestKind, node: &str, id: u32) -> String {
+    format!("{}.dead", kind.config_file(node, id))
 }
 
 /// The node that a VM belongs to.
-pub fn owner(root: &Sysroot, id: u32) -> Option<String> {
+pub fn vm_owner(root: &Sysroot, id: u32) -> Option<String> {
     pmxcfs::node_names(root)
         .into_iter()
-        .find(|node| root.has(&file(node, id)))
+        .find(|node| root.exists(&vm_config_file(node, id)))
 }
 
 /// The node that a guest of either kind belongs to, and its kind.
-pub fn find(root: &Sysroot, id: u32) -> Option<(String, Kind)> {
+pub fn find_guest(root: &Sysroot, id: u32) -> Option<(String, GuestKind)> {
     pmxcfs::node_names(root).into_iter().find_map(|node| {
-        let kind = Kind::ALL
+        let kind = GuestKind::ALL
             .into_iter()
-            .find(|kind| root.has(&kind.file(&node, id)))?;
+            .find(|kind| root.exists(&kind.config_file(&node, id)))?;
         Some((node, kind))
     })
 }
 
-/// The VMs that belong to `node`; see [`owned_of`].
-pub fn owned(root: &Sysroot, node: &str) -> Result<BTreeSet<u32>> {
-    owned_of(root, node, Kind::Machine)
+/// The VMs that belong to `node`; see [`guests_of_node`].
+pub fn vms_of_node(root: &Sysroot, node: &str) -> Result<BTreeSet<u32>> {
+    guests_of_node(root, node, GuestKind::Vm)
 }
 
 /// The guests of one kind that belong to `node`. A directory that cannot be read is an error, not an
 /// empty list, because a node stops every guest that it does not own.
-pub fn owned_of(root: &Sysroot, node: &str, kind: Kind) -> Result<BTreeSet<u32>> {
+pub fn guests_of_node(root: &Sysroot, node: &str, kind: GuestKind) -> Result<BTreeSet<u32>> {
     let directory = kind.config_dir(node);
     let entries: Vec<_> = match std::fs::read_dir(root.path(&directory)).and_then(Iterator::collect)
     {
-        Err(error) if error.kind() == ErrorKind::NotFound && root.has(NODES_DIR) => Vec::new(),
+        Err(error) if error.kind() == ErrorKind::NotFound && root.exists(NODES_DIR) => Vec::new(),
         entries => entries.with_context(|| format!("reading {directory}"))?,
     };
 
@@ -80,8 +80,8 @@ pub fn owned_of(root: &Sysroot, node: &str, kind: Kind) -> Result<BTreeSet<u32>>
 }
 
 /// The guests whose configuration is [set aside](aside_of) in the directory of `node`.
-pub fn put_aside(root: &Sysroot, node: &str, kind: Kind) -> BTreeSet<u32> {
-    let names = root.names(&kind.config_dir(node));
+pub fn set_aside_guests(root: &Sysroot, node: &str, kind: GuestKind) -> BTreeSet<u32> {
+    let names = root.list_dir(&kind.config_dir(node));
     names
         .iter()
         .filter_map(|name| name.strip_suffix(".conf.dead")?.parse().ok())
@@ -89,13 +89,14 @@ pub fn put_aside(root: &Sysroot, node: &str, kind: Kind) -> BTreeSet<u32> {
 }
 
 /// The storages of the cluster.
-pub fn storages(root: &Sysroot) -> Result<Storages> {
-    root.text(STORAGE_CFG).map(|text| storage::parse(&text))
+pub fn read_storages(root: &Sysroot) -> Result<Storages> {
+    root.read_text(STORAGE_CFG)
+        .map(|text| storage::parse_storage_cfg(&text))
 }
 
 /// Where the attached disks of a guest are.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Disks {
+pub enum DiskSharing {
     /// Every node reaches all of the disks.
     Shared,
     /// Some disks are shared, and some are local.
@@ -104,9 +105,13 @@ pub enum Disks {
     Local,
 }
 
-impl Disks {
+impl DiskSharing {
     fn of(volumes: &[Volume]) -> Self {
-        let disks = || volumes.iter().filter(|volume| volume.role == Role::Disk);
+        let disks = || {
+            volumes
+                .iter()
+                .filter(|volume| volume.role == VolumeRole::Disk)
+        };
         if !disks().any(Volume::is_local) {
             Self::Shared
         } else if disks().all(Volume::is_local) {
@@ -119,9 +124,9 @@ impl Disks {
 
 /// What CIAS needs to know from the configuration of a VM or container.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Config {
+pub struct GuestConfig {
     pub id: u32,
-    pub kind: Kind,
+    pub kind: GuestKind,
     /// A VM's name or a container's host name; may be empty.
     pub name: String,
     /// The MAC addresses of the NICs, in upper case.
@@ -129,54 +134,59 @@ pub struct Config {
     /// Further arguments for QEMU, which runs as root; may be empty.
     pub args: String,
     /// In MiB.
-    pub memory: u64,
+    pub memory_mib: u64,
     /// Attached disks, CD media and unused disks.
     pub volumes: Vec<Volume>,
     /// The volumes that the snapshots name.
     pub snapshot_volumes: Vec<Volume>,
-    pub disks: Disks,
+    pub disk_sharing: DiskSharing,
     /// The paths of the attached disks that are image files on a storage, or a container's directory.
-    pub files: Vec<String>,
+    pub disk_paths: Vec<String>,
     /// The keys that pass a device of the node through, such as `hostpci0`, `usb0` and `serial0`.
-    pub devices: Vec<String>,
+    pub passthrough_keys: Vec<String>,
     /// The guest uses a PCI card or a whole disk of its node, so it cannot start elsewhere.
-    pub has_devices: bool,
+    pub is_bound_to_node: bool,
     pub starts_at_boot: bool,
     pub is_template: bool,
     /// The operation that has locked the guest; empty if there is none.
     pub lock: String,
 }
 
-impl Default for Config {
+impl Default for GuestConfig {
     /// A VM with an empty configuration.
     fn default() -> Self {
-        Self::parse(Kind::Machine, 0, "", &Storages::new())
+        Self::parse(GuestKind::Vm, 0, "", &Storages::new())
     }
 }
 
-impl Config {
+impl GuestConfig {
     /// Reads a configuration in a node's directory, which may be one that is set aside.
     pub fn read(root: &Sysroot, file: &str) -> Result<Self> {
         let kind = if file.contains("/openvz/") {
-            Kind::Container
+            GuestKind::Container
         } else {
-            Kind::Machine
+            GuestKind::Vm
         };
         let name = file.rsplit('/').next().unwrap_or(file);
         let id = name.split('.').next().and_then(|id| id.parse().ok());
         let id = id.with_context(|| format!("{file}: found no guest's number in the name"))?;
 
-        Ok(Self::parse(kind, id, &root.text(file)?, &storages(root)?))
+        Ok(Self::parse(
+            kind,
+            id,
+            &root.read_text(file)?,
+            &read_storages(root)?,
+        ))
     }
 
-    pub fn parse(kind: Kind, id: u32, text: &str, storages: &Storages) -> Self {
+    pub fn parse(kind: GuestKind, id: u32, text: &str, storages: &Storages) -> Self {
         match kind {
-            Kind::Machine => Self::of_vm(id, text, storages),
-            Kind::Container => Self::of_container(id, text, storages),
+            GuestKind::Vm => Self::parse_vm(id, text, storages),
+            GuestKind::Container => Self::parse_container(id, text, storages),
         }
     }
 
-    pub fn with_role(&self, role: Role) -> impl Iterator<Item = &Volume> {
+    pub fn volumes_with_role(&self, role: VolumeRole) -> impl Iterator<Item = &Volume> {
         self.volumes
             .iter()
             .filter(move |volume| volume.role == role)
@@ -184,52 +194,52 @@ impl Config {
 
     /// Whether an attached disk is on shared storage that we cannot fence.
     pub fn has_unfenceable_disk(&self) -> bool {
-        self.with_role(Role::Disk)
-            .any(|disk| disk.location == Location::Unfenceable)
+        self.volumes_with_role(VolumeRole::Disk)
+            .any(|disk| disk.location == VolumeLocation::Unfenceable)
     }
 
-    fn of_vm(id: u32, text: &str, storages: &Storages) -> Self {
-        let settings = GuestSettings::parse(Kind::Machine, text);
+    fn parse_vm(id: u32, text: &str, storages: &Storages) -> Self {
+        let settings = GuestSettings::parse(GuestKind::Vm, text);
         let value = |key| settings.get(key).unwrap_or_default();
         let numbered_settings = |names: &'static [&str]| {
             settings
                 .entries()
                 .filter(move |(key, _)| names.contains(&key.trim_end_matches(char::is_numeric)))
         };
-        let to_volume = |(key, value)| Volume::of_setting(key, value, storages);
+        let to_volume = |(key, value)| Volume::from_setting(key, value, storages);
 
         let volumes: Vec<_> = settings.entries().filter_map(to_volume).collect();
         let snapshot_lines = text.lines().skip(current_lines(text).count());
         let disks = || {
             volumes
                 .iter()
-                .filter(|to_volume| to_volume.role == Role::Disk)
+                .filter(|to_volume| to_volume.role == VolumeRole::Disk)
         };
         let devices = numbered_settings(&["hostpci", "hostusb", "usb", "serial", "parallel"]);
 
         Self {
             id,
-            kind: Kind::Machine,
+            kind: GuestKind::Vm,
             name: value("name").to_owned(),
             macs: numbered_settings(&["net"])
                 .flat_map(|(_, nic)| mac_addresses(nic))
                 .collect(),
             args: value("args").to_owned(),
-            memory: value("memory").parse().unwrap_or(DEFAULT_MEMORY),
+            memory_mib: value("memory").parse().unwrap_or(DEFAULT_MEMORY_MIB),
             snapshot_volumes: snapshot_lines
                 .filter_map(setting)
                 .filter_map(to_volume)
                 .collect(),
-            disks: Disks::of(&volumes),
-            files: disks()
+            disk_sharing: DiskSharing::of(&volumes),
+            disk_paths: disks()
                 .filter(|disk| disk.storage.is_some())
                 .filter_map(|disk| disk.path.clone())
                 .collect(),
-            devices: devices
+            passthrough_keys: devices
                 .filter(|(_, value)| *value != "spice")
                 .map(|(key, _)| (*key).to_owned())
                 .collect(),
-            has_devices: numbered_settings(&["hostpci"]).next().is_some()
+            is_bound_to_node: numbered_settings(&["hostpci"]).next().is_some()
                 || disks().any(|disk| disk.name.starts_with("/dev/")),
             starts_at_boot: settings.starts_at_boot(),
             is_template: settings.is_template(),
@@ -238,8 +248,8 @@ impl Config {
         }
     }
 
-    fn of_container(id: u32, text: &str, storages: &Storages) -> Self {
-        let settings = GuestSettings::parse(Kind::Container, text);
+    fn parse_container(id: u32, text: &str, storages: &Storages) -> Self {
+        let settings = GuestSettings::parse(GuestKind::Container, text);
         let value = |key| settings.get(key).unwrap_or_default();
 
         let private = match value("VE_PRIVATE") {
@@ -247,7 +257,7 @@ impl Config {
             directory => directory,
         };
         let private = private.replace("$VEID", &id.to_string());
-        let volumes = vec![Volume::of_container(&private, storages)];
+        let volumes = vec![Volume::from_container_dir(&private, storages)];
 
         // The limit follows the colon, in pages of 4 KiB or with a unit.
         let limit = value("PHYSPAGES").rsplit(':').next().unwrap_or_default();
@@ -263,12 +273,12 @@ impl Config {
 
         Self {
             id,
-            kind: Kind::Container,
+            kind: GuestKind::Container,
             name: value("HOSTNAME").to_owned(),
             macs: guest_macs.flat_map(mac_addresses).collect(),
-            memory: memory.unwrap_or(DEFAULT_MEMORY),
-            disks: Disks::of(&volumes),
-            files: vec![private],
+            memory_mib: memory.unwrap_or(DEFAULT_MEMORY_MIB),
+            disk_sharing: DiskSharing::of(&volumes),
+            disk_paths: vec![private],
             starts_at_boot: settings.starts_at_boot(),
             volumes,
             ..Self::default()

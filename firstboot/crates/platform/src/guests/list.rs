@@ -6,7 +6,7 @@ use anyhow::{Context, Result};
 use cias_host::system::Sysroot;
 use serde::Deserialize;
 
-use super::Kind;
+use super::GuestKind;
 use crate::pmxcfs::GUEST_LIST_FILE;
 
 #[derive(Debug, Deserialize)]
@@ -25,17 +25,17 @@ pub struct ListedGuest {
 
 impl GuestList {
     pub fn read(root: &Sysroot) -> Result<Self> {
-        serde_json::from_str(&root.text(GUEST_LIST_FILE)?)
+        serde_json::from_str(&root.read_text(GUEST_LIST_FILE)?)
             .with_context(|| format!("reading {GUEST_LIST_FILE}"))
     }
 }
 
 impl ListedGuest {
-    pub fn kind(&self) -> Kind {
+    pub fn kind(&self) -> GuestKind {
         if self.type_name == "openvz" {
-            Kind::Container
+            GuestKind::Container
         } else {
-            Kind::Machine
+            GuestKind::Vm
         }
     }
 }

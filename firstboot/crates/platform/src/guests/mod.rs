@@ -16,15 +16,16 @@ use crate::pmxcfs;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Kind {
+pub enum GuestKind {
     /// A KVM virtual machine.
-    Machine,
+    #[serde(rename = "machine")]
+    Vm,
     /// An `OpenVZ` container.
     Container,
 }
 
-impl Kind {
-    pub const ALL: [Self; 2] = [Self::Machine, Self::Container];
+impl GuestKind {
+    pub const ALL: [Self; 2] = [Self::Vm, Self::Container];
 
     pub fn program(self) -> Command {
         // obsolete
@@ -32,25 +33,25 @@ impl Kind {
     }
 
     /// The name of the directory in which each node keeps the configurations of such guests.
-    pub const fn folder(self) -> &'static str {
+    pub const fn dir_name(self) -> &'static str {
         match self {
-            Self::Machine => "qemu-server",
+            Self::Vm => "qemu-server",
             Self::Container => "openvz",
         }
     }
 
     /// The directory with the configurations of such guests that belong to `node`.
     pub fn config_dir(self, node: &str) -> String {
-        format!("{}/{}", pmxcfs::node_dir(node), self.folder())
+        format!("{}/{}", pmxcfs::node_dir(node), self.dir_name())
     }
 
     /// The directory with the configurations of such guests that belong to this node.
     pub fn local_config_dir(self) -> String {
-        format!("{}/{}", pmxcfs::LOCAL_NODE_LINK, self.folder())
+        format!("{}/{}", pmxcfs::LOCAL_NODE_LINK, self.dir_name())
     }
 
     /// The configuration file of guest `id` while it belongs to `node`.
-    pub fn file(self, node: &str, id: u32) -> String {
+    pub fn config_file(self, node: &str, id: u32) -> String {
         format!("{}/{id}.conf", self.config_dir(node))
     }
 

@@ -6,10 +6,10 @@ use std::time::Duration;
 use anyhow::Result;
 
 use cias_host::files;
-use cias_host::outcome::Class;
+use cias_host::outcome::ErrorClass;
 use cias_host::system::{Sysroot, System};
 
-pub use super::Kind; // shim
+pub use super::GuestKind; // shim
 use super::commands;
 use super::settings::GuestSettings;
 use crate::cluster::conf;
@@ -17,19 +17,19 @@ use crate::pmxcfs::{self, STORAGE_CFG};
 use crate::storage::{self, MOOSEFS_MOUNT_POINT};
 
 /// How long `list` may take on a busy node.
-const LIST: Duration = Duration::from_mins(2);
+const LIST_TIMEOUT: Duration = Duration::from_mins(2);
 
 /// How long Proxmox VE waits after starting a VM that does not set a delay itself.
-const PAUSE: Duration = Duration::from_secs(3);
+const DEFAULT_STARTUP_DELAY: Duration = Duration::from_secs(3);
 
 /// The name of Proxmox VE's task that starts all guests.
-const STARTALL: &str = "startall";
+const START_ALL_TASK: &str = "startall";
 
 /// What the programs of Proxmox VE print on standard error when they cannot reach pmxcfs.
-const NO_PMXCFS: &str = "ipcc_send_rec failed";
+const PMXCFS_UNREACHABLE: &str = "ipcc_send_rec failed";
 
 /// The directory with the pid file of each VM.
-pub const PID_FILES: &str = "/var/run/qemu-server";
+pub const VM_PID_DIR: &str = "/var/run/qemu-server";
 
 /// The kernel's table of running containers, which `pvectl` reads too.
 const RUNNING_CONTAINERS: &str = "/proc/vz/vestat";
@@ -42,58 +42,58 @@ pub const BACKUP_LOCK: &str = "/var/run/vzdump.lock";
 
 /// A guest of this node.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Guest {
+pub struct LocalGuest {
     pub id: u32,
-    pub kind: Kind,
+    pub kind: GuestKind,
     /// Whether Proxmox VE starts the guest at boot. One that rgmanager manages does not count.
     pub starts_at_boot: bool,
     /// Guests with a lower number start first.
-    pub order: u32,
+    pub startup_order: u32,
     /// How long to wait after the guest's start.
-    pub pause: Duration,
+    pub startup_delay: Duration,
     /// Whether the guest needs a file on `MooseFS`.
     pub is_on_moosefs: bool,
     /// Whether a backup has locked the guest.
-    pub is_in_backup: bool,
+    pub is_locked_by_backup: bool,
 }
 
 /// This node's guests, in the order in which Proxmox VE starts them.
-pub fn all(root: &Sysroot) -> Result<Vec<Guest>> {
+pub fn local_guests(root: &Sysroot) -> Result<Vec<LocalGuest>> {
     let moosefs_storages = moosefs_storages(root);
-    let managed_by_rgmanager = conf::managed_guests(root);
+    let managed_by_rgmanager = conf::rgmanager_guests(root);
 
     let mut guests = Vec::new();
-    for kind in Kind::ALL {
+    for kind in GuestKind::ALL {
         let directory = kind.local_config_dir();
-        for name in root.names(&directory) {
+        for name in root.list_dir(&directory) {
             let Some(id) = name.strip_suffix(".conf").and_then(|id| id.parse().ok()) else {
                 continue;
             };
             let settings = GuestSettings::read(root, kind, &format!("{directory}/{name}"))?;
             let startup = settings.startup();
             let default_delay = match kind {
-                Kind::Machine => PAUSE,
-                Kind::Container => Duration::ZERO,
+                GuestKind::Vm => DEFAULT_STARTUP_DELAY,
+                GuestKind::Container => Duration::ZERO,
             };
-            guests.push(Guest {
+            guests.push(LocalGuest {
                 id,
                 kind,
                 starts_at_boot: settings.starts_at_boot() && !managed_by_rgmanager.contains(&id),
-                order: startup.order.unwrap_or(u32::MAX),
-                pause: startup.delay.unwrap_or(default_delay),
+                startup_order: startup.order.unwrap_or(u32::MAX),
+                startup_delay: startup.delay.unwrap_or(default_delay),
                 is_on_moosefs: needs_moosefs(&settings, &moosefs_storages),
-                is_in_backup: settings.lock() == Some("backup"),
+                is_locked_by_backup: settings.lock() == Some("backup"),
             });
         }
     }
 
-    guests.sort_by_key(|guest| (guest.order, guest.id));
+    guests.sort_by_key(|guest| (guest.startup_order, guest.id));
     Ok(guests)
 }
 
 /// The ids of the storages whose directory is on `MooseFS`.
 fn moosefs_storages(root: &Sysroot) -> BTreeSet<String> {
-    storage::parse(&root.attribute(STORAGE_CFG).unwrap_or_default())
+    storage::parse_storage_cfg(&root.read_trimmed(STORAGE_CFG).unwrap_or_default())
         .into_iter()
         .filter(|(_, storage)| {
             storage.directory().is_some_and(|directory| {
@@ -125,7 +125,7 @@ fn is_below_moosefs(path: &str) -> bool {
 
 /// The pid file of VM `id`, on which QEMU holds a lock for as long as it lives.
 pub fn vm_pid_file(id: u32) -> String {
-    format!("{PID_FILES}/{id}.pid")
+    format!("{VM_PID_DIR}/{id}.pid")
 }
 
 /// Whether Proxmox VE is still starting guests. It may pause for minutes between two, and nobody else
@@ -133,7 +133,7 @@ pub fn vm_pid_file(id: u32) -> String {
 pub fn are_being_started(root: &Sysroot) -> bool {
     // The word is in the command line of `pvesh` and in the title of its task.
     !root
-        .processes(|words| words.iter().any(|word| word.contains(STARTALL)))
+        .find_processes(|words| words.iter().any(|word| word.contains(START_ALL_TASK)))
         .is_empty()
 }
 
@@ -141,38 +141,40 @@ pub fn are_being_started(root: &Sysroot) -> bool {
 ///
 /// `qm list` and `pvectl list` alone cannot be trusted: without pmxcfs they succeed and list nothing,
 /// and they leave out a guest whose configuration is on another node.
-pub fn running(system: &System, kind: Kind) -> Result<BTreeSet<u32>> {
-    let output = system.runner.run(&commands::list(kind).limit(LIST))?;
-    if output.stderr.contains(NO_PMXCFS) {
-        return Err(Class::TryLater.error(
+pub fn running_guests(system: &System, kind: GuestKind) -> Result<BTreeSet<u32>> {
+    let output = system
+        .runner
+        .run(&commands::list(kind).timeout(LIST_TIMEOUT))?;
+    if output.stderr.contains(PMXCFS_UNREACHABLE) {
+        return Err(ErrorClass::TryLater.error(
             "Proxmox VE cannot list the guests, because pmxcfs does not answer: `cias doctor` tells why",
         ));
     }
-    pmxcfs::needs_mounted(&system.root)?;
+    pmxcfs::require_mounted(&system.root)?;
 
-    let mut guests = running_of(&output.stdout, kind);
-    guests.extend(alive(&system.root, kind));
+    let mut guests = parse_running(&output.stdout, kind);
+    guests.extend(guests_with_processes(&system.root, kind));
     Ok(guests)
 }
 
 /// The guests of that kind that have processes on this node, whoever owns them. This does not read
 /// `/etc/pve`.
-pub fn alive(root: &Sysroot, kind: Kind) -> BTreeSet<u32> {
+pub fn guests_with_processes(root: &Sysroot, kind: GuestKind) -> BTreeSet<u32> {
     match kind {
-        Kind::Machine => {
+        GuestKind::Vm => {
             // QEMU holds a lock on its pid file for as long as it lives.
             let is_locked = |name: &&String| {
-                files::holder(&root.path(&format!("{PID_FILES}/{name}"))).is_some()
+                files::lock_holder(&root.path(&format!("{VM_PID_DIR}/{name}"))).is_some()
             };
-            let names = root.names(PID_FILES);
+            let names = root.list_dir(VM_PID_DIR);
             names
                 .iter()
                 .filter(is_locked)
                 .filter_map(|name| name.strip_suffix(".pid")?.parse().ok())
                 .collect()
         }
-        Kind::Container => {
-            let table = root.attribute(RUNNING_CONTAINERS).unwrap_or_default();
+        GuestKind::Container => {
+            let table = root.read_trimmed(RUNNING_CONTAINERS).unwrap_or_default();
             let ids = table
                 .lines()
                 .filter_map(|line| line.split_whitespace().next()?.parse().ok());
@@ -182,11 +184,11 @@ pub fn alive(root: &Sysroot, kind: Kind) -> BTreeSet<u32> {
     }
 }
 
-fn running_of(list: &str, kind: Kind) -> BTreeSet<u32> {
+fn parse_running(list: &str, kind: GuestKind) -> BTreeSet<u32> {
     // The status is counted from the end of the line, because the name before it may be missing.
     let columns_after_status = match kind {
-        Kind::Machine => 3,
-        Kind::Container => 2,
+        GuestKind::Vm => 3,
+        GuestKind::Container => 2,
     };
 
     let mut running = BTreeSet::new();
@@ -210,12 +212,12 @@ mod tests {
 
     const STORAGES: &str = "/etc/pve/storage.cfg = dir: a_mfs\\n\\tpath /mnt/mfs/a\\n\\ndir: disk\\n\\tpath /mnt/mfs2\n";
 
-    fn read(config: &str, kind: Kind) -> Guest {
+    fn read_guest(config: &str, kind: GuestKind) -> LocalGuest {
         let tree = Tree::from_text(&format!(
             "{STORAGES}/etc/pve/local -> nodes/me\n/etc/pve/nodes/me/{}/101.conf = {config}\n",
-            kind.folder()
+            kind.dir_name()
         ));
-        let [guest] = &all(&tree.root()).unwrap()[..] else {
+        let [guest] = &local_guests(&tree.root()).unwrap()[..] else {
             panic!("{config}")
         };
         guest.clone()
@@ -223,16 +225,20 @@ mod tests {
 
     #[test]
     fn a_configuration_tells_whether_when_and_from_where_it_starts() {
-        let plain = || read("name: web", Kind::Machine);
+        let plain = || read_guest("name: web", GuestKind::Vm);
         let seconds = Duration::from_secs;
         assert_eq!(
-            (plain().starts_at_boot, plain().order, plain().pause),
+            (
+                plain().starts_at_boot,
+                plain().startup_order,
+                plain().startup_delay
+            ),
             (false, u32::MAX, seconds(3))
         );
         for (config, wanted) in [
             (
                 "onboot: 1",
-                Guest {
+                LocalGuest {
                     starts_at_boot: true,
                     ..plain()
                 },
@@ -246,45 +252,45 @@ mod tests {
             ),
             (
                 "startup: order=2,up=30,down=60",
-                Guest {
-                    order: 2,
-                    pause: seconds(30),
+                LocalGuest {
+                    startup_order: 2,
+                    startup_delay: seconds(30),
                     ..plain()
                 },
             ),
             (
                 "startup: 4,up=0",
-                Guest {
-                    order: 4,
-                    pause: seconds(0),
+                LocalGuest {
+                    startup_order: 4,
+                    startup_delay: seconds(0),
                     ..plain()
                 },
             ),
             (
                 "lock: backup",
-                Guest {
-                    is_in_backup: true,
+                LocalGuest {
+                    is_locked_by_backup: true,
                     ..plain()
                 },
             ),
             ("lock: snapshot", plain()),
             (
                 "virtio0: a_mfs:101/vm-101-disk-1.qcow2,size=4G",
-                Guest {
+                LocalGuest {
                     is_on_moosefs: true,
                     ..plain()
                 },
             ),
             (
                 "ide2: file=a_mfs:iso/x.iso,media=cdrom",
-                Guest {
+                LocalGuest {
                     is_on_moosefs: true,
                     ..plain()
                 },
             ),
             (
                 "scsi0: /mnt/mfs/a/x.raw",
-                Guest {
+                LocalGuest {
                     is_on_moosefs: true,
                     ..plain()
                 },
@@ -295,30 +301,33 @@ mod tests {
                 plain(),
             ),
         ] {
-            assert_eq!(read(config, Kind::Machine), wanted, "{config}");
+            assert_eq!(read_guest(config, GuestKind::Vm), wanted, "{config}");
         }
-        let plain = || read("HOSTNAME=\"web\"", Kind::Container);
-        assert_eq!((plain().starts_at_boot, plain().pause), (false, seconds(0)));
+        let plain = || read_guest("HOSTNAME=\"web\"", GuestKind::Container);
+        assert_eq!(
+            (plain().starts_at_boot, plain().startup_delay),
+            (false, seconds(0))
+        );
         for (config, wanted) in [
             (
                 "ONBOOT=\"yes\"\\nBOOTORDER=\"7\"",
-                Guest {
+                LocalGuest {
                     starts_at_boot: true,
-                    order: 7,
+                    startup_order: 7,
                     ..plain()
                 },
             ),
             ("ONBOOT=\"no\"", plain()),
             (
                 "VE_PRIVATE=\"/mnt/mfs/a/private/101\"",
-                Guest {
+                LocalGuest {
                     is_on_moosefs: true,
                     ..plain()
                 },
             ),
             ("VE_PRIVATE=\"/var/lib/vz/private/101\"", plain()),
         ] {
-            assert_eq!(read(config, Kind::Container), wanted, "{config}");
+            assert_eq!(read_guest(config, GuestKind::Container), wanted, "{config}");
         }
     }
 
@@ -331,7 +340,7 @@ mod tests {
              /etc/pve/nodes/me/qemu-server/105.conf = onboot: 1\n\
              /etc/pve/cluster.conf = <rm><pvevm autostart=\"1\" vmid=\"105\"/></rm>\n",
         );
-        let all = all(&tree.root()).unwrap();
+        let all = local_guests(&tree.root()).unwrap();
         let shown: Vec<(u32, bool)> = all
             .iter()
             .map(|guest| (guest.id, guest.starts_at_boot))
@@ -342,7 +351,7 @@ mod tests {
     #[test]
     fn an_empty_list_is_not_believed_without_pmxcfs() {
         let warns = |_: &str| Output {
-            stderr: format!("{NO_PMXCFS}: Connection refused\n"),
+            stderr: format!("{PMXCFS_UNREACHABLE}: Connection refused\n"),
             ..Output::default()
         };
         let stopped = Fake::default()
@@ -353,9 +362,13 @@ mod tests {
             ("/etc/pve/\n", &Fake::default()),
         ] {
             let tree = Tree::from_text(files);
-            for kind in Kind::ALL {
-                let error = running(&fake.on(tree.root()), kind).unwrap_err();
-                assert_eq!(Class::of(&error), Class::TryLater, "{files}: {error:#}");
+            for kind in GuestKind::ALL {
+                let error = running_guests(&fake.on(tree.root()), kind).unwrap_err();
+                assert_eq!(
+                    ErrorClass::of(&error),
+                    ErrorClass::TryLater,
+                    "{files}: {error:#}"
+                );
             }
         }
     }
@@ -368,7 +381,7 @@ mod tests {
         );
         let fake = Fake::default().prints("pvectl list", "111 web running 512 4.00\n");
         assert_eq!(
-            running(&fake.on(tree.root()), Kind::Container).unwrap(),
+            running_guests(&fake.on(tree.root()), GuestKind::Container).unwrap(),
             BTreeSet::from([110, 111])
         );
     }
@@ -378,11 +391,14 @@ mod tests {
         let list = "      VMID NAME                 STATUS     MEM(MB)    BOOTDISK(GB) PID       \n\
                     \x20      100 gateway              running    2048              32.00 4711      \n\
                     \x20      101 running              stopped    512                4.00 0         \n";
-        assert_eq!(running_of(list, Kind::Machine), BTreeSet::from([100]));
+        assert_eq!(parse_running(list, GuestKind::Vm), BTreeSet::from([100]));
         let list = "      VMID NAME                 STATUS     MEM(MB)    DISK(GB)    \n\
                     \x20      102                      running    512        4.00        \n\
                     \x20      103 running              stopped    512        4.00        \n";
-        assert_eq!(running_of(list, Kind::Container), BTreeSet::from([102]));
-        assert_eq!(running_of("", Kind::Machine), BTreeSet::new());
+        assert_eq!(
+            parse_running(list, GuestKind::Container),
+            BTreeSet::from([102])
+        );
+        assert_eq!(parse_running("", GuestKind::Vm), BTreeSet::new());
     }
 }

@@ -10,12 +10,12 @@ use std::time::Duration;
 use anyhow::Result;
 use cias_host::system::Sysroot;
 
-use super::Kind;
+use super::GuestKind;
 
 /// The current settings of a guest, as keys and values in the order of the file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GuestSettings {
-    kind: Kind,
+    kind: GuestKind,
     entries: Vec<(String, String)>,
 }
 
@@ -29,16 +29,16 @@ pub struct StartupOrder {
 }
 
 impl GuestSettings {
-    pub fn read(root: &Sysroot, kind: Kind, file: &str) -> Result<Self> {
-        Ok(Self::parse(kind, &root.text(file)?))
+    pub fn read(root: &Sysroot, kind: GuestKind, file: &str) -> Result<Self> {
+        Ok(Self::parse(kind, &root.read_text(file)?))
     }
 
-    pub fn parse(kind: Kind, text: &str) -> Self {
+    pub fn parse(kind: GuestKind, text: &str) -> Self {
         let mut entries: Vec<(String, String)> = Vec::new();
         for line in current_lines(text) {
             let entry = match kind {
-                Kind::Machine => vm_entry(line),
-                Kind::Container => container_entry(line),
+                GuestKind::Vm => vm_entry(line),
+                GuestKind::Container => container_entry(line),
             };
             if let Some((key, value)) = entry {
                 entries.retain(|(earlier, _)| *earlier != key);
@@ -64,16 +64,16 @@ impl GuestSettings {
     /// A VM's name, or a container's host name.
     pub fn name(&self) -> Option<&str> {
         self.get(match self.kind {
-            Kind::Machine => "name",
-            Kind::Container => "HOSTNAME",
+            GuestKind::Vm => "name",
+            GuestKind::Container => "HOSTNAME",
         })
     }
 
     /// Whether the option "start at boot" is set. A template does not start even then.
     pub fn has_onboot(&self) -> bool {
         self.is_enabled(match self.kind {
-            Kind::Machine => "onboot",
-            Kind::Container => "ONBOOT",
+            GuestKind::Vm => "onboot",
+            GuestKind::Container => "ONBOOT",
         })
     }
 
@@ -92,11 +92,11 @@ impl GuestSettings {
 
     pub fn startup(&self) -> StartupOrder {
         match self.kind {
-            Kind::Machine => self
+            GuestKind::Vm => self
                 .get("startup")
                 .and_then(parse_startup)
                 .unwrap_or_default(),
-            Kind::Container => StartupOrder {
+            GuestKind::Container => StartupOrder {
                 order: self.get("BOOTORDER").and_then(|order| order.parse().ok()),
                 delay: None,
             },
@@ -168,11 +168,11 @@ mod tests {
     use super::*;
 
     fn vm(text: &str) -> GuestSettings {
-        GuestSettings::parse(Kind::Machine, text)
+        GuestSettings::parse(GuestKind::Vm, text)
     }
 
     fn container(text: &str) -> GuestSettings {
-        GuestSettings::parse(Kind::Container, text)
+        GuestSettings::parse(GuestKind::Container, text)
     }
 
     #[test]

@@ -47,7 +47,7 @@ fn error_message(line: &str) -> Option<&str> {
 mod tests {
     use cias_host::runner::{Command, Output, Runner};
 
-    use crate::guests::{Kind, commands};
+    use crate::guests::{GuestKind, commands};
     use crate::programs::Fake;
 
     /// The command, its standard output and its standard error as Proxmox VE 3.2 printed them, and what is shown.
@@ -150,6 +150,6 @@ INFO: Backup job finished with errors
             stdout: "ERROR: of no account\n".into(),
             stderr: String::new(),
         };
-        assert_eq!(commands::start(Kind::Machine, 101).failure(&success), "");
+        assert_eq!(commands::start(GuestKind::Vm, 101).failure(&success), "");
     }
 }

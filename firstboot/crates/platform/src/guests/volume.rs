@@ -6,13 +6,13 @@ use std::path::Path;
 use crate::storage::{MOOSEFS_MOUNT_POINT, Storage};
 
 /// Where Proxmox VE mounts each NAS.
-pub const NAS: &str = "/mnt/pve/";
+pub const NAS_MOUNT_DIR: &str = "/mnt/pve/";
 
 /// The directory of the storage `local`, which exists even if `storage.cfg` does not define it.
 pub const LOCAL_STORAGE_PATH: &str = "/var/lib/vz";
 
 /// Types of storage that all nodes reach, although they do not say `shared`.
-const SHARED_TYPES: [&str; 7] = [
+const SHARED_STORAGE_TYPES: [&str; 7] = [
     "nfs",
     "glusterfs",
     "iscsi",
@@ -27,7 +27,7 @@ pub type Storages = BTreeMap<String, Storage>;
 
 /// What a guest uses a volume for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Role {
+pub enum VolumeRole {
     /// An attached disk, a container's private directory, or the memory of a snapshot.
     Disk,
     /// The medium in a CD drive.
@@ -38,7 +38,7 @@ pub enum Role {
 
 /// Which nodes reach a volume.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Location {
+pub enum VolumeLocation {
     /// Only the guest's own node.
     Local,
     /// All nodes, through `MooseFS` or NFS, from which a node without a lease is fenced.
@@ -47,7 +47,7 @@ pub enum Location {
     Unfenceable,
 }
 
-impl Location {
+impl VolumeLocation {
     /// The location of all volumes on a storage.
     pub fn of(storage: &Storage) -> Self {
         let is_marked_shared = storage.has_flag("shared");
@@ -55,7 +55,7 @@ impl Location {
             .directory()
             .is_some_and(|directory| Path::new(directory).starts_with(MOOSEFS_MOUNT_POINT));
 
-        if !is_marked_shared && !SHARED_TYPES.contains(&storage.kind.as_str()) {
+        if !is_marked_shared && !SHARED_STORAGE_TYPES.contains(&storage.kind.as_str()) {
             Self::Local
         } else if is_on_moosefs || storage.kind == "nfs" {
             Self::Shared
@@ -70,7 +70,7 @@ impl Location {
 pub struct Volume {
     /// The key in the configuration, such as `virtio0`, `unused1` or `VE_PRIVATE`.
     pub key: String,
-    pub role: Role,
+    pub role: VolumeRole,
     /// A volume id such as `local:101/vm-101-disk-1.raw`, a path, or `cdrom` for the node's own drive.
     pub name: String,
     /// The drive's other options, such as `size=4G`.
@@ -81,16 +81,16 @@ pub struct Volume {
     pub storage_type: String,
     /// The volume's file or directory, if it has one.
     pub path: Option<String>,
-    pub location: Location,
+    pub location: VolumeLocation,
 }
 
 impl Volume {
     /// The volume in a line of a VM's configuration. Other settings and empty drives have none.
-    pub fn of_setting(key: &str, value: &str, storages: &Storages) -> Option<Self> {
+    pub fn from_setting(key: &str, value: &str, storages: &Storages) -> Option<Self> {
         let role = match key.trim_end_matches(char::is_numeric) {
-            "ide" | "sata" | "scsi" | "virtio" if value.contains("media=cdrom") => Role::Cd,
-            "ide" | "sata" | "scsi" | "virtio" | "vmstate" => Role::Disk,
-            "unused" => Role::Unused,
+            "ide" | "sata" | "scsi" | "virtio" if value.contains("media=cdrom") => VolumeRole::Cd,
+            "ide" | "sata" | "scsi" | "virtio" | "vmstate" => VolumeRole::Disk,
+            "unused" => VolumeRole::Unused,
             _ => return None,
         };
 
@@ -123,28 +123,31 @@ impl Volume {
                 .map(|storage| storage.kind.clone())
                 .unwrap_or_default();
             volume.path = directory.and_then(|directory| file_in_storage(directory, inside));
-            volume.location = storage.map_or(Location::Local, Location::of);
+            volume.location = storage.map_or(VolumeLocation::Local, VolumeLocation::of);
         }
         Some(volume)
     }
 
     /// A container's private directory.
-    pub fn of_container(directory: &str, storages: &Storages) -> Self {
-        let mut volume = Self::at_path("VE_PRIVATE", Role::Disk, directory, storages);
-        if let Some((name, storage)) = storage_around(directory, storages) {
+    pub fn from_container_dir(directory: &str, storages: &Storages) -> Self {
+        let mut volume = Self::at_path("VE_PRIVATE", VolumeRole::Disk, directory, storages);
+        if let Some((name, storage)) = storage_containing(directory, storages) {
             volume.storage = Some(name.clone());
             volume.storage_type.clone_from(&storage.kind);
         }
         volume
     }
 
-    fn at_path(key: &str, role: Role, path: &str, storages: &Storages) -> Self {
-        let of_storage = storage_around(path, storages).map(|(_, storage)| Location::of(storage));
+    fn at_path(key: &str, role: VolumeRole, path: &str, storages: &Storages) -> Self {
+        let of_storage =
+            storage_containing(path, storages).map(|(_, storage)| VolumeLocation::of(storage));
         let location = match of_storage {
-            _ if Path::new(path).starts_with(MOOSEFS_MOUNT_POINT) => Location::Shared,
-            Some(Location::Local) | None if path.starts_with(NAS) => Location::Unfenceable,
+            _ if Path::new(path).starts_with(MOOSEFS_MOUNT_POINT) => VolumeLocation::Shared,
+            Some(VolumeLocation::Local) | None if path.starts_with(NAS_MOUNT_DIR) => {
+                VolumeLocation::Unfenceable
+            }
             Some(location) => location,
-            None => Location::Local,
+            None => VolumeLocation::Local,
         };
         Self {
             key: key.to_owned(),
@@ -160,12 +163,12 @@ impl Volume {
 
     /// Whether only the guest's own node reaches the volume.
     pub fn is_local(&self) -> bool {
-        self.location == Location::Local
+        self.location == VolumeLocation::Local
     }
 }
 
 /// The innermost storage whose directory holds `path`.
-fn storage_around<'s>(path: &str, storages: &'s Storages) -> Option<(&'s String, &'s Storage)> {
+fn storage_containing<'s>(path: &str, storages: &'s Storages) -> Option<(&'s String, &'s Storage)> {
     storages
         .iter()
         .filter(|(_, storage)| {

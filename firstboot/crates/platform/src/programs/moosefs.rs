@@ -1,8 +1,8 @@
 //! The rows of `MooseFS`'s programs.
 
-use cias_host::runner::table::Row;
+use cias_host::runner::table::ProgramSpec;
 
-pub(super) const MFSCHUNKSERVER: Row = Row {
+pub(super) const MFSCHUNKSERVER: ProgramSpec = ProgramSpec {
     program: "mfschunkserver",
     package: "mfs-chunkserver",
     version: "1.6.27",
@@ -11,7 +11,7 @@ pub(super) const MFSCHUNKSERVER: Row = Row {
     source: "MF mfscommon/main.c, read (facts.md 18)",
 };
 
-pub(super) const MFSCREATESCLASS: Row = Row {
+pub(super) const MFSCREATESCLASS: ProgramSpec = ProgramSpec {
     program: "mfscreatesclass",
     package: "cias-moosefs",
     version: "4.57.5",
@@ -20,7 +20,7 @@ pub(super) const MFSCREATESCLASS: Row = Row {
     source: "run; only version 4 is given this call (facts.md 18)",
 };
 
-pub(super) const MFSGETGOAL: Row = Row {
+pub(super) const MFSGETGOAL: ProgramSpec = ProgramSpec {
     program: "mfsgetgoal",
     package: "mfs-client",
     version: "1.6.27",
@@ -29,7 +29,7 @@ pub(super) const MFSGETGOAL: Row = Row {
     source: "MF mfsmount/mfstools.c, read (facts.md 18)",
 };
 
-pub(super) const MFSGETSCLASS: Row = Row {
+pub(super) const MFSGETSCLASS: ProgramSpec = ProgramSpec {
     program: "mfsgetsclass",
     package: "cias-moosefs",
     version: "4.57.5",
@@ -38,7 +38,7 @@ pub(super) const MFSGETSCLASS: Row = Row {
     source: "run; only version 4 is given this call (facts.md 18)",
 };
 
-pub(super) const MFSGETTRASHTIME: Row = Row {
+pub(super) const MFSGETTRASHTIME: ProgramSpec = ProgramSpec {
     program: "mfsgettrashtime",
     package: "mfs-client",
     version: "1.6.27",
@@ -47,7 +47,7 @@ pub(super) const MFSGETTRASHTIME: Row = Row {
     source: "MF mfsmount/mfstools.c, read (facts.md 18)",
 };
 
-pub(super) const MFSLISTSCLASS: Row = Row {
+pub(super) const MFSLISTSCLASS: ProgramSpec = ProgramSpec {
     program: "mfslistsclass",
     package: "cias-moosefs",
     version: "4.57.5",
@@ -56,7 +56,7 @@ pub(super) const MFSLISTSCLASS: Row = Row {
     source: "run; only version 4 is given this call (facts.md 18)",
 };
 
-pub(super) const MFSMASTER: Row = Row {
+pub(super) const MFSMASTER: ProgramSpec = ProgramSpec {
     program: "mfsmaster",
     package: "mfs-master",
     version: "1.6.27",
@@ -67,7 +67,7 @@ pub(super) const MFSMASTER: Row = Row {
     source: "MF mfscommon/main.c, read; `-a`, `-x` and restore: 3.0 and 4 (facts.md 18)",
 };
 
-pub(super) const MFSMETALOGGER: Row = Row {
+pub(super) const MFSMETALOGGER: ProgramSpec = ProgramSpec {
     program: "mfsmetalogger",
     package: "mfs-metalogger",
     version: "1.6.27",
@@ -76,7 +76,7 @@ pub(super) const MFSMETALOGGER: Row = Row {
     source: "MF mfscommon/main.c, read (facts.md 18)",
 };
 
-pub(super) const MFSMETARESTORE: Row = Row {
+pub(super) const MFSMETARESTORE: ProgramSpec = ProgramSpec {
     program: "mfsmetarestore",
     package: "mfs-master",
     version: "1.6.27",
@@ -85,7 +85,7 @@ pub(super) const MFSMETARESTORE: Row = Row {
     source: "MF mfsmetarestore/main.c, read (facts.md 18)",
 };
 
-pub(super) const MFSMOUNT: Row = Row {
+pub(super) const MFSMOUNT: ProgramSpec = ProgramSpec {
     program: "mfsmount",
     package: "mfs-client",
     version: "1.6.27",
@@ -105,7 +105,7 @@ pub(super) const MFSMOUNT: Row = Row {
     source: "MF mfsmount/main.c, read; `mfsfsyncmintime`, `mfserroronnospace`: 3.0 and 4; `direct_enable`: the shipped 4 (facts.md 18)",
 };
 
-pub(super) const MFSSETGOAL: Row = Row {
+pub(super) const MFSSETGOAL: ProgramSpec = ProgramSpec {
     program: "mfssetgoal",
     package: "mfs-client",
     version: "1.6.27",
@@ -114,7 +114,7 @@ pub(super) const MFSSETGOAL: Row = Row {
     source: "MF mfsmount/mfstools.c, read (facts.md 18)",
 };
 
-pub(super) const MFSSETSCLASS: Row = Row {
+pub(super) const MFSSETSCLASS: ProgramSpec = ProgramSpec {
     program: "mfssetsclass",
     package: "cias-moosefs",
     version: "4.57.5",
@@ -123,7 +123,7 @@ pub(super) const MFSSETSCLASS: Row = Row {
     source: "run; only version 4 is given this call (facts.md 18)",
 };
 
-pub(super) const MFSSETTRASHTIME: Row = Row {
+pub(super) const MFSSETTRASHTIME: ProgramSpec = ProgramSpec {
     program: "mfssettrashtime",
     package: "mfs-client",
     version: "1.6.27",

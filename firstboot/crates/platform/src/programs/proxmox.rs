@@ -1,8 +1,8 @@
 //! The rows of the programs of Proxmox VE.
 
-use cias_host::runner::table::Row;
+use cias_host::runner::table::ProgramSpec;
 
-pub(super) const CREATE_PMXCFS_DB: Row = Row {
+pub(super) const CREATE_PMXCFS_DB: ProgramSpec = ProgramSpec {
     program: "create_pmxcfs_db",
     package: "pve-cluster",
     version: "3.0-12",
@@ -11,7 +11,7 @@ pub(super) const CREATE_PMXCFS_DB: Row = Row {
     source: "PC data/src/create_pmxcfs_db.c, read",
 };
 
-pub(super) const PVECM: Row = Row {
+pub(super) const PVECM: ProgramSpec = ProgramSpec {
     program: "pvecm",
     package: "pve-cluster",
     version: "3.0",
@@ -20,7 +20,7 @@ pub(super) const PVECM: Row = Row {
     source: "PC data/PVE/pvecm, read (facts.md 16)",
 };
 
-pub(super) const PVECTL: Row = Row {
+pub(super) const PVECTL: ProgramSpec = ProgramSpec {
     program: "pvectl",
     package: "pve-manager",
     version: "3.2",
@@ -36,7 +36,7 @@ pub(super) const PVECTL: Row = Row {
     source: "PM bin/pvectl, read (facts.md 8)",
 };
 
-pub(super) const PVESM: Row = Row {
+pub(super) const PVESM: ProgramSpec = ProgramSpec {
     program: "pvesm",
     package: "libpve-storage-perl",
     version: "3.0",
@@ -57,7 +57,7 @@ pub(super) const PVESM: Row = Row {
     source: "PS pvesm and PVE/API2/Storage/Config.pm, read (facts.md 19)",
 };
 
-pub(super) const QM: Row = Row {
+pub(super) const QM: ProgramSpec = ProgramSpec {
     program: "qm",
     package: "qemu-server",
     version: "3.1",
@@ -77,7 +77,7 @@ pub(super) const QM: Row = Row {
     source: "QS qm, read (facts.md 8)",
 };
 
-pub(super) const QMRESTORE: Row = Row {
+pub(super) const QMRESTORE: ProgramSpec = ProgramSpec {
     program: "qmrestore",
     package: "qemu-server",
     version: "3.1",
@@ -86,7 +86,7 @@ pub(super) const QMRESTORE: Row = Row {
     source: "QS qmrestore, read (facts.md 8)",
 };
 
-pub(super) const VMA: Row = Row {
+pub(super) const VMA: ProgramSpec = ProgramSpec {
     program: "vma",
     package: "pve-qemu-kvm",
     version: "1.7",
@@ -95,7 +95,7 @@ pub(super) const VMA: Row = Row {
     source: "the vendor's patch vma.c for QEMU 1.7, run (facts.md 19)",
 };
 
-pub(super) const VZDUMP: Row = Row {
+pub(super) const VZDUMP: ProgramSpec = ProgramSpec {
     program: "vzdump",
     package: "pve-manager",
     version: "3.2",
@@ -104,7 +104,7 @@ pub(super) const VZDUMP: Row = Row {
     source: "PM bin/vzdump, read (facts.md 19)",
 };
 
-pub(super) const VZCTL: Row = Row {
+pub(super) const VZCTL: ProgramSpec = ProgramSpec {
     program: "vzctl",
     package: "vzctl",
     version: "4.0",
@@ -113,7 +113,7 @@ pub(super) const VZCTL: Row = Row {
     source: "PM PVE/VZDump/OpenVZ.pm calls it so, read",
 };
 
-pub(super) const VZRESTORE: Row = Row {
+pub(super) const VZRESTORE: ProgramSpec = ProgramSpec {
     program: "vzrestore",
     package: "pve-manager",
     version: "3.2",

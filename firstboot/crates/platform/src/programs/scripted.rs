@@ -1,11 +1,11 @@
 //! Programs that are started without the runner.
 
-use cias_host::runner::table::Row;
+use cias_host::runner::table::ProgramSpec;
 
 /// Programs that are started without the runner: by our scripts on the target, and a person's shell. A test
 /// of the lab compares the scripts with this list.
-pub const SCRIPTED: &[Row] = &[
-    Row {
+pub const SCRIPT_PROGRAMS: &[ProgramSpec] = &[
+    ProgramSpec {
         program: "bash",
         package: "bash",
         version: "4.2",
@@ -13,7 +13,7 @@ pub const SCRIPTED: &[Row] = &[
         values: &[],
         source: "bash's manual since 2.02, inferred",
     },
-    Row {
+    ProgramSpec {
         program: "cat",
         package: "coreutils",
         version: "8.13",
@@ -21,7 +21,7 @@ pub const SCRIPTED: &[Row] = &[
         values: &[],
         source: "POSIX",
     },
-    Row {
+    ProgramSpec {
         program: "grep",
         package: "grep",
         version: "2.12",
@@ -29,7 +29,7 @@ pub const SCRIPTED: &[Row] = &[
         values: &[],
         source: "POSIX",
     },
-    Row {
+    ProgramSpec {
         program: "ifup",
         package: "ifupdown",
         version: "0.7",
@@ -37,7 +37,7 @@ pub const SCRIPTED: &[Row] = &[
         values: &[],
         source: "ifupdown's manual since 0.6, inferred",
     },
-    Row {
+    ProgramSpec {
         program: "mkdir",
         package: "coreutils",
         version: "8.13",
@@ -45,7 +45,7 @@ pub const SCRIPTED: &[Row] = &[
         values: &[],
         source: "POSIX",
     },
-    Row {
+    ProgramSpec {
         program: "rm",
         package: "coreutils",
         version: "8.13",
@@ -53,7 +53,7 @@ pub const SCRIPTED: &[Row] = &[
         values: &[],
         source: "POSIX",
     },
-    Row {
+    ProgramSpec {
         program: "sed",
         package: "sed",
         version: "4.2.1",
@@ -61,7 +61,7 @@ pub const SCRIPTED: &[Row] = &[
         values: &[],
         source: "sed's own NEWS: 4.0 brought the option; inferred",
     },
-    Row {
+    ProgramSpec {
         program: "tac",
         package: "coreutils",
         version: "8.13",
@@ -69,7 +69,7 @@ pub const SCRIPTED: &[Row] = &[
         values: &[],
         source: "CU src/tac.c, read",
     },
-    Row {
+    ProgramSpec {
         program: "telinit",
         package: "sysvinit",
         version: "2.88dsf",
@@ -77,7 +77,7 @@ pub const SCRIPTED: &[Row] = &[
         values: &[],
         source: "sysvinit's manual since 2.4, inferred",
     },
-    Row {
+    ProgramSpec {
         program: "update-rc.d",
         package: "sysv-rc",
         version: "2.88dsf",

@@ -5,13 +5,13 @@
 //! called: the tests run on a much newer userland, which would otherwise accept options that the target does
 //! not know.
 
-use cias_host::runner::table::Row;
+use cias_host::runner::table::ProgramSpec;
 
 use super::{moosefs, proxmox};
 
 /// The programs that the runner may call, sorted by name.
-pub const TABLE: &[Row] = &[
-    Row {
+pub const NODE_PROGRAMS: &[ProgramSpec] = &[
+    ProgramSpec {
         program: "apcaccess",
         package: "apcupsd",
         version: "3.14.10",
@@ -19,7 +19,7 @@ pub const TABLE: &[Row] = &[
         values: &[],
         source: "apcupsd's manual, inferred",
     },
-    Row {
+    ProgramSpec {
         program: "bash",
         package: "bash",
         version: "4.2",
@@ -27,7 +27,7 @@ pub const TABLE: &[Row] = &[
         values: &[],
         source: "POSIX; `set -o pipefail`: bash's manual since 3.0, inferred; gzip and lzop in its pipes as qmrestore calls them",
     },
-    Row {
+    ProgramSpec {
         program: "blockdev",
         package: "util-linux",
         version: "2.20.1",
@@ -35,7 +35,7 @@ pub const TABLE: &[Row] = &[
         values: &[],
         source: "UL disk-utils/blockdev.c, read",
     },
-    Row {
+    ProgramSpec {
         program: "cat",
         package: "coreutils",
         version: "8.13",
@@ -43,7 +43,7 @@ pub const TABLE: &[Row] = &[
         values: &[],
         source: "POSIX",
     },
-    Row {
+    ProgramSpec {
         program: "chattr",
         package: "e2fsprogs",
         version: "1.42.5",
@@ -51,7 +51,7 @@ pub const TABLE: &[Row] = &[
         values: &[],
         source: "e2fsprogs' manual since 1.02, inferred",
     },
-    Row {
+    ProgramSpec {
         program: "chroot",
         package: "coreutils",
         version: "8.13",
@@ -59,7 +59,7 @@ pub const TABLE: &[Row] = &[
         values: &[],
         source: "CU src/chroot.c, inferred: NEWROOT and a command since 1992",
     },
-    Row {
+    ProgramSpec {
         program: "chrt",
         package: "util-linux",
         version: "2.20.1",
@@ -67,7 +67,7 @@ pub const TABLE: &[Row] = &[
         values: &[],
         source: "schedutils' manual since 1.0, inferred",
     },
-    Row {
+    ProgramSpec {
         program: "cias-firstboot",
         package: "cias-firstboot",
         version: env!("CARGO_PKG_VERSION"),
@@ -86,7 +86,7 @@ pub const TABLE: &[Row] = &[
         source: "this repository",
     },
     proxmox::CREATE_PMXCFS_DB,
-    Row {
+    ProgramSpec {
         program: "date",
         package: "coreutils",
         version: "8.13",
@@ -94,7 +94,7 @@ pub const TABLE: &[Row] = &[
         values: &[],
         source: "POSIX; `+%s`: coreutils' manual since 5.0, inferred",
     },
-    Row {
+    ProgramSpec {
         program: "dpkg",
         package: "dpkg",
         version: "1.16.18",
@@ -102,7 +102,7 @@ pub const TABLE: &[Row] = &[
         values: &[],
         source: "dpkg's manual since 1.10, inferred",
     },
-    Row {
+    ProgramSpec {
         program: "dpkg-deb",
         package: "dpkg",
         version: "1.16.18",
@@ -110,7 +110,7 @@ pub const TABLE: &[Row] = &[
         values: &[],
         source: "dpkg's manual since 1.14, inferred",
     },
-    Row {
+    ProgramSpec {
         program: "ethtool",
         package: "ethtool",
         version: "3.4.2",
@@ -118,7 +118,7 @@ pub const TABLE: &[Row] = &[
         values: &[],
         source: "ET ethtool.c, read",
     },
-    Row {
+    ProgramSpec {
         program: "hostname",
         package: "hostname",
         version: "3.11",
@@ -126,7 +126,7 @@ pub const TABLE: &[Row] = &[
         values: &[],
         source: "the option is in netbase 2.13 of Debian 1.3 and in hostname 3.23 of Debian 12; inferred",
     },
-    Row {
+    ProgramSpec {
         program: "hwclock",
         package: "util-linux",
         version: "2.20.1",
@@ -134,7 +134,7 @@ pub const TABLE: &[Row] = &[
         values: &[],
         source: "hwclock's manual since 2.4, inferred",
     },
-    Row {
+    ProgramSpec {
         program: "ifdown",
         package: "ifupdown",
         version: "0.7",
@@ -142,7 +142,7 @@ pub const TABLE: &[Row] = &[
         values: &[],
         source: "ifupdown's manual since 0.6, inferred",
     },
-    Row {
+    ProgramSpec {
         program: "ifup",
         package: "ifupdown",
         version: "0.7",
@@ -150,7 +150,7 @@ pub const TABLE: &[Row] = &[
         values: &[],
         source: "ifupdown's manual since 0.6, inferred",
     },
-    Row {
+    ProgramSpec {
         program: "invoke-rc.d",
         package: "sysv-rc",
         version: "2.88dsf",
@@ -158,7 +158,7 @@ pub const TABLE: &[Row] = &[
         values: &[],
         source: "Debian Policy 9.3.3, inferred",
     },
-    Row {
+    ProgramSpec {
         program: "ip",
         package: "iproute",
         version: "20120521",
@@ -166,7 +166,7 @@ pub const TABLE: &[Row] = &[
         values: &[],
         source: "IP ip/ip.c, ip/iproute.c and ip/iprule.c, read; `link`: ip/iplink.c of a public copy of 2012, read",
     },
-    Row {
+    ProgramSpec {
         program: "iptables-restore",
         package: "iptables",
         version: "1.4.14",
@@ -174,7 +174,7 @@ pub const TABLE: &[Row] = &[
         values: &[],
         source: "iptables' manual since 1.2, inferred",
     },
-    Row {
+    ProgramSpec {
         program: "iptables-save",
         package: "iptables",
         version: "1.4.14",
@@ -182,7 +182,7 @@ pub const TABLE: &[Row] = &[
         values: &[("-t", &["filter"])],
         source: "iptables' manual since 1.2, inferred",
     },
-    Row {
+    ProgramSpec {
         program: "kill",
         package: "procps",
         version: "3.3.3",
@@ -190,7 +190,7 @@ pub const TABLE: &[Row] = &[
         values: &[],
         source: "POSIX",
     },
-    Row {
+    ProgramSpec {
         program: "lsattr",
         package: "e2fsprogs",
         version: "1.42.5",
@@ -211,7 +211,7 @@ pub const TABLE: &[Row] = &[
     moosefs::MFSSETGOAL,
     moosefs::MFSSETSCLASS,
     moosefs::MFSSETTRASHTIME,
-    Row {
+    ProgramSpec {
         program: "mkfs.ext3",
         package: "e2fsprogs",
         version: "1.42.5",
@@ -219,7 +219,7 @@ pub const TABLE: &[Row] = &[
         values: &[("-J", &["size"]), ("-E", &["nodiscard"])],
         source: "E2 misc/mke2fs.c, read",
     },
-    Row {
+    ProgramSpec {
         program: "modprobe",
         package: "kmod",
         version: "9",
@@ -227,7 +227,7 @@ pub const TABLE: &[Row] = &[
         values: &[],
         source: "module-init-tools' manual since 3.0, which kmod follows; inferred",
     },
-    Row {
+    ProgramSpec {
         program: "mount",
         package: "mount",
         version: "2.20.1",
@@ -235,7 +235,7 @@ pub const TABLE: &[Row] = &[
         values: &[("-t", &["ext3"]), ("-o", &["noatime"])],
         source: "UL mount/mount.c, read",
     },
-    Row {
+    ProgramSpec {
         program: "od",
         package: "coreutils",
         version: "8.13",
@@ -243,7 +243,7 @@ pub const TABLE: &[Row] = &[
         values: &[],
         source: "POSIX",
     },
-    Row {
+    ProgramSpec {
         program: "openssl",
         package: "openssl",
         version: "1.0.1e",
@@ -253,7 +253,7 @@ pub const TABLE: &[Row] = &[
         values: &[],
         source: "OpenSSL's manual since 0.9, inferred",
     },
-    Row {
+    ProgramSpec {
         program: "ping",
         package: "iputils-ping",
         version: "20101006",
@@ -261,7 +261,7 @@ pub const TABLE: &[Row] = &[
         values: &[],
         source: "iputils's manual since 20020927, inferred",
     },
-    Row {
+    ProgramSpec {
         program: "postfix",
         package: "postfix",
         version: "2.9.6",
@@ -269,7 +269,7 @@ pub const TABLE: &[Row] = &[
         values: &[],
         source: "postfix's manual since 1.0, inferred",
     },
-    Row {
+    ProgramSpec {
         program: "poweroff",
         package: "sysvinit",
         version: "2.88",
@@ -282,7 +282,7 @@ pub const TABLE: &[Row] = &[
     proxmox::PVESM,
     proxmox::QM,
     proxmox::QMRESTORE,
-    Row {
+    ProgramSpec {
         program: "reboot",
         package: "sysvinit",
         version: "2.88",
@@ -290,7 +290,7 @@ pub const TABLE: &[Row] = &[
         values: &[],
         source: "sysvinit's manual, inferred",
     },
-    Row {
+    ProgramSpec {
         program: "rmdir",
         package: "coreutils",
         version: "8.13",
@@ -298,7 +298,7 @@ pub const TABLE: &[Row] = &[
         values: &[],
         source: "POSIX",
     },
-    Row {
+    ProgramSpec {
         program: "rsync",
         package: "rsync",
         version: "3.0.9",
@@ -306,7 +306,7 @@ pub const TABLE: &[Row] = &[
         values: &[],
         source: "rsync's manual since 2.6.7, inferred; pve-manager and pve-cluster of 3.2 use it (facts.md 16)",
     },
-    Row {
+    ProgramSpec {
         program: "sendmail",
         package: "postfix",
         version: "2.9.6",
@@ -314,7 +314,7 @@ pub const TABLE: &[Row] = &[
         values: &[],
         source: "postfix's manual since 1.0, inferred",
     },
-    Row {
+    ProgramSpec {
         program: "service",
         package: "sysvinit-utils",
         version: "2.88dsf",
@@ -322,7 +322,7 @@ pub const TABLE: &[Row] = &[
         values: &[],
         source: "SV debian/service/service, inferred: it hands all further words to the script",
     },
-    Row {
+    ProgramSpec {
         program: "ssh",
         package: "openssh-client",
         version: "6.0p1",
@@ -344,7 +344,7 @@ pub const TABLE: &[Row] = &[
         )],
         source: "ssh_config's manual of OpenSSH 5 and 9, inferred",
     },
-    Row {
+    ProgramSpec {
         program: "ssh-keygen",
         package: "openssh-client",
         version: "6.0p1",
@@ -352,7 +352,7 @@ pub const TABLE: &[Row] = &[
         values: &[("-t", &["rsa", "ecdsa"])],
         source: "ssh-keygen's manual of OpenSSH 5 and 9, inferred",
     },
-    Row {
+    ProgramSpec {
         program: "sshd",
         package: "openssh-server",
         version: "6.0p1",
@@ -360,7 +360,7 @@ pub const TABLE: &[Row] = &[
         values: &[],
         source: "OpenSSH's manual since 2.9, inferred",
     },
-    Row {
+    ProgramSpec {
         program: "start-stop-daemon",
         package: "dpkg",
         version: "1.16.18",
@@ -378,7 +378,7 @@ pub const TABLE: &[Row] = &[
         values: &[],
         source: "dpkg's manual since 1.10, inferred",
     },
-    Row {
+    ProgramSpec {
         program: "stat",
         package: "coreutils",
         version: "8.13",
@@ -386,7 +386,7 @@ pub const TABLE: &[Row] = &[
         values: &[],
         source: "coreutils' manual since 5.0, inferred",
     },
-    Row {
+    ProgramSpec {
         program: "sync",
         package: "coreutils",
         version: "8.13",
@@ -394,7 +394,7 @@ pub const TABLE: &[Row] = &[
         values: &[],
         source: "CU src/sync.c, read: it ignores all arguments",
     },
-    Row {
+    ProgramSpec {
         program: "tar",
         package: "tar",
         version: "1.26",
@@ -402,7 +402,7 @@ pub const TABLE: &[Row] = &[
         values: &[],
         source: "GNU tar's manual since 1.21, which detects gzip and lzop; inferred",
     },
-    Row {
+    ProgramSpec {
         program: "udevadm",
         package: "udev",
         version: "175",
@@ -410,7 +410,7 @@ pub const TABLE: &[Row] = &[
         values: &[("--query", &["property"])],
         source: "UD udev/udevadm-info.c and udev/udevadm-settle.c, read",
     },
-    Row {
+    ProgramSpec {
         program: "umount",
         package: "mount",
         version: "2.20.1",
@@ -418,7 +418,7 @@ pub const TABLE: &[Row] = &[
         values: &[],
         source: "UL mount/umount.c, read in 2.17's, whose options 2.20 has",
     },
-    Row {
+    ProgramSpec {
         program: "update-rc.d",
         package: "sysv-rc",
         version: "2.88dsf",
@@ -426,7 +426,7 @@ pub const TABLE: &[Row] = &[
         values: &[],
         source: "SV debian/src/sysv-rc/sbin/update-rc.d, read in a public copy",
     },
-    Row {
+    ProgramSpec {
         program: "upsc",
         package: "nut-client",
         version: "2.6.4",
@@ -434,7 +434,7 @@ pub const TABLE: &[Row] = &[
         values: &[],
         source: "NUT's manual since 2.2, inferred",
     },
-    Row {
+    ProgramSpec {
         program: "vgchange",
         package: "lvm2",
         version: "2.02.95",
@@ -442,7 +442,7 @@ pub const TABLE: &[Row] = &[
         values: &[],
         source: "LV tools/commands.h and tools/args.h, read",
     },
-    Row {
+    ProgramSpec {
         program: "vgs",
         package: "lvm2",
         version: "2.02.95",
@@ -454,7 +454,7 @@ pub const TABLE: &[Row] = &[
     proxmox::VZCTL,
     proxmox::VZDUMP,
     proxmox::VZRESTORE,
-    Row {
+    ProgramSpec {
         program: "wget",
         package: "wget",
         version: "1.13.4",

@@ -1,14 +1,14 @@
 use std::collections::BTreeSet;
 
-use cias_host::runner::table::check;
+use cias_host::runner::table::check_command;
 use cias_host::runner::{Command, Runner};
 use cias_host::testing::sources::product_sources;
 
 use super::*;
 
 #[test]
-fn the_table_is_sorted_and_has_no_double() {
-    for table in [TABLE, SCRIPTED] {
+fn the_tables_are_sorted_and_have_no_duplicates() {
+    for table in [NODE_PROGRAMS, SCRIPT_PROGRAMS] {
         assert!(
             table
                 .windows(2)
@@ -18,7 +18,7 @@ fn the_table_is_sorted_and_has_no_double() {
 }
 
 #[test]
-fn the_sources_call_just_what_the_table_lists() {
+fn the_sources_call_exactly_what_the_table_lists() {
     let mut called = BTreeSet::new();
     for file in product_sources() {
         let text = file.text;
@@ -32,7 +32,10 @@ fn the_sources_call_just_what_the_table_lists() {
             called.insert(program.rsplit('/').next().unwrap().to_owned());
         }
     }
-    let listed: BTreeSet<String> = TABLE.iter().map(|row| row.program.to_owned()).collect();
+    let listed: BTreeSet<String> = NODE_PROGRAMS
+        .iter()
+        .map(|row| row.program.to_owned())
+        .collect();
     assert_eq!(called, listed);
 }
 
@@ -78,7 +81,12 @@ fn only_listed_programs_and_options_pass() {
             false,
         ),
     ] {
-        assert_eq!(check(TABLE, &call).is_ok(), passes, "{}", call.line());
+        assert_eq!(
+            check_command(NODE_PROGRAMS, &call).is_ok(),
+            passes,
+            "{}",
+            call.line()
+        );
     }
 }
 

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 
-use super::Judge;
-use crate::{Machine, Nas};
+use super::SiteValidator;
+use crate::{MachineEntry, NasConfig};
 
 /// A host outside the cluster that the nodes use: a name server, the witness or the mail relay.
 pub(super) struct ExternalHost {
@@ -13,15 +13,15 @@ pub(super) struct ExternalHost {
     wanted: &'static str,
 }
 
-impl Judge<'_> {
+impl SiteValidator<'_> {
     /// Every address has one owner and lies in the LAN.
-    pub(super) fn addresses(&self) {
+    pub(super) fn check_lan_addresses(&self) {
         let net = &self.site.network;
         let mut claims = vec![
             ("network.gateway".to_owned(), net.gateway),
             ("network.vip".to_owned(), net.vip),
         ];
-        if !self.has_founder_elsewhere() {
+        if !self.is_founder_address_overridden() {
             claims.push(("network.founder".to_owned(), net.founder));
         }
         claims.extend(self.machine_addresses());
@@ -29,21 +29,21 @@ impl Judge<'_> {
 
         let mut taken: BTreeMap<Ipv4Addr, String> = BTreeMap::new();
         for (path, address) in claims {
-            if self.findings.is_bad(&path) {
+            if self.findings.has_error(&path) {
                 continue;
             }
 
-            if !net.lan.holds(address) && !self.findings.is_bad("network.lan") {
+            if !net.lan.has_host_address(address) && !self.findings.has_error("network.lan") {
                 let what = if path.ends_with(".position") {
                     "a position with an address"
                 } else {
                     "an address"
                 };
                 let wanted = format!("{what} inside network.lan, {}", net.lan);
-                self.findings.note(&path, address.to_string(), wanted);
+                self.findings.report(&path, address.to_string(), wanted);
             } else if let Some(other) = taken.get(&address) {
-                let found = format!("{address}, which {} has too", self.owner(other));
-                self.findings.note(&path, found, "an address of its own");
+                let found = format!("{address}, which {} has too", self.describe_key(other));
+                self.findings.report(&path, found, "an address of its own");
             } else {
                 taken.insert(address, path);
             }
@@ -51,14 +51,14 @@ impl Judge<'_> {
     }
 
     /// Whether a `[[nodes.machine]]` entry overrides the founder's address.
-    pub(super) fn has_founder_elsewhere(&self) -> bool {
-        self.machines_with_path()
-            .any(|(_, machine)| self.founds(machine) && machine.address.is_some())
+    pub(super) fn is_founder_address_overridden(&self) -> bool {
+        self.entries_with_path()
+            .any(|(_, machine)| self.is_founder_entry(machine) && machine.address.is_some())
     }
 
     /// The address of each entry that fixes one, with the path of the key that fixes it.
     pub(super) fn machine_addresses(&self) -> Vec<(String, Ipv4Addr)> {
-        let address = |(path, machine): (String, &Machine)| {
+        let address = |(path, machine): (String, &MachineEntry)| {
             let key = if machine.address.is_some() {
                 "address"
             } else {
@@ -66,54 +66,54 @@ impl Judge<'_> {
             };
             // A founder that has only a position keeps the founder's address.
             let own = match machine.position {
-                Some(position) if !self.founds(machine) => {
+                Some(position) if !self.is_founder_entry(machine) => {
                     machine.address.or(Some(self.site.address_of(position)))
                 }
                 _ => machine.address,
             };
             own.map(|address| (format!("{path}.{key}"), address))
         };
-        self.machines_with_path().filter_map(address).collect()
+        self.entries_with_path().filter_map(address).collect()
     }
 
     /// The address of each storage server, with its key.
     pub(super) fn storage_addresses(&self) -> Vec<(String, Ipv4Addr)> {
         let nas = self.site.nas.iter().enumerate();
         // A server with an invalid position has no address.
-        nas.filter(|(index, _)| !self.findings.is_bad(&format!("nas[{index}].position")))
+        nas.filter(|(index, _)| !self.findings.has_error(&format!("nas[{index}].position")))
             .map(|(index, nas)| (format!("nas[{index}].address"), nas.address))
             .collect()
     }
 
     /// Storage servers follow the standard address plan, from which the gateway derives their ports.
-    pub(super) fn storage_network(&self) {
+    pub(super) fn check_nas_addresses(&self) {
         let lan = self.site.network.lan;
-        if self.findings.is_bad("network.lan")
-            || lan.prefix > Nas::NETWORK.prefix
-            || !lan.overlaps(&Nas::NETWORK)
+        if self.findings.has_error("network.lan")
+            || lan.prefix > NasConfig::NETWORK.prefix
+            || !lan.overlaps(&NasConfig::NETWORK)
         {
             return;
         }
 
         for (path, address) in self.storage_addresses() {
             let [_, _, row, pos] = address.octets();
-            let follows_plan = address == Nas::address_of((row, pos))
+            let follows_plan = address == NasConfig::address_of((row, pos))
                 && (1..=5).contains(&row)
                 && (1..=99).contains(&pos);
-            if !follows_plan && !self.findings.is_bad(&path) && lan.holds(address) {
+            if !follows_plan && !self.findings.has_error(&path) && lan.has_host_address(address) {
                 let wanted =
                     "10.253.ROW.POSITION with rows 1 to 5 and positions 1 to 99 (in this LAN)";
-                self.findings.note(&path, address.to_string(), wanted);
+                self.findings.report(&path, address.to_string(), wanted);
             }
         }
     }
 
     /// All other addresses lie outside the node pool.
-    pub(super) fn pool(&self) {
+    pub(super) fn check_pool(&self) {
         let net = &self.site.network;
         if ["nodes.rows", "nodes.positions", "network.founder"]
             .iter()
-            .any(|key| self.findings.is_bad(key))
+            .any(|key| self.findings.has_error(key))
         {
             return;
         }
@@ -124,16 +124,16 @@ impl Judge<'_> {
             ("network.founder".to_owned(), net.founder),
         ];
         others.extend(
-            self.helpers()
+            self.external_hosts()
                 .into_iter()
                 .map(|host| (host.key.to_owned(), host.address)),
         );
         others.extend(self.storage_addresses());
 
         for (path, address) in others {
-            if self.site.in_pool(address) && !self.findings.is_bad(&path) {
+            if self.site.in_pool(address) && !self.findings.has_error(&path) {
                 let found = format!("{address}, inside the node pool");
-                self.findings.note(
+                self.findings.report(
                     &path,
                     found,
                     "an address outside nodes.rows and nodes.positions, or a pool without it",
@@ -143,11 +143,11 @@ impl Judge<'_> {
     }
 
     /// The WAN's address and router are given together, and do not overlap the LAN.
-    pub(super) fn outside(&self) {
+    pub(super) fn check_wan(&self) {
         let net = &self.site.network;
         let address_key = "network.wan_address";
         let gateway_key = "network.wan_gateway";
-        if self.findings.is_bad(address_key) || self.findings.is_bad(gateway_key) {
+        if self.findings.has_error(address_key) || self.findings.has_error(gateway_key) {
             return;
         }
 
@@ -155,27 +155,28 @@ impl Judge<'_> {
             (None, None) => {}
             (Some(_), None) => {
                 self.findings
-                    .note(address_key, "it without wan_gateway", "both or none");
+                    .report(address_key, "it without wan_gateway", "both or none");
             }
             (None, Some(_)) => {
                 self.findings
-                    .note(gateway_key, "it without wan_address", "both or none");
+                    .report(gateway_key, "it without wan_address", "both or none");
             }
             (Some(wan), Some(router)) => {
-                if wan.network.overlaps(&net.lan) && !self.findings.is_bad("network.lan") {
+                if wan.network.overlaps(&net.lan) && !self.findings.has_error("network.lan") {
                     let found = format!("{}, a part of network.lan", wan.address);
                     self.findings
-                        .note(address_key, found, "an address of the upstream network");
+                        .report(address_key, found, "an address of the upstream network");
                 }
-                if !wan.network.holds(router) || router == wan.address {
+                if !wan.network.has_host_address(router) || router == wan.address {
                     let wanted = format!("another address inside {}", wan.network);
-                    self.findings.note(gateway_key, router.to_string(), wanted);
+                    self.findings
+                        .report(gateway_key, router.to_string(), wanted);
                 }
             }
         }
     }
 
-    pub(super) fn helpers(&self) -> Vec<ExternalHost> {
+    pub(super) fn external_hosts(&self) -> Vec<ExternalHost> {
         let net = &self.site.network;
         let mut hosts = Vec::new();
         let mut add = |key, address, wanted| {
@@ -204,7 +205,7 @@ impl Judge<'_> {
     }
 
     /// Name servers, witness and mail relay are single hosts, and none of them is a node.
-    pub(super) fn no_nodes(&self) {
+    pub(super) fn check_external_hosts(&self) {
         let net = &self.site.network;
         let networks = [Some(net.lan), net.wan_address.map(|wan| wan.network)];
         let mut nodes = vec![
@@ -218,9 +219,9 @@ impl Judge<'_> {
         nodes.extend(self.machine_addresses());
 
         // Decide this first: a finding for one name server must not hide those for the others.
-        let was_dns_valid = !self.findings.is_bad("network.dns");
-        let mut hosts = self.helpers();
-        hosts.retain(|host| !self.findings.is_bad(host.key));
+        let was_dns_valid = !self.findings.has_error("network.dns");
+        let mut hosts = self.external_hosts();
+        hosts.retain(|host| !self.findings.has_error(host.key));
 
         for ExternalHost {
             key,
@@ -230,17 +231,17 @@ impl Judge<'_> {
         {
             let owner = nodes
                 .iter()
-                .find(|(path, own)| *own == address && !self.findings.is_bad(path));
+                .find(|(path, own)| *own == address && !self.findings.has_error(path));
             let is_network_or_broadcast = networks
                 .iter()
                 .flatten()
-                .any(|network| network.contains(address) && !network.holds(address));
+                .any(|network| network.contains(address) && !network.has_host_address(address));
             if let Some((path, _)) = owner {
-                let found = format!("{address}, which {} has", self.owner(path));
-                self.findings.note(key, found, wanted);
+                let found = format!("{address}, which {} has", self.describe_key(path));
+                self.findings.report(key, found, wanted);
             } else if is_network_or_broadcast {
                 let found = format!("{address}, which stands for a whole network");
-                self.findings.note(key, found, wanted);
+                self.findings.report(key, found, wanted);
             }
         }
 
@@ -250,7 +251,7 @@ impl Judge<'_> {
             .enumerate()
             .find(|(index, address)| net.dns[..*index].contains(address));
         if was_dns_valid && let Some((_, address)) = duplicate {
-            self.findings.note(
+            self.findings.report(
                 "network.dns",
                 format!("{address} twice"),
                 "each name server once",
@@ -259,14 +260,14 @@ impl Judge<'_> {
     }
 
     /// All nodes may mount `MooseFS`.
-    pub(super) fn mounts(&self) {
+    pub(super) fn check_moosefs_networks(&self) {
         let keys = [
             "network.lan",
             "network.founder",
             "nodes",
             "moosefs.networks",
         ];
-        if keys.iter().any(|key| self.findings.is_bad(key)) {
+        if keys.iter().any(|key| self.findings.has_error(key)) {
             return;
         }
 
@@ -287,7 +288,7 @@ impl Judge<'_> {
             addresses.find(|node| !networks.iter().any(|network| network.contains(*node)))
         {
             let found = format!("no network with {excluded} in it");
-            self.findings.note(
+            self.findings.report(
                 "moosefs.networks",
                 found,
                 "the networks of all nodes: each of them mounts",

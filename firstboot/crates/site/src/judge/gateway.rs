@@ -2,64 +2,68 @@
 
 use std::collections::BTreeMap;
 
-use super::Judge;
+use super::SiteValidator;
 use crate::Network;
-use crate::gateway::{Gateway, Kind};
+use crate::gateway::{GatewayConfig, GatewayKind};
 
-impl Judge<'_> {
+impl SiteValidator<'_> {
     /// The LAN fits the gateway's numbering, and each WAN address has one owner.
-    pub(super) fn gateway(&self) {
+    pub(super) fn check_gateway(&self) {
         let Some(gateway) = &self.site.gateway else {
             return;
         };
 
         let lan = self.site.network.lan;
-        if lan != Network::LAN && !self.findings.is_bad("network.lan") {
+        if lan != Network::DEFAULT_LAN && !self.findings.has_error("network.lan") {
             let found = format!("a gateway VM in the LAN {lan}");
             let wanted = "network.lan = \"10.0.0.0/8\", in which its guests have their addresses, or \"none\"";
-            self.findings.note("gateway.kind", found, wanted);
+            self.findings.report("gateway.kind", found, wanted);
         }
 
-        if gateway.kind == Kind::Zentyal3 && self.site.secrets.gateway_password_hash.is_none() {
+        if gateway.kind == GatewayKind::Zentyal3
+            && self.site.secrets.gateway_password_hash.is_none()
+        {
             let wanted = "that too: everybody knows the password that Zentyal comes with";
-            self.findings.note(
+            self.findings.report(
                 "gateway.kind",
                 "zentyal3 without site.secrets.gateway_password_hash",
                 wanted,
             );
         }
 
-        if gateway.outside().overlaps(&Network::LAN) {
+        if gateway.wan_network().overlaps(&Network::DEFAULT_LAN) {
             let found = format!("{}, a part of 10.0.0.0/8", gateway.proxmox_address);
-            self.findings.note(
+            self.findings.report(
                 "gateway.proxmox_address",
                 found,
                 "an address of the upstream network",
             );
-        } else if !self.findings.is_bad("gateway.netmask") {
-            self.outside_addresses(gateway);
+        } else if !self.findings.has_error("gateway.netmask") {
+            self.check_gateway_wan_addresses(gateway);
         }
     }
 
-    fn outside_addresses(&self, gateway: &Gateway) {
+    fn check_gateway_wan_addresses(&self, gateway: &GatewayConfig) {
         let net = &self.site.network;
-        let wan_network = gateway.outside();
+        let wan_network = gateway.wan_network();
         let wanted_inside = format!("an address inside {wan_network}");
 
-        if !wan_network.holds(gateway.gateway) && !self.findings.is_bad("gateway.gateway") {
+        if !wan_network.has_host_address(gateway.gateway)
+            && !self.findings.has_error("gateway.gateway")
+        {
             // If the router came from network.wan_gateway, the VM's address is the likelier mistake.
             if !self.findings.is_set("gateway.gateway") {
                 let wanted = format!(
                     "an address in the network of {}, or gateway.gateway too",
                     gateway.gateway
                 );
-                return self.findings.note(
+                return self.findings.report(
                     "gateway.proxmox_address",
                     gateway.proxmox_address.to_string(),
                     wanted,
                 );
             }
-            self.findings.note(
+            self.findings.report(
                 "gateway.gateway",
                 gateway.gateway.to_string(),
                 &wanted_inside,
@@ -87,10 +91,11 @@ impl Judge<'_> {
         );
 
         for (key, address) in claims {
-            if !wan_network.holds(address) {
-                self.findings.note(key, address.to_string(), &wanted_inside);
+            if !wan_network.has_host_address(address) {
+                self.findings
+                    .report(key, address.to_string(), &wanted_inside);
             } else if let Some(other) = taken.insert(address, key) {
-                self.findings.note(
+                self.findings.report(
                     key,
                     format!("{address}, which {other} has too"),
                     "an address of its own",

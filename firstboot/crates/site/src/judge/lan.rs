@@ -3,16 +3,16 @@
 
 use std::net::Ipv4Addr;
 
-use super::Judge;
+use super::SiteValidator;
 use crate::findings::Findings;
-use crate::read::nodes_of;
+use crate::read::node_network;
 use crate::{Network, Site};
 
 /// Rows or positions, from first to last.
-type Range = (u8, u8);
+type OctetRange = (u8, u8);
 
 /// A finding that is reported last, because the other checks skip a key that has one.
-pub(super) struct Change {
+pub(super) struct DeferredFinding {
     pub key: &'static str,
     pub found: String,
     pub wanted: String,
@@ -20,47 +20,48 @@ pub(super) struct Change {
 
 /// Moves the gateway, the founder, the VIP and the pool into the LAN if they lie outside it. Returns
 /// the adjusted site, on which the other checks run, and a finding for each key that was moved.
-pub(super) fn settle(site: &Site, findings: &Findings) -> (Site, Vec<Change>) {
-    let mut lan = Lan {
+pub(super) fn fit_into_lan(site: &Site, findings: &Findings) -> (Site, Vec<DeferredFinding>) {
+    let mut lan = LanFitter {
         site: site.clone(),
         findings,
-        others: Vec::new(),
-        machines: Vec::new(),
+        reserved: Vec::new(),
+        entry_addresses: Vec::new(),
         changes: Vec::new(),
     };
-    if findings.is_bad("network.lan") {
+    if findings.has_error("network.lan") {
         return (lan.site, lan.changes);
     }
 
-    let has_room = lan.addresses().is_some() && lan.pool().is_some();
+    let has_room = lan.move_addresses().is_some() && lan.move_pool().is_some();
     if has_room {
         return (lan.site, lan.changes);
     }
 
     let found = format!("{}, in which too few addresses are left", site.network.lan);
     let wanted = "a network with room for the gateway, the VIP, the founder and the nodes";
-    findings.note("network.lan", found, wanted);
+    findings.report("network.lan", found, wanted);
     (site.clone(), Vec::new())
 }
 
-struct Lan<'f> {
+struct LanFitter<'f> {
     site: Site,
     findings: &'f Findings,
     /// Addresses in the LAN that no node of the pool may have.
-    others: Vec<Ipv4Addr>,
+    reserved: Vec<Ipv4Addr>,
     /// Addresses that `[[nodes.machine]]` entries fix. These may lie in the pool.
-    machines: Vec<Ipv4Addr>,
-    changes: Vec<Change>,
+    entry_addresses: Vec<Ipv4Addr>,
+    changes: Vec<DeferredFinding>,
 }
 
-impl Lan<'_> {
+impl LanFitter<'_> {
     /// Moves the gateway, the founder and the VIP into the LAN. `None` if it has no room for them.
-    fn addresses(&mut self) -> Option<()> {
+    fn move_addresses(&mut self) -> Option<()> {
         let original = self.site.network.clone();
         let lan = original.lan;
-        let is_outside = |key, address| !self.findings.is_bad(key) && !lan.holds(address);
+        let is_outside =
+            |key, address| !self.findings.has_error(key) && !lan.has_host_address(address);
         let moves_gateway = is_outside("network.gateway", original.gateway);
-        let moves_founder = self.is_founder_stray();
+        let moves_founder = self.is_founder_outside();
         let moves_vip = is_outside("network.vip", original.vip);
 
         let mut hosts = lan.to_ipnet().hosts();
@@ -77,34 +78,34 @@ impl Lan<'_> {
             (original.vip, moves_vip),
         ] {
             if !moves {
-                self.others.push(address);
+                self.reserved.push(address);
             }
         }
-        self.collect();
+        self.reserve_fixed_addresses();
 
         let inside = format!("inside network.lan, {lan}");
         if moves_gateway {
-            self.site.network.gateway = self.free().next()?;
+            self.site.network.gateway = self.free_addresses().next()?;
             // Most routers have the first or the last address, so suggest neither for another host.
-            self.others
+            self.reserved
                 .extend([self.site.network.gateway, first_host, last_host]);
-            self.change(
+            self.defer_finding(
                 "network.gateway",
                 original.gateway,
                 format!("the router's address {inside}"),
             );
         }
         if moves_founder {
-            self.site.network.founder = self.free().next()?;
-            self.others.push(self.site.network.founder);
+            self.site.network.founder = self.free_addresses().next()?;
+            self.reserved.push(self.site.network.founder);
             let wanted = format!("an address {inside}, such as {}", self.site.network.founder);
-            self.change("network.founder", original.founder, wanted);
+            self.defer_finding("network.founder", original.founder, wanted);
         }
         if moves_vip {
-            self.site.network.vip = self.free().next_back()?;
-            self.others.push(self.site.network.vip);
+            self.site.network.vip = self.free_addresses().next_back()?;
+            self.reserved.push(self.site.network.vip);
             let wanted = format!("an address {inside}, such as {}", self.site.network.vip);
-            self.change("network.vip", original.vip, wanted);
+            self.defer_finding("network.vip", original.vip, wanted);
         }
 
         // Recompute the defaults that depend on the moved addresses.
@@ -113,84 +114,85 @@ impl Lan<'_> {
             net.dns = vec![net.gateway];
         }
         if !self.findings.is_set("moosefs.networks") {
-            self.site.moosefs.networks = vec![nodes_of(lan, net.founder)];
+            self.site.moosefs.networks = vec![node_network(lan, net.founder)];
         }
         Some(())
     }
 
     /// If an entry overrides the founder's address, only the /16 of `network.founder` has to overlap the
     /// LAN.
-    fn is_founder_stray(&self) -> bool {
+    fn is_founder_outside(&self) -> bool {
         let lan = self.site.network.lan;
         let founder = self.site.network.founder;
-        let validator = Judge {
+        let validator = SiteValidator {
             site: &self.site,
             findings: self.findings,
         };
 
-        let is_outside = if validator.has_founder_elsewhere() {
+        let is_outside = if validator.is_founder_address_overridden() {
             !lan.overlaps(&Network::containing(founder, 16))
         } else {
-            !lan.holds(founder)
+            !lan.has_host_address(founder)
         };
-        is_outside && !self.findings.is_bad("network.founder")
+        is_outside && !self.findings.has_error("network.founder")
     }
 
     /// Reserves the addresses of external hosts, storage servers and `[[nodes.machine]]` entries.
-    fn collect(&mut self) {
-        let validator = Judge {
+    fn reserve_fixed_addresses(&mut self) {
+        let validator = SiteValidator {
             site: &self.site,
             findings: self.findings,
         };
         let address_of = |(_, address): (String, Ipv4Addr)| address;
 
-        self.others
-            .extend(validator.helpers().iter().map(|host| host.address));
-        self.others
+        self.reserved
+            .extend(validator.external_hosts().iter().map(|host| host.address));
+        self.reserved
             .extend(validator.storage_addresses().into_iter().map(address_of));
-        self.machines
+        self.entry_addresses
             .extend(validator.machine_addresses().into_iter().map(address_of));
     }
 
     /// The free addresses in the founder's row. The pool counts as taken if it lies in the LAN.
-    fn free(&self) -> std::vec::IntoIter<Ipv4Addr> {
+    fn free_addresses(&self) -> std::vec::IntoIter<Ipv4Addr> {
         let lan = self.site.network.lan;
         let [a, b, row, _] = self.site.network.founder.octets();
         let nodes = &self.site.nodes;
-        let is_pool_in_lan = self.stray_end(nodes.rows, nodes.positions).is_none();
+        let is_pool_in_lan = self.pool_end_outside(nodes.rows, nodes.positions).is_none();
         let is_taken = |address: &Ipv4Addr| {
-            self.others.contains(address)
-                || self.machines.contains(address)
+            self.reserved.contains(address)
+                || self.entry_addresses.contains(address)
                 || (is_pool_in_lan && self.site.in_pool(*address))
         };
 
         let mut addresses: Vec<_> = (1..=254)
             .map(|position| Ipv4Addr::new(a, b, row, position))
             .collect();
-        addresses.retain(|address| lan.holds(*address) && !is_taken(address));
+        addresses.retain(|address| lan.has_host_address(*address) && !is_taken(address));
         addresses.into_iter()
     }
 
     /// Moves the pool into the LAN. `None` if it has no room for one.
-    fn pool(&mut self) -> Option<()> {
+    fn move_pool(&mut self) -> Option<()> {
         let keys = ["nodes.rows", "nodes.positions", "network.founder"];
         let rows = self.site.nodes.rows;
         let positions = self.site.nodes.positions;
-        let Some((which, address)) = self.stray_end(rows, positions) else {
+        let Some((which, address)) = self.pool_end_outside(rows, positions) else {
             return Some(());
         };
-        if keys.iter().any(|key| self.findings.is_bad(key)) {
+        if keys.iter().any(|key| self.findings.has_error(key)) {
             return Some(());
         }
 
         let row = self.site.network.founder.octets()[2];
-        let (new_rows, new_positions) = match longest(|row| self.is_free((row, row), positions)) {
-            Some(rows) => (rows, positions),
-            None => (
-                (row, row),
-                longest(|position| self.is_free((row, row), (position, position)))?,
-            ),
-        };
+        let (new_rows, new_positions) =
+            match longest_run(|row| self.is_pool_usable((row, row), positions)) {
+                Some(rows) => (rows, positions),
+                None => (
+                    (row, row),
+                    longest_run(|position| self.is_pool_usable((row, row), (position, position)))?,
+                ),
+            };
 
         for (key, old, new) in [
             (keys[0], rows, new_rows),
@@ -202,7 +204,7 @@ impl Lan<'_> {
                     "a pool inside network.lan, {}, such as \"{}..{}\"",
                     self.site.network.lan, new.0, new.1
                 );
-                self.changes.push(Change { key, found, wanted });
+                self.changes.push(DeferredFinding { key, found, wanted });
             }
         }
         self.site.nodes.rows = new_rows;
@@ -211,7 +213,11 @@ impl Lan<'_> {
     }
 
     /// The first or last address of a pool, if it is not a host address of the LAN.
-    fn stray_end(&self, rows: Range, positions: Range) -> Option<(&'static str, Ipv4Addr)> {
+    fn pool_end_outside(
+        &self,
+        rows: OctetRange,
+        positions: OctetRange,
+    ) -> Option<(&'static str, Ipv4Addr)> {
         let ends = [
             ("first", (rows.0, positions.0)),
             ("last", (rows.1, positions.1)),
@@ -219,11 +225,11 @@ impl Lan<'_> {
         let mut ends = ends
             .into_iter()
             .map(|(which, end)| (which, self.site.address_of(end)));
-        ends.find(|(_, address)| !self.site.network.lan.holds(*address))
+        ends.find(|(_, address)| !self.site.network.lan.has_host_address(*address))
     }
 
     /// Whether a pool lies in the LAN and contains no reserved address.
-    fn is_free(&self, rows: Range, positions: Range) -> bool {
+    fn is_pool_usable(&self, rows: OctetRange, positions: OctetRange) -> bool {
         let is_inside = |address: &Ipv4Addr| {
             let [a, b, row, position] = address.octets();
             self.site.network.founder.octets()[..2] == [a, b]
@@ -231,23 +237,23 @@ impl Lan<'_> {
                 && (positions.0..=positions.1).contains(&position)
         };
         positions.0 > 0
-            && self.stray_end(rows, positions).is_none()
-            && !self.others.iter().any(is_inside)
+            && self.pool_end_outside(rows, positions).is_none()
+            && !self.reserved.iter().any(is_inside)
     }
 
-    fn change(&mut self, key: &'static str, found: Ipv4Addr, wanted: String) {
+    fn defer_finding(&mut self, key: &'static str, found: Ipv4Addr, wanted: String) {
         let found = if self.findings.is_set(key) {
             found.to_string()
         } else {
             format!("{found}, the default")
         };
-        self.changes.push(Change { key, found, wanted });
+        self.changes.push(DeferredFinding { key, found, wanted });
     }
 }
 
 /// The longest run of usable rows or positions.
-fn longest(is_usable: impl Fn(u8) -> bool) -> Option<Range> {
-    let mut runs: Vec<Range> = Vec::new();
+fn longest_run(is_usable: impl Fn(u8) -> bool) -> Option<OctetRange> {
+    let mut runs: Vec<OctetRange> = Vec::new();
     for number in (0..=254).filter(|number| is_usable(*number)) {
         match runs.last_mut() {
             Some(run) if run.1 + 1 == number => run.1 = number,
@@ -263,7 +269,7 @@ mod tests {
     use crate::{from_text, testing::example};
 
     #[test]
-    fn what_a_site_in_another_lan_has_to_change_is_said_in_one_run_and_then_it_is_good() {
+    fn following_the_suggestions_of_one_run_makes_another_lan_valid() {
         for (lan, gateway) in [
             ("192.168.10.0/24", "192.168.10.1"),
             ("192.168.10.0/24", "192.168.10.254"),
@@ -295,7 +301,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lan_without_room_is_said_to_be_one() {
+    fn a_lan_that_is_too_small_is_reported() {
         for lan in ["10.0.0.0/30", "10.0.0.8/30"] {
             let findings =
                 from_text(&format!("{}[network]\nlan = \"{lan}\"\n", example())).unwrap_err();

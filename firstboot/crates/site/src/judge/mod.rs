@@ -10,48 +10,48 @@ mod warnings;
 
 use std::collections::BTreeMap;
 
-use super::findings::{Findings, shown};
-use super::{Machine, PortMark, Site};
+use super::findings::{Findings, display_path};
+use super::{MachineEntry, NicSelector, Site};
 
-pub(super) use new_servers::{Purpose, judge_for};
+pub(super) use new_servers::{LoadPurpose, check_for_new_servers};
 
 /// Reports conflicts between keys. A key that already has a finding is skipped.
-pub(super) fn judge(site: &Site, findings: &Findings) {
-    let (fitted, deferred) = lan::settle(site, findings);
-    let validator = Judge {
+pub(super) fn cross_check(site: &Site, findings: &Findings) {
+    let (fitted, deferred) = lan::fit_into_lan(site, findings);
+    let validator = SiteValidator {
         site: &fitted,
         findings,
     };
 
-    validator.addresses();
-    validator.pool();
-    validator.storage_network();
-    validator.outside();
-    validator.gateway();
-    validator.no_nodes();
-    validator.mounts();
-    validator.machines();
-    validator.ports();
-    validator.names();
-    validator.sizes();
-    validator.relay();
-    validator.warnings();
+    validator.check_lan_addresses();
+    validator.check_pool();
+    validator.check_nas_addresses();
+    validator.check_wan();
+    validator.check_gateway();
+    validator.check_external_hosts();
+    validator.check_moosefs_networks();
+    validator.check_entries();
+    validator.check_excluded_nics();
+    validator.check_names();
+    validator.check_disk_sizes();
+    validator.check_mail_relay();
+    validator.add_warnings();
 
-    for lan::Change { key, found, wanted } in deferred {
-        findings.note(key, found, wanted);
+    for lan::DeferredFinding { key, found, wanted } in deferred {
+        findings.report(key, found, wanted);
     }
 }
 
-struct Judge<'s> {
+struct SiteValidator<'s> {
     site: &'s Site,
     findings: &'s Findings,
 }
 
-impl Judge<'_> {
+impl SiteValidator<'_> {
     /// Each server has at most one entry, and an entry's address implies a position.
-    fn machines(&self) {
+    fn check_entries(&self) {
         let mut seen: BTreeMap<&str, String> = BTreeMap::new();
-        for (path, machine) in self.machines_with_path() {
+        for (path, machine) in self.entries_with_path() {
             for (key, value) in [
                 ("mac", machine.mac.as_deref()),
                 ("serial", machine.serial.as_deref()),
@@ -60,7 +60,7 @@ impl Judge<'_> {
                 let previous = seen.insert(value, path.clone());
                 if previous.is_some_and(|other| other != path) {
                     let found = format!("a second entry for {value}");
-                    self.findings.note(
+                    self.findings.report(
                         &format!("{path}.{key}"),
                         found,
                         "one entry for each server",
@@ -69,22 +69,22 @@ impl Judge<'_> {
             }
 
             if let Some(address) = machine.address
-                && self.site.entry_place(machine).is_none()
+                && self.site.entry_identity(machine).is_none()
             {
                 let wanted = format!(
                     "an address beside {}, or position too",
                     self.site.network.founder
                 );
                 self.findings
-                    .note(&format!("{path}.address"), address.to_string(), wanted);
+                    .report(&format!("{path}.address"), address.to_string(), wanted);
             }
         }
     }
 
     /// An excluded NIC cannot identify a server.
-    fn ports(&self) {
+    fn check_excluded_nics(&self) {
         let machines = self
-            .machines_with_path()
+            .entries_with_path()
             .map(|(path, machine)| (format!("{path}.mac"), &machine.mac));
         let founder = ("role.founder.mac".to_owned(), &self.site.role.founder_mac);
 
@@ -95,10 +95,10 @@ impl Judge<'_> {
                 .network
                 .ports
                 .except
-                .contains(&PortMark::Mac(mac.clone()))
+                .contains(&NicSelector::Mac(mac.clone()))
             {
                 let found = format!("{mac}, which network.ports.except takes out");
-                self.findings.note(
+                self.findings.report(
                     &path,
                     found,
                     "a port that the server uses, or its serial number",
@@ -108,7 +108,7 @@ impl Judge<'_> {
     }
 
     /// The system disk has room for a system.
-    fn sizes(&self) {
+    fn check_disk_sizes(&self) {
         let size = |name: &str| {
             let sizes = &self.site.install.sizes;
             sizes
@@ -120,27 +120,31 @@ impl Judge<'_> {
         if let Some(hdsize) = size("hdsize").filter(|hdsize| *hdsize <= taken) {
             let wanted = format!("more than swapsize and minfree take together, which is {taken}");
             self.findings
-                .note("install.hdsize", hdsize.to_string(), wanted);
+                .report("install.hdsize", hdsize.to_string(), wanted);
         }
     }
 
     /// Names another key in a message, with its line if it is in an array of tables.
-    fn owner(&self, path: &str) -> String {
+    fn describe_key(&self, path: &str) -> String {
         if path.contains('[') {
-            format!("{} in line {}", shown(path), self.findings.line_of(path))
+            format!(
+                "{} in line {}",
+                display_path(path),
+                self.findings.line_of(path)
+            )
         } else {
-            shown(path)
+            display_path(path)
         }
     }
 
-    fn machines_with_path(&self) -> impl Iterator<Item = (String, &Machine)> {
+    fn entries_with_path(&self) -> impl Iterator<Item = (String, &MachineEntry)> {
         let paths = self.site.nodes.machine.iter().enumerate();
         paths.map(|(index, machine)| (format!("nodes.machine[{index}]"), machine))
     }
 
     /// Whether this is the founder's entry. If the entry and `role.founder` cannot be compared, because
     /// one has a MAC address and the other a serial number, the founder's address decides.
-    fn founds(&self, machine: &Machine) -> bool {
+    fn is_founder_entry(&self, machine: &MachineEntry) -> bool {
         let role = &self.site.role;
         let same = |a: &Option<String>, b: &Option<String>| a.is_some() && a == b;
         let is_comparable = (role.founder_mac.is_some() && machine.mac.is_some())

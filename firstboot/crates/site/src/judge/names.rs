@@ -3,19 +3,19 @@
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 
-use super::Judge;
-use crate::NodeAddress;
-use crate::values::label;
+use super::SiteValidator;
+use crate::NodeIdentity;
+use crate::values::dns_label;
 
 /// The longest name that fits in a certificate (docs/facts.md 12), such as the web console's.
-const FQDN_LIMIT: usize = 64;
+const MAX_FQDN_LENGTH: usize = 64;
 
 /// A dummy address, for deriving only a name.
-const ANY: Ipv4Addr = Ipv4Addr::UNSPECIFIED;
+const DUMMY_ADDRESS: Ipv4Addr = Ipv4Addr::UNSPECIFIED;
 
-impl Judge<'_> {
+impl SiteValidator<'_> {
     /// Every name that can come up is legal, and no two servers share one.
-    pub(super) fn names(&self) {
+    pub(super) fn check_names(&self) {
         let inputs = [
             "site.domain",
             "site.rack",
@@ -23,19 +23,19 @@ impl Judge<'_> {
             "nodes.rows",
             "nodes.positions",
         ];
-        if inputs.iter().any(|key| self.findings.is_bad(key)) {
+        if inputs.iter().any(|key| self.findings.has_error(key)) {
             return;
         }
 
         let largest = self.largest_position();
-        self.name(
+        self.check_host_name(
             "nodes.name_pattern",
             "site.domain",
-            &self.site.place(None, largest, ANY),
+            &self.site.identity_at(None, largest, DUMMY_ADDRESS),
         );
         let fixed_names = self.check_fixed_names();
         if let Some(pool_names) = self.check_pool_names() {
-            self.storage(&fixed_names, &pool_names);
+            self.check_nas_names(&fixed_names, &pool_names);
         }
     }
 
@@ -48,36 +48,38 @@ impl Judge<'_> {
     fn check_fixed_names(&self) -> BTreeMap<String, String> {
         let mut names: BTreeMap<String, String> = BTreeMap::new();
         if !self
-            .machines_with_path()
-            .any(|(_, machine)| self.founds(machine))
+            .entries_with_path()
+            .any(|(_, machine)| self.is_founder_entry(machine))
         {
             names.insert(
-                self.site.founder_place(None).name,
+                self.site.founder_identity(None).name,
                 "network.founder".to_owned(),
             );
         }
 
-        for (path, machine) in self.machines_with_path() {
-            let fixed = if self.founds(machine) {
-                Some(self.site.founder_place(Some(machine)))
+        for (path, machine) in self.entries_with_path() {
+            let fixed = if self.is_founder_entry(machine) {
+                Some(self.site.founder_identity(Some(machine)))
             } else {
-                self.site.entry_place(machine)
+                self.site.entry_identity(machine)
             };
-            let longest = self.site.place(Some(machine), self.largest_position(), ANY);
+            let longest =
+                self.site
+                    .identity_at(Some(machine), self.largest_position(), DUMMY_ADDRESS);
             let key = if machine.rack.is_some() {
                 "rack"
             } else {
                 "position"
             };
             let path = format!("{path}.{key}");
-            self.name(&path, &path, fixed.as_ref().unwrap_or(&longest));
+            self.check_host_name(&path, &path, fixed.as_ref().unwrap_or(&longest));
 
             let Some(name) = fixed.map(|identity| identity.name) else {
                 continue;
             };
             if let Some(other) = names.insert(name.clone(), path.clone()) {
-                let found = format!("{name:?}, which {} gives too", self.owner(&other));
-                self.findings.note(&path, found, "a name of its own");
+                let found = format!("{name:?}, which {} gives too", self.describe_key(&other));
+                self.findings.report(&path, found, "a name of its own");
             }
         }
         names
@@ -92,11 +94,11 @@ impl Judge<'_> {
             .flat_map(|row| positions.clone().map(move |pos| (row, pos)));
 
         for (row, pos) in all {
-            let name = self.site.place(None, (row, pos), ANY).name;
+            let name = self.site.identity_at(None, (row, pos), DUMMY_ADDRESS).name;
             if let Some(other) = pool.insert(name.clone(), (row, pos)) {
                 let found = format!("{name:?} for {}-{} and {row}-{pos}", other.0, other.1);
                 let wanted = "a hyphen between {row} and {pos}, so that names are unique";
-                self.findings.note("nodes.name_pattern", found, wanted);
+                self.findings.report("nodes.name_pattern", found, wanted);
                 return None;
             }
         }
@@ -104,27 +106,27 @@ impl Judge<'_> {
     }
 
     /// Reports an illegal name under `path`, and one that is too long with the domain under `length_path`.
-    fn name(&self, path: &str, length_path: &str, identity: &NodeAddress) {
-        if self.findings.is_bad(path) || self.findings.is_bad(length_path) {
+    fn check_host_name(&self, path: &str, length_path: &str, identity: &NodeIdentity) {
+        if self.findings.has_error(path) || self.findings.has_error(length_path) {
             return;
         }
 
-        if let Err(wanted) = label(&identity.name) {
-            self.findings.note(
+        if let Err(wanted) = dns_label(&identity.name) {
+            self.findings.report(
                 path,
                 format!("the name {:?}, which it gives", identity.name),
                 wanted,
             );
-        } else if identity.fqdn.len() > FQDN_LIMIT {
+        } else if identity.fqdn.len() > MAX_FQDN_LENGTH {
             let found = format!("{} characters in {:?}", identity.fqdn.len(), identity.fqdn);
             let wanted =
-                format!("at most {FQDN_LIMIT} with the domain (a certificate takes no more)");
-            self.findings.note(length_path, found, wanted);
+                format!("at most {MAX_FQDN_LENGTH} with the domain (a certificate takes no more)");
+            self.findings.report(length_path, found, wanted);
         }
     }
 
     /// Each storage server has a unique name that Proxmox VE takes as a storage's id (docs/facts.md 19).
-    fn storage(&self, nodes: &BTreeMap<String, String>, pool: &BTreeMap<String, (u8, u8)>) {
+    fn check_nas_names(&self, nodes: &BTreeMap<String, String>, pool: &BTreeMap<String, (u8, u8)>) {
         if self.site.nas.is_empty() {
             return;
         }
@@ -145,18 +147,19 @@ impl Judge<'_> {
 
         for (index, nas) in self.site.nas.iter().enumerate() {
             let path = format!("nas[{index}].name");
-            if self.findings.is_bad(&path)
-                || self.findings.is_bad(&format!("nas[{index}].position"))
+            if self.findings.has_error(&path)
+                || self.findings.has_error(&format!("nas[{index}].position"))
             {
                 continue;
             }
             if let Some(other) = taken.get(&nas.name) {
-                let found = format!("{:?}, which {} has too", nas.name, self.owner(other));
-                self.findings.note(&path, found, "a name of its own");
+                let found = format!("{:?}, which {} has too", nas.name, self.describe_key(other));
+                self.findings.report(&path, found, "a name of its own");
             } else if nas.name.len() < 2 || !nas.name.starts_with(|c: char| c.is_ascii_lowercase())
             {
                 let wanted = "a letter, and at least one more character behind it: Proxmox VE takes no other id of a storage";
-                self.findings.note(&path, format!("{:?}", nas.name), wanted);
+                self.findings
+                    .report(&path, format!("{:?}", nas.name), wanted);
             }
             taken.insert(nas.name.clone(), path);
         }

@@ -2,12 +2,12 @@
 //! it keeps working with the site file it has.
 
 use crate::findings::Findings;
-use crate::shown::Show;
+use crate::shown::Disclosure;
 use crate::{DiskFilter, Site, keys, values};
 
 /// What a site file is read for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Purpose {
+pub enum LoadPurpose {
     /// A node reads its own copy.
     Running,
     /// A server on which Proxmox VE is installed becomes a node.
@@ -17,50 +17,58 @@ pub enum Purpose {
 }
 
 /// Reports what the installer, or a new node, could not use.
-pub fn judge_for(purpose: Purpose, site: &Site, findings: &Findings) {
-    if purpose == Purpose::Running {
+pub fn check_for_new_servers(purpose: LoadPurpose, site: &Site, findings: &Findings) {
+    if purpose == LoadPurpose::Running {
         return;
     }
 
-    want_join_key(site, findings);
+    require_join_key(site, findings);
 
     let report = |path: &str, found: &str, result: Result<&str, String>| {
         if let Err(wanted) = result {
-            findings.note(path, Show::Value.text(found), wanted);
+            findings.report(path, Disclosure::Value.describe_text(found), wanted);
         }
     };
 
     // A serial number that many servers share identifies none of them.
-    for (path, serial) in site.serials() {
-        report(&path, serial, values::own_serial(serial));
+    for (path, serial) in site.server_serials() {
+        report(&path, serial, values::unique_serial(serial));
     }
 
-    if purpose == Purpose::Installation {
-        for (path, disk) in disks(site) {
+    if purpose == LoadPurpose::Installation {
+        for (path, disk) in disk_filters(site) {
             if let Some(name) = &disk.path {
-                report(&format!("{path}.path"), name, values::installable(name));
+                report(
+                    &format!("{path}.path"),
+                    name,
+                    values::installable_disk(name),
+                );
             }
             if let Some(serial) = &disk.serial {
                 report(
                     &format!("{path}.serial"),
                     serial,
-                    values::whole_serial(serial),
+                    values::literal_serial(serial),
                 );
             }
         }
     }
 
     for key in &site.site.ssh_keys {
-        if let Err(wanted) = keys::alone(key) {
-            findings.note("site.ssh_keys", Show::KeyKind.text(key), wanted);
+        if let Err(wanted) = keys::single_key(key) {
+            findings.report(
+                "site.ssh_keys",
+                Disclosure::KeyType.describe_text(key),
+                wanted,
+            );
         }
     }
 }
 
 /// An image without the join key would make servers that cannot join.
-fn want_join_key(site: &Site, findings: &Findings) {
-    if site.secrets.join_key == keys::FORGOTTEN {
-        findings.note(
+fn require_join_key(site: &Site, findings: &Findings) {
+    if site.secrets.join_key == keys::REMOVED_JOIN_KEY {
+        findings.report(
             "site.secrets.join_key",
             "what a node has in its place once it has joined",
             "the key: take the site file that the image was built from",
@@ -69,7 +77,7 @@ fn want_join_key(site: &Site, findings: &Findings) {
 }
 
 /// All filters for system disks, with the paths of their tables.
-fn disks(site: &Site) -> impl Iterator<Item = (String, &DiskFilter)> {
+fn disk_filters(site: &Site) -> impl Iterator<Item = (String, &DiskFilter)> {
     let machines = site.nodes.machine.iter().enumerate();
     let machines = machines.filter_map(|(index, machine)| {
         Some((
@@ -83,10 +91,10 @@ fn disks(site: &Site) -> impl Iterator<Item = (String, &DiskFilter)> {
 #[cfg(test)]
 mod tests {
     use crate::testing::{example, example_site};
-    use crate::{examine, examine_for_setup, from_text, load_of_node};
+    use crate::{from_text, load_on_node, validate_for_setup, validate_site};
 
     #[test]
-    fn a_running_node_goes_on_with_what_no_new_server_could_use() {
+    fn a_running_node_accepts_what_a_new_server_could_not_use() {
         let key = example_site().secrets.join_key_public;
         let text = example().replace(
             "[site.secrets]",
@@ -110,7 +118,7 @@ mod tests {
         let path = directory.path().join("site.toml");
         cias_host::files::write(&path, &text, 0o600).unwrap();
         assert_eq!(
-            load_of_node(&path)
+            load_on_node(&path)
                 .unwrap()
                 .site
                 .install
@@ -122,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn where_nothing_is_installed_no_disk_is_judged() {
+    fn setup_does_not_check_the_system_disk() {
         let whole = example() + "disk.path = \"/dev/sda1\"\n";
         let (head, rest) = whole.split_once("root_password_hash").unwrap();
         let (secrets, tail) = rest.split_once("[install]").unwrap();
@@ -140,15 +148,15 @@ mod tests {
         for text in [&whole, &split] {
             let path = write("site.toml", text);
             assert_eq!(
-                examine(&path).unwrap().unwrap_err()[0].key,
+                validate_site(&path).unwrap().unwrap_err()[0].key,
                 "install.disk.path"
             );
-            examine_for_setup(&path, str::to_owned).unwrap().unwrap();
+            validate_for_setup(&path, str::to_owned).unwrap().unwrap();
             let path = write(
                 "site.toml",
                 &format!("{text}[[nodes.machine]]\nserial = \"Default string\"\n"),
             );
-            let findings = examine_for_setup(&path, str::to_owned)
+            let findings = validate_for_setup(&path, str::to_owned)
                 .unwrap()
                 .unwrap_err();
             assert_eq!(

@@ -1,14 +1,14 @@
 //! Checks the mail relay: a user and a password belong together, and are sent only over TLS.
 
-use super::Judge;
+use super::SiteValidator;
 
-impl Judge<'_> {
+impl SiteValidator<'_> {
     /// A user needs a relay, a password and TLS.
-    pub(super) fn relay(&self) {
+    pub(super) fn check_mail_relay(&self) {
         let notify = &self.site.notify;
         let user_key = "notify.relay_user";
         let tls_key = "notify.relay_tls";
-        if self.findings.is_bad(user_key) {
+        if self.findings.has_error(user_key) {
             return;
         }
 
@@ -16,14 +16,14 @@ impl Judge<'_> {
         let password = self.site.secrets.relay_password.as_deref();
         match (&notify.relay_user, password) {
             (Some(_), None) => {
-                self.findings.note(
+                self.findings.report(
                     user_key,
                     "it without site.secrets.relay_password",
                     "both or none",
                 );
             }
             (None, Some(password)) if !password.is_empty() => {
-                self.findings.note(
+                self.findings.report(
                     user_key,
                     "nothing beside site.secrets.relay_password",
                     "both or none",
@@ -36,17 +36,17 @@ impl Judge<'_> {
             return;
         }
 
-        if notify.relay.is_none() && !self.findings.is_bad("notify.relay") {
-            self.findings.note(
+        if notify.relay.is_none() && !self.findings.has_error("notify.relay") {
+            self.findings.report(
                 user_key,
                 "it without notify.relay",
                 "the relay that knows this user, or no user",
             );
         }
-        if notify.relay_tls != "required" && !self.findings.is_bad(tls_key) {
+        if notify.relay_tls != "required" && !self.findings.has_error(tls_key) {
             let found = format!("{:?} beside relay_user", notify.relay_tls);
             let wanted = "\"required\", or no relay_user: no password is sent without TLS";
-            self.findings.note(tls_key, found, wanted);
+            self.findings.report(tls_key, found, wanted);
         }
     }
 }

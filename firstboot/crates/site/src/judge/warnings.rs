@@ -1,19 +1,19 @@
 //! Warnings about values that are allowed but may not be intended.
 
-use super::Judge;
+use super::SiteValidator;
 
-impl Judge<'_> {
-    pub(super) fn warnings(&self) {
-        self.bond();
-        self.list();
+impl SiteValidator<'_> {
+    pub(super) fn add_warnings(&self) {
+        self.warn_about_bond_mode();
+        self.warn_about_empty_enrol_list();
     }
 
     /// The nodes find each other by multicast, which is known to work only with active-backup
     /// (docs/facts.md 9 and 16).
-    fn bond(&self) {
+    fn warn_about_bond_mode(&self) {
         let key = "network.bond_mode";
         let mode = self.site.network.bond_mode.as_str();
-        if mode == "active-backup" || self.findings.is_bad(key) {
+        if mode == "active-backup" || self.findings.has_error(key) {
             return;
         }
 
@@ -31,13 +31,13 @@ impl Judge<'_> {
     }
 
     /// With an empty list, nobody can join.
-    fn list(&self) {
+    fn warn_about_empty_enrol_list(&self) {
         let key = "enrol.mode";
         if self.site.enrol.mode == "list"
             && self
-                .machines_with_path()
-                .all(|(_, machine)| self.founds(machine))
-            && !self.findings.is_bad(key)
+                .entries_with_path()
+                .all(|(_, machine)| self.is_founder_entry(machine))
+            && !self.findings.has_error(key)
         {
             self.findings.warn(
                 key,

@@ -11,12 +11,12 @@ use super::gateway;
 use super::guests;
 use super::keys;
 use super::ports;
-use super::reader::Section;
-use super::shown::Show;
+use super::reader::TableReader;
+use super::shown::Disclosure;
 use super::values::{self, Network};
 use super::{
-    Backup, Enrol, General, Master, Moosefs, Net, Notify, PortRules, Power, Role, Secrets, Site,
-    Watch,
+    BackupConfig, EnrolConfig, GeneralConfig, MasterConfig, MoosefsConfig, NetworkConfig, NicRules,
+    NotifyConfig, PowerConfig, RoleConfig, Site, SiteSecrets, WatchConfig,
 };
 
 const BOND_MODES: &[&str] = &[
@@ -31,38 +31,38 @@ const BOND_MODES: &[&str] = &[
 
 /// TCP ports of a node on which something else listens: ssh, portmap, the SPICE proxy, the web console,
 /// `MooseFS`, and dlm.
-const TAKEN_PORTS: &[u16] = &[
+const RESERVED_TCP_PORTS: &[u16] = &[
     22, 111, 3128, 8006, 9419, 9420, 9421, 9422, 9423, 9424, 9425, 21064,
 ];
 
 /// SMTP with implicit TLS (RFC 8314).
-const SUBMISSIONS: u16 = 465;
+const IMPLICIT_TLS_PORT: u16 = 465;
 
-const HASH: &str = "the hash of root's password, as `openssl passwd -6` makes it";
+const WANTED_ROOT_HASH: &str = "the hash of root's password, as `openssl passwd -6` makes it";
 
 /// The contents of `site.secrets_file`.
 #[derive(Clone, Default)]
-pub(super) struct Second {
+pub(super) struct SecretsFile {
     /// `site.root_password_hash`
-    pub hash: Option<String>,
+    pub root_password_hash: Option<String>,
     /// `[site.secrets]`
-    pub secrets: Secrets,
+    pub secrets: SiteSecrets,
     /// `notify.webhook`
     pub webhook: Option<String>,
 }
 
-impl Second {
+impl SecretsFile {
     /// Stands in for a file that could not be read, so that none of its keys is reported as missing.
-    pub(super) fn unread() -> Self {
+    pub(super) fn unreadable() -> Self {
         let relay_password = Some(String::new());
         let gateway_password_hash = Some(String::new());
-        let secrets = Secrets {
+        let secrets = SiteSecrets {
             relay_password,
             gateway_password_hash,
-            ..Secrets::default()
+            ..SiteSecrets::default()
         };
         Self {
-            hash: Some(String::new()),
+            root_password_hash: Some(String::new()),
             secrets,
             webhook: None,
         }
@@ -70,21 +70,21 @@ impl Second {
 }
 
 /// Reads the whole site file, taking the secrets from `secrets_file` if there is one.
-pub(super) fn site(root: &Section, secrets_file: Option<&Second>) -> Site {
+pub(super) fn site(root: &TableReader, secrets_file: Option<&SecretsFile>) -> Site {
     match root.number("schema", 0..=99) {
         Some(1) => {}
-        Some(other) => root.note(
+        Some(other) => root.report(
             "schema",
             other.to_string(),
             "1, the only one that this version knows",
         ),
         None if root.has("schema") => {}
-        None => root.note_missing("schema", "schema = 1 in the first line"),
+        None => root.report_missing("schema", "schema = 1 in the first line"),
     }
 
     let (site, secrets) = general(&root.section("site"), secrets_file);
     let network = network(&root.section("network"));
-    let nodes_network = nodes_of(network.lan, network.founder);
+    let nodes_network = node_network(network.lan, network.founder);
     let rack = site.rack.clone();
 
     let site = Site {
@@ -115,11 +115,15 @@ pub(super) fn site(root: &Section, secrets_file: Option<&Second>) -> Site {
 }
 
 /// Reads the secrets file, which must hold nothing else.
-pub(super) fn second(root: &Section) -> Second {
+pub(super) fn secrets_file(root: &TableReader) -> SecretsFile {
     let section = root.section("site");
     let hash = section.has("root_password_hash").then(|| {
         section
-            .secret("root_password_hash", HASH, values::password_hash)
+            .secret(
+                "root_password_hash",
+                WANTED_ROOT_HASH,
+                values::password_hash,
+            )
             .unwrap_or_default()
     });
     let secrets = secrets(&section.section("secrets"));
@@ -129,31 +133,35 @@ pub(super) fn second(root: &Section) -> Second {
     let webhook = webhook(&notify);
     notify.finish();
     root.finish();
-    Second {
-        hash,
+    SecretsFile {
+        root_password_hash: hash,
         secrets,
         webhook,
     }
 }
 
-fn or(value: Option<String>, default: &str) -> String {
+fn string_or(value: Option<String>, default: &str) -> String {
     value.unwrap_or_else(|| default.to_owned())
 }
 
 /// Converts a number whose range has already been checked.
-fn narrow<T: TryFrom<i64>>(number: Option<i64>, default: T) -> T {
+fn number_or<T: TryFrom<i64>>(number: Option<i64>, default: T) -> T {
     number
         .and_then(|number| T::try_from(number).ok())
         .unwrap_or(default)
 }
 
-fn general(section: &Section, secrets_file: Option<&Second>) -> (General, Secrets) {
-    let external_hash = secrets_file.and_then(|secrets_file| secrets_file.hash.clone());
-    in_one_file(section, "root_password_hash", external_hash.is_some());
-    in_one_file(section, "secrets", secrets_file.is_some());
+fn general(
+    section: &TableReader,
+    secrets_file: Option<&SecretsFile>,
+) -> (GeneralConfig, SiteSecrets) {
+    let external_hash =
+        secrets_file.and_then(|secrets_file| secrets_file.root_password_hash.clone());
+    check_not_in_both_files(section, "root_password_hash", external_hash.is_some());
+    check_not_in_both_files(section, "secrets", secrets_file.is_some());
     // `load` has already read the secrets file. A site that comes from plain text cannot have one.
     if section.has("secrets_file") && secrets_file.is_none() {
-        section.note(
+        section.report(
             "secrets_file",
             "a second file",
             "the secrets merged into this one, as `build` does",
@@ -163,30 +171,34 @@ fn general(section: &Section, secrets_file: Option<&Second>) -> (General, Secret
     let hash = match external_hash {
         Some(hash) => hash,
         None => section
-            .secret("root_password_hash", HASH, values::password_hash)
+            .secret(
+                "root_password_hash",
+                WANTED_ROOT_HASH,
+                values::password_hash,
+            )
             .unwrap_or_default(),
     };
 
-    let general = General {
-        cluster_name: or(
+    let general = GeneralConfig {
+        cluster_name: string_or(
             section.text("cluster_name", values::cluster_name),
             "DLLL-CIAS",
         ),
-        domain: or(
-            section.needed("domain", "the DNS domain of the nodes", values::domain),
+        domain: string_or(
+            section.required("domain", "the DNS domain of the nodes", values::domain),
             "",
         ),
-        rack: or(section.text("rack", values::label), "rack-a"),
-        mail: or(
-            section.needed("mail", "the administrator's mail address", values::mail),
+        rack: string_or(section.text("rack", values::dns_label), "rack-a"),
+        mail: string_or(
+            section.required("mail", "the administrator's mail address", values::mail),
             "",
         ),
-        timezone: or(section.text("timezone", values::timezone), "Europe/Berlin"),
-        country: or(section.text("country", values::country), "de"),
-        keyboard: or(section.text("keyboard", values::keyboard), "en-us"),
+        timezone: string_or(section.text("timezone", values::timezone), "Europe/Berlin"),
+        country: string_or(section.text("country", values::country), "de"),
+        keyboard: string_or(section.text("keyboard", values::keyboard), "en-us"),
         root_password_hash: hash,
         ssh_keys: section
-            .texts("ssh_keys", Show::KeyKind, keys::public)
+            .text_list("ssh_keys", Disclosure::KeyType, keys::public_key)
             .unwrap_or_default(),
     };
 
@@ -199,9 +211,9 @@ fn general(section: &Section, secrets_file: Option<&Second>) -> (General, Secret
 }
 
 /// Reports a secret that is set in both files.
-fn in_one_file(section: &Section, key: &'static str, is_elsewhere: bool) {
+fn check_not_in_both_files(section: &TableReader, key: &'static str, is_elsewhere: bool) {
     if is_elsewhere && section.has(key) {
-        section.note(
+        section.report(
             key,
             "it here and in site.secrets_file",
             "it in one of the two files",
@@ -209,24 +221,24 @@ fn in_one_file(section: &Section, key: &'static str, is_elsewhere: bool) {
     }
 }
 
-fn secrets(section: &Section) -> Secrets {
+fn secrets(section: &TableReader) -> SiteSecrets {
     let wanted_secret = "a secret as `cias-builder init` makes it";
     let secret = |key, accept: fn(&str) -> Result<String, String>| {
-        or(section.secret(key, wanted_secret, accept), "")
+        string_or(section.secret(key, wanted_secret, accept), "")
     };
     let wanted_public = "the public half of the key above it";
     let public = |key| {
-        or(
-            section.shown_needed(key, Show::KeyKind, wanted_public, keys::public),
+        string_or(
+            section.required_showing(key, Disclosure::KeyType, wanted_public, keys::public_key),
             "",
         )
     };
 
-    let secrets = Secrets {
-        key: secret("key", values::key),
-        join_key: secret("join_key", keys::private_or_forgotten),
+    let secrets = SiteSecrets {
+        key: secret("key", values::site_key),
+        join_key: secret("join_key", keys::private_or_removed_key),
         join_key_public: public("join_key_public"),
-        enrol_host_key: secret("enrol_host_key", keys::private),
+        enrol_host_key: secret("enrol_host_key", keys::private_key),
         enrol_host_key_public: public("enrol_host_key_public"),
         vrrp_password: secret("vrrp_password", values::vrrp_password),
         // An invalid password becomes empty rather than missing.
@@ -234,7 +246,7 @@ fn secrets(section: &Section) -> Secrets {
             .has("relay_password")
             .then(|| secret("relay_password", values::relay_password)),
         gateway_password_hash: section.has("gateway_password_hash").then(|| {
-            or(
+            string_or(
                 section.secret(
                     "gateway_password_hash",
                     "a hash as `openssl passwd -6` makes it",
@@ -245,32 +257,35 @@ fn secrets(section: &Section) -> Secrets {
         }),
         disk_key: section
             .has("disk_key")
-            .then(|| secret("disk_key", values::key)),
+            .then(|| secret("disk_key", values::site_key)),
     };
 
     section.finish();
-    keys::judge_pairs(&secrets, section.findings());
+    keys::check_key_pairs(&secrets, section.findings());
     secrets
 }
 
-fn enrol(section: &Section) -> Enrol {
-    let mode = or(
-        section.text("mode", values::word(&["open", "window", "list", "approve"])),
+fn enrol(section: &TableReader) -> EnrolConfig {
+    let mode = string_or(
+        section.text(
+            "mode",
+            values::one_of(&["open", "window", "list", "approve"]),
+        ),
         "open",
     );
-    let port = narrow(section.number("port", 1..=65535), 7322);
-    if TAKEN_PORTS.contains(&port) {
-        section.note(
+    let port = number_or(section.number("port", 1..=65535), 7322);
+    if RESERVED_TCP_PORTS.contains(&port) {
+        section.report(
             "port",
             port.to_string(),
             "a port that no other service of a node uses, such as 7322",
         );
     }
     section.finish();
-    Enrol { mode, port }
+    EnrolConfig { mode, port }
 }
 
-fn network(section: &Section) -> Net {
+fn network(section: &TableReader) -> NetworkConfig {
     let address = |key, default: [u8; 4]| {
         section
             .text(key, values::address)
@@ -278,18 +293,20 @@ fn network(section: &Section) -> Net {
     };
 
     let gateway = address("gateway", [10, 0, 0, 254]);
-    let dns = section.texts("dns", Show::Value, values::address);
-    let count = section.length("dns").unwrap_or(1);
+    let dns = section.text_list("dns", Disclosure::Value, values::address);
+    let count = section.list_length("dns").unwrap_or(1);
     if !(1..=3).contains(&count) {
-        section.note(
+        section.report(
             "dns",
             format!("a list of {count}"),
             "one to three addresses (the resolver reads no more)",
         );
     }
 
-    let net = Net {
-        lan: section.text("lan", values::network).unwrap_or(Network::LAN),
+    let net = NetworkConfig {
+        lan: section
+            .text("lan", values::network)
+            .unwrap_or(Network::DEFAULT_LAN),
         gateway,
         dns: dns.unwrap_or_else(|| vec![gateway]),
         vip: address("vip", [10, 254, 0, 254]),
@@ -297,12 +314,12 @@ fn network(section: &Section) -> Net {
             .number("vrid", 1..=255)
             .and_then(|number| u8::try_from(number).ok()),
         founder: address("founder", [10, 254, 0, 1]),
-        bond_mode: or(
-            section.text("bond_mode", values::word(BOND_MODES)),
+        bond_mode: string_or(
+            section.text("bond_mode", values::one_of(BOND_MODES)),
             "active-backup",
         ),
-        bond_miimon: narrow(section.number("bond_miimon", 10..=10000), 100),
-        ports: ports(&section.section("ports")),
+        bond_miimon: number_or(section.number("bond_miimon", 10..=10000), 100),
+        ports: nic_rules(&section.section("ports")),
         wan_address: section.text("wan_address", values::interface),
         wan_gateway: section.text("wan_gateway", values::address),
         witness: section.text("witness", values::address),
@@ -311,18 +328,18 @@ fn network(section: &Section) -> Net {
     net
 }
 
-fn ports(section: &Section) -> PortRules {
+fn nic_rules(section: &TableReader) -> NicRules {
     let list = |key| {
         section
-            .texts(key, Show::Value, ports::mark)
+            .text_list(key, Disclosure::Value, ports::nic_selector)
             .unwrap_or_default()
     };
-    let rules = PortRules {
+    let rules = NicRules {
         also: list("also"),
         except: list("except"),
     };
     if let Some(both) = rules.also.iter().find(|mark| rules.except.contains(mark)) {
-        section.note(
+        section.report(
             "except",
             format!("{both}, which network.ports.also has too"),
             "it in one of the two lists",
@@ -332,15 +349,15 @@ fn ports(section: &Section) -> PortRules {
     rules
 }
 
-fn role(section: &Section) -> Role {
+fn role(section: &TableReader) -> RoleConfig {
     let founder = section.section("founder");
     let founder_mac = founder.text("mac", values::mac);
     let founder_serial = founder.text("serial", values::serial);
 
     if founder.has("mac") && founder.has("serial") {
-        founder.note("serial", "mac and serial", "only one of them");
+        founder.report("serial", "mac and serial", "only one of them");
     } else if section.has("founder") && !founder.has("mac") && !founder.has("serial") {
-        section.note(
+        section.report(
             "founder",
             "neither mac nor serial",
             "one of them, or no founder at all",
@@ -349,7 +366,7 @@ fn role(section: &Section) -> Role {
     founder.finish();
     let priority = section.word_or_number("priority", "auto", 0..=100);
     section.finish();
-    Role {
+    RoleConfig {
         founder_mac,
         founder_serial,
         priority: priority.and_then(|number| u8::try_from(number).ok()),
@@ -358,7 +375,7 @@ fn role(section: &Section) -> Role {
 
 /// The nodes' network. In a LAN wider than /16 this is the founder's /16, so that other hosts, such as
 /// guests, cannot mount `MooseFS`.
-pub(super) fn nodes_of(lan: Network, founder: Ipv4Addr) -> Network {
+pub(super) fn node_network(lan: Network, founder: Ipv4Addr) -> Network {
     if lan.prefix < 16 {
         Network::containing(founder, 16)
     } else {
@@ -366,17 +383,17 @@ pub(super) fn nodes_of(lan: Network, founder: Ipv4Addr) -> Network {
     }
 }
 
-fn moosefs(section: &Section, nodes: Network) -> Moosefs {
-    let moosefs = Moosefs {
-        goal: narrow(section.number("goal", 1..=9), 2),
-        trash_time: narrow(section.number("trash_time", 0..=31_536_000), 86400),
+fn moosefs(section: &TableReader, nodes: Network) -> MoosefsConfig {
+    let moosefs = MoosefsConfig {
+        goal: number_or(section.number("goal", 1..=9), 2),
+        trash_time: number_or(section.number("trash_time", 0..=31_536_000), 86400),
         networks: section
-            .texts("networks", Show::Value, values::network)
+            .text_list("networks", Disclosure::Value, values::network)
             .unwrap_or_else(|| vec![nodes]),
         wan_web_view: section.flag("wan_web_view").unwrap_or(false),
     };
-    if section.length("networks") == Some(0) {
-        section.note(
+    if section.list_length("networks") == Some(0) {
+        section.report(
             "networks",
             "an empty list",
             "at least one network: the nodes themselves must mount",
@@ -386,59 +403,59 @@ fn moosefs(section: &Section, nodes: Network) -> Moosefs {
     moosefs
 }
 
-fn master(section: &Section) -> Master {
-    let watchdog = or(
-        section.text("watchdog", values::word(&["auto", "off"])),
+fn master(section: &TableReader) -> MasterConfig {
+    let watchdog = string_or(
+        section.text("watchdog", values::one_of(&["auto", "off"])),
         "auto",
     );
     section.finish();
-    Master { watchdog }
+    MasterConfig { watchdog }
 }
 
-fn watch(section: &Section) -> Watch {
-    let minutes = narrow(section.number("minutes", 0..=43_200), 30);
+fn watch(section: &TableReader) -> WatchConfig {
+    let minutes = number_or(section.number("minutes", 0..=43_200), 30);
     section.finish();
-    Watch { minutes }
+    WatchConfig { minutes }
 }
 
-fn power(section: &Section) -> Power {
+fn power(section: &TableReader) -> PowerConfig {
     let targets = section
-        .texts("targets", Show::Value, values::address)
+        .text_list("targets", Disclosure::Value, values::address)
         .unwrap_or_else(|| vec![Ipv4Addr::new(8, 8, 8, 8)]);
     let ups = section
-        .texts("ups", Show::Value, values::ups_name)
+        .text_list("ups", Disclosure::Value, values::ups_name)
         .unwrap_or_default();
-    let minutes = narrow(section.number("minutes", 0..=1440), 15);
+    let minutes = number_or(section.number("minutes", 0..=1440), 15);
     section.finish();
-    Power {
+    PowerConfig {
         targets,
         ups,
         minutes,
     }
 }
 
-fn backup(section: &Section) -> Backup {
-    let backup = Backup {
-        guests: or(section.text("guests", values::schedule), "0 2 * * 7"),
-        gateway: or(section.text("gateway", values::schedule), "0 2 * * 1"),
+fn backup(section: &TableReader) -> BackupConfig {
+    let backup = BackupConfig {
+        guests: string_or(section.text("guests", values::schedule), "0 2 * * 7"),
+        gateway: string_or(section.text("gateway", values::schedule), "0 2 * * 1"),
     };
     section.finish();
     backup
 }
 
 /// Findings never show the URL, because its path is often a secret.
-fn webhook(section: &Section) -> Option<String> {
-    section.shown_text("webhook", Show::Nothing, values::url)
+fn webhook(section: &TableReader) -> Option<String> {
+    section.text_showing("webhook", Disclosure::Nothing, values::url)
 }
 
-fn notify(section: &Section, secrets_file: Option<&Second>) -> Notify {
+fn notify(section: &TableReader, secrets_file: Option<&SecretsFile>) -> NotifyConfig {
     let external_webhook = secrets_file.and_then(|secrets_file| secrets_file.webhook.clone());
-    in_one_file(section, "webhook", external_webhook.is_some());
+    check_not_in_both_files(section, "webhook", external_webhook.is_some());
 
     let relay_user = section.text("relay_user", values::relay_user);
-    let relay_port = narrow(section.number("relay_port", 1..=65535), 25);
-    if relay_port == SUBMISSIONS {
-        section.note(
+    let relay_port = number_or(section.number("relay_port", 1..=65535), 25);
+    if relay_port == IMPLICIT_TLS_PORT {
+        section.report(
             "relay_port",
             relay_port.to_string(),
             "587 with relay_tls = \"required\": postfix 2.9 on the target begins in the clear and then asks for TLS, which 465 does not take",
@@ -452,12 +469,12 @@ fn notify(section: &Section, secrets_file: Option<&Second>) -> Notify {
         "may"
     };
 
-    let notify = Notify {
+    let notify = NotifyConfig {
         mail: section.text("mail", values::mail),
         relay: section.text("relay", values::host),
         relay_port,
-        relay_tls: or(
-            section.text("relay_tls", values::word(&["none", "may", "required"])),
+        relay_tls: string_or(
+            section.text("relay_tls", values::one_of(&["none", "may", "required"])),
             default_tls,
         ),
         relay_user,

@@ -2,21 +2,23 @@
 
 use std::net::Ipv4Addr;
 
-use super::{narrow, or};
-use crate::reader::Section;
-use crate::shown::Show;
-use crate::{DiskFilter, Disks, Install, Machine, Nas, Nodes, values};
+use super::{number_or, string_or};
+use crate::reader::TableReader;
+use crate::shown::Disclosure;
+use crate::{DiskFilter, DisksConfig, InstallConfig, MachineEntry, NasConfig, NodesConfig, values};
 
 /// The largest size of a disk that a file may name, in GiB.
-const LARGEST_GIB: i64 = 10_000_000;
+const MAX_DISK_GIB: i64 = 10_000_000;
 
-pub(super) fn nodes(section: &Section) -> Nodes {
-    let nodes = Nodes {
-        rows: section.text("rows", values::range(0)).unwrap_or((1, 5)),
+pub(super) fn nodes(section: &TableReader) -> NodesConfig {
+    let nodes = NodesConfig {
+        rows: section
+            .text("rows", values::octet_range(0))
+            .unwrap_or((1, 5)),
         positions: section
-            .text("positions", values::range(1))
+            .text("positions", values::octet_range(1))
             .unwrap_or((1, 99)),
-        name_pattern: or(
+        name_pattern: string_or(
             section.text("name_pattern", values::name_pattern),
             "pve-{rack}-{row}-{pos}",
         ),
@@ -26,12 +28,12 @@ pub(super) fn nodes(section: &Section) -> Nodes {
     nodes
 }
 
-fn machine(section: &Section) -> Machine {
+fn machine(section: &TableReader) -> MachineEntry {
     let install = section.section("install");
-    let machine = Machine {
+    let machine = MachineEntry {
         mac: section.text("mac", values::mac),
         serial: section.text("serial", values::serial),
-        rack: section.text("rack", values::label),
+        rack: section.text("rack", values::dns_label),
         position: section.text("position", values::position),
         address: section.text("address", values::address),
         priority: section
@@ -44,19 +46,19 @@ fn machine(section: &Section) -> Machine {
     install.finish();
 
     if !section.has("mac") && !section.has("serial") {
-        section.note_missing("mac", "mac or serial, so that the entry matches a server");
+        section.report_missing("mac", "mac or serial, so that the entry matches a server");
     }
     section.finish();
     machine
 }
 
-pub(super) fn install(section: &Section) -> Install {
+pub(super) fn install(section: &TableReader) -> InstallConfig {
     let accepted = section.flag("accept_eula");
     let wanted = "true, once you have read and accepted the licence of Proxmox VE";
     if accepted == Some(false) {
-        section.note("accept_eula", "false", wanted);
+        section.report("accept_eula", "false", wanted);
     } else if !section.has("accept_eula") {
-        section.note_missing("accept_eula", wanted);
+        section.report_missing("accept_eula", wanted);
     }
 
     // Proxmox's installer accepts only whole GiB (docs/facts.md 2).
@@ -69,44 +71,44 @@ pub(super) fn install(section: &Section) -> Install {
     ];
     let sizes = sizes.into_iter().filter_map(|(name, min_gib)| {
         section
-            .number(name, min_gib..=LARGEST_GIB)
-            .map(|gib| (name.to_owned(), narrow(Some(gib), 0)))
+            .number(name, min_gib..=MAX_DISK_GIB)
+            .map(|gib| (name.to_owned(), number_or(Some(gib), 0)))
     });
 
-    let install = Install {
+    let install = InstallConfig {
         accept_eula: accepted == Some(true),
         sizes: sizes.collect(),
-        filesystem: or(
-            section.text("filesystem", values::word(&["ext3", "ext4"])),
+        filesystem: string_or(
+            section.text("filesystem", values::one_of(&["ext3", "ext4"])),
             "ext3",
         ),
         disk: disk_filter(&section.section("disk")),
-        countdown: narrow(section.number("countdown", 0..=600), 10),
+        countdown: number_or(section.number("countdown", 0..=600), 10),
     };
     section.finish();
     install
 }
 
-fn disk_filter(section: &Section) -> DiskFilter {
+fn disk_filter(section: &TableReader) -> DiskFilter {
     let gib = |key| {
         section
-            .number(key, 1..=LARGEST_GIB)
-            .map(|gib| narrow(Some(gib), 0))
+            .number(key, 1..=MAX_DISK_GIB)
+            .map(|gib| number_or(Some(gib), 0))
     };
     let filter = DiskFilter {
-        path: section.text("path", values::disk),
-        serial: section.text("serial", values::line),
+        path: section.text("path", values::disk_path),
+        serial: section.text("serial", values::single_line),
         wwn: section.text("wwn", values::world_wide_name),
-        model: section.text("model", values::line),
+        model: section.text("model", values::single_line),
         min_gib: gib("min_gib"),
         max_gib: gib("max_gib"),
-        pick: section.text("pick", values::word(&["smallest", "largest", "first"])),
+        pick: section.text("pick", values::one_of(&["smallest", "largest", "first"])),
     };
 
     if let (Some(min), Some(max)) = (filter.min_gib, filter.max_gib)
         && min > max
     {
-        section.note(
+        section.report(
             "max_gib",
             max.to_string(),
             format!("at least min_gib, which is {min}"),
@@ -116,21 +118,21 @@ fn disk_filter(section: &Section) -> DiskFilter {
     filter
 }
 
-pub(super) fn disks(section: &Section) -> Disks {
-    let disks = Disks {
-        wipe: or(
-            section.text("wipe", values::word(&["blank", "foreign", "all"])),
+pub(super) fn disks(section: &TableReader) -> DisksConfig {
+    let disks = DisksConfig {
+        wipe: string_or(
+            section.text("wipe", values::one_of(&["blank", "foreign", "all"])),
             "blank",
         ),
         models: section
-            .texts("match", Show::Value, values::line)
+            .text_list("match", Disclosure::Value, values::single_line)
             .unwrap_or_default(),
-        inode_ratio: narrow(section.number("inode_ratio", 65536..=67_108_864), 4_194_304),
-        journal_mib: narrow(section.number("journal_mib", 4..=1024), 64),
+        inode_ratio: number_or(section.number("inode_ratio", 65536..=67_108_864), 4_194_304),
+        journal_mib: number_or(section.number("journal_mib", 4..=1024), 64),
     };
 
-    if section.length("match") == Some(0) {
-        section.note(
+    if section.list_length("match") == Some(0) {
+        section.report(
             "match",
             "an empty list",
             "at least one model, or no such key: without it all disks are data disks",
@@ -141,33 +143,41 @@ pub(super) fn disks(section: &Section) -> Disks {
 }
 
 /// Reads one storage server; `rack` is the default.
-pub(super) fn nas(section: &Section, rack: &str) -> Nas {
+pub(super) fn nas(section: &TableReader, rack: &str) -> NasConfig {
     let position = section.text("position", values::position);
-    let rack = or(section.text("rack", values::label), rack);
-    let mut name = section.text("name", values::label);
+    let rack = string_or(section.text("rack", values::dns_label), rack);
+    let mut name = section.text("name", values::dns_label);
     let mut address = section.text("address", values::address);
 
     if let Some(at @ (row, pos)) = position {
         name = name.or_else(|| Some(format!("nas-{rack}-{row}-{pos}")));
-        address = address.or_else(|| Some(Nas::address_of(at)));
+        address = address.or_else(|| Some(NasConfig::address_of(at)));
     } else if !section.has("position") {
         for key in ["name", "address"] {
             if !section.has(key) {
-                section.note_missing(key, "it, or a position that it follows from");
+                section.report_missing(key, "it, or a position that it follows from");
             }
         }
     }
 
-    let content = section.texts("content", Show::Value, values::word(Nas::CONTENT));
-    if section.length("content") == Some(0) {
-        section.note("content", "an empty list", "at least one kind of content");
+    let content = section.text_list(
+        "content",
+        Disclosure::Value,
+        values::one_of(NasConfig::CONTENT_TYPES),
+    );
+    if section.list_length("content") == Some(0) {
+        section.report("content", "an empty list", "at least one kind of content");
     }
     section.finish();
 
-    Nas {
+    NasConfig {
         name: name.unwrap_or_default(),
         address: address.unwrap_or(Ipv4Addr::UNSPECIFIED),
-        content: content
-            .unwrap_or_else(|| Nas::CONTENT.iter().map(|kind| (*kind).to_owned()).collect()),
+        content: content.unwrap_or_else(|| {
+            NasConfig::CONTENT_TYPES
+                .iter()
+                .map(|kind| (*kind).to_owned())
+                .collect()
+        }),
     }
 }

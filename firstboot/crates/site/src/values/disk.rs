@@ -1,30 +1,30 @@
 //! Validates the values that select the system disk.
 
-use super::{Judged, accept_if};
+use super::{Validated, accept_if};
 
 /// A kernel device name. Links below `/dev/disk` may name another disk in the installer than later.
-pub fn disk(text: &str) -> Judged<String> {
+pub fn disk_path(text: &str) -> Validated<String> {
     let name = text.strip_prefix("/dev/").unwrap_or_default();
     let is_valid = !name.is_empty()
         && name.chars().all(|c| c.is_ascii_alphanumeric() || c == '/')
         && !name.starts_with("disk/")
         && !name.split('/').any(str::is_empty);
-    accept_if(is_valid, text, cause(name))
+    accept_if(is_valid, text, disk_advice(name))
 }
 
 /// A disk on which Proxmox's installer can install.
-pub fn installable(text: &str) -> Judged<&str> {
+pub fn installable_disk(text: &str) -> Validated<&str> {
     let name = text.strip_prefix("/dev/").unwrap_or_default();
-    if vendor_takes(name) {
+    if installer_accepts(name) {
         Ok(text)
     } else {
-        Err(cause(name).into())
+        Err(disk_advice(name).into())
     }
 }
 
 /// Whether Proxmox's `get_partition_dev` can name this disk's partitions (docs/facts.md 3.4).
 /// `/dev/i2o` is left out, because the kernel has no driver for it.
-pub fn vendor_takes(name: &str) -> bool {
+pub fn installer_accepts(name: &str) -> bool {
     match name.split_once('/') {
         None => {
             matches!(name.as_bytes(), [b'h' | b'x' | b's' | b'e' | b'v', b'd', letter] if letter.is_ascii_lowercase())
@@ -43,10 +43,10 @@ fn is_number(text: &str) -> bool {
 }
 
 /// What is wanted instead of a name that the installer cannot use.
-fn cause(name: &str) -> &'static str {
+fn disk_advice(name: &str) -> &'static str {
     let stem = name.trim_end_matches(|c: char| c.is_ascii_digit());
     if stem.len() < name.len()
-        && (vendor_takes(stem) || stem.strip_suffix('p').is_some_and(vendor_takes))
+        && (installer_accepts(stem) || stem.strip_suffix('p').is_some_and(installer_accepts))
     {
         "a whole disk, such as /dev/sda: this is a partition, and the installer makes its own"
     } else if name.starts_with("nvme") {
@@ -57,7 +57,7 @@ fn cause(name: &str) -> &'static str {
 }
 
 /// A disk's serial number, which is compared literally and so must not be a pattern.
-pub fn whole_serial(text: &str) -> Judged<&str> {
+pub fn literal_serial(text: &str) -> Validated<&str> {
     let is_pattern = text.contains(['*', '?']);
     let wanted = "the whole serial number, as `cias facts` shows it: only model knows * and ?";
     if is_pattern {
@@ -68,7 +68,7 @@ pub fn whole_serial(text: &str) -> Judged<&str> {
 }
 
 /// A WWN as udev and `/dev/disk/by-id` write it. Firmware that has none reports zeros.
-pub fn world_wide_name(text: &str) -> Judged<String> {
+pub fn world_wide_name(text: &str) -> Validated<String> {
     let digits = text.strip_prefix("wwn-").unwrap_or(text);
     let digits = digits.strip_prefix("0x").unwrap_or(digits);
     let is_valid = (8..=32).contains(&digits.len())
@@ -101,7 +101,7 @@ mod tests {
             ("sda", "takes no other"),
             ("", "takes no other"),
         ] {
-            let found = installable(text).err().unwrap_or_default();
+            let found = installable_disk(text).err().unwrap_or_default();
             assert!(
                 found.contains(wanted) && found.is_empty() == wanted.is_empty(),
                 "{text}: {found}"

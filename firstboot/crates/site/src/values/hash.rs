@@ -1,24 +1,24 @@
 //! Validates a password hash, and explains how one got damaged between a terminal and the file.
 
-use super::{Judged, accept_if, digits};
+use super::{Validated, accept_if, parse_digits};
 
 /// The rounds that crypt(3) takes.
-const ROUNDS: std::ops::RangeInclusive<u32> = 1000..=999_999_999;
+const VALID_ROUNDS: std::ops::RangeInclusive<u32> = 1000..=999_999_999;
 
 /// From this length on, text may be the rest of a hash and not a plain password.
-const REST: usize = 20;
+const MIN_FRAGMENT_LENGTH: usize = 20;
 
 /// A password hash that wheezy verifies: SHA-256 or SHA-512 crypt (docs/facts.md 11).
-pub fn password_hash(text: &str) -> Judged<String> {
-    accept_if(is_good(text)?, text, cause(text))
+pub fn password_hash(text: &str) -> Validated<String> {
+    accept_if(is_complete_hash(text)?, text, hash_advice(text))
 }
 
-fn is_legal(c: char) -> bool {
+fn is_crypt_char(c: char) -> bool {
     c.is_ascii_alphanumeric() || "./".contains(c)
 }
 
 /// Whether `text` is a complete hash. An invalid number of rounds is an error.
-fn is_good(text: &str) -> Judged<bool> {
+fn is_complete_hash(text: &str) -> Validated<bool> {
     let parts: Vec<&str> = text.split('$').collect();
     let length = match parts.get(..2) {
         Some(["", "6"]) => 86,
@@ -32,7 +32,7 @@ fn is_good(text: &str) -> Judged<bool> {
     };
     // crypt(3) would substitute another number, so that no password could ever match the hash.
     if rounds.is_some_and(|n| {
-        !digits::<u32>(n).is_some_and(|n| ROUNDS.contains(&n)) || n.starts_with('0')
+        !parse_digits::<u32>(n).is_some_and(|n| VALID_ROUNDS.contains(&n)) || n.starts_with('0')
     }) {
         return Err(
             "a hash with 1000 to 999999999 rounds, without leading zeros: crypt(3) knows no other"
@@ -44,14 +44,14 @@ fn is_good(text: &str) -> Judged<bool> {
         return Ok(false);
     };
     let is_whole = parts.len() == 4 || rounds.is_some();
-    let is_salt = (1..=16).contains(&salt.len()) && salt.chars().all(is_legal);
-    Ok(is_whole && is_salt && hash.len() == length && hash.chars().all(is_legal))
+    let is_salt = (1..=16).contains(&salt.len()) && salt.chars().all(is_crypt_char);
+    Ok(is_whole && is_salt && hash.len() == length && hash.chars().all(is_crypt_char))
 }
 
 /// The advice for a text that is not a hash.
-fn cause(text: &str) -> &'static str {
+fn hash_advice(text: &str) -> &'static str {
     let has_prefix = |text: &str| text.starts_with("$6$") || text.starts_with("$5$");
-    let is_fragment = || text.len() >= REST && text.chars().all(is_legal);
+    let is_fragment = || text.len() >= MIN_FRAGMENT_LENGTH && text.chars().all(is_crypt_char);
     if text.contains(char::is_whitespace) && text.contains('$') {
         "the hash alone: a blank or a line end stands in this one"
     } else if text.split(':').nth(1).is_some_and(has_prefix) {
@@ -68,7 +68,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_spoiled_a_hash_is_named() {
+    fn the_defect_of_a_hash_is_named() {
         let hash = format!("$6$saltsalt${}", "a".repeat(86));
         let cut = &hash[..50];
         for (text, wanted) in [

@@ -7,7 +7,7 @@ use std::ops::RangeInclusive;
 use ipnet::Ipv4Net;
 use serde::{Serialize, Serializer};
 
-use super::{Judged, digits};
+use super::{Validated, parse_digits};
 
 /// The prefix lengths that a site may use.
 pub(crate) const PREFIX_LENGTHS: RangeInclusive<u8> = 8..=30;
@@ -22,7 +22,7 @@ pub struct Network {
 
 impl Network {
     /// The LAN of the standard address plan (docs/facts.md 12).
-    pub const LAN: Self = Self {
+    pub const DEFAULT_LAN: Self = Self {
         base: Ipv4Addr::new(10, 0, 0, 0),
         prefix: 8,
     };
@@ -55,7 +55,7 @@ impl Network {
     }
 
     /// Whether a host can have `address`: it is inside, and neither the first nor the last address.
-    pub fn holds(&self, address: Ipv4Addr) -> bool {
+    pub fn has_host_address(&self, address: Ipv4Addr) -> bool {
         self.contains(address) && address != self.base && address != self.to_ipnet().broadcast()
     }
 }
@@ -74,12 +74,12 @@ impl Serialize for Network {
 
 /// A host's address with its network, such as `192.168.56.101/24`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Interface {
+pub struct InterfaceAddress {
     pub address: Ipv4Addr,
     pub network: Network,
 }
 
-impl Serialize for Interface {
+impl Serialize for InterfaceAddress {
     fn serialize<S: Serializer>(&self, out: S) -> Result<S::Ok, S::Error> {
         out.serialize_str(&format!("{}/{}", self.address, self.network.prefix))
     }
@@ -92,19 +92,20 @@ fn is_unicast(address: Ipv4Addr) -> bool {
 
 /// Guesses the address in a text with a prefix, spaces or leading zeros.
 fn guess_address(text: &str) -> Option<Ipv4Addr> {
-    let numbers = text.split('/').next()?.trim().split('.').map(digits);
+    let numbers = text.split('/').next()?.trim().split('.').map(parse_digits);
     let numbers: Vec<u8> = numbers.collect::<Option<_>>()?;
     <[u8; 4]>::try_from(numbers).ok().map(Ipv4Addr::from)
 }
 
 /// Parses a prefix length, which may also be written as a mask.
 fn parse_prefix(text: &str) -> Option<u8> {
-    let length = digits(text).or_else(|| ipnet::ipv4_mask_to_prefix(text.parse().ok()?).ok())?;
+    let length =
+        parse_digits(text).or_else(|| ipnet::ipv4_mask_to_prefix(text.parse().ok()?).ok())?;
     PREFIX_LENGTHS.contains(&length).then_some(length)
 }
 
 /// A host's IPv4 address.
-pub fn address(text: &str) -> Judged<Ipv4Addr> {
+pub fn address(text: &str) -> Validated<Ipv4Addr> {
     let Ok(address) = text.parse() else {
         return Err(match guess_address(text) {
             Some(address) => format!("the address alone: {address}"),
@@ -119,7 +120,7 @@ pub fn address(text: &str) -> Judged<Ipv4Addr> {
 }
 
 /// An IPv4 network whose host bits are zero.
-pub fn network(text: &str) -> Judged<Network> {
+pub fn network(text: &str) -> Validated<Network> {
     let wanted = || "an IPv4 network such as 10.0.0.0/8, with a prefix from 8 to 30".to_owned();
     let (base, length) = text.split_once('/').ok_or_else(wanted)?;
     let base: Ipv4Addr = base.parse().map_err(|_| wanted())?;
@@ -138,7 +139,7 @@ pub fn network(text: &str) -> Judged<Network> {
 }
 
 /// A host's address with its prefix length.
-pub fn interface(text: &str) -> Judged<Interface> {
+pub fn interface(text: &str) -> Validated<InterfaceAddress> {
     let wanted = || "an address with its prefix, such as 192.168.56.101/24".to_owned();
     let (host, length) = text.split_once('/').ok_or_else(|| match address(text) {
         Ok(host) => format!("an address with its prefix, such as {host}/24"),
@@ -149,12 +150,12 @@ pub fn interface(text: &str) -> Judged<Interface> {
     let address = address(host)?;
 
     let network = Network::containing(address, prefix);
-    if !network.holds(address) {
+    if !network.has_host_address(address) {
         return Err(format!(
             "the address of one host with its prefix: {address} means the whole network"
         ));
     }
-    Ok(Interface { address, network })
+    Ok(InterfaceAddress { address, network })
 }
 
 #[cfg(test)]

@@ -4,9 +4,12 @@ use super::*;
 fn networks_know_their_hosts() {
     let lan = network("10.0.0.0/8").unwrap();
     assert_eq!(lan.mask(), Ipv4Addr::new(255, 0, 0, 0));
-    assert!(lan.holds(Ipv4Addr::new(10, 254, 0, 1)));
+    assert!(lan.has_host_address(Ipv4Addr::new(10, 254, 0, 1)));
     for outside in [[11, 0, 0, 1], [10, 0, 0, 0], [10, 255, 255, 255]] {
-        assert!(!lan.holds(Ipv4Addr::from(outside)), "{outside:?}");
+        assert!(
+            !lan.has_host_address(Ipv4Addr::from(outside)),
+            "{outside:?}"
+        );
     }
     assert_eq!(
         network("10.1.0.0/8").unwrap_err(),
@@ -31,7 +34,7 @@ fn a_prefix_may_be_written_as_its_mask() {
 }
 
 #[test]
-fn an_address_with_more_around_it_is_told_alone() {
+fn a_decorated_address_is_suggested_bare() {
     for text in [
         "10.0.0.1/8",
         "10.0.0.1/255.0.0.0",
@@ -155,24 +158,26 @@ fn addresses_and_domains_are_validated() {
 }
 
 #[test]
-fn values_are_judged() {
+fn values_are_validated() {
     for (holds, what) in [
         (mail("admin@example.com").is_ok(), "mail"),
         (mail("admin@localhost").is_err(), "mail without a dot"),
         (mail("a b@example.com").is_err(), "mail with a blank"),
-        (label("pve-1").is_ok(), "label"),
-        (label("-pve").is_err(), "leading hyphen"),
-        (label(&"a".repeat(64)).is_err(), "64 characters"),
+        (dns_label("pve-1").is_ok(), "label"),
+        (dns_label("-pve").is_err(), "leading hyphen"),
+        (dns_label(&"a".repeat(64)).is_err(), "64 characters"),
         (
             serial("S1").is_ok() && serial(" ").is_err(),
             "serial number",
         ),
         (
-            own_serial("S1").is_ok() && own_serial("Default string").is_err(),
+            unique_serial("S1").is_ok() && unique_serial("Default string").is_err(),
             "serial number of one server",
         ),
         (
-            line(" a").is_err() && line("a\u{202e}").is_err() && line("A b*").is_ok(),
+            single_line(" a").is_err()
+                && single_line("a\u{202e}").is_err()
+                && single_line("A b*").is_ok(),
             "line",
         ),
         (
@@ -193,14 +198,17 @@ fn values_are_judged() {
             url("https://a.example.com/x").is_ok() && url("https:///").is_err(),
             "url",
         ),
-        (disk("/dev/cciss/c0d0").is_ok(), "disk in a subdirectory"),
         (
-            disk("/dev/disk/by-id/x").is_err() && disk("sda").is_err(),
+            disk_path("/dev/cciss/c0d0").is_ok(),
+            "disk in a subdirectory",
+        ),
+        (
+            disk_path("/dev/disk/by-id/x").is_err() && disk_path("sda").is_err(),
             "disk by link, disk without /dev",
         ),
-        (range(1)("1..99") == Ok((1, 99)), "range"),
+        (octet_range(1)("1..99") == Ok((1, 99)), "range"),
         (
-            range(1)("0..9").is_err() && range(0)("9..1").is_err(),
+            octet_range(1)("0..9").is_err() && octet_range(0)("9..1").is_err(),
             "range from 0, range backwards",
         ),
         (
@@ -214,7 +222,7 @@ fn values_are_judged() {
 
 /// The installer's pattern is `.domain.tld$`, whose dots match any character (docs/facts.md 3.2).
 #[test]
-fn a_domain_is_refused_where_the_vendors_installer_would_refuse_the_node() {
+fn a_domain_is_refused_where_the_installer_would_refuse_the_node() {
     for (name, is_refused) in [
         ("domain.tld", true),
         ("pve.domain.tld", true),

@@ -1,9 +1,9 @@
 //! The name of a UPS, as the clients of NUT (Network UPS Tools) take it.
 
-use super::{Judged, digits, host, label};
+use super::{Validated, dns_label, host, parse_digits};
 
 /// Validates `NAME[@HOST[:PORT]]`. The name becomes an argument of `upsc`, so it must not look like an option.
-pub fn ups_name(text: &str) -> Judged<String> {
+pub fn ups_name(text: &str) -> Validated<String> {
     let (name, server) = text.split_once('@').unwrap_or((text, "localhost"));
     let (server, port) = server.split_once(':').unwrap_or((server, "3493"));
 
@@ -11,8 +11,8 @@ pub fn ups_name(text: &str) -> Judged<String> {
         && name
             .chars()
             .all(|c| c.is_ascii_alphanumeric() || "._-".contains(c));
-    let server_is_valid = host(server).is_ok() || label(&server.to_ascii_lowercase()).is_ok();
-    let port_is_valid = digits::<u16>(port).is_some_and(|port| port != 0);
+    let server_is_valid = host(server).is_ok() || dns_label(&server.to_ascii_lowercase()).is_ok();
+    let port_is_valid = parse_digits::<u16>(port).is_some_and(|port| port != 0);
 
     if name_is_valid && server_is_valid && port_is_valid {
         Ok(text.to_owned())

@@ -2,68 +2,71 @@
 //! I/O.
 
 use crate::cluster::enrol::keys::PublicKey;
-use crate::cluster::enrol::policy::{self, Admissions, Verdict};
-use crate::cluster::enrol::protocol::{Ask, VERSION};
-use crate::cluster::enrol::tag;
+use crate::cluster::enrol::policy::{self, EnrolmentState, PolicyVerdict};
+use crate::cluster::enrol::protocol::{JoinRequest, PROTOCOL_VERSION};
+use crate::cluster::enrol::site_tag;
 use crate::cluster::members::Members;
-use crate::cluster::size::{Room, room};
-use crate::election::ledger::{Entry, Ledger};
-use crate::site::{Site, shown_value};
+use crate::cluster::size::{ClusterCapacity, capacity_for};
+use crate::election::ledger::{Ledger, LedgerEntry};
+use crate::site::{Site, describe_value};
 
 /// What the Master knows.
-pub struct Knows<'a> {
+pub struct AdmissionContext<'a> {
     pub site: &'a Site,
     /// The Master's own version of Proxmox VE.
-    pub release: Option<&'a str>,
+    pub pve_version: Option<&'a str>,
     /// `None` if the cluster file system is not mounted.
     pub members: Option<&'a Members>,
     pub ledger: &'a Ledger,
-    pub admissions: &'a Admissions,
+    pub admissions: &'a EnrolmentState,
     /// When the node asked, in Unix time.
-    pub asked: u64,
+    pub requested_at: u64,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Refusal {
+pub struct AdmissionRefusal {
     /// A keyword for the reason, used in the log and to deduplicate mails.
     pub kind: &'static str,
     pub reason: String,
     /// Asking again is useless.
     pub is_final: bool,
     /// The request is to be stored for an administrator's approval.
-    pub pends: bool,
+    pub needs_approval: bool,
 }
 
-impl Refusal {
-    pub fn for_now(kind: &'static str, reason: impl Into<String>) -> Self {
+impl AdmissionRefusal {
+    pub fn temporary(kind: &'static str, reason: impl Into<String>) -> Self {
         Self {
             kind,
             reason: reason.into(),
             is_final: false,
-            pends: false,
+            needs_approval: false,
         }
     }
 
-    fn for_good(kind: &'static str, reason: impl Into<String>) -> Self {
+    fn permanent(kind: &'static str, reason: impl Into<String>) -> Self {
         Self {
             is_final: true,
-            ..Self::for_now(kind, reason)
+            ..Self::temporary(kind, reason)
         }
     }
 }
 
-const ANEW: &str = "install the node anew, with cias.reinstall on the kernel line of its install media: it then asks for a new identity";
+const REINSTALL_REMEDY: &str = "install the node anew, with cias.reinstall on the kernel line of its install media: it then asks for a new identity";
 
 /// Returns the server's entry in the ledger and its key if it may join, else the refusal.
-pub fn judge(request: &Ask, context: &Knows) -> Result<(Entry, PublicKey), Refusal> {
-    origin(request, context)?;
-    let entry = place(request, context.ledger)?;
-    let name = &entry.place.name;
+pub fn decide_admission(
+    request: &JoinRequest,
+    context: &AdmissionContext,
+) -> Result<(LedgerEntry, PublicKey), AdmissionRefusal> {
+    check_compatibility(request, context)?;
+    let entry = check_identity(request, context.ledger)?;
+    let name = &entry.identity.name;
     if context
         .members
         .is_some_and(|members| members.is_online(name))
     {
-        return Err(Refusal::for_now(
+        return Err(AdmissionRefusal::temporary(
             "online",
             format!(
                 "the cluster sees {name} online already, and a machine in it has nothing to ask for: if this is another machine with the same \
@@ -72,32 +75,36 @@ pub fn judge(request: &Ask, context: &Knows) -> Result<(Entry, PublicKey), Refus
         ));
     }
 
-    let verdict = policy::judge(
+    let verdict = policy::apply_policy(
         context.site,
         context.admissions,
         request.machine,
-        &request.who,
+        &request.hardware,
         name,
-        context.asked,
+        context.requested_at,
     )
-    .map_err(|error| Refusal::for_now("site", format!("{error:#}")))?;
+    .map_err(|error| AdmissionRefusal::temporary("site", format!("{error:#}")))?;
     match verdict {
-        Verdict::Passes => {}
-        Verdict::Refused(kind, reason) => return Err(Refusal::for_now(kind, reason)),
-        Verdict::Pends(reason) => {
-            return Err(Refusal {
-                pends: true,
-                ..Refusal::for_now("pending", reason)
+        PolicyVerdict::Passes => {}
+        PolicyVerdict::Refused(kind, reason) => {
+            return Err(AdmissionRefusal::temporary(kind, reason));
+        }
+        PolicyVerdict::Pends(reason) => {
+            return Err(AdmissionRefusal {
+                needs_approval: true,
+                ..AdmissionRefusal::temporary("pending", reason)
             });
         }
     }
 
-    if let Some(Room::None(reason)) = context.members.map(|members| room(members, name)) {
-        return Err(Refusal::for_now("full", reason));
+    if let Some(ClusterCapacity::Full(reason)) =
+        context.members.map(|members| capacity_for(members, name))
+    {
+        return Err(AdmissionRefusal::temporary("full", reason));
     }
 
-    let key = PublicKey::read(&request.key).map_err(|found| {
-        Refusal::for_now(
+    let key = PublicKey::parse(&request.key).map_err(|found| {
+        AdmissionRefusal::temporary(
             "key",
             format!(
                 "found {found} as the public key of the node's root, wanted one line with an ssh-rsa key of 2048 bits or more, or an \
@@ -110,42 +117,45 @@ pub fn judge(request: &Ask, context: &Knows) -> Result<(Entry, PublicKey), Refus
 
 /// Checks the versions of the protocol and of Proxmox VE, the site, and that the Master's cluster
 /// has quorum.
-fn origin(request: &Ask, context: &Knows) -> Result<(), Refusal> {
-    if request.version != VERSION {
-        return Err(Refusal::for_now(
+fn check_compatibility(
+    request: &JoinRequest,
+    context: &AdmissionContext,
+) -> Result<(), AdmissionRefusal> {
+    if request.version != PROTOCOL_VERSION {
+        return Err(AdmissionRefusal::temporary(
             "version",
             format!(
-                "the node speaks version {} of the enrolment, wanted {VERSION}: use the same version of cias-firstboot on both",
+                "the node speaks version {} of the enrolment, wanted {PROTOCOL_VERSION}: use the same version of cias-firstboot on both",
                 request.version
             ),
         ));
     }
 
-    let own_tag = tag(&context.site.secrets.key).map_err(|error| {
-        Refusal::for_now(
+    let own_tag = site_tag(&context.site.secrets.key).map_err(|error| {
+        AdmissionRefusal::temporary(
             "site",
             format!("the Master cannot tell its own site: {error:#}"),
         )
     })?;
-    if request.site != own_tag {
-        return Err(Refusal::for_good(
+    if request.site_tag != own_tag {
+        return Err(AdmissionRefusal::permanent(
             "site",
             format!(
                 "the node is of another site, though it has this one's join key: found the tag {}, wanted {}: install it from this site's image",
-                shown_value(&request.site.chars().take(8).collect::<String>()),
-                shown_value(&own_tag.chars().take(8).collect::<String>())
+                describe_value(&request.site_tag.chars().take(8).collect::<String>()),
+                describe_value(&own_tag.chars().take(8).collect::<String>())
             ),
         ));
     }
 
-    if context.release != Some(&*request.release) {
-        return Err(Refusal::for_now(
+    if context.pve_version != Some(&*request.pve_version) {
+        return Err(AdmissionRefusal::temporary(
             "release",
             format!(
                 "the node has Proxmox VE {}, wanted {} as on the Master: bring both to the same version, the older one first",
-                shown_value(&request.release),
+                describe_value(&request.pve_version),
                 context
-                    .release
+                    .pve_version
                     .unwrap_or("any, and the Master has none installed")
             ),
         ));
@@ -156,7 +166,7 @@ fn origin(request: &Ask, context: &Knows) -> Result<(), Refusal> {
         .members
         .is_some_and(|members| members.is_quorate_in(cluster))
     {
-        return Err(Refusal::for_now(
+        return Err(AdmissionRefusal::temporary(
             "quorum",
             format!(
                 "the Master is no online member of the cluster {cluster} with quorum, so nobody can be let in: power on more of its nodes; \
@@ -168,59 +178,59 @@ fn origin(request: &Ask, context: &Knows) -> Result<(), Refusal> {
 }
 
 /// Checks that the ledger gives the server the identity that it claims.
-fn place(request: &Ask, ledger: &Ledger) -> Result<Entry, Refusal> {
+fn check_identity(request: &JoinRequest, ledger: &Ledger) -> Result<LedgerEntry, AdmissionRefusal> {
     let address = request.address;
-    let name = shown_value(&request.name);
+    let name = describe_value(&request.name);
     let entry_at_address = ledger
         .entries()
-        .find(|entry| entry.place.address == address);
+        .find(|entry| entry.identity.address == address);
     if entry_at_address
         .is_some_and(|entry| entry.machine == request.machine && ledger.is_retired(address))
     {
-        return Err(Refusal::for_good(
+        return Err(AdmissionRefusal::permanent(
             "retired",
             format!(
-                "the identity {name} with {address} was retired when its node was removed, and is given to nobody again: {ANEW}"
+                "the identity {name} with {address} was retired when its node was removed, and is given to nobody again: {REINSTALL_REMEDY}"
             ),
         ));
     }
 
-    let Some(entry) = ledger.of(request.machine) else {
+    let Some(entry) = ledger.entry_of(request.machine) else {
         let owner = entry_at_address.map_or("nobody's".to_owned(), |entry| {
             format!("machine {}'s", entry.machine)
         });
-        return Err(Refusal::for_now(
+        return Err(AdmissionRefusal::temporary(
             if entry_at_address.is_some() {
                 "taken"
             } else {
                 "unknown"
             },
             format!(
-                "the ledger has no entry for machine {}, which says that it is {name} with {address}; that address is {owner}: {ANEW}",
+                "the ledger has no entry for machine {}, which says that it is {name} with {address}; that address is {owner}: {REINSTALL_REMEDY}",
                 request.machine
             ),
         ));
     };
 
-    if entry.place.address != address || entry.place.name != request.name {
-        return Err(Refusal::for_now(
+    if entry.identity.address != address || entry.identity.name != request.name {
+        return Err(AdmissionRefusal::temporary(
             "taken",
             format!(
-                "the machine says that it is {name} with {address}, and the ledger has it as {:?} with {}: {ANEW}",
-                entry.place.name, entry.place.address
+                "the machine says that it is {name} with {address}, and the ledger has it as {:?} with {}: {REINSTALL_REMEDY}",
+                entry.identity.name, entry.identity.address
             ),
         ));
     }
 
-    if let Some(other) = ledger.namesake(&entry.place) {
-        return Err(Refusal::for_now(
+    if let Some(other) = ledger.namesake(&entry.identity) {
+        return Err(AdmissionRefusal::temporary(
             "taken",
             format!(
                 "the ledger has the name {name} twice, for this machine with {address} and as {} of machine {} with {}, and a cluster \
                  knows its nodes by name: nobody joins under it until a person has removed one of the two lines below /etc/pve/priv/cias/ledger",
                 other.state.name(),
                 other.machine,
-                other.place.address
+                other.identity.address
             ),
         ));
     }

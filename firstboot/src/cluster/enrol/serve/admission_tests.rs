@@ -1,10 +1,10 @@
 //! Every refusal, in the order of the checks.
 
 use super::*;
-use crate::cluster::enrol::policy::{Application, Standing};
-use crate::cluster::members::Node;
+use crate::cluster::enrol::policy::{Approval, JoinApplication};
+use crate::cluster::members::MemberNode;
 use crate::election::MachineId;
-use crate::election::ledger::State;
+use crate::election::ledger::LedgerState;
 use crate::site::HardwareId;
 use crate::site::testing::example_site;
 
@@ -19,7 +19,7 @@ fn members(cluster: &str, quorate: u8, newcomer: u8) -> Members {
 }
 
 /// The site, and a ledger with entries for our server and another one.
-fn known() -> (Site, Ledger) {
+fn site_and_ledger() -> (Site, Ledger) {
     let site = example_site();
     let mut ledger = Ledger::default();
     for (id, mac) in [
@@ -27,7 +27,7 @@ fn known() -> (Site, Ledger) {
         (MachineId([8; 16]), "52:54:00:00:00:02"),
     ] {
         ledger
-            .grant(
+            .assign(
                 id,
                 &HardwareId {
                     macs: vec![mac.into()],
@@ -40,22 +40,22 @@ fn known() -> (Site, Ledger) {
     (site, ledger)
 }
 
-fn ask(site: &Site) -> Ask {
+fn valid_request(site: &Site) -> JoinRequest {
     let blob = [
         &b"\0\0\0\x07ssh-rsa\0\0\0\x03\x01\0\x01\0\0\x01\0"[..],
         &[0x81; 256],
     ]
     .concat();
     let key = base64::Engine::encode(&base64::engine::general_purpose::STANDARD, blob);
-    Ask {
-        version: VERSION,
-        site: tag(&site.secrets.key).unwrap(),
+    JoinRequest {
+        version: PROTOCOL_VERSION,
+        site_tag: site_tag(&site.secrets.key).unwrap(),
         machine: ID,
-        who: HardwareId {
+        hardware: HardwareId {
             macs: vec!["52:54:00:00:00:01".into()],
             serial: None,
         },
-        release: "3.2-4".into(),
+        pve_version: "3.2-4".into(),
         address: [10, 254, 1, 1].into(),
         name: "pve-rack-a-1-1".into(),
         key: format!("ssh-rsa {key} root@proxmox"),
@@ -64,12 +64,12 @@ fn ask(site: &Site) -> Ask {
 
 /// What is different in one case.
 struct Case {
-    ask: Ask,
+    request: JoinRequest,
     site: Site,
     ledger: Ledger,
     release: Option<&'static str>,
     members: Option<Members>,
-    admissions: Admissions,
+    admissions: EnrolmentState,
 }
 
 type Change = fn(&mut Case);
@@ -78,9 +78,11 @@ type Change = fn(&mut Case);
 /// it.
 const REFUSALS: [(&str, bool, Change); 20] = [
     ("", false, |_| ()),
-    ("version", false, |case| case.ask.version += 1),
-    ("site", true, |case| case.ask.site = "00".repeat(32)),
-    ("release", false, |case| case.ask.release = "3.3-1".into()),
+    ("version", false, |case| case.request.version += 1),
+    ("site", true, |case| case.request.site_tag = "00".repeat(32)),
+    ("release", false, |case| {
+        case.request.pve_version = "3.3-1".into()
+    }),
     ("release", false, |case| case.release = None),
     ("quorum", false, |case| case.members = None),
     ("quorum", false, |case| {
@@ -90,26 +92,32 @@ const REFUSALS: [(&str, bool, Change); 20] = [
         case.members = Some(members("OTHER", 1, 0));
     }),
     ("unknown", false, |case| case.ledger = Ledger::default()),
-    ("taken", false, |case| case.ask.machine = MachineId([9; 16])),
     ("taken", false, |case| {
-        case.ask.address = [10, 254, 1, 2].into();
+        case.request.machine = MachineId([9; 16])
     }),
     ("taken", false, |case| {
-        case.ask.name = "pve-rack-a-1-2".into();
+        case.request.address = [10, 254, 1, 2].into();
+    }),
+    ("taken", false, |case| {
+        case.request.name = "pve-rack-a-1-2".into();
     }),
     ("taken", false, |case| {
         let id = "09".repeat(16);
         let line = format!(
             r#"{{"machine":"{id}","state":"member","address":"10.254.9.9","name":"pve-rack-a-1-1","fqdn":"x"}}"#
         );
-        case.ledger.read("9", &line).unwrap();
+        case.ledger.load_file("9", &line).unwrap();
     }),
     ("retired", true, |case| {
-        case.ledger.set(case.ask.address, State::Retired);
+        case.ledger
+            .set_state(case.request.address, LedgerState::Retired);
     }),
     ("retired", true, |case| {
-        case.ledger.set(case.ask.address, State::Retired);
-        case.ledger.grant(ID, &case.ask.who, &case.site).unwrap();
+        case.ledger
+            .set_state(case.request.address, LedgerState::Retired);
+        case.ledger
+            .assign(ID, &case.request.hardware, &case.site)
+            .unwrap();
     }),
     ("online", false, |case| {
         case.members = Some(members("DLLL-CIAS", 1, 1));
@@ -119,57 +127,57 @@ const REFUSALS: [(&str, bool, Change); 20] = [
     }),
     ("denied", false, |case| {
         let who = HardwareId::default();
-        let address = case.ask.address;
-        let name = case.ask.name.clone();
-        let denied = Application {
+        let address = case.request.address;
+        let name = case.request.name.clone();
+        let denied = JoinApplication {
             machine: ID,
-            standing: Standing::Denied,
+            approval: Approval::Denied,
             name,
             address,
-            who,
+            hardware: who,
             since: 0,
         };
         case.admissions.applications.insert(ID, denied);
     }),
     ("full", false, |case| {
         let nodes = &mut case.members.as_mut().unwrap().nodes;
-        nodes.extend((1..=127).map(|number| (format!("n{number}"), Node::default())));
+        nodes.extend((1..=127).map(|number| (format!("n{number}"), MemberNode::default())));
     }),
     ("key", false, |case| {
-        case.ask.key = format!("command=\"sh\" {}", case.ask.key);
+        case.request.key = format!("command=\"sh\" {}", case.request.key);
     }),
 ];
 
 #[test]
-fn each_reason_has_its_word_and_only_what_never_changes_is_final() {
+fn each_refusal_has_its_keyword_and_only_permanent_ones_are_final() {
     for (kind, is_final, change) in REFUSALS {
-        let (site, ledger) = known();
+        let (site, ledger) = site_and_ledger();
         let mut case = Case {
-            ask: ask(&site),
+            request: valid_request(&site),
             site,
             ledger,
             release: Some("3.2-4"),
             members: Some(members("DLLL-CIAS", 1, 0)),
-            admissions: Admissions::default(),
+            admissions: EnrolmentState::default(),
         };
         change(&mut case);
         let Case {
-            ask,
+            request: ask,
             site,
             ledger,
             release,
             members,
             admissions,
         } = &case;
-        let context = Knows {
+        let context = AdmissionContext {
             site,
-            release: *release,
+            pve_version: *release,
             members: members.as_ref(),
             ledger,
             admissions,
-            asked: 1_400_000_000,
+            requested_at: 1_400_000_000,
         };
-        match judge(ask, &context) {
+        match decide_admission(ask, &context) {
             Ok((entry, _)) => assert_eq!((kind, entry.machine), ("", ID)),
             Err(refusal) => {
                 assert_eq!(
@@ -179,7 +187,7 @@ fn each_reason_has_its_word_and_only_what_never_changes_is_final() {
                     refusal.reason
                 );
                 assert!(
-                    !refusal.pends && refusal.reason.len() > 60,
+                    !refusal.needs_approval && refusal.reason.len() > 60,
                     "{}",
                     refusal.reason
                 );
@@ -194,21 +202,21 @@ fn each_reason_has_its_word_and_only_what_never_changes_is_final() {
 }
 
 #[test]
-fn what_is_not_approved_yet_is_kept_and_what_is_wrong_otherwise_is_not() {
-    let (mut site, ledger) = known();
+fn only_an_otherwise_valid_request_is_stored_for_approval() {
+    let (mut site, ledger) = site_and_ledger();
     site.enrol.mode = "approve".into();
     let members = members("DLLL-CIAS", 1, 0);
-    let admissions = Admissions::default();
-    let context = Knows {
+    let admissions = EnrolmentState::default();
+    let context = AdmissionContext {
         site: &site,
-        release: Some("3.2-4"),
+        pve_version: Some("3.2-4"),
         members: Some(&members),
         ledger: &ledger,
         admissions: &admissions,
-        asked: 0,
+        requested_at: 0,
     };
-    let refusal = judge(&ask(&site), &context).unwrap_err();
-    assert!(refusal.pends && !refusal.is_final);
+    let refusal = decide_admission(&valid_request(&site), &context).unwrap_err();
+    assert!(refusal.needs_approval && !refusal.is_final);
     assert!(
         refusal
             .reason
@@ -216,9 +224,13 @@ fn what_is_not_approved_yet_is_kept_and_what_is_wrong_otherwise_is_not() {
         "{}",
         refusal.reason
     );
-    let other = Ask {
-        release: "3.1".into(),
-        ..ask(&site)
+    let other = JoinRequest {
+        pve_version: "3.1".into(),
+        ..valid_request(&site)
     };
-    assert!(!judge(&other, &context).unwrap_err().pends);
+    assert!(
+        !decide_admission(&other, &context)
+            .unwrap_err()
+            .needs_approval
+    );
 }

@@ -8,68 +8,68 @@ use anyhow::{Context, Result};
 use cias_platform::cluster::pvecm;
 use cias_platform::programs;
 
-use super::refuse::about;
-use super::talk::{Heard, Talk};
-use super::{LIMIT, Session};
+use super::refuse::describe_server;
+use super::talk::{NodeConnection, Received};
+use super::{JOIN_TIMEOUT, MasterSession};
 use crate::cluster::enrol::keys::{self, PublicKey};
-use crate::cluster::enrol::protocol::{Ask, FromMaster, FromNode, Welcome};
+use crate::cluster::enrol::protocol::{JoinRequest, JoinWelcome, MasterMessage, NodeMessage};
 use crate::cluster::enrol::{returning, store};
 use crate::cluster::members::{self, Members};
-use crate::cluster::probe::Responder;
-use crate::cluster::size::{Room, room};
+use crate::cluster::probe::ProbeResponder;
+use crate::cluster::size::{ClusterCapacity, capacity_for};
 use crate::cluster::{conf, disk, ledger_store, lone};
-use crate::election::ledger::{Entry, State};
+use crate::election::ledger::{LedgerEntry, LedgerState};
 use crate::host::files;
-use crate::host::outcome::Class;
+use crate::host::outcome::ErrorClass;
 use crate::host::wait::Wait;
 use crate::notify::Event;
 
 /// How long the cluster may take to show a node that says it has joined.
-const SEEN: Duration = Duration::from_mins(1);
+const MEMBER_VISIBLE_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// How long the cluster may still show a dead node: cman waits some 10 s for the token first.
-const FADES: Duration = Duration::from_secs(30);
+const DEAD_NODE_TIMEOUT: Duration = Duration::from_secs(30);
 
-const LOOK: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// How long a command of the cluster may take.
 const PVECM_TIMEOUT: Duration = Duration::from_mins(1);
 
-enum End {
+enum JoinOutcome {
     /// The node says that it has joined.
     Joined,
     /// The node says that it has failed, or sent an unexpected message.
     Failed(String),
     /// The connection ended or the time ran out before the node reported a result.
-    Gone(&'static str),
+    Disconnected(&'static str),
 }
 
-impl Session<'_> {
+impl MasterSession<'_> {
     /// Admits the node, and rolls everything back unless the cluster sees it in the end. The caller
     /// holds the join lock.
-    pub(super) fn join(
+    pub(super) fn run_join(
         &self,
-        request: &Ask,
-        entry: &Entry,
+        request: &JoinRequest,
+        entry: &LedgerEntry,
         key: &PublicKey,
-        connection: &mut Talk<impl Write>,
+        connection: &mut NodeConnection<impl Write>,
     ) {
-        let name = &entry.place.name;
+        let name = &entry.identity.name;
         // If the Master lost power during an earlier session of this node, `pvecm add` would fail
         // on the leftovers.
         let ready = self
-            .take_back(entry, key)
-            .and_then(|()| self.welcome(entry, key));
+            .roll_back(entry, key)
+            .and_then(|()| self.prepare_welcome(entry, key));
         let welcome = match ready {
             Ok(welcome) => welcome,
             Err(error) => {
                 let reason = format!("the Master is not ready to let {name} in: {error:#}");
-                return self.fail(request, entry, key, &reason, connection);
+                return self.abort_join(request, entry, key, &reason, connection);
             }
         };
 
         // Answers the node's multicast probe until the session ends.
-        let responder = Responder::start(
+        let responder = ProbeResponder::start(
             &self.site.secrets.key,
             &self.site.site.cluster_name,
             welcome.address,
@@ -79,94 +79,96 @@ impl Session<'_> {
         }
 
         log::debug!("enrol: {name} is let in");
-        let is_connected = connection.tell(&FromMaster::Welcome(welcome));
+        let is_connected = connection.send(&MasterMessage::Welcome(welcome));
         let outcome = if is_connected {
-            self.await_end(connection)
+            self.wait_for_outcome(connection)
         } else {
-            End::Gone("its connection ended")
+            JoinOutcome::Disconnected("its connection ended")
         };
 
         match self.conclude(entry, outcome, connection) {
-            Ok(()) => self.tell_joined(request, name),
-            Err(reason) => self.fail(request, entry, key, &reason, connection),
+            Ok(()) => self.report_joined(request, name),
+            Err(reason) => self.abort_join(request, entry, key, &reason, connection),
         }
     }
 
     /// Records the node as a member if it has joined. Otherwise returns the reason why it has not.
     fn conclude(
         &self,
-        entry: &Entry,
-        outcome: End,
-        connection: &mut Talk<impl Write>,
+        entry: &LedgerEntry,
+        outcome: JoinOutcome,
+        connection: &mut NodeConnection<impl Write>,
     ) -> Result<(), String> {
-        let name = &entry.place.name;
+        let name = &entry.identity.name;
         match outcome {
-            End::Joined => {
-                self.confirm(entry).map_err(|error| format!("{error:#}"))?;
+            JoinOutcome::Joined => {
+                self.confirm_membership(entry)
+                    .map_err(|error| format!("{error:#}"))?;
                 // The node is a member even if it does not get this message.
-                connection.tell(&FromMaster::Confirmed);
+                connection.send(&MasterMessage::Confirmed);
                 Ok(())
             }
-            End::Failed(why) => Err(format!("the join of {name} failed: {why}")),
-            End::Gone(why) => {
+            JoinOutcome::Failed(why) => Err(format!("the join of {name} failed: {why}")),
+            JoinOutcome::Disconnected(why) => {
                 // The node may have joined, and lost its connection before it could say so.
                 if !self.stays_online(name) {
                     return Err(format!(
                         "the join of {name} came to nothing: {why} before {name} had joined"
                     ));
                 }
-                self.confirm(entry).map_err(|error| format!("{error:#}"))?;
+                self.confirm_membership(entry)
+                    .map_err(|error| format!("{error:#}"))?;
                 log::debug!("enrol: {why} before {name} said so, and the cluster sees it");
                 Ok(())
             }
         }
     }
 
-    fn tell_joined(&self, request: &Ask, name: &str) {
+    fn report_joined(&self, request: &JoinRequest, name: &str) {
         log::debug!("enrol: {name} has joined");
-        if let Err(error) = returning::forget(&self.system.root, request.machine, &request.key) {
+        if let Err(error) = returning::revoke(&self.system.root, request.machine, &request.key) {
             log::debug!("enrol: warning: {error:#}");
         }
 
         // If `.members` cannot be read, the mail only lacks the warning.
         let members = Members::read(&self.system.root).ok().flatten();
-        let warning = members.and_then(|members| warning(&members, name));
+        let warning = members.and_then(|members| size_warning(&members, name));
         if let Some(warning) = &warning {
             log::debug!("enrol: warning: {warning}");
         }
 
-        let mut about = about(request);
+        let mut about = describe_server(request);
         about.extend(warning.map(|text| format!("Warning: {text}")));
-        self.tell(Event::joined(self.site, name, &about));
+        self.notify(Event::joined(self.site, name, &about));
     }
 
     /// Authorizes the key, and gathers what the node needs for `pvecm add`.
-    fn welcome(&self, entry: &Entry, key: &PublicKey) -> Result<Welcome> {
+    fn prepare_welcome(&self, entry: &LedgerEntry, key: &PublicKey) -> Result<JoinWelcome> {
         let root = &self.system.root;
         let members =
             Members::read(root)?.context("the cluster's file system is not mounted at /etc/pve")?;
-        let address = members.nodes.get(&members.name).and_then(|node| node.ip).with_context(|| {
+        let address = members.nodes.get(&members.own_name).and_then(|node| node.ip).with_context(|| {
             format!("{} does not tell this Master's own address: `service pve-cluster restart` makes it look anew", members::FILE)
         })?;
 
         let host_keys: Vec<String> = root
-            .names("/etc/ssh")
+            .list_dir("/etc/ssh")
             .into_iter()
             .filter(|file| file.starts_with("ssh_host_") && file.ends_with("_key.pub"))
-            .filter_map(|file| root.attribute(&format!("/etc/ssh/{file}")))
-            .filter_map(|line| PublicKey::read(&line).ok())
-            .map(|key| key.bare())
+            .filter_map(|file| root.read_trimmed(&format!("/etc/ssh/{file}")))
+            .filter_map(|line| PublicKey::parse(&line).ok())
+            .map(|key| key.without_comment())
             .collect();
         anyhow::ensure!(
             !host_keys.is_empty(),
             "found no public host key of ssh in /etc/ssh (ssh_host_*_key.pub), wanted RSA or ECDSA: `dpkg-reconfigure openssh-server` makes them"
         );
 
-        self.accept(entry, key)?;
+        self.authorize_key(entry, key)?;
         let cluster = self.site.site.cluster_name.clone();
-        let warning = warning(&members, &entry.place.name);
-        Ok(Welcome {
-            master: members.name,
+        let warning = size_warning(&members, &entry.identity.name);
+        Ok(JoinWelcome {
+            master: members.own_name,
             address,
             host_keys,
             cluster,
@@ -176,54 +178,57 @@ impl Session<'_> {
 
     /// Is this the key with which the server was admitted before? `authorized_keys` alone does not
     /// tell: `pvecm add` runs `ssh-copy-id`, which adds the key under another comment.
-    fn is_own(&self, entry: &Entry, key: &PublicKey) -> Result<bool> {
-        Ok(store::key_of(&self.system.root, entry.machine)?.is_some_and(|own| own == key.bare()))
+    fn is_servers_own_key(&self, entry: &LedgerEntry, key: &PublicKey) -> Result<bool> {
+        Ok(store::admitted_key(&self.system.root, entry.machine)?
+            .is_some_and(|own| own == key.without_comment()))
     }
 
     /// Adds the key to `authorized_keys`. Somebody with the join key could send another machine's
     /// public key, and have it removed by a join that fails. So a key that is already there must be
     /// the server's own.
-    fn accept(&self, entry: &Entry, key: &PublicKey) -> Result<()> {
-        let name = &entry.place.name;
-        let is_own_key = self.is_own(entry, key)?;
-        self.edit_keys(|text| {
-if !is_own_key && let Some(line) = key.taken_in(text, name) {
+    fn authorize_key(&self, entry: &LedgerEntry, key: &PublicKey) -> Result<()> {
+        let name = &entry.identity.name;
+        let is_own_key = self.is_servers_own_key(entry, key)?;
+        self.edit_authorized_keys(|text| {
+if !is_own_key && let Some(line) = key.conflicting_line(text, name) {
                 let comment = line.split_ascii_whitespace().next_back().unwrap_or_default();
-                return Err(Class::Refused.error(format!(
+                return Err(ErrorClass::Refused.error(format!(
                     "its public key stands in {} already, with the comment {}: a node makes a key of its own; remove /root/.ssh/id_rsa and \
                      id_rsa.pub on the node, or the line on the Master if it is left over",
-                    keys::FILE,
-                    crate::site::shown_value(comment)
+                    keys::CLUSTER_AUTHORIZED_KEYS,
+                    crate::site::describe_value(comment)
                 )));
             }
             // Stored before the file is written: after a power cut in between, the key still counts
             // as the machine's own.
-            store::set_key(&self.system.root, entry.machine, &key.bare())?;
+            store::save_admitted_key(&self.system.root, entry.machine, &key.without_comment())?;
             Ok(key.added_to(text, name))
         })
     }
 
-    fn edit_keys(&self, edit: impl FnOnce(&str) -> Result<String>) -> Result<()> {
-        let path = self.system.root.path(keys::FILE);
-        let text = files::edited(&path)?.unwrap_or_default();
+    fn edit_authorized_keys(&self, edit: impl FnOnce(&str) -> Result<String>) -> Result<()> {
+        let path = self.system.root.path(keys::CLUSTER_AUTHORIZED_KEYS);
+        let text = files::read_editable(&path)?.unwrap_or_default();
         let new = edit(&text)?;
         if new != text {
-            cias_platform::pmxcfs::write_shared(&path, files::encoded(&new))?;
+            cias_platform::pmxcfs::write_shared(&path, files::encode_lossless(&new))?;
         }
         // A key that was taken out must not open anything after a power cut.
-        disk::sync(&self.system.root)
+        disk::sync_pmxcfs(&self.system.root)
     }
 
-    fn await_end(&self, connection: &Talk<impl Write>) -> End {
-        match connection.hear(self.wait(LIMIT)) {
-            Heard::Line(FromNode::Joined) => End::Joined,
-            Heard::Line(FromNode::Failed(why)) => End::Failed(crate::site::shown_value(&why)),
-            Heard::Line(FromNode::Ask(_)) => {
-                End::Failed("the node asked again in the same session".to_owned())
+    fn wait_for_outcome(&self, connection: &NodeConnection<impl Write>) -> JoinOutcome {
+        match connection.receive(self.scaled(JOIN_TIMEOUT)) {
+            Received::Message(NodeMessage::Joined) => JoinOutcome::Joined,
+            Received::Message(NodeMessage::Failed(why)) => {
+                JoinOutcome::Failed(crate::site::describe_value(&why))
             }
-            Heard::Strange(error) => End::Failed(format!("{error:#}")),
-            Heard::End => End::Gone("its connection ended"),
-            Heard::Nothing => End::Gone("12 minutes went by"),
+            Received::Message(NodeMessage::Request(_)) => {
+                JoinOutcome::Failed("the node asked again in the same session".to_owned())
+            }
+            Received::Invalid(error) => JoinOutcome::Failed(format!("{error:#}")),
+            Received::Closed => JoinOutcome::Disconnected("its connection ended"),
+            Received::TimedOut => JoinOutcome::Disconnected("12 minutes went by"),
         }
     }
 
@@ -236,62 +241,62 @@ if !is_own_key && let Some(line) = key.taken_in(text, name) {
     }
 
     /// Waits until `condition` holds, but no longer than `limit`. Returns whether it holds.
-    fn until(&self, limit: Duration, mut condition: impl FnMut() -> bool) -> bool {
+    fn wait_until(&self, limit: Duration, mut condition: impl FnMut() -> bool) -> bool {
         // A runner of its own cannot be interrupted, so the wait cannot fail: a join must be
         // confirmed or rolled back even if this process is asked to stop.
         let runner = programs::quiet_runner();
-        let wait = Wait::new(&runner, self.wait(limit)).every(LOOK);
+        let wait = Wait::new(&runner, self.scaled(limit)).every(POLL_INTERVAL);
         wait.until(|| Ok(condition())).unwrap_or(false)
     }
 
     /// Is the node still online after the time in which a dead one would disappear?
     fn stays_online(&self, name: &str) -> bool {
-        !self.until(FADES, || !self.is_online(name))
+        !self.wait_until(DEAD_NODE_TIMEOUT, || !self.is_online(name))
     }
 
     /// Waits until the cluster sees the node, and marks it as a member in the ledger. The write is
     /// retried, since quorum may be lost for a moment while a node joins.
-    fn confirm(&self, entry: &Entry) -> Result<()> {
-        let name = &entry.place.name;
-        let seen = self.until(SEEN, || self.is_online(name));
+    fn confirm_membership(&self, entry: &LedgerEntry) -> Result<()> {
+        let name = &entry.identity.name;
+        let seen = self.wait_until(MEMBER_VISIBLE_TIMEOUT, || self.is_online(name));
         if !seen {
-            return Err(Class::Failed.error(format!(
+            return Err(ErrorClass::Failed.error(format!(
                 "{name} says that it has joined, and the cluster does not see it: found no node {name} that is online in {} within {} s",
                 members::FILE,
-                SEEN.as_secs()
+                MEMBER_VISIBLE_TIMEOUT.as_secs()
             )));
         }
 
         let mut recorded = Ok(());
-        self.until(SEEN, || {
-            recorded = self.enter(entry);
+        self.wait_until(MEMBER_VISIBLE_TIMEOUT, || {
+            recorded = self.mark_as_member(entry);
             recorded.is_ok()
         });
         recorded.with_context(|| format!("entering {name} as a member into the ledger"))
     }
 
-    fn enter(&self, entry: &Entry) -> Result<()> {
-        ledger_store::change(&self.system.root, |ledger| {
-            ledger.set(entry.place.address, State::Member);
+    fn mark_as_member(&self, entry: &LedgerEntry) -> Result<()> {
+        ledger_store::update(&self.system.root, |ledger| {
+            ledger.set_state(entry.identity.address, LedgerState::Member);
             Ok(())
         })
     }
 
     /// Rolls the join back, and reports the failure to the log, the node and the administrator.
-    fn fail(
+    fn abort_join(
         &self,
-        request: &Ask,
-        entry: &Entry,
+        request: &JoinRequest,
+        entry: &LedgerEntry,
         key: &PublicKey,
         reason: &str,
-        connection: &mut Talk<impl Write>,
+        connection: &mut NodeConnection<impl Write>,
     ) {
-        let name = &entry.place.name;
+        let name = &entry.identity.name;
         log::debug!("enrol: {reason}");
         // A dead node is still shown for a while. The node hears of the failure only after the
         // clean-up, so that it does not ask again before.
-        self.until(FADES, || !self.is_online(name));
-        let reason = match self.take_back(entry, key) {
+        self.wait_until(DEAD_NODE_TIMEOUT, || !self.is_online(name));
+        let reason = match self.roll_back(entry, key) {
             Ok(()) => reason.to_owned(),
             Err(error) => format!(
                 "{reason}; what it left cannot be taken back now, which the next try does: {error:#}"
@@ -299,51 +304,56 @@ if !is_own_key && let Some(line) = key.taken_in(text, name) {
         };
 
         connection.refuse(&reason, false);
-        self.tell(Event::not_joined(self.site, name, &reason, &about(request)));
+        self.notify(Event::join_failed(
+            self.site,
+            name,
+            &reason,
+            &describe_server(request),
+        ));
     }
 
     /// Removes a node that is not online from the cluster's configuration, and its key. A node that
     /// was a member before stays in the configuration. If another entry of the ledger has its name,
     /// nothing is removed, and this fails.
-    fn take_back(&self, entry: &Entry, key: &PublicKey) -> Result<()> {
+    fn roll_back(&self, entry: &LedgerEntry, key: &PublicKey) -> Result<()> {
         let root = &self.system.root;
-        let name = &entry.place.name;
+        let name = &entry.identity.name;
         if self.is_online(name) {
             log::debug!("enrol: {name} is online, so nothing is taken back");
             return Ok(());
         }
 
-        let nodes = conf::nodes(root);
-        if entry.state != State::Member && nodes.iter().any(|node| node == name) {
-            self.is_nobody_elses(entry)?;
+        let nodes = conf::configured_nodes(root);
+        if entry.state != LedgerState::Member && nodes.iter().any(|node| node == name) {
+            self.require_unique_name(entry)?;
             self.regain_quorum(name, &nodes)?;
             log::debug!(
                 "enrol: {name} is in the cluster's configuration and never joined: it is taken out"
             );
             self.system
                 .runner
-                .run(&pvecm::remove_node(name).limit(PVECM_TIMEOUT))?;
+                .run(&pvecm::remove_node(name).timeout(PVECM_TIMEOUT))?;
         }
 
         // A key that this machine was never let in with is somebody else's.
-        if self.is_own(entry, key)? {
-            self.edit_keys(|text| Ok(key.removed_from(text)))?;
+        if self.is_servers_own_key(entry, key)? {
+            self.edit_authorized_keys(|text| Ok(key.removed_from(text)))?;
         }
         Ok(())
     }
 
     /// Fails if another entry of the ledger has the same name, since the cluster knows nodes only
     /// by name, or if the ledger cannot be read.
-    fn is_nobody_elses(&self, entry: &Entry) -> Result<()> {
+    fn require_unique_name(&self, entry: &LedgerEntry) -> Result<()> {
         let ledger = ledger_store::read(&self.system.root)?;
-        let Some(other) = ledger.namesake(&entry.place) else {
+        let Some(other) = ledger.namesake(&entry.identity) else {
             return Ok(());
         };
-        Err(Class::Refused.error(format!(
+        Err(ErrorClass::Refused.error(format!(
             "the ledger has the name {} for {} too, as {} of machine {}, so the node of that name stays in the cluster: `pvecm nodes` shows it, \
              and a person decides whose it is",
-            entry.place.name,
-            other.place.address,
+            entry.identity.name,
+            other.identity.address,
             other.state.name(),
             other.machine
         )))
@@ -352,20 +362,20 @@ if !is_own_key && let Some(line) = key.taken_in(text, name) {
     /// Restores the quorum of a Master that was alone, and lost it to a node whose join failed.
     fn regain_quorum(&self, name: &str, nodes: &[String]) -> Result<()> {
         let root = &self.system.root;
-        if !is_left_alone(nodes, members::is_writable(root)) {
+        if !lost_quorum_to_newcomer(nodes, members::is_writable(root)) {
             return Ok(());
         }
         log::debug!("enrol: without {name} this Master is the only node: one vote is enough again");
-        lone::expect_one(self.system.runner)?;
-        self.until(FADES, || members::is_writable(root));
+        lone::expect_one_vote(self.system.runner)?;
+        self.wait_until(DEAD_NODE_TIMEOUT, || members::is_writable(root));
         Ok(())
     }
 }
 
 /// The warning about the size of a cluster that the node `name` is or will be in, if one is due.
-fn warning(members: &Members, name: &str) -> Option<String> {
-    match room(members, name) {
-        Room::Little(sentence) => Some(sentence),
+fn size_warning(members: &Members, name: &str) -> Option<String> {
+    match capacity_for(members, name) {
+        ClusterCapacity::NearLimit(sentence) => Some(sentence),
         _ => None,
     }
 }
@@ -373,7 +383,7 @@ fn warning(members: &Members, name: &str) -> Option<String> {
 /// Does a Master that was the only node lack quorum because the second node never arrived? Then
 /// nobody else can have the second vote. With more nodes that is not certain, and an administrator
 /// decides.
-fn is_left_alone(nodes: &[String], is_writable: bool) -> bool {
+fn lost_quorum_to_newcomer(nodes: &[String], is_writable: bool) -> bool {
     !is_writable && nodes.len() == 2
 }
 
@@ -395,7 +405,7 @@ mod tests {
             (1, false, false),
         ] {
             assert_eq!(
-                is_left_alone(&nodes(count), is_writable),
+                lost_quorum_to_newcomer(&nodes(count), is_writable),
                 wanted,
                 "{count} {is_writable}"
             );

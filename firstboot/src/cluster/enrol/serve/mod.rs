@@ -21,40 +21,40 @@ use cias_host::clock;
 use nix::fcntl::Flock;
 
 use super::keys::PublicKey;
-use super::protocol::{Ask, FromMaster, FromNode};
+use super::protocol::{JoinRequest, MasterMessage, NodeMessage};
 use super::store;
 use crate::cluster::ledger_store;
 use crate::cluster::members::Members;
-use crate::election::ledger::Entry;
+use crate::election::ledger::LedgerEntry;
 use crate::facts::Hardware;
-use crate::host::outcome::Class;
+use crate::host::outcome::ErrorClass;
 use crate::host::system::{Sysroot, System};
 use crate::host::{command, files};
 use crate::site::{Site, installed};
 
-use admission::{Knows, Refusal, judge};
-use talk::{Heard, Talk};
+use admission::{AdmissionContext, AdmissionRefusal, decide_admission};
+use talk::{NodeConnection, Received};
 
-const LOG: &str = "/var/log/cias/enrol.log";
+const ENROL_LOG_FILE: &str = "/var/log/cias/enrol.log";
 
 /// The session that holds the lock on this file lets its node join.
-const LOCK: &str = "/run/cias/join.lock";
+const JOIN_LOCK_FILE: &str = "/run/cias/join.lock";
 
 /// How long a node may take to send its request.
-const FIRST_WORD: Duration = Duration::from_secs(30);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Limits both the wait for the join lock and the join itself.
-const LIMIT: Duration = Duration::from_mins(12);
+const JOIN_TIMEOUT: Duration = Duration::from_mins(12);
 
 /// How often a waiting node is told that it still waits.
-const STILL_WAITING: Duration = Duration::from_secs(5);
+const WAIT_NOTICE_INTERVAL: Duration = Duration::from_secs(5);
 
 /// How often to try the join lock. In between, the session listens to the node.
-const TRY: Duration = Duration::from_millis(200);
+const LOCK_RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
 /// What `cias enrol serve` was asked for.
 #[derive(Clone, Debug)]
-pub struct Request {
+pub struct ServeRequest {
     /// Where the files are; `/` except in tests.
     pub root: Sysroot,
     /// Divides all waits; 1 except in tests.
@@ -62,28 +62,36 @@ pub struct Request {
 }
 
 /// Serves one session on standard input and output. Failures are sent to the node and logged.
-pub fn serve(request: &Request) -> Result<()> {
-    command::logged(&request.root, "cias enrol serve", LOG, |system| {
-        let site = installed::load(&system.root)?;
-        let session = Session {
-            system,
-            site: &site,
-            time_scale: request.time_scale,
-        };
-        session.run(&mut Talk::new(std::io::stdin(), std::io::stdout()))
-    })
+pub fn serve(request: &ServeRequest) -> Result<()> {
+    command::logged(
+        &request.root,
+        "cias enrol serve",
+        ENROL_LOG_FILE,
+        |system| {
+            let site = installed::load(&system.root)?;
+            let session = MasterSession {
+                system,
+                site: &site,
+                time_scale: request.time_scale,
+            };
+            session.run(&mut NodeConnection::new(
+                std::io::stdin(),
+                std::io::stdout(),
+            ))
+        },
+    )
 }
 
 /// A session with one node.
-struct Session<'a> {
+struct MasterSession<'a> {
     system: &'a System<'a>,
     site: &'a Site,
     time_scale: u32,
 }
 
-impl Session<'_> {
+impl MasterSession<'_> {
     /// Fails if nobody asked to join. A join that is refused or fails is no error.
-    fn run(&self, connection: &mut Talk<impl Write>) -> Result<()> {
+    fn run(&self, connection: &mut NodeConnection<impl Write>) -> Result<()> {
         let request = self.receive_request(connection)?;
         if let Err(refusal) = self.admit(&request, connection) {
             self.refuse(&request, &refusal, connection);
@@ -91,58 +99,66 @@ impl Session<'_> {
         Ok(())
     }
 
-    fn receive_request(&self, connection: &mut Talk<impl Write>) -> Result<Ask> {
-        let slot = match session_limit::SILENT.take(&self.system.root) {
-            Err(error) if Class::of(&error) == Class::TryLater => {
+    fn receive_request(&self, connection: &mut NodeConnection<impl Write>) -> Result<JoinRequest> {
+        let slot = match session_limit::AWAITING_REQUEST.acquire(&self.system.root) {
+            Err(error) if ErrorClass::of(&error) == ErrorClass::TryLater => {
                 connection.refuse(&error.to_string(), false);
                 return Err(error);
             }
             other => other?,
         };
-        let received = connection.hear(self.wait(FIRST_WORD));
+        let received = connection.receive(self.scaled(REQUEST_TIMEOUT));
         drop(slot);
 
         match received {
-Heard::Line(FromNode::Ask(request)) => Ok(request),
-Heard::End => Err(Class::Usage.error(
+Received::Message(NodeMessage::Request(request)) => Ok(request),
+Received::Closed => Err(ErrorClass::Usage.error(
 "a connection ended without a word: this is where servers ask to join, and there is no shell",
 )),
 other => {
-self.answer_strange(connection, other);
-Err(Class::Usage.error("a connection was refused: it did not ask to join"))
+self.refuse_unexpected(connection, other);
+Err(ErrorClass::Usage.error("a connection was refused: it did not ask to join"))
 }
 }
     }
 
     /// Checks the request, waits for the join lock, and runs the join while holding it.
-    fn admit(&self, request: &Ask, connection: &mut Talk<impl Write>) -> Result<(), Refusal> {
+    fn admit(
+        &self,
+        request: &JoinRequest,
+        connection: &mut NodeConnection<impl Write>,
+    ) -> Result<(), AdmissionRefusal> {
         let requested_at = clock::unix_now();
         // Checked before the wait too, so that no node waits only to be refused.
-        self.judge(request, requested_at)?;
+        self.check_admission(request, requested_at)?;
 
-        let Some(_join_lock) = self.turn(request, connection)? else {
+        let Some(_join_lock) = self.acquire_join_lock(request, connection)? else {
             log::debug!(
                 "enrol: {} ended while it waited for its turn",
-                entry_name(request)
+                describe_requester(request)
             );
             return Ok(());
         };
 
         // The server may have been denied or retired meanwhile.
-        let (entry, key) = self.judge(request, requested_at)?;
-        self.join(request, &entry, &key, connection);
+        let (entry, key) = self.check_admission(request, requested_at)?;
+        self.run_join(request, &entry, &key, connection);
         Ok(())
     }
 
     /// Applies the time scale, which shortens all waits in tests.
-    fn wait(&self, limit: Duration) -> Duration {
+    fn scaled(&self, limit: Duration) -> Duration {
         limit / self.time_scale
     }
 
-    fn judge(&self, request: &Ask, requested_at: u64) -> Result<(Entry, PublicKey), Refusal> {
+    fn check_admission(
+        &self,
+        request: &JoinRequest,
+        requested_at: u64,
+    ) -> Result<(LedgerEntry, PublicKey), AdmissionRefusal> {
         let root = &self.system.root;
         let not_ready = |error: anyhow::Error| {
-            Refusal::for_now(
+            AdmissionRefusal::temporary(
                 "unready",
                 format!("the Master cannot tell who may join: {error:#}"),
             )
@@ -158,64 +174,66 @@ Err(Class::Usage.error("a connection was refused: it did not ask to join"))
             None => Default::default(),
         };
 
-        let context = Knows {
+        let context = AdmissionContext {
             site: self.site,
-            release: release.as_deref(),
+            pve_version: release.as_deref(),
             members: members.as_ref(),
             ledger: &ledger,
             admissions: &admissions,
-            asked: requested_at,
+            requested_at,
         };
-        judge(request, &context)
+        decide_admission(request, &context)
     }
 
     /// Takes the join lock once no other node joins; `None` if the node's session ends meanwhile.
-    fn turn(
+    fn acquire_join_lock(
         &self,
-        request: &Ask,
-        connection: &mut Talk<impl Write>,
-    ) -> Result<Option<Flock<File>>, Refusal> {
-        let _slot =
-            session_limit::WAITING
-                .take(&self.system.root)
-                .map_err(|error| match Class::of(&error) {
-                    Class::TryLater => Refusal::for_now("busy", error.to_string()),
-                    _ => Refusal::for_now("unready", format!("{error:#}")),
-                })?;
+        request: &JoinRequest,
+        connection: &mut NodeConnection<impl Write>,
+    ) -> Result<Option<Flock<File>>, AdmissionRefusal> {
+        let _slot = session_limit::AWAITING_JOIN_LOCK
+            .acquire(&self.system.root)
+            .map_err(|error| match ErrorClass::of(&error) {
+                ErrorClass::TryLater => AdmissionRefusal::temporary("busy", error.to_string()),
+                _ => AdmissionRefusal::temporary("unready", format!("{error:#}")),
+            })?;
 
         let start = Instant::now();
         let mut last_notice: Option<Instant> = None;
         loop {
             let busy = "another node is joining, and one joins at a time";
-            match files::lock(&self.system.root.path(LOCK), || busy.to_owned()) {
+            match files::try_lock(&self.system.root.path(JOIN_LOCK_FILE), || busy.to_owned()) {
                 Ok(lock) => return Ok(Some(lock)),
-                Err(error) if Class::of(&error) == Class::TryLater => {}
-                Err(error) => return Err(Refusal::for_now("unready", format!("{error:#}"))),
+                Err(error) if ErrorClass::of(&error) == ErrorClass::TryLater => {}
+                Err(error) => {
+                    return Err(AdmissionRefusal::temporary("unready", format!("{error:#}")));
+                }
             }
-            if start.elapsed() >= self.wait(LIMIT) {
-                return Err(Refusal::for_now(
+            if start.elapsed() >= self.scaled(JOIN_TIMEOUT) {
+                return Err(AdmissionRefusal::temporary(
                     "busy",
                     format!("{busy}, for too long now: ask again"),
                 ));
             }
 
-            if last_notice
-                .is_none_or(|last_notice| last_notice.elapsed() >= self.wait(STILL_WAITING))
-            {
+            if last_notice.is_none_or(|last_notice| {
+                last_notice.elapsed() >= self.scaled(WAIT_NOTICE_INTERVAL)
+            }) {
                 if last_notice.is_none() {
-                    log::debug!("enrol: {} waits for its turn", entry_name(request));
+                    log::debug!("enrol: {} waits for its turn", describe_requester(request));
                 }
                 let waited = start.elapsed().as_secs();
-                let is_connected =
-                    connection.tell(&FromMaster::Wait(format!("{busy}; waited for {waited} s")));
+                let is_connected = connection.send(&MasterMessage::Wait(format!(
+                    "{busy}; waited for {waited} s"
+                )));
                 if !is_connected {
                     return Ok(None);
                 }
                 last_notice = Some(Instant::now());
             }
 
-            match connection.hear(TRY) {
-                Heard::Nothing => {}
+            match connection.receive(LOCK_RETRY_INTERVAL) {
+                Received::TimedOut => {}
                 _ => return Ok(None),
             }
         }
@@ -223,10 +241,10 @@ Err(Class::Usage.error("a connection was refused: it did not ask to join"))
 }
 
 /// The server as it describes itself, for the log.
-fn entry_name(request: &Ask) -> String {
+fn describe_requester(request: &JoinRequest) -> String {
     format!(
         "{} ({}, machine {})",
-        crate::site::shown_value(&request.name),
+        crate::site::describe_value(&request.name),
         request.address,
         request.machine
     )

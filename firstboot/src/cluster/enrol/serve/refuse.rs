@@ -6,27 +6,27 @@ use std::io::Write;
 use anyhow::Result;
 use cias_host::clock;
 
-use super::admission::Refusal;
-use super::talk::{Heard, Talk};
-use super::{Session, entry_name};
-use crate::cluster::enrol::policy::{Application, Standing};
-use crate::cluster::enrol::protocol::Ask;
+use super::admission::AdmissionRefusal;
+use super::talk::{NodeConnection, Received};
+use super::{MasterSession, describe_requester};
+use crate::cluster::enrol::policy::{Approval, JoinApplication};
+use crate::cluster::enrol::protocol::JoinRequest;
 use crate::cluster::enrol::store;
 use crate::notify::{self, Event};
 
 /// The state of the rate limiter for mails about refusals.
-const MAILED: &str = "/run/cias/enrol-mails.json";
+const MAILED_REFUSALS_FILE: &str = "/run/cias/enrol-mails.json";
 
-impl Session<'_> {
+impl MasterSession<'_> {
     pub(super) fn refuse(
         &self,
-        request: &Ask,
-        refusal: &Refusal,
-        connection: &mut Talk<impl Write>,
+        request: &JoinRequest,
+        refusal: &AdmissionRefusal,
+        connection: &mut NodeConnection<impl Write>,
     ) {
         let mut refusal = refusal.clone();
-        if refusal.pends
-            && let Err(error) = self.keep_request(request)
+        if refusal.needs_approval
+            && let Err(error) = self.store_pending_request(request)
         {
             refusal.reason = format!(
                 "{}; its request could not be kept, so it will ask again: {error:#}",
@@ -34,13 +34,16 @@ impl Session<'_> {
             );
         }
 
-        let Refusal {
+        let AdmissionRefusal {
             kind,
             reason,
             is_final,
             ..
         } = refusal;
-        log::debug!("enrol: {} refused ({kind}): {reason}", entry_name(request));
+        log::debug!(
+            "enrol: {} refused ({kind}): {reason}",
+            describe_requester(request)
+        );
         connection.refuse(&reason, is_final);
 
         // All waiting servers are refused as "busy" for the same reason, so one mail covers them
@@ -50,37 +53,42 @@ impl Session<'_> {
         } else {
             format!("{} {kind}", request.machine)
         };
-        self.tell_once(
+        self.notify_rate_limited(
             &key,
-            Event::not_let_in(
+            Event::join_refused(
                 self.site,
                 &request.name,
                 kind,
                 &reason,
                 is_final,
-                &about(request),
+                &describe_server(request),
             ),
         );
     }
 
     /// Refuses a session that did not ask to join.
-    pub(super) fn answer_strange(&self, connection: &mut Talk<impl Write>, received: Heard) {
+    pub(super) fn refuse_unexpected(
+        &self,
+        connection: &mut NodeConnection<impl Write>,
+        received: Received,
+    ) {
         let (kind, reason) = match received {
-            Heard::Strange(error) => ("strange", format!("{error:#}")),
-            Heard::Nothing => ("silent", "the node said nothing for too long, wanted what it asks for".to_owned()),
+            Received::Invalid(error) => ("strange", format!("{error:#}")),
+            Received::TimedOut => ("silent", "the node said nothing for too long, wanted what it asks for".to_owned()),
             _ => ("early", "the node said how its join ended before it had asked for one: use the same version of cias-firstboot on both".to_owned()),
         };
-        let from = peer();
+        let from = client_address();
         log::debug!("enrol: a connection from {from} was refused ({kind}): {reason}");
         connection.refuse(&reason, false);
 
         let machine = format!("It came from {from}, with the site's join key.");
-        let event = Event::not_let_in(self.site, "a connection", kind, &reason, false, &[machine]);
-        self.tell_once(&format!("{from} {kind}"), event);
+        let event =
+            Event::join_refused(self.site, "a connection", kind, &reason, false, &[machine]);
+        self.notify_rate_limited(&format!("{from} {kind}"), event);
     }
 
     /// Stores the request for `cias enrol list`. An administrator's decision is never overwritten.
-    fn keep_request(&self, request: &Ask) -> Result<()> {
+    fn store_pending_request(&self, request: &JoinRequest) -> Result<()> {
         let root = &self.system.root;
         if store::read(root)?
             .applications
@@ -89,20 +97,24 @@ impl Session<'_> {
             return Ok(());
         }
 
-        let application = Application {
+        let application = JoinApplication {
             machine: request.machine,
-            standing: Standing::Pending,
+            approval: Approval::Pending,
             name: request.name.clone(),
             address: request.address,
-            who: request.who.clone(),
+            hardware: request.hardware.clone(),
             since: clock::unix_now(),
         };
-        store::set(root, &application)
+        store::save_application(root, &application)
     }
 
-    fn tell_once(&self, key: &str, event: Event) {
-        match notify::is_new(&self.system.root.path(MAILED), key, clock::unix_now()) {
-            Ok(true) => self.tell(event),
+    fn notify_rate_limited(&self, key: &str, event: Event) {
+        match notify::admit_with_file(
+            &self.system.root.path(MAILED_REFUSALS_FILE),
+            key,
+            clock::unix_now(),
+        ) {
+            Ok(true) => self.notify(event),
             Ok(false) => {}
             Err(error) => {
                 log::debug!(
@@ -113,18 +125,18 @@ impl Session<'_> {
     }
 
     /// Notifies the administrator. The agent retries what cannot be sent now.
-    pub(super) fn tell(&self, event: Event) {
-        notify::tell(self.system, self.site, event);
+    pub(super) fn notify(&self, event: Event) {
+        notify::send_event(self.system, self.site, event);
     }
 }
 
 /// Describes the server for a notification, in lines.
-pub(super) fn about(request: &Ask) -> Vec<String> {
+pub(super) fn describe_server(request: &JoinRequest) -> Vec<String> {
     let hardware_ids: Vec<&str> = request
-        .who
+        .hardware
         .macs
         .iter()
-        .chain(&request.who.serial)
+        .chain(&request.hardware.serial)
         .map(String::as_str)
         .collect();
     let machine = request.machine;
@@ -136,7 +148,7 @@ pub(super) fn about(request: &Ask) -> Vec<String> {
 }
 
 /// The client's address, as sshd reports it (ssh(1), ENVIRONMENT).
-fn peer() -> String {
+fn client_address() -> String {
     let connection = std::env::var("SSH_CONNECTION").unwrap_or_default();
     connection
         .split(' ')

@@ -7,33 +7,33 @@ use anyhow::Result;
 use nix::fcntl::Flock;
 
 use crate::host::files;
-use crate::host::outcome::Class;
+use crate::host::outcome::ErrorClass;
 use crate::host::system::Sysroot;
 
 /// A limited number of slots for sessions.
-pub(super) struct Slots {
-    folder: &'static str,
+pub(super) struct SessionSlots {
+    directory: &'static str,
     count: usize,
 }
 
 /// Sessions that have not sent their request yet. Real nodes send it at once.
-pub(super) const SILENT: Slots = Slots {
-    folder: "/run/cias/enrol-silent",
+pub(super) const AWAITING_REQUEST: SessionSlots = SessionSlots {
+    directory: "/run/cias/enrol-silent",
     count: 128,
 };
 
 /// Sessions that wait for the join lock. That is more than can join within the longest wait, and a
 /// node that is refused asks again by itself.
-pub(super) const WAITING: Slots = Slots {
-    folder: "/run/cias/enrol-waiting",
+pub(super) const AWAITING_JOIN_LOCK: SessionSlots = SessionSlots {
+    directory: "/run/cias/enrol-waiting",
     count: 64,
 };
 
-impl Slots {
-    /// Takes a slot until the returned lock is dropped; [`Class::TryLater`] if all are taken.
-    pub(super) fn take(&self, root: &Sysroot) -> Result<Flock<File>> {
-        let directory = root.path(self.folder);
-        files::make_folder(&directory, 0o700)?;
+impl SessionSlots {
+    /// Takes a slot until the returned lock is dropped; [`ErrorClass::TryLater`] if all are taken.
+    pub(super) fn acquire(&self, root: &Sysroot) -> Result<Flock<File>> {
+        let directory = root.path(self.directory);
+        files::create_dir(&directory, 0o700)?;
         let busy = || {
             format!(
                 "{} other sessions are before this one, which are all that there may be: ask again",
@@ -41,12 +41,12 @@ impl Slots {
             )
         };
         for number in 0..self.count {
-            match files::lock(&directory.join(number.to_string()), busy) {
-                Err(error) if Class::of(&error) == Class::TryLater => {}
+            match files::try_lock(&directory.join(number.to_string()), busy) {
+                Err(error) if ErrorClass::of(&error) == ErrorClass::TryLater => {}
                 other => return other,
             }
         }
-        Err(Class::TryLater.error(busy()))
+        Err(ErrorClass::TryLater.error(busy()))
     }
 }
 
@@ -58,14 +58,14 @@ mod tests {
     #[test]
     fn each_slot_is_taken_once_and_free_when_its_holder_is_gone() {
         let tree = Tree::from_text("");
-        let slots = Slots {
-            folder: "/run/cias/slots",
+        let slots = SessionSlots {
+            directory: "/run/cias/slots",
             count: 3,
         };
         let root = tree.root();
-        let mut held: Vec<_> = (0..3).map(|_| slots.take(&root).unwrap()).collect();
-        let error = slots.take(&root).unwrap_err();
-        assert_eq!(Class::of(&error), Class::TryLater);
+        let mut held: Vec<_> = (0..3).map(|_| slots.acquire(&root).unwrap()).collect();
+        let error = slots.acquire(&root).unwrap_err();
+        assert_eq!(ErrorClass::of(&error), ErrorClass::TryLater);
         assert!(
             error
                 .to_string()
@@ -73,7 +73,7 @@ mod tests {
             "{error}"
         );
         drop(held.remove(1));
-        held.push(slots.take(&root).unwrap());
-        assert!(slots.take(&root).is_err());
+        held.push(slots.acquire(&root).unwrap());
+        assert!(slots.acquire(&root).is_err());
     }
 }

@@ -7,31 +7,33 @@ use std::time::Duration;
 
 use anyhow::Result;
 
-use crate::cluster::enrol::protocol::{FromMaster, FromNode, Refused, hear, tell};
+use crate::cluster::enrol::protocol::{
+    MasterMessage, NodeMessage, RefusalMessage, read_message, write_message,
+};
 
 #[derive(Debug)]
-pub enum Heard {
-    Line(FromNode),
+pub enum Received {
+    Message(NodeMessage),
     /// The node or its connection has ended.
-    End,
+    Closed,
     /// Something that is not a line of the protocol.
-    Strange(anyhow::Error),
-    Nothing,
+    Invalid(anyhow::Error),
+    TimedOut,
 }
 
-pub struct Talk<W> {
-    lines: Receiver<Result<FromNode>>,
+pub struct NodeConnection<W> {
+    lines: Receiver<Result<NodeMessage>>,
     out: W,
 }
 
-impl<W: Write> Talk<W> {
+impl<W: Write> NodeConnection<W> {
     /// Starts a thread that reads `input` until it ends.
     pub fn new(input: impl Read + Send + 'static, out: W) -> Self {
         let (sender, lines) = channel();
         std::thread::spawn(move || {
             let mut input = BufReader::new(input);
             // Reading ends after an invalid line, or once nobody receives the lines any more.
-            while let Some(line) = hear(&mut input).transpose() {
+            while let Some(line) = read_message(&mut input).transpose() {
                 let is_invalid = line.is_err();
                 let is_delivered = sender.send(line).is_ok();
                 if is_invalid || !is_delivered {
@@ -43,23 +45,23 @@ impl<W: Write> Talk<W> {
     }
 
     /// Waits for the next line, at most for `limit`.
-    pub fn hear(&self, limit: Duration) -> Heard {
+    pub fn receive(&self, limit: Duration) -> Received {
         match self.lines.recv_timeout(limit) {
-            Ok(Ok(line)) => Heard::Line(line),
-            Ok(Err(error)) => Heard::Strange(error),
-            Err(RecvTimeoutError::Timeout) => Heard::Nothing,
-            Err(RecvTimeoutError::Disconnected) => Heard::End,
+            Ok(Ok(line)) => Received::Message(line),
+            Ok(Err(error)) => Received::Invalid(error),
+            Err(RecvTimeoutError::Timeout) => Received::TimedOut,
+            Err(RecvTimeoutError::Disconnected) => Received::Closed,
         }
     }
 
     /// Sends a message. Returns false if the node is gone.
-    pub fn tell(&mut self, message: &FromMaster) -> bool {
-        tell(&mut self.out, message).is_ok()
+    pub fn send(&mut self, message: &MasterMessage) -> bool {
+        write_message(&mut self.out, message).is_ok()
     }
 
     /// Sends a refusal, which ends the session. A node that is already gone does not need it.
     pub fn refuse(&mut self, reason: &str, is_final: bool) {
-        self.tell(&FromMaster::Refused(Refused {
+        self.send(&MasterMessage::Refused(RefusalMessage {
             reason: reason.to_owned(),
             is_final,
         }));
@@ -71,22 +73,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lines_then_what_is_none_then_the_end() {
+    fn reading_ends_after_an_invalid_line() {
         let input = &b"\"joined\"\n\"what\"\n\"joined\"\n"[..];
-        let connection = Talk::new(input, Vec::new());
-        let hear = || connection.hear(Duration::from_secs(30));
-        assert!(matches!(hear(), Heard::Line(FromNode::Joined)));
-        assert!(matches!(hear(), Heard::Strange(_)));
-        assert!(matches!(hear(), Heard::End));
+        let connection = NodeConnection::new(input, Vec::new());
+        let hear = || connection.receive(Duration::from_secs(30));
+        assert!(matches!(hear(), Received::Message(NodeMessage::Joined)));
+        assert!(matches!(hear(), Received::Invalid(_)));
+        assert!(matches!(hear(), Received::Closed));
     }
 
     #[test]
-    fn who_says_nothing_is_not_waited_for() {
+    fn a_silent_node_times_out() {
         let (read, _write) = std::io::pipe().unwrap();
-        let connection = Talk::new(read, Vec::new());
+        let connection = NodeConnection::new(read, Vec::new());
         assert!(matches!(
-            connection.hear(Duration::from_millis(10)),
-            Heard::Nothing
+            connection.receive(Duration::from_millis(10)),
+            Received::TimedOut
         ));
     }
 }

@@ -1,17 +1,17 @@
 //! Findings about a pmxcfs that shows an old state, because its cman has ended or it cannot
 //! synchronise. Does no I/O.
 
-use super::Answered;
+use super::ReportingNode;
 use crate::cluster::liveness::NotLive;
-use crate::diagnostics::doctor::chart::Pmxcfs;
-use crate::diagnostics::doctor::finding::{Finding, Kind};
+use crate::diagnostics::doctor::chart::PmxcfsState;
+use crate::diagnostics::doctor::finding::{Finding, FindingKind};
 use crate::diagnostics::doctor::fix::Fix;
 
 /// The finding about `node`, if its pmxcfs is frozen. `quorate` is a node whose quorum is credible.
-pub(super) fn finding(
-    node: &Answered,
-    all: &[Answered],
-    quorate: Option<&Answered>,
+pub(super) fn frozen_pmxcfs_finding(
+    node: &ReportingNode,
+    all: &[ReportingNode],
+    quorate: Option<&ReportingNode>,
 ) -> Option<Finding> {
     let (examined, report) = node;
     let name = &examined.peer.name;
@@ -21,12 +21,13 @@ pub(super) fn finding(
         let found = format!(
             "its /etc/pve shows quorum, but {observer} sees it offline: its cman may have ended, and then its files are old"
         );
-        return Some(finding(Kind::PmxcfsBehind, &found).cured_by("service cman start"));
+        return Some(finding(FindingKind::PmxcfsBehind, &found).with_remedy("service cman start"));
     }
 
     // With another corosync key, cman would start in vain. That has a finding of its own.
-    if report.pmxcfs != Pmxcfs::Unconnected
-        || quorate.is_some_and(|(_, other)| other.key != report.key)
+    if report.pmxcfs != PmxcfsState::Unconnected
+        || quorate
+            .is_some_and(|(_, other)| other.corosync_key_checksum != report.corosync_key_checksum)
     {
         return None;
     }
@@ -34,15 +35,15 @@ pub(super) fn finding(
     if report.has_cman_ended {
         let ended = match quorate {
             Some(_) => finding(
-                Kind::PmxcfsBehind,
+                FindingKind::PmxcfsBehind,
                 "cman has ended there, so that its /etc/pve takes no writes and falls behind",
             ),
             None => finding(
-                Kind::NoQuorum,
+                FindingKind::NoQuorum,
                 "no quorum: cman has ended there, so that its vote is missing",
             ),
         };
-        return Some(ended.fixed_by(Fix::StartCman));
+        return Some(ended.with_fix(Fix::StartCman));
     }
 
     // All writes hang for some seconds after a node has died, and a restart would make that worse.
@@ -53,28 +54,30 @@ pub(super) fn finding(
         _ => {
             let found = "writes to its /etc/pve hang, as for up to 22 s after a node has died or on a very busy machine: \
                          if `cias doctor --patient` still finds that a minute later, a corosync hangs and its node needs a reboot";
-            return Some(finding(Kind::Slow, found));
+            return Some(finding(FindingKind::Slow, found));
         }
     };
     let found = format!(
         "its pmxcfs cannot synchronise with the cluster: writes {symptom}, and its files may be old"
     );
-    Some(finding(Kind::PmxcfsBehind, &found).fixed_by(Fix::Restart))
+    Some(finding(FindingKind::PmxcfsBehind, &found).with_fix(Fix::Restart))
 }
 
 /// A node that `node` claims to have quorum with, and that sees `node` offline. That is the only
 /// sign of a frozen pmxcfs on a node of version 0.1, which tests no write.
 pub(super) fn contradicted_by<'a>(
-    (examined, report): &Answered,
-    all: &[Answered<'a>],
+    (examined, report): &ReportingNode,
+    all: &[ReportingNode<'a>],
 ) -> Option<&'a str> {
-    if report.pmxcfs != Pmxcfs::Quorate {
+    if report.pmxcfs != PmxcfsState::Quorate {
         return None;
     }
 
-    let contradicts = |(other, other_report): &&Answered| {
-        matches!(other_report.pmxcfs, Pmxcfs::Quorate | Pmxcfs::Outvoted)
-            && report.online.contains(&other.peer.name)
+    let contradicts = |(other, other_report): &&ReportingNode| {
+        matches!(
+            other_report.pmxcfs,
+            PmxcfsState::Quorate | PmxcfsState::Outvoted
+        ) && report.online.contains(&other.peer.name)
             && !other_report.online.contains(&examined.peer.name)
     };
     all.iter()
@@ -85,15 +88,16 @@ pub(super) fn contradicted_by<'a>(
 impl Finding {
     /// Why cman must not be restarted automatically on the node `me`, given all `findings` there.
     pub fn obstacle_to_cman_start(findings: &[Self], me: &str) -> Option<String> {
-        let needs_rebuild = |finding: &Self| finding.cure.as_deref() == Some("cias rebuild");
+        let needs_rebuild = |finding: &Self| finding.remedy.as_deref() == Some("cias rebuild");
         // A live node that cannot be asked may have a history of its own. A node that is off is
         // reported on `me`.
-        let is_unexamined = |finding: &Self| finding.kind == Kind::Silent && finding.node != me;
+        let is_unexamined =
+            |finding: &Self| finding.kind == FindingKind::Silent && finding.node != me;
         if let Some(finding) = findings
             .iter()
             .find(|finding| needs_rebuild(finding) || is_unexamined(finding))
         {
-            return Some(format!("{}: {}", finding.node, finding.found));
+            return Some(format!("{}: {}", finding.node, finding.message));
         }
 
         let own: Vec<&Self> = findings
@@ -107,7 +111,7 @@ impl Finding {
             return None;
         }
         Some(match own.first() {
-            Some(cause) => cause.found.clone(),
+            Some(cause) => cause.message.clone(),
             None => "the doctor finds no need".to_owned(),
         })
     }
@@ -115,7 +119,7 @@ impl Finding {
 
 #[cfg(test)]
 mod tests {
-    use super::super::tests::{examined, found};
+    use super::super::tests::{findings_for, summary_for};
     use super::*;
 
     /// A node whose cman has ended while it had quorum with all others.
@@ -149,7 +153,7 @@ mod tests {
                 "a TwoHistories cias rebuild",
             ),
         ] {
-            assert_eq!(found(&nodes.replace("DEAD", DEAD)), wanted, "{nodes}");
+            assert_eq!(summary_for(&nodes.replace("DEAD", DEAD)), wanted, "{nodes}");
         }
     }
 
@@ -157,11 +161,11 @@ mod tests {
     fn a_node_that_claims_quorum_is_not_believed_against_one_that_sees_it_offline() {
         let start = "PmxcfsBehind service cman start";
         assert_eq!(
-            found("quorate, quorate sees=bc, quorate sees=bc"),
+            summary_for("quorate, quorate sees=bc, quorate sees=bc"),
             format!("a {start}")
         );
         assert_eq!(
-            found("quorate, quorate, outvoted sees=c"),
+            summary_for("quorate, quorate, outvoted sees=c"),
             format!("a {start} | b {start}")
         );
     }
@@ -180,12 +184,12 @@ mod tests {
             ),
             ("quorate, quorate, unconnected hangs", "c Slow -"),
         ] {
-            assert_eq!(found(nodes), wanted, "{nodes}");
+            assert_eq!(summary_for(nodes), wanted, "{nodes}");
         }
     }
 
     #[test]
-    fn cman_is_started_without_a_person_only_if_all_living_nodes_have_one_history() {
+    fn cman_is_restarted_automatically_only_if_all_live_nodes_share_one_history() {
         for (nodes, wanted) in [
             ("DEAD", None),
             ("DEAD, DEAD, off", None),
@@ -206,7 +210,7 @@ mod tests {
             ),
         ] {
             let obstacle =
-                Finding::obstacle_to_cman_start(&examined(&nodes.replace("DEAD", DEAD)), "a");
+                Finding::obstacle_to_cman_start(&findings_for(&nodes.replace("DEAD", DEAD)), "a");
             assert_eq!(
                 obstacle.is_some(),
                 wanted.is_some(),

@@ -1,15 +1,15 @@
 use std::net::Ipv4Addr;
 
 use crate::master::guard::halt::{self, must_wait_before_power_off};
-use crate::master::guard::view::View;
-use crate::master::guard::view::tests::alone;
+use crate::master::guard::view::ElectorView;
+use crate::master::guard::view::tests::single_voter_view;
 use crate::tree::Tree;
 use crate::tree::cluster::put;
 use cias_election::founder::MachineId;
-use cias_election::master::seat::Peer;
-use cias_election::master::state::Phase;
-use cias_election::master::voters::Voters;
-use cias_election::master::wire::{Card, Halt};
+use cias_election::master::seat::ElectionPeer;
+use cias_election::master::state::ElectorPhase;
+use cias_election::master::voters::VoteWeights;
+use cias_election::master::wire::{PeerStatus, ShutdownScope};
 
 fn id(number: u8) -> MachineId {
     MachineId([number; 16])
@@ -17,30 +17,30 @@ fn id(number: u8) -> MachineId {
 
 /// The view of the first of these nodes: `w` works, `h` halts, `s` has announced the site's
 /// shutdown, and `l` has ended its services.
-fn view(nodes: &str) -> View {
-    let mut cards = nodes.chars().map(|state| Card {
+fn view(nodes: &str) -> ElectorView {
+    let mut cards = nodes.chars().map(|state| PeerStatus {
         address: Some(Ipv4Addr::LOCALHOST),
         priority: 50,
         is_leaving: state == 'l',
-        halt: match state {
-            'h' => Some(Halt::Node),
-            's' => Some(Halt::Site),
+        shutdown: match state {
+            'h' => Some(ShutdownScope::Node),
+            's' => Some(ShutdownScope::Site),
             _ => None,
         },
-        ..Card::default()
+        ..PeerStatus::default()
     });
 
-    let mut view = alone(Phase::Voter);
+    let mut view = single_voter_view(ElectorPhase::Voter);
     let ids = (0..).take(nodes.len()).map(id);
-    view.roster.as_mut().unwrap().voters = Voters::new(ids, id(0));
-    view.card = cards.next().unwrap();
+    view.voter_set.as_mut().unwrap().voters = VoteWeights::new(ids, id(0));
+    view.status = cards.next().unwrap();
     for (number, card) in (1..).zip(cards) {
         view.peers.insert(
             id(number),
-            Peer {
-                card,
-                heard: view.at,
-                pulse: None,
+            ElectionPeer {
+                status: card,
+                last_heard: view.written_at,
+                heartbeat: None,
             },
         );
     }
@@ -70,12 +70,12 @@ fn a_shutdown_is_read_from_the_runlevel_the_end_of_the_services_and_the_announce
     let record = |start: &[u8]| [start, &vec![0; 384 - start.len()]].concat();
     let tree = Tree::from_text("/run/cias/\n");
     let root = tree.root();
-    assert_eq!(halt::read(&root), None);
+    assert_eq!(halt::detect_shutdown(&root), None);
 
     for (runlevel, wanted) in [
         (b'2', None),
-        (b'0', Some(Halt::Node)),
-        (b'6', Some(Halt::Node)),
+        (b'0', Some(ShutdownScope::Node)),
+        (b'6', Some(ShutdownScope::Node)),
     ] {
         let boot = record(&[2]);
         let login = record(&[7, 0, 0, 0, b'0']);
@@ -83,13 +83,13 @@ fn a_shutdown_is_read_from_the_runlevel_the_end_of_the_services_and_the_announce
             &root.path("/run/utmp"),
             [boot, login, record(&[1, 0, 0, 0, runlevel, b'2'])].concat(),
         );
-        assert_eq!(halt::read(&root), wanted);
+        assert_eq!(halt::detect_shutdown(&root), wanted);
     }
 
     put(&root.path("/run/utmp"), "");
     put(&root.path("/run/cias/services-ended"), "");
-    assert_eq!(halt::read(&root), Some(Halt::Node));
+    assert_eq!(halt::detect_shutdown(&root), Some(ShutdownScope::Node));
 
     halt::announce_site_shutdown(&root).unwrap();
-    assert_eq!(halt::read(&root), Some(Halt::Site));
+    assert_eq!(halt::detect_shutdown(&root), Some(ShutdownScope::Site));
 }

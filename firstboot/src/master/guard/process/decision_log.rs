@@ -8,13 +8,13 @@ use std::path::{Path, PathBuf};
 use std::sync::mpsc::{self, Receiver, SyncSender};
 
 use cias_election::founder::MachineId;
-use cias_election::master::message::{NO_TERM, Reign};
-use cias_election::master::roster::{Roster, is_forced_between};
-use cias_election::master::state::{Decision, Phase};
+use cias_election::master::message::{NO_TERM, Term};
+use cias_election::master::roster::{VoterSet, is_forced_between};
+use cias_election::master::state::{ElectionDecision, ElectorPhase};
 use cias_election::master::voters::WITNESS_ID;
 
-use crate::master::guard::keeper::Kept;
-use crate::master::guard::view::View;
+use crate::master::guard::keeper::FencingState;
+use crate::master::guard::view::ElectorView;
 
 const QUEUE_CAPACITY: usize = 256;
 
@@ -47,7 +47,7 @@ fn write_lines(log_file: &Path, lines: &Receiver<String>) {
 /// Turns decisions and changes of the published view into log lines.
 pub(super) struct DecisionLog {
     queue: SyncSender<String>,
-    previous: Option<View>,
+    previous: Option<ElectorView>,
     dropped_lines: usize,
 }
 
@@ -61,29 +61,31 @@ impl DecisionLog {
     }
 
     /// Logs `decisions`, and whatever else has changed since the previous `view`.
-    pub fn record(&mut self, decisions: &[Decision], view: View) {
+    pub fn record(&mut self, decisions: &[ElectionDecision], view: ElectorView) {
         let mut lines: Vec<String> = decisions
             .iter()
             .map(|decision| describe(*decision, &view))
             .collect();
         let previous = self.previous.as_ref();
 
-        if let Some(voter_set) = &view.roster
-            && previous.is_none_or(|old| old.roster != view.roster)
+        if let Some(voter_set) = &view.voter_set
+            && previous.is_none_or(|old| old.voter_set != view.voter_set)
         {
-            if let Some(old_set) = previous.and_then(|old| old.roster.as_ref()) {
+            if let Some(old_set) = previous.and_then(|old| old.voter_set.as_ref()) {
                 describe_voter_changes(old_set, voter_set, &view, &mut lines);
             }
             lines.push(describe_voter_set(voter_set, &view));
         }
-        if view.roster.is_some() && previous.is_none_or(|old| old.against != view.against) {
-            lines.push(match &view.against {
+        if view.voter_set.is_some()
+            && previous.is_none_or(|old| old.vip_refusal != view.vip_refusal)
+        {
+            lines.push(match &view.vip_refusal {
                 Some(reason) => format!("this node cannot be the Master, because {reason}"),
                 None => "this node can be the Master".to_owned(),
             });
         }
         if let Some(old) = previous {
-            describe_fencing(&old.guests, &view.guests, &mut lines);
+            describe_fencing(&old.fencing, &view.fencing, &mut lines);
         }
 
         for line in lines {
@@ -104,9 +106,9 @@ impl DecisionLog {
     }
 }
 
-fn describe(decision: Decision, view: &View) -> String {
+fn describe(decision: ElectionDecision, view: &ElectorView) -> String {
     match decision {
-        Decision::PhaseChanged {
+        ElectionDecision::PhaseChanged {
             from,
             to,
             term,
@@ -116,7 +118,7 @@ fn describe(decision: Decision, view: &View) -> String {
             let to = phase_name(to);
             format!("{from} -> {to} (last vote in term {term}): {reason}")
         }
-        Decision::VoteGranted {
+        ElectionDecision::VoteGranted {
             candidate,
             term,
             reason,
@@ -124,7 +126,7 @@ fn describe(decision: Decision, view: &View) -> String {
             let candidate = name_of(candidate, view);
             format!("votes for {candidate} in term {term}: {reason}")
         }
-        Decision::VoteRefused {
+        ElectionDecision::VoteRefused {
             candidate,
             term,
             reason,
@@ -134,7 +136,7 @@ fn describe(decision: Decision, view: &View) -> String {
 
 pub(in crate::master::guard) fn describe_refusal(
     candidate: &str,
-    term: Reign,
+    term: Term,
     reason: &str,
 ) -> String {
     if term == NO_TERM {
@@ -144,37 +146,50 @@ pub(in crate::master::guard) fn describe_refusal(
     }
 }
 
-fn phase_name(phase: Phase) -> &'static str {
+fn phase_name(phase: ElectorPhase) -> &'static str {
     match phase {
-        Phase::Voter => "voter",
-        Phase::Candidate => "candidate",
-        Phase::Taker => "taking over",
-        Phase::Master => "Master",
-        Phase::Lapsed => "lease expired",
+        ElectorPhase::Voter => "voter",
+        ElectorPhase::Candidate => "candidate",
+        ElectorPhase::TakingOver => "taking over",
+        ElectorPhase::Master => "Master",
+        ElectorPhase::LeaseExpired => "lease expired",
     }
 }
 
 /// The host name of a machine, or its id if it has not been heard.
-fn name_of(id: MachineId, view: &View) -> String {
+fn name_of(id: MachineId, view: &ElectorView) -> String {
     match view.peers.get(&id) {
-        _ if id == view.me => view.card.name.clone(),
+        _ if id == view.me => view.status.name.clone(),
         _ if id == WITNESS_ID => "the witness".to_owned(),
-        Some(peer) => peer.card.name.clone(),
+        Some(peer) => peer.status.name.clone(),
         None => id.to_string(),
     }
 }
 
 /// Names each machine that has gained or lost its vote. The reason is inferred from the rules by
 /// which a Master changes the set, because the set does not carry one.
-fn describe_voter_changes(old: &Roster, new: &Roster, view: &View, lines: &mut Vec<String>) {
-    for (id, _) in new.voters.weights().filter(|(id, _)| !old.voters.has(*id)) {
+fn describe_voter_changes(
+    old: &VoterSet,
+    new: &VoterSet,
+    view: &ElectorView,
+    lines: &mut Vec<String>,
+) {
+    for (id, _) in new
+        .voters
+        .weights()
+        .filter(|(id, _)| !old.voters.contains(*id))
+    {
         let name = name_of(id, view);
         lines.push(format!("{name} gets a vote: it follows the Master"));
     }
 
-    for (id, _) in old.voters.weights().filter(|(id, _)| !new.voters.has(*id)) {
+    for (id, _) in old
+        .voters
+        .weights()
+        .filter(|(id, _)| !new.voters.contains(*id))
+    {
         let is_leaving = view
-            .living()
+            .reachable()
             .any(|(reachable, status)| reachable == id && status.is_leaving);
         let reason = if is_forced_between(old.version.0, new.version.0) {
             "a node was promoted alone"
@@ -189,7 +204,7 @@ fn describe_voter_changes(old: &Roster, new: &Roster, view: &View, lines: &mut V
     }
 }
 
-fn describe_voter_set(voter_set: &Roster, view: &View) -> String {
+fn describe_voter_set(voter_set: &VoterSet, view: &ElectorView) -> String {
     let voters: Vec<String> = voter_set
         .voters
         .weights()
@@ -208,8 +223,8 @@ fn describe_voter_set(voter_set: &Roster, view: &View) -> String {
     format!("the voters are {voters}: {origin} in term {term}, change {change}")
 }
 
-fn describe_fencing(old: &Kept, new: &Kept, lines: &mut Vec<String>) {
-    match (old.pulse.has_life, new.pulse.has_life) {
+fn describe_fencing(old: &FencingState, new: &FencingState, lines: &mut Vec<String>) {
+    match (old.heartbeat.has_lease, new.heartbeat.has_lease) {
         (true, false) => lines.push(
             "the guest lease has ended: no Master has extended it, or another node was promoted"
                 .to_owned(),
@@ -227,11 +242,11 @@ fn describe_fencing(old: &Kept, new: &Kept, lines: &mut Vec<String>) {
         ));
     }
     for guest in old.frozen.difference(&new.frozen) {
-        let event = if !new.pulse.guests.contains(guest) {
+        let event = if !new.heartbeat.guests.contains(guest) {
             "its process has exited"
-        } else if new.is_forced {
+        } else if new.is_thaw_forced {
             "`cias thaw` was run"
-        } else if new.pulse.has_life {
+        } else if new.heartbeat.has_lease {
             "this node has a guest lease again"
         } else {
             "the fencing policy lets it run without a lease"
@@ -239,12 +254,16 @@ fn describe_fencing(old: &Kept, new: &Kept, lines: &mut Vec<String>) {
         lines.push(format!("guest {guest} is no longer frozen: {event}"));
     }
 
-    if new.is_armed != old.is_armed {
-        let state = if new.is_armed { "armed" } else { "disarmed" };
+    if new.is_watchdog_armed != old.is_watchdog_armed {
+        let state = if new.is_watchdog_armed {
+            "armed"
+        } else {
+            "disarmed"
+        };
         lines.push(format!("the watchdog is {state}"));
     }
-    if let Some(error) = &new.trouble
-        && new.trouble != old.trouble
+    if let Some(error) = &new.watchdog_error
+        && new.watchdog_error != old.watchdog_error
     {
         lines.push(format!("the watchdog cannot be armed: {error}"));
     }
@@ -253,17 +272,17 @@ fn describe_fencing(old: &Kept, new: &Kept, lines: &mut Vec<String>) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::master::guard::view::tests::alone;
+    use crate::master::guard::view::tests::single_voter_view;
 
     #[test]
     fn only_changes_are_logged() {
         let (sender, receiver) = mpsc::sync_channel(QUEUE_CAPACITY);
         let mut log = DecisionLog::new(sender);
-        let mut view = alone(Phase::Master);
+        let mut view = single_voter_view(ElectorPhase::Master);
         log.record(&[], view.clone());
         assert_eq!(receiver.try_iter().count(), 2);
 
-        view.guests.frozen.insert(101);
+        view.fencing.frozen.insert(101);
         log.record(&[], view.clone());
         log.record(&[], view);
         let lines: Vec<String> = receiver.try_iter().collect();

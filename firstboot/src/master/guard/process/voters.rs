@@ -5,37 +5,37 @@ use std::time::Duration;
 
 use anyhow::Result;
 
-use super::{Process, STEWARD};
+use super::{ElectionDaemon, FAILOVER_MANAGER_TIMEOUT};
 use crate::election::{MachineId, Nonce};
 use crate::master::guard::halt;
-use crate::master::guard::platform::Platform;
-use crate::master::guard::view::ALONE;
-use crate::services::moosefs::history::FIRST;
+use crate::master::guard::platform::DaemonEnvironment;
+use crate::master::guard::view::PROMOTE_ALONE_REQUEST;
+use crate::services::moosefs::history::FIRST_TERM;
 use cias_election::master::message::Ballot;
-use cias_election::master::roster::Roster;
+use cias_election::master::roster::VoterSet;
 use cias_election::master::seat::Membership;
-use cias_election::master::voters::Voters;
+use cias_election::master::voters::VoteWeights;
 
-impl<P: Platform> Process<'_, P> {
+impl<P: DaemonEnvironment> ElectionDaemon<'_, P> {
     /// Creates the first voter set on the founder, a forced one after `cias promote --alone`, or
     /// the Master's next one.
-    pub(super) fn change_voters(&mut self) -> Result<()> {
-        let now = self.platform.now();
-        self.seat.halt = self.platform.halt();
-        self.seat.check_disk(now)?;
+    pub(super) fn update_voter_set(&mut self) -> Result<()> {
+        let now = self.environment.now();
+        self.participant.shutdown = self.environment.shutdown_scope();
+        self.participant.check_disk(now)?;
         if let Some(members) = &self.report.members {
-            self.seat.note_members(members)?;
+            self.participant.note_members(members)?;
         }
 
-        if self.seat.roster.is_none() {
+        if self.participant.voter_set.is_none() {
             return self.begin_voting();
         }
 
-        let is_promotion_requested = self.platform.take_request(ALONE)?;
+        let is_promotion_requested = self.environment.take_request(PROMOTE_ALONE_REQUEST)?;
         if is_promotion_requested {
             self.resign("`cias promote --alone` begins a new term")?;
-            self.rests = Duration::ZERO;
-            return self.seat.promote_alone();
+            self.keepalived_paused_until = Duration::ZERO;
+            return self.participant.promote_alone();
         }
 
         let membership = Membership {
@@ -43,14 +43,14 @@ impl<P: Platform> Process<'_, P> {
             has_witness: self.site.network.witness.is_some(),
             is_site_shutdown: self.is_site_shutdown(now),
         };
-        self.seat.update_voters(membership, now);
+        self.participant.update_voters(membership, now);
 
         // Without its failover manager this node could end its term, but not begin the next one.
-        let can_take_over = now.saturating_sub(self.report.at) < STEWARD;
+        let can_take_over = now.saturating_sub(self.report.written_at) < FAILOVER_MANAGER_TIMEOUT;
         if !can_take_over {
             return Ok(());
         }
-        let is_new_term_due = self.seat.is_new_term_due(membership, now);
+        let is_new_term_due = self.participant.poll_new_term(membership, now);
         if is_new_term_due {
             self.resign(
                 "a node has voted in a later term, and can vote for this Master only in a new one",
@@ -62,28 +62,29 @@ impl<P: Platform> Process<'_, P> {
     /// Makes the founder the first voter, once every member has an election daemon.
     fn begin_voting(&mut self) -> Result<()> {
         let members = self.report.members.as_ref();
-        let are_all_reachable = members
-            .is_some_and(|members| members.len() > 1 && members.is_subset(&self.those(|_| true)));
-        if !(are_all_reachable && self.report.may_begin && self.has_address) {
+        let are_all_reachable = members.is_some_and(|members| {
+            members.len() > 1 && members.is_subset(&self.reachable_where(|_| true))
+        });
+        if !(are_all_reachable && self.report.may_begin_voting && self.has_vip) {
             return Ok(());
         }
 
-        let me = self.seat.me;
-        self.serves = Some(FIRST);
-        self.seat.guard.begin_at(
+        let me = self.participant.me;
+        self.serving_term = Some(FIRST_TERM);
+        self.participant.elector.force_ballot(
             Ballot {
-                reign: FIRST,
-                to: Some(me),
+                term: FIRST_TERM,
+                voted_for: Some(me),
             },
-            self.serves,
+            self.serving_term,
         );
-        self.publish()?;
+        self.publish_view()?;
 
-        let cluster = u32::try_from(self.platform.draw().0 >> 32)?;
-        let voters = Voters::new([me], me);
-        self.seat.adopt(Roster {
-            cluster,
-            version: (FIRST, 1),
+        let cluster = u32::try_from(self.environment.next_nonce().0 >> 32)?;
+        let voters = VoteWeights::new([me], me);
+        self.participant.adopt_voter_set(VoterSet {
+            cluster_id: cluster,
+            version: (FIRST_TERM, 1),
             founder: me,
             voters,
             is_forced: false,
@@ -91,32 +92,32 @@ impl<P: Platform> Process<'_, P> {
     }
 
     fn is_site_shutdown(&self, now: Duration) -> bool {
-        let Some(voter_set) = &self.seat.roster else {
+        let Some(voter_set) = &self.participant.voter_set else {
             return false;
         };
 
-        let own_status = self.card();
+        let own_status = self.status();
         let other_voters = self
-            .seat
+            .participant
             .peers
             .iter()
-            .filter(|(id, peer)| peer.lives(now) && voter_set.voters.has(**id));
+            .filter(|(id, peer)| peer.is_reachable(now) && voter_set.voters.contains(**id));
         halt::is_site_shutdown(
             other_voters
-                .map(|(_, peer)| &peer.card)
+                .map(|(_, peer)| &peer.status)
                 .chain([&own_status]),
         )
     }
 
     /// Tells the sender of a heartbeat that this node's vote is free, if it is.
-    pub(super) fn answer_without_master(
+    pub(super) fn answer_heartbeat_if_leaderless(
         &mut self,
         from: MachineId,
         heartbeat: Nonce,
     ) -> Result<()> {
         match self
-            .seat
-            .answer_heartbeat(from, heartbeat, self.platform.now())
+            .participant
+            .answer_heartbeat(from, heartbeat, self.environment.now())
         {
             Some(answer) => self.send(Some(from), answer),
             None => Ok(()),
@@ -125,21 +126,23 @@ impl<P: Platform> Process<'_, P> {
 
     /// Extends the guest lease if a majority has confirmed that no Master exists that could take
     /// the guests.
-    pub(super) fn prolong_lease_without_master(&mut self) {
-        if let Some(heartbeat) = self.seat.leaderless_heartbeat() {
-            self.keeper
-                .kept
-                .life
-                .prolong(heartbeat, self.platform.now());
+    pub(super) fn extend_lease_if_leaderless(&mut self) {
+        if let Some(heartbeat) = self.participant.leaderless_heartbeat() {
+            self.fencer
+                .state
+                .lease
+                .extend(heartbeat, self.environment.now());
         }
     }
 
     /// Forgets unreachable peers that are neither members nor voters any more.
-    pub(super) fn forget_removed(&mut self) {
-        if let (Some(members), Some(voter_set)) = (&self.report.members, &self.seat.roster) {
-            let now = self.platform.now();
-            self.seat.peers.retain(|id, peer| {
-                peer.lives(now) || members.contains(id) || voter_set.voters.has(*id)
+    pub(super) fn forget_removed_peers(&mut self) {
+        if let (Some(members), Some(voter_set)) =
+            (&self.report.members, &self.participant.voter_set)
+        {
+            let now = self.environment.now();
+            self.participant.peers.retain(|id, peer| {
+                peer.is_reachable(now) || members.contains(id) || voter_set.voters.contains(*id)
             });
         }
     }

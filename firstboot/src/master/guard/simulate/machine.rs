@@ -15,11 +15,11 @@ use nix::sys::signal::Signal;
 use nix::unistd::Pid;
 
 use crate::election::{MachineId, Nonce};
-use crate::master::guard::platform::{Filter, Platform};
-use crate::master::guard::view::{Report, View};
-use cias_election::master::memory::Memory;
-use cias_election::master::memory::SaveMemory;
-use cias_election::master::wire::{Halt, Letter, Word};
+use crate::master::guard::platform::{DaemonEnvironment, FirewallChange};
+use crate::master::guard::view::{ElectorView, FailoverReport};
+use cias_election::master::memory::PersistentState;
+use cias_election::master::memory::SaveState;
+use cias_election::master::wire::{Envelope, LeaseMessage, ShutdownScope};
 
 /// The uptime of a machine when its programs start.
 const BOOT_TIME: Duration = Duration::from_secs(20);
@@ -28,19 +28,19 @@ const BOOT_TIME: Duration = Duration::from_secs(20);
 const EFFECTS_PER_STALL: u16 = 1000;
 
 #[derive(Clone)]
-pub(super) enum Body {
-    Letter(Rc<Letter>),
-    Word(Rc<Word>),
+pub(super) enum SimulatedFrame {
+    Envelope(Rc<Envelope>),
+    Lease(Rc<LeaseMessage>),
     /// The receiver must echo this time, which stands in for a nonce.
     Challenge(Duration),
     Proof(Duration),
 }
 
-pub(super) enum Effect {
-    Save(Box<Memory>),
-    Publish(Rc<View>),
-    Send(Option<MachineId>, Body),
-    Filter(Filter),
+pub(super) enum DaemonEffect {
+    Save(Box<PersistentState>),
+    Publish(Rc<ElectorView>),
+    Send(Option<MachineId>, SimulatedFrame),
+    Firewall(FirewallChange),
     Signal(u32, Signal),
     FeedWatchdog,
     DisarmWatchdog,
@@ -50,7 +50,7 @@ pub(super) enum Effect {
 pub(super) struct Timeline {
     /// How far the daemon has got.
     pub now: Duration,
-    pub effects: VecDeque<(Duration, Effect)>,
+    pub effects: VecDeque<(Duration, DaemonEffect)>,
     pub longest_stall: Duration,
     /// The disk refuses writes.
     pub is_read_only: bool,
@@ -71,7 +71,7 @@ impl Default for Timeline {
 }
 
 impl Timeline {
-    pub fn add(&mut self, effect: Effect) {
+    pub fn add(&mut self, effect: DaemonEffect) {
         if !self.longest_stall.is_zero() && self.rng.u16(..EFFECTS_PER_STALL) == 0 {
             self.now += self.longest_stall.mul_f64(self.rng.f64());
         }
@@ -81,14 +81,14 @@ impl Timeline {
 
 /// A machine's monotonic clock.
 #[derive(Clone, Copy, Default)]
-pub(super) struct Clock {
+pub(super) struct DriftingClock {
     /// When the machine's programs started, in the simulation's time.
     pub booted: Duration,
     /// How many milliseconds this clock counts in a second.
     pub speed: u32,
 }
 
-impl Clock {
+impl DriftingClock {
     /// What this clock shows at the simulation's time `now`.
     pub fn read(self, now: Duration) -> Duration {
         BOOT_TIME + now.saturating_sub(self.booted) * self.speed / 1000
@@ -105,14 +105,14 @@ pub(super) enum GuestState {
 /// What the daemon can read from its machine. Each boot begins with a new one.
 #[derive(Default)]
 pub(super) struct SimulatedMachine {
-    pub clock: Clock,
+    pub clock: DriftingClock,
     pub timeline: Rc<RefCell<Timeline>>,
-    pub report: Report,
+    pub report: FailoverReport,
     /// The files by which commands ask the daemon for something.
     pub requests: BTreeSet<&'static str>,
     pub guests: BTreeMap<u32, GuestState>,
     pub has_vip: bool,
-    pub halt: Option<Halt>,
+    pub shutdown: Option<ShutdownScope>,
     /// init has told the daemon to exit.
     pub is_ending: bool,
     /// The daemon that runs now has opened the watchdog.
@@ -121,7 +121,7 @@ pub(super) struct SimulatedMachine {
 
 impl SimulatedMachine {
     /// Saves the daemon's state to the simulated disk. A write takes a few milliseconds.
-    pub fn disk(&self) -> SaveMemory {
+    pub fn state_saver(&self) -> SaveState {
         let timeline = self.timeline.clone();
         Box::new(move |state| {
             let mut timeline = timeline.borrow_mut();
@@ -129,22 +129,22 @@ impl SimulatedMachine {
 
             let write_time = Duration::from_millis(timeline.rng.u64(5..50));
             timeline.now += write_time;
-            timeline.add(Effect::Save(Box::new(state.clone())));
+            timeline.add(DaemonEffect::Save(Box::new(state.clone())));
             Ok(())
         })
     }
 
-    pub fn add(&self, effect: Effect) {
+    pub fn queue_effect(&self, effect: DaemonEffect) {
         self.timeline.borrow_mut().add(effect);
     }
 }
 
-impl Platform for SimulatedMachine {
+impl DaemonEnvironment for SimulatedMachine {
     fn now(&self) -> Duration {
         self.clock.read(self.timeline.borrow().now)
     }
 
-    fn draw(&mut self) -> Nonce {
+    fn next_nonce(&mut self) -> Nonce {
         Nonce(self.timeline.borrow_mut().rng.u64(..))
     }
 
@@ -152,12 +152,12 @@ impl Platform for SimulatedMachine {
         self.is_ending
     }
 
-    fn report(&self) -> Report {
+    fn failover_report(&self) -> FailoverReport {
         self.report.clone()
     }
 
-    fn publish(&mut self, view: &View) -> Result<()> {
-        self.add(Effect::Publish(Rc::new(view.clone())));
+    fn publish(&mut self, view: &ElectorView) -> Result<()> {
+        self.queue_effect(DaemonEffect::Publish(Rc::new(view.clone())));
         Ok(())
     }
 
@@ -165,26 +165,32 @@ impl Platform for SimulatedMachine {
         Ok(self.requests.remove(file))
     }
 
-    fn halt(&self) -> Option<Halt> {
-        self.halt
+    fn shutdown_scope(&self) -> Option<ShutdownScope> {
+        self.shutdown
     }
 
     fn has_vip(&self) -> Result<bool> {
         Ok(self.has_vip)
     }
 
-    fn send_letter(&mut self, to: Option<MachineId>, envelope: Letter) -> Result<()> {
-        self.add(Effect::Send(to, Body::Letter(Rc::new(envelope))));
+    fn send_envelope(&mut self, to: Option<MachineId>, envelope: Envelope) -> Result<()> {
+        self.queue_effect(DaemonEffect::Send(
+            to,
+            SimulatedFrame::Envelope(Rc::new(envelope)),
+        ));
         Ok(())
     }
 
-    fn send_word(&mut self, to: Option<MachineId>, message: Word) -> Result<()> {
-        self.add(Effect::Send(to, Body::Word(Rc::new(message))));
+    fn send_lease_message(&mut self, to: Option<MachineId>, message: LeaseMessage) -> Result<()> {
+        self.queue_effect(DaemonEffect::Send(
+            to,
+            SimulatedFrame::Lease(Rc::new(message)),
+        ));
         Ok(())
     }
 
-    fn filter(&mut self, change: Filter) -> Result<()> {
-        self.add(Effect::Filter(change));
+    fn change_firewall(&mut self, change: FirewallChange) -> Result<()> {
+        self.queue_effect(DaemonEffect::Firewall(change));
         Ok(())
     }
 
@@ -197,7 +203,10 @@ impl Platform for SimulatedMachine {
     }
 
     fn signal(&mut self, process: Pid, signal: Signal) {
-        self.add(Effect::Signal(process.as_raw().cast_unsigned(), signal));
+        self.queue_effect(DaemonEffect::Signal(
+            process.as_raw().cast_unsigned(),
+            signal,
+        ));
     }
 
     fn arm_watchdog(&mut self) -> Result<()> {
@@ -207,7 +216,7 @@ impl Platform for SimulatedMachine {
 
     fn feed_watchdog(&mut self) -> Result<()> {
         if self.has_watchdog {
-            self.add(Effect::FeedWatchdog);
+            self.queue_effect(DaemonEffect::FeedWatchdog);
         }
         Ok(())
     }
@@ -215,7 +224,7 @@ impl Platform for SimulatedMachine {
     fn disarm_watchdog(&mut self) -> Result<()> {
         if self.has_watchdog {
             self.has_watchdog = false;
-            self.add(Effect::DisarmWatchdog);
+            self.queue_effect(DaemonEffect::DisarmWatchdog);
         }
         Ok(())
     }

@@ -19,38 +19,41 @@ use anyhow::Result;
 
 use crate::election::simulate::runs;
 
-pub use plan::{Defect, Plan};
-pub use report::Report;
+pub use plan::{ElectorRunPlan, ElectorSeededDefect};
+pub use report::ElectorSimulationReport;
 
 #[derive(Clone, Copy, Debug)]
-pub struct Request {
+pub struct ElectorSimulationOptions {
     pub runs: u64,
     /// The seed of the first run. The others use the following seeds.
     pub seed: u64,
     /// The maximum number of nodes in each run; drawn at random if not given.
     pub nodes: Option<u8>,
-    pub defect: Option<Defect>,
+    pub defect: Option<ElectorSeededDefect>,
 }
 
-impl Request {
-    fn plan(&self, index: u64) -> Plan {
-        Plan::draw(self.seed.wrapping_add(index), self.nodes, self.defect)
+impl ElectorSimulationOptions {
+    fn plan(&self, index: u64) -> ElectorRunPlan {
+        ElectorRunPlan::draw(self.seed.wrapping_add(index), self.nodes, self.defect)
     }
 }
 
 /// Does all runs. `progress` is called with the number of finished ones.
-pub fn simulate(options: &Request, progress: impl Fn(u64) + Sync) -> Result<Report> {
+pub fn simulate(
+    options: &ElectorSimulationOptions,
+    progress: impl Fn(u64) + Sync,
+) -> Result<ElectorSimulationReport> {
     let run = |index| world::run(&options.plan(index), false);
-    let outcomes = runs::all(
+    let outcomes = runs::run_in_parallel(
         options.runs,
         run,
-        |outcome| outcome.broken.is_some(),
+        |outcome| outcome.violation.is_some(),
         progress,
     )?;
-    Ok(Report::of(options, &outcomes))
+    Ok(ElectorSimulationReport::new(options, &outcomes))
 }
 
 /// The events of the first run.
-pub fn trace(options: &Request) -> Vec<String> {
+pub fn trace(options: &ElectorSimulationOptions) -> Vec<String> {
     world::run(&options.plan(0), true).events
 }

@@ -8,12 +8,12 @@ use std::time::Duration;
 use clap::ValueEnum;
 use serde::Serialize;
 
-use self::dice::Dice;
-use super::group::name;
+use self::dice::ScheduleGenerator;
+use super::group::server_name;
 use crate::site::RestoreTime;
 
 /// By this time the cluster has formed, and the schedule begins.
-pub(super) const FORMED: Duration = Duration::from_secs(20);
+pub(super) const CLUSTER_FORMED_AT: Duration = Duration::from_secs(20);
 
 /// The end of a fault that never ends.
 pub(super) const NEVER: Duration = Duration::MAX;
@@ -21,7 +21,7 @@ pub(super) const NEVER: Duration = Duration::MAX;
 /// A bug that is built in on purpose, to show that the simulation would find it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum, Serialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Defect {
+pub enum ElectorSeededDefect {
     /// The firewall lease never expires.
     NoLease,
     /// The firewall lease lasts longer than a vote is bound.
@@ -39,7 +39,7 @@ pub enum Defect {
 
 /// Whom a fault or a command concerns.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Target {
+pub(super) enum StepTarget {
     /// A node or the witness, by its index.
     Server(usize),
     /// The Master of that time, if there is one.
@@ -81,7 +81,7 @@ pub(super) enum Fault {
 
 /// What the administrator does.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Command {
+pub(super) enum AdminCommand {
     Switch,
     Release,
     PromoteAlone,
@@ -92,92 +92,94 @@ pub(super) enum Command {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Action {
+pub(super) enum StepAction {
     Fault(Fault),
-    Command(Command),
+    Command(AdminCommand),
 }
 
 /// One entry of the schedule.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Step {
+pub(super) struct ScheduleStep {
     pub from: Duration,
     /// When the fault is over, or the administrator gives up a command that is refused.
     pub until: Duration,
-    pub target: Target,
-    pub action: Action,
+    pub target: StepTarget,
+    pub action: StepAction,
 }
 
-impl Step {
-    pub fn fault(from: Duration, until: Duration, target: Target, fault: Fault) -> Self {
+impl ScheduleStep {
+    pub fn fault(from: Duration, until: Duration, target: StepTarget, fault: Fault) -> Self {
         Self {
             from,
             until,
             target,
-            action: Action::Fault(fault),
+            action: StepAction::Fault(fault),
         }
     }
 
-    pub fn command(from: Duration, target: Target, command: Command) -> Self {
+    pub fn command(from: Duration, target: StepTarget, command: AdminCommand) -> Self {
         Self {
             from,
             until: from + Duration::from_secs(40),
             target,
-            action: Action::Command(command),
+            action: StepAction::Command(command),
         }
     }
 }
 
-impl fmt::Display for Step {
+impl fmt::Display for ScheduleStep {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         let target = match self.target {
-            Target::Server(server) => name(server),
-            Target::Master => "the Master",
-            Target::All => "all nodes",
+            StepTarget::Server(server) => server_name(server),
+            StepTarget::Master => "the Master",
+            StepTarget::All => "all nodes",
         };
         write!(out, "{:>8.2} {target}: ", self.from.as_secs_f64())?;
         match self.action {
-            Action::Command(command) => write!(out, "command {command:?}"),
-            Action::Fault(fault) if self.until == NEVER => write!(out, "{fault:?} for ever"),
-            Action::Fault(fault) => write!(out, "{fault:?} until {:.2}", self.until.as_secs_f64()),
+            StepAction::Command(command) => write!(out, "command {command:?}"),
+            StepAction::Fault(fault) if self.until == NEVER => write!(out, "{fault:?} for ever"),
+            StepAction::Fault(fault) => {
+                write!(out, "{fault:?} until {:.2}", self.until.as_secs_f64())
+            }
         }
     }
 }
 
 /// What goes wrong in the background while the schedule lasts.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
-pub(super) struct Noise {
+pub(super) struct BackgroundNoise {
     /// The share of frames that are lost.
     pub loss: f64,
-    pub delay: Duration,
+    pub max_delay: Duration,
     /// Now and then a daemon stalls for up to this long between two of its effects.
-    pub stall: Duration,
+    pub max_stall: Duration,
 }
 
 #[derive(Clone, Debug)]
-pub struct Plan {
+pub struct ElectorRunPlan {
     pub(super) seed: u64,
     /// How many nodes take part.
     pub(super) nodes: usize,
     /// How many nodes the cluster begins with. The others may join later.
-    pub(super) first_nodes: usize,
+    pub(super) initial_nodes: usize,
     pub(super) has_witness: bool,
     /// The site's `guests.restore_minutes`.
     pub(super) restore: RestoreTime,
-    pub(super) noise: Noise,
-    pub(super) steps: Vec<Step>,
+    pub(super) noise: BackgroundNoise,
+    pub(super) steps: Vec<ScheduleStep>,
     /// Only the Master loses power, for good, to measure how long nobody can write.
     pub(super) is_measured: bool,
-    pub(super) defect: Option<Defect>,
+    pub(super) defect: Option<ElectorSeededDefect>,
 }
 
-impl Plan {
+impl ElectorRunPlan {
     /// A run with this schedule and nothing else.
-    pub(super) fn scripted(nodes: usize, steps: Vec<Step>) -> Self {
-        let noise = Noise::default();
+    pub(super) fn scripted(nodes: usize, steps: Vec<ScheduleStep>) -> Self {
+        let noise = BackgroundNoise::default();
         Self {
             seed: 0,
             nodes,
-            first_nodes: nodes,
+            initial_nodes: nodes,
             has_witness: false,
             restore: RestoreTime::Auto,
             noise,
@@ -188,12 +190,12 @@ impl Plan {
     }
 
     /// Draws a plan, with `nodes` nodes if given.
-    pub fn draw(seed: u64, nodes: Option<u8>, defect: Option<Defect>) -> Self {
+    pub fn draw(seed: u64, nodes: Option<u8>, defect: Option<ElectorSeededDefect>) -> Self {
         let mut rng = fastrand::Rng::with_seed(seed);
         let drawn_nodes = [2, 2, 3, 3, 3, 4, 5][rng.usize(..7)];
         let nodes = nodes.map_or(drawn_nodes, usize::from);
         let has_witness = rng.u8(..5) < 2;
-        let mut generator = Dice {
+        let mut generator = ScheduleGenerator {
             rng,
             nodes,
             has_witness,
@@ -207,10 +209,10 @@ impl Plan {
 
         match generator.rng.u8(..18) {
             0 if nodes > 2 => {
-                plan.steps.push(Step::fault(
-                    generator.start(),
+                plan.steps.push(ScheduleStep::fault(
+                    generator.start_time(),
                     NEVER,
-                    Target::Master,
+                    StepTarget::Master,
                     Fault::PowerCut,
                 ));
                 plan.is_measured = true;
@@ -219,20 +221,25 @@ impl Plan {
             1..4 => plan.steps = generator.last_node(),
             4..6 => plan.steps = generator.replacement(),
             6..8 if nodes > 2 => {
-                plan.first_nodes = generator.rng.usize(2..nodes);
-                let join =
-                    |node| Step::command(generator.start(), Target::Server(node), Command::Join);
-                plan.steps = (plan.first_nodes..nodes).map(join).collect();
+                plan.initial_nodes = generator.rng.usize(2..nodes);
+                let join = |node| {
+                    ScheduleStep::command(
+                        generator.start_time(),
+                        StepTarget::Server(node),
+                        AdminCommand::Join,
+                    )
+                };
+                plan.steps = (plan.initial_nodes..nodes).map(join).collect();
             }
             8 => plan.steps = generator.contested_voter(),
             9..11 => plan.steps = generator.shutdowns(),
             11 | 12 => plan.steps = generator.disturbed_election(),
             13 => plan.steps = generator.former_master_returns(),
-            _ => plan.steps.push(generator.any_step()),
+            _ => plan.steps.push(generator.random_step()),
         }
 
         for _ in 0..generator.rng.usize(..5) {
-            plan.steps.push(generator.any_step());
+            plan.steps.push(generator.random_step());
         }
         plan.steps.sort_by_key(|step| step.from);
 
@@ -243,17 +250,17 @@ impl Plan {
         };
 
         if generator.rng.bool() {
-            plan.noise = Noise {
+            plan.noise = BackgroundNoise {
                 loss: [0.0, 0.01, 0.1][generator.rng.usize(..3)],
-                delay: Duration::from_millis([0, 100, 200][generator.rng.usize(..3)]),
-                stall: Duration::from_millis([0, 1000, 4000, 10_000][generator.rng.usize(..4)]),
+                max_delay: Duration::from_millis([0, 100, 200][generator.rng.usize(..3)]),
+                max_stall: Duration::from_millis([0, 1000, 4000, 10_000][generator.rng.usize(..4)]),
             };
         }
         plan
     }
 
     /// When the last fault is over, or begins if it never ends.
-    pub(super) fn calm_after(&self) -> Duration {
+    pub(super) fn last_event(&self) -> Duration {
         let ends = self.steps.iter().map(|step| {
             if step.until == NEVER {
                 step.from
@@ -261,7 +268,7 @@ impl Plan {
                 step.until
             }
         });
-        ends.max().unwrap_or(FORMED)
+        ends.max().unwrap_or(CLUSTER_FORMED_AT)
     }
 
     /// How long the site's own setting makes a restore wait. No run lasts as long as the default.
@@ -277,9 +284,9 @@ impl Plan {
         let witness = if self.has_witness { "a" } else { "no" };
         let mut lines = vec![format!(
             "{} nodes and {witness} witness at first; restore: {:?}; {:?}",
-            self.first_nodes, self.restore, self.noise
+            self.initial_nodes, self.restore, self.noise
         )];
-        lines.extend(self.steps.iter().map(Step::to_string));
+        lines.extend(self.steps.iter().map(ScheduleStep::to_string));
         lines
     }
 }

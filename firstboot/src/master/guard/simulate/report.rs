@@ -6,17 +6,19 @@ use std::time::Duration;
 use clap::ValueEnum;
 use serde::Serialize;
 
-use super::plan::{Defect, Plan};
-use super::world::Outcome;
-use super::{Request, trace};
+use super::plan::{ElectorRunPlan, ElectorSeededDefect};
+use super::world::ElectorRunOutcome;
+use super::{ElectorSimulationOptions, trace};
 
 /// How long nobody could write after the Master alone had lost power, in seconds.
 #[derive(Clone, Debug, Serialize)]
-pub struct Gap {
+pub struct OutageTimes {
     pub runs: usize,
-    pub least: f64,
+    #[serde(rename = "least")]
+    pub min: f64,
     pub median: f64,
-    pub most: f64,
+    #[serde(rename = "most")]
+    pub max: f64,
 }
 
 /// A run that broke a rule.
@@ -25,50 +27,55 @@ pub struct CounterExample {
     pub seed: u64,
     pub nodes: usize,
     /// The command that repeats the run.
-    pub again: String,
+    #[serde(rename = "again")]
+    pub command: String,
     /// The rule that was broken.
-    pub broken: String,
+    #[serde(rename = "broken")]
+    pub violation: String,
     /// The faults and commands of the run.
     pub schedule: Vec<String>,
     pub events: Vec<String>,
 }
 
 #[derive(Clone, Debug, Serialize)]
-pub struct Report {
+pub struct ElectorSimulationReport {
     pub runs: usize,
-    pub defect: Option<Defect>,
-    pub gap: Option<Gap>,
+    pub defect: Option<ElectorSeededDefect>,
+    #[serde(rename = "gap")]
+    pub outage: Option<OutageTimes>,
     /// The run with the lowest seed that broke a rule.
     pub counter_example: Option<CounterExample>,
 }
 
-impl Report {
-    pub(super) fn of(options: &Request, outcomes: &[Outcome]) -> Self {
+impl ElectorSimulationReport {
+    pub(super) fn new(options: &ElectorSimulationOptions, outcomes: &[ElectorRunOutcome]) -> Self {
         let broken = outcomes
             .iter()
-            .filter(|outcome| outcome.broken.is_some())
+            .filter(|outcome| outcome.violation.is_some())
             .min_by_key(|outcome| outcome.seed);
         let counter_example = broken.map(|outcome| CounterExample {
             seed: outcome.seed,
             nodes: outcome.nodes,
-            again: again(options, outcome.seed),
-            broken: outcome.broken.clone().unwrap_or_default(),
-            schedule: Plan::draw(outcome.seed, options.nodes, options.defect).schedule(),
-            events: trace(&Request {
+            command: command_to_repeat(options, outcome.seed),
+            violation: outcome.violation.clone().unwrap_or_default(),
+            schedule: ElectorRunPlan::draw(outcome.seed, options.nodes, options.defect).schedule(),
+            events: trace(&ElectorSimulationOptions {
                 seed: outcome.seed,
                 ..*options
             }),
         });
 
-        let mut outages: Vec<Duration> =
-            outcomes.iter().filter_map(|outcome| outcome.gap).collect();
+        let mut outages: Vec<Duration> = outcomes
+            .iter()
+            .filter_map(|outcome| outcome.outage)
+            .collect();
         outages.sort();
         let gap = match (outages.first(), outages.last()) {
-            (Some(min), Some(max)) => Some(Gap {
+            (Some(min), Some(max)) => Some(OutageTimes {
                 runs: outages.len(),
-                least: min.as_secs_f64(),
+                min: min.as_secs_f64(),
                 median: outages[outages.len() / 2].as_secs_f64(),
-                most: max.as_secs_f64(),
+                max: max.as_secs_f64(),
             }),
             _ => None,
         };
@@ -76,19 +83,19 @@ impl Report {
         Self {
             runs: outcomes.len(),
             defect: options.defect,
-            gap,
+            outage: gap,
             counter_example,
         }
     }
 
-    pub fn show(&self) -> String {
+    pub fn to_text(&self) -> String {
         let mut text = format!("{} runs\n", self.runs);
-        if let Some(Gap {
+        if let Some(OutageTimes {
             runs,
-            least,
+            min: least,
             median,
-            most,
-        }) = &self.gap
+            max: most,
+        }) = &self.outage
         {
             let _ = writeln!(
                 text,
@@ -105,9 +112,9 @@ impl Report {
                 let _ = writeln!(
                     text,
                     "seed {} with {} nodes: {}",
-                    found.seed, found.nodes, found.broken
+                    found.seed, found.nodes, found.violation
                 );
-                let _ = writeln!(text, "`{}` repeats it; its schedule:", found.again);
+                let _ = writeln!(text, "`{}` repeats it; its schedule:", found.command);
                 for step in &found.schedule {
                     let _ = writeln!(text, "  {step}");
                 }
@@ -121,7 +128,7 @@ impl Report {
     }
 }
 
-fn again(options: &Request, seed: u64) -> String {
+fn command_to_repeat(options: &ElectorSimulationOptions, seed: u64) -> String {
     let nodes = options
         .nodes
         .map_or(String::new(), |nodes| format!(" --nodes {nodes}"));

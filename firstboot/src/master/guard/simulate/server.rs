@@ -6,121 +6,131 @@ use std::time::Duration;
 
 use anyhow::Result;
 
-use super::group::{Group, WITNESS, id, number};
-use super::machine::{Body, Clock, Effect, SimulatedMachine};
-use super::plan::Defect;
-use super::world::{ClusterFiles, Corosync, GuestManager, Inbox, Keepalived, Metadata};
+use super::group::{ServerSet, WITNESS_INDEX, machine_id, server_index};
+use super::machine::{DaemonEffect, DriftingClock, SimulatedFrame, SimulatedMachine};
+use super::plan::ElectorSeededDefect;
+use super::world::{
+    ClusterFiles, GuestManager, Inbox, SimulatedCorosync, SimulatedKeepalived,
+    SimulatedMetadataServer,
+};
 use crate::election::{MachineId, Nonce};
-use crate::master::guard::lease::Admitted;
-use crate::master::guard::platform::{Filter, Platform};
-use crate::master::guard::process::Process;
-use crate::master::guard::view::View;
+use crate::master::guard::lease::Admission;
+use crate::master::guard::platform::{DaemonEnvironment, FirewallChange};
+use crate::master::guard::process::ElectionDaemon;
+use crate::master::guard::view::ElectorView;
 use crate::master::guard::witness;
-use crate::site::{NodeAddress, Site};
-use crate::state::role::FRESH;
-use cias_election::master::memory::Memory;
-use cias_election::master::message::Reign;
-use cias_election::master::roster::Roster;
-use cias_election::master::seat::Seat;
-use cias_election::master::state::SLOTS;
-use cias_election::master::timing::Timing;
-use cias_election::master::wire::Word;
+use crate::site::{NodeIdentity, Site};
+use crate::state::role::MAX_VIEW_AGE;
+use cias_election::master::memory::PersistentState;
+use cias_election::master::message::Term;
+use cias_election::master::roster::VoterSet;
+use cias_election::master::seat::Participant;
+use cias_election::master::state::LEASE_SLOTS;
+use cias_election::master::timing::ElectorTiming;
+use cias_election::master::wire::LeaseMessage;
 
 /// The firewall and the watchdog. All times are on the machine's own clock.
 #[derive(Default)]
-pub(super) struct Kernel {
-    stamps: [Option<Duration>; SLOTS],
-    grants: [bool; SLOTS],
-    pub admitted: Option<Admitted>,
+pub(super) struct SimulatedKernel {
+    slot_timers: [Option<Duration>; LEASE_SLOTS],
+    grants: [bool; LEASE_SLOTS],
+    pub admitted: Option<Admission>,
     /// The nodes whose VRRP advertisements are dropped, and until when.
-    ignored: (Vec<Ipv4Addr>, Duration),
+    ignored_adverts: (Vec<Ipv4Addr>, Duration),
     /// When the watchdog resets the machine, if it is armed.
     pub reset_at: Option<Duration>,
 }
 
-impl Kernel {
-    pub fn apply(&mut self, change: Filter, clock: Duration, defect: Option<Defect>) {
+impl SimulatedKernel {
+    pub fn apply(
+        &mut self,
+        change: FirewallChange,
+        clock: Duration,
+        defect: Option<ElectorSeededDefect>,
+    ) {
         match change {
-            Filter::Stamp(slot) => {
+            FirewallChange::RestartSlot(slot) => {
                 self.grants[slot] = false;
-                self.stamps[slot] = Some(clock);
+                self.slot_timers[slot] = Some(clock);
             }
-            Filter::Open(slot) => {
+            FirewallChange::GrantSlot(slot) => {
                 self.grants[slot] = true;
-                if defect == Some(Defect::TermFromAnswer) {
-                    self.stamps[slot] = Some(clock);
+                if defect == Some(ElectorSeededDefect::TermFromAnswer) {
+                    self.slot_timers[slot] = Some(clock);
                 }
             }
-            Filter::Close => self.grants.fill(false),
-            Filter::Admit(admitted) => self.admitted = Some(admitted),
-            Filter::IgnoreAdverts(nodes) => self.ignored = (nodes, clock + Timing::default().gate),
+            FirewallChange::RevokeSlots => self.grants.fill(false),
+            FirewallChange::Admit(admitted) => self.admitted = Some(admitted),
+            FirewallChange::IgnoreAdverts(nodes) => {
+                self.ignored_adverts = (nodes, clock + ElectorTiming::default().lease)
+            }
             _ => {}
         }
     }
 
     /// Are the metadata server's ports open? They are if some slot has a grant and a running timer.
-    pub fn is_open(&self, clock: Duration, defect: Option<Defect>) -> bool {
+    pub fn is_open(&self, clock: Duration, defect: Option<ElectorSeededDefect>) -> bool {
         let lease = match defect {
-            Some(Defect::NoLease) => Duration::MAX,
-            Some(Defect::LongGate) => Duration::from_secs(10),
-            _ => Timing::default().gate,
+            Some(ElectorSeededDefect::NoLease) => Duration::MAX,
+            Some(ElectorSeededDefect::LongGate) => Duration::from_secs(10),
+            _ => ElectorTiming::default().lease,
         };
         let is_running =
             |timer: Option<Duration>| timer.is_some_and(|at| clock.saturating_sub(at) < lease);
-        (0..SLOTS).any(|slot| self.grants[slot] && is_running(self.stamps[slot]))
+        (0..LEASE_SLOTS).any(|slot| self.grants[slot] && is_running(self.slot_timers[slot]))
     }
 
     pub fn drops_adverts_of(&self, address: Ipv4Addr, clock: Duration) -> bool {
-        clock < self.ignored.1 && self.ignored.0.contains(&address)
+        clock < self.ignored_adverts.1 && self.ignored_adverts.0.contains(&address)
     }
 }
 
 /// What survives a power cut.
 #[derive(Default)]
-pub(super) struct Disk {
-    pub votes: Option<Memory>,
+pub(super) struct SimulatedDisk {
+    pub votes: Option<PersistentState>,
     /// The terms of all histories that the local metadata descends from, the newest last.
-    pub histories: Vec<Reign>,
+    pub histories: Vec<Term>,
     pub cluster_files: ClusterFiles,
     /// The nodes from which this one has taken guests as the Master.
-    pub taken_from: Group,
+    pub taken_from: ServerSet,
     /// `cias switch` has chosen this node.
     pub is_manual: bool,
 }
 
-impl Disk {
+impl SimulatedDisk {
     /// The term that began the history of the local metadata.
-    pub fn history(&self) -> Reign {
+    pub fn history(&self) -> Term {
         self.histories.last().copied().unwrap_or_default()
     }
 
-    pub fn roster(&self) -> Option<&Roster> {
-        self.votes.as_ref().map(|votes| &votes.roster)
+    pub fn voter_set(&self) -> Option<&VoterSet> {
+        self.votes.as_ref().map(|votes| &votes.voter_set)
     }
 }
 
 /// The real code that runs on a server.
-pub(super) enum Daemon<'s> {
-    Node(Box<Process<'s, SimulatedMachine>>),
-    Witness(Box<Seat>),
+pub(super) enum SimulatedDaemon<'s> {
+    Node(Box<ElectionDaemon<'s, SimulatedMachine>>),
+    Witness(Box<Participant>),
 }
 
 /// What a power cut wipes out.
 #[derive(Default)]
-pub(super) struct Boot<'s> {
+pub(super) struct VolatileState<'s> {
     pub is_on: bool,
     pub machine: SimulatedMachine,
-    pub kernel: Kernel,
-    pub daemon: Option<Daemon<'s>>,
+    pub kernel: SimulatedKernel,
+    pub daemon: Option<SimulatedDaemon<'s>>,
     /// When init starts the daemon.
     pub respawn: Option<Duration>,
-    pub next_look: Duration,
+    pub next_tick: Duration,
     pub inbox: Inbox,
     /// The last view that the daemon has published.
-    pub view: Option<Rc<View>>,
-    pub keepalived: Keepalived,
-    pub metadata: Metadata,
-    pub corosync: Corosync,
+    pub view: Option<Rc<ElectorView>>,
+    pub keepalived: SimulatedKeepalived,
+    pub metadata: SimulatedMetadataServer,
+    pub corosync: SimulatedCorosync,
     pub guest_manager: GuestManager,
     /// When a clean shutdown ends the services, or has done so.
     pub shutdown: Option<Duration>,
@@ -128,30 +138,30 @@ pub(super) struct Boot<'s> {
     pub has_taken_part: bool,
 }
 
-pub(super) struct Server<'s> {
-    pub number: usize,
-    pub place: &'s NodeAddress,
-    pub disk: Disk,
-    pub boot: Boot<'s>,
+pub(super) struct SimulatedServer<'s> {
+    pub index: usize,
+    pub identity: &'s NodeIdentity,
+    pub disk: SimulatedDisk,
+    pub boot: VolatileState<'s>,
 }
 
-impl<'s> Server<'s> {
+impl<'s> SimulatedServer<'s> {
     /// What the server's own clock shows.
     pub fn clock(&self, now: Duration) -> Duration {
         self.boot.machine.clock.read(now)
     }
 
     /// The daemon's view, unless it is stale.
-    pub fn fresh_view(&self, now: Duration) -> Option<Rc<View>> {
+    pub fn fresh_view(&self, now: Duration) -> Option<Rc<ElectorView>> {
         self.boot
             .view
             .clone()
-            .filter(|view| self.clock(now).saturating_sub(view.at) < FRESH)
+            .filter(|view| self.clock(now).saturating_sub(view.written_at) < MAX_VIEW_AGE)
     }
 
     pub fn power_on(&mut self, now: Duration, rng: &mut fastrand::Rng) {
         self.boot.is_on = true;
-        self.boot.machine.clock = Clock {
+        self.boot.machine.clock = DriftingClock {
             booted: now,
             speed: rng.u32(990..=1010),
         };
@@ -170,97 +180,107 @@ impl<'s> Server<'s> {
         &mut self,
         site: &'s Site,
         now: Duration,
-        defect: Option<Defect>,
+        defect: Option<ElectorSeededDefect>,
     ) -> Result<()> {
         let machine = &mut self.boot.machine;
         machine.timeline.borrow_mut().now = now;
         self.boot.inbox = Inbox::new(now);
-        self.boot.next_look = now;
+        self.boot.next_tick = now;
 
-        let mut rng = fastrand::Rng::with_seed(machine.draw().0);
+        let mut rng = fastrand::Rng::with_seed(machine.next_nonce().0);
         let nonces = Box::new(move || Nonce(rng.u64(..)));
         let mut started = machine.now();
-        if defect == Some(Defect::ForgottenVote) {
-            started = started.saturating_sub(Timing::default().vote);
+        if defect == Some(ElectorSeededDefect::ForgottenVote) {
+            started = started.saturating_sub(ElectorTiming::default().vote_binding);
         }
 
         let last = self.boot.view.as_deref().cloned();
-        let serving_term = last.as_ref().and_then(|last| last.serves);
-        let is_boot = last.is_none() && self.number != WITNESS;
+        let serving_term = last.as_ref().and_then(|last| last.serving_term);
+        let is_boot = last.is_none() && self.index != WITNESS_INDEX;
         let votes = self.disk.votes.clone();
-        let participant = Seat::new(
-            id(self.number),
+        let participant = Participant::new(
+            machine_id(self.index),
             votes,
-            machine.disk(),
+            machine.state_saver(),
             serving_term,
             is_boot,
             nonces,
             started,
         );
-        if self.number == WITNESS {
-            self.boot.daemon = Some(Daemon::Witness(Box::new(participant)));
+        if self.index == WITNESS_INDEX {
+            self.boot.daemon = Some(SimulatedDaemon::Witness(Box::new(participant)));
             return Ok(());
         }
 
-        let mut process =
-            Process::new(site, self.place, std::mem::take(machine), participant, last)?;
-        std::mem::swap(machine, &mut process.platform);
-        self.boot.daemon = Some(Daemon::Node(Box::new(process)));
+        let mut process = ElectionDaemon::new(
+            site,
+            self.identity,
+            std::mem::take(machine),
+            participant,
+            last,
+        )?;
+        std::mem::swap(machine, &mut process.environment);
+        self.boot.daemon = Some(SimulatedDaemon::Node(Box::new(process)));
         Ok(())
     }
 
     /// Lends the machine to the node's daemon for one call. Between calls, the stand-ins change the
     /// machine.
-    pub fn call<T>(
+    pub fn with_daemon<T>(
         &mut self,
-        call: impl FnOnce(&mut Process<'s, SimulatedMachine>) -> T,
+        call: impl FnOnce(&mut ElectionDaemon<'s, SimulatedMachine>) -> T,
     ) -> Option<T> {
-        let Some(Daemon::Node(process)) = &mut self.boot.daemon else {
+        let Some(SimulatedDaemon::Node(process)) = &mut self.boot.daemon else {
             return None;
         };
-        std::mem::swap(&mut self.boot.machine, &mut process.platform);
+        std::mem::swap(&mut self.boot.machine, &mut process.environment);
         let result = call(process);
-        std::mem::swap(&mut self.boot.machine, &mut process.platform);
+        std::mem::swap(&mut self.boot.machine, &mut process.environment);
         Some(result)
     }
 
     /// Hands a frame to the daemon. Returns whether a tick is due at once.
-    pub fn hear(&mut self, from: MachineId, frame: Body) -> Result<bool> {
-        if let Some(Daemon::Witness(participant)) = &mut self.boot.daemon {
+    pub fn deliver(&mut self, from: MachineId, frame: SimulatedFrame) -> Result<bool> {
+        if let Some(SimulatedDaemon::Witness(participant)) = &mut self.boot.daemon {
             let machine = &self.boot.machine;
             let reply = match frame {
-                Body::Letter(envelope) => Some(witness::answer(
+                SimulatedFrame::Envelope(envelope) => Some(witness::answer_envelope(
                     participant,
                     from,
                     Rc::unwrap_or_clone(envelope),
                     machine.now(),
                 )?),
-                Body::Word(message) => match *message {
-                    Word::Pulse(heartbeat, _) => {
+                SimulatedFrame::Lease(message) => match *message {
+                    LeaseMessage::Heartbeat(heartbeat, _) => {
                         witness::answer_heartbeat(participant, from, heartbeat, machine.now())
                     }
-                    Word::GoOn(_) => None,
+                    LeaseMessage::Grant(_) => None,
                 },
-                Body::Challenge(_) | Body::Proof(_) => None,
+                SimulatedFrame::Challenge(_) | SimulatedFrame::Proof(_) => None,
             };
             if let Some(reply) = reply {
-                machine.add(Effect::Send(Some(from), Body::Letter(Rc::new(reply))));
+                machine.queue_effect(DaemonEffect::Send(
+                    Some(from),
+                    SimulatedFrame::Envelope(Rc::new(reply)),
+                ));
             }
             return Ok(false);
         }
 
-        let is_tick_due = self.call(|process| match frame {
-            Body::Letter(envelope) => process.hear_letter(from, Rc::unwrap_or_clone(envelope)),
-            Body::Word(message) => process
-                .hear_word(from, Rc::unwrap_or_clone(message))
+        let is_tick_due = self.with_daemon(|process| match frame {
+            SimulatedFrame::Envelope(envelope) => {
+                process.receive_envelope(from, Rc::unwrap_or_clone(envelope))
+            }
+            SimulatedFrame::Lease(message) => process
+                .receive_lease_message(from, Rc::unwrap_or_clone(message))
                 .map(|()| false),
-            Body::Challenge(_) | Body::Proof(_) => Ok(false),
+            SimulatedFrame::Challenge(_) | SimulatedFrame::Proof(_) => Ok(false),
         });
         is_tick_due.unwrap_or(Ok(false))
     }
 
     /// The server that this one last voted for.
     pub fn voted_for(&self) -> Option<usize> {
-        self.disk.votes.as_ref()?.ballot.to.map(number)
+        self.disk.votes.as_ref()?.ballot.voted_for.map(server_index)
     }
 }

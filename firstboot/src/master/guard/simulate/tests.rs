@@ -1,6 +1,6 @@
 use std::time::Duration;
 
-use super::plan::{Command, Fault, NEVER, Noise, Step, Target};
+use super::plan::{AdminCommand, BackgroundNoise, Fault, NEVER, ScheduleStep, StepTarget};
 use super::*;
 use crate::host::failpoint::leaving_out;
 use crate::site::RestoreTime;
@@ -12,9 +12,9 @@ const SEARCHED_SEEDS: u64 = 100;
 const TWO_MASTERS: &str = "have their ports open at the same time";
 const LOST_WRITES: &str = "serves without what was written in term 2";
 
-fn report(seed: u64, runs: u64, defect: Option<Defect>) -> Report {
+fn report(seed: u64, runs: u64, defect: Option<ElectorSeededDefect>) -> ElectorSimulationReport {
     simulate(
-        &Request {
+        &ElectorSimulationOptions {
             runs,
             seed,
             nodes: None,
@@ -30,28 +30,30 @@ fn second(number: u64) -> Duration {
 }
 
 /// A fault of one node, from one second to another or for ever.
-fn fault(node: usize, fault: Fault, from: u64, until: Option<u64>) -> Step {
-    Step::fault(
+fn fault(node: usize, fault: Fault, from: u64, until: Option<u64>) -> ScheduleStep {
+    ScheduleStep::fault(
         second(from),
         until.map_or(NEVER, second),
-        Target::Server(node),
+        StepTarget::Server(node),
         fault,
     )
 }
 
-fn assert_keeps_all_promises(plan: &Plan) {
+fn assert_keeps_all_promises(plan: &ElectorRunPlan) {
     let outcome = world::run(plan, true);
-    assert_eq!(outcome.broken, None, "{}", outcome.events.join("\n"));
+    assert_eq!(outcome.violation, None, "{}", outcome.events.join("\n"));
 }
 
 /// The plan must keep all promises, and break the one that `wanted` names once the precaution is
 /// left out.
-fn assert_needs(precaution: &'static [&'static str], plan: &Plan, wanted: &str) {
+fn assert_needs(precaution: &'static [&'static str], plan: &ElectorRunPlan, wanted: &str) {
     assert_keeps_all_promises(plan);
 
     let outcome = leaving_out(precaution, || world::run(plan, true));
     assert!(
-        outcome.broken.is_some_and(|broken| broken.contains(wanted)),
+        outcome
+            .violation
+            .is_some_and(|broken| broken.contains(wanted)),
         "{}",
         outcome.events.join("\n")
     );
@@ -61,16 +63,24 @@ fn assert_needs(precaution: &'static [&'static str], plan: &Plan, wanted: &str) 
 fn a_repaired_founder_that_boots_without_network_needs_the_wait_after_a_boot() {
     let steps = vec![
         fault(0, Fault::PowerCut, 20, Some(90)),
-        Step::command(second(25), Target::Server(1), Command::PromoteAlone),
-        Step::command(second(30), Target::Server(0), Command::Dead),
+        ScheduleStep::command(
+            second(25),
+            StepTarget::Server(1),
+            AdminCommand::PromoteAlone,
+        ),
+        ScheduleStep::command(second(30), StepTarget::Server(0), AdminCommand::Dead),
         fault(0, Fault::Cut, 90, Some(200)),
     ];
-    assert_needs(&["wait-after-boot"], &Plan::scripted(2, steps), TWO_MASTERS);
+    assert_needs(
+        &["wait-after-boot"],
+        &ElectorRunPlan::scripted(2, steps),
+        TWO_MASTERS,
+    );
 }
 
 #[test]
 fn a_master_that_sends_but_does_not_receive_needs_check_quorum() {
-    let plan = Plan::scripted(3, vec![fault(0, Fault::Deaf, 20, None)]);
+    let plan = ElectorRunPlan::scripted(3, vec![fault(0, Fault::Deaf, 20, None)]);
     assert_needs(
         &["check-quorum"],
         &plan,
@@ -80,13 +90,13 @@ fn a_master_that_sends_but_does_not_receive_needs_check_quorum() {
 
 #[test]
 fn a_node_that_was_cut_off_for_eight_seconds_needs_the_pre_vote() {
-    let plan = Plan::scripted(3, vec![fault(2, Fault::Cut, 20, Some(28))]);
+    let plan = ElectorRunPlan::scripted(3, vec![fault(2, Fault::Cut, 20, Some(28))]);
     assert_needs(&["pre-vote"], &plan, "node2 has not got its vote back");
 }
 
 #[test]
 fn a_node_that_is_cut_off_needs_to_freeze_its_guests() {
-    let plan = Plan::scripted(3, vec![fault(2, Fault::Cut, 20, Some(90))]);
+    let plan = ElectorRunPlan::scripted(3, vec![fault(2, Fault::Cut, 20, Some(90))]);
     assert_needs(&["freeze"], &plan, "guest 103 runs twice");
 }
 
@@ -97,17 +107,17 @@ fn a_frozen_node_that_is_told_to_leave_its_guests_alone_needs_the_ownership_chec
         fault(2, Fault::TakeoverLeave, 80, None),
     ];
     // While a local guest still runs there, the daemon would not restart to read the new site file.
-    let plan = Plan {
+    let plan = ElectorRunPlan {
         restore: RestoreTime::Minutes(0),
-        ..Plan::scripted(3, steps)
+        ..ElectorRunPlan::scripted(3, steps)
     };
     assert_needs(&["ownership-check"], &plan, "runs twice");
 }
 
 #[test]
 fn candidates_that_asked_in_vain_are_back_in_time_when_the_switch_is() {
-    let switch_is_down = Step::fault(second(20), second(29), Target::All, Fault::Cut);
-    assert_keeps_all_promises(&Plan::scripted(
+    let switch_is_down = ScheduleStep::fault(second(20), second(29), StepTarget::All, Fault::Cut);
+    assert_keeps_all_promises(&ElectorRunPlan::scripted(
         3,
         vec![fault(0, Fault::PowerCut, 20, None), switch_is_down],
     ));
@@ -118,18 +128,22 @@ fn candidates_that_asked_in_vain_are_back_in_time_when_the_switch_is() {
 #[test]
 fn nodes_that_return_with_outdated_files_get_no_lease() {
     let mut steps = vec![
-        Step::command(second(25), Target::Server(3), Command::PromoteAlone),
+        ScheduleStep::command(
+            second(25),
+            StepTarget::Server(3),
+            AdminCommand::PromoteAlone,
+        ),
         fault(3, Fault::CorosyncCut, 100, None),
     ];
     for (node, back) in [(0, 110), (1, 120), (2, 130)] {
         steps.push(fault(node, Fault::PowerCut, 20, Some(back)));
-        steps.push(Step::command(
+        steps.push(ScheduleStep::command(
             second(30),
-            Target::Server(node),
-            Command::Dead,
+            StepTarget::Server(node),
+            AdminCommand::Dead,
         ));
     }
-    assert_keeps_all_promises(&Plan::scripted(4, steps));
+    assert_keeps_all_promises(&ElectorRunPlan::scripted(4, steps));
 }
 
 /// In a site of two, local guests are never restored. The third node changes that, and must not get
@@ -137,12 +151,12 @@ fn nodes_that_return_with_outdated_files_get_no_lease() {
 #[test]
 fn a_local_guest_runs_on_when_its_node_is_cut_off_right_after_a_third_one_has_joined() {
     let steps = vec![
-        Step::command(second(20), Target::Server(2), Command::Join),
+        ScheduleStep::command(second(20), StepTarget::Server(2), AdminCommand::Join),
         fault(1, Fault::Cut, 21, None),
     ];
-    assert_keeps_all_promises(&Plan {
-        first_nodes: 2,
-        ..Plan::scripted(3, steps)
+    assert_keeps_all_promises(&ElectorRunPlan {
+        initial_nodes: 2,
+        ..ElectorRunPlan::scripted(3, steps)
     });
 }
 
@@ -156,8 +170,8 @@ fn drawn_schedules_miss_each_precaution_of_the_election() {
     ];
     for (precaution, first_seed) in precautions {
         let breaks = |seed: &u64| {
-            world::run(&Plan::draw(*seed, None, None), false)
-                .broken
+            world::run(&ElectorRunPlan::draw(*seed, None, None), false)
+                .violation
                 .is_some()
         };
         let found = leaving_out(precaution, || {
@@ -165,35 +179,35 @@ fn drawn_schedules_miss_each_precaution_of_the_election() {
         });
 
         let seed = found.unwrap_or_else(|| panic!("{precaution:?} is not missed"));
-        assert_keeps_all_promises(&Plan::draw(seed, None, None));
+        assert_keeps_all_promises(&ElectorRunPlan::draw(seed, None, None));
     }
 }
 
 #[test]
 fn each_defect_is_found() {
-    let master_is_cut_off = Plan::scripted(3, vec![fault(0, Fault::Cut, 20, None)]);
-    let daemons_stall = Plan {
-        noise: Noise {
-            stall: second(9),
-            ..Noise::default()
+    let master_is_cut_off = ElectorRunPlan::scripted(3, vec![fault(0, Fault::Cut, 20, None)]);
+    let daemons_stall = ElectorRunPlan {
+        noise: BackgroundNoise {
+            max_stall: second(9),
+            ..BackgroundNoise::default()
         },
-        ..Plan::scripted(
+        ..ElectorRunPlan::scripted(
             3,
-            vec![Step::command(
+            vec![ScheduleStep::command(
                 second(300),
-                Target::Server(0),
-                Command::Release,
+                StepTarget::Server(0),
+                AdminCommand::Release,
             )],
         )
     };
-    let voter_restarts = Plan::scripted(
+    let voter_restarts = ElectorRunPlan::scripted(
         3,
         vec![
             fault(0, Fault::ApartFrom(1), 20, Some(200)),
             fault(2, Fault::DaemonKilled, 20, Some(200)),
         ],
     );
-    let former_master_returns = Plan::scripted(
+    let former_master_returns = ElectorRunPlan::scripted(
         3,
         vec![
             fault(0, Fault::Cut, 20, Some(70)),
@@ -201,7 +215,7 @@ fn each_defect_is_found() {
             fault(2, Fault::PowerCut, 40, Some(45)),
         ],
     );
-    let two_masters_fail = Plan::scripted(
+    let two_masters_fail = ElectorRunPlan::scripted(
         3,
         vec![
             fault(0, Fault::Cut, 20, Some(40)),
@@ -210,28 +224,50 @@ fn each_defect_is_found() {
     );
 
     for (defect, plan, wanted) in [
-        (Defect::NoLease, &master_is_cut_off, TWO_MASTERS),
-        (Defect::LongGate, &master_is_cut_off, TWO_MASTERS),
-        (Defect::TermFromAnswer, &daemons_stall, TWO_MASTERS),
-        (Defect::ForgottenVote, &voter_restarts, TWO_MASTERS),
-        (Defect::ForgottenReign, &former_master_returns, LOST_WRITES),
-        (Defect::NoCopy, &two_masters_fail, LOST_WRITES),
+        (
+            ElectorSeededDefect::NoLease,
+            &master_is_cut_off,
+            TWO_MASTERS,
+        ),
+        (
+            ElectorSeededDefect::LongGate,
+            &master_is_cut_off,
+            TWO_MASTERS,
+        ),
+        (
+            ElectorSeededDefect::TermFromAnswer,
+            &daemons_stall,
+            TWO_MASTERS,
+        ),
+        (
+            ElectorSeededDefect::ForgottenVote,
+            &voter_restarts,
+            TWO_MASTERS,
+        ),
+        (
+            ElectorSeededDefect::ForgottenReign,
+            &former_master_returns,
+            LOST_WRITES,
+        ),
+        (ElectorSeededDefect::NoCopy, &two_masters_fail, LOST_WRITES),
     ] {
         let breaks = |seed: &u64| {
             let outcome = world::run(
-                &Plan {
+                &ElectorRunPlan {
                     seed: *seed,
                     defect: Some(defect),
                     ..plan.clone()
                 },
                 false,
             );
-            outcome.broken.is_some_and(|broken| broken.contains(wanted))
+            outcome
+                .violation
+                .is_some_and(|broken| broken.contains(wanted))
         };
         let seed = (0..SEARCHED_SEEDS)
             .find(breaks)
             .unwrap_or_else(|| panic!("{defect:?} is not found"));
-        assert_keeps_all_promises(&Plan {
+        assert_keeps_all_promises(&ElectorRunPlan {
             seed,
             ..plan.clone()
         });
@@ -240,10 +276,10 @@ fn each_defect_is_found() {
 
 #[test]
 fn a_failure_is_shown_with_its_seed_and_schedule() {
-    let failed = report(7, SEARCHED_SEEDS, Some(Defect::NoLease));
+    let failed = report(7, SEARCHED_SEEDS, Some(ElectorSeededDefect::NoLease));
     let found = failed.counter_example.as_ref().unwrap();
 
-    let shown = failed.show();
+    let shown = failed.to_text();
     assert!(
         shown.contains(&format!("--runs 1 --seed {} --defect no-lease", found.seed)),
         "{shown}"
@@ -256,7 +292,7 @@ fn a_failure_is_shown_with_its_seed_and_schedule() {
         found
             .events
             .last()
-            .is_some_and(|last| last.ends_with(&found.broken)),
+            .is_some_and(|last| last.ends_with(&found.violation)),
         "{shown}"
     );
 }
@@ -264,6 +300,6 @@ fn a_failure_is_shown_with_its_seed_and_schedule() {
 #[test]
 fn drawn_schedules_keep_all_promises() {
     let report = report(15, 12, None);
-    assert!(report.counter_example.is_none(), "{}", report.show());
-    assert!(report.gap.is_some());
+    assert!(report.counter_example.is_none(), "{}", report.to_text());
+    assert!(report.outage.is_some());
 }

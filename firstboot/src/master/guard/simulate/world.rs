@@ -14,25 +14,28 @@ use std::net::Ipv4Addr;
 use std::time::Duration;
 
 pub(super) use self::guests::GuestManager;
-pub(super) use self::keepalived::Keepalived;
-pub(super) use self::metadata::Metadata;
+pub(super) use self::keepalived::SimulatedKeepalived;
+pub(super) use self::metadata::SimulatedMetadataServer;
 pub(super) use self::network::Inbox;
-pub(super) use self::proxmox::{ClusterFiles, Corosync};
-use super::group::{Group, SERVERS, WITNESS, name};
+pub(super) use self::proxmox::{ClusterFiles, SimulatedCorosync};
+use super::group::{SERVER_COUNT, ServerSet, WITNESS_INDEX, server_name};
 
-use super::plan::{Action, Defect, FORMED, Fault, Noise, Plan, Step, Target};
-use super::server::{Boot, Disk, Server};
-use crate::site::{self, NodeAddress, Site};
-use cias_election::master::message::{Ballot, Reign};
+use super::plan::{
+    BackgroundNoise, CLUSTER_FORMED_AT, ElectorRunPlan, ElectorSeededDefect, Fault, ScheduleStep,
+    StepAction, StepTarget,
+};
+use super::server::{SimulatedDisk, SimulatedServer, VolatileState};
+use crate::site::{self, NodeIdentity, Site};
+use cias_election::master::message::{Ballot, Term};
 
 /// Every daemon gets one turn in each tick.
 const TICK: Duration = Duration::from_millis(50);
 
 /// The failover manager's stand-in gets a turn once in this many ticks.
-const MANAGER_TICKS: u32 = 5;
+const TICKS_PER_MANAGER_TURN: u32 = 5;
 
 /// Proxmox VE, the administrator and the liveness checks get one turn a second.
-const SECOND_TICKS: u32 = 20;
+const TICKS_PER_SECOND: u32 = 20;
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -40,13 +43,13 @@ const SECOND: Duration = Duration::from_secs(1);
 const RESET_TIME: Duration = Duration::from_secs(15);
 
 #[derive(Clone, Debug)]
-pub struct Outcome {
+pub struct ElectorRunOutcome {
     pub seed: u64,
     pub nodes: usize,
     /// How long nobody could write after the Master alone had lost power.
-    pub gap: Option<Duration>,
+    pub outage: Option<Duration>,
     /// The first rule that was broken.
-    pub broken: Option<String>,
+    pub violation: Option<String>,
     /// What happened, if the run was traced.
     pub events: Vec<String>,
 }
@@ -54,117 +57,121 @@ pub struct Outcome {
 /// A fault that has begun and is not over yet.
 struct ActiveFault {
     fault: Fault,
-    victims: Group,
+    victims: ServerSet,
     until: Duration,
 }
 
 /// The last write of a client.
 #[derive(Clone, Copy)]
 struct LastWrite {
-    term: Reign,
+    term: Term,
     time: Duration,
 }
 
-struct World<'s> {
-    plan: &'s Plan,
+struct ClusterSimulation<'s> {
+    plan: &'s ElectorRunPlan,
     site: &'s Site,
     /// The site with `guests.takeover = "leave"`.
-    leaving_site: &'s Site,
+    site_without_takeover: &'s Site,
     rng: fastrand::Rng,
     now: Duration,
     ticks: u32,
-    calm: Duration,
-    servers: Vec<Server<'s>>,
+    schedule_end: Duration,
+    servers: Vec<SimulatedServer<'s>>,
     /// The servers that are installed and were not removed.
-    installed: Group,
+    installed: ServerSet,
     /// When each server that is off may start, unless a fault keeps it off.
-    restarts: [Duration; SERVERS],
-    waiting: Vec<Step>,
+    restarts: [Duration; SERVER_COUNT],
+    pending_steps: Vec<ScheduleStep>,
     faults: Vec<ActiveFault>,
     /// For each server, those that receive its frames.
-    receivers: [Group; SERVERS],
+    receivers: [ServerSet; SERVER_COUNT],
     written: LastWrite,
     /// The longest time in which no client could write.
-    longest_gap: Duration,
-    progress: checks::Progress,
-    broken: Option<String>,
+    longest_outage: Duration,
+    progress: checks::LivenessState,
+    violation: Option<String>,
     events: Option<Vec<String>>,
 }
 
 /// Does one run, and records its events if `traced`.
-pub(super) fn run(plan: &Plan, traced: bool) -> Outcome {
+pub(super) fn run(plan: &ElectorRunPlan, traced: bool) -> ElectorRunOutcome {
     let mut site = site::defaults();
     site.network.witness = plan.has_witness.then_some(Ipv4Addr::new(192, 0, 2, 100));
     site.guests.restore_minutes = plan.restore;
     let mut site_without_takeover = site.clone();
     "leave".clone_into(&mut site_without_takeover.guests.takeover);
 
-    let identity = |(server, last)| NodeAddress {
+    let identity = |(server, last)| NodeIdentity {
         address: Ipv4Addr::new(192, 0, 2, last),
-        name: name(server).to_owned(),
-        fqdn: name(server).to_owned(),
+        name: server_name(server).to_owned(),
+        fqdn: server_name(server).to_owned(),
     };
-    let identities: Vec<NodeAddress> = (0..SERVERS).zip(1..).map(identity).collect();
-    let server = |(number, identity)| Server {
-        number,
-        place: identity,
-        disk: Disk::default(),
-        boot: Boot::default(),
+    let identities: Vec<NodeIdentity> = (0..SERVER_COUNT).zip(1..).map(identity).collect();
+    let server = |(number, identity)| SimulatedServer {
+        index: number,
+        identity,
+        disk: SimulatedDisk::default(),
+        boot: VolatileState::default(),
     };
 
-    let mut world = World {
+    let mut world = ClusterSimulation {
         plan,
         site: &site,
-        leaving_site: &site_without_takeover,
+        site_without_takeover: &site_without_takeover,
         rng: fastrand::Rng::with_seed(!plan.seed),
         now: Duration::ZERO,
         ticks: 0,
-        calm: plan.calm_after(),
+        schedule_end: plan.last_event(),
         servers: identities.iter().enumerate().map(server).collect(),
-        installed: Group::default(),
-        restarts: [Duration::ZERO; SERVERS],
-        waiting: plan.steps.clone(),
+        installed: ServerSet::default(),
+        restarts: [Duration::ZERO; SERVER_COUNT],
+        pending_steps: plan.steps.clone(),
         faults: Vec::new(),
-        receivers: [Group::default(); SERVERS],
+        receivers: [ServerSet::default(); SERVER_COUNT],
         written: LastWrite {
             term: 0,
-            time: FORMED,
+            time: CLUSTER_FORMED_AT,
         },
-        longest_gap: Duration::ZERO,
-        progress: checks::Progress::default(),
-        broken: None,
+        longest_outage: Duration::ZERO,
+        progress: checks::LivenessState::default(),
+        violation: None,
         events: traced.then(Vec::new),
     };
     world.install_first_servers();
-    while world.broken.is_none() && !world.progress.is_settled {
+    while world.violation.is_none() && !world.progress.is_settled {
         world.tick();
     }
 
-    let gap = plan.is_measured.then_some(world.longest_gap);
-    let World { broken, events, .. } = world;
-    Outcome {
+    let gap = plan.is_measured.then_some(world.longest_outage);
+    let ClusterSimulation {
+        violation: broken,
+        events,
+        ..
+    } = world;
+    ElectorRunOutcome {
         seed: plan.seed,
         nodes: plan.nodes,
-        gap,
-        broken,
+        outage: gap,
+        violation: broken,
         events: events.unwrap_or_default(),
     }
 }
 
-impl<'s> World<'s> {
+impl<'s> ClusterSimulation<'s> {
     fn tick(&mut self) {
         self.now += TICK;
         self.ticks += 1;
         self.follow_schedule();
 
-        for index in 0..SERVERS {
+        for index in 0..SERVER_COUNT {
             if self.servers[index].boot.is_on {
                 self.run_server(index);
             }
         }
         self.check_safety();
 
-        if self.ticks.is_multiple_of(SECOND_TICKS) {
+        if self.ticks.is_multiple_of(TICKS_PER_SECOND) {
             self.start_servers();
             self.form_rings();
             self.run_commands();
@@ -188,15 +195,15 @@ impl<'s> World<'s> {
             return;
         }
 
-        if index != WITNESS {
+        if index != WITNESS_INDEX {
             self.run_keepalived(index);
         }
         self.run_daemon(index);
-        if index != WITNESS && self.ticks.is_multiple_of(MANAGER_TICKS) {
+        if index != WITNESS_INDEX && self.ticks.is_multiple_of(TICKS_PER_MANAGER_TURN) {
             self.manage_metadata(index);
         }
-        if self.ticks.is_multiple_of(SECOND_TICKS) {
-            if index != WITNESS {
+        if self.ticks.is_multiple_of(TICKS_PER_SECOND) {
+            if index != WITNESS_INDEX {
                 self.manage_guests(index);
             }
             self.continue_shutdown(index);
@@ -213,35 +220,36 @@ impl<'s> World<'s> {
         if !ended.is_empty() {
             for ActiveFault { fault, victims, .. } in ended {
                 for index in victims.servers() {
-                    self.note(index, format_args!("{fault:?} is over"));
+                    self.record(index, format_args!("{fault:?} is over"));
                     if fault == Fault::TakeoverLeave {
                         self.edit_site(index);
                     }
                 }
             }
-            self.connect();
+            self.update_connectivity();
         }
 
-        let is_due = |step: &Step| step.from <= now && matches!(step.action, Action::Fault(_));
-        while let Some(index) = self.waiting.iter().position(is_due) {
-            let step = self.waiting.remove(index);
-            if let Action::Fault(fault) = step.action {
+        let is_due =
+            |step: &ScheduleStep| step.from <= now && matches!(step.action, StepAction::Fault(_));
+        while let Some(index) = self.pending_steps.iter().position(is_due) {
+            let step = self.pending_steps.remove(index);
+            if let StepAction::Fault(fault) = step.action {
                 self.begin_fault(fault, self.targets(step.target), step.until);
             }
         }
     }
 
-    fn targets(&self, target: Target) -> Group {
-        Group::of(|index| match target {
-            Target::Server(server) => index == server,
-            Target::Master => self.master() == Some(index),
-            Target::All => index != WITNESS && self.installed.has(index),
+    fn targets(&self, target: StepTarget) -> ServerSet {
+        ServerSet::matching(|index| match target {
+            StepTarget::Server(server) => index == server,
+            StepTarget::Master => self.master() == Some(index),
+            StepTarget::All => index != WITNESS_INDEX && self.installed.contains(index),
         })
     }
 
-    fn begin_fault(&mut self, fault: Fault, victims: Group, until: Duration) {
+    fn begin_fault(&mut self, fault: Fault, victims: ServerSet, until: Duration) {
         for index in victims.servers() {
-            self.note(index, format_args!("{fault:?} begins"));
+            self.record(index, format_args!("{fault:?} begins"));
             match fault {
                 Fault::PowerCut => self.power_off(index, "is off"),
                 Fault::Shutdown => self.begin_shutdown(index),
@@ -255,19 +263,19 @@ impl<'s> World<'s> {
             victims,
             until,
         });
-        self.connect();
+        self.update_connectivity();
     }
 
     fn suffers(&self, index: usize, fault: Fault) -> bool {
         self.faults
             .iter()
-            .any(|active| active.fault == fault && active.victims.has(index))
+            .any(|active| active.fault == fault && active.victims.contains(index))
     }
 
     /// The site file of this node.
     fn site_of(&self, index: usize) -> &'s Site {
         if self.suffers(index, Fault::TakeoverLeave) {
-            self.leaving_site
+            self.site_without_takeover
         } else {
             self.site
         }
@@ -276,29 +284,29 @@ impl<'s> World<'s> {
     /// When the site file changes, the daemon exits and init starts it again.
     fn edit_site(&mut self, index: usize) {
         let boot = &mut self.servers[index].boot;
-        boot.machine.is_ending |= boot.daemon.is_some() && index != WITNESS;
+        boot.machine.is_ending |= boot.daemon.is_some() && index != WITNESS_INDEX;
     }
 
     /// What goes wrong in the background now.
-    fn noise(&self) -> Noise {
-        if self.now > FORMED && self.now < self.calm {
+    fn noise(&self) -> BackgroundNoise {
+        if self.now > CLUSTER_FORMED_AT && self.now < self.schedule_end {
             self.plan.noise
         } else {
-            Noise::default()
+            BackgroundNoise::default()
         }
     }
 
     fn power_off(&mut self, index: usize, why: &str) {
-        self.note(index, format_args!("{why}"));
+        self.record(index, format_args!("{why}"));
         let server = &mut self.servers[index];
-        server.boot = Boot::default();
+        server.boot = VolatileState::default();
         if let Some(votes) = &mut server.disk.votes
-            && self.plan.defect == Some(Defect::ForgottenReign)
+            && self.plan.defect == Some(ElectorSeededDefect::ForgottenReign)
         {
             votes.ballot = Ballot::default();
         }
         self.restarts[index] = self.now + RESET_TIME;
-        self.connect();
+        self.update_connectivity();
     }
 
     /// Powers on the servers that no longer have a reason to be off.
@@ -313,18 +321,18 @@ impl<'s> World<'s> {
             {
                 continue;
             }
-            self.note(index, format_args!("boots"));
+            self.record(index, format_args!("boots"));
             self.servers[index].power_on(self.now, &mut self.rng);
-            self.connect();
+            self.update_connectivity();
         }
     }
 
-    fn note(&mut self, index: usize, what: fmt::Arguments) {
+    fn record(&mut self, index: usize, what: fmt::Arguments) {
         if let Some(events) = &mut self.events {
             events.push(format!(
                 "{:>8.2} {} {what}",
                 self.now.as_secs_f64(),
-                name(index)
+                server_name(index)
             ));
         }
     }
@@ -333,6 +341,6 @@ impl<'s> World<'s> {
         if let Some(events) = &mut self.events {
             events.push(format!("{:>8.2} {what}", self.now.as_secs_f64()));
         }
-        self.broken.get_or_insert_with(|| what.to_string());
+        self.violation.get_or_insert_with(|| what.to_string());
     }
 }

@@ -1,9 +1,9 @@
 use super::*;
 use crate::election::MachineId;
-use crate::master::guard::seat::Peer;
-use crate::master::guard::state::Phase;
-use crate::master::guard::view::tests::alone;
-use crate::master::guard::wire::Card;
+use crate::master::guard::seat::ElectionPeer;
+use crate::master::guard::state::ElectorPhase;
+use crate::master::guard::view::tests::single_voter_view;
+use crate::master::guard::wire::PeerStatus;
 use crate::master::guests::terms::local_grace;
 use crate::site::testing::{example_site, example_with};
 
@@ -19,45 +19,45 @@ fn members(others: &[(&str, u8)]) -> Members {
 }
 
 /// The view at the time `now` of a node that `heard` this heartbeat from the node b.
-fn view_at(now: u64, leads: Option<u64>, heard: u64, heartbeat: Pulse) -> View {
-    let card = Card {
+fn view_at(now: u64, leads: Option<u64>, heard: u64, heartbeat: Heartbeat) -> ElectorView {
+    let card = PeerStatus {
         name: "b".to_owned(),
-        ..Card::default()
+        ..PeerStatus::default()
     };
-    let peer = Peer {
-        card,
-        heard: AT(heard),
-        pulse: Some((AT(heard), heartbeat)),
+    let peer = ElectionPeer {
+        status: card,
+        last_heard: AT(heard),
+        heartbeat: Some((AT(heard), heartbeat)),
     };
-    View {
-        at: AT(now),
+    ElectorView {
+        written_at: AT(now),
         peers: [(MachineId([1; 16]), peer)].into(),
-        leads: leads.map(AT),
-        ..alone(Phase::Master)
+        leading_since: leads.map(AT),
+        ..single_voter_view(ElectorPhase::Master)
     }
 }
 
-fn view(leads: Option<u64>, heard: u64, is_guarded: bool) -> View {
+fn view(leads: Option<u64>, heard: u64, is_guarded: bool) -> ElectorView {
     view_at(
         200,
         leads,
         heard,
-        Pulse {
-            is_guarded,
-            ..Pulse::default()
+        Heartbeat {
+            is_fenced: is_guarded,
+            ..Heartbeat::default()
         },
     )
 }
 
 /// The heartbeat of a node with one local guest, whose own site file restores after this many
 /// `minutes`.
-fn with_local_guest(minutes: u64) -> Pulse {
-    Pulse {
+fn with_local_guest(minutes: u64) -> Heartbeat {
+    Heartbeat {
         guests: [102].into(),
-        handling: [(102, Handling::Local)].into(),
+        fencing_classes: [(102, FencingClass::Local)].into(),
         local_grace: local_grace(Duration::from_mins(minutes)),
-        is_guarded: true,
-        ..Pulse::default()
+        is_fenced: true,
+        ..Heartbeat::default()
     }
 }
 
@@ -105,13 +105,13 @@ fn guests_are_taken_only_from_a_node_that_is_known_to_have_stopped_them() {
             Some(false),
         ),
     ] {
-        let mut absences = Silence::default();
-        absences.see(&site, &members(&[("b", 1)]), AT(online));
-        absences.declare("b", AT(declared));
-        let lost = absences.gone(&site, &view, &members(&[("b", u8::from(online == 200))]));
+        let mut absences = AbsenceTracker::default();
+        absences.observe_members(&site, &members(&[("b", 1)]), AT(online));
+        absences.declare_dead("b", AT(declared));
+        let lost = absences.lost_nodes(&site, &view, &members(&[("b", u8::from(online == 200))]));
         assert_eq!(
             lost.get("b")
-                .map(|lost| lost.is_guarded || lost.declared.is_some()),
+                .map(|lost| lost.is_fenced || lost.declared_dead_at.is_some()),
             wanted,
             "{what}"
         );
@@ -122,15 +122,18 @@ fn guests_are_taken_only_from_a_node_that_is_known_to_have_stopped_them() {
 fn the_site_sets_how_long_the_master_waits() {
     let site = example_with("[guests]\ntakeover_seconds = 100\n");
     for (heard, is_gone) in [(100, true), (101, false)] {
-        let lost =
-            Silence::default().gone(&site, &view(Some(0), heard, true), &members(&[("b", 0)]));
+        let lost = AbsenceTracker::default().lost_nodes(
+            &site,
+            &view(Some(0), heard, true),
+            &members(&[("b", 0)]),
+        );
         assert_eq!(lost.contains_key("b"), is_gone);
     }
 }
 
 #[test]
 fn local_guests_are_restored_only_after_both_sides_times() {
-    use LocalGuests::{Frozen, MayRun, Overdue, ToRestore};
+    use LocalGuestState::{Frozen, MayRun, Overdue, ToRestore};
     const SOONER: &str = "[guests]\nrestore_minutes = 5\n";
     const NEVER: &str = "[guests]\nrestore_minutes = \"never\"\n";
 
@@ -192,32 +195,35 @@ fn local_guests_are_restored_only_after_both_sides_times() {
         ("never", NEVER, 30, 9000, 0, true, 1, Frozen),
     ] {
         let site = example_with(keys);
-        let mut absences = Silence::default();
-        absences.see(&site, &members(&[("b", 1)]), AT(22));
+        let mut absences = AbsenceTracker::default();
+        absences.observe_members(&site, &members(&[("b", 1)]), AT(22));
         if requested {
             absences.request_restore("b", AT(now));
         }
 
         let view = view_at(now, Some(leads), 0, with_local_guest(own_minutes));
-        let lost = absences.gone(&site, &view, &members(&[("b", 0), ("c", c_online)]));
+        let lost = absences.lost_nodes(&site, &view, &members(&[("b", 0), ("c", c_online)]));
         assert_eq!(lost["b"].local_guests, wanted, "{what}");
     }
 }
 
 #[test]
 fn a_guest_that_is_never_frozen_leaves_the_master_unsure_and_one_in_a_backup_has_not_run() {
-    let handling = [(103, Handling::Pinned), (104, Handling::BackupOnly)].into();
-    let heartbeat = Pulse {
+    let handling = [(103, FencingClass::Pinned), (104, FencingClass::BackupOnly)].into();
+    let heartbeat = Heartbeat {
         guests: [103, 104].into(),
-        handling,
-        is_guarded: true,
-        ..Pulse::default()
+        fencing_classes: handling,
+        is_fenced: true,
+        ..Heartbeat::default()
     };
     let view = view_at(200, Some(0), 0, heartbeat);
-    let lost = Silence::default().gone(&example_site(), &view, &members(&[("b", 0)]));
+    let lost = AbsenceTracker::default().lost_nodes(&example_site(), &view, &members(&[("b", 0)]));
 
-    assert_eq!(lost["b"].certainty(), Certainty::Unsure);
-    assert_eq!(lost["b"].ran, Some([(103, Handling::Pinned)].into()));
+    assert_eq!(lost["b"].certainty(), FencingCertainty::Unsure);
+    assert_eq!(
+        lost["b"].running_guests,
+        Some([(103, FencingClass::Pinned)].into())
+    );
 }
 
 #[test]
@@ -230,9 +236,9 @@ fn the_quorum_is_not_lowered_against_nodes_that_may_have_one() {
         (&three, 100, 0, false),
         (&three, 100, 150, true),
     ] {
-        let mut absences = Silence::default();
-        absences.declare("c", AT(declared));
-        let lost = absences.gone(&example_site(), &view(Some(0), heard, true), members);
+        let mut absences = AbsenceTracker::default();
+        absences.declare_dead("c", AT(declared));
+        let lost = absences.lost_nodes(&example_site(), &view(Some(0), heard, true), members);
         assert_eq!(may_lower_quorum(members, &lost), wanted, "{members:?}");
     }
 }

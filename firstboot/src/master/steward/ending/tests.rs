@@ -2,14 +2,14 @@ use std::io::Read;
 use std::process::{Command, Stdio};
 
 use super::*;
-use crate::services::moosefs::DATA;
+use crate::services::moosefs::MFS_DATA_DIR;
 use crate::services::moosefs::dialect::{V1_6, V3_0};
 use crate::tree::Tree;
 use crate::tree::cluster::put;
 
 /// A stand-in for the metadata server. It holds the lock, and after SIGTERM sleeps for as many
 /// seconds as its argument says.
-const SERVER: &str = r"use Fcntl; open my $lock, '>', '.mfsmaster.lock' or die;
+const SERVER_SCRIPT: &str = r"use Fcntl; open my $lock, '>', '.mfsmaster.lock' or die;
     fcntl $lock, F_SETLK, my $all = pack 'sx30', F_WRLCK or die;
     $SIG{TERM} = sub { sleep $ARGV[0]; exit 0 };
     syswrite STDOUT, '.'; sleep 1 for 1 .. 60";
@@ -35,25 +35,30 @@ fn a_server_of_1_6_that_waits_is_killed_with_a_complete_log_and_one_that_saves_i
             false,
         ),
     ] {
-        let tree = Tree::from_text(&format!("{DATA}/\n"));
+        let tree = Tree::from_text(&format!("{MFS_DATA_DIR}/\n"));
         let runner = cias_platform::programs::quiet_runner();
         let system = System::new(tree.root(), &runner);
-        let directory = system.root.path(DATA);
+        let directory = system.root.path(MFS_DATA_DIR);
         put(
             &directory.join("metadata.mfs.back"),
-            history::tests::file(5),
+            history::tests::metadata_file(5),
         );
         put(&directory.join(changes), "5: a\n");
         let mut perl = Command::new("perl");
-        perl.args(["-e", SERVER, seconds])
+        perl.args(["-e", SERVER_SCRIPT, seconds])
             .current_dir(&directory)
             .stdout(Stdio::piped());
         let mut server = perl.spawn().unwrap();
         server.stdout.take().unwrap().read_exact(&mut [0]).unwrap();
 
-        end_server(&system, dialect).unwrap();
+        stop_metadata_server(&system, dialect).unwrap();
         assert_eq!(!server.wait().unwrap().success(), is_killed, "{what}");
-        let is_complete = || history::holding(&system.root).unwrap().summary.is_complete;
+        let is_complete = || {
+            history::read_local_metadata(&system.root)
+                .unwrap()
+                .summary
+                .is_complete
+        };
         assert_eq!(is_complete(), is_killed, "{what}");
         put(&directory.join("changelog.0.mfs"), "5: a\n6: b\n");
         assert!(

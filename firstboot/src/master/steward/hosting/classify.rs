@@ -8,52 +8,53 @@ use anyhow::Result;
 
 use crate::cluster::{conf, members, peers};
 use crate::host::clock;
-use crate::master::guard::view::View;
-use crate::master::guests::config::{self, Config};
-use crate::master::guests::terms::{self, Handling, Terms};
+use crate::master::guard::view::ElectorView;
+use crate::master::guests::config::{self, GuestConfig};
+use crate::master::guests::terms::{self, FencingClass, FencingPolicy};
 use crate::master::guests::{opt_out, processes, site_maintenance};
-use crate::master::steward::{Steward, locked};
+use crate::master::steward::{FailoverManager, lock};
 
 /// How often the configurations are read while no guest starts or stops.
-const REFRESH: Duration = Duration::from_secs(10);
+const REFRESH_INTERVAL: Duration = Duration::from_secs(10);
 
 #[derive(Default)]
-pub(super) struct Classifier {
+pub(super) struct GuestClassifier {
     /// The guests that were running at the last classification.
     running: BTreeSet<u32>,
     next_refresh: Duration,
 }
 
-impl Classifier {
+impl GuestClassifier {
     /// Brings the report up to date. If `/etc/pve` cannot be read, the last classification stays.
-    pub fn keep(&mut self, manager: &Steward, view: &View) -> Result<()> {
+    pub fn poll(&mut self, manager: &FailoverManager, view: &ElectorView) -> Result<()> {
         let root = &manager.node.root;
-        let is_in_maintenance = site_maintenance::is_on(root);
-        let was_in_maintenance = locked(&manager.report).hosted.is_site_in_maintenance;
+        let is_in_maintenance = site_maintenance::is_active(root);
+        let was_in_maintenance = lock(&manager.report).hosted.is_site_in_maintenance;
         if is_in_maintenance != was_in_maintenance {
-            manager.tell(|report| report.hosted.is_site_in_maintenance = is_in_maintenance)?;
+            manager
+                .update_report(|report| report.hosted.is_site_in_maintenance = is_in_maintenance)?;
         }
 
         let now = clock::monotonic();
-        if now < self.next_refresh && view.guests.pulse.guests == self.running {
+        if now < self.next_refresh && view.fencing.heartbeat.guests == self.running {
             return Ok(());
         }
 
         // Without quorum the guests are still classified, but nothing can be written.
         let members = manager.proven_members().ok();
         if members.is_some() {
-            opt_out::publish(root, &manager.node.site, &view.card.name)?;
+            opt_out::publish(root, &manager.node.site, &view.status.name)?;
         }
 
         // `pvecm expected 1` gives a node a quorum that proves nothing.
         let has_majority =
-            members.is_some_and(|members| members.online().len() * 2 > members.nodes.len());
-        let terms = read_terms(manager, &view.card.name)?;
-        self.running.clone_from(&view.guests.pulse.guests);
-        self.next_refresh = now + REFRESH;
+            members.is_some_and(|members| members.online_nodes().len() * 2 > members.nodes.len());
+        let terms = classify_guests(manager, &view.status.name)?;
+        self.running.clone_from(&view.fencing.heartbeat.guests);
+        self.next_refresh = now + REFRESH_INTERVAL;
 
-        manager.tell(|report| {
-            report.hosted.terms = terms;
+        manager.update_report(|report| {
+            report.hosted.policy = terms;
             if has_majority {
                 report.hosted.quorate_at = now;
             }
@@ -63,14 +64,14 @@ impl Classifier {
 
 /// Classifies all VMs of this node. Stopped ones are included, so that they are known when they
 /// start.
-fn read_terms(manager: &Steward, own_name: &str) -> Result<Terms> {
+fn classify_guests(manager: &FailoverManager, own_name: &str) -> Result<FencingPolicy> {
     let root = &manager.node.root;
     let site = &manager.node.site;
-    let previous = locked(&manager.report).hosted.terms.clone();
+    let previous = lock(&manager.report).hosted.policy.clone();
 
-    let is_in_maintenance = root.has(&peers::maintenance(own_name));
+    let is_in_maintenance = root.exists(&peers::maintenance_marker(own_name));
     let restore_delay =
-        terms::automatic_restore_delay(site, conf::nodes(root).len(), is_in_maintenance);
+        terms::automatic_restore_delay(site, conf::configured_nodes(root).len(), is_in_maintenance);
     // No Master automatically restores the guests of a node without a watchdog.
     let local_grace = if site.master.wants_watchdog() {
         restore_delay.map(terms::local_grace)
@@ -78,35 +79,35 @@ fn read_terms(manager: &Steward, own_name: &str) -> Result<Terms> {
         None
     };
 
-    let rgmanager_guests = conf::managed_guests(root);
+    let rgmanager_guests = conf::rgmanager_guests(root);
     let running = processes::running(root);
     let mut guests = BTreeMap::new();
-    for id in config::owned(root, own_name)? {
-        let handling = match Config::read(root, &config::file(own_name, id)) {
+    for id in config::vms_of_node(root, own_name)? {
+        let handling = match GuestConfig::read(root, &config::vm_config_file(own_name, id)) {
             // The configuration cannot be read just now.
-            Err(_) => previous.handling(id),
+            Err(_) => previous.fencing_class(id),
             // rgmanager fences this node before it starts its guests elsewhere.
-            Ok(_) if rgmanager_guests.contains(&id) => Handling::Pinned,
+            Ok(_) if rgmanager_guests.contains(&id) => FencingClass::Pinned,
             Ok(guest) => {
                 let was_started_paused =
                     |process: &_| processes::was_started_paused(root, *process);
                 if guest.lock == "backup" && running.get(&id).is_some_and(was_started_paused) {
-                    Handling::BackupOnly
+                    FencingClass::BackupOnly
                 } else {
-                    Handling::of(&guest, site.gateway_vm() == Some(id), local_grace)
+                    FencingClass::of(&guest, site.gateway_vm() == Some(id), local_grace)
                 }
             }
         };
-        if handling != Handling::Movable {
+        if handling != FencingClass::Movable {
             guests.insert(id, handling);
         }
     }
 
     // If pmxcfs has stopped meanwhile, the guests above only seemed to be missing.
-    members::needs_mounted(root)?;
-    Ok(Terms {
+    members::require_mounted(root)?;
+    Ok(FencingPolicy {
         guests,
         local_grace: local_grace.unwrap_or_default(),
-        ..Terms::default()
+        ..FencingPolicy::default()
     })
 }

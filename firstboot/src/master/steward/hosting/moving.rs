@@ -7,34 +7,34 @@ use std::thread::JoinHandle;
 
 use anyhow::Result;
 
-use crate::master::guard::view::View;
-use crate::master::guests::carry::{self, Part};
-use crate::master::guests::moves::{self, Move};
-use crate::master::steward::Steward;
+use crate::master::guard::view::ElectorView;
+use crate::master::guests::carry::{self, MoveStep};
+use crate::master::guests::moves::{self, GuestMove};
+use crate::master::steward::FailoverManager;
 
 /// More restores at once would only share the same disks and network. The gateway's is not counted.
 const MAX_PARALLEL_RESTORES: usize = 3;
 
 /// The running threads, by guest id.
 #[derive(Default)]
-pub(super) struct Workers(BTreeMap<u32, Worker>);
+pub(super) struct MoveWorkers(BTreeMap<u32, MoveWorker>);
 
-struct Worker {
+struct MoveWorker {
     is_restore: bool,
     thread: JoinHandle<Result<()>>,
 }
 
-impl Workers {
+impl MoveWorkers {
     /// Starts a thread for each step that is due. Returns the first error of the threads that have
     /// finished; a failed step is repeated.
-    pub fn keep(&mut self, manager: &Arc<Steward>, view: &View) -> Result<()> {
+    pub fn poll(&mut self, manager: &Arc<FailoverManager>, view: &ElectorView) -> Result<()> {
         let finished: Vec<_> = self
             .0
             .extract_if(.., |_, worker| worker.thread.is_finished())
             .collect();
 
-        if view.guests.pulse.has_life && !view.card.is_leaving {
-            self.start_due(manager, view)?;
+        if view.fencing.heartbeat.has_lease && !view.status.is_leaving {
+            self.start_due_steps(manager, view)?;
         }
 
         for (_, worker) in finished {
@@ -44,24 +44,29 @@ impl Workers {
         Ok(())
     }
 
-    fn start_due(&mut self, manager: &Arc<Steward>, view: &View) -> Result<()> {
+    fn start_due_steps(
+        &mut self,
+        manager: &Arc<FailoverManager>,
+        view: &ElectorView,
+    ) -> Result<()> {
         let root = &manager.node.root;
-        let own_name = &view.card.name;
+        let own_name = &view.status.name;
         let gateway = manager.node.site.gateway_vm();
 
         for guest_move in moves::open(root) {
             // The other end of a live migration may have outlived the dead node.
             let runs_elsewhere = view
-                .hosts()
+                .heartbeats()
                 .any(|(host, heartbeat)| host.name != *own_name && heartbeat.runs(guest_move.id));
             if runs_elsewhere || self.0.contains_key(&guest_move.id) {
                 continue;
             }
-            let Some(step) = carry::part(root, own_name, &guest_move) else {
+            let Some(step) = carry::next_step(root, own_name, &guest_move) else {
                 continue;
             };
 
-            let is_restore = matches!(step, Part::Restore(..)) && gateway != Some(guest_move.id);
+            let is_restore =
+                matches!(step, MoveStep::Restore(..)) && gateway != Some(guest_move.id);
             let restores = self.0.values().filter(|worker| worker.is_restore).count();
             if is_restore && restores >= MAX_PARALLEL_RESTORES {
                 continue;
@@ -71,26 +76,26 @@ impl Workers {
             let id = guest_move.id;
             let manager = manager.clone();
             let own_name = own_name.clone();
-            let thread = std::thread::spawn(move || work(&manager, &own_name, &guest_move));
-            self.0.insert(id, Worker { is_restore, thread });
+            let thread = std::thread::spawn(move || run_step(&manager, &own_name, &guest_move));
+            self.0.insert(id, MoveWorker { is_restore, thread });
         }
         Ok(())
     }
 }
 
-fn work(manager: &Steward, own_name: &str, guest_move: &Move) -> Result<()> {
+fn run_step(manager: &FailoverManager, own_name: &str, guest_move: &GuestMove) -> Result<()> {
     // The move was read before `/etc/pve` was proven live, so it is checked again.
     let root = &manager.node.root;
-    let Some(step) = carry::part(root, own_name, guest_move) else {
+    let Some(step) = carry::next_step(root, own_name, guest_move) else {
         return Ok(());
     };
     if !moves::open(root).contains(guest_move) {
         return Ok(());
     }
 
-    manager.logged(|system| {
-        let Move { id, from, to, .. } = guest_move;
+    manager.with_log(|system| {
+        let GuestMove { id, from, to, .. } = guest_move;
         log::debug!("guests: {id} moves from {from} to {to}: {step:?}");
-        carry::out(system, guest_move, step, manager.node.site.gateway_vm())
+        carry::carry_out(system, guest_move, step, manager.node.site.gateway_vm())
     })
 }

@@ -15,19 +15,19 @@ use crate::host::runner::{Command, Runner};
 use crate::host::system::{Sysroot, System};
 use crate::host::wait::Wait;
 use crate::host::{clock, files};
-use crate::master::guard::view::View;
-use crate::master::guests::config::{self, Config};
-use crate::master::guests::moves::{self, Ownership};
-use crate::master::guests::terms::Handling;
+use crate::master::guard::view::ElectorView;
+use crate::master::guests::config::{self, GuestConfig};
+use crate::master::guests::moves::{self, GuestOwnership};
+use crate::master::guests::terms::FencingClass;
 use crate::master::guests::{carry, superseded};
-use crate::master::steward::{Steward, locked};
+use crate::master::steward::{FailoverManager, lock};
 use crate::notify::{self, Event, event};
-use crate::services::guests::own::{self, Kind};
+use crate::services::guests::own::{self, GuestKind};
 
-const RECORD: &str = "/var/lib/cias/running-guests.json";
+const RUNNING_GUESTS_FILE: &str = "/var/lib/cias/running-guests.json";
 
 /// Exists once the record from the previous boot has been acted on.
-const RECORD_IS_CURRENT: &str = "/run/cias/guests-restarted";
+const RESTART_DONE_MARKER: &str = "/run/cias/guests-restarted";
 
 /// How long a guest gets to shut down before a reset. Frozen guests wait meanwhile.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(30);
@@ -36,66 +36,70 @@ const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(30);
 const MOUNT_TIMEOUT: Duration = Duration::from_mins(10);
 
 /// Held while the record is read and written.
-static RECORDING: Mutex<()> = Mutex::new(());
+static RECORD_LOCK: Mutex<()> = Mutex::new(());
 
 /// The guests to start if this boot ends without a clean shutdown.
 #[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-struct Record {
+struct RunningGuestsRecord {
     guests: BTreeSet<u32>,
     /// Why this node resets itself. Once that is set, `guests` no longer changes.
     reset_reason: Option<String>,
 }
 
-impl Record {
+impl RunningGuestsRecord {
     fn read(root: &Sysroot) -> Self {
-        root.json(RECORD).unwrap_or_default()
+        root.read_json(RUNNING_GUESTS_FILE).unwrap_or_default()
     }
 
     fn write(&self, root: &Sysroot) -> Result<()> {
-        files::write(&root.path(RECORD), serde_json::to_vec(self)?, 0o644)
+        files::write(
+            &root.path(RUNNING_GUESTS_FILE),
+            serde_json::to_vec(self)?,
+            0o644,
+        )
     }
 }
 
 /// The guests that run here, without those that only vzdump has started.
-fn running(root: &Sysroot, view: &View) -> BTreeSet<u32> {
-    let all = Kind::ALL
+fn running_guests(root: &Sysroot, view: &ElectorView) -> BTreeSet<u32> {
+    let all = GuestKind::ALL
         .into_iter()
-        .flat_map(|kind| own::alive(root, kind));
-    all.filter(|id| view.guests.announced.handling(*id) != Handling::BackupOnly)
+        .flat_map(|kind| own::guests_with_processes(root, kind));
+    all.filter(|id| view.fencing.announced_policy.fencing_class(*id) != FencingClass::BackupOnly)
         .collect()
 }
 
 /// Once after each boot, restarts the guests that were running before it. From then on, keeps the
 /// record up to date.
-pub(super) fn keep(manager: &Arc<Steward>, view: &View) -> Result<()> {
+pub(super) fn poll(manager: &Arc<FailoverManager>, view: &ElectorView) -> Result<()> {
     let root = &manager.node.root;
-    if !root.has(RECORD_IS_CURRENT) {
-        let record = Record::read(root);
-        if record != Record::default() {
-            if !view.guests.pulse.has_life {
+    if !root.exists(RESTART_DONE_MARKER) {
+        let record = RunningGuestsRecord::read(root);
+        if record != RunningGuestsRecord::default() {
+            if !view.fencing.heartbeat.has_lease {
                 return Ok(());
             }
 
             manager.proven_members()?;
-            start_again(manager, &view.card.name, &record);
-            Record::default().write(root)?;
+            restart_recorded_guests(manager, &view.status.name, &record);
+            RunningGuestsRecord::default().write(root)?;
         }
-        files::write(&root.path(RECORD_IS_CURRENT), "", 0o644)?;
+        files::write(&root.path(RESTART_DONE_MARKER), "", 0o644)?;
     }
 
-    let _record_lock = locked(&RECORDING);
-    let record = Record::read(root);
+    let _record_lock = lock(&RECORD_LOCK);
+    let record = RunningGuestsRecord::read(root);
     // A clean shutdown disarms the watchdog, and after it no guest is to be restarted.
-    let guests = if view.guests.is_armed {
-        running(root, view)
+    let guests = if view.fencing.is_watchdog_armed {
+        running_guests(root, view)
     } else {
         BTreeSet::new()
     };
     if record.reset_reason.is_some() || record.guests == guests {
         return Ok(());
     }
-    Record {
+    RunningGuestsRecord {
         guests,
         reset_reason: None,
     }
@@ -105,45 +109,45 @@ pub(super) fn keep(manager: &Arc<Steward>, view: &View) -> Result<()> {
 /// Resets this node because the guests in `taken` run elsewhere. Its mounts may hold writes of
 /// those guests, and a clean shutdown would flush them to disks that have changed since. Returns
 /// only on failure.
-pub(super) fn reset(
-    manager: &Steward,
+pub(super) fn reset_node(
+    manager: &FailoverManager,
     system: &System,
-    view: &View,
-    ownership: &Ownership,
+    view: &ElectorView,
+    ownership: &GuestOwnership,
     taken: &BTreeSet<u32>,
 ) -> Result<()> {
     let root = &system.root;
     let reason = format!("the guests {taken:?} run elsewhere by now");
     log::info!("guests: {reason}: this machine restarts");
 
-    let guests = running(root, view);
+    let guests = running_guests(root, view);
     if let Err(error) = record_reset(root, &guests, reason) {
         log::warn!("the other guests will not be started again: {error:#}");
     }
 
-    let containers = own::alive(root, Kind::Container);
+    let containers = own::guests_with_processes(root, GuestKind::Container);
     let old_copies = thaw_old_copies(manager, system, ownership);
     std::thread::scope(|scope| {
         for id in old_copies {
             scope.spawn(move || {
                 // The error is logged, and the reset kills a guest that has not shut down.
-                let _ = manager.logged(|system| superseded::shut_down_local_vm(system, id));
+                let _ = manager.with_log(|system| superseded::shut_down_local_vm(system, id));
             });
         }
 
         for &id in guests.difference(taken) {
-            if view.guests.frozen.contains(&id) {
+            if view.fencing.frozen.contains(&id) {
                 continue;
             }
             if containers.contains(&id) {
-                scope.spawn(move || shut_down(Kind::Container, id));
+                scope.spawn(move || shut_down(GuestKind::Container, id));
             } else if ownership.owned.contains(&id) {
-                scope.spawn(move || shut_down(Kind::Machine, id));
+                scope.spawn(move || shut_down(GuestKind::Vm, id));
             }
         }
     });
 
-    if let Err(error) = manager.tell(|report| report.hosted.shutting_down.clear()) {
+    if let Err(error) = manager.update_report(|report| report.hosted.shutting_down.clear()) {
         log::warn!("{error:#}");
     }
     cias_host::logging::sync();
@@ -154,8 +158,8 @@ pub(super) fn reset(
 }
 
 fn record_reset(root: &Sysroot, guests: &BTreeSet<u32>, reason: String) -> Result<()> {
-    let _record_lock = locked(&RECORDING);
-    let mut record = Record::read(root);
+    let _record_lock = lock(&RECORD_LOCK);
+    let mut record = RunningGuestsRecord::read(root);
     record.guests.extend(guests);
     record.reset_reason = Some(reason);
     record.write(root)
@@ -164,9 +168,13 @@ fn record_reset(root: &Sysroot, guests: &BTreeSet<u32>, reason: String) -> Resul
 /// Prepares the old copies of restored VMs with only local disks for a clean shutdown, because
 /// those disks have the newest data: takes them off the network, and asks the election daemon to
 /// let them run. Returns the VMs for which that has succeeded.
-fn thaw_old_copies(manager: &Steward, system: &System, ownership: &Ownership) -> BTreeSet<u32> {
+fn thaw_old_copies(
+    manager: &FailoverManager,
+    system: &System,
+    ownership: &GuestOwnership,
+) -> BTreeSet<u32> {
     let mut old_copies = BTreeSet::new();
-    for id in own::alive(&system.root, Kind::Machine) {
+    for id in own::guests_with_processes(&system.root, GuestKind::Vm) {
         if !ownership.superseded.contains(&id) || ownership.taken.contains(&id) {
             continue;
         }
@@ -180,22 +188,28 @@ fn thaw_old_copies(manager: &Steward, system: &System, ownership: &Ownership) ->
         }
     }
 
-    if let Err(error) = manager.tell(|report| report.hosted.shutting_down.clone_from(&old_copies)) {
+    if let Err(error) =
+        manager.update_report(|report| report.hosted.shutting_down.clone_from(&old_copies))
+    {
         log::warn!("no old copy is thawed: {error:#}");
         return BTreeSet::new();
     }
     old_copies
 }
 
-fn shut_down(kind: Kind, id: u32) {
+fn shut_down(kind: GuestKind, id: u32) {
     let command =
-        commands::shut_down_within(kind, id, SHUTDOWN_TIMEOUT).limit(SHUTDOWN_TIMEOUT * 3 / 2);
+        commands::shut_down_within(kind, id, SHUTDOWN_TIMEOUT).timeout(SHUTDOWN_TIMEOUT * 3 / 2);
     // A failure needs no handling, because the reset kills a guest that has not shut down.
     let _ = cias_platform::programs::quiet_runner().output(&command);
 }
 
 /// Starts the recorded guests that still belong to this node, and sends a mail about them.
-fn start_again(manager: &Arc<Steward>, own_name: &str, record: &Record) {
+fn restart_recorded_guests(
+    manager: &Arc<FailoverManager>,
+    own_name: &str,
+    record: &RunningGuestsRecord,
+) {
     let deadline = clock::monotonic() + MOUNT_TIMEOUT;
     let guests = guests_to_restart(&manager.node.root, own_name, record);
     if record.reset_reason.is_none() && guests.iter().all(|(_, guest)| guest.starts_at_boot) {
@@ -222,7 +236,11 @@ fn start_again(manager: &Arc<Steward>, own_name: &str, record: &Record) {
 }
 
 /// The recorded guests that this node still owns, and that are not being moved.
-fn guests_to_restart(root: &Sysroot, own_name: &str, record: &Record) -> Vec<(u32, Config)> {
+fn guests_to_restart(
+    root: &Sysroot,
+    own_name: &str,
+    record: &RunningGuestsRecord,
+) -> Vec<(u32, GuestConfig)> {
     let moving: BTreeSet<u32> = moves::open(root)
         .iter()
         .map(|guest_move| guest_move.id)
@@ -230,9 +248,9 @@ fn guests_to_restart(root: &Sysroot, own_name: &str, record: &Record) -> Vec<(u3
 
     let mut guests = Vec::new();
     for &id in record.guests.difference(&moving) {
-        if let Some((owner, kind)) = config::find(root, id)
+        if let Some((owner, kind)) = config::find_guest(root, id)
             && owner == own_name
-            && let Ok(guest) = Config::read(root, &kind.file(own_name, id))
+            && let Ok(guest) = GuestConfig::read(root, &kind.config_file(own_name, id))
         {
             guests.push((id, guest));
         }
@@ -242,31 +260,33 @@ fn guests_to_restart(root: &Sysroot, own_name: &str, record: &Record) -> Vec<(u3
 
 /// Starts a guest once its disks are there, or at the `deadline`. Returns its line for the mail.
 fn restart_guest(
-    manager: &Steward,
+    manager: &FailoverManager,
     own_name: &str,
     id: u32,
-    guest: &Config,
+    guest: &GuestConfig,
     deadline: Duration,
 ) -> String {
     if guest.starts_at_boot {
-        return carry::line(id, own_name, "starts with the boot");
+        return carry::timeline_line(id, own_name, "starts with the boot");
     }
 
-    let started = manager.logged(|system| {
-        let has_disks = || Ok(guest.files.iter().all(|file| system.root.has(file)));
+    let started = manager.with_log(|system| {
+        let has_disks = || Ok(guest.disk_paths.iter().all(|file| system.root.exists(file)));
         Wait::new(system.runner, deadline.saturating_sub(clock::monotonic())).until(has_disks)?;
         carry::start(system, own_name, id)
     });
     match started {
-        Ok(()) => carry::line(id, own_name, "was started again"),
-        Err(error) => carry::line(id, own_name, &format!("DID NOT START again: {error:#}")),
+        Ok(()) => carry::timeline_line(id, own_name, "was started again"),
+        Err(error) => {
+            carry::timeline_line(id, own_name, &format!("DID NOT START again: {error:#}"))
+        }
     }
 }
 
 fn notify_of_reset(
-    manager: &Arc<Steward>,
+    manager: &Arc<FailoverManager>,
     own_name: &str,
-    record: &Record,
+    record: &RunningGuestsRecord,
     guest_lines: &[String],
 ) {
     let reason = match &record.reset_reason {
@@ -277,16 +297,16 @@ fn notify_of_reset(
     };
     let subject = format!("a reset of {own_name} has ended its guests");
     let site = &manager.node.site;
-    let here = notify::here(&manager.node.root);
+    let here = notify::local_node(&manager.node.root);
     let lines = [&[reason][..], guest_lines].concat();
 
     let event = Event::report(
-        event::Kind::GuestsMoved,
+        event::EventKind::GuestsMoved,
         site,
         &here,
         &subject,
         "check each guest that is named",
         &lines,
     );
-    manager.notify(notify::tell, event);
+    manager.notify(notify::send_event, event);
 }

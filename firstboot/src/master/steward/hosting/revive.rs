@@ -11,14 +11,14 @@ use crate::election::MachineId;
 use crate::host::clock;
 use crate::host::system::System;
 use crate::host::wait::Wait;
-use crate::master::guard::view::View;
+use crate::master::guard::view::ElectorView;
 use crate::master::guard::witness;
-use crate::master::guests::comparison::{self, Action, Answer, Present};
-use crate::master::guests::config::{self, Config};
-use crate::master::guests::life::LIFE;
+use crate::master::guests::comparison::{self, OwnershipAction, OwnershipReply, PresentGuests};
+use crate::master::guests::config::{self, GuestConfig};
+use crate::master::guests::life::GUEST_LEASE;
 use crate::master::guests::{processes, superseded};
-use crate::master::steward::{Steward, locked, sources};
-use crate::services::guests::own::{self, Kind};
+use crate::master::steward::{FailoverManager, lock, sources};
+use crate::services::guests::own::{self, GuestKind};
 
 /// How long frozen guests wait for another node to start one of them or to give it back.
 const START_TIMEOUT: Duration = Duration::from_mins(1);
@@ -28,51 +28,51 @@ const START_TIMEOUT: Duration = Duration::from_mins(1);
 const DUPLICATE_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(Default)]
-pub(super) struct Revival {
+pub(super) struct LeaseRecovery {
     /// The lease came back without the Master's list of guests, which is still to be fetched.
     owes_comparison: bool,
     /// Since when this node has been waiting for another one to start a guest that was taken from
     /// it.
-    waits_since: Option<Duration>,
+    waiting_since: Option<Duration>,
     /// Since when a guest of another node has had a process both here and there.
     duplicate_since: Option<Duration>,
 }
 
-impl Revival {
-    pub fn keep(&mut self, manager: &Steward, view: &View) -> Result<()> {
-        if !view.guests.pulse.has_life {
-            let result = self.revive(manager, view);
+impl LeaseRecovery {
+    pub fn poll(&mut self, manager: &FailoverManager, view: &ElectorView) -> Result<()> {
+        if !view.fencing.heartbeat.has_lease {
+            let result = self.regain_lease(manager, view);
             let reason = result.as_ref().err().map(|error| format!("{error:#}"));
-            manager.tell(|report| report.stays_frozen = reason)?;
+            manager.update_report(|report| report.stays_frozen = reason)?;
             return result;
         }
 
         if has_duplicate(manager, view) {
-            self.duplicate_since.get_or_insert(view.at);
+            self.duplicate_since.get_or_insert(view.written_at);
         } else {
             self.duplicate_since = None;
         }
         let is_duplicate = self
             .duplicate_since
-            .is_some_and(|since| view.at >= since + DUPLICATE_TIMEOUT);
+            .is_some_and(|since| view.written_at >= since + DUPLICATE_TIMEOUT);
 
         if (is_duplicate || self.owes_comparison) && manager.quorate_members().is_ok() {
             let answer = ask_master(manager, view)?;
-            self.act_on(manager, view, &answer)?;
+            self.apply_ownership(manager, view, &answer)?;
             manager.note("guests: the Master has confirmed which guests belong to this node");
             self.duplicate_since = None;
         }
         Ok(())
     }
 
-    fn revive(&mut self, manager: &Steward, view: &View) -> Result<()> {
+    fn regain_lease(&mut self, manager: &FailoverManager, view: &ElectorView) -> Result<()> {
         view.leader().context("no Master is heard")?;
 
         // The new lease counts from the request, not from the reply.
         let mut asked_at = clock::monotonic();
         let source = match ask_master(manager, view) {
             Ok(answer) => {
-                self.act_on(manager, view, &answer)?;
+                self.apply_ownership(manager, view, &answer)?;
                 "the Master"
             }
             Err(error) => {
@@ -85,43 +85,49 @@ impl Revival {
             }
         };
 
-        manager.tell(|report| report.revived = Some(asked_at))?;
+        manager.update_report(|report| report.ownership_confirmed_at = Some(asked_at))?;
         manager.note(&format!(
             "guests: may run, says {source}; frozen were {:?}",
-            view.guests.frozen
+            view.fencing.frozen
         ));
         Ok(())
     }
 
     /// Acts on the Master's list of guests. Succeeds once no guest of another node can do harm
     /// here.
-    fn act_on(&mut self, manager: &Steward, view: &View, answer: &Answer) -> Result<()> {
+    fn apply_ownership(
+        &mut self,
+        manager: &FailoverManager,
+        view: &ElectorView,
+        answer: &OwnershipReply,
+    ) -> Result<()> {
         let root = &manager.node.root;
-        let present = Present {
-            machines: own::alive(root, Kind::Machine),
-            frozen: view.guests.frozen.clone(),
-            containers: own::alive(root, Kind::Container),
+        let present = PresentGuests {
+            vms: own::guests_with_processes(root, GuestKind::Vm),
+            frozen: view.fencing.frozen.clone(),
+            containers: own::guests_with_processes(root, GuestKind::Container),
         };
         let may_wait = self
-            .waits_since
+            .waiting_since
             .is_none_or(|since| clock::since(since) < START_TIMEOUT);
 
         match comparison::compare(answer, &present, may_wait) {
-            Action::Wait(ids) => {
-                self.waits_since.get_or_insert_with(clock::monotonic);
+            OwnershipAction::Wait(ids) => {
+                self.waiting_since.get_or_insert_with(clock::monotonic);
                 bail!("another node is trying to start {ids:?}")
             }
-            Action::Reset(taken) => manager.logged(|system| {
+            OwnershipAction::Reset(taken) => manager.with_log(|system| {
                 signal_all(system, &taken, Signal::SIGKILL);
-                restart::reset(manager, system, view, &answer.ownership, &taken)
+                restart::reset_node(manager, system, view, &answer.ownership, &taken)
             }),
-            Action::Resume { kill, disconnect } => {
+            OwnershipAction::Resume { kill, disconnect } => {
                 if !kill.is_empty() || !disconnect.is_empty() {
-                    manager.logged(|system| end_strangers(system, &kill, &disconnect))?;
+                    manager
+                        .with_log(|system| isolate_foreign_guests(system, &kill, &disconnect))?;
                 }
 
-                let listed_here = config::owned(root, &view.card.name).unwrap_or_default();
-                let outdated = comparison::outdated(answer, &listed_here);
+                let listed_here = config::vms_of_node(root, &view.status.name).unwrap_or_default();
+                let outdated = comparison::stale_guests(answer, &listed_here);
                 ensure!(
                     outdated.is_empty(),
                     "this node's /etc/pve still lists {outdated:?}, which have moved: `pvecm status` shows whether it \
@@ -135,36 +141,42 @@ impl Revival {
 }
 
 /// Does a guest of another node run both here and elsewhere, outside a migration?
-fn has_duplicate(manager: &Steward, view: &View) -> bool {
+fn has_duplicate(manager: &FailoverManager, view: &ElectorView) -> bool {
     let root = &manager.node.root;
-    let own_name = &view.card.name;
-    let belongs_elsewhere = |id: &u32| match config::owner(root, *id) {
-        Some(owner) if owner != *own_name => Config::read(root, &config::file(&owner, *id))
-            .is_ok_and(|guest| guest.lock != "migrate"),
+    let own_name = &view.status.name;
+    let belongs_elsewhere = |id: &u32| match config::vm_owner(root, *id) {
+        Some(owner) if owner != *own_name => {
+            GuestConfig::read(root, &config::vm_config_file(&owner, *id))
+                .is_ok_and(|guest| guest.lock != "migrate")
+        }
         _ => false,
     };
 
-    let others = view.hosts().filter(|(host, _)| host.name != *own_name);
+    let others = view.heartbeats().filter(|(host, _)| host.name != *own_name);
     others
-        .flat_map(|(_, heartbeat)| heartbeat.guests.intersection(&view.guests.pulse.guests))
+        .flat_map(|(_, heartbeat)| {
+            heartbeat
+                .guests
+                .intersection(&view.fencing.heartbeat.guests)
+        })
         .any(belongs_elsewhere)
 }
 
-fn ask_master(manager: &Steward, view: &View) -> Result<Answer> {
+fn ask_master(manager: &FailoverManager, view: &ElectorView) -> Result<OwnershipReply> {
     let master = view.leader().context("no Master is heard")?;
-    sources::talk(manager, master, Duration::ZERO, |client| {
+    sources::call_peer(manager, master, Duration::ZERO, |client| {
         client.guest_ownership(view.me)
     })
 }
 
 /// Succeeds if every node that could have been the Master confirms that it has taken no guest from
 /// this one.
-fn ask_all_members(manager: &Steward) -> Result<()> {
-    let view =
-        View::read(&manager.node.root).context("this node's election daemon does not answer")?;
-    let living: BTreeMap<MachineId, _> = view.living().collect();
+fn ask_all_members(manager: &FailoverManager) -> Result<()> {
+    let view = ElectorView::read_fresh(&manager.node.root)
+        .context("this node's election daemon does not answer")?;
+    let living: BTreeMap<MachineId, _> = view.reachable().collect();
 
-    let mut members = locked(&manager.report).members.clone().unwrap_or_default();
+    let mut members = lock(&manager.report).members.clone().unwrap_or_default();
     members.extend(view.peers.keys().chain([&view.me]));
     members.remove(&witness::ID);
 
@@ -181,14 +193,20 @@ fn ask_all_members(manager: &Steward) -> Result<()> {
         .filter(|id| view.is_voter(**id))
         .count();
     ensure!(
-        view.roster
+        view.voter_set
             .as_ref()
             .is_some_and(|voter_set| voter_set.voters.count() == known_voters),
         "a voter cannot be asked"
     );
 
-    for (host, heartbeat) in view.hosts().filter(|(host, _)| host.name != view.card.name) {
-        let duplicates: Vec<_> = heartbeat.guests.intersection(&view.guests.frozen).collect();
+    for (host, heartbeat) in view
+        .heartbeats()
+        .filter(|(host, _)| host.name != view.status.name)
+    {
+        let duplicates: Vec<_> = heartbeat
+            .guests
+            .intersection(&view.fencing.frozen)
+            .collect();
         ensure!(
             duplicates.is_empty(),
             "{duplicates:?} also run on {}",
@@ -197,7 +215,7 @@ fn ask_all_members(manager: &Steward) -> Result<()> {
     }
 
     let ask_member = &|id: MachineId| {
-        sources::talk(manager, (id, living[&id]), Duration::ZERO, |client| {
+        sources::call_peer(manager, (id, living[&id]), Duration::ZERO, |client| {
             client.confirm_no_guest_taken(view.me)
         })
     };
@@ -222,7 +240,11 @@ fn signal_all(system: &System, ids: &BTreeSet<u32>, signal: Signal) {
 
 /// Kills the VMs in `kill`, and takes those in `disconnect` off the network. Other nodes own all of
 /// them.
-fn end_strangers(system: &System, kill: &BTreeSet<u32>, disconnect: &BTreeSet<u32>) -> Result<()> {
+fn isolate_foreign_guests(
+    system: &System,
+    kill: &BTreeSet<u32>,
+    disconnect: &BTreeSet<u32>,
+) -> Result<()> {
     for id in disconnect {
         log::debug!("guests: {id} was restored elsewhere, and is taken off the network");
         superseded::disconnect(system, *id)?;
@@ -233,9 +255,10 @@ fn end_strangers(system: &System, kill: &BTreeSet<u32>, disconnect: &BTreeSet<u3
     }
     signal_all(system, kill, Signal::SIGKILL);
 
-    let have_exited = || Ok(own::alive(&system.root, Kind::Machine).is_disjoint(kill));
+    let have_exited =
+        || Ok(own::guests_with_processes(&system.root, GuestKind::Vm).is_disjoint(kill));
     ensure!(
-        Wait::fast(system.runner, LIFE).until(have_exited)?,
+        Wait::fast(system.runner, GUEST_LEASE).until(have_exited)?,
         "a guest that is no longer this node's does not end: reset this machine"
     );
     Ok(())

@@ -11,9 +11,9 @@ use anyhow::{Result, ensure};
 use crate::host::clock;
 use crate::host::runner::{Command, Runner};
 use crate::host::system::Sysroot;
-use crate::master::guard::view::View;
+use crate::master::guard::view::ElectorView;
 use crate::master::guests::processes;
-use crate::master::steward::{Steward, locked};
+use crate::master::steward::{FailoverManager, lock};
 
 /// How long a read may hang before it is retried. A hanging read may be unkillable, so attempts
 /// must not pile up.
@@ -22,14 +22,14 @@ const READ_TIMEOUT: Duration = Duration::from_mins(10);
 /// One probe for each frozen guest, so that a storage that hangs does not delay the guests on the
 /// others.
 #[derive(Default)]
-pub(super) struct Probes(BTreeMap<u32, JoinHandle<()>>);
+pub(super) struct StorageProbes(BTreeMap<u32, JoinHandle<()>>);
 
-impl Probes {
+impl StorageProbes {
     /// Starts a probe for each guest that is still frozen although the node has its lease back.
-    pub fn keep(&mut self, manager: &Arc<Steward>, view: &View) -> Result<()> {
+    pub fn poll(&mut self, manager: &Arc<FailoverManager>, view: &ElectorView) -> Result<()> {
         self.0.retain(|_, probe| !probe.is_finished());
-        let guests = &view.guests;
-        if !guests.pulse.has_life {
+        let guests = &view.fencing;
+        if !guests.heartbeat.has_lease {
             return Ok(());
         }
 
@@ -37,7 +37,7 @@ impl Probes {
             let manager = manager.clone();
             self.0
                 .entry(id)
-                .or_insert_with(|| std::thread::spawn(move || probe(&manager, id)));
+                .or_insert_with(|| std::thread::spawn(move || probe_storage(&manager, id)));
         }
 
         let reason = if guests.frozen.is_empty() {
@@ -45,14 +45,14 @@ impl Probes {
         } else {
             Some("their storage does not answer yet".to_owned())
         };
-        if locked(&manager.report).stays_frozen == reason {
+        if lock(&manager.report).stays_frozen == reason {
             return Ok(());
         }
-        manager.tell(|report| report.stays_frozen = reason)
+        manager.update_report(|report| report.stays_frozen = reason)
     }
 }
 
-fn probe(manager: &Steward, id: u32) {
+fn probe_storage(manager: &FailoverManager, id: u32) {
     let root = &manager.node.root;
     let started_at = clock::monotonic();
     let Some(process) = processes::running(root).remove(&id) else {
@@ -62,7 +62,7 @@ fn probe(manager: &Steward, id: u32) {
     let files = processes::mounted_files(root, process);
     if files.iter().all(|file| read_first_byte(root, file).is_ok()) {
         // If the report cannot be written, the next probe tries again.
-        let _ = manager.tell(|report| {
+        let _ = manager.update_report(|report| {
             report.hosted.storage_answered.insert(id, started_at);
         });
     }
@@ -74,7 +74,7 @@ fn read_first_byte(root: &Sysroot, file: &str) -> Result<()> {
     let read = Command::new("od")
         .args(["-N", "1"])
         .arg(root.path(file).display().to_string());
-    let output = cias_platform::programs::quiet_runner().output(&read.limit(READ_TIMEOUT))?;
+    let output = cias_platform::programs::quiet_runner().output(&read.timeout(READ_TIMEOUT))?;
 
     // "No such file" is an answer, too.
     ensure!(

@@ -8,60 +8,66 @@ use std::time::Duration;
 use anyhow::Result;
 
 use crate::host::system::Sysroot;
-use crate::master::guard::view::View;
-use crate::master::guests::carry::{line, part};
+use crate::master::guard::view::ElectorView;
+use crate::master::guests::carry::{next_step, timeline_line};
 use crate::master::guests::config;
-use crate::master::guests::moves::{self, Move, Way};
-use crate::master::steward::{Steward, locked};
+use crate::master::guests::moves::{self, GuestMove, MoveMethod};
+use crate::master::steward::{FailoverManager, lock};
 use crate::notify::{self, Event};
 
 /// How long a mail waits for the moves that are still open.
-const PATIENCE: Duration = Duration::from_secs(30);
+const MAX_MAIL_DELAY: Duration = Duration::from_secs(30);
 
 /// What is waiting to be reported.
 #[derive(Default)]
-pub(super) struct Outbox {
+pub(super) struct GuestMailQueue {
     /// The lines about guests that stay on their node.
     lines: Vec<String>,
     /// The last line about each such guest, by node and id, so that it is not reported twice.
-    said: BTreeMap<(String, u32), String>,
+    reported: BTreeMap<(String, u32), String>,
     /// The guests whose move a mail has already reported as unfinished.
-    named_open: BTreeSet<u32>,
+    reported_as_open: BTreeSet<u32>,
     /// Since when there has been something to report.
-    waits_since: Option<Duration>,
+    waiting_since: Option<Duration>,
 }
 
-impl Outbox {
+impl GuestMailQueue {
     /// Queues a line about a guest that stays on `node`.
     pub fn add(&mut self, node: &str, id: u32, outcome: &str) {
-        let previous = self.said.insert((node.to_owned(), id), outcome.to_owned());
+        let previous = self
+            .reported
+            .insert((node.to_owned(), id), outcome.to_owned());
         if previous.as_deref() != Some(outcome) {
-            self.lines.push(line(id, node, outcome));
+            self.lines.push(timeline_line(id, node, outcome));
         }
     }
 
     /// Forgets what was reported about each node that `is_back`.
     pub fn forget_returned(&mut self, is_back: impl Fn(&str) -> bool) {
-        self.said.retain(|(node, _), _| !is_back(node));
+        self.reported.retain(|(node, _), _| !is_back(node));
     }
 
     /// Sends the mail if it is due, and removes the moves that have ended from the journal.
-    pub fn send_if_due(&mut self, manager: &Arc<Steward>, view: &View) -> Result<()> {
+    pub fn send_if_due(
+        &mut self,
+        manager: &Arc<FailoverManager>,
+        view: &ElectorView,
+    ) -> Result<()> {
         let root = &manager.node.root;
         let (ended, open): (Vec<_>, Vec<_>) = moves::all(root)
             .into_iter()
             .partition(|guest_move| guest_move.outcome.is_some());
-        self.named_open
+        self.reported_as_open
             .retain(|id| open.iter().any(|guest_move| guest_move.id == *id));
-        let mut unreported = in_progress(root, view, open)?;
-        unreported.retain(|guest_move| !self.named_open.contains(&guest_move.id));
+        let mut unreported = prune_open_moves(root, view, open)?;
+        unreported.retain(|guest_move| !self.reported_as_open.contains(&guest_move.id));
 
         if ended.is_empty() && self.lines.is_empty() && unreported.is_empty() {
-            self.waits_since = None;
+            self.waiting_since = None;
             return Ok(());
         }
-        let since = *self.waits_since.get_or_insert(view.at);
-        if !unreported.is_empty() && view.at < since + PATIENCE {
+        let since = *self.waiting_since.get_or_insert(view.written_at);
+        if !unreported.is_empty() && view.written_at < since + MAX_MAIL_DELAY {
             return Ok(());
         }
 
@@ -70,19 +76,19 @@ impl Outbox {
             lines.extend(guest_move.outcome.clone());
         }
         for guest_move in &unreported {
-            lines.push(line(
+            lines.push(timeline_line(
                 guest_move.id,
                 &guest_move.from,
-                &progress(view, guest_move),
+                &describe_progress(view, guest_move),
             ));
         }
         lines.sort();
-        self.named_open
+        self.reported_as_open
             .extend(unreported.iter().map(|guest_move| guest_move.id));
-        self.waits_since = None;
+        self.waiting_since = None;
 
-        send(manager, &lines);
-        manager.logged(|_| {
+        send_mail(manager, &lines);
+        manager.with_log(|_| {
             for line in &lines {
                 log::debug!("guests: {line}");
             }
@@ -96,18 +102,22 @@ impl Outbox {
 
 /// Returns the `open` moves in which a reachable node has a step to do. Removes those that have
 /// become pointless.
-fn in_progress(root: &Sysroot, view: &View, open: Vec<Move>) -> Result<Vec<Move>> {
+fn prune_open_moves(
+    root: &Sysroot,
+    view: &ElectorView,
+    open: Vec<GuestMove>,
+) -> Result<Vec<GuestMove>> {
     let is_up = |name: &str| {
-        view.hosts()
-            .any(|(host, heartbeat)| host.name == name && heartbeat.has_life)
+        view.heartbeats()
+            .any(|(host, heartbeat)| host.name == name && heartbeat.has_lease)
     };
 
     let mut in_progress = Vec::new();
     for guest_move in open {
-        let has_step = |node: &str| is_up(node) && part(root, node, &guest_move).is_some();
+        let has_step = |node: &str| is_up(node) && next_step(root, node, &guest_move).is_some();
         if has_step(&guest_move.from) || has_step(&guest_move.to) {
             in_progress.push(guest_move);
-        } else if config::find(root, guest_move.id)
+        } else if config::find_guest(root, guest_move.id)
             .is_some_and(|(owner, _)| owner != guest_move.to && is_up(&owner))
         {
             // The guest's old node came back before it was taken, or the administrator has moved
@@ -119,19 +129,19 @@ fn in_progress(root: &Sysroot, view: &View, open: Vec<Move>) -> Result<Vec<Move>
 }
 
 /// Explains why a move has not ended yet.
-fn progress(view: &View, guest_move: &Move) -> String {
-    let Move { id, from, to, .. } = guest_move;
+fn describe_progress(view: &ElectorView, guest_move: &GuestMove) -> String {
+    let GuestMove { id, from, to, .. } = guest_move;
     let other_host = view
-        .hosts()
+        .heartbeats()
         .find(|(host, heartbeat)| host.name != *to && host.name != *from && heartbeat.runs(*id));
 
-    match (other_host, &guest_move.way) {
+    match (other_host, &guest_move.method) {
         (Some((host, _)), _) => format!(
             "WAITS to start on {to}: a migration has left a process of it on {}; end that with \
              `kill $(cat /var/run/qemu-server/{id}.pid)` there",
             host.name
         ),
-        (None, Way::Restore(..)) => {
+        (None, MoveMethod::Restore(..)) => {
             format!("is still being restored on {to}; another mail follows")
         }
         (None, _) => format!("is still on its way to {to}; another mail follows"),
@@ -139,10 +149,10 @@ fn progress(view: &View, guest_move: &Move) -> String {
 }
 
 /// Sends the lines, together with the timeline of a takeover that is waiting for them.
-fn send(manager: &Arc<Steward>, lines: &[String]) {
+fn send_mail(manager: &Arc<FailoverManager>, lines: &[String]) {
     let site = &manager.node.site;
-    let here = notify::here(&manager.node.root);
-    let pending = locked(&manager.untold).take();
+    let here = notify::local_node(&manager.node.root);
+    let pending = lock(&manager.pending_timeline).take();
     let event = match pending {
         Some(timeline) => Event::master_moved(
             site,
@@ -152,5 +162,5 @@ fn send(manager: &Arc<Steward>, lines: &[String]) {
         ),
         None => Event::guests_moved(site, &here, lines),
     };
-    manager.notify(notify::tell, event);
+    manager.notify(notify::send_event, event);
 }

@@ -9,61 +9,68 @@ use std::time::Duration;
 use anyhow::{Result, anyhow, ensure};
 use nix::sys::signal::Signal;
 
-use super::Takeover;
+use super::MasterTakeover;
 use crate::host::failpoint::{Precaution, is_left_out};
 use crate::host::files;
-use crate::master::guard::view::View;
+use crate::master::guard::view::ElectorView;
 use crate::master::rpc::FetchedMetadata;
-use crate::master::steward::sources::{self, Source};
+use crate::master::steward::sources::{self, MetadataSource};
 use crate::master::steward::{follow, quarantine};
-use crate::services::moosefs::daemon::{Daemon, master_turn};
-use crate::services::moosefs::history::{self, Label, Mark, SESSIONS, Summary};
-use crate::services::moosefs::metadata::{ENDED, FETCHED, RUNNING};
+use crate::services::moosefs::daemon::{MfsDaemon, lock_metadata_server};
+use crate::services::moosefs::history::{
+    self, HistoryLabel, MetadataPosition, MetadataSummary, SESSION_FILES,
+};
+use crate::services::moosefs::metadata::{METALOGGER_FILE, RUNNING_FILE, SAVED_FILE};
 use crate::services::moosefs::{changes, restore, steps, trial};
 
 /// How long the server may take to log its first change after a mount.
 const FIRST_CHANGE_TIMEOUT: Duration = Duration::from_secs(5);
 
-impl Takeover<'_> {
+impl MasterTakeover<'_> {
     /// Replaces this node's metadata by the freshest of the `sources`, and starts the metadata
     /// server with it.
-    pub(super) fn load_freshest(&mut self, view: &View, sources: &[Source]) -> Result<Summary> {
-        let manager = self.steward;
+    pub(super) fn load_freshest(
+        &mut self,
+        view: &ElectorView,
+        sources: &[MetadataSource],
+    ) -> Result<MetadataSummary> {
+        let manager = self.manager;
         let system = self.system;
-        let term = self.reign;
+        let term = self.term;
         for source in sources {
-            let Summary { version, label, .. } = &source.summary;
+            let MetadataSummary { version, label, .. } = &source.summary;
             self.note(&format!(
                 "{} has version {version} of term {}",
-                source.card.name, label.reign
+                source.status.name, label.term
             ));
         }
 
         // After `cias promote --alone` the administrator has accepted that newer metadata may be
         // lost.
         let was_promoted_alone = view
-            .roster
+            .voter_set
             .as_ref()
             .is_some_and(|voter_set| voter_set.is_forced);
         let required_version = if was_promoted_alone {
-            Mark::default()
+            MetadataPosition::default()
         } else {
-            view.card.mark
+            view.status.position
         };
-        let freshest = sources::choose(sources, required_version)?;
-        let next_label =
-            |summary: &Summary| quarantine::next_label(&system.root, view, sources, summary, term);
+        let freshest = sources::choose_freshest(sources, required_version)?;
+        let next_label = |summary: &MetadataSummary| {
+            quarantine::next_label(&system.root, view, sources, summary, term)
+        };
 
-        self.view()?;
+        self.ensure_still_elected()?;
         restore::hide_emergency_files(&system.root)?;
 
-        if manager.dialect.restores_itself()
+        if manager.dialect.master_can_restore()
             && let Some(source) = freshest.first()
         {
-            match self.load_directly(source, next_label) {
+            match self.load_without_restore(source, next_label) {
                 Ok(summary) => return Ok(summary),
                 // The new history is already in place, so there is nothing to fall back to.
-                Err(error) if Label::read(&system.root)?.reign == term => return Err(error),
+                Err(error) if HistoryLabel::read(&system.root)?.term == term => return Err(error),
                 Err(error) => self.note(&format!(
                     "the metadata is restored before it is loaded: {error:#}"
                 )),
@@ -72,43 +79,44 @@ impl Takeover<'_> {
 
         let summary = self.restore_first_good(&freshest)?;
         let label = next_label(&summary);
-        self.view()?;
-        follow::prepare_for(manager, system, &label)?;
-        manager.replace_files(system, |root| history::replace(root, &label))?;
+        self.ensure_still_elected()?;
+        follow::prepare_for_history(manager, system, &label)?;
+        manager
+            .replace_metadata_files(system, |root| history::replace_with_incoming(root, &label))?;
         self.start_server(&["start"])?;
         Ok(summary)
     }
 
     /// Lets the server load the metadata of `source` and replay its log. After a failure the old
     /// files are back.
-    fn load_directly(
+    fn load_without_restore(
         &mut self,
-        source: &Source,
-        next_label: impl Fn(&Summary) -> Label,
-    ) -> Result<Summary> {
-        let manager = self.steward;
+        source: &MetadataSource,
+        next_label: impl Fn(&MetadataSummary) -> HistoryLabel,
+    ) -> Result<MetadataSummary> {
+        let manager = self.manager;
         let system = self.system;
         let FetchedMetadata {
             summary, changes, ..
-        } = self.fetch(source)?;
+        } = self.fetch_into_incoming(source)?;
         let mut log = changes.log;
         let mut unlocked = 0;
         if !is_left_out(Precaution::UnlockChunks) {
             log.extend(&changes.unlocks);
-            unlocked = changes::lines(&changes.unlocks).count() as u64;
+            unlocked = changes::intact_lines(&changes.unlocks).count() as u64;
         }
 
         let label = next_label(&summary);
-        self.view()?;
-        follow::prepare_for(manager, system, &label)?;
-        manager.replace_files(system, |root| {
+        self.ensure_still_elected()?;
+        follow::prepare_for_history(manager, system, &label)?;
+        manager.replace_metadata_files(system, |root| {
             trial::begin(root, &label, &log)?;
-            let loaded = self.start_and_verify(log.len(), changes.next + unlocked);
+            let loaded = self.start_and_verify(log.len(), changes.next_version + unlocked);
             if loaded.is_ok() {
                 return trial::confirm(root);
             }
 
-            Daemon::Master.end_by(system, Signal::SIGKILL, Duration::from_mins(1))?;
+            MfsDaemon::Master.stop_with_signal(system, Signal::SIGKILL, Duration::from_mins(1))?;
             trial::undo(root)?;
             self.unmount()?;
             loaded
@@ -126,7 +134,7 @@ impl Takeover<'_> {
 
         let root = &self.system.root;
         let mut found = None;
-        self.wait(FIRST_CHANGE_TIMEOUT, |_| {
+        self.wait_until(FIRST_CHANGE_TIMEOUT, |_| {
             found = trial::first_own_change(root, log_length);
             found.is_some()
         })?;
@@ -140,33 +148,33 @@ impl Takeover<'_> {
     }
 
     fn start_server(&mut self, arguments: &[&str]) -> Result<()> {
-        let _server_lock = master_turn(&self.system.root)?;
-        self.view()?;
-        Daemon::Master.has_it_with(self.system, arguments, true)?;
+        let _server_lock = lock_metadata_server(&self.system.root)?;
+        self.ensure_still_elected()?;
+        MfsDaemon::Master.control_with_args(self.system, arguments, true)?;
         self.note("the metadata server runs");
         Ok(())
     }
 
-    /// Creates [`history::INCOMING`], with the metadata file of `source` as [`FETCHED`], and with
+    /// Creates [`history::INCOMING_DIR`], with the metadata file of `source` as [`METALOGGER_FILE`], and with
     /// its sessions.
-    fn fetch(&mut self, source: &Source) -> Result<FetchedMetadata> {
-        let incoming = history::begin(&self.system.root)?;
-        let base = incoming.join(FETCHED);
-        let fetched = if source.id == self.steward.node.id {
-            sources::link_own(self.steward, &base)?
+    fn fetch_into_incoming(&mut self, source: &MetadataSource) -> Result<FetchedMetadata> {
+        let incoming = history::create_incoming(&self.system.root)?;
+        let base = incoming.join(METALOGGER_FILE);
+        let fetched = if source.id == self.manager.node.id {
+            sources::link_own(self.manager, &base)?
         } else {
-            sources::fetch(self.steward, (source.id, source.card), &base)?
+            sources::fetch(self.manager, (source.id, source.status), &base)?
         };
 
-        let mark = fetched.summary.mark();
-        let wanted = source.summary.mark();
+        let mark = fetched.summary.position();
+        let wanted = source.summary.position();
         ensure!(
-            mark >= wanted && mark.history < self.reign,
+            mark >= wanted && mark.history < self.term,
             "found {mark:?}, wanted {wanted:?} as it had said"
         );
 
         if !fetched.sessions.is_empty() {
-            files::write(&incoming.join(SESSIONS[0]), &fetched.sessions, 0o640)?;
+            files::write(&incoming.join(SESSION_FILES[0]), &fetched.sessions, 0o640)?;
         }
 
         let base_kib = std::fs::metadata(&base)?.len() >> 10;
@@ -178,15 +186,18 @@ impl Takeover<'_> {
     }
 
     /// Restores from the first of the `freshest` sources whose files are good.
-    pub(super) fn restore_first_good(&mut self, freshest: &[&Source]) -> Result<Summary> {
+    pub(super) fn restore_first_good(
+        &mut self,
+        freshest: &[&MetadataSource],
+    ) -> Result<MetadataSummary> {
         let mut failures = Vec::new();
         for source in freshest {
             // A restore takes long, and would delay this node in following the next Master.
-            self.view()?;
+            self.ensure_still_elected()?;
             match self.restore(source) {
                 Ok(summary) => return Ok(summary),
                 Err(error) => {
-                    failures.push(format!("the metadata of {}: {error:#}", source.card.name));
+                    failures.push(format!("the metadata of {}: {error:#}", source.status.name));
                 }
             }
         }
@@ -194,16 +205,20 @@ impl Takeover<'_> {
     }
 
     /// Restores the metadata of `source`, and leaves the files of the new history in
-    /// [`history::INCOMING`].
-    fn restore(&mut self, source: &Source) -> Result<Summary> {
+    /// [`history::INCOMING_DIR`].
+    fn restore(&mut self, source: &MetadataSource) -> Result<MetadataSummary> {
         let FetchedMetadata {
             summary, changes, ..
-        } = self.fetch(source)?;
-        let incoming = self.system.root.path(history::INCOMING);
+        } = self.fetch_into_incoming(source)?;
+        let incoming = self.system.root.path(history::INCOMING_DIR);
 
-        let mut unlocked = changes::lines(&changes.unlocks).count() as u64;
+        let mut unlocked = changes::intact_lines(&changes.unlocks).count() as u64;
         let log_with_unlocks = [&changes.log[..], &changes.unlocks].concat();
-        let mut restored = self.replay(&incoming, &log_with_unlocks, changes.next + unlocked);
+        let mut restored = self.replay(
+            &incoming,
+            &log_with_unlocks,
+            changes.next_version + unlocked,
+        );
 
         // A chunk that has been deleted since cannot be unlocked, which makes the whole replay
         // fail.
@@ -212,55 +227,58 @@ impl Takeover<'_> {
                 log::warn!("takeover: the replay is repeated without unlocking chunks: {error:#}");
             }
             unlocked = 0;
-            restored = self.replay(&incoming, &changes.log, changes.next);
+            restored = self.replay(&incoming, &changes.log, changes.next_version);
         }
         restored?;
 
         // The metalogger's copy is a hard link to the restored file. Both daemons replace their
         // file, and never write to it.
-        files::remove(&incoming.join(FETCHED))?;
-        files::link(&incoming.join(ENDED), &incoming.join(FETCHED))?;
+        files::remove(&incoming.join(METALOGGER_FILE))?;
+        files::hard_link(&incoming.join(SAVED_FILE), &incoming.join(METALOGGER_FILE))?;
         self.note_restored(source, &summary, unlocked);
         Ok(summary)
     }
 
-    /// Replays `log` on [`FETCHED`] in `incoming`. The result is [`ENDED`] in that directory, with
+    /// Replays `log` on [`METALOGGER_FILE`] in `incoming`. The result is [`SAVED_FILE`] in that directory, with
     /// the version `wanted`.
     fn replay(&self, incoming: &Path, log: &[u8], wanted: u64) -> Result<()> {
         const LOG: &str = "changelog.0.mfs";
         let work_directory = incoming.join("restore");
-        let account = steps::account(&self.system.root)?;
+        let account = steps::daemon_account(&self.system.root)?;
 
-        files::remove_folder(&work_directory)?;
-        files::make_folder(&work_directory, 0o750)?;
-        files::link(&incoming.join(FETCHED), &work_directory.join(RUNNING))?;
+        files::remove_dir_all(&work_directory)?;
+        files::create_dir(&work_directory, 0o750)?;
+        files::hard_link(
+            &incoming.join(METALOGGER_FILE),
+            &work_directory.join(RUNNING_FILE),
+        )?;
         files::write(&work_directory.join(LOG), log, 0o640)?;
         // The empty name is the directory itself.
-        for name in ["", RUNNING, LOG] {
+        for name in ["", RUNNING_FILE, LOG] {
             files::set_owner(&work_directory.join(name), account)?;
         }
 
         let logs = if log.is_empty() { &[][..] } else { &[LOG] };
         restore::replay(
             self.system,
-            self.steward.dialect,
+            self.manager.dialect,
             &work_directory,
             logs,
             wanted,
         )?
         .map_err(|why| anyhow!(why))?;
 
-        files::rename(&work_directory.join(ENDED), &incoming.join(ENDED))?;
-        files::remove_folder(&work_directory)
+        files::rename(&work_directory.join(SAVED_FILE), &incoming.join(SAVED_FILE))?;
+        files::remove_dir_all(&work_directory)
     }
 
-    fn note_restored(&mut self, source: &Source, summary: &Summary, unlocked: u64) {
+    fn note_restored(&mut self, source: &MetadataSource, summary: &MetadataSummary, unlocked: u64) {
         let gap = if summary.is_complete {
             "no change is missing"
         } else {
             "the last Master's last changes may be missing"
         };
-        let name = &source.card.name;
+        let name = &source.status.name;
         let version = summary.version;
         self.note(&format!(
             "metadata restored from {name} at version {version}, {unlocked} chunks unlocked; {gap}"

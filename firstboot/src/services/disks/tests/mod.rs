@@ -1,69 +1,70 @@
 //! The truth table, which docs/disks.md shows, and what no policy may ever do.
 
-use super::decide::{LARGEST, SMALLEST, Wipe};
 use super::*;
 use crate::facts::disks::testing::{disk, member, partition, signature};
-use crate::facts::disks::{Contents, Partition};
-use crate::facts::signatures::{Kind, Signature};
-use crate::install::preinstall::choose::{Seen, choose};
-use crate::install::preinstall::content::Content;
+use crate::facts::disks::{DiskSignatures, Partition};
+use crate::facts::signatures::{Signature, SignatureKind};
+use crate::install::preinstall::choose::{DiskInventory, choose_system_disk};
+use crate::install::preinstall::content::DiskContent;
 use crate::site::DiskFilter;
+use cias_machine::data_disks::decide::{MAX_EXT3_SIZE, MIN_DATA_DISK_SIZE, WipePolicy};
 
 mod table;
 
-use table::table;
+use table::truth_table;
 
-const WIPES: [Wipe; 3] = [Wipe::Blank, Wipe::Foreign, Wipe::All];
+const WIPE_POLICIES: [WipePolicy; 3] = [WipePolicy::Blank, WipePolicy::Foreign, WipePolicy::All];
 
-fn key() -> String {
+fn site_key() -> String {
     "5a".repeat(32)
 }
 
-fn policy(wipe: Wipe) -> Policy {
-    Policy {
+fn policy(wipe: WipePolicy) -> DataDiskPolicy {
+    DataDiskPolicy {
         wipe,
         models: Vec::new(),
-        key: key(),
-        known: Vec::new(),
-        listed: Vec::new(),
+        key: site_key(),
+        known_uuids: Vec::new(),
+        other_fstab_devices: Vec::new(),
     }
 }
 
-fn with(found: Vec<Signature>) -> Disk {
+fn disk_with(found: Vec<Signature>) -> Disk {
     Disk {
-        contents: Contents::Read(found),
+        contents: DiskSignatures::Read(found),
         ..disk("sdb", 8)
     }
 }
 
 /// An ext3 file system of the site with this key.
-fn system_of(key: &str, number: u8, label: &str) -> Signature {
-    let uuid = owner::new_uuid(key, [number; 8]).unwrap();
+fn ext3_of_site(key: &str, number: u8, label: &str) -> Signature {
+    let uuid = owner::new_site_uuid(key, [number; 8]).unwrap();
     Signature {
         uuid: Some(uuid),
         label: Some(label.into()),
-        ..signature(Kind::Ext3)
+        ..signature(SignatureKind::Ext3)
     }
 }
 
-fn own(label: &str) -> Signature {
-    system_of(&key(), 1, label)
+fn own_ext3(label: &str) -> Signature {
+    ext3_of_site(&site_key(), 1, label)
 }
 
-fn word(verdict: &Verdict) -> &'static str {
+fn verdict_name(verdict: &DiskVerdict) -> &'static str {
     match verdict {
-        Verdict::Format => "format",
-        Verdict::Reuse { .. } => "use",
-        Verdict::Refuse(_) => "refuse",
-        Verdict::System => "-",
+        DiskVerdict::Format => "format",
+        DiskVerdict::Reuse { .. } => "use",
+        DiskVerdict::Refuse(_) => "refuse",
+        DiskVerdict::System => "-",
     }
 }
 
 #[test]
 fn the_truth_table() {
-    for (case, disk, neighbour, wanted) in table() {
+    for (case, disk, neighbour, wanted) in truth_table() {
         let all: Vec<Disk> = std::iter::once(disk.clone()).chain(neighbour).collect();
-        let found = WIPES.map(|wipe| word(&decide(&disk, &all, &policy(wipe), false)));
+        let found =
+            WIPE_POLICIES.map(|wipe| verdict_name(&decide_disk(&disk, &all, &policy(wipe), false)));
         assert_eq!(found, wanted, "{case}");
     }
 }
@@ -78,7 +79,7 @@ fn the_documented_table_is_this_one() {
         .skip(2)
         .take_while(|line| line.starts_with('|'))
         .collect();
-    let wanted: Vec<String> = table()
+    let wanted: Vec<String> = truth_table()
         .iter()
         .map(|(case, _, _, words)| format!("| {case} | {} |", words.join(" | ")))
         .collect();
@@ -96,14 +97,14 @@ fn models_narrow_what_is_formatted_but_not_what_is_used() {
         ("*RED*", "format"),
         ("Seagate*", "refuse"),
     ] {
-        let policy = Policy {
+        let policy = DataDiskPolicy {
             models: vec![pattern.into()],
-            ..policy(Wipe::All)
+            ..policy(WipePolicy::All)
         };
         let blank = model(disk("sdb", 8));
-        let ours = model(with(vec![own("cias-disk1")]));
+        let ours = model(disk_with(vec![own_ext3("cias-disk1")]));
         assert_eq!(
-            word(&decide(
+            verdict_name(&decide_disk(
                 &blank,
                 std::slice::from_ref(&blank),
                 &policy,
@@ -113,7 +114,12 @@ fn models_narrow_what_is_formatted_but_not_what_is_used() {
             "{pattern}"
         );
         assert_eq!(
-            word(&decide(&ours, std::slice::from_ref(&ours), &policy, false)),
+            verdict_name(&decide_disk(
+                &ours,
+                std::slice::from_ref(&ours),
+                &policy,
+                false
+            )),
             "use",
             "{pattern}"
         );
@@ -121,15 +127,20 @@ fn models_narrow_what_is_formatted_but_not_what_is_used() {
 }
 
 #[test]
-fn what_fstab_knows_stays_ours_when_the_key_changes() {
-    let disk = with(vec![system_of(&"5b".repeat(32), 1, "cias-disk1")]);
+fn a_disk_in_fstab_stays_ours_when_the_key_changes() {
+    let disk = disk_with(vec![ext3_of_site(&"5b".repeat(32), 1, "cias-disk1")]);
     let known = disk.contents.signatures()[0].uuid.clone().unwrap();
-    let policy = Policy {
-        known: vec![known],
-        ..policy(Wipe::All)
+    let policy = DataDiskPolicy {
+        known_uuids: vec![known],
+        ..policy(WipePolicy::All)
     };
     assert_eq!(
-        word(&decide(&disk, std::slice::from_ref(&disk), &policy, false)),
+        verdict_name(&decide_disk(
+            &disk,
+            std::slice::from_ref(&disk),
+            &policy,
+            false
+        )),
         "use"
     );
 }
@@ -139,9 +150,9 @@ fn what_fstab_mounts_elsewhere_is_not_formatted_although_it_is_not_mounted_now()
     let found = |uuid: &str, label: &str| Signature {
         uuid: Some(uuid.into()),
         label: Some(label.into()),
-        ..signature(Kind::Ext4)
+        ..signature(SignatureKind::Ext4)
     };
-    let whole = with(vec![found("u1", "backup")]);
+    let whole = disk_with(vec![found("u1", "backup")]);
     let part = Disk {
         partitions: vec![partition("sdb1", vec![found("u2", "swap space")])],
         ..disk("sdb", 8)
@@ -162,12 +173,12 @@ fn what_fstab_mounts_elsewhere_is_not_formatted_although_it_is_not_mounted_now()
         // A person may have a disk of their own below /data, too.
         for point in ["/srv", "/data/archive"] {
             let fstab = Fstab::parse(&format!("{listed} {point} auto defaults 0 0\n"));
-            let policy = Policy {
-                listed: fstab.listed(),
-                ..policy(Wipe::All)
+            let policy = DataDiskPolicy {
+                other_fstab_devices: fstab.listed_devices(),
+                ..policy(WipePolicy::All)
             };
-            let verdict = decide(disk, std::slice::from_ref(disk), &policy, false);
-            assert_eq!(word(&verdict), wanted, "{listed}: {verdict:?}");
+            let verdict = decide_disk(disk, std::slice::from_ref(disk), &policy, false);
+            assert_eq!(verdict_name(&verdict), wanted, "{listed}: {verdict:?}");
         }
     }
 }
@@ -189,13 +200,13 @@ fn fstab_protects_a_disk_whatever_encoding_its_label_and_the_lines_beside_it_hav
         let mut image = std::io::Cursor::new(vec![0; 1 << 16]);
         image.get_mut()[0x438..0x43a].copy_from_slice(&[0x53, 0xef]);
         image.get_mut()[0x478..0x478 + label.len()].copy_from_slice(label);
-        let disk = with(crate::facts::signatures::scan(&mut image, 1 << 16).unwrap());
-        let listed = Fstab::parse(&files::decoded(fstab)).listed();
-        let policy = Policy {
-            listed,
-            ..policy(Wipe::All)
+        let disk = disk_with(crate::facts::signatures::scan(&mut image, 1 << 16).unwrap());
+        let listed = Fstab::parse(&files::decode_lossless(fstab)).listed_devices();
+        let policy = DataDiskPolicy {
+            other_fstab_devices: listed,
+            ..policy(WipePolicy::All)
         };
-        let verdict = decide(&disk, std::slice::from_ref(&disk), &policy, false);
+        let verdict = decide_disk(&disk, std::slice::from_ref(&disk), &policy, false);
         assert!(
             format!("{verdict:?}").contains("/etc/fstab has another use"),
             "{disk:?}: {verdict:?}"
@@ -205,13 +216,13 @@ fn fstab_protects_a_disk_whatever_encoding_its_label_and_the_lines_beside_it_hav
 
 /// After a power cut during mkfs.
 #[test]
-fn what_was_being_formatted_is_formatted_again_and_nothing_else() {
-    let own = own("cias-disk1");
+fn only_an_interrupted_format_is_repeated() {
+    let own = own_ext3("cias-disk1");
     let fstab = own.uuid.clone().unwrap();
     for (case, found, known, wanted) in [
         (
             "half a file system",
-            vec![signature(Kind::Unknown)],
+            vec![signature(SignatureKind::Unknown)],
             false,
             "format",
         ),
@@ -219,35 +230,48 @@ fn what_was_being_formatted_is_formatted_again_and_nothing_else() {
         ("one that is in fstab", vec![own], true, "use"),
         (
             "somebody's file system",
-            vec![signature(Kind::Ext3)],
+            vec![signature(SignatureKind::Ext3)],
             false,
             "refuse",
         ),
         (
             "an array's member",
-            vec![signature(Kind::MdRaid)],
+            vec![signature(SignatureKind::MdRaid)],
             false,
             "refuse",
         ),
     ] {
-        let disk = with(found);
-        let mut policy = policy(Wipe::Blank);
-        policy.known.extend(known.then(|| fstab.clone()));
+        let disk = disk_with(found);
+        let mut policy = policy(WipePolicy::Blank);
+        policy.known_uuids.extend(known.then(|| fstab.clone()));
         assert_eq!(
-            word(&decide(&disk, std::slice::from_ref(&disk), &policy, true)),
+            verdict_name(&decide_disk(
+                &disk,
+                std::slice::from_ref(&disk),
+                &policy,
+                true
+            )),
             wanted,
             "{case}"
         );
     }
 
-    let disk = with(vec![signature(Kind::Unknown)]);
-    let begun = [Begun::of(&disk)];
+    let disk = disk_with(vec![signature(SignatureKind::Unknown)]);
+    let begun = [FormatRecord::of(&disk)];
     let larger = Disk {
         size: disk.size + 512,
         ..disk.clone()
     };
     let verdict = |disk: Disk| {
-        word(&plan(&[disk], &policy(Wipe::Blank), &BTreeMap::new(), &begun)[0].verdict)
+        verdict_name(
+            &plan_data_disks(
+                &[disk],
+                &policy(WipePolicy::Blank),
+                &BTreeMap::new(),
+                &begun,
+            )[0]
+            .verdict,
+        )
     };
     assert_eq!(
         (verdict(disk), verdict(larger)),
@@ -259,14 +283,14 @@ fn what_was_being_formatted_is_formatted_again_and_nothing_else() {
 #[test]
 fn known_disks_keep_their_names_and_new_ones_get_the_first_free() {
     let on = |name: &str, found: Signature| Disk {
-        contents: Contents::Read(vec![found]),
+        contents: DiskSignatures::Read(vec![found]),
         ..disk(name, 8)
     };
     let system = Disk {
         system: true,
         ..disk("sda", 8)
     };
-    let known = system_of(&key(), 1, "cias-disk7");
+    let known = ext3_of_site(&site_key(), 1, "cias-disk7");
     let taken = BTreeMap::from([
         (known.uuid.clone().unwrap(), "disk1".to_owned()),
         ("of a disk that is away".to_owned(), "disk4".to_owned()),
@@ -275,15 +299,16 @@ fn known_disks_keep_their_names_and_new_ones_get_the_first_free() {
         system,
         disk("sdb", 8),
         on("sdc", known),
-        on("sdd", system_of(&key(), 2, "cias-disk1")),
-        on("sde", system_of(&key(), 3, "cias-disk3")),
-        on("sdf", system_of(&key(), 4, "cias-../etc")),
+        on("sdd", ext3_of_site(&site_key(), 2, "cias-disk1")),
+        on("sde", ext3_of_site(&site_key(), 3, "cias-disk3")),
+        on("sdf", ext3_of_site(&site_key(), 4, "cias-../etc")),
         disk("sdg", 8),
     ];
-    let names: Vec<Option<String>> = plan(&disks, &policy(Wipe::Blank), &taken, &[])
-        .into_iter()
-        .map(|item| item.name)
-        .collect();
+    let names: Vec<Option<String>> =
+        plan_data_disks(&disks, &policy(WipePolicy::Blank), &taken, &[])
+            .into_iter()
+            .map(|item| item.name)
+            .collect();
     let wanted = [
         None,
         Some("disk6"),
@@ -297,9 +322,9 @@ fn known_disks_keep_their_names_and_new_ones_get_the_first_free() {
 }
 
 /// A small random generator (xorshift), so that a failure can be reproduced from its seed.
-struct Dice(u64);
+struct XorShift(u64);
 
-impl Dice {
+impl XorShift {
     fn roll(&mut self, sides: u64) -> u64 {
         self.0 ^= self.0 << 13;
         self.0 ^= self.0 >> 7;
@@ -309,22 +334,26 @@ impl Dice {
 
     fn signatures(&mut self) -> Vec<Signature> {
         let one = |dice: &mut Self| match dice.roll(9) {
-            0 => signature(Kind::Xfs),
-            1 => signature(Kind::Unknown),
-            2 => signature(Kind::Zfs),
-            3 => signature(Kind::Gpt),
+            0 => signature(SignatureKind::Xfs),
+            1 => signature(SignatureKind::Unknown),
+            2 => signature(SignatureKind::Zfs),
+            3 => signature(SignatureKind::Gpt),
             4 => member(
-                Kind::MdRaid,
+                SignatureKind::MdRaid,
                 "md0",
                 ["a", "b"][usize::from(dice.roll(2) == 0)],
             ),
             5 => member(
-                Kind::LvmPv,
+                SignatureKind::LvmPv,
                 "vg",
                 ["a", "b"][usize::from(dice.roll(2) == 0)],
             ),
-            6 => system_of(&"5b".repeat(32), 9, "cias-disk1"),
-            _ => system_of(&key(), u8::try_from(dice.roll(4)).unwrap(), "cias-disk1"),
+            6 => ext3_of_site(&"5b".repeat(32), 9, "cias-disk1"),
+            _ => ext3_of_site(
+                &site_key(),
+                u8::try_from(dice.roll(4)).unwrap(),
+                "cias-disk1",
+            ),
         };
         (0..self.roll(3)).map(|_| one(self)).collect()
     }
@@ -353,9 +382,9 @@ impl Dice {
                 .map(|_| partition("x1", self.signatures()))
                 .collect(),
             contents: if self.roll(12) == 0 {
-                Contents::Unreadable("EIO".into())
+                DiskSignatures::Unreadable("EIO".into())
             } else {
-                Contents::Read(self.signatures())
+                DiskSignatures::Read(self.signatures())
             },
             ..disk(name, self.roll(3) * 4)
         }
@@ -365,28 +394,31 @@ impl Dice {
 /// Whatever the facts and the policy are: no disk is formatted that is in use or whose loss would
 /// damage another disk.
 #[test]
-fn what_is_in_use_is_never_in_a_plan_that_writes() {
+fn a_disk_in_use_is_never_formatted() {
     let mut formats = 0;
     for seed in 1..=20_000_u64 {
-        let mut dice = Dice(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15));
+        let mut dice = XorShift(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15));
         let names = ["sda", "sdb", "sdc", "sdd"];
         let disks: Vec<Disk> = names.iter().map(|name| dice.disk(name)).collect();
-        let begun: Vec<Begun> = disks
+        let begun: Vec<FormatRecord> = disks
             .iter()
             .filter(|_| dice.roll(4) == 0)
-            .map(Begun::of)
+            .map(FormatRecord::of)
             .collect();
-        let wipe = WIPES[usize::try_from(dice.roll(3)).unwrap()];
+        let wipe = WIPE_POLICIES[usize::try_from(dice.roll(3)).unwrap()];
         let models = (0..dice.roll(3))
             .map(|_| format!("M{}", dice.roll(3)))
             .collect::<Vec<_>>();
-        let policy = Policy {
+        let policy = DataDiskPolicy {
             models: models.clone(),
             ..policy(wipe)
         };
-        let items = plan(&disks, &policy, &BTreeMap::new(), &begun);
+        let items = plan_data_disks(&disks, &policy, &BTreeMap::new(), &begun);
 
-        for item in items.iter().filter(|item| item.verdict == Verdict::Format) {
+        for item in items
+            .iter()
+            .filter(|item| item.verdict == DiskVerdict::Format)
+        {
             formats += 1;
             let disk = &item.disk;
             let is_safe = !disk.in_use() && !disk.boot_medium && !disk.read_only && !disk.removable;
@@ -435,10 +467,10 @@ fn what_is_in_use_is_never_in_a_plan_that_writes() {
 /// chosen. Only volume groups and arrays may use it; they are stopped later, or the disk is
 /// refused.
 #[test]
-fn what_is_in_use_is_never_chosen_for_the_system() {
+fn a_disk_in_use_is_never_chosen_for_the_system() {
     let mut chosen = 0;
     for seed in 1..=20_000_u64 {
-        let mut dice = Dice(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15));
+        let mut dice = XorShift(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15));
         let names = ["sda", "sdb", "nvme0n1", "sdd"];
         let disks: Vec<Disk> = names.iter().map(|name| dice.disk(name)).collect();
         let mut some = |text: String| (dice.roll(3) == 0).then_some(text);
@@ -449,12 +481,12 @@ fn what_is_in_use_is_never_chosen_for_the_system() {
             pick: some("smallest".into()).or_else(|| some("first".into())),
             ..DiskFilter::default()
         };
-        let choice = choose(
-            &Seen {
+        let choice = choose_system_disk(
+            &DiskInventory {
                 disks: &disks,
-                looks: &[],
-                late: &[],
-                reinstall: false,
+                inspections: &[],
+                late_disks: &[],
+                may_reinstall: false,
             },
             &filter,
         );
@@ -462,7 +494,7 @@ fn what_is_in_use_is_never_chosen_for_the_system() {
 
         chosen += 1;
         assert!(
-            filter.serial.is_some() || !matches!(choice.content, Content::Data(_)),
+            filter.serial.is_some() || !matches!(choice.content, DiskContent::Data(_)),
             "seed {seed}: {disk:?}"
         );
         let used = disk.swap
@@ -472,7 +504,7 @@ fn what_is_in_use_is_never_chosen_for_the_system() {
             || disk.removable;
         assert!(!used && disk.name != "nvme0n1", "seed {seed}: {disk:?}");
         assert!(
-            !matches!(disk.contents, Contents::Unreadable(_)),
+            !matches!(disk.contents, DiskSignatures::Unreadable(_)),
             "seed {seed}: {disk:?}"
         );
         let twins = disks

@@ -5,21 +5,21 @@ use super::*;
 /// Each case has a description, the disk, an optional second disk in the same server, and the
 /// verdicts under the wipe policies `blank`, `foreign` and `all`.
 #[expect(clippy::too_many_lines, reason = "it is one table")]
-pub(super) fn table() -> Vec<(&'static str, Disk, Option<Disk>, [&'static str; 3])> {
+pub(super) fn truth_table() -> Vec<(&'static str, Disk, Option<Disk>, [&'static str; 3])> {
     let base = || disk("sdb", 8);
     let other = |found| Disk {
-        contents: Contents::Read(found),
+        contents: DiskSignatures::Read(found),
         ..disk("sdc", 8)
     };
-    let foreign = || with(vec![signature(Kind::Xfs)]);
+    let foreign = || disk_with(vec![signature(SignatureKind::Xfs)]);
     let twin = |base: Disk| Disk {
         serial: Some("S".into()),
         ..base
     };
-    let pv = |group: &str| member(Kind::LvmPv, group, group);
+    let pv = |group: &str| member(SignatureKind::LvmPv, group, group);
     let btrfs = |disks| {
-        let mut found = member(Kind::Btrfs, "pool", "a");
-        found.group.as_mut().unwrap().of = Some(disks);
+        let mut found = member(SignatureKind::Btrfs, "pool", "a");
+        found.group.as_mut().unwrap().member_count = Some(disks);
         found
     };
     let held = |disk: Disk| Disk {
@@ -33,15 +33,20 @@ pub(super) fn table() -> Vec<(&'static str, Disk, Option<Disk>, [&'static str; 3
     let if_foreign = ["refuse", "format", "format"];
     let only_if_all = ["refuse", "refuse", "format"];
     let unreadable = Partition {
-        contents: Contents::Unreadable("EIO".into()),
+        contents: DiskSignatures::Unreadable("EIO".into()),
         ..partition("sdb1", Vec::new())
     };
     vec![
         ("blank", base(), None, format),
-        ("our ext3", with(vec![own("cias-disk1")]), None, keep),
+        (
+            "our ext3",
+            disk_with(vec![own_ext3("cias-disk1")]),
+            None,
+            keep,
+        ),
         (
             "our ext3 under another name",
-            with(vec![own("cias-disk9")]),
+            disk_with(vec![own_ext3("cias-disk9")]),
             None,
             keep,
         ),
@@ -49,7 +54,7 @@ pub(super) fn table() -> Vec<(&'static str, Disk, Option<Disk>, [&'static str; 3
             "our ext3, mounted below /data",
             Disk {
                 mounts: vec!["/data/disk1".into()],
-                ..with(vec![own("cias-disk1")])
+                ..disk_with(vec![own_ext3("cias-disk1")])
             },
             None,
             keep,
@@ -58,96 +63,106 @@ pub(super) fn table() -> Vec<(&'static str, Disk, Option<Disk>, [&'static str; 3
             "our ext3, mounted elsewhere",
             Disk {
                 mounts: vec!["/mnt".into()],
-                ..with(vec![own("cias-disk1")])
+                ..disk_with(vec![own_ext3("cias-disk1")])
             },
             None,
             refuse,
         ),
         (
             "our ext3, and a copy of it",
-            with(vec![own("cias-disk1")]),
-            Some(other(vec![own("cias-disk1")])),
+            disk_with(vec![own_ext3("cias-disk1")]),
+            Some(other(vec![own_ext3("cias-disk1")])),
             refuse,
         ),
         (
             "our ext3 and a ZFS label",
-            with(vec![own("cias-disk1"), signature(Kind::Zfs)]),
+            disk_with(vec![own_ext3("cias-disk1"), signature(SignatureKind::Zfs)]),
             None,
             only_if_all,
         ),
         (
             "ext3 of another site",
-            with(vec![system_of(&"5b".repeat(32), 1, "cias-disk1")]),
+            disk_with(vec![ext3_of_site(&"5b".repeat(32), 1, "cias-disk1")]),
             None,
             if_foreign,
         ),
         (
             "foreign ext3",
-            with(vec![Signature {
+            disk_with(vec![Signature {
                 label: Some("backup".into()),
-                ..signature(Kind::Ext3)
+                ..signature(SignatureKind::Ext3)
             }]),
             None,
             if_foreign,
         ),
         (
             "foreign ext2",
-            with(vec![signature(Kind::Ext2)]),
+            disk_with(vec![signature(SignatureKind::Ext2)]),
             None,
             if_foreign,
         ),
         (
             "foreign ext4",
-            with(vec![signature(Kind::Ext4)]),
+            disk_with(vec![signature(SignatureKind::Ext4)]),
             None,
             if_foreign,
         ),
         ("xfs", foreign(), None, if_foreign),
-        ("btrfs", with(vec![btrfs(1)]), None, if_foreign),
+        ("btrfs", disk_with(vec![btrfs(1)]), None, if_foreign),
         (
             "btrfs over several disks, not mounted",
-            with(vec![btrfs(2)]),
+            disk_with(vec![btrfs(2)]),
             Some(other(vec![btrfs(2)])),
             only_if_all,
         ),
         (
             "btrfs over several disks, others missing",
-            with(vec![btrfs(2)]),
+            disk_with(vec![btrfs(2)]),
             None,
             only_if_all,
         ),
         (
             "btrfs over several disks, another one is mounted",
-            with(vec![btrfs(2)]),
+            disk_with(vec![btrfs(2)]),
             Some(Disk {
                 mounts: vec!["/srv".into()],
                 ..other(vec![btrfs(2)])
             }),
             refuse,
         ),
-        ("ntfs", with(vec![signature(Kind::Ntfs)]), None, if_foreign),
-        ("vfat", with(vec![signature(Kind::Vfat)]), None, if_foreign),
+        (
+            "ntfs",
+            disk_with(vec![signature(SignatureKind::Ntfs)]),
+            None,
+            if_foreign,
+        ),
+        (
+            "vfat",
+            disk_with(vec![signature(SignatureKind::Vfat)]),
+            None,
+            if_foreign,
+        ),
         (
             "swap, not in use",
-            with(vec![signature(Kind::Swap)]),
+            disk_with(vec![signature(SignatureKind::Swap)]),
             None,
             if_foreign,
         ),
         (
             "unknown bytes in the first or last 2 MiB",
-            with(vec![signature(Kind::Unknown)]),
+            disk_with(vec![signature(SignatureKind::Unknown)]),
             None,
             if_foreign,
         ),
         (
             "DOS partition table",
-            with(vec![signature(Kind::DosTable)]),
+            disk_with(vec![signature(SignatureKind::DosTable)]),
             None,
             if_foreign,
         ),
         (
             "GPT, also at the end only",
-            with(vec![signature(Kind::Gpt)]),
+            disk_with(vec![signature(SignatureKind::Gpt)]),
             None,
             if_foreign,
         ),
@@ -163,7 +178,7 @@ pub(super) fn table() -> Vec<(&'static str, Disk, Option<Disk>, [&'static str; 3
         (
             "file system in a partition",
             Disk {
-                partitions: vec![partition("sdb1", vec![signature(Kind::Xfs)])],
+                partitions: vec![partition("sdb1", vec![signature(SignatureKind::Xfs)])],
                 ..base()
             },
             None,
@@ -171,20 +186,25 @@ pub(super) fn table() -> Vec<(&'static str, Disk, Option<Disk>, [&'static str; 3
         ),
         (
             "md member, not running",
-            with(vec![member(Kind::MdRaid, "md0", "a")]),
+            disk_with(vec![member(SignatureKind::MdRaid, "md0", "a")]),
             None,
             only_if_all,
         ),
         (
             "md member, the array runs on another disk",
-            with(vec![member(Kind::MdRaid, "md0", "a")]),
+            disk_with(vec![member(SignatureKind::MdRaid, "md0", "a")]),
             Some(Disk {
                 holders: vec!["md0".into()],
-                ..other(vec![member(Kind::MdRaid, "md0", "a")])
+                ..other(vec![member(SignatureKind::MdRaid, "md0", "a")])
             }),
             refuse,
         ),
-        ("LVM, not running", with(vec![pv("vg")]), None, only_if_all),
+        (
+            "LVM, not running",
+            disk_with(vec![pv("vg")]),
+            None,
+            only_if_all,
+        ),
         (
             "LVM in a partition, not running",
             Disk {
@@ -194,22 +214,27 @@ pub(super) fn table() -> Vec<(&'static str, Disk, Option<Disk>, [&'static str; 3
             None,
             only_if_all,
         ),
-        ("LVM, running", held(with(vec![pv("vg")])), None, refuse),
+        (
+            "LVM, running",
+            held(disk_with(vec![pv("vg")])),
+            None,
+            refuse,
+        ),
         (
             "LVM, its group runs on another disk",
-            with(vec![pv("vg")]),
+            disk_with(vec![pv("vg")]),
             Some(held(other(vec![pv("vg")]))),
             refuse,
         ),
         (
             "LVM, its group lies on another idle disk",
-            with(vec![pv("vg")]),
+            disk_with(vec![pv("vg")]),
             Some(other(vec![pv("vg")])),
             only_if_all,
         ),
         (
             "LVM, its group lies on a read-only disk",
-            with(vec![pv("vg")]),
+            disk_with(vec![pv("vg")]),
             Some(Disk {
                 read_only: true,
                 ..other(vec![pv("vg")])
@@ -218,44 +243,49 @@ pub(super) fn table() -> Vec<(&'static str, Disk, Option<Disk>, [&'static str; 3
         ),
         (
             "LVM, its group cannot be read",
-            with(vec![member(Kind::LvmPv, "", "")]),
+            disk_with(vec![member(SignatureKind::LvmPv, "", "")]),
             None,
             only_if_all,
         ),
         (
             "LVM, its group cannot be read, and another group runs",
-            with(vec![member(Kind::LvmPv, "", "")]),
+            disk_with(vec![member(SignatureKind::LvmPv, "", "")]),
             Some(held(other(vec![pv("vg")]))),
             refuse,
         ),
         (
             "firmware RAID",
-            with(vec![signature(Kind::FirmwareRaid)]),
+            disk_with(vec![signature(SignatureKind::FirmwareRaid)]),
             None,
             only_if_all,
         ),
         (
             "firmware RAID, the system runs on the other half",
-            with(vec![signature(Kind::FirmwareRaid)]),
+            disk_with(vec![signature(SignatureKind::FirmwareRaid)]),
             Some(Disk {
                 system: true,
-                ..other(vec![signature(Kind::FirmwareRaid)])
+                ..other(vec![signature(SignatureKind::FirmwareRaid)])
             }),
             refuse,
         ),
         (
             "VMFS datastore",
-            with(vec![signature(Kind::Vmfs)]),
+            disk_with(vec![signature(SignatureKind::Vmfs)]),
             None,
             only_if_all,
         ),
         (
             "ZFS label, also at the end only",
-            with(vec![signature(Kind::Zfs)]),
+            disk_with(vec![signature(SignatureKind::Zfs)]),
             None,
             only_if_all,
         ),
-        ("LUKS", with(vec![signature(Kind::Luks)]), None, only_if_all),
+        (
+            "LUKS",
+            disk_with(vec![signature(SignatureKind::Luks)]),
+            None,
+            only_if_all,
+        ),
         (
             "holder present (LVM, md, crypt, multipath)",
             held(base()),
@@ -284,7 +314,7 @@ pub(super) fn table() -> Vec<(&'static str, Disk, Option<Disk>, [&'static str; 3
             "swap in use",
             Disk {
                 swap: true,
-                ..with(vec![signature(Kind::Swap)])
+                ..disk_with(vec![signature(SignatureKind::Swap)])
             },
             None,
             refuse,
@@ -311,7 +341,7 @@ pub(super) fn table() -> Vec<(&'static str, Disk, Option<Disk>, [&'static str; 3
             "our ext3, on iSCSI or Fibre Channel",
             Disk {
                 networked: true,
-                ..with(vec![own("cias-disk1")])
+                ..disk_with(vec![own_ext3("cias-disk1")])
             },
             None,
             refuse,
@@ -338,7 +368,7 @@ pub(super) fn table() -> Vec<(&'static str, Disk, Option<Disk>, [&'static str; 3
             "our ext3, and read errors in a partition",
             Disk {
                 partitions: vec![unreadable.clone()],
-                ..with(vec![own("cias-disk1")])
+                ..disk_with(vec![own_ext3("cias-disk1")])
             },
             None,
             refuse,
@@ -346,7 +376,7 @@ pub(super) fn table() -> Vec<(&'static str, Disk, Option<Disk>, [&'static str; 3
         (
             "smaller than 1 GiB",
             Disk {
-                size: SMALLEST - 1,
+                size: MIN_DATA_DISK_SIZE - 1,
                 ..base()
             },
             None,
@@ -355,7 +385,7 @@ pub(super) fn table() -> Vec<(&'static str, Disk, Option<Disk>, [&'static str; 3
         (
             "larger than 16 TiB",
             Disk {
-                size: LARGEST + 1,
+                size: MAX_EXT3_SIZE + 1,
                 ..base()
             },
             None,
@@ -364,7 +394,7 @@ pub(super) fn table() -> Vec<(&'static str, Disk, Option<Disk>, [&'static str; 3
         (
             "read errors",
             Disk {
-                contents: Contents::Unreadable("EIO".into()),
+                contents: DiskSignatures::Unreadable("EIO".into()),
                 ..base()
             },
             None,
@@ -382,7 +412,7 @@ pub(super) fn table() -> Vec<(&'static str, Disk, Option<Disk>, [&'static str; 3
         (
             "unknown to udev",
             Disk {
-                unasked: Some("exit code 2".into()),
+                udev_error: Some("exit code 2".into()),
                 ..base()
             },
             None,

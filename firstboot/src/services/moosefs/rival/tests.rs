@@ -1,22 +1,22 @@
 use std::time::{Duration, UNIX_EPOCH};
 
 use super::*;
-use crate::services::moosefs::history::Fork;
-use crate::services::moosefs::history::tests::node;
+use crate::services::moosefs::history::HistoryFork;
+use crate::services::moosefs::history::tests::node_with_files;
 use crate::tree::cluster::put;
 
 const ABSENT: Ipv4Addr = Ipv4Addr::new(10, 254, 0, 1);
 
 /// The history after `promote --alone` left history 3 at change 50, and after one more takeover.
-fn forced() -> Label {
-    let mut label = Label {
-        reign: 3,
-        ..Label::default()
+fn label_after_forced_promotion() -> HistoryLabel {
+    let mut label = HistoryLabel {
+        term: 3,
+        ..HistoryLabel::default()
     }
     .followed_by(100_004, 50);
-    label.forks.push(Fork {
+    label.forks.push(HistoryFork {
         term: 100_004,
-        left: label.after[0],
+        branch_point: label.ancestors[0],
         time: 1000,
         absent: [ABSENT].into(),
     });
@@ -24,7 +24,7 @@ fn forced() -> Label {
 }
 
 #[test]
-fn only_a_node_whose_history_went_on_after_the_fork_is_kept_out() {
+fn only_a_node_whose_history_continued_after_the_fork_is_quarantined() {
     let last_moment = "49: 1000|WRITE(1,0,1):7\n50: 1001|WRITE(1,0,1):7\n51: 1004|WRITE(1,0,1):7\n";
     let idle = format!("{last_moment}52: 1900|SESDISCONNECTED(2)\n");
     let written = format!("{last_moment}52: 1020|WRITE(1,0,1):7\n");
@@ -95,32 +95,37 @@ fn only_a_node_whose_history_went_on_after_the_fork_is_kept_out() {
     ] {
         // The label as earlier releases write it.
         let label = format!(r#"{{"reign":{own_term},"after":[]}}"#);
-        let tree = node(&[("history.json", label.as_bytes()), (log, text.as_bytes())]);
+        let tree = node_with_files(&[("history.json", label.as_bytes()), (log, text.as_bytes())]);
 
-        let found = Quarantine::needed(&tree.root(), ABSENT, &forced()).unwrap();
+        let found =
+            ChunkQuarantine::needed(&tree.root(), ABSENT, &label_after_forced_promotion()).unwrap();
         assert_eq!(
             found,
-            wanted.then_some(Quarantine {
+            wanted.then_some(ChunkQuarantine {
                 term: 100_005,
                 since: 940
             }),
             "{case}"
         );
-        let newcomer =
-            Quarantine::needed(&tree.root(), Ipv4Addr::new(10, 254, 1, 9), &forced()).unwrap();
+        let newcomer = ChunkQuarantine::needed(
+            &tree.root(),
+            Ipv4Addr::new(10, 254, 1, 9),
+            &label_after_forced_promotion(),
+        )
+        .unwrap();
         assert_eq!(newcomer, None, "{case}");
     }
 }
 
 #[test]
 fn chunks_that_were_changed_since_the_fork_are_moved_and_none_is_deleted() {
-    let tree = node(&[]);
+    let tree = node_with_files(&[]);
     let root = tree.root();
     put(
-        &root.path(&File::Disks.path()),
+        &root.path(&ConfigFile::Disks.path()),
         "# Written by cias\n/data/a -64MiB\n*/data/b\n",
     );
-    assert_eq!(disks(&root), ["/data/a", "/data/b"]);
+    assert_eq!(configured_disks(&root), ["/data/a", "/data/b"]);
     let old = "00/chunk_0000000000000001_00000001.mfs";
     let new = "0A/chunk_000000000000000A_00000002.mfs";
     for (name, time) in [(old, 939), (new, 940), (".chunkdb", 2000)] {
@@ -133,7 +138,7 @@ fn chunks_that_were_changed_since_the_fork_are_moved_and_none_is_deleted() {
     }
 
     assert_eq!(
-        Quarantine {
+        ChunkQuarantine {
             term: 7,
             since: 940
         }
@@ -141,8 +146,11 @@ fn chunks_that_were_changed_since_the_fork_are_moved_and_none_is_deleted() {
         .unwrap(),
         1
     );
-    assert_eq!(root.text(&format!("/data/a/rival-7/{new}")).unwrap(), new);
-    let left = [old, new, ".chunkdb"].map(|name| root.has(&format!("/data/a/{name}")));
+    assert_eq!(
+        root.read_text(&format!("/data/a/rival-7/{new}")).unwrap(),
+        new
+    );
+    let left = [old, new, ".chunkdb"].map(|name| root.exists(&format!("/data/a/{name}")));
     assert_eq!(left, [true, false, false]);
 }
 
@@ -150,26 +158,26 @@ fn chunks_that_were_changed_since_the_fork_are_moved_and_none_is_deleted() {
 fn a_second_quarantine_covers_the_chunks_of_the_first() {
     let tree = crate::tree::Tree::from_text("/var/lib/cias/\n");
     let root = tree.root();
-    Quarantine {
+    ChunkQuarantine {
         term: 7,
         since: 940,
     }
     .begin(&root)
     .unwrap();
-    Quarantine {
+    ChunkQuarantine {
         term: 9,
         since: 5000,
     }
     .begin(&root)
     .unwrap();
     assert_eq!(
-        Quarantine::read(&root).unwrap(),
-        Some(Quarantine {
+        ChunkQuarantine::read(&root).unwrap(),
+        Some(ChunkQuarantine {
             term: 9,
             since: 940
         })
     );
 
-    Quarantine::end(&root).unwrap();
-    assert_eq!(kept_out(&root), None);
+    ChunkQuarantine::end(&root).unwrap();
+    assert_eq!(quarantine_warning(&root), None);
 }

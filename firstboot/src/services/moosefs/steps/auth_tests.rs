@@ -6,41 +6,41 @@ use std::os::unix::fs::PermissionsExt;
 use cias_platform::pmxcfs::cias::MOOSEFS_CREATED;
 
 use super::super::auth;
-use super::super::config_file::File;
-use super::super::dialect::{ALL, V4};
-use super::testing::{World, fake, go, world};
+use super::super::config_file::ConfigFile;
+use super::super::dialect::{ALL_DIALECTS, V4};
+use super::testing::{FakeNode, fake_node, fake_runner, provision};
 use super::*;
 use crate::site::testing::example_site;
 use crate::tree::cluster::put;
 
 /// Whether the metadata server's and the chunkserver's file have the site's code.
-fn has_code(world: &World) -> [bool; 2] {
-    let code = auth::code(&example_site()).unwrap();
-    [File::Master, File::Chunkserver]
+fn has_code(world: &FakeNode) -> [bool; 2] {
+    let code = auth::site_auth_code(&example_site()).unwrap();
+    [ConfigFile::Master, ConfigFile::Chunkserver]
         .map(|file| auth::configured_code(&world.tree.root(), file).as_ref() == Some(&code))
 }
 
 /// A node that has joined a cluster whose file system an earlier release created.
-fn node_of_an_existing_cluster() -> Arc<World> {
-    let world = world(&V4);
+fn node_of_an_existing_cluster() -> Arc<FakeNode> {
+    let world = fake_node(&V4);
     put(&world.tree.root().path(MOOSEFS_CREATED), "by another");
     let mut state = world.state.lock().unwrap();
-    state.has_remote = true;
-    state.remote_base = true;
+    state.has_remote_master = true;
+    state.is_remote_restorable = true;
     drop(state);
 
-    go(&world, false);
+    provision(&world, false);
     world
 }
 
 #[test]
 fn a_new_cluster_authenticates_if_its_version_can() {
-    for dialect in ALL {
-        let world = world(dialect);
-        go(&world, true);
+    for dialect in ALL_DIALECTS {
+        let world = fake_node(dialect);
+        provision(&world, true);
 
         // The second run finds a file system, and must keep the setting.
-        assert_eq!(go(&world, true), [""; 0]);
+        assert_eq!(provision(&world, true), [""; 0]);
         assert_eq!(
             has_code(&world),
             [dialect.version() != "1.6.27"; 2],
@@ -57,7 +57,7 @@ fn in_an_existing_cluster_only_the_chunkservers_get_the_code_until_it_is_turned_
     for is_required in [true, false] {
         auth::set_required(&world.tree.root(), is_required).unwrap();
         assert_eq!(
-            go(&world, false),
+            provision(&world, false),
             [""; 0],
             "the chunkserver stays connected"
         );
@@ -67,12 +67,12 @@ fn in_an_existing_cluster_only_the_chunkservers_get_the_code_until_it_is_turned_
 
 #[test]
 fn a_running_metadata_server_reloads_the_setting() {
-    let world = world(&V4);
-    go(&world, true);
+    let world = fake_node(&V4);
+    provision(&world, true);
 
     auth::set_required(&world.tree.root(), false).unwrap();
 
-    assert_eq!(go(&world, true), ["mfsmaster reload"]);
+    assert_eq!(provision(&world, true), ["mfsmaster reload"]);
 }
 
 #[test]
@@ -81,7 +81,7 @@ fn a_node_keeps_its_setting_while_the_cluster_file_system_is_away() {
         let world = node_of_an_existing_cluster();
         let root = world.tree.root();
         auth::set_required(&root, is_required).unwrap();
-        go(&world, false);
+        provision(&world, false);
 
         fs::remove_dir_all(root.path("/etc/pve")).unwrap();
 
@@ -92,45 +92,45 @@ fn a_node_keeps_its_setting_while_the_cluster_file_system_is_away() {
 #[test]
 fn the_code_survives_a_rotation_and_differs_between_sites() {
     let mut site = example_site();
-    let before = auth::code(&site).unwrap();
+    let before = auth::site_auth_code(&site).unwrap();
 
     let old_key = std::mem::replace(&mut site.secrets.key, "ab".repeat(32));
-    assert_ne!(auth::code(&site).unwrap(), before);
+    assert_ne!(auth::site_auth_code(&site).unwrap(), before);
 
     site.secrets.disk_key = Some(old_key);
-    assert_eq!(auth::code(&site).unwrap(), before);
+    assert_eq!(auth::site_auth_code(&site).unwrap(), before);
 }
 
 #[test]
 fn the_code_is_in_no_plan_and_in_no_file_that_everybody_may_read() {
-    let world = world(&V4);
+    let world = fake_node(&V4);
     let root = world.tree.root();
     let site = example_site();
-    let code = auth::code(&site).unwrap();
-    let node = Node {
-        place: site.founder_place(None),
+    let code = auth::site_auth_code(&site).unwrap();
+    let node = StepContext {
+        identity: site.founder_identity(None),
         site,
-        office: Office::Founder,
-        net: world.clone(),
+        role: MasterRole::Founder,
+        probe: world.clone(),
     };
 
-    let plan = files::Files
-        .check(&node, &V4, &fake(&world).on(root.clone()))
+    let plan = files::WriteConfig
+        .check(&node, &V4, &fake_runner(&world).on(root.clone()))
         .unwrap()
         .todo;
     assert!(
         !plan.is_empty() && !plan.concat().contains(&code),
         "{plan:?}"
     );
-    assert!(!go(&world, true).concat().contains(&code));
+    assert!(!provision(&world, true).concat().contains(&code));
 
-    for file in [File::Master, File::Chunkserver] {
+    for file in [ConfigFile::Master, ConfigFile::Chunkserver] {
         let path = root.path(&file.path());
         let mode = || fs::metadata(&path).unwrap().permissions().mode() & 0o777;
         assert_eq!(mode(), 0o640);
 
         fs::set_permissions(&path, PermissionsExt::from_mode(0o644)).unwrap();
-        go(&world, true);
+        provision(&world, true);
         assert_eq!(mode(), 0o640, "a wider mode is repaired");
     }
 }

@@ -9,109 +9,114 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 
-use super::super::daemon::{Daemon, master_turn};
+use super::super::daemon::{MfsDaemon, lock_metadata_server};
 use super::super::dialect::Dialect;
-use super::super::metadata::{self, is_a_base, version_of};
-use super::super::{DATA, MASTER, found};
-use super::{Node, Part};
-use crate::host::outcome::Class;
+use super::super::metadata::{self, file_version, is_restorable};
+use super::super::{MASTER_HOSTNAME, MFS_DATA_DIR, found};
+use super::{MooseFsStep, StepContext};
+use crate::host::outcome::ErrorClass;
 use crate::host::system::System;
 use crate::host::wait::Wait;
-use crate::state::step::Finding;
+use crate::state::step::StepFinding;
 
 /// How long a metalogger may take to fetch the metadata, which it does when it connects.
-const FETCH: Duration = Duration::from_secs(30);
+const FETCH_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// On the founder: gets the first changes into the file that metaloggers fetch.
-pub(super) struct FirstChanges;
+pub(super) struct SaveFirstChanges;
 
 fn has_changes(system: &System) -> Result<bool> {
-    let version = |name| version_of(&system.root, name);
-    Ok(is_a_base(version(metadata::RUNNING)?) || is_a_base(version(metadata::ENDED)?))
+    let version = |name| file_version(&system.root, name);
+    Ok(is_restorable(version(metadata::RUNNING_FILE)?)
+        || is_restorable(version(metadata::SAVED_FILE)?))
 }
 
 /// Stops and starts the metadata server, which makes it save its changes to the metadata file.
 fn restart_to_save_changes(system: &System) -> Result<()> {
-    let _lock = master_turn(&system.root)?;
+    let _lock = lock_metadata_server(&system.root)?;
     // If the server was stopped because the VIP is gone, only its own step may start it again.
-    if !Daemon::Master.runs(system.runner)? {
-        return Err(Class::TryLater.error(
+    if !MfsDaemon::Master.is_running(system.runner)? {
+        return Err(ErrorClass::TryLater.error(
             "mfsmaster has ended before its restart, wanted it to run: `cias run` starts it again \
              where the Master's address is",
         ));
     }
 
-    Daemon::Master.stop(system)?;
-    let version = version_of(&system.root, metadata::ENDED)?;
-    if !is_a_base(version) {
+    MfsDaemon::Master.stop(system)?;
+    let version = file_version(&system.root, metadata::SAVED_FILE)?;
+    if !is_restorable(version) {
         let found = version.map_or("no file".to_owned(), |version| format!("version {version}"));
-        return Err(Class::Failed.error(format!(
-            "{DATA}/{}: found {found} after mfsmaster has ended, wanted the first changes in it: \
+        return Err(ErrorClass::Failed.error(format!(
+            "{MFS_DATA_DIR}/{}: found {found} after mfsmaster has ended, wanted the first changes in it: \
              /var/log/syslog tells why",
-            metadata::ENDED
+            metadata::SAVED_FILE
         )));
     }
-    Daemon::Master.start(system)
+    MfsDaemon::Master.start(system)
 }
 
-impl Part for FirstChanges {
+impl MooseFsStep for SaveFirstChanges {
     fn name(&self) -> &'static str {
         "have the first changes in the metadata's file"
     }
 
-    fn check(&self, _: &Node, _: &dyn Dialect, system: &System) -> Result<Finding> {
-        let mut finding = Finding::done();
+    fn check(&self, _: &StepContext, _: &dyn Dialect, system: &System) -> Result<StepFinding> {
+        let mut finding = StepFinding::done();
         if !has_changes(system)? {
             finding.todo.push(
                 "restart mfsmaster once, so that its metalogger has something to restore from"
                     .to_owned(),
             );
         }
-        if system.root.has(found::BEGUN) {
-            finding.todo.push(format!("remove {}", found::BEGUN));
+        if system.root.exists(found::CREATION_MARKER) {
+            finding
+                .todo
+                .push(format!("remove {}", found::CREATION_MARKER));
         }
         Ok(finding)
     }
 
-    fn apply(&self, _: &Node, _: &dyn Dialect, system: &System) -> Result<Vec<String>> {
+    fn apply(&self, _: &StepContext, _: &dyn Dialect, system: &System) -> Result<Vec<String>> {
         if !has_changes(system)? {
             restart_to_save_changes(system)?;
         }
-        found::end(&system.root).context("completing the creation of the file system")?;
+        found::record_completion(&system.root)
+            .context("completing the creation of the file system")?;
         Ok(Vec::new())
     }
 }
 
 /// On every node: has the metalogger fetch a restorable copy of the metadata.
-pub(super) struct Fetched;
+pub(super) struct FetchMetadata;
 
-impl Part for Fetched {
+impl MooseFsStep for FetchMetadata {
     fn name(&self) -> &'static str {
         "have the metadata on this node"
     }
 
-    fn check(&self, _: &Node, _: &dyn Dialect, system: &System) -> Result<Finding> {
-        if is_a_base(version_of(&system.root, metadata::FETCHED)?) {
-            return Ok(Finding::done());
+    fn check(&self, _: &StepContext, _: &dyn Dialect, system: &System) -> Result<StepFinding> {
+        if is_restorable(file_version(&system.root, metadata::METALOGGER_FILE)?) {
+            return Ok(StepFinding::done());
         }
-        Ok(Finding::todo(
+        Ok(StepFinding::todo(
             "have mfsmetalogger fetch the metadata, and wait for it",
         ))
     }
 
-    fn apply(&self, _: &Node, _: &dyn Dialect, system: &System) -> Result<Vec<String>> {
+    fn apply(&self, _: &StepContext, _: &dyn Dialect, system: &System) -> Result<Vec<String>> {
         // The metalogger fetches when it connects, and after that only once an hour.
-        Daemon::Metalogger.has_it(system, "restart", true)?;
+        MfsDaemon::Metalogger.control(system, "restart", true)?;
 
         // A file that the metalogger is still writing may be unreadable, so errors are retried.
-        let has_fetched = || version_of(&system.root, metadata::FETCHED).is_ok_and(is_a_base);
-        if !Wait::new(system.runner, FETCH).until(|| Ok(has_fetched()))? {
-            return Err(Class::TryLater.error(format!(
-                "{DATA}/{}: found none with a change in it within {} s, wanted what mfsmetalogger \
-                 fetches from {MASTER}: the Master may not be there, or its file system be too \
+        let has_fetched =
+            || file_version(&system.root, metadata::METALOGGER_FILE).is_ok_and(is_restorable);
+        if !Wait::new(system.runner, FETCH_TIMEOUT).until(|| Ok(has_fetched()))? {
+            return Err(ErrorClass::TryLater.error(format!(
+                "{MFS_DATA_DIR}/{}: found none with a change in it within {} s, wanted what mfsmetalogger \
+                 fetches from {MASTER_HOSTNAME}: the Master may not be there, or its file system be too \
                  new; it is tried again",
-                metadata::FETCHED,
-                FETCH.as_secs()
+                metadata::METALOGGER_FILE,
+                FETCH_TIMEOUT.as_secs()
             )));
         }
         Ok(Vec::new())

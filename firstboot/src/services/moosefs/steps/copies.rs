@@ -5,70 +5,70 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 
-use super::super::data_disks::{DataDisk, data_disks};
-use super::super::decide::{self, Chunkserver, trash_time};
+use super::super::data_disks::{DataDisk, mounted_data_disks};
+use super::super::decide::{self, Chunkserver, round_trash_time};
 use super::super::dialect::Dialect;
-use super::super::mount_point::{POINT, is_moosefs_mounted};
+use super::super::mount_point::{MFS_MOUNT_POINT, is_moosefs_mounted};
 use super::super::{ask, goal, metadata};
 use super::daemons::wants_chunkserver;
-use super::mount::{await_server, is_dead};
-use super::{Node, Part};
+use super::mount::{is_mount_dead, wait_for_metadata_server};
+use super::{MooseFsStep, StepContext};
 use crate::host::files;
-use crate::host::outcome::Class;
+use crate::host::outcome::ErrorClass;
 use crate::host::runner::{Command, Runner};
 use crate::host::system::System;
 use crate::host::wait::Wait;
-use crate::state::role::Office;
-use crate::state::step::Finding;
+use crate::state::role::MasterRole;
+use crate::state::step::StepFinding;
 
 /// The top-level directories in `MooseFS` that Proxmox VE and this program use.
-const FOLDERS: [&str; 3] = ["a", "backup", "cias"];
+const TOP_DIRECTORIES: [&str; 3] = ["a", "backup", "cias"];
 
 /// How long a chunkserver may take to connect to the metadata server. It retries every second.
-const KNOWN: Duration = Duration::from_secs(30);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// How long a query of the mounted file system may take.
-const LIMIT: Duration = Duration::from_secs(30);
+const QUERY_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// How long a recursive change of all files may take.
 const CHANGE_TIMEOUT: Duration = Duration::from_mins(10);
 
-pub(super) struct Copies;
+pub(super) struct SetCopies;
 
 enum Action {
-    Folder(&'static str),
-    Goal(u8),
-    TrashTime(u32),
+    CreateDirectory(&'static str),
+    SetGoal(u8),
+    SetTrashTime(u32),
     /// Wait until the metadata server knows this node's chunkserver.
-    Await,
+    WaitForChunkserver,
 }
 
 impl Action {
-    fn sentence(&self) -> String {
+    fn describe(&self) -> String {
         match self {
-            Self::Folder(name) => format!("make {POINT}/{name}"),
-            Self::Goal(goal) => {
+            Self::CreateDirectory(name) => format!("make {MFS_MOUNT_POINT}/{name}"),
+            Self::SetGoal(goal) => {
                 format!(
                     "have {goal} {} of each chunk",
                     if *goal == 1 { "copy" } else { "copies" }
                 )
             }
-            Self::TrashTime(seconds) => format!("keep deleted files for {seconds} s"),
-            Self::Await => {
+            Self::SetTrashTime(seconds) => format!("keep deleted files for {seconds} s"),
+            Self::WaitForChunkserver => {
                 "wait until the metadata server knows this node's chunkserver".to_owned()
             }
         }
     }
 }
 
-fn servers(node: &Node, dialect: &dyn Dialect) -> Result<Vec<Chunkserver>> {
-    node.net.chunkservers(dialect, node.site.network.vip)
+fn list_chunkservers(node: &StepContext, dialect: &dyn Dialect) -> Result<Vec<Chunkserver>> {
+    node.probe.chunkservers(dialect, node.site.network.vip)
 }
 
-fn is_known(node: &Node, servers: &[Chunkserver]) -> bool {
+fn is_own_chunkserver_connected(node: &StepContext, servers: &[Chunkserver]) -> bool {
     servers
         .iter()
-        .any(|server| server.address == node.place.address && server.is_connected)
+        .any(|server| server.address == node.identity.address && server.is_connected)
 }
 
 /// The trash time that `mfsgettrashtime` prints as `/mnt/mfs: 3600`. Version 4 prints a notice
@@ -77,117 +77,141 @@ fn current_trash_time(runner: &dyn Runner, mount_point: &str) -> Result<String> 
     let output = runner.run(
         &Command::new("mfsgettrashtime")
             .arg(mount_point)
-            .limit(LIMIT),
+            .timeout(QUERY_TIMEOUT),
     )?;
     let value = output.stdout.trim().rsplit(": ").next().unwrap_or_default();
     Ok(value.to_owned())
 }
 
-fn plan(node: &Node, dialect: &dyn Dialect, system: &System) -> Result<Vec<Action>> {
-    let mount_point = system.root.path(POINT).display().to_string();
-    let servers = servers(node, dialect)?;
+fn plan(node: &StepContext, dialect: &dyn Dialect, system: &System) -> Result<Vec<Action>> {
+    let mount_point = system.root.path(MFS_MOUNT_POINT).display().to_string();
+    let servers = list_chunkservers(node, dialect)?;
     let mut actions = Vec::new();
-    if !is_known(node, &servers) && wants_chunkserver(system, &data_disks(system)?) {
-        actions.push(Action::Await);
+    if !is_own_chunkserver_connected(node, &servers)
+        && wants_chunkserver(system, &mounted_data_disks(system)?)
+    {
+        actions.push(Action::WaitForChunkserver);
     }
 
-    if node.office.is_master() {
-        for name in FOLDERS {
-            if !system.root.has(&format!("{POINT}/{name}")) {
-                actions.push(Action::Folder(name));
+    if node.role.is_master() {
+        for name in TOP_DIRECTORIES {
+            if !system.root.exists(&format!("{MFS_MOUNT_POINT}/{name}")) {
+                actions.push(Action::CreateDirectory(name));
             }
         }
-        let wanted = trash_time(node.site.moosefs.trash_time, dialect.trash_unit());
+        let wanted = round_trash_time(node.site.moosefs.trash_time, dialect.trash_unit());
         if current_trash_time(system.runner, &mount_point)? != wanted.to_string() {
-            actions.push(Action::TrashTime(wanted));
+            actions.push(Action::SetTrashTime(wanted));
         }
     }
 
     // There is no current goal if an administrator has set a custom storage class, which then
     // stays.
     let current_goal = goal::get(system.runner, dialect, &mount_point)?;
-    let is_new = node.office == Office::Founder
-        && !metadata::is_a_base(metadata::version_of(&system.root, metadata::RUNNING)?);
+    let is_new = node.role == MasterRole::Founder
+        && !metadata::is_restorable(metadata::file_version(
+            &system.root,
+            metadata::RUNNING_FILE,
+        )?);
     if let Some(current) = current_goal
-        && let Some(goal) = decide::goal(node.site.moosefs.goal, current, &servers, is_new)
+        && let Some(goal) = decide::goal_to_set(node.site.moosefs.goal, current, &servers, is_new)
     {
-        actions.push(Action::Goal(goal));
+        actions.push(Action::SetGoal(goal));
     }
     Ok(actions)
 }
 
-fn can_ask(node: &Node, system: &System) -> bool {
+fn can_query(node: &StepContext, system: &System) -> bool {
     is_moosefs_mounted(&system.root)
-        && !is_dead(node, system)
-        && node.net.answers(node.site.network.vip, ask::PORT)
+        && !is_mount_dead(node, system)
+        && node
+            .probe
+            .is_port_open(node.site.network.vip, ask::MASTER_CLIENT_PORT)
 }
 
-impl Part for Copies {
+impl MooseFsStep for SetCopies {
     fn name(&self) -> &'static str {
         "set the copies and the trash time"
     }
 
-    fn check(&self, node: &Node, dialect: &dyn Dialect, system: &System) -> Result<Finding> {
-        if !can_ask(node, system) {
-            return Ok(Finding::todo(
+    fn check(
+        &self,
+        node: &StepContext,
+        dialect: &dyn Dialect,
+        system: &System,
+    ) -> Result<StepFinding> {
+        if !can_query(node, system) {
+            return Ok(StepFinding::todo(
                 "see how many copies of each chunk are possible, once MooseFS is mounted and its \
                  metadata server answers",
             ));
         }
         let todo = plan(node, dialect, system)?
             .iter()
-            .map(Action::sentence)
+            .map(Action::describe)
             .collect();
-        Ok(Finding {
+        Ok(StepFinding {
             todo,
             warnings: Vec::new(),
         })
     }
 
-    fn apply(&self, node: &Node, dialect: &dyn Dialect, system: &System) -> Result<Vec<String>> {
-        await_server(node, system)?;
-        if wants_chunkserver(system, &data_disks(system)?) {
+    fn apply(
+        &self,
+        node: &StepContext,
+        dialect: &dyn Dialect,
+        system: &System,
+    ) -> Result<Vec<String>> {
+        wait_for_metadata_server(node, system)?;
+        if wants_chunkserver(system, &mounted_data_disks(system)?) {
             wait_for_own_chunkserver(node, dialect, system)?;
         }
-        if is_dead(node, system) {
-            return Err(gone());
+        if is_mount_dead(node, system) {
+            return Err(mount_lost_error());
         }
 
         for action in plan(node, dialect, system)? {
             // If the mount has disappeared in the meantime, the action would write to the system
             // disk.
             if !is_moosefs_mounted(&system.root) {
-                return Err(gone());
+                return Err(mount_lost_error());
             }
-            apply_one(&action, dialect, system).with_context(|| action.sentence())?;
+            apply_action(&action, dialect, system).with_context(|| action.describe())?;
         }
         Ok(Vec::new())
     }
 }
 
-fn wait_for_own_chunkserver(node: &Node, dialect: &dyn Dialect, system: &System) -> Result<()> {
-    let is_connected = || servers(node, dialect).is_ok_and(|servers| is_known(node, &servers));
-    if Wait::new(system.runner, KNOWN).until(|| Ok(is_connected()))? {
+fn wait_for_own_chunkserver(
+    node: &StepContext,
+    dialect: &dyn Dialect,
+    system: &System,
+) -> Result<()> {
+    let is_connected = || {
+        list_chunkservers(node, dialect)
+            .is_ok_and(|servers| is_own_chunkserver_connected(node, &servers))
+    };
+    if Wait::new(system.runner, CONNECT_TIMEOUT).until(|| Ok(is_connected()))? {
         return Ok(());
     }
-    Err(Class::TryLater.error(format!(
+    Err(ErrorClass::TryLater.error(format!(
         "the metadata server does not know the chunkserver of {} yet: /var/log/syslog tells \
          why{}; it is tried again",
-        node.place.address,
-        marked(system)
+        node.identity.address,
+        metaid_hint(system)
     )))
 }
 
 /// A hint that names the disks with a `.metaid`. 3.0 and 4 refuse a disk if that ID belongs to
 /// another file system.
-fn marked(system: &System) -> String {
+fn metaid_hint(system: &System) -> String {
     // The hint only adds to another error, so a failure to list the disks just omits it.
-    let disks = data_disks(system).unwrap_or_default();
-    let has_metaid = |disk: &DataDisk| system.root.has(&format!("{}/.metaid", disk.point));
+    let disks = mounted_data_disks(system).unwrap_or_default();
+    let has_metaid = |disk: &DataDisk| system.root.exists(&format!("{}/.metaid", disk.mount_point));
     let points: Vec<String> = disks
         .into_iter()
         .filter(has_metaid)
-        .map(|disk| disk.point)
+        .map(|disk| disk.mount_point)
         .collect();
     if points.is_empty() {
         return String::new();
@@ -198,25 +222,26 @@ fn marked(system: &System) -> String {
     )
 }
 
-fn gone() -> anyhow::Error {
-    Class::TryLater.error(format!(
-        "MooseFS is no longer mounted at {POINT}: `cias run` mounts it again"
+fn mount_lost_error() -> anyhow::Error {
+    ErrorClass::TryLater.error(format!(
+        "MooseFS is no longer mounted at {MFS_MOUNT_POINT}: `cias run` mounts it again"
     ))
 }
 
-fn apply_one(action: &Action, dialect: &dyn Dialect, system: &System) -> Result<()> {
-    let mount_point = system.root.path(POINT).display().to_string();
+fn apply_action(action: &Action, dialect: &dyn Dialect, system: &System) -> Result<()> {
+    let mount_point = system.root.path(MFS_MOUNT_POINT).display().to_string();
     match action {
-        Action::Folder(name) => {
-            files::make_folder(&system.root.path(&format!("{POINT}/{name}")), 0o755)
-        }
-        Action::Goal(copies) => goal::set(system.runner, dialect, &mount_point, *copies),
-        Action::TrashTime(seconds) => {
+        Action::CreateDirectory(name) => files::create_dir(
+            &system.root.path(&format!("{MFS_MOUNT_POINT}/{name}")),
+            0o755,
+        ),
+        Action::SetGoal(copies) => goal::set(system.runner, dialect, &mount_point, *copies),
+        Action::SetTrashTime(seconds) => {
             let command =
                 Command::new("mfssettrashtime").args(["-r", &seconds.to_string(), &mount_point]);
-            system.runner.run(&command.limit(CHANGE_TIMEOUT))?;
+            system.runner.run(&command.timeout(CHANGE_TIMEOUT))?;
             Ok(())
         }
-        Action::Await => Ok(()),
+        Action::WaitForChunkserver => Ok(()),
     }
 }

@@ -3,64 +3,64 @@
 
 use anyhow::Result;
 
-use super::super::account::{account, is_owned};
-use super::super::daemon::Daemon;
-use super::super::data_disks::{DataDisk, State, data_disks};
+use super::super::account::{daemon_account, is_owned_by};
+use super::super::daemon::MfsDaemon;
+use super::super::data_disks::{DataDisk, DiskAccess, mounted_data_disks};
 use super::super::dialect::Dialect;
-use super::super::{DATA, USER, rival};
-use super::{Node, Part, require_master};
+use super::super::{MFS_DATA_DIR, MFS_USER, rival};
+use super::{MooseFsStep, StepContext, require_master_hostname};
 use crate::host::files;
 use crate::host::system::System;
-use crate::state::step::Finding;
+use crate::state::step::StepFinding;
 
-pub(super) struct Daemons;
+pub(super) struct RunDaemons;
 
 /// What this step still has to do.
-struct Missing {
+struct PendingWork {
     /// Directories that the daemons' account does not own yet.
-    folders: Vec<String>,
+    directories: Vec<String>,
     /// Each daemon that needs a start or a reload, with that action.
-    daemons: Vec<(Daemon, &'static str)>,
+    daemons: Vec<(MfsDaemon, &'static str)>,
 }
 
 /// Whether this node should run a chunkserver. One without a disk exits at once.
 pub(super) fn wants_chunkserver(system: &System, disks: &[DataDisk]) -> bool {
-    disks.iter().any(DataDisk::is_usable) && !rival::is_kept_out(&system.root)
+    disks.iter().any(DataDisk::is_usable) && !rival::is_quarantined(&system.root)
 }
 
-fn look(system: &System, disks: &[DataDisk]) -> Result<Missing> {
-    let account = account(&system.root)?;
+fn pending_work(system: &System, disks: &[DataDisk]) -> Result<PendingWork> {
+    let account = daemon_account(&system.root)?;
 
     // 1.6.27's packages leave the data directory to root. Only their init scripts change that, and
     // those are disabled.
-    let mut directories = vec![DATA.to_owned()];
+    let mut directories = vec![MFS_DATA_DIR.to_owned()];
     directories.extend(
         disks
             .iter()
-            .filter(|disk| disk.state == State::Good)
-            .map(|disk| disk.point.clone()),
+            .filter(|disk| disk.state == DiskAccess::ReadWrite)
+            .map(|disk| disk.mount_point.clone()),
     );
-    directories.retain(|directory| !is_owned(&system.root, directory, account));
+    directories.retain(|directory| !is_owned_by(&system.root, directory, account));
 
-    let wanted: &[Daemon] = if wants_chunkserver(system, disks) {
-        &[Daemon::Chunkserver, Daemon::Metalogger]
+    let wanted: &[MfsDaemon] = if wants_chunkserver(system, disks) {
+        &[MfsDaemon::Chunkserver, MfsDaemon::Metalogger]
     } else {
-        &[Daemon::Metalogger]
+        &[MfsDaemon::Metalogger]
     };
     let mut daemons = Vec::new();
     for &daemon in wanted {
-        if let Some(action) = daemon.missing(system)? {
+        if let Some(action) = daemon.pending_action(system)? {
             daemons.push((daemon, action));
         }
     }
-    Ok(Missing {
-        folders: directories,
+    Ok(PendingWork {
+        directories,
         daemons,
     })
 }
 
 /// Warnings about missing and broken disks.
-fn warnings(disks: &[DataDisk]) -> Vec<String> {
+fn disk_warnings(disks: &[DataDisk]) -> Vec<String> {
     if disks.is_empty() {
         return vec![
             "MooseFS: this node has no data disk, so that no chunkserver runs on it: `cias facts` \
@@ -73,12 +73,12 @@ fn warnings(disks: &[DataDisk]) -> Vec<String> {
 
 fn broken_disk_warning(disk: &DataDisk) -> Option<String> {
     let (found, consequence) = match disk.state {
-        State::Good => return None,
-        State::ReadOnly => (
+        DiskAccess::ReadWrite => return None,
+        DiskAccess::ReadOnly => (
             "read-only",
             "takes no more chunks, and those on it are copied to other disks",
         ),
-        State::Unreadable => (
+        DiskAccess::Unreadable => (
             "unreadable",
             "is left out, and its chunks are recreated from their other copies",
         ),
@@ -86,42 +86,42 @@ fn broken_disk_warning(disk: &DataDisk) -> Option<String> {
     Some(format!(
         "MooseFS: found {} {found}, wanted it writable: it {consequence}; `dmesg` tells why, \
          replace the disk if it is broken",
-        disk.point
+        disk.mount_point
     ))
 }
 
-impl Part for Daemons {
+impl MooseFsStep for RunDaemons {
     fn name(&self) -> &'static str {
         "run the chunkserver and the metalogger"
     }
 
-    fn check(&self, _: &Node, _: &dyn Dialect, system: &System) -> Result<Finding> {
-        let disks = data_disks(system)?;
-        let pending = look(system, &disks)?;
+    fn check(&self, _: &StepContext, _: &dyn Dialect, system: &System) -> Result<StepFinding> {
+        let disks = mounted_data_disks(system)?;
+        let pending = pending_work(system, &disks)?;
 
         let mut todo = Vec::new();
-        for directory in &pending.folders {
-            todo.push(format!("give {directory} to {USER}"));
+        for directory in &pending.directories {
+            todo.push(format!("give {directory} to {MFS_USER}"));
         }
         for (daemon, action) in &pending.daemons {
-            todo.push(daemon.sentence(action));
+            todo.push(daemon.describe_action(action));
         }
 
-        let mut warnings = warnings(&disks);
-        if let Some(why) = rival::kept_out(&system.root) {
+        let mut warnings = disk_warnings(&disks);
+        if let Some(why) = rival::quarantine_warning(&system.root) {
             warnings.push(format!("MooseFS: {why}"));
         }
-        Ok(Finding { todo, warnings })
+        Ok(StepFinding { todo, warnings })
     }
 
-    fn apply(&self, node: &Node, _: &dyn Dialect, system: &System) -> Result<Vec<String>> {
-        require_master(&system.root, node.site.network.vip)?;
-        let pending = look(system, &data_disks(system)?)?;
-        for directory in &pending.folders {
-            files::set_owner(&system.root.path(directory), account(&system.root)?)?;
+    fn apply(&self, node: &StepContext, _: &dyn Dialect, system: &System) -> Result<Vec<String>> {
+        require_master_hostname(&system.root, node.site.network.vip)?;
+        let pending = pending_work(system, &mounted_data_disks(system)?)?;
+        for directory in &pending.directories {
+            files::set_owner(&system.root.path(directory), daemon_account(&system.root)?)?;
         }
         for (daemon, action) in pending.daemons {
-            daemon.has_it(system, action, true)?;
+            daemon.control(system, action, true)?;
         }
         Ok(Vec::new())
     }

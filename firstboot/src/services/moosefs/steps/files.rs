@@ -6,38 +6,38 @@ use anyhow::{Context, Result};
 use cias_platform::init;
 use nix::unistd::geteuid;
 
-use super::super::account::{account, is_owned};
+use super::super::account::{daemon_account, is_owned_by};
 use super::super::auth;
-use super::super::conf::{DRAINING, conf};
-use super::super::config_file::{FOLDER, File, MARK};
-use super::super::daemon::Daemon;
-use super::super::data_disks::{State, data_disks};
+use super::super::conf::{DRAIN_MARKER, render_config};
+use super::super::config_file::{ConfigFile, GENERATED_HEADER, MFS_CONFIG_DIR};
+use super::super::daemon::MfsDaemon;
+use super::super::data_disks::{DiskAccess, mounted_data_disks};
 use super::super::dialect::Dialect;
-use super::super::parse::parse;
-use super::{Node, Part};
+use super::super::parse::normalized_lines;
+use super::{MooseFsStep, StepContext};
 use crate::host::files;
 use crate::host::system::{Sysroot, System};
-use crate::state::step::Finding;
+use crate::state::step::StepFinding;
 
 /// The mode of a file without a secret.
-const MODE: u32 = 0o644;
+const PUBLIC_MODE: u32 = 0o644;
 
 /// The mode of a file with the authentication code. The daemons reload it after dropping root
 /// privileges, so their group must be able to read it.
 const SECRET_MODE: u32 = 0o640;
 
-pub(super) struct Files;
+pub(super) struct WriteConfig;
 
 enum Action {
-    Disable(&'static str),
-    SetAside(File),
-    Write(File, String),
+    DisableInitScript(&'static str),
+    SetAside(ConfigFile),
+    Write(ConfigFile, String),
 }
 
 impl Action {
-    fn sentence(&self) -> String {
+    fn describe(&self) -> String {
         match self {
-            Self::Disable(script) => {
+            Self::DisableInitScript(script) => {
                 format!("keep {script} from starting at boot: `cias run` starts what is needed")
             }
             Self::SetAside(file) => {
@@ -50,20 +50,20 @@ impl Action {
     fn apply(&self, system: &System) -> Result<()> {
         let root = &system.root;
         match self {
-            Self::Disable(script) => init::disable(system.runner, script),
+            Self::DisableInitScript(script) => init::disable(system.runner, script),
             Self::SetAside(file) => files::rename(
                 &root.path(&file.path()),
                 &root.path(&format!("{}.before", file.path())),
             ),
             Self::Write(file, text) => {
-                reader(*file).will_be_unread(root)?;
-                if !root.has(FOLDER) {
-                    files::make_folder(&root.path(FOLDER), 0o755)?;
+                daemon_reading(*file).mark_needs_reload(root)?;
+                if !root.exists(MFS_CONFIG_DIR) {
+                    files::create_dir(&root.path(MFS_CONFIG_DIR), 0o755)?;
                 }
 
                 let path = root.path(&file.path());
-                if auth::code_in(text).is_none() {
-                    return files::write(&path, text, MODE);
+                if auth::parse_auth_code(text).is_none() {
+                    return files::write(&path, text, PUBLIC_MODE);
                 }
                 files::write(&path, text, SECRET_MODE)?;
                 files::set_owner(&path, secret_owner(root)?)
@@ -75,61 +75,62 @@ impl Action {
 /// The owner and group of a file with the code: root, who runs this program, and the daemons'
 /// group.
 fn secret_owner(root: &Sysroot) -> Result<(u32, u32)> {
-    Ok((geteuid().as_raw(), account(root)?.1))
+    Ok((geteuid().as_raw(), daemon_account(root)?.1))
 }
 
 /// Whether `file` has the owner and mode that its `text` requires.
-fn has_right_access(root: &Sysroot, file: File, text: &str) -> Result<bool> {
-    if auth::code_in(text).is_none() {
+fn has_right_access(root: &Sysroot, file: ConfigFile, text: &str) -> Result<bool> {
+    if auth::parse_auth_code(text).is_none() {
         return Ok(true);
     }
     let path = file.path();
     let has_mode =
         std::fs::metadata(root.path(&path)).is_ok_and(|found| found.mode() & 0o777 == SECRET_MODE);
-    Ok(has_mode && is_owned(root, &path, secret_owner(root)?))
+    Ok(has_mode && is_owned_by(root, &path, secret_owner(root)?))
 }
 
 /// The daemon that reads the file.
-fn reader(file: File) -> Daemon {
+fn daemon_reading(file: ConfigFile) -> MfsDaemon {
     match file {
-        File::Master | File::Exports => Daemon::Master,
-        File::Metalogger => Daemon::Metalogger,
-        File::Chunkserver | File::Disks => Daemon::Chunkserver,
+        ConfigFile::Master | ConfigFile::Exports => MfsDaemon::Master,
+        ConfigFile::Metalogger => MfsDaemon::Metalogger,
+        ConfigFile::Chunkserver | ConfigFile::Disks => MfsDaemon::Chunkserver,
     }
 }
 
-fn deeds(node: &Node, dialect: &dyn Dialect, system: &System) -> Result<Vec<Action>> {
-    let scripts = dialect.scripts().iter().copied();
-    let enabled = scripts.filter(|script| init::starts(&system.root, script));
-    let mut actions: Vec<Action> = enabled.map(Action::Disable).collect();
+fn plan(node: &StepContext, dialect: &dyn Dialect, system: &System) -> Result<Vec<Action>> {
+    let scripts = dialect.init_scripts().iter().copied();
+    let enabled = scripts.filter(|script| init::is_enabled(&system.root, script));
+    let mut actions: Vec<Action> = enabled.map(Action::DisableInitScript).collect();
 
-    let mut disks = data_disks(system)?;
-    if system.root.has(DRAINING) {
+    let mut disks = mounted_data_disks(system)?;
+    if system.root.exists(DRAIN_MARKER) {
         for disk in disks.iter_mut().filter(|disk| disk.is_usable()) {
-            disk.state = State::ReadOnly;
+            disk.state = DiskAccess::ReadOnly;
         }
     }
 
     let requires_auth = auth::is_required(&system.root);
-    for file in File::ALL {
-        let wanted = conf(
+    for file in ConfigFile::ALL {
+        let wanted = render_config(
             dialect,
             file,
             &node.site,
-            &node.place,
+            &node.identity,
             &disks,
             requires_auth,
         )?;
-        let existing = if system.root.has(&file.path()) {
-            Some(system.root.text(&file.path())?)
+        let existing = if system.root.exists(&file.path()) {
+            Some(system.root.read_text(&file.path())?)
         } else {
             None
         };
 
         let is_ours = existing
             .as_ref()
-            .is_some_and(|existing| existing.starts_with(MARK));
-        let is_current = is_ours && existing.as_deref().map(parse) == Some(parse(&wanted));
+            .is_some_and(|existing| existing.starts_with(GENERATED_HEADER));
+        let is_current =
+            is_ours && existing.as_deref().map(normalized_lines) == Some(normalized_lines(&wanted));
         if is_current && has_right_access(&system.root, file, &wanted)? {
             continue;
         }
@@ -141,25 +142,35 @@ fn deeds(node: &Node, dialect: &dyn Dialect, system: &System) -> Result<Vec<Acti
     Ok(actions)
 }
 
-impl Part for Files {
+impl MooseFsStep for WriteConfig {
     fn name(&self) -> &'static str {
         "configure MooseFS"
     }
 
-    fn check(&self, node: &Node, dialect: &dyn Dialect, system: &System) -> Result<Finding> {
-        let todo = deeds(node, dialect, system)?
+    fn check(
+        &self,
+        node: &StepContext,
+        dialect: &dyn Dialect,
+        system: &System,
+    ) -> Result<StepFinding> {
+        let todo = plan(node, dialect, system)?
             .iter()
-            .map(Action::sentence)
+            .map(Action::describe)
             .collect();
-        Ok(Finding {
+        Ok(StepFinding {
             todo,
             warnings: Vec::new(),
         })
     }
 
-    fn apply(&self, node: &Node, dialect: &dyn Dialect, system: &System) -> Result<Vec<String>> {
-        for action in deeds(node, dialect, system)? {
-            action.apply(system).with_context(|| action.sentence())?;
+    fn apply(
+        &self,
+        node: &StepContext,
+        dialect: &dyn Dialect,
+        system: &System,
+    ) -> Result<Vec<String>> {
+        for action in plan(node, dialect, system)? {
+            action.apply(system).with_context(|| action.describe())?;
         }
         Ok(Vec::new())
     }

@@ -3,45 +3,45 @@
 
 use anyhow::Result;
 
-use super::super::daemon::{Daemon, were_ended};
+use super::super::daemon::{MfsDaemon, services_were_stopped};
 use super::super::{ask, detect};
-use super::{Node, Part, daemons, mount};
+use super::{MooseFsStep, StepContext, daemons, mount};
 use crate::host::system::System;
-use crate::site::{NodeAddress, Site};
-use crate::state::role::Office;
+use crate::site::{NodeIdentity, Site};
+use crate::state::role::MasterRole;
 
 /// Describes the work needed to bring back each stopped daemon and a lost mount. Empty if all
 /// services were stopped on purpose, or if `MooseFS` is not installed.
 ///
 /// The metadata server counts only on the node with the VIP, and the mount only while a metadata
 /// server answers. Otherwise they could not be brought back now.
-pub fn missing(
+pub fn needed_repairs(
     site: &Site,
-    identity: &NodeAddress,
-    office: Office,
+    identity: &NodeIdentity,
+    office: MasterRole,
     system: &System,
 ) -> Result<Vec<String>> {
-    of(&Node::new(site, identity, office), system)
+    repairs_for(&StepContext::new(site, identity, office), system)
 }
 
-pub(super) fn of(node: &Node, system: &System) -> Result<Vec<String>> {
-    let Some(dialect) = detect::dialect(&system.root)? else {
+pub(super) fn repairs_for(node: &StepContext, system: &System) -> Result<Vec<String>> {
+    let Some(dialect) = detect::installed_dialect(&system.root)? else {
         return Ok(Vec::new());
     };
-    if were_ended(&system.root) {
+    if services_were_stopped(&system.root) {
         return Ok(Vec::new());
     }
 
-    let mut repairs = daemons::Daemons.check(node, dialect, system)?.todo;
+    let mut repairs = daemons::RunDaemons.check(node, dialect, system)?.todo;
     let vip = node.site.network.vip;
-    if node.office == Office::Founder
-        && node.net.has(vip)?
-        && !Daemon::Master.runs(system.runner)?
+    if node.role == MasterRole::Founder
+        && node.probe.has_address(vip)?
+        && !MfsDaemon::Master.is_running(system.runner)?
     {
-        repairs.push(Daemon::Master.sentence("start"));
+        repairs.push(MfsDaemon::Master.describe_action("start"));
     }
-    if node.net.answers(vip, ask::PORT) {
-        repairs.extend(mount::Mount.check(node, dialect, system)?.todo);
+    if node.probe.is_port_open(vip, ask::MASTER_CLIENT_PORT) {
+        repairs.extend(mount::MountMooseFs.check(node, dialect, system)?.todo);
     }
     Ok(repairs)
 }

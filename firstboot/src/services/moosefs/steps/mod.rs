@@ -23,13 +23,13 @@ mod tests;
 #[cfg(test)]
 mod upgrade_tests;
 
-pub use super::account::account; // shim
-pub use super::data_disks::data_disks; // shim
-pub use super::mount_point::Mounted; // shim
-pub use super::mount_point::POINT; // shim
-pub use super::mount_point::mounted; // shim
-pub use missing::missing;
-pub use point::Point;
+pub use super::account::daemon_account; // shim
+pub use super::data_disks::mounted_data_disks; // shim
+pub use super::mount_point::MFS_MOUNT_POINT; // shim
+pub use super::mount_point::MountState; // shim
+pub use super::mount_point::mount_state; // shim
+pub use missing::needed_repairs;
+pub use point::ProtectMountPoint;
 
 use std::net::{Ipv4Addr, SocketAddrV4};
 use std::path::Path;
@@ -40,97 +40,107 @@ use nix::errno::Errno;
 
 use super::decide::Chunkserver;
 use super::dialect::Dialect;
-use super::{MASTER, ask, detect};
+use super::{MASTER_HOSTNAME, ask, detect};
 use crate::cluster::mismatch;
 use crate::host::system::{Sysroot, System};
 use crate::host::{hosts, port};
-use crate::site::{NodeAddress, Site};
-use crate::state::role::Office;
-use crate::state::step::{Finding, Step};
+use crate::site::{NodeIdentity, Site};
+use crate::state::role::MasterRole;
+use crate::state::step::{Step, StepFinding};
 
 /// What the steps ask about the network and the mount. Tests replace it.
-trait Net: Send + Sync {
+trait NodeProbe: Send + Sync {
     /// Whether this node holds `address` now.
-    fn has(&self, address: Ipv4Addr) -> Result<bool>;
+    fn has_address(&self, address: Ipv4Addr) -> Result<bool>;
 
     /// Whether the TCP port accepts connections.
-    fn answers(&self, address: Ipv4Addr, port: u16) -> bool;
+    fn is_port_open(&self, address: Ipv4Addr, port: u16) -> bool;
 
     /// Whether the process behind the mount at `path` has exited.
-    fn is_dead(&self, path: &Path) -> bool;
+    fn is_mount_dead(&self, path: &Path) -> bool;
 
     /// All chunkservers that the metadata server at `address` knows.
     fn chunkservers(&self, dialect: &dyn Dialect, address: Ipv4Addr) -> Result<Vec<Chunkserver>>;
 }
 
 /// The real network and mount of this node.
-struct Own;
+struct RealProbe;
 
-impl Net for Own {
-    fn has(&self, address: Ipv4Addr) -> Result<bool> {
-        port::has(address)
+impl NodeProbe for RealProbe {
+    fn has_address(&self, address: Ipv4Addr) -> Result<bool> {
+        port::has_address(address)
     }
 
-    fn answers(&self, address: Ipv4Addr, port: u16) -> bool {
-        ask::answers(address, port)
+    fn is_port_open(&self, address: Ipv4Addr, port: u16) -> bool {
+        ask::is_port_open(address, port)
     }
 
-    fn is_dead(&self, path: &Path) -> bool {
+    fn is_mount_dead(&self, path: &Path) -> bool {
         std::fs::metadata(path)
             .is_err_and(|error| error.raw_os_error() == Some(Errno::ENOTCONN as i32))
     }
 
     fn chunkservers(&self, dialect: &dyn Dialect, address: Ipv4Addr) -> Result<Vec<Chunkserver>> {
-        ask::chunkservers(dialect, SocketAddrV4::new(address, ask::PORT))
+        ask::list_chunkservers(dialect, SocketAddrV4::new(address, ask::MASTER_CLIENT_PORT))
     }
 }
 
 /// What all steps know of this node.
 #[derive(Clone)]
-struct Node {
+struct StepContext {
     site: Site,
-    place: NodeAddress,
-    office: Office,
-    net: Arc<dyn Net>,
+    identity: NodeIdentity,
+    role: MasterRole,
+    probe: Arc<dyn NodeProbe>,
 }
 
-impl Node {
-    fn new(site: &Site, identity: &NodeAddress, office: Office) -> Self {
+impl StepContext {
+    fn new(site: &Site, identity: &NodeIdentity, office: MasterRole) -> Self {
         Self {
             site: site.clone(),
-            place: identity.clone(),
-            office,
-            net: Arc::new(Own),
+            identity: identity.clone(),
+            role: office,
+            probe: Arc::new(RealProbe),
         }
     }
 }
 
 /// A step that is run only if a dialect of `MooseFS` is installed.
-trait Part {
+trait MooseFsStep {
     fn name(&self) -> &'static str;
-    fn check(&self, node: &Node, dialect: &dyn Dialect, system: &System) -> Result<Finding>;
-    fn apply(&self, node: &Node, dialect: &dyn Dialect, system: &System) -> Result<Vec<String>>;
+    fn check(
+        &self,
+        node: &StepContext,
+        dialect: &dyn Dialect,
+        system: &System,
+    ) -> Result<StepFinding>;
+    fn apply(
+        &self,
+        node: &StepContext,
+        dialect: &dyn Dialect,
+        system: &System,
+    ) -> Result<Vec<String>>;
 }
 
-/// Adapts a [`Part`] to [`Step`] by detecting the dialect.
-struct Whole<P> {
-    node: Node,
-    part: P,
+/// Adapts a [`MooseFsStep`] to [`Step`] by detecting the dialect.
+struct StepAdapter<P> {
+    node: StepContext,
+    inner: P,
     /// Only the first step warns that `MooseFS` is not installed.
     is_first: bool,
 }
 
-impl<P: Part> Step for Whole<P> {
+impl<P: MooseFsStep> Step for StepAdapter<P> {
     fn name(&self) -> &str {
-        self.part.name()
+        self.inner.name()
     }
 
-    fn check(&self, system: &System) -> Result<Finding> {
-        if let Some(dialect) = detect::dialect(&system.root)? {
-            return self.part.check(&self.node, dialect, system);
+    fn check(&self, system: &System) -> Result<StepFinding> {
+        if let Some(dialect) = detect::installed_dialect(&system.root)? {
+            return self.inner.check(&self.node, dialect, system);
         }
 
-        let mut finding = Finding::done();
+        let mut finding = StepFinding::done();
         // A mismatch has a step of its own that explains it.
         if self.is_first && !mismatch::excludes_storage(&system.root) {
             finding.warnings.push(
@@ -144,45 +154,49 @@ impl<P: Part> Step for Whole<P> {
     }
 
     fn apply(&self, system: &System) -> Result<Vec<String>> {
-        match detect::dialect(&system.root)? {
-            Some(dialect) => self.part.apply(&self.node, dialect, system),
+        match detect::installed_dialect(&system.root)? {
+            Some(dialect) => self.inner.apply(&self.node, dialect, system),
             None => Ok(Vec::new()),
         }
     }
 }
 
 /// The `MooseFS` steps of one node, in order.
-pub fn steps(site: &Site, identity: &NodeAddress, office: Office) -> Vec<Box<dyn Step>> {
-    of(&Node::new(site, identity, office))
+pub fn steps(site: &Site, identity: &NodeIdentity, office: MasterRole) -> Vec<Box<dyn Step>> {
+    steps_for(&StepContext::new(site, identity, office))
 }
 
-fn of(node: &Node) -> Vec<Box<dyn Step>> {
+fn steps_for(node: &StepContext) -> Vec<Box<dyn Step>> {
     let mut steps = vec![
-        whole(node, files::Files, true),
-        whole(node, daemons::Daemons, false),
+        boxed_step(node, files::WriteConfig, true),
+        boxed_step(node, daemons::RunDaemons, false),
     ];
-    if node.office.is_master() {
-        steps.push(whole(node, master::Master, false));
+    if node.role.is_master() {
+        steps.push(boxed_step(node, master::RunMetadataServer, false));
     }
-    steps.push(whole(node, mount::Mount, false));
-    steps.push(whole(node, copies::Copies, false));
-    if node.office == Office::Founder {
-        steps.push(whole(node, base::FirstChanges, false));
+    steps.push(boxed_step(node, mount::MountMooseFs, false));
+    steps.push(boxed_step(node, copies::SetCopies, false));
+    if node.role == MasterRole::Founder {
+        steps.push(boxed_step(node, base::SaveFirstChanges, false));
     }
-    steps.push(whole(node, base::Fetched, false));
+    steps.push(boxed_step(node, base::FetchMetadata, false));
     steps
 }
 
-fn whole(node: &Node, part: impl Part + 'static, is_first: bool) -> Box<dyn Step> {
-    Box::new(Whole {
+fn boxed_step(
+    node: &StepContext,
+    part: impl MooseFsStep + 'static,
+    is_first: bool,
+) -> Box<dyn Step> {
+    Box::new(StepAdapter {
         node: node.clone(),
-        part,
+        inner: part,
         is_first,
     })
 }
 
 /// Checks that the metadata server's name resolves to the VIP. The daemons look it up only in
 /// `/etc/hosts`.
-fn require_master(root: &Sysroot, vip: Ipv4Addr) -> Result<()> {
-    hosts::require(root, MASTER, vip)
+fn require_master_hostname(root: &Sysroot, vip: Ipv4Addr) -> Result<()> {
+    hosts::require_entry(root, MASTER_HOSTNAME, vip)
 }

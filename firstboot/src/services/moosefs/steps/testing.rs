@@ -7,15 +7,15 @@ use std::sync::{Arc, Mutex};
 
 use nix::sys::stat::{major, minor};
 
-use super::super::account::{account, is_owned};
+use super::super::account::{daemon_account, is_owned_by};
 use super::super::data_disks::is_read_only;
-use super::super::mount_point::POINT;
-use super::super::parse::parse;
-use super::super::{DATA, detect, metadata, web};
+use super::super::mount_point::MFS_MOUNT_POINT;
+use super::super::parse::normalized_lines;
+use super::super::{MFS_DATA_DIR, detect, metadata, web};
 use super::*;
 use crate::host::runner::Output;
 use crate::site::testing::example_site;
-use crate::state::role::Office;
+use crate::state::role::MasterRole;
 use crate::state::step;
 use crate::tree::Tree;
 use crate::tree::cluster::join;
@@ -24,41 +24,41 @@ use cias_platform::programs::Fake;
 pub(super) const VIP: Ipv4Addr = Ipv4Addr::new(10, 254, 0, 254);
 
 /// The process id of the web view.
-const VIEW: &str = "77";
+const WEB_VIEW_PID: &str = "77";
 
 #[derive(Default)]
 #[expect(
     clippy::struct_excessive_bools,
     reason = "each is an independent fact of the machine"
 )]
-pub(super) struct State {
+pub(super) struct SimulatedState {
     pub(super) running: BTreeSet<&'static str>,
     pub(super) is_immutable: bool,
-    pub(super) has_address: bool,
+    pub(super) has_vip: bool,
     /// The VIP leaves while the web view is being started.
-    pub(super) is_fickle: bool,
+    pub(super) loses_vip_at_web_start: bool,
     /// The process behind the mount has ended.
-    pub(super) is_dead: bool,
+    pub(super) is_mount_dead: bool,
     /// The metadata server refuses this node's chunkserver.
     pub(super) is_refused: bool,
     /// Another node runs the metadata server. For tests of a node that is not the founder.
-    pub(super) has_remote: bool,
-    pub(super) remote_base: bool,
-    pub(super) web: bool,
+    pub(super) has_remote_master: bool,
+    pub(super) is_remote_restorable: bool,
+    pub(super) is_web_view_running: bool,
     pub(super) changes: u64,
     pub(super) goal: u8,
     /// The storage classes that were added to those of a new file system of version 4.
     pub(super) classes: Vec<String>,
-    pub(super) trash: u32,
+    pub(super) trash_time: u32,
     /// How many more mounts the metadata server refuses.
     pub(super) refusals: u32,
-    pub(super) others: Vec<Chunkserver>,
+    pub(super) other_chunkservers: Vec<Chunkserver>,
 }
 
-pub(super) struct World {
+pub(super) struct FakeNode {
     pub(super) tree: Tree,
     pub(super) dialect: &'static dyn Dialect,
-    pub(super) state: Mutex<State>,
+    pub(super) state: Mutex<SimulatedState>,
 }
 
 fn output(code: i32, stdout: &str, stderr: &str) -> Output {
@@ -69,8 +69,8 @@ fn output(code: i32, stdout: &str, stderr: &str) -> Output {
     }
 }
 
-impl World {
-    fn is_old(&self) -> bool {
+impl FakeNode {
+    fn is_v1_6(&self) -> bool {
         self.dialect.version() == "1.6.27"
     }
 
@@ -80,7 +80,7 @@ impl World {
 
     /// The line of `/proc/mounts` on kernel 2.6.32.
     fn mount_line(&self) -> &'static str {
-        if self.is_old() {
+        if self.is_v1_6() {
             "cias-pve-master:9421 /mnt/mfs fuse.mfs rw 0 0\n"
         } else {
             "mfs#cias-pve-master:9421 /mnt/mfs fuse rw 0 0\n"
@@ -88,7 +88,7 @@ impl World {
     }
 
     /// Simulates the tools of version 4 whose output differs from 3.0.
-    fn answer_of_version_4(words: &[&str], state: &mut State) -> Option<Output> {
+    fn answer_of_version_4(words: &[&str], state: &mut SimulatedState) -> Option<Output> {
         let last = *words.last().unwrap();
         let mut classes = vec!["2CP", "3CP", "EC4+1", "EC8+1"];
         classes.extend(state.classes.iter().map(String::as_str));
@@ -98,7 +98,7 @@ impl World {
             "mfslistsclass" => classes.join("\n"),
             "mfsgettrashtime" => format!(
                 "mfsgettrashtime is deprecated, use mfsgettrashretention instead\n{last}: {}\n",
-                state.trash
+                state.trash_time
             ),
             "mfscreatesclass" => {
                 state.classes.push(last.to_owned());
@@ -118,13 +118,17 @@ impl World {
     }
 
     fn write(&self, name: &str, bytes: &[u8]) {
-        fs::write(self.tree.root().path(&format!("{DATA}/{name}")), bytes).unwrap();
+        fs::write(
+            self.tree.root().path(&format!("{MFS_DATA_DIR}/{name}")),
+            bytes,
+        )
+        .unwrap();
     }
 
-    fn of_version(&self, version: u64) -> Vec<u8> {
-        match (self.is_old(), version) {
+    fn metadata_file(&self, version: u64) -> Vec<u8> {
+        match (self.is_v1_6(), version) {
             (true, _) => [b"MFSM 1.5\0\0\0\x01", &version.to_be_bytes()[..], &[0; 75]].concat(),
-            (false, 0) => metadata::EMPTY.to_vec(),
+            (false, 0) => metadata::EMPTY_METADATA.to_vec(),
             (false, _) => [
                 b"MFSM 2.0",
                 &version.to_be_bytes()[..],
@@ -137,18 +141,20 @@ impl World {
 
     /// The output of a daemon that exits at once. Each needs a data directory that its account
     /// owns, and 1.6.27's chunkserver fails on a read-only disk without `*`.
-    fn refusal(&self, name: &str) -> Option<Output> {
+    fn start_failure(&self, name: &str) -> Option<Output> {
         let root = self.tree.root();
-        if !is_owned(&root, DATA, account(&root).unwrap()) {
+        if !is_owned_by(&root, MFS_DATA_DIR, daemon_account(&root).unwrap()) {
             return Some(output(
                 1,
                 "",
                 "can't create lockfile in working directory: EACCES (Permission denied)",
             ));
         }
-        let disks = root.text("/etc/mfs/mfshdd.cfg").unwrap_or_default();
-        let has_read_only_disk = parse(&disks).iter().any(|disk| is_read_only(&root, disk));
-        if self.is_old() && name == "mfschunkserver" && has_read_only_disk {
+        let disks = root.read_text("/etc/mfs/mfshdd.cfg").unwrap_or_default();
+        let has_read_only_disk = normalized_lines(&disks)
+            .iter()
+            .any(|disk| is_read_only(&root, disk));
+        if self.is_v1_6() && name == "mfschunkserver" && has_read_only_disk {
             return Some(output(
                 1,
                 "",
@@ -158,24 +164,28 @@ impl World {
         None
     }
 
-    pub(super) fn master(&self, action: &str, state: &mut State) -> Output {
-        let data_path = |name: &str| self.tree.root().path(&format!("{DATA}/{name}"));
+    pub(super) fn run_mfsmaster(&self, action: &str, state: &mut SimulatedState) -> Output {
+        let data_path = |name: &str| self.tree.root().path(&format!("{MFS_DATA_DIR}/{name}"));
         match action {
-            "start" if !data_path(metadata::ENDED).exists() => {
+            "start" if !data_path(metadata::SAVED_FILE).exists() => {
                 return output(1, "", "can't find metadata.mfs - try using option '-a'");
             }
             "start" => {
-                fs::rename(data_path(metadata::ENDED), data_path(metadata::RUNNING)).unwrap();
+                fs::rename(
+                    data_path(metadata::SAVED_FILE),
+                    data_path(metadata::RUNNING_FILE),
+                )
+                .unwrap();
                 if state.changes == 0 {
-                    self.write(metadata::RUNNING, &self.of_version(0));
+                    self.write(metadata::RUNNING_FILE, &self.metadata_file(0));
                 }
                 state.running.insert("mfsmaster");
             }
             "stop" => {
                 state.running.remove("mfsmaster");
-                let directories = self.tree.root().names("/mnt/mfs").len();
+                let directories = self.tree.root().list_dir("/mnt/mfs").len();
                 state.changes += u64::try_from(directories).unwrap();
-                self.write(metadata::ENDED, &self.of_version(state.changes));
+                self.write(metadata::SAVED_FILE, &self.metadata_file(state.changes));
             }
             _ => {}
         }
@@ -183,21 +193,21 @@ impl World {
     }
 
     /// Starts the metalogger, which fetches the metadata. 3.0 does not keep an empty file system.
-    fn metalogger(&self, state: &mut State) {
+    fn start_metalogger(&self, state: &mut SimulatedState) {
         state.running.insert("mfsmetalogger");
         let running = self
             .tree
             .root()
-            .path(&format!("{DATA}/{}", metadata::RUNNING));
+            .path(&format!("{MFS_DATA_DIR}/{}", metadata::RUNNING_FILE));
         let is_here = state.running.contains("mfsmaster");
         let base = if is_here {
             fs::read(running).ok()
         } else {
             None
         };
-        let base = base.or_else(|| state.remote_base.then(|| self.of_version(7)));
-        if let Some(base) = base.filter(|base| self.is_old() || base != metadata::EMPTY) {
-            self.write(metadata::FETCHED, &base);
+        let base = base.or_else(|| state.is_remote_restorable.then(|| self.metadata_file(7)));
+        if let Some(base) = base.filter(|base| self.is_v1_6() || base != metadata::EMPTY_METADATA) {
+            self.write(metadata::METALOGGER_FILE, &base);
         }
     }
 
@@ -209,7 +219,7 @@ impl World {
 
         if let ("mfsmaster" | "mfsmetalogger" | "mfschunkserver", "start" | "restart") =
             (words[0], last)
-            && let Some(refusal) = self.refusal(words[0])
+            && let Some(refusal) = self.start_failure(words[0])
         {
             return refusal;
         }
@@ -227,10 +237,10 @@ impl World {
                 } else {
                     format!("{name} is not running")
                 };
-                return output(i32::from(is_running == self.is_old()), "", &message);
+                return output(i32::from(is_running == self.is_v1_6()), "", &message);
             }
-            ("mfsmaster", action) => return self.master(action, state),
-            ("mfsmetalogger", "start" | "restart") => self.metalogger(state),
+            ("mfsmaster", action) => return self.run_mfsmaster(action, state),
+            ("mfsmetalogger", "start" | "restart") => self.start_metalogger(state),
             ("mfschunkserver", "start") => {
                 state.running.insert("mfschunkserver");
             }
@@ -249,39 +259,39 @@ impl World {
             }
             ("mfsmount", _) => {
                 assert!(state.is_immutable, "{line}");
-                let mounts = self.tree.root().text("/proc/mounts").unwrap();
+                let mounts = self.tree.root().read_text("/proc/mounts").unwrap();
                 let new = mounts + self.mount_line();
                 fs::write(self.tree.root().path("/proc/mounts"), new).unwrap();
             }
             ("mfsgetgoal", path) => return output(0, &format!("{path}: {}\n", state.goal), ""),
             ("mfsgettrashtime", path) => {
-                return output(0, &format!("{path}: {}\n", state.trash), "");
+                return output(0, &format!("{path}: {}\n", state.trash_time), "");
             }
             ("mfssetgoal", _) => {
                 state.goal = words[2].parse().unwrap();
                 state.changes += 1;
             }
             ("mfssettrashtime", _) => {
-                state.trash = words[2].parse().unwrap();
+                state.trash_time = words[2].parse().unwrap();
                 state.changes += 1;
             }
             ("umount", _) => {
-                state.is_dead = false;
-                let mounts = self.tree.root().text("/proc/mounts").unwrap();
+                state.is_mount_dead = false;
+                let mounts = self.tree.root().read_text("/proc/mounts").unwrap();
                 let left: String = mounts
                     .split_inclusive('\n')
                     .filter(|line| !line.contains(" /mnt/mfs "))
                     .collect();
                 fs::write(self.tree.root().path("/proc/mounts"), left).unwrap();
             }
-            ("kill", VIEW) => {
-                state.web = false;
-                list_lock(&self.tree.root(), None);
+            ("kill", WEB_VIEW_PID) => {
+                state.is_web_view_running = false;
+                set_web_view_lock_holder(&self.tree.root(), None);
             }
             ("start-stop-daemon", _) => {
-                state.web = true;
-                list_lock(&self.tree.root(), VIEW.parse().ok());
-                state.has_address &= !state.is_fickle;
+                state.is_web_view_running = true;
+                set_web_view_lock_holder(&self.tree.root(), WEB_VIEW_PID.parse().ok());
+                state.has_vip &= !state.loses_vip_at_web_start;
             }
             _ => {}
         }
@@ -289,29 +299,31 @@ impl World {
     }
 }
 
-impl Net for World {
-    fn has(&self, address: Ipv4Addr) -> Result<bool> {
-        Ok(address == VIP && self.state.lock().unwrap().has_address)
+impl NodeProbe for FakeNode {
+    fn has_address(&self, address: Ipv4Addr) -> Result<bool> {
+        Ok(address == VIP && self.state.lock().unwrap().has_vip)
     }
 
-    fn answers(&self, address: Ipv4Addr, port: u16) -> bool {
+    fn is_port_open(&self, address: Ipv4Addr, port: u16) -> bool {
         let state = self.state.lock().unwrap();
         match port {
-            9425 => address == Ipv4Addr::LOCALHOST && state.web,
-            9421 => address == VIP && (state.running.contains("mfsmaster") || state.has_remote),
+            9425 => address == Ipv4Addr::LOCALHOST && state.is_web_view_running,
+            9421 => {
+                address == VIP && (state.running.contains("mfsmaster") || state.has_remote_master)
+            }
             _ => false,
         }
     }
 
-    fn is_dead(&self, path: &Path) -> bool {
-        assert_eq!(path, self.tree.root().path(POINT));
-        self.state.lock().unwrap().is_dead
+    fn is_mount_dead(&self, path: &Path) -> bool {
+        assert_eq!(path, self.tree.root().path(MFS_MOUNT_POINT));
+        self.state.lock().unwrap().is_mount_dead
     }
 
     fn chunkservers(&self, dialect: &dyn Dialect, address: Ipv4Addr) -> Result<Vec<Chunkserver>> {
         assert_eq!((dialect.version(), address), (self.dialect.version(), VIP));
         let state = self.state.lock().unwrap();
-        let mut all = state.others.clone();
+        let mut all = state.other_chunkservers.clone();
         if state.running.contains("mfschunkserver") && !state.is_refused {
             all.push(Chunkserver {
                 address: [10, 254, 0, 1].into(),
@@ -323,15 +335,15 @@ impl Net for World {
 }
 
 /// The mounts before `MooseFS` is mounted: the data disks.
-pub(super) const DISKS: &str =
+pub(super) const DATA_DISK_MOUNTS: &str =
     "/dev/vdb /data/disk1 ext3 rw 0 0\n/dev/vdc /data/disk2 ext3 rw 0 0\n";
 
 /// A cluster node with the packages of a dialect and two data disks.
-pub(super) fn world(dialect: &'static dyn Dialect) -> Arc<World> {
+pub(super) fn fake_node(dialect: &'static dyn Dialect) -> Arc<FakeNode> {
     let user = nix::unistd::getuid();
     let group = nix::unistd::getgid();
     let boot_script = dialect
-        .scripts()
+        .init_scripts()
         .first()
         .map_or_else(String::new, |script| {
             format!("/etc/init.d/{script} = x\n/etc/rc2.d/S20{script} -> ../init.d/{script}\n")
@@ -356,31 +368,36 @@ pub(super) fn world(dialect: &'static dyn Dialect) -> Arc<World> {
         "3.0." => "3.0.117-1",
         _ => "1.6.27-5",
     };
-    let status = detect::tests::status(dialect, version);
+    let status = detect::tests::dpkg_status(dialect, version);
     fs::create_dir_all(tree.root().path("/var/lib/dpkg")).unwrap();
     fs::write(tree.root().path("/var/lib/dpkg/status"), status).unwrap();
-    fs::write(tree.root().path("/proc/mounts"), DISKS).unwrap();
+    fs::write(tree.root().path("/proc/mounts"), DATA_DISK_MOUNTS).unwrap();
 
     // The goal of a new file system. The trash time differs from the site's, so that the step must
     // set it.
     let goal = if dialect.version() == "1.6.27" { 1 } else { 2 };
-    let state = State {
+    let state = SimulatedState {
         goal,
-        trash: 604_800,
-        has_address: true,
-        ..State::default()
+        trash_time: 604_800,
+        has_vip: true,
+        ..SimulatedState::default()
     };
-    Arc::new(World {
+    Arc::new(FakeNode {
         tree,
         dialect,
         state: Mutex::new(state),
     })
 }
 
-pub(super) fn fake(world: &Arc<World>) -> Fake {
+pub(super) fn fake_runner(world: &Arc<FakeNode>) -> Fake {
     let all = world.clone();
     let root = world.tree.root();
-    let script = world.dialect.scripts().first().copied().unwrap_or_default();
+    let script = world
+        .dialect
+        .init_scripts()
+        .first()
+        .copied()
+        .unwrap_or_default();
     Fake::default()
         .does("update-rc.d", move || {
             let at = |name: &str| root.path(&format!("/etc/rc2.d/{name}{script}"));
@@ -389,70 +406,74 @@ pub(super) fn fake(world: &Arc<World>) -> Fake {
         .answers("", move |line| all.answer(line))
 }
 
-/// Runs all steps as the engine does, [`Point`] first. Returns the commands, leaving out queries.
-pub(super) fn run(world: &Arc<World>, is_master: bool, fake: &Fake) -> Result<Vec<String>> {
+/// Runs all steps as the engine does, [`ProtectMountPoint`] first. Returns the commands, leaving out queries.
+pub(super) fn run_steps(
+    world: &Arc<FakeNode>,
+    is_master: bool,
+    fake: &Fake,
+) -> Result<Vec<String>> {
     let site = example_site();
-    let place = site.founder_place(None);
-    let net: Arc<dyn Net> = world.clone();
+    let place = site.founder_identity(None);
+    let net: Arc<dyn NodeProbe> = world.clone();
     let system = fake.on(world.tree.root());
-    let point: Box<dyn Step> = Box::new(Point);
+    let point: Box<dyn Step> = Box::new(ProtectMountPoint);
     let office = if is_master {
-        Office::Founder
+        MasterRole::Founder
     } else {
-        Office::None
+        MasterRole::NotMaster
     };
-    for step in [point].into_iter().chain(of(&Node {
+    for step in [point].into_iter().chain(steps_for(&StepContext {
         site,
-        place,
-        office,
-        net,
+        identity: place,
+        role: office,
+        probe: net,
     })) {
-        step::tests::run(step.as_ref(), &system)?;
+        step::tests::run_step_to_completion(step.as_ref(), &system)?;
     }
-    Ok(deeds(world, fake))
+    Ok(changing_commands(world, fake))
 }
 
-pub(super) fn is_question(line: &str) -> bool {
+pub(super) fn is_query(line: &str) -> bool {
     line.ends_with(" test")
         || ["lsattr", "mfsget", "mfslist", "udevadm"]
             .iter()
             .any(|action| line.starts_with(action))
 }
 
-pub(super) fn deeds(world: &World, fake: &Fake) -> Vec<String> {
+pub(super) fn changing_commands(world: &FakeNode, fake: &Fake) -> Vec<String> {
     let root = world.tree.path().display().to_string();
-    let lines = fake.lines().into_iter().filter(|line| !is_question(line));
+    let lines = fake.lines().into_iter().filter(|line| !is_query(line));
     lines.map(|line| line.replace(&root, "")).collect()
 }
 
-pub(super) fn go(world: &Arc<World>, is_master: bool) -> Vec<String> {
-    run(world, is_master, &fake(world)).unwrap()
+pub(super) fn provision(world: &Arc<FakeNode>, is_master: bool) -> Vec<String> {
+    run_steps(world, is_master, &fake_runner(world)).unwrap()
 }
 
 /// Reboots the node: nothing runs, and only the data disks are mounted.
-pub(super) fn boot(world: &World, is_clean: bool) {
+pub(super) fn reboot(world: &FakeNode, is_clean: bool) {
     let mut state = world.state.lock().unwrap();
     if is_clean && state.running.contains("mfsmaster") {
-        world.master("stop", &mut state);
+        world.run_mfsmaster("stop", &mut state);
     }
     state.running.clear();
-    state.web = false;
-    state.is_dead = false;
+    state.is_web_view_running = false;
+    state.is_mount_dead = false;
     let root = world.tree.root();
-    list_lock(&root, None);
-    fs::write(root.path("/proc/mounts"), DISKS).unwrap();
+    set_web_view_lock_holder(&root, None);
+    fs::write(root.path("/proc/mounts"), DATA_DISK_MOUNTS).unwrap();
     let _ = fs::remove_dir_all(root.path("/run/cias"));
     // What was created in `MooseFS` is not in the directory below the mount.
-    for name in root.names("/mnt/mfs") {
+    for name in root.list_dir("/mnt/mfs") {
         fs::remove_dir(root.path(&format!("/mnt/mfs/{name}"))).unwrap();
     }
 }
 
 /// Makes the kernel's list say that `process`, or nobody, holds the lock. Creates the locked file
 /// if necessary.
-pub(crate) fn list_lock(root: &Sysroot, process: Option<u32>) {
+pub(crate) fn set_web_view_lock_holder(root: &Sysroot, process: Option<u32>) {
     let line = process.map(|process| {
-        let path = root.path(web::LOCK);
+        let path = root.path(web::LOCK_FILE);
         fs::create_dir_all(path.parent().unwrap()).unwrap();
         fs::OpenOptions::new()
             .append(true)

@@ -5,31 +5,33 @@ use std::sync::Arc;
 
 use cias_platform::pmxcfs::cias::MOOSEFS_CREATED;
 
-use super::super::account::is_owned;
-use super::super::dialect::{ALL, V1_6, V3_0, V4};
-use super::super::{DATA, found, metadata};
-use super::testing::{DISKS, boot, deeds, fake, go, run, world};
+use super::super::account::is_owned_by;
+use super::super::dialect::{ALL_DIALECTS, V1_6, V3_0, V4};
+use super::super::{MFS_DATA_DIR, found, metadata};
+use super::testing::{
+    DATA_DISK_MOUNTS, changing_commands, fake_node, fake_runner, provision, reboot, run_steps,
+};
 use super::*;
-use crate::host::outcome::Class;
+use crate::host::outcome::ErrorClass;
 use crate::host::runner::Output;
 use crate::host::testing::assert_fails;
 use crate::site::testing::example_site;
 use crate::tree::cluster::put;
 use cias_platform::programs::Fake;
 
-const MOUNT: &str = "mfsmount /mnt/mfs -o mfsmaster=cias-pve-master,mfsport=9421,mfsbind=10.254.0.1,mfsioretries=1000000000";
+const MOUNT_COMMAND_V1_6: &str = "mfsmount /mnt/mfs -o mfsmaster=cias-pve-master,mfsport=9421,mfsbind=10.254.0.1,mfsioretries=1000000000";
 /// 3.0 and 4 have an option for when files are written back.
-const NEW_MOUNT: &str = "mfsmount /mnt/mfs -o mfsmaster=cias-pve-master,mfsport=9421,mfsbind=10.254.0.1,mfsioretries=1000000000,mfsfsyncmintime=0,mfserroronnospace";
+const MOUNT_COMMAND_V3: &str = "mfsmount /mnt/mfs -o mfsmaster=cias-pve-master,mfsport=9421,mfsbind=10.254.0.1,mfsioretries=1000000000,mfsfsyncmintime=0,mfserroronnospace";
 
 #[test]
-fn where_it_is_not_installed_one_warning_says_so_and_nothing_is_done() {
-    let world = world(&V1_6);
+fn without_moosefs_there_is_one_warning_and_no_action() {
+    let world = fake_node(&V1_6);
     fs::write(world.tree.root().path("/var/lib/dpkg/status"), "").unwrap();
-    let fake = fake(&world);
-    assert_eq!(run(&world, true, &fake).unwrap(), [""; 0]);
+    let fake = fake_runner(&world);
+    assert_eq!(run_steps(&world, true, &fake).unwrap(), [""; 0]);
     let site = example_site();
     let system = fake.on(world.tree.root());
-    let steps = steps(&site, &site.founder_place(None), Office::Founder);
+    let steps = steps(&site, &site.founder_identity(None), MasterRole::Founder);
     let warnings: Vec<String> = steps
         .iter()
         .flat_map(|step| step.check(&system).unwrap().warnings)
@@ -42,9 +44,9 @@ fn where_it_is_not_installed_one_warning_says_so_and_nothing_is_done() {
 
 #[test]
 fn a_founder_makes_the_file_system_once_and_a_second_run_does_nothing() {
-    for dialect in ALL {
-        let world = world(dialect);
-        let commands = go(&world, true);
+    for dialect in ALL_DIALECTS {
+        let world = fake_node(dialect);
+        let commands = provision(&world, true);
 
         let is_new = dialect.version() != "1.6.27";
         // With one chunkserver only one copy is possible.
@@ -58,10 +60,10 @@ fn a_founder_makes_the_file_system_once_and_a_second_run_does_nothing() {
         };
         let web = format!(
             "start-stop-daemon --start --oknodo --chuid mfs:mfs --exec /usr/sbin/mfscgiserv -- -P 9425 -R {} start",
-            dialect.pages()
+            dialect.web_root()
         );
         let disable = dialect
-            .scripts()
+            .init_scripts()
             .first()
             .map(|script| format!("update-rc.d {script} disable"));
         let mut wanted = vec!["chattr +i /mnt/mfs"];
@@ -71,7 +73,11 @@ fn a_founder_makes_the_file_system_once_and_a_second_run_does_nothing() {
             "mfsmetalogger start",
             "mfsmaster start",
             &web,
-            if is_new { NEW_MOUNT } else { MOUNT },
+            if is_new {
+                MOUNT_COMMAND_V3
+            } else {
+                MOUNT_COMMAND_V1_6
+            },
             "mfssettrashtime -r 86400 /mnt/mfs",
         ]);
         wanted.extend(goal);
@@ -79,40 +85,44 @@ fn a_founder_makes_the_file_system_once_and_a_second_run_does_nothing() {
         assert_eq!(commands, wanted, "{dialect:?}");
 
         let root = world.tree.root();
-        assert!(root.has(MOOSEFS_CREATED) && !root.has(found::BEGUN));
+        assert!(root.exists(MOOSEFS_CREATED) && !root.exists(found::CREATION_MARKER));
         // Both disks are listed. 1.6.27 has its limit, one for all disks, in another file.
-        let disks = root.text("/etc/mfs/mfshdd.cfg").unwrap();
+        let disks = root.read_text("/etc/mfs/mfshdd.cfg").unwrap();
         let wanted = if is_new {
             ["/data/disk1 -5120MiB", "/data/disk2 -2560MiB"]
         } else {
             ["/data/disk1", "/data/disk2"]
         };
-        assert_eq!(super::super::parse::parse(&disks), wanted, "{dialect:?}");
-        assert_eq!(go(&world, true), [""; 0], "{dialect:?}");
+        assert_eq!(
+            super::super::parse::normalized_lines(&disks),
+            wanted,
+            "{dialect:?}"
+        );
+        assert_eq!(provision(&world, true), [""; 0], "{dialect:?}");
     }
 }
 
 #[test]
 fn what_the_daemons_write_to_is_given_to_their_account() {
     cias_host::needs_root!();
-    for dialect in ALL {
-        let world = world(dialect);
+    for dialect in ALL_DIALECTS {
+        let world = fake_node(dialect);
         let root = world.tree.root();
         fs::write(
             root.path("/etc/passwd"),
             "mfs:x:420:421::/var/lib/mfs:/bin/false\n",
         )
         .unwrap();
-        go(&world, true);
-        for directory in [DATA, "/data/disk1", "/data/disk2"] {
-            assert!(is_owned(&root, directory, (420, 421)), "{directory}");
+        provision(&world, true);
+        for directory in [MFS_DATA_DIR, "/data/disk1", "/data/disk2"] {
+            assert!(is_owned_by(&root, directory, (420, 421)), "{directory}");
         }
     }
 }
 
 #[test]
-fn a_broken_disk_does_not_keep_the_others_away() {
-    for dialect in ALL {
+fn a_broken_disk_does_not_keep_the_others_from_serving() {
+    for dialect in ALL_DIALECTS {
         for (is_there, wanted, expected_warning) in [
             (
                 true,
@@ -121,28 +131,31 @@ fn a_broken_disk_does_not_keep_the_others_away() {
             ),
             (false, &["/data/disk1"], "disk2 unreadable"),
         ] {
-            let world = world(dialect);
-            go(&world, true);
-            boot(&world, true);
+            let world = fake_node(dialect);
+            provision(&world, true);
+            reboot(&world, true);
 
             let root = world.tree.root();
-            let mounts = DISKS.replace("/data/disk2 ext3 rw", "/data/disk2 ext3 ro,noatime");
+            let mounts =
+                DATA_DISK_MOUNTS.replace("/data/disk2 ext3 rw", "/data/disk2 ext3 ro,noatime");
             fs::write(root.path("/proc/mounts"), mounts).unwrap();
             if !is_there {
                 fs::remove_dir(root.path("/data/disk2")).unwrap();
             }
-            assert!(go(&world, true).contains(&"mfschunkserver start".to_owned()));
-            let disks = super::super::parse::parse(&root.text("/etc/mfs/mfshdd.cfg").unwrap());
+            assert!(provision(&world, true).contains(&"mfschunkserver start".to_owned()));
+            let disks = super::super::parse::normalized_lines(
+                &root.read_text("/etc/mfs/mfshdd.cfg").unwrap(),
+            );
             let points: Vec<&str> = disks
                 .iter()
                 .map(|line| line.split(' ').next().unwrap())
                 .collect();
             assert_eq!(points, wanted, "{dialect:?}");
 
-            let fake = fake(&world);
+            let fake = fake_runner(&world);
             let system = fake.on(root);
             let site = example_site();
-            let steps = steps(&site, &site.founder_place(None), Office::Founder);
+            let steps = steps(&site, &site.founder_identity(None), MasterRole::Founder);
             let warnings = steps[1].check(&system).unwrap().warnings;
             assert!(
                 warnings.len() == 1 && warnings[0].contains(expected_warning),
@@ -154,11 +167,11 @@ fn a_broken_disk_does_not_keep_the_others_away() {
 
 #[test]
 fn every_later_boot_starts_all_in_the_right_order() {
-    for dialect in ALL {
-        let world = world(dialect);
-        go(&world, true);
-        boot(&world, true);
-        let commands = go(&world, true);
+    for dialect in ALL_DIALECTS {
+        let world = fake_node(dialect);
+        provision(&world, true);
+        reboot(&world, true);
+        let commands = provision(&world, true);
         let short: Vec<&str> = commands
             .iter()
             .map(|line| line.split(" -").next().unwrap())
@@ -176,30 +189,33 @@ fn every_later_boot_starts_all_in_the_right_order() {
 
 #[test]
 fn a_mount_whose_process_has_ended_is_taken_away_and_mounted_again() {
-    let world = world(&V1_6);
-    go(&world, true);
-    world.state.lock().unwrap().is_dead = true;
+    let world = fake_node(&V1_6);
+    provision(&world, true);
+    world.state.lock().unwrap().is_mount_dead = true;
     // What was created in `MooseFS` is not in the directory below the mount.
     let root = world.tree.root();
-    for name in root.names("/mnt/mfs") {
+    for name in root.list_dir("/mnt/mfs") {
         fs::remove_dir(root.path(&format!("/mnt/mfs/{name}"))).unwrap();
     }
     assert_eq!(
-        go(&world, true)[..2],
-        ["umount --no-canonicalize -l /mnt/mfs", MOUNT]
+        provision(&world, true)[..2],
+        ["umount --no-canonicalize -l /mnt/mfs", MOUNT_COMMAND_V1_6]
     );
-    assert_eq!(go(&world, true), [""; 0]);
+    assert_eq!(provision(&world, true), [""; 0]);
 }
 
 #[test]
 fn a_disk_that_may_be_another_file_systems_is_named_when_its_chunkserver_is_not_known() {
     for (file, is_named) in [(".metaid", true), ("other", false)] {
-        let world = world(&V3_0);
-        go(&world, true);
+        let world = fake_node(&V3_0);
+        provision(&world, true);
         fs::write(world.tree.root().path(&format!("/data/disk1/{file}")), "x").unwrap();
         // The chunkserver runs but is refused.
         world.state.lock().unwrap().is_refused = true;
-        let error = format!("{:#}", run(&world, true, &fake(&world)).unwrap_err());
+        let error = format!(
+            "{:#}",
+            run_steps(&world, true, &fake_runner(&world)).unwrap_err()
+        );
         assert!(
             error.contains("does not know the chunkserver of 10.254.0.1"),
             "{error}"
@@ -213,33 +229,36 @@ fn a_disk_that_may_be_another_file_systems_is_named_when_its_chunkserver_is_not_
 }
 
 #[test]
-fn a_metadata_server_does_not_run_without_the_role_address() {
-    let world = world(&V3_0);
-    go(&world, true);
-    world.state.lock().unwrap().has_address = false;
-    let fake = fake(&world);
-    assert_fails(run(&world, true, &fake), Class::TryLater, "");
-    assert_eq!(deeds(&world, &fake), ["mfsmaster stop", "kill 77"]);
+fn a_metadata_server_does_not_run_without_the_vip() {
+    let world = fake_node(&V3_0);
+    provision(&world, true);
+    world.state.lock().unwrap().has_vip = false;
+    let fake = fake_runner(&world);
+    assert_fails(run_steps(&world, true, &fake), ErrorClass::TryLater, "");
+    assert_eq!(
+        changing_commands(&world, &fake),
+        ["mfsmaster stop", "kill 77"]
+    );
 
-    world.state.lock().unwrap().has_address = true;
-    assert_eq!(go(&world, true)[0], "mfsmaster start");
+    world.state.lock().unwrap().has_vip = true;
+    assert_eq!(provision(&world, true)[0], "mfsmaster start");
     // An address that leaves during the step is no failure.
     {
         let mut state = world.state.lock().unwrap();
-        state.is_fickle = true;
-        state.web = false;
+        state.loses_vip_at_web_start = true;
+        state.is_web_view_running = false;
     }
-    assert_fails(run(&world, true, &fake), Class::TryLater, "");
+    assert_fails(run_steps(&world, true, &fake), ErrorClass::TryLater, "");
 }
 
 /// When the VIP arrives, the agent may be first to start the server.
 #[test]
 fn a_metadata_server_that_somebody_else_starts_meanwhile_is_left_alone() {
-    for dialect in ALL {
-        let world = world(dialect);
-        go(&world, true);
-        boot(&world, true);
-        world.state.lock().unwrap().web = true;
+    for dialect in ALL_DIALECTS {
+        let world = fake_node(dialect);
+        provision(&world, true);
+        reboot(&world, true);
+        world.state.lock().unwrap().is_web_view_running = true;
         let agent = Arc::clone(&world);
         let fake = Fake::default().answers("mfsmaster test", move |_| {
             let mut state = agent.state.lock().unwrap();
@@ -249,7 +268,7 @@ fn a_metadata_server_that_somebody_else_starts_meanwhile_is_left_alone() {
                     ..Output::default()
                 };
             }
-            agent.master("start", &mut state);
+            agent.run_mfsmaster("start", &mut state);
             Output {
                 stderr: "mfsmaster is not running".into(),
                 ..Output::default()
@@ -258,35 +277,46 @@ fn a_metadata_server_that_somebody_else_starts_meanwhile_is_left_alone() {
 
         let site = example_site();
         let root = world.tree.root();
-        let place = site.founder_place(None);
+        let place = site.founder_identity(None);
         let net = world.clone();
         let system = fake.on(root.clone());
-        let node = Node {
+        let node = StepContext {
             site,
-            place,
-            office: Office::Founder,
-            net,
+            identity: place,
+            role: MasterRole::Founder,
+            probe: net,
         };
-        master::Master.apply(&node, dialect, &system).unwrap();
-        assert_eq!(deeds(&world, &fake), [""; 0], "{}", dialect.version());
+        master::RunMetadataServer
+            .apply(&node, dialect, &system)
+            .unwrap();
+        assert_eq!(
+            changing_commands(&world, &fake),
+            [""; 0],
+            "{}",
+            dialect.version()
+        );
         assert!(
-            !root.has(&format!("{DATA}/{}", metadata::ENDED)),
+            !root.exists(&format!("{MFS_DATA_DIR}/{}", metadata::SAVED_FILE)),
             "nothing is restored beside it"
         );
     }
 }
 
 #[test]
-fn a_node_waits_for_its_master_and_for_a_base_and_raises_the_copies() {
-    for dialect in ALL {
-        let world = world(dialect);
+fn a_node_waits_for_its_master_and_restorable_metadata_and_raises_the_goal() {
+    for dialect in ALL_DIALECTS {
+        let world = fake_node(dialect);
         world.state.lock().unwrap().goal = 1;
-        world.state.lock().unwrap().others = vec![Chunkserver {
+        world.state.lock().unwrap().other_chunkservers = vec![Chunkserver {
             address: [10, 254, 1, 1].into(),
             is_connected: true,
         }];
         let wait = |part: &str| {
-            assert_fails(run(&world, false, &fake(&world)), Class::TryLater, part);
+            assert_fails(
+                run_steps(&world, false, &fake_runner(&world)),
+                ErrorClass::TryLater,
+                part,
+            );
         };
         wait("does not answer at cias-pve-master (10.254.0.254) port 9421");
 
@@ -300,67 +330,75 @@ fn a_node_waits_for_its_master_and_for_a_base_and_raises_the_copies() {
         );
 
         // The Master is there, but was not restarted after its first change.
-        world.state.lock().unwrap().has_remote = true;
+        world.state.lock().unwrap().has_remote_master = true;
         wait("found none with a change in it");
         assert_eq!(world.state.lock().unwrap().goal, 2);
 
-        world.state.lock().unwrap().remote_base = true;
-        assert_eq!(go(&world, false), ["mfsmetalogger restart"], "{dialect:?}");
-        assert_eq!(go(&world, false), [""; 0], "{dialect:?}");
+        world.state.lock().unwrap().is_remote_restorable = true;
+        assert_eq!(
+            provision(&world, false),
+            ["mfsmetalogger restart"],
+            "{dialect:?}"
+        );
+        assert_eq!(provision(&world, false), [""; 0], "{dialect:?}");
         // A chunkserver that is away for a while does not lower the number of copies.
-        world.state.lock().unwrap().others.clear();
-        assert_eq!(go(&world, false), [""; 0], "{dialect:?}");
+        world.state.lock().unwrap().other_chunkservers.clear();
+        assert_eq!(provision(&world, false), [""; 0], "{dialect:?}");
         assert!(
             !world
                 .tree
                 .root()
-                .has(&format!("{DATA}/{}", metadata::ENDED))
+                .exists(&format!("{MFS_DATA_DIR}/{}", metadata::SAVED_FILE))
         );
     }
 }
 
 #[test]
-fn what_was_written_past_the_mount_is_not_hidden_below_it() {
-    let world = world(&V3_0);
+fn files_in_the_bare_mount_point_are_not_mounted_over() {
+    let world = fake_node(&V3_0);
     let root = world.tree.root();
     fs::create_dir_all(root.path("/mnt/mfs/dump")).unwrap();
     assert_fails(
-        run(&world, true, &fake(&world)),
-        Class::Refused,
+        run_steps(&world, true, &fake_runner(&world)),
+        ErrorClass::Refused,
         "found dump in it",
     );
     fs::remove_dir(root.path("/mnt/mfs/dump")).unwrap();
-    let mounts = root.text("/proc/mounts").unwrap();
+    let mounts = root.read_text("/proc/mounts").unwrap();
     fs::write(
         root.path("/proc/mounts"),
         format!("{mounts}nas:/x /mnt/mfs nfs rw 0 0\n"),
     )
     .unwrap();
-    assert_fails(run(&world, true, &fake(&world)), Class::Refused, "type nfs");
+    assert_fails(
+        run_steps(&world, true, &fake_runner(&world)),
+        ErrorClass::Refused,
+        "type nfs",
+    );
 }
 
 #[test]
 fn a_storage_class_that_a_person_has_set_stays() {
     for (dialect, tool) in [(&V3_0 as &dyn Dialect, "mfsgetgoal"), (&V4, "mfsgetsclass")] {
-        let world = world(dialect);
-        go(&world, true);
-        world.state.lock().unwrap().others = vec![Chunkserver {
+        let world = fake_node(dialect);
+        provision(&world, true);
+        world.state.lock().unwrap().other_chunkservers = vec![Chunkserver {
             address: [10, 254, 1, 1].into(),
             is_connected: true,
         }];
-        let fake = fake(&world).prints(tool, "/mnt/mfs: threefold\n");
-        assert_eq!(run(&world, true, &fake).unwrap(), [""; 0]);
+        let fake = fake_runner(&world).prints(tool, "/mnt/mfs: threefold\n");
+        assert_eq!(run_steps(&world, true, &fake).unwrap(), [""; 0]);
     }
 }
 
 #[test]
 fn only_the_shipped_version_on_openvz_is_mounted_with_direct_enable() {
-    for dialect in ALL {
+    for dialect in ALL_DIALECTS {
         for kernel in ["/proc/vz", "/proc/sys"] {
-            let world = world(dialect);
+            let world = fake_node(dialect);
             fs::create_dir(world.tree.root().path(kernel)).unwrap();
 
-            let has_option = go(&world, true)
+            let has_option = provision(&world, true)
                 .iter()
                 .any(|line| line.ends_with(",direct_enable"));
 
@@ -375,25 +413,25 @@ fn only_the_shipped_version_on_openvz_is_mounted_with_direct_enable() {
 
 #[test]
 fn a_master_without_python_warns_and_goes_on_without_the_web_view() {
-    let world = world(&V4);
+    let world = fake_node(&V4);
     let root = world.tree.root();
     put(&root.path("/usr/lib/cias-moosefs/python"), "x");
     let starts_web_view = || {
-        go(&world, true)
+        provision(&world, true)
             .iter()
             .any(|line| line.contains("mfscgiserv"))
     };
     let site = example_site();
-    let node = Node {
-        place: site.founder_place(None),
+    let node = StepContext {
+        identity: site.founder_identity(None),
         site,
-        office: Office::Founder,
-        net: world.clone(),
+        role: MasterRole::Founder,
+        probe: world.clone(),
     };
 
     assert!(!starts_web_view());
-    let finding = master::Master
-        .check(&node, &V4, &fake(&world).on(root.clone()))
+    let finding = master::RunMetadataServer
+        .check(&node, &V4, &fake_runner(&world).on(root.clone()))
         .unwrap();
     assert!(
         finding.todo.is_empty() && finding.warnings[0].contains("found no Python"),
@@ -406,31 +444,31 @@ fn a_master_without_python_warns_and_goes_on_without_the_web_view() {
 
 #[test]
 fn a_metadata_server_that_has_just_started_is_asked_again() {
-    let world = world(&V1_6);
+    let world = fake_node(&V1_6);
     world.state.lock().unwrap().refusals = 12;
-    let mounts = go(&world, true)
+    let mounts = provision(&world, true)
         .iter()
-        .filter(|line| *line == MOUNT)
+        .filter(|line| *line == MOUNT_COMMAND_V1_6)
         .count();
     assert_eq!(mounts, 13);
-    boot(&world, true);
+    reboot(&world, true);
     world.state.lock().unwrap().refusals = u32::MAX;
     assert_fails(
-        run(&world, true, &fake(&world)),
-        Class::TryLater,
+        run_steps(&world, true, &fake_runner(&world)),
+        ErrorClass::TryLater,
         "error receiving data",
     );
 }
 
 #[test]
-fn a_change_of_the_site_is_read_anew_and_foreign_files_are_kept() {
-    let world = world(&V1_6);
+fn a_changed_file_causes_a_reload_and_foreign_files_are_kept() {
+    let world = fake_node(&V1_6);
     let root = world.tree.root();
     fs::create_dir_all(root.path("/etc/mfs")).unwrap();
     fs::write(root.path("/etc/mfs/mfsexports.cfg"), "* / rw\n").unwrap();
-    go(&world, true);
+    provision(&world, true);
     assert_eq!(
-        root.text("/etc/mfs/mfsexports.cfg.before").unwrap(),
+        root.read_text("/etc/mfs/mfsexports.cfg.before").unwrap(),
         "* / rw\n"
     );
 
@@ -438,9 +476,9 @@ fn a_change_of_the_site_is_read_anew_and_foreign_files_are_kept() {
     let path = root.path("/etc/mfs/mfsexports.cfg");
     let text = fs::read_to_string(&path).unwrap();
     fs::write(&path, text.replace(" / ", "   / ")).unwrap();
-    assert_eq!(go(&world, true), [""; 0]);
+    assert_eq!(provision(&world, true), [""; 0]);
     fs::write(&path, text.replace("/16", "/8")).unwrap();
-    assert_eq!(go(&world, true), ["mfsmaster reload"]);
+    assert_eq!(provision(&world, true), ["mfsmaster reload"]);
     assert_eq!(fs::read_to_string(&path).unwrap(), text);
 
     // A change of the disks concerns only the chunkserver.
@@ -452,19 +490,19 @@ fn a_change_of_the_site_is_read_anew_and_foreign_files_are_kept() {
             .replace("/data/disk1", "/data/disk7"),
     )
     .unwrap();
-    assert_eq!(go(&world, true), ["mfschunkserver reload"]);
+    assert_eq!(provision(&world, true), ["mfschunkserver reload"]);
 }
 
 #[test]
 fn a_master_that_is_known_by_another_address_is_not_served() {
-    let world = world(&V1_6);
+    let world = fake_node(&V1_6);
     fs::write(
         world.tree.root().path("/etc/hosts"),
         "10.254.0.9 cias-pve-master\n",
     )
     .unwrap();
-    let fake = fake(&world);
-    let error = run(&world, false, &fake).unwrap_err();
+    let fake = fake_runner(&world);
+    let error = run_steps(&world, false, &fake).unwrap_err();
     assert!(
         format!("{error:#}").contains("found 10.254.0.9, wanted 10.254.0.254"),
         "{error:#}"
@@ -473,30 +511,30 @@ fn a_master_that_is_known_by_another_address_is_not_served() {
 }
 
 #[test]
-fn what_has_ended_since_is_seen_and_what_was_ended_on_purpose_is_not() {
-    for dialect in ALL {
-        let world = world(dialect);
-        go(&world, true);
+fn stopped_services_are_reported_unless_stopped_on_purpose() {
+    for dialect in ALL_DIALECTS {
+        let world = fake_node(dialect);
+        provision(&world, true);
         let site = example_site();
-        let place = site.founder_place(None);
-        let net: Arc<dyn Net> = world.clone();
-        let node = Node {
+        let place = site.founder_identity(None);
+        let net: Arc<dyn NodeProbe> = world.clone();
+        let node = StepContext {
             site,
-            place,
-            office: Office::Founder,
-            net,
+            identity: place,
+            role: MasterRole::Founder,
+            probe: net,
         };
         let lost = || {
-            let fake = fake(&world);
-            missing::of(&node, &fake.on(world.tree.root())).unwrap()
+            let fake = fake_runner(&world);
+            missing::repairs_for(&node, &fake.on(world.tree.root())).unwrap()
         };
 
         assert_eq!(lost(), [""; 0], "{}", dialect.version());
-        world.state.lock().unwrap().is_dead = true;
+        world.state.lock().unwrap().is_mount_dead = true;
         let mount = "unmount /mnt/mfs, whose mfsmount has ended, and mount MooseFS there again";
         assert_eq!(lost(), [mount]);
 
-        boot(&world, true);
+        reboot(&world, true);
         let daemons = ["start mfschunkserver", "start mfsmetalogger"];
         assert_eq!(
             lost(),
@@ -504,7 +542,7 @@ fn what_has_ended_since_is_seen_and_what_was_ended_on_purpose_is_not() {
             "a mount waits for its server"
         );
 
-        world.state.lock().unwrap().has_address = false;
+        world.state.lock().unwrap().has_vip = false;
         assert_eq!(
             lost(),
             daemons,
@@ -516,11 +554,11 @@ fn what_has_ended_since_is_seen_and_what_was_ended_on_purpose_is_not() {
         fs::write(root.path("/run/cias/services-ended"), "").unwrap();
         assert_eq!(lost(), [""; 0]);
 
-        world.state.lock().unwrap().has_address = true;
-        go(&world, true);
+        world.state.lock().unwrap().has_vip = true;
+        provision(&world, true);
         assert_eq!(lost(), [""; 0]);
         assert!(
-            !root.has("/run/cias/services-ended"),
+            !root.exists("/run/cias/services-ended"),
             "what was started again is watched again"
         );
     }

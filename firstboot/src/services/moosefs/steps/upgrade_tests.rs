@@ -3,17 +3,17 @@
 
 use std::fs;
 
-use super::super::dialect::ALL;
-use super::super::rival::Quarantine;
+use super::super::dialect::ALL_DIALECTS;
+use super::super::rival::ChunkQuarantine;
 use super::super::soft_mount::{self, RETRY_FOREVER};
-use super::testing::{go, world};
+use super::testing::{fake_node, provision};
 
 #[test]
-fn a_mount_that_gives_up_is_replaced_but_never_under_a_guest() {
-    for dialect in ALL {
-        let world = world(dialect);
+fn a_soft_mount_is_replaced_but_never_under_a_guest() {
+    for dialect in ALL_DIALECTS {
+        let world = fake_node(dialect);
         let root = world.tree.root();
-        go(&world, true);
+        provision(&world, true);
         fs::remove_file(root.path("/run/cias/mount-is-hard")).unwrap();
         fs::create_dir_all(root.path("/proc/4711/fd")).unwrap();
         std::os::unix::fs::symlink(
@@ -22,35 +22,35 @@ fn a_mount_that_gives_up_is_replaced_but_never_under_a_guest() {
         )
         .unwrap();
 
-        assert_eq!(go(&world, true), [""; 0]);
+        assert_eq!(provision(&world, true), [""; 0]);
         assert!(soft_mount::warning(&root).is_some());
 
         fs::remove_dir_all(root.path("/proc/4711")).unwrap();
         // The stand-in of the mount keeps its files in the directory below it.
         fs::remove_dir_all(root.path("/mnt/mfs")).unwrap();
         fs::create_dir(root.path("/mnt/mfs")).unwrap();
-        let done = go(&world, true);
+        let done = provision(&world, true);
         assert_eq!(done[0], "umount --no-canonicalize /mnt/mfs");
         assert!(
             done[1].starts_with("mfsmount") && done[1].contains(RETRY_FOREVER),
             "{done:?}"
         );
-        assert_eq!(go(&world, true), [""; 0]);
+        assert_eq!(provision(&world, true), [""; 0]);
     }
 }
 
 #[test]
-fn a_chunkserver_that_is_kept_out_is_neither_started_nor_waited_for() {
-    for dialect in ALL {
-        let world = world(dialect);
+fn a_quarantined_chunkserver_is_neither_started_nor_waited_for() {
+    for dialect in ALL_DIALECTS {
+        let world = fake_node(dialect);
         let root = world.tree.root();
-        go(&world, true);
+        provision(&world, true);
         world.state.lock().unwrap().running.remove("mfschunkserver");
         fs::create_dir_all(root.path("/var/lib/cias")).unwrap();
-        Quarantine { term: 7, since: 0 }.begin(&root).unwrap();
-        assert_eq!(go(&world, true), [""; 0]);
+        ChunkQuarantine { term: 7, since: 0 }.begin(&root).unwrap();
+        assert_eq!(provision(&world, true), [""; 0]);
 
-        Quarantine::end(&root).unwrap();
-        assert_eq!(go(&world, true), ["mfschunkserver start"]);
+        ChunkQuarantine::end(&root).unwrap();
+        assert_eq!(provision(&world, true), ["mfschunkserver start"]);
     }
 }

@@ -6,68 +6,68 @@ use std::time::Duration;
 
 use anyhow::Result;
 
-use super::node::{Disk, Node};
-use super::plan::{Defect, Victim};
-use super::wire::Event;
-use super::world::{Cluster, World};
-use crate::founder::frame::{Offer, Refusal};
-use crate::founder::ledger::{Held, Ledger, Places, State};
-use crate::founder::output::Asking;
-use crate::founder::rank::{Phase, Progress};
-use cias_site::{HardwareId, NodeAddress};
+use super::node::{SimulatedDisk, SimulatedNode};
+use super::plan::{SeededDefect, Victim};
+use super::wire::SimulationEvent;
+use super::world::{SimulatedCluster, Simulation};
+use crate::founder::frame::{IdentityOffer, IdentityRefusal};
+use crate::founder::ledger::{ClaimStatus, IdentityPool, Ledger, LedgerState};
+use crate::founder::output::PendingRequest;
+use crate::founder::rank::{DiscoveryPhase, FounderProgress};
+use cias_site::{HardwareId, NodeIdentity};
 
-impl World<'_> {
+impl Simulation<'_> {
     pub(super) fn boot(&mut self, index: usize, reinstalled: bool) {
         if reinstalled {
-            self.nodes[index].disk = Disk::default();
+            self.nodes[index].disk = SimulatedDisk::default();
         }
         let event = if reinstalled {
             "is reinstalled and powered on"
         } else {
             "is powered on"
         };
-        self.tell(index, event);
-        self.nodes[index].start(self.plan, self.now);
-        self.wake(index);
+        self.record(index, event);
+        self.nodes[index].power_on(self.plan, self.now);
+        self.schedule_tick(index);
     }
 
     pub(super) fn crash(&mut self, crash_index: usize) {
         let crash = self.plan.crashes[crash_index];
         let victim = match crash.victim {
             Victim::Node(node) => Some(node),
-            Victim::Leader => self.nodes.iter().position(Node::is_founder),
+            Victim::Leader => self.nodes.iter().position(SimulatedNode::is_founder),
         };
-        let Some(index) = victim.filter(|index| self.nodes[*index].machine.is_some()) else {
+        let Some(index) = victim.filter(|index| self.nodes[*index].election.is_some()) else {
             return;
         };
 
-        let serves = self.nodes[index].phase() == Some(Phase::Serving);
-        self.tell(index, "fails");
-        self.nodes[index].machine = None;
+        let serves = self.nodes[index].phase() == Some(DiscoveryPhase::Serving);
+        self.record(index, "fails");
+        self.nodes[index].election = None;
 
         let cluster = self.nodes[index].disk.cluster;
         if serves && let Some(cluster) = cluster {
-            if self.plan.defect == Some(Defect::LedgerNotPersisted) {
+            if self.plan.defect == Some(SeededDefect::LedgerNotPersisted) {
                 self.clusters[cluster].ledger = Ledger::default();
             }
-            self.agenda.add(
+            self.queue.add(
                 self.now + Duration::from_secs(30),
-                Event::Takeover { cluster },
+                SimulationEvent::Takeover { cluster },
             );
         }
 
         // A Master always comes back, because it may have the only copy of its cluster, which no
         // other server could replace. So does a node with an identity.
-        let must_return = serves || self.nodes[index].disk.place.is_some();
+        let must_return = serves || self.nodes[index].disk.identity.is_some();
         let back = crash
-            .back
+            .returns_at
             .or(must_return.then(|| crash.at + Duration::from_mins(2)));
         if let Some(back) = back {
             // A Master is not reinstalled, because it would have to be removed from its cluster
             // first.
-            self.agenda.add(
+            self.queue.add(
                 back,
-                Event::Boot {
+                SimulationEvent::Boot {
                     node: index,
                     reinstalled: crash.reinstalled && !serves,
                 },
@@ -77,14 +77,14 @@ impl World<'_> {
 
     /// Makes a node that has joined the Master, as the Master's election would.
     pub(super) fn take_over(&mut self, cluster: usize) {
-        let serves = |node: &Node| {
-            node.phase() == Some(Phase::Serving) && node.disk.cluster == Some(cluster)
+        let serves = |node: &SimulatedNode| {
+            node.phase() == Some(DiscoveryPhase::Serving) && node.disk.cluster == Some(cluster)
         };
         if self.nodes.iter().any(serves) {
             return;
         }
-        let is_member = |node: &&Node| {
-            node.phase() == Some(Phase::Member) && node.disk.cluster == Some(cluster)
+        let is_member = |node: &&SimulatedNode| {
+            node.phase() == Some(DiscoveryPhase::Member) && node.disk.cluster == Some(cluster)
         };
         let Some(next) = self.nodes.iter().find(is_member).map(|node| node.number) else {
             return;
@@ -94,28 +94,28 @@ impl World<'_> {
             // The old Master is a member when it comes back.
             self.nodes[old].disk.is_member = true;
         }
-        self.tell(next, "takes the Master's role over");
+        self.record(next, "takes the Master's role over");
         self.set_member(next, true);
     }
 
     fn set_member(&mut self, index: usize, serves: bool) {
         let now = self.now;
         let events = self.nodes[index]
-            .machine
+            .election
             .as_mut()
             .map(|election| election.set_member(serves, now));
-        self.carry_out(index, events.unwrap_or_default());
-        self.wake(index);
+        self.handle_events(index, events.unwrap_or_default());
+        self.schedule_tick(index);
     }
 
     /// Schedules the node's next step in `from` to `to` seconds. A reboot cancels it.
-    pub(super) fn later(&mut self, index: usize, from: u64, to: u64) {
+    pub(super) fn schedule_step(&mut self, index: usize, from: u64, to: u64) {
         let pause = Duration::from_millis(self.rng.u64(from * 1000..=to * 1000));
-        self.agenda.add(
+        self.queue.add(
             self.now + pause,
-            Event::Step {
+            SimulationEvent::Step {
                 node: index,
-                boot: self.nodes[index].boot,
+                boot: self.nodes[index].boot_count,
             },
         );
     }
@@ -123,72 +123,72 @@ impl World<'_> {
     /// As with the real agent, winning the election is no progress yet. `cias run` starts at once
     /// and waits up to a minute for the NIC drivers. Then it takes the founder's identity, and the
     /// progress is `Settled`. A server that fails before that comes back like any other.
-    pub(super) fn begin_founding(&mut self, index: usize) {
-        self.later(index, 1, 60);
+    pub(super) fn begin_setup(&mut self, index: usize) {
+        self.schedule_step(index, 1, 60);
     }
 
     /// When a server yields, the agent stops `cias run` and waits until that has exited, which
     /// takes up to about ten seconds.
-    pub(super) fn end_founding(&mut self, index: usize) {
-        self.nodes[index].in_doubt = true;
-        self.later(index, 0, 10);
+    pub(super) fn stop_setup(&mut self, index: usize) {
+        self.nodes[index].is_setup_stopping = true;
+        self.schedule_step(index, 0, 10);
     }
 
     /// The stopped `cias run` has ended. It may have taken the founder's identity just before.
-    fn resolve(&mut self, index: usize) {
-        self.nodes[index].in_doubt = false;
+    fn finish_stopping_setup(&mut self, index: usize) {
+        self.nodes[index].is_setup_stopping = false;
         let progress = if self.rng.u8(0..4) == 0 {
-            Progress::Settled
+            FounderProgress::Settled
         } else {
-            Progress::Nothing
+            FounderProgress::Nothing
         };
-        self.tell(
+        self.record(
             index,
-            if progress == Progress::Nothing {
+            if progress == FounderProgress::Nothing {
                 "has begun nothing"
             } else {
                 "has begun already"
             },
         );
         self.nodes[index].disk.progress = progress;
-        if let Some(election) = &mut self.nodes[index].machine {
+        if let Some(election) = &mut self.nodes[index].election {
             election.set_progress(progress);
-            election.set_in_doubt(false);
+            election.set_setup_stopping(false);
         }
     }
 
     /// A founder makes progress or finishes stopping its setup, or a server with an identity joins.
     pub(super) fn step(&mut self, index: usize, boot: u32) {
-        if self.nodes[index].boot != boot {
+        if self.nodes[index].boot_count != boot {
             return;
         }
-        if self.nodes[index].in_doubt {
-            return self.resolve(index);
+        if self.nodes[index].is_setup_stopping {
+            return self.finish_stopping_setup(index);
         }
         match (self.nodes[index].phase(), self.nodes[index].disk.progress) {
-            (Some(Phase::Founder), Progress::Nothing) => {
-                self.set_progress(index, Progress::Settled);
+            (Some(DiscoveryPhase::Founder), FounderProgress::Nothing) => {
+                self.set_progress(index, FounderProgress::Settled);
             }
-            (Some(Phase::Founder), Progress::Settled) => {
-                self.clusters.push(Cluster::default());
+            (Some(DiscoveryPhase::Founder), FounderProgress::Settled) => {
+                self.clusters.push(SimulatedCluster::default());
                 self.nodes[index].disk.cluster = Some(self.clusters.len() - 1);
-                self.set_progress(index, Progress::Founded);
+                self.set_progress(index, FounderProgress::Founded);
             }
-            (Some(Phase::Founder), Progress::Founded) => {
+            (Some(DiscoveryPhase::Founder), FounderProgress::Founded) => {
                 if let Some(cluster) = self.nodes[index].disk.cluster {
                     self.clusters[cluster].master = Some(index);
                 }
                 self.set_member(index, true);
             }
-            (Some(Phase::Offered), _) => {
+            (Some(DiscoveryPhase::Offered), _) => {
                 self.nodes[index].disk.is_member = true;
                 if let (Some(cluster), Some(identity)) = (
                     self.nodes[index].disk.cluster,
-                    &self.nodes[index].disk.place,
+                    &self.nodes[index].disk.identity,
                 ) {
                     self.clusters[cluster]
                         .ledger
-                        .set(identity.address, State::Member);
+                        .set_state(identity.address, LedgerState::Member);
                 }
                 self.set_member(index, false);
             }
@@ -196,23 +196,23 @@ impl World<'_> {
         }
     }
 
-    fn set_progress(&mut self, index: usize, progress: Progress) {
+    fn set_progress(&mut self, index: usize, progress: FounderProgress) {
         self.nodes[index].disk.progress = progress;
-        if let Some(election) = &mut self.nodes[index].machine {
+        if let Some(election) = &mut self.nodes[index].election {
             election.set_progress(progress);
         }
-        self.tell(
+        self.record(
             index,
-            if progress == Progress::Founded {
+            if progress == FounderProgress::Founded {
                 "has created a cluster"
             } else {
                 "has the founder's identity"
             },
         );
-        self.later(index, 10, 40);
+        self.schedule_step(index, 10, 40);
     }
 
-    pub(super) fn answer(&mut self, index: usize, pending: &Asking) {
+    pub(super) fn answer_request(&mut self, index: usize, pending: &PendingRequest) {
         let Some(cluster) = self.nodes[index].disk.cluster else {
             return;
         };
@@ -220,26 +220,26 @@ impl World<'_> {
         let ledger = &mut self.clusters[cluster].ledger;
         let granted = match pending
             .request
-            .holds
-            .map(|held| ledger.held(pending.from, held))
+            .held_address
+            .map(|held| ledger.check_claim(pending.from, held))
         {
             None => ledger
-                .grant(pending.from, &pending.request.who, &Pool)
+                .assign(pending.from, &pending.request.hardware, &LargestPool)
                 .map(|(identity, _)| identity),
-            Some(Held::Stands(identity)) => Ok(identity.clone()),
+            Some(ClaimStatus::Valid(identity)) => Ok(identity.clone()),
             // After a partition there may be two clusters.
             Some(other) => Err(anyhow::anyhow!("its address is {other:?} here")),
         };
 
         let now = self.now;
-        let Some(election) = &mut self.nodes[index].machine else {
+        let Some(election) = &mut self.nodes[index].election else {
             return;
         };
         let to = pending.from;
         let echo = pending.nonce;
         let frame = match granted {
             Ok(identity) => {
-                let offer = Offer {
+                let offer = IdentityOffer {
                     to,
                     echo,
                     address: identity.address,
@@ -252,7 +252,7 @@ impl World<'_> {
                 election.offer(offer, now)
             }
             Err(error) => election.refuse(
-                Refusal {
+                IdentityRefusal {
                     to,
                     echo,
                     is_final: false,
@@ -264,19 +264,19 @@ impl World<'_> {
         self.send(index, frame);
     }
 
-    pub(super) fn take_place(&mut self, index: usize, offer: Offer) {
+    pub(super) fn accept_offer(&mut self, index: usize, offer: IdentityOffer) {
         let cluster = offer.host_key.parse().unwrap_or_default();
-        let identity = NodeAddress {
+        let identity = NodeIdentity {
             address: offer.address,
             fqdn: offer.name.clone(),
             name: offer.name,
         };
-        self.tell(
+        self.record(
             index,
             &format!("takes {} in cluster {cluster}", identity.address),
         );
 
-        let previous_owner = self.given.insert((cluster, identity.address), index);
+        let previous_owner = self.assigned.insert((cluster, identity.address), index);
         if let Some(other) = previous_owner
             && other != index
         {
@@ -286,17 +286,17 @@ impl World<'_> {
             ));
         }
 
-        self.nodes[index].disk.place = Some(identity);
+        self.nodes[index].disk.identity = Some(identity);
         self.nodes[index].disk.cluster = Some(cluster);
-        self.later(index, 30, 120);
+        self.schedule_step(index, 30, 120);
     }
 }
 
 /// The largest pool that a site may have.
-struct Pool;
+struct LargestPool;
 
-impl Places for Pool {
-    fn fixed(&self, _who: &HardwareId) -> Result<Option<NodeAddress>> {
+impl IdentityPool for LargestPool {
+    fn fixed_identity(&self, _who: &HardwareId) -> Result<Option<NodeIdentity>> {
         Ok(None)
     }
 
@@ -306,9 +306,9 @@ impl Places for Pool {
             .collect()
     }
 
-    fn place(&self, _who: &HardwareId, (row, position): (u8, u8)) -> Result<NodeAddress> {
+    fn identity_at(&self, _who: &HardwareId, (row, position): (u8, u8)) -> Result<NodeIdentity> {
         let name = format!("pve-{row}-{position}");
-        Ok(NodeAddress {
+        Ok(NodeIdentity {
             address: Ipv4Addr::new(10, 254, row, position),
             fqdn: name.clone(),
             name,

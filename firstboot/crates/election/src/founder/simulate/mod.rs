@@ -13,16 +13,16 @@ mod world;
 
 use anyhow::Result;
 
-pub use plan::{Defect, Plan};
-pub use report::Report;
-pub use world::Outcome;
+pub use plan::{RunPlan, SeededDefect};
+pub use report::SimulationReport;
+pub use world::RunOutcome;
 
 /// One run in this many has as many nodes as the largest pool. The number is odd, so that the seeds
-/// of those runs alternate between odd and even ([`Plan::draw`]).
-const LARGE_EACH: u64 = 399;
+/// of those runs alternate between odd and even ([`RunPlan::draw`]).
+const LARGE_RUN_INTERVAL: u64 = 399;
 
 #[derive(Clone, Copy, Debug)]
-pub struct Request {
+pub struct SimulationOptions {
     pub runs: u64,
     /// The seed of the first run. The others use the following seeds.
     pub seed: u64,
@@ -30,31 +30,35 @@ pub struct Request {
     pub nodes: Option<u16>,
     /// Leave out the large runs.
     pub small: bool,
-    pub defect: Option<Defect>,
+    pub defect: Option<SeededDefect>,
 }
 
 /// Does all runs. `progress` is called with the number of finished ones.
-pub fn simulate(options: &Request, progress: impl Fn(u64) + Sync) -> Result<Report> {
+pub fn simulate(
+    options: &SimulationOptions,
+    progress: impl Fn(u64) + Sync,
+) -> Result<SimulationReport> {
     let run = |index| world::run(&plan_of(options, index), false);
-    let outcomes = runs::all(
+    let outcomes = runs::run_in_parallel(
         options.runs,
         run,
-        |outcome| outcome.broken.is_some(),
+        |outcome| outcome.violation.is_some(),
         progress,
     )?;
-    Ok(Report::of(options, &outcomes))
+    Ok(SimulationReport::new(options, &outcomes))
 }
 
-fn plan_of(options: &Request, index: u64) -> Plan {
+fn plan_of(options: &SimulationOptions, index: u64) -> RunPlan {
     let seed = options.seed.wrapping_add(index);
-    let is_large =
-        options.nodes.is_none() && !options.small && index % LARGE_EACH == LARGE_EACH - 1;
-    let large = is_large.then_some(plan::LARGEST);
-    Plan::draw(seed, options.nodes.or(large), options.defect)
+    let is_large = options.nodes.is_none()
+        && !options.small
+        && index % LARGE_RUN_INTERVAL == LARGE_RUN_INTERVAL - 1;
+    let large = is_large.then_some(plan::MAX_NODES);
+    RunPlan::draw(seed, options.nodes.or(large), options.defect)
 }
 
 /// Repeats the first run and records its events.
-pub fn trace(options: &Request) -> Outcome {
+pub fn trace(options: &SimulationOptions) -> RunOutcome {
     world::run(&plan_of(options, 0), true)
 }
 
@@ -62,8 +66,8 @@ pub fn trace(options: &Request) -> Outcome {
 mod tests {
     use super::*;
 
-    fn request(runs: u64, nodes: Option<u16>, defect: Option<Defect>) -> Request {
-        Request {
+    fn request(runs: u64, nodes: Option<u16>, defect: Option<SeededDefect>) -> SimulationOptions {
+        SimulationOptions {
             runs,
             seed: 1,
             nodes,
@@ -75,26 +79,26 @@ mod tests {
     #[test]
     fn small_sites_settle_whatever_happens_to_them() {
         let report = simulate(&request(40, None, None), |_| ()).unwrap();
-        assert!(report.counter_example.is_none(), "{}", report.show());
+        assert!(report.counter_example.is_none(), "{}", report.to_text());
         assert_eq!(report.runs, 40);
     }
 
     #[test]
     fn a_site_where_all_have_failed_for_good_has_settled_though_somebody_sends_old_frames() {
         let report = simulate(
-            &Request {
+            &SimulationOptions {
                 seed: 2274,
                 ..request(1, None, None)
             },
             |_| (),
         )
         .unwrap();
-        assert!(report.counter_example.is_none(), "{}", report.show());
+        assert!(report.counter_example.is_none(), "{}", report.to_text());
     }
 
     #[test]
-    fn a_run_is_its_seed() {
-        let plan = Plan::draw(7, None, None);
+    fn a_seed_determines_its_run() {
+        let plan = RunPlan::draw(7, None, None);
         let a = world::run(&plan, true);
         let b = world::run(&plan, true);
         assert!(a.events.len() > 10);
@@ -103,23 +107,23 @@ mod tests {
 
     #[test]
     fn each_seeded_defect_is_found() {
-        for defect in Defect::ALL {
+        for defect in SeededDefect::ALL {
             let report = simulate(&request(400, Some(6), Some(defect)), |_| ()).unwrap();
             let found = report.counter_example.as_ref();
             assert!(
                 found.is_some_and(|found| !found.events.is_empty()),
                 "{defect:?}: {}",
-                report.show()
+                report.to_text()
             );
         }
     }
 
     #[test]
     fn a_counter_example_names_what_repeats_it() {
-        let defect = Some(Defect::ReusedNonce);
+        let defect = Some(SeededDefect::ReusedNonce);
         // The first hundred seeds show nothing, and take ten seconds.
         let report = simulate(
-            &Request {
+            &SimulationOptions {
                 seed: 100,
                 ..request(400, None, defect)
             },
@@ -131,8 +135,8 @@ mod tests {
         let nodes = found.nodes;
         let again =
             format!("cias simulate --runs 1 --seed {seed} --nodes {nodes} --defect reused-nonce");
-        assert!(report.show().contains(&again), "{}", report.show());
-        let same = Request {
+        assert!(report.to_text().contains(&again), "{}", report.to_text());
+        let same = SimulationOptions {
             seed,
             ..request(1, u16::try_from(nodes).ok(), defect)
         };
@@ -141,24 +145,24 @@ mod tests {
                 .unwrap()
                 .counter_example
                 .unwrap()
-                .broken,
-            found.broken
+                .violation,
+            found.violation
         );
     }
 
     #[test]
-    fn a_large_run_is_its_seed_and_its_number_of_nodes() {
-        for large in [LARGE_EACH - 1, 2 * LARGE_EACH - 1] {
-            let all = Request {
+    fn seed_and_node_count_determine_a_large_run() {
+        for large in [LARGE_RUN_INTERVAL - 1, 2 * LARGE_RUN_INTERVAL - 1] {
+            let all = SimulationOptions {
                 small: false,
                 ..request(2000, None, None)
             };
             let plan = plan_of(&all, large);
-            assert_eq!(plan.boots.len(), usize::from(plan::LARGEST));
-            let again = Request {
+            assert_eq!(plan.boots.len(), usize::from(plan::MAX_NODES));
+            let again = SimulationOptions {
                 runs: 1,
                 seed: plan.seed,
-                nodes: Some(plan::LARGEST),
+                nodes: Some(plan::MAX_NODES),
                 ..all
             };
             assert_eq!(format!("{:?}", plan_of(&again, 0)), format!("{plan:?}"));

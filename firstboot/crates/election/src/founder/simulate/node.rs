@@ -2,63 +2,63 @@
 
 use std::time::Duration;
 
-use super::plan::{Defect, Plan};
-use crate::founder::rank::{Phase, Progress};
-use crate::founder::state::{ElectionState, Me};
-use crate::founder::timing::Timing;
-use crate::founder::{Draw, MachineId, Nonce};
-use cias_site::{HardwareId, NodeAddress};
+use super::plan::{RunPlan, SeededDefect};
+use crate::founder::rank::{DiscoveryPhase, FounderProgress};
+use crate::founder::state::{FounderElection, OwnProfile};
+use crate::founder::timing::DiscoveryTiming;
+use crate::founder::{MachineId, Nonce, NonceSource};
+use cias_site::{HardwareId, NodeIdentity};
 
 #[derive(Clone, Debug, Default)]
-pub(super) struct Disk {
-    pub progress: Progress,
-    pub place: Option<NodeAddress>,
+pub(super) struct SimulatedDisk {
+    pub progress: FounderProgress,
+    pub identity: Option<NodeIdentity>,
     pub is_member: bool,
     /// The cluster that the server has created, or that has assigned its identity.
     pub cluster: Option<usize>,
 }
 
-pub(super) struct Node {
+pub(super) struct SimulatedNode {
     pub number: usize,
     pub priority: u8,
-    pub disk: Disk,
+    pub disk: SimulatedDisk,
     /// `None` while the node is off.
-    pub machine: Option<ElectionState>,
+    pub election: Option<FounderElection>,
     /// Counts the boots, so that events of an earlier one are ignored.
-    pub boot: u32,
-    pub ticks: Option<Duration>,
+    pub boot_count: u32,
+    pub next_tick: Option<Duration>,
     /// The server has yielded, and its setup as the founder may still be running.
-    pub in_doubt: bool,
+    pub is_setup_stopping: bool,
     pub is_plugged: bool,
     /// When its switch port begins to forward frames.
-    pub opens: Duration,
+    pub port_opens_at: Duration,
 }
 
-impl Node {
+impl SimulatedNode {
     pub fn new(number: usize, priority: u8) -> Self {
         Self {
             number,
             priority,
-            disk: Disk::default(),
-            machine: None,
-            boot: 0,
-            ticks: None,
-            in_doubt: false,
+            disk: SimulatedDisk::default(),
+            election: None,
+            boot_count: 0,
+            next_tick: None,
+            is_setup_stopping: false,
             is_plugged: true,
-            opens: Duration::ZERO,
+            port_opens_at: Duration::ZERO,
         }
     }
 
     /// Does the server's switch port forward frames now?
-    pub fn is_heard(&self, now: Duration) -> bool {
-        self.is_plugged && now >= self.opens
+    pub fn is_connected(&self, now: Duration) -> bool {
+        self.is_plugged && now >= self.port_opens_at
     }
 
     /// Plugs the network cable in, or pulls it.
-    pub fn plug(&mut self, is_plugged: bool, plan: &Plan, now: Duration) {
+    pub fn plug(&mut self, is_plugged: bool, plan: &RunPlan, now: Duration) {
         self.is_plugged = is_plugged;
-        self.opens = now + plan.deaf;
-        if let Some(election) = &mut self.machine {
+        self.port_opens_at = now + plan.port_delay;
+        if let Some(election) = &mut self.election {
             election.set_carrier(is_plugged, now);
         }
     }
@@ -70,60 +70,61 @@ impl Node {
         MachineId(mixed.to_be_bytes())
     }
 
-    pub fn who(&self) -> HardwareId {
+    pub fn hardware(&self) -> HardwareId {
         HardwareId {
             macs: Vec::new(),
             serial: Some(format!("S{}", self.number)),
         }
     }
 
-    pub fn phase(&self) -> Option<Phase> {
-        self.machine.as_ref().map(|election| election.rank().phase)
+    pub fn phase(&self) -> Option<DiscoveryPhase> {
+        self.election.as_ref().map(|election| election.rank().phase)
     }
 
     pub fn is_founder(&self) -> bool {
-        self.machine
+        self.election
             .as_ref()
             .is_some_and(|election| election.rank().is_founder())
     }
 
-    pub fn start(&mut self, plan: &Plan, now: Duration) {
-        self.boot += 1;
-        self.in_doubt = false;
+    pub fn power_on(&mut self, plan: &RunPlan, now: Duration) {
+        self.boot_count += 1;
+        self.is_setup_stopping = false;
 
         let seed = plan.seed
-            ^ (u64::from(self.boot) << 32)
+            ^ (u64::from(self.boot_count) << 32)
             ^ (u64::try_from(self.number).unwrap_or_default() << 40);
-        let me = Me {
+        let me = OwnProfile {
             id: self.id(),
-            may_found: self.priority > 0,
+            may_create_cluster: self.priority > 0,
             priority: self.priority,
             progress: self.disk.progress,
-            who: self.who(),
+            hardware: self.hardware(),
             release: "3.2".into(),
         };
-        let mut timing = Timing::default();
-        if plan.defect == Some(Defect::NoListening) {
+        let mut timing = DiscoveryTiming::default();
+        if plan.defect == Some(SeededDefect::NoListening) {
             timing.listen = Duration::ZERO;
         }
 
-        let mut election = ElectionState::new(me, timing, draw(plan.defect, seed), seed, now);
+        let mut election =
+            FounderElection::new(me, timing, nonce_source(plan.defect, seed), seed, now);
         election.set_carrier(self.is_plugged, now);
-        self.opens = now + plan.deaf;
-        if let Some(identity) = &self.disk.place {
+        self.port_opens_at = now + plan.port_delay;
+        if let Some(identity) = &self.disk.identity {
             election.set_offered(identity.address);
         }
         if self.disk.is_member {
             election.set_member(false, now);
         }
 
-        self.machine = Some(election);
-        self.ticks = None;
+        self.election = Some(election);
+        self.next_tick = None;
     }
 }
 
-fn draw(defect: Option<Defect>, seed: u64) -> Draw {
-    if defect == Some(Defect::ReusedNonce) {
+fn nonce_source(defect: Option<SeededDefect>, seed: u64) -> NonceSource {
+    if defect == Some(SeededDefect::ReusedNonce) {
         return Box::new(move || Nonce(seed));
     }
     let mut rng = fastrand::Rng::with_seed(!seed);

@@ -6,14 +6,14 @@ use clap::ValueEnum;
 use serde::Serialize;
 
 /// The size of the largest address pool (docs/facts.md 12).
-pub const LARGEST: u16 = 1270;
+pub const MAX_NODES: u16 = 1270;
 
-const MANY: usize = 256;
+const LARGE_SITE_NODES: usize = 256;
 
 /// A bug that is built in on purpose, to show that the simulation would find it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum, Serialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Defect {
+pub enum SeededDefect {
     /// Servers do not listen before they claim.
     NoListening,
     /// Servers use one nonce over and over, so replayed frames count as fresh.
@@ -22,7 +22,7 @@ pub enum Defect {
     LedgerNotPersisted,
 }
 
-impl Defect {
+impl SeededDefect {
     pub const ALL: [Self; 3] = [
         Self::NoListening,
         Self::ReusedNonce,
@@ -43,30 +43,30 @@ pub struct Crash {
     pub at: Duration,
     pub victim: Victim,
     /// When the server is powered on again. A Master always is.
-    pub back: Option<Duration>,
+    pub returns_at: Option<Duration>,
     /// The server comes back with wiped disks and a new installation.
     pub reinstalled: bool,
 }
 
 /// A period in which two parts of the network do not hear each other.
 #[derive(Clone, Copy, Debug)]
-pub struct Cut {
+pub struct Partition {
     pub from: Duration,
     pub to: Duration,
     /// Nodes below this number are on one side.
-    pub below: usize,
+    pub split_at: usize,
 }
 
 /// A period in which one server's cable is unplugged.
 #[derive(Clone, Copy, Debug)]
-pub struct Loose {
+pub struct LooseCable {
     pub node: usize,
     pub from: Duration,
     pub to: Duration,
 }
 
 #[derive(Clone, Debug)]
-pub struct Plan {
+pub struct RunPlan {
     pub seed: u64,
     /// When each server is powered on.
     pub boots: Vec<Duration>,
@@ -74,24 +74,24 @@ pub struct Plan {
     /// The share of frames that are lost on their way to one receiver.
     pub loss: f64,
     /// The share of frames that arrive twice.
-    pub twice: f64,
+    pub duplication: f64,
     /// Each frame has a delay of its own, so frames overtake each other.
-    pub delay: Duration,
+    pub max_delay: Duration,
     pub crashes: Vec<Crash>,
-    pub cut: Option<Cut>,
+    pub partition: Option<Partition>,
     /// How long a switch port forwards nothing after its link came up.
-    pub deaf: Duration,
-    pub loose: Option<Loose>,
+    pub port_delay: Duration,
+    pub loose_cable: Option<LooseCable>,
     /// The time between two frames that an attacker replays.
-    pub replay: Option<Duration>,
+    pub replay_interval: Option<Duration>,
     /// The attacker also replays an old frame of a leader right behind each new one.
-    pub shadows: bool,
-    pub defect: Option<Defect>,
+    pub replays_behind_leaders: bool,
+    pub defect: Option<SeededDefect>,
 }
 
-impl Plan {
+impl RunPlan {
     /// Draws a plan, with `nodes` nodes if given.
-    pub fn draw(seed: u64, nodes: Option<u16>, defect: Option<Defect>) -> Self {
+    pub fn draw(seed: u64, nodes: Option<u16>, defect: Option<SeededDefect>) -> Self {
         let mut rng = fastrand::Rng::with_seed(seed);
         // Always drawn, so that a seed gives the same plan whether or not the number is given.
         let drawn_nodes = rng.u16(2..=32);
@@ -101,7 +101,7 @@ impl Plan {
         };
 
         // Ten simulated minutes of a large site take minutes to compute and show nothing more.
-        let (spreads, speedup) = if nodes > MANY {
+        let (spreads, speedup) = if nodes > LARGE_SITE_NODES {
             ([0, 1, 1, 10, 60], 4)
         } else {
             ([0, 1, 10, 120, 600], 1)
@@ -136,7 +136,7 @@ impl Plan {
             Crash {
                 at,
                 victim,
-                back,
+                returns_at: back,
                 reinstalled: rng.u8(0..4) == 0,
             }
         });
@@ -144,10 +144,10 @@ impl Plan {
 
         let cut = (rng.u8(0..6) == 0).then(|| {
             let from = seconds(&mut rng, 0, 300 / speedup);
-            Cut {
+            Partition {
                 from,
                 to: from + seconds(&mut rng, 5, 600 / speedup),
-                below: rng.usize(1..nodes.max(2)),
+                split_at: rng.usize(1..nodes.max(2)),
             }
         });
 
@@ -155,10 +155,14 @@ impl Plan {
         let mut cable_rng = fastrand::Rng::with_seed(!seed);
         let deaf = Duration::from_secs([0, 0, 30][cable_rng.usize(0..3)]);
         // Large sites measure how long settling takes, so their ports have no delay.
-        let deaf = if nodes > MANY { Duration::ZERO } else { deaf };
+        let deaf = if nodes > LARGE_SITE_NODES {
+            Duration::ZERO
+        } else {
+            deaf
+        };
         let loose = (cable_rng.u8(0..6) == 0).then(|| {
             let from = seconds(&mut cable_rng, 0, 200);
-            Loose {
+            LooseCable {
                 node: cable_rng.usize(0..nodes),
                 from,
                 to: from + seconds(&mut cable_rng, 1, 200),
@@ -170,25 +174,26 @@ impl Plan {
             boots,
             priorities,
             loss: [0.0, 0.01, 0.1, 0.3][rng.usize(0..4)],
-            twice: [0.0, 0.1][rng.usize(0..2)],
-            delay: Duration::from_millis([1, 20, 200, 1000][rng.usize(0..4)]),
+            duplication: [0.0, 0.1][rng.usize(0..2)],
+            max_delay: Duration::from_millis([1, 20, 200, 1000][rng.usize(0..4)]),
             crashes,
-            cut,
-            deaf,
-            loose: loose.filter(|_| nodes <= MANY),
-            replay: (rng.u8(0..3) == 0).then(|| Duration::from_millis(rng.u64(100..=2000))),
-            shadows: rng.u8(0..4) == 0,
+            partition: cut,
+            port_delay: deaf,
+            loose_cable: loose.filter(|_| nodes <= LARGE_SITE_NODES),
+            replay_interval: (rng.u8(0..3) == 0)
+                .then(|| Duration::from_millis(rng.u64(100..=2000))),
+            replays_behind_leaders: rng.u8(0..4) == 0,
             defect,
         };
 
         // Every other large site is powered on at once and has no failures, to measure how long
         // settling takes.
-        if nodes > MANY && seed % 2 == 1 {
+        if nodes > LARGE_SITE_NODES && seed % 2 == 1 {
             let boots = (0..nodes).map(|_| seconds(&mut rng, 0, 1)).collect();
             return Self {
                 boots,
                 crashes: Vec::new(),
-                cut: None,
+                partition: None,
                 ..plan
             };
         }
@@ -196,12 +201,12 @@ impl Plan {
     }
 
     /// The time of the plan's last event.
-    pub fn calm_after(&self) -> Duration {
+    pub fn last_event(&self) -> Duration {
         let crashes = self
             .crashes
             .iter()
-            .map(|crash| crash.back.unwrap_or(crash.at));
-        let apart = self.apart().map(|(_, to)| to);
+            .map(|crash| crash.returns_at.unwrap_or(crash.at));
+        let apart = self.partitioned_period().map(|(_, to)| to);
         self.boots
             .iter()
             .copied()
@@ -213,13 +218,15 @@ impl Plan {
 
     /// Does nothing fail in this run? Frames may still be lost or late.
     pub fn is_quiet(&self) -> bool {
-        self.crashes.is_empty() && self.apart().is_none()
+        self.crashes.is_empty() && self.partitioned_period().is_none()
     }
 
     /// The start and the end of the period in which not all servers hear each other.
-    pub fn apart(&self) -> Option<(Duration, Duration)> {
-        let cut = self.cut.map(|cut| (cut.from, cut.to));
-        let loose = self.loose.map(|loose| (loose.from, loose.to + self.deaf));
+    pub fn partitioned_period(&self) -> Option<(Duration, Duration)> {
+        let cut = self.partition.map(|cut| (cut.from, cut.to));
+        let loose = self
+            .loose_cable
+            .map(|loose| (loose.from, loose.to + self.port_delay));
         let all = || cut.into_iter().chain(loose);
         Some((
             all().map(|(from, _)| from).min()?,
@@ -228,7 +235,7 @@ impl Plan {
     }
 
     /// Are all servers powered on within a second?
-    pub fn is_together(&self) -> bool {
+    pub fn boots_together(&self) -> bool {
         self.boots.iter().all(|at| *at <= Duration::from_secs(1))
     }
 }

@@ -6,25 +6,27 @@ use std::time::Duration;
 use clap::ValueEnum;
 use serde::Serialize;
 
-use super::plan::Defect;
-use super::world::Outcome;
-use super::{Request, trace};
+use super::plan::SeededDefect;
+use super::world::RunOutcome;
+use super::{SimulationOptions, trace};
 
 /// How many of a counter-example's last events are shown.
-const MOST_EVENTS: usize = 200;
+const MAX_SHOWN_EVENTS: usize = 200;
 
 /// Settle times of the quiet runs within a range of node counts, all powered on together.
 #[derive(Clone, Debug, Serialize)]
-pub struct Row {
+pub struct SettleTimes {
     /// The smallest node count.
     pub from: usize,
     /// The largest node count.
     pub to: usize,
     pub runs: usize,
     /// Seconds from the last boot until every server had an identity, in the fastest run.
-    pub least: f64,
+    #[serde(rename = "least")]
+    pub min: f64,
     pub median: f64,
-    pub most: f64,
+    #[serde(rename = "most")]
+    pub max: f64,
     /// The median over all runs.
     pub frames_per_node: f64,
 }
@@ -36,51 +38,53 @@ pub struct CounterExample {
     pub nodes: usize,
     /// The command that repeats the run. It names the number of nodes, which for a large run does
     /// not follow from the seed.
-    pub again: String,
+    #[serde(rename = "again")]
+    pub command: String,
     /// The rule that was broken.
-    pub broken: String,
+    #[serde(rename = "broken")]
+    pub violation: String,
     pub events: Vec<String>,
 }
 
 #[derive(Clone, Debug, Serialize)]
-pub struct Report {
+pub struct SimulationReport {
     pub runs: usize,
     /// The number of runs in which nothing failed.
     pub quiet: usize,
-    pub defect: Option<Defect>,
-    pub table: Vec<Row>,
+    pub defect: Option<SeededDefect>,
+    pub table: Vec<SettleTimes>,
     /// The run with the lowest seed that broke a rule.
     pub counter_example: Option<CounterExample>,
 }
 
-impl Report {
-    pub(super) fn of(options: &Request, outcomes: &[Outcome]) -> Self {
+impl SimulationReport {
+    pub(super) fn new(options: &SimulationOptions, outcomes: &[RunOutcome]) -> Self {
         let broken = outcomes
             .iter()
-            .filter(|outcome| outcome.broken.is_some())
+            .filter(|outcome| outcome.violation.is_some())
             .min_by_key(|outcome| outcome.seed);
         let counter_example = broken.map(|outcome| {
             // Run it again to record its events.
-            let failed_run = Request {
+            let failed_run = SimulationOptions {
                 seed: outcome.seed,
                 nodes: u16::try_from(outcome.nodes).ok(),
                 ..*options
             };
             let mut events = trace(&failed_run).events;
-            let surplus = events.len().saturating_sub(MOST_EVENTS);
+            let surplus = events.len().saturating_sub(MAX_SHOWN_EVENTS);
             events.drain(..surplus);
-            let broken = outcome.broken.clone().unwrap_or_default();
-            let again = again(outcome, options.defect);
+            let broken = outcome.violation.clone().unwrap_or_default();
+            let again = command_to_repeat(outcome, options.defect);
             CounterExample {
                 seed: outcome.seed,
                 nodes: outcome.nodes,
-                again,
-                broken,
+                command: again,
+                violation: broken,
                 events,
             }
         });
 
-        let timed: Vec<&Outcome> = outcomes
+        let timed: Vec<&RunOutcome> = outcomes
             .iter()
             .filter(|outcome| outcome.quiet && outcome.together)
             .collect();
@@ -90,13 +94,13 @@ impl Report {
             defect: options.defect,
             table: [(2, 3), (4, 8), (9, 16), (17, 32), (33, 300), (301, 1270)]
                 .into_iter()
-                .filter_map(|(from, to)| row(&timed, from, to))
+                .filter_map(|(from, to)| settle_times(&timed, from, to))
                 .collect(),
             counter_example,
         }
     }
 
-    pub fn show(&self) -> String {
+    pub fn to_text(&self) -> String {
         let mut text = format!(
             "{} runs, {} of them quiet (frames lost and late, nothing fails)\n",
             self.runs, self.quiet
@@ -110,7 +114,7 @@ impl Report {
             let _ = writeln!(
                 text,
                 "{:>4}-{:<5} {:>6} {:>7.1} {:>7.1} {:>7.1} {:>17.0}",
-                row.from, row.to, row.runs, row.least, row.median, row.most, row.frames_per_node
+                row.from, row.to, row.runs, row.min, row.median, row.max, row.frames_per_node
             );
         }
 
@@ -122,9 +126,9 @@ impl Report {
                 let _ = writeln!(
                     text,
                     "seed {} with {} nodes: {}",
-                    found.seed, found.nodes, found.broken
+                    found.seed, found.nodes, found.violation
                 );
-                let _ = writeln!(text, "`{}` repeats it; its last events:", found.again);
+                let _ = writeln!(text, "`{}` repeats it; its last events:", found.command);
                 for event in &found.events {
                     let _ = writeln!(text, "  {event}");
                 }
@@ -134,7 +138,7 @@ impl Report {
     }
 }
 
-fn again(run: &Outcome, defect: Option<Defect>) -> String {
+fn command_to_repeat(run: &RunOutcome, defect: Option<SeededDefect>) -> String {
     let defect = defect.and_then(|defect| defect.to_possible_value());
     let defect = defect.map_or(String::new(), |defect| {
         format!(" --defect {}", defect.get_name())
@@ -145,8 +149,8 @@ fn again(run: &Outcome, defect: Option<Defect>) -> String {
     )
 }
 
-fn row(outcomes: &[&Outcome], from: usize, to: usize) -> Option<Row> {
-    let in_range: Vec<&&Outcome> = outcomes
+fn settle_times(outcomes: &[&RunOutcome], from: usize, to: usize) -> Option<SettleTimes> {
+    let in_range: Vec<&&RunOutcome> = outcomes
         .iter()
         .filter(|outcome| (from..=to).contains(&outcome.nodes))
         .collect();
@@ -161,13 +165,13 @@ fn row(outcomes: &[&Outcome], from: usize, to: usize) -> Option<Row> {
         .map(|outcome| outcome.frames as f64 / outcome.nodes as f64)
         .collect();
     frames.sort_by(f64::total_cmp);
-    Some(Row {
+    Some(SettleTimes {
         from,
         to,
         runs: times.len(),
-        least: times.first()?.as_secs_f64(),
+        min: times.first()?.as_secs_f64(),
         median: times.get(times.len() / 2)?.as_secs_f64(),
-        most: times.last()?.as_secs_f64(),
+        max: times.last()?.as_secs_f64(),
         frames_per_node: *frames.get(frames.len() / 2)?,
     })
 }

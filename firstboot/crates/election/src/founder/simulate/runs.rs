@@ -5,11 +5,11 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use anyhow::Result;
 
-use cias_host::outcome::Class;
+use cias_host::outcome::ErrorClass;
 
 /// Calls `run` with each index below `runs`, on as many threads as there are processors. Stops
 /// early once an outcome `is_broken`. `progress` is called with the number of finished runs.
-pub fn all<T: Send>(
+pub fn run_in_parallel<T: Send>(
     runs: u64,
     run: impl Fn(u64) -> T + Sync,
     is_broken: impl Fn(&T) -> bool + Sync,
@@ -45,5 +45,5 @@ pub fn all<T: Send>(
 
     outcomes
         .into_inner()
-        .map_err(|_| Class::Failed.error("a simulated run panicked"))
+        .map_err(|_| ErrorClass::Failed.error("a simulated run panicked"))
 }

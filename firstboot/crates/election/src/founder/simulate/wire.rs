@@ -6,12 +6,12 @@ use std::collections::BinaryHeap;
 use std::rc::Rc;
 use std::time::Duration;
 
-use crate::founder::frame::Frame;
+use crate::founder::frame::DiscoveryFrame;
 
 /// The receivers of a frame get it in this many batches, each with a delay of its own.
-const PORTIONS: usize = 4;
+const DELIVERY_BATCHES: usize = 4;
 
-pub(super) enum Event {
+pub(super) enum SimulationEvent {
     /// A server is powered on.
     Boot { node: usize, reinstalled: bool },
     /// The crash at this index of the plan happens.
@@ -25,14 +25,14 @@ pub(super) enum Event {
     /// The members agree on another Master.
     Takeover { cluster: usize },
     /// One batch of the receivers gets a frame. `sender` is `None` for a replayed frame.
-    Portion {
-        frame: Rc<Frame>,
+    Delivery {
+        frame: Rc<DiscoveryFrame>,
         sender: Option<usize>,
-        portion: usize,
+        batch: usize,
     },
     /// One node gets a frame once more.
-    Again {
-        frame: Rc<Frame>,
+    Duplicate {
+        frame: Rc<DiscoveryFrame>,
         node: usize,
         sender: Option<usize>,
     },
@@ -40,74 +40,74 @@ pub(super) enum Event {
     Replay,
     /// The plan is over. This makes the run check all servers once more, even if no other event is
     /// left.
-    Calm,
+    PlanEnded,
 }
 
-struct Due {
+struct ScheduledEvent {
     at: Duration,
     /// Keeps events of equal time in order, so that a seed always gives the same run.
-    number: u64,
-    event: Event,
+    sequence: u64,
+    event: SimulationEvent,
 }
 
-impl PartialEq for Due {
+impl PartialEq for ScheduledEvent {
     fn eq(&self, other: &Self) -> bool {
-        (self.at, self.number) == (other.at, other.number)
+        (self.at, self.sequence) == (other.at, other.sequence)
     }
 }
 
-impl Eq for Due {}
+impl Eq for ScheduledEvent {}
 
-impl PartialOrd for Due {
+impl PartialOrd for ScheduledEvent {
     fn partial_cmp(&self, other: &Self) -> Option<std::cmp::Ordering> {
         Some(self.cmp(other))
     }
 }
 
-impl Ord for Due {
+impl Ord for ScheduledEvent {
     fn cmp(&self, other: &Self) -> std::cmp::Ordering {
-        (self.at, self.number).cmp(&(other.at, other.number))
+        (self.at, self.sequence).cmp(&(other.at, other.sequence))
     }
 }
 
 /// Events to come, in order of time.
 #[derive(Default)]
-pub(super) struct Agenda {
-    heap: BinaryHeap<Reverse<Due>>,
-    number: u64,
+pub(super) struct EventQueue {
+    heap: BinaryHeap<Reverse<ScheduledEvent>>,
+    sequence: u64,
 }
 
-impl Agenda {
-    pub fn add(&mut self, at: Duration, event: Event) {
-        self.number += 1;
-        self.heap.push(Reverse(Due {
+impl EventQueue {
+    pub fn add(&mut self, at: Duration, event: SimulationEvent) {
+        self.sequence += 1;
+        self.heap.push(Reverse(ScheduledEvent {
             at,
-            number: self.number,
+            sequence: self.sequence,
             event,
         }));
     }
 
-    pub fn next(&mut self) -> Option<(Duration, Event)> {
+    pub fn pop(&mut self) -> Option<(Duration, SimulationEvent)> {
         self.heap.pop().map(|Reverse(due)| (due.at, due.event))
     }
 
     /// Sends a frame to all servers. Each batch gets it after a random time of up to `delay`.
-    pub fn send(
+    pub fn broadcast(
         &mut self,
-        frame: &Rc<Frame>,
+        frame: &Rc<DiscoveryFrame>,
         sender: Option<usize>,
         now: Duration,
         delay: Duration,
         rng: &mut fastrand::Rng,
     ) {
-        for batch in 0..PORTIONS {
+        for batch in 0..DELIVERY_BATCHES {
             let latency = delay.mul_f64(rng.f64());
             self.add(
                 now + latency,
-                Event::Portion {
+                SimulationEvent::Delivery {
                     frame: frame.clone(),
                     sender,
-                    portion: batch,
+                    batch,
                 },
             );
         }
@@ -115,8 +115,8 @@ impl Agenda {
 }
 
 /// Does `node` belong to this batch of the frame's receivers?
-pub(super) fn is_in(node: usize, batch: usize, frame: &Frame) -> bool {
+pub(super) fn is_in_batch(node: usize, batch: usize, frame: &DiscoveryFrame) -> bool {
     // The batches differ from frame to frame.
     let number = usize::try_from(frame.nonce.0 & 0xff).unwrap_or_default();
-    (node + number).wrapping_mul(7) / 3 % PORTIONS == batch
+    (node + number).wrapping_mul(7) / 3 % DELIVERY_BATCHES == batch
 }

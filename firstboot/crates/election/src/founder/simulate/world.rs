@@ -5,33 +5,33 @@ use std::net::Ipv4Addr;
 use std::rc::Rc;
 use std::time::Duration;
 
-use super::node::Node;
-use super::plan::{Loose, Plan};
-use super::wire::{Agenda, Event, is_in};
+use super::node::SimulatedNode;
+use super::plan::{LooseCable, RunPlan};
+use super::wire::{EventQueue, SimulationEvent, is_in_batch};
 use crate::founder::MachineId;
-use crate::founder::frame::{Body, Frame};
+use crate::founder::frame::{DiscoveryFrame, FrameBody};
 use crate::founder::ledger::Ledger;
-use crate::founder::output::Output;
-use crate::founder::rank::Phase;
+use crate::founder::output::DiscoveryEvent;
+use crate::founder::rank::DiscoveryPhase;
 
 /// All nodes must have settled this long after the plan's last event. A lost founder is replaced,
 /// and the new one serves, within five minutes; replayed frames may delay that a little.
-const PATIENCE: Duration = Duration::from_mins(15);
+const SETTLE_TIMEOUT: Duration = Duration::from_mins(15);
 
 /// The limit for a run in which nothing fails.
-const QUIET: Duration = Duration::from_mins(7);
+const QUIET_SETTLE_TIMEOUT: Duration = Duration::from_mins(7);
 
 /// How long after a partition two founders may still not have met.
-const MEETING: Duration = Duration::from_mins(3);
+const FOUNDERS_MEET_TIMEOUT: Duration = Duration::from_mins(3);
 
 /// The most frames of each kind that the simulated attacker records.
-const MOST_RECORDED: usize = 500;
+const MAX_RECORDED_FRAMES: usize = 500;
 
 /// The attacker only replays frames older than this. No nonce stays valid so long.
-const OLD: Duration = Duration::from_secs(10);
+const MIN_REPLAY_AGE: Duration = Duration::from_secs(10);
 
 #[derive(Clone, Debug)]
-pub struct Outcome {
+pub struct RunOutcome {
     pub seed: u64,
     pub nodes: usize,
     /// Nothing failed in this run.
@@ -43,84 +43,87 @@ pub struct Outcome {
     /// The number of frames sent.
     pub frames: u64,
     /// The first rule that was broken.
-    pub broken: Option<String>,
+    pub violation: Option<String>,
     /// What happened, if the run was traced.
     pub events: Vec<String>,
 }
 
 /// The members of a cluster share one ledger.
 #[derive(Default)]
-pub(super) struct Cluster {
+pub(super) struct SimulatedCluster {
     pub ledger: Ledger,
     /// The current Master, or the last one.
     pub master: Option<usize>,
 }
 
-pub(super) struct World<'a> {
-    pub plan: &'a Plan,
+pub(super) struct Simulation<'a> {
+    pub plan: &'a RunPlan,
     pub rng: fastrand::Rng,
     pub now: Duration,
-    pub nodes: Vec<Node>,
+    pub nodes: Vec<SimulatedNode>,
     by_id: BTreeMap<MachineId, usize>,
-    pub agenda: Agenda,
-    pub clusters: Vec<Cluster>,
+    pub queue: EventQueue,
+    pub clusters: Vec<SimulatedCluster>,
     /// Which server accepted the offer of an address, by cluster and address.
-    pub given: BTreeMap<(usize, Ipv4Addr), usize>,
+    pub assigned: BTreeMap<(usize, Ipv4Addr), usize>,
     /// The frames that the attacker recorded: those of leaders, then the others.
-    recorded: [Vec<(Duration, Rc<Frame>)>; 2],
+    recorded: [Vec<(Duration, Rc<DiscoveryFrame>)>; 2],
     frames: u64,
-    broken: Option<String>,
+    violation: Option<String>,
     events: Option<Vec<String>>,
 }
 
 /// Does one run, and records its events if `traced`.
-pub(super) fn run(plan: &Plan, traced: bool) -> Outcome {
-    let mut world = World::new(plan, traced);
-    let settled = world.go();
+pub(super) fn run(plan: &RunPlan, traced: bool) -> RunOutcome {
+    let mut world = Simulation::new(plan, traced);
+    let settled = world.run_until_settled();
     let last_boot = plan.boots.iter().max().copied().unwrap_or_default();
-    Outcome {
+    RunOutcome {
         seed: plan.seed,
         nodes: plan.boots.len(),
         quiet: plan.is_quiet(),
-        together: plan.is_together(),
+        together: plan.boots_together(),
         settled: settled.map(|at| at.saturating_sub(last_boot)),
         frames: world.frames,
-        broken: world.broken,
+        violation: world.violation,
         events: world.events.unwrap_or_default(),
     }
 }
 
-impl<'a> World<'a> {
-    fn new(plan: &'a Plan, traced: bool) -> Self {
-        let nodes: Vec<Node> = plan
+impl<'a> Simulation<'a> {
+    fn new(plan: &'a RunPlan, traced: bool) -> Self {
+        let nodes: Vec<SimulatedNode> = plan
             .priorities
             .iter()
             .enumerate()
-            .map(|(number, priority)| Node::new(number, *priority))
+            .map(|(number, priority)| SimulatedNode::new(number, *priority))
             .collect();
         let by_id = nodes.iter().map(|node| (node.id(), node.number)).collect();
 
-        let mut queue = Agenda::default();
+        let mut queue = EventQueue::default();
         for (node, at) in plan.boots.iter().enumerate() {
             queue.add(
                 *at,
-                Event::Boot {
+                SimulationEvent::Boot {
                     node,
                     reinstalled: false,
                 },
             );
         }
         for (index, crash) in plan.crashes.iter().enumerate() {
-            queue.add(crash.at, Event::Crash(index));
+            queue.add(crash.at, SimulationEvent::Crash(index));
         }
-        if let Some(Loose { node, from, to }) = plan.loose {
-            queue.add(from, Event::Cable { node, is_in: false });
-            queue.add(to, Event::Cable { node, is_in: true });
+        if let Some(LooseCable { node, from, to }) = plan.loose_cable {
+            queue.add(from, SimulationEvent::Cable { node, is_in: false });
+            queue.add(to, SimulationEvent::Cable { node, is_in: true });
         }
         // A moment later, so that it comes after all other events of that time.
-        queue.add(plan.calm_after() + Duration::from_millis(1), Event::Calm);
-        if let Some(pause) = plan.replay {
-            queue.add(pause, Event::Replay);
+        queue.add(
+            plan.last_event() + Duration::from_millis(1),
+            SimulationEvent::PlanEnded,
+        );
+        if let Some(pause) = plan.replay_interval {
+            queue.add(pause, SimulationEvent::Replay);
         }
 
         Self {
@@ -129,42 +132,44 @@ impl<'a> World<'a> {
             now: Duration::ZERO,
             nodes,
             by_id,
-            agenda: queue,
+            queue,
             clusters: Vec::new(),
-            given: BTreeMap::new(),
+            assigned: BTreeMap::new(),
             recorded: [Vec::new(), Vec::new()],
             frames: 0,
-            broken: None,
+            violation: None,
             events: traced.then(Vec::new),
         }
     }
 
     /// Runs until all nodes have settled, and returns when that was.
-    fn go(&mut self) -> Option<Duration> {
-        let end = self.plan.calm_after()
+    fn run_until_settled(&mut self) -> Option<Duration> {
+        let end = self.plan.last_event()
             + if self.plan.is_quiet() {
-                QUIET
+                QUIET_SETTLE_TIMEOUT
             } else {
-                PATIENCE
+                SETTLE_TIMEOUT
             };
 
-        while let Some((at, event)) = self.agenda.next() {
+        while let Some((at, event)) = self.queue.pop() {
             self.now = at;
             if at > end {
-                self.fail(&format!("not all have settled after {}", clock(end)));
+                self.fail(&format!("not all have settled after {}", format_time(end)));
             }
 
             let may_have_settled = !matches!(
                 event,
-                Event::Portion { .. } | Event::Again { .. } | Event::Replay
+                SimulationEvent::Delivery { .. }
+                    | SimulationEvent::Duplicate { .. }
+                    | SimulationEvent::Replay
             );
-            self.happen(event);
-            if self.broken.is_some() {
+            self.handle(event);
+            if self.violation.is_some() {
                 return None;
             }
 
             if may_have_settled
-                && at >= self.plan.calm_after()
+                && at >= self.plan.last_event()
                 && self.nodes.iter().all(|node| self.has_settled(node))
             {
                 return Some(at);
@@ -174,16 +179,17 @@ impl<'a> World<'a> {
         None
     }
 
-    fn has_settled(&self, node: &Node) -> bool {
-        let Some(election) = &node.machine else {
+    fn has_settled(&self, node: &SimulatedNode) -> bool {
+        let Some(election) = &node.election else {
             return true;
         };
         match election.rank().phase {
-            Phase::Serving | Phase::Offered | Phase::Member => true,
-            Phase::Stopped => !self.plan.is_quiet(),
+            DiscoveryPhase::Serving | DiscoveryPhase::Offered | DiscoveryPhase::Member => true,
+            DiscoveryPhase::Stopped => !self.plan.is_quiet(),
             _ => {
                 let nobody_may_create = self.plan.priorities.iter().all(|priority| *priority == 0);
-                (election.is_hopeless(self.now) && nobody_may_create) || self.is_orphan(node)
+                (election.has_no_possible_founder(self.now) && nobody_may_create)
+                    || self.is_orphan(node)
             }
         }
     }
@@ -191,22 +197,26 @@ impl<'a> World<'a> {
     /// Is this server right to wait for an administrator? It is if no server is left that may
     /// create a cluster, or if all that is left of a cluster is nodes that wait for it. No server
     /// may decide that.
-    fn is_orphan(&self, node: &Node) -> bool {
-        let live = || self.nodes.iter().filter(|other| other.machine.is_some());
-        let cluster_exists =
-            live().any(|other| matches!(other.phase(), Some(Phase::Offered | Phase::Member)));
+    fn is_orphan(&self, node: &SimulatedNode) -> bool {
+        let live = || self.nodes.iter().filter(|other| other.election.is_some());
+        let cluster_exists = live().any(|other| {
+            matches!(
+                other.phase(),
+                Some(DiscoveryPhase::Offered | DiscoveryPhase::Member)
+            )
+        });
         let nobody_may_create = live().all(|other| other.priority == 0);
-        let no_leader = !live().any(Node::is_founder);
-        let waits = matches!(node.phase(), Some(Phase::Candidate));
+        let no_leader = !live().any(SimulatedNode::is_founder);
+        let waits = matches!(node.phase(), Some(DiscoveryPhase::Candidate));
         !self.plan.is_quiet() && waits && no_leader && (cluster_exists || nobody_may_create)
     }
 
-    fn happen(&mut self, event: Event) {
+    fn handle(&mut self, event: SimulationEvent) {
         match event {
-            Event::Boot { node, reinstalled } => self.boot(node, reinstalled),
-            Event::Crash(index) => self.crash(index),
-            Event::Cable { node, is_in } => {
-                self.tell(
+            SimulationEvent::Boot { node, reinstalled } => self.boot(node, reinstalled),
+            SimulationEvent::Crash(index) => self.crash(index),
+            SimulationEvent::Cable { node, is_in } => {
+                self.record(
                     node,
                     if is_in {
                         "has its cable back"
@@ -216,55 +226,55 @@ impl<'a> World<'a> {
                 );
                 self.nodes[node].plug(is_in, self.plan, self.now);
             }
-            Event::Tick { node, boot } => self.tick(node, boot),
-            Event::Step { node, boot } => self.step(node, boot),
-            Event::Takeover { cluster } => self.take_over(cluster),
-            Event::Portion {
+            SimulationEvent::Tick { node, boot } => self.tick(node, boot),
+            SimulationEvent::Step { node, boot } => self.step(node, boot),
+            SimulationEvent::Takeover { cluster } => self.take_over(cluster),
+            SimulationEvent::Delivery {
                 frame,
                 sender,
-                portion: batch,
-            } => self.arrive(&frame, sender, batch),
-            Event::Again {
+                batch,
+            } => self.deliver_batch(&frame, sender, batch),
+            SimulationEvent::Duplicate {
                 frame,
                 node,
                 sender,
             } => self.deliver(&frame, node, sender),
-            Event::Replay => self.replay(),
-            Event::Calm => {}
+            SimulationEvent::Replay => self.replay(),
+            SimulationEvent::PlanEnded => {}
         }
     }
 
     fn tick(&mut self, index: usize, boot: u32) {
         let now = self.now;
         let node = &mut self.nodes[index];
-        if node.boot != boot || node.ticks != Some(now) {
+        if node.boot_count != boot || node.next_tick != Some(now) {
             return;
         }
 
-        node.ticks = None;
-        let events = node.machine.as_mut().map(|election| election.tick(now));
-        self.carry_out(index, events.unwrap_or_default());
-        self.wake(index);
+        node.next_tick = None;
+        let events = node.election.as_mut().map(|election| election.tick(now));
+        self.handle_events(index, events.unwrap_or_default());
+        self.schedule_tick(index);
     }
 
     /// Schedules the server's next tick, unless an earlier one is scheduled.
-    pub(super) fn wake(&mut self, index: usize) {
+    pub(super) fn schedule_tick(&mut self, index: usize) {
         let now = self.now;
         let node = &mut self.nodes[index];
         let Some(due) = node
-            .machine
+            .election
             .as_ref()
-            .map(|election| election.due().max(now))
+            .map(|election| election.next_tick().max(now))
         else {
             return;
         };
-        if node.ticks.is_none_or(|ticks| due < ticks) {
-            node.ticks = Some(due);
-            self.agenda.add(
+        if node.next_tick.is_none_or(|ticks| due < ticks) {
+            node.next_tick = Some(due);
+            self.queue.add(
                 due,
-                Event::Tick {
+                SimulationEvent::Tick {
                     node: index,
-                    boot: node.boot,
+                    boot: node.boot_count,
                 },
             );
         }
@@ -274,37 +284,37 @@ impl<'a> World<'a> {
     /// most effect.
     fn replay(&mut self) {
         let kind = usize::from(self.rng.u8(0..4) == 0);
-        let is_old = |at: Duration| self.now.saturating_sub(at) > OLD;
+        let is_old = |at: Duration| self.now.saturating_sub(at) > MIN_REPLAY_AGE;
         let old = self.recorded[kind]
             .iter()
             .filter(|(at, _)| is_old(*at))
             .map(|(_, frame)| frame.clone());
-        let old: Vec<Rc<Frame>> = old.collect();
+        let old: Vec<Rc<DiscoveryFrame>> = old.collect();
         if let Some(frame) = self.rng.choice(old) {
-            self.agenda
-                .send(&frame, None, self.now, self.plan.delay, &mut self.rng);
+            self.queue
+                .broadcast(&frame, None, self.now, self.plan.max_delay, &mut self.rng);
         }
-        if let Some(pause) = self.plan.replay {
-            self.agenda.add(self.now + pause, Event::Replay);
+        if let Some(pause) = self.plan.replay_interval {
+            self.queue.add(self.now + pause, SimulationEvent::Replay);
         }
     }
 
-    fn arrive(&mut self, frame: &Rc<Frame>, sender: Option<usize>, batch: usize) {
+    fn deliver_batch(&mut self, frame: &Rc<DiscoveryFrame>, sender: Option<usize>, batch: usize) {
         for index in 0..self.nodes.len() {
             if sender == Some(index)
-                || !is_in(index, batch, frame)
-                || self.nodes[index].machine.is_none()
+                || !is_in_batch(index, batch, frame)
+                || self.nodes[index].election.is_none()
             {
                 continue;
             }
             if self.rng.f64() < self.plan.loss {
                 continue;
             }
-            if self.rng.f64() < self.plan.twice {
-                let late = self.now + self.plan.delay.mul_f64(self.rng.f64());
-                self.agenda.add(
+            if self.rng.f64() < self.plan.duplication {
+                let late = self.now + self.plan.max_delay.mul_f64(self.rng.f64());
+                self.queue.add(
                     late,
-                    Event::Again {
+                    SimulationEvent::Duplicate {
                         frame: frame.clone(),
                         node: index,
                         sender,
@@ -315,76 +325,79 @@ impl<'a> World<'a> {
         }
     }
 
-    fn deliver(&mut self, frame: &Frame, index: usize, sender: Option<usize>) {
-        if let (Some(cut), Some(from)) = (self.plan.cut, sender)
+    fn deliver(&mut self, frame: &DiscoveryFrame, index: usize, sender: Option<usize>) {
+        if let (Some(cut), Some(from)) = (self.plan.partition, sender)
             && (cut.from..cut.to).contains(&self.now)
-            && (from < cut.below) != (index < cut.below)
+            && (from < cut.split_at) != (index < cut.split_at)
         {
             return;
         }
 
         let now = self.now;
-        if !self.nodes[index].is_heard(now) {
+        if !self.nodes[index].is_connected(now) {
             return;
         }
-        let Some(election) = &mut self.nodes[index].machine else {
+        let Some(election) = &mut self.nodes[index].election else {
             return;
         };
 
-        let due = election.due();
+        let due = election.next_tick();
         let events = election.receive(frame, now);
-        let sooner = election.due() < due;
+        let sooner = election.next_tick() < due;
         if !events.is_empty() {
-            self.carry_out(index, events);
+            self.handle_events(index, events);
         }
         if sooner {
-            self.wake(index);
+            self.schedule_tick(index);
         }
     }
 
-    pub(super) fn carry_out(&mut self, index: usize, events: Vec<Output>) {
+    pub(super) fn handle_events(&mut self, index: usize, events: Vec<DiscoveryEvent>) {
         for output in events {
             match output {
-                Output::Send(frame) => self.send(index, frame),
-                Output::Phase(phase) => {
-                    self.tell(index, &format!("is {} now", phase.name()));
-                    if phase == Phase::Founder && !self.nodes[index].is_heard(self.now) {
+                DiscoveryEvent::Send(frame) => self.send(index, frame),
+                DiscoveryEvent::PhaseChanged(phase) => {
+                    self.record(index, &format!("is {} now", phase.name()));
+                    if phase == DiscoveryPhase::Founder && !self.nodes[index].is_connected(self.now)
+                    {
                         self.fail(&format!(
                             "node {index} becomes the founder while nothing passes its switch port"
                         ));
                     }
                     self.check_founders();
                 }
-                Output::Elected => self.begin_founding(index),
-                Output::Asked(asking) => self.answer(index, &asking),
-                Output::Offered(offer) => self.take_place(index, offer),
-                Output::Yielded(other) => {
-                    self.tell_of(index, "is to yield to", other);
-                    self.end_founding(index);
+                DiscoveryEvent::Elected => self.begin_setup(index),
+                DiscoveryEvent::IdentityRequested(asking) => self.answer_request(index, &asking),
+                DiscoveryEvent::Offered(offer) => self.accept_offer(index, offer),
+                DiscoveryEvent::Yielded(other) => {
+                    self.record_about(index, "is to yield to", other);
+                    self.stop_setup(index);
                 }
-                Output::Stopped(other) => self.tell_of(index, "stops for", other),
-                Output::Rival(other) => self.tell_of(index, "has a rival:", other),
-                Output::Retired(reason) => {
+                DiscoveryEvent::Stopped(other) => self.record_about(index, "stops for", other),
+                DiscoveryEvent::Rival(other) => self.record_about(index, "has a rival:", other),
+                DiscoveryEvent::Retired(reason) => {
                     self.fail(&format!("node {index} lost its address: {reason}"));
                 }
-                Output::Refused(reason, _) => self.tell(index, &format!("is refused: {reason}")),
-                Output::MasterMoved(_) => self.tell(index, "has another Master"),
-                Output::Confirmed => self.tell(index, "has its address confirmed"),
-                Output::Twin => self.fail(&format!("node {index} met itself")),
+                DiscoveryEvent::Refused(reason, _) => {
+                    self.record(index, &format!("is refused: {reason}"))
+                }
+                DiscoveryEvent::MasterMoved(_) => self.record(index, "has another Master"),
+                DiscoveryEvent::Confirmed => self.record(index, "has its address confirmed"),
+                DiscoveryEvent::DuplicateId => self.fail(&format!("node {index} met itself")),
             }
         }
     }
 
-    pub(super) fn send(&mut self, index: usize, frame: Frame) {
+    pub(super) fn send(&mut self, index: usize, frame: DiscoveryFrame) {
         self.frames += 1;
-        if !self.nodes[index].is_heard(self.now) {
+        if !self.nodes[index].is_connected(self.now) {
             return;
         }
         let frame = Rc::new(frame);
 
-        if self.plan.replay.is_some() {
-            let leads = matches!(&frame.body, Body::Hello(hello) if hello.rank.is_founder());
-            let slot = self.rng.usize(0..MOST_RECORDED);
+        if self.plan.replay_interval.is_some() {
+            let leads = matches!(&frame.body, FrameBody::Hello(hello) if hello.rank.is_founder());
+            let slot = self.rng.usize(0..MAX_RECORDED_FRAMES);
             let recorded = &mut self.recorded[usize::from(!leads)];
             match recorded.get_mut(slot) {
                 Some(old) => *old = (self.now, frame.clone()),
@@ -392,22 +405,22 @@ impl<'a> World<'a> {
             }
         }
 
-        self.agenda.send(
+        self.queue.broadcast(
             &frame,
             Some(index),
             self.now,
-            self.plan.delay,
+            self.plan.max_delay,
             &mut self.rng,
         );
-        let leads = matches!(&frame.body, Body::Hello(hello) if hello.rank.is_founder());
-        if leads && self.plan.replay.is_some() && self.plan.shadows {
-            self.shadow(&frame);
+        let leads = matches!(&frame.body, FrameBody::Hello(hello) if hello.rank.is_founder());
+        if leads && self.plan.replay_interval.is_some() && self.plan.replays_behind_leaders {
+            self.replay_behind(&frame);
         }
     }
 
     /// Replays an old frame of the same sender to all, right behind a new one.
-    fn shadow(&mut self, new: &Frame) {
-        let is_old = |at: Duration| self.now.saturating_sub(at) > OLD;
+    fn replay_behind(&mut self, new: &DiscoveryFrame) {
+        let is_old = |at: Duration| self.now.saturating_sub(at) > MIN_REPLAY_AGE;
         let old = self.recorded[0]
             .iter()
             .filter(|(at, frame)| is_old(*at) && frame.from == new.from);
@@ -415,9 +428,9 @@ impl<'a> World<'a> {
             .rng
             .choice(old.map(|(_, frame)| frame.clone()).collect::<Vec<_>>());
         if let Some(old) = old {
-            let behind = self.now + self.plan.delay + Duration::from_millis(1);
-            self.agenda
-                .send(&old, None, behind, Duration::ZERO, &mut self.rng);
+            let behind = self.now + self.plan.max_delay + Duration::from_millis(1);
+            self.queue
+                .broadcast(&old, None, behind, Duration::ZERO, &mut self.rng);
         }
     }
 
@@ -428,12 +441,12 @@ impl<'a> World<'a> {
             .filter(|node| node.is_founder())
             .map(|node| node.number)
             .collect();
-        let apart = self.plan.apart();
-        let may_be_two =
-            apart.is_some_and(|(from, to)| self.now >= from && self.now < to + MEETING);
+        let apart = self.plan.partitioned_period();
+        let may_be_two = apart
+            .is_some_and(|(from, to)| self.now >= from && self.now < to + FOUNDERS_MEET_TIMEOUT);
         let all_serve = founders
             .iter()
-            .all(|index| self.nodes[*index].phase() == Some(Phase::Serving));
+            .all(|index| self.nodes[*index].phase() == Some(DiscoveryPhase::Serving));
         let were_apart = apart.is_some_and(|(from, _)| self.now >= from);
         let is_excused = may_be_two || (were_apart && all_serve);
         if founders.len() > 1 && !is_excused {
@@ -441,30 +454,30 @@ impl<'a> World<'a> {
         }
     }
 
-    fn tell_of(&mut self, index: usize, what: &str, other: MachineId) {
+    fn record_about(&mut self, index: usize, what: &str, other: MachineId) {
         let name = self
             .by_id
             .get(&other)
             .map_or("nobody".to_owned(), |other| format!("node {other}"));
-        self.tell(index, &format!("{what} {name}"));
+        self.record(index, &format!("{what} {name}"));
     }
 
-    pub(super) fn tell(&mut self, index: usize, what: &str) {
+    pub(super) fn record(&mut self, index: usize, what: &str) {
         if let Some(events) = &mut self.events {
-            events.push(format!("{} node {index} {what}", clock(self.now)));
+            events.push(format!("{} node {index} {what}", format_time(self.now)));
         }
     }
 
     pub(super) fn fail(&mut self, what: &str) {
         if let Some(events) = &mut self.events {
-            events.push(format!("{} {what}", clock(self.now)));
+            events.push(format!("{} {what}", format_time(self.now)));
         }
-        self.broken.get_or_insert_with(|| what.to_owned());
+        self.violation.get_or_insert_with(|| what.to_owned());
     }
 }
 
 /// Minutes and seconds since the run began.
-fn clock(at: Duration) -> String {
+fn format_time(at: Duration) -> String {
     format!(
         "{:>3}:{:02}.{:03}",
         at.as_secs() / 60,

@@ -1,26 +1,26 @@
 use super::*;
 
 #[test]
-fn refusals_are_told_and_asked_again_after_growing_pauses() {
-    let mut network = Wire::new();
-    network.add(50, |_| ());
+fn refusals_are_reported_and_the_request_is_repeated_after_growing_pauses() {
+    let mut network = TestNetwork::new();
+    network.power_on(50, |_| ());
     network.serve(0);
-    network.add(90, |_| ());
+    network.power_on(90, |_| ());
     let mut times = Vec::new();
     let mut reported = Vec::new();
     while network.now < 600 * SECOND {
         network.run(SECOND / 10);
-        for (_, output) in std::mem::take(&mut network.said) {
-            if let Output::Asked(asking) = output {
-                let refusal = Refusal {
+        for (_, output) in std::mem::take(&mut network.events) {
+            if let DiscoveryEvent::IdentityRequested(asking) = output {
+                let refusal = IdentityRefusal {
                     to: asking.from,
                     echo: asking.nonce,
                     is_final: false,
                     reason: "full".into(),
                 };
-                let frame = network.machines[0].refuse(refusal, network.now);
-                let events = network.machines[1].receive(&frame, network.now);
-                let [Output::Refused(reason, pause)] = &events[..] else {
+                let frame = network.servers[0].refuse(refusal, network.now);
+                let events = network.servers[1].receive(&frame, network.now);
+                let [DiscoveryEvent::Refused(reason, pause)] = &events[..] else {
                     panic!("{events:?}")
                 };
                 assert_eq!(reason, "full");
@@ -42,32 +42,32 @@ fn refusals_are_told_and_asked_again_after_growing_pauses() {
 }
 
 #[test]
-fn a_doubt_about_a_place_is_told_and_so_are_its_end_and_another_master() {
-    let mut network = Wire::new();
-    network.add(50, |_| ());
+fn a_refused_identity_its_confirmation_and_a_new_master_are_reported() {
+    let mut network = TestNetwork::new();
+    network.power_on(50, |_| ());
     network.serve(0);
-    network.add(90, |_| ());
-    network.machines[1].set_offered([10, 254, 1, 1].into());
-    network.machines[1].set_master([10, 254, 1, 9].into());
+    network.power_on(90, |_| ());
+    network.servers[1].set_offered([10, 254, 1, 1].into());
+    network.servers[1].set_master([10, 254, 1, 9].into());
     let mut reported = Vec::new();
     while network.now < 1300 * SECOND {
         network.run(SECOND / 10);
-        for (_, output) in std::mem::take(&mut network.said) {
-            let Output::Asked(asking) = output else {
+        for (_, output) in std::mem::take(&mut network.events) {
+            let DiscoveryEvent::IdentityRequested(asking) = output else {
                 continue;
             };
             let to = asking.from;
             let echo = asking.nonce;
             let frame = if network.now < 300 * SECOND {
-                let refusal = Refusal {
+                let refusal = IdentityRefusal {
                     to,
                     echo,
                     is_final: false,
                     reason: "another port?".into(),
                 };
-                network.machines[0].refuse(refusal, network.now)
+                network.servers[0].refuse(refusal, network.now)
             } else {
-                let offer = Offer {
+                let offer = IdentityOffer {
                     to,
                     echo,
                     address: [10, 254, 1, 1].into(),
@@ -76,21 +76,21 @@ fn a_doubt_about_a_place_is_told_and_so_are_its_end_and_another_master() {
                     host_key: "k".into(),
                     time: 0,
                 };
-                network.machines[0].offer(offer, network.now)
+                network.servers[0].offer(offer, network.now)
             };
             let now = network.now;
-            reported.extend(network.machines[1].receive(&frame, now));
+            reported.extend(network.servers[1].receive(&frame, now));
         }
     }
-    let doubt = Output::Refused("another port?".into(), Duration::from_mins(10));
+    let doubt = DiscoveryEvent::Refused("another port?".into(), Duration::from_mins(10));
     assert_eq!(
         reported,
         [
             doubt,
-            Output::Confirmed,
-            Output::MasterMoved([10, 254, 0, 1].into())
+            DiscoveryEvent::Confirmed,
+            DiscoveryEvent::MasterMoved([10, 254, 0, 1].into())
         ],
         "and an identity that stays valid is not reported"
     );
-    assert_eq!(network.phases()[1], Phase::Offered);
+    assert_eq!(network.phases()[1], DiscoveryPhase::Offered);
 }

@@ -21,31 +21,33 @@ mod speak;
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
-use super::frame::{Body, Frame, Hello, Offer, Refusal, VERSION};
-use super::freshness::{Asked, ToEcho};
-use super::output::{Counters, Output};
-use super::peers::{Peer, Peers};
-use super::rank::{Phase, Progress, Rank};
-use super::timing::{Timing, between};
-use super::{Draw, MachineId};
+use super::frame::{
+    DiscoveryFrame, FrameBody, Hello, IdentityOffer, IdentityRefusal, PROTOCOL_VERSION,
+};
+use super::freshness::{EchoQueue, SentNonces};
+use super::output::{DiscoveryEvent, IgnoredFrames};
+use super::peers::{DiscoveredPeer, PeerTable};
+use super::rank::{DiscoveryPhase, FounderProgress, Rank};
+use super::timing::{DiscoveryTiming, random_between};
+use super::{MachineId, NonceSource};
 use cias_site::HardwareId;
 
 /// The most nonces queued for echoing while a better server is there.
-const FEW: usize = 16;
+const FOLLOWER_ECHO_LIMIT: usize = 16;
 
 /// The most nonces queued otherwise, when many servers may be waiting for a proof.
-const MANY: usize = 2048;
+const LEADER_ECHO_LIMIT: usize = 2048;
 
 /// What a server knows about itself.
 #[derive(Clone, Debug)]
-pub struct Me {
+pub struct OwnProfile {
     pub id: MachineId,
-    pub may_found: bool,
+    pub may_create_cluster: bool,
     /// 0 to 100, or 101 if the server is pinned as the founder.
     pub priority: u8,
     /// How far the server has got as a founder, before a restart too.
-    pub progress: Progress,
-    pub who: HardwareId,
+    pub progress: FounderProgress,
+    pub hardware: HardwareId,
     /// The version of Proxmox VE.
     pub release: String,
 }
@@ -58,74 +60,80 @@ struct Backoff {
 }
 
 /// One server's part in the founder's election.
-pub struct ElectionState {
-    me: Me,
-    timing: Timing,
-    draw: Draw,
+pub struct FounderElection {
+    me: OwnProfile,
+    timing: DiscoveryTiming,
+    nonces: NonceSource,
     jitter: fastrand::Rng,
-    phase: Phase,
+    phase: DiscoveryPhase,
     phase_reason: &'static str,
-    carrier: bool,
+    has_carrier: bool,
     /// Restarts whenever the link comes up or goes down.
-    since: Duration,
+    listening_since: Duration,
     /// Since when no better server has been there.
-    alone: Option<Duration>,
-    follows: bool,
-    claimed: Duration,
+    unopposed_since: Option<Duration>,
+    is_outranked: bool,
+    claimed_at: Duration,
     /// Until when a founder that has fallen silent is waited for, because it may be rebooting.
-    awaited: Duration,
-    peers: Peers,
-    asked: Asked,
-    echoes: ToEcho,
-    next: Duration,
+    founder_awaited_until: Duration,
+    peers: PeerTable,
+    sent_nonces: SentNonces,
+    echoes: EchoQueue,
+    next_frame: Duration,
     /// The address that a Master has assigned to this server.
-    holds: Option<Ipv4Addr>,
+    held_address: Option<Ipv4Addr>,
     /// The address of the Master that this server is to join.
-    joins: Option<Ipv4Addr>,
-    asked_at: Option<Duration>,
+    master_address: Option<Ipv4Addr>,
+    last_request: Option<Duration>,
     /// When to ask a Master again whether the address is still valid.
-    confirm: Duration,
+    next_confirmation: Duration,
     /// When a Master last said that it is.
-    confirmed: Option<Duration>,
-    refused: Option<Backoff>,
+    confirmed_at: Option<Duration>,
+    backoff: Option<Backoff>,
     rivals: Vec<MachineId>,
     /// This server has yielded, but the setup that it began as the founder may still be running.
-    in_doubt: bool,
-    counters: Counters,
+    is_setup_stopping: bool,
+    counters: IgnoredFrames,
 }
 
-impl ElectionState {
+impl FounderElection {
     /// Starts listening at `now`, without carrier. `seed` spreads the frames in time, and is no
     /// secret.
-    pub fn new(me: Me, timing: Timing, nonces: Draw, seed: u64, now: Duration) -> Self {
+    pub fn new(
+        me: OwnProfile,
+        timing: DiscoveryTiming,
+        nonces: NonceSource,
+        seed: u64,
+        now: Duration,
+    ) -> Self {
         let mut jitter = fastrand::Rng::with_seed(seed);
-        let next = now + between(&mut jitter, Duration::ZERO, timing.fast * 2);
+        let next = now + random_between(&mut jitter, Duration::ZERO, timing.fast_interval * 2);
         Self {
             me,
             timing,
-            draw: nonces,
+            nonces,
             jitter,
-            phase: Phase::Listening,
+            phase: DiscoveryPhase::Listening,
             phase_reason: "it has just started",
-            carrier: false,
-            since: now,
-            alone: None,
-            follows: false,
-            claimed: now,
-            awaited: now,
-            peers: Peers::default(),
-            asked: Asked::default(),
-            echoes: ToEcho::default(),
-            next,
-            holds: None,
-            joins: None,
-            asked_at: None,
-            confirm: now,
-            confirmed: None,
-            refused: None,
+            has_carrier: false,
+            listening_since: now,
+            unopposed_since: None,
+            is_outranked: false,
+            claimed_at: now,
+            founder_awaited_until: now,
+            peers: PeerTable::default(),
+            sent_nonces: SentNonces::default(),
+            echoes: EchoQueue::default(),
+            next_frame: next,
+            held_address: None,
+            master_address: None,
+            last_request: None,
+            next_confirmation: now,
+            confirmed_at: None,
+            backoff: None,
             rivals: Vec::new(),
-            in_doubt: false,
-            counters: Counters::default(),
+            is_setup_stopping: false,
+            counters: IgnoredFrames::default(),
         }
     }
 
@@ -139,40 +147,40 @@ impl ElectionState {
         Rank {
             phase: self.phase,
             progress: me.progress,
-            may_found: me.may_found,
+            may_create_cluster: me.may_create_cluster,
             priority: me.priority,
             id: me.id,
         }
     }
 
-    /// When [`ElectionState::tick`] is due.
-    pub fn due(&self) -> Duration {
-        self.next
+    /// When [`FounderElection::tick`] is due.
+    pub fn next_tick(&self) -> Duration {
+        self.next_frame
     }
 
-    pub fn counters(&self) -> Counters {
+    pub fn counters(&self) -> IgnoredFrames {
         self.counters
     }
 
     /// About how many other servers of the site were heard.
-    pub fn heard(&self) -> usize {
+    pub fn peer_count(&self) -> usize {
         self.peers.count()
     }
 
     /// The Master or founder that is there now, if any.
     pub fn leader(&self, now: Duration) -> Option<Rank> {
-        self.best(now)
+        self.best_peer(now)
             .map(|peer| peer.rank)
             .filter(Rank::is_founder)
     }
 
     /// This server has listened long enough and may not create a cluster, and no server is there
     /// that may.
-    pub fn is_hopeless(&self, now: Duration) -> bool {
-        self.phase == Phase::Candidate
-            && !self.me.may_found
+    pub fn has_no_possible_founder(&self, now: Duration) -> bool {
+        self.phase == DiscoveryPhase::Candidate
+            && !self.me.may_create_cluster
             && self.has_listened(now)
-            && self.best(now).is_none()
+            && self.best_peer(now).is_none()
             && !self.has_unproved_peer(now)
     }
 
@@ -186,124 +194,132 @@ impl ElectionState {
 
     /// Reports that the link came up or went down. Without a link, silence means nothing.
     pub fn set_carrier(&mut self, has_carrier: bool, now: Duration) {
-        if has_carrier != self.carrier {
-            self.carrier = has_carrier;
-            self.since = now;
-            self.alone = None;
+        if has_carrier != self.has_carrier {
+            self.has_carrier = has_carrier;
+            self.listening_since = now;
+            self.unopposed_since = None;
         }
     }
 
     /// Reports how far the creation of the cluster has got, after that was saved to disk.
-    pub fn set_progress(&mut self, progress: Progress) {
+    pub fn set_progress(&mut self, progress: FounderProgress) {
         self.me.progress = progress;
     }
 
     /// Reports whether an abandoned setup as the founder is still running. Until it has ended and
     /// its progress is known, this server neither claims the founder's role nor requests an
     /// identity.
-    pub fn set_in_doubt(&mut self, is_stopping: bool) {
-        self.in_doubt = is_stopping;
+    pub fn set_setup_stopping(&mut self, is_stopping: bool) {
+        self.is_setup_stopping = is_stopping;
     }
 
     /// Reports this node's role in its own cluster: the Master if it `serves`, otherwise a member.
-    pub fn set_member(&mut self, serves: bool, now: Duration) -> Vec<Output> {
+    pub fn set_member(&mut self, serves: bool, now: Duration) -> Vec<DiscoveryEvent> {
         let mut events = Vec::new();
         if serves {
-            self.enter(
-                Phase::Serving,
+            self.enter_phase(
+                DiscoveryPhase::Serving,
                 "it is the Master of its cluster",
                 &mut events,
             );
         } else {
-            self.enter(
-                Phase::Member,
+            self.enter_phase(
+                DiscoveryPhase::Member,
                 "it belongs to a cluster, and is not its Master",
                 &mut events,
             );
         }
-        self.next = now;
+        self.next_frame = now;
         events
     }
 
     /// Restores, after a restart, the address that a Master has assigned.
     pub fn set_offered(&mut self, address: Ipv4Addr) {
-        self.phase = Phase::Offered;
-        self.holds = Some(address);
+        self.phase = DiscoveryPhase::Offered;
+        self.held_address = Some(address);
     }
 
     /// Restores, after a restart, the address of the Master that assigned the identity.
     pub fn set_master(&mut self, master: Ipv4Addr) {
-        self.joins = Some(master);
+        self.master_address = Some(master);
     }
 
     /// Restores, after a restart, that this server has stopped.
     pub fn set_stopped(&mut self) {
-        self.phase = Phase::Stopped;
+        self.phase = DiscoveryPhase::Stopped;
     }
 
     /// Handles timeouts, and sends a frame if one is due.
-    pub fn tick(&mut self, now: Duration) -> Vec<Output> {
+    pub fn tick(&mut self, now: Duration) -> Vec<DiscoveryEvent> {
         let mut events = Vec::new();
-        self.conclude(now, &mut events);
-        if now >= self.next {
-            let frame = self.speak(now);
-            events.push(Output::Send(frame));
-            let pause = self.pause(now);
-            self.next = now + between(&mut self.jitter, pause * 3 / 4, pause * 5 / 4);
+        self.update_phase(now, &mut events);
+        if now >= self.next_frame {
+            let frame = self.next_periodic_frame(now);
+            events.push(DiscoveryEvent::Send(frame));
+            let pause = self.frame_interval(now);
+            self.next_frame = now + random_between(&mut self.jitter, pause * 3 / 4, pause * 5 / 4);
         }
         events
     }
 
     /// Handles a frame whose signature was verified.
-    pub fn receive(&mut self, frame: &Frame, now: Duration) -> Vec<Output> {
+    pub fn receive(&mut self, frame: &DiscoveryFrame, now: Duration) -> Vec<DiscoveryEvent> {
         let mut events = Vec::new();
         if frame.from == self.me.id {
-            self.hear_self(frame, now, &mut events);
+            self.receive_own_id(frame, now, &mut events);
             return events;
         }
 
         match &frame.body {
-            Body::Hello(hello) => self.hear(frame, hello, now, &mut events),
-            Body::Request(request) => self.hear_request(frame, request, now, &mut events),
-            Body::Offer(offer) if offer.to == self.me.id => {
-                self.hear_offer(offer, now, &mut events);
+            FrameBody::Hello(hello) => self.receive_hello(frame, hello, now, &mut events),
+            FrameBody::Request(request) => self.receive_request(frame, request, now, &mut events),
+            FrameBody::Offer(offer) if offer.to == self.me.id => {
+                self.receive_offer(offer, now, &mut events);
             }
-            Body::Refusal(refusal) if refusal.to == self.me.id => {
-                self.hear_refusal(refusal, now, &mut events);
+            FrameBody::Refusal(refusal) if refusal.to == self.me.id => {
+                self.receive_refusal(refusal, now, &mut events);
             }
-            Body::Offer(_) | Body::Refusal(_) | Body::Versions(_) => {}
+            FrameBody::Offer(_) | FrameBody::Refusal(_) | FrameBody::Versions(_) => {}
         }
         events
     }
 
     /// Builds the frame that assigns an identity.
-    pub fn offer(&mut self, offer: Offer, now: Duration) -> Frame {
-        self.frame(Body::Offer(offer), now)
+    pub fn offer(&mut self, offer: IdentityOffer, now: Duration) -> DiscoveryFrame {
+        self.new_frame(FrameBody::Offer(offer), now)
     }
 
     /// Builds the frame that refuses an identity.
-    pub fn refuse(&mut self, refusal: Refusal, now: Duration) -> Frame {
-        self.frame(Body::Refusal(refusal), now)
+    pub fn refuse(&mut self, refusal: IdentityRefusal, now: Duration) -> DiscoveryFrame {
+        self.new_frame(FrameBody::Refusal(refusal), now)
     }
 
     /// Handles a frame with this server's own id. It is either reflected, replayed, or from another
     /// server with the same id. Only the last kind echoes this server's recent nonces.
-    fn hear_self(&mut self, frame: &Frame, now: Duration, events: &mut Vec<Output>) {
-        if self.asked.is_own(frame.nonce) {
+    fn receive_own_id(
+        &mut self,
+        frame: &DiscoveryFrame,
+        now: Duration,
+        events: &mut Vec<DiscoveryEvent>,
+    ) {
+        if self.sent_nonces.is_own(frame.nonce) {
             self.counters.own += 1;
             return;
         }
 
-        let Body::Hello(hello) = &frame.body else {
+        let FrameBody::Hello(hello) = &frame.body else {
             self.counters.stale += 1;
             return;
         };
 
-        self.echoes.heard(frame.from, frame.nonce, MANY);
-        if self.asked.proves(&hello.echoes, now, self.timing.fresh) {
+        self.echoes.push(frame.from, frame.nonce, LEADER_ECHO_LIMIT);
+        if self
+            .sent_nonces
+            .contains_any(&hello.echoes, now, self.timing.nonce_lifetime)
+        {
             self.counters.twins += 1;
             if self.counters.twins == 1 {
-                events.push(Output::Twin);
+                events.push(DiscoveryEvent::DuplicateId);
             }
         } else {
             self.counters.stale += 1;
@@ -312,99 +328,115 @@ impl ElectionState {
 
     /// Builds the frame that tells a neighbour with another protocol version which one is supported
     /// here.
-    pub fn versions(&mut self, now: Duration) -> Frame {
-        self.frame(Body::Versions(VERSION), now)
+    pub fn versions(&mut self, now: Duration) -> DiscoveryFrame {
+        self.new_frame(FrameBody::Versions(PROTOCOL_VERSION), now)
     }
 
-    fn hear(&mut self, frame: &Frame, hello: &Hello, now: Duration, events: &mut Vec<Output>) {
+    fn receive_hello(
+        &mut self,
+        frame: &DiscoveryFrame,
+        hello: &Hello,
+        now: Duration,
+        events: &mut Vec<DiscoveryEvent>,
+    ) {
         let own_rank = self.rank();
         let their_rank = hello.rank;
-        let is_proof = self.asked.proves(&hello.echoes, now, self.timing.fresh);
-        let is_relevant = their_rank.is_before(&own_rank) || their_rank.is_founder();
+        let is_proof =
+            self.sent_nonces
+                .contains_any(&hello.echoes, now, self.timing.nonce_lifetime);
+        let is_relevant = their_rank.outranks(&own_rank) || their_rank.is_founder();
         self.peers
-            .heard(their_rank, frame.nonce, is_proof, is_relevant, now);
+            .record_frame(their_rank, frame.nonce, is_proof, is_relevant, now);
 
         // Only two kinds of servers need a proof from this one: those that must yield to it, and
         // other founders, even one for which it has stopped.
-        let is_rival =
-            their_rank.is_founder() && (own_rank.is_founder() || own_rank.phase == Phase::Stopped);
-        if own_rank.is_before(&their_rank) || is_rival {
-            let limit = if self.follows { FEW } else { MANY };
-            self.echoes.heard(frame.from, frame.nonce, limit);
-            if hello.asks.contains(&self.me.id) {
-                let soon =
-                    now + between(&mut self.jitter, self.timing.answer, self.timing.answer * 2);
-                self.next = self.next.min(soon);
+        let is_rival = their_rank.is_founder()
+            && (own_rank.is_founder() || own_rank.phase == DiscoveryPhase::Stopped);
+        if own_rank.outranks(&their_rank) || is_rival {
+            let limit = if self.is_outranked {
+                FOLLOWER_ECHO_LIMIT
+            } else {
+                LEADER_ECHO_LIMIT
+            };
+            self.echoes.push(frame.from, frame.nonce, limit);
+            if hello.challenged.contains(&self.me.id) {
+                let soon = now
+                    + random_between(
+                        &mut self.jitter,
+                        self.timing.answer_delay,
+                        self.timing.answer_delay * 2,
+                    );
+                self.next_frame = self.next_frame.min(soon);
             }
         }
 
         if is_proof && their_rank.is_founder() {
             // A founder that has begun nothing was elected to replace the awaited one, which ends
             // that wait.
-            let pause = if their_rank.progress > Progress::Nothing {
-                self.timing.returns
+            let pause = if their_rank.progress > FounderProgress::Nothing {
+                self.timing.wait_for_founder
             } else {
                 Duration::ZERO
             };
-            self.awaited = now + pause;
+            self.founder_awaited_until = now + pause;
         }
 
         if is_proof && is_relevant {
-            self.conclude(now, events);
+            self.update_phase(now, events);
         }
 
-        if is_proof && their_rank.phase == Phase::Stopped && own_rank.is_founder() {
-            self.tell_rival(their_rank.id, events);
+        if is_proof && their_rank.phase == DiscoveryPhase::Stopped && own_rank.is_founder() {
+            self.report_rival(their_rank.id, events);
         }
-        if is_proof && their_rank.phase == Phase::Serving && self.may_ask(now) {
+        if is_proof && their_rank.phase == DiscoveryPhase::Serving && self.may_send_request(now) {
             // Ask while the Master's nonce is fresh, but at a random time, because many hear the
             // same frame.
-            let limit = self.timing.fresh / 5;
-            self.next = self
-                .next
-                .min(now + between(&mut self.jitter, Duration::ZERO, limit));
+            let limit = self.timing.nonce_lifetime / 5;
+            self.next_frame = self
+                .next_frame
+                .min(now + random_between(&mut self.jitter, Duration::ZERO, limit));
         }
     }
 
     /// Has the link been up long enough, even for a switch port that passes nothing at first?
     fn has_listened(&self, now: Duration) -> bool {
-        self.carrier && now.saturating_sub(self.since) >= self.timing.listen
+        self.has_carrier && now.saturating_sub(self.listening_since) >= self.timing.listen
     }
 
-    fn best(&self, now: Duration) -> Option<&Peer> {
+    fn best_peer(&self, now: Duration) -> Option<&DiscoveredPeer> {
         self.peers.best(&self.rank(), now, &self.timing)
     }
 
-    fn master(&self, now: Duration) -> Option<&Peer> {
-        self.best(now)
-            .filter(|peer| peer.rank.phase == Phase::Serving)
+    fn master(&self, now: Duration) -> Option<&DiscoveredPeer> {
+        self.best_peer(now)
+            .filter(|peer| peer.rank.phase == DiscoveryPhase::Serving)
     }
 
-    fn conclude(&mut self, now: Duration, events: &mut Vec<Output>) {
+    fn update_phase(&mut self, now: Duration, events: &mut Vec<DiscoveryEvent>) {
         self.peers.expire(now, &self.timing);
-        self.tell_rivals(now, events);
+        self.report_rivals(now, events);
 
         // Both are taken before this server yields, which lowers its rank.
-        let best = self.best(now).map(|peer| peer.rank);
+        let best = self.best_peer(now).map(|peer| peer.rank);
         let has_unproved_peer = self.has_unproved_peer(now);
-        self.follows = best.is_some();
+        self.is_outranked = best.is_some();
         if let Some(best) = best {
             self.yield_to(best, events);
         }
 
         let is_undecided = matches!(
             self.phase,
-            Phase::Listening | Phase::Candidate | Phase::Claiming
+            DiscoveryPhase::Listening | DiscoveryPhase::Candidate | DiscoveryPhase::Claiming
         );
-        if !is_undecided || !self.carrier || self.in_doubt {
+        if !is_undecided || !self.has_carrier || self.is_setup_stopping {
             return;
         }
 
         if best.is_none() && !has_unproved_peer {
             self.advance_unopposed(now, events);
-        } else if self.phase == Phase::Listening && self.has_listened(now) {
-            self.enter(
-                Phase::Candidate,
+        } else if self.phase == DiscoveryPhase::Listening && self.has_listened(now) {
+            self.enter_phase(
+                DiscoveryPhase::Candidate,
                 "it has heard a server that outranks it",
                 events,
             );
@@ -412,19 +444,23 @@ impl ElectionState {
     }
 
     /// Gives up whatever this server was about to do as the founder, because `better` outranks it.
-    fn yield_to(&mut self, better: Rank, events: &mut Vec<Output>) {
-        self.alone = None;
-        let has_begun = self.me.progress > Progress::Nothing;
+    fn yield_to(&mut self, better: Rank, events: &mut Vec<DiscoveryEvent>) {
+        self.unopposed_since = None;
+        let has_begun = self.me.progress > FounderProgress::Nothing;
 
-        if has_begun && better.is_founder() && self.phase != Phase::Member {
+        if has_begun && better.is_founder() && self.phase != DiscoveryPhase::Member {
             self.stop_for(better.id, events);
-        } else if self.phase == Phase::Founder {
-            self.in_doubt = true;
-            self.enter(Phase::Candidate, "another founder outranks it", events);
-            events.push(Output::Yielded(better.id));
-        } else if self.phase == Phase::Claiming {
-            self.enter(
-                Phase::Candidate,
+        } else if self.phase == DiscoveryPhase::Founder {
+            self.is_setup_stopping = true;
+            self.enter_phase(
+                DiscoveryPhase::Candidate,
+                "another founder outranks it",
+                events,
+            );
+            events.push(DiscoveryEvent::Yielded(better.id));
+        } else if self.phase == DiscoveryPhase::Claiming {
+            self.enter_phase(
+                DiscoveryPhase::Candidate,
                 "a server that outranks it opposes its claim",
                 events,
             );
@@ -432,11 +468,11 @@ impl ElectionState {
     }
 
     /// Moves towards the founder's role while no better server is heard.
-    fn advance_unopposed(&mut self, now: Duration, events: &mut Vec<Output>) {
-        if now < self.awaited && self.me.progress == Progress::Nothing {
+    fn advance_unopposed(&mut self, now: Duration, events: &mut Vec<DiscoveryEvent>) {
+        if now < self.founder_awaited_until && self.me.progress == FounderProgress::Nothing {
             return;
         }
-        let unopposed_for = now.saturating_sub(*self.alone.get_or_insert(now));
+        let unopposed_for = now.saturating_sub(*self.unopposed_since.get_or_insert(now));
 
         // This holds a claim back too: if the link was lost after it, the switch may pass no
         // objections for a while.
@@ -445,38 +481,53 @@ impl ElectionState {
         }
 
         match self.phase {
-            Phase::Claiming if now.saturating_sub(self.claimed) >= self.timing.claim => {
-                self.enter(Phase::Founder, "nobody has opposed its claim", events);
-                events.push(Output::Elected);
+            DiscoveryPhase::Claiming
+                if now.saturating_sub(self.claimed_at) >= self.timing.claim =>
+            {
+                self.enter_phase(
+                    DiscoveryPhase::Founder,
+                    "nobody has opposed its claim",
+                    events,
+                );
+                events.push(DiscoveryEvent::Elected);
             }
-            Phase::Listening | Phase::Candidate if unopposed_for >= self.timing.listen => {
-                if self.me.may_found {
-                    self.claimed = now;
-                    self.enter(
-                        Phase::Claiming,
+            DiscoveryPhase::Listening | DiscoveryPhase::Candidate
+                if unopposed_for >= self.timing.listen =>
+            {
+                if self.me.may_create_cluster {
+                    self.claimed_at = now;
+                    self.enter_phase(
+                        DiscoveryPhase::Claiming,
                         "it has heard no server that outranks it",
                         events,
                     );
                 } else {
-                    self.enter(Phase::Candidate, "it may not create a cluster", events);
+                    self.enter_phase(
+                        DiscoveryPhase::Candidate,
+                        "it may not create a cluster",
+                        events,
+                    );
                 }
             }
             _ => {}
         }
     }
 
-    fn stop_for(&mut self, other: MachineId, events: &mut Vec<Output>) {
-        if !matches!(self.phase, Phase::Stopped | Phase::Offered) {
-            self.enter(
-                Phase::Stopped,
+    fn stop_for(&mut self, other: MachineId, events: &mut Vec<DiscoveryEvent>) {
+        if !matches!(
+            self.phase,
+            DiscoveryPhase::Stopped | DiscoveryPhase::Offered
+        ) {
+            self.enter_phase(
+                DiscoveryPhase::Stopped,
                 "it has begun to create a cluster, and another founder outranks it",
                 events,
             );
-            events.push(Output::Stopped(other));
+            events.push(DiscoveryEvent::Stopped(other));
         }
     }
 
-    fn tell_rivals(&mut self, now: Duration, events: &mut Vec<Output>) {
+    fn report_rivals(&mut self, now: Duration, events: &mut Vec<DiscoveryEvent>) {
         if !self.rank().is_founder() {
             return;
         }
@@ -485,22 +536,27 @@ impl ElectionState {
             .alive(now, &self.timing)
             .filter(|peer| peer.rank.is_founder());
         for id in founders.map(|peer| peer.rank.id).collect::<Vec<_>>() {
-            self.tell_rival(id, events);
+            self.report_rival(id, events);
         }
     }
 
-    fn tell_rival(&mut self, id: MachineId, events: &mut Vec<Output>) {
+    fn report_rival(&mut self, id: MachineId, events: &mut Vec<DiscoveryEvent>) {
         if !self.rivals.contains(&id) {
             self.rivals.push(id);
-            events.push(Output::Rival(id));
+            events.push(DiscoveryEvent::Rival(id));
         }
     }
 
-    fn enter(&mut self, phase: Phase, reason: &'static str, events: &mut Vec<Output>) {
+    fn enter_phase(
+        &mut self,
+        phase: DiscoveryPhase,
+        reason: &'static str,
+        events: &mut Vec<DiscoveryEvent>,
+    ) {
         if phase != self.phase {
             self.phase = phase;
             self.phase_reason = reason;
-            events.push(Output::Phase(phase));
+            events.push(DiscoveryEvent::PhaseChanged(phase));
         }
     }
 }

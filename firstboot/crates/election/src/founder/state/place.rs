@@ -2,28 +2,31 @@
 
 use std::time::Duration;
 
-use super::{Backoff, ElectionState, MANY};
+use super::{Backoff, FounderElection, LEADER_ECHO_LIMIT};
 use crate::founder::Nonce;
-use crate::founder::frame::{Frame, Offer, Refusal, Request};
-use crate::founder::output::{Asking, Output};
-use crate::founder::rank::{Phase, Progress};
+use crate::founder::frame::{DiscoveryFrame, IdentityOffer, IdentityRefusal, IdentityRequest};
+use crate::founder::output::{DiscoveryEvent, PendingRequest};
+use crate::founder::rank::{DiscoveryPhase, FounderProgress};
 
-impl ElectionState {
-    pub(super) fn hear_request(
+impl FounderElection {
+    pub(super) fn receive_request(
         &mut self,
-        frame: &Frame,
-        request: &Request,
+        frame: &DiscoveryFrame,
+        request: &IdentityRequest,
         now: Duration,
-        events: &mut Vec<Output>,
+        events: &mut Vec<DiscoveryEvent>,
     ) {
-        if self.phase != Phase::Serving {
+        if self.phase != DiscoveryPhase::Serving {
             return;
         }
 
         // The sender counts this server as alive only while it echoes the sender's nonces.
-        self.echoes.heard(frame.from, frame.nonce, MANY);
-        if self.asked.proves(&[request.echo], now, self.timing.fresh) {
-            events.push(Output::Asked(Asking {
+        self.echoes.push(frame.from, frame.nonce, LEADER_ECHO_LIMIT);
+        if self
+            .sent_nonces
+            .contains_any(&[request.echo], now, self.timing.nonce_lifetime)
+        {
+            events.push(DiscoveryEvent::IdentityRequested(PendingRequest {
                 from: frame.from,
                 nonce: frame.nonce,
                 request: request.clone(),
@@ -33,115 +36,127 @@ impl ElectionState {
         }
     }
 
-    pub(super) fn hear_offer(&mut self, offer: &Offer, now: Duration, events: &mut Vec<Output>) {
-        if !self.is_answer(offer.echo, now) {
+    pub(super) fn receive_offer(
+        &mut self,
+        offer: &IdentityOffer,
+        now: Duration,
+        events: &mut Vec<DiscoveryEvent>,
+    ) {
+        if !self.accept_answer(offer.echo, now) {
             return;
         }
 
-        if self.wants_a_place() {
-            self.holds = Some(offer.address);
-            self.enter(
-                Phase::Offered,
+        if self.needs_identity() {
+            self.held_address = Some(offer.address);
+            self.enter_phase(
+                DiscoveryPhase::Offered,
                 "a Master has assigned it an address",
                 events,
             );
-            events.push(Output::Offered(offer.clone()));
-        } else if self.refused.is_some() {
-            events.push(Output::Confirmed);
+            events.push(DiscoveryEvent::Offered(offer.clone()));
+        } else if self.backoff.is_some() {
+            events.push(DiscoveryEvent::Confirmed);
         }
 
-        if self.phase == Phase::Offered {
-            let previous_master = self.joins.replace(offer.master);
+        if self.phase == DiscoveryPhase::Offered {
+            let previous_master = self.master_address.replace(offer.master);
             if previous_master.is_some_and(|previous| previous != offer.master) {
-                events.push(Output::MasterMoved(offer.master));
+                events.push(DiscoveryEvent::MasterMoved(offer.master));
             }
         }
 
-        self.refused = None;
-        self.confirmed = Some(now);
-        self.confirm = now + self.timing.confirmed;
+        self.backoff = None;
+        self.confirmed_at = Some(now);
+        self.next_confirmation = now + self.timing.confirmation_interval;
     }
 
-    pub(super) fn hear_refusal(
+    pub(super) fn receive_refusal(
         &mut self,
-        refusal: &Refusal,
+        refusal: &IdentityRefusal,
         now: Duration,
-        events: &mut Vec<Output>,
+        events: &mut Vec<DiscoveryEvent>,
     ) {
-        if !self.is_answer(refusal.echo, now) {
+        if !self.accept_answer(refusal.echo, now) {
             return;
         }
 
-        if self.has_a_place() && refusal.is_final {
-            self.enter(Phase::Stopped, "the Master has retired its address", events);
-            events.push(Output::Retired(refusal.reason.clone()));
-        } else if self.wants_a_place() {
+        if self.has_identity() && refusal.is_final {
+            self.enter_phase(
+                DiscoveryPhase::Stopped,
+                "the Master has retired its address",
+                events,
+            );
+            events.push(DiscoveryEvent::Retired(refusal.reason.clone()));
+        } else if self.needs_identity() {
             let last = self
-                .refused
-                .map_or(self.timing.refused / 2, |backoff| backoff.pause);
-            let pause = (last * 2).min(self.timing.refused_most);
-            self.refused = Some(Backoff {
+                .backoff
+                .map_or(self.timing.refusal_backoff / 2, |backoff| backoff.pause);
+            let pause = (last * 2).min(self.timing.max_refusal_backoff);
+            self.backoff = Some(Backoff {
                 until: now + pause,
                 pause,
             });
-            events.push(Output::Refused(refusal.reason.clone(), pause));
+            events.push(DiscoveryEvent::Refused(refusal.reason.clone(), pause));
         } else {
-            let pause = self.timing.confirmed;
-            self.confirm = now + pause;
-            if self.has_a_place() {
-                self.refused = Some(Backoff {
-                    until: self.confirm,
+            let pause = self.timing.confirmation_interval;
+            self.next_confirmation = now + pause;
+            if self.has_identity() {
+                self.backoff = Some(Backoff {
+                    until: self.next_confirmation,
                     pause,
                 });
-                events.push(Output::Refused(refusal.reason.clone(), pause));
+                events.push(DiscoveryEvent::Refused(refusal.reason.clone(), pause));
             }
         }
     }
 
     /// Has a Master assigned or confirmed this server's identity since the agent started?
     pub fn is_confirmed(&self) -> bool {
-        self.confirmed.is_some()
+        self.confirmed_at.is_some()
     }
 
     /// Reports the address of a founder whose nodes have begun to vote. From now on it can be
     /// removed like any other node.
-    pub fn set_held(&mut self, address: std::net::Ipv4Addr) {
-        self.holds = Some(address);
+    pub fn set_held_address(&mut self, address: std::net::Ipv4Addr) {
+        self.held_address = Some(address);
     }
 
     /// Asks the Master at the next opportunity whether the identity is still valid.
-    pub fn doubt_place(&mut self, now: Duration) {
-        self.confirm = now;
+    pub fn recheck_identity(&mut self, now: Duration) {
+        self.next_confirmation = now;
     }
 
     /// Returns whether `echo` is the nonce of a recent request, and counts the frame as stale if
     /// not.
-    fn is_answer(&mut self, echo: Nonce, now: Duration) -> bool {
-        let is_answer = self.asked.proves(&[echo], now, self.timing.fresh);
+    fn accept_answer(&mut self, echo: Nonce, now: Duration) -> bool {
+        let is_answer = self
+            .sent_nonces
+            .contains_any(&[echo], now, self.timing.nonce_lifetime);
         self.counters.stale += u64::from(!is_answer);
         is_answer
     }
 
     /// Does this server have something to ask a Master, and may it do so now?
-    pub(super) fn may_ask(&self, now: Duration) -> bool {
+    pub(super) fn may_send_request(&self, now: Duration) -> bool {
         let wants_identity =
-            self.wants_a_place() && self.refused.is_none_or(|backoff| now >= backoff.until);
-        let wants_confirmation = self.has_a_place() && now >= self.confirm;
+            self.needs_identity() && self.backoff.is_none_or(|backoff| now >= backoff.until);
+        let wants_confirmation = self.has_identity() && now >= self.next_confirmation;
         (wants_identity || wants_confirmation)
             && self
-                .asked_at
-                .is_none_or(|asked| now >= asked + self.timing.asked)
+                .last_request
+                .is_none_or(|asked| now >= asked + self.timing.request_interval)
     }
 
-    fn has_a_place(&self) -> bool {
-        matches!(self.phase, Phase::Offered | Phase::Member) && self.holds.is_some()
+    fn has_identity(&self) -> bool {
+        matches!(self.phase, DiscoveryPhase::Offered | DiscoveryPhase::Member)
+            && self.held_address.is_some()
     }
 
-    pub(super) fn wants_a_place(&self) -> bool {
+    pub(super) fn needs_identity(&self) -> bool {
         matches!(
             self.phase,
-            Phase::Listening | Phase::Candidate | Phase::Claiming
-        ) && self.me.progress == Progress::Nothing
-            && !self.in_doubt
+            DiscoveryPhase::Listening | DiscoveryPhase::Candidate | DiscoveryPhase::Claiming
+        ) && self.me.progress == FounderProgress::Nothing
+            && !self.is_setup_stopping
     }
 }

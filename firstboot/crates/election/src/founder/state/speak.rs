@@ -2,43 +2,47 @@
 
 use std::time::Duration;
 
-use super::ElectionState;
+use super::FounderElection;
 use crate::founder::Nonce;
-use crate::founder::frame::{Body, Frame, Hello, MOST_ASKED, MOST_ECHOES, Request};
-use crate::founder::rank::Phase;
+use crate::founder::frame::{
+    DiscoveryFrame, FrameBody, Hello, IdentityRequest, MAX_CHALLENGED, MAX_ECHOES,
+};
+use crate::founder::rank::DiscoveryPhase;
 
-impl ElectionState {
+impl FounderElection {
     /// A request if a Master is there to answer it, otherwise a hello.
-    pub(super) fn speak(&mut self, now: Duration) -> Frame {
-        if self.may_ask(now)
-            && let Some(echo) = self.number_of_master(now)
+    pub(super) fn next_periodic_frame(&mut self, now: Duration) -> DiscoveryFrame {
+        if self.may_send_request(now)
+            && let Some(echo) = self.fresh_master_nonce(now)
         {
-            self.asked_at = Some(now);
-            let hardware = self.me.who.clone();
+            self.last_request = Some(now);
+            let hardware = self.me.hardware.clone();
             let release = self.me.release.clone();
-            return self.frame(
-                Body::Request(Request {
+            return self.new_frame(
+                FrameBody::Request(IdentityRequest {
                     echo,
-                    who: hardware,
+                    hardware,
                     release,
-                    holds: self.holds,
+                    held_address: self.held_address,
                 }),
                 now,
             );
         }
 
         let rank = self.rank();
-        let challenged = match self.best(now) {
+        let challenged = match self.best_peer(now) {
             // Keep challenging the best peer, or its proof would expire and it would count as gone.
             Some(best) => vec![best.rank.id],
-            None => self.peers.ask(&rank, MOST_ASKED, now, &self.timing),
+            None => self
+                .peers
+                .challenge(&rank, MAX_CHALLENGED, now, &self.timing),
         };
-        let echoes = self.echoes.take(MOST_ECHOES);
-        self.frame(
-            Body::Hello(Hello {
+        let echoes = self.echoes.take(MAX_ECHOES);
+        self.new_frame(
+            FrameBody::Hello(Hello {
                 rank,
                 echoes,
-                asks: challenged,
+                challenged,
             }),
             now,
         )
@@ -46,50 +50,55 @@ impl ElectionState {
 
     /// The Master's nonce, if it is recent enough for the Master to accept. If not, a hello goes
     /// out instead, and the Master's answer brings a new one.
-    fn number_of_master(&self, now: Duration) -> Option<Nonce> {
+    fn fresh_master_nonce(&self, now: Duration) -> Option<Nonce> {
         let master = self.master(now)?;
         let is_fresh = master
-            .proved
-            .is_some_and(|proved| now.saturating_sub(proved) <= self.timing.fresh / 2);
+            .proved_at
+            .is_some_and(|proved| now.saturating_sub(proved) <= self.timing.nonce_lifetime / 2);
         is_fresh.then_some(master.nonce)
     }
 
-    pub(super) fn frame(&mut self, body: Body, now: Duration) -> Frame {
-        let nonce = (self.draw)();
-        self.asked.sent(nonce, now, self.timing.fresh);
-        Frame {
+    pub(super) fn new_frame(&mut self, body: FrameBody, now: Duration) -> DiscoveryFrame {
+        let nonce = (self.nonces)();
+        self.sent_nonces
+            .record(nonce, now, self.timing.nonce_lifetime);
+        DiscoveryFrame {
             from: self.me.id,
             nonce,
             body,
         }
     }
 
-    pub(super) fn slow(&self) -> Duration {
+    pub(super) fn slow_interval(&self) -> Duration {
         let (minimum, per_peer) = match self.phase {
-            Phase::Offered | Phase::Member | Phase::Stopped => {
-                (self.timing.settled, self.timing.settled_per_peer)
+            DiscoveryPhase::Offered | DiscoveryPhase::Member | DiscoveryPhase::Stopped => {
+                (self.timing.settled_interval, self.timing.settled_per_peer)
             }
-            _ => (self.timing.slow, self.timing.slow_per_peer),
+            _ => (self.timing.slow_interval, self.timing.slow_per_peer),
         };
         minimum.max(per_peer.saturating_mul(u32::try_from(self.peers.count()).unwrap_or(u32::MAX)))
     }
 
-    pub(super) fn pause(&self, now: Duration) -> Duration {
+    pub(super) fn frame_interval(&self, now: Duration) -> Duration {
         if !self.echoes.is_empty() {
-            return self.timing.answer;
+            return self.timing.answer_delay;
         }
 
         let is_leading = matches!(
             self.phase,
-            Phase::Claiming | Phase::Founder | Phase::Serving
+            DiscoveryPhase::Claiming | DiscoveryPhase::Founder | DiscoveryPhase::Serving
         );
-        let is_searching =
-            matches!(self.phase, Phase::Listening | Phase::Candidate) && self.best(now).is_none();
+        let is_searching = matches!(
+            self.phase,
+            DiscoveryPhase::Listening | DiscoveryPhase::Candidate
+        ) && self.best_peer(now).is_none();
 
-        if is_leading || (is_searching && (self.me.may_found || self.has_unproved_peer(now))) {
-            self.timing.fast
+        if is_leading
+            || (is_searching && (self.me.may_create_cluster || self.has_unproved_peer(now)))
+        {
+            self.timing.fast_interval
         } else {
-            self.slow()
+            self.slow_interval()
         }
     }
 }

@@ -6,273 +6,288 @@ use std::sync::atomic::{AtomicU64, Ordering};
 const SECOND: Duration = Duration::from_secs(1);
 
 /// Some servers on a network that loses nothing and takes no time.
-struct Wire {
-    machines: Vec<ElectionState>,
+struct TestNetwork {
+    servers: Vec<FounderElection>,
     nonces: Arc<AtomicU64>,
     now: Duration,
-    said: Vec<(usize, Output)>,
+    events: Vec<(usize, DiscoveryEvent)>,
     /// All frames, in their order.
-    heard: Vec<Frame>,
+    frames: Vec<DiscoveryFrame>,
 }
 
-impl Wire {
+impl TestNetwork {
     fn new() -> Self {
         let nonces = Arc::new(AtomicU64::new(1));
         Self {
-            machines: Vec::new(),
+            servers: Vec::new(),
             nonces,
             now: Duration::ZERO,
-            said: Vec::new(),
-            heard: Vec::new(),
+            events: Vec::new(),
+            frames: Vec::new(),
         }
     }
 
     /// Powers a server on. Its id is its position in the list, counted from 1.
-    fn add(&mut self, priority: u8, change: impl Fn(&mut Me)) -> usize {
-        let index = self.machines.len();
-        let mut me = Me {
+    fn power_on(&mut self, priority: u8, change: impl Fn(&mut OwnProfile)) -> usize {
+        let index = self.servers.len();
+        let mut me = OwnProfile {
             id: MachineId([u8::try_from(index + 1).unwrap(); 16]),
-            may_found: priority > 0,
+            may_create_cluster: priority > 0,
             priority,
-            progress: Progress::Nothing,
-            who: HardwareId::default(),
+            progress: FounderProgress::Nothing,
+            hardware: HardwareId::default(),
             release: "3.2".into(),
         };
         change(&mut me);
         let nonces = self.nonces.clone();
         let draw = Box::new(move || Nonce(nonces.fetch_add(1, Ordering::SeqCst)));
-        let mut machine = ElectionState::new(me, Timing::default(), draw, index as u64, self.now);
+        let mut machine =
+            FounderElection::new(me, DiscoveryTiming::default(), draw, index as u64, self.now);
         machine.set_carrier(true, self.now);
-        self.machines.push(machine);
+        self.servers.push(machine);
         index
     }
 
     fn run(&mut self, time: Duration) {
         let end = self.now + time;
         loop {
-            let due = |index: &usize| self.machines[*index].due();
-            let Some(next) = (0..self.machines.len())
+            let due = |index: &usize| self.servers[*index].next_tick();
+            let Some(next) = (0..self.servers.len())
                 .min_by_key(due)
                 .filter(|index| due(index) <= end)
             else {
                 break;
             };
-            self.now = self.machines[next].due().max(self.now);
-            let events = self.machines[next].tick(self.now);
-            self.take(next, events);
+            self.now = self.servers[next].next_tick().max(self.now);
+            let events = self.servers[next].tick(self.now);
+            self.handle_events(next, events);
         }
         self.now = end;
     }
 
-    fn take(&mut self, from: usize, events: Vec<Output>) {
+    fn handle_events(&mut self, from: usize, events: Vec<DiscoveryEvent>) {
         for output in events {
-            if let Output::Send(frame) = &output {
-                self.heard.push(frame.clone());
-                for to in (0..self.machines.len()).filter(|to| *to != from) {
-                    let events = self.machines[to].receive(frame, self.now);
-                    self.take(to, events);
+            if let DiscoveryEvent::Send(frame) = &output {
+                self.frames.push(frame.clone());
+                for to in (0..self.servers.len()).filter(|to| *to != from) {
+                    let events = self.servers[to].receive(frame, self.now);
+                    self.handle_events(to, events);
                 }
             }
-            self.said.push((from, output));
+            self.events.push((from, output));
         }
     }
 
-    fn phases(&self) -> Vec<Phase> {
-        self.machines
+    fn phases(&self) -> Vec<DiscoveryPhase> {
+        self.servers
             .iter()
             .map(|machine| machine.rank().phase)
             .collect()
     }
 
-    fn has_said(&self, index: usize, wanted: &Output) -> bool {
-        self.said
+    fn has_reported(&self, index: usize, wanted: &DiscoveryEvent) -> bool {
+        self.events
             .iter()
             .any(|(from, output)| *from == index && output == wanted)
     }
 
     fn serve(&mut self, index: usize) {
-        self.machines[index].set_progress(Progress::Founded);
-        let events = self.machines[index].set_member(true, self.now);
-        self.take(index, events);
+        self.servers[index].set_progress(FounderProgress::Founded);
+        let events = self.servers[index].set_member(true, self.now);
+        self.handle_events(index, events);
     }
 }
 
 #[test]
-fn one_machine_founds_after_a_whole_period_with_carrier_and_not_before() {
-    let mut network = Wire::new();
-    network.add(50, |_| ());
-    network.machines[0].set_carrier(false, network.now);
+fn a_lone_server_becomes_founder_after_a_whole_period_with_carrier_and_not_before() {
+    let mut network = TestNetwork::new();
+    network.power_on(50, |_| ());
+    network.servers[0].set_carrier(false, network.now);
     network.run(300 * SECOND);
     assert_eq!(
         network.phases(),
-        [Phase::Listening],
+        [DiscoveryPhase::Listening],
         "without carrier nothing is known"
     );
-    network.machines[0].set_carrier(true, network.now);
+    network.servers[0].set_carrier(true, network.now);
     network.run(59 * SECOND);
-    assert_eq!(network.phases(), [Phase::Listening]);
+    assert_eq!(network.phases(), [DiscoveryPhase::Listening]);
     network.run(3 * SECOND);
-    assert_eq!(network.phases(), [Phase::Claiming]);
+    assert_eq!(network.phases(), [DiscoveryPhase::Claiming]);
     network.run(11 * SECOND);
-    assert_eq!(network.phases(), [Phase::Founder]);
-    assert!(network.has_said(0, &Output::Elected));
+    assert_eq!(network.phases(), [DiscoveryPhase::Founder]);
+    assert!(network.has_reported(0, &DiscoveryEvent::Elected));
 }
 
 #[test]
 fn a_claim_does_not_stand_by_the_silence_of_a_switch_port_that_just_got_its_link_back() {
-    let mut network = Wire::new();
-    network.add(50, |_| ());
+    let mut network = TestNetwork::new();
+    network.power_on(50, |_| ());
     network.run(65 * SECOND);
-    assert_eq!(network.phases(), [Phase::Claiming]);
-    network.machines[0].set_carrier(false, network.now);
+    assert_eq!(network.phases(), [DiscoveryPhase::Claiming]);
+    network.servers[0].set_carrier(false, network.now);
     network.run(20 * SECOND);
-    network.machines[0].set_carrier(true, network.now);
+    network.servers[0].set_carrier(true, network.now);
     network.run(45 * SECOND);
-    assert_eq!(network.phases(), [Phase::Claiming], "nobody could object");
+    assert_eq!(
+        network.phases(),
+        [DiscoveryPhase::Claiming],
+        "nobody could object"
+    );
     network.run(20 * SECOND);
-    assert_eq!(network.phases(), [Phase::Founder]);
+    assert_eq!(network.phases(), [DiscoveryPhase::Founder]);
 }
 
 #[test]
-fn of_several_the_highest_priority_founds_and_of_equals_the_highest_id() {
+fn the_highest_priority_wins_and_the_highest_id_breaks_a_tie() {
     for (priorities, founder) in [
         (&[50, 60, 40][..], 1),
         (&[50, 50, 50], 2),
         (&[0, 1, 0], 1),
         (&[101, 100, 100], 0),
     ] {
-        let mut network = Wire::new();
+        let mut network = TestNetwork::new();
         for priority in priorities {
-            network.add(*priority, |_| ());
+            network.power_on(*priority, |_| ());
         }
         network.run(90 * SECOND);
-        let mut wanted = vec![Phase::Candidate; priorities.len()];
-        wanted[founder] = Phase::Founder;
+        let mut wanted = vec![DiscoveryPhase::Candidate; priorities.len()];
+        wanted[founder] = DiscoveryPhase::Founder;
         assert_eq!(network.phases(), wanted, "{priorities:?}");
     }
 }
 
 #[test]
 fn a_claim_stands_against_a_better_machine_that_comes_later() {
-    let mut network = Wire::new();
-    network.add(10, |_| ());
+    let mut network = TestNetwork::new();
+    network.power_on(10, |_| ());
     network.run(64 * SECOND);
-    network.add(90, |_| ());
+    network.power_on(90, |_| ());
     network.run(40 * SECOND);
-    assert_eq!(network.phases()[0], Phase::Founder);
+    assert_eq!(network.phases()[0], DiscoveryPhase::Founder);
     network.run(40 * SECOND);
-    assert_eq!(network.phases(), [Phase::Founder, Phase::Candidate]);
+    assert_eq!(
+        network.phases(),
+        [DiscoveryPhase::Founder, DiscoveryPhase::Candidate]
+    );
 }
 
 #[test]
 fn a_founder_that_dies_is_replaced_after_a_whole_period() {
-    let mut network = Wire::new();
-    network.add(10, |_| ());
-    network.add(90, |_| ());
+    let mut network = TestNetwork::new();
+    network.power_on(10, |_| ());
+    network.power_on(90, |_| ());
     network.run(90 * SECOND);
-    assert_eq!(network.phases(), [Phase::Candidate, Phase::Founder]);
-    network.machines.pop();
+    assert_eq!(
+        network.phases(),
+        [DiscoveryPhase::Candidate, DiscoveryPhase::Founder]
+    );
+    network.servers.pop();
     network.run(80 * SECOND);
-    assert_eq!(network.phases(), [Phase::Candidate], "it may only be slow");
+    assert_eq!(
+        network.phases(),
+        [DiscoveryPhase::Candidate],
+        "it may only be slow"
+    );
     network.run(60 * SECOND);
-    assert_eq!(network.phases(), [Phase::Founder]);
+    assert_eq!(network.phases(), [DiscoveryPhase::Founder]);
 }
 
 #[test]
 fn a_founder_that_has_settled_is_waited_for_while_it_reboots() {
-    let mut network = Wire::new();
-    network.add(60, |_| ());
-    network.add(50, |_| ());
+    let mut network = TestNetwork::new();
+    network.power_on(60, |_| ());
+    network.power_on(50, |_| ());
     network.run(75 * SECOND);
-    network.machines[0].set_progress(Progress::Settled);
+    network.servers[0].set_progress(FounderProgress::Settled);
     network.run(10 * SECOND);
-    network.machines.remove(0);
+    network.servers.remove(0);
     network.run(280 * SECOND);
     assert_eq!(
         network.phases(),
-        [Phase::Candidate],
+        [DiscoveryPhase::Candidate],
         "a server may take minutes to boot"
     );
     network.run(120 * SECOND);
     assert_eq!(
         network.phases(),
-        [Phase::Founder],
+        [DiscoveryPhase::Founder],
         "it is replaced in the end"
     );
 }
 
 #[test]
 fn recorded_frames_delay_an_election_and_do_not_decide_it() {
-    let mut network = Wire::new();
-    network.add(90, |_| ());
+    let mut network = TestNetwork::new();
+    network.power_on(90, |_| ());
     network.run(100 * SECOND);
-    let recorded: Vec<Frame> = network.heard.clone();
-    let mut network = Wire {
+    let recorded: Vec<DiscoveryFrame> = network.frames.clone();
+    let mut network = TestNetwork {
         nonces: network.nonces,
         now: network.now,
-        ..Wire::new()
+        ..TestNetwork::new()
     };
-    network.add(10, |me| me.id = MachineId([77; 16]));
+    network.power_on(10, |me| me.id = MachineId([77; 16]));
     for frame in recorded.iter().cycle().take(3 * 75) {
-        let events = network.machines[0].receive(frame, network.now);
-        network.take(0, events);
+        let events = network.servers[0].receive(frame, network.now);
+        network.handle_events(0, events);
         network.run(SECOND / 3);
     }
     network.run(20 * SECOND);
-    assert_eq!(network.phases(), [Phase::Founder]);
+    assert_eq!(network.phases(), [DiscoveryPhase::Founder]);
 }
 
 #[test]
 fn an_unproved_machine_holds_the_claim_until_it_had_its_time_to_answer() {
-    let mut network = Wire::new();
-    network.add(90, |_| ());
+    let mut network = TestNetwork::new();
+    network.power_on(90, |_| ());
     network.run(2 * SECOND);
-    let recorded = network.heard[0].clone();
-    let mut network = Wire {
+    let recorded = network.frames[0].clone();
+    let mut network = TestNetwork {
         nonces: network.nonces,
-        ..Wire::new()
+        ..TestNetwork::new()
     };
-    network.add(10, |me| me.id = MachineId([77; 16]));
+    network.power_on(10, |me| me.id = MachineId([77; 16]));
     network.run(58 * SECOND);
-    let events = network.machines[0].receive(&recorded, network.now);
-    network.take(0, events);
+    let events = network.servers[0].receive(&recorded, network.now);
+    network.handle_events(0, events);
     network.run(10 * SECOND);
     assert_eq!(
         network.phases(),
-        [Phase::Candidate],
+        [DiscoveryPhase::Candidate],
         "nobody and not heard yet are different"
     );
     let asks = network
-        .heard
+        .frames
         .iter()
         .rev()
         .find_map(|frame| match &frame.body {
-            Body::Hello(hello) => Some(hello.asks.clone()),
+            FrameBody::Hello(hello) => Some(hello.challenged.clone()),
             _ => None,
         });
     assert_eq!(asks, Some(vec![MachineId([1; 16])]));
     network.run(30 * SECOND);
-    assert_eq!(network.phases(), [Phase::Founder]);
+    assert_eq!(network.phases(), [DiscoveryPhase::Founder]);
 }
 
 #[test]
 fn a_masters_offer_is_taken_once_and_only_if_it_answers() {
-    let mut network = Wire::new();
-    network.add(50, |_| ());
+    let mut network = TestNetwork::new();
+    network.power_on(50, |_| ());
     network.serve(0);
-    network.add(90, |me| me.who.serial = Some("S".into()));
+    network.power_on(90, |me| me.hardware.serial = Some("S".into()));
     network.run(20 * SECOND);
     let asking = network
-        .said
+        .events
         .iter()
         .rev()
         .find_map(|(_, output)| match output {
-            Output::Asked(asking) => Some(asking.clone()),
+            DiscoveryEvent::IdentityRequested(asking) => Some(asking.clone()),
             _ => None,
         });
     let asking = asking.unwrap();
-    assert_eq!(asking.request.who.serial.as_deref(), Some("S"));
-    let offer = Offer {
+    assert_eq!(asking.request.hardware.serial.as_deref(), Some("S"));
+    let offer = IdentityOffer {
         to: asking.from,
         echo: asking.nonce,
         address: [10, 254, 1, 1].into(),
@@ -282,55 +297,58 @@ fn a_masters_offer_is_taken_once_and_only_if_it_answers() {
         time: 0,
     };
     let now = network.now;
-    let stale = network.machines[0].offer(
-        Offer {
+    let stale = network.servers[0].offer(
+        IdentityOffer {
             echo: Nonce(0),
             ..offer.clone()
         },
         now,
     );
-    assert!(network.machines[1].receive(&stale, now).is_empty());
-    assert_eq!(network.machines[1].counters().stale, 1);
-    let other = network.machines[0].offer(
-        Offer {
+    assert!(network.servers[1].receive(&stale, now).is_empty());
+    assert_eq!(network.servers[1].counters().stale, 1);
+    let other = network.servers[0].offer(
+        IdentityOffer {
             to: MachineId([9; 16]),
             ..offer.clone()
         },
         now,
     );
-    assert!(network.machines[1].receive(&other, now).is_empty());
-    let frame = network.machines[0].offer(offer.clone(), now);
-    let events = network.machines[1].receive(&frame, now);
+    assert!(network.servers[1].receive(&other, now).is_empty());
+    let frame = network.servers[0].offer(offer.clone(), now);
+    let events = network.servers[1].receive(&frame, now);
     assert_eq!(
         events,
-        [Output::Phase(Phase::Offered), Output::Offered(offer)]
+        [
+            DiscoveryEvent::PhaseChanged(DiscoveryPhase::Offered),
+            DiscoveryEvent::Offered(offer)
+        ]
     );
     assert!(
-        network.machines[1].receive(&frame, now).is_empty(),
+        network.servers[1].receive(&frame, now).is_empty(),
         "it is taken once"
     );
 }
 
 #[test]
-fn a_flood_of_recorded_frames_does_not_keep_a_server_from_its_place() {
-    let mut network = Wire::new();
-    network.add(60, |_| ());
+fn a_flood_of_recorded_frames_does_not_keep_a_server_from_its_identity() {
+    let mut network = TestNetwork::new();
+    network.power_on(60, |_| ());
     network.run(75 * SECOND);
     network.serve(0);
-    network.heard.clear();
+    network.frames.clear();
     network.run(20 * SECOND);
-    let old = std::mem::take(&mut network.heard);
+    let old = std::mem::take(&mut network.frames);
     network.run(10 * SECOND);
-    let new = network.add(50, |_| ());
+    let new = network.power_on(50, |_| ());
     for round in 0..300 {
-        let events = network.machines[new].receive(&old[round % old.len()], network.now);
-        network.take(new, events);
+        let events = network.servers[new].receive(&old[round % old.len()], network.now);
+        network.handle_events(new, events);
         network.run(SECOND / 20);
     }
     let asked = network
-        .said
+        .events
         .iter()
-        .any(|(from, output)| *from == 0 && matches!(output, Output::Asked(_)));
+        .any(|(from, output)| *from == 0 && matches!(output, DiscoveryEvent::IdentityRequested(_)));
     assert!(
         asked,
         "its requests must repeat a number that the Master drew a moment ago"
@@ -338,77 +356,73 @@ fn a_flood_of_recorded_frames_does_not_keep_a_server_from_its_place() {
 }
 
 #[test]
-fn a_recorded_request_gets_no_place() {
-    let mut network = Wire::new();
-    network.add(50, |_| ());
+fn a_recorded_request_gets_no_identity() {
+    let mut network = TestNetwork::new();
+    network.power_on(50, |_| ());
     network.serve(0);
-    network.add(90, |_| ());
+    network.power_on(90, |_| ());
     network.run(20 * SECOND);
-    let is_request = |frame: &&Frame| matches!(frame.body, Body::Request(_));
-    let request = network.heard.iter().find(is_request).unwrap().clone();
-    network.machines.pop();
+    let is_request = |frame: &&DiscoveryFrame| matches!(frame.body, FrameBody::Request(_));
+    let request = network.frames.iter().find(is_request).unwrap().clone();
+    network.servers.pop();
     network.run(6 * SECOND);
-    assert!(
-        network.machines[0]
-            .receive(&request, network.now)
-            .is_empty()
-    );
-    assert_eq!(network.machines[0].counters().stale, 1);
+    assert!(network.servers[0].receive(&request, network.now).is_empty());
+    assert_eq!(network.servers[0].counters().stale, 1);
 }
 
 #[test]
-fn when_two_founders_meet_who_has_nothing_to_lose_yields_and_else_the_other_stops() {
-    use Progress::{Founded, Nothing, Settled};
+fn the_lower_of_two_founders_yields_if_it_has_nothing_to_lose_and_otherwise_stops() {
+    use FounderProgress::{Founded, Nothing, Settled};
     for (first, second, wanted) in [
         // Two founders, each with its progress and whether it serves, and their final phases. The
         // second has the higher id.
         (
             (Nothing, false),
             (Nothing, false),
-            [Phase::Candidate, Phase::Founder],
+            [DiscoveryPhase::Candidate, DiscoveryPhase::Founder],
         ),
         (
             (Settled, false),
             (Nothing, false),
-            [Phase::Founder, Phase::Candidate],
+            [DiscoveryPhase::Founder, DiscoveryPhase::Candidate],
         ),
         (
             (Founded, false),
             (Settled, false),
-            [Phase::Founder, Phase::Stopped],
+            [DiscoveryPhase::Founder, DiscoveryPhase::Stopped],
         ),
         (
             (Founded, false),
             (Founded, false),
-            [Phase::Stopped, Phase::Founder],
+            [DiscoveryPhase::Stopped, DiscoveryPhase::Founder],
         ),
         (
             (Founded, true),
             (Founded, false),
-            [Phase::Serving, Phase::Stopped],
+            [DiscoveryPhase::Serving, DiscoveryPhase::Stopped],
         ),
         (
             (Founded, true),
             (Founded, true),
-            [Phase::Serving, Phase::Serving],
+            [DiscoveryPhase::Serving, DiscoveryPhase::Serving],
         ),
     ] {
-        let mut a = Wire::new();
-        let mut b = Wire::new();
-        a.add(50, |_| ());
-        b.add(50, |me| me.id = MachineId([2; 16]));
-        let mut network = Wire::new();
+        let mut a = TestNetwork::new();
+        let mut b = TestNetwork::new();
+        a.power_on(50, |_| ());
+        b.power_on(50, |me| me.id = MachineId([2; 16]));
+        let mut network = TestNetwork::new();
         for (mut alone, (progress, serves)) in [(a, first), (b, second)] {
             alone.nonces = Arc::new(AtomicU64::new(
-                1_000_000 * (network.machines.len() as u64 + 1),
+                1_000_000 * (network.servers.len() as u64 + 1),
             ));
             alone.run(100 * SECOND);
-            assert_eq!(alone.phases(), [Phase::Founder]);
-            alone.machines[0].set_progress(progress);
+            assert_eq!(alone.phases(), [DiscoveryPhase::Founder]);
+            alone.servers[0].set_progress(progress);
             if serves {
                 alone.serve(0);
             }
-            network.machines.append(&mut alone.machines);
+            network.servers.append(&mut alone.servers);
         }
         network.now = 100 * SECOND;
         network.run(20 * SECOND);
@@ -416,14 +430,14 @@ fn when_two_founders_meet_who_has_nothing_to_lose_yields_and_else_the_other_stop
         for (index, other) in [(0, 2), (1, 1)] {
             let other = MachineId([other; 16]);
             let times = network
-                .said
+                .events
                 .iter()
-                .filter(|said| **said == (index, Output::Rival(other)))
+                .filter(|said| **said == (index, DiscoveryEvent::Rival(other)))
                 .count();
-            let steps_back = network.has_said(index, &Output::Stopped(other))
-                || network.has_said(index, &Output::Yielded(other));
+            let steps_back = network.has_reported(index, &DiscoveryEvent::Stopped(other))
+                || network.has_reported(index, &DiscoveryEvent::Yielded(other));
             // The founder that continues may never hear of one that became a candidate again.
-            let knows = times == 1 || steps_back || wanted.contains(&Phase::Candidate);
+            let knows = times == 1 || steps_back || wanted.contains(&DiscoveryPhase::Candidate);
             assert!(
                 times <= 1 && knows,
                 "{first:?} {second:?}: {index} told {times} times"
@@ -433,22 +447,25 @@ fn when_two_founders_meet_who_has_nothing_to_lose_yields_and_else_the_other_stop
 }
 
 #[test]
-fn who_yields_neither_asks_nor_claims_before_what_it_began_has_ended() {
-    let mut network = Wire::new();
-    network.add(50, |_| ());
+fn a_server_that_yields_neither_asks_nor_claims_until_its_setup_has_ended() {
+    let mut network = TestNetwork::new();
+    network.power_on(50, |_| ());
     network.run(100 * SECOND);
-    network.add(90, |_| ());
+    network.power_on(90, |_| ());
     network.serve(1);
     network.run(20 * SECOND);
     assert!(
         !network
-            .heard
+            .frames
             .iter()
-            .any(|frame| matches!(frame.body, Body::Request(_)))
+            .any(|frame| matches!(frame.body, FrameBody::Request(_)))
     );
-    network.machines.truncate(1);
-    for (in_doubt, phase) in [(true, Phase::Candidate), (false, Phase::Founder)] {
-        network.machines[0].set_in_doubt(in_doubt);
+    network.servers.truncate(1);
+    for (in_doubt, phase) in [
+        (true, DiscoveryPhase::Candidate),
+        (false, DiscoveryPhase::Founder),
+    ] {
+        network.servers[0].set_setup_stopping(in_doubt);
         network.run(400 * SECOND);
         assert_eq!(network.phases(), [phase]);
     }
@@ -456,78 +473,87 @@ fn who_yields_neither_asks_nor_claims_before_what_it_began_has_ended() {
 
 #[test]
 fn a_founder_that_comes_back_leaves_a_serving_master_alone() {
-    let mut network = Wire::new();
-    network.add(50, |_| ());
+    let mut network = TestNetwork::new();
+    network.power_on(50, |_| ());
     network.serve(0);
-    network.add(90, |me| me.progress = Progress::Founded);
+    network.power_on(90, |me| me.progress = FounderProgress::Founded);
     network.run(100 * SECOND);
-    assert_eq!(network.phases(), [Phase::Serving, Phase::Stopped]);
+    assert_eq!(
+        network.phases(),
+        [DiscoveryPhase::Serving, DiscoveryPhase::Stopped]
+    );
     assert!(
         !network
-            .heard
+            .frames
             .iter()
-            .any(|frame| matches!(frame.body, Body::Request(_))),
+            .any(|frame| matches!(frame.body, FrameBody::Request(_))),
         "it has an identity"
     );
 }
 
 #[test]
-fn where_nobody_may_found_they_know_it() {
-    let mut network = Wire::new();
-    network.add(0, |_| ());
-    network.add(0, |_| ());
+fn servers_notice_when_none_of_them_may_create_a_cluster() {
+    let mut network = TestNetwork::new();
+    network.power_on(0, |_| ());
+    network.power_on(0, |_| ());
     network.run(70 * SECOND);
     assert!(
         network
-            .machines
+            .servers
             .iter()
-            .all(|machine| machine.is_hopeless(network.now))
+            .all(|machine| machine.has_no_possible_founder(network.now))
     );
-    assert_eq!(network.machines[0].heard(), 1);
+    assert_eq!(network.servers[0].peer_count(), 1);
     for (carrier, seconds, is_hopeless) in [(false, 30, false), (true, 45, false), (true, 20, true)]
     {
-        network.machines[0].set_carrier(carrier, network.now);
+        network.servers[0].set_carrier(carrier, network.now);
         network.run(seconds * SECOND);
         assert_eq!(
-            network.machines[0].is_hopeless(network.now),
+            network.servers[0].has_no_possible_founder(network.now),
             is_hopeless,
             "{carrier} for {seconds} s"
         );
     }
-    network.add(1, |_| ());
+    network.power_on(1, |_| ());
     network.run(10 * SECOND);
-    assert!(!network.machines[0].is_hopeless(network.now));
+    assert!(!network.servers[0].has_no_possible_founder(network.now));
 }
 
 #[test]
-fn a_member_keeps_others_from_founding() {
-    let mut network = Wire::new();
-    network.add(1, |_| ());
-    let events = network.machines[0].set_member(false, network.now);
-    network.take(0, events);
-    network.add(100, |_| ());
+fn a_member_keeps_others_from_creating_a_cluster() {
+    let mut network = TestNetwork::new();
+    network.power_on(1, |_| ());
+    let events = network.servers[0].set_member(false, network.now);
+    network.handle_events(0, events);
+    network.power_on(100, |_| ());
     network.run(300 * SECOND);
-    assert_eq!(network.phases(), [Phase::Member, Phase::Candidate]);
+    assert_eq!(
+        network.phases(),
+        [DiscoveryPhase::Member, DiscoveryPhase::Candidate]
+    );
 }
 
 #[test]
-fn own_frames_that_come_back_are_not_a_twin_and_a_machine_of_the_same_name_is() {
-    let mut network = Wire::new();
-    network.add(50, |_| ());
+fn reflected_frames_are_no_duplicate_id_but_another_server_with_the_same_id_is() {
+    let mut network = TestNetwork::new();
+    network.power_on(50, |_| ());
     network.run(60 * SECOND);
-    for old in network.heard.clone() {
+    for old in network.frames.clone() {
         let now = network.now;
-        assert!(network.machines[0].receive(&old, now).is_empty());
+        assert!(network.servers[0].receive(&old, now).is_empty());
     }
-    assert_eq!(network.machines[0].counters().twins, 0);
-    network.add(50, |me| me.id = MachineId([1; 16]));
+    assert_eq!(network.servers[0].counters().twins, 0);
+    network.power_on(50, |me| me.id = MachineId([1; 16]));
     network.run(10 * SECOND);
-    assert!(network.has_said(0, &Output::Twin) && network.has_said(1, &Output::Twin));
+    assert!(
+        network.has_reported(0, &DiscoveryEvent::DuplicateId)
+            && network.has_reported(1, &DiscoveryEvent::DuplicateId)
+    );
     assert_eq!(
         network
-            .said
+            .events
             .iter()
-            .filter(|(_, output)| *output == Output::Twin)
+            .filter(|(_, output)| *output == DiscoveryEvent::DuplicateId)
             .count(),
         2,
         "told once"

@@ -9,15 +9,17 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Frozen, Pulse};
-use crate::master::terms::Handling;
+use super::{FrozenGuests, Heartbeat};
+use crate::master::terms::FencingClass;
 
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct WireHeartbeat {
     guests: BTreeSet<u32>,
-    has_life: bool,
-    is_guarded: bool,
+    #[serde(rename = "has_life")]
+    has_lease: bool,
+    #[serde(rename = "is_guarded")]
+    is_fenced: bool,
     memory: u64,
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     backup: BTreeSet<u32>,
@@ -29,27 +31,27 @@ pub(super) struct WireHeartbeat {
     grace: u64,
     suspended: bool,
     /// Earlier releases do not send this field, and freeze all guests when they have no lease.
-    frozen: Option<Frozen>,
+    frozen: Option<FrozenGuests>,
 }
 
-impl From<Pulse> for WireHeartbeat {
-    fn from(heartbeat: Pulse) -> Self {
+impl From<Heartbeat> for WireHeartbeat {
+    fn from(heartbeat: Heartbeat) -> Self {
         let guests_of_class = |class| {
             heartbeat
                 .guests
                 .iter()
                 .copied()
-                .filter(|id| heartbeat.handling(*id) == class)
+                .filter(|id| heartbeat.fencing_class(*id) == class)
                 .collect()
         };
         Self {
-            guests: guests_of_class(Handling::Movable),
-            has_life: heartbeat.has_life,
-            is_guarded: heartbeat.is_guarded,
-            memory: heartbeat.memory,
-            backup: guests_of_class(Handling::BackupOnly),
-            local: guests_of_class(Handling::Local),
-            pinned: guests_of_class(Handling::Pinned),
+            guests: guests_of_class(FencingClass::Movable),
+            has_lease: heartbeat.has_lease,
+            is_fenced: heartbeat.is_fenced,
+            memory: heartbeat.memory_mib,
+            backup: guests_of_class(FencingClass::BackupOnly),
+            local: guests_of_class(FencingClass::Local),
+            pinned: guests_of_class(FencingClass::Pinned),
             grace: heartbeat.local_grace.as_secs(),
             suspended: heartbeat.is_suspended,
             frozen: Some(heartbeat.frozen),
@@ -57,32 +59,32 @@ impl From<Pulse> for WireHeartbeat {
     }
 }
 
-impl From<WireHeartbeat> for Pulse {
+impl From<WireHeartbeat> for Heartbeat {
     fn from(sent: WireHeartbeat) -> Self {
         let mut heartbeat = Self {
             guests: sent.guests,
             local_grace: Duration::from_secs(sent.grace),
-            has_life: sent.has_life,
-            is_guarded: sent.is_guarded,
+            has_lease: sent.has_lease,
+            is_fenced: sent.is_fenced,
             is_suspended: sent.suspended,
-            frozen: sent.frozen.unwrap_or(if sent.has_life {
-                Frozen::None
+            frozen: sent.frozen.unwrap_or(if sent.has_lease {
+                FrozenGuests::None
             } else {
-                Frozen::Movable
+                FrozenGuests::Movable
             }),
-            memory: sent.memory,
+            memory_mib: sent.memory,
             ..Self::default()
         };
 
         let lists = [
-            (sent.backup, Handling::BackupOnly),
-            (sent.local, Handling::Local),
-            (sent.pinned, Handling::Pinned),
+            (sent.backup, FencingClass::BackupOnly),
+            (sent.local, FencingClass::Local),
+            (sent.pinned, FencingClass::Pinned),
         ];
         for (ids, class) in lists {
             heartbeat.guests.extend(&ids);
             heartbeat
-                .handling
+                .fencing_classes
                 .extend(ids.into_iter().map(|id| (id, class)));
         }
         heartbeat
@@ -95,30 +97,33 @@ mod tests {
 
     #[test]
     fn an_earlier_master_is_told_only_of_guests_that_are_frozen_at_once() {
-        let heartbeat = Pulse {
+        let heartbeat = Heartbeat {
             guests: [101, 102, 103, 104].into(),
-            handling: [
-                (102, Handling::Local),
-                (103, Handling::Pinned),
-                (104, Handling::BackupOnly),
+            fencing_classes: [
+                (102, FencingClass::Local),
+                (103, FencingClass::Pinned),
+                (104, FencingClass::BackupOnly),
             ]
             .into(),
             local_grace: Duration::from_secs(1674),
-            is_guarded: true,
-            ..Pulse::default()
+            is_fenced: true,
+            ..Heartbeat::default()
         };
         let sent = serde_json::to_value(&heartbeat).unwrap();
 
         assert_eq!(sent["guests"], serde_json::json!([101]));
-        assert_eq!(serde_json::from_value::<Pulse>(sent).unwrap(), heartbeat);
+        assert_eq!(
+            serde_json::from_value::<Heartbeat>(sent).unwrap(),
+            heartbeat
+        );
     }
 
     #[test]
     fn an_earlier_node_without_a_lease_has_frozen_all_its_guests() {
         let sent = r#"{"guests":[101,102],"has_life":false,"is_guarded":true,"memory":8192}"#;
-        let heartbeat: Pulse = serde_json::from_str(sent).unwrap();
+        let heartbeat: Heartbeat = serde_json::from_str(sent).unwrap();
 
         assert_eq!(heartbeat.frozen_guests(), [101, 102].into());
-        assert!(heartbeat.is_guarded && heartbeat.memory == 8192);
+        assert!(heartbeat.is_fenced && heartbeat.memory_mib == 8192);
     }
 }

@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use anyhow::Result;
 
-use super::Seat;
+use super::Participant;
 use crate::founder::MachineId;
-use crate::master::memory::Memory;
+use crate::master::memory::PersistentState;
 use crate::master::message::Ballot;
-use crate::master::roster::Present;
+use crate::master::roster::ClusterCensus;
 use crate::master::voters::WITNESS_ID;
 use cias_host::failpoint::{Precaution, is_left_out};
 
@@ -34,50 +34,55 @@ pub struct Membership<'a> {
     pub is_site_shutdown: bool,
 }
 
-impl Seat {
+impl Participant {
     /// On the Master: takes the next step towards the voter set that the cluster should have.
     pub fn update_voters(&mut self, membership: Membership, now: Duration) {
-        let Some(state) = self.memory() else { return };
-        if !self.guard.may_change_voters() || self.disk.error().is_some() {
+        let Some(state) = self.persistent_state() else {
+            return;
+        };
+        if !self.elector.may_change_voters() || self.disk.error().is_some() {
             return;
         }
 
         let keeps_voters = membership.is_site_shutdown && !is_left_out(Precaution::KeepVoters);
         let keeps_vote = |id: &MachineId| {
-            !self.has_left(*id, now) || (keeps_voters && state.roster.voters.has(*id))
+            !self.has_left(*id, now) || (keeps_voters && state.voter_set.voters.contains(*id))
         };
         let followers = self
             .peers
             .iter()
-            .filter(|(_, peer)| peer.lives(now) && peer.card.ballot == state.ballot);
-        let census = membership.members.map(|members| Present {
+            .filter(|(_, peer)| peer.is_reachable(now) && peer.status.ballot == state.ballot);
+        let census = membership.members.map(|members| ClusterCensus {
             members: members.iter().copied().filter(keeps_vote).collect(),
-            is_founder_removed: !members.contains(&state.roster.founder),
+            is_founder_removed: !members.contains(&state.voter_set.founder),
             witness: membership.has_witness.then_some(WITNESS_ID),
             followers: followers.map(|(id, _)| *id).chain([self.me]).collect(),
         });
         let Some(next) = state
-            .roster
-            .next(self.me, state.ballot.reign, census.as_ref())
+            .voter_set
+            .next_step(self.me, state.ballot.term, census.as_ref())
         else {
             return;
         };
 
         // The Master counts its own vote under the new set, so it must not be able to forget that
         // set. A failed write is kept in `disk`, and shows as an obstacle in this node's status.
-        let saved = self.disk.write(Memory {
-            roster: next.clone(),
+        let saved = self.disk.write(PersistentState {
+            voter_set: next.clone(),
             ..state
         });
         if saved.is_ok() {
-            self.guard.set_voters(next.voters.clone());
-            self.roster = Some(next);
+            self.elector.set_voters(next.voters.clone());
+            self.voter_set = Some(next);
         }
     }
 
     /// Has this node been shutting down for longer than [`LEAVING_GRACE`]?
     fn has_left(&self, id: MachineId, now: Duration) -> bool {
-        let is_leaving = self.peers.get(&id).is_some_and(|peer| peer.card.is_leaving);
+        let is_leaving = self
+            .peers
+            .get(&id)
+            .is_some_and(|peer| peer.status.is_leaving);
         is_leaving
             && self
                 .leaving_since
@@ -90,23 +95,25 @@ impl Seat {
     ///
     /// Such a node can never vote for this Master. Pre-votes mostly prevent that, but earlier
     /// releases have none, and a candidate can be cut off right after its pre-vote.
-    pub fn is_new_term_due(&mut self, membership: Membership, now: Duration) -> bool {
-        let ballot = self.guard.ballot();
+    pub fn poll_new_term(&mut self, membership: Membership, now: Duration) -> bool {
+        let ballot = self.elector.ballot();
         let should_vote = |id: &MachineId| {
-            self.roster
+            self.voter_set
                 .as_ref()
-                .is_some_and(|voter_set| voter_set.voters.has(*id))
+                .is_some_and(|voter_set| voter_set.voters.contains(*id))
                 || membership
                     .members
                     .is_some_and(|members| members.contains(id))
                 || (membership.has_witness && *id == WITNESS_ID)
         };
         let is_refused = self.peers.iter().any(|(id, peer)| {
-            let is_able = peer.lives(now) && !peer.card.is_leaving && peer.card.obstacle.is_none();
-            is_able && should_vote(id) && peer.card.ballot.excludes(ballot)
+            let is_able =
+                peer.is_reachable(now) && !peer.status.is_leaving && peer.status.obstacle.is_none();
+            is_able && should_vote(id) && peer.status.ballot.excludes(ballot)
         });
-        let could_win_again =
-            self.guard.serves().is_some() && self.guard.leads(now) && self.disk.error().is_none();
+        let could_win_again = self.elector.serving_term().is_some()
+            && self.elector.holds_lease(now)
+            && self.disk.error().is_none();
         if !is_refused || !could_win_again {
             self.refused_since = None;
             return false;
@@ -125,19 +132,19 @@ impl Seat {
 
     /// `cias promote --alone`: makes this node the only voter. The caller has resigned first.
     pub fn promote_alone(&mut self) -> Result<()> {
-        let Some(voter_set) = &self.roster else {
+        let Some(voter_set) = &self.voter_set else {
             return Ok(());
         };
-        let forced = voter_set.forced(self.me, self.guard.ballot().reign);
+        let forced = voter_set.forced(self.me, self.elector.ballot().term);
 
         self.waits_for_peer = false;
-        self.guard.begin_at(
+        self.elector.force_ballot(
             Ballot {
-                reign: forced.version.0,
-                to: Some(self.me),
+                term: forced.version.0,
+                voted_for: Some(self.me),
             },
             None,
         );
-        self.adopt(forced)
+        self.adopt_voter_set(forced)
     }
 }

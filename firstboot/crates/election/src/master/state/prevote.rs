@@ -7,107 +7,110 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::{Guard, Output, Phase};
+use super::{Elector, ElectorAction, ElectorPhase};
 use crate::founder::{MachineId, Nonce};
-use crate::master::message::{Ask, Message, NO_TERM};
+use crate::master::message::{ElectionMessage, NO_TERM, VoteRequest};
 use cias_host::failpoint::{Precaution, is_left_out};
 
 /// A pre-vote that has no majority yet.
 pub(super) struct PreVote {
-    round: Nonce,
+    nonce: Nonce,
     /// When each voter last granted it.
     granted: BTreeMap<MachineId, Duration>,
 }
 
-impl Guard {
+impl Elector {
     /// Is this node in a phase that requests votes, and is its own vote available to it?
     pub(super) fn may_request_votes(&self, now: Duration) -> bool {
-        let has_own_vote = now >= self.bound || self.ballot.to == Some(self.start.me);
-        self.phase != Phase::Voter && now >= self.pauses && has_own_vote
+        let has_own_vote =
+            now >= self.vote_bound_until || self.ballot.voted_for == Some(self.setup.me);
+        self.phase != ElectorPhase::Voter && now >= self.yields_until && has_own_vote
     }
 
     /// Sends the next request: for votes while this node has a majority, otherwise for pre-votes.
-    pub(super) fn send_request(&mut self, now: Duration, actions: &mut Vec<Output>) {
+    pub(super) fn send_request(&mut self, now: Duration, actions: &mut Vec<ElectorAction>) {
         let needs_pre_vote = match self.phase {
-            Phase::Candidate => !is_left_out(Precaution::PreVote),
-            Phase::Lapsed => !is_left_out(Precaution::CheckQuorum),
-            Phase::Voter | Phase::Taker | Phase::Master => false,
+            ElectorPhase::Candidate => !is_left_out(Precaution::PreVote),
+            ElectorPhase::LeaseExpired => !is_left_out(Precaution::CheckQuorum),
+            ElectorPhase::Voter | ElectorPhase::TakingOver | ElectorPhase::Master => false,
         };
-        let is_majority_alone = self.start.voters.is_majority_alone(self.start.me);
+        let is_majority_alone = self.setup.voters.is_majority_alone(self.setup.me);
         if !needs_pre_vote || is_majority_alone {
             self.request_votes(now, actions);
             return;
         }
 
-        let draw = &mut self.start.draw;
+        let draw = &mut self.setup.nonces;
         let pre_vote = self.pre_vote.get_or_insert_with(|| PreVote {
-            round: draw(),
+            nonce: draw(),
             granted: BTreeMap::new(),
         });
         // Candidates give way to a higher priority. A former Master that hears nobody must not
         // cause that.
-        let priority = if self.phase == Phase::Lapsed {
+        let priority = if self.phase == ElectorPhase::LeaseExpired {
             0
         } else {
-            self.start.priority
+            self.setup.priority
         };
-        actions.push(Output::Tell(Message::Ask(Ask {
-            reign: NO_TERM,
-            round: pre_vote.round,
-            priority,
-        })));
-        self.next_ask = now + self.start.timing.ask;
+        actions.push(ElectorAction::Broadcast(ElectionMessage::RequestVote(
+            VoteRequest {
+                term: NO_TERM,
+                nonce: pre_vote.nonce,
+                priority,
+            },
+        )));
+        self.next_request = now + self.setup.timing.request_interval;
     }
 
-    fn request_votes(&mut self, now: Duration, actions: &mut Vec<Output>) {
+    fn request_votes(&mut self, now: Duration, actions: &mut Vec<ElectorAction>) {
         self.pre_vote = None;
-        self.next_ask = now + self.start.timing.ask;
+        self.next_request = now + self.setup.timing.request_interval;
 
         let slot = self.other_slot();
         self.rounds.retain(|round| round.slot != slot);
-        actions.push(Output::Stamp(slot));
+        actions.push(ElectorAction::RestartSlot(slot));
     }
 
     /// Grants a pre-vote if the sender would get this node's vote.
     pub(super) fn answer_pre_vote(
         &mut self,
         from: MachineId,
-        request: Ask,
+        request: VoteRequest,
         now: Duration,
-        actions: &mut Vec<Output>,
+        actions: &mut Vec<ElectorAction>,
     ) {
-        let is_bound = now < self.bound;
-        if is_bound && self.ballot.to != Some(from) {
+        let is_bound = now < self.vote_bound_until;
+        if is_bound && self.ballot.voted_for != Some(from) {
             self.record_refusal(from, NO_TERM, "the vote is still bound");
             return;
         }
         // Two candidates that granted each other's pre-votes would split the vote.
-        if !is_bound && self.phase == Phase::Candidate && !self.gives_way_to(from, request) {
+        if !is_bound && self.phase == ElectorPhase::Candidate && !self.gives_way_to(from, request) {
             self.record_refusal(from, NO_TERM, "this node is the better candidate");
             return;
         }
 
-        let grant = Message::Vote {
-            reign: NO_TERM,
-            round: request.round,
+        let grant = ElectionMessage::Vote {
+            term: NO_TERM,
+            nonce: request.nonce,
         };
-        actions.push(Output::Answer(from, grant));
+        actions.push(ElectorAction::Reply(from, grant));
     }
 
     /// Does this message grant the open pre-vote?
     ///
-    /// A voter of a release without pre-votes answers one with [`Message::Later`], like any request
+    /// A voter of a release without pre-votes answers one with [`ElectionMessage::LaterTerm`], like any request
     /// for an earlier term. That at least shows that the voter hears this node.
-    pub(super) fn grants_pre_vote(&self, message: Message) -> bool {
+    pub(super) fn grants_pre_vote(&self, message: ElectionMessage) -> bool {
         let Some(pre_vote) = &self.pre_vote else {
             return false;
         };
         match message {
-            Message::Later(_) => true,
-            Message::Vote {
-                reign: NO_TERM,
-                round,
-            } => round == pre_vote.round,
+            ElectionMessage::LaterTerm(_) => true,
+            ElectionMessage::Vote {
+                term: NO_TERM,
+                nonce: round,
+            } => round == pre_vote.nonce,
             _ => false,
         }
     }
@@ -117,13 +120,13 @@ impl Guard {
         &mut self,
         from: MachineId,
         now: Duration,
-        actions: &mut Vec<Output>,
+        actions: &mut Vec<ElectorAction>,
     ) {
         let Some(pre_vote) = &mut self.pre_vote else {
             return;
         };
 
-        let valid_for = self.start.timing.ask * 2;
+        let valid_for = self.setup.timing.request_interval * 2;
         pre_vote.granted.insert(from, now);
         pre_vote
             .granted
@@ -133,9 +136,9 @@ impl Guard {
             .granted
             .keys()
             .copied()
-            .chain([self.start.me])
+            .chain([self.setup.me])
             .collect();
-        if self.start.voters.is_majority(&supporters) && self.may_request_votes(now) {
+        if self.setup.voters.is_majority(&supporters) && self.may_request_votes(now) {
             self.request_votes(now, actions);
         }
     }

@@ -2,22 +2,23 @@
 
 use std::time::Duration;
 
-use super::{Contact, Decision, Guard, Output, Phase};
+use super::{Contact, ElectionDecision, Elector, ElectorAction, ElectorPhase};
 use crate::founder::{MachineId, Nonce};
-use crate::master::message::{Ask, Ballot, Message, NO_TERM, Reign};
+use crate::master::message::{Ballot, ElectionMessage, NO_TERM, Term, VoteRequest};
 use cias_host::failpoint::{Precaution, is_left_out};
 
-impl Guard {
+impl Elector {
     /// Learns from the phase and the last vote of another node, which need not be a voter.
-    pub fn observe(&mut self, from: MachineId, phase: Phase, ballot: Ballot) {
-        let has_won = matches!(phase, Phase::Taker | Phase::Master) && ballot.to == Some(from);
-        let is_new_winner = has_won && ballot.reign > self.winner.reign;
-        let is_news = is_new_winner || ballot.reign > self.highest_term;
+    pub fn observe(&mut self, from: MachineId, phase: ElectorPhase, ballot: Ballot) {
+        let has_won = matches!(phase, ElectorPhase::TakingOver | ElectorPhase::Master)
+            && ballot.voted_for == Some(from);
+        let is_new_winner = has_won && ballot.term > self.winner.term;
+        let is_news = is_new_winner || ballot.term > self.highest_term;
         if !is_news || is_left_out(Precaution::PreVote) {
             return;
         }
 
-        self.highest_term = self.highest_term.max(ballot.reign);
+        self.highest_term = self.highest_term.max(ballot.term);
         if is_new_winner {
             self.winner = ballot;
         }
@@ -25,13 +26,18 @@ impl Guard {
 
     /// Has this node's vote been bound to nobody, not even to itself, for the last `period`?
     pub fn has_been_free_for(&self, period: Duration, now: Duration) -> bool {
-        now >= self.bound + period
+        now >= self.vote_bound_until + period
     }
 
     /// Handles a message. The caller has made sure that it is not a replay.
-    pub fn hear(&mut self, from: MachineId, message: Message, now: Duration) -> Vec<Output> {
+    pub fn receive(
+        &mut self,
+        from: MachineId,
+        message: ElectionMessage,
+        now: Duration,
+    ) -> Vec<ElectorAction> {
         let mut actions = Vec::new();
-        if from == self.start.me || !self.start.voters.has(from) {
+        if from == self.setup.me || !self.setup.voters.contains(from) {
             return actions;
         }
 
@@ -42,190 +48,205 @@ impl Guard {
         }
 
         match message {
-            Message::Hello => {}
-            Message::Resign(term) => {
+            ElectionMessage::Hello => {}
+            ElectionMessage::Resign(term) => {
                 let resigned = Ballot {
-                    reign: term,
-                    to: Some(from),
+                    term,
+                    voted_for: Some(from),
                 };
                 if self.ballot == resigned {
-                    self.bound = now;
+                    self.vote_bound_until = now;
                 }
             }
-            Message::Ask(request) if request.reign == NO_TERM => {
+            ElectionMessage::RequestVote(request) if request.term == NO_TERM => {
                 self.answer_pre_vote(from, request, now, &mut actions);
             }
-            Message::Ask(request) => self.answer(from, request, now, &mut actions),
-            Message::Vote {
-                reign: term,
-                round: nonce,
-            } => {
+            ElectionMessage::RequestVote(request) => {
+                self.answer_vote_request(from, request, now, &mut actions)
+            }
+            ElectionMessage::Vote { term, nonce } => {
                 let round = self
                     .rounds
                     .iter_mut()
-                    .find(|round| round.number == nonce && round.reign == term);
+                    .find(|round| round.nonce == nonce && round.term == term);
                 if let Some(round) = round {
                     round.votes.insert(from);
-                    self.count(nonce, now, &mut actions);
+                    self.count_votes(nonce, now, &mut actions);
                 }
             }
-            Message::Later(term) => self.is_late(term, now),
+            ElectionMessage::LaterTerm(term) => self.note_later_term(term, now),
         }
         actions
     }
 
     fn note_contact(&mut self, voter: MachineId, now: Duration) {
-        let contact = self.heard.entry(voter).or_insert(Contact {
+        let contact = self.contacts.entry(voter).or_insert(Contact {
             since: now,
             last: now,
         });
-        if now.saturating_sub(contact.last) >= self.start.timing.silent {
+        if now.saturating_sub(contact.last) >= self.setup.timing.peer_timeout {
             contact.since = now;
         }
         contact.last = now;
     }
 
     /// Of two candidates, the one with the lower priority gives way. The machine id breaks a tie.
-    pub(super) fn gives_way_to(&self, from: MachineId, request: Ask) -> bool {
-        (request.priority, from) > (self.start.priority, self.start.me)
+    pub(super) fn gives_way_to(&self, from: MachineId, request: VoteRequest) -> bool {
+        (request.priority, from) > (self.setup.priority, self.setup.me)
     }
 
-    fn answer(&mut self, from: MachineId, request: Ask, now: Duration, actions: &mut Vec<Output>) {
-        if self.phase == Phase::Candidate && self.gives_way_to(from, request) {
-            self.pauses = now + self.start.timing.vote;
+    fn answer_vote_request(
+        &mut self,
+        from: MachineId,
+        request: VoteRequest,
+        now: Duration,
+        actions: &mut Vec<ElectorAction>,
+    ) {
+        if self.phase == ElectorPhase::Candidate && self.gives_way_to(from, request) {
+            self.yields_until = now + self.setup.timing.vote_binding;
         }
 
-        let term = request.reign;
+        let term = request.term;
         let requested = Ballot {
-            reign: term,
-            to: Some(from),
+            term,
+            voted_for: Some(from),
         };
         // A term has only one winner, so whoever voted for a loser may follow the winner in the
         // same term.
-        let follows_winner = term == self.ballot.reign && requested == self.winner;
+        let follows_winner = term == self.ballot.term && requested == self.winner;
         if self.ballot.excludes(requested) && !follows_winner {
             self.record_refusal(
                 from,
                 term,
                 "this voter has already voted in that term or a later one",
             );
-            actions.push(Output::Answer(from, Message::Later(self.ballot.reign)));
+            actions.push(ElectorAction::Reply(
+                from,
+                ElectionMessage::LaterTerm(self.ballot.term),
+            ));
             return;
         }
-        if now < self.bound && self.ballot.to != Some(from) {
+        if now < self.vote_bound_until && self.ballot.voted_for != Some(from) {
             self.record_refusal(from, term, "the vote is still bound");
             return;
         }
 
         // If this node had a term of its own, that is over. Its vote was free, so its firewall has
         // already closed the ports.
-        self.end("it votes for another node", now, actions);
-        self.campaign = None;
-        self.start.is_boot = false;
+        self.stop_serving("it votes for another node", now, actions);
+        self.campaign_term = None;
+        self.setup.is_boot = false;
 
         let reason = if follows_winner {
             "that node has won the term"
         } else {
             "the vote was not bound to another node"
         };
-        self.vote(from, term, reason, now, actions);
-        actions.push(Output::Answer(
+        self.cast_vote(from, term, reason, now, actions);
+        actions.push(ElectorAction::Reply(
             from,
-            Message::Vote {
-                reign: term,
-                round: request.round,
+            ElectionMessage::Vote {
+                term,
+                nonce: request.nonce,
             },
         ));
     }
 
     /// Binds this node's vote to `candidate`. A changed ballot is saved before anybody hears of it,
     /// and voids this node's own open requests.
-    pub(super) fn vote(
+    pub(super) fn cast_vote(
         &mut self,
         candidate: MachineId,
-        term: Reign,
+        term: Term,
         reason: &'static str,
         now: Duration,
-        actions: &mut Vec<Output>,
+        actions: &mut Vec<ElectorAction>,
     ) {
         let ballot = Ballot {
-            reign: term,
-            to: Some(candidate),
+            term,
+            voted_for: Some(candidate),
         };
         if self.ballot != ballot {
             self.ballot = ballot;
             self.rounds.clear();
-            self.late = None;
-            actions.push(Output::Save(ballot));
+            self.later_term = None;
+            actions.push(ElectorAction::SaveBallot(ballot));
 
             self.last_refusals.clear();
-            self.record(Decision::VoteGranted {
+            self.record(ElectionDecision::VoteGranted {
                 candidate,
                 term,
                 reason,
             });
         }
-        self.bound = now + self.start.timing.vote;
+        self.vote_bound_until = now + self.setup.timing.vote_binding;
     }
 
     /// Counts the votes for the request with this nonce, and acts when they first reach a majority.
-    pub(super) fn count(&mut self, nonce: Nonce, now: Duration, actions: &mut Vec<Output>) {
+    pub(super) fn count_votes(
+        &mut self,
+        nonce: Nonce,
+        now: Duration,
+        actions: &mut Vec<ElectorAction>,
+    ) {
         let Some(round) = self
             .rounds
             .iter_mut()
-            .find(|round| round.number == nonce && !round.is_won)
+            .find(|round| round.nonce == nonce && !round.is_won)
         else {
             return;
         };
-        if !self.start.voters.is_majority(&round.votes) {
+        if !self.setup.voters.is_majority(&round.votes) {
             return;
         }
 
         round.is_won = true;
         let slot = round.slot;
-        let term = round.reign;
-        let lease_expires = round.stamped + self.start.timing.gate;
+        let term = round.term;
+        let lease_expires = round.started + self.setup.timing.lease;
 
         // This node may have been about to give the term up.
-        self.late = None;
-        self.campaign = Some(term);
+        self.later_term = None;
+        self.campaign_term = Some(term);
         if lease_expires <= now {
             return;
         }
 
         match self.phase {
-            Phase::Voter => {}
-            Phase::Lapsed => {
+            ElectorPhase::Voter => {}
+            ElectorPhase::LeaseExpired => {
                 // Nobody else was the Master meanwhile. The node serves again once it has the VIP
                 // back.
-                actions.push(Output::StartAddress);
-                self.enter(
-                    Phase::Voter,
+                actions.push(ElectorAction::StartKeepalived);
+                self.enter_phase(
+                    ElectorPhase::Voter,
                     "its majority is back, so it waits for the VIP",
                     now,
                 );
             }
-            Phase::Candidate => {
+            ElectorPhase::Candidate => {
                 self.extend_lease(slot, lease_expires, actions);
-                if self.serves == Some(term) {
-                    self.enter(
-                        Phase::Master,
+                if self.serving_term == Some(term) {
+                    self.enter_phase(
+                        ElectorPhase::Master,
                         "a majority has voted for it, and its metadata server still runs",
                         now,
                     );
-                    actions.push(Output::Admit(term));
+                    actions.push(ElectorAction::AdmitClients(term));
                 } else {
-                    self.enter(Phase::Taker, "a majority has voted for it", now);
-                    actions.push(Output::TakeOver(term));
+                    self.enter_phase(ElectorPhase::TakingOver, "a majority has voted for it", now);
+                    actions.push(ElectorAction::TakeOver(term));
                 }
             }
-            Phase::Taker | Phase::Master => self.extend_lease(slot, lease_expires, actions),
+            ElectorPhase::TakingOver | ElectorPhase::Master => {
+                self.extend_lease(slot, lease_expires, actions)
+            }
         }
     }
 
-    fn extend_lease(&mut self, slot: usize, expires: Duration, actions: &mut Vec<Output>) {
-        self.open = expires;
-        self.open_slot = slot;
-        actions.push(Output::Open(slot));
+    fn extend_lease(&mut self, slot: usize, expires: Duration, actions: &mut Vec<ElectorAction>) {
+        self.lease_expires = expires;
+        self.granted_slot = slot;
+        actions.push(ElectorAction::GrantSlot(slot));
     }
 }

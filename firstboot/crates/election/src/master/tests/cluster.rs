@@ -4,93 +4,96 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
-use super::{SECONDS, counter, id, letter, memory, released, seat};
+use super::{SECONDS, counting_nonces, envelope, id, participant, released, votes_file};
 use crate::founder::MachineId;
-use crate::master::memory::Memory;
-use crate::master::message::{Ballot, Message, Reign};
-use crate::master::seat::{Membership, Seat};
-use crate::master::state::{Output, Phase, Start};
-use crate::master::timing::Timing;
-use crate::master::wire::Letter;
+use crate::master::memory::PersistentState;
+use crate::master::message::{Ballot, ElectionMessage, Term};
+use crate::master::seat::{Membership, Participant};
+use crate::master::state::{ElectorAction, ElectorPhase, ElectorSetup};
+use crate::master::timing::ElectorTiming;
+use crate::master::wire::Envelope;
 
-const STEP: Duration = Duration::from_millis(100);
+const TIME_STEP: Duration = Duration::from_millis(100);
 
-enum Election {
-    Released(Box<released::guard::Guard>),
-    Current(Box<Seat>),
+enum ElectorOfRelease {
+    Released(Box<released::guard::ReleasedElector>),
+    Current(Box<Participant>),
 }
 
 /// Calls a method that the state machines of both releases have.
 macro_rules! call {
     ($node:expr, $($call:tt)*) => {
         match $node {
-            Election::Released(guard) => guard.$($call)*,
-            Election::Current(seat) => seat.guard.$($call)*,
+            ElectorOfRelease::Released(guard) => guard.$($call)*,
+            ElectorOfRelease::Current(seat) => seat.elector.$($call)*,
         }
     };
 }
 
-struct Node {
-    election: Election,
+struct TestNode {
+    election: ElectorOfRelease,
     has_vip: bool,
     /// When the node's keepalived last heard a holder of the VIP, or could not have taken it.
     last_advert: Duration,
-    rests_until: Duration,
+    paused_until: Duration,
 }
 
-pub struct Cluster {
+pub struct MixedCluster {
     /// Pairs of sender and receiver between which no frame passes.
     pub blocked: BTreeSet<(u8, u8)>,
-    nodes: Vec<Node>,
-    memory: Memory,
+    nodes: Vec<TestNode>,
+    votes_file: PersistentState,
     now: Duration,
-    wire: VecDeque<(u8, u8, Letter)>,
-    winners: BTreeMap<Reign, u8>,
+    wire: VecDeque<(u8, u8, Envelope)>,
+    winners: BTreeMap<Term, u8>,
 }
 
-impl Cluster {
+impl MixedCluster {
     /// One node for each letter of `releases`: `o` is the old release, `n` the new one. Node 0 is
     /// the Master.
     pub fn new(releases: &str) -> Self {
-        let memory = memory(u8::try_from(releases.len()).unwrap());
+        let memory = votes_file(u8::try_from(releases.len()).unwrap());
         let node = |(number, release): (u8, char)| {
             let priority = 50 - number;
             let election = if release == 'n' {
-                let mut seat = seat(number, memory.clone(), false);
-                seat.guard.set_priority(priority);
-                Election::Current(Box::new(seat))
+                let mut seat = participant(number, memory.clone(), false);
+                seat.elector.set_priority(priority);
+                ElectorOfRelease::Current(Box::new(seat))
             } else {
-                let start = Start {
+                let start = ElectorSetup {
                     me: id(number),
                     priority,
-                    voters: memory.roster.voters.clone(),
+                    voters: memory.voter_set.voters.clone(),
                     ballot: memory.ballot,
-                    serves: (number == 0).then_some(1),
+                    serving_term: (number == 0).then_some(1),
                     is_boot: false,
-                    timing: Timing::default(),
-                    draw: counter(),
+                    timing: ElectorTiming::default(),
+                    nonces: counting_nonces(),
                 };
-                Election::Released(Box::new(released::guard::Guard::new(start, Duration::ZERO)))
+                ElectorOfRelease::Released(Box::new(released::guard::ReleasedElector::new(
+                    start,
+                    Duration::ZERO,
+                )))
             };
-            Node {
+            TestNode {
                 election,
                 has_vip: number == 0,
                 last_advert: Duration::ZERO,
-                rests_until: Duration::ZERO,
+                paused_until: Duration::ZERO,
             }
         };
 
         let mut cluster = Self {
             blocked: BTreeSet::new(),
             nodes: (0..).zip(releases.chars()).map(node).collect(),
-            memory,
+            votes_file: memory,
             now: Duration::ZERO,
             wire: VecDeque::new(),
             winners: BTreeMap::from([(1, 0)]),
         };
         cluster.run(SECONDS(10));
         assert_eq!(
-            (cluster.master(), cluster.ballot(0).reign),
+            (cluster.master(), cluster.ballot(0).term),
             (Some(0), 1),
             "{releases}"
         );
@@ -101,11 +104,11 @@ impl Cluster {
         0..u8::try_from(self.nodes.len()).unwrap()
     }
 
-    fn node(&mut self, number: u8) -> &mut Node {
+    fn node(&mut self, number: u8) -> &mut TestNode {
         &mut self.nodes[usize::from(number)]
     }
 
-    fn election(&self, number: u8) -> &Election {
+    fn election(&self, number: u8) -> &ElectorOfRelease {
         &self.nodes[usize::from(number)].election
     }
 
@@ -114,12 +117,13 @@ impl Cluster {
     }
 
     fn leads(&self, number: u8) -> bool {
-        call!(self.election(number), leads(self.now))
+        call!(self.election(number), holds_lease(self.now))
     }
 
     pub fn master(&self) -> Option<u8> {
-        self.numbers()
-            .find(|at| self.leads(*at) && call!(self.election(*at), phase()) == Phase::Master)
+        self.numbers().find(|at| {
+            self.leads(*at) && call!(self.election(*at), phase()) == ElectorPhase::Master
+        })
     }
 
     /// Is there a Master for which all nodes vote?
@@ -148,9 +152,9 @@ impl Cluster {
     pub fn run(&mut self, time: Duration) {
         let end = self.now + time;
         while self.now < end {
-            self.now += STEP;
+            self.now += TIME_STEP;
             for number in self.numbers() {
-                self.keepalived(number);
+                self.run_keepalived(number);
                 self.tick(number);
             }
             while let Some((from, to, letter)) = self.wire.pop_front() {
@@ -166,7 +170,7 @@ impl Cluster {
         }
     }
 
-    fn keepalived(&mut self, number: u8) {
+    fn run_keepalived(&mut self, number: u8) {
         let now = self.now;
         let is_heard = |other: &u8| *other != number && !self.blocked.contains(&(*other, number));
         let best_holder = self
@@ -174,14 +178,14 @@ impl Cluster {
             .filter(is_heard)
             .find(|at| self.nodes[usize::from(*at)].has_vip);
         let must_yield = best_holder.is_some_and(|holder| holder < number) && !self.leads(number);
-        let may_have_vip = call!(self.election(number), may_have_address(now));
+        let may_have_vip = call!(self.election(number), may_have_vip(now));
 
         let node = self.node(number);
-        if !may_have_vip || now < node.rests_until || must_yield {
+        if !may_have_vip || now < node.paused_until || must_yield {
             (node.has_vip, node.last_advert) = (false, now);
         } else if best_holder.is_some() {
             node.last_advert = now;
-        } else if now > node.last_advert + SECONDS(3) + STEP * 2 * u32::from(number) {
+        } else if now > node.last_advert + SECONDS(3) + TIME_STEP * 2 * u32::from(number) {
             node.has_vip = true;
         }
     }
@@ -189,77 +193,84 @@ impl Cluster {
     fn tick(&mut self, number: u8) {
         let now = self.now;
         let members: BTreeSet<MachineId> = self.numbers().map(id).collect();
-        if let Election::Current(seat) = &mut self.node(number).election {
+        if let ElectorOfRelease::Current(seat) = &mut self.node(number).election {
             let membership = Membership {
                 members: Some(&members),
                 has_witness: false,
                 is_site_shutdown: false,
             };
-            if seat.is_new_term_due(membership, now) {
-                let actions = seat.guard.resign("a new term is due", now);
-                self.carry_out(number, actions);
+            if seat.poll_new_term(membership, now) {
+                let actions = seat.elector.resign("a new term is due", now);
+                self.execute(number, actions);
             }
         }
 
-        let term = self.ballot(number).reign;
+        let term = self.ballot(number).term;
         let node = self.node(number);
         let phase = call!(&node.election, phase());
-        let mut actions = call!(&mut node.election, restored(term, &members, now));
+        let mut actions = call!(
+            &mut node.election,
+            on_metadata_restored(term, &members, now)
+        );
         actions.extend(call!(&mut node.election, tick(now, node.has_vip)));
         // The daemon broadcasts every change of its status at once.
         if phase != call!(&node.election, phase()) {
-            actions.push(Output::Tell(Message::Hello));
+            actions.push(ElectorAction::Broadcast(ElectionMessage::Hello));
         }
-        self.carry_out(number, actions);
+        self.execute(number, actions);
     }
 
-    fn deliver(&mut self, from: u8, to: u8, letter: Letter) {
+    fn deliver(&mut self, from: u8, to: u8, letter: Envelope) {
         let now = self.now;
         let actions = match &mut self.node(to).election {
-            Election::Current(seat) => seat.hear(id(from), letter, true, now).unwrap(),
-            Election::Released(guard) => guard.hear(
+            ElectorOfRelease::Current(seat) => seat.receive(id(from), letter, true, now).unwrap(),
+            ElectorOfRelease::Released(guard) => guard.receive(
                 id(from),
                 released::pass_through::<released::Letter, _>(&letter).message,
                 now,
             ),
         };
-        self.carry_out(to, actions);
+        self.execute(to, actions);
     }
 
-    fn carry_out(&mut self, number: u8, actions: Vec<Output>) {
+    fn execute(&mut self, number: u8, actions: Vec<ElectorAction>) {
         let now = self.now;
         for output in actions {
             match output {
-                Output::Stamp(_) => {
-                    let actions = call!(&mut self.node(number).election, stamped(now));
-                    self.carry_out(number, actions);
+                ElectorAction::RestartSlot(_) => {
+                    let actions = call!(&mut self.node(number).election, on_slot_restarted(now));
+                    self.execute(number, actions);
                 }
-                Output::Save(_) => {
-                    if let Election::Current(seat) = &mut self.node(number).election {
+                ElectorAction::SaveBallot(_) => {
+                    if let ElectorOfRelease::Current(seat) = &mut self.node(number).election {
                         seat.save().unwrap();
                     }
                 }
-                Output::Tell(message) => self.send(number, None, message),
-                Output::Answer(to, message) => self.send(number, Some(to), message),
-                Output::TakeOver(term) => {
+                ElectorAction::Broadcast(message) => self.send(number, None, message),
+                ElectorAction::Reply(to, message) => self.send(number, Some(to), message),
+                ElectorAction::TakeOver(term) => {
                     assert_eq!(self.winners.insert(term, number), None, "term {term}");
                 }
-                Output::StopAddress => self.node(number).rests_until = Duration::MAX,
-                Output::StartAddress => self.node(number).rests_until = Duration::ZERO,
-                Output::RestAddress => {
-                    self.node(number).rests_until = now + Timing::default().candidate_rest;
+                ElectorAction::StopKeepalived => self.node(number).paused_until = Duration::MAX,
+                ElectorAction::StartKeepalived => self.node(number).paused_until = Duration::ZERO,
+                ElectorAction::PauseKeepalived => {
+                    self.node(number).paused_until =
+                        now + ElectorTiming::default().pause_after_campaign;
                 }
-                Output::Open(_) | Output::Close | Output::Admit(_) | Output::End => {}
+                ElectorAction::GrantSlot(_)
+                | ElectorAction::RevokeSlots
+                | ElectorAction::AdmitClients(_)
+                | ElectorAction::StopMetadataServer => {}
             }
         }
     }
 
-    fn send(&mut self, from: u8, to: Option<MachineId>, message: Message) {
+    fn send(&mut self, from: u8, to: Option<MachineId>, message: ElectionMessage) {
         let letter = match self.election(from) {
-            Election::Current(seat) => seat.letter(seat.card(), message),
-            Election::Released(guard) => {
-                let mut letter = letter(&self.memory, message);
-                (letter.card.phase, letter.card.ballot) = (guard.phase(), guard.ballot());
+            ElectorOfRelease::Current(seat) => seat.envelope(seat.status(), message),
+            ElectorOfRelease::Released(guard) => {
+                let mut letter = envelope(&self.votes_file, message);
+                (letter.status.phase, letter.status.ballot) = (guard.phase(), guard.ballot());
                 letter
             }
         };

@@ -1,10 +1,10 @@
 //! Clusters of old (`o`) and new (`n`) nodes, as during an upgrade. The first node is the Master.
 
-use super::cluster::Cluster;
-use super::{SECONDS, id, letter, memory, released};
-use crate::master::memory::{Memory, Store};
-use crate::master::message::{Ballot, Message};
-use crate::master::wire::{Halt, Obstacle};
+use super::cluster::MixedCluster;
+use super::{SECONDS, envelope, id, released, votes_file};
+use crate::master::memory::{PersistentState, VotesFile};
+use crate::master::message::{Ballot, ElectionMessage};
+use crate::master::wire::{CampaignObstacle, ShutdownScope};
 
 const MIXES_OF_THREE: [&str; 8] = ["ooo", "oon", "ono", "onn", "noo", "non", "nno", "nnn"];
 
@@ -14,7 +14,7 @@ fn every_mix_replaces_a_master_that_is_cut_off_and_takes_it_back() {
         .into_iter()
         .chain(["onono", "nonon", "nnooo", "oonnn"])
     {
-        let mut cluster = Cluster::new(mix);
+        let mut cluster = MixedCluster::new(mix);
         cluster.cut_off(0);
         cluster.run(SECONDS(5));
         assert_eq!(cluster.master(), Some(1), "{mix}");
@@ -25,8 +25,8 @@ fn every_mix_replaces_a_master_that_is_cut_off_and_takes_it_back() {
         assert_eq!(
             cluster.ballot(0),
             Ballot {
-                reign: 2,
-                to: Some(id(1))
+                term: 2,
+                voted_for: Some(id(1))
             },
             "{mix}"
         );
@@ -44,7 +44,7 @@ fn a_master_that_sends_but_does_not_receive_is_replaced() {
         ("onn", true),
         ("ooo", false),
     ] {
-        let mut cluster = Cluster::new(mix);
+        let mut cluster = MixedCluster::new(mix);
         cluster.deafen(0);
         // An old Master's requests are ignored only once keepalived has named a candidate.
         cluster.run(SECONDS(if mix.starts_with('n') { 8 } else { 11 }));
@@ -64,7 +64,7 @@ fn a_node_that_was_cut_off_votes_for_the_master_again() {
         ("non", Some(3)),
         ("ooo", None),
     ] {
-        let mut cluster = Cluster::new(mix);
+        let mut cluster = MixedCluster::new(mix);
         // Node 1 hears the other voter, so keepalived makes it a candidate.
         cluster.blocked.extend([(0, 1), (1, 0), (1, 2)]);
         cluster.run(SECONDS(8));
@@ -73,7 +73,7 @@ fn a_node_that_was_cut_off_votes_for_the_master_again() {
 
         assert_eq!(cluster.master(), Some(0), "{mix}");
         assert_eq!(
-            cluster.is_unanimous().then(|| cluster.ballot(0).reign),
+            cluster.is_unanimous().then(|| cluster.ballot(0).term),
             term,
             "{mix}"
         );
@@ -83,7 +83,7 @@ fn a_node_that_was_cut_off_votes_for_the_master_again() {
 #[test]
 fn a_master_goes_on_in_its_term_after_an_outage_of_the_switch() {
     for mix in ["nnn", "noo", "onn"] {
-        let mut cluster = Cluster::new(mix);
+        let mut cluster = MixedCluster::new(mix);
         cluster.numbers().for_each(|number| cluster.cut_off(number));
         cluster.run(SECONDS(60));
         assert_eq!(cluster.master(), None, "{mix}");
@@ -91,7 +91,7 @@ fn a_master_goes_on_in_its_term_after_an_outage_of_the_switch() {
         cluster.blocked.clear();
         cluster.run(SECONDS(5));
         assert_eq!(
-            (cluster.master(), cluster.ballot(0).reign),
+            (cluster.master(), cluster.ballot(0).term),
             (Some(0), 1),
             "{mix}"
         );
@@ -103,7 +103,7 @@ fn no_mix_has_two_masters_under_random_one_way_faults() {
     let larger = ["on", "no", "nnoo", "onon", "ononn", "nonoo", "nnnnn"];
     for mix in MIXES_OF_THREE.into_iter().chain(larger) {
         for seed in 0..2 {
-            let mut cluster = Cluster::new(mix);
+            let mut cluster = MixedCluster::new(mix);
             let mut rng = fastrand::Rng::with_seed(seed);
             for _ in 0..12 {
                 let links = cluster
@@ -123,9 +123,12 @@ fn no_mix_has_two_masters_under_random_one_way_faults() {
 
 #[test]
 fn an_old_node_reads_a_status_with_the_new_fields() {
-    let plain = letter(&memory(3), Message::Hello);
+    let plain = envelope(&votes_file(3), ElectionMessage::Hello);
     let mut new = plain.clone();
-    (new.card.halt, new.card.obstacle) = (Some(Halt::Site), Some(Obstacle::CannotSave));
+    (new.status.shutdown, new.status.obstacle) = (
+        Some(ShutdownScope::Site),
+        Some(CampaignObstacle::CannotSave),
+    );
     assert_eq!(released::pass_through::<released::Letter, _>(&new), plain);
 }
 
@@ -133,12 +136,12 @@ fn an_old_node_reads_a_status_with_the_new_fields() {
 fn each_release_reads_the_votes_file_of_the_other() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("votes");
-    let new = Memory {
+    let new = PersistentState {
         has_peers: true,
-        ..memory(2)
+        ..votes_file(2)
     };
-    Store::open(path.clone()).unwrap().0.save(&new).unwrap();
-    assert_eq!(Store::open(path.clone()).unwrap().1, Some(new));
+    VotesFile::open(path.clone()).unwrap().0.save(&new).unwrap();
+    assert_eq!(VotesFile::open(path.clone()).unwrap().1, Some(new));
 
     let file = std::fs::read_to_string(&path).unwrap();
     let (_checksum, slot) = file
@@ -151,7 +154,7 @@ fn each_release_reads_the_votes_file_of_the_other() {
     let (_, as_old): (usize, released::Memory) = serde_json::from_str(slot).unwrap();
     let rewritten = serde_json::to_string(&as_old).unwrap();
     assert_eq!(
-        serde_json::from_str::<Memory>(&rewritten).unwrap(),
-        memory(2)
+        serde_json::from_str::<PersistentState>(&rewritten).unwrap(),
+        votes_file(2)
     );
 }

@@ -10,14 +10,14 @@ mod seats;
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
-use super::memory::Memory;
-use super::message::{Ballot, Message};
-use super::roster::Roster;
-use super::seat::Seat;
-use super::voters::Voters;
-use super::wire::{Card, Letter};
-use crate::founder::{Draw, MachineId, Nonce};
-use crate::master::metadata::Mark;
+use super::memory::PersistentState;
+use super::message::{Ballot, ElectionMessage};
+use super::roster::VoterSet;
+use super::seat::Participant;
+use super::voters::VoteWeights;
+use super::wire::{Envelope, PeerStatus};
+use crate::founder::{MachineId, Nonce, NonceSource};
+use crate::master::metadata::MetadataPosition;
 
 const SECONDS: fn(u64) -> Duration = Duration::from_secs;
 
@@ -25,7 +25,7 @@ fn id(number: u8) -> MachineId {
     MachineId([number; 16])
 }
 
-fn counter() -> Draw {
+fn counting_nonces() -> NonceSource {
     let mut count = 0;
     Box::new(move || {
         count += 1;
@@ -35,49 +35,49 @@ fn counter() -> Draw {
 
 /// The votes file in a cluster with this many voters, whose founder (node 0) is the Master in term
 /// 1.
-fn memory(voters: u8) -> Memory {
-    let voters = Voters::new((0..voters).map(id), id(0));
-    Memory {
+fn votes_file(voters: u8) -> PersistentState {
+    let voters = VoteWeights::new((0..voters).map(id), id(0));
+    PersistentState {
         ballot: Ballot {
-            reign: 1,
-            to: Some(id(0)),
+            term: 1,
+            voted_for: Some(id(0)),
         },
-        roster: Roster {
-            cluster: 7,
+        voter_set: VoterSet {
+            cluster_id: 7,
             version: (1, 5),
             founder: id(0),
             voters,
             is_forced: false,
         },
-        mark: Mark::default(),
+        position: MetadataPosition::default(),
         has_peers: false,
     }
 }
 
 /// A node whose election daemon starts at the time 0, with a disk that works.
-fn seat(number: u8, memory: Memory, is_boot: bool) -> Seat {
+fn participant(number: u8, memory: PersistentState, is_boot: bool) -> Participant {
     let serves = (number == 0 && !is_boot).then_some(1);
-    Seat::new(
+    Participant::new(
         id(number),
         Some(memory),
         Box::new(|_| Ok(())),
         serves,
         is_boot,
-        counter(),
+        counting_nonces(),
         Duration::ZERO,
     )
 }
 
 /// A message from a node with this votes file.
-fn letter(memory: &Memory, message: Message) -> Letter {
-    let card = Card {
+fn envelope(memory: &PersistentState, message: ElectionMessage) -> Envelope {
+    let card = PeerStatus {
         address: Some(Ipv4Addr::LOCALHOST),
         ballot: memory.ballot,
-        ..Card::default()
+        ..PeerStatus::default()
     };
-    Letter {
-        card,
-        roster: Some(memory.roster.clone()),
+    Envelope {
+        status: card,
+        voter_set: Some(memory.voter_set.clone()),
         message,
     }
 }

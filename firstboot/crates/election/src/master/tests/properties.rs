@@ -7,14 +7,14 @@ use proptest::collection::{btree_set, vec};
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
 
-use super::{counter, id, letter, memory};
-use crate::founder::frame::Codec;
+use super::{counting_nonces, envelope, id, votes_file};
+use crate::founder::frame::FrameCodec;
 use crate::founder::{MachineId, Nonce};
-use crate::master::life::Pulse;
-use crate::master::message::{Ask, Message};
-use crate::master::roster::Present;
-use crate::master::voters::Voters;
-use crate::master::wire::{Heard, KIND, Wire, Word};
+use crate::master::life::Heartbeat;
+use crate::master::message::{ElectionMessage, VoteRequest};
+use crate::master::roster::ClusterCensus;
+use crate::master::voters::VoteWeights;
+use crate::master::wire::{DecodedFrame, ElectorChannel, FRAME_KIND, LeaseMessage};
 
 /// The nodes have the numbers below this one.
 const WITNESS: u8 = 6;
@@ -35,9 +35,9 @@ fn machines(below: u8) -> impl Strategy<Value = BTreeSet<MachineId>> {
 }
 
 /// Whatever the Master may find when it looks at its cluster.
-fn any_census() -> impl Strategy<Value = Present> {
+fn any_census() -> impl Strategy<Value = ClusterCensus> {
     (machines(WITNESS), machines(WITNESS + 1), any::<bool>()).prop_map(
-        |(members, absent, has_witness)| Present {
+        |(members, absent, has_witness)| ClusterCensus {
             is_founder_removed: !members.contains(&id(0)),
             members,
             witness: has_witness.then_some(id(WITNESS)),
@@ -51,7 +51,7 @@ fn any_census() -> impl Strategy<Value = Present> {
 
 /// Can the machines be split so that one side is a majority of `before`, and the other one of
 /// `after`?
-fn have_disjoint_majorities(before: &Voters, after: &Voters) -> bool {
+fn have_disjoint_majorities(before: &VoteWeights, after: &VoteWeights) -> bool {
     (0..1_u8 << (WITNESS + 1)).any(|mask| {
         let (left, right): (BTreeSet<MachineId>, BTreeSet<MachineId>) = (0..=WITNESS)
             .map(id)
@@ -60,7 +60,7 @@ fn have_disjoint_majorities(before: &Voters, after: &Voters) -> bool {
     })
 }
 
-fn any_message() -> impl Strategy<Value = Message> {
+fn any_message() -> impl Strategy<Value = ElectionMessage> {
     (
         0..5_u8,
         any::<u64>(),
@@ -68,18 +68,15 @@ fn any_message() -> impl Strategy<Value = Message> {
         any::<u8>(),
     )
         .prop_map(|(kind, term, nonce, priority)| match kind {
-            0 => Message::Hello,
-            1 => Message::Ask(Ask {
-                reign: term,
-                round: nonce,
+            0 => ElectionMessage::Hello,
+            1 => ElectionMessage::RequestVote(VoteRequest {
+                term,
+                nonce,
                 priority,
             }),
-            2 => Message::Vote {
-                reign: term,
-                round: nonce,
-            },
-            3 => Message::Later(term),
-            _ => Message::Resign(term),
+            2 => ElectionMessage::Vote { term, nonce },
+            3 => ElectionMessage::LaterTerm(term),
+            _ => ElectionMessage::Resign(term),
         })
 }
 
@@ -88,20 +85,20 @@ fn test_key() -> String {
 }
 
 /// The channels of node 0 and of node 1, which trusts node 0.
-fn connected_channels() -> (Wire, Wire) {
-    let mut sender = Wire::new(&test_key(), id(0), counter()).unwrap();
-    let mut receiver = Wire::new(&test_key(), id(1), counter()).unwrap();
+fn connected_channels() -> (ElectorChannel, ElectorChannel) {
+    let mut sender = ElectorChannel::new(&test_key(), id(0), counting_nonces()).unwrap();
+    let mut receiver = ElectorChannel::new(&test_key(), id(1), counting_nonces()).unwrap();
 
     let hello = sender
-        .write(None, letter(&memory(2), Message::Hello))
+        .encode_envelope(None, envelope(&votes_file(2), ElectionMessage::Hello))
         .unwrap();
-    let Heard::Reply(challenge) = receiver.read(&hello, NOW).unwrap() else {
+    let DecodedFrame::Reply(challenge) = receiver.decode(&hello, NOW).unwrap() else {
         panic!("no challenge")
     };
-    let Heard::Reply(proof) = sender.read(&challenge, NOW).unwrap() else {
+    let DecodedFrame::Reply(proof) = sender.decode(&challenge, NOW).unwrap() else {
         panic!("no proof")
     };
-    receiver.read(&proof, NOW).unwrap();
+    receiver.decode(&proof, NOW).unwrap();
     (sender, receiver)
 }
 
@@ -114,9 +111,9 @@ proptest! {
         initial_voters in 1..=WITNESS,
         steps in vec((0..WITNESS, 1..4_u64, any_census()), 1..24),
     ) {
-        let mut current = memory(initial_voters).roster;
+        let mut current = votes_file(initial_voters).voter_set;
         for (master, term, census) in steps {
-            if let Some(next) = current.next(id(master), term, Some(&census)) {
+            if let Some(next) = current.next_step(id(master), term, Some(&census)) {
                 prop_assert!(!have_disjoint_majorities(&current.voters, &next.voters));
                 prop_assert!(next.version > current.version);
                 prop_assert!(next.voters.count() > 0);
@@ -132,14 +129,14 @@ proptest! {
         voters in 1..=15_u8,
     ) {
         let (mut sender, mut receiver) = connected_channels();
-        let mut envelope = letter(&memory(voters), message);
-        envelope.card.name = name.into_iter().collect();
-        let frame = sender.write(Some(id(1)), envelope.clone()).unwrap();
+        let mut envelope = envelope(&votes_file(voters), message);
+        envelope.status.name = name.into_iter().collect();
+        let frame = sender.encode_envelope(Some(id(1)), envelope.clone()).unwrap();
 
-        let expected = Heard::Letter(id(0), Box::new(envelope));
-        prop_assert_eq!(receiver.read(&frame, NOW).unwrap(), expected);
-        let replayed = receiver.read(&frame, NOW).unwrap();
-        prop_assert!(matches!(replayed, Heard::Reply(_)));
+        let expected = DecodedFrame::Envelope(id(0), Box::new(envelope));
+        prop_assert_eq!(receiver.decode(&frame, NOW).unwrap(), expected);
+        let replayed = receiver.decode(&frame, NOW).unwrap();
+        prop_assert!(matches!(replayed, DecodedFrame::Reply(_)));
     }
 
     #[test]
@@ -149,29 +146,29 @@ proptest! {
         has_lease in any::<bool>(),
     ) {
         let (mut sender, mut receiver) = connected_channels();
-        let heartbeat = Pulse { guests, has_life: has_lease, ..Pulse::default() };
-        let message = Word::Pulse(Nonce(nonce), heartbeat);
-        let frame = sender.say(None, message.clone()).unwrap();
+        let heartbeat = Heartbeat { guests, has_lease: has_lease, ..Heartbeat::default() };
+        let message = LeaseMessage::Heartbeat(Nonce(nonce), heartbeat);
+        let frame = sender.encode_lease_message(None, message.clone()).unwrap();
 
-        prop_assert_eq!(receiver.read(&frame, NOW).unwrap(), Heard::Word(id(0), message));
+        prop_assert_eq!(receiver.decode(&frame, NOW).unwrap(), DecodedFrame::Lease(id(0), message));
     }
 
     #[test]
     fn an_altered_frame_is_ignored(position in any::<usize>(), flipped_bits in 1..=u8::MAX) {
         let (mut sender, mut receiver) = connected_channels();
-        let mut frame = sender.write(None, letter(&memory(2), Message::Hello)).unwrap();
+        let mut frame = sender.encode_envelope(None, envelope(&votes_file(2), ElectionMessage::Hello)).unwrap();
         let position = position % frame.len();
         frame[position] ^= flipped_bits;
 
-        prop_assert_eq!(receiver.read(&frame, NOW).unwrap(), Heard::Nothing);
+        prop_assert_eq!(receiver.decode(&frame, NOW).unwrap(), DecodedFrame::Nothing);
     }
 
     #[test]
     fn a_signed_frame_with_a_garbled_body_is_ignored(body in vec(any::<u8>(), 0..200)) {
         let (_, mut receiver) = connected_channels();
-        let codec = Codec::new(&test_key()).unwrap();
-        let frame = codec.wrap(KIND, id(0), Nonce(4), &body).unwrap();
+        let codec = FrameCodec::new(&test_key()).unwrap();
+        let frame = codec.encode_raw(FRAME_KIND, id(0), Nonce(4), &body).unwrap();
 
-        prop_assert_eq!(receiver.read(&frame, NOW).unwrap(), Heard::Nothing);
+        prop_assert_eq!(receiver.decode(&frame, NOW).unwrap(), DecodedFrame::Nothing);
     }
 }

@@ -7,33 +7,40 @@ use std::time::Duration;
 
 use anyhow::ensure;
 
-use super::{SECONDS, counter, id, letter, memory, seat};
+use super::{SECONDS, counting_nonces, envelope, id, participant, votes_file};
 use crate::founder::Nonce;
-use crate::master::memory::Memory;
-use crate::master::message::{Ask, Ballot, Message, NO_TERM};
-use crate::master::roster::{Present, Roster, is_forced_between};
-use crate::master::seat::{Membership, Seat};
-use crate::master::state::{Output, Phase};
-use crate::master::voters::Voters;
-use crate::master::wire::{Letter, Obstacle};
+use crate::master::memory::PersistentState;
+use crate::master::message::{Ballot, ElectionMessage, NO_TERM, VoteRequest};
+use crate::master::roster::{ClusterCensus, VoterSet, is_forced_between};
+use crate::master::seat::{Membership, Participant};
+use crate::master::state::{ElectorAction, ElectorPhase};
+use crate::master::voters::VoteWeights;
+use crate::master::wire::{CampaignObstacle, Envelope};
 
 /// The vote or refusal that the participant sends in reply to a message from node `from`.
-fn reply(seat: &mut Seat, from: u8, letter: Letter, now: Duration) -> Option<Message> {
+fn reply(
+    seat: &mut Participant,
+    from: u8,
+    letter: Envelope,
+    now: Duration,
+) -> Option<ElectionMessage> {
     let mut answer = None;
-    for output in seat.hear(id(from), letter, true, now).unwrap() {
+    for output in seat.receive(id(from), letter, true, now).unwrap() {
         match output {
-            Output::Save(_) => seat.save().unwrap(),
-            Output::Answer(_, message) => answer = Some(seat.letter(seat.card(), message).message),
+            ElectorAction::SaveBallot(_) => seat.save().unwrap(),
+            ElectorAction::Reply(_, message) => {
+                answer = Some(seat.envelope(seat.status(), message).message)
+            }
             _ => {}
         }
     }
-    answer.filter(|message| *message != Message::Hello)
+    answer.filter(|message| *message != ElectionMessage::Hello)
 }
 
-fn request(reign: u64) -> Message {
-    Message::Ask(Ask {
-        reign,
-        round: Nonce(9),
+fn request(reign: u64) -> ElectionMessage {
+    ElectionMessage::RequestVote(VoteRequest {
+        term: reign,
+        nonce: Nonce(9),
         priority: 1,
     })
 }
@@ -63,17 +70,17 @@ fn after_a_boot_only_a_node_that_is_a_majority_by_itself_and_has_peers_waits() {
         ("the founder of three", 0, 3, true, true, false),
         ("a restart of the daemon alone", 0, 2, true, false, false),
     ] {
-        let seat = seat(
+        let seat = participant(
             number,
-            Memory {
+            PersistentState {
                 has_peers,
-                ..memory(voters)
+                ..votes_file(voters)
             },
             is_boot,
         );
         assert_eq!(
             seat.obstacle(),
-            waits.then_some(Obstacle::WaitsForPeer),
+            waits.then_some(CampaignObstacle::WaitsForPeer),
             "{what}"
         );
     }
@@ -81,38 +88,43 @@ fn after_a_boot_only_a_node_that_is_a_majority_by_itself_and_has_peers_waits() {
 
 #[test]
 fn the_wait_after_a_boot_outlasts_a_restart_of_the_daemon_and_a_stranger() {
-    let mut restarted = seat(0, memory(2), false);
-    restarted.resume_waiting(&seat(0, memory(2), true).card());
+    let mut restarted = participant(0, votes_file(2), false);
+    restarted.resume_waiting(&participant(0, votes_file(2), true).status());
 
-    let mut stranger = memory(2);
-    stranger.roster.cluster += 1;
+    let mut stranger = votes_file(2);
+    stranger.voter_set.cluster_id += 1;
     reply(
         &mut restarted,
         1,
-        letter(&stranger, Message::Hello),
+        envelope(&stranger, ElectionMessage::Hello),
         SECONDS(1),
     );
     reply(
         &mut restarted,
         1,
-        Letter {
-            roster: None,
-            ..letter(&stranger, Message::Hello)
+        Envelope {
+            voter_set: None,
+            ..envelope(&stranger, ElectionMessage::Hello)
         },
         SECONDS(2),
     );
     restarted
         .note_members(&BTreeSet::from([id(0), id(1)]))
         .unwrap();
-    assert_eq!(restarted.obstacle(), Some(Obstacle::WaitsForPeer));
+    assert_eq!(restarted.obstacle(), Some(CampaignObstacle::WaitsForPeer));
 }
 
 #[test]
 fn the_wait_after_a_boot_ends_with_a_peer_a_promotion_or_the_removal_of_the_peer() {
-    let endings: [fn(&mut Seat); 3] = [
+    let endings: [fn(&mut Participant); 3] = [
         |seat| {
             assert_eq!(
-                reply(seat, 1, letter(&memory(2), Message::Hello), SECONDS(1)),
+                reply(
+                    seat,
+                    1,
+                    envelope(&votes_file(2), ElectionMessage::Hello),
+                    SECONDS(1)
+                ),
                 None
             );
         },
@@ -120,7 +132,7 @@ fn the_wait_after_a_boot_ends_with_a_peer_a_promotion_or_the_removal_of_the_peer
         |seat| seat.note_members(&BTreeSet::from([id(0)])).unwrap(),
     ];
     for ending in endings {
-        let mut founder = seat(0, memory(2), true);
+        let mut founder = participant(0, votes_file(2), true);
         ending(&mut founder);
         assert_eq!(founder.obstacle(), None);
     }
@@ -128,33 +140,34 @@ fn the_wait_after_a_boot_ends_with_a_peer_a_promotion_or_the_removal_of_the_peer
 
 #[test]
 fn a_master_resigns_when_it_learns_that_another_node_was_promoted() {
-    let mut promoted = seat(1, memory(2), false);
+    let mut promoted = participant(1, votes_file(2), false);
     promoted.promote_alone().unwrap();
     // The promoted node's first act as the Master clears `is_forced`.
-    let forced = promoted.roster.unwrap();
-    let roster = forced.next(id(1), forced.version.0 + 1, None).unwrap();
+    let forced = promoted.voter_set.unwrap();
+    let roster = forced.next_step(id(1), forced.version.0 + 1, None).unwrap();
     assert!(!roster.is_forced && is_forced_between(1, roster.version.0));
 
     // The founder's own promotion must not win against that of the node that replaced it.
     for is_promoted_too in [false, true] {
-        let mut founder = seat(0, memory(2), false);
+        let mut founder = participant(0, votes_file(2), false);
         if is_promoted_too {
             founder.promote_alone().unwrap();
         }
-        founder.guard.tick(SECONDS(1), true);
-        founder.guard.stamped(SECONDS(1));
-        assert!(founder.guard.leads(SECONDS(1)));
+        founder.elector.tick(SECONDS(1), true);
+        founder.elector.on_slot_restarted(SECONDS(1));
+        assert!(founder.elector.holds_lease(SECONDS(1)));
 
-        let news = letter(
-            &Memory {
-                roster: roster.clone(),
-                ..memory(2)
+        let news = envelope(
+            &PersistentState {
+                voter_set: roster.clone(),
+                ..votes_file(2)
             },
-            Message::Hello,
+            ElectionMessage::Hello,
         );
-        let actions = founder.hear(id(1), news, true, SECONDS(1)).unwrap();
+        let actions = founder.receive(id(1), news, true, SECONDS(1)).unwrap();
         assert!(
-            actions.contains(&Output::Close) && actions.contains(&Output::End),
+            actions.contains(&ElectorAction::RevokeSlots)
+                && actions.contains(&ElectorAction::StopMetadataServer),
             "{actions:?}"
         );
         assert!(founder.take_overruled() && !founder.take_overruled());
@@ -163,17 +176,22 @@ fn a_master_resigns_when_it_learns_that_another_node_was_promoted() {
 
 #[test]
 fn an_ordinary_change_of_the_voters_overrules_nobody() {
-    let mut voter = seat(1, memory(3), false);
-    let mut later = memory(4);
-    later.roster.version = (9, 6);
-    reply(&mut voter, 0, letter(&later, Message::Hello), SECONDS(1));
-    assert_eq!(voter.roster, Some(later.roster));
+    let mut voter = participant(1, votes_file(3), false);
+    let mut later = votes_file(4);
+    later.voter_set.version = (9, 6);
+    reply(
+        &mut voter,
+        0,
+        envelope(&later, ElectionMessage::Hello),
+        SECONDS(1),
+    );
+    assert_eq!(voter.voter_set, Some(later.voter_set));
     assert!(!voter.take_overruled());
 }
 
 #[test]
 fn two_promoted_nodes_get_different_terms() {
-    let roster = memory(3).roster;
+    let roster = votes_file(3).voter_set;
     assert_ne!(
         roster.forced(id(1), 1).version,
         roster.forced(id(2), 1).version
@@ -182,52 +200,52 @@ fn two_promoted_nodes_get_different_terms() {
 
 #[test]
 fn a_removed_founder_that_joins_again_counts_once() {
-    let settle = |mut roster: Roster, members: &[u8]| {
+    let settle = |mut roster: VoterSet, members: &[u8]| {
         let members: BTreeSet<_> = members.iter().copied().map(id).collect();
         let is_founder_removed = !members.contains(&roster.founder);
-        let present = Present {
+        let present = ClusterCensus {
             followers: members.clone(),
             members,
             is_founder_removed,
             witness: None,
         };
-        while let Some(next) = roster.next(id(1), 200_000, Some(&present)) {
+        while let Some(next) = roster.next_step(id(1), 200_000, Some(&present)) {
             roster = next;
         }
         roster
     };
 
-    let promoted = memory(2).roster.forced(id(1), 1);
+    let promoted = votes_file(2).voter_set.forced(id(1), 1);
     let repaired = settle(promoted.clone(), &[0, 1]);
-    assert_eq!(repaired.voters, Voters::new([id(0), id(1)], id(0)));
+    assert_eq!(repaired.voters, VoteWeights::new([id(0), id(1)], id(0)));
 
     let joined_again = settle(settle(promoted, &[1]), &[0, 1]);
-    assert_eq!(joined_again.voters, Voters::new([id(0), id(1)], id(1)));
+    assert_eq!(joined_again.voters, VoteWeights::new([id(0), id(1)], id(1)));
 }
 
 #[test]
 fn the_loser_of_a_term_votes_for_its_winner_and_for_no_other_candidate() {
-    let of = |number| Memory {
+    let of = |number| PersistentState {
         ballot: Ballot {
-            reign: 2,
-            to: Some(id(number)),
+            term: 2,
+            voted_for: Some(id(number)),
         },
-        ..memory(3)
+        ..votes_file(3)
     };
-    let mut loser = seat(1, of(1), false);
-    let mut asking = letter(&of(2), request(2));
+    let mut loser = participant(1, of(1), false);
+    let mut asking = envelope(&of(2), request(2));
 
-    asking.card.phase = Phase::Candidate;
+    asking.status.phase = ElectorPhase::Candidate;
     assert_eq!(
         reply(&mut loser, 2, asking.clone(), SECONDS(5)),
-        Some(Message::Later(2))
+        Some(ElectionMessage::LaterTerm(2))
     );
-    asking.card.phase = Phase::Master;
+    asking.status.phase = ElectorPhase::Master;
     assert_eq!(
         reply(&mut loser, 2, asking, SECONDS(6)),
-        Some(Message::Vote {
-            reign: 2,
-            round: Nonce(9)
+        Some(ElectionMessage::Vote {
+            term: 2,
+            nonce: Nonce(9)
         })
     );
 }
@@ -236,64 +254,79 @@ fn the_loser_of_a_term_votes_for_its_winner_and_for_no_other_candidate() {
 fn a_node_with_a_read_only_disk_stays_up_and_votes_again_once_it_can_write() {
     let is_writable = Rc::new(Cell::new(false));
     let disk = is_writable.clone();
-    let save = Box::new(move |_: &Memory| {
+    let save = Box::new(move |_: &PersistentState| {
         ensure!(disk.get(), "read-only file system");
         Ok(())
     });
-    let mut voter = Seat::new(
+    let mut voter = Participant::new(
         id(1),
-        Some(memory(3)),
+        Some(votes_file(3)),
         save,
         None,
         false,
-        counter(),
+        counting_nonces(),
         Duration::ZERO,
     );
     let vote = |reign| {
-        Some(Message::Vote {
-            reign,
-            round: Nonce(9),
+        Some(ElectionMessage::Vote {
+            term: reign,
+            nonce: Nonce(9),
         })
     };
 
     voter.check_disk(SECONDS(0)).unwrap();
-    assert_eq!(voter.obstacle(), Some(Obstacle::CannotSave));
+    assert_eq!(voter.obstacle(), Some(CampaignObstacle::CannotSave));
     assert_eq!(
-        reply(&mut voter, 0, letter(&memory(3), request(1)), SECONDS(1)),
+        reply(
+            &mut voter,
+            0,
+            envelope(&votes_file(3), request(1)),
+            SECONDS(1)
+        ),
         vote(1),
         "a vote that is saved"
     );
     assert_eq!(
-        reply(&mut voter, 2, letter(&memory(3), request(2)), SECONDS(5)),
+        reply(
+            &mut voter,
+            2,
+            envelope(&votes_file(3), request(2)),
+            SECONDS(5)
+        ),
         None
     );
-    assert_eq!(voter.card().ballot, memory(3).ballot);
+    assert_eq!(voter.status().ballot, votes_file(3).ballot);
 
     is_writable.set(true);
     voter.check_disk(SECONDS(6)).unwrap();
     assert_eq!(voter.obstacle(), None);
     assert_eq!(
-        reply(&mut voter, 2, letter(&memory(3), request(2)), SECONDS(6)),
+        reply(
+            &mut voter,
+            2,
+            envelope(&votes_file(3), request(2)),
+            SECONDS(6)
+        ),
         vote(2)
     );
 }
 
 #[test]
 fn a_candidate_stops_at_a_vote_for_itself_that_it_cannot_save() {
-    let save = Box::new(|_: &Memory| anyhow::bail!("read-only file system"));
-    let mut founder = Seat::new(
+    let save = Box::new(|_: &PersistentState| anyhow::bail!("read-only file system"));
+    let mut founder = Participant::new(
         id(0),
-        Some(memory(2)),
+        Some(votes_file(2)),
         save,
         None,
         false,
-        counter(),
+        counting_nonces(),
         Duration::ZERO,
     );
-    founder.guard.tick(SECONDS(1), true);
+    founder.elector.tick(SECONDS(1), true);
     assert!(matches!(
-        founder.guard.stamped(SECONDS(1))[0],
-        Output::Save(_)
+        founder.elector.on_slot_restarted(SECONDS(1))[0],
+        ElectorAction::SaveBallot(_)
     ));
     assert!(founder.save().is_err());
 }
@@ -313,8 +346,8 @@ fn a_heartbeat_counts_without_a_master_only_if_a_majority_of_votes_was_free_when
         ),
         ("the answer is late", 5000, 6000, false),
     ] {
-        let mut sender = seat(1, memory(3), false);
-        let mut other = seat(2, memory(3), false);
+        let mut sender = participant(1, votes_file(3), false);
+        let mut other = participant(2, votes_file(3), false);
         let heartbeat = Nonce(77);
         sender.count_answers_to(heartbeat, millis(sent));
         assert_eq!(sender.leaderless_heartbeat(), None, "{what}");
@@ -322,11 +355,16 @@ fn a_heartbeat_counts_without_a_master_only_if_a_majority_of_votes_was_free_when
         reply(
             &mut other,
             1,
-            letter(&memory(3), Message::Hello),
+            envelope(&votes_file(3), ElectionMessage::Hello),
             millis(sent),
         );
         if let Some(answer) = other.answer_heartbeat(id(1), heartbeat, millis(answered)) {
-            reply(&mut sender, 2, letter(&memory(3), answer), millis(answered));
+            reply(
+                &mut sender,
+                2,
+                envelope(&votes_file(3), answer),
+                millis(answered),
+            );
         }
         assert_eq!(
             sender.leaderless_heartbeat(),
@@ -338,16 +376,16 @@ fn a_heartbeat_counts_without_a_master_only_if_a_majority_of_votes_was_free_when
 
 #[test]
 fn a_granted_pre_vote_is_no_answer_to_a_heartbeat() {
-    let mut sender = seat(1, memory(3), false);
+    let mut sender = participant(1, votes_file(3), false);
     sender.count_answers_to(Nonce(77), SECONDS(5));
     reply(
         &mut sender,
         2,
-        letter(
-            &memory(3),
-            Message::Vote {
-                reign: NO_TERM,
-                round: Nonce(1),
+        envelope(
+            &votes_file(3),
+            ElectionMessage::Vote {
+                term: NO_TERM,
+                nonce: Nonce(1),
             },
         ),
         SECONDS(5),
@@ -359,26 +397,28 @@ fn a_granted_pre_vote_is_no_answer_to_a_heartbeat() {
 fn the_master_takes_a_leaving_nodes_vote_back_unless_the_site_shuts_down() {
     let members: BTreeSet<_> = (0..3).map(id).collect();
     for (is_site_shutdown, seconds, voters) in [(false, 1, 3), (false, 3, 2), (true, 30, 3)] {
-        let mut master = seat(0, memory(3), false);
+        let mut master = participant(0, votes_file(3), false);
         for now in (1..=seconds).map(SECONDS) {
-            master.guard.tick(now, true);
+            master.elector.tick(now, true);
             let asked = master
-                .guard
-                .stamped(now)
+                .elector
+                .on_slot_restarted(now)
                 .into_iter()
                 .find_map(|output| match output {
-                    Output::Tell(Message::Ask(ask)) => Some(Message::Vote {
-                        reign: ask.reign,
-                        round: ask.round,
-                    }),
+                    ElectorAction::Broadcast(ElectionMessage::RequestVote(ask)) => {
+                        Some(ElectionMessage::Vote {
+                            term: ask.term,
+                            nonce: ask.nonce,
+                        })
+                    }
                     _ => None,
                 });
             for voter in [1, 2] {
-                let mut vote = letter(&memory(3), asked.unwrap());
-                vote.card.is_leaving = voter == 2;
-                master.hear(id(voter), vote, true, now).unwrap();
+                let mut vote = envelope(&votes_file(3), asked.unwrap());
+                vote.status.is_leaving = voter == 2;
+                master.receive(id(voter), vote, true, now).unwrap();
             }
-            assert!(master.guard.may_change_voters());
+            assert!(master.elector.may_change_voters());
             master.update_voters(
                 Membership {
                     members: Some(&members),
@@ -389,7 +429,7 @@ fn the_master_takes_a_leaving_nodes_vote_back_unless_the_site_shuts_down() {
             );
         }
         assert_eq!(
-            master.roster.unwrap().voters.count(),
+            master.voter_set.unwrap().voters.count(),
             voters,
             "{is_site_shutdown}, {seconds} s"
         );

@@ -24,14 +24,14 @@ pub use sysfs::device_number;
 /// What was read from both ends of a disk or partition.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Contents {
+pub enum DiskSignatures {
     /// Every signature; none at all means blank.
     Read(Vec<Signature>),
     /// Why the device could not be read.
     Unreadable(String),
 }
 
-impl Contents {
+impl DiskSignatures {
     /// The signatures, none if unreadable.
     pub fn signatures(&self) -> &[Signature] {
         match self {
@@ -49,12 +49,13 @@ pub struct Partition {
     /// The device node.
     pub path: PathBuf,
     /// The device number, `MAJOR:MINOR`.
-    pub number: String,
+    #[serde(rename = "number")]
+    pub device_number: String,
     /// The offset on the disk, in bytes.
     pub start: u64,
     /// Size in bytes.
     pub size: u64,
-    pub contents: Contents,
+    pub contents: DiskSignatures,
 }
 
 /// Anything below `/sys/block` that has hardware behind it and is not a CD or floppy drive.
@@ -69,7 +70,8 @@ pub struct Disk {
     /// The device node.
     pub path: PathBuf,
     /// The device number, `MAJOR:MINOR`.
-    pub number: String,
+    #[serde(rename = "number")]
+    pub device_number: String,
     /// Size in bytes.
     pub size: u64,
     /// The serial number of the disk or RAID volume.
@@ -80,7 +82,8 @@ pub struct Disk {
     /// The world wide name.
     pub wwn: Option<String>,
     /// Why udev could not be asked. The disk may then have a serial number or WWN that we do not know.
-    pub unasked: Option<String>,
+    #[serde(rename = "unasked")]
+    pub udev_error: Option<String>,
     pub model: Option<String>,
     pub rotational: bool,
     /// The disk has removable media, or is attached by USB or `FireWire`.
@@ -101,10 +104,11 @@ pub struct Disk {
     /// lowest first.
     pub holders: Vec<String>,
     /// The names of other disks that one of the holders also uses.
-    pub together: Vec<String>,
+    #[serde(rename = "together")]
+    pub sibling_disks: Vec<String>,
     pub partitions: Vec<Partition>,
     /// What is on the disk as a whole, such as a partition table.
-    pub contents: Contents,
+    pub contents: DiskSignatures,
 }
 
 impl Disk {
@@ -118,7 +122,7 @@ impl Disk {
     }
 
     /// Whether both may be paths to the same physical disk.
-    pub fn may_be(&self, other: &Self) -> bool {
+    pub fn may_be_same_disk(&self, other: &Self) -> bool {
         let same =
             |mine: &Option<String>, theirs: &Option<String>| mine.is_some() && mine == theirs;
         same(&self.serial, &other.serial) || same(&self.wwn, &other.wwn)
@@ -129,8 +133,8 @@ impl Disk {
         self.partitions
             .iter()
             .find_map(|part| match &part.contents {
-                Contents::Unreadable(why) => Some((part.path.as_path(), why.as_str())),
-                Contents::Read(_) => None,
+                DiskSignatures::Unreadable(why) => Some((part.path.as_path(), why.as_str())),
+                DiskSignatures::Read(_) => None,
             })
     }
 
@@ -149,7 +153,7 @@ impl Disk {
         format!(
             "{}, {}{}{}",
             self.path.display(),
-            human(self.size),
+            format_gigabytes(self.size),
             named("model", &self.model),
             named("serial", &self.serial)
         )
@@ -157,46 +161,46 @@ impl Disk {
 }
 
 /// A size in decimal GB with one fractional digit, rounded down.
-pub fn human(bytes: u64) -> String {
+pub fn format_gigabytes(bytes: u64) -> String {
     format!("{}.{} GB", bytes / 1_000_000_000, bytes / 100_000_000 % 10)
 }
 
 /// The size in bytes of the system disk, or of the largest if there are several. Reads only sysfs.
-pub fn system_size(root: &Sysroot) -> Result<Option<u64>> {
-    let udev: Udev = Box::new(|_| Ok(BTreeMap::new()));
-    sysfs::system_size(&Source {
+pub fn system_disk_size(root: &Sysroot) -> Result<Option<u64>> {
+    let udev: UdevQuery = Box::new(|_| Ok(BTreeMap::new()));
+    sysfs::system_disk_size(&DiskSource {
         root: root.path("/"),
         udev,
-        also: Vec::new(),
+        extra_devices: Vec::new(),
     })
 }
 
 /// Returns udev's properties of the block device with the given kernel name.
-type Udev<'a> = Box<dyn Fn(&str) -> Result<BTreeMap<String, String>> + Sync + 'a>;
+type UdevQuery<'a> = Box<dyn Fn(&str) -> Result<BTreeMap<String, String>> + Sync + 'a>;
 
 /// Where disks are looked for.
-pub struct Source<'a> {
+pub struct DiskSource<'a> {
     /// `/` on a server; in a test, a directory with `sys`, `proc` and `dev`.
     pub root: PathBuf,
     /// Asks udev for what the sysfs of kernel 2.6.32 does not show.
-    pub udev: Udev<'a>,
+    pub udev: UdevQuery<'a>,
     /// Devices that count as disks although they have no hardware behind them. Only tests have any.
-    pub also: Vec<String>,
+    pub extra_devices: Vec<String>,
 }
 
-impl<'a> Source<'a> {
+impl<'a> DiskSource<'a> {
     /// This server's disks, with udev queried through `runner`.
-    pub fn machine(runner: &'a dyn Runner) -> Self {
+    pub fn of_this_server(runner: &'a dyn Runner) -> Self {
         Self {
             root: PathBuf::from("/"),
-            udev: Box::new(|name| properties(runner, name)),
-            also: Vec::new(),
+            udev: Box::new(|name| udev_properties(runner, name)),
+            extra_devices: Vec::new(),
         }
     }
 
     /// Looks for `sys`, `proc` and `dev` below `root` instead.
     #[must_use]
-    pub fn below(self, root: &Sysroot) -> Self {
+    pub fn with_root(self, root: &Sysroot) -> Self {
         Self {
             root: root.path("/"),
             ..self
@@ -205,22 +209,22 @@ impl<'a> Source<'a> {
 
     /// All disks, in the order of their names.
     pub fn disks(&self) -> Result<Vec<Disk>> {
-        sysfs::disks(self)
+        sysfs::read_disks(self)
     }
 
     /// The internal disks that SCSI has found but that have no block device yet, and may never get one.
-    pub fn late(&self) -> Result<Vec<String>> {
-        scsi::late(self)
+    pub fn late_disks(&self) -> Result<Vec<String>> {
+        scsi::late_disks(self)
     }
 
-    fn at(&self, path: impl AsRef<Path>) -> PathBuf {
+    fn resolve(&self, path: impl AsRef<Path>) -> PathBuf {
         let path = path.as_ref();
         self.root.join(path.strip_prefix("/").unwrap_or(path))
     }
 }
 
 /// udev's properties of a device. Without them, a second path to a disk would look like another disk.
-fn properties(runner: &dyn Runner, name: &str) -> Result<BTreeMap<String, String>> {
+fn udev_properties(runner: &dyn Runner, name: &str) -> Result<BTreeMap<String, String>> {
     let call = Command::new("udevadm")
         .args(["info", "--query=property"])
         .arg(format!("--path=/sys/block/{name}"));

@@ -2,22 +2,22 @@
 
 use anyhow::Result;
 
-use super::Source;
-use super::stack::Stack;
-use super::sysfs::{attribute, numbers};
+use super::DiskSource;
+use super::stack::DeviceStack;
+use super::sysfs::{attribute, serial_and_wwn};
 use cias_site::is_placeholder;
 
 /// Marks the identifier that is only a disk's size, which other disks may share.
-const SIZE: &str = "size ";
+const SIZE_PREFIX: &str = "size ";
 
-impl Source<'_> {
+impl DiskSource<'_> {
     /// Serial number, world wide name and size of each disk that the system is on, as far as they are known.
-    pub fn system_marks(&self) -> Result<Vec<String>> {
-        let stack = Stack::read(self)?;
+    pub fn system_disk_ids(&self) -> Result<Vec<String>> {
+        let stack = DeviceStack::read(self)?;
         let mut ids = Vec::new();
         for name in stack.block_names().filter(|name| stack.usage(name).system) {
-            let base = self.at("/sys/block").join(name);
-            let (serial, wwn) = numbers(&base, &(self.udev)(name)?);
+            let base = self.resolve("/sys/block").join(name);
+            let (serial, wwn) = serial_and_wwn(&base, &(self.udev)(name)?);
             let is_genuine = |value: &String| !is_placeholder(value.trim_start_matches("0x"));
 
             ids.extend(
@@ -29,7 +29,7 @@ impl Source<'_> {
                 wwn.filter(is_genuine)
                     .map(|wwn| format!("world wide name {wwn}")),
             );
-            ids.extend(attribute(&base, "size").map(|size| format!("{SIZE}{size}")));
+            ids.extend(attribute(&base, "size").map(|size| format!("{SIZE_PREFIX}{size}")));
         }
         Ok(ids)
     }
@@ -37,8 +37,8 @@ impl Source<'_> {
 
 /// Whether two lists of identifiers name the same disk. The size decides only if neither list has a
 /// serial number or WWN, as for some RAID volumes.
-pub fn is_same(then: &[String], now: &[String]) -> bool {
-    let is_unique = |id: &String| !id.starts_with(SIZE);
+pub fn is_same_disk(then: &[String], now: &[String]) -> bool {
+    let is_unique = |id: &String| !id.starts_with(SIZE_PREFIX);
     let has_unique_id = then.iter().chain(now).any(is_unique);
     then.iter()
         .any(|id| now.contains(id) && (!has_unique_id || is_unique(id)))
@@ -53,7 +53,7 @@ mod tests {
 
     #[test]
     fn the_disk_below_the_system_is_known_by_its_numbers_and_its_content_is_not_read() {
-        let tree = Tree::of("node");
+        let tree = Tree::from_fixture("node");
         // Opening a FIFO would block for ever.
         std::fs::remove_file(tree.path().join("dev/sda")).unwrap();
         nix::unistd::mkfifo(&tree.path().join("dev/sda"), nix::sys::stat::Mode::S_IRWXU).unwrap();
@@ -67,13 +67,13 @@ mod tests {
                 facts.map(|(key, value)| (key.to_owned(), value.to_owned())),
             ))
         };
-        let source = Source {
+        let source = DiskSource {
             root: tree.path().to_owned(),
             udev: Box::new(udev),
-            also: Vec::new(),
+            extra_devices: Vec::new(),
         };
         assert_eq!(
-            source.system_marks().unwrap(),
+            source.system_disk_ids().unwrap(),
             ["serial number WD-1", "size 16777216"]
         );
     }
@@ -113,7 +113,7 @@ mod tests {
             ),
             (&[], &[], None, None),
         ] {
-            let tree = Tree::of("node");
+            let tree = Tree::from_fixture("node");
             for attribute in attributes {
                 let path = tree.path().join("sys/block/sda").join(attribute);
                 std::fs::write(path, format!("{attribute}\n")).unwrap();
@@ -124,10 +124,10 @@ mod tests {
                     .map(|(key, value)| ((*key).to_owned(), (*value).to_owned()))
                     .collect())
             };
-            let source = Source {
+            let source = DiskSource {
                 root: tree.path().to_owned(),
                 udev: Box::new(udev),
-                also: Vec::new(),
+                extra_devices: Vec::new(),
             };
             let shown = source
                 .disks()
@@ -146,7 +146,7 @@ mod tests {
                 .filter_map(|(what, number)| Some(format!("{what} {}", (*number)?)));
             let wanted: Vec<String> = numbers.chain(["size 16777216".to_owned()]).collect();
             assert_eq!(
-                source.system_marks().unwrap(),
+                source.system_disk_ids().unwrap(),
                 wanted,
                 "{attributes:?} {facts:?}"
             );
@@ -180,7 +180,11 @@ mod tests {
             ("", "size 1", false),
             ("", "", false),
         ] {
-            assert_eq!(is_same(&ids(then), &ids(now)), wanted, "{then} and {now}");
+            assert_eq!(
+                is_same_disk(&ids(then), &ids(now)),
+                wanted,
+                "{then} and {now}"
+            );
         }
     }
 }

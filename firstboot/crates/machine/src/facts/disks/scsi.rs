@@ -6,15 +6,15 @@ use std::path::Path;
 
 use anyhow::{Context, Result};
 
-use super::Source;
-use super::sysfs::{Way, attribute};
+use super::DiskSource;
+use super::sysfs::{Attachment, attribute};
 
 /// SCSI device type of disks.
-const DISK: &str = "0";
+const SCSI_TYPE_DISK: &str = "0";
 
 /// Describes each such disk as `0:0:0:0 ("LOGICAL VOLUME")`. Disks on USB or a network are left out.
-pub(super) fn late(source: &Source) -> Result<Vec<String>> {
-    let directory = source.at("/sys/bus/scsi/devices");
+pub(super) fn late_disks(source: &DiskSource) -> Result<Vec<String>> {
+    let directory = source.resolve("/sys/bus/scsi/devices");
     let entries = match std::fs::read_dir(&directory) {
         Ok(entries) => entries,
         // A server without SCSI.
@@ -28,13 +28,15 @@ pub(super) fn late(source: &Source) -> Result<Vec<String>> {
         .map(|entry| Ok(entry?.path()))
         .collect::<std::io::Result<Vec<_>>>();
     let mut paths = paths.with_context(|| format!("reading {}", directory.display()))?;
-    paths.retain(|path| attribute(path, "type").as_deref() == Some(DISK));
+    paths.retain(|path| attribute(path, "type").as_deref() == Some(SCSI_TYPE_DISK));
     paths.sort();
 
     // A disk has a driver as soon as it is found, even while it spins up. Disks that a RAID controller
     // uses for its volumes never get one, nor do addresses at which a controller has no unit.
     let is_late = |path: &Path| {
-        path.join("driver").exists() && !has_block_device(path) && Way::to(path).is_inside()
+        path.join("driver").exists()
+            && !has_block_device(path)
+            && Attachment::of_device(path).is_internal()
     };
     Ok(paths
         .iter()

@@ -8,15 +8,15 @@ use std::path::Path;
 
 use anyhow::{Context, Result};
 
-use super::Source;
+use super::DiskSource;
 use cias_host::files;
 
 /// A disk that holds one of these file systems is a system disk.
-const SYSTEM: [&str; 4] = ["/", "/boot", "/usr", "/var"];
+const SYSTEM_MOUNT_POINTS: [&str; 4] = ["/", "/boot", "/usr", "/var"];
 
 /// One block device or partition.
 #[derive(Debug, Default)]
-struct Device {
+struct BlockDevice {
     /// The disk, if this is a partition.
     disk: Option<String>,
     /// The partitions, if this is a disk.
@@ -28,76 +28,79 @@ struct Device {
     /// `MAJOR:MINOR`.
     number: String,
     /// The name that device mapper gave, as in `/dev/mapper/NAME`.
-    mapped: Option<String>,
+    mapper_name: Option<String>,
 }
 
 /// One line of `/proc/self/mountinfo`.
 #[derive(Debug)]
-struct Mount {
+struct MountEntry {
     number: String,
     source: String,
     point: String,
-    kind: String,
+    fs_type: String,
 }
 
 /// All block devices, and what uses them.
-pub(super) struct Stack {
-    devices: BTreeMap<String, Device>,
+pub(super) struct DeviceStack {
+    devices: BTreeMap<String, BlockDevice>,
     /// The mounts and swap of each disk, by its name.
-    used: BTreeMap<String, Usage>,
+    usage_by_disk: BTreeMap<String, DiskUsage>,
 }
 
 /// What uses one disk.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Usage {
+pub(super) struct DiskUsage {
     pub system: bool,
     pub iso: bool,
     pub mounts: Vec<String>,
     pub swap: bool,
     pub holders: Vec<String>,
-    pub together: Vec<String>,
+    pub sibling_disks: Vec<String>,
 }
 
-impl Stack {
-    pub(super) fn read(source: &Source) -> Result<Self> {
+impl DeviceStack {
+    pub(super) fn read(source: &DiskSource) -> Result<Self> {
         let mut stack = Self {
-            devices: devices(source)?,
-            used: BTreeMap::new(),
+            devices: read_devices(source)?,
+            usage_by_disk: BTreeMap::new(),
         };
-        let index = Names::of(&stack.devices, source);
+        let index = DeviceIndex::new(&stack.devices, source);
 
         let mut used = BTreeMap::new();
         stack.add_mounts(source, &index, &mut used)?;
         stack.add_swap(source, &index, &mut used)?;
-        stack.used = used;
+        stack.usage_by_disk = used;
         Ok(stack)
     }
 
     fn add_mounts(
         &self,
-        source: &Source,
-        index: &Names,
-        used: &mut BTreeMap<String, Usage>,
+        source: &DiskSource,
+        index: &DeviceIndex,
+        used: &mut BTreeMap<String, DiskUsage>,
     ) -> Result<()> {
-        let path = source.at("/proc/self/mountinfo");
+        let path = source.resolve("/proc/self/mountinfo");
         let bytes = std::fs::read(&path).with_context(|| format!("reading {}", path.display()))?;
 
         // The name of a mount point may be in any encoding.
-        for mount in files::decoded(&bytes).lines().filter_map(mount) {
-            let point = below(&source.root, mount.point);
+        for mount in files::decode_lossless(&bytes)
+            .lines()
+            .filter_map(parse_mount)
+        {
+            let point = relative_to_root(&source.root, mount.point);
             let by_number = index
                 .by_number
                 .get(mount.number.as_str())
                 .map(|name| (*name).to_owned());
-            let Some(name) = by_number.or_else(|| index.of_path(&mount.source)) else {
+            let Some(name) = by_number.or_else(|| index.find_by_path(&mount.source)) else {
                 continue;
             };
 
             for disk in self.disks_below([name.as_str()]) {
                 let usage = used.entry(disk.to_owned()).or_default();
-                let iso = mount.kind == "iso9660";
+                let iso = mount.fs_type == "iso9660";
                 usage.iso |= iso;
-                usage.system |= !iso && SYSTEM.contains(&point.as_str());
+                usage.system |= !iso && SYSTEM_MOUNT_POINTS.contains(&point.as_str());
                 usage.mounts.push(point.clone());
             }
         }
@@ -106,11 +109,11 @@ impl Stack {
 
     fn add_swap(
         &self,
-        source: &Source,
-        index: &Names,
-        used: &mut BTreeMap<String, Usage>,
+        source: &DiskSource,
+        index: &DeviceIndex,
+        used: &mut BTreeMap<String, DiskUsage>,
     ) -> Result<()> {
-        let path = source.at("/proc/swaps");
+        let path = source.resolve("/proc/swaps");
         let text = match std::fs::read_to_string(&path) {
             // A kernel without swap has no such file.
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => String::new(),
@@ -121,7 +124,7 @@ impl Stack {
             .lines()
             .skip(1)
             .filter_map(|line| line.split_whitespace().next());
-        for name in swaps.filter_map(|path| index.of_path(&unescape(path))) {
+        for name in swaps.filter_map(|path| index.find_by_path(&unescape(path))) {
             for disk in self.disks_below([name.as_str()]) {
                 used.entry(disk.to_owned()).or_default().swap = true;
             }
@@ -143,14 +146,14 @@ impl Stack {
             .map_or(&[], |device| &device.partitions)
     }
 
-    pub(super) fn usage(&self, disk: &str) -> Usage {
-        let mut usage = self.used.get(disk).cloned().unwrap_or_default();
-        let holders = self.above(disk);
+    pub(super) fn usage(&self, disk: &str) -> DiskUsage {
+        let mut usage = self.usage_by_disk.get(disk).cloned().unwrap_or_default();
+        let holders = self.holders_above(disk);
         let others: BTreeSet<&str> = self
             .disks_below(holders.iter().copied())
             .into_iter()
             .collect();
-        usage.together = others
+        usage.sibling_disks = others
             .into_iter()
             .filter(|name| *name != disk)
             .map(ToOwned::to_owned)
@@ -159,7 +162,7 @@ impl Stack {
         usage
     }
 
-    pub(super) fn number(&self, name: &str) -> String {
+    pub(super) fn device_number(&self, name: &str) -> String {
         self.devices
             .get(name)
             .map(|device| device.number.clone())
@@ -167,7 +170,7 @@ impl Stack {
     }
 
     /// All devices stacked on `disk` and its partitions, lowest first.
-    fn above<'a>(&'a self, disk: &'a str) -> Vec<&'a str> {
+    fn holders_above<'a>(&'a self, disk: &'a str) -> Vec<&'a str> {
         let mut found: Vec<&str> = Vec::new();
         let mut level = BTreeSet::from([disk]);
         // No stack is higher than there are devices.
@@ -218,15 +221,15 @@ impl Stack {
 }
 
 /// An index of the devices by number, by mapper name and by path.
-struct Names<'a> {
-    devices: &'a BTreeMap<String, Device>,
-    source: &'a Source<'a>,
+struct DeviceIndex<'a> {
+    devices: &'a BTreeMap<String, BlockDevice>,
+    source: &'a DiskSource<'a>,
     by_number: BTreeMap<&'a str, &'a str>,
-    by_mapped: BTreeMap<&'a str, &'a str>,
+    by_mapper_name: BTreeMap<&'a str, &'a str>,
 }
 
-impl<'a> Names<'a> {
-    fn of(devices: &'a BTreeMap<String, Device>, source: &'a Source) -> Self {
+impl<'a> DeviceIndex<'a> {
+    fn new(devices: &'a BTreeMap<String, BlockDevice>, source: &'a DiskSource) -> Self {
         let mut by_number = BTreeMap::new();
         let mut by_mapped = BTreeMap::new();
         // If two devices have the same number, the first one wins.
@@ -234,7 +237,7 @@ impl<'a> Names<'a> {
             by_number
                 .entry(device.number.as_str())
                 .or_insert(name.as_str());
-            if let Some(mapped) = &device.mapped {
+            if let Some(mapped) = &device.mapper_name {
                 by_mapped.entry(mapped.as_str()).or_insert(name.as_str());
             }
         }
@@ -242,20 +245,20 @@ impl<'a> Names<'a> {
             devices,
             source,
             by_number,
-            by_mapped,
+            by_mapper_name: by_mapped,
         }
     }
 
     /// The device that a path such as `/dev/sda1`, `/dev/mapper/pve-root` or a link to one refers to.
-    fn of_path(&self, path: &str) -> Option<String> {
+    fn find_by_path(&self, path: &str) -> Option<String> {
         let mapped = path
             .strip_prefix("/dev/mapper/")
-            .and_then(|mapped| self.by_mapped.get(mapped));
+            .and_then(|mapped| self.by_mapper_name.get(mapped));
         if let Some(name) = mapped {
             return Some((*name).to_owned());
         }
 
-        let real = std::fs::canonicalize(self.source.at(path)).ok();
+        let real = std::fs::canonicalize(self.source.resolve(path)).ok();
         // A path that cannot be resolved is taken as it is written.
         let root = std::fs::canonicalize(&self.source.root).ok()?;
         let inside = real
@@ -266,12 +269,12 @@ impl<'a> Names<'a> {
     }
 }
 
-fn devices(source: &Source) -> Result<BTreeMap<String, Device>> {
-    let base = source.at("/sys/block");
+fn read_devices(source: &DiskSource) -> Result<BTreeMap<String, BlockDevice>> {
+    let base = source.resolve("/sys/block");
     let mut devices = BTreeMap::new();
-    for name in names(&base).with_context(|| format!("reading {}", base.display()))? {
+    for name in list_dir(&base).with_context(|| format!("reading {}", base.display()))? {
         let directory = base.join(&name);
-        let mut partitions = names_in(&directory)?;
+        let mut partitions = list_dir_if_present(&directory)?;
         partitions.retain(|part| {
             directory.join(part).join("partition").exists() || is_partition_name(&name, part)
         });
@@ -280,17 +283,17 @@ fn devices(source: &Source) -> Result<BTreeMap<String, Device>> {
         for part in &partitions {
             devices.insert(
                 part.clone(),
-                Device {
+                BlockDevice {
                     disk: Some(name.clone()),
-                    ..device(&directory.join(part))?
+                    ..read_device(&directory.join(part))?
                 },
             );
         }
         devices.insert(
             name,
-            Device {
+            BlockDevice {
                 partitions,
-                ..device(&directory)?
+                ..read_device(&directory)?
             },
         );
     }
@@ -305,55 +308,55 @@ fn is_partition_name(disk: &str, entry: &str) -> bool {
     })
 }
 
-fn device(directory: &Path) -> Result<Device> {
+fn read_device(directory: &Path) -> Result<BlockDevice> {
     let read = |name: &str| {
         std::fs::read_to_string(directory.join(name))
             .ok()
             .map(|text| text.trim().to_owned())
     };
-    Ok(Device {
+    Ok(BlockDevice {
         disk: None,
         partitions: Vec::new(),
-        slaves: names_in(&directory.join("slaves"))?,
-        holders: names_in(&directory.join("holders"))?,
+        slaves: list_dir_if_present(&directory.join("slaves"))?,
+        holders: list_dir_if_present(&directory.join("holders"))?,
         number: read("dev").unwrap_or_default(),
-        mapped: read("dm/name"),
+        mapper_name: read("dm/name"),
     })
 }
 
 /// A device that was just removed has no directories any more. Any other error must not look like an
 /// empty directory.
-fn names_in(directory: &Path) -> Result<Vec<String>> {
-    match names(directory) {
+fn list_dir_if_present(directory: &Path) -> Result<Vec<String>> {
+    match list_dir(directory) {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(Vec::new()),
         found => found.with_context(|| format!("reading {}", directory.display())),
     }
 }
 
-fn names(directory: &Path) -> std::io::Result<Vec<String>> {
+fn list_dir(directory: &Path) -> std::io::Result<Vec<String>> {
     std::fs::read_dir(directory)?
         .map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned()))
         .collect()
 }
 
 /// Parses `ID PARENT MAJOR:MINOR ROOT POINT OPTIONS [TAGS] - TYPE SOURCE OPTIONS`.
-fn mount(line: &str) -> Option<Mount> {
+fn parse_mount(line: &str) -> Option<MountEntry> {
     let (left, right) = line.split_once(" - ")?;
     let mut left = left.split(' ').skip(2);
     let number = left.next()?;
     let _root = left.next()?;
     let point = left.next()?;
     let mut right = right.split(' ');
-    Some(Mount {
+    Some(MountEntry {
         number: number.to_owned(),
         point: unescape(point),
-        kind: right.next()?.to_owned(),
+        fs_type: right.next()?.to_owned(),
         source: unescape(right.next()?),
     })
 }
 
 /// A mount point as seen from `root`. One outside `root` stays as it is.
-fn below(root: &Path, point: String) -> String {
+fn relative_to_root(root: &Path, point: String) -> String {
     let inside = Path::new(&point).strip_prefix(root).ok();
     inside
         .map(|inside| format!("/{}", inside.display()))

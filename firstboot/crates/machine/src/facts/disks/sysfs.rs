@@ -7,43 +7,47 @@ use std::path::Path;
 
 use anyhow::{Context, Result};
 
-use super::stack::Stack;
-use super::{Contents, Disk, Partition, Source};
-use crate::facts::signatures::{self, Kind};
+use super::stack::DeviceStack;
+use super::{Disk, DiskSignatures, DiskSource, Partition};
+use crate::facts::signatures::{self, SignatureKind};
 use cias_host::crew;
-use cias_host::outcome::Class;
+use cias_host::outcome::ErrorClass;
 
 /// SCSI device type of CD and DVD drives.
-const CD: &str = "5";
+const SCSI_TYPE_CDROM: &str = "5";
 
 /// How many disks are read at a time. Each reader needs 4 MiB for both ends of a disk. There are enough of
 /// them that a dying disk, which may block its reader for minutes, does not hold up the others.
-const READERS: usize = 24;
+const PARALLEL_READERS: usize = 24;
 
-pub(super) fn disks(source: &Source) -> Result<Vec<Disk>> {
-    let stack = Stack::read(source)?;
+pub(super) fn read_disks(source: &DiskSource) -> Result<Vec<Disk>> {
+    let stack = DeviceStack::read(source)?;
     let names: Vec<String> = stack
         .block_names()
-        .filter(|name| source.also.iter().any(|also| also == name) || is_disk(source, name))
+        .filter(|name| {
+            source.extra_devices.iter().any(|also| also == name) || is_disk(source, name)
+        })
         .map(ToOwned::to_owned)
         .collect();
-    let read = crew::each(&names, READERS, |name| disk(source, &stack, name));
+    let read = crew::parallel_map(&names, PARALLEL_READERS, |name| {
+        read_disk(source, &stack, name)
+    });
     let mut disks = read.into_iter().collect::<Result<Vec<Disk>>>()?;
 
     // A removable drive without a size is empty, and is left out. A fixed disk only hides its size.
     disks.retain(|disk| disk.size > 0 || !disk.removable);
-    disks.sort_by(|a, b| natural(&a.name).cmp(&natural(&b.name)));
+    disks.sort_by(|a, b| natural_order(&a.name).cmp(&natural_order(&b.name)));
     Ok(disks)
 }
 
 /// The size of the largest system disk. No disk is opened, since a dying one would block.
-pub(super) fn system_size(source: &Source) -> Result<Option<u64>> {
-    let stack = Stack::read(source)?;
+pub(super) fn system_disk_size(source: &DiskSource) -> Result<Option<u64>> {
+    let stack = DeviceStack::read(source)?;
     let sizes = stack
         .block_names()
         .filter(|name| is_disk(source, name) && stack.usage(name).system)
         .map(|name| {
-            size_of(&source.at("/sys/block").join(name))
+            read_size(&source.resolve("/sys/block").join(name))
                 .with_context(|| format!("reading the size of {name}"))
         })
         .collect::<Result<Vec<u64>>>()?;
@@ -51,20 +55,20 @@ pub(super) fn system_size(source: &Source) -> Result<Option<u64>> {
 }
 
 /// Sorts `sdb` before `sdaa`, as the kernel counts with letters.
-fn natural(name: &str) -> (usize, &str) {
+fn natural_order(name: &str) -> (usize, &str) {
     (name.len(), name)
 }
 
 /// RAM disks, loops, md and dm have no `device`. CD drives and floppies are not disks either.
-fn is_disk(source: &Source, name: &str) -> bool {
-    let base = source.at("/sys/block").join(name);
+fn is_disk(source: &DiskSource, name: &str) -> bool {
+    let base = source.resolve("/sys/block").join(name);
     base.join("device").exists()
         && !["sr", "scd", "fd", "mtdblock"].iter().any(|prefix| {
             name.strip_prefix(prefix)
                 .is_some_and(|rest| rest.chars().all(|c| c.is_ascii_digit()))
         })
         && !name.contains("boot")
-        && attribute(&base, "device/type").as_deref() != Some(CD)
+        && attribute(&base, "device/type").as_deref() != Some(SCSI_TYPE_CDROM)
         && !(name.starts_with("cciss!") && is_bare_controller(&base))
 }
 
@@ -76,11 +80,11 @@ fn is_bare_controller(base: &Path) -> bool {
 }
 
 /// Why a disk without a size can't be used.
-const NO_SIZE: &str = "it shows no size: its sectors may have 520 bytes, as those of disks from a storage array have (format \
+const NO_SIZE_REASON: &str = "it shows no size: its sectors may have 520 bytes, as those of disks from a storage array have (format \
                        it with 512), or it is broken";
 
 /// The serial number and world wide name of the disk at `base`, whose udev properties are `udev`.
-pub(super) fn numbers(
+pub(super) fn serial_and_wwn(
     base: &Path,
     udev: &BTreeMap<String, String>,
 ) -> (Option<String>, Option<String>) {
@@ -100,28 +104,28 @@ pub(super) fn numbers(
     (serial, wwn)
 }
 
-fn disk(source: &Source, stack: &Stack, name: &str) -> Result<Disk> {
-    let base = source.at("/sys/block").join(name);
+fn read_disk(source: &DiskSource, stack: &DeviceStack, name: &str) -> Result<Disk> {
+    let base = source.resolve("/sys/block").join(name);
     let (udev, udev_error) = match (source.udev)(name) {
         Ok(udev) => (udev, None),
-        Err(error) if Class::of(&error) == Class::Interrupted => return Err(error),
+        Err(error) if ErrorClass::of(&error) == ErrorClass::Interrupted => return Err(error),
         Err(error) => (BTreeMap::new(), Some(format!("{error:#}"))),
     };
     let property = |key: &str| udev.get(key).filter(|value| !value.is_empty()).cloned();
 
-    let size = size_of(&base).with_context(|| format!("reading the size of {name}"))?;
-    let number = stack.number(name);
+    let size = read_size(&base).with_context(|| format!("reading the size of {name}"))?;
+    let number = stack.device_number(name);
     let contents = if size == 0 {
-        Contents::Unreadable(NO_SIZE.into())
+        DiskSignatures::Unreadable(NO_SIZE_REASON.into())
     } else {
-        contents(source, name, &number, size)
+        read_signatures(source, name, &number, size)
     };
 
     let usage = stack.usage(name);
     let partitions: Vec<Partition> = stack
         .partitions(name)
         .iter()
-        .map(|part| partition(source, stack, name, part))
+        .map(|part| read_partition(source, stack, name, part))
         .collect::<Result<_>>()?;
 
     let on_partitions = partitions
@@ -131,20 +135,20 @@ fn disk(source: &Source, stack: &Stack, name: &str) -> Result<Disk> {
         .signatures()
         .iter()
         .chain(on_partitions)
-        .any(|found| found.kind == Kind::Iso9660);
+        .any(|found| found.kind == SignatureKind::Iso9660);
 
-    let attachment = Way::to(&base);
+    let attachment = Attachment::of_device(&base);
     let is_read_only = |base: &Path| attribute(base, "ro").as_deref() == Some("1");
-    let (serial, wwn) = numbers(&base, &udev);
+    let (serial, wwn) = serial_and_wwn(&base, &udev);
     Ok(Disk {
         name: name.replace('!', "/"),
-        path: node(name),
-        number,
+        path: device_node(name),
+        device_number: number,
         size,
         scsi_serial: property("ID_SCSI_SERIAL").filter(|other| Some(other) != serial.as_ref()),
         serial,
         wwn,
-        unasked: udev_error,
+        udev_error,
         model: attribute(&base, "device/model").or_else(|| property("ID_MODEL")),
         rotational: attribute(&base, "queue/rotational").as_deref() != Some("0"),
         removable: attachment.external || attribute(&base, "removable").as_deref() == Some("1"),
@@ -159,7 +163,7 @@ fn disk(source: &Source, stack: &Stack, name: &str) -> Result<Disk> {
         mounts: usage.mounts,
         swap: usage.swap,
         holders: usage.holders,
-        together: usage.together,
+        sibling_disks: usage.sibling_disks,
         partitions,
         contents,
     })
@@ -173,37 +177,43 @@ fn is_zero(name: &str) -> bool {
 }
 
 /// How a device is attached, judging by its path below `/sys/devices`.
-pub(super) struct Way {
+pub(super) struct Attachment {
     /// Over USB or `FireWire`.
     external: bool,
     /// Over iSCSI or Fibre Channel.
     networked: bool,
 }
 
-impl Way {
-    pub(super) fn to(device: &Path) -> Self {
+impl Attachment {
+    pub(super) fn of_device(device: &Path) -> Self {
         let path = std::fs::canonicalize(device).unwrap_or_else(|_| device.to_owned());
         let parts = || {
             path.components()
                 .filter_map(|part| part.as_os_str().to_str())
         };
         Self {
-            external: parts().any(|part| numbered(part, "usb") || numbered(part, "fw")),
-            networked: parts().any(|part| numbered(part, "session") || part.starts_with("rport-")),
+            external: parts().any(|part| is_numbered(part, "usb") || is_numbered(part, "fw")),
+            networked: parts()
+                .any(|part| is_numbered(part, "session") || part.starts_with("rport-")),
         }
     }
 
     /// Whether the device is built into the server.
-    pub(super) fn is_inside(&self) -> bool {
+    pub(super) fn is_internal(&self) -> bool {
         !self.external && !self.networked
     }
 }
 
-fn partition(source: &Source, stack: &Stack, disk: &str, name: &str) -> Result<Partition> {
-    let base = source.at("/sys/block").join(disk).join(name);
-    let size = size_of(&base).with_context(|| format!("reading the size of {name}"))?;
-    let number = stack.number(name);
-    let contents = contents(source, name, &number, size);
+fn read_partition(
+    source: &DiskSource,
+    stack: &DeviceStack,
+    disk: &str,
+    name: &str,
+) -> Result<Partition> {
+    let base = source.resolve("/sys/block").join(disk).join(name);
+    let size = read_size(&base).with_context(|| format!("reading the size of {name}"))?;
+    let number = stack.device_number(name);
+    let contents = read_signatures(source, name, &number, size);
     // The kernel counts in units of 512 bytes here, too.
     let start = attribute(&base, "start")
         .and_then(|units| units.parse::<u64>().ok())
@@ -211,16 +221,16 @@ fn partition(source: &Source, stack: &Stack, disk: &str, name: &str) -> Result<P
         * 512;
     Ok(Partition {
         name: name.replace('!', "/"),
-        path: node(name),
-        number,
+        path: device_node(name),
+        device_number: number,
         start,
         size,
         contents,
     })
 }
 
-fn contents(source: &Source, name: &str, number: &str, size: u64) -> Contents {
-    let read = File::open(source.at(node(name))).and_then(|mut file| {
+fn read_signatures(source: &DiskSource, name: &str, number: &str, size: u64) -> DiskSignatures {
+    let read = File::open(source.resolve(device_node(name))).and_then(|mut file| {
         if let Some(found) = device_number(&file)?
             && found != number
         {
@@ -232,8 +242,8 @@ fn contents(source: &Source, name: &str, number: &str, size: u64) -> Contents {
         signatures::scan(&mut file, size)
     });
     match read {
-        Ok(found) => Contents::Read(found),
-        Err(error) => Contents::Unreadable(error.to_string()),
+        Ok(found) => DiskSignatures::Read(found),
+        Err(error) => DiskSignatures::Unreadable(error.to_string()),
     }
 }
 
@@ -250,12 +260,12 @@ pub fn device_number(file: &File) -> std::io::Result<Option<String>> {
 }
 
 /// The device node of a kernel name, which has `!` for `/`.
-fn node(name: &str) -> std::path::PathBuf {
+fn device_node(name: &str) -> std::path::PathBuf {
     Path::new("/dev").join(name.replace('!', "/"))
 }
 
 /// sysfs counts in units of 512 bytes whatever the sector size is.
-fn size_of(base: &Path) -> Result<u64> {
+fn read_size(base: &Path) -> Result<u64> {
     let path = base.join("size");
     let text =
         std::fs::read_to_string(&path).with_context(|| format!("reading {}", path.display()))?;
@@ -277,7 +287,7 @@ pub(super) fn attribute(base: &Path, name: &str) -> Option<String> {
 }
 
 /// Whether `text` is `prefix` followed by a number, such as `usb1`.
-fn numbered(text: &str, prefix: &str) -> bool {
+fn is_numbered(text: &str, prefix: &str) -> bool {
     text.strip_prefix(prefix)
         .is_some_and(|rest| !rest.is_empty() && rest.chars().all(|c| c.is_ascii_digit()))
 }

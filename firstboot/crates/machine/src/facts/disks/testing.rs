@@ -1,19 +1,19 @@
 //! Made-up disks for the tests of decisions.
 
-use super::{Contents, Disk, Partition};
-use crate::facts::signatures::{Group, Kind, Signature};
+use super::{Disk, DiskSignatures, Partition};
+use crate::facts::signatures::{MemberGroup, Signature, SignatureKind};
 
 /// A blank, unused disk of `gib` GiB.
 pub fn disk(name: &str, gib: u64) -> Disk {
     Disk {
         name: name.into(),
         path: format!("/dev/{name}").into(),
-        number: "8:0".into(),
+        device_number: "8:0".into(),
         size: gib << 30,
         serial: None,
         scsi_serial: None,
         wwn: None,
-        unasked: None,
+        udev_error: None,
         model: None,
         rotational: true,
         removable: false,
@@ -24,14 +24,14 @@ pub fn disk(name: &str, gib: u64) -> Disk {
         mounts: Vec::new(),
         swap: false,
         holders: Vec::new(),
-        together: Vec::new(),
+        sibling_disks: Vec::new(),
         partitions: Vec::new(),
-        contents: Contents::Read(Vec::new()),
+        contents: DiskSignatures::Read(Vec::new()),
     }
 }
 
 /// A signature without anything but its kind.
-pub fn signature(kind: Kind) -> Signature {
+pub fn signature(kind: SignatureKind) -> Signature {
     Signature {
         kind,
         offset: 0,
@@ -43,12 +43,12 @@ pub fn signature(kind: Kind) -> Signature {
 }
 
 /// A member of a group.
-pub fn member(kind: Kind, name: &str, id: &str) -> Signature {
+pub fn member(kind: SignatureKind, name: &str, id: &str) -> Signature {
     Signature {
-        group: Some(Group {
+        group: Some(MemberGroup {
             name: name.into(),
             id: id.into(),
-            of: None,
+            member_count: None,
         }),
         ..signature(kind)
     }
@@ -59,9 +59,9 @@ pub fn partition(name: &str, found: Vec<Signature>) -> Partition {
     Partition {
         name: name.into(),
         path: format!("/dev/{name}").into(),
-        number: "8:1".into(),
+        device_number: "8:1".into(),
         start: 1 << 20,
         size: 1 << 30,
-        contents: Contents::Read(found),
+        contents: DiskSignatures::Read(found),
     }
 }

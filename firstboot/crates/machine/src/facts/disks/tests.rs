@@ -6,14 +6,14 @@ use std::io::{Seek, SeekFrom, Write};
 use std::path::{Path, PathBuf};
 
 use super::*;
-use crate::facts::signatures::Kind;
+use crate::facts::signatures::SignatureKind;
 use cias_host::testing::Tree;
 
-fn read(root: &Path) -> BTreeMap<String, Disk> {
-    let source = Source {
+fn read_disks(root: &Path) -> BTreeMap<String, Disk> {
+    let source = DiskSource {
         root: PathBuf::from(root),
         udev: Box::new(|_| Ok(BTreeMap::new())),
-        also: Vec::new(),
+        extra_devices: Vec::new(),
     };
     source
         .disks()
@@ -23,7 +23,7 @@ fn read(root: &Path) -> BTreeMap<String, Disk> {
         .collect()
 }
 
-fn put(root: &Path, node: &str, at: u64, bytes: &[u8]) {
+fn write_to_device(root: &Path, node: &str, at: u64, bytes: &[u8]) {
     let mut file = File::options()
         .write(true)
         .open(root.join("dev").join(node))
@@ -34,20 +34,20 @@ fn put(root: &Path, node: &str, at: u64, bytes: &[u8]) {
 
 #[test]
 fn only_disks_with_a_medium_are_listed() {
-    let tree = Tree::of("node");
-    let names: Vec<String> = read(tree.path()).into_keys().collect();
+    let tree = Tree::from_fixture("node");
+    let names: Vec<String> = read_disks(tree.path()).into_keys().collect();
     assert_eq!(names, ["sda", "sdaa", "sdb", "sdc", "sdd", "sde", "vda"]);
 }
 
 #[test]
 fn the_system_is_found_through_lvm_and_by_a_partition() {
-    let tree = Tree::of("node");
-    let disks = read(tree.path());
+    let tree = Tree::from_fixture("node");
+    let disks = read_disks(tree.path());
     let system = &disks["sda"];
     assert!(system.system && system.swap && system.in_use());
     assert_eq!(system.mounts, ["/", "/boot"]);
     assert_eq!(system.holders, ["dm-0", "dm-1"]);
-    assert_eq!(system.together, Vec::<String>::new());
+    assert_eq!(system.sibling_disks, Vec::<String>::new());
     assert_eq!(
         system
             .partitions
@@ -61,13 +61,13 @@ fn the_system_is_found_through_lvm_and_by_a_partition() {
 
 #[test]
 fn both_members_of_a_mounted_array_are_in_use() {
-    let tree = Tree::of("node");
-    let disks = read(tree.path());
+    let tree = Tree::from_fixture("node");
+    let disks = read_disks(tree.path());
     for name in ["sdc", "sdd"] {
         assert_eq!(disks[name].mounts, ["/srv/two words"], "{name}");
         assert_eq!(disks[name].holders, ["md0"], "{name}");
         assert_eq!(
-            disks[name].together,
+            disks[name].sibling_disks,
             [if name == "sdc" { "sdd" } else { "sdc" }]
         );
         assert!(!disks[name].system);
@@ -75,8 +75,8 @@ fn both_members_of_a_mounted_array_are_in_use() {
 }
 
 #[test]
-fn a_mount_point_in_another_encoding_is_a_use() {
-    let tree = Tree::of("node");
+fn a_mount_point_in_another_encoding_counts() {
+    let tree = Tree::from_fixture("node");
     let path = tree.path().join("proc/self/mountinfo");
     let text = fs::read_to_string(&path).unwrap();
     let (before, after) = text.split_once("two\\040words").unwrap();
@@ -85,12 +85,12 @@ fn a_mount_point_in_another_encoding_is_a_use() {
         [before.as_bytes(), b"M\xfcller", after.as_bytes()].concat(),
     )
     .unwrap();
-    assert!(read(tree.path())["sdc"].mounts[0].starts_with("/srv/M"));
+    assert!(read_disks(tree.path())["sdc"].mounts[0].starts_with("/srv/M"));
 }
 
 #[test]
-fn what_stands_on_an_array_holds_its_disks_too_and_comes_after_it() {
-    let tree = Tree::of("node");
+fn devices_stacked_on_an_array_are_holders_and_come_after_it() {
+    let tree = Tree::from_fixture("node");
     let entry = |path: &str| fs::create_dir_all(tree.path().join("sys/block").join(path)).unwrap();
     for path in [
         "md0/holders/dm-7",
@@ -102,22 +102,22 @@ fn what_stands_on_an_array_holds_its_disks_too_and_comes_after_it() {
         entry(path);
     }
     entry("dm-7/slaves/vda");
-    let disks = read(tree.path());
+    let disks = read_disks(tree.path());
     assert_eq!(disks["sdc"].holders, ["md0", "dm-2", "dm-7"]);
-    assert_eq!(disks["sdc"].together, ["sdd", "vda"]);
+    assert_eq!(disks["sdc"].sibling_disks, ["sdd", "vda"]);
 }
 
 #[test]
 fn an_iso_image_on_a_partition_makes_its_disk_a_boot_medium() {
-    let tree = Tree::of("installer");
-    put(tree.path(), "cciss/c0d0p1", 32769, b"CD001");
-    assert!(read(tree.path())["cciss/c0d0"].boot_medium);
+    let tree = Tree::from_fixture("installer");
+    write_to_device(tree.path(), "cciss/c0d0p1", 32769, b"CD001");
+    assert!(read_disks(tree.path())["cciss/c0d0"].boot_medium);
 }
 
 #[test]
 fn what_makes_a_disk_untouchable_is_read() {
-    let tree = Tree::of("node");
-    let disks = read(tree.path());
+    let tree = Tree::from_fixture("node");
+    let disks = read_disks(tree.path());
     assert!(
         disks["sde"].removable,
         "on USB, although its medium is fixed"
@@ -125,13 +125,16 @@ fn what_makes_a_disk_untouchable_is_read() {
     assert!(disks["sdaa"].read_only);
     let blank = &disks["sdb"];
     assert!(!blank.in_use() && !blank.removable && !blank.read_only && !blank.boot_medium);
-    assert_eq!(blank.contents, Contents::Read(Vec::new()));
+    assert_eq!(blank.contents, DiskSignatures::Read(Vec::new()));
     assert_eq!((blank.size, blank.rotational), (4 << 30, false));
     assert_eq!(blank.model.as_deref(), Some("INTEL SSDSC2BA1"));
 }
 
 /// The disks below `root`, with these udev properties for each.
-fn told(root: &Path, udev: &'static [(&str, &[(&str, &str)])]) -> BTreeMap<String, Disk> {
+fn read_disks_with_udev(
+    root: &Path,
+    udev: &'static [(&str, &[(&str, &str)])],
+) -> BTreeMap<String, Disk> {
     let properties = move |name: &str| {
         let found = udev
             .iter()
@@ -142,10 +145,10 @@ fn told(root: &Path, udev: &'static [(&str, &[(&str, &str)])]) -> BTreeMap<Strin
             .map(|(key, value)| ((*key).to_owned(), (*value).to_owned()))
             .collect())
     };
-    let source = Source {
+    let source = DiskSource {
         root: root.into(),
         udev: Box::new(properties),
-        also: Vec::new(),
+        extra_devices: Vec::new(),
     };
     source
         .disks()
@@ -157,8 +160,8 @@ fn told(root: &Path, udev: &'static [(&str, &[(&str, &str)])]) -> BTreeMap<Strin
 
 #[test]
 fn a_serial_number_is_the_disks_own_and_not_the_controllers() {
-    let tree = Tree::of("node");
-    let disks = told(
+    let tree = Tree::from_fixture("node");
+    let disks = read_disks_with_udev(
         tree.path(),
         &[
             ("sdb", &[("ID_SERIAL_SHORT", "S-2"), ("ID_SERIAL", "X_S-2")]),
@@ -186,9 +189,9 @@ fn a_serial_number_is_the_disks_own_and_not_the_controllers() {
 }
 
 #[test]
-fn a_world_wide_name_tells_a_unit_with_its_extension_and_is_not_zero() {
-    let tree = Tree::of("node");
-    let disks = told(
+fn a_world_wide_name_includes_its_extension_and_is_never_zero() {
+    let tree = Tree::from_fixture("node");
+    let disks = read_disks_with_udev(
         tree.path(),
         &[
             (
@@ -212,28 +215,28 @@ fn a_world_wide_name_tells_a_unit_with_its_extension_and_is_not_zero() {
 
 #[test]
 fn a_disk_that_udev_says_nothing_about_is_listed_with_the_reason() {
-    let tree = Tree::of("node");
+    let tree = Tree::from_fixture("node");
     let udev = |_: &str| anyhow::bail!("exit code 2");
-    let source = Source {
+    let source = DiskSource {
         root: tree.path().into(),
         udev: Box::new(udev),
-        also: Vec::new(),
+        extra_devices: Vec::new(),
     };
     let disks = source.disks().unwrap();
     assert!(
         disks
             .iter()
-            .all(|disk| disk.unasked.as_deref() == Some("exit code 2")),
+            .all(|disk| disk.udev_error.as_deref() == Some("exit code 2")),
         "{disks:?}"
     );
 }
 
 #[test]
 fn a_disk_that_hides_its_size_is_listed_and_a_drive_without_a_medium_is_not() {
-    let tree = Tree::of("node");
+    let tree = Tree::from_fixture("node");
     fs::write(tree.path().join("sys/block/sdb/size"), "0\n").unwrap();
-    let disks = read(tree.path());
-    let Contents::Unreadable(why) = &disks["sdb"].contents else {
+    let disks = read_disks(tree.path());
+    let DiskSignatures::Unreadable(why) = &disks["sdb"].contents else {
         panic!("{:?}", disks["sdb"])
     };
     assert!(why.contains("sectors may have 520 bytes"), "{why}");
@@ -249,12 +252,12 @@ fn a_controller_without_a_volume_is_no_disk_and_a_volume_that_hides_its_size_is_
         ("600508B1001C3FBD4A3E7A3A8A3B0D5E", "0", true),
         ("", "0", true),
     ] {
-        let tree = Tree::of("installer");
+        let tree = Tree::from_fixture("installer");
         let base = tree.path().join("sys/block/cciss!c0d0");
         fs::write(base.join("size"), format!("{size}\n")).unwrap();
         fs::write(base.join("device/unique_id"), format!("{id}\n")).unwrap();
         assert_eq!(
-            read(tree.path()).contains_key("cciss/c0d0"),
+            read_disks(tree.path()).contains_key("cciss/c0d0"),
             listed,
             "{id:?}, {size}"
         );
@@ -282,29 +285,29 @@ fn a_scsi_disk_without_a_block_device_is_late_if_it_is_inside_and_the_kernels_dr
          sys/bus/scsi/devices/1:0:0:0 -> ../../../devices/pci0/usb1/host1/1:0:0:0\n\
          sys/bus/scsi/devices/host0 -> ../../../devices/pci0/host0\n",
     );
-    let source = Source {
+    let source = DiskSource {
         root: tree.path().into(),
         udev: Box::new(|_| Ok(BTreeMap::new())),
-        also: Vec::new(),
+        extra_devices: Vec::new(),
     };
     assert_eq!(
-        source.late().unwrap(),
+        source.late_disks().unwrap(),
         ["0:0:0:0 (\"LOGICAL VOLUME\")", "2:0:1:0"]
     );
     let none = Tree::from_text("sys/block/\n");
-    let source = Source {
+    let source = DiskSource {
         root: none.path().into(),
         udev: Box::new(|_| Ok(BTreeMap::new())),
-        also: Vec::new(),
+        extra_devices: Vec::new(),
     };
-    assert_eq!(source.late().unwrap(), Vec::<String>::new());
+    assert_eq!(source.late_disks().unwrap(), Vec::<String>::new());
 }
 
 #[test]
-fn disks_on_a_network_are_told_from_those_in_the_server() {
-    let tree = Tree::of("node");
+fn iscsi_and_fibre_channel_disks_are_networked() {
+    let tree = Tree::from_fixture("node");
     let block = tree.path().join("sys/block");
-    assert!(!read(tree.path())["sdb"].networked);
+    assert!(!read_disks(tree.path())["sdb"].networked);
     let real = fs::canonicalize(block.join("sdb")).unwrap();
     for device_path in [
         "platform/host7/session1/target7:0:0/7:0:0:1",
@@ -317,19 +320,19 @@ fn disks_on_a_network_are_told_from_those_in_the_server() {
             .join("block");
         fs::create_dir_all(&block_dir).unwrap();
         fs::remove_file(block.join("sdb")).unwrap();
-        copy(&real, &block_dir.join("sdb"));
+        copy_tree(&real, &block_dir.join("sdb"));
         std::os::unix::fs::symlink(block_dir.join("sdb"), block.join("sdb")).unwrap();
-        assert!(read(tree.path())["sdb"].networked, "{device_path}");
+        assert!(read_disks(tree.path())["sdb"].networked, "{device_path}");
     }
 }
 
-fn copy(from: &Path, to: &Path) {
+fn copy_tree(from: &Path, to: &Path) {
     fs::create_dir_all(to).unwrap();
     for entry in fs::read_dir(from).unwrap().map(Result::unwrap) {
         let from = entry.path();
         let to = to.join(entry.file_name());
         if entry.file_type().unwrap().is_dir() {
-            copy(&from, &to);
+            copy_tree(&from, &to);
         } else {
             fs::copy(from, to).unwrap();
         }
@@ -337,19 +340,19 @@ fn copy(from: &Path, to: &Path) {
 }
 
 #[test]
-fn a_partition_that_is_locked_locks_its_disk() {
-    let tree = Tree::of("installer");
+fn a_read_only_partition_makes_its_disk_read_only() {
+    let tree = Tree::from_fixture("installer");
     let ro = tree.path().join("sys/block/cciss!c0d0/cciss!c0d0p1/ro");
-    assert!(!read(tree.path())["cciss/c0d0"].read_only);
+    assert!(!read_disks(tree.path())["cciss/c0d0"].read_only);
     fs::write(ro, "1\n").unwrap();
-    assert!(read(tree.path())["cciss/c0d0"].read_only);
+    assert!(read_disks(tree.path())["cciss/c0d0"].read_only);
 }
 
 #[test]
 fn the_boot_medium_is_what_the_root_came_from_or_what_carries_an_iso_image() {
-    let tree = Tree::of("installer");
-    put(tree.path(), "sda", 32769, b"CD001");
-    let disks = read(tree.path());
+    let tree = Tree::from_fixture("installer");
+    write_to_device(tree.path(), "sda", 32769, b"CD001");
+    let disks = read_disks(tree.path());
     assert_eq!(
         disks.keys().collect::<Vec<_>>(),
         ["cciss/c0d0", "sda", "vda", "vdb"]
@@ -362,35 +365,38 @@ fn the_boot_medium_is_what_the_root_came_from_or_what_carries_an_iso_image() {
         .unwrap()
         .replace("11:0", "254:16");
     fs::write(&mounts, from_stick).unwrap();
-    let disks = read(tree.path());
+    let disks = read_disks(tree.path());
     assert!(disks["vdb"].boot_medium && !disks["vdb"].system && disks["vdb"].in_use());
 }
 
 #[test]
 fn names_with_a_slash_and_their_partitions_are_read() {
-    let tree = Tree::of("installer");
-    put(tree.path(), "cciss/c0d0p1", 1024 + 0x38, &[0x53, 0xef]);
-    let disk = read(tree.path()).remove("cciss/c0d0").unwrap();
+    let tree = Tree::from_fixture("installer");
+    write_to_device(tree.path(), "cciss/c0d0p1", 1024 + 0x38, &[0x53, 0xef]);
+    let disk = read_disks(tree.path()).remove("cciss/c0d0").unwrap();
     assert_eq!(disk.path, Path::new("/dev/cciss/c0d0"));
     assert_eq!(disk.partitions[0].path, Path::new("/dev/cciss/c0d0p1"));
     assert_eq!(
         disk.signatures()
             .map(|found| found.kind)
             .collect::<Vec<_>>(),
-        [Kind::Ext2]
+        [SignatureKind::Ext2]
     );
 }
 
 #[test]
 fn a_disk_that_cannot_be_read_says_so_and_the_others_are_still_listed() {
-    let tree = Tree::of("installer");
+    let tree = Tree::from_fixture("installer");
     File::options()
         .write(true)
         .open(tree.path().join("dev/vdb"))
         .unwrap()
         .set_len(4096)
         .unwrap();
-    let disks = read(tree.path());
-    assert!(matches!(disks["vdb"].contents, Contents::Unreadable(_)));
-    assert_eq!(disks["vda"].contents, Contents::Read(Vec::new()));
+    let disks = read_disks(tree.path());
+    assert!(matches!(
+        disks["vdb"].contents,
+        DiskSignatures::Unreadable(_)
+    ));
+    assert_eq!(disks["vda"].contents, DiskSignatures::Read(Vec::new()));
 }

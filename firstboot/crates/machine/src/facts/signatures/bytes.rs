@@ -3,7 +3,7 @@
 use std::io;
 
 /// The error for a damaged file system.
-pub(super) fn broken(what: impl Into<String>) -> io::Error {
+pub(super) fn corrupt(what: impl Into<String>) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, what.into())
 }
 
@@ -21,6 +21,6 @@ pub(super) fn u32_at(bytes: &[u8], offset: usize) -> u32 {
         .map_or(0, u32::from_le_bytes)
 }
 
-pub(super) fn wide(high: u32, low: u32) -> u64 {
+pub(super) fn join_u64(high: u32, low: u32) -> u64 {
     u64::from(high) << 32 | u64::from(low)
 }

@@ -11,22 +11,22 @@
 use std::io::{self, Read, Seek, SeekFrom};
 use std::ops::Range;
 
-use super::bytes::{broken, u16_at, u32_at, wide};
+use super::bytes::{corrupt, join_u64, u16_at, u32_at};
 
 /// Where the superblock begins, in bytes.
-const SUPERBLOCK: u64 = 1024;
+const SUPERBLOCK_OFFSET: u64 = 1024;
 
-const TOP: u32 = 2;
+const ROOT_INODE: u32 = 2;
 
 /// The largest directory that is read, in bytes.
-const LARGEST_FOLDER: u64 = 64 << 20;
+const MAX_DIRECTORY_SIZE: u64 = 64 << 20;
 
 /// The incompatible features that this reader copes with. The others are an external journal, block
 /// groups with descriptors of their own, and future ones.
-const UNDERSTOOD: u32 = 0x2
+const SUPPORTED_FEATURES: u32 = 0x2
     | 0x4
     | 0x40
-    | SIXTY_FOUR_BIT
+    | FEATURE_64BIT
     | 0x100
     | 0x200
     | 0x400
@@ -35,27 +35,27 @@ const UNDERSTOOD: u32 = 0x2
     | 0x8000
     | 0x1_0000
     | 0x2_0000;
-const SIXTY_FOUR_BIT: u32 = 0x80;
-const JOURNAL_OF_ANOTHER: u32 = 0x8;
+const FEATURE_64BIT: u32 = 0x80;
+const FEATURE_JOURNAL_DEV: u32 = 0x8;
 
 /// Flags of an inode: its content is listed in extents, or is stored in the inode itself.
-const EXTENTS: u32 = 0x8_0000;
-const INLINE: u32 = 0x1000_0000;
+const FLAG_EXTENTS: u32 = 0x8_0000;
+const FLAG_INLINE_DATA: u32 = 0x1000_0000;
 
-const DEEPEST: u16 = 5;
+const MAX_EXTENT_DEPTH: u16 = 5;
 
 /// An extent whose length is above this is preallocated, reads as zeroes, and is this much shorter.
 const MAX_INITIALISED_EXTENT: u64 = 32768;
 
 /// An ext file system on an open device.
-pub struct Ext<D> {
+pub struct ExtReader<D> {
     device: D,
-    block: u64,
-    descriptors: u64,
-    descriptor: u64,
-    inode: u64,
-    per_group: u32,
-    inodes: u32,
+    block_size: u64,
+    descriptors_offset: u64,
+    descriptor_size: u64,
+    inode_size: u64,
+    inodes_per_group: u32,
+    inode_count: u32,
 }
 
 struct Inode {
@@ -67,31 +67,31 @@ struct Inode {
 }
 
 /// Blocks that are consecutive both in a file and on the device.
-struct Run {
+struct BlockRun {
     file_block: u64,
     device_block: u64,
     count: u64,
 }
 
-impl<D: Read + Seek> Ext<D> {
+impl<D: Read + Seek> ExtReader<D> {
     /// Reads the superblock. Returns `None` for an external journal, which holds no files.
     pub fn open(mut device: D) -> io::Result<Option<Self>> {
         let mut bytes = [0; 1024];
-        device.seek(SeekFrom::Start(SUPERBLOCK))?;
+        device.seek(SeekFrom::Start(SUPERBLOCK_OFFSET))?;
         device.read_exact(&mut bytes)?;
 
         let magic = u16_at(&bytes, 0x38);
         let features = u32_at(&bytes, 0x60);
         if magic != 0xef53 {
-            return Err(broken("it has no superblock"));
+            return Err(corrupt("it has no superblock"));
         }
-        if features & JOURNAL_OF_ANOTHER != 0 {
+        if features & FEATURE_JOURNAL_DEV != 0 {
             return Ok(None);
         }
-        if features & !UNDERSTOOD != 0 {
-            return Err(broken(format!(
+        if features & !SUPPORTED_FEATURES != 0 {
+            return Err(corrupt(format!(
                 "it has features that are not known here ({:#x})",
-                features & !UNDERSTOOD
+                features & !SUPPORTED_FEATURES
             )));
         }
 
@@ -102,7 +102,7 @@ impl<D: Read + Seek> Ext<D> {
         } else {
             u64::from(u16_at(&bytes, 0x58))
         };
-        let descriptor_size = if features & SIXTY_FOUR_BIT == 0 {
+        let descriptor_size = if features & FEATURE_64BIT == 0 {
             32
         } else {
             u64::from(u16_at(&bytes, 0xfe))
@@ -110,107 +110,107 @@ impl<D: Read + Seek> Ext<D> {
         let block_size = 1024_u64 << log_block_size.min(6);
         let file_system = Self {
             device,
-            block: block_size,
-            descriptors: (u64::from(u32_at(&bytes, 0x14)) + 1) * block_size,
-            descriptor: descriptor_size,
-            inode: inode_size,
-            per_group: u32_at(&bytes, 0x28),
-            inodes: u32_at(&bytes, 0),
+            block_size,
+            descriptors_offset: (u64::from(u32_at(&bytes, 0x14)) + 1) * block_size,
+            descriptor_size,
+            inode_size,
+            inodes_per_group: u32_at(&bytes, 0x28),
+            inode_count: u32_at(&bytes, 0),
         };
 
         let is_sane = log_block_size <= 5
-            && file_system.per_group > 0
+            && file_system.inodes_per_group > 0
             && (128..=block_size).contains(&inode_size)
             && (32..=1024).contains(&descriptor_size);
         if is_sane {
             Ok(Some(file_system))
         } else {
-            Err(broken("its superblock makes no sense"))
+            Err(corrupt("its superblock makes no sense"))
         }
     }
 
     /// The names in the directory `path`, such as `usr/lib`, or `""` for the root. Returns `None` if there
     /// is no such directory. Links are not followed.
-    pub fn folder(&mut self, path: &str) -> io::Result<Option<Vec<String>>> {
-        let Some(inode) = self.find(path)?.filter(Inode::is_folder) else {
+    pub fn list_directory(&mut self, path: &str) -> io::Result<Option<Vec<String>>> {
+        let Some(inode) = self.lookup(path)?.filter(Inode::is_directory) else {
             return Ok(None);
         };
-        let entries = self.entries(&inode)?.into_iter().map(|(name, _)| name);
+        let entries = self.read_entries(&inode)?.into_iter().map(|(name, _)| name);
         Ok(Some(
             entries.filter(|name| name != "." && name != "..").collect(),
         ))
     }
 
     /// The first `max_len` bytes of the regular file `path`, if there is one. Links are not followed.
-    pub fn file(&mut self, path: &str, max_len: u64) -> io::Result<Option<Vec<u8>>> {
-        let Some(inode) = self.find(path)?.filter(Inode::is_file) else {
+    pub fn read_file(&mut self, path: &str, max_len: u64) -> io::Result<Option<Vec<u8>>> {
+        let Some(inode) = self.lookup(path)?.filter(Inode::is_file) else {
             return Ok(None);
         };
-        self.content(&inode, inode.size.min(max_len)).map(Some)
+        self.read_content(&inode, inode.size.min(max_len)).map(Some)
     }
 
-    fn find(&mut self, path: &str) -> io::Result<Option<Inode>> {
-        let mut inode = self.inode(TOP)?;
-        if !inode.is_folder() {
-            return Err(broken("its root inode is not a directory"));
+    fn lookup(&mut self, path: &str) -> io::Result<Option<Inode>> {
+        let mut inode = self.read_inode(ROOT_INODE)?;
+        if !inode.is_directory() {
+            return Err(corrupt("its root inode is not a directory"));
         }
 
         for wanted in path.split('/').filter(|part| !part.is_empty()) {
-            if !inode.is_folder() {
+            if !inode.is_directory() {
                 return Ok(None);
             }
-            let entries = self.entries(&inode)?;
+            let entries = self.read_entries(&inode)?;
             let Some((_, number)) = entries.into_iter().find(|(name, _)| name == wanted) else {
                 return Ok(None);
             };
-            inode = self.inode(number)?;
+            inode = self.read_inode(number)?;
         }
         Ok(Some(inode))
     }
 
-    fn read(&mut self, offset: u64, length: usize) -> io::Result<Vec<u8>> {
+    fn read_at(&mut self, offset: u64, length: usize) -> io::Result<Vec<u8>> {
         let mut bytes = vec![0; length];
         self.device.seek(SeekFrom::Start(offset))?;
         self.device.read_exact(&mut bytes)?;
         Ok(bytes)
     }
 
-    fn block(&mut self, number: u64) -> io::Result<Vec<u8>> {
+    fn read_block(&mut self, number: u64) -> io::Result<Vec<u8>> {
         let offset = number
-            .checked_mul(self.block)
-            .ok_or_else(|| broken("a block lies nowhere"))?;
-        self.read(
+            .checked_mul(self.block_size)
+            .ok_or_else(|| corrupt("a block lies nowhere"))?;
+        self.read_at(
             offset,
-            usize::try_from(self.block).map_err(io::Error::other)?,
+            usize::try_from(self.block_size).map_err(io::Error::other)?,
         )
     }
 
-    fn inode(&mut self, number: u32) -> io::Result<Inode> {
-        if number == 0 || number > self.inodes {
-            return Err(broken(format!("it has no inode {number}")));
+    fn read_inode(&mut self, number: u32) -> io::Result<Inode> {
+        if number == 0 || number > self.inode_count {
+            return Err(corrupt(format!("it has no inode {number}")));
         }
 
-        let group = (number - 1) / self.per_group;
-        let index = (number - 1) % self.per_group;
-        let descriptor = self.read(
-            self.descriptors + u64::from(group) * self.descriptor,
-            usize::try_from(self.descriptor).map_err(io::Error::other)?,
+        let group = (number - 1) / self.inodes_per_group;
+        let index = (number - 1) % self.inodes_per_group;
+        let descriptor = self.read_at(
+            self.descriptors_offset + u64::from(group) * self.descriptor_size,
+            usize::try_from(self.descriptor_size).map_err(io::Error::other)?,
         )?;
-        let high = if self.descriptor >= 64 {
+        let high = if self.descriptor_size >= 64 {
             u32_at(&descriptor, 0x28)
         } else {
             0
         };
-        let table = wide(high, u32_at(&descriptor, 8));
+        let table = join_u64(high, u32_at(&descriptor, 8));
 
         let offset = table
-            .checked_mul(self.block)
-            .and_then(|offset| offset.checked_add(u64::from(index) * self.inode));
-        let bytes = self.read(offset.ok_or_else(|| broken("an inode lies nowhere"))?, 128)?;
+            .checked_mul(self.block_size)
+            .and_then(|offset| offset.checked_add(u64::from(index) * self.inode_size));
+        let bytes = self.read_at(offset.ok_or_else(|| corrupt("an inode lies nowhere"))?, 128)?;
 
         let mut map = [0; 60];
         map.copy_from_slice(&bytes[0x28..0x28 + 60]);
-        let size = wide(u32_at(&bytes, 0x6c), u32_at(&bytes, 4));
+        let size = join_u64(u32_at(&bytes, 0x6c), u32_at(&bytes, 4));
         Ok(Inode {
             mode: u16_at(&bytes, 0),
             flags: u32_at(&bytes, 0x20),
@@ -220,25 +220,25 @@ impl<D: Read + Seek> Ext<D> {
     }
 
     /// The name and inode number of each entry. The index of a large directory reads like empty entries.
-    fn entries(&mut self, directory: &Inode) -> io::Result<Vec<(String, u32)>> {
-        if directory.size > LARGEST_FOLDER {
-            return Err(broken(format!("a directory has {} bytes", directory.size)));
+    fn read_entries(&mut self, directory: &Inode) -> io::Result<Vec<(String, u32)>> {
+        if directory.size > MAX_DIRECTORY_SIZE {
+            return Err(corrupt(format!("a directory has {} bytes", directory.size)));
         }
 
-        let bytes = self.content(directory, directory.size)?;
+        let bytes = self.read_content(directory, directory.size)?;
         let mut entries = Vec::new();
-        for block in bytes.chunks(usize::try_from(self.block).map_err(io::Error::other)?) {
+        for block in bytes.chunks(usize::try_from(self.block_size).map_err(io::Error::other)?) {
             let mut offset = 0;
             while offset + 8 <= block.len() {
                 let number = u32_at(block, offset);
                 let length = usize::from(u16_at(block, offset + 4));
                 let name = block.get(offset + 8..offset + 8 + usize::from(block[offset + 6]));
                 if length < 8 || offset + length > block.len() {
-                    return Err(broken("an entry of a directory makes no sense"));
+                    return Err(corrupt("an entry of a directory makes no sense"));
                 }
                 if number != 0 {
                     let name =
-                        name.ok_or_else(|| broken("a name in a directory makes no sense"))?;
+                        name.ok_or_else(|| corrupt("a name in a directory makes no sense"))?;
                     entries.push((String::from_utf8_lossy(name).into_owned(), number));
                 }
                 offset += length;
@@ -248,28 +248,28 @@ impl<D: Read + Seek> Ext<D> {
     }
 
     /// The first `length` bytes. The caller must limit `length`.
-    fn content(&mut self, inode: &Inode, length: u64) -> io::Result<Vec<u8>> {
-        if inode.flags & INLINE != 0 {
-            return Err(broken("a directory or file of it stands in its inode"));
+    fn read_content(&mut self, inode: &Inode, length: u64) -> io::Result<Vec<u8>> {
+        if inode.flags & FLAG_INLINE_DATA != 0 {
+            return Err(corrupt("a directory or file of it stands in its inode"));
         }
 
-        let blocks = length.div_ceil(self.block);
+        let blocks = length.div_ceil(self.block_size);
         let mut runs = Vec::new();
-        if inode.flags & EXTENTS == 0 {
-            self.mapped(inode, blocks, &mut runs)?;
+        if inode.flags & FLAG_EXTENTS == 0 {
+            self.walk_block_map(inode, blocks, &mut runs)?;
         } else {
-            self.extents(&inode.map, None, &mut (0..blocks), &mut runs)?;
+            self.walk_extents(&inode.map, None, &mut (0..blocks), &mut runs)?;
         }
 
         let length = usize::try_from(length).map_err(io::Error::other)?;
         let mut bytes = vec![0; length];
         for run in runs {
             for number in 0..run.count.min(blocks.saturating_sub(run.file_block)) {
-                let start = usize::try_from((run.file_block + number) * self.block)
+                let start = usize::try_from((run.file_block + number) * self.block_size)
                     .map_err(io::Error::other)?;
                 let end =
-                    length.min(start + usize::try_from(self.block).map_err(io::Error::other)?);
-                let block = self.block(run.device_block + number)?;
+                    length.min(start + usize::try_from(self.block_size).map_err(io::Error::other)?);
+                let block = self.read_block(run.device_block + number)?;
                 bytes[start..end].copy_from_slice(&block[..end - start]);
             }
         }
@@ -278,7 +278,12 @@ impl<D: Read + Seek> Ext<D> {
 
     /// Reads a block map: twelve direct blocks, an indirect one and a double indirect one. A file with a
     /// triple indirect block is longer than anything that is read here.
-    fn mapped(&mut self, inode: &Inode, blocks: u64, runs: &mut Vec<Run>) -> io::Result<()> {
+    fn walk_block_map(
+        &mut self,
+        inode: &Inode,
+        blocks: u64,
+        runs: &mut Vec<BlockRun>,
+    ) -> io::Result<()> {
         let block_numbers = |bytes: &[u8]| {
             bytes
                 .chunks(4)
@@ -288,14 +293,14 @@ impl<D: Read + Seek> Ext<D> {
         let in_inode = block_numbers(&inode.map);
         let mut data_blocks = in_inode[..12].to_vec();
         let wanted = usize::try_from(blocks).map_err(io::Error::other)?;
-        let holes = vec![0; usize::try_from(self.block / 4).map_err(io::Error::other)?];
+        let holes = vec![0; usize::try_from(self.block_size / 4).map_err(io::Error::other)?];
 
         let mut indirect_blocks = vec![in_inode[12]];
         if wanted > data_blocks.len() + holes.len() {
             indirect_blocks.extend(if in_inode[13] == 0 {
                 holes.clone()
             } else {
-                block_numbers(&self.block(in_inode[13])?)
+                block_numbers(&self.read_block(in_inode[13])?)
             });
         }
 
@@ -306,17 +311,17 @@ impl<D: Read + Seek> Ext<D> {
             data_blocks.extend(if indirect == 0 {
                 holes.clone()
             } else {
-                block_numbers(&self.block(indirect)?)
+                block_numbers(&self.read_block(indirect)?)
             });
         }
         if data_blocks.len() < wanted {
-            return Err(broken("a directory or file of it is too long"));
+            return Err(corrupt("a directory or file of it is too long"));
         }
 
         for (file_block, device_block) in (0..).zip(data_blocks).take(wanted) {
             // Block number zero is a hole.
             if device_block != 0 {
-                runs.push(Run {
+                runs.push(BlockRun {
                     file_block,
                     device_block,
                     count: 1,
@@ -328,21 +333,21 @@ impl<D: Read + Seek> Ext<D> {
 
     /// Walks a tree of extents for the `remaining` blocks. Extents must be in order, so that no tree,
     /// however damaged, takes more steps than the file has blocks.
-    fn extents(
+    fn walk_extents(
         &mut self,
         node: &[u8],
         parent_depth: Option<u16>,
         remaining: &mut Range<u64>,
-        runs: &mut Vec<Run>,
+        runs: &mut Vec<BlockRun>,
     ) -> io::Result<()> {
         let magic = u16_at(node, 0);
         let count = usize::from(u16_at(node, 2));
         let depth = u16_at(node, 6);
-        let is_valid_depth = parent_depth.map_or(depth <= DEEPEST, |parent_depth| {
+        let is_valid_depth = parent_depth.map_or(depth <= MAX_EXTENT_DEPTH, |parent_depth| {
             count > 0 && parent_depth.checked_sub(1) == Some(depth)
         });
         if magic != 0xf30a || !is_valid_depth || 12 + count * 12 > node.len() {
-            return Err(broken("a list of extents makes no sense"));
+            return Err(corrupt("a list of extents makes no sense"));
         }
 
         for entry in node[12..12 + count * 12].chunks(12) {
@@ -351,21 +356,22 @@ impl<D: Read + Seek> Ext<D> {
                 return Ok(());
             }
             if depth > 0 {
-                let child = self.block(wide(u32::from(u16_at(entry, 8)), u32_at(entry, 4)))?;
-                self.extents(&child, Some(depth), remaining, runs)?;
+                let child =
+                    self.read_block(join_u64(u32::from(u16_at(entry, 8)), u32_at(entry, 4)))?;
+                self.walk_extents(&child, Some(depth), remaining, runs)?;
                 if remaining.start <= first {
-                    return Err(broken("a list of extents leads nowhere"));
+                    return Err(corrupt("a list of extents leads nowhere"));
                 }
                 continue;
             }
 
             let length = u64::from(u16_at(entry, 4));
-            let device_block = wide(u32::from(u16_at(entry, 6)), u32_at(entry, 8));
+            let device_block = join_u64(u32::from(u16_at(entry, 6)), u32_at(entry, 8));
             if first < remaining.start || length == 0 {
-                return Err(broken("its extents are in disorder"));
+                return Err(corrupt("its extents are in disorder"));
             }
             if length <= MAX_INITIALISED_EXTENT {
-                runs.push(Run {
+                runs.push(BlockRun {
                     file_block: first,
                     device_block,
                     count: length,
@@ -380,7 +386,7 @@ impl<D: Read + Seek> Ext<D> {
 }
 
 impl Inode {
-    fn is_folder(&self) -> bool {
+    fn is_directory(&self) -> bool {
         self.mode & 0xf000 == 0x4000
     }
 

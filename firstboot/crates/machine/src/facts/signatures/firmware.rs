@@ -5,14 +5,14 @@
 //! read), so a disk that `blkid` calls a RAID member is one here too. A short magic number counts only
 //! if its checksum is right.
 
-use super::{Ends, Kind, Signature};
+use super::{DiskEnds, Signature, SignatureKind};
 
 /// Where Promise's controllers write, in sectors before the end.
-const PROMISE: [u64; 13] = [
+const PROMISE_SECTORS: [u64; 13] = [
     63, 255, 256, 16, 399, 591, 675, 735, 911, 974, 991, 951, 3087,
 ];
 
-pub(super) fn find(ends: &Ends) -> Option<Signature> {
+pub(super) fn find(ends: &DiskEnds) -> Option<Signature> {
     let before_the_end = |sectors: u64| {
         (ends.size / 512)
             .checked_sub(sectors)
@@ -20,11 +20,12 @@ pub(super) fn find(ends: &Ends) -> Option<Signature> {
     };
 
     if let Some(offset) = before_the_end(2)
-        && ends.holds(offset, b"Intel Raid ISM Cfg Sig. ")
+        && ends.has_magic(offset, b"Intel Raid ISM Cfg Sig. ")
     {
-        let family = ends.u32(offset + 48).unwrap_or_default();
+        let family = ends.u32_at(offset + 48).unwrap_or_default();
         return Some(
-            Signature::new(Kind::FirmwareRaid, offset).group("", format!("intel-{family:08x}")),
+            Signature::new(SignatureKind::FirmwareRaid, offset)
+                .with_group("", format!("intel-{family:08x}")),
         );
     }
 
@@ -45,25 +46,27 @@ pub(super) fn find(ends: &Ends) -> Option<Signature> {
         (Some(4640), &[0xf0, 0x16, 0x78, 0x5a]),
         (Some(4640), &[0xfd, 0x16, 0x78, 0x5a]),
     ];
-    let promise = PROMISE
+    let promise = PROMISE_SECTORS
         .into_iter()
         .map(|sectors| (before_the_end(sectors), &b"Promise Technology, Inc."[..]));
 
     let mut offset = magics
         .into_iter()
         .chain(promise)
-        .find_map(|(offset, magic)| offset.filter(|offset| ends.holds(*offset, magic)));
+        .find_map(|(offset, magic)| offset.filter(|offset| ends.has_magic(*offset, magic)));
     if offset.is_none()
-        && (via(ends, last_sector) || jmicron(ends, last_sector) || silicon(ends, last_sector))
+        && (is_via_raid(ends, last_sector)
+            || is_jmicron_raid(ends, last_sector)
+            || is_silicon_image_raid(ends, last_sector))
     {
         offset = Some(last_sector);
     }
-    Some(Signature::new(Kind::FirmwareRaid, offset?))
+    Some(Signature::new(SignatureKind::FirmwareRaid, offset?))
 }
 
 /// The sum of the first 50 bytes follows them.
-fn via(ends: &Ends, at: u64) -> bool {
-    ends.at(at, 51).is_some_and(|bytes| {
+fn is_via_raid(ends: &DiskEnds, at: u64) -> bool {
+    ends.bytes_at(at, 51).is_some_and(|bytes| {
         let sum = bytes[..50]
             .iter()
             .fold(0_u8, |sum, byte| sum.wrapping_add(*byte));
@@ -72,16 +75,16 @@ fn via(ends: &Ends, at: u64) -> bool {
 }
 
 /// The sum of the first 64 words is zero or one.
-fn jmicron(ends: &Ends, at: u64) -> bool {
-    ends.at(at, 128)
+fn is_jmicron_raid(ends: &DiskEnds, at: u64) -> bool {
+    ends.bytes_at(at, 128)
         .is_some_and(|bytes| bytes.starts_with(b"JM") && sum_of_words(bytes) <= 1)
 }
 
 /// The sum of the first 160 words is zero.
-fn silicon(ends: &Ends, at: u64) -> bool {
-    ends.holds(at + 0x60, &[0, 0, 0, 0x2f])
+fn is_silicon_image_raid(ends: &DiskEnds, at: u64) -> bool {
+    ends.has_magic(at + 0x60, &[0, 0, 0, 0x2f])
         && ends
-            .at(at, 320)
+            .bytes_at(at, 320)
             .is_some_and(|bytes| sum_of_words(bytes) == 0)
 }
 

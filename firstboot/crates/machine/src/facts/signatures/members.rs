@@ -1,8 +1,8 @@
 //! The signatures of disks that are part of something larger: LVM, RAID, ZFS, LUKS.
 
-use super::{Ends, Kind, Signature, firmware, text, uuid};
+use super::{DiskEnds, Signature, SignatureKind, decode_label, firmware, format_uuid};
 
-pub(super) fn find(ends: &Ends) -> Vec<Signature> {
+pub(super) fn find_all(ends: &DiskEnds) -> Vec<Signature> {
     let single = [
         lvm(ends),
         lvm1(ends),
@@ -19,43 +19,43 @@ pub(super) fn find(ends: &Ends) -> Vec<Signature> {
 }
 
 /// The label lies in one of the first four sectors and says where the header is.
-fn lvm(ends: &Ends) -> Option<Signature> {
+fn lvm(ends: &DiskEnds) -> Option<Signature> {
     (0..4_u64).map(|sector| sector * 512).find_map(|at| {
-        if !ends.holds(at, b"LABELONE") || !ends.holds(at + 24, b"LVM2 001") {
+        if !ends.has_magic(at, b"LABELONE") || !ends.has_magic(at + 24, b"LVM2 001") {
             return None;
         }
-        let header = at + u64::from(ends.u32(at + 20)?);
-        let mut found = Signature::new(Kind::LvmPv, at);
-        found.uuid = ends.at(header, 32).map(text);
+        let header = at + u64::from(ends.u32_at(at + 20)?);
+        let mut found = Signature::new(SignatureKind::LvmPv, at);
+        found.uuid = ends.bytes_at(header, 32).map(decode_label);
         Some(match volume_group(ends, header + 40) {
-            Membership::Of { name, id } => found.group(name, id),
-            Membership::None => found,
-            Membership::Hidden => found.group("", ""),
+            GroupMembership::Of { name, id } => found.with_group(name, id),
+            GroupMembership::None => found,
+            GroupMembership::Unknown => found.with_group("", ""),
         })
     })
 }
 
 /// Whether a physical volume belongs to a group.
-enum Membership {
+enum GroupMembership {
     Of {
         name: String,
         id: String,
     },
     None,
     /// Unknown, because the metadata is missing or lies outside the part of the disk that is read.
-    Hidden,
+    Unknown,
 }
 
 /// Finds the group in the metadata. `areas` is the offset of two lists of areas, first for data and then
 /// for metadata, each ended by an entry of zeroes.
-fn volume_group(ends: &Ends, areas: u64) -> Membership {
+fn volume_group(ends: &DiskEnds, areas: u64) -> GroupMembership {
     let mut at = areas;
     let mut lists_ended = 0;
     // The lists lie inside the header's sector, so there can't be more than 32 entries of 16 bytes.
     for _ in 0..32 {
-        match ends.u64(at) {
+        match ends.u64_at(at) {
             Some(0) => lists_ended += 1,
-            Some(offset) if lists_ended == 1 => return metadata_text(ends, offset),
+            Some(offset) if lists_ended == 1 => return read_metadata_area(ends, offset),
             Some(_) => {}
             None => break,
         }
@@ -64,7 +64,7 @@ fn volume_group(ends: &Ends, areas: u64) -> Membership {
         }
         at += 16;
     }
-    Membership::Hidden
+    GroupMembership::Unknown
 }
 
 /// The size of the header of an LVM metadata area, and the magic at its fifth byte.
@@ -72,39 +72,41 @@ const LVM_AREA_HEADER_SIZE: u64 = 512;
 const LVM_AREA_MAGIC: &[u8] = b" LVM2 x[5A%r0N*>";
 
 /// Reads the metadata area at the offset `area`.
-fn metadata_text(ends: &Ends, area: u64) -> Membership {
+fn read_metadata_area(ends: &DiskEnds, area: u64) -> GroupMembership {
     // An area that holds no text belongs to a physical volume that is in no group.
     let is_empty = ends
-        .at(area.saturating_add(40), 16)
+        .bytes_at(area.saturating_add(40), 16)
         .is_some_and(|bytes| bytes.iter().all(|byte| *byte == 0));
-    if is_empty && ends.holds(area + 4, LVM_AREA_MAGIC) {
-        return Membership::None;
+    if is_empty && ends.has_magic(area + 4, LVM_AREA_MAGIC) {
+        return GroupMembership::None;
     }
 
     match group_name_and_id(ends, area) {
-        Some((name, id)) => Membership::Of { name, id },
-        None => Membership::Hidden,
+        Some((name, id)) => GroupMembership::Of { name, id },
+        None => GroupMembership::Unknown,
     }
 }
 
 /// Reads the start of the metadata text, `NAME {\nid = "ID"\n`, from the ring buffer that follows the
 /// area's header.
-fn group_name_and_id(ends: &Ends, area: u64) -> Option<(String, String)> {
+fn group_name_and_id(ends: &DiskEnds, area: u64) -> Option<(String, String)> {
     const PREFIX_LEN: u64 = 256;
 
-    if !ends.holds(area.checked_add(4)?, LVM_AREA_MAGIC) {
+    if !ends.has_magic(area.checked_add(4)?, LVM_AREA_MAGIC) {
         return None;
     }
-    let size = ends.u64(area + 32)?;
-    let offset = ends.u64(area + 40)?;
+    let size = ends.u64_at(area + 32)?;
+    let offset = ends.u64_at(area + 40)?;
     if !(LVM_AREA_HEADER_SIZE..size).contains(&offset) {
         return None;
     }
 
     let before_wrap = usize::try_from(PREFIX_LEN.min(size - offset)).ok()?;
     let after_wrap = usize::try_from(PREFIX_LEN).ok()? - before_wrap;
-    let mut bytes = ends.at(area.checked_add(offset)?, before_wrap)?.to_vec();
-    bytes.extend(ends.at(area + LVM_AREA_HEADER_SIZE, after_wrap)?);
+    let mut bytes = ends
+        .bytes_at(area.checked_add(offset)?, before_wrap)?
+        .to_vec();
+    bytes.extend(ends.bytes_at(area + LVM_AREA_HEADER_SIZE, after_wrap)?);
 
     let text = String::from_utf8_lossy(&bytes);
     let (name, rest) = text.split_once(" {")?;
@@ -112,16 +114,16 @@ fn group_name_and_id(ends: &Ends, area: u64) -> Option<(String, String)> {
     Some((name.to_owned(), id.to_owned()))
 }
 
-fn luks(ends: &Ends) -> Option<Signature> {
-    ends.holds(0, b"LUKS\xba\xbe").then(|| {
-        let mut found = Signature::new(Kind::Luks, 0);
-        found.uuid = ends.at(168, 40).map(text);
+fn luks(ends: &DiskEnds) -> Option<Signature> {
+    ends.has_magic(0, b"LUKS\xba\xbe").then(|| {
+        let mut found = Signature::new(SignatureKind::Luks, 0);
+        found.uuid = ends.bytes_at(168, 40).map(decode_label);
         found
     })
 }
 
 /// Four labels of 256 KiB, two at each end; each has its ring of uberblocks in the second half.
-fn zfs(ends: &Ends) -> Option<Signature> {
+fn zfs(ends: &DiskEnds) -> Option<Signature> {
     const LABEL: u64 = 256 << 10;
     let last = (ends.size / LABEL).checked_sub(2)? * LABEL;
     [0, LABEL, last, last + LABEL]
@@ -131,14 +133,14 @@ fn zfs(ends: &Ends) -> Option<Signature> {
             let magic = [0x0c_u8, 0xb1, 0xba, 0, 0, 0, 0, 0];
             let reversed = [0_u8, 0, 0, 0, 0, 0xba, 0xb1, 0x0c];
             blocks
-                .any(|at| ends.holds(at, &magic) || ends.holds(at, &reversed))
-                .then(|| Signature::new(Kind::Zfs, label))
+                .any(|at| ends.has_magic(at, &magic) || ends.has_magic(at, &reversed))
+                .then(|| Signature::new(SignatureKind::Zfs, label))
         })
 }
 
 /// Metadata 1.1 is at the start, 1.2 at 4 KiB, 1.0 at least 8 KiB before the end, 0.90 in the last whole 64
 /// KiB.
-fn md(ends: &Ends) -> Vec<Signature> {
+fn md(ends: &DiskEnds) -> Vec<Signature> {
     const MAGIC: [u8; 4] = [0xfc, 0x4e, 0x2b, 0xa9];
     let v1_0_offset = (ends.size / 512)
         .checked_sub(16)
@@ -146,13 +148,19 @@ fn md(ends: &Ends) -> Vec<Signature> {
     let mut found: Vec<Signature> = [Some(0), Some(4096), v1_0_offset]
         .into_iter()
         .flatten()
-        .filter(|at| ends.holds(*at, &MAGIC) && ends.u32(*at + 4) == Some(1))
+        .filter(|at| ends.has_magic(*at, &MAGIC) && ends.u32_at(*at + 4) == Some(1))
         .map(|at| {
-            let name = ends.at(at + 32, 32).map(text).unwrap_or_default();
-            let id = ends.at(at + 16, 16).map(uuid).unwrap_or_default();
-            Signature::new(Kind::MdRaid, at)
-                .uuid(ends.at(at + 168, 16))
-                .group(name, id)
+            let name = ends
+                .bytes_at(at + 32, 32)
+                .map(decode_label)
+                .unwrap_or_default();
+            let id = ends
+                .bytes_at(at + 16, 16)
+                .map(format_uuid)
+                .unwrap_or_default();
+            Signature::new(SignatureKind::MdRaid, at)
+                .with_uuid(ends.bytes_at(at + 168, 16))
+                .with_group(name, id)
         })
         .collect();
 
@@ -160,55 +168,55 @@ fn md(ends: &Ends) -> Vec<Signature> {
         .checked_sub(1)
         .map(|units| units * (64 << 10));
     if let Some(at) = v0_90_offset
-        && ends.holds(at, &MAGIC)
-        && ends.u32(at + 4) == Some(0)
+        && ends.has_magic(at, &MAGIC)
+        && ends.u32_at(at + 4) == Some(0)
     {
         let id: Vec<u8> = [20, 52, 56, 60]
             .into_iter()
-            .filter_map(|word| ends.at(at + word, 4))
+            .filter_map(|word| ends.bytes_at(at + word, 4))
             .flatten()
             .copied()
             .collect();
-        found.push(Signature::new(Kind::MdRaid, at).group("", uuid(&id)));
+        found.push(Signature::new(SignatureKind::MdRaid, at).with_group("", format_uuid(&id)));
     }
     found
 }
 
 /// LVM 1 keeps the name of the group outside of what is read here.
-fn lvm1(ends: &Ends) -> Option<Signature> {
-    let known = ends.holds(0, b"HM\x01\0") || ends.holds(0, b"HM\x02\0");
-    known.then(|| Signature::new(Kind::LvmPv, 0).group("", ""))
+fn lvm1(ends: &DiskEnds) -> Option<Signature> {
+    let known = ends.has_magic(0, b"HM\x01\0") || ends.has_magic(0, b"HM\x02\0");
+    known.then(|| Signature::new(SignatureKind::LvmPv, 0).with_group("", ""))
 }
 
 /// A datastore may span several disks. Its id is 512 bytes after the header.
-fn vmfs(ends: &Ends) -> Option<Signature> {
+fn vmfs(ends: &DiskEnds) -> Option<Signature> {
     const AT: u64 = 1 << 20;
-    if !ends.holds(AT, &[0x0d, 0xd0, 0x01, 0xc0]) {
+    if !ends.has_magic(AT, &[0x0d, 0xd0, 0x01, 0xc0]) {
         return None;
     }
     let id = ends
-        .at(AT + 512 + 20, 35)
-        .map(text)
+        .bytes_at(AT + 512 + 20, 35)
+        .map(decode_label)
         .filter(|id| !id.is_empty());
-    let found = Signature::new(Kind::Vmfs, AT);
+    let found = Signature::new(SignatureKind::Vmfs, AT);
     Some(match id {
-        Some(id) => found.group("", id),
+        Some(id) => found.with_group("", id),
         None => found,
     })
 }
 
 /// Finds DRBD 8.3, 8.4 and 9, but only with internal metadata, which is in the last block.
-fn drbd(ends: &Ends) -> Option<Signature> {
+fn drbd(ends: &DiskEnds) -> Option<Signature> {
     let at = ends.size.checked_sub(4096)?;
-    let magic = (0x6b..=0x6d).any(|last| ends.holds(at + 60, &[0x83, 0x74, 0x02, last]));
-    magic.then(|| Signature::new(Kind::Drbd, at))
+    let magic = (0x6b..=0x6d).any(|last| ends.has_magic(at + 60, &[0x83, 0x74, 0x02, last]));
+    magic.then(|| Signature::new(SignatureKind::Drbd, at))
 }
 
-fn bcache(ends: &Ends) -> Option<Signature> {
+fn bcache(ends: &DiskEnds) -> Option<Signature> {
     const MAGIC: [u8; 16] = [
         0xc6, 0x85, 0x73, 0xf6, 0x4e, 0x1a, 0x45, 0xca, 0x82, 0x65, 0xf5, 0x7f, 0x48, 0xba, 0x6d,
         0x81,
     ];
-    ends.holds(4096 + 24, &MAGIC)
-        .then(|| Signature::new(Kind::Bcache, 4096))
+    ends.has_magic(4096 + 24, &MAGIC)
+        .then(|| Signature::new(SignatureKind::Bcache, 4096))
 }

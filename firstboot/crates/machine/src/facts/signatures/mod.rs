@@ -1,7 +1,7 @@
 //! Reads the signatures on a disk itself, so that no decision depends on which `blkid` is installed.
 //!
 //! Only the first and the last 2 MiB are read, since every known signature lies there. Any other data in
-//! them is [`Kind::Unknown`], so a disk counts as blank only if both ends are zero. The layouts come from
+//! them is [`SignatureKind::Unknown`], so a disk counts as blank only if both ends are zero. The layouts come from
 //! the file systems' own headers in the Linux kernel.
 
 mod bytes;
@@ -18,12 +18,12 @@ use std::io::{self, Read, Seek, SeekFrom};
 use serde::{Deserialize, Serialize};
 
 /// How much of each end of a disk is read, and what clearing a disk overwrites, in bytes.
-pub const END: u64 = 2 << 20;
+pub const SCANNED_END_SIZE: u64 = 2 << 20;
 
 /// What a signature stands for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Kind {
+pub enum SignatureKind {
     /// ext2 (no journal).
     Ext2,
     Ext3,
@@ -59,7 +59,7 @@ pub enum Kind {
     Unknown,
 }
 
-impl Kind {
+impl SignatureKind {
     /// Whether the disk belongs to something that may span other disks, or is encrypted and may be the
     /// only copy.
     pub fn is_member(self) -> bool {
@@ -77,7 +77,7 @@ impl Kind {
     }
 }
 
-impl fmt::Display for Kind {
+impl fmt::Display for SignatureKind {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         out.write_str(match self {
             Self::Ext2 => "ext2",
@@ -106,30 +106,32 @@ impl fmt::Display for Kind {
 
 /// The volume group, array or pool that a member belongs to.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Group {
+pub struct MemberGroup {
     /// Empty for md 0.90 and others that store no name.
     pub name: String,
     /// The id that all members carry; empty if a volume group cannot be read.
     pub id: String,
     /// The number of members, if each of them records it (btrfs).
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub of: Option<u64>,
+    #[serde(rename = "of")]
+    pub member_count: Option<u64>,
 }
 
 /// What a partition table says.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Table {
+pub struct PartitionTable {
     /// The number of partitions.
     pub partitions: usize,
     /// Whether the disk is bootable: a partition is marked so, or the first sector has a Linux boot
     /// loader.
-    pub boots: bool,
+    #[serde(rename = "boots")]
+    pub is_bootable: bool,
 }
 
 /// One signature that was found.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Signature {
-    pub kind: Kind,
+    pub kind: SignatureKind,
     /// In bytes from the start of the disk or partition.
     pub offset: u64,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -139,19 +141,23 @@ pub struct Signature {
     pub uuid: Option<String>,
     /// Set for members of a volume group, array or pool.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub group: Option<Group>,
+    pub group: Option<MemberGroup>,
     /// Set for partition tables.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub table: Option<Table>,
+    pub table: Option<PartitionTable>,
 }
 
 impl Signature {
-    /// As [`Kind::is_member`]; file systems over several disks count, too.
+    /// As [`SignatureKind::is_member`]; file systems over several disks count, too.
     pub fn is_member(&self) -> bool {
-        self.kind.is_member() || self.group.as_ref().is_some_and(|group| group.of > Some(1))
+        self.kind.is_member()
+            || self
+                .group
+                .as_ref()
+                .is_some_and(|group| group.member_count > Some(1))
     }
 
-    fn new(kind: Kind, offset: u64) -> Self {
+    fn new(kind: SignatureKind, offset: u64) -> Self {
         Self {
             kind,
             offset,
@@ -162,23 +168,23 @@ impl Signature {
         }
     }
 
-    fn label(mut self, bytes: Option<&[u8]>) -> Self {
-        self.label = bytes.map(text).filter(|label| !label.is_empty());
+    fn with_label(mut self, bytes: Option<&[u8]>) -> Self {
+        self.label = bytes.map(decode_label).filter(|label| !label.is_empty());
         self
     }
 
-    fn uuid(mut self, bytes: Option<&[u8]>) -> Self {
-        self.uuid = bytes.map(uuid);
+    fn with_uuid(mut self, bytes: Option<&[u8]>) -> Self {
+        self.uuid = bytes.map(format_uuid);
         self
     }
 
-    fn group(mut self, name: impl Into<String>, id: impl Into<String>) -> Self {
+    fn with_group(mut self, name: impl Into<String>, id: impl Into<String>) -> Self {
         // Both are shown on the screen, so control characters are removed.
         let plain = |text: String| text.chars().filter(|c| !c.is_control()).collect();
-        self.group = Some(Group {
+        self.group = Some(MemberGroup {
             name: plain(name.into()),
             id: plain(id.into()),
-            of: None,
+            member_count: None,
         });
         self
     }
@@ -198,19 +204,19 @@ impl fmt::Display for Signature {
 }
 
 /// Both ends of a disk or partition, in memory.
-struct Ends {
+struct DiskEnds {
     size: u64,
     head: Vec<u8>,
     /// Where the tail begins, in bytes; the size of the disk if the head holds it all.
-    tail_at: u64,
+    tail_offset: u64,
     tail: Vec<u8>,
 }
 
-impl Ends {
+impl DiskEnds {
     /// `length` bytes at `offset`, if one of the two ends holds them all.
-    fn at(&self, offset: u64, length: usize) -> Option<&[u8]> {
-        let (base, bytes) = if offset >= self.tail_at {
-            (self.tail_at, &self.tail)
+    fn bytes_at(&self, offset: u64, length: usize) -> Option<&[u8]> {
+        let (base, bytes) = if offset >= self.tail_offset {
+            (self.tail_offset, &self.tail)
         } else {
             (0, &self.head)
         };
@@ -218,43 +224,49 @@ impl Ends {
         bytes.get(start..start.checked_add(length)?)
     }
 
-    fn holds(&self, offset: u64, magic: &[u8]) -> bool {
-        self.at(offset, magic.len()) == Some(magic)
+    fn has_magic(&self, offset: u64, magic: &[u8]) -> bool {
+        self.bytes_at(offset, magic.len()) == Some(magic)
     }
 
-    fn u32(&self, offset: u64) -> Option<u32> {
-        Some(u32::from_le_bytes(self.at(offset, 4)?.try_into().ok()?))
+    fn u32_at(&self, offset: u64) -> Option<u32> {
+        Some(u32::from_le_bytes(
+            self.bytes_at(offset, 4)?.try_into().ok()?,
+        ))
     }
 
-    fn u64(&self, offset: u64) -> Option<u64> {
-        Some(u64::from_le_bytes(self.at(offset, 8)?.try_into().ok()?))
+    fn u64_at(&self, offset: u64) -> Option<u64> {
+        Some(u64::from_le_bytes(
+            self.bytes_at(offset, 8)?.try_into().ok()?,
+        ))
     }
 }
 
 /// Finds every signature on a disk or partition of `size` bytes; nothing found means that both ends are zero.
 pub fn scan(disk: &mut (impl Read + Seek), size: u64) -> io::Result<Vec<Signature>> {
-    let head = read(disk, 0, size.min(END))?;
-    let tail_at = size.saturating_sub(END).max(size.min(END));
-    let tail = read(disk, tail_at, size - tail_at)?;
-    let ends = Ends {
+    let head = read_range(disk, 0, size.min(SCANNED_END_SIZE))?;
+    let tail_at = size
+        .saturating_sub(SCANNED_END_SIZE)
+        .max(size.min(SCANNED_END_SIZE));
+    let tail = read_range(disk, tail_at, size - tail_at)?;
+    let ends = DiskEnds {
         size,
         head,
-        tail_at,
+        tail_offset: tail_at,
         tail,
     };
 
-    let mut found = filesystems::find(&ends);
-    found.extend(members::find(&ends));
-    found.extend(tables::find(&ends));
+    let mut found = filesystems::find_all(&ends);
+    found.extend(members::find_all(&ends));
+    found.extend(tables::find_all(&ends));
     if found.is_empty()
-        && let Some(at) = first_not_zero(&ends)
+        && let Some(at) = first_nonzero_offset(&ends)
     {
-        found.push(Signature::new(Kind::Unknown, at));
+        found.push(Signature::new(SignatureKind::Unknown, at));
     }
     Ok(found)
 }
 
-fn read(disk: &mut (impl Read + Seek), offset: u64, length: u64) -> io::Result<Vec<u8>> {
+fn read_range(disk: &mut (impl Read + Seek), offset: u64, length: u64) -> io::Result<Vec<u8>> {
     disk.seek(SeekFrom::Start(offset))?;
     let mut bytes = vec![0; usize::try_from(length).map_err(io::Error::other)?];
     disk.read_exact(&mut bytes)
@@ -268,7 +280,7 @@ fn read(disk: &mut (impl Read + Seek), offset: u64, length: u64) -> io::Result<V
     Ok(bytes)
 }
 
-fn first_not_zero(ends: &Ends) -> Option<u64> {
+fn first_nonzero_offset(ends: &DiskEnds) -> Option<u64> {
     // Most bytes are zero, which is much faster to check for whole chunks than byte by byte.
     const CHUNK: usize = 4096;
     let first_in = |bytes: &[u8]| {
@@ -279,11 +291,11 @@ fn first_not_zero(ends: &Ends) -> Option<u64> {
             .position(|byte| *byte != 0)
             .map(|at| (from + at) as u64)
     };
-    first_in(&ends.head).or_else(|| first_in(&ends.tail).map(|at| ends.tail_at + at))
+    first_in(&ends.head).or_else(|| first_in(&ends.tail).map(|at| ends.tail_offset + at))
 }
 
 /// Decodes a label: the bytes up to the first zero, without trailing spaces or control characters.
-pub fn text(bytes: &[u8]) -> String {
+pub fn decode_label(bytes: &[u8]) -> String {
     let end = bytes
         .iter()
         .position(|byte| *byte == 0)
@@ -296,7 +308,7 @@ pub fn text(bytes: &[u8]) -> String {
 }
 
 /// 16 bytes as 8-4-4-4-12 hexadecimal digits.
-pub fn uuid(bytes: &[u8]) -> String {
+pub fn format_uuid(bytes: &[u8]) -> String {
     let mut out = String::new();
     for (at, byte) in bytes.iter().enumerate() {
         if [4, 6, 8, 10].contains(&at) {

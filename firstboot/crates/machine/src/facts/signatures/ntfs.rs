@@ -6,28 +6,28 @@
 
 use std::io::{self, Read, Seek, SeekFrom};
 
-use super::bytes::{broken, u16_at, u32_at, wide};
+use super::bytes::{corrupt, join_u64, u16_at, u32_at};
 
 /// The number of the root directory's MFT record.
-const TOP: u64 = 5;
+const ROOT_DIRECTORY_RECORD: u64 = 5;
 
 /// Types of attributes: a list of those in other records, the root of an index, and its blocks.
-const LIST: u32 = 0x20;
-const ROOT: u32 = 0x90;
-const BLOCKS: u32 = 0xa0;
+const ATTRIBUTE_LIST: u32 = 0x20;
+const INDEX_ROOT: u32 = 0x90;
+const INDEX_ALLOCATION: u32 = 0xa0;
 
 /// The most index blocks that are read. System disks have few names in the root directory.
-const MOST: u64 = 4096;
+const MAX_INDEX_BLOCKS: u64 = 4096;
 
 /// Each sector of a record ends with an update sequence number. The bytes that belong there are kept in
 /// the record's header.
-const SECTOR: usize = 512;
+const SECTOR_SIZE: usize = 512;
 
 /// The names in the root directory.
-pub fn top<D: Read + Seek>(device: &mut D) -> io::Result<Vec<String>> {
-    let boot = read(device, 0, SECTOR)?;
+pub fn list_root_directory<D: Read + Seek>(device: &mut D) -> io::Result<Vec<String>> {
+    let boot = read_at(device, 0, SECTOR_SIZE)?;
     if !boot[3..].starts_with(b"NTFS    ") {
-        return Err(broken("it has no boot sector of NTFS"));
+        return Err(corrupt("it has no boot sector of NTFS"));
     }
 
     // From 0x81 on the byte is negative and stands for a power of two. Exponents above 31 are of no use.
@@ -36,19 +36,23 @@ pub fn top<D: Read + Seek>(device: &mut D) -> io::Result<Vec<String>> {
         * u64::from(u16_at(&boot, 0x0b));
     let record_size = as_power_of_two(boot[0x40]).unwrap_or(u64::from(boot[0x40]) * cluster_size);
     if !(512..=1 << 21).contains(&cluster_size) || !(512..=1 << 16).contains(&record_size) {
-        return Err(broken("its boot sector makes no sense"));
+        return Err(corrupt("its boot sector makes no sense"));
     }
 
     let byte_offset = |first: u64, extra: u64| {
         let at = first
             .checked_mul(cluster_size)
             .and_then(|at| at.checked_add(extra));
-        at.ok_or_else(|| broken("a record lies nowhere"))
+        at.ok_or_else(|| corrupt("a record lies nowhere"))
     };
-    let mft_cluster = wide(u32_at(&boot, 0x34), u32_at(&boot, 0x30));
+    let mft_cluster = join_u64(u32_at(&boot, 0x34), u32_at(&boot, 0x30));
     let size = usize::try_from(record_size).map_err(io::Error::other)?;
-    let directory = whole(
-        read(device, byte_offset(mft_cluster, TOP * record_size)?, size)?,
+    let directory = apply_fixups(
+        read_at(
+            device,
+            byte_offset(mft_cluster, ROOT_DIRECTORY_RECORD * record_size)?,
+            size,
+        )?,
         b"FILE",
     )?;
 
@@ -61,19 +65,19 @@ pub fn top<D: Read + Seek>(device: &mut D) -> io::Result<Vec<String>> {
         let attribute = directory
             .get(at..at + length)
             .filter(|found| found.len() >= 24);
-        let attribute = attribute.ok_or_else(|| broken("an attribute makes no sense"))?;
+        let attribute = attribute.ok_or_else(|| corrupt("an attribute makes no sense"))?;
         match u32_at(attribute, 0) {
-            LIST => return Err(broken("its root directory has more than one record")),
-            ROOT => {
+            ATTRIBUTE_LIST => return Err(corrupt("its root directory has more than one record")),
+            INDEX_ROOT => {
                 let value = attribute
                     .get(usize::from(u16_at(attribute, 0x14))..)
                     .unwrap_or_default();
                 block_size = u64::from(u32_at(value, 8));
-                names(value.get(16..).unwrap_or_default(), &mut found)?;
+                collect_names(value.get(16..).unwrap_or_default(), &mut found)?;
             }
-            BLOCKS => {
+            INDEX_ALLOCATION => {
                 let list = attribute.get(usize::from(u16_at(attribute, 0x20))..);
-                runs = runs_of(list.unwrap_or_default())?;
+                runs = decode_runs(list.unwrap_or_default())?;
             }
             _ => {}
         }
@@ -81,21 +85,21 @@ pub fn top<D: Read + Seek>(device: &mut D) -> io::Result<Vec<String>> {
     }
 
     if !(512..=1 << 16).contains(&block_size) {
-        return Err(broken("its root directory has no index"));
+        return Err(corrupt("its root directory has no index"));
     }
 
     let size = usize::try_from(block_size).map_err(io::Error::other)?;
-    let mut blocks_left = MOST;
+    let mut blocks_left = MAX_INDEX_BLOCKS;
     for (first, count) in runs {
         for number in 0..count.saturating_mul(cluster_size) / block_size {
             blocks_left = blocks_left
                 .checked_sub(1)
-                .ok_or_else(|| broken("its root directory is too large"))?;
-            let bytes = read(device, byte_offset(first, number * block_size)?, size)?;
+                .ok_or_else(|| corrupt("its root directory is too large"))?;
+            let bytes = read_at(device, byte_offset(first, number * block_size)?, size)?;
             // A block that was never used, or is no longer, is no part of the index.
             if bytes.starts_with(b"INDX") {
-                names(
-                    whole(bytes, b"INDX")?.get(24..).unwrap_or_default(),
+                collect_names(
+                    apply_fixups(bytes, b"INDX")?.get(24..).unwrap_or_default(),
                     &mut found,
                 )?;
             }
@@ -104,7 +108,7 @@ pub fn top<D: Read + Seek>(device: &mut D) -> io::Result<Vec<String>> {
     Ok(found)
 }
 
-fn read<D: Read + Seek>(device: &mut D, at: u64, length: usize) -> io::Result<Vec<u8>> {
+fn read_at<D: Read + Seek>(device: &mut D, at: u64, length: usize) -> io::Result<Vec<u8>> {
     let mut bytes = vec![0; length];
     device.seek(SeekFrom::Start(at))?;
     device.read_exact(&mut bytes)?;
@@ -112,31 +116,31 @@ fn read<D: Read + Seek>(device: &mut D, at: u64, length: usize) -> io::Result<Ve
 }
 
 /// Checks a record and restores the last two bytes of each sector.
-fn whole(mut bytes: Vec<u8>, magic: &[u8]) -> io::Result<Vec<u8>> {
+fn apply_fixups(mut bytes: Vec<u8>, magic: &[u8]) -> io::Result<Vec<u8>> {
     let fixups_offset = usize::from(u16_at(&bytes, 4));
     let count = usize::from(u16_at(&bytes, 6));
     let fixups = bytes
         .get(fixups_offset..fixups_offset + 2 * count)
         .unwrap_or_default()
         .to_vec();
-    if !bytes.starts_with(magic) || fixups.len() / 2 != bytes.len() / SECTOR + 1 {
-        return Err(broken("a record of it is damaged"));
+    if !bytes.starts_with(magic) || fixups.len() / 2 != bytes.len() / SECTOR_SIZE + 1 {
+        return Err(corrupt("a record of it is damaged"));
     }
 
     for (sector, original) in bytes
-        .chunks_exact_mut(SECTOR)
+        .chunks_exact_mut(SECTOR_SIZE)
         .zip(fixups.chunks_exact(2).skip(1))
     {
-        if sector[SECTOR - 2..] != fixups[..2] {
-            return Err(broken("a record of it was written in part"));
+        if sector[SECTOR_SIZE - 2..] != fixups[..2] {
+            return Err(corrupt("a record of it was written in part"));
         }
-        sector[SECTOR - 2..].copy_from_slice(original);
+        sector[SECTOR_SIZE - 2..].copy_from_slice(original);
     }
     Ok(bytes)
 }
 
 /// Appends the names in one node of the index, which begins with the offset and end of its entries.
-fn names(index: &[u8], found: &mut Vec<String>) -> io::Result<()> {
+fn collect_names(index: &[u8], found: &mut Vec<String>) -> io::Result<()> {
     let mut at = usize::try_from(u32_at(index, 0)).map_err(io::Error::other)?;
     let end = usize::try_from(u32_at(index, 4))
         .map_err(io::Error::other)?
@@ -152,9 +156,9 @@ fn names(index: &[u8], found: &mut Vec<String>) -> io::Result<()> {
 
         let name = index.get(at + 16 + 0x42..).unwrap_or_default();
         let name = name.get(..2 * usize::from(*index.get(at + 16 + 0x40).unwrap_or(&0)));
-        let name = name.ok_or_else(|| broken("a name in a directory makes no sense"))?;
+        let name = name.ok_or_else(|| corrupt("a name in a directory makes no sense"))?;
         if length < 16 {
-            return Err(broken("an entry of a directory makes no sense"));
+            return Err(corrupt("an entry of a directory makes no sense"));
         }
 
         let code_units: Vec<u16> = name
@@ -169,7 +173,7 @@ fn names(index: &[u8], found: &mut Vec<String>) -> io::Result<()> {
 
 /// Decodes a run list into the first cluster and the number of clusters of each run. A run is stored as
 /// the sizes of two numbers, and then the numbers: its length, and its distance from the previous run.
-fn runs_of(mut list: &[u8]) -> io::Result<Vec<(u64, u64)>> {
+fn decode_runs(mut list: &[u8]) -> io::Result<Vec<(u64, u64)>> {
     let mut runs = Vec::new();
     let mut cluster = 0_i64;
     while let Some((sizes, rest)) = list.split_first().filter(|(sizes, _)| **sizes != 0) {
@@ -177,7 +181,7 @@ fn runs_of(mut list: &[u8]) -> io::Result<Vec<(u64, u64)>> {
         let distance = usize::from(sizes >> 4);
         let numbers = match rest.get(..length + distance) {
             Some(numbers) if (1..=8).contains(&length) && distance <= 8 => numbers,
-            _ => return Err(broken("a list of clusters makes no sense")),
+            _ => return Err(corrupt("a list of clusters makes no sense")),
         };
 
         let number = |bytes: &[u8]| {
@@ -197,13 +201,13 @@ fn runs_of(mut list: &[u8]) -> io::Result<Vec<(u64, u64)>> {
             };
         cluster = cluster
             .checked_add(delta)
-            .ok_or_else(|| broken("a cluster lies nowhere"))?;
+            .ok_or_else(|| corrupt("a cluster lies nowhere"))?;
 
         // A run without a distance is a hole.
         if distance > 0 {
-            let first = u64::try_from(cluster).map_err(|_| broken("a cluster lies nowhere"))?;
+            let first = u64::try_from(cluster).map_err(|_| corrupt("a cluster lies nowhere"))?;
             let count = u64::try_from(number(&numbers[..length]))
-                .map_err(|_| broken("a cluster lies nowhere"))?;
+                .map_err(|_| corrupt("a cluster lies nowhere"))?;
             runs.push((first, count));
         }
         list = &rest[length + distance..];

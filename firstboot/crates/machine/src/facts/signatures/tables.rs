@@ -1,21 +1,21 @@
 //! The signatures of partition tables.
 
-use super::{Ends, Kind, Signature, Table};
+use super::{DiskEnds, PartitionTable, Signature, SignatureKind};
 
-pub(super) fn find(ends: &Ends) -> Vec<Signature> {
+pub(super) fn find_all(ends: &DiskEnds) -> Vec<Signature> {
     let mut found = gpt(ends);
     found.extend(dos(ends));
     found
 }
 
 /// Finds both copies, since a table whose first copy was overwritten can be restored from the second.
-fn gpt(ends: &Ends) -> Vec<Signature> {
+fn gpt(ends: &DiskEnds) -> Vec<Signature> {
     [512, 4096]
         .into_iter()
         .flat_map(|sector| [(sector, sector), (ends.size.saturating_sub(sector), sector)])
-        .filter(|(at, _)| ends.holds(*at, b"EFI PART"))
+        .filter(|(at, _)| ends.has_magic(*at, b"EFI PART"))
         .map(|(at, sector)| {
-            let mut found = Signature::new(Kind::Gpt, at);
+            let mut found = Signature::new(SignatureKind::Gpt, at);
             found.table = Some(gpt_entries(ends, at, sector));
             found
         })
@@ -24,7 +24,7 @@ fn gpt(ends: &Ends) -> Vec<Signature> {
 
 /// The header says in which sector the entries begin. Entries that were not read count as one partition, so
 /// that no table is taken for an empty one.
-fn gpt_entries(ends: &Ends, header: u64, sector: u64) -> Table {
+fn gpt_entries(ends: &DiskEnds, header: u64, sector: u64) -> PartitionTable {
     /// The type of the partition that UEFI starts from, and that of the one in which GRUB lies.
     const BOOT: [[u8; 16]; 2] = [
         [
@@ -34,26 +34,26 @@ fn gpt_entries(ends: &Ends, header: u64, sector: u64) -> Table {
         *b"Hah!IdontNeedEFI",
     ];
     let entries = || {
-        let at = ends.u64(header + 72)?.checked_mul(sector)?;
-        let count = ends.u32(header + 80)?.min(1024);
-        let size = u64::from(ends.u32(header + 84)?.min(4096));
+        let at = ends.u64_at(header + 72)?.checked_mul(sector)?;
+        let count = ends.u32_at(header + 80)?.min(1024);
+        let size = u64::from(ends.u32_at(header + 84)?.min(4096));
         (0..u64::from(count))
-            .map(|number| ends.at(at.checked_add(number * size)?, 16))
+            .map(|number| ends.bytes_at(at.checked_add(number * size)?, 16))
             .collect::<Option<Vec<_>>>()
     };
 
     let Some(entries) = entries() else {
-        return Table {
+        return PartitionTable {
             partitions: 1,
-            boots: false,
+            is_bootable: false,
         };
     };
     let used = entries
         .iter()
         .filter(|kind| kind.iter().any(|byte| *byte != 0));
-    Table {
+    PartitionTable {
         partitions: used.count(),
-        boots: entries
+        is_bootable: entries
             .iter()
             .any(|kind| BOOT.iter().any(|boot| boot == kind)),
     }
@@ -61,17 +61,17 @@ fn gpt_entries(ends: &Ends, header: u64, sector: u64) -> Table {
 
 /// 55 AA also ends the boot sector of FAT and NTFS, and a boot loader alone has no entries. So the four
 /// entries must be valid too: either all zero, or with the status 00 or 80.
-fn dos(ends: &Ends) -> Option<Signature> {
-    let boot_sector = ends.holds(3, b"NTFS    ")
-        || ends.holds(3, b"EXFAT   ")
-        || ends.holds(0x36, b"FAT")
-        || ends.holds(0x52, b"FAT32");
-    if !ends.holds(510, &[0x55, 0xaa]) || boot_sector {
+fn dos(ends: &DiskEnds) -> Option<Signature> {
+    let boot_sector = ends.has_magic(3, b"NTFS    ")
+        || ends.has_magic(3, b"EXFAT   ")
+        || ends.has_magic(0x36, b"FAT")
+        || ends.has_magic(0x52, b"FAT32");
+    if !ends.has_magic(510, &[0x55, 0xaa]) || boot_sector {
         return None;
     }
 
     let entries: Vec<&[u8]> = (0..4_u64)
-        .filter_map(|entry| ends.at(446 + 16 * entry, 16))
+        .filter_map(|entry| ends.bytes_at(446 + 16 * entry, 16))
         .collect();
     let is_empty = |entry: &&[u8]| entry.iter().all(|byte| *byte == 0);
     let is_valid =
@@ -85,17 +85,20 @@ fn dos(ends: &Ends) -> Option<Signature> {
         .iter()
         .filter(|entry| !is_empty(entry) && entry[4] != 0xee)
         .count();
-    let boots = entries.iter().any(|entry| entry[0] == 0x80) || has_loader(ends);
+    let boots = entries.iter().any(|entry| entry[0] == 0x80) || has_linux_boot_loader(ends);
     Some(Signature {
-        table: Some(Table { partitions, boots }),
-        ..Signature::new(Kind::DosTable, 510)
+        table: Some(PartitionTable {
+            partitions,
+            is_bootable: boots,
+        }),
+        ..Signature::new(SignatureKind::DosTable, 510)
     })
 }
 
 /// GRUB and LILO write their names into the first sector. Other code there may come from any partitioning
 /// program.
-fn has_loader(ends: &Ends) -> bool {
-    let code = ends.at(0, 440).unwrap_or_default();
+fn has_linux_boot_loader(ends: &DiskEnds) -> bool {
+    let code = ends.bytes_at(0, 440).unwrap_or_default();
     code.windows(4)
         .any(|four| four == b"GRUB" || four == b"LILO")
 }

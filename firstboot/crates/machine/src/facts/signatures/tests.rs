@@ -4,7 +4,7 @@
 use super::*;
 use std::io::Cursor;
 
-pub(super) fn fixture(name: &str) -> (Vec<u8>, u64) {
+pub(super) fn load_fixture(name: &str) -> (Vec<u8>, u64) {
     let path = format!(
         "{}/../../tests/fixtures/signatures/{name}.txt",
         env!("CARGO_MANIFEST_DIR")
@@ -32,7 +32,11 @@ pub(super) fn fixture(name: &str) -> (Vec<u8>, u64) {
 
 /// Damages some bytes of an image that are not zero, asks whether reading it `fails`, and restores them. Does
 /// so `times` times, with the same bytes in each run, and returns how often it failed.
-pub(super) fn damage(image: &mut [u8], times: usize, fails: impl Fn(&[u8]) -> bool) -> usize {
+pub(super) fn count_failures_when_damaged(
+    image: &mut [u8],
+    times: usize,
+    fails: impl Fn(&[u8]) -> bool,
+) -> usize {
     let used: Vec<usize> = (0..image.len())
         .filter(|at| image[*at] != 0)
         .take(60_000)
@@ -57,7 +61,7 @@ pub(super) fn damage(image: &mut [u8], times: usize, fails: impl Fn(&[u8]) -> bo
     (0..times).filter(|_| damage_once()).count()
 }
 
-fn kinds(image: &[u8]) -> Vec<Kind> {
+fn scan_kinds(image: &[u8]) -> Vec<SignatureKind> {
     let size = image.len() as u64;
     scan(&mut Cursor::new(image), size)
         .unwrap()
@@ -66,7 +70,7 @@ fn kinds(image: &[u8]) -> Vec<Kind> {
         .collect()
 }
 
-fn blank_with(parts: &[(usize, &[u8])]) -> Vec<u8> {
+fn blank_image_with(parts: &[(usize, &[u8])]) -> Vec<u8> {
     let mut image = vec![0; 4 << 20];
     for (at, bytes) in parts {
         image[*at..at + bytes.len()].copy_from_slice(bytes);
@@ -77,21 +81,21 @@ fn blank_with(parts: &[(usize, &[u8])]) -> Vec<u8> {
 #[test]
 fn what_real_tools_wrote_is_recognised() {
     for (name, kind, label) in [
-        ("ext2", Kind::Ext2, Some("label-ext2")),
-        ("ext3", Kind::Ext3, Some("label-ext3")),
-        ("ext4", Kind::Ext4, Some("label-ext4")),
-        ("xfs", Kind::Xfs, Some("label-xfs")),
-        ("btrfs", Kind::Btrfs, Some("label-btrfs")),
-        ("ntfs", Kind::Ntfs, None),
-        ("vfat", Kind::Vfat, Some("LABELVFAT")),
-        ("swap", Kind::Swap, Some("label-swap")),
-        ("luks1", Kind::Luks, None),
-        ("luks2", Kind::Luks, None),
-        ("dos", Kind::DosTable, None),
-        ("lvm", Kind::LvmPv, None),
-        ("lvm_free", Kind::LvmPv, None),
+        ("ext2", SignatureKind::Ext2, Some("label-ext2")),
+        ("ext3", SignatureKind::Ext3, Some("label-ext3")),
+        ("ext4", SignatureKind::Ext4, Some("label-ext4")),
+        ("xfs", SignatureKind::Xfs, Some("label-xfs")),
+        ("btrfs", SignatureKind::Btrfs, Some("label-btrfs")),
+        ("ntfs", SignatureKind::Ntfs, None),
+        ("vfat", SignatureKind::Vfat, Some("LABELVFAT")),
+        ("swap", SignatureKind::Swap, Some("label-swap")),
+        ("luks1", SignatureKind::Luks, None),
+        ("luks2", SignatureKind::Luks, None),
+        ("dos", SignatureKind::DosTable, None),
+        ("lvm", SignatureKind::LvmPv, None),
+        ("lvm_free", SignatureKind::LvmPv, None),
     ] {
-        let (image, size) = fixture(name);
+        let (image, size) = load_fixture(name);
         let found = scan(&mut Cursor::new(image), size).unwrap();
         assert_eq!(found.len(), 1, "{name}: {found:?}");
         assert_eq!(
@@ -104,31 +108,35 @@ fn what_real_tools_wrote_is_recognised() {
 
 #[test]
 fn a_gpt_is_found_in_both_copies_and_each_alone() {
-    let (image, size) = fixture("gpt");
+    let (image, size) = load_fixture("gpt");
     assert_eq!(
-        kinds(&image),
-        [Kind::Gpt, Kind::Gpt, Kind::DosTable],
+        scan_kinds(&image),
+        [
+            SignatureKind::Gpt,
+            SignatureKind::Gpt,
+            SignatureKind::DosTable
+        ],
         "with its protective DOS table"
     );
-    let end = usize::try_from(size - END).unwrap();
+    let end = usize::try_from(size - SCANNED_END_SIZE).unwrap();
     let mut first_gone = image.clone();
     first_gone[..512 * 40].fill(0);
-    assert_eq!(kinds(&first_gone), [Kind::Gpt]);
+    assert_eq!(scan_kinds(&first_gone), [SignatureKind::Gpt]);
     let mut last_gone = image;
     last_gone[end..].fill(0);
-    assert!(kinds(&last_gone).contains(&Kind::Gpt));
+    assert!(scan_kinds(&last_gone).contains(&SignatureKind::Gpt));
 }
 
 #[test]
 fn a_btrfs_says_which_it_is_and_over_how_many_disks() {
-    let (mut image, size) = fixture("btrfs");
+    let (mut image, size) = load_fixture("btrfs");
     let group = |image: &[u8]| {
         let found = scan(&mut Cursor::new(image), size).unwrap().remove(0);
         assert_eq!(
             found.group.as_ref().map(|group| Some(group.id.clone())),
             Some(found.uuid.clone())
         );
-        (found.is_member(), found.group.unwrap().of)
+        (found.is_member(), found.group.unwrap().member_count)
     };
     assert_eq!(group(&image), (false, Some(1)));
     image[(64 << 10) + 136] = 3;
@@ -137,7 +145,7 @@ fn a_btrfs_says_which_it_is_and_over_how_many_disks() {
 
 #[test]
 fn a_name_on_a_disk_brings_no_control_characters_to_the_screen() {
-    let (mut image, size) = fixture("lvm");
+    let (mut image, size) = load_fixture("lvm");
     let at = image
         .windows(5)
         .position(|bytes| bytes == b"pve {")
@@ -155,12 +163,12 @@ fn a_physical_volume_that_hides_its_group_is_not_taken_for_one_without() {
             .remove(0)
             .group
     };
-    let hidden = Some(Group {
+    let hidden = Some(MemberGroup {
         name: String::new(),
         id: String::new(),
-        of: None,
+        member_count: None,
     });
-    let (mut image, _) = fixture("lvm");
+    let (mut image, _) = load_fixture("lvm");
     // The first metadata area is at 4 KiB. The list of these areas follows that of the data areas, which
     // begins 40 bytes in and has one entry.
     let at = (0..4)
@@ -193,7 +201,7 @@ fn a_physical_volume_that_hides_its_group_is_not_taken_for_one_without() {
 #[test]
 fn two_physical_volumes_of_one_group_name_it() {
     let group = |name: &str| {
-        let (image, size) = fixture(name);
+        let (image, size) = load_fixture(name);
         scan(&mut Cursor::new(image), size).unwrap().remove(0).group
     };
     let first = group("lvm").unwrap();
@@ -204,7 +212,7 @@ fn two_physical_volumes_of_one_group_name_it() {
 
 #[test]
 fn a_volume_group_whose_text_wraps_is_still_named() {
-    let (mut image, size) = fixture("lvm");
+    let (mut image, size) = load_fixture("lvm");
     // The first area begins at 4 KiB; move the text to the end of its ring so that all but its first 100
     // bytes wrap.
     let area = 4096;
@@ -245,13 +253,13 @@ fn every_version_of_md_metadata_is_found_with_its_array() {
         ("1.0", size - 8192, 1, "host:0"),
         ("0.90", size - 65536, 0, ""),
     ] {
-        let image = blank_with(&[(at, &superblock(major))]);
+        let image = blank_image_with(&[(at, &superblock(major))]);
         let found = scan(&mut Cursor::new(image), size as u64).unwrap();
         assert_eq!(found.len(), 1, "{version}: {found:?}");
         let group = found[0].group.clone().unwrap();
         assert_eq!(
             (found[0].kind, group.name.as_str()),
-            (Kind::MdRaid, name),
+            (SignatureKind::MdRaid, name),
             "{version}"
         );
         assert_eq!(group.id, all_ab, "{version}");
@@ -267,23 +275,32 @@ fn members_that_show_at_the_end_only_are_found() {
             "ZFS, last label",
             size - (128 << 10),
             &uberblock[..],
-            Kind::Zfs,
+            SignatureKind::Zfs,
         ),
         (
             "ZFS, third label",
             size - (384 << 10) + 1024,
             &uberblock[..],
-            Kind::Zfs,
+            SignatureKind::Zfs,
         ),
-        ("ZFS, first label", 128 << 10, &uberblock[..], Kind::Zfs),
+        (
+            "ZFS, first label",
+            128 << 10,
+            &uberblock[..],
+            SignatureKind::Zfs,
+        ),
         (
             "DRBD 8.4",
             size - 4096 + 60,
             &[0x83, 0x74, 0x02, 0x6b],
-            Kind::Drbd,
+            SignatureKind::Drbd,
         ),
     ] {
-        assert_eq!(kinds(&blank_with(&[(at, bytes)])), [kind], "{name}");
+        assert_eq!(
+            scan_kinds(&blank_image_with(&[(at, bytes)])),
+            [kind],
+            "{name}"
+        );
     }
 }
 
@@ -324,25 +341,34 @@ fn whatever_blkid_knows_as_a_raid_member_is_one() {
         ("JMicron", last, &jmicron),
         ("Silicon Image", last, &silicon),
     ] {
-        let image = blank_with(&[(at, bytes)]);
+        let image = blank_image_with(&[(at, bytes)]);
         let found = scan(&mut Cursor::new(&image), size as u64).unwrap();
         let found: Vec<_> = found
             .iter()
             .map(|found| (found.kind, found.is_member()))
             .collect();
-        assert_eq!(found, [(Kind::FirmwareRaid, true)], "{name}");
+        assert_eq!(found, [(SignatureKind::FirmwareRaid, true)], "{name}");
     }
     for (name, at, bytes, kind) in [
-        ("VMFS", 1 << 20, &[0x0d, 0xd0, 0x01, 0xc0][..], Kind::Vmfs),
-        ("LVM 1", 0, b"HM\x02\0", Kind::LvmPv),
+        (
+            "VMFS",
+            1 << 20,
+            &[0x0d, 0xd0, 0x01, 0xc0][..],
+            SignatureKind::Vmfs,
+        ),
+        ("LVM 1", 0, b"HM\x02\0", SignatureKind::LvmPv),
     ] {
-        assert_eq!(kinds(&blank_with(&[(at, bytes)])), [kind], "{name}");
+        assert_eq!(
+            scan_kinds(&blank_image_with(&[(at, bytes)])),
+            [kind],
+            "{name}"
+        );
         assert!(kind.is_member(), "{name}");
     }
-    let two_bytes = blank_with(&[(last, b"JM")]);
+    let two_bytes = blank_image_with(&[(last, b"JM")]);
     assert_eq!(
-        kinds(&two_bytes),
-        [Kind::Unknown],
+        scan_kinds(&two_bytes),
+        [SignatureKind::Unknown],
         "two letters alone are somebody's data"
     );
 }
@@ -354,11 +380,11 @@ fn a_table_says_how_many_partitions_it_has_and_whether_a_machine_starts_from_it(
         let found: Vec<_> = found
             .iter()
             .filter_map(|found| found.table)
-            .map(|it| (it.partitions, it.boots))
+            .map(|it| (it.partitions, it.is_bootable))
             .collect();
         found
     };
-    let (dos, _) = fixture("dos");
+    let (dos, _) = load_fixture("dos");
     assert_eq!(table(&dos), [(1, false)]);
     let changed = |image: &[u8], at: usize, bytes: &[u8]| {
         let mut image = image.to_vec();
@@ -380,7 +406,7 @@ fn a_table_says_how_many_partitions_it_has_and_whether_a_machine_starts_from_it(
         [(0, false)],
         "without partitions"
     );
-    let (gpt, _) = fixture("gpt");
+    let (gpt, _) = load_fixture("gpt");
     assert_eq!(table(&gpt), [(1, false), (1, false), (0, false)]);
     assert_eq!(
         table(&changed(&gpt, 1024, b"Hah!IdontNeedEFI"))[0],
@@ -390,33 +416,40 @@ fn a_table_says_how_many_partitions_it_has_and_whether_a_machine_starts_from_it(
 
 #[test]
 fn an_iso_image_is_found() {
-    let image = blank_with(&[
+    let image = blank_image_with(&[
         (32769, b"CD001"),
         (32768 + 40, b"PVE                             "),
     ]);
     let found = scan(&mut Cursor::new(&image), image.len() as u64).unwrap();
     assert_eq!(
         (found[0].kind, found[0].label.as_deref()),
-        (Kind::Iso9660, Some("PVE"))
+        (SignatureKind::Iso9660, Some("PVE"))
     );
 }
 
 #[test]
 fn one_byte_at_either_end_is_unknown_data_and_none_is_blank() {
     let size = 4 << 20;
-    let end = usize::try_from(END).unwrap();
-    assert_eq!(kinds(&blank_with(&[])), []);
+    let end = usize::try_from(SCANNED_END_SIZE).unwrap();
+    assert_eq!(scan_kinds(&blank_image_with(&[])), []);
     for at in [0, end - 1, size - end, size - 1] {
-        assert_eq!(kinds(&blank_with(&[(at, &[1])])), [Kind::Unknown], "{at}");
+        assert_eq!(
+            scan_kinds(&blank_image_with(&[(at, &[1])])),
+            [SignatureKind::Unknown],
+            "{at}"
+        );
     }
 }
 
 #[test]
 fn disks_of_any_small_size_are_read_without_a_panic() {
-    for size in (0..70_000)
-        .step_by(509)
-        .chain([END - 1, END, END + 1, 2 * END - 1, 2 * END + 1])
-    {
+    for size in (0..70_000).step_by(509).chain([
+        SCANNED_END_SIZE - 1,
+        SCANNED_END_SIZE,
+        SCANNED_END_SIZE + 1,
+        2 * SCANNED_END_SIZE - 1,
+        2 * SCANNED_END_SIZE + 1,
+    ]) {
         let mut image = vec![0xff_u8; usize::try_from(size).unwrap()];
         let found = scan(&mut Cursor::new(&mut image), size).unwrap();
         assert_eq!(found.is_empty(), size == 0, "{size}: {found:?}");
@@ -425,5 +458,5 @@ fn disks_of_any_small_size_are_read_without_a_panic() {
 
 #[test]
 fn a_disk_shorter_than_it_says_is_an_error() {
-    assert!(scan(&mut Cursor::new(vec![0_u8; 4096]), END).is_err());
+    assert!(scan(&mut Cursor::new(vec![0_u8; 4096]), SCANNED_END_SIZE).is_err());
 }

@@ -1,37 +1,38 @@
 //! Checks that a decision still holds after the countdown. Only what a person had time to read and
 //! cancel may be done.
 
-use super::Decision;
-use crate::facts::disks::{Disk, human};
-use cias_host::outcome::Class;
+use super::InstallDecision;
+use crate::facts::disks::{Disk, format_gigabytes};
+use cias_host::outcome::ErrorClass;
 
 /// Refuses if `now`, decided again after the countdown, differs from `before`. Other disks may change
 /// as long as the choice stays the same; `now` has already passed the preconditions.
-pub fn same(before: &Decision, now: &Decision) -> anyhow::Result<()> {
+pub fn ensure_unchanged(before: &InstallDecision, now: &InstallDecision) -> anyhow::Result<()> {
     match decision_difference(before, now) {
         Some(difference) => {
-            Err(Class::Refused.error(format!("{difference}: nothing was written; start again")))
+            Err(ErrorClass::Refused
+                .error(format!("{difference}: nothing was written; start again")))
         }
         None => Ok(()),
     }
 }
 
-fn decision_difference(before: &Decision, now: &Decision) -> Option<String> {
+fn decision_difference(before: &InstallDecision, now: &InstallDecision) -> Option<String> {
     let shown = before.disk.path.display();
     if before.disk.path != now.disk.path {
         Some(format!(
             "{shown} was chosen, and now {} would be",
             now.disk.path.display()
         ))
-    } else if let Some(difference) = difference(&before.disk, &now.disk) {
+    } else if let Some(difference) = disk_difference(&before.disk, &now.disk) {
         Some(format!(
             "{shown} is no longer as it was when it was chosen: {difference}"
         ))
-    } else if before.groups != now.groups {
+    } else if before.volume_groups != now.volume_groups {
         Some(format!(
             "the volume groups on {shown} are no longer as they were when it was chosen"
         ))
-    } else if before.carries != now.carries {
+    } else if before.old_installations != now.old_installations {
         Some(format!(
             "the installations on {shown} are no longer as they were when it was chosen"
         ))
@@ -43,10 +44,10 @@ fn decision_difference(before: &Decision, now: &Decision) -> Option<String> {
 }
 
 /// The first difference between two states of one disk, in words.
-pub fn difference(before: &Disk, now: &Disk) -> Option<String> {
-    let first_change = facts(before)
+pub fn disk_difference(before: &Disk, now: &Disk) -> Option<String> {
+    let first_change = labelled_properties(before)
         .into_iter()
-        .zip(facts(now))
+        .zip(labelled_properties(now))
         .find(|(was, is)| was != is);
     match first_change {
         Some(((what, was), (_, is))) => {
@@ -58,7 +59,7 @@ pub fn difference(before: &Disk, now: &Disk) -> Option<String> {
 }
 
 /// The properties of a disk that a message can name, each with its label.
-fn facts(disk: &Disk) -> Vec<(&'static str, String)> {
+fn labelled_properties(disk: &Disk) -> Vec<(&'static str, String)> {
     let or_unknown = |value: &Option<String>| value.clone().unwrap_or_else(|| "unknown".into());
     let list = |list: Vec<String>| {
         if list.is_empty() {
@@ -71,7 +72,7 @@ fn facts(disk: &Disk) -> Vec<(&'static str, String)> {
     let partitions = disk
         .partitions
         .iter()
-        .map(|part| format!("{} of {}", part.name, human(part.size)));
+        .map(|part| format!("{} of {}", part.name, format_gigabytes(part.size)));
     let content = disk.signatures().map(|found| match &found.uuid {
         Some(uuid) => format!("{found} ({uuid})"),
         None => found.to_string(),
@@ -79,7 +80,7 @@ fn facts(disk: &Disk) -> Vec<(&'static str, String)> {
     let users = disk.mounts.iter().chain(&disk.holders).cloned();
 
     vec![
-        ("device number", disk.number.clone()),
+        ("device number", disk.device_number.clone()),
         ("size in bytes", disk.size.to_string()),
         ("serial number", or_unknown(&disk.serial)),
         ("model", or_unknown(&disk.model)),
@@ -92,19 +93,19 @@ fn facts(disk: &Disk) -> Vec<(&'static str, String)> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::facts::disks::Contents;
+    use crate::facts::disks::DiskSignatures;
     use crate::facts::disks::testing::{disk, partition, signature};
-    use crate::facts::signatures::Kind;
+    use crate::facts::signatures::SignatureKind;
 
     #[test]
     fn every_fact_of_a_disk_counts() {
         let base = disk("sda", 10);
-        assert_eq!(difference(&base, &base.clone()), None);
-        let with = |kind| Contents::Read(vec![signature(kind)]);
+        assert_eq!(disk_difference(&base, &base.clone()), None);
+        let with = |kind| DiskSignatures::Read(vec![signature(kind)]);
         for (now, wanted) in [
             (
                 Disk {
-                    number: "8:16".into(),
+                    device_number: "8:16".into(),
                     ..base.clone()
                 },
                 "its device number: found 8:16, before it was 8:0",
@@ -125,7 +126,7 @@ mod tests {
             ),
             (
                 Disk {
-                    contents: with(Kind::Xfs),
+                    contents: with(SignatureKind::Xfs),
                     ..base.clone()
                 },
                 "its content: found xfs, before it was nothing",
@@ -159,7 +160,7 @@ mod tests {
                 "a flag of it, or where something on it lies",
             ),
         ] {
-            assert_eq!(difference(&base, &now).as_deref(), Some(wanted));
+            assert_eq!(disk_difference(&base, &now).as_deref(), Some(wanted));
         }
     }
 }

@@ -5,9 +5,9 @@ use std::net::Ipv4Addr;
 use anyhow::Result;
 use serde::{Deserialize, Serialize};
 
-use cias_host::outcome::Class;
-use cias_site::tables::Tables;
-use cias_site::{HardwareId, Machine, Site};
+use cias_host::outcome::ErrorClass;
+use cias_site::tables::InstallerTables;
+use cias_site::{HardwareId, MachineEntry, Site};
 
 /// What the front end runs before the target is unmounted.
 const LATE_COMMAND: &str = "/cias/cias-firstboot postinstall --target /target";
@@ -31,14 +31,14 @@ pub struct Answers {
 
 /// The answers for one server, except for the disk and the password. A code that is not in the
 /// installer's tables is bad input, since its pages would refuse it.
-pub fn answers(
+pub fn build_answers(
     site: &Site,
-    machine: Option<&Machine>,
+    machine: Option<&MachineEntry>,
     hardware: &HardwareId,
-    tables: &Tables,
+    tables: &InstallerTables,
 ) -> Result<Answers> {
     let unsupported = |key: &str, found: &str, wanted: String| {
-        Class::BadInput.error(format!(
+        ErrorClass::BadInput.error(format!(
             "site.toml: site.{key}: found {found:?}, which this installer does not have, wanted {wanted}"
         ))
     };
@@ -64,10 +64,10 @@ pub fn answers(
     }
 
     let (fqdn, address, mask) = if site.is_founder(hardware) {
-        let identity = site.founder_place(machine);
+        let identity = site.founder_identity(machine);
         (identity.fqdn, identity.address, site.network.lan.mask())
     } else {
-        let (name, address) = provisional(hardware);
+        let (name, address) = provisional_identity(hardware);
         (
             format!("{name}.{}", general.domain),
             address,
@@ -100,7 +100,7 @@ pub fn answers(
 
 /// The host name and link-local address that a server has until the first boot settles its identity.
 /// Both come from a MAC address, so that two servers installed side by side differ.
-fn provisional(hardware: &HardwareId) -> (String, Ipv4Addr) {
+fn provisional_identity(hardware: &HardwareId) -> (String, Ipv4Addr) {
     let mac = hardware
         .macs
         .iter()
@@ -141,8 +141,8 @@ fn provisional(hardware: &HardwareId) -> (String, Ipv4Addr) {
 mod tests {
     use super::*;
 
-    fn tables() -> Tables {
-        Tables {
+    fn tables() -> InstallerTables {
+        InstallerTables {
             country: "map:de:German:de:qwertz/de.kmap.gz:de:nodeadkeys:\nmap:en-us:U.S. English:en-us:us.kmap:us::\n\
                       de:Germany:de:ftp.de.debian.org:\nat:Austria:de::\n"
                 .into(),
@@ -156,7 +156,7 @@ mod tests {
         cias_site::from_text(&text).unwrap()
     }
 
-    fn who(macs: &[&str]) -> HardwareId {
+    fn hardware_with_macs(macs: &[&str]) -> HardwareId {
         HardwareId {
             macs: macs.iter().map(|mac| (*mac).to_owned()).collect(),
             serial: None,
@@ -164,10 +164,16 @@ mod tests {
     }
 
     #[test]
-    fn the_founder_gets_its_own_place_and_the_names_of_the_tables() {
+    fn the_founder_gets_its_final_identity_and_the_names_in_the_tables() {
         let mut site = site("country = \"de\"\nkeyboard = \"de\"\ntimezone = \"Europe/Berlin\"");
         site.role.founder_mac = Some("52:54:00:00:00:01".into());
-        let found = answers(&site, None, &who(&["52:54:00:00:00:01"]), &tables()).unwrap();
+        let found = build_answers(
+            &site,
+            None,
+            &hardware_with_macs(&["52:54:00:00:00:01"]),
+            &tables(),
+        )
+        .unwrap();
         let pairs: Vec<String> = serde_json::to_value(&found)
             .unwrap()
             .as_object()
@@ -195,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn any_other_server_gets_a_provisional_place_of_its_own() {
+    fn any_other_server_gets_a_provisional_identity() {
         let site = site("country = \"de\"\nkeyboard = \"de\"\ntimezone = \"Europe/Berlin\"");
         for (macs, fqdn, address) in [
             (
@@ -210,7 +216,7 @@ mod tests {
             ),
             (&[][..], "cias-000001.example.com", "169.254.1.1"),
         ] {
-            let found = answers(&site, None, &who(macs), &tables()).unwrap();
+            let found = build_answers(&site, None, &hardware_with_macs(macs), &tables()).unwrap();
             assert_eq!(
                 (found.fqdn.as_str(), found.address.as_str()),
                 (fqdn, address),
@@ -226,7 +232,9 @@ mod tests {
                 "country = \"de\"\nkeyboard = \"de\"\ntimezone = \"{zone}\""
             ));
             assert_eq!(
-                answers(&site, None, &who(&[]), &tables()).unwrap().timezone,
+                build_answers(&site, None, &hardware_with_macs(&[]), &tables())
+                    .unwrap()
+                    .timezone,
                 zone
             );
         }
@@ -249,8 +257,9 @@ mod tests {
                  /usr/share/zoneinfo/zone.tab, or Etc/UTC",
             ),
         ] {
-            let error = answers(&site(change), None, &who(&[]), &tables()).unwrap_err();
-            assert_eq!(Class::of(&error), Class::BadInput);
+            let error = build_answers(&site(change), None, &hardware_with_macs(&[]), &tables())
+                .unwrap_err();
+            assert_eq!(ErrorClass::of(&error), ErrorClass::BadInput);
             assert!(error.to_string().contains(wanted), "{error}");
         }
     }

@@ -4,21 +4,21 @@ use std::cmp::Reverse;
 
 use anyhow::Result;
 
-use super::content::{self, Content};
-use super::look::Look;
-use crate::facts::disks::{Contents, Disk, human};
+use super::content::{self, DiskContent};
+use super::look::DiskInspection;
+use crate::facts::disks::{Disk, DiskSignatures, format_gigabytes};
 use crate::facts::signatures::Signature;
-use cias_host::outcome::Class;
+use cias_host::outcome::ErrorClass;
 use cias_host::text;
 use cias_site::DiskFilter;
-use cias_site::values::vendor_takes;
+use cias_site::values::installer_accepts;
 
 /// On a smaller disk Proxmox's installer gives up after partitioning (docs/facts.md: `hdgb < 4`).
-const LEAST: u64 = 4 << 30;
+const MIN_SYSTEM_DISK_SIZE: u64 = 4 << 30;
 const GIB: u64 = 1 << 30;
 
 /// The remedy for a disk with unknown content.
-const ERASE: &str =
+const ERASE_ADVICE: &str =
     "or, if nobody needs what is on it, overwrite its first and last 2 MiB with zeroes";
 
 /// The remedy for a disk that is faulty or cannot be identified.
@@ -26,15 +26,15 @@ const REPAIR_ADVICE: &str = "or repair that disk or take it out";
 
 /// All that is known about the server's disks.
 #[derive(Clone, Copy, Debug)]
-pub struct Seen<'a> {
+pub struct DiskInventory<'a> {
     /// The disks, in the order of their names.
     pub disks: &'a [Disk],
     /// What was found in the file systems of each disk that nothing uses.
-    pub looks: &'a [(Disk, Look)],
+    pub inspections: &'a [(Disk, DiskInspection)],
     /// Disks in the server that have no block device.
-    pub late: &'a [String],
+    pub late_disks: &'a [String],
     /// A person allowed installations to be overwritten, so a disk that may carry one is not in doubt.
-    pub reinstall: bool,
+    pub may_reinstall: bool,
 }
 
 /// A disk that may be the intended system disk, although it cannot be used or identified now.
@@ -44,23 +44,23 @@ struct DoubtfulDisk {
     remedy: String,
 }
 
-impl Seen<'_> {
-    fn look(&self, disk: &Disk) -> Option<&Look> {
-        self.looks
+impl DiskInventory<'_> {
+    fn inspection(&self, disk: &Disk) -> Option<&DiskInspection> {
+        self.inspections
             .iter()
             .find(|(looked_at, _)| looked_at.name == disk.name)
             .map(|(_, look)| look)
     }
 
-    fn content(&self, disk: &Disk) -> Content {
-        match self.look(disk) {
-            Some(inspection) => Content::of(disk, inspection),
-            None => Content::of(disk, &Look::default()),
+    fn content(&self, disk: &Disk) -> DiskContent {
+        match self.inspection(disk) {
+            Some(inspection) => DiskContent::classify(disk, inspection),
+            None => DiskContent::classify(disk, &DiskInspection::default()),
         }
     }
 
     /// The first internal disk that is in doubt, or else the first that has no block device yet.
-    fn doubt(&self) -> Option<DoubtfulDisk> {
+    fn first_doubtful_disk(&self) -> Option<DoubtfulDisk> {
         let internal_disks = self
             .disks
             .iter()
@@ -68,8 +68,8 @@ impl Seen<'_> {
         for disk in internal_disks {
             let (reason, remedy) = if let Some(fault) = self.fault(disk) {
                 (fault, REPAIR_ADVICE.to_owned())
-            } else if let Some(reason) = self.strange(disk) {
-                (reason, format!("or take that disk out {ERASE}"))
+            } else if let Some(reason) = self.unknown_boot_disk(disk) {
+                (reason, format!("or take that disk out {ERASE_ADVICE}"))
             } else {
                 continue;
             };
@@ -79,7 +79,7 @@ impl Seen<'_> {
             });
         }
 
-        let late_disk = self.late.first()?;
+        let late_disk = self.late_disks.first()?;
         Some(DoubtfulDisk {
             description: format!("the SCSI disk {late_disk} (it has no block device)"),
             remedy: REPAIR_ADVICE.to_owned(),
@@ -88,16 +88,16 @@ impl Seen<'_> {
 
     /// Why `disk` cannot be read, identified or written.
     fn fault(&self, disk: &Disk) -> Option<String> {
-        if let Some(reason) = hidden(disk).or_else(|| twin(disk, self.disks)) {
+        if let Some(reason) = read_failure(disk).or_else(|| second_path(disk, self.disks)) {
             return Some(reason);
         }
-        if !self.reinstall
-            && let Some(inspection) = self.look(disk)
+        if !self.may_reinstall
+            && let Some(inspection) = self.inspection(disk)
             && let Some(error) = &inspection.doubt
         {
             return Some(format!("it may carry a finished installation: {error}"));
         }
-        if let Some(error) = &disk.unasked {
+        if let Some(error) = &disk.udev_error {
             return Some(format!("udev says nothing about it: {error}"));
         }
         // A failing system disk may go read-only first.
@@ -109,11 +109,11 @@ impl Seen<'_> {
 
     /// Describes a bootable disk without a known operating system, which may still be the server's
     /// system disk. A mounted disk does not count, since its file systems were not inspected.
-    fn strange(&self, disk: &Disk) -> Option<String> {
-        let Content::Data(data) = self.content(disk) else {
+    fn unknown_boot_disk(&self, disk: &Disk) -> Option<String> {
+        let DiskContent::Data(data) = self.content(disk) else {
             return None;
         };
-        if !disk.mounts.is_empty() || !content::boots(disk) {
+        if !disk.mounts.is_empty() || !content::is_bootable(disk) {
             return None;
         }
         Some(format!(
@@ -123,14 +123,15 @@ impl Seen<'_> {
 
     /// Why `disk` cannot be the system disk under `filter`.
     fn refusal(&self, disk: &Disk, filter: &DiskFilter) -> Option<String> {
-        if let Some(reason) = never(disk, self.disks).or_else(|| unwanted(disk, self.disks, filter))
+        if let Some(reason) =
+            unusable_reason(disk, self.disks).or_else(|| filter_mismatch(disk, self.disks, filter))
         {
             return Some(reason);
         }
-        if is_named(disk, filter) {
+        if is_named_by_id(disk, filter) {
             return None;
         }
-        spared(disk, &self.content(disk))
+        data_protection_reason(disk, &self.content(disk))
     }
 
     /// Why no disk was chosen, and what to do about it.
@@ -148,13 +149,13 @@ impl Seen<'_> {
         }
 
         let advice = "no disk was touched; set install.disk in the site file,";
-        let holds_data = |disk| matches!(self.content(disk), Content::Data(_));
+        let holds_data = |disk| matches!(self.content(disk), DiskContent::Data(_));
         if candidates > 0 {
             format!(
                 "{candidates} disks are fit for the system and install.disk.pick does not say which: {advice} or free a disk"
             )
         } else if self.disks.iter().any(holds_data) {
-            format!("no disk is fit for the system: {advice} free a disk {ERASE}")
+            format!("no disk is fit for the system: {advice} free a disk {ERASE_ADVICE}")
         } else {
             format!("no disk is fit for the system: {advice} or free a disk")
         }
@@ -163,11 +164,11 @@ impl Seen<'_> {
 
 /// The chosen disk, if any, and the verdict on every disk.
 #[derive(Debug)]
-pub struct Choice<'a> {
+pub struct DiskChoice<'a> {
     /// The disk, if exactly one is left.
     pub disk: Option<&'a Disk>,
     /// What the chosen disk holds.
-    pub content: Content,
+    pub content: DiskContent,
     /// One line for each disk, even if its firmware or file systems report line breaks. It also names what
     /// was installed on the disk before.
     pub table: Vec<String>,
@@ -175,16 +176,16 @@ pub struct Choice<'a> {
     pub problem: String,
 }
 
-impl<'a> Choice<'a> {
+impl<'a> DiskChoice<'a> {
     /// The disk, or a refusal with the table.
-    pub fn disk(&self) -> Result<&'a Disk> {
+    pub fn disk_or_refusal(&self) -> Result<&'a Disk> {
         self.disk.ok_or_else(|| {
             let seen = if self.table.is_empty() {
                 vec!["  no disk at all".into()]
             } else {
                 self.table.clone()
             };
-            Class::Refused.error(format!("{}. Seen:\n{}", self.problem, seen.join("\n")))
+            ErrorClass::Refused.error(format!("{}. Seen:\n{}", self.problem, seen.join("\n")))
         })
     }
 }
@@ -194,7 +195,7 @@ impl<'a> Choice<'a> {
 /// Only its own serial number or world wide name identifies a disk at every boot. Unless the filter
 /// has one, no disk with data is taken, and none at all while another disk is in doubt, since that
 /// may be the one that was meant.
-pub fn choose<'a>(seen: &Seen<'a>, filter: &DiskFilter) -> Choice<'a> {
+pub fn choose_system_disk<'a>(seen: &DiskInventory<'a>, filter: &DiskFilter) -> DiskChoice<'a> {
     let refusals: Vec<(&Disk, Option<String>)> = seen
         .disks
         .iter()
@@ -217,9 +218,13 @@ pub fn choose<'a>(seen: &Seen<'a>, filter: &DiskFilter) -> Choice<'a> {
         // If the disk that the site names is missing, it is not one of those in doubt.
         filter.serial.is_some() || filter.wwn.is_some()
     } else {
-        candidates.iter().all(|disk| is_named(disk, filter))
+        candidates.iter().all(|disk| is_named_by_id(disk, filter))
     };
-    let doubt = if is_certain { None } else { seen.doubt() };
+    let doubt = if is_certain {
+        None
+    } else {
+        seen.first_doubtful_disk()
+    };
 
     let is_unambiguous = filter.pick.is_some() || candidates.len() == 1;
     let chosen = if is_unambiguous && doubt.is_none() {
@@ -227,7 +232,7 @@ pub fn choose<'a>(seen: &Seen<'a>, filter: &DiskFilter) -> Choice<'a> {
     } else {
         None
     };
-    let content = chosen.map_or(Content::Nothing, |disk| seen.content(disk));
+    let content = chosen.map_or(DiskContent::Nothing, |disk| seen.content(disk));
 
     let mut table = Vec::new();
     for (disk, reason) in &refusals {
@@ -242,21 +247,21 @@ pub fn choose<'a>(seen: &Seen<'a>, filter: &DiskFilter) -> Choice<'a> {
             None if doubt.is_some() || filter.pick.is_none() => "would do".into(),
             None => "not picked".into(),
         };
-        let installations = seen.look(disk).and_then(Look::describe);
+        let installations = seen.inspection(disk).and_then(DiskInspection::describe);
         let carries = installations.map_or(String::new(), |found| format!("; carries {found}"));
         table.push(text::line(&format!(
             "  {}: {verdict}{carries}",
             disk.describe()
         )));
     }
-    for disk in seen.late {
+    for disk in seen.late_disks {
         table.push(format!(
             "  SCSI disk {disk}: refused, it has no block device"
         ));
     }
 
     let problem = seen.explain_no_choice(doubt, candidates.len());
-    Choice {
+    DiskChoice {
         disk: chosen,
         content,
         table,
@@ -266,19 +271,19 @@ pub fn choose<'a>(seen: &Seen<'a>, filter: &DiskFilter) -> Choice<'a> {
 
 /// Is there a fit disk that the site names by its own serial number or world wide name, and that is no member
 /// of an array or volume group? Then a late disk is neither the one that was meant nor at risk.
-pub fn is_enough(disks: &[Disk], filter: &DiskFilter) -> bool {
+pub fn has_named_standalone_disk(disks: &[Disk], filter: &DiskFilter) -> bool {
     disks.iter().any(|disk| {
-        is_named(disk, filter)
-            && never(disk, disks)
-                .or_else(|| unwanted(disk, disks, filter))
+        is_named_by_id(disk, filter)
+            && unusable_reason(disk, disks)
+                .or_else(|| filter_mismatch(disk, disks, filter))
                 .is_none()
             && !disk.signatures().any(Signature::is_member)
     })
 }
 
 /// Why a disk, or a partition of it, can't be read.
-fn hidden(disk: &Disk) -> Option<String> {
-    if let Contents::Unreadable(error) = &disk.contents {
+fn read_failure(disk: &Disk) -> Option<String> {
+    if let DiskSignatures::Unreadable(error) = &disk.contents {
         return Some(format!("it cannot be read: {error}"));
     }
     disk.unreadable_partition()
@@ -286,10 +291,10 @@ fn hidden(disk: &Disk) -> Option<String> {
 }
 
 /// Names another block device that may be a second path to this disk.
-fn twin(disk: &Disk, all: &[Disk]) -> Option<String> {
+fn second_path(disk: &Disk, all: &[Disk]) -> Option<String> {
     let twin = all
         .iter()
-        .find(|other| other.name != disk.name && other.may_be(disk))?;
+        .find(|other| other.name != disk.name && other.may_be_same_disk(disk))?;
     Some(format!(
         "{} has the same serial number or world wide name",
         twin.path.display()
@@ -297,7 +302,7 @@ fn twin(disk: &Disk, all: &[Disk]) -> Option<String> {
 }
 
 /// Why the disk is unusable whatever the filter says.
-fn never(disk: &Disk, all: &[Disk]) -> Option<String> {
+fn unusable_reason(disk: &Disk, all: &[Disk]) -> Option<String> {
     if disk.boot_medium {
         Some("it is the boot medium or carries an ISO image".into())
     } else if disk.removable {
@@ -308,12 +313,15 @@ fn never(disk: &Disk, all: &[Disk]) -> Option<String> {
         Some("its swap is in use".into())
     } else if disk.read_only {
         Some("it is read-only".into())
-    } else if let Some(reason) = hidden(disk).or_else(|| twin(disk, all)) {
+    } else if let Some(reason) = read_failure(disk).or_else(|| second_path(disk, all)) {
         Some(reason)
-    } else if !vendor_takes(&disk.name) {
+    } else if !installer_accepts(&disk.name) {
         Some("Proxmox's installer knows no device of that name".into())
-    } else if disk.size < LEAST {
-        Some(format!("it is smaller than {}", human(LEAST)))
+    } else if disk.size < MIN_SYSTEM_DISK_SIZE {
+        Some(format!(
+            "it is smaller than {}",
+            format_gigabytes(MIN_SYSTEM_DISK_SIZE)
+        ))
     } else {
         None
     }
@@ -321,8 +329,8 @@ fn never(disk: &Disk, all: &[Disk]) -> Option<String> {
 
 /// Why a disk with data is not taken unless the site names it by serial number or world wide name. Device
 /// names change from boot to boot, and which disks are left changes with each one that is late or broken.
-fn spared(disk: &Disk, content: &Content) -> Option<String> {
-    let Content::Data(what) = content else {
+fn data_protection_reason(disk: &Disk, content: &DiskContent) -> Option<String> {
+    let DiskContent::Data(what) = content else {
         return None;
     };
     let serial_hint = disk
@@ -335,7 +343,7 @@ fn spared(disk: &Disk, content: &Content) -> Option<String> {
 }
 
 /// Why the site's filter leaves the disk out.
-fn unwanted(disk: &Disk, all: &[Disk], filter: &DiskFilter) -> Option<String> {
+fn filter_mismatch(disk: &Disk, all: &[Disk], filter: &DiskFilter) -> Option<String> {
     let path = disk.path.to_string_lossy();
     let wanted = |key: &str, value: String| Some(format!("install.disk.{key} wants {value}"));
     if let Some(name) = &filter.path
@@ -350,13 +358,13 @@ fn unwanted(disk: &Disk, all: &[Disk], filter: &DiskFilter) -> Option<String> {
         && !has_wwn(disk, name)
     {
         wanted("wwn", name.clone())
-    } else if disk.networked && !is_named(disk, filter) {
+    } else if disk.networked && !is_named_by_id(disk, filter) {
         Some(
             "it is reached over iSCSI or Fibre Channel, and neither install.disk.serial nor install.disk.wwn names it"
                 .into(),
         )
     } else if let Some(glob) = &filter.model
-        && !matches(glob, disk.model.as_deref().unwrap_or_default())
+        && !glob_matches(glob, disk.model.as_deref().unwrap_or_default())
     {
         wanted("model", format!("{glob:?}"))
     } else if let Some(min_gib) = filter.min_gib
@@ -374,7 +382,7 @@ fn unwanted(disk: &Disk, all: &[Disk], filter: &DiskFilter) -> Option<String> {
 
 /// Does the site name the disk by its own serial number or world wide name? A RAID controller's serial number
 /// does not count: it fits whichever volume is left.
-fn is_named(disk: &Disk, filter: &DiskFilter) -> bool {
+fn is_named_by_id(disk: &Disk, filter: &DiskFilter) -> bool {
     let by_serial = filter.serial.is_some() && filter.serial == disk.serial;
     by_serial || filter.wwn.as_ref().is_some_and(|name| has_wwn(disk, name))
 }
@@ -382,7 +390,7 @@ fn is_named(disk: &Disk, filter: &DiskFilter) -> bool {
 fn has_wwn(disk: &Disk, wanted: &str) -> bool {
     disk.wwn
         .as_ref()
-        .is_some_and(|found| digits_of(found) == digits_of(wanted))
+        .is_some_and(|found| wwn_digits(found) == wwn_digits(wanted))
 }
 
 /// Is `wanted` the disk's serial number, or one that SCSI reports for this disk alone?
@@ -399,14 +407,14 @@ fn has_serial(disk: &Disk, all: &[Disk], wanted: &str) -> bool {
 
 /// The digits of a world wide name, however it is written: `0x5000c5...`, `5000C5...`, or as
 /// `/dev/disk/by-id` has it.
-fn digits_of(name: &str) -> String {
+fn wwn_digits(name: &str) -> String {
     let plain = name.to_ascii_lowercase();
     let plain = plain.strip_prefix("wwn-").unwrap_or(&plain);
     plain.strip_prefix("0x").unwrap_or(plain).to_owned()
 }
 
 /// Does `text` fit a pattern with `*` (any characters) and `?` (one)?
-pub fn matches(pattern: &str, text: &str) -> bool {
+pub fn glob_matches(pattern: &str, text: &str) -> bool {
     let text: Vec<char> = text.chars().collect();
 
     // row[n]: whether the pattern so far matches the first n characters.

@@ -15,20 +15,20 @@ use anyhow::{Context, Result};
 use nix::fcntl::OFlag;
 
 use super::writers;
-use crate::facts::disks::{Contents, Disk, device_number};
-use crate::facts::signatures::{self, END};
+use crate::facts::disks::{Disk, DiskSignatures, device_number};
+use crate::facts::signatures::{self, SCANNED_END_SIZE};
 use cias_host::failpoint;
-use cias_host::outcome::Class;
+use cias_host::outcome::ErrorClass;
 use cias_host::runner::Command;
 use cias_host::system::System;
 
 /// How often the kernel is asked to read the partition table again; udev may hold a partition open for a
 /// moment.
-const ATTEMPTS: u32 = 10;
+const REREAD_ATTEMPTS: u32 = 10;
 
 /// The pause between two attempts. A child process that another thread is just starting holds our
 /// open disk until its exec, and there is no way to wait for that.
-const PAUSE: Duration = Duration::from_millis(100);
+const REREAD_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Stops the volume groups `groups`, all of which lie on this disk alone, and the arrays on it.
 pub fn deactivate(system: &System, disk: &Disk, groups: &[String]) -> Result<()> {
@@ -55,17 +55,17 @@ pub fn deactivate(system: &System, disk: &Disk, groups: &[String]) -> Result<()>
         failpoint::hit(&format!("stop {array} after"));
     }
 
-    settle(system)
+    wait_for_udev(system)
 }
 
 /// Overwrites both ends of every partition and then of the disk, and has the kernel forget the
 /// partitions. If the disk is in use or no longer matches `disk`, it is refused before the first
 /// byte is written.
-pub fn clear(system: &System, disk: &Disk) -> Result<()> {
+pub fn clear_disk(system: &System, disk: &Disk) -> Result<()> {
     let shown = disk.path.display();
-    settle(system)?;
+    wait_for_udev(system)?;
     if disk.in_use() {
-        return Err(Class::Refused.error(format!(
+        return Err(ErrorClass::Refused.error(format!(
             "{shown} is still in use by {}: nothing was written; stop that by hand, then start again",
             disk.mounts.iter().chain(&disk.holders).cloned().collect::<Vec<_>>().join(", ")
         )));
@@ -73,33 +73,41 @@ pub fn clear(system: &System, disk: &Disk) -> Result<()> {
 
     // The kernel grants O_EXCL only if nothing has claimed the disk or one of its partitions. All writes
     // go to the files opened here, even if the device names change meanwhile.
-    let mut file =
-        open(system, &disk.path, OFlag::O_EXCL).map_err(|error| taken(disk, &error.to_string()))?;
-    let partition_numbers = disk.partitions.iter().map(|part| part.number.as_str());
-    let numbers: Vec<&str> = partition_numbers.chain([disk.number.as_str()]).collect();
-    let writers = writers::find(&system.root, &numbers);
+    let mut file = open_for_writing(system, &disk.path, OFlag::O_EXCL)
+        .map_err(|error| busy_error(disk, &error.to_string()))?;
+    let partition_numbers = disk
+        .partitions
+        .iter()
+        .map(|part| part.device_number.as_str());
+    let numbers: Vec<&str> = partition_numbers
+        .chain([disk.device_number.as_str()])
+        .collect();
+    let writers = writers::find_writers(&system.root, &numbers);
     if !writers.is_empty() {
-        return Err(taken(disk, &format!("{} writes to it", writers.join(", "))));
+        return Err(busy_error(
+            disk,
+            &format!("{} writes to it", writers.join(", ")),
+        ));
     }
 
     let mut open_partitions = Vec::new();
     for part in &disk.partitions {
-        let opened = open(system, &part.path, OFlag::empty());
-        let mut file =
-            opened.map_err(|error| taken(disk, &format!("{}: {error}", part.path.display())))?;
-        is_as_told(
+        let opened = open_for_writing(system, &part.path, OFlag::empty());
+        let mut file = opened
+            .map_err(|error| busy_error(disk, &format!("{}: {error}", part.path.display())))?;
+        ensure_device_matches(
             &mut file,
             &part.path,
-            &part.number,
+            &part.device_number,
             part.size,
             &part.contents,
         )?;
         open_partitions.push((file, part));
     }
-    is_as_told(
+    ensure_device_matches(
         &mut file,
         &disk.path,
-        &disk.number,
+        &disk.device_number,
         disk.size,
         &disk.contents,
     )?;
@@ -114,29 +122,29 @@ pub fn clear(system: &System, disk: &Disk) -> Result<()> {
     forget_partitions(system, disk)
 }
 
-fn taken(disk: &Disk, why: &str) -> anyhow::Error {
-    Class::Refused.error(format!(
+fn busy_error(disk: &Disk, why: &str) -> anyhow::Error {
+    ErrorClass::Refused.error(format!(
         "{} can't be had for this installation alone ({why}): nothing was written; find out what uses it, then start again",
         disk.path.display()
     ))
 }
 
 /// Refuses unless the path of a cleared disk still leads to that disk, blank at both ends.
-pub fn is_cleared(system: &System, disk: &Disk) -> Result<()> {
+pub fn ensure_cleared(system: &System, disk: &Disk) -> Result<()> {
     let mut file = OpenOptions::new()
         .read(true)
         .open(system.root.path(&disk.path.to_string_lossy()))
         .with_context(|| format!("opening {}", disk.path.display()))?;
-    is_as_told(
+    ensure_device_matches(
         &mut file,
         &disk.path,
-        &disk.number,
+        &disk.device_number,
         disk.size,
-        &Contents::Read(Vec::new()),
+        &DiskSignatures::Read(Vec::new()),
     )
 }
 
-fn open(system: &System, path: &Path, flags: OFlag) -> std::io::Result<File> {
+fn open_for_writing(system: &System, path: &Path, flags: OFlag) -> std::io::Result<File> {
     let path = system.root.path(&path.to_string_lossy());
     OpenOptions::new()
         .read(true)
@@ -146,12 +154,12 @@ fn open(system: &System, path: &Path, flags: OFlag) -> std::io::Result<File> {
 }
 
 /// Refuses unless the open device has the expected number, size and contents.
-fn is_as_told(
+fn ensure_device_matches(
     file: &mut File,
     path: &Path,
     number: &str,
     size: u64,
-    contents: &Contents,
+    contents: &DiskSignatures,
 ) -> Result<()> {
     let reading = || format!("reading {}", path.display());
     let actual_number = device_number(file).with_context(reading)?;
@@ -164,13 +172,14 @@ fn is_as_told(
         )
     } else if actual_size != size {
         format!("it has {actual_size} bytes, wanted {size}")
-    } else if Contents::Read(signatures::scan(file, size).with_context(reading)?) != *contents {
+    } else if DiskSignatures::Read(signatures::scan(file, size).with_context(reading)?) != *contents
+    {
         "what is on it has changed".to_owned()
     } else {
         return Ok(());
     };
 
-    Err(Class::Refused.error(format!(
+    Err(ErrorClass::Refused.error(format!(
         "{} is not what was decided about ({mismatch}): it was not written to; start again",
         path.display()
     )))
@@ -182,8 +191,8 @@ fn is_as_told(
 /// that are useless alone (`crate::facts::signatures`).
 fn wipe_ends(file: &mut File, path: &Path, size: u64) -> Result<()> {
     let shown = path.display();
-    let head = size.min(END);
-    let tail = size.saturating_sub(END).max(head);
+    let head = size.min(SCANNED_END_SIZE);
+    let tail = size.saturating_sub(SCANNED_END_SIZE).max(head);
 
     failpoint::hit(&format!("wipe {shown} before"));
     for (at, length) in [(tail, size - tail), (0, head)] {
@@ -203,13 +212,13 @@ fn forget_partitions(system: &System, disk: &Disk) -> Result<()> {
     let call = Command::new("blockdev").args(["--rereadpt".into(), disk.path.to_string_lossy()]);
     let mut attempt = 1;
     loop {
-        settle(system)?;
+        wait_for_udev(system)?;
         let Err(error) = system.runner.run(&call) else {
             return Ok(());
         };
 
-        std::thread::sleep(PAUSE);
-        if attempt == ATTEMPTS {
+        std::thread::sleep(REREAD_INTERVAL);
+        if attempt == REREAD_ATTEMPTS {
             return Err(error.context(format!(
                 "having the kernel forget the partitions of {}",
                 disk.path.display()
@@ -221,12 +230,12 @@ fn forget_partitions(system: &System, disk: &Disk) -> Result<()> {
 
 /// Waits until udev has handled what was closed or removed, since it opens devices for that. Without udev
 /// there is no wait. Fails only if this program is asked to stop.
-pub(super) fn settle(system: &System) -> Result<()> {
+pub(super) fn wait_for_udev(system: &System) -> Result<()> {
     let call = Command::new("udevadm")
         .args(["settle", "--timeout=10"])
-        .limit(Duration::from_secs(30));
+        .timeout(Duration::from_secs(30));
     match system.runner.run(&call) {
-        Err(error) if Class::of(&error) == Class::Interrupted => Err(error),
+        Err(error) if ErrorClass::of(&error) == ErrorClass::Interrupted => Err(error),
         Err(error) => {
             log::debug!("going on without waiting for udev: {error:#}");
             Ok(())

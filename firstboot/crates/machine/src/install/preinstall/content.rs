@@ -1,22 +1,22 @@
 //! Classifies what a disk holds, which decides whether the installer may take it: nothing, an
 //! operating system, or data. In doubt it is data.
 
-use super::look::Look;
-use crate::facts::disks::{Contents, Disk, Partition, human};
-use crate::facts::signatures::{Kind, Signature};
+use super::look::DiskInspection;
+use crate::facts::disks::{Disk, DiskSignatures, Partition, format_gigabytes};
+use crate::facts::signatures::{Signature, SignatureKind};
 
 const MIB: u64 = 1 << 20;
 
 /// The kernel shows an extended partition with two sectors at most (here in bytes). The table in it lists
 /// partitions of this disk, not of a guest's.
-const EXTENDED: u64 = 1024;
+const EXTENDED_PARTITION_SIZE: u64 = 1024;
 
 /// How many items on one disk are named; the rest are only counted.
-const SHOWN: usize = 3;
+const MAX_ITEMS_SHOWN: usize = 3;
 
 /// What a disk holds.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Content {
+pub enum DiskContent {
     /// No data: blank, or partitions with nothing or swap space in them.
     Nothing,
     /// An operating system, beside which there may be data.
@@ -25,33 +25,36 @@ pub enum Content {
     Data(String),
 }
 
-impl Content {
+impl DiskContent {
     /// Classifies a disk by its signatures and by what was found in its file systems.
     ///
     /// Files of an operating system do not make a system disk, since a backup has them, too: it must also be
     /// bootable.
-    pub fn of(disk: &Disk, look: &Look) -> Self {
-        let is_bootable = boots(disk);
+    pub fn classify(disk: &Disk, look: &DiskInspection) -> Self {
+        let is_bootable = is_bootable(disk);
         let has_proxmox_group = disk
             .signatures()
             .filter_map(|signature| signature.group.as_ref())
             .any(|group| group.name == "pve");
-        let data = data(disk);
+        let data = describe_data(disk);
 
-        if !look.installed.is_empty() {
+        if !look.installations.is_empty() {
             Self::System("Proxmox VE".to_owned())
-        } else if is_bootable && let Some(system) = &look.system {
+        } else if is_bootable && let Some(system) = &look.operating_system {
             Self::System(system.clone())
         } else if is_bootable && has_proxmox_group {
             Self::System("Proxmox VE".to_owned())
         } else if is_bootable && is_esxi(disk) {
             // Whoever reads the countdown must know that there may be guests on the disk.
-            if disk.signatures().any(|found| found.kind == Kind::Vmfs) {
+            if disk
+                .signatures()
+                .any(|found| found.kind == SignatureKind::Vmfs)
+            {
                 Self::System("ESXi and a VMFS datastore".to_owned())
             } else {
                 Self::System("ESXi".to_owned())
             }
-        } else if is_unfinished(disk) {
+        } else if is_unfinished_installation(disk) {
             Self::System("an unfinished installation of Proxmox VE".to_owned())
         } else if data.is_empty() {
             Self::Nothing
@@ -70,24 +73,24 @@ impl Content {
 }
 
 /// Whether the disk's partition table is bootable.
-pub fn boots(disk: &Disk) -> bool {
+pub fn is_bootable(disk: &Disk) -> bool {
     disk.contents
         .signatures()
         .iter()
-        .any(|found| found.table.is_some_and(|table| table.boots))
+        .any(|found| found.table.is_some_and(|table| table.is_bootable))
 }
 
 /// Describes everything that may be somebody's data, with its size.
-fn data(disk: &Disk) -> Vec<String> {
-    let mut found: Vec<String> = things(&disk.contents, disk.size).collect();
+fn describe_data(disk: &Disk) -> Vec<String> {
+    let mut found: Vec<String> = describe_signatures(&disk.contents, disk.size).collect();
     for part in &disk.partitions {
-        found.extend(things(&part.contents, part.size));
+        found.extend(describe_signatures(&part.contents, part.size));
         // A partition that serves as a guest's or another server's disk shows only a partition table.
-        if part.size > EXTENDED && lists_partitions(&part.contents) {
+        if part.size > EXTENDED_PARTITION_SIZE && lists_partitions(&part.contents) {
             found.push(format!(
                 "a partitioned disk in {}, {}",
                 part.name,
-                sold(part.size)
+                format_disk_size(part.size)
             ));
         }
     }
@@ -95,15 +98,15 @@ fn data(disk: &Disk) -> Vec<String> {
         found.push("partitions that the kernel does not show".to_owned());
     }
 
-    if found.len() > SHOWN {
-        let more = found.len() - SHOWN;
-        found.truncate(SHOWN);
+    if found.len() > MAX_ITEMS_SHOWN {
+        let more = found.len() - MAX_ITEMS_SHOWN;
+        found.truncate(MAX_ITEMS_SHOWN);
         found.push(format!("{more} more"));
     }
     found
 }
 
-fn lists_partitions(contents: &Contents) -> bool {
+fn lists_partitions(contents: &DiskSignatures) -> bool {
     contents
         .signatures()
         .iter()
@@ -112,20 +115,25 @@ fn lists_partitions(contents: &Contents) -> bool {
 }
 
 /// Describes each signature except swap and partition tables, whose partitions count instead.
-fn things(contents: &Contents, size: u64) -> impl Iterator<Item = String> {
-    let is_dataless = |kind| matches!(kind, Kind::Swap | Kind::Gpt | Kind::DosTable);
+fn describe_signatures(contents: &DiskSignatures, size: u64) -> impl Iterator<Item = String> {
+    let is_dataless = |kind| {
+        matches!(
+            kind,
+            SignatureKind::Swap | SignatureKind::Gpt | SignatureKind::DosTable
+        )
+    };
     let with_data = contents
         .signatures()
         .iter()
         .filter(move |found| !is_dataless(found.kind));
-    with_data.map(move |found: &Signature| format!("{found}, {}", sold(size)))
+    with_data.map(move |found: &Signature| format!("{found}, {}", format_disk_size(size)))
 }
 
 /// A size in decimal units, as disks are sold: `500.1 GB`, `1.49 TB`.
-fn sold(bytes: u64) -> String {
+fn format_disk_size(bytes: u64) -> String {
     const TB: u64 = 1_000_000_000_000;
     if bytes < TB {
-        human(bytes)
+        format_gigabytes(bytes)
     } else {
         format!("{}.{:02} TB", bytes / TB, bytes / (TB / 100) % 100)
     }
@@ -139,7 +147,7 @@ fn is_esxi(disk: &Disk) -> bool {
             part.contents
                 .signatures()
                 .iter()
-                .any(|found| found.kind == Kind::Vfat)
+                .any(|found| found.kind == SignatureKind::Vfat)
         };
         disk.partitions
             .iter()
@@ -153,9 +161,9 @@ fn is_esxi(disk: &Disk) -> bool {
 /// That installer makes a bootable partition from 1 MiB up to 512 MiB, and gives the rest to LVM
 /// (docs/facts.md 3). Until it formats them they show old data, which clearing the disk had already
 /// given up. A partition of 512 MiB that a person made ends one MiB later.
-fn is_unfinished(disk: &Disk) -> bool {
+fn is_unfinished_installation(disk: &Disk) -> bool {
     let extent = |part: &Partition| (part.start, part.start + part.size);
-    let holds_only = |part: &Partition, kinds: &[Kind]| {
+    let holds_only = |part: &Partition, kinds: &[SignatureKind]| {
         let is_proxmoxs =
             |found: &Signature| found.group.as_ref().is_none_or(|group| group.name == "pve");
         part.contents
@@ -175,11 +183,20 @@ fn is_unfinished(disk: &Disk) -> bool {
         _ => return false,
     };
 
-    boots(disk)
+    is_bootable(disk)
         && extent(boot) == (start, 512 * MIB)
-        && holds_only(boot, &[Kind::Unknown, Kind::Ext2, Kind::Ext3, Kind::Ext4])
+        && holds_only(
+            boot,
+            &[
+                SignatureKind::Unknown,
+                SignatureKind::Ext2,
+                SignatureKind::Ext3,
+                SignatureKind::Ext4,
+            ],
+        )
         && rest.is_none_or(|rest| {
-            rest.start == 512 * MIB && holds_only(rest, &[Kind::Unknown, Kind::LvmPv])
+            rest.start == 512 * MIB
+                && holds_only(rest, &[SignatureKind::Unknown, SignatureKind::LvmPv])
         })
 }
 
@@ -187,18 +204,21 @@ fn is_unfinished(disk: &Disk) -> bool {
 mod tests {
     use super::*;
     use crate::facts::disks::testing::{disk, member, partition, signature};
-    use crate::facts::signatures::Table;
+    use crate::facts::signatures::PartitionTable;
 
     fn table(partitions: usize, boots: bool) -> Signature {
         Signature {
-            table: Some(Table { partitions, boots }),
-            ..signature(Kind::DosTable)
+            table: Some(PartitionTable {
+                partitions,
+                is_bootable: boots,
+            }),
+            ..signature(SignatureKind::DosTable)
         }
     }
 
     fn gpt(partitions: usize, boots: bool) -> Signature {
         Signature {
-            kind: Kind::Gpt,
+            kind: SignatureKind::Gpt,
             ..table(partitions, boots)
         }
     }
@@ -217,8 +237,13 @@ mod tests {
             start: sector * 512,
             ..partition("x", vec![signature(kind)])
         };
-        let banks = || vec![at(8224, Kind::Vfat), at(520_224, Kind::Vfat)];
-        let store = || at(15_472_640, Kind::Vmfs);
+        let banks = || {
+            vec![
+                at(8224, SignatureKind::Vfat),
+                at(520_224, SignatureKind::Vfat),
+            ]
+        };
+        let store = || at(15_472_640, SignatureKind::Vmfs);
         for (what, boots, partitions, known) in [
             (
                 "with its datastore",
@@ -233,17 +258,20 @@ mod tests {
             (
                 "other partitions there",
                 true,
-                vec![at(8224, Kind::Vfat), at(520_224, Kind::Ext3)],
+                vec![
+                    at(8224, SignatureKind::Vfat),
+                    at(520_224, SignatureKind::Ext3),
+                ],
                 None,
             ),
         ] {
             let disk = Disk {
-                contents: Contents::Read(vec![gpt(3, boots)]),
+                contents: DiskSignatures::Read(vec![gpt(3, boots)]),
                 partitions,
                 ..disk("sda", 10)
             };
-            let found = Content::of(&disk, &Look::default());
-            let system = if let Content::System(name) = &found {
+            let found = DiskContent::classify(&disk, &DiskInspection::default());
+            let system = if let DiskContent::System(name) = &found {
                 Some(name.as_str())
             } else {
                 None
@@ -254,8 +282,8 @@ mod tests {
 
     /// Proxmox's installer makes the boot partition and marks it as bootable in one step.
     #[test]
-    fn only_what_the_vendors_installer_makes_is_an_unfinished_installation() {
-        let unknown = || vec![signature(Kind::Unknown)];
+    fn only_the_stock_layout_counts_as_an_unfinished_installation() {
+        let unknown = || vec![signature(SignatureKind::Unknown)];
         let boot = |found| part(1, 511, found);
         let rest = |found| part(512, 9000, found);
         for (what, contents, partitions, unfinished) in [
@@ -274,13 +302,13 @@ mod tests {
             (
                 "a volume without its group",
                 table(2, true),
-                vec![boot(vec![]), rest(vec![signature(Kind::LvmPv)])],
+                vec![boot(vec![]), rest(vec![signature(SignatureKind::LvmPv)])],
                 true,
             ),
             (
                 "a boot partition",
                 table(1, true),
-                vec![boot(vec![signature(Kind::Ext3)])],
+                vec![boot(vec![signature(SignatureKind::Ext3)])],
                 true,
             ),
             (
@@ -289,7 +317,7 @@ mod tests {
                 vec![
                     part(1, 1, vec![]),
                     part(2, 510, unknown()),
-                    rest(vec![signature(Kind::LvmPv)]),
+                    rest(vec![signature(SignatureKind::LvmPv)]),
                 ],
                 true,
             ),
@@ -314,13 +342,16 @@ mod tests {
             (
                 "files",
                 table(2, true),
-                vec![boot(unknown()), rest(vec![signature(Kind::Ext3)])],
+                vec![boot(unknown()), rest(vec![signature(SignatureKind::Ext3)])],
                 false,
             ),
             (
                 "somebody's group",
                 table(2, true),
-                vec![boot(vec![]), rest(vec![member(Kind::LvmPv, "data", "a")])],
+                vec![
+                    boot(vec![]),
+                    rest(vec![member(SignatureKind::LvmPv, "data", "a")]),
+                ],
                 false,
             ),
             (
@@ -331,12 +362,12 @@ mod tests {
             ),
         ] {
             let disk = Disk {
-                contents: Contents::Read(vec![contents]),
+                contents: DiskSignatures::Read(vec![contents]),
                 partitions,
                 ..disk("sda", 10)
             };
-            let found = Content::of(&disk, &Look::default());
-            let wanted = Content::System("an unfinished installation of Proxmox VE".into());
+            let found = DiskContent::classify(&disk, &DiskInspection::default());
+            let wanted = DiskContent::System("an unfinished installation of Proxmox VE".into());
             assert_eq!(found == wanted, unfinished, "{what}: {found:?}");
         }
     }
@@ -344,15 +375,15 @@ mod tests {
     #[test]
     #[expect(clippy::too_many_lines, reason = "one table of cases")]
     fn a_disk_holds_nothing_or_a_system_or_data() {
-        let debian = Look {
-            system: Some("Debian 7 on ext3".into()),
-            ..Look::default()
+        let debian = DiskInspection {
+            operating_system: Some("Debian 7 on ext3".into()),
+            ..DiskInspection::default()
         };
-        let none = Look::default();
-        let ext3 = || signature(Kind::Ext3);
+        let none = DiskInspection::default();
+        let ext3 = || signature(SignatureKind::Ext3);
         let ntfs = Partition {
             size: 1_490_000_000_000,
-            ..partition("sda1", vec![signature(Kind::Ntfs)])
+            ..partition("sda1", vec![signature(SignatureKind::Ntfs)])
         };
         for (what, contents, partitions, look, wanted) in [
             ("blank", vec![], vec![], &none, None),
@@ -373,7 +404,7 @@ mod tests {
             (
                 "swap",
                 vec![table(1, false)],
-                vec![partition("sda1", vec![signature(Kind::Swap)])],
+                vec![partition("sda1", vec![signature(SignatureKind::Swap)])],
                 &none,
                 None,
             ),
@@ -400,7 +431,7 @@ mod tests {
             ),
             (
                 "unknown",
-                vec![signature(Kind::Unknown)],
+                vec![signature(SignatureKind::Unknown)],
                 vec![],
                 &none,
                 Some(Err("unknown data, 10.7 GB")),
@@ -451,35 +482,35 @@ mod tests {
                 vec![table(2, true)],
                 vec![
                     partition("sda1", vec![]),
-                    partition("sda2", vec![member(Kind::LvmPv, "pve", "a")]),
+                    partition("sda2", vec![member(SignatureKind::LvmPv, "pve", "a")]),
                 ],
                 &none,
                 Some(Ok("Proxmox VE")),
             ),
         ] {
             let disk = Disk {
-                contents: Contents::Read(contents),
+                contents: DiskSignatures::Read(contents),
                 partitions,
                 ..disk("sda", 10)
             };
             let wanted = match wanted {
-                None => Content::Nothing,
-                Some(Ok(system)) => Content::System(system.into()),
-                Some(Err(data)) => Content::Data(data.into()),
+                None => DiskContent::Nothing,
+                Some(Ok(system)) => DiskContent::System(system.into()),
+                Some(Err(data)) => DiskContent::Data(data.into()),
             };
-            assert_eq!(Content::of(&disk, look), wanted, "{what}");
+            assert_eq!(DiskContent::classify(&disk, look), wanted, "{what}");
         }
         let installed = crate::install::preinstall::marker::Installation {
             build: None,
             site: None,
         };
-        let look = Look {
-            installed: vec![installed],
-            ..Look::default()
+        let look = DiskInspection {
+            installations: vec![installed],
+            ..DiskInspection::default()
         };
         assert_eq!(
-            Content::of(&disk("sda", 10), &look),
-            Content::System("Proxmox VE".into())
+            DiskContent::classify(&disk("sda", 10), &look),
+            DiskContent::System("Proxmox VE".into())
         );
     }
 }

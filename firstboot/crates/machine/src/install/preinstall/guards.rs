@@ -3,65 +3,68 @@
 
 use anyhow::Result;
 
-use super::choose::Seen;
-use super::look::Look;
-use crate::facts::Facts;
+use super::choose::DiskInventory;
+use super::look::DiskInspection;
+use crate::facts::ServerFacts;
 use crate::facts::disks::Disk;
-use crate::facts::signatures::{Kind, Signature};
-use cias_host::outcome::Class;
+use crate::facts::signatures::{Signature, SignatureKind};
+use cias_host::outcome::ErrorClass;
 
 /// The volume group that Proxmox's installer creates. There cannot be a second one of that name.
-const VENDORS_GROUP: &str = "pve";
+const PROXMOX_VOLUME_GROUP: &str = "pve";
 
 /// Checks all preconditions for the chosen disk, in order. Returns the volume groups to stop before it
 /// is cleared; all of them lie on that disk alone.
 ///
 /// `mapper_uuid` returns the UUID of a device mapper device, and `run_vgs` the output that
-/// [`guard_groups`] reads.
-pub fn guard_all(
+/// [`check_volume_groups`] reads.
+pub fn check_all(
     disk: &Disk,
-    seen: &Seen,
+    seen: &DiskInventory,
     build_id: &str,
     mapper_uuid: impl Fn(&str) -> Option<String>,
     run_vgs: impl FnOnce() -> Result<String>,
 ) -> Result<Vec<String>> {
-    guard(disk, seen.disks)?;
-    guard_holders(disk, mapper_uuid)?;
-    let groups = guard_groups(disk, &run_vgs()?)?;
-    guard_installation(disk, seen.looks, build_id, seen.reinstall)?;
+    check_other_disks(disk, seen.disks)?;
+    check_holders(disk, mapper_uuid)?;
+    let groups = check_volume_groups(disk, &run_vgs()?)?;
+    check_not_installed(disk, seen.inspections, build_id, seen.may_reinstall)?;
     Ok(groups)
 }
 
 /// Refuses a server without a NIC: nobody could ever reach what is installed on it.
-pub fn guard_ports(facts: &Facts) -> Result<()> {
+pub fn check_has_nic(facts: &ServerFacts) -> Result<()> {
     facts
-        .need_port()
-        .map_err(|error| Class::Refused.error(format!("{error:#}; nothing was written")))
+        .require_nic()
+        .map_err(|error| ErrorClass::Refused.error(format!("{error:#}; nothing was written")))
 }
 
 /// Refuses if clearing `disk` would damage something on another disk, or if another disk would make
 /// Proxmox's installer fail later.
-pub fn guard(disk: &Disk, all: &[Disk]) -> Result<()> {
+pub fn check_other_disks(disk: &Disk, all: &[Disk]) -> Result<()> {
     let here = disk.path.display();
-    if !disk.together.is_empty() {
+    if !disk.sibling_disks.is_empty() {
         let lie = if disk.holders.len() == 1 {
             "lies"
         } else {
             "lie"
         };
-        return Err(Class::Refused.error(format!(
+        return Err(ErrorClass::Refused.error(format!(
             "{here} is in use by {}, which {lie} on {}, too: nothing was stopped or written; take those out or stop it by \
              hand, then start again",
             disk.holders.join(", "),
-            disk.together.join(", ")
+            disk.sibling_disks.join(", ")
         )));
     }
 
     for other in all.iter().filter(|other| other.name != disk.name) {
         let there = other.path.display();
         for mine in disk.signatures() {
-            if let Some(name) = other.signatures().find_map(|theirs| shared(mine, theirs)) {
-                return Err(Class::Refused.error(format!(
+            if let Some(name) = other
+                .signatures()
+                .find_map(|theirs| shared_group(mine, theirs))
+            {
+                return Err(ErrorClass::Refused.error(format!(
                     "{here} carries {mine} of {name}, which has another member on {there}: nothing was written; \
                      take {there} out or clear both by hand, then start again"
                 )));
@@ -70,26 +73,26 @@ pub fn guard(disk: &Disk, all: &[Disk]) -> Result<()> {
 
         if let Some(found) = other
             .signatures()
-            .find(|found| found.kind == Kind::LvmPv && of_vendor(found))
+            .find(|found| found.kind == SignatureKind::LvmPv && is_in_proxmox_group(found))
         {
-            return Err(Class::Refused.error(format!(
+            return Err(ErrorClass::Refused.error(format!(
                 "{there} carries {found}, and the system's own volume group must have that name: nothing was \
                  written; take {there} out or clear it by hand, then start again"
             )));
         }
     }
 
-    missing_members(disk)
+    check_no_members_missing(disk)
 }
 
 /// Refuses a disk with a part of a file system whose other disks are missing: they may lie in a drawer, and
 /// would be worth nothing without this one.
-fn missing_members(disk: &Disk) -> Result<()> {
+fn check_no_members_missing(disk: &Disk) -> Result<()> {
     for found in disk.signatures() {
         let Some(group) = &found.group else {
             continue;
         };
-        let Some(wanted) = group.of else {
+        let Some(wanted) = group.member_count else {
             continue;
         };
 
@@ -99,7 +102,7 @@ fn missing_members(disk: &Disk) -> Result<()> {
             .filter(|other| other.id == group.id)
             .count();
         if wanted > count as u64 {
-            return Err(Class::Refused.error(format!(
+            return Err(ErrorClass::Refused.error(format!(
                 "{} carries {found}, which lies on {wanted} disks or partitions, and only {count} of them is here: nothing \
                  was written; clear it by hand if nobody needs it, then start again",
                 disk.path.display()
@@ -118,7 +121,7 @@ pub fn can_be_stopped(holder: &str, mapper_uuid: impl Fn(&str) -> Option<String>
 }
 
 /// Refuses a disk that is in use by something that can't be stopped.
-pub fn guard_holders(disk: &Disk, mapper_uuid: impl Fn(&str) -> Option<String>) -> Result<()> {
+pub fn check_holders(disk: &Disk, mapper_uuid: impl Fn(&str) -> Option<String>) -> Result<()> {
     let Some(holder) = disk
         .holders
         .iter()
@@ -126,28 +129,30 @@ pub fn guard_holders(disk: &Disk, mapper_uuid: impl Fn(&str) -> Option<String>) 
     else {
         return Ok(());
     };
-    Err(Class::Refused.error(format!(
+    Err(ErrorClass::Refused.error(format!(
         "{} is in use by {holder}, which this installer can't stop (it is neither an array nor a volume of LVM): nothing was \
          stopped or written; stop it by hand, then start again",
         disk.path.display()
     )))
 }
 
-fn of_vendor(found: &Signature) -> bool {
+fn is_in_proxmox_group(found: &Signature) -> bool {
     found
         .group
         .as_ref()
-        .is_some_and(|group| group.name == VENDORS_GROUP)
+        .is_some_and(|group| group.name == PROXMOX_VOLUME_GROUP)
 }
 
 /// The name of the group that both signatures belong to, if any. Pools and firmware arrays whose id
 /// is not read all count as one.
-pub fn shared(mine: &Signature, theirs: &Signature) -> Option<String> {
+pub fn shared_group(mine: &Signature, theirs: &Signature) -> Option<String> {
     if mine.kind != theirs.kind {
         return None;
     }
     match (&mine.group, &theirs.group) {
-        (Some(a), Some(b)) if mine.kind == Kind::LvmPv && (a.id.is_empty() || b.id.is_empty()) => {
+        (Some(a), Some(b))
+            if mine.kind == SignatureKind::LvmPv && (a.id.is_empty() || b.id.is_empty()) =>
+        {
             Some("a volume group that cannot be read".into())
         }
         (Some(a), Some(b)) if a.id == b.id => Some(if a.name.is_empty() {
@@ -155,7 +160,12 @@ pub fn shared(mine: &Signature, theirs: &Signature) -> Option<String> {
         } else {
             a.name.clone()
         }),
-        (None, None) if matches!(mine.kind, Kind::Zfs | Kind::FirmwareRaid | Kind::Bcache) => {
+        (None, None)
+            if matches!(
+                mine.kind,
+                SignatureKind::Zfs | SignatureKind::FirmwareRaid | SignatureKind::Bcache
+            ) =>
+        {
             Some("a set".into())
         }
         _ => None,
@@ -167,7 +177,7 @@ pub fn shared(mine: &Signature, theirs: &Signature) -> Option<String> {
 /// is cleared.
 ///
 /// Refuses a group that lies both on this disk and elsewhere, and a group named `pve` elsewhere.
-pub fn guard_groups(disk: &Disk, vgs: &str) -> Result<Vec<String>> {
+pub fn check_volume_groups(disk: &Disk, vgs: &str) -> Result<Vec<String>> {
     let mut own_devices = vec![disk.path.to_string_lossy().into_owned()];
     own_devices.extend(
         disk.partitions
@@ -177,7 +187,7 @@ pub fn guard_groups(disk: &Disk, vgs: &str) -> Result<Vec<String>> {
     own_devices.extend(disk.holders.iter().map(|name| format!("/dev/{name}")));
 
     let unusable_output = |what: &str| {
-        Class::Refused.error(format!(
+        ErrorClass::Refused.error(format!(
             "vgs {what}, so nobody knows on which disks the volume groups lie: nothing was written; run vgs by hand and \
              fix what it says, then start again"
         ))
@@ -190,7 +200,7 @@ pub fn guard_groups(disk: &Disk, vgs: &str) -> Result<Vec<String>> {
         })
         .collect::<Result<_>>()?;
 
-    let unlisted = grouped(disk).find(|group| !rows.iter().any(|(name, _)| name == group));
+    let unlisted = volume_groups_on(disk).find(|group| !rows.iter().any(|(name, _)| name == group));
     if let Some(group) = unlisted {
         return Err(unusable_output(&format!(
             "does not list the group {group:?}, which is on {}",
@@ -203,14 +213,14 @@ pub fn guard_groups(disk: &Disk, vgs: &str) -> Result<Vec<String>> {
         .partition(|(_, device)| own_devices.iter().any(|path| path == device));
     for (group, device) in elsewhere {
         let advice = "nothing was written; take its disks out or rename it by hand (vgrename), then start again";
-        if group == VENDORS_GROUP {
-            return Err(Class::Refused.error(format!(
+        if group == PROXMOX_VOLUME_GROUP {
+            return Err(ErrorClass::Refused.error(format!(
                 "{device} belongs to a volume group {group:?}, and the system's own must have that name: {advice}"
             )));
         }
         // A missing physical volume has no device; what is not there can't be damaged.
         if device.starts_with('/') && here.iter().any(|(name, _)| *name == group) {
-            return Err(Class::Refused.error(format!(
+            return Err(ErrorClass::Refused.error(format!(
                 "the volume group {group:?} lies on {} and on {device}: {advice}",
                 disk.path.display()
             )));
@@ -224,20 +234,21 @@ pub fn guard_groups(disk: &Disk, vgs: &str) -> Result<Vec<String>> {
 
 /// The volume groups that the disk's signatures name and that LVM must list. LVM ignores members of an array,
 /// and labels that an earlier use left in front of partitions.
-pub fn grouped(disk: &Disk) -> impl Iterator<Item = &str> {
+pub fn volume_groups_on(disk: &Disk) -> impl Iterator<Item = &str> {
     let whole = disk.contents.signatures();
     let parts = disk
         .partitions
         .iter()
         .map(|part| part.contents.signatures());
-    let hides_label =
-        |signature: &Signature| signature.kind == Kind::MdRaid || signature.table.is_some();
+    let hides_label = |signature: &Signature| {
+        signature.kind == SignatureKind::MdRaid || signature.table.is_some()
+    };
     let visible_to_lvm = std::iter::once(whole)
         .chain(parts)
         .filter(move |found| !found.iter().any(hides_label));
     let groups = visible_to_lvm
         .flatten()
-        .filter(|found| found.kind == Kind::LvmPv)
+        .filter(|found| found.kind == SignatureKind::LvmPv)
         .filter_map(|found| found.group.as_ref());
     groups
         .map(|group| group.name.as_str())
@@ -247,9 +258,9 @@ pub fn grouped(disk: &Disk) -> impl Iterator<Item = &str> {
 /// Refuses a disk that has or may have a finished CIAS installation, and any disk if this very build
 /// is already installed on the server. `reinstall` (`cias.reinstall` on the kernel command line)
 /// overrides both.
-pub fn guard_installation(
+pub fn check_not_installed(
     disk: &Disk,
-    inspections: &[(Disk, Look)],
+    inspections: &[(Disk, DiskInspection)],
     build_id: &str,
     reinstall: bool,
 ) -> Result<()> {
@@ -259,7 +270,7 @@ pub fn guard_installation(
 
     let with_this_build = inspections.iter().find(|(_, inspection)| {
         inspection
-            .installed
+            .installations
             .iter()
             .any(|installation| installation.build.as_deref() == Some(build_id))
     });
@@ -276,7 +287,7 @@ pub fn guard_installation(
         (None, None) => return Ok(()),
     };
 
-    Err(Class::Refused.error(format!(
+    Err(ErrorClass::Refused.error(format!(
         "{} carries {what}: nothing was written; take the medium out to start it, or type cias-reinstall at the prompt \
          \"boot:\" (the kernel word cias.reinstall) to install {} all the same",
         carrier.path.display(),

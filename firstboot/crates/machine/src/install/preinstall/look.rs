@@ -14,41 +14,46 @@ use std::time::{Duration, Instant};
 use anyhow::Result;
 use serde::{Deserialize, Serialize};
 
-use super::marker::{self, Installation, SHOWN};
+use super::marker::{self, Installation, MAX_INSTALLATIONS_SHOWN};
 use super::systems;
 use crate::facts::disks::{Disk, device_number};
-use crate::facts::signatures::ext::Ext;
-use crate::facts::signatures::{Kind, ntfs};
+use crate::facts::signatures::ext::ExtReader;
+use crate::facts::signatures::{SignatureKind, ntfs};
 use cias_host::runner::Runner;
 use cias_host::system::System;
 
 /// How long one file system may take. A dying disk answers each read after half a minute.
-const LIMIT: Duration = Duration::from_mins(2);
+const INSPECTION_TIMEOUT: Duration = Duration::from_mins(2);
 
 /// How often to check whether this program is asked to stop.
-const MOMENT: Duration = Duration::from_millis(100);
+const CANCEL_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// What was found on one disk.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Look {
-    pub installed: Vec<Installation>,
+pub struct DiskInspection {
+    #[serde(rename = "installed")]
+    pub installations: Vec<Installation>,
     /// The operating system and its file system, such as `Debian 7 on ext3`.
-    pub system: Option<String>,
+    #[serde(rename = "system")]
+    pub operating_system: Option<String>,
     /// Why there may be more than was found.
     pub doubt: Option<String>,
 }
 
-impl Look {
+impl DiskInspection {
     /// Describes the installations, or returns `None` if there surely is none.
     pub fn describe(&self) -> Option<String> {
         let mut names: Vec<String> = self
-            .installed
+            .installations
             .iter()
-            .take(SHOWN)
+            .take(MAX_INSTALLATIONS_SHOWN)
             .map(ToString::to_string)
             .collect();
-        if self.installed.len() > SHOWN {
-            names.push(format!("{} more", self.installed.len() - SHOWN));
+        if self.installations.len() > MAX_INSTALLATIONS_SHOWN {
+            names.push(format!(
+                "{} more",
+                self.installations.len() - MAX_INSTALLATIONS_SHOWN
+            ));
         }
 
         let found = format!("the finished installation of {}", names.join(" and "));
@@ -64,43 +69,48 @@ impl Look {
 }
 
 /// Inspects every ext and NTFS file system on the disk. Fails only if this program is asked to stop.
-pub fn find(system: &System, disk: &Disk) -> Result<Look> {
+pub fn inspect_disk(system: &System, disk: &Disk) -> Result<DiskInspection> {
     let whole = disk
         .contents
         .signatures()
         .iter()
-        .map(|found| (&disk.path, &disk.number, found.kind));
+        .map(|found| (&disk.path, &disk.device_number, found.kind));
     let parts = disk.partitions.iter().flat_map(|part| {
         part.contents
             .signatures()
             .iter()
-            .map(move |found| (&part.path, &part.number, found.kind))
+            .map(move |found| (&part.path, &part.device_number, found.kind))
     });
 
-    let mut result = Look::default();
+    let mut result = DiskInspection::default();
     for (device, number, kind) in whole.chain(parts) {
         let inspect = match kind {
-            Kind::Ext2 | Kind::Ext3 | Kind::Ext4 => into_ext,
-            Kind::Ntfs => |device| Ok(into_ntfs(device)),
+            SignatureKind::Ext2 | SignatureKind::Ext3 | SignatureKind::Ext4 => inspect_ext,
+            SignatureKind::Ntfs => |device| Ok(inspect_ntfs(device)),
             _ => continue,
         };
         let path = system.root.path(&device.to_string_lossy());
         let number = number.clone();
-        let outcome = in_time(system.runner, LIMIT, move || inspect(open(&path, &number)?))?;
+        let outcome = run_with_timeout(system.runner, INSPECTION_TIMEOUT, move || {
+            inspect(open_device(&path, &number)?)
+        })?;
 
         let doubt = match outcome {
             Some(Ok(found)) => {
-                result.installed.extend(found.installed);
+                result.installations.extend(found.installations);
                 // A root file system names its release; a boot file system is only known as "Linux".
-                if let Some(name) = found.system
-                    && (result.system.is_none() || name != "Linux")
+                if let Some(name) = found.operating_system
+                    && (result.operating_system.is_none() || name != "Linux")
                 {
-                    result.system = Some(format!("{name} on {kind}"));
+                    result.operating_system = Some(format!("{name} on {kind}"));
                 }
                 found.doubt
             }
             Some(Err(error)) => Some(error.to_string()),
-            None => Some(format!("it did not answer within {} s", LIMIT.as_secs())),
+            None => Some(format!(
+                "it did not answer within {} s",
+                INSPECTION_TIMEOUT.as_secs()
+            )),
         };
 
         if let Some(why) = doubt {
@@ -113,7 +123,7 @@ pub fn find(system: &System, disk: &Disk) -> Result<Look> {
 }
 
 /// Opens the device at `path`, which must have the device number `number`.
-fn open(path: &Path, number: &str) -> io::Result<File> {
+fn open_device(path: &Path, number: &str) -> io::Result<File> {
     let file = File::open(path)?;
     match device_number(&file)? {
         Some(found) if found != number => Err(io::Error::other(
@@ -123,17 +133,18 @@ fn open(path: &Path, number: &str) -> io::Result<File> {
     }
 }
 
-fn into_ext(device: File) -> io::Result<Look> {
-    let Some(mut file_system) = Ext::open(device)? else {
-        return Ok(Look::default());
+fn inspect_ext(device: File) -> io::Result<DiskInspection> {
+    let Some(mut file_system) = ExtReader::open(device)? else {
+        return Ok(DiskInspection::default());
     };
-    let top_level = file_system.folder("")?.unwrap_or_default();
+    let top_level = file_system.list_directory("")?.unwrap_or_default();
 
-    let mut inspection = Look::default();
+    let mut inspection = DiskInspection::default();
     // What was found counts, even if the rest fails.
-    let marker_search = marker::find(&mut file_system, &mut inspection.installed);
-    let system_search =
-        systems::linux(&mut file_system, &top_level).map(|name| inspection.system = name);
+    let marker_search =
+        marker::collect_installations(&mut file_system, &mut inspection.installations);
+    let system_search = systems::detect_linux(&mut file_system, &top_level)
+        .map(|name| inspection.operating_system = name);
     inspection.doubt = marker_search
         .and(system_search)
         .err()
@@ -142,17 +153,17 @@ fn into_ext(device: File) -> io::Result<Look> {
 }
 
 /// CIAS is never installed on NTFS, so an unreadable one raises no doubt: it counts as data.
-fn into_ntfs(mut device: File) -> Look {
-    let top = ntfs::top(&mut device).unwrap_or_default();
-    Look {
-        system: systems::windows(&top),
-        ..Look::default()
+fn inspect_ntfs(mut device: File) -> DiskInspection {
+    let top = ntfs::list_root_directory(&mut device).unwrap_or_default();
+    DiskInspection {
+        operating_system: systems::detect_windows(&top),
+        ..DiskInspection::default()
     }
 }
 
 /// Runs `work` on a thread, and returns `None` if it takes longer than `limit`. A read from a dying
 /// disk cannot be cancelled, so the thread is left behind; it writes nothing.
-fn in_time<T: Send + 'static>(
+fn run_with_timeout<T: Send + 'static>(
     runner: &dyn Runner,
     limit: Duration,
     work: impl FnOnce() -> T + Send + 'static,
@@ -165,7 +176,7 @@ fn in_time<T: Send + 'static>(
 
     let deadline = Instant::now() + limit;
     loop {
-        match receiver.recv_timeout(MOMENT) {
+        match receiver.recv_timeout(CANCEL_POLL_INTERVAL) {
             Ok(result) => return Ok(Some(result)),
             Err(RecvTimeoutError::Timeout) if Instant::now() < deadline => {
                 runner.sleep(Duration::ZERO)?;
@@ -181,14 +192,17 @@ mod tests {
     use cias_platform::programs::Fake;
 
     #[test]
-    fn a_look_that_takes_too_long_is_given_up() {
+    fn an_inspection_that_takes_too_long_is_abandoned() {
         let runner = Fake::default();
         let (_kept, wait) = mpsc::channel::<()>();
         let stuck = move || wait.recv().is_ok();
         assert_eq!(
-            in_time(&runner, Duration::from_millis(1), stuck).unwrap(),
+            run_with_timeout(&runner, Duration::from_millis(1), stuck).unwrap(),
             None
         );
-        assert_eq!(in_time(&runner, LIMIT, || 7).unwrap(), Some(7));
+        assert_eq!(
+            run_with_timeout(&runner, INSPECTION_TIMEOUT, || 7).unwrap(),
+            Some(7)
+        );
     }
 }

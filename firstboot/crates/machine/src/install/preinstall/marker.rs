@@ -8,22 +8,22 @@ use std::io::{self, Read, Seek};
 
 use serde::{Deserialize, Serialize};
 
-use crate::facts::signatures::ext::Ext;
+use crate::facts::signatures::ext::ExtReader;
 
 /// The marker's file name, up to the build id that follows.
-pub const PREFIX: &str = "cias-installed-";
+pub const MARKER_PREFIX: &str = "cias-installed-";
 
 /// How much of a marker is read, in bytes; none is larger.
-const LARGEST: u64 = 4096;
+const MAX_MARKER_SIZE: u64 = 4096;
 
 /// The longest build or site that is shown.
-const LONGEST: usize = 64;
+const MAX_NAME_LEN: usize = 64;
 
 /// How many installations on one disk are shown; more than one is rare.
-pub const SHOWN: usize = 4;
+pub const MAX_INSTALLATIONS_SHOWN: usize = 4;
 
 /// How many installations are counted at most, to limit the use of memory.
-const MOST: usize = 10_000;
+const MAX_MARKERS: usize = 10_000;
 
 /// A finished installation.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -48,47 +48,47 @@ impl std::fmt::Display for Installation {
 }
 
 /// Appends the installations whose markers are in the root directory or in `boot` to `found`.
-pub fn find<D: Read + Seek>(
-    file_system: &mut Ext<D>,
+pub fn collect_installations<D: Read + Seek>(
+    file_system: &mut ExtReader<D>,
     found: &mut Vec<Installation>,
 ) -> io::Result<()> {
     for directory in ["", "boot"] {
-        for name in file_system.folder(directory)?.unwrap_or_default() {
-            let Some(build) = name.strip_prefix(PREFIX) else {
+        for name in file_system.list_directory(directory)?.unwrap_or_default() {
+            let Some(build) = name.strip_prefix(MARKER_PREFIX) else {
                 continue;
             };
-            if found.len() == MOST {
+            if found.len() == MAX_MARKERS {
                 return Err(io::Error::other(format!(
-                    "it holds more than {MOST} markers"
+                    "it holds more than {MAX_MARKERS} markers"
                 )));
             }
 
             // Only the markers that are shown are read. The names of the others are enough to find this
             // build's own.
-            let is_shown = found.len() < SHOWN;
+            let is_shown = found.len() < MAX_INSTALLATIONS_SHOWN;
             let text = if is_shown {
-                file_system.file(&format!("{directory}/{name}"), LARGEST)?
+                file_system.read_file(&format!("{directory}/{name}"), MAX_MARKER_SIZE)?
             } else {
                 None
             };
             found.push(Installation {
-                build: plain(build),
-                site: text.and_then(|text| site_of(&text)),
+                build: printable_name(build),
+                site: text.and_then(|text| site_in_marker(&text)),
             });
         }
     }
     Ok(())
 }
 
-fn site_of(text: &[u8]) -> Option<String> {
+fn site_in_marker(text: &[u8]) -> Option<String> {
     let json: serde_json::Value = serde_json::from_slice(text).ok()?;
-    plain(json["site"].as_str()?)
+    printable_name(json["site"].as_str()?)
 }
 
 /// Returns `word` if it is safe to show. Anybody may have written the disk that it comes from.
-fn plain(word: &str) -> Option<String> {
+fn printable_name(word: &str) -> Option<String> {
     let is_safe = !word.trim().is_empty()
-        && word.len() <= LONGEST
+        && word.len() <= MAX_NAME_LEN
         && word
             .chars()
             .all(|c| c.is_ascii_alphanumeric() || "-_. ".contains(c));

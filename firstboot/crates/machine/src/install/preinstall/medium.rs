@@ -19,26 +19,26 @@ use flate2::Crc;
 use serde::Deserialize;
 use sha2::{Digest, Sha256};
 
-use cias_host::outcome::Class;
+use cias_host::outcome::ErrorClass;
 use cias_host::system::Sysroot;
-use cias_site::region::Payload;
+use cias_site::region::RegionPayload;
 
 /// The manifest's path on the install media, and so in the installer's root.
-const MANIFEST: &str = "/cias/manifest.json";
-const STEP: usize = 1 << 18;
+const MANIFEST_PATH: &str = "/cias/manifest.json";
+const READ_BUFFER_SIZE: usize = 1 << 18;
 
 /// The parts of the manifest that are needed here.
 #[derive(Deserialize)]
 struct Manifest {
-    files: Vec<Added>,
+    files: Vec<AddedFile>,
     #[serde(default)]
-    installed: Vec<Installed>,
-    moved: Vec<Moved>,
+    installed: Vec<StockFile>,
+    moved: Vec<ReplacedFile>,
 }
 
 /// A file that the build added.
 #[derive(Deserialize)]
-struct Added {
+struct AddedFile {
     path: String,
     bytes: u64,
     /// The site's region has none, because its own signature covers it.
@@ -47,7 +47,7 @@ struct Added {
 
 /// A file of the stock ISO.
 #[derive(Deserialize)]
-struct Installed {
+struct StockFile {
     path: String,
     bytes: u64,
     crc32: String,
@@ -56,15 +56,15 @@ struct Installed {
 /// A stock file that one of ours has replaced, such as an older package. The installer no longer
 /// reads it.
 #[derive(Deserialize)]
-struct Moved {
+struct ReplacedFile {
     from: String,
 }
 
 /// Refuses install media on which a file differs from the manifest, and returns the number of files
 /// checked. `on_progress` is called for each percent.
-pub fn compare(
+pub fn verify(
     root: &Sysroot,
-    payload: &Payload,
+    payload: &RegionPayload,
     mut on_progress: impl FnMut(u64),
 ) -> Result<usize> {
     let manifest = manifest(root, payload)?;
@@ -92,35 +92,35 @@ pub fn compare(
 
     for (file, wanted) in added() {
         let mut hasher = Sha256::new();
-        read(root, &file.path, |bytes| {
+        read_in_chunks(root, &file.path, |bytes| {
             hasher.update(bytes);
             advance(bytes);
         })?;
-        same(&file.path, wanted, &format!("{:x}", hasher.finalize()))?;
+        ensure_checksum(&file.path, wanted, &format!("{:x}", hasher.finalize()))?;
     }
     for file in &manifest.installed {
         let mut crc = Crc::new();
-        read(root, &file.path, |bytes| {
+        read_in_chunks(root, &file.path, |bytes| {
             crc.update(bytes);
             advance(bytes);
         })?;
-        same(&file.path, &file.crc32, &format!("{:08x}", crc.sum()))?;
+        ensure_checksum(&file.path, &file.crc32, &format!("{:08x}", crc.sum()))?;
     }
 
     Ok(added().count() + manifest.installed.len())
 }
 
-fn manifest(root: &Sysroot, payload: &Payload) -> Result<Manifest> {
+fn manifest(root: &Sysroot, payload: &RegionPayload) -> Result<Manifest> {
     let mut bytes = Vec::new();
-    read(root, MANIFEST, |more| bytes.extend(more))?;
-    same(
-        MANIFEST,
+    read_in_chunks(root, MANIFEST_PATH, |more| bytes.extend(more))?;
+    ensure_checksum(
+        MANIFEST_PATH,
         &payload.manifest_sha256,
         &format!("{:x}", Sha256::digest(&bytes)),
     )?;
 
-    let mut manifest: Manifest =
-        serde_json::from_slice(&bytes).map_err(|_| refusal(MANIFEST, "is of another version"))?;
+    let mut manifest: Manifest = serde_json::from_slice(&bytes)
+        .map_err(|_| refusal(MANIFEST_PATH, "is of another version"))?;
     let moved: HashSet<String> = manifest.moved.drain(..).map(|moved| moved.from).collect();
     manifest
         .installed
@@ -129,10 +129,10 @@ fn manifest(root: &Sysroot, payload: &Payload) -> Result<Manifest> {
 }
 
 /// Passes the content of a file to `consume`, chunk by chunk.
-fn read(root: &Sysroot, path: &str, mut consume: impl FnMut(&[u8])) -> Result<()> {
+fn read_in_chunks(root: &Sysroot, path: &str, mut consume: impl FnMut(&[u8])) -> Result<()> {
     let mut read = || -> io::Result<()> {
         let mut file = File::open(root.path(path))?;
-        let mut buffer = vec![0; STEP];
+        let mut buffer = vec![0; READ_BUFFER_SIZE];
         loop {
             match file.read(&mut buffer)? {
                 0 => return Ok(()),
@@ -143,7 +143,7 @@ fn read(root: &Sysroot, path: &str, mut consume: impl FnMut(&[u8])) -> Result<()
     read().map_err(|error| refusal(path, &format!("can't be read ({error})")))
 }
 
-fn same(path: &str, wanted: &str, found: &str) -> Result<()> {
+fn ensure_checksum(path: &str, wanted: &str, found: &str) -> Result<()> {
     if found == wanted {
         Ok(())
     } else {
@@ -152,7 +152,7 @@ fn same(path: &str, wanted: &str, found: &str) -> Result<()> {
 }
 
 fn refusal(path: &str, what: &str) -> anyhow::Error {
-    Class::Refused.error(format!(
+    ErrorClass::Refused.error(format!(
         "{path} on the medium {what}: no disk was touched; write the medium again, and if that does not help build the ISO \
          again"
     ))
@@ -167,7 +167,7 @@ mod tests {
     use super::*;
 
     /// Install media with one added file and one stock package, and the payload of their region.
-    fn medium() -> (tempfile::TempDir, Sysroot, Payload) {
+    fn medium() -> (tempfile::TempDir, Sysroot, RegionPayload) {
         let directory = tempfile::tempdir().unwrap();
         let root = Sysroot::new(directory.path());
         for (path, bytes) in [
@@ -194,10 +194,10 @@ mod tests {
     }
 
     /// Writes a manifest, and returns the payload that matches it.
-    fn with_manifest(root: &Sysroot, manifest: &Value) -> Payload {
+    fn with_manifest(root: &Sysroot, manifest: &Value) -> RegionPayload {
         let manifest = manifest.to_string();
-        fs::write(root.path(MANIFEST), &manifest).unwrap();
-        Payload {
+        fs::write(root.path(MANIFEST_PATH), &manifest).unwrap();
+        RegionPayload {
             build_id: "0123456789abcdef".into(),
             manifest_sha256: format!("{:x}", Sha256::digest(manifest)),
             site_toml: String::new(),
@@ -205,11 +205,11 @@ mod tests {
     }
 
     #[test]
-    fn a_medium_as_it_was_built_passes_and_tells_how_far_it_is() {
+    fn intact_media_pass_and_report_progress() {
         let (_directory, root, payload) = medium();
         let mut progress = Vec::new();
         assert_eq!(
-            compare(&root, &payload, |percent| progress.push(percent)).unwrap(),
+            verify(&root, &payload, |percent| progress.push(percent)).unwrap(),
             2
         );
         assert_eq!(progress, [25, 100]);
@@ -217,19 +217,23 @@ mod tests {
 
     #[test]
     fn a_changed_or_missing_file_is_refused_and_named() {
-        for path in [MANIFEST, "/cias/cias-firstboot", "/proxmox/packages/a.deb"] {
+        for path in [
+            MANIFEST_PATH,
+            "/cias/cias-firstboot",
+            "/proxmox/packages/a.deb",
+        ] {
             let (_directory, root, payload) = medium();
             let mut bytes = fs::read(root.path(path)).unwrap();
             bytes[1] ^= 1;
             fs::write(root.path(path), bytes).unwrap();
-            let changed = compare(&root, &payload, |_| ()).unwrap_err();
+            let changed = verify(&root, &payload, |_| ()).unwrap_err();
             fs::remove_file(root.path(path)).unwrap();
-            let missing = compare(&root, &payload, |_| ()).unwrap_err();
+            let missing = verify(&root, &payload, |_| ()).unwrap_err();
             for (error, what) in [
                 (changed, "is not what was built"),
                 (missing, "can't be read"),
             ] {
-                assert_eq!(Class::of(&error), Class::Refused);
+                assert_eq!(ErrorClass::of(&error), ErrorClass::Refused);
                 let text = error.to_string();
                 assert!(
                     text.starts_with(&format!("{path} on the medium {what}")),
@@ -252,18 +256,18 @@ mod tests {
         let payload = with_manifest(&root, &manifest);
         let mut progress = Vec::new();
         assert_eq!(
-            compare(&root, &payload, |percent| progress.push(percent)).unwrap(),
+            verify(&root, &payload, |percent| progress.push(percent)).unwrap(),
             2
         );
         assert_eq!(progress, [25, 100]);
     }
 
     #[test]
-    fn a_manifest_without_files_of_the_vendors_is_enough() {
+    fn a_manifest_need_not_list_stock_files() {
         let (_directory, root, _) = medium();
         let mut manifest = manifest();
         manifest.as_object_mut().unwrap().remove("installed");
         let payload = with_manifest(&root, &manifest);
-        assert_eq!(compare(&root, &payload, |_| ()).unwrap(), 1);
+        assert_eq!(verify(&root, &payload, |_| ()).unwrap(), 1);
     }
 }

@@ -19,45 +19,45 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
 
-pub use answers::{Answers, answers};
+pub use answers::{Answers, build_answers};
 
-use choose::Seen;
-use content::Content;
-use look::Look;
-use turn::Turn;
+use choose::DiskInventory;
+use content::DiskContent;
+use look::DiskInspection;
+use turn::DiskLock;
 
-use crate::facts::Facts;
-use crate::facts::disks::{Disk, Source};
+use crate::facts::ServerFacts;
+use crate::facts::disks::{Disk, DiskSource};
 use cias_host::console::Console;
-use cias_host::outcome::Class;
+use cias_host::outcome::ErrorClass;
 use cias_host::runner::Command;
 use cias_host::system::{Sysroot, System};
 use cias_host::{files, random};
-use cias_site::region::{self, Payload};
-use cias_site::tables::{self, Tables};
-use cias_site::{DiskFilter, HardwareId, Machine, Site};
+use cias_site::region::{self, RegionPayload};
+use cias_site::tables::{self, InstallerTables};
+use cias_site::{DiskFilter, HardwareId, MachineEntry, Site};
 
 /// The directory for all files of the installation, since the installer's own root is read-only.
-pub const WORK: &str = "/tmp/cias";
+pub const WORK_DIR: &str = "/tmp/cias";
 
 #[derive(Clone, Debug)]
-pub struct Options {
+pub struct PreinstallOptions {
     /// The file with the site's region.
     pub region: PathBuf,
     /// The file to write the answers to.
     pub answers: PathBuf,
     /// A path in the directory whose lock keeps other processes away from the disks.
-    pub look: PathBuf,
+    pub lock_path: PathBuf,
     /// Print the decision and change nothing.
     pub dry_run: bool,
 }
 
-impl Default for Options {
+impl Default for PreinstallOptions {
     fn default() -> Self {
         Self {
-            region: region::PATH.into(),
-            answers: Path::new(WORK).join("answers.json"),
-            look: Path::new(WORK).join("look"),
+            region: region::REGION_PATH.into(),
+            answers: Path::new(WORK_DIR).join("answers.json"),
+            lock_path: Path::new(WORK_DIR).join("look"),
             dry_run: false,
         }
     }
@@ -65,14 +65,14 @@ impl Default for Options {
 
 /// Our arguments on the kernel command line.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Words {
+pub struct KernelArgs {
     /// `cias.reinstall`: a finished installation may be overwritten.
     pub reinstall: bool,
     /// `cias.countdown=N`: seconds, instead of the site's.
     pub countdown: Option<u16>,
 }
 
-impl Words {
+impl KernelArgs {
     /// If the countdown is not a number, the site's is used: a typing error must not shorten it.
     pub fn parse(line: &str) -> Self {
         let mut args = line.split_whitespace();
@@ -85,27 +85,27 @@ impl Words {
 
 /// What was decided, before anything is written.
 #[derive(Debug)]
-pub struct Decision {
+pub struct InstallDecision {
     /// The system disk.
     pub disk: Disk,
     /// Volume groups to stop first; all of them lie on that disk alone.
-    pub groups: Vec<String>,
+    pub volume_groups: Vec<String>,
     /// Describes the CIAS installations on the disk, if any.
-    pub carries: Option<String>,
+    pub old_installations: Option<String>,
     /// What the disk holds.
-    pub content: Content,
+    pub content: DiskContent,
     /// One line for each disk seen.
     pub table: Vec<String>,
     /// The answers, without the password.
     pub answers: Answers,
     /// Disks that had no block device by then.
-    pub late: Vec<String>,
+    pub late_disks: Vec<String>,
     /// How many seconds a person has to cancel.
     pub countdown: u16,
 }
 
 /// Reads the site's region.
-pub fn payload(path: &Path) -> Result<(Payload, Site)> {
+pub fn read_site_region(path: &Path) -> Result<(RegionPayload, Site)> {
     let bytes = std::fs::read(path).with_context(|| format!("reading {}", path.display()))?;
     let payload = region::decode(&bytes)?;
     let site = payload.site()?;
@@ -115,57 +115,57 @@ pub fn payload(path: &Path) -> Result<(Payload, Site)> {
 /// Chooses the system disk and the answers, or refuses. Writes nothing to any disk.
 pub fn decide(
     system: &System,
-    source: &Source,
+    source: &DiskSource,
     who: &HardwareId,
-    options: &Options,
-) -> Result<Decision> {
-    let lock = Turn::take(&options.look, turn::LIMIT)?;
-    decide_in(&lock, system, source, who, options, &[])
+    options: &PreinstallOptions,
+) -> Result<InstallDecision> {
+    let lock = DiskLock::acquire(&options.lock_path, turn::DISK_LOCK_TIMEOUT)?;
+    decide_locked(&lock, system, source, who, options, &[])
 }
 
 /// As [`decide`], for a caller that holds the lock. The disks in `known_late` are not waited for again.
-fn decide_in(
-    _lock: &Turn,
+fn decide_locked(
+    _lock: &DiskLock,
     system: &System,
-    source: &Source,
+    source: &DiskSource,
     who: &HardwareId,
-    options: &Options,
+    options: &PreinstallOptions,
     known_late: &[String],
-) -> Result<Decision> {
-    let (payload, site) = payload(&options.region)?;
-    let kernel_args = Words::parse(&system.root.text("/proc/cmdline")?);
-    let machine = site.machine(who)?;
-    let tables = Tables {
-        country: system.root.text(tables::COUNTRIES)?,
-        zones: system.root.text(tables::ZONES)?,
+) -> Result<InstallDecision> {
+    let (payload, site) = read_site_region(&options.region)?;
+    let kernel_args = KernelArgs::parse(&system.root.read_text("/proc/cmdline")?);
+    let machine = site.matching_entry(who)?;
+    let tables = InstallerTables {
+        country: system.root.read_text(tables::COUNTRY_TABLE_PATH)?,
+        zones: system.root.read_text(tables::ZONE_TABLE_PATH)?,
     };
-    let mut answers = answers(&site, machine, who, &tables)?;
+    let mut answers = build_answers(&site, machine, who, &tables)?;
 
-    let filter = filter(&site, machine);
+    let filter = system_disk_filter(&site, machine);
     let is_named = filter.serial.is_some() || filter.wwn.is_some();
-    let is_enough = || Ok(is_named && choose::is_enough(&source.disks()?, filter));
-    let late = scan::wait(system, source, known_late, is_enough)?;
+    let is_enough = || Ok(is_named && choose::has_named_standalone_disk(&source.disks()?, filter));
+    let late = scan::wait_for_disks(system, source, known_late, is_enough)?;
     let disks = source.disks()?;
-    let inspections = installed(system, &disks)?;
+    let inspections = inspect_unused_disks(system, &disks)?;
 
-    let seen = Seen {
+    let seen = DiskInventory {
         disks: &disks,
-        looks: &inspections,
-        late: &late,
-        reinstall: kernel_args.reinstall,
+        inspections: &inspections,
+        late_disks: &late,
+        may_reinstall: kernel_args.reinstall,
     };
-    let choice = choose::choose(&seen, filter);
+    let choice = choose::choose_system_disk(&seen, filter);
     for line in &choice.table {
         log::debug!("{line}");
     }
-    let disk = choice.disk()?.clone();
+    let disk = choice.disk_or_refusal()?.clone();
     let content = choice.content;
     let table = choice.table;
 
-    let mapper_uuid = |name: &str| mapped(&system.root, name);
-    let run_vgs = || Ok(system.runner.run(&volume_groups())?.stdout);
-    let groups = guards::guard_all(&disk, &seen, &payload.build_id, mapper_uuid, run_vgs)
-        .map_err(|error| listing(error, &table))?;
+    let mapper_uuid = |name: &str| device_mapper_uuid(&system.root, name);
+    let run_vgs = || Ok(system.runner.run(&list_volume_groups())?.stdout);
+    let groups = guards::check_all(&disk, &seen, &payload.build_id, mapper_uuid, run_vgs)
+        .map_err(|error| with_disk_table(error, &table))?;
 
     answers.disk = disk.path.to_string_lossy().into_owned();
     let countdown = kernel_args.countdown.unwrap_or(site.install.countdown);
@@ -173,53 +173,53 @@ fn decide_in(
         .iter()
         .find(|(inspected, _)| inspected.path == disk.path)
         .and_then(|(_, inspection)| inspection.describe());
-    Ok(Decision {
+    Ok(InstallDecision {
         disk,
-        groups,
-        carries,
+        volume_groups: groups,
+        old_installations: carries,
         content,
         table,
         answers,
-        late,
+        late_disks: late,
         countdown,
     })
 }
 
 /// The site's filter for the system disk. `machine` is the server's entry in `[[nodes.machine]]`.
-pub fn filter<'a>(site: &'a Site, machine: Option<&'a Machine>) -> &'a DiskFilter {
+pub fn system_disk_filter<'a>(site: &'a Site, machine: Option<&'a MachineEntry>) -> &'a DiskFilter {
     machine
         .and_then(|machine| machine.disk.as_ref())
         .unwrap_or(&site.install.disk)
 }
 
 /// The UUID of a device mapper device, which begins with its kind.
-pub fn mapped(root: &Sysroot, name: &str) -> Option<String> {
-    root.attribute(&format!("/sys/block/{name}/dm/uuid"))
+pub fn device_mapper_uuid(root: &Sysroot, name: &str) -> Option<String> {
+    root.read_trimmed(&format!("/sys/block/{name}/dm/uuid"))
 }
 
 /// The command that lists the volume groups and what they lie on, for [`guards::guard_groups`].
-pub fn volume_groups() -> Command {
+pub fn list_volume_groups() -> Command {
     Command::new("vgs").args(["--noheadings", "--separator", ",", "-o", "vg_name,pv_name"])
 }
 
 /// Adds the list of all disks to a refusal of the chosen one: its reader has to find that disk or name
 /// another.
-fn listing(error: anyhow::Error, table: &[String]) -> anyhow::Error {
-    if Class::of(&error) != Class::Refused {
+fn with_disk_table(error: anyhow::Error, table: &[String]) -> anyhow::Error {
+    if ErrorClass::of(&error) != ErrorClass::Refused {
         return error;
     }
-    Class::Refused.error(format!(
+    ErrorClass::Refused.error(format!(
         "{error:#}; or name another disk as install.disk in the site file and build the ISO again. Seen:\n{}",
         table.join("\n")
     ))
 }
 
 /// Inspects every disk that is neither mounted nor the install media.
-fn installed(system: &System, disks: &[Disk]) -> Result<Vec<(Disk, Look)>> {
+fn inspect_unused_disks(system: &System, disks: &[Disk]) -> Result<Vec<(Disk, DiskInspection)>> {
     let free = disks
         .iter()
         .filter(|disk| disk.mounts.is_empty() && !disk.boot_medium);
-    free.map(|disk| Ok((disk.clone(), look::find(system, disk)?)))
+    free.map(|disk| Ok((disk.clone(), look::inspect_disk(system, disk)?)))
         .collect()
 }
 
@@ -227,20 +227,20 @@ fn installed(system: &System, disks: &[Disk]) -> Result<Vec<(Disk, Look)>> {
 /// keeps other processes off the disks while Proxmox's installer works.
 pub fn apply(
     system: &System,
-    source: &Source,
-    facts: &Facts,
+    source: &DiskSource,
+    facts: &ServerFacts,
     console: &mut Console,
-    decision: &Decision,
-    options: &Options,
-) -> Result<Turn> {
-    guards::guard_ports(facts)?;
+    decision: &InstallDecision,
+    options: &PreinstallOptions,
+) -> Result<DiskLock> {
+    guards::check_has_nic(facts)?;
 
     let disk = &decision.disk;
     let holds = decision
         .content
         .describe()
         .map_or(String::new(), |what| format!("It holds {what}.\n"));
-    console.say(&format!(
+    console.print(&format!(
         "\ncias: this server is installed now. ALL DATA ON {} IS LOST.\n{holds}{}",
         disk.describe(),
         decision.table.join("\n")
@@ -250,13 +250,20 @@ pub fn apply(
         decision.countdown,
     )?;
 
-    let lock = Turn::take(&options.look, turn::LIMIT)?;
-    let now = decide_in(&lock, system, source, &facts.who(), options, &decision.late)
-        .context("looking again after the countdown")?;
-    again::same(decision, &now)?;
+    let lock = DiskLock::acquire(&options.lock_path, turn::DISK_LOCK_TIMEOUT)?;
+    let now = decide_locked(
+        &lock,
+        system,
+        source,
+        &facts.hardware_id(),
+        options,
+        &decision.late_disks,
+    )
+    .context("looking again after the countdown")?;
+    again::ensure_unchanged(decision, &now)?;
 
-    clear::deactivate(system, disk, &decision.groups)?;
-    clear::clear(system, &out_of_use(source, disk)?)?;
+    clear::deactivate(system, disk, &decision.volume_groups)?;
+    clear::clear_disk(system, &reread_deactivated_disk(source, disk)?)?;
     log::info!("{} is cleared", disk.describe());
 
     write_answers(&decision.answers, &options.answers)?;
@@ -264,10 +271,10 @@ pub fn apply(
 }
 
 /// Reads the disk's facts again after all that held it was stopped. Nothing else about it may have changed.
-fn out_of_use(source: &Source, disk: &Disk) -> Result<Disk> {
+fn reread_deactivated_disk(source: &DiskSource, disk: &Disk) -> Result<Disk> {
     let shown = disk.path.display();
     let changed = |why: &str| {
-        Class::Refused.error(format!(
+        ErrorClass::Refused.error(format!(
             "{shown} is no longer the disk that was chosen ({why}): nothing was written; start again"
         ))
     };
@@ -280,19 +287,19 @@ fn out_of_use(source: &Source, disk: &Disk) -> Result<Disk> {
 
     let without_holders = |disk: &Disk| Disk {
         holders: Vec::new(),
-        together: Vec::new(),
+        sibling_disks: Vec::new(),
         ..disk.clone()
     };
-    match again::difference(&without_holders(disk), &without_holders(&now)) {
+    match again::disk_difference(&without_holders(disk), &without_holders(&now)) {
         Some(difference) => Err(changed(&difference)),
         None => Ok(now),
     }
 }
 
 /// The decision as `--dry-run` prints it.
-pub fn show(decision: &Decision) -> String {
+pub fn describe_decision(decision: &InstallDecision) -> String {
     let groups = decision
-        .groups
+        .volume_groups
         .iter()
         .map(|group| format!("stop the volume group {group}\n"));
     let groups = groups.collect::<Vec<_>>().concat();
@@ -318,7 +325,7 @@ fn write_answers(answers: &Answers, path: &Path) -> Result<()> {
     };
 
     if let Some(directory) = path.parent() {
-        files::make_folder(directory, 0o700)?;
+        files::create_dir(directory, 0o700)?;
     }
     files::write(path, serde_json::to_string(&answers)?, 0o600)
 }
@@ -328,7 +335,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn words_of_the_kernel_line_are_read_as_wholes() {
+    fn only_whole_kernel_arguments_count() {
         for (line, reinstall, countdown) in [
             ("quiet cias.auto", false, None),
             ("cias.auto cias.reinstall cias.countdown=3", true, Some(3)),
@@ -336,8 +343,8 @@ mod tests {
             ("cias.reinstall=1", false, None),
         ] {
             assert_eq!(
-                Words::parse(line),
-                Words {
+                KernelArgs::parse(line),
+                KernelArgs {
                     reinstall,
                     countdown
                 },

@@ -6,22 +6,22 @@ use std::time::Duration;
 use anyhow::Result;
 
 use super::clear;
-use crate::facts::disks::Source;
-use cias_host::outcome::Class;
+use crate::facts::disks::DiskSource;
+use cias_host::outcome::ErrorClass;
 use cias_host::runner::Command;
 use cias_host::system::System;
 
 /// The kernel gives a disk 100 s to spin up.
-const LIMIT: Duration = Duration::from_mins(2);
+const SPIN_UP_TIMEOUT: Duration = Duration::from_mins(2);
 
-const PAUSE: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Waits for the kernel's scan, then at most [`LIMIT`] for disks that have no block device yet, and
+/// Waits for the kernel's scan, then at most [`SPIN_UP_TIMEOUT`] for disks that have no block device yet, and
 /// returns those that still have none. Does not wait for the disks in `known_late`, and stops once
 /// `is_enough` says that no late disk matters.
-pub(super) fn wait(
+pub(super) fn wait_for_disks(
     system: &System,
-    source: &Source,
+    source: &DiskSource,
     known_late: &[String],
     is_enough: impl Fn() -> Result<bool>,
 ) -> Result<Vec<String>> {
@@ -31,19 +31,19 @@ pub(super) fn wait(
         let call = Command::new("modprobe")
             .args(options.iter().copied())
             .arg("scsi_wait_scan")
-            .limit(LIMIT);
+            .timeout(SPIN_UP_TIMEOUT);
         match system.runner.output(&call) {
-            Err(error) if Class::of(&error) == Class::Interrupted => return Err(error),
+            Err(error) if ErrorClass::of(&error) == ErrorClass::Interrupted => return Err(error),
             Err(error) => log::debug!("not waiting for the SCSI scan: {error:#}"),
             Ok(_) => {}
         }
     }
 
     // A disk counts as late only once its driver is loaded, which udev does.
-    clear::settle(system)?;
-    let mut late = source.late()?;
+    clear::wait_for_udev(system)?;
+    let mut late = source.late_disks()?;
     let mut has_changed = true;
-    for round in 0..LIMIT.as_millis() / PAUSE.as_millis() {
+    for round in 0..SPIN_UP_TIMEOUT.as_millis() / POLL_INTERVAL.as_millis() {
         if late.iter().all(|disk| known_late.contains(disk)) || (has_changed && is_enough()?) {
             break;
         }
@@ -51,17 +51,17 @@ pub(super) fn wait(
             log::info!("waiting for {}, which may still spin up", late.join(", "));
         }
 
-        system.runner.sleep(PAUSE)?;
-        let now = source.late()?;
+        system.runner.sleep(POLL_INTERVAL)?;
+        let now = source.late_disks()?;
         has_changed = now != late;
         late = now;
         if has_changed {
-            clear::settle(system)?;
+            clear::wait_for_udev(system)?;
         }
     }
 
     // udev reports serial numbers only for disks that it has finished with.
-    clear::settle(system)?;
+    clear::wait_for_udev(system)?;
     Ok(late)
 }
 
@@ -73,24 +73,24 @@ mod tests {
     use cias_platform::programs::Fake;
 
     #[test]
-    fn it_is_waited_once_for_a_disk_that_never_comes() {
+    fn a_disk_that_never_appears_is_waited_for_only_once() {
         let tree = Tree::from_text(
             "sys/bus/scsi/devices/0:0:0:0/type = 0\nsys/bus/scsi/devices/0:0:0:0/driver/\nsys/block/\n",
         );
         let late = vec!["0:0:0:0".to_owned()];
         for (known, is_enough, waited) in [
-            (&[][..], false, LIMIT),
+            (&[][..], false, SPIN_UP_TIMEOUT),
             (&late, false, Duration::ZERO),
             (&[], true, Duration::ZERO),
         ] {
             let runner = Fake::default();
             let system = System::new(Sysroot::new(tree.path()), &runner);
-            let source = Source::machine(&runner).below(&system.root);
+            let source = DiskSource::of_this_server(&runner).with_root(&system.root);
             assert_eq!(
-                wait(&system, &source, known, || Ok(is_enough)).unwrap(),
+                wait_for_disks(&system, &source, known, || Ok(is_enough)).unwrap(),
                 late
             );
-            assert_eq!(runner.rested(), waited, "{known:?}, {is_enough}");
+            assert_eq!(runner.time_slept(), waited, "{known:?}, {is_enough}");
         }
     }
 }

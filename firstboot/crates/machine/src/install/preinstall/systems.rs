@@ -2,22 +2,22 @@
 
 use std::io::{self, Read, Seek};
 
-use crate::facts::signatures::ext::Ext;
+use crate::facts::signatures::ext::ExtReader;
 
 /// How much of a file that names a release is read, in bytes.
-const LARGEST: u64 = 4096;
+const MAX_RELEASE_FILE_SIZE: u64 = 4096;
 
 /// The longest name that is shown.
-const LONGEST: usize = 40;
+const MAX_NAME_LEN: usize = 40;
 
 /// Names the Linux whose root or boot file system this is. `top_level` lists its root directory.
-pub fn linux<D: Read + Seek>(
-    file_system: &mut Ext<D>,
+pub fn detect_linux<D: Read + Seek>(
+    file_system: &mut ExtReader<D>,
     top_level: &[String],
 ) -> io::Result<Option<String>> {
     let has = |wanted: &str| top_level.iter().any(|name| name == wanted);
     if has("etc") && (has("bin") || has("sbin") || has("usr")) {
-        return release(file_system).map(Some);
+        return read_release(file_system).map(Some);
     }
 
     let has_kernel = top_level
@@ -27,7 +27,7 @@ pub fn linux<D: Read + Seek>(
 }
 
 /// Returns "Windows" if `top_level` has its directories.
-pub fn windows(top_level: &[String]) -> Option<String> {
+pub fn detect_windows(top_level: &[String]) -> Option<String> {
     let has = |wanted: &str| {
         top_level
             .iter()
@@ -39,35 +39,36 @@ pub fn windows(top_level: &[String]) -> Option<String> {
 }
 
 /// `Debian 7`, `CentOS release 6.5`, or `Linux` if nothing says more.
-fn release<D: Read + Seek>(file_system: &mut Ext<D>) -> io::Result<String> {
+fn read_release<D: Read + Seek>(file_system: &mut ExtReader<D>) -> io::Result<String> {
     // Where both exist, the first is a link to the second, and links are not followed.
     for path in ["etc/os-release", "usr/lib/os-release"] {
-        if let Some(text) = file_system.file(path, LARGEST)?
-            && let Some(name) = of_os_release(&String::from_utf8_lossy(&text))
+        if let Some(text) = file_system.read_file(path, MAX_RELEASE_FILE_SIZE)?
+            && let Some(name) = parse_os_release(&String::from_utf8_lossy(&text))
         {
             return Ok(name);
         }
     }
 
-    if let Some(text) = file_system.file("etc/redhat-release", LARGEST)? {
+    if let Some(text) = file_system.read_file("etc/redhat-release", MAX_RELEASE_FILE_SIZE)? {
         let text = String::from_utf8_lossy(&text).into_owned();
-        if let Some(name) = plain(text.split(" (").next().unwrap_or_default()) {
+        if let Some(name) = printable_name(text.split(" (").next().unwrap_or_default()) {
             return Ok(name);
         }
     }
 
-    let debian = file_system.file("etc/debian_version", LARGEST)?;
-    let version = debian.and_then(|text| plain(String::from_utf8_lossy(&text).split('.').next()?));
+    let debian = file_system.read_file("etc/debian_version", MAX_RELEASE_FILE_SIZE)?;
+    let version =
+        debian.and_then(|text| printable_name(String::from_utf8_lossy(&text).split('.').next()?));
     Ok(version.map_or_else(|| "Linux".to_owned(), |version| format!("Debian {version}")))
 }
 
 /// `NAME` and `VERSION_ID`, without the "GNU/Linux" that some names have.
-fn of_os_release(text: &str) -> Option<String> {
+fn parse_os_release(text: &str) -> Option<String> {
     let value = |key: &str| {
         let line = text
             .lines()
             .find_map(|line| line.strip_prefix(key)?.strip_prefix('='))?;
-        plain(line.trim().trim_matches(['"', '\'']))
+        printable_name(line.trim().trim_matches(['"', '\'']))
     };
     let name = value("NAME")?.replace(" GNU/Linux", "");
     match value("VERSION_ID") {
@@ -77,10 +78,10 @@ fn of_os_release(text: &str) -> Option<String> {
 }
 
 /// Returns `text` if it is safe to show. Anybody may have written the disk that it comes from.
-fn plain(text: &str) -> Option<String> {
+fn printable_name(text: &str) -> Option<String> {
     let text = text.trim();
     let is_safe = !text.is_empty()
-        && text.len() <= LONGEST
+        && text.len() <= MAX_NAME_LEN
         && text
             .chars()
             .all(|c| c.is_ascii_alphanumeric() || "-_./ ".contains(c));
@@ -92,7 +93,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn windows_is_known_by_its_folders() {
+    fn windows_is_known_by_its_directories() {
         for (top, known) in [
             (
                 &["Program Files", "Users", "Windows", "pagefile.sys"][..],
@@ -103,7 +104,7 @@ mod tests {
             (&["Users", "Photos"], false),
         ] {
             let top: Vec<String> = top.iter().map(|name| (*name).to_owned()).collect();
-            assert_eq!(windows(&top).is_some(), known, "{top:?}");
+            assert_eq!(detect_windows(&top).is_some(), known, "{top:?}");
         }
     }
 
@@ -122,7 +123,7 @@ mod tests {
             ("NAME=\"\x1b[2J\"\n", None),
             ("", None),
         ] {
-            assert_eq!(of_os_release(text).as_deref(), wanted, "{text:?}");
+            assert_eq!(parse_os_release(text).as_deref(), wanted, "{text:?}");
         }
     }
 }

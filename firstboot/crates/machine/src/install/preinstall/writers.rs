@@ -9,21 +9,21 @@ use nix::sys::stat::{major, minor};
 use cias_host::system::Sysroot;
 
 /// The access mode in the flags of an open file. Zero means read-only.
-const ACCESS: u32 = 0o3;
+const ACCESS_MODE_MASK: u32 = 0o3;
 
 /// Describes the processes that have one of the devices `numbers` (`MAJOR:MINOR`) open for writing.
 /// This process and its children are left out: a child that another thread is just starting still has
 /// our open files.
-pub fn find(root: &Sysroot, numbers: &[&str]) -> Vec<String> {
+pub fn find_writers(root: &Sysroot, numbers: &[&str]) -> Vec<String> {
     let own_pid = std::process::id();
     let pids = root
-        .names("/proc")
+        .list_dir("/proc")
         .into_iter()
         .filter(|name| name.bytes().all(|byte| byte.is_ascii_digit()));
 
     let mut writers = Vec::new();
     for pid in pids {
-        let stat = root.attribute(&format!("/proc/{pid}/stat"));
+        let stat = root.read_trimmed(&format!("/proc/{pid}/stat"));
         let Some((name, parent)) = stat.as_deref().and_then(name_and_parent) else {
             continue;
         };
@@ -31,10 +31,10 @@ pub fn find(root: &Sysroot, numbers: &[&str]) -> Vec<String> {
             continue;
         }
 
-        let descriptors = root.names(&format!("/proc/{pid}/fd"));
+        let descriptors = root.list_dir(&format!("/proc/{pid}/fd"));
         if descriptors
             .iter()
-            .any(|fd| is_written(root, &pid, fd, numbers))
+            .any(|fd| writes_to_device(root, &pid, fd, numbers))
         {
             writers.push(format!("{name} (process {pid})"));
         }
@@ -54,27 +54,27 @@ fn name_and_parent(line: &str) -> Option<(String, u32)> {
     Some((name, rest.split(' ').nth(1)?.parse().ok()?))
 }
 
-fn is_written(root: &Sysroot, pid: &str, fd: &str, numbers: &[&str]) -> bool {
+fn writes_to_device(root: &Sysroot, pid: &str, fd: &str, numbers: &[&str]) -> bool {
     let link = root.path(&format!("/proc/{pid}/fd/{fd}"));
     // Only files below /dev are examined: one on a file server that does not answer would block us.
     if !std::fs::read_link(&link).is_ok_and(|target| target.starts_with("/dev")) {
         return false;
     }
-    if !number(&link).is_some_and(|found| numbers.contains(&found.as_str())) {
+    if !block_device_number(&link).is_some_and(|found| numbers.contains(&found.as_str())) {
         return false;
     }
 
     let info = root
-        .attribute(&format!("/proc/{pid}/fdinfo/{fd}"))
+        .read_trimmed(&format!("/proc/{pid}/fdinfo/{fd}"))
         .unwrap_or_default();
     let flags = info.lines().find_map(|line| line.strip_prefix("flags:"));
     // A descriptor whose flags cannot be read counts as writing.
     flags
         .and_then(|flags| u32::from_str_radix(flags.trim(), 8).ok())
-        .is_none_or(|flags| flags & ACCESS != 0)
+        .is_none_or(|flags| flags & ACCESS_MODE_MASK != 0)
 }
 
-fn number(link: &Path) -> Option<String> {
+fn block_device_number(link: &Path) -> Option<String> {
     let metadata = std::fs::metadata(link).ok()?;
     metadata
         .file_type()

@@ -9,10 +9,10 @@ use anyhow::Result;
 use serde::{Deserialize, Serialize};
 
 use super::preinstall;
-use super::preinstall::look::{self, Look};
-use crate::facts::disks::{Disk, Source};
-use crate::facts::report::Report;
-use cias_host::outcome::Class;
+use super::preinstall::look::{self, DiskInspection};
+use crate::facts::disks::{Disk, DiskSource};
+use crate::facts::report::FactsReport;
+use cias_host::outcome::ErrorClass;
 use cias_host::system::System;
 
 /// All that is known about a server.
@@ -20,20 +20,20 @@ use cias_host::system::System;
 pub struct Survey {
     /// The part that `cias facts` also shows to people.
     #[serde(flatten)]
-    pub report: Report,
+    pub report: FactsReport,
     /// What only the installer asks for.
-    pub installer: Deeper,
+    pub installer: InstallerFacts,
 }
 
 /// What the installer finds out about disks beyond their facts.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub struct Deeper {
+pub struct InstallerFacts {
     /// Whether root gathered this. Nobody else can read disks.
     pub by_root: bool,
     /// Whether the server booted by UEFI. The install media boot only by BIOS.
     pub by_uefi: bool,
     /// What was found in the file systems of each disk, by its name. Disks without findings are left out.
-    pub looks: BTreeMap<String, Look>,
+    pub looks: BTreeMap<String, DiskInspection>,
     /// Disks in the server that have no block device.
     pub late: Vec<String>,
     /// The physical volumes, each as `GROUP,DEVICE`; `None` if LVM could not be asked.
@@ -45,25 +45,25 @@ pub struct Deeper {
 impl Survey {
     /// Surveys this server. Disks that are in use are inspected as well, because nothing will use them
     /// once the installer runs.
-    pub fn gather(system: &System, source: &Source) -> Result<Self> {
-        let report = Report::gather(&system.root, system.runner, source.disks()?)?;
-        let installer = Deeper {
-            by_root: system.root.needs_root("cias facts").is_ok(),
-            by_uefi: system.root.has("/sys/firmware/efi"),
-            looks: looks(system, &report.disks)?,
-            late: source.late()?,
-            groups: groups(system)?,
-            mapped: mapped(system, &report.disks),
+    pub fn gather(system: &System, source: &DiskSource) -> Result<Self> {
+        let report = FactsReport::gather(&system.root, system.runner, source.disks()?)?;
+        let installer = InstallerFacts {
+            by_root: system.root.require_root("cias facts").is_ok(),
+            by_uefi: system.root.exists("/sys/firmware/efi"),
+            looks: inspect_disks(system, &report.disks)?,
+            late: source.late_disks()?,
+            groups: physical_volumes(system)?,
+            mapped: device_mapper_uuids(system, &report.disks),
         };
         Ok(Self { report, installer })
     }
 }
 
-fn looks(system: &System, disks: &[Disk]) -> Result<BTreeMap<String, Look>> {
+fn inspect_disks(system: &System, disks: &[Disk]) -> Result<BTreeMap<String, DiskInspection>> {
     let mut looks = BTreeMap::new();
     for disk in disks.iter().filter(|disk| !disk.boot_medium) {
-        let look = look::find(system, disk)?;
-        if look != Look::default() {
+        let look = look::inspect_disk(system, disk)?;
+        if look != DiskInspection::default() {
             looks.insert(disk.name.clone(), look);
         }
     }
@@ -71,8 +71,8 @@ fn looks(system: &System, disks: &[Disk]) -> Result<BTreeMap<String, Look>> {
 }
 
 /// A server without LVM is not an error, since it may run any Linux.
-fn groups(system: &System) -> Result<Option<Vec<String>>> {
-    match system.runner.run(&preinstall::volume_groups()) {
+fn physical_volumes(system: &System) -> Result<Option<Vec<String>>> {
+    match system.runner.run(&preinstall::list_volume_groups()) {
         Ok(output) => Ok(Some(
             output
                 .stdout
@@ -80,7 +80,7 @@ fn groups(system: &System) -> Result<Option<Vec<String>>> {
                 .map(|line| line.trim().to_owned())
                 .collect(),
         )),
-        Err(error) if Class::of(&error) == Class::Interrupted => Err(error),
+        Err(error) if ErrorClass::of(&error) == ErrorClass::Interrupted => Err(error),
         Err(error) => {
             log::debug!("cannot list the volume groups: {error:#}");
             Ok(None)
@@ -88,9 +88,14 @@ fn groups(system: &System) -> Result<Option<Vec<String>>> {
     }
 }
 
-fn mapped(system: &System, disks: &[Disk]) -> BTreeMap<String, String> {
+fn device_mapper_uuids(system: &System, disks: &[Disk]) -> BTreeMap<String, String> {
     let holders = disks.iter().flat_map(|disk| &disk.holders);
     holders
-        .filter_map(|name| Some((name.clone(), preinstall::mapped(&system.root, name)?)))
+        .filter_map(|name| {
+            Some((
+                name.clone(),
+                preinstall::device_mapper_uuid(&system.root, name)?,
+            ))
+        })
         .collect()
 }

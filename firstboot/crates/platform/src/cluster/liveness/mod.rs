@@ -15,27 +15,27 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use anyhow::Result;
-use cias_host::outcome::Class;
+use cias_host::outcome::ErrorClass;
 use cias_host::runner::Command;
 use cias_host::system::{Sysroot, System};
 use nix::errno::Errno;
 use serde::{Deserialize, Serialize};
 
-use self::prober::{Prober, Timing};
+use self::prober::{LivenessProber, ProbeTiming};
 use super::members;
 use crate::pmxcfs;
 
 /// How long a write may hang in a healthy cluster: all writes wait until cman has noticed that a
 /// node is gone, which takes up to 22 s.
-pub const MEMBERSHIP_CHANGE: Duration = Duration::from_secs(30);
+pub const MEMBERSHIP_CHANGE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The directory that a probe tries to remove. The kernel locks its parent while a probe hangs, so
 /// the parent holds nothing else.
-pub const PROBE: &str = pmxcfs::cias::LIVENESS_PROBE;
+pub const PROBE_DIR: &str = pmxcfs::cias::LIVENESS_PROBE;
 
-const TIMING: Timing = Timing {
+const PROBE_TIMING: ProbeTiming = ProbeTiming {
     renew_after: Duration::from_secs(10),
-    trust_for: MEMBERSHIP_CHANGE,
+    trust_for: MEMBERSHIP_CHANGE_TIMEOUT,
     retry_after: Duration::from_secs(1),
 };
 
@@ -54,7 +54,7 @@ pub enum NotLive {
 impl fmt::Display for NotLive {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::ReadOnly => out.write_str(pmxcfs::NO_QUORUM),
+            Self::ReadOnly => out.write_str(pmxcfs::NO_QUORUM_MESSAGE),
             Self::Frozen(error) => write!(
                 out,
                 "/etc/pve shows quorum but takes no writes ({error}), so its files may be old: `cias doctor` tells why"
@@ -68,7 +68,7 @@ impl fmt::Display for NotLive {
 
 impl From<NotLive> for anyhow::Error {
     fn from(reason: NotLive) -> Self {
-        Class::TryLater.error(reason.to_string())
+        ErrorClass::TryLater.error(reason.to_string())
     }
 }
 
@@ -81,7 +81,7 @@ pub fn prove(root: &Sysroot, limit: Duration) -> Result<(), NotLive> {
     }
 }
 
-/// Like [`prove`], for callers that poll: a proof from the last [`MEMBERSHIP_CHANGE`] counts, and
+/// Like [`prove`], for callers that poll: a proof from the last [`MEMBERSHIP_CHANGE_TIMEOUT`] counts, and
 /// is renewed in the background. So a process sends one probe in ten seconds, and waits for none
 /// while a node dies.
 pub fn poll(root: &Sysroot) -> Result<(), NotLive> {
@@ -104,10 +104,10 @@ pub fn prove_without_hanging(system: &System, limit: Duration) -> Result<(), Not
         return Ok(());
     };
 
-    let rmdir = Command::new("rmdir").arg(system.root.path(PROBE).display().to_string());
+    let rmdir = Command::new("rmdir").arg(system.root.path(PROBE_DIR).display().to_string());
     match system
         .runner
-        .output(&rmdir.limit(limit).grace(Duration::from_millis(100)))
+        .output(&rmdir.timeout(limit).kill_grace(Duration::from_millis(100)))
     {
         Ok(_) => prober.prove(limit),
         Err(_) => Err(NotLive::Hangs),
@@ -117,33 +117,33 @@ pub fn prove_without_hanging(system: &System, limit: Duration) -> Result<(), Not
 /// Fails if `/etc/pve` claims a quorum that cannot be proven. For work that also goes on without
 /// quorum.
 pub fn refuse_false_quorum(root: &Sysroot) -> Result<()> {
-    match prove(root, MEMBERSHIP_CHANGE) {
+    match prove(root, MEMBERSHIP_CHANGE_TIMEOUT) {
         Ok(()) | Err(NotLive::ReadOnly) => Ok(()),
         Err(reason) => Err(reason.into()),
     }
 }
 
 /// This process's prober of the `/etc/pve` below `root`. A server that is in no cluster needs none.
-fn prober(root: &Sysroot) -> Result<Option<Arc<Prober>>, NotLive> {
-    static PROBERS: Mutex<BTreeMap<PathBuf, Arc<Prober>>> = Mutex::new(BTreeMap::new());
+fn prober(root: &Sysroot) -> Result<Option<Arc<LivenessProber>>, NotLive> {
+    static PROBERS: Mutex<BTreeMap<PathBuf, Arc<LivenessProber>>> = Mutex::new(BTreeMap::new());
 
     if !pmxcfs::claims_writable(root) {
         return Err(NotLive::ReadOnly);
     }
-    if !members::has_cluster(root) {
+    if !members::is_cluster_configured(root) {
         return Ok(None);
     }
 
     let root = root.clone();
     let mut probers = PROBERS.lock().unwrap_or_else(PoisonError::into_inner);
     let prober = probers
-        .entry(root.path(PROBE))
-        .or_insert_with(|| Prober::new(TIMING, move || probe(&root)));
+        .entry(root.path(PROBE_DIR))
+        .or_insert_with(|| LivenessProber::new(PROBE_TIMING, move || probe(&root)));
     Ok(Some(prober.clone()))
 }
 
 fn probe(root: &Sysroot) -> Result<(), NotLive> {
-    let directory = &root.path(PROBE);
+    let directory = &root.path(PROBE_DIR);
 
     let mut answer = crate::pmxcfs::probe_shared(directory);
     // A change of membership overtook the probe. The next one gets the answer of the new
@@ -167,13 +167,13 @@ fn probe(root: &Sysroot) -> Result<(), NotLive> {
 mod tests {
     use cias_host::testing::Tree;
 
-    use super::testing::{freeze, member};
+    use super::testing::{freeze, quorate_member};
     use super::*;
     use crate::programs::Fake;
 
     #[test]
     fn a_quorum_that_takes_no_writes_is_not_trusted() {
-        let tree = member();
+        let tree = quorate_member();
         let root = tree.root();
         assert!(is_writable(&root));
         refuse_false_quorum(&root).unwrap();
@@ -181,39 +181,39 @@ mod tests {
         freeze(&root);
         assert!(pmxcfs::claims_writable(&root) && !is_writable(&root));
         assert_eq!(
-            Class::of(&refuse_false_quorum(&root).unwrap_err()),
-            Class::TryLater
+            ErrorClass::of(&refuse_false_quorum(&root).unwrap_err()),
+            ErrorClass::TryLater
         );
     }
 
     #[test]
     fn nothing_is_written_to_a_server_that_stands_alone_or_has_nothing_mounted() {
         let alone = Tree::from_text("/etc/pve/local -> nodes/a\n");
-        assert_eq!(prove(&alone.root(), MEMBERSHIP_CHANGE), Ok(()));
-        assert_eq!(alone.root().names("/etc/pve"), ["local"]);
+        assert_eq!(prove(&alone.root(), MEMBERSHIP_CHANGE_TIMEOUT), Ok(()));
+        assert_eq!(alone.root().list_dir("/etc/pve"), ["local"]);
 
         let unmounted = Tree::from_text("/etc/pve/\n/etc/cluster/cluster.conf = x\n");
         assert_eq!(
-            prove(&unmounted.root(), MEMBERSHIP_CHANGE),
+            prove(&unmounted.root(), MEMBERSHIP_CHANGE_TIMEOUT),
             Err(NotLive::ReadOnly)
         );
         refuse_false_quorum(&unmounted.root()).unwrap();
-        assert_eq!(unmounted.root().names("/etc/pve"), [""; 0]);
+        assert_eq!(unmounted.root().list_dir("/etc/pve"), [""; 0]);
     }
 
     #[test]
     fn a_command_does_not_probe_where_another_process_did_not_come_back() {
-        let tree = member();
+        let tree = quorate_member();
         let never_ends = Fake::default().cut_at(1);
         assert_eq!(
-            prove_without_hanging(&never_ends.on(tree.root()), MEMBERSHIP_CHANGE),
+            prove_without_hanging(&never_ends.on(tree.root()), MEMBERSHIP_CHANGE_TIMEOUT),
             Err(NotLive::Hangs)
         );
-        assert!(!tree.root().has(PROBE));
+        assert!(!tree.root().exists(PROBE_DIR));
 
         let ends = Fake::default().fails("rmdir", 1, "Directory not empty");
         assert_eq!(
-            prove_without_hanging(&ends.on(tree.root()), MEMBERSHIP_CHANGE),
+            prove_without_hanging(&ends.on(tree.root()), MEMBERSHIP_CHANGE_TIMEOUT),
             Ok(())
         );
     }

@@ -5,9 +5,9 @@ use std::time::{Duration, Instant};
 
 use super::NotLive;
 
-/// For how long [`Prober::poll`] relies on the last result.
+/// For how long [`LivenessProber::poll`] relies on the last result.
 #[derive(Clone, Copy)]
-pub(super) struct Timing {
+pub(super) struct ProbeTiming {
     /// An older success is renewed in the background.
     pub renew_after: Duration,
     /// An older success does not count, and a probe that takes longer counts as hanging.
@@ -17,29 +17,29 @@ pub(super) struct Timing {
 }
 
 /// The probes of one file system, which all threads of a process share.
-pub(super) struct Prober {
+pub(super) struct LivenessProber {
     probe: Box<dyn Fn() -> Result<(), NotLive> + Send + Sync>,
-    timing: Timing,
-    state: Mutex<State>,
+    timing: ProbeTiming,
+    state: Mutex<ProberState>,
     probe_ended: Condvar,
 }
 
 #[derive(Default)]
-struct State {
+struct ProberState {
     /// When the probe that is still running began.
     running_since: Option<Instant>,
-    last: Option<Finished>,
+    last: Option<FinishedProbe>,
 }
 
-struct Finished {
+struct FinishedProbe {
     began: Instant,
     ended: Instant,
     result: Result<(), NotLive>,
 }
 
-impl Prober {
+impl LivenessProber {
     pub fn new(
-        timing: Timing,
+        timing: ProbeTiming,
         probe: impl Fn() -> Result<(), NotLive> + Send + Sync + 'static,
     ) -> Arc<Self> {
         Arc::new(Self {
@@ -102,7 +102,7 @@ impl Prober {
         self.prove(self.timing.trust_for.saturating_sub(waited))
     }
 
-    fn start_unless_running(self: &Arc<Self>, state: &mut State) {
+    fn start_unless_running(self: &Arc<Self>, state: &mut ProberState) {
         if state.running_since.is_some() {
             return;
         }
@@ -112,12 +112,12 @@ impl Prober {
         let prober = self.clone();
         std::thread::spawn(move || {
             let result = (prober.probe)();
-            let last = Finished {
+            let last = FinishedProbe {
                 began,
                 ended: Instant::now(),
                 result,
             };
-            *prober.lock() = State {
+            *prober.lock() = ProberState {
                 running_since: None,
                 last: Some(last),
             };
@@ -125,7 +125,7 @@ impl Prober {
         });
     }
 
-    fn lock(&self) -> MutexGuard<'_, State> {
+    fn lock(&self) -> MutexGuard<'_, ProberState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -141,11 +141,17 @@ mod tests {
     const BUSY: Result<(), NotLive> = Err(NotLive::Frozen(String::new()));
 
     /// A prober whose probes each report their start, and hang until they are sent their result.
-    fn scripted(timing: Timing) -> (Arc<Prober>, Sender<Result<(), NotLive>>, Receiver<()>) {
+    fn scripted(
+        timing: ProbeTiming,
+    ) -> (
+        Arc<LivenessProber>,
+        Sender<Result<(), NotLive>>,
+        Receiver<()>,
+    ) {
         let (answer, answers) = channel();
         let (start, starts) = channel();
         let answers = Mutex::new(answers);
-        let prober = Prober::new(timing, move || {
+        let prober = LivenessProber::new(timing, move || {
             let _ = start.send(());
             answers.lock().unwrap().recv().unwrap_or(BUSY)
         });
@@ -154,7 +160,7 @@ mod tests {
 
     #[test]
     fn polling_costs_one_probe_and_a_proof_always_costs_a_new_one() {
-        let (prober, answer, starts) = scripted(Timing {
+        let (prober, answer, starts) = scripted(ProbeTiming {
             renew_after: LONG,
             trust_for: LONG,
             retry_after: LONG,
@@ -170,7 +176,7 @@ mod tests {
 
     #[test]
     fn probes_that_hang_do_not_pile_up_and_their_late_answer_proves_nothing() {
-        let (prober, answer, starts) = scripted(Timing {
+        let (prober, answer, starts) = scripted(ProbeTiming {
             renew_after: SHORT,
             trust_for: SHORT,
             retry_after: SHORT,
@@ -188,7 +194,7 @@ mod tests {
 
     #[test]
     fn a_poll_does_not_wait_for_the_renewal_of_a_recent_proof() {
-        let timing = Timing {
+        let timing = ProbeTiming {
             renew_after: Duration::ZERO,
             trust_for: LONG,
             retry_after: LONG,

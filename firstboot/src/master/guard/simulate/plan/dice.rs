@@ -4,22 +4,22 @@
 use std::ops::Range;
 use std::time::Duration;
 
-use super::{Command, FORMED, Fault, NEVER, Step, Target};
-use crate::master::guard::simulate::group::WITNESS;
+use super::{AdminCommand, CLUSTER_FORMED_AT, Fault, NEVER, ScheduleStep, StepTarget};
+use crate::master::guard::simulate::group::WITNESS_INDEX;
 
-pub(super) struct Dice {
+pub(super) struct ScheduleGenerator {
     pub rng: fastrand::Rng,
     pub nodes: usize,
     pub has_witness: bool,
 }
 
-impl Dice {
+impl ScheduleGenerator {
     fn seconds(&mut self, range: Range<u64>) -> Duration {
         Duration::from_millis(self.rng.u64(range.start * 1000..range.end * 1000))
     }
 
-    pub fn start(&mut self) -> Duration {
-        FORMED + self.seconds(0..60)
+    pub fn start_time(&mut self) -> Duration {
+        CLUSTER_FORMED_AT + self.seconds(0..60)
     }
 
     fn node(&mut self) -> usize {
@@ -28,7 +28,7 @@ impl Dice {
 
     fn server(&mut self) -> usize {
         if self.has_witness && self.rng.u8(..5) == 0 {
-            WITNESS
+            WITNESS_INDEX
         } else {
             self.node()
         }
@@ -44,18 +44,18 @@ impl Dice {
         }
     }
 
-    pub fn any_step(&mut self) -> Step {
-        let from = self.start() + self.seconds(0..40);
+    pub fn random_step(&mut self) -> ScheduleStep {
+        let from = self.start_time() + self.seconds(0..40);
         let target = match self.rng.u8(..10) {
-            0..4 => Target::Master,
-            4..9 => Target::Server(self.server()),
-            _ => Target::All,
+            0..4 => StepTarget::Master,
+            4..9 => StepTarget::Server(self.server()),
+            _ => StepTarget::All,
         };
 
         let (fault, may_be_permanent) = match self.rng.u8(..26) {
             0..9 => (self.network_fault(), true),
-            9..12 => (Fault::PowerCut, target != Target::All),
-            12..14 => (Fault::Shutdown, target != Target::All),
+            9..12 => (Fault::PowerCut, target != StepTarget::All),
+            12..14 => (Fault::Shutdown, target != StepTarget::All),
             14 => (Fault::CorosyncCut, true),
             15 => (Fault::Hang, false),
             16 => (Fault::DaemonStalls, false),
@@ -65,15 +65,15 @@ impl Dice {
             20 => (Fault::TakeoverLeave, true),
             _ => {
                 let commands = [
-                    Command::Switch,
-                    Command::Switch,
-                    Command::Release,
-                    Command::Dead,
-                    Command::PromoteAlone,
+                    AdminCommand::Switch,
+                    AdminCommand::Switch,
+                    AdminCommand::Release,
+                    AdminCommand::Dead,
+                    AdminCommand::PromoteAlone,
                 ];
-                return Step::command(
+                return ScheduleStep::command(
                     from,
-                    Target::Server(self.node()),
+                    StepTarget::Server(self.node()),
                     commands[self.rng.usize(..5)],
                 );
             }
@@ -84,38 +84,43 @@ impl Dice {
             1 if may_be_permanent => from + self.seconds(20..100),
             _ => from + self.seconds(1..20),
         };
-        Step::fault(from, until, target, fault)
+        ScheduleStep::fault(from, until, target, fault)
     }
 
     /// All nodes but one fail. That one is promoted, and the others return, some of them with a
     /// broken network.
-    pub fn last_node(&mut self) -> Vec<Step> {
+    pub fn last_node(&mut self) -> Vec<ScheduleStep> {
         let survivor = self.node();
-        let failure = self.start();
+        let failure = self.start_time();
         let promotion = failure + self.seconds(5..30);
-        let mut steps = vec![Step::command(
+        let mut steps = vec![ScheduleStep::command(
             promotion,
-            Target::Server(survivor),
-            Command::PromoteAlone,
+            StepTarget::Server(survivor),
+            AdminCommand::PromoteAlone,
         )];
 
-        let witness = self.has_witness.then_some(WITNESS);
+        let witness = self.has_witness.then_some(WITNESS_INDEX);
         for server in (0..self.nodes)
             .chain(witness)
             .filter(|server| *server != survivor)
         {
-            let target = Target::Server(server);
+            let target = StepTarget::Server(server);
             let returns_at = promotion + self.seconds(10..100);
-            steps.push(Step::fault(failure, returns_at, target, Fault::PowerCut));
-            if server != WITNESS {
-                steps.push(Step::command(
+            steps.push(ScheduleStep::fault(
+                failure,
+                returns_at,
+                target,
+                Fault::PowerCut,
+            ));
+            if server != WITNESS_INDEX {
+                steps.push(ScheduleStep::command(
                     promotion + self.seconds(0..20),
                     target,
-                    Command::Dead,
+                    AdminCommand::Dead,
                 ));
             }
             if self.rng.bool() {
-                steps.push(Step::fault(
+                steps.push(ScheduleStep::fault(
                     returns_at,
                     returns_at + self.seconds(10..160),
                     target,
@@ -127,9 +132,9 @@ impl Dice {
     }
 
     /// A node fails and is removed. Its server may be installed again.
-    pub fn replacement(&mut self) -> Vec<Step> {
-        let target = Target::Server(self.node());
-        let failure = self.start();
+    pub fn replacement(&mut self) -> Vec<ScheduleStep> {
+        let target = StepTarget::Server(self.node());
+        let failure = self.start_time();
         let removal = failure + self.seconds(20..60);
         let fault = if self.rng.bool() {
             Fault::PowerCut
@@ -137,67 +142,72 @@ impl Dice {
             Fault::Shutdown
         };
         let mut steps = vec![
-            Step::fault(failure, NEVER, target, fault),
-            Step::command(removal, target, Command::Dead),
-            Step::command(removal + self.seconds(10..30), target, Command::Remove),
+            ScheduleStep::fault(failure, NEVER, target, fault),
+            ScheduleStep::command(removal, target, AdminCommand::Dead),
+            ScheduleStep::command(removal + self.seconds(10..30), target, AdminCommand::Remove),
         ];
         if self.rng.bool() {
-            steps.push(Step::command(
+            steps.push(ScheduleStep::command(
                 removal + self.seconds(30..60),
                 target,
-                Command::Join,
+                AdminCommand::Join,
             ));
         }
         steps
     }
 
     /// A voter's daemon restarts again and again while the Master and another node compete for it.
-    pub fn contested_voter(&mut self) -> Vec<Step> {
-        let from = self.start();
+    pub fn contested_voter(&mut self) -> Vec<ScheduleStep> {
+        let from = self.start_time();
         let until = from + self.seconds(15..30);
         vec![
-            Step::fault(from, until, Target::Master, Fault::ApartFrom(1)),
-            Step::fault(
+            ScheduleStep::fault(from, until, StepTarget::Master, Fault::ApartFrom(1)),
+            ScheduleStep::fault(
                 from,
                 until,
-                Target::Server(self.nodes - 1),
+                StepTarget::Server(self.nodes - 1),
                 Fault::DaemonKilled,
             ),
         ]
     }
 
     /// The Master fails, and the network fails while the others elect a new one.
-    pub fn disturbed_election(&mut self) -> Vec<Step> {
-        let failure = self.start();
+    pub fn disturbed_election(&mut self) -> Vec<ScheduleStep> {
+        let failure = self.start_time();
         let from = failure + self.seconds(0..6);
         let target = if self.rng.bool() {
-            Target::All
+            StepTarget::All
         } else {
-            Target::Server(self.server())
+            StepTarget::Server(self.server())
         };
         let fault = self.network_fault();
         vec![
-            Step::fault(
+            ScheduleStep::fault(
                 failure,
                 failure + self.seconds(5..90),
-                Target::Master,
+                StepTarget::Master,
                 Fault::PowerCut,
             ),
-            Step::fault(from, from + self.seconds(1..15), target, fault),
+            ScheduleStep::fault(from, from + self.seconds(1..15), target, fault),
         ]
     }
 
     /// The first Master is cut off and replaced. It returns after the others have lost power.
-    pub fn former_master_returns(&mut self) -> Vec<Step> {
-        let from = self.start();
+    pub fn former_master_returns(&mut self) -> Vec<ScheduleStep> {
+        let from = self.start_time();
         let outage = from + self.seconds(10..30);
         let returns_at = outage + self.seconds(5..30);
-        let mut steps = vec![Step::fault(from, returns_at, Target::Server(0), Fault::Cut)];
+        let mut steps = vec![ScheduleStep::fault(
+            from,
+            returns_at,
+            StepTarget::Server(0),
+            Fault::Cut,
+        )];
         for node in 1..self.nodes {
-            steps.push(Step::fault(
+            steps.push(ScheduleStep::fault(
                 outage,
                 outage + self.seconds(1..90),
-                Target::Server(node),
+                StepTarget::Server(node),
                 Fault::PowerCut,
             ));
         }
@@ -205,24 +215,24 @@ impl Dice {
     }
 
     /// Nodes shut down in quick succession, so that one change of the voters follows another.
-    pub fn shutdowns(&mut self) -> Vec<Step> {
-        let first = self.start();
+    pub fn shutdowns(&mut self) -> Vec<ScheduleStep> {
+        let first = self.start_time();
         let mut steps = Vec::new();
         for _ in 0..self.nodes {
             let from = first + self.seconds(0..15);
             let until = from + self.seconds(10..60);
-            steps.push(Step::fault(
+            steps.push(ScheduleStep::fault(
                 from,
                 until,
-                Target::Server(self.node()),
+                StepTarget::Server(self.node()),
                 Fault::Shutdown,
             ));
         }
         let from = first + self.seconds(0..15);
-        steps.push(Step::fault(
+        steps.push(ScheduleStep::fault(
             from,
             from + self.seconds(2..30),
-            Target::Master,
+            StepTarget::Master,
             self.network_fault(),
         ));
         steps

@@ -3,45 +3,45 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::{LastWrite, SECOND, World};
-use crate::master::guard::lease::Admitted;
-use crate::master::guard::simulate::group::{Group, WITNESS, id, name};
+use super::{ClusterSimulation, LastWrite, SECOND};
+use crate::master::guard::lease::Admission;
+use crate::master::guard::simulate::group::{ServerSet, WITNESS_INDEX, machine_id, server_name};
 use crate::master::guard::simulate::machine::GuestState;
-use crate::master::guard::simulate::plan::{FORMED, Fault, Noise};
-use cias_election::master::message::Reign;
-use cias_election::master::timing::Timing;
+use crate::master::guard::simulate::plan::{BackgroundNoise, CLUSTER_FORMED_AT, Fault};
+use cias_election::master::message::Term;
+use cias_election::master::timing::ElectorTiming;
 
 /// A majority that stays connected for this long has a Master. The time of the restore is not
 /// counted.
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Long enough for the guests of an unreachable node to move.
-const AFTERMATH: Duration = Duration::from_mins(1);
+const MIN_RUN_AFTER_SCHEDULE: Duration = Duration::from_mins(1);
 
 /// All must be well again this long after the schedule: two minutes of waiting for the last Master
 /// after a boot, and two for the takeover and the guests.
-const PATIENCE: Duration = Duration::from_mins(4);
+const RECOVERY_TIMEOUT: Duration = Duration::from_mins(4);
 
 /// A run ends when all has been well for this long.
-const STEADY: Duration = Duration::from_secs(20);
+const REQUIRED_HEALTHY_TIME: Duration = Duration::from_secs(20);
 
 /// All guest ids lie closer together than this.
 const GUEST_SLOTS: usize = 32;
 
 #[derive(Default)]
-pub(super) struct Progress {
+pub(super) struct LivenessState {
     /// For how long each connected majority has been without a Master.
-    waits: BTreeMap<Group, Duration>,
-    amiss: Duration,
+    leaderless_for: BTreeMap<ServerSet, Duration>,
+    last_problem: Duration,
     /// The node of the last `cias promote --alone`, and the version of its voter set before that.
-    pub promotion: Option<(usize, Option<(Reign, u64)>)>,
+    pub promotion: Option<(usize, Option<(Term, u64)>)>,
     /// The run is over, and has kept all promises.
     pub is_settled: bool,
 }
 
-impl World<'_> {
+impl ClusterSimulation<'_> {
     /// Does this node's firewall let packets through to its metadata server?
-    fn is_open(&self, index: usize) -> bool {
+    fn are_ports_open(&self, index: usize) -> bool {
         let server = &self.servers[index];
         server.boot.is_on
             && server
@@ -53,28 +53,28 @@ impl World<'_> {
     /// Does the metadata server of this node let clients write?
     fn serves(&self, index: usize) -> bool {
         let boot = &self.servers[index].boot;
-        let is_ready = boot.metadata.runs
+        let is_ready = boot.metadata.is_running
             && boot.machine.has_vip
-            && boot.kernel.admitted == Some(Admitted::All);
-        is_ready && self.is_open(index) && !self.suffers(index, Fault::Hang)
+            && boot.kernel.admitted == Some(Admission::All);
+        is_ready && self.are_ports_open(index) && !self.suffers(index, Fault::Hang)
     }
 
     /// The node that clients use.
     pub(super) fn master(&self) -> Option<usize> {
-        (0..WITNESS).find(|index| self.serves(*index))
+        (0..WITNESS_INDEX).find(|index| self.serves(*index))
     }
 
     pub(super) fn check_safety(&mut self) {
-        let open = Group::of(|index| self.is_open(index));
+        let open = ServerSet::matching(|index| self.are_ports_open(index));
         if open.count() > 1 {
-            let names: Vec<&str> = open.nodes().map(name).collect();
+            let names: Vec<&str> = open.nodes().map(server_name).collect();
             self.fail(format_args!(
                 "two Masters: {} have their ports open at the same time",
                 names.join(" and ")
             ));
         }
         if let Some(master) = open.nodes().find(|index| self.serves(*index)) {
-            self.write(master);
+            self.write_as_client(master);
         }
         if let Some(what) = self.duplicate_guest() {
             self.fail(format_args!("{what}"));
@@ -82,7 +82,7 @@ impl World<'_> {
     }
 
     /// A client writes, and must find everything that was written before.
-    fn write(&mut self, master: usize) {
+    fn write_as_client(&mut self, master: usize) {
         let LastWrite {
             term: last_term,
             time: last_write,
@@ -94,12 +94,12 @@ impl World<'_> {
             if last_term > 0 && !server.disk.histories.contains(&last_term) {
                 self.fail(format_args!(
                     "{} serves without what was written in term {last_term}",
-                    name(master)
+                    server_name(master)
                 ));
             }
-            self.note(master, format_args!("serves in term {term}"));
+            self.record(master, format_args!("serves in term {term}"));
         }
-        self.longest_gap = self.longest_gap.max(self.now.saturating_sub(last_write));
+        self.longest_outage = self.longest_outage.max(self.now.saturating_sub(last_write));
         self.written = LastWrite {
             term,
             time: self.now,
@@ -108,7 +108,7 @@ impl World<'_> {
 
     fn duplicate_guest(&self) -> Option<String> {
         let mut hosts = [None; GUEST_SLOTS];
-        for index in (0..WITNESS).filter(|index| !self.suffers(*index, Fault::Hang)) {
+        for index in (0..WITNESS_INDEX).filter(|index| !self.suffers(*index, Fault::Hang)) {
             let guests = &self.servers[index].boot.machine.guests;
             for (guest, _) in guests
                 .iter()
@@ -120,8 +120,8 @@ impl World<'_> {
                 {
                     return Some(format!(
                         "guest {guest} runs twice: on {} and on {}",
-                        name(other),
-                        name(index)
+                        server_name(other),
+                        server_name(index)
                     ));
                 }
             }
@@ -131,7 +131,7 @@ impl World<'_> {
 
     /// Called once a second.
     pub(super) fn check_liveness(&mut self) {
-        if self.now < FORMED {
+        if self.now < CLUSTER_FORMED_AT {
             return;
         }
 
@@ -142,33 +142,35 @@ impl World<'_> {
         };
         self.check_election_time(&majorities);
 
-        if self.now + STEADY < self.calm + AFTERMATH + self.plan.restore_time() {
-            self.progress.amiss = self.now;
+        if self.now + REQUIRED_HEALTHY_TIME
+            < self.schedule_end + MIN_RUN_AFTER_SCHEDULE + self.plan.restore_time()
+        {
+            self.progress.last_problem = self.now;
             return;
         }
 
         let problem = match self.master() {
-            Some(master) => self.lacking_vote(master),
+            Some(master) => self.find_missing_vote(master),
             None => majorities.first().map(|_| "nobody can write".to_owned()),
         };
         if let Some(what) = problem.or_else(|| self.needlessly_frozen(self.master())) {
-            self.progress.amiss = self.now;
-            if self.now > self.calm + PATIENCE + self.plan.restore_time() {
+            self.progress.last_problem = self.now;
+            if self.now > self.schedule_end + RECOVERY_TIMEOUT + self.plan.restore_time() {
                 self.fail(format_args!("long after the last fault, {what}"));
             }
         }
-        self.progress.is_settled = self.now >= self.progress.amiss + STEADY;
+        self.progress.is_settled = self.now >= self.progress.last_problem + REQUIRED_HEALTHY_TIME;
     }
 
-    fn check_election_time(&mut self, majorities: &[Group]) {
+    fn check_election_time(&mut self, majorities: &[ServerSet]) {
         self.progress
-            .waits
+            .leaderless_for
             .retain(|group, _| majorities.contains(group));
-        if self.noise() != Noise::default() {
-            self.progress.waits.clear();
+        if self.noise() != BackgroundNoise::default() {
+            self.progress.leaderless_for.clear();
             return;
         }
-        if (0..WITNESS).any(|index| self.is_open(index)) {
+        if (0..WITNESS_INDEX).any(|index| self.are_ports_open(index)) {
             return;
         }
 
@@ -176,10 +178,10 @@ impl World<'_> {
             if self.waits_after_boot(*group) {
                 continue;
             }
-            let wait = self.progress.waits.entry(*group).or_default();
+            let wait = self.progress.leaderless_for.entry(*group).or_default();
             *wait += SECOND;
             if *wait > ELECTION_TIMEOUT {
-                let names: Vec<&str> = group.servers().map(name).collect();
+                let names: Vec<&str> = group.servers().map(server_name).collect();
                 let limit = ELECTION_TIMEOUT.as_secs();
                 self.fail(format_args!(
                     "no Master, although {} were connected for {limit} s",
@@ -205,22 +207,23 @@ impl World<'_> {
     }
 
     /// The sets of healthy servers that hear each other and have what it takes to elect a Master.
-    fn connected_majorities(&self) -> Vec<Group> {
-        let healthy =
-            Group::of(|index| self.is_healthy(index) && self.servers[index].disk.votes.is_some());
+    fn connected_majorities(&self) -> Vec<ServerSet> {
+        let healthy = ServerSet::matching(|index| {
+            self.is_healthy(index) && self.servers[index].disk.votes.is_some()
+        });
         healthy
             .subsets()
             .filter(|group| self.is_connected(*group) && self.can_elect(*group))
             .collect()
     }
 
-    fn can_elect(&self, group: Group) -> bool {
+    fn can_elect(&self, group: ServerSet) -> bool {
         // The group also learns of newer voter sets and metadata from any server that one of its
         // members hears.
-        let heard = Group::of(|index| {
+        let heard = ServerSet::matching(|index| {
             group
                 .servers()
-                .any(|member| self.receivers[index].has(member))
+                .any(|member| self.receivers[index].contains(member))
         });
         let votes_files = || {
             heard
@@ -228,17 +231,19 @@ impl World<'_> {
                 .filter_map(|index| self.servers[index].disk.votes.as_ref())
         };
         let Some(voter_set) = votes_files()
-            .map(|votes| &votes.roster)
+            .map(|votes| &votes.voter_set)
             .max_by_key(|voter_set| voter_set.version)
         else {
             return false;
         };
         let is_known = group
             .servers()
-            .any(|index| self.servers[index].disk.roster() == Some(voter_set));
+            .any(|index| self.servers[index].disk.voter_set() == Some(voter_set));
         if !is_known
             || !voter_set.voters.is_majority(&group.ids())
-            || !group.servers().all(|index| voter_set.voters.has(id(index)))
+            || !group
+                .servers()
+                .all(|index| voter_set.voters.contains(machine_id(index)))
         {
             return false;
         }
@@ -258,7 +263,7 @@ impl World<'_> {
         }
 
         let known = votes_files()
-            .map(|votes| votes.mark.history)
+            .map(|votes| votes.position.history)
             .max()
             .unwrap_or_default();
         group
@@ -267,16 +272,17 @@ impl World<'_> {
     }
 
     /// After a boot, a node waits for the last Master, whose disk has the newest metadata.
-    fn waits_after_boot(&self, group: Group) -> bool {
+    fn waits_after_boot(&self, group: ServerSet) -> bool {
         group.nodes().all(|index| {
             let boot = &self.servers[index].boot;
             let uptime = self.now.saturating_sub(boot.machine.clock.booted);
-            !boot.has_taken_part && uptime < Timing::default().returns.mul_f64(1.02)
+            !boot.has_taken_part
+                && uptime < ElectorTiming::default().wait_for_last_master.mul_f64(1.02)
         })
     }
 
     /// Names a healthy member that the Master reaches, and whose vote it cannot count on.
-    fn lacking_vote(&self, master: usize) -> Option<String> {
+    fn find_missing_vote(&self, master: usize) -> Option<String> {
         let votes = self.servers[master]
             .disk
             .votes
@@ -289,11 +295,12 @@ impl World<'_> {
                 .votes
                 .as_ref()
                 .map(|own| own.ballot);
-            let is_member = members.contains(&id(*index)) && ballot.is_some();
-            let counts = votes.roster.voters.has(id(*index)) && ballot == Some(votes.ballot);
+            let is_member = members.contains(&machine_id(*index)) && ballot.is_some();
+            let counts =
+                votes.voter_set.voters.contains(machine_id(*index)) && ballot == Some(votes.ballot);
             is_member && self.is_healthy(*index) && self.can_talk(master, *index) && !counts
         };
-        let node = (0..WITNESS).find(lacks_vote)?;
-        Some(format!("{} has not got its vote back", name(node)))
+        let node = (0..WITNESS_INDEX).find(lacks_vote)?;
+        Some(format!("{} has not got its vote back", server_name(node)))
     }
 }

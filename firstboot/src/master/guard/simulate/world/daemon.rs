@@ -4,19 +4,19 @@ use std::time::Duration;
 
 use nix::sys::signal::Signal;
 
-use super::{SECOND, World};
-use crate::master::guard::process::Process;
-use crate::master::guard::simulate::group::{SERVERS, id, name};
-use crate::master::guard::simulate::machine::{Effect, GuestState};
+use super::{ClusterSimulation, SECOND};
+use crate::master::guard::process::ElectionDaemon;
+use crate::master::guard::simulate::group::{SERVER_COUNT, machine_id, server_name};
+use crate::master::guard::simulate::machine::{DaemonEffect, GuestState};
 use crate::master::guard::simulate::plan::Fault;
-use crate::master::guard::view::View;
-use cias_election::master::life::WATCHDOG;
-use cias_election::master::memory::Memory;
+use crate::master::guard::view::ElectorView;
+use cias_election::master::life::WATCHDOG_TIMEOUT;
+use cias_election::master::memory::PersistentState;
 
 /// The CPU time of one tick of the daemon, which determines how often it ticks.
-const LOOK_TIME: Duration = Duration::from_millis(5);
+const TICK_CPU_TIME: Duration = Duration::from_millis(5);
 
-impl World<'_> {
+impl ClusterSimulation<'_> {
     /// Lets the daemon read its frames and tick, unless it is still busy with the last call.
     pub(super) fn run_daemon(&mut self, index: usize) {
         let now = self.now;
@@ -44,7 +44,7 @@ impl World<'_> {
             return;
         }
 
-        let stall = self.noise().stall;
+        let stall = self.noise().max_stall;
         let is_read_only = self.suffers(index, Fault::ReadOnlyDisk);
         let mut timeline = self.servers[index].boot.machine.timeline.borrow_mut();
         if timeline.now > now {
@@ -56,7 +56,7 @@ impl World<'_> {
         drop(timeline);
 
         if self.servers[index].boot.machine.is_ending
-            && self.servers[index].call(|process| process.may_end()) == Some(true)
+            && self.servers[index].with_daemon(|process| process.may_end()) == Some(true)
         {
             let server = &mut self.servers[index];
             server.kill_daemon();
@@ -67,9 +67,9 @@ impl World<'_> {
 
         let is_tick_due = self.read_frames(index);
         let server = &mut self.servers[index];
-        if is_tick_due || now >= server.boot.next_look {
-            match server.call(Process::look) {
-                Some(Ok(view)) => server.boot.next_look = now + view.pause(LOOK_TIME),
+        if is_tick_due || now >= server.boot.next_tick {
+            match server.with_daemon(ElectionDaemon::tick) {
+                Some(Ok(view)) => server.boot.next_tick = now + view.tick_interval(TICK_CPU_TIME),
                 Some(Err(error)) => self.restart_daemon(index, &error),
                 None => {}
             }
@@ -90,36 +90,39 @@ impl World<'_> {
                 .pop_front_if(|(due, _)| *due <= self.now);
             let Some((time, effect)) = next else { return };
             match effect {
-                Effect::Save(votes) => self.save_votes(index, *votes),
-                Effect::Publish(view) => {
-                    self.note_view(index, &view);
+                DaemonEffect::Save(votes) => self.save_votes(index, *votes),
+                DaemonEffect::Publish(view) => {
+                    self.record_phase_change(index, &view);
                     self.servers[index].boot.view = Some(view);
                 }
-                Effect::Send(to, body) => self.send(index, to, &body),
-                Effect::Filter(change) => {
+                DaemonEffect::Send(to, body) => self.send(index, to, &body),
+                DaemonEffect::Firewall(change) => {
                     let clock = server.clock(time);
                     server.boot.kernel.apply(change, clock, self.plan.defect);
                 }
-                Effect::Signal(guest, signal) => self.signal_guest(index, guest, signal),
-                Effect::FeedWatchdog => {
-                    server.boot.kernel.reset_at = Some(server.clock(time) + WATCHDOG);
+                DaemonEffect::Signal(guest, signal) => self.signal_guest(index, guest, signal),
+                DaemonEffect::FeedWatchdog => {
+                    server.boot.kernel.reset_at = Some(server.clock(time) + WATCHDOG_TIMEOUT);
                 }
-                Effect::DisarmWatchdog => server.boot.kernel.reset_at = None,
+                DaemonEffect::DisarmWatchdog => server.boot.kernel.reset_at = None,
             }
         }
     }
 
-    fn save_votes(&mut self, index: usize, state: Memory) {
+    fn save_votes(&mut self, index: usize, state: PersistentState) {
         let last = self.servers[index].disk.votes.take();
-        if last.as_ref().is_none_or(|last| last.roster != state.roster) {
-            let voters: Vec<usize> = (0..SERVERS)
-                .filter(|server| state.roster.voters.has(id(*server)))
+        if last
+            .as_ref()
+            .is_none_or(|last| last.voter_set != state.voter_set)
+        {
+            let voters: Vec<usize> = (0..SERVER_COUNT)
+                .filter(|server| state.voter_set.voters.contains(machine_id(*server)))
                 .collect();
-            self.note(
+            self.record(
                 index,
                 format_args!(
                     "has the voters {voters:?} of version {:?}",
-                    state.roster.version
+                    state.voter_set.version
                 ),
             );
         }
@@ -129,22 +132,22 @@ impl World<'_> {
         if let Some(to) = self.servers[index].voted_for()
             && last.is_none_or(|last| last.ballot != ballot)
         {
-            self.note(
+            self.record(
                 index,
-                format_args!("votes for {} in term {}", name(to), ballot.reign),
+                format_args!("votes for {} in term {}", server_name(to), ballot.term),
             );
         }
     }
 
-    fn note_view(&mut self, index: usize, view: &View) {
-        let phase = view.card.phase;
+    fn record_phase_change(&mut self, index: usize, view: &ElectorView) {
+        let phase = view.status.phase;
         if self.servers[index]
             .boot
             .view
             .as_ref()
-            .is_some_and(|last| last.card.phase != phase)
+            .is_some_and(|last| last.status.phase != phase)
         {
-            self.note(index, format_args!("is {phase:?}"));
+            self.record(index, format_args!("is {phase:?}"));
         }
     }
 
@@ -158,7 +161,7 @@ impl World<'_> {
             && *state != wanted
         {
             *state = wanted;
-            self.note(index, format_args!("guest {guest} is {wanted:?}"));
+            self.record(index, format_args!("guest {guest} is {wanted:?}"));
         }
     }
 
@@ -167,7 +170,7 @@ impl World<'_> {
         if !self.suffers(index, Fault::ReadOnlyDisk) {
             self.fail(format_args!(
                 "the daemon of {} fails: {error:#}",
-                name(index)
+                server_name(index)
             ));
         }
         self.apply_effects(index);

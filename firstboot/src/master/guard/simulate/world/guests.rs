@@ -9,20 +9,20 @@ mod hosting;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::World;
-use crate::master::guard::simulate::group::{Group, WITNESS, name};
+use super::ClusterSimulation;
+use crate::master::guard::simulate::group::{ServerSet, WITNESS_INDEX, server_name};
 use crate::master::guard::simulate::machine::GuestState;
-use crate::master::guard::view::View;
-use crate::master::guests::config::{Config, Disks};
-use crate::master::guests::silence::{self, Gone, Silence};
-use crate::master::guests::takeover::{self, Candidate, Decision};
+use crate::master::guard::view::ElectorView;
+use crate::master::guests::config::{DiskSharing, GuestConfig};
+use crate::master::guests::silence::{self, AbsenceTracker, LostNode};
+use crate::master::guests::takeover::{self, TakeoverCandidate, TakeoverDecision};
 use crate::site::RestoreTime;
 use cias_election::master::terms::automatic_restore_delay;
 
 /// Each node begins with one guest on shared storage and one on a local disk. Node 0's have these
 /// ids.
-const FIRST_SHARED: u32 = 101;
-const FIRST_LOCAL: u32 = 111;
+const FIRST_SHARED_GUEST: u32 = 101;
+const FIRST_LOCAL_GUEST: u32 = 111;
 
 /// How long a guest's firmware runs before it touches a disk or the network. A guest that Proxmox
 /// VE starts on a node without a lease is frozen only at the daemon's next tick.
@@ -30,7 +30,7 @@ const FIRMWARE_TIME: Duration = Duration::from_secs(1);
 
 #[derive(Default)]
 pub(in crate::master::guard::simulate) struct GuestManager {
-    silence: Silence,
+    silence: AbsenceTracker,
     /// The last of the guests that Proxmox VE has started in this boot.
     started_up_to: u32,
     /// When each guest was last started.
@@ -39,32 +39,32 @@ pub(in crate::master::guard::simulate) struct GuestManager {
 }
 
 fn is_local(guest: u32) -> bool {
-    guest >= FIRST_LOCAL
+    guest >= FIRST_LOCAL_GUEST
 }
 
-fn config(guest: u32) -> Config {
+fn config(guest: u32) -> GuestConfig {
     let disks = if is_local(guest) {
-        Disks::Local
+        DiskSharing::Local
     } else {
-        Disks::Shared
+        DiskSharing::Shared
     };
-    Config {
+    GuestConfig {
         id: guest,
-        disks,
+        disk_sharing: disks,
         starts_at_boot: true,
-        ..Config::default()
+        ..GuestConfig::default()
     }
 }
 
 /// The node of each guest when a run begins.
-pub(super) fn first_owners(members: Group) -> BTreeMap<u32, usize> {
-    (FIRST_SHARED..)
+pub(super) fn first_owners(members: ServerSet) -> BTreeMap<u32, usize> {
+    (FIRST_SHARED_GUEST..)
         .zip(members.nodes())
-        .chain((FIRST_LOCAL..).zip(members.nodes()))
+        .chain((FIRST_LOCAL_GUEST..).zip(members.nodes()))
         .collect()
 }
 
-impl World<'_> {
+impl ClusterSimulation<'_> {
     /// Called once a second.
     pub(super) fn manage_guests(&mut self, index: usize) {
         if self.has_quorum(index) {
@@ -77,11 +77,11 @@ impl World<'_> {
 
         let Some(view) = self.servers[index]
             .fresh_view(self.now)
-            .filter(|view| view.roster.is_some())
+            .filter(|view| view.voter_set.is_some())
         else {
             return;
         };
-        self.rehome(index, &view);
+        self.relocate_guests(index, &view);
         self.host_guests(index, &view);
     }
 
@@ -94,7 +94,7 @@ impl World<'_> {
     }
 
     fn start_guest(&mut self, index: usize, guest: u32) {
-        self.note(index, format_args!("starts guest {guest}"));
+        self.record(index, format_args!("starts guest {guest}"));
         self.servers[index]
             .boot
             .machine
@@ -145,7 +145,7 @@ impl World<'_> {
     }
 
     /// The Master's part: gives the guests of lost nodes to other nodes.
-    fn rehome(&mut self, index: usize, view: &View) {
+    fn relocate_guests(&mut self, index: usize, view: &ElectorView) {
         let Some(members) = self.members(index) else {
             return;
         };
@@ -154,7 +154,7 @@ impl World<'_> {
             .boot
             .guest_manager
             .silence
-            .see(site, &members, view.at);
+            .observe_members(site, &members, view.written_at);
         self.forget_taken(index, view);
         if !view.is_master {
             return;
@@ -164,51 +164,55 @@ impl World<'_> {
             .boot
             .guest_manager
             .silence
-            .gone(site, view, &members);
+            .lost_nodes(site, view, &members);
         if !self.claims_quorum(index) && silence::may_lower_quorum(&members, &lost) {
-            self.note(index, format_args!("runs `pvecm expected 1`"));
+            self.record(index, format_args!("runs `pvecm expected 1`"));
             self.servers[index].boot.corosync.expects_one = true;
         }
-        if !self.has_quorum(index) || !view.guests.pulse.has_life {
+        if !self.has_quorum(index) || !view.fencing.heartbeat.has_lease {
             return;
         }
 
-        for node in 0..WITNESS {
-            if let Some(lost) = lost.get(name(node)) {
+        for node in 0..WITNESS_INDEX {
+            if let Some(lost) = lost.get(server_name(node)) {
                 self.evacuate(index, view, node, lost);
             }
         }
     }
 
-    fn evacuate(&mut self, index: usize, view: &View, node: usize, lost: &Gone) {
+    fn evacuate(&mut self, index: usize, view: &ElectorView, node: usize, lost: &LostNode) {
         let site = self.site_of(index);
         let files = &self.servers[index].disk.cluster_files;
         let restore_delay = automatic_restore_delay(site, files.members.count(), false);
         let may_take = |guest: &u32| {
             let config = config(*guest);
-            let candidate = Candidate {
+            let candidate = TakeoverCandidate {
                 id: *guest,
                 config: &config,
                 was_arriving: files.open_moves.contains(guest),
             };
-            takeover::decide(site, lost, restore_delay, &candidate) == Decision::Take
+            takeover::decide(site, lost, restore_delay, &candidate) == TakeoverDecision::Take
         };
         let due: Vec<u32> = files.guests_of(node).filter(may_take).collect();
 
         let can_host = |node: &usize| {
-            view.hosts().any(|(status, heartbeat)| {
-                status.name == name(*node) && heartbeat.has_life && !status.is_leaving
+            view.heartbeats().any(|(status, heartbeat)| {
+                status.name == server_name(*node) && heartbeat.has_lease && !status.is_leaving
             })
         };
         for guest in due {
-            let hosts: Vec<usize> = (0..WITNESS).filter(can_host).collect();
+            let hosts: Vec<usize> = (0..WITNESS_INDEX).filter(can_host).collect();
             let Some(to) = self.rng.choice(hosts) else {
                 return;
             };
 
-            self.note(
+            self.record(
                 index,
-                format_args!("gives guest {guest} of {} to {}", name(node), name(to)),
+                format_args!(
+                    "gives guest {guest} of {} to {}",
+                    server_name(node),
+                    server_name(to)
+                ),
             );
             self.servers[index].disk.taken_from.set(node, true);
             self.change_files(index, |files| {
@@ -220,18 +224,18 @@ impl World<'_> {
     }
 
     /// Forgets what was taken from each node that has a lease again, and only guests of its own.
-    fn forget_taken(&mut self, index: usize, view: &View) {
+    fn forget_taken(&mut self, index: usize, view: &ElectorView) {
         let disk = &self.servers[index].disk;
         let is_nothing_taken = disk.taken_from.count() == 0 && disk.cluster_files.taken.is_empty();
         if is_nothing_taken || !self.has_quorum(index) {
             return;
         }
 
-        let caught_up = Group::of(|node| {
+        let caught_up = ServerSet::matching(|node| {
             let is_own = |guest: &u32| disk.cluster_files.owners.get(guest) == Some(&node);
-            view.hosts().any(|(status, heartbeat)| {
-                status.name == name(node)
-                    && heartbeat.has_life
+            view.heartbeats().any(|(status, heartbeat)| {
+                status.name == server_name(node)
+                    && heartbeat.has_lease
                     && heartbeat.guests.iter().all(is_own)
             })
         });
@@ -239,11 +243,11 @@ impl World<'_> {
             .cluster_files
             .taken
             .iter()
-            .any(|(node, _)| caught_up.has(*node));
+            .any(|(node, _)| caught_up.contains(*node));
         self.servers[index].disk.taken_from = disk.taken_from.without(caught_up);
         if has_stale_entries && view.is_master {
             self.change_files(index, |files| {
-                files.taken.retain(|(node, _)| !caught_up.has(*node));
+                files.taken.retain(|(node, _)| !caught_up.contains(*node));
             });
         }
     }
@@ -260,13 +264,17 @@ impl World<'_> {
         let Some(view) = server.fresh_view(self.now) else {
             return false;
         };
-        if silence::refuse_living(&view, &members, name(node)).is_err() {
+        if silence::ensure_no_sign_of_life(&view, &members, server_name(node)).is_err() {
             return false;
         }
 
         let clock = server.clock(self.now);
         server.disk.taken_from.set(node, true);
-        server.boot.guest_manager.silence.declare(name(node), clock);
+        server
+            .boot
+            .guest_manager
+            .silence
+            .declare_dead(server_name(node), clock);
         true
     }
 
@@ -277,15 +285,15 @@ impl World<'_> {
         let can_ask = |index: usize, master: usize| {
             let members = self.servers[master].disk.cluster_files.members;
             let vouches = |node: usize| {
-                is_reachable(index, node) && !self.servers[node].disk.taken_from.has(index)
+                is_reachable(index, node) && !self.servers[node].disk.taken_from.contains(index)
             };
             is_reachable(index, master)
                 && (self.has_quorum(master)
                     || (members.nodes().all(vouches) && self.was_never_removed()))
         };
         let is_never_restored = |index: usize, guest: u32| {
-            let is_at_home = (FIRST_LOCAL..)
-                .zip(0..WITNESS)
+            let is_at_home = (FIRST_LOCAL_GUEST..)
+                .zip(0..WITNESS_INDEX)
                 .any(|home| home == (guest, index));
             let was_taken = self
                 .servers
@@ -294,13 +302,16 @@ impl World<'_> {
             is_at_home && !was_taken && self.plan.restore == RestoreTime::Auto
         };
 
-        for index in (0..WITNESS).filter(|index| self.is_healthy(*index)) {
+        for index in (0..WITNESS_INDEX).filter(|index| self.is_healthy(*index)) {
             for (guest, state) in &self.servers[index].boot.machine.guests {
                 if *state == GuestState::Frozen
                     && (master.is_some_and(|master| can_ask(index, master))
                         || is_never_restored(index, *guest))
                 {
-                    return Some(format!("guest {guest} stays frozen on {}", name(index)));
+                    return Some(format!(
+                        "guest {guest} stays frozen on {}",
+                        server_name(index)
+                    ));
                 }
             }
         }
@@ -309,6 +320,7 @@ impl World<'_> {
 
     /// Without quorum, a node may not know that another one has left, and waits for it.
     fn was_never_removed(&self) -> bool {
-        (0..WITNESS).all(|node| self.installed.has(node) || self.servers[node].disk.votes.is_none())
+        (0..WITNESS_INDEX)
+            .all(|node| self.installed.contains(node) || self.servers[node].disk.votes.is_none())
     }
 }

@@ -2,19 +2,19 @@
 
 use std::time::Duration;
 
-use super::{SECOND, World};
+use super::{ClusterSimulation, SECOND};
 use crate::master::guard::simulate::plan::Fault;
-use crate::services::keepalived::conf::{INTERVAL, MANUAL};
+use crate::services::keepalived::conf::{HEALTH_CHECK_SECONDS, MANUAL_SWITCH_PRIORITY};
 
-/// The health check fails after this many failures in a row, and passes again after [`RISE`]
+/// The health check fails after this many failures in a row, and passes again after [`SUCCESSES_TO_RISE`]
 /// successes.
-const FALL: u8 = 3;
-const RISE: u8 = 2;
+const FAILURES_TO_FALL: u8 = 3;
+const SUCCESSES_TO_RISE: u8 = 2;
 
 /// All times are the simulation's.
 #[derive(Default)]
-pub(in crate::master::guard::simulate) struct Keepalived {
-    pub runs: bool,
+pub(in crate::master::guard::simulate) struct SimulatedKeepalived {
+    pub is_running: bool,
     /// What the health check says; `None` before its first run.
     is_healthy: Option<bool>,
     /// How many results in a row have said otherwise.
@@ -22,27 +22,27 @@ pub(in crate::master::guard::simulate) struct Keepalived {
     next_check: Duration,
     next_advert: Duration,
     /// When this node last heard another one that has the VIP.
-    heard: Duration,
+    last_advert_heard: Duration,
 }
 
-impl World<'_> {
+impl ClusterSimulation<'_> {
     pub(super) fn priority(&self, index: usize) -> u8 {
         if self.servers[index].disk.is_manual {
-            MANUAL
+            MANUAL_SWITCH_PRIORITY
         } else {
             [100, 90, 80, 70, 60][index]
         }
     }
 
     pub(super) fn stop_keepalived(&mut self, index: usize) {
-        self.servers[index].boot.keepalived = Keepalived::default();
+        self.servers[index].boot.keepalived = SimulatedKeepalived::default();
         self.set_vip(index, false);
     }
 
     fn set_vip(&mut self, index: usize, has_vip: bool) {
         if self.servers[index].boot.machine.has_vip != has_vip {
             self.servers[index].boot.machine.has_vip = has_vip;
-            self.note(
+            self.record(
                 index,
                 format_args!("{} the VIP", if has_vip { "takes" } else { "gives up" }),
             );
@@ -51,7 +51,7 @@ impl World<'_> {
 
     pub(super) fn run_keepalived(&mut self, index: usize) {
         let now = self.now;
-        if !self.servers[index].boot.keepalived.runs {
+        if !self.servers[index].boot.keepalived.is_running {
             return;
         }
         if now >= self.servers[index].boot.keepalived.next_check {
@@ -61,9 +61,9 @@ impl World<'_> {
         let timeout = 3 * SECOND + SECOND * u32::from(255 - self.priority(index)) / 256;
         let keepalived = &mut self.servers[index].boot.keepalived;
         if keepalived.is_healthy != Some(true) {
-            keepalived.heard = now;
+            keepalived.last_advert_heard = now;
             self.set_vip(index, false);
-        } else if now > keepalived.heard + timeout {
+        } else if now > keepalived.last_advert_heard + timeout {
             self.set_vip(index, true);
         }
 
@@ -74,7 +74,7 @@ impl World<'_> {
                 .nodes()
                 .filter(|other| *other != index)
             {
-                self.hear_advert(other, index);
+                self.receive_advert(other, index);
             }
         }
     }
@@ -85,23 +85,29 @@ impl World<'_> {
         let passes = if server.disk.votes.is_some() {
             server
                 .fresh_view(self.now)
-                .is_some_and(|view| view.against.is_none())
+                .is_some_and(|view| view.vip_refusal.is_none())
         } else {
-            server.boot.metadata.runs
+            server.boot.metadata.is_running
         };
 
         let keepalived = &mut server.boot.keepalived;
-        keepalived.next_check = self.now + Duration::from_secs(INTERVAL);
+        keepalived.next_check = self.now + Duration::from_secs(HEALTH_CHECK_SECONDS);
         if keepalived.is_healthy.is_none() {
             keepalived.is_healthy = Some(passes);
-            keepalived.heard = self.now;
+            keepalived.last_advert_heard = self.now;
         }
         if keepalived.is_healthy == Some(passes) {
             keepalived.contrary_results = 0;
             return;
         }
         keepalived.contrary_results += 1;
-        if keepalived.contrary_results == if passes { RISE } else { FALL } {
+        if keepalived.contrary_results
+            == if passes {
+                SUCCESSES_TO_RISE
+            } else {
+                FAILURES_TO_FALL
+            }
+        {
             keepalived.is_healthy = Some(passes);
             keepalived.contrary_results = 0;
         }
@@ -109,19 +115,19 @@ impl World<'_> {
 
     /// Of two nodes with the VIP the better one keeps it. Only a node that was chosen by hand takes
     /// it from another.
-    fn hear_advert(&mut self, index: usize, sender: usize) {
+    fn receive_advert(&mut self, index: usize, sender: usize) {
         let server = &self.servers[index];
-        let is_dropped = server
-            .boot
-            .kernel
-            .drops_adverts_of(self.servers[sender].place.address, server.clock(self.now));
+        let is_dropped = server.boot.kernel.drops_adverts_of(
+            self.servers[sender].identity.address,
+            server.clock(self.now),
+        );
         if is_dropped || self.suffers(index, Fault::Hang) {
             return;
         }
 
         let is_better = (self.priority(sender), sender) > (self.priority(index), index);
         if is_better || (!server.boot.machine.has_vip && !server.disk.is_manual) {
-            self.servers[index].boot.keepalived.heard = self.now;
+            self.servers[index].boot.keepalived.last_advert_heard = self.now;
             self.set_vip(index, false);
         }
     }

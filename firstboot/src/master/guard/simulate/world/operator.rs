@@ -4,17 +4,17 @@
 use std::time::Duration;
 
 use super::guests::first_owners;
-use super::{ActiveFault, ClusterFiles, World};
+use super::{ActiveFault, ClusterFiles, ClusterSimulation};
 use crate::master::guard::halt::must_wait_before_power_off;
-use crate::master::guard::simulate::group::{Group, SERVERS, WITNESS, id};
-use crate::master::guard::simulate::plan::{Action, Command, Fault};
-use crate::master::guard::simulate::server::Disk;
-use crate::master::guard::view::ALONE;
+use crate::master::guard::simulate::group::{SERVER_COUNT, ServerSet, WITNESS_INDEX, machine_id};
+use crate::master::guard::simulate::plan::{AdminCommand, Fault, StepAction};
+use crate::master::guard::simulate::server::SimulatedDisk;
+use crate::master::guard::view::PROMOTE_ALONE_REQUEST;
 use crate::master::switch::{refusal_of_promote, refusal_of_switch};
-use crate::services::moosefs::history::FIRST;
+use crate::services::moosefs::history::FIRST_TERM;
 use cias_election::master::roster::is_forced_between;
-use cias_election::master::state::Phase;
-use cias_election::master::wire::Halt;
+use cias_election::master::state::ElectorPhase;
+use cias_election::master::wire::ShutdownScope;
 
 /// How long a node that shuts down waits for the others to take its vote back.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(45);
@@ -22,13 +22,13 @@ const LEAVE_TIMEOUT: Duration = Duration::from_secs(45);
 /// How long a node waits during a shutdown of the whole site.
 const SITE_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(285);
 
-impl World<'_> {
+impl ClusterSimulation<'_> {
     pub(super) fn install_first_servers(&mut self) {
-        let members = Group::of(|index| index < self.plan.first_nodes);
+        let members = ServerSet::matching(|index| index < self.plan.initial_nodes);
         let owners = first_owners(members);
         for index in members.nodes() {
             let disk = &mut self.servers[index].disk;
-            disk.histories = vec![FIRST];
+            disk.histories = vec![FIRST_TERM];
             disk.cluster_files = ClusterFiles {
                 members,
                 owners: owners.clone(),
@@ -36,14 +36,14 @@ impl World<'_> {
             };
         }
         self.installed = members;
-        self.installed.set(WITNESS, self.plan.has_witness);
+        self.installed.set(WITNESS_INDEX, self.plan.has_witness);
     }
 
     /// Runs the commands that are due. One that is refused is tried again until its time is over.
     pub(super) fn run_commands(&mut self) {
-        for step in std::mem::take(&mut self.waiting) {
+        for step in std::mem::take(&mut self.pending_steps) {
             let mut is_done = false;
-            if let Action::Command(command) = step.action
+            if let StepAction::Command(command) = step.action
                 && step.from <= self.now
             {
                 if self.now >= step.until {
@@ -54,23 +54,23 @@ impl World<'_> {
                 }
             }
             if !is_done {
-                self.waiting.push(step);
+                self.pending_steps.push(step);
             }
         }
     }
 
     /// Returns false if the command is refused.
-    fn run_command(&mut self, command: Command, index: usize) -> bool {
+    fn run_command(&mut self, command: AdminCommand, index: usize) -> bool {
         let is_done = match command {
-            Command::Switch => self.switch(index),
-            Command::Release => self.release(index),
-            Command::PromoteAlone => self.promote_alone(index),
-            Command::Dead => !self.servers[index].boot.is_on && self.declare_dead(index),
-            Command::Remove => self.remove(index),
-            Command::Join => self.join(index),
+            AdminCommand::Switch => self.switch(index),
+            AdminCommand::Release => self.release(index),
+            AdminCommand::PromoteAlone => self.promote_alone(index),
+            AdminCommand::Dead => !self.servers[index].boot.is_on && self.declare_dead(index),
+            AdminCommand::Remove => self.remove(index),
+            AdminCommand::Join => self.join(index),
         };
         if is_done {
-            self.note(index, format_args!("command {command:?} is accepted"));
+            self.record(index, format_args!("command {command:?} is accepted"));
         }
         is_done
     }
@@ -81,7 +81,7 @@ impl World<'_> {
         };
         let has_other_master = view
             .leader()
-            .is_some_and(|(id, status)| id != view.me && status.phase == Phase::Master);
+            .is_some_and(|(id, status)| id != view.me && status.phase == ElectorPhase::Master);
         if !has_other_master || refusal_of_switch(&view, view.me).is_some() {
             return false;
         }
@@ -91,7 +91,7 @@ impl World<'_> {
     }
 
     fn release(&mut self, index: usize) -> bool {
-        for node in 0..WITNESS {
+        for node in 0..WITNESS_INDEX {
             if self.can_talk(index, node) {
                 self.servers[node].disk.is_manual = false;
             }
@@ -104,45 +104,54 @@ impl World<'_> {
             return false;
         };
         let is_off_or_heard = |other: usize| {
-            let is_heard = view.living().any(|(living, _)| living == id(other));
+            let is_heard = view
+                .reachable()
+                .any(|(living, _)| living == machine_id(other));
             !self.servers[other].boot.is_on || (is_heard && self.can_talk(index, other))
         };
-        if view.roster.is_none()
+        if view.voter_set.is_none()
             || refusal_of_promote(&view).is_some()
-            || view.card.halt.is_some()
-            || !(0..SERVERS).all(is_off_or_heard)
+            || view.status.shutdown.is_some()
+            || !(0..SERVER_COUNT).all(is_off_or_heard)
         {
             return false;
         }
 
         // Servers that run and are a majority need no promotion, and could elect a rival at the
         // same moment.
-        let running = Group::of(|other| self.servers[other].boot.is_on);
+        let running = ServerSet::matching(|other| self.servers[other].boot.is_on);
         if running
             .servers()
             .any(|other| self.could_outvote(other, running))
         {
             return false;
         }
-        self.servers[index].boot.machine.requests.insert(ALONE);
+        self.servers[index]
+            .boot
+            .machine
+            .requests
+            .insert(PROMOTE_ALONE_REQUEST);
         self.progress.promotion = Some((
             index,
             self.servers[index]
                 .disk
-                .roster()
+                .voter_set()
                 .map(|voter_set| voter_set.version),
         ));
         true
     }
 
     /// Are the servers of the group more than half of the voters that this server knows?
-    fn could_outvote(&self, index: usize, group: Group) -> bool {
-        self.servers[index].disk.roster().is_some_and(|voter_set| {
-            let voters = group
-                .servers()
-                .filter(|server| voter_set.voters.has(id(*server)));
-            voters.count() * 2 > voter_set.voters.count()
-        })
+    fn could_outvote(&self, index: usize, group: ServerSet) -> bool {
+        self.servers[index]
+            .disk
+            .voter_set()
+            .is_some_and(|voter_set| {
+                let voters = group
+                    .servers()
+                    .filter(|server| voter_set.voters.contains(machine_id(*server)));
+                voters.count() * 2 > voter_set.voters.count()
+            })
     }
 
     /// After `cias promote --alone`, servers that know nothing of it must not return in such
@@ -155,7 +164,7 @@ impl World<'_> {
         let version = |server: usize| {
             self.servers[server]
                 .disk
-                .roster()
+                .voter_set()
                 .map(|voter_set| voter_set.version)
         };
         let term = |server: usize| version(server).map_or(0, |(term, _)| term);
@@ -163,11 +172,11 @@ impl World<'_> {
             version(promoted) == before || is_forced_between(term(server), term(promoted))
         };
 
-        let unaware = Group::of(|server| {
+        let unaware = ServerSet::matching(|server| {
             is_unaware(server) && (server == index || self.servers[server].boot.is_on)
         });
         index != promoted
-            && unaware.has(index)
+            && unaware.contains(index)
             && unaware
                 .servers()
                 .any(|server| self.could_outvote(server, unaware))
@@ -189,7 +198,7 @@ impl World<'_> {
             .guests_of(index)
             .next()
             .is_some();
-        if self.servers[index].boot.is_on || !self.installed.has(index) || has_guests {
+        if self.servers[index].boot.is_on || !self.installed.contains(index) || has_guests {
             return false;
         }
         self.change_files(master, |files| files.members.set(index, false));
@@ -205,22 +214,22 @@ impl World<'_> {
         };
         let was_voter = self.servers[master]
             .disk
-            .roster()
-            .is_some_and(|voter_set| voter_set.voters.has(id(index)));
-        if self.installed.has(index) || was_voter {
+            .voter_set()
+            .is_some_and(|voter_set| voter_set.voters.contains(machine_id(index)));
+        if self.installed.contains(index) || was_voter {
             return false;
         }
 
         self.change_files(master, |files| files.members.set(index, true));
-        let Disk {
+        let SimulatedDisk {
             histories,
             cluster_files,
             ..
         } = &self.servers[master].disk;
-        let disk = Disk {
+        let disk = SimulatedDisk {
             histories: histories.clone(),
             cluster_files: cluster_files.clone(),
-            ..Disk::default()
+            ..SimulatedDisk::default()
         };
         self.servers[index].disk = disk;
         self.installed.set(index, true);
@@ -237,7 +246,7 @@ impl World<'_> {
         let boot = &mut self.servers[index].boot;
         if boot.is_on && boot.shutdown.is_none() {
             boot.shutdown = Some(self.now + Duration::from_secs(self.rng.u64(..8)));
-            boot.machine.halt = Some(Halt::Node);
+            boot.machine.shutdown = Some(ShutdownScope::Node);
         }
     }
 
@@ -253,9 +262,9 @@ impl World<'_> {
         };
         if !server.boot.machine.report.is_leaving {
             server.boot.machine.guests.clear();
-            server.boot.metadata.runs = false;
+            server.boot.metadata.is_running = false;
             server.boot.machine.report.is_leaving = true;
-            self.note(index, format_args!("has ended its services"));
+            self.record(index, format_args!("has ended its services"));
             return;
         }
 

@@ -7,13 +7,13 @@ use std::time::Duration;
 
 use serde_json::json;
 
-use super::World;
+use super::ClusterSimulation;
 use crate::cluster::members::Members;
-use crate::master::guard::simulate::group::{Group, WITNESS, name};
+use crate::master::guard::simulate::group::{ServerSet, WITNESS_INDEX, server_name};
 use crate::master::guard::simulate::plan::Fault;
 
 /// How long corosync takes to drop an unreachable node. `/etc/pve` hangs meanwhile.
-const LOSS_TIME: Duration = Duration::from_secs(22);
+const MEMBER_LOSS_TIME: Duration = Duration::from_secs(22);
 
 /// How long corosync takes to admit a node.
 const JOIN_TIME: Duration = Duration::from_secs(2);
@@ -23,7 +23,7 @@ const JOIN_TIME: Duration = Duration::from_secs(2);
 pub(in crate::master::guard::simulate) struct ClusterFiles {
     /// Of two copies, the one that was changed later wins.
     pub changed: Duration,
-    pub members: Group,
+    pub members: ServerSet,
     /// The node of each guest.
     pub owners: BTreeMap<u32, usize>,
     /// The guests that were moved and that their new node has not yet started.
@@ -43,26 +43,28 @@ impl ClusterFiles {
 }
 
 #[derive(Default)]
-pub(in crate::master::guard::simulate) struct Corosync {
+pub(in crate::master::guard::simulate) struct SimulatedCorosync {
     /// The nodes that corosync counts as online.
-    pub ring: Group,
+    pub ring: ServerSet,
     /// Since when the reachable nodes have differed from `ring`.
     unsettled_since: Option<Duration>,
     /// `pvecm expected 1` is in force, until a node joins the ring.
     pub expects_one: bool,
     /// `/etc/pve/.members`, and the members, ring and quorum for which it was made.
-    members: Option<((Group, Group, bool), Rc<Members>)>,
+    members: Option<((ServerSet, ServerSet, bool), Rc<Members>)>,
 }
 
-impl World<'_> {
+impl ClusterSimulation<'_> {
     /// Divides the nodes into rings in which each hears all others, the largest one first.
     pub(super) fn form_rings(&mut self) {
-        let mut unassigned = Group::of(|index| {
-            index != WITNESS && self.servers[index].boot.is_on && !self.suffers(index, Fault::Hang)
+        let mut unassigned = ServerSet::matching(|index| {
+            index != WITNESS_INDEX
+                && self.servers[index].boot.is_on
+                && !self.suffers(index, Fault::Hang)
         });
-        let cut_off = Group::of(|index| self.suffers(index, Fault::CorosyncCut));
+        let cut_off = ServerSet::matching(|index| self.suffers(index, Fault::CorosyncCut));
         while unassigned.count() > 0 {
-            let is_ring = |ring: &Group| {
+            let is_ring = |ring: &ServerSet| {
                 ring.count() == 1 || (self.is_connected(*ring) && ring.without(cut_off) == *ring)
             };
             let ring = if is_ring(&unassigned) {
@@ -79,7 +81,7 @@ impl World<'_> {
         }
     }
 
-    fn form_ring(&mut self, ring: Group) {
+    fn form_ring(&mut self, ring: ServerSet) {
         let now = self.now;
         let mut due = now;
         for index in ring.nodes() {
@@ -88,10 +90,10 @@ impl World<'_> {
                 corosync.unsettled_since = None;
                 continue;
             }
-            let wait = if ring.includes(corosync.ring) {
+            let wait = if ring.is_superset(corosync.ring) {
                 JOIN_TIME
             } else {
-                LOSS_TIME
+                MEMBER_LOSS_TIME
             };
             due = due.max(*corosync.unsettled_since.get_or_insert(now) + wait);
         }
@@ -101,7 +103,7 @@ impl World<'_> {
 
         for index in ring.nodes() {
             let corosync = &mut self.servers[index].boot.corosync;
-            corosync.expects_one &= corosync.ring.includes(ring);
+            corosync.expects_one &= corosync.ring.is_superset(ring);
             corosync.ring = ring;
             corosync.unsettled_since = None;
         }
@@ -109,11 +111,11 @@ impl World<'_> {
             .nodes()
             .max_by_key(|index| self.servers[*index].disk.cluster_files.changed)
         {
-            self.spread_files(newest);
+            self.replicate_files(newest);
         }
     }
 
-    fn spread_files(&mut self, from: usize) {
+    fn replicate_files(&mut self, from: usize) {
         for index in self.servers[from].boot.corosync.ring.nodes() {
             if self.servers[index].disk.cluster_files.changed
                 < self.servers[from].disk.cluster_files.changed
@@ -150,7 +152,7 @@ impl World<'_> {
         let files = &mut self.servers[index].disk.cluster_files;
         change(files);
         files.changed = self.now.max(files.changed + Duration::from_nanos(1));
-        self.spread_files(index);
+        self.replicate_files(index);
     }
 
     /// `/etc/pve/.members` of this node.
@@ -167,12 +169,12 @@ impl World<'_> {
         {
             let entry = |node| {
                 (
-                    name(node),
-                    json!({ "online": u8::from(corosync.ring.has(node)) }),
+                    server_name(node),
+                    json!({ "online": u8::from(corosync.ring.contains(node)) }),
                 )
             };
             let file = json!({
-                "nodename": name(index),
+                "nodename": server_name(index),
                 "cluster": { "name": self.site.site.cluster_name, "quorate": u8::from(is_quorate) },
                 "nodelist": members.nodes().map(entry).collect::<BTreeMap<_, _>>(),
             });

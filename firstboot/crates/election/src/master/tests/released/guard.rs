@@ -10,32 +10,32 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use crate::founder::{MachineId, Nonce};
-use crate::master::message::{Ask, Ballot, Message, Reign};
-use crate::master::state::{Output, Phase, SLOTS, Start};
-use crate::master::timing::Timing;
+use crate::master::message::{Ballot, ElectionMessage, Term, VoteRequest};
+use crate::master::state::{ElectorAction, ElectorPhase, ElectorSetup, LEASE_SLOTS};
+use crate::master::timing::ElectorTiming;
 
 struct Round {
     number: Nonce,
     slot: usize,
-    reign: Reign,
+    reign: Term,
     stamped: Duration,
     votes: BTreeSet<MachineId>,
     is_won: bool,
 }
 
-pub struct Guard {
-    start: Start,
+pub struct ReleasedElector {
+    start: ElectorSetup,
     started: Duration,
     ballot: Ballot,
     bound: Duration,
-    phase: Phase,
+    phase: ElectorPhase,
     since: Duration,
     homeless: Option<Duration>,
-    serves: Option<Reign>,
-    campaign: Option<Reign>,
+    serves: Option<Term>,
+    campaign: Option<Term>,
     rounds: Vec<Round>,
     open_slot: usize,
-    late: Option<(Reign, Duration)>,
+    late: Option<(Term, Duration)>,
     open: Duration,
     next_ask: Duration,
     next_hello: Duration,
@@ -43,16 +43,16 @@ pub struct Guard {
     heard: BTreeMap<MachineId, (Duration, Duration)>,
 }
 
-impl Guard {
-    pub fn new(start: Start, now: Duration) -> Self {
+impl ReleasedElector {
+    pub fn new(start: ElectorSetup, now: Duration) -> Self {
         Self {
             started: now,
             ballot: start.ballot,
-            bound: now + start.timing.vote,
-            phase: Phase::Voter,
+            bound: now + start.timing.vote_binding,
+            phase: ElectorPhase::Voter,
             since: now,
             homeless: None,
-            serves: start.serves,
+            serves: start.serving_term,
             campaign: None,
             rounds: Vec::new(),
             open_slot: 0,
@@ -66,26 +66,26 @@ impl Guard {
         }
     }
 
-    pub fn phase(&self) -> Phase {
+    pub fn phase(&self) -> ElectorPhase {
         self.phase
     }
 
-    pub fn leads(&self, now: Duration) -> bool {
-        matches!(self.phase, Phase::Taker | Phase::Master) && now < self.open
+    pub fn holds_lease(&self, now: Duration) -> bool {
+        matches!(self.phase, ElectorPhase::TakingOver | ElectorPhase::Master) && now < self.open
     }
 
     pub fn ballot(&self) -> Ballot {
         self.ballot
     }
 
-    pub fn may_have_address(&self, now: Duration) -> bool {
-        let Timing {
-            steady,
-            silent,
-            returns,
+    pub fn may_have_vip(&self, now: Duration) -> bool {
+        let ElectorTiming {
+            min_majority_contact: steady,
+            peer_timeout: silent,
+            wait_for_last_master: returns,
             ..
         } = self.start.timing;
-        let was_master = self.ballot.to == Some(self.start.me);
+        let was_master = self.ballot.voted_for == Some(self.start.me);
         let hears = |for_so_long: Duration| {
             let steady = self.heard.iter().filter(|(_, (since, last))| {
                 now.saturating_sub(*last) < silent && now.saturating_sub(*since) >= for_so_long
@@ -95,22 +95,22 @@ impl Guard {
             self.start.voters.is_majority(&voters)
         };
         match self.phase {
-            Phase::Lapsed => false,
-            Phase::Candidate | Phase::Taker | Phase::Master => true,
-            Phase::Voter if was_master => hears(Duration::ZERO),
-            Phase::Voter => {
+            ElectorPhase::LeaseExpired => false,
+            ElectorPhase::Candidate | ElectorPhase::TakingOver | ElectorPhase::Master => true,
+            ElectorPhase::Voter if was_master => hears(Duration::ZERO),
+            ElectorPhase::Voter => {
                 hears(steady)
                     && (!self.start.is_boot || now.saturating_sub(self.started) >= returns)
             }
         }
     }
 
-    pub fn tick(&mut self, now: Duration, has_address: bool) -> Vec<Output> {
+    pub fn tick(&mut self, now: Duration, has_address: bool) -> Vec<ElectorAction> {
         let mut out = Vec::new();
-        let Timing {
-            ask,
-            candidate,
-            homeless,
+        let ElectorTiming {
+            request_interval: ask,
+            campaign_timeout: candidate,
+            vip_grace: homeless,
             ..
         } = self.start.timing;
         self.homeless = if has_address {
@@ -122,58 +122,62 @@ impl Guard {
             .homeless
             .is_some_and(|since| now.saturating_sub(since) >= homeless);
         match self.phase {
-            Phase::Voter if has_address => self.enter(Phase::Candidate, now),
-            Phase::Candidate if !has_address => self.enter(Phase::Voter, now),
-            Phase::Candidate if now.saturating_sub(self.since) >= candidate => {
-                out.push(Output::RestAddress);
-                self.enter(Phase::Voter, now);
+            ElectorPhase::Voter if has_address => self.enter(ElectorPhase::Candidate, now),
+            ElectorPhase::Candidate if !has_address => self.enter(ElectorPhase::Voter, now),
+            ElectorPhase::Candidate if now.saturating_sub(self.since) >= candidate => {
+                out.push(ElectorAction::PauseKeepalived);
+                self.enter(ElectorPhase::Voter, now);
             }
-            Phase::Taker if now >= self.open || is_homeless => {
-                out.push(Output::Close);
+            ElectorPhase::TakingOver if now >= self.open || is_homeless => {
+                out.push(ElectorAction::RevokeSlots);
                 self.end(now, &mut out);
             }
-            Phase::Master if now >= self.open => {
-                out.push(Output::StopAddress);
-                self.enter(Phase::Lapsed, now);
+            ElectorPhase::Master if now >= self.open => {
+                out.push(ElectorAction::StopKeepalived);
+                self.enter(ElectorPhase::LeaseExpired, now);
             }
-            Phase::Master if is_homeless => {
-                out.extend([Output::Close, Output::StartAddress]);
-                self.enter(Phase::Voter, now);
+            ElectorPhase::Master if is_homeless => {
+                out.extend([ElectorAction::RevokeSlots, ElectorAction::StartKeepalived]);
+                self.enter(ElectorPhase::Voter, now);
             }
             _ => {}
         }
         self.give_up(now, &mut out);
         if now >= self.next_hello {
             self.next_hello = now + Duration::from_secs(1);
-            out.push(Output::Tell(Message::Hello));
+            out.push(ElectorAction::Broadcast(ElectionMessage::Hello));
         }
-        let is_free = now >= self.bound || self.ballot.to == Some(self.start.me);
-        if self.phase != Phase::Voter && now >= self.next_ask && now >= self.pauses && is_free {
+        let is_free = now >= self.bound || self.ballot.voted_for == Some(self.start.me);
+        if self.phase != ElectorPhase::Voter
+            && now >= self.next_ask
+            && now >= self.pauses
+            && is_free
+        {
             self.next_ask = now + ask;
             let slot = self.other_slot();
             self.rounds.retain(|round| round.slot != slot);
-            out.push(Output::Stamp(slot));
+            out.push(ElectorAction::RestartSlot(slot));
         }
         out
     }
 
     fn other_slot(&self) -> usize {
-        (self.open_slot + 1) % SLOTS
+        (self.open_slot + 1) % LEASE_SLOTS
     }
 
-    pub fn stamped(&mut self, now: Duration) -> Vec<Output> {
+    pub fn on_slot_restarted(&mut self, now: Duration) -> Vec<ElectorAction> {
         let mut out = Vec::new();
         let me = self.start.me;
         let reign = self.wanted();
         self.vote(
             Ballot {
-                reign,
-                to: Some(me),
+                term: reign,
+                voted_for: Some(me),
             },
             now,
             &mut out,
         );
-        let number = (self.start.draw)();
+        let number = (self.start.nonces)();
         let (votes, slot) = (BTreeSet::from([me]), self.other_slot());
         self.rounds.push(Round {
             number,
@@ -183,17 +187,22 @@ impl Guard {
             votes,
             is_won: false,
         });
-        out.push(Output::Tell(Message::Ask(Ask {
-            reign,
-            round: number,
-            priority: self.start.priority,
-        })));
+        out.push(ElectorAction::Broadcast(ElectionMessage::RequestVote(
+            VoteRequest {
+                term: reign,
+                nonce: number,
+                priority: self.start.priority,
+            },
+        )));
         self.count(number, now, &mut out);
         out
     }
 
-    fn wanted(&mut self) -> Reign {
-        let Ballot { reign, to } = self.ballot;
+    fn wanted(&mut self) -> Term {
+        let Ballot {
+            term: reign,
+            voted_for: to,
+        } = self.ballot;
         let is_own = to == Some(self.start.me);
         if is_own && self.serves == Some(reign) {
             return reign;
@@ -204,13 +213,13 @@ impl Guard {
         *self.campaign.insert(asked.unwrap_or(reign + 1))
     }
 
-    pub fn restored(
+    pub fn on_metadata_restored(
         &mut self,
-        reign: Reign,
+        reign: Term,
         copies: &BTreeSet<MachineId>,
         now: Duration,
-    ) -> Vec<Output> {
-        if self.phase != Phase::Taker || self.ballot.reign != reign || now >= self.open {
+    ) -> Vec<ElectorAction> {
+        if self.phase != ElectorPhase::TakingOver || self.ballot.term != reign || now >= self.open {
             return Vec::new();
         }
         self.serves = Some(reign);
@@ -218,70 +227,78 @@ impl Guard {
             return Vec::new();
         }
         self.campaign = None;
-        self.enter(Phase::Master, now);
-        vec![Output::Admit(reign)]
+        self.enter(ElectorPhase::Master, now);
+        vec![ElectorAction::AdmitClients(reign)]
     }
 
-    fn is_late(&mut self, reign: Reign, now: Duration) {
-        if reign >= self.ballot.reign && self.phase != Phase::Voter && self.late.is_none() {
+    fn is_late(&mut self, reign: Term, now: Duration) {
+        if reign >= self.ballot.term && self.phase != ElectorPhase::Voter && self.late.is_none() {
             self.late = Some((reign, now));
         }
     }
 
-    fn give_up(&mut self, now: Duration, out: &mut Vec<Output>) {
-        let patience = self.start.timing.ask * 2;
-        let is_due = |(_, since): &mut (Reign, Duration)| {
+    fn give_up(&mut self, now: Duration, out: &mut Vec<ElectorAction>) {
+        let patience = self.start.timing.request_interval * 2;
+        let is_due = |(_, since): &mut (Term, Duration)| {
             now >= self.open && now.saturating_sub(*since) >= patience
         };
         if let Some((reign, _)) = self.late.take_if(is_due) {
             self.end(now, out);
-            self.campaign = Some(reign.max(self.ballot.reign) + 1);
+            self.campaign = Some(reign.max(self.ballot.term) + 1);
         }
     }
 
-    fn end(&mut self, now: Duration, out: &mut Vec<Output>) {
-        if self.serves.take().is_some() || self.phase == Phase::Taker {
-            out.push(Output::End);
+    fn end(&mut self, now: Duration, out: &mut Vec<ElectorAction>) {
+        if self.serves.take().is_some() || self.phase == ElectorPhase::TakingOver {
+            out.push(ElectorAction::StopMetadataServer);
         }
-        if self.phase == Phase::Lapsed {
-            out.push(Output::StartAddress);
+        if self.phase == ElectorPhase::LeaseExpired {
+            out.push(ElectorAction::StartKeepalived);
         }
-        if self.phase != Phase::Candidate {
-            self.enter(Phase::Voter, now);
+        if self.phase != ElectorPhase::Candidate {
+            self.enter(ElectorPhase::Voter, now);
         }
     }
 
-    fn enter(&mut self, phase: Phase, now: Duration) {
+    fn enter(&mut self, phase: ElectorPhase, now: Duration) {
         (self.phase, self.since) = (phase, now);
-        if phase == Phase::Candidate {
+        if phase == ElectorPhase::Candidate {
             (self.campaign, self.next_ask) = (None, now);
         }
     }
 
-    pub fn hear(&mut self, from: MachineId, message: Message, now: Duration) -> Vec<Output> {
+    pub fn receive(
+        &mut self,
+        from: MachineId,
+        message: ElectionMessage,
+        now: Duration,
+    ) -> Vec<ElectorAction> {
         let mut out = Vec::new();
-        if from == self.start.me || !self.start.voters.has(from) {
+        if from == self.start.me || !self.start.voters.contains(from) {
             return out;
         }
-        let silent = self.start.timing.silent;
+        let silent = self.start.timing.peer_timeout;
         let heard = self.heard.entry(from).or_insert((now, now));
         if now.saturating_sub(heard.1) >= silent {
             heard.0 = now;
         }
         heard.1 = now;
         match message {
-            Message::Resign(reign)
+            ElectionMessage::Resign(reign)
                 if self.ballot
                     == (Ballot {
-                        reign,
-                        to: Some(from),
+                        term: reign,
+                        voted_for: Some(from),
                     }) =>
             {
                 self.bound = now;
             }
-            Message::Hello | Message::Resign(_) => {}
-            Message::Ask(ask) => self.answer(from, ask, now, &mut out),
-            Message::Vote { reign, round } => {
+            ElectionMessage::Hello | ElectionMessage::Resign(_) => {}
+            ElectionMessage::RequestVote(ask) => self.answer(from, ask, now, &mut out),
+            ElectionMessage::Vote {
+                term: reign,
+                nonce: round,
+            } => {
                 if let Some(found) = self
                     .rounds
                     .iter_mut()
@@ -291,19 +308,31 @@ impl Guard {
                     self.count(round, now, &mut out);
                 }
             }
-            Message::Later(reign) => self.is_late(reign, now),
+            ElectionMessage::LaterTerm(reign) => self.is_late(reign, now),
         }
         out
     }
 
-    fn answer(&mut self, from: MachineId, ask: Ask, now: Duration, out: &mut Vec<Output>) {
+    fn answer(
+        &mut self,
+        from: MachineId,
+        ask: VoteRequest,
+        now: Duration,
+        out: &mut Vec<ElectorAction>,
+    ) {
         let is_higher = (ask.priority, from) > (self.start.priority, self.start.me);
-        if self.phase == Phase::Candidate && is_higher {
-            self.pauses = now + self.start.timing.vote;
+        if self.phase == ElectorPhase::Candidate && is_higher {
+            self.pauses = now + self.start.timing.vote_binding;
         }
-        let Ballot { reign, to } = self.ballot;
-        if ask.reign < reign || ask.reign == reign && to != Some(from) {
-            out.push(Output::Answer(from, Message::Later(reign)));
+        let Ballot {
+            term: reign,
+            voted_for: to,
+        } = self.ballot;
+        if ask.term < reign || ask.term == reign && to != Some(from) {
+            out.push(ElectorAction::Reply(
+                from,
+                ElectionMessage::LaterTerm(reign),
+            ));
             return;
         }
         if now < self.bound && to != Some(from) {
@@ -314,33 +343,33 @@ impl Guard {
         self.start.is_boot = false;
         self.vote(
             Ballot {
-                reign: ask.reign,
-                to: Some(from),
+                term: ask.term,
+                voted_for: Some(from),
             },
             now,
             out,
         );
-        out.push(Output::Answer(
+        out.push(ElectorAction::Reply(
             from,
-            Message::Vote {
-                reign: ask.reign,
-                round: ask.round,
+            ElectionMessage::Vote {
+                term: ask.term,
+                nonce: ask.nonce,
             },
         ));
     }
 
-    fn vote(&mut self, ballot: Ballot, now: Duration, out: &mut Vec<Output>) {
+    fn vote(&mut self, ballot: Ballot, now: Duration, out: &mut Vec<ElectorAction>) {
         if self.ballot != ballot {
             self.ballot = ballot;
             self.rounds.clear();
             self.late = None;
-            out.push(Output::Save(ballot));
+            out.push(ElectorAction::SaveBallot(ballot));
         }
-        self.bound = now + self.start.timing.vote;
+        self.bound = now + self.start.timing.vote_binding;
     }
 
-    fn count(&mut self, number: Nonce, now: Duration, out: &mut Vec<Output>) {
-        let Timing { gate, .. } = self.start.timing;
+    fn count(&mut self, number: Nonce, now: Duration, out: &mut Vec<ElectorAction>) {
+        let ElectorTiming { lease: gate, .. } = self.start.timing;
         let voters = &self.start.voters;
         let won = self
             .rounds
@@ -357,25 +386,25 @@ impl Guard {
             return;
         }
         match self.phase {
-            Phase::Voter => {}
-            Phase::Lapsed => {
-                out.push(Output::StartAddress);
-                self.enter(Phase::Voter, now);
+            ElectorPhase::Voter => {}
+            ElectorPhase::LeaseExpired => {
+                out.push(ElectorAction::StartKeepalived);
+                self.enter(ElectorPhase::Voter, now);
             }
-            Phase::Candidate => {
+            ElectorPhase::Candidate => {
                 (self.open, self.open_slot) = (until, slot);
-                out.push(Output::Open(slot));
+                out.push(ElectorAction::GrantSlot(slot));
                 if self.serves == Some(reign) {
-                    self.enter(Phase::Master, now);
-                    out.push(Output::Admit(reign));
+                    self.enter(ElectorPhase::Master, now);
+                    out.push(ElectorAction::AdmitClients(reign));
                 } else {
-                    self.enter(Phase::Taker, now);
-                    out.push(Output::TakeOver(reign));
+                    self.enter(ElectorPhase::TakingOver, now);
+                    out.push(ElectorAction::TakeOver(reign));
                 }
             }
-            Phase::Taker | Phase::Master => {
+            ElectorPhase::TakingOver | ElectorPhase::Master => {
                 (self.open, self.open_slot) = (until, slot);
-                out.push(Output::Open(slot));
+                out.push(ElectorAction::GrantSlot(slot));
             }
         }
     }

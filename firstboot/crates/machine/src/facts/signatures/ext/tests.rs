@@ -6,11 +6,11 @@ use std::os::unix::fs::symlink;
 use std::path::Path;
 use std::process::Command;
 
-use super::super::tests::damage;
+use super::super::tests::count_failures_when_damaged;
 use super::*;
 
 /// An image that `mkfs.KIND` made with these options and the files below `content`.
-fn image(kind: &str, options: &[&str], content: &Path) -> Vec<u8> {
+fn make_image(kind: &str, options: &[&str], content: &Path) -> Vec<u8> {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("image");
     fs::File::create(&path).unwrap().set_len(32 << 20).unwrap();
@@ -27,7 +27,7 @@ fn image(kind: &str, options: &[&str], content: &Path) -> Vec<u8> {
     fs::read(path).unwrap()
 }
 
-fn content(files: usize) -> tempfile::TempDir {
+fn sample_files(files: usize) -> tempfile::TempDir {
     let directory = tempfile::tempdir().unwrap();
     let at = |path: &str| directory.path().join(path);
     fs::create_dir_all(at("usr/lib")).unwrap();
@@ -41,8 +41,8 @@ fn content(files: usize) -> tempfile::TempDir {
 }
 
 #[test]
-fn folders_and_files_of_every_kind_are_read() {
-    let content = content(3000);
+fn directories_and_files_of_every_ext_version_are_read() {
+    let content = sample_files(3000);
     for (kind, options) in [
         ("ext2", &["-b", "1024", "-I", "128"][..]),
         ("ext2", &["-b", "4096"]),
@@ -51,10 +51,10 @@ fn folders_and_files_of_every_kind_are_read() {
         ("ext4", &["-b", "1024", "-O", "^64bit"]),
         ("ext4", &["-b", "4096", "-O", "64bit,metadata_csum"]),
     ] {
-        let mut found = Ext::open(Cursor::new(image(kind, options, content.path())))
+        let mut found = ExtReader::open(Cursor::new(make_image(kind, options, content.path())))
             .unwrap()
             .unwrap();
-        let mut top = found.folder("").unwrap().unwrap();
+        let mut top = found.list_directory("").unwrap().unwrap();
         top.sort();
         assert_eq!(
             top,
@@ -62,24 +62,24 @@ fn folders_and_files_of_every_kind_are_read() {
             "{kind} {options:?}"
         );
         assert_eq!(
-            found.folder("many").unwrap().unwrap().len(),
+            found.list_directory("many").unwrap().unwrap().len(),
             3000,
             "{kind} {options:?}"
         );
         assert_eq!(
-            found.file("usr/lib/os-release", 4).unwrap().unwrap(),
+            found.read_file("usr/lib/os-release", 4).unwrap().unwrap(),
             b"NAME",
             "{kind} {options:?}"
         );
         for absent in ["link/lib", "usr/lib/os-release/x", "nothing", "usr/lib/os"] {
             assert_eq!(
-                found.folder(absent).unwrap(),
+                found.list_directory(absent).unwrap(),
                 None,
                 "{kind} {options:?}: {absent}"
             );
         }
         assert_eq!(
-            found.file("link", 4).unwrap(),
+            found.read_file("link", 4).unwrap(),
             None,
             "{kind} {options:?}: a link is no file"
         );
@@ -87,14 +87,14 @@ fn folders_and_files_of_every_kind_are_read() {
 }
 
 #[test]
-fn what_is_not_understood_is_an_error_and_the_journal_of_another_holds_nothing() {
-    let content = content(0);
-    let whole = image("ext3", &["-b", "4096"], content.path());
+fn unsupported_superblocks_are_errors_and_an_external_journal_holds_nothing() {
+    let content = sample_files(0);
+    let whole = make_image("ext3", &["-b", "4096"], content.path());
     let open = |at: usize, bytes: &[u8]| {
         let mut image = whole.clone();
         image[1024 + at..1024 + at + bytes.len()].copy_from_slice(bytes);
-        Ext::open(Cursor::new(image))
-            .and_then(|found| found.map(|mut found| found.folder("")).transpose())
+        ExtReader::open(Cursor::new(image))
+            .and_then(|found| found.map(|mut found| found.list_directory("")).transpose())
     };
     assert!(open(0x78, b"label").unwrap().is_some());
     assert!(open(0x60, &[8, 0, 0, 0]).unwrap().is_none(), "a journal");
@@ -110,7 +110,10 @@ fn what_is_not_understood_is_an_error_and_the_journal_of_another_holds_nothing()
     }
     let mut cut = whole.clone();
     cut[4096..8192].fill(0);
-    let found = Ext::open(Cursor::new(cut)).unwrap().unwrap().folder("");
+    let found = ExtReader::open(Cursor::new(cut))
+        .unwrap()
+        .unwrap()
+        .list_directory("");
     assert!(
         found.is_err(),
         "without descriptors there is no root directory: {found:?}"
@@ -120,14 +123,14 @@ fn what_is_not_understood_is_an_error_and_the_journal_of_another_holds_nothing()
 /// However it is damaged, reading it ends, and never in a panic.
 #[test]
 fn damaged_file_systems_are_read_to_an_end() {
-    let content = content(300);
+    let content = sample_files(300);
     for kind in ["ext3", "ext4"] {
-        let mut whole = image(kind, &["-b", "1024", "-N", "512"], content.path());
-        let failed = damage(&mut whole, 300, |image| {
+        let mut whole = make_image(kind, &["-b", "1024", "-N", "512"], content.path());
+        let failed = count_failures_when_damaged(&mut whole, 300, |image| {
             let look = || -> io::Result<()> {
-                if let Some(mut found) = Ext::open(Cursor::new(image))? {
-                    found.folder("many")?;
-                    found.file("usr/lib/os-release", 4096)?;
+                if let Some(mut found) = ExtReader::open(Cursor::new(image))? {
+                    found.list_directory("many")?;
+                    found.read_file("usr/lib/os-release", 4096)?;
                 }
                 Ok(())
             };

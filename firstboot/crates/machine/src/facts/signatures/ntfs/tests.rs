@@ -2,13 +2,13 @@
 
 use std::io::Cursor;
 
-use super::super::tests::{damage, fixture};
+use super::super::tests::{count_failures_when_damaged, load_fixture};
 use super::*;
 
 #[test]
-fn the_top_folder_of_a_real_file_system_is_read_also_where_its_index_left_the_record() {
-    let (image, _) = fixture("ntfs_windows");
-    let found = top(&mut Cursor::new(image)).unwrap();
+fn a_real_root_directory_is_read_even_if_its_index_outgrew_the_record() {
+    let (image, _) = load_fixture("ntfs_windows");
+    let found = list_root_directory(&mut Cursor::new(image)).unwrap();
     for wanted in [
         "$MFT",
         "Program Files",
@@ -26,10 +26,10 @@ fn the_top_folder_of_a_real_file_system_is_read_also_where_its_index_left_the_re
 /// However it is damaged, reading it ends, and never in a panic.
 #[test]
 fn damaged_file_systems_are_read_to_an_end() {
-    let (mut image, _) = fixture("ntfs_windows");
-    let failed = damage(&mut image, 2000, |image| {
-        top(&mut Cursor::new(image)).is_err()
+    let (mut image, _) = load_fixture("ntfs_windows");
+    let failed = count_failures_when_damaged(&mut image, 2000, |image| {
+        list_root_directory(&mut Cursor::new(image)).is_err()
     });
     assert!(failed > 0, "nothing was damaged");
-    assert!(top(&mut Cursor::new(vec![0; 4096])).is_err());
+    assert!(list_root_directory(&mut Cursor::new(vec![0; 4096])).is_err());
 }

@@ -3,26 +3,26 @@
 use super::*;
 use crate::facts::disks::Partition;
 use crate::facts::disks::testing::{disk, partition, signature};
-use crate::facts::signatures::{Kind, Table};
+use crate::facts::signatures::{PartitionTable, SignatureKind};
 
-fn filter(pick: &str) -> DiskFilter {
+fn picking(pick: &str) -> DiskFilter {
     DiskFilter {
         pick: (!pick.is_empty()).then(|| pick.into()),
         ..DiskFilter::default()
     }
 }
 
-fn seen(disks: &[Disk]) -> Seen<'_> {
-    Seen {
+fn inventory(disks: &[Disk]) -> DiskInventory<'_> {
+    DiskInventory {
         disks,
-        looks: &[],
-        late: &[],
-        reinstall: false,
+        inspections: &[],
+        late_disks: &[],
+        may_reinstall: false,
     }
 }
 
-fn chosen(disks: &[Disk], filter: &DiskFilter) -> Option<String> {
-    choose(&seen(disks), filter)
+fn chosen_name(disks: &[Disk], filter: &DiskFilter) -> Option<String> {
+    choose_system_disk(&inventory(disks), filter)
         .disk
         .map(|disk| disk.name.clone())
 }
@@ -30,17 +30,22 @@ fn chosen(disks: &[Disk], filter: &DiskFilter) -> Option<String> {
 #[test]
 fn exactly_one_fit_disk_is_chosen_and_two_need_a_pick() {
     let disks = [disk("sda", 20), disk("sdb", 10), disk("sdc", 30)];
-    assert_eq!(chosen(&disks[..1], &filter("")).as_deref(), Some("sda"));
-    assert_eq!(chosen(&disks, &filter("")), None);
+    assert_eq!(
+        chosen_name(&disks[..1], &picking("")).as_deref(),
+        Some("sda")
+    );
+    assert_eq!(chosen_name(&disks, &picking("")), None);
     for (pick, name) in [("first", "sda"), ("smallest", "sdb"), ("largest", "sdc")] {
         assert_eq!(
-            chosen(&disks, &filter(pick)).as_deref(),
+            chosen_name(&disks, &picking(pick)).as_deref(),
             Some(name),
             "{pick}"
         );
     }
-    let error = choose(&seen(&disks), &filter("")).disk().unwrap_err();
-    assert_eq!(Class::of(&error), Class::Refused);
+    let error = choose_system_disk(&inventory(&disks), &picking(""))
+        .disk_or_refusal()
+        .unwrap_err();
+    assert_eq!(ErrorClass::of(&error), ErrorClass::Refused);
     let text = error.to_string();
     assert!(
         text.starts_with("3 disks are fit") && text.contains("  /dev/sdb, 10.7 GB: would do"),
@@ -54,7 +59,7 @@ fn filters_narrow_and_the_table_says_which_one_did() {
     disks[0].serial = Some("A".into());
     disks[0].model = Some("WDC WD10".into());
     let by = |change: &dyn Fn(&mut DiskFilter)| {
-        let mut filter = filter("");
+        let mut filter = picking("");
         change(&mut filter);
         filter
     };
@@ -90,7 +95,7 @@ fn filters_narrow_and_the_table_says_which_one_did() {
             "install.disk.max_gib wants 15",
         ),
     ] {
-        let choice = choose(&seen(&disks), &filter);
+        let choice = choose_system_disk(&inventory(&disks), &filter);
         assert_eq!(
             choice.disk.map(|disk| disk.name.as_str()),
             Some(wanted),
@@ -132,13 +137,13 @@ fn what_must_never_be_touched_is_not_chosen_even_when_it_is_named() {
         ("read-only", |d| d.read_only = true, "it is read-only"),
         (
             "unreadable",
-            |d| d.contents = Contents::Unreadable("EIO".into()),
+            |d| d.contents = DiskSignatures::Unreadable("EIO".into()),
             "it cannot be read: EIO",
         ),
         (
             "unreadable partition",
             |d| {
-                let contents = Contents::Unreadable("EIO".into());
+                let contents = DiskSignatures::Unreadable("EIO".into());
                 d.partitions = vec![Partition {
                     contents,
                     ..partition("sda1", Vec::new())
@@ -153,7 +158,7 @@ fn what_must_never_be_touched_is_not_chosen_even_when_it_is_named() {
         ),
         (
             "small",
-            |d| d.size = LEAST - 512,
+            |d| d.size = MIN_SYSTEM_DISK_SIZE - 512,
             "it is smaller than 4.2 GB",
         ),
         (
@@ -174,9 +179,9 @@ fn what_must_never_be_touched_is_not_chosen_even_when_it_is_named() {
         change(&mut disks[0]);
         let named = DiskFilter {
             path: Some("/dev/sda".into()),
-            ..filter("first")
+            ..picking("first")
         };
-        let choice = choose(&seen(&disks), &named);
+        let choice = choose_system_disk(&inventory(&disks), &named);
         assert!(choice.disk.is_none(), "{what}");
         assert!(
             choice.table[0].ends_with(&format!("refused, {reason}")),
@@ -187,7 +192,7 @@ fn what_must_never_be_touched_is_not_chosen_even_when_it_is_named() {
 }
 
 #[test]
-fn a_disk_on_a_network_must_be_named_by_what_stays() {
+fn a_network_disk_must_be_named_by_serial_number_or_wwn() {
     let disks = [Disk {
         networked: true,
         serial: Some("L".into()),
@@ -195,31 +200,31 @@ fn a_disk_on_a_network_must_be_named_by_what_stays() {
     }];
     let by_path = DiskFilter {
         path: Some("/dev/sda".into()),
-        ..filter("largest")
+        ..picking("largest")
     };
-    let choice = choose(&seen(&disks), &by_path);
+    let choice = choose_system_disk(&inventory(&disks), &by_path);
     assert!(
         choice.disk.is_none() && choice.table[0].contains("over iSCSI or Fibre Channel"),
         "{choice:?}"
     );
     let by_serial = DiskFilter {
         serial: Some("L".into()),
-        ..filter("")
+        ..picking("")
     };
-    assert_eq!(chosen(&disks, &by_serial).as_deref(), Some("sda"));
+    assert_eq!(chosen_name(&disks, &by_serial).as_deref(), Some("sda"));
     let disks = disks.map(|disk| Disk {
         wwn: Some("0xab".into()),
         ..disk
     });
     let by_wwn = DiskFilter {
         wwn: Some("0xab".into()),
-        ..filter("")
+        ..picking("")
     };
-    assert_eq!(chosen(&disks, &by_wwn).as_deref(), Some("sda"));
+    assert_eq!(chosen_name(&disks, &by_wwn).as_deref(), Some("sda"));
 }
 
 #[test]
-fn names_are_those_of_the_vendors_code() {
+fn device_names_are_those_that_proxmoxs_installer_accepts() {
     for name in [
         "sda",
         "sdz",
@@ -232,12 +237,12 @@ fn names_are_those_of_the_vendors_code() {
         "rd/c0d0",
         "ataraid/d0",
     ] {
-        assert!(vendor_takes(name), "{name}");
+        assert!(installer_accepts(name), "{name}");
     }
     for name in [
         "sdaa", "xvda", "nvme0n1", "mmcblk0", "md0", "cciss/c0", "i2o/hda", "loop0", "sd1",
     ] {
-        assert!(!vendor_takes(name), "{name}");
+        assert!(!installer_accepts(name), "{name}");
     }
 }
 
@@ -253,13 +258,13 @@ fn patterns_match_as_a_shell_would() {
         ("a*b*c", "aXbYc", true),
         ("a*b*c", "aXcYb", false),
     ] {
-        assert_eq!(matches(pattern, text), fits, "{pattern} {text}");
+        assert_eq!(glob_matches(pattern, text), fits, "{pattern} {text}");
     }
 }
 
-fn ntfs(name: &str) -> Disk {
+fn ntfs_disk(name: &str) -> Disk {
     Disk {
-        contents: Contents::Read(vec![signature(Kind::Ntfs)]),
+        contents: DiskSignatures::Read(vec![signature(SignatureKind::Ntfs)]),
         ..disk(name, 1000)
     }
 }
@@ -269,16 +274,16 @@ fn a_disk_with_data_is_taken_only_by_its_serial_number_or_world_wide_name() {
     let disks = [Disk {
         serial: Some("D".into()),
         wwn: Some("0x5000C5AB".into()),
-        ..ntfs("sda")
+        ..ntfs_disk("sda")
     }];
     let named = |change: &dyn Fn(&mut DiskFilter)| {
-        let mut filter = filter("");
+        let mut filter = picking("");
         change(&mut filter);
         filter
     };
     for (what, filter, taken) in [
-        ("chance", filter(""), false),
-        ("pick", filter("largest"), false),
+        ("chance", picking(""), false),
+        ("pick", picking("largest"), false),
         ("path", named(&|f| f.path = Some("/dev/sda".into())), false),
         ("size", named(&|f| f.min_gib = Some(500)), false),
         ("model", named(&|f| f.model = Some("*".into())), false),
@@ -295,7 +300,7 @@ fn a_disk_with_data_is_taken_only_by_its_serial_number_or_world_wide_name() {
             false,
         ),
     ] {
-        let choice = choose(&seen(&disks), &filter);
+        let choice = choose_system_disk(&inventory(&disks), &filter);
         assert_eq!(choice.disk.is_some(), taken, "{what}: {choice:?}");
         if taken {
             assert!(
@@ -305,8 +310,8 @@ fn a_disk_with_data_is_taken_only_by_its_serial_number_or_world_wide_name() {
             );
         }
     }
-    let text = choose(&seen(&disks), &filter(""))
-        .disk()
+    let text = choose_system_disk(&inventory(&disks), &picking(""))
+        .disk_or_refusal()
         .unwrap_err()
         .to_string();
     assert!(
@@ -319,17 +324,17 @@ fn a_disk_with_data_is_taken_only_by_its_serial_number_or_world_wide_name() {
 }
 
 /// A disk with XFS in its partition.
-fn partitioned(name: &str, boots: bool) -> Disk {
+fn partitioned_disk(name: &str, boots: bool) -> Disk {
     let table = Signature {
-        table: Some(Table {
+        table: Some(PartitionTable {
             partitions: 1,
-            boots,
+            is_bootable: boots,
         }),
-        ..signature(Kind::DosTable)
+        ..signature(SignatureKind::DosTable)
     };
-    let partitions = vec![partition("x1", vec![signature(Kind::Xfs)])];
+    let partitions = vec![partition("x1", vec![signature(SignatureKind::Xfs)])];
     Disk {
-        contents: Contents::Read(vec![table]),
+        contents: DiskSignatures::Read(vec![table]),
         partitions,
         ..disk(name, 10)
     }
@@ -337,21 +342,21 @@ fn partitioned(name: &str, boots: bool) -> Disk {
 
 #[test]
 fn an_old_system_is_not_taken_because_the_servers_own_is_not_known() {
-    let disks = [partitioned("sda", true), disk("sdb", 20)];
-    let debian = Look {
-        system: Some("Debian 7 on ext3".into()),
-        ..Look::default()
+    let disks = [partitioned_disk("sda", true), disk("sdb", 20)];
+    let debian = DiskInspection {
+        operating_system: Some("Debian 7 on ext3".into()),
+        ..DiskInspection::default()
     };
     let looks = [(disks[1].clone(), debian)];
     for pick in ["", "smallest", "largest"] {
-        let choice = choose(
-            &Seen {
-                looks: &looks,
-                ..seen(&disks)
+        let choice = choose_system_disk(
+            &DiskInventory {
+                inspections: &looks,
+                ..inventory(&disks)
             },
-            &filter(pick),
+            &picking(pick),
         );
-        let text = choice.disk().expect_err(pick).to_string();
+        let text = choice.disk_or_refusal().expect_err(pick).to_string();
         let start = "/dev/sda (a machine starts from it, and it holds no system that is known here: xfs, 1.0 GB) may be the";
         let end = "or take that disk out or, if nobody needs what is on it, overwrite its first and last 2 MiB with zeroes. Seen";
         assert!(text.starts_with(start) && text.contains(end), "{text}");
@@ -361,7 +366,7 @@ fn an_old_system_is_not_taken_because_the_servers_own_is_not_known() {
 #[test]
 fn no_disk_is_chosen_while_one_of_the_servers_own_is_in_doubt() {
     type Change = fn(&mut Disk);
-    let unreadable = |disk: &mut Disk| disk.contents = Contents::Unreadable("EIO".into());
+    let unreadable = |disk: &mut Disk| disk.contents = DiskSignatures::Unreadable("EIO".into());
     let cases: [(&str, Change, bool); 11] = [
         ("nothing", |_| (), false),
         ("unreadable", unreadable, true),
@@ -369,19 +374,19 @@ fn no_disk_is_chosen_while_one_of_the_servers_own_is_in_doubt() {
         ("read-only", |d| d.read_only = true, true),
         (
             "a system that is not known",
-            |d| *d = partitioned("sda", true),
+            |d| *d = partitioned_disk("sda", true),
             true,
         ),
-        ("data", |d| *d = partitioned("sda", false), false),
+        ("data", |d| *d = partitioned_disk("sda", false), false),
         (
             "udev is silent",
-            |d| d.unasked = Some("exit code 2".into()),
+            |d| d.udev_error = Some("exit code 2".into()),
             true,
         ),
         (
             "unreadable, on USB",
             |d| {
-                d.contents = Contents::Unreadable("EIO".into());
+                d.contents = DiskSignatures::Unreadable("EIO".into());
                 d.removable = true;
             },
             false,
@@ -389,7 +394,7 @@ fn no_disk_is_chosen_while_one_of_the_servers_own_is_in_doubt() {
         (
             "unreadable, on a network",
             |d| {
-                d.contents = Contents::Unreadable("EIO".into());
+                d.contents = DiskSignatures::Unreadable("EIO".into());
                 d.networked = true;
             },
             false,
@@ -411,10 +416,10 @@ fn no_disk_is_chosen_while_one_of_the_servers_own_is_in_doubt() {
             },
         ];
         change(&mut disks[0]);
-        let choice = choose(&seen(&disks), &filter("largest"));
+        let choice = choose_system_disk(&inventory(&disks), &picking("largest"));
         assert_eq!(choice.disk.is_none(), doubt, "{what}: {choice:?}");
         if doubt {
-            let text = choice.disk().unwrap_err().to_string();
+            let text = choice.disk_or_refusal().unwrap_err().to_string();
             let start = "/dev/sda (";
             let way =
                 "name the system disk by its own serial number (install.disk.serial) or world";
@@ -425,58 +430,64 @@ fn no_disk_is_chosen_while_one_of_the_servers_own_is_in_doubt() {
         }
         let by_serial = DiskFilter {
             serial: Some("OWN".into()),
-            ..filter("")
+            ..picking("")
         };
-        assert_eq!(chosen(&disks, &by_serial).as_deref(), Some("sdb"), "{what}");
+        assert_eq!(
+            chosen_name(&disks, &by_serial).as_deref(),
+            Some("sdb"),
+            "{what}"
+        );
     }
 }
 
 #[test]
-fn a_look_that_failed_and_a_disk_that_is_late_are_doubt_too() {
+fn a_failed_inspection_or_a_late_disk_also_raises_doubt() {
     let disks = [disk("sda", 10), disk("sdb", 20)];
-    let look = Look {
+    let look = DiskInspection {
         doubt: Some("/dev/sda1 can't be looked into: EIO".into()),
-        ..Look::default()
+        ..DiskInspection::default()
     };
     let looks = [(disks[0].clone(), look)];
     let late = ["0:0:0:0 (\"LOGICAL VOLUME\")".to_owned()];
     for (seen, wanted) in [
         (
-            Seen {
-                looks: &looks,
-                ..seen(&disks)
+            DiskInventory {
+                inspections: &looks,
+                ..inventory(&disks)
             },
             "/dev/sda (it may carry a finished installation: /dev/sda1 can't be",
         ),
         (
-            Seen {
-                late: &late,
-                ..seen(&disks)
+            DiskInventory {
+                late_disks: &late,
+                ..inventory(&disks)
             },
             "the SCSI disk 0:0:0:0 (\"LOGICAL VOLUME\") (it has no block device)",
         ),
     ] {
-        let text = choose(&seen, &filter("largest"))
-            .disk()
+        let text = choose_system_disk(&seen, &picking("largest"))
+            .disk_or_refusal()
             .unwrap_err()
             .to_string();
         assert!(text.starts_with(wanted), "{text}");
     }
-    let told = Seen {
-        looks: &looks,
-        reinstall: true,
-        ..seen(&disks)
+    let told = DiskInventory {
+        inspections: &looks,
+        may_reinstall: true,
+        ..inventory(&disks)
     };
     assert!(
-        choose(&told, &filter("largest")).disk.is_some(),
+        choose_system_disk(&told, &picking("largest"))
+            .disk
+            .is_some(),
         "a person said that it may be overwritten"
     );
-    let choice = choose(
-        &Seen {
-            late: &late,
-            ..seen(&disks)
+    let choice = choose_system_disk(
+        &DiskInventory {
+            late_disks: &late,
+            ..inventory(&disks)
         },
-        &filter("largest"),
+        &picking("largest"),
     );
     assert!(
         choice.table[2].ends_with("refused, it has no block device"),
@@ -487,7 +498,7 @@ fn a_look_that_failed_and_a_disk_that_is_late_are_doubt_too() {
 
 /// A RAID controller gives its own serial number to SCSI, for every volume.
 #[test]
-fn the_serial_number_that_scsi_tells_names_a_disk_that_alone_has_it() {
+fn a_scsi_serial_number_names_a_disk_only_if_it_is_unique() {
     let volume = |name: &str, serial: &str, scsi: &str| Disk {
         serial: Some(serial.into()),
         scsi_serial: Some(scsi.into()),
@@ -495,7 +506,7 @@ fn the_serial_number_that_scsi_tells_names_a_disk_that_alone_has_it() {
     };
     let by = |serial: &str| DiskFilter {
         serial: Some(serial.into()),
-        ..filter("")
+        ..picking("")
     };
     let disks = [
         volume("sda", "6005-1", "PBOX"),
@@ -508,10 +519,14 @@ fn the_serial_number_that_scsi_tells_names_a_disk_that_alone_has_it() {
         ("Z1X", Some("sdc")),
         ("5000", Some("sdc")),
     ] {
-        assert_eq!(chosen(&disks, &by(serial)).as_deref(), wanted, "{serial}");
+        assert_eq!(
+            chosen_name(&disks, &by(serial)).as_deref(),
+            wanted,
+            "{serial}"
+        );
     }
     assert_eq!(
-        chosen(&disks[1..], &by("PBOX")).as_deref(),
+        chosen_name(&disks[1..], &by("PBOX")).as_deref(),
         Some("sdb"),
         "alone"
     );
@@ -526,10 +541,10 @@ fn the_controllers_serial_number_takes_neither_data_nor_a_disk_beside_one_in_dou
         ..of
     };
     let broken = Disk {
-        contents: Contents::Unreadable("EIO".into()),
+        contents: DiskSignatures::Unreadable("EIO".into()),
         ..disk("sdb", 20)
     };
-    let data = vec![volume(ntfs("sda"))];
+    let data = vec![volume(ntfs_disk("sda"))];
     let blank = vec![volume(disk("sda", 20)), broken];
     let networked = vec![Disk {
         networked: true,
@@ -554,15 +569,15 @@ fn the_controllers_serial_number_takes_neither_data_nor_a_disk_beside_one_in_dou
     ] {
         let by = |serial: &str| DiskFilter {
             serial: Some(serial.into()),
-            ..filter("")
+            ..picking("")
         };
-        let text = choose(&seen(&disks), &by("PBOX"))
-            .disk()
+        let text = choose_system_disk(&inventory(&disks), &by("PBOX"))
+            .disk_or_refusal()
             .expect_err(what)
             .to_string();
         assert!(text.contains(refusal), "{what}: {text}");
         assert_eq!(
-            chosen(&disks, &by("6005-2")).as_deref(),
+            chosen_name(&disks, &by("6005-2")).as_deref(),
             Some("sda"),
             "{what}, by its own"
         );

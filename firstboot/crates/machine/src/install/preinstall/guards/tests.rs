@@ -1,72 +1,84 @@
 //! What stops an installation, and what does not.
 
 use super::*;
-use crate::facts::disks::Contents;
+use crate::facts::disks::DiskSignatures;
 use crate::facts::disks::testing::{disk, member, partition, signature};
-use crate::facts::signatures::Table;
+use crate::facts::signatures::PartitionTable;
 use crate::install::preinstall::marker::Installation;
 
-fn refused(disks: &[Disk], wanted: &str) {
-    let error = guard(&disks[0], disks).unwrap_err();
-    assert_eq!(Class::of(&error), Class::Refused);
+fn assert_refused(disks: &[Disk], wanted: &str) {
+    let error = check_other_disks(&disks[0], disks).unwrap_err();
+    assert_eq!(ErrorClass::of(&error), ErrorClass::Refused);
     assert!(error.to_string().contains(wanted), "{error}");
 }
 
 #[test]
-fn members_on_another_disk_stop_it() {
-    for kind in [Kind::LvmPv, Kind::MdRaid] {
+fn a_group_with_a_member_on_another_disk_is_refused() {
+    for kind in [SignatureKind::LvmPv, SignatureKind::MdRaid] {
         let mut disks = [disk("sda", 10), disk("sdb", 10)];
         disks[0].partitions = vec![partition("sda2", vec![member(kind, "data", "id-1")])];
-        assert!(guard(&disks[0], &disks).is_ok(), "alone on the disk");
+        assert!(
+            check_other_disks(&disks[0], &disks).is_ok(),
+            "alone on the disk"
+        );
         disks[1].partitions = vec![partition("sdb1", vec![member(kind, "data", "id-2")])];
         assert!(
-            guard(&disks[0], &disks).is_ok(),
+            check_other_disks(&disks[0], &disks).is_ok(),
             "another group of that name"
         );
         disks[1].partitions = vec![partition("sdb1", vec![member(kind, "data", "id-1")])];
-        refused(&disks, "of data, which has another member on /dev/sdb");
+        assert_refused(&disks, "of data, which has another member on /dev/sdb");
     }
 }
 
-fn over(disks: u64, id: &str) -> Signature {
-    let mut found = member(Kind::Btrfs, "pool", id);
-    found.group.as_mut().unwrap().of = Some(disks);
+fn btrfs_member(disks: u64, id: &str) -> Signature {
+    let mut found = member(SignatureKind::Btrfs, "pool", id);
+    found.group.as_mut().unwrap().member_count = Some(disks);
     found
 }
 
 #[test]
-fn a_btrfs_over_several_disks_stops_it_unless_all_of_it_is_on_the_disk() {
+fn a_multi_device_btrfs_is_refused_unless_all_of_it_is_on_the_disk() {
     let mut disks = [disk("sda", 10), disk("sdb", 10)];
-    disks[0].contents = Contents::Read(vec![over(1, "a")]);
-    assert!(guard(&disks[0], &disks).is_ok(), "alone");
-    disks[1].partitions = vec![partition("sdb1", vec![over(2, "b")])];
-    assert!(guard(&disks[0], &disks).is_ok(), "another one elsewhere");
-    disks[1].partitions = vec![partition("sdb1", vec![over(2, "a")])];
-    disks[0].contents = Contents::Read(vec![over(2, "a")]);
-    refused(
+    disks[0].contents = DiskSignatures::Read(vec![btrfs_member(1, "a")]);
+    assert!(check_other_disks(&disks[0], &disks).is_ok(), "alone");
+    disks[1].partitions = vec![partition("sdb1", vec![btrfs_member(2, "b")])];
+    assert!(
+        check_other_disks(&disks[0], &disks).is_ok(),
+        "another one elsewhere"
+    );
+    disks[1].partitions = vec![partition("sdb1", vec![btrfs_member(2, "a")])];
+    disks[0].contents = DiskSignatures::Read(vec![btrfs_member(2, "a")]);
+    assert_refused(
         &disks,
         "carries btrfs of \"pool\" of pool, which has another member on /dev/sdb",
     );
     disks[1].partitions.clear();
-    refused(
+    assert_refused(
         &disks,
         "/dev/sda carries btrfs of \"pool\", which lies on 2 disks or partitions, and only 1 of them is here",
     );
-    disks[0].contents = Contents::Read(Vec::new());
+    disks[0].contents = DiskSignatures::Read(Vec::new());
     disks[0].partitions = vec![
-        partition("sda1", vec![over(2, "a")]),
-        partition("sda2", vec![over(2, "a")]),
+        partition("sda1", vec![btrfs_member(2, "a")]),
+        partition("sda2", vec![btrfs_member(2, "a")]),
     ];
-    assert!(guard(&disks[0], &disks).is_ok(), "all of it is on the disk");
+    assert!(
+        check_other_disks(&disks[0], &disks).is_ok(),
+        "all of it is on the disk"
+    );
 }
 
 #[test]
-fn what_the_kernel_runs_on_another_disk_too_stops_it() {
+fn a_holder_that_spans_another_disk_is_refused() {
     let mut disks = [disk("sda", 10), disk("sdb", 10)];
     disks[0].holders = vec!["md0".into(), "dm-0".into()];
-    assert!(guard(&disks[0], &disks).is_ok(), "on the disk alone");
-    disks[0].together = vec!["sdb".into()];
-    refused(
+    assert!(
+        check_other_disks(&disks[0], &disks).is_ok(),
+        "on the disk alone"
+    );
+    disks[0].sibling_disks = vec!["sdb".into()];
+    assert_refused(
         &disks,
         "/dev/sda is in use by md0, dm-0, which lie on sdb, too",
     );
@@ -78,15 +90,15 @@ fn only_arrays_and_volume_groups_can_be_stopped() {
     disk.holders = vec!["md0".into(), "dm-0".into(), "md_d0".into()];
     let uuid = |wanted: &'static str| move |name: &str| (name == "dm-0").then(|| wanted.to_owned());
     disk.holders.pop();
-    assert!(guard_holders(&disk, uuid("LVM-abc")).is_ok());
+    assert!(check_holders(&disk, uuid("LVM-abc")).is_ok());
     for (kind, holder) in [
         ("CRYPT-LUKS1-abc-x", "dm-0"),
         ("mpath-3600", "dm-0"),
         ("part1-mpath-3600", "dm-0"),
         ("", "dm-0"),
     ] {
-        let error = guard_holders(&disk, uuid(kind)).unwrap_err();
-        assert_eq!(Class::of(&error), Class::Refused);
+        let error = check_holders(&disk, uuid(kind)).unwrap_err();
+        assert_eq!(ErrorClass::of(&error), ErrorClass::Refused);
         assert!(
             error
                 .to_string()
@@ -95,25 +107,28 @@ fn only_arrays_and_volume_groups_can_be_stopped() {
         );
     }
     disk.holders = vec!["bcache0".into()];
-    assert!(guard_holders(&disk, uuid("LVM-abc")).is_err());
+    assert!(check_holders(&disk, uuid("LVM-abc")).is_err());
 }
 
 #[test]
 fn a_volume_group_that_is_not_read_may_be_any() {
     let mut disks = [disk("sda", 10), disk("sdb", 10)];
-    disks[0].contents = Contents::Read(vec![member(Kind::LvmPv, "", "")]);
-    assert!(guard(&disks[0], &disks).is_ok(), "alone");
-    disks[1].contents = Contents::Read(vec![member(Kind::LvmPv, "data", "id-1")]);
-    refused(
+    disks[0].contents = DiskSignatures::Read(vec![member(SignatureKind::LvmPv, "", "")]);
+    assert!(check_other_disks(&disks[0], &disks).is_ok(), "alone");
+    disks[1].contents = DiskSignatures::Read(vec![member(SignatureKind::LvmPv, "data", "id-1")]);
+    assert_refused(
         &disks,
         "of a volume group that cannot be read, which has another member on /dev/sdb",
     );
     disks.swap(0, 1);
     disks[0].name = "sda".into();
     disks[1].name = "sdb".into();
-    refused(&disks, "of a volume group that cannot be read");
-    disks[1].contents = Contents::Read(vec![signature(Kind::LvmPv)]);
-    assert!(guard(&disks[0], &disks).is_ok(), "one that is in no group");
+    assert_refused(&disks, "of a volume group that cannot be read");
+    disks[1].contents = DiskSignatures::Read(vec![signature(SignatureKind::LvmPv)]);
+    assert!(
+        check_other_disks(&disks[0], &disks).is_ok(),
+        "one that is in no group"
+    );
 }
 
 #[test]
@@ -124,27 +139,33 @@ fn pools_whose_id_is_unknown_count_as_one() {
             "x1",
             vec![Signature {
                 group: None,
-                ..member(Kind::Zfs, "", "")
+                ..member(SignatureKind::Zfs, "", "")
             }],
         )];
     }
-    refused(&disks, "ZFS label of a set");
+    assert_refused(&disks, "ZFS label of a set");
 }
 
 #[test]
-fn a_group_of_the_vendors_name_elsewhere_stops_it() {
+fn a_group_named_pve_on_another_disk_is_refused() {
     let mut disks = [disk("sda", 10), disk("sdb", 10)];
-    disks[0].partitions = vec![partition("sda2", vec![member(Kind::LvmPv, "pve", "old")])];
+    disks[0].partitions = vec![partition(
+        "sda2",
+        vec![member(SignatureKind::LvmPv, "pve", "old")],
+    )];
     assert!(
-        guard(&disks[0], &disks).is_ok(),
+        check_other_disks(&disks[0], &disks).is_ok(),
         "on the disk itself it is cleared"
     );
-    disks[1].partitions = vec![partition("sdb2", vec![member(Kind::LvmPv, "pve", "other")])];
-    refused(&disks, "/dev/sdb carries LVM physical volume of \"pve\"");
+    disks[1].partitions = vec![partition(
+        "sdb2",
+        vec![member(SignatureKind::LvmPv, "pve", "other")],
+    )];
+    assert_refused(&disks, "/dev/sdb carries LVM physical volume of \"pve\"");
 }
 
 #[test]
-fn groups_that_lvm_sees_are_stopped_or_stop_it() {
+fn listed_groups_are_stopped_or_refused() {
     let mut disk = disk("sda", 10);
     disk.partitions = vec![partition("sda2", Vec::new())];
     disk.holders = vec!["md0".into()];
@@ -161,7 +182,7 @@ fn groups_that_lvm_sees_are_stopped_or_stop_it() {
         ("  pve,/dev/sda2\n  pve,/dev/md1\n", None),
         ("  pve,/dev/sda21\n", None),
     ] {
-        let found = guard_groups(&disk, vgs);
+        let found = check_volume_groups(&disk, vgs);
         assert_eq!(
             found.as_ref().ok().map(Vec::len),
             stopped.map(<[_]>::len),
@@ -169,20 +190,24 @@ fn groups_that_lvm_sees_are_stopped_or_stop_it() {
         );
         match (found, stopped) {
             (Ok(found), Some(stopped)) => assert_eq!(found, stopped, "{vgs:?}"),
-            (found, _) => assert_eq!(Class::of(&found.unwrap_err()), Class::Refused, "{vgs:?}"),
+            (found, _) => assert_eq!(
+                ErrorClass::of(&found.unwrap_err()),
+                ErrorClass::Refused,
+                "{vgs:?}"
+            ),
         }
     }
 }
 
 #[test]
-fn a_group_that_lvm_must_see_and_does_not_stops_it() {
-    let pv = || member(Kind::LvmPv, "data", "id");
+fn a_group_that_lvm_fails_to_list_is_refused() {
+    let pv = || member(SignatureKind::LvmPv, "data", "id");
     let table = Signature {
-        table: Some(Table {
+        table: Some(PartitionTable {
             partitions: 1,
-            boots: false,
+            is_bootable: false,
         }),
-        ..signature(Kind::DosTable)
+        ..signature(SignatureKind::DosTable)
     };
     for (what, whole, part, vgs, stops) in [
         ("listed", vec![], vec![pv()], "  data,/dev/sda1\n", false),
@@ -197,7 +222,7 @@ fn a_group_that_lvm_must_see_and_does_not_stops_it() {
         (
             "in an array",
             vec![],
-            vec![pv(), signature(Kind::MdRaid)],
+            vec![pv(), signature(SignatureKind::MdRaid)],
             "",
             false,
         ),
@@ -211,17 +236,17 @@ fn a_group_that_lvm_must_see_and_does_not_stops_it() {
     ] {
         let partitions = vec![partition("sda1", part)];
         let disk = Disk {
-            contents: Contents::Read(whole),
+            contents: DiskSignatures::Read(whole),
             partitions,
             ..disk("sda", 10)
         };
-        let found = guard_groups(&disk, vgs);
+        let found = check_volume_groups(&disk, vgs);
         assert_eq!(found.is_err(), stops, "{what}: {found:?}");
     }
 }
 
 #[test]
-fn a_finished_installation_needs_the_word() {
+fn a_finished_installation_needs_cias_reinstall() {
     let sda = disk("sda", 10);
     let sdb = disk("sdb", 10);
     let look = |builds: &[&str], doubt: Option<&str>| {
@@ -230,10 +255,10 @@ fn a_finished_installation_needs_the_word() {
             site: Some("X".into()),
         };
         let installed = builds.iter().map(installed).collect();
-        Look {
-            installed,
+        DiskInspection {
+            installations: installed,
             doubt: doubt.map(Into::into),
-            ..Look::default()
+            ..DiskInspection::default()
         }
     };
     let on = |disk: &Disk, builds: &[&str]| (disk.clone(), look(builds, None));
@@ -268,8 +293,8 @@ fn a_finished_installation_needs_the_word() {
             None,
         ),
     ] {
-        let refused = guard_installation(&sda, &found, "aa", false).map_err(|error| {
-            assert_eq!(Class::of(&error), Class::Refused);
+        let refused = check_not_installed(&sda, &found, "aa", false).map_err(|error| {
+            assert_eq!(ErrorClass::of(&error), ErrorClass::Refused);
             error.to_string()
         });
         match wanted {
@@ -277,7 +302,7 @@ fn a_finished_installation_needs_the_word() {
             Some(wanted) => assert!(refused.unwrap_err().contains(wanted), "{what}"),
         }
         assert!(
-            guard_installation(&sda, &found, "aa", true).is_ok(),
+            check_not_installed(&sda, &found, "aa", true).is_ok(),
             "{what}"
         );
     }

@@ -3,25 +3,25 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use super::{World, config, is_local};
-use crate::master::guard::simulate::group::{Group, id, name, number};
-use crate::master::guard::view::View;
-use crate::master::guests::comparison::{self, Action, Answer, Present};
-use crate::master::guests::moves::Ownership;
-use cias_election::master::terms::{self, Handling, Terms};
+use super::{ClusterSimulation, config, is_local};
+use crate::master::guard::simulate::group::{ServerSet, machine_id, server_index, server_name};
+use crate::master::guard::view::ElectorView;
+use crate::master::guests::comparison::{self, OwnershipAction, OwnershipReply, PresentGuests};
+use crate::master::guests::moves::GuestOwnership;
+use cias_election::master::terms::{self, FencingClass, FencingPolicy};
 
 /// How often the guests are classified while none starts or stops.
 const CLASSIFICATION_INTERVAL: Duration = Duration::from_secs(10);
 
-impl World<'_> {
-    pub(super) fn host_guests(&mut self, index: usize, view: &View) {
+impl ClusterSimulation<'_> {
+    pub(super) fn host_guests(&mut self, index: usize, view: &ElectorView) {
         self.classify(index, view);
-        if !view.guests.pulse.has_life {
-            self.revive(index, view);
+        if !view.fencing.heartbeat.has_lease {
+            self.regain_lease(index, view);
             return;
         }
 
-        for guest in &view.guests.frozen {
+        for guest in &view.fencing.frozen {
             if self.has_storage(index, *guest) {
                 let clock = self.servers[index].clock(self.now);
                 self.servers[index]
@@ -33,15 +33,19 @@ impl World<'_> {
                     .insert(*guest, clock);
             }
         }
-        if !view.card.is_leaving {
+        if !view.status.is_leaving {
             self.start_arrivals(index, view);
         }
     }
 
     /// Tells the daemon which guests it need not freeze at once.
-    fn classify(&mut self, index: usize, view: &View) {
+    fn classify(&mut self, index: usize, view: &ElectorView) {
         let boot = &self.servers[index].boot;
-        let is_unchanged = boot.machine.guests.keys().eq(&view.guests.pulse.guests);
+        let is_unchanged = boot
+            .machine
+            .guests
+            .keys()
+            .eq(&view.fencing.heartbeat.guests);
         if is_unchanged && self.now < boot.guest_manager.next_classification {
             return;
         }
@@ -50,11 +54,11 @@ impl World<'_> {
         let restore_delay =
             terms::automatic_restore_delay(self.site_of(index), files.members.count(), false);
         let local_grace = restore_delay.map(terms::local_grace);
-        let handling = |guest| (guest, Handling::of(&config(guest), false, local_grace));
+        let handling = |guest| (guest, FencingClass::of(&config(guest), false, local_grace));
         let guests = files
             .guests_of(index)
             .map(handling)
-            .filter(|(_, handling)| *handling != Handling::Movable)
+            .filter(|(_, handling)| *handling != FencingClass::Movable)
             .collect();
         let has_majority =
             self.has_quorum(index) && boot.corosync.ring.count() * 2 > files.members.count();
@@ -62,10 +66,10 @@ impl World<'_> {
         let server = &mut self.servers[index];
         let clock = server.clock(self.now);
         let hosted = &mut server.boot.machine.report.hosted;
-        hosted.terms = Terms {
+        hosted.policy = FencingPolicy {
             guests,
             local_grace: local_grace.unwrap_or_default(),
-            ..Terms::default()
+            ..FencingPolicy::default()
         };
         if has_majority {
             hosted.quorate_at = clock;
@@ -74,36 +78,36 @@ impl World<'_> {
     }
 
     /// Gets the node's lease back, once it has no guest of another node.
-    fn revive(&mut self, index: usize, view: &View) {
-        let Some(master) = view.leader().map(|(id, _)| number(id)) else {
+    fn regain_lease(&mut self, index: usize, view: &ElectorView) {
+        let Some(master) = view.leader().map(|(id, _)| server_index(id)) else {
             return;
         };
         let leads = self.servers[master]
             .fresh_view(self.now)
-            .is_some_and(|own| own.leads.is_some());
+            .is_some_and(|own| own.leading_since.is_some());
 
         if leads && self.answers_requests(master, index) && self.has_quorum(master) {
-            let present = Present {
-                machines: self.servers[index]
+            let present = PresentGuests {
+                vms: self.servers[index]
                     .boot
                     .machine
                     .guests
                     .keys()
                     .copied()
                     .collect(),
-                frozen: view.guests.frozen.clone(),
-                ..Present::default()
+                frozen: view.fencing.frozen.clone(),
+                ..PresentGuests::default()
             };
             let answer = self.ownership(master, index);
             match comparison::compare(&answer, &present, false) {
-                Action::Wait(_) => return,
-                Action::Reset(_) => {
+                OwnershipAction::Wait(_) => return,
+                OwnershipAction::Reset(_) => {
                     return self
                         .power_off(index, "resets itself, because guests were taken from it");
                 }
                 // A guest that is disconnected from the network serves nobody, just like one that
                 // is killed.
-                Action::Resume { kill, disconnect } => {
+                OwnershipAction::Resume { kill, disconnect } => {
                     let guests = &mut self.servers[index].boot.machine.guests;
                     guests.retain(|guest, _| !kill.contains(guest) && !disconnect.contains(guest));
                 }
@@ -114,7 +118,7 @@ impl World<'_> {
                 .cluster_files
                 .guests_of(index)
                 .collect();
-            if !comparison::outdated(&answer, &listed_here).is_empty() {
+            if !comparison::stale_guests(&answer, &listed_here).is_empty() {
                 return;
             }
         } else if !self.do_all_members_vouch(index, view) {
@@ -122,18 +126,18 @@ impl World<'_> {
         }
 
         let server = &mut self.servers[index];
-        server.boot.machine.report.revived = Some(server.clock(self.now));
+        server.boot.machine.report.ownership_confirmed_at = Some(server.clock(self.now));
     }
 
     /// A failover manager answers a request about a node once its daemon has heard that node again.
     fn answers_requests(&self, server: usize, asker: usize) -> bool {
         let hears = self.servers[server]
             .fresh_view(self.now)
-            .is_some_and(|view| view.hears(name(asker)));
+            .is_some_and(|view| view.is_reachable(server_name(asker)));
         hears && self.can_talk(server, asker)
     }
 
-    fn ownership(&self, master: usize, node: usize) -> Answer {
+    fn ownership(&self, master: usize, node: usize) -> OwnershipReply {
         let files = &self.servers[master].disk.cluster_files;
         let owned: BTreeSet<u32> = files.guests_of(node).collect();
         let lost = files
@@ -143,8 +147,8 @@ impl World<'_> {
         let (superseded, taken) = lost
             .map(|(_, guest)| *guest)
             .partition(|guest| is_local(*guest));
-        Answer {
-            ownership: Ownership {
+        OwnershipReply {
+            ownership: GuestOwnership {
                 owned,
                 taken,
                 superseded,
@@ -155,30 +159,30 @@ impl World<'_> {
 
     /// Does every node that could have been the Master say that it has taken no guest from this
     /// one?
-    fn do_all_members_vouch(&self, index: usize, view: &View) -> bool {
+    fn do_all_members_vouch(&self, index: usize, view: &ElectorView) -> bool {
         let members = self.servers[index].boot.machine.report.members.as_ref();
-        let known = Group::of(|node| {
-            let is_member = members.is_some_and(|members| members.contains(&id(node)));
+        let known = ServerSet::matching(|node| {
+            let is_member = members.is_some_and(|members| members.contains(&machine_id(node)));
             node == index
                 || is_member
-                || view.peers.contains_key(&id(node))
-                || view.is_voter(id(node))
+                || view.peers.contains_key(&machine_id(node))
+                || view.is_voter(machine_id(node))
         });
         let runs_elsewhere = view
-            .hosts()
+            .heartbeats()
             .skip(1)
-            .any(|(_, heartbeat)| !heartbeat.guests.is_disjoint(&view.guests.frozen));
+            .any(|(_, heartbeat)| !heartbeat.guests.is_disjoint(&view.fencing.frozen));
 
         let vouches = |node: usize| {
-            view.hears(name(node))
+            view.is_reachable(server_name(node))
                 && self.answers_requests(node, index)
-                && !self.servers[node].disk.taken_from.has(index)
+                && !self.servers[node].disk.taken_from.contains(index)
         };
         !runs_elsewhere && known.nodes().all(vouches)
     }
 
     /// Starts the guests that the Master has given to this node.
-    fn start_arrivals(&mut self, index: usize, view: &View) {
+    fn start_arrivals(&mut self, index: usize, view: &ElectorView) {
         let files = &self.servers[index].disk.cluster_files;
         let arrivals: Vec<u32> = files
             .open_moves
@@ -189,7 +193,7 @@ impl World<'_> {
 
         for guest in arrivals {
             let runs_elsewhere = view
-                .hosts()
+                .heartbeats()
                 .skip(1)
                 .any(|(_, heartbeat)| heartbeat.runs(guest));
             if !runs_elsewhere && self.has_quorum(index) && self.has_storage(index, guest) {
