@@ -5,14 +5,15 @@
 //! cargo build, because `cargo install` builds only one package for one target. A debug build
 //! embeds nothing, and looks for the node program at run time.
 
-#[path = "src/binary/elf.rs"]
+#[path = "src/payload/node_program/elf.rs"]
 mod elf;
 
-use elf::{NAME, TARGET};
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::{env, fs};
+
+use elf::{NAME, TARGET};
 
 /// The environment variable that names a node program that is built already.
 const PREBUILT_VAR: &str = "CIAS_NODE_BINARY";

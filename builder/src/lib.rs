@@ -1,55 +1,19 @@
 //! Remasters the stock Proxmox VE 3.2 ISO so that servers install themselves.
+//!
+//! The modules are listed from top to bottom, and each uses only those below it.
 
-pub mod audit;
-pub mod binary;
-pub mod bootmenu;
-pub mod build;
-pub mod cache;
-pub mod changes;
-pub mod check;
-pub mod checksum;
-pub mod cli;
-pub mod closure;
-pub mod completions;
-pub mod copy;
-pub mod copying;
-pub mod customize;
-pub mod deb;
-pub mod diff;
-pub mod embedded;
-pub mod family;
-pub mod firstboot_package;
-pub mod forecast;
-pub mod gateway;
-pub mod grow;
-pub mod guard;
-pub mod hasher;
-pub mod holes;
-pub mod hybrid;
-pub mod init;
-pub mod inspect;
-pub mod iso9660;
-pub mod iso_versions;
-pub mod kernel_args;
-pub mod manifest;
-pub mod node_program;
-pub mod original;
-pub mod output;
-pub mod packages;
-pub mod plan;
-pub mod probes;
-pub mod progress;
-pub mod pxe;
-pub mod quote;
-pub mod reset;
-pub mod runner;
-pub mod shadow;
-pub mod site_fit;
-pub mod storage;
-pub mod stream;
-pub mod sums;
-pub mod system;
-pub mod vendor;
-pub mod verify;
-pub mod workplace;
-pub mod write;
+pub mod cli; // Parsing and dispatch.
+
+pub mod commands; // One module for each command.
+
+pub mod source; // Whether the given ISO is usable.
+
+pub mod remaster; // Makes the new image, and verifies it.
+
+pub mod payload; // The packages that are added.
+
+pub mod image; // What one of our images contains.
+
+pub mod formats; // ISO 9660, deb, isolinux, MBR, cpio and VMA.
+
+pub mod io; // Copying, hashing, progress and output.

@@ -3,9 +3,9 @@
 use std::process::ExitCode;
 
 use cias_firstboot::cli::{self, commands};
-use cias_firstboot::host::logging::{self, Verbosity};
-use cias_firstboot::host::{outcome, startup};
-use cias_firstboot::install::netboot;
+use cias_host::logging::Verbosity;
+use cias_host::{logging, outcome, startup};
+use cias_machine::install::netboot;
 use clap::Parser;
 
 const LOG_PREFIX: &str = "cias: ";

@@ -10,16 +10,16 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 
-use cias_firstboot::cluster::conf;
-use cias_firstboot::cluster::members::Members;
-use cias_firstboot::host::system::{Sysroot, System};
-use cias_firstboot::master::guests::config::{DiskSharing, GuestConfig};
-use cias_firstboot::services::backup::choose;
-use cias_firstboot::services::guests::own::{self, GuestKind};
+use cias_firstboot::services::backup::archive_names;
 use cias_firstboot::services::inventory::guests as vmlist;
 use cias_firstboot::services::storage::{config as storage, schedule};
-use cias_firstboot::site::{self, BackupConfig};
 use cias_host::runner::{Command, Output, Runner};
+use cias_host::system::{Sysroot, System};
+use cias_platform::cluster::conf;
+use cias_platform::cluster::members::Members;
+use cias_platform::guests::config::{DiskSharing, GuestConfig};
+use cias_platform::guests::{GuestKind, local};
+use cias_site::BackupConfig;
 use transcripts::Record;
 
 const CLUSTER: &str = "DLLL-CIAS";
@@ -141,19 +141,19 @@ fn nodes_that_share_a_line_of_cluster_conf_are_all_found() {
 #[test]
 fn the_recorded_storages_need_no_change() {
     let (_directory, root) = node(&[(
-        site::installed::SITE_FILE,
+        cias_site::installed::SITE_FILE,
         include_str!("support/site.toml"),
     )]);
     fs::set_permissions(
-        root.path(site::installed::SITE_FILE),
+        root.path(cias_site::installed::SITE_FILE),
         fs::Permissions::from_mode(0o600),
     )
     .unwrap();
-    let mut wanted = storage::wanted_storages(&site::installed::load(&root).unwrap(), true);
+    let mut wanted = storage::wanted_storages(&cias_site::installed::load(&root).unwrap(), true);
     wanted.retain(|storage| storage.kind == "dir");
     assert_eq!(wanted.len(), 2);
 
-    let found = storage::parse_storage_cfg(&record("pvesm", 1).stdout);
+    let found = cias_platform::storage::parse_storage_cfg(&record("pvesm", 1).stdout);
     assert_eq!(
         storage::plan_storage_actions(&found, wanted),
         (vec![], vec![])
@@ -163,7 +163,7 @@ fn the_recorded_storages_need_no_change() {
 #[test]
 fn a_disabled_nas_is_told_from_an_enabled_one() {
     for (line, is_disabled) in [(52, true), (68, false)] {
-        let nas = storage::parse_storage_cfg(&record("pvesm", line).stdout)
+        let nas = cias_platform::storage::parse_storage_cfg(&record("pvesm", line).stdout)
             .remove("nas1")
             .unwrap();
         assert_eq!(
@@ -207,7 +207,7 @@ fn running_guests_are_read_from_the_lists() {
         let system = System::new(root, &runner);
         let wanted: BTreeSet<u32> = wanted.iter().copied().collect();
         assert_eq!(
-            own::running_guests(&system, kind).unwrap(),
+            local::running_guests(&system, kind).unwrap(),
             wanted,
             "{file}.txt:{line}"
         );
@@ -266,7 +266,7 @@ fn the_disks_of_recorded_guests_are_located() {
             "{file}.txt:{line}"
         );
         assert_eq!(
-            own::local_guests(&root).unwrap()[0].is_on_moosefs,
+            local::local_guests(&root).unwrap()[0].is_on_moosefs,
             disks != DiskSharing::Local,
             "{file}.txt:{line}"
         );
@@ -277,9 +277,10 @@ fn the_disks_of_recorded_guests_are_located() {
 fn an_archive_is_chosen_and_not_its_log() {
     let listing = record("vzdump", 92).stdout;
     let names: Vec<String> = listing.lines().take(6).map(str::to_owned).collect();
-    let newest = choose::finished_archives(&names, own::GuestKind::Vm, 107)
-        .first()
-        .copied();
+    let newest =
+        archive_names::finished_archives(&names, cias_platform::guests::GuestKind::Vm, 107)
+            .first()
+            .copied();
     assert_eq!(newest, Some("vzdump-qemu-107-2026_12_26-07_16_54.vma.gz"));
 }
 

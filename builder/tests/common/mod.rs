@@ -2,13 +2,14 @@
 //!
 //! A stand-in: kernel, initrd and installer hold only what the builder looks at; nothing here boots.
 
-use flate2::Compression;
-use flate2::write::GzEncoder;
 use std::fs;
 use std::io::Write;
 use std::os::unix::fs::{PermissionsExt, symlink};
 use std::path::{Path, PathBuf};
 use std::process::Command;
+
+use flate2::Compression;
+use flate2::write::GzEncoder;
 
 /// Version string that the fake kernel and the fake kernel package agree on.
 pub const KERNEL: &str = "2.6.32-27-pve";

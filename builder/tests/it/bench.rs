@@ -4,7 +4,7 @@ use std::fs;
 use std::path::Path;
 use std::process::{Command, Output};
 
-use cias_builder::iso9660::IsoImage;
+use cias_builder::formats::iso9660::IsoImage;
 
 use crate::common;
 

@@ -4,11 +4,11 @@ use std::fs::{self, File, Permissions};
 use std::os::unix::fs::PermissionsExt;
 use std::process::{Command, Stdio};
 
-use cias_builder::customize::{PendingWrite, plan_writes};
-use cias_builder::embedded::BootScreen;
-use cias_builder::iso9660::IsoImage;
-use cias_builder::manifest::Manifest;
-use cias_firstboot::site::{self, region};
+use cias_builder::commands::customize::{PendingWrite, plan_writes};
+use cias_builder::formats::iso9660::IsoImage;
+use cias_builder::image::manifest::Manifest;
+use cias_builder::image::site_files::BootScreen;
+use cias_site::region;
 use flate2::read::GzDecoder;
 use rustix::fs::{FlockOperation, flock};
 
@@ -126,7 +126,7 @@ fn wherever_the_power_goes_the_old_or_the_new_site_is_there_and_a_second_run_com
     let screen = BootScreen::of_built_iso(&image, &Manifest::from_bytes(&text).unwrap())
         .unwrap()
         .unwrap();
-    let loaded = site::load(&bench.path().join("new.toml")).unwrap();
+    let loaded = cias_site::load(&bench.path().join("new.toml")).unwrap();
     let (_, files) = screen
         .site_files(&loaded.site, &loaded.text, &text)
         .unwrap();

@@ -2,7 +2,7 @@
 use std::path::Path;
 use std::process::Command;
 
-use cias_builder::deb::{DebPackage, FileContent};
+use cias_builder::formats::deb::{DebPackage, FileContent};
 
 fn package() -> DebPackage {
     let fields = [

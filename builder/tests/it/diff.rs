@@ -160,7 +160,7 @@ fn of_two_sites_the_keys_that_differ_are_told_and_no_secret() {
         assert!(text.contains(wanted), "{wanted} is not in {text}");
     }
     assert!(!text.contains("boot  "), "{text}");
-    let site = cias_firstboot::site::load(&bench.path().join("new.toml"))
+    let site = cias_site::load(&bench.path().join("new.toml"))
         .unwrap()
         .site;
     let secrets = site.secrets;

@@ -2,7 +2,6 @@
 
 use std::fs::File;
 
-use cias_firstboot::site;
 use flate2::read::GzDecoder;
 use serde_json::Value;
 
@@ -33,7 +32,7 @@ fn the_site_on_an_image_is_printed_with_its_secrets_hidden() {
         (&text.as_str().into(), &"DLLL-CIAS".into())
     );
     assert_eq!(told["build_id"].as_str().unwrap().len(), 16);
-    let loaded = site::load(&bench.path().join("site.toml")).unwrap();
+    let loaded = cias_site::load(&bench.path().join("site.toml")).unwrap();
     let secrets = &loaded.site.secrets;
     let keys = [&secrets.join_key, &secrets.enrol_host_key];
     let lines = keys

@@ -1,10 +1,12 @@
 //! The reader against images that xorriso made, whole and broken.
 
-use crate::common;
-use cias_builder::iso9660::{BLOCK_BYTES, EntryKind, IsoEntry, IsoImage};
-use cias_firstboot::host::outcome::ErrorClass;
 use std::fs;
 use std::io::Read;
+
+use cias_builder::formats::iso9660::{BLOCK_BYTES, EntryKind, IsoEntry, IsoImage};
+use cias_host::outcome::ErrorClass;
+
+use crate::common;
 
 fn image() -> (tempfile::TempDir, Vec<u8>) {
     let directory = tempfile::tempdir().unwrap();
@@ -65,7 +67,7 @@ fn every_file_reads_as_it_was_put_in() {
     assert!(large.stored_size() < large.size() / 10);
     let mut magic = [0; 8];
     image.stored_bytes(large).read_exact(&mut magic).unwrap();
-    assert_eq!(magic, cias_builder::iso9660::ZISOFS_MAGIC);
+    assert_eq!(magic, cias_builder::formats::iso9660::ZISOFS_MAGIC);
 }
 
 #[test]

@@ -5,8 +5,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use cias_builder::copy::hash_bytes;
-use cias_builder::deb::DebPackage;
+use cias_builder::formats::deb::DebPackage;
+use cias_builder::io::copy::hash_bytes;
 
 /// The name of the mirror's suite.
 pub const SUITE: &str = "test";

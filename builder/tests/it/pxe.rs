@@ -6,9 +6,8 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::process::{Command, Output, Stdio};
 
-use cias_firstboot::host::system::Sysroot;
-use cias_firstboot::install::netboot;
-use cias_firstboot::site;
+use cias_host::system::Sysroot;
+use cias_machine::install::netboot;
 
 use crate::bench::Bench;
 
@@ -71,7 +70,9 @@ fn what_a_server_loads_becomes_the_very_image() {
 #[test]
 fn nothing_that_is_served_holds_a_secret() {
     let bench = made();
-    let site = site::load(&bench.path().join("site.toml")).unwrap().site;
+    let site = cias_site::load(&bench.path().join("site.toml"))
+        .unwrap()
+        .site;
     let key = |text: &str| text.lines().nth(1).unwrap().to_owned();
     let secrets = [
         site.secrets.key.clone(),

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use cias_builder::copy::hash_bytes;
+use cias_builder::io::copy::hash_bytes;
 
 use crate::bench::{Bench, refused};
 use crate::shop::succeeded;

@@ -736,7 +736,7 @@ fn every_question_has_an_option() {
     );
     assert_eq!(output.status.code(), Some(0), "{}", text(&output.stderr));
 
-    let site = cias_firstboot::site::load(&folder.path().join("site.toml"))
+    let site = cias_site::load(&folder.path().join("site.toml"))
         .unwrap()
         .site;
     assert_eq!(

@@ -214,7 +214,7 @@ fn the_answers_about_the_gateway_vm_make_a_whole_site() {
         seen.contains("code 0\n") && !seen.contains("hunter2") && !seen.contains("still to do"),
         "{seen}"
     );
-    let site = cias_firstboot::site::load(&folder.path().join("site.toml"))
+    let site = cias_site::load(&folder.path().join("site.toml"))
         .unwrap()
         .site;
     assert!(

@@ -4,9 +4,9 @@
 use std::fs;
 use std::process::{Command, Output};
 
-use cias_builder::deb::read::{DpkgIncompatibility, read_contents};
-use cias_builder::iso9660::IsoImage;
-use cias_builder::storage::ShippedPackage;
+use cias_builder::formats::deb::read::{DpkgIncompatibility, read_contents};
+use cias_builder::formats::iso9660::IsoImage;
+use cias_builder::payload::shipped::ShippedPackage;
 
 use crate::bench::{ARGS_WITH_STORAGE, Bench, refused};
 use crate::common;

@@ -4,15 +4,14 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
-use cias_firstboot::host::files;
+use cias_host::files;
 
 use crate::line::{Goal, Line, Unit, median, range};
 use crate::loops::{Loop, Mount, run};
-use crate::measure;
-use crate::report;
 use crate::site::Programs;
 use crate::standin::Standin;
 use crate::throttle::Throttle;
+use crate::{measure, report};
 
 const PART: &str = "build";
 

@@ -4,8 +4,8 @@ use std::fmt::Write;
 use std::path::Path;
 
 use anyhow::{Context, Result, ensure};
-use cias_firstboot::gateway::numbers::Vmid;
-use cias_firstboot::host::files;
+use cias_gateway::numbers::Vmid;
+use cias_host::files;
 
 use crate::line::{Goal, Line, Unit};
 use crate::loops::run;

@@ -21,8 +21,8 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use anyhow::{Context, Result};
-use cias_firstboot::host::files;
-use cias_firstboot::host::outcome::{ErrorClass, report_and_exit_code};
+use cias_host::files;
+use cias_host::outcome::{ErrorClass, report_and_exit_code};
 use clap::{Parser, Subcommand, ValueEnum};
 use line::Line;
 use report::Report;
@@ -161,7 +161,7 @@ fn bench(cli: &Cli) -> Result<()> {
 /// The parts that measure `cias-builder` and `cias-firstboot`.
 fn measure_own_programs(cli: &Cli, work: &Path, add: &mut impl FnMut(Vec<Line>)) -> Result<()> {
     let programs = Programs::new(&cli.builder, &cli.firstboot, work)?;
-    let site = cias_firstboot::site::load(&programs.site)?.site;
+    let site = cias_site::load(&programs.site)?.site;
 
     if cli.wants(Part::Build) {
         let image = standin::make(work)?;

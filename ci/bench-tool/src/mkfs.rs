@@ -4,7 +4,7 @@ use std::fs::File;
 use std::path::Path;
 
 use anyhow::{Context, Result};
-use cias_firstboot::site::Site;
+use cias_site::Site;
 
 use crate::line::{Goal, Line, Unit};
 use crate::loops::{Loop, run, written};

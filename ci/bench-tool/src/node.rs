@@ -8,13 +8,13 @@ use std::sync::{Mutex, PoisonError};
 use std::time::Instant;
 
 use anyhow::{Context, Result, ensure};
-
-use crate::loops::{Loop, run, written};
-use cias_firstboot::host::system::{Sysroot, System};
 use cias_firstboot::services::disks::DataDisks;
-use cias_firstboot::site::Site;
 use cias_firstboot::state::step::Step;
 use cias_host::runner::{Command, HostRunner, Output, Runner};
+use cias_host::system::{Sysroot, System};
+use cias_site::Site;
+
+use crate::loops::{Loop, run, written};
 
 /// One call of `mkfs.ext3` by the product.
 #[derive(Clone, Debug)]

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use anyhow::{Result, ensure};
-use cias_firstboot::site::Site;
+use cias_site::Site;
 
 use crate::line::{Goal, Line, Unit, median, range};
 use crate::node::Node;

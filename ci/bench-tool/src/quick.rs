@@ -5,14 +5,14 @@ use std::os::unix::fs::symlink;
 use std::path::Path;
 
 use anyhow::{Context, Result};
-use cias_builder::family;
-use cias_builder::iso9660::IsoImage;
+use cias_builder::formats::iso9660::IsoImage;
+use cias_builder::source::family;
+use cias_site::installed;
 
 use crate::line::{Goal, Line, Unit, median, range};
 use crate::measure;
 use crate::site::Programs;
 use crate::standin::Standin;
-use cias_firstboot::site::installed;
 
 /// Longest time of `check` and of opening an image, in seconds.
 const QUICK: f64 = 0.05;

@@ -5,8 +5,8 @@ use std::fs;
 use std::path::Path;
 
 use anyhow::{Context, Result};
-use cias_builder::progress::mebibytes;
-use cias_firstboot::host::files;
+use cias_builder::io::progress::mebibytes;
+use cias_host::files;
 use serde::Serialize;
 
 use crate::line::Line;

@@ -6,12 +6,12 @@ use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
+use cias_host::files;
+use cias_site::installed;
 
 use crate::line::{Goal, Line, Unit, median, range};
 use crate::measure::{self, Run};
 use crate::site::Programs;
-use cias_firstboot::host::files;
-use cias_firstboot::site::installed;
 
 const PART: &str = "scale";
 /// Disks of a full server, and of ten such.

@@ -3,8 +3,8 @@
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
-use cias_firstboot::host::files;
-use cias_firstboot::host::outcome::ErrorClass;
+use cias_host::files;
+use cias_host::outcome::ErrorClass;
 
 use crate::loops::run;
 

@@ -4,10 +4,11 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
-use cias_builder::copy::{self, hash_bytes};
-use cias_builder::progress::Progress;
-use cias_firstboot::host::files;
-use cias_firstboot::host::interrupt::Interrupt;
+use cias_builder::io::copy;
+use cias_builder::io::copy::hash_bytes;
+use cias_builder::io::progress::Progress;
+use cias_host::files;
+use cias_host::interrupt::Interrupt;
 
 use crate::vendor;
 

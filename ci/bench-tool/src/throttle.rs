@@ -8,7 +8,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
-use cias_firstboot::host::outcome::ErrorClass;
+use cias_host::outcome::ErrorClass;
 
 use crate::loops::Loop;
 

@@ -5,6 +5,7 @@ use std::io::{self, Read, Write};
 use cias_host::signed_channel::{Side, SignedChannel};
 
 const KEY: &str = "5a5a5a5a5a5a5a5a5a5a5a5a5a5a5a5a5a5a5a5a5a5a5a5a5a5a5a5a5a5a5a5a";
+const SERVER_NONCE: u8 = 2;
 
 /// One end of a connection, with everything that the peer will ever send.
 struct Connection<'a> {
@@ -34,12 +35,16 @@ enum Framing {
     Failover,
 }
 
-fn open(framing: Framing, side: Side, incoming: &[u8]) -> Option<SignedChannel<Connection<'_>>> {
+fn open(
+    framing: Framing,
+    side: Side,
+    nonce: u8,
+    incoming: &[u8],
+) -> Option<SignedChannel<Connection<'_>>> {
     let connection = Connection {
         incoming,
         outgoing: Vec::new(),
     };
-    let nonce = if side == Side::Client { 1 } else { 2 };
     match framing {
         Framing::Gateway => SignedChannel::gateway(connection, KEY, side, [nonce; 16]).ok(),
         Framing::Failover => SignedChannel::failover(connection, KEY, [nonce; 8]).ok(),
@@ -49,10 +54,11 @@ fn open(framing: Framing, side: Side, incoming: &[u8]) -> Option<SignedChannel<C
 /// Everything that a client with the key sends for these records, its greeting included.
 fn client_stream(framing: Framing, records: &[&[u8]]) -> Vec<u8> {
     let server_greeting = match framing {
-        Framing::Gateway => [&b"CIAS-GW1"[..], &[2; 16]].concat(),
-        Framing::Failover => vec![2; 8],
+        Framing::Gateway => [&b"CIAS-GW1"[..], &[SERVER_NONCE; 16]].concat(),
+        Framing::Failover => vec![SERVER_NONCE; 8],
     };
-    let mut client = open(framing, Side::Client, &server_greeting).expect("the greeting is valid");
+    let mut client =
+        open(framing, Side::Client, 1, &server_greeting).expect("the greeting is valid");
     for record in records {
         client
             .write_record(record)
@@ -62,8 +68,8 @@ fn client_stream(framing: Framing, records: &[&[u8]]) -> Vec<u8> {
 }
 
 /// The records that a server accepts from `stream`, up to its first error.
-fn accepted_records(framing: Framing, stream: &[u8]) -> Vec<Vec<u8>> {
-    let Some(mut server) = open(framing, Side::Server, stream) else {
+fn accepted_records(framing: Framing, nonce: u8, stream: &[u8]) -> Vec<Vec<u8>> {
+    let Some(mut server) = open(framing, Side::Server, nonce, stream) else {
         return Vec::new();
     };
     std::iter::from_fn(|| server.read_record().ok()).collect()
@@ -76,20 +82,21 @@ pub fn feed(bytes: &[u8]) {
     let records: Vec<&[u8]> = bytes.splitn(4, |byte| *byte == b'\n').collect();
 
     for framing in [Framing::Gateway, Framing::Failover] {
+        // The fuzzer learns valid streams from the comparisons below. A new nonce makes them replays.
         assert!(
-            accepted_records(framing, bytes).is_empty(),
+            accepted_records(framing, SERVER_NONCE + 1, bytes).is_empty(),
             "a stranger's record was accepted"
         );
 
         let mut stream = client_stream(framing, &records);
-        assert_eq!(accepted_records(framing, &stream), records);
+        assert_eq!(accepted_records(framing, SERVER_NONCE, &stream), records);
 
         for damage in bytes.chunks_exact(3).take(4) {
             let offset = usize::from(u16::from_le_bytes([damage[0], damage[1]])) % stream.len();
             stream[offset] ^= damage[2];
         }
         let is_damaged = stream != client_stream(framing, &records);
-        let accepted = accepted_records(framing, &stream);
+        let accepted = accepted_records(framing, SERVER_NONCE, &stream);
         assert_eq!(accepted, records[..accepted.len()]);
         assert_eq!(accepted.len() < records.len(), is_damaged);
     }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use cias_election::founder::frame::FrameCodec;
 use cias_election::founder::{MachineId, Nonce};
-use cias_election::master::seat::Participant;
+use cias_election::master::participant::Participant;
 use cias_election::master::wire::{DecodedFrame, ElectorChannel};
 
 const FRAME_KIND: u8 = 6;

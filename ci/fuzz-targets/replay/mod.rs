@@ -9,18 +9,19 @@ pub mod router;
 use std::io::Read;
 use std::time::Duration;
 
-use cias_builder::iso9660::{EntryKind, IsoImage};
-use cias_builder::{deb, family, probes};
-use cias_firstboot::election::frame::FrameCodec;
-use cias_firstboot::election::output::DiscoveryEvent;
-use cias_firstboot::election::rank::FounderProgress;
-use cias_firstboot::election::state::{FounderElection, OwnProfile};
-use cias_firstboot::election::timing::DiscoveryTiming;
-use cias_firstboot::election::{MachineId, Nonce};
-use cias_firstboot::site::region::keyed_hash;
-use cias_firstboot::site::{self, HardwareId};
+use cias_builder::formats::deb;
+use cias_builder::formats::iso9660::{EntryKind, IsoImage};
+use cias_builder::source::{family, probes};
+use cias_election::founder::frame::FrameCodec;
+use cias_election::founder::output::DiscoveryEvent;
+use cias_election::founder::rank::FounderProgress;
+use cias_election::founder::state::{FounderElection, OwnProfile};
+use cias_election::founder::timing::DiscoveryTiming;
+use cias_election::founder::{MachineId, Nonce};
 use cias_firstboot::state::journal;
 use cias_firstboot::status::NodeStatus;
+use cias_site::HardwareId;
+use cias_site::region::keyed_hash;
 
 /// So much of each file is read, in bytes: more says nothing new of a reader.
 const PIECE: u64 = 1 << 16;
@@ -59,7 +60,7 @@ pub fn site(bytes: &[u8]) {
         return;
     };
     let lines = text.matches('\n').count() + 1;
-    for finding in site::from_text(text).err().unwrap_or_default() {
+    for finding in cias_site::from_text(text).err().unwrap_or_default() {
         assert!(
             (1..=lines).contains(&finding.line),
             "{finding} in {lines} lines"

@@ -5,7 +5,7 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
-use cias_firstboot::host::outcome::{ErrorClass, report_and_exit_code};
+use cias_host::outcome::{ErrorClass, report_and_exit_code};
 use clap::{Parser, Subcommand};
 use lab::base::{self, Variant};
 use lab::ci::list::LIST;

@@ -5,10 +5,10 @@ use std::process::{Child, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
+use cias_host::runner::Command;
 
 use crate::net::Net;
 use crate::wait;
-use cias_firstboot::host::runner::Command;
 
 /// How long it may take to come up.
 const START: Duration = Duration::from_mins(1);

@@ -8,7 +8,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::Result;
-use cias_firstboot::host::outcome::ErrorClass;
+use cias_host::outcome::ErrorClass;
 
 use crate::wait;
 

@@ -49,7 +49,7 @@ impl<'a> Inside<'a> {
     /// Replaces its text, and sets the mode 0600.
     pub fn write(&self, text: &str) -> Result<()> {
         let beside = PathBuf::from(format!("{}.file", self.image.display()));
-        cias_firstboot::host::files::write(&beside, text, 0o600)?;
+        cias_host::files::write(&beside, text, 0o600)?;
         let path = self.path;
         let shown = beside.display();
         for line in [

@@ -7,14 +7,14 @@
 use std::fs::File;
 
 use anyhow::Result;
+use cias_host::files;
+use cias_host::outcome::ErrorClass;
+use cias_host::system::{Sysroot, System};
+use cias_platform::cluster::cman;
+use cias_platform::cluster::cman::KEEP_CMAN_STOPPED_MARKER;
 use nix::fcntl::Flock;
 
-use crate::cluster::cman::{self, KEEP_CMAN_STOPPED_MARKER};
 use crate::diagnostics::doctor::{self, Finding};
-use crate::host::files;
-use crate::host::outcome::ErrorClass;
-use crate::host::system::{Sysroot, System};
-use crate::services::moosefs::shutdown;
 use crate::state::{agent, journal, pause};
 
 /// The locks of all work that may stop cman on purpose, or that changes who is a member.
@@ -54,7 +54,7 @@ fn check_not_stopped_on_purpose(system: &System) -> Result<()> {
     if root.exists(KEEP_CMAN_STOPPED_MARKER) {
         return Err(left_stopped(&format!("{KEEP_CMAN_STOPPED_MARKER} exists")));
     }
-    if shutdown::services_were_stopped(root) {
+    if crate::services::moosefs::daemon::services_were_stopped(root) {
         return Err(left_stopped("this node is shutting down"));
     }
     match agent::read_stop_reason(root, system.runner)? {
@@ -80,11 +80,12 @@ fn left_stopped(reason: &str) -> anyhow::Error {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
-    use crate::host::testing::assert_fails;
-    use crate::tree::cluster::put;
+    use cias_host::testing::assert_fails;
+    use cias_host::testing::cluster::put;
     use cias_platform::cluster::liveness::testing::quorate_member;
     use cias_platform::programs::Fake;
+
+    use super::*;
 
     #[test]
     fn a_cman_that_was_stopped_on_purpose_is_not_started() {

@@ -4,16 +4,15 @@
 use std::time::Duration;
 
 use anyhow::Result;
-use cias_platform::cluster::COROSYNC_LOG;
-use cias_platform::cluster::liveness;
+use cias_host::system::{Sysroot, System};
+use cias_platform::cluster::{COROSYNC_LOG, cman, liveness};
+use cias_site::installed;
 
 use super::cman_restart;
 use super::repeated_error::RepeatedError;
-use crate::cluster::{cman, last_cluster};
-use crate::host::system::{Sysroot, System};
+use crate::cluster::last_cluster;
 use crate::notify::event::EventKind;
 use crate::notify::{self, Event};
-use crate::site::installed;
 
 const CMAN_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 

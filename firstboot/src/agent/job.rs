@@ -5,8 +5,9 @@ use std::os::unix::net::UnixStream;
 use std::sync::mpsc::{Receiver, TryRecvError, channel};
 use std::thread::JoinHandle;
 
-use crate::host::runner::CancelToken;
-use crate::host::system::{Sysroot, System};
+use cias_host::runner::CancelToken;
+use cias_host::system::{Sysroot, System};
+
 use crate::master::ActionOutcome;
 use crate::master::bring_up::{leave_cluster, provision, reboot_to_rejoin, set_up_node};
 use crate::master::step_down::withdraw;

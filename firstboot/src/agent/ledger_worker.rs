@@ -9,22 +9,22 @@ use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
+use cias_election::founder::MachineId;
+use cias_election::founder::frame::{IdentityOffer, IdentityRefusal, MAX_HOST_KEY_LENGTH};
+use cias_election::founder::ledger::{ClaimStatus, Ledger, LedgerEntry, LedgerState};
+use cias_election::founder::output::PendingRequest;
+use cias_host::files::NO_QUORUM_MESSAGE;
 use cias_host::logging::record_error;
-use cias_platform::cluster::liveness;
+use cias_host::outcome::ErrorClass;
+use cias_host::ssh_keys::PublicKeyLine;
+use cias_host::system::{Sysroot, System};
+use cias_platform::cluster::members::Members;
+use cias_platform::cluster::{conf_recovery, liveness};
 use cias_platform::pmxcfs;
+use cias_site::{HardwareId, NodeIdentity, Site};
 
 use crate::cluster::enrol::returning;
-use crate::cluster::members::Members;
-use crate::cluster::{enrol, ledger_store, lone, nodes, torn};
-use crate::election::MachineId;
-use crate::election::frame::{IdentityOffer, IdentityRefusal, MAX_HOST_KEY_LENGTH};
-use crate::election::ledger::{ClaimStatus, Ledger, LedgerEntry, LedgerState};
-use crate::election::output::PendingRequest;
-use crate::host::files::NO_QUORUM_MESSAGE;
-use crate::host::outcome::ErrorClass;
-use crate::host::ssh_keys::PublicKeyLine;
-use crate::host::system::{Sysroot, System};
-use crate::site::{HardwareId, NodeIdentity, Site};
+use crate::cluster::{enrol, ledger_store, lone_quorum, nodes};
 use crate::state::role::MasterRole;
 use crate::state::{journal, pause};
 
@@ -106,7 +106,7 @@ pub struct LedgerWorker {
     /// When this node last wrote its status for the other nodes, and whether as the Master.
     pub last_status_written: Mutex<Option<(Instant, bool)>>,
     /// When this founder last tried to regain quorum as the only node.
-    pub regained: lone::LoneQuorumRestorer,
+    pub regained: lone_quorum::LoneQuorumRestorer,
     /// Keeps the enrolment service running; replaced in tests.
     pub keep_enrolment_running: fn(&System, &Site, Ipv4Addr) -> Result<()>,
 }
@@ -265,7 +265,7 @@ impl LedgerWorker {
             _ => self.enter_into_ledger(&place)?,
         }
 
-        if let Err(error) = self.with_system(torn::restore_conf_with_quorum) {
+        if let Err(error) = self.with_system(conf_recovery::restore_conf_with_quorum) {
             record_error(&format!("{error:#}"));
         }
         self.keep_enrolment(place.address);
@@ -490,5 +490,4 @@ fn host_key(root: &Sysroot) -> String {
 }
 
 #[cfg(test)]
-#[path = "ledger_worker_tests.rs"]
 mod tests;

@@ -2,7 +2,7 @@
 //! the founder or gets its identity (an address and a host name) from the Master, and runs
 //! `cias run`.
 //!
-//! [`crate::election`] decides; this module has the network, the clock and the files. A decision is
+//! [`cias_election::founder`] decides; this module has the network, the clock and the files. A decision is
 //! on disk ([`crate::state::agent`]) before it is acted on, so a kill at any moment loses nothing.
 //!
 //! Under init, standard error is the console. So failures that the agent retries by itself go only
@@ -11,42 +11,41 @@
 mod backoff;
 mod cman_restart;
 mod cman_watcher;
-mod follow;
 mod job;
 mod ledger_worker;
-mod lookout;
+mod main_loop;
 mod notifier;
 mod old_media;
-mod origin;
+mod periodic;
 mod repeated_error;
 mod reporter;
-mod rounds;
+mod restart_trigger;
 mod supervisor;
+mod vip;
+mod vip_monitor;
 mod vrrp;
-mod work;
 
 use std::fs::File;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use cias_election::founder::frame::FrameCodec;
+use cias_election::founder::random_nonces;
+use cias_election::founder::rank::FounderProgress;
+use cias_election::founder::state::OwnProfile;
+use cias_host::interrupt::Interrupt;
+use cias_host::outcome::ErrorClass;
+use cias_host::system::{Sysroot, System};
+use cias_host::text::message;
+use cias_host::{files, logging};
 use cias_machine::eligibility;
+use cias_machine::facts::{ServerFacts, minimum};
+use cias_site::installed;
 use nix::fcntl::Flock;
 
 use self::reporter::Reporter;
 use crate::cluster::enrol;
-use crate::converge::identity::server;
-use crate::election::frame::FrameCodec;
-use crate::election::random_nonces;
-use crate::election::rank::FounderProgress;
-use crate::election::state::OwnProfile;
-use crate::facts::{ServerFacts, minimum};
-use crate::host::files;
-use crate::host::interrupt::Interrupt;
-use crate::host::logging;
-use crate::host::outcome::ErrorClass;
-use crate::host::system::{Sysroot, System};
-use crate::host::text::message;
-use crate::site::installed;
+use crate::converge::identity::hardware;
 use crate::state::journal::{self, NodeRole};
 use crate::state::pause::LEFT_MARKER;
 use crate::state::role::is_voting;
@@ -85,9 +84,9 @@ pub fn run(request: &AgentOptions) -> Result<()> {
         return Ok(());
     }
 
-    rounds::start(root);
+    periodic::start(root);
     cman_watcher::start(root);
-    let _vip_monitor = lookout::start(root, request.time_scale);
+    let _vip_monitor = vip_monitor::start(root, request.time_scale);
     let Err(error) = build_agent(request).and_then(|mut agent| agent.run(&interrupt)) else {
         return Ok(());
     };
@@ -118,11 +117,11 @@ fn wait_before_exit(interrupt: &Interrupt) {
     let _ = stop_receiver.recv_timeout(DELAY_BEFORE_EXIT);
 }
 
-fn build_agent(request: &AgentOptions) -> Result<work::Agent<'_>> {
+fn build_agent(request: &AgentOptions) -> Result<main_loop::Agent<'_>> {
     let root = &request.root;
     let reporter = Reporter::new(root);
     let runner = cias_platform::programs::runner();
-    let origin = origin::RestartTrigger::capture(root);
+    let origin = restart_trigger::RestartTrigger::capture(root);
     let site = installed::load(root)?;
     let facts = ServerFacts::gather(root, &runner);
     let shortcomings =
@@ -131,7 +130,7 @@ fn build_agent(request: &AgentOptions) -> Result<work::Agent<'_>> {
 
     let who = facts.hardware_id();
     let state = journal::read(root)?.unwrap_or_default();
-    server::require_same_server(&System::new(root.clone(), &runner), &facts, &state)?;
+    hardware::require_same_server(&System::new(root.clone(), &runner), &facts, &state)?;
 
     let id = state
         .effective_machine_id(&who.macs)
@@ -169,7 +168,7 @@ fn build_agent(request: &AgentOptions) -> Result<work::Agent<'_>> {
         release: me.release.clone(),
         enrolment_failure: std::sync::Mutex::default(),
         last_status_written: std::sync::Mutex::default(),
-        regained: crate::cluster::lone::LoneQuorumRestorer::default(),
+        regained: crate::cluster::lone_quorum::LoneQuorumRestorer::default(),
         keep_enrolment_running: enrol::service::ensure_running,
     };
     let notifier = notifier::Notifier {
@@ -183,7 +182,7 @@ fn build_agent(request: &AgentOptions) -> Result<work::Agent<'_>> {
         time_scale: request.time_scale,
     };
 
-    let parts = work::AgentParts {
+    let parts = main_loop::AgentParts {
         restart_trigger: origin,
         codec: FrameCodec::new(&site.secrets.key)?,
         nonces: random_nonces()?,
@@ -194,9 +193,9 @@ fn build_agent(request: &AgentOptions) -> Result<work::Agent<'_>> {
             .as_ref()
             .map(|offer| offer.address)
             .or(settled_address),
-        vip: follow::VipState {
+        vip: vip::VipState {
             address: site.network.vip,
-            arrival: follow::VipArrival::default(),
+            arrival: vip::VipArrival::default(),
             vrrp_listener: vrrp::VrrpListener::start(&site)?,
             resuming: None,
         },
@@ -204,7 +203,7 @@ fn build_agent(request: &AgentOptions) -> Result<work::Agent<'_>> {
         notifier,
         supervisor,
     };
-    work::Agent::new(root, request.time_scale, reporter, me, saved, parts)
+    main_loop::Agent::new(root, request.time_scale, reporter, me, saved, parts)
 }
 
 /// Only one agent may run: two would send under the same machine ID.
@@ -219,8 +218,9 @@ fn lock(root: &Sysroot) -> Result<Flock<File>> {
 
 #[cfg(test)]
 mod tests {
+    use cias_host::testing::assert_fails;
+
     use super::*;
-    use crate::host::testing::assert_fails;
 
     #[test]
     fn waits_are_not_shortened_on_a_real_machine() {

@@ -3,13 +3,13 @@
 
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 
+use cias_election::founder::MachineId;
+use cias_election::founder::frame::IdentityRefusal;
 use cias_host::logging::record_error;
+use cias_host::system::{Sysroot, System};
+use cias_site::{HardwareId, Site};
 
-use crate::election::MachineId;
-use crate::election::frame::IdentityRefusal;
-use crate::host::system::{Sysroot, System};
 use crate::notify::{self, Event, QueueSender};
-use crate::site::{HardwareId, Site};
 use crate::state::journal;
 use crate::status;
 
@@ -117,10 +117,11 @@ impl Notifier {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
-    use crate::site::testing::example_site;
-    use crate::tree::Tree;
+    use cias_host::testing::Tree;
     use cias_platform::programs::Fake;
+    use cias_site::testing::example_site;
+
+    use super::*;
 
     #[test]
     fn a_failure_that_cias_run_has_reported_is_not_sent_again() {

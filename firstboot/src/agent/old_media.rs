@@ -4,17 +4,17 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use cias_election::founder::frame::{DiscoveryFrame, FrameCodec, IdentityRefusal};
+use cias_election::founder::link::{EthernetLink, ReceiveOutcome};
+use cias_election::founder::output::{DiscoveryEvent, PendingRequest};
+use cias_election::founder::random_nonces;
+use cias_election::founder::state::{FounderElection, OwnProfile};
+use cias_election::founder::timing::DiscoveryTiming;
+use cias_host::clock;
 use cias_host::logging::record_error;
+use cias_host::system::Sysroot;
 
 use crate::cluster::ledger_store;
-use crate::election::frame::{DiscoveryFrame, FrameCodec, IdentityRefusal};
-use crate::election::link::{EthernetLink, ReceiveOutcome};
-use crate::election::output::{DiscoveryEvent, PendingRequest};
-use crate::election::random_nonces;
-use crate::election::state::{FounderElection, OwnProfile};
-use crate::election::timing::DiscoveryTiming;
-use crate::host::clock;
-use crate::host::system::Sysroot;
 use crate::operations::rotate;
 use crate::services::keepalived::BRIDGE;
 use crate::state::journal;

@@ -3,9 +3,9 @@
 use std::io::IsTerminal;
 use std::os::unix::net::UnixDatagram;
 
-use crate::host::console::Console;
-use crate::host::system::Sysroot;
-use crate::host::text::line;
+use cias_host::console::Console;
+use cias_host::system::Sysroot;
+use cias_host::text::line;
 
 /// Facility daemon, severity notice (RFC 3164, 4.1.1).
 const SYSLOG_PRIORITY: u8 = (3 << 3) | 5;
@@ -49,8 +49,9 @@ impl<'a> Reporter<'a> {
 
 #[cfg(test)]
 mod tests {
+    use cias_host::testing::Tree;
+
     use super::*;
-    use crate::tree::Tree;
 
     #[test]
     fn a_message_reaches_syslog_on_one_line_without_control_characters() {

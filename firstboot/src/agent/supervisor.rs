@@ -5,15 +5,15 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use cias_host::system::{Sysroot, System};
 use cias_platform::cluster::liveness;
+use cias_site::Site;
 
 use super::backoff::Backoff;
 use super::repeated_error::RepeatedError;
 use crate::converge::provision;
-use crate::host::system::{Sysroot, System};
 use crate::services::guests;
 use crate::services::moosefs::steps;
-use crate::site::Site;
 use crate::state::engine;
 use crate::state::journal::{self, JournalState};
 use crate::state::role::MasterRole;
@@ -152,10 +152,11 @@ fn supervise(
 mod tests {
     use std::sync::Mutex;
 
+    use cias_host::testing::Tree;
+    use cias_site::testing::example_site;
+
     use super::*;
-    use crate::site::testing::example_site;
     use crate::state::journal::WorkProgress;
-    use crate::tree::Tree;
 
     #[test]
     fn losses_are_reported_and_an_error_does_not_end_the_supervision() {

@@ -3,22 +3,23 @@
 use std::time::Duration;
 
 use anyhow::Result;
+use cias_election::founder::simulate;
+use cias_election::founder::simulate::SimulationOptions;
+use cias_host::outcome::ErrorClass;
 use cias_host::runner::HostRunner;
+use cias_host::system::{Sysroot, System};
+use cias_machine::facts::disks::DiskSource;
+use cias_machine::install::survey::Survey;
+use cias_machine::install::{postinstall, preinstall, unattended};
 
 use super::print::{print, print_line};
 use crate::cli::{self, Cli, Command};
 use crate::cluster::enrol::policy::Approval;
 use crate::cluster::enrol::{manage, serve};
 use crate::converge::{adopt, plan, run};
-use crate::election::simulate::{self, SimulationOptions};
-use crate::facts::disks::DiskSource;
-use crate::host::outcome::ErrorClass;
-use crate::host::system::{Sysroot, System};
-use crate::install::survey::Survey;
-use crate::install::{postinstall, preinstall, unattended};
-use crate::master::guard::{process, simulate as guard, witness};
+use crate::master::elector::{daemon, simulate as guard, witness};
 use crate::master::transitions::{self, VipTransition};
-use crate::master::{dead, role, services, steward, switch, thaw};
+use crate::master::{dead, failover, role, services, switch, thaw};
 use crate::services::{backup, inventory};
 use crate::status::{NodeStatus, banner};
 use crate::{agent, diagnostics, notify};
@@ -49,8 +50,8 @@ pub fn dispatch(cli: Cli) -> Result<()> {
         Command::Enrol(command) => enrol(&root, command),
         Command::Operation(operation) => cli::operations::dispatch(&root, operation),
         Command::Gateway(command) => cli::gateway::dispatch(&root, command),
-        Command::Guard => process::run(&root),
-        Command::Steward => steward::run(&root),
+        Command::Guard => daemon::run(&root),
+        Command::Steward => failover::run(&root),
         Command::Witness(cli::WitnessArgs {
             key: Some(key),
             listen,
@@ -78,7 +79,7 @@ pub fn dispatch(cli: Cli) -> Result<()> {
         Command::RivalChunks(options) => cli::rival_chunks::run(&root, &options),
         Command::Release => print_line(&switch::release(&root)?),
         Command::Notify(cli::NotifyCommand::Test(output)) => {
-            let tested = notify::test::send_test_message(&root)?;
+            let tested = notify::test_message::send_test_message(&root)?;
             print(output.json, &tested, || tested.to_text())?;
             tested.ensure_all_accepted()
         }

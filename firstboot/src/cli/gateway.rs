@@ -5,20 +5,22 @@ use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 
 use anyhow::Result;
+use cias_gateway::edit::{RowAction, RowSelector, Setting};
+use cias_gateway::forwards::ForwardTable;
+use cias_gateway::load::LoadedRouter;
+use cias_gateway::render::RenderedFiles;
+use cias_gateway::{
+    ROUTER_TOML_PATH, appliance, change, edit, load, names, script, store, working_copy,
+};
+use cias_host::outcome::ErrorClass;
+use cias_host::runner::HostRunner;
+use cias_host::system::{Sysroot, System};
+use cias_site::{InterfaceAddress, values};
 use clap::{Args, Subcommand};
 use serde_json::json;
 
 use super::OutputArgs;
 use super::print::{print, print_coloured};
-use crate::gateway::edit::{self, RowAction, RowSelector, Setting};
-use crate::gateway::forwards::ForwardTable;
-use crate::gateway::load::{self, LoadedRouter};
-use crate::gateway::render::RenderedFiles;
-use crate::gateway::{ROUTER_TOML_PATH, appliance, change, copy, names, script, store};
-use crate::host::outcome::ErrorClass;
-use crate::host::system::{Sysroot, System};
-use crate::site::{InterfaceAddress, values};
-use cias_host::runner::HostRunner;
 
 /// The end of the help of a command that only reads.
 fn read_only_help(examples: &[&str]) -> String {
@@ -340,7 +342,7 @@ pub fn dispatch(root: &Sysroot, command: GatewayCommand) -> Result<()> {
         // Printed unfiltered, because it must stay the exact file.
         GatewayCommand::Show { version } => Ok(std::io::Write::write_all(
             &mut std::io::stdout(),
-            copy::text_for_editing(root, version)?.as_bytes(),
+            working_copy::text_for_editing(root, version)?.as_bytes(),
         )?),
         GatewayCommand::Rollback { version, output } => {
             print_change(output.json, &change::rollback(system, version)?)

@@ -39,7 +39,7 @@ pub struct SetupArgs {
 #[derive(Debug, Args)]
 pub struct PreinstallArgs {
     /// The site's region
-    #[arg(long, value_name = "FILE", default_value = crate::site::region::REGION_PATH)]
+    #[arg(long, value_name = "FILE", default_value = cias_site::region::REGION_PATH)]
     pub region: PathBuf,
     /// Where the answers go
     #[arg(long, value_name = "FILE", default_value = "/tmp/cias/answers.json")]
@@ -55,6 +55,6 @@ pub struct PostinstallArgs {
     #[arg(long, value_name = "DIR", default_value = "/target")]
     pub target: PathBuf,
     /// The site's region
-    #[arg(long, value_name = "FILE", default_value = crate::site::region::REGION_PATH)]
+    #[arg(long, value_name = "FILE", default_value = cias_site::region::REGION_PATH)]
     pub region: PathBuf,
 }

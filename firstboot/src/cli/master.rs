@@ -3,9 +3,8 @@
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 
+use cias_election::master::wire::WITNESS_PORT;
 use clap::Args;
-
-use crate::master::guard::wire::WITNESS_PORT;
 
 #[derive(Debug, Args)]
 pub struct PromoteArgs {

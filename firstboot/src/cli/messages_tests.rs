@@ -1,11 +1,11 @@
 //! People type what a message tells them to. So every command in a message must exist, on the node
 //! or where the message says.
 
+use cias_host::testing::sources::product_sources;
 use clap::CommandFactory;
 use clap::error::ErrorKind;
 
 use super::Cli;
-use cias_host::testing::sources::product_sources;
 
 /// The actions that the init scripts support (docs/facts.md 16, 17), of the services in messages.
 const INIT_SCRIPT_ACTIONS: [(&str, &[&str]); 6] = [

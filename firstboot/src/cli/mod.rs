@@ -15,17 +15,16 @@ mod simulate;
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
+use cias_host::logging::Verbosity;
+use cias_host::outcome::EXIT_CODES_HELP;
 use clap::{Args, Parser, Subcommand};
-
-use crate::host::logging::Verbosity;
-use crate::host::outcome::EXIT_CODES_HELP;
-use crate::services::inventory::names;
-
 pub use enrol::EnrolCommand;
 pub use install::{PostinstallArgs, PreinstallArgs, RunArgs, SetupArgs};
 pub use master::{DeadArgs, PromoteArgs, SwitchArgs, WitnessArgs};
 pub use notify::NotifyCommand;
 pub use simulate::{SimulateArgs, SimulateCommand, SimulateElectorArgs};
+
+use crate::services::inventory::aliases;
 
 /// Sets up and operates a node of a Proxmox VE cluster
 ///
@@ -412,7 +411,7 @@ pub fn expand_script_name(argv: impl IntoIterator<Item = OsString>) -> Vec<OsStr
     let mut rest = argv.into_iter().peekable();
     let program = rest.next().unwrap_or_default();
     let subcommand = Path::new(&program).file_name().and_then(|name| {
-        names::alias_arguments(name, rest.peek()).or_else(|| gateway::script_arguments(name))
+        aliases::alias_arguments(name, rest.peek()).or_else(|| gateway::script_arguments(name))
     });
 
     let mut expanded = subcommand.unwrap_or_else(|| vec![program]);

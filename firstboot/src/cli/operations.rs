@@ -4,19 +4,19 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::Result;
+use cias_host::system::Sysroot;
+use cias_site::values;
 use clap::{Args, Subcommand, ValueEnum};
 
 use super::OutputArgs;
 use super::print::print_coloured;
-use crate::converge::anew;
+use crate::converge::rejoin;
 use crate::diagnostics::doctor;
-use crate::host::system::Sysroot;
 use crate::operations::watch::{self, Watcher};
 use crate::operations::{
     Confirmation, LocalNode, OperationReport, apply, chunkserver_auth, leave, maintenance, rebuild,
     remove, revert, rotate, run_operation, serve_request, site_maintenance, upgrade,
 };
-use crate::site::values;
 
 /// The exit codes that most operations share, followed by `examples`.
 fn after_help(examples: &[&str]) -> String {
@@ -333,7 +333,7 @@ pub(super) fn dispatch(root: &Sysroot, operation: OperationCommand) -> Result<()
         }),
         OperationCommand::Obey => serve_request(root),
         OperationCommand::Consult => doctor::serve_request(root),
-        OperationCommand::AwaitVerdict => anew::wait_for_membership_verdict(root),
+        OperationCommand::AwaitVerdict => rejoin::wait_for_membership_verdict(root),
     }
 }
 

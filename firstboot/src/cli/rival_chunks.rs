@@ -1,10 +1,10 @@
 //! `cias rival-chunks`.
 
 use anyhow::Result;
+use cias_host::system::Sysroot;
 use clap::{Args, ValueEnum};
 
 use super::print::print;
-use crate::host::system::Sysroot;
 use crate::master::rival_chunks::{self, QuarantineStatus};
 
 /// The end of the command's help.

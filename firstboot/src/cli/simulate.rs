@@ -1,9 +1,9 @@
 //! The options of `simulate`.
 
+use cias_election::founder::simulate::SeededDefect;
 use clap::{Args, Subcommand};
 
-use crate::election::simulate::SeededDefect;
-use crate::master::guard::simulate as guard;
+use crate::master::elector::simulate as guard;
 
 #[derive(Debug, Args)]
 #[command(args_conflicts_with_subcommands = true)]

@@ -1,7 +1,8 @@
 //! The command line as a whole.
 
-use super::*;
 use clap::CommandFactory;
+
+use super::*;
 
 #[test]
 fn the_clap_definitions_are_consistent() {

@@ -10,14 +10,14 @@ use std::os::fd::AsFd;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
+use cias_election::founder::link::{EthernetLink, ReceiveOutcome};
+use cias_host::outcome::ErrorClass;
+use cias_host::runner::Command;
+use cias_host::system::System;
+use cias_site::{Site, installed};
 use nix::errno::Errno;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 
-use crate::election::link::{EthernetLink, ReceiveOutcome};
-use crate::host::outcome::ErrorClass;
-use crate::host::runner::Command;
-use crate::host::system::System;
-use crate::site::{Site, installed};
 use crate::state::step::{Step, StepFinding};
 use crate::state::{journal, port_delay};
 

@@ -4,14 +4,14 @@
 use std::time::Duration;
 
 use anyhow::Result;
+use cias_host::hosts;
+use cias_host::outcome::ErrorClass;
+use cias_host::system::System;
 use cias_platform::cluster::{database, pvecm, stack, start_cman};
+use cias_site::{NodeIdentity, Site};
 
 use super::membership::{self, ClusterObservation, MembershipState};
-use super::{daemons, keys};
-use crate::host::hosts;
-use crate::host::outcome::ErrorClass;
-use crate::host::system::System;
-use crate::site::{NodeIdentity, Site};
+use super::{membership_steps, root_keys};
 use crate::state::step::{Step, StepFinding};
 
 /// How long `pvecm create` may take.
@@ -33,7 +33,7 @@ impl CreateClusterStep {
     /// Creates the cluster. The output of `pvecm` is reported only if the cluster does not appear.
     fn create(&self, system: &System) -> Result<()> {
         hosts::require_entry(&system.root, &self.identity.name, self.identity.address)?;
-        keys::back_up(&system.root)?;
+        root_keys::back_up(&system.root)?;
 
         database::set_aside_stale_key(&system.root)?;
 
@@ -46,7 +46,7 @@ impl CreateClusterStep {
 
     /// Completes a `pvecm create` that was interrupted.
     fn resume_creation(&self, system: &System) -> Result<()> {
-        keys::back_up(&system.root)?;
+        root_keys::back_up(&system.root)?;
         // A file system that was mounted before there was a cluster does not know of it.
         stack::restart_pmxcfs(system)?;
         let failure = start_cman(system)?;
@@ -54,11 +54,11 @@ impl CreateClusterStep {
     }
 
     fn wait_for_cluster(&self, system: &System, failure: &str) -> Result<()> {
-        if daemons::wait_for_members(
+        if membership_steps::wait_for_members(
             system,
             &self.cluster_name,
             &[],
-            daemons::CLUSTER_VISIBLE_TIMEOUT,
+            membership_steps::CLUSTER_VISIBLE_TIMEOUT,
         )? {
             return Ok(());
         }
@@ -71,7 +71,7 @@ impl CreateClusterStep {
             "the cluster {} was made, but /etc/pve/.members does not show it with quorum after {} s (its start said: {output}): `cman_tool status` and \
              /var/log/cluster/corosync.log tell more",
             self.cluster_name,
-            daemons::CLUSTER_VISIBLE_TIMEOUT.as_secs()
+            membership_steps::CLUSTER_VISIBLE_TIMEOUT.as_secs()
         )))
     }
 }
@@ -87,7 +87,7 @@ impl Step for CreateClusterStep {
         match state {
             MembershipState::Complete => Ok(StepFinding::done()),
             MembershipState::Foreign(_) | MembershipState::Removed(_) => {
-                Err(daemons::refusal(&state, &self.cluster_name))
+                Err(membership_steps::refusal(&state, &self.cluster_name))
             }
             _ => Ok(StepFinding::todo(format!(
                 "found the cluster {} with this node",
@@ -97,23 +97,26 @@ impl Step for CreateClusterStep {
     }
 
     fn apply(&self, system: &System) -> Result<Vec<String>> {
-        match daemons::repair_and_read_state(system, &self.cluster_name)? {
+        match membership_steps::repair_and_read_state(system, &self.cluster_name)? {
             MembershipState::Standalone => self.create(system)?,
             MembershipState::HalfJoined => self.resume_creation(system)?,
-            MembershipState::NoQuorum => daemons::wait_for_quorum(system, &self.cluster_name)?,
+            MembershipState::NoQuorum => {
+                membership_steps::wait_for_quorum(system, &self.cluster_name)?
+            }
             _ => {}
         }
-        daemons::finish_membership(system, &self.cluster_name)?;
+        membership_steps::finish_membership(system, &self.cluster_name)?;
         Ok(Vec::new())
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use cias_host::testing::assert_fails;
+    use cias_host::testing::cluster::CLUSTER_NAME;
+
     use super::super::testing::TestNode;
     use super::*;
-    use crate::host::testing::assert_fails;
-    use crate::tree::cluster::CLUSTER_NAME;
 
     fn step(node: &TestNode) -> Box<dyn Step> {
         Box::new(CreateClusterStep::new(&node.site, &node.identity))
@@ -144,7 +147,10 @@ mod tests {
         );
         assert_eq!(
             (commands.lines(), commands.time_slept()),
-            (vec!["service cman start".into()], daemons::QUORUM_TIMEOUT)
+            (
+                vec!["service cman start".into()],
+                membership_steps::QUORUM_TIMEOUT
+            )
         );
         assert!(node.root().exists("/etc/cluster/cluster.conf"));
     }
@@ -153,7 +159,7 @@ mod tests {
     fn a_founder_whose_pmxcfs_is_frozen_is_not_done() {
         let node = TestNode::new();
         node.run(step(&node).as_ref(), &node.commands()).unwrap();
-        crate::cluster::liveness::testing::freeze(&node.root());
+        cias_platform::cluster::liveness::testing::freeze(&node.root());
         assert_fails(
             node.run(step(&node).as_ref(), &node.commands()),
             ErrorClass::TryLater,

@@ -6,12 +6,8 @@ use std::time::SystemTime;
 use anyhow::Result;
 use cias_host::files;
 use cias_host::system::{Sysroot, System};
-pub use cias_platform::cluster::database::MembershipFiles; // shim
-pub use cias_platform::cluster::database::set_aside; // shim
+use cias_platform::cluster::database::{MembershipFiles, set_aside};
 use cias_platform::cluster::stack;
-pub use cias_platform::cluster::stack::DATABASE_READERS; // shim
-pub use cias_platform::cluster::stack::require_stoppable; // shim
-pub use cias_platform::cluster::stack::start; // shim
 use nix::fcntl::Flock;
 
 use crate::state::journal;

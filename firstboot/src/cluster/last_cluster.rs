@@ -2,9 +2,8 @@
 //! and a new database of the cluster.
 
 use anyhow::Result;
-
-use crate::host::files;
-use crate::host::system::Sysroot;
+use cias_host::files;
+use cias_host::system::Sysroot;
 
 pub const MEMBER_OF_FILE: &str = "/var/lib/cias/member-of";
 

@@ -4,19 +4,19 @@
 use std::io::ErrorKind;
 
 use anyhow::{Context, Result};
+use cias_election::founder::ledger::Ledger;
+use cias_host::files;
+use cias_host::outcome::ErrorClass;
+use cias_host::system::Sysroot;
+use cias_platform::cluster::durability;
 use cias_platform::pmxcfs::cias::LEDGER_DIR;
 
-use super::{disk, members};
-use crate::election::ledger::Ledger;
-use crate::host::files;
-use crate::host::outcome::ErrorClass;
-use crate::host::system::Sysroot;
 use crate::state::runtime;
 
 /// Reads the whole ledger, which is empty until an identity was assigned. Without the cluster file
 /// system this is [`ErrorClass::TryLater`]: a ledger that cannot be seen is not an empty one.
 pub fn read(root: &Sysroot) -> Result<Ledger> {
-    if !members::is_mounted(root) {
+    if !cias_platform::pmxcfs::is_mounted(root) {
         return Err(ErrorClass::TryLater.error(
             "the cluster's file system is not mounted at /etc/pve, so the ledger cannot be read: `service pve-cluster status` tells why",
         ));
@@ -84,19 +84,19 @@ pub fn update<T>(root: &Sysroot, change: impl FnOnce(&mut Ledger) -> Result<T>) 
     write_changed_rows(root, &before, &after)?;
     // Also if nothing changed: what was read may come from a process that ended between its write
     // and its sync.
-    disk::sync_pmxcfs(root)?;
+    durability::sync_pmxcfs(root)?;
     Ok(value)
 }
 
 #[cfg(test)]
 mod tests {
+    use cias_election::founder::MachineId;
+    use cias_election::founder::ledger::LedgerState;
+    use cias_host::testing::{Tree, assert_fails};
+    use cias_site::HardwareId;
+    use cias_site::testing::example_site;
+
     use super::*;
-    use crate::election::MachineId;
-    use crate::election::ledger::LedgerState;
-    use crate::host::testing::assert_fails;
-    use crate::site::HardwareId;
-    use crate::site::testing::example_site;
-    use crate::tree::Tree;
 
     #[test]
     fn what_was_given_is_read_again_and_only_changed_rows_are_written() {

@@ -5,9 +5,13 @@
 //! quorum; a half-joined node must. So the membership is recorded in a file, once the cluster was
 //! seen with this node in it.
 
-use super::members::{self, CONF, COPY, Members};
-use super::{conf, credentials, keys, last_cluster, torn};
-use crate::host::system::Sysroot;
+use cias_host::system::Sysroot;
+use cias_platform::cluster::conf::LOCAL_COPY as COPY;
+use cias_platform::cluster::members::Members;
+use cias_platform::cluster::{conf, conf_recovery, credentials};
+use cias_platform::pmxcfs::CLUSTER_CONF as CONF;
+
+use super::{last_cluster, members, root_keys};
 
 /// The state of the cluster file system on this node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -54,7 +58,7 @@ impl ClusterObservation {
         Self {
             pmxcfs: match members {
                 None => PmxcfsState::Unmounted,
-                Some(_) if torn::is_conf_missing(root) => PmxcfsState::ConfMissing,
+                Some(_) if conf_recovery::is_conf_missing(root) => PmxcfsState::ConfMissing,
                 Some(_) => PmxcfsState::Mounted,
             },
             cluster,
@@ -62,7 +66,7 @@ impl ClusterObservation {
             last_cluster: last_cluster::read(root),
             // An error counts as unfinished, so that the next step reads the files again and
             // reports it.
-            is_unfinished: keys::has_backup(root)
+            is_unfinished: root_keys::has_backup(root)
                 || (is_quorate && !credentials::are_complete(root)),
         }
     }
@@ -114,8 +118,9 @@ pub fn classify(seen: &ClusterObservation, name: &str) -> MembershipState {
 
 #[cfg(test)]
 mod tests {
+    use cias_host::testing::Tree;
+
     use super::*;
-    use crate::tree::Tree;
 
     const OURS: Option<&str> = Some("A");
     const OTHER: Option<&str> = Some("B");

@@ -6,17 +6,17 @@ use std::io::ErrorKind;
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
-use cias_host::clock;
-use cias_platform::pmxcfs;
-
 use anyhow::{Context, Result};
+use cias_election::founder::ledger::LedgerState;
+use cias_host::clock;
+use cias_host::system::Sysroot;
+use cias_host::text::write_line;
+use cias_platform::cluster::members::Members;
+use cias_platform::pmxcfs;
+use cias_platform::pmxcfs::LOCAL_NODE_LINK as MOUNTED;
 use serde::{Deserialize, Serialize};
 
-use super::members::{self, Members};
-use super::{MOUNTED, last_cluster, ledger_store, mismatch};
-use crate::election::ledger::LedgerState;
-use crate::host::system::Sysroot;
-use crate::host::text::write_line;
+use super::{last_cluster, ledger_store, mismatch};
 
 /// How often a node publishes its status. Kept rare, because each write goes to all nodes.
 pub const PUBLISH_INTERVAL: Duration = Duration::from_mins(5);
@@ -76,13 +76,13 @@ pub fn read(root: &Sysroot) -> Result<Vec<NodeRow>> {
     {
         return Err(ledger_store::not_root_error());
     }
-    if !members::is_mounted(root) && last_cluster::read(root).is_none() {
+    if !cias_platform::pmxcfs::is_mounted(root) && last_cluster::read(root).is_none() {
         return Ok(Vec::new());
     }
 
     let ledger = ledger_store::read(root)?;
     let members = Members::read(root)?.unwrap_or_default();
-    let row = |entry: &crate::election::ledger::LedgerEntry| {
+    let row = |entry: &cias_election::founder::ledger::LedgerEntry| {
         let name = &entry.identity.name;
         // A damaged status counts as none; the node publishes a new one soon.
         let published = root
@@ -140,11 +140,12 @@ pub fn write_table(rows: &[NodeRow], now: u64, out: &mut fmt::Formatter<'_>) -> 
 
 #[cfg(test)]
 mod tests {
+    use cias_election::founder::MachineId;
+    use cias_election::founder::ledger::LedgerEntry;
+    use cias_host::testing::Tree;
+    use cias_site::NodeIdentity;
+
     use super::*;
-    use crate::election::MachineId;
-    use crate::election::ledger::LedgerEntry;
-    use crate::site::NodeIdentity;
-    use crate::tree::Tree;
 
     struct Shown(Vec<NodeRow>);
 
@@ -161,7 +162,7 @@ mod tests {
              /etc/pve/nodes/m/cias.json = {\"version\": \"0.1.0\", \"role\": \"Master\", \"at\": 880}\n\
              /etc/pve/nodes/n/cias.json = torn\n",
         );
-        crate::tree::cluster::join(tree.path(), "m", 1, &[("m", 1), ("n", 0)]);
+        cias_host::testing::cluster::join(tree.path(), "m", 1, &[("m", 1), ("n", 0)]);
         let root = tree.root();
         assert_eq!(read(&Tree::from_text("").root()).unwrap(), []);
         ledger_store::update(&root, |ledger| {

@@ -6,15 +6,16 @@
 use std::net::Ipv4Addr;
 
 use anyhow::Result;
+use cias_election::founder::ledger::LedgerState;
+use cias_host::files;
+use cias_host::outcome::ErrorClass;
+use cias_host::system::Sysroot;
+use cias_platform::cluster::conf;
 use cias_platform::pmxcfs;
 use serde::{Deserialize, Serialize};
 
 use super::enrol::keys::PublicKey;
-use super::{conf, ledger_store, members};
-use crate::election::ledger::LedgerState;
-use crate::host::files;
-use crate::host::outcome::ErrorClass;
-use crate::host::system::Sysroot;
+use super::{ledger_store, members};
 
 const PEERS_FILE: &str = "/var/lib/cias/peers.json";
 

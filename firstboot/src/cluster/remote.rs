@@ -4,13 +4,13 @@ use std::io::{Read, Write};
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use cias_host::outcome::{ErrorClass, RemoteError, RemoteResult};
+use cias_host::runner::Command;
+use cias_host::system::System;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::peers::{ClusterPeer, PEER_KNOWN_HOSTS};
-use crate::host::outcome::{ErrorClass, RemoteError, RemoteResult};
-use crate::host::runner::Command;
-use crate::host::system::System;
 use crate::state::journal;
 
 /// An ssh login as root on a member. The caller adds the command.

@@ -5,18 +5,19 @@ use std::fs;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use cias_election::founder::MachineId;
+use cias_election::founder::ledger::{LedgerEntry, LedgerState};
+use cias_host::system::Sysroot;
+use cias_host::testing::cluster::{CLUSTER_NAME, conf, members};
+use cias_host::testing::{Tree, cluster};
+use cias_platform::programs::Fake;
+use cias_site::testing::example_site;
+use cias_site::{NodeIdentity, Site};
+
 use super::ledger_store;
-use crate::election::MachineId;
-use crate::election::ledger::{LedgerEntry, LedgerState};
-use crate::host::system::Sysroot;
-use crate::site::testing::example_site;
-use crate::site::{NodeIdentity, Site};
 use crate::state::journal::{Journal, NodeRole};
 use crate::state::step::Step;
 use crate::state::step::tests::run_step_to_completion;
-use crate::tree::Tree;
-use crate::tree::cluster::{self, CLUSTER_NAME, conf, members};
-use cias_platform::programs::Fake;
 
 pub(super) const ADMIN_KEY: &str = "ssh-rsa ADMIN admin";
 

@@ -1,13 +1,13 @@
 //! What `cias run` and `cias plan` share: the stages of a node, and the plan of the first one.
 
 use anyhow::Result;
+use cias_host::files;
+use cias_host::system::System;
+use cias_machine::facts::{ServerFacts, minimum};
+use cias_site::Site;
 use clap::ValueEnum;
 
 use super::identity::{self, ExistingFiles, IdentityPlan};
-use crate::facts::{ServerFacts, minimum};
-use crate::host::files;
-use crate::host::system::System;
-use crate::site::Site;
 use crate::state::agent::{self, AgentStateFile};
 use crate::state::{engine, journal};
 
@@ -62,10 +62,11 @@ pub fn plan_identity(site: &Site, system: &System) -> Result<IdentityPlan> {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
-    use crate::site::testing::example_site;
-    use crate::tree::Tree;
+    use cias_host::testing::Tree;
     use cias_platform::programs::Fake;
+    use cias_site::testing::example_site;
+
+    use super::*;
 
     #[test]
     fn a_file_that_cannot_be_read_is_not_taken_for_one_that_is_not_there() {

@@ -1,14 +1,14 @@
 //! `cias plan`: shows what `cias run` would do now, step by step. Changes nothing.
 
 use anyhow::Result;
+use cias_host::system::{Sysroot, System};
+use cias_host::text::write_line;
+use cias_site::{Site, installed};
 use serde::Serialize;
 
 use super::adopt::rename;
 use super::node::{self, BootStage};
 use super::{identity, provision};
-use crate::host::system::{Sysroot, System};
-use crate::host::text::write_line;
-use crate::site::{Site, installed};
 use crate::state::journal;
 use crate::state::role::MasterRole;
 use crate::state::step::{Step, StepFinding};
@@ -77,7 +77,7 @@ fn plan_stages(root: &Sysroot, site: &Site) -> Result<RunPlan> {
 
     let plan = node::plan_identity(site, &system)?;
     let state = journal::read(root)?.unwrap_or_default();
-    let settled = identity::server::is_identity_complete(&state);
+    let settled = identity::hardware::is_identity_complete(&state);
     // The state once the identity is settled.
     let settled_state = journal::JournalState {
         role: Some(plan.role),

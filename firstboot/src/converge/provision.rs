@@ -1,24 +1,23 @@
 //! The stage *provision*: what a node with an identity gets once Proxmox VE is up.
 
 use anyhow::Result;
+use cias_host::system::System;
+use cias_machine::facts::{Hardware, minimum};
+use cias_site::Site;
 
 use super::network::NetworkSettingsStep;
 use crate::cluster::address_conflict::AddressConflictStep;
 use crate::cluster::create::CreateClusterStep;
 use crate::cluster::join::JoinClusterStep;
-use crate::facts::{Hardware, minimum};
-use crate::host::system::System;
 use crate::notify::relay::MailRelayStep;
 use crate::services::backup::step::KeepGatewayArchive;
 use crate::services::disks::DataDisks;
-use crate::services::gateway;
 use crate::services::guests::{StartLocalGuests, StartRemainingGuests};
 use crate::services::inventory::step::MaintainInventory;
 use crate::services::keepalived::step::ConfigureKeepalived;
 use crate::services::mismatch::{self, ComparePackages};
-use crate::services::moosefs;
 use crate::services::storage::step::DefineStorages;
-use crate::site::Site;
+use crate::services::{gateway, moosefs};
 use crate::state::journal::{JournalState, NodeRole};
 use crate::state::role::MasterRole;
 use crate::state::step::{Step, StepFinding};
@@ -101,8 +100,9 @@ impl Step for HardwareCheckStep {
 
 #[cfg(test)]
 mod tests {
+    use cias_site::testing::example_site;
+
     use super::*;
-    use crate::site::testing::example_site;
 
     fn names(role: Option<NodeRole>) -> Vec<String> {
         let site = example_site();

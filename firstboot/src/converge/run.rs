@@ -4,21 +4,21 @@ use std::cell::OnceCell;
 use std::time::Duration;
 
 use anyhow::Result;
+use cias_host::interrupt::Interrupt;
+use cias_host::logging;
+use cias_host::outcome::ErrorClass;
+use cias_host::runner::Command;
+use cias_host::system::{Sysroot, System};
+use cias_machine::facts::ServerFacts;
+use cias_site::{NodeIdentity, Site, installed};
 
-use super::identity::server::{self, HardwareMatch, ServerIds};
-use super::identity::{self, IdentityPlan};
+use super::identity::hardware::{HardwareMatch, ServerIds};
+use super::identity::{self, IdentityPlan, hardware};
 use super::node::{self, BootStage};
-use super::{adopt, anew, network, provision};
-use crate::facts::ServerFacts;
-use crate::host::interrupt::Interrupt;
-use crate::host::logging;
-use crate::host::outcome::ErrorClass;
-use crate::host::runner::Command;
-use crate::host::system::{Sysroot, System};
-use crate::master::bring_up::ActionOutcome;
+use super::{adopt, network, provision, rejoin};
+use crate::master::action_outcome::ActionOutcome;
 use crate::master::step_down::withdraw;
 use crate::notify::{self, Event};
-use crate::site::{NodeIdentity, Site, installed};
 use crate::state::agent::{self, StopReason};
 use crate::state::journal::{self, Journal, JournalState, WorkProgress};
 use crate::state::role::MasterRole;
@@ -63,7 +63,7 @@ pub fn run(request: &RunRequest) -> Result<()> {
     let host = cias_platform::programs::runner().stopped_by(interrupt.cancel_token());
     let system = System::new(request.root.clone(), &host);
 
-    anew::reset_removed_node(&system, &mut journal)?;
+    rejoin::reset_removed_node(&system, &mut journal)?;
     let stopped = agent::read_stop_reason(&system.root, system.runner)?;
     let site = LazySite::default();
     let result = match &stopped {
@@ -160,15 +160,15 @@ fn run_identity_stage(
     journal: &mut Journal,
 ) -> Result<()> {
     let mut ids = read_server_ids(system);
-    if server::compare_hardware(journal.state(), &ids) != HardwareMatch::Same {
+    if hardware::compare_hardware(journal.state(), &ids) != HardwareMatch::Same {
         // The drivers of the known NICs may still be loading.
         wait_for_devices(system);
         ids = read_server_ids(system);
     }
 
     if !again {
-        server::refuse_moved_disk(&ids, journal.state())?;
-        if server::is_identity_complete(journal.state())
+        hardware::refuse_moved_disk(&ids, journal.state())?;
+        if hardware::is_identity_complete(journal.state())
             && let Some(identity) = &journal.state().identity
         {
             log::info!(
@@ -189,11 +189,11 @@ fn keep_identity(
     journal: &mut Journal,
     ids: ServerIds,
 ) -> Result<()> {
-    let hardware = server::compare_hardware(journal.state(), &ids);
+    let hardware = hardware::compare_hardware(journal.state(), &ids);
     if hardware != HardwareMatch::Same {
         let switched = site
             .get(&system.root)
-            .and_then(|site| server::switch_to_new_nics(system, site, journal, ids));
+            .and_then(|site| hardware::switch_to_new_nics(system, site, journal, ids));
         match switched {
             // The unchanged NICs prove that this is the same server, and they carry its address.
             Err(error)
@@ -217,14 +217,14 @@ fn keep_identity(
 
 /// Plans the identity, records it in the journal and writes its files.
 fn write_identity(system: &System, site: &LazySite, journal: &mut Journal) -> Result<()> {
-    let has_run = server::has_run(journal.state());
+    let has_run = hardware::has_run(journal.state());
     if let Some(obstacle) = adopt::setup_required_reason(&system.root, journal.state()) {
         return Err(ErrorClass::Refused.error(obstacle));
     }
 
     wait_for_devices(system);
     let site = site.get(&system.root)?;
-    identity::names::repair_leftover_names(system);
+    identity::nic_names::repair_leftover_names(system);
     network::prepare_sshd(system, site);
     adopt::resume_setup(system, journal, site)?;
     if has_run {

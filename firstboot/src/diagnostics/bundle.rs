@@ -10,15 +10,15 @@ use std::io::{self, BufWriter, ErrorKind, Read, Seek, Write};
 use std::path::Path;
 
 use anyhow::{Context, Result, bail};
+use cias_host::files;
+use cias_host::system::Sysroot;
 use flate2::Compression;
 use flate2::write::GzEncoder;
 use serde::Serialize;
 
+use super::excerpt::{Excerpt, GZIP_SUFFIX};
 use super::filter::SecretFilter;
-use super::part::{Excerpt, GZIP_SUFFIX};
 use super::sources::SourceFile;
-use crate::host::files;
-use crate::host::system::Sysroot;
 
 /// If no more than this many bytes of a file fit on the disk, the file is left out.
 const MIN_TAIL_SIZE: u64 = 4 << 10;

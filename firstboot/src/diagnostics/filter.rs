@@ -13,7 +13,7 @@ use base64::Engine;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE};
 use cias_site::redact::{PEM_BEGIN, PemScanner, REDACTED};
 
-use super::marks;
+use super::heuristics;
 
 /// This many consecutive bytes of a secret are hidden wherever they appear.
 const WINDOW_SIZE: usize = 16;
@@ -65,7 +65,7 @@ impl SecretFilter {
         let (short, long): (Vec<_>, Vec<_>) = spellings
             .into_iter()
             .partition(|form| form.len() < WINDOW_SIZE);
-        let mut patterns: Vec<SearchPattern> = marks::SECRET_KEYWORDS
+        let mut patterns: Vec<SearchPattern> = heuristics::SECRET_KEYWORDS
             .into_iter()
             .map(SearchPattern::Keyword)
             .collect();
@@ -113,7 +113,7 @@ impl SecretFilter {
 
     fn secret_ranges(&self, line: &[u8], pem: &mut PemScanner) -> Vec<Range<usize>> {
         let mut hidden: Vec<Range<usize>> = self.known_secret_ranges(line).collect();
-        hidden.extend(marks::password_hashes(line));
+        hidden.extend(heuristics::password_hashes(line));
 
         let mut keyword_count = 0;
         let mut in_pem = pem.is_open();
@@ -127,10 +127,10 @@ impl SecretFilter {
                 SearchPattern::Keyword(keyword) => {
                     keyword_count += 1;
                     if keyword_count <= MAX_KEYWORDS_PER_LINE {
-                        hidden.extend(marks::value_after_keyword(line, found.end(), keyword));
+                        hidden.extend(heuristics::value_after_keyword(line, found.end(), keyword));
                     }
                 }
-                SearchPattern::Url => hidden.extend(marks::url_credentials(line, found.end())),
+                SearchPattern::Url => hidden.extend(heuristics::url_credentials(line, found.end())),
                 SearchPattern::Pem => in_pem = true,
             }
         }
@@ -210,7 +210,7 @@ impl SearchPattern {
         match self {
             Self::Secret(secret) => secret,
             Self::Keyword(word) => word.as_bytes(),
-            Self::Url => marks::URL_SEPARATOR,
+            Self::Url => heuristics::URL_SEPARATOR,
             Self::Pem => PEM_BEGIN,
         }
     }

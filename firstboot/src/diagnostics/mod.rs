@@ -3,9 +3,9 @@
 
 mod bundle;
 pub mod doctor;
+mod excerpt;
 mod filter;
-mod marks;
-mod part;
+mod heuristics;
 mod secrets;
 pub(crate) mod sources;
 
@@ -13,23 +13,22 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
 use anyhow::{Context, Result};
+use bundle::BundleWriter;
+pub use bundle::ManifestEntry;
+use cias_host::outcome::ErrorClass;
+use cias_host::runner::{Command, Runner};
+use cias_host::system::{Sysroot, System};
+use cias_host::{files, modes};
+use cias_machine::facts::disks::DiskSource;
+use cias_machine::install::survey::Survey;
+use cias_platform::packages;
 use cias_platform::pmxcfs::{MEMBERS_FILE, MOUNT_POINT};
 use cias_platform::programs::quiet_runner;
+use filter::SecretFilter;
 use serde::Serialize;
 
 use crate::converge::plan;
-use crate::facts::disks::DiskSource;
-use crate::facts::packages;
-use crate::host::outcome::ErrorClass;
-use crate::host::runner::{Command, Runner};
-use crate::host::system::{Sysroot, System};
-use crate::host::{files, modes};
-use crate::install::survey::Survey;
 use crate::status::NodeStatus;
-
-use bundle::BundleWriter;
-pub use bundle::ManifestEntry;
-use filter::SecretFilter;
 
 /// How long `/etc/pve` may take to answer.
 const PMXCFS_TIMEOUT: Duration = Duration::from_secs(5);
@@ -78,7 +77,7 @@ pub fn write_support_bundle(request: &SupportOptions) -> Result<WrittenBundle> {
     };
 
     // The site's secrets are left out when it is serialised.
-    let site = crate::site::installed::load(&root);
+    let site = cias_site::installed::load(&root);
     let filter = secrets::build_filter(&root, site.as_ref().ok())?;
     let mut manifest = Vec::new();
     // The bundle has no secret, so a USB drive without file modes will do. The mode is set before
@@ -130,7 +129,7 @@ fn root_without_hanging_pmxcfs(root: &Sysroot) -> (Sysroot, Option<anyhow::Error
 
 fn fill_bundle(
     root: &Sysroot,
-    site: Result<crate::site::Site>,
+    site: Result<cias_site::Site>,
     filter: &SecretFilter,
     mut bundle: BundleWriter,
 ) -> Result<Vec<ManifestEntry>> {

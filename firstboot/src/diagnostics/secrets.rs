@@ -3,15 +3,15 @@
 use std::io::Read;
 
 use anyhow::Result;
+use cias_host::system::Sysroot;
 use cias_platform::cluster::COROSYNC_KEY;
 use cias_platform::pmxcfs;
+use cias_site::Site;
+use cias_site::decode::decode;
 use cias_site::redact::{is_secret_key, looks_like_key_material};
 
 use super::filter::{MIN_SECRET_LENGTH, SecretFilter};
-use crate::host::system::Sysroot;
 use crate::services::moosefs::auth;
-use crate::site::Site;
-use crate::site::decode::decode;
 
 /// The `.toml` files here have the site's secrets, even if they cannot be loaded as a site.
 const SITE_FILES_DIRECTORY: &str = "/etc/cias";

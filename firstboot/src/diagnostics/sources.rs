@@ -1,12 +1,12 @@
 //! The files of a node that go into a bundle.
 
+use cias_host::system::Sysroot;
 use cias_platform::cluster::COROSYNC_LOG;
+use cias_platform::packages::{DpkgPackage, parse_status};
 use cias_platform::pmxcfs;
 
-use super::part::GZIP_SUFFIX;
-use crate::facts::packages::{DpkgPackage, parse_status};
-use crate::host::system::Sysroot;
-use crate::master::guard::view;
+use super::excerpt::GZIP_SUFFIX;
+use crate::master::elector::view;
 use crate::state::{journal, role, runtime};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -107,8 +107,9 @@ pub fn package_versions(status: &str) -> String {
 
 #[cfg(test)]
 mod tests {
+    use cias_host::testing::Tree;
+
     use super::*;
-    use crate::tree::Tree;
 
     #[test]
     fn only_relevant_packages_are_listed() {

@@ -7,15 +7,15 @@ use std::net::Ipv4Addr;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use cias_host::outcome::ErrorClass;
+use cias_host::runner::{Command, Output};
+use cias_host::system::{Sysroot, System};
+use cias_host::{files, interfaces};
 use cias_platform::init::{self, ServiceAction};
 
-pub use super::ended::ActionOutcome; // shim
+use super::action_outcome::ActionOutcome;
 use super::services::{self, StopReason};
 use crate::cluster::address_conflict;
-use crate::host::outcome::ErrorClass;
-use crate::host::runner::{Command, Output};
-use crate::host::system::{Sysroot, System};
-use crate::host::{files, port};
 use crate::state::{journal, pause};
 
 /// Enough to format many large disks.
@@ -36,7 +36,7 @@ pub fn set_up_node(system: &System) -> ActionOutcome {
         return identity;
     }
 
-    let addresses: Vec<_> = port::local_addresses()
+    let addresses: Vec<_> = interfaces::local_addresses()
         .into_iter()
         .map(|own| own.address)
         .collect();
@@ -122,7 +122,7 @@ fn start_network_and_services(system: &System, addresses: &[Ipv4Addr]) -> Result
         .context("reading the node's address and name")?;
     if !addresses.contains(&identity.address) {
         // Checked before the address is up: a second holder would disturb the first one at once.
-        if let Ok(port) = port::lan_interface(&system.root)
+        if let Ok(port) = interfaces::lan_interface(&system.root)
             && let Some(conflict) =
                 address_conflict::find_conflict(system, port, identity.address, true)?
         {
@@ -167,9 +167,10 @@ fn mark_and_reboot(system: &System) -> Result<()> {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
-    use crate::tree::Tree;
+    use cias_host::testing::Tree;
     use cias_platform::programs::Fake;
+
+    use super::*;
 
     #[test]
     fn the_exit_code_decides_the_outcome_and_the_last_line_explains_it() {

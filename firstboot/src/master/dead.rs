@@ -4,14 +4,14 @@ use std::io::BufRead;
 use std::net::Ipv4Addr;
 
 use anyhow::{Context, Result};
+use cias_host::outcome::ErrorClass;
+use cias_host::system::Sysroot;
+use cias_platform::cluster::conf;
+use cias_platform::command;
+use cias_site::{Site, installed};
 
-use super::guard::view::ElectorView;
+use super::elector::view::ElectorView;
 use super::{MASTER_LOG, rpc};
-use crate::cluster::conf;
-use crate::host::command;
-use crate::host::outcome::ErrorClass;
-use crate::host::system::Sysroot;
-use crate::site::{Site, installed};
 
 /// Declares `node` dead to the Master. The administrator confirms by typing its name again.
 pub fn run(root: &Sysroot, node: &str, mut input: impl BufRead) -> Result<String> {

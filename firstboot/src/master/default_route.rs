@@ -17,15 +17,15 @@ use std::net::Ipv4Addr;
 use std::time::Duration;
 
 use anyhow::Result;
+use cias_host::interfaces;
+use cias_host::runner::{Command, Runner};
+use cias_host::system::System;
+use cias_site::Site;
 
-use crate::host::port;
-use crate::host::runner::{Command, Runner};
-use crate::host::system::System;
 use crate::services::keepalived::BRIDGE;
-use crate::site::Site;
 
 /// The table for new connections. The number is also the priority of its rule, which comes after
-/// the rule of [`super::route`].
+/// the rule of [`super::wan_route`].
 const OUTBOUND_TABLE: &str = "7323";
 
 /// The table, and the priority of the rule, for replies to forwarded clients in the WAN subnet.
@@ -71,7 +71,7 @@ fn update_commands(runner: &dyn Runner, site: &Site) -> Result<Vec<Command>> {
     let Some((wan, router)) = site.network.wan_address.zip(site.network.wan_gateway) else {
         return Ok(Vec::new());
     };
-    if !port::has_address(wan.address)? {
+    if !interfaces::has_address(wan.address)? {
         return Ok(Vec::new());
     }
 

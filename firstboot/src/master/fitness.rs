@@ -8,9 +8,10 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use super::guard::view::ElectorView;
 pub use cias_election::master::defect::NodeDefect;
-use cias_election::master::wire::PeerStatus; // shim
+use cias_election::master::wire::PeerStatus;
+
+use super::elector::view::ElectorView;
 
 /// How long the cluster may be without a Master before a node that has stepped aside takes the role
 /// after all.

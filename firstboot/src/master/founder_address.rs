@@ -1,15 +1,16 @@
 //! Removes the founder's address from a founder that gives way to another one.
 
 use anyhow::Result;
+use cias_host::interfaces;
+use cias_host::interfaces::LocalAddress;
+use cias_host::runner::Command;
+use cias_host::system::System;
 
-use crate::host::port::{self, LocalAddress};
-use crate::host::runner::Command;
-use crate::host::system::System;
 use crate::state::journal::{self, NodeRole};
 
 /// Does nothing on a node that is not a founder.
 pub(super) fn release_founder_address(system: &System) -> Result<()> {
-    release_among(system, &port::local_addresses())
+    release_among(system, &interfaces::local_addresses())
 }
 
 fn release_among(system: &System, local_addresses: &[LocalAddress]) -> Result<()> {
@@ -35,9 +36,10 @@ fn release_among(system: &System, local_addresses: &[LocalAddress]) -> Result<()
 
 #[cfg(test)]
 mod tests {
-    use super::*;
-    use crate::tree::Tree;
+    use cias_host::testing::Tree;
     use cias_platform::programs::Fake;
+
+    use super::*;
 
     #[test]
     fn a_founder_gives_up_its_address_and_a_node_keeps_its_own() {

@@ -1,30 +1,30 @@
 //! Which node is the Master, and what moves with that role.
 
+pub mod action_outcome;
 pub mod bring_up;
 mod channel;
+mod daemon;
 pub mod dead;
 pub mod default_route;
-mod ended;
+pub mod elector;
+pub mod failover;
 pub mod fitness;
 mod founder_address;
-pub mod guard;
 pub mod guests;
-pub mod mend;
-mod resident;
+pub mod keepalived_repair;
 pub mod rival_chunks;
 pub mod role;
-pub mod route;
 mod rpc;
 pub mod services;
 mod shutdown;
 pub mod step_down;
-pub mod steward;
 pub mod switch;
 pub mod thaw;
 pub mod transitions;
 pub mod verdict;
+pub mod wan_route;
 
-pub use ended::ActionOutcome;
+pub use action_outcome::ActionOutcome;
 
 /// The log of the failover manager and of the commands that move the Master role. The election
 /// daemon's changes of state are recorded there, too.

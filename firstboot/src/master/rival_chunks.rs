@@ -4,16 +4,17 @@
 use std::io::BufRead;
 
 use anyhow::{Context, Result};
+use cias_host::clock;
+use cias_host::outcome::ErrorClass;
+use cias_host::system::{Sysroot, System};
+use cias_platform::command;
+use cias_site::installed;
 use serde::Serialize;
 
 use super::MASTER_LOG;
-use crate::host::outcome::ErrorClass;
-use crate::host::system::{Sysroot, System};
-use crate::host::{clock, command};
 use crate::services::moosefs::chunks::MetadataClient;
 use crate::services::moosefs::daemon::MfsDaemon;
 use crate::services::moosefs::rival::{self, ChunkQuarantine};
-use crate::site::installed;
 
 const COMMAND: &str = "cias rival-chunks";
 

@@ -11,20 +11,20 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use cias_election::founder::ledger::LedgerState;
+use cias_host::files;
+use cias_host::outcome::ErrorClass;
+use cias_host::runner::{Command, Runner};
+use cias_host::system::{Sysroot, System};
+use cias_machine::facts::ServerFacts;
+use cias_platform::cluster::members::Members;
+use cias_site::{NodeIdentity, Site, installed};
 use nix::sys::stat::{Mode, umask};
 
-use super::guard::view::ElectorView;
+use super::elector::view::ElectorView;
 use super::verdict::{self, MasterVerdict, UptimeInstant, VALID_FOR_SECONDS};
 use crate::cluster::ledger_store;
-use crate::cluster::members::{self, Members};
-use crate::election::ledger::LedgerState;
-use crate::facts::ServerFacts;
-use crate::host::files;
-use crate::host::outcome::ErrorClass;
-use crate::host::runner::{Command, Runner};
-use crate::host::system::{Sysroot, System};
 use crate::services::keepalived::conf::SCRIPT_PROGRAM;
-use crate::site::{NodeIdentity, Site, installed};
 use crate::state::role::{MasterRole, is_voting};
 use crate::state::{agent, journal, runtime};
 
@@ -194,11 +194,13 @@ pub fn ensure_is_master(system: &System, site: &Site) -> Result<()> {
     }
     let identity = identity_if_master(root)?;
 
-    members::require_mounted(root)?;
+    cias_platform::pmxcfs::require_mounted(root)?;
     let members = Members::read(root)?.unwrap_or_default();
     // No proof that /etc/pve is live is needed: only the founder can be Master, and a dead cman is
     // no reason to take the VIP away from MooseFS.
-    if !members.is_quorate_in(&site.site.cluster_name) || !members::claims_writable(root) {
+    if !members.is_quorate_in(&site.site.cluster_name)
+        || !cias_platform::pmxcfs::claims_writable(root)
+    {
         return not_master(files::NO_QUORUM_MESSAGE.to_owned());
     }
 
@@ -228,12 +230,13 @@ pub fn ensure_is_master(system: &System, site: &Site) -> Result<()> {
 
 #[cfg(test)]
 mod tests {
+    use cias_host::testing::Tree;
+    use cias_platform::programs::Fake;
+    use cias_site::testing::example;
+
     use super::*;
     use crate::cluster::testing::{add_to_ledger, founding_master, write_members};
-    use crate::site::testing::example;
     use crate::state::journal::{Journal, NodeRole};
-    use crate::tree::Tree;
-    use cias_platform::programs::Fake;
 
     fn check_result((tree, site): &(Tree, Site)) -> String {
         let fake = Fake::default().fails("ethtool", 71, "no");
@@ -292,7 +295,7 @@ mod tests {
         assert_eq!(look(false), None);
         assert_eq!(look(true), Some(MasterVerdict::Allowed));
         check(&root).unwrap();
-        let members = root.path(members::FILE);
+        let members = root.path(cias_platform::pmxcfs::MEMBERS_FILE);
         let text = std::fs::read_to_string(&members).unwrap();
         std::fs::write(&members, "{").unwrap();
         assert_eq!(

@@ -5,18 +5,17 @@
 //! A connection carries one request. ssh is not used, because its keys are in `/etc/pve`, which
 //! hangs while a node dies.
 
-use anyhow::anyhow;
 use std::io::Write;
 use std::net::Ipv4Addr;
 
-use anyhow::Result;
+use anyhow::{Result, anyhow};
+use cias_election::founder::MachineId;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::channel::{KeepWaiting, RpcChannel};
-use super::guests::comparison::OwnershipReply;
-use crate::election::MachineId;
-use crate::services::moosefs::changes::MergedChanges;
+use super::guests::ownership_check::OwnershipReply;
+use crate::services::moosefs::changelog::MergedChanges;
 use crate::services::moosefs::history::{LocalMetadata, MetadataSummary};
 
 /// A request as it is sent. Nodes of other releases read it, so no variant may be renamed.

@@ -2,12 +2,13 @@
 
 use anyhow::{Result, anyhow};
 use cias_host::logging::FIRSTBOOT_LOG;
+use cias_host::outcome;
+use cias_host::system::{Sysroot, System};
+use cias_platform::command;
 use cias_platform::init::{self, ServiceAction};
 
-use super::{founder_address, route, shutdown};
+use super::{founder_address, shutdown, wan_route};
 use crate::cluster::enrol;
-use crate::host::system::{Sysroot, System};
-use crate::host::{command, outcome};
 use crate::services::{keepalived, moosefs};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -32,7 +33,7 @@ fn stop_steps(reason: StopReason) -> &'static [StopStep] {
         // interface keeps running: it shows whichever server has the VIP, and takes long to stop.
         StopReason::AddressesGone => &[
             moosefs::shutdown::stop_metadata_server,
-            route::remove_on_demotion,
+            wan_route::remove_on_demotion,
         ],
         // Here the metadata server comes last: saving may take a while, and clients must find the
         // other founder soon.
@@ -93,13 +94,15 @@ fn stop_cluster_services(system: &System) -> Result<()> {
 
 #[cfg(test)]
 pub(super) mod tests {
-    use super::*;
-    use crate::host::outcome::ErrorClass;
-    use crate::host::runner::Output;
-    use crate::tree::Tree;
-    use cias_platform::programs::Fake;
     use std::sync::atomic::AtomicBool;
     use std::sync::atomic::Ordering::Relaxed;
+
+    use cias_host::outcome::ErrorClass;
+    use cias_host::runner::Output;
+    use cias_host::testing::Tree;
+    use cias_platform::programs::Fake;
+
+    use super::*;
 
     /// Runs commands on a machine with a metadata server that runs until it is stopped.
     pub(crate) fn with_metadata_server() -> Fake {

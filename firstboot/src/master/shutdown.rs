@@ -4,13 +4,13 @@
 use std::time::Duration;
 
 use anyhow::Result;
+use cias_host::failpoint::{Precaution, is_left_out};
+use cias_host::files;
+use cias_host::system::System;
+use cias_host::wait::Wait;
 
-use super::guard::halt::must_wait_before_power_off;
-use super::guard::view::ElectorView;
-use crate::host::failpoint::{Precaution, is_left_out};
-use crate::host::files;
-use crate::host::system::System;
-use crate::host::wait::Wait;
+use super::elector::shutdown::must_wait_before_power_off;
+use super::elector::view::ElectorView;
 
 /// This file exists while `cias end-services` waits for the failover manager to fetch the final
 /// metadata, or to hand it to the other nodes.

@@ -2,9 +2,10 @@
 //! keepalived, the enrolment service, the founder's address and the metadata server. Clients must
 //! reach only the other founder.
 
-use super::ended::ActionOutcome;
+use cias_host::system::System;
+
+use super::action_outcome::ActionOutcome;
 use super::services::{self, StopReason};
-use crate::host::system::System;
 
 /// Gives these up until the next boot. Idempotent.
 pub fn withdraw(system: &System) -> ActionOutcome {
@@ -16,10 +17,11 @@ pub fn withdraw(system: &System) -> ActionOutcome {
 
 #[cfg(test)]
 mod tests {
+    use cias_host::testing::Tree;
+    use cias_platform::programs::Fake;
+
     use super::*;
     use crate::master::services::tests::with_metadata_server;
-    use crate::tree::Tree;
-    use cias_platform::programs::Fake;
 
     #[test]
     fn the_metadata_server_is_stopped() {

@@ -5,20 +5,21 @@ use std::net::SocketAddrV4;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use cias_election::founder::MachineId;
+use cias_election::master::state::ElectorPhase;
+use cias_election::master::wire::{CampaignObstacle, PeerStatus};
+use cias_host::files;
+use cias_host::outcome::ErrorClass;
+use cias_host::system::{Sysroot, System};
+use cias_host::wait::Wait;
+use cias_platform::command;
+use cias_site::{Site, installed};
 
-use super::guard::state::ElectorPhase;
-use super::guard::view::{ElectorView, PROMOTE_ALONE_REQUEST};
-use super::guard::wire::{CampaignObstacle, PeerStatus};
+use super::elector::view::{ElectorView, PROMOTE_ALONE_REQUEST};
 use super::{MASTER_LOG, role, rpc};
 use crate::cluster::mismatch;
-use crate::election::MachineId;
-use crate::host::outcome::ErrorClass;
-use crate::host::system::{Sysroot, System};
-use crate::host::wait::Wait;
-use crate::host::{command, files};
 use crate::services::keepalived::conf::MANUAL_SWITCH_PRIORITY;
 use crate::services::moosefs::{self, detect};
-use crate::site::{Site, installed};
 use crate::state::role::is_voting;
 
 const TAKEOVER_TIMEOUT: Duration = Duration::from_mins(5);
@@ -192,9 +193,9 @@ fn objections_to_switch(
     }
 
     let dialect = detect::installed_dialect(&system.root)?.context("MooseFS is not installed")?;
-    let servers = moosefs::ask::list_chunkservers(
+    let servers = moosefs::protocol::list_chunkservers(
         dialect,
-        SocketAddrV4::new(site.network.vip, moosefs::ask::MASTER_CLIENT_PORT),
+        SocketAddrV4::new(site.network.vip, moosefs::protocol::MASTER_CLIENT_PORT),
     )?;
     let away = servers.iter().filter(|server| !server.is_connected);
     objections.extend(away.map(|server| format!("the chunkserver at {} is away", server.address)));

@@ -5,13 +5,14 @@ use std::io::BufRead;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use cias_host::files;
+use cias_host::outcome::ErrorClass;
+use cias_host::system::Sysroot;
+use cias_host::wait::Wait;
+use cias_platform::command;
 
 use super::MASTER_LOG;
-use super::guard::view::{ElectorView, FailoverReport, THAW_REQUEST};
-use crate::host::outcome::ErrorClass;
-use crate::host::system::Sysroot;
-use crate::host::wait::Wait;
-use crate::host::{command, files};
+use super::elector::view::{ElectorView, FailoverReport, THAW_REQUEST};
 
 /// How long the election daemon may take to thaw the guests.
 const THAW_TIMEOUT: Duration = Duration::from_secs(10);

@@ -12,14 +12,15 @@ use std::net::Ipv4Addr;
 use std::time::Duration;
 
 use anyhow::Result;
+use cias_host::outcome::ErrorClass;
+use cias_host::system::{Sysroot, System};
+use cias_host::{files, interfaces};
+use cias_platform::command;
+use cias_site::{Site, installed};
 
 use super::role;
-use super::route::WanRoute;
 use super::services::{self, StopReason};
-use crate::host::outcome::ErrorClass;
-use crate::host::system::{Sysroot, System};
-use crate::host::{command, files, port};
-use crate::site::{Site, installed};
+use super::wan_route::WanRoute;
 
 const KEEPALIVED_LOG: &str = "/var/log/cias/keepalived.log";
 
@@ -63,13 +64,13 @@ fn handle_under_lock(system: &System, transition: VipTransition) -> Result<()> {
         .read_trimmed(VIP_FILE)
         .and_then(|text| text.parse().ok());
     if let (VipTransition::Lost, Err(_), Some(vip)) = (transition, &site, recorded_vip) {
-        demote(system, vip, || port::has_address(vip))?;
+        demote(system, vip, || interfaces::has_address(vip))?;
     }
 
     let site = site?;
     let vip = site.network.vip;
     let recorded = files::write_if_changed(&root.path(VIP_FILE), vip.to_string(), 0o644);
-    apply_transition(system, &site, transition, || port::has_address(vip))?;
+    apply_transition(system, &site, transition, || interfaces::has_address(vip))?;
     recorded?;
     Ok(())
 }
@@ -121,17 +122,19 @@ fn demote(system: &System, vip: Ipv4Addr, has_vip: impl Fn() -> Result<bool>) ->
 /// The VIP, and whether this node has it now. `None` before keepalived has run.
 pub fn vip_status(root: &Sysroot) -> Option<(Ipv4Addr, bool)> {
     let address = root.read_trimmed(VIP_FILE)?.parse().ok()?;
-    Some((address, port::has_address(address).ok()?))
+    Some((address, interfaces::has_address(address).ok()?))
 }
 
 #[cfg(test)]
 mod tests {
+    use std::cell::RefCell;
+
+    use cias_host::testing::Tree;
+    use cias_platform::programs::Fake;
+    use cias_site::testing::{example_site, example_with};
+
     use super::*;
     use crate::master::services::tests::with_metadata_server;
-    use crate::site::testing::{example_site, example_with};
-    use crate::tree::Tree;
-    use cias_platform::programs::Fake;
-    use std::cell::RefCell;
 
     const WAN: &str =
         "[network]\nwan_address = \"192.168.56.101/24\"\nwan_gateway = \"192.168.56.1\"\n";

@@ -4,10 +4,9 @@
 use std::fs;
 
 use anyhow::{Context, Result};
+use cias_host::files;
+use cias_host::system::Sysroot;
 use serde::{Deserialize, Serialize};
-
-use crate::host::files;
-use crate::host::system::Sysroot;
 
 /// A boot empties this directory.
 pub const VERDICT_FILE: &str = "/run/cias/master-verdict.json";
@@ -120,8 +119,9 @@ fn evaluate(stored: StoredVerdict, now: &UptimeInstant) -> MasterVerdict {
 
 #[cfg(test)]
 mod tests {
+    use cias_host::testing::Tree;
+
     use super::*;
-    use crate::tree::Tree;
 
     #[test]
     fn a_yes_of_this_boot_holds_for_its_time_and_a_no_until_it_is_replaced() {

@@ -1,9 +1,8 @@
 //! The events of which the administrator is notified, and their texts. No I/O.
 
+use cias_host::text::{line, lines, message, truncate};
+use cias_site::{NodeIdentity, Site};
 use serde::{Deserialize, Serialize};
-
-use crate::host::text::{line, lines, message, truncate};
-use crate::site::{NodeIdentity, Site};
 
 /// What an administrator can do about another site that uses the same VRRP number.
 pub const FOREIGN_VRRP_REMEDY: &str = "`network.vrid` in /etc/cias/site.toml gives this site another number: set the same one on every node and start `cias run` there";

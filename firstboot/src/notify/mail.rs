@@ -2,12 +2,13 @@
 
 use std::time::Duration;
 
+use cias_host::runner::Command;
+use cias_host::system::System;
+use cias_host::text::{line, lines};
+use cias_site::Site;
+
 use super::SendOutcome;
 use super::event::Event;
-use crate::host::runner::Command;
-use crate::host::system::System;
-use crate::host::text::{line, lines};
-use crate::site::Site;
 
 /// sendmail only queues the mail, which is quick.
 const SENDMAIL_TIMEOUT: Duration = Duration::from_secs(20);
@@ -70,11 +71,12 @@ fn header_value(text: &str) -> String {
 
 #[cfg(test)]
 mod tests {
+    use cias_host::system::Sysroot;
+    use cias_platform::programs::Fake;
+    use cias_site::testing::{example_site, example_with};
+
     use super::super::event::LocalNode;
     use super::*;
-    use crate::host::system::Sysroot;
-    use crate::site::testing::{example_site, example_with};
-    use cias_platform::programs::Fake;
 
     #[test]
     fn a_mail_in_full() {

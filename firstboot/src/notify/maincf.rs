@@ -1,7 +1,7 @@
 //! Reads postfix's `main.cf` as postconf(5) says, and changes single settings while leaving the
 //! rest untouched. No I/O.
 
-use crate::host::files;
+use cias_host::files;
 
 /// A setting and the indexes of its lines, without the comments among them.
 struct Setting {

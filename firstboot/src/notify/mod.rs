@@ -7,7 +7,7 @@ pub mod mail;
 pub mod maincf;
 mod queue;
 pub mod relay;
-pub mod test;
+pub mod test_message;
 mod webhook;
 
 use std::collections::BTreeMap;
@@ -16,17 +16,15 @@ use std::time::SystemTime;
 
 use anyhow::Result;
 use cias_host::clock::unix_now;
+use cias_host::files;
+use cias_host::system::{Sysroot, System};
+use cias_site::Site;
+pub use event::Event;
+use event::LocalNode;
+pub use queue::{QUEUE_POLL_INTERVAL, QueueSender};
 use serde::{Deserialize, Serialize};
 
-use crate::host::files;
-use crate::host::system::{Sysroot, System};
-use crate::site::Site;
 use crate::state::journal;
-
-pub use event::Event;
-pub use queue::{QUEUE_POLL_INTERVAL, QueueSender};
-
-use event::LocalNode;
 
 /// A message that repeats is mailed once in this many seconds.
 const RATE_LIMIT_SECONDS: u64 = 3600;
@@ -239,10 +237,11 @@ fn warn_undelivered(channel: NotifyChannel, event: &Event, outcome: &str) {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
-    use crate::site::testing::{example_site, example_with};
-    use crate::tree::Tree;
+    use cias_host::testing::Tree;
     use cias_platform::programs::Fake;
+    use cias_site::testing::{example_site, example_with};
+
+    use super::*;
 
     #[test]
     fn mails_are_deduplicated_and_limited_per_hour() {

@@ -6,12 +6,12 @@ use std::time::{Duration, Instant, SystemTime};
 
 use anyhow::{Context, Result};
 use cias_host::clock::unix_now;
+use cias_host::files;
+use cias_host::system::{Sysroot, System};
+use cias_site::Site;
 use serde::{Deserialize, Serialize};
 
 use super::{Event, NotifyChannel, SendOutcome, warn_undelivered};
-use crate::host::files;
-use crate::host::system::{Sysroot, System};
-use crate::site::Site;
 
 /// Only root may read this directory.
 pub(super) const QUEUE_DIR: &str = "/var/lib/cias/notify";
@@ -254,5 +254,4 @@ impl QueueSender {
 }
 
 #[cfg(test)]
-#[path = "queue_tests.rs"]
 mod tests;

@@ -5,12 +5,12 @@
 //! `notify.relay` there is no such step.
 
 use anyhow::{Context, Result};
+use cias_host::files;
+use cias_host::runner::Command;
+use cias_host::system::{Sysroot, System};
+use cias_site::Site;
 
 use super::maincf;
-use crate::host::files;
-use crate::host::runner::Command;
-use crate::host::system::{Sysroot, System};
-use crate::site::Site;
 use crate::state::runtime;
 use crate::state::step::{Step, StepFinding};
 
@@ -224,5 +224,4 @@ impl Step for MailRelayStep {
 }
 
 #[cfg(test)]
-#[path = "relay_tests.rs"]
 mod tests;

@@ -5,11 +5,12 @@
 
 use std::time::Duration;
 
+use cias_host::runner::{Command, Output};
+use cias_host::system::System;
+use cias_host::{files, outcome};
+
 use super::SendOutcome;
 use super::event::Event;
-use crate::host::runner::{Command, Output};
-use crate::host::system::System;
-use crate::host::{files, outcome};
 use crate::state::runtime;
 
 /// How long wget waits for a name, a connection or an answer, in seconds.
@@ -106,11 +107,12 @@ fn classify_response(output: &Output, status: Option<u16>) -> SendOutcome {
 
 #[cfg(test)]
 mod tests {
+    use cias_host::testing::Tree;
+    use cias_platform::programs::Fake;
+    use cias_site::testing::example_site;
+
     use super::super::event::LocalNode;
     use super::*;
-    use crate::site::testing::example_site;
-    use crate::tree::Tree;
-    use cias_platform::programs::Fake;
 
     const URL: &str = "https://alarm.example.com/T0KEN";
 

@@ -2,22 +2,22 @@
 //! behind: stopped guests, and those for which no node had enough memory.
 
 use anyhow::Result;
+use cias_host::files;
+use cias_host::outcome::ErrorClass;
+use cias_platform::guests::config::{DiskSharing, GuestConfig};
+use cias_platform::guests::volume::Volume;
+use cias_platform::guests::{GuestKind, config};
 use cias_platform::pmxcfs;
 
-use super::member::LocalNode;
+use super::local_node::LocalNode;
 use super::report::OperationReport;
 use super::request::{self, GuestAdoption, GuestArrival};
 use crate::cluster::peers;
-use crate::host::files;
-use crate::host::outcome::ErrorClass;
+use crate::master::failover;
 use crate::master::guests::archive::{self, ArchiveChooser, BackupArchive, RestoreTrigger};
-use crate::master::guests::config::{self, DiskSharing, GuestConfig};
-use crate::master::guests::plan::ClusterCapacity;
+use crate::master::guests::placement::ClusterCapacity;
 use crate::master::guests::restore::GuestRestore;
-use crate::master::guests::volume::Volume;
-use crate::master::guests::{carry, moves};
-use crate::master::steward;
-use crate::services::guests::own::GuestKind;
+use crate::master::guests::{move_steps, moves};
 
 /// The newest archive that belongs to `guest`; the error says why there is none.
 pub(super) fn newest_archive_of(
@@ -36,7 +36,7 @@ pub(super) fn newest_archive_of(
 /// On the Master: finds a node for each guest of the dead node `from`.
 pub(super) fn reassign_all_guests(local_node: &LocalNode, from: &str) -> Result<OperationReport> {
     let root = local_node.root;
-    let mut nodes = steward::capacity(
+    let mut nodes = failover::capacity(
         root,
         &local_node.wait_for_master()?,
         &[],
@@ -169,13 +169,13 @@ pub(super) fn adopt_guest(local_node: &LocalNode, adoption: GuestAdoption) -> Re
         arrival.archive = Some(restored.path);
         notes = restored.notes;
     }
-    notes.extend(carry::eject_missing_media(
+    notes.extend(move_steps::eject_missing_media(
         local_node.root,
         &kind.config_file(me, id),
     )?);
 
     if starts {
-        carry::start(local_node.system, me, id)?;
+        move_steps::start(local_node.system, me, id)?;
     }
     Ok(describe_arrival(local_node, me, &arrival, &notes))
 }

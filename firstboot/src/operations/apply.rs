@@ -4,17 +4,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use anyhow::{Context, Result};
+use cias_host::{files, interfaces};
+use cias_machine::facts::ServerFacts;
 use cias_site::vrid::virtual_router_id;
+use cias_site::{Site, installed};
 
-use super::member::{Confirmation, LocalNode, confirm, refused};
+use super::local_node::{Confirmation, LocalNode, confirm, refused};
 use super::report::OperationReport;
 use super::request::{self, SiteDifference};
 use crate::cluster::enrol::site_copy;
 use crate::converge::provision;
-use crate::facts::ServerFacts;
-use crate::host::{files, port};
 use crate::services::keepalived;
-use crate::site::{self, Site, installed};
 use crate::state::journal::{self, NodeRole};
 use crate::state::role::MasterRole;
 
@@ -66,7 +66,7 @@ pub fn run(
     path: &Path,
     confirmation: Confirmation,
 ) -> Result<OperationReport> {
-    let text = site::load_on_node(path)?.text;
+    let text = cias_site::load_on_node(path)?.text;
     let text = site_copy::without_key(&text).unwrap_or(text);
     let _lock = local_node.lock_operations()?;
     let members = local_node.refresh_peers()?;
@@ -249,7 +249,7 @@ fn parse_site_file(local_node: &LocalNode, text: &str) -> Result<Site> {
         .path(&format!("/run/cias/site-{}.toml", std::process::id()));
 
     files::write(&path, text, 0o600)?;
-    let loaded = site::load_on_node(&path);
+    let loaded = cias_site::load_on_node(&path);
     files::remove(&path)?;
     Ok(loaded?.site)
 }
@@ -258,7 +258,7 @@ fn parse_site_file(local_node: &LocalNode, text: &str) -> Result<Site> {
 pub(super) fn compare_site_file(local_node: &LocalNode, text: &str) -> Result<SiteDifference> {
     let new = parse_site_file(local_node, text)?;
     let root = local_node.root;
-    let current = site::load_on_node(&local_node.root.path(installed::SITE_FILE))?.site;
+    let current = cias_site::load_on_node(&local_node.root.path(installed::SITE_FILE))?.site;
     let mut keys = changed_keys(&current, &new)?;
     let state = journal::read(root)?.unwrap_or_default();
     let who = ServerFacts::gather(root, local_node.system.runner).hardware_id();
@@ -314,7 +314,7 @@ pub(super) fn install_site_file(local_node: &LocalNode, text: &str) -> Result<()
 
 /// Stops keepalived until the next `cias run`, unless this node holds the VIP.
 pub(super) fn stop_keepalived_unless_master(local_node: &LocalNode) -> Result<()> {
-    if port::has_address(local_node.site.network.vip)? {
+    if interfaces::has_address(local_node.site.network.vip)? {
         Ok(())
     } else {
         keepalived::service::stop_keepalived(local_node.system)

@@ -2,13 +2,13 @@
 //! cluster.
 
 use anyhow::{Context, Result};
+use cias_platform::cluster::durability;
 
-use super::member::{Confirmation, LocalNode, confirm, refused};
+use super::local_node::{Confirmation, LocalNode, confirm, refused};
 use super::report::OperationReport;
 use super::request;
-use crate::cluster::disk;
 use crate::cluster::peers::ClusterPeer;
-use crate::services::moosefs::conf::ConfigFile;
+use crate::services::moosefs::config_file::ConfigFile;
 use crate::services::moosefs::daemon::MfsDaemon;
 use crate::services::moosefs::{auth, detect};
 
@@ -57,7 +57,7 @@ pub fn run(
     }
 
     auth::set_required(local_node.root, is_required)?;
-    disk::sync_pmxcfs(local_node.root)?;
+    durability::sync_pmxcfs(local_node.root)?;
     // The Master comes first. The others need the setting only when they take over.
     for node in nodes.iter().rev() {
         log::info!("{} updates its configuration", node.name);

@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use anyhow::Result;
+use cias_host::outcome::ErrorClass;
+use cias_host::{clock, files};
+use cias_machine::facts::disks::format_gigabytes;
 
 use super::evacuate::size_and_duration;
-use super::member::{LocalNode, refused};
+use super::local_node::{LocalNode, refused};
 use super::report::OperationReport;
-use crate::facts::disks::format_gigabytes;
-use crate::host::outcome::ErrorClass;
-use crate::host::{clock, files};
 use crate::services::moosefs::chunks::{ChunkserverUsage, MetadataClient};
 use crate::services::moosefs::conf::DRAIN_MARKER;
 use crate::services::moosefs::rival;

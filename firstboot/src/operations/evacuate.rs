@@ -5,24 +5,24 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use cias_platform::guests::commands;
+use cias_host::files;
+use cias_host::outcome::ErrorClass;
+use cias_machine::facts::disks::format_gigabytes;
+use cias_platform::cluster::members::Members;
+use cias_platform::cluster::{conf, durability};
+use cias_platform::guests::config::GuestConfig;
+use cias_platform::guests::{GuestKind, commands, config, local};
 
-use super::member::{LocalNode, refused};
+use super::local_node::{LocalNode, refused};
 use super::migration::MigrationCheck;
 use super::report::OperationReport;
 use super::request::{self, GuestArrival, PlannedMigration};
-use crate::cluster::members::Members;
-use crate::cluster::{conf, disk, peers};
-use crate::facts::disks::format_gigabytes;
-use crate::host::files;
-use crate::host::outcome::ErrorClass;
-use crate::master::guard::view::ElectorView;
-use crate::master::guests::carry::{self, DISK_COPY_TIMEOUT};
-use crate::master::guests::config::{self, GuestConfig};
-use crate::master::guests::migration_target;
-use crate::master::guests::plan::ClusterCapacity;
-use crate::master::{steward, switch};
-use crate::services::guests::own::{self, GuestKind};
+use crate::cluster::peers;
+use crate::master::elector::view::ElectorView;
+use crate::master::guests::move_steps::DISK_COPY_TIMEOUT;
+use crate::master::guests::placement::ClusterCapacity;
+use crate::master::guests::{migration_target, move_steps};
+use crate::master::{failover, switch};
 
 /// Records the running migration. After a crash, nothing else would restart a guest that was shut
 /// down for it.
@@ -80,7 +80,7 @@ impl Evacuation {
             )));
         }
 
-        let mut capacity = steward::capacity(root, &view, &[], local_node.site.gateway_vm());
+        let mut capacity = failover::capacity(root, &view, &[], local_node.site.gateway_vm());
         capacity.free_mib.remove(me);
         let mut successor = None;
         if capacity.master == *me {
@@ -220,7 +220,7 @@ fn own_guests(local_node: &LocalNode) -> Result<(Vec<OwnGuest>, BTreeSet<u32>)> 
     let mut guests = Vec::new();
     let mut strays = BTreeSet::new();
     for kind in GuestKind::ALL {
-        let running = own::running_guests(local_node.system, kind)?;
+        let running = local::running_guests(local_node.system, kind)?;
         let owned = config::guests_of_node(root, me, kind)?;
         strays.extend(
             running
@@ -362,7 +362,7 @@ pub fn migrate_guest(local_node: &LocalNode, planned: &PlannedMigration) -> Resu
 
     // Check again: hours may have passed since the plan, and `cias maintenance off` makes no plan.
     let config = GuestConfig::read(root, &kind.config_file(&local_node.identity.name, *id))?;
-    let is_running = own::running_guests(local_node.system, *kind)?.contains(id);
+    let is_running = local::running_guests(local_node.system, *kind)?.contains(id);
     let guest = OwnGuest {
         id: *id,
         config,
@@ -404,7 +404,7 @@ pub fn migrate_guest(local_node: &LocalNode, planned: &PlannedMigration) -> Resu
         root.exists(&kind.config_file(to, *id)),
         "guest {id} has not gone to {to}, and is here as before: {failure}"
     );
-    disk::sync_pmxcfs(root)
+    durability::sync_pmxcfs(root)
 }
 
 /// Restores or starts a guest on this node.
@@ -423,12 +423,12 @@ pub fn receive_guest(local_node: &LocalNode, arrival: &GuestArrival) -> Result<(
         super::adopt::restore_for_older_master(local_node, *id, archive)?;
     }
 
-    if !starts || own::running_guests(system, *kind)?.contains(id) {
+    if !starts || local::running_guests(system, *kind)?.contains(id) {
         return Ok(());
     }
     let context = || format!("starting guest {id}");
     match kind {
-        GuestKind::Vm => carry::start(system, me, *id).with_context(context)?,
+        GuestKind::Vm => move_steps::start(system, me, *id).with_context(context)?,
         GuestKind::Container => {
             system
                 .runner

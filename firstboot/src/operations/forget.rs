@@ -5,24 +5,24 @@ use std::fs::File;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use cias_platform::cluster::pvecm;
+use cias_election::founder::ledger::{LedgerEntry, LedgerState};
+use cias_host::files;
+use cias_host::outcome::ErrorClass;
+use cias_platform::cluster::members::Members;
+use cias_platform::cluster::{conf, conf_recovery, durability, pvecm};
+use cias_platform::guests::GuestKind;
 use cias_platform::pmxcfs;
 use cias_platform::pmxcfs::cias::{PENDING_REMOVALS, REMOVED_NODES_DIR};
 use nix::fcntl::Flock;
 use serde::{Deserialize, Serialize};
 
-use super::member::{LocalNode, SETTLE_TIMEOUT};
+use super::local_node::{LocalNode, SETTLE_TIMEOUT};
 use super::report::OperationReport;
 use super::request::{self, RemovalNotice};
 use crate::cluster::enrol::{keys, store};
-use crate::cluster::members::Members;
+use crate::cluster::ledger_store;
 use crate::cluster::peers::{self, NodeSshKeys};
-use crate::cluster::{conf, credentials, disk, ledger_store, torn};
-use crate::election::ledger::{LedgerEntry, LedgerState};
-use crate::host::files;
-use crate::host::outcome::ErrorClass;
 use crate::notify::{self, event};
-use crate::services::guests::own::GuestKind;
 use crate::services::moosefs::chunks::MetadataClient;
 
 /// Stays in `/etc/pve` from the first step of a removal to the last, so that any Master can finish
@@ -149,7 +149,7 @@ pub(super) fn forget_node(
     ledger_store::update(root, |ledger| {
         Ok(ledger.set_state(address, LedgerState::Retired))
     })?;
-    torn::restore_conf_with_quorum(local_node.system)?;
+    conf_recovery::restore_conf_with_quorum(local_node.system)?;
     if conf::configured_nodes(root).contains(name) {
         let output = pvecm::attempt(local_node.system.runner, &pvecm::remove_node(name))?;
         ensure!(
@@ -182,12 +182,12 @@ pub(super) fn forget_node(
     if let Some(node_keys) = &record.keys
         && !has_rejoined
     {
-        remove_keys(local_node, credentials::KNOWN, node_keys)?;
+        remove_keys(local_node, cias_platform::pmxcfs::KNOWN_HOSTS, node_keys)?;
         remove_keys(local_node, keys::CLUSTER_AUTHORIZED_KEYS, node_keys)?;
     }
 
     files::remove(&root.path(&record_file))?;
-    disk::sync_pmxcfs(root)?;
+    durability::sync_pmxcfs(root)?;
     local_node.refresh_peers()?;
     Ok(done)
 }

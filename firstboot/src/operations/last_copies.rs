@@ -7,11 +7,11 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use cias_host::{clock, files};
 
 use super::drain::{self, DRAIN_POLL_INTERVAL, PROGRESS_INTERVAL, STABLE_POLLS};
-use super::member::{LocalNode, refused};
+use super::local_node::{LocalNode, refused};
 use crate::cluster::peers;
-use crate::host::{clock, files};
 use crate::services::moosefs::chunks::{ChunkserverUsage, MetadataClient};
 use crate::services::moosefs::conf::DRAIN_MARKER;
 use crate::services::moosefs::detect;

@@ -1,20 +1,20 @@
 //! `cias leave`: this node hands over its guests, role and chunks, and leaves the cluster for good.
 
 use anyhow::{Context, Result};
+use cias_host::files;
+use cias_host::outcome::ErrorClass;
 use cias_platform::init::{self, ServiceAction};
 
 use super::evacuate::Evacuation;
 use super::forget::remove_keys;
-use super::member::{Confirmation, LocalNode, confirm, refused};
+use super::local_node::{Confirmation, LocalNode, confirm, refused};
 use super::report::OperationReport;
 use super::request::{self, RemovalNotice};
 use super::watch::power;
 use super::{drain, maintenance};
 use crate::cluster::enrol::keys as shared_keys;
 use crate::cluster::peers::{self, ClusterPeer};
-use crate::cluster::{database, keys, members};
-use crate::host::files;
-use crate::host::outcome::ErrorClass;
+use crate::cluster::{database, root_keys};
 use crate::master::services::{self, StopReason};
 use crate::services::{backup, keepalived};
 use crate::state::pause::LEFT_MARKER;
@@ -106,7 +106,7 @@ fn hand_everything_over(
     // The drain may take hours, in which guests or the Master's role may have come here.
     done.append(Evacuation::plan(local_node, true)?.execute(local_node)?);
 
-    keys::back_up(local_node.root)?;
+    root_keys::back_up(local_node.root)?;
     services::stop(local_node.system, StopReason::Shutdown)?;
     Ok(done)
 }
@@ -129,19 +129,19 @@ fn leave_cluster(local_node: &LocalNode, notice: &RemovalNotice) -> Result<Opera
         .filter(|peer| peer.name != notice.name)
         .collect();
     let mut done = notice.report.clone();
-    if members::is_cluster_configured(root) {
+    if cias_platform::cluster::members::is_cluster_configured(root) {
         done = ask_to_be_forgotten(local_node, &others, notice)?;
         let saved = database::replace_database(system, "left", None)?;
         done.steps.push(format!("its old database is in {saved}"));
     }
 
-    database::start(system)?;
-    keys::restore(root)?;
+    cias_platform::cluster::stack::start(system)?;
+    root_keys::restore(root)?;
     for peer_keys in others.iter().filter_map(|peer| peer.keys.as_ref()) {
         remove_keys(local_node, shared_keys::CLUSTER_AUTHORIZED_KEYS, peer_keys)?;
     }
-    crate::cluster::disk::sync_pmxcfs(root)?;
-    keys::remove_backup(root)?;
+    cias_platform::cluster::durability::sync_pmxcfs(root)?;
+    root_keys::remove_backup(root)?;
     peers::save(root, &[])?;
     Ok(done)
 }

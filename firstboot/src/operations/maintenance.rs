@@ -1,17 +1,18 @@
 //! `cias maintenance`: a node in maintenance accepts no guests, raises no alarm and is not removed.
 
 use anyhow::Result;
+use cias_host::files;
+use cias_platform::cluster::durability;
+use cias_platform::guests::config::GuestConfig;
+use cias_platform::guests::volume::Volume;
 use cias_platform::pmxcfs;
 
 use super::evacuate::Evacuation;
 use super::last_copies;
-use super::member::LocalNode;
+use super::local_node::LocalNode;
 use super::report::OperationReport;
 use super::request::{self, PlannedMigration};
-use crate::cluster::{disk, peers};
-use crate::host::files;
-use crate::master::guests::config::GuestConfig;
-use crate::master::guests::volume::Volume;
+use crate::cluster::peers;
 use crate::services::moosefs::conf::DRAIN_MARKER;
 
 /// Marks a node as in maintenance. The marker lists where its guests go, so that they can return.
@@ -30,7 +31,7 @@ pub(super) fn mark_in_maintenance(
         &local_node.root.path(&file),
         serde_json::to_vec(&migrations)?,
     )?;
-    disk::sync_pmxcfs(local_node.root)?;
+    durability::sync_pmxcfs(local_node.root)?;
     local_node.refresh_peers()?;
     Ok(())
 }

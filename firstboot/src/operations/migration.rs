@@ -10,14 +10,14 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::Result;
+use cias_host::mounts;
+use cias_host::system::{Sysroot, System};
+use cias_platform::guests::config::{DiskSharing, GuestConfig};
+use cias_platform::guests::volume::{LOCAL_STORAGE_PATH, Volume, VolumeLocation, VolumeRole};
+use cias_platform::guests::{GuestKind, config};
+use cias_platform::storage::Storage;
 
 use crate::diagnostics::doctor::shared_mounts;
-use crate::host::mounts;
-use crate::host::system::{Sysroot, System};
-use crate::master::guests::config::{self, DiskSharing, GuestConfig};
-use crate::master::guests::volume::{LOCAL_STORAGE_PATH, Volume, VolumeLocation, VolumeRole};
-use crate::services::guests::own::GuestKind;
-use crate::services::storage::config::Storage;
 
 /// How long a shared storage may take to answer.
 const MOUNT_TIMEOUT: Duration = Duration::from_secs(20);

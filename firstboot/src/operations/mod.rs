@@ -9,8 +9,8 @@ mod evacuate;
 mod forget;
 mod last_copies;
 pub mod leave;
+mod local_node;
 pub mod maintenance;
-mod member;
 mod migration;
 pub mod rebuild;
 pub mod remove;
@@ -24,6 +24,6 @@ mod ticket_key;
 pub mod upgrade;
 pub mod watch;
 
-pub use member::{Confirmation, LocalNode};
+pub use local_node::{Confirmation, LocalNode};
 pub use report::OperationReport;
 pub use serve::{run_operation, serve_request};

@@ -2,23 +2,23 @@
 //! the ledger.
 
 use anyhow::Result;
+use cias_election::founder::ledger::{LedgerEntry, LedgerState};
+use cias_platform::cluster::{conf, liveness};
+use cias_platform::guests::config::{DiskSharing, GuestConfig};
+use cias_platform::guests::{GuestKind, config};
 
 use super::adopt;
 use super::forget::{self, ledger_entry, wait_until_offline};
-use super::member::{Confirmation, LocalNode, SETTLE_TIMEOUT, confirm, refused};
+use super::local_node::{Confirmation, LocalNode, SETTLE_TIMEOUT, confirm, refused};
 use super::report::OperationReport;
 use super::request::{self, LeaveOptions, RemovalNotice};
 use crate::cluster::enrol::{returning, store};
 use crate::cluster::peers::{self, NodeSshKeys};
-use crate::cluster::{conf, liveness};
-use crate::election::ledger::{LedgerEntry, LedgerState};
 use crate::master::dead;
-use crate::master::guard::view::{FailoverReport, FencingCertainty};
+use crate::master::elector::view::{FailoverReport, FencingCertainty};
 use crate::master::guests::archive;
-use crate::master::guests::carry::DISK_COPY_TIMEOUT;
-use crate::master::guests::config::{self, DiskSharing, GuestConfig};
+use crate::master::guests::move_steps::DISK_COPY_TIMEOUT;
 use crate::master::guests::moves::{self, GuestMove, MoveMethod};
-use crate::services::guests::own::GuestKind;
 use crate::state::pause;
 
 /// Removes the node with this name or address. A node that is reachable is asked to leave instead.
@@ -58,7 +58,7 @@ pub fn run(
     log::info!(
         "{} does it; {} there shows how far it is",
         executor.name,
-        super::member::OPERATIONS_LOG
+        super::local_node::OPERATIONS_LOG
     );
     let done = if is_alive {
         local_node.request(

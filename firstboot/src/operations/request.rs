@@ -6,13 +6,13 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use cias_platform::cluster::snapshot::PmxcfsSnapshot;
+use cias_platform::guests::GuestKind;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::report::OperationReport;
 use crate::cluster::peers::ClusterPeer;
-use crate::cluster::snapshot::PmxcfsSnapshot;
-use crate::services::guests::own::GuestKind;
 
 /// Ties a request to the type of its reply, for the sender and the receiver alike.
 pub(super) trait Request: Into<AnyRequest> {

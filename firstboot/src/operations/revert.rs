@@ -2,17 +2,18 @@
 //! set aside in turn, so that nothing is lost.
 
 use anyhow::Result;
-use cias_platform::guests::commands;
+use cias_host::files;
+use cias_host::outcome::ErrorClass;
+use cias_platform::cluster::conf;
+use cias_platform::guests::config::GuestConfig;
+use cias_platform::guests::{commands, config};
 
-use super::member::{Confirmation, LocalNode, confirm, refused};
+use super::local_node::{Confirmation, LocalNode, confirm, refused};
 use super::report::OperationReport;
 use super::request::{self, RevertStep};
-use crate::cluster::{conf, peers};
-use crate::host::files;
-use crate::host::outcome::ErrorClass;
-use crate::master::guests::config::{self, GuestConfig};
+use crate::cluster::peers;
 use crate::master::guests::set_aside::{self, SetAsideCopy};
-use crate::master::guests::{archive, carry, moves};
+use crate::master::guests::{archive, move_steps, moves};
 
 /// Lists the copies that were set aside.
 pub fn list(local_node: &LocalNode) -> Result<OperationReport> {
@@ -162,14 +163,14 @@ fn set_present_copy_aside(local_node: &LocalNode, id: u32) -> Result<OperationRe
         )));
     }
 
-    if carry::is_running(local_node.system, kind, id)? {
+    if move_steps::is_running(local_node.system, kind, id)? {
         local_node
             .system
             .runner
             .run(&commands::shut_down_or_kill(kind, id))?;
     }
     anyhow::ensure!(
-        !carry::is_running(local_node.system, kind, id)?,
+        !move_steps::is_running(local_node.system, kind, id)?,
         "guest {id} still runs after its shutdown"
     );
 
@@ -193,11 +194,11 @@ fn reinstate(local_node: &LocalNode, copy: &SetAsideCopy) -> Result<OperationRep
     copy.reinstate(root)?;
     drop(lock);
 
-    let mut done = OperationReport::from_steps(carry::eject_missing_media(
+    let mut done = OperationReport::from_steps(move_steps::eject_missing_media(
         root,
         &copy.kind.config_file(me, id),
     )?);
-    match carry::start(local_node.system, me, id) {
+    match move_steps::start(local_node.system, me, id) {
         Ok(()) => done.steps.push(format!(
             "guest {id} runs on {me}, with the disks that were set aside"
         )),

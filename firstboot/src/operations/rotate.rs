@@ -3,28 +3,27 @@
 use std::path::Path;
 
 use anyhow::{Context, Result};
+use cias_host::outcome::ErrorClass;
+use cias_host::runner::Command;
+use cias_host::system::Sysroot;
+use cias_host::{files, outcome, parallel};
+use cias_platform::cluster::durability;
 use cias_platform::pmxcfs;
 use cias_platform::pmxcfs::cias::FORMER_KEYS;
+use cias_site::gateway::GatewayKind;
+use cias_site::installed;
+use cias_site::keys::REMOVED_JOIN_KEY;
 use cias_site::vrid::virtual_router_id;
 use sha2::{Digest, Sha256};
 use toml_edit::{DocumentMut, value};
 
-use super::apply;
-use super::member::{Confirmation, LocalNode, confirm, refused};
+use super::local_node::{Confirmation, LocalNode, confirm, refused};
 use super::report::OperationReport;
 use super::request::{self, NewSecrets};
-use super::ticket_key;
-use crate::cluster::disk;
+use super::{apply, ticket_key};
 use crate::cluster::enrol::returning;
 use crate::cluster::peers::ClusterPeer;
-use crate::host::outcome::ErrorClass;
-use crate::host::runner::Command;
-use crate::host::system::Sysroot;
-use crate::host::{crew, files, outcome};
 use crate::services::gateway::rotation as gateway_keys;
-use crate::site::gateway::GatewayKind;
-use crate::site::keys::REMOVED_JOIN_KEY;
-use crate::site::{self, installed};
 
 /// The new secrets, until all nodes have them.
 const ROTATION_IN_PROGRESS: &str = "/var/lib/cias/rotation.json";
@@ -166,10 +165,10 @@ fn distribute_secrets(
             format!("{former}{}\n", secrets.former_site_key),
         )?;
     }
-    disk::sync_pmxcfs(root)?;
+    durability::sync_pmxcfs(root)?;
 
     // All nodes at once, because electors with different keys do not hear each other.
-    let replies = crew::parallel_map(members, members.len(), |peer| {
+    let replies = parallel::parallel_map(members, members.len(), |peer| {
         local_node.request(peer, request::InstallSecrets(secrets.clone()))
     });
     outcome::join_errors(replies).context(
@@ -257,7 +256,7 @@ fn generate_secrets(local_node: &LocalNode) -> Result<NewSecrets> {
 /// it is written out to keep it.
 fn site_file_with_secrets(local_node: &LocalNode, secrets: &NewSecrets) -> Result<String> {
     let mut document: DocumentMut =
-        site::load_on_node(&local_node.root.path(installed::SITE_FILE))?
+        cias_site::load_on_node(&local_node.root.path(installed::SITE_FILE))?
             .text
             .parse()?;
     for (key, secret) in &secrets.values {

@@ -3,10 +3,13 @@
 use std::time::Duration;
 
 use anyhow::Result;
+use cias_host::files;
+use cias_host::system::Sysroot;
 use cias_platform::command;
+use cias_site::installed;
 use serde_json::Value;
 
-use super::member::{Confirmation, LocalNode, OPERATIONS_LOG};
+use super::local_node::{Confirmation, LocalNode, OPERATIONS_LOG};
 use super::request::{self, AnyRequest, Request};
 use super::watch::{mounts, power};
 use super::{
@@ -14,11 +17,8 @@ use super::{
     site_maintenance, ticket_key, upgrade,
 };
 use crate::cluster::remote;
-use crate::host::files;
-use crate::host::system::Sysroot;
 use crate::master::guests;
 use crate::services::backup;
-use crate::site::installed;
 use crate::state::journal;
 
 const REQUEST_LOCK: &str = "/run/cias/order.lock";
@@ -99,16 +99,16 @@ fn handle_request(local_node: &LocalNode, request: AnyRequest) -> Result<Value> 
             site_maintenance::set_on_this_node(local_node, is_on),
         ),
         AnyRequest::GetHoldings => {
-            reply::<request::GetHoldings>(Ok(rebuild::part::holdings(local_node)))
+            reply::<request::GetHoldings>(Ok(rebuild::participant::holdings(local_node)))
         }
         AnyRequest::DissolveCluster(founder) => {
-            reply::<request::DissolveCluster>(rebuild::part::dissolve(local_node, &founder))
+            reply::<request::DissolveCluster>(rebuild::participant::dissolve(local_node, &founder))
         }
         AnyRequest::JoinRebuiltCluster(founder) => {
-            reply::<request::JoinRebuiltCluster>(rebuild::part::join(local_node, &founder))
+            reply::<request::JoinRebuiltCluster>(rebuild::participant::join(local_node, &founder))
         }
         AnyRequest::ResumeAfterRebuild => {
-            reply::<request::ResumeAfterRebuild>(rebuild::part::resume(local_node))
+            reply::<request::ResumeAfterRebuild>(rebuild::participant::resume(local_node))
         }
         AnyRequest::CanReadMount(point) => {
             reply::<request::CanReadMount>(Ok(mounts::can_read(local_node, &point)))

@@ -4,14 +4,14 @@
 use std::time::Duration;
 
 use anyhow::Result;
+use cias_host::outcome::ErrorClass;
+use cias_host::{outcome, parallel};
 
-use super::member::LocalNode;
+use super::local_node::LocalNode;
 use super::report::OperationReport;
 use super::request;
 use crate::cluster::peers::{self, ClusterPeer};
-use crate::host::outcome::ErrorClass;
-use crate::host::{crew, outcome};
-use crate::master::guard::view::ElectorView;
+use crate::master::elector::view::ElectorView;
 use crate::master::guests::site_maintenance;
 
 /// How long the nodes may take to confirm the change in their heartbeats.
@@ -30,14 +30,14 @@ pub fn begin(local_node: &LocalNode) -> Result<OperationReport> {
 
     // A node of an earlier version does not know this request. It refuses before any node has
     // changed.
-    let replies = crew::parallel_map(&reachable, MAX_PARALLEL_REQUESTS, |peer| {
+    let replies = parallel::parallel_map(&reachable, MAX_PARALLEL_REQUESTS, |peer| {
         local_node.request(peer, request::IsInSiteMaintenance)
     });
     for reply in replies {
         reply?;
     }
 
-    outcome::join_errors(crew::parallel_map(
+    outcome::join_errors(parallel::parallel_map(
         &reachable,
         MAX_PARALLEL_REQUESTS,
         |peer| local_node.request(peer, request::SetSiteMaintenance(true)),
@@ -72,7 +72,7 @@ pub fn begin(local_node: &LocalNode) -> Result<OperationReport> {
 pub fn end(local_node: &LocalNode) -> Result<OperationReport> {
     let _lock = local_node.lock_operations()?;
     let peers = peers::all(local_node.root);
-    let answers = crew::parallel_map(&peers, MAX_PARALLEL_REQUESTS, |peer| {
+    let answers = parallel::parallel_map(&peers, MAX_PARALLEL_REQUESTS, |peer| {
         local_node.request(peer, request::SetSiteMaintenance(false))
     });
 

@@ -2,17 +2,17 @@
 //! disk does, can sign a login as root to the web interface.
 
 use anyhow::{Result, bail};
+use cias_host::files;
+use cias_host::outcome::ErrorClass;
+use cias_host::runner::Command;
+use cias_host::system::System;
+use cias_platform::cluster::durability;
 use cias_platform::init::{self, ServiceAction};
 use cias_platform::pmxcfs;
 
-use super::member::LocalNode;
+use super::local_node::LocalNode;
 use super::request;
-use crate::cluster::disk;
 use crate::cluster::peers::ClusterPeer;
-use crate::host::files;
-use crate::host::outcome::ErrorClass;
-use crate::host::runner::Command;
-use crate::host::system::System;
 
 /// The services that read the keys once, and keep them in memory.
 const WEB_SERVICES: [&str; 3] = ["pvedaemon", "pveproxy", "spiceproxy"];
@@ -72,7 +72,7 @@ fn replace_keys(system: &System) -> Result<()> {
     ] {
         pmxcfs::write_shared(&root.path(to), std::fs::read(from)?)?;
     }
-    disk::sync_pmxcfs(root)?;
+    durability::sync_pmxcfs(root)?;
     files::remove_dir_all(&root.path(SCRATCH_DIRECTORY))
 }
 
@@ -94,10 +94,11 @@ pub(super) fn restart_web_services(system: &System) -> Result<()> {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
-    use crate::host::runner::{Host, Runner};
-    use crate::tree::Tree;
+    use cias_host::runner::{HostRunner, Runner};
+    use cias_host::testing::Tree;
     use cias_platform::programs::Fake;
+
+    use super::*;
 
     #[test]
     fn a_ticket_that_the_old_key_has_signed_is_refused() {
@@ -111,7 +112,7 @@ mod tests {
                 "cd {} && openssl dgst {arguments} ticket",
                 tree.root().path("/etc/pve").display()
             );
-            Host::unrestricted()
+            HostRunner::unrestricted()
                 .run(&Command::new("sh").args(["-c", &line]))
                 .is_ok()
         };

@@ -5,18 +5,17 @@ use std::path::Path;
 use anyhow::{Context, Result};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use cias_platform::packages;
-use cias_platform::pmxcfs;
+use cias_host::files;
+use cias_host::outcome::ErrorClass;
+use cias_host::runner::Command;
+use cias_platform::cluster::durability;
 use cias_platform::pmxcfs::cias::LAST_UPGRADE;
+use cias_platform::{packages, pmxcfs};
 use sha2::{Digest, Sha256};
 
-use super::member::{Confirmation, LocalNode, confirm};
+use super::local_node::{Confirmation, LocalNode, confirm};
 use super::report::OperationReport;
 use super::request::{self, NodeVersions};
-use crate::cluster::disk;
-use crate::host::files;
-use crate::host::outcome::ErrorClass;
-use crate::host::runner::Command;
 use crate::state::role::is_voting;
 
 const PACKAGE_NAME: &str = "cias-firstboot";
@@ -70,7 +69,7 @@ pub fn run(
 
     if let Some(package) = &package {
         pmxcfs::write_shared(&local_node.root.path(LAST_UPGRADE), checksum(package))?;
-        disk::sync_pmxcfs(local_node.root)?;
+        durability::sync_pmxcfs(local_node.root)?;
     }
 
     let encoded = package.map(|package| STANDARD.encode(package));

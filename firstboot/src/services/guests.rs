@@ -6,31 +6,28 @@
 //! not mounted. Nothing retries, and the init script exits with 0 in any case (docs/facts.md 8). So
 //! these steps check which guests are really running.
 
-mod memory;
-pub use cias_platform::guests::own; // shim
-
+mod autostart_state;
 use std::cell::Cell;
 use std::time::Duration;
 
 use anyhow::Result;
-use cias_platform::guests::commands;
+use autostart_state::AutostartState;
+use cias_host::files;
+use cias_host::outcome::ErrorClass;
+use cias_host::system::{Sysroot, System};
+use cias_platform::cluster::liveness;
+use cias_platform::cluster::members::Members;
+use cias_platform::guests::{commands, local};
 use cias_platform::init;
+use cias_site::Site;
+use local::LocalGuest;
 
 use super::moosefs::detect;
 use super::moosefs::mount_point::{MFS_MOUNT_POINT, is_moosefs_mounted};
-use crate::cluster::daemons;
-use crate::cluster::liveness;
-use crate::cluster::members::{self, Members};
-use crate::host::files;
-use crate::host::outcome::ErrorClass;
-use crate::host::system::{Sysroot, System};
+use crate::cluster::membership_steps;
 use crate::notify;
 use crate::notify::event::Event;
-use crate::site::Site;
 use crate::state::step::{Step, StepFinding};
-
-use memory::AutostartState;
-use own::LocalGuest;
 
 /// How long one guest may take to start.
 const START_TIMEOUT: Duration = Duration::from_mins(5);
@@ -63,7 +60,7 @@ impl GuestStarter {
     /// Whether a guest is waiting to be started, or still has the lock of an interrupted backup.
     fn has_work(root: &Sysroot) -> Result<bool> {
         let memory = AutostartState::read(root);
-        let guests = own::local_guests(root)?;
+        let guests = local::local_guests(root)?;
         Ok(guests.iter().any(|guest| {
             memory.is_waiting(guest) || (guest.is_locked_by_backup && !memory.is_unlocked)
         }))
@@ -71,7 +68,7 @@ impl GuestStarter {
 
     /// Fails without quorum, as Proxmox VE does when it starts guests.
     fn require_quorum(&self, root: &Sysroot) -> Result<()> {
-        members::require_mounted(root)?;
+        cias_platform::pmxcfs::require_mounted(root)?;
         let cluster = &self.site.site.cluster_name;
         if Members::read(root)?.is_some_and(|members| members.is_quorate_in(cluster)) {
             // A frozen /etc/pve may still list guests that have since moved to another node.
@@ -79,7 +76,7 @@ impl GuestStarter {
         }
         Err(ErrorClass::TryLater.error(format!(
             "the cluster {cluster} has no quorum: {}",
-            daemons::NO_QUORUM_REMEDY
+            membership_steps::NO_QUORUM_REMEDY
         )))
     }
 
@@ -87,10 +84,10 @@ impl GuestStarter {
     fn start_waiting_guests(&self, system: &System) -> Result<StartAttempt> {
         let root = &system.root;
         self.require_quorum(root)?;
-        let guests = own::local_guests(root)?;
+        let guests = local::local_guests(root)?;
         let mut memory = AutostartState::read(root);
         memory.record_due_guests(root, &guests)?;
-        if own::are_being_started(root) {
+        if local::are_being_started(root) {
             return Err(ErrorClass::TryLater.error(
                 "Proxmox VE is still starting this node's guests, one after the other: those that \
                  it leaves are started after that",
@@ -156,7 +153,8 @@ impl GuestStarter {
 
 /// Whether Proxmox VE starts guests on this node, and our steps have not finished since the boot.
 fn is_autostart_pending(root: &Sysroot) -> bool {
-    init::is_installed(root, own::GUESTS_SERVICE) && !root.exists(memory::GUESTS_STARTED_MARKER)
+    init::is_installed(root, local::GUESTS_SERVICE)
+        && !root.exists(autostart_state::GUESTS_STARTED_MARKER)
 }
 
 /// Has Proxmox VE start a guest. Returns the error message if that fails.
@@ -183,7 +181,7 @@ fn unlock_interrupted_backups(system: &System, guests: &[LocalGuest]) -> Result<
         return Ok(Vec::new());
     }
 
-    let vzdump_lock = files::try_lock(&system.root.path(own::BACKUP_LOCK), || {
+    let vzdump_lock = files::try_lock(&system.root.path(local::BACKUP_LOCK), || {
         "another backup is at work on this node".to_owned()
     });
     let mut failed = Vec::new();
@@ -233,8 +231,8 @@ impl Step for StartLocalGuests {
         let root = &system.root;
         let can_try = !self.has_tried.get()
             && is_autostart_pending(root)
-            && members::is_mounted(root)
-            && !own::are_being_started(root);
+            && cias_platform::pmxcfs::is_mounted(root)
+            && !local::are_being_started(root);
         if !can_try {
             return Ok(StepFinding::done());
         }
@@ -313,7 +311,7 @@ impl Step for StartRemainingGuests {
     fn apply(&self, system: &System) -> Result<Vec<String>> {
         let root = &system.root;
         // Without `/etc/pve` no guest is visible.
-        members::require_mounted(root)?;
+        cias_platform::pmxcfs::require_mounted(root)?;
 
         let mut warnings = Vec::new();
         if GuestStarter::has_work(root)? {

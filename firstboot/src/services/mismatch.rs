@@ -3,16 +3,16 @@
 //! Master's.
 
 use anyhow::{Context, Result};
+use cias_host::files;
+use cias_host::outcome::ErrorClass;
+use cias_host::system::System;
 use cias_platform::{init, pmxcfs};
+use cias_site::NodeIdentity;
 
 use super::moosefs::dialect;
 use super::moosefs::steps::ProtectMountPoint;
 use crate::cluster::mismatch::{self, PackageMismatch};
-use crate::cluster::{members, nodes};
-use crate::host::files;
-use crate::host::outcome::ErrorClass;
-use crate::host::system::System;
-use crate::site::NodeIdentity;
+use crate::cluster::nodes;
 use crate::state::step::{Step, StepFinding};
 
 /// The step. It asks the Master only while a mismatch is recorded.
@@ -104,7 +104,7 @@ impl ComparePackages {
         match action {
             Action::Record(found) => mismatch::record(root, found.as_ref()),
             Action::Publish(found) => {
-                members::require_mounted(root)?;
+                cias_platform::pmxcfs::require_mounted(root)?;
                 let path = root.path(&mismatch::published_file(&self.node_name));
                 match found {
                     Some(found) => pmxcfs::write_shared(&path, serde_json::to_vec(found)?),

@@ -6,16 +6,15 @@ use std::io::ErrorKind;
 use std::net::Ipv4Addr;
 
 use anyhow::{Context, Result};
+use cias_election::founder::frame::IdentityOffer;
+use cias_election::founder::rank::FounderProgress;
+use cias_host::files;
+use cias_host::outcome::ErrorClass;
+use cias_host::runner::Runner;
+use cias_host::system::Sysroot;
+use cias_machine::facts::ServerFacts;
+use cias_site::HardwareId;
 use serde::{Deserialize, Serialize};
-
-use crate::election::frame::IdentityOffer;
-use crate::election::rank::FounderProgress;
-use crate::facts::ServerFacts;
-use crate::host::files;
-use crate::host::outcome::ErrorClass;
-use crate::host::runner::Runner;
-use crate::host::system::Sysroot;
-use crate::site::HardwareId;
 
 /// Only root may read this file.
 pub const AGENT_STATE_FILE: &str = "/var/lib/cias/agent.json";
@@ -246,9 +245,9 @@ pub fn load_or_reset(root: &Sysroot, who: &HardwareId, warn: impl Fn(&str)) -> R
 
 #[cfg(test)]
 mod tests {
+    use cias_host::testing::{Tree, assert_fails};
+
     use super::*;
-    use crate::host::testing::assert_fails;
-    use crate::tree::Tree;
 
     fn hardware_id(mac: &str, serial: &str) -> HardwareId {
         HardwareId {

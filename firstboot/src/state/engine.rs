@@ -4,12 +4,12 @@
 use std::fmt;
 
 use anyhow::{Context, Result, bail};
+use cias_host::failpoint;
+use cias_host::outcome::ErrorClass;
+use cias_host::system::{Sysroot, System};
 
 use super::journal::{self, Journal, ResumeCause, ResumePoint, WorkProgress};
 use super::step::{Step, StepFinding};
-use crate::host::failpoint;
-use crate::host::outcome::ErrorClass;
-use crate::host::system::{Sysroot, System};
 
 /// A random id that the kernel generates at each boot.
 const BOOT_ID_FILE: &str = "/proc/sys/kernel/random/boot_id";
@@ -217,10 +217,11 @@ fn verify_applied(step: &dyn Step, system: &System) -> Result<StepFinding> {
 mod tests {
     use std::cell::RefCell;
 
-    use super::*;
-    use crate::host::system::Sysroot;
+    use cias_host::system::Sysroot;
     use cias_host::testing::{CapturedLog, Tree};
     use cias_platform::programs::Fake;
+
+    use super::*;
 
     /// Makes a file; fails while `/broken` is there.
     struct TouchStep<'a> {

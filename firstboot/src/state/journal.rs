@@ -6,14 +6,13 @@ use std::fs::File;
 use std::io::ErrorKind;
 
 use anyhow::{Context, Result};
+use cias_election::founder::MachineId;
+use cias_host::files;
+use cias_host::outcome::ErrorClass;
+use cias_host::system::Sysroot;
+use cias_site::NodeIdentity;
 use nix::fcntl::Flock;
 use serde::{Deserialize, Serialize};
-
-use crate::election::MachineId;
-use crate::host::files;
-use crate::host::outcome::ErrorClass;
-use crate::host::system::Sysroot;
-use crate::site::NodeIdentity;
 
 pub const JOURNAL_FILE: &str = "/var/lib/cias/journal.json";
 const STATE_DIR: &str = "/var/lib/cias";

@@ -2,9 +2,8 @@
 //! taken apart. They survive a reboot.
 
 use anyhow::Result;
-
-use crate::host::outcome::ErrorClass;
-use crate::host::system::Sysroot;
+use cias_host::outcome::ErrorClass;
+use cias_host::system::Sysroot;
 
 /// This node has left its cluster. The file lists what `cias leave` still has to do.
 pub const LEFT_MARKER: &str = "/var/lib/cias/left";

@@ -3,10 +3,9 @@
 
 use std::time::Duration;
 
-use cias_host::clock;
+use cias_host::system::Sysroot;
+use cias_host::{clock, interfaces};
 
-use crate::host::port;
-use crate::host::system::Sysroot;
 use crate::state::runtime;
 
 /// After this time the switch port is assumed to forward.
@@ -16,7 +15,7 @@ pub const MAX_FORWARDING_DELAY: Duration = Duration::from_secs(45);
 /// without a link. A value that was already `published` stays. `time_scale` divides the delay.
 pub fn deadline_to_publish(root: &Sysroot, published: Option<u64>, time_scale: u32) -> Option<u64> {
     // Check the bond and not the bridge, whose link comes and goes without a change at the switch.
-    if !port::has_carrier(root, port::BOND) {
+    if !interfaces::has_carrier(root, interfaces::BOND) {
         return None;
     }
     Some(
@@ -42,9 +41,10 @@ pub fn forwarding_deadline(root: &Sysroot) -> Duration {
 
 #[cfg(test)]
 mod tests {
+    use cias_host::testing::Tree;
+
     use super::*;
     use crate::state::runtime::RuntimeStatus;
-    use crate::tree::Tree;
 
     #[test]
     fn only_a_running_agent_knows_since_when_there_is_a_link() {

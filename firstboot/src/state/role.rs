@@ -3,11 +3,11 @@
 
 use std::time::Duration;
 
+use cias_host::clock;
+use cias_host::system::Sysroot;
 use serde::Deserialize;
 
 use super::journal::NodeRole;
-use crate::host::clock;
-use crate::host::system::Sysroot;
 
 /// The election daemon's persistent state. The file exists once the nodes have begun to vote.
 pub const VOTES_FILE: &str = "/var/lib/cias/votes";
@@ -71,8 +71,9 @@ pub fn is_voting(root: &Sysroot) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use cias_host::testing::Tree;
+
     use super::*;
-    use crate::tree::Tree;
 
     #[test]
     fn once_the_nodes_vote_only_a_running_elector_makes_a_master() {

@@ -4,12 +4,11 @@ use std::fmt;
 use std::io::ErrorKind;
 
 use anyhow::{Context, Result};
+use cias_host::files;
+use cias_host::outcome::ErrorClass;
+use cias_host::system::Sysroot;
+use cias_host::text::write_line;
 use serde::{Deserialize, Serialize};
-
-use crate::host::files;
-use crate::host::outcome::ErrorClass;
-use crate::host::system::Sysroot;
-use crate::host::text::write_line;
 
 pub const AGENT_STATUS_FILE: &str = "/run/cias/agent.json";
 pub const RUN_DIR: &str = "/run/cias";
@@ -269,8 +268,9 @@ pub const IDENTITY_CONFIRMED_MARKER: &str = "/run/cias/place-confirmed";
 
 #[cfg(test)]
 mod tests {
+    use cias_host::testing::Tree;
+
     use super::*;
-    use crate::tree::Tree;
 
     #[test]
     fn a_status_is_stale_if_its_process_is_gone_even_if_the_pid_is_reused() {

@@ -1,8 +1,7 @@
 //! The contract of a step: one thing that a stage does, safe to repeat.
 
 use anyhow::Result;
-
-use crate::host::system::System;
+use cias_host::system::System;
 
 /// The result of checking a step.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

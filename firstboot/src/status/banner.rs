@@ -10,17 +10,17 @@ use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
 use anyhow::Result;
+use cias_host::console::Console;
+use cias_host::files;
+use cias_host::outcome::ErrorClass;
+use cias_host::render::render;
+use cias_host::system::{Sysroot, System};
+use cias_host::text::{line, message};
+use cias_host::wait::within;
+use cias_site::installed;
 use minijinja::context;
 
-use crate::host::console::Console;
-use crate::host::files;
-use crate::host::outcome::ErrorClass;
-use crate::host::render::render;
-use crate::host::system::{Sysroot, System};
-use crate::host::text::{line, message};
-use crate::host::wait::within;
 use crate::services::inventory::wan;
-use crate::site::installed;
 use crate::state::runtime::{self, AgentStatus};
 use crate::status::votes::ElectionStatus;
 use crate::status::{NodeStatus, OverallState};
@@ -242,11 +242,12 @@ fn agent_lines(agent: &AgentStatus) -> Vec<String> {
 
 #[cfg(test)]
 mod tests {
+    use cias_host::testing::Tree;
+    use cias_site::NodeIdentity;
+
     use super::*;
-    use crate::site::NodeIdentity;
     use crate::state::journal::{JournalState, NodeRole, WorkProgress};
     use crate::state::runtime::{HeardLeader, RuntimeStatus};
-    use crate::tree::Tree;
 
     #[test]
     fn the_banner_of_a_failed_node_names_role_address_step_reason_and_way_out() {

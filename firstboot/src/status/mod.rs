@@ -9,17 +9,17 @@ use std::net::Ipv4Addr;
 use std::os::unix::fs::MetadataExt;
 
 use anyhow::Result;
+use cias_host::system::Sysroot;
+use cias_host::text::{message, write_line};
 use serde::Serialize;
+use votes::ElectionStatus;
 
 use crate::cluster::nodes::{self, NodeRow};
-use crate::host::system::Sysroot;
-use crate::host::text::{message, write_line};
 use crate::master::guests::site_maintenance;
 use crate::master::{transitions, verdict};
 use crate::services::inventory::wan::{self, WanUrl};
 use crate::state::journal::{self, JournalState, StageRecord, WorkProgress};
 use crate::state::{agent, runtime};
-use votes::ElectionStatus;
 
 /// What `cias status` shows.
 #[derive(Clone, Debug, Serialize)]

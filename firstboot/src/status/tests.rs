@@ -77,7 +77,7 @@ fn the_first_stage_that_is_not_done_decides() {
 
 #[test]
 fn a_machine_that_has_stopped_is_not_done_whatever_its_journal_says() {
-    let tree = crate::tree::Tree::from_text("/run/cias/\n");
+    let tree = cias_host::testing::Tree::from_text("/run/cias/\n");
     let mut journal = journal::Journal::open(&tree.root()).unwrap();
     journal
         .update(|state| *state = journal_of(WorkProgress::Done, Some(WorkProgress::Done)))
@@ -134,7 +134,7 @@ fn the_text_shows_reason_warning_and_remedy() {
 
 #[test]
 fn a_held_lock_is_seen_without_touching_it() {
-    let tree = crate::tree::Tree::from_text("");
+    let tree = cias_host::testing::Tree::from_text("");
     let journal = journal::Journal::open(&tree.root()).unwrap();
     assert!(is_journal_locked(&tree.root()));
     drop(journal);
@@ -143,16 +143,16 @@ fn a_held_lock_is_seen_without_touching_it() {
 
 #[test]
 fn a_web_url_is_shown_even_if_the_cluster_is_unreadable() {
-    let tree = crate::tree::Tree::from_text("/etc/cias/\n/var/lib/cias/\n");
+    let tree = cias_host::testing::Tree::from_text("/etc/cias/\n/var/lib/cias/\n");
     let root = tree.root();
     let pages = || NodeStatus::read(&root).unwrap().web_urls;
     assert_eq!(pages(), [""; 0]);
-    let path = root.path(crate::site::installed::SITE_FILE);
-    crate::host::files::write(&path, crate::site::testing::example(), 0o600).unwrap();
+    let path = root.path(cias_site::installed::SITE_FILE);
+    cias_host::files::write(&path, cias_site::testing::example(), 0o600).unwrap();
     let promised = ["https://10.254.0.1:8006/", "https://10.254.0.254:8006/"];
     assert_eq!(pages(), promised, "it waits for its place");
     let mut journal = journal::Journal::open(&root).unwrap();
-    let place = crate::site::NodeIdentity {
+    let place = cias_site::NodeIdentity {
         address: [10, 254, 1, 1].into(),
         name: "n".into(),
         fqdn: "n.x".into(),
@@ -175,7 +175,7 @@ fn a_web_url_is_shown_even_if_the_cluster_is_unreadable() {
     );
     assert!(text.ends_with("https://10.254.1.1:8006/\n"), "{text}");
     std::fs::create_dir_all(root.path("/etc/pve/priv/cias/ledger")).unwrap();
-    crate::tree::cluster::join(tree.path(), "m", 1, &[("m", 1), ("n", 0)]);
+    cias_host::testing::cluster::join(tree.path(), "m", 1, &[("m", 1), ("n", 0)]);
     let line = |number: u8, name: &str| {
         let machine = format!("{number:02x}").repeat(16);
         format!(
@@ -196,7 +196,7 @@ fn a_web_url_is_shown_even_if_the_cluster_is_unreadable() {
 
 #[test]
 fn the_reason_for_waiting_is_shown_only_during_a_run() {
-    let tree = crate::tree::Tree::from_text("/run/cias/waits-for = another node joins\n");
+    let tree = cias_host::testing::Tree::from_text("/run/cias/waits-for = another node joins\n");
     let mut journal = journal::Journal::open(&tree.root()).unwrap();
     journal
         .update(|state| *state = journal_of(WorkProgress::Done, Some(WorkProgress::Working)))
@@ -212,13 +212,14 @@ fn the_reason_for_waiting_is_shown_only_during_a_run() {
 
 #[test]
 fn the_status_and_the_final_message_show_the_addresses_in_the_wan() {
-    let tree = crate::tree::Tree::from_text("/etc/cias/\n/var/lib/cias/\n/run/cias/\n/dev/\n");
+    let tree =
+        cias_host::testing::Tree::from_text("/etc/cias/\n/var/lib/cias/\n/run/cias/\n/dev/\n");
     let root = tree.root();
-    let site = crate::site::testing::example()
+    let site = cias_site::testing::example()
         + "[network]\nwan_address = \"192.168.56.101/24\"\nwan_gateway = \"192.168.56.1\"\n\
            [gateway]\nkind = \"appliance\"\nproxmox_address = \"192.168.56.102\"\n";
-    crate::host::files::write(&root.path(crate::site::installed::SITE_FILE), site, 0o600).unwrap();
-    let place = crate::site::NodeIdentity {
+    cias_host::files::write(&root.path(cias_site::installed::SITE_FILE), site, 0o600).unwrap();
+    let place = cias_site::NodeIdentity {
         address: [10, 254, 1, 1].into(),
         name: "n".into(),
         fqdn: "n.x".into(),

@@ -2,16 +2,16 @@
 
 use std::net::Ipv4Addr;
 
+use cias_election::founder::MachineId;
+use cias_election::master::state::ElectorPhase;
+use cias_election::master::voter_set;
+use cias_election::master::wire::{CampaignObstacle, PeerStatus};
+use cias_host::system::Sysroot;
 use serde::Serialize;
 
-use crate::election::MachineId;
-use crate::host::system::Sysroot;
-use crate::master::guard::state::ElectorPhase;
-use crate::master::guard::view::{
+use crate::master::elector::view::{
     ELECTOR_ERROR_FILE, ElectorView, FAILOVER_ERROR_FILE, FailoverReport,
 };
-use crate::master::guard::wire::{CampaignObstacle, PeerStatus};
-use crate::master::guard::{roster, witness};
 use crate::services::keepalived::conf::MANUAL_SWITCH_PRIORITY;
 use crate::state::role::VOTES_FILE;
 
@@ -85,7 +85,7 @@ pub fn missing_votes(view: &ElectorView, report: &FailoverReport) -> Vec<Missing
 
 fn missing_vote(view: &ElectorView, id: MachineId) -> Option<MissingVote> {
     let voters = &view.voter_set.as_ref()?.voters;
-    let should_get_vote = !voters.contains(id) && voters.count() < roster::MAX_VOTERS;
+    let should_get_vote = !voters.contains(id) && voters.count() < voter_set::MAX_VOTERS;
     let master = view
         .leader()
         .map(|(_, peer_status)| peer_status)
@@ -259,8 +259,8 @@ impl ElectionStatus {
             missing: missing_votes(view, report),
             witness: view.witness.map(|address| WitnessStatus {
                 address,
-                is_heard: is_living(witness::ID),
-                has_vote: view.is_voter(witness::ID),
+                is_heard: is_living(cias_election::master::voters::WITNESS_ID),
+                has_vote: view.is_voter(cias_election::master::voters::WITNESS_ID),
             }),
             is_watchdog_armed: view.fencing.is_watchdog_armed,
             warnings,
@@ -328,12 +328,13 @@ mod tests {
     use std::collections::BTreeMap;
     use std::time::Duration;
 
+    use cias_election::master::message::Ballot;
+    use cias_election::master::participant::ElectionPeer;
+    use cias_election::master::voter_set::VoterSet;
+    use cias_election::master::voters::VoteWeights;
+
     use super::*;
-    use crate::master::guard::keeper::FencingState;
-    use crate::master::guard::message::Ballot;
-    use crate::master::guard::roster::VoterSet;
-    use crate::master::guard::seat::ElectionPeer;
-    use crate::master::guard::voters::VoteWeights;
+    use crate::master::elector::fencing::FencingState;
 
     fn id(number: u8) -> MachineId {
         MachineId([number; 16])

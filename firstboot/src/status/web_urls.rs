@@ -2,10 +2,11 @@
 
 use std::net::Ipv4Addr;
 
+use cias_host::system::Sysroot;
+use cias_site::{Site, installed, web_console_url};
+
 use crate::cluster::nodes::NodeRow;
-use crate::host::system::Sysroot;
 use crate::services::inventory::{self, network};
-use crate::site::{Site, installed, web_console_url};
 
 /// The URLs of the nodes that are online, followed by those in `cias-network.conf`.
 ///
@@ -66,9 +67,10 @@ fn fallback_addresses(
 
 #[cfg(test)]
 mod tests {
+    use cias_host::testing::Tree;
+    use cias_site::testing::example_site;
+
     use super::*;
-    use crate::site::testing::example_site;
-    use crate::tree::Tree;
 
     #[test]
     fn what_cias_network_conf_names_comes_last_and_once() {

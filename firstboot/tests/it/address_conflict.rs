@@ -1,8 +1,9 @@
 //! Another machine on the wire has this node's address, as where two sites with the same addresses share a wire.
 
+use nix::sys::signal::Signal;
+
 use crate::support::server::Server;
 use crate::support::wire::{self, Space, Wire};
-use nix::sys::signal::Signal;
 
 const PIN: &str = "[role]\nfounder = { serial = \"LAB-1\" }\n";
 

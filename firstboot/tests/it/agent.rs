@@ -2,14 +2,15 @@
 
 use std::os::unix::fs::PermissionsExt;
 
+use cias_election::founder::frame::{DiscoveryFrame, FrameBody, FrameCodec, IdentityOffer};
+use cias_election::founder::{MachineId, Nonce};
+use cias_site::region::keyed_hash;
+use nix::sys::signal::Signal;
+use serde_json::Value;
+
 use crate::support::node::Node;
 use crate::support::server::Server;
 use crate::support::wire::{KEY, Tap, Wire, until, wait};
-use cias_firstboot::election::frame::{DiscoveryFrame, FrameBody, FrameCodec, IdentityOffer};
-use cias_firstboot::election::{MachineId, Nonce};
-use cias_firstboot::site::region::keyed_hash;
-use nix::sys::signal::Signal;
-use serde_json::Value;
 
 fn priority(priority: u8) -> String {
     format!("[role]\npriority = {priority}\n")

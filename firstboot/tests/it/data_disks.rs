@@ -3,15 +3,17 @@
 use std::fs;
 use std::os::unix::fs::OpenOptionsExt;
 
+use cias_firstboot::services::disks::DataDisks;
+use cias_firstboot::state::step::Step;
+use cias_host::outcome::ErrorClass;
+use cias_machine::data_disks::site_uuid;
+use cias_machine::facts::disks::Disk;
+use cias_machine::facts::signatures::SignatureKind;
+use cias_site::Site;
+
 use crate::support::loops::{Machine, put, put_signature, put_table};
 use crate::support::needs_root;
 use crate::support::node::site_with;
-use cias_firstboot::facts::disks::Disk;
-use cias_firstboot::facts::signatures::SignatureKind;
-use cias_firstboot::host::outcome::ErrorClass;
-use cias_firstboot::services::disks::{DataDisks, owner};
-use cias_firstboot::site::Site;
-use cias_firstboot::state::step::Step;
 
 const GIB: u64 = 1 << 30;
 /// Sectors of the partition that the tests make, 100 MiB.
@@ -93,7 +95,7 @@ fn blank_disks_are_formatted_and_mounted_and_foreign_ones_stay_as_they_are() {
             (SignatureKind::Ext3, Some(format!("cias-{data}").as_str()))
         );
         let uuid = found.uuid.as_deref().unwrap();
-        assert!(owner::is_site_uuid(&site.secrets.key, uuid), "{uuid}");
+        assert!(site_uuid::is_site_uuid(&site.secrets.key, uuid), "{uuid}");
         wanted = format!("{wanted}UUID={uuid} /data/{data} ext3 noatime,nofail 0 0\n");
     }
     assert_eq!(fstab(&machine), wanted);

@@ -4,7 +4,7 @@
 use std::io::Write;
 use std::process::Stdio;
 
-use cias_firstboot::host::files;
+use cias_host::files;
 use serde_json::Value;
 
 use crate::released::left_by_the_release;

@@ -3,12 +3,13 @@
 
 use std::fs;
 
-use crate::support::master::{Master, machine, name};
-use crate::support::wire::until;
+use cias_election::founder::MachineId;
+use cias_election::founder::ledger::LedgerState;
 use cias_firstboot::cluster::enrol::protocol::{JoinRequest, MasterMessage, NodeMessage};
 use cias_firstboot::cluster::ledger_store;
-use cias_firstboot::election::MachineId;
-use cias_firstboot::election::ledger::LedgerState;
+
+use crate::support::master::{Master, machine, name};
+use crate::support::wire::until;
 
 /// What is different in a question.
 type Change = fn(&mut JoinRequest);

@@ -1,8 +1,9 @@
 //! Stand-in: a Master in a folder (support/master.rs). What takes too long at the enrolment, whose 12 minutes are seven seconds here.
 
+use cias_firstboot::cluster::enrol::protocol::MasterMessage;
+
 use crate::support::master::Master;
 use crate::support::wire::until;
-use cias_firstboot::cluster::enrol::protocol::MasterMessage;
 
 /// The most that the program takes.
 const HURRY: u32 = 100;
@@ -39,9 +40,7 @@ fn a_node_that_waits_for_its_turn_for_too_long_is_told_to_ask_again() {
         return;
     };
     // One that joins, for longer than any may: as a process that hangs.
-    let turn =
-        cias_firstboot::host::files::try_lock(&master.path("run/cias/join.lock"), String::new)
-            .unwrap();
+    let turn = cias_host::files::try_lock(&master.path("run/cias/join.lock"), String::new).unwrap();
     let mut waiting = master.asks(master.ask(1));
     let last = loop {
         match waiting.hears() {

@@ -1,9 +1,10 @@
 //! Stand-in: a Master in a folder (support/master.rs). How many sessions of the enrolment there may be at one point.
 
+use cias_firstboot::cluster::enrol::protocol::MasterMessage;
+use cias_host::files;
+
 use crate::support::master::Master;
 use crate::support::wire::until;
-use cias_firstboot::cluster::enrol::protocol::MasterMessage;
-use cias_firstboot::host::files;
 
 #[test]
 fn only_so_many_wait_and_one_more_is_told_at_once_to_ask_again() {

@@ -1,10 +1,11 @@
 //! Drives `cias agent` where two were elected that did not hear each other: two wires, which are joined afterwards.
 
-use crate::support::server::Server;
-use crate::support::wire::{Wire, until, wait};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::Value;
+
+use crate::support::server::Server;
+use crate::support::wire::{Wire, until, wait};
 
 /// Of the node: where the held command has its parent's process id, which is that of `cias run`, and its own.
 const HELD: &str = "held";

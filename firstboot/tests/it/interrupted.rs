@@ -4,12 +4,13 @@ use std::fs::{File, FileTimes};
 use std::process::{Child, Command, Output, Stdio};
 use std::time::{Duration, SystemTime};
 
-use crate::support::let_go;
-use crate::support::node::{Node, PIN};
-use crate::support::wire::until;
 use nix::sys::signal::{Signal, kill};
 use nix::sys::stat::Mode;
 use nix::unistd::{Pid, mkfifo};
+
+use crate::support::let_go;
+use crate::support::node::{Node, PIN};
+use crate::support::wire::until;
 
 const BOOT: &str = "proc/sys/kernel/random/boot_id";
 

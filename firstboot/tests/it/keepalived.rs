@@ -8,18 +8,19 @@ use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
 use std::thread::{JoinHandle, spawn};
 use std::time::{Duration, Instant};
 
-use crate::support::node::Node;
-use crate::support::wire::{self, Space, Wire, wait_telling};
+use cias_election::founder::MachineId;
+use cias_election::founder::ledger::{LedgerEntry, LedgerState};
 use cias_firstboot::cluster::ledger_store;
-use cias_firstboot::election::MachineId;
-use cias_firstboot::election::ledger::{LedgerEntry, LedgerState};
 use cias_firstboot::services::keepalived::conf::{VrrpMode, render_config};
-use cias_firstboot::site::{NodeIdentity, installed};
 use cias_firstboot::state::journal::{Journal, NodeRole};
+use cias_site::{NodeIdentity, installed};
 use nix::fcntl::OFlag;
 use nix::sys::signal::{Signal, kill};
 use nix::sys::stat::Mode as Bits;
 use nix::unistd::{Pid, mkfifo};
+
+use crate::support::node::Node;
+use crate::support::wire::{self, Space, Wire, wait_telling};
 
 const WAN: &str =
     "[network]\nwan_address = \"192.168.56.101/24\"\nwan_gateway = \"192.168.56.1\"\n";

@@ -1,8 +1,9 @@
 //! A founder whose agent runs and whose keepalived is a real one: the Master's addresses come, and come back.
 
+use nix::sys::signal::{Signal, kill};
+
 use crate::support::server::Server;
 use crate::support::wire::{Space, Wire, wait_telling};
-use nix::sys::signal::{Signal, kill};
 
 const SITE: &str = "[role]\npriority = 50\n[network]\nwan_address = \"192.168.56.101/24\"\nwan_gateway = \"192.168.56.1\"\n";
 

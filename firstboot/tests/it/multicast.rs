@@ -6,10 +6,11 @@ use std::sync::mpsc::{Sender, channel};
 use std::thread::{JoinHandle, spawn};
 use std::time::{Duration, Instant};
 
-use crate::support::needs_root;
-use crate::support::wire::{Wire, until};
 use cias_firstboot::cluster::probe::{ProbeOutcome, ProbeResponder, probe};
 use nix::sched::{CloneFlags, unshare};
+
+use crate::support::needs_root;
+use crate::support::wire::{Wire, until};
 
 const CLUSTER: &str = "DLLL-CIAS";
 const NODE: Ipv4Addr = Ipv4Addr::new(10, 254, 1, 1);

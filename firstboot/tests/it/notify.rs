@@ -6,10 +6,11 @@ use std::path::{Path, PathBuf};
 use std::sync::mpsc::{Receiver, channel};
 use std::time::Duration;
 
+use serde_json::Value;
+
 use crate::support::node::{Node, PIN};
 use crate::support::server::Server;
 use crate::support::wire::{Wire, until};
-use serde_json::Value;
 
 /// A request: its first line, the lines of its head, its body.
 struct Request {

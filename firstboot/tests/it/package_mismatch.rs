@@ -3,11 +3,11 @@
 
 use std::fs;
 
+use cias_election::founder::MachineId;
+use cias_election::founder::ledger::{LedgerEntry, LedgerState};
 use cias_firstboot::cluster::ledger_store;
 use cias_firstboot::cluster::mismatch::{self, NodeSoftware, PackageMismatch};
-use cias_firstboot::election::MachineId;
-use cias_firstboot::election::ledger::{LedgerEntry, LedgerState};
-use cias_firstboot::site::NodeIdentity;
+use cias_site::NodeIdentity;
 
 use crate::drive_cache::answer_the_doctor;
 use crate::released::left_by_the_release;

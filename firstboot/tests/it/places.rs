@@ -4,16 +4,17 @@
 use std::net::Ipv4Addr;
 use std::time::{Duration, Instant};
 
+use cias_election::founder::frame::{FrameCodec, IdentityOffer};
+use cias_election::founder::output::DiscoveryEvent;
+use cias_election::founder::rank::FounderProgress;
+use cias_election::founder::state::{FounderElection, OwnProfile};
+use cias_election::founder::timing::DiscoveryTiming;
+use cias_election::founder::{MachineId, Nonce};
+use cias_site::HardwareId;
+use nix::sys::signal::Signal;
+
 use crate::support::server::Server;
 use crate::support::wire::{HURRY, KEY, Tap, Wire, until, wait};
-use cias_firstboot::election::frame::{FrameCodec, IdentityOffer};
-use cias_firstboot::election::output::DiscoveryEvent;
-use cias_firstboot::election::rank::FounderProgress;
-use cias_firstboot::election::state::{FounderElection, OwnProfile};
-use cias_firstboot::election::timing::DiscoveryTiming;
-use cias_firstboot::election::{MachineId, Nonce};
-use cias_firstboot::site::HardwareId;
-use nix::sys::signal::Signal;
 
 /// A Master on the wire that gives one place, until `done` holds.
 fn serve(tap: &Tap, address: Ipv4Addr, done: impl Fn() -> bool) {

@@ -3,7 +3,7 @@ use std::os::unix::fs::symlink;
 use std::path::Path;
 use std::process::{Command, Output};
 
-use cias_firstboot::services::inventory::names::COMMAND_ALIASES;
+use cias_firstboot::services::inventory::aliases::COMMAND_ALIASES;
 
 /// Runs the program by this name, with a folder in place of `/`.
 fn run(folder: &Path, name: &str, words: &[&str]) -> Output {

@@ -3,12 +3,13 @@
 use std::os::unix::fs::symlink;
 use std::time::{Duration, Instant};
 
+use cias_election::founder::MachineId;
+use cias_firstboot::state::journal;
+use serde_json::Value;
+
 use crate::support::node::{Node, PIN};
 use crate::support::server::Server;
 use crate::support::wire::Wire;
-use cias_firstboot::election::MachineId;
-use cias_firstboot::state::journal;
-use serde_json::Value;
 
 const IDENTITY: [&str; 3] = ["run", "--stage", "identity"];
 

@@ -7,15 +7,16 @@ use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
+use cias_firstboot::services::disks::DataDisks;
+use cias_firstboot::state::step::Step;
+use cias_host::console::Console;
+use cias_machine::install::preinstall::disk_lock::DiskLock;
+use cias_machine::install::{preinstall, unattended};
+
 use crate::support::installer::{self, GIB, facts, options};
 use crate::support::loops::{self, Machine, put, put_signature};
 use crate::support::needs_root;
 use crate::support::node::site_with;
-use cias_firstboot::host::console::Console;
-use cias_firstboot::install::preinstall::turn::DiskLock;
-use cias_firstboot::install::{preinstall, unattended};
-use cias_firstboot::services::disks::DataDisks;
-use cias_firstboot::state::step::Step;
 
 /// What the shell makes of signal 9.
 const KILLED: i32 = 128 + 9;

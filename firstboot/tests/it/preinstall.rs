@@ -7,16 +7,17 @@ use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
 use std::path::Path;
 use std::process::{Command, Stdio};
 
+use cias_host::outcome::ErrorClass;
+use cias_machine::facts::{Nic, ServerFacts};
+use cias_machine::install::preinstall;
+use cias_site::HardwareId;
+
 use crate::support::installer::{
     self, BUILD, GIB, MIB, PARTITION, installer, named, options, preinstall, put_boot_partition,
     refuses,
 };
 use crate::support::loops::{put, put_signature, put_table};
 use crate::support::needs_root;
-use cias_firstboot::facts::{Nic, ServerFacts};
-use cias_firstboot::host::outcome::ErrorClass;
-use cias_firstboot::install::preinstall;
-use cias_firstboot::site::HardwareId;
 
 #[test]
 fn the_chosen_disk_is_cleared_at_its_ends_and_nothing_else_is_touched() {
@@ -207,7 +208,7 @@ fn a_server_without_a_network_port_is_refused_before_anything_is_written() {
     let system = machine.system();
     let source = machine.source();
     let options = options(&machine);
-    let mut console = cias_firstboot::host::console::Console::open(machine.root(), "");
+    let mut console = cias_host::console::Console::open(machine.root(), "");
     let taken_out = Nic {
         unused_reason: Some("network.ports.except has driver e1000".into()),
         ..Nic::default()

@@ -4,13 +4,14 @@
 use std::fs::{self, File};
 use std::os::unix::fs::symlink;
 
+use cias_host::outcome::ErrorClass;
+
 use crate::support::installer::{
     BUILD, GIB, PARTITION, apply, decide, installer, named, preinstall, put_boot_partition,
     refuses, refuses_after, tool,
 };
 use crate::support::loops::{Machine, put, put_signature, put_table};
 use crate::support::needs_root;
-use cias_firstboot::host::outcome::ErrorClass;
 
 fn written(machine: &Machine, disk: &str, write: impl FnOnce(&mut File)) {
     let mut file = File::options()

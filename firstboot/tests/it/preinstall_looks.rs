@@ -7,6 +7,11 @@ use std::sync::mpsc;
 use std::thread;
 use std::time::Duration;
 
+use cias_firstboot::services::disks::DataDisks;
+use cias_firstboot::state::step::Step;
+use cias_host::outcome::ErrorClass;
+use cias_site::HardwareId;
+
 use crate::support::installer::{
     BUILD, GIB, PARTITION, decide, installer, named, options, preinstall, prepare_boot_partition,
     refuses, tool,
@@ -14,10 +19,6 @@ use crate::support::installer::{
 use crate::support::loops::{Machine, put, put_table};
 use crate::support::needs_root;
 use crate::support::node::site_with;
-use cias_firstboot::host::outcome::ErrorClass;
-use cias_firstboot::services::disks::DataDisks;
-use cias_firstboot::site::HardwareId;
-use cias_firstboot::state::step::Step;
 
 /// A look that takes longer hangs.
 const LIMIT: Duration = Duration::from_mins(2);
@@ -29,7 +30,7 @@ fn shown(machine: Machine, disk: &str) -> String {
         let system = machine.system();
         let source = machine.source();
         let options = options(&machine);
-        let decision = cias_firstboot::install::preinstall::decide(
+        let decision = cias_machine::install::preinstall::decide(
             &system,
             &source,
             &HardwareId::default(),

@@ -6,15 +6,16 @@ use std::os::unix::fs::{FileExt, symlink};
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
-use crate::support::tree::Tree;
 use anyhow::Result;
-use cias_firstboot::facts::disks::DiskSource;
-use cias_firstboot::host::outcome::ErrorClass;
-use cias_firstboot::host::system::{Sysroot, System};
-use cias_firstboot::install::preinstall::{self, InstallDecision, PreinstallOptions};
-use cias_firstboot::site::HardwareId;
-use cias_firstboot::site::region::{self, RegionPayload};
+use cias_host::outcome::ErrorClass;
 use cias_host::runner::{Command, Output, Runner};
+use cias_host::system::{Sysroot, System};
+use cias_host::testing::Tree;
+use cias_machine::facts::disks::DiskSource;
+use cias_machine::install::preinstall;
+use cias_machine::install::preinstall::{InstallDecision, PreinstallOptions};
+use cias_site::region::RegionPayload;
+use cias_site::{HardwareId, region};
 
 const GB: u64 = 1_000_000_000;
 const MIB: u64 = 1 << 20;

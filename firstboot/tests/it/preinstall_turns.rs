@@ -1,18 +1,18 @@
 //! Two looks at once: each sees the disks as they are, and one that takes too long is told of, not waited for.
 
-use std::fs;
 use std::sync::mpsc;
-use std::thread;
 use std::time::Duration;
+use std::{fs, thread};
+
+use cias_firstboot::services::disks::DataDisks;
+use cias_firstboot::state::step::Step;
+use cias_host::outcome::ErrorClass;
+use cias_machine::install::preinstall::disk_lock::DiskLock;
 
 use crate::support::installer::{GIB, PARTITION, decide, installer, options, put_boot_partition};
 use crate::support::loops::{Machine, put_table};
 use crate::support::needs_root;
 use crate::support::node::site_with;
-use cias_firstboot::host::outcome::ErrorClass;
-use cias_firstboot::install::preinstall::turn::DiskLock;
-use cias_firstboot::services::disks::DataDisks;
-use cias_firstboot::state::step::Step;
 
 const LIMIT: Duration = Duration::from_mins(1);
 

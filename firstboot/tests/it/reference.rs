@@ -4,8 +4,6 @@ use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::path::Path;
 
-use cias_firstboot::site;
-
 const HEAD: &str = "# site.toml
 
 Everything that the servers of one cluster share. `cias-builder init` writes the file. `cias-builder check` names everything that is wrong with it, with
@@ -78,7 +76,7 @@ fn meanings() -> BTreeMap<&'static str, &'static str> {
 /// What the reader wants at `path`, when `value` stands there; `tables` are the headers in front of it.
 fn wanted(tables: &str, key: &str, path: &str, value: &str) -> Option<String> {
     let text = format!("schema = 1\n{tables}{key} = {value}\n");
-    let findings = site::from_text(&text).unwrap_err();
+    let findings = cias_site::from_text(&text).unwrap_err();
     findings
         .into_iter()
         .find(|finding| finding.key == path)

@@ -5,16 +5,16 @@ use std::os::unix::fs::{PermissionsExt, symlink};
 use std::path::Path;
 use std::process::Command;
 
+use cias_election::founder::MachineId;
+use cias_election::founder::frame::{FrameBody, FrameCodec};
+use cias_election::founder::rank::{DiscoveryPhase, FounderProgress};
+use cias_firstboot::state::agent::{self, AgentStateFile};
+use cias_site::HardwareId;
+
 use crate::support::installer::{GIB, PARTITION, installer, prepare_boot_partition, refuses};
 use crate::support::loops::put_table;
-use crate::support::needs_root;
 use crate::support::node::Node;
-use crate::support::released;
-use cias_firstboot::election::MachineId;
-use cias_firstboot::election::frame::{FrameBody, FrameCodec};
-use cias_firstboot::election::rank::{DiscoveryPhase, FounderProgress};
-use cias_firstboot::site::HardwareId;
-use cias_firstboot::state::agent::{self, AgentStateFile};
+use crate::support::{needs_root, released};
 
 /// The machines of the fixtures: their ids in the ledger, and the ports that these follow from.
 const FOUNDER: (&str, [&str; 2]) = (

@@ -1,9 +1,10 @@
 //! Stand-in: a plain folder in place of the cluster's file system. Drives `cias agent` as a Master that serves and as the node that it serves.
 
-use crate::support::server::Server;
-use crate::support::wire::{self, Wire, until, wait};
 use nix::sys::signal::Signal;
 use serde_json::Value;
+
+use crate::support::server::Server;
+use crate::support::wire::{self, Wire, until, wait};
 
 /// Another member of the cluster that is off, so that quorum can be lost.
 const OTHER: &[(&str, u8)] = &[("other", 0)];

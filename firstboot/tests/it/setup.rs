@@ -5,9 +5,10 @@ use std::io::{Read, Write};
 use std::os::unix::process::CommandExt;
 use std::process::{Child, Stdio};
 
+use nix::pty::openpty;
+
 use crate::support::by_hand::{CREATE, by_hand};
 use crate::support::node::{Node, PIN};
-use nix::pty::openpty;
 
 /// Moves the site file where nobody looks, and returns where it is.
 fn elsewhere(node: &Node) -> String {

@@ -6,8 +6,8 @@ use std::ops::Range;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
-use cias_firstboot::site::tables::InstallerTables;
-use cias_firstboot::site::{self, Finding, LoadedSite};
+use cias_site::tables::InstallerTables;
+use cias_site::{Finding, LoadedSite};
 
 /// A site file, and how it is read.
 struct Case {
@@ -130,18 +130,20 @@ fn examine(case: &Case) -> Result<LoadedSite, Vec<Finding>> {
         country: fs::read_to_string(folder().join("country.dat")).unwrap(),
         zones: fs::read_to_string(folder().join("zone.tab")).unwrap(),
     };
-    let result = site::validate_site(&first).unwrap().and_then(|loaded| {
-        let findings = if has("tables") {
-            loaded.check_tables(&tables)
-        } else {
-            Vec::new()
-        };
-        if findings.is_empty() {
-            Ok(loaded)
-        } else {
-            Err(findings)
-        }
-    });
+    let result = cias_site::validate_site(&first)
+        .unwrap()
+        .and_then(|loaded| {
+            let findings = if has("tables") {
+                loaded.check_tables(&tables)
+            } else {
+                Vec::new()
+            };
+            if findings.is_empty() {
+                Ok(loaded)
+            } else {
+                Err(findings)
+            }
+        });
     let strip = |text: String| text.replace(&format!("{}/", work.path().display()), "");
     let result = result.map(|mut loaded| {
         loaded.warnings = loaded.warnings.into_iter().map(strip).collect();
@@ -213,7 +215,7 @@ fn every_good_site_is_read_as_it_is_meant() {
 fn merged_sites_need_no_second_file_and_say_the_same() {
     for case in good() {
         let loaded = examine(&case).unwrap();
-        let merged = site::from_text(&loaded.text).unwrap();
+        let merged = cias_site::from_text(&loaded.text).unwrap();
         assert_eq!(
             serde_json::to_string(&merged).unwrap(),
             serde_json::to_string(&loaded.site).unwrap(),
@@ -322,7 +324,7 @@ fn damaged_text_gives_findings_and_never_a_panic() {
                 .map(|other| format!("{}{other}{rest}", &text[..at]));
             for damaged in damaged.iter().map(String::as_str).chain([&text[..at]]) {
                 let lines = damaged.matches('\n').count() + 1;
-                for finding in site::from_text(damaged).err().unwrap_or_default() {
+                for finding in cias_site::from_text(damaged).err().unwrap_or_default() {
                     assert!(
                         (1..=lines).contains(&finding.line),
                         "{finding} in {lines} lines"

@@ -3,8 +3,7 @@ use std::fs::{self, Permissions};
 use std::os::unix::fs::{PermissionsExt, symlink};
 use std::path::Path;
 
-use cias_firstboot::host::outcome::ErrorClass;
-use cias_firstboot::site;
+use cias_host::outcome::ErrorClass;
 use nix::sys::stat::Mode;
 use nix::unistd::mkfifo;
 
@@ -32,7 +31,7 @@ fn with_second(name: &str) -> tempfile::TempDir {
 
 /// What is said about the site in `folder`, without the folder's name.
 fn said(folder: &Path, file: &str) -> String {
-    let text = match site::validate_site(&folder.join(file)) {
+    let text = match cias_site::validate_site(&folder.join(file)) {
         Err(error) => {
             assert_eq!(ErrorClass::of(&error), ErrorClass::BadInput, "{error:#}");
             format!("error: {error:#}")
@@ -167,7 +166,7 @@ fn the_suggested_commands_can_be_pasted_whatever_the_file_is_called() {
         let path = folder.path().join(name);
         put(&path, "schema = 1");
         fs::set_permissions(&path, Permissions::from_mode(0o644)).unwrap();
-        let error = format!("{:#}", site::load(&path).unwrap_err());
+        let error = format!("{:#}", cias_site::load(&path).unwrap_err());
         for command in ["cias-builder check", "chmod 600"] {
             let wanted = format!("`{command} {quote}{}/{shown}`", folder.path().display());
             assert!(error.contains(&wanted), "{wanted} in {error}");
@@ -204,7 +203,7 @@ fn nothing_in_a_finding_drives_a_terminal() {
                 Permissions::from_mode(if at == 0 { 0o644 } else { 0o600 }),
             )
             .unwrap();
-            let findings = site::validate_site(&path).unwrap().unwrap_err();
+            let findings = cias_site::validate_site(&path).unwrap().unwrap_err();
             let json = serde_json::to_string(&findings).unwrap();
             let lines: Vec<String> = findings
                 .iter()
@@ -214,7 +213,7 @@ fn nothing_in_a_finding_drives_a_terminal() {
             let found = lines.iter().find(|line| line.chars().any(|c| driving(&c)));
             assert_eq!(found, None, "{text:?}");
             // In the error each finding has a line of its own; in the first text there is something to escape.
-            let error = format!("{:#}", site::load(&path).unwrap_err());
+            let error = format!("{:#}", cias_site::load(&path).unwrap_err());
             assert_eq!(error.lines().count(), 1 + findings.len(), "{error}");
             assert_eq!(
                 error.replace('\n', "").chars().find(driving),
@@ -224,7 +223,7 @@ fn nothing_in_a_finding_drives_a_terminal() {
             assert!(at > 0 || error.contains("\\u{1b}]0;x"), "{error}");
         }
         fs::remove_file(&path).unwrap();
-        let error = format!("{:#}", site::load(&path).unwrap_err());
+        let error = format!("{:#}", cias_site::load(&path).unwrap_err());
         assert_eq!(error.chars().find(driving), None, "{error:?}");
     }
 }

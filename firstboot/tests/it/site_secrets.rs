@@ -4,8 +4,7 @@ use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
-use cias_firstboot::site;
-use cias_firstboot::site::region::RegionPayload;
+use cias_site::region::RegionPayload;
 
 /// Keys that hold a secret, or get one by mistake: a private key in a public one's place, a token in a URL.
 const KEYS: [(&str, &str); 12] = [
@@ -147,10 +146,10 @@ fn put(path: &Path, text: &str) {
 
 /// All that a program could print about the site file at `path`.
 fn said(path: &Path) -> (bool, String) {
-    match site::validate_site(path) {
+    match cias_site::validate_site(path) {
         Err(error) => (false, format!("{error:#} {error:?}")),
         Ok(Err(findings)) => {
-            let error = site::check_error(path, &findings);
+            let error = cias_site::check_error(path, &findings);
             let json = serde_json::to_string(&findings).unwrap();
             (
                 false,

@@ -3,7 +3,7 @@ use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
-use cias_firstboot::site::{self, Finding, LoadedSite};
+use cias_site::{Finding, LoadedSite};
 
 /// Stands in a comment of each sample: what a code page spells in its own way.
 const COMMENT: &str = "# K\u{f6}ln\n";
@@ -146,7 +146,7 @@ fn examine(files: &[(&str, Vec<u8>)]) -> Result<LoadedSite, Vec<Finding>> {
         fs::write(&path, bytes).unwrap();
         fs::set_permissions(&path, Permissions::from_mode(0o600)).unwrap();
     }
-    site::validate_site(&folder.path().join(files[0].0)).unwrap()
+    cias_site::validate_site(&folder.path().join(files[0].0)).unwrap()
 }
 
 /// All that a site says, its secrets too.

@@ -7,10 +7,11 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::Command;
 
-use crate::support::let_go;
-use crate::support::node::Node;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+
+use crate::support::let_go;
+use crate::support::node::Node;
 
 const MORE: &str = "[role]\nfounder = { mac = \"52:54:00:00:00:02\" }\n[notify]\nwebhook = \"https://hooks.example.com/services/T0KEN0/B1/xYzZy\"\n";
 const SITE_KEY: &str = "0f1e2d3c4b5a69788796a5b4c3d2e1f00f1e2d3c4b5a69788796a5b4c3d2e1f0";

@@ -3,10 +3,9 @@
 
 use std::fs;
 
-use cias_firstboot::install::preinstall::system_disk_filter;
-use cias_firstboot::install::survey::Survey;
-use cias_firstboot::install::survey::foresee::forecast_install;
-use cias_firstboot::site;
+use cias_machine::install::preinstall::system_disk_filter;
+use cias_machine::install::survey::Survey;
+use cias_machine::install::survey::forecast::forecast_install;
 
 use crate::support::installer::{
     self, GIB, PARTITION, decide, installer, named, prepare_boot_partition, put_boot_partition,
@@ -24,7 +23,8 @@ fn survey(machine: &Machine) -> Survey {
 /// Compares what is foreseen for a machine with what the installer decides there; returns what was chosen, or why not.
 #[track_caller]
 fn compare(machine: &Machine, survey: &Survey, more: &str) -> String {
-    let site = site::from_text(&format!("{}{more}", include_str!("../support/site.toml"))).unwrap();
+    let site =
+        cias_site::from_text(&format!("{}{more}", include_str!("../support/site.toml"))).unwrap();
     let reinstall = fs::read_to_string(machine.root().join("proc/cmdline"))
         .unwrap()
         .contains("cias.reinstall");

@@ -4,11 +4,13 @@ use std::path::Path;
 use std::process::Command;
 
 use anyhow::Result;
-use cias_firstboot::facts::{Nic, ServerFacts};
-use cias_firstboot::host::console::Console;
-use cias_firstboot::host::outcome::ErrorClass;
-use cias_firstboot::install::preinstall::{self, InstallDecision, PreinstallOptions};
-use cias_firstboot::site::region::{self, RegionPayload};
+use cias_host::console::Console;
+use cias_host::outcome::ErrorClass;
+use cias_machine::facts::{Nic, ServerFacts};
+use cias_machine::install::preinstall;
+use cias_machine::install::preinstall::{InstallDecision, PreinstallOptions};
+use cias_site::region;
+use cias_site::region::RegionPayload;
 
 use super::loops::{Machine, wwn};
 

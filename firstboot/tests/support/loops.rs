@@ -12,10 +12,10 @@ use std::sync::{Barrier, Mutex};
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
-use cias_firstboot::facts::disks::DiskSource;
-use cias_firstboot::host::outcome::ErrorClass;
-use cias_firstboot::host::system::{Sysroot, System};
+use cias_host::outcome::ErrorClass;
 use cias_host::runner::{Command, Output, Runner};
+use cias_host::system::{Sysroot, System};
+use cias_machine::facts::disks::DiskSource;
 use nix::errno::Errno;
 use nix::fcntl::OFlag;
 use nix::unistd::{Whence, lseek};

@@ -6,20 +6,20 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStdin, ChildStdout, Command, Output, Stdio};
 use std::time::{Duration, Instant};
 
+use cias_election::founder::MachineId;
+use cias_election::founder::ledger::LedgerState;
 use cias_firstboot::cluster::enrol::protocol::{
     JoinRequest, MasterMessage, NodeMessage, PROTOCOL_VERSION, read_message, write_message,
 };
 use cias_firstboot::cluster::enrol::{service, site_tag};
 use cias_firstboot::cluster::ledger_store;
-use cias_firstboot::election::MachineId;
-use cias_firstboot::election::ledger::LedgerState;
-use cias_firstboot::host::files;
-use cias_firstboot::host::system::System;
-use cias_firstboot::site::{HardwareId, Site, installed};
+use cias_host::files;
+use cias_host::system::System;
+use cias_host::testing::Tree;
+use cias_site::{HardwareId, Site, installed};
 use nix::fcntl::Flock;
 
 use super::node::Node;
-use super::tree::Tree;
 use super::wire::{DEADLINE, until};
 
 const LISTEN: Ipv4Addr = Ipv4Addr::LOCALHOST;

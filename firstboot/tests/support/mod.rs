@@ -10,7 +10,6 @@ pub mod released;
 pub mod server;
 #[allow(dead_code, reason = "the tests of the documents use the rest")]
 pub mod standins;
-pub use cias_host::testing as tree; // shim
 pub mod wire;
 
 /// What a shell does first in a mount namespace of its own: the disks that other tests have mounted at this moment are mounted there,

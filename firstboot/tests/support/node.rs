@@ -4,11 +4,10 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 
-use cias_firstboot::host::system::Sysroot;
-use cias_firstboot::site::{self, Site};
+use cias_host::system::Sysroot;
+use cias_host::testing::{Tree, cluster};
+use cias_site::Site;
 use serde_json::Value;
-
-use super::tree::{Tree, cluster};
 
 /// The part of a site file by which the machines of the fixtures are founders.
 pub const PIN: &str = "[role]\nfounder = { serial = \"LAB-0001\" }\n";
@@ -16,7 +15,7 @@ pub const PIN: &str = "[role]\nfounder = { serial = \"LAB-0001\" }\n";
 /// The test site with `more` at its end.
 pub fn site_with(more: &str) -> Site {
     let text = format!("{}{more}", include_str!("site.toml"));
-    site::from_text(&text).unwrap_or_else(|findings| panic!("{findings:?}"))
+    cias_site::from_text(&text).unwrap_or_else(|findings| panic!("{findings:?}"))
 }
 
 /// A node with the files of a machine and a site file.

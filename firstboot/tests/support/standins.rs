@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use super::tree::cluster::{conf, members};
+use cias_host::testing::cluster::{conf, members};
 
 const COMMANDS: [(&str, &str); 10] = [
     (

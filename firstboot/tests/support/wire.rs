@@ -8,7 +8,7 @@ use std::sync::mpsc::{Receiver, Sender, channel};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use cias_firstboot::election::link::{EthernetLink, ReceiveOutcome};
+use cias_election::founder::link::{EthernetLink, ReceiveOutcome};
 use nix::sched::{CloneFlags, unshare};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;

@@ -5,8 +5,8 @@ use std::io::Read;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
-use cias_builder::deb::{DebPackage, FileContent};
-use cias_builder::iso9660::{BLOCK_BYTES, IsoImage};
+use cias_builder::formats::deb::{DebPackage, FileContent};
+use cias_builder::formats::iso9660::{BLOCK_BYTES, IsoImage};
 use md5::{Digest, Md5};
 
 use crate::bench::{Bench, refused};

@@ -3,9 +3,9 @@
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 
-use cias_builder::hybrid;
-use cias_builder::iso9660::{BLOCK_BYTES, IsoImage};
-use cias_firstboot::site::region;
+use cias_builder::formats::iso9660::{BLOCK_BYTES, IsoImage};
+use cias_builder::formats::mbr;
+use cias_site::region;
 
 use crate::bench::{ARGS, Bench, HASH, read};
 use crate::common;
@@ -187,7 +187,7 @@ fn an_image_without_a_hybrid_boot_record_gets_one_and_keeps_the_vendors_sectors(
     assert!(probe.contains("`build` adds one"), "{probe}");
     let image = bench.built();
     let made = bench.bytes("out.iso");
-    assert!(hybrid::is_hybrid(&image).unwrap());
+    assert!(mbr::is_hybrid(&image).unwrap());
     assert_eq!(
         (made[446], &made[510..512]),
         (0x80, &[0x55, 0xaa][..]),

@@ -6,7 +6,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::FileExt;
 use std::process::Command;
 
-use cias_builder::iso9660::{EntryKind, IsoImage};
+use cias_builder::formats::iso9660::{EntryKind, IsoImage};
 use serde_json::Value;
 
 use super::leftovers::{in_namespace, is_root};
@@ -15,7 +15,7 @@ use crate::bench::{ARGS, Bench, refused};
 #[test]
 fn a_sum_is_taken_as_sha256sum_prints_it_and_anything_else_is_refused_at_once() {
     let bench = Bench::new();
-    let sum = cias_builder::copy::hash_bytes(&bench.bytes("in.iso"));
+    let sum = cias_builder::io::copy::hash_bytes(&bench.bytes("in.iso"));
     for given in [
         format!("{sum}  in.iso"),
         sum.to_uppercase(),

@@ -3,11 +3,11 @@
 use std::fs;
 use std::io::copy;
 
-use cias_builder::iso9660::EntryKind;
-use cias_firstboot::host::outcome::ErrorClass;
-use cias_firstboot::host::system::Sysroot;
-use cias_firstboot::install::preinstall::medium::verify;
-use cias_firstboot::site::region;
+use cias_builder::formats::iso9660::EntryKind;
+use cias_host::outcome::ErrorClass;
+use cias_host::system::Sysroot;
+use cias_machine::install::preinstall::media_check::verify;
+use cias_site::region;
 
 use crate::bench::{Bench, read};
 

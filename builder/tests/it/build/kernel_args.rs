@@ -1,6 +1,6 @@
 //! `build --kernel-arg`: more arguments for the installer's kernel.
 
-use cias_builder::iso9660::IsoImage;
+use cias_builder::formats::iso9660::IsoImage;
 use serde_json::{Value, json};
 
 use crate::bench::{Bench, read, refused};

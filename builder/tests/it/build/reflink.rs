@@ -19,7 +19,7 @@ fn a_shared_copy_gives_the_same_image_and_a_wrong_sum_leaves_nothing() {
     }
     let bench = Bench::new();
     bench.built();
-    let right = cias_builder::copy::hash_bytes(&bench.bytes("in.iso"));
+    let right = cias_builder::io::copy::hash_bytes(&bench.bytes("in.iso"));
     let wrong = format!(
         "{}{}",
         if right.starts_with('0') { "1" } else { "0" },

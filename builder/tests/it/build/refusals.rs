@@ -27,7 +27,7 @@ fn a_package_that_could_not_be_configured_is_refused_with_what_it_lacks() {
         ("Architecture", "all"),
         ("Depends", "libmissing (>= 2)"),
     ];
-    let deb = cias_builder::deb::DebPackage::new(0, &fields)
+    let deb = cias_builder::formats::deb::DebPackage::new(0, &fields)
         .to_bytes()
         .unwrap();
     fs::create_dir(bench.path().join("debs")).unwrap();

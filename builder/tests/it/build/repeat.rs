@@ -7,7 +7,7 @@ use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, SystemTime};
 
-use cias_builder::iso9660::{BLOCK_BYTES, EntryKind};
+use cias_builder::formats::iso9660::{BLOCK_BYTES, EntryKind};
 
 use crate::bench::Bench;
 use crate::common;

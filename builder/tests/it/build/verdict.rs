@@ -5,7 +5,7 @@ use std::io::{Seek, SeekFrom, Write};
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
-use cias_builder::iso9660::{BLOCK_BYTES, IsoImage};
+use cias_builder::formats::iso9660::{BLOCK_BYTES, IsoImage};
 
 use crate::bench::{Bench, refused};
 use crate::common;

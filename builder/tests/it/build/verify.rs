@@ -5,12 +5,12 @@ use std::fs;
 use std::process::{Command, Output};
 use std::rc::Rc;
 
-use cias_builder::audit;
-use cias_builder::iso9660::{BLOCK_BYTES, ByteSource, EntryKind, IsoEntry, IsoImage};
-use cias_builder::progress::Progress;
-use cias_firstboot::host::interrupt::Interrupt;
-use cias_firstboot::host::outcome::ErrorClass;
-use cias_firstboot::site::region;
+use cias_builder::commands::inspect::verify;
+use cias_builder::formats::iso9660::{BLOCK_BYTES, ByteSource, EntryKind, IsoEntry, IsoImage};
+use cias_builder::io::progress::Progress;
+use cias_host::interrupt::Interrupt;
+use cias_host::outcome::ErrorClass;
+use cias_site::region;
 
 use crate::bench::{Bench, HASH};
 
@@ -22,8 +22,8 @@ fn built() -> (Bench, Vec<u8>, IsoImage) {
     (bench, bytes, image)
 }
 
-fn audit_bytes(bytes: Vec<u8>) -> Result<audit::VerifyReport, anyhow::Error> {
-    audit::verify_source(Rc::new(bytes), None, Progress::new(), &Interrupt::default())
+fn audit_bytes(bytes: Vec<u8>) -> Result<verify::VerifyReport, anyhow::Error> {
+    verify::verify_source(Rc::new(bytes), None, Progress::new(), &Interrupt::default())
 }
 
 /// The image with one bit of a file flipped, at `at` of its stored bytes.
@@ -254,7 +254,7 @@ fn the_image_is_read_once() {
         bytes,
         read: Rc::clone(&read),
     });
-    audit::verify_source(source, None, Progress::new(), &Interrupt::default()).unwrap();
+    verify::verify_source(source, None, Progress::new(), &Interrupt::default()).unwrap();
     // Read twice: both directory trees, the boot loader, and what is kept of the vendor's head and tail.
     let kept = image.get("/cias/vendor-sectors.bin").unwrap().size() + (512 << 10);
     let most = size + usize::try_from(kept).unwrap();
@@ -322,6 +322,6 @@ fn the_region_is_sealed_where_its_readers_look() {
     let manifest = crate::bench::read(&image, "/cias/manifest.json");
     assert_eq!(
         payload.manifest_sha256,
-        cias_builder::copy::hash_bytes(&manifest)
+        cias_builder::io::copy::hash_bytes(&manifest)
     );
 }

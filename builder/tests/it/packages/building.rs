@@ -4,7 +4,7 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
-use cias_builder::iso9660::{IsoEntry, IsoImage};
+use cias_builder::formats::iso9660::{IsoEntry, IsoImage};
 
 use crate::bench::{self, Bench};
 use crate::shop::{succeeded, text};

@@ -3,8 +3,8 @@
 use std::fs;
 use std::path::Path;
 
-use cias_builder::packages::lock::{LockedPackage, PackageLock};
-use cias_builder::packages::request;
+use cias_builder::payload::lock::{LockedPackage, PackageLock};
+use cias_builder::payload::request;
 
 const SAMPLE: &str = "# K\u{f6}ln
 schema = 1

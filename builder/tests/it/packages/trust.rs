@@ -76,7 +76,7 @@ fn an_archive_in_one_folder_is_taken() {
     fs::remove_dir_all(shop.mirror.dist()).unwrap();
     fs::create_dir_all(shop.mirror.dist()).unwrap();
     fs::write(root.join("Packages"), &list).unwrap();
-    let sum = cias_builder::copy::hash_bytes(list.as_bytes());
+    let sum = cias_builder::io::copy::hash_bytes(list.as_bytes());
     let size = list.len();
     let text = format!("Date: Mon, 10 Mar 2014 12:00:00 UTC\nSHA256:\n {sum} {size} Packages\n");
     fs::write(shop.mirror.dist().join("Release"), text).unwrap();
@@ -112,7 +112,7 @@ fn a_component_that_the_archive_lacks_is_refused() {
     let lists = shop.mirror.dist().join("mian/binary-amd64");
     fs::create_dir_all(&lists).unwrap();
     fs::write(lists.join("Packages"), "").unwrap();
-    let sum = cias_builder::copy::hash_bytes(b"");
+    let sum = cias_builder::io::copy::hash_bytes(b"");
     let release = shop.mirror.dist().join("Release");
     let text = fs::read_to_string(&release)
         .unwrap()

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::fs;
 
-use cias_firstboot::host::outcome::{EXIT_CODES_HELP, ErrorClass};
+use cias_host::outcome::{EXIT_CODES_HELP, ErrorClass};
 use clap::error::ErrorKind;
 use clap::{Arg, Command, CommandFactory, Parser};
 

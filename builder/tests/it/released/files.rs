@@ -5,8 +5,8 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::{Command, Output};
 
-use cias_builder::iso9660::IsoImage;
-use cias_firstboot::site::region;
+use cias_builder::formats::iso9660::IsoImage;
+use cias_site::region;
 use flate2::read::GzDecoder;
 use serde_json::Value;
 

@@ -6,9 +6,9 @@ pub mod round;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
-use cias_builder::storage::{MirrorArgs, ShippedPackage, obtain_packages};
-use cias_firstboot::host::files;
-use cias_firstboot::host::interrupt::Interrupt;
+use cias_builder::payload::shipped::{MirrorArgs, ShippedPackage, obtain_packages};
+use cias_host::files;
+use cias_host::interrupt::Interrupt;
 use cias_host::runner::{Command, HostRunner, Runner};
 
 use self::round::{Sample, WORKLOADS};

@@ -1,10 +1,10 @@
 //! Content keys: the same inputs give the same name, so that a cache is never stale.
 
 use anyhow::{Context, Result};
+use cias_host::runner::{Command, Runner};
 
 use super::{Options, Shop, image, node, packages, roots, strict};
 use crate::cache;
-use cias_host::runner::{Command, Runner};
 
 /// Sources of this recipe; a change of any of them makes a new image.
 const RECIPE: [&str; 7] = [

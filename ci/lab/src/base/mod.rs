@@ -16,13 +16,12 @@ mod variant;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
-
+use cias_host::outcome::ErrorClass;
+use cias_host::runner::{Command, HostRunner, Runner};
 pub use node::WORDS as KERNEL_WORDS;
 pub use variant::Variant;
 
 use crate::cache;
-use cias_firstboot::host::outcome::ErrorClass;
-use cias_host::runner::{Command, HostRunner, Runner};
 
 /// The date of everything that the lab builds, in seconds since 1970: 10 March 2014.
 pub const EPOCH: u64 = 1_394_409_600;

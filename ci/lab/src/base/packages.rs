@@ -3,15 +3,16 @@
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
-use cias_builder::deb::{DebPackage, FileContent};
-use cias_builder::packages::{fetch, profile, resolve};
-use cias_builder::progress::Progress;
+use cias_builder::commands::packages::{fetch, resolve};
+use cias_builder::formats::deb::{DebPackage, FileContent};
+use cias_builder::io::progress::Progress;
+use cias_builder::payload::profile;
+use cias_host::interrupt::Interrupt;
 
 use super::kernel::Kernel;
 use super::variant::Variant;
 use super::{EPOCH, Shop, key, make, put, sources};
 use crate::cache;
-use cias_firstboot::host::interrupt::Interrupt;
 
 /// Stand-ins inside the packages; the image's cache key covers them.
 pub const STANDINS: &[&str] = &[

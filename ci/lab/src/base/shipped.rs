@@ -3,8 +3,9 @@
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
-use cias_builder::storage::{self, MirrorArgs, ShippedPackage};
-use cias_firstboot::host::interrupt::Interrupt;
+use cias_builder::payload::shipped;
+use cias_builder::payload::shipped::{MirrorArgs, ShippedPackage};
+use cias_host::interrupt::Interrupt;
 use cias_host::runner::{Command, HostRunner, Runner};
 
 use crate::cache;
@@ -16,7 +17,7 @@ pub fn tree(work: &Path) -> Result<PathBuf> {
     let recipes = ShippedPackage::ALL.map(|package| package.recipe_id().into_bytes());
 
     cache::ensure(&tree, &recipes, || {
-        let packages = storage::obtain_packages(
+        let packages = shipped::obtain_packages(
             &ShippedPackage::ALL,
             &MirrorArgs::default(),
             &Interrupt::default(),

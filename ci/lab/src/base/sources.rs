@@ -180,7 +180,7 @@ mod tests {
         for profile in [None, Some("lab")] {
             let asked = request(&sources, &keys, (profile, &["ethtool"]), true).unwrap();
             std::fs::write(&path, asked).unwrap();
-            let found = cias_builder::packages::request::load(&path, "x").unwrap();
+            let found = cias_builder::payload::request::load(&path, "x").unwrap();
             assert_eq!((found.sources.len(), found.packages.len()), (2, 1));
             assert_eq!(found.profile.as_deref(), profile);
             assert!(

@@ -5,7 +5,7 @@ use std::os::unix::process::CommandExt;
 use std::process::{Command, ExitCode};
 
 use anyhow::{Context, Result};
-use cias_firstboot::host::outcome::{ErrorClass, report_and_exit_code};
+use cias_host::outcome::{ErrorClass, report_and_exit_code};
 use seccompiler::{apply_filter, sock_filter};
 
 /// The first `x86_64` call that 2.6.32 lacks: recvmmsg (the kernel's

@@ -5,12 +5,12 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use cias_host::files;
+use cias_host::outcome::ErrorClass;
 use nix::fcntl::Flock;
 use sha2::{Digest, Sha256};
 
 use crate::wait;
-use cias_firstboot::host::files;
-use cias_firstboot::host::outcome::ErrorClass;
 
 /// File with the key of the inputs. It is written last: a folder without it is half-made.
 const KEY: &str = "made-from";

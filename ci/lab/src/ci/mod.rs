@@ -10,12 +10,12 @@ use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
+use cias_host::outcome::ErrorClass;
 
 use self::list::{Job, LIST, Work};
 use self::order::Running;
 use crate::phases::Phases;
 use crate::scenario::install_run::PHASES;
-use cias_firstboot::host::outcome::ErrorClass;
 
 /// How long [`prepare`] takes on a quick machine for the longer of its two simultaneous installations.
 const INSTALLATION: Duration = Duration::from_mins(2);

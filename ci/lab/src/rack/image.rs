@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::Result;
-use cias_builder::iso9660::IsoImage;
+use cias_builder::formats::iso9660::IsoImage;
 use cias_host::runner::{Command, HostRunner, Runner};
 
 use crate::base::put;

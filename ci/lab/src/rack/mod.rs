@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
-use cias_firstboot::host::runner::Command;
+use cias_host::runner::Command;
 use toml_edit::{DocumentMut, value};
 
 pub use self::guests::{GUEST_TRACE, GuestDisks};

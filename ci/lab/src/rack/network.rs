@@ -1,7 +1,7 @@
 //! Faults of the rack's switch. They are rules in its bridge, so links stay up and a fault outlasts a reboot.
 
 use anyhow::Result;
-use cias_firstboot::host::runner::Command;
+use cias_host::runner::Command;
 
 use super::Rack;
 

@@ -139,8 +139,9 @@ const PIECE: usize = 1 << 20;
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use std::os::unix::fs::FileExt;
+
+    use super::*;
 
     #[test]
     fn a_fingerprint_depends_on_every_byte_and_its_place_but_not_on_holes() {

@@ -4,6 +4,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use cias_election::founder::frame::{DiscoveryFrame, FrameBody, FrameCodec, Hello, IdentityOffer};
+use cias_election::founder::link::{EthernetLink, ReceiveOutcome};
+use cias_election::founder::rank::{DiscoveryPhase, FounderProgress, Rank};
+use cias_election::founder::{MachineId, Nonce};
+use cias_firstboot::state::runtime::RuntimeStatus;
 
 use super::Lab;
 use super::fleet::{Fleet, Template};
@@ -11,13 +16,6 @@ use super::install_run::PHASES;
 use super::intruder::{self, Keys};
 use super::snapshots::{self, NODES};
 use crate::phases::Phases;
-use cias_firstboot::election::frame::{
-    DiscoveryFrame, FrameBody, FrameCodec, Hello, IdentityOffer,
-};
-use cias_firstboot::election::link::{EthernetLink, ReceiveOutcome};
-use cias_firstboot::election::rank::{DiscoveryPhase, FounderProgress, Rank};
-use cias_firstboot::election::{MachineId, Nonce};
-use cias_firstboot::state::runtime::RuntimeStatus;
 
 /// Pause between two bursts of frames.
 const PAUSE: Duration = Duration::from_millis(40);
@@ -176,8 +174,9 @@ fn burst(codec: &FrameCodec, recorded: Option<Vec<u8>>, number: u64) -> Result<V
 
 #[cfg(test)]
 mod tests {
+    use cias_election::founder::frame::DropReason;
+
     use super::*;
-    use cias_firstboot::election::frame::DropReason;
 
     #[test]
     fn a_burst_has_every_kind_that_is_dropped_and_the_recorded_frame() {

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use anyhow::Result;
-use cias_firstboot::host::files;
+use cias_host::files;
 use cias_host::runner::{Command, HostRunner, Runner};
 use toml_edit::DocumentMut;
 

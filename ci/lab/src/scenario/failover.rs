@@ -4,7 +4,7 @@
 use std::time::Instant;
 
 use anyhow::{Result, ensure};
-use cias_firstboot::host::runner::Command;
+use cias_host::runner::Command;
 
 use super::fleet::Fleet;
 use super::install_run::BOOT;

@@ -5,6 +5,7 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
+use cias_host::runner::{Command, HostRunner, Runner};
 use toml_edit::DocumentMut;
 
 use super::asserts::Node;
@@ -16,7 +17,6 @@ use crate::net::Net;
 use crate::site::{LabSite, SYSTEM};
 use crate::slow_motion::SlowMotion;
 use crate::volume::Inside;
-use cias_host::runner::{Command, HostRunner, Runner};
 
 /// The site's file on an installed node.
 pub const SITE: &str = "/etc/cias/site.toml";

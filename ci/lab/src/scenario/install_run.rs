@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
+use cias_host::runner::{Command, HostRunner, Runner};
 use toml_edit::DocumentMut;
 
 use super::Lab;
@@ -16,7 +17,6 @@ use crate::machine::{Disk, Fault, Machine, Medium};
 use crate::net::Net;
 use crate::phases::Phases;
 use crate::site::{self, FOUNDER, LabSite, SYSTEM};
-use cias_host::runner::{Command, HostRunner, Runner};
 
 /// The founder's address, by the plan.
 pub const ADDRESS: &str = "10.254.0.1";

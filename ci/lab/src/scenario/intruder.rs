@@ -4,13 +4,13 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use cias_host::files;
+use cias_host::runner::{Command, HostRunner, Output, Runner};
 use toml_edit::DocumentMut;
 
 use super::fleet::Fleet;
 use super::{Lab, install_run};
 use crate::site::LabSite;
-use cias_firstboot::host::files;
-use cias_host::runner::{Command, HostRunner, Output, Runner};
 
 /// The enrolment's port, by the site.
 const PORT: &str = "7322";

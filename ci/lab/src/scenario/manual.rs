@@ -5,7 +5,7 @@ use std::io::Read;
 use anyhow::{Context, Result, ensure};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use cias_builder::iso9660::{IsoEntry, IsoImage};
+use cias_builder::formats::iso9660::{IsoEntry, IsoImage};
 
 use super::Lab;
 use super::asserts::Node;

@@ -1,11 +1,11 @@
 //! One server, from the image to a provisioned node.
 
 use anyhow::{Result, ensure};
+use toml_edit::value;
 
 use super::install_run::{BOOT, InstallRun};
 use super::{Lab, asserts};
 use crate::site::{FOUNDER, SYSTEM};
-use toml_edit::value;
 
 /// Installs without video and DHCP onto the second BIOS disk, which was used before; then checks everything
 /// that the first boot must have done.

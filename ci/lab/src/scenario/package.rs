@@ -5,12 +5,12 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use cias_builder::firstboot_package;
-use cias_builder::iso9660::IsoImage;
+use cias_builder::formats::iso9660::IsoImage;
+use cias_builder::payload::node_package;
+use cias_host::runner::{Command, HostRunner, Output, Runner};
 
 use super::Lab;
 use crate::site;
-use cias_host::runner::{Command, HostRunner, Output, Runner};
 
 /// Exceptions for lintian, each with its reason.
 const EXCEPTIONS: &str = include_str!("../../lintian.txt");
@@ -122,7 +122,7 @@ pub fn package(lab: &Lab) -> Result<()> {
     std::fs::write(root.join("etc/cias/site.toml"), "secret").context("writing a site")?;
     inside.run("sh", &["-c", "echo '# mine' >>/etc/init.d/cias-provision"])?;
     let binary = std::fs::read(&lab.programs.firstboot).context("reading the node's program")?;
-    let newer = firstboot_package::assemble(binary, "9.9.9", 0)?;
+    let newer = node_package::assemble(binary, "9.9.9", 0)?;
     std::fs::write(root.join("tmp").join(newer.file_name()), newer.to_bytes()?)
         .context("writing a package")?;
     inside.run("dpkg", &["-i", &format!("/tmp/{}", newer.file_name())])?;

@@ -1,6 +1,7 @@
 //! What the administrator of a cluster is told, and in which words, when something happens to it.
 
 use anyhow::{Context, Result, ensure};
+use cias_firstboot::cluster::enrol::protocol::NodeMessage;
 
 use super::Lab;
 use super::fleet::Fleet;
@@ -9,7 +10,6 @@ use super::intruder::{self, Keys};
 use super::services_snapshots::{Environment, is_posted};
 use super::snapshots::{CLUSTER, NODES};
 use crate::guest::{self, Guest};
-use cias_firstboot::cluster::enrol::protocol::NodeMessage;
 
 /// A cron table that a step of the provisioning reads.
 const TABLE: &str = "/etc/cron.d/cias";

@@ -2,6 +2,7 @@
 //! service and a gateway to the outside.
 
 use anyhow::{Context, Result, ensure};
+use cias_host::runner::Command;
 use toml_edit::{ArrayOfTables, DocumentMut, Item, Table, value};
 
 use super::Lab;
@@ -15,7 +16,6 @@ use crate::phases::Phases;
 use crate::sink::Sink;
 use crate::sink::http::{self, Post};
 use crate::sink::smtp::{self, Mail};
-use cias_firstboot::host::runner::Command;
 
 /// What these states are made from, besides the fleet.
 pub const RECIPE: &str = include_str!("services_snapshots.rs");

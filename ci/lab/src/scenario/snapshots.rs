@@ -1,14 +1,14 @@
 //! Fleets in states that take minutes to reach and are saved once.
 
 use anyhow::{Context, Result, ensure};
+use cias_election::founder::ledger::Ledger;
+use cias_platform::cluster::members::Members;
 
 use super::Lab;
 use super::fleet::{Fleet, Template};
 use super::install_run::{self, ADDRESS, BOOT, PHASES};
 use crate::guest::{self, Guest};
 use crate::phases::Phases;
-use cias_firstboot::cluster::members::Members;
-use cias_firstboot::election::ledger::Ledger;
 
 /// What these states are made from, besides the fleet.
 pub const RECIPE: &str = include_str!("snapshots.rs");
@@ -114,7 +114,7 @@ pub fn joined(
         }
         phases.note("quorum of the founder");
         let online = |address: &&&str| {
-            let at = |(name, node): (&String, &cias_firstboot::cluster::members::MemberNode)| {
+            let at = |(name, node): (&String, &cias_platform::cluster::members::MemberNode)| {
                 node.ip.is_some_and(|ip| ip.to_string() == **address) && members.is_online(name)
             };
             members.nodes.iter().any(at)
@@ -206,7 +206,7 @@ pub fn whole(fleet: &Fleet, addresses: &[&str]) -> Result<()> {
         let ledger = ledger(fleet, address)?;
         let entries: Vec<_> = ledger.entries().collect();
         for wanted in addresses {
-            let of = |entry: &&&cias_firstboot::election::ledger::LedgerEntry| {
+            let of = |entry: &&&cias_election::founder::ledger::LedgerEntry| {
                 entry.identity.address.to_string() == **wanted
             };
             let entry = entries

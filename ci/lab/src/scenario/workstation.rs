@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use cias_builder::quote;
+use cias_builder::io::quote;
 use cias_host::runner::{Command, HostRunner, Runner};
 
 use super::Lab;

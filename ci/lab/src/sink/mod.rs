@@ -82,8 +82,9 @@ impl<T> Drop for Sink<T> {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use std::io::{Read, Write};
+
+    use super::*;
 
     #[test]
     fn it_keeps_what_several_clients_bring_and_stops_when_it_is_dropped() {

@@ -5,7 +5,7 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use cias_firstboot::master::guard::state::ElectorPhase;
+use cias_election::master::state::ElectorPhase;
 
 use super::round::Round;
 use super::{guests, handover, histories, metadata};

@@ -9,8 +9,8 @@ use std::fs;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
+use cias_election::master::fencing_policy::FencingClass;
 use cias_firstboot::cluster::peers::ClusterPeer;
-use cias_firstboot::master::guests::terms::FencingClass;
 
 use super::faults::{GUARD, STEWARD};
 use super::round::Round;

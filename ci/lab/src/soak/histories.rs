@@ -3,7 +3,7 @@
 use std::time::{Duration, SystemTime};
 
 use anyhow::{Context, Result, ensure};
-use cias_firstboot::master::guard::halt;
+use cias_firstboot::master::elector::shutdown;
 use cias_firstboot::services::moosefs::history;
 
 use super::round::Round;
@@ -69,7 +69,7 @@ pub fn rival_history(round: &mut Round) -> Result<()> {
 
 /// The whole site shuts down, the Master last and after one more change. The other two start it again.
 pub fn final_metadata(round: &mut Round) -> Result<()> {
-    halt::announce_site_shutdown(&round.nodes[0].root()?)?;
+    shutdown::announce_site_shutdown(&round.nodes[0].root()?)?;
     round.until("the announcement", |round| {
         round
             .nodes

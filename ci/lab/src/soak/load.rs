@@ -10,7 +10,7 @@ use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
-use cias_firstboot::services::moosefs::ask::MASTER_CLIENT_PORT;
+use cias_firstboot::services::moosefs::protocol::MASTER_CLIENT_PORT;
 use nix::sched::{CloneFlags, unshare};
 
 use crate::net::Net;

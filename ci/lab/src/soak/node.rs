@@ -10,17 +10,17 @@ use std::process::{self, Child, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use cias_firstboot::election::MachineId;
-use cias_firstboot::election::ledger::{Ledger, LedgerEntry, LedgerState};
-use cias_firstboot::host::files;
-use cias_firstboot::host::system::Sysroot;
-use cias_firstboot::master::guard::view::ElectorView;
+use cias_election::founder::MachineId;
+use cias_election::founder::ledger::{Ledger, LedgerEntry, LedgerState};
+use cias_firstboot::master::elector::view::ElectorView;
 use cias_firstboot::services::keepalived::conf::{self as keepalived, VrrpMode};
 use cias_firstboot::services::moosefs::soft_mount::RETRY_FOREVER;
 use cias_firstboot::services::moosefs::{conf as moosefs, detect};
-use cias_firstboot::site::{self, NodeIdentity};
 use cias_firstboot::state::journal::{self, Journal, NodeRole, StageRecord, WorkProgress};
+use cias_host::files;
 use cias_host::runner::{Command, HostRunner, Output, Runner};
+use cias_host::system::Sysroot;
+use cias_site::NodeIdentity;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
@@ -85,8 +85,8 @@ impl<'n> Node<'n> {
         HostRunner::unrestricted().run(&Command::new("sh").args(["-c", COPY, "sh"]).args(paths))?;
         let root = Sysroot::new(&folder);
         let put = |path: &str, mode, text: &str| crate::base::put(&folder, path, mode, text);
-        put(site::installed::SITE_FILE, 0o600, &recipe.site)?;
-        let site = site::installed::load(&root)?;
+        put(cias_site::installed::SITE_FILE, 0o600, &recipe.site)?;
+        let site = cias_site::installed::load(&root)?;
         pve::install(&folder, &own.name, &own.address.to_string())?;
         put("/etc/hostname", 0o644, &own.name)?;
         put(
@@ -115,7 +115,7 @@ impl<'n> Node<'n> {
             size: 0,
             state: cias_firstboot::services::moosefs::data_disks::DiskAccess::ReadWrite,
         }];
-        for file in moosefs::ConfigFile::ALL {
+        for file in cias_firstboot::services::moosefs::config_file::ConfigFile::ALL {
             let requires_auth = true;
             put(
                 &file.path(),

@@ -6,7 +6,7 @@ use std::os::unix::fs::symlink;
 use std::path::Path;
 
 use anyhow::{Context, Result};
-use cias_firstboot::host::files;
+use cias_host::files;
 use serde_json::json;
 
 use super::node::Node;

@@ -3,11 +3,11 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use cias_firstboot::master::guard::view::ElectorView;
+use cias_firstboot::master::elector::view::ElectorView;
 use cias_firstboot::master::verdict::{self, UptimeInstant};
 use cias_firstboot::services::moosefs::chunks::MetadataClient;
 use cias_firstboot::services::moosefs::metadata;
-use cias_firstboot::site::installed;
+use cias_site::installed;
 use serde::{Deserialize, Serialize};
 
 use super::load::{Writer, Written};

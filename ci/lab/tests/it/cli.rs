@@ -1,10 +1,11 @@
 //! docs/cli.md and the man pages, made from the command lines themselves.
 
-use crate::drift;
 use std::collections::BTreeSet;
 
-use cias_firstboot::host::outcome::EXIT_CODES_HELP;
+use cias_host::outcome::EXIT_CODES_HELP;
 use clap::{Command, CommandFactory};
+
+use crate::drift;
 
 /// The programs, and the section of the manual that each belongs to.
 fn programs() -> [(Command, &'static str); 2] {

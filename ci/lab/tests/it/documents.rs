@@ -3,17 +3,14 @@
 //! Stand-ins: the vendor's image is the builder's look-alike, the node is a folder, and a person at a terminal answers what
 //! `init` asks. A block after `<!-- not run: REASON -->` is not run; those are counted and listed.
 
-use crate::blocks;
-use crate::drift;
-use crate::look_alike;
-use crate::shell;
-use crate::standins;
 use std::fs;
 use std::os::unix::fs::{PermissionsExt, symlink};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use crate::tree::Tree;
+use cias_host::testing::Tree;
+
+use crate::{blocks, drift, look_alike, shell, standins};
 
 /// What blocks may call; anything else needs the marker, because this runs as root.
 const ALLOWED: [&str; 12] = [

@@ -24,4 +24,3 @@ mod shipped;
 mod standins;
 mod strict;
 mod target;
-use cias_host::testing as tree; // shim

@@ -1,7 +1,8 @@
 //! The filter of system calls answers as the target's kernel would.
 
-use crate::program;
 use std::process::{Command, Output};
+
+use crate::program;
 
 /// What the target answers to a call that it does not have.
 const ENOSYS: i32 = 38;

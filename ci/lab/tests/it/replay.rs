@@ -1,9 +1,10 @@
 //! What the fuzzer found once (ci/fuzz) never comes back, and damaged images and packages are met with an error.
 
-use crate::inputs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
+
+use crate::inputs;
 
 /// What is done with one input.
 type Target = fn(&[u8]);
@@ -149,7 +150,7 @@ fn a_damaged_package_is_met_without_a_panic() {
         ("Maintainer", "a"),
         ("Description", "x"),
     ];
-    let whole = cias_builder::deb::DebPackage::new(0, &fields)
+    let whole = cias_builder::formats::deb::DebPackage::new(0, &fields)
         .to_bytes()
         .unwrap();
     damage(&whole, 0..whole.len(), inputs::deb);
@@ -158,7 +159,7 @@ fn a_damaged_package_is_met_without_a_panic() {
 #[test]
 fn a_damaged_frame_is_met_without_a_panic() {
     let key = "5a".repeat(32);
-    let codec = cias_firstboot::election::frame::FrameCodec::new(&key).unwrap();
+    let codec = cias_election::founder::frame::FrameCodec::new(&key).unwrap();
     let mut whole = 0;
     for file in corpus("hello") {
         let bytes = std::fs::read(file).unwrap();

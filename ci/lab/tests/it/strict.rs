@@ -1,8 +1,8 @@
 //! The lab's stand-ins refuse what the target refuses, and hand over everything else (docs/target.md).
 
-use crate::drift;
-use crate::program;
 use std::process::Command;
+
+use crate::{drift, program};
 
 /// The exit code of the stand-in `name`, and all that it and the program behind it said. That one says its arguments and ends with 7.
 fn ended(name: &str, line: &str) -> (i32, String) {

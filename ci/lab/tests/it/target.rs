@@ -2,11 +2,11 @@
 
 use std::collections::BTreeSet;
 
+use cias_host::runner::Command;
+use cias_host::runner::table::{ProgramSpec, check_command};
+use cias_platform::programs::{NODE_PROGRAMS, SCRIPT_PROGRAMS};
+
 use crate::{drift, shell};
-use cias_firstboot::host::runner::Command;
-use cias_firstboot::host::runner::table::{
-    NODE_PROGRAMS, ProgramSpec, SCRIPT_PROGRAMS, check_command,
-};
 
 fn table(title: &str, rows: &[ProgramSpec]) -> String {
     let mut text = format!(

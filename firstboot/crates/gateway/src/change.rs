@@ -7,18 +7,18 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::Result;
-use serde::Serialize;
-
-use super::appliance::{self, ActivationFailed};
-use super::serve::GatewayProgress;
-use super::shelf::{ConfigVersion, VersionStore};
-use super::store::{self, ROUTER_TOML};
-use super::wire::{GatewayRequest, MasterClient};
-use super::{copy, load, lock};
 use cias_host::files;
 use cias_host::outcome::ErrorClass;
 use cias_host::system::{Sysroot, System};
 use cias_host::wait::Wait;
+use serde::Serialize;
+
+use super::appliance::{self, ActivationFailed};
+use super::serve::GatewayProgress;
+use super::store::{self, ROUTER_TOML};
+use super::version_store::{ConfigVersion, VersionStore};
+use super::wire::{GatewayRequest, MasterClient};
+use super::{load, lock, working_copy};
 
 /// How long the gateway VM may take to fetch a version.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(15);
@@ -104,7 +104,7 @@ pub fn apply(system: &System, path: &Path) -> Result<ChangeOutcome> {
     let contents = load::read_text(path)?;
     log_warnings(&load::load(&file, &contents)?.warnings);
 
-    let (made_from, text) = copy::split_header(&contents);
+    let (made_from, text) = working_copy::split_header(&contents);
     let outcome = commit_change(system, |base| {
         let shelf = VersionStore::preferred(&system.root);
         if let Some((old, base)) = made_from.zip(base)

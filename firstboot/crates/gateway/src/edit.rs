@@ -4,12 +4,12 @@
 use std::net::Ipv4Addr;
 
 use anyhow::Result;
+use cias_host::outcome::ErrorClass;
 use toml_edit::{ArrayOfTables, DocumentMut, Item, Table, TableLike, Value};
 
 use super::numbers::Vmid;
 use super::store::ROUTER_TOML;
 use super::{load, values};
-use cias_host::outcome::ErrorClass;
 
 /// A node or a NAS of the site.
 #[derive(Clone, Debug, PartialEq, Eq)]

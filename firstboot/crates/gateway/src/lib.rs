@@ -10,11 +10,9 @@
 
 pub mod appliance;
 pub mod change;
-pub mod copy;
 pub mod edit;
-pub mod first;
 pub mod forwards;
-mod judge;
+pub mod initial;
 pub mod load;
 pub mod names;
 pub mod numbers;
@@ -24,20 +22,21 @@ pub mod render;
 pub mod schema;
 pub mod script;
 pub mod serve;
-mod shelf;
 pub mod store;
+mod validate;
 mod values;
+mod version_store;
 pub mod vm;
 mod wire;
+pub mod working_copy;
 mod zentyal;
 
 use std::fs::File;
 
 use anyhow::Result;
-use nix::fcntl::Flock;
-
 use cias_host::files;
 use cias_host::system::Sysroot;
+use nix::fcntl::Flock;
 
 /// The working copy that the user edits, on a node and in the gateway VM.
 pub const ROUTER_TOML_PATH: &str = "/etc/cias-router/router.toml";

@@ -3,13 +3,12 @@
 use std::path::Path;
 
 use anyhow::Result;
-
-use super::schema::RouterConfig;
-use super::{judge, read};
 use cias_host::outcome::ErrorClass;
 use cias_site::{Finding, document};
 
 pub use super::read::{DEFAULT_LAN_ADDRESS, DEFAULT_MASTER_VIP};
+use super::schema::RouterConfig;
+use super::{read, validate};
 
 /// Enough for all 124,245 guests with a name each.
 pub const MAX_FILE_BYTES: usize = 8 << 20;
@@ -38,7 +37,7 @@ pub fn read_text(path: &Path) -> Result<String> {
 pub fn validate_text(file: &str, text: &str) -> Result<LoadedRouter, Vec<Finding>> {
     let (mut router, warnings) = document::validate_text(file, text, |root| {
         let router = read::router(root);
-        judge::cross_check(&router, root.findings());
+        validate::cross_check(&router, root.findings());
         router
     })?;
 

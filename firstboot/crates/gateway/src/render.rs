@@ -7,15 +7,15 @@ use std::net::Ipv4Addr;
 use std::path::Path;
 
 use anyhow::Result;
+use cias_host::files;
+use cias_host::render::render;
+use cias_site::InterfaceAddress;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::forwards::ForwardTable;
 use super::names;
 use super::schema::{BackendScheme, ErrorPage, MachineKind, MachineRow, RouterConfig, TlsMode};
-use cias_host::files;
-use cias_host::render::render;
-use cias_site::InterfaceAddress;
 
 pub const NFTABLES_CONF: &str = "nftables.conf";
 

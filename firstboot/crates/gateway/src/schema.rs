@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 
+use cias_site::InterfaceAddress;
 use serde::{Deserialize, Serialize};
 
 use super::numbers::{self, Vmid};
-use cias_site::InterfaceAddress;
 
 /// The gateway's name in the LAN, unless `site.hostname` gives another.
 pub const DEFAULT_HOSTNAME: &str = "cias-router";

@@ -9,17 +9,16 @@ use std::io::BufRead;
 use std::net::Ipv4Addr;
 
 use anyhow::{Context, Result};
+use cias_host::outcome::ErrorClass;
+use cias_host::runner::Command;
+use cias_host::system::{Sysroot, System};
+use cias_host::{files, text};
+use cias_site::values::{accept_if, address, password_hash};
 
 use super::appliance::{self, ActivationFailed};
 use super::edit::{self, Setting};
 use super::store::ROUTER_TOML;
 use super::{change, load, values, zentyal};
-use cias_host::files;
-use cias_host::outcome::ErrorClass;
-use cias_host::runner::Command;
-use cias_host::system::{Sysroot, System};
-use cias_host::text;
-use cias_site::values::{accept_if, address, password_hash};
 
 /// The directory of the symlinks.
 pub const SCRIPT_DIR: &str = "/opt/cias";

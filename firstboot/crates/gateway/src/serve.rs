@@ -10,18 +10,18 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
+use cias_host::outcome::ErrorClass;
+use cias_host::runner::CancelToken;
+use cias_host::system::Sysroot;
 use nix::poll::{PollFd, PollFlags, poll};
 use nix::sys::socket::{self, AddressFamily, Backlog, SockFlag, SockType, SockaddrIn, sockopt};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::load;
-use super::shelf::{ConfigVersion, VersionId, VersionStore};
 use super::store::{self, GatewayReport, ROUTER_TOML};
+use super::version_store::{ConfigVersion, VersionId, VersionStore};
 use super::wire::{self, GATEWAY_SERVICE_PORT, GatewayRequest};
-use cias_host::outcome::ErrorClass;
-use cias_host::runner::CancelToken;
-use cias_host::system::Sysroot;
 
 /// How often a node checks for a new version to copy.
 const MIRROR_INTERVAL: Duration = Duration::from_secs(3);

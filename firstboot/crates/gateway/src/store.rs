@@ -2,15 +2,15 @@
 //! adds them, and mirrored to each node's disk, from which they are restored if `/etc/pve` is lost.
 
 use anyhow::Result;
-use serde::{Deserialize, Serialize};
-
-use super::edit::{self, SiteHost};
-pub use super::shelf::ConfigVersion;
-use super::shelf::VersionStore;
-use super::{RUNTIME_DIR, copy, load, lock, wire};
 use cias_host::files;
 use cias_host::outcome::ErrorClass;
 use cias_host::system::Sysroot;
+use serde::{Deserialize, Serialize};
+
+use super::edit::{self, SiteHost};
+pub use super::version_store::ConfigVersion;
+use super::version_store::VersionStore;
+use super::{RUNTIME_DIR, load, lock, wire, working_copy};
 
 /// The name that messages give to a text that is in no file.
 pub(super) const ROUTER_TOML: &str = "router.toml";
@@ -187,5 +187,5 @@ fn mirror(root: &Sysroot) -> Result<()> {
             }
         }
     }
-    copy::refresh(root)
+    working_copy::refresh(root)
 }

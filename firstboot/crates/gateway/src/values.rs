@@ -2,11 +2,11 @@
 
 use std::net::Ipv4Addr;
 
+use cias_site::values::{Validated, accept_if, address, dns_label, dotted_name, mail, url};
 use ipnet::Ipv4Net;
 
 use super::numbers::MAX_GUEST_INDEX;
 use super::schema::AccessLevel;
-use cias_site::values::{Validated, accept_if, address, dns_label, dotted_name, mail, url};
 
 /// Accepts one of `words`, in any case, and returns the value paired with it.
 pub fn one_of<T: Copy>(words: &[(&str, T)]) -> impl Fn(&str) -> Validated<T> {

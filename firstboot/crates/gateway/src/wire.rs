@@ -13,7 +13,7 @@ use cias_host::signed_channel::{Side, SignedChannel};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use super::shelf::{ConfigVersion, VersionId};
+use super::version_store::{ConfigVersion, VersionId};
 
 /// The TCP port on the Master's VIP.
 pub const GATEWAY_SERVICE_PORT: u16 = 7790;

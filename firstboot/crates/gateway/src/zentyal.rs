@@ -10,16 +10,16 @@ use std::net::Ipv4Addr;
 use std::time::Duration;
 
 use anyhow::Result;
+use cias_host::outcome::ErrorClass;
+use cias_host::runner::Command;
+use cias_host::system::{Sysroot, System};
+use cias_site::Network;
 
 use super::appliance::ActivationFailed;
 use super::forwards::{ForwardTable, PortForward};
 use super::schema::{AccessLevel, RouterConfig};
 use super::script::WanAddressChange;
 use super::{ROUTER_TOML_PATH, load, values};
-use cias_host::outcome::ErrorClass;
-use cias_host::runner::Command;
-use cias_host::system::{Sysroot, System};
-use cias_site::Network;
 
 /// Runs Perl with Zentyal's modules loaded.
 pub const ZENTYAL_SHELL: &str = "/usr/share/zentyal/shell";

@@ -210,10 +210,12 @@ fn run_shell(terminal: &File) -> Result<()> {
 
 #[cfg(test)]
 mod tests {
+    use std::os::fd::OwnedFd;
+
+    use nix::pty::openpty;
+
     use super::*;
     use crate::testing::assert_fails;
-    use nix::pty::openpty;
-    use std::os::fd::OwnedFd;
 
     fn pty_console() -> (OwnedFd, Console) {
         let pty = openpty(None, None).unwrap();

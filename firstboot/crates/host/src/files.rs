@@ -7,7 +7,7 @@
     reason = "the one place for files, and for locks"
 )]
 
-mod shared;
+mod pmxcfs_errors;
 
 use std::fs::{File, OpenOptions};
 use std::io::Write;
@@ -20,7 +20,7 @@ use nix::fcntl::{Flock, FlockArg};
 use nix::unistd::Pid;
 use rustix::process::{FlockType, fcntl_getlk};
 
-pub use self::shared::{NO_QUORUM_MESSAGE, classify_write_error};
+pub use self::pmxcfs_errors::{NO_QUORUM_MESSAGE, classify_write_error};
 use super::outcome::ErrorClass;
 use super::{failpoint, modes};
 

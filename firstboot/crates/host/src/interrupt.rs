@@ -1,13 +1,15 @@
 //! Handles Ctrl-C, SIGTERM and a lost terminal. A running command is killed at once, and the program
 //! exits before its next step, so that temporary files are removed. Further signals have no effect.
 
-use super::outcome::{ErrorClass, report_and_exit_code};
-use super::runner::CancelToken;
-use anyhow::{Context, Result};
-use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use std::io::Read;
 use std::os::unix::net::UnixStream;
 use std::sync::{Arc, Mutex, PoisonError};
+
+use anyhow::{Context, Result};
+use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
+
+use super::outcome::{ErrorClass, report_and_exit_code};
+use super::runner::CancelToken;
 
 /// Whether the user wants to stop.
 #[derive(Clone, Debug, Default)]

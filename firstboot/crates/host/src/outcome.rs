@@ -213,8 +213,9 @@ fn asks_for_json(args: impl IntoIterator<Item = OsString>) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use anyhow::Context;
+
+    use super::*;
 
     #[test]
     fn json_is_asked_for_by_the_option_alone() {

@@ -1,9 +1,9 @@
 //! Whether this server may become the founder, by the site file and its hardware.
 
 use anyhow::Result;
+use cias_site::{HardwareId, Site};
 
 use crate::facts::minimum;
-use cias_site::{HardwareId, Site};
 
 /// The priority of the founder that the site file pins, above any that can be configured.
 pub const PINNED_PRIORITY: u8 = 101;
@@ -70,8 +70,9 @@ pub fn eligibility(
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use cias_site::testing::example_with;
+
+    use super::*;
 
     #[test]
     fn pin_then_machine_then_role_then_hardware_decide() {

@@ -3,7 +3,6 @@
 use std::path::Path;
 
 use anyhow::{Context, Result};
-
 use cias_host::files;
 use cias_host::logging::{self, LogScope};
 use cias_host::system::{Sysroot, System};
@@ -45,8 +44,9 @@ pub fn open_log(path: &Path) -> Result<LogScope> {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use cias_host::testing::Tree;
+
+    use super::*;
 
     #[test]
     fn what_went_wrong_stands_in_the_log() {

@@ -3,10 +3,10 @@
 use std::net::Ipv4Addr;
 
 use anyhow::Result;
+use cias_host::outcome::ErrorClass;
 use serde::{Deserialize, Serialize};
 
 use super::{MachineEntry, Site};
-use cias_host::outcome::ErrorClass;
 
 /// What firmware reports when nobody filled in a serial number, reduced to lower-case letters and
 /// digits. Many servers share these, so they identify none.

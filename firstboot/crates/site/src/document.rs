@@ -2,12 +2,13 @@
 
 use std::path::Path;
 
+use cias_host::outcome::ErrorClass;
+
 use super::findings::{Finding, Findings};
 use super::load::{check_is_text, plain_file_requirement};
 use super::reader::TableReader;
 use super::shown::escape_invisible;
 use super::source;
-use cias_host::outcome::ErrorClass;
 
 /// Returns what `read` makes of the file at `path`, or all findings, including unknown keys.
 /// `remedy` tells the user how to get such a file.

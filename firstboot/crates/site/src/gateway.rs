@@ -7,8 +7,7 @@ use serde::Serialize;
 
 use super::reader::TableReader;
 use super::shown::Disclosure;
-use super::values;
-use super::{Network, NetworkConfig};
+use super::{Network, NetworkConfig, values};
 
 /// The file extensions by which Proxmox VE tells how an archive is compressed (docs/facts.md 19).
 pub const ARCHIVE_EXTENSIONS: [&str; 3] = [".vma", ".vma.gz", ".vma.lzo"];

@@ -1,11 +1,11 @@
 //! The site file of an installed node.
 
 use anyhow::Result;
+use cias_host::outcome::ErrorClass;
+use cias_host::system::Sysroot;
 use nix::errno::Errno;
 
 use super::Site;
-use cias_host::outcome::ErrorClass;
-use cias_host::system::Sysroot;
 
 pub const SITE_FILE: &str = "/etc/cias/site.toml";
 

@@ -3,11 +3,11 @@
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use cias_host::ssh_keys::{KEY_TYPES, PublicKeyLine};
 
 use super::SiteSecrets;
 use super::findings::Findings;
 use super::values::{Validated, accept_if};
-use cias_host::ssh_keys::{KEY_TYPES, PublicKeyLine};
 
 /// The object identifier of the curve P-256 (1.2.840.10045.3.1.7) in DER.
 const P256_OID: &[u8] = &[0x06, 0x08, 0x2a, 0x86, 0x48, 0xce, 0x3d, 0x03, 0x01, 0x07];

@@ -13,7 +13,6 @@ pub mod findings;
 pub mod gateway;
 mod guests;
 pub mod installed;
-mod judge;
 pub mod keys;
 mod load;
 mod lookalikes;
@@ -27,12 +26,11 @@ mod shown;
 mod source;
 mod syntax;
 pub mod tables;
+mod validate;
 pub mod values;
 pub mod vrid;
 
 use std::net::Ipv4Addr;
-
-use serde::Serialize;
 
 pub use address::{HardwareId, NodeIdentity, is_placeholder, web_console_url};
 pub use builtin::{known_keyboard, known_timezone};
@@ -45,6 +43,7 @@ pub use load::{
 };
 pub use nas::NasConfig;
 pub use ports::{NicRules, NicSelector};
+use serde::Serialize;
 pub use shown::{Disclosure, describe_value, escape_invisible};
 pub use values::{InterfaceAddress, Network};
 

@@ -4,17 +4,17 @@ use std::fmt;
 use std::path::Path;
 
 use anyhow::{Context, Result};
+use cias_host::outcome::ErrorClass;
+use cias_host::quote;
 use toml_edit::{DocumentMut, Item};
 
 use super::findings::{Finding, Findings, KeyLocations, ValidationReport};
-use super::judge::{self, LoadPurpose};
 use super::read::{self, SecretsFile};
 use super::reader::TableReader;
 use super::shown::{Disclosure, escape_invisible};
 use super::source::{self, MAX_SITE_BYTES, TextFile};
-use super::{Site, decode, document, values};
-use cias_host::outcome::ErrorClass;
-use cias_host::quote;
+use super::validate::LoadPurpose;
+use super::{Site, decode, document, validate, values};
 
 /// A site with the text that it came from.
 #[derive(Clone)]
@@ -50,8 +50,8 @@ fn from_text_for(purpose: LoadPurpose, text: &str) -> Result<Site, Vec<Finding>>
     let findings = Findings::new("", text);
     let site = findings.parse().map(|document| {
         let site = read::site(&TableReader::root(document.as_table(), &findings), None);
-        judge::cross_check(&site, &findings);
-        judge::check_for_new_servers(purpose, &site, &findings);
+        validate::cross_check(&site, &findings);
+        validate::check_for_new_servers(purpose, &site, &findings);
         site
     });
 
@@ -144,8 +144,8 @@ fn load_and_validate(
         None => None,
     };
     let site = read::site(&root, secrets_file.as_ref().map(|file| &file.values));
-    judge::cross_check(&site, &findings);
-    judge::check_for_new_servers(purpose, &site, &findings);
+    validate::cross_check(&site, &findings);
+    validate::check_for_new_servers(purpose, &site, &findings);
 
     let ValidationReport {
         findings: mut all_findings,

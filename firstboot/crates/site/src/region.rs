@@ -178,8 +178,9 @@ fn decode_copy(copy: &[u8]) -> Result<RegionPayload> {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use cias_host::testing::assert_fails;
+
+    use super::*;
 
     fn payload() -> RegionPayload {
         RegionPayload {

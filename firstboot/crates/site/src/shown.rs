@@ -1,9 +1,9 @@
 //! Decides what a finding may quote from a file: never a secret or a terminal control character.
 
+use cias_host::ssh_keys::KEY_TYPES;
 use toml_edit::Value;
 
 use super::lookalikes;
-use cias_host::ssh_keys::KEY_TYPES;
 
 const MAX_VALUE_CHARS: usize = 60;
 

@@ -9,12 +9,11 @@ use std::net::Ipv4Addr;
 
 use cias_host::hex;
 use cias_host::mac::Mac;
-use serde::{Serialize, Serializer};
-
 pub use disk::{disk_path, installable_disk, installer_accepts, literal_serial, world_wide_name};
 pub use hash::password_hash;
 pub(crate) use network::PREFIX_LENGTHS;
 pub use network::{InterfaceAddress, Network, address, interface, network};
+use serde::{Serialize, Serializer};
 pub use ups::ups_name;
 
 use super::address::is_placeholder;

@@ -3,8 +3,8 @@
 //! A key in that file opens root's shell on every node, so a line from the network is never copied:
 //! it is parsed, and a new line is written.
 
-use crate::host::files;
-use crate::host::ssh_keys::PublicKeyLine;
+use cias_host::files;
+use cias_host::ssh_keys::PublicKeyLine;
 
 /// Where the cluster's nodes find each other's keys.
 pub const CLUSTER_AUTHORIZED_KEYS: &str = cias_platform::pmxcfs::AUTHORIZED_KEYS;
@@ -49,7 +49,7 @@ impl PublicKey {
             .ok_or_else(|| {
                 format!(
                     "a line that begins with {}",
-                    crate::site::describe_value(first)
+                    cias_site::describe_value(first)
                 )
             })?;
 

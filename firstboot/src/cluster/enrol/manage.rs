@@ -5,18 +5,18 @@ use std::fmt;
 use std::net::Ipv4Addr;
 
 use anyhow::Result;
+use cias_election::founder::MachineId;
+use cias_election::founder::ledger::{Ledger, LedgerState};
 use cias_host::clock;
+use cias_host::outcome::ErrorClass;
+use cias_host::system::Sysroot;
+use cias_host::text::write_line;
+use cias_site::{HardwareId, Site, installed};
 use serde::Serialize;
 
 use super::policy::{Approval, EnrolmentState, JoinApplication};
 use super::store;
 use crate::cluster::ledger_store;
-use crate::election::MachineId;
-use crate::election::ledger::{Ledger, LedgerState};
-use crate::host::outcome::ErrorClass;
-use crate::host::system::Sysroot;
-use crate::host::text::write_line;
-use crate::site::{HardwareId, Site, installed};
 
 /// Opens the enrolment window for `minutes`, and returns the message to print.
 pub fn open_window(root: &Sysroot, minutes: u32) -> Result<String> {
@@ -168,7 +168,7 @@ impl fmt::Display for EnrolmentList {
 
 /// All servers in the ledger that were not removed, with what was decided about them.
 fn enrolled_servers(ledger: &Ledger, admissions: &EnrolmentState) -> Vec<EnrolledServer> {
-    let machine = |entry: &crate::election::ledger::LedgerEntry| {
+    let machine = |entry: &cias_election::founder::ledger::LedgerEntry| {
         let application = admissions.applications.get(&entry.machine);
         EnrolledServer {
             id: entry.machine,
@@ -230,7 +230,7 @@ fn find_server<'a>(machines: &'a [EnrolledServer], selector: &str) -> Result<&'a
     };
     Err(ErrorClass::BadInput.error(format!(
         "found {problem} by {}, wanted the name, address, MAC address, serial number or machine id of one of: {listed}",
-        crate::site::describe_value(selector)
+        cias_site::describe_value(selector)
     )))
 }
 

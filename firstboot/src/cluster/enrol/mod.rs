@@ -12,10 +12,9 @@ pub mod site_copy;
 pub mod store;
 
 use anyhow::Result;
-
-use crate::host::system::System;
-use crate::host::{files, hex};
-use crate::site::{installed, region};
+use cias_host::system::System;
+use cias_host::{files, hex};
+use cias_site::{installed, region};
 
 /// A keyed hash of the site's `key`, in hexadecimal, that tells the nodes of different sites apart.
 pub fn site_tag(key: &str) -> Result<String> {
@@ -35,11 +34,12 @@ pub fn remove_join_key(system: &System) -> Result<()> {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
-    use crate::site::testing::example;
-    use crate::site::{from_text, keys as keys_of_site};
-    use crate::tree::Tree;
+    use cias_host::testing::Tree;
     use cias_platform::programs::Fake;
+    use cias_site::testing::example;
+    use cias_site::{from_text, keys as keys_of_site};
+
+    use super::*;
 
     #[test]
     fn a_node_forgets_the_join_key_and_nothing_else_and_an_image_needs_it() {

@@ -4,10 +4,9 @@ use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 
 use anyhow::Result;
+use cias_election::founder::MachineId;
+use cias_site::{HardwareId, Site};
 use serde::{Deserialize, Serialize};
-
-use crate::election::MachineId;
-use crate::site::{HardwareId, Site};
 
 /// A window that seems to be longer was opened by a wrong clock, and counts as closed.
 pub const MAX_WINDOW_MINUTES: u32 = 1440;
@@ -113,7 +112,7 @@ pub fn apply_policy(
                 format!(
                     "enrol.mode is \"list\", and found {}, wanted a MAC address or serial number of a [[nodes.machine]] in the Master's \
                      /etc/cias/site.toml: add an entry there",
-                    crate::site::describe_value(&hardware_ids.join(", "))
+                    cias_site::describe_value(&hardware_ids.join(", "))
                 ),
             )
         }
@@ -128,8 +127,10 @@ pub fn apply_policy(
 
 #[cfg(test)]
 mod tests {
+    use cias_site::from_text;
+    use cias_site::testing::example;
+
     use super::*;
-    use crate::site::{from_text, testing::example};
 
     const ID: MachineId = MachineId([7; 16]);
     const NOW: u64 = 1_400_000_000;

@@ -8,12 +8,11 @@ use std::io::{BufRead, Read, Write};
 use std::net::Ipv4Addr;
 
 use anyhow::{Context, Result};
+use cias_election::founder::MachineId;
+use cias_host::outcome::ErrorClass;
+use cias_site::HardwareId;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-
-use crate::election::MachineId;
-use crate::host::outcome::ErrorClass;
-use crate::site::HardwareId;
 
 pub const PROTOCOL_VERSION: u32 = 1;
 

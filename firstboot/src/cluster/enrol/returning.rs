@@ -2,12 +2,12 @@
 //! root's key takes that role until a server has joined with it, or until `cias rotate`.
 
 use anyhow::Result;
+use cias_election::founder::MachineId;
+use cias_host::files;
+use cias_host::system::Sysroot;
 use cias_platform::pmxcfs::cias::RETURNING_DIR;
 
 use super::keys::PublicKey;
-use crate::election::MachineId;
-use crate::host::files;
-use crate::host::system::Sysroot;
 
 /// The end of the Master's refusal of a retired identity, if the server may come back. The
 /// agents of all releases recognise the refusal by this text, so it is part of the wire format.

@@ -11,15 +11,15 @@ use std::net::Ipv4Addr;
 use std::time::Duration;
 
 use anyhow::Result;
+use cias_host::files;
+use cias_host::outcome::ErrorClass;
+use cias_host::render::render;
+use cias_host::runner::Command;
+use cias_host::system::{Sysroot, System};
+use cias_host::wait::Wait;
+use cias_site::Site;
 use serde_json::json;
 
-use crate::host::files;
-use crate::host::outcome::ErrorClass;
-use crate::host::render::render;
-use crate::host::runner::Command;
-use crate::host::system::{Sysroot, System};
-use crate::host::wait::Wait;
-use crate::site::Site;
 use crate::state::runtime;
 
 pub const ENROL_CONFIG_DIR: &str = "/etc/cias/enrol";
@@ -173,11 +173,13 @@ fn render_files(
 
 #[cfg(test)]
 mod tests {
-    use super::*;
-    use crate::site::testing::example_site;
-    use crate::tree::Tree;
-    use cias_platform::programs::Fake;
     use std::os::unix::fs::PermissionsExt;
+
+    use cias_host::testing::Tree;
+    use cias_platform::programs::Fake;
+    use cias_site::testing::example_site;
+
+    use super::*;
 
     const LISTEN: Ipv4Addr = Ipv4Addr::new(10, 254, 0, 254);
 

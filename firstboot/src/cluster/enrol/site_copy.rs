@@ -9,13 +9,12 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
+use cias_host::files;
+use cias_host::system::{Sysroot, System};
+use cias_site::decode::{DecodedText, ENCODING_ADVICE, decode};
+use cias_site::installed;
+use cias_site::keys::REMOVED_JOIN_KEY;
 use toml_edit::{DocumentMut, Item};
-
-use crate::host::files;
-use crate::host::system::{Sysroot, System};
-use crate::site::decode::{DecodedText, ENCODING_ADVICE, decode};
-use crate::site::installed;
-use crate::site::keys::REMOVED_JOIN_KEY;
 
 /// A JSON list of the files from which the key is to be removed.
 const GIVEN_FILES_RECORD: &str = "/var/lib/cias/given-site.json";

@@ -2,14 +2,14 @@
 //! that two nodes that write at once do not overwrite each other's changes.
 
 use anyhow::{Context, Result};
+use cias_election::founder::MachineId;
+use cias_host::outcome::ErrorClass;
+use cias_host::system::Sysroot;
+use cias_platform::cluster::durability;
 use cias_platform::pmxcfs::cias::{ENROL_KEYS_DIR, ENROL_SERVERS_DIR, ENROL_WINDOW};
 use serde::{Deserialize, Serialize};
 
 use super::policy::{EnrolmentState, JoinApplication};
-use crate::cluster::{disk, members};
-use crate::election::MachineId;
-use crate::host::outcome::ErrorClass;
-use crate::host::system::Sysroot;
 
 #[derive(Default, Serialize, Deserialize)]
 struct WindowFile {
@@ -18,7 +18,7 @@ struct WindowFile {
 
 /// Reads everything; [`ErrorClass::TryLater`] without the cluster's file system.
 pub fn read(root: &Sysroot) -> Result<EnrolmentState> {
-    if !members::is_mounted(root) {
+    if !cias_platform::pmxcfs::is_mounted(root) {
         return Err(ErrorClass::TryLater.error(
             "the cluster's file system is not mounted at /etc/pve, so nobody knows who may join: `service pve-cluster status` tells why",
         ));
@@ -85,7 +85,7 @@ pub fn save_admitted_key(root: &Sysroot, machine: MachineId, key: &str) -> Resul
 }
 
 fn write_durably(root: &Sysroot, file: &str, value: &impl Serialize) -> Result<()> {
-    if !members::is_mounted(root) {
+    if !cias_platform::pmxcfs::is_mounted(root) {
         return Err(ErrorClass::TryLater.error(
             "the cluster's file system is not mounted at /etc/pve, so nothing can be kept: `service pve-cluster status` tells why",
         ));
@@ -94,15 +94,16 @@ fn write_durably(root: &Sysroot, file: &str, value: &impl Serialize) -> Result<(
     let text = serde_json::to_string(value).context("writing JSON")? + "\n";
     cias_platform::pmxcfs::write_shared(&root.path(file), text)?;
     // A machine that was denied must stay so after a power cut.
-    disk::sync_pmxcfs(root)
+    durability::sync_pmxcfs(root)
 }
 
 #[cfg(test)]
 mod tests {
+    use cias_host::testing::Tree;
+    use cias_site::HardwareId;
+
     use super::*;
     use crate::cluster::enrol::policy::Approval;
-    use crate::site::HardwareId;
-    use crate::tree::Tree;
 
     #[test]
     fn the_enrolment_state_round_trips() {

@@ -9,19 +9,19 @@ use std::net::Ipv4Addr;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use cias_host::outcome::ErrorClass;
+use cias_host::runner::CancelToken;
+use cias_host::system::System;
+use cias_host::{files, hosts};
+use cias_machine::facts::ServerFacts;
 use cias_platform::cluster::{cman, database, pvecm, start_cman};
+use cias_site::{NodeIdentity, Site};
 
 use self::session::JoinSession;
 use super::enrol::protocol::{JoinRequest, JoinWelcome, NodeMessage, PROTOCOL_VERSION};
 use super::membership::{self, ClusterObservation, MembershipState};
 use super::probe::{self, ProbeOutcome};
-use super::{daemons, enrol, keys, mismatch};
-use crate::facts::ServerFacts;
-use crate::host::outcome::ErrorClass;
-use crate::host::runner::CancelToken;
-use crate::host::system::System;
-use crate::host::{files, hosts};
-use crate::site::{NodeIdentity, Site};
+use super::{enrol, membership_steps, mismatch, root_keys};
 use crate::state::agent::{self, AgentStateFile};
 use crate::state::journal;
 use crate::state::runtime::WAITING_FOR_FILE;
@@ -96,7 +96,7 @@ impl JoinClusterStep {
         let (mut session, welcome) = admission?;
         log::info!("the Master {} lets this node in", welcome.master);
         if let Some(warning) = &welcome.warning {
-            log::warn!("{}", crate::site::escape_invisible(warning));
+            log::warn!("{}", cias_site::escape_invisible(warning));
         }
 
         if let Err(error) = self.add_to_cluster(system, &welcome, session.ended_signal()) {
@@ -142,7 +142,7 @@ impl JoinClusterStep {
         if rollback::is_needed(&system.root) {
             rollback::roll_back(system)?;
         }
-        keys::back_up(&system.root)?;
+        root_keys::back_up(&system.root)?;
         database::set_aside_stale_key(&system.root)?;
 
         // Without the Master, `pvecm add` would hang while it copies files, and a Master that is
@@ -156,11 +156,11 @@ impl JoinClusterStep {
         // If `pvecm add` has configured nothing, there is nothing to wait for, and other nodes wait
         // to join.
         let limit = if rollback::is_needed(&system.root) {
-            daemons::CLUSTER_VISIBLE_TIMEOUT
+            membership_steps::CLUSTER_VISIBLE_TIMEOUT
         } else {
             Duration::ZERO
         };
-        if daemons::wait_for_members(system, self.cluster_name(), &others, limit)? {
+        if membership_steps::wait_for_members(system, self.cluster_name(), &others, limit)? {
             return Ok(());
         }
 
@@ -215,7 +215,12 @@ impl JoinClusterStep {
     /// just be starting, and then joins again.
     fn resume_join(&self, system: &System) -> Result<()> {
         start_cman(system)?;
-        if daemons::wait_for_members(system, self.cluster_name(), &[], daemons::QUORUM_TIMEOUT)? {
+        if membership_steps::wait_for_members(
+            system,
+            self.cluster_name(),
+            &[],
+            membership_steps::QUORUM_TIMEOUT,
+        )? {
             return Ok(());
         }
         self.join(system)
@@ -233,7 +238,7 @@ impl Step for JoinClusterStep {
         match state {
             MembershipState::Complete => Ok(StepFinding::done()),
             MembershipState::Foreign(_) | MembershipState::Removed(_) => {
-                Err(daemons::refusal(&state, self.cluster_name()))
+                Err(membership_steps::refusal(&state, self.cluster_name()))
             }
             _ => Ok(StepFinding::todo(format!(
                 "join the cluster {}",
@@ -243,13 +248,15 @@ impl Step for JoinClusterStep {
     }
 
     fn apply(&self, system: &System) -> Result<Vec<String>> {
-        match daemons::repair_and_read_state(system, self.cluster_name())? {
+        match membership_steps::repair_and_read_state(system, self.cluster_name())? {
             MembershipState::Standalone => self.join(system).map_err(make_retryable)?,
             MembershipState::HalfJoined => self.resume_join(system).map_err(make_retryable)?,
-            MembershipState::NoQuorum => daemons::wait_for_quorum(system, self.cluster_name())?,
+            MembershipState::NoQuorum => {
+                membership_steps::wait_for_quorum(system, self.cluster_name())?
+            }
             _ => {}
         }
-        daemons::finish_membership(system, self.cluster_name())?;
+        membership_steps::finish_membership(system, self.cluster_name())?;
         Ok(Vec::new())
     }
 }

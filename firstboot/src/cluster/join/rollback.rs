@@ -3,9 +3,9 @@
 
 use anyhow::Result;
 use cias_host::system::{Sysroot, System};
-use cias_platform::cluster::{database, disk, members, stack, stop_cman_and_withdraw_vote};
+use cias_platform::cluster::{database, durability, members, stack, stop_cman_and_withdraw_vote};
 
-use crate::cluster::keys;
+use crate::cluster::root_keys;
 
 /// The prefix that the old database's files get; the next rollback replaces them.
 const OLD_DATABASE_PREFIX: &str = "cias-before-";
@@ -29,10 +29,10 @@ pub fn roll_back(system: &System) -> Result<()> {
     database::discard(root, OLD_DATABASE_PREFIX)?;
 
     stack::start_pmxcfs(system)?;
-    keys::restore(root)?;
+    root_keys::restore(root)?;
     stack::restart_services(system, &stack::DATABASE_READERS)?;
 
     // The next try backs the keys up again: an administrator may remove one in the meantime.
-    disk::sync_pmxcfs(root)?;
-    keys::remove_backup(root)
+    durability::sync_pmxcfs(root)?;
+    root_keys::remove_backup(root)
 }

@@ -6,15 +6,15 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use cias_host::files;
+use cias_host::outcome::ErrorClass;
+use cias_host::runner::{CancelToken, Command, RunningCommand};
+use cias_host::system::System;
+use cias_site::Site;
+use cias_site::keys::REMOVED_JOIN_KEY;
 
 use super::trust;
 use crate::cluster::enrol::protocol::{self, JoinRequest, JoinWelcome, MasterMessage, NodeMessage};
-use crate::host::files;
-use crate::host::outcome::ErrorClass;
-use crate::host::runner::{CancelToken, Command, RunningCommand};
-use crate::host::system::System;
-use crate::site::Site;
-use crate::site::keys::REMOVED_JOIN_KEY;
 
 /// On a tmpfs, so that the join key does not survive a power cut.
 const SESSION_DIR: &str = "/run/cias/join";
@@ -106,7 +106,7 @@ impl JoinSession {
         loop {
             match self.receive()? {
                 Some(MasterMessage::Wait(reason)) => {
-                    on_wait(&crate::site::escape_invisible(&reason))?
+                    on_wait(&cias_site::escape_invisible(&reason))?
                 }
                 Some(MasterMessage::Welcome(welcome)) => return Ok((self, welcome)),
                 Some(MasterMessage::Refused(refused)) => {
@@ -115,7 +115,7 @@ impl JoinSession {
                     } else {
                         ErrorClass::TryLater
                     };
-                    let reason = crate::site::escape_invisible(&refused.reason);
+                    let reason = cias_site::escape_invisible(&refused.reason);
                     return Err(class.error(format!(
                         "the Master at {} refused this node: {reason}",
                         self.master

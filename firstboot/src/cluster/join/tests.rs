@@ -2,12 +2,13 @@ use std::io::BufReader;
 use std::os::unix::net::UnixStream;
 use std::sync::{Arc, Mutex};
 
-use super::super::credentials;
+use cias_host::testing::assert_fails;
+use cias_platform::cluster::credentials;
+use cias_platform::programs::Fake;
+
 use super::super::testing::TestNode;
 use super::*;
 use crate::cluster::enrol::protocol::{MasterMessage, RefusalMessage, read_message, write_message};
-use crate::host::testing::assert_fails;
-use cias_platform::programs::Fake;
 
 const MULTICAST_PASSES: MulticastProbe = |_, _, own| {
     assert_eq!(own, Ipv4Addr::new(10, 254, 1, 1));
@@ -305,7 +306,10 @@ fn a_half_joined_node_rolls_back_only_once_the_master_admits_it_again() {
     node.run(step(&node).as_ref(), &commands).unwrap_err();
     assert_eq!(
         (half(), commands.time_slept()),
-        (MembershipState::HalfJoined, daemons::QUORUM_TIMEOUT)
+        (
+            MembershipState::HalfJoined,
+            membership_steps::QUORUM_TIMEOUT
+        )
     );
     // The Master is back.
     let world = node.world.clone();
@@ -427,7 +431,7 @@ fn a_node_that_cannot_learn_the_masters_packages_waits_and_one_that_matches_drop
             .any(|line| line.starts_with("pvecm"))
     );
 
-    crate::tree::cluster::put(&node.root().path(mismatch::MISMATCH_FILE), "{}");
+    cias_host::testing::cluster::put(&node.root().path(mismatch::MISMATCH_FILE), "{}");
     assert_joins(&node, "the next time");
     assert!(!mismatch::excludes_failover(&node.root()));
 }

@@ -5,14 +5,14 @@ use std::net::Ipv4Addr;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use cias_host::files;
+use cias_host::outcome::ErrorClass;
+use cias_host::runner::Command;
+use cias_host::ssh_keys::PublicKeyLine;
+use cias_host::system::System;
+use cias_site::values;
 
 use crate::cluster::enrol::protocol::JoinWelcome;
-use crate::host::files;
-use crate::host::outcome::ErrorClass;
-use crate::host::runner::Command;
-use crate::host::ssh_keys::PublicKeyLine;
-use crate::host::system::System;
-use crate::site::values;
 
 const ROOT_SSH_DIR: &str = "/root/.ssh";
 pub(super) const ROOT_PRIVATE_KEY: &str = "/root/.ssh/id_rsa";

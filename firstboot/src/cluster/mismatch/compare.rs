@@ -1,9 +1,8 @@
 //! Decides whether a node's `MooseFS` and keepalived fit its cluster, and explains the result. No
 //! I/O.
 
+use cias_platform::packages::parse_status;
 use serde::{Deserialize, Serialize};
-
-use crate::facts::packages::parse_status;
 
 /// The packages that hold the metadata server: those of 1.6.27, of 3.0, and the shipped one.
 pub(super) const MOOSEFS_PACKAGES: [&str; 3] = ["mfs-master", "moosefs-master", "cias-moosefs"];

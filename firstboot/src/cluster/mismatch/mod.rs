@@ -13,13 +13,13 @@ use std::net::Ipv4Addr;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
+use cias_host::files;
+use cias_host::runner::Command;
+use cias_host::system::{Sysroot, System};
+use cias_platform::packages;
 
 use self::compare::MOOSEFS_PACKAGES;
 pub use self::compare::{NodeSoftware, PackageMismatch};
-use crate::facts::packages;
-use crate::host::files;
-use crate::host::runner::Command;
-use crate::host::system::{Sysroot, System};
 
 /// The record, which exists only while the packages differ.
 pub const MISMATCH_FILE: &str = "/var/lib/cias/package-mismatch.json";
@@ -150,8 +150,9 @@ fn parse_answer(answer: &str) -> Result<NodeSoftware> {
 
 #[cfg(test)]
 mod tests {
+    use cias_host::testing::Tree;
+
     use super::*;
-    use crate::tree::Tree;
 
     /// What a Master with these files answers, by a real shell.
     fn answer_of(master: &Tree) -> Result<NodeSoftware> {

@@ -4,8 +4,7 @@
 //! which the reply repeats; 32-63 HMAC-SHA256 of everything before.
 
 use anyhow::Result;
-
-use crate::site::region;
+use cias_site::region;
 
 const FRAME_VERSION: u8 = 1;
 

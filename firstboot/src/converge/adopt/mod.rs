@@ -3,31 +3,31 @@
 //! The command checks the preconditions, asks for missing values, shows the plan and records it in
 //! the journal. `cias run` then does the work.
 
-mod ask;
-mod guards;
+mod preconditions;
+mod prompts;
 pub mod rename;
 mod secrets;
-
-pub(super) use rename::hold_services;
 
 use std::io::Write;
 use std::path::PathBuf;
 
 use anyhow::{Context, Result};
+use cias_host::files;
+use cias_host::outcome::ErrorClass;
+use cias_host::runner::Command;
+use cias_host::system::{Sysroot, System};
+use cias_machine::facts::ServerFacts;
 use cias_platform::cluster::stack::PMXCFS_SERVICE;
 use cias_platform::init;
+use cias_site::installed::SITE_FILE as SITE;
+use cias_site::{LoadedSite, Site};
+pub(super) use rename::hold_services;
 
 use super::node::BootStage;
 use super::{plan, run};
 use crate::cluster::enrol::site_copy::GivenSiteFiles;
-use crate::facts::ServerFacts;
-use crate::host::files;
-use crate::host::outcome::ErrorClass;
-use crate::host::runner::Command;
-use crate::host::system::{Sysroot, System};
-use crate::master::bring_up::{self, ActionOutcome};
-use crate::site::installed::SITE_FILE as SITE;
-use crate::site::{LoadedSite, Site};
+use crate::master::action_outcome::ActionOutcome;
+use crate::master::bring_up;
 use crate::state::engine;
 use crate::state::journal::{self, Journal, JournalState, WorkProgress};
 
@@ -79,11 +79,11 @@ fn confirm_and_begin(
 ) -> Result<GivenSiteFiles> {
     let root = &system.root;
     // Checked before the site file is read, which has no join key on a node that has joined.
-    if let Some(refusal) = guards::already_node_refusal(state) {
+    if let Some(refusal) = preconditions::already_node_refusal(state) {
         return Err(ErrorClass::Refused.error(refusal));
     }
     let path = find_site_file(request)?;
-    let loaded = ask::load_site_interactively(&path)?;
+    let loaded = prompts::load_site_interactively(&path)?;
     check_preconditions(system, &loaded.site)?;
 
     let given = GivenSiteFiles::find(root, &path);
@@ -93,12 +93,12 @@ fn confirm_and_begin(
         .write_all(plan.as_bytes())
         .context("writing to standard output")?;
     if !request.yes {
-        if !ask::has_terminal() {
+        if !prompts::has_terminal() {
             return Err(ErrorClass::Refused.error(
 "there is no terminal to press Enter at: look at the plan above, then give --yes to begin without being asked",
 ));
         }
-        ask::confirm()?;
+        prompts::confirm()?;
     }
 
     let files_to_redact = if request.keep_file {
@@ -186,7 +186,7 @@ fn find_site_file(request: &SetupRequest) -> Result<PathBuf> {
 fn check_preconditions(system: &System, site: &Site) -> Result<()> {
     let facts =
         ServerFacts::gather(&system.root, system.runner).with_nic_rules(&site.network.ports);
-    let survey = guards::ServerSurvey::read(&system.root, &facts)?;
+    let survey = preconditions::ServerSurvey::read(&system.root, &facts)?;
     let refusals = survey.refusals(site);
     if !refusals.is_empty() {
         return Err(ErrorClass::Refused.error(format!(

@@ -8,16 +8,15 @@
 use std::collections::BTreeMap;
 
 use anyhow::{Context, Result};
+use cias_host::outcome::ErrorClass;
+use cias_host::system::{Sysroot, System};
+use cias_host::{files, ssh_keys};
 use cias_platform::cluster::database::{self, DATABASE};
 use cias_platform::init::{self, HELD_SERVICES_FILE, ServiceAction, is_enabled};
 use cias_platform::pmxcfs::{self, LOCAL_NODE_LINK, MOUNT_POINT};
+use cias_site::Site;
 use serde::{Deserialize, Serialize};
 
-use crate::host::files;
-use crate::host::outcome::ErrorClass;
-use crate::host::ssh_keys;
-use crate::host::system::{Sysroot, System};
-use crate::site::Site;
 use crate::state::step::{Step, StepFinding};
 
 pub const SETUP_STAGE: &str = "setup";

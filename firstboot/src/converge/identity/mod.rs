@@ -2,13 +2,13 @@
 //! The stage runs in runlevel S, before the network and before the first start of the cluster file
 //! system, so that its database never sees a wrong name (docs/facts.md 8 and 9).
 
+pub mod hardware;
+mod interfaces;
 mod merge;
-pub mod names;
+pub mod nic_names;
 mod plan;
-mod ports;
-pub mod server;
-mod settle;
+mod role;
 mod steps;
 
 pub use plan::{ExistingFiles, IdentityPlan};
-pub use settle::{SettledRole, decide_role};
+pub use role::{SettledRole, decide_role};

@@ -2,16 +2,16 @@
 //! release. No I/O.
 
 use anyhow::Result;
+use cias_host::files;
+use cias_host::render::render;
+use cias_machine::facts::{ServerFacts, nic_rules};
+use cias_site::{NodeIdentity, Site};
 use minijinja::context;
 
-use super::settle::SettledRole;
+use super::role::SettledRole;
 use super::steps::{ReleaseServicesStep, RemoveStrayFileStep, SetHostNameStep, WriteFileStep};
-use super::{merge, names};
-use crate::facts::{ServerFacts, ports};
-use crate::host::files;
-use crate::host::render::render;
+use super::{merge, nic_names};
 use crate::notify::maincf;
-use crate::site::{NodeIdentity, Site};
 use crate::state::journal::NodeRole;
 use crate::state::step::Step;
 
@@ -57,7 +57,7 @@ impl IdentityPlan {
         let mut files = vec![
             (
                 "/etc/udev/rules.d/70-persistent-net.rules",
-                names::render_udev_rules(&facts.nics)?.into(),
+                nic_names::render_udev_rules(&facts.nics)?.into(),
             ),
             (
                 "/etc/network/interfaces",
@@ -76,7 +76,7 @@ impl IdentityPlan {
             role,
             identity,
             waiting_reason: reason,
-            nic_summary: ports::describe_nics(&facts.nics),
+            nic_summary: nic_rules::describe_nics(&facts.nics),
             files,
         })
     }
@@ -162,10 +162,11 @@ fn host_name_files(
 
 #[cfg(test)]
 mod tests {
-    use super::super::settle::decide_role;
-    use super::super::settle::tests::facts;
+    use cias_site::testing::example_with;
+
     use super::*;
-    use crate::site::testing::example_with;
+    use crate::converge::identity::role::decide_role;
+    use crate::converge::identity::role::tests::facts;
     use crate::state::agent::BootstrapDecision;
 
     fn plan(more: &str, macs: &[&str]) -> IdentityPlan {

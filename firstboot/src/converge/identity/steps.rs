@@ -3,12 +3,12 @@
 use std::os::unix::fs::MetadataExt;
 
 use anyhow::Result;
+use cias_host::files;
+use cias_host::runner::Command;
+use cias_host::system::{Sysroot, System};
 use cias_platform::init::{self, HELD_SERVICES_FILE, held_proxmox_services};
 
-use super::ports::{INTERFACES_FILE, UDEV_RULES_FILE};
-use crate::host::files;
-use crate::host::runner::Command;
-use crate::host::system::{Sysroot, System};
+use super::interfaces::{INTERFACES_FILE, UDEV_RULES_FILE};
 use crate::state::step::{Step, StepFinding};
 
 /// Writes one file that everybody may read.
@@ -192,9 +192,10 @@ impl Step for ReleaseServicesStep {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
-    use crate::tree::Tree;
+    use cias_host::testing::Tree;
     use cias_platform::programs::Fake;
+
+    use super::*;
 
     #[test]
     fn held_services_are_released_after_those_they_need() {

@@ -7,12 +7,12 @@
 use std::net::Ipv4Addr;
 
 use anyhow::{Result, ensure};
+use cias_host::iptables;
+use cias_host::system::System;
+use cias_site::Site;
 
 use crate::cluster::peers;
-use crate::host::iptables;
-use crate::host::system::System;
 use crate::services::moosefs::daemon::MfsDaemon;
-use crate::site::Site;
 
 const ACCESS_CHAIN: &str = "cias-access";
 

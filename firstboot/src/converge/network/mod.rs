@@ -14,12 +14,12 @@ use std::cell::RefCell;
 use std::time::Duration;
 
 use anyhow::{Result, bail};
+use cias_host::files;
+use cias_host::outcome::ErrorClass;
+use cias_host::system::{Sysroot, System};
+use cias_site::{Site, installed};
 
-use crate::host::files;
-use crate::host::outcome::ErrorClass;
-use crate::host::system::{Sysroot, System};
 use crate::master::default_route;
-use crate::site::{Site, installed};
 use crate::state::runtime;
 use crate::state::step::{Step, StepFinding};
 
@@ -177,11 +177,12 @@ pub fn apply_due_settings(root: &Sysroot) -> Result<()> {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
-    use crate::site::testing::example_site;
-    use crate::state::step::tests::run_step_to_completion;
-    use crate::tree::Tree;
+    use cias_host::testing::Tree;
     use cias_platform::programs::Fake;
+    use cias_site::testing::example_site;
+
+    use super::*;
+    use crate::state::step::tests::run_step_to_completion;
 
     #[test]
     fn a_firewall_that_cannot_be_set_up_is_a_warning_and_stops_no_other_setting() {

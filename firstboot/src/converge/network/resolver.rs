@@ -3,10 +3,9 @@
 //! and to report that the gateway is down.
 
 use anyhow::Result;
-
-use crate::host::files;
-use crate::host::system::System;
-use crate::site::Site;
+use cias_host::files;
+use cias_host::system::System;
+use cias_site::Site;
 
 const RESOLV_CONF: &str = "/etc/resolv.conf";
 
@@ -47,11 +46,12 @@ fn with_second_name_server(system: &System, site: &Site) -> Result<Option<String
 
 #[cfg(test)]
 mod tests {
+    use cias_host::testing::Tree;
+    use cias_platform::programs::Fake;
+    use cias_site::testing::example_with;
+
     use super::*;
     use crate::master::default_route::tests::{WAN_SETTINGS, site_with_gateway};
-    use crate::site::testing::example_with;
-    use crate::tree::Tree;
-    use cias_platform::programs::Fake;
 
     #[test]
     fn only_a_node_that_depends_on_the_gateway_vm_gets_a_second_name_server() {

@@ -4,11 +4,11 @@
 //! would wait for seconds while that is down, and `cias doctor` would report every node as broken.
 
 use anyhow::Result;
+use cias_host::files;
+use cias_host::system::System;
 use cias_platform::init::{self, ServiceAction};
+use cias_site::Site;
 
-use crate::host::files;
-use crate::host::system::System;
-use crate::site::Site;
 use crate::state::runtime;
 
 const SSHD_CONFIG: &str = "/etc/ssh/sshd_config";
@@ -62,10 +62,11 @@ fn sets_use_dns(config: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
-    use crate::site::testing::example_site;
-    use crate::tree::Tree;
+    use cias_host::testing::Tree;
     use cias_platform::programs::Fake;
+    use cias_site::testing::example_site;
+
+    use super::*;
 
     fn node(config: &str) -> Tree {
         let tree = Tree::from_text(

@@ -2,10 +2,10 @@
 
 mod frozen;
 
-use super::chart::{NodeReport, PmxcfsState};
 use super::finding::{Finding, FindingKind};
 use super::fix::Fix;
 use super::guests::RunningGuests;
+use super::node_report::{NodeReport, PmxcfsState};
 use crate::cluster::peers::ClusterPeer;
 
 const MAX_CLOCK_SKEW_SECONDS: i64 = 5;
@@ -330,8 +330,9 @@ fn clock_findings(answered: &[ReportingNode]) -> Vec<Finding> {
 
 #[cfg(test)]
 mod tests {
+    use cias_platform::cluster::liveness::NotLive;
+
     use super::*;
-    use crate::cluster::liveness::NotLive;
 
     /// A node from keywords: the state of its pmxcfs or `off`, and what else is odd about it.
     fn node_from_keywords((name, keywords): (&str, &str)) -> ExaminedNode {

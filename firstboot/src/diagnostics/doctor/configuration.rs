@@ -3,19 +3,21 @@
 use std::ops::RangeInclusive;
 
 use anyhow::Result;
+use cias_election::founder::ledger::LedgerState;
+use cias_host::runner::Command;
+use cias_host::system::System;
 use cias_platform::cluster::conf::LOCAL_COPY;
+use cias_platform::cluster::{conf, credentials};
+use cias_platform::guests::config;
+use cias_platform::guests::config::GuestConfig;
 use cias_platform::pmxcfs::{self, BACKUP_SCHEDULE, BACKUP_SCHEDULE_LINK, CLUSTER_CONF};
 
-use super::chart::{Check, CheckContext};
 use super::finding::{Finding, FindingKind};
 use super::fix::Fix;
+use super::node_report::{Check, CheckContext};
 use crate::cluster::enrol::keys;
+use crate::cluster::ledger_store;
 use crate::cluster::peers::NodeSshKeys;
-use crate::cluster::{conf, credentials, ledger_store};
-use crate::election::ledger::LedgerState;
-use crate::host::runner::Command;
-use crate::host::system::System;
-use crate::master::guests::config::{self, GuestConfig};
 
 pub const CONFIGURATION_CHECKS: [(&str, Check); 6] = [
     ("cluster.conf", check_cluster_conf),
@@ -192,7 +194,7 @@ fn check_backup_schedule(system: &System, node: &CheckContext) -> Result<Vec<Fin
     }
 
     let crontab =
-        crate::host::files::read_editable(&system.root.path(BACKUP_SCHEDULE))?.unwrap_or_default();
+        cias_host::files::read_editable(&system.root.path(BACKUP_SCHEDULE))?.unwrap_or_default();
     if !node.is_master || comment_out_invalid_lines(&crontab) == crontab {
         return Ok(Vec::new());
     }

@@ -8,16 +8,16 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use anyhow::{Result, ensure};
+use cias_host::files;
+use cias_host::system::{Sysroot, System};
+use cias_platform::guests::config;
 use cias_platform::pmxcfs;
 use cias_platform::pmxcfs::STORAGE_CFG;
 use cias_platform::storage::{self, MOOSEFS_MOUNT_POINT};
 
-use super::chart::CheckContext;
 use super::finding::{Finding, FindingKind};
 use super::fix::Fix;
-use crate::host::files;
-use crate::host::system::{Sysroot, System};
-use crate::master::guests::config;
+use super::node_report::CheckContext;
 use crate::services::moosefs::{detect, direct_io};
 use crate::state::journal;
 

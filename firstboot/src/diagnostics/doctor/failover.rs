@@ -1,11 +1,11 @@
 //! Findings that weaken failover, or that it has left behind.
 
 use anyhow::Result;
+use cias_host::system::{Sysroot, System};
 
-use super::chart::CheckContext;
 use super::finding::{Finding, FindingKind};
-use crate::host::system::{Sysroot, System};
-use crate::master::guard::view::{ElectorView, FailoverReport};
+use super::node_report::CheckContext;
+use crate::master::elector::view::{ElectorView, FailoverReport};
 use crate::master::guests::{set_aside, site_maintenance};
 use crate::status::votes::missing_votes;
 

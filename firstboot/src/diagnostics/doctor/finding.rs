@@ -113,7 +113,7 @@ impl Finding {
         // The text may come from another node.
         lines
             .iter()
-            .map(|line| crate::host::text::line(line))
+            .map(|line| cias_host::text::line(line))
             .collect()
     }
 }

@@ -3,20 +3,20 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use cias_host::files;
+use cias_host::system::System;
 use cias_platform::cluster::conf::LOCAL_COPY;
-use cias_platform::cluster::pvecm;
+use cias_platform::cluster::{cman, conf_recovery, credentials, pvecm};
 use cias_platform::guests::commands;
 use cias_platform::pmxcfs;
 use cias_platform::pmxcfs::{BACKUP_SCHEDULE, CLUSTER_CONF};
+use cias_site::installed;
 use nix::sys::signal::Signal;
 use serde::{Deserialize, Serialize};
 
 use super::configuration;
-use crate::cluster::{cman, credentials, daemons, database, peers, torn};
-use crate::host::files;
-use crate::host::system::System;
+use crate::cluster::{database, membership_steps, peers};
 use crate::services::moosefs::daemon::MfsDaemon;
-use crate::site::installed;
 use crate::state::journal;
 
 /// A repair that one node makes on itself. [`Fix::describe`] says what each does.
@@ -77,8 +77,8 @@ impl Fix {
                 fetch_database(system, node)
             }),
             Self::FetchFrom(node) => fetch_database(system, node),
-            Self::ClusterConf if torn::is_conf_missing(root) => {
-                torn::restore_conf_with_quorum(system)
+            Self::ClusterConf if conf_recovery::is_conf_missing(root) => {
+                conf_recovery::restore_conf_with_quorum(system)
             }
             Self::ClusterConf if root.exists(CLUSTER_CONF) => files::write(
                 &root.path(LOCAL_COPY),
@@ -137,8 +137,11 @@ fn fetch_database(system: &System, node: &str) -> Result<()> {
     let root = &system.root;
     let membership = super::request_membership(system, &peers::find(root, node)?)?;
     database::replace_database(system, "doctor", Some(&membership))?;
-    daemons::wait_for_quorum(system, &installed::load(root)?.site.cluster_name)?;
+    membership_steps::wait_for_quorum(system, &installed::load(root)?.site.cluster_name)?;
 
     // These daemons were started before the certificate was there.
-    daemons::restart_services(system, &database::DATABASE_READERS)
+    cias_platform::cluster::stack::restart_services(
+        system,
+        &cias_platform::cluster::stack::DATABASE_READERS,
+    )
 }

@@ -1,13 +1,13 @@
 //! Findings about a system disk that is full, or nearly so.
 
 use anyhow::{Context, Result};
+use cias_host::mounts;
+use cias_host::system::System;
+use cias_machine::facts::disks::format_gigabytes;
 use nix::sys::statvfs::statvfs;
 
-use super::chart::CheckContext;
 use super::finding::{Finding, FindingKind};
-use crate::facts::disks::format_gigabytes;
-use crate::host::mounts;
-use crate::host::system::System;
+use super::node_report::CheckContext;
 
 /// The file systems that Proxmox VE puts on the system disk, and what fails when each is full.
 const FILE_SYSTEMS: [(&str, &str); 2] = [

@@ -4,18 +4,19 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use anyhow::Result;
+use cias_election::master::guest_lease::Heartbeat;
+use cias_host::system::{Sysroot, System};
+use cias_host::wait::within;
+use cias_platform::guests::local::VM_PID_DIR;
 use cias_platform::guests::settings::GuestSettings;
+use cias_platform::guests::{GuestKind, local};
 use cias_platform::pmxcfs;
 use serde::{Deserialize, Serialize};
 
-use super::chart::CheckContext;
 use super::compare::ExaminedNode;
 use super::finding::{Finding, FindingKind};
-use crate::host::system::{Sysroot, System};
-use crate::host::wait::within;
-use crate::master::guard::view::{ElectorView, FailoverReport};
-use crate::master::guests::life::Heartbeat;
-use crate::services::guests::own::{self, GuestKind, VM_PID_DIR};
+use super::node_report::CheckContext;
+use crate::master::elector::view::{ElectorView, FailoverReport};
 
 /// How long `/etc/pve` may take to say who owns a guest.
 const PMXCFS_LOOKUP_TIMEOUT: Duration = Duration::from_millis(400);
@@ -34,10 +35,10 @@ impl RunningGuests {
         let frozen = ElectorView::read_last(root)
             .map(|view| view.fencing.frozen)
             .unwrap_or_default();
-        let vms = &own::guests_with_processes(root, GuestKind::Vm) - &frozen;
+        let vms = &local::guests_with_processes(root, GuestKind::Vm) - &frozen;
         Self {
             vms: without_migrating(root, vms),
-            containers: own::guests_with_processes(root, GuestKind::Container),
+            containers: local::guests_with_processes(root, GuestKind::Container),
         }
     }
 
@@ -173,9 +174,10 @@ fn describe_frozen(guests: &BTreeSet<u32>, reason: &str) -> String {
 
 #[cfg(test)]
 mod tests {
+    use cias_host::testing::Tree;
+
     use super::*;
     use crate::cluster::peers::ClusterPeer;
-    use crate::tree::Tree;
 
     fn node_running(name: &str, vms: &[u32], containers: &[u32]) -> ExaminedNode {
         ExaminedNode {

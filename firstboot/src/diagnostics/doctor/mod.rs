@@ -1,7 +1,6 @@
 //! `cias doctor`: finds what is wrong in the cluster, and how to repair it. All nodes examine
 //! themselves at the same time, and the node that asks compares their reports.
 
-mod chart;
 mod compare;
 mod configuration;
 mod drive_cache;
@@ -10,30 +9,31 @@ mod finding;
 mod fix;
 mod free_space;
 mod guests;
+mod node_report;
 mod storage;
 
 use std::time::Duration;
 
 use anyhow::Result;
+use cias_host::outcome::ErrorClass;
+use cias_host::system::{Sysroot, System};
+use cias_host::{clock, parallel, wait};
+use cias_platform::cluster::database::MembershipFiles;
 use cias_platform::command;
+use cias_site::installed;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, to_value};
 
-use self::chart::{NodeReport, Pace};
 use self::compare::ExaminedNode;
 pub use self::finding::Finding;
 use self::fix::Fix;
 use self::guests::RunningGuests;
+use self::node_report::{NodeReport, Pace};
 pub use self::storage::shared_mounts;
-use crate::cluster::database::MembershipFiles;
 use crate::cluster::peers::{self, ClusterPeer};
 use crate::cluster::probe::ProbeResponder;
 use crate::cluster::remote;
-use crate::host::outcome::ErrorClass;
-use crate::host::system::{Sysroot, System};
-use crate::host::{clock, crew, wait};
-use crate::master::guard::view::ElectorView;
-use crate::site::installed;
+use crate::master::elector::view::ElectorView;
 use crate::state::{journal, pause};
 
 const OPERATIONS_LOG: &str = "/var/log/cias/operations.log";
@@ -173,7 +173,7 @@ fn examine_at(root: &Sysroot, pace: Pace, tests_multicast: bool) -> Result<Vec<F
             Err(error) => log::debug!("multicast is not tested: {error:#}"),
         }
     }
-    let nodes = crew::parallel_map(&known_nodes(root)?, 128, |peer| {
+    let nodes = parallel::parallel_map(&known_nodes(root)?, 128, |peer| {
         examine_node(
             system,
             peer,
@@ -201,7 +201,7 @@ fn examine_node(
 ) -> ExaminedNode {
     let root = &system.root;
     let mut report = request_report(system, peer, pace, tries_multicast);
-    let clock_offset = match (&report, chart::read_clock(system)) {
+    let clock_offset = match (&report, node_report::read_clock(system)) {
         (Ok(report), Ok(own_time)) => report.time - own_time,
         _ => 0,
     };

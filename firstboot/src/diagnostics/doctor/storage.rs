@@ -1,18 +1,18 @@
 //! The checks of disks, mounts and `MooseFS`.
 
 use anyhow::Result;
+use cias_host::mounts::Mount;
+use cias_host::system::{Sysroot, System};
+use cias_host::wait::within;
+use cias_host::{mounts, parallel, quote};
+use cias_platform::guests::volume::NAS_MOUNT_DIR;
 use cias_platform::storage::MOOSEFS_MOUNT_POINT;
 
-use super::chart::{Check, CheckContext};
 use super::finding::{Finding, FindingKind};
 use super::fix::Fix;
+use super::node_report::{Check, CheckContext};
 use crate::cluster::{mismatch, peers};
-use crate::host::mounts::Mount;
-use crate::host::system::{Sysroot, System};
-use crate::host::wait::within;
-use crate::host::{crew, mounts, quote};
-use crate::master::guard::view::ElectorView;
-use crate::master::guests::config::NAS_MOUNT_DIR;
+use crate::master::elector::view::ElectorView;
 use crate::services::disks;
 use crate::services::moosefs::chunks::MetadataClient;
 use crate::services::moosefs::daemon::MfsDaemon;
@@ -97,7 +97,7 @@ fn read_only_system_mounts(mounts: &[Mount]) -> impl Iterator<Item = &'static st
 
 fn check_mounts(system: &System, node: &CheckContext) -> Result<Vec<Finding>> {
     let points = shared_mounts(&system.root);
-    let answers = crew::parallel_map(&points, 32, |point| {
+    let answers = parallel::parallel_map(&points, 32, |point| {
         mounts::is_responsive(system, point, node.pace.response_timeout())
     });
 
@@ -234,8 +234,9 @@ fn check_chunks(system: &System, node: &CheckContext) -> Result<Vec<Finding>> {
 
 #[cfg(test)]
 mod tests {
+    use cias_host::testing::Tree;
+
     use super::*;
-    use crate::tree::Tree;
 
     #[test]
     fn the_last_mount_tells_whether_the_system_disk_takes_writes() {

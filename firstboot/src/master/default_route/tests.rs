@@ -2,13 +2,15 @@
 
 use std::net::UdpSocket;
 
+use cias_host::iptables::testing::{in_new_network, shell};
+use cias_host::system::System;
+use cias_host::testing::Tree;
+use cias_site::Site;
+use cias_site::testing::{example, example_with};
+
 use super::{needs_update, update};
-use crate::host::iptables::testing::{in_new_network, shell};
-use crate::host::system::System;
-use crate::master::route::{self, WanRoute};
-use crate::site::testing::{example, example_with};
-use crate::site::{self, Site};
-use crate::tree::Tree;
+use crate::master::wan_route;
+use crate::master::wan_route::WanRoute;
 
 pub(crate) const WAN_SETTINGS: &str =
     "[network]\nwan_address = \"192.0.2.101/24\"\nwan_gateway = \"192.0.2.1\"\n";
@@ -20,7 +22,7 @@ pub(crate) fn site_with_gateway() -> Site {
         "a".repeat(86)
     );
     let gateway = "[gateway]\nkind = \"appliance\"\nproxmox_address = \"192.0.2.2\"\n";
-    site::from_text(&format!(
+    cias_site::from_text(&format!(
         "{}{WAN_SETTINGS}{gateway}",
         example().replace("[install]", &hash)
     ))
@@ -84,7 +86,7 @@ fn the_masters_own_connections_bypass_the_gateway_vm_and_its_answers_to_forwarde
         );
 
         update(&system, &site).unwrap();
-        route::remove(&host).unwrap();
+        wan_route::remove(&host).unwrap();
         let left = shell("ip rule show; ip route show table all");
         assert!(
             !left.contains("table 732") && !left.contains("lookup 732"),

@@ -1,10 +1,11 @@
-use super::NodeDefect::{DiskFull, DiskReadOnly, NoEtcPve, ServerHung, Unavailable};
-use super::*;
-use crate::election::MachineId;
-use crate::master::guard::view::tests::single_voter_view;
-use cias_election::master::seat::ElectionPeer;
+use cias_election::founder::MachineId;
+use cias_election::master::participant::ElectionPeer;
 use cias_election::master::state::ElectorPhase;
 use cias_election::master::voters::VoteWeights;
+
+use super::NodeDefect::{DiskFull, DiskReadOnly, NoEtcPve, ServerHung, Unavailable};
+use super::*;
+use crate::master::elector::view::tests::single_voter_view;
 
 /// The founder's view at the time `second`. The founder is in `phase`, and hears voters with these
 /// defects.

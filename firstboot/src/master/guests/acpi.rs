@@ -6,11 +6,11 @@ use std::os::unix::net::UnixStream;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use cias_platform::guests::own::VM_PID_DIR;
+use cias_host::system::System;
+use cias_host::wait::Wait;
+use cias_platform::guests::local::VM_PID_DIR;
 
 use super::processes;
-use crate::host::system::System;
-use crate::host::wait::Wait;
 
 /// Sends the ACPI event through QEMU's monitor, and fails if the VM still runs after `timeout`.
 pub fn shut_down(system: &System, id: u32, timeout: Duration) -> Result<()> {

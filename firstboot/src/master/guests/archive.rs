@@ -4,17 +4,17 @@ use std::path::Path;
 use std::time::{Duration, SystemTime};
 
 use anyhow::{Context, Result};
-use cias_platform::guests::vma;
+use cias_host::mounts;
+use cias_host::outcome::ErrorClass;
+use cias_host::runner::Command;
+use cias_host::system::{Sysroot, System};
+use cias_platform::guests::config::GuestConfig;
+use cias_platform::guests::volume::NAS_MOUNT_DIR;
+use cias_platform::guests::{GuestKind, config, vma};
 
-use super::config::{self, GuestConfig};
-use super::volume::NAS_MOUNT_DIR;
-use crate::host::mounts;
-use crate::host::outcome::ErrorClass;
-use crate::host::runner::Command;
-use crate::host::system::{Sysroot, System};
-use crate::services::backup::{self, choose};
-use crate::services::guests::own::GuestKind;
-use crate::services::moosefs::steps::MFS_MOUNT_POINT;
+use crate::services::backup;
+use crate::services::backup::archive_names;
+use crate::services::moosefs::mount_point::MFS_MOUNT_POINT;
 
 /// How long reading the configuration at the start of a VM's archive may take.
 const HEADER_TIMEOUT: Duration = Duration::from_mins(2);
@@ -68,7 +68,7 @@ pub fn candidates(root: &Sysroot, kind: GuestKind, id: u32, gateway: Option<u32>
         };
         if Path::new(path).starts_with(MFS_MOUNT_POINT) || is_reachable_nas(path) {
             let names = root.list_dir(&format!("{path}/dump"));
-            let finished = choose::finished_archives(&names, kind, id);
+            let finished = archive_names::finished_archives(&names, kind, id);
             paths.extend(
                 finished
                     .into_iter()
@@ -143,7 +143,10 @@ fn backup_time(root: &Sysroot, path: &str) -> Option<SystemTime> {
         Some(path.to_owned())
     };
 
-    match original_name.as_deref().and_then(choose::time_as_utc) {
+    match original_name
+        .as_deref()
+        .and_then(archive_names::time_as_utc)
+    {
         Some(time_in_name) if time_in_name + Duration::from_hours(24) < modified => {
             Some(time_in_name)
         }

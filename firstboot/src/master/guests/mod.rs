@@ -10,15 +10,15 @@
 //! ([`carry`]). A node that returns gets a new lease only after it has checked which guests it
 //! still owns ([`comparison`]).
 
+pub mod absence;
 pub mod acpi;
 pub mod archive;
-pub mod carry;
-pub mod comparison;
-pub use cias_platform::guests::config; // shim
 pub mod migration_target;
+pub mod move_steps;
 pub mod moves;
 pub mod opt_out;
-pub mod plan;
+pub mod ownership_check;
+pub mod placement;
 pub mod processes;
 mod reattach;
 pub mod restore;
@@ -28,14 +28,9 @@ pub mod returned;
 pub mod set_aside;
 #[cfg(test)]
 mod set_aside_tests;
-pub mod silence;
 pub mod site_maintenance;
 pub mod superseded;
 pub mod taken_from;
 pub mod takeover;
 #[cfg(test)]
 mod tests;
-pub use cias_platform::guests::volume; // shim
-
-pub use cias_election::master::life; // shim
-pub use cias_election::master::terms; // shim

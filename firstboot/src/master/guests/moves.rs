@@ -7,14 +7,13 @@ use std::path::PathBuf;
 use std::time::SystemTime;
 
 use anyhow::Result;
+use cias_host::files;
+use cias_host::system::Sysroot;
+use cias_platform::cluster::durability;
+use cias_platform::guests::config::{DiskSharing, GuestConfig};
+use cias_platform::guests::{GuestKind, config};
 use cias_platform::pmxcfs::cias::{MOVES_DIR, TAKEN_DIR};
 use serde::{Deserialize, Serialize};
-
-use super::config::{self, DiskSharing, GuestConfig};
-use crate::cluster::disk;
-use crate::host::files;
-use crate::host::system::Sysroot;
-use crate::services::guests::own::GuestKind;
 
 /// The extensions of the scripts that lie next to a container's configuration.
 const CONTAINER_SCRIPT_EXTENSIONS: [&str; 6] =
@@ -150,7 +149,7 @@ impl GuestMove {
                 )?;
             }
         }
-        disk::sync_pmxcfs(root)
+        durability::sync_pmxcfs(root)
     }
 
     /// Gives a guest that has not run on its new node back to the old one.
@@ -183,7 +182,7 @@ impl GuestMove {
         if root.exists(&kind.config_file(from, *id)) {
             files::remove(&taken_marker(root, from, *id))?;
         }
-        disk::sync_pmxcfs(root)
+        durability::sync_pmxcfs(root)
     }
 }
 
@@ -238,7 +237,7 @@ pub fn cancel_restores(root: &Sysroot, node: &str) -> Result<()> {
         }
         .write(root)?;
         files::remove(&taken_marker(root, node, guest_move.id))?;
-        disk::sync_pmxcfs(root)?;
+        durability::sync_pmxcfs(root)?;
         log::debug!(
             "guests: the restore of {} is cancelled, because {node} is back",
             guest_move.id

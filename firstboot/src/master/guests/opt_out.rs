@@ -8,12 +8,11 @@
 use std::collections::BTreeSet;
 
 use anyhow::Result;
+use cias_host::files;
+use cias_host::system::Sysroot;
+use cias_platform::cluster::members::Members;
 use cias_platform::pmxcfs::cias::NO_TAKEOVER_DIR;
-
-use crate::cluster::members::Members;
-use crate::host::files;
-use crate::host::system::Sysroot;
-use crate::site::Site;
+use cias_site::Site;
 
 /// Records whether this node's `site` file opts out. Needs quorum.
 pub fn publish(root: &Sysroot, site: &Site, own_name: &str) -> Result<()> {

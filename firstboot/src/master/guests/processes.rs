@@ -2,12 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use cias_platform::guests::own::VM_PID_DIR;
+use cias_host::system::Sysroot;
+use cias_host::{files, syscalls};
+use cias_platform::guests::local::VM_PID_DIR;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
-
-use crate::host::system::Sysroot;
-use crate::host::{files, syscalls};
 
 /// The process of each VM, by guest id. It is found by QEMU's lock on its pid file, because the
 /// number in that file may belong to another process by now.
@@ -76,8 +75,9 @@ pub fn mounted_files(root: &Sysroot, process: Pid) -> Vec<String> {
 mod tests {
     use std::time::Duration;
 
+    use cias_host::wait::Wait;
+
     use super::*;
-    use crate::host::wait::Wait;
 
     /// The main thread waits for a child that cannot open a FIFO. Only SIGKILL ends that wait, as
     /// with FUSE.

@@ -3,8 +3,9 @@
 
 use std::collections::BTreeSet;
 
-use super::config::{GuestConfig, current_lines, setting};
-use super::volume::{Volume, VolumeRole};
+use cias_platform::guests::config::GuestConfig;
+use cias_platform::guests::settings::{current_lines, setting};
+use cias_platform::guests::volume::{Volume, VolumeRole};
 
 /// A restored VM's configuration.
 #[derive(Debug, Default)]

@@ -4,17 +4,17 @@
 use std::time::Duration;
 
 use anyhow::{Result, bail};
+use cias_host::files;
+use cias_host::outcome::ErrorClass;
+use cias_host::runner::Output;
+use cias_host::system::System;
 use cias_platform::guests::commands::{self, RestoreOptions};
+use cias_platform::guests::config::GuestConfig;
+use cias_platform::guests::volume::{LOCAL_STORAGE_PATH, Volume, VolumeRole};
+use cias_platform::guests::{GuestKind, config};
 
 use super::archive::{ArchiveChooser, BackupArchive, RestoreTrigger, with_retries};
-use super::config::{self, GuestConfig};
 use super::reattach;
-use super::volume::{LOCAL_STORAGE_PATH, Volume, VolumeRole};
-use crate::host::files;
-use crate::host::outcome::ErrorClass;
-use crate::host::runner::Output;
-use crate::host::system::System;
-use crate::services::guests::own::GuestKind;
 
 /// How long copying the disks of a guest may take.
 pub const DISK_COPY_TIMEOUT: Duration = Duration::from_hours(12);

@@ -2,16 +2,17 @@
 
 use std::time::{Duration, SystemTime};
 
-use super::config::{self, GuestConfig};
-use super::moves::{self, GuestMove, GuestOwnership, MoveMethod};
-use super::{archive, carry};
-use crate::host::files;
-use crate::host::runner::Output;
-use crate::host::system::Sysroot;
-use crate::services::backup;
-use crate::services::guests::own::GuestKind;
-use crate::tree::Tree;
+use cias_host::files;
+use cias_host::runner::Output;
+use cias_host::system::Sysroot;
+use cias_host::testing::Tree;
+use cias_platform::guests::config::GuestConfig;
+use cias_platform::guests::{GuestKind, config};
 use cias_platform::programs::Fake;
+
+use super::moves::{self, GuestMove, GuestOwnership, MoveMethod};
+use super::{archive, move_steps};
+use crate::services::backup;
 
 const NEW_ARCHIVE: &str = "/mnt/mfs/a/dump/vzdump-qemu-101-2020_01_08-02_00_01.vma";
 const OLD_ARCHIVE: &str = "/mnt/mfs/a/dump/vzdump-qemu-101-2020_01_01-02_00_01.vma";
@@ -69,9 +70,9 @@ fn finish_move(root: &Sysroot, fake: &Fake) -> String {
     while let Some(guest_move) = moves::open(root).pop() {
         let step = ["a", "b"]
             .iter()
-            .find_map(|node| carry::next_step(root, node, &guest_move))
+            .find_map(|node| move_steps::next_step(root, node, &guest_move))
             .unwrap();
-        carry::carry_out(&fake.on(root.clone()), &guest_move, step, None).unwrap();
+        move_steps::carry_out(&fake.on(root.clone()), &guest_move, step, None).unwrap();
     }
     moves::all(root).pop().unwrap().outcome.unwrap()
 }

@@ -2,17 +2,16 @@
 //! its old copies down, and sets their disks aside.
 
 use anyhow::Result;
+use cias_election::founder::ledger::LedgerState;
+use cias_host::files;
+use cias_host::system::{Sysroot, System};
+use cias_platform::guests::config::GuestConfig;
+use cias_platform::guests::{GuestKind, config};
 use cias_platform::pmxcfs::cias::REMOVED_NODES_DIR;
 
-use super::config::{self, GuestConfig};
-use super::moves;
 use super::set_aside::{self, SetAsideCopy};
-use super::superseded;
+use super::{moves, superseded};
 use crate::cluster::ledger_store;
-use crate::election::ledger::LedgerState;
-use crate::host::files;
-use crate::host::system::{Sysroot, System};
-use crate::services::guests::own::GuestKind;
 
 /// The configuration that a guest had on this node before it was taken for a restore.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -12,17 +12,16 @@ use std::path::Path;
 use std::time::{Duration, SystemTime};
 
 use anyhow::{Result, bail, ensure};
+use cias_host::files;
+use cias_host::system::Sysroot;
+use cias_machine::facts::disks::format_gigabytes;
+use cias_platform::cluster::durability;
+use cias_platform::guests::config::GuestConfig;
+use cias_platform::guests::volume::{LOCAL_STORAGE_PATH, Volume, VolumeRole};
+use cias_platform::guests::{GuestKind, config};
 use cias_platform::pmxcfs::cias::SET_ASIDE_DIR;
 use nix::fcntl::Flock;
 use serde::{Deserialize, Serialize};
-
-use super::config::{self, GuestConfig};
-use super::volume::{LOCAL_STORAGE_PATH, Volume, VolumeRole};
-use crate::cluster::disk;
-use crate::facts::disks::format_gigabytes;
-use crate::host::files;
-use crate::host::system::Sysroot;
-use crate::services::guests::own::GuestKind;
 
 /// A disk or a container's directory that was renamed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -285,7 +284,7 @@ impl SetAsideCopy {
             &root.path(&record_file(&self.name)),
             serde_json::to_vec(self)?,
         )?;
-        disk::sync_pmxcfs(root)
+        durability::sync_pmxcfs(root)
     }
 
     /// The guest as it was.
@@ -392,6 +391,6 @@ impl SetAsideCopy {
             files::encode_lossless(&self.config),
         )?;
         files::remove(&root.path(&record_file(&self.name)))?;
-        disk::sync_pmxcfs(root)
+        durability::sync_pmxcfs(root)
     }
 }

@@ -1,17 +1,18 @@
 //! A returning node's old copies, the way back to them, and migrations that would overwrite a file.
 
-use super::config::{self, GuestConfig};
+use cias_host::outcome::ErrorClass;
+use cias_host::system::Sysroot;
+use cias_platform::guests::config::GuestConfig;
+use cias_platform::guests::{GuestKind, config};
+use cias_platform::programs::Fake;
+use cias_site::NodeIdentity;
+
 use super::moves::{self, GuestMove, MoveMethod};
 use super::restore_tests::{cluster, put};
 use super::set_aside::{self, SetAsideCopy};
 use super::{migration_target, returned};
 use crate::cluster::peers::ClusterPeer;
-use crate::host::outcome::ErrorClass;
-use crate::host::system::Sysroot;
-use crate::services::guests::own::GuestKind;
-use crate::site::NodeIdentity;
 use crate::state::journal::Journal;
-use cias_platform::programs::Fake;
 
 const GUEST: &str = "virtio0: local:101/vm-101-disk-1.raw\nvirtio1: a_mfs:101/data.raw\nide2: local:iso/a.iso,media=cdrom\n\
                      \n[old]\nvirtio0: local:101/vm-101-disk-1.raw\nvmstate: local:101/state.raw\n";

@@ -6,9 +6,8 @@
 //! heartbeats have told the others to leave them alone.
 
 use anyhow::Result;
-
-use crate::host::files;
-use crate::host::system::Sysroot;
+use cias_host::files;
+use cias_host::system::Sysroot;
 
 const MARKER_FILE: &str = "/var/lib/cias/site-maintenance";
 

@@ -5,17 +5,16 @@
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use cias_platform::guests::commands;
+use cias_host::mounts;
+use cias_host::runner::Command;
+use cias_host::system::System;
+use cias_platform::guests::config::{DiskSharing, GuestConfig};
+use cias_platform::guests::volume::LOCAL_STORAGE_PATH;
+use cias_platform::guests::{GuestKind, commands};
 use nix::sys::signal::Signal;
 
 use super::acpi::{self, wait_for_exit};
-use super::config::{DiskSharing, GuestConfig};
 use super::processes;
-use super::volume::LOCAL_STORAGE_PATH;
-use crate::host::mounts;
-use crate::host::runner::Command;
-use crate::host::system::System;
-use crate::services::guests::own::GuestKind;
 
 /// How long a guest may take to shut down; as long as for a migration.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_mins(2);

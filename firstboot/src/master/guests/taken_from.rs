@@ -5,9 +5,8 @@
 //! quorum.
 
 use anyhow::Result;
-
-use crate::host::files;
-use crate::host::system::Sysroot;
+use cias_host::files;
+use cias_host::system::Sysroot;
 
 const TAKEN_FROM_DIRECTORY: &str = "/var/lib/cias/taken-from";
 

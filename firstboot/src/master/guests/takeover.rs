@@ -2,11 +2,12 @@
 
 use std::time::Duration;
 
-use super::config::{DiskSharing, GuestConfig};
-use super::silence::{LocalGuestState, LostNode};
-use super::terms::FencingClass;
-use crate::services::guests::own::GuestKind;
-use crate::site::Site;
+use cias_election::master::fencing_policy::FencingClass;
+use cias_platform::guests::GuestKind;
+use cias_platform::guests::config::{DiskSharing, GuestConfig};
+use cias_site::Site;
+
+use super::absence::{LocalGuestState, LostNode};
 
 /// What the Master does with one guest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -83,7 +84,7 @@ pub struct TakeoverCandidate<'a> {
 
 /// Decides for one guest. `restore_delay` is what [`automatic_restore_delay`] returns for its node.
 ///
-/// [`automatic_restore_delay`]: super::terms::automatic_restore_delay
+/// [`automatic_restore_delay`]: cias_election::master::fencing_policy::automatic_restore_delay
 pub fn decide(
     site: &Site,
     lost: &LostNode,
@@ -143,10 +144,11 @@ pub fn decide(
 
 #[cfg(test)]
 mod tests {
+    use cias_host::testing::Tree;
+    use cias_platform::guests::config;
+    use cias_site::testing::{example_site, example_with};
+
     use super::*;
-    use crate::master::guests::config;
-    use crate::site::testing::{example_site, example_with};
-    use crate::tree::Tree;
 
     const DELAY: Option<Duration> = Some(Duration::from_mins(30));
     const WAITS: TakeoverDecision = TakeoverDecision::Leave(ReasonToLeave::LocalDisk(DELAY));

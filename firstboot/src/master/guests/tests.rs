@@ -1,12 +1,13 @@
 //! Configurations and placement. `ci/soak` tests them with the real daemons.
 
-use super::archive;
-use super::config::{self, DiskSharing, GuestConfig};
+use cias_host::testing::Tree;
+use cias_platform::guests::config::{DiskSharing, GuestConfig};
+use cias_platform::guests::volume::{VolumeLocation, VolumeRole};
+use cias_platform::guests::{GuestKind, config};
+
 use super::moves::GuestOwnership;
-use super::plan::{self, ClusterCapacity};
-use super::volume::{VolumeLocation, VolumeRole};
-use crate::services::guests::own::GuestKind;
-use crate::tree::Tree;
+use super::placement::ClusterCapacity;
+use super::{archive, placement};
 
 /// The nodes a, which has the guest 101 with this configuration, and b.
 fn cluster(guest: &str) -> Tree {
@@ -150,7 +151,7 @@ fn containers_that_start_at_boot_take_memory_of_their_node() {
          /etc/pve/nodes/a/openvz/111.conf = PHYSPAGES=\"0:1G\"",
     );
     assert_eq!(
-        ["a", "b"].map(|node| plan::container_memory(&tree.root(), node)),
+        ["a", "b"].map(|node| placement::container_memory(&tree.root(), node)),
         [2048, 0]
     );
 }

@@ -1,5 +1,6 @@
+use cias_site::testing::example_site;
+
 use super::*;
-use crate::site::testing::example_site;
 
 fn here() -> LocalNode {
     LocalNode {

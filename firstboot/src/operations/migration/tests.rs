@@ -1,9 +1,10 @@
 //! One case for each refusal of `qm migrate` and `pvectl migrate`.
 
-use super::*;
-use crate::tree::Tree;
-use crate::tree::cluster::put;
+use cias_host::testing::Tree;
+use cias_host::testing::cluster::put;
 use cias_platform::programs::Fake;
+
+use super::*;
 
 const STORAGES: &str = "dir: a_mfs\n\tpath /mnt/mfs/a\n\tshared\n\ndir: fast\n\tpath /srv/fast\n\tnodes a,b\n\n\
                         lvm: volumes\n\tvgname vg\n\ndir: off\n\tpath /srv/off\n\tdisable\n\n\

@@ -4,17 +4,18 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use cias_host::system::Sysroot;
+use cias_host::{files, mounts};
+use cias_platform::guests::config::GuestConfig;
+use cias_platform::guests::local::LocalGuest;
+use cias_platform::guests::{GuestKind, config, local};
 use cias_platform::storage;
 
-use crate::host::system::Sysroot;
-use crate::host::{files, mounts};
 use crate::master::guests::archive::{self, RestoreTrigger};
-use crate::master::guests::carry;
-use crate::master::guests::config::{self, GuestConfig};
+use crate::master::guests::move_steps;
 use crate::master::guests::restore::GuestRestore;
-use crate::operations::member::LocalNode;
+use crate::operations::local_node::LocalNode;
 use crate::operations::report::OperationReport;
-use crate::services::guests::own::{self, GuestKind, LocalGuest};
 use crate::services::moosefs::mount_point::is_moosefs_mounted;
 
 /// Appended to the name of a guest's configuration, so that its ID is free for a restore.
@@ -35,8 +36,8 @@ pub fn restore_and_start_guests(local_node: &LocalNode) -> Result<OperationRepor
     }
 
     for kind in GuestKind::ALL {
-        let running = own::running_guests(local_node.system, kind)?;
-        for guest in own::local_guests(root)?
+        let running = local::running_guests(local_node.system, kind)?;
+        for guest in local::local_guests(root)?
             .iter()
             .filter(|guest| guest.kind == kind && !running.contains(&guest.id))
         {
@@ -82,7 +83,8 @@ fn restore_and_start(local_node: &LocalNode, guest: &LocalGuest) -> Result<Optio
     }
 
     if starts {
-        carry::start(local_node.system, me, id).with_context(|| format!("starting guest {id}"))?;
+        move_steps::start(local_node.system, me, id)
+            .with_context(|| format!("starting guest {id}"))?;
     }
     Ok(step)
 }
@@ -159,8 +161,9 @@ fn is_disk_lost(root: &Sysroot, disk: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use cias_host::testing::Tree;
+
     use super::*;
-    use crate::tree::Tree;
 
     #[test]
     fn a_disk_is_only_gone_from_a_storage_that_is_there() {

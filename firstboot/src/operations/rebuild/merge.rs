@@ -6,7 +6,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::cluster::snapshot::SnapshotFile;
+use cias_platform::cluster::snapshot::SnapshotFile;
+
 use crate::operations::request::NodeHoldings;
 
 /// These belong to the old cluster alone, and are not carried over.
@@ -200,8 +201,9 @@ fn choose_owner<'a>(
 
 #[cfg(test)]
 mod tests {
+    use cias_platform::cluster::snapshot::PmxcfsSnapshot;
+
     use super::*;
-    use crate::cluster::snapshot::PmxcfsSnapshot;
 
     /// Keywords: `writable`, `runs`, `disk`, `frozen` (together with `a`) or `frozen-alone`,
     /// `at=TIME` of the ledger, and `OWNER@TIME` of guest 101.

@@ -3,23 +3,23 @@
 
 mod guests;
 mod merge;
-pub(super) mod part;
+pub(super) mod participant;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Context, Result};
-use cias_platform::cluster::pvecm;
+use cias_host::{files, parallel};
+use cias_platform::cluster::{durability, pvecm};
 use cias_platform::pmxcfs;
 use serde::{Deserialize, Serialize};
 
 use self::merge::MergedFiles;
-use super::member::{Confirmation, LocalNode, SETTLE_TIMEOUT, confirm, refused};
+use super::local_node::{Confirmation, LocalNode, SETTLE_TIMEOUT, confirm, refused};
 use super::report::OperationReport;
 use super::request::{self, NodeHoldings};
 use crate::cluster::peers::{self, ClusterPeer};
-use crate::cluster::{database, disk, lone};
-use crate::host::{crew, files};
-use crate::master::guard::view::ElectorView;
+use crate::cluster::{database, lone_quorum};
+use crate::master::elector::view::ElectorView;
 use crate::notify::event;
 
 const REBUILD_JOURNAL: &str = "/var/lib/cias/rebuild.json";
@@ -201,7 +201,7 @@ fn execute(local_node: &LocalNode, journal: &mut RebuildJournal) -> Result<Opera
     };
 
     log::info!("each node sees to its services and guests");
-    let replies = crew::parallel_map(&journal.members, MAX_PARALLEL_REQUESTS, |peer| {
+    let replies = parallel::parallel_map(&journal.members, MAX_PARALLEL_REQUESTS, |peer| {
         local_node.request(peer, request::ResumeAfterRebuild)
     });
     for reply in replies {
@@ -227,7 +227,7 @@ fn names(peers: &[ClusterPeer]) -> String {
 /// joining, leaves a vote that is missing.
 fn regain_quorum(local_node: &LocalNode) -> Result<()> {
     if local_node.proven_quorum().is_none() {
-        lone::expect_one_vote(local_node.system.runner)?;
+        lone_quorum::expect_one_vote(local_node.system.runner)?;
     }
     local_node.wait_for("a quorum", SETTLE_TIMEOUT, || local_node.proven_quorum())?;
     Ok(())
@@ -252,7 +252,7 @@ fn gather_holdings(
     }
 
     let mut all = BTreeMap::new();
-    let answers = crew::parallel_map(members, MAX_PARALLEL_REQUESTS, |peer| {
+    let answers = parallel::parallel_map(members, MAX_PARALLEL_REQUESTS, |peer| {
         local_node.request(peer, request::GetHoldings)
     });
     for (peer, answer) in members.iter().zip(answers) {
@@ -297,7 +297,7 @@ fn recreate_cluster(local_node: &LocalNode, journal: &RebuildJournal) -> Result<
     let root = local_node.root;
     let me = &local_node.identity.name;
     log::info!("each node sets its database aside");
-    let dissolved = crew::parallel_map(&journal.members, MAX_PARALLEL_REQUESTS, |peer| {
+    let dissolved = parallel::parallel_map(&journal.members, MAX_PARALLEL_REQUESTS, |peer| {
         local_node.request(peer, request::DissolveCluster(me.clone()))
     });
     dissolved.into_iter().collect::<Result<()>>()?;
@@ -327,7 +327,7 @@ fn recreate_cluster(local_node: &LocalNode, journal: &RebuildJournal) -> Result<
         SETTLE_TIMEOUT,
         || local_node.proven_quorum(),
     )?;
-    disk::sync_membership(root)?;
+    durability::sync_membership(root)?;
 
     if !doubts.is_empty() {
         doubts.push(format!(

@@ -8,7 +8,7 @@ use anyhow::Result;
 
 use super::{SITE_MAINTENANCE_MESSAGE, WatchPass};
 use crate::diagnostics::doctor::{self, Finding};
-use crate::master::guard::view::ElectorView;
+use crate::master::elector::view::ElectorView;
 use crate::master::guests::site_maintenance;
 use crate::notify::deduplication_key;
 use crate::notify::event::EventKind;

@@ -9,12 +9,12 @@ mod power_signs;
 use std::time::Duration;
 
 use anyhow::Result;
+use cias_host::{clock, files};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::member::LocalNode;
+use super::local_node::LocalNode;
 use super::report::OperationReport;
-use crate::host::{clock, files};
 use crate::master::guests::site_maintenance;
 use crate::state::pause;
 

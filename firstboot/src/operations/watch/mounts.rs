@@ -4,18 +4,18 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anyhow::Result;
+use cias_host::mounts::is_responsive;
+use cias_host::runner::Command;
 use cias_platform::storage::MOOSEFS_MOUNT_POINT;
 use nix::sys::signal::{Signal, kill};
 
 use super::WatchPass;
 use crate::cluster::peers;
 use crate::diagnostics::doctor::shared_mounts;
-use crate::host::mounts::is_responsive;
-use crate::host::runner::Command;
-use crate::master::guard::view::ElectorView;
+use crate::master::elector::view::ElectorView;
 use crate::master::guests::processes;
 use crate::notify::event::EventKind;
-use crate::operations::member::LocalNode;
+use crate::operations::local_node::LocalNode;
 use crate::operations::report::OperationReport;
 use crate::operations::request;
 
@@ -27,7 +27,7 @@ const MOUNT_TIMEOUT: Duration = Duration::from_secs(20);
 const REMOUNT_DELAY: Duration = Duration::from_mins(3);
 
 /// Is something mounted at `point`, and does it answer?
-pub(in crate::operations) fn can_read(local_node: &LocalNode, point: &str) -> bool {
+pub(crate) fn can_read(local_node: &LocalNode, point: &str) -> bool {
     shared_mounts(local_node.root)
         .iter()
         .any(|own| own == point)

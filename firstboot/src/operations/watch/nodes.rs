@@ -5,21 +5,21 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use anyhow::Result;
+use cias_election::master::participant::ElectionPeer;
+use cias_host::system::Sysroot;
+use cias_platform::guests::config::{DiskSharing, GuestConfig};
+use cias_platform::guests::{GuestKind, config};
 use serde::{Deserialize, Serialize};
 
 use super::WatchPass;
 use crate::cluster::peers;
-use crate::host::system::Sysroot;
 use crate::master::dead;
-use crate::master::guard::seat::ElectionPeer;
-use crate::master::guard::view::{ElectorView, FailoverReport, FencingCertainty};
-use crate::master::guests::config::{self, DiskSharing, GuestConfig};
+use crate::master::elector::view::{ElectorView, FailoverReport, FencingCertainty};
 use crate::master::guests::moves;
 use crate::notify::event;
-use crate::operations::member::LocalNode;
+use crate::operations::local_node::LocalNode;
 use crate::operations::report::OperationReport;
 use crate::operations::{forget, last_copies, remove};
-use crate::services::guests::own::GuestKind;
 use crate::services::moosefs::chunks::MetadataClient;
 
 /// One period in which a node is unreachable.
@@ -301,8 +301,9 @@ fn objection_to_removal(
 
 #[cfg(test)]
 mod tests {
+    use cias_host::testing::Tree;
+
     use super::*;
-    use crate::tree::Tree;
 
     #[test]
     fn a_node_is_removed_only_after_all_its_local_guests_were_restored() {

@@ -4,21 +4,20 @@
 use std::time::Duration;
 
 use anyhow::Result;
-use cias_platform::guests::commands;
+use cias_host::runner::{Command, Runner};
+use cias_host::{outcome, parallel};
+use cias_platform::guests::{GuestKind, commands, local};
 use serde::{Deserialize, Serialize};
 
 use super::WatchPass;
 use super::power_signs::{PowerSigns, UpsStatus, read_ups};
 use crate::cluster::peers::{self, ClusterPeer};
-use crate::host::runner::{Command, Runner};
-use crate::host::{crew, outcome};
-use crate::master::guard::halt;
+use crate::master::elector::shutdown;
 use crate::master::guests::acpi;
 use crate::notify::event;
-use crate::operations::member::LocalNode;
+use crate::operations::local_node::LocalNode;
 use crate::operations::report::OperationReport;
 use crate::operations::request;
-use crate::services::guests::own::{self, GuestKind};
 
 /// How much longer a node waits if it hears the Master. The guests of the other nodes still need
 /// its chunkserver.
@@ -180,16 +179,16 @@ fn shut_down(local_node: &LocalNode, is_master: bool) -> Result<()> {
     // The nodes then keep their votes, so that any majority can start the site again.
     let is_whole_site = is_master && spared.is_empty();
     if is_whole_site {
-        warn(halt::announce_site_shutdown(local_node.root));
+        warn(shutdown::announce_site_shutdown(local_node.root));
     }
 
     let all = [&me[..], &others].concat();
-    warn(outcome::join_errors(crew::parallel_map(
+    warn(outcome::join_errors(parallel::parallel_map(
         &all,
         MAX_PARALLEL_REQUESTS,
         |peer| local_node.request(peer, request::StopGuests),
     )));
-    warn(outcome::join_errors(crew::parallel_map(
+    warn(outcome::join_errors(parallel::parallel_map(
         &others,
         MAX_PARALLEL_REQUESTS,
         |peer| local_node.request(peer, request::PowerOff),
@@ -205,21 +204,21 @@ fn shut_down(local_node: &LocalNode, is_master: bool) -> Result<()> {
 }
 
 /// Does this node's own UPS have power?
-pub(in crate::operations) fn is_on_mains(local_node: &LocalNode) -> bool {
+pub(crate) fn is_on_mains(local_node: &LocalNode) -> bool {
     read_ups(local_node) == Some(UpsStatus::Mains)
 }
 
 /// Shuts all guests of this node down at once, also without pmxcfs.
-pub(in crate::operations) fn stop_guests(local_node: &LocalNode) -> Result<()> {
+pub(crate) fn stop_guests(local_node: &LocalNode) -> Result<()> {
     let system = local_node.system;
     let mut guests = Vec::new();
     for kind in GuestKind::ALL {
-        let running = own::running_guests(system, kind)
-            .unwrap_or_else(|_| own::guests_with_processes(local_node.root, kind));
+        let running = local::running_guests(system, kind)
+            .unwrap_or_else(|_| local::guests_with_processes(local_node.root, kind));
         guests.extend(running.into_iter().map(|id| (kind, id)));
     }
 
-    outcome::join_errors(crew::parallel_map(&guests, 64, |&(kind, id)| {
+    outcome::join_errors(parallel::parallel_map(&guests, 64, |&(kind, id)| {
         let Err(error) = system.runner.run(&commands::shut_down_or_kill(kind, id)) else {
             return Ok(());
         };
@@ -233,15 +232,16 @@ pub(in crate::operations) fn stop_guests(local_node: &LocalNode) -> Result<()> {
     }))
 }
 
-pub(in crate::operations) fn power_off(local_node: &LocalNode) -> Result<()> {
+pub(crate) fn power_off(local_node: &LocalNode) -> Result<()> {
     local_node.system.runner.run(&Command::new("poweroff"))?;
     Ok(())
 }
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use cias_platform::programs::Fake;
+
+    use super::*;
 
     #[test]
     fn a_low_battery_counts_only_if_every_reading_of_30_seconds_agrees() {

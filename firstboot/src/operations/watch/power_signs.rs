@@ -4,18 +4,18 @@ use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
+use cias_election::master::fencing_policy::FencingClass;
+use cias_host::runner::Command;
+use cias_host::system::Sysroot;
+use cias_host::{interfaces, parallel};
+use cias_platform::guests::{GuestKind, local};
 use cias_platform::pmxcfs;
 use serde::{Deserialize, Serialize};
 
 use crate::cluster::{address_conflict, peers};
-use crate::host::runner::Command;
-use crate::host::system::Sysroot;
-use crate::host::{crew, port};
-use crate::master::guard::view::ElectorView;
+use crate::master::elector::view::ElectorView;
 use crate::master::guests::site_maintenance;
-use crate::master::guests::terms::FencingClass;
-use crate::operations::member::LocalNode;
-use crate::services::guests::own::{self, GuestKind};
+use crate::operations::local_node::LocalNode;
 use crate::services::keepalived::BRIDGE;
 use crate::state::journal;
 use crate::state::role::{MasterRole, is_voting};
@@ -120,12 +120,12 @@ impl PowerSigns {
 
         // The cluster's own addresses say nothing about the mains.
         let own_addresses: Vec<Ipv4Addr> = (all.iter().map(|peer| peer.address))
-            .chain(port::local_addresses().iter().map(|own| own.address))
+            .chain(interfaces::local_addresses().iter().map(|own| own.address))
             .chain([network.vip, network.gateway])
             .collect();
         let mut targets = local_node.site.power.targets.clone();
         targets.retain(|address| !own_addresses.contains(address));
-        let answers = crew::parallel_map(&targets, 16, |address| {
+        let answers = parallel::parallel_map(&targets, 16, |address| {
             let ping =
                 Command::new("ping").args(["-n", "-c", "1", "-w", "5", &address.to_string()]);
             local_node
@@ -166,7 +166,7 @@ impl PowerSigns {
 
         Self {
             ups: read_ups(local_node),
-            carrier: self.carrier.updated(port::has_carrier(root, BRIDGE)),
+            carrier: self.carrier.updated(interfaces::has_carrier(root, BRIDGE)),
             // A probe that could not be sent says nothing.
             upstream: router_answers.map_or(Reachability::NeverSeen, |router_answers| {
                 self.upstream.updated(router_answers || answers_in_lan)
@@ -190,9 +190,9 @@ fn independent_guests(root: &Sysroot) -> usize {
         .unwrap_or_default();
     let frozen = heartbeat.frozen_guests();
 
-    let mut vms = own::guests_with_processes(root, GuestKind::Vm);
+    let mut vms = local::guests_with_processes(root, GuestKind::Vm);
     vms.retain(|id| !frozen.contains(id) || heartbeat.fencing_class(*id) == FencingClass::Local);
-    vms.len() + own::guests_with_processes(root, GuestKind::Container).len()
+    vms.len() + local::guests_with_processes(root, GuestKind::Container).len()
 }
 
 fn mac_in_arp_table(root: &Sysroot, address: Ipv4Addr) -> Option<String> {

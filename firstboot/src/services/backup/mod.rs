@@ -4,7 +4,7 @@
 //! the command on every node after the scheduled backup. A node that joins later runs it once in
 //! the background.
 
-pub mod choose;
+pub mod archive_names;
 pub mod step;
 
 use std::fs::File;
@@ -14,17 +14,17 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use cias_gateway::vm::GATEWAY_VM_ID;
+use cias_host::files;
+use cias_host::outcome::ErrorClass;
+use cias_host::runner::Command;
+use cias_host::system::{Sysroot, System};
+use cias_host::wait::Wait;
+use cias_platform::cluster::members::Members;
 use cias_platform::guests::GuestKind;
 use cias_platform::guests::settings::GuestSettings;
 use cias_platform::{command, pmxcfs};
 
 use super::moosefs::mount_point::is_moosefs_mounted;
-use crate::cluster::members::Members;
-use crate::host::files;
-use crate::host::outcome::ErrorClass;
-use crate::host::runner::Command;
-use crate::host::system::{Sysroot, System};
-use crate::host::wait::Wait;
 
 const BACKUP_LOG: &str = "/var/log/cias/backup-gateway.log";
 
@@ -107,7 +107,7 @@ pub fn is_local_copy_outdated(root: &Sysroot) -> bool {
             && root.read_trimmed(REJECTED_ARCHIVE_FILE).as_deref() != Some(name)
     };
     is_moosefs_mounted(root)
-        && choose::newest_gateway_archive(&root.list_dir(ARCHIVE_DIR)).is_some_and(is_new)
+        && archive_names::newest_gateway_archive(&root.list_dir(ARCHIVE_DIR)).is_some_and(is_new)
 }
 
 /// Copies the newest finished archive, unless it is there already.
@@ -127,7 +127,7 @@ fn copy_newest_archive(system: &System) -> Result<CopyOutcome> {
     }
 
     let names = root.list_dir(ARCHIVE_DIR);
-    let Some(name) = choose::newest_gateway_archive(&names) else {
+    let Some(name) = archive_names::newest_gateway_archive(&names) else {
         return Ok(CopyOutcome::NoArchive);
     };
 
@@ -239,9 +239,10 @@ fn is_backup_running(root: &Sysroot) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
-    use crate::tree::Tree;
+    use cias_host::testing::Tree;
     use cias_platform::programs::Fake;
+
+    use super::*;
 
     const NAME: &str = "vzdump-qemu-100-2014_03_10-02_00_01.vma";
 
@@ -322,7 +323,7 @@ mod tests {
     fn the_lock_that_a_dead_owner_left_keeps_nobody_waiting() {
         for (online, is_taken) in [(0, true), (1, false)] {
             let tree = node("memory: 512\\nlock: backup");
-            crate::tree::cluster::join(tree.path(), "m", 1, &[("m", 1), ("other", online)]);
+            cias_host::testing::cluster::join(tree.path(), "m", 1, &[("m", 1), ("other", online)]);
             assert_eq!(run_copy(&tree, &vma()).is_ok(), is_taken, "{online}");
         }
     }

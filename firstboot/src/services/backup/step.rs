@@ -5,16 +5,16 @@
 use std::time::Duration;
 
 use anyhow::Result;
+use cias_host::crontab::CronEntry;
+use cias_host::files;
+use cias_host::runner::Command;
+use cias_host::system::{Sysroot, System};
+use cias_host::wait::Wait;
+use cias_site::Site;
 
-use super::{ARCHIVE_DIR, LOCAL_GATEWAY_ARCHIVE, choose};
-use crate::host::crontab::CronEntry;
-use crate::host::files;
-use crate::host::runner::Command;
-use crate::host::system::{Sysroot, System};
-use crate::host::wait::Wait;
+use super::{ARCHIVE_DIR, LOCAL_GATEWAY_ARCHIVE, archive_names};
 use crate::services::moosefs::detect;
 use crate::services::moosefs::mount_point::is_moosefs_mounted;
-use crate::site::Site;
 use crate::state::step::{Step, StepFinding};
 
 const PROGRAM: &str = "/usr/sbin/cias-firstboot";
@@ -53,7 +53,7 @@ impl KeepGatewayArchive {
 fn needs_first_copy(root: &Sysroot) -> bool {
     let is_missing = !root.exists(LOCAL_GATEWAY_ARCHIVE)
         && is_moosefs_mounted(root)
-        && choose::newest_gateway_archive(&root.list_dir(ARCHIVE_DIR)).is_some();
+        && archive_names::newest_gateway_archive(&root.list_dir(ARCHIVE_DIR)).is_some();
     is_missing && !root.is_process_running(PID_FILE, "cias-firstboot") && !was_just_started(root)
 }
 
@@ -133,12 +133,13 @@ impl Step for KeepGatewayArchive {
 mod tests {
     use std::sync::Mutex;
 
+    use cias_host::runner::{Output, Runner};
+    use cias_host::testing::Tree;
+    use cias_platform::programs::Fake;
+
     use super::*;
-    use crate::host::runner::{Output, Runner};
     use crate::services::moosefs::detect::tests::dpkg_status;
     use crate::services::moosefs::dialect::ALL_DIALECTS;
-    use crate::tree::Tree;
-    use cias_platform::programs::Fake;
 
     const STEP: KeepGatewayArchive = KeepGatewayArchive { has_gateway: true };
     const ARCHIVE: &str = "/mnt/mfs/backup/dump/vzdump-qemu-100-2014_03_10-02_00_01.vma = x\n";

@@ -5,15 +5,14 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use cias_host::outcome::ErrorClass;
+use cias_host::runner::Command;
+use cias_host::system::System;
+use cias_host::{files, parallel, random};
+use cias_machine::data_disks::{DATA_DIR, DATA_LABEL_PREFIX, DiskVerdict, PlannedDisk, site_uuid};
+use cias_machine::install::preinstall::clear;
 
 use super::fstab::Fstab;
-use super::{DATA_DIR, DATA_LABEL_PREFIX, DiskVerdict, PlannedDisk, owner};
-use crate::host::outcome::ErrorClass;
-use crate::host::runner::Command;
-use crate::host::system::System;
-use crate::host::{crew, files, random};
-use crate::install::preinstall::clear;
-use crate::site;
 
 /// How long one `mkfs.ext3` may take: a large, slow disk needs minutes even with few inodes.
 const MKFS_TIMEOUT: Duration = Duration::from_hours(1);
@@ -56,10 +55,10 @@ impl BatchOutcome {
 pub fn format_disks(
     system: &System,
     items: &[&PlannedDisk],
-    wanted: &site::DisksConfig,
+    wanted: &cias_site::DisksConfig,
     key: &str,
 ) -> BatchOutcome {
-    let results = crew::parallel_map(items, MAX_PARALLEL_FORMATS, |item| {
+    let results = parallel::parallel_map(items, MAX_PARALLEL_FORMATS, |item| {
         format_one(system, item, wanted, key)
     });
     let mut outcome = BatchOutcome::default();
@@ -74,7 +73,7 @@ pub fn format_disks(
 fn format_one(
     system: &System,
     item: &PlannedDisk,
-    wanted: &site::DisksConfig,
+    wanted: &cias_site::DisksConfig,
     key: &str,
 ) -> Result<()> {
     let name = item.name.as_deref().unwrap_or_default();
@@ -89,7 +88,7 @@ fn format_one(
     let command = Command::new("mkfs.ext3")
         .args(["-F", "-q", "-m", "0"])
         .args(["-L", &format!("{DATA_LABEL_PREFIX}{name}")])
-        .args(["-U", &owner::new_site_uuid(key, random_part)?])
+        .args(["-U", &site_uuid::new_site_uuid(key, random_part)?])
         .args(["-i", &bytes_per_inode(item.disk.size, wanted).to_string()])
         .args(["-J", &format!("size={}", wanted.journal_mib)])
         .args(["-E", "nodiscard", &*item.disk.path.to_string_lossy()]);
@@ -99,7 +98,7 @@ fn format_one(
 }
 
 /// Bytes for each inode on a disk of `size` bytes: what the site wants, but fewer on a small disk.
-fn bytes_per_inode(size: u64, wanted: &site::DisksConfig) -> u64 {
+fn bytes_per_inode(size: u64, wanted: &cias_site::DisksConfig) -> u64 {
     u64::from(wanted.inode_ratio).min(size / MIN_INODES)
 }
 
@@ -148,10 +147,11 @@ pub fn mount_disks(system: &System, items: &[PlannedDisk]) -> Result<BatchOutcom
 
 #[cfg(test)]
 mod tests {
-    use super::*;
-    use crate::facts::disks::testing::disk;
-    use crate::tree::Tree;
+    use cias_host::testing::Tree;
+    use cias_machine::facts::disks::testing::disk;
     use cias_platform::programs::Fake;
+
+    use super::*;
 
     #[test]
     fn a_new_disk_adds_its_line_to_fstab_and_no_byte_of_the_others_changes() {
@@ -181,7 +181,7 @@ mod tests {
 
     #[test]
     fn a_small_disk_has_inodes_for_a_chunkserver_and_a_large_one_what_the_site_wants() {
-        let site = crate::site::testing::example_site();
+        let site = cias_site::testing::example_site();
         let inodes = |size: u64| size / bytes_per_inode(size, &site.disks);
         assert_eq!(
             [1 << 30, 1 << 35, 1 << 40].map(inodes),

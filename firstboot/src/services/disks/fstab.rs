@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use super::DATA_DIR;
-use crate::facts::signatures;
-use crate::host::files;
+use cias_host::files;
+use cias_machine::data_disks::DATA_DIR;
+use cias_machine::facts::signatures;
 
 /// The last three fields of a data disk's line.
 ///

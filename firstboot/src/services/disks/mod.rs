@@ -6,9 +6,7 @@
 //! its label. See docs/disks.md.
 
 mod apply;
-pub use cias_machine::data_disks::decide_disk; // shim
 mod fstab;
-pub use cias_machine::data_disks::owner; // shim
 #[cfg(test)]
 mod tests;
 
@@ -17,24 +15,18 @@ use std::path::PathBuf;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use anyhow::{Context, Result};
-
-use crate::facts::disks::{Disk, DiskSource};
-use crate::host::files;
-use crate::host::system::{Sysroot, System};
-use crate::install::preinstall::look;
-use crate::install::preinstall::turn::{self, DiskLock};
-use crate::site::{self, Site};
-use crate::state::step::{Step, StepFinding};
-
-pub use cias_machine::data_disks::DATA_DIR; // shim
-pub use cias_machine::data_disks::DATA_LABEL_PREFIX; // shim
-pub use cias_machine::data_disks::DataDiskPolicy; // shim
-pub use cias_machine::data_disks::DiskVerdict; // shim
-pub use cias_machine::data_disks::FormatRecord; // shim
-pub use cias_machine::data_disks::PlannedDisk; // shim
-pub use cias_machine::data_disks::plan_data_disks; // shim
-
+use cias_host::files;
+use cias_host::system::{Sysroot, System};
+use cias_machine::data_disks::{
+    DATA_DIR, DataDiskPolicy, DiskVerdict, FormatRecord, PlannedDisk, plan_data_disks,
+};
+use cias_machine::facts::disks::{Disk, DiskSource};
+use cias_machine::install::preinstall::disk_lock::DiskLock;
+use cias_machine::install::preinstall::{disk_lock, inspect};
+use cias_site::Site;
 use fstab::Fstab;
+
+use crate::state::step::{Step, StepFinding};
 
 /// Lists the disks being formatted. After a power cut they are neither blank nor ours.
 const UNFINISHED_FORMATS_FILE: &str = "/var/lib/cias/formatting.json";
@@ -54,7 +46,7 @@ pub fn data_mount_points(root: &Sysroot) -> Result<Vec<String>> {
 
 /// The step of the stage *provision* that brings the data disks up.
 pub struct DataDisks {
-    settings: site::DisksConfig,
+    settings: cias_site::DisksConfig,
     key: String,
     /// Names of devices that count as disks although they have no hardware behind them.
     extra_devices: Vec<String>,
@@ -83,7 +75,10 @@ impl DataDisks {
     }
 
     fn lock_disks(system: &System) -> Result<DiskLock> {
-        DiskLock::acquire(&system.root.path(DISK_LOCK_PATH), turn::DISK_LOCK_TIMEOUT)
+        DiskLock::acquire(
+            &system.root.path(DISK_LOCK_PATH),
+            disk_lock::DISK_LOCK_TIMEOUT,
+        )
     }
 
     /// Inspects the disks and decides what to do with each.
@@ -125,7 +120,7 @@ impl DataDisks {
             .iter_mut()
             .filter(|item| item.verdict == DiskVerdict::Format)
         {
-            item.protect_installation(&look::inspect_disk(system, &item.disk)?);
+            item.protect_installation(&inspect::inspect_disk(system, &item.disk)?);
         }
         Ok(items)
     }

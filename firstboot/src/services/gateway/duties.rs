@@ -1,12 +1,12 @@
 //! The agent's periodic work in a site with a gateway VM.
 
 use anyhow::Result;
+use cias_gateway::edit::SiteHost;
+use cias_gateway::store;
+use cias_host::system::Sysroot;
+use cias_site::Site;
 
 use crate::cluster::{members, peers};
-use crate::gateway::edit::SiteHost;
-use crate::gateway::store;
-use crate::host::system::Sysroot;
-use crate::site::Site;
 use crate::state::journal;
 use crate::state::role::MasterRole;
 

@@ -6,22 +6,21 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use cias_gateway::vm::GATEWAY_VM_ID;
+use cias_host::files;
+use cias_host::outcome::ErrorClass;
+use cias_host::runner::Command;
+use cias_host::system::{Sysroot, System};
 use cias_platform::guests::commands::{self, RestoreOptions};
 use cias_platform::guests::list::GuestList;
+use cias_site::gateway;
+use cias_site::gateway::{ARCHIVE_EXTENSIONS, ARCHIVE_ON_NODE, ArchiveDownload, GatewayKind};
+use cias_site::values::redacted_url;
 use sha2::{Digest, Sha256};
 
-use super::link::{self, SshKeyPair};
-use super::machine::{self, GatewayVm, LOCAL_IMAGES_DIR, SetupRecord};
-use super::seed;
-use crate::host::files;
-use crate::host::outcome::ErrorClass;
-use crate::host::runner::Command;
-use crate::host::system::{Sysroot, System};
+use super::ssh::SshKeyPair;
+use super::vm::{GatewayVm, LOCAL_IMAGES_DIR, SetupRecord};
+use super::{seed, ssh, vm};
 use crate::services::storage::step::sync_gateway_backup_job;
-use crate::site::gateway::{
-    self, ARCHIVE_EXTENSIONS, ARCHIVE_ON_NODE, ArchiveDownload, GatewayKind,
-};
-use crate::site::values::redacted_url;
 use crate::state::step::{Step, StepFinding};
 
 /// How long downloading, restoring or writing an archive may take.
@@ -38,7 +37,7 @@ fn local_archive(root: &Sysroot) -> Option<String> {
 }
 
 fn vm_exists(root: &Sysroot) -> Result<bool> {
-    Ok(machine::is_on_this_node(root) || GuestList::read(root)?.ids.contains_key(&GATEWAY_VM_ID))
+    Ok(vm::is_on_this_node(root) || GuestList::read(root)?.ids.contains_key(&GATEWAY_VM_ID))
 }
 
 fn warning(message: String) -> StepFinding {
@@ -59,7 +58,7 @@ impl Step for ImportGateway {
         let was_imported = SetupRecord::read(root)?.is_imported;
 
         if exists {
-            if machine::is_on_this_node(root) && !self.0.is_ours(root)? {
+            if vm::is_on_this_node(root) && !self.0.is_ours(root)? {
                 return Ok(warning(format!(
                     "the guest {GATEWAY_VM_ID} is left alone, as it is not what gateway.kind says: an \
                      appliance lies on the storage local, and is as `cias-builder gateway-image` \
@@ -103,8 +102,8 @@ impl Step for ImportGateway {
 
         // A custom archive may lack this option, and the site would have no gateway after a power
         // cut.
-        if machine::is_on_this_node(root) && !machine::starts_at_boot(root)? {
-            machine::enable_start_at_boot(system)?;
+        if vm::is_on_this_node(root) && !vm::starts_at_boot(root)? {
+            vm::enable_start_at_boot(system)?;
         }
 
         // The step that writes the backup schedules has already run, without the VM.
@@ -238,12 +237,12 @@ impl Step for WriteSeed {
         }
 
         let keys =
-            SshKeyPair::read(root, link::LOGIN_KEY).zip(SshKeyPair::read(root, link::HOST_KEY));
+            SshKeyPair::read(root, ssh::LOGIN_KEY).zip(SshKeyPair::read(root, ssh::HOST_KEY));
         let wanted = keys
             .map(|(master, host)| self.seed(&master, &host))
             .transpose()?;
         Ok(
-            if machine::disk_and_seed(root)?.map(|(_, seed)| seed) == wanted {
+            if vm::disk_and_seed(root)?.map(|(_, seed)| seed) == wanted {
                 StepFinding::done()
             } else {
                 StepFinding::todo(format!(
@@ -256,15 +255,15 @@ impl Step for WriteSeed {
     fn apply(&self, system: &System) -> Result<Vec<String>> {
         let root = &system.root;
         let seed = self.seed(
-            &SshKeyPair::ensure(system, link::LOGIN_KEY)?,
-            &SshKeyPair::ensure(system, link::HOST_KEY)?,
+            &SshKeyPair::ensure(system, ssh::LOGIN_KEY)?,
+            &SshKeyPair::ensure(system, ssh::HOST_KEY)?,
         )?;
 
         SetupRecord::update(root, |record| record.done.clear())?;
-        if machine::is_running(root) {
-            machine::shut_down(system)?;
+        if vm::is_running(root) {
+            vm::shut_down(system)?;
         }
-        let (disk, _) = machine::disk_and_seed(root)?.context("finding the gateway's disk")?;
+        let (disk, _) = vm::disk_and_seed(root)?.context("finding the gateway's disk")?;
         seed::write(&disk, &seed)?;
         Ok(Vec::new())
     }

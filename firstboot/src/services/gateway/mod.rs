@@ -5,27 +5,27 @@
 mod dhcp;
 pub mod duties;
 mod import;
-mod link;
-mod machine;
 pub mod rotation;
 pub mod seed;
 mod setup;
+mod ssh;
 #[cfg(test)]
 mod tests;
+mod vm;
 
 use std::cell::RefCell;
 
 use anyhow::Result;
 use cias_gateway::vm::GATEWAY_VM_ID;
-use cias_platform::guests::own;
-
-use crate::host::outcome::ErrorClass;
-use crate::host::system::System;
-use crate::site::Site;
-use crate::site::gateway::GatewayKind;
-use crate::state::step::{Step, StepFinding};
-use machine::GatewayVm;
+use cias_host::outcome::ErrorClass;
+use cias_host::system::System;
+use cias_platform::guests::local;
+use cias_site::Site;
+use cias_site::gateway::GatewayKind;
 use setup::{SetupStep, SetupTask};
+use vm::GatewayVm;
+
+use crate::state::step::{Step, StepFinding};
 
 /// The Master's steps for the gateway VM, in order. Empty for a site without one.
 pub fn steps(site: &Site) -> Vec<Box<dyn Step>> {
@@ -89,7 +89,7 @@ impl<S: Step> Step for BestEffort<S> {
 
     fn apply(&self, system: &System) -> Result<Vec<String>> {
         let has_other_guests = || {
-            own::local_guests(&system.root)
+            local::local_guests(&system.root)
                 .is_ok_and(|all| all.iter().any(|guest| guest.id != GATEWAY_VM_ID))
         };
         let warnings = match self.step.apply(system) {

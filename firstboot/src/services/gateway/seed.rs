@@ -8,8 +8,7 @@ use std::path::Path;
 
 use anyhow::{Context, Result, ensure};
 use cias_gateway::vm::{SEED_LABEL, SEED_LABEL_OFFSET};
-
-use crate::host::files;
+use cias_host::files;
 
 // Where the seed is on the disk, and its length. overlay/gateway/boot reads it from there.
 const SEED_OFFSET: u64 = SEED_LABEL_OFFSET + 512;

@@ -2,23 +2,23 @@
 //! later boot neither waits for the VM nor starts one that an administrator has stopped.
 
 use anyhow::{Context, Result, ensure};
+use cias_gateway::initial::InitialConfig;
 use cias_gateway::vm::GATEWAY_VM_ID;
+use cias_gateway::{ROUTER_TOML_PATH, load, probe, script, store};
+use cias_host::outcome::ErrorClass;
+use cias_host::system::{Sysroot, System};
+use cias_host::wait::POLL_INTERVAL;
 use cias_platform::guests::commands;
+use cias_site::gateway::GatewayKind;
 use sha2::{Digest, Sha256};
 
 use super::import::ARCHIVE_TIMEOUT;
-use super::link::{self, SshKeyPair};
-use super::machine::{GatewayVm, SetupRecord};
-use super::{dhcp, duties};
-use crate::gateway::first::InitialConfig;
-use crate::gateway::{ROUTER_TOML_PATH, load, probe, script, store};
-use crate::host::outcome::ErrorClass;
-use crate::host::system::{Sysroot, System};
-use crate::host::wait::POLL_INTERVAL;
+use super::ssh::SshKeyPair;
+use super::vm::{GatewayVm, SetupRecord};
+use super::{dhcp, duties, ssh};
 use crate::services::moosefs::detect;
 use crate::services::moosefs::mount_point::{MFS_MOUNT_POINT, is_moosefs_mounted};
 use crate::services::storage::schedule::GATEWAY_STORAGE;
-use crate::site::gateway::GatewayKind;
 use crate::state::step::{Step, StepFinding};
 
 /// The key of [`SetupTask::Configure`] in the record.
@@ -108,7 +108,7 @@ impl SetupStep {
             return back_up(system).map(Ok);
         }
 
-        let key = SshKeyPair::ensure(system, link::LOGIN_KEY)?;
+        let key = SshKeyPair::ensure(system, ssh::LOGIN_KEY)?;
         if let Err(why) = self.vm.start_and_wait_for_ssh(system)? {
             let address = self.vm.lan().address;
             let vip = site.network.vip;

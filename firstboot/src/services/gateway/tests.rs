@@ -4,20 +4,20 @@
 use std::fs;
 
 use anyhow::Result;
+use cias_gateway::store;
 use cias_gateway::vm::SEED_LABEL;
+use cias_host::outcome::ErrorClass;
+use cias_host::testing::Tree;
+use cias_host::testing::cluster::{join, put};
+use cias_platform::programs::Fake;
+use cias_site::Site;
+use cias_site::testing::example;
 use sha2::{Digest, Sha256};
 
-use super::machine::{GATEWAY_STATE_DIR, SetupRecord};
+use super::vm::{GATEWAY_STATE_DIR, SetupRecord};
 use super::{rotation, seed, steps};
-use crate::gateway::store;
-use crate::host::outcome::ErrorClass;
 use crate::services::moosefs::detect::tests::dpkg_status;
 use crate::services::moosefs::dialect::ALL_DIALECTS;
-use crate::site::testing::example;
-use crate::site::{self, Site};
-use crate::tree::Tree;
-use crate::tree::cluster::{join, put};
-use cias_platform::programs::Fake;
 
 const ARCHIVE: &str = "/var/lib/vz/dump/cias-gateway.vma.gz";
 const CONFIG: &str = "/etc/pve/nodes/m/qemu-server/100.conf";
@@ -29,7 +29,7 @@ fn site(kind: &str, password: &str, more: &str) -> Site {
         password.repeat(86)
     );
     let section = "[gateway]\nproxmox_address = \"192.0.2.2\"\nnetmask = \"255.255.255.0\"\ngateway = \"192.0.2.1\"\n";
-    site::from_text(&format!(
+    cias_site::from_text(&format!(
         "{}{section}kind = \"{kind}\"\n{more}",
         example().replace("[install]", &hash)
     ))
@@ -51,7 +51,7 @@ fn master_node() -> Tree {
 }
 
 /// Creates the VM, from our image or from another.
-fn restore_vm(root: &crate::host::system::Sysroot, is_ours: bool) {
+fn restore_vm(root: &cias_host::system::Sysroot, is_ours: bool) {
     let label = if is_ours { SEED_LABEL } else { &[] };
     put(
         &root.path(DISK),

@@ -4,13 +4,14 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::sync::{Arc, Mutex};
 
+use cias_host::runner::Output;
+use cias_host::testing::Tree;
+use cias_platform::programs::Fake;
+use cias_site::testing::example_site;
+
 use super::*;
-use crate::host::runner::Output;
 use crate::services::moosefs::detect::tests::dpkg_status;
 use crate::services::moosefs::dialect::ALL_DIALECTS;
-use crate::site::testing::example_site;
-use crate::tree::Tree;
-use cias_platform::programs::Fake;
 
 const MOUNTS: &str = "mfs#cias-pve-master:9421 /mnt/mfs fuse.mfs rw 0 0\n";
 
@@ -49,7 +50,7 @@ fn node(more: &str) -> FakeNode {
 
 impl FakeNode {
     fn set_quorate(&self, quorate: u8) {
-        crate::tree::cluster::join(self.tree.path(), "me", quorate, &[("me", 1)]);
+        cias_host::testing::cluster::join(self.tree.path(), "me", quorate, &[("me", 1)]);
     }
 
     /// Sets the list of mounts.
@@ -238,10 +239,15 @@ fn without_moosefs_they_are_started_too_and_without_proxmox_ve_nobody_waits() {
     assert_eq!(alone.run_to_completion(), ["qm start 100", "qm start 101"]);
 
     let other = node(GUESTS);
-    let script = init::script_path(own::GUESTS_SERVICE);
+    let script = init::script_path(local::GUESTS_SERVICE);
     fs::remove_file(other.tree.root().path(&script)).unwrap();
     assert_eq!(other.run_to_completion(), [""; 0]);
-    assert!(!other.tree.root().exists(memory::GUESTS_STARTED_MARKER));
+    assert!(
+        !other
+            .tree
+            .root()
+            .exists(autostart_state::GUESTS_STARTED_MARKER)
+    );
 }
 
 #[test]
@@ -354,7 +360,7 @@ fn the_lock_of_a_backup_that_was_cut_short_is_taken_off_once_after_a_boot() {
 #[test]
 fn a_backup_that_is_at_work_keeps_its_lock() {
     let node = node("/etc/pve/nodes/me/qemu-server/100.conf = onboot: 1\\nlock: backup\n");
-    let held = files::try_lock(&node.tree.root().path(own::BACKUP_LOCK), String::new).unwrap();
+    let held = files::try_lock(&node.tree.root().path(local::BACKUP_LOCK), String::new).unwrap();
     assert_eq!(
         node.run_expecting_retry("another backup is at work"),
         ["qm start 100"; 2]

@@ -3,18 +3,18 @@
 
 use anyhow::Result;
 use cias_gateway::vm::GATEWAY_VM_ID;
+use cias_host::outcome::ErrorClass;
+use cias_host::system::{Sysroot, System};
+use cias_host::{files, logging, outcome, parallel};
 use cias_platform::command;
+use cias_site::{Site, installed};
 
 use super::copy::{self, CopyDirection};
-use super::{INVENTORY_FILES, LOCAL_INVENTORY_DIR, SHARED_INVENTORY_DIR, guests, names, network};
-use crate::cluster::{members, nodes};
-use crate::host::outcome::{self, ErrorClass};
-use crate::host::system::{Sysroot, System};
-use crate::host::{crew, files, logging};
+use super::{INVENTORY_FILES, LOCAL_INVENTORY_DIR, SHARED_INVENTORY_DIR, aliases, guests, network};
+use crate::cluster::nodes;
 use crate::notify::{self, Event};
 use crate::services::moosefs::mount_point::is_moosefs_mounted;
 use crate::services::storage::step::sync_gateway_backup_job;
-use crate::site::{Site, installed};
 use crate::state::journal;
 
 /// Keeps two runs from copying the same files.
@@ -106,7 +106,7 @@ fn copy_to_other_nodes(system: &System) -> Result<usize> {
         .iter()
         .filter(|node| node.online && Some(node.address) != own_address)
         .collect();
-    let results = crew::parallel_map(&others, MAX_PARALLEL_COPIES, |node| {
+    let results = parallel::parallel_map(&others, MAX_PARALLEL_COPIES, |node| {
         copy::copy_files(system, CopyDirection::To(node.address))
     });
 
@@ -149,7 +149,7 @@ impl InventoryFiles {
         let network_conf = network::corrected(existing.as_deref(), &site)
             .or(existing)
             .unwrap_or_default();
-        let guest_list = if members::is_mounted(root) {
+        let guest_list = if cias_platform::pmxcfs::is_mounted(root) {
             guests::render(root)?
         } else {
             guests::GUEST_LIST_HEADER.to_owned()
@@ -203,7 +203,7 @@ impl InventoryFiles {
             }
         }
         if self.has_shared_dir {
-            for (path, target) in names::missing_links(root, SHARED_INVENTORY_DIR) {
+            for (path, target) in aliases::missing_links(root, SHARED_INVENTORY_DIR) {
                 todo.push(format!("link {path} to {target}"));
             }
         }
@@ -215,7 +215,7 @@ impl InventoryFiles {
         files::create_dir(&root.path(LOCAL_INVENTORY_DIR), 0o755)?;
         if self.has_shared_dir {
             files::create_dir(&root.path(SHARED_INVENTORY_DIR), 0o755)?;
-            names::create_links(root, SHARED_INVENTORY_DIR)?;
+            aliases::create_links(root, SHARED_INVENTORY_DIR)?;
         }
         for (path, text) in self.files() {
             files::write_if_changed(&root.path(&path), files::encode_lossless(text), 0o644)?;

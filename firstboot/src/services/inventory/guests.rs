@@ -4,11 +4,10 @@
 use std::fmt::Write as _;
 
 use anyhow::Result;
+use cias_host::system::Sysroot;
 use cias_platform::guests::list::{GuestList, ListedGuest};
 use cias_platform::guests::settings::GuestSettings;
-
-use crate::host::system::Sysroot;
-use crate::site::escape_invisible;
+use cias_site::escape_invisible;
 
 /// The file's name in the management directories.
 pub const GUEST_LIST_NAME: &str = "pve_master_vmid.conf";
@@ -51,8 +50,9 @@ fn guest_name(root: &Sysroot, id: u32, guest: &ListedGuest) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
+    use cias_host::testing::Tree;
+
     use super::*;
-    use crate::tree::Tree;
 
     #[test]
     fn guests_are_listed_by_id_with_node_type_and_name() {

@@ -5,10 +5,10 @@
 //! without `MooseFS`. The directories also hold links: from the plan's script names to this
 //! program, and to the node's keepalived configurations.
 
+pub mod aliases;
 mod copy;
 pub mod export;
 pub mod guests;
-pub mod names;
 pub mod network;
 pub mod step;
 #[cfg(test)]

@@ -3,8 +3,8 @@
 //! The lines are `KEY="value"`, which a shell can read. Lines with other keys are the
 //! administrator's, and stay.
 
-use crate::host::files;
-use crate::site::{Site, web_console_url};
+use cias_host::files;
+use cias_site::{Site, web_console_url};
 
 /// The file's name in the management directories.
 pub const NETWORK_CONF_NAME: &str = "cias-network.conf";
@@ -109,14 +109,15 @@ pub fn management_pages(text: &str) -> Vec<String> {
     };
     pairs
         .filter(is_page)
-        .map(|(_, value)| crate::site::escape_invisible(value))
+        .map(|(_, value)| cias_site::escape_invisible(value))
         .collect()
 }
 
 #[cfg(test)]
 mod tests {
+    use cias_site::testing::example_with;
+
     use super::*;
-    use crate::site::testing::example_with;
 
     fn site(more: &str) -> Site {
         example_with(more)

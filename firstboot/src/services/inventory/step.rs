@@ -4,16 +4,16 @@
 use std::net::Ipv4Addr;
 
 use anyhow::Result;
+use cias_host::crontab::CronEntry;
+use cias_host::files;
+use cias_host::outcome::ErrorClass;
+use cias_host::system::{Sysroot, System};
+use cias_site::Site;
 
 use super::copy::{self, CopyDirection};
 use super::export::InventoryFiles;
-use super::{INVENTORY_FILES, LOCAL_INVENTORY_DIR, names};
-use crate::cluster::{members, nodes};
-use crate::host::crontab::CronEntry;
-use crate::host::files;
-use crate::host::outcome::ErrorClass;
-use crate::host::system::{Sysroot, System};
-use crate::site::Site;
+use super::{INVENTORY_FILES, LOCAL_INVENTORY_DIR, aliases};
+use crate::cluster::nodes;
 use crate::state::role::MasterRole;
 use crate::state::step::{Step, StepFinding};
 
@@ -56,7 +56,7 @@ impl Step for MaintainInventory {
     fn check(&self, system: &System) -> Result<StepFinding> {
         let root = &system.root;
         let mut finding = StepFinding::default();
-        for (path, target) in names::missing_links(root, LOCAL_INVENTORY_DIR) {
+        for (path, target) in aliases::missing_links(root, LOCAL_INVENTORY_DIR) {
             finding.todo.push(format!("link {path} to {target}"));
         }
         if EXPORT_CRON.needs_update(root)? {
@@ -72,7 +72,7 @@ impl Step for MaintainInventory {
                 .extend(InventoryFiles::of(root, &self.site)?.todo(root));
             return Ok(finding);
         }
-        if !members::is_mounted(root) {
+        if !cias_platform::pmxcfs::is_mounted(root) {
             for name in INVENTORY_FILES {
                 finding
                     .todo
@@ -101,9 +101,9 @@ impl Step for MaintainInventory {
 
     fn apply(&self, system: &System) -> Result<Vec<String>> {
         let root = &system.root;
-        members::require_mounted(root)?;
+        cias_platform::pmxcfs::require_mounted(root)?;
         files::create_dir(&root.path(LOCAL_INVENTORY_DIR), 0o755)?;
-        names::create_links(root, LOCAL_INVENTORY_DIR)?;
+        aliases::create_links(root, LOCAL_INVENTORY_DIR)?;
         files::create_dir(&root.path("/etc/cron.d"), 0o755)?;
         EXPORT_CRON.write(root)?;
 

@@ -4,22 +4,22 @@ use std::net::Ipv4Addr;
 use std::sync::{Arc, Condvar, Mutex};
 use std::time::Duration;
 
+use cias_election::founder::MachineId;
+use cias_election::founder::ledger::{LedgerEntry, LedgerState};
+use cias_host::outcome::ErrorClass;
+use cias_host::runner::Output;
+use cias_host::system::{Sysroot, System};
+use cias_host::testing::Tree;
+use cias_host::testing::cluster::join;
+use cias_platform::programs::Fake;
+use cias_site::{NodeIdentity, Site};
+
 use super::export::export;
 use super::step::MaintainInventory;
 use super::*;
-use crate::cluster::members;
 use crate::cluster::testing::founding_master;
-use crate::election::MachineId;
-use crate::election::ledger::{LedgerEntry, LedgerState};
-use crate::host::outcome::ErrorClass;
-use crate::host::runner::Output;
-use crate::host::system::{Sysroot, System};
-use crate::site::{NodeIdentity, Site};
 use crate::state::role::MasterRole;
 use crate::state::step::{Step, StepFinding};
-use crate::tree::Tree;
-use crate::tree::cluster::join;
-use cias_platform::programs::Fake;
 
 const OTHER_ADDRESS: &str = "10.254.1.1";
 
@@ -76,7 +76,7 @@ fn fake_rsync(root: Sysroot, other: &Arc<Mutex<Tree>>) -> Fake {
 
 /// A Master loses its role when it loses the quorum.
 fn is_master_with_quorum(system: &System, site: &Site) -> anyhow::Result<()> {
-    let members = members::Members::read(&system.root)?.unwrap_or_default();
+    let members = cias_platform::cluster::members::Members::read(&system.root)?.unwrap_or_default();
     if members.is_quorate_in(&site.site.cluster_name) {
         Ok(())
     } else {
@@ -364,7 +364,7 @@ fn the_gateways_backup_is_scheduled_when_it_is_there_and_a_change_of_it_by_hand_
     let with_gateway = "[network]\nwan_address = \"192.168.56.101/24\"\nwan_gateway = \"192.168.56.1\"\n\
                         [gateway]\nkind = \"appliance\"\nproxmox_address = \"192.168.56.102\"\n";
     let mut cluster = founding_master();
-    cluster.1.gateway = crate::site::testing::example_with(with_gateway).gateway;
+    cluster.1.gateway = cias_site::testing::example_with(with_gateway).gateway;
     let root = with_guest(&cluster);
     std::fs::create_dir_all(root.path("/var/lib/dpkg")).unwrap();
     std::fs::write(

@@ -1,13 +1,13 @@
 //! The addresses at which an administrator reaches the cluster from the WAN.
 
+use cias_gateway::numbers::MASTER_PORT_BLOCK;
+use cias_gateway::{load, store};
+use cias_host::system::Sysroot;
+use cias_site::gateway::GatewayKind;
+use cias_site::{Site, escape_invisible, installed, web_console_url};
 use serde::Serialize;
 
 use super::{LOCAL_INVENTORY_DIR, network};
-use crate::gateway::numbers::MASTER_PORT_BLOCK;
-use crate::gateway::{self, load, store};
-use crate::host::system::Sysroot;
-use crate::site::gateway::GatewayKind;
-use crate::site::{Site, escape_invisible, installed, web_console_url};
 
 /// The gateway appliance forwards these ports of its WAN address to the Master.
 const FORWARDED_WEB_PORT: u16 = MASTER_PORT_BLOCK + 43;
@@ -155,7 +155,10 @@ fn current_router(root: &Sysroot) -> anyhow::Result<Option<load::LoadedRouter>> 
     let Some(newest) = store::newest(root)? else {
         return Ok(None);
     };
-    Ok(Some(load::load(gateway::ROUTER_TOML_PATH, &newest.text)?))
+    Ok(Some(load::load(
+        cias_gateway::ROUTER_TOML_PATH,
+        &newest.text,
+    )?))
 }
 
 /// The addresses in this node's `cias-network.conf`, which every user may read. Until that file has
@@ -192,10 +195,11 @@ fn collect_urls(url_of: impl Fn(&WanService) -> Option<String>) -> Vec<WanUrl> {
 
 #[cfg(test)]
 mod tests {
+    use cias_gateway::forwards::ForwardTable;
+    use cias_host::testing::Tree;
+    use cias_site::testing::example_with;
+
     use super::*;
-    use crate::gateway::forwards::ForwardTable;
-    use crate::site::testing::example_with;
-    use crate::tree::Tree;
 
     const WAN: &str =
         "[network]\nwan_address = \"192.168.56.101/24\"\nwan_gateway = \"192.168.56.1\"\n";
@@ -236,7 +240,7 @@ mod tests {
 
     #[test]
     fn the_ports_are_those_that_the_gateway_forwards_to_the_master() {
-        let router = load::load(gateway::ROUTER_TOML_PATH, ROUTER)
+        let router = load::load(cias_gateway::ROUTER_TOML_PATH, ROUTER)
             .unwrap()
             .router;
         let table = ForwardTable::of(&router);
@@ -256,7 +260,7 @@ mod tests {
     #[test]
     fn the_conf_file_has_the_gateway_and_follows_router_toml() {
         let tree = Tree::from_text("/data/cias/\n/run/cias/\n/etc/pve/priv/\n");
-        crate::tree::cluster::join(tree.path(), "m", 1, &[("m", 1)]);
+        cias_host::testing::cluster::join(tree.path(), "m", 1, &[("m", 1)]);
         let root = tree.root();
         let site = example_with(&format!("{WAN}{GATEWAY}"));
         let conf = || network::corrected(None, &with_current_gateway(&root, &site)).unwrap();

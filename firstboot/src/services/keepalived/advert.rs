@@ -6,9 +6,8 @@
 use std::net::Ipv4Addr;
 
 use anyhow::Result;
+use cias_site::Site;
 use cias_site::vrid::virtual_router_id;
-
-use crate::site::Site;
 
 /// VRRP's protocol number in IPv4.
 pub const VRRP_PROTOCOL: u32 = 112;
@@ -119,8 +118,9 @@ impl SiteVrrpIdentity {
 
 #[cfg(test)]
 mod tests {
+    use cias_site::testing::example_with;
+
     use super::*;
-    use crate::site::testing::example_with;
 
     const VRID: u8 = 51;
 

@@ -6,13 +6,13 @@
 use std::net::Ipv4Addr;
 
 use anyhow::Result;
+use cias_host::render::render;
+use cias_site::Site;
 use cias_site::vrid::virtual_router_id;
 use serde_json::json;
 
 use super::parse::{ConfigEntry, parse};
 use super::{BOND, BRIDGE};
-use crate::host::render::render;
-use crate::site::Site;
 
 pub const KEEPALIVED_CONF: &str = "/etc/keepalived/keepalived.conf";
 
@@ -108,10 +108,11 @@ pub fn configured_priority(text: &str) -> u8 {
 
 #[cfg(test)]
 mod tests {
+    use cias_site::from_text;
+    use cias_site::testing::{example, example_site, example_with};
+
     use super::super::keywords::KNOWN_KEYWORDS;
     use super::*;
-    use crate::site::from_text;
-    use crate::site::testing::{example, example_site, example_with};
 
     const WAN: &str =
         "[network]\nwan_address = \"192.168.56.101/24\"\nwan_gateway = \"192.168.56.1\"\n";

@@ -10,10 +10,9 @@ use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 
 use anyhow::Result;
-
-use crate::election::ledger::IdentityPool;
-use crate::facts::minimum;
-use crate::site::{HardwareId, NodeIdentity, Site};
+use cias_election::founder::ledger::IdentityPool;
+use cias_machine::facts::minimum;
+use cias_site::{HardwareId, NodeIdentity, Site};
 
 /// The priority of the server with this `hardware` and `identity`. With 0 it takes no part in VRRP.
 ///
@@ -84,8 +83,9 @@ fn address_index(site: &Site, address: Ipv4Addr) -> usize {
 
 #[cfg(test)]
 mod tests {
+    use cias_site::testing::example_with;
+
     use super::*;
-    use crate::site::testing::example_with;
 
     fn priority_of(more: &str, serial: &str, address: [u8; 4], is_weak: bool) -> u8 {
         let site = example_with(more);

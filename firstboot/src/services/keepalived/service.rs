@@ -4,15 +4,15 @@
 use std::time::Duration;
 
 use anyhow::Result;
+use cias_host::files;
+use cias_host::outcome::ErrorClass;
+use cias_host::runner::Command;
+use cias_host::system::{Sysroot, System};
+use cias_host::wait::Wait;
 use cias_platform::init::{self, ServiceAction};
 use rustix::process::{Pid, setpriority_process};
 
 use crate::cluster::mismatch;
-use crate::host::files;
-use crate::host::outcome::ErrorClass;
-use crate::host::runner::Command;
-use crate::host::system::{Sysroot, System};
-use crate::host::wait::Wait;
 
 pub const KEEPALIVED_PROGRAM: &str = mismatch::KEEPALIVED_PROGRAM;
 
@@ -173,9 +173,10 @@ fn control(system: &System, action: ServiceAction) -> Result<()> {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
-    use crate::tree::Tree;
+    use cias_host::testing::Tree;
     use cias_platform::programs::Fake;
+
+    use super::*;
 
     #[test]
     fn a_crash_is_distinguished_from_a_stop() {

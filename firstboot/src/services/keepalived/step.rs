@@ -4,7 +4,11 @@
 use std::os::unix::fs::PermissionsExt;
 
 use anyhow::{Context, Result};
+use cias_host::files;
+use cias_host::system::{Sysroot, System};
+use cias_machine::facts::{ServerFacts, minimum};
 use cias_platform::init;
+use cias_site::{NodeIdentity, Site};
 
 use super::BRIDGE;
 use super::conf::{
@@ -16,10 +20,6 @@ use super::service::{
     self, KEEPALIVED_PROGRAM, KEEPALIVED_SERVICE, KeepalivedState, RELOAD_MARKER, keepalived_state,
 };
 use crate::cluster::mismatch;
-use crate::facts::{ServerFacts, minimum};
-use crate::host::files;
-use crate::host::system::{Sysroot, System};
-use crate::site::{NodeIdentity, Site};
 use crate::state::role::MasterRole;
 use crate::state::step::{Step, StepFinding};
 use crate::state::{journal, runtime};
@@ -358,5 +358,4 @@ impl Step for ConfigureKeepalived {
 }
 
 #[cfg(test)]
-#[path = "step_tests.rs"]
 mod tests;

@@ -3,10 +3,10 @@
 use std::os::unix::fs::MetadataExt;
 
 use anyhow::Result;
+use cias_host::outcome::ErrorClass;
+use cias_host::system::Sysroot;
 
 use super::MFS_USER;
-use crate::host::outcome::ErrorClass;
-use crate::host::system::Sysroot;
 
 /// The user and group ID of the daemons' account.
 pub fn daemon_account(root: &Sysroot) -> Result<(u32, u32)> {

@@ -5,16 +5,16 @@
 //! authentication on or off therefore changes one side only, and locks nobody out.
 
 use anyhow::Result;
+use cias_host::system::Sysroot;
+use cias_host::{files, hex};
 use cias_platform::pmxcfs;
 use cias_platform::pmxcfs::cias::{CHUNKSERVER_AUTH, MOOSEFS_CREATED};
+use cias_site::Site;
+use cias_site::region::keyed_hash;
 
 use super::config_file::ConfigFile;
 use super::parse::{normalized_lines, split_setting};
 use super::{MFS_DATA_DIR, metadata};
-use crate::host::system::Sysroot;
-use crate::host::{files, hex};
-use crate::site::Site;
-use crate::site::region::keyed_hash;
 
 /// The setting that holds the code, in the configuration of both daemons.
 pub const AUTH_CODE_KEY: &str = "AUTH_CODE";

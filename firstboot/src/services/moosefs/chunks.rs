@@ -3,12 +3,12 @@
 use std::net::{Ipv4Addr, SocketAddrV4};
 
 use anyhow::{Context, Result, ensure};
+use cias_host::system::Sysroot;
+use cias_site::Site;
 
-use super::ask::{self, LIST_CHUNKSERVERS};
 use super::dialect::Dialect;
-use super::{CHUNKSERVER_PORT, MASTER_CHUNKSERVER_PORT, detect};
-use crate::host::system::Sysroot;
-use crate::site::Site;
+use super::protocol::LIST_CHUNKSERVERS;
+use super::{CHUNKSERVER_PORT, MASTER_CHUNKSERVER_PORT, detect, protocol};
 
 // Message types of the metadata server's protocol.
 const REPORT_SPACE: u32 = 101;
@@ -83,7 +83,7 @@ impl MetadataClient {
     pub fn at_vip(root: &Sysroot, site: &Site) -> Result<Self> {
         let dialect = detect::installed_dialect(root)?.context("MooseFS is not installed")?;
         Ok(Self {
-            address: SocketAddrV4::new(site.network.vip, ask::MASTER_CLIENT_PORT),
+            address: SocketAddrV4::new(site.network.vip, protocol::MASTER_CLIENT_PORT),
             dialect,
         })
     }
@@ -91,7 +91,7 @@ impl MetadataClient {
     /// The metadata server on this node, reached over loopback even before clients are let in.
     pub fn on_loopback(dialect: &'static dyn Dialect) -> Self {
         Self {
-            address: SocketAddrV4::new(Ipv4Addr::LOCALHOST, ask::MASTER_CLIENT_PORT),
+            address: SocketAddrV4::new(Ipv4Addr::LOCALHOST, protocol::MASTER_CLIENT_PORT),
             dialect,
         }
     }
@@ -112,13 +112,13 @@ impl MetadataClient {
 
         let address = SocketAddrV4::new(*self.address.ip(), MASTER_CHUNKSERVER_PORT);
         let used_and_total = size.to_be_bytes().repeat(2);
-        ask::send_message(address, REPORT_SPACE, &used_and_total)?;
+        protocol::send_message(address, REPORT_SPACE, &used_and_total)?;
         Ok(true)
     }
 
     /// The usage of all chunkservers, including disconnected ones.
     pub fn usage(&self) -> Result<Vec<ChunkserverUsage>> {
-        let reply = ask::send_request(self.address, LIST_CHUNKSERVERS, &[])?;
+        let reply = protocol::send_request(self.address, LIST_CHUNKSERVERS, &[])?;
         let records = reply.chunks_exact(self.dialect.chunkserver_record_size());
         Ok(records.map(|record| self.parse_usage(record)).collect())
     }
@@ -136,7 +136,7 @@ impl MetadataClient {
         // The reserve on each disk counts as used, so the chunk count may give the tighter bound.
         let held =
             (used + used_on_draining_disks).min((chunks + chunks_on_draining_disks) * CHUNK_BYTES);
-        let chunkserver = ask::parse_chunkserver(record);
+        let chunkserver = protocol::parse_chunkserver(record);
         ChunkserverUsage {
             address: chunkserver.address,
             is_connected: chunkserver.is_connected,
@@ -160,7 +160,7 @@ impl MetadataClient {
             (vec![index], 0, TABLE_BYTES)
         };
 
-        let reply = ask::send_request(self.address, GET_CHUNK_MATRIX, &request)?;
+        let reply = protocol::send_request(self.address, GET_CHUNK_MATRIX, &request)?;
         ensure!(
             reply.len() == length,
             "found a table of chunks of {} bytes, wanted {length}",
@@ -179,7 +179,7 @@ impl MetadataClient {
     /// before they replicate its chunks.
     pub fn remove_chunkserver(&self, node: Ipv4Addr) -> Result<()> {
         let address_and_port = [&node.octets()[..], &CHUNKSERVER_PORT.to_be_bytes()].concat();
-        ask::send_request(self.address, REMOVE_CHUNKSERVER, &address_and_port)?;
+        protocol::send_request(self.address, REMOVE_CHUNKSERVER, &address_and_port)?;
         Ok(())
     }
 }

@@ -1,16 +1,14 @@
 //! Renders the five configuration files in `/etc/mfs`. Does no I/O.
 
 use anyhow::Result;
+use cias_host::render::render;
+use cias_site::{NodeIdentity, Site};
 use serde_json::{Value, json};
 
-use super::config_file::MFS_CONFIG_DIR;
+use super::config_file::{ConfigFile, MFS_CONFIG_DIR};
 use super::data_disks::{DataDisk, DiskAccess};
 use super::dialect::Dialect;
 use super::{MASTER_HOSTNAME, MFS_DATA_DIR, MFS_USER, auth, retention};
-use crate::host::render::render;
-use crate::site::{NodeIdentity, Site};
-
-pub use super::config_file::ConfigFile; // shim
 
 /// While this file exists, the chunks of all disks of this node are copied to other nodes.
 pub const DRAIN_MARKER: &str = "/var/lib/cias/draining";
@@ -110,13 +108,14 @@ pub fn render_config(
 
 #[cfg(test)]
 mod tests {
+    use cias_site::from_text;
+    use cias_site::testing::{example, example_site};
+
     use super::super::config_file::GENERATED_HEADER;
     use super::super::dialect::ALL_DIALECTS;
-    use super::super::keys::KNOWN_SETTINGS;
     use super::super::parse::{normalized_lines, split_setting};
     use super::*;
-    use crate::site::from_text;
-    use crate::site::testing::{example, example_site};
+    use crate::services::moosefs::known_settings::KNOWN_SETTINGS;
 
     fn rendered(dialect: &dyn Dialect, file: ConfigFile) -> String {
         let site = example_site();

@@ -5,16 +5,16 @@ use std::fs::File;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
+use cias_host::files;
+use cias_host::outcome::ErrorClass;
+use cias_host::runner::{Command, Runner};
+use cias_host::system::{Sysroot, System};
+use cias_host::wait::Wait;
 use nix::fcntl::Flock;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
 use super::MFS_DATA_DIR;
-use crate::host::files;
-use crate::host::outcome::ErrorClass;
-use crate::host::runner::{Command, Runner};
-use crate::host::system::{Sysroot, System};
-use crate::host::wait::Wait;
 use crate::state::runtime;
 
 /// How long a daemon may take to start or stop. The metadata server loads or saves all metadata in

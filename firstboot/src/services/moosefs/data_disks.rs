@@ -4,11 +4,10 @@ use std::fs;
 use std::io::ErrorKind;
 
 use anyhow::Result;
-
-use crate::facts::disks::DiskSource;
-use crate::host::mounts;
-use crate::host::system::{Sysroot, System};
-use crate::services::disks::DATA_DIR;
+use cias_host::mounts;
+use cias_host::system::{Sysroot, System};
+use cias_machine::data_disks::DATA_DIR;
+use cias_machine::facts::disks::DiskSource;
 
 /// A data disk of the chunkserver.
 #[derive(Clone, Debug, PartialEq, Eq)]

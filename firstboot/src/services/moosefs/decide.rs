@@ -3,8 +3,9 @@
 
 use std::net::Ipv4Addr;
 
+use cias_host::outcome::ErrorClass;
+
 use super::metadata;
-use crate::host::outcome::ErrorClass;
 
 /// Every sign of existing metadata that the founder could collect.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

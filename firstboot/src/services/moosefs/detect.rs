@@ -1,12 +1,13 @@
 //! Finds the installed dialect in dpkg's database.
 
 use anyhow::Result;
+use cias_host::outcome::ErrorClass;
+use cias_host::system::Sysroot;
+use cias_platform::packages;
+use cias_platform::packages::{DpkgPackage, parse_status};
 
 use super::dialect::{ALL_DIALECTS, Dialect};
 use crate::cluster::mismatch;
-use crate::facts::packages::{self, DpkgPackage, parse_status};
-use crate::host::outcome::ErrorClass;
-use crate::host::system::Sysroot;
 
 /// The installed dialect, if any. Several at once, an incomplete one or an unknown version is an
 /// error. A node whose `MooseFS` differs from the cluster's counts as having none, so that nothing

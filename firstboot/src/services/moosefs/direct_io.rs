@@ -6,12 +6,12 @@
 //! (docs/facts.md 18).
 
 use anyhow::Result;
+use cias_host::mounts;
+use cias_host::system::Sysroot;
 
 use super::detect;
 use super::dialect::Dialect;
 use super::mount_point::MFS_MOUNT_POINT;
-use crate::host::mounts;
-use crate::host::system::Sysroot;
 
 const DIRECT_IO_OPTION: &str = "direct_enable";
 
@@ -49,10 +49,11 @@ pub fn is_supported(root: &Sysroot) -> Result<bool> {
 
 #[cfg(test)]
 mod tests {
+    use cias_host::testing::Tree;
+    use cias_host::testing::cluster::put;
+
     use super::super::dialect::{V3_0, V4};
     use super::*;
-    use crate::tree::Tree;
-    use crate::tree::cluster::put;
 
     #[test]
     fn openvz_needs_the_option_and_other_kernels_do_not() {

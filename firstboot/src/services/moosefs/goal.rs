@@ -7,9 +7,9 @@
 use std::time::Duration;
 
 use anyhow::Result;
+use cias_host::runner::{Command, Runner};
 
 use super::dialect::Dialect;
-use crate::host::runner::{Command, Runner};
 
 /// How long a query of the mounted file system may take.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(30);
@@ -78,10 +78,11 @@ fn has_class(runner: &dyn Runner, mount_point: &str, class: &str) -> Result<bool
 mod tests {
     use std::sync::atomic::{AtomicBool, Ordering};
 
+    use cias_host::runner::Output;
+    use cias_platform::programs::Fake;
+
     use super::super::dialect::V4;
     use super::*;
-    use crate::host::runner::Output;
-    use cias_platform::programs::Fake;
 
     /// What `mfslistsclass` of 4.57.5 prints for a new file system.
     const STOCK_CLASSES: &str = "2CP\n3CP\nEC4+1\nEC8+1\n";

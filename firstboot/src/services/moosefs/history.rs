@@ -12,15 +12,14 @@ use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
+use cias_election::master::metadata::MetadataPosition;
+use cias_host::files;
+use cias_host::system::Sysroot;
 use serde::{Deserialize, Serialize};
 
-use super::changes::{self, MergedChanges};
+use super::changelog::MergedChanges;
 use super::metadata::{self, METALOGGER_FILE, RUNNING_FILE, SAVED_FILE};
-use super::{MFS_DATA_DIR, account, restore};
-use crate::host::files;
-use crate::host::system::Sysroot;
-
-pub use cias_election::master::metadata::MetadataPosition; // shim
+use super::{MFS_DATA_DIR, account, changelog, restore};
 
 /// The term of the history that the founder began.
 pub const FIRST_TERM: u64 = 1;
@@ -209,7 +208,7 @@ pub fn read_local_metadata(root: &Sysroot) -> Result<LocalMetadata> {
     let logs = read_logs(root, base.version - 1)?;
     let merge_logs_named = |prefix: &str| {
         let chosen = logs.iter().filter(|(name, _)| name.starts_with(prefix));
-        changes::merge_logs(chosen.map(|(_, bytes)| &bytes[..]), base.version)
+        changelog::merge_logs(chosen.map(|(_, bytes)| &bytes[..]), base.version)
     };
     let changes = match merge_logs_named("changelog") {
         // A founder that lost power before the nodes voted continued from the server's own logs,
@@ -249,9 +248,9 @@ pub fn read_local_metadata(root: &Sysroot) -> Result<LocalMetadata> {
 /// The time of the latest change below `version` with which one of the `logs` ends.
 fn last_change_time(logs: &[(String, Vec<u8>)], version: u64) -> Option<u64> {
     logs.iter()
-        .filter_map(|(_, bytes)| changes::intact_lines(bytes).next_back())
+        .filter_map(|(_, bytes)| changelog::intact_lines(bytes).next_back())
         .filter(|(number, _)| *number < version)
-        .filter_map(|(_, line)| changes::change_time(line))
+        .filter_map(|(_, line)| changelog::change_time(line))
         .max()
 }
 
@@ -327,7 +326,7 @@ pub(super) fn last_change_number(path: &Path) -> Option<u64> {
     } else {
         tail.iter().position(|byte| *byte == b'\n')? + 1
     };
-    let (number, _) = changes::intact_lines(&tail[first_line..]).next_back()?;
+    let (number, _) = changelog::intact_lines(&tail[first_line..]).next_back()?;
     Some(number)
 }
 
@@ -344,7 +343,7 @@ pub(super) fn changes_from(root: &Sysroot, from: u64, prefix: &str) -> Result<Ve
 
     let mut lines = BTreeMap::new();
     for (number, line) in chosen
-        .flat_map(|(_, bytes)| changes::intact_lines(bytes))
+        .flat_map(|(_, bytes)| changelog::intact_lines(bytes))
         .filter(|(number, _)| *number >= from)
     {
         lines.entry(number).or_insert(line);
@@ -366,9 +365,9 @@ pub fn lost_changes(root: &Sysroot, new: &HistoryLabel) -> Result<Vec<u8>> {
     // Read only the server's logs: a metalogger that missed the takeover may have appended changes
     // of the new history to those of the old one.
     let log = changes_from(root, branch_point.version, "changelog.")?;
-    let lines = changes::intact_lines(&log).map(|(_, line)| line);
+    let lines = changelog::intact_lines(&log).map(|(_, line)| line);
     Ok(lines
-        .filter(|line| changes::is_user_change(line))
+        .filter(|line| changelog::is_user_change(line))
         .flatten()
         .copied()
         .collect())
@@ -450,5 +449,4 @@ pub fn metalogger_version(root: &Sysroot) -> u64 {
 }
 
 #[cfg(test)]
-#[path = "history_tests.rs"]
 pub(crate) mod tests;

@@ -4,10 +4,10 @@ use std::fs::File;
 use std::io::{self, ErrorKind, Read};
 
 use anyhow::{Context, Result, bail};
+use cias_host::outcome::ErrorClass;
+use cias_host::system::Sysroot;
 
 use super::MFS_DATA_DIR;
-use crate::host::outcome::ErrorClass;
-use crate::host::system::Sysroot;
 
 /// The complete metadata file of a new file system.
 pub const EMPTY_METADATA: &[u8] = b"MFSM NEW";
@@ -111,8 +111,9 @@ pub fn metadata_files<'a>(names: impl IntoIterator<Item = &'a str>) -> Vec<&'a s
 
 #[cfg(test)]
 mod tests {
+    use cias_host::testing::Tree;
+
     use super::*;
-    use crate::tree::Tree;
 
     /// First bytes of real files: from 1.6.27 after 4 changes and after none, from 3.0.117 after 8.
     const OLD: &[u8] = b"MFSM 1.5\x00\x00\x00\x02\x00\x00\x00\x00\x00\x00\x00\x04\x00\x00\x00\x02";

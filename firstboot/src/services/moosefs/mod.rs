@@ -5,26 +5,26 @@
 //! functions ([`decide`]); the [`steps`] only inspect the node and act on it.
 
 pub mod account;
-pub mod ask;
 pub mod auth;
-pub mod changes;
+pub mod changelog;
 pub mod chunks;
 pub mod conf;
 pub mod config_file;
+pub mod creation;
 pub mod daemon;
 pub mod data_disks;
 pub mod decide;
 pub mod detect;
 pub mod dialect;
 pub mod direct_io;
-pub mod found;
 pub mod goal;
 pub mod history;
 #[cfg(test)]
-mod keys;
+mod known_settings;
 pub mod metadata;
 pub mod mount_point;
 pub mod parse;
+pub mod protocol;
 pub mod restore;
 pub mod resume;
 pub mod retention;

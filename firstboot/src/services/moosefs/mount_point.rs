@@ -3,10 +3,9 @@
 use std::time::Duration;
 
 use anyhow::Result;
-
-use crate::host::mounts;
-use crate::host::runner::Command;
-use crate::host::system::{Sysroot, System};
+use cias_host::mounts;
+use cias_host::runner::Command;
+use cias_host::system::{Sysroot, System};
 
 /// Where `MooseFS` is mounted on every node.
 pub const MFS_MOUNT_POINT: &str = cias_platform::storage::MOOSEFS_MOUNT_POINT;

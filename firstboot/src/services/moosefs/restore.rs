@@ -12,15 +12,15 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use cias_host::files;
+use cias_host::outcome::ErrorClass;
+use cias_host::runner::{Command, Output};
+use cias_host::system::{Sysroot, System};
 
-use super::changes::change_number;
+use super::changelog::change_number;
 use super::dialect::Dialect;
 use super::metadata::{self, file_version};
 use super::{MFS_DATA_DIR, MFS_USER};
-use crate::host::files;
-use crate::host::outcome::ErrorClass;
-use crate::host::runner::{Command, Output};
-use crate::host::system::{Sysroot, System};
 
 const STAGING_DIR: &str = "/var/lib/mfs/restore";
 
@@ -270,11 +270,11 @@ pub(super) fn complete_file_version(file: &mut fs::File) -> Result<u64, String> 
 
 #[cfg(test)]
 mod tests {
+    use cias_host::testing::{Tree, assert_fails};
+    use cias_platform::programs::Fake;
+
     use super::super::dialect::{ALL_DIALECTS, V1_6, V3_0, V4};
     use super::*;
-    use crate::host::testing::assert_fails;
-    use crate::tree::Tree;
-    use cias_platform::programs::Fake;
 
     fn base(version: u64) -> Vec<u8> {
         [

@@ -1,11 +1,11 @@
 //! Restarts the metadata server when the VIP returns to the node that lost it.
 
 use anyhow::Result;
+use cias_host::system::System;
 
 use super::config_file::{ConfigFile, GENERATED_HEADER};
 use super::daemon::{MfsDaemon, lock_metadata_server};
-use super::{MFS_DATA_DIR, ask, detect, metadata, web};
-use crate::host::system::System;
+use super::{MFS_DATA_DIR, detect, metadata, protocol, web};
 use crate::state::journal;
 use crate::state::role::MasterRole;
 
@@ -42,7 +42,7 @@ pub fn resume_metadata_server(system: &System, has_vip: impl Fn() -> Result<bool
     );
     MfsDaemon::Master.start(system)?;
     web::start(system, dialect, || {
-        ask::is_port_open(web::PROBE_ADDRESS, web::WEB_VIEW_PORT)
+        protocol::is_port_open(web::PROBE_ADDRESS, web::WEB_VIEW_PORT)
     })?;
     Ok(true)
 }

@@ -4,12 +4,12 @@
 use std::fs::File;
 
 use anyhow::Result;
+use cias_host::files;
+use cias_host::system::Sysroot;
 
 use super::history::{self, SET_ASIDE_PREFIX, last_change_number};
 use super::metadata::{self, METALOGGER_FILE, RUNNING_FILE, SAVED_FILE};
 use super::{MFS_DATA_DIR, restore};
-use crate::host::files;
-use crate::host::system::Sysroot;
 
 /// How many hourly logs the server and the metalogger each keep in addition to the current one. The
 /// metalogger of every dialect refuses fewer.

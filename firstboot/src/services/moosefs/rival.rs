@@ -9,15 +9,15 @@ use std::net::Ipv4Addr;
 use std::os::unix::fs::MetadataExt;
 
 use anyhow::{Context, Result};
+use cias_host::files;
+use cias_host::system::Sysroot;
 use serde::{Deserialize, Serialize};
 
 use super::config_file::ConfigFile;
 pub use super::history::HistoryFork;
 use super::history::{self, HistoryLabel};
 use super::parse::normalized_lines;
-use super::{MFS_DATA_DIR, changes, metadata};
-use crate::host::files;
-use crate::host::system::Sysroot; // shim
+use super::{MFS_DATA_DIR, changelog, metadata};
 
 /// While this file exists, the node's chunkserver must not run. It holds a [`ChunkQuarantine`].
 const QUARANTINE_FILE: &str = "/var/lib/cias/rival-chunks.json";
@@ -148,7 +148,7 @@ impl ChunkQuarantine {
 /// Whether this node's logs show writes after change `version` that outlast the grace period.
 fn has_written_after(root: &Sysroot, version: u64) -> Result<bool> {
     let later = history::changes_from(root, version, "changelog")?;
-    let Some((first_number, first_line)) = changes::intact_lines(&later).next() else {
+    let Some((first_number, first_line)) = changelog::intact_lines(&later).next() else {
         return Ok(false);
     };
     if first_number > version {
@@ -156,11 +156,11 @@ fn has_written_after(root: &Sysroot, version: u64) -> Result<bool> {
         return Ok(true);
     }
 
-    let begin = changes::change_time(first_line).unwrap_or_default();
+    let begin = changelog::change_time(first_line).unwrap_or_default();
     let mut writes =
-        changes::intact_lines(&later).filter(|(_, line)| changes::is_chunk_write(line));
+        changelog::intact_lines(&later).filter(|(_, line)| changelog::is_chunk_write(line));
     Ok(writes.any(|(_, line)| {
-        changes::change_time(line).is_some_and(|time| time > begin + WRITE_GRACE_SECONDS)
+        changelog::change_time(line).is_some_and(|time| time > begin + WRITE_GRACE_SECONDS)
     }))
 }
 

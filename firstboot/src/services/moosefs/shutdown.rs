@@ -2,16 +2,13 @@
 //! in an order that loses no data, when the node shuts down.
 
 use anyhow::Result;
+use cias_host::outcome;
+use cias_host::system::System;
+use cias_site::installed;
 
 use super::daemon::{self, MfsDaemon, lock_metadata_server};
-use super::mount_point;
-use super::{ask, web};
-use crate::host::outcome;
-use crate::host::system::System;
-use crate::site::installed;
+use super::{mount_point, protocol, web};
 use crate::state::role;
-
-pub use super::daemon::services_were_stopped; // shim
 
 /// Stops the metadata server, which then writes its metadata, and the web view.
 pub fn stop_master_services(system: &System) -> Result<()> {
@@ -52,7 +49,7 @@ pub fn stop_all(system: &System) -> Result<()> {
         .ok()
         .map(|site| site.network.vip);
     stop_in_order(system, || {
-        vip.is_some_and(|vip| ask::is_port_open(vip, ask::MASTER_CLIENT_PORT))
+        vip.is_some_and(|vip| protocol::is_port_open(vip, protocol::MASTER_CLIENT_PORT))
     })
 }
 
@@ -68,5 +65,4 @@ fn stop_in_order(system: &System, is_master_reachable: impl Fn() -> bool) -> Res
 }
 
 #[cfg(test)]
-#[path = "shutdown_tests.rs"]
 mod tests;

@@ -4,10 +4,10 @@
 use std::collections::BTreeSet;
 
 use anyhow::Result;
+use cias_host::system::Sysroot;
+use cias_host::{files, mounts};
 
 use super::mount_point::{MFS_MOUNT_POINT, MountState, mount_state};
-use crate::host::system::Sysroot;
-use crate::host::{files, mounts};
 use crate::state::runtime;
 
 /// The option that makes a mount wait like a hard NFS mount. Retries are up to 10 s apart, and
@@ -122,9 +122,10 @@ fn describe_process(root: &Sysroot, pid: &str) -> String {
 
 #[cfg(test)]
 mod tests {
+    use cias_host::testing::Tree;
+    use cias_host::testing::cluster::put;
+
     use super::*;
-    use crate::tree::Tree;
-    use crate::tree::cluster::put;
 
     const MOUNTED: &str = "mfs#cias-pve-master:9421 /mnt/mfs fuse rw 0 0\n";
 

@@ -9,13 +9,13 @@ use std::fs::File;
 use std::io::{Read, Seek, SeekFrom};
 
 use anyhow::{Context, Result};
+use cias_host::files;
+use cias_host::system::Sysroot;
 
 pub use super::history::is_trial_open;
 use super::history::{self, HistoryLabel, INCOMING_DIR, TRIAL_MARKER, UNDO_MARKER, data_path};
 use super::metadata::{self, METALOGGER_FILE, RUNNING_FILE};
-use super::{MFS_DATA_DIR, changes};
-use crate::host::files;
-use crate::host::system::Sysroot; // shim
+use super::{MFS_DATA_DIR, changelog};
 
 /// The metadata server's current change log.
 const CURRENT_LOG: &str = "changelog.0.mfs";
@@ -43,7 +43,7 @@ pub fn first_own_change(root: &Sysroot, length: usize) -> Option<u64> {
     log.seek(SeekFrom::Start(length as u64)).ok()?;
     let mut added = Vec::new();
     log.take(LONGEST_LINE).read_to_end(&mut added).ok()?;
-    changes::intact_lines(&added)
+    changelog::intact_lines(&added)
         .next()
         .map(|(number, _)| number)
 }
@@ -85,10 +85,11 @@ pub fn undo(root: &Sysroot) -> Result<()> {
 
 #[cfg(test)]
 mod tests {
+    use cias_host::testing::Tree;
+    use cias_host::testing::cluster::put;
+
     use super::*;
     use crate::services::moosefs::history::tests::{metadata_file, node_with_files};
-    use crate::tree::Tree;
-    use crate::tree::cluster::put;
 
     const OLD_FILES: [&str; 2] = ["changelog_ml.0.mfs", METALOGGER_FILE];
 

@@ -9,15 +9,15 @@ use std::os::unix::fs::MetadataExt;
 use std::time::Duration;
 
 use anyhow::Result;
+use cias_host::files;
+use cias_host::outcome::ErrorClass;
+use cias_host::runner::Command;
+use cias_host::system::{Sysroot, System};
+use cias_host::wait::Wait;
 use nix::sys::stat::{major, minor};
 
 use super::MFS_USER;
 use super::dialect::Dialect;
-use crate::host::files;
-use crate::host::outcome::ErrorClass;
-use crate::host::runner::Command;
-use crate::host::system::{Sysroot, System};
-use crate::host::wait::Wait;
 
 const WEB_VIEW_PROGRAM: &str = "/usr/sbin/mfscgiserv";
 
@@ -150,11 +150,12 @@ mod tests {
     use std::fs;
     use std::process::Child;
 
+    use cias_host::testing::Tree;
+    use cias_platform::programs::Fake;
+
     use super::super::dialect::V3_0;
     use super::super::steps::testing::set_web_view_lock_holder;
     use super::*;
-    use crate::tree::Tree;
-    use cias_platform::programs::Fake;
 
     #[test]
     fn the_holder_of_a_lock_is_who_has_it_and_not_who_waits() {

@@ -4,11 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use cias_host::runner::Command;
 use cias_platform::pmxcfs::STORAGE_CFG;
-pub use cias_platform::storage::Storage; // shim
-pub use cias_platform::storage::parse_storage_cfg; // shim
-use cias_platform::storage::{self, NFS_TYPE};
-
-use crate::site::Site;
+use cias_platform::storage::{self, NFS_TYPE, Storage};
+use cias_site::Site;
 
 /// A storage that the site wants.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -215,9 +212,11 @@ fn is_same_value(found: Option<&String>, wanted: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use cias_platform::storage::parse_storage_cfg;
+    use cias_site::from_text;
+    use cias_site::testing::example;
+
     use super::*;
-    use crate::site::from_text;
-    use crate::site::testing::example;
 
     const EXISTING_CFG: &str = "dir: local\n\tpath /var/lib/vz\n\tcontent images,iso,vztmpl,rootdir\n\tmaxfiles 0\n\n\
                          dir: a_mfs\n\tmaxfiles 1\n\tshared\n\tpath /mnt/mfs/a\n\tcontent iso,images,backup,vztmpl\n\n\

@@ -6,9 +6,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use cias_gateway::vm::GATEWAY_VM_ID;
-
-use crate::host::crontab::{self, LineMatch};
-use crate::site::BackupConfig;
+use cias_host::crontab;
+use cias_host::crontab::LineMatch;
+use cias_site::BackupConfig;
 
 /// The storage for the gateway's backups.
 pub const GATEWAY_STORAGE: &str = "mfs-backup";

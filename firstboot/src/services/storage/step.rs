@@ -6,18 +6,19 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use cias_host::files;
+use cias_host::system::{Sysroot, System};
 use cias_platform::guests::list::GuestList;
 use cias_platform::pmxcfs::{self, BACKUP_SCHEDULE, STORAGE_CFG};
+use cias_platform::storage::Storage;
+use cias_site::Site;
 
-use super::config::{self, Storage, StorageAction};
+use super::config;
+use super::config::StorageAction;
 use super::schedule::{self, GatewayPresence, ScheduleSettings};
-use crate::cluster::members;
-use crate::host::files;
-use crate::host::system::{Sysroot, System};
 use crate::notify::mail;
 use crate::services::moosefs::detect;
 use crate::services::moosefs::mount_point::MFS_MOUNT_POINT;
-use crate::site::Site;
 use crate::state::step::{Step, StepFinding};
 
 /// Where the original plan's job looks for archives. It is a link to [`DUMP_TARGET`].
@@ -68,7 +69,10 @@ fn corrected_schedule(
     };
     let gateway = match site.gateway_vm() {
         None => GatewayPresence::None,
-        Some(id) if members::is_mounted(root) && GuestList::read(root)?.ids.contains_key(&id) => {
+        Some(id)
+            if cias_platform::pmxcfs::is_mounted(root)
+                && GuestList::read(root)?.ids.contains_key(&id) =>
+        {
             GatewayPresence::Present
         }
         Some(_) => GatewayPresence::Missing,
@@ -95,7 +99,7 @@ pub fn sync_gateway_backup_job(root: &Sysroot, site: &Site) -> Result<bool> {
 /// All defined storages; none before there is a cluster.
 fn defined_storages(root: &Sysroot) -> Result<BTreeMap<String, Storage>> {
     Ok(if root.exists(STORAGE_CFG) {
-        config::parse_storage_cfg(&root.read_text(STORAGE_CFG)?)
+        cias_platform::storage::parse_storage_cfg(&root.read_text(STORAGE_CFG)?)
     } else {
         BTreeMap::new()
     })
@@ -165,7 +169,7 @@ impl Step for DefineStorages {
 
     fn apply(&self, system: &System) -> Result<Vec<String>> {
         let root = &system.root;
-        members::require_mounted(root)?;
+        cias_platform::pmxcfs::require_mounted(root)?;
 
         let (actions, _warnings) = self.plan(root)?;
         for action in actions {
@@ -192,15 +196,16 @@ impl Step for DefineStorages {
 
 #[cfg(test)]
 mod tests {
+    use cias_host::outcome::ErrorClass;
+    use cias_host::runner::Output;
+    use cias_host::testing::Tree;
+    use cias_platform::programs::Fake;
+    use cias_site::from_text;
+    use cias_site::testing::example;
+
     use super::*;
-    use crate::host::outcome::ErrorClass;
-    use crate::host::runner::Output;
     use crate::services::moosefs::detect::tests::dpkg_status;
     use crate::services::moosefs::dialect::ALL_DIALECTS;
-    use crate::site::from_text;
-    use crate::site::testing::example;
-    use crate::tree::Tree;
-    use cias_platform::programs::Fake;
 
     /// A member of a cluster with a storage of its own, on which `MooseFS` is installed and
     /// mounted.
@@ -230,7 +235,8 @@ mod tests {
             let [action, id, options @ ..] = words.as_slice() else {
                 panic!("{line}")
             };
-            let mut all = config::parse_storage_cfg(&std::fs::read_to_string(&path).unwrap());
+            let mut all =
+                cias_platform::storage::parse_storage_cfg(&std::fs::read_to_string(&path).unwrap());
             assert_eq!(all.contains_key(*id), *action == "set", "{line}");
             let storage = all.entry((*id).to_owned()).or_default();
             for pair in options.chunks(2) {

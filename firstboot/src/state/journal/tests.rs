@@ -1,6 +1,6 @@
+use cias_host::testing::{Tree, assert_fails};
+
 use super::*;
-use crate::host::testing::assert_fails;
-use crate::tree::Tree;
 
 #[test]
 fn the_journal_round_trips() {

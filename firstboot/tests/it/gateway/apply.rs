@@ -317,9 +317,9 @@ fn all_495_guests_of_ten_addresses_have_their_ports_and_names() {
         .map(|index| format!("{index} = '192.168.56.{}'", 200 + index))
         .collect();
     let mut text = example_with("vm = { ", &format!("vm = {{ {}, ", addresses.join(", ")));
-    for vmid in (1000..11_000).filter(|vmid| {
-        cias_firstboot::gateway::numbers::Vmid::new(*vmid).is_some() && *vmid != 10_501
-    }) {
+    for vmid in (1000..11_000)
+        .filter(|vmid| cias_gateway::numbers::Vmid::new(*vmid).is_some() && *vmid != 10_501)
+    {
         text.push_str(
             &[
                 "[[vm]]\nvmid = ",

@@ -6,11 +6,11 @@
 use std::io::{Read, Write};
 use std::net::TcpStream;
 
-use cias_firstboot::gateway::edit::SiteHost;
-use cias_firstboot::gateway::first::InitialConfig;
-use cias_firstboot::gateway::{load, probe, serve, store};
-use cias_firstboot::host::runner::CancelToken;
-use cias_firstboot::host::system::Sysroot;
+use cias_gateway::edit::SiteHost;
+use cias_gateway::initial::InitialConfig;
+use cias_gateway::{load, probe, serve, store};
+use cias_host::runner::CancelToken;
+use cias_host::system::Sysroot;
 
 use super::apply::{is_newer, newer, wrap};
 use super::world::{ADMIN, INTERNET, MASTER, World};

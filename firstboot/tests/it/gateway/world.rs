@@ -9,7 +9,7 @@ use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 use std::sync::OnceLock;
 
-use cias_firstboot::gateway::{appliance, script};
+use cias_gateway::{appliance, script};
 
 use super::{EXAMPLE, Ran};
 use crate::support::wire::wait_telling;

@@ -3,7 +3,7 @@
 use std::fs::File;
 
 use cias_firstboot::services::moosefs::auth;
-use cias_firstboot::site::installed;
+use cias_site::installed;
 use rustix::fs::{FlockOperation, fcntl_lock};
 
 use super::Fate::{Died, Lives};

@@ -7,23 +7,23 @@ mod watchers;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use cias_election::founder::MachineId;
+use cias_election::founder::ledger::{LedgerEntry, LedgerState};
+use cias_election::master::guest_lease::Heartbeat;
+use cias_election::master::participant::ElectionPeer;
+use cias_election::master::state::ElectorPhase;
+use cias_election::master::voter_set::VoterSet;
+use cias_election::master::voters::VoteWeights;
+use cias_election::master::wire::PeerStatus;
 use cias_firstboot::cluster::{ledger_store, peers};
-use cias_firstboot::election::MachineId;
-use cias_firstboot::election::ledger::{LedgerEntry, LedgerState};
-use cias_firstboot::host::clock;
-use cias_firstboot::master::guard::keeper::FencingState;
-use cias_firstboot::master::guard::roster::VoterSet;
-use cias_firstboot::master::guard::seat::ElectionPeer;
-use cias_firstboot::master::guard::state::ElectorPhase;
-use cias_firstboot::master::guard::view::{ElectorView, FailoverReport, FencingCertainty};
-use cias_firstboot::master::guard::voters::VoteWeights;
-use cias_firstboot::master::guard::wire::PeerStatus;
-use cias_firstboot::master::guests::life::Heartbeat;
-use cias_firstboot::site::NodeIdentity;
+use cias_firstboot::master::elector::fencing::FencingState;
+use cias_firstboot::master::elector::view::{ElectorView, FailoverReport, FencingCertainty};
+use cias_host::clock;
+use cias_host::testing::Tree;
+use cias_site::NodeIdentity;
 use serde_json::json;
 
 use crate::support::node::Node;
-use crate::support::tree::Tree;
 
 /// What has become of another node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -8,7 +8,7 @@ use std::net::TcpListener;
 use std::time::Instant;
 
 use anyhow::{Context, Result, ensure};
-use cias_firstboot::host::runner::Command;
+use cias_host::runner::Command;
 use toml_edit::{Array, DocumentMut, value};
 
 use super::{Lab, Scenario};

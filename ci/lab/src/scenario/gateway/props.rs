@@ -1,14 +1,16 @@
 //! What the scenario needs besides servers: the gateway's image, QEMU for the nodes, and web servers.
 
-use std::fs;
 use std::io::{BufRead, BufReader, Write};
 use std::net::TcpListener;
 use std::path::{Path, PathBuf};
-use std::process;
+use std::{fs, process};
 
 use anyhow::{Context, Result, ensure};
-use cias_builder::gateway::{self, DEBIAN_PACKAGES, GatewayImageArgs, GatewayImageReport};
-use cias_firstboot::host::interrupt::Interrupt;
+use cias_builder::commands::gateway_image;
+use cias_builder::commands::gateway_image::{
+    DEBIAN_PACKAGES, GatewayImageArgs, GatewayImageReport,
+};
+use cias_host::interrupt::Interrupt;
 use cias_host::runner::{Command, HostRunner, Runner};
 use nix::sched::{CloneFlags, unshare};
 
@@ -24,7 +26,7 @@ const PLUG: &str = "#!/bin/sh\nexec /usr/sbin/ip link set \"$1\" address \"fe:00
 
 /// What the slow part of the image is made by.
 const RECIPE: [&str; 2] = [
-    include_str!("../../../../../builder/src/gateway/system.rs"),
+    include_str!("../../../../../builder/src/commands/gateway_image/debian.rs"),
     include_str!("../../../../../overlay/gateway/finish.sh"),
 ];
 
@@ -59,7 +61,7 @@ pub fn image(lab: &Lab) -> Result<GatewayImageReport> {
         firstboot: None,
     };
     let program = fs::read(lab.unpacked.as_ref().unwrap_or(&lab.programs.firstboot))?;
-    gateway::make_image(&args, &program, &Interrupt::default())
+    gateway_image::make_image(&args, &program, &Interrupt::default())
 }
 
 /// Gives a server this machine's QEMU, with which its stand-in of `qm` really runs guests.

@@ -1,7 +1,7 @@
 //! Clusters whose `/etc/pve` is broken, or that have lost nodes at a bad moment.
 
 use anyhow::{Result, ensure};
-use cias_firstboot::cluster::cman::KEEP_CMAN_STOPPED_MARKER;
+use cias_platform::cluster::cman::KEEP_CMAN_STOPPED_MARKER;
 
 use super::findings::{cure, finds};
 use super::{guest, runs_on};

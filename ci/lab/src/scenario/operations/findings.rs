@@ -1,7 +1,7 @@
 //! Each finding of the doctor, and its cure.
 
 use anyhow::{Context, Result, ensure};
-use cias_firstboot::cluster::cman::KEEP_CMAN_STOPPED_MARKER;
+use cias_platform::cluster::cman::KEEP_CMAN_STOPPED_MARKER;
 use serde::Deserialize;
 
 use super::guest;

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use cias_firstboot::host::runner::Command;
-use cias_firstboot::master::guard::view::ElectorView;
+use cias_firstboot::master::elector::view::ElectorView;
+use cias_host::runner::Command;
 
 use super::{create, journal, ran_on, writes_on};
 use crate::soak::round::Round;

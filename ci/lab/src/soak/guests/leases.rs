@@ -3,8 +3,8 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
+use cias_election::master::fencing_policy::FencingClass;
 use cias_firstboot::master::guests::site_maintenance;
-use cias_firstboot::master::guests::terms::FencingClass;
 
 use super::{
     add_keys, back_up, configure, create, creation, is_classified, is_frozen, journal, moves_to,

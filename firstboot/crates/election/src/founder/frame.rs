@@ -6,12 +6,12 @@
 use std::net::Ipv4Addr;
 
 use anyhow::Result;
+use cias_site::HardwareId;
+use cias_site::region::keyed_hash;
 
 use super::rank::{DiscoveryPhase, FounderProgress, Rank};
 use super::wire::{BodyReader, BodyWriter};
 use super::{MachineId, Nonce};
-use cias_site::HardwareId;
-use cias_site::region::keyed_hash;
 
 /// The highest supported version.
 pub const PROTOCOL_VERSION: u8 = 1;
@@ -417,5 +417,4 @@ fn read_rank(reader: &mut BodyReader, id: MachineId) -> Option<Rank> {
 }
 
 #[cfg(test)]
-#[path = "frame_tests.rs"]
 mod tests;

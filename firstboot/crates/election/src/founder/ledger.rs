@@ -9,11 +9,11 @@ use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 
 use anyhow::{Context, Result};
+use cias_host::outcome::ErrorClass;
+use cias_site::{HardwareId, NodeIdentity, Site};
 use serde::{Deserialize, Serialize};
 
 use super::MachineId;
-use cias_host::outcome::ErrorClass;
-use cias_site::{HardwareId, NodeIdentity, Site};
 
 /// What became of an identity.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -337,5 +337,4 @@ fn row_of(address: Ipv4Addr) -> u8 {
 }
 
 #[cfg(test)]
-#[path = "ledger_tests.rs"]
 mod tests;

@@ -9,13 +9,13 @@ use std::num::NonZeroU32;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
 
 use anyhow::{Context, Result};
+use cias_host::outcome::ErrorClass;
 use nix::errno::Errno;
 use nix::sys::socket::bind;
 use rustix::net::{AddressFamily, Protocol, RecvFlags, SendFlags, SocketFlags, SocketType};
 
 use crate::founder::DISCOVERY_ETHERTYPE;
 use crate::founder::frame::MAX_FRAME_SIZE;
-use cias_host::outcome::ErrorClass;
 
 /// Two MAC addresses and the type.
 const ETHERNET_HEADER_SIZE: usize = 14;

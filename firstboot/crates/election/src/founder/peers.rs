@@ -242,8 +242,9 @@ impl PeerTable {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use sha2::{Digest, Sha256};
+
+    use super::*;
 
     #[test]
     fn servers_are_counted_approximately_and_each_only_once() {

@@ -12,16 +12,16 @@
 //! The models in `ci/model` check the rules.
 
 pub mod defect;
-pub mod life;
-pub mod memory;
+pub mod fencing_policy;
+pub mod guest_lease;
 pub mod message;
 pub mod metadata;
-pub mod roster;
-pub mod seat;
+pub mod participant;
 pub mod state;
-pub mod terms;
 pub mod timing;
+pub mod voter_set;
 pub mod voters;
+pub mod votes_file;
 pub mod wire;
 
 #[cfg(test)]

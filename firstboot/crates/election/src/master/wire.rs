@@ -9,18 +9,18 @@ use std::net::Ipv4Addr;
 use std::time::Duration;
 
 use anyhow::Result;
+use cias_site::region::keyed_hash;
 use serde::{Deserialize, Serialize};
 
 use super::message::{Ballot, ElectionMessage};
-use super::roster::VoterSet;
 use super::state::ElectorPhase;
 use super::timing::ElectorTiming;
+use super::voter_set::VoterSet;
 use crate::founder::frame::{FrameCodec, VerifiedFrame};
 use crate::founder::{MachineId, Nonce, NonceSource};
 use crate::master::defect::NodeDefect;
-use crate::master::life::Heartbeat;
+use crate::master::guest_lease::Heartbeat;
 use crate::master::metadata::MetadataPosition;
-use cias_site::region::keyed_hash;
 
 /// The second local experimental Ethernet type. Agents do not listen to it, so agents of earlier
 /// releases do not count these frames as malformed.
@@ -284,9 +284,9 @@ fn is_recent(time: Duration, now: Duration) -> bool {
 #[cfg(test)]
 mod tests {
     use super::super::message::VoteRequest;
-    use super::super::roster;
     use super::super::voters::VoteWeights;
     use super::*;
+    use crate::master::voter_set;
 
     const NOW: Duration = Duration::ZERO;
 
@@ -357,7 +357,7 @@ mod tests {
         let most = u64::MAX;
         let voters = VoteWeights::new(
             (0..)
-                .take(roster::MAX_VOTERS + 1)
+                .take(voter_set::MAX_VOTERS + 1)
                 .map(|number| MachineId([number; 16])),
             id,
         );
@@ -407,7 +407,7 @@ mod tests {
 
         let guests = (0..u32::MAX)
             .rev()
-            .take(crate::master::life::MAX_GUESTS_PER_HEARTBEAT)
+            .take(crate::master::guest_lease::MAX_GUESTS_PER_HEARTBEAT)
             .collect();
         let pulse = LeaseMessage::Heartbeat(
             Nonce(most),

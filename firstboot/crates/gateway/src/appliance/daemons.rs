@@ -4,16 +4,16 @@
 use std::time::Duration;
 
 use anyhow::Result;
+use cias_host::files;
+use cias_host::runner::Command;
+use cias_host::system::{Sysroot, System};
+use cias_host::wait::Wait;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
 use crate::RUNTIME_DIR;
 use crate::render::{DNSMASQ_CONF, HAPROXY_CONF, NetworkPlan};
 use crate::schema::TlsMode;
-use cias_host::files;
-use cias_host::runner::Command;
-use cias_host::system::{Sysroot, System};
-use cias_host::wait::Wait;
 
 const HAPROXY_PROGRAM: &str = "haproxy";
 const DNSMASQ_PROGRAM: &str = "dnsmasq";

@@ -14,17 +14,17 @@ use std::io::Read;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-
-use super::render::{NETWORK_JSON, NFTABLES_CONF, NetworkPlan, RenderedFiles};
-use super::shelf::{ConfigVersion, VersionId, VersionStore};
-use super::store::{Handover, ROUTER_TOML};
-use super::wire::{GatewayRequest, MasterClient};
-use super::{RUNTIME_DIR, copy, load, lock, probe};
 use cias_host::files;
 use cias_host::outcome::ErrorClass;
 use cias_host::runner::Command;
 use cias_host::system::{Sysroot, System};
 use cias_host::wait::Wait;
+
+use super::render::{NETWORK_JSON, NFTABLES_CONF, NetworkPlan, RenderedFiles};
+use super::store::{Handover, ROUTER_TOML};
+use super::version_store::{ConfigVersion, VersionId, VersionStore};
+use super::wire::{GatewayRequest, MasterClient};
+use super::{RUNTIME_DIR, load, lock, probe, working_copy};
 
 /// An empty file that marks the gateway's image. Without it, the network is never touched.
 pub const APPLIANCE_MARKER: &str = "/etc/cias-router/appliance";
@@ -323,7 +323,7 @@ fn record_active(root: &Sysroot) -> Result<()> {
         shelf.put(&version)?;
     }
 
-    copy::refresh(root)?;
+    working_copy::refresh(root)?;
     files::create_dir(&root.path(RUNTIME_DIR), 0o755)?;
     files::write(&root.path(IN_SYNC_MARKER), "", 0o644)
 }

@@ -3,11 +3,11 @@
 use std::fmt::Write;
 
 use anyhow::Result;
-
-use crate::render::{NetworkPlan, NicPlan};
 use cias_host::runner::Command;
 use cias_host::system::System;
-use cias_host::{files, port};
+use cias_host::{files, interfaces};
+
+use crate::render::{NetworkPlan, NicPlan};
 
 /// Both NICs may be on one segment. Each must then answer ARP only for its own addresses, and accept
 /// only traffic that it would route back. A NIC announces itself when it comes up, as it does on
@@ -64,7 +64,7 @@ pub fn configure_routing(system: &System, network: &NetworkPlan) -> Result<()> {
 /// Gives each NIC exactly its addresses, without disturbing those that it already has, and brings it
 /// up. `last_command` is appended to the batch for `ip`.
 pub fn bring_up(system: &System, nics: &[&NicPlan], last_command: &str) -> Result<()> {
-    let configured = port::local_addresses();
+    let configured = interfaces::local_addresses();
     for device in nics.iter().map(|nic| &*nic.device).chain(["all"]) {
         for (name, value) in NIC_SYSCTLS {
             files::write_kernel_file(

@@ -5,18 +5,18 @@ use std::net::Ipv4Addr;
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
+use cias_host::files;
+use cias_host::system::System;
+use cias_site::InterfaceAddress;
 
 use super::{
     CURRENT_LINK, IN_SYNC_MARKER, activate_version, active_version_id, adopting_master, daemons,
     network, nft, require_appliance, restore_current,
 };
 use crate::render::{self, NicPlan};
-use crate::shelf::ConfigVersion;
+use crate::version_store::ConfigVersion;
 use crate::wire::GatewayRequest;
 use crate::{RUNTIME_DIR, lock};
-use cias_host::files;
-use cias_host::system::System;
-use cias_site::InterfaceAddress;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 

@@ -5,14 +5,15 @@ mod rows;
 
 use std::net::Ipv4Addr;
 
+use cias_site::reader::TableReader;
+use cias_site::values::{address, interface, mac};
+use cias_site::{Disclosure, InterfaceAddress, Network};
+
 use super::schema::{
     AccessLists, DEFAULT_HOSTNAME, DhcpSection, DnsSection, ErrorPage, ExternalAddresses,
     LanSection, ProxySection, RouterConfig, SiteSection, TlsMode, WanSection,
 };
 use super::values;
-use cias_site::reader::TableReader;
-use cias_site::values::{address, interface, mac};
-use cias_site::{Disclosure, InterfaceAddress, Network};
 
 /// The gateway's address in the standard address plan.
 pub const DEFAULT_LAN_ADDRESS: InterfaceAddress = InterfaceAddress {

@@ -4,14 +4,15 @@
 use std::net::Ipv4Addr;
 use std::time::SystemTime;
 
+use cias_site::reader::TableReader;
+use cias_site::values::{address, dns_label, mac, mail};
+
 use super::{number, read_table, sorted_set};
 use crate::numbers::{self, Vmid};
 use crate::schema::{
     AccessLevel, BackendScheme, DnsRecord, ForwardedPort, MachineKind, MachineRow, RedirectRow,
 };
 use crate::values;
-use cias_site::reader::TableReader;
-use cias_site::values::{address, dns_label, mac, mail};
 
 /// The defaults of a service that every machine of a kind has.
 #[derive(Clone, Copy)]

@@ -14,7 +14,6 @@ use std::ffi::OsString;
 use std::time::Duration;
 
 use anyhow::Result;
-
 pub use cancel::CancelToken;
 pub use conversation::RunningCommand;
 pub use host::HostRunner;

@@ -3,12 +3,13 @@
 
 use std::path::Path;
 
-use super::owner::is_site_uuid;
+use cias_site as site;
+
+use super::site_uuid::is_site_uuid;
 use crate::facts::disks::{Disk, DiskSignatures, format_gigabytes};
 use crate::facts::signatures::{Signature, SignatureKind};
 use crate::install::preinstall::choose::glob_matches;
-use crate::install::preinstall::guards::shared_group;
-use cias_site as site;
+use crate::install::preinstall::preconditions::shared_group;
 
 /// The start of our file systems' labels. The name below `/data` follows.
 pub const DATA_LABEL_PREFIX: &str = "cias-";

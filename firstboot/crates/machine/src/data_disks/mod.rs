@@ -2,15 +2,15 @@
 //! here touches a disk. docs/disks.md has the rules.
 
 pub mod decide;
-pub mod owner;
+pub mod site_uuid;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-use crate::facts::disks::Disk;
-use crate::install::preinstall::look::DiskInspection;
-
 pub use decide::{DATA_LABEL_PREFIX, DataDiskPolicy, DiskVerdict, decide_disk};
+
+use crate::facts::disks::Disk;
+use crate::install::preinstall::inspect::DiskInspection;
 
 /// Where data disks are mounted.
 pub const DATA_DIR: &str = "/data";

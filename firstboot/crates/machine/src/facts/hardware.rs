@@ -1,10 +1,9 @@
 //! Processor, memory, the firmware's description of the server, and the version of Proxmox VE.
 
-use serde::{Deserialize, Serialize};
-
 use cias_host::system::Sysroot;
 use cias_host::watchdog;
 use cias_platform::packages;
+use serde::{Deserialize, Serialize};
 
 /// Processor, memory, firmware and software of a server.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -97,8 +96,9 @@ fn installed_version(status: &str, package: &str) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use cias_host::testing::Tree;
+
+    use super::*;
 
     #[test]
     fn a_real_looking_server_is_read() {

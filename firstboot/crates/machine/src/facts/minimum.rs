@@ -5,9 +5,9 @@
 //! priority.
 
 use anyhow::Result;
+use cias_host::system::Sysroot;
 
 use super::{Hardware, disks};
-use cias_host::system::Sysroot;
 
 /// The default priority of a server that meets the minimum.
 pub const DEFAULT_PRIORITY: u8 = 50;

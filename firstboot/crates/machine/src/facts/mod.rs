@@ -3,21 +3,18 @@
 pub mod disks;
 mod hardware;
 pub mod minimum;
+pub mod nic_rules;
 mod nics;
-pub use cias_platform::packages; // shim
-pub mod ports;
 pub mod report;
 pub mod signatures;
-
-use serde::{Deserialize, Serialize};
 
 use cias_host::outcome::ErrorClass;
 use cias_host::runner::Runner;
 use cias_host::system::Sysroot;
 use cias_site::{HardwareId, NicRules, installed};
-
 pub use hardware::Hardware;
 pub use nics::{Nic, NicKind};
+use serde::{Deserialize, Serialize};
 
 /// All facts about the server except its disks.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -53,7 +50,7 @@ impl ServerFacts {
     /// Decides again which NICs are used, by the `network.ports` of another site file.
     #[must_use]
     pub fn with_nic_rules(mut self, rules: &NicRules) -> Self {
-        ports::apply_rules(&mut self.nics, rules);
+        nic_rules::apply_rules(&mut self.nics, rules);
         self
     }
 
@@ -75,7 +72,7 @@ impl ServerFacts {
         }
         Err(ErrorClass::Failed.error(format!(
             "found no network port to use, wanted at least one: {}; network.ports.also in site.toml takes one in",
-            ports::describe_nics(&self.nics)
+            nic_rules::describe_nics(&self.nics)
         )))
     }
 

@@ -2,11 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use serde::{Deserialize, Serialize};
-
 use cias_host::runner::{Command, Runner};
 use cias_host::system::Sysroot;
 use cias_site::ports::is_pci_path;
+use serde::{Deserialize, Serialize};
 
 /// ARP hardware type of Ethernet, in `/sys/class/net/*/type`.
 const ARP_TYPE_ETHERNET: &str = "1";
@@ -163,9 +162,10 @@ fn query_permanent_mac(runner: &dyn Runner, name: &str) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use cias_host::testing::Tree;
     use cias_platform::programs::Fake;
+
+    use super::*;
 
     #[test]
     fn physical_nics_are_found_in_natural_order_with_kind_and_pci_path() {

@@ -1,13 +1,13 @@
 //! `cias facts`: this server's hardware, for a person or a program.
 
 use anyhow::Result;
+use cias_host::runner::Runner;
+use cias_host::system::Sysroot;
+use cias_host::text::write_line;
 use serde::{Deserialize, Serialize};
 
 use super::disks::Disk;
 use super::{ServerFacts, minimum};
-use cias_host::runner::Runner;
-use cias_host::system::Sysroot;
-use cias_host::text::write_line;
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct FactsReport {

@@ -18,13 +18,11 @@ use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::FileExt;
 
 use anyhow::{Context, Result};
-use serde::{Deserialize, Serialize};
-
-use cias_host::files;
 use cias_host::outcome::ErrorClass;
 use cias_host::system::Sysroot;
-use cias_host::text;
+use cias_host::{files, text};
 use cias_site::region;
+use serde::{Deserialize, Serialize};
 
 /// The path of this program, for the kernel's `rdinit=`.
 pub const NETBOOT_PROGRAM: &str = "/cias-netboot";

@@ -6,9 +6,6 @@
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
-use serde_json::json;
-
-use super::preinstall::{WORK_DIR, marker, read_site_region};
 use cias_host::files;
 use cias_host::outcome::ErrorClass;
 use cias_host::runner::{Command, Runner};
@@ -16,6 +13,9 @@ use cias_host::system::Sysroot;
 use cias_platform::init;
 use cias_site::gateway::{ARCHIVE_EXTENSIONS, ARCHIVE_ON_MEDIA, ARCHIVE_ON_NODE};
 use cias_site::region;
+use serde_json::json;
+
+use super::preinstall::{WORK_DIR, marker, read_site_region};
 
 /// `MooseFS`'s init scripts, under their upstream and their Debian names. Debian's start their daemon at
 /// every boot with whatever configuration exists, which would run a metadata server on each node. A
@@ -174,10 +174,12 @@ fn with_root_hash(shadow: &str, hash: &str) -> Result<String> {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
+    use std::os::unix::fs::PermissionsExt;
+
     use cias_platform::programs::Fake;
     use cias_site::region::RegionPayload;
-    use std::os::unix::fs::PermissionsExt;
+
+    use super::*;
 
     #[test]
     fn only_roots_hash_changes() {

@@ -10,18 +10,18 @@ use std::path::Path;
 use std::process::{Command, ExitStatus, Stdio};
 
 use anyhow::{Context, Result};
-
-use super::kernel_line;
-use super::preinstall::turn::DiskLock;
-use super::preinstall::{self, PreinstallOptions, WORK_DIR, medium};
-use crate::facts::disks::DiskSource;
-use crate::facts::{ServerFacts, ports};
 use cias_host::console::Console;
 use cias_host::outcome::ErrorClass;
 use cias_host::system::{Sysroot, System};
 use cias_host::{failpoint, files, logging, text};
 use cias_platform::programs;
 use cias_site::region;
+
+use super::preinstall::disk_lock::DiskLock;
+use super::preinstall::{PreinstallOptions, WORK_DIR, media_check};
+use super::{kernel_cmdline, preinstall};
+use crate::facts::disks::DiskSource;
+use crate::facts::{ServerFacts, nic_rules};
 
 const PROXMOX_INSTALLER: &str = "/usr/bin/proxinstall";
 
@@ -40,14 +40,14 @@ pub fn preinstall(options: &PreinstallOptions) -> Result<Option<DiskLock>> {
 
     let (payload, site) = preinstall::read_site_region(&options.region)?;
     let facts = ServerFacts::gather_with_rules(&root, &host, &site.network.ports);
-    log::info!("network ports: {}", ports::describe_nics(&facts.nics));
+    log::info!("network ports: {}", nic_rules::describe_nics(&facts.nics));
 
     let decision = preinstall::decide(&system, &source, &facts.hardware_id(), options)?;
     if options.dry_run {
         print!("{}", text::lines(&preinstall::describe_decision(&decision)));
     }
     // This comes before the check of the install media, which takes minutes.
-    preinstall::guards::check_has_nic(&facts)?;
+    preinstall::preconditions::check_has_nic(&facts)?;
     if options.dry_run {
         return Ok(None);
     }
@@ -57,7 +57,7 @@ pub fn preinstall(options: &PreinstallOptions) -> Result<Option<DiskLock>> {
     if options.region == Path::new(region::REGION_PATH) {
         let show_progress =
             |percent| console.progress("cias: comparing the medium with what was built", percent);
-        let count = medium::verify(&root, &payload, show_progress)?;
+        let count = media_check::verify(&root, &payload, show_progress)?;
         log::info!("medium: {count} files are as they were built");
     }
 
@@ -73,9 +73,9 @@ pub fn install() -> Result<()> {
     let result = preinstall(&options).and_then(|disk_lock| {
         let (_, site) = preinstall::read_site_region(&options.region)?;
         let host = programs::quiet_runner();
-        kernel_line::override_cmdline(&host, &site.install)?;
+        kernel_cmdline::override_cmdline(&host, &site.install)?;
         let result = run_installer(&console, Path::new(PROXMOX_INSTALLER), &options.answers);
-        if let Err(error) = kernel_line::restore_cmdline(&host) {
+        if let Err(error) = kernel_cmdline::restore_cmdline(&host) {
             console.print(&format!("cias: {error:#}"));
         }
         drop(disk_lock);

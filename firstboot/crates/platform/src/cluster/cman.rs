@@ -63,12 +63,13 @@ pub fn multicast_group(name: &str) -> Ipv4Addr {
 
 #[cfg(test)]
 mod tests {
+    use cias_host::testing::assert_fails;
+    use cias_host::testing::cluster::put;
+
     use super::*;
     use crate::cluster::liveness::testing::{freeze, quorate_member};
     use crate::pmxcfs;
     use crate::programs::Fake;
-    use cias_host::testing::assert_fails;
-    use cias_host::testing::cluster::put;
 
     fn run_corosync(root: &Sysroot) {
         put(&root.path("/proc/7/cmdline"), "corosync\0-f\0");

@@ -17,7 +17,6 @@ use cias_host::system::{Sysroot, System};
 
 use super::members::Members;
 use super::{pvecm, stack};
-pub use crate::pmxcfs::KNOWN_HOSTS as KNOWN; // shim
 use crate::pmxcfs::{self, BACKUP_SCHEDULE, BACKUP_SCHEDULE_LINK, KNOWN_HOSTS};
 
 /// Where ssh looks for the host keys that all nodes know: a link to [`KNOWN_HOSTS`].

@@ -125,9 +125,10 @@ pub fn create_from(directory: &Path, database: &Path) -> Command {
 
 #[cfg(test)]
 mod tests {
+    use cias_host::testing::assert_fails;
+
     use super::*;
     use crate::cluster::liveness::testing::{freeze, quorate_member};
-    use cias_host::testing::assert_fails;
 
     #[test]
     fn only_a_live_node_offers_its_database() {

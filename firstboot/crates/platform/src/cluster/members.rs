@@ -7,9 +7,8 @@ use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 
 use anyhow::{Context, Result};
-use serde::Deserialize;
-
 use cias_host::system::Sysroot;
+use serde::Deserialize;
 
 use super::conf::LOCAL_COPY;
 use crate::pmxcfs::{CLUSTER_CONF, MEMBERS_FILE, is_mounted};
@@ -91,8 +90,9 @@ pub fn is_cluster_configured(root: &Sysroot) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use cias_host::testing::Tree;
+
+    use super::*;
 
     const TWO_NODES: &str = r#"{ "nodename": "pve1", "version": 7,
         "cluster": { "name": "DLLL-CIAS", "version": 3, "nodes": 2, "quorate": QUORATE },

@@ -2,9 +2,10 @@
 
 pub mod cman;
 pub mod conf;
+pub mod conf_recovery;
 pub mod credentials;
 pub mod database;
-pub mod disk;
+pub mod durability;
 pub mod liveness;
 pub mod members;
 mod processes;
@@ -12,7 +13,6 @@ pub mod pvecm;
 pub mod size;
 pub mod snapshot;
 pub mod stack;
-pub mod torn;
 
 use anyhow::Result;
 use cias_host::system::{Sysroot, System};

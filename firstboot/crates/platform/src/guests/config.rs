@@ -5,16 +5,13 @@ use std::collections::BTreeSet;
 use std::io::ErrorKind;
 
 use anyhow::{Context, Result};
+use cias_host::system::Sysroot;
 
 use super::GuestKind;
-use super::settings::GuestSettings;
-pub use super::settings::current_lines; // shim
-pub use super::settings::setting; // shim
-pub use super::volume::NAS_MOUNT_DIR; // shim
+use super::settings::{GuestSettings, current_lines, setting};
 use super::volume::{Storages, Volume, VolumeLocation, VolumeRole};
 use crate::pmxcfs::{self, NODES_DIR, STORAGE_CFG};
 use crate::storage;
-use cias_host::system::Sysroot;
 
 /// The memory of a guest whose configuration does not say, in MiB.
 const DEFAULT_MEMORY_MIB: u64 = 512;

@@ -3,7 +3,7 @@
 pub mod commands;
 pub mod config;
 pub mod list;
-pub mod own;
+pub mod local;
 pub mod settings;
 mod task_log;
 pub mod vma;

@@ -8,7 +8,6 @@ mod table;
 mod tests;
 
 use cias_host::runner::HostRunner;
-
 pub use scripted::SCRIPT_PROGRAMS;
 pub use table::NODE_PROGRAMS;
 

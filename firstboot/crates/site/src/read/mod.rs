@@ -7,16 +7,13 @@ mod servers;
 
 use std::net::Ipv4Addr;
 
-use super::gateway;
-use super::guests;
-use super::keys;
-use super::ports;
 use super::reader::TableReader;
 use super::shown::Disclosure;
 use super::values::{self, Network};
 use super::{
     BackupConfig, EnrolConfig, GeneralConfig, MasterConfig, MoosefsConfig, NetworkConfig, NicRules,
-    NotifyConfig, PowerConfig, RoleConfig, Site, SiteSecrets, WatchConfig,
+    NotifyConfig, PowerConfig, RoleConfig, Site, SiteSecrets, WatchConfig, gateway, guests, keys,
+    ports,
 };
 
 const BOND_MODES: &[&str] = &[

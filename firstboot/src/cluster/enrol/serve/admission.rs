@@ -1,14 +1,15 @@
 //! Decides from a join request and what the Master knows whether the server is admitted now. No
 //! I/O.
 
+use cias_election::founder::ledger::{Ledger, LedgerEntry};
+use cias_platform::cluster::members::Members;
+use cias_platform::cluster::size::{ClusterCapacity, capacity_for};
+use cias_site::{Site, describe_value};
+
 use crate::cluster::enrol::keys::PublicKey;
 use crate::cluster::enrol::policy::{self, EnrolmentState, PolicyVerdict};
 use crate::cluster::enrol::protocol::{JoinRequest, PROTOCOL_VERSION};
 use crate::cluster::enrol::site_tag;
-use crate::cluster::members::Members;
-use crate::cluster::size::{ClusterCapacity, capacity_for};
-use crate::election::ledger::{Ledger, LedgerEntry};
-use crate::site::{Site, describe_value};
 
 /// What the Master knows.
 pub struct AdmissionContext<'a> {
@@ -238,5 +239,4 @@ fn check_identity(request: &JoinRequest, ledger: &Ledger) -> Result<LedgerEntry,
 }
 
 #[cfg(test)]
-#[path = "admission_tests.rs"]
 mod tests;

@@ -5,23 +5,23 @@ use std::io::Write;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use cias_platform::cluster::pvecm;
+use cias_election::founder::ledger::{LedgerEntry, LedgerState};
+use cias_host::files;
+use cias_host::outcome::ErrorClass;
+use cias_host::wait::Wait;
+use cias_platform::cluster::members::Members;
+use cias_platform::cluster::size::{ClusterCapacity, capacity_for};
+use cias_platform::cluster::{conf, durability, pvecm};
 use cias_platform::programs;
 
+use super::connection::{NodeConnection, Received};
 use super::refuse::describe_server;
-use super::talk::{NodeConnection, Received};
 use super::{JOIN_TIMEOUT, MasterSession};
 use crate::cluster::enrol::keys::{self, PublicKey};
 use crate::cluster::enrol::protocol::{JoinRequest, JoinWelcome, MasterMessage, NodeMessage};
 use crate::cluster::enrol::{returning, store};
-use crate::cluster::members::{self, Members};
 use crate::cluster::probe::ProbeResponder;
-use crate::cluster::size::{ClusterCapacity, capacity_for};
-use crate::cluster::{conf, disk, ledger_store, lone};
-use crate::election::ledger::{LedgerEntry, LedgerState};
-use crate::host::files;
-use crate::host::outcome::ErrorClass;
-use crate::host::wait::Wait;
+use crate::cluster::{ledger_store, lone_quorum, members};
 use crate::notify::Event;
 
 /// How long the cluster may take to show a node that says it has joined.
@@ -148,7 +148,7 @@ impl MasterSession<'_> {
         let members =
             Members::read(root)?.context("the cluster's file system is not mounted at /etc/pve")?;
         let address = members.nodes.get(&members.own_name).and_then(|node| node.ip).with_context(|| {
-            format!("{} does not tell this Master's own address: `service pve-cluster restart` makes it look anew", members::FILE)
+            format!("{} does not tell this Master's own address: `service pve-cluster restart` makes it look anew", cias_platform::pmxcfs::MEMBERS_FILE)
         })?;
 
         let host_keys: Vec<String> = root
@@ -196,7 +196,7 @@ if !is_own_key && let Some(line) = key.conflicting_line(text, name) {
                     "its public key stands in {} already, with the comment {}: a node makes a key of its own; remove /root/.ssh/id_rsa and \
                      id_rsa.pub on the node, or the line on the Master if it is left over",
                     keys::CLUSTER_AUTHORIZED_KEYS,
-                    crate::site::describe_value(comment)
+                    cias_site::describe_value(comment)
                 )));
             }
             // Stored before the file is written: after a power cut in between, the key still counts
@@ -214,14 +214,14 @@ if !is_own_key && let Some(line) = key.conflicting_line(text, name) {
             cias_platform::pmxcfs::write_shared(&path, files::encode_lossless(&new))?;
         }
         // A key that was taken out must not open anything after a power cut.
-        disk::sync_pmxcfs(&self.system.root)
+        durability::sync_pmxcfs(&self.system.root)
     }
 
     fn wait_for_outcome(&self, connection: &NodeConnection<impl Write>) -> JoinOutcome {
         match connection.receive(self.scaled(JOIN_TIMEOUT)) {
             Received::Message(NodeMessage::Joined) => JoinOutcome::Joined,
             Received::Message(NodeMessage::Failed(why)) => {
-                JoinOutcome::Failed(crate::site::describe_value(&why))
+                JoinOutcome::Failed(cias_site::describe_value(&why))
             }
             Received::Message(NodeMessage::Request(_)) => {
                 JoinOutcome::Failed("the node asked again in the same session".to_owned())
@@ -262,7 +262,7 @@ if !is_own_key && let Some(line) = key.conflicting_line(text, name) {
         if !seen {
             return Err(ErrorClass::Failed.error(format!(
                 "{name} says that it has joined, and the cluster does not see it: found no node {name} that is online in {} within {} s",
-                members::FILE,
+                cias_platform::pmxcfs::MEMBERS_FILE,
                 MEMBER_VISIBLE_TIMEOUT.as_secs()
             )));
         }
@@ -366,7 +366,7 @@ if !is_own_key && let Some(line) = key.conflicting_line(text, name) {
             return Ok(());
         }
         log::debug!("enrol: without {name} this Master is the only node: one vote is enough again");
-        lone::expect_one_vote(self.system.runner)?;
+        lone_quorum::expect_one_vote(self.system.runner)?;
         self.wait_until(DEAD_NODE_TIMEOUT, || members::is_writable(root));
         Ok(())
     }

@@ -7,33 +7,32 @@
 //! A session logs only at the debug level, because its stderr goes to the client.
 
 mod admission;
+mod connection;
 mod join;
 mod refuse;
 mod session_limit;
-mod talk;
 
 use std::fs::File;
 use std::io::Write;
 use std::time::{Duration, Instant};
 
+use admission::{AdmissionContext, AdmissionRefusal, decide_admission};
 use anyhow::Result;
-use cias_host::clock;
+use cias_election::founder::ledger::LedgerEntry;
+use cias_host::outcome::ErrorClass;
+use cias_host::system::{Sysroot, System};
+use cias_host::{clock, files};
+use cias_machine::facts::Hardware;
+use cias_platform::cluster::members::Members;
+use cias_platform::command;
+use cias_site::{Site, installed};
+use connection::{NodeConnection, Received};
 use nix::fcntl::Flock;
 
 use super::keys::PublicKey;
 use super::protocol::{JoinRequest, MasterMessage, NodeMessage};
 use super::store;
 use crate::cluster::ledger_store;
-use crate::cluster::members::Members;
-use crate::election::ledger::LedgerEntry;
-use crate::facts::Hardware;
-use crate::host::outcome::ErrorClass;
-use crate::host::system::{Sysroot, System};
-use crate::host::{command, files};
-use crate::site::{Site, installed};
-
-use admission::{AdmissionContext, AdmissionRefusal, decide_admission};
-use talk::{NodeConnection, Received};
 
 const ENROL_LOG_FILE: &str = "/var/log/cias/enrol.log";
 
@@ -244,7 +243,7 @@ Err(ErrorClass::Usage.error("a connection was refused: it did not ask to join"))
 fn describe_requester(request: &JoinRequest) -> String {
     format!(
         "{} ({}, machine {})",
-        crate::site::describe_value(&request.name),
+        cias_site::describe_value(&request.name),
         request.address,
         request.machine
     )

@@ -7,7 +7,7 @@ use anyhow::Result;
 use cias_host::clock;
 
 use super::admission::AdmissionRefusal;
-use super::talk::{NodeConnection, Received};
+use super::connection::{NodeConnection, Received};
 use super::{MasterSession, describe_requester};
 use crate::cluster::enrol::policy::{Approval, JoinApplication};
 use crate::cluster::enrol::protocol::JoinRequest;

@@ -4,11 +4,10 @@
 use std::fs::File;
 
 use anyhow::Result;
+use cias_host::files;
+use cias_host::outcome::ErrorClass;
+use cias_host::system::Sysroot;
 use nix::fcntl::Flock;
-
-use crate::host::files;
-use crate::host::outcome::ErrorClass;
-use crate::host::system::Sysroot;
 
 /// A limited number of slots for sessions.
 pub(super) struct SessionSlots {
@@ -52,8 +51,9 @@ impl SessionSlots {
 
 #[cfg(test)]
 mod tests {
+    use cias_host::testing::Tree;
+
     use super::*;
-    use crate::tree::Tree;
 
     #[test]
     fn each_slot_is_taken_once_and_free_when_its_holder_is_gone() {

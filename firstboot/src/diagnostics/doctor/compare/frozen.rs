@@ -1,11 +1,12 @@
 //! Findings about a pmxcfs that shows an old state, because its cman has ended or it cannot
 //! synchronise. Does no I/O.
 
+use cias_platform::cluster::liveness::NotLive;
+
 use super::ReportingNode;
-use crate::cluster::liveness::NotLive;
-use crate::diagnostics::doctor::chart::PmxcfsState;
 use crate::diagnostics::doctor::finding::{Finding, FindingKind};
 use crate::diagnostics::doctor::fix::Fix;
+use crate::diagnostics::doctor::node_report::PmxcfsState;
 
 /// The finding about `node`, if its pmxcfs is frozen. `quorate` is a node whose quorum is credible.
 pub(super) fn frozen_pmxcfs_finding(

@@ -1,13 +1,15 @@
 //! The truth table, which docs/disks.md shows, and what no policy may ever do.
 
-use super::*;
-use crate::facts::disks::testing::{disk, member, partition, signature};
-use crate::facts::disks::{DiskSignatures, Partition};
-use crate::facts::signatures::{Signature, SignatureKind};
-use crate::install::preinstall::choose::{DiskInventory, choose_system_disk};
-use crate::install::preinstall::content::DiskContent;
-use crate::site::DiskFilter;
 use cias_machine::data_disks::decide::{MAX_EXT3_SIZE, MIN_DATA_DISK_SIZE, WipePolicy};
+use cias_machine::data_disks::{decide_disk, site_uuid};
+use cias_machine::facts::disks::testing::{disk, member, partition, signature};
+use cias_machine::facts::disks::{DiskSignatures, Partition};
+use cias_machine::facts::signatures::{Signature, SignatureKind};
+use cias_machine::install::preinstall::choose::{DiskInventory, choose_system_disk};
+use cias_machine::install::preinstall::content::DiskContent;
+use cias_site::DiskFilter;
+
+use super::*;
 
 mod table;
 
@@ -38,7 +40,7 @@ fn disk_with(found: Vec<Signature>) -> Disk {
 
 /// An ext3 file system of the site with this key.
 fn ext3_of_site(key: &str, number: u8, label: &str) -> Signature {
-    let uuid = owner::new_site_uuid(key, [number; 8]).unwrap();
+    let uuid = site_uuid::new_site_uuid(key, [number; 8]).unwrap();
     Signature {
         uuid: Some(uuid),
         label: Some(label.into()),
@@ -200,7 +202,7 @@ fn fstab_protects_a_disk_whatever_encoding_its_label_and_the_lines_beside_it_hav
         let mut image = std::io::Cursor::new(vec![0; 1 << 16]);
         image.get_mut()[0x438..0x43a].copy_from_slice(&[0x53, 0xef]);
         image.get_mut()[0x478..0x478 + label.len()].copy_from_slice(label);
-        let disk = disk_with(crate::facts::signatures::scan(&mut image, 1 << 16).unwrap());
+        let disk = disk_with(cias_machine::facts::signatures::scan(&mut image, 1 << 16).unwrap());
         let listed = Fstab::parse(&files::decode_lossless(fstab)).listed_devices();
         let policy = DataDiskPolicy {
             other_fstab_devices: listed,

@@ -1,9 +1,10 @@
 use std::time::{Duration, UNIX_EPOCH};
 
+use cias_host::testing::cluster::put;
+
 use super::*;
 use crate::services::moosefs::history::HistoryFork;
 use crate::services::moosefs::history::tests::node_with_files;
-use crate::tree::cluster::put;
 
 const ABSENT: Ipv4Addr = Ipv4Addr::new(10, 254, 0, 1);
 
@@ -156,7 +157,7 @@ fn chunks_that_were_changed_since_the_fork_are_moved_and_none_is_deleted() {
 
 #[test]
 fn a_second_quarantine_covers_the_chunks_of_the_first() {
-    let tree = crate::tree::Tree::from_text("/var/lib/cias/\n");
+    let tree = cias_host::testing::Tree::from_text("/var/lib/cias/\n");
     let root = tree.root();
     ChunkQuarantine {
         term: 7,

@@ -3,15 +3,15 @@
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 
+use cias_host::testing::cluster::put;
 use cias_platform::pmxcfs::cias::MOOSEFS_CREATED;
+use cias_site::testing::example_site;
 
 use super::super::auth;
 use super::super::config_file::ConfigFile;
 use super::super::dialect::{ALL_DIALECTS, V4};
 use super::testing::{FakeNode, fake_node, fake_runner, provision};
 use super::*;
-use crate::site::testing::example_site;
-use crate::tree::cluster::put;
 
 /// Whether the metadata server's and the chunkserver's file have the site's code.
 fn has_code(world: &FakeNode) -> [bool; 2] {

@@ -4,20 +4,21 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use cias_host::files;
+use cias_host::outcome::ErrorClass;
+use cias_host::runner::{Command, Runner};
+use cias_host::system::System;
+use cias_host::wait::Wait;
 
 use super::super::data_disks::{DataDisk, mounted_data_disks};
 use super::super::decide::{self, Chunkserver, round_trash_time};
 use super::super::dialect::Dialect;
 use super::super::mount_point::{MFS_MOUNT_POINT, is_moosefs_mounted};
-use super::super::{ask, goal, metadata};
+use super::super::{goal, metadata};
 use super::daemons::wants_chunkserver;
 use super::mount::{is_mount_dead, wait_for_metadata_server};
 use super::{MooseFsStep, StepContext};
-use crate::host::files;
-use crate::host::outcome::ErrorClass;
-use crate::host::runner::{Command, Runner};
-use crate::host::system::System;
-use crate::host::wait::Wait;
+use crate::services::moosefs::protocol;
 use crate::state::role::MasterRole;
 use crate::state::step::StepFinding;
 
@@ -126,7 +127,7 @@ fn can_query(node: &StepContext, system: &System) -> bool {
         && !is_mount_dead(node, system)
         && node
             .probe
-            .is_port_open(node.site.network.vip, ask::MASTER_CLIENT_PORT)
+            .is_port_open(node.site.network.vip, protocol::MASTER_CLIENT_PORT)
 }
 
 impl MooseFsStep for SetCopies {

@@ -3,6 +3,8 @@
 use std::os::unix::fs::MetadataExt;
 
 use anyhow::{Context, Result};
+use cias_host::files;
+use cias_host::system::{Sysroot, System};
 use cias_platform::init;
 use nix::unistd::geteuid;
 
@@ -15,8 +17,6 @@ use super::super::data_disks::{DiskAccess, mounted_data_disks};
 use super::super::dialect::Dialect;
 use super::super::parse::normalized_lines;
 use super::{MooseFsStep, StepContext};
-use crate::host::files;
-use crate::host::system::{Sysroot, System};
 use crate::state::step::StepFinding;
 
 /// The mode of a file without a secret.

@@ -5,18 +5,18 @@
 use std::time::Duration;
 
 use anyhow::Result;
-use cias_host::clock;
+use cias_host::outcome::ErrorClass;
+use cias_host::system::System;
+use cias_host::wait::Wait;
+use cias_host::{clock, files};
 
 use super::super::account::{daemon_account, is_owned_by};
 use super::super::daemon::{MfsDaemon, lock_metadata_server};
 use super::super::decide::{MetadataSource, choose_metadata_source};
 use super::super::dialect::Dialect;
-use super::super::{MFS_DATA_DIR, auth, found, metadata, restore, shutdown, web};
+use super::super::{MFS_DATA_DIR, auth, metadata, restore, shutdown, web};
 use super::{MooseFsStep, StepContext, require_master_hostname};
-use crate::host::files;
-use crate::host::outcome::ErrorClass;
-use crate::host::system::System;
-use crate::host::wait::Wait;
+use crate::services::moosefs::creation;
 use crate::state::role;
 use crate::state::step::StepFinding;
 
@@ -85,7 +85,7 @@ fn start_metadata_server(node: &StepContext, dialect: &dyn Dialect, system: &Sys
     // The VIP may have left while we waited for the lock. Nobody would then stop the server again.
     require_vip(node)?;
 
-    match choose_metadata_source(&found::collect_evidence(system, &node.identity)?)? {
+    match choose_metadata_source(&creation::collect_evidence(system, &node.identity)?)? {
         MetadataSource::CleanStop => {}
         MetadataSource::Crash => {
             restore::restore_after_crash(system, dialect, daemon_account(&system.root)?)?
@@ -113,7 +113,7 @@ fn create_empty_file_system(
     if dialect.can_authenticate() {
         auth::set_required(root, true)?;
     }
-    found::record_start(root, &node.identity)?;
+    creation::record_start(root, &node.identity)?;
 
     set_aside_leftovers(system)?;
     files::write(

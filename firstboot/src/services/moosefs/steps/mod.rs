@@ -6,16 +6,16 @@
 
 #[cfg(test)]
 mod auth_tests;
-mod base;
 mod copies;
+#[cfg(test)]
+mod creation_tests;
 mod daemons;
 mod files;
-#[cfg(test)]
-mod found_tests;
 mod master;
-mod missing;
 mod mount;
-mod point;
+mod protect;
+mod restorable;
+mod stopped;
 #[cfg(test)]
 pub(super) mod testing;
 #[cfg(test)]
@@ -23,28 +23,22 @@ mod tests;
 #[cfg(test)]
 mod upgrade_tests;
 
-pub use super::account::daemon_account; // shim
-pub use super::data_disks::mounted_data_disks; // shim
-pub use super::mount_point::MFS_MOUNT_POINT; // shim
-pub use super::mount_point::MountState; // shim
-pub use super::mount_point::mount_state; // shim
-pub use missing::needed_repairs;
-pub use point::ProtectMountPoint;
-
 use std::net::{Ipv4Addr, SocketAddrV4};
 use std::path::Path;
 use std::sync::Arc;
 
 use anyhow::Result;
+use cias_host::system::{Sysroot, System};
+use cias_host::{hosts, interfaces};
+use cias_site::{NodeIdentity, Site};
 use nix::errno::Errno;
+pub use protect::ProtectMountPoint;
+pub use stopped::needed_repairs;
 
 use super::decide::Chunkserver;
 use super::dialect::Dialect;
-use super::{MASTER_HOSTNAME, ask, detect};
+use super::{MASTER_HOSTNAME, detect, protocol};
 use crate::cluster::mismatch;
-use crate::host::system::{Sysroot, System};
-use crate::host::{hosts, port};
-use crate::site::{NodeIdentity, Site};
 use crate::state::role::MasterRole;
 use crate::state::step::{Step, StepFinding};
 
@@ -68,11 +62,11 @@ struct RealProbe;
 
 impl NodeProbe for RealProbe {
     fn has_address(&self, address: Ipv4Addr) -> Result<bool> {
-        port::has_address(address)
+        interfaces::has_address(address)
     }
 
     fn is_port_open(&self, address: Ipv4Addr, port: u16) -> bool {
-        ask::is_port_open(address, port)
+        protocol::is_port_open(address, port)
     }
 
     fn is_mount_dead(&self, path: &Path) -> bool {
@@ -81,7 +75,10 @@ impl NodeProbe for RealProbe {
     }
 
     fn chunkservers(&self, dialect: &dyn Dialect, address: Ipv4Addr) -> Result<Vec<Chunkserver>> {
-        ask::list_chunkservers(dialect, SocketAddrV4::new(address, ask::MASTER_CLIENT_PORT))
+        protocol::list_chunkservers(
+            dialect,
+            SocketAddrV4::new(address, protocol::MASTER_CLIENT_PORT),
+        )
     }
 }
 
@@ -177,9 +174,9 @@ fn steps_for(node: &StepContext) -> Vec<Box<dyn Step>> {
     steps.push(boxed_step(node, mount::MountMooseFs, false));
     steps.push(boxed_step(node, copies::SetCopies, false));
     if node.role == MasterRole::Founder {
-        steps.push(boxed_step(node, base::SaveFirstChanges, false));
+        steps.push(boxed_step(node, restorable::SaveFirstChanges, false));
     }
-    steps.push(boxed_step(node, base::FetchMetadata, false));
+    steps.push(boxed_step(node, restorable::FetchMetadata, false));
     steps
 }
 

@@ -4,15 +4,16 @@
 use std::time::Duration;
 
 use anyhow::Result;
+use cias_host::outcome::ErrorClass;
+use cias_host::runner::Command;
+use cias_host::system::System;
+use cias_host::wait::Wait;
 
 use super::super::dialect::Dialect;
 use super::super::mount_point::{self, MFS_MOUNT_POINT, MountState, mount_state};
-use super::super::{MASTER_HOSTNAME, ask, direct_io, soft_mount};
-use super::{MooseFsStep, StepContext, point, require_master_hostname};
-use crate::host::outcome::ErrorClass;
-use crate::host::runner::Command;
-use crate::host::system::System;
-use crate::host::wait::Wait;
+use super::super::{MASTER_HOSTNAME, direct_io, soft_mount};
+use super::{MooseFsStep, StepContext, protect, require_master_hostname};
+use crate::services::moosefs::protocol;
 use crate::state::step::StepFinding;
 
 /// How long the metadata server may take to answer, on a node that has just found its Master. One
@@ -29,7 +30,7 @@ pub(super) struct MountMooseFs;
 /// because otherwise even an intact mount would block.
 pub(super) fn is_mount_dead(node: &StepContext, system: &System) -> bool {
     node.probe
-        .is_port_open(node.site.network.vip, ask::MASTER_CLIENT_PORT)
+        .is_port_open(node.site.network.vip, protocol::MASTER_CLIENT_PORT)
         && node.probe.is_mount_dead(&system.root.path(MFS_MOUNT_POINT))
 }
 
@@ -39,7 +40,7 @@ fn can_replace_soft_mount(node: &StepContext, system: &System) -> bool {
     soft_mount::can_be_replaced(&system.root)
         && node
             .probe
-            .is_port_open(node.site.network.vip, ask::MASTER_CLIENT_PORT)
+            .is_port_open(node.site.network.vip, protocol::MASTER_CLIENT_PORT)
 }
 
 /// The error for another file system at the mount point, which an administrator must deal with.
@@ -54,14 +55,14 @@ pub(super) fn foreign_mount_error(kind: &str) -> anyhow::Error {
 pub(super) fn wait_for_metadata_server(node: &StepContext, system: &System) -> Result<()> {
     let vip = node.site.network.vip;
     if Wait::new(system.runner, SERVER_TIMEOUT)
-        .until(|| Ok(node.probe.is_port_open(vip, ask::MASTER_CLIENT_PORT)))?
+        .until(|| Ok(node.probe.is_port_open(vip, protocol::MASTER_CLIENT_PORT)))?
     {
         return Ok(());
     }
     Err(ErrorClass::TryLater.error(format!(
         "the metadata server does not answer at {MASTER_HOSTNAME} ({vip}) port {}: power on the \
          Master, or see `cias status` there; it is tried again",
-        ask::MASTER_CLIENT_PORT
+        protocol::MASTER_CLIENT_PORT
     )))
 }
 
@@ -70,7 +71,7 @@ fn mount(node: &StepContext, dialect: &dyn Dialect, system: &System) -> Result<(
     // moves.
     let common = format!(
         "mfsmaster={MASTER_HOSTNAME},mfsport={},mfsbind={}",
-        ask::MASTER_CLIENT_PORT,
+        protocol::MASTER_CLIENT_PORT,
         node.identity.address
     );
     let mut options = vec![common.as_str(), soft_mount::RETRY_FOREVER];
@@ -129,8 +130,8 @@ impl MooseFsStep for MountMooseFs {
         }
 
         let mut todo = Vec::new();
-        if !point::is_immutable(system)? {
-            todo.push(point::PROTECT_TODO.to_owned());
+        if !protect::is_immutable(system)? {
+            todo.push(protect::PROTECT_TODO.to_owned());
         }
         todo.push(format!("mount MooseFS at {MFS_MOUNT_POINT}"));
         Ok(StepFinding {
@@ -160,7 +161,7 @@ impl MooseFsStep for MountMooseFs {
         }
 
         // Somebody may have made the directory writable since the earlier step protected it.
-        point::make_immutable(system)?;
+        protect::make_immutable(system)?;
         require_master_hostname(&system.root, node.site.network.vip)?;
         wait_for_metadata_server(node, system)?;
         mount(node, dialect, system)?;

@@ -5,6 +5,11 @@ use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::sync::{Arc, Mutex};
 
+use cias_host::runner::Output;
+use cias_host::testing::Tree;
+use cias_host::testing::cluster::join;
+use cias_platform::programs::Fake;
+use cias_site::testing::example_site;
 use nix::sys::stat::{major, minor};
 
 use super::super::account::{daemon_account, is_owned_by};
@@ -13,13 +18,8 @@ use super::super::mount_point::MFS_MOUNT_POINT;
 use super::super::parse::normalized_lines;
 use super::super::{MFS_DATA_DIR, detect, metadata, web};
 use super::*;
-use crate::host::runner::Output;
-use crate::site::testing::example_site;
 use crate::state::role::MasterRole;
 use crate::state::step;
-use crate::tree::Tree;
-use crate::tree::cluster::join;
-use cias_platform::programs::Fake;
 
 pub(super) const VIP: Ipv4Addr = Ipv4Addr::new(10, 254, 0, 254);
 

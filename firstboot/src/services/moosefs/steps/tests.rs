@@ -3,21 +3,22 @@
 use std::fs;
 use std::sync::Arc;
 
+use cias_host::outcome::ErrorClass;
+use cias_host::runner::Output;
+use cias_host::testing::assert_fails;
+use cias_host::testing::cluster::put;
 use cias_platform::pmxcfs::cias::MOOSEFS_CREATED;
+use cias_platform::programs::Fake;
+use cias_site::testing::example_site;
 
 use super::super::account::is_owned_by;
 use super::super::dialect::{ALL_DIALECTS, V1_6, V3_0, V4};
-use super::super::{MFS_DATA_DIR, found, metadata};
+use super::super::{MFS_DATA_DIR, metadata};
 use super::testing::{
     DATA_DISK_MOUNTS, changing_commands, fake_node, fake_runner, provision, reboot, run_steps,
 };
 use super::*;
-use crate::host::outcome::ErrorClass;
-use crate::host::runner::Output;
-use crate::host::testing::assert_fails;
-use crate::site::testing::example_site;
-use crate::tree::cluster::put;
-use cias_platform::programs::Fake;
+use crate::services::moosefs::creation;
 
 const MOUNT_COMMAND_V1_6: &str = "mfsmount /mnt/mfs -o mfsmaster=cias-pve-master,mfsport=9421,mfsbind=10.254.0.1,mfsioretries=1000000000";
 /// 3.0 and 4 have an option for when files are written back.
@@ -85,7 +86,7 @@ fn a_founder_makes_the_file_system_once_and_a_second_run_does_nothing() {
         assert_eq!(commands, wanted, "{dialect:?}");
 
         let root = world.tree.root();
-        assert!(root.exists(MOOSEFS_CREATED) && !root.exists(found::CREATION_MARKER));
+        assert!(root.exists(MOOSEFS_CREATED) && !root.exists(creation::CREATION_MARKER));
         // Both disks are listed. 1.6.27 has its limit, one for all disks, in another file.
         let disks = root.read_text("/etc/mfs/mfshdd.cfg").unwrap();
         let wanted = if is_new {
@@ -526,7 +527,7 @@ fn stopped_services_are_reported_unless_stopped_on_purpose() {
         };
         let lost = || {
             let fake = fake_runner(&world);
-            missing::repairs_for(&node, &fake.on(world.tree.root())).unwrap()
+            stopped::repairs_for(&node, &fake.on(world.tree.root())).unwrap()
         };
 
         assert_eq!(lost(), [""; 0], "{}", dialect.version());

@@ -3,16 +3,15 @@
 //! Everything that happens in a run is drawn from its seed, so one number reproduces a
 //! counter-example event by event.
 
-mod life;
+mod events;
+mod lifecycle;
 mod node;
 mod plan;
 mod report;
 pub mod runs;
-mod wire;
 mod world;
 
 use anyhow::Result;
-
 pub use plan::{RunPlan, SeededDefect};
 pub use report::SimulationReport;
 pub use world::RunOutcome;

@@ -2,12 +2,13 @@
 
 use std::time::Duration;
 
+use cias_site::{HardwareId, NodeIdentity};
+
 use super::plan::{RunPlan, SeededDefect};
 use crate::founder::rank::{DiscoveryPhase, FounderProgress};
 use crate::founder::state::{FounderElection, OwnProfile};
 use crate::founder::timing::DiscoveryTiming;
 use crate::founder::{MachineId, Nonce, NonceSource};
-use cias_site::{HardwareId, NodeIdentity};
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct SimulatedDisk {

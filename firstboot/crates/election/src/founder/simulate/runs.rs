@@ -4,7 +4,6 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use anyhow::Result;
-
 use cias_host::outcome::ErrorClass;
 
 /// Calls `run` with each index below `runs`, on as many threads as there are processors. Stops

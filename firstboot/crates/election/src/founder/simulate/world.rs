@@ -5,9 +5,9 @@ use std::net::Ipv4Addr;
 use std::rc::Rc;
 use std::time::Duration;
 
+use super::events::{EventQueue, SimulationEvent, is_in_batch};
 use super::node::SimulatedNode;
 use super::plan::{LooseCable, RunPlan};
-use super::wire::{EventQueue, SimulationEvent, is_in_batch};
 use crate::founder::MachineId;
 use crate::founder::frame::{DiscoveryFrame, FrameBody};
 use crate::founder::ledger::Ledger;

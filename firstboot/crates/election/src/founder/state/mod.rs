@@ -15,11 +15,13 @@
 //! A server that was heard but has not yet proved that it is alive keeps others from becoming the
 //! founder until its time to answer is over.
 
-mod place;
-mod speak;
+mod identity;
+mod send;
 
 use std::net::Ipv4Addr;
 use std::time::Duration;
+
+use cias_site::HardwareId;
 
 use super::frame::{
     DiscoveryFrame, FrameBody, Hello, IdentityOffer, IdentityRefusal, PROTOCOL_VERSION,
@@ -30,7 +32,6 @@ use super::peers::{DiscoveredPeer, PeerTable};
 use super::rank::{DiscoveryPhase, FounderProgress, Rank};
 use super::timing::{DiscoveryTiming, random_between};
 use super::{MachineId, NonceSource};
-use cias_site::HardwareId;
 
 /// The most nonces queued for echoing while a better server is there.
 const FOLLOWER_ECHO_LIMIT: usize = 16;

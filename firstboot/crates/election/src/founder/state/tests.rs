@@ -1,7 +1,8 @@
-use super::*;
-use crate::founder::Nonce;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+
+use super::*;
+use crate::founder::Nonce;
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -560,5 +561,4 @@ fn reflected_frames_are_no_duplicate_id_but_another_server_with_the_same_id_is()
     );
 }
 
-#[path = "identity_tests.rs"]
 mod identity;

@@ -7,10 +7,11 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use cias_host::failpoint::{Precaution, is_left_out};
+
 use super::{Elector, ElectorAction, ElectorPhase};
 use crate::founder::{MachineId, Nonce};
 use crate::master::message::{ElectionMessage, NO_TERM, VoteRequest};
-use cias_host::failpoint::{Precaution, is_left_out};
 
 /// A pre-vote that has no majority yet.
 pub(super) struct PreVote {

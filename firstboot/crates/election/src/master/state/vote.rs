@@ -2,10 +2,11 @@
 
 use std::time::Duration;
 
+use cias_host::failpoint::{Precaution, is_left_out};
+
 use super::{Contact, ElectionDecision, Elector, ElectorAction, ElectorPhase};
 use crate::founder::{MachineId, Nonce};
 use crate::master::message::{Ballot, ElectionMessage, NO_TERM, Term, VoteRequest};
-use cias_host::failpoint::{Precaution, is_left_out};
 
 impl Elector {
     /// Learns from the phase and the last vote of another node, which need not be a voter.

@@ -6,17 +6,17 @@ use std::time::Duration;
 
 use super::{SECONDS, counting_nonces, envelope, id, participant, released, votes_file};
 use crate::founder::MachineId;
-use crate::master::memory::PersistentState;
 use crate::master::message::{Ballot, ElectionMessage, Term};
-use crate::master::seat::{Membership, Participant};
+use crate::master::participant::{Membership, Participant};
 use crate::master::state::{ElectorAction, ElectorPhase, ElectorSetup};
 use crate::master::timing::ElectorTiming;
+use crate::master::votes_file::PersistentState;
 use crate::master::wire::Envelope;
 
 const TIME_STEP: Duration = Duration::from_millis(100);
 
 enum ElectorOfRelease {
-    Released(Box<released::guard::ReleasedElector>),
+    Released(Box<released::elector::ReleasedElector>),
     Current(Box<Participant>),
 }
 
@@ -70,7 +70,7 @@ impl MixedCluster {
                     timing: ElectorTiming::default(),
                     nonces: counting_nonces(),
                 };
-                ElectorOfRelease::Released(Box::new(released::guard::ReleasedElector::new(
+                ElectorOfRelease::Released(Box::new(released::elector::ReleasedElector::new(
                     start,
                     Duration::ZERO,
                 )))

@@ -2,8 +2,8 @@
 
 use super::cluster::MixedCluster;
 use super::{SECONDS, envelope, id, released, votes_file};
-use crate::master::memory::{PersistentState, VotesFile};
 use crate::master::message::{Ballot, ElectionMessage};
+use crate::master::votes_file::{PersistentState, VotesFile};
 use crate::master::wire::{CampaignObstacle, ShutdownScope};
 
 const MIXES_OF_THREE: [&str; 8] = ["ooo", "oon", "ono", "onn", "noo", "non", "nno", "nnn"];

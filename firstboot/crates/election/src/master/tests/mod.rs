@@ -3,18 +3,18 @@
 mod cluster;
 mod elector;
 mod mixed;
+mod participant;
 mod properties;
 mod released;
-mod seats;
 
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
-use super::memory::PersistentState;
 use super::message::{Ballot, ElectionMessage};
-use super::roster::VoterSet;
-use super::seat::Participant;
+use super::participant::Participant;
+use super::voter_set::VoterSet;
 use super::voters::VoteWeights;
+use super::votes_file::PersistentState;
 use super::wire::{Envelope, PeerStatus};
 use crate::founder::{MachineId, Nonce, NonceSource};
 use crate::master::metadata::MetadataPosition;

@@ -10,9 +10,9 @@ use proptest::test_runner::RngSeed;
 use super::{counting_nonces, envelope, id, votes_file};
 use crate::founder::frame::FrameCodec;
 use crate::founder::{MachineId, Nonce};
-use crate::master::life::Heartbeat;
+use crate::master::guest_lease::Heartbeat;
 use crate::master::message::{ElectionMessage, VoteRequest};
-use crate::master::roster::ClusterCensus;
+use crate::master::voter_set::ClusterCensus;
 use crate::master::voters::VoteWeights;
 use crate::master::wire::{DecodedFrame, ElectorChannel, FRAME_KIND, LeaseMessage};
 

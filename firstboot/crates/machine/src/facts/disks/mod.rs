@@ -1,9 +1,9 @@
 //! Disks, what is on them and what uses them, from sysfs, `/proc` and both ends of each disk.
 
-pub mod own;
 mod scsi;
 mod stack;
 mod sysfs;
+pub mod system_disk;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
 #[cfg(test)]
@@ -13,13 +13,12 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use anyhow::Result;
-use serde::{Deserialize, Serialize};
-
-use super::signatures::Signature;
 use cias_host::runner::{Command, Runner};
 use cias_host::system::Sysroot;
-
+use serde::{Deserialize, Serialize};
 pub use sysfs::device_number;
+
+use super::signatures::Signature;
 
 /// What was read from both ends of a disk or partition.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -7,9 +7,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use anyhow::{Context, Result};
+use cias_host::files;
 
 use super::DiskSource;
-use cias_host::files;
 
 /// A disk that holds one of these file systems is a system disk.
 const SYSTEM_MOUNT_POINTS: [&str; 4] = ["/", "/boot", "/usr", "/var"];

@@ -6,12 +6,12 @@ use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::Path;
 
 use anyhow::{Context, Result};
+use cias_host::outcome::ErrorClass;
+use cias_host::parallel;
 
 use super::stack::DeviceStack;
 use super::{Disk, DiskSignatures, DiskSource, Partition};
 use crate::facts::signatures::{self, SignatureKind};
-use cias_host::crew;
-use cias_host::outcome::ErrorClass;
 
 /// SCSI device type of CD and DVD drives.
 const SCSI_TYPE_CDROM: &str = "5";
@@ -29,7 +29,7 @@ pub(super) fn read_disks(source: &DiskSource) -> Result<Vec<Disk>> {
         })
         .map(ToOwned::to_owned)
         .collect();
-    let read = crew::parallel_map(&names, PARALLEL_READERS, |name| {
+    let read = parallel::parallel_map(&names, PARALLEL_READERS, |name| {
         read_disk(source, &stack, name)
     });
     let mut disks = read.into_iter().collect::<Result<Vec<Disk>>>()?;

@@ -5,9 +5,10 @@ use std::fs::{self, File};
 use std::io::{Seek, SeekFrom, Write};
 use std::path::{Path, PathBuf};
 
+use cias_host::testing::Tree;
+
 use super::*;
 use crate::facts::signatures::SignatureKind;
-use cias_host::testing::Tree;
 
 fn read_disks(root: &Path) -> BTreeMap<String, Disk> {
     let source = DiskSource {

@@ -1,8 +1,9 @@
 //! Tests with what real tools wrote (tests/fixtures/signatures, made by its `regenerate`), and, where no
 //! tool is at hand, with the bytes that the kernel's headers define.
 
-use super::*;
 use std::io::Cursor;
+
+use super::*;
 
 pub(super) fn load_fixture(name: &str) -> (Vec<u8>, u64) {
     let path = format!(

@@ -3,11 +3,10 @@
 use std::net::Ipv4Addr;
 
 use anyhow::Result;
-use serde::{Deserialize, Serialize};
-
 use cias_host::outcome::ErrorClass;
 use cias_site::tables::InstallerTables;
 use cias_site::{HardwareId, MachineEntry, Site};
+use serde::{Deserialize, Serialize};
 
 /// What the front end runs before the target is unmounted.
 const LATE_COMMAND: &str = "/cias/cias-firstboot postinstall --target /target";

@@ -3,15 +3,15 @@
 use std::cmp::Reverse;
 
 use anyhow::Result;
-
-use super::content::{self, DiskContent};
-use super::look::DiskInspection;
-use crate::facts::disks::{Disk, DiskSignatures, format_gigabytes};
-use crate::facts::signatures::Signature;
 use cias_host::outcome::ErrorClass;
 use cias_host::text;
 use cias_site::DiskFilter;
 use cias_site::values::installer_accepts;
+
+use super::content::{self, DiskContent};
+use super::inspect::DiskInspection;
+use crate::facts::disks::{Disk, DiskSignatures, format_gigabytes};
+use crate::facts::signatures::Signature;
 
 /// On a smaller disk Proxmox's installer gives up after partitioning (docs/facts.md: `hdgb < 4`).
 const MIN_SYSTEM_DISK_SIZE: u64 = 4 << 30;

@@ -12,15 +12,15 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use cias_host::failpoint;
+use cias_host::outcome::ErrorClass;
+use cias_host::runner::Command;
+use cias_host::system::System;
 use nix::fcntl::OFlag;
 
 use super::writers;
 use crate::facts::disks::{Disk, DiskSignatures, device_number};
 use crate::facts::signatures::{self, SCANNED_END_SIZE};
-use cias_host::failpoint;
-use cias_host::outcome::ErrorClass;
-use cias_host::runner::Command;
-use cias_host::system::System;
 
 /// How often the kernel is asked to read the partition table again; udev may hold a partition open for a
 /// moment.

@@ -1,7 +1,7 @@
 //! Classifies what a disk holds, which decides whether the installer may take it: nothing, an
 //! operating system, or data. In doubt it is data.
 
-use super::look::DiskInspection;
+use super::inspect::DiskInspection;
 use crate::facts::disks::{Disk, DiskSignatures, Partition, format_gigabytes};
 use crate::facts::signatures::{Signature, SignatureKind};
 

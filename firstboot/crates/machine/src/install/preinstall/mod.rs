@@ -1,33 +1,25 @@
 //! What happens before Proxmox's installer starts: choose the system disk, refuse or clear it, and
 //! write the answers.
 
-mod again;
 mod answers;
 pub mod choose;
 pub mod clear;
 pub mod content;
-pub mod guards;
-pub mod look;
+pub mod disk_lock;
+pub mod inspect;
 pub mod marker;
-pub mod medium;
+pub mod media_check;
+mod operating_system;
+pub mod preconditions;
+mod recheck;
 mod scan;
-mod systems;
-pub mod turn;
 pub mod writers;
 
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context, Result};
-
 pub use answers::{Answers, build_answers};
-
+use anyhow::{Context, Result};
 use choose::DiskInventory;
-use content::DiskContent;
-use look::DiskInspection;
-use turn::DiskLock;
-
-use crate::facts::ServerFacts;
-use crate::facts::disks::{Disk, DiskSource};
 use cias_host::console::Console;
 use cias_host::outcome::ErrorClass;
 use cias_host::runner::Command;
@@ -36,6 +28,12 @@ use cias_host::{files, random};
 use cias_site::region::{self, RegionPayload};
 use cias_site::tables::{self, InstallerTables};
 use cias_site::{DiskFilter, HardwareId, MachineEntry, Site};
+use content::DiskContent;
+use disk_lock::DiskLock;
+use inspect::DiskInspection;
+
+use crate::facts::ServerFacts;
+use crate::facts::disks::{Disk, DiskSource};
 
 /// The directory for all files of the installation, since the installer's own root is read-only.
 pub const WORK_DIR: &str = "/tmp/cias";
@@ -119,7 +117,7 @@ pub fn decide(
     who: &HardwareId,
     options: &PreinstallOptions,
 ) -> Result<InstallDecision> {
-    let lock = DiskLock::acquire(&options.lock_path, turn::DISK_LOCK_TIMEOUT)?;
+    let lock = DiskLock::acquire(&options.lock_path, disk_lock::DISK_LOCK_TIMEOUT)?;
     decide_locked(&lock, system, source, who, options, &[])
 }
 
@@ -164,7 +162,7 @@ fn decide_locked(
 
     let mapper_uuid = |name: &str| device_mapper_uuid(&system.root, name);
     let run_vgs = || Ok(system.runner.run(&list_volume_groups())?.stdout);
-    let groups = guards::check_all(&disk, &seen, &payload.build_id, mapper_uuid, run_vgs)
+    let groups = preconditions::check_all(&disk, &seen, &payload.build_id, mapper_uuid, run_vgs)
         .map_err(|error| with_disk_table(error, &table))?;
 
     answers.disk = disk.path.to_string_lossy().into_owned();
@@ -197,7 +195,7 @@ pub fn device_mapper_uuid(root: &Sysroot, name: &str) -> Option<String> {
     root.read_trimmed(&format!("/sys/block/{name}/dm/uuid"))
 }
 
-/// The command that lists the volume groups and what they lie on, for [`guards::guard_groups`].
+/// The command that lists the volume groups and what they lie on, for [`preconditions::guard_groups`].
 pub fn list_volume_groups() -> Command {
     Command::new("vgs").args(["--noheadings", "--separator", ",", "-o", "vg_name,pv_name"])
 }
@@ -219,7 +217,7 @@ fn inspect_unused_disks(system: &System, disks: &[Disk]) -> Result<Vec<(Disk, Di
     let free = disks
         .iter()
         .filter(|disk| disk.mounts.is_empty() && !disk.boot_medium);
-    free.map(|disk| Ok((disk.clone(), look::inspect_disk(system, disk)?)))
+    free.map(|disk| Ok((disk.clone(), inspect::inspect_disk(system, disk)?)))
         .collect()
 }
 
@@ -233,7 +231,7 @@ pub fn apply(
     decision: &InstallDecision,
     options: &PreinstallOptions,
 ) -> Result<DiskLock> {
-    guards::check_has_nic(facts)?;
+    preconditions::check_has_nic(facts)?;
 
     let disk = &decision.disk;
     let holds = decision
@@ -250,7 +248,7 @@ pub fn apply(
         decision.countdown,
     )?;
 
-    let lock = DiskLock::acquire(&options.lock_path, turn::DISK_LOCK_TIMEOUT)?;
+    let lock = DiskLock::acquire(&options.lock_path, disk_lock::DISK_LOCK_TIMEOUT)?;
     let now = decide_locked(
         &lock,
         system,
@@ -260,7 +258,7 @@ pub fn apply(
         &decision.late_disks,
     )
     .context("looking again after the countdown")?;
-    again::ensure_unchanged(decision, &now)?;
+    recheck::ensure_unchanged(decision, &now)?;
 
     clear::deactivate(system, disk, &decision.volume_groups)?;
     clear::clear_disk(system, &reread_deactivated_disk(source, disk)?)?;
@@ -290,7 +288,7 @@ fn reread_deactivated_disk(source: &DiskSource, disk: &Disk) -> Result<Disk> {
         sibling_disks: Vec::new(),
         ..disk.clone()
     };
-    match again::disk_difference(&without_holders(disk), &without_holders(&now)) {
+    match recheck::disk_difference(&without_holders(disk), &without_holders(&now)) {
         Some(difference) => Err(changed(&difference)),
         None => Ok(now),
     }

@@ -4,12 +4,12 @@
 use std::time::Duration;
 
 use anyhow::Result;
-
-use super::clear;
-use crate::facts::disks::DiskSource;
 use cias_host::outcome::ErrorClass;
 use cias_host::runner::Command;
 use cias_host::system::System;
+
+use super::clear;
+use crate::facts::disks::DiskSource;
 
 /// The kernel gives a disk 100 s to spin up.
 const SPIN_UP_TIMEOUT: Duration = Duration::from_mins(2);
@@ -67,10 +67,11 @@ pub(super) fn wait_for_disks(
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use cias_host::system::Sysroot;
     use cias_host::testing::Tree;
     use cias_platform::programs::Fake;
+
+    use super::*;
 
     #[test]
     fn a_disk_that_never_appears_is_waited_for_only_once() {

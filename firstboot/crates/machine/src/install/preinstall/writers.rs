@@ -4,9 +4,8 @@
 use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::Path;
 
-use nix::sys::stat::{major, minor};
-
 use cias_host::system::Sysroot;
+use nix::sys::stat::{major, minor};
 
 /// The access mode in the flags of an open file. Zero means read-only.
 const ACCESS_MODE_MASK: u32 = 0o3;

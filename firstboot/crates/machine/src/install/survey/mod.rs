@@ -1,19 +1,20 @@
 //! `cias facts --json`: a server's hardware, with all that the installer decides by. From that output,
 //! `cias-builder match` predicts on another computer what the installer would do here.
 
-pub mod foresee;
+pub mod forecast;
 
 use std::collections::BTreeMap;
 
 use anyhow::Result;
+use cias_host::outcome::ErrorClass;
+use cias_host::system::System;
 use serde::{Deserialize, Serialize};
 
 use super::preinstall;
-use super::preinstall::look::{self, DiskInspection};
+use super::preinstall::inspect;
+use super::preinstall::inspect::DiskInspection;
 use crate::facts::disks::{Disk, DiskSource};
 use crate::facts::report::FactsReport;
-use cias_host::outcome::ErrorClass;
-use cias_host::system::System;
 
 /// All that is known about a server.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -62,7 +63,7 @@ impl Survey {
 fn inspect_disks(system: &System, disks: &[Disk]) -> Result<BTreeMap<String, DiskInspection>> {
     let mut looks = BTreeMap::new();
     for disk in disks.iter().filter(|disk| !disk.boot_medium) {
-        let look = look::inspect_disk(system, disk)?;
+        let look = inspect::inspect_disk(system, disk)?;
         if look != DiskInspection::default() {
             looks.insert(disk.name.clone(), look);
         }

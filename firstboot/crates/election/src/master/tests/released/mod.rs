@@ -3,7 +3,7 @@
 //! These types are a deliberately frozen copy, old names included. They must not follow the
 //! product.
 
-pub mod guard;
+pub mod elector;
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;

@@ -1,0 +1,150 @@
+//! Copies the stock ISO for a build, and hashes and checks its bytes on the way.
+
+use std::fs::File;
+use std::path::Path;
+use std::rc::Rc;
+
+use anyhow::Result;
+use cias_host::interrupt::Interrupt;
+use cias_host::outcome::ErrorClass;
+
+use crate::formats::iso9660::FileSource;
+use crate::image::crc_table;
+use crate::image::crc_table::CrcTable;
+use crate::image::plan::ByteRange;
+use crate::image::stock_view::{SharedSource, SourceReader, StockView};
+use crate::io::copy;
+use crate::io::progress::{Progress, ProgressPhase};
+use crate::source::damage;
+use crate::source::damage::ZeroRuns;
+use crate::source::stock_iso::StockIso;
+
+/// The work of a build's copy thread.
+pub struct CopyJob<'a> {
+    pub iso: &'a Path,
+    /// The value of `--sha256`.
+    pub expected_sha256: Option<&'a str>,
+    pub target: &'a File,
+    /// Whether `target` already shares the ISO's blocks, so that nothing has to be written.
+    pub is_reflink: bool,
+    pub progress: Progress,
+    pub interrupt: &'a Interrupt,
+}
+
+/// The checksums of the stock ISO.
+pub struct CopiedIso {
+    pub sha256: String,
+    pub crcs: CrcTable,
+}
+
+impl CopyJob<'_> {
+    /// The SHA-256 that [`Self::run`] returns without computing it.
+    ///
+    /// After a reflink, hashing is all that takes time. So the build goes on with the expected
+    /// hash, and the caller must check it in another thread with [`hash_stock_iso_in_copy`].
+    pub fn assumed_sha256(&self) -> Option<&str> {
+        if self.is_reflink {
+            self.expected_sha256
+        } else {
+            None
+        }
+    }
+
+    /// Copies the ISO unless that was done by reflink. Refuses one that is damaged or has another
+    /// SHA-256 than expected.
+    pub fn run(&self) -> Result<CopiedIso> {
+        // An open image can't be shared between threads, so this thread opens its own.
+        let stock_iso = StockIso::open(self.iso)?;
+        let image = &stock_iso.image;
+
+        let mut crcs = CrcTable::new(crc_table::data_ranges(image)?);
+        let mut zero_runs = ZeroRuns::default();
+        let mut phase = self.progress.start_phase("copy", image.size());
+        let sha256 = self.read_all(&stock_iso, &mut phase, |bytes| {
+            crcs.update(bytes);
+            zero_runs.update(bytes);
+        })?;
+        phase.finish();
+
+        stock_iso.require_unchanged_length()?;
+        damage::require_no_holes(image, &zero_runs, self.interrupt)?;
+        if let Some(expected) = self.expected_sha256 {
+            let prefix = if stock_iso.recorded_sha256.is_some() {
+                "the stock ISO inside "
+            } else {
+                ""
+            };
+            compare_sha256(
+                &format!("{prefix}{}", self.iso.display()),
+                expected,
+                &sha256,
+            )?;
+        }
+        stock_iso.require_recorded_sha256(&sha256)?;
+        Ok(CopiedIso { sha256, crcs })
+    }
+
+    /// Passes every byte of the stock ISO to `on_bytes`, and returns its SHA-256.
+    fn read_all(
+        &self,
+        stock_iso: &StockIso,
+        phase: &mut ProgressPhase,
+        on_bytes: impl FnMut(&[u8]),
+    ) -> Result<String> {
+        let mut target = self.target;
+        if let Some(assumed) = self.assumed_sha256() {
+            copy::scan(&mut target, on_bytes, self.interrupt, phase)?;
+            Ok(assumed.to_owned())
+        } else if self.is_reflink {
+            let (sha256, _) = copy::hash_and_scan(&mut target, on_bytes, self.interrupt, phase)?;
+            Ok(sha256)
+        } else {
+            let source = stock_iso.image.source();
+            copy::copy_and_hash(
+                &mut SourceReader::new(source.as_ref()),
+                target,
+                on_bytes,
+                self.interrupt,
+                phase,
+            )
+        }
+    }
+
+    /// Refuses the ISO if the SHA-256 that the build assumed turns out to be wrong.
+    pub fn require_sha256(&self, assumed: &str, actual: &str) -> Result<()> {
+        compare_sha256(&self.iso.display().to_string(), assumed, actual)
+    }
+}
+
+fn compare_sha256(shown: &str, wanted: &str, found: &str) -> Result<()> {
+    if wanted.eq_ignore_ascii_case(found) {
+        return Ok(());
+    }
+    Err(ErrorClass::BadInput.error(format!(
+        "{shown} has the SHA-256 {found}, wanted {wanted}; get the image again"
+    )))
+}
+
+/// SHA-256 of the stock ISO of `size` bytes, read from `copy` while the build writes to that file.
+/// `overwritten_bytes` has the original content of the `overwritten` ranges.
+pub fn hash_stock_iso_in_copy(
+    copy: &Path,
+    size: u64,
+    overwritten: &[ByteRange],
+    overwritten_bytes: &[u8],
+    interrupt: &Interrupt,
+) -> Result<String> {
+    let stock = StockView::new(
+        SharedSource(Rc::new(FileSource::open(copy)?)),
+        size,
+        overwritten,
+        overwritten_bytes,
+    )?;
+    let (sha256, _) = copy::hash_and_scan(
+        &mut SourceReader::new(&stock),
+        |_| (),
+        interrupt,
+        &mut ProgressPhase::silent(),
+    )?;
+    Ok(sha256)
+}

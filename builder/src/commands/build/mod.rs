@@ -1,0 +1,175 @@
+//! `cias-builder build`: turns the stock ISO into one that installs unattended.
+//!
+//! The steps are: open and check the inputs, plan the changes, copy and hash the stock ISO, add our
+//! files to the copy, verify the result, and rename it into place. Copying and hashing take
+//! longest, so they run in the background while the changes are planned and assembled.
+
+pub mod copy_source;
+mod inputs;
+mod steps;
+
+use std::path::PathBuf;
+
+use anyhow::Result;
+use cias_host::interrupt::Interrupt;
+use clap::Args;
+use serde::Serialize;
+use steps::BuildSteps;
+
+use crate::formats::{checksum, kernel_args};
+use crate::io::progress::Progress;
+use crate::io::{output, runner, stdout_image, workdir};
+use crate::payload::shipped;
+use crate::payload::shipped::{MirrorArgs, OmittedProgram};
+
+/// Arguments of `build`.
+#[derive(Debug, Args)]
+pub struct BuildArgs {
+    /// The stock ISO, or the drive that it is in (such as /dev/sr0)
+    ///
+    /// An ISO that `build` made will do, too: it contains the stock ISO. The packages of the
+    /// earlier build are added again.
+    #[arg(long, value_name = "IN")]
+    pub iso: PathBuf,
+    /// The site file, made by `init`
+    #[arg(long, value_name = "FILE")]
+    pub site: PathBuf,
+    /// Where the new ISO goes; `-` is standard output
+    ///
+    /// An ISO for standard output is finished in the directory that TMPDIR names, or else in
+    /// /var/tmp. The summary then goes to standard error.
+    #[arg(long, value_name = "OUT")]
+    pub out: PathBuf,
+    /// Add all .deb files of a directory; may be given several times
+    ///
+    /// At most 256 MiB each: the installer keeps them in memory. Whatever they depend on must be on
+    /// the ISO or among them. A MooseFS or keepalived among them replaces the one that
+    /// comes with cias-builder.
+    #[arg(long, value_name = "DIR")]
+    pub packages: Vec<PathBuf>,
+    /// Leave out the MooseFS or the keepalived that comes with cias-builder
+    #[arg(long, value_name = "PROGRAM", value_delimiter = ',')]
+    pub without: Vec<OmittedProgram>,
+    /// Where the sources of MooseFS and keepalived come from.
+    #[command(flatten)]
+    pub mirror: MirrorArgs,
+    /// Add the gateway VM: the image of `gateway-image`, or an archive of Zentyal
+    ///
+    /// A .vma, .vma.gz or .vma.lzo of less than 4 GiB, which fits gateway.kind of the site. An ISO
+    /// that `build` made keeps its own, unless another is given.
+    #[arg(long, value_name = "FILE")]
+    pub gateway: Option<PathBuf>,
+    /// Give the installer's kernel one more argument; may be given several times
+    ///
+    /// Such as console=ttyS1 or nomodeset. The stock boot labels stay as they are, and so does
+    /// the installed system, whose arguments are in its /etc/default/grub. An ISO that `build`
+    /// made keeps its arguments, unless others are given.
+    #[arg(long = "kernel-arg", value_name = "ARG", value_parser = kernel_args::parse)]
+    pub kernel_args: Vec<String>,
+    /// Refuse the stock ISO unless it has this SHA-256 (64 hexadecimal digits)
+    ///
+    /// A line that `sha256sum` printed will do, too.
+    #[arg(long, value_name = "SUM", value_parser = checksum::parse)]
+    pub sha256: Option<String>,
+    /// Replace OUT if it exists
+    #[arg(long)]
+    pub force: bool,
+    /// Print the result as JSON
+    #[arg(long)]
+    pub json: bool,
+    /// The static cias-firstboot, at most 8 MiB [default: the one that this program holds]
+    #[arg(long, value_name = "PATH")]
+    pub firstboot: Option<PathBuf>,
+}
+
+/// The result of a build, as `--json` prints it.
+#[derive(Debug, Serialize)]
+pub struct BuildReport {
+    pub out: String,
+    pub bytes: u64,
+    /// Every server that is installed from the ISO records this id, too.
+    pub build_id: String,
+    /// SHA-256 of the stock ISO.
+    pub source_sha256: String,
+    /// How many packages of `--packages` were added.
+    pub packages: usize,
+    /// The names of the added packages that come with this program.
+    pub shipped: Vec<&'static str>,
+    /// What the cluster will not do, because a package is missing.
+    pub limitations: Vec<String>,
+    /// Whether the gateway VM is on the ISO.
+    pub gateway: bool,
+    /// The smallest kind of install media that holds the ISO.
+    pub medium: &'static str,
+    pub warnings: Vec<String>,
+}
+
+/// Builds the ISO and prints the result.
+pub fn run(args: &BuildArgs) -> Result<()> {
+    let to_stdout = stdout_image::is_stdout(&args.out);
+    if to_stdout {
+        stdout_image::require_usable_stdout(args.json)?;
+    }
+
+    let report = build(args, Progress::new(), &Interrupt::install()?)?;
+
+    for warning in &report.warnings {
+        output::note(warning);
+    }
+    for limitation in &report.limitations {
+        log::warn!("{limitation}");
+    }
+
+    if args.json {
+        return output::print_json(&report);
+    }
+    let summary = report.summary(!args.packages.is_empty());
+    if to_stdout {
+        eprintln!("{summary}");
+        return Ok(());
+    }
+    output::print_text(&(summary + "\n"))
+}
+
+/// Builds the ISO. Only the finished ISO is left behind, and nothing after an error.
+fn build(args: &BuildArgs, progress: Progress, interrupt: &Interrupt) -> Result<BuildReport> {
+    let runner = runner::interruptible(interrupt);
+    let (inputs, payload) = interrupt
+        .exit_on_signal_during(|| inputs::open_and_check(args, &runner, progress, interrupt))?;
+
+    // After all checks, because the first build may compile these packages, which takes minutes.
+    let shipped_debs =
+        shipped::obtain_packages(&inputs.selection.shipped, &args.mirror, interrupt)?;
+
+    workdir::with_workdir(&args.out, interrupt, |workdir| {
+        let build = BuildSteps {
+            args,
+            inputs: &inputs,
+            runner: &runner,
+            workdir,
+            progress,
+            interrupt,
+        };
+        let report = build.write_image(payload, shipped_debs)?;
+        workdir.publish(&args.out, args.force, progress, interrupt)?;
+        Ok(report)
+    })
+}
+
+impl BuildReport {
+    /// One line for a person. `packages_given` says whether `--packages` was used.
+    fn summary(&self, packages_given: bool) -> String {
+        let mut parts = vec![format!("{} bytes", self.bytes)];
+        if !self.shipped.is_empty() {
+            parts.push(format!("with {}", self.shipped.join(" + ")));
+        }
+        if packages_given || self.packages > 0 {
+            parts.push(format!("packages added: {}", self.packages));
+        }
+        if self.gateway {
+            parts.push(format!("with the gateway VM, fits on a {}", self.medium));
+        }
+        parts.push(format!("build {}", self.build_id));
+        format!("{}: {}", self.out, parts.join(", "))
+    }
+}

@@ -1,0 +1,367 @@
+//! The steps of a build that write the new ISO in the work directory.
+
+use std::thread;
+
+use anyhow::{Context, Result};
+use cias_host::interrupt::Interrupt;
+use cias_host::modes;
+use cias_host::runner::Runner;
+use log::debug;
+
+use super::inputs::{BuildInputs, BuildPayload};
+use super::{BuildArgs, BuildReport};
+use crate::commands::build::copy_source;
+use crate::commands::build::copy_source::{CopiedIso, CopyJob};
+use crate::formats::iso9660::IsoImage;
+use crate::formats::isolinux;
+use crate::image::manifest::{Manifest, StockFileRecord};
+use crate::image::plan::{AddedFile, BuildPlan};
+use crate::image::site_files::BootScreen;
+use crate::image::{crc_table, gateway_archive, manifest};
+use crate::io::copy;
+use crate::io::progress::Progress;
+use crate::io::workdir::WorkDir;
+use crate::payload::{choose, node_package};
+use crate::remaster::boot_check::BootCheckParams;
+use crate::remaster::changes::IsoAdditions;
+use crate::remaster::skeleton::SkeletonIso;
+use crate::remaster::{boot_check, changes, skeleton, verify, xorriso};
+
+/// The files whose content is known only once the whole stock ISO has been read.
+const FILES_FILLED_IN_LAST: [&str; 2] = [crc_table::CRC_TABLE_PATH, manifest::MANIFEST_PATH];
+
+const READING_BACK: &str = "reading the new image back, which is not what was wanted";
+
+/// A build whose inputs have been checked.
+pub struct BuildSteps<'a> {
+    pub args: &'a BuildArgs,
+    pub inputs: &'a BuildInputs,
+    pub runner: &'a dyn Runner,
+    pub workdir: &'a WorkDir,
+    pub progress: Progress,
+    pub interrupt: &'a Interrupt,
+}
+
+/// The result of the planning step.
+struct PlannedBuild {
+    plan: BuildPlan,
+    /// Identifies the ISO regardless of its site.
+    image_id: String,
+    boot_screen: BootScreen,
+    /// How many packages of `--packages` are added.
+    package_count: usize,
+    package_notes: Vec<String>,
+}
+
+impl BuildSteps<'_> {
+    /// Plans, copies and hashes, adds, and verifies. `shipped_debs` has file names and contents.
+    pub fn write_image(
+        &self,
+        payload: BuildPayload,
+        shipped_debs: Vec<(String, Vec<u8>)>,
+    ) -> Result<BuildReport> {
+        // Stops the background threads if planning fails.
+        let background = self.interrupt.nested();
+        let job = CopyJob {
+            iso: &self.args.iso,
+            expected_sha256: self.args.sha256.as_deref(),
+            target: &self.workdir.image_file,
+            is_reflink: self.try_reflink()?,
+            progress: self.progress,
+            interrupt: &background,
+        };
+        let copy_path = &self.workdir.image_path;
+        let stock_size = self.stock_image().size();
+        let overwritten = &self.inputs.probed.overwritten;
+        let overwritten_bytes = &self.inputs.overwritten_bytes;
+
+        thread::scope(|scope| {
+            let copy_thread = scope.spawn(|| job.run());
+            let hash_thread = job.assumed_sha256().map(|assumed| {
+                scope.spawn(|| {
+                    let actual = copy_source::hash_stock_iso_in_copy(
+                        copy_path,
+                        stock_size,
+                        overwritten,
+                        overwritten_bytes,
+                        &background,
+                    );
+                    actual.map(|actual| job.require_sha256(assumed, &actual))
+                })
+            });
+            yield_cpu_to_hashing();
+
+            let planned = self.plan(payload, shipped_debs);
+            let mut planned = planned.inspect_err(|_| background.cancel_token().cancel())?;
+            let skeleton = self.assemble_on_skeleton(&mut planned);
+
+            // The copy's error goes before the skeleton's: on a full disk it says more.
+            let report = copy::join_thread(copy_thread)?
+                .and_then(|copied| self.add_and_verify(planned, &skeleton?, copied));
+
+            let Some(hash_thread) = hash_thread else {
+                return report;
+            };
+            match copy::join_thread(hash_thread)? {
+                // A wrong checksum explains any other error.
+                Ok(comparison) => comparison.and(report),
+                // If both failed, the error of the build says more.
+                Err(error) => report.and(Err(error)),
+            }
+        })
+    }
+
+    fn stock_image(&self) -> &IsoImage {
+        &self.inputs.stock_iso.image
+    }
+
+    /// Makes the copy share the stock ISO's blocks if it can, and returns whether it does.
+    fn try_reflink(&self) -> Result<bool> {
+        // The file is an ISO that was built before, and so has other bytes than the stock ISO.
+        if self.inputs.stock_iso.recorded_sha256.is_some() {
+            return Ok(false);
+        }
+        copy::try_reflink(&self.args.iso, &self.workdir.image_file)
+    }
+
+    /// Chooses the packages, and lists the files to add and to move.
+    fn plan(
+        &self,
+        payload: BuildPayload,
+        mut own_debs: Vec<(String, Vec<u8>)>,
+    ) -> Result<PlannedBuild> {
+        let stock = self.stock_image();
+        let probed = &self.inputs.probed;
+
+        let node_package = node_package::assemble(
+            payload.node_program.clone(),
+            env!("CARGO_PKG_VERSION"),
+            probed.dates.epoch,
+        )?;
+        own_debs.push((node_package.file_name(), node_package.to_bytes()?));
+        let chosen = choose::choose_packages(stock, payload.local_debs, own_debs, self.interrupt)?;
+
+        let kernel_args = if self.args.kernel_args.is_empty() {
+            self.inputs.stock_iso.inherited_kernel_args.clone()
+        } else {
+            self.args.kernel_args.clone()
+        };
+        let additions = IsoAdditions {
+            node_program: payload.node_program,
+            debs: chosen.debs,
+            outdated_debs: chosen.outdated,
+            kernel_args,
+        };
+        let mut plan = changes::plan_changes(stock, &probed.boot_files, additions)?;
+        plan.added.extend(payload.gateway_vm);
+        plan.add(
+            manifest::STOCK_SECTORS_PATH,
+            0o644,
+            self.inputs.overwritten_bytes.clone(),
+        );
+        debug!(
+            "planned {} files to add and {} to move",
+            plan.added.len(),
+            plan.moved.len()
+        );
+
+        let draft_manifest = self.manifest(&plan, "", &[])?;
+        Ok(PlannedBuild {
+            image_id: manifest::image_id(&draft_manifest),
+            boot_screen: BootScreen::for_stock_iso(stock, &probed.boot_files)?,
+            plan,
+            package_count: chosen.user_package_count,
+            package_notes: chosen.notes,
+        })
+    }
+
+    /// Makes the boot check, and has xorriso apply the plan to a skeleton of the stock ISO.
+    ///
+    /// Files that depend on the stock ISO's checksums get placeholders of their final length.
+    fn assemble_on_skeleton(&self, planned: &mut PlannedBuild) -> Result<SkeletonIso> {
+        let stock = self.stock_image();
+        let probed = &self.inputs.probed;
+        let staging = &self.workdir.staging_dir;
+        let plan = &mut planned.plan;
+
+        let subject = BootCheckParams {
+            image_id: &planned.image_id,
+            menu: &planned.boot_screen.menu,
+            kernel_args: &plan.kernel_args,
+        };
+        let boot_check =
+            boot_check::make_image(self.runner, stock, &probed.boot_files, &subject, staging)?;
+        plan.add(
+            &boot_check::media_marker_path(&planned.image_id),
+            0o644,
+            Vec::new(),
+        );
+        plan.add(
+            &probed.boot_files.resolve(isolinux::BOOT_CHECK_FILE),
+            0o644,
+            boot_check,
+        );
+
+        plan.add(
+            crc_table::CRC_TABLE_PATH,
+            0o644,
+            crc_table::placeholder_table(stock)?,
+        );
+        let placeholder = self.manifest(
+            plan,
+            &"0".repeat(64),
+            &crc_table::placeholder_installer_files(stock)?,
+        )?;
+        plan.add(manifest::MANIFEST_PATH, 0o644, placeholder);
+
+        xorriso::stage_files(plan, &probed.dates, staging)
+            .context("writing the files to be added")?;
+        let skeleton =
+            SkeletonIso::create(stock, &self.workdir.image_path.with_file_name("shadow.iso"))?;
+        xorriso::apply_plan(
+            self.runner,
+            plan,
+            stock,
+            &probed.dates,
+            &skeleton.path,
+            staging,
+        )?;
+        Ok(skeleton)
+    }
+
+    /// Adds what xorriso wrote to the copy, fills in the placeholders, and reads the result back.
+    fn add_and_verify(
+        &self,
+        mut planned: PlannedBuild,
+        skeleton: &SkeletonIso,
+        copied: CopiedIso,
+    ) -> Result<BuildReport> {
+        let mut phase = self
+            .progress
+            .start_phase("write", planned.plan.added_bytes());
+        skeleton.transfer_changes_to(&self.workdir.image_file)?;
+        let build_id = self.fill_in_placeholders(&mut planned, &copied)?;
+        let plan = &planned.plan;
+        let built = IsoImage::open(&self.workdir.image_path)?;
+        for file in &plan.added {
+            if file.depends_on_site || FILES_FILLED_IN_LAST.contains(&file.path.as_str()) {
+                skeleton::overwrite_file(&built, &self.workdir.image_file, file)
+                    .context(READING_BACK)?;
+            }
+        }
+        phase.add(plan.added_bytes());
+        phase.finish();
+
+        let mut phase = self.progress.start_phase("verify", plan.added_bytes());
+        let boot_files = &self.inputs.probed.boot_files;
+        verify::verify_built_iso(
+            self.stock_image(),
+            &built,
+            plan,
+            boot_files,
+            self.interrupt,
+            &mut phase,
+        )
+        .context(READING_BACK)?;
+        phase.finish();
+
+        let mut report = self.report(&planned, build_id, copied.sha256, built.size());
+        // On a file system without modes the ISO is usable, but others may read its secrets.
+        if let Err(error) = modes::set_mode(&self.workdir.image_file, 0o600) {
+            report.warnings.push(format!("{}: {error}", report.out));
+        }
+        Ok(report)
+    }
+
+    /// Gives the CRC table, the manifest and the site's files their content. Returns the build id.
+    fn fill_in_placeholders(
+        &self,
+        planned: &mut PlannedBuild,
+        copied: &CopiedIso,
+    ) -> Result<String> {
+        let plan = &mut planned.plan;
+        plan.fill_placeholders([AddedFile {
+            path: crc_table::CRC_TABLE_PATH.to_owned(),
+            mode: 0o644,
+            bytes: copied.crcs.to_bytes(),
+            ..AddedFile::default()
+        }]);
+
+        // The manifest does not list itself.
+        plan.remove(manifest::MANIFEST_PATH);
+        let installer_files = copied.crcs.installer_files(self.stock_image())?;
+        let manifest = self.manifest(plan, &copied.sha256, &installer_files)?;
+
+        let site_file = &self.inputs.site_file;
+        let (build_id, site_files) =
+            planned
+                .boot_screen
+                .site_files(&site_file.site, &site_file.text, &manifest)?;
+        plan.fill_placeholders(site_files);
+        plan.add(manifest::MANIFEST_PATH, 0o644, manifest);
+        Ok(build_id)
+    }
+
+    /// The serialised manifest of `plan`.
+    fn manifest(
+        &self,
+        plan: &BuildPlan,
+        stock_sha256: &str,
+        installer_files: &[StockFileRecord],
+    ) -> Result<Vec<u8>> {
+        let stock = self.stock_image();
+        let probed = &self.inputs.probed;
+        let source = manifest::StockIsoRecord {
+            sha256: stock_sha256.to_owned(),
+            bytes: stock.size(),
+            label: stock.volume().label.clone(),
+            installer: probed.installer.map(str::to_owned),
+            kernel: probed.kernel_version.clone(),
+        };
+        Manifest::new(
+            &source,
+            &self.inputs.tool_versions,
+            plan,
+            installer_files,
+            &probed.overwritten,
+        )
+        .to_bytes()
+    }
+
+    fn report(
+        &self,
+        planned: &PlannedBuild,
+        build_id: String,
+        source_sha256: String,
+        bytes: u64,
+    ) -> BuildReport {
+        let mut warnings = [&self.inputs.warnings[..], &planned.package_notes].concat();
+        if self.args.sha256.is_none() {
+            warnings.push(format!(
+                "the image was not checked; give --sha256 {source_sha256} next time if it is right"
+            ));
+        }
+
+        let selection = &self.inputs.selection;
+        BuildReport {
+            out: self.args.out.display().to_string(),
+            bytes,
+            build_id,
+            source_sha256,
+            packages: planned.package_count,
+            shipped: selection.shipped_names(),
+            limitations: selection.limitations(),
+            gateway: planned.plan.added.iter().any(|file| file.archive.is_some()),
+            medium: gateway_archive::smallest_media(bytes),
+            warnings,
+        }
+    }
+}
+
+/// Hashing takes longest, and needs a processor of its own. On Linux, `nice` applies only to the
+/// calling thread and the commands that it starts.
+fn yield_cpu_to_hashing() {
+    if let Err(error) = rustix::process::nice(5) {
+        debug!("could not lower the priority, so the build may take longer: {error}");
+    }
+}

@@ -1,0 +1,375 @@
+//! The roles, names and addresses that follow from a site file, before any server has been seen.
+//! Pure.
+
+use std::fmt::Write;
+use std::net::Ipv4Addr;
+
+use cias_gateway::vm::GATEWAY_VM_ID;
+use cias_machine::facts::minimum::DEFAULT_PRIORITY;
+use cias_site::vrid::virtual_router_id;
+use cias_site::{
+    DiskFilter, MAX_NODES, MachineEntry, NasConfig, NicRules, NodeIdentity, Site, gateway,
+};
+use serde::Serialize;
+
+use crate::payload::shipped::PackageSelection;
+
+/// The minimum hardware of a Master. With less, the priority "auto" is 0.
+const MASTER_MINIMUM_HARDWARE: &str = "8 GB of memory, an 80 GB system disk, and VT or AMD-V";
+
+#[derive(Debug, Serialize)]
+pub struct SitePlan {
+    pub founder: FounderPlan,
+    /// The VIP.
+    pub master: Ipv4Addr,
+    /// The addresses and names of the other nodes.
+    pub pool: AddressPool,
+    /// The servers that the site names.
+    pub machines: Vec<ListedServer>,
+    /// The storage servers outside the cluster.
+    pub nas: Vec<NasConfig>,
+    /// The virtual machine through which the guests are reached.
+    pub gateway: GatewayPlan,
+}
+
+/// The node that creates the cluster.
+#[derive(Debug, Serialize)]
+pub struct FounderPlan {
+    /// The MAC address or serial number that pins the founder, if any.
+    pub pinned_by: Option<String>,
+    /// Whether the servers elect the founder. If none is pinned and every priority is 0, there is
+    /// none.
+    pub elected: bool,
+    /// The founder's permanent address and names.
+    #[serde(flatten)]
+    pub identity: NodeIdentity,
+}
+
+/// The gateway VM.
+#[derive(Debug, Serialize)]
+pub struct GatewayPlan {
+    /// The guest id.
+    pub guest: u32,
+    /// The backup schedule, in cron's format.
+    pub backup: String,
+}
+
+/// The addresses that nodes get one by one as they join.
+#[derive(Debug, Serialize)]
+pub struct AddressPool {
+    pub first: Ipv4Addr,
+    pub first_name: String,
+    pub last: Ipv4Addr,
+    pub last_name: String,
+    pub nodes: u32,
+}
+
+/// One entry of `[[nodes.machine]]`.
+#[derive(Debug, Serialize)]
+pub struct ListedServer {
+    /// The MAC address or serial number that identifies the server.
+    pub matched_by: String,
+    pub founder: bool,
+    /// Address and names, if the entry fixes them.
+    #[serde(rename = "place")]
+    pub identity: Option<NodeIdentity>,
+    /// `None` if the priority follows from the hardware.
+    pub priority: Option<u8>,
+    /// Which disk becomes the system's.
+    pub disk: DiskFilter,
+}
+
+impl SitePlan {
+    pub fn new(site: &Site) -> Self {
+        let mac = &site.role.founder_mac;
+        let serial = &site.role.founder_serial;
+        let is_founder = |machine: &&MachineEntry| {
+            (mac.is_some() && machine.mac == *mac)
+                || (serial.is_some() && machine.serial == *serial)
+        };
+
+        let rows = site.nodes.rows;
+        let positions = site.nodes.positions;
+        let first = (rows.0, positions.0);
+        let last = (rows.1, positions.1);
+        let count = |(low, high): (u8, u8)| u32::from(high - low) + 1;
+
+        let server = |machine: &MachineEntry| {
+            let founder = is_founder(&machine);
+            ListedServer {
+                matched_by: describe_hardware_id(machine.mac.as_deref(), machine.serial.as_deref())
+                    .unwrap_or_default(),
+                founder,
+                identity: if founder {
+                    Some(site.founder_identity(Some(machine)))
+                } else {
+                    site.entry_identity(machine)
+                },
+                priority: machine.priority.or(site.role.priority),
+                disk: machine
+                    .disk
+                    .clone()
+                    .unwrap_or_else(|| site.install.disk.clone()),
+            }
+        };
+
+        let pinned_by = describe_hardware_id(mac.as_deref(), serial.as_deref());
+        // `None` follows from the hardware and may be above 0.
+        let mut priorities = site
+            .nodes
+            .machine
+            .iter()
+            .map(|machine| machine.priority.or(site.role.priority));
+        let has_candidate =
+            site.role.priority != Some(0) || priorities.any(|priority| priority != Some(0));
+
+        Self {
+            founder: FounderPlan {
+                elected: pinned_by.is_none() && has_candidate,
+                pinned_by,
+                identity: site.founder_identity(site.nodes.machine.iter().find(is_founder)),
+            },
+            master: site.network.vip,
+            pool: AddressPool {
+                first: site.address_of(first),
+                first_name: site.pool_identity(None, first).name,
+                last: site.address_of(last),
+                last_name: site.pool_identity(None, last).name,
+                nodes: count(rows) * count(positions),
+            },
+            machines: site.nodes.machine.iter().map(server).collect(),
+            nas: site.nas.clone(),
+            gateway: GatewayPlan {
+                guest: GATEWAY_VM_ID,
+                backup: site.backup.gateway.clone(),
+            },
+        }
+    }
+
+    /// The plan as text, for an ISO with the programs of `selection`.
+    pub fn to_text(&self, site: &Site, selection: &PackageSelection) -> String {
+        let founder = &self.founder;
+        let pool = &self.pool;
+        let net = &site.network;
+        let wan_line = net.wan_address.zip(net.wan_gateway).map(|(wan, gateway)| {
+            format!(
+                "outside   {}/{}, gateway {gateway}\n",
+                wan.address, wan.network.prefix
+            )
+        });
+        // This fails only with a broken site key, which a valid site does not have.
+        let vrid =
+            virtual_router_id(site).map_or(String::new(), |vrid| format!(", VRRP number {vrid}"));
+        let vip = match (selection.has_keepalived(), selection.has_moosefs()) {
+            (true, true) => format!("(moves with the role){vrid}"),
+            (true, false) => format!("(stays with the founder){vrid}"),
+            (false, _) => "(not set up without keepalived)".to_owned(),
+        };
+        let limit = if pool.nodes as usize >= MAX_NODES {
+            format!("limit     a cluster has at most {MAX_NODES} nodes\n")
+        } else {
+            String::new()
+        };
+
+        let mut text = format!(
+            "cluster   {} ({})\n\
+             founder   {} at {}, {}\n\
+             priority  {}\n\
+             nodes     {} to {}, room for {}\n{limit}\
+             names     {} to {}\n\
+             Master    {} {vip}\n\
+             network   {}/{}, gateway {}, bond0 {} below vmbr0\n{}{}",
+            site.site.cluster_name,
+            site.site.domain,
+            founder.identity.fqdn,
+            founder.identity.address,
+            founder.how_chosen(),
+            site.role.priority.map_or_else(
+                || format!(
+                    "{DEFAULT_PRIORITY}, or 0 (never Master) without {MASTER_MINIMUM_HARDWARE}"
+                ),
+                |own| own.to_string()
+            ),
+            pool.first,
+            pool.last,
+            pool.nodes,
+            pool.first_name,
+            pool.last_name,
+            self.master,
+            net.lan.base,
+            net.lan.prefix,
+            net.gateway,
+            net.bond_mode,
+            nics_line(&net.ports),
+            wan_line.unwrap_or_default(),
+        );
+
+        let data = match site.disks.wipe.as_str() {
+            "blank" => "blank ones only",
+            "foreign" => "also those with foreign data",
+            _ => "all that are not in use",
+        };
+        let mail = site.notify.mail.as_ref().unwrap_or(&site.site.mail);
+        // Writing to a string cannot fail.
+        let _ = write!(
+            text,
+            "system    {} on the disk: {}\n\
+             data      {}; may be formatted: {data}\n\
+             joining   {} on port {}\n\
+             mail      {mail}\n",
+            site.install.filesystem,
+            describe_disk_filter(&site.install.disk),
+            describe_data_disks(&site.disks.models),
+            site.enrol.mode,
+            site.enrol.port,
+        );
+
+        text += &self.guests_line(site, selection);
+        text.extend(site.gateway.as_ref().map(gateway_line));
+        for nas in &self.nas {
+            let name = &nas.name;
+            let content = nas.content.join(", ");
+            let _ = writeln!(
+                text,
+                "NAS       {name} at {}, its export /{name}: {content}",
+                nas.address
+            );
+        }
+        text.extend(self.machines.iter().map(|server| server.line(founder)));
+        text
+    }
+
+    /// The line on the backups of guests, which go to `MooseFS`.
+    fn guests_line(&self, site: &Site, selection: &PackageSelection) -> String {
+        if !(selection.has_moosefs() && selection.has_keepalived()) {
+            return "guests    no backups on shared storage\n".to_owned();
+        }
+
+        let GatewayPlan { guest, backup } = &self.gateway;
+        let gateway = match site.gateway {
+            Some(_) => format!("; number {guest} is the gateway VM, backed up at {backup}"),
+            None => String::new(),
+        };
+        format!("guests    backed up at {}{gateway}\n", site.backup.guests)
+    }
+}
+
+/// The line on the gateway VM that the founder sets up.
+fn gateway_line(gateway: &gateway::GatewayConfig) -> String {
+    let kind = match gateway.kind {
+        gateway::GatewayKind::Appliance => "the appliance",
+        gateway::GatewayKind::Zentyal3 => "Zentyal 3.0",
+    };
+    let mut parts = vec![format!(
+        "{}/{} for the nodes",
+        gateway.proxmox_address,
+        gateway.wan_network().prefix
+    )];
+    if let Some(address) = gateway.nas_address {
+        parts.push(format!("{address} for the NAS"));
+    }
+
+    match gateway.vm_addresses.as_slice() {
+        [] => {}
+        [only] => parts.push(format!("{only} for guests")),
+        [first, rest @ ..] => parts.push(format!("{first} and {} more for guests", rest.len())),
+    }
+
+    format!(
+        "gateway   {kind}, behind {}: {}\n",
+        gateway.gateway,
+        parts.join(", ")
+    )
+}
+
+impl FounderPlan {
+    /// How the founder is chosen, in words.
+    fn how_chosen(&self) -> String {
+        match &self.pinned_by {
+            Some(what) => format!("pinned by {what}"),
+            None if self.elected => "elected: the highest priority wins".into(),
+            None => "but nobody becomes it: every priority is 0; pin one in [role], or every \
+                     server waits"
+                .into(),
+        }
+    }
+}
+
+impl ListedServer {
+    /// The server's line in the plan.
+    fn line(&self, founder: &FounderPlan) -> String {
+        let identity = match &self.identity {
+            Some(identity) => format!("{} at {}", identity.fqdn, identity.address),
+            None => "the next free address and name".into(),
+        };
+        let elected_address = if founder.elected && self.priority != Some(0) {
+            format!(" (if it is elected, {})", founder.identity.address)
+        } else {
+            String::new()
+        };
+        let role = if self.founder { "founder, " } else { "" };
+        let priority = self
+            .priority
+            .map_or("from the hardware".into(), |number| number.to_string());
+        let disk = describe_disk_filter(&self.disk);
+        format!(
+            "machine   {}: {role}{identity}{}, priority {priority}, system on the disk: {disk}\n",
+            self.matched_by, elected_address
+        )
+    }
+}
+
+/// The line on NICs that are chosen differently from the default, if any.
+fn nics_line(rules: &NicRules) -> String {
+    let mut exceptions = Vec::new();
+    for (word, marks) in [("also", &rules.also), ("but not", &rules.except)] {
+        if !marks.is_empty() {
+            let marks: Vec<String> = marks.iter().map(ToString::to_string).collect();
+            exceptions.push(format!("{word} {}", marks.join(", ")));
+        }
+    }
+    if exceptions.is_empty() {
+        return String::new();
+    }
+    format!("ports     as usual, {}\n", exceptions.join(", "))
+}
+
+fn describe_hardware_id(mac: Option<&str>, serial: Option<&str>) -> Option<String> {
+    match (mac, serial) {
+        (Some(mac), Some(serial)) => Some(format!("MAC {mac} or serial {serial}")),
+        (Some(mac), None) => Some(format!("MAC {mac}")),
+        (None, Some(serial)) => Some(format!("serial {serial}")),
+        (None, None) => None,
+    }
+}
+
+/// Which disks pass `filter`, in words.
+fn describe_disk_filter(filter: &DiskFilter) -> String {
+    let text =
+        |key: &str, value: &Option<String>| value.as_ref().map(|value| format!("{key} {value}"));
+    let size = |key: &str, gib: Option<u32>| gib.map(|gib| format!("{key} {gib} GiB"));
+    let parts = [
+        text("path", &filter.path),
+        text("serial", &filter.serial),
+        text("wwn", &filter.wwn),
+        text("model", &filter.model),
+        size("at least", filter.min_gib),
+        size("at most", filter.max_gib),
+    ];
+    let parts: Vec<String> = parts.into_iter().flatten().collect();
+
+    match (parts.is_empty(), &filter.pick) {
+        (true, None) => "the only one there is".into(),
+        (true, Some(pick)) => format!("the {pick} that is blank or has an operating system"),
+        (false, None) => parts.join(", "),
+        (false, Some(pick)) => format!("{}, the {pick} of these", parts.join(", ")),
+    }
+}
+
+fn describe_data_disks(models: &[String]) -> String {
+    if models.is_empty() {
+        "every other disk".into()
+    } else {
+        format!("other disks of {}", models.join(", "))
+    }
+}

@@ -1,0 +1,386 @@
+//! `cias-builder customize`: puts another site onto an image that was built, in place.
+
+use std::fs::{File, OpenOptions};
+use std::num::NonZeroU64;
+use std::os::unix::fs::{FileExt, FileTypeExt, MetadataExt, OpenOptionsExt};
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, Result, bail, ensure};
+use cias_host::interrupt::Interrupt;
+use cias_host::modes;
+use cias_host::outcome::ErrorClass;
+use cias_site::region::{self, COPY_SIZE};
+use cias_site::tables;
+use clap::Args;
+use rustix::fs::{Advice, FlockOperation, OFlags, fadvise, flock};
+use rustix::io::Errno;
+use serde::Serialize;
+
+use crate::formats::iso9660::{BLOCK_BYTES, IsoImage};
+use crate::image::gateway_archive::GatewayArchive;
+use crate::image::manifest::Manifest;
+use crate::image::plan::AddedFile;
+use crate::image::site_files::BootScreen;
+use crate::image::{gateway_archive, manifest, plan, site_files};
+use crate::io::{output, quote};
+use crate::source::site_fit;
+
+/// Arguments of `customize`.
+#[derive(Debug, Args)]
+pub struct CustomizeArgs {
+    /// The ISO that `build` made, or the USB drive that it was written to (such as /dev/sdb)
+    #[arg(value_name = "ISO")]
+    pub iso: PathBuf,
+    /// The new site file
+    #[arg(long, value_name = "FILE")]
+    pub site: PathBuf,
+    /// Print the result as JSON
+    #[arg(long)]
+    pub json: bool,
+}
+
+/// The site that the image has afterwards.
+#[derive(Debug, Serialize)]
+struct CustomizeReport {
+    iso: String,
+    /// Name of the site's cluster.
+    site: String,
+    /// The id that `build` would report for this site.
+    build_id: String,
+    /// Whether anything had to be written.
+    changed: bool,
+}
+
+/// Replaces the site. Everything is checked before the first byte is written.
+pub fn run(args: &CustomizeArgs) -> Result<()> {
+    let interrupt = Interrupt::install()?;
+    let change = interrupt.exit_on_signal_during(|| SiteChange::prepare(args))?;
+
+    // From here on Ctrl-C has to wait: writing takes only milliseconds.
+    change.target.write_and_verify(&change.writes)?;
+
+    for note in &change.notes {
+        output::note(note);
+    }
+    let report = CustomizeReport {
+        iso: args.iso.display().to_string(),
+        site: change.site,
+        build_id: change.build_id,
+        changed: !change.writes.is_empty(),
+    };
+    if args.json {
+        return output::print_json(&report);
+    }
+
+    let unchanged = if report.changed { "" } else { ", as before" };
+    output::print_text(&format!(
+        "{}: site {}, build {}{unchanged}\n",
+        report.iso, report.site, report.build_id
+    ))
+}
+
+/// A checked change of site, with the locked file or drive that it is for.
+struct SiteChange {
+    target: LockedImage,
+    writes: Vec<PendingWrite>,
+    site: String,
+    build_id: String,
+    notes: Vec<String>,
+}
+
+impl SiteChange {
+    fn prepare(args: &CustomizeArgs) -> Result<Self> {
+        let CustomizeArgs {
+            iso,
+            site: site_path,
+            ..
+        } = args;
+        let loaded = cias_site::load(site_path)?;
+        let cias_files = IsoImage::open_partially(iso, &|directory| directory == plan::CIAS_DIR)?;
+        let medium = LockedImage::open(iso)?;
+
+        // Read the site only now that the lock keeps others from changing it.
+        let (current_copy, payload) =
+            region::decode_with_index(&site_files::read_region(&cias_files)?)
+                .with_context(|| format!("reading the site on {}", iso.display()))?;
+        let manifest_bytes =
+            site_files::read_manifest(&cias_files, &payload)?.ok_or_else(|| {
+                let what = format!("{} was changed after the build", manifest::MANIFEST_PATH);
+                ErrorClass::BadInput.error(format!(
+                    "{}: {what}; copy or build the image again",
+                    iso.display()
+                ))
+            })?;
+        let manifest = Manifest::from_bytes(&manifest_bytes)?;
+        let image = open_needed_directories(iso, &manifest)?;
+
+        let screen = match BootScreen::of_built_iso(&image, &manifest)? {
+            Some(screen) if can_read_site(&manifest.builder, &loaded.text) => screen,
+            _ => return Err(other_version_error(args, &manifest.builder)),
+        };
+        site_fit::require_site_fits_iso(&loaded, site_path, &image, iso)?;
+        gateway_archive::require_gateway_for_site(
+            &loaded.site,
+            GatewayArchive::on_iso(&cias_files, iso).as_ref(),
+        )?;
+
+        let (build_id, files) = screen.site_files(&loaded.site, &loaded.text, &manifest_bytes)?;
+        let mut notes: Vec<String> = medium.permission_warning().into_iter().collect();
+        if loaded.site.secrets.key != payload.site()?.secrets.key {
+            notes.push(
+                "the site key is another one: with this ISO left in, servers that it installed \
+                 before stop at a refusal instead of starting their system"
+                    .to_owned(),
+            );
+        }
+
+        let site = loaded.site.site.cluster_name;
+        Ok(Self {
+            writes: plan_writes(&image, files, current_copy)?,
+            target: medium,
+            site,
+            build_id,
+            notes,
+        })
+    }
+}
+
+/// Opens the image without reading more of its tree than is needed, so that its size does not
+/// matter.
+fn open_needed_directories(path: &Path, manifest: &Manifest) -> Result<IsoImage> {
+    let of_site = manifest
+        .files
+        .iter()
+        .filter(|file| file.sha256.is_none())
+        .map(|file| file.path.as_str());
+    let wanted: Vec<&str> = of_site
+        .chain([tables::COUNTRY_TABLE_PATH, tables::ZONE_TABLE_PATH])
+        .collect();
+    let is_parent_of = |directory: &str, file: &str| {
+        file.strip_prefix(directory)
+            .is_some_and(|rest| rest.starts_with('/'))
+    };
+    let image = IsoImage::open_partially(path, &|directory| {
+        wanted.iter().any(|file| is_parent_of(directory, file))
+    })?;
+
+    // If a directory on the way is a symbolic link, the whole tree is needed.
+    if wanted.iter().all(|file| image.resolve(file).is_some()) {
+        Ok(image)
+    } else {
+        IsoImage::open(path)
+    }
+}
+
+/// The keys of a site file that release 0.1.0 refuses as unknown, by section.
+const KEYS_SINCE_0_2: [(&str, &str); 3] = [
+    ("guests", "watchdog"),
+    ("moosefs", "wan_web_view"),
+    ("power", "ups"),
+];
+
+/// Can the node program on an image that `builder` made read the site file `site_toml`? `customize`
+/// does not replace that program.
+fn can_read_site(builder: &str, site_toml: &str) -> bool {
+    if builder != "cias-builder 0.1.0" {
+        return builder == manifest::BUILDER_VERSION;
+    }
+
+    let Ok(site) = site_toml.parse::<toml_edit::DocumentMut>() else {
+        return false;
+    };
+    !KEYS_SINCE_0_2.iter().any(|(section, key)| {
+        site.get(section)
+            .and_then(|section| section.get(key))
+            .is_some()
+    })
+}
+
+fn other_version_error(args: &CustomizeArgs, builder: &str) -> anyhow::Error {
+    let iso = quote::path(&args.iso);
+    let site = quote::path(&args.site);
+    ErrorClass::BadInput.error(format!(
+        "{} was built by another version ({builder}), whose programs may not understand this \
+         site; nothing was written. Build it again from itself: `{} build --iso {iso} --site \
+         {site} --out new.iso`",
+        args.iso.display(),
+        quote::own_command()
+    ))
+}
+
+/// Bytes to be written at one offset of the image.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct PendingWrite {
+    pub offset: u64,
+    pub bytes: Vec<u8>,
+}
+
+/// The writes that give the image these `files`. Each must be synced before the next begins.
+///
+/// The site region has two copies, of which `current` is in force. That copy stays intact until the
+/// other holds the new site, so a power cut leaves the complete old or new site.
+pub fn plan_writes(
+    image: &IsoImage,
+    files: impl IntoIterator<Item = AddedFile>,
+    current: usize,
+) -> Result<Vec<PendingWrite>> {
+    let mut writes = Vec::new();
+    for file in files {
+        let entry = image
+            .get(&file.path)
+            .with_context(|| format!("finding {}", file.path))?;
+        let found = image.read(entry, region::REGION_SIZE as u64)?;
+        let [extent] = entry.extents[..] else {
+            bail!("{} lies in several pieces", file.path)
+        };
+        ensure!(
+            found.len() == file.bytes.len(),
+            "{} has another length than the new one",
+            file.path
+        );
+
+        let offset = u64::from(extent.block) * BLOCK_BYTES;
+        let mut pieces: Vec<_> = found
+            .chunks(COPY_SIZE)
+            .zip(file.bytes.chunks(COPY_SIZE))
+            .enumerate()
+            .collect();
+        if current == 0 {
+            pieces.reverse();
+        }
+        for (index, (old, new)) in pieces {
+            if old != new {
+                writes.push(PendingWrite {
+                    offset: offset + (index * COPY_SIZE) as u64,
+                    bytes: new.to_vec(),
+                });
+            }
+        }
+    }
+    Ok(writes)
+}
+
+/// A file or drive that this process has locked for writing.
+struct LockedImage {
+    file: File,
+    path: PathBuf,
+}
+
+impl LockedImage {
+    fn open(path: &Path) -> Result<Self> {
+        let shown = path.display();
+        let is_drive = path
+            .metadata()
+            .is_ok_and(|found| found.file_type().is_block_device());
+        // The kernel refuses to open a mounted drive exclusively.
+        let flags = if is_drive {
+            OFlags::EXCL
+        } else {
+            OFlags::empty()
+        };
+        let flags = i32::try_from(flags.bits()).context("opening a drive")?;
+        let file = OpenOptions::new()
+            .read(true)
+            .write(true)
+            .custom_flags(flags)
+            .open(path);
+        let file = file.map_err(|error| {
+            let remedy = match Errno::from_io_error(&error) {
+                Some(Errno::BUSY) => "unmount it first",
+                _ => "make it writable, or build a new image",
+            };
+            ErrorClass::Refused.error(format!("{shown} can't be changed ({error}); {remedy}"))
+        })?;
+
+        // Other errors are ignored: a file system without locks is no reason to stop.
+        let locked = flock(&file, FlockOperation::NonBlockingLockExclusive);
+        if locked == Err(Errno::WOULDBLOCK) {
+            return Err(ErrorClass::TryLater.error(format!(
+                "another program is changing {shown}; wait for it, then run this again"
+            )));
+        }
+
+        Ok(Self {
+            file,
+            path: path.to_owned(),
+        })
+    }
+
+    /// A warning if users other than the owner can read the site's secrets in this file.
+    fn permission_warning(&self) -> Option<String> {
+        let found = self
+            .file
+            .metadata()
+            .ok()
+            .filter(|found| found.is_file() && found.mode() & 0o077 != 0)?;
+        let shown = self.path.display();
+        let remedy = modes::privacy_advice(&self.path);
+        Some(format!(
+            "{shown} holds secrets, and others can read it (mode {:04o}): {remedy}",
+            found.mode() & 0o777
+        ))
+    }
+
+    /// Makes the writes in order, syncing after each, and then reads all of them back.
+    fn write_and_verify(&self, writes: &[PendingWrite]) -> Result<()> {
+        let shown = self.path.display();
+        let writing = || {
+            format!("writing the site to {shown}, which has the old or the new one; run this again")
+        };
+        for PendingWrite { offset, bytes } in writes {
+            self.file
+                .write_all_at(bytes, *offset)
+                .with_context(writing)?;
+            self.file.sync_data().with_context(writing)?;
+        }
+
+        for PendingWrite { offset, bytes } in writes {
+            let length = bytes.len() as u64;
+            // Read from the device, not from the page cache. This is only a hint, so an error does
+            // no harm.
+            let _ = fadvise(
+                &self.file,
+                *offset,
+                NonZeroU64::new(length),
+                Advice::DontNeed,
+            );
+            let mut found = vec![0; bytes.len()];
+            self.file
+                .read_exact_at(&mut found, *offset)
+                .with_context(writing)?;
+            if found != *bytes {
+                return Err(ErrorClass::Failed.error(format!(
+                    "{shown} reads back otherwise than it was written at byte {offset}: the \
+                     drive is worn out, take another"
+                )));
+            }
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_image_of_the_earlier_release_takes_a_site_without_the_new_keys() {
+        for (builder, site, wanted) in [
+            (manifest::BUILDER_VERSION, "[power]\nups = []\n", true),
+            (
+                "cias-builder 0.1.0",
+                "[power]\nminutes = 0\n# ups = []\n",
+                true,
+            ),
+            ("cias-builder 0.1.0", "[power]\nups = []\n", false),
+            (
+                "cias-builder 0.1.0",
+                "guests = { watchdog = \"softdog\" }\n",
+                false,
+            ),
+            ("cias-builder 9.0.0", "", false),
+        ] {
+            assert_eq!(can_read_site(builder, site), wanted, "{builder}: {site}");
+        }
+    }
+}

@@ -1,0 +1,85 @@
+//! What the firmware and the boot loader see of an image.
+
+use anyhow::Result;
+
+use super::{ValueChange, changed_values};
+use crate::formats::iso9660::{BLOCK_BYTES, IsoImage};
+use crate::io::copy;
+
+/// The length of the boot code in the first sector. Block numbers follow it.
+const BOOT_CODE_BYTES: usize = 432;
+/// The offset of the partition table, and the length of each entry.
+const PARTITION_TABLE_OFFSET: usize = 446;
+const PARTITION_ENTRY_BYTES: usize = 16;
+
+pub fn compare(before: &IsoImage, after: &IsoImage) -> Result<Vec<ValueChange>> {
+    Ok(changed_values(
+        &boot_properties(before)?,
+        &boot_properties(after)?,
+    ))
+}
+
+fn boot_properties(image: &IsoImage) -> Result<Vec<(String, String)>> {
+    let volume = image.volume();
+    let mut properties = vec![
+        (
+            "length of the image".to_owned(),
+            format!("{} bytes", image.size()),
+        ),
+        ("volume label".to_owned(), format!("{:?}", volume.label)),
+    ];
+    for (index, boot) in volume
+        .boot
+        .iter()
+        .flat_map(|catalog| &catalog.images)
+        .enumerate()
+    {
+        let platform = if boot.platform == 0 {
+            "BIOS"
+        } else {
+            "another firmware than a BIOS"
+        };
+        let file = image
+            .file_at_block(boot.block)
+            .map_or("no file", |entry| &entry.path);
+        let starts = if boot.bootable {
+            "starts"
+        } else {
+            "does not start"
+        };
+        let value = format!(
+            "{platform} {starts} {file}, {} sectors of 512 bytes first",
+            boot.sectors
+        );
+        properties.push((format!("boot image {}", index + 1), value));
+    }
+
+    let sector = image.read_raw(0, BLOCK_BYTES, BLOCK_BYTES)?;
+    if sector[..BOOT_CODE_BYTES].iter().any(|byte| *byte != 0) {
+        let checksum = &copy::hash_bytes(&sector[..BOOT_CODE_BYTES])[..16];
+        properties.push((
+            "boot code for sticks and disks".to_owned(),
+            format!("one with the SHA-256 {checksum}..."),
+        ));
+    }
+
+    let read_le = |bytes: &[u8]| {
+        bytes
+            .iter()
+            .rev()
+            .fold(0_u64, |checksum, byte| checksum << 8 | u64::from(*byte))
+    };
+    for (index, entry) in sector
+        [PARTITION_TABLE_OFFSET..PARTITION_TABLE_OFFSET + 4 * PARTITION_ENTRY_BYTES]
+        .chunks(PARTITION_ENTRY_BYTES)
+        .enumerate()
+    {
+        if entry[4] != 0 {
+            let start = read_le(&entry[8..12]);
+            let length = read_le(&entry[12..16]);
+            let value = format!("{length} sectors from {start} on, type {:02x}", entry[4]);
+            properties.push((format!("partition {}", index + 1), value));
+        }
+    }
+    Ok(properties)
+}

@@ -1,0 +1,89 @@
+//! Reads what `cias facts --json` printed.
+
+use std::fs::File;
+use std::io::Read;
+use std::path::Path;
+
+use anyhow::Result;
+use cias_host::outcome::ErrorClass;
+use cias_machine::install::survey::Survey;
+use serde_json::Value;
+
+/// No server has so many disks that its facts are longer.
+const MAX_FACTS_BYTES: u64 = 16 << 20;
+
+/// The name of standard input.
+const STDIN_PATH: &str = "-";
+
+/// No disk is larger: the kernel counts sectors of 512 bytes in a signed 64-bit number.
+const MAX_DISK_BYTES: u64 = i64::MAX as u64;
+
+/// The name of the facts in messages.
+pub fn display_name(path: &Path) -> String {
+    if path == Path::new(STDIN_PATH) {
+        "standard input".into()
+    } else {
+        cias_site::escape_invisible(&path.display().to_string())
+    }
+}
+
+/// Reads the facts of one server.
+pub fn read(path: &Path) -> Result<Survey> {
+    let refusal = |found: &str, remedy: &str| {
+        ErrorClass::BadInput.error(format!(
+            "{}: found {found}, wanted what `cias facts --json` prints: {remedy}",
+            display_name(path)
+        ))
+    };
+    let rerun = "run it as root on the machine, and keep its output in a file";
+
+    let mut bytes = Vec::new();
+    let read = if path == Path::new(STDIN_PATH) {
+        std::io::stdin()
+            .lock()
+            .take(MAX_FACTS_BYTES + 1)
+            .read_to_end(&mut bytes)
+    } else {
+        File::open(path).and_then(|file| file.take(MAX_FACTS_BYTES + 1).read_to_end(&mut bytes))
+    };
+    read.map_err(|error| refusal(&format!("nothing that can be read ({error})"), rerun))?;
+    if bytes.len() as u64 > MAX_FACTS_BYTES {
+        return Err(refusal(
+            &format!("more than {} MiB", MAX_FACTS_BYTES >> 20),
+            rerun,
+        ));
+    }
+
+    if bytes.trim_ascii().is_empty() {
+        return Err(refusal("nothing in it", rerun));
+    }
+
+    let value: Value = serde_json::from_slice(&bytes)
+        .map_err(|error| refusal(&format!("no JSON ({error})"), rerun))?;
+    if value["disks"].is_array() && value["installer"].is_null() {
+        return Err(refusal(
+            "the facts of an older release, which do not say all that the installer decides by",
+            "copy the program cias-firstboot of this release to the machine, and run \
+             `./cias-firstboot facts --json` there as root",
+        ));
+    }
+
+    let survey: Survey = serde_json::from_value(value)
+        .map_err(|error| refusal(&format!("other JSON ({error})"), rerun))?;
+    if !survey.installer.by_root {
+        return Err(refusal(
+            "facts that were not gathered by root, and so tell nothing of what disks hold",
+            rerun,
+        ));
+    }
+
+    let disks = &survey.report.disks;
+    let partitions = disks.iter().flat_map(|disk| &disk.partitions);
+    let mut sizes = partitions
+        .flat_map(|partition| [partition.start, partition.size])
+        .chain(disks.iter().map(|disk| disk.size));
+    if sizes.any(|size| size > MAX_DISK_BYTES) {
+        return Err(refusal("a disk of a size that none has", rerun));
+    }
+    Ok(survey)
+}

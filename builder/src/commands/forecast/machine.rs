@@ -1,0 +1,292 @@
+//! Predicts what would happen on one server: to its disks, its NICs and its role in the cluster.
+//! Pure. The decisions are made by the same functions that the installer and the node use.
+
+use anyhow::{Context, Result};
+use cias_machine::data_disks::{self, DataDiskPolicy, DiskVerdict};
+use cias_machine::eligibility::{PINNED_PRIORITY, eligibility};
+use cias_machine::facts::disks::{Disk, DiskSignatures};
+use cias_machine::facts::{Hardware, Nic, ServerFacts, minimum};
+use cias_machine::install::preinstall;
+use cias_machine::install::preinstall::preconditions;
+use cias_machine::install::survey::forecast::ChosenDisk;
+use cias_machine::install::survey::{Survey, forecast};
+use cias_site::{HardwareId, NodeIdentity, Site, installed};
+use serde::Serialize;
+
+use super::uncertainties;
+
+/// What would happen on one server.
+#[derive(Debug, Serialize)]
+pub struct ServerForecast {
+    /// The name of the file with the server's facts.
+    pub facts: String,
+    pub machine: FirmwareIdentity,
+    /// Why the installer would refuse; `None` if it would install.
+    pub refusal: Option<String>,
+    /// The disk that would be cleared for the system.
+    pub system: Option<SystemDiskForecast>,
+    /// A sentence for each disk: chosen, or why not.
+    pub disks: Vec<String>,
+    /// What happens to the other disks at the first boot.
+    pub data: Vec<DataDiskForecast>,
+    /// The NICs, those in the bond first.
+    #[serde(rename = "ports")]
+    pub nics: Vec<NicForecast>,
+    /// Address and names, if the site file fixes them.
+    pub node: Option<NodeIdentity>,
+    /// Whether the server may become the founder, and so the Master. Unknown without a system disk.
+    pub master: Option<MasterForecast>,
+    /// What can't be known before the server boots from the install media.
+    pub unknown: Vec<String>,
+}
+
+/// The server's identity according to its firmware.
+#[derive(Debug, Serialize)]
+pub struct FirmwareIdentity {
+    pub vendor: Option<String>,
+    pub product: Option<String>,
+    pub serial: Option<String>,
+}
+
+/// The disk for the system.
+#[derive(Debug, Serialize)]
+pub struct SystemDiskForecast {
+    /// The device on the server that gave the facts.
+    pub path: String,
+    /// The device with size, model and serial number.
+    pub name: String,
+    /// The data that would be lost; `None` if the disk holds none.
+    pub holds: Option<String>,
+    /// The volume groups on the disk, which are stopped first.
+    pub groups: Vec<String>,
+}
+
+/// A disk that is not the system's.
+#[derive(Debug, Serialize)]
+pub struct DataDiskForecast {
+    /// Device, size, model and serial number.
+    pub name: String,
+    /// Whether the disk is formatted, which destroys its data.
+    pub formatted: bool,
+    /// The mount point; `None` if the disk is left alone.
+    #[serde(rename = "point")]
+    pub mount_point: Option<String>,
+    /// Why the disk is left alone.
+    pub reason: Option<String>,
+}
+
+#[derive(Debug, Serialize)]
+pub struct NicForecast {
+    /// The interface name on the server that gave the facts.
+    pub name: String,
+    pub mac: String,
+    /// The kernel module.
+    pub driver: Option<String>,
+    /// Why the NIC is not in the bond; `None` if it is.
+    pub unused: Option<String>,
+}
+
+/// Whether a server may become the Master.
+#[derive(Debug, Serialize)]
+pub struct MasterForecast {
+    pub possible: bool,
+    /// Whether `role.founder` names the server. Then no election is held.
+    pub pinned: bool,
+    /// The highest priority wins the election.
+    pub priority: u8,
+    /// The server's address and names if it becomes the founder.
+    #[serde(rename = "place")]
+    pub identity: NodeIdentity,
+    /// Why the server may not become the Master.
+    pub obstacles: Vec<String>,
+}
+
+impl ServerForecast {
+    /// Predicts what `site`, which was read from `site_file`, means for the server of `survey`.
+    /// Fails if the site file contradicts itself about this server.
+    pub fn new(
+        site: &Site,
+        site_file: &str,
+        facts: String,
+        survey: &Survey,
+        reinstall: bool,
+    ) -> Result<Self> {
+        let server_facts = survey
+            .report
+            .facts
+            .clone()
+            .with_nic_rules(&site.network.ports);
+        let hardware_id = server_facts.hardware_id();
+        let entry = site
+            .matching_entry(&hardware_id)
+            .with_context(|| facts.clone())?;
+
+        let filter = preinstall::system_disk_filter(site, entry);
+        let foreseen = forecast::forecast_install(survey, filter, reinstall);
+        let (system, refusal) = match foreseen
+            .system_disk
+            .and_then(|disk| preconditions::check_has_nic(&server_facts).map(|()| disk))
+        {
+            Ok(disk) => (Some(disk), None),
+            Err(error) => (None, Some(format!("{error:#}"))),
+        };
+
+        let items = system
+            .as_ref()
+            .map_or_else(Vec::new, |system| plan_data_disks(site, survey, system));
+        let node = if site.is_founder(&hardware_id) {
+            Some(site.founder_identity(entry))
+        } else {
+            entry.and_then(|entry| site.entry_identity(entry))
+        };
+        let master = system.as_ref().map(|system| {
+            forecast_master(
+                site,
+                site_file,
+                &server_facts.hardware,
+                &hardware_id,
+                system,
+            )
+        });
+        let unknown = uncertainties::list(survey, filter, system.as_ref(), &items, reinstall);
+
+        let Hardware {
+            vendor,
+            product,
+            serial,
+            ..
+        } = server_facts.hardware.clone();
+        Ok(Self {
+            facts,
+            machine: FirmwareIdentity {
+                vendor,
+                product,
+                serial,
+            },
+            refusal,
+            disks: foreseen
+                .table
+                .iter()
+                .map(|line| line.trim().to_owned())
+                .collect(),
+            data: items.iter().filter_map(DataDiskForecast::of).collect(),
+            nics: forecast_nics(&server_facts),
+            node,
+            master: master.transpose()?,
+            unknown,
+            system: system.as_ref().map(SystemDiskForecast::of),
+        })
+    }
+}
+
+/// What the first boot of the installed system does with each disk.
+fn plan_data_disks(
+    site: &Site,
+    survey: &Survey,
+    system: &ChosenDisk,
+) -> Vec<data_disks::PlannedDisk> {
+    // An array or volume group that no longer runs then does not protect its disks, so none counts
+    // as running.
+    let disks_at_boot = forecast::disks_at_boot(survey).into_iter().map(|disk| {
+        let disk = Disk {
+            holders: Vec::new(),
+            sibling_disks: Vec::new(),
+            ..disk
+        };
+        if disk.name == system.disk.name {
+            Disk {
+                system: true,
+                partitions: Vec::new(),
+                contents: DiskSignatures::Read(Vec::new()),
+                ..disk
+            }
+        } else {
+            disk
+        }
+    });
+    let disks_at_boot: Vec<Disk> = disks_at_boot.collect();
+
+    let policy = DataDiskPolicy::new(&site.disks, &site.secrets.key, Vec::new(), Vec::new());
+    let mut items = data_disks::plan_data_disks(
+        &disks_at_boot,
+        &policy,
+        &std::collections::BTreeMap::new(),
+        &[],
+    );
+    for item in items
+        .iter_mut()
+        .filter(|item| item.verdict == DiskVerdict::Format)
+    {
+        if let Some(look) = survey.installer.looks.get(&item.disk.name) {
+            item.protect_installation(look);
+        }
+    }
+    items
+}
+
+fn forecast_master(
+    site: &Site,
+    site_file: &str,
+    hardware: &Hardware,
+    hardware_id: &HardwareId,
+    system: &ChosenDisk,
+) -> Result<MasterForecast> {
+    let eligibility = eligibility(
+        site,
+        hardware_id,
+        &minimum::shortfalls(hardware, Some(system.disk.size)),
+    )?;
+    // The obstacles name the site file's path on a node.
+    let obstacles = eligibility
+        .obstacles
+        .iter()
+        .map(|why| why.replace(installed::SITE_FILE, site_file));
+    Ok(MasterForecast {
+        possible: eligibility.may_create_cluster,
+        pinned: eligibility.priority == PINNED_PRIORITY,
+        priority: eligibility.priority,
+        identity: site.founder_identity(site.matching_entry(hardware_id)?),
+        obstacles: obstacles.collect(),
+    })
+}
+
+fn forecast_nics(facts: &ServerFacts) -> Vec<NicForecast> {
+    let port = |nic: &Nic| NicForecast {
+        name: nic.name.clone(),
+        mac: nic.mac.clone(),
+        driver: nic.driver.clone(),
+        unused: nic.unused_reason.clone(),
+    };
+    let mut ports: Vec<NicForecast> = facts.nics.iter().map(port).collect();
+    ports.sort_by_key(|port| port.unused.is_some());
+    ports
+}
+
+impl SystemDiskForecast {
+    fn of(system: &ChosenDisk) -> Self {
+        Self {
+            path: system.disk.path.display().to_string(),
+            name: system.disk.describe(),
+            holds: system.content.describe().map(ToOwned::to_owned),
+            groups: system.volume_groups.clone(),
+        }
+    }
+}
+
+impl DataDiskForecast {
+    /// `None` for the system disk.
+    fn of(item: &data_disks::PlannedDisk) -> Option<Self> {
+        let reason = match &item.verdict {
+            DiskVerdict::System => return None,
+            DiskVerdict::Refuse(reason) => Some(reason.clone()),
+            DiskVerdict::Format | DiskVerdict::Reuse { .. } => None,
+        };
+        let formatted = item.verdict == DiskVerdict::Format;
+        Some(Self {
+            name: item.disk.describe(),
+            formatted,
+            mount_point: item.mount_point(),
+            reason,
+        })
+    }
+}

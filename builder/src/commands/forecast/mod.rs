@@ -1,0 +1,97 @@
+//! `cias-builder match`: predicts what a site file would do on servers, from their
+//! `cias facts --json`.
+
+mod facts;
+mod machine;
+mod text;
+mod uncertainties;
+
+use std::path::PathBuf;
+
+use anyhow::Result;
+use cias_host::outcome::ErrorClass;
+use cias_host::text::lines;
+use clap::Args;
+use machine::ServerForecast;
+use serde_json::json;
+
+use crate::io::output;
+
+/// Arguments of `match`.
+#[derive(Debug, Args)]
+#[command(after_long_help = "\
+Exit codes: 0 it would install, on each machine; 3 the site file or the facts
+can't be used; 5 the installer would refuse one, for the reason that is shown.
+
+Examples:
+  cias facts --json >facts.json
+  cias-builder match site.toml facts.json
+  ssh root@10.0.0.7 cias facts --json | cias-builder match site.toml -
+  cias-builder match --json site.toml rack-a/*.json")]
+pub struct MatchArgs {
+    /// The site file
+    #[arg(value_name = "SITE")]
+    pub site: PathBuf,
+    /// What `cias facts --json` printed on the server, or - for standard input; several give a
+    /// line each
+    ///
+    /// The server may run any Linux: copy the program cias-firstboot there, and run
+    /// `./cias-firstboot facts --json` as root.
+    #[arg(value_name = "FACTS", required = true)]
+    pub facts: Vec<PathBuf>,
+    /// Suppose that a person types cias-reinstall in the boot menu
+    ///
+    /// This allows the installer to overwrite a finished installation.
+    #[arg(long)]
+    pub reinstall: bool,
+    /// Print the result as JSON
+    #[arg(long)]
+    pub json: bool,
+}
+
+/// Prints what would happen on each server. Nothing is printed if one of the files can't be used.
+pub fn run(args: &MatchArgs) -> Result<()> {
+    let loaded = cias_site::load(&args.site)?;
+    let site_file = cias_site::escape_invisible(&args.site.display().to_string());
+
+    let mut machines = Vec::new();
+    let mut unusable = Vec::new();
+    for path in &args.facts {
+        let forecast = facts::read(path).and_then(|survey| {
+            ServerForecast::new(
+                &loaded.site,
+                &site_file,
+                facts::display_name(path),
+                &survey,
+                args.reinstall,
+            )
+        });
+        match forecast {
+            Ok(machine) => machines.push(machine),
+            Err(error) => unusable.push(format!("{error:#}")),
+        }
+    }
+
+    if !unusable.is_empty() {
+        return Err(ErrorClass::BadInput.error(unusable.join("\n")));
+    }
+    if args.json {
+        output::print_json(&json!({"machines": machines}))?;
+    } else {
+        output::print_text(&lines(&text::format_forecasts(&machines)))?;
+    }
+
+    let refused: Vec<&str> = machines
+        .iter()
+        .filter(|machine| machine.refusal.is_some())
+        .map(|machine| machine.facts.as_str())
+        .collect();
+    if refused.is_empty() {
+        return Ok(());
+    }
+
+    Err(ErrorClass::Refused.error(format!(
+        "{}: the installer would refuse, for the reason that is marked REFUSED",
+        refused.join(", ")
+    )))
+}

@@ -1,0 +1,310 @@
+//! Renders a new site file, and the optional second file with its secrets. Pure, except for the
+//! fresh secrets.
+
+use anyhow::Result;
+use toml_edit::Value;
+
+use super::answers::SiteAnswers;
+use super::gateway::GatewayAnswers;
+use super::keys;
+
+/// How to treat a file with secrets.
+const SECRETS_WARNING: &str =
+    "# It holds secrets: keep it at mode 0600, and keep a copy where you keep root passwords.";
+
+/// Where a password hash comes from.
+const HASH_COMMENT: &str = "# $6$ or $5$, as `openssl passwd -6` makes it";
+
+/// How long a new site keeps deleted files, in seconds. With `MooseFS`'s own default of a day, the
+/// disk of a deleted guest would take up space for that long.
+const NEW_SITE_TRASH_SECONDS: u32 = 3600;
+
+/// The site file and, if `secrets_file` names one, the file with its secrets.
+pub fn render(given: &SiteAnswers, secrets_file: Option<&str>) -> Result<(String, Option<String>)> {
+    let join = keys::generate_key_pair("cias-join")?;
+    let host = keys::generate_key_pair("cias-enrol")?;
+    let key = keys::generate_site_key()?;
+    let vrrp = keys::generate_vrrp_password()?;
+
+    let secrets = fill_template(
+        include_str!("../../../../overlay/templates/secrets.toml"),
+        &[
+            ("key", &key),
+            ("join_key", &join.private),
+            ("join_key_public", &join.public),
+            ("enrol_host_key", &host.private),
+            ("enrol_host_key_public", &host.public),
+            ("vrrp_password", &vrrp),
+            (
+                "gateway_password",
+                &given
+                    .gateway
+                    .as_ref()
+                    .and_then(GatewayAnswers::secret_line)
+                    .unwrap_or_default(),
+            ),
+        ],
+    );
+
+    let hash = format!(
+        "{HASH_COMMENT}\nroot_password_hash = \"{}\"",
+        given.root_hash
+    );
+    let site = |root: &str, care: &str, secrets: &str| {
+        let eula = given.accepts_eula.to_string();
+        let values = [
+            ("domain", &*given.domain),
+            ("mail", &given.mail),
+            ("eula", &eula),
+        ];
+        let parts = [("root", root), ("care", care), ("secrets", secrets)];
+        let site = fill_template(&site_template(given), &[values, parts].concat());
+        // Last, because a disk's model or serial number may look like a placeholder.
+        given.system_disk.apply_to(&site)
+    };
+
+    Ok(match secrets_file {
+        None => (site(&hash, SECRETS_WARNING, &format!("{secrets}\n")), None),
+        Some(name) => {
+            let root = format!(
+                "# The second file, at mode 0600\nsecrets_file = {}",
+                Value::from(name)
+            );
+            let care = format!("# Its secrets stand in {name}, a file beside this one.");
+            let secrets_text = format!(
+                "# The secrets of a site, for its site file.\n{SECRETS_WARNING}\n[site]\n{hash}\n\n{secrets}"
+            );
+            (site(&root, &care, ""), Some(secrets_text))
+        }
+    })
+}
+
+/// The template of the site file, with the keys set that have no placeholder.
+fn site_template(given: &SiteAnswers) -> String {
+    let mut site = given
+        .addresses
+        .apply_to(include_str!("../../../../overlay/templates/site.toml"));
+    site = set_unless_default(
+        &site,
+        "timezone",
+        &format!("timezone = \"{}\"", given.timezone),
+    );
+    site = set_unless_default(
+        &site,
+        "keyboard",
+        &format!("keyboard = \"{}\"", given.keyboard),
+    );
+    site = set_unless_default(
+        &site,
+        "trash_time",
+        &format!("trash_time = {NEW_SITE_TRASH_SECONDS}"),
+    );
+    match &given.gateway {
+        Some(gateway) => gateway.apply_to(&site),
+        None => site,
+    }
+}
+
+/// Replaces the comment with the default of `key` by `line`, unless `line` is that default.
+pub fn set_unless_default(site: &str, key: &str, line: &str) -> String {
+    if site.lines().any(|old| old.strip_prefix("# ") == Some(line)) {
+        return site.to_owned();
+    }
+    replace_line(site, &format!("# {key} = "), line)
+}
+
+/// Replaces the first line that begins with `start`.
+pub fn replace_line(text: &str, start: &str, line: &str) -> String {
+    match text.lines().find(|old| old.starts_with(start)) {
+        Some(old) => text.replacen(old, line, 1),
+        None => text.to_owned(),
+    }
+}
+
+/// Fills in a template in one pass, so that a value that looks like a placeholder stays as it is.
+fn fill_template(template: &str, values: &[(&str, &str)]) -> String {
+    let mut text = String::new();
+    let mut rest = template;
+    loop {
+        let found = values.iter().filter_map(|(name, value)| {
+            let mark = format!("@{name}@");
+            Some((rest.find(&mark)?, mark.len(), value))
+        });
+        let Some((at, length, value)) = found.min() else {
+            return text + rest;
+        };
+        text += &[&rest[..at], value].concat();
+        rest = &rest[at + length..];
+    }
+}
+
+#[cfg(test)]
+mod tests {
+
+    use super::*;
+    use crate::commands::init::disk;
+    use crate::commands::init::disk::SystemDiskRule;
+    use crate::commands::init::network::{DEFAULT_GATEWAY, SiteAddresses};
+
+    fn complete() -> SiteAnswers {
+        behind(DEFAULT_GATEWAY)
+    }
+
+    fn behind(gateway: &str) -> SiteAnswers {
+        SiteAnswers {
+            domain: "example.com".into(),
+            mail: "a@example.com".into(),
+            root_hash: format!("$6$salt${}", "a".repeat(86)),
+            addresses: SiteAddresses::for_gateway(gateway).unwrap(),
+            system_disk: SystemDiskRule::parse(disk::DEFAULT_RULE).unwrap(),
+            timezone: "Europe/Berlin".into(),
+            keyboard: "en-us".into(),
+            accepts_eula: true,
+            gateway: None,
+        }
+    }
+
+    #[test]
+    fn the_file_is_valid_but_for_what_only_the_user_knows() {
+        let (text, second) = render(&complete(), None).unwrap();
+        assert!(second.is_none());
+        // Two mail addresses and the name of a UPS.
+        assert_eq!(
+            text.matches('@').count(),
+            3,
+            "a placeholder is left: {text}"
+        );
+        cias_site::from_text(&text).unwrap();
+        let empty = SiteAnswers {
+            mail: String::new(),
+            root_hash: String::new(),
+            accepts_eula: false,
+            ..complete()
+        };
+        let text = render(&empty, None).unwrap().0;
+        let keys: Vec<String> = cias_site::from_text(&text)
+            .unwrap_err()
+            .into_iter()
+            .map(|finding| finding.key)
+            .collect();
+        assert_eq!(
+            keys,
+            [
+                "site.mail",
+                "site.root_password_hash",
+                "install.accept_eula"
+            ]
+        );
+    }
+
+    /// The file with `mark` removed from all keys and sections that it comments out.
+    fn uncommented(text: &str, mark: &str) -> String {
+        let key = |line: &str| match line.strip_prefix(mark) {
+            Some(rest)
+                if rest.starts_with('[')
+                    || rest
+                        .split_once(" = ")
+                        .is_some_and(|(key, _)| !key.contains(' ')) =>
+            {
+                format!("{rest}\n")
+            }
+            _ => format!("{line}\n"),
+        };
+        text.lines().map(key).collect::<Vec<_>>().concat()
+    }
+
+    #[test]
+    fn what_the_comments_call_defaults_are_the_defaults_behind_each_gateway() {
+        for gateway in [
+            DEFAULT_GATEWAY,
+            "10.0.0.1/8",
+            "192.168.1.1/24",
+            "172.16.4.254/12",
+            "10.0.5.9/29",
+        ] {
+            let text = render(&behind(gateway), None).unwrap().0;
+            let defaults = uncommented(&text, "# ");
+            assert!(
+                defaults.lines().count() == text.lines().count() && defaults.contains("\ngoal")
+            );
+            let read = |text: &str| {
+                cias_site::from_text(text).unwrap_or_else(|found| panic!("{gateway}: {found:?}"))
+            };
+            let json = |text: &str| serde_json::to_string_pretty(&read(text)).unwrap();
+            assert_eq!(json(&defaults), json(&text), "{gateway}");
+            let lan = read(&text).network.lan;
+            assert!(
+                gateway.ends_with(&format!("/{}", lan.prefix))
+                    && lan.has_host_address(read(&text).network.gateway)
+            );
+        }
+    }
+
+    #[test]
+    fn a_new_site_keeps_deleted_files_for_an_hour_and_a_file_without_the_key_for_a_day() {
+        let text = render(&complete(), None).unwrap().0;
+        let trash_time = |text: &str| cias_site::from_text(text).unwrap().moosefs.trash_time;
+        assert_eq!(trash_time(&text), 3600);
+        assert_eq!(
+            trash_time(&text.replace("\ntrash_time = 3600\n", "\n")),
+            86400
+        );
+    }
+
+    #[test]
+    fn each_rule_for_the_system_disk_sets_its_key_and_no_other() {
+        for (rule, wanted) in [
+            ("smallest", Some(("pick", "smallest"))),
+            ("largest", Some(("pick", "largest"))),
+            ("first", Some(("pick", "first"))),
+            ("only", None),
+            ("/dev/cciss/c0d0", Some(("path", "/dev/cciss/c0d0"))),
+            (
+                "model=INTEL \"@mail@\"*",
+                Some(("model", "INTEL \"@mail@\"*")),
+            ),
+            ("serial=S3Z=1", Some(("serial", "S3Z=1"))),
+            (
+                "wwn=0x5000c500a1b2c3d5",
+                Some(("wwn", "0x5000c500a1b2c3d5")),
+            ),
+        ] {
+            let given = SiteAnswers {
+                system_disk: SystemDiskRule::parse(rule).unwrap(),
+                ..complete()
+            };
+            let site = cias_site::from_text(&render(&given, None).unwrap().0).unwrap();
+
+            let filter = serde_json::to_value(&site.install.disk).unwrap();
+            let keys = filter.as_object().unwrap().iter();
+            let set: Vec<_> = keys
+                .filter_map(|(key, value)| Some((key.as_str(), value.as_str()?)))
+                .collect();
+            assert_eq!(set, Vec::from_iter(wanted), "{rule}");
+        }
+    }
+
+    #[test]
+    fn the_name_of_a_second_file_is_written_as_toml_whatever_it_is() {
+        for name in [
+            "keys.toml",
+            "it's \"mine\".toml",
+            "Schlu\u{308}ssel\u{200b}.toml",
+            "@secrets@",
+            "a\\b",
+        ] {
+            let text = render(&complete(), Some(name)).unwrap().0;
+            let site: toml_edit::DocumentMut = text.parse().unwrap();
+            assert_eq!(site["site"]["secrets_file"].as_str(), Some(name));
+        }
+    }
+
+    #[test]
+    fn the_examples_in_the_comments_are_valid() {
+        let text = render(&complete(), None).unwrap().0;
+        let examples = uncommented(&text, "#~ ");
+        assert!(!examples.lines().any(|line| line.starts_with("#~")));
+        let site = cias_site::from_text(&examples).unwrap();
+        assert_eq!((site.nodes.machine.len(), site.nas.len()), (1, 1));
+    }
+}

@@ -1,0 +1,280 @@
+//! `cias-builder inspect --verify`: is a built image still what was built?
+//!
+//! The site region is signed with the site key and has the hash of the manifest. The manifest has
+//! the hashes of all added files and of the stock ISO, which is read out of the built one (see
+//! [`crate::image::stock_view`]). So every file is covered, and the image is read once.
+
+use std::collections::HashMap;
+use std::path::Path;
+use std::rc::Rc;
+
+use anyhow::{Context, Result};
+use cias_host::interrupt::Interrupt;
+use cias_host::outcome::ErrorClass;
+use cias_site::region::{self, RegionPayload};
+use serde::Serialize;
+
+use crate::formats::iso9660::{ByteSource, EntryKind, FileSource, IsoImage};
+use crate::image::crc_table::CrcTable;
+use crate::image::manifest::{FileRecord, Manifest};
+use crate::image::plan::BuildPlan;
+use crate::image::site_files::BootScreen;
+use crate::image::stock_view::{SharedSource, SourceReader, StockView};
+use crate::image::{crc_table, manifest, plan, site_files};
+use crate::io::copy;
+use crate::io::progress::{Progress, ProgressPhase};
+use crate::remaster::verify;
+
+/// An error lists at most this many findings.
+const MAX_LISTED_FINDINGS: usize = 8;
+
+/// The description of an intact image.
+#[derive(Debug, Serialize)]
+pub struct VerifyReport {
+    pub build_id: String,
+    /// The program that built the image.
+    pub builder: String,
+    /// SHA-256 of the stock ISO.
+    pub source_sha256: String,
+    /// How many files were added.
+    pub added: usize,
+    /// How many entries come from the stock ISO, including directories and links.
+    #[serde(rename = "originals")]
+    pub stock_entries: usize,
+    /// How many of those entries are files.
+    #[serde(rename = "vendor_files")]
+    pub stock_files: usize,
+}
+
+/// Verifies the image at `path`. With a site `key`, the image must also belong to that site.
+pub fn verify_iso(
+    path: &Path,
+    key: Option<&str>,
+    progress: Progress,
+    interrupt: &Interrupt,
+) -> Result<VerifyReport> {
+    let verifying = || format!("verifying {}", path.display());
+    let source = FileSource::open(path).with_context(verifying)?;
+    verify_source(Rc::new(source), key, progress, interrupt).with_context(verifying)
+}
+
+/// Like [`verify_iso`], for an image that is a [`Source`].
+pub fn verify_source(
+    source: Rc<dyn ByteSource>,
+    key: Option<&str>,
+    progress: Progress,
+    interrupt: &Interrupt,
+) -> Result<VerifyReport> {
+    let built = BuiltImage {
+        bytes: SharedSource(Rc::clone(&source)),
+        image: IsoImage::from_source(Box::new(SharedSource(source)))?,
+    };
+    let (payload, manifest_bytes) = built.read_signed_manifest(key)?;
+    let manifest = Manifest::from_bytes(&manifest_bytes)?;
+    let plan = manifest.to_plan()?;
+
+    let mut phase = progress.start_phase("verify", built.image.size());
+    let mut findings = built.check_added_files(&plan, &manifest.files, interrupt, &mut phase)?;
+    findings.extend(built.check_site_files(&payload, &manifest, &manifest_bytes)?);
+
+    // If a file that describes the stock ISO was changed, there is nothing to compare with.
+    let is_description_damaged = findings
+        .iter()
+        .any(|(path, _)| path == manifest::STOCK_SECTORS_PATH || path == crc_table::CRC_TABLE_PATH);
+    let (originals, vendor_files) = if is_description_damaged {
+        (0, 0)
+    } else {
+        built.check_stock_files(&plan, &manifest, &mut findings, interrupt, &mut phase)?
+    };
+    phase.finish();
+
+    if !findings.is_empty() {
+        return Err(damage_error(&findings));
+    }
+    Ok(VerifyReport {
+        build_id: payload.build_id,
+        builder: manifest.builder,
+        source_sha256: manifest.source.sha256,
+        added: plan.added.len(),
+        stock_entries: originals,
+        stock_files: vendor_files,
+    })
+}
+
+/// A path and what is wrong with it.
+type Damage = (String, String);
+
+fn damage_error(findings: &[Damage]) -> anyhow::Error {
+    let mut named: Vec<&str> = findings
+        .iter()
+        .take(MAX_LISTED_FINDINGS)
+        .map(|(_, what)| what.as_str())
+        .collect();
+    let more = format!(
+        "{} more",
+        findings.len().saturating_sub(MAX_LISTED_FINDINGS)
+    );
+    if findings.len() > MAX_LISTED_FINDINGS {
+        named.push(&more);
+    }
+
+    ErrorClass::BadInput.error(format!(
+        "{}; the image is damaged, copy or build it again",
+        named.join(", ")
+    ))
+}
+
+fn changed_file(path: &str) -> Damage {
+    (
+        path.to_owned(),
+        format!("{path} was changed after the build"),
+    )
+}
+
+/// An image that was built.
+struct BuiltImage {
+    bytes: SharedSource,
+    image: IsoImage,
+}
+
+impl BuiltImage {
+    /// The site region's payload and the manifest, after checking the region's signature and the
+    /// manifest's hash.
+    fn read_signed_manifest(&self, key: Option<&str>) -> Result<(RegionPayload, Vec<u8>)> {
+        let payload = region::decode(&site_files::read_region(&self.image)?)?;
+        let found = payload.site()?.secrets.key;
+        if key.is_some_and(|wanted| wanted != found) {
+            return Err(ErrorClass::BadInput.error(format!(
+                "{} is sealed with another site key than that of --site; this is another site's \
+                 image",
+                region::REGION_PATH
+            )));
+        }
+        let manifest = site_files::read_manifest(&self.image, &payload)?;
+        let manifest =
+            manifest.ok_or_else(|| damage_error(&[changed_file(manifest::MANIFEST_PATH)]))?;
+        Ok((payload, manifest))
+    }
+
+    /// Compares the files that depend on the site with what a build would write.
+    fn check_site_files(
+        &self,
+        payload: &RegionPayload,
+        manifest: &Manifest,
+        text: &[u8],
+    ) -> Result<Vec<Damage>> {
+        let Some(screen) = BootScreen::of_built_iso(&self.image, manifest)? else {
+            // An earlier version built the image. For those, the signature and the hashes are
+            // enough.
+            return Ok(Vec::new());
+        };
+        let (_, files) = screen.site_files(&payload.site()?, &payload.site_toml, text)?;
+        let mut findings = Vec::new();
+        for file in files {
+            let Some(entry) = self.image.get(&file.path) else {
+                continue;
+            };
+            if self.image.read(entry, region::REGION_SIZE as u64)? != file.bytes {
+                findings.push(changed_file(&file.path));
+            }
+        }
+        Ok(findings)
+    }
+
+    /// Compares every added file with its hash and its mode.
+    fn check_added_files(
+        &self,
+        plan: &BuildPlan,
+        records: &[FileRecord],
+        interrupt: &Interrupt,
+        phase: &mut ProgressPhase,
+    ) -> Result<Vec<Damage>> {
+        let wanted = records
+            .iter()
+            .filter_map(|record| Some((&record.path, record.sha256.as_ref()?)));
+        let wanted: HashMap<&String, &String> = wanted.collect();
+        let mut findings = Vec::new();
+        for added in &plan.added {
+            let entry = match verify::checked_entry(&self.image, added) {
+                Ok(entry) => entry,
+                Err(error) => {
+                    findings.push((added.path.clone(), error.to_string()));
+                    continue;
+                }
+            };
+            if let Some(&wanted) = wanted.get(&added.path) {
+                let (found, _) =
+                    copy::hash_reader(&mut self.image.stored_bytes(entry), interrupt, phase)
+                        .with_context(|| format!("reading {}", added.path))?;
+                if &found != wanted {
+                    findings.push(changed_file(&added.path));
+                }
+            }
+        }
+        Ok(findings)
+    }
+
+    /// Compares the stock files and the boot loader with the stock ISO. Returns how many entries
+    /// the stock ISO has, and how many of those are files.
+    fn check_stock_files(
+        &self,
+        plan: &BuildPlan,
+        manifest: &Manifest,
+        findings: &mut Vec<Damage>,
+        interrupt: &Interrupt,
+        phase: &mut ProgressPhase,
+    ) -> Result<(usize, usize)> {
+        let read_file = |path: &str| {
+            let entry = self
+                .image
+                .get(path)
+                .with_context(|| format!("finding {path}"))?;
+            self.image.read(entry, manifest::MAX_RESTORE_DATA_BYTES)
+        };
+        let sectors = read_file(manifest::STOCK_SECTORS_PATH)?;
+        let vendor = StockView::new(
+            self.bytes.clone(),
+            manifest.source.bytes,
+            &manifest.stock_sectors,
+            &sectors,
+        )?;
+        let stock = IsoImage::from_source(Box::new(vendor.clone()))?;
+
+        let mut sums = CrcTable::new(crc_table::data_ranges(&stock)?);
+        let (found, _) = copy::hash_and_scan(
+            &mut SourceReader::new(&vendor),
+            |bytes| sums.update(bytes),
+            interrupt,
+            phase,
+        )?;
+        if found != manifest.source.sha256 {
+            let names = sums.changed_files(&stock, &read_file(crc_table::CRC_TABLE_PATH)?);
+            for &path in &names {
+                let moved = plan.moved.iter().find(|moved| moved.from == path);
+                findings.push(changed_file(moved.map_or(path, |moved| &moved.to)));
+            }
+            if names.is_empty() {
+                findings.push((
+                    String::new(),
+                    "bytes between the stock files were changed".to_owned(),
+                ));
+            }
+        }
+
+        let boot = plan::find_boot_files(&stock)?;
+        for result in [
+            verify::require_tree_unchanged(&stock, &self.image, plan, &boot),
+            verify::require_bootable(&stock, &self.image, &boot),
+        ] {
+            if let Err(error) = result {
+                findings.push((String::new(), format!("{error:#}")));
+            }
+        }
+
+        let file_count = stock
+            .entries()
+            .filter(|entry| entry.kind == EntryKind::File)
+            .count();
+        Ok((stock.entries().count(), file_count))
+    }
+}

@@ -1,0 +1,267 @@
+//! Runs apt as the resolver, with its own directories, keys and sources, and with the image's
+//! packages as the installed ones. Nothing below `/etc/apt` or `/var/lib/apt` is read.
+
+use std::collections::BTreeMap;
+use std::fmt::Write as _;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use anyhow::{Context, Result};
+use cias_host::files;
+use cias_host::outcome::ErrorClass;
+use cias_host::runner::{Command, Output, Runner};
+
+use crate::payload::request::{AptSource, key_extension};
+
+/// A package list of Debian has some ten megabytes, and a package at most 256 MiB.
+const APT_TIMEOUT: Duration = Duration::from_mins(30);
+
+/// apt's own downloader.
+const APT_HELPER: &str = "/usr/lib/apt/apt-helper";
+
+/// The common part of all configurations. It names the architectures, so apt does not ask the
+/// `dpkg` of this host, which may have others.
+const COMMON_CONFIG: &str = r#"APT::Architecture "amd64";
+APT::Architectures { "amd64"; };
+APT::Install-Recommends "false";
+APT::Install-Suggests "false";
+APT::Get::AllowUnauthenticated "false";
+APT::Get::List-Cleanup "false";
+APT::Get::Show-User-Simulation-Note "false";
+APT::Get::Upgrade-By-Source-Package "false";
+APT::Update::Error-Mode "any";
+Acquire::AllowInsecureRepositories "false";
+Acquire::AllowWeakRepositories "false";
+Acquire::AllowDowngradeToInsecureRepositories "false";
+Acquire::GzipIndexes "false";
+Acquire::Languages "none";
+Acquire::Retries "2";
+"#;
+
+/// apt with all of its files in a directory of its own.
+pub struct PrivateApt<'a> {
+    runner: &'a dyn Runner,
+    root: PathBuf,
+}
+
+impl<'a> PrivateApt<'a> {
+    /// Sets apt up in `root`, an empty directory of ours.
+    pub fn new(runner: &'a dyn Runner, root: &Path) -> Result<Self> {
+        let shown = root.display().to_string();
+        // apt's configuration has no way to escape these characters.
+        if shown.contains(['"', '\n', '\\']) {
+            return Err(ErrorClass::BadInput.error(format!(
+                "the temporary directory {shown:?}: wanted a path without quotes; set TMPDIR"
+            )));
+        }
+
+        let apt = Self {
+            runner,
+            root: root.to_owned(),
+        };
+        for directory in [
+            "lists/partial",
+            "archives/partial",
+            "sources",
+            "no-parts",
+            "probe",
+        ] {
+            let path = apt.root.join(directory);
+            std::fs::create_dir_all(&path).with_context(|| format!("making {}", path.display()))?;
+        }
+
+        apt.write_file(
+            "apt.conf",
+            &apt.configuration("no-parts", "no-list", "sources"),
+        )?;
+        apt.write_file("status", "")?;
+        let script = apt.root.join("gpgv");
+        files::write(&script, include_str!("gpgv.sh"), 0o755)?;
+        Ok(apt)
+    }
+
+    /// Makes apt regard the packages of dpkg's `status` as installed.
+    pub fn set_installed(&self, status: &str) -> Result<()> {
+        self.write_file("status", status)
+    }
+
+    /// Fetches the lists of the source with this `number`. Only its own keys may have signed them.
+    pub fn update(&self, number: usize, source: &AptSource) -> Result<Output> {
+        let keys = format!("keys-{number}");
+        let directory = self.root.join(&keys);
+        std::fs::create_dir_all(&directory)
+            .with_context(|| format!("making {}", directory.display()))?;
+        for (index, key) in source.keys.iter().enumerate() {
+            let bytes = std::fs::read(key).with_context(|| format!("reading {}", key.display()))?;
+            let form = key_extension(&bytes).unwrap_or("gpg");
+            files::write(&directory.join(format!("{index}.{form}")), bytes, 0o644)?;
+        }
+
+        let list = format!("sources/{number}.sources");
+        self.write_file(&list, &deb822_stanza(source))?;
+        let mut text = self.configuration(&keys, &list, "no-parts");
+        if source.allow_expired {
+            let script = self.root.join("gpgv");
+            // Writing into a String cannot fail.
+            let _ = write!(
+                text,
+                "Acquire::Check-Valid-Until \"false\";\nAPT::Key::gpgvcommand \"{}\";\n",
+                script.display()
+            );
+        }
+
+        if source.allow_sha1 {
+            text.push_str(
+                "APT::Hashes::SHA1::Untrusted \"false\";\nAPT::Hashes::SHA1::Weak \"true\";\n",
+            );
+        }
+
+        let configuration = format!("apt-{number}.conf");
+        self.write_file(&configuration, &text)?;
+        self.runner.output(
+            &self
+                .command("apt-get", &configuration)
+                .args(["-q", "update"]),
+        )
+    }
+
+    /// The package lists of the `number`th source, after an update. apt writes no file for an empty
+    /// list.
+    pub fn package_lists(&self, number: usize) -> Result<Vec<PathBuf>> {
+        let call = self.command("apt-get", &format!("apt-{number}.conf"));
+        let output = self.runner.run(&call.args([
+            "indextargets",
+            "--format",
+            "$(FILENAME)",
+            "Created-By: Packages",
+        ]))?;
+        Ok(output
+            .stdout
+            .lines()
+            .map(PathBuf::from)
+            .filter(|path| path.exists())
+            .collect())
+    }
+
+    /// The Release files of all sources that were fetched, by file name.
+    pub fn release_files(&self) -> Result<BTreeMap<String, String>> {
+        let directory = self.root.join("lists");
+        let mut found = BTreeMap::new();
+        for entry in std::fs::read_dir(&directory)
+            .with_context(|| format!("listing {}", directory.display()))?
+        {
+            let path = entry
+                .with_context(|| format!("listing {}", directory.display()))?
+                .path();
+            let name = path
+                .file_name()
+                .unwrap_or_default()
+                .to_string_lossy()
+                .into_owned();
+            if name.ends_with("Release") {
+                let bytes =
+                    std::fs::read(&path).with_context(|| format!("reading {}", path.display()))?;
+                found.insert(name, String::from_utf8_lossy(&bytes).into_owned());
+            }
+        }
+        Ok(found)
+    }
+
+    /// apt's output on what it would do to install `packages`.
+    pub fn simulate_install(&self, packages: impl IntoIterator<Item = String>) -> Result<Output> {
+        let call = self
+            .command("apt-get", "apt.conf")
+            .args(["-q", "-y", "-s", "install", "--"])
+            .args(packages);
+        self.runner.output(&call)
+    }
+
+    /// Downloads `uri` to `path`; the caller has to check the content.
+    pub fn download(&self, uri: &str, path: &Path) -> Result<Output> {
+        let call = self
+            .command(APT_HELPER, "apt.conf")
+            .args(["-q", "download-file", uri]);
+        self.runner.output(&call.arg(path.display().to_string()))
+    }
+
+    /// Can the Release file of the source be downloaded at all?
+    pub fn can_reach(&self, source: &AptSource) -> Result<bool> {
+        let flat = source.suite.ends_with('/');
+        let directory = if flat {
+            format!("{}/{}", source.uri, source.suite)
+        } else {
+            format!("{}/dists/{}/", source.uri, source.suite)
+        };
+        for name in ["InRelease", "Release"] {
+            let target = self.root.join("probe").join(name);
+            let output = self.download(&format!("{directory}{name}"), &target)?;
+            if output.code == 0 {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    /// Fails if gpgv, which checks signatures, is not installed.
+    pub fn require_gpgv(&self) -> Result<()> {
+        self.runner
+            .run(&Command::new("gpgv").arg("--version"))
+            .context("looking for gpgv, which checks signatures")?;
+        Ok(())
+    }
+
+    fn command(&self, program: &str, configuration: &str) -> Command {
+        Command::new(program)
+            .timeout(APT_TIMEOUT)
+            .env("APT_CONFIG", self.root.join(configuration))
+    }
+
+    fn write_file(&self, name: &str, text: &str) -> Result<()> {
+        files::write(&self.root.join(name), text, 0o644)
+    }
+
+    /// A configuration with these keys and sources. Each path is set: with `Dir` alone, apt would
+    /// use the status file and the configuration parts of the build host.
+    fn configuration(&self, keys: &str, list: &str, lists: &str) -> String {
+        let mut text = COMMON_CONFIG.to_owned();
+        let root = self.root.display();
+        for (key, value) in [
+            ("Dir", ""),
+            ("Dir::Etc", ""),
+            ("Dir::Etc::main", "no-main"),
+            ("Dir::Etc::parts", "no-parts"),
+            ("Dir::Etc::netrc", "no-netrc"),
+            ("Dir::Etc::netrcparts", "no-parts"),
+            ("Dir::Etc::preferences", "no-preferences"),
+            ("Dir::Etc::preferencesparts", "no-parts"),
+            ("Dir::Etc::trusted", "no-trusted"),
+            ("Dir::Etc::trustedparts", keys),
+            ("Dir::Etc::sourcelist", list),
+            ("Dir::Etc::sourceparts", lists),
+            ("Dir::State", ""),
+            ("Dir::State::lists", "lists"),
+            ("Dir::State::status", "status"),
+            ("Dir::State::extended_states", "extended_states"),
+            ("Dir::Cache", ""),
+            ("Dir::Cache::archives", "archives"),
+            ("Dir::Log", "log"),
+        ] {
+            // Writing into a String cannot fail.
+            let _ = writeln!(text, "{key} \"{root}/{value}\";");
+        }
+        text
+    }
+}
+
+/// A source in apt's deb822 format.
+fn deb822_stanza(source: &AptSource) -> String {
+    let components = if source.components.is_empty() {
+        String::new()
+    } else {
+        format!("Components: {}\n", source.components.join(" "))
+    };
+    format!(
+        "Types: deb\nURIs: {}/\nSuites: {}\n{components}Architectures: amd64\n",
+        source.uri, source.suite
+    )
+}

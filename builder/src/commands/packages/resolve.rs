@@ -1,0 +1,514 @@
+//! `cias-builder packages resolve`: finds all packages that the wanted ones need on this image, and
+//! writes the lock.
+
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, Result};
+use cias_host::interrupt::Interrupt;
+use cias_host::outcome::ErrorClass;
+use cias_site::escape_invisible;
+use debversion::Version;
+use serde::Serialize;
+
+use super::apt::PrivateApt;
+use super::index::{ListedPackage, PackageIndex};
+use crate::io::cache::temp_dir_for_apt;
+use crate::io::{quote, runner};
+use crate::payload::closure::UnpackedDeb;
+use crate::payload::installed::StockPackages;
+use crate::payload::lock::{LockedPackage, PackageLock, RESOLVE_COMMAND};
+use crate::payload::request::{AptSource, PackageRequest, name_of};
+use crate::payload::{closure, lock, naming, request};
+use crate::source::stock_iso::StockIso;
+
+#[derive(Debug, Serialize)]
+pub struct ResolveReport {
+    /// The file that was written.
+    pub lock: String,
+    pub packages: Vec<LockedPackage>,
+    /// Wanted packages that the image has.
+    pub present: Vec<String>,
+    /// Packages of the image that are replaced: name, old and new version. In JSON each is an
+    /// array.
+    pub replaced: Vec<(String, String, String)>,
+}
+
+/// Resolves the file at `packages` against the image at `iso`.
+pub fn resolve(packages: &Path, iso: &Path, interrupt: &Interrupt) -> Result<ResolveReport> {
+    let result = resolve_and_lock(packages, iso, interrupt);
+    if result.is_err() {
+        // After Ctrl-C, report the interruption: it caused the error.
+        interrupt.check()?;
+    }
+    result
+}
+
+fn resolve_and_lock(packages: &Path, iso: &Path, interrupt: &Interrupt) -> Result<ResolveReport> {
+    let command = format!(
+        "{} packages resolve --iso {}",
+        quote::own_command(),
+        quote::path(iso)
+    );
+    let request = request::load(packages, &command)?;
+    let system = StockPackages::read(&StockIso::open(iso)?.image)?;
+
+    let runner = runner::interruptible(interrupt);
+    let apt_root = temp_dir_for_apt(&std::env::temp_dir())?;
+    let apt = PrivateApt::new(&runner, apt_root.path())?;
+    apt.require_gpgv()?;
+    apt.set_installed(&system.dpkg_status())?;
+    let index = fetch_index(&apt, &request, interrupt)?;
+
+    let shown = escape_invisible(&packages.display().to_string());
+    let resolver = Resolver {
+        request: &request,
+        system: &system,
+        index: &index,
+        file_name: &shown,
+    };
+    let (wanted, present) = resolver.split_requested()?;
+    let changes = if wanted.is_empty() {
+        Vec::new()
+    } else {
+        resolver.simulate_install(&apt, wanted)?
+    };
+    let (mut locked, added) = resolver.lock_packages(&changes)?;
+    let replaced = resolver.replaced_packages(&changes)?;
+
+    let is_replaced = |package: &UnpackedDeb| {
+        replaced
+            .iter()
+            .any(|(name, ..)| name == package.control.field("Package"))
+    };
+    let (outdated, image): (Vec<_>, Vec<_>) = system.image.iter().cloned().partition(is_replaced);
+    closure::check_relations(&system.base, &image, &outdated, &added)
+        .with_context(|| format!("checking what {shown} asks for"))?;
+
+    interrupt.check()?;
+    locked.sort();
+    let path = lock::lock_path(packages);
+    let lock = PackageLock {
+        request: request.id()?,
+        packages: locked,
+    };
+    lock.write(&path)?;
+    Ok(ResolveReport {
+        lock: path.display().to_string(),
+        packages: lock.packages,
+        present,
+        replaced,
+    })
+}
+
+/// Fetches the package lists of all sources.
+fn fetch_index(
+    apt: &PrivateApt,
+    request: &PackageRequest,
+    interrupt: &Interrupt,
+) -> Result<PackageIndex> {
+    let mut index = PackageIndex::default();
+    for (number, source) in request.sources.iter().enumerate() {
+        log::info!("asking {}: {}", source.name, source.uri);
+        let earlier_releases = apt.release_files()?;
+        update_source(apt, number, source)?;
+
+        let mut releases = apt.release_files()?;
+        releases.retain(|name, _| !earlier_releases.contains_key(name));
+        require_components(source, &releases.into_values().collect::<String>())?;
+
+        index.add(number, &apt.package_lists(number)?)?;
+        interrupt.check()?;
+    }
+    Ok(index)
+}
+
+/// Fetches a source's lists. If apt refuses the source, the error says which setting would help.
+fn update_source(apt: &PrivateApt, number: usize, source: &AptSource) -> Result<()> {
+    let output = apt.update(number, source)?;
+    if output.code == 0 {
+        return Ok(());
+    }
+
+    let name = &source.name;
+    let complaint = output.stderr_summary();
+    if !apt.can_reach(source)? {
+        return Err(ErrorClass::Failed.error(format!(
+            "source {name}: found no archive at {} with the suite {} ({complaint}), wanted one: \
+             fix uri or suite, or try again when the mirror answers",
+            source.uri, source.suite
+        )));
+    }
+
+    // Trying the settings is more reliable than parsing apt's messages. The lists of a trial are
+    // never used.
+    for (expired, sha1) in [(true, false), (false, true), (true, true)] {
+        let allow_expired = source.allow_expired || expired;
+        let allow_sha1 = source.allow_sha1 || sha1;
+        let tried = AptSource {
+            allow_expired,
+            allow_sha1,
+            ..source.clone()
+        };
+        let is_unchanged = allow_expired == source.allow_expired && allow_sha1 == source.allow_sha1;
+        if is_unchanged {
+            continue;
+        }
+
+        let trial = apt.update(number, &tried)?;
+        if trial.code == 0 {
+            let keys = [(expired, "allow_expired"), (sha1, "allow_sha1")];
+            let keys: Vec<_> = keys
+                .iter()
+                .filter(|(on, _)| *on)
+                .map(|(_, key)| format!("`{key} = true`"))
+                .collect();
+            return Err(ErrorClass::BadInput.error(format!(
+                "source {name}: found an archive that is signed by the given keys, but no longer \
+                 to be trusted as new ({complaint}), wanted a current one: if that is meant, say \
+                 {} in its [[source]]",
+                keys.join(" and ")
+            )));
+        }
+    }
+
+    Err(ErrorClass::BadInput.error(format!(
+        "source {name}: found an archive that apt refuses ({complaint}), wanted one that is \
+         whole and signed by the given keys: name the keys that sign it, or another uri, suite or \
+         components"
+    )))
+}
+
+/// Refuses a component that the source's Release file does not list: apt only warns of it.
+fn require_components(source: &AptSource, release: &str) -> Result<()> {
+    let lacks = |component: &&String| {
+        // Debian's old security archives called a component `updates/main`, but its directory
+        // `main`.
+        let directory = component.rsplit('/').next().unwrap_or_default();
+        !release.contains(&format!(" {directory}/binary-amd64/Packages"))
+    };
+    let Some(component) = source.components.iter().find(lacks) else {
+        return Ok(());
+    };
+    Err(ErrorClass::BadInput.error(format!(
+        "source {}: found no component {component} with packages for amd64 in the suite {}, \
+         wanted one that it has: fix components",
+        source.name, source.suite
+    )))
+}
+
+/// A package that apt would install.
+struct PlannedInstall {
+    name: String,
+    version: String,
+}
+
+/// The inputs of a resolution.
+struct Resolver<'a> {
+    request: &'a PackageRequest,
+    system: &'a StockPackages,
+    index: &'a PackageIndex,
+    file_name: &'a str,
+}
+
+impl Resolver<'_> {
+    fn error(&self, text: &str) -> anyhow::Error {
+        ErrorClass::BadInput.error(format!("{}: {text}", self.file_name))
+    }
+
+    /// The packages that apt has to install, and those that the image has already.
+    fn split_requested(&self) -> Result<(Vec<String>, Vec<String>)> {
+        let installed = self.system.installed();
+        let names = self.index.names();
+        let mut wanted = Vec::new();
+        let mut present = Vec::new();
+        let mut unknown = Vec::new();
+        for package in self.request.all_packages() {
+            let name = name_of(&package);
+            let installed_version = installed.get(name).map(|package| package.field("Version"));
+            let is_requested = |version: &&str| {
+                name == package || package.split_once('=') == Some((name, version))
+            };
+            match installed_version.filter(is_requested) {
+                Some(version) => {
+                    self.pin_version(&package, &[version.to_owned()])?;
+                    present.push(package);
+                }
+                None if names.contains(name) => {
+                    wanted.push(self.pin_version(&package, &self.index.versions(name))?);
+                }
+                None => unknown.push(package),
+            }
+        }
+
+        if unknown.is_empty() {
+            return Ok((wanted, present));
+        }
+        Err(self.error(&format!(
+            "packages: found {}, which no source has and the image neither, wanted packages of \
+             theirs: fix the names, or add a [[source]] that has them",
+            unknown.join(", ")
+        )))
+    }
+
+    /// `package=VERSION` with the newest of `versions` for which the profile's configuration is
+    /// written, or `package` alone if the profile wants no certain version of it.
+    fn pin_version(&self, package: &str, versions: &[String]) -> Result<String> {
+        let Some((wanted, version)) = self.request.pinned(package) else {
+            return Ok(package.to_owned());
+        };
+        match versions.iter().find(|version| wanted.accepts(version)) {
+            Some(version) => Ok(format!("{package}={version}")),
+            None => Err(self.error(&format!(
+                "profile: found {package} {}, wanted {version}, for which its configuration is \
+                 written: add a [[source]] that has it, or list `{package}=VERSION` in packages",
+                versions.join(", ")
+            ))),
+        }
+    }
+
+    /// What apt would install.
+    fn simulate_install(
+        &self,
+        apt: &PrivateApt,
+        wanted: Vec<String>,
+    ) -> Result<Vec<PlannedInstall>> {
+        let installed = self.system.installed();
+        let names = wanted.join(", ");
+        let output = apt.simulate_install(wanted)?;
+        if output.code != 0 {
+            let reason = output
+                .stdout
+                .split_once("unmet dependencies:")
+                .map(|(_, rest)| rest);
+            let reason: Vec<&str> = reason.unwrap_or_default().split_whitespace().collect();
+            let reason = if reason.is_empty() {
+                output.stderr_summary()
+            } else {
+                reason.join(" ")
+            };
+            return Err(self.error(&format!(
+                "packages: found no way to install {names} on this image ({reason}), wanted one: \
+                 add a [[source]] that has what is missing, or ask for other versions"
+            )));
+        }
+
+        if let Some(name) = output
+            .stdout
+            .lines()
+            .find_map(|line| line.strip_prefix("Remv "))
+        {
+            let name = name.split(' ').next().unwrap_or_default();
+            return Err(self.error(&format!(
+                "packages: found that {names} can't be installed without removing {name}, which \
+                 the image brings, wanted packages that get along with it: leave out the one that \
+                 does not"
+            )));
+        }
+
+        let changes = output
+            .stdout
+            .lines()
+            .filter_map(|line| line.strip_prefix("Inst "))
+            .map(parse_install_line);
+        // Another build of a version that is installed already changes nothing.
+        let is_new = |change: &PlannedInstall| {
+            let installed_version = installed
+                .get(change.name.as_str())
+                .map(|installed_version| installed_version.field("Version"));
+            installed_version != Some(change.version.as_str())
+        };
+        changes
+            .filter(|change| change.as_ref().map_or(true, is_new))
+            .collect()
+    }
+
+    /// The lock entries for `changes`, and the same packages as the installer would see them.
+    fn lock_packages(
+        &self,
+        changes: &[PlannedInstall],
+    ) -> Result<(Vec<LockedPackage>, Vec<UnpackedDeb>)> {
+        let keys: Vec<_> = changes
+            .iter()
+            .map(|change| (change.name.clone(), change.version.clone()))
+            .collect();
+        let listed_packages = self.index.find(&keys);
+
+        let mut locked = Vec::new();
+        let mut controls = Vec::new();
+        for key @ (name, version) in &keys {
+            let listed = listed_packages.get(key).with_context(|| {
+                format!("finding {name} {version} in the lists that apt fetched")
+            })?;
+            locked.push(self.lock_entry(listed)?);
+            controls.push(listed.paragraph.clone());
+        }
+        naming::name_files(&self.system.base, &controls, &mut locked);
+
+        let added = locked
+            .iter()
+            .zip(controls)
+            .map(|(package, control)| UnpackedDeb {
+                file: package.file.clone(),
+                control,
+            })
+            .collect();
+        Ok((locked, added))
+    }
+
+    fn lock_entry(
+        &self,
+        ListedPackage { source, paragraph }: &ListedPackage,
+    ) -> Result<LockedPackage> {
+        let AptSource {
+            name: source, uri, ..
+        } = &self.request.sources[*source];
+        let field = |name: &str| paragraph.field(name).to_owned();
+        let name = field("Package");
+        let version = field("Version");
+        let architecture = field("Architecture");
+        let size = field("Size").parse().ok();
+        let sha256 = field("SHA256").to_ascii_lowercase();
+        let (Some(size), 64) = (size, sha256.len()) else {
+            return Err(self.error(&format!(
+                "source {source}: its list gives {name} {version} without size and SHA256, \
+                 wanted both: use another source"
+            )));
+        };
+
+        let path = field("Filename");
+        let file = lock::file_name(&name, &version, &architecture);
+        let uri = format!("{uri}/{}", path.trim_start_matches("./"));
+        Ok(LockedPackage {
+            name,
+            version,
+            architecture,
+            size,
+            sha256,
+            source: source.clone(),
+            uri,
+            file,
+        })
+    }
+
+    /// The image's packages that newer versions replace. Older versions are refused, because
+    /// `build` puts only the newer one of two packages on the image.
+    fn replaced_packages(
+        &self,
+        changes: &[PlannedInstall],
+    ) -> Result<Vec<(String, String, String)>> {
+        let installed = self.system.installed();
+        let is_newer = |new: &str, old: &str| {
+            let version = |text: &str| text.parse::<Version>().ok();
+            version(new) > version(old)
+        };
+        let mut replaced = Vec::new();
+        for PlannedInstall { name, version } in changes {
+            let Some(old) = installed.get(name.as_str()).map(|old| old.field("Version")) else {
+                continue;
+            };
+            if !is_newer(version, old) {
+                return Err(self.error(&format!(
+                    "packages: found that {name} {version} would come in the place of {old}, \
+                     which the image has, wanted a newer one: ask for versions that go with the \
+                     image's"
+                )));
+            }
+            replaced.push((name.clone(), old.to_owned(), version.clone()));
+        }
+        Ok(replaced)
+    }
+}
+
+/// Parses what apt writes after `Inst`: `NAME [OLD] (VERSION ORIGIN [ARCHITECTURE])`.
+fn parse_install_line(line: &str) -> Result<PlannedInstall> {
+    let name = line.split([' ', ':']).next().unwrap_or_default().to_owned();
+    let version = line
+        .split_once('(')
+        .and_then(|(_, rest)| rest.split([' ', ')']).next());
+    let version = version
+        .with_context(|| format!("reading apt's line `Inst {line}`"))?
+        .to_owned();
+    Ok(PlannedInstall { name, version })
+}
+
+impl ResolveReport {
+    pub fn to_text(&self) -> String {
+        let lines = self.packages.iter().map(|package| {
+            let LockedPackage {
+                name,
+                version,
+                architecture,
+                size,
+                source,
+                ..
+            } = package;
+            format!("{name} {version} {architecture}, {size} bytes from {source}\n")
+        });
+        let bytes: u64 = self.packages.iter().map(|package| package.size).sum();
+        let total = format!(
+            "{}: {} packages, {bytes} bytes\n",
+            self.lock,
+            self.packages.len()
+        );
+        lines.chain([total]).collect()
+    }
+
+    /// What the user should know.
+    pub fn notes(&self) -> Vec<String> {
+        let present = self
+            .present
+            .iter()
+            .map(|name| format!("{name} is on the image already"));
+        let replaced = self.replaced.iter().map(|(name, old, new)| {
+            format!("{name} {new} replaces {old} of the image, because another package needs it")
+        });
+        present.chain(replaced).collect()
+    }
+}
+
+/// The lock of the file at `packages`. Fails if the file has changed its request since the lock was
+/// made.
+pub fn load_current_lock(packages: &Path, command: &str) -> Result<(PathBuf, PackageLock)> {
+    let request = request::load(packages, command)?;
+    let path = lock::lock_path(packages);
+    let lock = PackageLock::load(&path)?;
+    if lock.request == request.id()? {
+        return Ok((path, lock));
+    }
+    let shown = |path: &Path| escape_invisible(&path.display().to_string());
+    Err(ErrorClass::BadInput.error(format!(
+        "{}: found the packages of an earlier {}, wanted those of the present one: run \
+         `{RESOLVE_COMMAND}` again",
+        shown(&path),
+        shown(packages)
+    )))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn lines_of_apt_are_read() {
+        for (line, name, version) in [
+            (
+                "libc6 [2.13-38] (2.13-38+deb7u1 Debian:7.11/oldoldstable [amd64])",
+                "libc6",
+                "2.13-38+deb7u1",
+            ),
+            (
+                "keepalived (1:1.2.2-3 localhost [amd64]) []",
+                "keepalived",
+                "1:1.2.2-3",
+            ),
+            ("a:amd64 (1)", "a", "1"),
+        ] {
+            let change = parse_install_line(line).unwrap();
+            assert_eq!(
+                (change.name.as_str(), change.version.as_str()),
+                (name, version)
+            );
+        }
+        assert!(parse_install_line("a").is_err());
+    }
+}

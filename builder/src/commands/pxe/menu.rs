@@ -1,0 +1,253 @@
+//! The menus of the three boot loaders that can load an image by HTTP.
+
+use std::fmt::Write;
+
+use anyhow::{Context, Result};
+use cias_machine::install::netboot;
+
+use crate::formats::isolinux::{BootLabel, BootMenu, DIRECT_LABEL, REINSTALL_ARG, UNATTENDED_ARG};
+
+/// The placeholder in the menus for the address of the web server.
+pub const SERVER_PLACEHOLDER: &str = "@SERVER@";
+
+pub const KERNEL_FILE: &str = "kernel";
+/// The cpio archive with the ISO.
+pub const IMAGE_FILE: &str = "image.cpio";
+/// The cpio archive with the site's data, which is made for each request.
+pub const SITE_FILE: &str = "site.cpio";
+
+/// The query parameter with which iPXE reports the memory size when it requests a menu.
+pub const MEMORY_QUERY: &str = "memory=";
+
+/// The name under which the stock initrd with this `index` is served.
+pub fn initrd_file(index: usize) -> String {
+    format!("initrd-{}", index + 1)
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum BootLoader {
+    /// `lpxelinux.0`.
+    Pxelinux,
+    /// iPXE.
+    Ipxe,
+    /// GRUB with its module `http`.
+    Grub,
+}
+
+/// Each loader, with the file name of its menu.
+pub const LOADER_MENUS: [(BootLoader, &str); 3] = [
+    (BootLoader::Pxelinux, "pxelinux.cfg"),
+    (BootLoader::Ipxe, "boot.ipxe"),
+    (BootLoader::Grub, "grub.cfg"),
+];
+
+/// What the menus boot.
+pub struct BootEntry {
+    /// How many initrds the stock label has.
+    pub initrds: usize,
+    /// The kernel arguments.
+    pub kernel_args: String,
+    /// The memory that a server needs, in MiB.
+    pub memory_mib: u64,
+    /// The value of `serial` in the stock menu, which only pxelinux understands.
+    pub serial: Option<String>,
+}
+
+impl BootEntry {
+    /// Derives the entry from the label that installs unattended.
+    pub fn new(menu: &BootMenu, serial: Option<&str>, memory: u64) -> Result<Self> {
+        let label = direct_label(menu)?;
+        let words = label.append.iter().flat_map(|text| text.split_whitespace());
+        let words = words
+            .filter(|word| !word.starts_with("initrd="))
+            .map(str::to_owned);
+        // Kernels newer than the stock one would limit the initramfs to half of the memory.
+        let more = [
+            "rootfstype=ramfs".to_owned(),
+            format!("rdinit={}", netboot::NETBOOT_PROGRAM),
+        ];
+        Ok(Self {
+            initrds: label.initrds().len(),
+            kernel_args: words.chain(more).collect::<Vec<_>>().join(" "),
+            memory_mib: memory,
+            serial: serial.map(str::to_owned),
+        })
+    }
+
+    /// Everything that is loaded after the kernel, in order. The site's data come last, because
+    /// they are handed out only once, and a failed download must not use that up.
+    fn initrd_files(&self) -> Vec<String> {
+        (0..self.initrds)
+            .map(initrd_file)
+            .chain([IMAGE_FILE.to_owned(), SITE_FILE.to_owned()])
+            .collect()
+    }
+
+    /// The menu that installs.
+    pub fn install_menu(&self, loader: BootLoader) -> String {
+        let Self {
+            kernel_args: words,
+            memory_mib: memory,
+            ..
+        } = self;
+        let banner =
+            format!("CIAS: installing over the network, which needs {memory} MiB of memory");
+        match loader {
+            BootLoader::Pxelinux => {
+                let urls: Vec<String> = self
+                    .initrd_files()
+                    .iter()
+                    .map(|name| format!("http://{SERVER_PLACEHOLDER}/{name}"))
+                    .collect();
+                let serial = self
+                    .serial
+                    .as_ref()
+                    .map_or(String::new(), |value| format!("serial {value}\n"));
+                format!(
+                    "{serial}default install\nprompt 0\nlabel install\nsay {banner}\nlinux http://{SERVER_PLACEHOLDER}/{KERNEL_FILE}\ninitrd {}\nappend {words}\n",
+                    urls.join(",")
+                )
+            }
+            BootLoader::Ipxe => {
+                let mut text = format!(
+                    "#!ipxe\necho {banner}\nkernel http://{SERVER_PLACEHOLDER}/{KERNEL_FILE} {words} || goto no\n"
+                );
+                for name in self.initrd_files() {
+                    // Writing into a String cannot fail.
+                    let _ = writeln!(text, "initrd http://{SERVER_PLACEHOLDER}/{name} || goto no");
+                }
+                text + "boot || goto no\n:no\necho CIAS: not started. Is the memory too small? The next device of the boot order follows.\nsleep 20\nexit\n"
+            }
+            BootLoader::Grub => {
+                let files: Vec<String> = self
+                    .initrd_files()
+                    .iter()
+                    .map(|name| format!("(http,{SERVER_PLACEHOLDER})/{name}"))
+                    .collect();
+                let words: Vec<String> = words.split(' ').map(|word| format!("'{word}'")).collect();
+                format!(
+                    "echo '{banner}'\nlinux16 (http,{SERVER_PLACEHOLDER})/{KERNEL_FILE} {}\ninitrd16 {}\nboot\n",
+                    words.join(" "),
+                    files.join(" ")
+                )
+            }
+        }
+    }
+}
+
+/// The label that installs unattended, without the boot check.
+pub fn direct_label(menu: &BootMenu) -> Result<&BootLabel> {
+    menu.labels
+        .iter()
+        .find(|label| label.name == DIRECT_LABEL)
+        .with_context(|| format!("finding the label {DIRECT_LABEL}"))
+}
+
+/// Changes a menu so that it may overwrite a finished installation.
+pub fn with_reinstall(menu: &str) -> String {
+    // GRUB's menu has each argument in quotes.
+    let quoted = menu.replace(
+        &format!("'{UNATTENDED_ARG}'"),
+        &format!("'{UNATTENDED_ARG}' '{REINSTALL_ARG}'"),
+    );
+    quoted.replace(
+        &format!(" {UNATTENDED_ARG} "),
+        &format!(" {UNATTENDED_ARG} {REINSTALL_ARG} "),
+    )
+}
+
+/// The name under which iPXE requests its menu after the boot check has found no installed system.
+pub const MENU_AFTER_BOOT_CHECK: &str = "looked.ipxe";
+
+/// The script that iPXE runs first when the boot check starts it. It has no IP address yet.
+pub fn ipxe_start_script(server: &str) -> String {
+    format!(
+        "#!ipxe\ndhcp || goto no\nchain http://{server}/{MENU_AFTER_BOOT_CHECK} || goto no\nexit\n:no\n\
+         echo CIAS: iPXE can't load here. If it has no driver for the network card, start pxe serve with --pxelinux MAC.\n\
+         sleep 20\nexit\n"
+    )
+}
+
+/// A script that makes iPXE request the menu `name` again, with the memory size from SMBIOS
+/// structure 19.
+pub fn memory_query_script(name: &str) -> String {
+    format!(
+        "#!ipxe\nchain http://{SERVER_PLACEHOLDER}/{name}?{MEMORY_QUERY}${{smbios/19.8.4:hexraw}} || exit\n"
+    )
+}
+
+/// The menu for a server that may not install now. It says why, and continues with the next boot
+/// device.
+pub fn refusal_menu(loader: BootLoader, why: &str) -> String {
+    match loader {
+        // The text is a file of its own, so that it stays on the screen for a while.
+        BootLoader::Pxelinux => {
+            format!(
+                "default disk\nprompt 1\ntimeout 100\ndisplay http://{SERVER_PLACEHOLDER}/why.txt\nlabel disk\nlocalboot -1\n"
+            )
+        }
+        BootLoader::Ipxe => format!(
+            "#!ipxe\necho CIAS: {why}\necho The next device of the boot order follows.\nsleep 10\nexit\n"
+        ),
+        BootLoader::Grub => format!("echo 'CIAS: {why}'\nsleep 10\nexit\n"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::formats::isolinux;
+
+    fn start() -> BootEntry {
+        let vendor = "label linux\nkernel linux26\nappend initrd=a.img,b.img rw quiet\n";
+        let menu = isolinux::parse(&isolinux::render(vendor, &[]).unwrap());
+        BootEntry::new(&menu, Some("0 115200"), 1280).unwrap()
+    }
+
+    #[test]
+    fn each_loader_gets_kernel_initrds_image_and_site_in_this_order() {
+        let wanted = ["kernel", "initrd-1", "initrd-2", "image.cpio", "site.cpio"];
+        for (loader, _) in LOADER_MENUS {
+            let text = start().install_menu(loader);
+            let at: Vec<_> = wanted
+                .iter()
+                .map(|name| {
+                    text.find(&format!("{SERVER_PLACEHOLDER}/{name}"))
+                        .or(text.find(&format!("{SERVER_PLACEHOLDER})/{name}")))
+                })
+                .collect();
+            assert!(at.iter().all(Option::is_some) && at.is_sorted(), "{text}");
+            assert!(text.contains("1280 MiB"), "{text}");
+            assert!(
+                text.replace('\'', "")
+                    .contains("rw quiet cias.auto rootfstype=ramfs rdinit=/cias-netboot"),
+                "{text}"
+            );
+        }
+    }
+
+    #[test]
+    fn each_menu_can_be_told_to_install_again() {
+        for (loader, _) in LOADER_MENUS {
+            let text = with_reinstall(&start().install_menu(loader)).replace('\'', "");
+            assert_eq!(
+                text.matches("quiet cias.auto cias.reinstall rootfstype")
+                    .count(),
+                1,
+                "{text}"
+            );
+        }
+    }
+
+    #[test]
+    fn a_refusal_starts_nothing() {
+        for (loader, _) in LOADER_MENUS {
+            let text = refusal_menu(loader, "it is not on the list");
+            assert!(
+                !text.contains(KERNEL_FILE)
+                    && (loader == BootLoader::Pxelinux || text.contains("not on the list")),
+                "{text}"
+            );
+        }
+    }
+}

@@ -1,0 +1,219 @@
+//! The list of the servers that may install, and of how often they got the site's data. It is kept
+//! in a file, which `pxe serve` and `pxe allow` may change at the same time.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+
+use anyhow::{Context, Result};
+use cias_host::files;
+use cias_host::mac::Mac;
+use cias_host::outcome::ErrorClass;
+use serde::{Deserialize, Serialize};
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ServerRecord {
+    /// How many more times the server may get the site's data.
+    #[serde(rename = "left")]
+    pub attempts_left: u8,
+    #[serde(rename = "given")]
+    pub deliveries: Vec<SiteDelivery>,
+    /// When its installed system was first seen.
+    pub installed: Option<String>,
+    /// Whether the server installs next time although its disk has the installed system.
+    #[serde(default)]
+    pub reinstall: bool,
+}
+
+/// A record that the site's data were sent.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SiteDelivery {
+    pub time: String,
+    /// The client's IP address.
+    pub address: String,
+}
+
+/// By MAC address, in lower case.
+pub type ServerRecords = BTreeMap<String, ServerRecord>;
+
+/// What a server is to do.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum BootDecision {
+    Install,
+    /// Run the boot check first, which searches the disks for the installed system.
+    CheckDisks,
+    /// Do not install, for this reason.
+    Refuse(&'static str),
+}
+
+impl ServerRecord {
+    /// A server that may install once and has not booted yet.
+    pub fn allowed() -> Self {
+        Self {
+            attempts_left: 1,
+            ..Self::default()
+        }
+    }
+
+    /// Lets the server begin to install this many more `times`, whatever it did before.
+    pub fn allow(&mut self, reinstall: bool, times: u8) {
+        self.attempts_left = times;
+        self.installed = None;
+        self.reinstall = reinstall;
+    }
+}
+
+/// Decides what a server is to do that requests its menu. `disks_checked` says that the boot check
+/// has found no installed system.
+pub fn decide_boot(machine: Option<&ServerRecord>, disks_checked: bool) -> BootDecision {
+    match machine {
+        None => BootDecision::Refuse("this server is not on the list of those that may install"),
+        Some(machine) if machine.reinstall => BootDecision::Install,
+        Some(machine)
+            if !disks_checked
+                && (!machine.deliveries.is_empty() || machine.installed.is_some()) =>
+        {
+            BootDecision::CheckDisks
+        }
+        Some(machine) if machine.installed.is_some() => BootDecision::Refuse(
+            "this server was installed before, and its disk has that system no more",
+        ),
+        Some(machine) if machine.attempts_left == 0 => BootDecision::Refuse(
+            "this server has begun to install as often as it may, and never got to the end",
+        ),
+        Some(_) => BootDecision::Install,
+    }
+}
+
+/// The file with the list.
+#[derive(Clone, Debug)]
+pub struct ServerList {
+    pub path: PathBuf,
+}
+
+impl ServerList {
+    pub fn read(&self) -> Result<ServerRecords> {
+        let shown = self.path.display();
+        let Some(text) = files::read_editable(&self.path)? else {
+            return Ok(ServerRecords::new());
+        };
+        serde_json::from_str(&text).map_err(|error| {
+            ErrorClass::BadInput.error(format!(
+                "{shown}: {error}; fix it, or remove it and name the servers with `pxe allow` again"
+            ))
+        })
+    }
+
+    /// Changes the list under a lock.
+    pub fn update<T>(&self, change: impl FnOnce(&mut ServerRecords) -> T) -> Result<T> {
+        let _lock = files::lock_blocking(&self.path.with_extension("lock"))?;
+        let before = self.read()?;
+        let mut machines = before.clone();
+        let result = change(&mut machines);
+        if machines != before {
+            let text =
+                serde_json::to_string_pretty(&machines).context("writing the list of servers")?;
+            files::write(&self.path, text + "\n", 0o600)?;
+        }
+        Ok(result)
+    }
+}
+
+/// Parses a MAC address on the command line.
+pub fn parse_mac(text: &str) -> Result<Mac, String> {
+    text.trim()
+        .parse()
+        .map_err(|error| format!("found {text:?}, {error}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn machine(left: u8, given: usize, installed: bool) -> ServerRecord {
+        let one = SiteDelivery {
+            time: "t".into(),
+            address: "a".into(),
+        };
+        let installed = installed.then(|| "t".into());
+        ServerRecord {
+            attempts_left: left,
+            deliveries: vec![one; given],
+            installed,
+            reinstall: false,
+        }
+    }
+
+    #[test]
+    fn a_server_installs_once_and_one_that_was_interrupted_goes_on() {
+        let refused = |verdict| matches!(verdict, BootDecision::Refuse(_));
+        assert!(refused(decide_boot(None, false)) && refused(decide_boot(None, true)));
+        for (left, given, installed, at_first, after_the_look) in [
+            (
+                3,
+                0,
+                false,
+                BootDecision::Install,
+                Some(BootDecision::Install),
+            ),
+            (
+                2,
+                1,
+                false,
+                BootDecision::CheckDisks,
+                Some(BootDecision::Install),
+            ),
+            (0, 3, false, BootDecision::CheckDisks, None),
+            (2, 1, true, BootDecision::CheckDisks, None),
+            // Installed from a CD.
+            (3, 0, true, BootDecision::CheckDisks, None),
+        ] {
+            let machine = machine(left, given, installed);
+            assert_eq!(decide_boot(Some(&machine), false), at_first, "{machine:?}");
+            let then = decide_boot(Some(&machine), true);
+            assert_eq!(
+                (!refused(then.clone())).then_some(then),
+                after_the_look,
+                "{machine:?}"
+            );
+        }
+    }
+
+    #[test]
+    fn the_list_survives_and_damage_is_not_written_over() {
+        let directory = tempfile::tempdir().unwrap();
+        let register = ServerList {
+            path: directory.path().join("machines.json"),
+        };
+        register
+            .update(|machines| machines.insert("a".into(), ServerRecord::allowed()))
+            .unwrap();
+        assert_eq!(register.read().unwrap()["a"], ServerRecord::allowed());
+        std::fs::write(&register.path, "{").unwrap();
+        let error = register.update(ServerRecords::clear).unwrap_err();
+        assert_eq!(
+            (
+                ErrorClass::of(&error),
+                std::fs::read_to_string(&register.path).unwrap()
+            ),
+            (ErrorClass::BadInput, "{".into())
+        );
+    }
+
+    #[test]
+    fn only_mac_addresses_are_accepted() {
+        for spelling in ["52-54-00-AB-cd-01", "525400abcd01"] {
+            assert_eq!(
+                parse_mac(spelling).unwrap().to_string(),
+                "52:54:00:ab:cd:01"
+            );
+        }
+        for wrong in [
+            "",
+            "52:54:00:ab:cd",
+            "52:54:00:ab:cd:0g",
+            "52:54:00:ab:cd:01:02",
+        ] {
+            assert!(parse_mac(wrong).is_err(), "{wrong}");
+        }
+    }
+}

@@ -1,0 +1,14 @@
+//! Debian packages: written and read without dpkg.
+
+pub(crate) mod ar;
+mod compression;
+pub mod control;
+mod data_tar;
+pub mod read;
+pub mod relation;
+mod repack;
+mod write;
+
+pub use data_tar::PackagedFile;
+pub use repack::repack_for_old_dpkg;
+pub use write::{DebPackage, FileContent, PackageEntry};

@@ -1,0 +1,57 @@
+//! Repacks a package for dpkg 1.16: today's tools use xz or zstd for all members, and PAX headers.
+
+use std::path::Path;
+
+use anyhow::{Context, Result};
+use cias_host::outcome::ErrorClass;
+
+use super::compression::{DPKG_1_16_EXTENSIONS, extension, gzip};
+use super::read::{DebMembers, DpkgIncompatibility};
+use super::{ar, compression, data_tar};
+use crate::io::quote;
+
+/// The package `deb`, repacked with the same files, modes, owners and dates. `incompatibility` is
+/// what dpkg 1.16 can't read in it; `path` is for errors.
+pub fn repack_for_old_dpkg(
+    path: &Path,
+    deb: &[u8],
+    incompatibility: DpkgIncompatibility,
+) -> Result<Vec<u8>> {
+    let name = path.display().to_string();
+    let parts = DebMembers::split(&name, deb)?;
+    let (member, control) = parts.control;
+    let control = match member {
+        "control.tar.gz" => control.to_vec(),
+        _ => gzip(compression::decompress(member, control)?)
+            .with_context(|| format!("packing {name}"))?,
+    };
+
+    let (member, data) = parts.data;
+    let open = || compression::decompress(member, data);
+    let (member, data) = if incompatibility == DpkgIncompatibility::Headers {
+        let data = data_tar::rewrite_for_old_dpkg(open()?).map_err(|error| {
+            let deb = quote::path(path);
+            ErrorClass::BadInput.error(format!(
+                "{name}: found {error:#}, wanted files that dpkg 1.16 unpacks: run `dpkg-deb -R \
+                 {deb} DIR`, fix DIR and run `dpkg-deb --root-owner-group -Zgzip -b DIR {deb}`"
+            ))
+        })?;
+        ("data.tar.gz", data)
+    } else if DPKG_1_16_EXTENSIONS.contains(&extension(member)) {
+        (member, data.to_vec())
+    } else {
+        (
+            "data.tar.gz",
+            gzip(open()?).with_context(|| format!("packing {name}"))?,
+        )
+    };
+
+    let members = [
+        ("debian-binary", &b"2.0\n"[..]),
+        ("control.tar.gz", &control),
+        (member, &data),
+    ];
+    let mut archive = Vec::with_capacity(control.len() + data.len() + 256);
+    ar::write(&mut archive, 0, &members).context("writing the ar archive")?;
+    Ok(archive)
+}

@@ -1,0 +1,347 @@
+//! A small reader of ISO 9660 images with Rock Ridge names: list, read, and say where bytes are.
+//!
+//! The reader supports what the stock ISOs need and no more: one primary volume, System Use entries
+//! `CE SP PX NM SL CL RE ZF`, several extents per file, El Torito. It does not read Joliet names,
+//! UDF, sparse files or time stamps. Images are untrusted: every length is checked against the
+//! image before memory is allocated, and every walk has a budget.
+
+mod content;
+mod directory;
+mod partitions;
+mod rockridge;
+mod source;
+mod volume;
+mod zisofs;
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::io::Read;
+use std::path::Path;
+use std::rc::Rc;
+
+use anyhow::{Context, Result};
+use cias_host::outcome::ErrorClass;
+pub use content::StoredBytes;
+pub use partitions::MAX_PADDING_BYTES;
+pub use source::{ByteSource, FileSource};
+pub use volume::{BootCatalog, BootImage, VolumeInfo};
+pub use zisofs::{MAGIC as ZISOFS_MAGIC, ZisofsParams};
+
+pub const BLOCK_BYTES: u64 = 2048;
+/// A path that needs more links than this counts as a loop.
+const MAX_LINKS: usize = 16;
+
+/// A piece of the image that holds bytes of a file.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Extent {
+    pub block: u32,
+    pub bytes: u64,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum EntryKind {
+    Directory,
+    File,
+    /// A symbolic link with its target.
+    Link(String),
+    Special,
+}
+
+/// One entry of the tree.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct IsoEntry {
+    /// Absolute path inside the image.
+    pub path: String,
+    pub kind: EntryKind,
+    /// Permission bits, without the file type.
+    pub mode: u32,
+    /// Owner.
+    pub uid: u32,
+    /// Group.
+    pub gid: u32,
+    /// Where the stored bytes are.
+    pub extents: Vec<Extent>,
+    /// Set if the stored bytes are compressed.
+    pub zisofs: Option<ZisofsParams>,
+}
+
+impl IsoEntry {
+    fn root((block, bytes): (u32, u32)) -> Self {
+        Self {
+            path: "/".to_owned(),
+            kind: EntryKind::Directory,
+            mode: 0o555,
+            uid: 0,
+            gid: 0,
+            extents: vec![Extent {
+                block,
+                bytes: bytes.into(),
+            }],
+            zisofs: None,
+        }
+    }
+
+    /// Name without its directory.
+    pub fn name(&self) -> &str {
+        self.path.rsplit('/').next().unwrap_or_default()
+    }
+
+    /// Whether the entry's first extent begins at `block`.
+    pub fn starts_at_block(&self, block: u32) -> bool {
+        self.extents
+            .first()
+            .is_some_and(|extent| extent.block == block)
+    }
+
+    /// Stored length in bytes.
+    pub fn stored_size(&self) -> u64 {
+        self.extents.iter().map(|extent| extent.bytes).sum()
+    }
+
+    /// Length in bytes as the installer's kernel sees it.
+    pub fn size(&self) -> u64 {
+        self.zisofs
+            .map_or_else(|| self.stored_size(), |zisofs| zisofs.size.into())
+    }
+}
+
+/// Kind, position, mode and owner, for error messages.
+impl fmt::Display for IsoEntry {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match &self.kind {
+            EntryKind::Directory => write!(out, "a directory")?,
+            EntryKind::File => write!(out, "a file of {} bytes", self.stored_size())?,
+            EntryKind::Link(target) => write!(out, "a link to {target}")?,
+            EntryKind::Special => write!(out, "a device, socket or pipe")?,
+        }
+
+        if let (EntryKind::File, Some(extent)) = (&self.kind, self.extents.first()) {
+            write!(out, " at block {}", extent.block)?;
+        }
+        write!(
+            out,
+            ", mode {:04o}, owner {}:{}",
+            self.mode, self.uid, self.gid
+        )
+    }
+}
+
+/// An opened image: its descriptors and its whole tree.
+pub struct IsoImage {
+    source: Rc<dyn ByteSource>,
+    volume: VolumeInfo,
+    entries: BTreeMap<String, IsoEntry>,
+    rock_ridge: bool,
+}
+
+impl IsoImage {
+    /// Opens the image at `path` and reads its tree.
+    pub fn open(path: &Path) -> Result<Self> {
+        Self::open_partially(path, &|_| true)
+    }
+
+    /// Like [`IsoImage::open`], but reads only the directories that `should_enter` accepts, so the
+    /// image's size does not matter. It must accept their parents, too.
+    pub fn open_partially(path: &Path, should_enter: &dyn Fn(&str) -> bool) -> Result<Self> {
+        let source = FileSource::open(path)?;
+        let reading = || format!("reading the ISO image {}", path.display());
+        if let Some(error) = partitions::whole_drive_error(&source, path) {
+            return Err(error.context(reading()));
+        }
+        Self::read_partially(Box::new(source), should_enter).with_context(reading)
+    }
+
+    /// Reads the tree of an image that is a [`ByteSource`].
+    pub fn from_source(source: Box<dyn ByteSource>) -> Result<Self> {
+        Self::read_partially(source, &|_| true)
+    }
+
+    fn read_partially(
+        source: Box<dyn ByteSource>,
+        should_enter: &dyn Fn(&str) -> bool,
+    ) -> Result<Self> {
+        let volume = volume::read(source.as_ref())?;
+        let bytes = u64::from(volume.blocks) * BLOCK_BYTES;
+        source::check_range(source.as_ref(), 0, bytes, "the volume")?;
+        let (entries, rock_ridge) = directory::walk(source.as_ref(), volume.root, should_enter)?;
+        Ok(Self {
+            source: source.into(),
+            volume,
+            entries,
+            rock_ridge,
+        })
+    }
+
+    /// All bytes of the image.
+    pub fn source(&self) -> Rc<dyn ByteSource> {
+        Rc::clone(&self.source)
+    }
+
+    /// What the volume descriptors say.
+    pub fn volume(&self) -> &VolumeInfo {
+        &self.volume
+    }
+
+    /// Whether names and modes come from Rock Ridge. Without it the tree can't be a root file
+    /// system.
+    pub fn has_rock_ridge(&self) -> bool {
+        self.rock_ridge
+    }
+
+    /// Length of the image in bytes.
+    pub fn size(&self) -> u64 {
+        self.source.size()
+    }
+
+    /// All entries in the order of their paths.
+    pub fn entries(&self) -> impl Iterator<Item = &IsoEntry> {
+        self.entries.values()
+    }
+
+    /// The entry at exactly this path; links are not followed.
+    pub fn get(&self, path: &str) -> Option<&IsoEntry> {
+        self.entries.get(path)
+    }
+
+    /// The regular file that begins at `block`.
+    pub fn file_at_block(&self, block: u32) -> Option<&IsoEntry> {
+        self.entries()
+            .find(|entry| entry.kind == EntryKind::File && entry.starts_at_block(block))
+    }
+
+    /// The entries directly inside `directory`, in the order of their names.
+    pub fn children<'a>(&'a self, directory: &str) -> impl Iterator<Item = &'a IsoEntry> {
+        let prefix = format!("{}/", directory.trim_end_matches('/'));
+        let prefix_length = prefix.len();
+        self.entries
+            .range(prefix.clone()..)
+            .map(|(_, entry)| entry)
+            .take_while(move |entry| entry.path.starts_with(&prefix))
+            .filter(move |entry| {
+                let name = &entry.path[prefix_length..];
+                !name.is_empty() && !name.contains('/')
+            })
+    }
+
+    /// The entry that `path` leads to when links inside the image are followed.
+    pub fn resolve(&self, path: &str) -> Option<&IsoEntry> {
+        let mut links = 0;
+        let mut pending: Vec<String> = path.split('/').rev().map(str::to_owned).collect();
+        let mut current = "/".to_owned();
+        while let Some(component) = pending.pop() {
+            match component.as_str() {
+                "" | "." => continue,
+                ".." => {
+                    current.truncate(current.rfind('/').unwrap_or(0).max(1));
+                    continue;
+                }
+                _ => {}
+            }
+
+            let next = format!("{}/{component}", current.trim_end_matches('/'));
+            let entry = self.entries.get(&next)?;
+            if let EntryKind::Link(target) = &entry.kind {
+                links += 1;
+                if links > MAX_LINKS {
+                    return None;
+                }
+                if target.starts_with('/') {
+                    "/".clone_into(&mut current);
+                }
+                pending.extend(target.split('/').rev().map(str::to_owned));
+            } else {
+                current = next;
+            }
+        }
+        self.entries.get(&current)
+    }
+
+    /// The stored bytes of a file: a compressed one is not unpacked.
+    pub fn stored_bytes<'a>(&'a self, entry: &'a IsoEntry) -> StoredBytes<'a> {
+        StoredBytes::new(self.source.as_ref(), &entry.extents)
+    }
+
+    /// The bytes of a file as the installer's kernel shows them: a compressed one is unpacked.
+    pub fn reader<'a>(&'a self, entry: &'a IsoEntry) -> Result<Box<dyn Read + 'a>> {
+        let stored = self.stored_bytes(entry);
+        Ok(match entry.zisofs {
+            Some(parameters) => Box::new(
+                zisofs::ZisofsReader::new(stored, parameters)
+                    .with_context(|| format!("reading {}", entry.path))?,
+            ),
+            None => Box::new(stored),
+        })
+    }
+
+    /// Reads a whole small file (see [`IsoImage::reader`]); more than `limit` bytes are an error.
+    pub fn read(&self, entry: &IsoEntry, limit: u64) -> Result<Vec<u8>> {
+        if entry.kind != EntryKind::File {
+            return Err(ErrorClass::BadInput.error(format!("{} is not a regular file", entry.path)));
+        }
+        if entry.size() > limit {
+            return Err(damaged_image_error(&format!(
+                "{} has {} bytes, more than the {limit} that make sense",
+                entry.path,
+                entry.size()
+            )));
+        }
+
+        let mut bytes = Vec::new();
+        self.reader(entry)?
+            .take(limit)
+            .read_to_end(&mut bytes)
+            .with_context(|| format!("reading {}", entry.path))?;
+        Ok(bytes)
+    }
+
+    /// Raw bytes of the image: `bytes` at `offset`, at most `limit`.
+    pub fn read_raw(&self, offset: u64, bytes: u64, limit: u64) -> Result<Vec<u8>> {
+        source::read_range(
+            self.source.as_ref(),
+            offset,
+            bytes,
+            limit,
+            "a range of the image",
+        )
+    }
+}
+
+/// The error for an image that is not valid ISO 9660.
+fn damaged_image_error(what: &str) -> anyhow::Error {
+    ErrorClass::BadInput.error(format!(
+        "the image is damaged or no ISO 9660 image: {what}; get it again and compare its checksum"
+    ))
+}
+
+/// What one walk over an image may use up, so that a hostile image ends in an error instead of a
+/// long wait.
+struct WalkBudget {
+    entries: u32,
+    bytes: u64,
+}
+
+impl WalkBudget {
+    /// Ten times what the largest Proxmox ISO needs.
+    fn new() -> Self {
+        Self {
+            entries: 500_000,
+            bytes: 256 << 20,
+        }
+    }
+
+    fn count_entry(&mut self) -> Result<()> {
+        self.entries = self
+            .entries
+            .checked_sub(1)
+            .ok_or_else(|| damaged_image_error("it has more than 500000 files"))?;
+        Ok(())
+    }
+
+    fn spend(&mut self, bytes: u64) -> Result<()> {
+        self.bytes = self
+            .bytes
+            .checked_sub(bytes)
+            .ok_or_else(|| damaged_image_error("its directories are longer than 256 MiB"))?;
+        Ok(())
+    }
+}

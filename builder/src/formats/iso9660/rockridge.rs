@@ -1,0 +1,231 @@
+//! System Use entries (SUSP) and the Rock Ridge ones among them, plus zisofs' `ZF`.
+
+use anyhow::Result;
+
+use super::source::{ByteSource, le32, read_range};
+use super::zisofs::ZisofsParams;
+use super::{BLOCK_BYTES, WalkBudget, damaged_image_error};
+
+/// Continuation areas that one record may chain.
+const MAX_CONTINUATIONS: usize = 32;
+/// Longest file name: the kernel's own limit is 255.
+const MAX_NAME: usize = 255;
+/// Longest target of a symbolic link.
+const MAX_TARGET: usize = 4096;
+
+/// What the System Use area of one directory record says.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct RockRidgeAttributes {
+    /// Rock Ridge name, if any.
+    pub name: Option<Vec<u8>>,
+    pub posix: Option<PosixAttributes>,
+    /// Target of a symbolic link.
+    pub target: Option<Vec<u8>>,
+    /// The block of the directory that belongs here (`CL`), if it was relocated.
+    pub child_link: Option<u32>,
+    /// Whether this is the relocated copy (`RE`), to be left out of listings.
+    pub relocated: bool,
+    /// zisofs parameters.
+    pub zisofs: Option<ZisofsParams>,
+    /// Bytes to skip at the start of each System Use area (`SP`, only in the root's first record).
+    pub skip: Option<u8>,
+}
+
+/// The content of a `PX` entry.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct PosixAttributes {
+    pub mode: u32,
+    pub uid: u32,
+    pub gid: u32,
+}
+
+/// The content of a `CE` entry: where the System Use area continues.
+struct Continuation {
+    block: u32,
+    offset: u32,
+    bytes: u32,
+}
+
+/// Reads the entries in `area`, following continuations.
+pub fn parse(
+    source: &dyn ByteSource,
+    area: &[u8],
+    budget: &mut WalkBudget,
+) -> Result<RockRidgeAttributes> {
+    let mut attributes = RockRidgeAttributes::default();
+    let mut link = LinkBuilder::default();
+    let mut next = parse_area(area, &mut attributes, &mut link)?;
+    for _ in 0..MAX_CONTINUATIONS {
+        let Some(Continuation {
+            block,
+            offset,
+            bytes,
+        }) = next
+        else {
+            break;
+        };
+        budget.spend(u64::from(bytes))?;
+        let start = u64::from(block) * BLOCK_BYTES + u64::from(offset);
+        let area = read_range(
+            source,
+            start,
+            bytes.into(),
+            16 * BLOCK_BYTES,
+            "a continuation area",
+        )?;
+        next = parse_area(&area, &mut attributes, &mut link)?;
+    }
+
+    if next.is_some() {
+        return Err(damaged_image_error(
+            "a chain of continuation areas has no end",
+        ));
+    }
+    attributes.target = link.finish();
+    Ok(attributes)
+}
+
+/// Reads one area, and returns its continuation.
+fn parse_area(
+    mut area: &[u8],
+    attributes: &mut RockRidgeAttributes,
+    link: &mut LinkBuilder,
+) -> Result<Option<Continuation>> {
+    let mut next = None;
+    while area.len() >= 4 {
+        let length = usize::from(area[2]);
+        if length < 4 || length > area.len() {
+            break;
+        }
+        let (entry, rest) = area.split_at(length);
+        area = rest;
+        match &entry[..2] {
+            b"ST" => break,
+            b"CE" => next = parse_continuation(entry),
+            b"SP" => attributes.skip = entry.get(6).copied(),
+            b"PX" => attributes.posix = parse_posix(entry),
+            b"NM" => add_name(entry, attributes)?,
+            b"SL" => link.add(entry)?,
+            b"CL" => attributes.child_link = le32(entry, 4),
+            b"RE" => attributes.relocated = true,
+            b"ZF" => attributes.zisofs = ZisofsParams::from_entry(entry),
+            _ => {}
+        }
+    }
+    Ok(next)
+}
+
+fn parse_continuation(entry: &[u8]) -> Option<Continuation> {
+    Some(Continuation {
+        block: le32(entry, 4)?,
+        offset: le32(entry, 12)?,
+        bytes: le32(entry, 20)?,
+    })
+}
+
+fn parse_posix(entry: &[u8]) -> Option<PosixAttributes> {
+    Some(PosixAttributes {
+        mode: le32(entry, 4)?,
+        uid: le32(entry, 20)?,
+        gid: le32(entry, 28)?,
+    })
+}
+
+fn add_name(entry: &[u8], attributes: &mut RockRidgeAttributes) -> Result<()> {
+    let flags = entry.get(4).copied().unwrap_or_default();
+    // Bits 1 and 2 mean "." and "..": those records are known by their ISO name.
+    if flags & 0b110 != 0 {
+        return Ok(());
+    }
+
+    let name = attributes.name.get_or_insert_default();
+    name.extend_from_slice(entry.get(5..).unwrap_or_default());
+    if name.len() > MAX_NAME {
+        return Err(damaged_image_error(&format!(
+            "a file name is longer than {MAX_NAME} bytes"
+        )));
+    }
+    Ok(())
+}
+
+/// Builds the target of a symbolic link from the components of one or several `SL` entries.
+#[derive(Default)]
+struct LinkBuilder {
+    target: Vec<u8>,
+    has_components: bool,
+    /// Whether the last component continues in the next record.
+    continues: bool,
+}
+
+impl LinkBuilder {
+    fn add(&mut self, entry: &[u8]) -> Result<()> {
+        self.has_components = true;
+        let mut rest = entry.get(5..).unwrap_or_default();
+        while let [flags, length, tail @ ..] = rest {
+            let Some((content, tail)) = tail.split_at_checked(usize::from(*length)) else {
+                return Err(damaged_image_error("a symbolic link is cut off"));
+            };
+            rest = tail;
+            if !self.continues && !self.target.is_empty() && self.target.last() != Some(&b'/') {
+                self.target.push(b'/');
+            }
+            match flags & 0b1110 {
+                0b0010 => self.target.push(b'.'),
+                0b0100 => self.target.extend_from_slice(b".."),
+                0b1000 => self.target = b"/".to_vec(),
+                _ => self.target.extend_from_slice(content),
+            }
+            self.continues = flags & 1 != 0;
+            if self.target.len() > MAX_TARGET {
+                return Err(damaged_image_error(&format!(
+                    "a symbolic link is longer than {MAX_TARGET} bytes"
+                )));
+            }
+        }
+        Ok(())
+    }
+
+    fn finish(self) -> Option<Vec<u8>> {
+        self.has_components.then_some(self.target)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn attributes(area: &[u8]) -> RockRidgeAttributes {
+        let mut budget = WalkBudget::new();
+        parse(&Vec::new(), area, &mut budget).unwrap()
+    }
+
+    #[test]
+    fn names_are_joined_from_their_parts() {
+        let area = b"NM\x08\x01\x01abcNM\x07\x01\x00de";
+        assert_eq!(attributes(area).name.as_deref(), Some(&b"abcde"[..]));
+    }
+
+    #[test]
+    fn links_know_root_parent_and_continued_components() {
+        let table: [(&[u8], &str); 4] = [
+            (b"SL\x0c\x01\x00\x08\x00\x00\x03etc", "/etc"),
+            (b"SL\x0c\x01\x00\x04\x00\x00\x03run", "../run"),
+            (
+                b"SL\x0a\x01\x01\x01\x03libSL\x0c\x01\x00\x00\x0264\x00\x01x",
+                "lib64/x",
+            ),
+            (b"SL\x07\x01\x00\x02\x00", "."),
+        ];
+        for (area, target) in table {
+            assert_eq!(attributes(area).target.as_deref(), Some(target.as_bytes()));
+        }
+    }
+
+    #[test]
+    fn an_entry_longer_than_its_area_ends_the_scan() {
+        assert_eq!(
+            attributes(b"NM\xff\x01\x00abc"),
+            RockRidgeAttributes::default()
+        );
+    }
+}

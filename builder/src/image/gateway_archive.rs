@@ -1,0 +1,229 @@
+//! The archive of the gateway VM that goes onto an ISO. It may have gigabytes, so it is never held
+//! in memory.
+
+use std::fs::File;
+use std::io::{self, Read, Seek, SeekFrom};
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, Result};
+use cias_host::interrupt::Interrupt;
+use cias_host::outcome::ErrorClass;
+use cias_site::Site;
+use cias_site::gateway::{self, ARCHIVE_EXTENSIONS, ARCHIVE_ON_MEDIA, GatewayKind};
+use flate2::read::MultiGzDecoder;
+
+use crate::formats::iso9660::{BLOCK_BYTES, IsoImage};
+use crate::io::progress::Progress;
+use crate::io::{copy, quote};
+
+/// The gateway VM's configuration in Proxmox VE.
+pub const GATEWAY_VM_CONFIG: &str = include_str!("../../../overlay/gateway/qemu-server.conf");
+
+/// The largest file that an ISO stores in one extent.
+const MAX_ARCHIVE_BYTES: u64 = (4 << 30) - BLOCK_BYTES;
+/// In an unpacked archive, the VM's configuration is within this many bytes from the start.
+const CONFIG_SEARCH_BYTES: u64 = 80 << 10;
+/// The capacity of an 80-minute CD, and of a single-layer DVD.
+const DISC_CAPACITIES: [(u64, &str); 2] = [(737_280_000, "CD"), (4_700_372_992, "DVD")];
+
+/// The archive's location: a whole file, or a range of an ISO that was built before.
+#[derive(Clone, Debug)]
+pub struct GatewayArchive {
+    path: PathBuf,
+    offset: u64,
+    pub bytes: u64,
+}
+
+impl GatewayArchive {
+    /// The file that `--gateway` names.
+    pub fn open(path: &Path) -> Result<Self> {
+        let refuse = |found: String| {
+            let shown = path.display();
+            ErrorClass::BadInput.error(format!(
+                "--gateway {shown}: {found}, wanted an archive of less than 4 GiB"
+            ))
+        };
+        let metadata = path.metadata().map_err(|error| refuse(error.to_string()))?;
+        if !metadata.is_file() {
+            return Err(refuse("found no plain file".into()));
+        }
+
+        let bytes = metadata.len();
+        if bytes > MAX_ARCHIVE_BYTES {
+            return Err(refuse(format!("found {bytes} bytes")));
+        }
+
+        Ok(Self {
+            path: path.to_owned(),
+            offset: 0,
+            bytes,
+        })
+    }
+
+    /// The archive on `image`, which was opened at `path`.
+    pub fn on_iso(image: &IsoImage, path: &Path) -> Option<Self> {
+        let entry = ARCHIVE_EXTENSIONS
+            .iter()
+            .find_map(|ending| image.get(&format!("{ARCHIVE_ON_MEDIA}{ending}")))?;
+        let at = u64::from(entry.extents.first()?.block) * BLOCK_BYTES;
+        Some(Self {
+            path: path.to_owned(),
+            offset: at,
+            bytes: entry.size(),
+        })
+    }
+
+    pub fn reader(&self) -> Result<io::Take<File>> {
+        let mut file =
+            File::open(&self.path).with_context(|| format!("opening {}", self.path.display()))?;
+        file.seek(SeekFrom::Start(self.offset))?;
+        Ok(file.take(self.bytes))
+    }
+
+    fn error(&self, found: &str, wanted: &str) -> anyhow::Error {
+        ErrorClass::BadInput.error(format!(
+            "{}: found {found}, wanted {wanted}",
+            self.path.display()
+        ))
+    }
+
+    /// The extension that fits the content, and the unpacked beginning, except for LZO.
+    fn identify(&self) -> Result<(&'static str, Option<String>)> {
+        let mut head = Vec::new();
+        self.reader()?
+            .take(CONFIG_SEARCH_BYTES)
+            .read_to_end(&mut head)?;
+        let not_an_archive = || {
+            self.error(
+                "no archive of a virtual machine",
+                "a .vma, .vma.gz or .vma.lzo as vzdump makes it",
+            )
+        };
+        let extension = gateway::archive_extension(&head).ok_or_else(not_an_archive)?;
+        if extension == ".vma.lzo" {
+            return Ok((extension, None));
+        }
+
+        if extension == ".vma.gz" {
+            head.clear();
+            MultiGzDecoder::new(self.reader()?)
+                .take(CONFIG_SEARCH_BYTES)
+                .read_to_end(&mut head)
+                .map_err(|_| not_an_archive())?;
+        }
+        if gateway::archive_extension(&head) != Some(".vma") {
+            return Err(not_an_archive());
+        }
+        Ok((extension, Some(String::from_utf8_lossy(&head).into_owned())))
+    }
+
+    /// Refuses a VM of another kind, or one without a NIC on the nodes' bridge.
+    fn require_kind(&self, kind: GatewayKind) -> Result<()> {
+        // An LZO archive can't be inspected, so it counts as a foreign VM that has the NIC.
+        let (_, head) = self.identify()?;
+        let our_first_line = GATEWAY_VM_CONFIG.lines().next().unwrap_or_default();
+        let is_appliance = head
+            .as_ref()
+            .is_some_and(|head| head.contains(our_first_line));
+        let lacks_nic = head.is_some_and(|head| !head.contains("bridge=vmbr0"));
+
+        match kind {
+            GatewayKind::Appliance if !is_appliance => Err(self.error(
+                "a machine that `gateway-image` has not made",
+                "one that it has, or gateway.kind = \"zentyal3\"",
+            )),
+            GatewayKind::Zentyal3 if is_appliance => Err(self.error(
+                "an image of `gateway-image`",
+                "a Zentyal, or gateway.kind = \"appliance\"",
+            )),
+            _ if lacks_nic => Err(self.error(
+                "a machine without a NIC on vmbr0",
+                "one: add it, and run vzdump again",
+            )),
+            _ => Ok(()),
+        }
+    }
+
+    pub fn path_on_iso(&self) -> Result<String> {
+        let (extension, _) = self.identify()?;
+        Ok(format!("{ARCHIVE_ON_MEDIA}{extension}"))
+    }
+
+    /// Returns the SHA-256. A gzip archive is also unpacked as a test, which finds a truncated
+    /// download.
+    pub fn hash_and_test(&self, progress: Progress, interrupt: &Interrupt) -> Result<String> {
+        let (extension, _) = self.identify()?;
+        let mut phase = progress.start_phase("gateway", self.bytes);
+        let (sha256, _) = copy::hash_reader(&mut self.reader()?, interrupt, &mut phase)?;
+        if extension == ".vma.gz" {
+            self.test_gzip(interrupt)?;
+        }
+        phase.finish();
+        Ok(sha256)
+    }
+
+    fn test_gzip(&self, interrupt: &Interrupt) -> Result<()> {
+        let mut unpacked = MultiGzDecoder::new(self.reader()?);
+        loop {
+            let count = io::copy(&mut unpacked.by_ref().take(8 << 20), &mut io::sink()).map_err(
+                |error| {
+                    self.error(
+                        &format!("a damaged archive ({error})"),
+                        "a whole one: copy it again",
+                    )
+                },
+            )?;
+            if count == 0 {
+                return Ok(());
+            }
+            interrupt.check()?;
+        }
+    }
+}
+
+/// Refuses a site whose founder would not get the gateway VM that it asks for.
+pub fn require_gateway_for_site(site: &Site, archive: Option<&GatewayArchive>) -> Result<()> {
+    let Some(gateway) = &site.gateway else {
+        return Ok(());
+    };
+    match (archive, gateway.kind) {
+        (Some(archive), kind) => archive.require_kind(kind),
+        (None, _) if gateway.download.is_some() => Ok(()),
+        (None, kind) => {
+            let what = match kind {
+                GatewayKind::Appliance => {
+                    format!(
+                        "the image that `{} gateway-image` makes",
+                        quote::own_command()
+                    )
+                }
+                GatewayKind::Zentyal3 => "your archive of Zentyal".to_owned(),
+            };
+            Err(ErrorClass::BadInput.error(format!(
+                "gateway.kind: found no gateway VM for the ISO, wanted {what}: give it to \
+                 `build` with --gateway FILE, or set gateway.url"
+            )))
+        }
+    }
+}
+
+/// The smallest kind of install media that holds an ISO of this length.
+pub fn smallest_media(bytes: u64) -> &'static str {
+    DISC_CAPACITIES
+        .iter()
+        .find(|(capacity, _)| bytes <= *capacity)
+        .map_or("USB stick", |(_, name)| name)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_medium_is_the_smallest_that_holds_the_iso() {
+        assert_eq!(
+            [737_280_000, 737_280_001, 4_700_372_993].map(smallest_media),
+            ["CD", "DVD", "USB stick"]
+        );
+    }
+}

@@ -1,0 +1,260 @@
+//! The plan of a build: which files it adds and moves. Also finds the stock ISO's boot files.
+
+use std::io::Read;
+
+use anyhow::{Context, Result};
+use cias_host::outcome::ErrorClass;
+
+use crate::formats::iso9660::{BLOCK_BYTES, EntryKind, IsoImage, MAX_PADDING_BYTES};
+use crate::image::gateway_archive::GatewayArchive;
+
+/// Appended to the name of a stock file that is moved aside.
+pub const STOCK_SUFFIX: &str = ".vendor";
+/// The directory for our own files.
+pub const CIAS_DIR: &str = "/cias";
+/// The directory from which the stock installer takes its packages.
+pub const PACKAGES_DIR: &str = "/proxmox/packages";
+/// xorriso rewrites this many bytes at the start of an image when it adds files.
+pub const REWRITTEN_HEAD_BYTES: u64 = 32 * BLOCK_BYTES;
+pub const MENU_FILE: &str = "isolinux.cfg";
+const MAX_MENU_BYTES: u64 = 1 << 20;
+
+/// A file that is added.
+#[derive(Clone, Debug, Default)]
+pub struct AddedFile {
+    /// Absolute path on the image.
+    pub path: String,
+    pub mode: u32,
+    pub bytes: Vec<u8>,
+    /// Whether the content depends on the site. Its length is the same for every site.
+    pub depends_on_site: bool,
+    /// Caches the SHA-256 of the content, because a build makes three manifests.
+    pub sha256: std::cell::OnceCell<String>,
+    /// A content too large for `bytes`. If this is set, `sha256` must be set, too.
+    pub archive: Option<GatewayArchive>,
+}
+
+impl AddedFile {
+    pub fn size(&self) -> u64 {
+        self.archive
+            .as_ref()
+            .map_or(self.bytes.len() as u64, |archive| archive.bytes)
+    }
+
+    pub fn reader(&self) -> Result<Box<dyn Read + '_>> {
+        Ok(match &self.archive {
+            Some(archive) => Box::new(archive.reader()?),
+            None => Box::new(&*self.bytes),
+        })
+    }
+}
+
+/// A stock file that is renamed. Its blocks stay where they are.
+#[derive(Clone, Debug)]
+pub struct MovedFile {
+    pub from: String,
+    pub to: String,
+}
+
+/// Everything that changes on the image.
+#[derive(Clone, Debug, Default)]
+pub struct BuildPlan {
+    /// Files added, in the order in which they are written.
+    pub added: Vec<AddedFile>,
+    /// Files moved aside.
+    pub moved: Vec<MovedFile>,
+    /// What our boot labels give the kernel besides the stock arguments.
+    pub kernel_args: Vec<String>,
+}
+
+/// A range of bytes of the source image.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+pub struct ByteRange {
+    pub offset: u64,
+    pub bytes: u64,
+}
+
+/// Where the boot loader and its menu are on the image.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct BootFiles {
+    /// Path of the boot image that the BIOS loads.
+    pub loader: String,
+    pub menu: String,
+    /// Directory that relative names in the menu start from.
+    pub menu_dir: String,
+}
+
+impl BootFiles {
+    /// Absolute path of a file that the menu names.
+    pub fn resolve(&self, name: &str) -> String {
+        if name.starts_with('/') {
+            name.to_owned()
+        } else {
+            format!("{}/{name}", self.menu_dir)
+        }
+    }
+}
+
+/// Finds isolinux and its menu: the loader from the boot catalog, the menu where isolinux looks for
+/// it.
+pub fn find_boot_files(image: &IsoImage) -> Result<BootFiles> {
+    let refuse = |what: String| {
+        ErrorClass::BadInput.error(format!(
+            "{what}; wanted an ISO that boots by isolinux, use the Proxmox VE 3.2 ISO"
+        ))
+    };
+
+    let catalog = image
+        .volume()
+        .boot
+        .as_ref()
+        .ok_or_else(|| refuse("the image has no boot catalog".into()))?;
+    let loader = catalog
+        .images
+        .iter()
+        .filter(|boot| boot.platform == 0 && boot.bootable && boot.media == 0)
+        .find_map(|boot| image.file_at_block(boot.block))
+        .ok_or_else(|| refuse("the boot catalog names no file of the image".into()))?;
+
+    let menu = [parent_of(&loader.path), "/boot/isolinux", "/isolinux", ""]
+        .into_iter()
+        .find_map(|directory| image.get(&format!("{directory}/{MENU_FILE}")))
+        .ok_or_else(|| refuse(format!("found no {MENU_FILE} beside {}", loader.path)))?;
+    Ok(BootFiles {
+        loader: loader.path.clone(),
+        menu_dir: parent_of(&menu.path).to_owned(),
+        menu: menu.path.clone(),
+    })
+}
+
+fn parent_of(path: &str) -> &str {
+    path.rsplit_once('/').map_or("", |(parent, _)| parent)
+}
+
+/// The text of the boot menu at `path`. Invalid UTF-8 is refused, because rewriting would change
+/// it.
+pub fn read_menu(image: &IsoImage, path: &str) -> Result<String> {
+    let entry = image.get(path).context("finding the boot menu")?;
+    String::from_utf8(image.read(entry, MAX_MENU_BYTES)?).map_err(|_| {
+        ErrorClass::BadInput.error(format!(
+            "{path} is no UTF-8 text; use the unchanged stock ISO"
+        ))
+    })
+}
+
+impl BuildPlan {
+    pub fn add(&mut self, path: &str, mode: u32, bytes: Vec<u8>) {
+        self.added.push(AddedFile {
+            path: path.to_owned(),
+            mode,
+            bytes,
+            depends_on_site: false,
+            ..AddedFile::default()
+        });
+    }
+
+    /// Replaces placeholders with `files` of the same paths.
+    pub fn fill_placeholders(&mut self, files: impl IntoIterator<Item = AddedFile>) {
+        for file in files {
+            self.remove(&file.path);
+            self.added.push(file);
+        }
+    }
+
+    pub fn remove(&mut self, path: &str) {
+        self.added.retain(|added| added.path != path);
+    }
+
+    /// Moves the stock file at `path` aside and puts ours there.
+    pub fn replace(
+        &mut self,
+        image: &IsoImage,
+        path: &str,
+        mode: u32,
+        bytes: Vec<u8>,
+    ) -> Result<()> {
+        self.move_aside(image, path)?;
+        self.add(path, mode, bytes);
+        Ok(())
+    }
+
+    /// Moves the stock file at `path` aside. If it is a link, the link is moved, not its target.
+    pub fn move_aside(&mut self, image: &IsoImage, path: &str) -> Result<()> {
+        let to = format!("{path}{STOCK_SUFFIX}");
+        if image.get(path).is_none() || image.get(&to).is_some() {
+            return Err(ErrorClass::BadInput.error(format!(
+                "wanted {path} and no {to} on the image, found otherwise; use the unchanged \
+                 stock ISO"
+            )));
+        }
+        self.moved.push(MovedFile {
+            from: path.to_owned(),
+            to,
+        });
+        Ok(())
+    }
+
+    /// The directories that the added files need and the image lacks, parents first.
+    pub fn new_directories(&self, image: &IsoImage) -> Vec<String> {
+        let mut directories: Vec<String> = Vec::new();
+        for added in &self.added {
+            for (at, _) in added.path.match_indices('/').skip(1) {
+                let directory = &added.path[..at];
+                if image.get(directory).is_none()
+                    && !directories.iter().any(|known| known == directory)
+                {
+                    directories.push(directory.to_owned());
+                }
+            }
+        }
+        directories
+    }
+
+    /// The total size of the added files.
+    pub fn added_bytes(&self) -> u64 {
+        self.added.iter().map(AddedFile::size).sum()
+    }
+}
+
+/// The ranges of the source image that a build overwrites: its head, and whatever is after the end
+/// of the volume (padding, a backup GPT). File data in either would be lost, so it is refused.
+pub fn overwritten_ranges(image: &IsoImage) -> Result<Vec<ByteRange>> {
+    let end = u64::from(image.volume().blocks) * BLOCK_BYTES;
+    let tail = ByteRange {
+        offset: end,
+        bytes: image.size().saturating_sub(end),
+    };
+    if tail.bytes > MAX_PADDING_BYTES {
+        return Err(ErrorClass::BadInput.error(format!(
+            "{} bytes follow the end of the volume, wanted at most {MAX_PADDING_BYTES}; use the unchanged \
+             stock ISO",
+            tail.bytes
+        )));
+    }
+
+    for entry in image
+        .entries()
+        .filter(|entry| entry.kind == EntryKind::File)
+    {
+        for extent in &entry.extents {
+            let start = u64::from(extent.block) * BLOCK_BYTES;
+            if start < REWRITTEN_HEAD_BYTES || start + extent.bytes > end {
+                return Err(ErrorClass::BadInput.error(format!(
+                    "{} lies at byte {start}, where the image has to be rewritten; use the \
+                     unchanged stock ISO",
+                    entry.path
+                )));
+            }
+        }
+    }
+
+    let head = ByteRange {
+        offset: 0,
+        bytes: REWRITTEN_HEAD_BYTES,
+    };
+    Ok(if tail.bytes == 0 {
+        vec![head]
+    } else {
+        vec![head, tail]
+    })
+}

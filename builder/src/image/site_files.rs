@@ -1,0 +1,129 @@
+//! The three files on a built ISO that depend on the site. Their lengths are the same for every
+//! site.
+//!
+//! So `customize` can overwrite them in place, and gets the ISO that a build for the new site
+//! makes.
+
+use anyhow::{Context, Result};
+use cias_host::outcome::ErrorClass;
+use cias_site::Site;
+use cias_site::region::{self, RegionPayload};
+
+use crate::formats::iso9660::IsoImage;
+use crate::formats::isolinux;
+use crate::image::manifest::Manifest;
+use crate::image::plan::{AddedFile, BootFiles, STOCK_SUFFIX};
+use crate::image::{manifest, plan};
+use crate::io::copy;
+
+/// Tells the boot check the build id.
+pub const BUILD_ID_PATH: &str = "/cias/build.cfg";
+
+/// The notice above the boot prompt, before a site's name is filled in.
+#[derive(Clone, Debug)]
+pub struct BootScreen {
+    /// The notice's path on the image.
+    pub path: String,
+    /// The text of the stock boot menu, whose labels the notice lists.
+    pub menu: String,
+}
+
+impl BootScreen {
+    /// The boot screen that a build gives the stock `image`.
+    pub fn for_stock_iso(image: &IsoImage, boot: &BootFiles) -> Result<Self> {
+        let directory = boot.menu.strip_suffix(plan::MENU_FILE).unwrap_or_default();
+        Ok(Self {
+            path: format!("{directory}{}", isolinux::NOTICE_FILE),
+            menu: plan::read_menu(image, &boot.menu)?,
+        })
+    }
+
+    /// The boot screen of a built image. `None` if the version that built it had no fixed-length
+    /// site files.
+    pub fn of_built_iso(image: &IsoImage, manifest: &Manifest) -> Result<Option<Self>> {
+        let has_build_file = manifest.files.iter().any(|file| file.path == BUILD_ID_PATH);
+        let notice = manifest
+            .files
+            .iter()
+            .find_map(|file| file.path.strip_suffix(isolinux::NOTICE_FILE));
+        let Some(directory) = notice else {
+            return Ok(None);
+        };
+        if !has_build_file {
+            return Ok(None);
+        }
+
+        let menu = plan::read_menu(
+            image,
+            &format!("{directory}{}{STOCK_SUFFIX}", plan::MENU_FILE),
+        )?;
+        Ok(Some(Self {
+            path: format!("{directory}{}", isolinux::NOTICE_FILE),
+            menu,
+        }))
+    }
+
+    /// Placeholders for the site's files.
+    pub fn placeholder_files(&self) -> [AddedFile; 3] {
+        self.files("", &"0".repeat(16), vec![0; region::REGION_SIZE])
+    }
+
+    /// The build id and the files for `site`, whose text is `site_toml`, on an image with this
+    /// manifest.
+    pub fn site_files(
+        &self,
+        site: &Site,
+        site_toml: &str,
+        manifest: &[u8],
+    ) -> Result<(String, [AddedFile; 3])> {
+        let build_id = manifest::build_id(&site.secrets.key, manifest)?;
+        let payload = RegionPayload {
+            build_id: build_id.clone(),
+            manifest_sha256: copy::hash_bytes(manifest),
+            site_toml: site_toml.to_owned(),
+        };
+        let files = self.files(
+            &site.site.cluster_name,
+            &build_id,
+            region::encode(&payload)?,
+        );
+        Ok((build_id, files))
+    }
+
+    fn files(&self, site: &str, build_id: &str, region: Vec<u8>) -> [AddedFile; 3] {
+        let build = format!("set build={build_id}\n");
+        let notice = isolinux::boot_notice(&self.menu, site);
+        [
+            (region::REGION_PATH, 0o600, region),
+            (BUILD_ID_PATH, 0o644, build.into_bytes()),
+            (&self.path, 0o644, notice.into_bytes()),
+        ]
+        .map(|(path, mode, bytes)| AddedFile {
+            path: path.to_owned(),
+            mode,
+            bytes,
+            depends_on_site: true,
+            ..AddedFile::default()
+        })
+    }
+}
+
+/// The bytes of the site's region on a built image.
+pub fn read_region(image: &IsoImage) -> Result<Vec<u8>> {
+    let entry = image.get(region::REGION_PATH).ok_or_else(|| {
+        ErrorClass::BadInput.error(format!(
+            "found no {} on the image, wanted one that cias-builder has built",
+            region::REGION_PATH
+        ))
+    })?;
+    image.read(entry, region::REGION_SIZE as u64)
+}
+
+/// The manifest's bytes, or `None` if they do not have the hash that the site region records.
+pub fn read_manifest(image: &IsoImage, payload: &RegionPayload) -> Result<Option<Vec<u8>>> {
+    let entry = image
+        .get(manifest::MANIFEST_PATH)
+        .with_context(|| format!("finding {}", manifest::MANIFEST_PATH))?;
+    let bytes = image.read(entry, manifest::MAX_MANIFEST_BYTES)?;
+    Ok((copy::hash_bytes(&bytes) == payload.manifest_sha256).then_some(bytes))
+}

@@ -1,0 +1,172 @@
+//! A view of the stock ISO through an ISO that was built from it.
+//!
+//! A build overwrites only the head and the tail of the stock ISO, and saves their bytes in a file.
+
+use std::io::{Error, Read};
+use std::rc::Rc;
+
+use anyhow::{Context, Result, ensure};
+
+use crate::formats::iso9660::ByteSource;
+use crate::image::plan::ByteRange;
+
+/// A source of bytes that several images read.
+#[derive(Clone)]
+pub struct SharedSource(pub Rc<dyn ByteSource>);
+
+impl ByteSource for SharedSource {
+    fn size(&self) -> u64 {
+        self.0.size()
+    }
+    fn read_exact_at(&self, buffer: &mut [u8], offset: u64) -> std::io::Result<()> {
+        self.0.read_exact_at(buffer, offset)
+    }
+}
+
+/// The bytes of the stock ISO: those of the built one, with the overwritten ranges restored.
+#[derive(Clone)]
+pub struct StockView {
+    built: SharedSource,
+    size: u64,
+    saved_ranges: Rc<[(ByteRange, Vec<u8>)]>,
+}
+
+impl StockView {
+    /// The stock image of `size` bytes from which `built` was made. `kept` has the original bytes
+    /// of `ranges`, concatenated.
+    pub fn new(built: SharedSource, size: u64, ranges: &[ByteRange], kept: &[u8]) -> Result<Self> {
+        let mut rest = kept;
+        let mut pieces = Vec::new();
+        for range in ranges {
+            let bytes = usize::try_from(range.bytes).context("sizing the kept bytes")?;
+            let is_in_range = range
+                .offset
+                .checked_add(range.bytes)
+                .is_some_and(|end| end <= size);
+            ensure!(
+                is_in_range && bytes <= rest.len(),
+                "the kept bytes do not fit the stock ISO"
+            );
+            let (piece, after) = rest.split_at(bytes);
+            pieces.push((*range, piece.to_vec()));
+            rest = after;
+        }
+
+        ensure!(
+            rest.is_empty(),
+            "more bytes were kept than there are places for"
+        );
+        let available = built.size().saturating_add(kept.len() as u64);
+        ensure!(size <= available, "the image is smaller than the stock ISO");
+        Ok(Self {
+            built,
+            size,
+            saved_ranges: pieces.into(),
+        })
+    }
+}
+
+impl ByteSource for StockView {
+    fn size(&self) -> u64 {
+        self.size
+    }
+
+    fn read_exact_at(&self, buffer: &mut [u8], offset: u64) -> std::io::Result<()> {
+        let to_usize = |number: u64| usize::try_from(number).map_err(Error::other);
+        // The stock ISO may be longer than the built one: the kept bytes fill the rest.
+        let from_built = to_usize(self.built.size().saturating_sub(offset))?.min(buffer.len());
+        self.built
+            .read_exact_at(&mut buffer[..from_built], offset)?;
+        buffer[from_built..].fill(0);
+
+        let end = offset + buffer.len() as u64;
+        for (range, bytes) in self.saved_ranges.iter() {
+            let from = range.offset.max(offset);
+            let to = (range.offset + range.bytes).min(end);
+            if from < to {
+                let at = to_usize(from - range.offset)?;
+                let target = &mut buffer[to_usize(from - offset)?..to_usize(to - offset)?];
+                target.copy_from_slice(&bytes[at..at + target.len()]);
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Reads a source from its first byte to its last.
+pub struct SourceReader<'a> {
+    source: &'a dyn ByteSource,
+    position: u64,
+}
+
+impl<'a> SourceReader<'a> {
+    pub fn new(source: &'a dyn ByteSource) -> Self {
+        Self {
+            source,
+            position: 0,
+        }
+    }
+}
+
+impl Read for SourceReader<'_> {
+    fn read(&mut self, buffer: &mut [u8]) -> std::io::Result<usize> {
+        let left = usize::try_from(self.source.size() - self.position).map_err(Error::other)?;
+        let count = buffer.len().min(left);
+        self.source
+            .read_exact_at(&mut buffer[..count], self.position)?;
+        self.position += count as u64;
+        Ok(count)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn stock_view(
+        made: Vec<u8>,
+        size: u64,
+        ranges: &[(u64, u64)],
+        kept: &[u8],
+    ) -> Result<StockView> {
+        let ranges: Vec<ByteRange> = ranges
+            .iter()
+            .map(|(offset, bytes)| ByteRange {
+                offset: *offset,
+                bytes: *bytes,
+            })
+            .collect();
+        StockView::new(SharedSource(Rc::new(made)), size, &ranges, kept)
+    }
+
+    #[test]
+    fn what_was_overwritten_is_read_from_what_was_kept() {
+        let made = b"..cdef..++++".to_vec();
+        let vendor = stock_view(made, 8, &[(0, 2), (6, 2)], b"abgh").unwrap();
+        for step in 1..9 {
+            let mut seen: Vec<u8> = Vec::new();
+            let mut stream = SourceReader::new(&vendor);
+            let mut buffer = vec![0; step];
+            while let Ok(count @ 1..) = stream.read(&mut buffer) {
+                seen.extend(&buffer[..count]);
+            }
+            assert_eq!(seen, b"abcdefgh", "in steps of {step}");
+        }
+    }
+
+    #[test]
+    fn ranges_that_do_not_fit_are_refused() {
+        for (size, ranges, kept) in [
+            (8, &[(7, 2)][..], &b"gh"[..]),
+            (8, &[(0, 2)], b"a"),
+            (8, &[(0, 2)], b"abc"),
+            (99, &[], b""),
+        ] {
+            assert!(
+                stock_view(vec![0; 12], size, ranges, kept).is_err(),
+                "{ranges:?}"
+            );
+        }
+        assert!(stock_view(vec![0; 12], 8, &[(u64::MAX, 2)], b"ab").is_err());
+    }
+}

@@ -1,0 +1,98 @@
+//! Progress on stderr: bars on a terminal, one plain line per finished phase elsewhere.
+
+use std::io::IsTerminal;
+use std::time::Instant;
+
+use cias_host::logging;
+use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
+
+/// Starts the display of each phase of a command.
+#[derive(Clone, Copy, Debug)]
+pub struct Progress {
+    shows_bars: bool,
+}
+
+impl Progress {
+    /// Shows bars if stderr is a terminal, except with `--quiet`.
+    pub fn new() -> Self {
+        Self {
+            shows_bars: std::io::stderr().is_terminal() && logging::is_shown(log::Level::Info),
+        }
+    }
+
+    /// Starts a phase of `bytes` bytes.
+    pub fn start_phase(self, name: &'static str, bytes: u64) -> ProgressPhase {
+        let bar = if self.shows_bars {
+            ProgressBar::with_draw_target(Some(bytes), ProgressDrawTarget::stderr())
+        } else {
+            ProgressBar::hidden()
+        };
+        if let Ok(style) =
+            ProgressStyle::with_template("{msg:>8} [{bar:40}] {bytes}/{total_bytes} {eta}")
+        {
+            bar.set_style(style.progress_chars("=> "));
+        }
+
+        bar.set_message(name);
+        ProgressPhase {
+            name,
+            bar,
+            started: Instant::now(),
+            bytes: 0,
+            prints_summary: !self.shows_bars,
+        }
+    }
+}
+
+impl Default for Progress {
+    fn default() -> Self {
+        Self::new()
+    }
+}
+
+#[derive(Debug)]
+pub struct ProgressPhase {
+    name: &'static str,
+    bar: ProgressBar,
+    started: Instant,
+    bytes: u64,
+    /// Whether to print a line at the end.
+    prints_summary: bool,
+}
+
+impl ProgressPhase {
+    /// A phase that shows nothing, for work that runs during another one.
+    pub fn silent() -> Self {
+        Self {
+            name: "",
+            bar: ProgressBar::hidden(),
+            started: Instant::now(),
+            bytes: 0,
+            prints_summary: false,
+        }
+    }
+
+    /// Counts `bytes` more.
+    pub fn add(&mut self, bytes: u64) {
+        self.bytes += bytes;
+        self.bar.set_position(self.bytes);
+    }
+
+    pub fn finish(self) {
+        self.bar.finish_and_clear();
+        if self.prints_summary {
+            let seconds = self.started.elapsed().as_secs_f32();
+            log::info!(
+                "{}: {:.1} MiB in {seconds:.1} s",
+                self.name,
+                mebibytes(self.bytes)
+            );
+        }
+    }
+}
+
+/// Converts bytes to MiB, rounded down to a tenth.
+pub fn mebibytes(bytes: u64) -> f64 {
+    let tenths = bytes.saturating_mul(10) >> 20;
+    f64::from(u32::try_from(tenths).unwrap_or(u32::MAX)) / 10.0
+}

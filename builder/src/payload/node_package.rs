@@ -1,0 +1,178 @@
+//! The package `cias-firstboot`, by which the stock installer installs the node program.
+
+use std::io::Write;
+
+use anyhow::{Context, Result};
+use cias_machine::packages::SETUP_SCRIPT_NAME;
+use cias_platform::init;
+use flate2::{Compression, GzBuilder};
+
+use crate::formats::deb::{DebPackage, FileContent};
+
+pub const PACKAGE_NAME: &str = "cias-firstboot";
+
+const MAINTAINER_SCRIPTS: [(&str, &str); 3] = [
+    ("postinst", include_str!("../../../overlay/debian/postinst")),
+    ("postrm", include_str!("../../../overlay/debian/postrm")),
+    ("prerm", include_str!("../../../overlay/debian/prerm")),
+];
+
+const INIT_SCRIPTS: [(&str, &str); 2] = [
+    (
+        "cias-identity",
+        include_str!("../../../overlay/init.d/cias-identity"),
+    ),
+    (
+        "cias-provision",
+        include_str!("../../../overlay/init.d/cias-provision"),
+    ),
+];
+
+/// Name and text of each man page. `build.rs` writes the list.
+const MAN_PAGES: &[(&str, &str)] = include!(concat!(env!("OUT_DIR"), "/manuals.rs"));
+
+/// The fields of a control file, each with its continuation lines.
+pub(crate) fn control_fields(control: &str) -> Vec<(String, String)> {
+    let mut fields: Vec<(String, String)> = Vec::new();
+    for line in control.lines() {
+        match (line.split_once(": "), fields.last_mut()) {
+            (_, Some((_, value))) if line.starts_with(' ') => *value = format!("{value}\n{line}"),
+            (Some((name, value)), _) => fields.push((name.to_owned(), value.to_owned())),
+            _ => {}
+        }
+    }
+    fields
+}
+
+/// Compresses a document as Debian's policy wants it: at the highest level, and without a date.
+fn compress_document(text: &str) -> Result<FileContent> {
+    let mut encoder = GzBuilder::new()
+        .mtime(0)
+        .write(Vec::new(), Compression::best());
+    encoder
+        .write_all(text.as_bytes())
+        .context("compressing a document")?;
+    Ok(FileContent::Bytes(
+        encoder.finish().context("compressing a document")?,
+    ))
+}
+
+/// The package around the static program `binary`, dated `epoch`.
+pub fn assemble(binary: Vec<u8>, version: &str, epoch: u64) -> Result<DebPackage> {
+    let control = include_str!("../../../overlay/debian/control").replace("{{ version }}", version);
+    let fields = control_fields(&control);
+    let fields: Vec<(&str, &str)> = fields
+        .iter()
+        .map(|(name, value)| (name.as_str(), value.as_str()))
+        .collect();
+    let mut package = DebPackage::new(epoch, &fields);
+
+    // Every build packs the package again. The default level takes three times as long and saves a
+    // tenth.
+    package.gzip_level = 1;
+
+    package.add(
+        "/usr/sbin/cias-firstboot",
+        0o755,
+        FileContent::Bytes(binary),
+    );
+    for alias in ["cias", SETUP_SCRIPT_NAME] {
+        package.add(
+            &format!("/usr/sbin/{alias}"),
+            0o777,
+            FileContent::Link(PACKAGE_NAME.into()),
+        );
+    }
+
+    for (name, text) in INIT_SCRIPTS {
+        package.add(
+            &init::script_path(name),
+            0o755,
+            FileContent::Bytes(text.into()),
+        );
+    }
+    package.add(
+        "/etc/logrotate.d/cias-firstboot",
+        0o644,
+        FileContent::Bytes(include_bytes!("../../../overlay/logrotate").to_vec()),
+    );
+    for directory in ["/etc/cias", "/var/lib/cias", "/var/log/cias"] {
+        package.add(directory, 0o700, FileContent::Directory);
+    }
+
+    add_documents(&mut package)?;
+
+    package.conffiles = INIT_SCRIPTS
+        .iter()
+        .map(|(name, _)| init::script_path(name))
+        .collect();
+    package
+        .conffiles
+        .push("/etc/logrotate.d/cias-firstboot".into());
+    for (name, text) in MAINTAINER_SCRIPTS {
+        package.add_script(name, text);
+    }
+    Ok(package)
+}
+
+fn add_documents(package: &mut DebPackage) -> Result<()> {
+    let copyright = include_str!("../../../overlay/debian/copyright");
+    package.add(
+        "/usr/share/doc/cias-firstboot/copyright",
+        0o644,
+        FileContent::Bytes(copyright.into()),
+    );
+    let changelog = compress_document(include_str!("../../../overlay/debian/changelog"))?;
+    package.add(
+        "/usr/share/doc/cias-firstboot/changelog.gz",
+        0o644,
+        changelog,
+    );
+
+    let man_path = |name: &str| format!("/usr/share/man/man8/{name}.8.gz");
+    for &(name, text) in MAN_PAGES {
+        package.add(&man_path(name), 0o644, compress_document(text)?);
+    }
+
+    for (alias, page) in [(PACKAGE_NAME, "cias"), (SETUP_SCRIPT_NAME, "cias-setup")] {
+        package.add(
+            &man_path(alias),
+            0o777,
+            FileContent::Link(format!("{page}.8.gz")),
+        );
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_package_has_the_program_and_its_init_scripts() {
+        let package = assemble(Vec::new(), "0.1.0", 0).unwrap();
+        assert_eq!(package.file_name(), "cias-firstboot_0.1.0_amd64.deb");
+        for path in [
+            "/usr/sbin/cias-firstboot",
+            "/usr/sbin/cias",
+            "/usr/sbin/dlll_cias-setup.sh",
+            "/etc/init.d/cias-identity",
+            "/etc/init.d/cias-provision",
+        ] {
+            assert!(package.files.contains_key(path), "{path}");
+        }
+
+        assert_eq!(package.files["/etc/cias"].mode, 0o700);
+        let (name, description) = package.control.last().unwrap();
+        assert!(
+            name == "Description" && description.contains("\n It runs at the first boot"),
+            "{description}"
+        );
+        let changelog = include_str!("../../../overlay/debian/changelog");
+        assert!(changelog.starts_with(concat!(
+            "cias-firstboot (",
+            env!("CARGO_PKG_VERSION"),
+            ") "
+        )));
+    }
+}

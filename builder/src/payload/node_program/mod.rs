@@ -1,0 +1,73 @@
+//! Finds the node program: the static `cias-firstboot` that goes onto the ISO.
+
+mod elf;
+
+use std::fs::File;
+use std::io::Read;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, Result};
+use cias_host::outcome::ErrorClass;
+use elf::{MAX_BYTES, NAME, TARGET};
+
+/// The node program that `build.rs` embedded. Empty in a debug build.
+static EMBEDDED_NODE_PROGRAM: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/cias-firstboot"));
+
+/// Reads the node program at `given`, or else takes the embedded one. Without either, looks for it
+/// next to this program and in the cargo target directory.
+pub fn load(given: Option<&Path>) -> Result<Vec<u8>> {
+    let path = match given {
+        Some(path) => path.to_owned(),
+        None if !EMBEDDED_NODE_PROGRAM.is_empty() => return Ok(EMBEDDED_NODE_PROGRAM.to_vec()),
+        None => find_near_builder()?,
+    };
+
+    let shown = path.display();
+    let metadata = std::fs::metadata(&path).map_err(|error| {
+        ErrorClass::BadInput.error(format!(
+            "{shown}: {error}; give the binary with --firstboot"
+        ))
+    })?;
+    if !metadata.is_file() {
+        return Err(ErrorClass::BadInput.error(format!(
+            "{shown} is no plain file; give the binary with --firstboot"
+        )));
+    }
+
+    let bytes = read_limited(&path).with_context(|| format!("reading {shown}"))?;
+    elf::check(&bytes).map_err(|what| {
+        ErrorClass::BadInput.error(format!(
+            "{shown} {what}; build it with `cargo build --release -p {NAME} --target {TARGET}`"
+        ))
+    })?;
+    Ok(bytes)
+}
+
+/// Reads at most one byte more than the node program may have.
+fn read_limited(path: &Path) -> std::io::Result<Vec<u8>> {
+    let mut bytes = Vec::new();
+    File::open(path)?
+        .take(MAX_BYTES as u64 + 1)
+        .read_to_end(&mut bytes)?;
+    Ok(bytes)
+}
+
+fn find_near_builder() -> Result<PathBuf> {
+    let own_path = std::env::current_exe().context("finding this program")?;
+    let directory = own_path.parent().unwrap_or(Path::new("/"));
+    // target/debug/cias-builder -> target/x86_64-unknown-linux-musl/release/cias-firstboot
+    let built = directory.join("..").join(TARGET).join("release").join(NAME);
+    let candidates = [directory.join(NAME), built];
+
+    // A debug build leaves a dynamically linked one next to this program, which is of no use here.
+    let is_static =
+        |path: &&PathBuf| read_limited(path).is_ok_and(|bytes| elf::check(&bytes).is_ok());
+    candidates.iter().find(is_static).cloned().ok_or_else(|| {
+        ErrorClass::BadInput.error(format!(
+            "found no static {NAME} at {} nor at {}; build it with `cargo build --release -p \
+             {NAME} --target {TARGET}` or give it with --firstboot",
+            candidates[0].display(),
+            candidates[1].display()
+        ))
+    })
+}

@@ -1,0 +1,111 @@
+//! Downloads source archives from a Debian mirror. Each is checked against its pinned SHA-256, so
+//! the mirror need not be trusted.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use anyhow::{Context, Result};
+use cias_host::files;
+use cias_host::outcome::ErrorClass;
+use cias_host::runner::{Command, Runner};
+
+use super::MirrorArgs;
+use super::catalog::SourceArchive;
+use crate::io::copy::hash_bytes;
+
+/// apt's downloader, which follows the host's settings for proxies and credentials.
+const APT_HELPER: &str = "/usr/lib/apt/apt-helper";
+
+const DOWNLOAD_TIMEOUT: Duration = Duration::from_mins(15);
+
+/// Returns the path of `archive` in `directory`, after downloading it unless it is there already.
+pub fn fetch_source_archive(
+    runner: &dyn Runner,
+    archive: &SourceArchive,
+    mirror: &MirrorArgs,
+    directory: &Path,
+) -> Result<PathBuf> {
+    let path = directory.join(archive.file_name());
+    if std::fs::read(&path).is_ok_and(|bytes| hash_bytes(&bytes) == archive.sha256) {
+        return Ok(path);
+    }
+
+    let mirror = match &mirror.mirror {
+        Some(url) => url.clone(),
+        None => mirror_of_host(runner)?,
+    };
+    let url = format!("{}/{}", mirror.trim_end_matches('/'), archive.pool_path);
+    let bytes = download(runner, &url, directory)?;
+
+    let found = hash_bytes(&bytes);
+    if found != archive.sha256 {
+        return Err(ErrorClass::BadInput.error(format!(
+            "{url}: found the SHA-256 {found}, wanted {}: this is not Debian's file; name \
+             another mirror with --mirror URL",
+            archive.sha256
+        )));
+    }
+
+    files::write(&path, bytes, 0o644)?;
+    Ok(path)
+}
+
+fn download(runner: &dyn Runner, url: &str, directory: &Path) -> Result<Vec<u8>> {
+    let temporary = crate::io::cache::temp_dir_for_apt(directory)?;
+    let path = temporary.path().join("download");
+    let target = path.display().to_string();
+
+    let call = if Path::new(APT_HELPER).exists() {
+        Command::new(APT_HELPER).args(["-q", "download-file", url, &target])
+    } else {
+        Command::new("curl").args([
+            "--fail",
+            "--silent",
+            "--show-error",
+            "--location",
+            "--output",
+            &target,
+            "--url",
+            url,
+        ])
+    };
+    let output = runner.output(&call.timeout(DOWNLOAD_TIMEOUT))?;
+    if output.code != 0 {
+        return Err(ErrorClass::Failed.error(format!(
+            "could not download {url} ({}): try again, or name a Debian mirror or archive that \
+             has this file with --mirror URL",
+            output.stderr_summary()
+        )));
+    }
+
+    std::fs::read(&path).with_context(|| format!("reading the download of {url}"))
+}
+
+/// The Debian mirror in the host's apt configuration.
+fn mirror_of_host(runner: &dyn Runner) -> Result<String> {
+    let repositories = |options: &[&str]| {
+        let call = Command::new("apt-get").args(["indextargets", "--format", "$(REPO_URI)"]);
+        match runner.run(&call.args(options.iter().copied())) {
+            Ok(output) => output.stdout,
+            Err(error) => {
+                log::debug!("could not ask apt for its repositories: {error:#}");
+                String::new()
+            }
+        }
+    };
+
+    // apt knows the label of a repository only after `apt-get update`. Before that, go by its URL.
+    let labelled = repositories(&["Origin: Debian", "Label: Debian"]);
+    let all = repositories(&["--no-release-info"]);
+    let mirror = labelled
+        .lines()
+        .next()
+        .or_else(|| all.lines().find(|url| url.ends_with("/debian/")));
+
+    mirror.map(str::to_owned).ok_or_else(|| {
+        ErrorClass::Usage.error(
+            "found no Debian mirror in this host's apt configuration, wanted one for the sources \
+             of MooseFS and keepalived: name one with --mirror URL",
+        )
+    })
+}

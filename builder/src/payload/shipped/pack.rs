@@ -1,0 +1,125 @@
+//! Packs compiled programs for dpkg 1.16, together with their licences and their complete source.
+
+use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
+
+use anyhow::{Context, Result};
+
+use super::catalog::{COMMON_RECIPE, EmbeddedFile, SOURCE_README, ShippedPackage};
+use crate::formats::deb::{DebPackage, FileContent};
+use crate::payload::node_package::control_fields;
+
+/// The date of every file, in seconds since 1970: 1 January 2025.
+pub const EPOCH: u64 = 1_735_689_600;
+
+/// The control field that holds [`ShippedPackage::recipe_id`].
+pub const RECIPE_FIELD: &str = "Cias-Recipe";
+
+/// The licence of the C library, which is linked into every program.
+pub const MUSL_LICENCE: &str = "/usr/share/doc/musl/copyright";
+
+/// The bytes of the package. `work` is where its sources were compiled, and `archives` holds their archives.
+pub fn pack(shipped: ShippedPackage, work: &Path, archives: &Path) -> Result<Vec<u8>> {
+    let definition = shipped.definition();
+    let mut package = DebPackage::new(EPOCH, &[]);
+    package.control = control_fields(definition.control.text);
+    package
+        .control
+        .push((RECIPE_FIELD.to_owned(), shipped.recipe_id()));
+
+    add_tree(&mut package, &work.join("installed"), "")?;
+    for (path, script) in definition.installed_scripts {
+        package.add(path, 0o755, FileContent::Bytes(script.text.into()));
+        if path.starts_with("/etc/") {
+            package.conffiles.push((*path).to_owned());
+        }
+    }
+    for (name, script) in definition.maintainer_scripts {
+        package.add_script(name, script.text);
+    }
+
+    let documents = format!("/usr/share/doc/{}", shipped.name());
+    package.add(
+        &format!("{documents}/copyright"),
+        0o644,
+        FileContent::Bytes(licences(shipped, work)?),
+    );
+
+    let mut recipes: Vec<EmbeddedFile> = vec![SOURCE_README, COMMON_RECIPE];
+    for source in definition.sources {
+        recipes.push(source.recipe);
+        recipes.extend(source.patches);
+        for archive in source.archives() {
+            let name = archive.file_name();
+            package.add(
+                &format!("{documents}/source/{name}"),
+                0o644,
+                FileContent::File(archives.join(name)),
+            );
+        }
+    }
+    for file in recipes {
+        package.add(
+            &format!("{documents}/source/{}", file.path),
+            0o644,
+            FileContent::Bytes(file.text.into()),
+        );
+    }
+
+    package.to_bytes()
+}
+
+/// Adds all that is in `directory` to the package, below `prefix`.
+fn add_tree(package: &mut DebPackage, directory: &Path, prefix: &str) -> Result<()> {
+    for entry in directory
+        .read_dir()
+        .with_context(|| format!("listing {}", directory.display()))?
+    {
+        let entry = entry?;
+        let metadata = entry.metadata()?;
+        let path = format!("{prefix}/{}", entry.file_name().to_string_lossy());
+
+        if metadata.is_dir() {
+            package.add(&path, 0o755, FileContent::Directory);
+            add_tree(package, &entry.path(), &path)?;
+        } else if metadata.is_symlink() {
+            let target = entry.path().read_link()?;
+            package.add(
+                &path,
+                0o777,
+                FileContent::Link(target.display().to_string()),
+            );
+        } else {
+            let is_executable = metadata.permissions().mode() & 0o100 != 0;
+            package.add(
+                &path,
+                if is_executable { 0o755 } else { 0o644 },
+                FileContent::File(entry.path()),
+            );
+        }
+    }
+    Ok(())
+}
+
+/// The licence of everything that is linked into the package's programs, each under a heading.
+fn licences(shipped: ShippedPackage, work: &Path) -> Result<Vec<u8>> {
+    let mut files = Vec::new();
+    for source in shipped.definition().sources {
+        let tree = work.join(source.name);
+        files.extend(
+            source
+                .licence_files
+                .iter()
+                .map(|name| (source.name, tree.join(name))),
+        );
+    }
+    files.push(("musl", MUSL_LICENCE.into()));
+
+    let mut text =
+        b"The programs are linked statically. Their complete source is in the directory `source`.\n".to_vec();
+    for (name, path) in files {
+        text.extend(format!("\n==== {name}\n\n").as_bytes());
+        text.extend(std::fs::read(&path).with_context(|| format!("reading {}", path.display()))?);
+    }
+    Ok(text)
+}

@@ -1,0 +1,284 @@
+//! Decides which shipped packages go onto an ISO, and says what the ISO's nodes will lack.
+
+use std::collections::BTreeSet;
+
+use anyhow::Result;
+use cias_host::outcome::ErrorClass;
+use cias_machine::packages::{MOOSEFS_1_6_PACKAGES, MOOSEFS_3_0_PACKAGES, MOOSEFS_4_PACKAGES};
+use cias_site::Site;
+use clap::ValueEnum;
+
+use super::ShippedPackage;
+use crate::formats::deb::read;
+use crate::formats::iso9660::IsoImage;
+use crate::payload::installed::StockPackages;
+use crate::payload::local_debs::LocalDeb;
+
+/// A value of `--without`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub enum OmittedProgram {
+    /// No shared storage, and no failover of the Master
+    Moosefs,
+    /// No virtual IP address, and so no MooseFS and no gateway VM either
+    Keepalived,
+}
+
+/// Which packages for storage and failover an ISO gets.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct PackageSelection {
+    /// The shipped packages that are added.
+    pub shipped: Vec<ShippedPackage>,
+    /// The names of all packages that a node will have.
+    installed: BTreeSet<String>,
+}
+
+impl PackageSelection {
+    /// The selection for `image` with the user's packages `given`.
+    pub fn for_image(
+        image: &IsoImage,
+        given: &[LocalDeb],
+        without: &[OmittedProgram],
+    ) -> Result<Self> {
+        let system = StockPackages::read(image)?;
+        let mut names: BTreeSet<String> =
+            system.installed().into_keys().map(str::to_owned).collect();
+        names.extend(package_names(given)?);
+        Self::new(names, without)
+    }
+
+    /// The selection when no ISO is at hand. Assumes that it has Python and iptables, as Debian 7
+    /// does.
+    pub fn for_any_image(given: &[LocalDeb], without: &[OmittedProgram]) -> Result<Self> {
+        let mut names = package_names(given)?;
+        names.extend(["python", "iptables"].map(str::to_owned));
+        Self::new(names, without)
+    }
+
+    /// `present` names the packages that are installed anyway.
+    fn new(present: BTreeSet<String>, without: &[OmittedProgram]) -> Result<Self> {
+        require_complete_moosefs(&present)?;
+        let mut selection = Self {
+            shipped: Vec::new(),
+            installed: present,
+        };
+
+        if !selection.has_keepalived() && !without.contains(&OmittedProgram::Keepalived) {
+            selection.add(ShippedPackage::Keepalived);
+        }
+        // Nodes reach the metadata server at the virtual IP address, so MooseFS is of no use
+        // without keepalived.
+        if selection.has_keepalived()
+            && !selection.has_moosefs()
+            && !without.contains(&OmittedProgram::Moosefs)
+        {
+            selection.add(ShippedPackage::MooseFs);
+        }
+        if selection.has_moosefs() && !selection.has("iptables") && !selection.has("cias-iptables")
+        {
+            selection.add(ShippedPackage::Iptables);
+        }
+        Ok(selection)
+    }
+
+    fn add(&mut self, package: ShippedPackage) {
+        self.shipped.push(package);
+        self.installed.insert(package.name().to_owned());
+    }
+
+    fn has(&self, package: &str) -> bool {
+        self.installed.contains(package)
+    }
+
+    pub fn shipped_names(&self) -> Vec<&'static str> {
+        self.shipped.iter().map(|package| package.name()).collect()
+    }
+
+    /// Will the nodes have keepalived, ours or the user's?
+    pub fn has_keepalived(&self) -> bool {
+        self.has("keepalived") || self.has(ShippedPackage::Keepalived.name())
+    }
+
+    /// Will the nodes have `MooseFS`, ours or the user's?
+    pub fn has_moosefs(&self) -> bool {
+        self.installed.iter().any(|name| is_moosefs(name))
+    }
+
+    /// One sentence for each thing that the cluster will not do.
+    pub fn limitations(&self) -> Vec<String> {
+        let has_python = self.installed.iter().any(|name| name.starts_with("python"));
+        let sentence = match (self.has_keepalived(), self.has_moosefs()) {
+            (true, true) if has_python => return Vec::new(),
+            (true, true) => {
+                "the ISO has no Python, so MooseFS will have no web view on port 9425; add it \
+                 with --packages"
+            }
+            (true, false) => {
+                "without MooseFS the cluster will have no shared storage, no backups on it, and \
+                 no failover of the Master or of guests"
+            }
+            (false, true) => {
+                "without keepalived the cluster will have no virtual IP address and no failover, \
+                 and MooseFS will not be mounted"
+            }
+            (false, false) => {
+                "without keepalived and MooseFS the cluster will have no virtual IP address, no \
+                 shared storage, no backups on it, and no failover of the Master or of guests"
+            }
+        };
+        vec![sentence.to_owned()]
+    }
+
+    /// Refuses a site that cannot work with this selection.
+    pub fn require_fits_site(&self, site: &Site) -> Result<()> {
+        if site.gateway.is_none() || self.has_keepalived() {
+            return Ok(());
+        }
+        Err(ErrorClass::BadInput.error(
+            "gateway.kind: found a gateway VM and no keepalived, wanted both, because the Master \
+             sets the VM up from its virtual IP address: leave out `--without keepalived`, or set \
+             gateway.kind = \"none\"",
+        ))
+    }
+}
+
+fn package_names(packages: &[LocalDeb]) -> Result<BTreeSet<String>> {
+    let name = |found: &LocalDeb| {
+        let control = read::read_control(&found.path.display().to_string(), &found.bytes)?;
+        Ok(control.field("Package").to_owned())
+    };
+    packages.iter().map(name).collect()
+}
+
+fn is_moosefs(package: &str) -> bool {
+    package.starts_with("mfs-")
+        || package.starts_with("moosefs-")
+        || package == ShippedPackage::MooseFs.name()
+}
+
+/// Refuses what every node would refuse after its installation: a part of `MooseFS`, or two
+/// versions of it.
+fn require_complete_moosefs(present: &BTreeSet<String>) -> Result<()> {
+    let found: Vec<&str> = present
+        .iter()
+        .map(String::as_str)
+        .filter(|name| is_moosefs(name))
+        .collect();
+    let Some(first) = found.first() else {
+        return Ok(());
+    };
+
+    // The packages of one version begin with the same word: `mfs`, `moosefs` or `cias`.
+    let family = |package: &str| package.split('-').next().unwrap_or_default().to_owned();
+    if found.iter().any(|package| family(package) != family(first)) {
+        return Err(ErrorClass::BadInput.error(format!(
+            "--packages: found two versions of MooseFS ({}), wanted one: remove the other",
+            found.join(", ")
+        )));
+    }
+
+    let needed = [
+        MOOSEFS_1_6_PACKAGES,
+        MOOSEFS_3_0_PACKAGES,
+        MOOSEFS_4_PACKAGES,
+    ]
+    .concat();
+    let missing: Vec<&str> = needed
+        .into_iter()
+        .filter(|name| family(name) == family(first) && !found.contains(name))
+        .collect();
+    if missing.is_empty() {
+        return Ok(());
+    }
+
+    Err(ErrorClass::BadInput.error(format!(
+        "--packages: found a part of MooseFS ({}), wanted also {}: add these, or remove the \
+         others to get the MooseFS that comes with cias-builder",
+        found.join(", "),
+        missing.join(", ")
+    )))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::ShippedPackage::{Iptables, Keepalived, MooseFs};
+    use super::*;
+
+    const OLD_MOOSEFS: &str =
+        "mfs-common mfs-master mfs-metalogger mfs-chunkserver mfs-client mfs-cgi mfs-cgiserv";
+
+    fn select(present: &str, without: &[OmittedProgram]) -> Result<PackageSelection> {
+        PackageSelection::new(
+            present.split_whitespace().map(str::to_owned).collect(),
+            without,
+        )
+    }
+
+    #[test]
+    fn what_is_neither_there_nor_left_out_is_added() {
+        let own_moosefs = format!("python iptables {OLD_MOOSEFS}");
+        for (present, without, shipped, limitation) in [
+            ("python iptables", &[][..], &[Keepalived, MooseFs][..], ""),
+            ("python", &[], &[Keepalived, MooseFs, Iptables], ""),
+            ("iptables", &[], &[Keepalived, MooseFs], "no Python"),
+            ("python iptables keepalived", &[], &[MooseFs], ""),
+            (
+                "python cias-iptables cias-keepalived cias-moosefs",
+                &[],
+                &[],
+                "",
+            ),
+            (&own_moosefs, &[], &[Keepalived], ""),
+            (&own_moosefs, &[OmittedProgram::Moosefs], &[Keepalived], ""),
+            (
+                &own_moosefs,
+                &[OmittedProgram::Keepalived],
+                &[],
+                "MooseFS will not be mounted",
+            ),
+            (
+                "python",
+                &[OmittedProgram::Moosefs],
+                &[Keepalived],
+                "without MooseFS",
+            ),
+            (
+                "python keepalived",
+                &[OmittedProgram::Moosefs],
+                &[],
+                "without MooseFS",
+            ),
+            (
+                "python",
+                &[OmittedProgram::Keepalived],
+                &[],
+                "without keepalived and MooseFS",
+            ),
+        ] {
+            let selection = select(present, without).unwrap();
+            assert_eq!(selection.shipped, shipped, "{present} {without:?}");
+
+            let said = selection.limitations().concat();
+            assert!(
+                said.contains(limitation) && said.is_empty() == limitation.is_empty(),
+                "{present}: {said}"
+            );
+        }
+    }
+
+    #[test]
+    fn a_part_of_moosefs_and_two_versions_are_refused() {
+        for (present, wanted) in [
+            (
+                "mfs-master mfs-client mfs-common".to_owned(),
+                "wanted also mfs-metalogger, mfs-chunkserver, mfs-cgi, mfs-cgiserv:",
+            ),
+            ("moosefs-cli".to_owned(), "wanted also moosefs-master, "),
+            (format!("{OLD_MOOSEFS} moosefs-client"), "two versions"),
+            (format!("{OLD_MOOSEFS} cias-moosefs"), "two versions"),
+        ] {
+            let error = select(&present, &[]).unwrap_err();
+            assert_eq!(ErrorClass::of(&error), ErrorClass::BadInput);
+            assert!(error.to_string().contains(wanted), "{error}");
+        }
+    }
+}

@@ -1,0 +1,160 @@
+//! Chooses one version of each package for the image: the installer unpacks all files, and of two
+//! versions the last by file name would stay.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+
+use debversion::Version;
+
+use crate::formats::deb::control::ControlParagraph;
+use crate::formats::deb::read::DebContents;
+use crate::payload::closure::UnpackedDeb;
+
+/// Where a package comes from.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum PackageOrigin {
+    /// A directory of `--packages`.
+    User,
+    /// The stock ISO.
+    Stock,
+    /// This program: the node must run the `cias-firstboot` of the same build.
+    Builder,
+}
+
+/// A package that may be on the new image.
+#[derive(Debug)]
+pub struct PackageCandidate {
+    pub origin: PackageOrigin,
+    /// What the installer sees of the package.
+    pub package: UnpackedDeb,
+    /// The package's bytes and contents, if it is not on the image yet.
+    pub content: Option<(Vec<u8>, DebContents)>,
+}
+
+impl PackageCandidate {
+    pub fn new(
+        origin: PackageOrigin,
+        file: String,
+        control: ControlParagraph,
+        content: Option<(Vec<u8>, DebContents)>,
+    ) -> Self {
+        Self {
+            origin,
+            package: UnpackedDeb { file, control },
+            content,
+        }
+    }
+
+    fn name(&self) -> &str {
+        self.package.control.field("Package")
+    }
+
+    /// The candidate with the highest rank stays: the builder's own, else the newest, and of two
+    /// equal versions the stock one.
+    fn rank(&self) -> impl Ord + use<> {
+        let version: Option<Version> = self.package.control.field("Version").parse().ok();
+        let is_ours = self.origin == PackageOrigin::Builder;
+        let is_stock = self.origin == PackageOrigin::Stock;
+        (
+            is_ours,
+            version,
+            is_stock,
+            Reverse(self.package.file.clone()),
+        )
+    }
+}
+
+/// Splits the candidates into those that stay, and those for which there is a better version, even
+/// if in the base system. Packages that only the stock ISO has all stay.
+pub fn keep_newest(
+    base: &[ControlParagraph],
+    all: Vec<PackageCandidate>,
+) -> (Vec<PackageCandidate>, Vec<PackageCandidate>) {
+    let version = |package: &ControlParagraph| package.field("Version").parse::<Version>().ok();
+    let base: BTreeMap<&str, _> = base
+        .iter()
+        .map(|package| (package.field("Package"), version(package)))
+        .collect();
+    let is_in_base_already = |candidate: &PackageCandidate| {
+        let installed = base.get(candidate.name());
+        candidate.origin == PackageOrigin::User
+            && installed.is_some_and(|old| *old >= version(&candidate.package.control))
+    };
+    let (mut outdated, all): (Vec<_>, Vec<_>) = all.into_iter().partition(is_in_base_already);
+
+    let added = all
+        .iter()
+        .filter(|candidate| candidate.origin != PackageOrigin::Stock);
+    let added: BTreeSet<&str> = added.map(PackageCandidate::name).collect();
+    let mut best = BTreeMap::new();
+    for candidate in all
+        .iter()
+        .filter(|candidate| added.contains(candidate.name()))
+    {
+        let rank = candidate.rank();
+        if best.get(candidate.name()).is_none_or(|best| *best < rank) {
+            best.insert(candidate.name().to_owned(), rank);
+        }
+    }
+
+    let (stay, superseded): (Vec<_>, Vec<_>) = all.into_iter().partition(|candidate| {
+        best.get(candidate.name())
+            .is_none_or(|best| *best == candidate.rank())
+    });
+    outdated.extend(superseded);
+    (stay, outdated)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::formats::deb::control::parse;
+
+    /// `vendor a_1.deb a 1` and so on.
+    fn candidate(line: &str) -> PackageCandidate {
+        let words: Vec<&str> = line.split(' ').collect();
+        let origin = match words[0] {
+            "site" => PackageOrigin::User,
+            "vendor" => PackageOrigin::Stock,
+            _ => PackageOrigin::Builder,
+        };
+        let control = parse(&format!("Package: {}\nVersion: {}\n", words[2], words[3])).remove(0);
+        PackageCandidate::new(origin, words[1].into(), control, None)
+    }
+
+    #[test]
+    fn of_each_package_the_newest_version_stays() {
+        for (lines, stay) in [
+            (&["vendor a_1 a 1", "site a_2 a 2"][..], &["a_2"][..]),
+            (&["vendor a_1:10 a 1:10", "site a_9 a 9"], &["a_1:10"]),
+            (&["vendor a_1 a 1", "site a a 1"], &["a_1"]),
+            (
+                &["vendor a_1 a 1", "vendor a_2 a 2", "site b b 1"],
+                &["a_1", "a_2", "b"],
+            ),
+            (
+                &["vendor a_1 a 1", "vendor a_2 a 2", "site a_3 a 3"],
+                &["a_3"],
+            ),
+            (&["site x a 1~rc1", "site y a 1"], &["y"]),
+            (&["site x a 1", "site y a 1"], &["x"]),
+            (&["site a_9 a 9", "ours a_1 a 1"], &["a_1"]),
+            (&["site based_2 based 2", "site based_1 based 1"], &[]),
+            (
+                &["vendor based_2 based 2", "site based_1 based 1"],
+                &["based_2"],
+            ),
+            (
+                &["vendor based_1 based 1", "site based_3 based 3"],
+                &["based_3"],
+            ),
+        ] {
+            let base = parse("Package: based\nVersion: 2\n");
+            let (kept, outdated) =
+                keep_newest(&base, lines.iter().map(|line| candidate(line)).collect());
+            let files: Vec<&str> = kept.iter().map(|one| one.package.file.as_str()).collect();
+            assert_eq!(files, stay, "{lines:?}");
+            assert_eq!(kept.len() + outdated.len(), lines.len());
+        }
+    }
+}

@@ -1,0 +1,304 @@
+//! The boot check: a GRUB image that isolinux starts as if it were a kernel, and that searches all
+//! disks for this build's marker. If it finds the marker, it boots the installed system, although
+//! the install media come first in the boot order. Otherwise it boots the installer's kernel, which
+//! could no longer hand over to a disk (docs/facts.md 13).
+
+use std::path::Path;
+
+use anyhow::{Context, Result};
+use cias_host::outcome::ErrorClass;
+use cias_host::render::render;
+use cias_host::runner::{Command, Runner};
+use cias_machine::install::preinstall::marker;
+use serde::Serialize;
+
+use crate::formats::iso9660::IsoImage;
+use crate::formats::isolinux;
+use crate::formats::isolinux::{BootLabel, DIRECT_LABEL, REINSTALL_ARG, UNATTENDED_ARG};
+use crate::image::plan::BootFiles;
+use crate::image::site_files;
+
+/// Where Debian's package `grub-pc-bin` has the parts of a GRUB image.
+pub(crate) const GRUB_MODULE_DIR: &str = "/usr/lib/grub/i386-pc";
+/// Put in front of a GRUB image, this file makes it look like a Linux kernel.
+const KERNEL_HEADER_FILE: &str = "lnxboot.img";
+/// Where GRUB finds its configuration in the archive that it carries.
+const GRUB_CONFIG_PATH: &str = "boot/grub/grub.cfg";
+/// The GRUB modules that the configuration needs.
+pub(crate) const GRUB_MODULES: [&str; 20] = [
+    "memdisk",
+    "tar",
+    "normal",
+    "configfile",
+    "regexp",
+    "test",
+    "echo",
+    "serial",
+    "terminal",
+    "biosdisk",
+    "part_msdos",
+    "part_gpt",
+    "ext2",
+    "iso9660",
+    "linux16",
+    "chain",
+    "boot",
+    "reboot",
+    "minicmd",
+    "sleep",
+];
+/// Seconds in which a person can choose another entry.
+const MENU_TIMEOUT_SECONDS: u32 = 10;
+/// How to get the missing programs.
+const INSTALL_HINT: &str = "install it with `apt-get install grub-common grub-pc-bin`";
+
+/// The path of a file that only this image has, whatever its site. The boot check finds the install
+/// media by it.
+pub fn media_marker_path(image_id: &str) -> String {
+    format!("/cias/medium-{image_id}")
+}
+
+/// GRUB's name and version; fails if it is not installed.
+pub fn grub_version(runner: &dyn Runner) -> Result<String> {
+    let missing = |what: String| ErrorClass::MissingTool.error(format!("{what}; {INSTALL_HINT}"));
+    if !Path::new(GRUB_MODULE_DIR).join(KERNEL_HEADER_FILE).exists() {
+        return Err(missing(format!(
+            "found no {GRUB_MODULE_DIR}/{KERNEL_HEADER_FILE}"
+        )));
+    }
+    let output = runner
+        .run(&Command::new("grub-mkimage").arg("--version"))
+        .map_err(|error| missing(format!("{error:#}")))?;
+    Ok(output.stdout.trim().to_owned())
+}
+
+/// The serial console of the stock menu.
+#[derive(Debug, PartialEq, Eq, Serialize)]
+pub struct SerialConsole {
+    pub unit: u8,
+    /// In bits per second.
+    pub speed: u32,
+}
+
+/// Reads the value of isolinux's `serial`: port, speed (9600 unless given), flow control. A port
+/// above 3 is an I/O address, which GRUB's `--unit` does not know.
+pub(crate) fn parse_serial_console(stock_menu: &str) -> Option<SerialConsole> {
+    let value = isolinux::global_setting(stock_menu, "serial")?;
+    let mut words = value.split_whitespace();
+    let unit = words.next()?.parse().ok().filter(|unit| *unit < 4)?;
+    let speed = match words.next() {
+        Some(speed) => speed.parse().ok()?,
+        None => 9600,
+    };
+    Some(SerialConsole { unit, speed })
+}
+
+/// One argument for GRUB's script: in single quotes, so that nothing in it is expanded.
+fn quoted(word: &str) -> String {
+    format!("'{}'", word.replace('\'', r"'\''"))
+}
+
+/// What a boot check is made from.
+pub struct BootCheckParams<'a> {
+    /// Identifies the image regardless of its site.
+    pub image_id: &'a str,
+    /// Text of the stock boot menu.
+    pub menu: &'a str,
+    /// Kernel arguments besides the stock ones.
+    pub kernel_args: &'a [String],
+}
+
+/// GRUB's configuration. `path` maps a file name in the menu to its path on the ISO.
+fn render_config(
+    params: &BootCheckParams,
+    normal: &BootLabel,
+    path: impl Fn(&str) -> String,
+) -> Result<String> {
+    #[derive(Serialize)]
+    struct Values {
+        serial: Option<SerialConsole>,
+        marker: &'static str,
+        medium: String,
+        build: &'static str,
+        kernel: String,
+        initrds: Vec<String>,
+        words: String,
+        reinstall: &'static str,
+        direct: &'static str,
+        timeout: u32,
+    }
+
+    let stock_args = normal
+        .append
+        .iter()
+        .flat_map(|text| text.split_whitespace());
+    let args = stock_args
+        .filter(|arg| !arg.starts_with("initrd="))
+        .chain(params.kernel_args.iter().map(String::as_str))
+        .chain([UNATTENDED_ARG]);
+    let values = Values {
+        serial: parse_serial_console(params.menu),
+        marker: marker::MARKER_PREFIX,
+        medium: media_marker_path(params.image_id),
+        build: site_files::BUILD_ID_PATH,
+        kernel: quoted(&path(normal.kernel.as_deref().unwrap_or_default())),
+        initrds: normal
+            .initrds()
+            .into_iter()
+            .map(|name| quoted(&path(name)))
+            .collect(),
+        words: args.map(quoted).collect::<Vec<_>>().join(" "),
+        reinstall: REINSTALL_ARG,
+        direct: DIRECT_LABEL,
+        timeout: MENU_TIMEOUT_SECONDS,
+    };
+    render(
+        "guard.cfg",
+        include_str!("../../../overlay/templates/guard.cfg.j2"),
+        values,
+    )
+}
+
+/// Makes the boot check for an image. `directory` is an empty directory that only this user can
+/// read.
+pub fn make_image(
+    runner: &dyn Runner,
+    source: &IsoImage,
+    boot: &BootFiles,
+    params: &BootCheckParams,
+    directory: &Path,
+) -> Result<Vec<u8>> {
+    let menu = isolinux::parse(params.menu);
+    // Linux and GRUB need a file's exact name, whereas isolinux accepts others, too.
+    let path = |name: &str| {
+        let path = boot.resolve(name);
+        source
+            .resolve(&path)
+            .map_or(path, |entry| entry.path.clone())
+    };
+    let config = render_config(params, menu.normal_label()?, path)?;
+
+    // grub-mkimage syncs what it writes, which on a disk would wait for the copy of the image.
+    let scratch = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir_in(directory));
+    let scratch =
+        scratch.with_context(|| format!("making a directory in {}", directory.display()))?;
+    let directory = scratch.path();
+    let memdisk = directory.join("guard.tar");
+    let core = directory.join("guard.img");
+    let archive = memdisk_with_config(&config).context("packing GRUB's configuration")?;
+    // Not `files::write`: its syncs would wait for the copy of the image, too.
+    std::fs::write(&memdisk, archive).with_context(|| format!("writing {}", memdisk.display()))?;
+
+    let prefix = format!(
+        "(memdisk)/{}",
+        GRUB_CONFIG_PATH
+            .rsplit_once('/')
+            .map_or("", |(directory, _)| directory)
+    );
+    let call = Command::new("grub-mkimage")
+        .args(["-O", "i386-pc", "-d", GRUB_MODULE_DIR, "-p", &prefix, "-m"])
+        .arg(memdisk.to_string_lossy())
+        .arg("-o")
+        .arg(core.to_string_lossy())
+        .args(GRUB_MODULES);
+    runner.run(&call).context("making the boot check")?;
+
+    let mut bytes = Vec::new();
+    for part in [Path::new(GRUB_MODULE_DIR).join(KERNEL_HEADER_FILE), core] {
+        bytes.extend(std::fs::read(&part).with_context(|| format!("reading {}", part.display()))?);
+    }
+    Ok(bytes)
+}
+
+/// A tar that holds only the configuration. Date and owner are fixed, so that the same
+/// configuration gives the same bytes.
+pub(crate) fn memdisk_with_config(config: &str) -> Result<Vec<u8>> {
+    let mut header = tar::Header::new_ustar();
+    header.set_size(config.len() as u64);
+    header.set_mode(0o644);
+    header.set_mtime(0);
+    let mut archive = tar::Builder::new(Vec::new());
+    archive.append_data(&mut header, GRUB_CONFIG_PATH, config.as_bytes())?;
+    Ok(archive.into_inner()?)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Write;
+    use std::process::Stdio;
+
+    use super::*;
+
+    const STOCK_MENU: &str = "serial 0 115200\ndefault linux\nlabel linux\nkernel linux26\nappend initrd=a.img,b.img rw x='$(y)'\n";
+
+    fn example(vendor: &str) -> String {
+        let menu = isolinux::parse(vendor);
+        let params = BootCheckParams {
+            image_id: "00ff",
+            menu: vendor,
+            kernel_args: &["console=ttyS1".into()],
+        };
+        render_config(&params, menu.normal_label().unwrap(), |name| {
+            format!("/boot/{name}")
+        })
+        .unwrap()
+    }
+
+    #[test]
+    fn the_configuration_is_a_grub_script() {
+        for vendor in [STOCK_MENU, "label linux\nkernel k\nappend initrd=i\n"] {
+            let mut check = std::process::Command::new("grub-script-check")
+                .stdin(Stdio::piped())
+                .spawn()
+                .unwrap();
+            check
+                .stdin
+                .take()
+                .unwrap()
+                .write_all(example(vendor).as_bytes())
+                .unwrap();
+            assert!(check.wait().unwrap().success(), "{}", example(vendor));
+        }
+    }
+
+    #[test]
+    fn the_configuration_names_marker_media_and_kernel() {
+        let text = example(STOCK_MENU);
+        for wanted in [
+            "serial --unit=0 --speed=115200\n",
+            "in $device/cias-installed-$build $device/boot/cias-installed-$build;",
+            "\"$device/cias/medium-00ff\"",
+            "source \"$medium/cias/build.cfg\"",
+            r#"linux16 "$medium"'/boot/linux26' 'rw' 'x='\''$(y)'\''' 'console=ttyS1' 'cias.auto' $1"#,
+            "initrd16 \"$medium\"'/boot/a.img' \"$medium\"'/boot/b.img'\n",
+            "{ install cias.reinstall; }",
+        ] {
+            assert!(text.contains(wanted), "{wanted} is not in {text}");
+        }
+    }
+
+    #[test]
+    fn the_serial_console_comes_from_the_stock_menu() {
+        for (line, wanted) in [
+            (
+                "serial 1",
+                Some(SerialConsole {
+                    unit: 1,
+                    speed: 9600,
+                }),
+            ),
+            (
+                "SERIAL 0 115200 0x3",
+                Some(SerialConsole {
+                    unit: 0,
+                    speed: 115_200,
+                }),
+            ),
+            ("serial 0x3f8 9600", None),
+            ("serial 0 fast", None),
+            ("label x\nkernel serial", None),
+        ] {
+            assert_eq!(parse_serial_console(line), wanted, "{line}");
+        }
+    }
+}

@@ -1,0 +1,135 @@
+//! Plans what a build changes on the stock ISO. Pure: it depends only on the ISO and the packages.
+
+use anyhow::Result;
+use cias_host::outcome::ErrorClass;
+
+use crate::formats::iso9660::IsoImage;
+use crate::formats::isolinux;
+use crate::image::plan::{BootFiles, BuildPlan, CIAS_DIR, PACKAGES_DIR};
+use crate::image::site_files::BootScreen;
+
+/// The program with which the stock installer starts X.
+const XINIT_PATH: &str = "/usr/bin/xinit";
+const OUR_XINIT: &str = include_str!("../../../preseed/xinit");
+
+/// The network configuration of the installer.
+const INTERFACES_PATH: &str = "/etc/network/interfaces";
+const OUR_INTERFACES: &str = include_str!("../../../preseed/interfaces");
+
+/// Our front end, which replaces Gtk3 and answers the stock installer's questions: paths and texts.
+const FRONT_END_MODULES: [(&str, &str); 6] = [
+    (
+        "/cias/perl/Gtk3.pm",
+        include_str!("../../../preseed/perl/Gtk3.pm"),
+    ),
+    (
+        "/cias/perl/Gtk3/Answers.pm",
+        include_str!("../../../preseed/perl/Gtk3/Answers.pm"),
+    ),
+    (
+        "/cias/perl/Gtk3/Overrides.pm",
+        include_str!("../../../preseed/perl/Gtk3/Overrides.pm"),
+    ),
+    (
+        "/cias/perl/Gtk3/Report.pm",
+        include_str!("../../../preseed/perl/Gtk3/Report.pm"),
+    ),
+    (
+        "/cias/perl/Gtk3/WebKit.pm",
+        include_str!("../../../preseed/perl/Gtk3/WebKit.pm"),
+    ),
+    (
+        "/cias/perl/Gtk3/Widgets.pm",
+        include_str!("../../../preseed/perl/Gtk3/Widgets.pm"),
+    ),
+];
+
+/// What a build adds that is not built into this program.
+#[derive(Debug, Default)]
+pub struct IsoAdditions {
+    pub node_program: Vec<u8>,
+    /// Packages by the names of their files.
+    pub debs: Vec<(String, Vec<u8>)>,
+    /// The stock packages that these replace. They are renamed, so that the installer skips them.
+    pub outdated_debs: Vec<String>,
+    /// Kernel arguments for our boot labels.
+    pub kernel_args: Vec<String>,
+}
+
+/// Plans the changes that do not depend on the site. The site's files are planned as placeholders,
+/// and the caller adds the manifest.
+pub fn plan_changes(
+    image: &IsoImage,
+    boot: &BootFiles,
+    additions: IsoAdditions,
+) -> Result<BuildPlan> {
+    if image.get(CIAS_DIR).is_some() {
+        return Err(ErrorClass::BadInput.error(format!(
+            "the image has a directory {CIAS_DIR} already, so it was made by cias-builder; use the \
+             stock ISO"
+        )));
+    }
+
+    let screen = BootScreen::for_stock_iso(image, boot)?;
+    let menu = isolinux::render(&screen.menu, &additions.kernel_args)?;
+    let mut plan = BuildPlan {
+        kernel_args: additions.kernel_args,
+        ..BuildPlan::default()
+    };
+    plan.replace(image, XINIT_PATH, 0o755, OUR_XINIT.into())?;
+    plan.replace(image, INTERFACES_PATH, 0o644, OUR_INTERFACES.into())?;
+    plan.replace(image, &boot.menu, 0o644, menu.into_bytes())?;
+
+    plan.added.extend(screen.placeholder_files());
+    plan.add("/cias/cias-firstboot", 0o755, additions.node_program);
+    for (path, text) in FRONT_END_MODULES {
+        plan.add(path, 0o644, text.into());
+    }
+
+    for name in additions.outdated_debs {
+        plan.move_aside(image, &format!("{PACKAGES_DIR}/{name}"))?;
+    }
+    for (name, bytes) in additions.debs {
+        plan.add(&format!("{PACKAGES_DIR}/{name}"), 0o644, bytes);
+    }
+
+    require_no_stock_file_overwritten(image, &plan)?;
+    Ok(plan)
+}
+
+fn require_no_stock_file_overwritten(image: &IsoImage, plan: &BuildPlan) -> Result<()> {
+    for added in &plan.added {
+        let is_moved_aside = plan.moved.iter().any(|moved| moved.from == added.path);
+        if image.get(&added.path).is_some() && !is_moved_aside {
+            return Err(ErrorClass::BadInput.error(format!(
+                "the image has {} already, and no stock file is overwritten; if it is a package, \
+                 take it out of --packages",
+                added.path
+            )));
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_file_of_the_front_end_is_embedded() {
+        let directory = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../preseed/perl");
+        let mut found: Vec<String> = walkdir::WalkDir::new(&directory)
+            .into_iter()
+            .map(Result::unwrap)
+            .filter(|entry| entry.file_type().is_file())
+            .map(|entry| {
+                format!(
+                    "/cias/perl/{}",
+                    entry.path().strip_prefix(&directory).unwrap().display()
+                )
+            })
+            .collect();
+        found.sort();
+        assert_eq!(found, FRONT_END_MODULES.map(|(path, _)| path));
+    }
+}

@@ -1,0 +1,66 @@
+//! Probes whether the image has what a build needs, and whether anything is in the way of what it
+//! adds.
+
+use std::path::Path;
+
+use anyhow::{Result, ensure};
+use cias_host::interrupt::Interrupt;
+use cias_site::tables;
+
+use super::{ProbeFinding, ProbeLevel};
+use crate::formats::iso9660::{EntryKind, IsoImage};
+use crate::image::plan;
+use crate::image::plan::{BootFiles, ByteRange, PACKAGES_DIR};
+use crate::payload::local_debs::{LocalDeb, is_package};
+use crate::payload::{choose, node_package};
+use crate::remaster::changes;
+use crate::remaster::changes::IsoAdditions;
+
+/// Whether the image installs with our own package and those that are `given`.
+pub fn probe_packages(image: &IsoImage, given: Vec<LocalDeb>) -> Result<ProbeFinding> {
+    let count = image
+        .children(PACKAGES_DIR)
+        .filter(|entry| is_package(Path::new(&entry.path)))
+        .count();
+    ensure!(count > 0, "found no package in {PACKAGES_DIR}");
+
+    let node_package = node_package::assemble(Vec::new(), env!("CARGO_PKG_VERSION"), 0)?;
+    let chosen = choose::choose_packages(
+        image,
+        given,
+        vec![(node_package.file_name(), node_package.to_bytes()?)],
+        &Interrupt::default(),
+    )?;
+
+    let added = match chosen.user_package_count {
+        0 => String::new(),
+        count => format!(" and {count} more"),
+    };
+    let text = format!("{count} packages in {PACKAGES_DIR}{added}, with all that a build needs");
+    Ok(ProbeFinding::new(8, "packages", ProbeLevel::Ok, text))
+}
+
+/// The ranges of the image that a build overwrites, if no stock file is in the way.
+pub fn probe_additions(
+    image: &IsoImage,
+    boot: &BootFiles,
+) -> Result<(Vec<ByteRange>, ProbeFinding)> {
+    for path in [tables::COUNTRY_TABLE_PATH, tables::ZONE_TABLE_PATH] {
+        let is_file = image
+            .resolve(path)
+            .is_some_and(|entry| entry.kind == EntryKind::File);
+        ensure!(is_file, "found no {path}, which the stock installer reads");
+    }
+
+    changes::plan_changes(image, boot, IsoAdditions::default())?;
+    let ranges = plan::overwritten_ranges(image)?;
+    Ok((
+        ranges,
+        ProbeFinding::new(
+            18,
+            "additions",
+            ProbeLevel::Ok,
+            "nothing is in the way of what a build adds",
+        ),
+    ))
+}

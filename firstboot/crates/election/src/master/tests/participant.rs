@@ -1,0 +1,437 @@
+//! What a single node decides: after a boot, with a failing disk, without a Master.
+
+use std::cell::Cell;
+use std::collections::BTreeSet;
+use std::rc::Rc;
+use std::time::Duration;
+
+use anyhow::ensure;
+
+use super::{SECONDS, counting_nonces, envelope, id, participant, votes_file};
+use crate::founder::Nonce;
+use crate::master::message::{Ballot, ElectionMessage, NO_TERM, VoteRequest};
+use crate::master::participant::{Membership, Participant};
+use crate::master::state::{ElectorAction, ElectorPhase};
+use crate::master::voter_set::{ClusterCensus, VoterSet, is_forced_between};
+use crate::master::voters::VoteWeights;
+use crate::master::votes_file::PersistentState;
+use crate::master::wire::{CampaignObstacle, Envelope};
+
+/// The vote or refusal that the participant sends in reply to a message from node `from`.
+fn reply(
+    seat: &mut Participant,
+    from: u8,
+    letter: Envelope,
+    now: Duration,
+) -> Option<ElectionMessage> {
+    let mut answer = None;
+    for output in seat.receive(id(from), letter, true, now).unwrap() {
+        match output {
+            ElectorAction::SaveBallot(_) => seat.save().unwrap(),
+            ElectorAction::Reply(_, message) => {
+                answer = Some(seat.envelope(seat.status(), message).message)
+            }
+            _ => {}
+        }
+    }
+    answer.filter(|message| *message != ElectionMessage::Hello)
+}
+
+fn request(reign: u64) -> ElectionMessage {
+    ElectionMessage::RequestVote(VoteRequest {
+        term: reign,
+        nonce: Nonce(9),
+        priority: 1,
+    })
+}
+
+#[test]
+fn after_a_boot_only_a_node_that_is_a_majority_by_itself_and_has_peers_waits() {
+    for (what, number, voters, has_peers, is_boot, waits) in [
+        ("the founder of two", 0, 2, true, true, true),
+        (
+            "the same with a votes file of ca2d6a9",
+            0,
+            2,
+            false,
+            true,
+            true,
+        ),
+        (
+            "the only voter after the others were shut down",
+            0,
+            1,
+            true,
+            true,
+            true,
+        ),
+        ("a site of one node", 0, 1, false, true, false),
+        ("the second of two", 1, 2, true, true, false),
+        ("the founder of three", 0, 3, true, true, false),
+        ("a restart of the daemon alone", 0, 2, true, false, false),
+    ] {
+        let seat = participant(
+            number,
+            PersistentState {
+                has_peers,
+                ..votes_file(voters)
+            },
+            is_boot,
+        );
+        assert_eq!(
+            seat.obstacle(),
+            waits.then_some(CampaignObstacle::WaitsForPeer),
+            "{what}"
+        );
+    }
+}
+
+#[test]
+fn the_wait_after_a_boot_outlasts_a_restart_of_the_daemon_and_a_stranger() {
+    let mut restarted = participant(0, votes_file(2), false);
+    restarted.resume_waiting(&participant(0, votes_file(2), true).status());
+
+    let mut stranger = votes_file(2);
+    stranger.voter_set.cluster_id += 1;
+    reply(
+        &mut restarted,
+        1,
+        envelope(&stranger, ElectionMessage::Hello),
+        SECONDS(1),
+    );
+    reply(
+        &mut restarted,
+        1,
+        Envelope {
+            voter_set: None,
+            ..envelope(&stranger, ElectionMessage::Hello)
+        },
+        SECONDS(2),
+    );
+    restarted
+        .note_members(&BTreeSet::from([id(0), id(1)]))
+        .unwrap();
+    assert_eq!(restarted.obstacle(), Some(CampaignObstacle::WaitsForPeer));
+}
+
+#[test]
+fn the_wait_after_a_boot_ends_with_a_peer_a_promotion_or_the_removal_of_the_peer() {
+    let endings: [fn(&mut Participant); 3] = [
+        |seat| {
+            assert_eq!(
+                reply(
+                    seat,
+                    1,
+                    envelope(&votes_file(2), ElectionMessage::Hello),
+                    SECONDS(1)
+                ),
+                None
+            );
+        },
+        |seat| seat.promote_alone().unwrap(),
+        |seat| seat.note_members(&BTreeSet::from([id(0)])).unwrap(),
+    ];
+    for ending in endings {
+        let mut founder = participant(0, votes_file(2), true);
+        ending(&mut founder);
+        assert_eq!(founder.obstacle(), None);
+    }
+}
+
+#[test]
+fn a_master_resigns_when_it_learns_that_another_node_was_promoted() {
+    let mut promoted = participant(1, votes_file(2), false);
+    promoted.promote_alone().unwrap();
+    // The promoted node's first act as the Master clears `is_forced`.
+    let forced = promoted.voter_set.unwrap();
+    let roster = forced.next_step(id(1), forced.version.0 + 1, None).unwrap();
+    assert!(!roster.is_forced && is_forced_between(1, roster.version.0));
+
+    // The founder's own promotion must not win against that of the node that replaced it.
+    for is_promoted_too in [false, true] {
+        let mut founder = participant(0, votes_file(2), false);
+        if is_promoted_too {
+            founder.promote_alone().unwrap();
+        }
+        founder.elector.tick(SECONDS(1), true);
+        founder.elector.on_slot_restarted(SECONDS(1));
+        assert!(founder.elector.holds_lease(SECONDS(1)));
+
+        let news = envelope(
+            &PersistentState {
+                voter_set: roster.clone(),
+                ..votes_file(2)
+            },
+            ElectionMessage::Hello,
+        );
+        let actions = founder.receive(id(1), news, true, SECONDS(1)).unwrap();
+        assert!(
+            actions.contains(&ElectorAction::RevokeSlots)
+                && actions.contains(&ElectorAction::StopMetadataServer),
+            "{actions:?}"
+        );
+        assert!(founder.take_overruled() && !founder.take_overruled());
+    }
+}
+
+#[test]
+fn an_ordinary_change_of_the_voters_overrules_nobody() {
+    let mut voter = participant(1, votes_file(3), false);
+    let mut later = votes_file(4);
+    later.voter_set.version = (9, 6);
+    reply(
+        &mut voter,
+        0,
+        envelope(&later, ElectionMessage::Hello),
+        SECONDS(1),
+    );
+    assert_eq!(voter.voter_set, Some(later.voter_set));
+    assert!(!voter.take_overruled());
+}
+
+#[test]
+fn two_promoted_nodes_get_different_terms() {
+    let roster = votes_file(3).voter_set;
+    assert_ne!(
+        roster.forced(id(1), 1).version,
+        roster.forced(id(2), 1).version
+    );
+}
+
+#[test]
+fn a_removed_founder_that_joins_again_counts_once() {
+    let settle = |mut roster: VoterSet, members: &[u8]| {
+        let members: BTreeSet<_> = members.iter().copied().map(id).collect();
+        let is_founder_removed = !members.contains(&roster.founder);
+        let present = ClusterCensus {
+            followers: members.clone(),
+            members,
+            is_founder_removed,
+            witness: None,
+        };
+        while let Some(next) = roster.next_step(id(1), 200_000, Some(&present)) {
+            roster = next;
+        }
+        roster
+    };
+
+    let promoted = votes_file(2).voter_set.forced(id(1), 1);
+    let repaired = settle(promoted.clone(), &[0, 1]);
+    assert_eq!(repaired.voters, VoteWeights::new([id(0), id(1)], id(0)));
+
+    let joined_again = settle(settle(promoted, &[1]), &[0, 1]);
+    assert_eq!(joined_again.voters, VoteWeights::new([id(0), id(1)], id(1)));
+}
+
+#[test]
+fn the_loser_of_a_term_votes_for_its_winner_and_for_no_other_candidate() {
+    let of = |number| PersistentState {
+        ballot: Ballot {
+            term: 2,
+            voted_for: Some(id(number)),
+        },
+        ..votes_file(3)
+    };
+    let mut loser = participant(1, of(1), false);
+    let mut asking = envelope(&of(2), request(2));
+
+    asking.status.phase = ElectorPhase::Candidate;
+    assert_eq!(
+        reply(&mut loser, 2, asking.clone(), SECONDS(5)),
+        Some(ElectionMessage::LaterTerm(2))
+    );
+    asking.status.phase = ElectorPhase::Master;
+    assert_eq!(
+        reply(&mut loser, 2, asking, SECONDS(6)),
+        Some(ElectionMessage::Vote {
+            term: 2,
+            nonce: Nonce(9)
+        })
+    );
+}
+
+#[test]
+fn a_node_with_a_read_only_disk_stays_up_and_votes_again_once_it_can_write() {
+    let is_writable = Rc::new(Cell::new(false));
+    let disk = is_writable.clone();
+    let save = Box::new(move |_: &PersistentState| {
+        ensure!(disk.get(), "read-only file system");
+        Ok(())
+    });
+    let mut voter = Participant::new(
+        id(1),
+        Some(votes_file(3)),
+        save,
+        None,
+        false,
+        counting_nonces(),
+        Duration::ZERO,
+    );
+    let vote = |reign| {
+        Some(ElectionMessage::Vote {
+            term: reign,
+            nonce: Nonce(9),
+        })
+    };
+
+    voter.check_disk(SECONDS(0)).unwrap();
+    assert_eq!(voter.obstacle(), Some(CampaignObstacle::CannotSave));
+    assert_eq!(
+        reply(
+            &mut voter,
+            0,
+            envelope(&votes_file(3), request(1)),
+            SECONDS(1)
+        ),
+        vote(1),
+        "a vote that is saved"
+    );
+    assert_eq!(
+        reply(
+            &mut voter,
+            2,
+            envelope(&votes_file(3), request(2)),
+            SECONDS(5)
+        ),
+        None
+    );
+    assert_eq!(voter.status().ballot, votes_file(3).ballot);
+
+    is_writable.set(true);
+    voter.check_disk(SECONDS(6)).unwrap();
+    assert_eq!(voter.obstacle(), None);
+    assert_eq!(
+        reply(
+            &mut voter,
+            2,
+            envelope(&votes_file(3), request(2)),
+            SECONDS(6)
+        ),
+        vote(2)
+    );
+}
+
+#[test]
+fn a_candidate_stops_at_a_vote_for_itself_that_it_cannot_save() {
+    let save = Box::new(|_: &PersistentState| anyhow::bail!("read-only file system"));
+    let mut founder = Participant::new(
+        id(0),
+        Some(votes_file(2)),
+        save,
+        None,
+        false,
+        counting_nonces(),
+        Duration::ZERO,
+    );
+    founder.elector.tick(SECONDS(1), true);
+    assert!(matches!(
+        founder.elector.on_slot_restarted(SECONDS(1))[0],
+        ElectorAction::SaveBallot(_)
+    ));
+    assert!(founder.save().is_err());
+}
+
+#[test]
+fn a_heartbeat_counts_without_a_master_only_if_a_majority_of_votes_was_free_when_it_was_sent() {
+    let millis = Duration::from_millis;
+    // Both votes are bound until 3.5 s.
+    for (what, sent, answered, is_confirmed) in [
+        ("both votes are free", 5000, 5100, true),
+        ("the sender's own vote is bound", 3400, 4600, false),
+        (
+            "the other vote has only just become free",
+            4000,
+            4100,
+            false,
+        ),
+        ("the answer is late", 5000, 6000, false),
+    ] {
+        let mut sender = participant(1, votes_file(3), false);
+        let mut other = participant(2, votes_file(3), false);
+        let heartbeat = Nonce(77);
+        sender.count_answers_to(heartbeat, millis(sent));
+        assert_eq!(sender.leaderless_heartbeat(), None, "{what}");
+
+        reply(
+            &mut other,
+            1,
+            envelope(&votes_file(3), ElectionMessage::Hello),
+            millis(sent),
+        );
+        if let Some(answer) = other.answer_heartbeat(id(1), heartbeat, millis(answered)) {
+            reply(
+                &mut sender,
+                2,
+                envelope(&votes_file(3), answer),
+                millis(answered),
+            );
+        }
+        assert_eq!(
+            sender.leaderless_heartbeat(),
+            is_confirmed.then_some(heartbeat),
+            "{what}"
+        );
+    }
+}
+
+#[test]
+fn a_granted_pre_vote_is_no_answer_to_a_heartbeat() {
+    let mut sender = participant(1, votes_file(3), false);
+    sender.count_answers_to(Nonce(77), SECONDS(5));
+    reply(
+        &mut sender,
+        2,
+        envelope(
+            &votes_file(3),
+            ElectionMessage::Vote {
+                term: NO_TERM,
+                nonce: Nonce(1),
+            },
+        ),
+        SECONDS(5),
+    );
+    assert_eq!(sender.leaderless_heartbeat(), None);
+}
+
+#[test]
+fn the_master_takes_a_leaving_nodes_vote_back_unless_the_site_shuts_down() {
+    let members: BTreeSet<_> = (0..3).map(id).collect();
+    for (is_site_shutdown, seconds, voters) in [(false, 1, 3), (false, 3, 2), (true, 30, 3)] {
+        let mut master = participant(0, votes_file(3), false);
+        for now in (1..=seconds).map(SECONDS) {
+            master.elector.tick(now, true);
+            let asked = master
+                .elector
+                .on_slot_restarted(now)
+                .into_iter()
+                .find_map(|output| match output {
+                    ElectorAction::Broadcast(ElectionMessage::RequestVote(ask)) => {
+                        Some(ElectionMessage::Vote {
+                            term: ask.term,
+                            nonce: ask.nonce,
+                        })
+                    }
+                    _ => None,
+                });
+            for voter in [1, 2] {
+                let mut vote = envelope(&votes_file(3), asked.unwrap());
+                vote.status.is_leaving = voter == 2;
+                master.receive(id(voter), vote, true, now).unwrap();
+            }
+            assert!(master.elector.may_change_voters());
+            master.update_voters(
+                Membership {
+                    members: Some(&members),
+                    has_witness: false,
+                    is_site_shutdown,
+                },
+                now,
+            );
+        }
+        assert_eq!(
+            master.voter_set.unwrap().voters.count(),
+            voters,
+            "{is_site_shutdown}, {seconds} s"
+        );
+    }
+}

@@ -1,0 +1,52 @@
+//! Recognizes this site's file systems by their UUID, without mounting anything.
+//!
+//! A label could be copied, or be another site's. So the first half of the UUID is random, and the second
+//! half is a hash of it that is keyed with the site's key.
+
+use anyhow::Result;
+use cias_site::region::keyed_hash;
+
+use crate::facts::signatures::format_uuid;
+
+/// Half a UUID, in bytes.
+const HALF_UUID_LEN: usize = 8;
+
+/// The UUID for a new file system of the site with `key`.
+pub fn new_site_uuid(key: &str, random: [u8; HALF_UUID_LEN]) -> Result<String> {
+    let mut bytes = random.to_vec();
+    bytes.extend(&keyed_hash(key, "cias data disk", &random)?[..HALF_UUID_LEN]);
+    Ok(format_uuid(&bytes))
+}
+
+/// Whether `candidate` was made by [`new_site_uuid`] with this key.
+pub fn is_site_uuid(key: &str, candidate: &str) -> bool {
+    let digits: Vec<char> = candidate.chars().filter(|c| *c != '-').collect();
+    let bytes: Option<Vec<u8>> = digits
+        .chunks(2)
+        .map(|pair| u8::from_str_radix(&pair.iter().collect::<String>(), 16).ok())
+        .collect();
+    let random =
+        bytes.and_then(|bytes| <[u8; HALF_UUID_LEN]>::try_from(bytes.get(..HALF_UUID_LEN)?).ok());
+    random.is_some_and(|random| new_site_uuid(key, random).is_ok_and(|wanted| wanted == candidate))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_sites_own_key_makes_a_uuid_ours() {
+        let key = "5a".repeat(32);
+        let other = "5b".repeat(32);
+        let made = new_site_uuid(&key, [1, 2, 3, 4, 5, 6, 7, 255]).unwrap();
+        assert!(
+            made.starts_with("01020304-0506-07ff-") && made.len() == 36,
+            "{made}"
+        );
+        assert!(is_site_uuid(&key, &made));
+        assert!(!is_site_uuid(&other, &made));
+        for not_ours in ["", "u", "01020304-0506-07ff-0000-000000000000", "ä"] {
+            assert!(!is_site_uuid(&key, not_ours), "{not_ours}");
+        }
+    }
+}

@@ -1,0 +1,208 @@
+//! Searches the file systems of a disk for finished CIAS installations and for an operating system,
+//! without changing a byte.
+//!
+//! Nothing is mounted; see [`crate::facts::signatures::ext`] for why. If an inspection cannot be
+//! finished, the disk is in doubt: it may carry an installation.
+
+use std::fs::File;
+use std::path::Path;
+use std::sync::mpsc::{self, RecvTimeoutError};
+use std::time::{Duration, Instant};
+use std::{io, thread};
+
+use anyhow::Result;
+use cias_host::runner::Runner;
+use cias_host::system::System;
+use serde::{Deserialize, Serialize};
+
+use super::marker::{self, Installation, MAX_INSTALLATIONS_SHOWN};
+use super::operating_system;
+use crate::facts::disks::{Disk, device_number};
+use crate::facts::signatures::ext::ExtReader;
+use crate::facts::signatures::{SignatureKind, ntfs};
+
+/// How long one file system may take. A dying disk answers each read after half a minute.
+const INSPECTION_TIMEOUT: Duration = Duration::from_mins(2);
+
+/// How often to check whether this program is asked to stop.
+const CANCEL_POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// What was found on one disk.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DiskInspection {
+    #[serde(rename = "installed")]
+    pub installations: Vec<Installation>,
+    /// The operating system and its file system, such as `Debian 7 on ext3`.
+    #[serde(rename = "system")]
+    pub operating_system: Option<String>,
+    /// Why there may be more than was found.
+    pub doubt: Option<String>,
+}
+
+impl DiskInspection {
+    /// Describes the installations, or returns `None` if there surely is none.
+    pub fn describe(&self) -> Option<String> {
+        let mut names: Vec<String> = self
+            .installations
+            .iter()
+            .take(MAX_INSTALLATIONS_SHOWN)
+            .map(ToString::to_string)
+            .collect();
+        if self.installations.len() > MAX_INSTALLATIONS_SHOWN {
+            names.push(format!(
+                "{} more",
+                self.installations.len() - MAX_INSTALLATIONS_SHOWN
+            ));
+        }
+
+        let found = format!("the finished installation of {}", names.join(" and "));
+        match &self.doubt {
+            None if names.is_empty() => None,
+            None => Some(found),
+            Some(doubt) if names.is_empty() => {
+                Some(format!("perhaps a finished installation ({doubt})"))
+            }
+            Some(doubt) => Some(format!("{found}, and perhaps more ({doubt})")),
+        }
+    }
+}
+
+/// Inspects every ext and NTFS file system on the disk. Fails only if this program is asked to stop.
+pub fn inspect_disk(system: &System, disk: &Disk) -> Result<DiskInspection> {
+    let whole = disk
+        .contents
+        .signatures()
+        .iter()
+        .map(|found| (&disk.path, &disk.device_number, found.kind));
+    let parts = disk.partitions.iter().flat_map(|part| {
+        part.contents
+            .signatures()
+            .iter()
+            .map(move |found| (&part.path, &part.device_number, found.kind))
+    });
+
+    let mut result = DiskInspection::default();
+    for (device, number, kind) in whole.chain(parts) {
+        let inspect = match kind {
+            SignatureKind::Ext2 | SignatureKind::Ext3 | SignatureKind::Ext4 => inspect_ext,
+            SignatureKind::Ntfs => |device| Ok(inspect_ntfs(device)),
+            _ => continue,
+        };
+        let path = system.root.path(&device.to_string_lossy());
+        let number = number.clone();
+        let outcome = run_with_timeout(system.runner, INSPECTION_TIMEOUT, move || {
+            inspect(open_device(&path, &number)?)
+        })?;
+
+        let doubt = match outcome {
+            Some(Ok(found)) => {
+                result.installations.extend(found.installations);
+                // A root file system names its release; a boot file system is only known as "Linux".
+                if let Some(name) = found.operating_system
+                    && (result.operating_system.is_none() || name != "Linux")
+                {
+                    result.operating_system = Some(format!("{name} on {kind}"));
+                }
+                found.doubt
+            }
+            Some(Err(error)) => Some(error.to_string()),
+            None => Some(format!(
+                "it did not answer within {} s",
+                INSPECTION_TIMEOUT.as_secs()
+            )),
+        };
+
+        if let Some(why) = doubt {
+            let why = format!("{} can't be looked into: {why}", device.display());
+            log::info!("{why}");
+            result.doubt = Some(why);
+        }
+    }
+    Ok(result)
+}
+
+/// Opens the device at `path`, which must have the device number `number`.
+fn open_device(path: &Path, number: &str) -> io::Result<File> {
+    let file = File::open(path)?;
+    match device_number(&file)? {
+        Some(found) if found != number => Err(io::Error::other(
+            "its name means another device than before",
+        )),
+        _ => Ok(file),
+    }
+}
+
+fn inspect_ext(device: File) -> io::Result<DiskInspection> {
+    let Some(mut file_system) = ExtReader::open(device)? else {
+        return Ok(DiskInspection::default());
+    };
+    let top_level = file_system.list_directory("")?.unwrap_or_default();
+
+    let mut inspection = DiskInspection::default();
+    // What was found counts, even if the rest fails.
+    let marker_search =
+        marker::collect_installations(&mut file_system, &mut inspection.installations);
+    let system_search = operating_system::detect_linux(&mut file_system, &top_level)
+        .map(|name| inspection.operating_system = name);
+    inspection.doubt = marker_search
+        .and(system_search)
+        .err()
+        .map(|error| error.to_string());
+    Ok(inspection)
+}
+
+/// CIAS is never installed on NTFS, so an unreadable one raises no doubt: it counts as data.
+fn inspect_ntfs(mut device: File) -> DiskInspection {
+    let top = ntfs::list_root_directory(&mut device).unwrap_or_default();
+    DiskInspection {
+        operating_system: operating_system::detect_windows(&top),
+        ..DiskInspection::default()
+    }
+}
+
+/// Runs `work` on a thread, and returns `None` if it takes longer than `limit`. A read from a dying
+/// disk cannot be cancelled, so the thread is left behind; it writes nothing.
+fn run_with_timeout<T: Send + 'static>(
+    runner: &dyn Runner,
+    limit: Duration,
+    work: impl FnOnce() -> T + Send + 'static,
+) -> Result<Option<T>> {
+    let (sender, receiver) = mpsc::channel();
+    // A sleep of no length fails if this program is asked to stop.
+    runner.sleep(Duration::ZERO)?;
+    // Sending fails only if the caller has given up.
+    thread::spawn(move || drop(sender.send(work())));
+
+    let deadline = Instant::now() + limit;
+    loop {
+        match receiver.recv_timeout(CANCEL_POLL_INTERVAL) {
+            Ok(result) => return Ok(Some(result)),
+            Err(RecvTimeoutError::Timeout) if Instant::now() < deadline => {
+                runner.sleep(Duration::ZERO)?;
+            }
+            Err(_) => return Ok(None),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use cias_platform::programs::Fake;
+
+    use super::*;
+
+    #[test]
+    fn an_inspection_that_takes_too_long_is_abandoned() {
+        let runner = Fake::default();
+        let (_kept, wait) = mpsc::channel::<()>();
+        let stuck = move || wait.recv().is_ok();
+        assert_eq!(
+            run_with_timeout(&runner, Duration::from_millis(1), stuck).unwrap(),
+            None
+        );
+        assert_eq!(
+            run_with_timeout(&runner, INSPECTION_TIMEOUT, || 7).unwrap(),
+            Some(7)
+        );
+    }
+}

@@ -1,0 +1,299 @@
+//! Preconditions that stop the installation although the chosen disk itself is fit: clearing it would
+//! damage other disks, or overwrite a finished installation. Nothing here touches a disk.
+
+use anyhow::Result;
+use cias_host::outcome::ErrorClass;
+
+use super::choose::DiskInventory;
+use super::inspect::DiskInspection;
+use crate::facts::ServerFacts;
+use crate::facts::disks::Disk;
+use crate::facts::signatures::{Signature, SignatureKind};
+
+/// The volume group that Proxmox's installer creates. There cannot be a second one of that name.
+const PROXMOX_VOLUME_GROUP: &str = "pve";
+
+/// Checks all preconditions for the chosen disk, in order. Returns the volume groups to stop before it
+/// is cleared; all of them lie on that disk alone.
+///
+/// `mapper_uuid` returns the UUID of a device mapper device, and `run_vgs` the output that
+/// [`check_volume_groups`] reads.
+pub fn check_all(
+    disk: &Disk,
+    seen: &DiskInventory,
+    build_id: &str,
+    mapper_uuid: impl Fn(&str) -> Option<String>,
+    run_vgs: impl FnOnce() -> Result<String>,
+) -> Result<Vec<String>> {
+    check_other_disks(disk, seen.disks)?;
+    check_holders(disk, mapper_uuid)?;
+    let groups = check_volume_groups(disk, &run_vgs()?)?;
+    check_not_installed(disk, seen.inspections, build_id, seen.may_reinstall)?;
+    Ok(groups)
+}
+
+/// Refuses a server without a NIC: nobody could ever reach what is installed on it.
+pub fn check_has_nic(facts: &ServerFacts) -> Result<()> {
+    facts
+        .require_nic()
+        .map_err(|error| ErrorClass::Refused.error(format!("{error:#}; nothing was written")))
+}
+
+/// Refuses if clearing `disk` would damage something on another disk, or if another disk would make
+/// Proxmox's installer fail later.
+pub fn check_other_disks(disk: &Disk, all: &[Disk]) -> Result<()> {
+    let here = disk.path.display();
+    if !disk.sibling_disks.is_empty() {
+        let lie = if disk.holders.len() == 1 {
+            "lies"
+        } else {
+            "lie"
+        };
+        return Err(ErrorClass::Refused.error(format!(
+            "{here} is in use by {}, which {lie} on {}, too: nothing was stopped or written; take those out or stop it by \
+             hand, then start again",
+            disk.holders.join(", "),
+            disk.sibling_disks.join(", ")
+        )));
+    }
+
+    for other in all.iter().filter(|other| other.name != disk.name) {
+        let there = other.path.display();
+        for mine in disk.signatures() {
+            if let Some(name) = other
+                .signatures()
+                .find_map(|theirs| shared_group(mine, theirs))
+            {
+                return Err(ErrorClass::Refused.error(format!(
+                    "{here} carries {mine} of {name}, which has another member on {there}: nothing was written; \
+                     take {there} out or clear both by hand, then start again"
+                )));
+            }
+        }
+
+        if let Some(found) = other
+            .signatures()
+            .find(|found| found.kind == SignatureKind::LvmPv && is_in_proxmox_group(found))
+        {
+            return Err(ErrorClass::Refused.error(format!(
+                "{there} carries {found}, and the system's own volume group must have that name: nothing was \
+                 written; take {there} out or clear it by hand, then start again"
+            )));
+        }
+    }
+
+    check_no_members_missing(disk)
+}
+
+/// Refuses a disk with a part of a file system whose other disks are missing: they may lie in a drawer, and
+/// would be worth nothing without this one.
+fn check_no_members_missing(disk: &Disk) -> Result<()> {
+    for found in disk.signatures() {
+        let Some(group) = &found.group else {
+            continue;
+        };
+        let Some(wanted) = group.member_count else {
+            continue;
+        };
+
+        let count = disk
+            .signatures()
+            .filter_map(|other| other.group.as_ref())
+            .filter(|other| other.id == group.id)
+            .count();
+        if wanted > count as u64 {
+            return Err(ErrorClass::Refused.error(format!(
+                "{} carries {found}, which lies on {wanted} disks or partitions, and only {count} of them is here: nothing \
+                 was written; clear it by hand if nobody needs it, then start again",
+                disk.path.display()
+            )));
+        }
+    }
+    Ok(())
+}
+
+/// Whether the installer can stop this holder of a disk, which it can only for md arrays and LVM
+/// volumes. `mapper_uuid` returns the UUID of a device mapper device, which begins with its kind.
+pub fn can_be_stopped(holder: &str, mapper_uuid: impl Fn(&str) -> Option<String>) -> bool {
+    let after_md = holder.strip_prefix("md");
+    after_md.is_some_and(|rest| rest.starts_with(|c: char| c.is_ascii_digit() || c == '_'))
+        || mapper_uuid(holder).is_some_and(|uuid| uuid.starts_with("LVM-"))
+}
+
+/// Refuses a disk that is in use by something that can't be stopped.
+pub fn check_holders(disk: &Disk, mapper_uuid: impl Fn(&str) -> Option<String>) -> Result<()> {
+    let Some(holder) = disk
+        .holders
+        .iter()
+        .find(|name| !can_be_stopped(name, &mapper_uuid))
+    else {
+        return Ok(());
+    };
+    Err(ErrorClass::Refused.error(format!(
+        "{} is in use by {holder}, which this installer can't stop (it is neither an array nor a volume of LVM): nothing was \
+         stopped or written; stop it by hand, then start again",
+        disk.path.display()
+    )))
+}
+
+fn is_in_proxmox_group(found: &Signature) -> bool {
+    found
+        .group
+        .as_ref()
+        .is_some_and(|group| group.name == PROXMOX_VOLUME_GROUP)
+}
+
+/// The name of the group that both signatures belong to, if any. Pools and firmware arrays whose id
+/// is not read all count as one.
+pub fn shared_group(mine: &Signature, theirs: &Signature) -> Option<String> {
+    if mine.kind != theirs.kind {
+        return None;
+    }
+    match (&mine.group, &theirs.group) {
+        (Some(a), Some(b))
+            if mine.kind == SignatureKind::LvmPv && (a.id.is_empty() || b.id.is_empty()) =>
+        {
+            Some("a volume group that cannot be read".into())
+        }
+        (Some(a), Some(b)) if a.id == b.id => Some(if a.name.is_empty() {
+            a.id.clone()
+        } else {
+            a.name.clone()
+        }),
+        (None, None)
+            if matches!(
+                mine.kind,
+                SignatureKind::Zfs | SignatureKind::FirmwareRaid | SignatureKind::Bcache
+            ) =>
+        {
+            Some("a set".into())
+        }
+        _ => None,
+    }
+}
+
+/// Checks the output of `vgs -o vg_name,pv_name` (one `GROUP,DEVICE` per line), which also lists groups
+/// on RAID, where no signature shows. Returns the groups on the disk, which must be stopped before it
+/// is cleared.
+///
+/// Refuses a group that lies both on this disk and elsewhere, and a group named `pve` elsewhere.
+pub fn check_volume_groups(disk: &Disk, vgs: &str) -> Result<Vec<String>> {
+    let mut own_devices = vec![disk.path.to_string_lossy().into_owned()];
+    own_devices.extend(
+        disk.partitions
+            .iter()
+            .map(|part| part.path.to_string_lossy().into_owned()),
+    );
+    own_devices.extend(disk.holders.iter().map(|name| format!("/dev/{name}")));
+
+    let unusable_output = |what: &str| {
+        ErrorClass::Refused.error(format!(
+            "vgs {what}, so nobody knows on which disks the volume groups lie: nothing was written; run vgs by hand and \
+             fix what it says, then start again"
+        ))
+    };
+    let lines = vgs.lines().map(str::trim).filter(|line| !line.is_empty());
+    let rows: Vec<(&str, &str)> = lines
+        .map(|line| {
+            line.split_once(',')
+                .ok_or_else(|| unusable_output(&format!("says {line:?}")))
+        })
+        .collect::<Result<_>>()?;
+
+    let unlisted = volume_groups_on(disk).find(|group| !rows.iter().any(|(name, _)| name == group));
+    if let Some(group) = unlisted {
+        return Err(unusable_output(&format!(
+            "does not list the group {group:?}, which is on {}",
+            disk.path.display()
+        )));
+    }
+
+    let (here, elsewhere): (Vec<_>, Vec<_>) = rows
+        .into_iter()
+        .partition(|(_, device)| own_devices.iter().any(|path| path == device));
+    for (group, device) in elsewhere {
+        let advice = "nothing was written; take its disks out or rename it by hand (vgrename), then start again";
+        if group == PROXMOX_VOLUME_GROUP {
+            return Err(ErrorClass::Refused.error(format!(
+                "{device} belongs to a volume group {group:?}, and the system's own must have that name: {advice}"
+            )));
+        }
+        // A missing physical volume has no device; what is not there can't be damaged.
+        if device.starts_with('/') && here.iter().any(|(name, _)| *name == group) {
+            return Err(ErrorClass::Refused.error(format!(
+                "the volume group {group:?} lies on {} and on {device}: {advice}",
+                disk.path.display()
+            )));
+        }
+    }
+
+    let mut groups: Vec<String> = here.into_iter().map(|(name, _)| name.to_owned()).collect();
+    groups.dedup();
+    Ok(groups)
+}
+
+/// The volume groups that the disk's signatures name and that LVM must list. LVM ignores members of an array,
+/// and labels that an earlier use left in front of partitions.
+pub fn volume_groups_on(disk: &Disk) -> impl Iterator<Item = &str> {
+    let whole = disk.contents.signatures();
+    let parts = disk
+        .partitions
+        .iter()
+        .map(|part| part.contents.signatures());
+    let hides_label = |signature: &Signature| {
+        signature.kind == SignatureKind::MdRaid || signature.table.is_some()
+    };
+    let visible_to_lvm = std::iter::once(whole)
+        .chain(parts)
+        .filter(move |found| !found.iter().any(hides_label));
+    let groups = visible_to_lvm
+        .flatten()
+        .filter(|found| found.kind == SignatureKind::LvmPv)
+        .filter_map(|found| found.group.as_ref());
+    groups
+        .map(|group| group.name.as_str())
+        .filter(|name| !name.is_empty())
+}
+
+/// Refuses a disk that has or may have a finished CIAS installation, and any disk if this very build
+/// is already installed on the server. `reinstall` (`cias.reinstall` on the kernel command line)
+/// overrides both.
+pub fn check_not_installed(
+    disk: &Disk,
+    inspections: &[(Disk, DiskInspection)],
+    build_id: &str,
+    reinstall: bool,
+) -> Result<()> {
+    if reinstall {
+        return Ok(());
+    }
+
+    let with_this_build = inspections.iter().find(|(_, inspection)| {
+        inspection
+            .installations
+            .iter()
+            .any(|installation| installation.build.as_deref() == Some(build_id))
+    });
+    let on_chosen_disk = inspections
+        .iter()
+        .find(|(inspected, _)| inspected.name == disk.name)
+        .and_then(|(_, inspection)| inspection.describe());
+    let (carrier, what) = match (with_this_build, on_chosen_disk) {
+        (Some((carrier, _)), _) => (
+            carrier,
+            "the finished installation of this very build".to_owned(),
+        ),
+        (None, Some(what)) => (disk, what),
+        (None, None) => return Ok(()),
+    };
+
+    Err(ErrorClass::Refused.error(format!(
+        "{} carries {what}: nothing was written; take the medium out to start it, or type cias-reinstall at the prompt \
+         \"boot:\" (the kernel word cias.reinstall) to install {} all the same",
+        carrier.path.display(),
+        disk.path.display()
+    )))
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,403 @@
+//! This node's own guests: which start at boot and in what order, and which run (docs/facts.md 8).
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use anyhow::Result;
+use cias_host::files;
+use cias_host::outcome::ErrorClass;
+use cias_host::system::{Sysroot, System};
+
+use super::settings::GuestSettings;
+use super::{GuestKind, commands};
+use crate::cluster::conf;
+use crate::pmxcfs::{self, STORAGE_CFG};
+use crate::storage::{self, MOOSEFS_MOUNT_POINT};
+
+/// How long `list` may take on a busy node.
+const LIST_TIMEOUT: Duration = Duration::from_mins(2);
+
+/// How long Proxmox VE waits after starting a VM that does not set a delay itself.
+const DEFAULT_STARTUP_DELAY: Duration = Duration::from_secs(3);
+
+/// The name of Proxmox VE's task that starts all guests.
+const START_ALL_TASK: &str = "startall";
+
+/// What the programs of Proxmox VE print on standard error when they cannot reach pmxcfs.
+const PMXCFS_UNREACHABLE: &str = "ipcc_send_rec failed";
+
+/// The directory with the pid file of each VM.
+pub const VM_PID_DIR: &str = "/var/run/qemu-server";
+
+/// The kernel's table of running containers, which `pvectl` reads too.
+const RUNNING_CONTAINERS: &str = "/proc/vz/vestat";
+
+/// The script that starts all guests at boot, and shuts them down.
+pub const GUESTS_SERVICE: &str = "pve-manager";
+
+/// vzdump holds a lock on this file while it runs.
+pub const BACKUP_LOCK: &str = "/var/run/vzdump.lock";
+
+/// A guest of this node.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct LocalGuest {
+    pub id: u32,
+    pub kind: GuestKind,
+    /// Whether Proxmox VE starts the guest at boot. One that rgmanager manages does not count.
+    pub starts_at_boot: bool,
+    /// Guests with a lower number start first.
+    pub startup_order: u32,
+    /// How long to wait after the guest's start.
+    pub startup_delay: Duration,
+    /// Whether the guest needs a file on `MooseFS`.
+    pub is_on_moosefs: bool,
+    /// Whether a backup has locked the guest.
+    pub is_locked_by_backup: bool,
+}
+
+/// This node's guests, in the order in which Proxmox VE starts them.
+pub fn local_guests(root: &Sysroot) -> Result<Vec<LocalGuest>> {
+    let moosefs_storages = moosefs_storages(root);
+    let managed_by_rgmanager = conf::rgmanager_guests(root);
+
+    let mut guests = Vec::new();
+    for kind in GuestKind::ALL {
+        let directory = kind.local_config_dir();
+        for name in root.list_dir(&directory) {
+            let Some(id) = name.strip_suffix(".conf").and_then(|id| id.parse().ok()) else {
+                continue;
+            };
+            let settings = GuestSettings::read(root, kind, &format!("{directory}/{name}"))?;
+            let startup = settings.startup();
+            let default_delay = match kind {
+                GuestKind::Vm => DEFAULT_STARTUP_DELAY,
+                GuestKind::Container => Duration::ZERO,
+            };
+            guests.push(LocalGuest {
+                id,
+                kind,
+                starts_at_boot: settings.starts_at_boot() && !managed_by_rgmanager.contains(&id),
+                startup_order: startup.order.unwrap_or(u32::MAX),
+                startup_delay: startup.delay.unwrap_or(default_delay),
+                is_on_moosefs: needs_moosefs(&settings, &moosefs_storages),
+                is_locked_by_backup: settings.lock() == Some("backup"),
+            });
+        }
+    }
+
+    guests.sort_by_key(|guest| (guest.startup_order, guest.id));
+    Ok(guests)
+}
+
+/// The ids of the storages whose directory is on `MooseFS`.
+fn moosefs_storages(root: &Sysroot) -> BTreeSet<String> {
+    storage::parse_storage_cfg(&root.read_trimmed(STORAGE_CFG).unwrap_or_default())
+        .into_iter()
+        .filter(|(_, storage)| {
+            storage.directory().is_some_and(|directory| {
+                directory == MOOSEFS_MOUNT_POINT || is_below_moosefs(directory)
+            })
+        })
+        .map(|(id, _)| id)
+        .collect()
+}
+
+/// Whether any setting, `args` included, names a file on `MooseFS`. Detached disks do not count.
+fn needs_moosefs(settings: &GuestSettings, moosefs_storages: &BTreeSet<String>) -> bool {
+    settings
+        .entries()
+        .filter(|(key, _)| !key.starts_with("unused"))
+        .flat_map(|(_, value)| value.split([' ', ',', '=', '"']))
+        .any(|word| {
+            is_below_moosefs(word)
+                || word
+                    .split_once(':')
+                    .is_some_and(|(storage, _)| moosefs_storages.contains(storage))
+        })
+}
+
+fn is_below_moosefs(path: &str) -> bool {
+    path.strip_prefix(MOOSEFS_MOUNT_POINT)
+        .is_some_and(|rest| rest.starts_with('/'))
+}
+
+/// The pid file of VM `id`, on which QEMU holds a lock for as long as it lives.
+pub fn vm_pid_file(id: u32) -> String {
+    format!("{VM_PID_DIR}/{id}.pid")
+}
+
+/// Whether Proxmox VE is still starting guests. It may pause for minutes between two, and nobody else
+/// may start the next one meanwhile.
+pub fn are_being_started(root: &Sysroot) -> bool {
+    // The word is in the command line of `pvesh` and in the title of its task.
+    !root
+        .find_processes(|words| words.iter().any(|word| word.contains(START_ALL_TASK)))
+        .is_empty()
+}
+
+/// The guests of that kind that run on this node.
+///
+/// `qm list` and `pvectl list` alone cannot be trusted: without pmxcfs they succeed and list nothing,
+/// and they leave out a guest whose configuration is on another node.
+pub fn running_guests(system: &System, kind: GuestKind) -> Result<BTreeSet<u32>> {
+    let output = system
+        .runner
+        .run(&commands::list(kind).timeout(LIST_TIMEOUT))?;
+    if output.stderr.contains(PMXCFS_UNREACHABLE) {
+        return Err(ErrorClass::TryLater.error(
+            "Proxmox VE cannot list the guests, because pmxcfs does not answer: `cias doctor` tells why",
+        ));
+    }
+    pmxcfs::require_mounted(&system.root)?;
+
+    let mut guests = parse_running(&output.stdout, kind);
+    guests.extend(guests_with_processes(&system.root, kind));
+    Ok(guests)
+}
+
+/// The guests of that kind that have processes on this node, whoever owns them. This does not read
+/// `/etc/pve`.
+pub fn guests_with_processes(root: &Sysroot, kind: GuestKind) -> BTreeSet<u32> {
+    match kind {
+        GuestKind::Vm => {
+            // QEMU holds a lock on its pid file for as long as it lives.
+            let is_locked = |name: &&String| {
+                files::lock_holder(&root.path(&format!("{VM_PID_DIR}/{name}"))).is_some()
+            };
+            let names = root.list_dir(VM_PID_DIR);
+            names
+                .iter()
+                .filter(is_locked)
+                .filter_map(|name| name.strip_suffix(".pid")?.parse().ok())
+                .collect()
+        }
+        GuestKind::Container => {
+            let table = root.read_trimmed(RUNNING_CONTAINERS).unwrap_or_default();
+            let ids = table
+                .lines()
+                .filter_map(|line| line.split_whitespace().next()?.parse().ok());
+            // Number 0 is the host.
+            ids.filter(|id| *id != 0).collect()
+        }
+    }
+}
+
+fn parse_running(list: &str, kind: GuestKind) -> BTreeSet<u32> {
+    // The status is counted from the end of the line, because the name before it may be missing.
+    let columns_after_status = match kind {
+        GuestKind::Vm => 3,
+        GuestKind::Container => 2,
+    };
+
+    let mut running = BTreeSet::new();
+    for line in list.lines() {
+        let columns: Vec<&str> = line.split_whitespace().collect();
+        if columns.iter().rev().nth(columns_after_status) == Some(&"running")
+            && let Ok(id) = columns[0].parse()
+        {
+            running.insert(id);
+        }
+    }
+    running
+}
+
+#[cfg(test)]
+mod tests {
+    use cias_host::runner::Output;
+    use cias_host::testing::Tree;
+
+    use super::*;
+    use crate::programs::Fake;
+
+    const STORAGES: &str = "/etc/pve/storage.cfg = dir: a_mfs\\n\\tpath /mnt/mfs/a\\n\\ndir: disk\\n\\tpath /mnt/mfs2\n";
+
+    fn read_guest(config: &str, kind: GuestKind) -> LocalGuest {
+        let tree = Tree::from_text(&format!(
+            "{STORAGES}/etc/pve/local -> nodes/me\n/etc/pve/nodes/me/{}/101.conf = {config}\n",
+            kind.dir_name()
+        ));
+        let [guest] = &local_guests(&tree.root()).unwrap()[..] else {
+            panic!("{config}")
+        };
+        guest.clone()
+    }
+
+    #[test]
+    fn a_configuration_tells_whether_when_and_from_where_it_starts() {
+        let plain = || read_guest("name: web", GuestKind::Vm);
+        let seconds = Duration::from_secs;
+        assert_eq!(
+            (
+                plain().starts_at_boot,
+                plain().startup_order,
+                plain().startup_delay
+            ),
+            (false, u32::MAX, seconds(3))
+        );
+        for (config, wanted) in [
+            (
+                "onboot: 1",
+                LocalGuest {
+                    starts_at_boot: true,
+                    ..plain()
+                },
+            ),
+            ("onboot: 0", plain()),
+            ("onboot: 1\\ntemplate: 1", plain()),
+            ("#onboot: 1", plain()),
+            (
+                "name: web\\n\\n[before]\\nonboot: 1\\nlock: backup",
+                plain(),
+            ),
+            (
+                "startup: order=2,up=30,down=60",
+                LocalGuest {
+                    startup_order: 2,
+                    startup_delay: seconds(30),
+                    ..plain()
+                },
+            ),
+            (
+                "startup: 4,up=0",
+                LocalGuest {
+                    startup_order: 4,
+                    startup_delay: seconds(0),
+                    ..plain()
+                },
+            ),
+            (
+                "lock: backup",
+                LocalGuest {
+                    is_locked_by_backup: true,
+                    ..plain()
+                },
+            ),
+            ("lock: snapshot", plain()),
+            (
+                "virtio0: a_mfs:101/vm-101-disk-1.qcow2,size=4G",
+                LocalGuest {
+                    is_on_moosefs: true,
+                    ..plain()
+                },
+            ),
+            (
+                "ide2: file=a_mfs:iso/x.iso,media=cdrom",
+                LocalGuest {
+                    is_on_moosefs: true,
+                    ..plain()
+                },
+            ),
+            (
+                "scsi0: /mnt/mfs/a/x.raw",
+                LocalGuest {
+                    is_on_moosefs: true,
+                    ..plain()
+                },
+            ),
+            ("unused0: a_mfs:101/vm-101-disk-2.qcow2", plain()),
+            (
+                "virtio0: disk:101/vm-101-disk-1.qcow2\\nide2: none,media=cdrom",
+                plain(),
+            ),
+        ] {
+            assert_eq!(read_guest(config, GuestKind::Vm), wanted, "{config}");
+        }
+        let plain = || read_guest("HOSTNAME=\"web\"", GuestKind::Container);
+        assert_eq!(
+            (plain().starts_at_boot, plain().startup_delay),
+            (false, seconds(0))
+        );
+        for (config, wanted) in [
+            (
+                "ONBOOT=\"yes\"\\nBOOTORDER=\"7\"",
+                LocalGuest {
+                    starts_at_boot: true,
+                    startup_order: 7,
+                    ..plain()
+                },
+            ),
+            ("ONBOOT=\"no\"", plain()),
+            (
+                "VE_PRIVATE=\"/mnt/mfs/a/private/101\"",
+                LocalGuest {
+                    is_on_moosefs: true,
+                    ..plain()
+                },
+            ),
+            ("VE_PRIVATE=\"/var/lib/vz/private/101\"", plain()),
+        ] {
+            assert_eq!(read_guest(config, GuestKind::Container), wanted, "{config}");
+        }
+    }
+
+    #[test]
+    fn guests_come_in_their_order_and_those_of_other_nodes_or_of_rgmanager_do_not_start() {
+        let tree = Tree::from_text(
+            "/etc/pve/local -> nodes/me\n/etc/pve/nodes/me/qemu-server/101.conf = onboot: 1\n\
+             /etc/pve/nodes/me/qemu-server/102.conf = onboot: 1\\nstartup: order=3\n/etc/pve/nodes/me/qemu-server/103.conf.tmp.7 = onboot: 1\n\
+             /etc/pve/nodes/me/openvz/100.conf = ONBOOT=\"yes\"\n/etc/pve/nodes/other/qemu-server/104.conf = onboot: 1\n\
+             /etc/pve/nodes/me/qemu-server/105.conf = onboot: 1\n\
+             /etc/pve/cluster.conf = <rm><pvevm autostart=\"1\" vmid=\"105\"/></rm>\n",
+        );
+        let all = local_guests(&tree.root()).unwrap();
+        let shown: Vec<(u32, bool)> = all
+            .iter()
+            .map(|guest| (guest.id, guest.starts_at_boot))
+            .collect();
+        assert_eq!(shown, [(102, true), (100, true), (101, true), (105, false)]);
+    }
+
+    #[test]
+    fn an_empty_list_is_not_believed_without_pmxcfs() {
+        let warns = |_: &str| Output {
+            stderr: format!("{PMXCFS_UNREACHABLE}: Connection refused\n"),
+            ..Output::default()
+        };
+        let stopped = Fake::default()
+            .answers("qm", warns)
+            .answers("pvectl", warns);
+        for (files, fake) in [
+            ("/etc/pve/local -> nodes/me\n", &stopped),
+            ("/etc/pve/\n", &Fake::default()),
+        ] {
+            let tree = Tree::from_text(files);
+            for kind in GuestKind::ALL {
+                let error = running_guests(&fake.on(tree.root()), kind).unwrap_err();
+                assert_eq!(
+                    ErrorClass::of(&error),
+                    ErrorClass::TryLater,
+                    "{files}: {error:#}"
+                );
+            }
+        }
+    }
+
+    #[test]
+    fn a_container_that_the_list_leaves_out_still_runs() {
+        let tree = Tree::from_text(
+            "/etc/pve/local -> nodes/me\n\
+             /proc/vz/vestat = Version: 2.2\\n  VEID  user  nice\\n     0  7  0\\n   110  42  0\n",
+        );
+        let fake = Fake::default().prints("pvectl list", "111 web running 512 4.00\n");
+        assert_eq!(
+            running_guests(&fake.on(tree.root()), GuestKind::Container).unwrap(),
+            BTreeSet::from([110, 111])
+        );
+    }
+
+    #[test]
+    fn lists_are_read_also_with_names_that_are_missing_or_look_like_a_status() {
+        let list = "      VMID NAME                 STATUS     MEM(MB)    BOOTDISK(GB) PID       \n\
+                    \x20      100 gateway              running    2048              32.00 4711      \n\
+                    \x20      101 running              stopped    512                4.00 0         \n";
+        assert_eq!(parse_running(list, GuestKind::Vm), BTreeSet::from([100]));
+        let list = "      VMID NAME                 STATUS     MEM(MB)    DISK(GB)    \n\
+                    \x20      102                      running    512        4.00        \n\
+                    \x20      103 running              stopped    512        4.00        \n";
+        assert_eq!(
+            parse_running(list, GuestKind::Container),
+            BTreeSet::from([102])
+        );
+        assert_eq!(parse_running("", GuestKind::Vm), BTreeSet::new());
+    }
+}

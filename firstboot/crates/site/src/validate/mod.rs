@@ -1,0 +1,158 @@
+//! Checks keys against each other once each is valid by itself: clashing addresses, duplicate names.
+
+mod addresses;
+mod gateway;
+mod lan;
+mod names;
+mod new_servers;
+mod relay;
+mod warnings;
+
+use std::collections::BTreeMap;
+
+pub(super) use new_servers::{LoadPurpose, check_for_new_servers};
+
+use super::findings::{Findings, display_path};
+use super::{MachineEntry, NicSelector, Site};
+
+/// Reports conflicts between keys. A key that already has a finding is skipped.
+pub(super) fn cross_check(site: &Site, findings: &Findings) {
+    let (fitted, deferred) = lan::fit_into_lan(site, findings);
+    let validator = SiteValidator {
+        site: &fitted,
+        findings,
+    };
+
+    validator.check_lan_addresses();
+    validator.check_pool();
+    validator.check_nas_addresses();
+    validator.check_wan();
+    validator.check_gateway();
+    validator.check_external_hosts();
+    validator.check_moosefs_networks();
+    validator.check_entries();
+    validator.check_excluded_nics();
+    validator.check_names();
+    validator.check_disk_sizes();
+    validator.check_mail_relay();
+    validator.add_warnings();
+
+    for lan::DeferredFinding { key, found, wanted } in deferred {
+        findings.report(key, found, wanted);
+    }
+}
+
+struct SiteValidator<'s> {
+    site: &'s Site,
+    findings: &'s Findings,
+}
+
+impl SiteValidator<'_> {
+    /// Each server has at most one entry, and an entry's address implies a position.
+    fn check_entries(&self) {
+        let mut seen: BTreeMap<&str, String> = BTreeMap::new();
+        for (path, machine) in self.entries_with_path() {
+            for (key, value) in [
+                ("mac", machine.mac.as_deref()),
+                ("serial", machine.serial.as_deref()),
+            ] {
+                let Some(value) = value else { continue };
+                let previous = seen.insert(value, path.clone());
+                if previous.is_some_and(|other| other != path) {
+                    let found = format!("a second entry for {value}");
+                    self.findings.report(
+                        &format!("{path}.{key}"),
+                        found,
+                        "one entry for each server",
+                    );
+                }
+            }
+
+            if let Some(address) = machine.address
+                && self.site.entry_identity(machine).is_none()
+            {
+                let wanted = format!(
+                    "an address beside {}, or position too",
+                    self.site.network.founder
+                );
+                self.findings
+                    .report(&format!("{path}.address"), address.to_string(), wanted);
+            }
+        }
+    }
+
+    /// An excluded NIC cannot identify a server.
+    fn check_excluded_nics(&self) {
+        let machines = self
+            .entries_with_path()
+            .map(|(path, machine)| (format!("{path}.mac"), &machine.mac));
+        let founder = ("role.founder.mac".to_owned(), &self.site.role.founder_mac);
+
+        for (path, mac) in machines.chain([founder]) {
+            let Some(mac) = mac else { continue };
+            if self
+                .site
+                .network
+                .ports
+                .except
+                .contains(&NicSelector::Mac(mac.clone()))
+            {
+                let found = format!("{mac}, which network.ports.except takes out");
+                self.findings.report(
+                    &path,
+                    found,
+                    "a port that the server uses, or its serial number",
+                );
+            }
+        }
+    }
+
+    /// The system disk has room for a system.
+    fn check_disk_sizes(&self) {
+        let size = |name: &str| {
+            let sizes = &self.site.install.sizes;
+            sizes
+                .iter()
+                .find_map(|(other, gib)| (other == name).then_some(*gib))
+        };
+
+        let taken = size("swapsize").unwrap_or(0) + size("minfree").unwrap_or(0);
+        if let Some(hdsize) = size("hdsize").filter(|hdsize| *hdsize <= taken) {
+            let wanted = format!("more than swapsize and minfree take together, which is {taken}");
+            self.findings
+                .report("install.hdsize", hdsize.to_string(), wanted);
+        }
+    }
+
+    /// Names another key in a message, with its line if it is in an array of tables.
+    fn describe_key(&self, path: &str) -> String {
+        if path.contains('[') {
+            format!(
+                "{} in line {}",
+                display_path(path),
+                self.findings.line_of(path)
+            )
+        } else {
+            display_path(path)
+        }
+    }
+
+    fn entries_with_path(&self) -> impl Iterator<Item = (String, &MachineEntry)> {
+        let paths = self.site.nodes.machine.iter().enumerate();
+        paths.map(|(index, machine)| (format!("nodes.machine[{index}]"), machine))
+    }
+
+    /// Whether this is the founder's entry. If the entry and `role.founder` cannot be compared, because
+    /// one has a MAC address and the other a serial number, the founder's address decides.
+    fn is_founder_entry(&self, machine: &MachineEntry) -> bool {
+        let role = &self.site.role;
+        let same = |a: &Option<String>, b: &Option<String>| a.is_some() && a == b;
+        let is_comparable = (role.founder_mac.is_some() && machine.mac.is_some())
+            || (role.founder_serial.is_some() && machine.serial.is_some());
+        let is_pinned = role.founder_mac.is_some() || role.founder_serial.is_some();
+
+        same(&role.founder_mac, &machine.mac)
+            || same(&role.founder_serial, &machine.serial)
+            || (is_pinned && !is_comparable && machine.address == Some(self.site.network.founder))
+    }
+}

@@ -1,0 +1,106 @@
+//! Notices when the program or the site file that the agent started with has changed. The agent
+//! then ends, and init starts it again.
+
+use cias_host::startup;
+use cias_host::system::Sysroot;
+use cias_site::decode::decode;
+use cias_site::installed;
+
+use crate::cluster::enrol::site_copy;
+use crate::state::pause;
+use crate::status::is_journal_locked;
+
+pub struct RestartTrigger {
+    /// The site file as it was at the start.
+    site_text: String,
+}
+
+impl RestartTrigger {
+    /// Reads the current files. Call this before the site is loaded, so that no change is missed.
+    pub fn capture(root: &Sysroot) -> Self {
+        Self {
+            site_text: read_site_text(root).unwrap_or_default(),
+        }
+    }
+
+    /// What has changed, if an agent that is started now would behave differently.
+    pub fn reason_to_restart(&mut self, root: &Sysroot) -> Option<&'static str> {
+        if startup::is_executable_replaced() {
+            return Some("its program was replaced");
+        }
+        if root.exists(pause::LEFT_MARKER) {
+            return Some("this node has left its cluster");
+        }
+        if self.has_site_changed(root) {
+            return Some("/etc/cias/site.toml has changed");
+        }
+        None
+    }
+
+    /// An invalid file does not count, because somebody may still be writing it; nor does a change
+    /// during a `cias run`, which may change the file again.
+    fn has_site_changed(&mut self, root: &Sysroot) -> bool {
+        let Some(text) = read_site_text(root).filter(|text| *text != self.site_text) else {
+            return false;
+        };
+        if site_copy::without_key(&self.site_text).as_ref() == Some(&text) {
+            // The node has joined: only the join key was removed.
+            self.site_text = text;
+            return false;
+        }
+        !is_journal_locked(root) && installed::load(root).is_ok()
+    }
+}
+
+/// Reads only a plain file: a pipe would block until it has a writer.
+fn read_site_text(root: &Sysroot) -> Option<String> {
+    let path = root.path(installed::SITE_FILE);
+    if !path.is_file() {
+        return None;
+    }
+    let bytes = std::fs::read(path).ok()?;
+    Some(decode(&bytes).text)
+}
+
+#[cfg(test)]
+mod tests {
+    use cias_host::files;
+    use cias_host::testing::Tree;
+    use cias_site::testing::example;
+
+    use super::*;
+
+    #[test]
+    fn another_valid_site_file_is_a_change_and_a_join_key_that_was_removed_is_none() {
+        let tree = Tree::from_text("/etc/cias/\n");
+        let root = tree.root();
+        let write =
+            |text: &str| files::write(&root.path(installed::SITE_FILE), text, 0o600).unwrap();
+        let before = example();
+        let joined = site_copy::without_key(&before).unwrap();
+        for (text, wanted) in [
+            (before.clone(), false),
+            (before.clone() + "[network]\nvrid = 51\n", true),
+            (before.clone() + "[network]\nvrid = 999\n", false),
+            (before.clone() + "[netw", false),
+            (joined.clone(), false),
+            (joined + "[network]\nvrid = 51\n", true),
+        ] {
+            write(&before);
+            let mut origin = RestartTrigger::capture(&root);
+            write(&text);
+            assert_eq!(origin.reason_to_restart(&root).is_some(), wanted, "{text}");
+        }
+
+        // The key is removed from a file in UTF-16, too, and the result is UTF-8.
+        let wide: Vec<u8> = before.encode_utf16().flat_map(u16::to_le_bytes).collect();
+        files::write(&root.path(installed::SITE_FILE), wide, 0o600).unwrap();
+        let mut origin = RestartTrigger::capture(&root);
+        write(&site_copy::without_key(&before).unwrap());
+        assert_eq!(origin.reason_to_restart(&root), None, "UTF-16");
+
+        let mut origin = RestartTrigger::capture(&root);
+        std::fs::remove_file(root.path(installed::SITE_FILE)).unwrap();
+        assert_eq!(origin.reason_to_restart(&root), None, "it is gone");
+    }
+}

@@ -1,0 +1,161 @@
+//! What happens when the VIP arrives on this node: the metadata server resumes with the data that
+//! it left, and a `cias run` that was waiting for the VIP is retried at once.
+
+use std::net::Ipv4Addr;
+use std::thread::JoinHandle;
+
+use cias_host::interfaces;
+use cias_host::logging::record_error;
+use cias_host::system::{Sysroot, System};
+
+use super::vrrp::VrrpListener;
+use crate::services::moosefs;
+use crate::state::journal::JournalState;
+use crate::status::{NodeStatus, OverallState};
+
+/// What the agent's loop knows about the VIP.
+pub struct VipState {
+    pub address: Ipv4Addr,
+    pub arrival: VipArrival,
+    /// Listens for another site whose VRRP could take the VIP away from every node of this one.
+    pub vrrp_listener: VrrpListener,
+    /// The thread that resumes the metadata server.
+    pub resuming: Option<JoinHandle<()>>,
+}
+
+impl VipState {
+    /// Resumes the metadata server if the VIP has arrived, even during a `cias run`, which may take
+    /// long. Anything more involved than a start is left to `cias run`.
+    pub fn resume_metadata_server(&mut self, root: &Sysroot) {
+        let is_busy = self
+            .resuming
+            .as_ref()
+            .is_some_and(|thread| !thread.is_finished());
+        if is_busy || !self.arrival.resume_pending {
+            return;
+        }
+        self.arrival.resume_pending = false;
+
+        let root = root.clone();
+        let address = self.address;
+        self.resuming = Some(std::thread::spawn(move || {
+            let runner = cias_platform::programs::runner();
+            let system = System::new(root, &runner);
+            if let Err(error) = moosefs::resume::resume_metadata_server(&system, || {
+                interfaces::has_address(address)
+            }) {
+                record_error(&format!("the metadata server does not go on: {error:#}"));
+            }
+        }));
+    }
+}
+
+/// Whether the VIP is here, and what is still to be done because it has arrived.
+#[derive(Debug, Default)]
+pub struct VipArrival {
+    was_here: Option<bool>,
+    resume_pending: bool,
+    run_pending: bool,
+}
+
+impl VipArrival {
+    /// Records whether the VIP is on this node now. One that was here when the agent started has
+    /// not "arrived".
+    pub fn observe(&mut self, is_here: bool) {
+        let has_arrived = is_here && self.was_here == Some(false);
+        self.resume_pending = is_here && (self.resume_pending || has_arrived);
+        self.run_pending = is_here && (self.run_pending || has_arrived);
+        self.was_here = Some(is_here);
+    }
+
+    pub fn is_run_pending(&self) -> bool {
+        self.run_pending
+    }
+
+    /// Whether to start `cias run` again now. The journal decides, so call this only while no run
+    /// is active. The journal must be from this `boot`, because the boot's own run comes first.
+    pub fn take_pending_run(&mut self, journal: &JournalState, boot: Option<&str>) -> bool {
+        if !self.run_pending || boot.is_none() || journal.boot_id.as_deref() != boot {
+            return false;
+        }
+
+        let state = NodeStatus::from_journal(journal, false).state;
+        let needs_retry = matches!(state, OverallState::Waiting | OverallState::Failed);
+        // While a run is unfinished, the question stays open.
+        self.run_pending = !needs_retry && state != OverallState::Done;
+        needs_retry
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::state::journal::{IDENTITY_STAGE, PROVISION_STAGE, WorkProgress};
+
+    fn journal(progress: WorkProgress, boot: &str) -> JournalState {
+        let mut state = JournalState {
+            boot_id: Some(boot.to_owned()),
+            ..JournalState::default()
+        };
+        state.stage_mut(IDENTITY_STAGE).progress = WorkProgress::Done;
+        state.stage_mut(PROVISION_STAGE).progress = progress;
+        state
+    }
+
+    #[test]
+    fn a_waiting_run_is_retried_once_when_the_vip_arrives() {
+        let waits = journal(WorkProgress::Waiting, "now");
+        for (observations, wanted) in [
+            (&[false, true][..], true),
+            (&[false, true, true], true),
+            (&[true, false, true], true),
+            (&[true, true], false),
+            (&[false, false], false),
+            (&[false, true, false], false),
+        ] {
+            let mut follow = VipArrival::default();
+            for is_here in observations {
+                follow.observe(*is_here);
+            }
+            assert_eq!(follow.resume_pending, wanted, "{observations:?}");
+            assert_eq!(
+                follow.take_pending_run(&waits, Some("now")),
+                wanted,
+                "{observations:?}"
+            );
+            follow.observe(observations[observations.len() - 1]);
+            assert!(
+                !follow.take_pending_run(&waits, Some("now")),
+                "{observations:?} once more"
+            );
+        }
+    }
+
+    #[test]
+    fn what_a_boot_does_anyway_comes_first() {
+        for (progress, boot, wanted, is_kept) in [
+            (WorkProgress::Waiting, "now", true, false),
+            (WorkProgress::Failed, "now", true, false),
+            (WorkProgress::Done, "now", false, false),
+            (WorkProgress::Warning, "now", false, false),
+            (WorkProgress::Pending, "now", false, true),
+            (WorkProgress::Working, "now", false, true),
+            (WorkProgress::Waiting, "before", false, true),
+            (WorkProgress::Done, "before", false, true),
+        ] {
+            let mut follow = VipArrival::default();
+            follow.observe(false);
+            follow.observe(true);
+            assert_eq!(
+                follow.take_pending_run(&journal(progress, boot), Some("now")),
+                wanted,
+                "{progress:?} {boot}"
+            );
+            assert_eq!(follow.is_run_pending(), is_kept, "{progress:?} {boot}");
+        }
+        let mut follow = VipArrival::default();
+        follow.observe(false);
+        follow.observe(true);
+        assert!(!follow.take_pending_run(&JournalState::default(), None));
+    }
+}

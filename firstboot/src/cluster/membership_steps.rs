@@ -1,0 +1,128 @@
+//! What the steps that create and join the cluster have in common: reading the membership state,
+//! waiting for quorum, and finishing once the node is a member.
+
+use std::time::Duration;
+
+use anyhow::Result;
+use cias_host::outcome::ErrorClass;
+use cias_host::system::System;
+use cias_host::wait::Wait;
+use cias_platform::cluster::members::Members;
+use cias_platform::cluster::{
+    cman, conf_recovery, credentials, durability, liveness, stack, start_cman,
+};
+
+use super::membership::{self, ClusterObservation, MembershipState};
+use super::{enrol, last_cluster, root_keys};
+
+/// How long the cluster may take to appear once its services were started.
+pub const CLUSTER_VISIBLE_TIMEOUT: Duration = Duration::from_mins(1);
+
+/// How long a member or a half-joined node waits for quorum: the others may just be starting.
+pub const QUORUM_TIMEOUT: Duration = Duration::from_secs(90);
+
+/// The remedy for a cluster without quorum.
+pub const NO_QUORUM_REMEDY: &str =
+    "power on more of its nodes, and `pvecm status` here counts them";
+
+/// The state of this node's membership in the cluster `name`, after the repairs that are needed to
+/// know it: pmxcfs is started, and a missing `cluster.conf` is restored. Fails if an administrator
+/// must decide.
+pub fn repair_and_read_state(system: &System, name: &str) -> Result<MembershipState> {
+    let root = &system.root;
+    let read_state = || membership::classify(&ClusterObservation::read(root), name);
+
+    let mut state = read_state();
+    if state == MembershipState::Unmounted {
+        stack::start_pmxcfs(system)?;
+        state = read_state();
+    }
+    if state == MembershipState::ConfMissing {
+        conf_recovery::restore_conf_on_lone_node(system)?;
+        state = read_state();
+    }
+
+    // A rollback may have been interrupted before it restored root's keys.
+    if state == MembershipState::Standalone && root_keys::has_backup(root) {
+        root_keys::restore(root)?;
+        durability::sync_pmxcfs(root)?;
+        root_keys::remove_backup(root)?;
+    }
+
+    match &state {
+        MembershipState::Foreign(_) | MembershipState::Removed(_) => Err(refusal(&state, name)),
+        _ => Ok(state),
+    }
+}
+
+/// The error for a node that is in another cluster, or was removed from this one.
+pub fn refusal(state: &MembershipState, name: &str) -> anyhow::Error {
+    ErrorClass::Refused.error(match state {
+        MembershipState::Foreign(other) => format!(
+            "/etc/pve/cluster.conf: found the cluster {other:?}, wanted {name:?} (site.cluster_name) or none: a node is in one cluster; correct the \
+             site file, or install this node anew"
+        ),
+        _ => format!(
+            "{}: this node was a member of a cluster and is in none now, wanted {name:?}: if it was taken out of it for good and is to come \
+             back, remove that file and start `cias run`",
+            last_cluster::MEMBER_OF_FILE
+        ),
+    })
+}
+
+/// Waits until this node and `others` are online in the cluster `name`, with a proven quorum.
+/// Returns whether that happened within `limit`.
+pub fn wait_for_members(
+    system: &System,
+    name: &str,
+    others: &[&str],
+    limit: Duration,
+) -> Result<bool> {
+    Wait::new(system.runner, limit).until(|| {
+        // `.members` cannot be read while pmxcfs restarts.
+        let Ok(Some(members)) = Members::read(&system.root) else {
+            return Ok(false);
+        };
+        let are_online =
+            members.is_quorate_in(name) && others.iter().all(|other| members.is_online(other));
+        Ok(are_online && liveness::is_writable(&system.root))
+    })
+}
+
+/// For a member without quorum: starts cman if it does not run, and waits. A member never leaves
+/// its cluster by itself.
+pub fn wait_for_quorum(system: &System, name: &str) -> Result<()> {
+    if cman::has_exited(&system.root) {
+        // Only the doctor can tell whether the nodes still have one history, so the restart is
+        // left to the callers that consult it.
+        return Err(ErrorClass::TryLater.error(
+            "cman has ended: the agent starts it again if that is safe, and `cias doctor` tells what stands in the way",
+        ));
+    }
+
+    // If cman runs already, this starts what it left out while there was no quorum (docs/facts.md
+    // 16).
+    start_cman(system)?;
+    if wait_for_members(system, name, &[], QUORUM_TIMEOUT)? {
+        return Ok(());
+    }
+
+    liveness::refuse_false_quorum(&system.root)?;
+    Err(ErrorClass::TryLater.error(format!(
+        "the cluster {name} has no quorum: {NO_QUORUM_REMEDY}"
+    )))
+}
+
+/// The steps after this node has become a member. After a power cut they are repeated, since
+/// [`MembershipState::Done`] is reached only at their end.
+pub fn finish_membership(system: &System, name: &str) -> Result<()> {
+    liveness::poll(&system.root)?;
+    root_keys::restore(&system.root)?;
+    credentials::create_missing(system)?;
+
+    // From here on this node relies on the cluster to remember it.
+    durability::sync_membership(&system.root)?;
+    last_cluster::record(&system.root, name)?;
+    enrol::remove_join_key(system)?;
+    root_keys::remove_backup(&system.root)
+}

@@ -1,0 +1,105 @@
+//! The keys that open root's account on this node must survive a join: `pvecm` replaces root's
+//! `authorized_keys` by a link to the cluster's file, and what was in the node's own database is
+//! lost (docs/facts.md 16).
+
+use anyhow::Result;
+use cias_host::system::Sysroot;
+use cias_host::{files, ssh_keys};
+use cias_platform::pmxcfs;
+
+const ROOT_AUTHORIZED_KEYS: &str = "/root/.ssh/authorized_keys";
+
+/// The copy of root's keys from before this node was in a cluster.
+const BACKUP_FILE: &str = "/var/lib/cias/authorized_keys.before";
+
+/// Backs up root's keys, unless an earlier try did: after that, the file holds more than the node's
+/// own.
+pub fn back_up(root: &Sysroot) -> Result<()> {
+    if has_backup(root) {
+        return Ok(());
+    }
+
+    let path = root.path(BACKUP_FILE);
+    if let Some(directory) = path.parent() {
+        files::create_dir(directory, 0o755)?;
+    }
+    let text = files::read_editable(&root.path(ROOT_AUTHORIZED_KEYS))?.unwrap_or_default();
+    files::write(&path, files::encode_lossless(&text), 0o600)
+}
+
+pub fn has_backup(root: &Sysroot) -> bool {
+    root.exists(BACKUP_FILE)
+}
+
+/// Adds the backed-up keys to the file that sshd reads now. The backup stays.
+pub fn restore(root: &Sysroot) -> Result<()> {
+    let backup = files::read_editable(&root.path(BACKUP_FILE))?.unwrap_or_default();
+    let is_shared = pmxcfs::is_mounted(root)
+        && std::fs::read_link(root.path(ROOT_AUTHORIZED_KEYS))
+            .is_ok_and(|target| target.ends_with("priv/authorized_keys"));
+    let path = root.path(if is_shared {
+        pmxcfs::AUTHORIZED_KEYS
+    } else {
+        ROOT_AUTHORIZED_KEYS
+    });
+    let current = files::read_editable(&path)?.unwrap_or_default();
+    let text = ssh_keys::merge_authorized_keys(&current, &backup);
+    if text == current {
+        return Ok(());
+    }
+
+    let bytes = files::encode_lossless(&text);
+    if is_shared {
+        pmxcfs::write_shared(&path, bytes)
+    } else {
+        files::write(&path, bytes, 0o600)
+    }
+}
+
+/// Deletes the backup once the keys are restored, so that a key that is removed later stays
+/// removed.
+pub fn remove_backup(root: &Sysroot) -> Result<()> {
+    files::remove(&root.path(BACKUP_FILE))
+}
+
+#[cfg(test)]
+mod tests {
+    use cias_host::testing::Tree;
+
+    use super::*;
+
+    #[test]
+    fn the_keys_of_before_are_put_back_into_the_cluster_or_the_node_and_only_once() {
+        for link in ["", "/etc/pve/local -> nodes/a\n"] {
+            let tree = Tree::from_text(&format!(
+                "/root/.ssh/authorized_keys = ssh-rsa A admin\n{link}"
+            ));
+            let root = tree.root();
+            back_up(&root).unwrap();
+            let own = root.path(ROOT_AUTHORIZED_KEYS);
+            let target = if link.is_empty() {
+                own.clone()
+            } else {
+                root.path(pmxcfs::AUTHORIZED_KEYS)
+            };
+            if !link.is_empty() {
+                std::fs::remove_file(&own).unwrap();
+                std::os::unix::fs::symlink("/etc/pve/priv/authorized_keys", &own).unwrap();
+                std::fs::create_dir_all(target.parent().unwrap()).unwrap();
+            }
+            std::fs::write(&target, b"ssh-rsa B M\xfcller").unwrap();
+            back_up(&root).unwrap();
+            for _ in 0..2 {
+                restore(&root).unwrap();
+                assert_eq!(
+                    std::fs::read(&target).unwrap(),
+                    b"ssh-rsa B M\xfcller\nssh-rsa A admin\n"
+                );
+            }
+            remove_backup(&root).unwrap();
+            std::fs::write(&target, "").unwrap();
+            restore(&root).unwrap();
+            assert_eq!(std::fs::read_to_string(&target).unwrap(), "");
+        }
+    }
+}

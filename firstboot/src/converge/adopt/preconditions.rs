@@ -1,0 +1,267 @@
+//! The preconditions that a server must meet before `cias setup` changes it. Only [`ServerSurvey::read`]
+//! does I/O, and it only reads.
+
+use std::net::Ipv4Addr;
+
+use anyhow::Result;
+use cias_host::system::Sysroot;
+use cias_machine::facts::{Nic, ServerFacts};
+use cias_platform::cluster::{COROSYNC_KEY, conf};
+use cias_platform::guests::list::GuestList;
+use cias_platform::pmxcfs;
+use cias_site::Site;
+
+use crate::state::journal::{self, JournalState};
+
+/// The release of Proxmox VE that this program supports.
+const SUPPORTED_PVE_RELEASE: &str = "3.2";
+
+/// Files that a cluster may have left on a node (docs/facts.md 16).
+const OF_A_CLUSTER: [&str; 3] = [pmxcfs::CLUSTER_CONF, conf::LOCAL_COPY, COROSYNC_KEY];
+
+/// What the preconditions are checked against.
+#[derive(Clone, Debug, Default)]
+pub struct ServerSurvey {
+    /// Version of pve-manager.
+    pub pve_version: Option<String>,
+    /// Is `/etc/pve` mounted?
+    pub is_pmxcfs_mounted: bool,
+    /// Files that show that the server is, or was, in a cluster.
+    pub cluster_files: Vec<&'static str>,
+    /// The guests' ids; `None` if they cannot be read, which is itself a reason to refuse.
+    pub guests: Option<Vec<String>>,
+    /// What earlier runs did.
+    pub journal: JournalState,
+    /// The usable physical NICs.
+    pub nics: Vec<Nic>,
+    /// Addresses in `/etc/network/interfaces`.
+    pub addresses: Vec<Ipv4Addr>,
+}
+
+impl ServerSurvey {
+    pub fn read(root: &Sysroot, facts: &ServerFacts) -> Result<Self> {
+        Ok(Self {
+            pve_version: facts.hardware.pve_version.clone(),
+            is_pmxcfs_mounted: root.exists(pmxcfs::LOCAL_NODE_LINK),
+            cluster_files: OF_A_CLUSTER
+                .into_iter()
+                .filter(|path| root.exists(path))
+                .collect(),
+            guests: GuestList::read(root)
+                .ok()
+                .map(|list| list.ids.keys().map(ToString::to_string).collect()),
+            journal: journal::read(root)?.unwrap_or_default(),
+            nics: facts.used_nics().cloned().collect(),
+            addresses: configured_addresses(
+                &root
+                    .read_text("/etc/network/interfaces")
+                    .unwrap_or_default(),
+            ),
+        })
+    }
+
+    /// All reasons to refuse the setup, each with its remedy.
+    pub fn refusals(&self, site: &Site) -> Vec<String> {
+        let mut refusals = Vec::new();
+        match &self.pve_version {
+            None => refusals.push(format!("Proxmox VE: found no installed pve-manager, wanted version {SUPPORTED_PVE_RELEASE}: install Proxmox VE {SUPPORTED_PVE_RELEASE} first")),
+            Some(version) if !version.starts_with(&format!("{SUPPORTED_PVE_RELEASE}-")) && version != SUPPORTED_PVE_RELEASE => {
+                refusals.push(format!("Proxmox VE: found {version}, wanted {SUPPORTED_PVE_RELEASE}: this version of cias knows no other"));
+            }
+            Some(_) => {}
+        }
+
+        refusals.extend(already_node_refusal(&self.journal));
+        for path in &self.cluster_files {
+            refusals.push(format!("{path}: found it, wanted a node that is in no cluster: take it out of its cluster, or install it anew"));
+        }
+
+        match &self.guests {
+            _ if !self.is_pmxcfs_mounted => refusals.push("/etc/pve is not mounted, so nobody can tell whether guests are here: `service pve-cluster start`".to_owned()),
+            None => refusals.push("/etc/pve/.vmlist can't be read, so nobody can tell whether guests are here: `service pve-cluster restart`".to_owned()),
+            Some(guests) if !guests.is_empty() => refusals.push(format!("guests: found {}, wanted none: back them up and remove them; their configuration would be lost", guests.join(", "))),
+            Some(_) => {}
+        }
+
+        if self.nics.is_empty() {
+            refusals.push("network: found no physical Ethernet port to use, wanted at least one: `cias facts` shows what there is".to_owned());
+        } else if !self.nics.iter().any(|nic| nic.carrier == Some(true)) {
+            let names: Vec<&str> = self.nics.iter().map(|nic| nic.name.as_str()).collect();
+            refusals.push(format!(
+                "network: found no link on {}, wanted one on at least one port: plug the cable in",
+                names.join(", ")
+            ));
+        }
+
+        let lan = site.network.lan;
+        if !self.addresses.is_empty()
+            && !self
+                .addresses
+                .iter()
+                .any(|address| lan.has_host_address(*address))
+        {
+            let list: Vec<String> = self.addresses.iter().map(ToString::to_string).collect();
+            refusals.push(format!(
+                "network: found {} in /etc/network/interfaces, wanted an address in network.lan, {}/{}: this server is on another network than its site, or the site file \
+                 is another site's",
+                list.join(", "),
+                lan.base,
+                lan.prefix
+            ));
+        }
+        refusals
+    }
+
+    /// What an administrator should know before the setup begins.
+    pub fn warnings(&self) -> Vec<String> {
+        let unlinked = self.nics.iter().filter(|nic| nic.carrier != Some(true));
+        unlinked
+            .map(|nic| format!("{} has no link", nic.name))
+            .collect()
+    }
+}
+
+/// The addresses in an interfaces file, without those of the loopback.
+fn configured_addresses(text: &str) -> Vec<Ipv4Addr> {
+    let values = text
+        .lines()
+        .filter_map(|line| line.trim().strip_prefix("address"));
+    let parsed = values.filter_map(|rest| rest.trim().split('/').next()?.parse().ok());
+    parsed
+        .filter(|address: &Ipv4Addr| !address.is_loopback())
+        .collect()
+}
+
+/// The refusal for a server that is already a node.
+pub fn already_node_refusal(journal: &JournalState) -> Option<String> {
+    let identity = journal.identity.as_ref()?;
+    Some(format!(
+        "this server is already {} with {}: `cias status` tells how far it is, and `cias run` goes on",
+        identity.fqdn, identity.address
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use cias_site::NodeIdentity;
+    use cias_site::testing::example_site;
+
+    use super::*;
+
+    fn good() -> ServerSurvey {
+        let nic = |name: &str, carrier| Nic {
+            name: name.into(),
+            mac: "52:54:00:00:00:01".into(),
+            carrier,
+            ..Nic::default()
+        };
+        ServerSurvey {
+            pve_version: Some("3.2-4".into()),
+            is_pmxcfs_mounted: true,
+            guests: Some(Vec::new()),
+            nics: vec![nic("eth0", Some(true)), nic("eth1", None)],
+            addresses: vec![[10, 1, 2, 3].into()],
+            ..ServerSurvey::default()
+        }
+    }
+
+    #[test]
+    fn a_fresh_server_passes_and_each_obstacle_is_named() {
+        let site = example_site();
+        assert!(good().refusals(&site).is_empty());
+        assert_eq!(good().warnings(), ["eth1 has no link"]);
+        let place = NodeIdentity {
+            address: [10, 254, 0, 1].into(),
+            name: "n".into(),
+            fqdn: "n.example.com".into(),
+        };
+        let table: [(ServerSurvey, &str); 10] = [
+            (
+                ServerSurvey {
+                    pve_version: None,
+                    ..good()
+                },
+                "no installed pve-manager",
+            ),
+            (
+                ServerSurvey {
+                    pve_version: Some("3.20-1".into()),
+                    ..good()
+                },
+                "found 3.20-1, wanted 3.2",
+            ),
+            (
+                ServerSurvey {
+                    journal: JournalState {
+                        identity: Some(place),
+                        ..JournalState::default()
+                    },
+                    ..good()
+                },
+                "already n.example.com",
+            ),
+            (
+                ServerSurvey {
+                    cluster_files: vec![OF_A_CLUSTER[2]],
+                    ..good()
+                },
+                "corosync.authkey: found it",
+            ),
+            (
+                ServerSurvey {
+                    is_pmxcfs_mounted: false,
+                    ..good()
+                },
+                "is not mounted",
+            ),
+            (
+                ServerSurvey {
+                    guests: None,
+                    ..good()
+                },
+                "can't be read",
+            ),
+            (
+                ServerSurvey {
+                    guests: Some(vec!["100".into(), "101".into()]),
+                    ..good()
+                },
+                "found 100, 101, wanted none",
+            ),
+            (
+                ServerSurvey {
+                    nics: Vec::new(),
+                    ..good()
+                },
+                "no physical",
+            ),
+            (
+                ServerSurvey {
+                    nics: good().nics[1..].to_vec(),
+                    ..good()
+                },
+                "no link on eth1",
+            ),
+            (
+                ServerSurvey {
+                    addresses: vec![[192, 168, 1, 5].into()],
+                    ..good()
+                },
+                "found 192.168.1.5",
+            ),
+        ];
+        for (seen, wanted) in table {
+            let refusals = seen.refusals(&site);
+            assert!(
+                refusals.len() == 1 && refusals[0].contains(wanted),
+                "{wanted}: {refusals:?}"
+            );
+        }
+    }
+
+    #[test]
+    fn addresses_are_read() {
+        let text = "iface lo inet loopback\n\taddress 127.0.0.1\nauto vmbr0\n  address  10.0.0.5\n address x\n";
+        assert_eq!(configured_addresses(text), [Ipv4Addr::new(10, 0, 0, 5)]);
+    }
+}

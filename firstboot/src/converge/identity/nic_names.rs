@@ -1,0 +1,93 @@
+//! The udev rules that give the NICs their names from the next boot on.
+
+use anyhow::Result;
+use cias_host::render::render;
+use cias_host::runner::Command;
+use cias_host::system::System;
+use cias_machine::facts::nic_rules::is_temporary_name;
+use cias_machine::facts::{Nic, NicKind, ServerFacts};
+use cias_site::values;
+use minijinja::context;
+use serde::Serialize;
+
+/// One NIC's line in the rules.
+#[derive(Debug, Serialize)]
+struct UdevRule<'f> {
+    name: String,
+    driver: &'f str,
+    mac: Option<&'f str>,
+    path: Option<&'f str>,
+}
+
+/// Renders the udev rules. Unused NICs get rules too, or they could take the name of a NIC that is
+/// used.
+pub(super) fn render_udev_rules(nics: &[Nic]) -> Result<String> {
+    let rules: Vec<UdevRule> = with_final_names(nics)
+        .map(|(nic, name)| udev_rule(nics, nic, name))
+        .collect();
+    render(
+        "70-persistent-net.rules",
+        include_str!("../../../../overlay/templates/70-persistent-net.rules.j2"),
+        context! { rules },
+    )
+}
+
+/// The rule matches the NIC's MAC address, and also its slot if the address is not unique. A
+/// virtual function may have a new address at each boot, so only its slot counts.
+fn udev_rule<'f>(nics: &'f [Nic], nic: &'f Nic, name: String) -> UdevRule<'f> {
+    let has_stable_mac = nic.kind != NicKind::VirtualFunction && values::mac(&nic.mac).is_ok();
+    let is_shared = nics.iter().filter(|other| other.mac == nic.mac).count() > 1;
+    let mac = if has_stable_mac || nic.path.is_none() {
+        Some(nic.mac.as_str())
+    } else {
+        None
+    };
+    let path = if !has_stable_mac || is_shared {
+        nic.path.as_deref()
+    } else {
+        None
+    };
+    let driver = nic.driver.as_deref().unwrap_or("unknown");
+    UdevRule {
+        name,
+        driver,
+        mac,
+        path,
+    }
+}
+
+/// Each Ethernet NIC with its name, or with a free one if its name is left over from a failed
+/// rename.
+fn with_final_names(nics: &[Nic]) -> impl Iterator<Item = (&Nic, String)> {
+    let mut free_names = (0..)
+        .map(|n| format!("eth{n}"))
+        .filter(|name| nics.iter().all(|nic| nic.name != *name));
+    let ethernet_nics = nics
+        .iter()
+        .filter(|nic| matches!(nic.kind, NicKind::Ethernet | NicKind::VirtualFunction));
+    ethernet_nics.map(move |nic| {
+        let name = if is_temporary_name(&nic.name) {
+            free_names.next()
+        } else {
+            None
+        };
+        (nic, name.unwrap_or_else(|| nic.name.clone()))
+    })
+}
+
+/// Gives free names to NICs whose names are left over from a failed rename, so that they are usable
+/// in this boot. Must run before the network comes up, because a NIC that is up cannot be renamed.
+pub fn repair_leftover_names(system: &System) {
+    let facts = ServerFacts::gather(&system.root, system.runner);
+    for (nic, name) in with_final_names(&facts.nics).filter(|(nic, name)| nic.name != *name) {
+        let rename = Command::new("ip").args(["link", "set", "dev", &nic.name, "name", &name]);
+        match system.runner.run(&rename) {
+            Ok(_) => log::info!("the network port {} is {name} from now on", nic.name),
+            Err(error) => log::warn!(
+                "the network port {} is not used before it has a proper name, which is {name} from the next boot on; then `cias run \
+                 --stage identity --again` takes it in: {error:#}",
+                nic.name
+            ),
+        }
+    }
+}

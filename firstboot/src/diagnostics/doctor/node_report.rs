@@ -1,0 +1,351 @@
+//! A node examines itself. Since anything may hang, each check has its own thread, and all share
+//! one deadline.
+
+use std::sync::mpsc::{Receiver, channel};
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result};
+use cias_host::runner::Command;
+use cias_host::system::{Sysroot, System};
+use cias_host::{hosts, interfaces, logging, mounts, parallel};
+use cias_platform::cluster::liveness::NotLive;
+use cias_platform::cluster::members::Members;
+use cias_platform::cluster::{COROSYNC_KEY, cman, liveness};
+use cias_platform::pmxcfs::cias::LEDGER_DIR;
+use cias_platform::pmxcfs::{self};
+use cias_platform::programs::quiet_runner;
+use cias_site::{NodeIdentity, Site, installed};
+use serde::{Deserialize, Serialize};
+use sha2::{Digest, Sha256};
+
+use super::finding::{Finding, FindingKind};
+use super::guests::{self, RunningGuests};
+use super::{configuration, failover, storage};
+use crate::cluster::{address_conflict, probe};
+use crate::master::elector::view::ElectorView;
+use crate::services::keepalived::BRIDGE;
+use crate::state::journal;
+use crate::state::pause::REBUILDING_MARKER;
+use crate::state::role::{MasterRole, is_voting};
+
+/// How long the doctor waits for what does not answer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Pace {
+    /// The administrator wants the answer in five seconds.
+    Quick,
+    /// A fix or a mail follows, so a busy node must not be taken for a broken one.
+    Patient,
+}
+
+impl Pace {
+    fn scale(self, milliseconds: u64) -> Duration {
+        Duration::from_millis(milliseconds) * if self == Self::Quick { 1 } else { 5 }
+    }
+
+    /// For a file system or a server.
+    pub fn response_timeout(self) -> Duration {
+        self.scale(2000)
+    }
+
+    /// For all checks of a node.
+    fn checks_timeout(self) -> Duration {
+        self.scale(2600)
+    }
+
+    /// For another node's report.
+    pub fn report_timeout(self) -> Duration {
+        self.scale(4500)
+    }
+}
+
+/// The state of a node's `/etc/pve`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum PmxcfsState {
+    /// pmxcfs does not run, or hangs.
+    Down,
+    /// The database lacks the cluster's files.
+    Empty,
+    /// pmxcfs has the cluster's files, and accepts writes outside of any cluster.
+    Alone,
+    /// pmxcfs accepts no writes, because it does not reach cman or the other nodes' pmxcfs.
+    Unconnected,
+    /// pmxcfs is read-only for lack of votes.
+    Outvoted,
+    /// All is well.
+    Quorate,
+}
+
+/// What a node has found out about itself.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct NodeReport {
+    /// The node's Unix time when the report was complete.
+    pub time: i64,
+    pub pmxcfs: PmxcfsState,
+    /// Why pmxcfs accepts no writes although it claims to have quorum. Version 0.1 does not test
+    /// that.
+    #[serde(default)]
+    pub false_quorum: Option<NotLive>,
+    /// cman has ended while pmxcfs kept running.
+    #[serde(default)]
+    pub has_cman_ended: bool,
+    /// The nodes that pmxcfs has contact with, or had when it froze.
+    pub online: Vec<String>,
+    #[serde(rename = "key")]
+    pub corosync_key_checksum: String,
+    pub is_master: bool,
+    /// Whether the node's elector hears a Master. `None` while the nodes do not vote.
+    pub hears_master: Option<bool>,
+    /// The node whose rebuild has dissolved this node's cluster.
+    pub rebuilder: Option<String>,
+    /// The guests that run on the node. Version 0.1 does not report them.
+    #[serde(default)]
+    pub guests: Option<RunningGuests>,
+    /// What the node can tell without the others.
+    pub findings: Vec<Finding>,
+}
+
+/// What every check knows about this node.
+#[derive(Clone)]
+pub struct CheckContext {
+    pub site: Site,
+    pub identity: NodeIdentity,
+    pub is_master: bool,
+    pub pace: Pace,
+}
+
+impl CheckContext {
+    pub fn finding(&self, kind: FindingKind, found: impl Into<String>) -> Finding {
+        Finding::new(kind, &self.identity.name, found)
+    }
+}
+
+pub type Check = fn(&System, &CheckContext) -> Result<Vec<Finding>>;
+
+/// This machine's clock, read by the program that also sets it.
+pub fn read_clock(system: &System) -> Result<i64> {
+    let output = system.runner.run(&Command::new("date").arg("+%s"))?.stdout;
+    output
+        .trim()
+        .parse()
+        .with_context(|| format!("`date +%s`: found {output:?}, wanted a number"))
+}
+
+/// A check that is running in its own thread.
+struct RunningCheck {
+    /// What is examined, such as "the disks".
+    subject: &'static str,
+    result: Receiver<Result<Vec<Finding>>>,
+}
+
+impl RunningCheck {
+    fn start(root: &Sysroot, node: &CheckContext, subject: &'static str, check: Check) -> Self {
+        let (sender, result) = channel();
+        let root = root.clone();
+        let node = node.clone();
+        std::thread::spawn(move || {
+            let _muted = logging::mute();
+            let findings = check(&System::new(root, &quiet_runner()), &node);
+            // After the deadline nobody receives this any more.
+            let _ = sender.send(findings);
+        });
+        Self { subject, result }
+    }
+
+    /// Waits for the findings. A check that fails or misses the deadline is itself a finding.
+    fn finish(self, node: &CheckContext, deadline: Instant) -> Vec<Finding> {
+        let subject = self.subject;
+        let found = match self
+            .result
+            .recv_timeout(deadline.saturating_duration_since(Instant::now()))
+        {
+            Ok(Ok(findings)) => return findings,
+            Ok(Err(error)) => format!("{subject} could not be examined: {error:#}"),
+            Err(_) => format!(
+                "{subject} could not be examined in time: something hangs, or the machine is so busy that it takes `cias doctor --patient`"
+            ),
+        };
+        vec![node.finding(FindingKind::Slow, found)]
+    }
+}
+
+impl NodeReport {
+    pub fn examine_this_node(root: &Sysroot, pace: Pace, tries_multicast: bool) -> Result<Self> {
+        let _muted = logging::mute();
+        let runner = quiet_runner();
+        let system = &System::new(root.clone(), &runner);
+        let deadline = Instant::now() + pace.checks_timeout();
+        let is_master =
+            MasterRole::of(root, journal::read(root)?.and_then(|state| state.role)).is_master();
+        let node = CheckContext {
+            site: installed::load(root)?,
+            identity: journal::read_identity(root)?,
+            is_master,
+            pace,
+        };
+
+        let mut checks: Vec<(_, Check)> = vec![
+            ("the addresses", check_address_conflicts),
+            ("the host name", check_host_name),
+            ("the frozen guests", guests::check_frozen_guests),
+            ("the site's maintenance", failover::check_site_maintenance),
+        ];
+        checks.extend(storage::STORAGE_CHECKS);
+        if tries_multicast {
+            checks.push(("multicast", check_multicast));
+        }
+        let start = |(subject, check)| RunningCheck::start(root, &node, subject, check);
+        let mut running: Vec<_> = checks.into_iter().map(start).collect();
+
+        let guests = RunningGuests::read(root);
+        let members =
+            if mounts::is_responsive(system, pmxcfs::MEMBERS_FILE, pace.response_timeout()) {
+                Members::read(root).ok().flatten()
+            } else {
+                None
+            };
+        let has_cman_ended = members.is_some() && cman::has_exited(root);
+        let (pmxcfs, false_quorum) = match &members {
+            Some(members) => pmxcfs_state(system, members, has_cman_ended, pace),
+            None => (PmxcfsState::Down, None),
+        };
+        if pmxcfs == PmxcfsState::Quorate {
+            running.extend(configuration::CONFIGURATION_CHECKS.map(start));
+        }
+
+        let findings = running
+            .into_iter()
+            .flat_map(|check| check.finish(&node, deadline))
+            .collect();
+        let corosync_key = std::fs::read(root.path(COROSYNC_KEY)).unwrap_or_default();
+        let hears_master = if is_voting(root) {
+            Some(ElectorView::read_fresh(root).is_some_and(|view| view.leader().is_some()))
+        } else {
+            None
+        };
+        Ok(Self {
+            findings,
+            online: members.unwrap_or_default().online_nodes(),
+            corosync_key_checksum: format!("{:x}", Sha256::digest(corosync_key)),
+            hears_master,
+            rebuilder: root.read_trimmed(REBUILDING_MARKER),
+            time: read_clock(system)?,
+            guests: Some(guests),
+            pmxcfs,
+            false_quorum,
+            has_cman_ended,
+            is_master,
+        })
+    }
+}
+
+/// The state of a pmxcfs that answers, and what speaks against the quorum that it claims.
+fn pmxcfs_state(
+    system: &System,
+    members: &Members,
+    has_cman_ended: bool,
+    pace: Pace,
+) -> (PmxcfsState, Option<NotLive>) {
+    if !system.root.exists(LEDGER_DIR) {
+        return (PmxcfsState::Empty, None);
+    }
+
+    if members.cluster.is_none() {
+        if pmxcfs::claims_writable(&system.root) {
+            return (PmxcfsState::Alone, None);
+        }
+        return (PmxcfsState::Unconnected, None);
+    }
+
+    match liveness::prove_without_hanging(system, pace.response_timeout()) {
+        Ok(()) => (PmxcfsState::Quorate, None),
+        Err(NotLive::ReadOnly) if has_cman_ended => (PmxcfsState::Unconnected, None),
+        Err(NotLive::ReadOnly) => (PmxcfsState::Outvoted, None),
+        Err(reason) => (PmxcfsState::Unconnected, Some(reason)),
+    }
+}
+
+/// Sends an ARP request for each of this node's addresses: whoever answers uses it, too.
+fn check_address_conflicts(_: &System, node: &CheckContext) -> Result<Vec<Finding>> {
+    let own: Vec<_> = interfaces::local_addresses()
+        .into_iter()
+        .filter(|own| own.interface.starts_with(BRIDGE))
+        .collect();
+    let holders = parallel::parallel_map(&own, 8, |own| {
+        address_conflict::find_holder_quickly(own.address)
+    });
+
+    let mut findings = Vec::new();
+    for (own, holder) in own.iter().zip(holders) {
+        let Some(holder) = holder? else {
+            continue;
+        };
+        let address = own.address;
+        let found = format!(
+            "the machine with the MAC address {holder} answers for its address {address}, and gets some of its packets: give that machine another address, or unplug it"
+        );
+        findings.push(node.finding(FindingKind::Stranger, found));
+    }
+    Ok(findings)
+}
+
+fn check_host_name(system: &System, node: &CheckContext) -> Result<Vec<Finding>> {
+    let root = &system.root;
+    let NodeIdentity { name, address, .. } = &node.identity;
+    let names = [
+        root.read_text("/etc/hostname")?,
+        root.read_text("/proc/sys/kernel/hostname")?,
+    ];
+    let is_correct = hosts::require_entry(root, name, *address).is_ok()
+        && names
+            .iter()
+            .all(|host_name| host_name.trim().split('.').next() == Some(name));
+    if is_correct {
+        return Ok(Vec::new());
+    }
+
+    let found = format!(
+        "its host name is not {name}, or /etc/hosts does not lead from that to {address}: pmxcfs will not start; the remedy also writes the network's files again"
+    );
+    Ok(vec![
+        node.finding(FindingKind::HostName, found)
+            .with_remedy("cias run --stage identity --again"),
+    ])
+}
+
+#[expect(clippy::unnecessary_wraps, reason = "the signature of every check")]
+fn check_multicast(system: &System, node: &CheckContext) -> Result<Vec<Finding>> {
+    let cluster = &node.site.site.cluster_name;
+    // The probe's port is taken while this node enrols another one, or runs a doctor itself.
+    let Ok(outcome) = probe::probe_within(
+        &node.site.secrets.key,
+        cluster,
+        node.identity.address,
+        node.pace.response_timeout(),
+    ) else {
+        return Ok(Vec::new());
+    };
+    if outcome.passes() {
+        return Ok(Vec::new());
+    }
+
+    let found = format!(
+        "multicast to {} does not pass between it and the node that asks, without which it drops out of the cluster: give the switch an IGMP querier, or switch its IGMP snooping off",
+        cman::multicast_group(cluster)
+    );
+    let mut finding = node.finding(FindingKind::Multicast, found);
+    // A bridge that snoops also forgets the group if the network has no IGMP querier.
+    let snooping = format!("/sys/class/net/{BRIDGE}/bridge/multicast_snooping");
+    if system
+        .root
+        .read_trimmed(&snooping)
+        .is_some_and(|value| value == "1")
+    {
+        finding
+            .message
+            .push_str("; the remedy switches off that of its own bridge, until its next boot");
+        finding = finding.with_remedy(format!("echo 0 >{snooping}"));
+    }
+    Ok(vec![finding])
+}

@@ -1,0 +1,175 @@
+//! The life cycle of the election daemon and the failover manager. init starts them on every node.
+//! They wait until the node can vote, and exit when their program or the site file is replaced.
+
+use std::os::unix::fs::MetadataExt;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use cias_election::founder::MachineId;
+use cias_host::system::Sysroot;
+use cias_host::{files, startup};
+use cias_site::{NodeIdentity, Site, installed};
+
+use crate::cluster::mismatch;
+use crate::services::keepalived;
+use crate::services::moosefs::daemon::MfsDaemon;
+use crate::services::moosefs::metadata;
+use crate::state::{journal, pause, role, runtime};
+
+/// How often a daemon checks whether it can start, or must exit.
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
+
+/// When a shutdown kills all processes, it spares those whose ids are in this directory. init would
+/// only start our daemons again.
+const SENDSIGS_OMIT_DIRECTORY: &str = "/run/sendsigs.omit.d";
+
+/// A node that can vote.
+#[derive(Clone)]
+pub struct VotingNode {
+    pub root: Sysroot,
+    pub site: Site,
+    pub identity: NodeIdentity,
+    pub id: MachineId,
+    /// The program or the site file was replaced, or the node has left its cluster.
+    is_outdated: Arc<AtomicBool>,
+    /// The process has received SIGTERM.
+    is_terminated: Arc<AtomicBool>,
+}
+
+impl VotingNode {
+    /// An error says why this node cannot vote yet.
+    fn read(root: &Sysroot, is_ended: Arc<AtomicBool>) -> Result<Self> {
+        ensure!(
+            !root.exists(pause::LEFT_MARKER),
+            "this node has left its cluster"
+        );
+        ensure!(
+            !mismatch::excludes_failover(root),
+            "its MooseFS or keepalived differs from the cluster's"
+        );
+        let has_packages = root.exists(keepalived::service::KEEPALIVED_PROGRAM)
+            && MfsDaemon::Master.is_installed(root);
+        ensure!(has_packages, "keepalived or MooseFS is not installed");
+        let has_metadata = role::is_voting(root)
+            || metadata::is_restorable(metadata::file_version(root, metadata::METALOGGER_FILE)?);
+        ensure!(has_metadata, "this node has no metadata yet");
+
+        let state = journal::read(root)?.unwrap_or_default();
+        let (id, place) = state
+            .effective_machine_id(&[])
+            .zip(state.identity)
+            .context("this node has no address yet")?;
+        Ok(Self {
+            root: root.clone(),
+            site: installed::load(root)?,
+            identity: place,
+            id,
+            is_outdated: Arc::default(),
+            is_terminated: is_ended,
+        })
+    }
+
+    /// Must the process exit, because init says so or in order to be restarted?
+    pub fn must_exit(&self) -> bool {
+        self.is_outdated.load(Ordering::Relaxed) || self.is_terminated.load(Ordering::Relaxed)
+    }
+
+    /// Keeps `is_outdated` current until the last clone of this value is dropped. That takes a
+    /// thread, because it reads the disk. An invalid site file may be in the middle of an edit, and
+    /// is ignored.
+    fn spawn_change_watcher(&self, loaded_version: Option<SiteFileVersion>) {
+        let root = self.root.clone();
+        let flag = Arc::downgrade(&self.is_outdated);
+        std::thread::spawn(move || {
+            while let Some(flag) = flag.upgrade() {
+                let has_changed =
+                    site_file_version(&root) != loaded_version && installed::load(&root).is_ok();
+                flag.store(
+                    has_changed
+                        || root.exists(pause::LEFT_MARKER)
+                        || startup::is_executable_replaced(),
+                    Ordering::Relaxed,
+                );
+                drop(flag);
+                std::thread::sleep(POLL_INTERVAL);
+            }
+        });
+    }
+}
+
+#[cfg(test)]
+impl VotingNode {
+    /// The founder of the example's site.
+    pub(super) fn example(root: Sysroot) -> Self {
+        let place = NodeIdentity {
+            address: [10, 254, 0, 1].into(),
+            name: "a".into(),
+            fqdn: "a.example.com".into(),
+        };
+        let site = cias_site::testing::example_site();
+        let id = MachineId([0; 16]);
+        Self {
+            root,
+            site,
+            identity: place,
+            id,
+            is_outdated: Arc::default(),
+            is_terminated: Arc::default(),
+        }
+    }
+}
+
+/// Changes with each write of the site file.
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct SiteFileVersion {
+    inode: u64,
+    modified: (i64, i64),
+}
+
+fn site_file_version(root: &Sysroot) -> Option<SiteFileVersion> {
+    let file = std::fs::metadata(root.path(installed::SITE_FILE)).ok()?;
+    Some(SiteFileVersion {
+        inode: file.ino(),
+        modified: (file.mtime(), file.mtime_nsec()),
+    })
+}
+
+/// Runs the `work` of the daemon `name` as soon as the node can vote. After an error it retries in
+/// the same process, because init suspends a process that exits too often for minutes.
+/// `cias status` shows the error.
+pub fn run(root: &Sysroot, name: &str, work: impl Fn(&VotingNode) -> Result<()>) -> Result<()> {
+    root.require_root(&format!("cias {name}"))?;
+    files::create_dir(&root.path(runtime::RUN_DIR), 0o755)?;
+    let runtime_file = |suffix: &str| root.path(&format!("{}/{name}{suffix}", runtime::RUN_DIR));
+    let busy = || format!("the {name} of this node runs already: `cias status` shows what it says");
+    let _lock = files::try_lock(&runtime_file(".lock"), busy)?;
+
+    files::create_dir(&root.path(SENDSIGS_OMIT_DIRECTORY), 0o755)?;
+    files::write(
+        &root.path(&format!("{SENDSIGS_OMIT_DIRECTORY}/cias-{name}")),
+        format!("{}\n", std::process::id()),
+        0o644,
+    )?;
+
+    // SIGTERM only sets a flag, because the election daemon must disarm the watchdog before it
+    // exits.
+    let is_ended = Arc::new(AtomicBool::new(false));
+    signal_hook::flag::register(signal_hook::consts::SIGTERM, is_ended.clone())?;
+
+    while !startup::is_executable_replaced() && !is_ended.load(Ordering::Relaxed) {
+        let site_version = site_file_version(root);
+        let result = VotingNode::read(root, is_ended.clone()).and_then(|node| {
+            node.spawn_change_watcher(site_version);
+            work(&node)
+        });
+        let Err(error) = result else {
+            break;
+        };
+
+        files::write_if_changed(&runtime_file("-trouble"), format!("{error:#}\n"), 0o644)?;
+        std::thread::sleep(POLL_INTERVAL);
+    }
+    Ok(())
+}

@@ -1,0 +1,303 @@
+//! Logs the election daemon's decisions with their reasons, each one once.
+//!
+//! The daemon must never wait for a disk or a console, or it could lose its lease. So it only
+//! queues the lines, and a thread of normal priority writes them. When the queue is full, lines are
+//! dropped.
+
+use std::path::{Path, PathBuf};
+use std::sync::mpsc::{self, Receiver, SyncSender};
+
+use cias_election::founder::MachineId;
+use cias_election::master::message::{NO_TERM, Term};
+use cias_election::master::state::{ElectionDecision, ElectorPhase};
+use cias_election::master::voter_set::{VoterSet, is_forced_between};
+use cias_election::master::voters::WITNESS_ID;
+
+use crate::master::elector::fencing::FencingState;
+use crate::master::elector::view::ElectorView;
+
+const QUEUE_CAPACITY: usize = 256;
+
+/// Small, because all the daemon's memory is locked.
+const WRITER_STACK_SIZE: usize = 256 << 10;
+
+/// Starts the thread that appends queued lines to `log_file`. Call this before the daemon gets its
+/// real-time priority, which a new thread would inherit.
+pub(super) fn spawn_writer(log_file: PathBuf) -> SyncSender<String> {
+    let (sender, receiver) = mpsc::sync_channel(QUEUE_CAPACITY);
+    let spawned = std::thread::Builder::new()
+        .stack_size(WRITER_STACK_SIZE)
+        .spawn(move || write_lines(&log_file, &receiver));
+    if let Err(error) = spawned {
+        log::warn!("the election's decisions will not be logged: {error}");
+    }
+    sender
+}
+
+fn write_lines(log_file: &Path, lines: &Receiver<String>) {
+    for line in lines {
+        // The file is not kept open: the daemon outlives a shutdown's other processes, and an open
+        // file would prevent the read-only remount of the root file system. If it cannot be opened,
+        // the line still reaches standard error with `--verbose`.
+        let _log = cias_platform::command::open_log(log_file);
+        log::debug!("election: {line}");
+    }
+}
+
+/// Turns decisions and changes of the published view into log lines.
+pub(super) struct DecisionLog {
+    queue: SyncSender<String>,
+    previous: Option<ElectorView>,
+    dropped_lines: usize,
+}
+
+impl DecisionLog {
+    pub fn new(queue: SyncSender<String>) -> Self {
+        Self {
+            queue,
+            previous: None,
+            dropped_lines: 0,
+        }
+    }
+
+    /// Logs `decisions`, and whatever else has changed since the previous `view`.
+    pub fn record(&mut self, decisions: &[ElectionDecision], view: ElectorView) {
+        let mut lines: Vec<String> = decisions
+            .iter()
+            .map(|decision| describe(*decision, &view))
+            .collect();
+        let previous = self.previous.as_ref();
+
+        if let Some(voter_set) = &view.voter_set
+            && previous.is_none_or(|old| old.voter_set != view.voter_set)
+        {
+            if let Some(old_set) = previous.and_then(|old| old.voter_set.as_ref()) {
+                describe_voter_changes(old_set, voter_set, &view, &mut lines);
+            }
+            lines.push(describe_voter_set(voter_set, &view));
+        }
+        if view.voter_set.is_some()
+            && previous.is_none_or(|old| old.vip_refusal != view.vip_refusal)
+        {
+            lines.push(match &view.vip_refusal {
+                Some(reason) => format!("this node cannot be the Master, because {reason}"),
+                None => "this node can be the Master".to_owned(),
+            });
+        }
+        if let Some(old) = previous {
+            describe_fencing(&old.fencing, &view.fencing, &mut lines);
+        }
+
+        for line in lines {
+            self.push(line);
+        }
+        self.previous = Some(view);
+    }
+
+    /// Queues a line. Never blocks.
+    pub fn push(&mut self, mut line: String) {
+        if self.dropped_lines > 0 {
+            line = format!("{line} ({} earlier lines were dropped)", self.dropped_lines);
+        }
+        match self.queue.try_send(line) {
+            Ok(()) => self.dropped_lines = 0,
+            Err(_) => self.dropped_lines += 1,
+        }
+    }
+}
+
+fn describe(decision: ElectionDecision, view: &ElectorView) -> String {
+    match decision {
+        ElectionDecision::PhaseChanged {
+            from,
+            to,
+            term,
+            reason,
+        } => {
+            let from = phase_name(from);
+            let to = phase_name(to);
+            format!("{from} -> {to} (last vote in term {term}): {reason}")
+        }
+        ElectionDecision::VoteGranted {
+            candidate,
+            term,
+            reason,
+        } => {
+            let candidate = name_of(candidate, view);
+            format!("votes for {candidate} in term {term}: {reason}")
+        }
+        ElectionDecision::VoteRefused {
+            candidate,
+            term,
+            reason,
+        } => describe_refusal(&name_of(candidate, view), term, reason),
+    }
+}
+
+pub(crate) fn describe_refusal(candidate: &str, term: Term, reason: &str) -> String {
+    if term == NO_TERM {
+        format!("refuses {candidate} its pre-vote: {reason}")
+    } else {
+        format!("refuses {candidate} its vote in term {term}: {reason}")
+    }
+}
+
+fn phase_name(phase: ElectorPhase) -> &'static str {
+    match phase {
+        ElectorPhase::Voter => "voter",
+        ElectorPhase::Candidate => "candidate",
+        ElectorPhase::TakingOver => "taking over",
+        ElectorPhase::Master => "Master",
+        ElectorPhase::LeaseExpired => "lease expired",
+    }
+}
+
+/// The host name of a machine, or its id if it has not been heard.
+fn name_of(id: MachineId, view: &ElectorView) -> String {
+    match view.peers.get(&id) {
+        _ if id == view.me => view.status.name.clone(),
+        _ if id == WITNESS_ID => "the witness".to_owned(),
+        Some(peer) => peer.status.name.clone(),
+        None => id.to_string(),
+    }
+}
+
+/// Names each machine that has gained or lost its vote. The reason is inferred from the rules by
+/// which a Master changes the set, because the set does not carry one.
+fn describe_voter_changes(
+    old: &VoterSet,
+    new: &VoterSet,
+    view: &ElectorView,
+    lines: &mut Vec<String>,
+) {
+    for (id, _) in new
+        .voters
+        .weights()
+        .filter(|(id, _)| !old.voters.contains(*id))
+    {
+        let name = name_of(id, view);
+        lines.push(format!("{name} gets a vote: it follows the Master"));
+    }
+
+    for (id, _) in old
+        .voters
+        .weights()
+        .filter(|(id, _)| !new.voters.contains(*id))
+    {
+        let is_leaving = view
+            .reachable()
+            .any(|(reachable, status)| reachable == id && status.is_leaving);
+        let reason = if is_forced_between(old.version.0, new.version.0) {
+            "a node was promoted alone"
+        } else if is_leaving {
+            "it is shutting down"
+        } else if id == WITNESS_ID {
+            "the Master does not use it to break a tie"
+        } else {
+            "it was removed from the cluster, or has shut down"
+        };
+        lines.push(format!("{} loses its vote: {reason}", name_of(id, view)));
+    }
+}
+
+fn describe_voter_set(voter_set: &VoterSet, view: &ElectorView) -> String {
+    let voters: Vec<String> = voter_set
+        .voters
+        .weights()
+        .map(|(id, weight)| match weight {
+            1 => name_of(id, view),
+            _ => format!("{} ({weight} votes)", name_of(id, view)),
+        })
+        .collect();
+    let voters = voters.join(", ");
+    let (term, change) = voter_set.version;
+    let origin = if voter_set.is_forced {
+        "forced by `cias promote --alone`"
+    } else {
+        "set by the Master"
+    };
+    format!("the voters are {voters}: {origin} in term {term}, change {change}")
+}
+
+fn describe_fencing(old: &FencingState, new: &FencingState, lines: &mut Vec<String>) {
+    match (old.heartbeat.has_lease, new.heartbeat.has_lease) {
+        (true, false) => lines.push(
+            "the guest lease has ended: no Master has extended it, or another node was promoted"
+                .to_owned(),
+        ),
+        (false, true) => {
+            lines
+                .push("this node has a guest lease: its guests are known to be its own".to_owned());
+        }
+        _ => {}
+    }
+
+    for guest in new.frozen.difference(&old.frozen) {
+        lines.push(format!(
+            "freezes guest {guest}: this node has no guest lease"
+        ));
+    }
+    for guest in old.frozen.difference(&new.frozen) {
+        let event = if !new.heartbeat.guests.contains(guest) {
+            "its process has exited"
+        } else if new.is_thaw_forced {
+            "`cias thaw` was run"
+        } else if new.heartbeat.has_lease {
+            "this node has a guest lease again"
+        } else {
+            "the fencing policy lets it run without a lease"
+        };
+        lines.push(format!("guest {guest} is no longer frozen: {event}"));
+    }
+
+    if new.is_watchdog_armed != old.is_watchdog_armed {
+        let state = if new.is_watchdog_armed {
+            "armed"
+        } else {
+            "disarmed"
+        };
+        lines.push(format!("the watchdog is {state}"));
+    }
+    if let Some(error) = &new.watchdog_error
+        && new.watchdog_error != old.watchdog_error
+    {
+        lines.push(format!("the watchdog cannot be armed: {error}"));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::master::elector::view::tests::single_voter_view;
+
+    #[test]
+    fn only_changes_are_logged() {
+        let (sender, receiver) = mpsc::sync_channel(QUEUE_CAPACITY);
+        let mut log = DecisionLog::new(sender);
+        let mut view = single_voter_view(ElectorPhase::Master);
+        log.record(&[], view.clone());
+        assert_eq!(receiver.try_iter().count(), 2);
+
+        view.fencing.frozen.insert(101);
+        log.record(&[], view.clone());
+        log.record(&[], view);
+        let lines: Vec<String> = receiver.try_iter().collect();
+        assert_eq!(lines, ["freezes guest 101: this node has no guest lease"]);
+    }
+
+    #[test]
+    fn a_full_queue_drops_lines_instead_of_blocking() {
+        let (sender, receiver) = mpsc::sync_channel(1);
+        let mut log = DecisionLog::new(sender);
+        for line in ["one", "two", "three"] {
+            log.push(line.to_owned());
+        }
+        assert_eq!(receiver.try_recv().unwrap(), "one");
+
+        log.push("four".to_owned());
+        assert_eq!(
+            receiver.try_recv().unwrap(),
+            "four (2 earlier lines were dropped)"
+        );
+    }
+}

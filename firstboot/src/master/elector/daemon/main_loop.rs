@@ -1,0 +1,113 @@
+//! Runs the election daemon on the real machine.
+
+use std::time::Duration;
+
+use anyhow::Result;
+use cias_election::master::participant::Participant;
+use cias_election::master::wire::DecodedFrame;
+use cias_host::runner::{Command, Runner};
+use cias_host::system::Sysroot;
+use cias_host::{clock, files, logging, watchdog};
+use cias_machine::facts::Hardware;
+use nix::sys::mman::{MlockAllFlags, mlockall};
+
+use super::ElectionDaemon;
+use super::decision_log::{self, DecisionLog};
+use crate::master::daemon::VotingNode;
+use crate::master::elector::environment::RealMachine;
+use crate::master::elector::view::{ELECTOR_ERROR_FILE, ElectorView};
+use crate::master::{MASTER_LOG, daemon};
+use crate::state::role::VOTES_FILE;
+
+/// Equal to corosync's priority. With a lower one, a busy corosync would starve the daemon on a
+/// single processor, and the watchdog would reset a healthy machine.
+const REAL_TIME_PRIORITY: &str = "99";
+
+/// Runs the election daemon until the program or the site file is replaced.
+pub fn run(root: &Sysroot) -> Result<()> {
+    let log_queue = decision_log::spawn_writer(root.path(MASTER_LOG));
+
+    daemon::run(root, "guard", |node| {
+        // This thread must never wait for the log file.
+        let _muted = logging::mute();
+        let mut log = DecisionLog::new(log_queue.clone());
+
+        let mut daemon = start_daemon(node)?;
+        files::remove(&root.path(ELECTOR_ERROR_FILE))?;
+        become_real_time(&mut log);
+
+        while !daemon.may_end() {
+            let started = clock::monotonic();
+            let cpu_time_before = clock::thread_cpu_time();
+            let view = daemon.tick()?;
+            let pause =
+                view.tick_interval(clock::thread_cpu_time().saturating_sub(cpu_time_before));
+
+            log.record(&daemon.participant.elector.take_decisions(), view);
+            handle_frames_until(&mut daemon, started + pause)?;
+        }
+        Ok(())
+    })
+}
+
+/// Locks the process in memory, and gives this thread real-time priority. A container may allow
+/// neither. The daemon is then just as safe, but loses the Master's role sooner under load.
+fn become_real_time(log: &mut DecisionLog) {
+    if let Err(error) = mlockall(MlockAllFlags::MCL_CURRENT | MlockAllFlags::MCL_FUTURE) {
+        log.push(format!("the daemon is not locked in memory: {error}"));
+    }
+
+    let pid = std::process::id().to_string();
+    let chrt = Command::new("chrt").args(["-r", "-p", REAL_TIME_PRIORITY, &pid]);
+    if let Err(error) = cias_platform::programs::quiet_runner().run(&chrt) {
+        log.push(format!("the daemon has no real-time priority: {error:#}"));
+    }
+}
+
+fn start_daemon(node: &VotingNode) -> Result<ElectionDaemon<'_, RealMachine<'_>>> {
+    let root = &node.root;
+    let machine = RealMachine::open(node)?;
+    let last = ElectorView::read_last(root);
+    let serving_term = last.as_ref().and_then(|last| last.serving_term);
+    let participant =
+        Participant::open(node.id, root.path(VOTES_FILE), serving_term, last.is_none())?;
+
+    // A watchdog that the previous daemon left armed still protects the guests, and must keep its
+    // driver.
+    let is_armed = last
+        .as_ref()
+        .is_some_and(|last| last.fencing.is_watchdog_armed);
+    if root.is_real() && node.site.master.wants_watchdog() && !is_armed {
+        watchdog::load_driver(
+            root,
+            &cias_platform::programs::quiet_runner(),
+            node.site.guests.wants_hardware_watchdog(),
+        );
+    }
+
+    let mut daemon = ElectionDaemon::new(&node.site, &node.identity, machine, participant, last)?;
+    daemon.fencer.state.heartbeat.memory_mib = Hardware::read(root).memory >> 20;
+    Ok(daemon)
+}
+
+/// Handles frames until `deadline`, or until some node reports another phase.
+fn handle_frames_until(daemon: &mut ElectionDaemon<RealMachine>, deadline: Duration) -> Result<()> {
+    while let Some(remaining) = deadline.checked_sub(clock::monotonic()) {
+        let mut has_phase_changed = false;
+        for frame in daemon.environment.receive_frames(remaining)? {
+            match daemon.environment.decode_frame(&frame)? {
+                DecodedFrame::Nothing | DecodedFrame::Reply(_) => {}
+                DecodedFrame::Lease(from, message) => {
+                    daemon.receive_lease_message(from, message)?
+                }
+                DecodedFrame::Envelope(from, envelope) => {
+                    has_phase_changed |= daemon.receive_envelope(from, *envelope)?;
+                }
+            }
+        }
+        if has_phase_changed {
+            break;
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,121 @@
+//! Distinguishes a shutdown of the whole site from the shutdown of single nodes.
+//!
+//! A single node gives its vote back, so that the others keep their majority. If all nodes did
+//! that, the last one would be the only voter, and the site could not start without it.
+
+use std::time::Duration;
+
+use anyhow::Result;
+use cias_election::master::wire::{PeerStatus, ShutdownScope};
+use cias_host::system::Sysroot;
+use cias_host::{clock, files};
+
+use super::view::ElectorView;
+
+/// Holds the time, by [`clock::monotonic`], at which a shutdown of the site was announced on this
+/// node.
+const ANNOUNCEMENT_FILE: &str = "/run/cias/site-shutdown.json";
+
+/// How long an announcement is valid. A shutdown that has not happened by then was abandoned.
+const ANNOUNCEMENT_LIFETIME: Duration = Duration::from_mins(30);
+
+/// init's record of the runlevel and the logins.
+const UTMP_FILE: &str = "/run/utmp";
+
+/// The size of a `struct utmp` on x86-64.
+const UTMP_RECORD_SIZE: usize = 384;
+
+/// The `ut_type` of the record with the runlevel.
+const RUN_LVL: [u8; 2] = 1_i16.to_le_bytes();
+
+/// Tells all nodes, through this node's election daemon, that the whole site is about to shut down.
+pub fn announce_site_shutdown(root: &Sysroot) -> Result<()> {
+    files::write(
+        &root.path(ANNOUNCEMENT_FILE),
+        serde_json::to_vec(&clock::monotonic())?,
+        0o644,
+    )
+}
+
+/// What this node knows of a shutdown. The files are on a tmpfs, so reading them cannot stall the
+/// daemon.
+pub(super) fn detect_shutdown(root: &Sysroot) -> Option<ShutdownScope> {
+    if root
+        .read_json(ANNOUNCEMENT_FILE)
+        .is_some_and(|at| clock::since(at) < ANNOUNCEMENT_LIFETIME)
+    {
+        return Some(ShutdownScope::Site);
+    }
+
+    // A Master reports that it is leaving only once its metadata server has exited, which takes
+    // seconds.
+    if crate::services::moosefs::daemon::services_were_stopped(root) {
+        return Some(ShutdownScope::Node);
+    }
+
+    // Without a readable utmp the runlevel is unknown, which counts as no shutdown.
+    let utmp = std::fs::read(root.path(UTMP_FILE)).ok()?;
+    matches!(runlevel(&utmp)?, b'0' | b'6').then_some(ShutdownScope::Node)
+}
+
+/// The present runlevel, which is the lowest byte of its record's `ut_pid`.
+fn runlevel(utmp: &[u8]) -> Option<u8> {
+    utmp.chunks_exact(UTMP_RECORD_SIZE)
+        .find(|record| record.starts_with(&RUN_LVL))
+        .map(|record| record[4])
+}
+
+/// Is the whole site shutting down? `voters` yields the status of every reachable voter.
+pub(super) fn is_site_shutdown<'c>(voters: impl Iterator<Item = &'c PeerStatus>) -> bool {
+    // The witness has no address, and does not shut down with the site.
+    let nodes: Vec<&PeerStatus> = voters.filter(|status| status.address.is_some()).collect();
+    let is_announced = nodes
+        .iter()
+        .any(|status| status.shutdown == Some(ShutdownScope::Site));
+    let do_all_halt = nodes
+        .iter()
+        .all(|status| status.shutdown.is_some() || status.is_leaving);
+    is_announced || (do_all_halt && !nodes.is_empty())
+}
+
+impl ElectorView {
+    /// Is the whole site shutting down, so that all voters keep their votes?
+    pub fn is_site_shutdown(&self) -> bool {
+        is_site_shutdown(
+            self.reachable()
+                .filter(|(id, _)| self.is_voter(*id))
+                .map(|(_, status)| status),
+        )
+    }
+}
+
+/// Do the other nodes still need this one, whose services have ended?
+///
+/// A single node is needed until a Master has removed it from the voter set. During a shutdown of
+/// the site, its vote is needed until the last node has ended its services.
+pub fn must_wait_before_power_off(view: &ElectorView) -> bool {
+    let Some(voter_set) = view
+        .voter_set
+        .as_ref()
+        .filter(|voter_set| voter_set.voters.contains(view.me))
+    else {
+        return false;
+    };
+
+    let reachable = view.reachable().map(|(id, _)| id).collect();
+    if !voter_set.voters.is_majority(&reachable) {
+        return false;
+    }
+
+    let mut working = view
+        .reachable()
+        .filter(|(id, status)| *id != view.me && status.address.is_some() && !status.is_leaving);
+    if view.is_site_shutdown() {
+        working.any(|(id, _)| view.is_voter(id))
+    } else {
+        working.any(|(_, status)| status.priority > 0)
+    }
+}
+
+#[cfg(test)]
+mod tests;

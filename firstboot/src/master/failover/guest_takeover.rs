@@ -1,0 +1,551 @@
+//! The Master's work on guests: it gives the guests of a dead node to the other nodes, and fetches
+//! the gateway VM to its own node.
+
+mod mail;
+mod requests;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use anyhow::{Context, Result, ensure};
+use cias_election::master::fencing_policy::automatic_restore_delay;
+use cias_election::master::message::Term;
+use cias_host::system::Sysroot;
+use cias_platform::cluster::conf;
+use cias_platform::cluster::members::Members;
+use cias_platform::guests::config::GuestConfig;
+use cias_platform::guests::{GuestKind, config};
+use cias_site::Site;
+pub(super) use requests::{
+    accept_dead_node, confirm_no_guest_taken, guest_ownership, restore_local_guests,
+};
+
+use self::mail::GuestMailQueue;
+use super::{FailoverManager, lock};
+use crate::cluster::{lone_quorum, peers};
+use crate::master::elector::view::{ElectorView, FencingCertainty};
+use crate::master::guests::absence::{AbsenceTracker, LocalGuestState, LostNode};
+use crate::master::guests::moves::{self, GuestMove, MoveMethod};
+use crate::master::guests::opt_out::OptedOutNodes;
+use crate::master::guests::placement::ClusterCapacity;
+use crate::master::guests::takeover::{self, ReasonToLeave, TakeoverCandidate, TakeoverDecision};
+use crate::master::guests::{absence, archive, placement, site_maintenance, taken_from};
+use crate::services::keepalived::conf::MANUAL_SWITCH_PRIORITY;
+use crate::services::moosefs::history::FIRST_TERM;
+
+/// What the Master has already done. If this is lost in a restart, steps are merely tried and
+/// reported again.
+#[derive(Default)]
+pub(super) struct GuestTakeover {
+    /// The lost nodes whose guests have been dealt with, and the state in which they were then.
+    handled: BTreeMap<String, (LostNode, FencingCertainty)>,
+    /// The last term in which the gateway was on this node or was fetched. Afterwards the
+    /// administrator may move it.
+    gateway_settled_in: Term,
+    outbox: GuestMailQueue,
+}
+
+/// A guest that belongs to a lost node, or was on its way to one.
+struct StrandedGuest {
+    id: u32,
+    /// The node whose directory has the guest's configuration.
+    from: String,
+    config: GuestConfig,
+    /// The guest's unfinished move to the lost node, if it has one.
+    open_move: Option<GuestMove>,
+}
+
+impl GuestTakeover {
+    pub fn poll(&mut self, manager: &Arc<FailoverManager>, view: &ElectorView) -> Result<()> {
+        let root = &manager.node.root;
+        let site = &manager.node.site;
+        let Some(members) = Members::read(root)? else {
+            return Ok(());
+        };
+
+        // Every node keeps these records, because it may become the Master.
+        lock(&manager.absences).observe_members(site, &members, view.written_at);
+        if manager.quorate_members().is_ok() {
+            taken_from::forget(root, |name| has_caught_up(root, view, name))?;
+        }
+
+        let mut lost_nodes = current_lost_nodes(manager, &members);
+        if site_maintenance::is_active(root) {
+            lost_nodes.retain(|_, lost| lost.declared_dead_at.is_some());
+        }
+        self.forget_changed_nodes(manager, view, &lost_nodes);
+        if !view.is_master {
+            return Ok(());
+        }
+
+        if members.lacks_quorum_in(&site.site.cluster_name)
+            && absence::may_lower_quorum(&members, &lost_nodes)
+        {
+            return manager.with_log(|system| {
+                log::debug!(
+                    "guests: the quorum is lowered, because the lost nodes cannot have one: {:?}",
+                    lost_nodes.keys()
+                );
+                lone_quorum::expect_one_vote(system.runner)
+            });
+        }
+        manager.quorate_members()?;
+
+        // The Master may receive guests, too, so it waits for its own lease. An error is returned
+        // only at the end, so that it delays neither the gateway nor the mail.
+        let evacuated = if view.fencing.heartbeat.has_lease {
+            self.evacuate_all(manager, view, lost_nodes)
+        } else {
+            Ok(())
+        };
+
+        let Some(view) = ElectorView::read_fresh(root).filter(|view| view.is_master) else {
+            return evacuated;
+        };
+        moves::forget_taken(root, |name| has_caught_up(root, &view, name))?;
+        let fetched = self.fetch_gateway(manager, &view);
+        self.outbox.send_if_due(manager, &view)?;
+        evacuated.and(fetched)
+    }
+
+    /// Forgets the nodes that are back or whose state has changed, so that they are dealt with
+    /// again, and puts the others into the report.
+    fn forget_changed_nodes(
+        &mut self,
+        manager: &FailoverManager,
+        view: &ElectorView,
+        lost_nodes: &BTreeMap<String, LostNode>,
+    ) {
+        self.handled
+            .retain(|name, (handled_as, _)| lost_nodes.get(name) == Some(handled_as));
+        self.outbox.forget_returned(|name| view.is_reachable(name));
+        lock(&manager.report).lost_nodes = self
+            .handled
+            .iter()
+            .map(|(name, (_, certainty))| (name.clone(), *certainty))
+            .collect();
+    }
+
+    /// Evacuates each lost node that has not been dealt with yet. Returns the last error after all
+    /// have been tried.
+    fn evacuate_all(
+        &mut self,
+        manager: &FailoverManager,
+        view: &ElectorView,
+        lost_nodes: BTreeMap<String, LostNode>,
+    ) -> Result<()> {
+        let mut result = Ok(());
+        for (name, lost) in lost_nodes {
+            if self.handled.contains_key(&name) {
+                continue;
+            }
+
+            match self.evacuate(manager, view, &name, &lost) {
+                Ok(certainty) => {
+                    if lost.local_guests == LocalGuestState::ToRestore {
+                        lock(&manager.absences).note_restore_begun(&name, view.written_at);
+                    }
+                    manager.note(&format!(
+                        "guests: has dealt with {name}, which {}",
+                        lost.describe()
+                    ));
+                    self.handled.insert(name, (lost, certainty));
+                }
+                Err(error) => result = Err(error),
+            }
+        }
+        result
+    }
+
+    /// Takes those guests of the node `name` that may be taken now. Returns how certain it is that
+    /// the others have stopped. A guest that cannot be taken does not hold up the rest.
+    fn evacuate(
+        &mut self,
+        manager: &FailoverManager,
+        view: &ElectorView,
+        name: &str,
+        lost: &LostNode,
+    ) -> Result<FencingCertainty> {
+        let root = &manager.node.root;
+        let site = &manager.node.site;
+        let open_moves = moves::open(root);
+        let is_in_maintenance = root.exists(&peers::maintenance_marker(name));
+        let restore_delay =
+            automatic_restore_delay(site, conf::configured_nodes(root).len(), is_in_maintenance);
+        let mut capacity = capacity(root, view, &open_moves, site.gateway_vm());
+
+        let mut certainty = lost.certainty();
+        let mut last_error = None;
+        for guest in stranded_guests(root, name, &open_moves)? {
+            let id = guest.id;
+            let decision = if guest.from == name {
+                let candidate = TakeoverCandidate {
+                    id,
+                    config: &guest.config,
+                    was_arriving: guest.open_move.is_some(),
+                };
+                takeover::decide(site, lost, restore_delay, &candidate)
+            } else {
+                // The lost node was restoring this guest. An unfinished restore has nothing to
+                // lose, and that node cannot finish it without quorum.
+                TakeoverDecision::Take
+            };
+
+            match decision {
+                TakeoverDecision::Ignore => {}
+                TakeoverDecision::Leave(obstacle) => {
+                    if matches!(
+                        obstacle,
+                        ReasonToLeave::NotFrozen | ReasonToLeave::Unfenceable
+                    ) {
+                        certainty = FencingCertainty::Unsure;
+                    }
+                    self.outbox.add(name, id, &obstacle.explain(name));
+                }
+                TakeoverDecision::Take => {
+                    let newest_archive =
+                        || archive::newest(root, guest.config.kind, id, site.gateway_vm());
+                    match capacity.schedule(id, &guest.config, newest_archive) {
+                        Ok((target, way)) => {
+                            if let Err(error) =
+                                take_guest(manager, name, lost, &guest, &target, way)
+                            {
+                                last_error = Some(error.context(format!("taking guest {id}")));
+                            }
+                        }
+                        Err(why) => self.outbox.add(name, id, &format!("STAYS DOWN: {why}")),
+                    }
+                }
+            }
+        }
+
+        match last_error {
+            Some(error) => Err(error),
+            None => Ok(certainty),
+        }
+    }
+
+    /// Asks the node that runs the gateway VM to migrate it here, once in each term but the first.
+    fn fetch_gateway(&mut self, manager: &FailoverManager, view: &ElectorView) -> Result<()> {
+        let root = &manager.node.root;
+        let term = view.status.ballot.term;
+        if term <= self.gateway_settled_in.max(FIRST_TERM) {
+            return Ok(());
+        }
+
+        let Some((id, host)) = locate_gateway(manager, view) else {
+            return Ok(());
+        };
+        let is_moving = moves::all(root)
+            .iter()
+            .any(|guest_move| guest_move.id == id);
+        if is_moving || !root.exists(&config::vm_config_file(host, id)) {
+            return Ok(());
+        }
+
+        if host != view.status.name && !conf::rgmanager_guests(root).contains(&id) {
+            GuestMove::new(id, host, &view.status.name, MoveMethod::Migrate).write(root)?;
+            manager.note(&format!(
+                "guests: the gateway VM {id} is fetched from {host}, as it follows the Master"
+            ));
+        }
+        self.gateway_settled_in = term;
+        Ok(())
+    }
+}
+
+/// The guests of the node `name`, and those that it was restoring. rgmanager takes care of its own
+/// guests.
+fn stranded_guests(root: &Sysroot, name: &str, open: &[GuestMove]) -> Result<Vec<StrandedGuest>> {
+    let rgmanager_guests = conf::rgmanager_guests(root);
+    let mut guests = Vec::new();
+
+    for kind in GuestKind::ALL {
+        for id in config::guests_of_node(root, name, kind)?.difference(&rgmanager_guests) {
+            let config = GuestConfig::read(root, &kind.config_file(name, *id))?;
+            let open = open.iter().find(|guest_move| guest_move.id == *id).cloned();
+            guests.push(StrandedGuest {
+                id: *id,
+                from: name.to_owned(),
+                config,
+                open_move: open,
+            });
+        }
+    }
+
+    for guest_move in open.iter().filter(|guest_move| {
+        guest_move.to == name && config::find_guest(root, guest_move.id).is_none()
+    }) {
+        if let Ok(config) = GuestConfig::read(
+            root,
+            &config::set_aside_file(guest_move.kind, &guest_move.from, guest_move.id),
+        ) {
+            guests.push(StrandedGuest {
+                id: guest_move.id,
+                from: guest_move.from.clone(),
+                config,
+                open_move: Some(guest_move.clone()),
+            });
+        }
+    }
+    Ok(guests)
+}
+
+/// Gives a guest to the node `target`, unless the state of the node `name` is no longer `lost`.
+fn take_guest(
+    manager: &FailoverManager,
+    name: &str,
+    lost: &LostNode,
+    guest: &StrandedGuest,
+    target: &str,
+    way: MoveMethod,
+) -> Result<()> {
+    let root = &manager.node.root;
+    let ownership_lock = lock(&manager.ownership_lock);
+    let members = manager.proven_members()?;
+    ensure_still_lost_and_record(manager, &members, name, lost)?;
+
+    let is_requested = lost.declared_dead_at.is_some()
+        || guest
+            .open_move
+            .as_ref()
+            .is_some_and(|open| open.is_requested);
+    let new_move = GuestMove {
+        kind: guest.config.kind,
+        is_requested,
+        ..GuestMove::new(guest.id, &guest.from, target, way)
+    };
+    new_move.take_guest(root, guest.config.disk_sharing)?;
+    drop(ownership_lock);
+
+    manager.note(&format!(
+        "guests: {} is given to {target}, because {name} {}",
+        guest.id,
+        lost.describe()
+    ));
+    Ok(())
+}
+
+/// The last check before a guest is taken from the node `name`. On success the node is recorded in
+/// [`taken_from`].
+fn ensure_still_lost_and_record(
+    manager: &FailoverManager,
+    members: &Members,
+    name: &str,
+    lost: &LostNode,
+) -> Result<()> {
+    let root = &manager.node.root;
+    // `/etc/pve` may block, so it is read before the lock is taken.
+    let opted_out = OptedOutNodes::read(root, members);
+
+    // `confirm_no_guest_taken` holds the same lock, so either it sees the record, or the heartbeat
+    // that it has waited for makes this check fail.
+    let absences = lock(&manager.absences);
+    let view = ElectorView::read_fresh(root).context("the election daemon does not answer")?;
+    let lost_now = lost_nodes(&absences, &manager.node.site, &view, members, &opted_out);
+    ensure!(lost_now.get(name) == Some(lost), "{name} may be back");
+    taken_from::record(root, name)
+}
+
+/// The lost nodes by a new view, because reading `/etc/pve` may have taken long.
+fn current_lost_nodes(manager: &FailoverManager, members: &Members) -> BTreeMap<String, LostNode> {
+    let root = &manager.node.root;
+    let opted_out = OptedOutNodes::read(root, members);
+    let Some(view) = ElectorView::read_fresh(root) else {
+        return BTreeMap::new();
+    };
+
+    lost_nodes(
+        &lock(&manager.absences),
+        &manager.node.site,
+        &view,
+        members,
+        &opted_out,
+    )
+}
+
+/// The lost nodes by name. One that has opted out does not count as fenced, whatever its last
+/// heartbeat says.
+fn lost_nodes(
+    absences: &AbsenceTracker,
+    site: &Site,
+    view: &ElectorView,
+    members: &Members,
+    opted_out: &OptedOutNodes,
+) -> BTreeMap<String, LostNode> {
+    let mut nodes = absences.lost_nodes(site, view, members);
+    for (name, lost) in &mut nodes {
+        if opted_out.contains(name) {
+            lost.is_fenced = false;
+        }
+    }
+    nodes
+}
+
+/// Does the node `name` have a lease again, and run only its own guests? A lease alone proves
+/// nothing, because it may be from a rival Master.
+fn has_caught_up(root: &Sysroot, view: &ElectorView, name: &str) -> bool {
+    let Some((_, heartbeat)) = view.heartbeats().find(|(host, _)| host.name == name) else {
+        return false;
+    };
+    heartbeat.has_lease
+        && config::vms_of_node(root, name).is_ok_and(|owned| heartbeat.guests.is_subset(&owned))
+}
+
+/// The gateway VM's id and the reachable node that runs it, provided that it follows the Master.
+fn locate_gateway<'v>(manager: &FailoverManager, view: &'v ElectorView) -> Option<(u32, &'v str)> {
+    let root = &manager.node.root;
+    let site = &manager.node.site;
+    let id = site.gateway_vm()?;
+    let (host, _) = view
+        .heartbeats()
+        .find(|(_, heartbeat)| heartbeat.has_lease && heartbeat.guests.contains(&id))?;
+
+    let is_automatic = site.guests.restarts_elsewhere() && !site_maintenance::is_active(root);
+    (is_automatic || view.status.priority == MANUAL_SWITCH_PRIORITY).then_some((id, &host.name))
+}
+
+/// Will this new Master soon have something to report about guests?
+pub(super) fn will_report_guests(manager: &FailoverManager, view: &ElectorView) -> bool {
+    // The previous Master has dealt with the nodes that have been unreachable for longer than this.
+    let horizon = manager.node.site.guests.takeover_delay() * 3;
+    let has_stranded_guests = view
+        .peers
+        .values()
+        .filter(|peer| !peer.is_reachable(view.written_at))
+        .filter_map(|peer| peer.heartbeat.as_ref())
+        .any(|(heard_at, heartbeat)| {
+            !heartbeat.guests.is_empty() && *heard_at + horizon > view.written_at
+        });
+
+    has_stranded_guests
+        || locate_gateway(manager, view).is_some_and(|(_, host)| host != view.status.name)
+}
+
+/// The nodes that can take guests, and their free memory. `gateway` is the id of the gateway VM.
+pub fn capacity(
+    root: &Sysroot,
+    view: &ElectorView,
+    open_moves: &[GuestMove],
+    gateway: Option<u32>,
+) -> ClusterCapacity {
+    let mut free = BTreeMap::new();
+    for (host, heartbeat) in view.heartbeats() {
+        let can_take_guests = heartbeat.has_lease
+            && !host.is_leaving
+            && (host.name == view.status.name
+                || !root.exists(&peers::maintenance_marker(&host.name)));
+        if can_take_guests {
+            let used = used_memory(root, &host.name, &heartbeat.guests, open_moves);
+            free.insert(host.name.clone(), heartbeat.memory_mib.saturating_sub(used));
+        }
+    }
+
+    let master = view.leader().map_or(&view.status, |(_, status)| status);
+    ClusterCapacity {
+        master: master.name.clone(),
+        gateway,
+        free_mib: free,
+    }
+}
+
+/// The memory in MiB of the guests that run on `node`, or are on their way to it.
+fn used_memory(
+    root: &Sysroot,
+    node: &str,
+    running: &BTreeSet<u32>,
+    open_moves: &[GuestMove],
+) -> u64 {
+    let mut ids = running.clone();
+    let mut files = Vec::new();
+    for arriving in open_moves.iter().filter(|guest_move| guest_move.to == node) {
+        // The configuration is either on `node` already, or still set aside on the old node.
+        ids.insert(arriving.id);
+        files.push(config::set_aside_file(
+            arriving.kind,
+            &arriving.from,
+            arriving.id,
+        ));
+    }
+    files.extend(ids.iter().map(|id| config::vm_config_file(node, *id)));
+
+    let guests = files
+        .iter()
+        .filter_map(|file| GuestConfig::read(root, file).ok());
+    guests.map(|guest| guest.memory_mib).sum::<u64>() + placement::container_memory(root, node)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use cias_election::founder::MachineId;
+    use cias_election::master::guest_lease::Heartbeat;
+    use cias_election::master::participant::ElectionPeer;
+    use cias_election::master::state::ElectorPhase;
+    use cias_election::master::wire::PeerStatus;
+    use cias_host::clock;
+    use cias_host::testing::{Tree, cluster};
+    use cias_site::testing::{example_site, example_with};
+
+    use super::*;
+    use crate::master::daemon::VotingNode;
+    use crate::master::elector::view;
+    use crate::master::elector::view::FailoverReport;
+    use crate::master::elector::view::tests::single_voter_view;
+    use crate::master::guests::opt_out;
+    use crate::services::moosefs::dialect::V3_0;
+    use crate::state::role::ELECTOR_VIEW_FILE;
+
+    #[test]
+    fn an_old_heartbeat_is_not_trusted_once_its_node_has_opted_out() {
+        let tree = Tree::from_text("/run/cias/\n");
+        let root = tree.root();
+        cluster::join(tree.path(), "a", 1, &[("a", 1), ("b", 0), ("c", 1)]);
+        let members = Members::read(&root).unwrap().unwrap();
+
+        let heartbeat = Heartbeat {
+            guests: [101].into(),
+            is_fenced: true,
+            ..Heartbeat::default()
+        };
+        let card = PeerStatus {
+            name: "b".to_owned(),
+            ..PeerStatus::default()
+        };
+        let peer = ElectionPeer {
+            status: card,
+            last_heard: Duration::ZERO,
+            heartbeat: Some((Duration::ZERO, heartbeat)),
+        };
+        let view = ElectorView {
+            written_at: clock::monotonic() + Duration::from_mins(10),
+            leading_since: Some(Duration::ZERO),
+            peers: [(MachineId([1; 16]), peer)].into(),
+            ..single_voter_view(ElectorPhase::Master)
+        };
+        view::publish(&root, ELECTOR_VIEW_FILE, &view).unwrap();
+        let manager = FailoverManager::new(
+            VotingNode::example(tree.root()),
+            &V3_0,
+            FailoverReport::default(),
+        );
+
+        for change in [
+            "[guests]\ntakeover = \"leave\"\n",
+            "[master]\nwatchdog = \"off\"\n",
+        ] {
+            opt_out::publish(&root, &example_with(change), "b").unwrap();
+            assert!(
+                !current_lost_nodes(&manager, &members)["b"].is_fenced,
+                "{change}"
+            );
+
+            opt_out::publish(&root, &example_site(), "b").unwrap();
+            assert!(
+                current_lost_nodes(&manager, &members)["b"].is_fenced,
+                "{change}"
+            );
+        }
+    }
+}

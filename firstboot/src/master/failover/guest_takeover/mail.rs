@@ -1,0 +1,166 @@
+//! Reports to the administrator what has become of guests. Moves that end soon share one mail, and
+//! a slow one does not hold that mail up.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::Result;
+use cias_host::system::Sysroot;
+use cias_platform::guests::config;
+
+use crate::master::elector::view::ElectorView;
+use crate::master::failover::{FailoverManager, lock};
+use crate::master::guests::move_steps::next_step;
+use crate::master::guests::moves::{self, GuestMove, MoveMethod, timeline_line};
+use crate::notify::{self, Event};
+
+/// How long a mail waits for the moves that are still open.
+const MAX_MAIL_DELAY: Duration = Duration::from_secs(30);
+
+/// What is waiting to be reported.
+#[derive(Default)]
+pub(super) struct GuestMailQueue {
+    /// The lines about guests that stay on their node.
+    lines: Vec<String>,
+    /// The last line about each such guest, by node and id, so that it is not reported twice.
+    reported: BTreeMap<(String, u32), String>,
+    /// The guests whose move a mail has already reported as unfinished.
+    reported_as_open: BTreeSet<u32>,
+    /// Since when there has been something to report.
+    waiting_since: Option<Duration>,
+}
+
+impl GuestMailQueue {
+    /// Queues a line about a guest that stays on `node`.
+    pub fn add(&mut self, node: &str, id: u32, outcome: &str) {
+        let previous = self
+            .reported
+            .insert((node.to_owned(), id), outcome.to_owned());
+        if previous.as_deref() != Some(outcome) {
+            self.lines.push(timeline_line(id, node, outcome));
+        }
+    }
+
+    /// Forgets what was reported about each node that `is_back`.
+    pub fn forget_returned(&mut self, is_back: impl Fn(&str) -> bool) {
+        self.reported.retain(|(node, _), _| !is_back(node));
+    }
+
+    /// Sends the mail if it is due, and removes the moves that have ended from the journal.
+    pub fn send_if_due(
+        &mut self,
+        manager: &Arc<FailoverManager>,
+        view: &ElectorView,
+    ) -> Result<()> {
+        let root = &manager.node.root;
+        let (ended, open): (Vec<_>, Vec<_>) = moves::all(root)
+            .into_iter()
+            .partition(|guest_move| guest_move.outcome.is_some());
+        self.reported_as_open
+            .retain(|id| open.iter().any(|guest_move| guest_move.id == *id));
+        let mut unreported = prune_open_moves(root, view, open)?;
+        unreported.retain(|guest_move| !self.reported_as_open.contains(&guest_move.id));
+
+        if ended.is_empty() && self.lines.is_empty() && unreported.is_empty() {
+            self.waiting_since = None;
+            return Ok(());
+        }
+        let since = *self.waiting_since.get_or_insert(view.written_at);
+        if !unreported.is_empty() && view.written_at < since + MAX_MAIL_DELAY {
+            return Ok(());
+        }
+
+        let mut lines = std::mem::take(&mut self.lines);
+        for guest_move in &ended {
+            lines.extend(guest_move.outcome.clone());
+        }
+        for guest_move in &unreported {
+            lines.push(timeline_line(
+                guest_move.id,
+                &guest_move.from,
+                &describe_progress(view, guest_move),
+            ));
+        }
+        lines.sort();
+        self.reported_as_open
+            .extend(unreported.iter().map(|guest_move| guest_move.id));
+        self.waiting_since = None;
+
+        send_mail(manager, &lines);
+        manager.with_log(|_| {
+            for line in &lines {
+                log::debug!("guests: {line}");
+            }
+            for guest_move in &ended {
+                guest_move.remove(root)?;
+            }
+            Ok(())
+        })
+    }
+}
+
+/// Returns the `open` moves in which a reachable node has a step to do. Removes those that have
+/// become pointless.
+fn prune_open_moves(
+    root: &Sysroot,
+    view: &ElectorView,
+    open: Vec<GuestMove>,
+) -> Result<Vec<GuestMove>> {
+    let is_up = |name: &str| {
+        view.heartbeats()
+            .any(|(host, heartbeat)| host.name == name && heartbeat.has_lease)
+    };
+
+    let mut in_progress = Vec::new();
+    for guest_move in open {
+        let has_step = |node: &str| is_up(node) && next_step(root, node, &guest_move).is_some();
+        if has_step(&guest_move.from) || has_step(&guest_move.to) {
+            in_progress.push(guest_move);
+        } else if config::find_guest(root, guest_move.id)
+            .is_some_and(|(owner, _)| owner != guest_move.to && is_up(&owner))
+        {
+            // The guest's old node came back before it was taken, or the administrator has moved
+            // it.
+            guest_move.remove(root)?;
+        }
+    }
+    Ok(in_progress)
+}
+
+/// Explains why a move has not ended yet.
+fn describe_progress(view: &ElectorView, guest_move: &GuestMove) -> String {
+    let GuestMove { id, from, to, .. } = guest_move;
+    let other_host = view
+        .heartbeats()
+        .find(|(host, heartbeat)| host.name != *to && host.name != *from && heartbeat.runs(*id));
+
+    match (other_host, &guest_move.method) {
+        (Some((host, _)), _) => format!(
+            "WAITS to start on {to}: a migration has left a process of it on {}; end that with \
+             `kill $(cat /var/run/qemu-server/{id}.pid)` there",
+            host.name
+        ),
+        (None, MoveMethod::Restore(..)) => {
+            format!("is still being restored on {to}; another mail follows")
+        }
+        (None, _) => format!("is still on its way to {to}; another mail follows"),
+    }
+}
+
+/// Sends the lines, together with the timeline of a takeover that is waiting for them.
+fn send_mail(manager: &Arc<FailoverManager>, lines: &[String]) {
+    let site = &manager.node.site;
+    let here = notify::local_node(&manager.node.root);
+    let pending = lock(&manager.pending_timeline).take();
+    let event = match pending {
+        Some(timeline) => Event::master_moved(
+            site,
+            &here,
+            timeline.term,
+            &[&timeline.lines[..], lines].concat(),
+        ),
+        None => Event::guests_moved(site, &here, lines),
+    };
+    manager.notify(notify::send_event, event);
+}

@@ -1,0 +1,119 @@
+//! Tells the election daemon how each guest is to be handled when the lease expires. The daemon
+//! itself must never read `/etc/pve`, which may hang.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use anyhow::Result;
+use cias_election::master::fencing_policy;
+use cias_election::master::fencing_policy::{FencingClass, FencingPolicy};
+use cias_host::clock;
+use cias_platform::cluster::conf;
+use cias_platform::guests::config;
+use cias_platform::guests::config::GuestConfig;
+
+use crate::cluster::peers;
+use crate::master::elector::view::ElectorView;
+use crate::master::failover::{FailoverManager, lock};
+use crate::master::guests::{opt_out, processes, site_maintenance};
+
+/// How often the configurations are read while no guest starts or stops.
+const REFRESH_INTERVAL: Duration = Duration::from_secs(10);
+
+#[derive(Default)]
+pub(super) struct GuestClassifier {
+    /// The guests that were running at the last classification.
+    running: BTreeSet<u32>,
+    next_refresh: Duration,
+}
+
+impl GuestClassifier {
+    /// Brings the report up to date. If `/etc/pve` cannot be read, the last classification stays.
+    pub fn poll(&mut self, manager: &FailoverManager, view: &ElectorView) -> Result<()> {
+        let root = &manager.node.root;
+        let is_in_maintenance = site_maintenance::is_active(root);
+        let was_in_maintenance = lock(&manager.report).hosted.is_site_in_maintenance;
+        if is_in_maintenance != was_in_maintenance {
+            manager
+                .update_report(|report| report.hosted.is_site_in_maintenance = is_in_maintenance)?;
+        }
+
+        let now = clock::monotonic();
+        if now < self.next_refresh && view.fencing.heartbeat.guests == self.running {
+            return Ok(());
+        }
+
+        // Without quorum the guests are still classified, but nothing can be written.
+        let members = manager.proven_members().ok();
+        if members.is_some() {
+            opt_out::publish(root, &manager.node.site, &view.status.name)?;
+        }
+
+        // `pvecm expected 1` gives a node a quorum that proves nothing.
+        let has_majority =
+            members.is_some_and(|members| members.online_nodes().len() * 2 > members.nodes.len());
+        let terms = classify_guests(manager, &view.status.name)?;
+        self.running.clone_from(&view.fencing.heartbeat.guests);
+        self.next_refresh = now + REFRESH_INTERVAL;
+
+        manager.update_report(|report| {
+            report.hosted.policy = terms;
+            if has_majority {
+                report.hosted.quorate_at = now;
+            }
+        })
+    }
+}
+
+/// Classifies all VMs of this node. Stopped ones are included, so that they are known when they
+/// start.
+fn classify_guests(manager: &FailoverManager, own_name: &str) -> Result<FencingPolicy> {
+    let root = &manager.node.root;
+    let site = &manager.node.site;
+    let previous = lock(&manager.report).hosted.policy.clone();
+
+    let is_in_maintenance = root.exists(&peers::maintenance_marker(own_name));
+    let restore_delay = fencing_policy::automatic_restore_delay(
+        site,
+        conf::configured_nodes(root).len(),
+        is_in_maintenance,
+    );
+    // No Master automatically restores the guests of a node without a watchdog.
+    let local_grace = if site.master.wants_watchdog() {
+        restore_delay.map(fencing_policy::local_grace)
+    } else {
+        None
+    };
+
+    let rgmanager_guests = conf::rgmanager_guests(root);
+    let running = processes::running(root);
+    let mut guests = BTreeMap::new();
+    for id in config::vms_of_node(root, own_name)? {
+        let handling = match GuestConfig::read(root, &config::vm_config_file(own_name, id)) {
+            // The configuration cannot be read just now.
+            Err(_) => previous.fencing_class(id),
+            // rgmanager fences this node before it starts its guests elsewhere.
+            Ok(_) if rgmanager_guests.contains(&id) => FencingClass::Pinned,
+            Ok(guest) => {
+                let was_started_paused =
+                    |process: &_| processes::was_started_paused(root, *process);
+                if guest.lock == "backup" && running.get(&id).is_some_and(was_started_paused) {
+                    FencingClass::BackupOnly
+                } else {
+                    FencingClass::of(&guest, site.gateway_vm() == Some(id), local_grace)
+                }
+            }
+        };
+        if handling != FencingClass::Movable {
+            guests.insert(id, handling);
+        }
+    }
+
+    // If pmxcfs has stopped meanwhile, the guests above only seemed to be missing.
+    cias_platform::pmxcfs::require_mounted(root)?;
+    Ok(FencingPolicy {
+        guests,
+        local_grace: local_grace.unwrap_or_default(),
+        ..FencingPolicy::default()
+    })
+}

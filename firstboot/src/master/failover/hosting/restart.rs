@@ -1,0 +1,313 @@
+//! Resets this node, and after the boot restarts the guests that a reset has killed.
+//!
+//! The watchdog gives no warning, so the list of running guests is always kept on disk. After a
+//! boot, a reset by the watchdog looks like a power cut, and both are treated alike.
+
+use std::collections::BTreeSet;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use anyhow::{Result, bail};
+use cias_election::master::fencing_policy::FencingClass;
+use cias_host::runner::{Command, Runner};
+use cias_host::system::{Sysroot, System};
+use cias_host::wait::Wait;
+use cias_host::{clock, files};
+use cias_platform::guests::config::GuestConfig;
+use cias_platform::guests::{GuestKind, commands, config, local};
+use serde::{Deserialize, Serialize};
+
+use crate::master::elector::view::ElectorView;
+use crate::master::failover::{FailoverManager, lock};
+use crate::master::guests::moves::{self, GuestOwnership};
+use crate::master::guests::{move_steps, superseded};
+use crate::notify::{self, Event, event};
+
+const RUNNING_GUESTS_FILE: &str = "/var/lib/cias/running-guests.json";
+
+/// Exists once the record from the previous boot has been acted on.
+const RESTART_DONE_MARKER: &str = "/run/cias/guests-restarted";
+
+/// How long a guest gets to shut down before a reset. Frozen guests wait meanwhile.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// How long after a boot the disks of a guest are waited for.
+const MOUNT_TIMEOUT: Duration = Duration::from_mins(10);
+
+/// Held while the record is read and written.
+static RECORD_LOCK: Mutex<()> = Mutex::new(());
+
+/// The guests to start if this boot ends without a clean shutdown.
+#[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+struct RunningGuestsRecord {
+    guests: BTreeSet<u32>,
+    /// Why this node resets itself. Once that is set, `guests` no longer changes.
+    reset_reason: Option<String>,
+}
+
+impl RunningGuestsRecord {
+    fn read(root: &Sysroot) -> Self {
+        root.read_json(RUNNING_GUESTS_FILE).unwrap_or_default()
+    }
+
+    fn write(&self, root: &Sysroot) -> Result<()> {
+        files::write(
+            &root.path(RUNNING_GUESTS_FILE),
+            serde_json::to_vec(self)?,
+            0o644,
+        )
+    }
+}
+
+/// The guests that run here, without those that only vzdump has started.
+fn running_guests(root: &Sysroot, view: &ElectorView) -> BTreeSet<u32> {
+    let all = GuestKind::ALL
+        .into_iter()
+        .flat_map(|kind| local::guests_with_processes(root, kind));
+    all.filter(|id| view.fencing.announced_policy.fencing_class(*id) != FencingClass::BackupOnly)
+        .collect()
+}
+
+/// Once after each boot, restarts the guests that were running before it. From then on, keeps the
+/// record up to date.
+pub(super) fn poll(manager: &Arc<FailoverManager>, view: &ElectorView) -> Result<()> {
+    let root = &manager.node.root;
+    if !root.exists(RESTART_DONE_MARKER) {
+        let record = RunningGuestsRecord::read(root);
+        if record != RunningGuestsRecord::default() {
+            if !view.fencing.heartbeat.has_lease {
+                return Ok(());
+            }
+
+            manager.proven_members()?;
+            restart_recorded_guests(manager, &view.status.name, &record);
+            RunningGuestsRecord::default().write(root)?;
+        }
+        files::write(&root.path(RESTART_DONE_MARKER), "", 0o644)?;
+    }
+
+    let _record_lock = lock(&RECORD_LOCK);
+    let record = RunningGuestsRecord::read(root);
+    // A clean shutdown disarms the watchdog, and after it no guest is to be restarted.
+    let guests = if view.fencing.is_watchdog_armed {
+        running_guests(root, view)
+    } else {
+        BTreeSet::new()
+    };
+    if record.reset_reason.is_some() || record.guests == guests {
+        return Ok(());
+    }
+    RunningGuestsRecord {
+        guests,
+        reset_reason: None,
+    }
+    .write(root)
+}
+
+/// Resets this node because the guests in `taken` run elsewhere. Its mounts may hold writes of
+/// those guests, and a clean shutdown would flush them to disks that have changed since. Returns
+/// only on failure.
+pub(super) fn reset_node(
+    manager: &FailoverManager,
+    system: &System,
+    view: &ElectorView,
+    ownership: &GuestOwnership,
+    taken: &BTreeSet<u32>,
+) -> Result<()> {
+    let root = &system.root;
+    let reason = format!("the guests {taken:?} run elsewhere by now");
+    log::info!("guests: {reason}: this machine restarts");
+
+    let guests = running_guests(root, view);
+    if let Err(error) = record_reset(root, &guests, reason) {
+        log::warn!("the other guests will not be started again: {error:#}");
+    }
+
+    let containers = local::guests_with_processes(root, GuestKind::Container);
+    let old_copies = thaw_old_copies(manager, system, ownership);
+    std::thread::scope(|scope| {
+        for id in old_copies {
+            scope.spawn(move || {
+                // The error is logged, and the reset kills a guest that has not shut down.
+                let _ = manager.with_log(|system| superseded::shut_down_local_vm(system, id));
+            });
+        }
+
+        for &id in guests.difference(taken) {
+            if view.fencing.frozen.contains(&id) {
+                continue;
+            }
+            if containers.contains(&id) {
+                scope.spawn(move || shut_down(GuestKind::Container, id));
+            } else if ownership.owned.contains(&id) {
+                scope.spawn(move || shut_down(GuestKind::Vm, id));
+            }
+        }
+    });
+
+    if let Err(error) = manager.update_report(|report| report.hosted.shutting_down.clear()) {
+        log::warn!("{error:#}");
+    }
+    cias_host::logging::sync();
+    system
+        .runner
+        .run(&Command::new("reboot").args(["-f", "-n"]))?;
+    bail!("this machine must be reset, and `reboot` has not done it")
+}
+
+fn record_reset(root: &Sysroot, guests: &BTreeSet<u32>, reason: String) -> Result<()> {
+    let _record_lock = lock(&RECORD_LOCK);
+    let mut record = RunningGuestsRecord::read(root);
+    record.guests.extend(guests);
+    record.reset_reason = Some(reason);
+    record.write(root)
+}
+
+/// Prepares the old copies of restored VMs with only local disks for a clean shutdown, because
+/// those disks have the newest data: takes them off the network, and asks the election daemon to
+/// let them run. Returns the VMs for which that has succeeded.
+fn thaw_old_copies(
+    manager: &FailoverManager,
+    system: &System,
+    ownership: &GuestOwnership,
+) -> BTreeSet<u32> {
+    let mut old_copies = BTreeSet::new();
+    for id in local::guests_with_processes(&system.root, GuestKind::Vm) {
+        if !ownership.superseded.contains(&id) || ownership.taken.contains(&id) {
+            continue;
+        }
+        match superseded::disconnect(system, id) {
+            Ok(()) => {
+                old_copies.insert(id);
+            }
+            Err(error) => {
+                log::warn!("the old copy of guest {id} is not thawed: {error:#}");
+            }
+        }
+    }
+
+    if let Err(error) =
+        manager.update_report(|report| report.hosted.shutting_down.clone_from(&old_copies))
+    {
+        log::warn!("no old copy is thawed: {error:#}");
+        return BTreeSet::new();
+    }
+    old_copies
+}
+
+fn shut_down(kind: GuestKind, id: u32) {
+    let command =
+        commands::shut_down_within(kind, id, SHUTDOWN_TIMEOUT).timeout(SHUTDOWN_TIMEOUT * 3 / 2);
+    // A failure needs no handling, because the reset kills a guest that has not shut down.
+    let _ = cias_platform::programs::quiet_runner().output(&command);
+}
+
+/// Starts the recorded guests that still belong to this node, and sends a mail about them.
+fn restart_recorded_guests(
+    manager: &Arc<FailoverManager>,
+    own_name: &str,
+    record: &RunningGuestsRecord,
+) {
+    let deadline = clock::monotonic() + MOUNT_TIMEOUT;
+    let guests = guests_to_restart(&manager.node.root, own_name, record);
+    if record.reset_reason.is_none() && guests.iter().all(|(_, guest)| guest.starts_at_boot) {
+        return;
+    }
+
+    let lines: Vec<String> = std::thread::scope(|scope| {
+        let threads: Vec<_> = guests
+            .iter()
+            .map(|(id, guest)| {
+                scope.spawn(move || restart_guest(manager, own_name, *id, guest, deadline))
+            })
+            .collect();
+        threads
+            .into_iter()
+            .filter_map(|thread| thread.join().ok())
+            .collect()
+    });
+    for line in &lines {
+        manager.note(&format!("guests: {line}"));
+    }
+
+    notify_of_reset(manager, own_name, record, &lines);
+}
+
+/// The recorded guests that this node still owns, and that are not being moved.
+fn guests_to_restart(
+    root: &Sysroot,
+    own_name: &str,
+    record: &RunningGuestsRecord,
+) -> Vec<(u32, GuestConfig)> {
+    let moving: BTreeSet<u32> = moves::open(root)
+        .iter()
+        .map(|guest_move| guest_move.id)
+        .collect();
+
+    let mut guests = Vec::new();
+    for &id in record.guests.difference(&moving) {
+        if let Some((owner, kind)) = config::find_guest(root, id)
+            && owner == own_name
+            && let Ok(guest) = GuestConfig::read(root, &kind.config_file(own_name, id))
+        {
+            guests.push((id, guest));
+        }
+    }
+    guests
+}
+
+/// Starts a guest once its disks are there, or at the `deadline`. Returns its line for the mail.
+fn restart_guest(
+    manager: &FailoverManager,
+    own_name: &str,
+    id: u32,
+    guest: &GuestConfig,
+    deadline: Duration,
+) -> String {
+    if guest.starts_at_boot {
+        return crate::master::guests::moves::timeline_line(id, own_name, "starts with the boot");
+    }
+
+    let started = manager.with_log(|system| {
+        let has_disks = || Ok(guest.disk_paths.iter().all(|file| system.root.exists(file)));
+        Wait::new(system.runner, deadline.saturating_sub(clock::monotonic())).until(has_disks)?;
+        move_steps::start(system, own_name, id)
+    });
+    match started {
+        Ok(()) => crate::master::guests::moves::timeline_line(id, own_name, "was started again"),
+        Err(error) => crate::master::guests::moves::timeline_line(
+            id,
+            own_name,
+            &format!("DID NOT START again: {error:#}"),
+        ),
+    }
+}
+
+fn notify_of_reset(
+    manager: &Arc<FailoverManager>,
+    own_name: &str,
+    record: &RunningGuestsRecord,
+    guest_lines: &[String],
+) {
+    let reason = match &record.reset_reason {
+        Some(reason) => {
+            format!("{own_name} has reset itself, because {reason} and its mounts held old writes.")
+        }
+        None => format!("{own_name} was reset by its watchdog, has crashed, or has lost power."),
+    };
+    let subject = format!("a reset of {own_name} has ended its guests");
+    let site = &manager.node.site;
+    let here = notify::local_node(&manager.node.root);
+    let lines = [&[reason][..], guest_lines].concat();
+
+    let event = Event::report(
+        event::EventKind::GuestsMoved,
+        site,
+        &here,
+        &subject,
+        "check each guest that is named",
+        &lines,
+    );
+    manager.notify(notify::send_event, event);
+}

@@ -1,0 +1,296 @@
+//! Finds the node with the freshest metadata, and fetches the metadata from there.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::{Context, Result, bail, ensure};
+use cias_election::founder::MachineId;
+use cias_election::master::metadata::MetadataPosition;
+use cias_election::master::state::ElectorPhase;
+use cias_election::master::wire::PeerStatus;
+use cias_host::failpoint::{Precaution, is_left_out};
+use cias_host::files;
+
+use super::{FailoverManager, lock};
+use crate::master::elector::view::ElectorView;
+use crate::master::rpc::{Client, FetchedMetadata};
+use crate::services::moosefs::history;
+use crate::services::moosefs::history::{LocalMetadata, MetadataSummary};
+
+/// How long a node whose election daemon is not heard may take to describe its metadata. Clients
+/// wait meanwhile.
+const SUMMARY_GRACE: Duration = Duration::from_millis(500);
+
+/// How long such a node may pause while it sends its metadata.
+const DOWNLOAD_GRACE: Duration = Duration::from_secs(5);
+
+/// A node that has metadata.
+pub(super) struct MetadataSource<'v> {
+    pub id: MachineId,
+    pub status: &'v PeerStatus,
+    pub summary: MetadataSummary,
+}
+
+/// Sends a request to another node's failover manager. It is abandoned once that node has sent
+/// nothing for `grace` and the election daemon does not hear it either.
+pub(super) fn call_peer<T>(
+    manager: &FailoverManager,
+    (id, peer): (MachineId, &PeerStatus),
+    grace: Duration,
+    request: impl FnOnce(Client) -> Result<T>,
+) -> Result<T> {
+    let node = &manager.node;
+    let keep_waiting = |waited| {
+        waited < grace
+            || ElectorView::read_fresh(&node.root)
+                .is_some_and(|view| view.reachable().any(|(other, _)| other == id))
+    };
+
+    let address = peer.address.context("a witness has no metadata")?;
+    Client::connect(address, &node.site.secrets.key, &keep_waiting)
+        .and_then(request)
+        .with_context(|| format!("asking {}", peer.name))
+}
+
+/// Asks all reachable nodes at once which metadata they have. Returns the answers, this node's
+/// first, and the errors.
+pub(super) fn ask_all<'v>(
+    manager: &FailoverManager,
+    view: &'v ElectorView,
+) -> (Vec<MetadataSource<'v>>, Vec<String>) {
+    let mut nodes: Vec<_> = view
+        .reachable()
+        .filter(|(_, status)| status.address.is_some())
+        .collect();
+    // The last Master is asked, too: perhaps only its election daemon has failed, and its files are
+    // the freshest.
+    for (id, peer) in &view.peers {
+        if !peer.is_reachable(view.written_at) && peer.status.phase == ElectorPhase::Master {
+            nodes.push((*id, &peer.status));
+        }
+    }
+    // A node that has cast no vote may belong to another cluster.
+    nodes.retain(|(_, status)| status.ballot.voted_for.is_some());
+
+    let answers: Vec<Result<MetadataSource>> = std::thread::scope(|scope| {
+        let threads: Vec<_> = nodes
+            .into_iter()
+            .map(|node| scope.spawn(move || ask_node(manager, node)))
+            .collect();
+        threads
+            .into_iter()
+            .filter_map(|thread| thread.join().ok())
+            .collect()
+    });
+
+    let mut sources = Vec::new();
+    let mut failures = Vec::new();
+    for answer in answers {
+        match answer {
+            Ok(source) => sources.push(source),
+            Err(error) => failures.push(format!("{error:#}")),
+        }
+    }
+    (sources, failures)
+}
+
+fn ask_node<'v>(
+    manager: &FailoverManager,
+    (id, status): (MachineId, &'v PeerStatus),
+) -> Result<MetadataSource<'v>> {
+    let summary = call_peer(manager, (id, status), SUMMARY_GRACE, |client| {
+        client.metadata_summary()
+    })?;
+    Ok(MetadataSource {
+        id,
+        status,
+        summary,
+    })
+}
+
+/// Like [`ask_all`], for a takeover: fails unless the nodes that answer, with the witness, are a
+/// majority.
+pub(super) fn ask_majority<'v>(
+    manager: &FailoverManager,
+    view: &'v ElectorView,
+) -> Result<Vec<MetadataSource<'v>>> {
+    let (sources, failures) = ask_all(manager, view);
+    let witness = view
+        .reachable()
+        .filter(|(_, status)| status.address.is_none())
+        .map(|(id, _)| id);
+    let answered: BTreeSet<_> = sources
+        .iter()
+        .map(|source| source.id)
+        .chain(witness)
+        .collect();
+
+    let voter_set = view.voter_set.as_ref();
+    if !voter_set.is_some_and(|voter_set| voter_set.voters.is_majority(&answered)) {
+        bail!(
+            "found the metadata of {} nodes, wanted that of a majority: {}",
+            sources.len(),
+            failures.join("; ")
+        );
+    }
+
+    for failure in failures {
+        log::warn!("{failure}");
+    }
+    Ok(sources)
+}
+
+/// The sources that may be restored from: those with the freshest metadata, complete ones first.
+///
+/// The metadata is known to have reached the version `known`. Less than that is accepted only if
+/// the Master of that time has no more itself, as after a power cut.
+pub(super) fn choose_freshest<'s, 'v>(
+    sources: &'s [MetadataSource<'v>],
+    known: MetadataPosition,
+) -> Result<Vec<&'s MetadataSource<'v>>> {
+    if is_left_out(Precaution::NewestTerm) {
+        return Ok(sources
+            .iter()
+            .max_by_key(|source| source.summary.version)
+            .into_iter()
+            .collect());
+    }
+
+    let best = sources
+        .iter()
+        .map(|source| source.summary.position())
+        .max()
+        .unwrap_or_default();
+    let has_origin = sources
+        .iter()
+        .any(|source| source.summary.is_origin && source.summary.label.term == known.history);
+    if best < known && !has_origin {
+        bail!(
+            "found metadata up to change {} of term {}, wanted change {} of term {}, \
+             which a node has that is unreachable now",
+            best.version,
+            best.history,
+            known.version,
+            known.history
+        );
+    }
+
+    let mut freshest: Vec<_> = sources
+        .iter()
+        .filter(|source| source.summary.position() == best)
+        .collect();
+    freshest.sort_by_key(|source| !source.summary.is_complete);
+    Ok(freshest)
+}
+
+/// Fetches a node's metadata; its file is written to `base`.
+pub(super) fn fetch(
+    manager: &FailoverManager,
+    from: (MachineId, &PeerStatus),
+    base: &Path,
+) -> Result<FetchedMetadata> {
+    call_peer(manager, from, DOWNLOAD_GRACE, |client| {
+        let mut download = client.download_metadata()?;
+        files::write_with(base, 0o640, |file| download.receive_base(file))?;
+        download.finish()
+    })
+}
+
+/// Like [`fetch`], for this node's own metadata. Its file need not be copied: `base` becomes a hard
+/// link to it.
+pub(super) fn link_own(manager: &FailoverManager, base: &Path) -> Result<FetchedMetadata> {
+    let root = &manager.node.root;
+    let _metadata_lock = lock(&manager.metadata_lock);
+    ensure!(
+        !history::is_unfinished(root),
+        "its metadata is half replaced"
+    );
+
+    let LocalMetadata {
+        summary,
+        base_name,
+        changes,
+        sessions,
+        ..
+    } = history::read_local_metadata(root)?;
+    files::hard_link(&history::data_path(root, base_name), base)?;
+    Ok(FetchedMetadata {
+        summary,
+        changes,
+        sessions,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::services::moosefs::history::HistoryLabel;
+
+    #[test]
+    fn the_freshest_of_the_newest_history_is_taken_unless_more_is_known() {
+        let card = PeerStatus::default();
+        for (what, nodes, known, wanted) in [
+            (
+                "more changes",
+                [(2, 50, false), (2, 60, false)],
+                (2, 40),
+                Some(1),
+            ),
+            (
+                "a later history with fewer changes",
+                [(3, 50, false), (2, 99, true)],
+                (2, 90),
+                Some(0),
+            ),
+            (
+                "nodes that were off for long",
+                [(2, 50, false), (2, 60, false)],
+                (2, 70),
+                None,
+            ),
+            (
+                "nodes that missed a takeover",
+                [(2, 99, true), (2, 99, false)],
+                (3, 0),
+                None,
+            ),
+            (
+                "a power cut of the whole site",
+                [(2, 50, true), (2, 60, false)],
+                (2, 70),
+                Some(1),
+            ),
+        ] {
+            let source = |(number, (term, version, is_origin))| {
+                let summary = MetadataSummary {
+                    label: HistoryLabel {
+                        term,
+                        ..HistoryLabel::default()
+                    },
+                    version,
+                    is_origin,
+                    ..MetadataSummary::default()
+                };
+                MetadataSource {
+                    id: MachineId([number; 16]),
+                    status: &card,
+                    summary,
+                }
+            };
+            let sources: Vec<_> = (0..).zip(nodes).map(source).collect();
+            let chosen = choose_freshest(
+                &sources,
+                MetadataPosition {
+                    history: known.0,
+                    version: known.1,
+                },
+            );
+            assert_eq!(
+                chosen.ok().map(|chosen| chosen[0].id.0[0]),
+                wanted,
+                "{what}"
+            );
+        }
+    }
+}

@@ -1,0 +1,405 @@
+//! The failover manager (`cias steward`): the daemon that carries out what the election daemon has
+//! decided. It moves the metadata, starts and stops keepalived and the metadata server, and moves
+//! guests.
+//!
+//! The failover manager keeps no queue of work. Each of its threads compares the election daemon's
+//! [`ElectorView`] with the actual state again and again, so the process may be killed at any moment.
+
+mod cleanup;
+mod final_copy;
+mod follow;
+mod guest_takeover;
+mod health;
+mod hosting;
+mod metadata_sources;
+mod old_copies;
+mod quarantine;
+mod reconnect;
+mod report;
+mod rpc_server;
+mod stop_server;
+mod takeover;
+mod vip;
+
+use std::net::TcpListener;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use anyhow::{Context, Result};
+use cias_election::master::message::Term;
+use cias_election::master::state::ElectorPhase;
+use cias_host::system::{Sysroot, System};
+use cias_host::{clock, files};
+use cias_platform::cluster::liveness;
+use cias_platform::cluster::members::Members;
+use cias_platform::command;
+pub use guest_takeover::capacity;
+use nix::sys::signal::Signal;
+
+use self::stop_server::stop_metadata_server;
+use super::daemon::VotingNode;
+use super::elector::view;
+use super::elector::view::{
+    CALM_TICK_INTERVAL, ELECTOR_ERROR_FILE, ElectorView, FAILOVER_REPORT_FILE, FailoverReport,
+    TakeoverStage,
+};
+use super::guests::absence::AbsenceTracker;
+use super::shutdown::FINAL_COPY_REQUEST;
+use super::{MASTER_LOG, channel, daemon};
+use crate::notify::{self, Event};
+use crate::services::moosefs::daemon::MfsDaemon;
+use crate::services::moosefs::dialect::Dialect;
+use crate::services::moosefs::{detect, history, trial, web};
+use crate::state::pause;
+
+/// The pause after an error.
+const RETRY_PAUSE: Duration = Duration::from_secs(3);
+
+const SECOND: Duration = Duration::from_secs(1);
+
+/// How often `/etc/pve` is read while all nodes are reachable.
+const GUEST_POLL_INTERVAL: Duration = Duration::from_secs(8);
+
+/// How long to wait for a proof that `/etc/pve` is live. All callers try again, and a node that
+/// asks for its guests needs the answer well within its lease.
+const PMXCFS_PROOF_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The state that the daemon's threads share.
+struct FailoverManager {
+    node: VotingNode,
+    dialect: &'static dyn Dialect,
+    /// What the election daemon is told.
+    report: Mutex<FailoverReport>,
+    /// Held while the metadata files are read or replaced.
+    metadata_lock: Mutex<()>,
+    /// Held while a guest is taken from a node, or a node is told which guests it owns.
+    ownership_lock: Mutex<()>,
+    absences: Mutex<AbsenceTracker>,
+    /// The timeline of a takeover whose mail waits for the lines about guests.
+    pending_timeline: Mutex<Option<PendingTimeline>>,
+}
+
+/// What happened in the takeover of one term.
+struct PendingTimeline {
+    term: Term,
+    lines: Vec<String>,
+}
+
+/// The last error of a polling loop, so that an error that persists is logged only once.
+#[derive(Default)]
+struct LastError(Option<String>);
+
+impl LastError {
+    fn log_if_new(&mut self, manager: &FailoverManager, prefix: &str, result: Result<()>) {
+        let message = result.err().map(|error| format!("{prefix}: {error:#}"));
+        if message != self.0
+            && let Some(message) = &message
+        {
+            manager.note(message);
+        }
+        self.0 = message;
+    }
+}
+
+/// Runs the daemon until its program or the site file is replaced.
+pub fn run(root: &Sysroot) -> Result<()> {
+    daemon::run(root, "steward", |node| {
+        let dialect = detect::installed_dialect(root)?.context("MooseFS is not installed")?;
+        let address = node.identity.address;
+        let listener = TcpListener::bind((address, channel::FAILOVER_PORT))
+            .with_context(|| format!("listening on {address} port {}", channel::FAILOVER_PORT))?;
+
+        // A takeover that the previous process had begun is not continued.
+        let mut report = FailoverReport::read_last(root);
+        if let Some((_, stage @ (TakeoverStage::Begun | TakeoverStage::Started))) =
+            &mut report.takeover_stage
+        {
+            *stage = TakeoverStage::Lost;
+        }
+
+        let manager = FailoverManager::new(node.clone(), dialect, report);
+        if history::is_unfinished(root) || root.exists(&MfsDaemon::Metalogger.hold_marker()) {
+            manager.with_log(|system| {
+                manager.replace_metadata_files(system, history::finish_replacement)
+            })?;
+        }
+        files::remove(&root.path(view::FAILOVER_ERROR_FILE))?;
+
+        spawn_workers(&manager, listener);
+        manager.poll_election("metadata", |view| manager.reconcile_metadata(view));
+        Ok(())
+    })
+}
+
+/// Each job has its own thread, because any of them may block in `/etc/pve` or on a disk.
+fn spawn_workers(manager: &Arc<FailoverManager>, listener: TcpListener) {
+    manager.spawn(move |manager| rpc_server::listen(manager, &listener));
+    manager.spawn(|manager| report::keep_fresh(manager));
+    manager.spawn(|manager| report::keep_members_current(manager));
+    manager.spawn(|manager| vip::run(manager));
+    manager.spawn(|manager| reconnect::run(manager));
+    hosting::spawn_threads(manager);
+    manager.spawn(|manager| quarantine::run(manager));
+    manager.spawn(|manager| cleanup::run(manager));
+    health::spawn_threads(manager);
+    manager.spawn(|manager| {
+        let mut recovery = guest_takeover::GuestTakeover::default();
+        manager.poll_guests(GUEST_POLL_INTERVAL, |view| recovery.poll(manager, view));
+    });
+    manager.spawn(|manager| {
+        let mut old_copies = old_copies::OldCopyWorkers::default();
+        manager.poll_guests(GUEST_POLL_INTERVAL, |view| old_copies.poll(manager, view));
+    });
+}
+
+impl FailoverManager {
+    fn new(node: VotingNode, dialect: &'static dyn Dialect, report: FailoverReport) -> Arc<Self> {
+        Arc::new(Self {
+            node,
+            dialect,
+            report: report.into(),
+            metadata_lock: Mutex::default(),
+            ownership_lock: Mutex::default(),
+            absences: Mutex::default(),
+            pending_timeline: Mutex::default(),
+        })
+    }
+
+    fn spawn(self: &Arc<Self>, work: impl FnOnce(&Arc<Self>) + Send + 'static) {
+        let manager = self.clone();
+        std::thread::spawn(move || work(&manager));
+    }
+
+    /// Does `work` with the log file open, and logs its error. The file is closed afterwards,
+    /// because a shutdown must find no file open for writing.
+    fn with_log<T>(&self, work: impl FnOnce(&System) -> Result<T>) -> Result<T> {
+        command::logged(&self.node.root, "steward", MASTER_LOG, work)
+    }
+
+    /// Adds a line to the log.
+    fn note(&self, line: &str) {
+        // A log that cannot be opened, as on a full disk, must not hold up a failover.
+        let _ = self.with_log(|_| {
+            log::debug!("{line}");
+            Ok(())
+        });
+    }
+
+    /// Calls `poll` with the election daemon's last view, even a stale one, until this process must
+    /// exit. Nothing is called before the nodes vote. `job` names the loop in the log.
+    fn poll_election(&self, job: &str, mut poll: impl FnMut(&ElectorView) -> Result<()>) {
+        let mut last_error = LastError::default();
+        while !self.node.must_exit() {
+            let cpu_time_before = clock::thread_cpu_time();
+            let Some(view) =
+                ElectorView::read_last(&self.node.root).filter(|view| view.voter_set.is_some())
+            else {
+                std::thread::sleep(CALM_TICK_INTERVAL);
+                continue;
+            };
+
+            let result = poll(&view);
+            let pause = match result {
+                Ok(()) => {
+                    view.tick_interval(clock::thread_cpu_time().saturating_sub(cpu_time_before))
+                }
+                Err(_) => RETRY_PAUSE,
+            };
+            last_error.log_if_new(self, &format!("{job}: will retry"), result);
+            std::thread::sleep(pause);
+        }
+    }
+
+    /// The loop for work on guests: calls `poll` until this process must exit, but only with a
+    /// fresh view. It pauses for `idle_interval` while all nodes are reachable, and otherwise for a
+    /// second.
+    fn poll_guests(
+        &self,
+        idle_interval: Duration,
+        mut poll: impl FnMut(&ElectorView) -> Result<()>,
+    ) {
+        let mut last_error = LastError::default();
+        while !self.node.must_exit() {
+            let mut pause = idle_interval;
+            let mut result = Ok(());
+            if let Some(view) = ElectorView::read_fresh(&self.node.root)
+                && view.voter_set.is_some()
+            {
+                if view
+                    .peers
+                    .values()
+                    .any(|peer| !peer.is_reachable(view.written_at))
+                {
+                    pause = SECOND;
+                }
+                result = poll(&view);
+            }
+
+            last_error.log_if_new(self, "guests: wait", result);
+            std::thread::sleep(pause);
+        }
+    }
+
+    /// The members of the Proxmox VE cluster. Fails without quorum, because `/etc/pve` may then be
+    /// stale.
+    fn quorate_members(&self) -> Result<Members> {
+        pause::ensure_not_paused(&self.node.root)?;
+        let members = Members::read(&self.node.root)?
+            .filter(|members| members.is_quorate_in(&self.node.site.site.cluster_name));
+        let members = members.context("/etc/pve has no quorum: `pvecm status` counts the votes")?;
+        liveness::poll(&self.node.root)?;
+        Ok(members)
+    }
+
+    /// Like [`Self::quorate_members`], after a new proof that `/etc/pve` is live. Call this before
+    /// a guest is started, moved or stopped.
+    fn proven_members(&self) -> Result<Members> {
+        pause::ensure_not_paused(&self.node.root)?;
+        liveness::prove(&self.node.root, PMXCFS_PROOF_TIMEOUT)?;
+        self.quorate_members()
+    }
+
+    /// Changes the report, and publishes it for the election daemon.
+    fn update_report(&self, change: impl FnOnce(&mut FailoverReport)) -> Result<()> {
+        let mut report = lock(&self.report);
+        change(&mut report);
+        report.written_at = clock::monotonic();
+        view::publish(&self.node.root, FAILOVER_REPORT_FILE, &*report)
+    }
+
+    fn report_takeover_step(&self, term: Term, stage: TakeoverStage) -> Result<()> {
+        self.update_report(|report| report.takeover_stage = Some((term, stage)))
+    }
+
+    /// Notifies the administrator from a new thread, so that the caller does not wait for a mail
+    /// server.
+    fn notify(
+        self: &Arc<Self>,
+        send: fn(&System, &cias_site::Site, Event) -> Vec<notify::NotifyChannel>,
+        event: Event,
+    ) {
+        self.spawn(move |manager| {
+            // `send` logs each channel that fails, so the only error here is a log that cannot be
+            // opened.
+            let _ = manager.with_log(|system| Ok(send(system, &manager.node.site, event)));
+        });
+    }
+
+    /// Runs the metadata server if this node is elected. Otherwise stops it, and follows the
+    /// Master's history.
+    fn reconcile_metadata(self: &Arc<Self>, view: &ElectorView) -> Result<()> {
+        let root = &self.node.root;
+        let server_runs = MfsDaemon::Master.pid(root).is_some();
+
+        if !view.is_fresh() {
+            // A failing election daemon may have lost its firewall rules, and then nothing else
+            // closes the ports.
+            if server_runs && root.exists(ELECTOR_ERROR_FILE) {
+                self.stop_metadata_server("the election daemon has failed")?;
+            }
+            return Ok(());
+        }
+
+        if crate::services::moosefs::daemon::services_were_stopped(root) {
+            return self.reconcile_during_shutdown(view);
+        }
+
+        let Some(term) = view.serving_term.or(view.takeover_term()) else {
+            if server_runs {
+                self.stop_metadata_server("this node is no longer the Master")?;
+                self.spawn(|manager| {
+                    // An error is logged, and nothing depends on the web interface.
+                    let _ = manager.with_log(web::stop);
+                });
+            }
+            return follow::follow_leader(self, view);
+        };
+
+        if server_runs
+            && view.status.phase == ElectorPhase::LeaseExpired
+            && self.dialect.logs_synchronously()
+        {
+            // Behind closed ports 1.6.27 would spoil the chunks that it waits for, and its files
+            // may yet be needed.
+            return self.stop_metadata_server("this node has lost its majority");
+        }
+
+        let stage = lock(&self.report).stage_of(term);
+        match stage {
+            None if view.status.phase == ElectorPhase::TakingOver => {
+                self.with_log(|system| takeover::run(self, system, view, term))
+            }
+            None | Some(TakeoverStage::Ready) if !server_runs => {
+                self.report_takeover_step(term, TakeoverStage::Lost)?;
+                self.note(&format!(
+                    "metadata: term {term} is given up, because its server does not run"
+                ));
+                Ok(())
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// What is left to do for the metadata once this node's services have been stopped.
+    fn reconcile_during_shutdown(self: &Arc<Self>, view: &ElectorView) -> Result<()> {
+        if self.node.root.exists(FINAL_COPY_REQUEST) {
+            return self.with_log(|system| final_copy::serve_request(self, system, view));
+        }
+
+        // Until this node has given its vote back, a majority may need its copy.
+        if view.status.is_leaving && view.is_voter(view.me) {
+            follow::follow_leader(self, view)?;
+        }
+        Ok(())
+    }
+
+    fn stop_metadata_server(&self, reason: &str) -> Result<()> {
+        self.with_log(|system| {
+            log::debug!("metadata: the server is stopped, because {reason}");
+            stop_metadata_server(system, self.dialect)
+        })
+    }
+
+    /// Applies `change` to the metadata files while the metalogger is stopped, because it would mix
+    /// two histories. If `change` leaves the files half replaced, the metalogger stays stopped.
+    fn replace_metadata_files(
+        &self,
+        system: &System,
+        change: impl FnOnce(&Sysroot) -> Result<()>,
+    ) -> Result<()> {
+        let root = &system.root;
+        let _metadata_lock = lock(&self.metadata_lock);
+
+        let hold_marker = root.path(&MfsDaemon::Metalogger.hold_marker());
+        files::write(&hold_marker, "", 0o644)?;
+        // Killing the metalogger loses nothing: it flushes every second, and its Master has been
+        // gone for longer.
+        MfsDaemon::Metalogger.stop_with_signal(system, Signal::SIGKILL, Duration::from_mins(1))?;
+
+        // Clean up after a replacement or a trial start that was interrupted.
+        history::finish_replacement(root)?;
+        if trial::is_trial_open(root) {
+            // No client has reached a server that is on trial.
+            MfsDaemon::Master.stop_with_signal(system, Signal::SIGKILL, Duration::from_mins(1))?;
+            trial::undo(root)?;
+        }
+
+        let result = change(root);
+        if history::is_unfinished(root) {
+            return result;
+        }
+
+        let history = history::HistoryLabel::read(root)?.term;
+        self.update_report(|report| report.history = history)?;
+        files::remove(&hold_marker)?;
+        if !crate::services::moosefs::daemon::services_were_stopped(root) {
+            MfsDaemon::Metalogger.start(system)?;
+        }
+        result
+    }
+}
+
+/// Locks `mutex`, even if another thread has panicked while it held the lock.
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

@@ -1,0 +1,114 @@
+//! Each node sets aside its old copies of guests that were restored elsewhere, and notifies the
+//! administrator.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::thread::JoinHandle;
+
+use anyhow::Result;
+use cias_host::system::System;
+use cias_platform::guests::config;
+
+use super::FailoverManager;
+use crate::master::elector::view::ElectorView;
+use crate::master::guests::returned::{self, LeftoverConfig};
+use crate::master::guests::set_aside::{self, SetAsideCopy};
+use crate::notify::event::EventKind;
+use crate::notify::{self, Event};
+
+/// One thread for each old copy: a shutdown may take minutes, and must not delay that of another
+/// guest.
+#[derive(Default)]
+pub(super) struct OldCopyWorkers {
+    workers: BTreeMap<u32, JoinHandle<Result<()>>>,
+    /// The names that this server had before, once they have been read. They do not change while it
+    /// runs.
+    former_names: Option<Vec<String>>,
+}
+
+impl OldCopyWorkers {
+    /// Starts the work that is due. Returns the first error of the threads that have finished since
+    /// the last call.
+    pub fn poll(&mut self, manager: &Arc<FailoverManager>, view: &ElectorView) -> Result<()> {
+        let root = &manager.node.root;
+        let own_name = &view.status.name;
+        if !view.fencing.heartbeat.has_lease || view.status.is_leaving {
+            return Ok(());
+        }
+        manager.quorate_members()?;
+
+        if self.former_names.is_none() {
+            let names = returned::former_names(root, own_name)?;
+            for former in &names {
+                set_aside::follow_rejoin(root, former, own_name)?;
+            }
+            self.former_names = Some(names);
+        }
+        set_aside::forget_deleted(root, own_name)?;
+
+        let finished: Vec<_> = self
+            .workers
+            .extract_if(.., |_, worker| worker.is_finished())
+            .collect();
+
+        for leftover in returned::leftovers(
+            root,
+            own_name,
+            self.former_names.as_deref().unwrap_or_default(),
+        ) {
+            self.workers.entry(leftover.id).or_insert_with(|| {
+                let manager = manager.clone();
+                let own_name = own_name.clone();
+                std::thread::spawn(move || set_copy_aside(&manager, &own_name, &leftover))
+            });
+        }
+
+        for (_, worker) in finished {
+            // A thread that has panicked has printed why.
+            worker.join().unwrap_or(Ok(()))?;
+        }
+        Ok(())
+    }
+}
+
+fn set_copy_aside(
+    manager: &FailoverManager,
+    own_name: &str,
+    leftover: &LeftoverConfig,
+) -> Result<()> {
+    manager.proven_members()?;
+    manager.with_log(|system| {
+        if let Some(copy) = returned::retire_old_copy(system, own_name, leftover)? {
+            notify_of_copy(manager, system, own_name, &copy);
+        }
+        Ok(())
+    })
+}
+
+fn notify_of_copy(manager: &FailoverManager, system: &System, own_name: &str, copy: &SetAsideCopy) {
+    let root = &manager.node.root;
+    let site = &manager.node.site;
+    let ownership = match config::find_guest(root, copy.id) {
+        Some((owner, _)) => format!("guest {} belongs to {owner} now", copy.id),
+        None => format!("no node has a guest {} now", copy.id),
+    };
+    let lines = [ownership, copy.describe(root)];
+    log::info!("guests: {}", lines.join("; "));
+
+    let subject = format!("{own_name} has set the disks of guest {} aside", copy.id);
+    let remedy = format!(
+        "these disks may have data that the guest lacks since its restore. To go back to them, run \
+         `{}` on any node; it keeps the guest's present disks in the same way. If you need nothing \
+         from them, delete the files",
+        copy.revert_command()
+    );
+    let event = Event::report(
+        EventKind::GuestsMoved,
+        site,
+        &notify::local_node(root),
+        &subject,
+        &remedy,
+        &lines,
+    );
+    notify::send_event(system, site, event);
+}

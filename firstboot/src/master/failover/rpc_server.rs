@@ -1,0 +1,111 @@
+//! Answers the requests of other nodes, and of commands such as `cias switch`.
+
+use std::collections::BTreeMap;
+use std::net::{IpAddr, TcpListener, TcpStream};
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+use cias_election::founder::MachineId;
+use cias_host::system::System;
+
+use super::{FailoverManager, guest_takeover, lock, stop_metadata_server};
+use crate::master::channel::RpcChannel;
+use crate::master::elector::view::ElectorView;
+use crate::master::guests::ownership_check::OwnershipReply;
+use crate::master::rpc;
+use crate::services::keepalived::step::ConfigureKeepalived;
+use crate::services::moosefs::history::{self, LocalMetadata};
+
+/// How long a client may take to prove that it has the site's key.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The limit on the references to a node's connection counter. The listener holds one of them.
+const MAX_CONNECTIONS_PER_NODE: usize = 8;
+
+/// Accepts connections from the nodes that the election daemon has heard, and serves each in a
+/// thread.
+pub(super) fn listen(manager: &Arc<FailoverManager>, listener: &TcpListener) {
+    let mut connection_counters: BTreeMap<IpAddr, Arc<()>> = BTreeMap::new();
+    for stream in listener.incoming().flatten() {
+        let Ok(client) = stream.peer_addr() else {
+            continue;
+        };
+        if !is_known_node(manager, client.ip()) {
+            continue;
+        }
+
+        let counter = connection_counters.entry(client.ip()).or_default().clone();
+        if Arc::strong_count(&counter) > MAX_CONNECTIONS_PER_NODE {
+            continue;
+        }
+
+        manager.spawn(move |manager| {
+            // The client logs a failed request. A line here would let anybody who can connect fill
+            // the log.
+            let _ = serve_connection(manager, stream);
+            drop(counter);
+        });
+    }
+}
+
+fn is_known_node(manager: &FailoverManager, address: IpAddr) -> bool {
+    let Some(view) = ElectorView::read_last(&manager.node.root) else {
+        return false;
+    };
+    view.peers
+        .values()
+        .filter_map(|peer| peer.status.address)
+        .chain(view.status.address)
+        .any(|node| IpAddr::V4(node) == address)
+}
+
+fn serve_connection(manager: &FailoverManager, stream: TcpStream) -> Result<()> {
+    let keep_waiting = |waited| waited < HANDSHAKE_TIMEOUT;
+    let mut channel = RpcChannel::new(stream, &manager.node.site.secrets.key, &keep_waiting)?;
+    rpc::serve(manager, &mut channel)
+}
+
+impl rpc::Handler for FailoverManager {
+    fn metadata(&self) -> Result<LocalMetadata> {
+        self.with_log(|system| read_metadata(self, system))
+    }
+
+    fn set_manual_priority(&self, is_manual: bool) -> Result<()> {
+        let keepalived = ConfigureKeepalived::new(&self.node.site, &self.node.identity);
+        self.with_log(|system| keepalived.set_manual(system, is_manual))
+    }
+
+    fn guest_ownership(&self, node: MachineId) -> Result<OwnershipReply> {
+        guest_takeover::guest_ownership(self, node)
+    }
+
+    fn declare_dead(&self, name: &str) -> Result<()> {
+        guest_takeover::accept_dead_node(self, name)
+    }
+
+    fn restore_local_guests(&self, name: &str) -> Result<()> {
+        guest_takeover::restore_local_guests(self, name)
+    }
+
+    fn confirm_no_guest_taken(&self, node: MachineId) -> Result<()> {
+        guest_takeover::confirm_no_guest_taken(self, node)
+    }
+}
+
+/// A metadata server whose term is over is stopped first, so that its files have its last changes.
+fn read_metadata(manager: &FailoverManager, system: &System) -> Result<LocalMetadata> {
+    if let Some(view) = ElectorView::read_fresh(&system.root)
+        && view.voter_set.is_some()
+        && view.serving_term.or(view.takeover_term()).is_none()
+    {
+        stop_metadata_server(system, manager.dialect)?;
+    }
+
+    let _metadata_lock = lock(&manager.metadata_lock);
+    ensure!(
+        !history::is_unfinished(&system.root),
+        "its metadata is half replaced"
+    );
+    history::read_local_metadata(&system.root)
+}

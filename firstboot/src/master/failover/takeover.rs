@@ -1,0 +1,498 @@
+//! The takeover by a node that has won an election: it restores the freshest metadata, and starts
+//! the metadata server while the firewall still keeps everybody out. Then it admits the daemons,
+//! and last the clients.
+//!
+//! An interrupted takeover is not continued. The next one has a new term, and finds the metadata
+//! either unchanged or wholly replaced.
+
+mod load;
+
+use std::collections::BTreeSet;
+use std::net::{Ipv4Addr, SocketAddrV4};
+use std::path::Path;
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+
+use anyhow::{Result, bail, ensure};
+use cias_election::master::message::Term;
+use cias_election::master::metadata::MetadataPosition;
+use cias_election::master::state::ElectorPhase;
+use cias_host::failpoint::{Precaution, is_left_out};
+use cias_host::runner::Command;
+use cias_host::system::System;
+use cias_host::wait::Wait;
+use cias_host::{clock, files};
+
+use super::{
+    FailoverManager, PendingTimeline, guest_takeover, lock, metadata_sources, quarantine,
+    stop_metadata_server,
+};
+use crate::master::elector::view::{ElectorView, TakeoverStage};
+use crate::master::fitness::NodeDefect;
+use crate::notify::{self, Event};
+use crate::services::moosefs::chunks::MetadataClient;
+use crate::services::moosefs::{protocol, web};
+
+/// How long the other nodes may take to fetch the new metadata, and their chunkservers to connect.
+const PEER_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// How long after connecting a chunkserver may take to report its size.
+const SIZE_REPORT_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// How long the new server may refuse mounts: 1.6.27 does for two minutes while chunks are missing.
+const MOUNT_TIMEOUT: Duration = Duration::from_secs(150);
+
+/// How long the takeover's mail waits for guests. Those that take longer get a mail of their own.
+const MAIL_DELAY_FOR_GUESTS: Duration = Duration::from_mins(3);
+
+/// Where the file system is mounted while clients are still kept out.
+const TAKEOVER_MOUNT_POINT: &str = "/run/cias/takeover";
+
+/// How many inode numbers are skipped.
+const SKIPPED_INODES: usize = 1000;
+
+/// After how many skipped inode numbers the takeover checks again that it is still wanted.
+const SKIPS_BETWEEN_CHECKS: usize = 100;
+
+struct MasterTakeover<'a> {
+    manager: &'a Arc<FailoverManager>,
+    system: &'a System<'a>,
+    term: Term,
+    /// What happened and when, for the administrator.
+    timeline: Vec<String>,
+}
+
+/// Takes over in `term`, and reports the result to the administrator.
+pub(super) fn run(
+    manager: &Arc<FailoverManager>,
+    system: &System,
+    view: &ElectorView,
+    term: Term,
+) -> Result<()> {
+    let mut takeover = MasterTakeover {
+        manager,
+        system,
+        term,
+        timeline: Vec::new(),
+    };
+    let result = takeover.run_steps(view);
+    let failure = result.as_ref().err().map(|error| format!("{error:#}"));
+    manager.update_report(|report| report.takeover_error.clone_from(&failure))?;
+
+    let Some(reason) = failure else {
+        takeover.finish();
+        return Ok(());
+    };
+
+    if takeover.ensure_still_elected().is_err() {
+        // The takeover is no longer wanted, so its failure is nothing to report.
+        log::debug!("takeover: given up: {reason}");
+        return manager.report_takeover_step(term, TakeoverStage::Lost);
+    }
+
+    manager.report_takeover_step(term, TakeoverStage::Failed)?;
+    let here = notify::local_node(&system.root);
+    manager.notify(
+        notify::send_event_rate_limited,
+        Event::takeover_failed(&manager.node.site, &here, &reason, &takeover.timeline),
+    );
+    result
+}
+
+/// Mails the pending timeline if its term `is_due`. None is pending if it was sent with the mail
+/// about guests.
+fn send_pending_timeline(manager: &Arc<FailoverManager>, is_due: impl Fn(Term) -> bool) {
+    let pending = lock(&manager.pending_timeline).take_if(|timeline| is_due(timeline.term));
+    if let Some(timeline) = pending {
+        let here = notify::local_node(&manager.node.root);
+        manager.notify(
+            notify::send_event,
+            Event::master_moved(&manager.node.site, &here, timeline.term, &timeline.lines),
+        );
+    }
+}
+
+impl MasterTakeover<'_> {
+    fn run_steps(&mut self, view: &ElectorView) -> Result<()> {
+        let manager = self.manager;
+        let system = self.system;
+        manager.report_takeover_step(self.term, TakeoverStage::Begun)?;
+        self.note_election(view);
+
+        stop_metadata_server(system, manager.dialect)?;
+        // An interrupted takeover may have left its mount behind.
+        self.unmount()?;
+
+        let sources = metadata_sources::ask_majority(manager, view)?;
+        let summary = self.load_freshest(view, &sources)?;
+
+        let must_skip_inodes = !summary.is_complete && !is_left_out(Precaution::SkipInodes);
+        let skip_directory = system.root.path(TAKEOVER_MOUNT_POINT).join(".cias-skipped");
+        let admitted =
+            self.admit_daemons_and_clients(&sources, must_skip_inodes.then_some(&skip_directory));
+
+        // Clients need not wait for this cleanup, and the next takeover removes whatever it leaves.
+        let removed = if self.is_mounted()? {
+            files::remove_dir_all(&skip_directory)
+        } else {
+            Ok(())
+        };
+        let unmounted = self.unmount();
+        if let Err(error) = removed.and(unmounted) {
+            log::warn!("{error:#}");
+        }
+        admitted
+    }
+
+    /// Starts the timeline with the reasons for this takeover.
+    fn note_election(&mut self, view: &ElectorView) {
+        for peer in view.peers.values() {
+            if peer.status.phase == ElectorPhase::Master {
+                self.note_at(
+                    peer.last_heard,
+                    &format!("{} was last heard as the Master", peer.status.name),
+                );
+            }
+        }
+
+        let voters: Vec<&str> = view
+            .reachable()
+            .filter(|(id, status)| view.is_voter(*id) && status.ballot == view.status.ballot)
+            .map(|(_, status)| status.name.as_str())
+            .collect();
+        self.note(&format!("votes of {}", voters.join(", ")));
+
+        for (_, status) in view.reachable() {
+            if !status.is_leaving
+                && let Some(defect) = status.defect
+            {
+                self.note(&format!("{}: {defect}", status.name));
+            }
+        }
+    }
+
+    /// After a successful takeover, schedules the mail and starts the web interface.
+    fn finish(self) {
+        let manager = self.manager;
+        let term = self.term;
+        let waits_for_guests = self
+            .ensure_still_elected()
+            .is_ok_and(|view| guest_takeover::will_report_guests(manager, &view));
+
+        // The timeline of an earlier term must not be overwritten unsent.
+        send_pending_timeline(manager, |_| true);
+        *lock(&manager.pending_timeline) = Some(PendingTimeline {
+            term,
+            lines: self.timeline,
+        });
+        manager.spawn(move |manager| {
+            if waits_for_guests {
+                std::thread::sleep(MAIL_DELAY_FOR_GUESTS);
+            }
+            send_pending_timeline(manager, |pending_term| pending_term == term);
+        });
+
+        manager.spawn(|manager| {
+            let is_listening = || protocol::is_port_open(web::PROBE_ADDRESS, web::WEB_VIEW_PORT);
+            // An error is logged, and nothing depends on the web interface.
+            let _ = manager.with_log(|system| web::start(system, manager.dialect, is_listening));
+        });
+    }
+
+    /// Admits the daemons and then the clients. If there is a `skip_directory`, inode numbers are
+    /// skipped in it first.
+    fn admit_daemons_and_clients(
+        &mut self,
+        sources: &[metadata_sources::MetadataSource],
+        skip_directory: Option<&Path>,
+    ) -> Result<()> {
+        // If the file system is mounted already, inodes are skipped while the other nodes fetch the
+        // metadata. 1.6.27 accepts no mount before its chunkservers are connected, so there it has
+        // to be done afterwards.
+        let was_mounted = self.is_mounted()?;
+        if was_mounted && let Some(directory) = skip_directory {
+            self.skip_inode_numbers(directory)?;
+        }
+
+        // This must precede the admission of the metaloggers, each of which would append the new
+        // history to its old one.
+        self.wait_for_followers(sources)?;
+        quarantine::refuse_absent_nodes(
+            &self.system.root,
+            &self.ensure_still_elected()?,
+            &BTreeSet::new(),
+        )?;
+        self.manager
+            .report_takeover_step(self.term, TakeoverStage::Started)?;
+
+        if !was_mounted && let Some(directory) = skip_directory {
+            self.mount()?;
+            self.skip_inode_numbers(directory)?;
+        }
+        self.admit_clients(sources)
+    }
+
+    /// Waits until the `sources` have fetched the new history, as far as they are able to.
+    fn wait_for_followers(&mut self, sources: &[metadata_sources::MetadataSource]) -> Result<()> {
+        let term = self.term;
+        self.wait_for_all_nodes("the new metadata", |view| {
+            let mut behind = Vec::new();
+            for (id, status) in view.reachable() {
+                let is_source = sources.iter().any(|source| source.id == id);
+                let can_fetch =
+                    !status.is_leaving && !status.defect.is_some_and(NodeDefect::is_disk_defect);
+                if is_source && can_fetch && status.history < term {
+                    behind.push(status.name.clone());
+                }
+            }
+            behind
+        })
+    }
+
+    /// Asks the election daemon to admit clients, and waits until it has.
+    fn admit_clients(&mut self, sources: &[metadata_sources::MetadataSource]) -> Result<()> {
+        let manager = self.manager;
+        let term = self.term;
+        if !is_left_out(Precaution::Gate) {
+            self.wait_for_chunkservers(sources)?;
+        }
+        if manager.dialect.ignores_registered_size() {
+            // Without this, clients would get their new chunks only a minute later.
+            self.wait_until(SIZE_REPORT_TIMEOUT, |_| {
+                MetadataClient::on_loopback(manager.dialect)
+                    .repeat_size_report()
+                    .unwrap_or(false)
+            })?;
+        }
+
+        manager.update_report(|report| {
+            report.takeover_stage = Some((term, TakeoverStage::Ready));
+            report.position = MetadataPosition {
+                history: term,
+                version: 0,
+            };
+        })?;
+        let are_clients_admitted =
+            self.wait_until(PEER_TIMEOUT, |view| view.serving_term == Some(term))?;
+        ensure!(
+            are_clients_admitted,
+            "found too few nodes with the new metadata, wanted it in every majority"
+        );
+
+        self.note("clients write again");
+        Ok(())
+    }
+
+    /// The election daemon's current view. Fails if this takeover is no longer wanted.
+    fn ensure_still_elected(&self) -> Result<ElectorView> {
+        let root = &self.system.root;
+        match ElectorView::read_fresh(root) {
+            Some(view)
+                if view.serving_term.or(view.takeover_term()) == Some(self.term)
+                    && !crate::services::moosefs::daemon::services_were_stopped(root) =>
+            {
+                Ok(view)
+            }
+            _ => bail!("this node has lost its majority or the VIP"),
+        }
+    }
+
+    /// Returns whether `condition` came true within `timeout`. Fails as soon as this takeover is no
+    /// longer wanted.
+    fn wait_until(
+        &self,
+        timeout: Duration,
+        mut condition: impl FnMut(&ElectorView) -> bool,
+    ) -> Result<bool> {
+        Wait::fast(self.system.runner, timeout)
+            .until(|| Ok(condition(&self.ensure_still_elected()?)))
+    }
+
+    /// Waits until no node is `lacking` the thing called `what`, and goes on without those that
+    /// take too long.
+    fn wait_for_all_nodes(
+        &mut self,
+        what: &str,
+        lacking: impl Fn(&ElectorView) -> Vec<String>,
+    ) -> Result<()> {
+        if self.wait_until(PEER_TIMEOUT, |view| lacking(view).is_empty())? {
+            self.note(&format!("all living nodes have {what}"));
+        } else {
+            let late_nodes = lacking(&self.ensure_still_elected()?).join(", ");
+            self.note(&format!("WARNING: without {what}: {late_nodes}"));
+        }
+        Ok(())
+    }
+
+    fn is_mounted(&self) -> Result<bool> {
+        Ok(self
+            .system
+            .root
+            .read_text("/proc/mounts")?
+            .contains(TAKEOVER_MOUNT_POINT))
+    }
+
+    /// Mounts the file system at [`TAKEOVER_MOUNT_POINT`] through the loopback interface, which the firewall
+    /// leaves open.
+    fn mount(&self) -> Result<()> {
+        let mount_point = self.system.root.path(TAKEOVER_MOUNT_POINT);
+        files::create_dir(&mount_point, 0o700)?;
+        let options = format!(
+            "mfsmaster=127.0.0.1,mfsbind={},mfsioretries=3",
+            self.manager.node.identity.address
+        );
+        let command =
+            Command::new("mfsmount").args([&mount_point.display().to_string(), "-o", &options]);
+
+        let mut last_error = None;
+        self.wait_until(MOUNT_TIMEOUT, |_| {
+            last_error = self.system.runner.run(&command).err();
+            last_error.is_none()
+        })?;
+        last_error.map_or(Ok(()), Err)
+    }
+
+    fn unmount(&self) -> Result<()> {
+        if !self.is_mounted()? {
+            return Ok(());
+        }
+
+        let mount_point = self
+            .system
+            .root
+            .path(TAKEOVER_MOUNT_POINT)
+            .display()
+            .to_string();
+        let command = Command::new("umount").args(["--no-canonicalize", "-l", &mount_point]);
+        self.system.runner.output(&command)?;
+        Ok(())
+    }
+
+    /// The dead Master may have given out inode numbers that the restored metadata does not know,
+    /// and that clients still write to. The files that are created in `directory` now use those
+    /// numbers up. Once they are deleted, `MooseFS` does not reuse the numbers for a day.
+    fn skip_inode_numbers(&mut self, directory: &Path) -> Result<()> {
+        files::create_dir(directory, 0o700)?;
+        for number in 0..SKIPPED_INODES {
+            if number % SKIPS_BETWEEN_CHECKS == 0 {
+                self.ensure_still_elected()?;
+            }
+
+            let link = directory.join(format!("{}-{number}", self.term));
+            let created = files::symlink(&link, ".");
+            // The mount repeats a request whose answer is late, and then reports that the link
+            // exists.
+            if created.is_err() && !link.is_symlink() {
+                return created;
+            }
+        }
+
+        self.note(&format!("{SKIPPED_INODES} numbers of files skipped"));
+        Ok(())
+    }
+
+    /// The server learns from its chunkservers which chunk ids are in use. A client that came first
+    /// could be given one of them again.
+    fn wait_for_chunkservers(
+        &mut self,
+        sources: &[metadata_sources::MetadataSource],
+    ) -> Result<()> {
+        let dialect = self.manager.dialect;
+        let server_address = SocketAddrV4::new(Ipv4Addr::LOCALHOST, protocol::MASTER_CLIENT_PORT);
+
+        self.wait_for_all_nodes("a connected chunkserver", |view| {
+            // A server that does not answer yet has no chunkservers.
+            let chunkservers =
+                protocol::list_chunkservers(dialect, server_address).unwrap_or_default();
+
+            let mut missing = Vec::new();
+            for (id, status) in view.reachable() {
+                // A node that can send but not receive is heard, although its chunkserver cannot
+                // connect.
+                let hears_us = status.ballot == view.status.ballot
+                    || sources.iter().any(|source| source.id == id);
+                let is_connected = chunkservers
+                    .iter()
+                    .any(|server| server.is_connected && Some(server.address) == status.address);
+                if hears_us && status.has_chunks && !status.is_leaving && !is_connected {
+                    missing.push(status.name.clone());
+                }
+            }
+            missing
+        })
+    }
+
+    /// Adds a line to the timeline and to the log.
+    fn note(&mut self, what: &str) {
+        self.note_at(clock::monotonic(), what);
+    }
+
+    fn note_at(&mut self, at: Duration, what: &str) {
+        let time = humantime::format_rfc3339_millis(SystemTime::now() - clock::since(at));
+        let line = format!("{time} {what}");
+        log::debug!("takeover: {line}");
+        self.timeline.push(line);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use cias_host::testing::Tree;
+    use cias_platform::programs::Fake;
+
+    use super::*;
+    use crate::master::daemon::VotingNode;
+    use crate::master::elector::view::tests::single_voter_view;
+    use crate::master::elector::view::{FailoverReport, publish};
+    use crate::master::failover::metadata_sources::MetadataSource;
+    use crate::services::moosefs::dialect::V3_0;
+    use crate::services::moosefs::history::{self, HistoryLabel, MetadataSummary};
+    use crate::state::role::ELECTOR_VIEW_FILE;
+
+    #[test]
+    fn a_node_that_has_lost_its_majority_begins_no_restore() {
+        for (phase, begins) in [
+            (ElectorPhase::TakingOver, true),
+            (ElectorPhase::Voter, false),
+        ] {
+            let tree = Tree::from_text("/var/lib/mfs/\n/run/cias/\n");
+            let runner = Fake::default();
+            let elected = single_voter_view(ElectorPhase::TakingOver);
+            let system = System::new(tree.root(), &runner);
+            let manager = FailoverManager::new(
+                VotingNode::example(tree.root()),
+                &V3_0,
+                FailoverReport::default(),
+            );
+            let label = HistoryLabel {
+                term: 1,
+                ..HistoryLabel::default()
+            };
+            let summary = MetadataSummary {
+                label,
+                version: 9,
+                ..MetadataSummary::default()
+            };
+            let sources = [MetadataSource {
+                id: elected.me,
+                status: &elected.status,
+                summary,
+            }];
+            publish(&system.root, ELECTOR_VIEW_FILE, &single_voter_view(phase)).unwrap();
+
+            let mut takeover = MasterTakeover {
+                manager: &manager,
+                system: &system,
+                term: 2,
+                timeline: Vec::new(),
+            };
+            // This machine has no MooseFS, so a restore that begins fails, too.
+            let error = takeover
+                .restore_first_good(&[&sources[0]])
+                .unwrap_err()
+                .to_string();
+            assert_eq!(system.root.exists(history::INCOMING_DIR), begins, "{error}");
+            assert_eq!(error.contains("lost its majority"), !begins, "{error}");
+        }
+    }
+}

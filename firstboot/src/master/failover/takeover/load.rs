@@ -1,0 +1,286 @@
+//! How a takeover gets a running metadata server from the freshest metadata.
+//!
+//! Versions 3.0 and 4 replay the change log when they start, so the metadata is loaded only once.
+//! If that fails, and always with 1.6.27, a separate restore comes first.
+
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::{Result, anyhow, ensure};
+use cias_election::master::metadata::MetadataPosition;
+use cias_host::failpoint::{Precaution, is_left_out};
+use cias_host::files;
+use nix::sys::signal::Signal;
+
+use super::MasterTakeover;
+use crate::master::elector::view::ElectorView;
+use crate::master::failover::metadata_sources::MetadataSource;
+use crate::master::failover::{follow, metadata_sources, quarantine};
+use crate::master::rpc::FetchedMetadata;
+use crate::services::moosefs::daemon::{MfsDaemon, lock_metadata_server};
+use crate::services::moosefs::history::{HistoryLabel, MetadataSummary, SESSION_FILES};
+use crate::services::moosefs::metadata::{METALOGGER_FILE, RUNNING_FILE, SAVED_FILE};
+use crate::services::moosefs::{changelog, history, restore, trial};
+
+/// How long the server may take to log its first change after a mount.
+const FIRST_CHANGE_TIMEOUT: Duration = Duration::from_secs(5);
+
+impl MasterTakeover<'_> {
+    /// Replaces this node's metadata by the freshest of the `sources`, and starts the metadata
+    /// server with it.
+    pub(super) fn load_freshest(
+        &mut self,
+        view: &ElectorView,
+        sources: &[MetadataSource],
+    ) -> Result<MetadataSummary> {
+        let manager = self.manager;
+        let system = self.system;
+        let term = self.term;
+        for source in sources {
+            let MetadataSummary { version, label, .. } = &source.summary;
+            self.note(&format!(
+                "{} has version {version} of term {}",
+                source.status.name, label.term
+            ));
+        }
+
+        // After `cias promote --alone` the administrator has accepted that newer metadata may be
+        // lost.
+        let was_promoted_alone = view
+            .voter_set
+            .as_ref()
+            .is_some_and(|voter_set| voter_set.is_forced);
+        let required_version = if was_promoted_alone {
+            MetadataPosition::default()
+        } else {
+            view.status.position
+        };
+        let freshest = metadata_sources::choose_freshest(sources, required_version)?;
+        let next_label = |summary: &MetadataSummary| {
+            quarantine::next_label(&system.root, view, sources, summary, term)
+        };
+
+        self.ensure_still_elected()?;
+        restore::hide_emergency_files(&system.root)?;
+
+        if manager.dialect.master_can_restore()
+            && let Some(source) = freshest.first()
+        {
+            match self.load_without_restore(source, next_label) {
+                Ok(summary) => return Ok(summary),
+                // The new history is already in place, so there is nothing to fall back to.
+                Err(error) if HistoryLabel::read(&system.root)?.term == term => return Err(error),
+                Err(error) => self.note(&format!(
+                    "the metadata is restored before it is loaded: {error:#}"
+                )),
+            }
+        }
+
+        let summary = self.restore_first_good(&freshest)?;
+        let label = next_label(&summary);
+        self.ensure_still_elected()?;
+        follow::prepare_for_history(manager, system, &label)?;
+        manager
+            .replace_metadata_files(system, |root| history::replace_with_incoming(root, &label))?;
+        self.start_server(&["start"])?;
+        Ok(summary)
+    }
+
+    /// Lets the server load the metadata of `source` and replay its log. After a failure the old
+    /// files are back.
+    fn load_without_restore(
+        &mut self,
+        source: &MetadataSource,
+        next_label: impl Fn(&MetadataSummary) -> HistoryLabel,
+    ) -> Result<MetadataSummary> {
+        let manager = self.manager;
+        let system = self.system;
+        let FetchedMetadata {
+            summary, changes, ..
+        } = self.fetch_into_incoming(source)?;
+        let mut log = changes.log;
+        let mut unlocked = 0;
+        if !is_left_out(Precaution::UnlockChunks) {
+            log.extend(&changes.unlocks);
+            unlocked = changelog::intact_lines(&changes.unlocks).count() as u64;
+        }
+
+        let label = next_label(&summary);
+        self.ensure_still_elected()?;
+        follow::prepare_for_history(manager, system, &label)?;
+        manager.replace_metadata_files(system, |root| {
+            trial::begin(root, &label, &log)?;
+            let loaded = self.start_and_verify(log.len(), changes.next_version + unlocked);
+            if loaded.is_ok() {
+                return trial::confirm(root);
+            }
+
+            MfsDaemon::Master.stop_with_signal(system, Signal::SIGKILL, Duration::from_mins(1))?;
+            trial::undo(root)?;
+            self.unmount()?;
+            loaded
+        })?;
+        self.note_restored(source, &summary, unlocked);
+        Ok(summary)
+    }
+
+    /// Starts the server, and checks that it has reached the version `wanted`. The server silently
+    /// skips a log that it cannot read. A mount makes it log a change, whose number shows which
+    /// version it has.
+    fn start_and_verify(&mut self, log_length: usize, wanted: u64) -> Result<()> {
+        self.start_server(&["-a", "start"])?;
+        self.mount()?;
+
+        let root = &self.system.root;
+        let mut found = None;
+        self.wait_until(FIRST_CHANGE_TIMEOUT, |_| {
+            found = trial::first_own_change(root, log_length);
+            found.is_some()
+        })?;
+
+        let found = found.ok_or_else(|| anyhow!("the metadata server logs no changes"))?;
+        ensure!(
+            found == wanted,
+            "the metadata server has loaded version {found}, wanted {wanted}"
+        );
+        Ok(())
+    }
+
+    fn start_server(&mut self, arguments: &[&str]) -> Result<()> {
+        let _server_lock = lock_metadata_server(&self.system.root)?;
+        self.ensure_still_elected()?;
+        MfsDaemon::Master.control_with_args(self.system, arguments, true)?;
+        self.note("the metadata server runs");
+        Ok(())
+    }
+
+    /// Creates [`history::INCOMING_DIR`], with the metadata file of `source` as [`METALOGGER_FILE`], and with
+    /// its sessions.
+    fn fetch_into_incoming(&mut self, source: &MetadataSource) -> Result<FetchedMetadata> {
+        let incoming = history::create_incoming(&self.system.root)?;
+        let base = incoming.join(METALOGGER_FILE);
+        let fetched = if source.id == self.manager.node.id {
+            metadata_sources::link_own(self.manager, &base)?
+        } else {
+            metadata_sources::fetch(self.manager, (source.id, source.status), &base)?
+        };
+
+        let mark = fetched.summary.position();
+        let wanted = source.summary.position();
+        ensure!(
+            mark >= wanted && mark.history < self.term,
+            "found {mark:?}, wanted {wanted:?} as it had said"
+        );
+
+        if !fetched.sessions.is_empty() {
+            files::write(&incoming.join(SESSION_FILES[0]), &fetched.sessions, 0o640)?;
+        }
+
+        let base_kib = std::fs::metadata(&base)?.len() >> 10;
+        let log_kib = fetched.changes.log.len() >> 10;
+        self.note(&format!(
+            "{base_kib} KiB of metadata and {log_kib} KiB of changes are here"
+        ));
+        Ok(fetched)
+    }
+
+    /// Restores from the first of the `freshest` sources whose files are good.
+    pub(super) fn restore_first_good(
+        &mut self,
+        freshest: &[&MetadataSource],
+    ) -> Result<MetadataSummary> {
+        let mut failures = Vec::new();
+        for source in freshest {
+            // A restore takes long, and would delay this node in following the next Master.
+            self.ensure_still_elected()?;
+            match self.restore(source) {
+                Ok(summary) => return Ok(summary),
+                Err(error) => {
+                    failures.push(format!("the metadata of {}: {error:#}", source.status.name));
+                }
+            }
+        }
+        Err(anyhow!(failures.join("; ")))
+    }
+
+    /// Restores the metadata of `source`, and leaves the files of the new history in
+    /// [`history::INCOMING_DIR`].
+    fn restore(&mut self, source: &MetadataSource) -> Result<MetadataSummary> {
+        let FetchedMetadata {
+            summary, changes, ..
+        } = self.fetch_into_incoming(source)?;
+        let incoming = self.system.root.path(history::INCOMING_DIR);
+
+        let mut unlocked = changelog::intact_lines(&changes.unlocks).count() as u64;
+        let log_with_unlocks = [&changes.log[..], &changes.unlocks].concat();
+        let mut restored = self.replay(
+            &incoming,
+            &log_with_unlocks,
+            changes.next_version + unlocked,
+        );
+
+        // A chunk that has been deleted since cannot be unlocked, which makes the whole replay
+        // fail.
+        if unlocked > 0 && (restored.is_err() || is_left_out(Precaution::UnlockChunks)) {
+            if let Err(error) = &restored {
+                log::warn!("takeover: the replay is repeated without unlocking chunks: {error:#}");
+            }
+            unlocked = 0;
+            restored = self.replay(&incoming, &changes.log, changes.next_version);
+        }
+        restored?;
+
+        // The metalogger's copy is a hard link to the restored file. Both daemons replace their
+        // file, and never write to it.
+        files::remove(&incoming.join(METALOGGER_FILE))?;
+        files::hard_link(&incoming.join(SAVED_FILE), &incoming.join(METALOGGER_FILE))?;
+        self.note_restored(source, &summary, unlocked);
+        Ok(summary)
+    }
+
+    /// Replays `log` on [`METALOGGER_FILE`] in `incoming`. The result is [`SAVED_FILE`] in that directory, with
+    /// the version `wanted`.
+    fn replay(&self, incoming: &Path, log: &[u8], wanted: u64) -> Result<()> {
+        const LOG: &str = "changelog.0.mfs";
+        let work_directory = incoming.join("restore");
+        let account = crate::services::moosefs::account::daemon_account(&self.system.root)?;
+
+        files::remove_dir_all(&work_directory)?;
+        files::create_dir(&work_directory, 0o750)?;
+        files::hard_link(
+            &incoming.join(METALOGGER_FILE),
+            &work_directory.join(RUNNING_FILE),
+        )?;
+        files::write(&work_directory.join(LOG), log, 0o640)?;
+        // The empty name is the directory itself.
+        for name in ["", RUNNING_FILE, LOG] {
+            files::set_owner(&work_directory.join(name), account)?;
+        }
+
+        let logs = if log.is_empty() { &[][..] } else { &[LOG] };
+        restore::replay(
+            self.system,
+            self.manager.dialect,
+            &work_directory,
+            logs,
+            wanted,
+        )?
+        .map_err(|why| anyhow!(why))?;
+
+        files::rename(&work_directory.join(SAVED_FILE), &incoming.join(SAVED_FILE))?;
+        files::remove_dir_all(&work_directory)
+    }
+
+    fn note_restored(&mut self, source: &MetadataSource, summary: &MetadataSummary, unlocked: u64) {
+        let gap = if summary.is_complete {
+            "no change is missing"
+        } else {
+            "the last Master's last changes may be missing"
+        };
+        let name = &source.status.name;
+        let version = summary.version;
+        self.note(&format!(
+            "metadata restored from {name} at version {version}, {unlocked} chunks unlocked; {gap}"
+        ));
+    }
+}

@@ -1,0 +1,81 @@
+//! Chooses the node to which a guest of a dead node goes, and how it gets there.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
+use cias_host::system::Sysroot;
+use cias_platform::guests::config::{DiskSharing, GuestConfig};
+use cias_platform::guests::{GuestKind, config};
+
+use super::moves::MoveMethod;
+
+/// The memory that a node keeps for itself.
+const RESERVED_MIB: u64 = 1024;
+
+const NO_ARCHIVE: &str =
+    "a disk of it is on that machine, and no archive of it was found on MooseFS or a NAS";
+
+/// The free memory of the reachable nodes. We add it up ourselves, because the figures of Proxmox
+/// VE lag.
+#[derive(Clone, Debug)]
+pub struct ClusterCapacity {
+    /// The Master's name.
+    pub master: String,
+    /// Each node's memory minus that of its guests, in MiB.
+    pub free_mib: BTreeMap<String, u64>,
+    /// The id of the site's gateway VM, if it has one.
+    pub gateway: Option<u32>,
+}
+
+/// The memory of a node's containers in MiB. Heartbeats do not say which containers run, so those
+/// that start at boot are counted.
+pub fn container_memory(root: &Sysroot, node: &str) -> u64 {
+    let ids = config::guests_of_node(root, node, GuestKind::Container).unwrap_or_default();
+    let containers = ids.iter().filter_map(|id| {
+        GuestConfig::read(root, &GuestKind::Container.config_file(node, *id)).ok()
+    });
+    containers
+        .filter(|container| container.starts_at_boot)
+        .map(|container| container.memory_mib)
+        .sum()
+}
+
+impl ClusterCapacity {
+    /// Returns the node for a guest and how it gets there, or why it stays down. `newest_archive`
+    /// is called only if the guest needs a restore.
+    pub fn schedule(
+        &mut self,
+        id: u32,
+        guest: &GuestConfig,
+        newest_archive: impl FnOnce() -> Option<String>,
+    ) -> Result<(String, MoveMethod), &'static str> {
+        if guest.is_bound_to_node {
+            return Err("it uses a card or a disk of that machine");
+        }
+
+        let method = if guest.disk_sharing == DiskSharing::Shared {
+            MoveMethod::Shared
+        } else {
+            let archive = newest_archive().ok_or(NO_ARCHIVE)?;
+            MoveMethod::Restore(archive)
+        };
+        Ok((self.reserve(id, guest.memory_mib)?, method))
+    }
+
+    /// Chooses the node with the most free memory, and reserves `memory` there. The gateway goes to
+    /// the Master, and any other guest only if no other node has enough memory.
+    pub fn reserve(&mut self, id: u32, memory: u64) -> Result<String, &'static str> {
+        let fitting = self.free_mib.iter_mut().filter(|(name, free)| {
+            if self.gateway == Some(id) {
+                **name == self.master
+            } else {
+                free.saturating_sub(RESERVED_MIB) >= memory
+            }
+        });
+        let best = fitting.min_by_key(|(name, free)| (**name == self.master, Reverse(**free)));
+        let (name, free) = best.ok_or("no node has enough free memory")?;
+
+        *free = free.saturating_sub(memory);
+        Ok(name.clone())
+    }
+}

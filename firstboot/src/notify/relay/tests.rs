@@ -1,0 +1,225 @@
+use std::os::unix::fs::PermissionsExt;
+
+use cias_host::testing::Tree;
+use cias_platform::programs::Fake;
+use cias_site::from_text;
+use cias_site::testing::{example, example_site};
+
+use super::*;
+
+/// `main.cf` as Proxmox's installer writes it, and one setting that an administrator added.
+const STOCK_MAIN_CF: &str = "myhostname=n.example.com\nmydestination = $myhostname, localhost\nrelayhost =\ninet_interfaces = loopback-only\nmessage_size_limit = 7\n";
+
+/// A node on which postfix runs and SASL's mechanism PLAIN is installed.
+fn node() -> Tree {
+    let tree = Tree::from_text(
+        "/usr/sbin/postfix = x\n/usr/lib/x86_64-linux-gnu/sasl2/libplain.so.2 = x\n/var/spool/postfix/pid/master.pid =     77\n\
+         /proc/77/stat = 77 (master) S\n/etc/postfix/main.cf = x\n",
+    );
+    std::fs::write(tree.root().path(MAIN_CF), STOCK_MAIN_CF).unwrap();
+    tree
+}
+
+fn site(user: bool) -> Site {
+    let mut text = example();
+    if user {
+        text = text.replace(
+            "[install]",
+            "relay_password = \"correct-horse9\"\n[install]",
+        );
+    }
+    let user = if user {
+        "relay_port = 587\nrelay_user = \"cias\"\n"
+    } else {
+        ""
+    };
+    from_text(&format!(
+        "{text}[notify]\nrelay = \"mail.example.com\"\n{user}"
+    ))
+    .unwrap()
+}
+
+/// Applies the step, which must then be done; returns what there was to do.
+fn apply_until_done(tree: &Tree, fake: &Fake, site: &Site) -> Vec<String> {
+    let system = fake.on(tree.root());
+    let step = MailRelayStep::new(site).unwrap();
+    let found = step.check(&system).unwrap();
+    assert!(found.warnings.is_empty(), "{:?}", found.warnings);
+    if !found.todo.is_empty() {
+        assert!(step.apply(&system).unwrap().is_empty());
+    }
+    assert_eq!(step.check(&system).unwrap(), StepFinding::done());
+    found.todo
+}
+
+fn main_cf(tree: &Tree) -> String {
+    tree.root().read_text(MAIN_CF).unwrap()
+}
+
+#[test]
+fn without_a_relay_there_is_no_step() {
+    assert!(MailRelayStep::new(&example_site()).is_none());
+}
+
+#[test]
+fn the_relay_is_set_and_all_else_stays_and_a_second_run_does_nothing() {
+    let tree = node();
+    let fake = Fake::default();
+    let todo = apply_until_done(&tree, &fake, &site(false));
+    assert_eq!(
+        todo,
+        [
+            "set the relay in /etc/postfix/main.cf",
+            "have postfix read its configuration anew"
+        ]
+    );
+    let wanted = STOCK_MAIN_CF.replace("relayhost =", "relayhost = [mail.example.com]:25")
+        + "smtp_tls_security_level = may\n";
+    assert_eq!(main_cf(&tree), wanted);
+    assert!(apply_until_done(&tree, &fake, &site(false)).is_empty());
+    // An administrator's change of another setting stays; a change of ours is reverted.
+    std::fs::write(
+        tree.root().path(MAIN_CF),
+        main_cf(&tree).replace("= 7", "= 8"),
+    )
+    .unwrap();
+    assert!(apply_until_done(&tree, &fake, &site(false)).is_empty());
+    std::fs::write(
+        tree.root().path(MAIN_CF),
+        main_cf(&tree).replace(":25", ":26"),
+    )
+    .unwrap();
+    assert_eq!(apply_until_done(&tree, &fake, &site(false)).len(), 2);
+    assert!(main_cf(&tree).contains("[mail.example.com]:25\n") && main_cf(&tree).contains("= 8\n"));
+    assert_eq!(fake.lines(), ["postfix reload", "postfix reload"]);
+}
+
+#[test]
+fn a_comment_in_another_encoding_stays_byte_for_byte() {
+    let tree = node();
+    let fake = Fake::default();
+    let path = tree.root().path(MAIN_CF);
+    std::fs::write(&path, b"# M\xfcller\r\nrelayhost =\n").unwrap();
+    apply_until_done(&tree, &fake, &site(false));
+    let wanted =
+        b"# M\xfcller\r\nrelayhost = [mail.example.com]:25\nsmtp_tls_security_level = may\n";
+    assert_eq!(std::fs::read(&path).unwrap(), wanted);
+}
+
+#[test]
+fn the_password_is_only_in_a_private_file_and_is_removed_with_its_user() {
+    let tree = node();
+    let fake = Fake::default();
+    let log = cias_host::testing::CapturedLog::start();
+    let system = fake.on(tree.root());
+    MailRelayStep::new(&site(true))
+        .unwrap()
+        .apply(&system)
+        .unwrap();
+    assert!(apply_until_done(&tree, &fake, &site(true)).is_empty());
+    let text = main_cf(&tree);
+    for line in [
+        "relayhost = [mail.example.com]:587",
+        "smtp_tls_security_level = encrypt",
+        "smtp_sasl_auth_enable = yes",
+        "smtp_sasl_password_maps = texthash:/etc/postfix/cias-relay",
+        "smtp_sasl_security_options = noanonymous",
+    ] {
+        assert!(text.lines().any(|found| found == line), "{line} in {text}");
+    }
+    let table = tree.root().path(PASSWORD_TABLE);
+    assert_eq!(
+        std::fs::read_to_string(&table).unwrap(),
+        "[mail.example.com]:587 cias:correct-horse9\n"
+    );
+    assert_eq!(
+        std::fs::metadata(&table).unwrap().permissions().mode() & 0o7777,
+        0o600
+    );
+    let said = fake.lines().join("\n") + &log.text() + &text;
+    assert!(!said.contains("correct-horse9"), "{said}");
+    // A table that others may read is no longer a secret.
+    std::fs::set_permissions(&table, PermissionsExt::from_mode(0o644)).unwrap();
+    assert_eq!(
+        apply_until_done(&tree, &fake, &site(true))[0],
+        "write /etc/postfix/cias-relay"
+    );
+
+    let todo = apply_until_done(&tree, &fake, &site(false));
+    assert_eq!(todo[1], "remove /etc/postfix/cias-relay");
+    let text = main_cf(&tree);
+    assert!(
+        text.contains("smtp_sasl_auth_enable = no\nsmtp_sasl_password_maps = \n"),
+        "{text}"
+    );
+    assert!(!table.exists());
+}
+
+#[test]
+fn an_administrators_own_password_table_stays_in_use() {
+    let tree = node();
+    let fake = Fake::default();
+    let own = format!(
+        "{STOCK_MAIN_CF}smtp_sasl_auth_enable = yes\nsmtp_sasl_password_maps = hash:/etc/postfix/sasl\n"
+    );
+    std::fs::write(tree.root().path(MAIN_CF), own).unwrap();
+    apply_until_done(&tree, &fake, &site(false));
+    assert!(main_cf(&tree).contains(
+        "smtp_sasl_auth_enable = yes\nsmtp_sasl_password_maps = hash:/etc/postfix/sasl\n"
+    ));
+}
+
+#[test]
+fn a_power_cut_anywhere_loses_no_setting_and_no_reload() {
+    for point in 0..4 {
+        let tree = node();
+        let cut = Fake::default().cut_at(point);
+        let system = cut.on(tree.root());
+        // The cut ends only this program: postfix goes on with the configuration that it read
+        // before.
+        let _ = MailRelayStep::new(&site(true)).unwrap().apply(&system);
+        let fake = Fake::default();
+        apply_until_done(&tree, &fake, &site(true));
+        let reloads = cut.lines().len() + fake.lines().len();
+        assert!(
+            reloads >= 1 && !tree.root().exists(RELOAD_PENDING_MARKER),
+            "{point}"
+        );
+    }
+}
+
+#[test]
+fn the_step_warns_if_postfix_is_missing_stopped_or_lacks_sasl() {
+    let fake = Fake::default();
+    let tree = Tree::from_text("/etc/hostname = n\n");
+    let system = fake.on(tree.root());
+    let found = MailRelayStep::new(&site(true))
+        .unwrap()
+        .check(&system)
+        .unwrap();
+    assert!(
+        found.todo.is_empty() && found.warnings[0].contains("install the package postfix"),
+        "{found:?}"
+    );
+
+    let tree = node();
+    let system = fake.on(tree.root());
+    for path in [
+        "/proc/77/stat",
+        "/usr/lib/x86_64-linux-gnu/sasl2/libplain.so.2",
+    ] {
+        std::fs::remove_file(tree.root().path(path)).unwrap();
+    }
+    let step = MailRelayStep::new(&site(true)).unwrap();
+    step.apply(&system).unwrap();
+    let found = step.check(&system).unwrap();
+    assert!(
+        found.todo.is_empty() && found.warnings.len() == 2,
+        "{found:?}"
+    );
+    assert!(found.warnings[1].contains("libsasl2-modules"), "{found:?}");
+    assert!(
+        fake.lines().is_empty(),
+        "what does not run reads it when it starts"
+    );
+}

@@ -1,0 +1,173 @@
+//! `cias notify test`: sends one message on every channel that the site has.
+
+use anyhow::Result;
+use cias_host::outcome::ErrorClass;
+use cias_host::system::{Sysroot, System};
+use cias_host::text::write_line;
+use cias_site::values::redacted_url;
+use cias_site::{Site, installed};
+use serde::Serialize;
+
+use super::{Event, NotifyChannel, SendOutcome, host_name, local_node, mail, with_timestamp};
+
+#[derive(Debug, PartialEq, Eq, Serialize)]
+pub struct NotifyTestReport {
+    #[serde(rename = "ways")]
+    pub channels: Vec<ChannelResult>,
+}
+
+/// The result for one channel.
+#[derive(Debug, PartialEq, Eq, Serialize)]
+pub struct ChannelResult {
+    #[serde(rename = "way")]
+    pub channel: NotifyChannel,
+    /// The mail address, or the webhook's host without the rest of its URL.
+    pub to: String,
+    #[serde(rename = "taken")]
+    pub accepted: bool,
+    /// May a retry succeed?
+    #[serde(rename = "later")]
+    pub is_temporary: bool,
+    /// Why the message was not accepted.
+    pub reason: Option<String>,
+}
+
+/// Sends the test message. A failed one is not queued: a test that arrives tomorrow proves nothing.
+pub fn send_test_message(root: &Sysroot) -> Result<NotifyTestReport> {
+    let site = installed::load(root)?;
+    let _muted = cias_host::logging::mute();
+    let runner = cias_platform::programs::runner();
+    let system = System::new(root.clone(), &runner);
+    Ok(send_on_all_channels(&system, &site))
+}
+
+fn send_on_all_channels(system: &System, site: &Site) -> NotifyTestReport {
+    let event = with_timestamp(Event::test(site, &local_node(&system.root)));
+    let from = host_name(&system.root);
+
+    let mut results = Vec::new();
+    for channel in NotifyChannel::configured(site) {
+        let to = match channel {
+            NotifyChannel::Mail => mail::recipient(site).to_owned(),
+            NotifyChannel::Webhook => {
+                redacted_url(site.notify.webhook.as_deref().unwrap_or_default())
+            }
+        };
+        let Some(outcome) = channel.send(system, site, &from, &event) else {
+            continue;
+        };
+        results.push(ChannelResult {
+            channel,
+            to,
+            accepted: outcome == SendOutcome::Accepted,
+            is_temporary: matches!(outcome, SendOutcome::TemporaryFailure(_)),
+            reason: match outcome {
+                SendOutcome::Accepted => None,
+                SendOutcome::TemporaryFailure(reason) | SendOutcome::PermanentFailure(reason) => {
+                    Some(reason)
+                }
+            },
+        });
+    }
+    NotifyTestReport { channels: results }
+}
+
+impl NotifyTestReport {
+    /// Fails unless every channel accepted the message. The class is `TryLater` only if a retry may
+    /// help on every channel that failed.
+    pub fn ensure_all_accepted(&self) -> Result<()> {
+        let failed: Vec<&ChannelResult> = self
+            .channels
+            .iter()
+            .filter(|result| !result.accepted)
+            .collect();
+        if failed.is_empty() {
+            return Ok(());
+        }
+
+        let class = if failed.iter().all(|result| result.is_temporary) {
+            ErrorClass::TryLater
+        } else {
+            ErrorClass::Failed
+        };
+        let names: Vec<&str> = failed
+            .iter()
+            .map(|result| result.channel.as_str())
+            .collect();
+        Err(class.error(format!("not taken by: {}", names.join(", "))))
+    }
+
+    /// The report as text.
+    pub fn to_text(&self) -> String {
+        let mut text = String::new();
+        for ChannelResult {
+            channel: way,
+            to,
+            accepted: taken,
+            reason,
+            ..
+        } in &self.channels
+        {
+            let what = match (taken, way, reason) {
+                (true, NotifyChannel::Mail, _) => {
+                    "taken by sendmail; `mailq` shows whether it has left this node".to_owned()
+                }
+                (true, NotifyChannel::Webhook, _) => "taken".to_owned(),
+                (false, _, reason) => {
+                    format!("NOT taken: {}", reason.as_deref().unwrap_or_default())
+                }
+            };
+            // Writing to a string cannot fail.
+            let _ = write_line(&mut text, format_args!("{} to {to}: {what}", way.as_str()));
+        }
+        text
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use cias_host::testing::Tree;
+    use cias_platform::programs::Fake;
+    use cias_site::testing::example_with;
+
+    use super::*;
+
+    #[test]
+    fn each_channel_is_reported_and_the_worst_outcome_decides() {
+        let tree = Tree::from_text("/etc/hostname = n\n");
+        let site = example_with("[notify]\nwebhook = \"http://u:pw@10.0.0.9/T0KEN\"\n");
+        let later = Fake::default()
+            .fails("sendmail", 75, "queue full")
+            .fails("wget", 4, "");
+        for (fake, class) in [
+            (Fake::default(), None),
+            (later, Some(ErrorClass::TryLater)),
+            (
+                Fake::default()
+                    .fails("sendmail", 65, "no")
+                    .fails("wget", 4, ""),
+                Some(ErrorClass::Failed),
+            ),
+        ] {
+            let tested = send_on_all_channels(&fake.on(tree.root()), &site);
+            assert_eq!(
+                tested
+                    .ensure_all_accepted()
+                    .err()
+                    .map(|error| ErrorClass::of(&error)),
+                class
+            );
+            let shown = tested.to_text() + &serde_json::to_string(&tested).unwrap();
+            assert!(
+                shown.contains("mail to admin@example.com: ")
+                    && shown.contains("http://10.0.0.9/...")
+            );
+            assert!(!shown.contains("T0KEN") && !shown.contains("pw"), "{shown}");
+            assert_eq!(shown.contains("NOT taken: "), class.is_some());
+        }
+        assert!(
+            !tree.root().exists("/var/lib/cias/notify"),
+            "nothing is kept"
+        );
+    }
+}

@@ -1,0 +1,279 @@
+//! The node on which an operation runs, and what all operations have in common.
+
+use std::fs::File;
+use std::time::Duration;
+
+use anyhow::{Context, Result};
+use cias_election::master::state::ElectorPhase;
+use cias_host::outcome::ErrorClass;
+use cias_host::system::{Sysroot, System};
+use cias_host::wait::Wait;
+use cias_host::{clock, files, logging, text};
+use cias_platform::cluster::liveness;
+use cias_platform::cluster::members::Members;
+use cias_site::{NodeIdentity, Site};
+use nix::fcntl::Flock;
+use serde_json::Value;
+
+use super::report::OperationReport;
+use super::request::{AnyRequest, Request};
+use crate::cluster::peers::{self, ClusterPeer};
+use crate::cluster::{mismatch, remote};
+use crate::master::elector::view::ElectorView;
+use crate::master::{ActionOutcome, bring_up};
+use crate::notify::event::EventKind;
+use crate::notify::{self, Event};
+use crate::state::pause;
+use crate::state::role::is_voting;
+
+pub const OPERATIONS_LOG: &str = "/var/log/cias/operations.log";
+
+/// How long the cluster may take to settle after a change.
+pub const SETTLE_TIMEOUT: Duration = Duration::from_mins(4);
+
+/// Whether a command asks before it carries out its plan.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Confirmation {
+    /// Only show the plan.
+    DryRun,
+    /// Show the plan, and have the user type a word.
+    Ask,
+    /// Show the plan, and begin.
+    AssumeYes,
+}
+
+/// The error of a command that refuses to begin.
+pub fn refused(why: impl std::fmt::Display) -> anyhow::Error {
+    ErrorClass::Refused.error(format!("refused: {why}"))
+}
+
+/// Shows the plan and, if asked to, has the user type `word`. Returns false in a dry run, whose
+/// result is the plan.
+pub fn confirm(confirmation: Confirmation, plan: &OperationReport, word: &str) -> Result<bool> {
+    if confirmation == Confirmation::DryRun {
+        return Ok(false);
+    }
+
+    for line in plan.lines() {
+        log::info!("plan: {line}");
+    }
+    if confirmation == Confirmation::AssumeYes {
+        return Ok(true);
+    }
+
+    // Nobody must confirm a plan that `--quiet` has hidden.
+    if !logging::is_shown(log::Level::Info) {
+        for line in plan.lines() {
+            eprintln!("plan: {}", text::line(&line));
+        }
+    }
+    eprintln!("Type {word} to go on:");
+    let mut answer = String::new();
+    std::io::stdin()
+        .read_line(&mut answer)
+        .context("reading the answer")?;
+
+    let answer = answer.trim();
+    if !answer.eq_ignore_ascii_case(word) {
+        return Err(refused(format!(
+            "found the answer {answer:?}, wanted {word}; --yes does not ask"
+        )));
+    }
+    Ok(true)
+}
+
+/// The node on which this process runs.
+pub struct LocalNode<'a> {
+    pub(super) system: &'a System<'a>,
+    pub(super) root: &'a Sysroot,
+    pub(super) site: Site,
+    pub(super) identity: NodeIdentity,
+    /// Answers a request to this very node. The handlers use this type, so it cannot name them.
+    pub(super) handle_request: fn(&LocalNode, AnyRequest) -> Result<Value>,
+}
+
+impl LocalNode<'_> {
+    /// Sends a request to a node, which may be this one, and waits for the reply.
+    pub(super) fn request<R: Request>(&self, peer: &ClusterPeer, request: R) -> Result<R::Reply> {
+        let request: AnyRequest = request.into();
+        if peer.name == self.identity.name {
+            let reply = (self.handle_request)(self, request)?;
+            return Ok(serde_json::from_value(reply)?);
+        }
+        remote::call(self.system, peer, "obey", &request, request.timeout())
+    }
+
+    /// Keeps other operations from beginning on this node.
+    pub(super) fn lock_operations(&self) -> Result<Flock<File>> {
+        files::try_lock(&self.root.path("/run/cias/operation.lock"), || {
+            format!(
+                "another operation is at work on this node: {OPERATIONS_LOG} shows how far it is"
+            )
+        })
+    }
+
+    /// Polls until `check` returns a value. `what` names the awaited thing in the error.
+    pub(super) fn wait_for<T>(
+        &self,
+        what: &str,
+        timeout: Duration,
+        mut check: impl FnMut() -> Option<T>,
+    ) -> Result<T> {
+        let found = Wait::new(self.system.runner, timeout).until_some(|| Ok(check()))?;
+        found.ok_or_else(|| {
+            ErrorClass::TryLater.error(format!(
+                "waited {} s in vain for {what}: `cias doctor` may tell why, and the same command goes on",
+                timeout.as_secs()
+            ))
+        })
+    }
+
+    /// Waits until a Master serves, and returns the elector's view of the cluster.
+    pub(super) fn wait_for_master(&self) -> Result<ElectorView> {
+        if let Some(why) = mismatch::explanation(self.root) {
+            return Err(refused(format!(
+                "this command needs a node that votes; {why}"
+            )));
+        }
+        if !is_voting(self.root) {
+            return Err(refused(
+                "the nodes do not vote yet, so that nobody knows for sure which are alive: `cias status` tells why",
+            ));
+        }
+
+        let has_serving_master = |view: &ElectorView| {
+            view.leader()
+                .is_some_and(|(_, status)| status.phase == ElectorPhase::Master)
+        };
+        self.wait_for("a Master", Duration::from_secs(30), || {
+            ElectorView::read_fresh(self.root).filter(has_serving_master)
+        })
+    }
+
+    /// Whether the elector or Proxmox VE sees that node alive. An earlier version has no elector.
+    pub(super) fn is_reachable(&self, name: &str) -> bool {
+        ElectorView::read_fresh(self.root).is_some_and(|view| view.is_reachable(name))
+            || Members::read(self.root)
+                .is_ok_and(|members| members.is_some_and(|all| all.is_online(name)))
+    }
+
+    /// Names the unreachable nodes if they are at least half of the others, so that no majority
+    /// remains without this node.
+    pub(super) fn nodes_needed_for_majority(&self) -> Option<String> {
+        let mut others = peers::all(self.root);
+        others.retain(|peer| peer.name != self.identity.name);
+        let unreachable: Vec<&str> = others
+            .iter()
+            .map(|peer| peer.name.as_str())
+            .filter(|name| !self.is_reachable(name))
+            .collect();
+
+        if unreachable.is_empty() || unreachable.len() * 2 < others.len() {
+            return None;
+        }
+        Some(unreachable.join(", "))
+    }
+
+    pub(super) fn master(&self) -> Result<ClusterPeer> {
+        let view = self.wait_for_master()?;
+        let (_, status) = view.leader().context("there is no Master")?;
+        peers::find(self.root, &status.name)
+    }
+
+    /// Who is online, provided that a fresh probe proves that `/etc/pve` accepts writes.
+    pub(super) fn proven_quorum(&self) -> Option<Members> {
+        liveness::prove(self.root, liveness::MEMBERSHIP_CHANGE_TIMEOUT).ok()?;
+        Members::read(self.root)
+            .ok()?
+            .filter(|members| members.is_quorate_in(&self.site.site.cluster_name))
+    }
+
+    /// Rereads the cluster's nodes and returns them, the Master last. Fails without quorum.
+    pub(super) fn refresh_peers(&self) -> Result<Vec<ClusterPeer>> {
+        pause::ensure_not_paused(self.root)?;
+        if self.proven_quorum().is_none() || !peers::refresh(self.root, &self.identity.name)? {
+            return Err(ErrorClass::TryLater
+                .error("this node is in no cluster with quorum: `cias doctor` tells why"));
+        }
+
+        let master = ElectorView::read_last(self.root)
+            .and_then(|view| view.leader()?.1.address)
+            .unwrap_or(self.site.network.founder);
+        let mut all = peers::all(self.root);
+        all.sort_by_key(|peer| peer.address == master);
+        Ok(all)
+    }
+
+    /// Runs `cias run`, and repeats it for as long as it says "try later".
+    pub(super) fn converge(&self) -> Result<()> {
+        let started = clock::monotonic();
+        loop {
+            match bring_up::provision(self.system) {
+                ActionOutcome::TryLater(_) if clock::since(started) < SETTLE_TIMEOUT => {
+                    self.system.runner.sleep(Duration::from_secs(2))?;
+                }
+                ActionOutcome::TryLater(why) => {
+                    return Err(ErrorClass::TryLater.error(format!("`cias run` waits: {why}")));
+                }
+                ActionOutcome::Failed(why) | ActionOutcome::Refused(why) => {
+                    anyhow::bail!("`cias run` failed: {why}")
+                }
+                _ => return Ok(()),
+            }
+        }
+    }
+
+    /// Makes a `change` to the program or the site file, which returns whether anything changed.
+    /// If so, waits until init has restarted the elector and the failover manager.
+    pub(super) fn restart_daemons_after(
+        &self,
+        change: impl FnOnce() -> Result<bool>,
+    ) -> Result<()> {
+        let old_daemons = self.root.find_processes(is_elector_or_failover_manager);
+        let has_changed = change()?;
+        if !has_changed || !is_voting(self.root) {
+            return Ok(());
+        }
+
+        let restarted_at =
+            self.wait_for("a new election daemon", Duration::from_secs(40), || {
+                let mut daemons = self.root.find_processes(is_elector_or_failover_manager);
+                daemons.retain(|pid| !old_daemons.contains(pid));
+                (daemons.len() >= 2).then(clock::monotonic)
+            })?;
+        self.wait_for("its first status", Duration::from_secs(20), || {
+            ElectorView::read_fresh(self.root).filter(|view| view.written_at > restarted_at)
+        })?;
+        Ok(())
+    }
+
+    pub(super) fn event(
+        &self,
+        kind: EventKind,
+        subject: &str,
+        remedy: &str,
+        lines: &[String],
+    ) -> Event {
+        Event::report(
+            kind,
+            &self.site,
+            &notify::local_node(self.root),
+            subject,
+            remedy,
+            lines,
+        )
+    }
+
+    /// Notifies the administrator.
+    pub(super) fn notify(&self, kind: EventKind, subject: &str, remedy: &str, lines: &[String]) {
+        notify::send_event(
+            self.system,
+            &self.site,
+            self.event(kind, subject, remedy, lines),
+        );
+    }
+}
+
+fn is_elector_or_failover_manager(argv: &[&str]) -> bool {
+    matches!(argv, [program, "guard" | "steward", ..] if program.ends_with("cias-firstboot"))
+}

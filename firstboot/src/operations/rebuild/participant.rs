@@ -1,0 +1,221 @@
+//! What each node does in a rebuild.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use anyhow::{Context, Result};
+use cias_host::system::Sysroot;
+use cias_host::{files, mounts};
+use cias_platform::cluster::liveness::NotLive;
+use cias_platform::cluster::members::Members;
+use cias_platform::cluster::snapshot::PmxcfsSnapshot;
+use cias_platform::cluster::{COROSYNC_KEY, durability, liveness, pvecm};
+use cias_platform::pmxcfs;
+
+use crate::cluster::database;
+use crate::cluster::enrol::protocol::JoinWelcome;
+use crate::cluster::join::{ADD, trust};
+use crate::cluster::peers::{self, ClusterPeer};
+use crate::master::bring_up;
+use crate::master::guests::processes;
+use crate::operations::local_node::{LocalNode, SETTLE_TIMEOUT};
+use crate::operations::report::OperationReport;
+use crate::operations::request::NodeHoldings;
+use crate::services::moosefs::mount_point::is_moosefs_mounted;
+use crate::state::pause::REBUILDING_MARKER;
+
+/// This node's holdings at the moment when a rebuild dissolved its cluster.
+const SAVED_HOLDINGS: &str = "/var/lib/cias/rebuild-holdings.json";
+
+/// How long a join may take to show. Each poll includes a probe, which may hang for half a minute.
+const JOIN_VISIBLE_TIMEOUT: Duration = Duration::from_mins(4);
+
+/// What this node has: its `/etc/pve`, or else its last copy of that. Changes nothing.
+pub fn holdings(local_node: &LocalNode) -> NodeHoldings {
+    let root = local_node.root;
+    let obstacle = cias_platform::cluster::stack::require_stoppable(root)
+        .err()
+        .map(|error| error.to_string());
+    let rebuilder = root.read_trimmed(REBUILDING_MARKER);
+    let running = running_guests(root);
+    if rebuilder.is_some()
+        && let Some(saved) = root.read_json(SAVED_HOLDINGS)
+    {
+        return NodeHoldings {
+            running_guests: running,
+            rebuilder,
+            obstacle,
+            ..saved
+        };
+    }
+
+    let live = live_snapshot(local_node);
+    let proof = match live {
+        Some(_) => {
+            liveness::prove_without_hanging(local_node.system, liveness::MEMBERSHIP_CHANGE_TIMEOUT)
+        }
+        None => Err(NotLive::ReadOnly),
+    };
+    let frozen_with = if matches!(proof, Err(NotLive::Frozen(_) | NotLive::Hangs)) {
+        let members = Members::read(root).ok().flatten().unwrap_or_default();
+        Some(members.online_nodes())
+    } else {
+        None
+    };
+
+    NodeHoldings {
+        is_writable: proof.is_ok(),
+        frozen_with,
+        files: live
+            .or_else(|| PmxcfsSnapshot::load_saved(root))
+            .unwrap_or_default(),
+        running_guests: running,
+        local_guests: guests_with_local_files(root),
+        members: peers::all(root).into_iter().map(|peer| peer.name).collect(),
+        rebuilder,
+        obstacle,
+    }
+}
+
+/// The content of `/etc/pve`, unless that hangs, cannot be read, or is an empty database.
+fn live_snapshot(local_node: &LocalNode) -> Option<PmxcfsSnapshot> {
+    if !mounts::is_responsive(
+        local_node.system,
+        pmxcfs::MEMBERS_FILE,
+        Duration::from_secs(20),
+    ) {
+        return None;
+    }
+    // Retry, because a file may vanish while the directory is being read.
+    let snapshot = (0..3).find_map(|_| PmxcfsSnapshot::take(local_node.root).ok());
+    snapshot.filter(PmxcfsSnapshot::has_ledger)
+}
+
+fn guests_with_local_files(root: &Sysroot) -> BTreeSet<u32> {
+    let mut guests = BTreeSet::new();
+    for directory in ["/var/lib/vz/images", "/var/lib/vz/private"] {
+        for name in root.list_dir(directory) {
+            if let Ok(id) = name.parse::<u32>()
+                && !root.list_dir(&format!("{directory}/{name}")).is_empty()
+            {
+                guests.insert(id);
+            }
+        }
+    }
+    guests
+}
+
+/// The guests that run here, found without `/etc/pve`. The kernel lists its containers, and the
+/// host as number 0.
+fn running_guests(root: &Sysroot) -> BTreeSet<u32> {
+    let list = root.read_trimmed("/proc/vz/veinfo").unwrap_or_default();
+    let containers = list
+        .lines()
+        .filter_map(|line| line.split_whitespace().next()?.parse().ok());
+    containers
+        .filter(|id| *id != 0)
+        .chain(processes::running(root).into_keys())
+        .collect()
+}
+
+/// Leaves the old cluster and starts with an empty database, for the rebuild by `founder`.
+pub fn dissolve(local_node: &LocalNode, founder: &str) -> Result<()> {
+    // The new cluster is made from these holdings, even if another node has to start the rebuild
+    // over.
+    files::write_if_changed(
+        &local_node.root.path(SAVED_HOLDINGS),
+        serde_json::to_vec(&holdings(local_node))?,
+        0o600,
+    )?;
+    files::write(&local_node.root.path(REBUILDING_MARKER), founder, 0o644)?;
+    database::replace_database(local_node.system, "rebuild", None)?;
+    Ok(())
+}
+
+/// Joins the new cluster, unless this node is in it.
+pub fn join(local_node: &LocalNode, founder: &ClusterPeer) -> Result<()> {
+    let has_joined = || {
+        local_node
+            .proven_quorum()
+            .filter(|members| members.is_online(&founder.name))
+    };
+
+    if has_joined().is_none() {
+        let needs_empty_database =
+            cias_platform::cluster::members::is_cluster_configured(local_node.root)
+                || local_node.root.exists(COROSYNC_KEY)
+                || !local_node.root.exists(pmxcfs::LOCAL_NODE_LINK);
+        if needs_empty_database {
+            dissolve(local_node, &founder.name)?;
+        }
+
+        let host_keys = founder
+            .keys
+            .clone()
+            .context("the founder's keys are not known")?
+            .host;
+        let cluster = local_node.site.site.cluster_name.clone();
+        trust::trust_master(
+            local_node.system,
+            &JoinWelcome {
+                master: founder.name.clone(),
+                address: founder.address,
+                host_keys,
+                cluster,
+                warning: None,
+            },
+        )?;
+
+        let output = pvecm::attempt(
+            local_node.system.runner,
+            &pvecm::join(founder.address).timeout(ADD),
+        )?;
+        local_node.wait_for(
+            &format!("the join ({output})"),
+            JOIN_VISIBLE_TIMEOUT,
+            has_joined,
+        )?;
+    }
+    durability::sync_membership(local_node.root)
+}
+
+/// Starts this node's services and guests again after the rebuild.
+pub fn resume(local_node: &LocalNode) -> Result<OperationReport> {
+    files::remove(&local_node.root.path(REBUILDING_MARKER))?;
+    files::remove(&local_node.root.path(SAVED_HOLDINGS))?;
+    local_node.wait_for("a quorum", SETTLE_TIMEOUT, || {
+        local_node.refresh_peers().ok()
+    })?;
+    cias_platform::cluster::stack::restart_services(
+        local_node.system,
+        &cias_platform::cluster::stack::DATABASE_READERS,
+    )?;
+
+    // After a boot without a cluster, `cias run` mounts MooseFS. Its result does not matter yet: it
+    // may fail for a guest that is still to be restored, and runs again below.
+    if !is_moosefs_mounted(local_node.root) {
+        bring_up::provision(local_node.system);
+    }
+
+    let mut done = super::guests::restore_and_start_guests(local_node)?;
+    if let Err(error) = local_node.converge() {
+        done.follow_ups
+            .push(format!("{}: {error:#}", local_node.identity.name));
+    }
+    Ok(done)
+}
+
+#[cfg(test)]
+mod tests {
+    use cias_host::testing::Tree;
+
+    use super::*;
+
+    #[test]
+    fn running_containers_count_and_their_host_does_not() {
+        let tree = Tree::from_text(
+            "/proc/vz/veinfo = 110     0    12     10.1.1.1\n         0     0   140\n",
+        );
+        assert_eq!(running_guests(&tree.root()), [110].into());
+    }
+}

@@ -1,0 +1,159 @@
+//! The gateway VM as a guest of Proxmox VE, and the record of how far it has been set up.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use anyhow::{Context, Result};
+use cias_gateway::vm::GATEWAY_VM_ID;
+use cias_host::files;
+use cias_host::system::{Sysroot, System};
+use cias_platform::cluster::durability;
+use cias_platform::guests::settings::GuestSettings;
+use cias_platform::guests::{commands, local};
+use cias_platform::{guests, pmxcfs};
+use cias_site::gateway::{GatewayConfig, GatewayKind};
+use cias_site::{InterfaceAddress, Site};
+use serde::{Deserialize, Serialize};
+
+use super::seed;
+
+/// Holds the record and the keys. Every node has them, so that any Master can continue the setup.
+pub const GATEWAY_STATE_DIR: &str = pmxcfs::cias::GATEWAY_VM_DIR;
+
+/// Where the storage `local` has the disks of guests.
+pub const LOCAL_IMAGES_DIR: &str = "/var/lib/vz/images";
+
+/// How long starting, stopping or reconfiguring the VM may take.
+const VM_COMMAND_TIMEOUT: Duration = Duration::from_mins(5);
+
+/// How far the VM has been set up.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct SetupRecord {
+    /// An import began while the VM had no disks, so any disks there now are leftovers of that
+    /// import.
+    pub is_importing: bool,
+    /// The VM has existed. If it is missing now, it is being migrated or somebody has removed it.
+    pub is_imported: bool,
+    /// The finished setup tasks, each with a hash of its inputs.
+    pub done: BTreeMap<String, String>,
+}
+
+impl SetupRecord {
+    /// Reads the record. An unreadable one is an error, because the VM must never be imported
+    /// twice.
+    pub fn read(root: &Sysroot) -> Result<Self> {
+        let file = format!("{GATEWAY_STATE_DIR}/record.json");
+        if !root.exists(&file) {
+            return Ok(Self::default());
+        }
+        serde_json::from_str(&root.read_text(&file)?).with_context(|| format!("reading {file}"))
+    }
+
+    /// Changes the record and syncs it to disk.
+    pub fn update(root: &Sysroot, change: impl FnOnce(&mut Self)) -> Result<()> {
+        let mut record = Self::read(root)?;
+        change(&mut record);
+        pmxcfs::write_shared(
+            &root.path(&format!("{GATEWAY_STATE_DIR}/record.json")),
+            serde_json::to_vec(&record)?,
+        )?;
+        durability::sync_pmxcfs(root)
+    }
+}
+
+/// The gateway VM of a site.
+#[derive(Clone)]
+pub struct GatewayVm {
+    pub site: Site,
+    /// The site's `[gateway]` section.
+    pub gateway: GatewayConfig,
+}
+
+impl GatewayVm {
+    pub fn of(site: &Site) -> Option<Self> {
+        Some(Self {
+            gateway: site.gateway.clone()?,
+            site: site.clone(),
+        })
+    }
+
+    /// The VM's address in the LAN.
+    pub fn lan(&self) -> InterfaceAddress {
+        InterfaceAddress {
+            address: self.site.network.gateway,
+            network: self.site.network.lan,
+        }
+    }
+
+    /// Whether the VM is on this node and of the kind that the site names. Any other VM with that
+    /// ID is never changed.
+    pub fn is_ours(&self, root: &Sysroot) -> Result<bool> {
+        if !is_on_this_node(root) {
+            return Ok(false);
+        }
+        let is_appliance = disk_and_seed(root)?.is_some();
+        Ok(is_appliance == (self.gateway.kind == GatewayKind::Appliance))
+    }
+}
+
+/// The VM's configuration, while the VM belongs to this node.
+fn config_file() -> String {
+    guests::GuestKind::Vm.local_config_file(GATEWAY_VM_ID)
+}
+
+fn read_settings(root: &Sysroot) -> Result<GuestSettings> {
+    GuestSettings::read(root, guests::GuestKind::Vm, &config_file())
+}
+
+/// Whether the VM belongs to this node.
+pub fn is_on_this_node(root: &Sysroot) -> bool {
+    root.exists(&config_file())
+}
+
+pub fn starts_at_boot(root: &Sysroot) -> Result<bool> {
+    Ok(read_settings(root)?.has_onboot())
+}
+
+/// The VM's disk file and the seed on it, if the disk is one of our images on the storage `local`.
+pub fn disk_and_seed(root: &Sysroot) -> Result<Option<(PathBuf, Vec<u8>)>> {
+    let settings = read_settings(root)?;
+    let drive = settings.get("virtio0").unwrap_or_default();
+    let Some(name) = drive
+        .split(',')
+        .find_map(|option| option.trim_start_matches("file=").strip_prefix("local:"))
+    else {
+        return Ok(None);
+    };
+    let disk = root.path(&format!("{LOCAL_IMAGES_DIR}/{name}"));
+    Ok(seed::read(&disk)?.map(|seed| (disk, seed)))
+}
+
+/// Whether the VM is running on this node. QEMU holds a lock on its PID file while it runs.
+pub fn is_running(root: &Sysroot) -> bool {
+    files::lock_holder(&root.path(&local::vm_pid_file(GATEWAY_VM_ID))).is_some()
+}
+
+pub fn start(system: &System) -> Result<()> {
+    system
+        .runner
+        .run(&commands::start(guests::GuestKind::Vm, GATEWAY_VM_ID).timeout(VM_COMMAND_TIMEOUT))?;
+    Ok(())
+}
+
+/// Shuts the VM down, and kills it if that takes too long.
+pub fn shut_down(system: &System) -> Result<()> {
+    system.runner.run(
+        &commands::shut_down_or_kill(guests::GuestKind::Vm, GATEWAY_VM_ID)
+            .timeout(VM_COMMAND_TIMEOUT),
+    )?;
+    Ok(())
+}
+
+pub fn enable_start_at_boot(system: &System) -> Result<()> {
+    system
+        .runner
+        .run(&commands::enable_start_at_boot(GATEWAY_VM_ID).timeout(VM_COMMAND_TIMEOUT))?;
+    Ok(())
+}

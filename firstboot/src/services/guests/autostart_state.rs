@@ -1,0 +1,95 @@
+//! Remembers which guests have run since the boot, so that a guest that an administrator has
+//! stopped is not started again.
+
+use std::collections::BTreeSet;
+
+use anyhow::Result;
+use cias_host::files;
+use cias_host::system::{Sysroot, System};
+use cias_platform::guests::local::LocalGuest;
+use cias_platform::guests::{GuestKind, local};
+use serde::{Deserialize, Serialize};
+
+use crate::state::runtime;
+
+/// This file exists once the guests have been started. A boot removes it.
+pub const GUESTS_STARTED_MARKER: &str = "/run/cias/guests-started";
+
+const STATE_FILE: &str = "/run/cias/guests.json";
+
+/// The progress of starting guests since the boot.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct AutostartState {
+    /// Whether the locks of interrupted backups have been removed.
+    pub is_unlocked: bool,
+    /// The guests that were set to start at boot when the cluster first had quorum; `None` before
+    /// that. Guests that appear later, such as a restored copy, are left to the administrator.
+    pub due: Option<BTreeSet<u32>>,
+    /// The guests that have been seen running.
+    #[serde(rename = "ran")]
+    pub seen_running: BTreeSet<u32>,
+    /// How many attempts have left a guest not running.
+    #[serde(rename = "tries")]
+    failed_attempts: u32,
+}
+
+impl AutostartState {
+    /// Reads the state. It is empty before the first attempt.
+    pub fn read(root: &Sysroot) -> Self {
+        root.read_json(STATE_FILE).unwrap_or_default()
+    }
+
+    fn write(&self, root: &Sysroot) -> Result<()> {
+        files::create_dir(&root.path(runtime::RUN_DIR), 0o755)?;
+        files::write(&root.path(STATE_FILE), serde_json::to_string(self)?, 0o644)
+    }
+
+    /// Records which of `guests` are to be started. Only the first call after a boot has an effect.
+    pub fn record_due_guests(&mut self, root: &Sysroot, guests: &[LocalGuest]) -> Result<()> {
+        if self.due.is_some() {
+            return Ok(());
+        }
+        self.due = Some(
+            guests
+                .iter()
+                .filter(|guest| guest.starts_at_boot)
+                .map(|guest| guest.id)
+                .collect(),
+        );
+        self.write(root)
+    }
+
+    /// Whether `guest` is to be started, and has not been seen running yet.
+    pub fn is_waiting(&self, guest: &LocalGuest) -> bool {
+        let is_due = self.due.as_ref().is_none_or(|due| due.contains(&guest.id));
+        guest.starts_at_boot && is_due && !self.seen_running.contains(&guest.id)
+    }
+
+    /// Records which of `guests` are running.
+    pub fn record_running_guests(&mut self, system: &System, guests: &[LocalGuest]) -> Result<()> {
+        for kind in GuestKind::ALL {
+            if guests
+                .iter()
+                .any(|guest| guest.kind == kind && self.is_waiting(guest))
+            {
+                self.seen_running
+                    .extend(local::running_guests(system, kind)?);
+            }
+        }
+        self.write(&system.root)
+    }
+
+    /// Counts an attempt that left a guest not running, and returns the new total.
+    pub fn count_failed_attempt(root: &Sysroot) -> Result<u32> {
+        let mut memory = Self::read(root);
+        memory.failed_attempts += 1;
+        memory.write(root)?;
+        Ok(memory.failed_attempts)
+    }
+
+    /// Records that nothing is left to do until the next boot.
+    pub fn mark_finished(root: &Sysroot) -> Result<()> {
+        files::create_dir(&root.path(runtime::RUN_DIR), 0o755)?;
+        files::write(&root.path(GUESTS_STARTED_MARKER), "", 0o644)
+    }
+}

@@ -1,0 +1,327 @@
+//! The step on a fake node, whose keepalived is only a PID in a file.
+
+use std::fs;
+
+use cias_host::testing::Tree;
+use cias_platform::programs::Fake;
+use cias_site::testing::{example_site, example_with};
+
+use super::super::service::PID_FILE;
+use super::*;
+use crate::state::step;
+
+const PRIORITY_50: &str = "[role]\npriority = 50\n";
+
+/// A node on which the package was just installed: keepalived starts at boot and has no
+/// configuration.
+fn installed() -> Tree {
+    Tree::from_text(
+        "/usr/sbin/keepalived = x\n/etc/init.d/keepalived = x\n/etc/rc2.d/S20keepalived -> ../init.d/keepalived\n/run/\n\
+         /sys/class/net/vmbr0/\n",
+    )
+}
+
+fn set_running(root: &Sysroot, is_running: bool) {
+    if is_running {
+        fs::create_dir_all(root.path("/proc/77")).unwrap();
+        fs::write(root.path("/proc/77/stat"), "77 (keepalived) S 1").unwrap();
+        fs::write(root.path(PID_FILE), "77\n").unwrap();
+    } else {
+        let _ = fs::remove_file(root.path(PID_FILE));
+    }
+}
+
+fn move_link(root: &Sysroot, from: &str, to: &str) {
+    let _ = fs::rename(
+        root.path(&format!("/etc/rc2.d/{from}")),
+        root.path(&format!("/etc/rc2.d/{to}")),
+    );
+}
+
+/// Fakes of the programs that the step runs.
+fn fake_programs(tree: &Tree) -> Fake {
+    let with = |effect: fn(&Sysroot)| {
+        let root = tree.root();
+        move || effect(&root)
+    };
+    Fake::default()
+        .fails("ethtool", 71, "no")
+        .does(
+            "service keepalived start",
+            with(|root| set_running(root, true)),
+        )
+        .does(
+            "service keepalived stop",
+            with(|root| set_running(root, false)),
+        )
+        .does(
+            "update-rc.d keepalived disable",
+            with(|root| move_link(root, "S20keepalived", "K80keepalived")),
+        )
+        .does(
+            "update-rc.d keepalived enable",
+            with(|root| move_link(root, "K80keepalived", "S20keepalived")),
+        )
+}
+
+/// Runs the step as the engine does, and returns the commands.
+fn run(tree: &Tree, more: &str, fake: &Fake) -> Result<Vec<String>> {
+    let site = example_with(more);
+    step::tests::run_step_to_completion(
+        &ConfigureKeepalived::new(&site, &site.founder_identity(None)),
+        &fake.on(tree.root()),
+    )?;
+    Ok(fake.lines())
+}
+
+fn commands_run(tree: &Tree, more: &str) -> Vec<String> {
+    run(tree, more, &fake_programs(tree)).unwrap()
+}
+
+fn config_text(tree: &Tree) -> String {
+    tree.root().read_text(KEEPALIVED_CONF).unwrap()
+}
+
+#[test]
+fn without_keepalived_there_is_a_warning_and_no_action() {
+    let tree = Tree::from_text("");
+    let fake = fake_programs(&tree);
+    assert_eq!(run(&tree, PRIORITY_50, &fake).unwrap(), [""; 0]);
+    let site = example_site();
+    let system = fake.on(tree.root());
+    let found = ConfigureKeepalived::new(&site, &site.founder_identity(None))
+        .check(&system)
+        .unwrap();
+    assert!(
+        found.warnings[0].contains("install the package keepalived"),
+        "{found:?}"
+    );
+}
+
+#[test]
+fn keepalived_is_configured_once_and_reloaded_when_the_site_changes() {
+    let tree = installed();
+    assert_eq!(
+        commands_run(&tree, PRIORITY_50),
+        ["service keepalived start"]
+    );
+    assert!(
+        files::has_content(
+            &tree.root().path(KEEPALIVED_CONF),
+            config_text(&tree),
+            0o600
+        ) && config_text(&tree).contains("priority 50\n")
+    );
+    assert_eq!(commands_run(&tree, PRIORITY_50), [""; 0]);
+    assert_eq!(
+        commands_run(&tree, "[role]\npriority = 60\n"),
+        ["service keepalived reload"]
+    );
+
+    // A file with the same meaning is left alone.
+    let same = config_text(&tree).replace("    priority", "  priority ");
+    files::write(&tree.root().path(KEEPALIVED_CONF), &same, 0o600).unwrap();
+    assert_eq!(commands_run(&tree, "[role]\npriority = 60\n"), [""; 0]);
+
+    // A file that others can read is replaced.
+    files::write(&tree.root().path(KEEPALIVED_CONF), same, 0o644).unwrap();
+    assert_eq!(
+        commands_run(&tree, "[role]\npriority = 60\n"),
+        ["service keepalived reload"]
+    );
+
+    // A keepalived that has stopped is started.
+    set_running(&tree.root(), false);
+    assert_eq!(
+        commands_run(&tree, "[role]\npriority = 60\n"),
+        ["service keepalived start"]
+    );
+}
+
+#[test]
+fn a_file_that_cannot_be_read_is_not_written_over() {
+    let tree = installed();
+    fs::create_dir_all(tree.root().path(KEEPALIVED_CONF)).unwrap();
+    let error = run(&tree, PRIORITY_50, &fake_programs(&tree)).unwrap_err();
+    assert!(format!("{error:#}").contains("reading "), "{error:#}");
+}
+
+#[test]
+fn with_priority_0_it_neither_runs_nor_starts_at_boot_and_comes_back_with_another() {
+    let tree = installed();
+    commands_run(&tree, PRIORITY_50);
+    let none = "[role]\npriority = 0\n";
+    assert_eq!(
+        commands_run(&tree, none),
+        ["service keepalived stop", "update-rc.d keepalived disable"]
+    );
+    assert!(!tree.root().exists(KEEPALIVED_CONF));
+    assert_eq!(commands_run(&tree, none), [""; 0]);
+    assert_eq!(
+        commands_run(&tree, PRIORITY_50),
+        ["update-rc.d keepalived enable", "service keepalived start"]
+    );
+}
+
+#[test]
+fn a_foreign_configuration_is_kept_as_a_backup() {
+    let tree = installed();
+    set_running(&tree.root(), true);
+    fs::create_dir_all(tree.root().path("/etc/keepalived")).unwrap();
+    fs::write(tree.root().path(KEEPALIVED_CONF), "vrrp_instance X {\n}\n").unwrap();
+    assert_eq!(
+        commands_run(&tree, PRIORITY_50),
+        ["service keepalived stop", "service keepalived start"]
+    );
+    assert_eq!(
+        tree.root().read_text(FOREIGN_CONF_BACKUP).unwrap(),
+        "vrrp_instance X {\n}\n"
+    );
+}
+
+#[test]
+fn an_interrupted_reload_is_repeated() {
+    let tree = installed();
+    commands_run(&tree, PRIORITY_50);
+    run(
+        &tree,
+        "[role]\npriority = 60\n",
+        &fake_programs(&tree).cut_at(0),
+    )
+    .unwrap_err();
+    assert!(config_text(&tree).contains("priority 60\n"));
+    assert_eq!(
+        commands_run(&tree, "[role]\npriority = 60\n"),
+        ["service keepalived reload"]
+    );
+    assert_eq!(commands_run(&tree, "[role]\npriority = 60\n"), [""; 0]);
+}
+
+#[test]
+fn wherever_the_power_goes_the_next_boot_ends_the_same() {
+    for (more, count) in [(PRIORITY_50, 1), ("[role]\npriority = 0\n", 2)] {
+        for cut_point in 0..2 * count {
+            let tree = installed();
+            set_running(&tree.root(), more != PRIORITY_50);
+            let cut = run(&tree, more, &fake_programs(&tree).cut_at(cut_point));
+            assert!(cut.is_err(), "{cut_point}");
+            // The boot starts what is enabled, and empties `/run`.
+            set_running(&tree.root(), tree.root().exists("/etc/rc2.d/S20keepalived"));
+            let _ = fs::remove_file(tree.root().path(RELOAD_MARKER));
+            commands_run(&tree, more);
+            assert_eq!(
+                keepalived_state(&tree.root()) == KeepalivedState::Running,
+                more == PRIORITY_50,
+                "{cut_point}"
+            );
+        }
+    }
+}
+
+#[test]
+fn a_failed_start_reports_the_scripts_output() {
+    let tree = installed();
+    let fake = Fake::default()
+        .fails("ethtool", 71, "no")
+        .fails("service", 1, "no such interface");
+    let error = run(&tree, PRIORITY_50, &fake).unwrap_err();
+    let message = format!("{error:#}");
+    assert!(
+        message.contains("does not run 15 s after") && message.contains("no such interface"),
+        "{message}"
+    );
+    assert!(!message.contains("abcd1234"));
+}
+
+#[test]
+fn the_configuration_of_a_manual_switch_lies_ready_where_the_node_takes_part() {
+    let tree = installed();
+    run(&tree, PRIORITY_50, &fake_programs(&tree)).unwrap();
+    let text = tree.root().read_text(MANUAL_SWITCH_CONF).unwrap();
+    let mode = tree.root().path(MANUAL_SWITCH_CONF);
+    assert!(
+        text.contains("priority 254") && files::has_content(&mode, &text, 0o600),
+        "{text}"
+    );
+    let none = installed();
+    run(&none, "[role]\npriority = 0\n", &fake_programs(&none)).unwrap();
+    assert!(!none.root().exists(MANUAL_SWITCH_CONF));
+}
+
+#[test]
+fn the_secrets_directory_is_restricted_to_root_on_older_nodes_too() {
+    let mode = |tree: &Tree| {
+        fs::metadata(tree.root().path(SECRETS_DIR))
+            .unwrap()
+            .permissions()
+            .mode()
+            & 0o7777
+    };
+    for (what, tree, more) in [
+        ("without the directory", installed(), PRIORITY_50),
+        (
+            "without keepalived",
+            Tree::from_text("/etc/cias/\n"),
+            PRIORITY_50,
+        ),
+        ("with priority 0", installed(), "[role]\npriority = 0\n"),
+        ("with keepalived", installed(), PRIORITY_50),
+    ] {
+        if what != "without the directory" {
+            files::create_dir(&tree.root().path(SECRETS_DIR), 0o755).unwrap();
+        }
+        run(&tree, more, &fake_programs(&tree)).unwrap();
+        assert_eq!(mode(&tree), 0o700, "{what}");
+    }
+}
+
+#[test]
+fn keepalived_is_neither_started_nor_reloaded_without_the_bridge() {
+    let tree = installed();
+    let port = tree.root().path("/sys/class/net/vmbr0");
+    let warnings = |tree: &Tree| {
+        let site = example_with(PRIORITY_50);
+        let fake = fake_programs(tree);
+        let system = fake.on(tree.root());
+        ConfigureKeepalived::new(&site, &site.founder_identity(None))
+            .check(&system)
+            .unwrap()
+            .warnings
+    };
+    fs::remove_dir(&port).unwrap();
+    assert_eq!(commands_run(&tree, PRIORITY_50), [""; 0]);
+    assert!(
+        config_text(&tree).contains("priority 50\n"),
+        "its configuration is ready"
+    );
+    assert!(
+        warnings(&tree)[0].contains("found no network port vmbr0"),
+        "{:?}",
+        warnings(&tree)
+    );
+
+    fs::create_dir(&port).unwrap();
+    assert_eq!(
+        commands_run(&tree, PRIORITY_50),
+        ["service keepalived start"]
+    );
+    assert_eq!(warnings(&tree), [""; 0]);
+
+    fs::remove_dir(&port).unwrap();
+    assert_eq!(commands_run(&tree, "[role]\npriority = 60\n"), [""; 0]);
+    assert_eq!(
+        commands_run(&tree, "[role]\npriority = 0\n")[0],
+        "service keepalived stop",
+        "it may end"
+    );
+
+    fs::create_dir(&port).unwrap();
+    commands_run(&tree, PRIORITY_50);
+    fs::remove_dir(&port).unwrap();
+    commands_run(&tree, "[role]\npriority = 60\n");
+    fs::create_dir(&port).unwrap();
+    assert_eq!(
+        commands_run(&tree, "[role]\npriority = 60\n"),
+        ["service keepalived reload"]
+    );
+}

@@ -1,0 +1,195 @@
+//! Creating the file system: the evidence that decides whether that is safe, and the record that it
+//! was begun.
+//!
+//! Before the first, empty metadata is written, this node writes a marker to its own disk and then
+//! a record to `/etc/pve`. If both exist and agree, this node lost power during the creation. A
+//! record without a matching marker means that there is metadata somewhere.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use anyhow::Result;
+use cias_host::outcome::ErrorClass;
+use cias_host::runner::Command;
+use cias_host::system::{Sysroot, System};
+use cias_host::{clock, files};
+use cias_platform::cluster::durability;
+use cias_platform::cluster::members::Members;
+use cias_platform::pmxcfs;
+use cias_platform::pmxcfs::cias::MOOSEFS_CREATED;
+use cias_site::NodeIdentity;
+
+use super::data_disks::{DataDisk, mounted_data_disks};
+use super::decide::MetadataEvidence;
+use super::{MFS_DATA_DIR, metadata};
+use crate::services::disks;
+
+/// This node's marker of a creation that it has not completed.
+pub const CREATION_MARKER: &str = "/var/lib/cias/moosefs-begun";
+
+/// How long another node may take to answer.
+const PEER_QUERY_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Collects every sign of existing metadata. Other nodes are asked only if this one has no usable
+/// metadata of its own.
+pub fn collect_evidence(system: &System, identity: &NodeIdentity) -> Result<MetadataEvidence> {
+    let root = &system.root;
+    let names = metadata::list_directory(root, MFS_DATA_DIR)?;
+    let known = MetadataEvidence {
+        saved_version: metadata::file_version(root, metadata::SAVED_FILE)?,
+        running_version: metadata::file_version(root, metadata::RUNNING_FILE)?,
+        local_files: metadata::metadata_files(names.iter().map(String::as_str))
+            .into_iter()
+            .map(str::to_owned)
+            .collect(),
+        ..MetadataEvidence::default()
+    };
+    if metadata::is_restorable(known.saved_version.or(known.running_version)) {
+        return Ok(known);
+    }
+
+    if !pmxcfs::is_mounted(root) {
+        return Err(ErrorClass::TryLater.error(
+            "the cluster's file system is not mounted at /etc/pve, so that nobody knows whether \
+             there is metadata: `service pve-cluster status` tells why",
+        ));
+    }
+
+    let (readable, broken): (Vec<_>, Vec<_>) = mounted_data_disks(system)?
+        .into_iter()
+        .partition(DataDisk::is_usable);
+    // A disk with errors may have failed to mount, so the disks in fstab count too.
+    let in_fstab = disks::data_mount_points(root)?;
+    let unreadable: BTreeSet<String> = broken
+        .into_iter()
+        .map(|disk| disk.mount_point)
+        .chain(in_fstab)
+        .filter(|mount_point| readable.iter().all(|disk| disk.mount_point != *mount_point))
+        .collect();
+    let mut known = MetadataEvidence {
+        cluster_record: read_marker(root, MOOSEFS_CREATED)?,
+        local_marker: read_marker(root, CREATION_MARKER)?,
+        disks_with_chunks: disks_with_chunks(system, readable)?,
+        unreadable_disks: unreadable.into_iter().collect(),
+        ..known
+    };
+
+    add_other_nodes(system, identity, &mut known)?;
+    Ok(known)
+}
+
+/// Asks every other node whether it has metadata, and adds the answers to `known`.
+fn add_other_nodes(
+    system: &System,
+    identity: &NodeIdentity,
+    known: &mut MetadataEvidence,
+) -> Result<()> {
+    let nodes = Members::read(&system.root)?.unwrap_or_default().nodes;
+    // Shortly after a restart the cluster's file system lists no nodes.
+    if !nodes.contains_key(&identity.name) {
+        return Err(ErrorClass::TryLater.error(format!(
+            "{}: found {} not among the nodes, wanted to know all that may have metadata: \
+             `pvecm status` tells why",
+            pmxcfs::MEMBERS_FILE,
+            identity.name
+        )));
+    }
+
+    for (name, node) in nodes {
+        if name == identity.name {
+            continue;
+        }
+        let has_metadata = match node.ip {
+            Some(address) => peer_has_metadata(system, &address.to_string())?,
+            None => None,
+        };
+        match has_metadata {
+            None => known.unreachable_nodes.push(name),
+            Some(true) => known.nodes_with_metadata.push(name),
+            Some(false) => {}
+        }
+    }
+    Ok(())
+}
+
+/// The text of the marker or record at `path`, if it exists.
+fn read_marker(root: &Sysroot, path: &str) -> Result<Option<String>> {
+    let text = metadata::none_if_missing(path, std::fs::read_to_string(root.path(path)))?;
+    Ok(text.map(|text| text.trim().to_owned()))
+}
+
+/// The mount points of those `disks` that hold chunks. A site's data disks keep their chunks when
+/// the system is reinstalled.
+fn disks_with_chunks(system: &System, disks: Vec<DataDisk>) -> Result<Vec<String>> {
+    let mut mount_points = Vec::new();
+    for disk in disks {
+        if has_chunks(&system.root, &disk.mount_point)? {
+            mount_points.push(disk.mount_point);
+        }
+    }
+    Ok(mount_points)
+}
+
+fn has_chunks(root: &Sysroot, mount_point: &str) -> Result<bool> {
+    // The chunkserver creates 256 directories, 00 to FF, before it has any chunk.
+    let directories = metadata::list_directory(root, mount_point)?;
+    for directory in directories.iter().filter(|name| name.len() == 2) {
+        let names = metadata::list_directory(root, &format!("{mount_point}/{directory}"))?;
+        if names.iter().any(|name| name.starts_with("chunk_")) {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+/// Whether the node at `address` has metadata, or `None` if it gives no clear answer.
+fn peer_has_metadata(system: &System, address: &str) -> Result<Option<bool>> {
+    let command = Command::new("ssh")
+        .args(["-T", "-o", "BatchMode=yes", "-o", "ConnectTimeout=10"])
+        .args([&format!("root@{address}"), "LC_ALL=C", "ls", MFS_DATA_DIR])
+        .env("HOME", "/root")
+        .timeout(PEER_QUERY_TIMEOUT);
+    let output = match system.runner.output(&command) {
+        Ok(output) => output,
+        Err(error) if ErrorClass::of(&error) == ErrorClass::Interrupted => return Err(error),
+        Err(error) => {
+            log::warn!("MooseFS: cannot ask {address} for metadata: {error:#}");
+            return Ok(None);
+        }
+    };
+
+    // `ls` exits with 2 for both a missing and an unreadable directory; ssh with 255 if it cannot
+    // connect.
+    Ok(match output.code {
+        0 => Some(!metadata::metadata_files(output.stdout.lines()).is_empty()),
+        2 if output.stderr.contains("No such file or directory") => Some(false),
+        _ => None,
+    })
+}
+
+/// Writes this node's marker, then the cluster's record. Both are on disk when this returns.
+pub fn record_start(root: &Sysroot, identity: &NodeIdentity) -> Result<()> {
+    let existing_marker = read_marker(root, CREATION_MARKER)?.filter(|text| !text.is_empty());
+    let text = existing_marker.unwrap_or_else(|| {
+        let now = clock::unix_now();
+        format!(
+            "by {} with {} at {now}, number {:016x}",
+            identity.name,
+            identity.address,
+            fastrand::u64(..)
+        )
+    });
+
+    files::write_if_changed(&root.path(CREATION_MARKER), format!("{text}\n"), 0o644)?;
+    if read_marker(root, MOOSEFS_CREATED)?.as_deref() != Some(&text) {
+        pmxcfs::write_shared(&root.path(MOOSEFS_CREATED), format!("{text}\n"))?;
+    }
+
+    // Sync even if the record existed: the run that wrote it may have died before its own sync.
+    durability::sync_pmxcfs(root)
+}
+
+/// Marks the creation as complete. The file system's first changes must be on disk by then.
+pub fn record_completion(root: &Sysroot) -> Result<()> {
+    files::remove(&root.path(CREATION_MARKER))
+}

@@ -1,0 +1,206 @@
+//! A minimal client for the metadata server's protocol, which the `MooseFS` web view uses too
+//! (docs/facts.md 18). Every version answers these requests without a login.
+
+use std::io::{Read, Write};
+use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4, TcpStream};
+use std::time::Duration;
+
+use anyhow::{Context, Result, bail, ensure};
+
+use super::decide::Chunkserver;
+use super::dialect::Dialect;
+
+/// The metadata server's port for mounts and queries.
+pub const MASTER_CLIENT_PORT: u16 = 9421;
+
+/// The timeout for connecting, and for each read or write.
+const IO_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The message type that requests the chunkserver list. A reply's type is its request's plus one.
+pub(super) const LIST_CHUNKSERVERS: u32 = 500;
+
+/// The message type of a keep-alive, which may arrive at any time.
+const KEEP_ALIVE: u32 = 0;
+
+/// An upper bound on the size of a reply, well above any chunkserver list.
+const MAX_REPLY_BYTES: usize = 1 << 20;
+
+/// Whether the TCP port accepts connections.
+pub fn is_port_open(address: Ipv4Addr, port: u16) -> bool {
+    connect(SocketAddrV4::new(address, port)).is_ok()
+}
+
+/// Whether the metadata server answers a request. An open port does not prove that, because the
+/// kernel accepts connections for a server that hangs.
+pub fn is_master_responsive(server: SocketAddrV4) -> bool {
+    send_request(server, LIST_CHUNKSERVERS, &[]).is_ok()
+}
+
+fn connect(server: SocketAddrV4) -> Result<TcpStream> {
+    Ok(TcpStream::connect_timeout(
+        &SocketAddr::V4(server),
+        IO_TIMEOUT,
+    )?)
+}
+
+/// Lists all chunkservers that the metadata server knows, including disconnected ones.
+pub fn list_chunkservers(dialect: &dyn Dialect, server: SocketAddrV4) -> Result<Vec<Chunkserver>> {
+    send_message(server, LIST_CHUNKSERVERS, &[])
+        .and_then(|mut stream| read_chunkserver_list(dialect, &mut stream))
+        .with_context(|| format!("asking mfsmaster at {server} for its chunkservers"))
+}
+
+/// Sends a request and returns the body of the reply.
+pub(super) fn send_request(server: SocketAddrV4, kind: u32, body: &[u8]) -> Result<Vec<u8>> {
+    send_message(server, kind, body)
+        .and_then(|mut stream| read_reply(kind + 1, &mut stream))
+        .with_context(|| format!("asking mfsmaster at {server}"))
+}
+
+/// Sends a message on a new connection.
+pub(super) fn send_message(server: SocketAddrV4, kind: u32, body: &[u8]) -> Result<TcpStream> {
+    let mut stream = connect(server)?;
+    stream.set_read_timeout(Some(IO_TIMEOUT))?;
+    stream.set_write_timeout(Some(IO_TIMEOUT))?;
+
+    let length = u32::try_from(body.len())?;
+    stream.write_all(&[&kind.to_be_bytes(), &length.to_be_bytes(), body].concat())?;
+    Ok(stream)
+}
+
+fn read_u32(stream: &mut impl Read) -> Result<u32> {
+    let mut bytes = [0; 4];
+    stream.read_exact(&mut bytes)?;
+    Ok(u32::from_be_bytes(bytes))
+}
+
+/// Reads the body of the next message, which must be of the `wanted` type. Skips keep-alives.
+fn read_reply(wanted: u32, stream: &mut impl Read) -> Result<Vec<u8>> {
+    let length = loop {
+        let kind = read_u32(stream)?;
+        let length = usize::try_from(read_u32(stream)?)?;
+        match (kind, length) {
+            _ if kind == wanted && length <= MAX_REPLY_BYTES => break length,
+            (KEEP_ALIVE, 0) => {}
+            (KEEP_ALIVE, 4) => {
+                read_u32(stream)?;
+            }
+            _ => bail!("found message {kind} of {length} bytes, wanted {wanted}"),
+        }
+    };
+
+    let mut body = vec![0; length];
+    stream.read_exact(&mut body)?;
+    Ok(body)
+}
+
+fn read_chunkserver_list(
+    dialect: &dyn Dialect,
+    stream: &mut impl Read,
+) -> Result<Vec<Chunkserver>> {
+    let records = read_reply(LIST_CHUNKSERVERS + 1, stream)?;
+    let length = records.len();
+    let size = dialect.chunkserver_record_size();
+    ensure!(
+        length % size == 0,
+        "found a list of {length} bytes, wanted records of {size} as version {} has them",
+        dialect.version().trim_end_matches('.')
+    );
+
+    Ok(records.chunks_exact(size).map(parse_chunkserver).collect())
+}
+
+/// Parses the start of a chunkserver record, which is the same in every version: a flag byte whose
+/// lowest bit means "disconnected", three bytes of version, and the address.
+pub(super) fn parse_chunkserver(record: &[u8]) -> Chunkserver {
+    let mut address = [0; 4];
+    address.copy_from_slice(&record[4..8]);
+    Chunkserver {
+        address: address.into(),
+        is_connected: record[0] & 1 == 0,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::services::moosefs::dialect::{V1_6, V3_0};
+
+    /// A chunkserver record captured from 3.0.117.
+    const RECORDED: &str = "000300ea0afe000124ce0001000000000400f00000000000384000000000000000000000000000000000000000000000000000000000000000000000000000000000000000";
+
+    fn decode_hex(hex: &str) -> Vec<u8> {
+        (0..hex.len())
+            .step_by(2)
+            .map(|at| u8::from_str_radix(&hex[at..at + 2], 16).unwrap())
+            .collect()
+    }
+
+    fn message(kind: u32, body: &[u8]) -> Vec<u8> {
+        let length = u32::try_from(body.len()).unwrap();
+        [&kind.to_be_bytes()[..], &length.to_be_bytes(), body].concat()
+    }
+
+    #[test]
+    fn parses_each_dialects_list_and_rejects_malformed_replies() {
+        let recorded = decode_hex(RECORDED);
+        let mut disconnected_record = recorded.clone();
+        (disconnected_record[0], disconnected_record[7]) = (5, 2);
+        let connected = Chunkserver {
+            address: [10, 254, 0, 1].into(),
+            is_connected: true,
+        };
+        let disconnected = Chunkserver {
+            address: [10, 254, 0, 2].into(),
+            is_connected: false,
+        };
+
+        let list = message(
+            LIST_CHUNKSERVERS + 1,
+            &[recorded.clone(), disconnected_record].concat(),
+        );
+        assert_eq!(
+            read_chunkserver_list(&V3_0, &mut &list[..]).unwrap(),
+            [connected, disconnected]
+        );
+        assert_eq!(
+            read_chunkserver_list(&V3_0, &mut &message(LIST_CHUNKSERVERS + 1, b"")[..]).unwrap(),
+            []
+        );
+        let one = message(LIST_CHUNKSERVERS + 1, &recorded[..54]);
+        assert_eq!(
+            read_chunkserver_list(&V1_6, &mut &one[..]).unwrap(),
+            [connected]
+        );
+        let with_keep_alives = [
+            message(KEEP_ALIVE, b""),
+            message(KEEP_ALIVE, &[0; 4]),
+            one.clone(),
+        ]
+        .concat();
+        assert_eq!(
+            read_chunkserver_list(&V1_6, &mut &with_keep_alives[..]).unwrap(),
+            [connected]
+        );
+
+        for (answer, wanted) in [
+            (one.clone(), "records of 69 as version 3.0"),
+            (message(777, b"xx"), "message 777 of 2 bytes"),
+            (list[..40].to_vec(), "failed to fill"),
+            (
+                [
+                    (LIST_CHUNKSERVERS + 1).to_be_bytes(),
+                    u32::MAX.to_be_bytes(),
+                ]
+                .concat(),
+                "message 501 of 4294967295",
+            ),
+        ] {
+            let error = format!(
+                "{:#}",
+                read_chunkserver_list(&V3_0, &mut &answer[..]).unwrap_err()
+            );
+            assert!(error.contains(wanted), "{error}");
+        }
+    }
+}

@@ -1,0 +1,47 @@
+//! Finds the services that the steps set up and that have stopped since. The agent then runs
+//! `cias run`.
+
+use anyhow::Result;
+use cias_host::system::System;
+use cias_site::{NodeIdentity, Site};
+
+use super::{MooseFsStep, StepContext, daemons, mount};
+use crate::services::moosefs::daemon::{MfsDaemon, services_were_stopped};
+use crate::services::moosefs::{detect, protocol};
+use crate::state::role::MasterRole;
+
+/// Describes the work needed to bring back each stopped daemon and a lost mount. Empty if all
+/// services were stopped on purpose, or if `MooseFS` is not installed.
+///
+/// The metadata server counts only on the node with the VIP, and the mount only while a metadata
+/// server answers. Otherwise they could not be brought back now.
+pub fn needed_repairs(
+    site: &Site,
+    identity: &NodeIdentity,
+    office: MasterRole,
+    system: &System,
+) -> Result<Vec<String>> {
+    repairs_for(&StepContext::new(site, identity, office), system)
+}
+
+pub(super) fn repairs_for(node: &StepContext, system: &System) -> Result<Vec<String>> {
+    let Some(dialect) = detect::installed_dialect(&system.root)? else {
+        return Ok(Vec::new());
+    };
+    if services_were_stopped(&system.root) {
+        return Ok(Vec::new());
+    }
+
+    let mut repairs = daemons::RunDaemons.check(node, dialect, system)?.todo;
+    let vip = node.site.network.vip;
+    if node.role == MasterRole::Founder
+        && node.probe.has_address(vip)?
+        && !MfsDaemon::Master.is_running(system.runner)?
+    {
+        repairs.push(MfsDaemon::Master.describe_action("start"));
+    }
+    if node.probe.is_port_open(vip, protocol::MASTER_CLIENT_PORT) {
+        repairs.extend(mount::MountMooseFs.check(node, dialect, system)?.todo);
+    }
+    Ok(repairs)
+}
