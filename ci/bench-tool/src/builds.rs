@@ -1,4 +1,4 @@
-//! Our build against a plain copy and against a full rewrite of the same image.
+//! Compares a build with a plain copy, a hash, and a full rewrite of the same image.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result, ensure};
 use cias_host::files;
 
-use crate::line::{Goal, Line, Unit, median, range};
+use crate::line::{Goal, Line, Unit, median, range, shown};
 use crate::loops::{Loop, Mount, run};
 use crate::site::Programs;
 use crate::standin::Standin;
@@ -15,25 +15,25 @@ use crate::{measure, report};
 
 const PART: &str = "build";
 
-/// Goal: a build takes at most so many times as long as the slower of copying and hashing, which it does side by
-/// side.
+/// Goal: the ratio of a build's time to that of its bottleneck. A build copies and hashes in
+/// parallel, so the bottleneck is the slower of the two; after a reflink it is the hash.
 const LIMIT_GOAL: f64 = 1.15;
-/// The same where the file system can share the copy's bytes.
-const REFLINK_GOAL: f64 = 0.25;
-/// Peak memory of a build, in bytes.
+/// Goal: the peak memory of a build, in bytes.
 const MEMORY_GOAL: f64 = 64.0 * 1024.0 * 1024.0;
-/// Size of a file system of its own: three images and room.
+/// The size of a test file system: three images and some free space.
 const GROUND_BYTES: u64 = 4 << 30;
 
-/// What is run.
+/// A command to measure.
 #[derive(Clone, Copy, Debug)]
 enum Kind {
-    /// A plain copy.
     Copy,
     /// OpenSSL's SHA-256 of the image.
     Hash(Processor),
-    /// Our build, with or without the source's hash.
-    Build { known: bool, on: Processor },
+    /// `cias-builder build`, with or without `--sha256`.
+    Build {
+        known: bool,
+        on: Processor,
+    },
     /// A full rewrite by xorriso.
     Rewrite,
 }
@@ -41,14 +41,14 @@ enum Kind {
 /// Which instructions a program may use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Processor {
-    /// All that this processor has.
+    /// Everything that this CPU has.
     Whole,
-    /// All but its SHA extensions, which many processors lack.
+    /// Everything but the SHA extensions, which many CPUs lack.
     Plain,
 }
 
 impl Processor {
-    /// The variable that tells both programs, as `OPENSSL_ia32cap(3)` describes it.
+    /// The environment that selects this for both OpenSSL and the builder; see `OPENSSL_ia32cap(3)`.
     fn variables(self) -> &'static [&'static str] {
         match self {
             Self::Whole => &[],
@@ -57,7 +57,7 @@ impl Processor {
     }
 }
 
-/// What all runs in one folder have in common.
+/// Runs the workloads in one directory.
 struct Ring<'a> {
     programs: &'a Programs,
     image: Standin,
@@ -65,31 +65,33 @@ struct Ring<'a> {
 }
 
 impl Ring<'_> {
-    fn new<'a>(programs: &'a Programs, image: &Standin, folder: &Path) -> Ring<'a> {
+    fn new<'a>(programs: &'a Programs, image: &Standin, directory: &Path) -> Ring<'a> {
         Ring {
             programs,
             image: image.clone(),
-            out: folder.join("out.iso"),
+            out: directory.join("out.iso"),
         }
     }
 
-    /// One run, from a clean start: no output, all writes done, the source in the cache.
+    /// Measures one run from a clean start: no output, no pending writes, the source in the cache.
     fn once(&self, kind: Kind) -> Result<measure::Run> {
         files::remove(&self.out)?;
-        let folder = self.out.parent().unwrap_or(Path::new("."));
-        run("sync", &["--file-system", &folder.to_string_lossy()])?;
+        let directory = self.out.parent().unwrap_or(Path::new("."));
+        run("sync", &["--file-system", &directory.to_string_lossy()])?;
+
         let source = self.image.iso.to_string_lossy();
         let out = self.out.to_string_lossy();
         let site = self.programs.site.to_string_lossy();
         let node = self.programs.node.to_string_lossy();
         let builder = self.programs.builder.to_string_lossy();
-        let (on, args) = match kind {
+
+        let (cpu, args) = match kind {
             Kind::Copy => {
                 let script = "cp --reflink=never \"$0\" \"$1\" && sync \"$1\"";
                 (Processor::Whole, vec!["sh", "-c", script, &source, &out])
             }
-            Kind::Hash(on) => (on, vec!["openssl", "dgst", "-sha256", &source]),
-            Kind::Build { known, on } => {
+            Kind::Hash(cpu) => (cpu, vec!["openssl", "dgst", "-sha256", &source]),
+            Kind::Build { known, on: cpu } => {
                 let mut args = vec![
                     &*builder,
                     "build",
@@ -105,7 +107,7 @@ impl Ring<'_> {
                 if known {
                     args.extend(["--sha256", &self.image.sha256]);
                 }
-                (on, args)
+                (cpu, args)
             }
             Kind::Rewrite => {
                 let script = "xorriso -no_rc -report_about WARNING -indev \"$0\" -outdev \"$1\" -boot_image any replay \
@@ -116,7 +118,7 @@ impl Ring<'_> {
                 )
             }
         };
-        measure::run(Path::new("env"), &[on.variables(), &args].concat())
+        measure::run(Path::new("env"), &[cpu.variables(), &args].concat())
     }
 
     /// Runs the given kinds in turn, so that a drift of the machine's speed affects all of them.
@@ -125,9 +127,11 @@ impl Ring<'_> {
         kinds: [Kind; N],
         rounds: usize,
     ) -> Result<[Vec<measure::Run>; N]> {
+        // The first round warms the caches, and is not counted.
         for kind in kinds {
             self.once(kind)?;
         }
+
         let mut runs = [const { Vec::new() }; N];
         for _ in 0..rounds {
             for (kind, runs) in kinds.into_iter().zip(&mut runs) {
@@ -143,117 +147,109 @@ fn seconds(runs: &[measure::Run]) -> Vec<f64> {
 }
 
 fn line(what: String, runs: &[measure::Run]) -> Result<Line> {
-    let figures = seconds(runs);
-    let middle = median(&figures).with_context(|| format!("measuring {what}"))?;
+    let times = seconds(runs);
+    let median_time = median(&times).with_context(|| format!("measuring {what}"))?;
     let cpu = median(&runs.iter().map(|run| run.cpu).collect::<Vec<_>>()).unwrap_or_default();
-    let remark = format!(
-        "{}, {cpu:.2} s of processor time",
-        range(&figures, Unit::Seconds)
-    );
-    Ok(Line::new(PART, what, middle, Unit::Seconds).note(remark))
+    let note = format!("{}; CPU time {cpu:.2} s", range(&times, Unit::Seconds));
+    Ok(Line::new(PART, what, median_time, Unit::Seconds).note(note))
 }
 
-/// Builds against what limits them, on such a processor.
-fn limited(ring: &Ring, on: Processor, rounds: usize) -> Result<Vec<Line>> {
-    let build = |known| Kind::Build { known, on };
+/// Compares builds and the rewrite with their bottleneck, the slower of copy and hash.
+fn limited(bench: &Ring, cpu: Processor, rounds: usize) -> Result<Vec<Line>> {
+    let build = |known| Kind::Build { known, on: cpu };
     let kinds = [
         Kind::Copy,
-        Kind::Hash(on),
+        Kind::Hash(cpu),
         build(false),
         build(true),
         Kind::Rewrite,
     ];
-    let [copy, hash, unknown, known, rewrite] = ring.rounds(kinds, rounds)?;
-    let place = if on == Processor::Whole {
-        ""
-    } else {
-        "without SHA extensions: "
+    let [copy, hash, unknown, known, rewrite] = bench.rounds(kinds, rounds)?;
+
+    let prefix = match cpu {
+        Processor::Whole => "",
+        Processor::Plain => "no SHA extensions: ",
     };
-    let named = |what: &str, runs: &[measure::Run]| line(format!("{place}{what}"), runs);
-    let copy = named("plain copy (cp, fsync)", &copy)?;
-    let hash = named("SHA-256 by OpenSSL", &hash)?;
-    let limit = copy
-        .figure
-        .unwrap_or_default()
-        .max(hash.figure.unwrap_or_default());
-    let compared = |what: &str, runs| Ok::<_, anyhow::Error>(named(what, runs)?.against(limit));
+    let copy = line(format!("{prefix}plain copy"), &copy)?;
+    let hash = line(format!("{prefix}SHA-256"), &hash)?;
+    let copy_time = copy.figure.unwrap_or_default();
+    let hash_time = hash.figure.unwrap_or_default();
+    let (baseline, baseline_time) = if copy_time >= hash_time {
+        ("plain copy", copy_time)
+    } else {
+        ("SHA-256", hash_time)
+    };
+
     let goal = Goal::Ratio(LIMIT_GOAL);
-    let unknown = compared(
-        "build, the source's hash unknown, against the slower of both",
-        &unknown,
-    )?
-    .goal(goal);
-    let known = compared(
-        "build, the source's hash known, against the slower of both",
-        &known,
-    )?
-    .goal(goal);
-    let rewrite = compared(
-        "full rewrite by xorriso, against the slower of both",
-        &rewrite,
-    )?;
-    Ok(vec![copy, hash, unknown, known, rewrite])
+    let unknown = line(format!("{prefix}build"), &unknown)?;
+    let known = line(format!("{prefix}build with `--sha256`"), &known)?;
+    let rewrite = line(format!("{prefix}full rewrite by xorriso"), &rewrite)?;
+    Ok(vec![
+        copy,
+        hash,
+        unknown.against(baseline, baseline_time).goal(goal),
+        known.against(baseline, baseline_time).goal(goal),
+        rewrite.against(baseline, baseline_time),
+    ])
 }
 
-/// Measures on the work folder's own file system, with plain copies; also a build's memory and what it adds.
+/// Measures builds on the work directory's file system, their memory, and how much they add.
 pub fn plain(
     programs: &Programs,
     image: &Standin,
     work: &Path,
     rounds: usize,
 ) -> Result<Vec<Line>> {
-    let ring = Ring::new(programs, image, work);
-    let mut lines = limited(&ring, Processor::Whole, rounds)?;
+    let bench = Ring::new(programs, image, work);
+
+    let mut lines = limited(&bench, Processor::Whole, rounds)?;
     if report::has_sha_extensions()? {
-        lines.extend(limited(&ring, Processor::Plain, rounds)?);
+        lines.extend(limited(&bench, Processor::Plain, rounds)?);
     }
+
     let build = |known| {
-        ring.once(Kind::Build {
+        bench.once(Kind::Build {
             known,
             on: Processor::Whole,
         })
     };
-    let most = build(false)?.peak.max(build(true)?.peak);
+    let peak = build(false)?.peak.max(build(true)?.peak);
     lines.push(
         Line::new(
             "memory",
-            "peak memory of a build, its largest process",
-            bytes(most),
+            "`cias-builder build` (largest process)",
+            bytes(peak),
             Unit::Bytes,
         )
         .goal(Goal::Below(MEMORY_GOAL)),
     );
-    let length = fs::metadata(&ring.out)
+
+    let length = fs::metadata(&bench.out)
         .context("reading the size of the new image")?
         .len();
-    files::remove(&ring.out)?;
+    files::remove(&bench.out)?;
     let added = length.saturating_sub(image.bytes);
     lines.push(
-        Line::new(
-            "size",
-            "added extents: what the new image is longer",
-            bytes(added),
-            Unit::Bytes,
-        )
-        .note(format!("{length} bytes instead of {}", image.bytes)),
+        Line::new("size", "added to the ISO", bytes(added), Unit::Bytes)
+            .note(format!("{length} bytes instead of {}", image.bytes)),
     );
     Ok(lines)
 }
 
-/// A file system of its own to build on, on a loop device.
+/// A file system to build on, created on a loop device.
 #[derive(Clone, Copy, Debug)]
 pub struct Ground {
     /// Its kind, as in `mkfs.KIND`.
     kind: &'static str,
-    /// Options of its mkfs, so that nothing is left to be written later.
+    /// Options for mkfs that keep the kernel from writing anything later.
     options: &'static [&'static str],
     /// Bytes per second that can be written to its disk; `None` is no limit.
     rate: Option<u64>,
-    /// Can files share bytes on it?
+    /// Whether it supports reflinks.
     shares: bool,
 }
 
-/// The speed of a hard disk of today, so that a copy measures the disk and not this machine's memory.
+/// The speed of a current hard disk, so that a copy measures the disk and not this machine's memory.
 const DISK: Option<u64> = Some(200 << 20);
 const EXT4: Ground = Ground {
     kind: "ext4",
@@ -287,19 +283,20 @@ pub const REFLINKS: [Ground; 4] = [
     },
 ];
 
-/// Measures builds on one file system against a plain copy there.
+/// Measures builds on one file system. They are compared with a plain copy there, or, where the
+/// copy is a reflink and takes no time, with the hash.
 pub fn on(
-    ground: Ground,
+    file_system: Ground,
     programs: &Programs,
     image: &Standin,
     work: &Path,
     rounds: usize,
 ) -> Result<Vec<Line>> {
-    let kind = ground.kind;
+    let kind = file_system.kind;
     let disk = Loop::new(&work.join(format!("{kind}.img")), GROUND_BYTES)?;
     run(
         &format!("mkfs.{kind}"),
-        &[ground.options, &[&*disk.device()]].concat(),
+        &[file_system.options, &[&*disk.device()]].concat(),
     )?;
     let mount = Mount::new(&disk.device(), &work.join(kind))?;
     let iso = mount.point.join("vendor.iso");
@@ -308,15 +305,17 @@ pub fn on(
         &[&image.iso.to_string_lossy(), &iso.to_string_lossy()],
     )?;
     run("sync", &[])?;
-    let place = match ground.rate {
+
+    let prefix = match file_system.rate {
         Some(rate) => format!("{kind}, {} MiB/s", rate >> 20),
         None => kind.to_owned(),
     };
-    let limit = ground
+    let throttle = file_system
         .rate
         .map(|rate| Throttle::new(std::slice::from_ref(&disk), rate))
         .transpose()?;
-    let ring = Ring::new(
+
+    let bench = Ring::new(
         programs,
         &Standin {
             iso,
@@ -328,30 +327,42 @@ pub fn on(
         known,
         on: Processor::Whole,
     };
-    let [copy, unknown, known] = ring.rounds([Kind::Copy, build(false), build(true)], rounds)?;
-    drop(limit);
-    let copy = line(format!("{place}: plain copy (cp, fsync)"), &copy)?;
-    let base = copy.figure.unwrap_or_default();
-    if let Some(rate) = ground.rate {
-        // Without this an ineffective limit would pass as a result for such a disk.
+    let workloads = [
+        Kind::Copy,
+        Kind::Hash(Processor::Whole),
+        build(false),
+        build(true),
+    ];
+    let [copy, hash, unknown, known] = bench.rounds(workloads, rounds)?;
+    drop(throttle);
+
+    let copy = line(format!("{prefix}: plain copy"), &copy)?;
+    let copy_time = copy.figure.unwrap_or_default();
+    if let Some(rate) = file_system.rate {
+        // Without this check, a limit that has no effect would pass as a result for such a disk.
         let least = bytes(image.bytes) / bytes(rate) * 0.8;
         ensure!(
-            base >= least,
-            "the I/O controller has no effect: the copy took {base:.2} s, not {least:.2} s"
+            copy_time >= least,
+            "the I/O controller has no effect: the copy took {copy_time:.2} s, not {least:.2} s"
         );
     }
-    let (how, goal) = if ground.shares {
-        ("reflink", REFLINK_GOAL)
+
+    let (name, baseline, baseline_time) = if file_system.shares {
+        let hash_time = median(&seconds(&hash)).unwrap_or_default();
+        let baseline = format!("SHA-256 ({})", shown(hash_time, Unit::Seconds));
+        ("reflink build", baseline, hash_time)
     } else {
-        ("build", LIMIT_GOAL)
+        ("build", "plain copy".to_owned(), copy_time)
     };
-    let compared = |what: &str, runs: &[measure::Run]| {
-        let line = line(format!("{place}: {how}, the source's hash {what}"), runs)?;
-        Ok::<_, anyhow::Error>(line.against(base).goal(Goal::Ratio(goal)))
-    };
-    let unknown = compared("unknown", &unknown)?;
-    let known = compared("known", &known)?;
-    Ok(vec![copy, unknown, known])
+
+    let goal = Goal::Ratio(LIMIT_GOAL);
+    let unknown = line(format!("{prefix}: {name}"), &unknown)?;
+    let known = line(format!("{prefix}: {name} with `--sha256`"), &known)?;
+    Ok(vec![
+        copy,
+        unknown.against(&baseline, baseline_time).goal(goal),
+        known.against(&baseline, baseline_time).goal(goal),
+    ])
 }
 
 #[allow(

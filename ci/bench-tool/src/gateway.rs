@@ -14,16 +14,16 @@ use crate::site::Programs;
 
 const PART: &str = "gateway";
 
-/// What the gateway's machine may spend, of its 2 GB.
+/// Goal: the memory that may be used of the gateway VM's 2 GB.
 const MEMORY: f64 = 1.5 * 1024.0 * 1024.0 * 1024.0;
 
-/// Makes an appliance of new namespaces, and measures a first version and a change. `$1` is this program, `$2`
-/// the node's, and `$3` the file. The daemons end with the shell, and what was written with its mounts.
+/// Sets up a gateway in new namespaces, and measures the first apply and a change. `$1` is this
+/// program, `$2` the node program, and `$3` the file. Daemons and written files vanish with the shell.
 const APPLIANCE: &str = r#"set -e
 mount -t tmpfs run /run
-for folder in /etc /var/lib; do
-    mkdir -p /run/upper$folder /run/work$folder
-    mount -t overlay bench -o lowerdir=$folder,upperdir=/run/upper$folder,workdir=/run/work$folder $folder
+for directory in /etc /var/lib; do
+    mkdir -p /run/upper$directory /run/work$directory
+    mount -t overlay bench -o lowerdir=$directory,upperdir=/run/upper$directory,workdir=/run/work$directory $directory
 done
 rm -rf /etc/cias-router
 mkdir /etc/cias-router
@@ -34,7 +34,7 @@ ip link add name lan0 type veth peer name wan0
 "$1" measure -- "$2" gateway vm set 101 --set services.rdp.enable=true
 "#;
 
-/// A file with all guests of so many indexes.
+/// A `router.toml` with all possible guests on this many WAN addresses.
 fn text(addresses: u8) -> Result<String> {
     let mut text = "schema = 1\nsite.domain = 'example.com'\nwan.netmask = '255.255.255.0'\n\
                     wan.gateway = '192.0.2.254'\nexternal.pve = '192.0.2.253'\n"
@@ -51,47 +51,49 @@ fn text(addresses: u8) -> Result<String> {
     Ok(text)
 }
 
-/// The first version, and a change.
+/// Measures the first apply and a change.
 fn applied(programs: &Programs, file: &Path) -> Result<[Run; 2]> {
-    let own = std::env::current_exe().context("finding this program")?;
-    let [own, node, file] = [&own, &programs.node, file].map(Path::to_string_lossy);
-    let spaces = ["--net", "--mount", "--pid", "--kill-child", "--mount-proc"];
-    let said = run(
+    let this_program = std::env::current_exe().context("finding this program")?;
+    let [this_program, node, file] =
+        [&this_program, &programs.node, file].map(Path::to_string_lossy);
+    let namespaces = ["--net", "--mount", "--pid", "--kill-child", "--mount-proc"];
+    let stdout = run(
         "unshare",
         &[
-            &spaces[..],
-            &["sh", "-c", APPLIANCE, "sh", &own, &node, &file],
+            &namespaces[..],
+            &["sh", "-c", APPLIANCE, "sh", &this_program, &node, &file],
         ]
         .concat(),
     )?;
-    let runs: Vec<Run> = said
+
+    let runs: Vec<Run> = stdout
         .lines()
         .map(serde_json::from_str)
         .collect::<Result<_, _>>()?;
     ensure!(
         runs.iter().all(|run| run.code == 0),
-        "it failed, and was taken back"
+        "the apply failed and was rolled back"
     );
     runs.try_into()
         .ok()
         .context("reading the figures of two commands")
 }
 
-/// All lines of this part.
 pub fn lines(programs: &Programs, work: &Path) -> Result<Vec<Line>> {
     let file = work.join("router.toml");
     let out = work.join("rendered");
     let mut lines = Vec::new();
     for addresses in [1, 10, 250] {
         files::write(&file, text(addresses)?, 0o644)?;
-        let words = [
+        let args = [
             "gateway",
             "render",
             &file.to_string_lossy(),
             "--out",
             &out.to_string_lossy(),
         ];
-        let rendered = measure::run(&programs.node, &words)?;
+        let rendered = measure::run(&programs.node, &args)?;
+
         let guests = format!("gateway, {addresses} x 495 guests");
         let time = |what: &str, run: Run| {
             Line::new(
@@ -100,7 +102,7 @@ pub fn lines(programs: &Programs, work: &Path) -> Result<Vec<Line>> {
                 run.seconds,
                 Unit::Seconds,
             )
-            .note(format!("{:.2} s of a processor", run.cpu))
+            .note(format!("CPU time {:.2} s", run.cpu))
         };
         #[allow(
             clippy::cast_precision_loss,
@@ -115,6 +117,7 @@ pub fn lines(programs: &Programs, work: &Path) -> Result<Vec<Line>> {
             )
             .goal(Goal::Below(MEMORY))
         };
+
         lines.extend([time("render", rendered), memory("render", rendered.peak)]);
         let [first, change] = match applied(programs, &file) {
             Ok(runs) => runs,
@@ -128,17 +131,20 @@ pub fn lines(programs: &Programs, work: &Path) -> Result<Vec<Line>> {
                 continue;
             }
         };
-        let changed = time("change", change);
+
+        let mut changed = time("change", change);
+        if addresses <= 10 {
+            // By way of the Master a change begins up to a second later, and 5 s are promised.
+            changed = changed.goal(Goal::Below(4.0));
+        }
         lines.extend([
             time("first apply", first),
-            if addresses <= 10 {
-                changed.goal(Goal::Below(4.0))
-            } else {
-                changed
-            },
+            changed,
             memory("apply", first.peak.max(change.peak)),
         ]);
     }
+
     files::remove(&file)?;
-    files::remove_dir_all(&out).map(|()| lines)
+    files::remove_dir_all(&out)?;
+    Ok(lines)
 }

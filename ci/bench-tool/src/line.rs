@@ -1,4 +1,4 @@
-//! A measured line: what, figure, ratio, goal, and whether the goal is met.
+//! One measurement: its figure, and its ratio to a baseline. Only the JSON also has its goal.
 
 use std::fmt;
 
@@ -8,13 +8,10 @@ use serde::Serialize;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Unit {
-    /// Seconds.
     Seconds,
-    /// Bytes.
     Bytes,
 }
 
-/// What is wanted.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Goal {
@@ -26,29 +23,28 @@ pub enum Goal {
     Below(f64),
 }
 
-/// One line of the results.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct Line {
-    /// The part of the run that it belongs to.
+    /// The section of the report.
     pub part: &'static str,
     /// What was measured.
     pub what: String,
-    /// The figure; nothing if it could not be measured, and then `note` says why.
+    /// `None` if it could not be measured; `note` then says why.
     pub figure: Option<f64>,
-    /// What it counts.
     pub unit: Unit,
-    /// The figure divided by the one it is compared with; the inverse if the goal is a speed.
+    /// The figure divided by that of the baseline; the inverse for a comparison of speeds.
     pub ratio: Option<f64>,
-    /// What is wanted of it.
+    /// What the ratio is relative to.
+    #[serde(skip)]
+    pub baseline: String,
     pub goal: Option<Goal>,
-    /// Whether the goal is met; nothing without a goal or a figure.
+    /// Whether the goal is met; `None` without a goal or a figure.
     pub met: Option<bool>,
-    /// What belongs to the figure, as its range.
+    /// Details, such as the range of the runs.
     pub note: String,
 }
 
 impl Line {
-    /// A figure.
     pub fn new(part: &'static str, what: impl Into<String>, figure: f64, unit: Unit) -> Self {
         let what = what.into();
         let note = String::new();
@@ -58,6 +54,7 @@ impl Line {
             figure: Some(figure),
             unit,
             ratio: None,
+            baseline: String::new(),
             goal: None,
             met: None,
             note,
@@ -65,42 +62,47 @@ impl Line {
     }
 
     /// Something that can't be measured here.
-    pub fn missing(part: &'static str, what: impl Into<String>, unit: Unit, why: String) -> Self {
+    pub fn missing(
+        part: &'static str,
+        what: impl Into<String>,
+        unit: Unit,
+        reason: String,
+    ) -> Self {
         Self {
             figure: None,
-            note: why,
+            note: reason,
             ..Self::new(part, what, 0.0, unit)
         }
     }
 
-    /// Compares with `base`, in the same unit.
+    /// Compares the figure with `base`, which has the same unit and is named `baseline`.
     #[must_use]
-    pub fn against(mut self, base: f64) -> Self {
-        self.ratio = self
-            .figure
-            .filter(|_| base > 0.0)
-            .map(|figure| figure / base);
+    pub fn against(mut self, baseline: &str, base: f64) -> Self {
+        baseline.clone_into(&mut self.baseline);
+        if base > 0.0 {
+            self.ratio = self.figure.map(|figure| figure / base);
+        }
         self.judged()
     }
 
     /// Compares the speed with that of a run that took `base`: a longer time gives a smaller ratio.
     #[must_use]
-    pub fn speed_against(mut self, base: f64) -> Self {
-        self.ratio = self
-            .figure
-            .filter(|figure| *figure > 0.0)
-            .map(|figure| base / figure);
+    pub fn speed_against(mut self, baseline: &str, base: f64) -> Self {
+        baseline.clone_into(&mut self.baseline);
+        if let Some(figure) = self.figure
+            && figure > 0.0
+        {
+            self.ratio = Some(base / figure);
+        }
         self.judged()
     }
 
-    /// States what is wanted.
     #[must_use]
     pub fn goal(mut self, goal: Goal) -> Self {
         self.goal = Some(goal);
         self.judged()
     }
 
-    /// Adds a remark.
     #[must_use]
     pub fn note(mut self, note: impl Into<String>) -> Self {
         self.note = note.into();
@@ -117,48 +119,28 @@ impl Line {
         self
     }
 
-    /// Figure, ratio, goal and verdict as people read them.
-    pub fn cells(&self) -> [String; 4] {
+    /// The figure and the ratio, formatted for people.
+    pub fn cells(&self) -> [String; 2] {
         let figure = self
             .figure
             .map_or_else(|| "not measured".into(), |figure| shown(figure, self.unit));
-        let ratio = self
-            .ratio
-            .map_or_else(String::new, |ratio| format!("{ratio:.3}"));
-        let goal = match self.goal {
-            Some(Goal::Ratio(most)) => format!("ratio <= {most:.3}"),
-            Some(Goal::SpeedAtLeast(least)) => format!("speed >= {least:.3}"),
-            Some(Goal::Below(limit)) => format!("< {}", shown(limit, self.unit)),
-            None => "-".into(),
-        };
-        let met = match (self.goal, self.met) {
-            (None, _) => "-",
-            (_, Some(true)) => "met",
-            (_, Some(false)) => "missed",
-            (_, None) => "open",
-        };
-        [figure, ratio, goal, met.into()]
+        let ratio = self.ratio.map_or_else(String::new, |ratio| {
+            format!("{ratio:.3} × {}", self.baseline)
+        });
+        [figure, ratio]
     }
 }
 
 impl fmt::Display for Line {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let [figure, ratio, goal, met] = self.cells();
-        write!(
-            out,
-            "{:<58} {figure:>12} {ratio:>8}  {goal:<16} {met:<6}",
-            self.what
-        )?;
-        if self.note.is_empty() {
-            Ok(())
-        } else {
-            write!(out, "  {}", self.note)
-        }
+        let [figure, ratio] = self.cells();
+        let row = format!("{:<58} {figure:>12}  {ratio:<28}  {}", self.what, self.note);
+        out.write_str(row.trim_end())
     }
 }
 
 /// A figure with its unit.
-fn shown(figure: f64, unit: Unit) -> String {
+pub fn shown(figure: f64, unit: Unit) -> String {
     const KIB: f64 = 1024.0;
     match unit {
         Unit::Seconds if figure < 1.0 => format!("{:.1} ms", figure * 1000.0),
@@ -178,7 +160,7 @@ pub fn median(figures: &[f64]) -> Option<f64> {
     Some(f64::midpoint(*low, *high))
 }
 
-/// Least and greatest figure, as a remark.
+/// The lowest and the highest figure, as a note.
 pub fn range(figures: &[f64], unit: Unit) -> String {
     let least = figures.iter().copied().fold(f64::INFINITY, f64::min);
     let most = figures.iter().copied().fold(0.0, f64::max);
@@ -198,27 +180,44 @@ mod tests {
     #[test]
     fn a_goal_is_met_up_to_its_limit_and_a_bound_only_below_it() {
         let table = [
-            (1.3, Goal::Ratio(1.3), "met"),
-            (1.301, Goal::Ratio(1.3), "missed"),
-            (0.9, Goal::Below(1.0), "met"),
-            (1.0, Goal::Below(1.0), "missed"),
+            (1.3, Goal::Ratio(1.3), true),
+            (1.301, Goal::Ratio(1.3), false),
+            (0.9, Goal::Below(1.0), true),
+            (1.0, Goal::Below(1.0), false),
         ];
         for (figure, goal, wanted) in table {
             let line = Line::new("p", "w", figure, Unit::Seconds)
-                .against(1.0)
+                .against("base", 1.0)
                 .goal(goal);
-            assert_eq!(line.cells()[3], wanted, "{figure} {goal:?}");
+            assert_eq!(line.met, Some(wanted), "{figure} {goal:?}");
         }
     }
 
     #[test]
     fn without_a_figure_a_goal_stays_open_and_without_a_goal_there_is_no_verdict() {
         let missing = Line::missing("p", "w", Unit::Bytes, "no root".into()).goal(Goal::Below(1.0));
-        assert_eq!(missing.cells(), ["not measured", "", "< 0.0 KiB", "open"]);
-        assert_eq!(
-            Line::new("p", "w", 2.0, Unit::Seconds).cells(),
-            ["2.00 s", "", "-", "-"]
-        );
+        assert_eq!(missing.cells(), ["not measured", ""]);
+        assert_eq!(missing.met, None);
+
+        let without_goal = Line::new("p", "w", 2.0, Unit::Seconds);
+        assert_eq!(without_goal.cells(), ["2.00 s", ""]);
+        assert_eq!(without_goal.met, None);
+    }
+
+    #[test]
+    fn only_the_json_has_the_goal() {
+        let line = Line::new("p", "build", 2.0, Unit::Seconds)
+            .against("plain copy", 1.0)
+            .goal(Goal::Ratio(1.5));
+
+        let text = line.to_string();
+        assert!(text.ends_with("2.00 s  2.000 × plain copy"), "{text}");
+
+        let wanted = serde_json::json!({
+            "part": "p", "what": "build", "figure": 2.0, "unit": "seconds", "ratio": 2.0,
+            "goal": { "ratio": 1.5 }, "met": false, "note": "",
+        });
+        assert_eq!(serde_json::to_value(&line).unwrap(), wanted);
     }
 
     #[test]

@@ -21,20 +21,21 @@ pub fn run(program: &str, args: &[&str]) -> Result<String> {
 /// A loop device on a sparse file of its own.
 #[derive(Debug)]
 pub struct Loop {
-    /// As `loop3`.
+    /// Such as `loop3`.
     pub name: String,
     image: PathBuf,
 }
 
 impl Loop {
-    /// A device of `bytes` bytes on the new file `image`; its partition table can be read again, as a disk's.
+    /// A device of `bytes` bytes on the new file `image`. Its partition table can be reread, like a disk's.
     pub fn new(image: &Path, bytes: u64) -> Result<Self> {
         let file =
             fs::File::create(image).with_context(|| format!("making {}", image.display()))?;
         file.set_len(bytes)
             .with_context(|| format!("sizing {}", image.display()))?;
-        let shown = image.to_string_lossy();
-        let device = run("losetup", &["--partscan", "--find", "--show", &shown])?;
+
+        let image_path = image.to_string_lossy();
+        let device = run("losetup", &["--partscan", "--find", "--show", &image_path])?;
         let name = device.trim().trim_start_matches("/dev/").to_owned();
         Ok(Self {
             name,
@@ -42,7 +43,7 @@ impl Loop {
         })
     }
 
-    /// As `/dev/loop3`.
+    /// Such as `/dev/loop3`.
     pub fn device(&self) -> String {
         format!("/dev/{}", self.name)
     }
@@ -59,25 +60,26 @@ impl Loop {
 
 impl Drop for Loop {
     fn drop(&mut self) {
-        // Errors are ignored: a device that is still mounted goes with its last user.
+        // Errors are ignored: a device that is still mounted disappears with its last user.
         let _ = run("losetup", &["--detach", &self.device()]);
         let _ = fs::remove_file(&self.image);
     }
 }
 
-/// Bytes that were written to the block device `name` since the machine started, after syncing it.
+/// Syncs the block device `name`, and returns the bytes written to it since the machine started.
 pub fn written(name: &str) -> Result<u64> {
     let device = format!("/dev/{name}");
     fs::File::open(&device)
         .and_then(|file| file.sync_all())
         .with_context(|| format!("syncing {device}"))?;
+
     let path = format!("/sys/block/{name}/stat");
     let text = fs::read_to_string(&path).with_context(|| format!("reading {path}"))?;
-    // The seventh number: sectors of 512 bytes, whatever the device's own are. Source: Linux, block/stat.rst.
+    // The seventh field counts sectors of 512 bytes, whatever the device's own are (Linux, block/stat.rst).
     let sectors: u64 = text
         .split_ascii_whitespace()
         .nth(6)
-        .and_then(|word| word.parse().ok())
+        .and_then(|field| field.parse().ok())
         .with_context(|| format!("finding the written sectors in {path}"))?;
     Ok(sectors * 512)
 }
@@ -85,12 +87,11 @@ pub fn written(name: &str) -> Result<u64> {
 /// A mounted file system.
 #[derive(Debug)]
 pub struct Mount {
-    /// Where it is mounted.
     pub point: PathBuf,
 }
 
 impl Mount {
-    /// Mounts `device` at the new folder `point`.
+    /// Mounts `device` at the new directory `point`.
     pub fn new(device: &str, point: &Path) -> Result<Self> {
         fs::create_dir_all(point).with_context(|| format!("making {}", point.display()))?;
         run("mount", &[device, &point.to_string_lossy()])?;
@@ -102,7 +103,7 @@ impl Mount {
 
 impl Drop for Mount {
     fn drop(&mut self) {
-        // Errors are ignored: the folder below target/ can be unmounted by hand.
+        // Errors are ignored: the directory below target/ can be unmounted by hand.
         let _ = run("umount", &[&self.point.to_string_lossy()]);
     }
 }

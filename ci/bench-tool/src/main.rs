@@ -1,4 +1,4 @@
-//! The command `bench` measures the product against its goals. No test: results depend on the machine.
+//! The command `bench` measures the product. It is not a test: the results depend on the machine.
 
 mod builds;
 mod gateway;
@@ -28,11 +28,11 @@ use line::Line;
 use report::Report;
 use site::Programs;
 
-/// Measures builds, memory and formatting, and says which goals are met
+/// Measures builds, memory use, formatting, the gateway and storage
 #[derive(Debug, Parser)]
 #[command(name = "bench", version)]
 struct Cli {
-    /// Folder for images
+    /// Directory for images
     #[arg(long, default_value = "target/bench")]
     work: PathBuf,
     /// The cias-builder to measure
@@ -53,7 +53,7 @@ struct Cli {
     /// Measure these parts only
     #[arg(long, value_enum, value_delimiter = ',')]
     only: Vec<Part>,
-    /// Print the results as JSON; they are in bench.json beside the work folder, too
+    /// Print the results as JSON; they are also saved in bench.json next to the work directory
     #[arg(long)]
     json: bool,
     /// Write docs/benchmarks.md
@@ -89,7 +89,7 @@ enum Command {
 enum Part {
     /// Build, copy and rewrite
     Build,
-    /// The same with reflinks
+    /// Build on file systems with reflinks
     Reflink,
     /// Check, inspect and the node's memory
     Quick,
@@ -119,6 +119,7 @@ fn bench(cli: &Cli) -> Result<()> {
     if !nix::unistd::geteuid().is_root() {
         return Err(ErrorClass::Failed.error("loop devices need root: run ci/bench as root"));
     }
+
     files::create_dir(&cli.work, 0o755)?;
     let work = cli
         .work
@@ -132,13 +133,14 @@ fn bench(cli: &Cli) -> Result<()> {
         for line in &lines {
             // With --json, standard output belongs to the JSON.
             if cli.json {
-                eprintln!("{line}")
+                eprintln!("{line}");
             } else {
-                println!("{line}")
+                println!("{line}");
             }
         }
         report.lines.extend(lines);
     };
+
     // MooseFS alone can be measured without a build of our own programs.
     if cli.only != [Part::Storage] {
         measure_own_programs(cli, &work, &mut add)?;
@@ -147,6 +149,7 @@ fn bench(cli: &Cli) -> Result<()> {
         add(storage::lines(&work, cli.moosefs.as_deref(), cli.rounds)?);
     }
     report.machine.push(("load average after", report::load()?));
+
     let json = report.json()?;
     files::write(&work.with_extension("json"), &json, 0o644)?;
     if cli.json {
@@ -166,14 +169,26 @@ fn measure_own_programs(cli: &Cli, work: &Path, add: &mut impl FnMut(Vec<Line>))
     if cli.wants(Part::Build) {
         let image = standin::make(work)?;
         add(builds::plain(&programs, &image, work, cli.rounds)?);
-        for ground in builds::DISKS {
-            add(builds::on(ground, &programs, &image, work, cli.rounds)?);
+        for file_system in builds::DISKS {
+            add(builds::on(
+                file_system,
+                &programs,
+                &image,
+                work,
+                cli.rounds,
+            )?);
         }
     }
     if cli.wants(Part::Reflink) {
         let image = standin::make(work)?;
-        for ground in builds::REFLINKS {
-            add(builds::on(ground, &programs, &image, work, cli.rounds)?);
+        for file_system in builds::REFLINKS {
+            add(builds::on(
+                file_system,
+                &programs,
+                &image,
+                work,
+                cli.rounds,
+            )?);
         }
     }
     if cli.wants(Part::Quick) {

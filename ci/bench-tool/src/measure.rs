@@ -1,8 +1,8 @@
 //! Runs one command and measures it as a whole process.
 //!
-//! The kernel keeps the peak memory of finished children as one maximum for the whole parent, and a child
-//! starts with its parent's. So every measured command gets a parent of its own: this program once more,
-//! small and with one child.
+//! The kernel keeps the peak memory of finished children as one maximum for the whole parent, and a
+//! child starts with its parent's. So every measured command gets a parent of its own: another
+//! instance of this program, which is small and has one child.
 
 use std::path::Path;
 use std::process::{Command, Stdio};
@@ -16,9 +16,9 @@ use serde::{Deserialize, Serialize};
 /// What one run took.
 #[derive(Clone, Copy, Debug, Deserialize, Serialize)]
 pub struct Run {
-    /// From its start to its end, in seconds.
+    /// Wall time.
     pub seconds: f64,
-    /// Processor time of the command and of all that it waited for, in seconds.
+    /// CPU time of the command and of all processes that it waited for, in seconds.
     pub cpu: f64,
     /// Peak resident memory of the command or the largest process that it waited for, in bytes.
     pub peak: u64,
@@ -36,11 +36,13 @@ pub fn child(command: &[String]) -> Result<()> {
         .args(args)
         .stdin(Stdio::null())
         .stdout(Stdio::null());
+
     let started = Instant::now();
     let status = command
         .status()
         .with_context(|| format!("starting {program}"))?;
     let seconds = started.elapsed().as_secs_f64();
+
     let usage = getrusage(UsageWho::RUSAGE_CHILDREN).context("reading the command's memory")?;
     // Linux counts in KiB: getrusage(2).
     let peak = u64::try_from(usage.max_rss()).context("reading the command's memory")? * 1024;
@@ -52,6 +54,7 @@ pub fn child(command: &[String]) -> Result<()> {
         let seconds = time.num_microseconds() as f64 / 1e6;
         seconds
     });
+
     let run = Run {
         seconds,
         cpu: cpu.iter().sum(),
@@ -65,27 +68,29 @@ pub fn child(command: &[String]) -> Result<()> {
     Ok(())
 }
 
-/// Measures `program` with `args`; any exit code but 0 is an error that ends with what the command said.
+/// Measures `program` with `args`. Any exit code but 0 is an error that includes the command's stderr.
 pub fn run(program: &Path, args: &[&str]) -> Result<Run> {
-    let own = std::env::current_exe().context("finding this program")?;
-    let shown = format!("{} {}", program.display(), args.join(" "));
-    let output = Command::new(own)
+    let this_program = std::env::current_exe().context("finding this program")?;
+    let command_line = format!("{} {}", program.display(), args.join(" "));
+    let output = Command::new(this_program)
         .args(["measure", "--"])
         .arg(program)
         .args(args)
         .output()
-        .with_context(|| format!("measuring `{shown}`"))?;
-    let said = String::from_utf8_lossy(&output.stderr);
+        .with_context(|| format!("measuring `{command_line}`"))?;
+
+    let stderr = String::from_utf8_lossy(&output.stderr);
     if !output.status.success() {
-        bail!("measuring `{shown}`: {}", said.trim());
+        bail!("measuring `{command_line}`: {}", stderr.trim());
     }
+
     let run: Run = serde_json::from_slice(&output.stdout)
-        .with_context(|| format!("reading the figures of `{shown}`"))?;
+        .with_context(|| format!("reading the figures of `{command_line}`"))?;
     if run.code != 0 {
         bail!(
-            "`{shown}` ended with exit code {}: {}",
+            "`{command_line}` ended with exit code {}: {}",
             run.code,
-            said.trim()
+            stderr.trim()
         );
     }
     Ok(run)

@@ -1,4 +1,4 @@
-//! Bytes that making a file system writes: the product's `mkfs.ext3` against one without options.
+//! The bytes written to create a file system: the product's `mkfs.ext3` against one without options.
 
 use std::fs::File;
 use std::path::Path;
@@ -11,14 +11,13 @@ use crate::loops::{Loop, run, written};
 use crate::node::Node;
 
 const PART: &str = "mkfs";
-/// Size at which it is measured.
 const MEASURED: u64 = 256 << 30;
-/// Size at which it is calculated.
+/// A disk this large is only calculated, not formatted.
 const CALCULATED: u64 = 4 << 40;
-/// Goal for our bytes in relation to those of plain mkfs.ext3.
+/// Goal: the ratio of our bytes to those of plain mkfs.ext3.
 const GOAL: f64 = 1.0 / 30.0;
 
-/// What `mke2fs -n` says that it would make.
+/// What `mke2fs -n` would create.
 #[derive(Debug, PartialEq, Eq)]
 struct Shape {
     inodes: u64,
@@ -26,12 +25,13 @@ struct Shape {
     block: u64,
 }
 
-/// Measures all of it. `work` must be on a file system with sparse files.
+/// `work` must be on a file system with sparse files.
 pub fn lines(site: &Site, work: &Path) -> Result<Vec<Line>> {
     let node = Node::new(work, 1, MEASURED)?;
     let (_, formats) = node.boot(site)?;
     drop(node);
     let ours = formats.first().context("finding the product's mkfs.ext3")?;
+
     let disk = Loop::new(&work.join("mkfs.img"), MEASURED)?;
     let before = written(&disk.name)?;
     run("mkfs.ext3", &["-F", "-q", &disk.device()])?;
@@ -40,47 +40,29 @@ pub fn lines(site: &Site, work: &Path) -> Result<Vec<Line>> {
 
     let options = &ours.args[..ours.args.len() - 1];
     let shown = format!("mkfs.ext3 {}", options.join(" "));
-    let least = calculated(work, MEASURED, &[])?;
+    let calculated_default = calculated(work, MEASURED, &[])?;
     let mut lines = vec![
-        Line::new(
-            PART,
-            "bytes written at 256 GiB by plain mkfs.ext3",
-            default,
-            Unit::Bytes,
-        )
-        .note(format!(
-            "calculated without its journal: {:.2} GiB",
-            least / count(1 << 30)
+        Line::new(PART, "256 GiB, plain mkfs.ext3", default, Unit::Bytes).note(format!(
+            "calculated without the journal: {:.2} GiB",
+            calculated_default / count(1 << 30)
         )),
-        Line::new(
-            PART,
-            "bytes written at 256 GiB by ours",
-            count(ours.bytes),
-            Unit::Bytes,
-        )
-        .against(default)
-        .goal(Goal::Ratio(GOAL))
-        .note(shown),
-    ];
-    let words: Vec<&str> = options.iter().map(String::as_str).collect();
-    let large = calculated(work, CALCULATED, &[])?;
-    let own = calculated(work, CALCULATED, &words)?;
-    let own = own + count(u64::from(site.disks.journal_mib) << 20);
-    let remark = "not written: from `mke2fs -n`, without its journal";
-    lines.push(
-        Line::new(
-            PART,
-            "bytes at 4 TiB by plain mkfs.ext3",
-            large,
-            Unit::Bytes,
-        )
-        .note(remark),
-    );
-    lines.push(
-        Line::new(PART, "bytes at 4 TiB by ours", own, Unit::Bytes)
-            .against(large)
+        Line::new(PART, "256 GiB, CIAS", count(ours.bytes), Unit::Bytes)
+            .against("plain mkfs.ext3", default)
             .goal(Goal::Ratio(GOAL))
-            .note("not written: from `mke2fs -n`, with its journal"),
+            .note(shown),
+    ];
+
+    let args: Vec<&str> = options.iter().map(String::as_str).collect();
+    let large_default = calculated(work, CALCULATED, &[])?;
+    let large_ours = calculated(work, CALCULATED, &args)?;
+    let large_ours = large_ours + count(u64::from(site.disks.journal_mib) << 20);
+    let note = "calculated from `mke2fs -n`, without the journal";
+    lines.push(Line::new(PART, "4 TiB, plain mkfs.ext3", large_default, Unit::Bytes).note(note));
+    lines.push(
+        Line::new(PART, "4 TiB, CIAS", large_ours, Unit::Bytes)
+            .against("plain mkfs.ext3", large_default)
+            .goal(Goal::Ratio(GOAL))
+            .note("calculated from `mke2fs -n`, with the journal"),
     );
     Ok(lines)
 }
@@ -90,32 +72,35 @@ fn calculated(work: &Path, bytes: u64, options: &[&str]) -> Result<f64> {
     let path = work.join("calculated.img");
     let file = File::create(&path).and_then(|file| file.set_len(bytes));
     file.with_context(|| format!("making {}", path.display()))?;
+
     let shown = path.to_string_lossy();
-    let quiet: Vec<&str> = options
-        .iter()
-        .copied()
-        .filter(|word| *word != "-q")
-        .collect();
+    let verbose_options: Vec<&str> = options.iter().copied().filter(|arg| *arg != "-q").collect();
     let text = run(
         "mke2fs",
-        &[&["-t", "ext3", "-n", "-v", "-F"], &*quiet, &[&*shown]].concat(),
+        &[
+            &["-t", "ext3", "-n", "-v", "-F"],
+            &*verbose_options,
+            &[&*shown],
+        ]
+        .concat(),
     );
     std::fs::remove_file(&path).with_context(|| format!("removing {}", path.display()))?;
+
     let shape = shape(&text?)?;
     // One block of each bitmap for each group; ext3 writes its inode tables as a whole.
     Ok(count(shape.inodes * INODE + shape.groups * 2 * shape.block))
 }
 
-/// Bytes of one inode: mke2fs.conf's default since e2fsprogs 1.39.
+/// mke2fs.conf's default since e2fsprogs 1.39.
 const INODE: u64 = 256;
 
 fn shape(text: &str) -> Result<Shape> {
     let first = |parse: &dyn Fn(&str) -> Option<u64>, what: &str| {
         text.lines()
             .find_map(parse)
-            .with_context(|| format!("finding the {what} in what mke2fs said"))
+            .with_context(|| format!("finding the {what} in the output of mke2fs"))
     };
-    let before = |word: &'static str| move |line: &str| line.split_once(word)?.0.parse().ok();
+    let before = |suffix: &'static str| move |line: &str| line.split_once(suffix)?.0.parse().ok();
     let block = |line: &str| {
         line.strip_prefix("Block size=")?
             .split(' ')

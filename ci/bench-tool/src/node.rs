@@ -1,5 +1,5 @@
-//! A node whose data disks are loop devices, brought up by the product's own step, with the bytes that each
-//! `mkfs.ext3` wrote.
+//! A node whose data disks are loop devices. The product's own step sets them up, and the bytes that
+//! each `mkfs.ext3` writes are counted.
 
 use std::fs;
 use std::os::unix::fs::symlink;
@@ -19,9 +19,9 @@ use crate::loops::{Loop, run, written};
 /// One call of `mkfs.ext3` by the product.
 #[derive(Clone, Debug)]
 pub struct Format {
-    /// Its arguments, the device last.
+    /// The arguments, the device last.
     pub args: Vec<String>,
-    /// What it wrote to the device.
+    /// The bytes written to the device.
     pub bytes: u64,
 }
 
@@ -29,7 +29,6 @@ pub struct Format {
 #[derive(Debug)]
 pub struct Node {
     root: PathBuf,
-    /// Its disks.
     pub disks: Vec<Loop>,
 }
 
@@ -40,18 +39,21 @@ impl Node {
         if root.exists() {
             fs::remove_dir_all(&root).with_context(|| format!("removing {}", root.display()))?;
         }
+
         let mut node = Self {
             root,
             disks: Vec::new(),
         };
-        for folder in ["sys/block", "proc", "dev", "etc", "var/lib/cias", "images"] {
-            let folder = node.root.join(folder);
-            fs::create_dir_all(&folder).with_context(|| format!("making {}", folder.display()))?;
+        for directory in ["sys/block", "proc", "dev", "etc", "var/lib/cias", "images"] {
+            let directory = node.root.join(directory);
+            fs::create_dir_all(&directory)
+                .with_context(|| format!("making {}", directory.display()))?;
         }
         fs::write(node.root.join("etc/fstab"), "").context("writing an empty fstab")?;
         for name in ["proc/self", "proc/swaps"] {
             node.link(name)?;
         }
+
         for number in 0..count {
             let disk = Loop::new(&node.root.join(format!("images/{number}")), bytes)?;
             node.link(&format!("sys/block/{}", disk.name))?;
@@ -66,7 +68,7 @@ impl Node {
             .with_context(|| format!("linking /{name}"))
     }
 
-    /// Brings all disks up as a boot does. Returns the seconds that it took and what was formatted.
+    /// Sets up all disks as a boot does. Returns the seconds that it took, and the calls of mkfs.
     pub fn boot(&self, site: &Site) -> Result<(f64, Vec<Format>)> {
         let meter = Meter {
             host: HostRunner::unrestricted(),
@@ -75,15 +77,17 @@ impl Node {
         let system = System::new(Sysroot::new(&self.root), &meter);
         let names = self.disks.iter().map(|disk| disk.name.clone()).collect();
         let step = DataDisks::new(site).with_extra_devices(names);
+
         let started = Instant::now();
         step.apply(&system)?;
         let seconds = started.elapsed().as_secs_f64();
-        let left = step.check(&system)?;
+
+        let remaining = step.check(&system)?;
         ensure!(
-            left.todo.is_empty() && left.warnings.is_empty(),
+            remaining.todo.is_empty() && remaining.warnings.is_empty(),
             "bringing up the disks left {:?}, {:?}",
-            left.todo,
-            left.warnings
+            remaining.todo,
+            remaining.warnings
         );
         let formats = meter
             .formats
@@ -102,8 +106,8 @@ impl Node {
 impl Drop for Node {
     fn drop(&mut self) {
         let mounts = fs::read_to_string("/proc/mounts").unwrap_or_default();
-        let points = mounts.lines().filter_map(|line| line.split(' ').nth(1));
-        for point in points.filter(|point| Path::new(point).starts_with(&self.root)) {
+        let mount_points = mounts.lines().filter_map(|line| line.split(' ').nth(1));
+        for point in mount_points.filter(|point| Path::new(point).starts_with(&self.root)) {
             // Errors are ignored: the disk's device goes with the last unmount.
             let _ = run("umount", &[point]);
         }
@@ -117,10 +121,11 @@ struct Meter {
 }
 
 impl Runner for Meter {
-    fn output(&self, call: &Command) -> Result<Output> {
-        // This machine may have no udev, and must load no drivers for a benchmark. Each loop device is a disk of its own.
-        if ["udevadm", "modprobe"].contains(&call.program()) {
-            let name = call
+    fn output(&self, command: &Command) -> Result<Output> {
+        // This machine may have no udev, and must load no drivers for a benchmark. The faked WWN makes
+        // each loop device a distinct disk.
+        if ["udevadm", "modprobe"].contains(&command.program()) {
+            let name = command
                 .arguments()
                 .last()
                 .and_then(|path| path.rsplit('/').next())
@@ -130,17 +135,22 @@ impl Runner for Meter {
                 ..Output::default()
             });
         }
-        let device = call
+
+        if command.program() != "mkfs.ext3" {
+            return self.host.output(command);
+        }
+        let device = command
             .arguments()
             .last()
             .and_then(|arg| arg.strip_prefix("/dev/"));
-        let Some(device) = device.filter(|_| call.program() == "mkfs.ext3") else {
-            return self.host.output(call);
+        let Some(device) = device else {
+            return self.host.output(command);
         };
+
         let before = written(device)?;
-        let output = self.host.output(call)?;
+        let output = self.host.output(command)?;
         let format = Format {
-            args: call.arguments().to_vec(),
+            args: command.arguments().to_vec(),
             bytes: written(device)? - before,
         };
         self.formats

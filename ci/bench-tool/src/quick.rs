@@ -1,4 +1,4 @@
-//! What must be quick or small: `check`, opening an image, and the node's program.
+//! What must be quick or small: `check`, opening an image, and the node program.
 
 use std::fs;
 use std::os::unix::fs::symlink;
@@ -14,44 +14,46 @@ use crate::measure;
 use crate::site::Programs;
 use crate::standin::Standin;
 
-/// Longest time of `check` and of opening an image, in seconds.
+/// Goal: the time of `check` and of opening an image, in seconds.
 const QUICK: f64 = 0.05;
-/// Peak memory of the node's program, in bytes.
+/// Goal: the peak memory of the node program, in bytes.
 const MEMORY_GOAL: f64 = 16.0 * 1024.0 * 1024.0;
 /// Runs of something that takes milliseconds.
 const RUNS: usize = 20;
 
-/// All of it.
 pub fn lines(programs: &Programs, image: &Standin, work: &Path) -> Result<Vec<Line>> {
     let site = programs.site.to_string_lossy();
     let iso = image.iso.to_string_lossy();
-    let own = std::env::current_exe().context("finding this program")?;
+    let this_program = std::env::current_exe().context("finding this program")?;
+
     let mut lines = Vec::new();
     let timed = [
         (
-            "check of a site file",
+            "`check` of a site file",
             programs.builder.as_path(),
             vec!["check", &*site],
         ),
         (
-            "check of a site file against an image",
+            "`check` of a site file against an ISO",
             &programs.builder,
             vec!["check", &site, "--iso", &iso],
         ),
         (
-            "inspect without its probes: tree and family",
-            &own,
+            "`inspect` without its probes",
+            &this_program,
             vec!["open", &iso],
         ),
     ];
     for (what, program, args) in timed {
+        // The first run warms the caches, and is not counted.
         measure::run(program, &args)?;
         let runs = (0..RUNS).map(|_| Ok(measure::run(program, &args)?.seconds));
         let runs = runs.collect::<Result<Vec<f64>>>()?;
-        let middle = median(&runs).context("finding a median")?;
-        let line = Line::new("quick", what, middle, Unit::Seconds).goal(Goal::Below(QUICK));
+        let median_time = median(&runs).context("finding a median")?;
+        let line = Line::new("quick", what, median_time, Unit::Seconds).goal(Goal::Below(QUICK));
         lines.push(line.note(range(&runs, Unit::Seconds)));
     }
+
     let root = node_root(programs, work)?;
     for command in ["status", "plan", "facts"] {
         let run = measure::run(
@@ -63,26 +65,22 @@ pub fn lines(programs: &Programs, image: &Standin, work: &Path) -> Result<Vec<Li
             reason = "memory in bytes stays far below 2^53"
         )]
         let peak = run.peak as f64;
-        let line = Line::new(
-            "memory",
-            format!("peak memory of `cias {command}`"),
-            peak,
-            Unit::Bytes,
-        );
+        let line = Line::new("memory", format!("`cias {command}`"), peak, Unit::Bytes);
         lines.push(line.goal(Goal::Below(MEMORY_GOAL)));
     }
     Ok(lines)
 }
 
-/// A node's tree on this machine's hardware: the site, and what the kernel shows.
+/// A node's root directory with the site file, and this machine's /sys, /proc and /dev.
 fn node_root(programs: &Programs, work: &Path) -> Result<std::path::PathBuf> {
     let root = work.join("node");
     if root.exists() {
         fs::remove_dir_all(&root).with_context(|| format!("removing {}", root.display()))?;
     }
+
     let site = root.join(installed::SITE_FILE.trim_start_matches('/'));
-    let folder = site.parent().unwrap_or(&root);
-    fs::create_dir_all(folder).with_context(|| format!("making {}", folder.display()))?;
+    let directory = site.parent().unwrap_or(&root);
+    fs::create_dir_all(directory).with_context(|| format!("making {}", directory.display()))?;
     fs::copy(&programs.site, &site).with_context(|| format!("writing {}", site.display()))?;
     fs::write(root.join("etc/fstab"), "").context("writing an empty fstab")?;
     for name in ["sys", "proc", "dev"] {
@@ -92,7 +90,7 @@ fn node_root(programs: &Programs, work: &Path) -> Result<std::path::PathBuf> {
     Ok(root)
 }
 
-/// What `inspect` does before its probes: the whole tree, and the family. Prints both, as `inspect` would.
+/// What `inspect` does before its probes: reads the whole tree, and detects the family. Prints both.
 pub fn open(iso: &Path) -> Result<()> {
     let image = IsoImage::open(iso)?;
     println!(

@@ -12,15 +12,35 @@ use serde::Serialize;
 use crate::line::Line;
 use crate::loops::run;
 
-/// How it is measured; the rest of docs/benchmarks.md.
+/// The end of docs/benchmarks.md, which is not generated.
 const METHOD: &str = include_str!("method.md");
 
-/// All results.
+/// The tables of docs/benchmarks.md: the part that each shows, and its heading.
+const SECTIONS: [(&str, &str); 9] = [
+    ("build", "Building an ISO"),
+    ("size", "Size of the ISO"),
+    ("quick", "Checking and inspecting"),
+    ("memory", "Peak memory"),
+    ("mkfs", "Bytes written to format a disk"),
+    ("parallel", "Formatting disks in parallel"),
+    ("scale", "Ten times the usual size"),
+    ("gateway", "Gateway"),
+    ("storage", "MooseFS"),
+];
+
+const INTRODUCTION: &str = "\
+# Benchmarks
+
+`ci/bench --write-docs` writes this page, so don't edit the figures. A time with a range is the median of its runs.
+
+Each ratio names its baseline. For a build that is its bottleneck, the slower of a plain copy and SHA-256. A reflink copies nothing, so
+there the limit is the hash. The [machine](#machine) and the [method](#method) are described below.
+";
+
 #[derive(Debug, Serialize)]
 pub struct Report {
-    /// The machine, one fact for each name.
+    /// Facts about the machine: name and value.
     pub machine: Vec<(&'static str, String)>,
-    /// The results in their order.
     pub lines: Vec<Line>,
 }
 
@@ -28,6 +48,7 @@ pub struct Report {
 pub fn machine(work: &Path) -> Result<Vec<(&'static str, String)>> {
     let cpu = read("/proc/cpuinfo")?;
     let memory = read("/proc/meminfo")?;
+
     let cores = cpu
         .lines()
         .filter(|line| line.starts_with("processor"))
@@ -48,6 +69,7 @@ pub fn machine(work: &Path) -> Result<Vec<(&'static str, String)>> {
         &["--file-system", "--format", "%T", &work.to_string_lossy()],
     )?;
     let version = |package: &str| run("dpkg-query", &["-W", "-f", "${Version}", package]);
+
     Ok(vec![
         (
             "date",
@@ -69,7 +91,7 @@ pub fn machine(work: &Path) -> Result<Vec<(&'static str, String)>> {
             "kernel",
             read("/proc/sys/kernel/osrelease")?.trim().to_owned(),
         ),
-        ("file system of the work folder", kind.trim().to_owned()),
+        ("file system of the work directory", kind.trim().to_owned()),
         ("xorriso", version("xorriso")?),
         ("e2fsprogs", version("e2fsprogs")?),
     ])
@@ -102,7 +124,6 @@ pub fn load() -> Result<String> {
 }
 
 impl Report {
-    /// The results as JSON.
     pub fn json(&self) -> Result<String> {
         Ok(serde_json::to_string_pretty(self).context("writing JSON")? + "\n")
     }
@@ -113,26 +134,43 @@ impl Report {
     }
 
     fn markdown(&self) -> String {
-        let mut text =
-            "# Benchmarks\n\nWritten by `ci/bench --write-docs`; don't edit the figures.\n\n"
-                .to_owned();
-        let mut add = |line: String| {
-            // Writing to a string does not fail.
-            let _ = writeln!(text, "{line}");
-        };
-        add("| what | figure | ratio | goal | | remark |\n|---|--:|--:|---|---|---|".into());
-        for line in &self.lines {
-            let [figure, ratio, goal, met] = line.cells();
-            add(format!(
-                "| {} | {figure} | {ratio} | {goal} | {met} | {} |",
-                line.what, line.note
-            ));
+        let mut text = INTRODUCTION.to_owned();
+        // Writing to a string cannot fail.
+        for (part, heading) in SECTIONS {
+            let lines: Vec<&Line> = self.lines.iter().filter(|line| line.part == part).collect();
+            if lines.is_empty() {
+                continue;
+            }
+            let _ = writeln!(text, "\n## {heading}\n");
+            text.push_str("| measurement | result | ratio | notes |\n|---|--:|---|---|\n");
+            for line in lines {
+                let [figure, ratio] = line.cells();
+                let _ = writeln!(
+                    text,
+                    "| {} | {figure} | {ratio} | {} |",
+                    line.what, line.note
+                );
+            }
         }
-        add("\n## Machine\n\n| | |\n|---|---|".into());
+
+        text.push_str("\n## Machine\n\n| | |\n|---|---|\n");
         for (name, value) in &self.machine {
-            add(format!("| {name} | {value} |"));
+            let _ = writeln!(text, "| {name} | {value} |");
         }
-        add(format!("\n{}", METHOD.trim_end()));
+
+        let _ = writeln!(text, "\n{}", METHOD.trim_end());
         text
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_page_has_the_current_introduction_and_method() {
+        let page = include_str!("../../../docs/benchmarks.md");
+        assert!(page.starts_with(INTRODUCTION));
+        assert!(page.ends_with(METHOD));
     }
 }

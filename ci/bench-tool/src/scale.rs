@@ -1,4 +1,4 @@
-//! Runs at ten times the usual size, which show what grows faster than the job does.
+//! Runs at ten times the usual size, to find costs that grow faster than the job.
 
 use std::fs::{self, File};
 use std::io::{BufWriter, Write};
@@ -14,28 +14,26 @@ use crate::measure::{self, Run};
 use crate::site::Programs;
 
 const PART: &str = "scale";
-/// Disks of a full server, and of ten such.
-const DISKS: (usize, usize) = (24, 240);
-/// Partitions on each.
+/// The disks of a full server.
+const USUAL_DISKS: usize = 24;
+const MANY_DISKS: usize = 240;
 const PARTITIONS: usize = 4;
 /// Size of a disk in bytes; only its ends are read.
 const SIZE: u64 = 4 << 30;
-/// Goal: at most so many times as long as with a tenth of the disks.
+/// Goal: the ratio of the time with many disks to that with the usual number.
 const GROWTH: f64 = 12.0;
-/// Peak memory with all disks, in bytes.
+/// Goal: the peak memory with many disks, in bytes.
 const MEMORY: f64 = 128.0 * 1024.0 * 1024.0;
-/// Lines of the log that `cias support` takes.
+/// Lines of the log that `cias support` collects.
 const LOG: usize = 1_000_000;
-/// Goal: at most so many times as long as gzip takes for the same log, which is a part of it.
+/// Goal: the ratio of the time of `cias support` to that of gzip, which is a part of its work.
 const FILTER: f64 = 3.0;
-/// Runs of each.
 const ROUNDS: usize = 5;
 
-/// All of it.
 pub fn lines(programs: &Programs, work: &Path) -> Result<Vec<Line>> {
     let mut lines = Vec::new();
-    let few = node(programs, work, DISKS.0)?;
-    let many = node(programs, work, DISKS.1)?;
+    let few = node(programs, work, USUAL_DISKS)?;
+    let many = node(programs, work, MANY_DISKS)?;
     for command in ["facts", "plan"] {
         let run = |root: &Path| {
             measured(|| {
@@ -47,14 +45,16 @@ pub fn lines(programs: &Programs, work: &Path) -> Result<Vec<Line>> {
         };
         let small = run(&few)?;
         let large = run(&many)?;
-        let what = |disks: usize| format!("processor time of `cias {command}` with {disks} disks");
+        let what = |disks: usize| format!("CPU time of `cias {command}` with {disks} disks");
         lines.extend(compared(
-            what(DISKS.0),
+            what(USUAL_DISKS),
             &small,
-            what(DISKS.1) + ", against that",
+            what(MANY_DISKS),
             &large,
+            &format!("{USUAL_DISKS} disks"),
             GROWTH,
         ));
+
         #[allow(
             clippy::cast_precision_loss,
             reason = "memory in bytes stays far below 2^53"
@@ -62,18 +62,20 @@ pub fn lines(programs: &Programs, work: &Path) -> Result<Vec<Line>> {
         let peak = large.iter().map(|run| run.peak).max().unwrap_or_default() as f64;
         let line = Line::new(
             PART,
-            format!("peak memory of `cias {command}` with {} disks", DISKS.1),
+            format!("peak memory of `cias {command}` with {MANY_DISKS} disks"),
             peak,
             Unit::Bytes,
         );
         lines.push(line.goal(Goal::Below(MEMORY)));
     }
-    // This node has no disks, because `cias support` would look at them, too.
+
+    // This node has no disks, because `cias support` would examine them too.
     let bare = node(programs, work, 0)?;
     let log = bare.join("var/log/cias/firstboot.log");
     let bundle = work.join("bundle.tar.gz");
     write_log(&log)?;
-    let packed = measured(|| measure::run(Path::new("gzip"), &["-c", &log.to_string_lossy()]))?;
+
+    let gzip_runs = measured(|| measure::run(Path::new("gzip"), &["-c", &log.to_string_lossy()]))?;
     let support = [
         "--root",
         &bare.to_string_lossy(),
@@ -81,16 +83,17 @@ pub fn lines(programs: &Programs, work: &Path) -> Result<Vec<Line>> {
         "--out",
         &bundle.to_string_lossy(),
     ];
-    let taken = measured(|| {
+    let support_runs = measured(|| {
         files::remove(&bundle)?;
         measure::run(&programs.node, &support)
     })?;
-    let what = "processor time of `cias support` with that log, against gzip".to_owned();
+    let what = "CPU time of `cias support` with that log".to_owned();
     lines.extend(compared(
-        format!("processor time of gzip, a log of {LOG} lines"),
-        &packed,
+        format!("CPU time of gzip with a log of {LOG} lines"),
+        &gzip_runs,
         what,
-        &taken,
+        &support_runs,
+        "gzip",
         FILTER,
     ));
     Ok(lines)
@@ -102,22 +105,29 @@ fn measured(run: impl Fn() -> Result<Run>) -> Result<Vec<Run>> {
     (0..ROUNDS).map(|_| run()).collect()
 }
 
-/// The median processor time of both, and the second's ratio to the first. Other load on the machine affects
-/// processor time less than elapsed time.
-fn compared(base: String, bases: &[Run], what: String, runs: &[Run], most: f64) -> [Line; 2] {
+/// The median CPU time of both, and the second's ratio to the first, which the ratio calls
+/// `baseline`. Other load on the machine affects CPU time less than wall time.
+fn compared(
+    base: String,
+    base_runs: &[Run],
+    what: String,
+    runs: &[Run],
+    baseline: &str,
+    max_ratio: f64,
+) -> [Line; 2] {
     let line = |what, runs: &[Run]| {
         let seconds: Vec<f64> = runs.iter().map(|run| run.cpu).collect();
-        let middle = median(&seconds).unwrap_or_default();
-        Line::new(PART, what, middle, Unit::Seconds).note(range(&seconds, Unit::Seconds))
+        let median_time = median(&seconds).unwrap_or_default();
+        Line::new(PART, what, median_time, Unit::Seconds).note(range(&seconds, Unit::Seconds))
     };
-    let base = line(base, bases);
+    let base = line(base, base_runs);
     let compared = line(what, runs)
-        .against(base.figure.unwrap_or_default())
-        .goal(Goal::Ratio(most));
+        .against(baseline, base.figure.unwrap_or_default())
+        .goal(Goal::Ratio(max_ratio));
     [base, compared]
 }
 
-/// A node's tree with so many blank disks, all one sparse file, so that this machine's disk does not count.
+/// A node's root with this many blank disks. All are one sparse file, so that this machine's disk does not count.
 fn node(programs: &Programs, work: &Path, disks: usize) -> Result<PathBuf> {
     let root = work.join(format!("node-{disks}"));
     if root.exists() {
@@ -129,7 +139,8 @@ fn node(programs: &Programs, work: &Path, disks: usize) -> Result<PathBuf> {
         made.and_then(|()| fs::write(&path, text))
             .with_context(|| format!("writing {}", path.display()))
     };
-    fs::create_dir_all(root.join("sys/block")).context("making a folder for disks")?;
+
+    fs::create_dir_all(root.join("sys/block")).context("making a directory for disks")?;
     for path in [
         "etc/fstab",
         "proc/swaps",
@@ -138,13 +149,14 @@ fn node(programs: &Programs, work: &Path, disks: usize) -> Result<PathBuf> {
     ] {
         put(path, "")?;
     }
-    // Makes the folder. The copy then takes over the site file's mode, which matters too.
+    // This creates the directory. The copy then takes over the site file's mode, which matters too.
     put(installed::SITE_FILE.trim_start_matches('/'), "")?;
     fs::copy(
         &programs.site,
         root.join(installed::SITE_FILE.trim_start_matches('/')),
     )
     .context("copying the site file")?;
+
     put("dev/blank", "")?;
     let blank = root.join("dev/blank");
     File::options()
@@ -152,22 +164,23 @@ fn node(programs: &Programs, work: &Path, disks: usize) -> Result<PathBuf> {
         .open(&blank)
         .and_then(|file| file.set_len(SIZE))
         .context("making a blank disk")?;
+
     let sectors = format!("{}\n", SIZE / 512);
     for disk in 0..disks {
         let name = format!("vd{disk}");
         put(&format!("sys/block/{name}/device/vendor"), "0x1af4\n")?;
         for part in 0..=PARTITIONS {
             // The first one is the disk itself.
-            let (node, folder) = match part {
+            let (node, directory) = match part {
                 0 => (name.clone(), format!("sys/block/{name}")),
                 _ => (
                     format!("{name}p{part}"),
                     format!("sys/block/{name}/{name}p{part}"),
                 ),
             };
-            put(&format!("{folder}/size"), &sectors)?;
+            put(&format!("{directory}/size"), &sectors)?;
             put(
-                &format!("{folder}/dev"),
+                &format!("{directory}/dev"),
                 &format!("4000:{}\n", disk * 16 + part),
             )?;
             fs::hard_link(&blank, root.join("dev").join(&node))

@@ -8,10 +8,9 @@ use cias_host::outcome::ErrorClass;
 
 use crate::loops::run;
 
-/// SHA-512 crypt of no password: it only has the right shape.
+/// Has the shape of a SHA-512 crypt hash, but belongs to no password.
 const HASH: &str = "$6$salt$aaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaa";
 
-/// What is measured.
 #[derive(Clone, Debug)]
 pub struct Programs {
     /// `cias-builder`, as released.
@@ -25,7 +24,7 @@ pub struct Programs {
 impl Programs {
     /// Finds the programs and makes a site below `work`.
     pub fn new(builder: &Path, node: &Path, work: &Path) -> Result<Self> {
-        let found = |path: &Path| {
+        let locate = |path: &Path| {
             path.canonicalize().map_err(|_| {
                 ErrorClass::MissingTool.error(format!(
                     "{} is missing; `ci/build` makes it",
@@ -34,10 +33,11 @@ impl Programs {
             })
         };
         let programs = Self {
-            builder: found(builder)?,
-            node: found(node)?,
+            builder: locate(builder)?,
+            node: locate(node)?,
             site: work.join("site.toml"),
         };
+
         files::remove(&programs.site)?;
         let builder = programs.builder.to_string_lossy();
         let site = programs.site.to_string_lossy();

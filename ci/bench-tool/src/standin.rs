@@ -1,4 +1,4 @@
-//! A stand-in for the vendor's image: its size and shape, with made-up content that does not compress.
+//! A stand-in for Proxmox's ISO: the same size and layout, with made-up content that does not compress.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -12,48 +12,46 @@ use cias_host::interrupt::Interrupt;
 
 use crate::vendor;
 
-/// Part of the cache's key, with the source of the vendor's look: change it when the content changes.
+/// Part of the cache key, with the source of the image generator. Change it when the content changes.
 const RECIPE: &str =
     "3: 250 packages of 1 MB, base system of 300 MB, 6000 compressed files of 14 KB";
 
-/// A finished image.
 #[derive(Clone, Debug)]
 pub struct Standin {
-    /// Where it is.
     pub iso: PathBuf,
-    /// Its length in bytes.
     pub bytes: u64,
-    /// Its SHA-256.
     pub sha256: String,
 }
 
-/// The image, made once below `work`.
+/// Returns the image, which is created once and cached below `work`.
 pub fn make(work: &Path) -> Result<Standin> {
     let key = hash_bytes(format!("{RECIPE}\n{}", vendor::SOURCE).as_bytes());
     let iso = work.join(format!("vendor-{}.iso", &key[..16]));
     if !iso.exists() {
         eprintln!(
-            "bench: making a stand-in of the vendor's image, {}",
+            "bench: making a stand-in for Proxmox's ISO, {}",
             iso.display()
         );
-        let folder = tempfile::tempdir_in(work).context("making a folder for the image's tree")?;
-        let tree = folder.path().join("tree");
+        let directory =
+            tempfile::tempdir_in(work).context("making a directory for the image's tree")?;
+        let tree = directory.path().join("tree");
         vendor::common::live_root_tree(&tree);
         fill(&tree)?;
-        let made = vendor::common::master(folder.path(), &tree);
+        let made = vendor::common::master(directory.path(), &tree);
         fs::File::open(&made)
             .and_then(|file| file.sync_all())
             .context("syncing the image")?;
         fs::rename(&made, &iso)
             .with_context(|| format!("moving the image to {}", iso.display()))?;
     }
+
     let mut file = fs::File::open(&iso).with_context(|| format!("reading {}", iso.display()))?;
     let mut phase = Progress::new().start_phase("hash", 0);
     let (sha256, bytes) = copy::hash_reader(&mut file, &Interrupt::default(), &mut phase)?;
     Ok(Standin { iso, bytes, sha256 })
 }
 
-/// Brings the tree to the size of the vendor's.
+/// Fills the tree up to the size of Proxmox's ISO.
 fn fill(tree: &Path) -> Result<()> {
     let mut noise = Noise(0x0C1A_5000);
     let packages = tree.join("proxmox/packages");
@@ -77,6 +75,7 @@ fn fill(tree: &Path) -> Result<()> {
         deb.extend(bytes);
         put(&packages.join(format!("{name}_1.0_amd64.deb")), &deb)?;
     }
+
     for number in 0..6000 {
         put(
             &tree.join(format!("usr/lib/noise/{:02}/{number}", number / 100)),
@@ -86,12 +85,13 @@ fn fill(tree: &Path) -> Result<()> {
     base(&tree.join("proxmox/pve-base.tar"), &mut noise)
 }
 
-/// The base system with its package list behind 300 MB of files: the worst order for whoever looks for it.
+/// Puts 300 MB of files before the base system's package list: the worst order for a reader.
 fn base(path: &Path, noise: &mut Noise) -> Result<()> {
     let small = fs::read(path).with_context(|| format!("reading {}", path.display()))?;
     let file = fs::File::create(path).with_context(|| format!("writing {}", path.display()))?;
     let mut archive = tar::Builder::new(file);
     let writing = || format!("writing {}", path.display());
+
     for number in 0..3000 {
         let mut header = tar::Header::new_gnu();
         header.set_size(100_000);
@@ -101,6 +101,7 @@ fn base(path: &Path, noise: &mut Noise) -> Result<()> {
             .append_data(&mut header, format!("./usr/lib/noise-{number}"), &*bytes)
             .with_context(writing)?;
     }
+
     let mut old = tar::Archive::new(&*small);
     for entry in old.entries().with_context(writing)? {
         let entry = entry.with_context(writing)?;
@@ -111,8 +112,8 @@ fn base(path: &Path, noise: &mut Noise) -> Result<()> {
 }
 
 fn put(path: &Path, bytes: &[u8]) -> Result<()> {
-    if let Some(folder) = path.parent().filter(|folder| !folder.exists()) {
-        files::create_dir(folder, 0o755)?;
+    if let Some(directory) = path.parent().filter(|directory| !directory.exists()) {
+        files::create_dir(directory, 0o755)?;
     }
     fs::write(path, bytes).with_context(|| format!("writing {}", path.display()))
 }
@@ -125,10 +126,10 @@ impl Noise {
         let mut bytes = Vec::with_capacity(count + 8);
         while bytes.len() < count {
             self.0 = self.0.wrapping_add(0x9E37_79B9_7F4A_7C15);
-            let mut word = self.0;
-            word = (word ^ (word >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
-            word = (word ^ (word >> 27)).wrapping_mul(0x94D0_49BB_1331_11EB);
-            bytes.extend((word ^ (word >> 31)).to_le_bytes());
+            let mut value = self.0;
+            value = (value ^ (value >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
+            value = (value ^ (value >> 27)).wrapping_mul(0x94D0_49BB_1331_11EB);
+            bytes.extend((value ^ (value >> 31)).to_le_bytes());
         }
         bytes.truncate(count);
         bytes

@@ -1,8 +1,8 @@
-//! A limit of bytes written per second for some block devices, by the kernel's I/O controller.
+//! Limits the write speed of block devices with the kernel's I/O controller.
 //!
-//! Version 1 has limits at its root that hold for all writers, also the kernel's own threads. Version 2
-//! charges cached writes to the cgroup that made them, so this process moves into one of its own for as long
-//! as the limit holds.
+//! In cgroup v1, limits at the root apply to all writers, including the kernel's own threads. Version 2
+//! charges cached writes to the cgroup that made them, so this process moves into a cgroup of its own
+//! for as long as the limit holds.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -12,22 +12,22 @@ use cias_host::outcome::ErrorClass;
 
 use crate::loops::Loop;
 
-/// Limits that end when it goes out of scope.
+/// Write limits, which are lifted on drop.
 #[derive(Debug)]
 pub struct Throttle {
     file: PathBuf,
-    /// What is written to `file` at the end.
+    /// The lines to write to `file` to lift the limits.
     free: Vec<String>,
     /// Version 2: our own cgroup and the one that this process came from.
     moved: Option<(PathBuf, PathBuf)>,
 }
 
-/// The I/O controller of this machine.
+/// The I/O controller of this machine, with its mount point.
 #[derive(Debug, PartialEq)]
 enum Controller {
-    /// Version 1, where it is mounted.
+    /// cgroup v1.
     Blkio(PathBuf),
-    /// Version 2, where it is mounted.
+    /// cgroup v2.
     Unified(PathBuf),
 }
 
@@ -35,59 +35,62 @@ impl Throttle {
     /// Limits each of `disks` to `rate` bytes per second.
     pub fn new(disks: &[Loop], rate: u64) -> Result<Self> {
         let mounts = fs::read_to_string("/proc/mounts").context("reading /proc/mounts")?;
-        let lacking = || {
+        let missing_controller = || {
             ErrorClass::MissingTool.error(
                 "the kernel has no I/O controller that limits writes (cgroup v1 `blkio.throttle` or v2 `io`); use a \
                  kernel with CONFIG_BLK_DEV_THROTTLING",
             )
         };
+
         let numbers = disks.iter().map(Loop::number).collect::<Result<Vec<_>>>()?;
-        let controller = controller(&mounts, |point| {
-            fs::read_to_string(point.join("cgroup.controllers")).unwrap_or_default()
+        let controller = controller(&mounts, |mount_point| {
+            fs::read_to_string(mount_point.join("cgroup.controllers")).unwrap_or_default()
         });
-        let mut throttle = match controller.ok_or_else(lacking)? {
-            Controller::Blkio(point) => Self {
-                file: point.join("blkio.throttle.write_bps_device"),
+        let mut throttle = match controller.ok_or_else(missing_controller)? {
+            Controller::Blkio(mount_point) => Self {
+                file: mount_point.join("blkio.throttle.write_bps_device"),
                 free: Vec::new(),
                 moved: None,
             },
-            Controller::Unified(point) => Self::unified(&point)?,
+            Controller::Unified(mount_point) => Self::unified(&mount_point)?,
         };
         if !throttle.file.exists() {
-            return Err(lacking());
+            return Err(missing_controller());
         }
+
         for number in numbers {
-            let (set, free) = match throttle.moved {
+            let (set, reset) = match throttle.moved {
                 None => (format!("{number} {rate}"), format!("{number} 0")),
                 Some(_) => (
                     format!("{number} wbps={rate}"),
                     format!("{number} wbps=max"),
                 ),
             };
-            // Noted before it is set, so that every limit is lifted in the end.
-            throttle.free.push(free);
+            // Recorded before the limit is set, so that every limit is lifted in the end.
+            throttle.free.push(reset);
             write(&throttle.file, &set)?;
         }
         Ok(throttle)
     }
 
-    fn unified(point: &Path) -> Result<Self> {
+    fn unified(mount_point: &Path) -> Result<Self> {
         let own = fs::read_to_string("/proc/self/cgroup").context("reading /proc/self/cgroup")?;
         let own = own
             .lines()
             .find_map(|line| line.strip_prefix("0::/"))
             .context("finding our own cgroup")?;
-        // Made directly below the root: any other cgroup that passes on a controller must not have processes.
-        write(&point.join("cgroup.subtree_control"), "+io")?;
-        let folder = point.join(format!("cias-bench-{}", std::process::id()));
-        fs::create_dir(&folder).with_context(|| format!("making {}", folder.display()))?;
+
+        // Directly below the root: any other cgroup that delegates a controller must not have processes.
+        write(&mount_point.join("cgroup.subtree_control"), "+io")?;
+        let cgroup = mount_point.join(format!("cias-bench-{}", std::process::id()));
+        fs::create_dir(&cgroup).with_context(|| format!("making {}", cgroup.display()))?;
         let throttle = Self {
-            file: folder.join("io.max"),
+            file: cgroup.join("io.max"),
             free: Vec::new(),
-            moved: Some((folder.clone(), point.join(own))),
+            moved: Some((cgroup.clone(), mount_point.join(own))),
         };
         write(
-            &folder.join("cgroup.procs"),
+            &cgroup.join("cgroup.procs"),
             &std::process::id().to_string(),
         )?;
         Ok(throttle)
@@ -100,38 +103,38 @@ impl Drop for Throttle {
         for line in &self.free {
             let _ = write(&self.file, line);
         }
-        if let Some((folder, before)) = &self.moved {
+        if let Some((cgroup, previous)) = &self.moved {
             let _ = write(
-                &before.join("cgroup.procs"),
+                &previous.join("cgroup.procs"),
                 &std::process::id().to_string(),
             );
-            let _ = fs::remove_dir(folder);
+            let _ = fs::remove_dir(cgroup);
         }
     }
 }
 
-/// These files take one line for each write, and are not there to be replaced by a rename.
+/// Control files take one line per write, and cannot be replaced by a rename.
 fn write(path: &Path, line: &str) -> Result<()> {
     fs::write(path, line).with_context(|| format!("writing {line:?} to {}", path.display()))
 }
 
-/// The controller in what `/proc/mounts` says; `offers` gives the controllers of a mount of version 2.
-fn controller(mounts: &str, offers: impl Fn(&Path) -> String) -> Option<Controller> {
+/// Finds the controller in the text of `/proc/mounts`. `controllers_of` lists those of a v2 mount.
+fn controller(mounts: &str, controllers_of: impl Fn(&Path) -> String) -> Option<Controller> {
     mounts.lines().find_map(|line| {
-        let mut words = line.split(' ').skip(1);
-        let point = Path::new(words.next()?);
-        let kind = words.next()?;
-        let options = words.next()?;
+        let mut fields = line.split(' ').skip(1);
+        let mount_point = Path::new(fields.next()?);
+        let kind = fields.next()?;
+        let options = fields.next()?;
         match kind {
             "cgroup" if options.split(',').any(|option| option == "blkio") => {
-                Some(Controller::Blkio(point.to_owned()))
+                Some(Controller::Blkio(mount_point.to_owned()))
             }
             "cgroup2"
-                if offers(point)
+                if controllers_of(mount_point)
                     .split_ascii_whitespace()
                     .any(|offered| offered == "io") =>
             {
-                Some(Controller::Unified(point.to_owned()))
+                Some(Controller::Unified(mount_point.to_owned()))
             }
             _ => None,
         }

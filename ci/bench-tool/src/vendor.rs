@@ -1,6 +1,5 @@
-//! The vendor's look, shared with the builder's tests.
+//! The generator of images with Proxmox's layout, shared with the builder's tests.
 
-/// Small images in the vendor's shape.
 #[allow(
     clippy::unwrap_used,
     dead_code,
@@ -10,5 +9,5 @@
 #[path = "../../../builder/tests/common/mod.rs"]
 pub mod common;
 
-/// The text of that file: the content of an image follows from it.
+/// The generator's source, which determines the content of an image.
 pub const SOURCE: &str = include_str!("../../../builder/tests/common/mod.rs");

@@ -23,7 +23,7 @@ pub const COLD_MOUNT: &str = "/run/lock/cold-mount";
 /// An address on the loopback device: a chunkserver refuses a metadata server in 127.0.0.0/8.
 const ADDRESS: &str = "192.0.2.1";
 
-/// Debian 13's programs need its own C library, which lies beside them.
+/// Debian 13's programs need its own C library, which is unpacked with them.
 const LIBRARIES: &str = "usr/lib/x86_64-linux-gnu";
 
 /// The unit of the times in `/proc/PID/stat`.
@@ -31,7 +31,7 @@ const TICKS_PER_SECOND: f64 = 100.0;
 
 const START_TIMEOUT: Duration = Duration::from_mins(1);
 
-/// The running daemons. They end with the process namespace.
+/// The running daemons. They exit with the PID namespace.
 pub struct Daemons {
     programs: PathBuf,
     children: Vec<Child>,
@@ -68,7 +68,7 @@ impl Daemons {
         for point in [MOUNT, COLD_MOUNT] {
             daemons.spawn("usr/bin/mfsmount", &[point, "-f", "-H", ADDRESS])?;
             let is_mounted =
-                || fs::read_to_string("/proc/mounts").is_ok_and(|all| all.contains(point));
+                || fs::read_to_string("/proc/mounts").is_ok_and(|mounts| mounts.contains(point));
             daemons.wait_for(point, is_mounted)?;
         }
 
@@ -76,7 +76,7 @@ impl Daemons {
         Ok(daemons)
     }
 
-    /// The processor time that all daemons have used so far, in seconds.
+    /// The CPU time that all daemons have used so far, in seconds.
     pub fn cpu_seconds(&self) -> Result<f64> {
         let mut ticks = 0.0;
         for child in &self.children {
@@ -127,13 +127,13 @@ impl Daemons {
     fn wait_for(&mut self, what: &str, is_ready: impl Fn() -> bool) -> Result<()> {
         let deadline = Instant::now() + START_TIMEOUT;
         while !is_ready() {
-            let all_run = self
+            let all_running = self
                 .children
                 .iter_mut()
                 .all(|child| matches!(child.try_wait(), Ok(None)));
             let log = || fs::read_to_string(format!("{BASE}/log")).unwrap_or_default();
             ensure!(
-                all_run && Instant::now() < deadline,
+                all_running && Instant::now() < deadline,
                 "{what} did not come up:\n{}",
                 log()
             );

@@ -23,7 +23,7 @@ const GOAL: Goal = Goal::SpeedAtLeast(0.9);
 /// The samples of all rounds; each round has one for each workload.
 type Rounds = Vec<Vec<Sample>>;
 
-/// All lines of this part. `other_build` is a directory with programs to measure in place of the shipped ones.
+/// `other_build` is a directory with programs to measure in place of the shipped ones.
 pub fn lines(work: &Path, other_build: Option<&Path>, rounds: usize) -> Result<Vec<Line>> {
     let shipped = match other_build {
         Some(directory) => directory.to_owned(),
@@ -36,10 +36,10 @@ pub fn lines(work: &Path, other_build: Option<&Path>, rounds: usize) -> Result<V
     let mut ours = Rounds::new();
     let mut theirs = Rounds::new();
     for number in 0..rounds {
-        // They take turns at going first, so that a drift in the machine's load hits both alike.
-        let mut turns = [(&shipped, &mut ours), (&debian, &mut theirs)];
-        turns.rotate_left(number % 2);
-        for (programs, samples) in turns {
+        // The two alternate in going first, so that a drift in the machine's load affects both alike.
+        let mut order = [(&shipped, &mut ours), (&debian, &mut theirs)];
+        order.rotate_left(number % 2);
+        for (programs, samples) in order {
             samples.push(measure_round(programs)?);
         }
     }
@@ -82,14 +82,14 @@ fn unpack_debian(work: &Path) -> Result<PathBuf> {
 
 /// Runs one round in new namespaces. The daemons, mounts and data end with them.
 fn measure_round(programs: &Path) -> Result<Vec<Sample>> {
-    let own = std::env::current_exe().context("finding this program")?;
+    let this_program = std::env::current_exe().context("finding this program")?;
     let programs = programs
         .canonicalize()
         .with_context(|| format!("finding {}", programs.display()))?;
 
     let namespaces = ["--net", "--mount", "--pid", "--kill-child", "--mount-proc"];
     let command = [
-        &*own.to_string_lossy(),
+        &*this_program.to_string_lossy(),
         "storage-round",
         &*programs.to_string_lossy(),
     ];
@@ -98,12 +98,12 @@ fn measure_round(programs: &Path) -> Result<Vec<Sample>> {
         .with_context(|| format!("reading the figures of {}", programs.display()))
 }
 
-/// Two lines for each workload: by the clock, and by the daemons' processor time.
+/// Two lines for each workload: wall time, and the daemons' CPU time.
 fn compare(ours: &Rounds, theirs: &Rounds, debian_version: &str) -> Vec<Line> {
     type Figure = fn(&Sample) -> f64;
     let figures: [(&str, Figure); 2] = [
         ("wall time", |sample| sample.seconds),
-        ("processor time", |sample| sample.daemon_cpu),
+        ("CPU time", |sample| sample.daemon_cpu),
     ];
 
     let mut lines = Vec::new();
@@ -129,7 +129,7 @@ fn compare(ours: &Rounds, theirs: &Rounds, debian_version: &str) -> Vec<Line> {
             let what = format!("MooseFS, {}: {name}", workload.name);
             lines.push(
                 Line::new(PART, what, median, Unit::Seconds)
-                    .speed_against(base)
+                    .speed_against("Debian's speed", base)
                     .goal(GOAL)
                     .note(note),
             );
@@ -156,7 +156,9 @@ mod tests {
         let lines = compare(&rounds(1.0, 2.0), &rounds(0.9, 1.0), "4");
 
         assert_eq!(lines.len(), 2 * WORKLOADS.len());
-        assert_eq!(lines[0].cells()[1..], ["0.900", "speed >= 0.900", "met"]);
-        assert_eq!(lines[1].cells()[1..], ["0.500", "speed >= 0.900", "missed"]);
+        assert_eq!(lines[0].cells()[1], "0.900 × Debian's speed");
+        assert_eq!(lines[0].met, Some(true));
+        assert_eq!(lines[1].cells()[1], "0.500 × Debian's speed");
+        assert_eq!(lines[1].met, Some(false));
     }
 }

@@ -17,11 +17,9 @@ const SMALL_WRITE_BYTES: usize = 4096;
 const SMALL_WRITES: usize = 2000;
 const EMPTY_FILES: usize = 3000;
 
-/// Something that is measured.
 pub struct Workload {
-    /// Its name in the results.
     pub name: &'static str,
-    /// Runs it, with one MiB of data to write or to expect.
+    /// Runs the workload, with one MiB of data to write or to expect.
     run: fn(&[u8]) -> Result<()>,
 }
 
@@ -48,9 +46,9 @@ pub const WORKLOADS: [Workload; 4] = [
 /// What one workload took.
 #[derive(Clone, Copy, Debug, Deserialize, Serialize)]
 pub struct Sample {
-    /// From its start to its end.
+    /// Wall time.
     pub seconds: f64,
-    /// The processor time of metadata server, chunkserver and mounts together, in seconds.
+    /// The CPU time of metadata server, chunkserver and mounts together, in seconds.
     pub daemon_cpu: f64,
 }
 
@@ -106,7 +104,7 @@ fn write_small_blocks(data: &[u8]) -> Result<()> {
 
     let file = File::options().write(true).open(format!("{MOUNT}/large"))?;
     for number in 0..SMALL_WRITES {
-        let offset = number * STRIDE % blocks * SMALL_WRITE_BYTES;
+        let offset = (number * STRIDE % blocks) * SMALL_WRITE_BYTES;
         file.write_all_at(&data[..SMALL_WRITE_BYTES], u64::try_from(offset)?)?;
         file.sync_all()?;
     }
