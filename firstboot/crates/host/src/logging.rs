@@ -115,6 +115,11 @@ pub fn record_error(message: &str) {
     append(&Destination::current(), Level::Error, message);
 }
 
+/// Writes a warning to the file only, for work whose standard error is the console or a peer.
+pub fn record_warning(message: &str) {
+    append(&Destination::current(), Level::Warn, message);
+}
+
 /// Flushes the log file to disk before a reset that would lose it. A failing or hanging disk must
 /// not hold up that reset, so the result is ignored.
 pub fn sync() {

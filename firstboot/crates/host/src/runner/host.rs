@@ -83,16 +83,6 @@ impl<'a> HostRunner<'a> {
         failpoint::hit(&format!("command {} before", call.program()));
         Ok(op)
     }
-
-    // obsolete
-    pub fn unchecked(log: impl Fn(&str) + Sync + Send + 'a) -> Self {
-        Self {
-            table: None,
-            log: Box::new(log),
-            command_count: AtomicUsize::new(0),
-            stop: CancelToken::default(),
-        }
-    }
 }
 
 impl Runner for HostRunner<'_> {

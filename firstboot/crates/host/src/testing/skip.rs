@@ -3,6 +3,7 @@
 use std::fs::OpenOptions;
 use std::io::Write;
 use std::path::Path;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 /// Reports that the calling test is skipped; the caller then returns.
 ///
@@ -10,8 +11,12 @@ use std::path::Path;
 /// names. If `CIAS_FORBID_SKIPS` is set, as in CI, the test fails instead.
 #[track_caller]
 pub fn skip(reason: &str) {
+    static COUNT: AtomicUsize = AtomicUsize::new(0);
+
+    let count = COUNT.fetch_add(1, Ordering::Relaxed) + 1;
     let thread = std::thread::current();
-    let line = format!("SKIPPED {}: {reason}\n", thread.name().unwrap_or("a test"));
+    let test = thread.name().unwrap_or("a test");
+    let line = format!("SKIPPED ({count} so far) {test}: {reason}\n");
 
     // The harness captures only the `print!` family of macros.
     std::io::stderr().write_all(line.as_bytes()).unwrap();

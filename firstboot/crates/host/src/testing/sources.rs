@@ -4,24 +4,27 @@ use std::path::{Path, PathBuf};
 
 /// A source file without its tests.
 pub struct SourceFile {
-    /// The path below `firstboot/`, such as `crates/host/src/files.rs`.
+    /// The path below the directory that was searched.
     pub path: String,
     /// The text up to the inline test module.
     pub text: String,
 }
 
-/// Every source file of the node's program and its crates, except those that only tests use.
+/// The sources of the node's program and its crates, with paths such as `crates/host/src/files.rs`.
 pub fn product_sources() -> Vec<SourceFile> {
-    let firstboot = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
+    sources_below(&Path::new(env!("CARGO_MANIFEST_DIR")).join("../.."))
+}
+
+/// Every Rust file below `directory`, except those that only tests use.
+pub fn sources_below(directory: &Path) -> Vec<SourceFile> {
     let mut paths = Vec::new();
-    collect_rust_files(&firstboot.join("src"), &mut paths);
-    collect_rust_files(&firstboot.join("crates"), &mut paths);
+    collect_rust_files(directory, &mut paths);
     paths.sort();
 
     let mut files = Vec::new();
     for full_path in paths {
         let path = full_path
-            .strip_prefix(&firstboot)
+            .strip_prefix(directory)
             .unwrap()
             .display()
             .to_string();
