@@ -6,9 +6,11 @@ mod cli;
 mod docs;
 mod documents;
 mod drift;
+mod failpoints;
 mod grammar;
 #[path = "../../../fuzz-targets/replay/mod.rs"]
 mod inputs;
+mod layers;
 #[path = "../../../../builder/tests/common/mod.rs"]
 #[allow(dead_code, reason = "the builder's tests use the rest")]
 mod look_alike;
@@ -17,7 +19,6 @@ mod policy;
 #[path = "../../../../firstboot/tests/support/program.rs"]
 mod program;
 mod replay;
-mod rooms;
 mod shell;
 mod shipped;
 #[path = "../../../../firstboot/tests/support/standins.rs"]

@@ -1,0 +1,122 @@
+//! The rules of docs/architecture.md that the compiler cannot enforce.
+
+use std::path::Path;
+
+use cias_host::testing::sources::{SourceFile, product_sources, sources_below};
+
+/// The modules of a crate from top to bottom, as its `lib.rs` lists them.
+fn layers(lib: &SourceFile) -> Vec<&str> {
+    lib.text
+        .lines()
+        .filter_map(|line| {
+            line.trim_start_matches("pub ")
+                .strip_prefix("mod ")?
+                .split_once(';')
+        })
+        .map(|(name, _)| name)
+        .collect()
+}
+
+/// The top-level modules that `text` names through `crate::`.
+fn modules_used_by(text: &str) -> Vec<&str> {
+    let is_separator = |c: char| !c.is_alphanumeric() && c != '_';
+    let mut modules = Vec::new();
+
+    for rest in text.split("crate::").skip(1) {
+        if let Some(list) = rest.strip_prefix('{') {
+            let list = list.split(';').next().unwrap();
+            modules.extend(list.split(is_separator).filter(|name| !name.is_empty()));
+        } else {
+            modules.extend(rest.split(is_separator).next());
+        }
+    }
+    modules
+}
+
+#[test]
+fn each_layer_uses_only_those_below_it() {
+    let repository = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
+    let mut violations = Vec::new();
+
+    for directory in ["firstboot/src", "builder/src", "ci/lab/src"] {
+        let files = sources_below(&repository.join(directory));
+        let layers = layers(files.iter().find(|file| file.path == "lib.rs").unwrap());
+        let depth_of = |name: &str| layers.iter().position(|layer| *layer == name);
+        assert!(layers.len() > 5, "{directory}/lib.rs lists only {layers:?}");
+
+        for file in &files {
+            let top_module = file.path.split(['/', '.']).next().unwrap();
+            let Some(own_depth) = depth_of(top_module) else {
+                assert!(
+                    ["lib", "main", "bin"].contains(&top_module),
+                    "{} is in no layer",
+                    file.path
+                );
+                continue;
+            };
+            for used in modules_used_by(&file.text) {
+                if depth_of(used).is_some_and(|depth| depth < own_depth) {
+                    violations.push(format!("{directory}/{} uses {used}", file.path));
+                }
+            }
+        }
+    }
+
+    assert!(
+        violations.is_empty(),
+        "found imports from a higher layer: {violations:#?}"
+    );
+}
+
+#[test]
+fn only_the_platform_names_its_programs_and_paths() {
+    // Each is the start of a string literal, so advice in a message may still name a command.
+    const PLATFORM_LITERALS: [&str; 13] = [
+        "\"/etc/pve/",
+        "\"/etc/pve\"",
+        "\"/etc/init.d/",
+        "\"update-rc.d\"",
+        "\"invoke-rc.d\"",
+        "\"cman_tool\"",
+        "\"pvecm\"",
+        "\"qm\"",
+        "\"qmrestore\"",
+        "\"pvectl\"",
+        "\"vzctl\"",
+        "\"vzdump\"",
+        "\"pvesm\"",
+    ];
+
+    let mut violations = Vec::new();
+    for file in product_sources() {
+        if file.path.starts_with("crates/platform/") {
+            continue;
+        }
+        for line in file
+            .text
+            .lines()
+            .filter(|line| !line.trim_start().starts_with("//"))
+        {
+            if PLATFORM_LITERALS
+                .iter()
+                .any(|literal| names_literal(line, literal))
+            {
+                violations.push(format!("{}: {}", file.path, line.trim()));
+            }
+        }
+    }
+
+    assert!(
+        violations.is_empty(),
+        "move these to cias-platform: {violations:#?}"
+    );
+}
+
+/// Whether `line` has a string that begins with `literal` and is not a sentence.
+fn names_literal(line: &str, literal: &str) -> bool {
+    let Some(start) = line.find(literal) else {
+        return false;
+    };
+    let content = line[start + 1..].split('"').next().unwrap();
+    !content.contains(' ')
+}
