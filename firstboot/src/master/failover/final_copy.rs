@@ -124,7 +124,7 @@ fn wait_for_other_nodes(
     if behind.is_empty() {
         log::debug!("shutdown: all nodes that are on have the final metadata");
     } else {
-        log::warn!(
+        log::debug!(
             "shutdown: without the final metadata: {}",
             behind.join(", ")
         );

@@ -96,7 +96,7 @@ fn report_lost_changes(manager: &Arc<FailoverManager>, new: &HistoryLabel) -> Re
         Ok(lost) => lost,
         Err(error) => {
             // The logs are set aside all the same.
-            log::warn!("lost changes cannot be listed: {error:#}");
+            log::debug!("lost changes cannot be listed: {error:#}");
             return Ok(());
         }
     };

@@ -136,7 +136,7 @@ pub(super) fn ask_majority<'v>(
     }
 
     for failure in failures {
-        log::warn!("{failure}");
+        log::debug!("takeover: goes on without an answer: {failure}");
     }
     Ok(sources)
 }

@@ -3,7 +3,11 @@
 //! guests.
 //!
 //! The failover manager keeps no queue of work. Each of its threads compares the election daemon's
-//! [`ElectorView`] with the actual state again and again, so the process may be killed at any moment.
+//! [`ElectorView`] with the actual state again and again, so the process may be killed at any
+//! moment.
+//!
+//! Standard error is the console, where a write can block for as long as output is paused. So the
+//! steps that move the metadata log at the debug level, which goes only to the file.
 
 mod cleanup;
 mod final_copy;

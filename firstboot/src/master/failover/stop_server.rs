@@ -37,7 +37,7 @@ pub(super) fn stop_metadata_server(system: &System, dialect: &dyn Dialect) -> Re
     }
 
     if let Err(error) = stop_with(Signal::SIGTERM, SAVE_TIMEOUT) {
-        log::warn!("the metadata server is killed: {error:#}");
+        log::debug!("metadata: the server is killed: {error:#}");
         stop_with(Signal::SIGKILL, SAVE_TIMEOUT)?;
     }
     Ok(())

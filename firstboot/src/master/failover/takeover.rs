@@ -139,7 +139,7 @@ impl MasterTakeover<'_> {
         };
         let unmounted = self.unmount();
         if let Err(error) = removed.and(unmounted) {
-            log::warn!("{error:#}");
+            log::debug!("takeover: its mount is not cleaned up: {error:#}");
         }
         admitted
     }

@@ -223,7 +223,7 @@ impl MasterTakeover<'_> {
         // fail.
         if unlocked > 0 && (restored.is_err() || is_left_out(Precaution::UnlockChunks)) {
             if let Err(error) = &restored {
-                log::warn!("takeover: the replay is repeated without unlocking chunks: {error:#}");
+                log::debug!("takeover: the replay is repeated without unlocking chunks: {error:#}");
             }
             unlocked = 0;
             restored = self.replay(&incoming, &changes.log, changes.next_version);
