@@ -20,13 +20,30 @@ use crate::services::moosefs::history::{self, LocalMetadata};
 /// How long a client may take to prove that it has the site's key.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The limit on the references to a node's connection counter. The listener holds one of them.
 const MAX_CONNECTIONS_PER_NODE: usize = 8;
+
+/// Counts the open connections of each node.
+#[derive(Default)]
+struct ConnectionLimiter(BTreeMap<IpAddr, Arc<()>>);
+
+impl ConnectionLimiter {
+    /// Returns a permit, which counts as a connection until it is dropped. `None` if `node` has
+    /// reached its limit.
+    fn admit(&mut self, node: IpAddr) -> Option<Arc<()>> {
+        let permit = self.0.entry(node).or_default();
+        // One of the references is the map's own.
+        let open_connections = Arc::strong_count(permit) - 1;
+        if open_connections >= MAX_CONNECTIONS_PER_NODE {
+            return None;
+        }
+        Some(Arc::clone(permit))
+    }
+}
 
 /// Accepts connections from the nodes that the election daemon has heard, and serves each in a
 /// thread.
 pub(super) fn listen(manager: &Arc<FailoverManager>, listener: &TcpListener) {
-    let mut connection_counters: BTreeMap<IpAddr, Arc<()>> = BTreeMap::new();
+    let mut limiter = ConnectionLimiter::default();
     for stream in listener.incoming().flatten() {
         let Ok(client) = stream.peer_addr() else {
             continue;
@@ -35,16 +52,15 @@ pub(super) fn listen(manager: &Arc<FailoverManager>, listener: &TcpListener) {
             continue;
         }
 
-        let counter = connection_counters.entry(client.ip()).or_default().clone();
-        if Arc::strong_count(&counter) > MAX_CONNECTIONS_PER_NODE {
+        let Some(permit) = limiter.admit(client.ip()) else {
             continue;
-        }
+        };
 
         manager.spawn(move |manager| {
             // The client logs a failed request. A line here would let anybody who can connect fill
             // the log.
             let _ = serve_connection(manager, stream);
-            drop(counter);
+            drop(permit);
         });
     }
 }
@@ -108,4 +124,24 @@ fn read_metadata(manager: &FailoverManager, system: &System) -> Result<LocalMeta
         "its metadata is half replaced"
     );
     history::read_local_metadata(&system.root)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_node_gets_its_full_number_of_connections_and_no_more() {
+        let [node, other_node] = [1, 2].map(|host| IpAddr::from([10, 254, 1, host]));
+        let mut limiter = ConnectionLimiter::default();
+
+        let mut permits: Vec<_> = (0..MAX_CONNECTIONS_PER_NODE)
+            .map(|_| limiter.admit(node).unwrap())
+            .collect();
+        assert!(limiter.admit(node).is_none());
+        assert!(limiter.admit(other_node).is_some());
+
+        permits.pop();
+        assert!(limiter.admit(node).is_some());
+    }
 }
