@@ -117,6 +117,7 @@ impl ClusterSimulation<'_> {
             {
                 let previous_host = hosts[*guest as usize % GUEST_SLOTS].replace(index);
                 if let Some(other) = previous_host
+                    && !self.is_starting(index, *guest)
                     && !self.is_starting(other, *guest)
                 {
                     return Some(format!(
