@@ -194,19 +194,25 @@ format!("-I OUTPUT ! -d 127.0.0.1 -p tcp --dport {port} -m recent --rcheck --rso
             return Ok(());
         }
 
-        self.admitted = Some(admitted);
+        // If only one of the writes succeeds, the kernel has neither the old nor the new state.
+        self.admitted = None;
         self.set_flag("clients", admitted == Admission::All)?;
-        self.set_flag("servers", admitted >= Admission::Servers)
+        self.set_flag("servers", admitted >= Admission::Servers)?;
+        self.admitted = Some(admitted);
+        Ok(())
     }
 
     /// Cuts this node off from shared storage, or reconnects it. Its mounts retry the last writes
     /// of frozen guests for ever, and those guests may have run elsewhere since.
     pub fn block_writes(&mut self, is_blocking: bool) -> Result<()> {
-        let was_blocking = self.is_blocking_writes.replace(is_blocking);
-        if was_blocking == Some(is_blocking) || is_left_out(Precaution::HoldWrites) {
+        if self.is_blocking_writes == Some(is_blocking) || is_left_out(Precaution::HoldWrites) {
             return Ok(());
         }
-        self.set_flag("frozen", is_blocking)
+
+        self.is_blocking_writes = None;
+        self.set_flag("frozen", is_blocking)?;
+        self.is_blocking_writes = Some(is_blocking);
+        Ok(())
     }
 
     /// Drops the VRRP advertisements of `nodes` for the length of one lease. Otherwise keepalived
@@ -330,6 +336,16 @@ mod tests {
 
     use super::*;
 
+    #[test]
+    fn a_write_that_the_kernel_refused_is_tried_again() {
+        let tree = Tree::from_text("/proc/\n");
+        let mut firewall = FirewallLease::new(&tree.root(), vec![Ipv4Addr::new(10, 254, 0, 1)]);
+
+        for _ in 0..2 {
+            assert!(firewall.admit(Admission::Nobody).is_err());
+            assert!(firewall.block_writes(true).is_err());
+        }
+    }
     #[test]
     fn the_kernel_keeps_all_nodes_of_the_largest_cluster() {
         in_new_network(|| {
