@@ -8,7 +8,6 @@ use cias_host::files;
 use cias_host::outcome::ErrorClass;
 use cias_host::runner::{Command, Runner};
 use cias_host::system::System;
-use cias_host::wait::Wait;
 
 use super::super::data_disks::{DataDisk, mounted_data_disks};
 use super::super::decide::{self, Chunkserver, round_trash_time};
@@ -17,7 +16,7 @@ use super::super::mount_point::{MFS_MOUNT_POINT, is_moosefs_mounted};
 use super::super::{goal, metadata};
 use super::daemons::wants_chunkserver;
 use super::mount::{is_mount_dead, wait_for_metadata_server};
-use super::{MooseFsStep, StepContext};
+use super::{MooseFsStep, StepContext, retry};
 use crate::services::moosefs::protocol;
 use crate::state::role::MasterRole;
 use crate::state::step::StepFinding;
@@ -25,8 +24,9 @@ use crate::state::step::StepFinding;
 /// The top-level directories in `MooseFS` that Proxmox VE and this program use.
 const TOP_DIRECTORIES: [&str; 3] = ["a", "backup", "cias"];
 
-/// How long a chunkserver may take to connect to the metadata server. It retries every second.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
+/// How often to ask whether this node's chunkserver has connected, which it tries every second.
+/// That takes 30 s if the metadata server answers at once.
+const CONNECT_ATTEMPTS: u32 = 61;
 
 /// How long a query of the mounted file system may take.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(30);
@@ -192,7 +192,7 @@ fn wait_for_own_chunkserver(
         list_chunkservers(node, dialect)
             .is_ok_and(|servers| is_own_chunkserver_connected(node, &servers))
     };
-    if Wait::new(system.runner, CONNECT_TIMEOUT).until(|| Ok(is_connected()))? {
+    if retry::succeeds_within(system.runner, CONNECT_ATTEMPTS, is_connected)? {
         return Ok(());
     }
     Err(ErrorClass::TryLater.error(format!(

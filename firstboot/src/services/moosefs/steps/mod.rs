@@ -15,6 +15,7 @@ mod master;
 mod mount;
 mod protect;
 mod restorable;
+mod retry;
 mod stopped;
 #[cfg(test)]
 pub(super) mod testing;

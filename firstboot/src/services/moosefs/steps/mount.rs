@@ -12,13 +12,13 @@ use cias_host::wait::Wait;
 use super::super::dialect::Dialect;
 use super::super::mount_point::{self, MFS_MOUNT_POINT, MountState, mount_state};
 use super::super::{MASTER_HOSTNAME, direct_io, soft_mount};
-use super::{MooseFsStep, StepContext, protect, require_master_hostname};
+use super::{MooseFsStep, StepContext, protect, require_master_hostname, retry};
 use crate::services::moosefs::protocol;
 use crate::state::step::StepFinding;
 
-/// How long the metadata server may take to answer, on a node that has just found its Master. One
-/// attempt to connect can take five seconds.
-const SERVER_TIMEOUT: Duration = Duration::from_secs(30);
+/// How often a node that has just found its Master tries to reach the metadata server: for 20 s if
+/// the port is closed, and for minutes if the Master is unreachable.
+const SERVER_ATTEMPTS: u32 = 41;
 
 /// How long the metadata server may then refuse mounts. 1.6.27 closes every connection during its
 /// first ten seconds (docs/facts.md 18).
@@ -54,9 +54,8 @@ pub(super) fn foreign_mount_error(kind: &str) -> anyhow::Error {
 /// Waits until the metadata server answers.
 pub(super) fn wait_for_metadata_server(node: &StepContext, system: &System) -> Result<()> {
     let vip = node.site.network.vip;
-    if Wait::new(system.runner, SERVER_TIMEOUT)
-        .until(|| Ok(node.probe.is_port_open(vip, protocol::MASTER_CLIENT_PORT)))?
-    {
+    let is_listening = || node.probe.is_port_open(vip, protocol::MASTER_CLIENT_PORT);
+    if retry::succeeds_within(system.runner, SERVER_ATTEMPTS, is_listening)? {
         return Ok(());
     }
     Err(ErrorClass::TryLater.error(format!(
