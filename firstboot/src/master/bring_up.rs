@@ -15,6 +15,7 @@ use cias_platform::init::{self, ServiceAction};
 
 use super::action_outcome::ActionOutcome;
 use super::services::{self, StopReason};
+use super::without_error_label;
 use crate::cluster::address_conflict;
 use crate::state::{journal, pause};
 
@@ -83,10 +84,7 @@ fn outcome_of_stage(result: Result<Output>) -> ActionOutcome {
 
     // The exit code alone decides the outcome. The last line of stderr only explains it.
     let last_line = output.stderr.lines().last().unwrap_or_default();
-    let message = last_line
-        .strip_prefix("error: ")
-        .unwrap_or(last_line)
-        .to_owned();
+    let message = without_error_label(last_line).to_owned();
     match output.code {
         0 => ActionOutcome::Done,
         code if code == ErrorClass::TryLater as i32 => ActionOutcome::TryLater(message),

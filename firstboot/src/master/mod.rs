@@ -29,3 +29,9 @@ pub use action_outcome::ActionOutcome;
 /// The log of the failover manager and of the commands that move the Master role. The election
 /// daemon's changes of state are recorded there, too.
 pub const MASTER_LOG: &str = "/var/log/cias/master.log";
+
+/// The message in `text`, which a child process of this program has printed on failure. The result
+/// is only for display: the child's exit code says what has happened.
+fn without_error_label(text: &str) -> &str {
+    text.strip_prefix("error: ").unwrap_or(text)
+}

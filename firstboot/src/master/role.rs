@@ -23,6 +23,7 @@ use nix::sys::stat::{Mode, umask};
 
 use super::elector::view::ElectorView;
 use super::verdict::{self, MasterVerdict, UptimeInstant, VALID_FOR_SECONDS};
+use super::without_error_label;
 use crate::cluster::ledger_store;
 use crate::services::keepalived::conf::SCRIPT_PROGRAM;
 use crate::state::role::{MasterRole, is_voting};
@@ -135,9 +136,7 @@ fn check_in_child(root: &Sysroot, options: &[&str], timeout: Duration) -> Result
         Ok(output) => output.failure(),
         Err(error) => format!("{error:#}"),
     };
-    // The child has printed its reason like any other error.
-    let reason = failure.strip_prefix("error: ").unwrap_or(&failure);
-    Err(ErrorClass::TryLater.error(reason.to_owned()))
+    Err(ErrorClass::TryLater.error(without_error_label(&failure).to_owned()))
 }
 
 /// Runs the check without a timeout. An error says why this node may not be Master. With
