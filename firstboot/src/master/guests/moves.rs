@@ -212,11 +212,12 @@ pub fn reassign(root: &Sysroot, kind: GuestKind, id: u32, from: &str, to: &str) 
 }
 
 /// Cancels the restores of the guests of `node`, which is back, unless their copy is ready to
-/// start.
+/// start. Returns the ids of those guests.
 ///
 /// pmxcfs allows one configuration for each id. So either this rename or the last step of the
 /// restore fails, and the guest never belongs to two nodes.
-pub fn cancel_restores(root: &Sysroot, node: &str) -> Result<()> {
+pub fn cancel_restores(root: &Sysroot, node: &str) -> Result<Vec<u32>> {
+    let mut cancelled = Vec::new();
     for guest_move in open(root) {
         let aside = config::set_aside_file(guest_move.kind, node, guest_move.id);
         let is_being_restored = guest_move.from == node
@@ -238,12 +239,9 @@ pub fn cancel_restores(root: &Sysroot, node: &str) -> Result<()> {
         .write(root)?;
         files::remove(&taken_marker(root, node, guest_move.id))?;
         durability::sync_pmxcfs(root)?;
-        log::debug!(
-            "guests: the restore of {} is cancelled, because {node} is back",
-            guest_move.id
-        );
+        cancelled.push(guest_move.id);
     }
-    Ok(())
+    Ok(cancelled)
 }
 
 /// Removes the markers of taken guests for each node that `has_no_old_writes` any more.

@@ -59,11 +59,11 @@ pub(crate) fn guest_ownership(
 
     // The lock is polled with a timeout, so that requests do not queue up behind a hanging
     // `/etc/pve`.
-    let _ownership_lock = Wait::fast(&cias_platform::programs::quiet_runner(), GUEST_LEASE / 2)
+    let ownership_lock = Wait::fast(&cias_platform::programs::quiet_runner(), GUEST_LEASE / 2)
         .until_some(|| Ok(manager.ownership_lock.try_lock().ok()))?
         .context("its /etc/pve is busy")?;
     manager.proven_members()?;
-    moves::cancel_restores(root, &name)?;
+    let cancelled = moves::cancel_restores(root, &name)?;
 
     let is_starting =
         |guest_move: &GuestMove| guest_move.from == name && guest_move.method == MoveMethod::Shared;
@@ -72,8 +72,16 @@ pub(crate) fn guest_ownership(
         .filter(is_starting)
         .map(|guest_move| guest_move.id)
         .collect();
+    let ownership = GuestOwnership::read(root, &name)?;
+    drop(ownership_lock);
+
+    for id in cancelled {
+        manager.note(&format!(
+            "guests: the restore of {id} is cancelled, because {name} is back"
+        ));
+    }
     Ok(OwnershipReply {
-        ownership: GuestOwnership::read(root, &name)?,
+        ownership,
         starting,
     })
 }
